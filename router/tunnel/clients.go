@@ -11,10 +11,10 @@ import (
 // PlanClients sets the desired peers that are WireGuard clients rather than hosts. They share the device with the
 // hosts, but are never probed or relayed. A client's Endpoint and Keepalive serve only to begin the first handshake
 // when the device gets that peer.
-func (t *Tunnels) PlanClients(cs []peer.Config) {
+func (t *Tunnels) PlanClients(clients []peer.Config) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.clients = cs
+	t.clients = clients
 }
 
 // callFor is how long a client is called. WireGuard retries for another 90 s. Afterwards the gateway stays silent
@@ -26,25 +26,30 @@ const callFor = time.Minute
 func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	calling := map[peer.Key]time.Time{}
-	for _, c := range t.clients {
-		if _, taken := t.owners[c.PublicKey]; taken {
+	for _, client := range t.clients {
+		if _, taken := t.owners[client.PublicKey]; taken {
 			continue
 		}
-		h, exists := t.heard[c.PublicKey]
-		since := t.calling[c.PublicKey]
-		if exists { // it may have roamed
-			c.Endpoint = netip.AddrPort{}
+
+		h, exists := t.heard[client.PublicKey]
+		since := t.calling[client.PublicKey]
+		// A client that the device already has may have roamed, so its endpoint is left alone.
+		if exists {
+			client.Endpoint = netip.AddrPort{}
 		} else {
 			since = time.Now()
 		}
+
 		if h.LastHandshake.IsZero() && time.Since(since) < callFor {
-			calling[c.PublicKey] = since
+			calling[client.PublicKey] = since
 		} else {
-			c.Keepalive = 0
+			client.Keepalive = 0
 		}
-		hosts = append(hosts, c)
+		hosts = append(hosts, client)
 	}
+
 	t.calling = calling
 	return hosts
 }

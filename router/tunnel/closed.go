@@ -31,9 +31,11 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 		if t.answers(now, p) {
 			continue
 		}
+
 		h, _ := st.Host(p.ID)
 		if at, closed := t.closed(now, h, p); closed {
-			if at.Addr().Unmap().IsLoopback() && len(p.Try) > 0 { // by a relay
+			// A loopback endpoint belongs to a relay, so the message names the host's first candidate instead.
+			if at.Addr().Unmap().IsLoopback() && len(p.Try) > 0 {
 				at = p.Try[0]
 			}
 			out[p.ID] = "no tunnel, " + openUDP(t.o.Port, at)
@@ -51,6 +53,7 @@ func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
 			closed[p.ID] = "a slow tunnel by TCP, " + openUDP(t.o.Port, p.Try[0])
 		}
 	}
+
 	for id, why := range closed {
 		h, _ := st.Host(id)
 		out = append(out, report.Label(id.String(), h.Record.Nickname)+": "+why)
@@ -79,21 +82,25 @@ func (t *Tunnels) answers(now time.Time, p Peer) bool {
 }
 
 // closed returns the endpoint last probed, and reports whether a host is alive but its tunnel is silent.
-func (t *Tunnels) closed(now time.Time, h mesh.Host, p Peer) (netip.AddrPort, bool) {
-	patience := t.Timeout(p.ID, closedAfter, 5) // a handshake, a ping, and one loss
+func (t *Tunnels) closed(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
+	// Five round trips allow for a handshake, a ping, and one loss.
+	patience := t.Timeout(p.ID, closedAfter, 5)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	tunnel := t.heard[p.Config.PublicKey]
 	asked, heard := tunnel.path.Unanswered(now)
-	asked -= 2 * graceOf(len(t.planned), false) // in a large mesh, the other host may not have added this one yet
+	// In a large mesh, the other host may not have added this one yet.
+	asked -= 2 * graceOf(len(t.planned), false)
+
 	joined := t.observed[p.ID].when
 	switch {
-	case !tunnel.Endpoint.IsValid(), h.Liveness == mesh.Left:
+	case !tunnel.Endpoint.IsValid(), host.Liveness == mesh.Left:
 		return netip.AddrPort{}, false
 	case joined.After(heard) && now.Sub(joined) < joinedLately:
 		return tunnel.Endpoint, asked >= patience
 	}
-	return tunnel.Endpoint, h.Liveness == mesh.Alive && asked >= closedToSelf
+	return tunnel.Endpoint, host.Liveness == mesh.Alive && asked >= closedToSelf
 }
 
 // openUDP names the ports; here is this host's own.

@@ -15,7 +15,7 @@ import (
 func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		what                 string
 		live                 mesh.Liveness
 		heard, asked, joined int // seconds ago; 0 means never
@@ -34,16 +34,17 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
 		tunnel := heard{Status: st}
 		tunnel.path.See(ago(100), st)
-		if c.heard > 0 {
-			st.LastHandshake, st.RxBytes = ago(c.heard), 92
-			tunnel.path.See(ago(c.heard), st)
+		if tc.heard > 0 {
+			st.LastHandshake, st.RxBytes = ago(tc.heard), 92
+			tunnel.path.See(ago(tc.heard), st)
 		}
-		if c.asked > 0 {
-			tunnel.path.Asked(ago(c.asked))
+		if tc.asked > 0 {
+			tunnel.path.Asked(ago(tc.asked))
 		}
-		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(c.joined)}}}
-		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: c.live}, p); got != c.want || (got && at != st.Endpoint) {
-			t.Errorf("%s: closed = %t at %v, want %t at %v", c.what, got, at, c.want, st.Endpoint)
+
+		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(tc.joined)}}}
+		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: tc.live}, p); got != tc.want || (got && at != st.Endpoint) {
+			t.Errorf("%s: closed = %t at %v, want %t at %v", tc.what, got, at, tc.want, st.Endpoint)
 		}
 	}
 }

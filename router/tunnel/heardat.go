@@ -10,6 +10,7 @@ import (
 func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	out := make(map[peer.ID]netip.Addr, len(t.keys))
 	for id, k := range t.keys {
 		h := t.heard[k]

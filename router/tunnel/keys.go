@@ -26,11 +26,11 @@ func (d Dispute) Error() string {
 	return fmt.Sprintf("host %v names the WireGuard key of %v, %s: %v gets no tunnel", d.Host, d.Owner, why, d.Host)
 }
 
-// KeyOwners assigns each WireGuard key to one host, regardless of the order of hs. It prefers a host that proves
+// KeyOwners assigns each WireGuard key to one host, regardless of the order of hosts. It prefers a host that proves
 // possession of the key (early builds do not), then the one that holds reports as configured on the device, then the
-// lower ID. This host's own key belongs to none of hs. The disputes are sorted by host.
+// lower ID. This host's own key belongs to none of hosts. The disputes are sorted by host.
 func KeyOwners(
-	hs []mesh.Host, self peer.ID, own peer.Key, holds func(peer.Key, peer.ID) bool,
+	hosts []mesh.Host, self peer.ID, own peer.Key, holds func(peer.Key, peer.ID) bool,
 ) (map[peer.Key]peer.ID, []Dispute) {
 	before := func(a, b *mesh.Host) bool {
 		if p := a.Record.ProvesKey(); p != b.Record.ProvesKey() {
@@ -43,20 +43,23 @@ func KeyOwners(
 		}
 		return a.ID.Compare(b.ID) < 0
 	}
-	best := make(map[peer.Key]*mesh.Host, len(hs))
-	for i := range hs {
-		h := &hs[i]
+
+	best := make(map[peer.Key]*mesh.Host, len(hosts))
+	for i := range hosts {
+		h := &hosts[i]
 		if b, taken := best[h.Record.WireGuard]; !taken || before(h, b) {
 			best[h.Record.WireGuard] = h
 		}
 	}
+
 	owners := make(map[peer.Key]peer.ID, len(best))
 	for k, h := range best {
 		owners[k] = h.ID
 	}
 	owners[own] = self
+
 	var disputes []Dispute
-	for _, h := range hs {
+	for _, h := range hosts {
 		k := h.Record.WireGuard
 		if o := owners[k]; o != h.ID {
 			disputes = append(disputes, Dispute{Host: h.ID, Owner: o, Proven: o == self || best[k].Record.ProvesKey()})
@@ -70,25 +73,25 @@ func KeyOwners(
 const maxDisputes = 4
 
 // DisputeNotices formats disputes for the operator.
-func DisputeNotices(ds []Dispute) []string {
+func DisputeNotices(disputes []Dispute) []string {
 	var out []string
-	for _, d := range ds[:min(len(ds), maxDisputes)] {
+	for _, d := range disputes[:min(len(disputes), maxDisputes)] {
 		out = append(out, d.Error())
 	}
-	if n := len(ds) - len(out); n > 0 {
+	if n := len(disputes) - len(out); n > 0 {
 		out = append(out, fmt.Sprintf("%d more hosts name WireGuard keys of others: they get no tunnel", n))
 	}
 	return out
 }
 
 // nameDisputes reports each new dispute to the mesh once. apply is held.
-func (t *Tunnels) nameDisputes(ds []Dispute) {
-	now := make(map[Dispute]bool, len(ds))
-	for _, d := range ds {
-		now[d] = true
+func (t *Tunnels) nameDisputes(disputes []Dispute) {
+	current := make(map[Dispute]bool, len(disputes))
+	for _, d := range disputes {
+		current[d] = true
 		if !t.disputes[d] {
 			t.o.Reject(d.Host, d)
 		}
 	}
-	t.disputes = now
+	t.disputes = current
 }

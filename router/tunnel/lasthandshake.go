@@ -12,6 +12,7 @@ func (t *Tunnels) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
 	t.mu.Lock()
 	k, known := t.keys[id]
 	t.mu.Unlock()
+
 	h, ok := t.session(k)
 	return h.path.SessionAge(time.Now()), known && ok
 }
@@ -21,6 +22,7 @@ func (t *Tunnels) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
 func (t *Tunnels) LastContact(id peer.ID) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	h := t.heard[t.keys[id]]
 	now := time.Now()
 	handshake := h.path.LastHandshake(now)
@@ -41,6 +43,7 @@ func (t *Tunnels) renewRejected(now time.Time) {
 		}
 	}
 	t.mu.Unlock()
+
 	for _, k := range rejected {
 		t.o.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer", "key", k)
 		if err := t.dev.Renew(k); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name       string
 		heard, now time.Duration // after the handshake
 		renewals   int
@@ -23,10 +23,11 @@ func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
 		s := peer.Status{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
 		tn.observe(began, []peer.Status{s})
 		s.RxBytes = 32
-		tn.observe(began.Add(c.heard), []peer.Status{s})
-		tn.renewRejected(began.Add(c.now))
-		if dev.renewals != c.renewals {
-			t.Errorf("%s: reset %d times, want %d", c.name, dev.renewals, c.renewals)
+		tn.observe(began.Add(tc.heard), []peer.Status{s})
+
+		tn.renewRejected(began.Add(tc.now))
+		if dev.renewals != tc.renewals {
+			t.Errorf("%s: reset %d times, want %d", tc.name, dev.renewals, tc.renewals)
 		}
 	}
 }

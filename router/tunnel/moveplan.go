@@ -67,12 +67,14 @@ func (m *movePlan) fails(now time.Time) { m.failing, m.failed = true, now }
 func (m *movePlan) works(now time.Time, at netip.AddrPort, mtu int) {
 	if at.Addr() != m.at.Addr() {
 		afterFailure := m.failing || now.Sub(m.failed) < moveDelay
-		if m.at.Addr() == m.wide.Addr() && !afterFailure { // the peer has chosen this path
+		// Without a failure, it is the peer that has chosen this path.
+		if m.at.Addr() == m.wide.Addr() && !afterFailure {
 			m.wide = netip.AddrPort{}
 		}
 		m.since, m.due, m.withdrawn = now, now.Add(moveDelay+m.lag), false
 	}
 	m.at, m.narrow, m.failing = at, mtu < dualstack.MinMTU, false
+
 	atWide := at.Addr() == m.wide.Addr()
 	switch {
 	case m.narrow && atWide:
@@ -81,6 +83,7 @@ func (m *movePlan) works(now time.Time, at netip.AddrPort, mtu int) {
 	case atWide || !m.wide.IsValid() || now.Sub(m.since) >= settleTime:
 		m.wide = at
 	}
+
 	if !m.narrow && now.Sub(m.since) >= stableTime {
 		m.attempts = 0
 	}
@@ -91,14 +94,17 @@ func (m *movePlan) works(now time.Time, at netip.AddrPort, mtu int) {
 // A change of --advertise-address restarts the router. An address that disappears at any other time, such as a
 // deprecated IPv6 address, or with an upgrade, was not withdrawn by the operator and moves nothing.
 func (m *movePlan) advertises(now time.Time, rec mesh.Record, release string) {
-	upgraded := release != m.release && release != "" && m.release != "" // a full record omits its release
+	// A record that is full omits its release.
+	upgraded := release != m.release && release != "" && m.release != ""
 	reconfigured := rec.BootNonce != m.boot && !upgraded
 	withdraws := func(e netip.AddrPort) bool {
 		return reconfigured && hasAddr(m.advertised, e) && !hasAddr(rec.Endpoints, e)
 	}
+
 	if withdraws(m.wide) {
 		m.wide = netip.AddrPort{}
 	}
+
 	corrected := m.withdrawn && reconfigured && !slices.Equal(rec.Endpoints, m.advertised)
 	switch {
 	case hasAddr(rec.Endpoints, m.at):
@@ -106,6 +112,7 @@ func (m *movePlan) advertises(now time.Time, rec mesh.Record, release string) {
 	case withdraws(m.at) || corrected:
 		m.withdrawn, m.rounds, m.due = true, 0, now.Add(moveDelay+m.lag)
 	}
+
 	m.advertised, m.boot, m.release = rec.Endpoints, rec.BootNonce, release
 }
 
@@ -135,6 +142,7 @@ func (m *movePlan) verify(
 	case !leaving:
 		return nil, false
 	}
+
 	var wide, narrow []netip.AddrPort
 	for _, e := range m.advertised {
 		switch mtu := mtuTo(e.Addr()); {
@@ -146,9 +154,11 @@ func (m *movePlan) verify(
 		}
 	}
 	candidates = wide
-	if len(wide) == 0 { // the operator has left no other choice
+	// Narrow paths are candidates only if the operator has left no other choice.
+	if len(wide) == 0 {
 		candidates = narrow
 	}
+
 	// Each round begins with another address, since the first may pass the verification and then fail.
 	first := m.rounds % max(len(candidates), 1)
 	m.rounds++
@@ -168,10 +178,12 @@ func (m *movePlan) attempt(now time.Time, from, to netip.AddrPort, udp bool) boo
 	if !m.returning() || to != m.wide {
 		return m.withdrawn && slices.Contains(m.advertised, to)
 	}
+
 	repaired := udp && !m.hadUDP
 	if m.attempts > 0 && !repaired && now.Sub(m.attempted) < moveBackoff(m.attempts) {
 		return false
 	}
+
 	m.attempts++
 	m.attempted, m.hadUDP = now, udp
 	return true

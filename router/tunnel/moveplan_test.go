@@ -82,6 +82,7 @@ func (w *moveWorld) poll(now time.Time) {
 		w.plan.works(now, from.at, from.mtu)
 	}
 	w.plan.advertises(now, w.record, w.release)
+
 	candidates, _ := w.plan.verify(now, w.record.Endpoints, func(a netip.Addr) int { return places[placeOf(a)].mtu })
 	for _, to := range candidates {
 		name := placeOf(to.Addr())
@@ -102,7 +103,7 @@ func (w *moveWorld) poll(now time.Time) {
 
 // Each story begins at second 100 of a tunnel that has worked at its first place, and lasts until second 1,500.
 func TestMovePlan(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name, first string
 		story       func(*moveWorld)
 		attempts    string
@@ -231,18 +232,20 @@ func TestMovePlan(t *testing.T) {
 		{"the new address is routed into the mesh", "public", func(w *moveWorld) { w.restart("mesh") }, "", "", "public"},
 		{"a narrow address is withdrawn", "vpn", func(w *moveWorld) { w.restart("lan") }, "110 lan", "lan", "lan"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			all := []string{"public", "private", "lan", "vpn", "mesh"}
-			w := &moveWorld{at: c.first, release: "this"}
+			w := &moveWorld{at: tc.first, release: "this"}
 			w.restart(all...)
 			w.open(all...)
 			w.pass(100)
-			c.story(w)
+
+			tc.story(w)
 			w.pass(1500 - w.second)
 			slices.Sort(w.verified)
-			attempts, verified := strings.Join(w.attempts, ", "), strings.Join(slices.Compact(w.verified), " ")
-			if attempts != c.attempts || verified != c.verified || w.at != c.last {
-				t.Errorf("attempts %q, verified %q, ends at %s; want %q, %q, %s", attempts, verified, w.at, c.attempts, c.verified, c.last)
+			attempts := strings.Join(w.attempts, ", ")
+			verified := strings.Join(slices.Compact(w.verified), " ")
+			if attempts != tc.attempts || verified != tc.verified || w.at != tc.last {
+				t.Errorf("attempts %q, verified %q, ends at %s; want %q, %q, %s", attempts, verified, w.at, tc.attempts, tc.verified, tc.last)
 			}
 		})
 	}

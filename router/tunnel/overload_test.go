@@ -9,10 +9,13 @@ import (
 
 func TestOverloadSlowsPollsAndSearches(t *testing.T) {
 	const peers = 50
-	poll, known, fresh := pollInterval(peers), graceOf(peers, true), graceOf(peers, false)
+	poll := pollInterval(peers)
+	known := graceOf(peers, true)
+	fresh := graceOf(peers, false)
 	if poll != time.Second || known != 0 {
 		t.Errorf("a healthy host polls every %v, and searches after %v", poll, known)
 	}
+
 	overloadtest.Saturate(t)
 	for what, c := range map[string]struct{ added, want time.Duration }{
 		"the poll interval":            {pollInterval(peers) - poll, 15 * time.Second},

@@ -13,19 +13,20 @@ import (
 // left to the device's handshakes. All are probed again when this host's address changes.
 func TestJudgePaths(t *testing.T) {
 	at := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")}
-	ps := []Peer{
+	planned := []Peer{
 		{ID: peer.ID{1}, Config: peer.Config{PublicKey: peer.Key{1}}, Try: at},
 		{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{2}}, Try: at},
 		{ID: peer.ID{3}, Config: peer.Config{PublicKey: peer.Key{3}}, Try: at[:1]},
 	}
 	var tn Tunnels
-	for _, p := range ps {
+	for _, p := range planned {
 		if got := tn.endpoint(time.Now(), p); got != at[0] {
 			t.Fatalf("a new peer is tried at %v", got)
 		}
 	}
+
 	now := time.Now()
-	ss := []peer.Status{
+	statuses := []peer.Status{
 		{PublicKey: peer.Key{1}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},
 		{PublicKey: peer.Key{2}, Endpoint: at[0]},
 		{PublicKey: peer.Key{3}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},
@@ -33,24 +34,27 @@ func TestJudgePaths(t *testing.T) {
 	second := func(ask ...peer.ID) (move bool) {
 		t.Helper()
 		now = now.Add(time.Second)
-		tn.observe(now, ss)
-		got, move := tn.judge(now, ps)
+		tn.observe(now, statuses)
+		got, move := tn.judge(now, planned)
 		if !slices.Equal(got, ask) {
 			t.Fatalf("%v are asked, want %v", got, ask)
 		}
 		return move
 	}
+
 	second()
-	ss[0].TxBytes, ss[2].TxBytes = 200, 200
+	statuses[0].TxBytes, statuses[2].TxBytes = 200, 200
 	for range 12 {
 		second(peer.ID{1}, peer.ID{3})
 	}
 	// A peer without another endpoint continues to be pinged.
-	if !second(peer.ID{3}) || tn.endpoint(now, ps[0]) != at[1] || tn.endpoint(now, ps[2]).IsValid() {
-		t.Errorf("next are %v and %v", tn.endpoint(now, ps[0]), tn.endpoint(now, ps[2]))
+	if !second(peer.ID{3}) || tn.endpoint(now, planned[0]) != at[1] || tn.endpoint(now, planned[2]).IsValid() {
+		t.Errorf("next are %v and %v", tn.endpoint(now, planned[0]), tn.endpoint(now, planned[2]))
 	}
-	ss[0].RxBytes, ss[2].RxBytes = 200, 200
+
+	statuses[0].RxBytes, statuses[2].RxBytes = 200, 200
 	second()
+
 	tn.Doubt(now)
 	second(peer.ID{1}, peer.ID{3})
 }

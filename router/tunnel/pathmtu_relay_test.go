@@ -14,6 +14,7 @@ func TestIdlePathIsProbedOnEnteringAndLeavingARelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMTUMesh(1, 1420)
 		status := &m.status[0]
+
 		for _, step := range []struct {
 			name     string
 			endpoint string
@@ -41,12 +42,15 @@ func TestIdlePathIsProbedOnEnteringAndLeavingARelay(t *testing.T) {
 					time.Sleep(time.Second)
 				}
 			}
+
 			status.Endpoint = netip.MustParseAddrPort(step.endpoint)
 			poll(1)
 			if mtu := m.MTU(peer.Key{1}, 1420); mtu != step.mtu || (probes > 0) != step.probed {
 				t.Errorf("%s: MTU %d after %d probes; want %d, and probes: %v", step.name, mtu, probes, step.mtu, step.probed)
 			}
-			poll(10) // the search counts as traffic, so its result is checked
+
+			// The search counts as traffic, so its result is checked.
+			poll(10)
 			probes = 0
 			poll(1200)
 			if probes > 0 {

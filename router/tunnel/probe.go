@@ -57,6 +57,7 @@ func (r *reach) forget(now time.Time, planned map[peer.Key]peer.ID) {
 	maps.DeleteFunc(r.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
 	idle := len(r.searches) == 0 && !r.returning
 	r.mu.Unlock()
+
 	if idle {
 		r.closeProber()
 	}
@@ -77,12 +78,14 @@ func (r *reach) next(
 ) (map[uint64]probe, netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	k := p.Config.PublicKey
 	s := r.searches[k]
 	if s == nil {
 		s = new(peer.Search)
 		r.searches[k] = s
 	}
+
 	due := map[uint64]probe{}
 	for _, at := range s.Due(now, append(slices.Clip(p.Try), seen...)) {
 		due[rand.Uint64()] = probe{key: k, at: at, on: now}
@@ -110,15 +113,17 @@ func (t *Tunnels) listen() bool {
 	if r.prober != nil || r.cannot {
 		return !r.cannot
 	}
-	p, err := peer.OpenProber(t.o.Port)
+
+	prober, err := peer.OpenProber(t.o.Port)
 	if err != nil {
 		r.cannot = true
 		t.o.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
 		return false
 	}
-	r.prober = p
+
+	r.prober = prober
 	r.listens.Go(func() {
-		p.Receive(func(body []byte, from netip.AddrPort) { t.probed(p, body, from) })
+		prober.Receive(func(body []byte, from netip.AddrPort) { t.probed(prober, body, from) })
 	})
 	return true
 }
@@ -138,6 +143,7 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 	if !ok {
 		return
 	}
+
 	t.mu.Lock()
 	byTag := t.byTag
 	t.mu.Unlock()
@@ -145,24 +151,29 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 	if !ok {
 		return
 	}
+
 	got, ok := peer.ParseProbe(body, p.Config.PresharedKey)
 	if !ok {
 		return
 	}
-	now, r := time.Now(), &t.reach
+
+	now := time.Now()
+	nat := &t.reach
 	if !got.Answer {
-		r.mu.Lock()
-		if s := r.searches[p.Config.PublicKey]; s != nil {
+		nat.mu.Lock()
+		if s := nat.searches[p.Config.PublicKey]; s != nil {
 			s.Probed(from)
 		}
-		r.mu.Unlock()
+		nat.mu.Unlock()
+
 		reply := peer.Probe{Answer: true, Nonce: got.Nonce}.Append(nil, p.Config.PresharedKey, t.o.Key)
 		if err := prober.Send(reply, from); err != nil {
 			t.o.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
 		}
 		return
 	}
-	if r.answered(now, p.Config.PublicKey, got.Nonce) {
+
+	if nat.answered(now, p.Config.PublicKey, got.Nonce) {
 		t.Found()
 	}
 }
@@ -171,27 +182,29 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 func (r *reach) answered(now time.Time, k peer.Key, nonce uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q, asked := r.asked[nonce]
-	if !asked || q.key != k {
+
+	sent, asked := r.asked[nonce]
+	if !asked || sent.key != k {
 		return false
 	}
 	delete(r.asked, nonce)
-	if q.replied != nil {
-		close(q.replied)
+
+	if sent.replied != nil {
+		close(sent.replied)
 		return false
 	}
 	s := r.searches[k]
 	if s == nil {
 		return false
 	}
-	s.Answered(now, q.at, now.Sub(q.on))
+	s.Answered(now, sent.at, now.Sub(sent.on))
 	return true
 }
 
 // tagged indexes peers by probe tag.
-func tagged(ps []Peer) map[[8]byte]Peer {
-	out := make(map[[8]byte]Peer, len(ps))
-	for _, p := range ps {
+func tagged(peers []Peer) map[[8]byte]Peer {
+	out := make(map[[8]byte]Peer, len(peers))
+	for _, p := range peers {
 		out[peer.ProbeTag(p.Config.PresharedKey, p.Config.PublicKey)] = p
 	}
 	return out

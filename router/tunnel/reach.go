@@ -39,47 +39,54 @@ func (t *Tunnels) Found() { wait.Signal(t.reach.news) }
 func (t *Tunnels) reachOthers(ctx context.Context, now time.Time, planned []Peer) {
 	st := t.o.State()
 	for _, p := range planned {
-		k := p.Config.PublicKey
+		key := p.Config.PublicKey
 		t.mu.Lock()
-		h := t.heard[k]
+		status := t.heard[key]
 		t.mu.Unlock()
-		if h.moving {
+		if status.moving {
 			continue
 		}
-		at := h.endpoint()
-		asked := t.overdue(now, p.ID, h.path)
-		_, last := h.path.Unanswered(now)
+
+		at := status.endpoint()
+		asked := t.overdue(now, p.ID, status.path)
+		_, last := status.path.Unanswered(now)
 		direct := at.IsValid() && !at.Addr().IsLoopback() && asked < doubtAfter
 		// Without a session, switching paths loses nothing.
-		lost := asked >= lostAfter || !at.IsValid() || !h.path.Session(now)
+		lost := asked >= lostAfter || !at.IsValid() || !status.path.Session(now)
 		gone := !direct && lost && !t.isThere(now, st, p.ID)
 		if direct || gone {
-			if h.held {
-				t.note(k, func(h *heard) { h.held = false })
+			if status.held {
+				t.note(key, func(h *heard) { h.held = false })
 			}
-			t.reach.endSearch(now, k)
+			t.reach.endSearch(now, key)
 			if direct && !lost {
-				t.reach.searchDelay.answered(now, k, at)
+				t.reach.searchDelay.answered(now, key, at)
 			}
 			continue
 		}
-		if !t.reach.searchDelay.exhausted(now, k, at, graceOf(len(planned), !last.IsZero())) {
+
+		if !t.reach.searchDelay.exhausted(now, key, at, graceOf(len(planned), !last.IsZero())) {
 			continue
 		}
+
 		t.o.Relays.Want(p.ID)
 		device, via, seen := t.o.Relays.Way(p.ID)
 		if via.IsZero() {
 			device = netip.AddrPort{}
 		}
+
 		probes, to := t.reach.next(now, p, seen, func(s *peer.Search) netip.AddrPort {
-			return s.Choose(now, at, device, lost, h.path.Step(now) == peer.Next)
+			return s.Choose(now, at, device, lost, status.path.Step(now) == peer.Next)
 		})
 		t.send(p, probes)
-		t.note(k, func(h *heard) { h.held = to.IsValid() && to == device }) // a relay that answers, from now on
+
+		// From now on, the peer stays with a relay that answers.
+		t.note(key, func(h *heard) { h.held = to.IsValid() && to == device })
 		if to != at {
 			t.point(ctx, p, to)
 		}
 	}
+
 	t.mu.Lock()
 	owners := t.owners
 	t.mu.Unlock()
@@ -120,31 +127,37 @@ func (t *Tunnels) outOfReach(now time.Time, id peer.ID, k peer.Key) (relayed, lo
 func (t *Tunnels) point(ctx context.Context, p Peer, at netip.AddrPort) {
 	t.apply.Lock()
 	defer t.apply.Unlock()
-	k, self := p.Config.PublicKey, t.o.Key
+
+	key := p.Config.PublicKey
+	self := t.o.Key
 	if t.removed {
 		return
 	}
+
 	if !at.Addr().IsLoopback() {
 		t.o.Relays.Leave(p.ID)
 	}
-	err := t.dev.Point(k, at)
-	_, session := t.session(k)
-	if err == nil && !session && bytes.Compare(self[:], k[:]) < 0 {
-		t.handshakes[k] = pendingHandshake{since: time.Now(), fresh: true, initiator: true}
-		err = t.dev.Renew(k)
+	err := t.dev.Point(key, at)
+	_, session := t.session(key)
+	if err == nil && !session && bytes.Compare(self[:], key[:]) < 0 {
+		t.handshakes[key] = pendingHandshake{since: time.Now(), fresh: true, initiator: true}
+		err = t.dev.Renew(key)
 	}
 	if err != nil {
 		t.o.Log.Debug("cannot change a peer's endpoint", "peer", p.ID.String(), "endpoint", at.String(), "err", err)
 		return
 	}
 	t.o.Log.Debug("changed a peer's endpoint", "peer", p.ID.String(), "endpoint", at.String())
+
 	// Cache the endpoint until the next poll. Setting it a second time would abort the new handshake.
-	t.note(k, func(h *heard) {
+	t.note(key, func(h *heard) {
 		h.Endpoint = at
 		h.path.See(time.Now(), h.Status)
 	})
+
+	// The other host roams to the source of the ping.
 	if session {
-		t.ask(ctx, p.ID) // the other host roams to the source of the ping
+		t.ask(ctx, p.ID)
 	}
 }
 
@@ -175,7 +188,8 @@ func (t *Tunnels) Direct() []relay.Host {
 	var out []relay.Host
 	for _, p := range planned {
 		relayed, lost, at := t.outOfReach(now, p.ID, p.Config.PublicKey)
-		if _, via, _ := t.o.Relays.Way(p.ID); relayed && via == p.ID { // over TCP, without a relay
+		// A host that is reached over TCP, without a relay, counts as direct.
+		if _, via, _ := t.o.Relays.Way(p.ID); relayed && via == p.ID {
 			relayed, at = false, netip.AddrPort{}
 		}
 		if _, session := t.session(p.Config.PublicKey); session && !relayed && !lost {
@@ -183,6 +197,7 @@ func (t *Tunnels) Direct() []relay.Host {
 			out = append(out, relay.Host{ID: p.ID, At: at, MTU: mtu, RTT: t.expectedRTT(p.ID)})
 		}
 	}
+
 	slices.SortStableFunc(out, func(a, b relay.Host) int { return cmp.Compare(a.RTT, b.RTT) })
 	return out
 }

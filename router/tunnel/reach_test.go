@@ -36,10 +36,17 @@ func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 		cancel()
 		_ = relays.Run(ended) // closes the relay paths
 	})
+
 	p := Peer{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{2}}, Try: at}
-	tn, dev := New(Options{Key: peer.Key{1}, Log: log, Relays: relays, State: func() *mesh.State {
-		return &mesh.State{Hosts: []mesh.Host{{ID: p.ID, Liveness: mesh.Alive}}}
-	}}), &renewed{}
+	tn := New(Options{
+		Key:    peer.Key{1},
+		Log:    log,
+		Relays: relays,
+		State: func() *mesh.State {
+			return &mesh.State{Hosts: []mesh.Host{{ID: p.ID, Liveness: mesh.Alive}}}
+		},
+	})
+	dev := &renewed{}
 	tn.dev, tn.reach.cannot = dev, true
 	tn.Plan([]Peer{p}, nil)
 	return tn, []Peer{p}, dev
@@ -49,11 +56,14 @@ func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 func TestEndpointIsSetOnceWhilePathOpens(t *testing.T) {
 	old, found := netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")
 	tn, planned, dev := searcher(t, old, found)
-	now, k := time.Now(), planned[0].Config.PublicKey
+	now := time.Now()
+	k := planned[0].Config.PublicKey
 	tn.observe(now.Add(-10*time.Second), []peer.Status{{PublicKey: k, Endpoint: old}})
-	tn.judge(now.Add(-9*time.Second), planned) // there has been no reply from there since then
+	// The old endpoint does not reply to this probe.
+	tn.judge(now.Add(-9*time.Second), planned)
 	tn.reachOthers(t.Context(), now, planned)
 	tn.reach.searches[k].Answered(now, found, time.Millisecond)
+
 	for range 3 {
 		tn.reachOthers(t.Context(), now, planned)
 	}
@@ -77,8 +87,10 @@ func TestSourceAddressIsResetAfterAddressChange(t *testing.T) {
 func TestSearchContinuesAfterStall(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, _ := searcher(t, at)
-	now, k := time.Now(), planned[0].Config.PublicKey
+	now := time.Now()
+	k := planned[0].Config.PublicKey
 	tn.observe(now, []peer.Status{{PublicKey: k, Endpoint: at}})
+
 	for range 3 {
 		now = now.Add(10 * time.Second)
 		tn.judge(now, planned)
@@ -100,27 +112,29 @@ func (d *answering) Status() ([]peer.Status, error) { return []peer.Status{d.sta
 // A stalled peer resumes between two polls, and answers on all paths. It stays on the one that it had.
 func TestStalledPeerKeepsItsPath(t *testing.T) {
 	old, found := netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		received int64
 		switches int
 	}{{0, 1}, {100, 0}} {
 		tn, planned, counts := searcher(t, old, found)
-		now, k := time.Now(), planned[0].Config.PublicKey
+		now := time.Now()
+		k := planned[0].Config.PublicKey
 		dev := &answering{counts, peer.Status{PublicKey: k, Endpoint: old, LastHandshake: now.Add(-time.Minute), RxBytes: 1}}
 		tn.dev = dev
 		tn.observe(now.Add(-5*time.Second), []peer.Status{dev.status})
 		dev.status.TxBytes = 1000
 		tn.observe(now.Add(-4*time.Second), []peer.Status{dev.status})
-		tn.judge(now.Add(-3*time.Second), planned) // no reply since then
+		// The peer does not reply to this probe.
+		tn.judge(now.Add(-3*time.Second), planned)
 		tn.reachOthers(t.Context(), now, planned)
 		tn.reach.searches[k].Answered(time.Now(), found, time.Millisecond)
 
-		dev.status.RxBytes += c.received
+		dev.status.RxBytes += tc.received
 		if err := tn.considerNewPaths(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if dev.points != c.switches {
-			t.Errorf("after receiving %d bytes: %d path switches, want %d", c.received, dev.points, c.switches)
+		if dev.points != tc.switches {
+			t.Errorf("after receiving %d bytes: %d path switches, want %d", tc.received, dev.points, tc.switches)
 		}
 	}
 }
@@ -128,7 +142,7 @@ func TestStalledPeerKeepsItsPath(t *testing.T) {
 // A peer is not silent, and no other path is searched for, while a reply may still be on its way.
 func TestSlowPeerIsNotLost(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		rtt, asked time.Duration
 		lost       bool
 	}{
@@ -139,18 +153,20 @@ func TestSlowPeerIsNotLost(t *testing.T) {
 		{time.Hour, 7 * time.Second, true},
 	} {
 		tn, planned, _ := searcher(t, at)
-		now, p := time.Now(), planned[0]
+		now := time.Now()
+		p := planned[0]
 		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now.Add(-time.Minute), RxBytes: 1}
 		tn.observe(now.Add(-20*time.Second), []peer.Status{st})
 		st.TxBytes = 1000
 		tn.observe(now.Add(-19*time.Second), []peer.Status{st})
-		tn.judge(now.Add(-c.asked), planned)
-		tn.recordRTT(p.ID, c.rtt)
+		tn.judge(now.Add(-tc.asked), planned)
+		tn.recordRTT(p.ID, tc.rtt)
+
 		tn.reachOthers(t.Context(), now, planned)
 		_, lost, _ := tn.outOfReach(now, p.ID, st.PublicKey)
 		searching := tn.reach.searches[st.PublicKey] != nil
-		if lost != c.lost || searching != c.lost {
-			t.Errorf("RTT %v, silent for %v: lost = %t, searching = %t; want %t", c.rtt, c.asked, lost, searching, c.lost)
+		if lost != tc.lost || searching != tc.lost {
+			t.Errorf("RTT %v, silent for %v: lost = %t, searching = %t; want %t", tc.rtt, tc.asked, lost, searching, tc.lost)
 		}
 	}
 }

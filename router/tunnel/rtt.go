@@ -30,15 +30,18 @@ func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 	if len(ids) == 0 {
 		return nil, nil
 	}
+
 	limit := minPingWait
 	to := make([]netip.Addr, len(ids))
 	for i, id := range ids {
 		to[i] = t.control(id).Addr()
 		limit = max(limit, t.Timeout(id, minPingWait, 2))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	took, err := peer.RoundTrips(ctx, t.control(t.o.ID).Addr(), pings, to...)
+
 	out := make(map[peer.ID]peer.Trips, len(took))
 	for i, id := range ids {
 		if trips, ok := took[to[i]]; ok {

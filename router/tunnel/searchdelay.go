@@ -67,6 +67,7 @@ func (p *searchDelay) exhausted(now time.Time, k peer.Key, at netip.AddrPort, gr
 	if !known {
 		s = silence{since: now, endpoint: at}
 	}
+
 	// A peer that has moved to a relay needs the search to come back.
 	s.searching = s.searching || at.Addr().IsLoopback()
 	if !s.searching && now.Sub(s.since) >= grace+p.extra(now) {

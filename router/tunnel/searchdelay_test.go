@@ -31,7 +31,8 @@ func TestSearchDelay(t *testing.T) {
 		}
 		return p
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what        string
 		p           *searchDelay
 		after       time.Duration
@@ -43,17 +44,19 @@ func TestSearchDelay(t *testing.T) {
 		{"many, a minute ago", alarms(12, lan), time.Minute, 0, 0},
 		{"very many", alarms(250, lan), 0, 20, 20},
 	} {
-		if got := waits(c.p, now.Add(c.after), peer.Key{2}); got < c.least || got > c.most {
-			t.Errorf("after %s the search begins after %d s, want %d to %d", c.what, got, c.least, c.most)
+		if got := waits(tc.p, now.Add(tc.after), peer.Key{2}); got < tc.least || got > tc.most {
+			t.Errorf("after %s the search begins after %d s, want %d to %d", tc.what, got, tc.least, tc.most)
 		}
 	}
+
 	if !alarms(250, lan).exhausted(now, peer.Key{2}, netip.MustParseAddrPort("127.0.0.1:9"), time.Hour) {
 		t.Error("a relayed peer is not searched for, so it would stay relayed")
 	}
 }
 
 func TestSearchesBeginAtALimitedRate(t *testing.T) {
-	p, now := new(searchDelay), time.Now()
+	p := new(searchDelay)
+	now := time.Now()
 	for second := range 3 {
 		searching := 0
 		for i := range 100 {
@@ -86,11 +89,14 @@ func TestPingsAfterABroadcast(t *testing.T) {
 	}
 	tunnels.observe(now, before)
 	tunnels.observe(now, after)
+
 	if ask, _ := tunnels.judge(now, planned); len(ask) != firstPings || ask[0] != (peer.ID{37}) {
 		t.Errorf("pinged %v, want %d peers, starting with the busiest, 37", ask, firstPings)
 	}
+
+	// None of the peers answers.
 	pinged := 0
-	for second := 1; second <= 7; second++ { // none of them answers
+	for second := 1; second <= 7; second++ {
 		ask, _ := tunnels.judge(now.Add(time.Duration(second)*time.Second), planned)
 		pinged = len(ask)
 	}

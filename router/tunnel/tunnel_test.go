@@ -16,6 +16,7 @@ func TestKeyOfAnotherHost(t *testing.T) {
 	now := time.Now()
 	tn.observe(now, []peer.Status{{PublicKey: peer.Key{7}}, {PublicKey: peer.Key{8}}})
 	tn.observe(now, []peer.Status{{PublicKey: peer.Key{7}, RxBytes: 9, LastHandshake: now}, {PublicKey: peer.Key{8}}})
+
 	for n := range byte(6) {
 		if _, ok := tn.LastReceive(peer.ID{n}); ok != (n == 2) || ok != tn.HasSession(peer.ID{n}) {
 			t.Errorf("host %d is heard: %v, has a session: %v; host 2 is there", n, ok, tn.HasSession(peer.ID{n}))
@@ -42,6 +43,7 @@ func TestOpenFailsAfterCreatingDevice(t *testing.T) {
 	if made, err := tn.Open(t.Context()); err == nil || !made {
 		t.Errorf("Open: created %v, error %v; want true and an error", made, err)
 	}
+
 	tn = New(Options{Open: func(context.Context) (Device, error) { return nil, errors.New("no such device") }})
 	if made, err := tn.Open(t.Context()); err == nil || made {
 		t.Errorf("no device was made: %v, %v", made, err)
