@@ -36,42 +36,44 @@ type report struct {
 }
 
 // parseIGMP returns the group reports in a message. Source filtering is left to the container's kernel.
-func parseIGMP(b []byte) (rs []report) {
+func parseIGMP(msg []byte) (reports []report) {
 	add := func(group []byte, r report) {
 		r.group = netip.AddrFrom4([4]byte(group))
 		if r.group.IsMulticast() && r.group != allSystems {
-			rs = append(rs, r)
+			reports = append(reports, r)
 		}
 	}
-	if len(b) < 8 || checksum(b) != 0xffff {
+
+	if len(msg) < 8 || checksum(msg) != 0xffff {
 		return nil
 	}
-	switch b[0] {
+	switch msg[0] {
 	case igmpReport1, igmpReport2:
-		add(b[4:8], report{member: true, alone: true})
+		add(msg[4:8], report{member: true, alone: true})
 	case igmpLeave:
-		add(b[4:8], report{})
+		add(msg[4:8], report{})
 	case igmpReport3:
-		records := int(binary.BigEndian.Uint16(b[6:]))
-		for b = b[8:]; records > 0 && len(b) >= 8; records-- {
-			sources := int(binary.BigEndian.Uint16(b[2:]))
-			size := 8 + 4*sources + 4*int(b[1])
-			if size > len(b) {
+		records := int(binary.BigEndian.Uint16(msg[6:]))
+		for msg = msg[8:]; records > 0 && len(msg) >= 8; records-- {
+			sources := int(binary.BigEndian.Uint16(msg[2:]))
+			size := 8 + 4*sources + 4*int(msg[1])
+			if size > len(msg) {
 				break
 			}
-			switch kind := b[0]; {
+
+			switch kind := msg[0]; {
 			case kind == isExclude, kind == toExclude,
 				sources > 0 && (kind == isInclude || kind == toInclude || kind == allowSources):
-				add(b[4:8], report{member: true})
+				add(msg[4:8], report{member: true})
 			case kind == toInclude:
-				add(b[4:8], report{})
+				add(msg[4:8], report{})
 			case kind == blockSources:
-				add(b[4:8], report{blocked: true})
+				add(msg[4:8], report{blocked: true})
 			}
-			b = b[size:]
+			msg = msg[size:]
 		}
 	}
-	return rs
+	return reports
 }
 
 var allSystems = netip.AddrFrom4([4]byte{224, 0, 0, 1})
@@ -86,6 +88,7 @@ func query(within time.Duration) []byte {
 		igmpQuery, byte(within / (100 * time.Millisecond)), 0, 0, 0, 0, 0, 0,
 		robustness, byte(queryInterval / time.Second), 0, 0,
 	}
+
 	copy(b[12:], host.Gateway.AsSlice())
 	copy(b[16:], allSystems.AsSlice())
 	binary.BigEndian.PutUint16(b[10:], ^checksum(b[:24]))

@@ -15,8 +15,10 @@ func TestLeavingASource(t *testing.T) {
 		tb, _ := tableOf(local("a", "10.32.0.1/16"))
 		tb.due(began)
 		tb.applyReports(began, from, joins("239.1.2.3"))
+
 		tb.applyReports(began, from, []report{{group: group, blocked: true}})
 		wants(t, "queried", tb.due(began), []int{1})
+
 		if answers {
 			tb.applyReports(began.Add(maxResponseTime), from, joins("239.1.2.3"))
 		}
@@ -32,6 +34,7 @@ func TestIGMPIsRateLimited(t *testing.T) {
 	for range reportsPerSecond {
 		m.applyReports(began, addr("10.32.0.1"), leaves("239.1.2.3"))
 	}
+
 	for from, groups := range map[string]int{"10.32.0.1": 0, "10.32.0.2": 1} {
 		m.applyReports(began, addr(from), joins("239.1.2.3"))
 		wants(t, "groups of "+from, len(m.table.byAddr[addr(from)].groups), groups)
@@ -47,7 +50,9 @@ func TestOneHostCannotExhaustMulticast(t *testing.T) {
 		_, links := m.receive(began, from, slices.Concat([]byte{version, 16}, raw(t, "4500001c00004000 01110000"+src+"0a20ffff 1b581b5800080000")))
 		return links
 	}
+
 	wants(t, "at first", broadcast(eve, "0a200201"), []int{1})
+
 	for size := maxDatagram; size > 0; size /= 2 {
 		b := make([]byte, size)
 		for range inBurst / maxDatagram {

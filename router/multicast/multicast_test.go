@@ -13,7 +13,8 @@ import (
 
 // Another program on the port must not stop the router, and weft status reports it.
 func TestPortInUseIsReported(t *testing.T) {
-	testenv.NeedRoot(t) // Run opens a packet socket first
+	// Run opens a packet socket first.
+	testenv.NeedRoot(t)
 	c, err := net.ListenUDP("udp6", &net.UDPAddr{})
 	if err != nil {
 		t.Fatal(err)
@@ -21,6 +22,7 @@ func TestPortInUseIsReported(t *testing.T) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
+
 	m := New(Options{Self: here, Port: c.LocalAddr().(*net.UDPAddr).Port, Log: slog.New(slog.DiscardHandler)})
 	if err := m.Run(ctx); err != nil {
 		t.Error(err)

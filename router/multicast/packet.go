@@ -33,6 +33,7 @@ func parsePacket(b []byte) (p packet, ok bool) {
 	if header < minHeader || total < header || total > len(b) {
 		return p, false
 	}
+
 	return packet{
 		raw:      b[:total],
 		body:     b[header:total],
@@ -53,20 +54,23 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 			yield(p.raw)
 			return
 		}
-		at := binary.BigEndian.Uint16(header[6:]) & fragmentOffset
-		for rest := p.body; len(rest) > 0; at += uint16(size / 8) {
+
+		offset := binary.BigEndian.Uint16(header[6:]) & fragmentOffset
+		for rest := p.body; len(rest) > 0; offset += uint16(size / 8) {
 			n := min(size, len(rest))
-			f := slices.Concat(header, rest[:n])
+			fragment := slices.Concat(header, rest[:n])
 			rest = rest[n:]
+
 			flags := binary.BigEndian.Uint16(header[6:]) & moreFragments
 			if len(rest) > 0 {
 				flags = moreFragments
 			}
-			binary.BigEndian.PutUint16(f[2:], uint16(len(f)))
-			binary.BigEndian.PutUint16(f[6:], flags|at)
-			binary.BigEndian.PutUint16(f[10:], 0)
-			binary.BigEndian.PutUint16(f[10:], ^checksum(f[:len(header)]))
-			if !yield(f) {
+			binary.BigEndian.PutUint16(fragment[2:], uint16(len(fragment)))
+			binary.BigEndian.PutUint16(fragment[6:], flags|offset)
+			binary.BigEndian.PutUint16(fragment[10:], 0)
+			binary.BigEndian.PutUint16(fragment[10:], ^checksum(fragment[:len(header)]))
+
+			if !yield(fragment) {
 				return
 			}
 		}
@@ -79,10 +83,12 @@ func (p packet) fillChecksum() {
 	if p.protocol != unix.IPPROTO_UDP || p.fragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[at:]) == 0 {
 		return
 	}
+
 	binary.BigEndian.PutUint16(p.body[at:], 0)
 	pseudo := binary.BigEndian.AppendUint16([]byte{0, p.protocol}, uint16(len(p.body)))
 	sum := ^checksum(p.raw[12:20], pseudo, p.body)
-	if sum == 0 { // zero means no checksum
+	// In UDP, zero means that there is no checksum.
+	if sum == 0 {
 		sum = 0xffff
 	}
 	binary.BigEndian.PutUint16(p.body[at:], sum)
@@ -99,6 +105,7 @@ func checksum(parts ...[]byte) uint16 {
 			sum += uint64(b[0]) << 8
 		}
 	}
+
 	for sum > 0xffff {
 		sum = sum>>16 + sum&0xffff
 	}

@@ -34,7 +34,8 @@ func TestParseIGMP(t *testing.T) {
 	const g = "ef010203"
 	yes, no := report{addr("239.1.2.3"), true, false, false}, report{addr("239.1.2.3"), false, false, false}
 	old := report{addr("239.1.2.3"), true, true, false}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what, message string
 		want          []report
 	}{
@@ -55,14 +56,15 @@ func TestParseIGMP(t *testing.T) {
 		{"the group of all systems", "16000000e0000001", nil},
 		{"cut off", "160000", nil},
 	} {
-		b := raw(t, c.message)
+		b := raw(t, tc.message)
 		if len(b) >= 4 {
 			b = summed(b)
 		}
-		if got := parseIGMP(b); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %v, want %v", c.what, got, c.want)
+		if got := parseIGMP(b); !slices.Equal(got, tc.want) {
+			t.Errorf("%s: %v, want %v", tc.what, got, tc.want)
 		}
 	}
+
 	if got := parseIGMP(raw(t, "16000000"+g)); got != nil {
 		t.Errorf("parseIGMP with a wrong checksum = %v, want nil", got)
 	}
@@ -78,7 +80,7 @@ func TestQuery(t *testing.T) {
 func TestFillChecksum(t *testing.T) {
 	// This is a datagram of odd length from 10.32.0.1 to 239.1.2.3, whose checksum was offloaded to its interface.
 	const whole = "4500001f00004000 0111aaaa 0a200001 ef010203 1b581b58000b 1234 616263"
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		what, packet string
 		same         bool
 	}{
@@ -87,17 +89,18 @@ func TestFillChecksum(t *testing.T) {
 		{"a fragment", strings.Replace(whole, "00004000", "00002000", 1), true},
 		{"another protocol", strings.Replace(whole, "0111", "0167", 1), true},
 	} {
-		b := raw(t, c.packet)
+		b := raw(t, tc.packet)
 		p, ok := parsePacket(b)
 		if !ok {
-			t.Fatalf("%s: parsePacket rejected the packet", c.what)
+			t.Fatalf("%s: parsePacket rejected the packet", tc.what)
 		}
+
 		p.fillChecksum()
-		if same := bytes.Equal(b, raw(t, c.packet)); same != c.same {
-			t.Errorf("%s: unchanged = %v, want %v", c.what, same, c.same)
+		if same := bytes.Equal(b, raw(t, tc.packet)); same != tc.same {
+			t.Errorf("%s: unchanged = %v, want %v", tc.what, same, tc.same)
 		}
-		if !c.same && checksum(b[12:20], []byte{0, 17, 0, 11}, p.body) != 0xffff {
-			t.Errorf("%s: fillChecksum wrote an invalid UDP checksum", c.what)
+		if !tc.same && checksum(b[12:20], []byte{0, 17, 0, 11}, p.body) != 0xffff {
+			t.Errorf("%s: fillChecksum wrote an invalid UDP checksum", tc.what)
 		}
 	}
 }
@@ -126,11 +129,13 @@ func TestFragments(t *testing.T) {
 	if !ok {
 		t.Fatal("parsePacket rejected the packet")
 	}
+
 	for mtu, want := range map[int]int{1420: 3, 1020: 3, 1019: 4, 3020: 1} {
 		if body, n := join(p, mtu); n != want || !bytes.Equal(body, p.body) {
 			t.Errorf("%d pieces of at most %d bytes, want %d", n, mtu, want)
 		}
 	}
+
 	// A fragment from a host with a larger MTU is fragmented again.
 	for f := range p.fragments(2020) {
 		q, _ := parsePacket(f)
@@ -152,7 +157,8 @@ func TestFilter(t *testing.T) {
 		many[i] = netip.AddrFrom4([4]byte{239, 9, byte(i >> 8), byte(i)})
 	}
 	one := []netip.Addr{addr("239.1.2.3")}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what     string
 		groups   []netip.Addr
 		kind     uint32
@@ -173,27 +179,30 @@ func TestFilter(t *testing.T) {
 		{"all systems", []netip.Addr{payload.Broadcast}, multicast, ip, 17, "224.0.0.1", true},
 		{"ARP", []netip.Addr{payload.Broadcast}, broadcast, arp, 0, "10.47.255.255", false},
 	} {
-		code := filterFor(c.groups)
+		code := filterFor(tc.groups)
 		if _, err := bpf.Assemble(code); err != nil {
 			t.Fatal(err)
 		}
-		for i, instruction := range code { // replace the values that only the kernel knows
+
+		// The values that only the kernel knows are replaced by constants.
+		for i, instruction := range code {
 			switch instruction {
 			case bpf.LoadExtension{Num: bpf.ExtType}:
-				code[i] = bpf.LoadConstant{Dst: bpf.RegA, Val: c.kind}
+				code[i] = bpf.LoadConstant{Dst: bpf.RegA, Val: tc.kind}
 			case bpf.LoadExtension{Num: bpf.ExtProto}:
-				code[i] = bpf.LoadConstant{Dst: bpf.RegA, Val: c.ether}
+				code[i] = bpf.LoadConstant{Dst: bpf.RegA, Val: tc.ether}
 			}
 		}
 		vm, err := bpf.NewVM(code)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b := make([]byte, 28)
-		b[9] = c.protocol
-		copy(b[16:], addr(c.to).AsSlice())
-		if n, err := vm.Run(b); err != nil || (n > 0) != c.want {
-			t.Errorf("%s: the filter passes %d bytes, %v; want accepted = %v", c.what, n, err, c.want)
+		b[9] = tc.protocol
+		copy(b[16:], addr(tc.to).AsSlice())
+		if n, err := vm.Run(b); err != nil || (n > 0) != tc.want {
+			t.Errorf("%s: the filter passes %d bytes, %v; want accepted = %v", tc.what, n, err, tc.want)
 		}
 	}
 }
@@ -203,6 +212,7 @@ func FuzzPacket(f *testing.F) {
 	f.Add(query(maxResponseTime))
 	f.Add(append(raw(f, "4600002800000000010200000a200001e000001694040000"), summed(raw(f, "220000000000000104000000ef010203"))...))
 	f.Add(raw(f, "4500001f000040000111aaaa0a200001ef0102031b581b58000b1234616263"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p, ok := parsePacket(b)
 		if !ok {

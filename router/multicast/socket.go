@@ -34,14 +34,17 @@ const socketBuffer = 4 << 20
 func openPorts() (*ports, error) {
 	// Without a protocol it receives nothing before it is bound.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-	if errors.Is(err, unix.EAFNOSUPPORT) { // by RestrictAddressFamilies
+	// This error comes from systemd's RestrictAddressFamilies.
+	if errors.Is(err, unix.EAFNOSUPPORT) {
 		err = fmt.Errorf("%w: systemd may still have the unit of an earlier release: "+
 			"systemctl daemon-reload && systemctl restart weft", err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open a socket for multicast: %w", err)
 	}
-	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer) // best effort
+
+	// The larger buffer is best effort.
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer)
 	s := &ports{file: os.NewFile(uintptr(fd), "multicast")}
 	if s.raw, err = s.file.SyscallConn(); err != nil {
 		return nil, errors.Join(err, s.file.Close())
@@ -85,7 +88,8 @@ func (s *ports) ioctl(link string, what uint) (answer int, ok bool) {
 func (s *ports) listen(groups []netip.Addr) error {
 	if s.bound == 0 || !slices.Equal(groups, s.groups) {
 		err := s.filter(groups)
-		if errors.Is(err, unix.ENOMEM) { // net.core.optmem_max is smaller than usual
+		// A long filter does not fit if net.core.optmem_max is smaller than usual.
+		if errors.Is(err, unix.ENOMEM) {
 			err = s.filter([]netip.Addr{payload.EveryGroup, payload.Broadcast})
 		}
 		if err != nil {
@@ -93,9 +97,11 @@ func (s *ports) listen(groups []netip.Addr) error {
 		}
 		s.groups = groups
 	}
+
 	if mtu, ok := s.ioctl(host.Bridge, unix.SIOCGIFMTU); ok {
 		s.mtu.Store(int32(mtu))
 	}
+
 	index, ok := s.index(host.Bridge)
 	if !ok || index == s.bound {
 		return nil
@@ -120,19 +126,21 @@ func (s *ports) read(b []byte) (n int, err error) {
 }
 
 // write sends a packet to the container behind an interface.
-func (s *ports) write(index int, p packet) error {
+func (s *ports) write(index int, pkt packet) error {
 	to := &unix.SockaddrLinklayer{
 		Protocol: ipv4,
 		Ifindex:  index,
 		Halen:    6,
 		Addr:     [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff},
 	}
-	if p.dst.IsMulticast() { // RFC 1112, section 6.4
-		g := p.dst.As4()
+	// A group maps to a MAC address as in RFC 1112, section 6.4.
+	if pkt.dst.IsMulticast() {
+		g := pkt.dst.As4()
 		to.Addr = [8]byte{0x01, 0x00, 0x5e, g[1] & 0x7f, g[2], g[3]}
 	}
+
 	return s.control(func(fd int) error {
-		for f := range p.fragments(int(s.mtu.Load())) {
+		for f := range pkt.fragments(int(s.mtu.Load())) {
 			if err := unix.Sendto(fd, f, unix.MSG_DONTWAIT, to); err != nil {
 				return err
 			}
@@ -174,6 +182,7 @@ func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 		code = append(code, bpf.JumpIf{Cond: test, Val: value, SkipFalse: 1}, bpf.RetConstant{Val: length})
 	}
 	const drop, pass = 0, 1 << 18
+
 	code = append(code, bpf.LoadExtension{Num: bpf.ExtType})
 	verdict(bpf.JumpEqual, unicast, drop)
 	code = append(code, bpf.LoadExtension{Num: bpf.ExtProto})
@@ -182,8 +191,12 @@ func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 		code = append(code, bpf.LoadExtension{Num: bpf.ExtType})
 		verdict(bpf.JumpEqual, broadcast, pass)
 	}
+
+	// Offset 9 of the IPv4 header is the protocol.
 	code = append(code, bpf.LoadAbsolute{Off: 9, Size: 1})
 	verdict(bpf.JumpEqual, unix.IPPROTO_IGMP, pass)
+
+	// Offset 16 is the destination address.
 	code = append(code, bpf.LoadAbsolute{Off: 16, Size: 4})
 	if slices.Contains(groups, payload.Broadcast) {
 		verdict(bpf.JumpEqual, binary.BigEndian.Uint32(allSystems.AsSlice()), pass)

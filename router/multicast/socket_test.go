@@ -15,34 +15,40 @@ func TestSmallSocketFilterLimit(t *testing.T) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		runtime.LockOSThread() // never unlocked: the thread ends with its network namespace
+		// The thread is never unlocked, so that it exits together with its network namespace.
+		runtime.LockOSThread()
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			t.Log("not run:", err)
 			return
 		}
+
 		for room, whole := range map[string]bool{"20480": true, "4096": false} {
+			// Before Linux 6.8, all namespaces share the setting.
 			if err := os.WriteFile("/proc/sys/net/core/optmem_max", []byte(room), 0); err != nil {
-				t.Log("not run:", err) // before Linux 6.8, all namespaces share the setting
+				t.Log("not run:", err)
 				return
 			}
-			s, err := openPorts()
+			socket, err := openPorts()
 			if err != nil {
 				t.Error(err)
 				return
 			}
-			for first := range byte(2) { // the second filter briefly coexists with the first
+
+			// The second filter briefly coexists with the first.
+			for first := range byte(2) {
 				groups := make([]netip.Addr, maxFilter)
 				for i := range groups {
 					groups[i] = netip.AddrFrom4([4]byte{239, first, 0, byte(i)})
 				}
-				if err := s.filter(groups); (err == nil) != whole {
+				if err := socket.filter(groups); (err == nil) != whole {
 					t.Errorf("a filter for %d groups in %s bytes: %v", maxFilter, room, err)
 				}
-				if err := s.listen(groups); err != nil {
+				if err := socket.listen(groups); err != nil {
 					t.Errorf("listen with a filter limit of %s bytes failed: %v", room, err)
 				}
 			}
-			if err := s.file.Close(); err != nil {
+
+			if err := socket.file.Close(); err != nil {
 				t.Error(err)
 			}
 		}

@@ -86,12 +86,14 @@ func newTable() *table {
 func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)) {
 	was := t.containers
 	t.containers, t.byAddr = map[string]*container{}, map[netip.Addr]*container{}
-	for _, l := range local {
-		i, ok := index(l.Veth)
+	for _, workload := range local {
+		i, ok := index(workload.Veth)
+		// The next reconciliation creates an interface that is missing.
 		if !ok {
-			continue // the next reconciliation creates its interface
+			continue
 		}
-		c := was[l.Veth]
+
+		c := was[workload.Veth]
 		if c == nil || c.index != i {
 			c = &container{
 				index:   i,
@@ -100,9 +102,10 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 				reports: rate.NewLimiter(reportsPerSecond, reportsPerSecond),
 			}
 		}
-		c.Local = l
-		t.containers[l.Veth] = c
-		for _, a := range l.Addrs {
+
+		c.Local = workload
+		t.containers[workload.Veth] = c
+		for _, a := range workload.Addrs {
 			t.byAddr[a.Addr()] = c
 		}
 	}
@@ -133,27 +136,30 @@ func (t *table) mayReport(now time.Time, from netip.Addr, n int) bool {
 }
 
 // applyReports applies a container's reports, and reports whether it has joined or left a group.
-func (t *table) applyReports(now time.Time, from netip.Addr, rs []report) (news bool) {
+func (t *table) applyReports(now time.Time, from netip.Addr, reports []report) (news bool) {
 	c := t.byAddr[from]
 	if c == nil {
 		return false
 	}
-	for _, r := range rs {
-		last, was := c.groups[r.group]
+
+	for _, rep := range reports {
+		last, was := c.groups[rep.group]
 		switch {
-		case r.blocked:
+		case rep.blocked:
+			// The last report is backdated, so that the membership expires after blockTimeout.
 			if soon := now.Add(blockTimeout - membershipTimeout); was && last.After(soon) {
-				c.groups[r.group], c.nextQuery = soon, now
+				c.groups[rep.group], c.nextQuery = soon, now
 			}
-		case !r.member:
-			delete(c.groups, r.group)
+		case !rep.member:
+			delete(c.groups, rep.group)
 		case was || len(c.groups) < maxGroups:
-			c.groups[r.group] = now
+			c.groups[rep.group] = now
 		}
-		_, is := c.groups[r.group]
+
+		_, is := c.groups[rep.group]
 		news = news || was != is
-		if r.alone {
-			t.assumeMembers(now, c.subnetOf(from), r.group)
+		if rep.alone {
+			t.assumeMembers(now, c.subnetOf(from), rep.group)
 		}
 	}
 	return news
@@ -199,6 +205,7 @@ func (t *table) updateAnnounced(now time.Time) (news bool) {
 		news = news || announced.expired(now)
 		return announced.expired(now)
 	})
+
 	for _, c := range t.containers {
 		if c.UnicastOnly {
 			continue
@@ -219,21 +226,22 @@ func (t *table) updateAnnounced(now time.Time) (news bool) {
 // want marks a group as wanted. Beyond maxAnnounced it requests all groups instead, until there is room
 // again.
 func (t *table) want(now time.Time, subnet netip.Prefix, group netip.Addr) (news bool) {
-	m := payload.Membership{Subnet: subnet, Group: group}
-	if _, named := t.announced[m]; !named && group != payload.Broadcast {
+	membership := payload.Membership{Subnet: subnet, Group: group}
+	if _, named := t.announced[membership]; !named && group != payload.Broadcast {
 		all := payload.Membership{Subnet: subnet, Group: payload.EveryGroup}
 		if len(t.announced) >= maxAnnounced {
-			m = all
+			membership = all
 		} else if _, ok := t.announced[all]; ok {
 			return false
 		}
 	}
-	announced, was := t.announced[m]
+
+	announced, was := t.announced[membership]
 	if !was {
 		announced.since = now
 	}
 	announced.wanted = now
-	t.announced[m] = announced
+	t.announced[membership] = announced
 	return !was
 }
 
@@ -249,6 +257,7 @@ func (t *table) members(self peer.ID) map[payload.Membership][]peer.ID {
 			all[m] = append(all[m], h.id)
 		}
 	}
+
 	for _, ids := range all {
 		slices.SortFunc(ids, peer.ID.Compare)
 	}
@@ -262,36 +271,40 @@ func (t *table) wanted() []netip.Addr {
 
 // targets returns the hosts to forward a local container's packet to, and the sender's subnet. may is false
 // if the container has exceeded its rate limit.
-func (t *table) targets(now time.Time, p packet) (ids []peer.ID, subnet netip.Prefix, may bool) {
-	c := t.byAddr[p.src]
+func (t *table) targets(now time.Time, pkt packet) (ids []peer.ID, subnet netip.Prefix, may bool) {
+	c := t.byAddr[pkt.src]
 	if c == nil {
 		return nil, subnet, true
 	}
-	subnet = c.subnetOf(p.src)
+
+	subnet = c.subnetOf(pkt.src)
 	candidates := t.hosts[payload.Broadcast]
-	if p.dst.IsMulticast() && p.dst != allSystems {
-		candidates = slices.Concat(t.hosts[p.dst], t.hosts[payload.EveryGroup])
-	} else if !isBroadcast(p, subnet) {
+	if pkt.dst.IsMulticast() && pkt.dst != allSystems {
+		candidates = slices.Concat(t.hosts[pkt.dst], t.hosts[payload.EveryGroup])
+	} else if !isBroadcast(pkt, subnet) {
 		return nil, subnet, true
 	}
-	for _, h := range candidates { // a host without an allowed address in the subnet may use it for another network
+
+	// A host without an allowed address in the subnet may use that subnet for another network.
+	for _, h := range candidates {
 		if h.subnet == subnet && slices.ContainsFunc(t.peers[h.id], subnet.Overlaps) && !slices.Contains(ids, h.id) {
 			ids = append(ids, h.id)
 		}
 	}
-	return ids, subnet, c.limit.AllowN(now, len(ids)*(len(p.raw)+overhead))
+	return ids, subnet, c.limit.AllowN(now, len(ids)*(len(pkt.raw)+overhead))
 }
 
 // receivers returns the interfaces that receive another host's packet from subnet. Containers in a wider,
 // enclosing subnet do not. ok is false if that host may not use the source address.
-func (t *table) receivers(from peer.ID, subnet netip.Prefix, p packet) (links []int, ok bool) {
-	if !slices.ContainsFunc(t.peers[from], func(a netip.Prefix) bool { return a.Contains(p.src) }) {
+func (t *table) receivers(from peer.ID, subnet netip.Prefix, pkt packet) (links []int, ok bool) {
+	if !slices.ContainsFunc(t.peers[from], func(a netip.Prefix) bool { return a.Contains(pkt.src) }) {
 		return nil, false
 	}
+
 	for _, c := range t.containers {
-		_, member := c.groups[p.dst]
+		_, member := c.groups[pkt.dst]
 		if !c.UnicastOnly && slices.ContainsFunc(c.Addrs, func(a netip.Prefix) bool {
-			return a.Masked() == subnet && (member || isBroadcast(p, subnet))
+			return a.Masked() == subnet && (member || isBroadcast(pkt, subnet))
 		}) {
 			links = append(links, c.index)
 		}
@@ -301,13 +314,14 @@ func (t *table) receivers(from peer.ID, subnet netip.Prefix, p packet) (links []
 
 // isBroadcast reports whether a packet is addressed to the whole subnet. That includes 224.0.0.1, which every
 // container joins without a report.
-func isBroadcast(p packet, in netip.Prefix) bool {
-	if p.dst == payload.Broadcast || p.dst == allSystems {
+func isBroadcast(pkt packet, in netip.Prefix) bool {
+	if pkt.dst == payload.Broadcast || pkt.dst == allSystems {
 		return true
 	}
+
 	last := in.Masked().Addr().As4()
 	for bit := in.Bits(); bit < 32; bit++ {
 		last[bit/8] |= 0x80 >> (bit % 8)
 	}
-	return in.Bits() < 31 && p.dst == netip.AddrFrom4(last) && in.Masked().Contains(p.src)
+	return in.Bits() < 31 && pkt.dst == netip.AddrFrom4(last) && in.Masked().Contains(pkt.src)
 }

@@ -34,7 +34,8 @@ type interfaces map[string]int
 func (is interfaces) index(link string) (int, bool) { i, ok := is[link]; return i, ok }
 
 func tableOf(ls ...host.Local) (*table, interfaces) {
-	t, is := newTable(), interfaces{}
+	t := newTable()
+	is := interfaces{}
 	for i, l := range ls {
 		is[l.Veth] = i + 1
 	}
@@ -69,6 +70,7 @@ func TestGroupsAreAnnounced(t *testing.T) {
 	now := began
 	wants(t, "containers are news", tb.updateAnnounced(now), true)
 	wants(t, "without a group", tb.says(), []string{"10.32.0.0/16 255.255.255.255", "10.33.0.0/24 255.255.255.255"})
+
 	wants(t, "b joins", tb.applyReports(now, addr("10.33.0.2"), joins("239.1.2.3")), true)
 	wants(t, "b joins again", tb.applyReports(now, addr("10.32.0.2"), joins("239.1.2.3")), false)
 	wants(t, "a stranger joins", tb.applyReports(now, addr("10.32.0.3"), joins("239.1.2.3")), false)
@@ -113,6 +115,7 @@ func TestMembershipsExpire(t *testing.T) {
 	groups := func(veth string) int { return len(tb.containers[veth].groups) }
 	tb.applyReports(began, addr("10.32.0.1"), joins("239.1.2.3"))
 	tb.applyReports(began, addr("10.32.0.2"), joins("239.1.2.3"))
+
 	wants(t, "both are asked", len(tb.due(began)), 2)
 	wants(t, "not at once again", len(tb.due(began.Add(queryInterval-1))), 0)
 	wants(t, "but later", len(tb.due(began.Add(queryInterval))), 2)
@@ -129,10 +132,12 @@ func TestMembershipsExpire(t *testing.T) {
 
 	tb.setLocal([]host.Local{a, b}, is.index)
 	wants(t, "a after another pass", groups("a"), 1)
+
 	is["a"] = 9
 	tb.setLocal([]host.Local{a, b}, is.index)
 	wants(t, "a after a restart", groups("a"), 0)
 	wants(t, "a is asked at once", tb.due(half), []int{9})
+
 	delete(is, "a")
 	tb.setLocal([]host.Local{a}, is.index)
 	wants(t, "containers without an interface", len(tb.containers), 0)
@@ -145,11 +150,13 @@ func TestGroupsPerContainerAreLimited(t *testing.T) {
 	for i := range 3000 {
 		tb.applyReports(began, addr("10.32.0.1"), joins(netip.AddrFrom4([4]byte{239, 1, byte(i >> 8), byte(i)}).String()))
 		tb.updateAnnounced(began)
-		if i >= maxGroups { // it changes them as fast as it can
+		// The container changes its groups as fast as it can.
+		if i >= maxGroups {
 			g := netip.AddrFrom4([4]byte{239, 1, byte((i - maxGroups) >> 8), byte(i - maxGroups)})
 			tb.applyReports(began, addr("10.32.0.1"), leaves(g.String()))
 		}
 	}
+
 	if n := len(tb.containers["a"].groups); n > maxGroups {
 		t.Errorf("%d groups of one container", n)
 	}
@@ -162,16 +169,19 @@ func TestGroupsPerContainerAreLimited(t *testing.T) {
 func TestGroupChurnWritesFewEntries(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"))
 	const seconds = 2 * 3600
-	entries, was := 0, map[payload.Membership]announcement{}
+	entries := 0
+	was := map[payload.Membership]announcement{}
+
 	for i := range seconds {
 		now := began.Add(time.Duration(i) * time.Second)
-		g := netip.AddrFrom4([4]byte{239, 1, byte(i >> 8), byte(i)})
-		tb.applyReports(now, addr("10.32.0.1"), joins(g.String()))
+		group := netip.AddrFrom4([4]byte{239, 1, byte(i >> 8), byte(i)})
+		tb.applyReports(now, addr("10.32.0.1"), joins(group.String()))
 		tb.updateAnnounced(now)
-		_, named := tb.announced[member("10.32.0.0/16", g.String())]
+		_, named := tb.announced[member("10.32.0.0/16", group.String())]
 		if _, all := tb.announced[member("10.32.0.0/16", "224.0.0.0")]; !named && !all {
 			t.Fatalf("nobody is told of group %d", i)
 		}
+
 		for m := range tb.announced {
 			if _, ok := was[m]; !ok {
 				entries++
@@ -183,8 +193,9 @@ func TestGroupChurnWritesFewEntries(t *testing.T) {
 			}
 		}
 		was = maps.Clone(tb.announced)
-		tb.applyReports(now, addr("10.32.0.1"), leaves(g.String()))
+		tb.applyReports(now, addr("10.32.0.1"), leaves(group.String()))
 	}
+
 	if entries > seconds/4 {
 		t.Errorf("%d log entries in %d seconds", entries, seconds)
 	}
@@ -201,7 +212,8 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 		eve:  {member("10.33.0.0/24", "239.1.1.1"), member("10.33.0.0/24", "224.0.0.0")},
 		{9}:  {member("10.32.0.0/16", "239.1.1.1")}, // there is no tunnel to this host
 	})
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		from, to string
 		want     []peer.ID
 	}{
@@ -217,12 +229,13 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 		{"10.32.0.1", "10.32.0.2", nil},
 		{"10.32.0.9", "239.1.1.1", nil}, // the source is not a container
 	} {
-		got, _, _ := tb.targets(began, packet{src: addr(c.from), dst: addr(c.to)})
+		got, _, _ := tb.targets(began, packet{src: addr(tc.from), dst: addr(tc.to)})
 		slices.SortFunc(got, peer.ID.Compare)
-		if !slices.Equal(got, c.want) {
-			t.Errorf("from %s to %s: %v, want %v", c.from, c.to, got, c.want)
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("from %s to %s: %v, want %v", tc.from, tc.to, got, tc.want)
 		}
 	}
+
 	wants(t, "what is read from the bridge", tb.wanted(), "[224.0.0.0 239.1.1.1 255.255.255.255]")
 	wants(t, "members of a group", tb.members(here)[member("10.32.0.0/16", "239.1.1.1")], []peer.ID{here, bob, {8}, {9}})
 	wants(t, "hosts that get broadcast", tb.members(here)[member("10.32.0.0/16", "255.255.255.255")], []peer.ID{bob})
@@ -248,9 +261,11 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 			ids, _, _ := sender.targets(now, packet)
 			return len(ids)
 		}
+
 		wants(t, what+": before the join", sent(began), 0)
 		far.applyReports(began, addr("10.32.4.1"), joins("239.1.1.1"))
 		wants(t, what+": after the join", sent(began), 1)
+
 		end(far, began)
 		for now := began; now.Sub(began) < membershipTimeout+minAnnounceTime+withdrawDelay; now = now.Add(time.Second) {
 			far.updateAnnounced(now)
@@ -266,7 +281,9 @@ func TestFloodIsLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"))
 	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
-		bob: {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/16", "239.1.1.2")}, eve: {member("10.32.0.0/16", "239.1.1.1")}})
+		bob: {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/16", "239.1.1.2")},
+		eve: {member("10.32.0.0/16", "239.1.1.1")},
+	})
 	sends := func(from, to string, n int) (passed int) {
 		p := packet{src: addr(from), dst: addr(to), raw: make([]byte, 1<<14-overhead)}
 		for range n {
@@ -276,6 +293,7 @@ func TestFloodIsLimited(t *testing.T) {
 		}
 		return passed
 	}
+
 	wants(t, "a floods two hosts", sends("10.32.0.1", "239.1.1.1", 5000), outPerSecond>>14)
 	wants(t, "b is heard", sends("10.32.0.2", "239.1.1.2", 100), 100)
 	wants(t, "a for a group that nobody wants", sends("10.32.0.1", "239.9.9.9", 100), 0)
@@ -287,7 +305,8 @@ func TestOnlyMembersReceive(t *testing.T) {
 	for _, from := range []string{"10.32.0.1", "10.33.0.1", "10.32.0.3", "10.32.0.4"} {
 		tb.applyReports(began, addr(from), joins("239.1.1.1"))
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		by       peer.ID
 		from, to string
 		want     []int
@@ -306,13 +325,13 @@ func TestOnlyMembersReceive(t *testing.T) {
 		{eve, "10.32.4.1", "239.1.1.1", nil, false},
 	} {
 		bits := 16
-		if c.from == "10.33.0.7" {
+		if tc.from == "10.33.0.7" {
 			bits = 24
 		}
-		got, may := tb.receivers(c.by, netip.PrefixFrom(addr(c.from), bits).Masked(), packet{src: addr(c.from), dst: addr(c.to)})
+		got, may := tb.receivers(tc.by, netip.PrefixFrom(addr(tc.from), bits).Masked(), packet{src: addr(tc.from), dst: addr(tc.to)})
 		slices.Sort(got)
-		if !slices.Equal(got, c.want) || may != c.may {
-			t.Errorf("from %s to %s: %v %v, want %v %v", c.from, c.to, got, may, c.want, c.may)
+		if !slices.Equal(got, tc.want) || may != tc.may {
+			t.Errorf("from %s to %s: %v %v, want %v %v", tc.from, tc.to, got, may, tc.want, tc.may)
 		}
 	}
 }
