@@ -54,60 +54,65 @@ func (c *Cache) end(used map[string]Source) {
 // Fold reads the effective entries of every oplog. The result depends only on st; cache only saves time.
 // Entries of newer versions are skipped, and invalid ones are counted in Bad.
 func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
-	f := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
+	folded := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
 	known := cache.begin()
 	used := make(map[string]Source, len(known))
-	f.Facts, f.Source = slices.Grow(f.Facts, len(known)), slices.Grow(f.Source, len(known))
+	folded.Facts, folded.Source = slices.Grow(folded.Facts, len(known)), slices.Grow(folded.Source, len(known))
+
 	for _, author := range slices.SortedFunc(maps.Keys(st.Logs), peer.ID.Compare) {
 		claims := map[netip.Prefix]bool{}
-		for _, e := range st.Logs[author] {
-			switch e.Kind {
+		for _, entry := range st.Logs[author] {
+			switch entry.Kind {
 			case mesh.KindGrant:
-				raw := string(e.Raw())
-				s, ok := known[raw]
+				raw := string(entry.Raw())
+				source, ok := known[raw]
 				if !ok {
 					var err error
-					if s, err = ParseFact(author, e, id); err != nil {
+					if source, err = ParseFact(author, entry, id); err != nil {
 						if !errors.Is(err, ErrNewer) {
-							f.Bad++
+							folded.Bad++
 						}
 						continue
 					}
 				}
-				used[raw] = s
-				g := s.Fact.Grant
+				used[raw] = source
+
+				g := source.Fact.Grant
+				// Only the bootstrap host's seed is valid.
 				if g.Version == 1 && (g.To != ipam.Owner(st.Founding.Founder) || g.Prefix != st.Founding.Range) {
-					f.Bad++ // a seed that is not the bootstrap host's
+					folded.Bad++
 					continue
 				}
-				f.Facts, f.Source = append(f.Facts, s.Fact), append(f.Source, s)
+				folded.Facts, folded.Source = append(folded.Facts, source.Fact), append(folded.Source, source)
 			case mesh.KindClaim:
-				o, p, err := ParseClaim(e.Payload)
+				op, p, err := ParseClaim(entry.Payload)
 				switch {
 				case err == ErrNewer:
 				case err != nil:
-					f.Bad++
-				case o == Set:
+					folded.Bad++
+				case op == Set:
 					claims[p] = true
 				default:
 					delete(claims, p)
 				}
 			case mesh.KindDepart:
-				f.Gone[author] = true
+				folded.Gone[author] = true
 			}
 		}
-		if f.Gone[author] {
+
+		if folded.Gone[author] {
 			continue
 		}
 		for _, p := range slices.SortedFunc(maps.Keys(claims), netip.Prefix.Compare) {
-			f.Claims = append(f.Claims, Claim{Addr: p, Host: author})
+			folded.Claims = append(folded.Claims, Claim{Addr: p, Host: author})
 		}
 		if author == st.Self {
-			f.OwnIPs = claims
+			folded.OwnIPs = claims
 		}
 	}
+
 	cache.end(used)
-	return f
+	return folded
 }
 
 // FoldsAlike reports whether Fold is certain to return the same for both states. It is much cheaper.
@@ -116,7 +121,9 @@ func FoldsAlike(a, b *mesh.State) bool {
 		if len(x) > len(y) {
 			return false
 		}
-		shared := len(x) > 0 && &x[0] == &y[0] // an oplog grows in place, and its entries never change
+
+		// An oplog grows in place, and its entries never change.
+		shared := len(x) > 0 && &x[0] == &y[0]
 		for i := 0; i < len(x) && !shared; i++ {
 			if (folds(x[i]) || folds(y[i])) && !bytes.Equal(x[i].Raw(), y[i].Raw()) {
 				return false
@@ -133,12 +140,12 @@ func folds(e mesh.Entry) bool {
 
 // OwnClaims returns the addresses that this host's oplog claims.
 func OwnClaims(st *mesh.State) map[netip.Prefix]bool {
-	var es []mesh.Entry
+	var entries []mesh.Entry
 	for _, e := range st.Logs[st.Self] {
 		if e.Kind == mesh.KindClaim {
-			es = append(es, e)
+			entries = append(entries, e)
 		}
 	}
-	own := &mesh.State{Self: st.Self, Logs: map[peer.ID][]mesh.Entry{st.Self: es}}
+	own := &mesh.State{Self: st.Self, Logs: map[peer.ID][]mesh.Entry{st.Self: entries}}
 	return Fold(own, secret.MeshID{}, new(Cache)).OwnIPs
 }

@@ -16,6 +16,7 @@ func TestFoldsAlike(t *testing.T) {
 		return st
 	}
 	before := state(mesh.KindEpochHeader, mesh.KindGrant)
+
 	for kind, want := range map[mesh.Kind]bool{mesh.KindName: true, mesh.KindHost: true, mesh.KindGrant: false, mesh.KindClaim: false, mesh.KindDepart: false} {
 		if got := FoldsAlike(before, state(mesh.KindEpochHeader, mesh.KindGrant, kind)); got != want {
 			t.Errorf("after an entry of kind %d: %v", kind, got)

@@ -37,20 +37,21 @@ func (h Holder) Compare(o Holder) int {
 func (h Holder) valid() bool { return h.Addr.Is4() && len(h.Pod) <= MaxPodUID }
 
 // EncodeHolder returns the payload that sets or deletes a holder.
-func EncodeHolder(o Op, h Holder) ([]byte, error) {
+func EncodeHolder(op Op, h Holder) ([]byte, error) {
 	if !h.valid() {
 		return nil, fmt.Errorf("encode the holder of %v: %w", h.Addr, ErrMalformed)
 	}
-	b := append(appendAddr([]byte{version, byte(o)}, h.Addr), h.ID[:]...)
+	b := append(appendAddr([]byte{version, byte(op)}, h.Addr), h.ID[:]...)
 	return append(append(b, byte(len(h.Pod))), h.Pod...), nil
 }
 
 // ParseHolder parses the payload of a holder.
 func ParseHolder(b []byte) (Op, Holder, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, Holder{}, err
 	}
+
 	var h Holder
 	if h.Addr, b, err = cutAddr(b); err != nil || len(b) < len(h.ID) {
 		return 0, Holder{}, ErrMalformed
@@ -58,5 +59,5 @@ func ParseHolder(b []byte) (Op, Holder, error) {
 	if h.Pod, b, err = cutString(b[copy(h.ID[:], b):]); err != nil || len(b) > 0 || !h.valid() {
 		return 0, Holder{}, ErrMalformed
 	}
-	return o, h, nil
+	return op, h, nil
 }

@@ -21,6 +21,7 @@ func FuzzHolder(f *testing.F) {
 			f.Add(bytes.Join([][]byte{b[:i], b[i+1:]}, []byte{0xff}))
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if o, h, err := ParseHolder(b); err == nil {
 			if again, err := EncodeHolder(o, h); err != nil || !bytes.Equal(again, b) {

@@ -31,19 +31,20 @@ func (d DualStack) valid() bool {
 }
 
 // EncodeDualStack returns the payload that sets or deletes a value.
-func EncodeDualStack(o Op, d DualStack) ([]byte, error) {
+func EncodeDualStack(op Op, d DualStack) ([]byte, error) {
 	if !d.valid() {
 		return nil, fmt.Errorf("encode the dual-stack subnet %v: %w", d.Prefix, ErrMalformed)
 	}
-	return append([]byte{version, byte(o), d.flags()}, EncodePrefix(d.Prefix)...), nil
+	return append([]byte{version, byte(op), d.flags()}, EncodePrefix(d.Prefix)...), nil
 }
 
 // ParseDualStack parses the payload of a value.
 func ParseDualStack(b []byte) (Op, DualStack, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, DualStack{}, err
 	}
+
 	if len(b) == 0 || b[0] > 1 {
 		return 0, DualStack{}, ErrMalformed
 	}
@@ -51,9 +52,10 @@ func ParseDualStack(b []byte) (Op, DualStack, error) {
 	if err != nil || len(rest) != 1 {
 		return 0, DualStack{}, ErrMalformed
 	}
+
 	d := DualStack{netip.PrefixFrom(addr, int(rest[0])), b[0] == 1}
 	if !d.valid() {
 		return 0, DualStack{}, ErrMalformed
 	}
-	return o, d, nil
+	return op, d, nil
 }

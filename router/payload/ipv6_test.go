@@ -20,6 +20,7 @@ func FuzzDualStack(f *testing.F) {
 			f.Add(bytes.Join([][]byte{b[:i], b[i+1:]}, []byte{0xff}))
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if o, d, err := ParseDualStack(b); err == nil {
 			if again, err := EncodeDualStack(o, d); err != nil || !bytes.Equal(again, b) {

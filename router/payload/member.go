@@ -30,6 +30,7 @@ func (k NameKey) Membership() (m Membership, err error) {
 	if err == nil {
 		m.Group, err = netip.ParseAddr(group)
 	}
+
 	isGroup := m.Group.Is4() && (m.Group.IsMulticast() || m.Group == Broadcast)
 	if err != nil || m.Name().Data != k.Data || m.Subnet != m.Subnet.Masked() || !isGroup {
 		return Membership{}, ErrMalformed

@@ -28,11 +28,12 @@ func (n Network) Valid() bool {
 }
 
 // EncodeNetwork returns the payload that sets or deletes a network.
-func EncodeNetwork(o Op, n Network) ([]byte, error) {
+func EncodeNetwork(op Op, n Network) ([]byte, error) {
 	if !n.Valid() {
 		return nil, fmt.Errorf("encode network %.64q with subnet %v: %w", n.Name, n.Subnet, ErrMalformed)
 	}
-	b := []byte{version, byte(o), 0}
+
+	b := []byte{version, byte(op), 0}
 	if n.Assigned {
 		b[2] = 1
 	}
@@ -42,21 +43,24 @@ func EncodeNetwork(o Op, n Network) ([]byte, error) {
 
 // ParseNetwork parses the payload of a network.
 func ParseNetwork(b []byte) (Op, Network, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, Network{}, err
 	}
+
 	if len(b) == 0 || b[0] > 1 {
 		return 0, Network{}, ErrMalformed
 	}
 	n := Network{Assigned: b[0] == 1}
+
 	addr, b, err := cutAddr(b[1:])
 	if err != nil || len(b) == 0 {
 		return 0, Network{}, ErrMalformed
 	}
 	n.Subnet = netip.PrefixFrom(addr, int(b[0]))
+
 	if n.Name, b, err = cutString(b[1:]); err != nil || len(b) > 0 || !n.Valid() {
 		return 0, Network{}, ErrMalformed
 	}
-	return o, n, nil
+	return op, n, nil
 }

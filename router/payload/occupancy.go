@@ -32,6 +32,7 @@ func ParseOccupancy(b []byte) (Occupancy, error) {
 	if len(b) == 5 {
 		return Occupancy{Owned: owned}, nil
 	}
+
 	held, b, err := cutAddr(b[5:])
 	if err != nil || !held.Is4() || len(b) != 4 {
 		return Occupancy{}, ErrMalformed

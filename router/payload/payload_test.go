@@ -35,9 +35,11 @@ func TestNameRoundTrip(t *testing.T) {
 			t.Errorf("%v came back as %v %v %v", k, o, got, err)
 		}
 	}
+
 	if _, err := EncodeName(Set, NameKey{Name: strings.Repeat("a", 256), Addr: netip.MustParseAddr("10.0.0.1")}); err == nil {
 		t.Error("a name too long to encode was encoded")
 	}
+
 	for _, k := range []NameKey{
 		{Type: TypeSubnet, Container: "c"}, {Type: TypeSubnet, Container: "c", Data: "10.32.8.1"}, {Type: TypeSubnet, Container: "c", Data: "10.32.8.1/024"},
 		{Type: TypeSubnet, Container: "c", Data: "10.32.8.1/24", Name: "web."}, {Type: TypeUnhealthy, Container: "c", Name: "web."}, {Type: TypeTXT}, {Type: TypeSRV, Name: "web.", Data: "web."},
@@ -50,6 +52,7 @@ func TestNameRoundTrip(t *testing.T) {
 			t.Errorf("ParseName of %+v = %v, want ErrMalformed", k, err)
 		}
 	}
+
 	if _, _, err := ParseName([]byte{2, 1, 0, 99}); !errors.Is(err, ErrNewer) {
 		t.Errorf("a type from the future: %v", err)
 	}
@@ -59,15 +62,16 @@ func TestNameRoundTrip(t *testing.T) {
 }
 
 func TestGrantsRequireTheDonorsSignature(t *testing.T) {
-	s := secret.New()
-	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	a, b, c := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	A, B, C := ipam.Owner(a.ID.ID()), ipam.Owner(b.ID.ID()), ipam.Owner(c.ID.ID())
 	half := netip.MustParsePrefix("10.40.0.0/13")
 	ab := ipam.Grant{Prefix: half, From: A, To: B, Version: 2}
 	good := a.Grant(t, ab)
 	carried := func(key []byte, e mesh.Entry) []byte { return EncodeCarried(key, e) }
 
-	forged := b.Grant(t, ab) // B claims that A granted it
+	// B claims that A made the grant.
+	forged := b.Grant(t, ab)
 	cases := []struct {
 		what    string
 		author  peer.ID
@@ -86,10 +90,11 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 		{"nothing", a.ID.ID(), nil, false},
 	}
 	for _, tc := range cases {
-		if _, err := ParseGrant(tc.author, tc.payload, s.MeshID()); (err == nil) != tc.ok {
+		if _, err := ParseGrant(tc.author, tc.payload, meshSecret.MeshID()); (err == nil) != tc.ok {
 			t.Errorf("%s: ParseGrant = %v, want valid = %v", tc.what, err, tc.ok)
 		}
 	}
+
 	if _, err := ParseGrant(b.ID.ID(), carried(a.ID.Public(), good), secret.New().MeshID()); err == nil {
 		t.Error("a proof of another mesh was taken")
 	}
@@ -97,17 +102,22 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 
 // Only the bootstrap host's seed counts. A member that seeds the ring for itself owns nothing.
 func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
-	s := secret.New()
-	founder, liar := oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	founder, liar := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := netip.MustParsePrefix("10.32.0.0/12")
-	st := &mesh.State{Self: founder.ID.ID(), Founding: mesh.Founding{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
+	st := &mesh.State{
+		Self:     founder.ID.ID(),
+		Founding: mesh.Founding{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
 		Logs: map[peer.ID][]mesh.Entry{
 			founder.ID.ID(): {founder.Grant(t, ipam.Seed(whole, ipam.Owner(founder.ID.ID())))},
 			liar.ID.ID():    {liar.Grant(t, ipam.Seed(whole, ipam.Owner(liar.ID.ID())))},
-		}}
+		},
+	}
 	cache := new(Cache)
-	for range 2 { // the second time from the cache
-		f := Fold(st, s.MeshID(), cache)
+
+	// The second round reads from the cache.
+	for range 2 {
+		f := Fold(st, meshSecret.MeshID(), cache)
 		l := ipam.NewLedger(ipam.Owner(liar.ID.ID()), ipam.Owner(founder.ID.ID()), whole, f.Facts)
 		if got := l.Ring().Owned(ipam.Owner(founder.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
 			t.Errorf("the founder owns %v, conflicts %v", got, l.Conflicts())
@@ -116,57 +126,66 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 			t.Errorf("%d bad entries, want the liar's seed", f.Bad)
 		}
 	}
+
 	delete(st.Logs, liar.ID.ID())
-	Fold(st, s.MeshID(), cache)
+	Fold(st, meshSecret.MeshID(), cache)
 	if len(cache.m) != 1 {
 		t.Errorf("the cache keeps %d grants of 1", len(cache.m))
 	}
 }
 
 func TestFoldClaimsAndDeparture(t *testing.T) {
-	s := secret.New()
-	a, b := oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	a, b := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	claim := netip.MustParsePrefix("172.30.5.1/24")
-	st := &mesh.State{Self: a.ID.ID(), Logs: map[peer.ID][]mesh.Entry{
-		b.ID.ID(): {b.Entry(t, mesh.KindClaim, EncodeClaim(Set, claim))},
-	}}
-	f := Fold(st, s.MeshID(), new(Cache))
+	st := &mesh.State{
+		Self: a.ID.ID(),
+		Logs: map[peer.ID][]mesh.Entry{
+			b.ID.ID(): {b.Entry(t, mesh.KindClaim, EncodeClaim(Set, claim))},
+		},
+	}
+
+	f := Fold(st, meshSecret.MeshID(), new(Cache))
 	if len(f.Claims) != 1 || f.Claims[0].Addr != claim || f.Claims[0].Host != b.ID.ID() {
 		t.Errorf("Claims = %v, want only b's claim of %v", f.Claims, claim)
 	}
+
 	st.Logs[b.ID.ID()] = append(st.Logs[b.ID.ID()], b.Entry(t, mesh.KindDepart, nil))
-	f = Fold(st, s.MeshID(), new(Cache))
+	f = Fold(st, meshSecret.MeshID(), new(Cache))
 	if len(f.Claims) != 0 || !f.Gone[b.ID.ID()] {
 		t.Errorf("a departed host still claims %v", f.Claims)
 	}
 }
 
 func TestFactEncodings(t *testing.T) {
-	s := secret.New()
-	a := oplogtest.New(t, s)
-	self := ipam.Owner(a.ID.ID())
+	meshSecret := secret.New()
+	author := oplogtest.New(t, meshSecret)
+	self := ipam.Owner(author.ID.ID())
+
 	stand, err := EncodeFact(ipam.Fact{By: self, Kind: ipam.FactStand, Count: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if src, err := ParseFact(a.ID.ID(), a.Entry(t, mesh.KindGrant, stand), s.MeshID()); err != nil || src.Fact.Kind != ipam.FactStand || src.Fact.By != self {
+	if src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, stand), meshSecret.MeshID()); err != nil || src.Fact.Kind != ipam.FactStand || src.Fact.By != self {
 		t.Errorf("ParseFact = %+v, %v; want a FactStand by its author", src.Fact, err)
 	}
+
 	// Grants have their own encoding. In this one, a grant could arrive without a proof.
 	g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
 	b, err := EncodeFact(g)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ParseFact(a.ID.ID(), a.Entry(t, mesh.KindGrant, b), s.MeshID()); err == nil {
+	if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, b), meshSecret.MeshID()); err == nil {
 		t.Error("a grant was accepted without its giver's entry")
 	}
-	kept := EncodeKept(a.ID.Public(), a.Entry(t, mesh.KindGrant, stand))
-	if src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, s.MeshID()); err != nil || src.Fact.By != self || src.Key == nil {
+
+	kept := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, stand))
+	if src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, meshSecret.MeshID()); err != nil || src.Fact.By != self || src.Key == nil {
 		t.Errorf("ParseFact of a kept copy = %+v, %v; want the original author and its key", src, err)
 	}
-	twice := EncodeKept(a.ID.Public(), a.Entry(t, mesh.KindGrant, kept))
-	if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, s.MeshID()); err == nil {
+	twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, kept))
+	if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
 		t.Error("a copy of a copy was taken")
 	}
 }
@@ -176,6 +195,7 @@ func FuzzParseName(f *testing.F) {
 	f.Add(b)
 	b, _ = EncodeName(Set, NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1"), Container: "c"})
 	f.Add(b)
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		o, k, err := ParseName(b)
 		if err != nil {
@@ -198,13 +218,14 @@ func FuzzParseClaim(f *testing.F) {
 }
 
 func FuzzParseGrant(f *testing.F) {
-	s := secret.New()
-	a, b := oplogtest.New(f, s), oplogtest.New(f, s)
+	meshSecret := secret.New()
+	a, b := oplogtest.New(f, meshSecret), oplogtest.New(f, meshSecret)
 	e := a.Grant(f, ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner(a.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 2})
 	f.Add(e.Payload)
 	f.Add(EncodeCarried(a.ID.Public(), e))
+
 	f.Fuzz(func(t *testing.T, p []byte) {
-		g, err := ParseGrant(b.ID.ID(), p, s.MeshID())
+		g, err := ParseGrant(b.ID.ID(), p, meshSecret.MeshID())
 		if err == nil && g.From != (ipam.Owner{}) && g.From != ipam.Owner(b.ID.ID()) && g.From != ipam.Owner(a.ID.ID()) {
 			t.Errorf("a grant by %v, who signed nothing", g.From)
 		}
@@ -221,13 +242,14 @@ func FuzzParsePrefix(f *testing.F) {
 }
 
 func FuzzParseFact(f *testing.F) {
-	s := secret.New()
-	a := oplogtest.New(f, s)
+	meshSecret := secret.New()
+	a := oplogtest.New(f, meshSecret)
 	stand, _ := EncodeFact(ipam.Fact{By: ipam.Owner(a.ID.ID()), Kind: ipam.FactStand, Count: 1})
 	f.Add(stand)
 	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindGrant, stand)))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		src, err := ParseFact(peer.ID{9}, mesh.Entry{Author: peer.ID{9}, Payload: b}, s.MeshID())
+		src, err := ParseFact(peer.ID{9}, mesh.Entry{Author: peer.ID{9}, Payload: b}, meshSecret.MeshID())
 		if by := peer.ID(src.Fact.By); err == nil && by != a.ID.ID() && by != (peer.ID{9}) {
 			t.Errorf("a fact by %v, who signed nothing", by)
 		}

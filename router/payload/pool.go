@@ -13,20 +13,21 @@ import (
 type Pool = ipam.Pool
 
 // EncodePool returns the payload that sets or deletes a pool.
-func EncodePool(o Op, p Pool) ([]byte, error) {
+func EncodePool(op Op, p Pool) ([]byte, error) {
 	if !validPool(p) {
 		return nil, fmt.Errorf("encode the range %v of the subnet %v: %w", p.Range, p.Subnet, ErrMalformed)
 	}
-	b := appendAddr([]byte{version, byte(o)}, p.Range.Addr())
+	b := appendAddr([]byte{version, byte(op)}, p.Range.Addr())
 	return append(b, byte(p.Range.Bits()), byte(p.Subnet.Bits())), nil
 }
 
 // ParsePool parses the payload of a pool.
 func ParsePool(b []byte) (Op, Pool, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, Pool{}, err
 	}
+
 	addr, b, err := cutAddr(b)
 	if err != nil || len(b) != 2 {
 		return 0, Pool{}, ErrMalformed
@@ -35,7 +36,7 @@ func ParsePool(b []byte) (Op, Pool, error) {
 	if !validPool(p) {
 		return 0, Pool{}, ErrMalformed
 	}
-	return o, p, nil
+	return op, p, nil
 }
 
 func validPool(p Pool) bool {

@@ -16,6 +16,7 @@ func TestPoolFormat(t *testing.T) {
 	if o, p, err := ParsePool([]byte(storedPool)); err != nil || o != Set || p != pool {
 		t.Errorf("ParsePool = %v, %v, %v; want %v, %v", o, p, err, Set, pool)
 	}
+
 	for what, lengths := range map[string]string{
 		"host bits":                 "\x18\x18",
 		"a range around its subnet": "\x19\x1a",

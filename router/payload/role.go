@@ -26,19 +26,20 @@ const (
 func (r Role) Compare(o Role) int { return cmp.Or(cmp.Compare(r.Kind, o.Kind), r.Addr.Compare(o.Addr)) }
 
 // EncodeRole returns the payload that sets or deletes a role.
-func EncodeRole(o Op, r Role) ([]byte, error) {
+func EncodeRole(op Op, r Role) ([]byte, error) {
 	if !r.Addr.IsValid() {
 		return nil, fmt.Errorf("encode a role without an address: %w", ErrMalformed)
 	}
-	return appendAddr([]byte{version, byte(o), byte(r.Kind)}, r.Addr.Unmap()), nil
+	return appendAddr([]byte{version, byte(op), byte(r.Kind)}, r.Addr.Unmap()), nil
 }
 
 // ParseRole parses the payload of a role.
 func ParseRole(b []byte) (Op, Role, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, Role{}, err
 	}
+
 	if len(b) == 0 {
 		return 0, Role{}, ErrMalformed
 	}
@@ -46,5 +47,5 @@ func ParseRole(b []byte) (Op, Role, error) {
 	if err != nil || len(rest) > 0 {
 		return 0, Role{}, ErrMalformed
 	}
-	return o, Role{RoleKind(b[0]), addr}, nil
+	return op, Role{RoleKind(b[0]), addr}, nil
 }

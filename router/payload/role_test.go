@@ -7,7 +7,8 @@ import (
 )
 
 func TestRoleEncoding(t *testing.T) {
-	role, wire := Role{RoleGuarded, netip.MustParseAddr("10.32.0.9")}, []byte{1, 2, 2, 4, 10, 32, 0, 9}
+	role := Role{RoleGuarded, netip.MustParseAddr("10.32.0.9")}
+	wire := []byte{1, 2, 2, 4, 10, 32, 0, 9}
 	if b, err := EncodeRole(Delete, role); err != nil || !bytes.Equal(b, wire) {
 		t.Errorf("EncodeRole = %v, %v; want %v", b, err, wire)
 	}

@@ -30,20 +30,21 @@ func (r Route) Valid() bool {
 }
 
 // EncodeRoute returns the payload that sets or deletes a route.
-func EncodeRoute(o Op, r Route) ([]byte, error) {
+func EncodeRoute(op Op, r Route) ([]byte, error) {
 	if !r.Valid() {
 		return nil, fmt.Errorf("encode route %v for network %.64q: %w", r.Prefix, r.Network, ErrMalformed)
 	}
-	b := appendAddr([]byte{version, byte(o)}, r.Prefix.Addr())
+	b := appendAddr([]byte{version, byte(op)}, r.Prefix.Addr())
 	return append(append(b, byte(r.Prefix.Bits()), byte(len(r.Network))), r.Network...), nil
 }
 
 // ParseRoute parses the payload of a route.
 func ParseRoute(b []byte) (Op, Route, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, Route{}, err
 	}
+
 	addr, b, err := cutAddr(b)
 	if err != nil || len(b) == 0 {
 		return 0, Route{}, ErrMalformed
@@ -52,5 +53,5 @@ func ParseRoute(b []byte) (Op, Route, error) {
 	if r.Network, b, err = cutString(b[1:]); err != nil || len(b) > 0 || !r.Valid() {
 		return 0, Route{}, ErrMalformed
 	}
-	return o, r, nil
+	return op, r, nil
 }

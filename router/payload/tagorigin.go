@@ -25,6 +25,7 @@ func (o TagOrigin) Tags() (tags []string) {
 			tags = append(tags, originPrefix+key+"="+value)
 		}
 	}
+
 	add("name", o.Name, o.Name != "")
 	add("compose", "true", o.Compose)
 	add("owner", o.Owner, o.Owner != "")
@@ -33,23 +34,23 @@ func (o TagOrigin) Tags() (tags []string) {
 }
 
 // CutOrigin separates the origin in a list of tags from the labels. It drops the fields that it does not know.
-func CutOrigin(list []string) (o TagOrigin, labels []string) {
+func CutOrigin(list []string) (origin TagOrigin, labels []string) {
 	for _, tag := range list {
 		field, isOrigin := strings.CutPrefix(tag, originPrefix)
 		switch key, value, _ := strings.Cut(field, "="); {
 		case !isOrigin:
 			labels = append(labels, tag)
 		case key == "name":
-			o.Name = value
+			origin.Name = value
 		case key == "compose":
-			o.Compose = value == "true"
+			origin.Compose = value == "true"
 		case key == "owner":
-			o.Owner = value
+			origin.Owner = value
 		case key == "port":
 			if n, err := strconv.ParseUint(value, 10, 16); err == nil {
-				o.Port = uint16(n)
+				origin.Port = uint16(n)
 			}
 		}
 	}
-	return o, labels
+	return origin, labels
 }

@@ -83,7 +83,9 @@ func (t Tags) Split() ([]TagPart, error) {
 		len(data) > maxTagParts*tagPartBytes {
 		return nil, fmt.Errorf("encode %v: too long", t)
 	}
-	chunks, digest := slices.Collect(slices.Chunk(data, tagPartBytes)), tagDigest(data)
+
+	chunks := slices.Collect(slices.Chunk(data, tagPartBytes))
+	digest := tagDigest(data)
 	parts := make([]TagPart, len(chunks))
 	for i, chunk := range chunks {
 		parts[i] = TagPart{t.Container, digest, uint8(i), uint8(len(chunks)), string(chunk)}
@@ -102,6 +104,7 @@ func JoinTags(parts []TagPart) (out []Tags) {
 		if first.Index != 0 || i+int(first.Count) > len(parts) {
 			continue
 		}
+
 		var data []byte
 		for _, p := range parts[i : i+int(first.Count)] {
 			data = append(data, p.Data...)
@@ -109,6 +112,7 @@ func JoinTags(parts []TagPart) (out []Tags) {
 		if tagDigest(data) != first.Digest {
 			continue
 		}
+
 		if t, ok := parseTags(data); ok {
 			t.Container = first.Container
 			out = append(out, t)
@@ -122,6 +126,7 @@ func parseTags(b []byte) (t Tags, ok bool) {
 	if t.Service, b, err = cutString(b); err != nil {
 		return Tags{}, false
 	}
+
 	for len(b) > 0 {
 		if len(b) < 2 || len(b) < 2+int(binary.BigEndian.Uint16(b)) {
 			return Tags{}, false
@@ -133,21 +138,22 @@ func parseTags(b []byte) (t Tags, ok bool) {
 }
 
 // EncodeTagPart returns the payload that sets or deletes a part.
-func EncodeTagPart(o Op, p TagPart) ([]byte, error) {
+func EncodeTagPart(op Op, p TagPart) ([]byte, error) {
 	if !p.valid() {
 		return nil, fmt.Errorf("encode %v: %w", p, ErrMalformed)
 	}
-	b := append([]byte{version, byte(o), byte(len(p.Container))}, p.Container...)
+	b := append([]byte{version, byte(op), byte(len(p.Container))}, p.Container...)
 	b = append(append(b, p.Digest[:]...), p.Index, p.Count)
 	return append(b, p.Data...), nil
 }
 
 // ParseTagPart parses the payload of a part.
 func ParseTagPart(b []byte) (Op, TagPart, error) {
-	o, b, err := cutOp(b)
+	op, b, err := cutOp(b)
 	if err != nil {
 		return 0, TagPart{}, err
 	}
+
 	container, b, err := cutString(b)
 	if err != nil || len(b) < 10 {
 		return 0, TagPart{}, ErrMalformed
@@ -156,5 +162,5 @@ func ParseTagPart(b []byte) (Op, TagPart, error) {
 	if !p.valid() {
 		return 0, TagPart{}, ErrMalformed
 	}
-	return o, p, nil
+	return op, p, nil
 }

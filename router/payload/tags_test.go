@@ -32,6 +32,7 @@ func TestLargestTagsRoundTrip(t *testing.T) {
 	if got := JoinTags(parsed); !reflect.DeepEqual(got, []Tags{tags}) {
 		t.Errorf("JoinTags = %v, want the original tags", got)
 	}
+
 	tags.List[1] += "y"
 	if _, err := tags.Split(); err == nil || strings.Contains(err.Error(), "xxx") {
 		t.Errorf("one byte over the limit: %v", err)
@@ -63,6 +64,7 @@ func FuzzTagPart(f *testing.F) {
 		f.Add(b)
 	}
 	f.Add([]byte("\x03api\x00\x05a"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		tags, _ := parseTags(b)
 		CutOrigin(tags.List)
@@ -85,6 +87,7 @@ func TestTagOrigin(t *testing.T) {
 			t.Errorf("%+v became %+v, with %d labels", origin, got, len(rest))
 		}
 	}
+
 	long := TagOrigin{Name: strings.Repeat("n", 1000)}
 	if _, err := (Tags{"c2", "web", append(long.Tags(), labels...)}).Split(); err == nil {
 		t.Error("more parts than other hosts accept")
