@@ -30,10 +30,11 @@ func isAbsence(d statefile.Doubt) bool {
 func (f *freshness) blocks(d statefile.Doubt) bool { return f.obstacle(d) != blockage{} }
 
 // obstacle explains why a doubt stops allocations from this host's own space. It is zero if they may proceed.
-func (f *freshness) obstacle(d statefile.Doubt) blockage {
-	if d == "" {
+func (f *freshness) obstacle(doubt statefile.Doubt) blockage {
+	if doubt == "" {
 		return blockage{}
 	}
+
 	st := f.mesh.State()
 	switch {
 	case st.Copied != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):
@@ -48,11 +49,12 @@ func (f *freshness) obstacle(d statefile.Doubt) blockage {
 			"it lacks the last grant, to " + show(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
 		}
-	case !isAbsence(d):
-		return blockage{string(d), reachPeerHint}
+	case !isAbsence(doubt):
+		return blockage{string(doubt), reachPeerHint}
 	case st.OwnLogIncomplete:
 		return blockage{"it has recovered only part of its oplog from its peers", reachPeerHint}
 	}
+
 	// A peer whose router is down still accepts packets, under its rules for an address's former holder.
 	if i := slices.IndexFunc(st.Hosts, f.hears); i >= 0 {
 		return blockage{
@@ -60,8 +62,10 @@ func (f *freshness) obstacle(d statefile.Doubt) blockage {
 			"check that weft is running on that host; or, " + primeAloneHint,
 		}
 	}
+
 	_, since := f.o.File.Doubt()
-	sole := f.isSoleMember() // look confirms its state when the wait is over
+	// A sole member keeps waiting, because look confirms its state when the wait is over.
+	sole := f.isSoleMember()
 	switch {
 	case f.o.Ephemeral && !sole:
 		return blockage{"it is ephemeral, so its peers may have removed it", reachPeerHint}
@@ -87,29 +91,33 @@ func (f *freshness) hears(h mesh.Host) bool {
 
 // isSoleMember reports whether this host is the only current member of the mesh, according to its own state.
 func (f *freshness) isSoleMember() bool {
-	b, err := f.ring()
+	ring, err := f.ring()
 	if err != nil || f.damaged() != "" {
 		return false
 	}
-	if slices.ContainsFunc(b.recipients(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted }) {
+	if slices.ContainsFunc(ring.recipients(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted }) {
 		return false
 	}
-	if b.State.Founding.Founder == f.o.ID && onlySelf(f.o.Targets, f.mesh.Targets()) {
-		return true // even before the ring is seeded, which needs a confirmed state
+
+	// This holds even before the ring is seeded, which needs a confirmed state.
+	if ring.State.Founding.Founder == f.o.ID && onlySelf(f.o.Targets, f.mesh.Targets()) {
+		return true
 	}
+
 	// An incomplete state may list no members either, so the ring has to agree.
-	ring := b.Ledger.Ring()
-	for _, owner := range ring.Donors(ipam.Owner(f.o.ID), ring.Whole()) {
-		if _, known := b.State.Host(peer.ID(owner)); !known {
+	ownership := ring.Ledger.Ring()
+	for _, owner := range ownership.Donors(ipam.Owner(f.o.ID), ownership.Whole()) {
+		if _, known := ring.State.Host(peer.ID(owner)); !known {
 			return false
 		}
 	}
-	return len(b.Ledger.Usable()) > 0
+	return len(ring.Ledger.Usable()) > 0
 }
 
 // onlySelf reports whether this host was launched without another host to join. given are the launch arguments,
-// and ts their connection states.
-func onlySelf(given []string, ts []mesh.Target) bool {
-	allSelf := len(ts) > 0 && !slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State != mesh.TargetSelf })
+// and states their connection states.
+func onlySelf(given []string, states []mesh.Target) bool {
+	allSelf := len(states) > 0 &&
+		!slices.ContainsFunc(states, func(t mesh.Target) bool { return t.State != mesh.TargetSelf })
 	return len(given) == 0 || allSelf
 }

@@ -76,26 +76,28 @@ func newWornMesh(t *testing.T) *wornMesh {
 	h := lastingCluster(t, &wearRules{remember: rememberedRemovals})
 	h.previous = true
 	h.permanent(4)
-	m := &wornMesh{cluster: h, first: h.live[0]}
+	worn := &wornMesh{cluster: h, first: h.live[0]}
 	h.working(24 * time.Hour)
-	if err := h.reset(m.first); err != nil {
+	if err := h.reset(worn.first); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(5 * time.Minute)
+
 	h.previous = false
-	m.hosts = slices.Clone(h.live)
-	m.ring = h.live[0].view().Ledger.Ring().Parts()
-	for _, b := range m.hosts {
-		b.host.Crash() // so that the long oplogs lead to no plain base
+	worn.hosts = slices.Clone(h.live)
+	worn.ring = h.live[0].view().Ledger.Ring().Parts()
+	// The hosts are disconnected first, so that the long oplogs lead to no plain base.
+	for _, b := range worn.hosts {
+		b.host.Crash()
 	}
-	for _, b := range m.hosts {
-		m.lengthenOplog(b)
+	for _, b := range worn.hosts {
+		worn.lengthenOplog(b)
 		h.off(b)
 		b.previous = false
 		dir := filepath.Join(h.dir, b.name)
 		h.copyDir(dir, dir+".backup")
 	}
-	return m
+	return worn
 }
 
 // lengthenOplog has a host repeat whether it stands as a voter, so often that a base makes it compact its oplog.
@@ -125,7 +127,8 @@ func (m *wornMesh) upgradeAll() {
 	for _, b := range m.hosts {
 		m.restore(b)
 	}
-	time.Sleep(time.Minute) // no packet of the last run is in flight
+	// After this pause, no packet of the last run is in flight.
+	time.Sleep(time.Minute)
 	for _, b := range m.hosts {
 		m.start(b, false)
 	}
@@ -172,16 +175,19 @@ func (m *wornMesh) crashAt(b *node, n int, after bool) bool {
 		}
 		return errors.New("the power is off")
 	})
+
 	m.upgradeAll()
 	b.store = nil
 	m.within(5*time.Minute, func() bool { return crashed.Load() || m.isPastStep() })
-	time.Sleep(time.Second) // the last writes are delayed
+	// The last writes are delayed.
+	time.Sleep(time.Second)
 	synctest.Wait()
 	reached := crashed.Load()
 	reliesOnCheckpoint := b.hasAcceptedCheckpoint() || b.isCompacted() || !b.knows(m.first)
 	if reliesOnCheckpoint && m.canRollBack(b) {
 		m.t.Fatalf("%s relies on the checkpoint, but an earlier release can open its state", b.name)
 	}
+
 	m.off(b)
 	m.start(b, false)
 	m.awaitStep(m.ring)
@@ -194,16 +200,16 @@ func TestCrashAtEachWriteOfCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		const writesAtStart = 2 // without them, the mesh does not run
-		m := newWornMesh(t)
-		for _, b := range m.hosts {
+		worn := newWornMesh(t)
+		for _, b := range worn.hosts {
 			for n, more := writesAtStart+1, true; more; n++ {
 				t.Logf("%s crashes at write %d", b.name, n)
-				before := m.crashAt(b, n, false)
-				after := m.crashAt(b, n, true)
+				before := worn.crashAt(b, n, false)
+				after := worn.crashAt(b, n, true)
 				more = before || after
 			}
 		}
-		m.quiet()
+		worn.quiet()
 	})
 }
 
@@ -212,29 +218,32 @@ func TestCrashAtEachWriteOfCheckpoint(t *testing.T) {
 func TestBackupFromBeforeCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
-		m := newWornMesh(t)
-		m.upgradeAll()
-		m.awaitStep(m.ring)
-		late := m.working(24 * time.Hour)
-		for _, b := range m.hosts {
+		worn := newWornMesh(t)
+		worn.upgradeAll()
+		worn.awaitStep(worn.ring)
+		late := worn.working(24 * time.Hour)
+		for _, b := range worn.hosts {
 			largest := slices.MinFunc(b.view().Ledger.Usable(), func(p, q netip.Prefix) int { return p.Bits() - q.Bits() })
 			addr := netip.PrefixFrom(largest.Addr().Next().Next(), wholeRange.Bits())
 			if _, _, err := late.claim(t.Context(), b.name, addr); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		time.Sleep(compactInterval)
-		m.age()
-		m.quiet()
+		worn.age()
+		worn.quiet()
 		want := late.view().Ledger.Ring().Parts()
-		for _, b := range m.hosts {
-			m.restore(b)
-			m.start(b, false)
-			m.awaitStep(want)
+
+		for _, b := range worn.hosts {
+			worn.restore(b)
+			worn.start(b, false)
+			worn.awaitStep(want)
 		}
-		m.quiet()
-		if !m.isRemovedAutomatically(m.working(time.Minute)) {
-			t.Errorf("removals have stopped: %s", m.stats(late))
+
+		worn.quiet()
+		if !worn.isRemovedAutomatically(worn.working(time.Minute)) {
+			t.Errorf("removals have stopped: %s", worn.stats(late))
 		}
 	})
 }
@@ -252,6 +261,7 @@ func TestFormatPrecedesCheckpoint(t *testing.T) {
 			}
 			return write()
 		}
+
 		for _, b := range []*node{worker, voter} {
 			b.hookWrites(failFormat)
 			h.relaunch(b, false)

@@ -25,35 +25,38 @@ func (sp *Space) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (al i
 // claim assigns a static IP to a container. It waits until the range is known and, for an address in the range,
 // until the ring is seeded and this host may allocate. If another host owns the address, claim requests it
 // from that host.
-func (sp *Space) claim(ctx context.Context, key string, p netip.Prefix) (ipam.Allocation, bool, error) {
-	if err := sp.o.Check(p); err != nil {
+func (sp *Space) claim(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+	if err := sp.o.Check(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
+
 	var begun time.Time // when the owner was first asked
-	single := func() netip.Prefix { return netip.PrefixFrom(p.Addr(), p.Addr().BitLen()) }
+	single := func() netip.Prefix { return netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()) }
 	return sp.await(ctx, single, func() (ipam.Allocation, bool, error) {
-		al, isNew, err := sp.tryClaim(key, p)
+		al, isNew, err := sp.tryClaim(key, addr)
 		var foreign *ipam.NotOwnedError
 		if !errors.As(err, &foreign) || foreign.Owner.IsZero() {
 			return al, isNew, err
 		}
+
 		owner := foreign.Owner
-		asked := sp.askOwner(ctx, peer.ID(owner), p.Addr())
+		requestErr := sp.askOwner(ctx, peer.ID(owner), addr.Addr())
 		// The grant may have arrived through the owner's oplog before the reply.
-		if al, isNew, err = sp.tryClaim(key, p); !errors.As(err, &foreign) || foreign.Owner.IsZero() {
+		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &foreign) || foreign.Owner.IsZero() {
 			return al, isNew, err
 		}
+
 		switch {
 		case ctx.Err() != nil:
-			pending := fmt.Errorf("%s has not granted %v", show(sp.mesh.State(), foreign.Owner), p.Addr())
+			pending := fmt.Errorf("%s has not granted %v", show(sp.mesh.State(), foreign.Owner), addr.Addr())
 			err = sp.explainTimeout(context.Cause(ctx), single(), pending)
 		case foreign.Owner != owner: // the owner has changed
-			err = fmt.Errorf("request %v: %w", p.Addr(), ipam.ErrNotReady)
+			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
 		default:
 			if begun.IsZero() {
 				begun = time.Now()
 			}
-			err = sp.notGiven(foreign, p, asked, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
+			err = sp.notGiven(foreign, addr, requestErr, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
 		}
 		return ipam.Allocation{}, false, err
 	})
@@ -67,6 +70,7 @@ func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) e
 			sp.waitsForSpace(-1, 0)
 		}
 	}()
+
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
@@ -94,37 +98,39 @@ var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it",
 // host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
-// notGiven explains why another host's address cannot be claimed. asked is the error of the request. With early,
-// the claim keeps waiting unless the owner has refused.
-func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked error, early bool) error {
-	if asked != nil && (ipam.Waits(asked) || errors.Is(asked, errResetting)) {
-		return asked
+// notGiven explains why another host's address cannot be claimed. requestErr is the result of the request.
+// With early, the claim keeps waiting unless the owner has refused.
+func (sp *Space) notGiven(foreign *ipam.NotOwnedError, addr netip.Prefix, requestErr error, early bool) error {
+	if requestErr != nil && (ipam.Waits(requestErr) || errors.Is(requestErr, errResetting)) {
+		return requestErr
 	}
+
 	owner, _ := sp.mesh.State().Host(peer.ID(foreign.Owner))
-	there := !errors.Is(asked, errNotAsked)
+	reachable := !errors.Is(requestErr, errNotAsked)
 	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, show(sp.mesh.State(), foreign.Owner))
-	tip := "let weft choose: net:" + p.Masked().String()
+	tip := "let weft choose: net:" + addr.Masked().String()
 	switch {
-	case asked != nil && early:
+	case requestErr != nil && early:
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
-	case asked != nil && there:
+	case requestErr != nil && reachable:
 		return &api.Error{
-			Msg:  msg + ", and the request for it failed: " + api.Describe(asked),
+			Msg:  msg + ", and the request for it failed: " + api.Describe(requestErr),
 			Tip:  "try again, or " + tip,
 			Code: 503,
 		}
-	case !there && owner.Liveness == mesh.Alive:
+	case !reachable && owner.Liveness == mesh.Alive:
 		return &api.Error{
 			Msg:  msg + ", which other hosts can reach but this host cannot",
 			Tip:  "`weft status connections` shows the endpoints that were tried; or " + tip,
 			Code: 409,
 		}
-	case !there:
-		if b, err := sp.currentRing(); err == nil {
-			tip += "; or " + b.reclaimHint([]ipam.Owner{foreign.Owner}, sp.InDoubt())
+	case !reachable:
+		if ring, err := sp.currentRing(); err == nil {
+			tip += "; or " + ring.reclaimHint([]ipam.Owner{foreign.Owner}, sp.InDoubt())
 		}
 		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: 409}
 	}
+
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
 			"or the host has just started", msg, ipam.Hold),
@@ -134,23 +140,28 @@ func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked err
 }
 
 // tryClaim claims an address that this host may use now.
-func (sp *Space) tryClaim(key string, p netip.Prefix) (ipam.Allocation, bool, error) {
+func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	sp.mu.Lock()
 	_, err := sp.allocatorLocked()
 	sp.mu.Unlock()
-	if err != nil { // the range may not be known
+	// There is no allocator while the range is unknown, for example.
+	if err != nil {
 		return ipam.Allocation{}, false, err
 	}
-	if err := sp.o.Overlaps(p); err != nil {
+
+	if err := sp.o.Overlaps(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
+
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
+
 	alloc, err := sp.allocatorLocked()
 	if err != nil {
 		return ipam.Allocation{}, false, err
 	}
-	al, isNew, err := alloc.Claim(key, p)
+
+	al, isNew, err := alloc.Claim(key, addr)
 	var taken *ipam.InUseError
 	var foreign *ipam.NotOwnedError
 	switch {
@@ -165,11 +176,12 @@ func (sp *Space) tryClaim(key string, p netip.Prefix) (ipam.Allocation, bool, er
 			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
 				"its previous owner may not know of the takeover", foreign.Addr),
 			Tip: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
-				p.Masked().String(),
+				addr.Masked().String(),
 			Code: 409,
 		}
 	case errors.As(err, &foreign) && !foreign.Owner.IsZero():
-		return al, false, err // the caller requests it from the owner
+		// The caller requests the address from its owner.
+		return al, false, err
 	case err != nil && !ipam.Waits(err):
 		return al, false, &api.Error{Err: err, Code: 400}
 	}

@@ -39,8 +39,10 @@ func TestClaimWaits(t *testing.T) {
 				t.Errorf("%s: %s holds %v, want only %s", what, key, got, addr)
 			}
 		}
+
 		impatient, hangUp := context.WithCancel(t.Context())
-		within, outside := claim(t.Context(), "within", "10.32.0.9/12"), claim(t.Context(), "outside", "198.51.100.9/30")
+		within := claim(t.Context(), "within", "10.32.0.9/12")
+		outside := claim(t.Context(), "outside", "198.51.100.9/30")
 		canceled := claim(impatient, "hung up", "10.32.0.10/12")
 		for _, done := range []func() (bool, error){within, outside, canceled} {
 			waits("a host that has not joined", done)
@@ -48,16 +50,20 @@ func TestClaimWaits(t *testing.T) {
 		if s := sp.Report().Status; s != "awaiting the bootstrap host" || sp.waiting() != 3 {
 			t.Errorf("%d calls are waiting, with the status %q", sp.waiting(), s)
 		}
+
 		hangUp()
 		if ended, err := canceled(); !ended || !errors.Is(err, context.Canceled) || sp.waiting() != 2 {
 			t.Errorf("after cancellation: ended %v with %v, and %d calls are waiting", ended, err, sp.waiting())
 		}
+
 		sp.join(t)
 		given("out of the range, which is known", "outside", "198.51.100.9/30", outside)
 		waits("a range that is not shared out", within)
+
 		sp.sleep(statefile.MaxPause + time.Second)
 		sp.share(sp.o.ID)
 		waits("a state that is not proven", within)
+
 		sp.ConfirmAlone()
 		sp.passes.Wake()
 		given("whose address it is", "within", "10.32.0.9/12", within)
@@ -102,6 +108,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 				t.Errorf("%s is refused, and c has %v", addr, got)
 			}
 		}
+
 		sp.asks.may, sp.asks.call = sp.mayAsk, sp.askOne
 		refused("10.32.0.11/12", "address 10.32.0.11 belongs to "+peer.ID{9}.String(), "is unreachable", "net:10.32.0.0/12")
 
@@ -124,17 +131,20 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			sp.mu.Unlock()
 			return true, nil
 		}
+
 		refused("10.32.0.12/12", "which did not release it")
 		away = true
 		refused("10.32.0.13/12", "the request for it failed", errRingLogFull.Error())
 		away = false
 		refused("10.32.0.0/12", "is the network address")
+
 		if ended, err := claim("10.32.0.11/12")(); !ended || err != nil {
 			t.Errorf("claim of a released address: ended %v with %v, want success", ended, err)
 		}
 		if got := sp.holds("c"); len(got) != 1 || got[0].Addr != pfx("10.32.0.11/12") {
 			t.Errorf("c holds %v, want only 10.32.0.11/12", got)
 		}
+
 		var want []string
 		for _, a := range []string{"12", "13", "11"} {
 			want = append(want, peer.ID{9}.String()+" 10.32.0."+a+"/32")
@@ -166,6 +176,7 @@ func TestClaimAsksAgain(t *testing.T) {
 					}
 					return sp.askOne(ctx, id, w)
 				}
+
 				if err := claim(t.Context(), sp, "10.32.0.9/12"); err != nil {
 					t.Error(api.Describe(err))
 				}
@@ -195,6 +206,7 @@ func TestResetCancelsWaitingCalls(t *testing.T) {
 			if ended, err := done(); ended {
 				t.Fatalf("the call returned %v instead of waiting", err)
 			}
+
 			if _, err := sp.BeginReset(t.Context(), true); err != nil {
 				t.Fatal(err)
 			}

@@ -36,9 +36,9 @@ func (f *testHost) churn(sp *testSpace, n int) {
 // After hundreds of hosts have joined and left, the compacted oplog holds only the base and the latest ones, and
 // ownership is unchanged.
 func TestCompactionAfterChurn(t *testing.T) {
-	f := newBootstrapHost(t)
-	sp := f.start()
-	self := ipam.Owner(f.id.ID())
+	host := newBootstrapHost(t)
+	sp := host.start()
+	self := ipam.Owner(host.id.ID())
 	sp.seed(t)
 	said := func() int { return countRingEntries(sp.mesh.State()) }
 	speak := func() {
@@ -56,16 +56,18 @@ func TestCompactionAfterChurn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return ipam.Owner(f.id.ID()).String() + " " + fmt.Sprint(b.Ledger.Ring().Owned(self)) + " " + fmt.Sprint(b.Ledger.Usable())
+		return ipam.Owner(host.id.ID()).String() + " " + fmt.Sprint(b.Ledger.Ring().Owned(self)) + " " + fmt.Sprint(b.Ledger.Usable())
 	}
-	f.churn(sp, longLog/2-20)
+
+	host.churn(sp, longLog/2-20)
 	speak()
 	if b, _ := sp.currentRing(); b.Ledger.Base() != nil {
 		t.Error("a short oplog has a base")
 	}
+
 	want := owned()
 	for round := range 3 {
-		f.churn(sp, longLog/2)
+		host.churn(sp, longLog/2)
 		before := said()
 		speak()
 		b, err := sp.currentRing()
@@ -75,8 +77,10 @@ func TestCompactionAfterChurn(t *testing.T) {
 		if got := said(); got < before || got > before+minObsolete {
 			t.Errorf("round %d: %d entries, then %d: a base is decided once", round, before, got)
 		}
-		sp = f.restart(sp, func() {})
-		f.churn(sp, 1) // opens the epoch
+
+		sp = host.restart(sp, func() {})
+		// This opens the epoch.
+		host.churn(sp, 1)
 		if got := said(); got > 16 {
 			t.Errorf("round %d: %d IPAM entries after a base", round, got)
 		}
@@ -89,8 +93,8 @@ func TestCompactionAfterChurn(t *testing.T) {
 // Three hosts decide a base, and one that did not vote for it compacts its oplog. A joining host computes the same
 // ring from that oplog alone, even after the others have left and their oplogs are deleted.
 func TestCompactedOplogProvesBase(t *testing.T) {
-	s := secret.New()
-	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	a, b, c := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := pfx("10.32.0.0/12")
 	logs := map[peer.ID][]mesh.Entry{}
 	hosts := map[peer.ID]mesh.Host{}
@@ -102,7 +106,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		for _, id := range slices.SortedFunc(maps.Keys(hosts), peer.ID.Compare) {
 			st.Hosts = append(st.Hosts, hosts[id])
 		}
-		return viewOf(st, s)
+		return viewOf(st, meshSecret)
 	}
 	write := func(x *oplogtest.Signer, body []byte, err error) {
 		t.Helper()
@@ -115,18 +119,25 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		t.Helper()
 		for range 30 {
 			for _, x := range who {
-				bk := ringOf(x.ID.ID(), logs)
-				e := ipam.Env{Alive: func(ipam.Owner) bool { return true }, Dead: func(ipam.Owner) bool { return false }, Gone: func(ipam.Owner) bool { return false }, Start: true, BaseAt: baseAt}
-				for _, h := range bk.State.Hosts {
+				ring := ringOf(x.ID.ID(), logs)
+				e := ipam.Env{
+					Alive:  func(ipam.Owner) bool { return true },
+					Dead:   func(ipam.Owner) bool { return false },
+					Gone:   func(ipam.Owner) bool { return false },
+					Start:  true,
+					BaseAt: baseAt,
+				}
+				for _, h := range ring.State.Hosts {
 					e.Hosts = append(e.Hosts, ipam.Owner(h.ID))
 				}
-				for _, f := range bk.Ledger.Next(e) {
+				for _, f := range ring.Ledger.Next(e) {
 					p, err := payload.EncodeFact(f)
 					write(x, p, err)
 				}
 			}
 		}
 	}
+
 	p, err := payload.EncodeGrant(ipam.Seed(whole, ipam.Owner(a.ID.ID())))
 	write(a, p, err)
 	give := func(from, to *oplogtest.Signer, prefix string, version uint32) {
@@ -138,7 +149,8 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	give(a, b, "10.40.0.0/13", 2)
 	talk(0, a, b)
-	for v := uint32(3); v < 3+minObsolete; v += 2 { // back and forth
+	// One prefix goes back and forth.
+	for v := uint32(3); v < 3+minObsolete; v += 2 {
 		give(b, c, "10.44.0.0/14", v)
 		give(c, b, "10.44.0.0/14", v+1)
 	}
@@ -146,33 +158,39 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	if es := ringOf(c.ID.ID(), logs).Ledger.Electors(); len(es) != 2 {
 		t.Fatalf("voters = %v, want two", es)
 	}
+
 	talk(1, a, b)
-	bk := ringOf(c.ID.ID(), logs)
-	if bk.Ledger.Base() == nil {
+	ring := ringOf(c.ID.ID(), logs)
+	if ring.Ledger.Base() == nil {
 		t.Fatal("the hosts did not decide a base")
 	}
-	want := fmt.Sprint(bk.Ledger.Ring().Parts(), bk.Ledger.Electors())
-	if ps := bk.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 { // the last grant and its acceptance
+	want := fmt.Sprint(ring.Ledger.Ring().Parts(), ring.Ledger.Electors())
+	// Only the last grant and its acceptance need copies.
+	if ps := ring.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 {
 		t.Errorf("the proof of the base needs %d copies", len(ps))
 	}
-	ds, ok := bk.lacks()
-	if !ok || len(ds) < 3 { // two votes and the base, at least
-		t.Fatalf("lacks returned %d copies, %v; want at least 3", len(ds), ok)
+
+	copies, ok := ring.lacks()
+	// At least two votes and the base are missing.
+	if !ok || len(copies) < 3 {
+		t.Fatalf("lacks returned %d copies, %v; want at least 3", len(copies), ok)
 	}
-	for _, d := range ds {
+	for _, d := range copies {
 		write(c, d.Payload, nil)
 	}
-	bk = ringOf(c.ID.ID(), logs)
-	if ds, ok := bk.lacks(); !ok || len(ds) > 0 {
-		t.Errorf("lacks returned %d copies, %v after they were written; want none", len(ds), ok)
+	ring = ringOf(c.ID.ID(), logs)
+	if missing, ok := ring.lacks(); !ok || len(missing) > 0 {
+		t.Errorf("lacks returned %d copies, %v after they were written; want none", len(missing), ok)
 	}
+
 	kept := slices.DeleteFunc(slices.Clone(logs[c.ID.ID()]), func(e mesh.Entry) bool {
-		src, err := payload.ParseFact(c.ID.ID(), e, s.MeshID())
-		return err == nil && bk.Ledger.Obsolete(src.Fact)
+		src, err := payload.ParseFact(c.ID.ID(), e, meshSecret.MeshID())
+		return err == nil && ring.Ledger.Obsolete(src.Fact)
 	})
-	if n := len(logs[c.ID.ID()]); len(kept) > len(ds)+4 || len(kept) >= n {
-		t.Errorf("%d of %d entries are kept, %d copies", len(kept), n, len(ds))
+	if n := len(logs[c.ID.ID()]); len(kept) > len(copies)+4 || len(kept) >= n {
+		t.Errorf("%d of %d entries are kept, %d copies", len(kept), n, len(copies))
 	}
+
 	logs[c.ID.ID()] = kept
 	alone := map[peer.ID][]mesh.Entry{c.ID.ID(): kept}
 	for what, ls := range map[string]map[peer.ID][]mesh.Entry{"all logs": logs, "its log alone": alone} {
@@ -181,10 +199,11 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 			t.Errorf("a newcomer that has %s sees %s, want %s", what, got, want)
 		}
 	}
+
 	delete(hosts, a.ID.ID())
 	delete(logs, c.ID.ID())
-	bk = ringOf(b.ID.ID(), logs)
-	if _, ok := bk.lacks(); ok {
+	ring = ringOf(b.ID.ID(), logs)
+	if _, ok := ring.lacks(); ok {
 		t.Error("a vote can be copied without its signer's key")
 	}
 }
@@ -192,10 +211,10 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 // A running host compacts its oplog automatically, once, and keeps working.
 func TestRunningHostCompacts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newBootstrapHost(t)
-		sp := f.startOn(simnet.New(1), netip.MustParseAddr("192.168.1.1"))
+		host := newBootstrapHost(t)
+		sp := host.startOn(simnet.New(1), netip.MustParseAddr("192.168.1.1"))
 		synctest.Wait()
-		epoch := func() uint64 { return sp.mesh.State().Logs[f.id.ID()][0].Epoch }
+		epoch := func() uint64 { return sp.mesh.State().Logs[host.id.ID()][0].Epoch }
 		pass := func(n int) {
 			t.Helper()
 			for range n {
@@ -206,18 +225,21 @@ func TestRunningHostCompacts(t *testing.T) {
 				synctest.Wait()
 			}
 		}
-		f.churn(sp, longLog)
+
+		host.churn(sp, longLog)
 		before := epoch()
 		pass(20)
 		if n := countRingEntries(sp.mesh.State()); n > 16 || epoch() == before {
 			t.Errorf("%d IPAM entries, in a new epoch: %v", n, epoch() != before)
 		}
+
 		shorter := epoch()
-		f.churn(sp, longLog)
+		host.churn(sp, longLog)
 		pass(20)
 		if n := countRingEntries(sp.mesh.State()); n < longLog || epoch() != shorter {
 			t.Errorf("within the pause: %d entries, in a new epoch: %v", n, epoch() != shorter)
 		}
+
 		time.Sleep(compactInterval)
 		pass(3)
 		if n := countRingEntries(sp.mesh.State()); n > 16 || epoch() == shorter {

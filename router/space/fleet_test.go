@@ -40,7 +40,8 @@ type member struct {
 
 func newFleet(t *testing.T) *fleet {
 	f := &fleet{t: t, net: simnet.New(1)}
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes expire
+	// The pause lets memberlist's probes expire.
+	t.Cleanup(func() { time.Sleep(time.Minute) })
 	f.first = f.run(newBootstrapHost(t))
 	return f
 }
@@ -74,6 +75,7 @@ func (f *fleet) run(h *testHost) *member {
 	}
 	m.testSpace = h.start()
 	m.mesh.SetBase(m.Base)
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = m.mesh.Run(ctx) })
@@ -93,6 +95,7 @@ func (f *fleet) run(h *testHost) *member {
 			}
 		}
 	})
+
 	m.kill = func() { cancel(); wg.Wait() }
 	f.t.Cleanup(m.kill)
 	return m
@@ -135,7 +138,9 @@ func (m *member) allocates(t *testing.T, subnet netip.Prefix, from, to int) {
 func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
-		m, network := f.join(time.Hour), pfx("10.33.0.0/22") // ephemeral, so it keeps no reserves
+		// The host is ephemeral, so it keeps no reserves.
+		m := f.join(time.Hour)
+		network := pfx("10.33.0.0/22")
 		m.allocates(t, wholeRange, 0, 128)
 		m.allocates(t, network, 0, 8)
 		f.until("both grants have doubled", func() bool {
@@ -144,6 +149,7 @@ func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 				{Subnet: network, Owned: 32, Used: 8},
 			})
 		})
+
 		f.first.kill()
 		f.until("status warns", func() bool {
 			const matchedByDoctor = "unreachable hosts own 99% of 10.32.0.0/12; this host has 384 free"
@@ -162,11 +168,13 @@ func TestLostQuorumNeedsForce(t *testing.T) {
 		if n := m.notice(report.NoticeSpaceAtRisk) + m.notice(report.NoticeQuorumAtRisk); n != "" {
 			t.Errorf("a healthy mesh warns: %s", n)
 		}
+
 		f.first.kill()
 		f.until("status warns", func() bool {
 			return strings.Contains(m.notice(report.NoticeSpaceAtRisk), "own 93% of 10.32.0.0/12; this host has 65792 free") &&
 				strings.Contains(m.notice(report.NoticeQuorumAtRisk), "is lost, so")
 		})
+
 		if _, err := m.RemoveDead(t.Context(), 0, false); !strings.Contains(api.Describe(err), "no majority") {
 			t.Errorf("removal without a quorum: %v", err)
 		}
@@ -182,6 +190,7 @@ func TestHintNamesStoppedOwner(t *testing.T) {
 		f := newFleet(t)
 		m := f.join(0)
 		m.allocates(t, wholeRange, 0, 1)
+
 		if err := f.first.mesh.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -199,6 +208,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		second, third := f.join(0), f.join(0)
 		f.until("the first three vote", func() bool { return f.first.voters() == 3 })
 		time.Sleep(2 * time.Minute)
+
 		for range 3 {
 			worker := f.join(0)
 			time.Sleep(2 * standAfter)
@@ -207,6 +217,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		if n := f.first.voters(); n != 3 {
 			t.Fatalf("%d voters: workers on probation vote", n)
 		}
+
 		third.kill()
 		f.until("status warns", func() bool {
 			return strings.Contains(second.notice(report.NoticeQuorumAtRisk), "is lost if one more voter fails")
@@ -214,7 +225,9 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		if dead, _ := second.DeadHosts(time.Hour); len(dead) > 0 {
 			t.Errorf("dead for an hour: %v", dead)
 		}
-		remover := f.join(time.Hour) // it does not vote, so it needs the voters
+
+		// This host does not vote, so it needs the voters.
+		remover := f.join(time.Hour)
 		time.Sleep(deadAfter + 10*time.Second)
 		out, err := remover.RemoveDead(t.Context(), time.Minute, false)
 		if err != nil || out.Error != "" || len(out.Removed) != 4 || out.Removed[0].Peer != third.o.ID.String() || out.Removed[3].IPs != 256 {
@@ -242,12 +255,14 @@ func TestEphemeralHostsExpire(t *testing.T) {
 		if n := f.first.voters(); n != 1 || f.first.IsRemoved(quick.o.ID) {
 			t.Fatalf("%d voters, or a reachable host was removed", n)
 		}
+
 		quick.kill()
 		slow.kill()
 		f.until("the first expires", func() bool { return f.first.IsRemoved(quick.o.ID) })
 		if n := f.first.notice(report.NoticeTakeoverPending); n != "" || f.first.IsRemoved(slow.o.ID) {
 			t.Errorf("the second was removed early, or status warns: %s", n)
 		}
+
 		f.until("all space is back", func() bool { return len(f.first.Report().Owners) == 1 })
 		if may, ok := f.first.Removed(f.first.mesh.State().Hosts)[slow.o.ID]; !ok || may.Rejoining {
 			t.Errorf("the expired host is removed: %v, %+v; want it removed and not rejoining", ok, may)
@@ -292,6 +307,7 @@ func TestRemovalsLeaveRoomInTheOplog(t *testing.T) {
 	}
 	self := ipam.Owner(sp.o.ID)
 	sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
+
 	if n := (&member{testSpace: sp}).notice(report.NoticeDeadHosts); !strings.HasPrefix(n, "1000 hosts") {
 		t.Errorf("notice = %q, want it to begin with \"1000 hosts\"", n)
 	}

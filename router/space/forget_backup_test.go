@@ -18,33 +18,36 @@ func TestResetHostIsRestoredAfterForgetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(1)
-		server, w := h.live[0], h.worker()
-		dir, backup := filepath.Join(h.dir, w.name), t.TempDir()
+		server, worker := h.live[0], h.worker()
+		dir, backup := filepath.Join(h.dir, worker.name), t.TempDir()
 		if err := os.CopyFS(backup, os.DirFS(dir)); err != nil {
 			t.Fatal(err)
 		}
-		if err := h.reset(w); err != nil {
+
+		if err := h.reset(worker); err != nil {
 			t.Fatal(err)
 		}
 		h.age()
-		if !h.within(2*deadAfter, func() bool { return !server.knows(w) }) {
+		if !h.within(2*deadAfter, func() bool { return !server.knows(worker) }) {
 			t.Fatal("the worker is not forgotten")
 		}
+
 		newcomer := h.add(time.Hour)
 		time.Sleep(5 * time.Second)
 		if err := os.CopyFS(dir, os.DirFS(backup)); err != nil {
 			t.Fatal(err)
 		}
 		h.net.SetGate(func(src, dst netip.Addr) bool { return !server.has(src) && !server.has(dst) })
-		h.live = []*node{newcomer, server} // the first one is the target
-		h.start(w, false)
-		if !h.within(time.Minute, func() bool { return w.view().Ledger.Base() != nil && !w.InDoubt() }) {
+		// The first live host is the target.
+		h.live = []*node{newcomer, server}
+		h.start(worker, false)
+		if !h.within(time.Minute, func() bool { return worker.view().Ledger.Base() != nil && !worker.InDoubt() }) {
 			t.Fatal("the restored host does not sync with the new member")
 		}
 		h.check()
 
 		h.net.SetGate(nil)
-		if !h.within(2*time.Minute, func() bool { return w.view().Folded.Gone[w.id.ID()] }) {
+		if !h.within(2*time.Minute, func() bool { return worker.view().Folded.Gone[worker.id.ID()] }) {
 			t.Error("the restored host does not learn that it was reset")
 		}
 		h.check()

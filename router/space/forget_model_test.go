@@ -24,6 +24,7 @@ func TestForgettingAtRandom(t *testing.T) {
 				m := &lifetimeModel{cluster: newCluster(t), random: rand.New(rand.NewPCG(seed, 0))}
 				m.permanent(3)
 				m.servers = slices.Clone(m.live)
+
 				for range testenv.Size(t, 20) {
 					steps := []func(){m.join, m.join, m.leave, m.leave, m.comeBack, m.restart, m.age}
 					steps[m.random.IntN(len(steps))]()
@@ -33,6 +34,7 @@ func TestForgettingAtRandom(t *testing.T) {
 						m.check()
 					}
 				}
+
 				m.finish()
 			})
 		})
@@ -75,6 +77,7 @@ func (m *lifetimeModel) leave() {
 	if len(workers) == 0 {
 		return
 	}
+
 	w := workers[m.random.IntN(len(workers))]
 	if m.random.IntN(3) == 0 {
 		m.t.Log(w.name, "resets")
@@ -91,7 +94,9 @@ func (m *lifetimeModel) comeBack() {
 	if len(m.away) == 0 {
 		return
 	}
-	w, server := m.away[0], m.live[0]
+
+	w := m.away[0]
+	server := m.live[0]
 	m.away = m.away[1:]
 	forgotten := m.knownBy(w) == 0
 	restored := forgotten && m.random.IntN(2) == 0
@@ -100,10 +105,12 @@ func (m *lifetimeModel) comeBack() {
 		m.must(os.RemoveAll(dir))
 		m.must(os.CopyFS(dir, os.DirFS(dir+".backup")))
 	}
+
 	m.t.Logf("%s returns; forgotten: %v, from a backup: %v", w.name, forgotten, restored)
 	m.start(w, false)
 	back := func() bool {
-		v, o := server.view(), ipam.Owner(w.id.ID())
+		v := server.view()
+		o := ipam.Owner(w.id.ID())
 		return v.reachable(o) && !v.removed[o] && !w.InDoubt()
 	}
 	if !m.within(3*time.Minute, back) {
@@ -126,7 +133,8 @@ func (m *lifetimeModel) relaunch(b *node, old bool) {
 	b.old = old
 	m.start(b, false)
 	time.Sleep(10 * time.Second)
-	slices.SortStableFunc(m.live, func(x, y *node) int { return int(x.ephemeral - y.ephemeral) }) // servers admit
+	// Servers come first, because they admit the new hosts.
+	slices.SortStableFunc(m.live, func(x, y *node) int { return int(x.ephemeral - y.ephemeral) })
 }
 
 // finish upgrades all hosts, and checks that they forget the workers that are away.

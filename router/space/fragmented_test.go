@@ -22,25 +22,28 @@ func fragmented(t *testing.T, hosts, blocks int) (*cluster, *node) {
 	h := newCluster(t)
 	h.permanent(hosts)
 	first := h.live[0]
+
 	for subnet := 0; subnet < 1024 && first.blocks() < blocks; {
 		for _, to := range h.live[1:] {
-			var gs []ipam.Grant
+			var grants []ipam.Grant
 			usable := first.view().Ledger.Usable()
-			for n := min(50, (blocks-len(usable)+5)/6); subnet < 1024 && len(gs) < n; subnet++ {
+			for n := min(50, (blocks-len(usable)+5)/6); subnet < 1024 && len(grants) < n; subnet++ {
 				p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(32 + subnet/64), byte(subnet%64*4 + 3), 224}), 28)
 				if slices.ContainsFunc(usable, func(o netip.Prefix) bool { return prefixes.Contains(o, p) }) {
-					gs = append(gs, ipam.Grant{Prefix: p, From: first.owner(), To: to.owner(), Version: 2})
+					grants = append(grants, ipam.Grant{Prefix: p, From: first.owner(), To: to.owner(), Version: 2})
 				}
 			}
-			first.grant(t, gs)
+
+			first.grant(t, grants)
 			if !h.within(15*time.Minute, func() bool {
 				return len(to.view().Ledger.Waiting()) == 0 && to.view().longest < urgentLog &&
-					(len(gs) == 0 || to.view().Ledger.Ring().Owner(gs[len(gs)-1].Prefix.Addr()) == to.owner())
+					(len(grants) == 0 || to.view().Ledger.Ring().Owner(grants[len(grants)-1].Prefix.Addr()) == to.owner())
 			}) {
 				t.Fatal("cannot fragment the range: ", h.stats(to))
 			}
 		}
 	}
+
 	time.Sleep(10 * time.Second)
 	t.Logf("%d blocks; %s", first.blocks(), h.stats(first))
 	return h, first
@@ -51,9 +54,9 @@ func (b *node) owner() ipam.Owner { return ipam.Owner(b.id.ID()) }
 func (b *node) blocks() int { return len(b.view().Ledger.Usable()) }
 
 // grant writes grants to the host's oplog, without a call to their recipient.
-func (b *node) grant(t *testing.T, gs []ipam.Grant) {
+func (b *node) grant(t *testing.T, grants []ipam.Grant) {
 	var ds []mesh.Draft
-	for _, g := range gs {
+	for _, g := range grants {
 		p, _ := payload.EncodeGrant(g)
 		ds = append(ds, mesh.Draft{Kind: mesh.KindGrant, Payload: p})
 	}
@@ -78,6 +81,7 @@ func (h *cluster) resetAtOnce(b, to *node) {
 	}
 	r.stopVoting(h.t.Context(), to.id.ID())
 	time.Sleep(time.Second)
+
 	to.freeze(true)
 	b.grant(h.t, b.view().Ledger.HandOver(to.owner()))
 	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
@@ -113,6 +117,7 @@ func (h *cluster) recovers(limit time.Duration) {
 	}) {
 		h.t.Fatalf("%d addresses are usable; %s; %q", h.usable(), h.stats(h.live[0]), h.live[0].Notices(nil))
 	}
+
 	h.t.Logf("recovered after %v; %s", time.Since(begin), h.stats(h.live[0]))
 	h.works(h.live...)
 }
@@ -127,6 +132,7 @@ func (h *cluster) works(hosts ...*node) {
 			h.t.Errorf("%s allocates nothing: %v", b.name, err)
 		}
 		cancel()
+
 		passes := 0
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && passes < 50; passes++ {
 			select {
@@ -151,6 +157,7 @@ func (h *cluster) follow(b *node, hint string) {
 	if !ok {
 		h.t.Fatalf("no command in %q", hint)
 	}
+
 	names, force := strings.CutPrefix(command, "--force ")
 	names, _, _ = strings.Cut(names, "`")
 	for name := range strings.FieldsSeq(names) {

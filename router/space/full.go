@@ -44,6 +44,7 @@ func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
 	if suffices(ipam.Hold) {
 		return fullError{subnet}
 	}
+
 	switch all, known := sp.meshOccupancy(ctx, subnet); {
 	case !known, all.Held.IsValid() && suffices(all.For):
 		return fullError{subnet}
@@ -55,6 +56,7 @@ func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
 			Code: 503,
 		}
 	}
+
 	return &api.Error{Msg: fmt.Sprintf("%v is full: every address is in use", subnet), Tip: fullHint, Code: 503}
 }
 
@@ -68,6 +70,7 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 	if all, err = sp.occupancy(subnet); err != nil {
 		return all, false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
 	for _, owner := range ring.Donors(ipam.Owner(sp.o.ID), subnet) {
@@ -78,15 +81,17 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 		if err != nil {
 			return all, false
 		}
-		o, err := payload.ParseOccupancy(reply)
+		theirs, err := payload.ParseOccupancy(reply)
 		if err != nil {
 			return all, false
 		}
-		all.Owned += o.Owned
-		if o.Held.IsValid() && (!all.Held.IsValid() || o.For < all.For) {
-			all.Held, all.For = o.Held, o.For
+
+		all.Owned += theirs.Owned
+		if theirs.Held.IsValid() && (!all.Held.IsValid() || theirs.For < all.For) {
+			all.Held, all.For = theirs.Held, theirs.For
 		}
 	}
+
 	return all, uint64(all.Owned) == prefixes.CountIn(subnet, ring.Whole())
 }
 
@@ -96,17 +101,19 @@ var errNotFull = errors.New("this host has a free address in the subnet")
 func (sp *Space) occupancy(subnet netip.Prefix) (payload.Occupancy, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
+
 	if err := sp.mayGiveLocked(); err != nil {
 		return payload.Occupancy{}, err
 	}
-	b, err := sp.spaceNowLocked()
+	ring, err := sp.spaceNowLocked()
 	if err != nil {
 		return payload.Occupancy{}, err
 	}
 	if sp.alloc.HasFree(subnet) {
 		return payload.Occupancy{}, errNotFull
 	}
-	o := payload.Occupancy{Owned: uint32(prefixes.CountIn(subnet, b.Ledger.Usable()...))}
+
+	o := payload.Occupancy{Owned: uint32(prefixes.CountIn(subnet, ring.Ledger.Usable()...))}
 	if addr, at, held := sp.alloc.NextRelease(subnet); held {
 		o.Held, o.For = addr, time.Until(at)
 	}

@@ -36,9 +36,11 @@ func TestReplacementInFullSubnet(t *testing.T) {
 				}
 			}
 		}
+
 		failsImmediately("10.33.0.0/29 is full: every address is in use; try: remove a container")
 		m.Free("0")
 		failsImmediately("is held for another 3")
+
 		time.Sleep(10 * time.Second)
 		if _, err := f.first.startContainer(t); err != nil {
 			t.Errorf("allocating while another host's hold ends within the time limit: %v", err)

@@ -26,9 +26,9 @@ func (sp *Space) gatherSpace(ctx context.Context) {
 	var g grower
 	for {
 		pause := askEvery
-		if b, err := sp.currentRing(); hasSpace(b, err) {
-			sp.grow(ctx, b, &g)
-			pause = growInterval(len(b.State.Hosts))
+		if ring, err := sp.currentRing(); hasSpace(ring, err) {
+			sp.grow(ctx, ring, &g)
+			pause = growInterval(len(ring.State.Hosts))
 		} else {
 			sp.askFirst(ctx)
 		}
@@ -52,16 +52,18 @@ func (sp *Space) askFirst(ctx context.Context) {
 	sp.mu.Lock()
 	need := sp.need
 	sp.mu.Unlock()
-	b, err := sp.currentRing()
-	if err != nil || hasSpace(b, nil) {
+
+	ring, err := sp.currentRing()
+	if err != nil || hasSpace(ring, nil) {
 		return
 	}
-	tooEarly := !b.Ledger.Ring().Seeded() && !need.wanted(time.Now())
+	tooEarly := !ring.Ledger.Ring().Seeded() && !need.wanted(time.Now())
 	if tooEarly || sp.mayTake() != nil {
 		return
 	}
+
 	w := want{sp.DefaultSubnet(), need.priming > 0}
-	if !b.Ledger.Ring().Seeded() {
+	if !ring.Ledger.Ring().Seeded() {
 		w.subnet = noSpace
 	}
 	if _, err := sp.asks.ask(ctx, w, seen); err != nil && ctx.Err() == nil {
@@ -104,12 +106,14 @@ type retry struct {
 }
 
 // grow requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
-func (sp *Space) grow(ctx context.Context, b *ringView, g *grower) {
-	if g.view != b {
-		g.view, g.keeper = b, b.isKeeper(sp.o.ID)
+func (sp *Space) grow(ctx context.Context, ring *ringView, g *grower) {
+	if g.view != ring {
+		g.view, g.keeper = ring, ring.isKeeper(sp.o.ID)
 	}
 	sp.countStocks(g)
-	retries, reachable := map[ipam.Stock]retry{}, func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
+
+	retries := map[ipam.Stock]retry{}
+	reachable := func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
 	for _, s := range g.low {
 		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
 		r, supplied := g.retries[s.Stock], s.Purpose == ipam.ForGrowth || slices.ContainsFunc(s.suppliers, reachable)
@@ -128,14 +132,17 @@ func (sp *Space) countStocks(g *grower) {
 	if sp.o.Networks != nil {
 		networks = sp.o.Networks()
 	}
+
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	b, err := sp.spaceNowLocked()
+
+	ring, err := sp.spaceNowLocked()
 	if err != nil || sp.alloc == nil {
 		return
 	}
+
 	in := stockInputs{
-		ledger:  b.Ledger,
+		ledger:  ring.Ledger,
 		stocks:  sp.alloc.Stocks(g.keeper, networks),
 		inUse:   sp.alloc.InUse(),
 		entries: len(sp.alloc.All()) + len(sp.alloc.Held()),
@@ -143,6 +150,7 @@ func (sp *Space) countStocks(g *grower) {
 	if in.equal(g.counted) {
 		return
 	}
+
 	g.counted, g.low = in, nil
 	for _, s := range in.stocks {
 		if sp.alloc.Lacks(s) {
@@ -152,24 +160,26 @@ func (sp *Space) countStocks(g *grower) {
 }
 
 // refill requests space while a stock lacks it, and reports whether the donors have refused.
-func (sp *Space) refill(ctx context.Context, s ipam.Stock) (refused bool) {
+func (sp *Space) refill(ctx context.Context, stock ipam.Stock) (refused bool) {
 	for range maxGrantAttempts {
 		var got bool
 		var err error
-		seen, asked := sp.asks.given.Load(), true
+		seen := sp.asks.given.Load()
+		asked := true
 		switch {
-		case s.Purpose != ipam.ForGrowth:
-			got, asked, err = sp.spread(ctx, s)
-		case sp.lacks(s): // a reserve may have supplied it
-			got, err = sp.asks.ask(ctx, want{subnet: s.Subnet}, seen)
+		case stock.Purpose != ipam.ForGrowth:
+			got, asked, err = sp.spread(ctx, stock)
+		case sp.lacks(stock): // a reserve may have supplied it
+			got, err = sp.asks.ask(ctx, want{subnet: stock.Subnet}, seen)
 		}
 		if err != nil && ctx.Err() == nil {
-			sp.o.Log.Debug("cannot obtain more address space", "subnet", s.Subnet, "err", err)
+			sp.o.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
 		}
+
 		if !got {
 			return asked
 		}
-		if !sp.lacks(s) {
+		if !sp.lacks(stock) {
 			break
 		}
 	}

@@ -24,6 +24,7 @@ func TestStocksWithoutSupplierAreNotSearchedAtEachTick(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var g grower
 		allocs := testing.AllocsPerRun(5, func() { keeper.grow(t.Context(), b, &g) })
 		if len(g.low) < len(subnets) || allocs >= float64(len(subnets)) {

@@ -29,12 +29,15 @@ func (sp *Space) tryRmpeer(ctx context.Context, hint string) error {
 	if command == nil {
 		return errors.New("the hint has no such command")
 	}
+
 	flags := flag.NewFlagSet("rmpeer", flag.ContinueOnError)
-	force, dead := flags.Bool("force", false, ""), flags.Bool("dead", false, "")
+	force := flags.Bool("force", false, "")
+	dead := flags.Bool("dead", false, "")
 	olderThan := flags.Duration("older-than", time.Hour, "")
 	if err := flags.Parse(strings.Fields(command[1])); err != nil {
 		return err
 	}
+
 	if *dead {
 		out, err := sp.RemoveDead(ctx, *olderThan, *force)
 		if out.Error != "" {
@@ -42,6 +45,7 @@ func (sp *Space) tryRmpeer(ctx context.Context, hint string) error {
 		}
 		return err
 	}
+
 	// Like the command, it requests several takeovers at once unless they are forced, and repeats those that fail.
 	names := flags.Args()
 	errs := make([]error, len(names))
@@ -73,12 +77,14 @@ func (m *member) resetByForce(t *testing.T, hint string) {
 	if !strings.Contains(hint, "weft reset --force") {
 		t.Fatalf("no forced reset in %q", hint)
 	}
+
 	m.paced.Store(true)
 	reset, err := m.BeginReset(t.Context(), true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	to, _ := reset.FindTaker(t.Context()) // a forced reset continues without one
+	// A forced reset continues without a recipient.
+	to, _ := reset.FindTaker(t.Context())
 	if err := reset.Finish(t.Context(), to); err != nil {
 		t.Fatal(err)
 	}
@@ -167,27 +173,29 @@ func TestHintsForResetDuringTakeover(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFleet(t)
 				voters := f.voters(3)
-				m, workers := voters[1], []*member{f.join(0), f.join(0)}
+				newOwner, workers := voters[1], []*member{f.join(0), f.join(0)}
 				time.Sleep(2 * standAfter)
 				workers[0].kill()
 				workers[1].kill()
 				time.Sleep(2 * deadAfter)
-				if _, err := m.RemovePeer(t.Context(), workers[0].o.ID.String(), false); err == nil {
+
+				if _, err := newOwner.RemovePeer(t.Context(), workers[0].o.ID.String(), false); err == nil {
 					t.Fatal("the takeover does not wait for the other dead host")
 				}
-				_, err := m.BeginReset(t.Context(), false)
+				_, err := newOwner.BeginReset(t.Context(), false)
 				complete, reset, ok := strings.Cut(api.Describe(err), "or reset anyway")
 				if !ok {
 					t.Fatalf("BeginReset returned %v, want a hint with \"or reset anyway\"", err)
 				}
+
 				if anyway {
-					m.resetByForce(t, reset)
+					newOwner.resetByForce(t, reset)
 					time.Sleep(10 * time.Second)
 					// That takeover waits for the other dead host too, so its error gives the last step.
 					f.first.rmpeer(t, api.Describe(f.first.tryRmpeer(t.Context(), reset)))
 				} else {
-					m.rmpeer(t, complete)
-					if _, err := m.BeginReset(t.Context(), false); err != nil {
+					newOwner.rmpeer(t, complete)
+					if _, err := newOwner.BeginReset(t.Context(), false); err != nil {
 						t.Fatalf("the reset is still refused: %s", api.Describe(err))
 					}
 				}
@@ -202,12 +210,15 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
 		voters := f.voters(3)
-		voters[1].kill() // without a quorum, the oplog cannot be compacted
+		// Without a quorum, the oplog cannot be compacted.
+		voters[1].kill()
 		voters[2].kill()
 		time.Sleep(time.Hour + deadAfter)
+
 		const room = 2*(entriesToDecide+entriesToCarryOut) - 1
 		filler := make([]mesh.Draft, fullToRemove-room-f.first.ring.Load().longest)
-		for i := range filler { // confirmations of unknown takeovers take room, but have no effect
+		// Confirmations of unknown takeovers take room, but have no effect.
+		for i := range filler {
 			p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.first.o.ID), Kind: ipam.FactTook, Count: uint32(100 + i)})
 			if err != nil {
 				t.Fatal(err)
@@ -218,10 +229,12 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
+
 		_, err := f.first.RemoveDead(t.Context(), time.Hour, false)
 		if !strings.Contains(api.Describe(err), "room to remove 1 by majority") {
 			t.Fatalf("RemoveDead returned %v, want \"room to remove 1 by majority\"", err)
 		}
+
 		f.first.rmpeer(t, api.Describe(err))
 		f.reclaimed(f.first)
 	})

@@ -17,12 +17,17 @@ import (
 
 func TestParseInit(t *testing.T) {
 	for in, want := range map[string]Init{
-		"": {}, "consensus": {}, "consensus=3": {first: 3}, "observer": {Observer: true}, "seed=a,b": {first: 2, seeds: []string{"a", "b"}},
+		"":            {},
+		"consensus":   {},
+		"consensus=3": {first: 3},
+		"observer":    {Observer: true},
+		"seed=a,b":    {first: 2, seeds: []string{"a", "b"}},
 	} {
 		if got, err := ParseInit(in); err != nil || got.first != want.first || got.Observer != want.Observer || len(got.seeds) != len(want.seeds) {
 			t.Errorf("ParseInit(%q) = %+v, %v; want %+v", in, got, err, want)
 		}
 	}
+
 	for _, in := range []string{"consensus=", "consensus=x", "consensus=33", "seed", "seed=", "seed=a,a", "Observer", "observer=1"} {
 		if b, err := ParseInit(in); err == nil {
 			t.Errorf("ParseInit(%q) = %+v, want an error", in, b)
@@ -36,7 +41,8 @@ func TestSeedHosts(t *testing.T) {
 		{ID: peer.ID{3}, Record: mesh.Record{Nickname: "twin"}}, {ID: peer.ID{4}, Record: mesh.Record{Nickname: "twin"}},
 	}}
 	id := func(i byte) string { return peer.ID{i}.String() }
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		seeds   []string
 		known   []ipam.Owner
 		missing []string
@@ -47,9 +53,9 @@ func TestSeedHosts(t *testing.T) {
 		{[]string{"host1", id(3), id(4)}, []ipam.Owner{{1}, {3}, {4}}, nil},
 		{[]string{"host1", id(1)}, []ipam.Owner{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: correct the list with weft set --ipalloc-init"}},
 	} {
-		known, missing := Init{seeds: c.seeds}.owners(st)
-		if !slices.Equal(known, c.known) || !slices.Equal(missing, c.missing) {
-			t.Errorf("owners of %v = %v, missing %q; want %v and %q", c.seeds, known, missing, c.known, c.missing)
+		known, missing := Init{seeds: tc.seeds}.owners(st)
+		if !slices.Equal(known, tc.known) || !slices.Equal(missing, tc.missing) {
+			t.Errorf("owners of %v = %v, missing %q; want %v and %q", tc.seeds, known, missing, tc.known, tc.missing)
 		}
 	}
 }
@@ -57,9 +63,9 @@ func TestSeedHosts(t *testing.T) {
 // A bootstrap host that has lost its list of seed hosts reports that, and other hosts report which host must name
 // them.
 func TestStatusWithoutSeedList(t *testing.T) {
-	f := newBootstrapHost(t)
-	sp := f.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
+	host := newBootstrapHost(t)
+	sp := host.start()
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
 	sp.appendFact(t, p, err)
 	const await = "awaiting the seed hosts"
 	status := func(want string) {
@@ -68,16 +74,18 @@ func TestStatusWithoutSeedList(t *testing.T) {
 			t.Errorf("status %q, want %q", s, await+want)
 		}
 	}
+
 	status(" - name them: weft set --ipalloc-init seed=HOST,…")
 	sp.o.Init.seeds = []string{"host1", "host2"}
 	status(": host1, host2")
+
 	b, err := sp.currentRing()
 	if err != nil {
 		t.Fatal(err)
 	}
 	st := *b.State
 	st.Self = peer.ID{1}
-	if s := (ringNeeds{}).status(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+show(&st, ipam.Owner(f.id.ID())) {
+	if s := (ringNeeds{}).status(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+show(&st, ipam.Owner(host.id.ID())) {
 		t.Errorf("another host's status: %q", s)
 	}
 }
@@ -98,9 +106,9 @@ func TestUnansweredBallotsBackOff(t *testing.T) {
 
 // A request for space before the ring is seeded counts as a waiting container.
 func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
-	f := newBootstrapHost(t)
-	sp := f.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 3})
+	host := newBootstrapHost(t)
+	sp := host.start()
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 3})
 	sp.appendFact(t, p, err)
 	wanted := func() bool {
 		b, err := sp.currentRing()
@@ -109,12 +117,14 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 		}
 		return sp.env(b).Wanted
 	}
+
 	if wanted() {
 		t.Error("a host counts as waiting before any request")
 	}
-	if ids, err := sp.donors(want{wholeRange, true}); err != nil || !slices.Equal(ids, []peer.ID{f.id.ID()}) {
+	if ids, err := sp.donors(want{wholeRange, true}); err != nil || !slices.Equal(ids, []peer.ID{host.id.ID()}) {
 		t.Errorf("the donors are %v (%v)", ids, err)
 	}
+
 	if b, err := sp.Handle(t.Context(), peer.ID{7}, methodAsk, payload.EncodePrefix(wholeRange)); err != nil || len(b) > 0 {
 		t.Errorf("the request is granted %x, %v", b, err)
 	}
@@ -128,10 +138,10 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 func TestLateRequestKeepsSharesEqual(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := simnet.New(1)
-		f := newBootstrapHost(t)
-		first := f.startOn(net, netip.MustParseAddr("192.168.1.1"))
-		second := newHost(t, f.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
-		p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2})
+		host := newBootstrapHost(t)
+		first := host.startOn(net, netip.MustParseAddr("192.168.1.1"))
+		second := newHost(t, host.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
+		p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 2})
 		first.appendFact(t, p, err)
 		if err := second.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
 			t.Fatal(err)
@@ -161,7 +171,7 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if share := ring.Fraction(wholeRange, func(o ipam.Owner) bool { return o == ipam.Owner(f.id.ID()) }); share != 0.5 {
+		if share := ring.Fraction(wholeRange, func(o ipam.Owner) bool { return o == ipam.Owner(host.id.ID()) }); share != 0.5 {
 			t.Errorf("the bootstrap host owns %v of the range, want 0.5", share)
 		}
 	})

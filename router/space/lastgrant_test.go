@@ -35,7 +35,9 @@ func recoversFromStalePeer(t *testing.T, record func(ipam.Grant) ipam.Grant) (f 
 	f = newFleet(t)
 	donor, recipient = f.first, f.join(0)
 	stale := f.join(0)
-	time.Sleep(time.Minute) // the reserves are granted
+	// Meanwhile, the reserves are granted.
+	time.Sleep(time.Minute)
+
 	stale.kill()
 	before := donor.LastGrant()
 	if _, err := donor.give(recipient.o.ID, pfx("10.32.5.0/28")); err != nil || donor.LastGrant() == before {
@@ -45,12 +47,14 @@ func recoversFromStalePeer(t *testing.T, record func(ipam.Grant) ipam.Grant) (f 
 		ring, err := recipient.ringNow()
 		return err == nil && ring.Owner(donor.LastGrant().Prefix.Addr()) == ipam.Owner(recipient.o.ID)
 	})
+
 	recipient.kill()
 	donor.kill()
 	donor.host.lastGrant = record(donor.LastGrant())
 	if err := os.Remove(filepath.Join(donor.host.stateDir, statefile.Name)); err != nil {
 		t.Fatal(err)
 	}
+
 	stale = f.resume(stale, donor)
 	donor = f.resume(donor, stale)
 	f.until("the stale peer confirms the oplog", func() bool { return donor.mesh.State().OwnLogConfirmed })
@@ -70,6 +74,7 @@ func TestRecoveryWaitsForTheLastGrant(t *testing.T) {
 				t.Errorf("status does not name the recipient: %q", text)
 			}
 		}
+
 		f.resume(recipient, donor)
 		f.until("the donor continues", func() bool { return !donor.InDoubt() })
 		if ring, err := donor.ringNow(); err != nil || ring.Owner(g.Prefix.Addr()) != g.To || donor.LastGrant() != g {
@@ -97,6 +102,7 @@ func TestRecipientEndsTheWaitForALostGrant(t *testing.T) {
 		if !donor.InDoubt() {
 			t.Fatal("the donor does not wait")
 		}
+
 		f.resume(recipient, donor)
 		f.until("the donor continues", func() bool { return !donor.InDoubt() })
 		if g := donor.LastGrant(); g == donor.host.lastGrant {
@@ -109,9 +115,11 @@ func TestRemovalEndsTheWaitForAGrant(t *testing.T) {
 	f := newBootstrapHost(t)
 	f.lastGrant = ipam.Grant{Prefix: partOfIt, From: ipam.Owner(f.id.ID()), To: ipam.Owner{9}, Version: 2}
 	sp := f.start()
-	if !sp.InDoubt() { // although its state, like an old backup, knows no other host
+	// The host waits although its state, like an old backup, knows no other host.
+	if !sp.InDoubt() {
 		t.Fatal("the host does not wait")
 	}
+
 	self := ipam.Owner(sp.o.ID)
 	takeover := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{f.lastGrant.To, self}}
 	sp.setView(sp.mesh.State().Hosts, self, wholeRange, []ipam.Fact{

@@ -40,18 +40,24 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 			_, err := sp.Handle(t.Context(), id, methodReady, nil)
 			return err
 		}
+
 		if err := ready(peer.ID{2}); err != nil {
 			t.Fatal(err)
 		}
 		checkHandoverPromise(t, sp, peer.ID{2}.String())
+
 		time.Sleep(time.Second)
 		if err := ready(peer.ID{3}); err != nil {
 			t.Fatal(err)
 		}
 		checkHandoverPromise(t, sp, peer.ID{3}.String())
-		delete(sp.promised, peer.ID{3}) // one handover has arrived, another has not
+
+		// One handover has arrived, and the other has not.
+		delete(sp.promised, peer.ID{3})
 		checkHandoverPromise(t, sp, peer.ID{2}.String())
-		time.Sleep(promiseFor) // it never arrives
+
+		// The other handover never arrives.
+		time.Sleep(promiseFor)
 		checkHandoverPromise(t, sp, "")
 		if err := ready(peer.ID{2}); !errors.Is(err, errResetting) {
 			t.Errorf("a host that is being reset is ready: %v", err)
@@ -59,10 +65,12 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		if _, err := sp.BeginReset(t.Context(), false); !errors.Is(err, errResetting) {
 			t.Errorf("a second reset returned %v, want errResetting", err)
 		}
+
 		unproven := newHost(t, secret.New()).start()
 		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrUnproven) {
 			t.Errorf("a host that could not accept the space is ready: %v", err)
 		}
+
 		forced := newJoiningHost(t)
 		if err := forced.promise(peer.ID{2}); err != nil {
 			t.Fatal(err)
@@ -93,9 +101,12 @@ func TestHandoverPromiseExpires(t *testing.T) {
 		if held > 3*2*promiseFor {
 			t.Errorf("the promises have blocked this host for %v of %v", held, 3*promiseAgain)
 		}
+
 		time.Sleep(promiseFor)
 		checkHandoverPromise(t, sp, "")
-		sp = newJoiningHost(t) // no reset is requested on it meanwhile
+
+		// On this host, no reset is requested between the promises.
+		sp = newJoiningHost(t)
 		for range 2 {
 			if err := sp.promise(peer.ID{2}); err != nil {
 				t.Errorf("a repeated request a minute later: %v", err)
@@ -120,6 +131,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 		if time.Since(begin) != confirmTimeout {
 			t.Errorf("it was refused after %v", time.Since(begin))
 		}
+
 		go func() {
 			time.Sleep(confirmTimeout / 2)
 			sp.ConfirmAlone()
@@ -128,6 +140,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 		if _, err := sp.BeginReset(t.Context(), false); err != nil {
 			t.Errorf("a reset whose confirmation arrives late: %v", err)
 		}
+
 		forced := newHost(t, secret.New()).start()
 		if _, err := forced.BeginReset(t.Context(), true); err != nil {
 			t.Errorf("a forced reset failed: %v", err)
@@ -146,6 +159,7 @@ func TestLastHostResetsAfterRmpeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
+
 		reset, err := f.first.BeginReset(t.Context(), false)
 		if err != nil {
 			t.Fatal(err)
@@ -165,10 +179,12 @@ func TestResetWaitsForPeer(t *testing.T) {
 		facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
 		knows := func() { sp.setView([]mesh.Host{other}, self, wholeRange, facts) }
 		knows()
+
 		begin := time.Now()
 		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), "is reachable") || time.Since(begin) != recipientTimeout {
 			t.Errorf("no peer appears: %v after %v", err, time.Since(begin))
 		}
+
 		go func() {
 			time.Sleep(recipientTimeout / 2)
 			synctest.Wait() // until the reset waits

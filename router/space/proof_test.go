@@ -29,8 +29,8 @@ func sortHosts(hs []mesh.Host) {
 // The bootstrap host grants space to b, and b to c. After their oplogs are deleted, c's copies still prove its
 // ownership to a new host.
 func TestProofOutlivesDonors(t *testing.T) {
-	s := secret.New()
-	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := pfx("10.32.0.0/12")
 	half, quarter := pfx("10.40.0.0/13"), pfx("10.44.0.0/14")
 	founding := mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
@@ -41,7 +41,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: founding, Hosts: hosts, Logs: logs}, s)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: founding, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	give := func(from, to *oplogtest.Signer, p netip.Prefix, version uint32) payload.Gift {
 		t.Helper()
@@ -67,13 +67,15 @@ func TestProofOutlivesDonors(t *testing.T) {
 			t.Errorf("accepting again writes %d entries, %v", len(again), err)
 		}
 	}
+
 	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, ipam.Owner(a.ID.ID())))}
 	take(b, a, give(a, b, half, 2))
-	g := give(b, c, quarter, 3)
+	gift := give(b, c, quarter, 3)
 	if owned := ringOf(c).Ledger.Usable(); len(owned) != 0 {
 		t.Errorf("c uses %v before it has accepted it", owned)
 	}
-	take(c, b, g)
+
+	take(c, b, gift)
 	delete(logs, a.ID.ID())
 	delete(logs, b.ID.ID())
 	for _, x := range []*oplogtest.Signer{c, d} {
@@ -81,37 +83,41 @@ func TestProofOutlivesDonors(t *testing.T) {
 			t.Errorf("c owns %v, want %v", owned, quarter)
 		}
 	}
+
 	// A host can neither accept on behalf of another nor forge a link of the chain.
-	if _, err := ringOf(d).acceptance(b.ID.Public(), g, peer.ID{}); err == nil {
+	if _, err := ringOf(d).acceptance(b.ID.Public(), gift, peer.ID{}); err == nil {
 		t.Error("d has accepted a grant to c")
 	}
-	forged := payload.Gift{Grants: g.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.Owner(d.ID.ID()))))}}
+	forged := payload.Gift{Grants: gift.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.Owner(d.ID.ID()))))}}
 	if _, err := ringOf(c).acceptance(b.ID.Public(), forged, peer.ID{}); err == nil {
 		t.Error("a forged copy was kept")
 	}
+
 	// Nor can it fill another's oplog with valid but irrelevant proofs.
-	g = give(c, d, pfx("10.44.0.0/16"), 4)
-	stranger := oplogtest.New(t, s)
+	gift = give(c, d, pfx("10.44.0.0/16"), 4)
+	stranger := oplogtest.New(t, meshSecret)
 	strange := stranger.Grant(t, ipam.Grant{Prefix: quarter, From: ipam.Owner(stranger.ID.ID()), To: ipam.Owner(c.ID.ID()), Version: 9})
 	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.Owner(d.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 9})
-	junk := g
-	junk.Proofs = append(slices.Clone(g.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
+	junk := gift
+	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
 	if _, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errNotHeard) {
 		t.Errorf("a proof that is in no oplog: %v", err)
 	}
+
 	logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
-	want, err := ringOf(d).acceptance(c.ID.Public(), g, peer.ID{})
+	want, err := ringOf(d).acceptance(c.ID.Public(), gift, peer.ID{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	junk.Proofs = append(slices.Clone(g.Proofs), payload.EncodeKept(d.ID.Public(), elsewhere))
+	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(d.ID.Public(), elsewhere))
 	if got, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); err != nil || len(got) != len(want) {
 		t.Errorf("with unrelated proofs, %d entries instead of %d: %v", len(got), len(want), err)
 	}
+
 	for len(logs[d.ID.ID()]) < fullToTake {
 		logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
 	}
-	if _, err := ringOf(d).acceptance(c.ID.Public(), g, peer.ID{}); !errors.Is(err, errRingLogFull) {
+	if _, err := ringOf(d).acceptance(c.ID.Public(), gift, peer.ID{}); !errors.Is(err, errRingLogFull) {
 		t.Errorf("an oplog that is half full: %v", err)
 	}
 }
@@ -119,8 +125,8 @@ func TestProofOutlivesDonors(t *testing.T) {
 // The bootstrap host adds b as a voter. Both then drop the bootstrap host, and decide that b takes over from d. The
 // bootstrap host is reset without a handover, and its oplog is deleted a day later.
 func TestDecisionsOutliveVoters(t *testing.T) {
-	s := secret.New()
-	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
+	meshSecret := secret.New()
+	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	owner := func(x *oplogtest.Signer) ipam.Owner { return ipam.Owner(x.ID.ID()) }
 	whole := pfx("10.32.0.0/12")
 	logs := map[peer.ID][]mesh.Entry{}
@@ -130,7 +136,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, s)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	write := func(x *oplogtest.Signer, kind mesh.Kind, body []byte) {
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, kind, body))
@@ -156,15 +162,18 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 			vote(x, vt)
 		}
 	}
+
 	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, owner(a)))}
 	decide(1, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(b)}}, a)
 	decide(2, ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{owner(d), owner(b)}}, a, b)
 	decide(3, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(a)}}, b, a)
-	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}}) // irrelevant to any decision
+	// This vote is irrelevant to any decision.
+	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}})
 	want := ringOf(c).Ledger
 	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
 		t.Fatalf("voters %v, takeovers %v; want only B and one takeover", want.Electors(), want.Takeovers())
 	}
+
 	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
 		return b.inheritedFacts(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
@@ -172,20 +181,23 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	if ds := inherited(b); len(ds) > 0 {
 		t.Errorf("%d copies from the oplog of a current member", len(ds))
 	}
+
 	write(a, mesh.KindDepart, nil)
 	if ds := inherited(c); len(ds) > 0 {
 		t.Errorf("a non-voter keeps %d copies although a voter exists", len(ds))
 	}
-	ds := inherited(b)
-	if len(ds) != 3 { // the accepting vote of each instance
-		t.Errorf("the voter inherits %d copies, want 3", len(ds))
+	copies := inherited(b)
+	// The voter inherits the accepting vote of each instance.
+	if len(copies) != 3 {
+		t.Errorf("the voter inherits %d copies, want 3", len(copies))
 	}
-	for _, x := range ds {
+	for _, x := range copies {
 		write(b, x.Kind, x.Payload)
 	}
 	if again := inherited(b); len(again) > 0 {
 		t.Errorf("the voter inherits %d copies after writing them, want 0", len(again))
 	}
+
 	same := func(when string) {
 		t.Helper()
 		got := ringOf(c).Ledger
@@ -195,6 +207,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 	delete(logs, a.ID.ID())
 	same("A's log is removed")
+
 	// With another host as the voter, B's copies of A's entries are copied again when B leaves.
 	decide(4, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(c)}}, b)
 	decide(5, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}, b, c)

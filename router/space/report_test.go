@@ -19,7 +19,8 @@ func TestIPAMStatus(t *testing.T) {
 		away      = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
 		full      = "waiting for IP(s) to become available"
 	)
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what                       string
 		given                      string // to another host
 		near, third                bool   // that host is reachable; so is a third that owns nothing
@@ -41,27 +42,28 @@ func TestIPAMStatus(t *testing.T) {
 		f := newBootstrapHost(t)
 		sp := f.start()
 		sp.seed(t)
-		sp.grants(t, peer.ID{9}, c.given)
-		sp.o.Init.Observer = c.observer
-		if c.waiting {
+		sp.grants(t, peer.ID{9}, tc.given)
+		sp.o.Init.Observer = tc.observer
+		if tc.waiting {
 			sp.waitsForSpace(1, 0)
 		}
-		if c.priming {
+		if tc.priming {
 			sp.waitsForSpace(0, 1)
 		}
 		st := *sp.mesh.State()
 		st.Hosts = append(slices.Clone(st.Hosts), mesh.Host{ID: peer.ID{9}, Liveness: mesh.Failed}, mesh.Host{ID: peer.ID{8}, Liveness: mesh.Failed})
 		for i := range st.Hosts {
-			if id := st.Hosts[i].ID; (id == (peer.ID{9}) && c.near) || (id == (peer.ID{8}) && c.third) {
+			if id := st.Hosts[i].ID; (id == (peer.ID{9}) && tc.near) || (id == (peer.ID{8}) && tc.third) {
 				st.Hosts[i].Liveness = mesh.Alive
 			}
 		}
+
 		b, err := sp.currentRing()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := sp.reportOf(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, nil).Status; got != c.want {
-			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+		if got := sp.reportOf(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, nil).Status; got != tc.want {
+			t.Errorf("%s: %q, want %q", tc.what, got, tc.want)
 		}
 	}
 }
@@ -77,13 +79,16 @@ func TestStatusWithoutARange(t *testing.T) {
 				t.Errorf("%s: %q, want %q", when, s, want)
 			}
 		}
+
 		const off = "off (launched with an empty --ipalloc-range)"
 		status("before it has joined", off)
+
 		claimed := call(func() error { return claim(t.Context(), sp, "10.32.0.9/12") })
 		if ended, err := claimed(); ended {
 			t.Fatal(err)
 		}
 		status("when a claim waits", "awaiting the bootstrap host")
+
 		sp.join(t)
 		sp.share(sp.o.ID)
 		if ended, err := claimed(); !ended || err != nil {
@@ -96,8 +101,8 @@ func TestStatusWithoutARange(t *testing.T) {
 // A host with three quarters of the donors' space is asked first three times out of four. This host, and hosts that
 // own nothing in the subnet, are never asked.
 func TestDonorsAreWeighted(t *testing.T) {
-	f := newBootstrapHost(t)
-	sp := f.start()
+	host := newBootstrapHost(t)
+	sp := host.start()
 	sp.seed(t)
 	much, little := peer.ID{1}, peer.ID{2}
 	for to, prefixes := range map[peer.ID][]string{much: {"10.40.0.0/15", "10.44.0.0/16"}, little: {"10.45.0.0/16"}} {
@@ -105,18 +110,21 @@ func TestDonorsAreWeighted(t *testing.T) {
 			sp.grants(t, to, p)
 		}
 	}
+
 	first := map[peer.ID]int{}
 	const n = 4000
 	for range n {
 		ids, err := sp.donors(want{wholeRange, true})
-		if err != nil || len(ids) != 2 || slices.Contains(ids, f.id.ID()) {
+		if err != nil || len(ids) != 2 || slices.Contains(ids, host.id.ID()) {
 			t.Fatalf("the donors are %v (%v)", ids, err)
 		}
 		first[ids[0]]++
 	}
-	if got := first[much]; got < n*70/100 || got > n*80/100 { // seven standard deviations
+	// The tolerance is seven standard deviations.
+	if got := first[much]; got < n*70/100 || got > n*80/100 {
 		t.Errorf("the owner of three quarters comes first %d times out of %d", got, n)
 	}
+
 	for subnet, whom := range map[string][]peer.ID{"10.44.7.0/24": {much}, "10.45.0.0/16": {little}, "10.32.0.0/24": nil} {
 		if ids, err := sp.donors(want{pfx(subnet), true}); err != nil || !slices.Equal(ids, whom) {
 			t.Errorf("asked for space in %s are %v (%v), want %v", subnet, ids, err, whom)
@@ -140,7 +148,8 @@ func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		id           peer.ID
 		subnet       string
 		needed, idle string
@@ -152,12 +161,13 @@ func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 		{two, "10.45.0.0/24", "10.45.0.0/24", "10.45.0.0/24"},
 		{two, "10.45.0.16/32", "10.45.0.16/32", "10.45.0.16/32"},
 	} {
-		for needed, want := range map[bool]string{true: c.needed, false: c.idle} {
-			if got := wantIn(c.subnet, needed).of(c.id, ring, nil); got != pfx(want) {
-				t.Errorf("%v is asked for space in %s, needed %v, by asking for %v, want %s", c.id, c.subnet, needed, got, want)
+		for needed, want := range map[bool]string{true: tc.needed, false: tc.idle} {
+			if got := wantIn(tc.subnet, needed).of(tc.id, ring, nil); got != pfx(want) {
+				t.Errorf("%v is asked for space in %s, needed %v, by asking for %v, want %s", tc.id, tc.subnet, needed, got, want)
 			}
 		}
 	}
+
 	// The other address is reserved for a subnet's containers.
 	if got := wantIn("10.32.0.0/12", true).of(one, ring, []netip.Prefix{pfx("10.46.0.0/24")}); got != pfx("10.45.0.9/32") {
 		t.Errorf("one address is left, but %v is requested", got)
@@ -170,7 +180,8 @@ func wantIn(subnet string, needed bool) want { return want{pfx(subnet), needed} 
 // returned and confirmed.
 func TestForcedTakeoverInStatus(t *testing.T) {
 	sp := newBootstrapHost(t).start()
-	self, dead := ipam.Owner(sp.o.ID), peer.ID{9}
+	self := ipam.Owner(sp.o.ID)
+	dead := peer.ID{9}
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: dead, Liveness: mesh.Failed})
 	sortHosts(hosts)
 	facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
@@ -185,13 +196,17 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 		}
 		return b
 	}
+
 	facts = append(facts, check("at first", "", 0).Ledger.Force(ipam.Owner(dead)))
 	b := check("then", sp.o.ID.String()+"(host)", 1)
-	facts = append(facts, b.Ledger.Next(sp.env(b))...) // it now owns the dead host's space
+
+	// With these facts, this host owns the dead host's space.
+	facts = append(facts, b.Ledger.Next(sp.env(b))...)
 	check("in force", sp.o.ID.String()+"(host)", 1)
 	if n := sp.Notices(nil); len(n) > 0 {
 		t.Errorf("notices = %q, want none", n)
 	}
+
 	facts = append(facts, ipam.Fact{By: ipam.Owner(dead), Kind: ipam.FactSeen, Count: b.Ledger.Takeovers()[0].ID, Host: ipam.Owner(dead)})
 	check("when it has come back", "", 1)
 }

@@ -58,32 +58,36 @@ func (a *asker) ask(ctx context.Context, w want, seen uint64) (bool, error) {
 		if a.given.Load() != seen {
 			return true, nil
 		}
+
 		a.mu.Lock()
-		if rd := a.rounds[w]; rd != nil {
+		if running := a.rounds[w]; running != nil {
 			a.mu.Unlock()
 			select {
-			case <-rd.done:
+			case <-running.done:
 			case <-ctx.Done():
 				return false, ctx.Err()
 			}
-			if rd.canceled {
+			if running.canceled {
 				continue
 			}
-			return rd.got, rd.err
+			return running.got, running.err
 		}
-		rd := &round{done: make(chan struct{})}
+
+		own := &round{done: make(chan struct{})}
 		if a.rounds == nil {
 			a.rounds = map[want]*round{}
 		}
-		a.rounds[w] = rd
+		a.rounds[w] = own
 		a.mu.Unlock()
-		rd.got, rd.err = a.round(ctx, w, seen)
-		rd.canceled = !rd.got && ctx.Err() != nil
+
+		own.got, own.err = a.round(ctx, w, seen)
+		own.canceled = !own.got && ctx.Err() != nil
+
 		a.mu.Lock()
 		delete(a.rounds, w)
 		a.mu.Unlock()
-		close(rd.done)
-		return rd.got, rd.err
+		close(own.done)
+		return own.got, own.err
 	}
 }
 
@@ -107,6 +111,7 @@ func (a *asker) callFor(w want) rpc {
 func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
 	ctx, cancel := a.withTimeout(ctx, roundTimeout, ids...)
 	defer cancel()
+
 	var errs []error
 	for _, id := range ids {
 		got, end, err := a.send(ctx, id, wanted, call)
@@ -129,9 +134,11 @@ func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call r
 		return false, true, err
 	}
 	defer unlock()
+
 	a.mu.Lock()
 	paused := a.paused > 0
 	a.mu.Unlock()
+
 	if !wanted() {
 		return true, true, nil
 	}
@@ -141,6 +148,7 @@ func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call r
 	if there, err := a.may(id); !there || err != nil {
 		return false, err != nil, err
 	}
+
 	ctx, cancel := a.withTimeout(ctx, requestTimeout, id)
 	defer cancel()
 	if got, err = call(ctx, id); err != nil {
@@ -161,6 +169,7 @@ func (a *asker) turn(ctx context.Context) (end func(), err error) {
 	}
 	q := a.queue
 	a.mu.Unlock()
+
 	select {
 	case q <- struct{}{}:
 		return func() { <-q }, nil
@@ -179,6 +188,7 @@ func (a *asker) pause(ctx context.Context) (resume func(), err error) {
 		a.paused--
 		a.mu.Unlock()
 	}
+
 	unlock, err := a.turn(ctx)
 	if err != nil {
 		resume()

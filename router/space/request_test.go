@@ -32,6 +32,7 @@ func newDonors(n int, after time.Duration) *donors {
 	for i := range n {
 		d.hosts = append(d.hosts, peer.ID{byte(i + 1)})
 	}
+
 	d.withTimeout = func(ctx context.Context, least time.Duration, _ ...peer.ID) (context.Context, context.CancelFunc) {
 		return context.WithTimeout(ctx, least)
 	}
@@ -52,11 +53,13 @@ func newDonors(n int, after time.Duration) *donors {
 			d.busy--
 			d.mu.Unlock()
 		}()
+
 		select {
 		case <-time.After(d.after):
 		case <-ctx.Done():
 			return false, ctx.Err()
 		}
+
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if d.gives[id] == 0 {
@@ -96,6 +99,7 @@ func TestConcurrentRequestsShareGrant(t *testing.T) {
 		if d.gives[peer.ID{3}] != 8 || d.most != 1 {
 			t.Errorf("%d grants, %d concurrent calls", 9-d.gives[peer.ID{3}], d.most)
 		}
+
 		d.hosts = nil
 		// A grant that arrived since the caller last looked counts, or it would request too much.
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil || d.gives[peer.ID{3}] != 8 {
@@ -117,6 +121,7 @@ func TestRequestRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, time.Hour)
 		d.dead[peer.ID{1}] = true
+
 		start := time.Now()
 		got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0)
 		if took := time.Since(start); got || !errors.Is(err, context.DeadlineExceeded) || took != roundTimeout {
@@ -125,6 +130,7 @@ func TestRequestRound(t *testing.T) {
 		if want := []peer.ID{{2}, {3}, {4}}; !slices.Equal(d.asked, want) {
 			t.Errorf("asked %v, want %v", d.asked, want)
 		}
+
 		// A host that dies during the request to another is skipped.
 		d.asked = nil
 		time.AfterFunc(time.Second, func() {
@@ -138,6 +144,7 @@ func TestRequestRound(t *testing.T) {
 		if want := []peer.ID{{2}, {9}}; !slices.Equal(d.asked, want) {
 			t.Errorf("asked %v, want %v", d.asked, want)
 		}
+
 		d.asked, d.no = nil, errResetting
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); got || !errors.Is(err, errResetting) || len(d.asked) > 0 {
 			t.Errorf("a host that may accept no space: %v, %v, asked %v", got, err, d.asked)
@@ -152,6 +159,7 @@ func TestCanceledRoundIsRestarted(t *testing.T) {
 		d.gives[peer.ID{2}] = 1
 		first, hangUp := context.WithCancel(t.Context())
 		time.AfterFunc(100*time.Millisecond, hangUp)
+
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if got, err := d.ask(first, want{subnet: wholeRange}, 0); got || !errors.Is(err, context.Canceled) {
@@ -173,6 +181,7 @@ func TestResetPausesRequests(t *testing.T) {
 		sp := newJoiningHost(t)
 		sp.asks.order, sp.asks.call = d.order, d.call
 		sp.asks.may = func(peer.ID) (bool, error) { return true, sp.mayTake() }
+
 		ended := make(chan error)
 		go func() {
 			_, err := sp.asks.ask(t.Context(), want{subnet: wholeRange}, 0)
@@ -189,6 +198,7 @@ func TestResetPausesRequests(t *testing.T) {
 		if err := <-ended; !errors.Is(err, errResetting) || len(d.asked) != 1 {
 			t.Errorf("the request returned %v after %d calls, want errResetting after 1", err, len(d.asked))
 		}
+
 		impatient, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		(&Reset{sp.Space}).Cancel()

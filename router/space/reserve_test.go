@@ -34,6 +34,7 @@ func TestSurvivorsAllocateWithoutTheFirstHost(t *testing.T) {
 		announce([]*member{f.first, second, worker}, shop, small)
 		f.first.allocates(t, shop, 0, 100)
 		time.Sleep(10 * time.Second)
+
 		f.first.kill()
 		worker.allocates(t, shop, 0, 40)
 		second.allocates(t, shop, 0, 40)
@@ -52,6 +53,7 @@ func TestReservesComeFromTheIPRange(t *testing.T) {
 		for _, m := range hosts {
 			m.pools.Store(&[]ipam.Pool{pool})
 		}
+
 		announce(hosts, pool.Subnet)
 		worker.networks.Store(&[]netip.Prefix{pool.Range})
 		time.Sleep(10 * time.Second)
@@ -62,11 +64,13 @@ func TestReservesComeFromTheIPRange(t *testing.T) {
 				t.Errorf("host %d owns %v, want a share of %v", i, in, pool.Range)
 			}
 		}
+
 		before := f.calls.Load()
 		time.Sleep(2 * time.Minute)
 		if n := f.calls.Load() - before; n > 0 {
 			t.Errorf("%d requests in an idle mesh", n)
 		}
+
 		f.first.kill()
 		worker.allocates(t, pool.Range, 0, 8)
 	})
@@ -80,6 +84,7 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 			hosts = append(hosts, f.join(0))
 			time.Sleep(3 * time.Second)
 		}
+
 		shop := pfx("10.33.0.0/22")
 		announce(hosts, shop)
 		hosts[5].networks.Store(&[]netip.Prefix{shop})
@@ -119,7 +124,8 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
-		m, subnet := f.join(0), pfx("10.33.0.0/24")
+		m := f.join(0)
+		subnet := pfx("10.33.0.0/24")
 		f.until("both vote", func() bool { return m.voters() == 2 })
 		f.first.kill()
 		time.Sleep(deadAfter)
@@ -129,6 +135,7 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 				t.Errorf("%s is %q, want it to name the owner and end with the command", what, text)
 			}
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		done := call(func() error { _, _, err := m.allocate(ctx, "c", subnet); return err })
@@ -138,12 +145,14 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		if state.Code != report.IPAMOwnersUnreachable {
 			t.Errorf("status code = %q, want IPAMOwnersUnreachable", state.Code)
 		}
+
 		time.Sleep(5 * time.Second)
 		_, err := done()
 		explains("timeout", api.Describe(err))
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the allocation returned %v, want context.DeadlineExceeded", err)
 		}
+
 		_, _, err = m.claim(t.Context(), "c", pfx("10.33.0.7/24"))
 		explains("static IP", api.Describe(err))
 
@@ -170,7 +179,8 @@ func TestResponds(t *testing.T) {
 func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
-		m, addr := f.join(0), pfx("10.47.254.9/32")
+		m := f.join(0)
+		addr := pfx("10.47.254.9/32")
 		_, asked := m.askOne(t.Context(), f.first.o.ID, want{addr, true})
 		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.o.ID)}
 		if err := m.notGiven(foreign, addr, asked, true); !ipam.Waits(err) {
@@ -187,6 +197,7 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for code, advised := range map[mesh.NoticeCode]bool{mesh.NoticeJoinFailed: true, mesh.NoticeRefusedByMember: false} {
 			b, state := *current, *current.State
 			state.NoticeDetails, b.State = []mesh.Notice{{Code: code}}, &state

@@ -17,22 +17,27 @@ import (
 // forceTakeover tells a host that another has taken over from dead by force, and returns the resulting ring.
 func (f *testHost) forceTakeover(sp *testSpace, dead ipam.Owner) *ringView {
 	f.t.Helper()
-	b, err := sp.currentRing()
+	ring, err := sp.currentRing()
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	by := oplogtest.New(f.t, f.secret)
-	force := ipam.Fact{By: ipam.Owner(by.ID.ID()), Kind: ipam.FactForce, Vote: ipam.Vote{Instance: b.Ledger.Instance(),
-		Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{dead, ipam.Owner(by.ID.ID())}}}}
+	force := ipam.Fact{
+		By:   ipam.Owner(by.ID.ID()),
+		Kind: ipam.FactForce,
+		Vote: ipam.Vote{Instance: ring.Ledger.Instance(),
+			Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{dead, ipam.Owner(by.ID.ID())}}},
+	}
 	p, err := payload.EncodeFact(force)
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	sp.appendFact(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, mesh.KindGrant, p)), nil)
-	if b, err = sp.currentRing(); err != nil || len(b.Ledger.Takeovers()) != 1 {
-		f.t.Fatalf("takeovers = %v, %v; want one", b.Ledger.Takeovers(), err)
+	if ring, err = sp.currentRing(); err != nil || len(ring.Ledger.Takeovers()) != 1 {
+		f.t.Fatalf("takeovers = %v, %v; want one", ring.Ledger.Takeovers(), err)
 	}
-	return b
+	return ring
 }
 
 // confirmations counts a host's confirmations of takeovers.
@@ -56,13 +61,16 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 	sp := f.start()
 	sp.seed(t)
 	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
-	sp.alloc = nil // until Restore is called
+
+	// There is no allocator until Restore is called.
+	sp.alloc = nil
 	for _, err := range sp.Propose() {
 		t.Error(err)
 	}
 	if n := f.confirmations(sp); n != 1 {
 		t.Errorf("it confirms the takeover %d times", n)
 	}
+
 	sp.Restore(nil)
 	if as, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrNotReady) {
 		t.Errorf("it allocates %v before it has applied the ring (%v)", as, err)
@@ -71,15 +79,16 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 
 // Space that a host grants while it appends other facts must not become usable again through an outdated ring.
 func TestAllocatorNeverGetsOlderRing(t *testing.T) {
-	f := newBootstrapHost(t)
-	sp := f.start()
+	host := newBootstrapHost(t)
+	sp := host.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	sp.seed(t)
-	dead := oplogtest.New(t, f.secret)
-	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(f.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
+	dead := oplogtest.New(t, host.secret)
+	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(host.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
 	sp.appendFact(t, p, err)
-	b := f.forceTakeover(sp, ipam.Owner(dead.ID.ID()))
-	e := sp.env(b)
+	outdated := host.forceTakeover(sp, ipam.Owner(dead.ID.ID()))
+	e := sp.env(outdated)
+
 	answer, err := sp.give(peer.ID{9}, wholeRange)
 	if err != nil {
 		t.Fatal(err)
@@ -88,13 +97,14 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	if err != nil || len(given.Grants) != 1 {
 		t.Fatalf("got %d grants, %v; want 1", len(given.Grants), err)
 	}
-	for _, err := range sp.appendFacts(b, e) {
+
+	for _, err := range sp.appendFacts(outdated, e) {
 		t.Error(err)
 	}
-	if n := f.confirmations(sp); n != 1 {
+	if n := host.confirmations(sp); n != 1 {
 		t.Fatalf("it confirms the takeover %d times", n)
 	}
-	g, err := payload.ParseGrant(f.id.ID(), given.Grants[0].Payload, f.secret.MeshID())
+	g, err := payload.ParseGrant(host.id.ID(), given.Grants[0].Payload, host.secret.MeshID())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,22 +130,23 @@ func (s watchedStore) Apply(bucket string, put map[string][]byte, del []string) 
 
 // A host that was taken over stops allocating from its former space before it confirms the takeover.
 func TestAllocationStopsBeforeConfirmation(t *testing.T) {
-	f := newBootstrapHost(t)
+	host := newBootstrapHost(t)
 	look := func([]byte) {}
-	f.store = func(s mesh.Store) mesh.Store { return watchedStore{s, func(raw []byte) { look(raw) }} }
-	sp := f.start()
+	host.store = func(s mesh.Store) mesh.Store { return watchedStore{s, func(raw []byte) { look(raw) }} }
+	sp := host.start()
 	sp.seed(t)
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); err != nil {
 		t.Fatal(err)
 	}
-	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
+
+	host.forceTakeover(sp, ipam.Owner(host.id.ID()))
 	looked := 0
 	look = func(raw []byte) {
 		e, err := oplog.ParseEntry(raw)
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := payload.ParseFact(f.id.ID(), e, f.secret.MeshID())
+		s, err := payload.ParseFact(host.id.ID(), e, host.secret.MeshID())
 		if err != nil || s.Fact.Kind != ipam.FactSeen {
 			return
 		}
@@ -144,6 +155,7 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 			t.Errorf("it allocates %v while it confirms its own takeover", as)
 		}
 	}
+
 	for _, err := range sp.Propose() {
 		t.Error(err)
 	}

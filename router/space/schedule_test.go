@@ -19,29 +19,33 @@ func TestScheduleStaleVoterMeetsNewcomer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
-		sleeper, w := h.firstVoter(), h.visitor()
+		sleeper := h.firstVoter()
+		visitor := h.visitor()
+
 		h.off(sleeper)
 		time.Sleep(20 * time.Second)
-		if err := h.reset(w); err != nil {
+		if err := h.reset(visitor); err != nil {
 			t.Fatal(err)
 		}
 		h.age()
-		if !h.within(2*deadAfter, func() bool { return h.knownBy(w) == 0 }) {
+		if !h.within(2*deadAfter, func() bool { return h.knownBy(visitor) == 0 }) {
 			t.Fatal("the host is not forgotten")
 		}
+
 		newcomer := h.add(time.Hour)
 		time.Sleep(5 * time.Second)
 		h.split(sleeper, newcomer)
 		slices.Reverse(h.live)
 		h.start(sleeper, false)
-		if !h.within(time.Minute, func() bool { return newcomer.knows(w) }) {
+		if !h.within(time.Minute, func() bool { return newcomer.knows(visitor) }) {
 			t.Fatal("the reset host does not come back")
 		}
 		h.check()
+
 		h.net.SetGate(nil)
 		h.live = append(h.live[1:], newcomer)
-		if !h.within(2*deadAfter, func() bool { return h.knownBy(w) == 0 }) {
-			t.Errorf("the reset host is still known by %d hosts", h.knownBy(w))
+		if !h.within(2*deadAfter, func() bool { return h.knownBy(visitor) == 0 }) {
+			t.Errorf("the reset host is still known by %d hosts", h.knownBy(visitor))
 		}
 		h.reclaims()
 		h.quiet()
@@ -55,6 +59,7 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
 		server, stale, stolen := h.live[0], h.live[2], h.worker()
+
 		h.off(stale)
 		h.off(stolen)
 		time.Sleep(deadAfter + 20*time.Second)
@@ -69,6 +74,7 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 		if !h.within(2*deadAfter, func() bool { return h.knownBy(stolen) == 0 }) {
 			t.Fatal("the evicted host is not forgotten")
 		}
+
 		h.keyring.Number = 0
 		h.split(stale, stolen)
 		h.start(stale, false)
@@ -76,6 +82,7 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 		if !h.within(time.Minute, func() bool { return stale.view().reachable(ipam.Owner(stolen.id.ID())) }) {
 			t.Fatal("the two do not meet")
 		}
+
 		h.net.SetGate(nil)
 		time.Sleep(2 * deadAfter)
 		for _, b := range h.live[:3] {
@@ -87,6 +94,7 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 		if stolen.mesh.Keyring().Number > 0 {
 			t.Error("the evicted host has the new secret")
 		}
+
 		h.off(stolen)
 		h.keyring = server.mesh.Keyring()
 		h.reclaims()
@@ -101,6 +109,7 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(1)
 		server, next := h.live[0], h.visitor()
+
 		r, err := server.BeginReset(t.Context(), false)
 		if err != nil {
 			t.Fatal(err)
@@ -114,11 +123,13 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 		if n := len(server.view().Ledger.Electors()); n != 2 {
 			t.Fatalf("%d voters", n)
 		}
+
 		h.off(server)
 		h.net.SetGate(nil)
 		h.start(server, false)
 		time.Sleep(promiseAgain)
 		h.check()
+
 		if err := h.reset(server); err != nil {
 			t.Fatal(err)
 		}
@@ -136,33 +147,37 @@ func TestScheduleReturnedHostKeepsGrantOfDeadDonor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
-		donor, taker, w := h.live[0], h.live[2], h.worker()
-		h.off(w)
+		donor, taker, worker := h.live[0], h.live[2], h.worker()
+
+		h.off(worker)
 		h.age()
-		if !h.within(2*deadAfter, func() bool { return h.knownBy(w) == 0 }) {
+		if !h.within(2*deadAfter, func() bool { return h.knownBy(worker) == 0 }) {
 			t.Fatal("the worker is not forgotten")
 		}
+
 		h.isolate(taker)
-		h.start(w, false)
-		if !h.within(time.Minute, func() bool { return !donor.view().removed[ipam.Owner(w.id.ID())] }) {
+		h.start(worker, false)
+		if !h.within(time.Minute, func() bool { return !donor.view().removed[ipam.Owner(worker.id.ID())] }) {
 			t.Fatal("the worker does not return")
 		}
-		if _, err := donor.give(w.id.ID(), wholeRange); err != nil {
+		if _, err := donor.give(worker.id.ID(), wholeRange); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
-		had := w.view().Ledger.Usable()
+		had := worker.view().Ledger.Usable()
+
 		h.vanish(donor)
 		time.Sleep(deadAfter + 10*time.Second)
-		h.net.SetGate(func(src, dst netip.Addr) bool { // the taker hears of the worker only from the third voter
-			return !(taker.has(src) && w.has(dst)) && !(w.has(src) && taker.has(dst))
+		// The new owner hears of the worker only from the third voter.
+		h.net.SetGate(func(src, dst netip.Addr) bool {
+			return !(taker.has(src) && worker.has(dst)) && !(worker.has(src) && taker.has(dst))
 		})
 		h.within(time.Minute, func() bool { return len(taker.view().reachableVoters()) == 2 })
 		if _, err := taker.RemovePeer(t.Context(), donor.name, false); err != nil {
 			t.Fatal(err)
 		}
 		h.check()
-		if now := w.view().Ledger.Usable(); len(had) == 0 || !slices.Equal(had, now) {
+		if now := worker.view().Ledger.Usable(); len(had) == 0 || !slices.Equal(had, now) {
 			t.Errorf("the worker had %v, and has %v", had, now)
 		}
 	})
@@ -194,12 +209,14 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				says(home)
 				vote.Intent = take
 				says(server)
 				h.off(home)
 				h.net.SetGate(nil)
 				time.Sleep(deadAfter + 20*time.Second)
+
 				if _, err := server.RemovePeer(t.Context(), home.name, true); err != nil {
 					t.Fatal(err)
 				}
@@ -209,6 +226,7 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 				if !h.within(2*deadAfter, func() bool { return h.knownBy(gone) == 0 }) {
 					t.Fatal("the worker is not forgotten")
 				}
+
 				h.start(home, false)
 				time.Sleep(deadAfter)
 				if n := len(w.Foreign().Stray) + len(server.Foreign().Stray); n > 0 {

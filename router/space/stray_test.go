@@ -20,36 +20,39 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	sp.seed(t)
 	self := ipam.Owner(f.id.ID())
 	dead, by := oplogtest.New(t, f.secret), oplogtest.New(t, f.secret)
-	d, to := ipam.Owner(dead.ID.ID()), ipam.Owner(by.ID.ID())
-	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: d, Version: 2})
-	sp.appendFact(t, p, err)
-	sp.appendFact(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: d, To: self, Version: 3})), nil)
-	b, _, _ := sp.Refresh()
-	if !slices.Contains(b.Ledger.Usable(), pfx("10.44.0.0/14")) {
-		t.Fatalf("usable space = %v, want it to include 10.44.0.0/14", b.Ledger.Usable())
+	from, to := ipam.Owner(dead.ID.ID()), ipam.Owner(by.ID.ID())
+	body, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: from, Version: 2})
+	sp.appendFact(t, body, err)
+	sp.appendFact(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: from, To: self, Version: 3})), nil)
+	ring, _, _ := sp.Refresh()
+	if !slices.Contains(ring.Ledger.Usable(), pfx("10.44.0.0/14")) {
+		t.Fatalf("usable space = %v, want it to include 10.44.0.0/14", ring.Ledger.Usable())
 	}
 	if _, _, err := sp.tryClaim("c", pfx("10.44.0.9/12")); err != nil {
 		t.Fatal(err)
 	}
-	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: b.Ledger.Instance(), Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{d, to}}}}
-	p, err = payload.EncodeFact(force)
-	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), err)
-	b, _ = sp.currentRing()
-	ts := b.Ledger.Takeovers()
+
+	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: ring.Ledger.Instance(), Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{from, to}}}}
+	body, err = payload.EncodeFact(force)
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, body)), err)
+	ring, _ = sp.currentRing()
+	ts := ring.Ledger.Takeovers()
 	if len(ts) != 1 {
 		t.Fatalf("takeovers = %v, want one", ts)
 	}
-	p, err = payload.EncodeFact(ipam.Fact{By: to, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: d, To: to, Version: ts[0].ID << 13}}) // see ipam.Takeover.Brings
+
+	// For the version, see ipam.Takeover.Brings.
+	body, err = payload.EncodeFact(ipam.Fact{By: to, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: from, To: to, Version: ts[0].ID << 13}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), nil)
-	b, stray, _ := sp.Refresh()
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, body)), nil)
+	ring, stray, _ := sp.Refresh()
 	if len(stray) != 1 {
 		t.Fatal("want exactly one stray address")
 	}
 	notices := sp.Notices(func(container string) string { return "web-" + container })
-	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + show(b.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
+	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + show(ring.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
 		t.Errorf("%q is not in %q", want, notices)
 	}
 }

@@ -23,10 +23,12 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 			al, _, err := sp.Obtain(ctx, container, arg)
 			return al.Addr.Addr(), err
 		}
+
 		till, err := obtain(second, "till", ipam.AddrArg{Kind: ipam.ArgNet, Prefix: shop})
 		if err != nil || !shop.Contains(till) {
 			t.Fatalf("till got %v, %v; want an address in the subnet of shop", till, err)
 		}
+
 		first.inUse.Store(&[]netip.Prefix{shop})
 		for _, sp := range []*testSpace{second, first} {
 			if web, err := obtain(sp, "web", ipam.AddrArg{}); err != nil || shop.Contains(web) {
@@ -45,6 +47,7 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 		if got := second.Report().Status; !strings.Contains(got, "remaining addresses are reserved for the subnets") || !strings.Contains(got, "10.40.0.0/13") {
 			t.Errorf("status = %q, want it to name the subnet that has the remaining addresses", got)
 		}
+
 		second.inUse.Store(nil)
 		time.Sleep(5 * time.Second)
 		if ended, err := done(); !ended || err != nil {

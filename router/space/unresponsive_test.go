@@ -23,9 +23,11 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 			}
 			return asked, text
 		}
+
 		if asked, text := refusal("10.32.0.8/12"); !asked || text != "" {
 			t.Errorf("a reachable host gets no request: %s", text)
 		}
+
 		second.o.Silent = func(id peer.ID) bool { return id == first.o.ID }
 		if asked, text := refusal("10.32.0.9/12"); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
 			t.Errorf("a silent host: asked %v, %s", asked, text)

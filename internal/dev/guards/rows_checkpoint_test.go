@@ -16,7 +16,7 @@ var checkpointGroups = []group{
 	{"rollback", "router/space", []row{
 		{"only-lasting", "mesh.IsLasting", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
 		{"before-vote", "prepareVotes", "slices.ContainsFunc(…", "false", "TestFormatPrecedesCheckpoint"},
-		{"before-forgetting", "Propose", "sp.followCheckpoint(b)", "error(nil)", "TestFormatPrecedesCheckpoint"},
+		{"before-forgetting", "Propose", "sp.followCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
 		{"before-compaction", "Obsolete", "sp.checkpoint.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
 	}},
 	{"outdated", "mesh", []row{
