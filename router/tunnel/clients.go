@@ -33,7 +33,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 			continue
 		}
 
-		h, exists := t.heard[client.PublicKey]
+		h, exists := t.statuses[client.PublicKey]
 		since := t.calling[client.PublicKey]
 		// A client that the device already has may have roamed, so its endpoint is left alone.
 		if exists {
@@ -59,7 +59,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 func (t *Tunnels) PeerStatus(k peer.Key) peer.Status {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h := t.heard[k]
+	h := t.statuses[k]
 	h.LastHandshake = h.path.LastHandshake(time.Now())
 	return h.Status
 }

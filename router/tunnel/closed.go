@@ -68,7 +68,7 @@ func (t *Tunnels) needsTCP(p Peer) bool {
 	if _, via, _ := t.o.Relays.Way(p.ID); via != p.ID {
 		return false
 	}
-	relayed, lost, _ := t.outOfReach(time.Now(), p.ID, p.Config.PublicKey)
+	relayed, lost, _ := t.reachability(time.Now(), p.ID, p.Config.PublicKey)
 	_, session := t.session(p.Config.PublicKey)
 	return relayed || lost || !session
 }
@@ -77,7 +77,7 @@ func (t *Tunnels) needsTCP(p Peer) bool {
 func (t *Tunnels) answers(now time.Time, p Peer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	asked, _ := t.heard[p.Config.PublicKey].path.Unanswered(now)
+	asked, _ := t.statuses[p.Config.PublicKey].path.Unanswered(now)
 	return asked == 0
 }
 
@@ -88,7 +88,7 @@ func (t *Tunnels) closed(now time.Time, host mesh.Host, p Peer) (netip.AddrPort,
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	tunnel := t.heard[p.Config.PublicKey]
+	tunnel := t.statuses[p.Config.PublicKey]
 	asked, heard := tunnel.path.Unanswered(now)
 	// In a large mesh, the other host may not have added this one yet.
 	asked -= 2 * graceOf(len(t.planned), false)

@@ -32,7 +32,7 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 	} {
 		p := Peer{ID: peer.ID{1}, Config: peer.Config{PublicKey: peer.Key{1}}}
 		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
-		tunnel := heard{Status: st}
+		tunnel := peerStatus{Status: st}
 		tunnel.path.See(ago(100), st)
 		if tc.heard > 0 {
 			st.LastHandshake, st.RxBytes = ago(tc.heard), 92
@@ -42,7 +42,7 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 			tunnel.path.Asked(ago(tc.asked))
 		}
 
-		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(tc.joined)}}}
+		tt := Tunnels{statuses: map[peer.Key]peerStatus{p.Config.PublicKey: tunnel}, observed: map[peer.ID]observedJoin{p.ID: {st.Endpoint, ago(tc.joined)}}}
 		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: tc.live}, p); got != tc.want || (got && at != st.Endpoint) {
 			t.Errorf("%s: closed = %t at %v, want %t at %v", tc.what, got, at, tc.want, st.Endpoint)
 		}

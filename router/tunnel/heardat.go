@@ -13,7 +13,7 @@ func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
 
 	out := make(map[peer.ID]netip.Addr, len(t.keys))
 	for id, k := range t.keys {
-		h := t.heard[k]
+		h := t.statuses[k]
 		// Until a packet arrives, the endpoint of an adopted device may be one that the last router was only trying.
 		if at := h.path.Direct(); at.IsValid() && !h.at.IsZero() {
 			out[id] = at.Addr()

@@ -23,7 +23,7 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	h := t.heard[t.keys[id]]
+	h := t.statuses[t.keys[id]]
 	now := time.Now()
 	handshake := h.path.LastHandshake(now)
 	if h.at.After(handshake) {
@@ -37,7 +37,7 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 func (t *Tunnels) renewRejected(now time.Time) {
 	var rejected []peer.Key
 	t.mu.Lock()
-	for k, h := range t.heard {
+	for k, h := range t.statuses {
 		if h.path.RekeyFailed(now) {
 			rejected = append(rejected, k)
 		}

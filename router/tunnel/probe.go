@@ -14,8 +14,8 @@ import (
 // answerTime is how late the answer to a probe may be.
 const answerTime = 5 * time.Second
 
-// reach holds the state of NAT traversal for hosts that are not directly reachable.
-type reach struct {
+// natTraversal holds the state of NAT traversal for hosts that are not directly reachable.
+type natTraversal struct {
 	news chan struct{} // signals that a path was found
 
 	// The prober is there only during searches, since the kernel shows its sockets each UDP packet
@@ -42,7 +42,7 @@ type probe struct {
 	replied chan struct{}
 }
 
-func (r *reach) endSearch(now time.Time, k peer.Key) {
+func (r *natTraversal) endSearch(now time.Time, k peer.Key) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s := r.searches[k]; s != nil && s.Ended(now) {
@@ -51,7 +51,7 @@ func (r *reach) endSearch(now time.Time, k peer.Key) {
 }
 
 // forget drops expired probes and the searches for unplanned peers.
-func (r *reach) forget(now time.Time, planned map[peer.Key]peer.ID) {
+func (r *natTraversal) forget(now time.Time, planned map[peer.Key]peer.ID) {
 	r.mu.Lock()
 	maps.DeleteFunc(r.asked, func(_ uint64, q probe) bool { return now.Sub(q.on) > answerTime })
 	maps.DeleteFunc(r.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
@@ -64,7 +64,7 @@ func (r *reach) forget(now time.Time, planned map[peer.Key]peer.ID) {
 }
 
 // restart resets the backoff of all searches.
-func (r *reach) restart(now time.Time) {
+func (r *natTraversal) restart(now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.searches {
@@ -73,7 +73,7 @@ func (r *reach) restart(now time.Time) {
 }
 
 // next returns the probes that are due, by nonce, and the endpoint selected by choose.
-func (r *reach) next(
+func (r *natTraversal) next(
 	now time.Time, p Peer, seen []netip.AddrPort, choose func(*peer.Search) netip.AddrPort,
 ) (map[uint64]probe, netip.AddrPort) {
 	r.mu.Lock()
@@ -101,7 +101,7 @@ func (t *Tunnels) send(p Peer, probes map[uint64]probe) {
 	}
 	for nonce, q := range probes {
 		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.o.Key)
-		if err := t.reach.prober.Send(packet, q.at); err != nil {
+		if err := t.nat.prober.Send(packet, q.at); err != nil {
 			t.o.Log.Debug("cannot probe a peer", "peer", p.ID.String(), "endpoint", q.at.String(), "err", err)
 		}
 	}
@@ -109,7 +109,7 @@ func (t *Tunnels) send(p Peer, probes map[uint64]probe) {
 
 // listen opens the prober, and reports whether there is one.
 func (t *Tunnels) listen() bool {
-	r := &t.reach
+	r := &t.nat
 	if r.prober != nil || r.cannot {
 		return !r.cannot
 	}
@@ -129,7 +129,7 @@ func (t *Tunnels) listen() bool {
 }
 
 // closeProber closes the prober.
-func (r *reach) closeProber() {
+func (r *natTraversal) closeProber() {
 	if r.prober != nil {
 		r.prober.Close()
 		r.prober = nil
@@ -158,7 +158,7 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 	}
 
 	now := time.Now()
-	nat := &t.reach
+	nat := &t.nat
 	if !got.Answer {
 		nat.mu.Lock()
 		if s := nat.searches[p.Config.PublicKey]; s != nil {
@@ -179,7 +179,7 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 }
 
 // answered records a probe reply, and reports whether a search has expected it.
-func (r *reach) answered(now time.Time, k peer.Key, nonce uint64) bool {
+func (r *natTraversal) answered(now time.Time, k peer.Key, nonce uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
