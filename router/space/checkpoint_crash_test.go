@@ -73,7 +73,7 @@ type wornMesh struct {
 }
 
 func newWornMesh(t *testing.T) *wornMesh {
-	h := lastingCluster(t, &wearRules{remember: rememberedRemovals})
+	h := lastingCluster(t, &checkpointPolicy{remember: rememberedRemovals})
 	h.previous = true
 	h.permanent(4)
 	worn := &wornMesh{cluster: h, first: h.live[0]}
@@ -252,7 +252,7 @@ func TestBackupFromBeforeCheckpoint(t *testing.T) {
 func TestFormatPrecedesCheckpoint(t *testing.T) {
 	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
-		h := lastingCluster(t, &wearRules{remember: rememberedRemovals})
+		h := lastingCluster(t, &checkpointPolicy{remember: rememberedRemovals})
 		h.previous = true
 		voter, worker := h.working(0), h.working(24*time.Hour)
 		failFormat := func(put map[string][]byte, write func() error) error {

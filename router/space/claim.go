@@ -74,9 +74,9 @@ func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) e
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
-		return sp.asks.call(ctx, id, want{netip.PrefixFrom(addr, addr.BitLen()), true})
+		return sp.requests.call(ctx, id, want{netip.PrefixFrom(addr, addr.BitLen()), true})
 	}
-	_, _, err := sp.asks.send(ctx, owner, func() bool { return true }, call)
+	_, _, err := sp.requests.send(ctx, owner, func() bool { return true }, call)
 	if err == nil && !sent {
 		return errNotAsked
 	}

@@ -109,13 +109,13 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			}
 		}
 
-		sp.asks.may, sp.asks.call = sp.mayAsk, sp.askOne
+		sp.requests.may, sp.requests.call = sp.mayAsk, sp.askOne
 		refused("10.32.0.11/12", "address 10.32.0.11 belongs to "+peer.ID{9}.String(), "is unreachable", "net:10.32.0.0/12")
 
 		away = false
 		var asked []string
-		sp.asks.may = func(peer.ID) (bool, error) { return true, nil }
-		sp.asks.call = func(_ context.Context, id peer.ID, w want) (bool, error) {
+		sp.requests.may = func(peer.ID) (bool, error) { return true, nil }
+		sp.requests.call = func(_ context.Context, id peer.ID, w want) (bool, error) {
 			subnet := w.subnet
 			asked = append(asked, id.String()+" "+subnet.String())
 			switch subnet.Addr().String() {
@@ -160,17 +160,17 @@ func TestClaimAsksAgain(t *testing.T) {
 	for name, failure := range map[string]error{
 		"the owner becomes reachable just after the request's turn": nil,
 		"its router is restarting":                                  errors.New("connection refused"),
-		"its oplog has not arrived yet":                             errNotHeard,
+		"its oplog has not arrived yet":                             errMissingEntry,
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				_, sp := newPair(t)
 				turns := 0
-				sp.asks.may = func(peer.ID) (bool, error) {
+				sp.requests.may = func(peer.ID) (bool, error) {
 					turns++
 					return failure != nil || turns > 1, nil
 				}
-				sp.asks.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+				sp.requests.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
 					if turns == 1 {
 						return false, failure
 					}

@@ -51,7 +51,7 @@ func TestReplacementInFullSubnet(t *testing.T) {
 func TestRefusalDoesNotProveAFullSubnet(t *testing.T) {
 	for name, prepare := range map[string]func(owner, m *member){
 		"the owner has free addresses": func(_, m *member) {
-			m.asks.call = func(context.Context, peer.ID, want) (bool, error) { return false, nil }
+			m.requests.call = func(context.Context, peer.ID, want) (bool, error) { return false, nil }
 		},
 		"the owner is not ready": func(owner, _ *member) {
 			owner.mu.Lock()

@@ -48,7 +48,7 @@ var noSpace = netip.MustParsePrefix("255.255.255.254/31")
 // that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would grant
 // half of its share.
 func (sp *Space) askFirst(ctx context.Context) {
-	seen := sp.asks.given.Load()
+	seen := sp.requests.given.Load()
 	sp.mu.Lock()
 	need := sp.need
 	sp.mu.Unlock()
@@ -66,7 +66,7 @@ func (sp *Space) askFirst(ctx context.Context) {
 	if !ring.Ledger.Ring().Seeded() {
 		w.subnet = noSpace
 	}
-	if _, err := sp.asks.ask(ctx, w, seen); err != nil && ctx.Err() == nil {
+	if _, err := sp.requests.ask(ctx, w, seen); err != nil && ctx.Err() == nil {
 		sp.o.Log.Debug("cannot obtain address space", "err", err)
 	}
 }
@@ -164,13 +164,13 @@ func (sp *Space) refill(ctx context.Context, stock ipam.Stock) (refused bool) {
 	for range maxGrantAttempts {
 		var got bool
 		var err error
-		seen := sp.asks.given.Load()
+		seen := sp.requests.given.Load()
 		asked := true
 		switch {
 		case stock.Purpose != ipam.ForGrowth:
 			got, asked, err = sp.spread(ctx, stock)
 		case sp.lacks(stock): // a reserve may have supplied it
-			got, err = sp.asks.ask(ctx, want{subnet: stock.Subnet}, seen)
+			got, err = sp.requests.ask(ctx, want{subnet: stock.Subnet}, seen)
 		}
 		if err != nil && ctx.Err() == nil {
 			sp.o.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)

@@ -151,7 +151,7 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		second.Restore(nil)
 		second.ConfirmAlone()
 
-		second.asks.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+		second.requests.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
 			for range 60 {
 				for _, sp := range []*testSpace{first, second} {
 					sp.Propose()

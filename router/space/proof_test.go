@@ -100,7 +100,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.Owner(d.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 9})
 	junk := gift
 	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
-	if _, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errNotHeard) {
+	if _, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errMissingEntry) {
 		t.Errorf("a proof that is in no oplog: %v", err)
 	}
 

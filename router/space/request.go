@@ -25,9 +25,9 @@ type want struct {
 	needed bool
 }
 
-// asker requests address space from other hosts. It makes one RPC at a time, to avoid receiving more space than
+// requester requests address space from other hosts. It makes one RPC at a time, to avoid receiving more space than
 // needed. Callers that want the same space share one round of requests.
-type asker struct {
+type requester struct {
 	order func(w want) ([]peer.ID, error) // the hosts to try, in order
 	may   func(id peer.ID) (bool, error)  // whether a host is reachable; an error forbids all requests for now
 	call  func(ctx context.Context, id peer.ID, w want) (got bool, err error)
@@ -53,7 +53,7 @@ type round struct {
 
 // ask reports whether another host has granted space, in this round or since the caller last looked for a free
 // address. seen is the value of given at that time.
-func (a *asker) ask(ctx context.Context, w want, seen uint64) (bool, error) {
+func (a *requester) ask(ctx context.Context, w want, seen uint64) (bool, error) {
 	for {
 		if a.given.Load() != seen {
 			return true, nil
@@ -92,7 +92,7 @@ func (a *asker) ask(ctx context.Context, w want, seen uint64) (bool, error) {
 }
 
 // round tries the donors for a want.
-func (a *asker) round(ctx context.Context, w want, seen uint64) (bool, error) {
+func (a *requester) round(ctx context.Context, w want, seen uint64) (bool, error) {
 	ids, err := a.order(w)
 	if err != nil {
 		return false, err
@@ -103,12 +103,12 @@ func (a *asker) round(ctx context.Context, w want, seen uint64) (bool, error) {
 // rpc requests space from one host, and reports whether it has granted any.
 type rpc func(ctx context.Context, id peer.ID) (got bool, err error)
 
-func (a *asker) callFor(w want) rpc {
+func (a *requester) callFor(w want) rpc {
 	return func(ctx context.Context, id peer.ID) (bool, error) { return a.call(ctx, id, w) }
 }
 
 // each tries hosts in order until one grants space or it is no longer wanted, for at most roundTimeout.
-func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
+func (a *requester) each(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
 	ctx, cancel := a.withTimeout(ctx, roundTimeout, ids...)
 	defer cancel()
 
@@ -128,7 +128,7 @@ func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, cal
 
 // send sends a request to one host, if it is still wanted when its turn comes. end reports that the round should
 // stop.
-func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call rpc) (got, end bool, err error) {
+func (a *requester) send(ctx context.Context, id peer.ID, wanted func() bool, call rpc) (got, end bool, err error) {
 	unlock, err := a.turn(ctx)
 	if err != nil {
 		return false, true, err
@@ -162,7 +162,7 @@ func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call r
 
 // turn waits until this request may start. Requests start in FIFO order, and a round queues again before each
 // host.
-func (a *asker) turn(ctx context.Context) (end func(), err error) {
+func (a *requester) turn(ctx context.Context) (end func(), err error) {
 	a.mu.Lock()
 	if a.queue == nil {
 		a.queue = make(chan struct{}, 1)
@@ -179,7 +179,7 @@ func (a *asker) turn(ctx context.Context) (end func(), err error) {
 }
 
 // pause waits for the request in progress, and blocks new ones until resume is called.
-func (a *asker) pause(ctx context.Context) (resume func(), err error) {
+func (a *requester) pause(ctx context.Context) (resume func(), err error) {
 	a.mu.Lock()
 	a.paused++
 	a.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 
 // donors is a set of fake hosts that each reply after a delay.
 type donors struct {
-	asker
+	requester
 	mu    sync.Mutex // guards the fields below
 	hosts []peer.ID
 	after time.Duration
@@ -179,12 +179,12 @@ func TestResetPausesRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, 1500*time.Millisecond)
 		sp := newJoiningHost(t)
-		sp.asks.order, sp.asks.call = d.order, d.call
-		sp.asks.may = func(peer.ID) (bool, error) { return true, sp.mayTake() }
+		sp.requests.order, sp.requests.call = d.order, d.call
+		sp.requests.may = func(peer.ID) (bool, error) { return true, sp.mayTake() }
 
 		ended := make(chan error)
 		go func() {
-			_, err := sp.asks.ask(t.Context(), want{subnet: wholeRange}, 0)
+			_, err := sp.requests.ask(t.Context(), want{subnet: wholeRange}, 0)
 			ended <- err
 		}()
 		synctest.Wait()
@@ -203,11 +203,11 @@ func TestResetPausesRequests(t *testing.T) {
 		defer cancel()
 		(&Reset{sp.Space}).Cancel()
 		go func() {
-			_, err := sp.asks.ask(t.Context(), want{subnet: wholeRange}, 0)
+			_, err := sp.requests.ask(t.Context(), want{subnet: wholeRange}, 0)
 			ended <- err
 		}()
 		synctest.Wait()
-		if _, err := sp.asks.pause(impatient); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := sp.requests.pause(impatient); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a canceled reset returned %v, want context.DeadlineExceeded", err)
 		}
 		if err := <-ended; errors.Is(err, errResetting) || len(d.asked) < 5 {

@@ -14,7 +14,7 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		refusal := func(addr string) (asked bool, text string) {
-			asked, err := second.asks.may(first.o.ID)
+			asked, err := second.requests.may(first.o.ID)
 			if err != nil {
 				t.Fatal(err)
 			}
