@@ -23,6 +23,7 @@ func TestOnlyACompleteWriteReplacesTheFile(t *testing.T) {
 		if err := errors.Join(write(path, "first"), write(path, "second"), os.Symlink("/dev/full", path+".new")); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := write(path, "third"); err == nil {
 			t.Fatalf("%s succeeded on a full disk", name)
 		}
