@@ -79,6 +79,7 @@ func (n *node) elements(ctx context.Context) (count float64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	var ruleset struct {
 		Nftables []map[string]struct{ Elem []json.RawMessage }
 	}
@@ -99,6 +100,7 @@ func (n *node) stateKiB(context.Context) (float64, error) {
 		return 0, err
 	}
 	defer os.RemoveAll(dir)
+
 	if err := syscall.Kill(n.PID, syscall.SIGSTOP); err != nil {
 		return 0, err
 	}
@@ -107,6 +109,7 @@ func (n *node) stateKiB(context.Context) (float64, error) {
 	if err := errors.Join(err, syscall.Kill(n.PID, syscall.SIGCONT), os.WriteFile(path, b, 0o600)); err != nil {
 		return 0, err
 	}
+
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true})
 	if err != nil {
 		return 0, err
@@ -150,6 +153,7 @@ func printHalves(first, second half) (grown []string) {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	defer table.Flush()
 	fmt.Fprintln(table, "\tfirst half\tsecond half\tratio")
+
 	row := func(name string, a, b float64) {
 		fmt.Fprintf(table, "%s\t%.1f\t%.1f\t%.2f\n", name, a, b, b/a)
 	}
@@ -159,9 +163,11 @@ func printHalves(first, second half) (grown []string) {
 			grown = append(grown, name)
 		}
 	}
+
 	for _, g := range gauges {
 		limitedRow("peak "+g.name, first.peaks[g.name], second.peaks[g.name])
 	}
+
 	median := func(values []float64) float64 { return measure.SpreadOf(values).Median }
 	timeRows := func(name string, a, b timings) {
 		row(name+" (ms)", median(a.absolute), median(b.absolute))

@@ -42,10 +42,12 @@ func newFleet(ctx context.Context, lab *netlab.Lab, binary string) (*fleet, erro
 		routers[i] = &harness.Router{Host: h, Binary: binary}
 		f.nodes = append(f.nodes, &node{routers[i]})
 	}
+
 	err := harness.LaunchMesh(ctx, routers, 1)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, n := range f.nodes {
 		if f.lasting, err = n.createNetwork(ctx, lastingName); err != nil {
 			return nil, err
@@ -68,41 +70,46 @@ func (f *fleet) awaitConnected(ctx context.Context) error {
 }
 
 // runHalf runs half of the projects. Restarts are spread over it, because oplogs grow and shrink in cycles.
-func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
-	h, began := half{peaks: costs{}}, time.Now()
-	rounds := (o.networks + 2*hosts - 1) / (2 * hosts)
+func (f *fleet) runHalf(ctx context.Context, opts options) (half, error) {
+	result, began := half{peaks: costs{}}, time.Now()
+	rounds := (opts.networks + 2*hosts - 1) / (2 * hosts)
 	for round := 1; round <= rounds; round++ {
-		next := time.Now().Add(o.pace)
+		next := time.Now().Add(opts.pace)
 		due := func(times int) bool { return (rounds-round)%max(rounds/times, 1) == 0 }
+
 		projects := make([]*project, hosts)
 		for i := range projects {
 			projects[i] = f.newProject(f.nodes[i], f.nodes[(i+1)%hosts])
 		}
-		if err := each(hosts, func(i int) error { return projects[i].up(ctx, o.workloads) }); err != nil {
-			return h, err
+		if err := each(hosts, func(i int) error { return projects[i].up(ctx, opts.workloads) }); err != nil {
+			return result, err
 		}
 		if err := checkDistinct(projects); err != nil {
-			return h, err
+			return result, err
 		}
-		if due(o.samples) {
-			if err := f.sample(ctx, h.peaks); err != nil {
-				return h, err
+
+		if due(opts.samples) {
+			if err := f.sample(ctx, result.peaks); err != nil {
+				return result, err
 			}
 		}
+
 		if err := each(hosts, func(i int) error { return projects[i].down(ctx) }); err != nil {
-			return h, err
+			return result, err
 		}
 		if due(5) {
 			fmt.Fprintf(os.Stderr, "%d networks, %.0f s into this half: %v\n",
-				f.projects, time.Since(began).Seconds(), h.peaks)
+				f.projects, time.Since(began).Seconds(), result.peaks)
 		}
+
 		time.Sleep(time.Until(next))
 		reference, err := f.nodes[restarted].timeReference(ctx)
 		if err != nil {
-			return h, err
+			return result, err
 		}
-		h.addStarts(projects, reference)
-		if !due(o.restarts) {
+		result.addStarts(projects, reference)
+
+		if !due(opts.restarts) {
 			continue
 		}
 		took, err := f.nodes[restarted].restart(ctx)
@@ -110,11 +117,11 @@ func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
 			err = f.awaitConnected(ctx)
 		}
 		if err != nil {
-			return h, err
+			return result, err
 		}
-		h.restarts.add(took, reference)
+		result.restarts.add(took, reference)
 	}
-	return h, nil
+	return result, nil
 }
 
 // survivesAnyHost cuts off each host in turn. Before they can have noticed, the others start workloads in the default
@@ -125,7 +132,9 @@ func (f *fleet) survivesAnyHost(ctx context.Context) error {
 		if err := each(len(others), func(j int) error { return f.lab.Cut(lost.Host, others[j].Host) }); err != nil {
 			return err
 		}
-		began, p := time.Now(), f.newProject(others...)
+
+		began := time.Now()
+		p := f.newProject(others...)
 		err := each(len(others), func(j int) error {
 			for network, subnet := range map[string]netip.Prefix{"weft": {}, lastingName: f.lasting} {
 				if _, err := others[j].start(ctx, fmt.Sprint(network, "-", i), network, subnet); err != nil {
@@ -142,6 +151,7 @@ func (f *fleet) survivesAnyHost(ctx context.Context) error {
 		}
 		fmt.Printf("without %s, the others started their workloads in %.1f s\n",
 			lost.Name(), time.Since(began).Seconds())
+
 		if err := each(len(others), func(j int) error { return f.lab.Heal(lost.Host, others[j].Host) }); err != nil {
 			return err
 		}

@@ -33,31 +33,35 @@ type options struct {
 }
 
 func main() {
-	var o options
-	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
-	flag.IntVar(&o.networks, "networks", 2000, "number of networks, rounded up to a multiple of 6")
-	flag.IntVar(&o.workloads, "workloads", 10, "workloads in each network")
-	flag.IntVar(&o.samples, "samples", 100, "samples of the costs in each half")
-	flag.IntVar(&o.restarts, "restarts", 15, "restarts of a router in each half")
-	flag.DurationVar(&o.pace, "pace", 1500*time.Millisecond,
+	var opts options
+	flag.StringVar(&opts.binary, "weft", "bin/weft", "the build under test")
+	flag.IntVar(&opts.networks, "networks", 2000, "number of networks, rounded up to a multiple of 6")
+	flag.IntVar(&opts.workloads, "workloads", 10, "workloads in each network")
+	flag.IntVar(&opts.samples, "samples", 100, "samples of the costs in each half")
+	flag.IntVar(&opts.restarts, "restarts", 15, "restarts of a router in each half")
+	flag.DurationVar(&opts.pace, "pace", 1500*time.Millisecond,
 		"least time per round; released addresses are held for 30 s, so their number depends on the rate")
-	flag.BoolVar(&o.limits, "limits", true, "fail if a cost grows by more than a tenth")
+	flag.BoolVar(&opts.limits, "limits", true, "fail if a cost grows by more than a tenth")
 	flag.Parse()
-	if o.networks < 1 || o.workloads < 2 || o.samples < 1 || o.restarts < 1 {
+
+	if opts.networks < 1 || opts.workloads < 2 || opts.samples < 1 || opts.restarts < 1 {
 		fmt.Fprintln(os.Stderr, "benchchurn: -networks, -samples and -restarts must be at least 1, and -workloads 2")
 		os.Exit(2)
 	}
-	if err := run(context.Background(), o); err != nil {
+
+	if err := run(context.Background(), opts); err != nil {
 		fmt.Fprintln(os.Stderr, "benchchurn:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, o options) (err error) {
-	if o.binary, err = filepath.Abs(o.binary); err != nil {
+func run(ctx context.Context, opts options) (err error) {
+	if opts.binary, err = filepath.Abs(opts.binary); err != nil {
 		return err
 	}
-	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+
+	// Remove what an interrupted run has left.
+	if err := netlab.Sweep(); err != nil {
 		return err
 	}
 	lab, err := netlab.New(netlab.Options{Name: "benchchurn"})
@@ -65,23 +69,26 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lab.Close()) }()
-	f, err := newFleet(ctx, lab, o.binary)
+
+	f, err := newFleet(ctx, lab, opts.binary)
 	if err != nil {
 		return err
 	}
+
 	var halves [2]half
 	for i := range halves {
-		if halves[i], err = f.runHalf(ctx, o); err != nil {
+		if halves[i], err = f.runHalf(ctx, opts); err != nil {
 			f.printLogs()
 			return err
 		}
 	}
 	grown := printHalves(halves[0], halves[1])
+
 	if err := f.survivesAnyHost(ctx); err != nil {
 		f.printLogs()
 		return err
 	}
-	if o.limits && len(grown) > 0 {
+	if opts.limits && len(grown) > 0 {
 		return fmt.Errorf("grew by more than a tenth: %q", grown)
 	}
 	return nil

@@ -46,12 +46,14 @@ func (n *node) createNetwork(ctx context.Context, name string) (netip.Prefix, er
 	if err := n.call(ctx, dockerSocket, "POST", "/networks/create", create, nil); err != nil {
 		return netip.Prefix{}, err
 	}
+
 	var network struct {
 		IPAM struct{ Config [1]struct{ Gateway string } }
 	}
 	if err := n.call(ctx, dockerSocket, "GET", "/networks/"+name, nil, &network); err != nil {
 		return netip.Prefix{}, err
 	}
+
 	// The first request for an address assigns the subnet. Docker would send it for the first container.
 	request := map[string]string{"PoolID": "auto:" + network.IPAM.Config[0].Gateway}
 	var reply struct {
@@ -64,6 +66,7 @@ func (n *node) createNetwork(ctx context.Context, name string) (netip.Prefix, er
 	if reply.Error != "" {
 		return netip.Prefix{}, fmt.Errorf("%s: request an address in %s: %s", n.Name(), name, reply.Error)
 	}
+
 	request["Address"] = reply.Address.Addr().String()
 	return reply.Address.Masked(), n.call(ctx, plugin.DefaultSocket, "POST", "/IpamDriver.ReleaseAddress", request, nil)
 }
@@ -85,7 +88,8 @@ func (c container) path() string  { return "/workloads/" + workload.Key("cni", c
 
 // start attaches a new network namespace as a replica of the network's service. An invalid subnet means the default.
 func (n *node) start(ctx context.Context, name, network string, subnet netip.Prefix) (container, error) {
-	c, service := container{node: n, name: name}, network+"-web"
+	c := container{node: n, name: name}
+	service := network + "-web"
 	request := workload.Request{
 		Network: network,
 		NetNS:   c.netNS(),
@@ -96,7 +100,9 @@ func (n *node) start(ctx context.Context, name, network string, subnet netip.Pre
 	if subnet.IsValid() {
 		request.Subnets = []netip.Prefix{subnet}
 	}
-	err := n.Do(func() (err error) { // netlab's workloads have more namespaces, and take too long to close
+
+	// This is a bare namespace, because netlab's workloads have more namespaces, and take too long to close.
+	err := n.Do(func() (err error) {
 		err = errors.Join(os.WriteFile(c.netNS(), nil, 0o400), unix.Unshare(unix.CLONE_NEWNET))
 		if err == nil {
 			err = unix.Mount("/proc/thread-self/ns/net", c.netNS(), "", unix.MS_BIND, "")
@@ -109,12 +115,14 @@ func (n *node) start(ctx context.Context, name, network string, subnet netip.Pre
 	if err != nil {
 		return c, fmt.Errorf("create the network namespace of %s: %w", name, err)
 	}
+
 	var attached workload.Attachment
 	began := time.Now()
 	if err := n.call(ctx, harness.Socket, "POST", c.path(), request, &attached); err != nil {
 		return c, err
 	}
 	c.took = time.Since(began)
+
 	if len(attached.Addresses) != 1 || len(attached.Warnings) > 0 {
 		return c, fmt.Errorf("%s has the addresses %v and the warnings %q", name, attached.Addresses, attached.Warnings)
 	}

@@ -32,6 +32,7 @@ func (p *project) up(ctx context.Context, workloads int) error {
 	if err != nil {
 		return err
 	}
+
 	if p.subnets[0] != p.subnets[1] {
 		return fmt.Errorf("the network %s is split: %v", p.name, p.subnets)
 	}
@@ -48,12 +49,14 @@ func (p *project) down(ctx context.Context) error {
 
 // checkDistinct returns an error if running projects share a subnet, or their workloads an address.
 func checkDistinct(projects []*project) error {
-	networks, workloads := map[netip.Prefix]string{}, map[netip.Addr]string{}
+	networks := map[netip.Prefix]string{}
+	workloads := map[netip.Addr]string{}
 	for _, p := range projects {
 		if other := networks[p.subnets[0]]; other != "" {
 			return fmt.Errorf("the networks %s and %s share the subnet %v", other, p.name, p.subnets[0])
 		}
 		networks[p.subnets[0]] = p.name
+
 		for _, c := range p.containers {
 			if other := workloads[c.addr]; other != "" {
 				return fmt.Errorf("%s and %s share the address %v", other, c.name, c.addr)

@@ -12,6 +12,7 @@ func TestTimesAreJudgedByTheReference(t *testing.T) {
 		h.restarts.add(time.Duration(restart)*time.Millisecond, reference)
 		return h
 	}
+
 	for _, c := range []struct {
 		name   string
 		second half
