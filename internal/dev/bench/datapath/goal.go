@@ -46,11 +46,14 @@ func (c comparison) judge(to io.Writer, title string, goals []goal) error {
 		if ours == nil || other == nil {
 			continue
 		}
-		got, bound := ours.to(*other, g.figure).Median, "at most"
+
+		got := ours.to(*other, g.figure).Median
+		bound := "at most"
 		within := func(x float64) bool { return got <= x }
 		if about[g.figure].more {
 			bound, within = "at least", func(x float64) bool { return got >= x }
 		}
+
 		ratio := fmt.Sprintf("%s: %s is %.2f of %s's", title, about[g.figure].title, got, g.other)
 		verdict, kind, value := "missed", "target", g.target
 		if value == 0 {
@@ -60,10 +63,12 @@ func (c comparison) judge(to io.Writer, title string, goals []goal) error {
 			verdict = "met"
 		}
 		fmt.Fprintf(to, "%-6s  %s (%s: %s %g)\n", verdict, ratio, kind, bound, value)
+
 		if !within(g.limit) {
 			errs = append(errs, fmt.Errorf("regression: %s (limit: %s %g)", ratio, bound, g.limit))
 		}
 	}
+
 	fmt.Fprintln(to)
 	return errors.Join(errs...)
 }

@@ -50,9 +50,11 @@ func main() {
 	flag.Func("rtts", "comma-separated round-trip times of the case wan (default 40ms,150ms,600ms)", b.setRTTs)
 	flag.BoolVar(&b.limits, "limits", true, "compare the results with the goals, and fail on a regression")
 	flag.Parse()
+
 	if !b.limits {
 		crossHostGoals, sameHostGoals, missGoals = nil, nil, nil
 	}
+
 	if err := b.run(strings.Split(*cases, ",")); err != nil {
 		fmt.Fprintln(os.Stderr, "benchdata:", err)
 		os.Exit(1)
@@ -78,21 +80,26 @@ func (b bench) run(cases []string) (err error) {
 	if err := checkPaths(b.only); err != nil {
 		return err
 	}
-	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+
+	// Remove what an interrupted run has left.
+	if err := netlab.Sweep(); err != nil {
 		return err
 	}
 	if b.bin, err = filepath.Abs(b.bin); err != nil {
 		return err
 	}
+
 	known := map[string]func(*netlab.Lab) error{
 		"cross-host": b.crossHost,
 		"same-host":  b.sameHost,
 		"miss":       b.misses,
 		"wan":        b.wan,
 	}
-	if !slices.Equal(cases, []string{"wan"}) { // which has its own
+	// The case "wan" prints its own legend.
+	if !slices.Equal(cases, []string{"wan"}) {
 		fmt.Print(legend)
 	}
+
 	var errs []error
 	for _, name := range cases {
 		if known[name] == nil {
@@ -112,6 +119,7 @@ func checkPaths(only string) error {
 	if only == "" {
 		return nil
 	}
+
 	var known []string
 	for _, via := range crossHost {
 		known = append(known, via.name)
@@ -120,6 +128,7 @@ func checkPaths(only string) error {
 		known = append(known, via.name)
 	}
 	slices.Sort(known)
+
 	for name := range strings.SplitSeq(only, ",") {
 		if !slices.Contains(known, name) {
 			return fmt.Errorf("unknown path %q in -only: use %s", name, strings.Join(slices.Compact(known), ", "))
@@ -147,15 +156,16 @@ func (b bench) crossHost(lab *netlab.Lab) error {
 		}
 		pairs = append(pairs, p)
 	}
+
 	const title = "two hosts"
-	c, err := compare(pairs, crossHostFigures, b.rounds, b.during)
+	results, err := compare(pairs, crossHostFigures, b.rounds, b.during)
 	if err != nil {
 		return err
 	}
 	return errors.Join(
-		c.print(os.Stdout, title, []figure{smallCPU, smallAll, bulkCPU, bulkAll, memory}),
-		c.print(os.Stdout, title, []figure{smallRate, stream1, stream4, pingIdle, pingLoad}),
-		c.judge(os.Stdout, title, crossHostGoals))
+		results.print(os.Stdout, title, []figure{smallCPU, smallAll, bulkCPU, bulkAll, memory}),
+		results.print(os.Stdout, title, []figure{smallRate, stream1, stream4, pingIdle, pingLoad}),
+		results.judge(os.Stdout, title, crossHostGoals))
 }
 
 func (b bench) sameHost(lab *netlab.Lab) error {
@@ -168,6 +178,7 @@ func (b bench) sameHost(lab *netlab.Lab) error {
 		}
 		pairs = append(pairs, p)
 	}
+
 	const measured = 2
 	errs := []error{b.compareLocally(pairs, measured, true), b.compareLocally(pairs, measured, false)}
 	if b.containers > measured {
@@ -191,22 +202,25 @@ func (b bench) compareLocally(pairs []*pair, containers int, netfilter bool) err
 			return err
 		}
 	}
+
 	title := fmt.Sprintf("%d containers, no br_netfilter", containers)
 	if netfilter {
 		title = fmt.Sprintf("%d containers, br_netfilter", containers)
 	}
+
 	fs := []figure{smallAll, smallRate, stream1}
-	c, err := compare(pairs, fs, b.rounds*shorter, b.during/shorter)
+	results, err := compare(pairs, fs, b.rounds*shorter, b.during/shorter)
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.print(os.Stdout, title, fs), c.judge(os.Stdout, title, sameHostGoals[netfilter]))
+	return errors.Join(results.print(os.Stdout, title, fs), results.judge(os.Stdout, title, sameHostGoals[netfilter]))
 }
 
 // compare measures the pairs in turn, after a round of warm-up.
 func compare(pairs []*pair, fs []figure, rounds int, during time.Duration) (comparison, error) {
-	c := make(comparison, len(pairs))
+	results := make(comparison, len(pairs))
 	defer fmt.Fprintln(os.Stderr)
+
 	for round := range rounds + 1 {
 		fmt.Fprintf(os.Stderr, "\rround %d of %d", round, rounds)
 		for i := range pairs {
@@ -216,14 +230,15 @@ func compare(pairs []*pair, fs []figure, rounds int, during time.Duration) (comp
 			if name := pairs[i].name; round == 0 && name != "weft" && name != "wireguard-go" {
 				length = min(during, 100*time.Millisecond)
 			}
+
 			r, err := pairs[i].measure(fs, length)
 			if err != nil {
 				return nil, err
 			}
 			if round > 0 {
-				c[i] = row{pairs[i].name, append(c[i].rounds, r)}
+				results[i] = row{pairs[i].name, append(results[i].rounds, r)}
 			}
 		}
 	}
-	return c, nil
+	return results, nil
 }

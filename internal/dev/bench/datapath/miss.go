@@ -33,21 +33,23 @@ func (b bench) misses(lab *netlab.Lab) error {
 		}
 		pairs = append(pairs, p)
 	}
+
 	const title = "cache misses"
-	c, err := compare(pairs, missFigures, b.rounds*shorter, b.during/shorter)
+	results, err := compare(pairs, missFigures, b.rounds*shorter, b.during/shorter)
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.print(os.Stdout, title, missFigures), c.judge(os.Stdout, title, missGoals))
+	return errors.Join(results.print(os.Stdout, title, missFigures), results.judge(os.Stdout, title, missGoals))
 }
 
 // connectWithService creates a host with two plain containers, and a third that has a virtual IP.
 func connectWithService(lab *netlab.Lab, bin, name string) (*pair, error) {
-	h, err := lab.Host(name+"-miss", netlab.HostOptions{})
+	host, err := lab.Host(name+"-miss", netlab.HostOptions{})
 	if err != nil {
 		return nil, err
 	}
-	p := &pair{name: name, bin: bin, hosts: [2]*netlab.Host{h, h}}
+
+	p := &pair{name: name, bin: bin, hosts: [2]*netlab.Host{host, host}}
 	out, err := p.sh(0, fmt.Sprintf(`PATH=%s:$PATH
 		weft launch --datapath userspace --no-port-mapping --fast-path=%t >&2
 		for n in 0 1 2; do ip netns add c$n; done
@@ -58,9 +60,11 @@ func connectWithService(lab *netlab.Lab, bin, name string) (*pair, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for i := range p.containers {
-		p.containers[i] = container{h, fmt.Sprintf("/run/netns/c%d", i)}
+		p.containers[i] = container{host, fmt.Sprintf("/run/netns/c%d", i)}
 	}
+
 	service := *p
 	service.containers[1].netns = "/run/netns/c2"
 	if _, err := fmt.Sscan(out, &p.addrs[0], &p.addrs[1], &service.addrs[1], &service.virtualIP); err != nil {
@@ -80,6 +84,7 @@ func (p *pair) sendFlows(n int) func(time.Duration) (float64, error) {
 		}
 		defer unused.Close()
 		defer to.Close()
+
 		target := to.LocalAddr().(*net.UDPAddr)
 		var from *net.IPConn
 		err = p.containers[0].Do(func() (err error) {
@@ -90,11 +95,14 @@ func (p *pair) sendFlows(n int) func(time.Duration) (float64, error) {
 			return 0, err
 		}
 		defer from.Close()
+
 		const udpHeader = 8
-		out, sent := messages(batch, udpHeader+smallSize), 0
+		out := messages(batch, udpHeader+smallSize)
+		sent := 0
 		return exchange(ipv4.NewPacketConn(from), to, during, func() []ipv4.Message {
 			for _, m := range out {
-				for i, field := range []int{1 + sent%n, target.Port, udpHeader + smallSize} { // no checksum
+				// Write the UDP header, whose checksum stays zero.
+				for i, field := range []int{1 + sent%n, target.Port, udpHeader + smallSize} {
 					binary.BigEndian.PutUint16(m.Buffers[0][2*i:], uint16(field))
 				}
 				sent++

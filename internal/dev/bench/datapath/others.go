@@ -5,11 +5,12 @@ import "fmt"
 // The tunnels of this file get larger socket buffers than they ask for by themselves. WireGuard's have
 // such anyway, and without them a stream loses packets on a busy host.
 
-// vxlan is what many container networks use between hosts: the kernel wraps packets, in clear.
+// vxlan is what many container networks use between hosts: the kernel encapsulates packets, unencrypted.
 func vxlan(p *pair) error {
 	if err := p.plug(); err != nil {
 		return err
 	}
+
 	for i := range p.hosts {
 		_, err := p.sh(i, fmt.Sprintf(`
 			ip link add vx0 type vxlan id 1 dstport 4789 remote $peer dev eth0
@@ -30,12 +31,14 @@ func nebula(cipher string) func(*pair) error {
 		if err := p.plug(); err != nil {
 			return err
 		}
+
 		ca, err := p.sh(0,
 			`cd /run; `+p.bin+`/nebula-cert ca -name benchdata -out-crt ca.crt -out-key ca.key; cat ca.crt`)
 		if err != nil {
 			return err
 		}
-		for i, h := range p.hosts {
+
+		for i, host := range p.hosts {
 			// Both certificates are made where the authority's key is.
 			cert, err := p.sh(
 				0,
@@ -55,6 +58,7 @@ func nebula(cipher string) func(*pair) error {
 			if err != nil {
 				return err
 			}
+
 			config := fmt.Sprintf(`
 pki: {ca: /run/nebula.ca, cert: /run/nebula.crt, key: /run/nebula.key}
 static_host_map: {10.98.0.%d: ["%v:4242"]}
@@ -71,11 +75,12 @@ firewall:
   inbound: [{port: any, proto: any, host: any, local_cidr: 0.0.0.0/0}]
 `, 2-i, p.hosts[1-i].Addr(), cipher, subnet(1-i))
 			for name, text := range map[string]string{"ca": ca, "crt": cert, "key": key, "yml": config} {
-				if err := h.WriteFile("/run/nebula."+name, []byte(text+"\n"), 0o600); err != nil {
+				if err := host.WriteFile("/run/nebula."+name, []byte(text+"\n"), 0o600); err != nil {
 					return err
 				}
 			}
 		}
+
 		return p.start(p.bin+"/nebula", "-config", "/run/nebula.yml")
 	}
 }
@@ -85,10 +90,11 @@ func openvpn(p *pair) error {
 	if err := p.plug(); err != nil {
 		return err
 	}
-	var prints [2]string
+
+	var fingerprints [2]string
 	for i := range p.hosts {
 		var err error
-		prints[i], err = p.sh(
+		fingerprints[i], err = p.sh(
 			i,
 			`cd /run; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes \
 			-subj /CN=benchdata -days 2 -keyout key.pem -out cert.pem 2>/dev/null
@@ -98,7 +104,8 @@ func openvpn(p *pair) error {
 			return err
 		}
 	}
-	for i, h := range p.hosts {
+
+	for i, host := range p.hosts {
 		role := []string{"tls-server", "tls-client"}[i]
 		config := fmt.Sprintf(`
 dev tun0
@@ -118,11 +125,12 @@ key /run/key.pem
 peer-fingerprint %s
 data-ciphers CHACHA20-POLY1305
 keepalive 10 60
-`, p.hosts[1-i].Addr(), i+1, 2-i, subnet(1 - i)[:len("10.99.1.0")], role, prints[1-i])
-		if err := h.WriteFile("/run/openvpn.conf", []byte(config), 0o600); err != nil {
+`, p.hosts[1-i].Addr(), i+1, 2-i, subnet(1 - i)[:len("10.99.1.0")], role, fingerprints[1-i])
+		if err := host.WriteFile("/run/openvpn.conf", []byte(config), 0o600); err != nil {
 			return err
 		}
 	}
+
 	return p.start("openvpn", "--config", "/run/openvpn.conf")
 }
 
@@ -131,6 +139,7 @@ func tinc(p *pair) error {
 	if err := p.plug(); err != nil {
 		return err
 	}
+
 	var public [2]string
 	for i := range p.hosts {
 		var err error
@@ -145,10 +154,12 @@ func tinc(p *pair) error {
 			return err
 		}
 	}
+
 	for i, h := range p.hosts {
 		if err := h.WriteFile(fmt.Sprintf("/run/tinc/hosts/host%d", 2-i), []byte(public[1-i]+"\n"), 0o600); err != nil {
 			return err
 		}
 	}
+
 	return p.start("tincd", "-c", "/run/tinc", "-D", "--pidfile=/run/tinc.pid")
 }

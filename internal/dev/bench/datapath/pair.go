@@ -50,6 +50,7 @@ func connect(lab *netlab.Lab, bin string, via path) (*pair, error) {
 		}
 		p.containers[i] = container{p.hosts[i], w.NetNSPath()}
 	}
+
 	if err := via.connect(p); err != nil {
 		return nil, err
 	}
@@ -63,6 +64,7 @@ func (p *pair) prepare(lab *netlab.Lab) error {
 			return err
 		}
 	}
+
 	const limit = 30 * time.Second
 	for begin := time.Now(); ; {
 		_, _, err := p.containers[0].Run("ping", "-n", "-c1", "-W1", p.addrs[1])

@@ -36,6 +36,7 @@ func wireguardGo(p *pair) error {
 	if err := p.start(p.bin+"/wireguard-go", "-f", "wg0"); err != nil {
 		return err
 	}
+
 	var public [2]string
 	for i := range p.hosts {
 		var err error
@@ -43,6 +44,7 @@ func wireguardGo(p *pair) error {
 			return err
 		}
 	}
+
 	for i := range p.hosts {
 		_, err := p.sh(i, `
 			until wg show wg0 >/dev/null 2>&1; do sleep 0.1; done
@@ -65,16 +67,19 @@ func weft(p *pair) error {
 	if err != nil {
 		return err
 	}
+
 	if err := p.hosts[1].WriteFile("/run/token", []byte(token), 0o600); err != nil {
 		return err
 	}
 	if _, err := p.sh(1, launch+` --token-file /run/token $peer; `+program+` prime`); err != nil {
 		return err
 	}
+
 	for i, h := range p.hosts {
 		if p.addrs[i], err = p.sh(i, program+` attach netns:`+p.containers[i].netns); err != nil {
 			return err
 		}
+
 		text, err := h.ReadFile("/run/weft/device.pid")
 		if err != nil {
 			return err

@@ -8,7 +8,7 @@ import (
 	"weft/internal/dev/bench/measure"
 )
 
-// cost is the processor time, in µs, of one of the packets that send counts: that of the devices, and
+// cost is the CPU time, in µs, of one of the packets that send counts: that of the devices, and
 // with the sender and the receiver, which are in this process.
 func (p *pair) cost(
 	during time.Duration,
@@ -22,6 +22,7 @@ func (p *pair) cost(
 	if err != nil {
 		return 0, 0, err
 	}
+
 	packets, err := send(during)
 	if err == nil && packets == 0 {
 		err = errors.New("nothing arrives")
@@ -29,6 +30,7 @@ func (p *pair) cost(
 	if err != nil {
 		return 0, 0, err
 	}
+
 	after, err := measure.CPUTime(p.devices...)
 	if err != nil {
 		return 0, 0, err

@@ -48,7 +48,8 @@ func connectLocally(lab *netlab.Lab, bin string, via localPath) (*pair, error) {
 
 // addNamespaces creates the namespaces with the numbers from first to before end, and runs attach for each.
 func (p *pair) addNamespaces(first, end int, attach string) error {
-	const perCommand = 100 // within the time limit of a command
+	// Each batch must finish within the time limit of a command.
+	const perCommand = 100
 	for ; first < end; first += perCommand {
 		_, err := p.sh(0, fmt.Sprintf(`bin=%s
 			for n in $(seq %d %d); do
@@ -97,28 +98,29 @@ func weftLocally(p *pair) error {
 
 // runContainers starts Docker, runs a script that creates a network, and starts both containers on that network.
 func (p *pair) runContainers(create, network string) error {
-	h := p.hosts[0]
-	if err := h.StartDocker(); err != nil {
+	host := p.hosts[0]
+	if err := host.StartDocker(); err != nil {
 		return err
 	}
-	if err := h.ImportImage("busybox"); err != nil {
+	if err := host.ImportImage("busybox"); err != nil {
 		return err
 	}
 	if _, err := p.sh(0, create); err != nil {
 		return err
 	}
+
 	const format = `{{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}`
 	for i := range p.containers {
-		id, err := h.Docker("run", "-d", "--network", network, "busybox", "sleep", "86400")
+		id, err := host.Docker("run", "-d", "--network", network, "busybox", "sleep", "86400")
 		if err != nil {
 			return err
 		}
-		out, err := h.Docker("inspect", "-f", format, id)
+		out, err := host.Docker("inspect", "-f", format, id)
 		if err != nil {
 			return err
 		}
 		pid, addr, _ := strings.Cut(out, " ")
-		p.containers[i], p.addrs[i] = container{h, "/proc/" + pid + "/ns/net"}, addr
+		p.containers[i], p.addrs[i] = container{host, "/proc/" + pid + "/ns/net"}, addr
 	}
 	return nil
 }

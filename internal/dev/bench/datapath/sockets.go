@@ -17,6 +17,7 @@ func (p *pair) datagrams() (from, to *net.UDPConn, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	err = p.containers[0].Do(func() (err error) {
 		target := *to.LocalAddr().(*net.UDPAddr)
 		if p.virtualIP != "" {
@@ -34,26 +35,28 @@ func (p *pair) datagrams() (from, to *net.UDPConn, err error) {
 
 // stream is a TCP connection from the first container to the second.
 func (p *pair) stream() (from, to *net.TCPConn, err error) {
-	var l *net.TCPListener
+	var listener *net.TCPListener
 	err = p.containers[1].Do(func() (err error) {
-		l, err = net.ListenTCP("tcp4", &net.TCPAddr{IP: net.ParseIP(p.addrs[1])})
+		listener, err = net.ListenTCP("tcp4", &net.TCPAddr{IP: net.ParseIP(p.addrs[1])})
 		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	defer l.Close()
+	defer listener.Close()
+
 	err = p.containers[0].Do(func() (err error) {
-		from, err = net.DialTCP("tcp4", nil, l.Addr().(*net.TCPAddr))
+		from, err = net.DialTCP("tcp4", nil, listener.Addr().(*net.TCPAddr))
 		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	if to, err = l.AcceptTCP(); err != nil {
+	if to, err = listener.AcceptTCP(); err != nil {
 		from.Close()
 		return nil, nil, err
 	}
+
 	if err := useCubic(from); err != nil {
 		return nil, nil, errors.Join(err, from.Close(), to.Close())
 	}

@@ -76,7 +76,8 @@ type row struct {
 }
 
 func formatSpread(s measure.Spread, digits int) string {
-	if s.Max == 0 || math.IsInf(s.Min, 0) { // no process encrypts
+	// These values mean that no process encrypts on the path.
+	if s.Max == 0 || math.IsInf(s.Min, 0) {
 		return "-"
 	}
 	return s.Format(digits)
@@ -114,6 +115,7 @@ func (c comparison) print(to io.Writer, title string, fs []figure) error {
 	if err != nil || ours == nil || len(c) == 1 {
 		return err
 	}
+
 	others := slices.DeleteFunc(slices.Clone(c), func(r row) bool { return r.path == "weft" })
 	return others.table(to, fs, "weft relative to", func(r row, f figure) string {
 		return formatSpread(ours.to(r, f), 2)
@@ -127,6 +129,7 @@ func (c comparison) table(to io.Writer, fs []figure, title string, cell func(row
 		fmt.Fprintf(t, "%s\t", about[f].title)
 	}
 	fmt.Fprintln(t)
+
 	for _, r := range c {
 		fmt.Fprintf(t, "%s\t", r.path)
 		for _, f := range fs {
@@ -134,6 +137,7 @@ func (c comparison) table(to io.Writer, fs []figure, title string, cell func(row
 		}
 		fmt.Fprintln(t)
 	}
+
 	fmt.Fprintln(t)
 	return t.Flush()
 }

@@ -22,6 +22,7 @@ func TestOnlyRegressionsFail(t *testing.T) {
 		ours, other := result{stream1: c.stream, pingLoad: c.ping}, result{stream1: 1, pingLoad: 1}
 		outlier := result{pingLoad: 100}
 		both := comparison{{"weft", []result{ours, outlier, ours}}, {"other", []result{other, other, other}}}
+
 		var out strings.Builder
 		err := both.judge(&out, "case", goals)
 		if strings.Count(out.String(), "met ") != c.met || strings.Count(out.String(), "missed ") != c.missed ||
@@ -62,6 +63,7 @@ func TestMedianPing(t *testing.T) {
 	if err != nil || got != 250 {
 		t.Errorf("got %v, %v, want 250", got, err)
 	}
+
 	if got, err := medianPing("3 packets transmitted, 0 received, 100% packet loss, time 20ms\n"); err == nil {
 		t.Errorf("got %v without an answer", got)
 	}

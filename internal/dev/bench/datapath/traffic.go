@@ -21,42 +21,43 @@ import (
 const warmUp = time.Second
 
 // measure takes one measurement of each figure. The devices' CPU time is measured along with the total.
-func (p *pair) measure(fs []figure, during time.Duration) (r result, err error) {
+func (p *pair) measure(fs []figure, during time.Duration) (res result, err error) {
 	if len(p.devices) > 0 {
 		if _, err := p.streams(1, warmUp, nil); err != nil {
-			return r, fmt.Errorf("%s: %w", p.name, err)
+			return res, fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
-	for _, f := range fs {
-		switch f {
+
+	for _, fig := range fs {
+		switch fig {
 		case smallAll:
-			r[smallCPU], r[f], err = p.cost(during, p.sendSmall)
+			res[smallCPU], res[fig], err = p.cost(during, p.sendSmall)
 		case virtualAll:
-			_, r[f], err = p.cost(during, p.service.sendSmall)
+			_, res[fig], err = p.cost(during, p.service.sendSmall)
 		case flowsAll:
-			_, r[f], err = p.cost(during, p.sendFlows(manyFlows))
+			_, res[fig], err = p.cost(during, p.sendFlows(manyFlows))
 		case newFlowsAll:
-			_, r[f], err = p.cost(during, p.sendFlows(newFlows))
+			_, res[fig], err = p.cost(during, p.sendFlows(newFlows))
 		case bulkAll:
-			r[bulkCPU], r[f], err = p.cost(during, p.sendBulk)
+			res[bulkCPU], res[fig], err = p.cost(during, p.sendBulk)
 		case smallRate:
-			r[f], err = p.smallRate(during)
+			res[fig], err = p.smallRate(during)
 		case stream1:
-			r[f], err = p.streams(1, during, nil)
+			res[fig], err = p.streams(1, during, nil)
 		case stream4:
-			r[f], err = p.streams(4, during, nil)
+			res[fig], err = p.streams(4, during, nil)
 		case pingIdle:
-			r[f], err = p.ping(during)
+			res[fig], err = p.ping(during)
 		case pingLoad:
-			_, err = p.streams(1, during, func() (err error) { r[f], err = p.ping(during); return err })
+			_, err = p.streams(1, during, func() (err error) { res[fig], err = p.ping(during); return err })
 		case memory:
-			r[f], err = p.memory()
+			res[fig], err = p.memory()
 		}
 		if err != nil {
-			return r, fmt.Errorf("%s: %w", p.name, err)
+			return res, fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
-	return r, nil
+	return res, nil
 }
 
 const (
@@ -75,6 +76,7 @@ func (p *pair) sendSmall(during time.Duration) (packets float64, err error) {
 	}
 	defer from.Close()
 	defer to.Close()
+
 	out := messages(batch, smallSize)
 	return exchange(ipv4.NewPacketConn(from), to, during, func() []ipv4.Message { return out })
 }
@@ -95,7 +97,9 @@ func exchange(
 			}
 			rest = rest[n:]
 		}
-		_ = to.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // of a lost one
+
+		// The deadline ends the wait for a lost packet.
+		_ = to.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 		for arrived := 0; arrived < batch; {
 			n, err := receiver.ReadBatch(in, 0)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -118,7 +122,9 @@ func (p *pair) sendBulk(during time.Duration) (packets float64, err error) {
 		return 0, err
 	}
 	defer from.Close()
-	go func() { // until from is closed
+
+	// The receiver runs until from is closed.
+	go func() {
 		defer to.Close()
 		got := make([]byte, bulk)
 		for {
@@ -130,7 +136,10 @@ func (p *pair) sendBulk(during time.Duration) (packets float64, err error) {
 			}
 		}
 	}()
-	sent, text, ack := 0, make([]byte, bulk), make([]byte, 1)
+
+	sent := 0
+	text := make([]byte, bulk)
+	ack := make([]byte, 1)
 	for begin := time.Now(); time.Since(begin) < during; sent += bulk {
 		if _, err := from.Write(text); err != nil {
 			return 0, err
@@ -142,18 +151,20 @@ func (p *pair) sendBulk(during time.Duration) (packets float64, err error) {
 	return float64(sent) / fullSize, nil
 }
 
-// smallRate is how many small packets pass in a second, in thousands, with at most window on their way.
+// smallRate is how many small packets pass in a second, in thousands, with at most window in flight.
 func (p *pair) smallRate(during time.Duration) (float64, error) {
 	from, to, err := p.datagrams()
 	if err != nil {
 		return 0, err
 	}
 	defer to.Close()
+
 	var arrived atomic.Int64
 	progress := make(chan struct{}, 1)
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	defer from.Close()
+
 	sending.Go(func() {
 		const few = 32
 		sender, out := ipv4.NewPacketConn(from), messages(few, smallSize)
@@ -166,6 +177,7 @@ func (p *pair) smallRate(during time.Duration) (float64, error) {
 				}
 				continue
 			}
+
 			n, err := sender.WriteBatch(out, 0)
 			if err != nil {
 				return
@@ -173,6 +185,7 @@ func (p *pair) smallRate(during time.Duration) (float64, error) {
 			sent += int64(n)
 		}
 	})
+
 	receiver, in, begin := ipv4.NewPacketConn(to), messages(window, smallSize), time.Now()
 	_ = to.SetReadDeadline(begin.Add(during))
 	for {
@@ -182,6 +195,7 @@ func (p *pair) smallRate(during time.Duration) (float64, error) {
 		} else if err != nil {
 			return 0, err
 		}
+
 		arrived.Add(int64(n))
 		select {
 		case progress <- struct{}{}:
@@ -196,6 +210,7 @@ func (p *pair) streams(n int, during time.Duration, beside func() error) (float6
 	var arrived atomic.Int64
 	var running sync.WaitGroup
 	defer running.Wait()
+
 	for range n {
 		from, to, err := p.stream()
 		if err != nil {
@@ -203,6 +218,7 @@ func (p *pair) streams(n int, during time.Duration, beside func() error) (float6
 		}
 		defer from.Close()
 		defer to.Close()
+
 		running.Go(func() {
 			for block := make([]byte, 1<<18); err == nil; {
 				_, err = from.Write(block)
@@ -218,8 +234,10 @@ func (p *pair) streams(n int, during time.Duration, beside func() error) (float6
 			}
 		})
 	}
+
 	time.Sleep(p.slowStart)
-	arrived.Store(0) // what came while the others were being connected
+	// Discard what arrived while the streams were starting.
+	arrived.Store(0)
 	begin := time.Now()
 	if beside != nil {
 		if err := beside(); err != nil {
@@ -231,7 +249,7 @@ func (p *pair) streams(n int, during time.Duration, beside func() error) (float6
 	return float64(arrived.Load()) * 8 / 1e9 / time.Since(begin).Seconds(), nil
 }
 
-// ping is the median round trip of a ping, in µs.
+// ping is the median RTT of a ping, in µs.
 func (p *pair) ping(during time.Duration) (float64, error) {
 	const every = 10 * time.Millisecond
 	out, _, err := p.containers[0].Run("ping",
@@ -251,6 +269,7 @@ func medianPing(out string) (float64, error) {
 			took = append(took, ms*1e3)
 		}
 	}
+
 	if len(took) == 0 {
 		return 0, errors.New("no ping was answered")
 	}

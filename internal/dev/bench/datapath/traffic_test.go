@@ -22,6 +22,7 @@ func TestMeasure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := p.measure(crossHostFigures, 100*time.Millisecond)
 	if err != nil {
 		t.Fatal(err)
@@ -45,12 +46,14 @@ func TestSameHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := p.addNamespaces(2, 4, sameHost[0].attach); err != nil {
 		t.Fatal(err)
 	}
 	if out, _, err := p.containers[0].Run("ping", "-c1", "-W10", "10.99.1.4"); err != nil {
 		t.Errorf("the last namespace is unreachable: %v\n%s", err, out)
 	}
+
 	if got, err := p.measure([]figure{smallAll, flowsAll}, 100*time.Millisecond); err != nil ||
 		got[smallAll] <= 0 || got[flowsAll] <= 0 {
 		t.Errorf("got %v, %v", got, err)

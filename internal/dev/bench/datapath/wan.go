@@ -50,6 +50,7 @@ func (b bench) wanThroughput(lab *netlab.Lab) error {
 		}
 		pairs = append(pairs, p)
 	}
+
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 3, ' ', 0)
 	fmt.Fprintln(table, "Mbit/s\tbare link\twireguard-go\tweft")
 	var regressions []error
@@ -58,6 +59,7 @@ func (b bench) wanThroughput(lab *netlab.Lab) error {
 		if err != nil {
 			return err
 		}
+
 		bare, other, ours := rates[0], rates[1], rates[2]
 		fmt.Fprintf(table, "%v\t%s\t%s\t%s\n", rtt, bare.Format(1), other.Format(1), ours.Format(1))
 		if ratio := ours.Median / other.Median; b.limits && ratio < wanLimit {
@@ -76,7 +78,9 @@ func (b bench) ratesAt(lab *netlab.Lab, pairs []*pair, rtt time.Duration) ([]mea
 		}
 		p.slowStart = time.Second + slowStartTrips*rtt
 	}
-	rates, errs := make([]measure.Spread, len(pairs)), make([]error, len(pairs))
+
+	rates := make([]measure.Spread, len(pairs))
+	errs := make([]error, len(pairs))
 	var all sync.WaitGroup
 	for i, p := range pairs {
 		all.Go(func() {
@@ -92,6 +96,7 @@ func (b bench) ratesAt(lab *netlab.Lab, pairs []*pair, rtt time.Duration) ([]mea
 			rates[i] = measure.SpreadOf(rounds)
 		})
 	}
+
 	all.Wait()
 	return rates, errors.Join(errs...)
 }

@@ -72,11 +72,13 @@ func (b bench) wanSteps() error {
 	if err != nil {
 		return err
 	}
+
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 3, ' ', 0)
 	fmt.Fprintln(table, "RTT\tstep\tseconds\tround trips")
 	for i, s := range wanSteps {
 		fmt.Fprintf(table, "0\t%s\t%s\t\n", s.title, lan[i].Format(2))
 	}
+
 	var regressions []error
 	for _, rtt := range b.rtts {
 		took, err := b.timeSteps(rtt)
@@ -92,6 +94,7 @@ func (b bench) wanSteps() error {
 			}
 		}
 	}
+
 	fmt.Fprintln(table)
 	return errors.Join(append(regressions, table.Flush())...)
 }
@@ -109,6 +112,7 @@ func (b bench) timeSteps(rtt time.Duration) ([]measure.Spread, error) {
 			return nil, fmt.Errorf("at an RTT of %v: %w", rtt, err)
 		}
 	}
+
 	spreads := make([]measure.Spread, len(seconds))
 	for i, rounds := range seconds {
 		spreads[i] = measure.SpreadOf(rounds)
@@ -125,6 +129,7 @@ func (b bench) timeRound(lab *netlab.Lab, rtt time.Duration, seconds [][]float64
 	if err := lab.Impair(p.hosts[0], p.hosts[1], wanLink(rtt)); err != nil {
 		return err
 	}
+
 	run := func(host int, script string) (string, error) { return p.sh(host, "PATH="+p.bin+":$PATH\n"+script) }
 	token, err := run(0, `weft launch --no-port-mapping >&2; weft token`)
 	if err != nil {
@@ -133,6 +138,7 @@ func (b bench) timeRound(lab *netlab.Lab, rtt time.Duration, seconds [][]float64
 	if err := p.hosts[1].WriteFile("/run/token", []byte(token), 0o600); err != nil {
 		return err
 	}
+
 	for i, s := range wanSteps {
 		if s.pause {
 			time.Sleep(time.Second + 4*rtt)
@@ -142,6 +148,7 @@ func (b bench) timeRound(lab *netlab.Lab, rtt time.Duration, seconds [][]float64
 				return fmt.Errorf("prepare %s: %w", s.title, err)
 			}
 		}
+
 		began := time.Now()
 		if _, err := run(1, s.script); err != nil {
 			return fmt.Errorf("%s: %w", s.title, err)
