@@ -9,7 +9,7 @@ import (
 )
 
 // bufferSize is what each of a server's sockets gets, in bytes, as weft asks for itself. It holds
-// thousands of questions; dnsperf has 400 out when servers are compared.
+// thousands of queries; dnsperf has 400 outstanding when servers are compared.
 const bufferSize = 4 << 20
 
 // setBuffers gives the sockets by which a process serves DNS over UDP buffers of bufferSize,
@@ -20,10 +20,12 @@ func setBuffers(pid int) error {
 		return fmt.Errorf("open process %d: %w", pid, err)
 	}
 	defer unix.Close(process)
+
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 	if err != nil {
 		return fmt.Errorf("list files: %w", err)
 	}
+
 	found := 0
 	for _, f := range files {
 		number, err := strconv.Atoi(f.Name())
@@ -34,6 +36,7 @@ func setBuffers(pid int) error {
 		if err != nil {
 			return fmt.Errorf("take file %d of process %d: %w", number, pid, err)
 		}
+
 		if isServing(fd) {
 			found++
 			for _, option := range []int{unix.SO_RCVBUFFORCE, unix.SO_SNDBUFFORCE} {
@@ -47,13 +50,14 @@ func setBuffers(pid int) error {
 			return err
 		}
 	}
+
 	if found == 0 {
 		return fmt.Errorf("process %d serves no UDP at port %s", pid, port)
 	}
 	return nil
 }
 
-// isServing: a UDP socket bound to the port.
+// isServing reports whether fd is a UDP socket bound to the port.
 func isServing(fd int) bool {
 	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE); err != nil || kind != unix.SOCK_DGRAM {
 		return false
@@ -62,6 +66,7 @@ func isServing(fd int) bool {
 	if err != nil {
 		return false
 	}
+
 	bound := 0
 	switch at := at.(type) {
 	case *unix.SockaddrInet4:

@@ -29,6 +29,7 @@ func TestReadDnsperf(t *testing.T) {
 	if p, err := readDnsperf(said); err != nil || p != (dnsperf{45402, 45000, 401, 2, 22500.089617}) {
 		t.Errorf("%+v, %v", p, err)
 	}
+
 	for _, x := range []struct{ old, new, want string }{
 		{"NOERROR 45000 (100.00%)", "REFUSED 45000 (100.00%)", "NOERROR"},
 		{"NOERROR 45000 (100.00%)", "NOERROR 44999 (99.99%), SERVFAIL 1 (0.01%)", "NOERROR"},
@@ -53,16 +54,20 @@ func TestGreedyClientMustSaturateServer(t *testing.T) {
 	if _, err := g.stop(); err == nil || !strings.Contains(err.Error(), "ended early") || !strings.Contains(err.Error(), "no server") {
 		t.Error(err)
 	}
-	if g, err = startGreedy(exec.Command("cat")); err != nil { // it prints nothing when it is interrupted
+
+	// cat prints nothing when it is interrupted.
+	if g, err = startGreedy(exec.Command("cat")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := g.stop(); err == nil {
 		t.Error("a client that says nothing has flooded")
 	}
+
 	p, err := readDnsperf(said)
 	if err != nil || p.floods() != nil {
 		t.Error(err, p.floods())
 	}
+
 	p.lost = 0
 	if err := p.floods(); err == nil || !strings.Contains(err.Error(), "22701 questions a second") {
 		t.Error(err)

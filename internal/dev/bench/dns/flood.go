@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// flood has one client ask with as many questions out as find no room in a server's queue, and
-// tells how a second client fares that asks 200 times a second, each question once. The echo is
+// flood has one client keep more queries outstanding than a server's queue holds, and
+// reports how a second client fares that sends 200 queries a second, without retries. The echo is
 // left out: it answers nothing.
 func flood(only string, seconds int, coredns string) error {
 	dir, err := os.MkdirTemp("", "benchdns")
@@ -22,10 +22,12 @@ func flood(only string, seconds int, coredns string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	w := work{dir: dir, names: 10000}
 	if err := w.prepare(); err != nil {
 		return err
 	}
+
 	servers := slices.DeleteFunc(chosen(only, coredns), func(name string) bool { return name == "echo" })
 	fmt.Printf("%-8s %13s %14s %14s %12s %12s\n",
 		"server", "flood asks/s", "flood answered", "other answered", "other p50 ms", "other p99 ms")
@@ -43,7 +45,8 @@ func (w work) flooded(name string, seconds int, coredns string) error {
 		return err
 	}
 	defer stop()
-	// Any more questions out, and dnsperf is busy with itself: with 65,000 it asks a tenth as
+
+	// With more outstanding queries, dnsperf is the bottleneck: with 65,000 it sends a tenth as
 	// often.
 	greedy, err := startGreedy(
 		exec.Command("dnsperf", "-s", "127.0.0.1", "-p", port, "-a", "127.0.0.2", "-d", w.path("queries"),
@@ -52,12 +55,15 @@ func (w work) flooded(name string, seconds int, coredns string) error {
 	if err != nil {
 		return err
 	}
-	time.Sleep(500 * time.Millisecond) // until the server's queue is full; that it was, greedy.stop sees
+
+	// Wait until the server's queue is full. greedy.stop verifies that it was.
+	time.Sleep(500 * time.Millisecond)
 	share, took, err := modest(time.Duration(seconds) * time.Second)
 	p, floodErr := greedy.stop()
 	if err := errors.Join(err, floodErr); err != nil {
 		return err
 	}
+
 	at := func(percent int) string {
 		if len(took) == 0 {
 			return "-"
@@ -97,6 +103,7 @@ func (g *greedy) stop() (dnsperf, error) {
 		return dnsperf{}, fmt.Errorf("the flood ended early: %v\n%s", g.err, g.out.String())
 	default:
 	}
+
 	g.cmd.Process.Signal(os.Interrupt)
 	select {
 	case <-g.ended:
@@ -104,6 +111,7 @@ func (g *greedy) stop() (dnsperf, error) {
 		g.cmd.Process.Kill()
 		<-g.ended
 	}
+
 	p, err := readDnsperf(g.out.String())
 	if err != nil {
 		return p, fmt.Errorf("the flood: %w", err)
@@ -124,11 +132,12 @@ func isAnswer(p []byte) bool {
 	return len(p) > 12 && p[2]&0x80 != 0 && p[3]&0x0f == 0 && binary.BigEndian.Uint16(p[6:]) > 0
 }
 
-// modest is the second client. Its address is one whose questions weft reads from the same socket
+// modest is the second client. Its address is one whose queries weft reads from the same socket
 // as the first one's: eight away.
-func modest(d time.Duration) (share float64, took []time.Duration, err error) {
+func modest(during time.Duration) (share float64, took []time.Duration, err error) {
 	dialer := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IP{127, 0, 0, 10}}}
-	var conns []net.Conn // the kernel gives each to one of a server's sockets
+	// The kernel assigns each connection to one of the server's sockets.
+	var conns []net.Conn
 	for range 8 {
 		c, err := dialer.Dial("udp", "127.0.0.1:"+port)
 		if err != nil {
@@ -137,10 +146,12 @@ func modest(d time.Duration) (share float64, took []time.Duration, err error) {
 		defer c.Close()
 		conns = append(conns, c)
 	}
+
 	query := []byte("\x00\x00\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x02n1\x04weft\x05local\x00\x00\x01\x00\x01")
 	answers := make(chan time.Duration, 100000)
 	sent := 0
 	begin := time.Now()
+
 	for _, c := range conns {
 		go func() {
 			buf := make([]byte, 512)
@@ -149,19 +160,22 @@ func modest(d time.Duration) (share float64, took []time.Duration, err error) {
 				if err != nil {
 					return
 				}
-				if isAnswer(buf[:n]) { // the ID is the time of the question, in units of 100 µs
+				// The ID is the time of the query, in units of 100 µs.
+				if isAnswer(buf[:n]) {
 					now := uint16(time.Since(begin) / (100 * time.Microsecond))
 					answers <- time.Duration(now-binary.BigEndian.Uint16(buf)) * 100 * time.Microsecond
 				}
 			}
 		}()
 	}
-	for time.Since(begin) < d {
+
+	for time.Since(begin) < during {
 		binary.BigEndian.PutUint16(query, uint16(time.Since(begin)/(100*time.Microsecond)))
 		_, _ = conns[sent%len(conns)].Write(query)
 		sent++
 		time.Sleep(5 * time.Millisecond)
 	}
+
 	time.Sleep(time.Second)
 	for len(answers) > 0 {
 		took = append(took, <-answers)

@@ -38,6 +38,7 @@ func main() {
 		}
 		return
 	}
+
 	sizes := flag.String("sizes", "10,10000,100000", "how many names")
 	only := flag.String("only", "echo,weft,unbound,dnsmasq,coredns", "which servers")
 	seconds := flag.Int("seconds", 5, "of each run")
@@ -48,6 +49,7 @@ func main() {
 		"that the server can do")
 	limits := flag.Bool("limits", true, "fail if weft misses a target")
 	flag.Parse()
+
 	if *flooded {
 		if err := flood(*only, *seconds, *coredns); err != nil {
 			fmt.Fprintln(os.Stderr, "benchdns:", err)
@@ -67,7 +69,8 @@ func compare(sizes, only string, seconds, rounds, rate int, coredns string, limi
 		return err
 	}
 	defer os.RemoveAll(dir)
-	var c comparison
+
+	var results comparison
 	var works []work // of each row
 	for s := range strings.SplitSeq(sizes, ",") {
 		names, err := strconv.Atoi(s)
@@ -79,22 +82,24 @@ func compare(sizes, only string, seconds, rounds, rate int, coredns string, limi
 			return err
 		}
 		for _, server := range chosen(only, coredns) {
-			c, works = append(c, row{server: server, names: names}), append(works, w)
+			results, works = append(results, row{server: server, names: names}), append(works, w)
 		}
 	}
+
 	for range rounds {
-		for i := range c {
-			r, err := works[i].measure(c[i].server, coredns, seconds, rate)
+		for i := range results {
+			r, err := works[i].measure(results[i].server, coredns, seconds, rate)
 			if err != nil {
-				return fmt.Errorf("%s with %d names: %w", c[i].server, c[i].names, err)
+				return fmt.Errorf("%s with %d names: %w", results[i].server, results[i].names, err)
 			}
-			c[i].rounds = append(c[i].rounds, r)
+			results[i].rounds = append(results[i].rounds, r)
 		}
 	}
-	if err := c.print(os.Stdout); err != nil || !limits {
+
+	if err := results.print(os.Stdout); err != nil || !limits {
 		return err
 	}
-	return c.missed()
+	return results.missed()
 }
 
 // chosen are the servers to measure; CoreDNS only if it is there.
@@ -115,6 +120,7 @@ func (w work) prepare() error {
 	if err := os.MkdirAll(w.dir, 0o755); err != nil {
 		return err
 	}
+
 	var hosts, queries, local strings.Builder
 	for i := range w.names {
 		a := address(i)
@@ -126,6 +132,7 @@ func (w work) prepare() error {
 		// A stride that shares no factor with the sizes visits all names in a scattered order.
 		fmt.Fprintf(&queries, "n%d.weft.local A\n", i*7919%w.names)
 	}
+
 	unbound := fmt.Sprintf(`server:
  directory: "%s"
  chroot: ""
@@ -145,6 +152,7 @@ remote-control:
  control-enable: no
 `, w.dir, port, local.String())
 	corefile := fmt.Sprintf(".:%s {\n hosts %s {\n  ttl 1\n  no_reverse\n }\n}\n", port, w.path("hosts"))
+
 	for name, text := range map[string]string{
 		"hosts":        hosts.String(),
 		"queries":      queries.String(),
@@ -198,7 +206,8 @@ type result struct {
 // start has a server run until stop is called; it answers, and its sockets have the buffers of all.
 func (w work) start(name, coredns string) (pid int, stop func(), err error) {
 	server := w.server(name, coredns)
-	var log strings.Builder // read when the process has ended
+	// The log is read only after the process has exited.
+	var log strings.Builder
 	server.Stdout, server.Stderr = &log, &log
 	if err := server.Start(); err != nil {
 		return 0, nil, err
@@ -207,6 +216,7 @@ func (w work) start(name, coredns string) (pid int, stop func(), err error) {
 		server.Process.Kill()
 		_ = server.Wait()
 	}
+
 	want := address(1)
 	if name == "echo" {
 		want = "" // a reply without an address
@@ -221,12 +231,13 @@ func (w work) start(name, coredns string) (pid int, stop func(), err error) {
 	return server.Process.Pid, stop, nil
 }
 
-func (w work) measure(name, coredns string, seconds, rate int) (r result, err error) {
+func (w work) measure(name, coredns string, seconds, rate int) (res result, err error) {
 	pid, stop, err := w.start(name, coredns)
 	if err != nil {
-		return r, err
+		return res, err
 	}
 	defer stop()
+
 	perf := func(args ...string) (string, dnsperf, error) {
 		args = append(
 			[]string{
@@ -251,23 +262,28 @@ func (w work) measure(name, coredns string, seconds, rate int) (r result, err er
 		p, err := readDnsperf(string(out))
 		return string(out), p, err
 	}
+
+	// The unthrottled run measures throughput and CPU time.
 	before, err := measure.CPUTime(pid)
 	if err != nil {
-		return r, err
+		return res, err
 	}
 	_, p, err := perf("-q", "400")
 	if err != nil {
-		return r, err
+		return res, err
 	}
 	after, err := measure.CPUTime(pid)
 	if err != nil {
-		return r, err
+		return res, err
 	}
-	r.qps, r.lost, r.cpu = p.perSecond, p.lost, (after-before).Seconds()/p.completed*1e6
+	res.qps, res.lost, res.cpu = p.perSecond, p.lost, (after-before).Seconds()/p.completed*1e6
+
+	// The run at a fixed rate measures latency.
 	out, _, err := perf("-q", "400", "-Q", strconv.Itoa(rate), "-v")
 	if err != nil {
-		return r, err
+		return res, err
 	}
+
 	var took []float64
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 5 && f[0] == ">" {
@@ -278,11 +294,12 @@ func (w work) measure(name, coredns string, seconds, rate int) (r result, err er
 	}
 	slices.Sort(took)
 	if len(took) == 0 {
-		return r, fmt.Errorf("dnsperf told no latencies")
+		return res, fmt.Errorf("dnsperf told no latencies")
 	}
-	r.p50, r.p99 = took[len(took)/2], took[len(took)*99/100]
-	r.mib, err = measure.Resident.MiB(pid)
-	return r, err
+	res.p50, res.p99 = took[len(took)/2], took[len(took)*99/100]
+
+	res.mib, err = measure.Resident.MiB(pid)
+	return res, err
 }
 
 // ready waits until the server gives a name the address that it is to have.

@@ -22,7 +22,9 @@ func serve(kind, hosts string) error {
 	if kind == "echo" {
 		return echo()
 	}
-	if path := os.Getenv("BENCHDNS_PROFILE"); path != "" { // of the first 10 s
+
+	// The profile covers the first 10 s.
+	if path := os.Getenv("BENCHDNS_PROFILE"); path != "" {
 		f, err := os.Create(path)
 		if err != nil {
 			return err
@@ -30,7 +32,8 @@ func serve(kind, hosts string) error {
 		_ = pprof.StartCPUProfile(f)
 		time.AfterFunc(10*time.Second, func() { pprof.StopCPUProfile(); f.Close() })
 	}
-	s, err := dns.New(
+
+	server, err := dns.New(
 		dns.Options{
 			TTL:      1,
 			Upstream: []netip.AddrPort{},
@@ -40,25 +43,28 @@ func serve(kind, hosts string) error {
 	if err != nil {
 		return err
 	}
+
 	f, err := os.Open(hosts)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	e := dns.NewTable(dns.DefaultDomain, []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}, nil).Edit()
+
+	edit := dns.NewTable(dns.DefaultDomain, []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}, nil).Edit()
 	for sc := bufio.NewScanner(f); sc.Scan(); {
 		addr, name, _ := strings.Cut(sc.Text(), " ")
-		if err := e.Add(
+		if err := edit.Add(
 			dns.Record{Name: name, Addr: netip.MustParseAddr(addr), Owner: "0123456789ab", Host: "k3v7q2m5x4n6p8r9"},
 		); err != nil {
 			return err
 		}
 	}
-	s.SetTable(e.Done())
-	if err := s.SetListen([]netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:" + port)}); err != nil {
+	server.SetTable(edit.Done())
+
+	if err := server.SetListen([]netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:" + port)}); err != nil {
 		return err
 	}
-	return s.Run(context.Background())
+	return server.Run(context.Background())
 }
 
 // echo sends every packet back with the bit of a reply set, from two sockets and with
@@ -70,6 +76,7 @@ func echo() error {
 		})
 		return err
 	}}
+
 	for range 2 {
 		c, err := config.ListenPacket(context.Background(), "udp4", "127.0.0.1:"+port)
 		if err != nil {
@@ -86,6 +93,7 @@ func echo() error {
 
 func echoLoop(fd uintptr) {
 	_ = unix.SetNonblock(int(fd), false)
+
 	const n = 32
 	type msg struct {
 		hdr unix.Msghdr
@@ -95,6 +103,7 @@ func echoLoop(fd uintptr) {
 	var vecs [n]unix.Iovec
 	var names [n]unix.RawSockaddrInet4
 	bufs := make([]byte, n*2048)
+
 	for {
 		for i := range n {
 			vecs[i].Base = &bufs[i*2048]
@@ -111,6 +120,7 @@ func echoLoop(fd uintptr) {
 		if errno != 0 {
 			continue
 		}
+
 		for i := range int(got) {
 			bufs[i*2048+2] |= 0x80
 			vecs[i].SetLen(int(msgs[i].len))

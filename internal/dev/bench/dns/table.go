@@ -54,6 +54,7 @@ func (c comparison) print(to io.Writer) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, line := range c.judge() {
 		fmt.Fprintln(to, line)
 	}
@@ -67,6 +68,7 @@ func (c comparison) judge() (lines []string) {
 	ratio := func(a, b measure.Spread) string {
 		return fmt.Sprintf("%.2f (%.2f-%.2f)", a.Median/b.Median, a.Min/b.Max, a.Max/b.Min)
 	}
+
 	for _, r := range c {
 		for _, o := range c {
 			if r.server == "weft" && o.server != r.server && o.names == r.names {
@@ -75,6 +77,7 @@ func (c comparison) judge() (lines []string) {
 			}
 		}
 	}
+
 	for _, r := range c {
 		if first := c[slices.IndexFunc(c, func(o row) bool { return o.server == r.server })]; first.names != r.names {
 			lines = append(lines, fmt.Sprintf("%s: %s times as many with %d names as with %d",
@@ -98,6 +101,7 @@ func (c comparison) missed() error {
 		if first == nil {
 			first = &c[i]
 		}
+
 		times := func(o row) float64 { return r.of(qps).Median / o.of(qps).Median }
 		for _, o := range c {
 			if o.names != r.names {
@@ -112,6 +116,7 @@ func (c comparison) missed() error {
 					"unbound at least, and answers %.2f times", r.names, share, times(o)))
 			}
 		}
+
 		if times(*first) < share {
 			errs = append(errs, fmt.Errorf("missed: with %d names weft is to answer %.1f times as many as with %d "+
 				"at least, and answers %.2f times", r.names, share, first.names, times(*first)))
