@@ -37,6 +37,7 @@ func (r *Router) CheckPeers(ctx context.Context, peers int) (report.Report, erro
 	if err != nil {
 		return rep, err
 	}
+
 	alive, direct := 0, 0
 	for _, p := range rep.Router.Peers {
 		if p.State == report.PeerAlive && !p.Self {
@@ -48,6 +49,7 @@ func (r *Router) CheckPeers(ctx context.Context, peers int) (report.Report, erro
 			direct++
 		}
 	}
+
 	if alive != peers || direct != peers {
 		return rep, fmt.Errorf("%s has %d live peers and %d direct tunnels, want %d", r.Name(), alive, direct, peers)
 	}

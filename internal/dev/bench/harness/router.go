@@ -51,7 +51,8 @@ func (r *Router) Join(ctx context.Context, token string) error {
 
 // Kill ends the router as a crash does.
 func (r *Router) Kill() error {
-	if r.PID == 0 { // which would select the caller's process group
+	// PID 0 would select the caller's process group.
+	if r.PID == 0 {
 		return fmt.Errorf("%s: the router was not launched", r.Name())
 	}
 	return syscall.Kill(r.PID, syscall.SIGKILL)
@@ -80,7 +81,8 @@ func (r *Router) Call(ctx context.Context, socket, method, path string, in, out 
 
 // PrintLog prints the end of the router's log to standard error.
 func (r *Router) PrintLog() {
-	log, _, _ := r.Run(r.Binary, "logs") // the caller has an error to report already
+	// An error is ignored, because the caller already has one to report.
+	log, _, _ := r.Run(r.Binary, "logs")
 	lines := strings.Split(log, "\n")
 	lines = lines[max(0, len(lines)-30):]
 	fmt.Fprintf(os.Stderr, "%s:\n%s\n", r.Name(), strings.Join(lines, "\n"))
