@@ -33,10 +33,12 @@ func newFleet(binary string, n int) (_ *fleet, err error) {
 			return nil, fmt.Errorf("%d hosts need a larger ARP table: sysctl -w %s=%d", n, sysctl, 2*n*n)
 		}
 	}
+
 	f := &fleet{binary: binary, addrs: make([]string, n)}
 	if f.lab, err = netlab.New(netlab.Options{Name: "benchhosts"}); err != nil {
 		return nil, err
 	}
+
 	for i := range n {
 		h, err := f.lab.Host(fmt.Sprint("host", i+1), netlab.HostOptions{})
 		var w *netlab.Workload
@@ -78,13 +80,16 @@ func (f *fleet) converge(limit time.Duration, steps ...func(context.Context) err
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
+
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return 0, err
 		}
 		fmt.Fprintf(os.Stderr, "%d hosts: commands returned after %.1f s\n", len(f.hosts), time.Since(began).Seconds())
 	}
-	next := 0 // each attempt begins with the host that failed the last one
+
+	// Each attempt begins with the host that failed the last one.
+	next := 0
 	err := harness.Await(limit-time.Since(began), 250*time.Millisecond, func() error {
 		for range f.hosts {
 			if err := f.check(ctx, next); err != nil {
@@ -97,6 +102,7 @@ func (f *fleet) converge(limit time.Duration, steps ...func(context.Context) err
 	if err != nil {
 		return 0, fmt.Errorf("not converged: %w", err)
 	}
+
 	fmt.Fprintf(os.Stderr, "%d hosts: converged after %.1f s\n", len(f.hosts), time.Since(began).Seconds())
 	return time.Since(began), nil
 }
@@ -105,11 +111,13 @@ func (f *fleet) converge(limit time.Duration, steps ...func(context.Context) err
 func (f *fleet) check(ctx context.Context, i int) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
+
 	n, name := len(f.hosts), f.hosts[i].Name()
 	r, err := f.hosts[i].CheckPeers(ctx, n-1)
 	if err != nil {
 		return err
 	}
+
 	names := 0
 	for _, e := range r.DNS.Entries {
 		if !e.Hidden && strings.HasPrefix(e.Name, "w") {
@@ -119,6 +127,7 @@ func (f *fleet) check(ctx context.Context, i int) error {
 	if names < n {
 		return fmt.Errorf("%s knows %d of %d names", name, names, n)
 	}
+
 	if _, _, err := f.workloads[i].RunContext(ctx, "ping", "-c", "1", "-W", "3", f.addrs[(i+1)%n]); err != nil {
 		return fmt.Errorf("%s does not reach its neighbour: %w", name, err)
 	}

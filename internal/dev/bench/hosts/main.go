@@ -31,39 +31,43 @@ type options struct {
 }
 
 func main() {
-	var o options
-	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
+	var opts options
+	flag.StringVar(&opts.binary, "weft", "bin/weft", "the build under test")
 	sizes := flag.String("hosts", "30,60,100", "mesh sizes, comma-separated")
-	flag.DurationVar(&o.limit, "limit", 8*time.Minute, "time after which a mesh counts as not converging")
-	flag.DurationVar(&o.settle, "settle", 45*time.Second, "pause before the idle measurement")
-	flag.DurationVar(&o.idle, "idle", 2*time.Minute,
+	flag.DurationVar(&opts.limit, "limit", 8*time.Minute, "time after which a mesh counts as not converging")
+	flag.DurationVar(&opts.settle, "settle", 45*time.Second, "pause before the idle measurement")
+	flag.DurationVar(&opts.idle, "idle", 2*time.Minute,
 		"length of the idle measurement, by default one WireGuard rekey interval; 0 skips it")
-	flag.BoolVar(&o.restart, "restart", true, "restart all routers at once")
+	flag.BoolVar(&opts.restart, "restart", true, "restart all routers at once")
 	flag.Parse()
+
 	for text := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 2 {
 			fmt.Fprintf(os.Stderr, "benchhosts: %q is not a mesh size of 2 or more\n", text)
 			os.Exit(2)
 		}
-		o.sizes = append(o.sizes, n)
+		opts.sizes = append(opts.sizes, n)
 	}
-	if err := run(o); err != nil {
+
+	if err := run(opts); err != nil {
 		fmt.Fprintln(os.Stderr, "benchhosts:", err)
 		os.Exit(1)
 	}
 }
 
-func run(o options) error {
-	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+func run(opts options) error {
+	// Remove what an interrupted run has left.
+	if err := netlab.Sweep(); err != nil {
 		return err
 	}
+
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "hosts\tconverged (s)\tCPU until then (s)\tidle CPU (% of a core)\t"+
 		"idle traffic (kbit/s)\trouter heap (MiB)\twith device (MiB)\tafter restart (s)")
 	var errs []error
-	for _, n := range o.sizes {
-		r, err := measureFleet(o, n)
+	for _, n := range opts.sizes {
+		r, err := measureFleet(opts, n)
 		errs = append(errs, err)
 		fmt.Fprintf(table, "%d\t%s\n", n, row(r.values()))
 	}
@@ -96,36 +100,39 @@ func row(values []float64) string {
 }
 
 // measureFleet runs one mesh. After an error the result has what was measured until then.
-func measureFleet(o options, n int) (r result, err error) {
-	binary, err := filepath.Abs(o.binary)
+func measureFleet(opts options, n int) (res result, err error) {
+	binary, err := filepath.Abs(opts.binary)
 	if err != nil {
-		return r, err
+		return res, err
 	}
 	f, err := newFleet(binary, n)
 	if err != nil {
-		return r, err
+		return res, err
 	}
 	defer func() {
 		if err = errors.Join(err, f.lab.Close()); err != nil {
 			err = fmt.Errorf("%d hosts: %w", n, err)
 		}
 	}()
-	if r.converged, err = f.converge(o.limit, f.launch, f.attach); err != nil {
-		return r, err
+
+	if res.converged, err = f.converge(opts.limit, f.launch, f.attach); err != nil {
+		return res, err
 	}
 	total, err := f.sample()
 	if err != nil {
-		return r, err
+		return res, err
 	}
-	r.cpu = total.cpu
-	if o.idle > 0 {
-		time.Sleep(o.settle)
-		if r.idle, err = f.measureIdle(o.idle); err != nil {
-			return r, err
+	res.cpu = total.cpu
+
+	if opts.idle > 0 {
+		time.Sleep(opts.settle)
+		if res.idle, err = f.measureIdle(opts.idle); err != nil {
+			return res, err
 		}
 	}
-	if o.restart {
-		r.restarted, err = f.converge(o.limit, f.restart)
+
+	if opts.restart {
+		res.restarted, err = f.converge(opts.limit, f.restart)
 	}
-	return r, err
+	return res, err
 }

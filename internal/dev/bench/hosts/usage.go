@@ -30,9 +30,11 @@ func (f *fleet) measureIdle(during time.Duration) (usage, error) {
 	if err != nil {
 		return usage{}, err
 	}
+
 	began := time.Now()
 	time.Sleep(during)
 	after, err := f.sample()
+
 	n := float64(len(f.hosts))
 	hostSeconds := n * time.Since(began).Seconds()
 	return usage{
@@ -55,12 +57,15 @@ func (f *fleet) sample() (t totals, err error) {
 		routers[ns] = proc
 		t.sent += field(proc+"/net/dev", "eth0:", 8)
 	}
+
 	all, err := filepath.Glob("/proc/[0-9]*")
 	for _, proc := range all {
-		ns, _ := os.Readlink(proc + "/ns/net") // processes come and go
+		// Errors are ignored, because processes come and go.
+		ns, _ := os.Readlink(proc + "/ns/net")
 		if exe, _ := os.Readlink(proc + "/exe"); routers[ns] == "" || exe != f.binary {
 			continue
 		}
+
 		pid, _ := strconv.Atoi(filepath.Base(proc))
 		cpu, _ := measure.CPUTime(pid) // zero if it has just exited
 		heap, _ := measure.Anonymous.MiB(pid)
