@@ -25,34 +25,38 @@ var maxFastConnection = map[string]float64{betweenHosts: 1.10, onOneHost: 1.35}
 type results [][][]float64
 
 // compare runs in the guest. The lab ends with it.
-func compare(o options) error {
+func compare(opts options) error {
 	release, err := os.ReadFile("/proc/sys/kernel/osrelease")
 	if err != nil {
 		return err
 	}
 	fmt.Printf("\nLinux %s", release)
-	sites, err := buildSites(o.builds)
+
+	sites, err := buildSites(opts.builds)
 	if err != nil {
 		return err
 	}
 	if err := preferSoftIRQs(); err != nil {
 		return err
 	}
+
 	all := make([]results, len(sites))
 	for i, s := range sites {
-		if all[i], err = s.measure(workloads, o.rounds); err != nil {
+		if all[i], err = s.measure(workloads, opts.rounds); err != nil {
 			return err
 		}
 	}
+
 	if err := printResults(sites, all); err != nil {
 		return err
 	}
-	if o.profile {
+	if opts.profile {
 		if err := profile(sites[1], all[0], all[1]); err != nil {
 			return err
 		}
 	}
-	if !o.limits {
+
+	if !opts.limits {
 		return nil
 	}
 	return checkLimits(all[0], all[1], sites[1].fastPath)
@@ -65,6 +69,7 @@ func buildSites(builds []string) ([]*site, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var sites []*site
 	add := func(name string, connect func(*site) error) error {
 		s, err := newSite(lab, name)
@@ -77,6 +82,7 @@ func buildSites(builds []string) ([]*site, error) {
 	addWeft := func(name, build, flags string) error {
 		return add(name, func(s *site) error { return s.connectByWeft(build, flags) })
 	}
+
 	if err := add("baseline", (*site).connectByHand); err != nil {
 		return nil, err
 	}
@@ -132,6 +138,7 @@ func printResults(sites []*site, all []results) error {
 	for _, s := range sites {
 		fmt.Fprintf(table, "\t\t%s", s.name)
 	}
+
 	for i, p := range places {
 		for j, w := range workloads {
 			fmt.Fprintf(table, "\n%s\tper %s", p.name, w.name)
@@ -143,6 +150,7 @@ func printResults(sites []*site, all []results) error {
 			}
 		}
 	}
+
 	fmt.Fprintln(table)
 	return table.Flush()
 }

@@ -44,11 +44,13 @@ func (s *site) connectByIPsec() error {
 	if _, err := s.sh(0, "modprobe aesni-intel; grep -q rfc4106-gcm-aesni /proc/crypto"); err != nil {
 		return err
 	}
+
 	for i, h := range s.hosts {
 		if _, err := s.sh(i, overlayScript+ipsecScript, h.Addr(), s.hosts[1-i].Addr()); err != nil {
 			return err
 		}
 	}
+
 	for i, host := range hostOf {
 		addr := netip.AddrFrom4([4]byte{10, 98, 0, byte(2 + i)})
 		mac := fmt.Sprintf("02:42:0a:62:00:%02x", 2+i)
@@ -60,6 +62,7 @@ func (s *site) connectByIPsec() error {
 		if err != nil {
 			return err
 		}
+
 		_, err = s.sh(1-host, `
 			ip -n overlay neigh add %[1]v lladdr %[2]s dev vxlan0 nud permanent
 			bridge -n overlay fdb add %[2]s dev vxlan0 dst %[3]v self permanent`, addr, mac, s.hosts[host].Addr())
@@ -67,6 +70,7 @@ func (s *site) connectByIPsec() error {
 			return err
 		}
 	}
+
 	_, err := s.sh(0, "ip netns exec c0 ping -c 1 -w 30 %v", s.containers[2].addr)
 	return err
 }

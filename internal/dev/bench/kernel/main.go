@@ -33,48 +33,54 @@ type options struct {
 }
 
 func main() {
-	var o options
+	var opts options
 	suites := flag.String("suites", "bookworm,trixie", "the Debian suites whose kernels to boot")
 	builds := flag.String("weft", "bin/weft", "the builds to compare, separated by commas; limits apply to the first")
-	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each measurement")
-	flag.BoolVar(&o.profile, "profile", false, "also show the cost of each base chain of the first build")
-	flag.BoolVar(&o.limits, "limits", true, "fail if mesh traffic costs too much, or the rounds disagree")
+	flag.IntVar(&opts.rounds, "rounds", 3, "rounds of each measurement")
+	flag.BoolVar(&opts.profile, "profile", false, "also show the cost of each base chain of the first build")
+	flag.BoolVar(&opts.limits, "limits", true, "fail if mesh traffic costs too much, or the rounds disagree")
 	flag.Parse()
-	if o.rounds < 1 {
+
+	if opts.rounds < 1 {
 		fmt.Fprintln(os.Stderr, "benchkernel: -rounds must be at least 1")
 		os.Exit(2)
 	}
-	o.suites, o.builds = strings.Split(*suites, ","), strings.Split(*builds, ",")
+	opts.suites, opts.builds = strings.Split(*suites, ","), strings.Split(*builds, ",")
+
 	run := bootGuests
 	if kernellab.Inside() {
 		run = compare
 	}
-	if err := run(o); err != nil {
+	if err := run(opts); err != nil {
 		fmt.Fprintln(os.Stderr, "benchkernel:", err)
 		os.Exit(1)
 	}
 }
 
 // bootGuests runs this program on each kernel in turn.
-func bootGuests(o options) error {
+func bootGuests(opts options) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
+
 	files := map[string]string{}
 	var builds []string
-	for i, build := range o.builds {
+	for i, build := range opts.builds {
 		inGuest := fmt.Sprintf("/builds/%d/weft", i+1)
 		files[inGuest] = build
 		builds = append(builds, inGuest)
 		fmt.Printf("%s is %s\n", buildName(i), build)
 	}
+
 	// Signals for preemption and garbage collections would add to some counts.
 	script := fmt.Sprintf("GODEBUG=asyncpreemptoff=1 GOGC=off exec %s -weft %s -rounds %d -profile=%t -limits=%t",
-		filepath.Base(self), strings.Join(builds, ","), o.rounds, o.profile, o.limits)
+		filepath.Base(self), strings.Join(builds, ","), opts.rounds, opts.profile, opts.limits)
+
 	var errs []error
-	for _, suite := range o.suites {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // a guest without connectivity would hang
+	for _, suite := range opts.suites {
+		// Without the timeout, a guest without connectivity would hang.
+		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		err := kernellab.Run(ctx, kernellab.Guest{
 			Kernel:   kernellab.SuiteKernel(suite),
 			CPU:      cpu,

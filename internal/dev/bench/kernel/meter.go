@@ -15,34 +15,38 @@ import (
 
 // count returns the instructions per operation of each workload, between two ends.
 func count(client, server end, workloads []workload) (counts []float64, err error) {
-	s, err := listen(server)
+	sess, err := listen(server)
 	if err != nil {
 		return nil, err
 	}
+
 	err = client.do(func() error {
 		// Otherwise the kernel decides from past run times whether WireGuard's workers preempt this thread, and so
 		// how many context switches a packet takes.
 		if err := setRealTime(0, applicationPriority); err != nil {
 			return err
 		}
-		s.open()
+
+		sess.open()
 		for _, w := range workloads {
 			repeat := func(n int) {
 				for range n {
-					w.run(s)
+					w.run(sess)
 				}
 			}
-			repeat(1 + w.perRound/10) // for slow start, quick acknowledgements and the fast path's cache
+			// Warm up, because of slow start, quick acknowledgements and the fast path's cache.
+			repeat(1 + w.perRound/10)
 			busy, err := busyTime(func() { repeat(w.perRound) })
 			if err != nil {
 				return err
 			}
 			counts = append(counts, float64(busy/kernellab.Instruction)/float64(w.perRound))
 		}
-		s.close(s.client)
-		s.close(s.server)
-		s.close(s.listener)
-		return s.err
+
+		sess.close(sess.client)
+		sess.close(sess.server)
+		sess.close(sess.listener)
+		return sess.err
 	})
 	return counts, err
 }
@@ -66,7 +70,8 @@ func setRealTime(thread int, priority uint32) error {
 // while it is runnable, and it stays runnable if the application that it wakes preempts it. A request then takes four
 // more context switches, about 10,000 instructions, for as long as the traffic lasts.
 func preferSoftIRQs() error {
-	const early = 100 // it is among the kernel's first threads
+	// ksoftirqd is among the kernel's first threads.
+	const early = 100
 	for pid := range early {
 		name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)) // empty if there is no such process
 		if string(name) == "ksoftirqd/0\n" {
@@ -79,7 +84,9 @@ func preferSoftIRQs() error {
 // busyTime returns how long the CPU works while f runs. An idle guest's clock jumps to the next timer, so that a single
 // wait can look like millions of instructions.
 func busyTime(f func()) (time.Duration, error) {
-	time.Sleep(50 * time.Millisecond) // lets the kernel finish the deferred work of earlier traffic
+	// Let the kernel finish the deferred work of earlier traffic.
+	time.Sleep(50 * time.Millisecond)
+
 	idleBefore, errBefore := idleTime()
 	start := time.Now()
 	f()
@@ -97,6 +104,7 @@ func idleTime() (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	field := idleField.FindSubmatch(text)
 	if field == nil {
 		return 0, errors.New(file + " has no idle time")

@@ -9,13 +9,15 @@ import (
 
 // profile deletes weft's base chains one after the other, and prints the instructions that each deletion saves.
 func profile(s *site, baseline, before results) error {
-	if err := s.signalRouters(syscall.SIGKILL); err != nil { // they may own the tables
+	// The routers are killed because they may own the tables.
+	if err := s.signalRouters(syscall.SIGKILL); err != nil {
 		return err
 	}
 	listing, err := s.sh(0, "sleep 1; nft list chains")
 	if err != nil {
 		return err
 	}
+
 	table := newTable()
 	fmt.Fprint(table, "\nInstructions per request, connection")
 	for _, p := range places {
@@ -28,6 +30,7 @@ func profile(s *site, baseline, before results) error {
 				with.median(i, 0)-without.median(i, 0), with.median(i, 1)-without.median(i, 1))
 		}
 	}
+
 	for _, chain := range baseChains(listing) {
 		if err := s.onBoth(fmt.Sprintf("nft 'flush chain %s; delete chain %[1]s'", chain)); err != nil {
 			return err
@@ -39,6 +42,7 @@ func profile(s *site, baseline, before results) error {
 		row(chain, before, after)
 		before = after
 	}
+
 	row("the rest, beyond the baseline", before, baseline)
 	fmt.Fprintln(table)
 	return table.Flush()

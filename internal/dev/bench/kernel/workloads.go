@@ -42,6 +42,7 @@ func listen(server end) (*session, error) {
 	const port = 7000
 	s := &session{address: unix.RawSockaddrInet4{Family: unix.AF_INET, Addr: server.addr.As4()}}
 	*(*[2]byte)(unsafe.Pointer(&s.address.Port)) = [2]byte{port >> 8, port & 0xff}
+
 	err := server.do(func() error {
 		s.listener = s.socket()
 		return errors.Join(s.err,
@@ -100,6 +101,7 @@ func (s *session) transfer(from, to, size int) {
 	if s.err == nil && left != size {
 		s.err = io.ErrShortWrite
 	}
+
 	for left > 0 && s.err == nil {
 		n := s.read(to, left)
 		if s.err == nil && n == 0 {
