@@ -33,35 +33,40 @@ type options struct {
 }
 
 func main() {
-	o := options{histories: []int{0}}
-	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
+	opts := options{histories: []int{0}}
+	flag.StringVar(&opts.binary, "weft", "bin/weft", "the build under test")
 	workers := flag.String("workers", "400,4000", "numbers of removed workers, comma-separated and ascending")
-	flag.IntVar(&o.rounds, "rounds", 3, "number of restarts and of joins in each mesh")
-	flag.DurationVar(&o.settle, "settle", 3*time.Second, "pause for the work that follows a restart or a join")
-	flag.DurationVar(&o.idle, "idle", time.Minute, "length of the idle measurement")
-	flag.BoolVar(&o.limits, "limits", true, "fail if the oldest mesh exceeds a limit")
+	flag.IntVar(&opts.rounds, "rounds", 3, "number of restarts and of joins in each mesh")
+	flag.DurationVar(&opts.settle, "settle", 3*time.Second, "pause for the work that follows a restart or a join")
+	flag.DurationVar(&opts.idle, "idle", time.Minute, "length of the idle measurement")
+	flag.BoolVar(&opts.limits, "limits", true, "fail if the oldest mesh exceeds a limit")
 	flag.Parse()
+
 	for text := range strings.SplitSeq(*workers, ",") {
 		n, err := strconv.Atoi(text)
-		if err != nil || n < minWorkers || o.rounds < 1 {
+		if err != nil || n < minWorkers || opts.rounds < 1 {
 			fmt.Fprintf(os.Stderr, "benchlifetime: -workers needs at least %d, and -rounds at least 1\n", minWorkers)
 			os.Exit(2)
 		}
-		o.histories = append(o.histories, n)
+		opts.histories = append(opts.histories, n)
 	}
-	if err := run(context.Background(), o); err != nil {
+
+	if err := run(context.Background(), opts); err != nil {
 		fmt.Fprintln(os.Stderr, "benchlifetime:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, o options) (err error) {
-	if o.binary, err = filepath.Abs(o.binary); err != nil {
+func run(ctx context.Context, opts options) (err error) {
+	if opts.binary, err = filepath.Abs(opts.binary); err != nil {
 		return err
 	}
-	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+
+	// Remove what an interrupted run has left.
+	if err := netlab.Sweep(); err != nil {
 		return err
 	}
+
 	var sites []*site
 	defer func() {
 		for _, s := range sites {
@@ -71,15 +76,16 @@ func run(ctx context.Context, o options) (err error) {
 			err = errors.Join(err, s.lab.Close())
 		}
 	}()
-	for _, workers := range o.histories {
-		s := &site{options: o, workers: workers}
+	for _, workers := range opts.histories {
+		s := &site{options: opts, workers: workers}
 		if s.lab, err = netlab.New(netlab.Options{Name: "benchlifetime"}); err != nil {
 			return err
 		}
 		sites = append(sites, s)
 	}
+
 	steps := []func(*site, context.Context) error{(*site).wear, (*site).addVoters, (*site).awaitVoters}
-	for range o.rounds {
+	for range opts.rounds {
 		steps = append(steps, (*site).restart, (*site).join)
 	}
 	for _, step := range steps {
@@ -89,10 +95,11 @@ func run(ctx context.Context, o options) (err error) {
 			}
 		}
 	}
-	if err := measureIdle(sites, o.idle); err != nil {
+	if err := measureIdle(sites, opts.idle); err != nil {
 		return err
 	}
-	if err := printResults(sites); err != nil || !o.limits {
+
+	if err := printResults(sites); err != nil || !opts.limits {
 		return err
 	}
 	return checkLimits(sites[0].result, sites[len(sites)-1].result)

@@ -43,12 +43,14 @@ func printResults(sites []*site) error {
 	for _, s := range sites {
 		fmt.Fprint(table, "\t", s.workers)
 	}
+
 	for i, row := range sites[0].result.rows() {
 		fmt.Fprint(table, "\n", row[0])
 		for _, s := range sites {
 			fmt.Fprint(table, "\t", s.result.rows()[i][1])
 		}
 	}
+
 	fmt.Fprintln(table)
 	return table.Flush()
 }
@@ -61,6 +63,7 @@ func checkLimits(fresh, oldest result) error {
 		}
 	}
 	extra := func(from, to []float64) float64 { return measure.SpreadOf(to).Median - measure.SpreadOf(from).Median }
+
 	check("the extra CPU time of a restart, in seconds,", extra(fresh.restart, oldest.restart), maxExtraSeconds)
 	check("the extra CPU time of a join, in seconds,", extra(fresh.join, oldest.join), maxExtraSeconds)
 	check("the extra CPU time of admitting a host, in seconds,", extra(fresh.admit, oldest.admit), maxExtraSeconds)

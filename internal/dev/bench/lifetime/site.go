@@ -63,6 +63,7 @@ func (s *site) wear(ctx context.Context) error {
 	if s.token, err = first.Weft(ctx, "token"); err != nil {
 		return err
 	}
+
 	var past history.Workers
 	left := s.workers
 	for batches := (left + history.MaxWorkers - 1) / history.MaxWorkers; batches > 0; batches-- {
@@ -82,10 +83,12 @@ func (s *site) removeWorkers(ctx context.Context, past *history.Workers, n int) 
 	if _, err := first.Weft(ctx, "stop"); err != nil {
 		return err
 	}
+
 	fill := func(w *history.Writer) { w.RemovedWorkers(past, n) }
 	if err := first.Do(func() error { return history.Write(s.token, fill) }); err != nil {
 		return err
 	}
+
 	if err := first.Launch(ctx); err != nil {
 		return err
 	}
@@ -157,12 +160,14 @@ func (s *site) restart(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := first.Launch(ctx); err != nil {
 		return err
 	}
 	if err := s.awaitPeers(ctx, first, voters-1); err != nil {
 		return err
 	}
+
 	cpu, err := measure.CPUTime(first.PID)
 	s.result.restart = append(s.result.restart, cpu.Seconds())
 	return err
@@ -175,20 +180,23 @@ func (s *site) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.launchNew(ctx)
+
+	worker, err := s.launchNew(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.awaitPeers(ctx, r, voters); err != nil {
+	if err := s.awaitPeers(ctx, worker, voters); err != nil {
 		return err
 	}
-	own, err1 := measure.CPUTime(r.PID)
+
+	own, err1 := measure.CPUTime(worker.PID)
 	after, err2 := measure.CPUTime(first.PID)
-	bytes, err3 := underlayBytes(r.PID)
+	bytes, err3 := underlayBytes(worker.PID)
 	s.result.join = append(s.result.join, own.Seconds())
 	s.result.admit = append(s.result.admit, (after - before).Seconds())
 	s.result.joinKiB = append(s.result.joinKiB, bytes/1024)
-	_, err = r.Weft(ctx, "reset")
+
+	_, err = worker.Weft(ctx, "reset")
 	return errors.Join(err1, err2, err3, err)
 }
 
@@ -198,12 +206,14 @@ func underlayBytes(pid int) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	_, row, _ := strings.Cut(string(table), "eth0:")
 	const received, sent = 0, 8 // columns
 	fields := strings.Fields(row)
 	if len(fields) <= sent {
 		return 0, fmt.Errorf("process %d has no interface eth0", pid)
 	}
+
 	in, err1 := strconv.ParseFloat(fields[received], 64)
 	out, err2 := strconv.ParseFloat(fields[sent], 64)
 	return in + out, errors.Join(err1, err2)
@@ -217,6 +227,7 @@ func measureIdle(sites []*site, length time.Duration) (err error) {
 			return err
 		}
 	}
+
 	began := time.Now()
 	for time.Since(began) < length {
 		time.Sleep(min(time.Second, length))
