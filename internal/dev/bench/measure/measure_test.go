@@ -19,6 +19,7 @@ func TestProcessUsage(t *testing.T) {
 	if _, err := CPUTime(noProcess); err == nil {
 		t.Error("CPUTime of a missing process returned no error")
 	}
+
 	for _, m := range []Memory{Resident, Anonymous} {
 		if mib, err := m.MiB(os.Getpid()); err != nil || mib < 0.1 || mib > 1000 {
 			t.Errorf("%s of this process: %v MiB, %v", m, mib, err)
