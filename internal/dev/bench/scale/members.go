@@ -25,6 +25,7 @@ const (
 func serveMembers(n int) error {
 	fleet, err := stubs.Start(n, containers, slog.Default().With("members", n))
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+
 	for err == nil {
 		var request string
 		var reply any
@@ -40,6 +41,7 @@ func serveMembers(n int) error {
 			err = out.Encode(reply)
 		}
 	}
+
 	if errors.Is(err, io.EOF) {
 		return nil
 	}
@@ -59,6 +61,7 @@ func startMembers(ctx context.Context, h *netlab.Host, n int) (*members, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := h.Command(ctx, self, "-serve", fmt.Sprint(n))
 	cmd.Stderr = os.Stderr
 	requests, err1 := cmd.StdinPipe()

@@ -19,6 +19,7 @@ func join(ctx context.Context, _ options, sites []*site) error {
 			return fmt.Errorf("join %d members: %w", s.size, err)
 		}
 		fmt.Fprintf(os.Stderr, "%d members: joined after %.1f s\n", s.size, s.result.join.Seconds())
+
 		for i := range containers {
 			if _, err := s.startContainer(ctx, fmt.Sprint("first", i)); err != nil {
 				return fmt.Errorf("start a container among %d members: %w", s.size, err)
@@ -34,10 +35,12 @@ func (s *site) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	if err := s.launch(ctx); err != nil {
 		return err
 	}
+
 	const every = 100 * time.Millisecond
 	resolved := map[string]bool{}
 	for i := range s.size * containers {
@@ -51,6 +54,7 @@ func (s *site) join(ctx context.Context) error {
 			resolved[name] = true
 		}
 	}
+
 	err = harness.Await(patience, every, func() error {
 		err := s.members.ask(askCounts, &s.result.counts)
 		if err == nil && s.result.counts.Tunnels != s.size {
@@ -58,6 +62,7 @@ func (s *site) join(ctx context.Context) error {
 		}
 		return err
 	})
+
 	s.result.join = time.Since(began)
 	after, usageErr := s.usage()
 	s.result.joinCPU = after.since(before)
@@ -73,9 +78,12 @@ func measureCPU(sites []*site, phase func() error) (used []usage, took time.Dura
 		}
 		return all
 	}
-	before, began := sample(), time.Now()
+
+	before := sample()
+	began := time.Now()
 	err = errors.Join(phase(), err)
 	took = time.Since(began)
+
 	for i, after := range sample() {
 		used = append(used, after.since(before[i]))
 	}
@@ -83,11 +91,12 @@ func measureCPU(sites []*site, phase func() error) (used []usage, took time.Dura
 }
 
 // idle measures CPU time and the highest memory use while nothing changes.
-func idle(_ context.Context, o options, sites []*site) error {
-	time.Sleep(o.settle)
-	fmt.Fprintln(os.Stderr, "measuring idle hosts for", o.idle)
+func idle(_ context.Context, opts options, sites []*site) error {
+	time.Sleep(opts.settle)
+
+	fmt.Fprintln(os.Stderr, "measuring idle hosts for", opts.idle)
 	used, took, err := measureCPU(sites, func() error {
-		for began := time.Now(); time.Since(began) < o.idle; time.Sleep(min(time.Second, o.idle)) {
+		for began := time.Now(); time.Since(began) < opts.idle; time.Sleep(min(time.Second, opts.idle)) {
 			for _, s := range sites {
 				resident, err := measure.Resident.MiB(s.pids...)
 				if err != nil {
@@ -98,6 +107,7 @@ func idle(_ context.Context, o options, sites []*site) error {
 		}
 		return nil
 	})
+
 	for i, u := range used {
 		sites[i].result.idleCPU, sites[i].result.idleFor = u, took
 	}
@@ -106,34 +116,35 @@ func idle(_ context.Context, o options, sites []*site) error {
 
 // takeTurns lets the sites start containers in turn. start returns the latency.
 func takeTurns(
-	o options, sites []*site, phase string, start func(s *site, round int) (time.Duration, error),
+	opts options, sites []*site, phase string, start func(s *site, round int) (time.Duration, error),
 ) ([]starts, error) {
 	all := make([]starts, len(sites))
 	fmt.Fprintln(os.Stderr, "measuring", phase, "starts")
 	used, took, err := measureCPU(sites, func() error {
-		for round := range o.starts {
+		for round := range opts.starts {
 			for i, s := range sites {
 				latency, err := start(s, round)
 				if err != nil {
 					return fmt.Errorf("%s start among %d members: %w", phase, s.size, err)
 				}
 				all[i].latencies = append(all[i].latencies, milliseconds(latency))
-				time.Sleep(o.gap)
+				time.Sleep(opts.gap)
 			}
 		}
 		return nil
 	})
+
 	for i, u := range used {
 		r := sites[i].result
 		background := time.Duration(float64(r.idleCPU.weft) * took.Seconds() / r.idleFor.Seconds())
-		all[i].cpu = (u.weft - background) / time.Duration(o.starts)
+		all[i].cpu = (u.weft - background) / time.Duration(opts.starts)
 	}
 	return all, err
 }
 
 // startRemote measures the time from a member's write until the real host resolves the new container's name.
-func startRemote(_ context.Context, o options, sites []*site) error {
-	all, err := takeTurns(o, sites, "remote", func(s *site, _ int) (time.Duration, error) {
+func startRemote(_ context.Context, opts options, sites []*site) error {
+	all, err := takeTurns(opts, sites, "remote", func(s *site, _ int) (time.Duration, error) {
 		var name string
 		began := time.Now()
 		err := s.members.ask(askStart, &name)
@@ -142,6 +153,7 @@ func startRemote(_ context.Context, o options, sites []*site) error {
 		}
 		return time.Since(began), err
 	})
+
 	for i, s := range sites {
 		s.result.remote = all[i]
 	}
@@ -149,8 +161,8 @@ func startRemote(_ context.Context, o options, sites []*site) error {
 }
 
 // startLocal measures the time until the router has attached a container.
-func startLocal(ctx context.Context, o options, sites []*site) error {
-	all, err := takeTurns(o, sites, "local", func(s *site, round int) (time.Duration, error) {
+func startLocal(ctx context.Context, opts options, sites []*site) error {
+	all, err := takeTurns(opts, sites, "local", func(s *site, round int) (time.Duration, error) {
 		return s.startContainer(ctx, fmt.Sprint("later", round))
 	})
 	for i, s := range sites {

@@ -70,16 +70,19 @@ func printResults(sites []*site) error {
 	for _, s := range sites {
 		fmt.Fprint(table, "\t", s.size)
 	}
+
 	for i, row := range sites[0].result.rows() {
 		fmt.Fprint(table, "\n", row[0])
 		for _, s := range sites {
 			fmt.Fprint(table, "\t", s.result.rows()[i][1])
 		}
 	}
+
 	fmt.Fprint(table, "\nlocal start, relative to the smallest mesh")
 	for _, s := range sites {
 		fmt.Fprintf(table, "\t%.2f", localRatio(sites[0].result, s.result))
 	}
+
 	fmt.Fprintln(table)
 	return table.Flush()
 }
@@ -95,6 +98,7 @@ func checkLimits(smallest, largest result) error {
 			errs = append(errs, fmt.Errorf("%s is %.2f; the limit is %v", what, got, limit))
 		}
 	}
+
 	check("the join, in seconds,", largest.join.Seconds(), maxJoin.Seconds())
 	check("idle CPU, in percent,", largest.percent(largest.idleCPU.weft), maxIdlePercent)
 	check("memory, in MiB,", largest.residentMiB, maxResidentMiB)

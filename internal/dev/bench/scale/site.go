@@ -35,7 +35,7 @@ type site struct {
 	resolver *dns.Conn
 }
 
-func newSite(ctx context.Context, o options, size int) (_ *site, err error) {
+func newSite(ctx context.Context, opts options, size int) (_ *site, err error) {
 	s := &site{size: size}
 	if s.lab, err = netlab.New(netlab.Options{Name: "benchscale"}); err != nil {
 		return nil, err
@@ -45,11 +45,13 @@ func newSite(ctx context.Context, o options, size int) (_ *site, err error) {
 			err = errors.Join(err, s.close())
 		}
 	}()
+
 	h, err := s.lab.Host(fmt.Sprint("among", size), netlab.HostOptions{})
 	if err != nil {
 		return nil, err
 	}
-	s.host = &harness.Router{Host: h, Binary: o.binary}
+	s.host = &harness.Router{Host: h, Binary: opts.binary}
+
 	others, err := s.lab.Host("members", netlab.HostOptions{})
 	if err != nil {
 		return nil, err
@@ -58,6 +60,7 @@ func newSite(ctx context.Context, o options, size int) (_ *site, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if s.members, err = startMembers(ctx, others, size); err != nil {
 		return nil, err
 	}
@@ -76,6 +79,7 @@ func (s *site) launch(ctx context.Context) error {
 	if err := s.host.Join(ctx, s.token); err != nil {
 		return err
 	}
+
 	s.pids = []int{s.host.PID}
 	switch device, err := s.host.ReadPID("device.pid"); {
 	case err == nil:
@@ -83,6 +87,7 @@ func (s *site) launch(ctx context.Context) error {
 	case !errors.Is(err, os.ErrNotExist):
 		return err
 	}
+
 	return s.host.Do(func() (err error) {
 		s.resolver, err = dns.Dial("udp", net.JoinHostPort(host.Gateway.String(), "53"))
 		return err
@@ -106,11 +111,13 @@ func (s *site) startContainer(ctx context.Context, name string) (time.Duration, 
 	if err != nil {
 		return 0, err
 	}
+
 	request := workload.Request{Network: "weft", NetNS: w.NetNSPath(), Name: name, Aliases: []string{"local"}}
 	err = s.host.Do(func() (err error) { request.NSID, err = host.NetNSID(request.NetNS); return err })
 	if err != nil {
 		return 0, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	path := "/workloads/" + workload.Key("cni", name, "eth0")
