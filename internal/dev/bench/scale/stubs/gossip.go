@@ -41,25 +41,27 @@ type gossip struct {
 	syncing atomic.Bool
 }
 
-func startGossip(f *Fleet) (*gossip, error) {
-	block, err := aes.NewCipher(f.secret.GossipKey(0))
+func startGossip(fleet *Fleet) (*gossip, error) {
+	block, err := aes.NewCipher(fleet.secret.GossipKey(0))
 	if err != nil {
 		return nil, err
 	}
-	g := &gossip{f: f, sockets: map[*member]*net.UDPConn{}}
+	g := &gossip{f: fleet, sockets: map[*member]*net.UDPConn{}}
 	if g.aead, err = cipher.NewGCMWithRandomNonce(block); err != nil {
 		return nil, err
 	}
-	for _, m := range f.members {
+
+	for _, m := range fleet.members {
 		at := netip.AddrPortFrom(m.control, mesh.DefaultGossipPort)
 		if g.sockets[m], err = net.ListenUDP("udp6", net.UDPAddrFromAddrPort(at)); err != nil {
 			return nil, err
 		}
 	}
-	for _, m := range f.members {
+
+	for _, m := range fleet.members {
 		go g.listen(m)
 	}
-	return g, f.serveTCP(mesh.DefaultGossipPort, g.serveStream)
+	return g, fleet.serveTCP(mesh.DefaultGossipPort, g.serveStream)
 }
 
 func (g *gossip) listen(m *member) {
@@ -69,6 +71,7 @@ func (g *gossip) listen(m *member) {
 			g.f.check("receive gossip", err)
 			return
 		}
+
 		if n >= 2 && b[0] == magic {
 			g.f.check("handle a datagram", g.handle(m, b[1], b[2:n]))
 		} else {
@@ -92,6 +95,7 @@ func (g *gossip) handle(m *member, kind byte, body []byte) error {
 		}
 		return err
 	}
+
 	theirs := bytes.Clone(body)
 	differs := func() bool { root, _ := g.f.logs.root(); return !bytes.Equal(root[:], theirs) }
 	if differs() && !g.syncing.Swap(true) {
@@ -106,31 +110,32 @@ func (g *gossip) handle(m *member, kind byte, body []byte) error {
 }
 
 // publish sends a member's new entries to the real host, as often as they would reach any host.
-func (g *gossip) publish(author *member, es []oplog.Entry) {
+func (g *gossip) publish(author *member, entries []oplog.Entry) {
 	kind := byte(kindDirect)
 	if len(g.f.members) > directMax {
 		kind = kindRelay
-		g.relay(es)
+		g.relay(entries)
 	}
+
 	for _, after := range repeats {
 		if rand.N(len(g.f.members)) < directMax {
-			time.AfterFunc(after, func() { g.sendEntries(author, kind, es) })
+			time.AfterFunc(after, func() { g.sendEntries(author, kind, entries) })
 		}
 	}
 }
 
 // relay sends the real host its share of forwarded entries: every member forwards them to fanout random hosts.
-func (g *gossip) relay(es []oplog.Entry) {
+func (g *gossip) relay(entries []oplog.Entry) {
 	for range fanout {
-		g.sendEntries(g.f.random(), kindRelay, es)
+		g.sendEntries(g.f.random(), kindRelay, entries)
 	}
 }
 
-func (g *gossip) sendEntries(m *member, kind byte, es []oplog.Entry) {
-	for len(es) > 0 {
-		b := oplog.AppendEntries([]byte{magic, kind}, es[0])
-		for es = es[1:]; len(es) > 0 && len(b)+2+len(es[0].Raw()) <= maxDatagram; es = es[1:] {
-			b = oplog.AppendEntries(b, es[0])
+func (g *gossip) sendEntries(m *member, kind byte, rest []oplog.Entry) {
+	for len(rest) > 0 {
+		b := oplog.AppendEntries([]byte{magic, kind}, rest[0])
+		for rest = rest[1:]; len(rest) > 0 && len(b)+2+len(rest[0].Raw()) <= maxDatagram; rest = rest[1:] {
+			b = oplog.AppendEntries(b, rest[0])
 		}
 		g.send(m, b)
 	}

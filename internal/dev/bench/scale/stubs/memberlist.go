@@ -43,7 +43,8 @@ func encode(kind byte, values ...fields) []byte {
 	var body []byte
 	encoder := codec.NewEncoderBytes(&body, &msgpack)
 	for _, v := range values {
-		encoder.MustEncode(v) // fails only for types that MessagePack lacks
+		// MustEncode panics only for types that MessagePack lacks.
+		encoder.MustEncode(v)
 	}
 	return append([]byte{kind}, body...)
 }
@@ -83,6 +84,7 @@ func (g *gossip) handleMessage(b []byte, ack func(seq uint32)) (err error) {
 		SeqNo, Incarnation uint32
 		Node               string
 	}
+
 	switch kind := in.U8(); kind {
 	case typeChecksummed:
 		in.Take(4)
@@ -119,19 +121,20 @@ func (m *member) state(nameField string) fields {
 }
 
 // serveStream answers a probe over TCP, or a join with the state of all members.
-func (g *gossip) serveStream(_ *member, c net.Conn) error {
+func (g *gossip) serveStream(_ *member, conn net.Conn) error {
 	header := make([]byte, 5)
-	if _, err := io.ReadFull(c, header); err != nil {
+	if _, err := io.ReadFull(conn, header); err != nil {
 		return err
 	}
 	sealed := make([]byte, max(1, min(binary.BigEndian.Uint32(header[1:]), maxStream)))
-	if _, err := io.ReadFull(c, sealed); err != nil {
+	if _, err := io.ReadFull(conn, sealed); err != nil {
 		return err
 	}
 	request, err := g.aead.Open(nil, nil, sealed[1:], header)
 	if err != nil {
 		return err
 	}
+
 	var reply []byte
 	ack := func(seq uint32) { reply = encode(typeAck, fields{"SeqNo": seq}) }
 	if len(request) > 0 && request[0] == typePushPull {
@@ -143,7 +146,8 @@ func (g *gossip) serveStream(_ *member, c net.Conn) error {
 	} else if err := g.handleMessage(request, ack); err != nil {
 		return err
 	}
+
 	header = binary.BigEndian.AppendUint32([]byte{typeEncrypted}, uint32(1+len(reply)+g.aead.Overhead()))
-	_, err = c.Write(g.aead.Seal(append(header[:len(header):len(header)], encryptionVersion), nil, reply, header))
+	_, err = conn.Write(g.aead.Seal(append(header[:len(header):len(header)], encryptionVersion), nil, reply, header))
 	return err
 }

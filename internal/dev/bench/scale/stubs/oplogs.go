@@ -69,9 +69,9 @@ type author struct {
 	last       netip.Addr // that it has allocated
 }
 
-func newOplogs(f *Fleet, containers int) (*oplogs, error) {
-	l := &oplogs{f: f, replica: oplog.New(peer.ID{}), authors: make([]author, len(f.members))}
-	for i := range f.members {
+func newOplogs(fleet *Fleet, containers int) (*oplogs, error) {
+	l := &oplogs{f: fleet, replica: oplog.New(peer.ID{}), authors: make([]author, len(fleet.members))}
+	for i := range fleet.members {
 		if err := l.open(i); err != nil {
 			return nil, err
 		}
@@ -81,13 +81,15 @@ func newOplogs(f *Fleet, containers int) (*oplogs, error) {
 			}
 		}
 	}
+
 	l.changed = time.Time{}
 	return l, nil
 }
 
 // open writes what a host has in its oplog before its first container starts.
 func (l *oplogs) open(i int) error {
-	m, whole := l.f.members[i], l.f.founding.Range
+	m := l.f.members[i]
+	whole := l.f.founding.Range
 	header, err1 := oplog.NewEpochHeader(m.identity, l.f.secret, 0, m.record.BootNonce, 2).MarshalBinary()
 	network, err2 := payload.EncodeNetwork(payload.Set, payload.Network{Name: "weft", Subnet: whole})
 	inUse, err3 := payload.EncodeName(payload.Set, payload.InUse(whole))
@@ -95,28 +97,31 @@ func (l *oplogs) open(i int) error {
 	if err := errors.Join(err1, err2, err3, err4); err != nil {
 		return err
 	}
-	es, err := l.appendLocked(i, append([]oplog.Draft{
+
+	entries, err := l.appendLocked(i, append([]oplog.Draft{
 		{Kind: oplog.KindEpochHeader, Payload: header},
 		{Kind: oplog.KindHost, Payload: m.signed},
 		{Kind: oplog.KindNetwork, Payload: network},
 		{Kind: oplog.KindName, Payload: inUse},
 	}, space...)...)
 	if i == 0 && err == nil {
-		l.seed = es[len(es)-1]
+		l.seed = entries[len(entries)-1]
 	}
 	return err
 }
 
 // obtainSpace returns the entries by which a member owns address space. The first member seeds the range, the next
 // two keep reserves, and the others have a first grant.
-func (l *oplogs) obtainSpace(i int) (ds []oplog.Draft, err error) {
-	id, whole := l.f.members[i].identity.ID(), l.f.founding.Range
+func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
+	id := l.f.members[i].identity.ID()
+	whole := l.f.founding.Range
 	if i == 0 {
 		l.grants = []ipam.Grant{{Prefix: whole, To: ipam.Owner(id), Version: 1}}
 		l.authors[i].last = whole.Addr()
 		seed, err := payload.EncodeGrant(l.grants[0])
 		return []oplog.Draft{{Kind: oplog.KindGrant, Payload: seed}}, err
 	}
+
 	var gift payload.Gift
 	if i < ipam.MaxKeepers {
 		at := whole.Addr().As4()
@@ -129,13 +134,14 @@ func (l *oplogs) obtainSpace(i int) (ds []oplog.Draft, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l.authors[i].last = l.grants[len(l.grants)-len(gift.Grants)].Prefix.Addr()
-	ds = []oplog.Draft{{Kind: oplog.KindGrant, Payload: gift.Proofs[0]}}
+	drafts = []oplog.Draft{{Kind: oplog.KindGrant, Payload: gift.Proofs[0]}}
 	for _, e := range gift.Grants {
 		carried := payload.EncodeCarried(l.f.members[0].identity.Public(), e)
-		ds = append(ds, oplog.Draft{Kind: oplog.KindGrant, Payload: carried})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindGrant, Payload: carried})
 	}
-	return ds, nil
+	return drafts, nil
 }
 
 // give answers the real host's request for space in a subnet.
@@ -153,18 +159,19 @@ func (l *oplogs) donationLocked(to peer.ID, subnet netip.Prefix) []ipam.Grant {
 }
 
 // grantLocked writes grants to the first member's oplog.
-func (l *oplogs) grantLocked(gs []ipam.Grant) (gift payload.Gift, err error) {
-	var ds []oplog.Draft
-	for _, g := range gs {
+func (l *oplogs) grantLocked(grants []ipam.Grant) (gift payload.Gift, err error) {
+	var drafts []oplog.Draft
+	for _, g := range grants {
 		b, err := payload.EncodeGrant(g)
 		if err != nil {
 			return gift, err
 		}
-		ds = append(ds, oplog.Draft{Kind: oplog.KindGrant, Payload: b})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindGrant, Payload: b})
 	}
-	l.grants = append(l.grants, gs...)
+
+	l.grants = append(l.grants, grants...)
 	gift.Proofs = [][]byte{payload.EncodeKept(l.f.members[0].identity.Public(), l.seed)}
-	gift.Grants, err = l.appendLocked(0, ds...)
+	gift.Grants, err = l.appendLocked(0, drafts...)
 	return gift, err
 }
 
@@ -173,9 +180,12 @@ func (l *oplogs) grantLocked(gs []ipam.Grant) (gift payload.Gift, err error) {
 func (l *oplogs) addContainer(i int) (name string, appends [2][]oplog.Entry, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	a := &l.authors[i]
-	names, id := Names(i, a.containers), fmt.Sprintf("%012x", rand.Uint64()>>16)
+	names := Names(i, a.containers)
+	id := fmt.Sprintf("%012x", rand.Uint64()>>16)
 	a.containers, a.last = a.containers+1, a.last.Next()
+
 	holder, err := payload.EncodeHolder(payload.Set, payload.Holder{Addr: a.last, ID: payload.HolderID(id)})
 	if err != nil {
 		return "", appends, err
@@ -188,6 +198,7 @@ func (l *oplogs) addContainer(i int) (name string, appends [2][]oplog.Entry, err
 		}
 		drafts[1] = append(drafts[1], oplog.Draft{Kind: oplog.KindName, Payload: b})
 	}
+
 	for n, ds := range drafts {
 		if appends[n], err = l.appendLocked(i, ds...); err != nil {
 			break
@@ -197,18 +208,20 @@ func (l *oplogs) addContainer(i int) (name string, appends [2][]oplog.Entry, err
 }
 
 // appendLocked signs entries of a member, and adds them to the replica.
-func (l *oplogs) appendLocked(i int, ds ...oplog.Draft) (es []oplog.Entry, err error) {
+func (l *oplogs) appendLocked(i int, drafts ...oplog.Draft) (entries []oplog.Entry, err error) {
 	m := l.f.members[i]
-	for _, d := range ds {
+	for _, d := range drafts {
 		l.authors[i].seq++
 		e := oplog.Entry{Epoch: m.record.Epoch, Seq: l.authors[i].seq, Kind: d.Kind, Payload: d.Payload}
 		if e, err = oplog.SignEntry(m.identity, l.f.secret.MeshID(), e); err != nil {
 			return nil, err
 		}
-		es = append(es, e)
+		entries = append(entries, e)
 	}
+
 	var proven []oplog.Proven
-	for _, e := range es { // only a header must be verified, since that yields the author's key
+	// Only a header must be verified, since that yields the author's key.
+	for _, e := range entries {
 		if e.Kind != oplog.KindEpochHeader {
 			proven = append(proven, oplog.Proven{Entry: e})
 			continue
@@ -216,11 +229,11 @@ func (l *oplogs) appendLocked(i int, ds ...oplog.Draft) (es []oplog.Entry, err e
 		proven = append(proven, l.prove([]oplog.Entry{e}, map[peer.ID]ed25519.PublicKey{})...)
 	}
 	_, err = l.mergeLocked(proven, true)
-	return es, err
+	return entries, err
 }
 
-func (l *oplogs) prove(es []oplog.Entry, keys map[peer.ID]ed25519.PublicKey) []oplog.Proven {
-	return oplog.Prove(es, keys, l.f.secret, func(_ oplog.Entry, err error) bool {
+func (l *oplogs) prove(entries []oplog.Entry, keys map[peer.ID]ed25519.PublicKey) []oplog.Proven {
+	return oplog.Prove(entries, keys, l.f.secret, func(_ oplog.Entry, err error) bool {
 		l.f.check("verify an entry", err)
 		return true
 	})
@@ -239,13 +252,14 @@ func (l *oplogs) mergeLocked(ps []oplog.Proven, asked bool) (news []oplog.Entry,
 
 // receive merges encoded entries from the real host, and returns the new ones. asked is set in a sync.
 func (l *oplogs) receive(b []byte, asked bool) ([]oplog.Entry, error) {
-	es, err := oplog.SplitEntries(b)
+	entries, err := oplog.SplitEntries(b)
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.mergeLocked(l.prove(l.replica.Unknown(es, asked)), asked)
+	return l.mergeLocked(l.prove(l.replica.Unknown(entries, asked)), asked)
 }
 
 // root returns the root hash, and when it last changed.

@@ -66,6 +66,7 @@ func Start(n, containers int, log *slog.Logger) (*Fleet, error) {
 	if n < 1 || n > MaxMembers {
 		return nil, fmt.Errorf("simulate %d members: the limits are 1 and %d", n, MaxMembers)
 	}
+
 	f := &Fleet{secret: secret.New(), byAddr: map[netip.Addr]*member{}, byName: map[string]*member{}, log: log}
 	addr := Underlay.Addr()
 	for i := range n {
@@ -76,8 +77,10 @@ func Start(n, containers int, log *slog.Logger) (*Fleet, error) {
 		}
 		f.members, f.byAddr[m.control], f.byName[m.record.Name()] = append(f.members, m), m, m
 	}
+
 	whole := netip.MustParsePrefix("10.32.0.0/12")
 	f.founding = mesh.Founding{Founder: f.members[0].identity.ID(), Nonce: rand.Uint64(), Range: whole, Subnet: whole}
+
 	var err error
 	if f.logs, err = newOplogs(f, containers); err != nil {
 		return nil, fmt.Errorf("write the oplogs: %w", err)
@@ -96,6 +99,7 @@ func newMember(s secret.Secret, nickname string, addr netip.Addr) (*member, erro
 	if err != nil {
 		return nil, err
 	}
+
 	m := &member{identity: identity, control: peer.ControlAddr(s.MeshID().Control(), identity.ID())}
 	m.incarnation.Store(1)
 	if m.signed, err = mesh.SignRecord(identity, s, newRecord(nickname, addr)); err != nil {
@@ -143,6 +147,7 @@ func (f *Fleet) introduce(host mesh.Record, through *member) {
 	f.meet.Do(func() {
 		f.host.Store(&host)
 		f.check("route to the real host", f.link.route(f.hostAddr()))
+
 		for _, m := range f.members {
 			if m == through {
 				f.connect(m, false)
@@ -150,6 +155,7 @@ func (f *Fleet) introduce(host mesh.Record, through *member) {
 			}
 			time.AfterFunc(rand.N(newsSpread), func() { f.connect(m, beginsHandshake(m.record, host)) })
 		}
+
 		go f.gossip.probe()
 		go f.gossip.sendRoots()
 	})

@@ -37,7 +37,7 @@ type link struct {
 }
 
 // openLink makes all members' addresses local, and starts their WireGuard devices.
-func openLink(f *Fleet) (*link, error) {
+func openLink(fleet *Fleet) (*link, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -50,30 +50,37 @@ func openLink(f *Fleet) (*link, error) {
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
 		return nil, err
 	}
+
 	nl, err := netlink.LinkByName(linkName)
 	if err != nil {
 		return nil, err
 	}
 	l := &link{file: os.NewFile(uintptr(fd), linkName), index: nl.Attrs().Index}
+
 	errs := []error{
 		netlink.LinkSetMTU(nl, mtu),
 		netlink.LinkSetUp(nl),
 		os.WriteFile("/proc/sys/net/ipv6/ip_nonlocal_bind", []byte("1"), 0),
 	}
-	for _, p := range []netip.Prefix{Underlay, peer.ControlPrefix(f.secret.MeshID().Control())} {
+	for _, p := range []netip.Prefix{Underlay, peer.ControlPrefix(fleet.secret.MeshID().Control())} {
 		const loopback = 1
-		errs = append(errs, netlink.RouteAdd(&netlink.Route{Dst: ipNet(p), LinkIndex: loopback, Type: unix.RTN_LOCAL,
-			Scope: netlink.SCOPE_HOST}))
+		errs = append(errs, netlink.RouteAdd(&netlink.Route{
+			Dst:       ipNet(p),
+			LinkIndex: loopback,
+			Type:      unix.RTN_LOCAL,
+			Scope:     netlink.SCOPE_HOST,
+		}))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
-	for _, m := range f.members {
+
+	for _, m := range fleet.members {
 		if m.tunnel, err = newTunnel(m, l); err != nil {
 			return nil, err
 		}
 	}
-	go l.dispatch(f)
+	go l.dispatch(fleet)
 	return l, nil
 }
 
@@ -87,15 +94,15 @@ func (l *link) route(host netip.Addr) error {
 }
 
 // dispatch passes each outgoing packet to the tunnel of the member that has its source address.
-func (l *link) dispatch(f *Fleet) {
+func (l *link) dispatch(fleet *Fleet) {
 	const ipv6Header = 40
 	for b := make([]byte, mtu); ; {
 		n, err := l.file.Read(b)
 		if err != nil {
-			f.check("read the TUN interface", err)
+			fleet.check("read the TUN interface", err)
 			return
 		}
-		if m := f.byAddr[netip.AddrFrom16([16]byte(b[8:24]))]; n >= ipv6Header && m != nil {
+		if m := fleet.byAddr[netip.AddrFrom16([16]byte(b[8:24]))]; n >= ipv6Header && m != nil {
 			m.tunnel.outgoing <- bytes.Clone(b[:n])
 		}
 	}
@@ -130,8 +137,10 @@ func (f *Fleet) connect(m *member, begin bool) {
 		err := m.tunnel.device.IpcSet(fmt.Sprintf("public_key=%x\n%s", host.WireGuard[:], lines))
 		f.check("configure a device", err)
 	}
+
 	set(fmt.Sprintf("preshared_key=%x\nendpoint=%v\nallowed_ip=%v/128\n",
 		preshared[:], host.Endpoints[0], f.hostAddr()))
+
 	delay := initiatorDelay
 	if begin {
 		delay = 0
