@@ -28,12 +28,14 @@ type Window struct {
 func Start(t *testing.T, w Window) context.Context {
 	t.Helper()
 	netlab.Require(t, "chromium")
+
 	// Chromium leaves a directory behind. Its name has to be short: there is a socket in it.
 	dir, err := os.MkdirTemp("", "weft")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.Env("TMPDIR="+dir),
 		chromedp.ExecPath("chromium"),
@@ -41,15 +43,18 @@ func Start(t *testing.T, w Window) context.Context {
 		chromedp.Flag("disable-quic", true),
 		chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"),
 	)
-	if os.Geteuid() == 0 { // Chromium refuses to run as root with its sandbox
+	// Chromium refuses to run as root with its sandbox.
+	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
 	}
+
 	ctx, end := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(end)
 	ctx, end = chromedp.NewExecAllocator(ctx, options...)
 	t.Cleanup(end)
 	ctx, end = chromedp.NewContext(ctx, chromedp.WithErrorf(t.Logf))
 	t.Cleanup(end)
+
 	scheme := "light"
 	if w.Dark {
 		scheme = "dark"
@@ -63,6 +68,7 @@ func Start(t *testing.T, w Window) context.Context {
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(w.Width, w.Height)); err != nil {
 		t.Fatal(err)
 	}
+
 	messages := chromedp.Console(ctx)
 	var reader sync.WaitGroup
 	reader.Go(func() {
