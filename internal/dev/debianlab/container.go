@@ -41,6 +41,7 @@ func (c *container) start(console io.Writer) (*netlab.Cmd, error) {
 	// The kernel deletes the previous boot's namespace in the background, and until then its interface answers.
 	_, _, _ = gateway.Run("ip", "link", "delete", c.port())
 	c.boots++
+
 	mount, err := cgroupMount()
 	if err != nil {
 		return nil, err
@@ -49,6 +50,7 @@ func (c *container) start(console io.Writer) (*netlab.Cmd, error) {
 	if err := os.MkdirAll(c.cgroup, 0o755); err != nil {
 		return nil, err
 	}
+
 	args := slices.Concat([]string{"-ec", initScript, "init", c.root, c.dir}, confined,
 		[]string{"container=lxc", "/lib/systemd/systemd"})
 	cmd := gateway.Command(context.Background(), "sh", args...)
@@ -63,6 +65,7 @@ func (c *container) start(console io.Writer) (*netlab.Cmd, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	c.pid = cmd.Process.Pid
 	_, _, err = gateway.Run("ip", "link", "add", c.port(), "up", "master", "lan", "type", "veth",
 		"peer", "name", "eth0", "address", macOf(c.n), "netns", strconv.Itoa(c.pid))
@@ -78,6 +81,7 @@ func (c *container) command(ctx context.Context, args []string) (*netlab.Cmd, fu
 		return nil, nil, errors.New("the host is off")
 	default:
 	}
+
 	enter := []string{"--target", strconv.Itoa(c.pid), "--mount", "--net", "--uts", "--ipc", "--pid", "--cgroup"}
 	session := []string{"HOME=/root", "LANG=C.UTF-8", "env", "--chdir=/root"}
 	cmd := c.lan.Gateway.Command(ctx, "nsenter", slices.Concat(enter, confined, session, args)...)

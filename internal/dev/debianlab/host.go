@@ -51,23 +51,27 @@ type machine interface {
 }
 
 // Boot installs a host and waits until its services have started.
-func (l *LAN) Boot(name string, o Options) (*Host, error) {
+func (l *LAN) Boot(name string, opts Options) (*Host, error) {
 	n := l.hosts.Add(1)
 	if n > maxHosts {
 		return nil, fmt.Errorf("boot %s: the LAN already has %d hosts", name, maxHosts)
 	}
-	h := &Host{lan: l, name: name, n: byte(n), root: o.Root, dir: filepath.Join(l.dir, name)}
+
+	h := &Host{lan: l, name: name, n: byte(n), root: opts.Root, dir: filepath.Join(l.dir, name)}
 	h.machine = &container{Host: h}
 	disk := ""
-	if o.VM {
+	if opts.VM {
 		h.machine, disk = vm{h}, h.disk()
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), bootLimit)
 	defer cancel()
-	install := l.Gateway.Command(ctx, "unshare", "--mount", "sh", "-ec", installScript, "install", o.Root, h.dir, disk)
+	install := l.Gateway.Command(ctx, "unshare", "--mount", "sh", "-ec", installScript,
+		"install", opts.Root, h.dir, disk)
 	if out, err := install.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("install %s: %w\n%s", name, err, out)
 	}
+
 	return h, h.boot()
 }
 
@@ -81,12 +85,15 @@ func (h *Host) boot() error {
 	if err != nil {
 		return fmt.Errorf("boot %s: %w", h.name, err)
 	}
+
 	off := make(chan struct{})
 	h.off = off
 	go func() {
 		defer close(off)
-		_ = process.Wait() // the console has the reason
+		// The error is ignored, because the console has the reason.
+		_ = process.Wait()
 	}()
+
 	limit := time.After(bootLimit)
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
@@ -99,6 +106,7 @@ func (h *Host) boot() error {
 		case <-limit:
 			return fmt.Errorf("boot %s: not running after %v: %w", h.name, bootLimit, err)
 		}
+
 		var state string
 		state, _, err = h.Run("systemctl", "is-system-running", "--wait")
 		if state == "running\n" || state == "degraded\n" {
@@ -109,7 +117,8 @@ func (h *Host) boot() error {
 
 // Reboot shuts the host down in order, boots it again and waits until its services have started. Only the disk remains.
 func (h *Host) Reboot() error {
-	verb := "reboot" // in namespaces, this ends PID 1 just as a power-off does
+	// In namespaces, a reboot ends PID 1 just as a power-off does.
+	verb := "reboot"
 	if _, isVM := h.machine.(vm); isVM {
 		verb = "poweroff" // QEMU has to exit
 	}
@@ -123,7 +132,8 @@ func (h *Host) Reboot() error {
 func (h *Host) PowerOff() error { return h.shutDown("poweroff") }
 
 func (h *Host) shutDown(verb string) error {
-	_, _, err := h.Run("systemctl", verb) // the shutdown may kill this command
+	// The shutdown may kill this command, so its error counts only if the host keeps running.
+	_, _, err := h.Run("systemctl", verb)
 	select {
 	case <-h.off:
 		return nil
@@ -157,6 +167,7 @@ func (h *Host) WriteFile(path string, data []byte, mode os.FileMode) error {
 func (h *Host) run(stdin io.Reader, args []string) (stdout, stderr string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), commandLimit)
 	defer cancel()
+
 	var out, errOut strings.Builder
 	cmd, release, err := h.machine.command(ctx, args)
 	if err == nil {

@@ -67,10 +67,12 @@ func NewLAN(lab *netlab.Lab) (*LAN, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &LAN{Gateway: gateway, lab: lab, dir: filepath.Join(lab.Dir(), "debian")}
-	if _, _, err := gateway.Run("sh", "-ec", lanScript, l.dir); err != nil {
+
+	lan := &LAN{Gateway: gateway, lab: lab, dir: filepath.Join(lab.Dir(), "debian")}
+	if _, _, err := gateway.Run("sh", "-ec", lanScript, lan.dir); err != nil {
 		return nil, err
 	}
+
 	dnsmasq := []string{
 		"dnsmasq", "--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null", "--pid-file=", "--user=root",
 		"--no-resolv", "--no-hosts", "--local=/#/", "--domain=lan", "--host-record=gateway.lan,192.168.77.1",
@@ -83,7 +85,7 @@ func NewLAN(lab *netlab.Lab) (*LAN, error) {
 	if _, err := gateway.Start("dnsmasq", dnsmasq...); err != nil {
 		return nil, err
 	}
-	return l, nil
+	return lan, nil
 }
 
 const maxHosts = 9

@@ -21,6 +21,7 @@ func (v vm) start(console io.Writer) (*netlab.Cmd, error) {
 	if _, _, err := v.lan.Gateway.Run("sh", "-ec", plug, tap); err != nil {
 		return nil, err
 	}
+
 	cmd := v.lan.Gateway.Command(context.Background(), "qemu-system-x86_64",
 		"-accel", "tcg,tb-size=512", "-cpu", "Nehalem", // wider vectors are slow to emulate
 		"-m", "2G", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-device", "virtio-rng-pci",
@@ -43,6 +44,7 @@ func (v vm) command(ctx context.Context, args []string) (*netlab.Cmd, func(), er
 	} {
 		ssh = append(ssh, "-o", option)
 	}
+
 	ssh = append(ssh, "root@"+v.Addr().String())
 	for _, arg := range args {
 		ssh = append(ssh, shell.Quote(arg))
