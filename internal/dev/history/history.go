@@ -56,6 +56,7 @@ func Write(token string, fill func(*Writer)) (err error) {
 	if err != nil {
 		return err
 	}
+
 	db, err := statedb.Open(filepath.Join(stateDir, statefile.Name))
 	if err != nil {
 		return err
@@ -65,6 +66,7 @@ func Write(token string, fill func(*Writer)) (err error) {
 	if err != nil {
 		return err
 	}
+
 	w := &Writer{
 		secret:  t.Secret,
 		self:    &author{Identity: identity},
@@ -74,6 +76,7 @@ func Write(token string, fill func(*Writer)) (err error) {
 	for _, raw := range stored {
 		w.read(raw)
 	}
+
 	fill(w)
 	if w.err != nil {
 		return fmt.Errorf("write a synthetic history: %w", w.err)
@@ -88,12 +91,14 @@ func (w *Writer) read(raw []byte) {
 	if e.Author != w.self.ID() {
 		return
 	}
+
 	if e.Epoch > w.self.epoch {
 		w.self.epoch, w.self.seq = e.Epoch, 0
 	}
 	if e.Epoch == w.self.epoch {
 		w.self.seq = max(w.self.seq, e.Seq)
 	}
+
 	if e.Kind == mesh.KindGrant {
 		s, err := payload.ParseFact(e.Author, e, w.secret.MeshID())
 		w.note(err)
@@ -135,22 +140,24 @@ func (w *Writer) newHost(extensions ...wire.TLV) *author {
 		w.note(err)
 		return w.self
 	}
-	a := &author{Identity: identity, epoch: 1 << 32}
+
+	host := &author{Identity: identity, epoch: 1 << 32}
 	record := mesh.Record{
 		BootNonce: rand.Uint64(),
-		Epoch:     a.epoch,
+		Epoch:     host.epoch,
 		Serial:    1,
 		ProtoMin:  session.ProtoMin,
 		ProtoMax:  session.ProtoMax,
 		Nickname:  fmt.Sprint("synthetic", len(w.records)),
 		Ext:       extensions,
 	}
+
 	signed := w.must(mesh.SignRecord(identity, w.secret, record))
 	header := oplog.NewEpochHeader(identity, w.secret, 0, record.BootNonce, 2)
-	w.append(a, mesh.KindEpochHeader, w.must(header.MarshalBinary()))
-	w.append(a, mesh.KindHost, signed)
+	w.append(host, mesh.KindEpochHeader, w.must(header.MarshalBinary()))
+	w.append(host, mesh.KindHost, signed)
 	w.records["peer/"+identity.ID().String()] = signed
-	return a
+	return host
 }
 
 // vote accepts a value in an instance, at the voter's own ballot.
@@ -174,6 +181,7 @@ func (w *Writer) FormerVoters(n int) {
 func (w *Writer) CompactedRemovals(n uint32) {
 	self := w.self.owner()
 	w.instance = n + 1
+
 	base := binary.BigEndian.AppendUint32([]byte{1}, w.instance) // see baseForm in package ipam
 	base = slices.Concat(base, []byte{1}, self[:])
 	base = binary.BigEndian.AppendUint32(base, n)
@@ -182,6 +190,7 @@ func (w *Writer) CompactedRemovals(n uint32) {
 		base = append(base, self[:]...)
 		base = binary.BigEndian.AppendUint32(base, 2*i+3)
 	}
+
 	base = append(base, 4, 0, 0, 0, 1)    // one IPv4 part
 	base = append(base, 12, 10, 32, 0, 0) // 10.32.0.0/12
 	base = append(base, self[:]...)
@@ -216,8 +225,10 @@ func (w *Writer) RemovedWorkers(past *Workers, n int) {
 	// A removed host without this feature keeps its subnets, and so is not forgotten.
 	features := wire.TLV{Type: 16, Value: binary.LittleEndian.AppendUint16(nil, uint16(mesh.FeatureNameCheck))}
 	self := w.self.owner()
+
 	for range n {
-		worker, block := w.newHost(features, ephemeral), past.count%blocks
+		worker := w.newHost(features, ephemeral)
+		block := past.count % blocks
 		past.count++
 		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 33, byte(block), 0}), 24)
 		given := ipam.Grant{Prefix: prefix, From: self, To: worker.owner(), Version: max(past.versions[block], 1) + 1}
