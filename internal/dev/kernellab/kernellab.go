@@ -114,44 +114,48 @@ exec chroot . /bin/sh /host-script
 
 // Run boots a guest and waits for it to power off. It returns an error if the script fails, or if the guest stops
 // before the script exits.
-func Run(ctx context.Context, g Guest) (err error) {
+func Run(ctx context.Context, guest Guest) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("run guest: %w", err)
 		}
 	}()
-	m, known := machines[g.arch()]
+
+	vm, known := machines[guest.arch()]
 	if !known {
-		return fmt.Errorf("unknown architecture %q", g.Arch)
+		return fmt.Errorf("unknown architecture %q", guest.Arch)
 	}
-	kernels, err := filepath.Glob(g.kernelDir() + imageFile)
+	kernels, err := filepath.Glob(guest.kernelDir() + imageFile)
 	if err == nil && len(kernels) == 0 {
-		err = fmt.Errorf("no kernel in %s: run make deps-test-long deps-bench-kernel", g.kernelDir())
+		err = fmt.Errorf("no kernel in %s: run make deps-test-long deps-bench-kernel", guest.kernelDir())
 	}
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.MkdirTemp("", "weft-kernellab-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
 	initrd, status := filepath.Join(dir, "initrd"), filepath.Join(dir, "status")
-	if err := g.pack(initrd); err != nil {
+	if err := guest.pack(initrd); err != nil {
 		return err
 	}
-	if g.MiB == 0 {
-		g.MiB = 1536
+
+	if guest.MiB == 0 {
+		guest.MiB = 1536
 	}
-	cmd := exec.CommandContext(ctx, m.emulator, slices.Concat(m.hardware, []string{
-		"-cpu", cmp.Or(g.CPU, m.cpu),
+	cmd := exec.CommandContext(ctx, vm.emulator, slices.Concat(vm.hardware, []string{
+		"-cpu", cmp.Or(guest.CPU, vm.cpu),
 		"-accel", "tcg,thread=single", "-icount", fmt.Sprintf("shift=%d,sleep=off", icountShift), "-rtc", "clock=vm",
-		"-smp", "1", "-m", fmt.Sprint(g.MiB), "-nodefaults", "-no-reboot", "-display", "none",
+		"-smp", "1", "-m", fmt.Sprint(guest.MiB), "-nodefaults", "-no-reboot", "-display", "none",
 		"-chardev", "stdio,id=console", "-chardev", "file,id=status,path=" + status,
-		"-kernel", kernels[0], "-initrd", initrd, "-append", m.ports + " quiet panic=-1 mitigations=off " + marker,
+		"-kernel", kernels[0], "-initrd", initrd, "-append", vm.ports + " quiet panic=-1 mitigations=off " + marker,
 	})...)
-	cmd.Stdout, cmd.Stderr = g.Output, g.Output
+	cmd.Stdout, cmd.Stderr = guest.Output, guest.Output
 	cmd.WaitDelay = 5 * time.Second
+
 	// The kernel sends Pdeathsig when the thread that started QEMU exits. That kills QEMU even if a test timeout
 	// terminates this process without cleanup.
 	runtime.LockOSThread()
@@ -160,6 +164,7 @@ func Run(ctx context.Context, g Guest) (err error) {
 	if err := cmd.Run(); err != nil {
 		return errors.Join(err, context.Cause(ctx))
 	}
+
 	written, err := os.ReadFile(status)
 	switch text := strings.TrimSpace(string(written)); {
 	case err != nil:

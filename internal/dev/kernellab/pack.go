@@ -15,43 +15,47 @@ import (
 
 // pack writes the guest's files as the kernel unpacks them at its start.
 func (g Guest) pack(to string) error {
-	f, err := os.Create(to)
+	file, err := os.Create(to)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	a := archive{w: bufio.NewWriter(f), has: map[string]bool{"/": true}}
+	defer file.Close()
+
+	cpio := archive{w: bufio.NewWriter(file), has: map[string]bool{"/": true}}
 	busybox, err := g.busybox()
 	if err != nil {
 		return err
 	}
 	errs := []error{
-		a.add("/init", 0o100755, []byte(initScript)),
-		a.copy("/bin/busybox", busybox),
-		a.copy("/lib/modules", g.kernelDir()+"/lib/modules"),
+		cpio.add("/init", 0o100755, []byte(initScript)),
+		cpio.copy("/bin/busybox", busybox),
+		cpio.copy("/lib/modules", g.kernelDir()+"/lib/modules"),
 	}
+
 	script := "/script"
 	if g.ContainerHost {
-		errs = append(errs, a.add(script, 0o100644, []byte(containerHostScript)))
+		errs = append(errs, cpio.add(script, 0o100644, []byte(containerHostScript)))
 		script = "/host-script"
 		// Busybox's shell would prefer its own applets to Programs of the same name.
-		errs = append(errs, a.copy("/bin/sh", "/bin/sh"), a.libraries("/bin/sh"))
+		errs = append(errs, cpio.copy("/bin/sh", "/bin/sh"), cpio.libraries("/bin/sh"))
 	}
-	errs = append(errs, a.add(script, 0o100644, []byte(g.Script)))
+	errs = append(errs, cpio.add(script, 0o100644, []byte(g.Script)))
+
 	for _, name := range g.Programs {
-		errs = append(errs, a.program(name))
+		errs = append(errs, cpio.program(name))
 	}
 	for _, file := range g.LibrariesOf {
-		errs = append(errs, a.libraries(file))
+		errs = append(errs, cpio.libraries(file))
 	}
 	for in, here := range g.Files {
-		errs = append(errs, a.copy(in, here))
+		errs = append(errs, cpio.copy(in, here))
 	}
-	errs = append(errs, a.end())
+
+	errs = append(errs, cpio.end())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("pack files: %w", err)
 	}
-	return f.Close()
+	return file.Close()
 }
 
 // busybox returns the path of a busybox for the guest's architecture.
@@ -77,6 +81,7 @@ func (a *archive) add(name string, mode uint32, data []byte) error {
 	if err := a.add(path.Dir(name), 0o040755, nil); err != nil {
 		return err
 	}
+
 	a.has[name] = true
 	name = name[1:]
 	// Inode, mode, user, group, links, time, size, four device numbers, length of the name,
@@ -103,7 +108,8 @@ func (a *archive) copy(in, here string) error {
 	if err != nil {
 		return err
 	}
-	return filepath.WalkDir(here, func(p string, d fs.DirEntry, err error) error {
+
+	return filepath.WalkDir(here, func(file string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -111,18 +117,21 @@ func (a *archive) copy(in, here string) error {
 		if err != nil {
 			return err
 		}
-		name, perm := path.Join(in, strings.TrimPrefix(p, here)), uint32(info.Mode().Perm())
+
+		name := path.Join(in, strings.TrimPrefix(file, here))
+		perm := uint32(info.Mode().Perm())
 		switch d.Type() {
 		case fs.ModeDir:
 			return a.add(name, 0o040000|perm, nil)
 		case fs.ModeSymlink:
-			to, err := os.Readlink(p)
+			to, err := os.Readlink(file)
 			return errors.Join(err, a.add(name, 0o120777, []byte(to)))
 		case 0:
-			data, err := os.ReadFile(p)
+			data, err := os.ReadFile(file)
 			return errors.Join(err, a.add(name, 0o100000|perm, data))
 		}
-		return nil // sockets, pipes and devices: the guest makes its own
+		// The guest creates its own sockets, pipes and devices.
+		return nil
 	})
 }
 
@@ -146,6 +155,7 @@ func (a *archive) libraries(here string) error {
 	if failed || strings.Contains(text, "not found") {
 		return fmt.Errorf("libraries of %s: %w: %s", here, err, text)
 	}
+
 	var errs []error
 	for _, m := range loaded.FindAllStringSubmatch(string(out), -1) {
 		errs = append(errs, a.copy(m[1], m[1]))

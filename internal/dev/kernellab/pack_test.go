@@ -26,6 +26,7 @@ func TestArchive(t *testing.T) {
 	if err := os.Symlink("deep/1", from+"/link"); err != nil {
 		t.Fatal(err)
 	}
+
 	var out bytes.Buffer
 	a := archive{w: bufio.NewWriter(&out), has: map[string]bool{"/": true}}
 	for _, err := range []error{a.copy("/some/where", from), a.end()} {
@@ -33,6 +34,7 @@ func TestArchive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	unpack := exec.Command("busybox", "cpio", "-i")
 	unpack.Dir, unpack.Stdin = to, &out
 	if text, err := unpack.CombinedOutput(); err != nil {
