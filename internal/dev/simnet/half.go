@@ -33,10 +33,11 @@ func (h *half) wakeLocked() {
 	h.changed = make(chan struct{})
 }
 
-// wait releases mu until something changes or by has passed.
+// waitLocked releases mu until something changes or by has passed.
 func (h *half) waitLocked(by time.Time) {
 	ch := h.changed
 	h.mu.Unlock()
+
 	if by.IsZero() {
 		<-ch
 	} else {
@@ -47,6 +48,7 @@ func (h *half) waitLocked(by time.Time) {
 		}
 		t.Stop()
 	}
+
 	h.mu.Lock()
 }
 
@@ -55,6 +57,7 @@ func past(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
 func (h *half) read(b []byte) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for {
 		switch {
 		case h.readErr != nil:
@@ -76,10 +79,10 @@ func (h *half) read(b []byte) (int, error) {
 	}
 }
 
-// write hands b to send piece by piece, as the window allows.
-func (h *half) write(b []byte, send func([]byte)) (int, error) {
+// write hands data to send piece by piece, as the window allows.
+func (h *half) write(data []byte, send func([]byte)) (int, error) {
 	done := 0
-	for done < len(b) {
+	for done < len(data) {
 		h.mu.Lock()
 		for h.sendErr == nil && !past(h.writeBy) && h.takenLocked() >= streamWindow {
 			h.waitLocked(h.writeBy)
@@ -92,10 +95,11 @@ func (h *half) write(b []byte, send func([]byte)) (int, error) {
 			h.mu.Unlock()
 			return done, err
 		}
-		n := min(len(b)-done, streamWindow-h.takenLocked())
+		n := min(len(data)-done, streamWindow-h.takenLocked())
 		h.size += n
 		h.mu.Unlock()
-		send(append([]byte(nil), b[done:done+n]...))
+
+		send(append([]byte(nil), data[done:done+n]...))
 		done += n
 	}
 	return done, nil
@@ -117,6 +121,7 @@ func (h *half) enqueue(s *segment) {
 func (h *half) arrive(s *segment) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	s.received = true
 	for len(h.flight) > 0 && h.flight[0].received {
 		s = h.flight[0]
@@ -165,10 +170,11 @@ func (h *half) abandon() {
 	h.dead = true
 }
 
-// reset makes both ends of this direction fail at once.
+// reset makes both ends of this direction fail immediately.
 func (h *half) reset() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.readErr == nil {
 		h.readErr = syscall.ECONNRESET
 	}
@@ -182,6 +188,7 @@ func (h *half) reset() {
 func (h *half) closeRead(err error, sendRST bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.readErr == nil {
 		h.readErr = err
 	}

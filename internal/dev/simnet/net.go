@@ -167,11 +167,12 @@ type delivery struct {
 }
 
 // pass sends a burst from src to dst.
-func (n *Net) pass(from *Host, src, dst netip.Addr, p burst) delivery {
+func (n *Net) pass(from *Host, src, dst netip.Addr, batch burst) delivery {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	to := n.hosts[dst]
-	out := delivery{to: to, lost: p.packets}
+	out := delivery{to: to, lost: batch.packets}
 	if from.down || n.hosts[src] != from || (n.gate != nil && !n.gate(src, dst)) {
 		return out
 	}
@@ -179,7 +180,8 @@ func (n *Net) pass(from *Host, src, dst netip.Addr, p burst) delivery {
 		out.open, out.lost = true, 0
 		return out
 	}
-	from.sentLocked(p)
+
+	from.sentLocked(batch)
 	if to == nil || to.down {
 		return out
 	}
@@ -187,8 +189,9 @@ func (n *Net) pass(from *Host, src, dst netip.Addr, p burst) delivery {
 	if out.link.Cut {
 		return out
 	}
+
 	out.open, out.lost = true, 0
-	for range p.packets {
+	for range batch.packets {
 		if out.link.Loss > 0 && n.drawLocked(from, to).Float64() < out.link.Loss {
 			out.lost++
 			continue
@@ -212,6 +215,7 @@ func (n *Net) duplicate(from *Host, p delivery) (time.Duration, bool) {
 	if p.link.Dup == 0 {
 		return 0, false
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.drawLocked(from, p.to).Float64() >= p.link.Dup {
@@ -252,21 +256,24 @@ type Host struct {
 
 // Host adds a host that owns addrs.
 func (n *Net) Host(name string, addrs ...netip.Addr) *Host {
-	h := &Host{
-		net: n, name: name,
+	host := &Host{
+		net:     n,
+		name:    name,
 		streams: make(map[netip.AddrPort]*listener),
 		packets: make(map[netip.AddrPort]*packetConn),
 		conns:   make(map[*conn]struct{}),
 		heard:   make(map[netip.Addr]time.Time),
 	}
+
 	n.mu.Lock()
 	n.count++
-	h.index = n.count
+	host.index = n.count
 	n.mu.Unlock()
+
 	for _, a := range addrs {
-		h.AddAddr(a)
+		host.AddAddr(a)
 	}
-	return h
+	return host
 }
 
 // String is the name given to Net.Host.
@@ -285,6 +292,7 @@ func (h *Host) AddAddr(a netip.Addr) {
 func (h *Host) RemoveAddr(a netip.Addr) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	if h.net.hosts[a] == h {
 		delete(h.net.hosts, a)
 	}
@@ -346,26 +354,27 @@ func (h *Host) Up() {
 func (h *Host) end(silent bool) {
 	h.net.mu.Lock()
 	h.down = silent
-	var ls []*listener
-	var ps []*packetConn
-	var cs []*conn
+	var listeners []*listener
+	var packetConns []*packetConn
+	var conns []*conn
 	for _, l := range h.streams {
-		ls = append(ls, l)
+		listeners = append(listeners, l)
 	}
 	for _, p := range h.packets {
-		ps = append(ps, p)
+		packetConns = append(packetConns, p)
 	}
 	for c := range h.conns {
-		cs = append(cs, c)
+		conns = append(conns, c)
 	}
 	h.net.mu.Unlock()
-	for _, l := range ls {
+
+	for _, l := range listeners {
 		_ = l.Close()
 	}
-	for _, p := range ps {
+	for _, p := range packetConns {
 		_ = p.Close()
 	}
-	for _, c := range cs {
+	for _, c := range conns {
 		c.abort()
 	}
 }
@@ -404,6 +413,7 @@ func (h *Host) sourceLocked(dst netip.Addr) (netip.Addr, error) {
 			first = a
 		}
 	}
+
 	if !first.IsValid() {
 		return first, fmt.Errorf("simnet: host %s has no address towards %v", h.name, dst)
 	}

@@ -17,14 +17,17 @@ const packetQueue = 512
 func (h *Host) ListenPacket(_ context.Context, addr netip.AddrPort) (net.PacketConn, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	if addr.Port() == 0 {
 		addr = netip.AddrPortFrom(addr.Addr(), h.net.portLocked())
 	}
 	if h.packets[addr] != nil {
 		return nil, &net.OpError{Op: "listen", Net: "udp", Addr: net.UDPAddrFromAddrPort(addr), Err: syscall.EADDRINUSE}
 	}
+
 	p := &packetConn{
-		host: h, addr: addr,
+		host:    h,
+		addr:    addr,
 		queue:   make(chan datagram, packetQueue),
 		done:    make(chan struct{}),
 		changed: make(chan struct{}),
@@ -61,12 +64,14 @@ func (p *packetConn) ReadFrom(b []byte) (int, net.Addr, error) {
 		p.mu.Lock()
 		by, changed := p.readBy, p.changed
 		p.mu.Unlock()
+
 		var timeout <-chan time.Time
 		if !by.IsZero() {
 			t := time.NewTimer(time.Until(by))
 			defer t.Stop()
 			timeout = t.C
 		}
+
 		select {
 		case d := <-p.queue:
 			return copy(b, d.data), net.UDPAddrFromAddrPort(d.from), nil
@@ -86,16 +91,19 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 		return 0, p.opError("write", net.ErrClosed)
 	default:
 	}
+
 	ua, ok := to.(*net.UDPAddr)
 	if !ok {
 		return 0, p.opError("write", syscall.EINVAL)
 	}
 	dst := ua.AddrPort()
 	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
+
 	sent := p.host.net.pass(p.host, p.addr.Addr(), dst.Addr(), burst{packets: 1, bytes: len(b)})
 	if sent.lost > 0 {
 		return len(b), nil
 	}
+
 	d := datagram{data: append([]byte(nil), b...), from: p.addr}
 	sent.to.deliver(sent.delay, func() { sent.to.take(dst, d) })
 	if delay, ok := p.host.net.duplicate(p.host, sent); ok {
@@ -104,7 +112,7 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	return len(b), nil
 }
 
-// take puts a datagram into the queue of whoever listens at dst.
+// take puts a datagram into the queue of the socket at dst.
 func (h *Host) take(dst netip.AddrPort, d datagram) {
 	h.net.mu.Lock()
 	q := h.packets[dst]
@@ -112,6 +120,7 @@ func (h *Host) take(dst netip.AddrPort, d datagram) {
 		h.heard[d.from.Addr()] = time.Now()
 	}
 	h.net.mu.Unlock()
+
 	if q == nil {
 		return
 	}

@@ -41,6 +41,7 @@ func stream(t *testing.T, a, b *Host) (net.Conn, net.Conn) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	c, err := a.Dial(t.Context(), portB)
 	if err != nil {
 		t.Fatal(err)
@@ -64,8 +65,9 @@ func TestStreamKeepsOrderThroughLossAndPartition(t *testing.T) {
 func streamKeepsOrder(t *testing.T, l Link, size int) {
 	n, a, b := pair(t, 7)
 	n.SetDefault(l)
-	c, s := stream(t, a, b)
-	defer s.Close()
+	client, server := stream(t, a, b)
+	defer server.Close()
+
 	go func() {
 		for i := 0; i < size; i += 1 << 10 {
 			piece := make([]byte, 1<<10)
@@ -76,14 +78,15 @@ func streamKeepsOrder(t *testing.T, l Link, size int) {
 				n.Cut(a, b)
 				time.AfterFunc(50*time.Millisecond, func() { n.Heal(a, b) })
 			}
-			if _, err := c.Write(piece); err != nil {
+			if _, err := client.Write(piece); err != nil {
 				t.Error(err)
 				return
 			}
 		}
-		c.Close()
+		client.Close()
 	}()
-	got, err := io.ReadAll(s)
+
+	got, err := io.ReadAll(server)
 	if err != nil || len(got) != size {
 		t.Fatalf("%d bytes of %d: %v", len(got), size, err)
 	}
@@ -98,7 +101,7 @@ func streamKeepsOrder(t *testing.T, l Link, size int) {
 func TestStreamRetransmissionBacksOff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
-		c, s := stream(t, a, b)
+		client, server := stream(t, a, b)
 		healed := func(after time.Duration, f func()) time.Duration {
 			start := time.Now()
 			n.CutOneWay(a, b)
@@ -106,17 +109,20 @@ func TestStreamRetransmissionBacksOff(t *testing.T) {
 			f()
 			return time.Since(start)
 		}
+
 		took := healed(1300*time.Millisecond, func() {
-			if _, err := c.Write([]byte("x")); err != nil {
+			if _, err := client.Write([]byte("x")); err != nil {
 				t.Error(err)
 			}
-			if _, err := s.Read(make([]byte, 1)); err != nil {
+			if _, err := server.Read(make([]byte, 1)); err != nil {
 				t.Error(err)
 			}
 		})
-		if want := 1401 * time.Millisecond; took != want { // sent at 0, 200, 600 and 1400 ms
+		// The byte is sent at 0, 200, 600 and 1400 ms.
+		if want := 1401 * time.Millisecond; took != want {
 			t.Errorf("a lost byte takes %v, want %v", took, want)
 		}
+
 		ln, err := b.Listen(t.Context(), portB)
 		if err != nil {
 			t.Fatal(err)
@@ -127,7 +133,8 @@ func TestStreamRetransmissionBacksOff(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		if want := 3002 * time.Millisecond; took != want { // a SYN at 0, 1 and 3 s
+		// A SYN is sent at 0, 1 and 3 s.
+		if want := 3002 * time.Millisecond; took != want {
 			t.Errorf("a lost dial takes %v, want %v", took, want)
 		}
 	})
@@ -137,16 +144,17 @@ func TestStreamRetransmissionBacksOff(t *testing.T) {
 func TestAcknowledgementsUseReversePath(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
-		c, s := stream(t, a, b)
-		defer s.Close()
-		go func() { _, _ = io.Copy(io.Discard, s) }()
+		client, server := stream(t, a, b)
+		defer server.Close()
+		go func() { _, _ = io.Copy(io.Discard, server) }()
 		silent := func() time.Duration {
 			age, _ := a.LastReceive(addrB)
 			return age
 		}
+
 		n.SetLink(b, a, Link{Delay: time.Second})
 		time.Sleep(time.Minute)
-		if _, err := c.Write([]byte("x")); err != nil {
+		if _, err := client.Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(900 * time.Millisecond)
@@ -160,17 +168,18 @@ func TestAcknowledgementsUseReversePath(t *testing.T) {
 
 		n.CutOneWay(b, a)
 		time.Sleep(time.Minute)
-		_ = c.SetWriteDeadline(time.Now().Add(time.Minute))
-		wrote, err := c.Write(make([]byte, 2*streamWindow))
+		_ = client.SetWriteDeadline(time.Now().Add(time.Minute))
+		wrote, err := client.Write(make([]byte, 2*streamWindow))
 		if wrote != streamWindow || !errors.Is(err, os.ErrDeadlineExceeded) || silent() < 2*time.Minute {
 			t.Errorf("without a way back: %d bytes written, %v; heard %v ago", wrote, err, silent())
 		}
 		if age, _ := b.LastReceive(addrA); age > time.Minute {
 			t.Errorf("the sender does not repeat what is not acknowledged, for %v", age)
 		}
+
 		n.Heal(a, b)
-		_ = c.SetWriteDeadline(time.Now().Add(3 * time.Minute))
-		if wrote, err := c.Write(make([]byte, 2*streamWindow)); err != nil {
+		_ = client.SetWriteDeadline(time.Now().Add(3 * time.Minute))
+		if wrote, err := client.Write(make([]byte, 2*streamWindow)); err != nil {
 			t.Errorf("healed: %d bytes written, %v", wrote, err)
 		}
 	})
@@ -180,16 +189,17 @@ func TestAcknowledgementsUseReversePath(t *testing.T) {
 func TestCrashStopsRetransmissions(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
-		c, s := stream(t, a, b)
+		client, server := stream(t, a, b)
 		n.CutOneWay(a, b)
-		if _, err := c.Write([]byte("x")); err != nil {
+		if _, err := client.Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
+
 		a.Crash()
 		a.Up()
 		n.Heal(a, b)
-		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
-		if n, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		_ = server.SetReadDeadline(time.Now().Add(time.Minute))
+		if n, err := server.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("%d bytes came from before the crash, %v", n, err)
 		}
 		if age, _ := b.LastReceive(addrA); age < time.Minute {
@@ -203,30 +213,32 @@ func exchange(t *testing.T, seed uint64, l Link, before func(n *Net, a, b *Host)
 	t.Helper()
 	n, a, b := pair(t, seed)
 	n.SetDefault(l)
-	p, err := a.ListenPacket(t.Context(), netip.AddrPortFrom(addrA, 7))
+	sender, err := a.ListenPacket(t.Context(), netip.AddrPortFrom(addrA, 7))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.Close()
-	q, err := b.ListenPacket(t.Context(), portB)
+	defer sender.Close()
+	receiver, err := b.ListenPacket(t.Context(), portB)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer q.Close()
+	defer receiver.Close()
 	if before != nil {
 		before(n, a, b)
 	}
+
 	start := time.Now()
 	for i := range 400 {
 		time.Sleep(time.Millisecond)
-		if _, err := p.WriteTo([]byte{byte(i >> 8), byte(i)}, net.UDPAddrFromAddrPort(portB)); err != nil {
+		if _, err := sender.WriteTo([]byte{byte(i >> 8), byte(i)}, net.UDPAddrFromAddrPort(portB)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	_ = q.SetReadDeadline(time.Now().Add(time.Minute))
+
+	_ = receiver.SetReadDeadline(time.Now().Add(time.Minute))
 	for {
 		buf := make([]byte, 10)
-		if _, from, err := q.ReadFrom(buf); err != nil {
+		if _, from, err := receiver.ReadFrom(buf); err != nil {
 			return got, took, a.Sent()
 		} else if from.String() != "192.168.48.11:7" {
 			t.Fatalf("from %v", from)
@@ -244,28 +256,31 @@ func TestErrorsAreOpErrors(t *testing.T) {
 			t.Errorf("%#v, want %s: %v", err, op, what)
 		}
 	}
+
 	_, err := a.Dial(t.Context(), portB)
 	refused(err, syscall.ECONNREFUSED, "dial")
 
-	c, s := stream(t, a, b)
-	_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
-	_, err = c.Read(make([]byte, 1))
+	client, server := stream(t, a, b)
+	_ = client.SetReadDeadline(time.Now().Add(time.Millisecond))
+	_, err = client.Read(make([]byte, 1))
 	refused(err, os.ErrDeadlineExceeded, "read")
-	_ = c.SetReadDeadline(time.Time{})
+
+	_ = client.SetReadDeadline(time.Time{})
 	b.Kill()
-	_, err = c.Read(make([]byte, 1))
+	_, err = client.Read(make([]byte, 1))
 	refused(err, syscall.ECONNRESET, "read")
-	_, err = s.Read(make([]byte, 1))
+	_, err = server.Read(make([]byte, 1))
 	refused(err, net.ErrClosed, "read")
-	_, err = c.Write([]byte("x"))
+	_, err = client.Write([]byte("x"))
 	refused(err, syscall.EPIPE, "write")
 }
 
 func TestCrashIsSilent(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		_, a, b := pair(t, 1)
-		c, _ := stream(t, a, b)
+		client, _ := stream(t, a, b)
 		b.Crash()
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()
@@ -273,14 +288,15 @@ func TestCrashIsSilent(t *testing.T) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != time.Second {
 			t.Errorf("dial a dead host: %v after %v", err, time.Since(start))
 		}
-		if _, err := c.Write(make([]byte, 100)); err != nil {
+
+		if _, err := client.Write(make([]byte, 100)); err != nil {
 			t.Errorf("write towards a dead host: %v", err)
 		}
-		_ = c.SetDeadline(time.Now().Add(time.Minute))
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		_ = client.SetDeadline(time.Now().Add(time.Minute))
+		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("read from a dead host: %v", err)
 		}
-		if _, err := c.Write(make([]byte, 2*streamWindow)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		if _, err := client.Write(make([]byte, 2*streamWindow)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("write over the window: %v", err)
 		}
 	})
@@ -292,6 +308,7 @@ func TestDatagrams(t *testing.T) {
 		if len(got) != 400 || sent != (Traffic{Datagrams: 400, DatagramBytes: 800}) {
 			t.Errorf("%d of 400 arrive, counted %+v", len(got), sent)
 		}
+
 		lossy := Link{Loss: 0.2}
 		got, _, sent = exchange(t, 1, lossy, nil)
 		if len(got) < 280 || len(got) > 360 || sent.Packets() != 400 {
@@ -303,18 +320,22 @@ func TestDatagrams(t *testing.T) {
 		if other, _, _ := exchange(t, 2, lossy, nil); slices.Equal(other, got) {
 			t.Error("another seed loses the same")
 		}
+
 		if got, _, _ := exchange(t, 1, Link{Cut: true}, nil); len(got) != 0 {
 			t.Errorf("%d arrive through a cut", len(got))
 		}
+
 		got, _, _ = exchange(t, 1, Link{Dup: 0.1}, nil)
 		once := slices.Compact(slices.Sorted(slices.Values(got)))
 		if len(got) < 420 || len(got) > 460 || len(once) != 400 {
 			t.Errorf("%d datagrams arrive, %d different ones, of 400 with 10 %% repeated", len(got), len(once))
 		}
+
 		got, _, _ = exchange(t, 1, Link{Jitter: 10 * time.Millisecond}, nil)
 		if len(got) != 400 || slices.IsSorted(got) {
 			t.Errorf("%d arrive, in order %v", len(got), slices.IsSorted(got))
 		}
+
 		got, _, _ = exchange(t, 1, Link{Delay: 10 * time.Millisecond}, nil)
 		if !slices.IsSorted(got) {
 			t.Error("reordered without jitter")
@@ -333,12 +354,13 @@ func TestPause(t *testing.T) {
 			if len(got) != 400 || took < 3*time.Second || took > 3*time.Second+2*time.Millisecond {
 				t.Errorf("the %s stands still: %d arrive, after %v", name, len(got), took)
 			}
+
 			_, a, b := pair(t, 1)
-			c, s := stream(t, a, b)
+			client, server := stream(t, a, b)
 			pick(a, b).Pause(3 * time.Second)
 			start := time.Now()
-			_, err := c.Write([]byte("x"))
-			if _, e := s.Read(make([]byte, 1)); err != nil || e != nil || time.Since(start) < 3*time.Second {
+			_, err := client.Write([]byte("x"))
+			if _, e := server.Read(make([]byte, 1)); err != nil || e != nil || time.Since(start) < 3*time.Second {
 				t.Errorf("the %s of a stream stands still: %v, %v after %v", name, err, e, time.Since(start))
 			}
 		}
@@ -348,18 +370,20 @@ func TestPause(t *testing.T) {
 func TestStreamIsCounted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		_, a, b := pair(t, 1)
-		c, s := stream(t, a, b)
+		client, server := stream(t, a, b)
 		before := a.Sent()
-		if _, err := c.Write(make([]byte, 3*segmentSize+1)); err != nil {
+
+		if _, err := client.Write(make([]byte, 3*segmentSize+1)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := io.ReadFull(s, make([]byte, 3*segmentSize+1)); err != nil {
+		if _, err := io.ReadFull(server, make([]byte, 3*segmentSize+1)); err != nil {
 			t.Fatal(err)
 		}
 		if got := a.Sent().Sub(before); got != (Traffic{Segments: 4, StreamBytes: 3*segmentSize + 1}) {
 			t.Errorf("counted %+v", got)
 		}
-		if got := b.Sent(); got != (Traffic{Segments: 1 + 2}) { // SYN-ACK, and an ACK for every second segment
+		// The receiver sends the SYN-ACK, and an ACK for every second segment.
+		if got := b.Sent(); got != (Traffic{Segments: 1 + 2}) {
 			t.Errorf("the other side counted %+v", got)
 		}
 	})
@@ -373,12 +397,14 @@ func TestGateBlocksConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer ln.Close()
+
 		n.SetGate(func(src, dst netip.Addr) bool { return src == addrB })
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
 		if _, err := a.Dial(ctx, portB); err == nil {
 			t.Error("the gate is open")
 		}
+
 		n.SetGate(nil)
 		if _, err := a.Dial(t.Context(), portB); err != nil {
 			t.Error(err)

@@ -21,12 +21,14 @@ const (
 func (h *Host) Listen(_ context.Context, addr netip.AddrPort) (net.Listener, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	if addr.Port() == 0 {
 		addr = netip.AddrPortFrom(addr.Addr(), h.net.portLocked())
 	}
 	if h.streams[addr] != nil {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: syscall.EADDRINUSE}
 	}
+
 	l := &listener{host: h, addr: addr, queue: make(chan *conn, backlog), done: make(chan struct{})}
 	h.streams[addr] = l
 	return l, nil
@@ -58,6 +60,7 @@ func (l *listener) Close() error {
 			delete(l.host.streams, l.addr)
 		}
 		l.host.net.mu.Unlock()
+
 		close(l.done)
 		for {
 			select {
@@ -90,6 +93,7 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 	fail := func(err error) error {
 		return &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: err}
 	}
+
 	h.net.mu.Lock()
 	src, err := h.sourceLocked(addr.Addr())
 	local := netip.AddrPortFrom(src, h.net.portLocked())
@@ -97,6 +101,7 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 	if err != nil {
 		return nil, fail(syscall.ENETUNREACH)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	syn := burst{packets: 1, stream: true}
@@ -111,6 +116,7 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 				wait = max(forward.delay, forward.to.pauseLeft()) + back.delay
 			}
 		}
+
 		if wait > 0 {
 			t := time.NewTimer(wait)
 			select {
@@ -126,6 +132,7 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 		if !ok {
 			continue
 		}
+
 		c, err := h.connect(forward.to, local, addr)
 		if err != nil {
 			return nil, fail(err)
@@ -137,23 +144,26 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 func (h *Host) connect(to *Host, local, addr netip.AddrPort) (net.Conn, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	h.heard[addr.Addr()] = time.Now()
 	l := to.listenerLocked(addr)
 	if l == nil {
 		return nil, syscall.ECONNREFUSED
 	}
+
 	out, in := newHalf(), newHalf()
-	a := &conn{host: h, local: local, remote: addr, in: in, out: out}
-	b := &conn{host: to, local: addr, remote: local, in: out, out: in}
-	a.peer, b.peer = b, a
+	client := &conn{host: h, local: local, remote: addr, in: in, out: out}
+	server := &conn{host: to, local: addr, remote: local, in: out, out: in}
+	client.peer, server.peer = server, client
 	select {
-	case l.queue <- b:
+	case l.queue <- server:
 	default:
 		return nil, syscall.ECONNREFUSED
 	}
-	h.conns[a] = struct{}{}
-	to.conns[b] = struct{}{}
-	return a, nil
+
+	h.conns[client] = struct{}{}
+	to.conns[server] = struct{}{}
+	return client, nil
 }
 
 // conn is one end of a stream.
@@ -172,6 +182,7 @@ func (c *conn) RTT() time.Duration {
 	if c.host == c.peer.host {
 		return 0
 	}
+
 	n := c.host.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -234,6 +245,7 @@ func (c *conn) transmitNow(s *segment, p burst, tries int) {
 		c.retransmitLater(s, p, tries)
 		return
 	}
+
 	c.peer.host.deliver(d.delay, func() {
 		c.peer.host.noteReceived(c.local.Addr())
 		c.acknowledge(s, p, tries, c.out.arrive(s))
@@ -241,7 +253,8 @@ func (c *conn) transmitNow(s *segment, p burst, tries int) {
 }
 
 func (c *conn) retransmitLater(s *segment, p burst, tries int) {
-	first := max(retransmit, 2*c.RTT()) // as for a tail loss probe (RFC 8985)
+	// The first timeout is that of a tail loss probe (RFC 8985).
+	first := max(retransmit, 2*c.RTT())
 	time.AfterFunc(min(first<<tries, maxRetransmit), func() {
 		if !c.out.settled(s) {
 			c.transmit(s, p, min(tries+1, 16))
@@ -258,6 +271,7 @@ func (c *conn) acknowledge(s *segment, p burst, tries, upTo int) {
 		c.retransmitLater(s, burst{packets: 1, bytes: min(len(s.data), segmentSize), stream: true}, tries)
 		return
 	}
+
 	c.host.deliver(d.delay, func() {
 		c.host.noteReceived(c.remote.Addr())
 		c.out.acknowledge(upTo)

@@ -5,7 +5,7 @@ import "time"
 // quantum is how many bytes of a stream go before the next stream has its turn.
 const quantum = 2 * segmentSize
 
-// uplink is the way out of a host, which the streams share: each has its turn. Datagrams
+// uplink is a host's outgoing link, which the streams share: each has its turn. Datagrams
 // and acknowledgements are small, and do not wait. It is guarded by Net.mu.
 type uplink struct {
 	rate  int     // bytes a second; 0: without bounds
@@ -40,6 +40,7 @@ func (h *Host) upload(of *half, bytes int, gone func()) {
 		return
 	}
 	defer h.net.mu.Unlock()
+
 	l := load{bytes, gone}
 	for _, f := range u.queue {
 		if f.of == of {
@@ -47,6 +48,7 @@ func (h *Host) upload(of *half, bytes int, gone func()) {
 			return
 		}
 	}
+
 	u.queue = append(u.queue, &flow{of, []load{l}})
 	if len(u.queue) == 1 {
 		u.turnLocked(h)
@@ -55,30 +57,33 @@ func (h *Host) upload(of *half, bytes int, gone func()) {
 
 // turnLocked sends a quantum of the first stream, and then lets the next one go on.
 func (u *uplink) turnLocked(h *Host) {
-	f := u.queue[0]
-	n := min(f.loads[0].bytes, quantum)
-	if f.of.isDead() {
-		n = 0 // nobody waits for it any more
+	first := u.queue[0]
+	n := min(first.loads[0].bytes, quantum)
+	// The data of a dead stream takes no time, because no reader waits for it.
+	if first.of.isDead() {
+		n = 0
 	}
 	var wait time.Duration
 	if u.rate > 0 {
 		wait = time.Duration(n) * time.Second / time.Duration(u.rate)
 	}
+
 	time.AfterFunc(wait, func() {
 		gone := func() {}
 		h.net.mu.Lock()
-		f.loads[0].bytes -= n
-		if n == 0 || f.loads[0].bytes == 0 {
-			gone, f.loads = f.loads[0].gone, f.loads[1:]
+		first.loads[0].bytes -= n
+		if n == 0 || first.loads[0].bytes == 0 {
+			gone, first.loads = first.loads[0].gone, first.loads[1:]
 		}
 		u.queue = u.queue[1:]
-		if len(f.loads) > 0 {
-			u.queue = append(u.queue, f)
+		if len(first.loads) > 0 {
+			u.queue = append(u.queue, first)
 		}
 		if len(u.queue) > 0 {
 			u.turnLocked(h)
 		}
 		h.net.mu.Unlock()
+
 		gone()
 	})
 }
