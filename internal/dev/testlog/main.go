@@ -100,7 +100,8 @@ func (s *summary) handle(e event) {
 			s.skipped[name] = skipReason(s.output[name])
 		}
 	case "fail":
-		if e.Test == "" { // after a timeout or a crash, running tests get no result of their own
+		// After a timeout or a crash, running tests get no result of their own.
+		if e.Test == "" {
 			for _, test := range slices.Sorted(maps.Keys(s.output)) {
 				if strings.HasPrefix(test, name+" ") {
 					s.fail(test)
@@ -111,6 +112,7 @@ func (s *summary) handle(e event) {
 	default:
 		return
 	}
+
 	delete(s.output, name)
 }
 
@@ -118,6 +120,7 @@ func (s *summary) fail(name string) {
 	lines := s.output[name]
 	delete(s.output, name)
 	fmt.Fprintf(s.out, "FAIL %s\n%s", name, strings.Join(lines, ""))
+
 	// Integration tests end with the logs of their hosts, which are long: the cause precedes them.
 	if i := slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, ": ---- ") }); i >= 0 {
 		lines = lines[:i]
