@@ -10,6 +10,7 @@ func TestMapping(t *testing.T) {
 	if got, want := r.Prefix().String(), "fdfe:dcba:9876::/96"; got != want {
 		t.Errorf("the range is %s, want %s", got, want)
 	}
+
 	v4 := netip.MustParsePrefix("10.32.1.2/22")
 	v6 := r.Subnet(v4)
 	if got, want := v6.String(), "fdfe:dcba:9876::a20:102/118"; got != want {
@@ -18,6 +19,7 @@ func TestMapping(t *testing.T) {
 	if back, ok := r.IPv4(v6.Addr()); !ok || back != v4.Addr() || RangeOf(v6.Addr()) != r {
 		t.Errorf("%v maps back to %v, %v", v6, back, ok)
 	}
+
 	for _, text := range []string{"10.32.1.2", "fd01:2345:6789::a20:102", "fdfe:dcba:9876::1:a20:102", "::a20:102"} {
 		a := netip.MustParseAddr(text)
 		for _, r := range []Range{r, {}} {
@@ -26,6 +28,7 @@ func TestMapping(t *testing.T) {
 			}
 		}
 	}
+
 	both := []netip.Prefix{v6, v4}
 	if got := r.Subnets(both); len(got) != 1 || got[0] != v6 {
 		t.Errorf("%v map to %v", both, got)
