@@ -74,27 +74,29 @@ type Cache struct {
 // Load loads the programs into the kernel, which requires Linux 5.13 and CAP_SYS_ADMIN. They repeat a decision
 // for at most maxAge.
 func Load(maxAge time.Duration) (_ *Cache, err error) {
-	c := &Cache{maxAge: maxAge, ingress: map[Link]*ebpf.Program{}, egress: map[Link]*ebpf.Program{}}
+	cache := &Cache{maxAge: maxAge, ingress: map[Link]*ebpf.Program{}, egress: map[Link]*ebpf.Program{}}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, c.Close())
+			err = errors.Join(err, cache.Close())
 		}
 	}()
-	if c.entries, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
+
+	if cache.entries, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
 		return nil, err
 	}
-	if c.epochs, err = newArray("weft_epoch", ebpf.Array, 4, 1); err != nil {
+	if cache.epochs, err = newArray("weft_epoch", ebpf.Array, 4, 1); err != nil {
 		return nil, err
 	}
-	for _, l := range []Link{Veth, Tunnel} {
-		if c.ingress[l], err = newProgram("weft_ingress", c.ingressProgram(l)); err != nil {
+
+	for _, link := range []Link{Veth, Tunnel} {
+		if cache.ingress[link], err = newProgram("weft_ingress", cache.ingressProgram(link)); err != nil {
 			return nil, err
 		}
-		if c.egress[l], err = newProgram("weft_egress", c.egressProgram(l)); err != nil {
+		if cache.egress[link], err = newProgram("weft_egress", cache.egressProgram(link)); err != nil {
 			return nil, err
 		}
 	}
-	return c, nil
+	return cache, nil
 }
 
 func newArray(name string, kind ebpf.MapType, valueSize, length uint32) (*ebpf.Map, error) {
