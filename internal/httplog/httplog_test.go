@@ -14,6 +14,7 @@ func TestOnlyPanicsAreErrors(t *testing.T) {
 	s.Config.ErrorLog = New(slog.New(slog.NewTextHandler(&logged, nil)))
 	s.Config.ErrorLog.Print("http: TLS handshake error")
 	s.Start()
+
 	if resp, err := s.Client().Get(s.URL); err == nil {
 		resp.Body.Close()
 		t.Error("the request succeeded")
