@@ -36,7 +36,8 @@ func Run(ctx context.Context, procs int) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	defer configure(procs, busySlack)
-	l := load{at: time.Now(), cpu: cpuTime()}
+
+	usage := load{at: time.Now(), cpu: cpuTime()}
 	configure(1, idleSlack)
 	for busy := false; ; {
 		select {
@@ -45,15 +46,17 @@ func Run(ctx context.Context, procs int) {
 		case due := <-tick.C:
 			overload.Observe(time.Since(due))
 		}
+
 		was := busy
-		switch busy = l.busy(time.Now(), cpuTime()); {
+		switch busy = usage.busy(time.Now(), cpuTime()); {
 		case busy && !was:
 			configure(procs, busySlack)
 		case was && !busy:
-			debug.FreeOSMemory() // the runtime would keep the heap of a burst, such as a join, for minutes
+			// The runtime would keep the heap of a burst, such as a join, for minutes.
+			debug.FreeOSMemory()
 			configure(1, idleSlack)
 			// That collection counts as neither load nor lateness.
-			l = load{at: time.Now(), cpu: cpuTime()}
+			usage = load{at: time.Now(), cpu: cpuTime()}
 			tick.Reset(interval)
 		}
 	}

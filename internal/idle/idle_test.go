@@ -35,6 +35,7 @@ func TestRunStartsIdleAndEndsBusy(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
 		Run(ctx, procs)
@@ -45,6 +46,7 @@ func TestRunStartsIdleAndEndsBusy(t *testing.T) {
 	if n := runtime.GOMAXPROCS(0); n != 1 {
 		t.Errorf("GOMAXPROCS is %d while idle", n)
 	}
+
 	cancel()
 	<-done
 	if n := runtime.GOMAXPROCS(0); n != procs {
@@ -60,6 +62,7 @@ func TestRunReportsLag(t *testing.T) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
+
 	running.Go(func() { Run(ctx, 2) })
 	for overload.Lag() == before {
 		select {
