@@ -39,6 +39,7 @@ func NewBandwidth[K comparable](perSecond, burst int) *Bandwidth[K] {
 func (b *Bandwidth[K]) Allow(now time.Time, sender K, n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	own := b.senders[sender]
 	if own == nil {
 		if len(b.senders) >= pruneAt {
@@ -47,5 +48,7 @@ func (b *Bandwidth[K]) Allow(now time.Time, sender K, n int) bool {
 		own = rate.NewLimiter(rate.Limit(b.perSecond/shares), b.burst/shares)
 		b.senders[sender] = own
 	}
+
+	// A sender beyond its share must leave the reserved burst untouched.
 	return (own.AllowN(now, n) || b.all.TokensAt(now) >= float64(b.burst+n)) && b.all.AllowN(now, n)
 }

@@ -35,6 +35,7 @@ func NewConns(total, perClient int) *Conns {
 // further calls do nothing.
 func (c *Conns) Admit(remote net.Addr) (release func(), err error) {
 	client := clientOf(remote)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -91,7 +92,8 @@ func clientOf(remote net.Addr) netip.Addr {
 // Client returns the client that an address counts as: the IPv4 address itself, or its IPv6 /64.
 func Client(a netip.Addr) netip.Addr {
 	a = a.Unmap()
-	if a.Is6() { // one machine can have a whole /64
+	// One machine can have a whole /64.
+	if a.Is6() {
 		return netip.PrefixFrom(a, 64).Masked().Addr()
 	}
 	return a
@@ -120,18 +122,20 @@ type listener struct {
 
 func (l *listener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.Listener.Accept()
+		conn, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		release, err := l.conns.Admit(c.RemoteAddr())
+
+		release, err := l.conns.Admit(conn.RemoteAddr())
 		if err == nil {
-			return &counted{c, release}, nil
+			return &counted{conn, release}, nil
 		}
+
 		l.logged.Do(func() {
 			l.log.Warn("refusing connections: see docs/limits.md", "listener", l.Addr().String(), "err", err)
 		})
-		Refuse(c)
+		Refuse(conn)
 	}
 }
 

@@ -20,17 +20,20 @@ func TestConns(t *testing.T) {
 		}
 		return release
 	}
+
 	first := admit("192.0.2.1", true)
 	admit("::ffff:192.0.2.1", true)
 	admit("192.0.2.1", false)
 	admit("2001:db8::1", true)
 	second := admit("2001:db8::2", true)
 	admit("192.0.2.2", false)
+
 	first()
 	first()
 	admit("2001:db8::3", false)
 	admit("2001:db8:1::1", true)
 	admit("192.0.2.2", false)
+
 	second()
 	admit("192.0.2.1", true)
 }
@@ -40,22 +43,25 @@ func TestListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := Listener(inner, NewConns(1, 1), slog.New(slog.NewTextHandler(t.Output(), nil)))
-	defer l.Close()
+	limited := Listener(inner, NewConns(1, 1), slog.New(slog.NewTextHandler(t.Output(), nil)))
+	defer limited.Close()
 	accepted := make(chan net.Conn, 1)
 	go func() {
-		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+		for c, err := limited.Accept(); err == nil; c, err = limited.Accept() {
 			accepted <- c
 		}
 	}()
-	for range 2 { // the second round reuses the released slot
-		client, err := net.Dial("tcp", l.Addr().String())
+
+	// The second round reuses the released slot.
+	for range 2 {
+		client, err := net.Dial("tcp", limited.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer client.Close()
 		held := <-accepted
-		extra, err := net.Dial("tcp", l.Addr().String())
+
+		extra, err := net.Dial("tcp", limited.Addr().String())
 		if err == nil {
 			defer extra.Close()
 			_, err = extra.Read(make([]byte, 1))
@@ -70,6 +76,7 @@ func TestListener(t *testing.T) {
 func TestBandwidthIsShared(t *testing.T) {
 	const perSecond, burst, size, seconds = 1_600_000, 160_000, 100, 10
 	b, now := NewBandwidth[string](perSecond, burst), time.Unix(1e9, 0)
+
 	total := 0
 	for range seconds * 1000 {
 		now = now.Add(time.Millisecond)
