@@ -58,62 +58,67 @@ func (c *cable) mac() net.HardwareAddr {
 type way struct{ from, to *cable }
 
 func newCabling() (*cabling, error) {
-	c := &cabling{cut: make(map[way]bool), impair: make(map[way]*dice)}
+	cables := &cabling{cut: make(map[way]bool), impair: make(map[way]*dice)}
 	var err error
-	c.space, err = newSpace(nil, unix.CLONE_NEWNET, func() error {
-		// A switch that talks would be a stranger in every capture.
+	cables.space, err = newSpace(nil, unix.CLONE_NEWNET, func() error {
+		// Otherwise the switch's own packets would appear in every capture.
 		if err := disableIPv6("all", "default"); err != nil {
 			return err
 		}
-		// Nor does a switch look into packets as a router's firewall does.
+
+		// A switch does not pass frames through the IP firewall. The files are missing if br_netfilter is not loaded.
 		for _, family := range []string{"arp", "ip", "ip6"} {
 			err := os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-"+family+"tables", []byte("0"), 0)
-			if err != nil && !errors.Is(err, os.ErrNotExist) { // br_netfilter is not loaded
+			if err != nil && !errors.Is(err, os.ErrNotExist) {
 				return err
 			}
 		}
+
 		var err error
-		c.links, err = netlink.NewHandle(unix.NETLINK_ROUTE)
+		cables.links, err = netlink.NewHandle(unix.NETLINK_ROUTE)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make switch: %w", err)
 	}
+
 	off := false
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = bridgeName
 	bridge := &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &off}
-	if err := c.links.LinkAdd(bridge); err != nil {
-		return nil, errors.Join(fmt.Errorf("make switch: %w", err), c.close())
+	if err := cables.links.LinkAdd(bridge); err != nil {
+		return nil, errors.Join(fmt.Errorf("make switch: %w", err), cables.close())
 	}
-	if err := c.links.LinkSetUp(bridge); err != nil {
-		return nil, errors.Join(fmt.Errorf("start switch: %w", err), c.close())
+	if err := cables.links.LinkSetUp(bridge); err != nil {
+		return nil, errors.Join(fmt.Errorf("start switch: %w", err), cables.close())
 	}
-	return c, nil
+	return cables, nil
 }
 
-// plug makes a cable to h. Its host end is set up by setUp, inside the host.
-func (c *cabling) plug(h *Host, setUp func() error) (*cable, error) {
-	cb := &cable{host: h, n: h.n, port: fmt.Sprintf("p%d", h.n)}
+// plug makes a cable to host. Its host end is set up by setUp, inside the host.
+func (c *cabling) plug(host *Host, setUp func() error) (*cable, error) {
+	cb := &cable{host: host, n: host.n, port: fmt.Sprintf("p%d", host.n)}
 	attrs := netlink.NewLinkAttrs()
-	attrs.Name, attrs.MTU = cb.port, h.options.MTU
+	attrs.Name, attrs.MTU = cb.port, host.options.MTU
 	veth := &netlink.Veth{
 		LinkAttrs:        attrs,
 		PeerName:         hostLink,
 		PeerHardwareAddr: cb.mac(),
-		PeerMTU:          uint32(h.options.MTU),
-		PeerNamespace:    netlink.NsFd(h.space.fd("net")),
+		PeerMTU:          uint32(host.options.MTU),
+		PeerNamespace:    netlink.NsFd(host.space.fd("net")),
 	}
 	if err := c.links.LinkAdd(veth); err != nil {
-		return nil, fmt.Errorf("make cable of %s: %w", h.name, err)
+		return nil, fmt.Errorf("make cable of %s: %w", host.name, err)
 	}
-	if err := h.space.do(setUp); err != nil {
+
+	if err := host.space.do(setUp); err != nil {
 		return nil, err
 	}
 	if err := c.connect(cb.port); err != nil {
 		return nil, err
 	}
-	err := h.space.do(func() error {
+
+	err := host.space.do(func() error {
 		links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 		if err != nil {
 			return err
@@ -124,6 +129,7 @@ func (c *cabling) plug(h *Host, setUp func() error) (*cable, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cables = append(c.cables, cb)
@@ -140,6 +146,7 @@ func (c *cabling) connect(name string) error {
 	if err != nil {
 		return fmt.Errorf("find switch: %w", err)
 	}
+
 	if err := c.links.LinkSetUp(link); err != nil {
 		return fmt.Errorf("start port %s: %w", name, err)
 	}
@@ -159,6 +166,7 @@ func waitUp(links *netlink.Handle, name string) error {
 	const limit = 5 * time.Second
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
+
 	for start := time.Now(); ; <-tick.C {
 		link, err := links.LinkByName(name)
 		if err != nil {
@@ -191,7 +199,8 @@ func (c *cabling) close() error {
 func disableIPv6(links ...string) error {
 	for _, link := range links {
 		err := os.WriteFile("/proc/sys/net/ipv6/conf/"+link+"/disable_ipv6", []byte("1"), 0)
-		if err != nil && !errors.Is(err, os.ErrNotExist) { // a kernel without IPv6
+		// A kernel without IPv6 has no such file.
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("disable IPv6 on %s: %w", link, err)
 		}
 	}

@@ -41,51 +41,56 @@ type Summary struct {
 const maxOther = 100
 
 // Capture starts a packet capture, which runs until Stop or Lab.Close.
-func (h *Host) Capture(o CaptureOptions) (*Capture, error) {
-	c := &Capture{done: make(chan struct{}), other: make(map[string]bool), found: make([]bool, len(o.Markers))}
-	c.sum.Frames = make(map[Class]int)
-	for _, m := range o.Markers {
+func (h *Host) Capture(opts CaptureOptions) (*Capture, error) {
+	capture := &Capture{done: make(chan struct{}), other: make(map[string]bool), found: make([]bool, len(opts.Markers))}
+	capture.sum.Frames = make(map[Class]int)
+	for _, m := range opts.Markers {
 		if len(m) == 0 {
 			return nil, errors.New("capture: a marker is empty, so every frame would hold it")
 		}
-		c.markers = append(c.markers, bytes.Clone(m))
+		capture.markers = append(capture.markers, bytes.Clone(m))
 	}
+
 	links := h.lab.cabling
 	link, err := links.links.LinkByName(h.cable.port)
 	if err != nil {
 		return nil, fmt.Errorf("capture cable of %s: %w", h.name, err)
 	}
-	if o.File != "" {
-		if c.pcap, err = createPcap(o.File); err != nil {
+
+	if opts.File != "" {
+		if capture.pcap, err = createPcap(opts.File); err != nil {
 			return nil, fmt.Errorf("capture cable of %s: %w", h.name, err)
 		}
 	}
+
 	err = links.space.do(func() (err error) {
-		c.socket, err = openPacketSocket(link.Attrs().Index, bothDirections)
+		capture.socket, err = openPacketSocket(link.Attrs().Index, bothDirections)
 		return err
 	})
 	if err == nil {
-		err = h.lab.own(func() error { h.lab.captures = append(h.lab.captures, c); return nil })
+		err = h.lab.own(func() error { h.lab.captures = append(h.lab.captures, capture); return nil })
 	}
 	if err != nil {
-		if c.socket != nil {
-			c.socket.close()
+		if capture.socket != nil {
+			capture.socket.close()
 		}
-		if c.pcap != nil {
-			c.pcap.close()
+		if capture.pcap != nil {
+			capture.pcap.close()
 		}
 		return nil, fmt.Errorf("capture cable of %s: %w", h.name, err)
 	}
+
 	go func() {
-		defer close(c.done)
-		c.socket.each(c.count)
+		defer close(capture.done)
+		capture.socket.each(capture.count)
 	}()
-	return c, nil
+	return capture, nil
 }
 
 // count takes in a frame.
 func (c *Capture) count(frame []byte) {
 	class, line := classify(frame)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.sum.Frames[class]++
@@ -94,6 +99,7 @@ func (c *Capture) count(frame []byte) {
 		c.other[line] = true
 		c.sum.Other = append(c.sum.Other, line)
 	}
+
 	for i, m := range c.markers {
 		if !c.found[i] && bytes.Contains(frame, m) {
 			c.found[i] = true
@@ -107,6 +113,7 @@ func (c *Capture) count(frame []byte) {
 // Summary counts what was read so far.
 func (c *Capture) Summary() Summary {
 	lost := c.socket.losses()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.sum
@@ -124,6 +131,7 @@ func (c *Capture) Summary() Summary {
 // found, Contains returns an error.
 func (c *Capture) Contains(marker []byte) (bool, error) {
 	lost := c.socket.losses()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, m := range c.markers {
@@ -145,6 +153,7 @@ func (c *Capture) Stop() Summary {
 		c.socket.drain(c.count)
 		c.socket.losses()
 		c.socket.close()
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.pcap != nil {

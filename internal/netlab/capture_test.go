@@ -17,14 +17,15 @@ import (
 )
 
 func TestCaptureClassifies(t *testing.T) {
-	l := newLab(t)
-	a, b := newHost(t, l, "a"), newHost(t, l, "b")
+	lab := newLab(t)
+	a, b := newHost(t, lab, "a"), newHost(t, lab, "b")
 	marker, absent := []byte("in-the-clear-0123456789"), []byte("never-sent-0123456789")
-	file := filepath.Join(l.Dir(), "a.pcap")
-	c, err := a.Capture(CaptureOptions{Markers: [][]byte{marker, absent}, File: file})
+	file := filepath.Join(lab.Dir(), "a.pcap")
+	capture, err := a.Capture(CaptureOptions{Markers: [][]byte{marker, absent}, File: file})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if !pings(a, b, 5) {
 		t.Fatal("a cannot ping b")
 	}
@@ -43,6 +44,7 @@ func TestCaptureClassifies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	send(6783, "\x01\x00\x00\x00"+strings.Repeat("x", 144)) // WireGuard
 	send(6783, "\x04\x00\x00\x00"+strings.Repeat("x", 60))  // WireGuard
 	send(6783, "something else with "+string(marker))       // Other
@@ -50,7 +52,8 @@ func TestCaptureClassifies(t *testing.T) {
 	if _, _, err := a.Run("busybox", "nc", "-w", "1", b.Addr().String(), "6783"); err == nil {
 		t.Error("somebody listens on port 6783")
 	}
-	sum := c.Stop()
+
+	sum := capture.Stop()
 	t.Logf("%+v", sum)
 	if sum.Frames[WireGuard] != 2 || sum.Frames[Join] != 2 || sum.Frames[Other] != 2 || sum.Frames[ARP] < 2 || sum.Frames[ICMP] < 2 || sum.Frames[ICMPv6] != 0 {
 		t.Errorf("frames by class: %v", sum.Frames)
@@ -61,16 +64,18 @@ func TestCaptureClassifies(t *testing.T) {
 	if sum.Lost != 0 || sum.Err != nil {
 		t.Errorf("lost %d frames, error %v", sum.Lost, sum.Err)
 	}
-	if found, err := c.Contains(marker); !found || err != nil {
+
+	if found, err := capture.Contains(marker); !found || err != nil {
 		t.Errorf("Contains(marker) = %v, %v; want true", found, err)
 	}
-	if found, err := c.Contains(absent); found || err != nil {
+	if found, err := capture.Contains(absent); found || err != nil {
 		t.Errorf("absent marker found: %v, %v", found, err)
 	}
-	if _, err := c.Contains([]byte("unknown")); err == nil {
+	if _, err := capture.Contains([]byte("unknown")); err == nil {
 		t.Error("an unknown marker was looked up")
 	}
-	if diff := cmp.Diff(sum, c.Stop()); diff != "" {
+
+	if diff := cmp.Diff(sum, capture.Stop()); diff != "" {
 		t.Errorf("a second stop differs: %s", diff)
 	}
 
@@ -93,22 +98,23 @@ func TestCaptureClassifies(t *testing.T) {
 
 // TestCaptureKeepsUp transfers as much data as the integration tests do, and the capture must not lose a frame.
 func TestCaptureKeepsUp(t *testing.T) {
-	l := newLab(t)
-	a, b := newHost(t, l, "a"), newHost(t, l, "b")
+	lab := newLab(t)
+	a, b := newHost(t, lab, "a"), newHost(t, lab, "b")
 	marker := []byte("marker-at-the-very-end")
-	c, err := a.Capture(CaptureOptions{Markers: [][]byte{marker}})
+	capture, err := a.Capture(CaptureOptions{Markers: [][]byte{marker}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const size = 100 << 20
 	start := time.Now()
 	transfer(t, a, b, size, marker)
-	sum := c.Stop()
+	sum := capture.Stop()
 	t.Logf("%d bytes of frames in %v", sum.Bytes, time.Since(start))
 	if sum.Lost != 0 || sum.Bytes < size {
 		t.Errorf("%d frames lost, %d bytes seen", sum.Lost, sum.Bytes)
 	}
-	if found, err := c.Contains(marker); !found || err != nil {
+	if found, err := capture.Contains(marker); !found || err != nil {
 		t.Errorf("Contains(marker) = %v, %v; want true", found, err)
 	}
 }
@@ -123,6 +129,7 @@ func transfer(t *testing.T, a, b *Host, size int, end []byte) {
 		t.Fatal(err)
 	}
 	defer in.Close()
+
 	got := make(chan int64, 1)
 	go func() {
 		var n int64
@@ -134,6 +141,7 @@ func transfer(t *testing.T, a, b *Host, size int, end []byte) {
 		defer conn.Close()
 		n, _ = io.Copy(io.Discard, conn)
 	}()
+
 	err = a.Do(func() error {
 		conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
 		if err != nil {

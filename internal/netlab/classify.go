@@ -17,7 +17,7 @@ const (
 	ARP
 	ICMP
 	ICMPv6 // neighbour discovery among it
-	Probe  // the same ports, for hosts that look for a direct way
+	Probe  // the same ports, for hosts that look for a direct path
 )
 
 func (c Class) String() string {
@@ -43,6 +43,7 @@ func classify(frame []byte) (Class, string) {
 	if len(frame) < 14 {
 		return Other, fmt.Sprintf("frame of %d bytes", len(frame))
 	}
+
 	body := frame[14:]
 	switch kind := binary.BigEndian.Uint16(frame[12:]); {
 	case kind == 0x0806:
@@ -63,6 +64,7 @@ func classifyIPv4(b []byte) (Class, string) {
 	if len(b) < 20 || b[0]>>4 != 4 {
 		return Other, "broken IPv4 packet"
 	}
+
 	head, total := int(b[0]&0xf)*4, int(binary.BigEndian.Uint16(b[2:]))
 	src, dst := netip.AddrFrom4([4]byte(b[12:16])), netip.AddrFrom4([4]byte(b[16:20]))
 	if head < 20 || total < head || len(b) < total {
@@ -79,12 +81,14 @@ func classifyIPv6(b []byte) (Class, string) {
 	if len(b) < 40 || b[0]>>4 != 6 {
 		return Other, "broken IPv6 packet"
 	}
+
 	size := int(binary.BigEndian.Uint16(b[4:]))
 	src, dst := netip.AddrFrom16([16]byte(b[8:24])), netip.AddrFrom16([16]byte(b[24:40]))
 	next, rest := b[6], b[40:]
 	if len(rest) < size {
 		return Other, fmt.Sprintf("broken IPv6 packet %v > %v", src, dst)
 	}
+
 	rest = rest[:size]
 	for next == protoHopByHop || next == protoRouting || next == protoOptions {
 		if len(rest) < 8 || len(rest) < 8+8*int(rest[1]) {
@@ -95,7 +99,7 @@ func classifyIPv6(b []byte) (Class, string) {
 	return classifyTransport(next, rest, src, dst)
 }
 
-func classifyTransport(proto byte, b []byte, src, dst netip.Addr) (Class, string) {
+func classifyTransport(proto byte, segment []byte, src, dst netip.Addr) (Class, string) {
 	switch proto {
 	case protoICMP:
 		return ICMP, ""
@@ -105,22 +109,24 @@ func classifyTransport(proto byte, b []byte, src, dst netip.Addr) (Class, string
 	default:
 		return Other, fmt.Sprintf("IP protocol %d %v > %v", proto, src, dst)
 	}
+
 	name, head := "TCP", 20
 	if proto == protoUDP {
 		name, head = "UDP", 8
 	}
-	if len(b) < head {
+	if len(segment) < head {
 		return Other, fmt.Sprintf("broken %s packet %v > %v", name, src, dst)
 	}
-	from, to := binary.BigEndian.Uint16(b), binary.BigEndian.Uint16(b[2:])
+
+	from, to := binary.BigEndian.Uint16(segment), binary.BigEndian.Uint16(segment[2:])
 	if from == underlayPort || to == underlayPort {
 		if proto == protoTCP {
 			return Join, ""
 		}
-		if isWireGuard(b[head:]) {
+		if isWireGuard(segment[head:]) {
 			return WireGuard, ""
 		}
-		if text := b[head:]; len(text) == 41 && string(text[:8]) == "\xffweftpb\x01" {
+		if text := segment[head:]; len(text) == 41 && string(text[:8]) == "\xffweftpb\x01" {
 			return Probe, ""
 		}
 	}

@@ -37,7 +37,8 @@ func (p *place) Command(ctx context.Context, name string, args ...string) *Cmd {
 	cmd.Env = environ(p.lab.record.ID+"/"+p.part+"/run", p.tools...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
-	cmd.WaitDelay = 2 * time.Second // a child in the background may hold the output open
+	// A child in the background may hold the output open.
+	cmd.WaitDelay = 2 * time.Second
 	return &Cmd{cmd, p, func() error { return context.Cause(ctx) }}
 }
 
@@ -101,6 +102,7 @@ func (p *place) run(cmd *Cmd) (stdout, stderr string, err error) {
 		return "", "", err
 	}
 	defer errOut.Close()
+
 	cmd.Stdout, cmd.Stderr = out, errOut
 	err = cmd.Run()
 	stdout, stderr = content(out), content(errOut)
@@ -117,11 +119,12 @@ func (p *place) run(cmd *Cmd) (stdout, stderr string, err error) {
 
 // note adds a command of Run to the log HOST.commands.
 func (p *place) note(args []string, stdout, stderr string, err error) {
-	f, openErr := os.OpenFile(p.lab.logPath(p.label+".commands"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
+	file, openErr := os.OpenFile(p.lab.logPath(p.label+".commands"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
 	if openErr != nil {
 		return // closed meanwhile
 	}
-	defer f.Close()
+	defer file.Close()
+
 	const limit = 4 << 10
 	clip := func(s string) string {
 		if len(s) > limit {
@@ -129,12 +132,13 @@ func (p *place) note(args []string, stdout, stderr string, err error) {
 		}
 		return s
 	}
+
 	text := fmt.Sprintf("%s $ %s\n%s%s",
 		time.Now().Format("15:04:05.000"), strings.Join(args, " "), clip(stdout), clip(stderr))
 	if err != nil {
 		text += fmt.Sprintf("(%v)\n", err)
 	}
-	_, _ = io.WriteString(f, text)
+	_, _ = io.WriteString(file, text)
 }
 
 func (l *Lab) logPath(name string) string {

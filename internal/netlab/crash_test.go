@@ -15,32 +15,34 @@ import (
 
 // crash runs in a child process that is killed while it has a lab. It creates the lab, prints its contents, and waits.
 func crash() {
-	l, err := New(Options{Dir: os.Getenv("NETLAB_CRASH")})
+	lab, err := New(Options{Dir: os.Getenv("NETLAB_CRASH")})
 	if err == nil {
-		err = fillAndTell(l)
+		err = fillAndTell(lab)
 	}
 	if err != nil {
 		fmt.Println("error", err)
 		os.Exit(1)
 	}
+
 	if os.Getenv("NETLAB_KEEP") != "" {
-		if _, err := l.Keep(); err != nil {
+		if _, err := lab.Keep(); err != nil {
 			fmt.Println("error", err)
 		}
-		for _, h := range l.Hosts() {
+		for _, h := range lab.Hosts() {
 			fmt.Println("enter", h.Enter())
 		}
 		fmt.Println("done")
 		return
 	}
+
 	fmt.Println("done")
 	select {}
 }
 
-func fillAndTell(l *Lab) error {
-	fmt.Println("id", l.ID())
-	a, err1 := l.Host("a", HostOptions{})
-	b, err2 := l.Host("b", HostOptions{})
+func fillAndTell(lab *Lab) error {
+	fmt.Println("id", lab.ID())
+	a, err1 := lab.Host("a", HostOptions{})
+	b, err2 := lab.Host("b", HostOptions{})
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
@@ -48,12 +50,14 @@ func fillAndTell(l *Lab) error {
 	if err != nil {
 		return err
 	}
-	if err := l.Impair(a, b, Impairment{Loss: 0.01}); err != nil {
+
+	if err := lab.Impair(a, b, Impairment{Loss: 0.01}); err != nil {
 		return err
 	}
 	if _, err := b.Capture(CaptureOptions{}); err != nil {
 		return err
 	}
+
 	// The background process has lost both the marker in its environment and its parent.
 	if _, err := a.Start("one", "sh", "-c", "env -i setsid sleep 4242 & exec sleep 4242"); err != nil {
 		return err
@@ -82,6 +86,7 @@ func inChild(t *testing.T, dir string, env ...string) (id string, enter []string
 			t.Error(err)
 		}
 	})
+
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		word, rest, _ := strings.Cut(lines.Text(), " ")
 		switch word {
@@ -126,6 +131,7 @@ func checkNothingLeft(t *testing.T, id, dir string) {
 	if dirs := cgroupDirs("/weft-netlab-" + id); len(dirs) != 0 {
 		t.Errorf("cgroups are left: %v", dirs)
 	}
+
 	links, err := netlink.LinkList()
 	if err != nil {
 		t.Fatal(err)
@@ -142,6 +148,7 @@ func TestSweepAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	id, _, child := inChild(t, dir)
 	waitFor(t, "three processes", func() bool { return labProcesses(t, id) == 3 })
+
 	// A lab whose owner is alive is not swept.
 	if err := Sweep(); err != nil {
 		t.Fatal(err)
@@ -149,6 +156,7 @@ func TestSweepAfterCrash(t *testing.T) {
 	if n := labProcesses(t, id); n != 3 {
 		t.Errorf("after a sweep, the living lab has %d processes, want 3", n)
 	}
+
 	if err := child.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -156,6 +164,7 @@ func TestSweepAfterCrash(t *testing.T) {
 	if n := labProcesses(t, id); n != 3 {
 		t.Errorf("the crashed lab has %d processes, want 3", n)
 	}
+
 	if err := Sweep(); err != nil {
 		t.Fatal(err)
 	}
@@ -169,16 +178,19 @@ func TestKeepAndEnd(t *testing.T) {
 	if err := child.Wait(); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := Sweep(); err != nil {
 		t.Fatal(err)
 	}
 	if ids, err := Kept(); err != nil || !strings.Contains(strings.Join(ids, " "), id) {
 		t.Errorf("Kept = %v, %v; want it to include %s", ids, err, id)
 	}
+
 	out, err := exec.Command("sh", "-c", enter[0]+" busybox ping -c 1 -W 2 b").CombinedOutput()
 	if err != nil {
 		t.Errorf("ping through %s failed: %v: %s", enter[0], err, out)
 	}
+
 	if err := End(id); err != nil {
 		t.Fatal(err)
 	}

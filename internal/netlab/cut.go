@@ -29,11 +29,13 @@ func (l *Lab) Heal(a, b *Host) error {
 func (c *cabling) setCuts(cut bool, ways ...way) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, w := range ways {
 		if w.from == w.to {
 			return fmt.Errorf("cut %s off itself: want two hosts", w.from.host.name)
 		}
 	}
+
 	for _, w := range ways {
 		if cut {
 			c.cut[w] = true
@@ -48,30 +50,43 @@ func (c *cabling) setCuts(cut bool, ways ...way) error {
 // transaction. Ports go by the names that the bridge knows, so it must be
 // called again when those change.
 func (c *cabling) applyCutsLocked() error {
-	nft, err := nftables.New() // opens its socket in Flush
+	// The socket is opened only by Flush, which runs in the switch's namespace.
+	nft, err := nftables.New()
 	if err != nil {
 		return fmt.Errorf("open nftables of switch: %w", err)
 	}
+
 	table := &nftables.Table{Family: nftables.TableFamilyBridge, Name: "netlab"}
-	nft.AddTable(table) // deleting a table that is missing would be an error
+	// The table is added first, because deleting a missing table would be an error.
+	nft.AddTable(table)
 	nft.DelTable(table)
+
 	if len(c.cut) > 0 {
 		nft.AddTable(table)
 		accept := nftables.ChainPolicyAccept
 		chain := nft.AddChain(&nftables.Chain{
-			Name: "cuts", Table: table, Type: nftables.ChainTypeFilter,
-			Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter, Policy: &accept,
+			Name:     "cuts",
+			Table:    table,
+			Type:     nftables.ChainTypeFilter,
+			Hooknum:  nftables.ChainHookForward,
+			Priority: nftables.ChainPriorityFilter,
+			Policy:   &accept,
 		})
 		for w := range c.cut {
-			nft.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: []expr.Any{
-				&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
-				&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.from.bridgePort())},
-				&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1},
-				&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.to.bridgePort())},
-				&expr.Verdict{Kind: expr.VerdictDrop},
-			}})
+			nft.AddRule(&nftables.Rule{
+				Table: table,
+				Chain: chain,
+				Exprs: []expr.Any{
+					&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
+					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.from.bridgePort())},
+					&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1},
+					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.to.bridgePort())},
+					&expr.Verdict{Kind: expr.VerdictDrop},
+				},
+			})
 		}
 	}
+
 	if err := c.space.do(nft.Flush); err != nil {
 		return fmt.Errorf("cut cables: %w", err)
 	}

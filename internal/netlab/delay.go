@@ -45,6 +45,7 @@ func (d *delayLine) add(frame []byte, at time.Time) {
 	heap.Push(&d.frames, delayedFrame{append([]byte(nil), frame...), at, d.count})
 	first := d.frames[0].n == d.count
 	d.mu.Unlock()
+
 	if first {
 		select {
 		case d.changed <- struct{}{}:
@@ -57,6 +58,7 @@ func (d *delayLine) add(frame []byte, at time.Time) {
 func (d *delayLine) run(send func([]byte)) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-d.ended:
@@ -64,6 +66,7 @@ func (d *delayLine) run(send func([]byte)) {
 		case <-d.changed:
 		case <-timer.C:
 		}
+
 		for {
 			frame, wait := d.due(time.Now())
 			if frame == nil {
@@ -79,12 +82,14 @@ func (d *delayLine) run(send func([]byte)) {
 func (d *delayLine) due(now time.Time) (frame []byte, wait time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if len(d.frames) == 0 {
 		return nil, time.Hour
 	}
 	if wait := d.frames[0].at.Sub(now); wait > 0 {
 		return nil, wait
 	}
+
 	first := heap.Pop(&d.frames).(delayedFrame)
 	d.size -= len(first.frame)
 	return first.frame, 0

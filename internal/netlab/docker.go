@@ -46,13 +46,15 @@ func (h *Host) startDockerLocked() error {
 	if h.engineRunsLocked() {
 		return errors.New("it runs already")
 	}
-	// Not the machine's /etc/docker/daemon.json: an option given there and here is an error.
+
+	// The machine's /etc/docker/daemon.json is not used, because an option given both there and here is an error.
 	config := filepath.Join(h.dir, "daemon.json")
 	if err := os.WriteFile(config, []byte("{}\n"), 0o644); err != nil {
 		return err
 	}
+
 	err := h.Do(func() error {
-		// After a kill they would be taken for those of a running engine.
+		// After a kill, these files would be taken for those of a running Docker.
 		for _, path := range []string{"/run/docker.pid", engineSocket, "/run/docker/containerd/containerd.pid"} {
 			if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 				return err
@@ -63,9 +65,11 @@ func (h *Host) startDockerLocked() error {
 	if err != nil {
 		return err
 	}
+
 	flags := h.options.DockerFlags
 	if !h.options.OldDocker {
-		flags = append([]string{"--feature=embedded-containerd=true"}, flags...) // or it takes Debian's
+		// Without this flag, dockerd uses Debian's containerd.
+		flags = append([]string{"--feature=embedded-containerd=true"}, flags...)
 	}
 	engine, err := h.start("dockerd", "docker", append([]string{"dockerd",
 		"--config-file", config,
@@ -80,6 +84,7 @@ func (h *Host) startDockerLocked() error {
 		return err
 	}
 	h.engine = engine
+
 	limit := time.After(engineStart)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -102,12 +107,14 @@ func pingEngine() error {
 		return err
 	}
 	defer conn.Close()
+
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		return err
 	}
 	if _, err := io.WriteString(conn, "GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n"); err != nil {
 		return err
 	}
+
 	answer, err := io.ReadAll(io.LimitReader(conn, 4096))
 	if err == nil && !strings.Contains(string(answer), " 200 OK\r\n") {
 		err = fmt.Errorf("answer %.60q", answer)
@@ -127,9 +134,11 @@ func (h *Host) HasRunDocker() bool {
 func (h *Host) StopDocker() error {
 	h.engineMu.Lock()
 	defer h.engineMu.Unlock()
+
 	if h.engine == nil {
 		return nil
 	}
+
 	err := h.engine.Kill(syscall.SIGTERM)
 	if err == nil {
 		select {
@@ -138,6 +147,7 @@ func (h *Host) StopDocker() error {
 			err = fmt.Errorf("dockerd still runs after %v", engineStop)
 		}
 	}
+
 	if err = errors.Join(err, h.endEngine()); err != nil {
 		return fmt.Errorf("stop Docker on %s: %w", h.name, err)
 	}
@@ -167,9 +177,11 @@ func (h *Host) RestartDocker() error {
 func (h *Host) KillDocker() error {
 	h.engineMu.Lock()
 	defer h.engineMu.Unlock()
+
 	if h.engine == nil {
 		return nil
 	}
+
 	// The kernel kills containerd with dockerd (a parent-death signal), but not
 	// before a new engine could meet it.
 	engine, err := running(mark{env: h.engineMark()})
@@ -184,6 +196,7 @@ func (h *Host) KillDocker() error {
 	if err != nil {
 		return fmt.Errorf("kill Docker on %s: %w", h.name, err)
 	}
+
 	<-h.engine.Done()
 	return nil
 }
@@ -226,6 +239,7 @@ func (h *Host) ImportImage(name string) error {
 	if err != nil {
 		return fmt.Errorf("import image %s: %w", name, err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), runLimit)
 	defer cancel()
 	cmd := h.Command(ctx, "docker", "import", "--change", `CMD ["sh"]`, "-", name)

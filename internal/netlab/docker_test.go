@@ -14,12 +14,13 @@ func TestDocker(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	Require(t, "root", "docker")
-	l := newLab(t)
+	lab := newLab(t)
+
 	start := time.Now()
 	var wg sync.WaitGroup
 	for _, name := range []string{"host1", "host2"} {
 		wg.Go(func() {
-			h, err := l.Host(name, HostOptions{Docker: true})
+			h, err := lab.Host(name, HostOptions{Docker: true})
 			if err == nil {
 				err = h.ImportImage("busybox")
 			}
@@ -33,7 +34,8 @@ func TestDocker(t *testing.T) {
 		t.FailNow()
 	}
 	t.Logf("two engines with an image after %v", time.Since(start))
-	a, b := l.Hosts()[0], l.Hosts()[1]
+
+	a, b := lab.Hosts()[0], lab.Hosts()[1]
 	docker := func(h *Host, args ...string) string {
 		t.Helper()
 		out, err := h.Docker(args...)
@@ -42,6 +44,7 @@ func TestDocker(t *testing.T) {
 		}
 		return out
 	}
+
 	if got := docker(a, "run", "--rm", "--hostname", "web", "busybox", "hostname"); got != "web" {
 		t.Errorf("docker run says %q", got)
 	}
@@ -73,14 +76,17 @@ func TestDocker(t *testing.T) {
 	if got := pid(a); got == first || got == "0" {
 		t.Errorf("the container has the process %s after the kill, %s before", got, first)
 	}
+
 	start = time.Now()
 	if err := a.StopDocker(); err != nil {
 		t.Fatal(err)
 	}
-	if found, err := running(l.record.mark(a.Name())); err != nil || len(found) != 0 {
+	if found, err := running(lab.record.mark(a.Name())); err != nil || len(found) != 0 {
 		t.Errorf("after its engine's stop, %s has %d processes, %v", a.Name(), len(found), err)
 	}
-	if err := a.RestartDocker(); err != nil { // starts a stopped daemon
+
+	// RestartDocker also starts a stopped daemon.
+	if err := a.RestartDocker(); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("stopped and started in %v", time.Since(start))
@@ -90,17 +96,18 @@ func TestDocker(t *testing.T) {
 	if got := pid(b); got != other {
 		t.Errorf("the other host's container was touched: process %s, then %s", other, got)
 	}
+
 	// Closing the lab also kills a paused container.
 	docker(b, "pause", "web")
 	start = time.Now()
-	if err := l.Close(); err != nil {
+	if err := lab.Close(); err != nil {
 		t.Error(err)
 	}
 	t.Logf("closed in %v", time.Since(start))
-	if n := labProcesses(t, l.ID()); n != 0 {
+	if n := labProcesses(t, lab.ID()); n != 0 {
 		t.Errorf("%d processes are left", n)
 	}
-	if dirs := cgroupDirs(l.record.cgroup()); len(dirs) != 0 {
+	if dirs := cgroupDirs(lab.record.cgroup()); len(dirs) != 0 {
 		t.Errorf("cgroups are left: %v", dirs)
 	}
 }

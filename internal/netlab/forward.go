@@ -36,6 +36,7 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error)
 			err = fmt.Errorf("impair cable of %s: %w", cb.host.name, errors.Join(err, c.removePairLocked(cb)))
 		}
 	}()
+
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = cb.outerName()
 	if err := c.links.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: cb.innerName()}); err != nil {
@@ -47,8 +48,9 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error)
 	if err := cb.host.space.do(func() error { return setOffloads(hostLink, false) }); err != nil {
 		return err
 	}
-	f := &forwarder{dice: byMAC}
-	f.line.init()
+
+	fwd := &forwarder{dice: byMAC}
+	fwd.line.init()
 	outer, err := c.links.LinkByName(cb.outerName())
 	if err != nil {
 		return err
@@ -60,11 +62,12 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error)
 	if err := c.links.LinkSetUp(outer); err != nil {
 		return err
 	}
+
 	err = c.space.do(func() (err error) {
-		if f.host, err = openPacketSocket(port.Attrs().Index, ignoreOutgoing); err != nil {
+		if fwd.host, err = openPacketSocket(port.Attrs().Index, ignoreOutgoing); err != nil {
 			return err
 		}
-		f.bridge, err = openPacketSocket(outer.Attrs().Index, ignoreOutgoing)
+		fwd.bridge, err = openPacketSocket(outer.Attrs().Index, ignoreOutgoing)
 		return err
 	})
 	if err == nil {
@@ -77,11 +80,12 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error)
 		err = waitUp(c.links, cb.outerName())
 	}
 	if err != nil {
-		f.closeSockets()
+		fwd.closeSockets()
 		return errors.Join(err, c.connect(cb.port))
 	}
-	f.start()
-	cb.forwarder = f
+
+	fwd.start()
+	cb.forwarder = fwd
 	return c.applyCutsLocked()
 }
 
@@ -130,14 +134,17 @@ func (f *forwarder) toHost(frame []byte) {
 	if len(frame) < frameHeader {
 		return
 	}
+
 	now := time.Now()
 	var lost bool
 	var delay time.Duration
+
 	f.mu.Lock()
 	if d := f.dice[[6]byte(frame[6:12])]; d != nil {
 		lost, delay = d.fate(now, frame)
 	}
 	f.mu.Unlock()
+
 	switch {
 	case lost:
 	case delay == 0:

@@ -22,12 +22,12 @@ const maxHosts = 200
 
 // HostOptions configures a Host.
 type HostOptions struct {
-	Docker      bool         // start a Docker engine at once
+	Docker      bool         // start Docker immediately
 	OldDocker   bool         // the host's engine is Debian's 20.10, not the current one of scripts/engine.sh
 	DockerSuite string       // take the engine from this Debian suite instead; empty means $WEFT_DOCKER, if that is set
 	DockerFlags []string     // further flags of dockerd
 	Addr        netip.Prefix // address on the underlay, with its length. Zero: the next of 192.168.48.11/24, …
-	MTU         int          // of its network card and of the port that it is plugged into, in bytes; 0: 1,500
+	MTU         int          // of its NIC and of the port that it is plugged into, in bytes; 0: 1,500
 	Addr6       netip.Prefix // IPv6 address on the underlay. Zero: the underlay has no IPv6 there
 }
 
@@ -48,12 +48,12 @@ type Host struct {
 
 // Host adds a host to the lab. The name, which may contain lowercase letters, digits and hyphens, becomes its
 // hostname and is added to every host's /etc/hosts.
-func (l *Lab) Host(name string, o HostOptions) (*Host, error) {
-	h, err := l.newHost(name, o)
+func (l *Lab) Host(name string, opts HostOptions) (*Host, error) {
+	h, err := l.newHost(name, opts)
 	if err != nil {
 		return nil, fmt.Errorf("make host %s: %w", name, err)
 	}
-	if o.Docker {
+	if opts.Docker {
 		if err := h.StartDocker(); err != nil {
 			return nil, err
 		}
@@ -61,14 +61,16 @@ func (l *Lab) Host(name string, o HostOptions) (*Host, error) {
 	return h, nil
 }
 
-func (l *Lab) newHost(name string, o HostOptions) (*Host, error) {
+func (l *Lab) newHost(name string, opts HostOptions) (*Host, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	tools := o.chooseEngine()
-	h := &Host{name: name, dir: filepath.Join(l.dir, "hosts", name), options: o}
-	h.place = place{lab: l, label: name, part: name, space: new(space)}
-	h.tools = tools
+
+	tools := opts.chooseEngine()
+	host := &Host{name: name, dir: filepath.Join(l.dir, "hosts", name), options: opts}
+	host.place = place{lab: l, label: name, part: name, space: new(space)}
+	host.tools = tools
+
 	err := l.own(func() error {
 		if slices.ContainsFunc(l.hosts, func(o *Host) bool { return o.name == name }) {
 			return errors.New("the lab has a host of that name")
@@ -76,34 +78,37 @@ func (l *Lab) newHost(name string, o HostOptions) (*Host, error) {
 		if len(l.hosts) == maxHosts {
 			return fmt.Errorf("the lab has %d hosts already", maxHosts)
 		}
-		h.n = len(l.hosts) + 1
-		h.addr = o.Addr
-		if !h.addr.IsValid() {
+
+		host.n = len(l.hosts) + 1
+		host.addr = opts.Addr
+		if !host.addr.IsValid() {
 			a := underlay.Addr().As4()
-			a[3] = byte(10 + h.n)
-			h.addr = netip.PrefixFrom(netip.AddrFrom4(a), underlay.Bits())
+			a[3] = byte(10 + host.n)
+			host.addr = netip.PrefixFrom(netip.AddrFrom4(a), underlay.Bits())
 		}
-		if err := os.MkdirAll(h.dir, 0o755); err != nil {
+		if err := os.MkdirAll(host.dir, 0o755); err != nil {
 			return err
 		}
-		l.hosts = append(l.hosts, h)
+		l.hosts = append(l.hosts, host)
 		return l.writeHostsLocked()
 	})
 	if err != nil {
 		return nil, err
 	}
-	machineID := fmt.Sprintf("%s%020x\n", l.record.ID, h.n)
+
+	machineID := fmt.Sprintf("%s%020x\n", l.record.ID, host.n)
 	files := map[string]string{"/etc/hosts": filepath.Join(l.dir, "etc-hosts")}
 	for path, text := range map[string]string{
 		"/etc/hostname":    name + "\n",
 		"/etc/machine-id":  machineID,
 		"/etc/resolv.conf": "# no name server\n",
 	} {
-		files[path] = filepath.Join(h.dir, filepath.Base(path))
+		files[path] = filepath.Join(host.dir, filepath.Base(path))
 		if err := os.WriteFile(files[path], []byte(text), 0o644); err != nil {
 			return nil, err
 		}
 	}
+
 	s, err := newSpace(nil, unix.CLONE_NEWNET|unix.CLONE_NEWNS|unix.CLONE_NEWUTS, func() error {
 		if err := hostMounts(l.record.mark(name).dir, files); err != nil {
 			return err
@@ -113,23 +118,25 @@ func (l *Lab) newHost(name string, o HostOptions) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.space.take(s)
-	cb, err := l.cabling.plug(h, func() error {
-		addrs := []netip.Prefix{h.addr}
-		if o.Addr6.IsValid() {
-			addrs = append(addrs, o.Addr6)
+	host.space.take(s)
+
+	cb, err := l.cabling.plug(host, func() error {
+		addrs := []netip.Prefix{host.addr}
+		if opts.Addr6.IsValid() {
+			addrs = append(addrs, opts.Addr6)
 		} else if err := disableIPv6(hostLink); err != nil {
 			return err
 		}
 		return errors.Join(setUpLink("lo"), setUpLink(hostLink, addrs...))
 	})
 	if err == nil {
-		err = l.own(func() error { h.cable = cb; return nil }) // unless it was closed meanwhile
+		// This fails if the lab was closed meanwhile.
+		err = l.own(func() error { host.cable = cb; return nil })
 	}
 	if err != nil {
-		return nil, errors.Join(err, h.space.close())
+		return nil, errors.Join(err, host.space.close())
 	}
-	return h, nil
+	return host, nil
 }
 
 // setUpLink starts a link of the calling thread's network namespace and gives
@@ -155,6 +162,7 @@ func withLink(name string, f func(*netlink.Handle, netlink.Link) error) error {
 		return fmt.Errorf("open netlink: %w", err)
 	}
 	defer links.Close()
+
 	link, err := links.LinkByName(name)
 	if err != nil {
 		return fmt.Errorf("find link %s: %w", name, err)
@@ -165,7 +173,8 @@ func withLink(name string, f func(*netlink.Handle, netlink.Link) error) error {
 func linkAddr(p netip.Prefix) *netlink.Addr {
 	a := &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}}
 	if p.Addr().Is6() {
-		a.Flags = unix.IFA_F_NODAD // usable at once
+		// Without duplicate address detection, the address is usable immediately.
+		a.Flags = unix.IFA_F_NODAD
 	}
 	return a
 }
@@ -208,7 +217,7 @@ func (h *Host) Move(to netip.Addr) error {
 		h.addr = netip.PrefixFrom(to, old.Bits())
 		return errors.Join(h.space.do(func() error {
 			return withLink(hostLink, func(links *netlink.Handle, link netlink.Link) error {
-				// The old one first: with it would go one of its subnet that came second.
+				// The old address is deleted first, because that would also delete a secondary address in its subnet.
 				return errors.Join(links.AddrDel(link, linkAddr(old)), links.AddrAdd(link, linkAddr(h.addr)))
 			})
 		}), h.lab.writeHostsLocked())

@@ -26,8 +26,9 @@ var busyboxTar = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("list applets of %s: %w", path, err)
 	}
-	var b bytes.Buffer
-	w := tar.NewWriter(&b)
+
+	var archive bytes.Buffer
+	w := tar.NewWriter(&archive)
 	add := func(h tar.Header, data string) {
 		h.Size = int64(len(data))
 		if err == nil {
@@ -37,6 +38,7 @@ var busyboxTar = sync.OnceValues(func() (string, error) {
 			_, err = w.Write([]byte(data))
 		}
 	}
+
 	for _, dir := range []string{"bin", "dev", "etc", "home", "proc", "root", "run", "sys", "usr", "var"} {
 		add(tar.Header{Typeflag: tar.TypeDir, Name: dir + "/", Mode: 0o755}, "")
 	}
@@ -50,8 +52,9 @@ var busyboxTar = sync.OnceValues(func() (string, error) {
 	add(tar.Header{Typeflag: tar.TypeReg, Name: "etc/passwd", Mode: 0o644},
 		"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n")
 	add(tar.Header{Typeflag: tar.TypeReg, Name: "etc/group", Mode: 0o644}, "root:x:0:\nnogroup:x:65534:\n")
+
 	if err == nil {
 		err = w.Close()
 	}
-	return b.String(), err
+	return archive.String(), err
 })

@@ -58,6 +58,7 @@ func (d *dice) enqueue(now time.Time, size int) (time.Duration, bool) {
 	if d.i.Rate == 0 {
 		return 0, true
 	}
+
 	wait := max(0, d.idle.Sub(now)) + time.Duration(float64(8*size)/d.i.Rate*float64(time.Second))
 	if wait > cmp.Or(d.i.Queue, 100*time.Millisecond) {
 		return 0, false
@@ -76,6 +77,7 @@ func (d *dice) fate(now time.Time, frame []byte) (lost bool, delay time.Duration
 	if resolvesNeighbor(frame) {
 		return false, 0
 	}
+
 	wait, queued := d.enqueue(now, len(frame))
 	return !queued, wait + delay
 }
@@ -87,6 +89,7 @@ const frameHeader = 14
 func resolvesNeighbor(frame []byte) bool {
 	const nextHeader, icmpType = 6, 40 // offsets in an IPv6 packet
 	const solicitation, advertisement = 135, 136
+
 	packet := frame[frameHeader:]
 	switch binary.BigEndian.Uint16(frame[12:]) {
 	case unix.ETH_P_ARP:
@@ -107,6 +110,7 @@ func (l *Lab) Impair(a, b *Host, i Impairment) error {
 	if a == b {
 		return fmt.Errorf("impair %s to itself: want two hosts", a.name)
 	}
+
 	c := l.cabling
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -129,6 +133,7 @@ func (c *cabling) applyImpairmentsLocked(to *cable) error {
 			byMAC[[6]byte(w.from.mac())] = d
 		}
 	}
+
 	switch {
 	case len(byMAC) == 0 && to.forwarder == nil:
 		return nil

@@ -26,6 +26,7 @@ func TestImpairmentIsSeeded(t *testing.T) {
 		}
 		return fates, losses
 	}
+
 	first, losses := throw(newDice(i, "a", "b"))
 	if losses < 2800 || losses > 3200 {
 		t.Errorf("%d of 10000 frames lost, want about 3000", losses)
@@ -36,10 +37,12 @@ func TestImpairmentIsSeeded(t *testing.T) {
 	if back, _ := throw(newDice(i, "b", "a")); slices.Equal(first, back) {
 		t.Error("both directions have one fate")
 	}
+
 	i.Seed = 8
 	if other, _ := throw(newDice(i, "a", "b")); slices.Equal(first, other) {
 		t.Error("the seed changes nothing")
 	}
+
 	for _, bad := range []Impairment{{Loss: 1.5}, {Loss: -1}, {Delay: -1}, {Jitter: -1}} {
 		if bad.check() == nil {
 			t.Errorf("accepted the invalid impairment %+v", bad)
@@ -79,6 +82,7 @@ func arrivals(t *testing.T, a, b *Host, n int) (got []int) {
 	if err := to.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		for buf := make([]byte, 100); ; {
@@ -90,11 +94,13 @@ func arrivals(t *testing.T, a, b *Host, n int) (got []int) {
 			got = append(got, int(buf[0])<<8|int(buf[1]))
 		}
 	}()
+
 	for i := range n {
 		if _, err := from.Write([]byte{byte(i >> 8), byte(i)}); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -114,15 +120,16 @@ func arrivals(t *testing.T, a, b *Host, n int) (got []int) {
 
 func TestImpairLoss(t *testing.T) {
 	t.Parallel()
-	l := newLab(t)
-	a, b, c := newHost(t, l, "a"), newHost(t, l, "b"), newHost(t, l, "c")
+	lab := newLab(t)
+	a, b, c := newHost(t, lab, "a"), newHost(t, lab, "b"), newHost(t, lab, "c")
 	// Neighbour entries are permanent, so that only the numbered packets are subject to random loss.
 	for _, x := range []struct{ on, of *Host }{{a, b}, {b, a}} {
 		run(t, x.on, "ip", "neigh", "replace", x.of.Addr().String(), "lladdr", x.of.cable.mac().String(), "dev", hostLink)
 	}
+
 	const n = 1000
 	lossy := Impairment{Loss: 0.3, Seed: 42}
-	if err := l.Impair(a, b, lossy); err != nil {
+	if err := lab.Impair(a, b, lossy); err != nil {
 		t.Fatal(err)
 	}
 	first := arrivals(t, a, b, n)
@@ -132,20 +139,23 @@ func TestImpairLoss(t *testing.T) {
 	if !pings(b, c, 5) || !pings(c, a, 5) {
 		t.Error("another way was impaired too")
 	}
-	if err := l.Impair(a, b, lossy); err != nil {
+
+	if err := lab.Impair(a, b, lossy); err != nil {
 		t.Fatal(err)
 	}
 	if again := arrivals(t, a, b, n); !slices.Equal(first, again) {
 		t.Errorf("with the same seed, %d packets arrived after %d, or others", len(again), len(first))
 	}
+
 	// Partitioning and healing also work through the forwarder.
-	if err := l.Cut(a, b); err != nil {
+	if err := lab.Cut(a, b); err != nil {
 		t.Fatal(err)
 	}
 	if pings(a, b, 1) {
 		t.Error("a ping crossed a cut")
 	}
-	if err := l.Heal(a, b); err != nil {
+
+	if err := lab.Heal(a, b); err != nil {
 		t.Fatal(err)
 	}
 	if got := arrivals(t, a, b, n); len(got) != n {
@@ -154,12 +164,13 @@ func TestImpairLoss(t *testing.T) {
 }
 
 func TestImpairDelay(t *testing.T) {
-	l := newLab(t)
-	a, b := newHost(t, l, "a"), newHost(t, l, "b")
+	lab := newLab(t)
+	a, b := newHost(t, lab, "a"), newHost(t, lab, "b")
 	if !pings(a, b, 5) {
 		t.Fatal("a cannot ping b")
 	}
-	if err := l.Impair(a, b, Impairment{Delay: 30 * time.Millisecond}); err != nil {
+
+	if err := lab.Impair(a, b, Impairment{Delay: 30 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	start := time.Now()
@@ -169,12 +180,14 @@ func TestImpairDelay(t *testing.T) {
 	if took := time.Since(start); took < 60*time.Millisecond {
 		t.Errorf("a round trip took %v, want at least 60ms", took)
 	}
+
 	// A real TCP connection works, with its large segments and offloaded checksums.
-	if err := l.Impair(a, b, Impairment{Delay: time.Millisecond}); err != nil {
+	if err := lab.Impair(a, b, Impairment{Delay: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	transfer(t, a, b, 3<<20, nil)
-	if err := l.Impair(a, b, Impairment{}); err != nil {
+
+	if err := lab.Impair(a, b, Impairment{}); err != nil {
 		t.Fatal(err)
 	}
 	if !pings(a, b, 5) {
@@ -188,6 +201,7 @@ func TestRateLimit(t *testing.T) {
 	large, small, arp := make([]byte, 1000), make([]byte, 125), make([]byte, 42)
 	arp[12], arp[13] = 0x08, 0x06
 	start := time.Now()
+
 	for i, step := range []struct {
 		after time.Duration
 		frame []byte

@@ -16,7 +16,8 @@ func (h *Host) Kill() error {
 	m := h.lab.record.mark(h.name)
 	thaw(m.cgroup)
 	err := endMarked(m, 0)
-	if err == nil { // only now, or the router would recreate its device
+	// The devices are deleted last, because a running router would recreate its device.
+	if err == nil {
 		err = h.space.do(deleteWireGuardLinks)
 	}
 	if err != nil {
@@ -32,6 +33,7 @@ func deleteWireGuardLinks() error {
 		return fmt.Errorf("open netlink: %w", err)
 	}
 	defer links.Close()
+
 	all, err := links.LinkList()
 	// The veths of killed containers disappear in the background, which can interrupt the dump.
 	for retries := 10; retries > 0 && errors.Is(err, netlink.ErrDumpInterrupted); retries-- {
@@ -40,6 +42,7 @@ func deleteWireGuardLinks() error {
 	if err != nil {
 		return fmt.Errorf("list links: %w", err)
 	}
+
 	for _, link := range all {
 		if link.Type() != "wireguard" {
 			continue

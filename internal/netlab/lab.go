@@ -44,23 +44,24 @@ type Lab struct {
 }
 
 // New creates an empty lab. It requires root. The caller should call Sweep first, and must call Close.
-func New(o Options) (*Lab, error) {
-	if o.Name == "" {
-		o.Name = filepath.Base(os.Args[0])
+func New(opts Options) (*Lab, error) {
+	if opts.Name == "" {
+		opts.Name = filepath.Base(os.Args[0])
 	}
-	if o.Dir == "" {
-		o.Dir = os.TempDir()
+	if opts.Dir == "" {
+		opts.Dir = os.TempDir()
 	}
-	if len(o.Anchor) == 0 {
-		o.Anchor = []string{"sleep", "infinity"}
+	if len(opts.Anchor) == 0 {
+		opts.Anchor = []string{"sleep", "infinity"}
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
+	if opts.Log == nil {
+		opts.Log = slog.New(slog.DiscardHandler)
 	}
+
 	if os.Geteuid() != 0 {
 		return nil, errors.New("make lab: namespaces need root")
 	}
-	parent, err := filepath.Abs(o.Dir)
+	parent, err := filepath.Abs(opts.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("make lab: %w", err)
 	}
@@ -70,17 +71,19 @@ func New(o Options) (*Lab, error) {
 				hidden, parent)
 		}
 	}
+
 	id := make([]byte, idLen/2)
 	rand.Read(id)
 	self, _ := readProcess(os.Getpid())
-	r := record{ID: hex.EncodeToString(id), Name: o.Name, Owner: os.Getpid(), Start: self.start}
-	r.Dir = filepath.Join(parent, dirPrefix+r.ID)
+	rec := record{ID: hex.EncodeToString(id), Name: opts.Name, Owner: os.Getpid(), Start: self.start}
+	rec.Dir = filepath.Join(parent, dirPrefix+rec.ID)
 
 	// The record comes first: whatever exists can be swept.
-	if err := r.save(); err != nil {
+	if err := rec.save(); err != nil {
 		return nil, fmt.Errorf("record lab: %w", err)
 	}
-	l := &Lab{o: o, record: r, dir: r.Dir}
+
+	l := &Lab{o: opts, record: rec, dir: rec.Dir}
 	for _, d := range []string{"logs", "hosts"} {
 		err = errors.Join(err, os.MkdirAll(filepath.Join(l.dir, d), 0o755))
 	}
@@ -90,7 +93,8 @@ func New(o Options) (*Lab, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("make lab: %w", err), l.Close())
 	}
-	o.Log.Debug("lab made", "name", o.Name, "id", r.ID, "dir", l.dir)
+
+	opts.Log.Debug("lab made", "name", opts.Name, "id", rec.ID, "dir", l.dir)
 	return l, nil
 }
 
@@ -140,6 +144,7 @@ func (l *Lab) Keep() (id string, err error) {
 			err = errors.Join(err, w.anchor())
 		}
 	}
+
 	kept := l.record
 	kept.Kept = true
 	err = errors.Join(err, kept.save())
@@ -208,6 +213,7 @@ func tail(path string, n int64) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	from := max(0, fi.Size()-n)
 	b := make([]byte, fi.Size()-from)
 	k, err := f.ReadAt(b, from)

@@ -23,6 +23,7 @@ func hostMounts(mark string, files map[string]string) error {
 	if err := freshSys(); err != nil {
 		return err
 	}
+
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"); err != nil {
 		return fmt.Errorf("mount /run: %w", err)
 	}
@@ -35,30 +36,36 @@ func hostMounts(mark string, files map[string]string) error {
 	if err := os.MkdirAll("/run/lock", 0o755); err != nil {
 		return err
 	}
+
 	// Daemons write to /etc and /var/lib; for example, dockerd creates /etc/docker/key.json. An overlay keeps those
 	// writes off the machine, and allows creating mount points.
 	for _, dir := range []string{"/etc", "/var/lib"} {
 		err := overlay(dir, filepath.Join(mark, filepath.Base(dir)))
-		if err != nil && !errors.Is(err, unix.ENODEV) { // a kernel without overlayfs: the host shares dir
+		// On a kernel without overlayfs, the host shares dir with the machine.
+		if err != nil && !errors.Is(err, unix.ENODEV) {
 			return err
 		}
-		if err == nil && dir == "/etc" { // the machine's own settings must not apply to its lab hosts
+		// The machine's own settings must not apply to its lab hosts.
+		if err == nil && dir == "/etc" {
 			if err := os.RemoveAll("/etc/default/weft"); err != nil {
 				return err
 			}
 		}
 	}
+
 	if err := os.MkdirAll(stateDir, 0o700); err != nil {
 		return err
 	}
 	if err := unix.Mount("tmpfs", stateDir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=700"); err != nil {
 		return fmt.Errorf("mount %s: %w", stateDir, err)
 	}
+
 	for path, source := range files {
 		if err := showFile(source, path); err != nil {
 			return err
 		}
 	}
+
 	// Make the mounts shared, as systemd does. The host's mounts and unmounts then propagate to its workloads, which
 	// would otherwise keep deleted network namespaces alive.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""); err != nil {
@@ -88,13 +95,15 @@ func workloadMounts(files map[string]string) error {
 func freshSys() error {
 	const cgroups = "/sys/fs/cgroup"
 	tree, err := unix.OpenTree(unix.AT_FDCWD, cgroups, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
-	if errors.Is(err, fs.ErrNotExist) { // a machine without cgroups
+	// The machine may have no cgroups.
+	if errors.Is(err, fs.ErrNotExist) {
 		return mountSys()
 	}
 	if err != nil {
 		return fmt.Errorf("copy mount %s: %w", cgroups, err)
 	}
 	defer unix.Close(tree)
+
 	if err := mountSys(); err != nil {
 		return err
 	}
@@ -138,6 +147,7 @@ func showFile(source, path string) error {
 	if !regular && fsType.Type != unix.OVERLAYFS_SUPER_MAGIC {
 		return nil
 	}
+
 	if !regular {
 		// /etc/resolv.conf may be a link into /run, which is empty now.
 		if err := os.RemoveAll(path); err != nil {
@@ -147,6 +157,7 @@ func showFile(source, path string) error {
 			return err
 		}
 	}
+
 	if err := unix.Mount(source, path, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("show file %s: %w", path, err)
 	}

@@ -17,12 +17,14 @@ func setOffloads(link string, on bool) error {
 		return fmt.Errorf("open ethtool socket: %w", err)
 	}
 	defer unix.Close(fd)
+
 	type ethtoolValue struct{ cmd, data uint32 }
 	type ifreq struct { // struct ifreq with the pointer of its union
 		name [unix.IFNAMSIZ]byte
 		data unsafe.Pointer
 		_    [16]byte
 	}
+
 	cmds := []uint32{unix.ETHTOOL_STXCSUM, unix.ETHTOOL_SSG, unix.ETHTOOL_STSO, unix.ETHTOOL_SGSO}
 	for _, cmd := range cmds {
 		v := &ethtoolValue{cmd: cmd}
@@ -31,6 +33,7 @@ func setOffloads(link string, on bool) error {
 		}
 		r := ifreq{data: unsafe.Pointer(v)}
 		copy(r.name[:unix.IFNAMSIZ-1], link)
+
 		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&r)))
 		runtime.KeepAlive(v)
 		if errno != 0 {

@@ -41,6 +41,7 @@ func openPacketSocket(index int, incomingOnly bool) (*packetSocket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open packet socket: %w", err)
 	}
+
 	err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer)
 	if err == nil && incomingOnly {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1)
@@ -86,6 +87,7 @@ func (s *packetSocket) drain(f func(frame []byte)) {
 	if err != nil {
 		return
 	}
+
 	buf := make([]byte, maxFrame)
 	_ = raw.Control(func(fd uintptr) {
 		for {
@@ -109,6 +111,7 @@ func (s *packetSocket) send(frame []byte) { _, _ = s.f.Write(frame) }
 func (s *packetSocket) losses() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	raw, err := s.f.SyscallConn()
 	if err != nil {
 		return s.lost

@@ -26,6 +26,7 @@ func createPcap(path string) (*pcapWriter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &pcapWriter{f: f, w: bufio.NewWriterSize(f, 1<<20)}
 	b := binary.LittleEndian.AppendUint32(nil, pcapMagicNano)
 	b = binary.LittleEndian.AppendUint16(b, 2) // version 2.4
@@ -41,10 +42,12 @@ func (p *pcapWriter) write(frame []byte, at time.Time) {
 	if p.err != nil {
 		return
 	}
+
 	b := binary.LittleEndian.AppendUint32(make([]byte, 0, 16), uint32(at.Unix()))
 	b = binary.LittleEndian.AppendUint32(b, uint32(at.Nanosecond()))
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(frame)))
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(frame)))
+
 	_, err1 := p.w.Write(b)
 	_, err2 := p.w.Write(frame)
 	p.err = errors.Join(err1, err2)

@@ -101,7 +101,8 @@ func lookPath(name string, first ...string) string {
 // Docker astray, with the mark of the lab and with searchPath as PATH.
 func environ(mark string, first ...string) []string {
 	env := slices.DeleteFunc(os.Environ(), func(kv string) bool {
-		if strings.HasPrefix(kv, "WEFT_FAST_PATH=") { // selects the data path of a whole test run
+		// This variable selects the data path of a whole test run.
+		if strings.HasPrefix(kv, "WEFT_FAST_PATH=") {
 			return false
 		}
 		return strings.HasPrefix(kv, "WEFT_") || strings.HasPrefix(kv, "DOCKER_") || strings.HasPrefix(kv, "PATH=")

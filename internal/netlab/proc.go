@@ -28,14 +28,16 @@ func (p *place) start(logname, kind string, args ...string) (*Proc, error) {
 	if len(args) == 0 || logname == "" || strings.ContainsAny(logname, "/\x00") {
 		return nil, errors.New("start process: want a log's name and a command")
 	}
+
 	cmd := p.Command(context.Background(), args[0], args[1:]...)
 	cmd.Env = environ(p.lab.record.ID+"/"+p.part+"/"+kind, p.tools...)
-	pr := &Proc{cmd: cmd, log: p.lab.logPath(p.label + "." + logname), done: make(chan struct{})}
+	proc := &Proc{cmd: cmd, log: p.lab.logPath(p.label + "." + logname), done: make(chan struct{})}
+
 	// A file, not a pipe: the process may outlive this one, see Keep.
-	f, err := os.OpenFile(pr.log, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
+	f, err := os.OpenFile(proc.log, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
 	if err == nil {
 		defer f.Close()
-		pr.from, err = f.Seek(0, io.SeekEnd)
+		proc.from, err = f.Seek(0, io.SeekEnd)
 	}
 	if err == nil {
 		cmd.Stdout, cmd.Stderr = f, f
@@ -43,18 +45,19 @@ func (p *place) start(logname, kind string, args ...string) (*Proc, error) {
 			if err := cmd.Start(); err != nil {
 				return err
 			}
-			p.lab.procs = append(p.lab.procs, pr)
+			p.lab.procs = append(p.lab.procs, proc)
 			return nil
 		})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("start %q on %s: %w", strings.Join(args, " "), p.label, err)
 	}
+
 	go func() {
-		defer close(pr.done)
-		pr.err = cmd.Wait()
+		defer close(proc.done)
+		proc.err = cmd.Wait()
 	}()
-	return pr, nil
+	return proc, nil
 }
 
 // Pid is the process ID, the same inside and outside.

@@ -35,12 +35,13 @@ type process struct {
 	start       uint64 // clock ticks after boot; with pid it is unique
 }
 
-// running lists the processes that m means, without this one and zombies.
-func running(m mark) ([]process, error) {
+// running lists the processes that marks selects, without this one and zombies.
+func running(marks mark) ([]process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
 	}
+
 	var all []process
 	ours := make(map[int]bool)
 	for _, e := range entries {
@@ -53,9 +54,11 @@ func running(m mark) ([]process, error) {
 			continue
 		}
 		all = append(all, p)
-		ours[pid] = m.on(pid)
+		ours[pid] = marks.on(pid)
 	}
-	for grown := true; grown; { // children may come before their parents
+
+	// Add the descendants. That takes several passes, because children may be listed before their parents.
+	for grown := true; grown; {
 		grown = false
 		for _, p := range all {
 			if !ours[p.pid] && ours[p.parent] {
@@ -63,6 +66,7 @@ func running(m mark) ([]process, error) {
 			}
 		}
 	}
+
 	var found []process
 	for _, p := range all {
 		if ours[p.pid] {
@@ -75,11 +79,13 @@ func running(m mark) ([]process, error) {
 func (m mark) on(pid int) bool {
 	proc := "/proc/" + strconv.Itoa(pid)
 	if m.env != "" {
-		env, _ := os.ReadFile(proc + "/environ") // unreadable: gone, or a kernel thread
+		// The file is unreadable if the process has exited, or is a kernel thread.
+		env, _ := os.ReadFile(proc + "/environ")
 		if bytes.Contains(append([]byte{0}, env...), []byte("\x00"+envMark+"="+m.env)) {
 			return true
 		}
 	}
+
 	var st unix.Stat_t
 	if m.dir != "" && unix.Stat(proc+"/root"+m.dir, &st) == nil {
 		return true
@@ -87,6 +93,7 @@ func (m mark) on(pid int) bool {
 	if m.netns != (fileID{}) && unix.Stat(proc+"/ns/net", &st) == nil && m.netns == (fileID{st.Dev, st.Ino}) {
 		return true
 	}
+
 	if m.cgroup != "" {
 		groups, _ := os.ReadFile(proc + "/cgroup")
 		for line := range strings.Lines(string(groups)) {
@@ -111,16 +118,18 @@ func readProcess(pid int) (process, bool) {
 func parseStat(pid int, stat string) (process, bool) {
 	// The name, in parentheses, may hold anything, also parentheses.
 	_, rest, ok := cutLast(stat, ") ")
-	f := strings.Fields(rest)
-	if !ok || len(f) < 20 {
+	fields := strings.Fields(rest)
+	if !ok || len(fields) < 20 {
 		return process{}, false
 	}
-	zombie := f[0] == "Z" && (f[17] == "1" || f[17] == "0")
-	if zombie || f[0] == "X" {
+
+	zombie := fields[0] == "Z" && (fields[17] == "1" || fields[17] == "0")
+	if zombie || fields[0] == "X" {
 		return process{}, false
 	}
-	parent, err1 := strconv.Atoi(f[1])
-	start, err2 := strconv.ParseUint(f[19], 10, 64)
+
+	parent, err1 := strconv.Atoi(fields[1])
+	start, err2 := strconv.ParseUint(fields[19], 10, 64)
 	return process{pid: pid, parent: parent, start: start}, err1 == nil && err2 == nil
 }
 
@@ -147,6 +156,7 @@ func (p process) signal(sig unix.Signal) error {
 		return fmt.Errorf("open process %d: %w", p.pid, err)
 	}
 	defer unix.Close(fd)
+
 	if !p.runs() {
 		return nil
 	}
@@ -164,38 +174,44 @@ func endMarked(m mark, grace time.Duration) error {
 // endProcesses ends what find finds until it finds nothing: by SIGTERM, and by
 // SIGKILL what still runs after grace (0: SIGKILL at once).
 func endProcesses(find func() ([]process, error), grace time.Duration) error {
-	const limit = time.Minute // on a busy machine, the kernel can take over 20 s to finish an exit
-	start, sig := time.Now(), unix.SIGTERM
-	told := make(map[process]unix.Signal)
+	// On a busy machine, the kernel can take over 20 s to finish an exit.
+	const limit = time.Minute
+	start := time.Now()
+	sig := unix.SIGTERM
+	signaled := make(map[process]unix.Signal)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		if time.Since(start) >= grace {
 			sig = unix.SIGKILL
 		}
+
 		// A process loses its marks some time before it is gone, and until it
 		// is gone it may have children that a search has missed.
-		maps.DeleteFunc(told, func(p process, _ unix.Signal) bool { return !p.runs() })
+		maps.DeleteFunc(signaled, func(p process, _ unix.Signal) bool { return !p.runs() })
 		found, err := find()
 		if err != nil {
 			return err
 		}
-		if len(found)+len(told) == 0 {
+		if len(found)+len(signaled) == 0 {
 			return nil
 		}
 		if time.Since(start) > grace+limit {
-			return fmt.Errorf("end processes: %v run %v after SIGKILL", slices.Collect(maps.Keys(told)), limit)
+			return fmt.Errorf("end processes: %v run %v after SIGKILL", slices.Collect(maps.Keys(signaled)), limit)
 		}
+
 		var errs []error
 		for _, p := range found {
-			if told[p] != sig {
+			if signaled[p] != sig {
 				errs = append(errs, p.signal(sig))
-				told[p] = sig
+				signaled[p] = sig
 			}
 		}
 		if err := errors.Join(errs...); err != nil {
 			return err
 		}
+
 		<-tick.C
 	}
 }
@@ -247,6 +263,7 @@ func removeCgroupDir(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range entries {
 		if e.IsDir() {
 			if err := removeCgroupDir(dir + "/" + e.Name()); err != nil {
@@ -254,6 +271,7 @@ func removeCgroupDir(dir string) error {
 			}
 		}
 	}
+
 	// The kernel counts a process as a member for a moment after it has gone.
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()

@@ -49,7 +49,8 @@ func (r record) save() error {
 	if err := os.MkdirAll(registry, 0o700); err != nil {
 		return err
 	}
-	return atomicfile.Write(r.path(), ".new", b) // readers look at .json only
+	// Readers ignore files that do not end in .json.
+	return atomicfile.Write(r.path(), ".new", b)
 }
 
 // orphaned reports whether the lab's owner has exited. A kept lab is orphaned only once all its processes have too.
@@ -71,6 +72,7 @@ func (r record) end(grace time.Duration) error {
 	if err := endMarked(r.mark(""), grace); err != nil {
 		return fmt.Errorf("end lab %s: %w", r.ID, err)
 	}
+
 	err := errors.Join(removeCgroup(r.cgroup()), os.RemoveAll(r.Dir))
 	if err == nil {
 		err = os.Remove(r.path())
@@ -78,7 +80,9 @@ func (r record) end(grace time.Duration) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("end lab %s: %w", r.ID, err)
 	}
-	_ = os.Remove(registry) // when it is empty
+
+	// This succeeds only if the registry is empty.
+	_ = os.Remove(registry)
 	return nil
 }
 
@@ -127,15 +131,18 @@ func readRecords() ([]record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list labs: %w", err)
 	}
-	var rs []record
+
+	var records []record
 	var errs []error
 	for _, e := range entries {
 		id, ok := strings.CutSuffix(e.Name(), ".json")
 		if !ok {
 			continue
 		}
+
 		b, err := os.ReadFile(filepath.Join(registry, e.Name()))
-		if errors.Is(err, fs.ErrNotExist) { // closed meanwhile
+		// The lab may have been closed meanwhile.
+		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		var r record
@@ -146,9 +153,9 @@ func readRecords() ([]record, error) {
 			errs = append(errs, fmt.Errorf("read record of lab %s: %w", id, err))
 			continue
 		}
-		rs = append(rs, r)
+		records = append(records, r)
 	}
-	return rs, errors.Join(errs...)
+	return records, errors.Join(errs...)
 }
 
 // parseRecord rejects a record that could make Sweep remove unrelated files.

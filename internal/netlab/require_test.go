@@ -22,6 +22,7 @@ func TestRequire(t *testing.T) {
 		if f.said != "" {
 			t.Errorf("CI=%q: sh is there, yet: %s", ci, f.said)
 		}
+
 		Require(&f, "sh", "no-such-program")
 		if !strings.HasPrefix(f.said, want) || !strings.HasSuffix(f.said, "needs the program no-such-program") {
 			t.Errorf("CI=%q: Require reported %q, want %q and the missing program", ci, f.said, want)

@@ -32,7 +32,7 @@ var nsKinds = []nsFile{
 // newSpace makes the namespaces that flags (CLONE_NEW…) name, as a child of
 // parent (nil: the machine), and runs setup inside them.
 func newSpace(parent *space, flags int, setup func() error) (*space, error) {
-	s := new(space)
+	created := new(space)
 	err := onThread(func() error {
 		if parent != nil {
 			if err := parent.enter(); err != nil {
@@ -42,6 +42,7 @@ func newSpace(parent *space, flags int, setup func() error) (*space, error) {
 		if err := unix.Unshare(flags | unix.CLONE_FS); err != nil {
 			return fmt.Errorf("make namespaces: %w", err)
 		}
+
 		for _, k := range nsKinds {
 			if flags&k.flag == 0 {
 				continue
@@ -51,22 +52,25 @@ func newSpace(parent *space, flags int, setup func() error) (*space, error) {
 				return fmt.Errorf("hold namespace: %w", err)
 			}
 			k.f = f
-			s.files = append(s.files, k)
+			created.files = append(created.files, k)
 		}
+
 		return setup()
 	})
 	if err != nil {
-		s.close()
+		created.close()
 		return nil, err
 	}
-	return s, nil
+	return created, nil
 }
 
 // enter moves the calling thread, which must be one of onThread's, into s.
 func (s *space) enter() error {
-	if err := unix.Unshare(unix.CLONE_FS); err != nil { // else setns refuses mount namespaces
+	// Without this, setns refuses to enter a mount namespace.
+	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		return fmt.Errorf("unshare thread's root: %w", err)
 	}
+
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if len(s.files) == 0 {

@@ -23,6 +23,7 @@ func onThread(f func() error) error {
 			runtime.UnlockOSThread()
 			return
 		}
+
 		err := errors.New("function ended its goroutine")
 		defer func() { done <- err }()
 		err = f()
@@ -45,14 +46,17 @@ func visitNetNS(path string, f func() error) error {
 		return err
 	}
 	defer own.Close()
+
 	ns, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer ns.Close()
+
 	if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
 		return fmt.Errorf("enter %s: %w", path, err)
 	}
-	defer func() { _ = unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) }() // the thread exits in any case
+	// An error is harmless, because the thread exits in any case.
+	defer func() { _ = unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) }()
 	return f()
 }

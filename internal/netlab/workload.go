@@ -34,10 +34,11 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	l := h.lab
+
+	lab := h.lab
 	w := &Workload{host: h, name: name, dir: filepath.Join(h.dir, "workloads", name)}
-	w.place = place{lab: l, label: h.name + "." + name, part: h.name + "/workload." + name, space: new(space)}
-	err := l.own(func() error {
+	w.place = place{lab: lab, label: h.name + "." + name, part: h.name + "/workload." + name, space: new(space)}
+	err := lab.own(func() error {
 		if slices.ContainsFunc(h.workloads, func(o *Workload) bool { return o.name == name }) {
 			return errors.New("the host has a workload of that name")
 		}
@@ -47,6 +48,7 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	files := make(map[string]string)
 	for path, text := range map[string]string{
 		"/etc/hostname":    name + "\n",
@@ -58,6 +60,7 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 			return nil, err
 		}
 	}
+
 	s, err := newSpace(h.space, unix.CLONE_NEWNET|unix.CLONE_NEWNS|unix.CLONE_NEWUTS, func() error {
 		if err := workloadMounts(files); err != nil {
 			return err
@@ -71,6 +74,7 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 		return nil, err
 	}
 	w.space.take(s)
+
 	err = h.space.do(func() error {
 		if err := os.MkdirAll(filepath.Dir(w.NetNSPath()), 0o755); err != nil {
 			return err
@@ -78,6 +82,7 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 		if err := os.WriteFile(w.NetNSPath(), nil, 0o444); err != nil {
 			return err
 		}
+
 		source := fmt.Sprintf("/proc/self/fd/%d", w.space.fd("net"))
 		if err := unix.Mount(source, w.NetNSPath(), "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("name network namespace: %w", err)
@@ -85,7 +90,8 @@ func (h *Host) newWorkload(name string) (*Workload, error) {
 		return nil
 	})
 	if err == nil {
-		err = l.own(func() error { return nil }) // it may have been closed meanwhile
+		// This fails if the lab was closed meanwhile.
+		err = lab.own(func() error { return nil })
 	}
 	if err != nil {
 		return nil, errors.Join(err, w.space.close())
@@ -113,13 +119,16 @@ func (w *Workload) Close() error {
 		w.host.workloads = slices.DeleteFunc(w.host.workloads, func(o *Workload) bool { return o == w })
 		return nil
 	})
-	if closed || errors.Is(err, os.ErrClosed) { // the lab has ended it
+	// A closed lab has already ended its workloads.
+	if closed || errors.Is(err, os.ErrClosed) {
 		return nil
 	}
+
 	id, err := w.space.netID()
 	if err == nil {
 		err = endMarked(mark{env: w.lab.record.ID + "/" + w.part + "/", netns: id}, 0)
 	}
+
 	err = errors.Join(err, w.host.space.do(func() error {
 		return errors.Join(unix.Unmount(w.NetNSPath(), unix.MNT_DETACH), os.Remove(w.NetNSPath()))
 	}), w.space.close(), os.RemoveAll(w.dir))
