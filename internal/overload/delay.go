@@ -58,6 +58,7 @@ func Pause(ctx context.Context, d time.Duration, requests <-chan struct{}, urgen
 	if d <= 0 {
 		return false
 	}
+
 	over := time.NewTimer(d)
 	defer over.Stop()
 	for {

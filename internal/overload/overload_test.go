@@ -30,6 +30,7 @@ func TestDelayScalesTheBackoff(t *testing.T) {
 	if d := Redial.For(100); d != 0 {
 		t.Errorf("a healthy host adds %v", d)
 	}
+
 	process.lag = 60 * time.Millisecond // a backoff of 5 s
 	defer func() { process.lag = 0 }()
 	if half, four := Names.For(100), Redial.For(100); half != 2500*time.Millisecond || four != 20*time.Second {
@@ -48,10 +49,12 @@ func TestPause(t *testing.T) {
 		{"urgent request", true, true, time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			requests, began := make(chan struct{}, 1), time.Now()
+			requests := make(chan struct{}, 1)
+			began := time.Now()
 			if c.request {
 				time.AfterFunc(time.Second, func() { requests <- struct{}{} })
 			}
+
 			requested := Pause(t.Context(), time.Minute, requests, func() bool { return c.urgent })
 			if took := time.Since(began); took != c.want || requested != c.request {
 				t.Errorf("%s: paused for %v, requested %v", c.name, took, requested)
@@ -68,6 +71,7 @@ func TestLagFollowsTheLoad(t *testing.T) {
 		}
 		return m.average()
 	}
+
 	if lag := observe(1, time.Hour); lag > 70*time.Millisecond {
 		t.Errorf("one long pause gives a lag of %v", lag)
 	}
