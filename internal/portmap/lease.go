@@ -60,47 +60,51 @@ func (m *Mapper) ask(ctx context.Context, at Place, first uint16) (lease, error)
 
 // askBy gets one port for all transports: hosts advertise only one.
 func (m *Mapper) askBy(ctx context.Context, speak speaker, at Place, first uint16) (lease, error) {
-	p, outside, err := speak(ctx, at, m.o.Port)
+	gateway, outside, err := speak(ctx, at, m.o.Port)
 	if err != nil {
 		return lease{}, err
 	}
 	if !isGlobal(outside) {
 		return lease{}, fmt.Errorf("its external address %v is not public", outside)
 	}
+
 	for port := int(first); port < min(int(first)+maxPorts, 1<<16); port++ {
 		now := time.Now()
-		udp, udpTime, err := p.open(ctx, "udp", uint16(port))
+		udp, udpTime, err := gateway.open(ctx, "udp", uint16(port))
 		if errors.Is(err, errTaken) {
 			continue
 		}
 		if err != nil {
 			return lease{}, err
 		}
-		tcp, tcpTime, err := p.open(ctx, "tcp", udp)
+
+		tcp, tcpTime, err := gateway.open(ctx, "tcp", udp)
 		if err == nil && tcp == udp && udp != 0 {
 			until := now.Add(min(udpTime, tcpTime, leaseTime))
-			return lease{at: at, by: p, outside: netip.AddrPortFrom(outside, udp), until: until}, nil
+			return lease{at: at, by: gateway, outside: netip.AddrPortFrom(outside, udp), until: until}, nil
 		}
+
 		failed := err != nil && !errors.Is(err, errTaken)
-		if renewal := m.held.at == at && m.held.outside.Port() == udp; !failed || !renewal { // else tunnels use it
-			m.giveBack(p, udp, "udp")
+		// A failed renewal keeps the UDP mapping, because tunnels are using it.
+		if renewal := m.held.at == at && m.held.outside.Port() == udp; !failed || !renewal {
+			m.giveBack(gateway, udp, "udp")
 		}
 		if failed {
 			return lease{}, err
 		}
 		if err == nil {
-			m.giveBack(p, tcp, "tcp")
+			m.giveBack(gateway, tcp, "tcp")
 		}
 	}
 	return lease{}, errTaken
 }
 
-// giveBack closes a port, also while everything ends. If it fails the lease runs out.
-func (m *Mapper) giveBack(p protocol, port uint16, transports ...string) {
+// giveBack closes a port, even during shutdown. If that fails, the lease expires.
+func (m *Mapper) giveBack(gateway protocol, port uint16, transports ...string) {
 	ctx, cancel := context.WithTimeout(context.Background(), endTime)
 	defer cancel()
 	for _, t := range transports {
-		if err := p.close(ctx, t, port); err != nil {
+		if err := gateway.close(ctx, t, port); err != nil {
 			m.o.Log.Debug("delete a port mapping", "port", port, "transport", t, "err", err)
 		}
 	}

@@ -39,14 +39,15 @@ func (n natPMP) open(ctx context.Context, transport string, wanted uint16) (uint
 	if ctx.Err() != nil {
 		return 0, 0, ctx.Err()
 	}
-	r, err := n.client.AddPortMapping(transport, n.port, int(wanted), int(leaseTime/time.Second))
-	if err == nil && r.PortMappingLifetimeInSeconds == 0 {
+
+	resp, err := n.client.AddPortMapping(transport, n.port, int(wanted), int(leaseTime/time.Second))
+	if err == nil && resp.PortMappingLifetimeInSeconds == 0 {
 		err = errors.New("the gateway granted a lifetime of 0 s")
 	}
 	if err != nil {
 		return 0, 0, fmt.Errorf("NAT-PMP: %w", err)
 	}
-	return r.MappedExternalPort, time.Duration(r.PortMappingLifetimeInSeconds) * time.Second, nil
+	return resp.MappedExternalPort, time.Duration(resp.PortMappingLifetimeInSeconds) * time.Second, nil
 }
 
 func (n natPMP) close(_ context.Context, transport string, _ uint16) error {
@@ -64,14 +65,16 @@ func (n natPMP) intact(_ context.Context, outside netip.AddrPort) bool {
 
 // watch does not parse announcements: anyone on the LAN can forge one, so the gateway is queried anyway.
 func (n natPMP) watch(ctx context.Context, announced func()) error {
-	c, err := new(net.ListenConfig).ListenPacket(ctx, "udp4", announcements) // shared with other clients
+	// The port is shared with other NAT-PMP clients.
+	conn, err := new(net.ListenConfig).ListenPacket(ctx, "udp4", announcements)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	defer context.AfterFunc(ctx, func() { c.Close() })()
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	for b := make([]byte, 1); ; {
-		_, from, err := c.(*net.UDPConn).ReadFromUDPAddrPort(b)
+		_, from, err := conn.(*net.UDPConn).ReadFromUDPAddrPort(b)
 		if err != nil {
 			return err
 		}

@@ -22,43 +22,47 @@ func newMockNATPMP(t *testing.T) *mockNATPMP {
 	t.Helper()
 	// The protocol's port is fixed, so concurrent runs differ in the address.
 	at := netip.AddrFrom4([4]byte{127, byte(1 + rand.N(254)), byte(rand.N(256)), byte(1 + rand.N(254))})
-	c, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(at, 5351)))
+	conn, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(at, 5351)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Close() })
-	g := &mockNATPMP{UDPConn: c, place: Place{Host: at, Gateway: at}}
-	g.epoch.Store(1000)
-	g.address.Store(0xcb007101) // 203.0.113.1
+	t.Cleanup(func() { conn.Close() })
+
+	gw := &mockNATPMP{UDPConn: conn, place: Place{Host: at, Gateway: at}}
+	gw.epoch.Store(1000)
+	gw.address.Store(0xcb007101) // 203.0.113.1
+
 	go func() {
 		for b := make([]byte, 12); ; {
-			_, from, err := c.ReadFromUDPAddrPort(b)
+			_, from, err := conn.ReadFromUDPAddrPort(b)
 			if err != nil {
 				return
 			}
-			reply := binary.BigEndian.AppendUint32([]byte{0, 128 + b[1], 0, 0}, g.epoch.Load())
+			reply := binary.BigEndian.AppendUint32([]byte{0, 128 + b[1], 0, 0}, gw.epoch.Load())
 			if b[1] == 0 {
-				reply = binary.BigEndian.AppendUint32(reply, g.address.Load())
+				reply = binary.BigEndian.AppendUint32(reply, gw.address.Load())
 			} else {
 				reply = binary.BigEndian.AppendUint32(append(reply, b[4:8]...), 120)
 			}
-			_, _ = c.WriteToUDPAddrPort(reply, from)
+			_, _ = conn.WriteToUDPAddrPort(reply, from)
 		}
 	}()
-	return g
+	return gw
 }
 
 func TestNATPMP(t *testing.T) {
-	g := newMockNATPMP(t)
-	p, address, err := speakNATPMP(t.Context(), g.place, 6783)
+	gw := newMockNATPMP(t)
+	p, address, err := speakNATPMP(t.Context(), gw.place, 6783)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	port, lifetime, err := p.open(t.Context(), "udp", 6784)
 	outside := netip.AddrPortFrom(address, port)
 	if outside.String() != "203.0.113.1:6784" || lifetime != 2*time.Minute || err != nil {
 		t.Fatalf("%v for %v: %v", outside, lifetime, err)
 	}
+
 	for _, c := range []struct {
 		name           string
 		epoch, address uint32
@@ -68,8 +72,8 @@ func TestNATPMP(t *testing.T) {
 		{"restarted", 3, 0xcb007101, false},
 		{"a new address", 2000, 0xcb007102, false},
 	} {
-		g.epoch.Store(c.epoch)
-		g.address.Store(c.address)
+		gw.epoch.Store(c.epoch)
+		gw.address.Store(c.address)
 		if got := p.intact(t.Context(), outside); got != c.want {
 			t.Errorf("%s: intact = %v", c.name, got)
 		}
@@ -77,15 +81,16 @@ func TestNATPMP(t *testing.T) {
 }
 
 func TestNATPMPAnnouncement(t *testing.T) {
-	g := newMockNATPMP(t)
+	gw := newMockNATPMP(t)
 	ctx, heard := context.WithCancel(t.Context())
 	defer heard()
 	ended := make(chan error)
-	go func() { ended <- natPMP{gateway: g.place.Gateway}.watch(ctx, heard) }()
+	go func() { ended <- natPMP{gateway: gw.place.Gateway}.watch(ctx, heard) }()
+
 	for repeat, limit := time.Tick(10*time.Millisecond), time.After(time.Minute); ; {
 		select {
 		case <-repeat:
-			_, _ = g.WriteToUDPAddrPort([]byte{0, 128}, netip.AddrPortFrom(g.place.Host, 5350))
+			_, _ = gw.WriteToUDPAddrPort([]byte{0, 128}, netip.AddrPortFrom(gw.place.Host, 5350))
 		case <-limit:
 			t.Fatal("no announcement was heard")
 		case err := <-ended:

@@ -95,6 +95,7 @@ func (m *Mapper) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ended, cancel)()
+
 	retry := wait.Backoff{First: retryFirst, Max: retryMax}
 	for ctx.Err() == nil {
 		held, renewed := m.renew(ctx)
@@ -104,6 +105,7 @@ func (m *Mapper) Run(ctx context.Context) error {
 		} else if !held.outside.IsValid() {
 			delay = retry.Next()
 		}
+
 		if moved := m.wait(ctx, held, max(delay, leastPause)); moved {
 			retry.Reset()
 		}
@@ -117,12 +119,14 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 	defer watching.Wait()
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
+
 	var checks <-chan time.Time
 	announced := make(chan struct{})
 	if held.outside.IsValid() {
 		checks = time.Tick(checkEvery)
 		watching.Go(func() { m.watch(ctx, held.by, announced) })
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -132,6 +136,7 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 		case <-checks:
 		case <-announced:
 		}
+
 		m.asking.Lock()
 		intact := held.by.intact(ctx, held.outside)
 		m.asking.Unlock()
@@ -142,8 +147,8 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 }
 
 // watch forwards the gateway's announcements until ctx is done, delaying each by leastPause.
-func (m *Mapper) watch(ctx context.Context, p protocol, announced chan<- struct{}) {
-	err := p.watch(ctx, func() {
+func (m *Mapper) watch(ctx context.Context, gateway protocol, announced chan<- struct{}) {
+	err := gateway.watch(ctx, func() {
 		_ = wait.Sleep(ctx, leastPause)
 		select {
 		case announced <- struct{}{}:
@@ -159,9 +164,11 @@ func (m *Mapper) watch(ctx context.Context, p protocol, announced chan<- struct{
 func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	m.asking.Lock()
 	defer m.asking.Unlock()
+
 	if m.ended.Err() != nil {
 		return lease{}, false
 	}
+
 	at := m.o.Place()
 	var got lease
 	port := uint16(m.o.Port)
@@ -173,6 +180,7 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	if inherited {
 		port = earlier.Outside.Port()
 	}
+
 	if !m.o.Disabled && at.Host.IsPrivate() && at.Gateway.IsValid() {
 		if m.held.at == at {
 			port = cmp.Or(m.held.outside.Port(), port)
@@ -187,18 +195,24 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 				"gateway", at.Gateway, "port", m.o.Port, "err", err)
 		}
 	}
+
 	ok := got.outside.IsValid()
+	// The held lease stays in use until it expires.
 	if !ok && m.held.at == at && time.Now().Before(m.held.until) {
-		return m.held, false // it has not expired yet
+		return m.held, false
 	}
+
 	m.held = got
-	if ok || !inherited { // an earlier lease that could not be renewed still has to be released
+	// An earlier lease that could not be renewed stays on record, because it still has to be released.
+	if ok || !inherited {
 		m.save()
 	}
+
 	m.mu.Lock()
 	changed := m.shown != got.outside
 	m.shown = got.outside
 	m.mu.Unlock()
+
 	if changed {
 		m.o.Log.Info("the port mapping has changed", "gateway", at.Gateway, "endpoint", got.outside)
 		m.o.Changed()
@@ -211,6 +225,7 @@ func (m *Mapper) Remove() {
 	m.end()
 	m.asking.Lock()
 	defer m.asking.Unlock()
+
 	at := m.o.Place()
 	if earlier, ok := m.earlier(at); ok {
 		m.release(earlier)
@@ -218,6 +233,7 @@ func (m *Mapper) Remove() {
 	if m.held.outside.IsValid() && m.held.at == at {
 		m.giveBack(m.held.by, m.held.outside.Port(), transports...)
 	}
+
 	m.held = lease{}
 	m.save()
 }

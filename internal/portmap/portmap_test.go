@@ -44,6 +44,7 @@ func (gw *fakeGateway) speak(context.Context, Place, int) (protocol, netip.Addr,
 func (gw *fakeGateway) open(_ context.Context, transport string, wanted uint16) (uint16, time.Duration, error) {
 	gw.Lock()
 	defer gw.Unlock()
+
 	if gw.noTCP && transport == "tcp" {
 		return 0, 0, errors.New("out of resources")
 	}
@@ -53,6 +54,7 @@ func (gw *fakeGateway) open(_ context.Context, transport string, wanted uint16) 
 		}
 		wanted++
 	}
+
 	lifetime := cmp.Or(gw.lease, leaseTime)
 	gw.expiry[fmt.Sprint(transport, wanted)] = time.Now().Add(lifetime)
 	return wanted, lifetime, nil
@@ -120,6 +122,7 @@ func run(t *testing.T, gateways ...*fakeGateway) *mapperTest {
 		gw.expiry, gw.announce = map[string]time.Time{}, make(chan struct{})
 		m.speakers = append(m.speakers, gw.speak)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
 	go func() { ended <- m.Run(ctx) }()
@@ -151,6 +154,7 @@ func TestLease(t *testing.T) {
 		m := run(t, gw)
 		const open = "tcp6783 udp6783"
 		m.check(t, gw, "203.0.113.1:6783", open)
+
 		time.Sleep(24*time.Hour + time.Second)
 		m.check(t, gw, "203.0.113.1:6783", open)
 		if m.changes != 1 {
@@ -163,6 +167,7 @@ func TestLease(t *testing.T) {
 		m.check(t, gw, "203.0.113.1:6783", open)
 		time.Sleep(leaseTime)
 		m.check(t, gw, "", "")
+
 		gw.change(func() { gw.err, gw.address = nil, "203.0.113.9" })
 		time.Sleep(retryMax)
 		m.check(t, gw, "203.0.113.9:6783", open)
@@ -198,6 +203,7 @@ func TestUnusableGatewayIsRarelyQueried(t *testing.T) {
 			if gw.requests > 20 || m.changes > 0 {
 				t.Errorf("%+v was queried %d times in a day, and Changed was called %d times", gw, gw.requests, m.changes)
 			}
+
 			before := gw.requests
 			m.Moved()
 			synctest.Wait()
@@ -213,6 +219,7 @@ func TestMappingIsDroppedOnAnotherNetwork(t *testing.T) {
 		gw := &fakeGateway{address: "203.0.113.1"}
 		m := run(t, gw)
 		requests := gw.requests
+
 		for _, at := range []Place{{}, {Host: netip.MustParseAddr("198.51.100.7"), Gateway: netip.MustParseAddr("198.51.100.1")}} {
 			m.at = at
 			m.Moved()
@@ -232,6 +239,7 @@ func TestShortLease(t *testing.T) {
 			time.Sleep(7 * time.Second)
 			m.check(t, gw, "203.0.113.1:6783", "tcp6783 udp6783")
 		}
+
 		gw.change(func() { gw.err = errors.New("no answer") })
 		time.Sleep(gw.lease + leastPause)
 		m.check(t, gw, "", "")
@@ -243,7 +251,9 @@ func TestGatewayChanges(t *testing.T) {
 		const open = "tcp6783 udp6783"
 		gw := &fakeGateway{address: "203.0.113.1"}
 		m := run(t, gw)
-		gw.change(func() { clear(gw.expiry) }) // a restart
+
+		// The gateway restarts.
+		gw.change(func() { clear(gw.expiry) })
 		time.Sleep(checkEvery)
 		m.check(t, gw, "203.0.113.1:6783", open)
 
@@ -276,11 +286,14 @@ func TestFailedTCP(t *testing.T) {
 		gw := &fakeGateway{address: "203.0.113.1", noTCP: true}
 		m := run(t, gw)
 		m.check(t, gw, "", "")
+
 		gw.change(func() { gw.noTCP = false })
 		time.Sleep(retryFirst)
 		m.check(t, gw, "203.0.113.1:6783", "tcp6783 udp6783")
+
 		gw.change(func() { gw.noTCP = true })
-		time.Sleep(leaseTime * 3 / 4) // a failed renewal leaves UDP open
+		// A failed renewal leaves UDP open.
+		time.Sleep(leaseTime * 3 / 4)
 		m.check(t, gw, "203.0.113.1:6783", "tcp6783 udp6783")
 	})
 }

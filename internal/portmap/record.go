@@ -27,6 +27,7 @@ func (m *Mapper) save() {
 	if m.o.File == "" {
 		return
 	}
+
 	var err error
 	if l := m.held; l.outside.IsValid() {
 		b, _ := json.Marshal(record{l.at, m.o.Port, l.outside, l.speaker, l.until}) // these types always encode
@@ -48,20 +49,24 @@ func (m *Mapper) load() (r record) {
 	if err == nil {
 		err = json.Unmarshal(b, &r)
 	}
+
 	knownProtocol := r.Speaker >= 0 && r.Speaker < len(m.speakers)
 	if err == nil && knownProtocol && r.Outside.IsValid() {
 		return r
 	}
+
 	m.o.Log.Warn("cannot read the earlier port mapping, which will run out",
 		"file", m.o.File, "err", cmp.Or(err, errors.New("it describes no lease")))
-	_ = os.Remove(m.o.File) // otherwise the warning repeats
+	// Without the removal, the warning would repeat.
+	_ = os.Remove(m.o.File)
 	return record{}
 }
 
 // earlier returns the lease that an earlier Mapper holds at this place, if any. After it has run out, the port may
 // be another host's. m.asking must be held.
 func (m *Mapper) earlier(at Place) (r record, ok bool) {
-	if m.held.outside.IsValid() { // the file describes this Mapper's own lease
+	// While this Mapper holds a lease, the file describes that lease.
+	if m.held.outside.IsValid() {
 		return record{}, false
 	}
 	r = m.load()
@@ -72,14 +77,16 @@ func (m *Mapper) earlier(at Place) (r record, ok bool) {
 func (m *Mapper) release(r record) {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTime)
 	defer cancel()
-	p, _, err := m.speakers[r.Speaker](ctx, r.At, r.Port)
+
+	gateway, _, err := m.speakers[r.Speaker](ctx, r.At, r.Port)
 	if err != nil {
 		m.o.Log.Warn("cannot release the earlier port mapping, which will run out",
 			"endpoint", r.Outside, "until", r.Until, "err", err)
 		return
 	}
-	if p.intact(ctx, r.Outside) {
-		m.giveBack(p, r.Outside.Port(), transports...)
+
+	if gateway.intact(ctx, r.Outside) {
+		m.giveBack(gateway, r.Outside.Port(), transports...)
 		m.o.Log.Info("released the earlier port mapping", "endpoint", r.Outside)
 	}
 }

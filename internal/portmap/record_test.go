@@ -28,15 +28,16 @@ func TestNextMapperTakesOver(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "lease")
-			b := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, expiry: map[string]time.Time{}}
-			recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
-			b.taken = nil
+			gw := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, expiry: map[string]time.Time{}}
+			recordingMapper(gw, Options{Port: 6783}, file, home).renew(t.Context())
+			gw.taken = nil
 			if c.damaged {
 				if err := os.WriteFile(file, []byte(`{"Speaker":7}`), 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
-			next := recordingMapper(b, c.next, file, c.at)
+
+			next := recordingMapper(gw, c.next, file, c.at)
 			var log strings.Builder
 			next.o.Log = slog.New(slog.NewTextHandler(&log, nil))
 			if c.removes {
@@ -47,7 +48,7 @@ func TestNextMapperTakesOver(t *testing.T) {
 			if warned := strings.Contains(log.String(), "cannot read"); warned != c.damaged {
 				t.Errorf("warned of a corrupt file: %v, want %v", warned, c.damaged)
 			}
-			if got := b.ports(); got != c.want {
+			if got := gw.ports(); got != c.want {
 				t.Errorf("open ports: %q, want %q", got, c.want)
 			}
 		})
@@ -58,24 +59,25 @@ func TestNextMapperTakesOver(t *testing.T) {
 func TestExpiredLeaseIsNotReleased(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "lease")
-		b := &fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}
-		recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
+		gw := &fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}
+		recordingMapper(gw, Options{Port: 6783}, file, home).renew(t.Context())
 		time.Sleep(leaseTime)
-		recordingMapper(b, Options{Port: 6783}, "", home).renew(t.Context()) // the other host
-		recordingMapper(b, Options{Port: 6783}, file, home).Remove()
-		if got := b.ports(); got != "tcp6783 udp6783" {
+		recordingMapper(gw, Options{Port: 6783}, "", home).renew(t.Context()) // the other host
+
+		recordingMapper(gw, Options{Port: 6783}, file, home).Remove()
+		if got := gw.ports(); got != "tcp6783 udp6783" {
 			t.Errorf("open ports: %q, want those of the other host", got)
 		}
 	})
 }
 
-func recordingMapper(b *fakeGateway, o Options, file string, at Place) *Mapper {
+func recordingMapper(gw *fakeGateway, o Options, file string, at Place) *Mapper {
 	o.File = file
 	o.Place = func() Place { return at }
 	o.Changed = func() {}
 	o.Log = slog.New(slog.DiscardHandler)
 	m := New(o)
-	m.speakers = []speaker{b.speak}
+	m.speakers = []speaker{gw.speak}
 	return m
 }
 
@@ -89,6 +91,7 @@ func FuzzLoadRecord(f *testing.F) {
 	}
 	f.Add(saved)
 	f.Add([]byte(`{"Speaker":-1,"Outside":"11.0.0.1:6783"}`))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if err := os.WriteFile(file, in, 0o600); err != nil {
 			t.Fatal(err)
