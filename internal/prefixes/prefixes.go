@@ -85,17 +85,19 @@ func CountIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint64) {
 // Subtract returns the fewest prefixes that cover the addresses of the IPv4 prefix p outside holes, in order.
 func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 	var inside []netip.Prefix
-	for _, h := range holes {
-		if Contains(h, p) {
+	for _, hole := range holes {
+		if Contains(hole, p) {
 			return nil
 		}
-		if h.Overlaps(p) {
-			inside = append(inside, h)
+		if hole.Overlaps(p) {
+			inside = append(inside, hole)
 		}
 	}
 	if len(inside) == 0 {
 		return []netip.Prefix{p}
 	}
+
+	// Split p into halves, and subtract from each.
 	upper := p.Addr().As4()
 	upper[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
 	return append(Subtract(netip.PrefixFrom(p.Addr(), p.Bits()+1), inside),

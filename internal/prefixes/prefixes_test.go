@@ -28,9 +28,11 @@ func TestContains(t *testing.T) {
 			t.Errorf("Contains(%s) is not %v", pair, want)
 		}
 	}
+
 	if all := parse("0.0.0.0/0")[0]; Contains(all, netip.Prefix{}) || Contains(netip.Prefix{}, all) {
 		t.Error("Contains accepted an invalid prefix")
 	}
+
 	for addr, want := range map[string]bool{"10.0.0.255": true, "10.0.1.0": false, "fd00::1": true} {
 		if AnyContains(parse("10.0.0.0/24 fd00::/8"), netip.MustParseAddr(addr)) != want {
 			t.Errorf("AnyContains(%s) is not %v", addr, want)
@@ -45,6 +47,7 @@ func TestSortedAndOutermost(t *testing.T) {
 	if got := Sorted(ps); !slices.Equal(got, want) {
 		t.Errorf("Sorted = %v, want %v", got, want)
 	}
+
 	want = parse("10.0.0.0/16 10.1.0.0/16 10.2.0.0/24 fd00::/8")
 	if got := Outermost(ps); !slices.Equal(got, want) {
 		t.Errorf("Outermost = %v, want %v", got, want)
@@ -80,6 +83,7 @@ func TestSubtract(t *testing.T) {
 		for range random.IntN(6) {
 			holes = append(holes, netip.PrefixFrom(at(random.IntN(256)), 23+random.IntN(10)).Masked())
 		}
+
 		rest := Subtract(netip.MustParsePrefix("192.168.1.0/24"), holes)
 		for n := range 256 {
 			has := func(p netip.Prefix) bool { return p.Contains(at(n)) }
@@ -92,8 +96,13 @@ func TestSubtract(t *testing.T) {
 
 func TestIsPrivate(t *testing.T) {
 	for addr, want := range map[string]bool{
-		"10.0.0.4": true, "100.64.0.1": true, "::ffff:100.127.0.1": true, "fd00::1": true,
-		"100.128.0.1": false, "198.18.0.1": false, "2001:db8::1": false,
+		"10.0.0.4":           true,
+		"100.64.0.1":         true,
+		"::ffff:100.127.0.1": true,
+		"fd00::1":            true,
+		"100.128.0.1":        false,
+		"198.18.0.1":         false,
+		"2001:db8::1":        false,
 	} {
 		if got := IsPrivate(netip.MustParseAddr(addr)); got != want {
 			t.Errorf("IsPrivate(%s) = %v, want %v", addr, got, want)
