@@ -45,10 +45,13 @@ func (s *Set) Listen(ctx context.Context, setting, address string, open Open) (n
 	if err == nil || !slices.Contains(s.Tolerate, setting) {
 		return opened, err
 	}
+
 	s.Log.Warn("starting without a listener; retrying", "setting", setting, "address", address, "err", err)
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // like any listener, it ends only with Close
+	// Like any listener, this one ends only with Close.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &listener{set: s, setting: setting, address: address, cancel: cancel, err: err}
 	l.await = sync.OnceValue(func() net.Listener { return l.retry(ctx, open) })
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting = append(s.waiting, l)

@@ -41,12 +41,13 @@ func TestListen(t *testing.T) {
 	for name, appears := range map[string]bool{"the address appears": true, "it never does": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &Set{Tolerate: []string{"metrics-addr"}, Log: slog.New(slog.DiscardHandler)}
+				set := &Set{Tolerate: []string{"metrics-addr"}, Log: slog.New(slog.DiscardHandler)}
 				p := new(port)
-				if _, err := s.Listen(t.Context(), "http-addr", ":1", p.listen); !errors.Is(err, errTaken) {
+				if _, err := set.Listen(t.Context(), "http-addr", ":1", p.listen); !errors.Is(err, errTaken) {
 					t.Errorf("a setting that is not tolerated returns %v, want %v", err, errTaken)
 				}
-				l, err := s.Listen(t.Context(), "metrics-addr", ":2", p.listen)
+
+				l, err := set.Listen(t.Context(), "metrics-addr", ":2", p.listen)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -56,16 +57,18 @@ func TestListen(t *testing.T) {
 					accepted <- err
 				}()
 				time.Sleep(time.Minute)
-				if m := s.Missing(); len(m) != 1 || m[0] != (Missing{"metrics-addr", errTaken}) {
+				if m := set.Missing(); len(m) != 1 || m[0] != (Missing{"metrics-addr", errTaken}) {
 					t.Errorf("Missing = %v, want only metrics-addr", m)
 				}
+
 				p.free.Store(appears)
 				time.Sleep(time.Minute)
-				if missing := len(s.Missing()) > 0; missing == appears {
-					t.Errorf("Missing = %v", s.Missing())
+				if missing := len(set.Missing()) > 0; missing == appears {
+					t.Errorf("Missing = %v", set.Missing())
 				}
-				if err := l.Close(); err != nil || p.open.Load() || len(s.Missing()) > 0 {
-					t.Errorf("Close = %v, and leaves the port open (%v) or missing (%v)", err, p.open.Load(), s.Missing())
+
+				if err := l.Close(); err != nil || p.open.Load() || len(set.Missing()) > 0 {
+					t.Errorf("Close = %v, and leaves the port open (%v) or missing (%v)", err, p.open.Load(), set.Missing())
 				}
 				want := net.ErrClosed
 				if appears {
