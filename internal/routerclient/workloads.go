@@ -54,6 +54,7 @@ func (c Workloads) Detach(ctx context.Context, key string) error {
 	if refused == nil {
 		return nil
 	}
+
 	// The router releases the addresses when it finds the interface gone.
 	if err := host.New(slog.New(slog.DiscardHandler)).Detach(host.Port{Key: key}); err != nil {
 		return errors.Join(refused, err)
@@ -73,6 +74,7 @@ func (c Workloads) call(ctx context.Context, limit time.Duration, method, path s
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := c.api.Do(ctx, method, path, in, out)
+
 	later := func(msg, tip string) error {
 		return &api.Error{Msg: msg, Tip: tip, Code: 503}
 	}
