@@ -16,6 +16,7 @@ func TestShellReadsQuotedWords(t *testing.T) {
 	for _, word := range words {
 		script += " " + Quote(word)
 	}
+
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
 	cmd.Dir = t.TempDir()
 	out, err := cmd.Output()
