@@ -32,20 +32,25 @@ func (d *DB) commitLocked(change func() error) error {
 	if err != nil {
 		return err
 	}
+
 	failed := change()
 	if failed == nil {
 		return nil
 	}
+
+	// If the sequence number is unchanged, the transaction had no effect.
 	after, err := d.Sequence()
 	if err == nil && after == before {
 		return failed
 	}
+
 	if err == nil {
 		err = d.rewriteMeta()
 	}
 	if err == nil {
 		return nil // the change is durable now
 	}
+
 	d.lost = fmt.Errorf("%w: %w; %w", ErrUncertain, failed, err)
 	close(d.uncertain)
 	return d.lost

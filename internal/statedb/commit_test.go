@@ -26,7 +26,9 @@ func TestMain(m *testing.M) {
 	if path == "" {
 		os.Exit(m.Run())
 	}
-	runtime.LockOSThread() // strace counts each thread's calls separately
+
+	// strace counts each thread's calls separately.
+	runtime.LockOSThread()
 	db, err := Open(path)
 	if err != nil {
 		fmt.Println("not opened:", strings.Contains(err.Error(), "sync the last change"))
@@ -35,6 +37,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
+
 	lost := make(chan error, 1)
 	go func() { lost <- db.Watch(context.Background()) }()
 	for i := range writes {
@@ -83,6 +86,7 @@ func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 			if err := db.Close(); err != nil {
 				t.Fatal(err)
 			}
+
 			args := []string{"-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,pwrite64"}
 			for _, i := range strings.Fields(c.inject) {
 				args = append(args, "-e", "inject="+i)
@@ -95,6 +99,7 @@ func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 			if err != nil || string(out) != c.want {
 				t.Fatalf("%v, got\n%swant\n%s%s", err, out, c.want, stderr.String())
 			}
+
 			if db, err = Open(path); err != nil {
 				t.Fatal(err)
 			}
@@ -106,6 +111,7 @@ func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 			if got["before"] == nil {
 				t.Error("earlier data is lost")
 			}
+
 			first := true
 			for i, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {
 				there := got[fmt.Sprintf("k%d", i)] != nil
@@ -125,6 +131,7 @@ func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 					}
 				}
 			}
+
 			if err := db.Apply("a", map[string][]byte{"after": []byte("v")}, nil); err != nil {
 				t.Errorf("the reopened database refuses commits: %v", err)
 			}
@@ -143,6 +150,7 @@ func TestReadErrorIsNotCorruption(t *testing.T) {
 	if err := errors.Join(db.Apply("a", map[string][]byte{"k": []byte("v")}, nil), db.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	child := exec.CommandContext(t.Context(), "strace", "-f", "-o", "/dev/null", "-P", path, "-e", "inject=read:error=EIO", os.Args[0])
 	child.Env = append(os.Environ(), "STATEDB_CHILD="+path)
 	if out, err := child.Output(); err != nil || string(out) != "not opened: false\n" {
@@ -173,6 +181,7 @@ func TestOpenRewritesLastCommit(t *testing.T) {
 		if err := os.Chtimes(path, then, then); err != nil {
 			t.Fatal(err)
 		}
+
 		if db, err = Open(path); err != nil {
 			t.Fatal(err)
 		}

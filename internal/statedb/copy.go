@@ -14,12 +14,12 @@ func Copy(from, to string) (whole bool, err error) {
 	all := map[string]map[string][]byte{}
 	whole = verify(from) == nil
 	err = read(from, false, func(f *os.File, size int64, tx *bbolt.Tx) error {
-		ps, err := newPages(f, size, tx)
+		tree, err := newPages(f, size, tx)
 		if err != nil {
 			return err
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-			if ps.bucket(b) == nil && string(name) != sumBucket {
+			if tree.bucket(b) == nil && string(name) != sumBucket {
 				all[string(name)] = readable(b)
 			}
 			return nil
@@ -28,6 +28,7 @@ func Copy(from, to string) (whole bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	if err := os.Remove(to); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return false, fmt.Errorf("copy state file: %w", err)
 	}
@@ -35,6 +36,7 @@ func Copy(from, to string) (whole bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	for name, kv := range all {
 		if err := db.Apply(name, kv, nil); err != nil {
 			return false, errors.Join(err, db.Close())
@@ -43,12 +45,13 @@ func Copy(from, to string) (whole bool, err error) {
 	return whole, db.Close()
 }
 
-// readable is what a bucket has before bbolt finds something that makes it panic.
+// readable returns a bucket's contents up to the first entry that makes bbolt panic.
 func readable(b *bbolt.Bucket) map[string][]byte {
 	kv := map[string][]byte{}
 	defer func() { _ = recover() }()
 	_ = b.ForEach(func(k, v []byte) error {
-		v = append([]byte{}, v...) // before there is a key for it
+		// Copying the value may panic, so it precedes the creation of the key.
+		v = append([]byte{}, v...)
 		kv[string(k)] = v
 		return nil
 	})

@@ -33,8 +33,9 @@ func newPages(f *os.File, size int64, tx *bbolt.Tx) (*pages, error) {
 
 // bucket validates a bucket's tree. Call it before reading from the bucket.
 func (p *pages) bucket(b *bbolt.Bucket) error {
+	// An inline bucket is stored in its parent's page.
 	if b.Root() == 0 {
-		return nil // an inline bucket is stored in its parent's page
+		return nil
 	}
 	return p.tree(uint64(b.Root()))
 }
@@ -47,11 +48,12 @@ func (p *pages) tree(id uint64) error {
 	if err != nil || flags != branch {
 		return err
 	}
-	below := make([]byte, 16*int(elements))
-	if _, err := p.f.ReadAt(below, int64(id)*p.size+pageHead); err != nil {
+
+	children := make([]byte, 16*int(elements))
+	if _, err := p.f.ReadAt(children, int64(id)*p.size+pageHead); err != nil {
 		return err
 	}
-	for e := range slices.Chunk(below, 16) {
+	for e := range slices.Chunk(children, 16) {
 		if err := p.tree(binary.NativeEndian.Uint64(e[8:])); err != nil {
 			return err
 		}
@@ -68,6 +70,7 @@ func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
 	if id >= uint64(len(p.used)) {
 		return 0, 0, fmt.Errorf("page %d is past the end of the file", id)
 	}
+
 	head := make([]byte, pageHead)
 	if _, err := p.f.ReadAt(head, int64(id)*p.size); err != nil {
 		return 0, 0, err
@@ -75,6 +78,7 @@ func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
 	if is := binary.NativeEndian.Uint64(head); is != id {
 		return 0, 0, fmt.Errorf("page %d says that it is page %d", id, is)
 	}
+
 	for i := id; i <= id+uint64(binary.NativeEndian.Uint32(head[12:])); i++ {
 		if i >= uint64(len(p.used)) {
 			return 0, 0, fmt.Errorf("page %d extends past the end of the file", id)
@@ -97,6 +101,7 @@ func (p *pages) freeList() error {
 	if _, _, err := p.claim(binary.NativeEndian.Uint64(at)); err != nil {
 		return err
 	}
+
 	free := 0
 	for i, used := range p.used {
 		page, err := p.tx.Page(i)

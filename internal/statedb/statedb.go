@@ -41,10 +41,12 @@ func Open(path string) (*DB, error) {
 			return nil, fmt.Errorf("restrict state file: %w", err)
 		}
 	}
+
 	found := verify(path)
 	if found != nil && !errors.Is(found, errOneMeta) {
 		return nil, found
 	}
+
 	d, err := openWritable(path)
 	if err != nil {
 		return nil, err
@@ -53,7 +55,8 @@ func Open(path string) (*DB, error) {
 	if err := d.rewriteMeta(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	// A new file is only there after a crash when its directory entry is.
+
+	// A new file survives a crash only if its directory entry does.
 	if err := syncDir(filepath.Dir(path)); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
@@ -102,6 +105,7 @@ func (d *DB) Apply(bucket string, put map[string][]byte, del []string) error {
 	if len(put) == 0 && len(del) == 0 {
 		return nil
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	err := d.lost
@@ -124,6 +128,7 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 		if err != nil {
 			return err
 		}
+
 		for _, k := range del {
 			if old := b.Get([]byte(k)); old != nil {
 				sum ^= hash(k, old)
@@ -132,7 +137,9 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 				return err
 			}
 		}
-		for _, k := range slices.Sorted(maps.Keys(put)) { // at random, bbolt moves all that it has for each
+
+		// The keys are sorted, because in random order bbolt moves all of its entries for each one.
+		for _, k := range slices.Sorted(maps.Keys(put)) {
 			v := put[k]
 			if old := b.Get([]byte(k)); old != nil {
 				sum ^= hash(k, old)
@@ -142,6 +149,7 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 				return err
 			}
 		}
+
 		return putSum(tx, bucket, sum)
 	})
 }

@@ -22,6 +22,7 @@ func TestChangesSurviveReopen(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	db, err = Open(path)
 	if err != nil {
 		t.Fatal(err)
@@ -34,9 +35,11 @@ func TestChangesSurviveReopen(t *testing.T) {
 	if len(got) != 2 || string(got["y"]) != "2" || string(got["z"]) != "3" {
 		t.Fatalf("Load after reopening = %q, want y=2 and z=3", got)
 	}
+
 	if got, err := db.Load("never written"); err != nil || len(got) != 0 {
 		t.Fatalf("Load of an unknown bucket = %v, %v; want it empty", got, err)
 	}
+
 	fi, err := os.Stat(path)
 	if err != nil {
 		t.Fatal(err)
@@ -68,6 +71,7 @@ func TestOpenRestrictsFileMode(t *testing.T) {
 	if fi, _ := os.Stat(path); fi.Mode().Perm() != 0o600 {
 		t.Errorf("mode of a new file = %v, want 0600", fi.Mode())
 	}
+
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}

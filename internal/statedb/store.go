@@ -15,6 +15,7 @@ func LoadJSON[T any](s Store, bucket string, corrupt func(key string, err error)
 	if err != nil {
 		return nil, err
 	}
+
 	all := make(map[string]T, len(stored))
 	for key, b := range stored {
 		var v T

@@ -72,26 +72,30 @@ func verify(path string) error {
 	if empty || errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	return read(path, true, func(f *os.File, size int64, tx *bbolt.Tx) error {
+
+	return read(path, true, func(file *os.File, size int64, tx *bbolt.Tx) error {
 		// Detect I/O errors now: through the memory map they would be faults, which look like corruption.
-		if _, err := io.Copy(io.Discard, f); err != nil {
+		if _, err := io.Copy(io.Discard, file); err != nil {
 			return err
 		}
-		ps, err := newPages(f, size, tx)
+
+		tree, err := newPages(file, size, tx)
 		if err != nil {
 			return err
 		}
-		if there := int64(len(ps.used)) * size; there < tx.Size() {
+		if there := int64(len(tree.used)) * size; there < tx.Size() {
 			return fmt.Errorf("the file is truncated to %d of %d bytes", there, tx.Size())
 		}
-		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return ps.bucket(b) }); err != nil {
+		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return tree.bucket(b) }); err != nil {
 			return err
 		}
+
 		buckets, sums := 0, 0
 		err = tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) == sumBucket {
 				return b.ForEach(func(_, _ []byte) error { sums++; return nil })
 			}
+
 			buckets++
 			want := tx.Bucket([]byte(sumBucket)).Get(name)
 			have, err := sumOf(b)
@@ -103,14 +107,17 @@ func verify(path string) error {
 		if err != nil {
 			return err
 		}
+
+		// The first transaction creates a checksum.
 		lostAll := sums == 0 && tx.ID() > 1
-		if buckets != sums || lostAll { // the first transaction creates a checksum
+		if buckets != sums || lostAll {
 			return errors.New("a bucket is missing")
 		}
-		if err := ps.freeList(); err != nil {
+
+		if err := tree.freeList(); err != nil {
 			return err
 		}
-		return metas(f, size)
+		return metas(file, size)
 	})
 }
 
@@ -124,8 +131,9 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 			err = &damagedError{fmt.Errorf("read state file %s: %v", path, p)}
 		}
 	}()
-	var f *os.File
-	b, err := bbolt.Open(
+
+	var file *os.File
+	db, err := bbolt.Open(
 		path,
 		0o600,
 		&bbolt.Options{
@@ -133,8 +141,8 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 			ReadOnly:        true,
 			PreLoadFreelist: free,
 			OpenFile: func(name string, flag int, mode os.FileMode) (_ *os.File, err error) {
-				f, err = os.OpenFile(name, flag, mode)
-				return f, err
+				file, err = os.OpenFile(name, flag, mode)
+				return file, err
 			},
 		},
 	)
@@ -145,11 +153,13 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	case err != nil:
 		return &damagedError{fmt.Errorf("open state file %s: %w", path, err)}
 	}
-	err = b.View(func(tx *bbolt.Tx) error { return look(f, int64(b.Info().PageSize), tx) })
+
+	err = db.View(func(tx *bbolt.Tx) error { return look(file, int64(db.Info().PageSize), tx) })
 	// After a panic the file stays open and mapped, but it is then moved aside.
-	if cerr := b.Close(); cerr != nil && err == nil {
+	if cerr := db.Close(); cerr != nil && err == nil {
 		return fmt.Errorf("close state file: %w", cerr)
 	}
+
 	switch {
 	case err == nil, errors.Is(err, errOneMeta):
 		return err
@@ -202,6 +212,7 @@ func openWritable(path string) (d *DB, err error) {
 			err = &damagedError{fmt.Errorf("open state file %s: %v", path, p)}
 		}
 	}()
+
 	d = &DB{uncertain: make(chan struct{})}
 	d.b, err = bbolt.Open(
 		path,
