@@ -12,12 +12,14 @@ func Table(rows [][]string) (lines []string) {
 	if len(rows) == 0 {
 		return nil
 	}
+
 	widths := make([]int, len(rows[0]))
 	for _, row := range rows {
 		for i, cell := range row {
 			widths[i] = max(widths[i], 1, utf8.RuneCountInString(cell))
 		}
 	}
+
 	for _, row := range rows {
 		line := ""
 		for i, cell := range row {

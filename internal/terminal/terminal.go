@@ -18,20 +18,21 @@ func isUnsafe(r rune) bool {
 // Escape writes control characters other than newline and tab, and those that reorder text, as \uXXXX. Inside a JSON
 // string that form has the same meaning.
 func Escape(s string) string {
-	var b strings.Builder
+	var escaped strings.Builder
 	for {
 		i := strings.IndexFunc(s, isUnsafe)
 		if i < 0 {
 			break
 		}
 		r, size := utf8.DecodeRuneInString(s[i:])
-		fmt.Fprintf(&b, `%s\u%04x`, s[:i], r)
+		fmt.Fprintf(&escaped, `%s\u%04x`, s[:i], r)
 		s = s[i+size:]
 	}
-	if b.Len() == 0 {
+
+	if escaped.Len() == 0 {
 		return s
 	}
-	return b.String() + s
+	return escaped.String() + s
 }
 
 // Writer applies [Escape] to each write. Callers write whole characters.

@@ -28,7 +28,8 @@ func FuzzEscapeKeepsJSON(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in string) {
 		in = string([]rune(in))
 		encoded, _ := json.Marshal(in)
-		escaped, got := Escape(string(encoded)), ""
+		escaped := Escape(string(encoded))
+		got := ""
 		if err := json.Unmarshal([]byte(escaped), &got); err != nil || got != in || strings.ContainsFunc(escaped, isUnsafe) {
 			t.Errorf("%q became %q, %v", in, escaped, err)
 		}
