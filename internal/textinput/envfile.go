@@ -30,6 +30,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 	if len(b) > MaxEnvFile {
 		return nil, nil, fmt.Errorf("it is larger than %d bytes", MaxEnvFile)
 	}
+
 	text, err := Decode(b)
 	if err != nil {
 		if bytes.IndexByte(b, 0) >= 0 {
@@ -38,6 +39,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		// A legacy encoding is harmless in comments.
 		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(b), "\uFEFF"))
 	}
+
 	for line := 1; text != ""; {
 		start := strings.TrimLeftFunc(text, isBlank)
 		first, rest, _ := strings.Cut(start, "\n")
@@ -55,6 +57,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		} else if trim(first) != "" && first[0] != '#' && first[0] != ';' {
 			ignored = append(ignored, line)
 		}
+
 		line += strings.Count(text[:len(text)-len(rest)], "\n")
 		text = rest
 	}
@@ -68,24 +71,25 @@ func isBlank(r rune) bool { return r != '\n' && (unicode.IsSpace(r) || unicode.I
 var shellComment = regexp.MustCompile(`^(?:[^\n\\]|\\.)*?[\t\pZ]#`)
 
 // readValue reads the value: any number of quoted parts, then unquoted text up to the end of the line.
-func (a *Assignment) readValue(s string) (rest string, closed bool) {
+func (a *Assignment) readValue(text string) (rest string, closed bool) {
 	for quoted := false; ; quoted = true {
-		next := strings.TrimLeftFunc(s, isBlank)
+		next := strings.TrimLeftFunc(text, isBlank)
 		var part string
 		switch {
 		case strings.HasPrefix(next, "'"):
-			part, s, closed = strings.Cut(next[1:], "'")
+			part, text, closed = strings.Cut(next[1:], "'")
 		case strings.HasPrefix(next, `"`):
-			part, s, closed = unescape(next[1:], '"', "\"\\`$")
-		case quoted && next != s && strings.HasPrefix(next, "#"):
+			part, text, closed = unescape(next[1:], '"', "\"\\`$")
+		case quoted && next != text && strings.HasPrefix(next, "#"):
 			_, rest, _ = strings.Cut(next, "\n")
 			return rest, true
 		default:
 			part, rest, _ = unescape(next, '\n', "")
 			a.Value += strings.TrimRight(part, " \t")
-			a.LooksCommented = shellComment.MatchString(s)
+			a.LooksCommented = shellComment.MatchString(text)
 			return rest, true
 		}
+
 		if !closed {
 			return "", false
 		}
@@ -96,21 +100,21 @@ func (a *Assignment) readValue(s string) (rest string, closed bool) {
 // unescape reads up to an unescaped end byte. A backslash joins lines and escapes the given bytes, or
 // any byte if none are given.
 func unescape(s string, end byte, escapable string) (text, rest string, found bool) {
-	var b strings.Builder
+	var out strings.Builder
 	for i := 0; i < len(s); i++ {
 		switch {
 		case s[i] == end:
-			return b.String(), s[i+1:], true
+			return out.String(), s[i+1:], true
 		case s[i] != '\\':
-			b.WriteByte(s[i])
+			out.WriteByte(s[i])
 		case i+1 == len(s) || s[i+1] == '\n':
 			i++
 		case escapable == "" || strings.IndexByte(escapable, s[i+1]) >= 0:
 			i++
-			b.WriteByte(s[i])
+			out.WriteByte(s[i])
 		default:
-			b.WriteByte('\\')
+			out.WriteByte('\\')
 		}
 	}
-	return b.String(), "", false
+	return out.String(), "", false
 }

@@ -42,6 +42,7 @@ func TestEnvFile(t *testing.T) {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}
+
 	if _, _, err := EnvFile([]byte(strings.Repeat("\n", MaxEnvFile+1))); err == nil {
 		t.Error("a file beyond the limit was accepted")
 	}
@@ -52,6 +53,7 @@ func FuzzEnvFile(f *testing.F) {
 	for text := range envFiles {
 		f.Add([]byte(text))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		all, _, _ := EnvFile(b)
 		for _, a := range all {

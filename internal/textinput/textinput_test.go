@@ -63,7 +63,10 @@ func TestOrdinaryValuesAreUnchanged(t *testing.T) {
 
 func TestBinaryInputIsRejected(t *testing.T) {
 	for name, b := range map[string][]byte{
-		"windows-1252": []byte("b\xE4ttery"), "odd utf-16": {0xFF, 0xFE, 'a'}, "zeros": make([]byte, 8), "lone surrogate": {0xFF, 0xFE, 0x00, 0xD8},
+		"windows-1252":   []byte("b\xE4ttery"),
+		"odd utf-16":     {0xFF, 0xFE, 'a'},
+		"zeros":          make([]byte, 8),
+		"lone surrogate": {0xFF, 0xFE, 0x00, 0xD8},
 	} {
 		if text, err := Decode(b); !errors.Is(err, ErrNotText) {
 			t.Errorf("%s: %q, %v", name, text, err)
@@ -83,6 +86,7 @@ func FuzzDecode(f *testing.F) {
 		if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
 			t.Fatalf("%q is read as %q", b, text)
 		}
+
 		v := Value(text)
 		if strings.TrimSpace(v) != v {
 			t.Fatalf("the value of %q is %q", text, v)
