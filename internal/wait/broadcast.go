@@ -36,7 +36,9 @@ func (b *Broadcast) Wake() {
 func (b *Broadcast) Until(ctx context.Context, try func() (done bool)) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	for ctx.Err() == nil {
+		// The channel is taken before the check, so that a Wake during the check is not lost.
 		again := b.Next()
 		if try() {
 			return nil

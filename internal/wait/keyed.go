@@ -35,24 +35,28 @@ func (k *Keyed) Try(key string) (unlock func(), ok bool) {
 	return unlock, busy == nil
 }
 
-// take takes the key, or returns what is closed when it is free.
+// take acquires the key's lock, or returns a channel that is closed when the lock is free.
 func (k *Keyed) take(key string) (unlock func(), busy <-chan struct{}) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if other, ok := k.held[key]; ok {
 		return nil, other
 	}
+
 	if k.held == nil {
 		k.held = map[string]chan struct{}{}
 	}
 	mine := make(chan struct{})
 	k.held[key] = mine
+
 	return func() {
 		k.mu.Lock()
 		then := k.then[key]
 		delete(k.held, key)
 		delete(k.then, key)
 		k.mu.Unlock()
+
 		close(mine)
 		if then != nil {
 			then()
@@ -71,6 +75,7 @@ func (k *Keyed) WhenFree(key string, f func()) {
 		k.then[key] = f
 	}
 	k.mu.Unlock()
+
 	if !busy {
 		f()
 	}

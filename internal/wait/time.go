@@ -31,6 +31,7 @@ func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.S
 	return func(yield func(time.Time) bool) {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
+
 		if immediately && !yield(time.Now()) {
 			return
 		}

@@ -18,6 +18,7 @@ func TestSleep(t *testing.T) {
 		if err := Sleep(ctx, time.Second); err != nil || time.Since(began) != time.Second {
 			t.Errorf("Sleep returned %v after %v, want nil after 1s", err, time.Since(began))
 		}
+
 		err := Sleep(ctx, time.Hour)
 		if !errors.Is(err, context.DeadlineExceeded) || time.Since(began) != 3*time.Second {
 			t.Errorf("Sleep returned %v after %v, want the context's error after 3s", err, time.Since(began))
@@ -41,6 +42,7 @@ func TestPollAndTicks(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
 				defer cancel()
+
 				began := time.Now()
 				var got []time.Duration
 				for now := range c.loop(ctx, 10) {
@@ -48,7 +50,8 @@ func TestPollAndTicks(t *testing.T) {
 					if len(got) == 4 {
 						break
 					}
-					time.Sleep(3 * time.Nanosecond) // the body's duration does not delay the next tick
+					// The body's duration does not delay the next tick.
+					time.Sleep(3 * time.Nanosecond)
 				}
 				if !slices.Equal(got, c.want) {
 					t.Errorf("yielded at %v, want %v", got, c.want)

@@ -12,6 +12,7 @@ func TestKeyed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, ok := k.Try("c"); ok {
 		t.Error("a locked key was taken")
 	}
@@ -20,12 +21,14 @@ func TestKeyed(t *testing.T) {
 	} else {
 		free()
 	}
+
 	ctx, cancel := context.WithCancelCause(t.Context())
 	gone := errors.New("gone")
 	cancel(gone)
 	if _, err := k.Lock(ctx, "c"); !errors.Is(err, gone) {
 		t.Errorf("a wait that was ended returned %v", err)
 	}
+
 	called := 0
 	k.WhenFree("c", func() { called++ })
 	k.WhenFree("c", func() { called += 10 })
@@ -36,6 +39,7 @@ func TestKeyed(t *testing.T) {
 	if called != 10 {
 		t.Errorf("the last of two calls counts, got %d", called)
 	}
+
 	if free, ok := k.Try("c"); !ok {
 		t.Error("an unlocked key was not taken")
 	} else {
@@ -45,11 +49,13 @@ func TestKeyed(t *testing.T) {
 
 func TestUntil(t *testing.T) {
 	var b Broadcast
-	tries, first := 0, make(chan struct{})
+	tries := 0
+	first := make(chan struct{})
 	go func() {
 		<-first
 		b.Wake()
 	}()
+
 	if err := b.Until(t.Context(), func() bool {
 		tries++
 		if tries == 1 {
@@ -59,6 +65,7 @@ func TestUntil(t *testing.T) {
 	}); err != nil || tries != 2 {
 		t.Errorf("%d tries, %v", tries, err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	if err := b.Until(ctx, func() bool { cancel(); return false }); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended with %v", err)
