@@ -13,7 +13,8 @@ func TestAnchor(t *testing.T) {
 		-time.Minute: now.Add(-time.Minute),
 		time.Hour:    now,
 	} {
-		if got := Anchor(now.Add(offset).Round(0), now); got.String() != want.String() { // with the monotonic reading
+		// The strings include the monotonic reading.
+		if got := Anchor(now.Add(offset).Round(0), now); got.String() != want.String() {
 			t.Errorf("at %v: got %v, want %v", offset, got, want)
 		}
 	}
