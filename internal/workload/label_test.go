@@ -57,6 +57,7 @@ func TestAddLabels(t *testing.T) {
 	if r.Labels != nil {
 		t.Errorf("an older router would refuse %v", r.Labels)
 	}
+
 	r.AddLabels(map[string]string{"weft.allow": "*", "weft.alow": "a", "traefik.enable": "true", "password": "x"})
 	r.AddLabels(map[string]string{"weft.allow": ""})
 	if got, want := fmt.Sprint(r.Labels), "map[traefik.enable:true weft.allow: weft.alow:a]"; got != want {

@@ -31,16 +31,18 @@ type Pod struct {
 	UID       string `json:"uid,omitempty"` // old runtimes do not pass it
 }
 
-// Admit waits until the policies of an attached pod are in force. The runtime starts none of the pod's containers
-// before that. It returns at once on a host without weft-kube.
+// Admit waits until the policies of an attached pod are applied. The runtime starts none of the pod's containers
+// before that. It returns immediately on a host without weft-kube.
 func Admit(ctx context.Context, runDir string, pod Pod) error {
 	socket := filepath.Join(runDir, KubeSocket)
 	if _, err := os.Lstat(socket); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, AdmitTimeout+10*time.Second)
 	defer cancel()
 	err := api.NewClient(socket).Do(ctx, "POST", "/admit", pod, nil)
+
 	const problem = "cannot apply the pod's network policies"
 	switch {
 	case err == nil:
