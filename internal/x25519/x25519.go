@@ -29,6 +29,7 @@ func (d *DH) GenerateKeypair(random io.Reader) (noise.DHKey, error) {
 	if random == nil {
 		random = rand.Reader
 	}
+
 	private := make([]byte, keySize)
 	if _, err := io.ReadFull(random, private); err != nil {
 		return noise.DHKey{}, fmt.Errorf("generate an ephemeral key: %w", err)
@@ -37,6 +38,7 @@ func (d *DH) GenerateKeypair(random io.Reader) (noise.DHKey, error) {
 	if err != nil {
 		return noise.DHKey{}, err
 	}
+
 	d.ephemeral = key
 	return noise.DHKey{Private: private, Public: key.PublicKey().Bytes()}, nil
 }
@@ -66,6 +68,7 @@ func (d *DH) parse(private []byte) (*ecdh.PrivateKey, error) {
 			return key, nil
 		}
 	}
+
 	key, err := ecdh.X25519().NewPrivateKey(private)
 	if err == nil {
 		d.static = key

@@ -10,22 +10,25 @@ import (
 
 func TestSameAsNoise(t *testing.T) {
 	ours, theirs := rand.NewChaCha8([32]byte{1}), rand.NewChaCha8([32]byte{1})
-	d := New(nil)
-	if d.DHName() != noise.DH25519.DHName() || d.DHLen() != noise.DH25519.DHLen() {
-		t.Errorf("the function is %s with %d bytes", d.DHName(), d.DHLen())
+	dh := New(nil)
+	if dh.DHName() != noise.DH25519.DHName() || dh.DHLen() != noise.DH25519.DHLen() {
+		t.Errorf("the function is %s with %d bytes", dh.DHName(), dh.DHLen())
 	}
+
 	var keys []noise.DHKey
 	for range 4 {
-		got, err := d.GenerateKeypair(ours)
+		got, err := dh.GenerateKeypair(ours)
 		want, _ := noise.DH25519.GenerateKeypair(theirs)
 		if err != nil || !bytes.Equal(got.Private, want.Private) || !bytes.Equal(got.Public, want.Public) {
 			t.Fatalf("generated %x, %v; want %x", got.Public, err, want.Public)
 		}
 		keys = append(keys, got)
 	}
-	for _, a := range keys { // the last is the ephemeral key, and each of the others is parsed on first use
+
+	// The last key is the ephemeral one, and each of the others is parsed on first use.
+	for _, a := range keys {
 		for _, b := range keys {
-			got, err := d.DH(a.Private, b.Public)
+			got, err := dh.DH(a.Private, b.Public)
 			if want, _ := noise.DH25519.DH(a.Private, b.Public); err != nil || !bytes.Equal(got, want) {
 				t.Errorf("shared secret %x, %v; want %x", got, err, want)
 			}
@@ -39,6 +42,7 @@ func TestBadKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, c := range map[string][2][]byte{
 		"low-order point":   {key.Private, make([]byte, keySize)},
 		"short public key":  {key.Private, key.Public[1:]},
