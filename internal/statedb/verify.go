@@ -20,15 +20,15 @@ import (
 // lost pages and truncation.
 const sumBucket = "sum"
 
-// damagedError means that a state file is corrupt.
-type damagedError struct{ why error }
+// corruptError means that a state file is corrupt.
+type corruptError struct{ why error }
 
-func (e *damagedError) Error() string { return e.why.Error() }
-func (e *damagedError) Unwrap() error { return e.why }
+func (e *corruptError) Error() string { return e.why.Error() }
+func (e *corruptError) Unwrap() error { return e.why }
 
 // IsDamaged reports whether Open failed because the file is corrupt.
 func IsDamaged(err error) bool {
-	var d *damagedError
+	var d *corruptError
 	return errors.As(err, &d)
 }
 
@@ -128,7 +128,7 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = &damagedError{fmt.Errorf("read state file %s: %v", path, p)}
+			err = &corruptError{fmt.Errorf("read state file %s: %v", path, p)}
 		}
 	}()
 
@@ -151,7 +151,7 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	case errors.Is(err, berrors.ErrTimeout), refused(err):
 		return opened(path, err)
 	case err != nil:
-		return &damagedError{fmt.Errorf("open state file %s: %w", path, err)}
+		return &corruptError{fmt.Errorf("open state file %s: %w", path, err)}
 	}
 
 	err = db.View(func(tx *bbolt.Tx) error { return look(file, int64(db.Info().PageSize), tx) })
@@ -166,7 +166,7 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	case refused(err):
 		return opened(path, err)
 	}
-	return &damagedError{fmt.Errorf("read state file %s: %w", path, err)}
+	return &corruptError{fmt.Errorf("read state file %s: %w", path, err)}
 }
 
 func sumOf(b *bbolt.Bucket) (sum uint64, err error) {
@@ -209,7 +209,7 @@ func openWritable(path string) (d *DB, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = &damagedError{fmt.Errorf("open state file %s: %v", path, p)}
+			err = &corruptError{fmt.Errorf("open state file %s: %v", path, p)}
 		}
 	}()
 
