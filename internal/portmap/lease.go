@@ -43,12 +43,12 @@ type lease struct {
 	until   time.Time
 }
 
-// ask gets a lease by the first protocol that grants one. A gateway that answers NAT-PMP may still
+// request gets a lease by the first protocol that grants one. A gateway that answers NAT-PMP may still
 // refuse mappings by it.
-func (m *Mapper) ask(ctx context.Context, at Place, first uint16) (lease, error) {
+func (m *Mapper) request(ctx context.Context, at Place, first uint16) (lease, error) {
 	var errs []error
 	for i, speak := range m.speakers {
-		l, err := m.askBy(ctx, speak, at, first)
+		l, err := m.requestVia(ctx, speak, at, first)
 		l.speaker = i
 		if err == nil || ctx.Err() != nil {
 			return l, err
@@ -58,8 +58,8 @@ func (m *Mapper) ask(ctx context.Context, at Place, first uint16) (lease, error)
 	return lease{}, errors.Join(errs...)
 }
 
-// askBy gets one port for all transports: hosts advertise only one.
-func (m *Mapper) askBy(ctx context.Context, speak speaker, at Place, first uint16) (lease, error) {
+// requestVia gets one port for all transports: hosts advertise only one.
+func (m *Mapper) requestVia(ctx context.Context, speak speaker, at Place, first uint16) (lease, error) {
 	gateway, outside, err := speak(ctx, at, m.o.Port)
 	if err != nil {
 		return lease{}, err
@@ -87,20 +87,20 @@ func (m *Mapper) askBy(ctx context.Context, speak speaker, at Place, first uint1
 		failed := err != nil && !errors.Is(err, errTaken)
 		// A failed renewal keeps the UDP mapping, because tunnels are using it.
 		if renewal := m.held.at == at && m.held.outside.Port() == udp; !failed || !renewal {
-			m.giveBack(gateway, udp, "udp")
+			m.unmap(gateway, udp, "udp")
 		}
 		if failed {
 			return lease{}, err
 		}
 		if err == nil {
-			m.giveBack(gateway, tcp, "tcp")
+			m.unmap(gateway, tcp, "tcp")
 		}
 	}
 	return lease{}, errTaken
 }
 
-// giveBack closes a port, even during shutdown. If that fails, the lease expires.
-func (m *Mapper) giveBack(gateway protocol, port uint16, transports ...string) {
+// unmap closes a port, even during shutdown. If that fails, the lease expires.
+func (m *Mapper) unmap(gateway protocol, port uint16, transports ...string) {
 	ctx, cancel := context.WithTimeout(context.Background(), endTime)
 	defer cancel()
 	for _, t := range transports {

@@ -4,7 +4,7 @@
 // It tries NAT-PMP, and UPnP-IGD if that yields no mapping. Most gateways that have PCP, the successor
 // of NAT-PMP on the same port, also answer NAT-PMP.
 //
-// Mapper.Run owns all goroutines. The mutex mu guards the reported state, and asking serializes requests to the
+// Mapper.Run owns all goroutines. The mutex mu guards the reported state, and requestMu serializes requests to the
 // gateway.
 package portmap
 
@@ -64,7 +64,7 @@ type Mapper struct {
 	ended    context.Context // canceled by Remove
 	end      context.CancelFunc
 
-	asking    sync.Mutex // guards the next two
+	requestMu sync.Mutex // guards the next two
 	held      lease
 	refusedAt Place // where the last attempt failed, to log that once
 
@@ -137,9 +137,9 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 		case <-announced:
 		}
 
-		m.asking.Lock()
+		m.requestMu.Lock()
 		intact := held.by.intact(ctx, held.outside)
-		m.asking.Unlock()
+		m.requestMu.Unlock()
 		if !intact {
 			return false
 		}
@@ -162,8 +162,8 @@ func (m *Mapper) watch(ctx context.Context, gateway protocol, announced chan<- s
 
 // renew obtains or extends the lease. It returns the current lease, and whether it was just granted.
 func (m *Mapper) renew(ctx context.Context) (lease, bool) {
-	m.asking.Lock()
-	defer m.asking.Unlock()
+	m.requestMu.Lock()
+	defer m.requestMu.Unlock()
 
 	if m.ended.Err() != nil {
 		return lease{}, false
@@ -186,7 +186,7 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 			port = cmp.Or(m.held.outside.Port(), port)
 		}
 		var err error
-		if got, err = m.ask(ctx, at, port); err == nil {
+		if got, err = m.request(ctx, at, port); err == nil {
 			m.refusedAt = Place{}
 		} else if m.refusedAt != at && ctx.Err() == nil {
 			m.refusedAt = at
@@ -223,15 +223,15 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 // Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.
 func (m *Mapper) Remove() {
 	m.end()
-	m.asking.Lock()
-	defer m.asking.Unlock()
+	m.requestMu.Lock()
+	defer m.requestMu.Unlock()
 
 	at := m.o.Place()
 	if earlier, ok := m.earlier(at); ok {
 		m.release(earlier)
 	}
 	if m.held.outside.IsValid() && m.held.at == at {
-		m.giveBack(m.held.by, m.held.outside.Port(), transports...)
+		m.unmap(m.held.by, m.held.outside.Port(), transports...)
 	}
 
 	m.held = lease{}

@@ -22,7 +22,7 @@ type record struct {
 	Until   time.Time
 }
 
-// save records the held lease, or removes the file if there is none. m.asking must be held.
+// save records the held lease, or removes the file if there is none. m.requestMu must be held.
 func (m *Mapper) save() {
 	if m.o.File == "" {
 		return
@@ -63,7 +63,7 @@ func (m *Mapper) load() (r record) {
 }
 
 // earlier returns the lease that an earlier Mapper holds at this place, if any. After it has run out, the port may
-// be another host's. m.asking must be held.
+// be another host's. m.requestMu must be held.
 func (m *Mapper) earlier(at Place) (r record, ok bool) {
 	// While this Mapper holds a lease, the file describes that lease.
 	if m.held.outside.IsValid() {
@@ -86,7 +86,7 @@ func (m *Mapper) release(r record) {
 	}
 
 	if gateway.intact(ctx, r.Outside) {
-		m.giveBack(gateway, r.Outside.Port(), transports...)
+		m.unmap(gateway, r.Outside.Port(), transports...)
 		m.o.Log.Info("released the earlier port mapping", "endpoint", r.Outside)
 	}
 }
