@@ -26,8 +26,8 @@ type cabling struct {
 
 	mu     sync.Mutex // guards the fields below
 	cables []*cable
-	cut    map[way]bool
-	impair map[way]*dice
+	cut    map[direction]bool
+	impair map[direction]*impairer
 }
 
 // cable is a veth pair between a host and its port of the switch.
@@ -54,11 +54,11 @@ func (c *cable) mac() net.HardwareAddr {
 	return net.HardwareAddr{0x02, 'w', 'e', 'f', byte(c.n >> 8), byte(c.n)}
 }
 
-// way is the direction from one host to another.
-type way struct{ from, to *cable }
+// direction is the path from one host to another.
+type direction struct{ from, to *cable }
 
 func newCabling() (*cabling, error) {
-	cables := &cabling{cut: make(map[way]bool), impair: make(map[way]*dice)}
+	cables := &cabling{cut: make(map[direction]bool), impair: make(map[direction]*impairer)}
 	var err error
 	cables.space, err = newSpace(nil, unix.CLONE_NEWNET, func() error {
 		// Otherwise the switch's own packets would appear in every capture.

@@ -10,37 +10,37 @@ import (
 
 // Cut silently drops all frames between a and b, in both directions. The links stay up.
 func (l *Lab) Cut(a, b *Host) error {
-	return l.cabling.setCuts(true, way{a.cable, b.cable}, way{b.cable, a.cable})
+	return l.cabling.setCuts(true, direction{a.cable, b.cable}, direction{b.cable, a.cable})
 }
 
 // CutOneWay drops all frames that from sends to to.
 func (l *Lab) CutOneWay(from, to *Host) error {
-	return l.cabling.setCuts(true, way{from.cable, to.cable})
+	return l.cabling.setCuts(true, direction{from.cable, to.cable})
 }
 
 // Heal removes cuts and impairments between a and b, in both directions.
 func (l *Lab) Heal(a, b *Host) error {
-	if err := l.cabling.setCuts(false, way{a.cable, b.cable}, way{b.cable, a.cable}); err != nil {
+	if err := l.cabling.setCuts(false, direction{a.cable, b.cable}, direction{b.cable, a.cable}); err != nil {
 		return err
 	}
 	return l.Impair(a, b, Impairment{})
 }
 
-func (c *cabling) setCuts(cut bool, ways ...way) error {
+func (c *cabling) setCuts(cut bool, directions ...direction) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	for _, w := range ways {
-		if w.from == w.to {
-			return fmt.Errorf("cut %s off itself: want two hosts", w.from.host.name)
+	for _, dir := range directions {
+		if dir.from == dir.to {
+			return fmt.Errorf("cut %s off itself: want two hosts", dir.from.host.name)
 		}
 	}
 
-	for _, w := range ways {
+	for _, dir := range directions {
 		if cut {
-			c.cut[w] = true
+			c.cut[dir] = true
 		} else {
-			delete(c.cut, w)
+			delete(c.cut, dir)
 		}
 	}
 	return c.applyCutsLocked()
@@ -72,15 +72,15 @@ func (c *cabling) applyCutsLocked() error {
 			Priority: nftables.ChainPriorityFilter,
 			Policy:   &accept,
 		})
-		for w := range c.cut {
+		for dir := range c.cut {
 			nft.AddRule(&nftables.Rule{
 				Table: table,
 				Chain: chain,
 				Exprs: []expr.Any{
 					&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
-					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.from.bridgePort())},
+					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(dir.from.bridgePort())},
 					&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1},
-					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(w.to.bridgePort())},
+					&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: linkName(dir.to.bridgePort())},
 					&expr.Verdict{Kind: expr.VerdictDrop},
 				},
 			})

@@ -14,7 +14,7 @@ import (
 //
 //	host eth0 ══ p1   forwarder   f1 ══ b1 ── bridge
 //
-// Frames from the host pass as they are; frames to the host meet the dice of
+// Frames from the host pass as they are; frames to the host pass the impairer of
 // their sender. Checksums and segments must be finished before a frame is read
 // (an offloading link leaves both to a hardware that never comes), so eth0 and
 // b1, which send into the forwarder, have their offloads off.
@@ -23,14 +23,14 @@ type forwarder struct {
 	wg           sync.WaitGroup
 	line         delayLine
 
-	mu   sync.Mutex // guards the field below
-	dice map[[6]byte]*dice
+	mu        sync.Mutex // guards the field below
+	impairers map[[6]byte]*impairer
 }
 
 func (c *cable) outerName() string { return fmt.Sprintf("f%d", c.n) }
 func (c *cable) innerName() string { return fmt.Sprintf("b%d", c.n) }
 
-func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error) {
+func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*impairer) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("impair cable of %s: %w", cb.host.name, errors.Join(err, c.removePairLocked(cb)))
@@ -49,7 +49,7 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*dice) (err error)
 		return err
 	}
 
-	fwd := &forwarder{dice: byMAC}
+	fwd := &forwarder{impairers: byMAC}
 	fwd.line.init()
 	outer, err := c.links.LinkByName(cb.outerName())
 	if err != nil {
@@ -112,10 +112,10 @@ func (c *cabling) removePairLocked(cb *cable) error {
 	return errors.Join(err, c.links.LinkDel(outer))
 }
 
-func (f *forwarder) setDice(byMAC map[[6]byte]*dice) {
+func (f *forwarder) setImpairers(byMAC map[[6]byte]*impairer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.dice = byMAC
+	f.impairers = byMAC
 }
 
 func (f *forwarder) start() {
@@ -140,7 +140,7 @@ func (f *forwarder) toHost(frame []byte) {
 	var delay time.Duration
 
 	f.mu.Lock()
-	if d := f.dice[[6]byte(frame[6:12])]; d != nil {
+	if d := f.impairers[[6]byte(frame[6:12])]; d != nil {
 		lost, delay = d.fate(now, frame)
 	}
 	f.mu.Unlock()

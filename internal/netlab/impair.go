@@ -31,46 +31,46 @@ func (i Impairment) check() error {
 	return nil
 }
 
-// dice draws the losses and delays for one direction.
-type dice struct {
+// impairer draws the losses and delays for one direction.
+type impairer struct {
 	i    Impairment
 	rnd  *rand.Rand
 	idle time.Time // when the queue will be empty
 }
 
-// newDice returns the dice for frames between two named hosts. The same seed and names give the same sequence in
-// every run.
-func newDice(i Impairment, from, to string) *dice {
+// newImpairer returns the impairer for frames between two named hosts. The same seed and names give the same
+// sequence in every run.
+func newImpairer(i Impairment, from, to string) *impairer {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s>%s", from, to)
-	return &dice{i: i, rnd: rand.New(rand.NewPCG(i.Seed, h.Sum64()))}
+	return &impairer{i: i, rnd: rand.New(rand.NewPCG(i.Seed, h.Sum64()))}
 }
 
 // next draws the outcome for the next frame. It always consumes the same amount of randomness, so that changing one
 // parameter does not affect the others.
-func (d *dice) next() (lost bool, delay time.Duration) {
-	fate, shift := d.rnd.Float64(), 2*d.rnd.Float64()-1
-	return fate < d.i.Loss, max(0, d.i.Delay+time.Duration(shift*float64(d.i.Jitter)))
+func (imp *impairer) next() (lost bool, delay time.Duration) {
+	fate, shift := imp.rnd.Float64(), 2*imp.rnd.Float64()-1
+	return fate < imp.i.Loss, max(0, imp.i.Delay+time.Duration(shift*float64(imp.i.Jitter)))
 }
 
 // enqueue returns how long a frame of size bytes takes to pass the rate limit, and false if the queue has no room.
-func (d *dice) enqueue(now time.Time, size int) (time.Duration, bool) {
-	if d.i.Rate == 0 {
+func (imp *impairer) enqueue(now time.Time, size int) (time.Duration, bool) {
+	if imp.i.Rate == 0 {
 		return 0, true
 	}
 
-	wait := max(0, d.idle.Sub(now)) + time.Duration(float64(8*size)/d.i.Rate*float64(time.Second))
-	if wait > cmp.Or(d.i.Queue, 100*time.Millisecond) {
+	wait := max(0, imp.idle.Sub(now)) + time.Duration(float64(8*size)/imp.i.Rate*float64(time.Second))
+	if wait > cmp.Or(imp.i.Queue, 100*time.Millisecond) {
 		return 0, false
 	}
-	d.idle = now.Add(wait)
+	imp.idle = now.Add(wait)
 	return wait, true
 }
 
 // fate decides whether an Ethernet frame is lost, and otherwise how long it is delayed.
-func (d *dice) fate(now time.Time, frame []byte) (lost bool, delay time.Duration) {
-	lost, delay = d.next()
-	tooBig := d.i.MTU > 0 && len(frame)-frameHeader > d.i.MTU
+func (imp *impairer) fate(now time.Time, frame []byte) (lost bool, delay time.Duration) {
+	lost, delay = imp.next()
+	tooBig := imp.i.MTU > 0 && len(frame)-frameHeader > imp.i.MTU
 	if lost || tooBig {
 		return true, 0
 	}
@@ -78,7 +78,7 @@ func (d *dice) fate(now time.Time, frame []byte) (lost bool, delay time.Duration
 		return false, 0
 	}
 
-	wait, queued := d.enqueue(now, len(frame))
+	wait, queued := imp.enqueue(now, len(frame))
 	return !queued, wait + delay
 }
 
@@ -114,11 +114,11 @@ func (l *Lab) Impair(a, b *Host, i Impairment) error {
 	c := l.cabling
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, w := range []way{{a.cable, b.cable}, {b.cable, a.cable}} {
+	for _, dir := range []direction{{a.cable, b.cable}, {b.cable, a.cable}} {
 		if i == (Impairment{}) {
-			delete(c.impair, w)
+			delete(c.impair, dir)
 		} else {
-			c.impair[w] = newDice(i, w.from.host.name, w.to.host.name)
+			c.impair[dir] = newImpairer(i, dir.from.host.name, dir.to.host.name)
 		}
 	}
 	return errors.Join(c.applyImpairmentsLocked(a.cable), c.applyImpairmentsLocked(b.cable))
@@ -127,10 +127,10 @@ func (l *Lab) Impair(a, b *Host, i Impairment) error {
 // applyImpairmentsLocked adds or removes the forwarder that applies c.impair to the frames that a cable delivers to
 // its host.
 func (c *cabling) applyImpairmentsLocked(to *cable) error {
-	byMAC := make(map[[6]byte]*dice)
-	for w, d := range c.impair {
-		if w.to == to {
-			byMAC[[6]byte(w.from.mac())] = d
+	byMAC := make(map[[6]byte]*impairer)
+	for dir, imp := range c.impair {
+		if dir.to == to {
+			byMAC[[6]byte(dir.from.mac())] = imp
 		}
 	}
 
@@ -142,12 +142,12 @@ func (c *cabling) applyImpairmentsLocked(to *cable) error {
 	case to.forwarder == nil:
 		return c.spliceInLocked(to, byMAC)
 	}
-	to.forwarder.setDice(byMAC)
+	to.forwarder.setImpairers(byMAC)
 	return nil
 }
 
-// calm removes all impairments.
-func (c *cabling) calm() error {
+// clearImpairments removes all impairments.
+func (c *cabling) clearImpairments() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.impair)

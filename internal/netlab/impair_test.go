@@ -13,7 +13,7 @@ func TestImpairmentIsSeeded(t *testing.T) {
 		lost  bool
 		delay time.Duration
 	}
-	throw := func(d *dice) (fates []fate, losses int) {
+	throw := func(d *impairer) (fates []fate, losses int) {
 		for range 10_000 {
 			lost, delay := d.next()
 			fates = append(fates, fate{lost, delay})
@@ -27,19 +27,19 @@ func TestImpairmentIsSeeded(t *testing.T) {
 		return fates, losses
 	}
 
-	first, losses := throw(newDice(i, "a", "b"))
+	first, losses := throw(newImpairer(i, "a", "b"))
 	if losses < 2800 || losses > 3200 {
 		t.Errorf("%d of 10000 frames lost, want about 3000", losses)
 	}
-	if again, _ := throw(newDice(i, "a", "b")); !slices.Equal(first, again) {
+	if again, _ := throw(newImpairer(i, "a", "b")); !slices.Equal(first, again) {
 		t.Error("the same seed gives another sequence")
 	}
-	if back, _ := throw(newDice(i, "b", "a")); slices.Equal(first, back) {
+	if back, _ := throw(newImpairer(i, "b", "a")); slices.Equal(first, back) {
 		t.Error("both directions have one fate")
 	}
 
 	i.Seed = 8
-	if other, _ := throw(newDice(i, "a", "b")); slices.Equal(first, other) {
+	if other, _ := throw(newImpairer(i, "a", "b")); slices.Equal(first, other) {
 		t.Error("the seed changes nothing")
 	}
 
@@ -197,7 +197,7 @@ func TestImpairDelay(t *testing.T) {
 
 // A full queue drops large frames while it still admits small ones, and ARP bypasses it.
 func TestRateLimit(t *testing.T) {
-	d := newDice(Impairment{Delay: time.Second, Rate: 8e6, Queue: 2500 * time.Microsecond}, "a", "b")
+	d := newImpairer(Impairment{Delay: time.Second, Rate: 8e6, Queue: 2500 * time.Microsecond}, "a", "b")
 	large, small, arp := make([]byte, 1000), make([]byte, 125), make([]byte, 42)
 	arp[12], arp[13] = 0x08, 0x06
 	start := time.Now()

@@ -123,7 +123,7 @@ func (l *Lab) Close() error {
 	for _, p := range l.procs {
 		<-p.done
 	}
-	return errors.Join(err, l.letGo())
+	return errors.Join(err, l.closeNamespaces())
 }
 
 // Keep leaves the hosts and their processes running after this process exits, until End or a reboot, and returns
@@ -149,9 +149,9 @@ func (l *Lab) Keep() (id string, err error) {
 	kept.Kept = true
 	err = errors.Join(err, kept.save())
 	if err != nil {
-		return "", errors.Join(fmt.Errorf("keep lab: %w", err), l.record.end(0), l.letGo())
+		return "", errors.Join(fmt.Errorf("keep lab: %w", err), l.record.end(0), l.closeNamespaces())
 	}
-	return kept.ID, l.letGo()
+	return kept.ID, l.closeNamespaces()
 }
 
 // stopListening ends captures and impairments.
@@ -162,11 +162,11 @@ func (l *Lab) stopListening() error {
 	if l.cabling == nil {
 		return nil
 	}
-	return l.cabling.calm()
+	return l.cabling.clearImpairments()
 }
 
-// letGo closes the files that hold the namespaces.
-func (l *Lab) letGo() error {
+// closeNamespaces closes the files that hold the namespaces.
+func (l *Lab) closeNamespaces() error {
 	var errs []error
 	for _, h := range l.hosts {
 		for _, w := range h.workloads {

@@ -61,7 +61,7 @@ func hostMounts(mark string, files map[string]string) error {
 	}
 
 	for path, source := range files {
-		if err := showFile(source, path); err != nil {
+		if err := bindFile(source, path); err != nil {
 			return err
 		}
 	}
@@ -83,7 +83,7 @@ func workloadMounts(files map[string]string) error {
 		return err
 	}
 	for path, source := range files {
-		if err := showFile(source, path); err != nil {
+		if err := bindFile(source, path); err != nil {
 			return err
 		}
 	}
@@ -135,9 +135,9 @@ func overlay(dir, scratch string) error {
 	return nil
 }
 
-// showFile bind-mounts source at path. It never changes the machine: path is created or replaced only on the host's
+// bindFile bind-mounts source at path. It never changes the machine: path is created or replaced only on the host's
 // own overlay.
-func showFile(source, path string) error {
+func bindFile(source, path string) error {
 	var fsType unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(path), &fsType); err != nil {
 		return fmt.Errorf("look at directory of %s: %w", path, err)
