@@ -39,6 +39,7 @@ func (c *cabling) spliceInLocked(cb *cable, byMAC map[[6]byte]*impairer) (err er
 
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = cb.outerName()
+	attrs.MTU = cb.host.options.MTU
 	if err := c.links.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: cb.innerName()}); err != nil {
 		return err
 	}

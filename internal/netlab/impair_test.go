@@ -223,3 +223,20 @@ func TestRateLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestImpairKeepsJumboFrames(t *testing.T) {
+	lab := newLab(t)
+	var hosts []*Host
+	for _, name := range []string{"a", "b"} {
+		h, err := lab.Host(name, HostOptions{MTU: 9000})
+		if err != nil {
+			t.Fatal(err)
+		}
+		hosts = append(hosts, h)
+	}
+
+	if err := lab.Impair(hosts[0], hosts[1], Impairment{Delay: time.Millisecond}); err != nil {
+		t.Fatal(err)
+	}
+	run(t, hosts[0], "busybox", "ping", "-c", "1", "-W", "5", "-s", "8900", hosts[1].Addr().String())
+}
