@@ -59,6 +59,7 @@ func (d *driver) obtain(r Request, matched []Kept) (netip.Addr, error) {
 	if addr, ok := d.ledger.Lend(r, matched, d.now); ok {
 		return addr, nil
 	}
+
 	addr := r.Wanted
 	if !addr.IsValid() {
 		d.last = d.last.Next()
@@ -87,25 +88,26 @@ func (d *driver) join(id string) error {
 }
 
 // take gives a container the address of its endpoint.
-func (d *driver) take(c string, e Endpoint) error {
-	from := d.owners[e.Addr]
+func (d *driver) take(container string, ep Endpoint) error {
+	from := d.owners[ep.Addr]
 	if from == "" {
-		return fmt.Errorf("%v was released", e.Addr)
+		return fmt.Errorf("%v was released", ep.Addr)
 	}
-	if from != c && d.alive[from] && !Awaits(d.lists[from], e.Addr) {
-		return fmt.Errorf("%v is in use by %s", e.Addr, from)
+	if from != container && d.alive[from] && !Awaits(d.lists[from], ep.Addr) {
+		return fmt.Errorf("%v is in use by %s", ep.Addr, from)
 	}
-	if from != c && from != reserved {
-		d.lists[from] = slices.DeleteFunc(d.lists[from], func(o Endpoint) bool { return o.Addr == e.Addr })
+
+	if from != container && from != reserved {
+		d.lists[from] = slices.DeleteFunc(d.lists[from], func(o Endpoint) bool { return o.Addr == ep.Addr })
 	}
-	if !d.alive[c] {
-		Begin(d.lists[c])
-		d.alive[c] = true
+	if !d.alive[container] {
+		Begin(d.lists[container])
+		d.alive[container] = true
 	}
-	list, unused := Enter(d.lists[c], e)
-	d.lists[c] = list
-	d.owners[e.Addr] = c
-	d.ledger.Taken(e.ID)
+	list, unused := Enter(d.lists[container], ep)
+	d.lists[container] = list
+	d.owners[ep.Addr] = container
+	d.ledger.Taken(ep.ID)
 	if unused.IsValid() {
 		d.giveUp(unused)
 	}
@@ -178,7 +180,8 @@ func (d *driver) restart(unfinished []Endpoint) {
 		}
 	}
 	for _, e := range unfinished {
-		_ = d.ledger.Create(e, d.now) // if it is contended, take fails
+		// If the address is contended, take fails.
+		_ = d.ledger.Create(e, d.now)
 		d.ledger.Join(e.ID)
 	}
 }

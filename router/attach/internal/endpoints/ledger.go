@@ -120,6 +120,7 @@ func (l *Ledger) Lend(r Request, matched []Kept, now time.Time) (netip.Addr, boo
 	if len(matched) == 0 {
 		return netip.Addr{}, false
 	}
+
 	rank := func(k Kept) int {
 		if k.Static {
 			return -2
@@ -133,20 +134,22 @@ func (l *Ledger) Lend(r Request, matched []Kept, now time.Time) (netip.Addr, boo
 
 // Create binds a granted address to an endpoint. It is idempotent, and accepts an address that an earlier router has
 // granted. Errors: ErrContended.
-func (l *Ledger) Create(e Endpoint, now time.Time) error {
-	s := l.withID(e.ID)
+func (l *Ledger) Create(ep Endpoint, now time.Time) error {
+	s := l.withID(ep.ID)
 	if s == nil {
-		s = l.at(e.Addr, granted, orphaned)
-	} else if stale := l.at(e.Addr, granted); stale != nil && !s.pending() {
-		l.remove(stale) // weft has obtained the address again, to repeat the endpoint's calls itself
+		s = l.at(ep.Addr, granted, orphaned)
+	} else if stale := l.at(ep.Addr, granted); stale != nil && !s.pending() {
+		// weft has obtained the address again, to repeat the endpoint's calls itself.
+		l.remove(stale)
 	}
 	if s == nil {
-		if l.at(e.Addr, created, joining, joined) != nil {
+		if l.at(ep.Addr, created, joining, joined) != nil {
 			return ErrContended
 		}
-		s = l.add(e.Addr, created, now)
+		s = l.add(ep.Addr, created, now)
 	}
-	*s = lease{Endpoint: e, phase: created, since: now}
+
+	*s = lease{Endpoint: ep, phase: created, since: now}
 	return nil
 }
 
@@ -204,7 +207,8 @@ func (l *Ledger) Offered(id string) (container string) {
 // the caller's state, if it has the endpoint. Delete is idempotent.
 func (l *Ledger) Delete(id string, stored netip.Addr, now time.Time) {
 	s := l.withID(id)
-	if s == nil && stored.IsValid() { // it joined under an earlier router
+	// The endpoint joined under an earlier router.
+	if s == nil && stored.IsValid() {
 		s = l.add(stored, deleted, now)
 		s.ID = id
 	}

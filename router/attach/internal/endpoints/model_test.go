@@ -86,16 +86,17 @@ func (m *model) match(r Request) []Kept {
 // connect schedules the calls that connect a container to a network. After a failure it undoes them, and calls failed.
 func (m *model) connect(c *container, network string, failed func()) {
 	m.serial++
-	e := Endpoint{Network: network, ID: fmt.Sprint("e", m.serial)}
-	r := Request{Wanted: c.networks[network], Range: dynamicRange}
+	ep := Endpoint{Network: network, ID: fmt.Sprint("e", m.serial)}
+	req := Request{Wanted: c.networks[network], Range: dynamicRange}
 	if m.named {
-		r.Name = c.name
+		req.Name = c.name
 	}
+
 	// As on a bridge, a request may be refused if it begins before Docker has released the address.
 	early := false
-	releasing := func(o *container) bool { return o.releasing.IsValid() && o.releasing == r.Wanted }
+	releasing := func(o *container) bool { return o.releasing.IsValid() && o.releasing == req.Wanted }
 	fails := func(call string, err error) bool {
-		m.t.Logf("%s: %s %s %v: %v", c.name, call, e.ID, e.Addr, err)
+		m.t.Logf("%s: %s %s %v: %v", c.name, call, ep.ID, ep.Addr, err)
 		refusable := call == "RequestAddress" && (early || slices.ContainsFunc(m.containers, releasing))
 		if err != nil && !c.disturbed && !refusable {
 			m.t.Fatalf("%s: %s failed: %v", c.name, call, err)
@@ -103,69 +104,73 @@ func (m *model) connect(c *container, network string, failed func()) {
 		if err == nil && !m.chance("fail", 12) {
 			return false
 		}
+
 		c.steps = []func(){failed}
 		if _, created := c.endpoints[network]; created {
 			m.disconnect(c, network, true, func() {})
-		} else if e.Addr.IsValid() {
-			c.next(func() { m.driver.release(e.Addr) })
+		} else if ep.Addr.IsValid() {
+			c.next(func() { m.driver.release(ep.Addr) })
 		}
 		return true
 	}
+
 	var matched []Kept
 	match := func() {
 		early = slices.ContainsFunc(m.containers, releasing)
-		matched = m.match(r)
+		matched = m.match(req)
 	}
 	request := func() {
-		addr, err := m.driver.obtain(r, matched)
+		addr, err := m.driver.obtain(req, matched)
 		if err == nil && m.chance("crash before the response", 40) {
 			m.restartRouter()
-			addr, err = m.driver.obtain(r, m.match(r)) // Docker retries
+			// Docker retries.
+			addr, err = m.driver.obtain(req, m.match(req))
 		}
 		if err == nil {
-			e.Addr = addr
+			ep.Addr = addr
 		}
 		fails("RequestAddress", err)
 	}
 	create := func() {
 		var err error
-		m.sometimesTwice(func() { err = m.driver.create(e) })
+		m.sometimesTwice(func() { err = m.driver.create(ep) })
 		if err == nil {
-			c.endpoints[network] = e
+			c.endpoints[network] = ep
 		}
 		fails("CreateEndpoint", err)
 	}
 	join := func() {
 		var err error
-		m.sometimesTwice(func() { err = m.driver.join(e.ID) })
+		m.sometimesTwice(func() { err = m.driver.join(ep.ID) })
 		if !fails("Join", err) {
-			c.joining = e
+			c.joining = ep
 		}
 	}
 	take := func() {
 		c.joining = Endpoint{}
-		fails("take", m.driver.take(c.name, e))
+		fails("take", m.driver.take(c.name, ep))
 	}
+
 	c.next(match, request, create, join, take)
 }
 
 // disconnect schedules the calls that disconnect a container from a network, with deleted between them.
 func (m *model) disconnect(c *container, network string, starting bool, deleted func()) {
-	e := c.endpoints[network]
+	ep := c.endpoints[network]
 	c.next(func() {
-		m.t.Logf("%s: DeleteEndpoint %s", c.name, e.ID)
+		m.t.Logf("%s: DeleteEndpoint %s", c.name, ep.ID)
 		delete(c.endpoints, network)
-		m.sometimesTwice(func() { m.driver.delete(c.name, e.ID, starting) })
-		c.releasing = e.Addr
+		m.sometimesTwice(func() { m.driver.delete(c.name, ep.ID, starting) })
+		c.releasing = ep.Addr
 		deleted()
 	}, func() {
 		c.releasing = netip.Addr{}
-		m.t.Logf("%s: ReleaseAddress %v", c.name, e.Addr)
+		m.t.Logf("%s: ReleaseAddress %v", c.name, ep.Addr)
 		if m.chance("the router is down", 40) {
 			m.restartRouter()
 			return
 		}
-		m.driver.release(e.Addr)
+		m.driver.release(ep.Addr)
 	})
 }
 
@@ -179,11 +184,14 @@ func (m *model) start(c *container) {
 		if m.named && !c.disturbed && c.had != nil && !maps.Equal(has, c.had) {
 			m.t.Fatalf("%s has the addresses %v, but had %v", c.name, has, c.had)
 		}
+
 		c.had = nil
-		if len(m.driver.lists[c.name]) == len(has) { // otherwise it also has an address on a network that it has left
+		// If the lengths differ, the container also has an address on a network that it has left.
+		if len(m.driver.lists[c.name]) == len(has) {
 			c.had = has
 		}
 	})
+
 	for _, network := range slices.Sorted(maps.Keys(c.networks)) {
 		c.next(func() { m.connect(c, network, func() { m.exit(c) }) })
 	}
@@ -209,6 +217,7 @@ func (m *model) toggle(c *container, network string) {
 			m.handOver(network, static)
 		}
 	}
+
 	_, connected := c.networks[network]
 	switch {
 	case connected && c.running:
@@ -269,6 +278,7 @@ func (m *model) act(c *container) {
 		step()
 		return
 	}
+
 	c.interrupted = false
 	c.disturbed = m.recovering()
 	op := rapid.SampledFrom([]string{"start or stop", "network", "start or stop", "network", "inspect", "remove"}).Draw(m.t, "op")
@@ -321,6 +331,7 @@ func (m *model) restartDocker() {
 		m.exit(c)
 	}
 	m.finish()
+
 	m.booting = true
 	for _, c := range m.containers {
 		c.interrupted, c.disturbed = false, false
@@ -366,6 +377,7 @@ func TestCallOrders(t *testing.T) {
 		for range 3 {
 			m.toggle(m.add(), networks[0])
 		}
+
 		stable := m.chance("few restarts", 2)
 		for range rapid.SampledFrom([]int{30, 100, 400, 400}).Draw(t, "steps") {
 			switch {
@@ -381,6 +393,7 @@ func TestCallOrders(t *testing.T) {
 			}
 			m.check()
 		}
+
 		m.finish()
 		for _, c := range m.containers {
 			m.exit(c)
