@@ -28,6 +28,7 @@ func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, erro
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
+
 	out, err := cs.Attach(ctx, Request{
 		Container:        req.Container,
 		Addrs:            req.Addrs,
@@ -50,6 +51,7 @@ func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, erro
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
+
 	out, err := cs.Detach(ctx, req.Container, req.Addrs)
 	if err != nil {
 		return nil, err

@@ -31,34 +31,43 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 // testNames resolves the container's own name and that of a container on another host, as a program in
 // the container would.
 func (cs Examiner) testNames(
-	ctx context.Context, a *attachment, self docker.Container, peers []Peer, c *doctor.Container,
+	ctx context.Context, a *attachment, self docker.Container, peers []Peer, result *doctor.Container,
 ) {
-	c.NoNames = cs.o.Server == nil
-	if c.NoNames {
+	result.NoNames = cs.o.Server == nil
+	if result.NoNames {
 		return
 	}
 	var named bool
-	c.FQDN, named = a.mainName()
+	result.FQDN, named = a.mainName()
 	if !named {
 		return
 	}
+
 	servers, err := cs.dnsServers(ctx, a, self)
 	if err != nil {
-		c.Lookup, c.Rewritten = err.Error(), true
+		result.Lookup, result.Rewritten = err.Error(), true
 		return
 	}
-	r := stubResolver{netNS: a.NetNS, servers: servers, plausible: func(server, answer netip.Addr) bool {
-		// Docker answers some names with a bridge address. Other servers may answer every name.
-		inSubnet := slices.ContainsFunc(a.Addrs, func(p netip.Prefix) bool { return p.Contains(answer) })
-		return server == dockerResolver || inSubnet || cs.o.Space.Range().Contains(answer) ||
-			host.VirtualRange.Contains(answer)
-	}}
-	r.resolve(ctx, c)
-	if c.Lookup == "" && c.Stalls == "" && len(peers) > 0 && peers[0].Remote && peers[0].FQDN != "" {
-		c.FQDN = peers[0].FQDN // Docker's own resolver cannot know this one
-		r.resolve(ctx, c)
+
+	resolver := stubResolver{
+		netNS:   a.NetNS,
+		servers: servers,
+		plausible: func(server, answer netip.Addr) bool {
+			// Docker answers some names with a bridge address. Other servers may answer every name.
+			inSubnet := slices.ContainsFunc(a.Addrs, func(p netip.Prefix) bool { return p.Contains(answer) })
+			return server == dockerResolver || inSubnet || cs.o.Space.Range().Contains(answer) ||
+				host.VirtualRange.Contains(answer)
+		},
 	}
-	c.Rewritten = len(a.Networks) > 0 && servers[0].Addr() != dockerResolver
+	resolver.resolve(ctx, result)
+
+	if result.Lookup == "" && result.Stalls == "" && len(peers) > 0 && peers[0].Remote && peers[0].FQDN != "" {
+		// Docker's own resolver cannot know the name of a container on another host.
+		result.FQDN = peers[0].FQDN
+		resolver.resolve(ctx, result)
+	}
+
+	result.Rewritten = len(a.Networks) > 0 && servers[0].Addr() != dockerResolver
 }
 
 // Resolve returns what DNS answers for a short name in the local container that has a mesh address. It returns nothing
@@ -84,16 +93,20 @@ func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 		}
 		return own[:1], nil
 	}
+
 	pid := self.PID
 	if pid == 0 {
 		pid, _ = strconv.Atoi(strings.TrimSuffix(strings.TrimPrefix(a.NetNS, "/proc/"), "/ns/net"))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
 	defer cancel()
 	conf, err := host.ReadContainerFile(ctx, pid, "/etc/resolv.conf", maxResolvConf)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // without the file, C libraries query localhost
+	// Without the file, C libraries query localhost.
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	var servers []netip.AddrPort
 	for _, addr := range dns.ClientServers(conf) {
 		servers = append(servers, netip.AddrPortFrom(addr, 53))
@@ -109,40 +122,43 @@ type stubResolver struct {
 	plausible func(server, answer netip.Addr) bool
 }
 
-// resolve looks up c.FQDN, and sets c.Server, c.Stalls and c.Lookup.
-func (r stubResolver) resolve(ctx context.Context, c *doctor.Container) {
-	name := strings.TrimSuffix(c.FQDN, ".")
+// resolve looks up result.FQDN, and sets the result's Server, Stalls and Lookup.
+func (r stubResolver) resolve(ctx context.Context, result *doctor.Container) {
+	name := strings.TrimSuffix(result.FQDN, ".")
 	var failures []string
 	for _, server := range r.servers {
-		addrs, err := r.query(ctx, server, c.FQDN)
+		addrs, err := r.query(ctx, server, result.FQDN)
 		if err != nil {
 			if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-				c.Stalls = server.Addr().String()
+				result.Stalls = server.Addr().String()
 			}
 			if e, ok := errors.AsType[*net.OpError](err); ok {
-				err = e.Err // without the socket's addresses
+				// The inner error omits the socket's addresses.
+				err = e.Err
 			}
 			failures = append(failures, fmt.Sprintf("its DNS server %v does not answer (%v)", server.Addr(), err))
 			continue
 		}
-		c.Server = server.Addr().String()
+
+		result.Server = server.Addr().String()
 		switch {
 		case len(addrs) == 0:
-			failures = append(failures, fmt.Sprintf("its DNS server %s cannot resolve %s", c.Server, name))
+			failures = append(failures, fmt.Sprintf("its DNS server %s cannot resolve %s", result.Server, name))
 		case !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.plausible(server.Addr(), a) }):
 			failures = append(failures, fmt.Sprintf("its DNS server %s resolves %s to %v, outside the mesh",
-				c.Server, name, addrs[0]))
+				result.Server, name, addrs[0]))
 		default:
 			return
 		}
 		break
 	}
-	c.Lookup = strings.Join(failures, ", and ")
+	result.Lookup = strings.Join(failures, ", and ")
 }
 
 func (r stubResolver) query(ctx context.Context, server netip.AddrPort, fqdn string) ([]netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
 	defer cancel()
+
 	var conn net.Conn
 	err := host.RunInside(r.netNS, func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, "udp", server.String())

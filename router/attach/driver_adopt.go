@@ -10,20 +10,23 @@ import (
 // adoptEndpoints records the endpoints on weft networks that Docker lists for a running container, if the attachment
 // has their addresses. After a restore or the loss of the state file, adopt recovers only those addresses, and Docker
 // calls the driver again only when the container stops. The container must be locked.
-func (n *Networks) adoptEndpoints(c docker.Container) error {
-	a := n.store.get(c.ID)
+func (n *Networks) adoptEndpoints(ctr docker.Container) error {
+	a := n.store.get(ctr.ID)
 	if a == nil {
 		return nil
 	}
-	var b *attachment
-	for _, listed := range c.Networks {
-		addr, w := listed.Addr.Addr(), n.store.network(listed.ID)
+
+	var updated *attachment
+	for _, listed := range ctr.Networks {
+		addr := listed.Addr.Addr()
+		record := n.store.network(listed.ID)
 		recorded := slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.ID == listed.Endpoint })
 		joining := n.pendingEndpoint(listed.Endpoint).ID != ""
-		if recorded || joining || listed.Endpoint == "" || w.Name == "" || !hasAddr(a.Addrs, addr) {
+		if recorded || joining || listed.Endpoint == "" || record.Name == "" || !hasAddr(a.Addrs, addr) {
 			continue
 		}
-		e, err := plugin.Endpoint{
+
+		ep, err := plugin.Endpoint{
 			Network:  listed.ID,
 			ID:       listed.Endpoint,
 			Addr:     listed.Addr,
@@ -33,19 +36,21 @@ func (n *Networks) adoptEndpoints(c docker.Container) error {
 		if err != nil {
 			return err
 		}
-		if b == nil {
-			b = a.clone()
+
+		if updated == nil {
+			updated = a.clone()
 		}
 		stale := func(old endpoint) bool { return old.Network == listed.ID || old.Addr == addr }
-		b.Networks = append(slices.DeleteFunc(b.Networks, stale), newEndpoint(e, w))
-		b.addAddr(a.prefixOf(addr), listed.Static)
+		updated.Networks = append(slices.DeleteFunc(updated.Networks, stale), newEndpoint(ep, record))
+		updated.addAddr(a.prefixOf(addr), listed.Static)
 	}
-	if b == nil {
+	if updated == nil {
 		return nil
 	}
-	if err := n.store.putCopy(b); err != nil {
+
+	if err := n.store.putCopy(updated); err != nil {
 		return err
 	}
-	n.cs.o.Log.Info("recovered a container's networks from Docker", "container", shortKey(c.ID), "name", c.Name)
+	n.cs.o.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
 	return nil
 }

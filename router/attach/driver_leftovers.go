@@ -19,6 +19,7 @@ func (n *Networks) watchLeftovers(ctx context.Context) error {
 		case <-n.synced:
 		case <-time.After(sweepInterval):
 		}
+
 		if err := n.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
 			n.cs.o.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
 		}
@@ -33,13 +34,16 @@ func (n *Networks) releaseLeftovers(ctx context.Context) error {
 	if len(leftovers) == 0 {
 		return nil
 	}
+
 	// A missing record proves nothing, because the state file may have been lost.
-	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
+	listCtx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	listed, err := n.cs.o.Docker.NetworkConfigs(ask, "")
-	if len(listed) == 0 { // a working Docker lists at least its predefined networks
+	listed, err := n.cs.o.Docker.NetworkConfigs(listCtx, "")
+	// A working Docker lists at least its predefined networks.
+	if len(listed) == 0 {
 		return err
 	}
+
 	for _, l := range leftovers {
 		exists := slices.ContainsFunc(listed, func(c docker.NetworkConfig) bool { return c.ID == l.network })
 		if exists || ctx.Err() != nil {
@@ -62,11 +66,12 @@ func (n *Networks) findLeftovers() (found []leftover) {
 	if !usual.IsValid() || !n.EngineAnswers() {
 		return nil
 	}
+
 	networks := n.store.allNetworks()
 	for _, a := range n.store.all() {
 		for _, e := range a.Networks {
-			w, known := networks[e.Network]
-			removed := !known || !w.live()
+			record, known := networks[e.Network]
+			removed := !known || !record.live()
 			inDefault := usual.Contains(e.Addr) && slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, usual.Bits()))
 			if removed && !inDefault && !a.running {
 				found = append(found, leftover{a.Key, e.Network})
@@ -83,6 +88,7 @@ func (n *Networks) releaseLeftover(l leftover) error {
 		return nil
 	}
 	defer unlock()
+
 	a := n.store.get(l.container)
 	if a == nil || sameNamespace(a) {
 		return nil

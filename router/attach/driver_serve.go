@@ -20,27 +20,33 @@ func (n *Networks) serve() {
 	if cs.o.Serve == nil {
 		return
 	}
+
 	cs.served.mu.Lock()
 	defer cs.served.mu.Unlock()
+
 	all := n.store.all()
-	is := map[string]*attachment{}
+	wanted := map[string]*attachment{}
 	for _, a := range all {
 		if a.running && len(a.Networks) > 0 && !a.WithoutDNS {
-			is[a.Key] = a
+			wanted[a.Key] = a
 		}
 	}
+
 	for key, s := range cs.served.at {
-		if a := is[key]; a == nil || a.NSID != s.nsid {
+		if a := wanted[key]; a == nil || a.NSID != s.nsid {
 			s.stop()
 			delete(cs.served.at, key)
 		}
 	}
-	for key, a := range is {
+
+	for key, a := range wanted {
 		if _, ok := cs.served.at[key]; ok || !sameNamespace(a) {
 			continue
 		}
+
 		stop, err := cs.o.Serve(a.NetNS, key)
-		if err != nil { // the next reconciliation retries
+		// The next reconciliation retries.
+		if err != nil {
 			cs.o.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
 			continue
 		}

@@ -62,7 +62,8 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 		}
 		subnet = p.Masked()
 	}
-	var b strings.Builder
+
+	var lines strings.Builder
 	cs.store.with(func(tx *storeTx) {
 		for _, key := range []string{heldPrefix + q.Path("id"), q.Path("id")} {
 			a := tx.attached[key]
@@ -71,15 +72,15 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 			}
 			for _, p := range a.Addrs {
 				if !subnet.IsValid() || p.Masked() == subnet {
-					b.WriteString(p.String() + "\n")
+					lines.WriteString(p.String() + "\n")
 				}
 			}
 		}
 	})
-	if b.Len() == 0 {
+	if lines.Len() == 0 {
 		return nil, notReserved(q.Path("id"))
 	}
-	return b.String(), nil
+	return lines.String(), nil
 }
 
 // FreeIP releases one or all addresses of an ID: DELETE /ip/{id}[/{ip}[/{plen}]].
@@ -98,6 +99,7 @@ func (cs *Containers) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 			return nil, api.BadRequest("for example /ip/ID/10.32.0.9", "%q is not an address", s)
 		}
 	}
+
 	n, err := cs.reservations.free(ctx, q.Path("id"), ip)
 	if err != nil {
 		return nil, err

@@ -26,6 +26,7 @@ func (s *sideTable) load(file *statefile.File, bucket string) error {
 	if err != nil {
 		return err
 	}
+
 	s.file, s.bucket, s.all = file, bucket, map[string]*attachment{}
 	for key, b := range stored {
 		a := &attachment{transient: transient{stored: b}}
@@ -54,6 +55,7 @@ func (s *sideTable) get(key string) *attachment {
 func (s *sideTable) set(key string, a *attachment) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	had := s.all[key]
 	if a == nil {
 		if had == nil {
@@ -64,6 +66,7 @@ func (s *sideTable) set(key string, a *attachment) (err error) {
 		}
 		return err
 	}
+
 	if a.stored, err = json.Marshal(a); err != nil {
 		return fmt.Errorf("encode attachment %s: %w", shortKey(key), err)
 	}

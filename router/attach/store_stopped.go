@@ -16,12 +16,14 @@ func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, others
 	for _, a := range tx.stoppedByRank(displaced) {
 		omitted := func(n attachedName) bool { return others.has(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
 		names := slices.DeleteFunc(a.serviceNames(domain), omitted)
-		if len(names) > maxStoppedRecords { // it never fits, and must not hide the other containers
+		// Such a container never fits, and must not hide the others.
+		if len(names) > maxStoppedRecords {
 			continue
 		}
 		if len(records)+len(names) > maxStoppedRecords {
 			break
 		}
+
 		for _, n := range names {
 			records = append(records, payload.Stopped(shortKey(a.Key), n.FQDN, a.prefixOf(n.Addr), a.LastRun.Completed))
 		}
@@ -44,6 +46,7 @@ func (tx *storeTx) stoppedByRank(displaced []*attachment) (stopped []*attachment
 			stopped = append(stopped, a)
 		}
 	}
+
 	slices.SortFunc(stopped, func(a, b *attachment) int {
 		return cmp.Or(cmp.Compare(b.serviceRank(), a.serviceRank()), olderFirst(a, b))
 	})

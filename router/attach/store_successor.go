@@ -28,6 +28,7 @@ func (tx *storeTx) noteInspected(c docker.Container) {
 	if a == nil {
 		return
 	}
+
 	name := a.ranAs
 	if c.Running || name.name == "" {
 		name = nameOf(c.Name, c.Labels)
@@ -38,6 +39,7 @@ func (tx *storeTx) noteInspected(c docker.Container) {
 			staticOn = append(staticOn, n.ID)
 		}
 	}
+
 	if !a.inspected || name != a.ranAs || !slices.Equal(staticOn, a.staticOn) {
 		tx.mark(a, func(a *attachment) { a.inspected, a.ranAs, a.staticOn = true, name, staticOn })
 	}

@@ -34,6 +34,7 @@ func (s *store) checkSubnet(p, whole netip.Prefix) error {
 	if !p.Addr().Is4() {
 		return nil
 	}
+
 	const tip = "check the address and its prefix length, as in 10.32.1.5/24"
 	subnet := p.Masked()
 	if err := host.CheckRoute(subnet); err != nil {
@@ -78,16 +79,16 @@ func Unusable(cs *Containers) (all []ipam.Allocation) {
 
 // unusableNotices names the workloads that have the addresses of Unusable.
 func unusableNotices(cs *Containers) (out []report.Notice) {
-	for _, al := range Unusable(cs) {
-		a := cs.store.get(al.Container)
+	for _, alloc := range Unusable(cs) {
+		a := cs.store.get(alloc.Container)
 		if a == nil {
 			continue
 		}
 		out = append(out, report.Notice{
 			Code: report.NoticeAddressLost,
 			Message: fmt.Sprintf("the address %v of %s is disconnected, because its subnet %v",
-				al.Addr, a.holder(), host.CheckRoute(al.Addr.Masked())),
-			Hint: unusableHint(&cs.o, a, al.Addr),
+				alloc.Addr, a.holder(), host.CheckRoute(alloc.Addr.Masked())),
+			Hint: unusableHint(&cs.o, a, alloc.Addr),
 		})
 	}
 	return out
@@ -99,8 +100,8 @@ func unusableHint(o *Options, a *attachment, p netip.Prefix) string {
 	case a.isOwn():
 		return fmt.Sprintf("remove the setting that requested it, as in: weft hide ip:%v", p)
 	case a.isReservation():
-		al := ipam.Allocation{Container: a.Key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())}
-		return a.relocation(networks.Misplaced{Address: networks.Address{Allocation: al}}, o.Domain, o.RunDir)
+		alloc := ipam.Allocation{Container: a.Key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())}
+		return a.relocation(networks.Misplaced{Address: networks.Address{Allocation: alloc}}, o.Domain, o.RunDir)
 	}
 	return fmt.Sprintf("weft detach ip:%v %s", p, a.argument())
 }

@@ -13,24 +13,26 @@ type inspector struct {
 	slots chan struct{}   // semaphore
 }
 
-// soon calls look on a new goroutine. If a call for the same key is in progress, that one is repeated
+// soon calls inspect on a new goroutine. If a call for the same key is in progress, that one is repeated
 // afterwards instead.
-func (l *inspector) soon(key string, look func()) {
+func (l *inspector) soon(key string, inspect func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.looks == nil {
 		l.looks, l.slots = map[string]bool{}, make(chan struct{}, maxInspections)
 	}
-	if _, looks := l.looks[key]; looks {
+	if _, running := l.looks[key]; running {
 		l.looks[key] = true
 		return
 	}
+
 	l.looks[key] = false
 	l.Go(func() {
 		l.slots <- struct{}{}
 		defer func() { <-l.slots }()
 		for again := true; again; again = l.another(key) {
-			look()
+			inspect()
 		}
 	})
 }
