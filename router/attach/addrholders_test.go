@@ -10,7 +10,7 @@ import (
 
 // A container can choose its name, so only the attachment that Kubernetes has requested stands for a pod.
 func TestOnlyAPodsAttachmentHoldsItsUID(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		what, key string
 		req       workload.Request
 		want      string
@@ -23,17 +23,19 @@ func TestOnlyAPodsAttachmentHoldsItsUID(t *testing.T) {
 		{"the same with a UID", "cni:1:eth0", workload.Request{Name: "web.shop", UID: "u", NoPod: true}, ""},
 		{"a Podman container named like a pod", "podman:1:eth0", workload.Request{Name: "web.shop", UID: "u"}, ""},
 	} {
-		t.Run(c.what, func(t *testing.T) {
+		t.Run(tc.what, func(t *testing.T) {
 			h := joined(t)
-			c.req.NetNS, c.req.Network = "/proc/self/ns/net", "weft"
-			spec, _ := h.workloadSpec(c.key, c.req) // it rejects this namespace, but only after copying the request
-			a := &attachment{Key: c.key, Name: spec.Name}
+			tc.req.NetNS, tc.req.Network = "/proc/self/ns/net", "weft"
+			// workloadSpec rejects this namespace, but only after it has copied the request.
+			spec, _ := h.workloadSpec(tc.key, tc.req)
+			a := &attachment{Key: tc.key, Name: spec.Name}
 			a.addAddr(pfx("10.32.0.9/12"), true)
 			a.applySpec(spec, h.o.Domain)
 			h.stored(a)
+
 			h.restart(func() {})
-			if got := h.AddrHolders(); len(got) != 1 || got[0].Pod != c.want {
-				t.Errorf("holders = %+v, want one with the pod %q", got, c.want)
+			if got := h.AddrHolders(); len(got) != 1 || got[0].Pod != tc.want {
+				t.Errorf("holders = %+v, want one with the pod %q", got, tc.want)
 			}
 		})
 	}

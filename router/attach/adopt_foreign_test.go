@@ -13,9 +13,11 @@ import (
 func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	for _, foreign := range []string{"8.8.8.8/32", "169.254.7.7/16", "169.1.2.3/8", "10.32.0.9/12", "10.32.0.10/12"} {
 		for _, doubt := range []bool{false, true} {
+			// weft may have allocated a valid address and lost the record.
 			if doubt && CheckAddress(pfx(foreign)) == nil {
-				continue // weft may have allocated it and lost the record
+				continue
 			}
+
 			t.Run(fmt.Sprintf("%s/%v", strings.ReplaceAll(foreign, "/", "_"), doubt), func(t *testing.T) {
 				h := newRealHost(t)
 				c1, c2 := dockerID("c1"), dockerID("c2")
@@ -26,12 +28,14 @@ func TestForeignAddressesAreNotAdopted(t *testing.T) {
 				}
 				h.stored(&attachment{Key: c2, Name: "c2", Addrs: []netip.Prefix{pfx("10.32.0.9/12")}})
 				h.within(pid, "ip", "addr", "add", foreign, "dev", "ethwe")
+
 				h.restart(func() {
 					if doubt {
 						h.loseMark()
 					}
 				})
 				h.says("c1[10.32.0.1/12] c2[10.32.0.9/12]")
+
 				if errs := h.Wire(Links{}); len(errs) > 0 {
 					t.Error(errs)
 				}
@@ -60,6 +64,7 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	h.stored(&attachment{Key: c1, Name: "c1", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}})
 	h.wired(c1, h.engine.pids[c1], "10.32.0.1/12")
 	h.wired(c2, h.engine.pids[c2], "10.32.0.2/12")
+
 	h.reload(h.loseMark)
 	mend := h.broken()
 	h.start()
@@ -68,6 +73,7 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	if h.store.txData.unadopted == nil {
 		t.Fatal("the containers were adopted although the state file is not writable")
 	}
+
 	if _, err := h.Detach(t.Context(), c1, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -88,6 +94,7 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			c := dockerID("c1")
 			h.engine.pids[c] = h.process()
 			h.wired(c, h.engine.pids[c], "10.32.0.1/12")
+
 			h.reload(func() {
 				h.loseMark()
 				if loss == "state" {
@@ -103,8 +110,10 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			if h.store.txData.unadopted == nil {
 				t.Fatal("the containers were adopted although the state file is not writable")
 			}
+
 			h.restart(func() {})
 			h.says("c1[10.32.0.1/12]")
+
 			h.space.ConfirmAlone()
 			h.reload(func() {})
 			if !h.file.IsAdopted() {

@@ -9,8 +9,11 @@ import (
 )
 
 func TestAdoptionPrefersKernelState(t *testing.T) {
-	a, b, c := netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("10.32.0.2/12"), netip.MustParsePrefix("10.32.0.3/12")
+	a := netip.MustParsePrefix("10.32.0.1/12")
+	b := netip.MustParsePrefix("10.32.0.2/12")
+	c := netip.MustParsePrefix("10.32.0.3/12")
 	a24 := netip.MustParsePrefix("10.32.0.1/24")
+
 	for _, tc := range []struct {
 		name   string
 		stored map[string][]netip.Prefix
@@ -32,6 +35,7 @@ func TestAdoptionPrefersKernelState(t *testing.T) {
 		for k, as := range tc.stored {
 			stored[k] = &attachment{Key: k, Addrs: as}
 		}
+
 		changed := adopted(stored, tc.real)
 		slices.SortFunc(changed, func(a, b *attachment) int { return strings.Compare(a.Key, b.Key) })
 		got := ""

@@ -24,6 +24,7 @@ func TestAllowChangesOnlyTheRules(t *testing.T) {
 			t.Errorf("request %+v stored %+v, want only the access rules changed to %+v", req, a, want)
 		}
 	}
+
 	attach(Request{Addrs: []string{"10.32.9.9/24"}, NoMulticastRoute: true}, Access{From: AccessOpen})
 	attach(Request{Allow: new(""), NoMulticastRoute: true}, Access{From: AccessFlag})
 	attach(Request{Allow: &onlyAPI.Rules}, onlyAPI)
@@ -33,7 +34,8 @@ func TestAllowChangesOnlyTheRules(t *testing.T) {
 func TestRulesByAnyName(t *testing.T) {
 	h := newRealHost(t)
 	const alloc = "cni:5d3c1b7e-0000-4000-8000-000000000001:eth0"
-	id, pid := strings.Repeat("0123456789abcdef", 4), h.process()
+	id := strings.Repeat("0123456789abcdef", 4)
+	pid := h.process()
 	pod := "cni:" + id + ":eth0"
 	nsid, err := host.NetNSID(pidNetNS(pid))
 	if err != nil {
@@ -47,15 +49,23 @@ func TestRulesByAnyName(t *testing.T) {
 	)
 	h.engine.set("", dockerID("c1"), 0)
 	h.engine.set("", dockerID("c2"), pid)
+
 	for name, key := range map[string]string{
-		"db.shop": pod, id[:12]: pod, pod: pod, fmt.Sprint("pid:", pid): pod, "netns:" + pidNetNS(pid): pod, "c2": pod,
-		alloc: alloc, "5d3c1b7e": alloc,
+		"db.shop":                pod,
+		id[:12]:                  pod,
+		pod:                      pod,
+		fmt.Sprint("pid:", pid):  pod,
+		"netns:" + pidNetNS(pid): pod,
+		"c2":                     pod,
+		alloc:                    alloc,
+		"5d3c1b7e":               alloc,
 	} {
 		rules := fmt.Sprint("*:", len(name))
 		_, err := h.Attach(t.Context(), Request{Container: name, Allow: &rules})
 		if got := h.store.get(key).Access; err != nil || got.Rules != rules {
 			t.Errorf("%s: stored %+v, %v; want the rules %q", name, got, err, rules)
 		}
+
 		out, err := h.Attach(t.Context(), Request{Container: name, RemoveAllow: true})
 		if got := h.store.get(key).Access; err != nil || (key == pod) != (got.Rules == "web" && len(out.Warnings) == 1) ||
 			(key == alloc && got.Restricted()) {
@@ -63,6 +73,7 @@ func TestRulesByAnyName(t *testing.T) {
 				name, got, out, err)
 		}
 	}
+
 	for want, req := range map[string]Request{
 		"matches several containers": {Container: "c1", Allow: new("*")},
 		"only its access rules":      {Container: "db.shop", Allow: new("*"), RewriteHosts: true},
@@ -79,13 +90,18 @@ func TestRulesByAnyName(t *testing.T) {
 
 func TestLabelsMeanTheSameInEveryRuntime(t *testing.T) {
 	labels := map[string]string{
-		LabelAllow: "api:80", labelBalance: "web", labelService: "http=80", "traefik.enable": "true", "weft.prot": "1",
+		LabelAllow:       "api:80",
+		labelBalance:     "web",
+		labelService:     "http=80",
+		"traefik.enable": "true",
+		"weft.prot":      "1",
 	}
 	describe := func(key string) string {
 		a := withAddr(1, attachment{Key: key})
 		a.applySpec(Spec{Key: key, Labels: labels}, domain)
 		return fmt.Sprint(a.Access.Rules, a.Balance, a.Offers, a.Labels.Warnings, slices.Contains(a.Labels.Tags, "traefik.enable=true"))
 	}
+
 	const want = "api:80[web.weft.local.] [{_http._tcp 80 }] [unknown label weft.prot: did you mean weft.port?] true"
 	for _, key := range []string{dockerID("c1"), "cni:a:eth0", "podman:a:eth0", "netns:/a"} {
 		if got := describe(key); got != want {
@@ -97,7 +113,7 @@ func TestLabelsMeanTheSameInEveryRuntime(t *testing.T) {
 func TestLabelsOfBareNamespace(t *testing.T) {
 	h := newRealHost(t)
 	key := fmt.Sprint("pid:", h.process())
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		req  Request
 		want string
 	}{
@@ -106,12 +122,12 @@ func TestLabelsOfBareNamespace(t *testing.T) {
 		{Request{Labels: map[string]string{labelBalance: "b"}}, "api[b.weft.local.]"},
 		{Request{RemoveAllow: true}, "[b.weft.local.]"},
 	} {
-		c.req.Container = key
-		if _, err := h.Attach(t.Context(), c.req); err != nil {
+		tc.req.Container = key
+		if _, err := h.Attach(t.Context(), tc.req); err != nil {
 			t.Fatal(err)
 		}
-		if a := h.store.get(key); fmt.Sprint(a.Access.Rules, a.Balance) != c.want || len(a.Addrs) != 1 {
-			t.Errorf("%+v: %+v, want %s", c.req, a, c.want)
+		if a := h.store.get(key); fmt.Sprint(a.Access.Rules, a.Balance) != tc.want || len(a.Addrs) != 1 {
+			t.Errorf("%+v: %+v, want %s", tc.req, a, tc.want)
 		}
 	}
 }

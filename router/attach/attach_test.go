@@ -36,11 +36,13 @@ func TestRollbackKeepsAddressesInUse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	h.releaseUnused([]ipam.Allocation{again, other})
 	if got, err := h.allocate("c", "10.32.0.0/12"); err != nil || got.Addr != al.Addr {
 		t.Errorf("after a failed claim of %v, the container with %v got %v, %v", again.Addr, al.Addr, got.Addr, err)
 	}
-	h.allocatorAgrees() // c has its address, and d none
+	// The container c has its address, and d has none.
+	h.allocatorAgrees()
 }
 
 // A detach may free an address after it was obtained and before the container is locked.
@@ -52,10 +54,12 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	if err := stillHas([]ipam.Allocation{al}); err != nil {
 		t.Fatal(err)
 	}
+
 	h.space.Free("c", al.Addr.Addr())
 	if err := stillHas([]ipam.Allocation{al}); err == nil {
 		t.Error("an address that was freed counts as the container's")
 	}
+
 	if _, err := h.space.BeginReset(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +70,8 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 
 // A container does not get its addresses in the range back while they may belong to another host.
 func TestNoReattachWhileStateMayBeStale(t *testing.T) {
-	h := joined(t, "host2") // which may have declared this host dead
+	// The peer may have declared this host dead.
+	h := joined(t, "host2")
 	doubt := h.space.Withholds()
 	if err := h.wire(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
 		t.Errorf("with possibly stale state (%v), the container was connected: %v", doubt, err)
@@ -91,6 +96,7 @@ func TestAttachWritesItsRecordOnce(t *testing.T) {
 		return after - before
 	}
 	attach := func() error { _, err := h.Attach(t.Context(), Request{Container: c1}); return err }
+
 	if n := writes(attach); n != 1 {
 		t.Errorf("an attach caused %d state writes, want 1", n)
 	}
@@ -116,8 +122,10 @@ func withoutEngineTimeout(t *testing.T) {
 func TestDockerCallsDriverDuringAttach(t *testing.T) {
 	withoutEngineTimeout(t)
 	h := newRealHost(t)
-	c1, pid := dockerID("c1"), h.process()
+	c1 := dockerID("c1")
+	pid := h.process()
 	h.engine.set(c1, c1, pid)
+
 	done := make(chan error, 1)
 	go func() {
 		found, unlock, err := h.lockAndResolve(t.Context(), t.Context(), c1, Request{Container: c1})
@@ -136,12 +144,14 @@ func TestDockerCallsDriverDuringAttach(t *testing.T) {
 		}
 		return !ok
 	})
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	unlock, err := h.Networks().lock(ctx, c1)
 	if err != nil {
 		t.Fatalf("Docker's call waits for the request to Docker: %v", err)
 	}
+
 	h.engine.set("", c1, pid)
 	unlock()
 	if err := <-done; err != nil {

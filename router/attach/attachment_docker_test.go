@@ -12,7 +12,7 @@ func TestIgnoredEndpointOptions(t *testing.T) {
 	const mac, otherMAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
 	a := &attachment{Networks: []endpoint{{Network: "w", MAC: mac}}}
 	bridge := docker.Network{ID: "b", HasGateway: true, LinkLocal: []netip.Addr{netip.MustParseAddr("169.254.9.9")}}
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		networks []docker.Network
 		want     string
 	}{
@@ -25,9 +25,9 @@ func TestIgnoredEndpointOptions(t *testing.T) {
 		{[]docker.Network{{ID: "w", MAC: otherMAC}}, "--mac-address " + otherMAC + " has"},
 		{[]docker.Network{{ID: "w", Options: map[string]string{"mtu": "1300"}}}, `the driver option "mtu" has`},
 	} {
-		got := strings.Join(a.ignoredOptions(docker.Container{Networks: c.networks}), "\n")
-		if !strings.HasPrefix(got, c.want) || (got == "") != (c.want == "") || strings.Contains(got, "\n") {
-			t.Errorf("%+v: got %q, want %q", c.networks, got, c.want)
+		got := strings.Join(a.ignoredOptions(docker.Container{Networks: tc.networks}), "\n")
+		if !strings.HasPrefix(got, tc.want) || (got == "") != (tc.want == "") || strings.Contains(got, "\n") {
+			t.Errorf("%+v: got %q, want %q", tc.networks, got, tc.want)
 		}
 	}
 }

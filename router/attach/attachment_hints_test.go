@@ -9,11 +9,13 @@ import (
 
 func TestRecoveryFitsTheWorkload(t *testing.T) {
 	lost := netip.MustParsePrefix("10.33.0.9/24")
-	addr, static := lost.Addr(), []netip.Addr{lost.Addr()}
+	addr := lost.Addr()
+	static := []netip.Addr{lost.Addr()}
 	onShop := []endpoint{{Network: "n1", Addr: addr}}
 	shop := dockerView{Networks: []dockerNetwork{{ID: "n1", Name: "shop", Aliases: []string{"db.weft.local."}}}}
 	const web, uuid = "web.weft.local.", "0b8f1c52-7d1e-4a6b-9c3d-2f5e8a7b6c4d"
-	for name, c := range map[string]struct {
+
+	for name, tc := range map[string]struct {
 		a    attachment
 		want string
 	}{
@@ -24,8 +26,13 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIP,
 		},
 		"with --ip and driver options": {
-			attachment{Key: "c1", Name: "web", Docker: shop, Claimed: static,
-				Networks: []endpoint{{Network: "n1", Addr: addr, Interface: "mesh0", Sysctls: []string{"a=1", "b=2"}}}},
+			attachment{
+				Key:      "c1",
+				Name:     "web",
+				Docker:   shop,
+				Claimed:  static,
+				Networks: []endpoint{{Network: "n1", Addr: addr, Interface: "mesh0", Sysctls: []string{"a=1", "b=2"}}},
+			},
 			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db " +
 				"--driver-opt 'com.docker.network.endpoint.ifname=mesh0' " +
 				`--driver-opt '"com.docker.network.endpoint.sysctls=a=1,b=2"' shop web` + anotherIP,
@@ -55,9 +62,9 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		"a client":         {attachment{Key: "held:client:laptop"}, ""},
 		"the node itself":  {attachment{Key: NodeKey}, ""},
 	} {
-		c.a.Addrs = []netip.Prefix{lost}
-		if got := c.a.recovery(lost, "weft.local", "/run/weft"); got != c.want {
-			t.Errorf("%s:\n got %s\nwant %s", name, got, c.want)
+		tc.a.Addrs = []netip.Prefix{lost}
+		if got := tc.a.recovery(lost, "weft.local", "/run/weft"); got != tc.want {
+			t.Errorf("%s:\n got %s\nwant %s", name, got, tc.want)
 		}
 	}
 }

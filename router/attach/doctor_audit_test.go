@@ -22,7 +22,8 @@ func TestCompareWithDocker(t *testing.T) {
 	}
 	has := []netip.Prefix{pfx("10.32.9.9/12"), pfx("10.32.0.1/12")}
 	const agree = doctor.MismatchKind(-1)
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		name      string
 		running   bool
 		endpoints []docker.Endpoint
@@ -43,23 +44,26 @@ func TestCompareWithDocker(t *testing.T) {
 		{"pruned", false, on("weft", "old"), "", nil, doctor.NetworkReplaced},
 		{"removed", false, on("app", "old"), "old", nil, doctor.NetworkRemoved},
 	} {
-		attached, interfaces := map[string]*attachment{}, map[string][]netip.Prefix{}
-		if c.joined != "" {
-			attached["id"] = &attachment{Networks: []endpoint{{Network: c.joined, Addr: addr}}}
+		attached := map[string]*attachment{}
+		interfaces := map[string][]netip.Prefix{}
+		if tc.joined != "" {
+			attached["id"] = &attachment{Networks: []endpoint{{Network: tc.joined, Addr: addr}}}
 		}
-		if c.addrs != nil {
-			interfaces["id"] = c.addrs
+		if tc.addrs != nil {
+			interfaces["id"] = tc.addrs
 		}
-		listed := docker.ListedContainer{ID: "id", Name: "web", Running: c.running, Endpoints: c.endpoints}
+		listed := docker.ListedContainer{ID: "id", Name: "web", Running: tc.running, Endpoints: tc.endpoints}
+
 		found := compare(docker.Inventory{Networks: networks, Containers: []docker.ListedContainer{listed}}, attached, interfaces)
 		got := agree
 		if len(found.Mismatches) > 0 {
 			got = found.Mismatches[0].Kind
 		}
-		if got != c.want || len(found.Mismatches) > 1 || found.Missing != "" {
-			t.Errorf("%s: %+v, want kind %d", c.name, found, c.want)
+		if got != tc.want || len(found.Mismatches) > 1 || found.Missing != "" {
+			t.Errorf("%s: %+v, want kind %d", tc.name, found, tc.want)
 		}
 	}
+
 	if found := compare(docker.Inventory{Networks: networks[1:]}, nil, nil); found.Missing != "weft" || found.TakenBy != "" {
 		t.Errorf("audit without the default network = %+v, want weft missing and not taken", found)
 	}
@@ -81,19 +85,23 @@ func TestProbeTargets(t *testing.T) {
 	}
 	peers := Peers(report.Report{
 		Router: report.Router{ID: "here", Peers: []report.Peer{{ID: "up", Established: true}, {ID: "down"}}},
-		DNS: &report.DNS{Domain: "weft.local.", Entries: []report.DNSEntry{
-			entry("self", "10.32.0.2", "here"),
-			entry("local", "10.32.0.3", "here"),
-			entry("unreachable", "10.32.0.4", "down"),
-			entry("apart", "10.32.1.1", "up"),
-			entry("*.db", "10.32.0.5", "up"),
-			entry("db", "10.32.0.5", "up"),
-			entry("pod.default", "10.32.3.7", "up"),
-			entry("db-alias", "10.32.0.5", "up"),
-			{Name: "db", Type: "SRV", Data: "5432 db.weft.local.", Container: "db", Peer: "up"},
-		}},
+		DNS: &report.DNS{
+			Domain: "weft.local.",
+			Entries: []report.DNSEntry{
+				entry("self", "10.32.0.2", "here"),
+				entry("local", "10.32.0.3", "here"),
+				entry("unreachable", "10.32.0.4", "down"),
+				entry("apart", "10.32.1.1", "up"),
+				entry("*.db", "10.32.0.5", "up"),
+				entry("db", "10.32.0.5", "up"),
+				entry("pod.default", "10.32.3.7", "up"),
+				entry("db-alias", "10.32.0.5", "up"),
+				{Name: "db", Type: "SRV", Data: "5432 db.weft.local.", Container: "db", Peer: "up"},
+			},
+		},
 	})
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		addrs []netip.Prefix
 		want  string
 	}{
@@ -103,13 +111,14 @@ func TestProbeTargets(t *testing.T) {
 		{[]netip.Prefix{pfx("10.32.2.1/32")}, ""},
 	} {
 		got := ""
-		for _, p := range (&attachment{Addrs: c.addrs}).probeTargets(peers, []netip.Prefix{wholeRange, pfx("10.32.0.0/24")}) {
+		for _, p := range (&attachment{Addrs: tc.addrs}).probeTargets(peers, []netip.Prefix{wholeRange, pfx("10.32.0.0/24")}) {
 			got += fmt.Sprintf("%v:%d %s;", p.Addr, p.Port, p.FQDN)
 		}
-		if got != c.want {
-			t.Errorf("%v: %q, want %q", c.addrs, got, c.want)
+		if got != tc.want {
+			t.Errorf("%v: %q, want %q", tc.addrs, got, tc.want)
 		}
 	}
+
 	// The default subnet contains every other network's, but does not reach it.
 	wide := &attachment{Addrs: []netip.Prefix{pfx("10.40.0.1/12")}}
 	if got := wide.probeTargets(peers, []netip.Prefix{pfx("10.32.0.0/22")}); len(got) != 1 || !got[0].spare {

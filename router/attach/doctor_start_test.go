@@ -9,7 +9,7 @@ import (
 
 func TestIsRemovedNetwork(t *testing.T) {
 	inv := docker.Inventory{Networks: []docker.ListedNetwork{{ID: "a1b2", Name: "shop"}, {ID: "c3", Name: "bridge"}}}
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		what, name, id string
 		want           bool
 	}{
@@ -22,8 +22,8 @@ func TestIsRemovedNetwork(t *testing.T) {
 		{"the default bridge of an earlier daemon", "bridge", "old", false},
 		{"an idle Swarm overlay", "overlay", strings.Repeat("x", 25), false},
 	} {
-		if got := isRemovedNetwork(inv, docker.Endpoint{Network: c.name, NetworkID: c.id}); got != c.want {
-			t.Errorf("%s: got %v", c.what, got)
+		if got := isRemovedNetwork(inv, docker.Endpoint{Network: tc.name, NetworkID: tc.id}); got != tc.want {
+			t.Errorf("%s: got %v", tc.what, got)
 		}
 	}
 }

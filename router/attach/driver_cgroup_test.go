@@ -17,6 +17,7 @@ func TestProcessesIn(t *testing.T) {
 	if got := processesIn(own); !slices.Contains(got, os.Getpid()) {
 		t.Errorf("the processes in %s are %v, want %d among them", own, got, os.Getpid())
 	}
+
 	device, inode, _ := strings.Cut(own, ":")
 	for _, other := range []string{"", device + ":1", device + "0:" + inode, own[:len(own)-1], own + "0"} {
 		if got := processesIn(other); len(got) > 0 {

@@ -30,6 +30,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 			h.stored(&attachment{Key: key(i), Addrs: []netip.Prefix{addr(i)}, Networks: []endpoint{{Network: "weft", ID: "old", Addr: addr(i).Addr()}}})
 		}
 		h.Restore()
+
 		for range 3 {
 			if _, ok := n.lend(t.Context(), wholeRange, endpoints.Request{}); !ok {
 				t.Fatal("a stopped container's address is not returned")
@@ -44,6 +45,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 			}
 			h.allocatorAgrees()
 		}
+
 		for i := range 3 {
 			if got := h.store.txData.attached[key(i)].Addrs; !slices.Equal(got, []netip.Prefix{addr(i + 1)}) {
 				t.Errorf("order %v: container %d has %v, want %v", order, i, got, addr(i+1))
@@ -76,6 +78,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 		}
 		return err
 	}
+
 	const arp = "net.ipv4.conf.IFNAME.arp_ignore=2"
 	if err := join("a", "10.32.1.0/24", 1300, "mesh0"); err != nil {
 		t.Fatal(err)
@@ -86,6 +89,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	if p := h.port(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
 		t.Errorf("port = %+v, want the name mesh0, the MTU 1300 and the ARP sysctl", p)
 	}
+
 	if err := join("c", "10.32.3.0/24", 0, ""); err == nil || !strings.Contains(err.Error(), "both mesh0 and ethwe") {
 		t.Errorf("join with another interface name = %v, want an error that names both", err)
 	}
@@ -106,14 +110,17 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
 		t.Error("accepted a join although Docker's processes are not visible")
 	}
+
 	testenv.NeedRoot(t)
 	root := t.TempDir()
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns", Root: root}); err != nil {
 		t.Fatal(err)
 	}
+
 	// A namespace without a container's process.
 	if err := os.WriteFile(root+"/netns", nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -126,6 +133,7 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 	if got := n.Problems()[0].Message; !strings.Contains(got, addr.Addr().String()+" is not on the mesh") {
 		t.Errorf("problem = %q, want it to say that %v is not on the mesh", got, addr.Addr())
 	}
+
 	if err := n.Leave(t.Context(), "e"); err != nil || len(n.Problems()) > 0 {
 		t.Errorf("Leave = %v, problems %v; want neither", err, n.Problems())
 	}
@@ -157,6 +165,7 @@ func TestLeaveEndsRepeatedJoin(t *testing.T) {
 		joins = append(joins, n.joining["e"])
 		n.mu.Unlock()
 	}
+
 	if err := n.Leave(t.Context(), "e"); err != nil {
 		t.Fatal(err)
 	}

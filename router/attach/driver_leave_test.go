@@ -15,7 +15,8 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	for i, key := range []string{both, one} {
 		weft, shop := netip.AddrFrom4([4]byte{10, 32, 0, byte(i + 1)}), netip.AddrFrom4([4]byte{10, 32, 7, byte(i + 1)})
 		a := &attachment{Key: key, Name: key[:2], Addrs: []netip.Prefix{netip.PrefixFrom(weft, 12)}, Networks: []endpoint{{Network: "weft", ID: "e1", Addr: weft}}}
-		if key == both { // the network "gone" was recreated as "shop"
+		// The network "gone" was recreated as "shop".
+		if key == both {
 			a.addAddr(netip.PrefixFrom(shop, 24), false)
 			a.Networks = append(a.Networks, endpoint{Network: "gone", ID: "e2", Addr: shop}, endpoint{Network: "shop", ID: "e3", Addr: shop})
 		}
@@ -23,8 +24,10 @@ func TestDisconnectWhileStopped(t *testing.T) {
 		h.engine.pids[key] = 0
 	}
 	h.Restore()
+
 	h.watcher.inspect(t.Context(), both)
 	h.says("c1[10.32.7.1/24] c2[10.32.0.2/12]")
+
 	for _, key := range []string{both, one} {
 		h.engine.pids[key] = h.process()
 		h.watcher.inspect(t.Context(), key)
@@ -42,10 +45,17 @@ func TestDisconnectWhileStopped(t *testing.T) {
 // A starting container has only the addresses of the networks that it has joined, before Docker lists any.
 func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 	h := newRealHost(t)
-	c, blog, shop := dockerID("c1"), pfx("10.32.6.1/24"), pfx("10.32.7.1/24")
-	h.stored(&attachment{Key: c, Name: "c1", Addrs: []netip.Prefix{blog, shop}, Networks: []endpoint{
-		{Network: "blog", ID: "e1", Addr: blog.Addr()}, {Network: "shop", ID: "e2", Addr: shop.Addr()},
-	}})
+	c := dockerID("c1")
+	blog := pfx("10.32.6.1/24")
+	shop := pfx("10.32.7.1/24")
+	h.stored(&attachment{
+		Key:   c,
+		Name:  "c1",
+		Addrs: []netip.Prefix{blog, shop},
+		Networks: []endpoint{
+			{Network: "blog", ID: "e1", Addr: blog.Addr()}, {Network: "shop", ID: "e2", Addr: shop.Addr()},
+		},
+	})
 	h.Restore()
 	netns := pidNetNS(h.process())
 	nsid, err := host.NetNSID(netns)
@@ -62,6 +72,7 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	join(endpoint{Network: "blog", ID: "e3", Addr: blog.Addr()})
 	h.really("c1[10.32.6.1/24]")
 	for _, l := range h.Local(nil) {
@@ -69,6 +80,7 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 			t.Errorf("before shop is joined, Local lists %v with Running=%t", l.Addrs, l.Running)
 		}
 	}
+
 	join(endpoint{Network: "shop", ID: "e4", Addr: shop.Addr()})
 	h.really("c1[10.32.6.1/24 10.32.7.1/24]")
 }
@@ -89,9 +101,15 @@ func TestAddressOnRecreatedNetworkIsJoined(t *testing.T) {
 func TestContainerStartFails(t *testing.T) {
 	h := newRealHost(t)
 	n := h.Networks()
-	c, addr := dockerID("c1"), pfx("10.32.0.1/12")
-	h.stored(&attachment{Key: c, Name: "c1", Addrs: []netip.Prefix{addr}, Names: []attachedName{{FQDN: "shop.weft.local.", Addr: addr.Addr()}},
-		Networks: []endpoint{{Network: "weft", ID: "e1", Addr: addr.Addr()}}})
+	key := dockerID("c1")
+	addr := pfx("10.32.0.1/12")
+	h.stored(&attachment{
+		Key:      key,
+		Name:     "c1",
+		Addrs:    []netip.Prefix{addr},
+		Names:    []attachedName{{FQDN: "shop.weft.local.", Addr: addr.Addr()}},
+		Networks: []endpoint{{Network: "weft", ID: "e1", Addr: addr.Addr()}},
+	})
 	h.Restore()
 	starts := func(id string) (end func()) {
 		t.Helper()
@@ -100,14 +118,14 @@ func TestContainerStartFails(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a, err := n.take(c, endpoint{Network: "weft", ID: id, Addr: addr.Addr()}, pidNetNS(pid), nsid, Access{})
+		a, err := n.take(key, endpoint{Network: "weft", ID: id, Addr: addr.Addr()}, pidNetNS(pid), nsid, Access{})
 		if err == nil {
 			err = h.wire(a)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		h.engine.pids[c], h.engine.nets = pid, map[string]string{c: "weft"}
+		h.engine.pids[key], h.engine.nets = pid, map[string]string{key: "weft"}
 		return h.ends[pid]
 	}
 	leaves := func(id string) {
@@ -116,30 +134,36 @@ func TestContainerStartFails(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	end := starts("e2")
-	h.watcher.inspect(t.Context(), c)
+	h.watcher.inspect(t.Context(), key)
 	if n.HasExited("e2") || n.HasExited("unknown") {
 		t.Error("a running container, or an unknown one, counts as exited")
 	}
+
 	end()
 	if !n.HasExited("e2") {
 		t.Error("a container without a process does not count as exited")
 	}
-	leaves("e2") // at Docker's Leave
-	leaves("e2") // and at its DeleteEndpoint
+
+	// Docker's Leave and its DeleteEndpoint both make this call.
+	leaves("e2")
+	leaves("e2")
 	h.says("c1[10.32.0.1/12]")
+
 	end = starts("e3")
 	leaves("e3")
 	h.says("c1[10.32.0.1/12]")
-	if a := h.store.txData.attached[c]; a == nil || a.running || len(a.Names) != 1 {
+	if a := h.store.txData.attached[key]; a == nil || a.running || len(a.Names) != 1 {
 		t.Errorf("attachment after a failed start = %+v, want it stopped, with its name", a)
 	}
 	end()
 
 	starts("e4")
-	h.watcher.inspect(t.Context(), c)
+	h.watcher.inspect(t.Context(), key)
 	h.says("c1[10.32.0.1/12]")
-	leaves("e4") // by `docker network disconnect`
+	// The running container leaves by `docker network disconnect`.
+	leaves("e4")
 	h.says("")
 	h.really("")
 }

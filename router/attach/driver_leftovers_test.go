@@ -58,13 +58,15 @@ func TestLeftoversAreReleased(t *testing.T) {
 // A container is connected to a new network after the removal of its only one.
 func TestLeftoverStartsWithItsRules(t *testing.T) {
 	h := newRealHost(t)
-	n, subnet := h.Networks(), pfx("10.32.7.0/24")
+	n := h.Networks()
+	subnet := pfx("10.32.7.0/24")
 	a := onNetworks("c1", map[string]string{"old": "10.32.7.1/24"})
 	rules := Access{From: AccessFlag, Rules: "api:80"}
 	a.Access = rules
 	h.stored(a)
 	h.Restore()
 	h.createNetwork("old", subnet.String(), true)
+
 	h.engine.listed = []string{"none"}
 	if err := n.releaseLeftovers(t.Context()); err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 // At boot, Docker asks for a network's subnet by its token, and does not serve its API yet.
 func TestNetworksSurviveALostStateFile(t *testing.T) {
 	shop := networkRecord{Name: "shop", Token: netip.MustParseAddr("169.254.64.7"), Subnet: pfx("10.33.4.0/22"), MTU: 1300}
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		lost, corrupt, want bool
 	}{
 		"lost":         {lost: true, want: true},
@@ -27,10 +27,11 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 		if err := h.Networks().Trim(); err != nil {
 			t.Fatal(err)
 		}
-		h.stateLost = c.lost
+
+		h.stateLost = tc.lost
 		h.reload(func() {
 			h.loseState()
-			if c.corrupt {
+			if tc.corrupt {
 				if err := os.Truncate(filepath.Join(h.stateDir, NetworksFile), 9); err != nil {
 					t.Fatal(err)
 				}
@@ -39,17 +40,20 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 		if !h.rejoiner.fresh {
 			t.Errorf("%s: the router does not look for disconnected containers", name)
 		}
+
 		h.stateLost = false
-		h.reload(func() {}) // a restart in the middle of the recovery
+		// The router restarts in the middle of the recovery.
+		h.reload(func() {})
 		h.Restore()
 		subnet, err := h.Networks().AutoSubnet(t.Context(), shop.Token)
-		if got := subnet == shop.Subnet && h.store.network("id").MTU == shop.MTU; got != c.want {
-			t.Errorf("%s: the network has the subnet %v (%v); want it to be recovered: %v", name, subnet, err, c.want)
+		if got := subnet == shop.Subnet && h.store.network("id").MTU == shop.MTU; got != tc.want {
+			t.Errorf("%s: the network has the subnet %v (%v); want it to be recovered: %v", name, subnet, err, tc.want)
 		}
+
 		if err := h.Networks().Trim(); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := os.Stat(filepath.Join(h.stateDir, NetworksFile)); (err == nil) != c.want {
+		if _, err := os.Stat(filepath.Join(h.stateDir, NetworksFile)); (err == nil) != tc.want {
 			t.Errorf("%s: Stat of the copy = %v; want it only while there are networks", name, err)
 		}
 	}
@@ -57,17 +61,23 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 
 // Docker starts its containers in any order, so one without --ip may ask first.
 func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
-	h, key, static := joined(t), dockerID("c1"), netip.MustParseAddr("10.32.0.1")
+	h := joined(t)
+	key := dockerID("c1")
+	static := netip.MustParseAddr("10.32.0.1")
 	err := h.Networks().change(func(all map[string]networkRecord) error {
 		all["id"] = networkRecord{Name: "weft", Subnet: wholeRange}
 		return nil
 	})
 	h.stored(withAddr(1, attachment{
-		Key: key, Access: onlyAPI, Claimed: []netip.Addr{static}, Networks: []endpoint{{Network: "id", ID: "e", Addr: static}},
+		Key:      key,
+		Access:   onlyAPI,
+		Claimed:  []netip.Addr{static},
+		Networks: []endpoint{{Network: "id", ID: "e", Addr: static}},
 	}))
 	if err = errors.Join(err, h.Networks().Trim()); err != nil {
 		t.Fatal(err)
 	}
+
 	h.stateLost = true
 	h.reload(h.loseState)
 	h.Restore()
@@ -87,6 +97,7 @@ func FuzzParseNetworks(f *testing.F) {
 	f.Add([]byte(`{"Networks":{"id":{"Subnet":"fd00::/64"},"":{"Subnet":"10.33.4.1/22"}}}`))
 	f.Add([]byte(`{"Static":{"10.33.4.9":{"Container":"c1","Bits":33}}}`))
 	f.Add([]byte(`null`))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s, err := parseNetworks(bytes.NewReader(in))
 		if err != nil {

@@ -50,26 +50,33 @@ func (e *listedEngine) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	if strings.HasSuffix(q.URL.Path, "/_ping") {
 		return
 	}
+
 	e.mu.Lock()
 	all := e.all
 	e.requests++
 	e.mu.Unlock()
+
 	if !strings.HasSuffix(q.URL.Path, "/containers/json") {
 		isBlocked := func(c listedContainer) bool { return c.starting && strings.Contains(q.URL.Path, c.id) }
 		if slices.ContainsFunc(all, isBlocked) {
 			<-q.Context().Done()
 		}
-		http.Error(w, `{"message":"no such container"}`, http.StatusNotFound) // any answer will do
+		// Any answer will do.
+		http.Error(w, `{"message":"no such container"}`, http.StatusNotFound)
 		return
 	}
+
 	var filters map[string]map[string]bool
-	_ = json.Unmarshal([]byte(q.URL.Query().Get("filters")), &filters) // there may be none
+	// The request may have no filters.
+	_ = json.Unmarshal([]byte(q.URL.Query().Get("filters")), &filters)
 	passes := func(filter, value string) bool { return filters[filter] == nil || filters[filter][value] }
 	list := []any{}
 	for _, c := range all {
 		if passes("id", c.id) && passes("name", "^/?"+c.name+"$") && passes("status", c.state) {
 			list = append(list, map[string]any{
-				"Id": c.id, "Names": []string{"/" + c.name}, "State": c.state,
+				"Id":              c.id,
+				"Names":           []string{"/" + c.name},
+				"State":           c.state,
 				"Labels":          map[string]string{labelComposeProject: c.project},
 				"NetworkSettings": map[string]any{"Networks": map[string]any{"weft": map[string]string{"NetworkID": "weft"}}},
 			})
@@ -103,7 +110,9 @@ func newUpdatingHost(t *testing.T, part netip.Prefix, static netip.Addr) *updati
 	}
 	server.Start()
 	t.Cleanup(server.Close)
-	t.Cleanup(server.CloseClientConnections) // see inspectToEnd
+	// inspectToEnd may have left requests open.
+	t.Cleanup(server.CloseClientConnections)
+
 	h.store.with(func(tx *storeTx) {
 		tx.connected = true
 		tx.networks["weft"] = networkRecord{Subnet: wholeRange, Range: part}
@@ -141,7 +150,9 @@ func (h *updatingHost) ran(c listedContainer, addr netip.Addr, static bool) {
 func (h *updatingHost) inspected(c listedContainer, running, static bool) {
 	h.store.with(func(tx *storeTx) {
 		tx.noteInspected(docker.Container{
-			ID: c.id, Name: c.name, Running: running,
+			ID:       c.id,
+			Name:     c.name,
+			Running:  running,
 			Labels:   map[string]string{labelComposeProject: c.project},
 			Networks: []docker.Network{{ID: "weft", Static: static}},
 		})
@@ -183,6 +194,7 @@ func (h *updatingHost) inherits(want, named bool, all ...listedContainer) netip.
 func TestSuccessor(t *testing.T) {
 	renamed, stranger, idle := oldApp, newApp, other
 	renamed.name, stranger.project, idle.starting = "backup", "blog", false
+
 	for name, test := range map[string]func(h *updatingHost, named bool){
 		"after a removal": func(h *updatingHost, named bool) {
 			h.remove(oldApp)

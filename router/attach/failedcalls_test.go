@@ -13,19 +13,20 @@ import (
 
 func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	h := joined(t)
-	d := TrackedDriver{h.Networks()}
+	driver := TrackedDriver{h.Networks()}
 	obtain := func(ctx context.Context, subnet string, wanted netip.Addr) error {
-		_, err := d.Obtain(ctx, pfx(subnet), netip.Prefix{}, wanted, "")
+		_, err := driver.Obtain(ctx, pfx(subnet), netip.Prefix{}, wanted, "")
 		return err
 	}
 	reports := func(when string, want bool) {
 		t.Helper()
-		got := d.Problems()
+		got := driver.Problems()
 		if (!want && len(got) > 0) || (want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
 			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "")) {
 			t.Errorf("%s: notices = %+v, want the failed allocation with a hint", when, got)
 		}
 	}
+
 	const small = "10.32.1.0/30"
 	if err := errors.Join(obtain(t.Context(), small, netip.Addr{}), obtain(t.Context(), small, netip.Addr{})); err != nil {
 		t.Fatal(err)
@@ -34,7 +35,7 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 		t.Helper()
 		waited, cancel := context.WithTimeout(t.Context(), 0)
 		defer cancel()
-		_, unknown := d.JoinSandbox(t.Context(), "n", "e", plugin.Sandbox{Root: "/"})
+		_, unknown := driver.JoinSandbox(t.Context(), "n", "e", plugin.Sandbox{Root: "/"})
 		for what, err := range map[string]error{
 			"a full subnet":       obtain(waited, small, netip.Addr{}),
 			"an address in use":   obtain(t.Context(), small, netip.MustParseAddr("10.32.1.1")),
@@ -56,10 +57,12 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	mend()
 	reports("after a failure", true)
 	mistakes(true)
-	if err := d.AddNetwork(t.Context(), plugin.Network{ID: "n", Subnet: pfx("10.32.2.0/24")}); err != nil {
+
+	if err := driver.AddNetwork(t.Context(), plugin.Network{ID: "n", Subnet: pfx("10.32.2.0/24")}); err != nil {
 		t.Fatal(err)
 	}
 	reports("after another kind of call", true)
+
 	if err := obtain(t.Context(), "10.32.2.0/24", netip.Addr{}); err != nil {
 		t.Fatal(err)
 	}

@@ -14,24 +14,28 @@ type defaultSubnetOnly struct{ addressSpace }
 func (defaultSubnetOnly) DefaultSubnet() netip.Prefix { return netip.MustParsePrefix("10.32.0.0/12") }
 
 func TestWhichAddressesAreDualStack(t *testing.T) {
-	p := netip.MustParsePrefix
-	s := &store{txData: storeTx{attached: map[string]*attachment{}, networks: map[string]networkRecord{
-		"weft":  {Name: "weft", Subnet: p("10.32.0.0/12")},
-		"shop":  {Name: "shop", Subnet: p("10.40.1.0/24"), IPv6: true},
-		"blog":  {Name: "blog", Subnet: p("10.40.2.0/24")},
-		"empty": {Name: "empty", Subnet: p("10.40.3.0/24"), IPv6: true},
-	}}}
+	prefix := netip.MustParsePrefix
+	s := &store{txData: storeTx{
+		attached: map[string]*attachment{},
+		networks: map[string]networkRecord{
+			"weft":  {Name: "weft", Subnet: prefix("10.32.0.0/12")},
+			"shop":  {Name: "shop", Subnet: prefix("10.40.1.0/24"), IPv6: true},
+			"blog":  {Name: "blog", Subnet: prefix("10.40.2.0/24")},
+			"empty": {Name: "empty", Subnet: prefix("10.40.3.0/24"), IPv6: true},
+		},
+	}}
 	add := func(key, addr string, e endpoint) {
 		if s.txData.attached[key] == nil {
 			s.txData.attached[key] = &attachment{Key: key}
 		}
 		a := s.txData.attached[key]
-		a.addAddr(p(addr), false)
+		a.addAddr(prefix(addr), false)
 		if e.Network != "" {
-			e.Addr = p(addr).Addr()
+			e.Addr = prefix(addr).Addr()
 			a.Networks = append(a.Networks, e)
 		}
 	}
+
 	add("all", "10.32.0.1/12", endpoint{Network: "weft"})
 	add("all", "10.40.1.1/24", endpoint{Network: "shop"})
 	add("all", "10.40.2.1/24", endpoint{Network: "blog"})
@@ -55,11 +59,18 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		{true, "[fd00::a20:1/108 fd00::a28:101/120 fd00::a28:104/120 fd00::a28:901/120]",
 			"[{10.32.0.0/12 false} {10.32.0.2/12 true} {10.32.0.3/12 true} " + shop + " {10.40.9.0/24 false}]"},
 	} {
-		cs := &Containers{store: s, o: Options{Space: defaultSubnetOnly{}, IPv6: IPv6Options{
-			Prefix:  p("fd00::/96"),
-			Default: test.flag,
-			IsOwn:   func(name string, _ netip.Prefix) bool { return name == "weft" },
-		}}}
+		cs := &Containers{
+			store: s,
+			o: Options{
+				Space: defaultSubnetOnly{},
+				IPv6: IPv6Options{
+					Prefix:  prefix("fd00::/96"),
+					Default: test.flag,
+					IsOwn:   func(name string, _ netip.Prefix) bool { return name == "weft" },
+				},
+			},
+		}
+
 		var addrs []netip.Prefix
 		for _, l := range cs.Local(nil) {
 			addrs = append(addrs, l.IPv6...)
@@ -68,6 +79,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		if fmt.Sprint(addrs) != test.addrs {
 			t.Errorf("--ipv6=%t: the addresses are %v, want %s", test.flag, addrs, test.addrs)
 		}
+
 		announced := cs.DualStack()
 		slices.SortFunc(announced, payload.DualStack.Compare)
 		if fmt.Sprint(announced) != test.announced {

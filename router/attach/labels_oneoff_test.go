@@ -11,7 +11,7 @@ import (
 
 func TestOneOffContainers(t *testing.T) {
 	addr := netip.MustParsePrefix("10.32.0.1/24")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		oneOff  string
 		aliases []string
 		want    []string
@@ -23,11 +23,15 @@ func TestOneOffContainers(t *testing.T) {
 		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "n", Addr: addr.Addr()}}}
 		a.applySpec(dockerSpec(docker.Container{
 			ID:       a.Key,
-			Networks: []docker.Network{{ID: "n", Names: c.aliases, Aliases: c.aliases}},
+			Networks: []docker.Network{{ID: "n", Names: tc.aliases, Aliases: tc.aliases}},
 			Labels: map[string]string{
-				labelComposeService: "web", labelComposeOneOff: c.oneOff, labelBalance: "api", "traefik.enable": "true",
+				labelComposeService: "web",
+				labelComposeOneOff:  tc.oneOff,
+				labelBalance:        "api",
+				"traefik.enable":    "true",
 			},
 		}), "weft.local")
+
 		var got []string
 		a.each("weft.local", func(n attachedName) {
 			if n.Addr.IsValid() {
@@ -35,19 +39,20 @@ func TestOneOffContainers(t *testing.T) {
 			}
 		})
 		slices.Sort(got)
-		if !slices.Equal(got, c.want) {
-			t.Errorf("one-off %s with aliases %v has the names %v, want %v", c.oneOff, c.aliases, got, c.want)
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("one-off %s with aliases %v has the names %v, want %v", tc.oneOff, tc.aliases, got, tc.want)
 		}
-		if serves := c.oneOff == "False" || c.aliases != nil; serves != (len(a.Labels.Tags) > 0) {
-			t.Errorf("one-off %s with aliases %v publishes the tags %v", c.oneOff, c.aliases, a.Labels.Tags)
+		if serves := tc.oneOff == "False" || tc.aliases != nil; serves != (len(a.Labels.Tags) > 0) {
+			t.Errorf("one-off %s with aliases %v publishes the tags %v", tc.oneOff, tc.aliases, a.Labels.Tags)
 		}
 	}
 }
 
 // A one-off container has its service's hostname, which Docker lists among its names.
 func TestOneOffIsNoReplicaByHostname(t *testing.T) {
-	addr, id := netip.MustParsePrefix("10.32.0.1/24"), dockerID("c1")
-	for _, c := range []struct {
+	addr := netip.MustParsePrefix("10.32.0.1/24")
+	id := dockerID("c1")
+	for _, tc := range []struct {
 		hostname string
 		aliases  []string
 		want     []string
@@ -59,21 +64,22 @@ func TestOneOffIsNoReplicaByHostname(t *testing.T) {
 		{"web", []string{"web"}, []string{"web"}},
 		{"api", []string{"web"}, []string{"api", "web"}},
 	} {
-		names := append(slices.Clone(c.aliases), c.hostname)
+		names := append(slices.Clone(tc.aliases), tc.hostname)
 		spec := dockerSpec(docker.Container{
 			ID:       id,
-			Hostname: c.hostname,
-			Networks: []docker.Network{{ID: "n", Names: names, Aliases: c.aliases}},
+			Hostname: tc.hostname,
+			Networks: []docker.Network{{ID: "n", Names: names, Aliases: tc.aliases}},
 			Labels:   map[string]string{labelComposeService: "web", labelComposeOneOff: "True"},
 		})
 		a := &attachment{Key: id, Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "n", Addr: addr.Addr()}}}
 		a.Default = spec.defaultName("weft.local")
 		a.applySpec(spec, "weft.local")
+
 		var got []string
 		a.each("weft.local", func(n attachedName) { got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")]) })
 		slices.Sort(got)
-		if !slices.Equal(got, c.want) {
-			t.Errorf("hostname %s with aliases %v has the names %v, want %v", c.hostname, c.aliases, got, c.want)
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("hostname %s with aliases %v has the names %v, want %v", tc.hostname, tc.aliases, got, tc.want)
 		}
 	}
 }
@@ -91,6 +97,7 @@ func TestStoredRulesKeepTheirMeaning(t *testing.T) {
 	if err := json.Unmarshal([]byte(`{"From":"label","Rules":"api.shop:80"}`), &old); err != nil {
 		t.Fatal(err)
 	}
+
 	labels := map[string]string{LabelAllow: "api.shop:80"}
 	if got := reload(old.withLabels(dockerID("c1"), labels)); !got.Literal || got.Rules != "api.shop:80" {
 		t.Errorf("reloaded old rules = %+v, want the literal api.shop:80", got)

@@ -29,9 +29,9 @@ func foundAt(a *attachment) string {
 // A container's services are at the name that it got when it was attached, or else at the first name added later,
 // whatever events arrive in between.
 func TestServicesAreAtTheMainName(t *testing.T) {
-	c := docker.Container{Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}, Labels: map[string]string{"weft.txt": "x", "weft.service": "http"}}
+	ctr := docker.Container{Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}, Labels: map[string]string{"weft.txt": "x", "weft.service": "http"}}
 	a := &attachment{Key: "c", running: true, Default: "web.weft.local."}
-	for _, x := range []struct {
+	for _, tc := range []struct {
 		what, names, want string
 	}{
 		{"no name", "", ""},
@@ -41,15 +41,16 @@ func TestServicesAreAtTheMainName(t *testing.T) {
 		{"and added again", "www web", "_http._tcp.web:SRV _http._tcp:SRV c.web web web:SRV web:TXT www"},
 	} {
 		a.Names = nil
-		for n := range strings.FieldsSeq(x.names) {
+		for n := range strings.FieldsSeq(tc.names) {
 			a.addName(attachedName{FQDN: n + ".weft.local.", Addr: netip.MustParseAddr("10.32.0.1")})
 		}
+
 		for _, event := range []bool{false, true} {
 			if event || a.Offers == nil {
-				a.applySpec(dockerSpec(c), "weft.local")
+				a.applySpec(dockerSpec(ctr), "weft.local")
 			}
-			if got := foundAt(a); got != x.want {
-				t.Errorf("%s, after an event %v: %s, want %s", x.what, event, got, x.want)
+			if got := foundAt(a); got != tc.want {
+				t.Errorf("%s, after an event %v: %s, want %s", tc.what, event, got, tc.want)
 			}
 		}
 	}
@@ -66,6 +67,7 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	if got := foundAt(later); got != "" || later.Default != "" {
 		t.Errorf("a container without a name has the records %s, want none", got)
 	}
+
 	later.addName(attachedName{FQDN: "web.weft.local.", Addr: got[0].Addr.Addr()})
 	if a, b := foundAt(named), foundAt(later); a != b || !strings.Contains(a, "web:SRV") || !named.Unhealthy || !later.Unhealthy {
 		t.Errorf("named at the attach: %s, unhealthy %v; named later: %s, %v; want the same SRV records, unhealthy",
@@ -97,10 +99,10 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}
-	os, _ := offers(dockerSpec(c), "weft.local")
-	has := func(o offer) bool { return slices.Contains(os, o) }
-	if len(os) != maxOffers || !has(offer{Service: "_rtp._udp", Port: 20000}) || !has(offer{Text: "owner=ops"}) || !has(offer{Port: 49152}) {
-		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(os), os[:3], maxOffers)
+	ads, _ := offers(dockerSpec(c), "weft.local")
+	has := func(o offer) bool { return slices.Contains(ads, o) }
+	if len(ads) != maxOffers || !has(offer{Service: "_rtp._udp", Port: 20000}) || !has(offer{Text: "owner=ops"}) || !has(offer{Port: 49152}) {
+		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(ads), ads[:3], maxOffers)
 	}
 }
 
@@ -115,15 +117,17 @@ func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 		for i := range ports {
 			c.Exposed = append(c.Exposed, docker.Port{Number: uint16(1000 + i), Proto: "tcp"})
 		}
-		os, _ := offers(dockerSpec(c), "weft.local")
-		for _, o := range os {
+
+		ads, _ := offers(dockerSpec(c), "weft.local")
+		for _, o := range ads {
 			got[o.rank()]++
 		}
-		if !slices.IsSortedFunc(os, offer.compare) {
-			t.Errorf("the records of %d texts and %d ports are not sorted: %v", texts, ports, os)
+		if !slices.IsSortedFunc(ads, offer.compare) {
+			t.Errorf("the records of %d texts and %d ports are not sorted: %v", texts, ports, ads)
 		}
 		return got
 	}
+
 	for _, x := range []struct {
 		texts, ports int
 		want         [3]int

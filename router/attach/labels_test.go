@@ -13,7 +13,7 @@ import (
 
 func TestTraefikLabels(t *testing.T) {
 	type labels = map[string]string
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		labels  labels
 		tags    []string
 		problem string
@@ -25,10 +25,10 @@ func TestTraefikLabels(t *testing.T) {
 		{labels{"traefik.enable": "yes"}, nil, "use true or false"},
 		{labels{"traefik.enable": "true", "traefik.a": strings.Repeat("secret", 3000)}, nil, "use at most 16384"},
 	} {
-		tags, problem := traefikTags(c.labels)
-		if !slices.Equal(tags, c.tags) || !strings.Contains(problem, c.problem) || (problem == "") != (c.problem == "") ||
+		tags, problem := traefikTags(tc.labels)
+		if !slices.Equal(tags, tc.tags) || !strings.Contains(problem, tc.problem) || (problem == "") != (tc.problem == "") ||
 			strings.Contains(problem, "secret") {
-			t.Errorf("traefikTags(%.80v) = %.80v, %q; want %.80v, %q", c.labels, tags, problem, c.tags, c.problem)
+			t.Errorf("traefikTags(%.80v) = %.80v, %q; want %.80v, %q", tc.labels, tags, problem, tc.tags, tc.problem)
 		}
 	}
 }
@@ -65,6 +65,7 @@ func TestHostTagLimit(t *testing.T) {
 			running:   i > 0,
 		}
 	}
+
 	tags, notices := cs.Tags()
 	if len(tags) != fit || tags[0].Service != "c1" || len(notices) != 1 ||
 		!strings.HasPrefix(notices[0].Message, fmt.Sprintf("container c%d: ", fit+1)) {

@@ -14,6 +14,7 @@ func TestBalanceLabel(t *testing.T) {
 	for i := range maxBalanced + 1 {
 		many = append(many, fmt.Sprint("s", i))
 	}
+
 	for _, test := range []struct{ value, names, warning string }{
 		{"api", "api", ""},
 		{` "API" `, "api", ""},
@@ -53,7 +54,8 @@ func TestAffinityLabel(t *testing.T) {
 	} {
 		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
 		a.applySpec(Spec{Key: a.Key, Labels: test.labels}, domain)
-		marked, warnings := false, a.Labels.Warnings
+		marked := false
+		warnings := a.Labels.Warnings
 		a.each(domain, func(n attachedName) { marked = marked || n.Data == dns.AffinityMark })
 		if marked != test.marked || len(warnings) != min(1, len(test.warning)) ||
 			!strings.Contains(fmt.Sprint(warnings), test.warning) {
@@ -67,6 +69,7 @@ func FuzzBalanceLabel(f *testing.F) {
 	for _, seed := range []string{"api", "a,b", "", ",", "'a.weft.local'", "\x00"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, value string) {
 		names, warnings := balancedNames(map[string]string{labelBalance: value}, "weft.local")
 		if len(names)+len(warnings) == 0 || len(names) > maxBalanced {

@@ -35,19 +35,20 @@ func init() {
 // /proc/PID/ns is then empty.
 func TestNamespaceOutlivesMainThread(t *testing.T) {
 	testenv.NeedRoot(t)
-	c := exec.Command(os.Args[0])
-	c.Env = append(os.Environ(), mainThreadEnds+"=1")
-	c.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
-	in, err := c.StdinPipe()
+	cmd := exec.Command(os.Args[0])
+	cmd.Env = append(os.Environ(), mainThreadEnds+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
+	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Start(); err != nil {
+	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = c.Wait() }()
+	defer func() { _ = cmd.Wait() }()
 	defer in.Close()
-	a := &attachment{NetNS: pidNetNS(c.Process.Pid)}
+
+	a := &attachment{NetNS: pidNetNS(cmd.Process.Pid)}
 	until(t, "the main thread has ended", func() bool {
 		_, err := host.NetNSID(a.NetNS)
 		return errors.Is(err, fs.ErrNotExist)
@@ -64,10 +65,12 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 	if !sameNamespace(a) {
 		t.Errorf("the process was considered dead; threads %v", threads)
 	}
+
 	other := *a
 	if other.NSID, err = host.NetNSID("/proc/self/ns/net"); err != nil || sameNamespace(&other) {
 		t.Errorf("a different namespace was accepted as the same (%v)", err)
 	}
+
 	in.Close()
 	until(t, "its end is seen", func() bool { return !sameNamespace(a) })
 }

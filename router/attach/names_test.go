@@ -19,7 +19,8 @@ func TestRemoveName(t *testing.T) {
 		a.addName(attachedName{FQDN: name, Addr: one.Addr()})
 	}
 	a.addName(attachedName{FQDN: "a.weft.local.", Addr: two.Addr()})
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		fqdn string
 		ips  []netip.Addr
 		gone []netip.Addr // one for each name
@@ -32,10 +33,10 @@ func TestRemoveName(t *testing.T) {
 		{"c.weft.local.", nil, nil, 3},
 	} {
 		h.stored(a.clone())
-		gone, err := h.RemoveName(t.Context(), "c1", c.fqdn, c.ips)
-		if n := len(h.store.txData.attached[a.Key].Names); err != nil || !slices.Equal(gone, c.gone) || n != c.left {
+		gone, err := h.RemoveName(t.Context(), "c1", tc.fqdn, tc.ips)
+		if n := len(h.store.txData.attached[a.Key].Names); err != nil || !slices.Equal(gone, tc.gone) || n != tc.left {
 			t.Errorf("removing %q from %v: removed at %v, %d names left, error %v; want %v and %d",
-				c.fqdn, c.ips, gone, n, err, c.gone, c.left)
+				tc.fqdn, tc.ips, gone, n, err, tc.gone, tc.left)
 		}
 	}
 }
@@ -44,10 +45,15 @@ func TestRemoveName(t *testing.T) {
 func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 	h := joined(t)
 	within, outside := pfx("10.32.0.1/12"), pfx("192.0.2.1/24")
-	h.store.txData.attached["c"] = &attachment{Key: "c", Addrs: []netip.Prefix{within, outside}, running: true,
-		Names: []attachedName{{FQDN: "web.weft.local.", Addr: within.Addr()}, {FQDN: "web.weft.local.", Addr: outside.Addr()}}}
+	h.store.txData.attached["c"] = &attachment{
+		Key:     "c",
+		Addrs:   []netip.Prefix{within, outside},
+		running: true,
+		Names:   []attachedName{{FQDN: "web.weft.local.", Addr: within.Addr()}, {FQDN: "web.weft.local.", Addr: outside.Addr()}},
+	}
 	subnet := payload.Subnet("c", outside) // the other address is in the default subnet
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what   string
 		others Foreign
 		want   int
@@ -56,20 +62,20 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 		{"without doubt", Foreign{}, 2},
 		{"when one address is another host's", Foreign{Stray: []ipam.Allocation{{Container: "c", Addr: within}}}, 1},
 	} {
-		names, _, changed := h.Announced(wholeRange, wholeRange, c.others, false)
+		names, _, changed := h.Announced(wholeRange, wholeRange, tc.others, false)
 		if !names[subnet] {
-			t.Errorf("%s, the subnet of %v is not announced: %v", c.what, outside, names)
+			t.Errorf("%s, the subnet of %v is not announced: %v", tc.what, outside, names)
 		}
 		if !names[payload.InUse(wholeRange)] {
-			t.Errorf("%s, the range is not announced as in use: %v", c.what, names)
+			t.Errorf("%s, the range is not announced as in use: %v", tc.what, names)
 		}
 		delete(names, subnet)
 		delete(names, payload.InUse(wholeRange))
-		if !changed || len(names) != c.want {
-			t.Errorf("%s, %d names are announced, want %d", c.what, len(names), c.want)
+		if !changed || len(names) != tc.want {
+			t.Errorf("%s, %d names are announced, want %d", tc.what, len(names), tc.want)
 		}
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(names)), func(k payload.NameKey) bool { return k.Addr == outside.Addr() }) {
-			t.Errorf("%s, the name of an address outside the range is not announced", c.what)
+			t.Errorf("%s, the name of an address outside the range is not announced", tc.what)
 		}
 	}
 }

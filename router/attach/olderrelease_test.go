@@ -29,6 +29,7 @@ func TestStateOfAnOlderRelease(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, statefile.Name), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	state, err := statefile.Open(dir, t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -37,6 +38,7 @@ func TestStateOfAnOlderRelease(t *testing.T) {
 	if state.Damaged != "" {
 		t.Fatalf("the state file is reported as corrupt: %s", state.Damaged)
 	}
+
 	all, err := loadAttachments(state.Load)
 	if err != nil || len(all) != 1 {
 		t.Fatalf("loaded %d containers, %v; want 1", len(all), err)

@@ -16,7 +16,8 @@ func TestPreemptedInspectionStaysOpen(t *testing.T) {
 	h := joined(t)
 	ctx, preempt := context.WithCancelCause(t.Context())
 	defer preempt(nil)
-	returned, hungUp := make(chan struct{}), make(chan bool, 1)
+	returned := make(chan struct{})
+	hungUp := make(chan bool, 1)
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		w.Header().Set("Api-Version", "1.44")
 		if strings.HasSuffix(q.URL.Path, "/_ping") {
@@ -38,6 +39,7 @@ func TestPreemptedInspectionStaysOpen(t *testing.T) {
 	}
 	server.Start()
 	defer server.Close()
+
 	_, err = inspectToEnd(ctx, h.o.Docker, engineID)
 	close(returned)
 	if !errors.Is(err, errPreempted) {

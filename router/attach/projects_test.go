@@ -16,7 +16,9 @@ func TestProjectIsAnnounced(t *testing.T) {
 		a, c := onTwoNetworks()
 		c.Labels = map[string]string{labelComposeProject: project}
 		a.applySpec(dockerSpec(c), domain)
-		a.Networks = nil // or it would wait to join them
+		// With networks, the container would wait to join them.
+		a.Networks = nil
+
 		got := false
 		a.announced(domain, wholeRange, Foreign{}, func(k payload.NameKey) {
 			got = got || (k.Name == engineID[:12]+"._project.weft.local." && k.Data == dns.ProjectMark+project)
@@ -41,6 +43,7 @@ func TestSearchOrder(t *testing.T) {
 	}
 	a, c := onTwoNetworks()
 	c.Networks = networks
+
 	got := ""
 	for _, n := range a.dockerViewOf(c, domain).Networks {
 		got += n.Name
@@ -56,13 +59,16 @@ func TestClientAt(t *testing.T) {
 	addr := pfx("172.20.0.3/16")
 	c := docker.Container{ID: engineID, Running: true, Labels: map[string]string{labelComposeProject: "shop"}, Networks: []docker.Network{{Addr: addr}}}
 	a := &attachment{Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
+
 	for _, kind := range []docker.Kind{docker.Died, docker.Removed, docker.Lost} {
 		h.watcher.local.set(c, a)
 		if got := h.ClientAt(addr.Addr()); got == nil || got.Project != "shop" || !slices.Equal(got.Addrs, a.Addrs) {
 			t.Fatalf("got %+v, want the container of the project shop", got)
 		}
+
 		h.watcher.onEvent(t.Context())(docker.Event{Kind: kind, Container: c.ID})
-		h.watcher.inspector.Wait() // Docker does not answer
+		// The inspection fails, because Docker does not answer.
+		h.watcher.inspector.Wait()
 		if got := h.ClientAt(addr.Addr()); got != nil {
 			t.Errorf("after the event %q: got %+v, want no container", kind, got)
 		}
@@ -86,6 +92,7 @@ func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
 		"cache":    container("cache", "shop", "back"),
 		"stranger": container("stranger", "blog", "front"),
 	}
+
 	for connected, want := range map[bool][]string{false: {"db", "db-1", "web", "web-1"}, true: nil} {
 		cs.store.txData.connected = connected
 		got := slices.Sorted(slices.Values(cs.Clients()["web"].Networks[0].Siblings))

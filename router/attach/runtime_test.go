@@ -4,7 +4,7 @@ import "testing"
 
 // The keys are those of existing state files and interfaces.
 func TestRuntimeOfKey(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		key          string
 		runtime      Runtime
 		netns, short string
@@ -16,10 +16,10 @@ func TestRuntimeOfKey(t *testing.T) {
 		{"held:pid:4711", RuntimeNone, "", "held:pid:4711"},
 		{"later:0123456789", RuntimeUnknown, "", "later:0123456789"},
 	} {
-		runtime, netns, short := runtimeOf(c.key), namespaceOf(c.key), shortKey(c.key)
-		if runtime != c.runtime || netns != c.netns || short != c.short {
+		runtime, netns, short := runtimeOf(tc.key), namespaceOf(tc.key), shortKey(tc.key)
+		if runtime != tc.runtime || netns != tc.netns || short != tc.short {
 			t.Errorf("%s: runtime %d, namespace %q, short key %q; want %d, %q, %q",
-				c.key, runtime, netns, short, c.runtime, c.netns, c.short)
+				tc.key, runtime, netns, short, tc.runtime, tc.netns, tc.short)
 		}
 	}
 }

@@ -12,15 +12,15 @@ import (
 
 // served returns the records of a container's services.
 func served(c docker.Container) (out []attachedName) {
-	os, _ := offers(dockerSpec(c), "weft.local")
-	services(os, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
+	ads, _ := offers(dockerSpec(c), "weft.local")
+	services(ads, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
 	slices.SortFunc(out, func(a, b attachedName) int { return a.key("").Compare(b.key("")) })
 	return out
 }
 
 func TestServices(t *testing.T) {
-	c := docker.Container{Exposed: []docker.Port{{Number: 53, Proto: "udp"}, {Number: 80, Proto: "tcp"}, {Number: 443, Proto: "tcp"}}}
-	for _, x := range []struct {
+	ctr := docker.Container{Exposed: []docker.Port{{Number: 53, Proto: "udp"}, {Number: 80, Proto: "tcp"}, {Number: 443, Proto: "tcp"}}}
+	for _, tc := range []struct {
 		labels   map[string]string
 		want     string // in addition to the SRV records of the exposed ports
 		warnings int
@@ -39,9 +39,9 @@ func TestServices(t *testing.T) {
 		{map[string]string{"weft.txt": "hello", "weft.txt.version": "1", "weft.txtual": "no"}, "TXT hello TXT version=1", 1},
 		{map[string]string{"weft.txt": strings.Repeat("x", 256)}, "", 1},
 	} {
-		c.Labels = x.labels
+		ctr.Labels = tc.labels
 		got := ""
-		for _, n := range served(c) {
+		for _, n := range served(ctr) {
 			switch {
 			case n.Type == payload.TypeTXT:
 				got += " TXT " + n.Data
@@ -52,15 +52,16 @@ func TestServices(t *testing.T) {
 		if got != "" {
 			got = got[1:]
 		}
-		if got != x.want {
-			t.Errorf("%v:\n got %s\nwant %s", x.labels, got, x.want)
+		if got != tc.want {
+			t.Errorf("%v:\n got %s\nwant %s", tc.labels, got, tc.want)
 		}
-		if _, warnings := offers(dockerSpec(c), "weft.local"); len(warnings) != x.warnings {
-			t.Errorf("labels %v: warnings = %q, want %d", x.labels, warnings, x.warnings)
+		if _, warnings := offers(dockerSpec(ctr), "weft.local"); len(warnings) != tc.warnings {
+			t.Errorf("labels %v: warnings = %q, want %d", tc.labels, warnings, tc.warnings)
 		}
 	}
-	c.Labels = nil
-	if got := served(c); len(got) != 3 || got[0].Port != 53 || got[0].Data != "c.web.weft.local." {
+
+	ctr.Labels = nil
+	if got := served(ctr); len(got) != 3 || got[0].Port != 53 || got[0].Data != "c.web.weft.local." {
 		t.Errorf("records of exposed ports = %+v, want 3, the first for port 53 at c.web.weft.local.", got)
 	}
 }
@@ -75,6 +76,7 @@ func TestServicesAtAliases(t *testing.T) {
 	if got := foundAt(a); got != want {
 		t.Errorf("records:\n got %s\nwant %s", got, want)
 	}
+
 	for i := range 50 {
 		a.Aliases = append(a.Aliases, fmt.Sprintf("alias%d.weft.local.", i))
 		a.Offers = slices.Insert(a.Offers, 0, offer{Port: uint16(1000 + i)})

@@ -43,9 +43,11 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 	} {
 		for _, addrs := range [][]string{nil, {"ip:10.32.0.9/12"}} {
 			synctest.Test(t, func(t *testing.T) {
-				h, path := newcomer(t), aFile(t)
+				h := newcomer(t)
+				path := aFile(t)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				ended := make(chan error, 1)
 				go func() {
 					_, err := h.Attach(ctx, Request{Container: "netns:" + path, Addrs: addrs})
@@ -55,6 +57,7 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 				if n := h.waiting(); n != 1 {
 					t.Fatalf("%d requests are waiting, want 1", n)
 				}
+
 				change(t, path)
 				if err := <-ended; err == nil || !strings.Contains(err.Error(), "exited or restarted") || h.waiting() != 0 {
 					t.Errorf("%s: error %v, %d requests waiting; want \"exited or restarted\" and none",
@@ -68,12 +71,14 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 // The container has been replaced by the time that the attach gets its turn.
 func TestAttachDetectsReplacedContainer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, path := joined(t), aFile(t)
+		h := joined(t)
+		path := aFile(t)
 		key := "netns:" + path
 		unlock, err := h.ops.Lock(t.Context(), key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		done := call(func() error {
 			_, err := h.Attach(t.Context(), Request{Container: key})
 			return err
@@ -81,6 +86,7 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 		if ended, err := done(); ended || h.given() != 1 {
 			t.Fatalf("Attach: returned=%v, error %v, %d addresses; want it waiting with 1", ended, err, h.given())
 		}
+
 		renew(t, path)
 		unlock()
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "exited or restarted") {
@@ -108,15 +114,19 @@ func TestSameTarget(t *testing.T) {
 func TestAttachIsCanceledWhenClientDisconnects(t *testing.T) {
 	h := newRealHost(t)
 	h.targets = []string{"host2"}
-	h.restart(h.loseMark) // with a possibly stale state, it allocates nothing
+	// With a possibly stale state, the host allocates nothing.
+	h.restart(h.loseMark)
 	client := serve(t, h.testHost)
 	key := "netns:" + pidNetNS(h.process())
+
 	impatient, hangUp := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { // this thread is outside the test host, so it must not create anything
+	// This goroutine's thread is outside the test host, so it must not create anything.
+	go func() {
 		ended <- client.Do(impatient, "POST", "/attach", Request{Container: key}, nil)
 	}()
 	until(t, "the attach waits", func() bool { return h.waiting() == 1 })
+
 	hangUp()
 	if err := <-ended; err == nil {
 		t.Error("an attach succeeded after its caller had disconnected")

@@ -12,9 +12,10 @@ func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"Key":"c","Name":"web","NetNS":"/proc/1/ns/net","NSID":"4:4026531840","Addrs":["10.32.0.1/12"],"Claimed":["10.32.0.1"],"Names":[{"FQDN":"web.weft.local.","Addr":"10.32.0.1"}],"Default":"web.weft.local."}`))
 	f.Add([]byte("172.17.0.1"))
 	f.Add([]byte(`{"Key":"c","Addrs":["","fe80::1%eth0/64"],"Names":[{}]}`))
-	f.Fuzz(func(t *testing.T, b []byte) {
+
+	f.Fuzz(func(t *testing.T, data []byte) {
 		load := func(bucket string) (map[string][]byte, error) {
-			return map[string]map[string][]byte{bucketAttach: {"c": b}, bucketRouter: {keyBridge: b}}[bucket], nil
+			return map[string]map[string][]byte{bucketAttach: {"c": data}, bucketRouter: {keyBridge: data}}[bucket], nil
 		}
 		if as, err := loadAttachments(load); err == nil {
 			a := as["c"].clone()
@@ -24,8 +25,8 @@ func FuzzStateFile(f *testing.F) {
 			a.running = true
 			a.each("weft.local", func(attachedName) {})
 		}
-		if a, err := loadBridge(load); err == nil && !a.IsValid() && len(b) > 0 {
-			t.Errorf("loadBridge accepted %q as the invalid address %v", b, a)
+		if a, err := loadBridge(load); err == nil && !a.IsValid() && len(data) > 0 {
+			t.Errorf("loadBridge accepted %q as the invalid address %v", data, a)
 		}
 	})
 }

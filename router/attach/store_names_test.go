@@ -9,7 +9,9 @@ import (
 
 // Docker may create a network and start a container before the names are announced again.
 func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
-	h, key, addr := joined(t), dockerID("c1"), pfx("10.32.0.5/12")
+	h := joined(t)
+	key := dockerID("c1")
+	addr := pfx("10.32.0.5/12")
 	h.stored(&attachment{Key: key, Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "weft", Addr: addr.Addr()}}})
 	wantKept := func(when string, want int) {
 		t.Helper()
@@ -20,9 +22,11 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 		})
 	}
 	wantKept("at first", 1)
+
 	taken := Foreign{Stray: []ipam.Allocation{{Container: key, Addr: addr}}}
 	h.Announced(wholeRange, wholeRange, taken, false)
 	wantKept("after the takeover", 0)
+
 	err := h.Networks().change(func(all map[string]networkRecord) error {
 		all["shop"] = networkRecord{Name: "shop", Subnet: pfx("10.33.0.0/24")}
 		return nil

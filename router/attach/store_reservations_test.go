@@ -14,18 +14,18 @@ import (
 // filesAgree checks that the files match the stored state.
 func (h *testHost) filesAgree() {
 	h.t.Helper()
-	said, err := h.store.txData.files.read()
+	onDisk, err := h.store.txData.files.read()
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	for k, a := range h.store.txData.attached {
-		if a.isReservation() && !slices.Equal(said[k], a.Addrs) {
-			h.t.Errorf("%s: the reservation file has %v, but the state has %v", k, said[k], a.Addrs)
+		if a.isReservation() && !slices.Equal(onDisk[k], a.Addrs) {
+			h.t.Errorf("%s: the reservation file has %v, but the state has %v", k, onDisk[k], a.Addrs)
 		}
-		delete(said, k)
+		delete(onDisk, k)
 	}
-	if len(said) > 0 {
-		h.t.Errorf("files remain for released reservations: %v", said)
+	if len(onDisk) > 0 {
+		h.t.Errorf("files remain for released reservations: %v", onDisk)
 	}
 }
 
@@ -41,6 +41,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 		}
 	}
 	const before = "held:x[10.32.0.1/12 10.32.0.2/12]"
+
 	mend := h.broken()
 	if hold("y", "10.32.0.3/12") == nil || hold("x", "10.32.0.3/12") == nil {
 		t.Error("a reservation succeeded although it could not be written")
@@ -52,9 +53,11 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	}
 	mend()
 	h.filesAgree()
+
 	h.restart(h.loseMark)
 	h.says(before)
 	h.space.ConfirmAlone()
+
 	// A router was killed after writing the file and before writing the state.
 	if err := h.store.txData.files.write(heldPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
 		t.Fatal(err)
@@ -69,6 +72,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 func TestConcurrentReservations(t *testing.T) {
 	h := joined(t)
 	one := func() netip.Prefix { return pfx(fmt.Sprintf("10.32.0.%d/12", 1+rand.IntN(5))) }
+
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
@@ -87,6 +91,7 @@ func TestConcurrentReservations(t *testing.T) {
 		})
 	}
 	wg.Wait()
+
 	h.filesAgree()
 	user := map[netip.Addr]string{}
 	for k, a := range h.store.txData.attached {

@@ -21,6 +21,7 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 		}
 	})
 	h.store.txData.kept.path = filepath.Join(h.stateFile(), "below a file")
+
 	h.adopt()
 	if err := h.store.txData.unadopted; err != nil {
 		t.Fatalf("allocation is blocked: %v", err)
@@ -31,6 +32,7 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 	if err := h.store.update(db, func(a *attachment) { a.Access.Rules = "*" }); err == nil {
 		t.Error("new rules were accepted without a copy")
 	}
+
 	poll := func() {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*namespacePoll)
@@ -49,6 +51,7 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 	if got := h.LabelNotices(); len(got) > 0 {
 		t.Errorf("after the retry, the notices are %v", got)
 	}
+
 	h.reload(h.loseState)
 	h.stored(withAddr(1, attachment{Key: db}))
 	h.wantRules("after the retry and a loss", map[string]Access{db: onlyAPI})

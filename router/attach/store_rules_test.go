@@ -34,6 +34,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 	for range keys {
 		h.Networks().lend(t.Context(), wholeRange, endpoints.Request{})
 	}
+
 	for i, key := range keys {
 		joins := Access{From: AccessOpen} // what its labels say
 		if a := h.store.get(key); a != nil {
@@ -48,7 +49,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 
 func TestRulesOutliveTheAttachment(t *testing.T) {
 	label := Access{From: AccessLabel, Rules: "*"}
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		before, after attachment
 		want          Access
 	}{
@@ -63,14 +64,15 @@ func TestRulesOutliveTheAttachment(t *testing.T) {
 		"label":             {attachment{Key: "cni:a:eth0", Access: label}, attachment{Key: "cni:a:eth0"}, Access{}},
 	} {
 		h := joined(t)
-		h.stored(withAddr(1, c.before))
-		if err := h.store.drop(c.before.Key); err != nil {
+		h.stored(withAddr(1, tc.before))
+		if err := h.store.drop(tc.before.Key); err != nil {
 			t.Fatal(err)
 		}
+
 		h.reload(func() {})
-		h.stored(withAddr(2, c.after))
-		if got := h.store.get(c.after.Key).Access; got != c.want {
-			t.Errorf("%s: %+v, want %+v", name, got, c.want)
+		h.stored(withAddr(2, tc.after))
+		if got := h.store.get(tc.after.Key).Access; got != tc.want {
+			t.Errorf("%s: %+v, want %+v", name, got, tc.want)
 		}
 	}
 }
@@ -82,6 +84,7 @@ func TestRemovalForgetsRules(t *testing.T) {
 	if err := h.store.drop(key); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, exists := range []bool{true, false} {
 		h.engine.set("", key, 0)
 		if !exists {
@@ -104,6 +107,7 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 			withAddr(2, attachment{Key: "b", Name: "web", Access: label}),
 			withAddr(3, attachment{Key: "netns:/run/netns/blue", Access: onlyAPI}),
 		)
+
 		var warnings []string
 		if !offline {
 			_, warnings, _ = h.DetachAll(t.Context())
@@ -121,6 +125,7 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 			t.Errorf("offline %v: warnings = %q, want one that names the dropped rules and one that names db",
 				offline, warnings)
 		}
+
 		h.stored(withAddr(1, attachment{Key: "a", Access: label}), withAddr(2, attachment{Key: "b", Access: label}))
 		labels := map[string]string{LabelAllow: "*"}
 		if db, web := h.store.get("a").Access, h.store.get("b").Access; web != label ||
@@ -139,6 +144,7 @@ func TestKeptRulesLimit(t *testing.T) {
 	}
 	k.byID["attached"] = keptRule{Access: onlyAPI}
 	present := map[string]*attachment{"attached": {Key: "attached", Access: onlyAPI}}
+
 	if err := k.keep(present, &attachment{Key: "new", Access: onlyAPI}); err != nil {
 		t.Fatal(err)
 	}
@@ -190,12 +196,15 @@ func TestRulesSurviveALostStateFile(t *testing.T) {
 	h.setsRules(opened, Access{})
 	loseAndAdopt := func() {
 		h.reload(h.loseState)
-		for i, key := range []string{"db", "web", pod, opened} { // the kernel knows only their keys
+		// The kernel knows only the workloads' keys.
+		for i, key := range []string{"db", "web", pod, opened} {
 			h.stored(withAddr(i+1, attachment{Key: key}))
 		}
 	}
+
 	loseAndAdopt()
 	h.wantRules("after the loss", map[string]Access{"db": onlyAPI, "web": {}, pod: onlyAPI, opened: {}})
+
 	h.setsRules(pod, Access{})
 	loseAndAdopt()
 	h.wantRules("after the second loss", map[string]Access{"db": onlyAPI, pod: {}})
@@ -216,6 +225,7 @@ func TestRulesSurviveARestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	h.reload(func() { copyFile(h.stateFile(), backup) })
 	h.setsRules("was open", onlyAPI)
 	h.setsRules("was wider", onlyAPI)
@@ -236,8 +246,10 @@ func TestRulesOfAnEarlierReleaseAreCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
+
 	h.adopt()
 	h.wantRules("after the upgrade", map[string]Access{"a": onlyAPI, "b": onlyAPI})
+
 	h.reload(h.loseState)
 	attached(Access{})
 	h.wantRules("after a loss", map[string]Access{"a": onlyAPI, "b": onlyAPI})
@@ -255,6 +267,7 @@ func TestUnwrittenRulesDoNotApply(t *testing.T) {
 		h := joined(t)
 		const key = "podman:db:eth0"
 		h.stored(withAddr(1, attachment{Key: key, Access: onlyAPI}))
+
 		mend := breaks(h)
 		for _, req := range []Request{{Container: key, Allow: new("*")}, {Container: key, RemoveAllow: true}} {
 			if _, err := h.Attach(t.Context(), req); err == nil {
@@ -263,6 +276,7 @@ func TestUnwrittenRulesDoNotApply(t *testing.T) {
 		}
 		mend()
 		h.wantRules("broken "+name, map[string]Access{key: onlyAPI})
+
 		h.reload(h.loseState)
 		h.stored(withAddr(1, attachment{Key: key}))
 		h.wantRules("broken "+name+", and then a loss", map[string]Access{key: onlyAPI})

@@ -10,6 +10,7 @@ import (
 func TestOversizedSubnets(t *testing.T) {
 	h := joined(t)
 	h.stored(&attachment{Key: heldPrefix + "old", Addrs: []netip.Prefix{pfx("20.0.0.1/7"), pfx("192.168.1.1/2")}})
+
 	for addr, accepted := range map[string]bool{
 		"10.32.1.5/2":   false,
 		"10.32.1.5/7":   false,
@@ -25,9 +26,11 @@ func TestOversizedSubnets(t *testing.T) {
 			t.Errorf("%v: a network gets %v, and a reservation %v; want accepted: %t", p, pool, claim, accepted)
 		}
 	}
+
 	if err := h.store.checkSubnet(pfx("10.0.0.0/7"), pfx("8.0.0.0/6")); err != nil {
 		t.Errorf("a large subnet inside the range: %v", err)
 	}
+
 	_, claims, _ := h.Announced(wholeRange, wholeRange, Foreign{}, true)
 	if claims[pfx("192.168.1.1/2")] || !claims[pfx("20.0.0.1/7")] {
 		t.Errorf("claims %v, want only the usable addresses", claims)

@@ -15,7 +15,7 @@ import (
 func TestDNSWarnings(t *testing.T) {
 	weft := []netip.AddrPort{netip.AddrPortFrom(host.Gateway, 53)}
 	madeWith := []netip.Addr{host.Gateway}
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		what, resolv, fqdn string
 		labels             map[string]string
 		dns                []netip.Addr
@@ -34,18 +34,20 @@ func TestDNSWarnings(t *testing.T) {
 		{"a label that is none", "nameserver 169.254.53.1\n", "web.weft.local.", map[string]string{"weft.servce": "http"}, nil, []string{"unknown label weft.servce"}, false},
 	} {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
-		if err := os.WriteFile(path, []byte(c.resolv), 0o644); err != nil {
+		if err := os.WriteFile(path, []byte(tc.resolv), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		got := dnsWarnings(dockerSpec(docker.Container{ID: "c", Name: "web", ResolvPath: path, Labels: c.labels, DNS: c.dns}), c.onNetwork, c.fqdn, "weft.local", weft)
-		ok := len(got) == len(c.want)
-		for i := range min(len(got), len(c.want)) {
-			ok = ok && strings.Contains(got[i], c.want[i])
+
+		got := dnsWarnings(dockerSpec(docker.Container{ID: "c", Name: "web", ResolvPath: path, Labels: tc.labels, DNS: tc.dns}), tc.onNetwork, tc.fqdn, "weft.local", weft)
+		ok := len(got) == len(tc.want)
+		for i := range min(len(got), len(tc.want)) {
+			ok = ok && strings.Contains(got[i], tc.want[i])
 		}
 		if !ok {
-			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+			t.Errorf("%s: %q, want %q", tc.what, got, tc.want)
 		}
 	}
+
 	if asks, known := nameServers(docker.Container{ResolvPath: filepath.Join(t.TempDir(), "none")}); known {
 		t.Errorf("a container without a resolv.conf has the DNS servers %v, want none", asks)
 	}

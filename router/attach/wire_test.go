@@ -28,9 +28,11 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 			t.Errorf("want mtu %d: %v\n%s", mtu, err, out)
 		}
 	}
+
 	for _, mtu := range []int{1400, 1300, 1350} {
 		links := Links{MTU: mtu}
-		unlock, _ := h.ops.Try(c1) // an operation is in progress
+		// The lock stands for an operation in progress.
+		unlock, _ := h.ops.Try(c1)
 		for range 2 {
 			if errs := h.Wire(links); len(errs) > 0 {
 				t.Error(errs)
@@ -41,6 +43,7 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 			t.Error("a reconciliation was requested while the container was locked")
 		default:
 		}
+
 		unlock()
 		select {
 		case <-h.poked:
@@ -48,7 +51,8 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 			t.Fatal("no reconciliation was requested after an operation")
 		}
 		wires(mtu)
-		wires(mtu + 10) // in one reconciliation
+		// The new MTU applies in one reconciliation.
+		wires(mtu + 10)
 	}
 }
 

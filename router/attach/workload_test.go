@@ -9,7 +9,7 @@ import (
 )
 
 func TestWorkloadAddrs(t *testing.T) {
-	for _, c := range []struct{ subnets, ips, want string }{
+	for _, tc := range []struct{ subnets, ips, want string }{
 		{"", "", ""},
 		{"", "10.32.0.9", "ip:10.32.0.9/12"},
 		{"", "10.32.1.9/24 192.0.2.1/24", "ip:10.32.1.9/24 ip:192.0.2.1/24"},
@@ -21,8 +21,8 @@ func TestWorkloadAddrs(t *testing.T) {
 		{"", "net:default", `"net:default" is not an IP address`},
 		{"", strings.Repeat("10.32.0.9 ", 17), "at most 16 subnets and static IPs are allowed"},
 	} {
-		req := workload.Request{IPs: strings.Fields(c.ips)}
-		for s := range strings.FieldsSeq(c.subnets) {
+		req := workload.Request{IPs: strings.Fields(tc.ips)}
+		for s := range strings.FieldsSeq(tc.subnets) {
 			req.Subnets = append(req.Subnets, netip.MustParsePrefix(s))
 		}
 		args, err := workloadAddrs(req, netip.MustParsePrefix("10.32.0.0/12"))
@@ -30,8 +30,8 @@ func TestWorkloadAddrs(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		}
-		if got != c.want {
-			t.Errorf("subnets %q, static IPs %q: %s, want %s", c.subnets, c.ips, got, c.want)
+		if got != tc.want {
+			t.Errorf("subnets %q, static IPs %q: %s, want %s", tc.subnets, tc.ips, got, tc.want)
 		}
 	}
 }
