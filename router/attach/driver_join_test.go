@@ -102,7 +102,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 func TestFailedLateJoinIsReported(t *testing.T) {
 	h := joined(t)
 	n := h.Networks()
-	defer n.end()
+	defer n.close()
 	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
 		err = n.CreateEndpoint(t.Context(), "weft", "e", addr, "")
@@ -154,7 +154,7 @@ func endpointOnWeft(t *testing.T, n *Networks) {
 // Docker repeats a Join whose response was lost, which the next router has also resumed.
 func TestLeaveEndsRepeatedJoin(t *testing.T) {
 	n := joined(t).Networks()
-	defer n.end()
+	defer n.close()
 	endpointOnWeft(t, n)
 	var joins []*joining
 	for range 2 {

@@ -18,7 +18,7 @@ func shortName(fqdn, domain string) string { return strings.TrimSuffix(fqdn, "."
 // foundAt returns only the names under which a container's records are found.
 func foundAt(a *attachment) string {
 	var out []string
-	a.found("weft.local", func(netip.Addr) bool { return false }, func(k payload.NameKey) {
+	a.resolvable("weft.local", func(netip.Addr) bool { return false }, func(k payload.NameKey) {
 		kind := map[payload.NameType]string{payload.TypeSRV: ":SRV", payload.TypeTXT: ":TXT"}[k.Type]
 		out = append(out, shortName(k.Name, "weft.local")+kind)
 	})
@@ -99,10 +99,10 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}
-	ads, _ := offers(dockerSpec(c), "weft.local")
-	has := func(o offer) bool { return slices.Contains(ads, o) }
-	if len(ads) != maxOffers || !has(offer{Service: "_rtp._udp", Port: 20000}) || !has(offer{Text: "owner=ops"}) || !has(offer{Port: 49152}) {
-		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(ads), ads[:3], maxOffers)
+	ads, _ := advertisements(dockerSpec(c), "weft.local")
+	has := func(o advertisement) bool { return slices.Contains(ads, o) }
+	if len(ads) != maxAdvertisements || !has(advertisement{Service: "_rtp._udp", Port: 20000}) || !has(advertisement{Text: "owner=ops"}) || !has(advertisement{Port: 49152}) {
+		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(ads), ads[:3], maxAdvertisements)
 	}
 }
 
@@ -118,11 +118,11 @@ func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 			c.Exposed = append(c.Exposed, docker.Port{Number: uint16(1000 + i), Proto: "tcp"})
 		}
 
-		ads, _ := offers(dockerSpec(c), "weft.local")
+		ads, _ := advertisements(dockerSpec(c), "weft.local")
 		for _, o := range ads {
 			got[o.rank()]++
 		}
-		if !slices.IsSortedFunc(ads, offer.compare) {
+		if !slices.IsSortedFunc(ads, advertisement.compare) {
 			t.Errorf("the records of %d texts and %d ports are not sorted: %v", texts, ports, ads)
 		}
 		return got

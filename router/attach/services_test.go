@@ -12,7 +12,7 @@ import (
 
 // served returns the records of a container's services.
 func served(c docker.Container) (out []attachedName) {
-	ads, _ := offers(dockerSpec(c), "weft.local")
+	ads, _ := advertisements(dockerSpec(c), "weft.local")
 	services(ads, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
 	slices.SortFunc(out, func(a, b attachedName) int { return a.key("").Compare(b.key("")) })
 	return out
@@ -55,7 +55,7 @@ func TestServices(t *testing.T) {
 		if got != tc.want {
 			t.Errorf("%v:\n got %s\nwant %s", tc.labels, got, tc.want)
 		}
-		if _, warnings := offers(dockerSpec(ctr), "weft.local"); len(warnings) != tc.warnings {
+		if _, warnings := advertisements(dockerSpec(ctr), "weft.local"); len(warnings) != tc.warnings {
 			t.Errorf("labels %v: warnings = %q, want %d", tc.labels, warnings, tc.warnings)
 		}
 	}
@@ -71,7 +71,7 @@ func TestServicesAtAliases(t *testing.T) {
 	addr := pfx("10.32.0.1/12").Addr()
 	a := &attachment{Key: "c", running: true, Networks: []endpoint{{Addr: addr}}, Aliases: []string{"api.weft.local."}}
 	a.addName(attachedName{FQDN: "web.weft.local.", Addr: addr})
-	a.Offers = []offer{{Text: "x"}, {Port: 80}, {Service: "_http._tcp", Port: 80}}
+	a.Offers = []advertisement{{Text: "x"}, {Port: 80}, {Service: "_http._tcp", Port: 80}}
 	const want = "_http._tcp.api:SRV _http._tcp.web:SRV _http._tcp:SRV api api:SRV c.web web web:SRV web:TXT"
 	if got := foundAt(a); got != want {
 		t.Errorf("records:\n got %s\nwant %s", got, want)
@@ -79,10 +79,10 @@ func TestServicesAtAliases(t *testing.T) {
 
 	for i := range 50 {
 		a.Aliases = append(a.Aliases, fmt.Sprintf("alias%d.weft.local.", i))
-		a.Offers = slices.Insert(a.Offers, 0, offer{Port: uint16(1000 + i)})
+		a.Offers = slices.Insert(a.Offers, 0, advertisement{Port: uint16(1000 + i)})
 	}
 	got := foundAt(a)
-	if n := strings.Count(got, ":SRV"); n != 53+maxOffers || !strings.Contains(got, "_http._tcp.alias49:SRV") {
-		t.Errorf("got %d SRV records, want %d, including alias49's: %s", n, 53+maxOffers, got)
+	if n := strings.Count(got, ":SRV"); n != 53+maxAdvertisements || !strings.Contains(got, "_http._tcp.alias49:SRV") {
+		t.Errorf("got %d SRV records, want %d, including alias49's: %s", n, 53+maxAdvertisements, got)
 	}
 }
