@@ -20,6 +20,7 @@ func TestDescribeIncludesWrappedHints(t *testing.T) {
 	if strings.Contains(got, "\n") {
 		t.Errorf("not one line: %q", got)
 	}
+
 	if got := Describe(errors.Join(nil, nil)); got != "" {
 		t.Errorf("no error is described as %q", got)
 	}

@@ -33,6 +33,7 @@ func serve(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) 
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Content-Security-Policy", contentPolicy)
 	w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
+
 	body, err := readBody(w, r)
 	var result any
 	if err == nil {
@@ -41,6 +42,7 @@ func serve(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) 
 	if stream, ok := result.(Stream); ok && err == nil {
 		return serveStream(stream, w, r)
 	}
+
 	code, contentType, out := encode(result, err)
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	if contentType != "" {
@@ -61,11 +63,13 @@ func serveStream(stream Stream, w http.ResponseWriter, r *http.Request) int {
 	}
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
+
 	_ = stream(r.Context(), func(v any) error {
 		line, err := json.Marshal(v)
 		if err != nil {
 			return fmt.Errorf("encode line: %w", err)
 		}
+
 		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout))
 		if _, err := w.Write(slices.Concat([]byte(before), line, []byte(after))); err != nil {
 			return err
@@ -88,6 +92,7 @@ func call(h Handler, r *Request, log *slog.Logger) (result any, err error) {
 			}
 		}
 	}()
+
 	return h(r.r.Context(), r)
 }
 
@@ -101,9 +106,11 @@ var errStopping = &Error{
 
 // encode converts a handler's result into a response.
 func encode(result any, err error) (code int, contentType string, body []byte) {
-	if errors.Is(err, context.Canceled) { // if the client canceled, it does not read the response
+	// If the client canceled the request, it does not read the response, so only a shutdown needs one.
+	if errors.Is(err, context.Canceled) {
 		err = errStopping
 	}
+
 	if err == nil {
 		switch v := result.(type) {
 		case nil:
@@ -118,6 +125,7 @@ func encode(result any, err error) (code int, contentType string, body []byte) {
 		}
 		err = fmt.Errorf("encode response: %w", err)
 	}
+
 	code = http.StatusInternalServerError
 	switch s, ok := errors.AsType[interface {
 		error
@@ -131,13 +139,14 @@ func encode(result any, err error) (code int, contentType string, body []byte) {
 	if code < 400 || code > 599 {
 		code = http.StatusInternalServerError
 	}
-	e := errorBody{Error: err.Error(), Code: CodeOf(err)}
+
+	resp := errorBody{Error: err.Error(), Code: CodeOf(err)}
 	if h, ok := errors.AsType[interface {
 		error
 		Hint() string
 	}](err); ok {
-		e.Hint = h.Hint()
+		resp.Hint = h.Hint()
 	}
-	body, _ = json.Marshal(e) // only strings: cannot fail
+	body, _ = json.Marshal(resp) // only strings: cannot fail
 	return code, "application/json", append(body, '\n')
 }

@@ -7,17 +7,18 @@ import (
 
 // Hints returns the distinct hint lines of all errors in err's tree that have a Hint() string method.
 func Hints(err error) []string {
-	var out []string
+	var hints []string
 	var walk func(error)
 	walk = func(err error) {
 		if h, ok := err.(interface{ Hint() string }); ok {
-			for l := range strings.Lines(h.Hint()) {
-				l = strings.TrimSpace(l)
-				if l != "" && !slices.Contains(out, l) {
-					out = append(out, l)
+			for line := range strings.Lines(h.Hint()) {
+				line = strings.TrimSpace(line)
+				if line != "" && !slices.Contains(hints, line) {
+					hints = append(hints, line)
 				}
 			}
 		}
+
 		switch u := err.(type) {
 		case interface{ Unwrap() error }:
 			if inner := u.Unwrap(); inner != nil {
@@ -29,8 +30,9 @@ func Hints(err error) []string {
 			}
 		}
 	}
+
 	walk(err)
-	return out
+	return hints
 }
 
 // Describe formats an error and its hints as one line. It returns "" for nil.
@@ -39,8 +41,8 @@ func Describe(err error) string {
 		return ""
 	}
 	text := strings.ReplaceAll(err.Error(), "\n", "; ")
-	if hs := Hints(err); len(hs) > 0 {
-		text += "; try: " + strings.Join(hs, "; ")
+	if hints := Hints(err); len(hints) > 0 {
+		text += "; try: " + strings.Join(hints, "; ")
 	}
 	return text
 }

@@ -16,6 +16,7 @@ func TestConnectionLimit(t *testing.T) {
 	addr := l.Addr().String()
 	l.Close()
 	_, socket := start(t, Options{Routes: routes(), HTTPAddr: addr})
+
 	var last net.Conn
 	for range maxClientConns + 1 {
 		if last, err = net.Dial("tcp", addr); err != nil {
@@ -30,6 +31,7 @@ func TestConnectionLimit(t *testing.T) {
 	if !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
 		t.Errorf("beyond the limit: %v, want a reset", err)
 	}
+
 	if err := NewClient(socket).Do(t.Context(), "POST", "/nothing", nil, nil); err != nil {
 		t.Error(err)
 	}

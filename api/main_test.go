@@ -13,32 +13,34 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // start runs a server until the test ends and returns it with its socket.
-func start(t *testing.T, o Options) (s *Server, socket string) {
+func start(t *testing.T, opts Options) (server *Server, socket string) {
 	t.Helper()
-	if o.Socket == "" {
-		o.Socket = filepath.Join(t.TempDir(), "weft.sock")
+	if opts.Socket == "" {
+		opts.Socket = filepath.Join(t.TempDir(), "weft.sock")
 	}
-	o.Log = slog.New(slog.NewTextHandler(t.Output(), nil))
-	s, err := New(o)
+	opts.Log = slog.New(slog.NewTextHandler(t.Output(), nil))
+	server, err := New(opts)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
+	go func() { done <- server.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := await(t, done); err != nil {
 			t.Errorf("Run returned %v after cancellation, want nil", err)
 		}
 	})
+
 	select {
-	case <-s.Ready():
+	case <-server.Ready():
 	case err := <-done:
 		done <- err
 		t.Fatalf("Run ended before it was ready: %v", err)
 	}
-	return s, o.Socket
+	return server, opts.Socket
 }
 
 // await receives from c, and fails the test if nothing arrives.

@@ -28,9 +28,11 @@ func newMetrics(samples func() []Sample) *metrics {
 	m := &metrics{
 		registry: prometheus.NewRegistry(),
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "weft_api_requests_total", Help: "Requests answered, by operation and HTTP status.",
+			Name: "weft_api_requests_total",
+			Help: "Requests answered, by operation and HTTP status.",
 		}, []string{"operation", "code"}),
 	}
+
 	m.registry.MustRegister(m.requests, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	if samples != nil {
@@ -49,13 +51,14 @@ type sampler func() []Sample
 func (sampler) Describe(chan<- *prometheus.Desc) {}
 
 func (s sampler) Collect(out chan<- prometheus.Metric) {
-	for _, x := range s() {
+	for _, sample := range s() {
 		kind := prometheus.GaugeValue
-		if x.Counter {
+		if sample.Counter {
 			kind = prometheus.CounterValue
 		}
-		desc := prometheus.NewDesc(x.Name, x.Help, nil, x.Labels)
-		m, err := prometheus.NewConstMetric(desc, kind, x.Value)
+
+		desc := prometheus.NewDesc(sample.Name, sample.Help, nil, sample.Labels)
+		m, err := prometheus.NewConstMetric(desc, kind, sample.Value)
 		if err != nil {
 			m = prometheus.NewInvalidMetric(desc, err)
 		}

@@ -24,7 +24,8 @@ func (s *Server) announceReads(l net.Listener) {
 	path := addressFile(s.o.Socket)
 	err := os.WriteFile(path, []byte(l.Addr().String()+"\n"), 0o644)
 	if err == nil {
-		err = os.Chmod(path, 0o644) // whatever the umask
+		// The file must be readable whatever the umask is.
+		err = os.Chmod(path, 0o644)
 	}
 	if err != nil {
 		s.o.Log.Warn("cannot publish the read-only address, so weft status needs root", "err", err)
@@ -60,6 +61,7 @@ func (c *Client) Read(ctx context.Context, path string, out any) error {
 	if !errors.Is(err, errSocketDenied) {
 		return err
 	}
+
 	addr, ok := readsAddress(c.socket)
 	if !ok {
 		return &Error{

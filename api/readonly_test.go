@@ -25,6 +25,7 @@ func TestReadWithoutTheSocket(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "weft.sock")
 	c := deniedClient(socket)
 	var text string
+
 	t.Run("while it runs", func(t *testing.T) {
 		start(t, Options{Socket: socket, HTTPAddr: "127.0.0.1:0", Routes: routes()})
 		if err := c.Read(t.Context(), "/both?a=x", &text); err != nil || text != "text x" {
@@ -37,6 +38,7 @@ func TestReadWithoutTheSocket(t *testing.T) {
 			t.Errorf("Do = %v, want it to use only the socket", err)
 		}
 	})
+
 	if addr, ok := readsAddress(socket); ok {
 		t.Errorf("%s is still announced after the server has stopped", addr)
 	}
@@ -48,6 +50,7 @@ func TestReadWithoutAnAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	start(t, Options{Socket: socket, Routes: routes()})
+
 	err := deniedClient(socket).Read(t.Context(), "/both", new(string))
 	for _, want := range []string{"permission denied", "--http-addr", "sudo"} {
 		if !strings.Contains(Describe(err), want) {

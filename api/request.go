@@ -34,6 +34,7 @@ func (r *Request) JSON(into any) error {
 	if len(bytes.TrimSpace(r.body)) == 0 {
 		return BadRequest("", "request body is empty; expected a JSON object")
 	}
+
 	d := json.NewDecoder(bytes.NewReader(r.body))
 	d.DisallowUnknownFields()
 	err := d.Decode(into)
@@ -59,6 +60,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	if r.Body == nil || r.ContentLength == 0 {
 		return nil, nil
 	}
+
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxBody))
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, &Error{

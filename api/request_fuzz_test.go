@@ -17,6 +17,7 @@ func FuzzRequest(f *testing.F) {
 	f.Add("POST", "/connect", []byte(``), "text/plain")
 	f.Add("PUT", "/name/web/10.32.0.1?fqdn=a.weft.local&fqdn=%zz", []byte("null"), "application/json;q=x")
 	f.Add("GET", "/name/%2f..%2f/;/?fqdn=a;b", []byte(nil), ",,")
+
 	op := func(_ context.Context, r *Request) (any, error) {
 		var in struct {
 			Targets []string `json:"targets"`
@@ -38,12 +39,14 @@ func FuzzRequest(f *testing.F) {
 		{"PUT", "/name/{container}/{ip}", false, read},
 		{"GET", "/name/{container}/{ip}", true, read},
 	}, newMetrics(nil), slog.New(slog.DiscardHandler))
+
 	f.Fuzz(func(t *testing.T, method, url string, body []byte, accept string) {
 		req, err := http.NewRequest(method, url, strings.NewReader(string(body)))
 		if err != nil || req.URL.Path == "/metrics" {
 			return // net/http rejects it before our handler runs
 		}
 		req.Header.Set("Accept", accept)
+
 		for _, h := range []http.Handler{all, reads} {
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, req)

@@ -62,40 +62,45 @@ func routes() []Route {
 
 func TestResults(t *testing.T) {
 	_, socket := start(t, Options{Routes: routes()})
-	c := NewClient(socket)
+	client := NewClient(socket)
 	ctx := t.Context()
 
 	var text string
-	if err := c.Do(ctx, "GET", "/both?a=x%20y", nil, &text); err != nil || text != "text x y" {
+	if err := client.Do(ctx, "GET", "/both?a=x%20y", nil, &text); err != nil || text != "text x y" {
 		t.Errorf("text result = %q, %v; want \"text x y\"", text, err)
 	}
+
 	var both struct {
 		A string
 		B []string
 	}
-	if err := c.Do(ctx, "GET", "/both?a=1&b=2&b=3", nil, &both); err != nil || both.A != "1" || strings.Join(both.B, " ") != "2 3" {
+	if err := client.Do(ctx, "GET", "/both?a=1&b=2&b=3", nil, &both); err != nil || both.A != "1" || strings.Join(both.B, " ") != "2 3" {
 		t.Errorf("JSON result = %+v, %v; want A=1 and B=[2 3]", both, err)
 	}
-	if err := c.Do(ctx, "GET", "/name/netns:%2Frun%2Fnetns%2Fa/10.32.0.1", nil, &text); err != nil || text != "netns:/run/netns/a 10.32.0.1" {
+
+	if err := client.Do(ctx, "GET", "/name/netns:%2Frun%2Fnetns%2Fa/10.32.0.1", nil, &text); err != nil || text != "netns:/run/netns/a 10.32.0.1" {
 		t.Errorf("path parameters = %q, %v; want them unescaped", text, err)
 	}
-	if err := c.Do(ctx, "GET", "/empty", nil, &text); err != nil || text != "" {
+	if err := client.Do(ctx, "GET", "/empty", nil, &text); err != nil || text != "" {
 		t.Errorf("empty text result = %q, %v; want an empty string", text, err)
 	}
+
 	var got body
-	if err := c.Do(ctx, "POST", "/connect", body{Targets: []string{"a"}, Replace: true}, &got); err != nil || !got.Replace || len(got.Targets) != 1 {
+	if err := client.Do(ctx, "POST", "/connect", body{Targets: []string{"a"}, Replace: true}, &got); err != nil || !got.Replace || len(got.Targets) != 1 {
 		t.Errorf("echoed body = %+v, %v; want Replace and one target", got, err)
 	}
+
 	var raw json.RawMessage
-	if err := c.Do(ctx, "POST", "/nothing", nil, &raw); err != nil || len(raw) != 0 {
+	if err := client.Do(ctx, "POST", "/nothing", nil, &raw); err != nil || len(raw) != 0 {
 		t.Errorf("result of a route without content = %q, %v; want none", raw, err)
 	}
 }
 
 func TestErrors(t *testing.T) {
 	_, socket := start(t, Options{Routes: routes()})
-	c := NewClient(socket)
+	client := NewClient(socket)
 	big := map[string]string{"targets": strings.Repeat("x", MaxBody)}
+
 	for _, test := range []struct {
 		method, path string
 		in           any
@@ -113,7 +118,7 @@ func TestErrors(t *testing.T) {
 		{"POST", "/connect", json.RawMessage(`"x"`), 400, "parse request body", ""},
 		{"POST", "/connect", big, 413, "larger than 1048576 bytes", ""},
 	} {
-		err := c.Do(t.Context(), test.method, test.path, test.in, nil)
+		err := client.Do(t.Context(), test.method, test.path, test.in, nil)
 		e, ok := errors.AsType[*Error](err)
 		if !ok || e.Status() != test.code || !strings.Contains(e.Error(), test.want) || !strings.Contains(e.Hint(), test.hint) || (test.hint == "" && e.Hint() != "") {
 			t.Errorf("%s %s: %v (%+v), want %d %q hint %q", test.method, test.path, err, e, test.code, test.want, test.hint)
@@ -139,15 +144,18 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	_, socket := start(t, Options{Routes: []Route{{"GET", "/ring", false, wait}, {"POST", "/attach", false, wait}}})
+
 	for _, in := range []any{nil, body{Replace: true}} {
 		method, path := "GET", "/ring"
 		if in != nil {
 			method, path = "POST", "/attach"
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- NewClient(socket).Do(ctx, method, path, in, nil) }()
 		await(t, entered)
+
 		cancel()
 		await(t, cancelled)
 		if err := await(t, done); !errors.Is(err, context.Canceled) {
@@ -160,20 +168,25 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 func TestShutdownCancelsRequests(t *testing.T) {
 	entered := make(chan struct{})
 	socket := filepath.Join(t.TempDir(), "s")
-	s, err := New(Options{Socket: socket, Routes: []Route{{"GET", "/ring", false, func(ctx context.Context, _ *Request) (any, error) {
-		close(entered)
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}}}})
+	s, err := New(Options{
+		Socket: socket,
+		Routes: []Route{{"GET", "/ring", false, func(ctx context.Context, _ *Request) (any, error) {
+			close(entered)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	ran, called := make(chan error, 1), make(chan error, 1)
 	go func() { ran <- s.Run(ctx) }()
 	await(t, s.Ready())
 	go func() { called <- NewClient(socket).Do(t.Context(), "GET", "/ring", nil, nil) }()
 	await(t, entered)
+
 	cancel()
 	if e, ok := errors.AsType[*Error](await(t, called)); !ok || e.Status() != http.StatusServiceUnavailable || !strings.Contains(e.Error(), "router is stopping") {
 		t.Errorf("request during shutdown = %v, want status 503 and \"router is stopping\"", e)
@@ -194,6 +207,7 @@ func TestHTTPServesOnlyReads(t *testing.T) {
 	addr := l.Addr().String()
 	l.Close()
 	start(t, Options{Routes: routes(), HTTPAddr: addr})
+
 	for _, test := range []struct {
 		method, path, host string
 		want               string
@@ -230,17 +244,23 @@ func TestMetrics(t *testing.T) {
 	}
 	addr := l.Addr().String()
 	l.Close()
-	_, socket := start(t, Options{Routes: routes(), MetricsAddr: addr, Metrics: func() []Sample {
-		return []Sample{
-			{Name: "weft_peers", Help: "Peers, by state.", Labels: map[string]string{"state": "alive"}, Value: 3},
-			{Name: "weft_peers", Help: "Peers, by state.", Labels: map[string]string{"state": "failed"}, Value: 1},
-			{Name: "weft_sent_bytes_total", Help: "Bytes.", Counter: true, Value: 7},
-		}
-	}})
+	_, socket := start(t, Options{
+		Routes:      routes(),
+		MetricsAddr: addr,
+		Metrics: func() []Sample {
+			return []Sample{
+				{Name: "weft_peers", Help: "Peers, by state.", Labels: map[string]string{"state": "alive"}, Value: 3},
+				{Name: "weft_peers", Help: "Peers, by state.", Labels: map[string]string{"state": "failed"}, Value: 1},
+				{Name: "weft_sent_bytes_total", Help: "Bytes.", Counter: true, Value: 7},
+			}
+		},
+	})
+
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/empty", nil, &text); err != nil {
 		t.Fatal(err)
 	}
+
 	got := exchange(t, "tcp", addr, "GET /metrics HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
 	for _, want := range []string{
 		`weft_peers{state="alive"} 3`, `weft_peers{state="failed"} 1`, "# TYPE weft_sent_bytes_total counter",
@@ -250,6 +270,7 @@ func TestMetrics(t *testing.T) {
 			t.Errorf("no %s in the metrics", want)
 		}
 	}
+
 	if got := exchange(t, "tcp", addr, "GET /both HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404") {
 		t.Errorf("metrics address serves more than metrics: %.40q", got)
 	}
@@ -278,6 +299,7 @@ func TestAddressInUse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = s.Run(t.Context())
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "in use") || !strings.Contains(e.Hint(), "--http-addr") {
 		t.Errorf("Run = %v, want \"in use\" with a hint that names --http-addr", err)
@@ -295,6 +317,7 @@ func exchange(t *testing.T, network, addr, request string) string {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if _, err := io.WriteString(c, request); err != nil {
 		t.Fatal(err)
 	}
@@ -312,6 +335,7 @@ func TestProfilesRequireTheSocket(t *testing.T) {
 	if err := NewClient(socket).Do(t.Context(), "GET", "/debug/pprof/goroutine?debug=1", nil, &text); err != nil || !strings.Contains(text, "goroutine profile") {
 		t.Errorf("goroutine profile over the socket = %.80q, %v; want a profile", text, err)
 	}
+
 	_, reads := handlers(nil, newMetrics(nil), nil)
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/debug/pprof/goroutine?debug=1", nil))

@@ -31,7 +31,9 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.SetUnlinkOnClose(false)
-	l.Close() // as after kill -9: the file exists, but nothing listens
+	// As after kill -9, the file exists, but nothing listens.
+	l.Close()
+
 	start(t, Options{Socket: socket, Routes: routes()})
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/both", nil, &text); err != nil {
@@ -45,10 +47,12 @@ func TestLiveSocketIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = s.Run(t.Context())
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "already running") || e.Hint() == "" {
 		t.Errorf("Run on a live socket = %v, want \"already running\" with a hint", err)
 	}
+
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/both", nil, &text); err != nil {
 		t.Errorf("the first server is gone: %v", err)
@@ -61,6 +65,7 @@ func TestSocketPathRefused(t *testing.T) {
 	if err := os.WriteFile(file, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for path, want := range map[string]string{
 		file: "not a socket",
 		filepath.Join(dir, strings.Repeat("x", 120)): "too long",
@@ -74,6 +79,7 @@ func TestSocketPathRefused(t *testing.T) {
 			t.Errorf("%s: %v, want %q", path, err, want)
 		}
 	}
+
 	if b, _ := os.ReadFile(file); string(b) != "precious" {
 		t.Error("the file was overwritten")
 	}
@@ -85,6 +91,7 @@ func TestClientWithoutRouter(t *testing.T) {
 	if e, ok := errors.AsType[*Error](err); !errors.Is(err, ErrNotRunning) || !ok || !strings.Contains(e.Hint(), "weft launch") {
 		t.Errorf("request without a socket = %v, want ErrNotRunning with the hint weft launch", err)
 	}
+
 	l, lerr := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
 	if lerr != nil {
 		t.Fatal(lerr)
@@ -109,6 +116,7 @@ func TestClientOfDyingRouter(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	err = NewClient(l.Addr().String()).Do(t.Context(), "GET", "/report", nil, nil)
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "closed the connection") {
 		t.Errorf("request to a dying router = %v, want \"closed the connection\"", err)
@@ -117,17 +125,17 @@ func TestClientOfDyingRouter(t *testing.T) {
 
 func TestProcessWait(t *testing.T) {
 	_, socket := start(t, Options{}) // in this process, which does not exit
-	p, err := NewClient(socket).Process(t.Context())
+	self, err := NewClient(socket).Process(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.Close()
+	defer self.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if p.fd < 0 {
+	if self.fd < 0 {
 		t.Fatal("this process was not found")
 	}
-	if err := p.Wait(ctx); !errors.Is(err, context.Canceled) {
+	if err := self.Wait(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("Wait for a live process: %v", err)
 	}
 
@@ -139,18 +147,20 @@ func TestProcessWait(t *testing.T) {
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
-	q, err := OpenProcess(child.Process.Pid)
+	process, err := OpenProcess(child.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer q.Close()
+	defer process.Close()
+
 	brief, cancel := context.WithTimeout(t.Context(), 250*time.Millisecond) // longer than one poll
 	defer cancel()
-	if err := q.Wait(brief); !errors.Is(err, context.DeadlineExceeded) {
+	if err := process.Wait(brief); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Wait for a child that is still running: %v", err)
 	}
+
 	in.Close()
-	if err := q.Wait(t.Context()); err != nil {
+	if err := process.Wait(t.Context()); err != nil {
 		t.Error(err)
 	}
 	child.Wait()
@@ -161,6 +171,7 @@ func TestOpenProcessWhoseIDAThreadHasReused(t *testing.T) {
 	if err != nil || len(threads) < 2 {
 		t.Fatalf("this process has the threads %v, %v; want at least 2", threads, err)
 	}
+
 	for _, thread := range threads {
 		id, _ := strconv.Atoi(thread.Name())
 		if id == os.Getpid() {

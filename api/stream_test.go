@@ -17,18 +17,20 @@ func TestStreamAsLinesAndEvents(t *testing.T) {
 		return write(2)
 	}
 	_, reads := handlers([]Route{{"GET", "/two", true, func(context.Context, *Request) (any, error) { return Stream(two), nil }}}, newMetrics(nil), nil)
-	s := httptest.NewServer(reads)
-	defer s.Close()
+	server := httptest.NewServer(reads)
+	defer server.Close()
+
 	for accept, want := range map[string][2]string{
 		"":                  {"application/x-ndjson", "{\"a\":\"line\\nbreak\"}\n2\n"},
 		"text/event-stream": {"text/event-stream", "data: {\"a\":\"line\\nbreak\"}\n\ndata: 2\n\n"},
 	} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+"/two", nil)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL+"/two", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		req.Header.Set("Accept", accept)
-		resp, err := s.Client().Do(req)
+
+		resp, err := server.Client().Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,5 +40,5 @@ func TestStreamAsLinesAndEvents(t *testing.T) {
 			t.Errorf("Accept %q: %q, want %q: %v", accept, got, want, err)
 		}
 	}
-	s.Client().CloseIdleConnections()
+	server.Client().CloseIdleConnections()
 }

@@ -41,6 +41,7 @@ func TestStalledBodyIsClosed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for listener, h := range map[string]http.Handler{"metrics": s.metrics.handler(), "read-only": s.reads, "socket": s.all} {
 		for _, line := range []string{"GET /metrics", "GET /empty", "POST /unknown", "OPTIONS *"} {
 			for _, body := range []string{"Content-Length: 9", "Transfer-Encoding: chunked"} {
@@ -59,6 +60,7 @@ func TestOperationOutlastsReadTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, rest := range []string{"\r\n", "Content-Length: 2\r\n\r\n{}", "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"} {
 		got, err := readUntilClosed(t, s, s.all, "POST /block HTTP/1.1\r\nHost: localhost\r\n"+rest)
 		if !strings.Contains(got, "finished") {
