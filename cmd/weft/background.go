@@ -22,44 +22,55 @@ const launchFD = 3
 const giveUpTimeout = 15 * time.Second
 
 // background starts the router in a new process and session, and returns once it is ready.
-func (a *app) background(ctx context.Context, c settings.Config) (greeting []string, err error) {
-	log, err := openLog(c.Options.RunDir)
+func (a *app) background(ctx context.Context, config settings.Config) (greeting []string, err error) {
+	log, err := openLog(config.Options.RunDir)
 	if err != nil {
 		return nil, err
 	}
 	defer log.Close()
+
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("locate the weft executable: %w", err)
 	}
+
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("create socket pair: %w", err)
 	}
 	ours, theirs := os.NewFile(uintptr(fds[0]), "launch"), os.NewFile(uintptr(fds[1]), "router")
 	defer ours.Close()
+
 	child := &exec.Cmd{
-		Path: exe, Args: []string{os.Args[0], "router"},
-		Env: childEnviron(os.Environ()), Dir: "/",
-		Stdout: log, Stderr: log,
+		Path:        exe,
+		Args:        []string{os.Args[0], "router"},
+		Env:         childEnviron(os.Environ()),
+		Dir:         "/",
+		Stdout:      log,
+		Stderr:      log,
 		ExtraFiles:  []*os.File{launchFD - 3: theirs},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	err = child.Start()
-	theirs.Close() // so that reads fail when the router exits
+	// Without this copy of the router's end, reads fail when the router exits.
+	theirs.Close()
 	if err != nil {
 		return nil, fmt.Errorf("start the router: %w", err)
 	}
+
 	defer a.afterWhile("weft: waiting for the router, which logs to " + log.Name() + "\n")()
-	greeting, err = handOver(ctx, ours, c)
+	greeting, err = handOver(ctx, ours, config)
 	if err == nil {
 		return greeting, child.Process.Release()
 	}
+
 	if errors.Is(err, ctx.Err()) {
 		return nil, errors.Join(err, reap(child))
 	}
+
 	status := child.Wait()
-	if !errors.Is(err, errRouterExited) { // the router has reported why it failed
+	// Any other error is the router's own report of why it failed.
+	if !errors.Is(err, errRouterExited) {
 		return nil, err
 	}
 	if status != nil {
@@ -87,12 +98,14 @@ func openLog(runDir string) (*os.File, error) {
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
+
 	path := filepath.Join(runDir, "router.log")
 	if info, err := os.Lstat(path); err == nil && info.Size() > maxLog {
 		if err := os.Rename(path, path+".old"); err != nil {
 			return nil, fmt.Errorf("rotate the log: %w", err)
 		}
 	}
+
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
@@ -114,6 +127,8 @@ func (a *app) child(ctx context.Context) error {
 			"weft router is an internal command that weft launch runs",
 		)
 	}
-	unix.CloseOnExec(launchFD) // the device process outlives the router, and must not keep the socket open
+
+	// The device process outlives the router, and must not keep the socket open.
+	unix.CloseOnExec(launchFD)
 	return a.newServer(startCommand{}).serveLaunch(ctx, conn)
 }

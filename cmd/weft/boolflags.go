@@ -14,20 +14,22 @@ func checkSeparateBool(root *cobra.Command, args []string) error {
 	if err != nil {
 		return nil // Execute reports it
 	}
+
 	for i := 0; i+1 < len(args) && args[i] != "--"; i++ {
-		var f *pflag.Flag
+		var flag *pflag.Flag
 		if name, long := strings.CutPrefix(args[i], "--"); long {
-			f = cmd.Flag(name)
+			flag = cmd.Flag(name)
 		} else if short, ok := strings.CutPrefix(args[i], "-"); ok && len(short) == 1 {
-			f = cmd.Flags().ShorthandLookup(short)
+			flag = cmd.Flags().ShorthandLookup(short)
 		}
+
 		switch word := strings.ToLower(args[i+1]); {
-		case f == nil:
-		case f.NoOptDefVal == "": // the next word is its value
+		case flag == nil:
+		case flag.NoOptDefVal == "": // the next word is its value
 			i++
 		case word != "true" && word != "false":
-		case f.Value.Type() == "bool":
-			return usage(cmd, "the value of %s needs an equals sign: --%s=%s", args[i], f.Name, word)
+		case flag.Value.Type() == "bool":
+			return usage(cmd, "the value of %s needs an equals sign: --%s=%s", args[i], flag.Name, word)
 		default:
 			return usageHint(cmd, "turn it on with "+args[i]+", and off with "+args[i]+"=",
 				"%s takes neither true nor false", args[i])

@@ -25,12 +25,14 @@ address is the same on every host. This command needs Docker, but no router.`,
 			if err := settings.CheckDockerAPI(engine); err != nil {
 				return err
 			}
+
 			saved, _ := a.layers.File.Value("docker-api")
 			client, err := docker.New(docker.Options{Host: cmp.Or(engine, saved)})
 			if err != nil {
 				return err
 			}
 			defer client.Close()
+
 			ctx, cancel := context.WithTimeout(cmd.Context(), answerLimit)
 			defer cancel()
 			addr, err := client.BridgeAddr(ctx)
@@ -46,6 +48,7 @@ address is the same on every host. This command needs Docker, but no router.`,
 			return err
 		},
 	}
+
 	cmd.Flags().StringVar(&engine, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
 	return a.socketFlags(a.jsonFlag(cmd))
 }

@@ -33,6 +33,7 @@ func describeCompletion(root *cobra.Command) {
 	if err != nil {
 		return
 	}
+
 	var shells []string
 	for _, c := range completion.Commands() {
 		shells = append(shells, c.Name())
@@ -45,12 +46,14 @@ func describeCompletion(root *cobra.Command) {
 			f.Usage = "omit the descriptions of commands and flags"
 		}
 	}
+
 	completion.SetUsageTemplate(strings.NewReplacer(
 		"\n  {{.CommandPath}} COMMAND", "",
 		"Available Commands:", "Shells:",
 		"weft help COMMAND", "weft help completion SHELL",
 		"for more information about a command", "to see how to load the script",
 	).Replace(root.UsageTemplate()))
+
 	slices.Sort(shells)
 	list := strings.Join(shells, ", ")
 	completion.Use = "completion SHELL"
@@ -58,7 +61,9 @@ func describeCompletion(root *cobra.Command) {
 	completion.Long = "Prints the completion script for one of these shells: " + list + "."
 	completion.Example = "  source <(weft completion bash)"
 	completion.DisableFlagsInUseLine = true
-	completion.Args = cobra.ArbitraryArgs // RunE only sees unknown shells
+
+	// RunE sees only unknown shells, and reports them itself.
+	completion.Args = cobra.ArbitraryArgs
 	completion.RunE = func(cmd *cobra.Command, args []string) error {
 		hint := "source <(weft completion bash)"
 		if len(args) == 0 {

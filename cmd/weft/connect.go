@@ -34,6 +34,7 @@ func (a *app) connect(ctx context.Context, req routerclient.TargetsRequest) erro
 				switchLimit,
 			)
 		}
+
 		if err := wait.Sleep(ctx, switchPoll); err != nil {
 			return err
 		}

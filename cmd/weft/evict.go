@@ -43,6 +43,7 @@ weft status prints the command when it is needed.`,
 			return a.evict(cmd.Context(), names, force)
 		},
 	}
+
 	cmd.Flags().BoolVar(&force, "force", false, "take over their addresses without a majority")
 	cmd.Flags().BoolVar(&undo, "undo", false, "readmit hosts whose eviction was issued by an evicted host")
 	return a.socketFlags(a.jsonFlag(cmd))
@@ -50,30 +51,33 @@ weft status prints the command when it is needed.`,
 
 // evict evicts all hosts before taking over any addresses, because one takeover may depend on another.
 func (a *app) evict(ctx context.Context, names []string, force bool) error {
-	var out []evictedHost
+	var evicted []evictedHost
 	var ids []string
 	var errs []error
 	for _, name := range names {
-		h, err := a.client().Evict(ctx, name)
+		eviction, err := a.client().Evict(ctx, name)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		out, ids = append(out, newEvictedHost(h)), append(ids, h.Peer)
+		evicted, ids = append(evicted, newEvictedHost(eviction)), append(ids, eviction.Peer)
+
 		if !a.asJSON {
-			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", h.Peer)
+			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", eviction.Peer)
 		}
-		a.tellAway(h.Away)
-		for _, member := range h.Open {
+		a.tellAway(eviction.Away)
+		for _, member := range eviction.Open {
 			fmt.Fprintf(a.stderr, "weft: warning: the router of %s is down or rejects the new secret: "+
 				"that host may keep exchanging packets with %s; run `weft doctor` there\n", member, name)
 		}
 	}
-	if len(out) > 0 && !a.asJSON {
-		a.listJoins(out[len(out)-1].Joined)
+
+	if len(evicted) > 0 && !a.asJSON {
+		a.listJoins(evicted[len(evicted)-1].Joined)
 	}
+
 	for i, taken := range a.rmpeers(ctx, ids, force) {
-		switch out[i].IPs = taken.IPs; {
+		switch evicted[i].IPs = taken.IPs; {
 		case taken.err != nil:
 			fmt.Fprintf(
 				a.stderr,
@@ -85,8 +89,9 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 			fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", taken.IPs, ids[i])
 		}
 	}
-	if a.asJSON && len(out) > 0 {
-		errs = append(errs, a.printJSON(out))
+
+	if a.asJSON && len(evicted) > 0 {
+		errs = append(errs, a.printJSON(evicted))
 	}
 	return errors.Join(errs...)
 }
@@ -99,6 +104,7 @@ func (a *app) listJoins(joins []routerclient.Join) {
 	if len(joins) == 0 {
 		return
 	}
+
 	fmt.Fprintln(a.stdout, "These hosts joined in the last 30 days and remain members. "+
 		"Evict any that you do not recognize:")
 	for _, j := range joins[:min(len(joins), joinsShown)] {
@@ -114,21 +120,22 @@ func (a *app) listJoins(joins []routerclient.Join) {
 }
 
 func (a *app) undoEviction(ctx context.Context, names []string) error {
-	var out []evictedHost
+	var readmitted []evictedHost
 	var errs []error
 	for _, name := range names {
-		h, err := a.client().UndoEviction(ctx, name)
+		eviction, err := a.client().UndoEviction(ctx, name)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		out = append(out, newEvictedHost(h))
+		readmitted = append(readmitted, newEvictedHost(eviction))
 		if !a.asJSON {
-			fmt.Fprintf(a.stdout, "%s is a member again on this host\n", h.Peer)
+			fmt.Fprintf(a.stdout, "%s is a member again on this host\n", eviction.Peer)
 		}
 	}
-	if a.asJSON && len(out) > 0 {
-		errs = append(errs, a.printJSON(out))
+
+	if a.asJSON && len(readmitted) > 0 {
+		errs = append(errs, a.printJSON(readmitted))
 	}
 	return errors.Join(errs...)
 }

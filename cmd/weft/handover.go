@@ -28,15 +28,16 @@ func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch
 var errUnitSkipped = errors.New("the unit lacks ConditionPathExists=|/run/weft/launch.sock")
 
 // start starts a router that outlives this process: under systemd if possible, otherwise in the background.
-func (a *app) start(ctx context.Context, c settings.Config) (greeting []string, err error) {
-	u, installed := findUnit(ctx)
+func (a *app) start(ctx context.Context, config settings.Config) (greeting []string, err error) {
+	service, installed := findUnit(ctx)
 	if !installed {
-		return a.background(ctx, c)
+		return a.background(ctx, config)
 	}
-	why := u.cannotSupervise("/proc/self/exe", c.Options, a.layers.File)
+
+	why := service.cannotSupervise("/proc/self/exe", config.Options, a.layers.File)
 	if why == "" {
-		greeting, err = a.supervised(ctx, c)
-		if err == nil && u.disabled {
+		greeting, err = a.supervised(ctx, config)
+		if err == nil && service.disabled {
 			fmt.Fprintln(a.stderr, "weft: warning: the router will not start at boot, because its unit is disabled; "+
 				"run: systemctl enable weft")
 		}
@@ -45,45 +46,53 @@ func (a *app) start(ctx context.Context, c settings.Config) (greeting []string, 
 		}
 		why = err.Error()
 	}
-	if greeting, err = a.background(ctx, c); err == nil {
+
+	if greeting, err = a.background(ctx, config); err == nil {
 		fmt.Fprintln(a.stderr, "weft: warning: systemd will not restart this router after a crash: "+why)
 	}
 	return greeting, err
 }
 
 // supervised starts the unit, sends it the configuration, and returns once its router is ready.
-func (a *app) supervised(ctx context.Context, c settings.Config) (greeting []string, err error) {
-	unlock, err := lockLaunch(c.Options.RunDir)
+func (a *app) supervised(ctx context.Context, config settings.Config) (greeting []string, err error) {
+	unlock, err := lockLaunch(config.Options.RunDir)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	if running, err := a.stayingRouter(ctx); err != nil {
 		return nil, err
-	} else if running != nil { // another launch was faster
+	} else if running != nil {
+		// Another launch was faster.
 		return nil, running
 	}
-	if err := stopUnit(ctx); err != nil { // it may be failing and retrying, or still exiting
+	// The unit may be failing and retrying, or still exiting.
+	if err := stopUnit(ctx); err != nil {
 		return nil, err
 	}
-	l, err := api.ListenUnix(ctx, handoverSocket(c.Options.RunDir))
+
+	listener, err := api.ListenUnix(ctx, handoverSocket(config.Options.RunDir))
 	if err != nil {
 		return nil, err
 	}
+
 	for _, kv := range os.Environ() {
 		if strings.HasPrefix(kv, "DOCKER_") || strings.HasPrefix(kv, origDockerHost+"=") {
-			c.Env = append(c.Env, kv)
+			config.Env = append(config.Env, kv)
 		}
 	}
+
 	defer a.afterWhile("weft: waiting for the router: `weft logs` shows what it is doing\n")()
-	conn, started, err := acceptUnit(ctx, l)
+	conn, started, err := acceptUnit(ctx, listener)
 	if err == nil {
-		greeting, err = handOver(ctx, conn, c)
+		greeting, err = handOver(ctx, conn, config)
 	}
 	if err == nil {
 		err = <-started
 	}
-	if err != nil { // a launch that failed is not to be retried
+	// The unit is stopped so that systemd does not retry a launch that failed.
+	if err != nil {
 		return nil, errors.Join(err, stopUnit(context.WithoutCancel(ctx)))
 	}
 	return greeting, nil
@@ -94,6 +103,7 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
+
 	path := filepath.Join(runDir, "launch.lock")
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -104,6 +114,7 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 		f.Close()
 		return nil, fail("wait for it; `weft status` then shows the router", "another weft launch is in progress")
 	}
+
 	return func() {
 		os.Remove(path)
 		f.Close()
@@ -114,13 +125,16 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 // receives the result of systemd's start job.
 func acceptUnit(ctx context.Context, l net.Listener) (conn net.Conn, started <-chan error, err error) {
 	defer l.Close()
+
 	job := make(chan error, 1)
 	go func() {
 		// Dependencies are ignored because the caller may itself be a boot script that they wait for.
 		_, err := systemctl(ctx, "start", "--job-mode=ignore-dependencies", unitName)
 		job <- err
-		time.AfterFunc(time.Second, func() { l.Close() }) // time to accept a connection that is queued
+		// The delay leaves time to accept a connection that is queued.
+		time.AfterFunc(time.Second, func() { l.Close() })
 	}()
+
 	if conn, err = l.Accept(); err == nil {
 		return conn, job, nil
 	}
@@ -138,17 +152,20 @@ func (a *app) serveHandover(ctx context.Context, startedBy startCommand) (waitin
 	if os.Getenv(notifyVariable) == "" {
 		return false, nil
 	}
+
 	path := handoverSocket(a.runDir)
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
+
 	// The socket satisfies the unit's start condition. If a killed launch left it behind, a restart
 	// would resume a launch that never happened.
 	os.Remove(path)
 	if err != nil {
 		return true, errAbandoned
 	}
+
 	forgetSecrets()
 	return true, a.newServer(startedBy).serveLaunch(ctx, conn)
 }

@@ -33,45 +33,49 @@ type launchResult struct {
 var errRouterExited = errors.New("the router exited during startup")
 
 // handOver is the launch's side of the handshake. It closes conn.
-func handOver(ctx context.Context, conn io.ReadWriteCloser, c settings.Config) (greeting []string, err error) {
+func handOver(ctx context.Context, conn io.ReadWriteCloser, config settings.Config) (greeting []string, err error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var r launchResult
-	if err = json.NewEncoder(conn).Encode(c); err == nil {
-		err = json.NewDecoder(conn).Decode(&r)
+
+	var result launchResult
+	if err = json.NewEncoder(conn).Encode(config); err == nil {
+		err = json.NewDecoder(conn).Decode(&result)
 	}
-	if err == nil && r.Ready && ctx.Err() == nil {
+	if err == nil && result.Ready && ctx.Err() == nil {
 		if err = json.NewEncoder(conn).Encode(true); err == nil {
-			return r.Greeting, nil
+			return result.Greeting, nil
 		}
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
 		return nil, fail("`weft logs` shows why", "%w", errRouterExited)
 	}
-	return nil, &failure{err: errors.New(r.Error), hints: r.Hints}
+	return nil, &failure{err: errors.New(result.Error), hints: result.Hints}
 }
 
 // serveLaunch is the router's side of the handshake. It runs the router, and closes conn once the launch has
 // confirmed or exited.
 func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
 	decoder := json.NewDecoder(conn)
-	var c settings.Config
-	if err := decoder.Decode(&c); err != nil {
+	var config settings.Config
+	if err := decoder.Decode(&config); err != nil {
 		return fmt.Errorf("read configuration: %w", err)
 	}
-	for _, kv := range c.Env {
+	for _, kv := range config.Env {
 		name, value, _ := strings.Cut(kv, "=")
 		if err := os.Setenv(name, value); err != nil {
 			return fmt.Errorf("set %s: %w", name, err)
 		}
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	confirmed := make(chan error, 1)
-	go func() { // returns on confirmation, or when the launch exits
+	// This goroutine returns on confirmation, or when the launch exits.
+	go func() {
 		defer conn.Close()
 		var stay bool
 		var err error
@@ -81,9 +85,10 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 		}
 		confirmed <- err
 	}()
-	log := s.newLogger(c)
+
+	log := s.newLogger(config)
 	served := false
-	err := s.serve(ctx, c, log, func(greeting []string) error {
+	err := s.serve(ctx, config, log, func(greeting []string) error {
 		served = true
 		if err := json.NewEncoder(conn).Encode(launchResult{Ready: true, Greeting: greeting}); err != nil {
 			return errAbandoned
@@ -91,6 +96,7 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 		// Wait even after a signal: the launch may already have reported success.
 		return <-confirmed
 	})
+
 	if err != nil && !served {
 		// run also writes the error to the log.
 		_ = json.NewEncoder(conn).Encode(launchResult{Error: err.Error(), Hints: api.Hints(err)})

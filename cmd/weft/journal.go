@@ -16,7 +16,8 @@ import (
 
 // standardError returns os.Stderr, adapted to the systemd journal if that is where it leads.
 func standardError() io.Writer {
-	if is, _ := journal.StderrIsJournalStream(); is { // a malformed JOURNAL_STREAM is not the journal's
+	// The error is ignored, because a malformed JOURNAL_STREAM is not the journal's.
+	if is, _ := journal.StderrIsJournalStream(); is {
 		return &journalWriter{w: os.Stderr}
 	}
 	return os.Stderr
@@ -34,6 +35,7 @@ type journalWriter struct {
 func (j *journalWriter) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	var out bytes.Buffer
 	for line := range strings.Lines(string(p)) {
 		if !j.midLine {
@@ -45,6 +47,7 @@ func (j *journalWriter) Write(p []byte) (int, error) {
 		out.WriteString(line)
 		j.midLine = !strings.HasSuffix(line, "\n")
 	}
+
 	if _, err := out.WriteTo(j.w); err != nil {
 		return 0, err
 	}
@@ -57,6 +60,7 @@ func priorityOf(line string) journal.Priority {
 		_, level, _ := strings.Cut(line, `"level":"`)
 		line = "level=" + level
 	}
+
 	for prefix, priority := range map[string]journal.Priority{
 		"level=ERROR":     journal.PriErr,
 		"weft: error: ":   journal.PriErr,
@@ -85,6 +89,7 @@ func fromJournal(line string) string {
 	if !strings.HasPrefix(message, "level=") {
 		return message
 	}
+
 	micros, _ := strconv.ParseInt(m[1]+m[2], 10, 64) // at most 18 digits
 	return "time=" + time.UnixMicro(micros).Format("2006-01-02T15:04:05.000Z07:00") + " " + message
 }

@@ -12,24 +12,34 @@ import (
 // logLevelRoutes returns the API routes that get and set the log level of a running router.
 func logLevelRoutes(level *slog.LevelVar) []api.Route {
 	return []api.Route{
-		{Method: "GET", Path: "/log-level", Read: true, Handle: func(context.Context, *api.Request) (any, error) {
-			return level.Level().String() + "\n", nil
-		}},
-		{Method: "PUT", Path: "/log-level", Handle: func(_ context.Context, r *api.Request) (any, error) {
-			var in struct {
-				Level string `json:"level"`
-			}
-			if err := r.JSON(&in); err != nil {
-				return nil, err
-			}
-			if err := level.UnmarshalText([]byte(in.Level)); err != nil {
-				return nil, &api.Error{
-					Code: http.StatusBadRequest,
-					Tip:  "debug, info, warn or error",
-					Err:  fmt.Errorf("%q is not a log level", in.Level),
+		{
+			Method: "GET",
+			Path:   "/log-level",
+			Read:   true,
+			Handle: func(context.Context, *api.Request) (any, error) {
+				return level.Level().String() + "\n", nil
+			},
+		},
+		{
+			Method: "PUT",
+			Path:   "/log-level",
+			Handle: func(_ context.Context, r *api.Request) (any, error) {
+				var in struct {
+					Level string `json:"level"`
 				}
-			}
-			return nil, nil
-		}},
+				if err := r.JSON(&in); err != nil {
+					return nil, err
+				}
+
+				if err := level.UnmarshalText([]byte(in.Level)); err != nil {
+					return nil, &api.Error{
+						Code: http.StatusBadRequest,
+						Tip:  "debug, info, warn or error",
+						Err:  fmt.Errorf("%q is not a log level", in.Level),
+					}
+				}
+				return nil, nil
+			},
+		},
 	}
 }

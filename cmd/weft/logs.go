@@ -30,7 +30,7 @@ type logFlags struct {
 }
 
 func newLogsCmd(a *app) *cobra.Command {
-	f := logFlags{}
+	flags := logFlags{}
 	var since string
 	cmd := &cobra.Command{
 		Use:   "logs [--follow] [--since time] [--tail lines]",
@@ -42,26 +42,29 @@ container. If no router is running, it prints the log of the last one.`,
   weft logs --since "2026-12-24 08:00"`,
 		Args: args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if f.since, err = parseSince(since, time.Now()); err != nil {
+			if flags.since, err = parseSince(since, time.Now()); err != nil {
 				return usageHint(cmd, "for example --since 10m, or --since \"2026-12-24 08:00\"", "--since: %w", err)
 			}
-			if f.tail < -1 {
-				return usage(cmd, "--tail: %d is not a valid number of lines", f.tail)
+			if flags.tail < -1 {
+				return usage(cmd, "--tail: %d is not a valid number of lines", flags.tail)
 			}
+
 			log, err := a.findLog(cmd.Context())
 			if err != nil {
 				return err
 			}
-			err = log.print(cmd.Context(), f, a.stdout)
-			if cmd.Context().Err() != nil && f.follow { // by Ctrl-C
+			err = log.print(cmd.Context(), flags, a.stdout)
+			// Ctrl-C is the normal way to end --follow.
+			if cmd.Context().Err() != nil && flags.follow {
 				return nil
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVarP(&f.follow, "follow", "f", false, "keep printing new log lines")
+
+	cmd.Flags().BoolVarP(&flags.follow, "follow", "f", false, "keep printing new log lines")
 	cmd.Flags().StringVar(&since, "since", "", "print only lines since a timestamp, or a duration ago (such as 10m)")
-	cmd.Flags().IntVarP(&f.tail, "tail", "n", -1, "number of lines to print from the end, or -1 for all")
+	cmd.Flags().IntVarP(&flags.tail, "tail", "n", -1, "number of lines to print from the end, or -1 for all")
 	return a.socketFlags(cmd)
 }
 
@@ -94,23 +97,25 @@ var containerID = regexp.MustCompile(`/containers/([0-9a-f]{64})/hosts /etc/host
 // findLog locates the log of the running router, or of the last one.
 func (a *app) findLog(ctx context.Context) (logSource, error) {
 	file := filepath.Join(a.runDir, "router.log")
-	p, err := a.client().Process(ctx)
+	process, err := a.client().Process(ctx)
 	if errors.Is(err, api.ErrNotRunning) {
 		return lastLog(ctx, file)
 	}
 	if err != nil {
 		return logSource{}, err
 	}
-	defer p.Close()
-	stderr := fmt.Sprintf("/proc/%d/fd/2", p.PID)
+	defer process.Close()
+
+	stderr := fmt.Sprintf("/proc/%d/fd/2", process.PID)
 	to, err := os.Readlink(stderr)
 	if errors.Is(err, os.ErrPermission) {
 		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
 	}
-	if p.PID > 0 && err != nil {
+	if process.PID > 0 && err != nil {
 		return logSource{}, fmt.Errorf("find the router's log: %w", err)
 	}
-	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", p.PID))
+
+	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", process.PID))
 	info, err := os.Stat(stderr)
 	switch id := containerID.FindSubmatch(mounts); {
 	case to == file:
@@ -119,7 +124,7 @@ func (a *app) findLog(ctx context.Context) (logSource, error) {
 		return logSource{file: stderr}, nil
 	case id != nil && !inImage():
 		return logSource{container: string(id[1])}, nil
-	case inImage(), p.PID == 0:
+	case inImage(), process.PID == 0:
 		return logSource{}, fail("on the host: docker logs weft", "the router logs to its Docker container")
 	case strings.HasPrefix(to, "socket:"):
 		return logSource{journal: true}, nil
@@ -134,6 +139,7 @@ func lastLog(ctx context.Context, file string) (logSource, error) {
 	if errors.Is(err, os.ErrPermission) {
 		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
 	}
+
 	last := []string{"--unit", "weft", "--quiet", "--no-pager", "--lines", "1", "--output", "short-unix"}
 	out, _ := exec.CommandContext(ctx, "journalctl", last...).Output()
 	at, _, _ := strings.Cut(string(out), " ")
@@ -149,29 +155,33 @@ func lastLog(ctx context.Context, file string) (logSource, error) {
 }
 
 // print writes the log without control characters, because it may contain text from other hosts.
-func (l logSource) print(ctx context.Context, f logFlags, to io.Writer) error {
+func (l logSource) print(ctx context.Context, flags logFlags, to io.Writer) error {
 	if l.file != "" {
-		return printFile(ctx, l.file, f, to)
+		return printFile(ctx, l.file, flags, to)
 	}
+
 	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
-	tail, since := "--lines", "@"+strconv.FormatInt(f.since.Unix(), 10)
+	tail := "--lines"
+	since := "@" + strconv.FormatInt(flags.since.Unix(), 10)
 	if l.container != "" {
-		program, args, tail, since = "docker", []string{"logs"}, "--tail", f.since.Format(time.RFC3339)
+		program, args, tail, since = "docker", []string{"logs"}, "--tail", flags.since.Format(time.RFC3339)
 	}
-	if f.follow {
+
+	if flags.follow {
 		args = append(args, "--follow")
 	}
-	if f.tail >= 0 {
-		args = append(args, tail, strconv.Itoa(f.tail))
-	} else if f.follow && l.journal {
+	if flags.tail >= 0 {
+		args = append(args, tail, strconv.Itoa(flags.tail))
+	} else if flags.follow && l.journal {
 		args = append(args, "--no-tail")
 	}
-	if !f.since.IsZero() {
+	if !flags.since.IsZero() {
 		args = append(args, "--since", since)
 	}
 	if l.container != "" {
 		args = append(args, l.container)
 	}
+
 	w := &lineWriter{line: func(s string) error {
 		if l.journal {
 			s = fromJournal(s)
@@ -179,6 +189,7 @@ func (l logSource) print(ctx context.Context, f logFlags, to io.Writer) error {
 		_, err := fmt.Fprintln(to, s)
 		return err
 	}}
+
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Stdout, cmd.Stderr = w, w
 	if err := cmd.Run(); err != nil {
@@ -216,7 +227,7 @@ const followEvery = 200 * time.Millisecond
 
 // printFile prints a log file. A line without a timestamp, such as a fatal error, inherits that of the previous
 // line.
-func printFile(ctx context.Context, path string, f logFlags, to io.Writer) error {
+func printFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrPermission) {
 		return fail("sudo weft logs", "only root can read the router's log")
@@ -225,27 +236,31 @@ func printFile(ctx context.Context, path string, f logFlags, to io.Writer) error
 		return err
 	}
 	defer func() { file.Close() }()
+
 	out := bufio.NewWriter(to)
 	var last []string // buffer for --tail
-	wanted, atEnd := f.since.IsZero(), f.tail < 0
-	w := &lineWriter{line: func(s string) error {
-		if m := logTime.FindStringSubmatch(s); m != nil && !wanted {
+	wanted := flags.since.IsZero()
+	atEnd := flags.tail < 0
+	w := &lineWriter{line: func(line string) error {
+		if m := logTime.FindStringSubmatch(line); m != nil && !wanted {
 			t, err := time.Parse(time.RFC3339, m[1])
-			wanted = err == nil && !t.Before(f.since)
+			wanted = err == nil && !t.Before(flags.since)
 		}
+
 		switch {
 		case !wanted:
 		case atEnd:
-			_, err := fmt.Fprintln(out, s)
+			_, err := fmt.Fprintln(out, line)
 			return err
 		default:
-			last = append(last, s)
-			if len(last) > f.tail {
+			last = append(last, line)
+			if len(last) > flags.tail {
 				last = last[1:]
 			}
 		}
 		return nil
 	}}
+
 	tick := time.NewTicker(followEvery)
 	defer tick.Stop()
 	for {
@@ -256,9 +271,10 @@ func printFile(ctx context.Context, path string, f logFlags, to io.Writer) error
 			fmt.Fprintln(out, s)
 		}
 		last, atEnd = nil, true
-		if err := out.Flush(); err != nil || !f.follow {
+		if err := out.Flush(); err != nil || !flags.follow {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -275,6 +291,7 @@ func reopenIfRotated(file *os.File, path string) *os.File {
 	if err != nil || nerr != nil || os.SameFile(old, now) {
 		return file
 	}
+
 	next, err := os.Open(path)
 	if err != nil {
 		return file

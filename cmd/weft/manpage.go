@@ -12,7 +12,9 @@ import (
 // newManPageCmd returns the hidden command that prints the manual page for packaging.
 func newManPageCmd(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "man-page", Hidden: true, Args: cobra.NoArgs,
+		Use:    "man-page",
+		Hidden: true,
+		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := fmt.Fprint(a.stdout, manPage(cmd.Root()))
 			return err
@@ -50,37 +52,40 @@ The router's socket and logs.
 // manPage renders the help of all commands in man(7) format. cobra's generator is not used because it parses help
 // as Markdown, which breaks tables.
 func manPage(root *cobra.Command) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, ".TH WEFT 8 \"\" \"weft %s\"\n.ad l\n.nh\n", roff(version))
-	fmt.Fprintf(&b, ".SH NAME\nweft \\- %s\n", roff(root.Short))
-	b.WriteString(".SH SYNOPSIS\n.B weft\n.I COMMAND\n[arguments]\n.SH DESCRIPTION\n")
-	b.WriteString(manText(root.Long) + manExample(root.Example) + manOptions)
+	var page strings.Builder
+	fmt.Fprintf(&page, ".TH WEFT 8 \"\" \"weft %s\"\n.ad l\n.nh\n", roff(version))
+	fmt.Fprintf(&page, ".SH NAME\nweft \\- %s\n", roff(root.Short))
+	page.WriteString(".SH SYNOPSIS\n.B weft\n.I COMMAND\n[arguments]\n.SH DESCRIPTION\n")
+	page.WriteString(manText(root.Long) + manExample(root.Example) + manOptions)
+
 	for _, group := range root.Groups() {
-		fmt.Fprintf(&b, ".SH %s\n", strings.ToUpper(roff(strings.TrimSuffix(group.Title, ":"))))
+		fmt.Fprintf(&page, ".SH %s\n", strings.ToUpper(roff(strings.TrimSuffix(group.Title, ":"))))
 		if note := root.Annotations[group.ID]; note != "" {
-			b.WriteString(manText(note))
+			page.WriteString(manText(note))
 		}
 		for _, c := range root.Commands() {
 			if c.GroupID == group.ID && !c.Hidden {
 				for _, c := range withSubcommands(c) {
-					b.WriteString(manCommand(c))
+					page.WriteString(manCommand(c))
 				}
 			}
 		}
 	}
-	return b.String() + manPageEnd
+	return page.String() + manPageEnd
 }
 
-func manCommand(c *cobra.Command) string {
-	text := c.Long
+func manCommand(cmd *cobra.Command) string {
+	text := cmd.Long
 	if text == "" {
-		text = c.Short + "."
+		text = cmd.Short + "."
 	}
+
 	var flags strings.Builder
-	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Hidden || slices.Contains([]string{"help", "json", "run-dir"}, f.Name) {
 			return
 		}
+
 		value, usage := pflag.UnquoteUsage(f)
 		short := ""
 		if f.Shorthand != "" {
@@ -91,7 +96,8 @@ func manCommand(c *cobra.Command) string {
 		}
 		fmt.Fprintf(&flags, ".TP\n%s\n%s\n", roff(strings.TrimSpace(short+"--"+f.Name+" "+value)), roff(usage))
 	})
-	return fmt.Sprintf(".SS %s\n%s%s%s", roff(synopsis(c)), manText(text), flags.String(), manExample(c.Example))
+
+	return fmt.Sprintf(".SS %s\n%s%s%s", roff(synopsis(cmd)), manText(text), flags.String(), manExample(cmd.Example))
 }
 
 // manText fills paragraphs, and keeps indented tables and commands verbatim.

@@ -21,6 +21,7 @@ const maxOtherNetworks = 5
 func (a *app) hintOtherNetworks(ctx context.Context, who string, addrs []netip.Addr, how string) {
 	ctx, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
+
 	raw, err := a.client().ListJSON(ctx, routerclient.Networks)
 	if err != nil {
 		return
@@ -29,6 +30,7 @@ func (a *app) hintOtherNetworks(ctx context.Context, who string, addrs []netip.A
 	if err := json.Unmarshal(raw, &all); err != nil {
 		return
 	}
+
 	if others := otherNetworks(all, addrs); others != "" {
 		fmt.Fprintf(a.stderr, "weft: hint: %s is not on %s; to join a network, %s\n", who, others, how)
 	}
@@ -42,7 +44,9 @@ func otherNetworks(all []report.NetworkUsage, addrs []netip.Addr) string {
 			names = append(names, shell.Quote(report.OneLine(n.Name)))
 		}
 	}
-	names = slices.Compact(names) // a network has several rows while hosts disagree about its subnet
+
+	// A network has several rows while hosts disagree about its subnet.
+	names = slices.Compact(names)
 	if more := len(names) - maxOtherNetworks; more > 0 {
 		names = append(names[:maxOtherNetworks], fmt.Sprintf("or %d more in `weft networks`", more))
 	}

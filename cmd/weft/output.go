@@ -32,6 +32,7 @@ func (a *app) printJSON(v any) error {
 	if len(raw) == 0 {
 		return nil
 	}
+
 	var out bytes.Buffer
 	if err := json.Indent(&out, withoutNulls(raw), "", "  "); err != nil {
 		return fmt.Errorf("encode output: %w", err)
@@ -66,15 +67,16 @@ func withoutNulls(raw []byte) []byte {
 }
 
 // print writes a listing, as text or JSON. It works without root.
-func (a *app) print(ctx context.Context, l routerclient.Listing) error {
+func (a *app) print(ctx context.Context, listing routerclient.Listing) error {
 	if a.asJSON {
-		raw, err := a.client().ListJSON(ctx, l)
+		raw, err := a.client().ListJSON(ctx, listing)
 		if err != nil {
 			return err
 		}
 		return a.printJSON(raw)
 	}
-	text, err := a.client().ListText(ctx, l)
+
+	text, err := a.client().ListText(ctx, listing)
 	if err != nil {
 		return err
 	}

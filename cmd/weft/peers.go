@@ -29,24 +29,25 @@ const tokenPrefix = "weft1-"
 
 // parsePeers parses peer arguments.
 func parsePeers(args []string) (peerArgs, error) {
-	var p peerArgs
+	var peers peerArgs
 	for _, arg := range args {
 		arg = textinput.Value(arg)
 		if len(arg) >= len(tokenPrefix) && strings.EqualFold(arg[:len(tokenPrefix)], tokenPrefix) {
-			if err := p.addToken(arg); err != nil {
+			if err := peers.addToken(arg); err != nil {
 				return peerArgs{}, err
 			}
 			continue
 		}
+
 		if err := checkTarget(arg); err != nil {
 			return peerArgs{}, err
 		}
-		p.addTarget(arg)
-		if !slices.Contains(p.Hosts, arg) {
-			p.Hosts = append(p.Hosts, arg)
+		peers.addTarget(arg)
+		if !slices.Contains(peers.Hosts, arg) {
+			peers.Hosts = append(peers.Hosts, arg)
 		}
 	}
-	return p, nil
+	return peers, nil
 }
 
 func (p *peerArgs) addTarget(t string) {
@@ -56,46 +57,50 @@ func (p *peerArgs) addTarget(t string) {
 }
 
 func (p *peerArgs) addToken(text string) error {
-	t, err := secret.ParseToken(text)
+	token, err := secret.ParseToken(text)
 	if err != nil {
 		return err
 	}
-	if id := t.Mesh; len(p.Tokens) > 0 && id != p.Mesh {
+	if id := token.Mesh; len(p.Tokens) > 0 && id != p.Mesh {
 		return fmt.Errorf("the join tokens belong to two meshes, %v and %v", p.Mesh, id)
 	} else {
 		p.Mesh = id
 	}
+
 	p.Tokens = append(p.Tokens, text)
-	for _, e := range t.Endpoints {
+	for _, e := range token.Endpoints {
 		p.addTarget(e)
 	}
 	return nil
 }
 
 // checkTarget validates the syntax of host[:port]. It makes no DNS query.
-func checkTarget(s string) error {
-	if strings.Contains(s, "://") {
-		return fmt.Errorf("peer %q is a URL; expected host[:port] or a join token", s)
+func checkTarget(target string) error {
+	if strings.Contains(target, "://") {
+		return fmt.Errorf("peer %q is a URL; expected host[:port] or a join token", target)
 	}
-	if isAddr(strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")) {
-		return nil // without a port; IPv6 with or without brackets
+	// An address needs no port, and an IPv6 address may then be written with or without brackets.
+	if isAddr(strings.TrimSuffix(strings.TrimPrefix(target, "["), "]")) {
+		return nil
 	}
-	host := s
-	if strings.Contains(s, ":") {
-		h, port, err := net.SplitHostPort(s)
+
+	host := target
+	if strings.Contains(target, ":") {
+		h, port, err := net.SplitHostPort(target)
 		if err != nil {
-			return fmt.Errorf("peer %q is not host[:port]", s)
+			return fmt.Errorf("peer %q is not host[:port]", target)
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-			return fmt.Errorf("peer %q: the port must be a number from 1 to 65535", s)
+			return fmt.Errorf("peer %q: the port must be a number from 1 to 65535", target)
 		}
 		host = h
 	}
+
 	if isAddr(host) {
 		return nil
 	}
 	if host == "" || len(host) > 253 || strings.ContainsFunc(host, notInHostname) {
-		return fmt.Errorf("peer %q is neither host[:port] nor a join token", s)
+		return fmt.Errorf("peer %q is neither host[:port] nor a join token", target)
 	}
 	return nil
 }
@@ -132,18 +137,20 @@ own mesh and joins that of a peer with the same password.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, err := parsePeers(args)
+			peers, err := parsePeers(args)
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			if err := a.sameMesh(cmd.Context(), p); err != nil {
-				return p.withoutLoggedToken(err)
+			if err := a.sameMesh(cmd.Context(), peers); err != nil {
+				return peers.withoutLoggedToken(err)
 			}
+
 			defer a.afterWhile("weft: waiting for an answer\n")()
-			err = a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: p.targets(), Replace: replace})
-			return p.withoutLoggedToken(err)
+			err = a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: peers.targets(), Replace: replace})
+			return peers.withoutLoggedToken(err)
 		},
 	}
+
 	cmd.Flags().BoolVar(&replace, "replace", false, "replace all existing targets")
 	return a.socketFlags(cmd)
 }
@@ -157,11 +164,11 @@ stays up for as long as the peer is a member of the mesh.`,
 		Example: "  weft forget 192.168.48.13",
 		Args:    args(1, -1, "one or more peers"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, err := parsePeers(args)
+			peers, err := parsePeers(args)
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			return p.withoutLoggedToken(a.client().Forget(cmd.Context(), p.targets()))
+			return peers.withoutLoggedToken(a.client().Forget(cmd.Context(), peers.targets()))
 		},
 	}
 	return a.socketFlags(cmd)
@@ -171,20 +178,21 @@ stays up for as long as the peer is a member of the mesh.`,
 func (p peerArgs) targets() []string { return append([]string{}, p.Targets...) }
 
 // sameMesh rejects a token of another mesh, whose hosts would refuse the connection.
-func (a *app) sameMesh(ctx context.Context, p peerArgs) error {
-	if len(p.Tokens) == 0 {
+func (a *app) sameMesh(ctx context.Context, peers peerArgs) error {
+	if len(peers.Tokens) == 0 {
 		return nil
 	}
-	if len(p.Targets) == 0 {
+	if len(peers.Targets) == 0 {
 		return errors.New("the join token contains no address to connect to")
 	}
+
 	r, err := a.client().Report(ctx)
 	if err != nil {
 		return err
 	}
-	if r.Router.Mesh != p.Mesh.String() {
+	if r.Router.Mesh != peers.Mesh.String() {
 		return fail("to move this host to the other mesh: weft reset, then weft launch with that token",
-			"the join token is for mesh %v, but this host is in mesh %s", p.Mesh, r.Router.Mesh)
+			"the join token is for mesh %v, but this host is in mesh %s", peers.Mesh, r.Router.Mesh)
 	}
 	return nil
 }

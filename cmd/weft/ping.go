@@ -37,24 +37,25 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
   weft ping -c 3 web`,
 		Args: args(1, 1, "one host or container"),
 		RunE: func(cmd *cobra.Command, names []string) error {
-			p := pinger{app: a}
+			ping := pinger{app: a}
 			ctx := cmd.Context()
 			err := a.client().Ping(ctx, names[0], func(line routerclient.Response[routerclient.PingLine]) error {
-				if err := p.line(line); err != nil {
+				if err := ping.line(line); err != nil {
 					return err
 				}
-				if count > 0 && p.sent == int(count) {
+				if count > 0 && ping.sent == int(count) {
 					return errPinged
 				}
 				return nil
 			})
-			if p.sent == 0 && !errors.Is(err, errPinged) {
+			if ping.sent == 0 && !errors.Is(err, errPinged) {
 				return err
 			}
-			if err := p.printSummary(); err != nil {
+
+			if err := ping.printSummary(); err != nil {
 				return err
 			}
-			if len(p.rtts) == 0 {
+			if len(ping.rtts) == 0 {
 				return fail("weft status connections shows why", "%s has not answered", names[0])
 			}
 			if errors.Is(err, errPinged) || ctx.Err() != nil {
@@ -63,6 +64,7 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 			return err
 		},
 	}
+
 	cmd.Flags().Uint32VarP(&count, "count", "c", 0, "stop after this many pings (default unlimited)")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
@@ -76,33 +78,37 @@ type pinger struct {
 }
 
 func (p *pinger) line(line routerclient.Response[routerclient.PingLine]) error {
-	l := line.Value
-	if l.Seq > 0 {
+	result := line.Value
+	if result.Seq > 0 {
 		p.sent++
 	}
-	if l.Ms > 0 {
-		p.rtts = append(p.rtts, l.Ms)
+	if result.Ms > 0 {
+		p.rtts = append(p.rtts, result.Ms)
 	}
+
 	if p.asJSON {
 		_, err := fmt.Fprintf(p.stdout, "%s\n", bytes.TrimSpace(line.Raw))
 		return err
 	}
+
 	text := ""
 	switch {
-	case l.Container != "":
-		text = fmt.Sprintf("%s runs on %s\n", l.Container, report.OneLine(report.Label(l.Peer, l.Nickname)))
-	case l.Seq == 0:
+	case result.Container != "":
+		text = fmt.Sprintf("%s runs on %s\n",
+			result.Container, report.OneLine(report.Label(result.Peer, result.Nickname)))
+	case result.Seq == 0:
 		return nil
-	case l.Path == "direct" && p.path != "" && p.path != "direct":
+	case result.Path == "direct" && p.path != "" && p.path != "direct":
 		text = "the path is direct now\n"
 	}
-	if l.Seq > 0 {
-		p.path = cmp.Or(l.Path, p.path)
+
+	if result.Seq > 0 {
+		p.path = cmp.Or(result.Path, p.path)
 		text += fmt.Sprintf(
 			"seq=%d %s %s\n",
-			l.Seq,
-			describeRTT(l.Ms),
-			report.OneLine(describePath(l.Path, l.Endpoint)),
+			result.Seq,
+			describeRTT(result.Ms),
+			report.OneLine(describePath(result.Path, result.Endpoint)),
 		)
 	}
 	_, err := fmt.Fprint(p.stdout, text)
@@ -131,21 +137,23 @@ func describePath(path, endpoint string) string {
 
 // printSummary prints the final statistics.
 func (p *pinger) printSummary() error {
-	s := pingSummary{Sent: p.sent, Lost: p.sent - len(p.rtts)}
+	summary := pingSummary{Sent: p.sent, Lost: p.sent - len(p.rtts)}
 	slices.Sort(p.rtts)
 	if len(p.rtts) > 0 {
-		s.Min, s.Median, s.Max = p.rtts[0], p.rtts[len(p.rtts)/2], p.rtts[len(p.rtts)-1]
+		summary.Min, summary.Median, summary.Max = p.rtts[0], p.rtts[len(p.rtts)/2], p.rtts[len(p.rtts)-1]
 	}
+
 	if p.asJSON {
-		b, err := json.Marshal(s)
+		b, err := json.Marshal(summary)
 		if err == nil {
 			_, err = fmt.Fprintf(p.stdout, "%s\n", b)
 		}
 		return err
 	}
-	text := fmt.Sprintf("%d sent, %d lost", s.Sent, s.Lost)
+
+	text := fmt.Sprintf("%d sent, %d lost", summary.Sent, summary.Lost)
 	if len(p.rtts) > 0 {
-		text += fmt.Sprintf(", min/median/max %.1f/%.1f/%.1fms", s.Min, s.Median, s.Max)
+		text += fmt.Sprintf(", min/median/max %.1f/%.1f/%.1fms", summary.Min, summary.Median, summary.Max)
 	}
 	_, err := fmt.Fprintln(p.stdout, text)
 	return err

@@ -35,33 +35,39 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
+
 	path := filepath.Join(runDir, router.ProcessLockFile)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("lock the run directory: %w", err)
 	}
-	take := func(how int) bool { // a lock on a removed file excludes nothing
-		return unix.Flock(int(f.Fd()), how|unix.LOCK_NB) == nil &&
-			sameFile(path, fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
+
+	// The path is checked too, because a lock on a removed file excludes nothing.
+	take := func(how int) bool {
+		return unix.Flock(int(file.Fd()), how|unix.LOCK_NB) == nil &&
+			sameFile(path, fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
 	}
 	if how == unix.LOCK_SH {
-		if err := unix.FcntlFlock(f.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); err != nil {
-			f.Close()
+		if err := unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); err != nil {
+			file.Close()
 			return nil, fmt.Errorf("lock the run directory: %w", err)
 		}
 	}
 	if !take(how) {
-		f.Close()
+		file.Close()
 		return nil, errLocked
 	}
+
 	return func() {
-		if take(unix.LOCK_EX) { // this is the last holder
+		// Only the last holder can get the lock exclusively.
+		if take(unix.LOCK_EX) {
 			os.Remove(path)
 			if created && how == unix.LOCK_EX {
-				os.Remove(runDir) // fails unless it is empty
+				// This fails unless the directory is empty.
+				os.Remove(runDir)
 			}
 		}
-		f.Close()
+		file.Close()
 	}, nil
 }
 
@@ -82,26 +88,29 @@ func lockAsRouter(ctx context.Context, runDir string) (unlock func(), err error)
 
 // lockingRouter returns the process of a router that holds the process lock, or nil if there is none.
 func lockingRouter(runDir string) (*api.Process, error) {
-	f, err := os.OpenFile(filepath.Join(runDir, router.ProcessLockFile), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	file, err := os.OpenFile(filepath.Join(runDir, router.ProcessLockFile), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("find the router's process: %w", err)
 	}
-	defer f.Close()
+	defer file.Close()
+
 	holder := func() (pid int, held bool) {
 		lock := unix.Flock_t{Type: unix.F_WRLCK}
-		held = unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+		held = unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
 		return int(lock.Pid), held
 	}
 	pid, held := holder()
 	if !held {
 		return nil, nil
 	}
-	p, err := api.OpenProcess(pid)
-	if again, held := holder(); err == nil && (!held || again != pid) { // it has exited, so its PID may be reused
-		return nil, p.Close()
+
+	process, err := api.OpenProcess(pid)
+	// If the holder has exited meanwhile, its PID may have been reused.
+	if again, held := holder(); err == nil && (!held || again != pid) {
+		return nil, process.Close()
 	}
-	return p, err
+	return process, err
 }

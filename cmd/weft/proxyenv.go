@@ -40,11 +40,13 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 			if err != nil {
 				return err
 			}
+
 			before := os.Getenv(dockerHost)
 			inUse := before == host
 			if inUse {
 				before = os.Getenv(origDockerHost)
 			}
+
 			switch {
 			case !restore:
 				if err := reachable(cmd.Context(), host); err != nil {
@@ -57,6 +59,7 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 			return nil
 		},
 	}
+
 	cmd.Flags().BoolVar(&restore, "restore", false, "print commands that restore the previous DOCKER_HOST")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
@@ -75,6 +78,7 @@ func newConfigCmd(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			if a.asJSON {
 				return a.printJSON(map[string][]string{"args": {"-H=" + host}})
 			}
@@ -112,6 +116,7 @@ func (a *app) printDockerEnv(host, before string) error {
 	if a.asJSON {
 		return a.printJSON(map[string]string{dockerHost: host, origDockerHost: before})
 	}
+
 	var set, unset []string
 	for _, v := range [][2]string{{dockerHost, host}, {origDockerHost, before}} {
 		if v[1] == "" {
@@ -120,6 +125,7 @@ func (a *app) printDockerEnv(host, before string) error {
 			set = append(set, v[0]+"="+shell.Quote(v[1]))
 		}
 	}
+
 	var commands []string
 	if len(set) > 0 {
 		commands = append(commands, "export "+strings.Join(set, " "))

@@ -19,7 +19,8 @@ func finishLaunch(ctx context.Context, d daemon, stop *shutdown, started func() 
 	case <-ctx.Done():
 		return nil
 	}
-	d.WaitHostDNS(ctx) // for the units that start after this one
+	// The units that start after this one may need the host's DNS.
+	d.WaitHostDNS(ctx)
 
 	resume := stop.postpone()
 	defer resume()

@@ -26,6 +26,7 @@ the previous state file, under another name. The router must be stopped.`,
 			if err != nil {
 				return err
 			}
+
 			if whole {
 				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft launch --resume")
 				return nil

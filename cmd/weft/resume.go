@@ -27,15 +27,19 @@ func fileExists(path string) bool {
 
 // recordLaunch returns the function that saves the flags once the launch has succeeded, and warns about those that
 // are lost. Call it before the router starts.
-func (a *app) recordLaunch(cmd *cobra.Command, c settings.Config, foreground bool) (launched func()) {
-	dir := c.Options.StateDir
-	before, _ := settings.Resumed(dir, a.layers.File) // a launch without --resume replaces a corrupt file
-	known, hasFile := launchedBefore(dir), fileExists(settings.SavedPath(dir))
+func (a *app) recordLaunch(cmd *cobra.Command, config settings.Config, foreground bool) (launched func()) {
+	dir := config.Options.StateDir
+	// The error is ignored, because a launch without --resume replaces a corrupt file.
+	before, _ := settings.Resumed(dir, a.layers.File)
+	known := launchedBefore(dir)
+	hasFile := fileExists(settings.SavedPath(dir))
+
 	// The unit launches a host that has a settings file with --resume, for which releases up to 0.4.0 saved nothing.
-	if c.Options.Resume && known && !hasFile && len(a.layers.File.Vars) == 0 {
+	if config.Options.Resume && known && !hasFile && len(a.layers.File.Vars) == 0 {
 		fmt.Fprintln(a.stderr, "weft: warning: the flags of the last launch are not known, "+
 			"because release 0.1.0 did not save them: restore them with `weft set`")
 	}
+
 	warn := func(lost []settings.Setting, problem, remedy string) {
 		if len(lost) == 0 {
 			return
@@ -47,20 +51,22 @@ func (a *app) recordLaunch(cmd *cobra.Command, c settings.Config, foreground boo
 		}
 		fmt.Fprintln(a.stderr, "weft: warning: "+text)
 	}
+
 	return func() {
 		var err error
 		switch {
-		case !c.Options.Resume:
+		case !config.Options.Resume:
 			err = a.layers.Save(cmd.Flags(), dir)
-			dropped := a.droppedFlags(cmd.Context(), before, c.Settings)
+			dropped := a.droppedFlags(cmd.Context(), before, config.Settings)
 			warn(dropped, "this launch dropped saved flags", "to restore them")
 		case !known:
 			err = settings.Saved{}.Write(dir)
 		}
-		if c.Options.Resume {
-			unsaved := func(name string) bool { return c.Settings[name].Source == settings.SourceCommandLine }
-			typed := slices.DeleteFunc(before.Differences(c.Settings), func(name string) bool { return !unsaved(name) })
-			warn(c.Settings.List(typed), "flags given with --resume are not saved", "to keep them after a restart")
+		if config.Options.Resume {
+			unsaved := func(name string) bool { return config.Settings[name].Source == settings.SourceCommandLine }
+			typed := slices.DeleteFunc(before.Differences(config.Settings),
+				func(name string) bool { return !unsaved(name) })
+			warn(config.Settings.List(typed), "flags given with --resume are not saved", "to keep them after a restart")
 		}
 		if err != nil {
 			fmt.Fprintln(a.stderr, "weft: warning:", err)
@@ -74,6 +80,7 @@ func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (
 	if running, err := a.runningSettings(ctx); err == nil {
 		now = running.inForce()
 	}
+
 	for _, s := range before.List(before.Differences(now)) {
 		again, ok := given[s.Name]
 		if s.Source == settings.SourceSaved && (!ok || again.Source == settings.SourceFile) {
@@ -84,41 +91,43 @@ func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (
 }
 
 // tolerated returns the settings that need not work for a launch to succeed; see [router.Options.Tolerate].
-func (a *app) tolerated(c settings.Config, foreground bool) []string {
-	dir := c.Options.StateDir
+func (a *app) tolerated(config settings.Config, foreground bool) []string {
+	dir := config.Options.StateDir
 	switch {
-	case c.Options.Resume && foreground: // as at boot, when nobody reads an error
+	case config.Options.Resume && foreground: // as at boot, when nobody reads an error
 		return settings.Names()
-	case !c.Options.Resume && !foreground, !launchedBefore(dir):
+	case !config.Options.Resume && !foreground, !launchedBefore(dir):
 		return nil
 	}
+
 	// A container's supervisor repeats its launch without --resume.
 	before, err := settings.Resumed(dir, a.layers.File)
 	if err != nil {
 		return nil
 	}
-	return settings.Unchanged(before, c.Settings)
+	return settings.Unchanged(before, config.Settings)
 }
 
 // mayUseStoredSecret reports whether a launch can do without its secret's file: the host has a secret, and the
 // file was not just named by a person.
-func (a *app) mayUseStoredSecret(s secretSource, f settings.Flags) bool {
-	isFile := strings.HasSuffix(s.flag, "-file") && s.value != "-"
-	configured := a.layers.FromFile[s.flag] || a.layers.FromEnv[s.flag]
-	unattended := f.Foreground || (f.Options.Resume && configured)
-	return isFile && unattended && fileExists(filepath.Join(f.Options.StateDir, "token"))
+func (a *app) mayUseStoredSecret(source secretSource, flags settings.Flags) bool {
+	isFile := strings.HasSuffix(source.flag, "-file") && source.value != "-"
+	configured := a.layers.FromFile[source.flag] || a.layers.FromEnv[source.flag]
+	unattended := flags.Foreground || (flags.Options.Resume && configured)
+	return isFile && unattended && fileExists(filepath.Join(flags.Options.StateDir, "token"))
 }
 
 // endOverrides deletes the saved flags that the settings file has replaced. Call it before a resumed router starts.
-func (a *app) endOverrides(c settings.Config) {
-	if !c.Options.Resume {
+func (a *app) endOverrides(config settings.Config) {
+	if !config.Options.Resume {
 		return
 	}
-	replaced, kept, err := settings.EndOverrides(c.Options.StateDir, a.layers.File)
+	replaced, kept, err := settings.EndOverrides(config.Options.StateDir, a.layers.File)
 	if err != nil {
 		fmt.Fprintln(a.stderr, "weft: warning:", err)
 		return
 	}
+
 	for _, name := range replaced {
 		fmt.Fprintf(a.stderr, "weft: %s in %s has replaced the saved --%s\n",
 			settings.EnvName(name), settings.FilePath, name)

@@ -17,6 +17,7 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 		fmt.Fprintf(a.stderr, "weft: warning: using --older-than %v, "+
 			"the shortest absence after which a host can be removed\n", olderThan)
 	}
+
 	dead, err := a.client().DeadPeers(ctx, olderThan)
 	if err != nil {
 		return err
@@ -28,6 +29,7 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 		fmt.Fprintf(a.stdout, "no host has been failed for %v since this router started\n", olderThan)
 		return nil
 	}
+
 	if !a.asJSON {
 		for _, d := range dead {
 			fmt.Fprintf(a.stdout, "%s has been failed for %v\n",
@@ -38,10 +40,12 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 		fmt.Fprintln(a.stderr, "weft: warning: --force asks no other host: "+
 			"if one of these is running or returns, its addresses are allocated twice")
 	}
+
 	const note = "weft: waiting for the takeovers, which are decided one at a time\n"
 	done := followTakeovers(ctx, a.client(), a.stderr, note)
 	result, err := a.client().RemoveDeadPeers(ctx, olderThan, force)
 	done()
+
 	switch {
 	case err != nil:
 		return err

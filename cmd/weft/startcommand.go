@@ -21,31 +21,32 @@ func (a *app) newStartCommand(cmd *cobra.Command, resume bool) startCommand {
 }
 
 // permits returns an error, with the place to make the change instead, if the command fixes one of its settings.
-func (s startCommand) permits(c settings.Change) error {
-	for _, name := range c.Names() {
+func (s startCommand) permits(change settings.Change) error {
+	for _, name := range change.Names() {
 		if s.own[name].Source == settings.SourceCommandLine {
 			return fail("change the flag in the unit, container or script that starts the router",
 				"--%s is fixed by the router's command line", name)
 		}
 	}
-	for _, name := range c.Names() {
+	for _, name := range change.Names() {
 		if s.ignoresSaved || s.own[name].Source == settings.SourceEnvironment {
-			return fail(environmentHint(c), "--%s is fixed by the router's environment", name)
+			return fail(environmentHint(change), "--%s is fixed by the router's environment", name)
 		}
 	}
 	return nil
 }
 
 // environmentHint explains how to make a change in the environment of the router that runs in this process.
-func environmentHint(c settings.Change) string {
+func environmentHint(change settings.Change) string {
 	var set, unset, kubectl []string
-	for _, name := range c.Names() {
-		if value, ok := c.Set[name]; ok {
+	for _, name := range change.Names() {
+		if value, ok := change.Set[name]; ok {
 			set = append(set, settings.EnvName(name)+"="+settings.ShellValue(value))
 		} else {
 			unset, kubectl = append(unset, settings.EnvName(name)), append(kubectl, settings.EnvName(name)+"-")
 		}
 	}
+
 	edits := func(option string) string {
 		var parts []string
 		if len(set) > 0 {
@@ -56,7 +57,9 @@ func environmentHint(c settings.Change) string {
 		}
 		return strings.Join(parts, " and ")
 	}
-	switch namespace := os.Getenv("POD_NAMESPACE"); { // see packaging/kubernetes.yaml
+
+	// POD_NAMESPACE is set by packaging/kubernetes.yaml.
+	switch namespace := os.Getenv("POD_NAMESPACE"); {
 	case namespace != "":
 		return "kubectl -n " + namespace + " set env daemonset/weft " + strings.Join(append(set, kubectl...), " ")
 	case inImage():

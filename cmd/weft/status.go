@@ -55,6 +55,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 			return a.print(cmd.Context(), routerclient.Status(strings.Join(args, "")))
 		},
 	}
+
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
@@ -69,6 +70,7 @@ func (a *app) printPage(ctx context.Context) error {
 		return fail("weft set --http-addr 127.0.0.1:6784",
 			"the web UI is disabled, because the router was launched with an empty --http-addr")
 	}
+
 	if a.asJSON {
 		return a.printJSON(map[string]string{"page": r.Router.Page})
 	}
@@ -92,6 +94,7 @@ func newReportCmd(a *app) *cobra.Command {
 				a.asJSON = true
 				return a.print(cmd.Context(), routerclient.FullReport)
 			}
+
 			t, err := template.New("report").Funcs(template.FuncMap{"json": toJSON}).Parse(format)
 			if err != nil {
 				return parseTemplateError(cmd, err)
@@ -100,6 +103,7 @@ func newReportCmd(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			var out strings.Builder
 			if err := t.Execute(&out, r); err != nil {
 				return execTemplateError(cmd, err)
@@ -107,6 +111,7 @@ func newReportCmd(a *app) *cobra.Command {
 			return a.printWords([]string{strings.TrimSuffix(out.String(), "\n")})
 		},
 	}
+
 	cmd.Flags().StringVarP(&format, "format", "f", "", "format the output with a Go template")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
@@ -139,6 +144,7 @@ are listed only if they have a DNS name.`,
 			return a.print(cmd.Context(), routerclient.Attached(args))
 		},
 	}
+
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "list the containers of all hosts")
 	return a.socketFlags(a.jsonFlag(cmd))
 }

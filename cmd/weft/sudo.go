@@ -14,7 +14,7 @@ import (
 
 // sudo logs its command line, and the value of each variable that it preserves. No hint may put a secret in either.
 
-// tokenStart matches a join token in a variable, even a damaged one, but no host name such as my-weft1-host.
+// tokenStart matches a join token in a variable, even a corrupt one, but no host name such as my-weft1-host.
 var tokenStart = regexp.MustCompile(`(?i)(^|[^\w./-])` + tokenPrefix)
 
 const needsRoot = "weft %s needs root privileges to configure this host"

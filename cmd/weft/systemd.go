@@ -27,21 +27,24 @@ func (a *app) takeOver(ctx context.Context) error {
 	if os.Getenv(notifyVariable) == "" {
 		return nil
 	}
-	p, err := a.client().Process(ctx)
+
+	process, err := a.client().Process(ctx)
 	if errors.Is(err, api.ErrNotRunning) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer p.Close()
+	defer process.Close()
+
 	fmt.Fprintln(a.stderr, "weft: taking over from the manually launched router")
-	if err := p.Signal(unix.SIGTERM); err != nil {
+	if err := process.Signal(unix.SIGTERM); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
-	return p.Wait(ctx)
+	return process.Wait(ctx)
 }
 
 // awaitsFirstLaunch reports whether a service manager has started this process on a host that was never launched, as it

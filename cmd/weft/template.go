@@ -48,6 +48,7 @@ func execTemplateError(cmd *cobra.Command, err error) error {
 			list := strings.TrimSuffix(path, "."+field)
 			return usageHint(cmd, "{{range "+list+"}}{{."+field+"}} {{end}} iterates over it", "-f: %s is a list", list)
 		}
+
 		fields := fieldsOf(reflect.TypeFor[report.Report](), strings.TrimPrefix(in, "*"))
 		hint := "weft report shows all fields"
 		if len(fields) > 0 {
@@ -58,6 +59,7 @@ func execTemplateError(cmd *cobra.Command, err error) error {
 		}
 		return usageHint(cmd, hint, "-f: the report has no field %s", path)
 	}
+
 	if m := nilPart.FindStringSubmatch(text); m != nil {
 		return fail("{{with ."+m[1]+"}}…{{end}} skips a missing section",
 			"-f: the report has no %s section, because that feature is disabled", m[1])
@@ -73,6 +75,7 @@ func fieldsOf(t reflect.Type, name string) []string {
 	if t.Kind() != reflect.Struct || t.PkgPath() != reflect.TypeFor[report.Report]().PkgPath() {
 		return nil
 	}
+
 	var names []string
 	for i := range t.NumField() {
 		names = append(names, t.Field(i).Name)
@@ -80,6 +83,7 @@ func fieldsOf(t reflect.Type, name string) []string {
 	if t.String() == name {
 		return names
 	}
+
 	for i := range t.NumField() {
 		if found := fieldsOf(t.Field(i).Type, name); found != nil {
 			return found

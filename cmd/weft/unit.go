@@ -57,12 +57,14 @@ func findUnit(ctx context.Context) (unit, bool) {
 	if !underSystemd() {
 		return unit{}, false
 	}
+
+	// A failure leaves no output, which means that there is no unit.
 	out, _ := systemctl(
 		ctx,
 		"show",
 		"--property=LoadState,FragmentPath,Type,ExecStart,SubState,UnitFileState",
 		unitName,
-	) // no output, no unit
+	)
 	return parseUnit(out)
 }
 
@@ -73,6 +75,7 @@ func parseUnit(out string) (unit, bool) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		props[name] = value
 	}
+
 	_, argv, _ := strings.Cut(props["ExecStart"], "argv[]=")
 	argv, _, _ = strings.Cut(argv, " ; ")
 	u := unit{
@@ -86,8 +89,8 @@ func parseUnit(out string) (unit, bool) {
 }
 
 // usesDir reports whether the unit's router has dir as its run-dir or state-dir.
-func usesDir(s settings.File, flag, dir string) bool {
-	want, set := s.Value(flag)
+func usesDir(file settings.File, flag, dir string) bool {
+	want, set := file.Value(flag)
 	if !set {
 		want = map[string]string{"run-dir": router.DefaultRunDir, "state-dir": router.DefaultStateDir}[flag]
 	}
@@ -95,15 +98,15 @@ func usesDir(s settings.File, flag, dir string) bool {
 }
 
 // cannotSupervise returns why the unit could not run and restart a router with these options, or "".
-func (u unit) cannotSupervise(program string, o router.Options, s settings.File) string {
+func (u unit) cannotSupervise(program string, opts router.Options, file settings.File) string {
 	switch {
 	case !sameFile(u.argv[0], program):
 		return fmt.Sprintf("%s runs another program, %s", u.file, u.argv[0])
 	case !u.notifies || !slices.Contains(u.argv, "--foreground") || !slices.Contains(u.argv, "--resume"):
 		return u.file + " is not of Type=notify with weft launch --foreground --resume"
-	case !usesDir(s, "run-dir", o.RunDir):
+	case !usesDir(file, "run-dir", opts.RunDir):
 		return "--run-dir differs from WEFT_RUN_DIR in " + settings.FilePath
-	case !usesDir(s, "state-dir", o.StateDir):
+	case !usesDir(file, "state-dir", opts.StateDir):
 		return "--state-dir differs from WEFT_STATE_DIR in " + settings.FilePath
 	}
 	return ""
@@ -114,7 +117,8 @@ func stopUnit(ctx context.Context) error {
 	if _, err := systemctl(ctx, "stop", unitName); err != nil {
 		return err
 	}
-	_, _ = systemctl(ctx, "reset-failed", unitName) // fails if systemd has already unloaded the unit
+	// This fails if systemd has already unloaded the unit.
+	_, _ = systemctl(ctx, "reset-failed", unitName)
 	return nil
 }
 
@@ -124,6 +128,7 @@ func (a *app) endRestarts(ctx context.Context) error {
 	if !usesDir(a.layers.File, "run-dir", a.runDir) {
 		return nil
 	}
+
 	u, ok := findUnit(ctx)
 	active := slices.Contains([]string{"start", "running", "auto-restart", "auto-restart-queued"}, u.subState)
 	if ok && active && slices.Contains(u.argv, "--foreground") {
@@ -134,13 +139,15 @@ func (a *app) endRestarts(ctx context.Context) error {
 
 // dockerPending reports whether systemd accepts connections for a Docker that is not running yet. The
 // unit is ordered before Docker, so Docker cannot answer until the router is ready.
-func dockerPending(ctx context.Context, o router.Options) bool {
-	defaultDocker := o.DockerAPI == "" && slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHost))
+func dockerPending(ctx context.Context, opts router.Options) bool {
+	defaultDocker := opts.DockerAPI == "" && slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHost))
 	if os.Getenv(notifyVariable) == "" || !defaultDocker {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	out, _ := systemctl(ctx, "is-active", "docker.socket", "docker.service") // the exit code adds nothing
+	// The exit status adds nothing to the output.
+	out, _ := systemctl(ctx, "is-active", "docker.socket", "docker.service")
 	return slices.Equal(strings.Fields(out), []string{"active", "inactive"})
 }

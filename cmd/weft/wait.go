@@ -15,10 +15,12 @@ const (
 // nothing after it returns.
 func (a *app) blocking(ctx context.Context, call func(context.Context) error) error {
 	done := make(chan error, 1)
-	go func() { done <- call(ctx) }() // returns when ctx is canceled
+	// This goroutine returns when ctx is canceled.
+	go func() { done <- call(ctx) }()
+
 	poll := time.NewTimer(noteAfter)
 	defer poll.Stop()
-	told := ""
+	printed := ""
 	for {
 		select {
 		case err := <-done:
@@ -30,9 +32,10 @@ func (a *app) blocking(ctx context.Context, call func(context.Context) error) er
 				return err
 			default:
 			}
-			if why != told {
+
+			if why != printed {
 				fmt.Fprint(a.stderr, why)
-				told = why
+				printed = why
 			}
 			poll.Reset(noteEvery)
 		}
@@ -43,18 +46,19 @@ func (a *app) blocking(ctx context.Context, call func(context.Context) error) er
 func (a *app) reason(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, noteAfter)
 	defer cancel()
-	r, err := a.client().Report(ctx)
+	status, err := a.client().Report(ctx)
 	if err != nil {
 		return "" // the request itself will report the error
 	}
+
 	out := ""
-	if r.IPAM != nil && r.IPAM.Status != "" {
-		out += fmt.Sprintf("weft: waiting for address space: %s\n", r.IPAM.Status)
+	if status.IPAM != nil && status.IPAM.Status != "" {
+		out += fmt.Sprintf("weft: waiting for address space: %s\n", status.IPAM.Status)
 	}
-	for _, w := range r.Router.Waiting {
+	for _, w := range status.Router.Waiting {
 		out += fmt.Sprintf("weft: waiting: %s\n", w)
 	}
-	for _, p := range r.Router.Peers {
+	for _, p := range status.Router.Peers {
 		if p.Error != "" {
 			out += fmt.Sprintf("weft: waiting for %s: %s\n", p.Nickname, p.Error)
 		}
