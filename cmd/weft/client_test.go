@@ -39,10 +39,12 @@ func scan(t *testing.T, output string) string {
 			}
 		}
 	}
+
 	bitmap, err := gozxing.NewBinaryBitmapFromImage(picture)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// The picture needs no search for the code, which can mistake random data for a finder pattern.
 	border := 4 * scale
 	side := len([]rune(lines[0]))*scale - len("\x1b[97;40m\x1b[0m")*scale
@@ -71,17 +73,31 @@ AllowedIPs = 10.33.4.0/22, 10.32.0.2/32
 Endpoint = 203.0.113.7:6783
 PersistentKeepalive = 25
 `
-	dir, requests := t.TempDir(), make(chan routerclient.ClientRequest, 1)
-	defer serveRoutes(t, dir, []api.Route{{Method: "POST", Path: "/clients", Handle: func(_ context.Context, q *api.Request) (any, error) {
-		var in routerclient.ClientRequest
-		err := q.JSON(&in) // rejects further fields, such as a private key
-		requests <- in
-		return map[string]any{
-			"addresses": []string{"10.33.4.1/22"}, "dns": "10.32.0.2", "domain": "weft.internal", "mtu": 1280,
-			"gatewayKey": gatewayKey, "presharedKey": presharedKey, "allowedIPs": []string{"10.33.4.0/22", "10.32.0.2/32"},
-			"endpoint": "203.0.113.7:6783", "keepalive": 25, "warnings": []string{"mind the gap"},
-		}, err
-	}}})()
+
+	dir := t.TempDir()
+	requests := make(chan routerclient.ClientRequest, 1)
+	defer serveRoutes(t, dir, []api.Route{{
+		Method: "POST",
+		Path:   "/clients",
+		Handle: func(_ context.Context, q *api.Request) (any, error) {
+			var in routerclient.ClientRequest
+			err := q.JSON(&in) // rejects further fields, such as a private key
+			requests <- in
+			return map[string]any{
+				"addresses":    []string{"10.33.4.1/22"},
+				"dns":          "10.32.0.2",
+				"domain":       "weft.internal",
+				"mtu":          1280,
+				"gatewayKey":   gatewayKey,
+				"presharedKey": presharedKey,
+				"allowedIPs":   []string{"10.33.4.0/22", "10.32.0.2/32"},
+				"endpoint":     "203.0.113.7:6783",
+				"keepalive":    25,
+				"warnings":     []string{"mind the gap"},
+			}, err
+		},
+	}})()
+
 	add := func(flags ...string) (string, routerclient.ClientRequest) {
 		t.Helper()
 		var stdout, stderr bytes.Buffer
@@ -93,6 +109,7 @@ PersistentKeepalive = 25
 		}
 		return stdout.String(), <-requests
 	}
+
 	check := func(config string, in routerclient.ClientRequest) {
 		t.Helper()
 		text := regexp.MustCompile(`PrivateKey = (.*)`).FindStringSubmatch(config)
@@ -105,6 +122,7 @@ PersistentKeepalive = 25
 			t.Errorf("the router got %s, which is not the public half of the printed key (%v)", in.PublicKey, err)
 		}
 	}
+
 	check(add())
 	code, in := add("--qr")
 	check(scan(t, code), in)

@@ -10,6 +10,7 @@ func FuzzParseContainer(f *testing.F) {
 	for _, s := range []string{"web", "netns:/run/netns/blue", "netns:blue", "netns:", "pid:4711", "pid:-1", "", "a/b"} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, s string) {
 		got, err := parseContainer(s)
 		if err != nil {

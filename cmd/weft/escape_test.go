@@ -23,6 +23,7 @@ func TestOutputIsEscaped(t *testing.T) {
 	}
 	server.Start()
 	defer server.Close()
+
 	var stdout, stderr strings.Builder
 	a := newApp()
 	a.stdout, a.stderr = &stdout, &stderr

@@ -12,6 +12,7 @@ func TestJournalLines(t *testing.T) {
 	var got strings.Builder
 	w := &journalWriter{w: &got}
 	log := slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug}))
+
 	log.Debug("a")
 	log.Info("b", "name", "x\n<0>level=ERROR")
 	log.Warn("c")
@@ -20,6 +21,7 @@ func TestJournalLines(t *testing.T) {
 	fmt.Fprint(w, "weft: warning: f ")
 	fmt.Fprint(w, "time=g\n<0>h\n")
 	printError(w, fail("j", "i"))
+
 	const want = `<7>level=DEBUG msg=a
 <6>level=INFO msg=b name="x\n<0>level=ERROR"
 <4>level=WARN msg=c
@@ -39,6 +41,7 @@ func FuzzFromJournal(f *testing.F) {
 	f.Add("1798023600.250000 host weft[7]: level=WARN msg=a")
 	f.Add("999999999999.999999 host systemd[1]: Started: weft")
 	f.Add("-- Boot 1 --")
+
 	f.Fuzz(func(t *testing.T, line string) {
 		got := fromJournal(line)
 		if _, message, _ := strings.Cut(got, " "); !strings.HasSuffix(line, got) &&

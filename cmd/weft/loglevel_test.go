@@ -27,11 +27,13 @@ func TestLogLevelOfARunningRouter(t *testing.T) {
 	defer func() { cancel(); <-ended }()
 	<-srv.Ready()
 	c := api.NewClient(socket)
+
 	log.Debug("before")
 	if err := c.Do(t.Context(), "PUT", "/log-level", map[string]string{"level": "debug"}, nil); err != nil {
 		t.Fatal(err)
 	}
 	log.Debug("after")
+
 	if err := c.Do(t.Context(), "PUT", "/log-level", map[string]string{"level": "loud"}, nil); err == nil {
 		t.Error("an unknown log level was accepted")
 	}
@@ -39,6 +41,7 @@ func TestLogLevelOfARunningRouter(t *testing.T) {
 	if err := c.Do(t.Context(), "GET", "/log-level", nil, &level); err != nil || strings.TrimSpace(level) != "DEBUG" {
 		t.Errorf("GET /log-level = %q, %v; want DEBUG", level, err)
 	}
+
 	if got := out.String(); strings.Contains(got, "before") || !strings.Contains(got, "after") {
 		t.Errorf("log = %q, want only the message that followed the change", got)
 	}

@@ -15,10 +15,12 @@ import (
 // TestMain provides two programs for the scripts. weft is the real one. weft-fake has a fake router, which is a working
 // model without a network, and acts as if it were root.
 func TestMain(m *testing.M) {
-	settings.FilePath = "default-weft"    // in the script's directory
-	if dir, _ := os.Getwd(); dir == "/" { // a background router
+	settings.FilePath = "default-weft" // in the script's directory
+	// A background router runs in the root directory.
+	if dir, _ := os.Getwd(); dir == "/" {
 		settings.FilePath = filepath.Join(os.Getenv("WORK"), settings.FilePath)
 	}
+
 	testscript.Main(m, map[string]func(){
 		"weft": main,
 		"weft-fake": func() {
@@ -48,9 +50,11 @@ func endOnceAsked() {
 		panic(err)
 	}
 	l.SetUnlinkOnClose(false)
-	if err := os.Rename(os.Args[1]+".new", os.Args[1]); err != nil { // once the file is visible, clients can connect
+	// The socket is renamed into place, so that clients can connect once its file is visible.
+	if err := os.Rename(os.Args[1]+".new", os.Args[1]); err != nil {
 		panic(err)
 	}
+
 	if _, err := l.Accept(); err != nil {
 		panic(err)
 	}

@@ -25,31 +25,33 @@ func TestManPage(t *testing.T) {
 	if err != nil || complaints.Len() > 0 {
 		t.Fatalf("man returned %v, want no error or warning:\n%s", err, complaints.String())
 	}
+
 	page := string(out)
-	commands(t, func(_ *app, c *cobra.Command) {
-		at := strings.Index(page, "\n   "+synopsis(c)+"\n")
-		if c.Hidden {
-			if strings.Contains(page, "weft "+c.Name()) {
-				t.Errorf("the page tells of the hidden command %s", c.Name())
+	commands(t, func(_ *app, cmd *cobra.Command) {
+		at := strings.Index(page, "\n   "+synopsis(cmd)+"\n")
+		if cmd.Hidden {
+			if strings.Contains(page, "weft "+cmd.Name()) {
+				t.Errorf("the page tells of the hidden command %s", cmd.Name())
 			}
 			return
 		}
 		if at < 0 {
-			t.Errorf("the page lacks weft %s", c.Use)
+			t.Errorf("the page lacks weft %s", cmd.Use)
 			return
 		}
+
 		section := page[at+1:]
 		if end := regexp.MustCompile(`\n   weft |\n\S`).FindStringIndex(section); end != nil {
 			section = section[:end[0]]
 		}
-		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			if !slices.Contains([]string{"help", "json", "run-dir"}, f.Name) && !f.Hidden && !strings.Contains(section, "--"+f.Name) {
-				t.Errorf("weft %s lacks --%s:\n%s", c.Name(), f.Name, section)
+				t.Errorf("weft %s lacks --%s:\n%s", cmd.Name(), f.Name, section)
 			}
 		})
-		for line := range strings.Lines(c.Example) {
+		for line := range strings.Lines(cmd.Example) {
 			if !strings.Contains(section, strings.TrimSpace(line)) {
-				t.Errorf("weft %s lacks the example %s", c.Name(), line)
+				t.Errorf("weft %s lacks the example %s", cmd.Name(), line)
 			}
 		}
 	})

@@ -15,6 +15,7 @@ func TestOtherNetworks(t *testing.T) {
 		}
 		return all
 	}
+
 	for _, tt := range []struct {
 		all  []report.NetworkUsage
 		want string

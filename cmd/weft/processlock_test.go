@@ -37,9 +37,11 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 				return nil
 			})
 		}
+
 		if err := stop(); !errors.Is(err, errLocked) || cleanups != 0 {
 			t.Errorf("while the router lives: %v, and %d cleanups", err, cleanups)
 		}
+
 		time.AfterFunc(time.Second, exit)
 		if err := stop(); err != nil || cleanups != 1 {
 			t.Errorf("when the router exits: %v, and %d cleanups", err, cleanups)
@@ -49,7 +51,8 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 
 func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
 	const variable = "TEST_STUCK_ROUTER_RUN_DIR"
-	if dir := os.Getenv(variable); dir != "" { // the router's process
+	// With the variable set, this is the router's process.
+	if dir := os.Getenv(variable); dir != "" {
 		unlock, err := lockAsRouter(t.Context(), dir)
 		if err != nil {
 			t.Fatal(err)
@@ -59,6 +62,7 @@ func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
 		time.Sleep(time.Minute) // the signal is asynchronous
 		return
 	}
+
 	var stderr strings.Builder
 	a := &app{runDir: t.TempDir(), stderr: &stderr, euid: func() int { return 0 }}
 	stuck := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
@@ -71,6 +75,7 @@ func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
 	if _, err := unix.Wait4(stuck.Process.Pid, &status, unix.WUNTRACED, nil); err != nil || !status.Stopped() {
 		t.Fatalf("the router is not stopped: status %#x, %v", status, err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		cleaned := false
 		err := a.shutdown(t.Context(), "stop", false, "", func(router.Options) error { cleaned = true; return nil })
@@ -90,10 +95,12 @@ func TestLastHolderRemovesTheProcessLock(t *testing.T) {
 		}
 		unlocks = append(unlocks, unlock)
 	}
+
 	unlocks[0]()
 	if _, err := lockProcess(dir, unix.LOCK_EX); !errors.Is(err, errLocked) {
 		t.Errorf("a failed second launch has released the first router's lock: %v", err)
 	}
+
 	unlocks[1]()
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("after the last unlock, the directory has %v, %v; want it empty", left, err)

@@ -20,18 +20,27 @@ func TestResetPrintsProgress(t *testing.T) {
 	var reports atomic.Int32
 	dir := t.TempDir()
 	defer serveRoutes(t, dir, []api.Route{
-		{Method: "GET", Path: "/report", Handle: func(context.Context, *api.Request) (any, error) {
-			left := 2144
-			if reports.Add(1) > 2 {
-				left = 1888
-			}
-			return report.Report{IPAM: &report.IPAM{RangesToHandOver: left}}, nil
-		}},
-		{Method: "POST", Path: "/reset", Handle: func(context.Context, *api.Request) (any, error) {
-			<-pending.Done()
-			return nil, nil
-		}},
+		{
+			Method: "GET",
+			Path:   "/report",
+			Handle: func(context.Context, *api.Request) (any, error) {
+				left := 2144
+				if reports.Add(1) > 2 {
+					left = 1888
+				}
+				return report.Report{IPAM: &report.IPAM{RangesToHandOver: left}}, nil
+			},
+		},
+		{
+			Method: "POST",
+			Path:   "/reset",
+			Handle: func(context.Context, *api.Request) (any, error) {
+				<-pending.Done()
+				return nil, nil
+			},
+		},
 	})()
+
 	var stderr bytes.Buffer
 	a := newApp()
 	a.runDir, a.stderr = dir, &stderr

@@ -16,11 +16,12 @@ import (
 
 func TestRmpeerSaysWhatItWaitsFor(t *testing.T) {
 	const message = "waiting for confirmation from host4"
-	var r report.Report
-	r.Router.AddNotices(
+	var status report.Report
+	status.Router.AddNotices(
 		report.Notice{Code: report.NoticeQuorumAtRisk, Message: "unrelated"},
 		report.Notice{Code: report.NoticeTakeoverPending, Message: message},
 	)
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	pending, complete := context.WithCancel(ctx)
@@ -28,17 +29,26 @@ func TestRmpeerSaysWhatItWaitsFor(t *testing.T) {
 	var reports atomic.Int32
 	dir := t.TempDir()
 	defer serveRoutes(t, dir, []api.Route{
-		{Method: "GET", Path: "/report", Handle: func(context.Context, *api.Request) (any, error) {
-			if reports.Add(1) == 3 { // the command has processed two
-				complete()
-			}
-			return r, nil
-		}},
-		{Method: "DELETE", Path: "/peer/{id}", Handle: func(context.Context, *api.Request) (any, error) {
-			<-pending.Done()
-			return routerclient.RemovedPeer{}, nil
-		}},
+		{
+			Method: "GET",
+			Path:   "/report",
+			Handle: func(context.Context, *api.Request) (any, error) {
+				if reports.Add(1) == 3 { // the command has processed two
+					complete()
+				}
+				return status, nil
+			},
+		},
+		{
+			Method: "DELETE",
+			Path:   "/peer/{id}",
+			Handle: func(context.Context, *api.Request) (any, error) {
+				<-pending.Done()
+				return routerclient.RemovedPeer{}, nil
+			},
+		},
 	})()
+
 	var stderr bytes.Buffer
 	a := newApp()
 	a.stdout, a.stderr = io.Discard, &stderr

@@ -32,25 +32,31 @@ func TestRmpeer(t *testing.T) {
 		var mu sync.Mutex
 		asked := map[string]int{}
 		stop := serveRoutes(t, dir, []api.Route{
-			{Method: "DELETE", Path: "/peer/{id}", Handle: func(_ context.Context, q *api.Request) (any, error) {
-				id := q.Path("id")
-				mu.Lock()
-				asked[id]++
-				n := asked[id]
-				mu.Unlock()
-				if id == "bad" || (id == "late" && n == 1) {
-					return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: 409}
-				}
-				return routerclient.RemovedPeer{Peer: id, IPs: 4}, nil
-			}},
+			{
+				Method: "DELETE",
+				Path:   "/peer/{id}",
+				Handle: func(_ context.Context, q *api.Request) (any, error) {
+					id := q.Path("id")
+					mu.Lock()
+					asked[id]++
+					n := asked[id]
+					mu.Unlock()
+					if id == "bad" || (id == "late" && n == 1) {
+						return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: 409}
+					}
+					return routerclient.RemovedPeer{Peer: id, IPs: 4}, nil
+				},
+			},
 		})
+
 		var out, stderr bytes.Buffer
 		a := newApp()
 		a.stdout, a.stderr = &out, &stderr
 		code := a.run(t.Context(), append([]string{"rmpeer", "--run-dir", dir}, strings.Fields(c.args)...))
 		stop()
 		_, rest, slow := strings.Cut(stderr.String(), "this takes about 30 seconds\n")
-		if slow { // as on a busy machine
+		// On a busy machine, the progress note comes first.
+		if slow {
 			stderr = *bytes.NewBufferString(rest)
 		}
 		said := strings.Join(strings.Fields(out.String()), "")
@@ -58,6 +64,7 @@ func TestRmpeer(t *testing.T) {
 			t.Errorf("rmpeer %s: exit status %d, stdout %q, stderr %q; want %d, %q, %q",
 				c.args, code, &out, &stderr, c.code, c.out, c.stderr)
 		}
+
 		var got []string
 		for _, name := range strings.Fields(c.args) {
 			if n := asked[name]; n > 0 {
@@ -76,6 +83,7 @@ func TestProgressMessageIsDelayed(t *testing.T) {
 			var stderr bytes.Buffer
 			a := newApp()
 			a.stderr = &stderr
+
 			stop := a.afterWhile("still waiting")
 			time.Sleep(wait) // in virtual time
 			stop()

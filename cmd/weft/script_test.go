@@ -32,29 +32,40 @@ func TestScripts(t *testing.T) {
 	if signal.Ignored(syscall.SIGHUP) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
+
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata",
-		Setup: func(e *testscript.Env) error {
+		Setup: func(env *testscript.Env) error {
 			// Scripts run in parallel, each with a run directory of its own.
-			e.Setenv("WEFT_RUN_DIR", filepath.Join(e.WorkDir, "run"))
-			e.Setenv("WEFT_STATE_DIR", filepath.Join(e.WorkDir, "state"))
-			e.Setenv("WEFT_HTTP_ADDR", "")
-			e.Setenv("WEFT_METRICS_ADDR", "")
-			e.Setenv("GORACE", "atexit_sleep_ms=0")                                    // otherwise every program takes a second to exit under -race
-			if err := os.Mkdir(filepath.Join(e.WorkDir, "state"), 0o700); err != nil { // as the router would
+			env.Setenv("WEFT_RUN_DIR", filepath.Join(env.WorkDir, "run"))
+			env.Setenv("WEFT_STATE_DIR", filepath.Join(env.WorkDir, "state"))
+			env.Setenv("WEFT_HTTP_ADDR", "")
+			env.Setenv("WEFT_METRICS_ADDR", "")
+			// Without this, every program takes a second to exit under -race.
+			env.Setenv("GORACE", "atexit_sleep_ms=0")
+			// The router would create this directory.
+			if err := os.Mkdir(filepath.Join(env.WorkDir, "state"), 0o700); err != nil {
 				return err
 			}
+
 			s := secret.New()
-			e.Setenv("MESH", s.MeshID().String()) // the mesh of the fake router and of TOKEN
-			e.Setenv("TOKEN", secret.Token{Secret: s, Endpoints: []string{"host1:6783", "192.0.2.1:7000"}}.Encode())
-			e.Setenv("BARETOKEN", secret.Token{Secret: s}.Encode())
-			e.Setenv("OTHERTOKEN", secret.Token{Secret: secret.New(), Endpoints: []string{"host9"}}.Encode())
-			e.Defer(func() { endRouter(e.WorkDir) })
+			env.Setenv("MESH", s.MeshID().String()) // the mesh of the fake router and of TOKEN
+			env.Setenv("TOKEN", secret.Token{Secret: s, Endpoints: []string{"host1:6783", "192.0.2.1:7000"}}.Encode())
+			env.Setenv("BARETOKEN", secret.Token{Secret: s}.Encode())
+			env.Setenv("OTHERTOKEN", secret.Token{Secret: secret.New(), Endpoints: []string{"host9"}}.Encode())
+			env.Defer(func() { endRouter(env.WorkDir) })
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"status": scriptStatus, "await": scriptAwait, "gone": scriptGone, "mode": scriptMode,
-			"asked": scriptAsked, "told": scriptTold, "hidden": scriptHidden, "hangup": scriptHangup, "manager": scriptManager,
+			"status":  scriptStatus,
+			"await":   scriptAwait,
+			"gone":    scriptGone,
+			"mode":    scriptMode,
+			"asked":   scriptAsked,
+			"told":    scriptTold,
+			"hidden":  scriptHidden,
+			"hangup":  scriptHangup,
+			"manager": scriptManager,
 		},
 		UpdateScripts: *update,
 	})
@@ -64,6 +75,7 @@ func TestScripts(t *testing.T) {
 func scriptStatus(ts *testscript.TestScript, _ bool, args []string) {
 	want, err := strconv.Atoi(args[0])
 	ts.Check(err)
+
 	got := 0
 	if err := ts.Exec(args[1], args[2:]...); err != nil {
 		exit, ok := errors.AsType[*exec.ExitError](err)
@@ -106,9 +118,10 @@ func scriptHangup(ts *testscript.TestScript, _ bool, args []string) {
 // readiness notification: `manager weft-fake launch --foreground`.
 func scriptManager(ts *testscript.TestScript, _ bool, args []string) {
 	path := ts.MkAbs("notify")
-	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	ts.Check(err)
-	defer l.Close()
+	defer socket.Close()
+
 	program, err := exec.LookPath(args[0])
 	ts.Check(err)
 	cmd := exec.Command(program, args[1:]...)
@@ -120,9 +133,10 @@ func scriptManager(ts *testscript.TestScript, _ bool, args []string) {
 	cmd.Env = append(cmd.Env, "WEFT_HTTP_ADDR=", "WEFT_METRICS_ADDR=")
 	ts.Check(cmd.Start())
 	ts.Defer(func() { cmd.Process.Signal(syscall.SIGTERM); cmd.Wait() })
+
 	b := make([]byte, 64)
-	ts.Check(l.SetReadDeadline(time.Now().Add(15 * time.Second)))
-	n, err := l.Read(b)
+	ts.Check(socket.SetReadDeadline(time.Now().Add(15 * time.Second)))
+	n, err := socket.Read(b)
 	ts.Check(err)
 	if string(b[:n]) != "READY=1" {
 		ts.Fatalf("it said %q", b[:n])
@@ -166,6 +180,7 @@ func scriptHidden(ts *testscript.TestScript, _ bool, args []string) {
 		}
 		return err
 	}))
+
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		ts.Check(err)
@@ -206,6 +221,7 @@ func endRouter(dir string) {
 	if err != nil {
 		return
 	}
+
 	if env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)); err == nil && strings.Contains(string(env), dir) {
 		syscall.Kill(pid, syscall.SIGKILL)
 	}

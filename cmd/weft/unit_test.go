@@ -15,6 +15,7 @@ func TestCannotSupervise(t *testing.T) {
 	if _, ok := parseUnit(strings.Replace(shown, "loaded", "masked", 1)); ok {
 		t.Error("a masked unit counts as installed")
 	}
+
 	for _, c := range []struct{ old, replacement, stateDir, inFile, want string }{
 		{stateDir: router.DefaultStateDir},
 		{stateDir: "/srv/weft", inFile: "srv/weft/"},
