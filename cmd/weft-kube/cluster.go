@@ -49,11 +49,15 @@ func newCluster() (*cluster, error) {
 func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, error) {
 	core := schema.GroupVersion{Version: "v1"}
 	scheme := runtime.NewScheme()
-	metav1.AddToGroupVersion(scheme, core) // for Status, in which errors arrive
+	// The scheme needs Status, in which errors arrive.
+	metav1.AddToGroupVersion(scheme, core)
+
 	config.APIPath, config.GroupVersion = "/api", &core
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	config.UserAgent = "weft-kube"
-	config.QPS, config.Burst = 50, 100 // each new pod waits for a request
+	// The rate limit is raised, because each new pod waits for a request.
+	config.QPS, config.Burst = 50, 100
+
 	streams, streamsErr := rest.RESTClientFor(config)
 	config.Timeout = 15 * time.Second
 	client, err := rest.RESTClientFor(config)
@@ -64,20 +68,22 @@ func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, e
 }
 
 // call sends a request, with in as its body and the response decoded into out, unless they are nil.
-func call(ctx context.Context, what string, r *rest.Request, in, out any) error {
+func call(ctx context.Context, what string, req *rest.Request, in, out any) error {
 	if in != nil {
 		body, err := json.Marshal(in)
 		if err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
-		r = r.Body(body)
+		req = req.Body(body)
 	}
-	result := r.Do(ctx)
+
+	result := req.Do(ctx)
 	err := result.Error()
 	if err == nil && out != nil {
 		body, _ := result.Raw()
 		err = json.Unmarshal(body, out)
 	}
+
 	switch {
 	case apierrors.IsConflict(err):
 		return kube.ErrConflict
@@ -91,11 +97,12 @@ func call(ctx context.Context, what string, r *rest.Request, in, out any) error 
 
 // get implements [kube.Getter].
 func (c *cluster) get(ctx context.Context, path string, query url.Values) (io.ReadCloser, error) {
-	r := c.streams.Get().AbsPath(path)
+	req := c.streams.Get().AbsPath(path)
 	for name := range query {
-		r = r.Param(name, query.Get(name))
+		req = req.Param(name, query.Get(name))
 	}
-	body, err := r.Stream(ctx)
+
+	body, err := req.Stream(ctx)
 	switch failed, isURL := errors.AsType[*url.Error](err); {
 	case apierrors.IsForbidden(err):
 		err = fmt.Errorf("%w; %w", err, kube.ErrForbidden)
@@ -103,7 +110,8 @@ func (c *cluster) get(ctx context.Context, path string, query url.Values) (io.Re
 		apierrors.HasStatusCause(err, metav1.CauseTypeResourceVersionTooLarge): // after a restore of etcd
 		err = fmt.Errorf("%w: %w", kube.ErrGone, err)
 	case isURL:
-		err = failed.Err // the URL would make each repetition a new message
+		// The URL would make each repetition a new message.
+		err = failed.Err
 	}
 	return body, err
 }
@@ -117,21 +125,22 @@ type nodeObject struct {
 }
 
 func (o nodeObject) node() kube.Node {
-	n := kube.Node{Name: o.Metadata.Name, Created: o.Metadata.CreationTimestamp.Time}
+	node := kube.Node{Name: o.Metadata.Name, Created: o.Metadata.CreationTimestamp.Time}
 	for _, c := range o.Status.Conditions {
 		if c.Type == "Ready" {
-			n.Active = c.Status != "Unknown" && o.Metadata.Labels["kubernetes.io/os"] == "linux"
+			node.Active = c.Status != "Unknown" && o.Metadata.Labels["kubernetes.io/os"] == "linux"
 		}
 	}
+
 	for _, kind := range []string{"InternalIP", "ExternalIP"} {
 		for _, a := range o.Status.Addresses {
 			if addr, err := netip.ParseAddr(a.Address); err == nil && a.Type == kind {
-				n.Addrs = append(n.Addrs, addr)
+				node.Addrs = append(node.Addrs, addr)
 				break
 			}
 		}
 	}
-	return n
+	return node
 }
 
 func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
@@ -139,6 +148,7 @@ func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
 	if err := call(ctx, "list Nodes", c.client.Get().Resource("nodes"), nil, &list); err != nil {
 		return nil, err
 	}
+
 	nodes := make([]kube.Node, len(list.Items))
 	for i, o := range list.Items {
 		nodes[i] = o.node()
@@ -147,54 +157,60 @@ func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
 }
 
 func (c *cluster) Secret(ctx context.Context) (kube.Secret, error) {
-	var o struct {
+	var object struct {
 		Metadata metav1.ObjectMeta
 		Data     map[string][]byte
 	}
-	r := c.client.Get().Namespace(c.namespace).Resource("secrets").Name(secretName)
-	if err := call(ctx, "read the Secret", r, nil, &o); err != nil {
+	req := c.client.Get().Namespace(c.namespace).Resource("secrets").Name(secretName)
+	if err := call(ctx, "read the Secret", req, nil, &object); err != nil {
 		return kube.Secret{}, err
 	}
-	for key := range o.Data {
-		if _, ok := o.Data["token"]; !ok && key != "creator" { // a typo must not lead to a mesh of its own
+
+	for key := range object.Data {
+		// A misspelled key must not lead to the creation of a separate mesh.
+		if _, ok := object.Data["token"]; !ok && key != "creator" {
 			return kube.Secret{}, fmt.Errorf("the Secret %s has the key %q: the key for a token is \"token\"",
 				secretName, key)
 		}
 	}
-	token, set := o.Data["token"]
-	s := kube.Secret{
+
+	token, set := object.Data["token"]
+	secret := kube.Secret{
 		Token:   strings.TrimSpace(string(token)),
-		Creator: string(o.Data["creator"]),
-		Version: o.Metadata.ResourceVersion,
+		Creator: string(object.Data["creator"]),
+		Version: object.Metadata.ResourceVersion,
 	}
-	if set && s.Token == "" { // nor must a failed `weft token | kubectl create secret`
-		return s, fmt.Errorf("the key token in the Secret %s is empty: fill it, or remove it to create a mesh",
+	// A failed `weft token | kubectl create secret` must not lead to a separate mesh either.
+	if set && secret.Token == "" {
+		return secret, fmt.Errorf("the key token in the Secret %s is empty: fill it, or remove it to create a mesh",
 			secretName)
 	}
-	return s, nil
+	return secret, nil
 }
 
-func (c *cluster) SetSecret(ctx context.Context, s kube.Secret) error {
+func (c *cluster) SetSecret(ctx context.Context, secret kube.Secret) error {
 	data := map[string][]byte{"token": nil, "creator": nil} // null deletes a key
-	if s.Token != "" {
-		data["token"] = []byte(s.Token)
+	if secret.Token != "" {
+		data["token"] = []byte(secret.Token)
 	}
-	if s.Creator != "" {
-		data["creator"] = []byte(s.Creator)
+	if secret.Creator != "" {
+		data["creator"] = []byte(secret.Creator)
 	}
-	patch := map[string]any{"metadata": map[string]string{"resourceVersion": s.Version}, "data": data}
-	r := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("secrets").Name(secretName)
-	return call(ctx, "update the Secret", r, patch, nil)
+
+	patch := map[string]any{"metadata": map[string]string{"resourceVersion": secret.Version}, "data": data}
+	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("secrets").Name(secretName)
+	return call(ctx, "update the Secret", req, patch, nil)
 }
 
 func (c *cluster) Roster(ctx context.Context) (kube.Roster, error) {
-	var o struct{ Data map[string]string }
-	r := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	if err := call(ctx, "read the ConfigMap", r, nil, &o); err != nil {
+	var object struct{ Data map[string]string }
+	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	if err := call(ctx, "read the ConfigMap", req, nil, &object); err != nil {
 		return nil, err
 	}
+
 	roster := kube.Roster{}
-	for node, ids := range o.Data {
+	for node, ids := range object.Data {
 		roster[node] = strings.Fields(ids)
 	}
 	return roster, nil
@@ -208,24 +224,25 @@ func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 			data[node] = strings.Join(ids, " ")
 		}
 	}
-	r := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return call(ctx, "update the ConfigMap", r, map[string]any{"data": data}, nil)
+
+	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	return call(ctx, "update the ConfigMap", req, map[string]any{"data": data}, nil)
 }
 
 // policyAnnotation marks the roster of an installation that enforces network policies by default.
 const policyAnnotation = "weft/network-policy"
 
 func (c *cluster) EnforcesPolicy(ctx context.Context) (bool, error) {
-	var o struct{ Metadata metav1.ObjectMeta }
-	r := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	err := call(ctx, "read the ConfigMap", r, nil, &o)
-	return o.Metadata.Annotations[policyAnnotation] == "enforce", err
+	var object struct{ Metadata metav1.ObjectMeta }
+	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	err := call(ctx, "read the ConfigMap", req, nil, &object)
+	return object.Metadata.Annotations[policyAnnotation] == "enforce", err
 }
 
 func (c *cluster) SetEnforcesPolicy(ctx context.Context) error {
 	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{policyAnnotation: "enforce"}}}
-	r := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return call(ctx, "update the ConfigMap", r, patch, nil)
+	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	return call(ctx, "update the ConfigMap", req, patch, nil)
 }
 
 func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
@@ -234,10 +251,11 @@ func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 			Spec struct{ CIDRs []netip.Prefix }
 		}
 	}
-	r := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
-	if err := call(ctx, "list ServiceCIDRs", r, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
+	req := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
+	if err := call(ctx, "list ServiceCIDRs", req, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
 		return nil, err
 	}
+
 	ranges := []netip.Prefix{}
 	for _, o := range list.Items {
 		ranges = append(ranges, o.Spec.CIDRs...)
@@ -264,6 +282,7 @@ func (c *cluster) Warn(ctx context.Context, reason, message string) error {
 		"firstTimestamp": now,
 		"lastTimestamp":  now,
 	}
-	r := c.client.Post().Namespace(c.namespace).Resource("events").SetHeader("Content-Type", "application/json")
-	return call(ctx, "record an Event", r, event, nil)
+
+	req := c.client.Post().Namespace(c.namespace).Resource("events").SetHeader("Content-Type", "application/json")
+	return call(ctx, "record an Event", req, event, nil)
 }

@@ -54,8 +54,11 @@ func main() {
 		)
 		os.Exit(2)
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal kills the process
+	// A second signal kills the process.
+	context.AfterFunc(ctx, stop)
+
 	if err := run(ctx); err != nil && ctx.Err() == nil {
 		fmt.Fprintln(os.Stderr, "weft-kube: error:", err)
 		os.Exit(1)
@@ -63,7 +66,7 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	o, err := readOptions(os.Getenv)
+	opts, err := readOptions(os.Getenv)
 	if err != nil {
 		return err
 	}
@@ -71,29 +74,32 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	o.Cluster, o.Get = c, c.get
+	opts.Cluster, opts.Get = c, c.get
+
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("locate the weft executable: %w", err)
 	}
-	s := &supervisor{
+	super := &supervisor{
 		weft:     filepath.Join(filepath.Dir(self), "weft"),
 		stateDir: cmp.Or(os.Getenv("WEFT_STATE_DIR"), defaultStateDir),
-		runDir:   o.RunDir,
+		runDir:   opts.RunDir,
 		binDir:   os.Getenv("WEFT_CNI_BIN_DIR"),
 		confDir:  os.Getenv("WEFT_CNI_CONF_DIR"),
 		prepared: make(chan struct{}),
 	}
-	o.Router = routerclient.New(o.RunDir)
-	o.InstallCNI, o.ExamineCNI, o.ProxyConfig = s.installCNI, s.examineCNI, proxyConfig
-	o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
-	o.Reporter = kube.NewReporter(o.Node, o.Cluster, o.Log)
-	enforcer := kube.NewEnforcer(o)
-	if err := serveSocket(ctx, o, enforcer); err != nil {
+
+	opts.Router = routerclient.New(opts.RunDir)
+	opts.InstallCNI, opts.ExamineCNI, opts.ProxyConfig = super.installCNI, super.examineCNI, proxyConfig
+	opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
+	opts.Reporter = kube.NewReporter(opts.Node, opts.Cluster, opts.Log)
+
+	enforcer := kube.NewEnforcer(opts)
+	if err := serveSocket(ctx, opts, enforcer); err != nil {
 		return err
 	}
 	go func() {
-		<-s.prepared
+		<-super.prepared
 		enforcer.Run(ctx)
 	}()
 
@@ -101,9 +107,10 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("serve the readiness probe: %w", err)
 	}
-	server := serveProbe(listener, probe(&s.agent), o.Log)
+	server := serveProbe(listener, probe(&super.agent), opts.Log)
 	defer server.Close()
-	return s.run(ctx, o)
+
+	return super.run(ctx, opts)
 }
 
 // serveProbe serves the readiness probe in the background. Every local user can connect, so it has the limits of the
@@ -117,47 +124,52 @@ func serveProbe(listener net.Listener, handler http.HandlerFunc, log *slog.Logge
 		MaxHeaderBytes: 64 << 10,
 		ErrorLog:       httplog.New(log),
 	}
+
 	limited := limit.Listener(listener, limit.NewConns(maxProbeConns, maxProbeClientConns), log)
-	go func() { _ = server.Serve(limited) }() // if it fails, so does the probe
+	// If the server fails, so does the probe.
+	go func() { _ = server.Serve(limited) }()
 	return server
 }
 
 // readOptions reads the settings that the agent needs from the environment.
 func readOptions(getenv func(string) string) (kube.Options, error) {
-	o := kube.Options{
+	opts := kube.Options{
 		Node:   getenv("NODE_NAME"),
 		Policy: getenv(kube.PolicySetting),
 		RunDir: cmp.Or(getenv("WEFT_RUN_DIR"), defaultRunDir),
 	}
-	if o.Policy != "" && o.Policy != "enforce" && o.Policy != "off" {
-		return o, fmt.Errorf("%s is %q: set it to enforce or off", kube.PolicySetting, o.Policy)
+
+	if opts.Policy != "" && opts.Policy != "enforce" && opts.Policy != "off" {
+		return opts, fmt.Errorf("%s is %q: set it to enforce or off", kube.PolicySetting, opts.Policy)
 	}
 	for _, name := range []string{"WEFT_CNI_BIN_DIR", "WEFT_CNI_CONF_DIR"} {
 		if dir := getenv(name); dir != "" && !filepath.IsAbs(dir) {
-			return o, fmt.Errorf("%s is %q: set it to an absolute path on the node", name, dir)
+			return opts, fmt.Errorf("%s is %q: set it to an absolute path on the node", name, dir)
 		}
 	}
-	if o.Node == "" {
-		return o, errors.New("NODE_NAME is not set: weft-kube runs only in weft's DaemonSet, see docs/kubernetes.md")
+	if opts.Node == "" {
+		return opts, errors.New("NODE_NAME is not set: weft-kube runs only in weft's DaemonSet, see docs/kubernetes.md")
 	}
 	for _, name := range []string{
 		"WEFT_PEERS", "WEFT_PASSWORD", "WEFT_PASSWORD_FILE", "WEFT_TOKEN", "WEFT_TOKEN_FILE",
 	} {
 		if getenv(name) != "" {
-			return o, fmt.Errorf("%s could create a second mesh: remove it, and put a token in the Secret %s instead",
+			return opts, fmt.Errorf(
+				"%s could create a second mesh: remove it, and put a token in the Secret %s instead",
 				name, secretName)
 		}
 	}
+
 	port, err := strconv.ParseUint(cmp.Or(getenv("WEFT_PORT"), defaultPort), 10, 16)
 	if err != nil {
-		return o, fmt.Errorf("WEFT_PORT: %w", err)
+		return opts, fmt.Errorf("WEFT_PORT: %w", err)
 	}
-	o.Port = uint16(port)
-	if o.Range, err = netip.ParsePrefix(cmp.Or(getenv("WEFT_IPALLOC_RANGE"), defaultRange)); err != nil {
-		return o, fmt.Errorf("WEFT_IPALLOC_RANGE: %w", err)
+	opts.Port = uint16(port)
+	if opts.Range, err = netip.ParsePrefix(cmp.Or(getenv("WEFT_IPALLOC_RANGE"), defaultRange)); err != nil {
+		return opts, fmt.Errorf("WEFT_IPALLOC_RANGE: %w", err)
 	}
-	o.APIServer, _ = netip.ParseAddr(getenv("KUBERNETES_SERVICE_HOST")) // it may be a name
-	return o, nil
+	opts.APIServer, _ = netip.ParseAddr(getenv("KUBERNETES_SERVICE_HOST")) // it may be a name
+	return opts, nil
 }
 
 func probe(agent *atomic.Pointer[kube.Agent]) http.HandlerFunc {

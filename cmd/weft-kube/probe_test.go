@@ -40,6 +40,7 @@ func TestProbeListenerIsLimited(t *testing.T) {
 				t.Errorf("%s: got %q and the error %v", what, got, err)
 			}
 		}
+
 		expect("idle connection", "", true)
 		expect("stalled body", "Content-Length: 9\r\n", true)
 		expect("large header", "X: "+strings.Repeat("x", 80<<10)+"\r\n", false)

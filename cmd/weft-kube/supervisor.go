@@ -32,19 +32,20 @@ type supervisor struct {
 
 // run launches the router until ctx is done. A launch that never becomes ready is an error, so that Kubernetes
 // shows the failure and backs off.
-func (s *supervisor) run(ctx context.Context, o kube.Options) error {
-	install := o.InstallCNI
+func (s *supervisor) run(ctx context.Context, opts kube.Options) error {
+	install := opts.InstallCNI
 	for {
 		joined := false
-		o.InstallCNI = func(ctx context.Context) (string, error) {
+		opts.InstallCNI = func(ctx context.Context) (string, error) {
 			joined = true
 			return install(ctx)
 		}
-		err := s.launch(ctx, kube.New(o))
+		err := s.launch(ctx, kube.New(opts))
 		if ctx.Err() != nil || !joined {
 			return err
 		}
-		o.Log.Warn("restarting the router", "err", err)
+
+		opts.Log.Warn("restarting the router", "err", err)
 		if wait.Sleep(ctx, restartDelay) != nil {
 			return nil
 		}
@@ -61,11 +62,13 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	if err != nil {
 		return err
 	}
+
 	select {
 	case <-s.prepared:
 	default:
 		close(s.prepared)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	router := s.command(ctx, "launch", "--foreground", "--node")
@@ -76,14 +79,17 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	if err := router.Start(); err != nil {
 		return fmt.Errorf("start the router: %w", err)
 	}
+
 	s.agent.Store(agent)
 	defer s.agent.Store(nil)
+
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)
 		_ = router.Wait() // ProcessState has the result
 		cancel(fmt.Errorf("the router exited: %v", router.ProcessState))
 	}()
+
 	cancel(agent.Run(ctx))
 	<-exited
 	return context.Cause(ctx)
