@@ -25,13 +25,15 @@ const patience = 10 * time.Second
 func (d *demo) await(ctx context.Context, missing func(context.Context) string) error {
 	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+
 	last := ""
 	for range wait.Poll(limited, 100*time.Millisecond) {
 		m := missing(limited)
 		if m == "" {
 			return nil
 		}
-		if limited.Err() == nil || last == "" { // ignore the result of a poll that timed out
+		// The result of a poll that timed out is ignored, unless it is the only one.
+		if limited.Err() == nil || last == "" {
 			last = m
 		}
 	}
@@ -41,11 +43,11 @@ func (d *demo) await(ctx context.Context, missing func(context.Context) string) 
 // awaitNames waits until every name has replicated to every host.
 func (d *demo) awaitNames(ctx context.Context) error {
 	return d.await(ctx, func(ctx context.Context) string {
-		for _, h := range d.hosts {
+		for _, host := range d.hosts {
 			for _, w := range d.workloads {
-				out, _, err := h.RunContext(ctx, d.self, "dns-lookup", w.name)
+				out, _, err := host.RunContext(ctx, d.self, "dns-lookup", w.name)
 				if err != nil || strings.TrimSpace(out) != w.addr {
-					return fmt.Sprintf("%s does not resolve %s to %s", h.Name(), w.name, w.addr)
+					return fmt.Sprintf("%s does not resolve %s to %s", host.Name(), w.name, w.addr)
 				}
 			}
 		}
@@ -56,20 +58,21 @@ func (d *demo) awaitNames(ctx context.Context) error {
 // awaitTunnels waits until all pairs of hosts have a tunnel.
 func (d *demo) awaitTunnels(ctx context.Context) error {
 	return d.await(ctx, func(ctx context.Context) string {
-		for _, h := range d.hosts {
-			out, _, err := h.RunContext(ctx, d.self, "report")
+		for _, host := range d.hosts {
+			out, _, err := host.RunContext(ctx, d.self, "report")
 			if err != nil {
-				return fmt.Sprintf("weft report failed on %s: %v", h.Name(), err)
+				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
 			}
 			var r report.Report
 			if err := json.Unmarshal([]byte(out), &r); err != nil {
-				return fmt.Sprintf("weft report failed on %s: %v", h.Name(), err)
+				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
 			}
+
 			for _, other := range d.hosts {
-				if other != h && !slices.ContainsFunc(r.Router.Connections, func(c report.Connection) bool {
+				if other != host && !slices.ContainsFunc(r.Router.Connections, func(c report.Connection) bool {
 					return c.Nickname == other.Name() && c.State == report.StateEstablished
 				}) {
-					return fmt.Sprintf("%s has no tunnel to %s", h.Name(), other.Name())
+					return fmt.Sprintf("%s has no tunnel to %s", host.Name(), other.Name())
 				}
 			}
 		}
@@ -82,31 +85,35 @@ func (d *demo) checkCaptures(context.Context) error {
 	total := map[netlab.Class]int{}
 	var others []string
 	var bytes int64
-	for i, c := range d.captures {
+	for i, capture := range d.captures {
 		name := d.hosts[i].Name()
-		s := c.Stop()
-		if s.Err != nil {
-			return fmt.Errorf("capture on %s: %w", name, s.Err)
+		summary := capture.Stop()
+		if summary.Err != nil {
+			return fmt.Errorf("capture on %s: %w", name, summary.Err)
 		}
-		if s.Lost > 0 {
-			return fmt.Errorf("capture on %s: %d frames were dropped, so the result is inconclusive", name, s.Lost)
+		if summary.Lost > 0 {
+			return fmt.Errorf("capture on %s: %d frames were dropped, so the result is inconclusive",
+				name, summary.Lost)
 		}
-		found, err := c.Contains([]byte(marker))
+
+		found, err := capture.Contains([]byte(marker))
 		if err != nil {
 			return err
 		}
 		if found {
 			return fmt.Errorf("an unencrypted page was captured on %s", name)
 		}
-		for class, n := range s.Frames {
+
+		for class, n := range summary.Frames {
 			total[class] += n
 		}
-		others = append(others, s.Other...)
-		bytes += s.Bytes
+		others = append(others, summary.Other...)
+		bytes += summary.Bytes
 	}
 	if len(others) > 0 {
 		return fmt.Errorf("unexpected frames on the wire: %s", strings.Join(others, "; "))
 	}
+
 	var parts []string
 	for _, class := range slices.Sorted(maps.Keys(total)) {
 		if total[class] > 0 {

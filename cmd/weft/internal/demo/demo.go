@@ -45,6 +45,7 @@ func Run(ctx context.Context, out io.Writer, keep bool) error {
 	if err != nil {
 		return fmt.Errorf("locate the weft executable: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	d := &demo{out: &watchedWriter{out, cancel}, self: self, keep: keep, began: time.Now()}
@@ -94,6 +95,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 	if d.lab, err = netlab.New(netlab.Options{Name: "weft demo"}); err != nil {
 		return err
 	}
+
 	kept := false
 	defer func() {
 		if kept {
@@ -105,6 +107,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 		err = errors.Join(err, d.lab.Close())
 		d.step("taken down: all namespaces, interfaces and processes were removed")
 	}()
+
 	steps := []func(context.Context) error{
 		d.createHosts,
 		d.launch,
@@ -115,14 +118,15 @@ func (d *demo) run(ctx context.Context) (err error) {
 		d.drawMesh,
 		d.checkCaptures,
 	}
-	for _, f := range steps {
+	for _, step := range steps {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := f(ctx); err != nil {
+		if err := step(ctx); err != nil {
 			return err
 		}
 	}
+
 	if !d.keep || ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -131,10 +135,12 @@ func (d *demo) run(ctx context.Context) (err error) {
 		return err
 	}
 	kept = true
+
 	d.step("the demo is still running. Enter %s with:\n    %s\n"+
 		"  Then try `%s status` or `%s status dns`. Remove the demo with:\n    %s demo --end %s",
 		d.hosts[0].Name(), d.hosts[0].Enter(), d.self, d.self, d.self, id)
-	if ctx.Err() != nil { // the user has not seen how to remove it
+	// After an interrupt, the user has not seen how to remove the demo.
+	if ctx.Err() != nil {
 		return errors.Join(ctx.Err(), netlab.End(id))
 	}
 	return nil
@@ -148,12 +154,14 @@ func (d *demo) createHosts(context.Context) error {
 			return err
 		}
 		d.hosts, names = append(d.hosts, host), append(names, host.Name()+" "+host.Addr().String())
+
 		c, err := host.Capture(netlab.CaptureOptions{Markers: [][]byte{[]byte(marker)}})
 		if err != nil {
 			return err
 		}
 		d.captures = append(d.captures, c)
 	}
+
 	d.step("three hosts on one network: %s", strings.Join(names, ", "))
 	return nil
 }
@@ -161,59 +169,63 @@ func (d *demo) createHosts(context.Context) error {
 // launch creates the mesh on the first host, and joins the others with its token.
 func (d *demo) launch(ctx context.Context) error {
 	var token string
-	for i, h := range d.hosts {
+	for i, host := range d.hosts {
 		args := []string{d.self, "launch"}
 		if i > 0 {
 			// Use a file, because every user can read a process's arguments.
-			if err := h.WriteFile("/run/token", []byte(token), 0o600); err != nil {
+			if err := host.WriteFile("/run/token", []byte(token), 0o600); err != nil {
 				return err
 			}
 			args = append(args, "--token-file", "/run/token", d.hosts[0].Addr().String())
 		}
-		if _, _, err := h.RunContext(ctx, args...); err != nil {
-			return fmt.Errorf("launch on %s: %w", h.Name(), err)
+		if _, _, err := host.RunContext(ctx, args...); err != nil {
+			return fmt.Errorf("launch on %s: %w", host.Name(), err)
 		}
+
 		if i == 0 {
-			out, _, err := h.RunContext(ctx, d.self, "token")
+			out, _, err := host.RunContext(ctx, d.self, "token")
 			if err != nil {
-				return fmt.Errorf("read the token on %s: %w", h.Name(), err)
+				return fmt.Errorf("read the token on %s: %w", host.Name(), err)
 			}
 			token = out
-			d.step("%s: `weft launch` created the mesh, and `weft token` printed its join token", h.Name())
+			d.step("%s: `weft launch` created the mesh, and `weft token` printed its join token", host.Name())
 			continue
 		}
-		d.step("%s: `weft launch --token-file … %s` joined", h.Name(), d.hosts[0].Addr())
+		d.step("%s: `weft launch --token-file … %s` joined", host.Name(), d.hosts[0].Addr())
 	}
 	return nil
 }
 
 func (d *demo) startWorkloads(ctx context.Context) error {
 	for i, spec := range layout {
-		h := d.hosts[i]
+		host := d.hosts[i]
 		for _, name := range spec.workloads {
-			w, err := h.Workload(name)
+			server, err := host.Workload(name)
 			if err != nil {
 				return err
 			}
 			resolvConf := "nameserver 169.254.53.1\nsearch " + domain + "\noptions timeout:2\n"
-			if err := w.SetResolvConf(resolvConf); err != nil {
+			if err := server.SetResolvConf(resolvConf); err != nil {
 				return err
 			}
-			if _, err := w.Start("respond-"+name, d.self, "demo-respond", h.Name(), name); err != nil {
+			if _, err := server.Start("respond-"+name, d.self, "demo-respond", host.Name(), name); err != nil {
 				return err
 			}
-			container := "netns:" + w.NetNSPath()
-			out, _, err := h.RunContext(ctx, d.self, "attach", container)
+
+			container := "netns:" + server.NetNSPath()
+			out, _, err := host.RunContext(ctx, d.self, "attach", container)
 			if err != nil {
 				return fmt.Errorf("attach %s: %w", name, err)
 			}
 			addr := strings.TrimSpace(out)
+
 			fqdn := name + "." + domain
-			if _, _, err := h.RunContext(ctx, d.self, "dns-add", addr, container, "-h", fqdn); err != nil {
+			if _, _, err := host.RunContext(ctx, d.self, "dns-add", addr, container, "-h", fqdn); err != nil {
 				return fmt.Errorf("add the DNS name of %s: %w", name, err)
 			}
-			d.workloads = append(d.workloads, &workload{Workload: w, host: h, name: name, addr: addr})
-			d.step("%s: web server %-5s has the address %s and the name %s", h.Name(), name, addr, fqdn)
+
+			d.workloads = append(d.workloads, &workload{Workload: server, host: host, name: name, addr: addr})
+			d.step("%s: web server %-5s has the address %s and the name %s", host.Name(), name, addr, fqdn)
 		}
 	}
 	return nil
@@ -233,6 +245,7 @@ func (d *demo) fetchAll(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s on %s: %w", w.name, w.host.Name(), err)
 		}
+
 		pages += len(textinput.Lines(out))
 		if w == d.workloads[0] {
 			for _, l := range textinput.Lines(out) {
@@ -240,6 +253,7 @@ func (d *demo) fetchAll(ctx context.Context) error {
 			}
 		}
 	}
+
 	if want := len(d.workloads) * (len(d.workloads) - 2); pages != want {
 		return fmt.Errorf("fetched %d pages, expected %d", pages, want)
 	}
@@ -253,6 +267,7 @@ func (d *demo) drawMesh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	const width = 26
 	row := func(cell func(i int) string) string {
 		var b strings.Builder
@@ -262,23 +277,26 @@ func (d *demo) drawMesh(ctx context.Context) error {
 		return b.String()
 	}
 	edge := strings.Repeat("  +"+strings.Repeat("-", width-4)+"+", len(d.hosts))
-	var b strings.Builder
-	fmt.Fprintln(&b, edge)
-	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Name() }))
-	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Addr().String() }))
+
+	var art strings.Builder
+	fmt.Fprintln(&art, edge)
+	fmt.Fprintln(&art, row(func(i int) string { return d.hosts[i].Name() }))
+	fmt.Fprintln(&art, row(func(i int) string { return d.hosts[i].Addr().String() }))
 	for k := range 2 {
-		fmt.Fprintln(&b, row(func(i int) string {
+		fmt.Fprintln(&art, row(func(i int) string {
 			w := d.workloads[2*i+k]
 			return fmt.Sprintf("  %-6s%s", w.name, w.addr)
 		}))
 	}
-	fmt.Fprintln(&b, edge)
+	fmt.Fprintln(&art, edge)
+
 	const middle = width / 2
-	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("|"+strings.Repeat(" ", width-1), len(d.hosts)-1)+"|")
-	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")
-	fmt.Fprintln(&b, strings.Repeat(" ", middle+width-14)+"WireGuard tunnels (full mesh)")
+	fmt.Fprintln(&art, strings.Repeat(" ", middle)+strings.Repeat("|"+strings.Repeat(" ", width-1), len(d.hosts)-1)+"|")
+	fmt.Fprintln(&art, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")
+	fmt.Fprintln(&art, strings.Repeat(" ", middle+width-14)+"WireGuard tunnels (full mesh)")
+
 	d.step("the mesh:\n\n%s\n  address ranges per host (`weft status ipam` on %s):\n    %s\n",
-		b.String(), d.hosts[0].Name(), strings.Join(textinput.Lines(out), "\n    "))
+		art.String(), d.hosts[0].Name(), strings.Join(textinput.Lines(out), "\n    "))
 	return nil
 }
 

@@ -18,6 +18,7 @@ func Respond(ctx context.Context, host, name string) error {
 	if err != nil {
 		return fmt.Errorf("listen: %w", err)
 	}
+
 	page := fmt.Sprintf("%s on %s says hello\n", name, host)
 	respond := func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, page, strings.Repeat(marker+"\n", 20))
@@ -48,12 +49,14 @@ func Fetch(ctx context.Context, out io.Writer, url string) error {
 	if err != nil {
 		return fmt.Errorf("parse URL: %w", err)
 	}
+
 	begin := time.Now()
 	res, err := meshClient().Do(req)
 	if err != nil {
 		return fmt.Errorf("fetch: %w", err)
 	}
 	defer res.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
 	if err != nil {
 		return fmt.Errorf("read page: %w", err)
@@ -62,6 +65,7 @@ func Fetch(ctx context.Context, out io.Writer, url string) error {
 	if res.StatusCode != http.StatusOK || !strings.Contains(string(body), marker) {
 		return fmt.Errorf("fetch %s: %s: unexpected page content", url, res.Status)
 	}
+
 	ms := float64(time.Since(begin).Microseconds()) / 1000
 	_, err = fmt.Fprintf(out, "%s and got %q (%d bytes, %.1f ms)\n", url, first, len(body), ms)
 	return err
