@@ -21,6 +21,7 @@ func (d *Days) Set(text string) error {
 		*d = Days(time.Duration(days) * day)
 		return err
 	}
+
 	parsed, err := time.ParseDuration(text)
 	*d = Days(parsed)
 	return err

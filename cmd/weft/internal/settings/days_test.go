@@ -15,6 +15,7 @@ func FuzzDays(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
+
 	wholeDays := regexp.MustCompile(`^([0-9]+)d$`)
 	f.Fuzz(func(t *testing.T, text string) {
 		want, err := time.ParseDuration(text)
@@ -24,6 +25,7 @@ func FuzzDays(f *testing.F) {
 			exact.Mul(exact, big.NewInt(int64(24*time.Hour)))
 			want, valid = time.Duration(exact.Int64()), exact.IsInt64()
 		}
+
 		var got Days
 		if err := got.Set(text); (err == nil) != valid {
 			t.Fatalf("Set(%q) = %v, want valid = %t", text, err, valid)

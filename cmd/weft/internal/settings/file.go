@@ -41,6 +41,7 @@ func ReadFile() (File, error) {
 		return File{}, err
 	}
 	defer f.Close()
+
 	b, err := io.ReadAll(io.LimitReader(f, textinput.MaxEnvFile+1))
 	if err != nil {
 		return File{}, err
@@ -49,6 +50,7 @@ func ReadFile() (File, error) {
 	if err != nil {
 		return File{}, fmt.Errorf("%s: %w", FilePath, err)
 	}
+
 	s := File{map[string]textinput.Assignment{}, ignored}
 	for _, a := range all {
 		s.Vars[a.Name] = a
@@ -84,14 +86,17 @@ func (s File) Warnings(known []string) (warnings []string) {
 	for _, line := range s.ignored {
 		warnings = append(warnings, fmt.Sprintf("%s: line %d is ignored: it is not NAME=VALUE", FilePath, line))
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.Vars)) {
 		meant := strings.Replace(strings.ToUpper(name), "WEAVE_", "WEFT_", 1)
-		if slices.Contains(known, "WEFT_"+meant) { // such as PEERS, from Weave Net's unit
+		// The name may lack the prefix, as PEERS from Weave Net's unit does.
+		if slices.Contains(known, "WEFT_"+meant) {
 			meant = "WEFT_" + meant
 		}
 		if !strings.HasPrefix(meant, "WEFT_") || slices.Contains(known, name) {
 			continue
 		}
+
 		text := fmt.Sprintf("%s: line %d is ignored: %s is not a setting", FilePath, s.Vars[name].Line, name)
 		if hint := typo.Hint(meant, known); hint != "" {
 			text += ": " + hint

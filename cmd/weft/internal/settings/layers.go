@@ -28,6 +28,7 @@ func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 		if !set || f.Changed || !HasVariable(f) || IsLinkVariable(EnvName(f.Name), value) {
 			return
 		}
+
 		if err := setFlag(flags, f.Name, value); err != nil {
 			errs = append(errs, fmt.Errorf("environment variable %s: %w", EnvName(f.Name), err))
 			return
@@ -47,6 +48,7 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 		if !set || f.Changed || !wanted {
 			return
 		}
+
 		if err := setFlag(flags, f.Name, value); err != nil {
 			v := l.File.Vars[EnvName(f.Name)]
 			errs = append(errs, fmt.Errorf("%s: line %d: %s: %w", FilePath, v.Line, v.Name, err))
@@ -60,25 +62,28 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 // ApplySaved restores the saved flags, except those that are set for this launch.
 func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	saved, err := ReadSaved(stateDir)
-	if errors.Is(err, fs.ErrPermission) { // launch reports that it needs root
+	// The launch itself reports that it needs root.
+	if errors.Is(err, fs.ErrPermission) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
+
 	l.FromSaved = map[string]bool{}
 	for name, values := range saved {
-		f := flags.Lookup(name)
+		flag := flags.Lookup(name)
 		overrides := l.FromFile[name] && saved.overrides(name, l.File)
 		if settingFlags()[name] == nil {
 			continue // saved by another release
 		}
-		if f.Changed && !overrides {
+		if flag.Changed && !overrides {
 			continue // set for this launch
 		}
-		if list, ok := f.Value.(pflag.SliceValue); ok {
+
+		if list, ok := flag.Value.(pflag.SliceValue); ok {
 			err = list.Replace(values)
-			f.Changed = true
+			flag.Changed = true
 		} else if len(values) > 0 {
 			err = flags.Set(name, values[0])
 		}
@@ -106,10 +111,11 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 	given := Values{}
 	for name := range settingFlags() {
-		f := flags.Lookup(name)
-		if !f.Changed {
+		flag := flags.Lookup(name)
+		if !flag.Changed {
 			continue
 		}
+
 		source := SourceCommandLine
 		switch {
 		case l.FromFile[name] && !l.FromSaved[name]:
@@ -119,7 +125,7 @@ func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 		case l.FromEnv[name]:
 			source = SourceEnvironment
 		}
-		given[name] = Setting{name, FlagText(f), source}
+		given[name] = Setting{name, FlagText(flag), source}
 	}
 	return given
 }

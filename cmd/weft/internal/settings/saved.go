@@ -39,6 +39,7 @@ func ReadSaved(stateDir string) (Saved, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fail(relaunchHint, "read the flags of the last launch, %s: %w", SavedPath(stateDir), err)
 	}
+
 	saved := Saved{} // the file may hold null
 	maps.Copy(saved, read)
 	return saved, nil
@@ -93,6 +94,7 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	if err != nil {
 		return nil, nil, err
 	}
+
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
@@ -106,6 +108,7 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 			kept = append(kept, name)
 		}
 	}
+
 	if len(replaced) == 0 && len(kept) == 0 {
 		return nil, nil, nil
 	}
