@@ -13,6 +13,7 @@ func Hint(typed string, names []string) string {
 	for _, n := range slices.Sorted(slices.Values(names)) {
 		all.AddCommand(&cobra.Command{Use: n, Run: func(*cobra.Command, []string) {}})
 	}
+
 	for distance := 1; len(typed) > 2 && distance <= 2; distance++ {
 		all.SuggestionsMinimumDistance = distance
 		if near := all.SuggestionsFor(typed); len(near) > 0 {
