@@ -75,6 +75,7 @@ func (s *sources) functions(dir, name string, tests bool) (found []*ast.FuncDecl
 	if err := s.parse(dir); err != nil {
 		return nil, err
 	}
+
 	for _, file := range s.dirs[dir] {
 		if strings.HasSuffix(s.positions.File(file.Pos()).Name(), "_test.go") != tests {
 			continue
@@ -92,6 +93,7 @@ func (s *sources) parse(dir string) error {
 	if s.dirs[dir] != nil {
 		return nil
 	}
+
 	absolute, err := filepath.Abs(filepath.Join(root, dir))
 	if err != nil {
 		return err
@@ -100,6 +102,7 @@ func (s *sources) parse(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range entries {
 		if filepath.Ext(e.Name()) != ".go" {
 			continue
@@ -123,6 +126,7 @@ func (s *sources) find(g group, r row) (ast.Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var found []ast.Node
 	for _, f := range functions {
 		for n := range ast.Preorder(f.Body) {
@@ -143,8 +147,10 @@ func (s *sources) matches(n ast.Node, r row) bool {
 	if (isExpression && r.with == skip) || (isCallStatement && r.with != skip) {
 		return false
 	}
+
 	var text bytes.Buffer
-	if printer.Fprint(&text, s.positions, n) != nil { // a part of a node, such as a field
+	// Printing fails for a part of a node, such as a field.
+	if printer.Fprint(&text, s.positions, n) != nil {
 		return false
 	}
 	if start, ok := strings.CutSuffix(r.code, "…"); ok {
@@ -169,6 +175,7 @@ func (s *sources) edit(g group) (map[string]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", r.name, err)
 		}
+
 		start, end := s.positions.Position(n.Pos()), s.positions.Position(n.End())
 		before, after := fmt.Sprintf("unlessRemoved(%q, %s, ", r.name, r.with), ")"
 		size := end.Offset - start.Offset
@@ -179,6 +186,7 @@ func (s *sources) edit(g group) (map[string]string, error) {
 		insertions[start.Filename] = append(insertions[start.Filename],
 			insertion{start.Offset, -size, before}, insertion{end.Offset, size, after})
 	}
+
 	files := map[string]string{}
 	for path, list := range insertions {
 		text, err := os.ReadFile(path)

@@ -15,7 +15,7 @@ import (
 )
 
 func TestRowsApply(t *testing.T) {
-	s := newSources()
+	parsed := newSources()
 	names := map[string]bool{}
 	for _, g := range groups {
 		for _, r := range g.rows {
@@ -24,11 +24,12 @@ func TestRowsApply(t *testing.T) {
 				t.Errorf("%s: two rows have this name", name)
 			}
 			names[name] = true
-			if _, err := s.find(g, r); err != nil {
+
+			if _, err := parsed.find(g, r); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 			test, _, _ := strings.Cut(r.test, "/")
-			if found, err := s.functions(g.dir, test, true); len(found) == 0 {
+			if found, err := parsed.functions(g.dir, test, true); len(found) == 0 {
 				t.Errorf("%s: %s has no %s (%v)", name, g.dir, test, err)
 			}
 		}
@@ -38,7 +39,8 @@ func TestRowsApply(t *testing.T) {
 func TestGuards(t *testing.T) {
 	testenv.Long(t)
 	testenv.NeedRoot(t)
-	defer syscall.Umask(syscall.Umask(0o022)) // a stricter one would stand in for the guards on file modes
+	// A stricter umask would stand in for the guards on file modes.
+	defer syscall.Umask(syscall.Umask(0o022))
 	for _, g := range groups {
 		t.Run(g.name, g.check)
 	}
@@ -46,8 +48,10 @@ func TestGuards(t *testing.T) {
 
 func (g group) check(t *testing.T) {
 	dir := t.TempDir()
-	build := sync.OnceValues(func() (string, error) { return g.build(dir) }) // only if a row is selected
+	// The binary is built only if a row is selected.
+	build := sync.OnceValues(func() (string, error) { return g.build(dir) })
 	baselines := map[string]func() (result, string){}
+
 	for _, r := range g.rows {
 		if baselines[r.test] == nil {
 			baselines[r.test] = sync.OnceValues(func() (result, string) { return g.run(dir, r.test, "") })
@@ -58,9 +62,11 @@ func (g group) check(t *testing.T) {
 			if out, err := build(); err != nil {
 				t.Fatalf("build the tests of %s with the edits: %v\n%s", g.dir, err, out)
 			}
+
 			if got, out := baseline(); got != passed {
 				t.Fatalf("with the guard, %s %s:\n%s", r.test, got, out)
 			}
+
 			got, out := g.run(dir, r.test, r.name)
 			if got != failed {
 				t.Fatalf("without the guard, %s %s:\n%s", r.test, got, out)
@@ -78,6 +84,7 @@ func (g group) build(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	replacements := map[string]string{}
 	for path, text := range files {
 		replacements[path] = filepath.Join(dir, fmt.Sprint(len(replacements), "-", filepath.Base(path)))
@@ -85,6 +92,7 @@ func (g group) build(dir string) (string, error) {
 			return "", err
 		}
 	}
+
 	overlay, err := json.Marshal(map[string]any{"Replace": replacements})
 	if err != nil {
 		return "", err
@@ -92,6 +100,7 @@ func (g group) build(dir string) (string, error) {
 	if err := os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600); err != nil {
 		return "", err
 	}
+
 	cmd := exec.Command("go", "test", "-c", "-vet", "off", "-ldflags", "-s -w",
 		"-overlay", filepath.Join(dir, "overlay.json"), "-o", filepath.Join(dir, binary))
 	cmd.Dir = filepath.Join(root, g.dir)

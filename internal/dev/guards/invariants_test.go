@@ -76,6 +76,7 @@ func TestInvariantsAreCovered(t *testing.T) {
 	if len(invariants) != count {
 		t.Errorf("the table has %d invariants, but ARCHITECTURE.md has %d", len(invariants), count)
 	}
+
 	exists := map[string]bool{}
 	for _, g := range groups {
 		for _, r := range g.rows {
