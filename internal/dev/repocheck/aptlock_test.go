@@ -20,12 +20,14 @@ func lockedApt(t *testing.T, limit, verb string) (*exec.Cmd, *os.File) {
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		testenv.Missing(t, "apt-get")
 	}
+
 	dir := t.TempDir()
 	config := filepath.Join(t.TempDir(), "apt.conf")
 	settings := `Dir "` + dir + `"; Dir::State::Lists "` + dir + `"; Dir::Cache "` + dir + `";`
 	if err := os.WriteFile(config, []byte(settings+` Dir::State::Status "/dev/null";`+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	lock, err := os.Create(filepath.Join(dir, "lock"))
 	if err != nil {
 		t.Fatal(err)
@@ -34,6 +36,7 @@ func lockedApt(t *testing.T, limit, verb string) (*exec.Cmd, *os.File) {
 	if err := unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.CommandContext(t.Context(), "../../../scripts/apt-get.sh", "-qq", verb)
 	cmd.Env = append(os.Environ(), "APT_CONFIG="+config, "WEFT_APT_WAIT="+limit)
 	return cmd, lock
@@ -45,6 +48,7 @@ func TestSetupWaitsForAptLock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -53,6 +57,7 @@ func TestSetupWaitsForAptLock(t *testing.T) {
 	if !strings.HasPrefix(first, "waiting up to 600 s") || !strings.Contains(first, lock.Name()) {
 		t.Errorf("the first message is %q", first)
 	}
+
 	lock.Close()
 	rest, _ := io.ReadAll(stderr)
 	if err := cmd.Wait(); err != nil {

@@ -38,6 +38,7 @@ func adviceIn(t *testing.T, path string, pattern, except *regexp.Regexp) (found 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	isHelp := func(e ast.Expr) bool {
 		if selector, ok := e.(*ast.SelectorExpr); ok {
 			e = selector.Sel
@@ -63,9 +64,10 @@ func adviceIn(t *testing.T, path string, pattern, except *regexp.Regexp) (found 
 }
 
 // testNames returns the names of all tests in the repository.
-func testNames(t *testing.T, ps []pkg) map[string]bool {
-	names, declaration := map[string]bool{}, regexp.MustCompile(`(?m)^func (Test\w+)\(`)
-	for _, p := range ps {
+func testNames(t *testing.T, pkgs []pkg) map[string]bool {
+	names := map[string]bool{}
+	declaration := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	for _, p := range pkgs {
 		files, _ := filepath.Glob(filepath.Join(p.Dir, "*_test.go"))
 		for _, f := range files {
 			src, err := os.ReadFile(f)
@@ -81,9 +83,9 @@ func testNames(t *testing.T, ps []pkg) map[string]bool {
 }
 
 // productFiles returns the paths of the product's source files, by their names in the repository.
-func productFiles(ps []pkg) map[string]string {
+func productFiles(pkgs []pkg) map[string]string {
 	paths := map[string]string{}
-	for _, p := range ps {
+	for _, p := range pkgs {
 		dir := strings.TrimPrefix(p.ImportPath, "weft/")
 		if strings.HasPrefix(dir, "internal/dev/") || dir == "internal/netlab" {
 			continue
@@ -100,7 +102,8 @@ func TestHintsNameTheirLoss(t *testing.T) {
 	removal := regexp.MustCompile(`\b(recreate (it|them)|(recreate|remove) \w+ containers?)\b`)
 	loss := regexp.MustCompile(`advice\.(ContainerLoss|ContainerData|ReplaceNetwork|StopContainers)`)
 	for name, path := range productFiles(packages(t)) {
-		if name == "cmd/weft/help.go" { // it compares commands, and advises none
+		// That file compares commands, and advises none.
+		if name == "cmd/weft/help.go" {
 			continue
 		}
 		for _, step := range adviceIn(t, path, removal, loss) {
@@ -112,17 +115,19 @@ func TestHintsNameTheirLoss(t *testing.T) {
 // Every command that a message advises is listed in testdata/hints.txt, with the test that runs it or the reason
 // why none does.
 func TestHintsAreListed(t *testing.T) {
-	ps, advised := packages(t), map[string]bool{}
-	for name, path := range productFiles(ps) {
+	pkgs := packages(t)
+	advised := map[string]bool{}
+	for name, path := range productFiles(pkgs) {
 		for _, command := range adviceIn(t, path, remedy, nil) {
 			advised[name+" | "+command] = true
 		}
 	}
+
 	list, err := os.ReadFile(filepath.Join("testdata", "hints.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	tests := testNames(t, ps)
+	tests := testNames(t, pkgs)
 	for line := range strings.Lines(string(list)) {
 		fields := strings.Split(strings.TrimSpace(line), " | ")
 		if fields[0] == "" || fields[0][0] == '#' {
@@ -139,6 +144,7 @@ func TestHintsAreListed(t *testing.T) {
 			}
 		}
 	}
+
 	for _, hint := range slices.Sorted(maps.Keys(advised)) {
 		t.Errorf("test this hint as in integration/hints_test.go, and add it to testdata/hints.txt: %s | TestName", hint)
 	}

@@ -18,6 +18,7 @@ func TestDocReferencesInCodeExist(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, link := range pageLink.FindAllString(string(src), -1) {
 				path, anchor, _ := strings.Cut(link, "#")
 				text, err := os.ReadFile(filepath.Join("..", "..", "..", path))

@@ -29,6 +29,7 @@ func TestNoticeCodesAreDocumented(t *testing.T) {
 	if len(declaredIn) == 0 {
 		t.Fatal("found no notice codes in the source")
 	}
+
 	documented := map[string]bool{}
 	for _, m := range codeRow.FindAllStringSubmatch(files[page], -1) {
 		documented[m[1]] = true

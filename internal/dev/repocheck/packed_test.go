@@ -26,6 +26,7 @@ func TestNoPackedStatements(t *testing.T) {
 		if !strings.HasSuffix(path, ".go") {
 			return nil
 		}
+
 		checked++
 		for _, problem := range packedStatements(t, path, nil) {
 			t.Error(problem)
@@ -68,6 +69,7 @@ func packedStatements(t *testing.T, path string, source any) (problems []string)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	report := func(n ast.Node, text string) {
 		problems = append(problems, fmt.Sprintf("%v: %s", fset.Position(n.Pos()), text))
 	}
@@ -100,6 +102,7 @@ func testsItsInit(s *ast.IfStmt) (found bool) {
 	for _, target := range init.Lhs {
 		assigned = append(assigned, types.ExprString(target))
 	}
+
 	ast.Inspect(s.Cond, func(n ast.Node) bool {
 		if e, ok := n.(ast.Expr); ok && slices.Contains(assigned, types.ExprString(e)) {
 			found = true

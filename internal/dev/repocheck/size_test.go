@@ -15,13 +15,15 @@ const maxFields = 30
 // Types outside the tests stay small.
 func TestStructSizeLimit(t *testing.T) {
 	for _, p := range packages(t) {
-		fields, hasMethods := map[string]int{}, map[string]bool{}
+		fields := map[string]int{}
+		hasMethods := map[string]bool{}
 		for _, name := range p.GoFiles {
 			fset := token.NewFileSet()
 			f, err := parser.ParseFile(fset, p.Dir+string(os.PathSeparator)+name, nil, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			ast.Inspect(f, func(n ast.Node) bool {
 				switch n := n.(type) {
 				case *ast.TypeSpec:
@@ -36,6 +38,7 @@ func TestStructSizeLimit(t *testing.T) {
 				return true
 			})
 		}
+
 		for name := range hasMethods {
 			if fields[name] > maxFields && !strings.HasSuffix(name, "Options") {
 				t.Errorf("%s: type %s has %d fields, want at most %d", p.ImportPath, name, fields[name], maxFields)

@@ -19,6 +19,7 @@ func TestOnlyTheAttachStoreTouchesItsLock(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("found %d files: %v", len(paths), err)
 	}
+
 	for _, path := range paths {
 		if strings.HasSuffix(path, "_test.go") {
 			continue
@@ -57,6 +58,7 @@ func storeMisuses(t *testing.T, path string, source any) (problems []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, decl := range file.Decls {
 		f, ok := decl.(*ast.FuncDecl)
 		if !ok {
@@ -66,6 +68,7 @@ func storeMisuses(t *testing.T, path string, source any) (problems []string) {
 		if f.Name.Name == "with" && len(receivers) > 0 {
 			continue
 		}
+
 		stores := slices.Concat(receivers, namesOfType(f.Type.Params, "*store"))
 		ast.PreorderStack(f, nil, func(n ast.Node, stack []ast.Node) bool {
 			use, ok := n.(*ast.SelectorExpr)
@@ -102,6 +105,7 @@ func namesOfType(fields *ast.FieldList, typeName string) (names []string) {
 	if fields == nil {
 		return nil
 	}
+
 	for _, field := range fields.List {
 		if types.ExprString(field.Type) != typeName {
 			continue
