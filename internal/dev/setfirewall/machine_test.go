@@ -60,8 +60,10 @@ const permissive = `cd /proc/sys/net
 
 // newMachine moves the test's thread to a new network namespace, and sets up a scenario there.
 func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machine {
-	runtime.LockOSThread() // never unlocked: the thread ends with the test
+	// The thread is never unlocked, so that it exits with the test.
+	runtime.LockOSThread()
 	check(t, unix.Unshare(unix.CLONE_NEWNET))
+
 	m := &machine{devices: map[string]int{}, nextHop: map[string]net.HardwareAddr{}, raw: map[string][2]int{}}
 	links := map[string]string{"vwestray": "vwestray", "stray": "stray"} // the ports of weft's bridge, by sender
 	for _, c := range containers {
@@ -71,6 +73,7 @@ func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machin
 		m.devices[name] = openDevice(t, name)
 	}
 	sh(t, surroundings)
+
 	r := s.request()
 	if len(r.Config.Routes.Exported) > 0 {
 		sh(t, "echo 0 >/proc/sys/net/ipv4/conf/eth0/forwarding") // for weft to enable
@@ -78,7 +81,8 @@ func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machin
 	check(t, set(r))
 	if s.stopped {
 		check(t, stop(request{Stop: true}))
-		for _, name := range []string{host.Tunnel, "wefthost"} { // as they return before the next launch writes rules
+		// These devices return before the next launch writes rules.
+		for _, name := range []string{host.Tunnel, "wefthost"} {
 			m.devices[name] = openDevice(t, name)
 		}
 	}
@@ -91,6 +95,7 @@ func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machin
 		}
 	}
 	sh(t, "ip -batch - <<END\n"+batch+"END")
+
 	m.tracer = newTracer(t)
 	sh(t, permissive+fmt.Sprintf(`
 		[ ! -d bridge ] || echo %d | tee bridge/bridge-nf-call-ip*tables
@@ -115,7 +120,8 @@ func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machin
 // forcedRoutes returns the commands that route packets by their TOS field. The firewall must hold whatever the routes are.
 func forcedRoutes() (batch string) {
 	for i, link := range exits[1:] {
-		kind, table := "unicast", 101+i
+		kind := "unicast"
+		table := 101 + i
 		if link == "lo" {
 			kind = "local"
 		}
@@ -166,17 +172,21 @@ func (m *machine) openSockets(t *testing.T) {
 	socket := func(family, kind, proto int) int {
 		return closeLater(t)(unix.Socket(family, kind|unix.SOCK_CLOEXEC, proto))
 	}
+
 	for sender, uid := range map[string]int{"root": 0, "user": 1000} {
-		check(t, unix.Setfsuid(uid)) // of this thread only; it decides who owns a socket
+		// The file system UID is that of this thread only, and decides who owns a socket.
+		check(t, unix.Setfsuid(uid))
 		m.raw[sender] = [2]int{
 			socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_NONBLOCK, unix.IPPROTO_RAW),
 			socket(unix.AF_INET6, unix.SOCK_RAW|unix.SOCK_NONBLOCK, unix.IPPROTO_RAW),
 		}
 		check(t, unix.Setfsuid(0))
-		for _, fd := range m.raw[sender] { // packets that wait for a neighbour count against it
+		// Packets that wait for a neighbour count against the send buffer.
+		for _, fd := range m.raw[sender] {
 			check(t, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 64<<20))
 		}
 	}
+
 	m.loop = socket(unix.AF_INET, unix.SOCK_DGRAM, 0)
 	self := &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: loopPort}
 	check(t, unix.Bind(m.loop, self))
@@ -195,6 +205,7 @@ func (m *machine) send(p packet) []event {
 	default:
 		err = m.sendFromHost(p)
 	}
+
 	path := m.events()
 	if err != nil {
 		path = append(path, event{what: err.Error()})
@@ -212,6 +223,7 @@ func (m *machine) sendFromHost(p packet) (err error) {
 		check(m.t, unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_TCLASS, p.tos()))
 		err = unix.Sendto(fd, p.ip(), 0, &unix.SockaddrInet6{Addr: to.As16()})
 	}
+
 	// Loopback has a queue. The packet has left it when a later one arrives.
 	_, sent := unix.Write(m.loop, []byte{0})
 	check(m.t, sent)

@@ -27,6 +27,7 @@ func (r request) apply() error {
 	if r.Stop {
 		return h.Stop()
 	}
+
 	if r.IPv6.IsValid() {
 		r.Config.IPv6 = dualstack.RangeOf(r.IPv6)
 	}

@@ -172,12 +172,14 @@ func (g *generator) next() packet {
 		g.varyPath(&p)
 		return p
 	}
+
 	var p packet
 	var fromName, toName string
 	var port int
 	if _, err := fmt.Sscan(pick(g, g.examples), &p.sender, &fromName, &toName, &p.kind, &port, &p.exit); err != nil {
 		panic(err)
 	}
+
 	g.varyPath(&p)
 	from, to := g.varyAddr(addrs[fromName]), g.varyAddr(addrs[toName])
 	if from.Is6() || to.Is6() || g.oneIn(4) {
@@ -192,11 +194,13 @@ func (g *generator) next() packet {
 	if g.oneIn(8) {
 		port = pick(g, ports) * pick(g, []int{1, -1})
 	}
+
 	g.ephemeral++
 	p.from, p.to = netip.AddrPortFrom(from, g.ephemeral), netip.AddrPortFrom(to, uint16(port))
 	if port < 0 {
 		p.from, p.to = netip.AddrPortFrom(from, uint16(-port)), netip.AddrPortFrom(to, g.ephemeral)
 	}
+
 	cause := packet{kind: "udp", exit: "-", from: p.to, to: p.from}
 	if from.Is4() {
 		cause.to = netip.AddrPortFrom(addrs[pick(g, []string{"unused", "lan", "vip"})], g.ephemeral)
@@ -233,7 +237,8 @@ func twin(a netip.Addr) netip.Addr {
 
 // observe may prepare a reply to p, or an error about it, from where it has arrived and after any rewrites.
 func (g *generator) observe(p packet, path []event) {
-	if len(path) == 0 || p.isReply || g.oneIn(2) { // a reply to a reply could collide with the first flow
+	// A reply to a reply could collide with the first flow.
+	if len(path) == 0 || p.isReply || g.oneIn(2) {
 		return
 	}
 	last := path[len(path)-1]
@@ -242,6 +247,7 @@ func (g *generator) observe(p packet, path []event) {
 	if !ok || !arrived {
 		return
 	}
+
 	headers := []byte(last.headers)
 	addrsAt, size := 12, 4
 	if p.from.Addr().Is6() {
@@ -251,6 +257,7 @@ func (g *generator) observe(p packet, path []event) {
 		a, _ := netip.AddrFromSlice(headers[addrsAt+i*size:][:size])
 		return netip.AddrPortFrom(a, binary.BigEndian.Uint16(headers[addrsAt+2*size+2*i:]))
 	}
+
 	reply := packet{sender: last.out, exit: "-", kind: replyKind, from: end(1), to: end(0), quoted: headers, isReply: true}
 	if g.oneIn(4) {
 		reply.kind = "error"
@@ -276,9 +283,9 @@ func (p packet) tos() int { return 4 * slices.Index(exits, p.exit) }
 const testTTL = 200
 
 // transport returns the protocol and what follows the IP header. Nothing verifies its checksum.
-func (p packet) transport() (proto byte, b []byte) {
+func (p packet) transport() (proto byte, portPair []byte) {
 	const syn, ack = 0x02, 0x10
-	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, p.from.Port()), p.to.Port())
+	portPair = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, p.from.Port()), p.to.Port())
 	icmp := func(type4, type6 byte, rest ...byte) (byte, []byte) {
 		if p.from.Addr().Is6() {
 			return unix.IPPROTO_ICMPV6, append([]byte{type6, 0, 1, 1}, rest...)
@@ -286,9 +293,10 @@ func (p packet) transport() (proto byte, b []byte) {
 		return unix.IPPROTO_ICMP, append([]byte{type4, 0, 1, 1}, rest...)
 	}
 	tcp := func(acknowledged, flags byte) (byte, []byte) {
-		return unix.IPPROTO_TCP, append(b, 0, 0, 0, 1, 0, 0, 0, acknowledged, 6<<4, flags, 0xff, 0, 1, 1, 0, 0,
+		return unix.IPPROTO_TCP, append(portPair, 0, 0, 0, 1, 0, 0, 0, acknowledged, 6<<4, flags, 0xff, 0, 1, 1, 0, 0,
 			2, 4, 0x23, 0) // an MSS that needs clamping, which changes the checksum
 	}
+
 	switch p.kind {
 	case "tcp":
 		return tcp(0, syn)
@@ -297,7 +305,7 @@ func (p packet) transport() (proto byte, b []byte) {
 	case "ack":
 		return tcp(2, ack)
 	case "short":
-		return unix.IPPROTO_TCP, b[:2]
+		return unix.IPPROTO_TCP, portPair[:2]
 	case "echo":
 		id := max(p.from.Port(), p.to.Port())
 		return icmp(8, 128, byte(id>>8), byte(id), 0, 1)
@@ -306,29 +314,32 @@ func (p packet) transport() (proto byte, b []byte) {
 	case "expired":
 		return icmp(11, 3, append(make([]byte, 4), p.quoted...)...)
 	case "sctp":
-		return unix.IPPROTO_SCTP, append(b, make([]byte, 8)...)
+		return unix.IPPROTO_SCTP, append(portPair, make([]byte, 8)...)
 	}
-	return unix.IPPROTO_UDP, append(b, 0, 8, 1, 1)
+	return unix.IPPROTO_UDP, append(portPair, 0, 8, 1, 1)
 }
 
 // ip encodes the packet from its IP header on.
 func (p packet) ip() []byte {
 	proto, payload := p.transport()
 	ends := slices.Concat(p.from.Addr().AsSlice(), p.to.Addr().AsSlice())
-	tos, id := byte(p.tos()), max(p.from.Port(), p.to.Port())
+	tos := byte(p.tos())
+	id := max(p.from.Port(), p.to.Port())
 	if p.from.Addr().Is6() {
 		return slices.Concat([]byte{0x60 | tos>>4, tos << 4, 0, 0, 0, byte(len(payload)), proto, testTTL}, ends, payload)
 	}
-	b := slices.Concat([]byte{0x45, tos, 0, byte(20 + len(payload)), byte(id >> 8), byte(id), 0, 0, testTTL, proto, 0, 0}, ends)
+
+	header := slices.Concat([]byte{0x45, tos, 0, byte(20 + len(payload)), byte(id >> 8), byte(id), 0, 0, testTTL, proto, 0, 0}, ends)
 	if p.kind == "fragment" {
-		b[7] = 1
+		header[7] = 1
 	}
+
 	var sum uint32
-	for word := range slices.Chunk(b, 2) {
+	for word := range slices.Chunk(header, 2) {
 		sum += uint32(binary.BigEndian.Uint16(word))
 	}
-	binary.BigEndian.PutUint16(b[10:], ^uint16(sum%0xffff))
-	return append(b, payload...)
+	binary.BigEndian.PutUint16(header[10:], ^uint16(sum%0xffff))
+	return append(header, payload...)
 }
 
 // frame encodes the packet as an Ethernet frame from one MAC address to another, unless p.mac changes one of them.
@@ -341,6 +352,7 @@ func (p packet) frame(from, to net.HardwareAddr) []byte {
 	case p.mac == 3 || p.to.Addr().IsMulticast():
 		to = net.HardwareAddr{1, 0, 0x5e, 1, 1, 1}
 	}
+
 	switch {
 	case p.from.Addr().Is6():
 		return slices.Concat(to, from, []byte{0x86, 0xdd}, p.ip())

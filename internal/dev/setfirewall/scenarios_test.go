@@ -14,14 +14,35 @@ var addrs = map[string]netip.Addr{}
 
 func init() {
 	for name, text := range map[string]string{
-		"a": "10.32.0.1", "b": "10.32.0.2", "nested": "10.32.8.1", "apart": "172.30.5.1", // local containers
-		"remote": "10.40.0.1", "remote-nested": "10.32.8.130", "unused": "10.32.0.77",
-		"node": "10.32.0.9", "client": "10.32.0.50", "nested-client": "10.32.8.50", "client-dns": "10.32.0.53",
-		"vip": "250.32.0.1", "empty-vip": "250.32.0.2", "gateway": "169.254.53.1", "exposure": "169.254.53.3",
-		"host": "192.168.1.2", "lan": "192.168.1.9", "routed": "192.168.7.5", "internet": "203.0.113.5",
-		"docker0": "172.17.0.1", "docker": "172.17.0.2", "overlap": "10.47.0.9",
-		"loopback": "127.0.0.1", "group": "239.1.1.1", "host-end": "169.254.53.2",
-		"control": "fd57:4e1f:aa01:1::1", "peer": "fd57:4e1f:aa01:2::1", "host6": "2001:db8::2", "lan6": "2001:db8::9",
+		"a":             "10.32.0.1",
+		"b":             "10.32.0.2",
+		"nested":        "10.32.8.1",
+		"apart":         "172.30.5.1", // local containers
+		"remote":        "10.40.0.1",
+		"remote-nested": "10.32.8.130",
+		"unused":        "10.32.0.77",
+		"node":          "10.32.0.9",
+		"client":        "10.32.0.50",
+		"nested-client": "10.32.8.50",
+		"client-dns":    "10.32.0.53",
+		"vip":           "250.32.0.1",
+		"empty-vip":     "250.32.0.2",
+		"gateway":       "169.254.53.1",
+		"exposure":      "169.254.53.3",
+		"host":          "192.168.1.2",
+		"lan":           "192.168.1.9",
+		"routed":        "192.168.7.5",
+		"internet":      "203.0.113.5",
+		"docker0":       "172.17.0.1",
+		"docker":        "172.17.0.2",
+		"overlap":       "10.47.0.9",
+		"loopback":      "127.0.0.1",
+		"group":         "239.1.1.1",
+		"host-end":      "169.254.53.2",
+		"control":       "fd57:4e1f:aa01:1::1",
+		"peer":          "fd57:4e1f:aa01:2::1",
+		"host6":         "2001:db8::2",
+		"lan6":          "2001:db8::9",
 	} {
 		addrs[name] = netip.MustParseAddr(text)
 	}
@@ -64,11 +85,14 @@ var gateway = scenario{
 }
 
 var scenarios = []scenario{
-	{name: "default", reasons: []string{
-		"spoofed source address", "mesh address from outside", "mesh address to outside", "not from the mesh",
-		"no container has it", "only for containers", "only the router", "a tunnel in itself",
-		"relays are known by their tunnels", "multicast comes by tunnels", "no other service of the host",
-	}},
+	{
+		name: "default",
+		reasons: []string{
+			"spoofed source address", "mesh address from outside", "mesh address to outside", "not from the mesh",
+			"no container has it", "only for containers", "only the router", "a tunnel in itself",
+			"relays are known by their tunnels", "multicast comes by tunnels", "no other service of the host",
+		},
+	},
 	{name: "dual stack", features: []func(*request){dualStack, twoPrefixes, dockerDNS, catalog}, bridgeNetfilter: true},
 	{
 		name:            "access rules and virtual IPs",
@@ -103,6 +127,7 @@ func (s scenario) request() request {
 		Part:          prefixes("10.32.0.0/24", "10.32.8.0/25"),
 		DNS:           []netip.AddrPort{netip.AddrPortFrom(host.Gateway, 53)},
 	}}
+
 	for _, c := range containers {
 		r.Config.Local = append(r.Config.Local, host.Local{Veth: host.VethName(c.name), Addrs: c.addrs, MAC: c.mac})
 	}
@@ -131,7 +156,12 @@ func access(r *request) {
 	r.Config.Access = host.Access{
 		Guarded: []netip.Addr{addrs["b"]},
 		Grants: []host.Grant{{
-			To: addrs["b"], FirstSource: addrs["a"], LastSource: addrs["a"], Proto: unix.IPPROTO_TCP, FirstPort: 80, LastPort: 80,
+			To:          addrs["b"],
+			FirstSource: addrs["a"],
+			LastSource:  addrs["a"],
+			Proto:       unix.IPPROTO_TCP,
+			FirstPort:   80,
+			LastPort:    80,
 		}},
 	}
 }

@@ -31,8 +31,8 @@ const loopPort = 9
 // observer returns tables that trace the test's packets, and look at them wherever another firewall might. They drop
 // what the kernel sends in response, whose rate limits depend on time.
 func observer() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, `table inet observer {
+	var script strings.Builder
+	fmt.Fprintf(&script, `table inet observer {
 		chain received {
 			type filter hook prerouting priority -1000
 			iif lo udp dport %[1]d accept
@@ -46,17 +46,19 @@ func observer() string {
 			drop
 		}
 		`, loopPort, testTTL)
+
 	for _, at := range []string{
 		"prerouting -250", "prerouting 1000", "input 0", "forward 0", "output -250", "output 0", "output 1000", "postrouting 1000",
 	} {
 		hook, priority, _ := strings.Cut(at, " ")
-		fmt.Fprintf(&b, "chain at-%[1]s%[2]s {\ntype filter hook %[1]s priority %[2]s\n", hook, priority)
+		fmt.Fprintf(&script, "chain at-%[1]s%[2]s {\ntype filter hook %[1]s priority %[2]s\n", hook, priority)
 		for _, state := range []string{"untracked", "new", "established", "related", "invalid"} {
-			fmt.Fprintf(&b, "ct state %[1]s accept comment \"%[2]s, %[1]s\"\n", state, at)
+			fmt.Fprintf(&script, "ct state %[1]s accept comment \"%[2]s, %[1]s\"\n", state, at)
 		}
-		b.WriteString("}\n")
+		script.WriteString("}\n")
 	}
-	return b.String() + `}
+
+	return script.String() + `}
 	table bridge observer {
 		chain received { type filter hook prerouting priority -1000; meta nftrace set 1; }
 		chain admitted { type filter hook prerouting priority -250; accept comment "bridge prerouting"; }
@@ -93,11 +95,13 @@ func newTracer(t *testing.T) *tracer {
 	}
 	check(t, unix.SetsockoptInt(r.socket, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 8<<20))
 	check(t, unix.Bind(r.socket, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTRACE - 1)}))
+
 	links, err := net.Interfaces()
 	check(t, err)
 	for _, l := range links {
 		r.links[uint32(l.Index)] = l.Name
 	}
+
 	conn, err := nftables.New(nftables.AsLasting())
 	check(t, err)
 	defer conn.CloseLasting()
@@ -155,23 +159,25 @@ func (r *tracer) events() (path []event) {
 			return path
 		}
 		check(r.t, err)
+
 		message := r.buffer[unix.SizeofNlMsghdr:n]
-		a := attributes(message[nfgenmsgSize:])
+		attrs := attributes(message[nfgenmsgSize:])
 		id := ruleID{
 			family: nftables.TableFamily(message[0]),
-			table:  unix.ByteSliceToString(a[unix.NFTA_TRACE_TABLE]),
-			handle: number(a[unix.NFTA_TRACE_RULE_HANDLE]),
+			table:  unix.ByteSliceToString(attrs[unix.NFTA_TRACE_TABLE]),
+			handle: number(attrs[unix.NFTA_TRACE_RULE_HANDLE]),
 		}
+
 		e := event{what: r.rules[id]}
-		switch verdict := attributes(a[unix.NFTA_TRACE_VERDICT])[unix.NFTA_VERDICT_CODE]; {
+		switch verdict := attributes(attrs[unix.NFTA_TRACE_VERDICT])[unix.NFTA_VERDICT_CODE]; {
 		case verdict != nil && number(verdict) == drop:
 			reason, _, _ := strings.Cut(e.what, ";")
 			r.reasons[reason] = true
 			path = append(path, event{what: fmt.Sprintf("dropped in family %d: %s", id.family, e.what)})
 		case id.table == "observer" && e.what != "":
-			e.in, e.out = r.links[uint32(number(a[unix.NFTA_TRACE_IIF]))], r.links[uint32(number(a[unix.NFTA_TRACE_OIF]))]
-			e.mark = uint32(number(a[unix.NFTA_TRACE_MARK]))
-			e.headers = string(a[unix.NFTA_TRACE_NETWORK_HEADER]) + string(a[unix.NFTA_TRACE_TRANSPORT_HEADER])
+			e.in, e.out = r.links[uint32(number(attrs[unix.NFTA_TRACE_IIF]))], r.links[uint32(number(attrs[unix.NFTA_TRACE_OIF]))]
+			e.mark = uint32(number(attrs[unix.NFTA_TRACE_MARK]))
+			e.headers = string(attrs[unix.NFTA_TRACE_NETWORK_HEADER]) + string(attrs[unix.NFTA_TRACE_TRANSPORT_HEADER])
 			path = append(path, e)
 		}
 	}

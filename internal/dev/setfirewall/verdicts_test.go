@@ -30,6 +30,7 @@ func TestSameVerdicts(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "ip", "nft")
 	testenv.Slow(t)
 	old := buildReference(t)
+
 	for _, seed := range testenv.Seeds(t, 1) {
 		for _, s := range scenarios {
 			t.Run(fmt.Sprint(s.name, "/", seed), func(t *testing.T) {
@@ -90,7 +91,8 @@ func compare(t *testing.T, want, got *machine, seed uint64) (difference string) 
 
 // pinToCPU keeps the test's thread on one CPU, whose queue then delivers packets over loopback in order.
 func pinToCPU(t *testing.T) {
-	runtime.LockOSThread() // never unlocked: the thread ends with the test
+	// The thread is never unlocked, so that it exits with the test.
+	runtime.LockOSThread()
 	var allowed, one unix.CPUSet
 	check(t, unix.SchedGetaffinity(0, &allowed))
 	for cpu := 0; one.Count() == 0; cpu++ {
@@ -109,10 +111,12 @@ func buildReference(t *testing.T) func(request) error {
 	if out, err := archive.CombinedOutput(); err != nil {
 		testenv.Missing(t, fmt.Sprintf("commit %.7s in the Git history; try `git fetch --unshallow`: %s", reference, out))
 	}
+
 	source, err := os.ReadFile("main.go")
 	check(t, err)
 	check(t, os.WriteFile(dir+"/main.go", source, 0o600))
 	sh(t, "cd '"+dir+"'; tar -xf source.tar; CGO_ENABLED=0 GOWORK=off go build -trimpath -ldflags '-s -w' -o setfirewall .")
+
 	return func(r request) error {
 		text, err := json.Marshal(r)
 		if err != nil {
