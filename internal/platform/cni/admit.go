@@ -10,7 +10,7 @@ import (
 	"weft/internal/workload"
 )
 
-// admit waits until an attached pod's network policies are in force, and otherwise detaches it.
+// admit waits until an attached pod's network policies are applied, and otherwise detaches it.
 func (c *config) admit(ctx context.Context, args *skel.CmdArgs) error {
 	var pod workload.Pod
 	fields := map[string]*string{
@@ -26,6 +26,7 @@ func (c *config) admit(ctx context.Context, args *skel.CmdArgs) error {
 	if pod.Namespace == "" || pod.Name == "" {
 		return nil
 	}
+
 	if err := workload.Admit(ctx, c.runDir(), pod); err != nil {
 		return errors.Join(err, c.client().Detach(ctx, keyOf(args)))
 	}

@@ -11,23 +11,26 @@ const portmapEntry = `{"type": "portmap", "capabilities": {"portMappings": true}
 
 // chain makes own weft's entry in the list, and adds or removes portmap. Other plugins stay, in their order and with
 // their settings. The list then offers only the versions that all of them support.
-func (in Installation) chain(ctx context.Context, l *storedList, own json.RawMessage) (warnings []string) {
-	l.Version, l.Versions, l.Name = "1.0.0", offeredVersions, Type
-	at := max(0, slices.IndexFunc(l.Plugins, isOwn))
-	l.Plugins = slices.Insert(slices.DeleteFunc(l.Plugins, isOwn), at, own)
-	if !slices.ContainsFunc(l.Plugins, isPortmap) {
-		l.Plugins = slices.Insert(l.Plugins, at+1, json.RawMessage(portmapEntry))
+func (in Installation) chain(ctx context.Context, list *storedList, own json.RawMessage) (warnings []string) {
+	list.Version, list.Versions, list.Name = "1.0.0", offeredVersions, Type
+	at := max(0, slices.IndexFunc(list.Plugins, isOwn))
+	list.Plugins = slices.Insert(slices.DeleteFunc(list.Plugins, isOwn), at, own)
+	if !slices.ContainsFunc(list.Plugins, isPortmap) {
+		list.Plugins = slices.Insert(list.Plugins, at+1, json.RawMessage(portmapEntry))
 	}
+
 	var kept []json.RawMessage
-	for _, plugin := range l.Plugins {
+	for _, plugin := range list.Plugins {
 		problem := ""
 		switch {
 		case isOwn(plugin):
 		case isPortmap(plugin) && in.NoPortmap:
 			continue
 		default:
-			problem = l.limitVersions(ctx, findPlugin(append([]string{in.BinDir}, in.OtherBinDirs...), typeOf(plugin)))
+			problem = list.limitVersions(ctx,
+				findPlugin(append([]string{in.BinDir}, in.OtherBinDirs...), typeOf(plugin)))
 		}
+
 		if problem != "" && isPortmap(plugin) {
 			warnings = append(warnings, problem+", so host ports will not work: "+
 				"install the CNI reference plugins and run this command again")
@@ -39,7 +42,7 @@ func (in Installation) chain(ctx context.Context, l *storedList, own json.RawMes
 				"install it, or remove it from "+in.ConfPath())
 		}
 	}
-	l.Plugins = kept
+	list.Plugins = kept
 	return warnings
 }
 
@@ -57,14 +60,17 @@ func (l *storedList) limitVersions(ctx context.Context, path string) (problem st
 	if !isExecutable(path) {
 		return path + " does not exist"
 	}
+
 	theirs, err := pluginVersions(ctx, path)
-	if err != nil { // a dynamically linked plugin does not run in weft's image
+	// A dynamically linked plugin does not run in weft's image.
+	if err != nil {
 		theirs = []string{l.Version}
 	}
 	common := slices.DeleteFunc(slices.Clone(l.Versions), func(v string) bool { return !slices.Contains(theirs, v) })
 	if len(common) == 0 {
 		return path + " is too old"
 	}
+
 	l.Versions = common
 	if !slices.Contains(common, l.Version) {
 		l.Version = common[len(common)-1]

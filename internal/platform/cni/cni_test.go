@@ -67,6 +67,7 @@ func FuzzConfig(f *testing.F) {
 		f.Add(text, "IgnoreUnknown=1;IP=10.32.0.1,10.32.0.2;K8S_POD_NAME=a")
 	}
 	f.Add(`{"cniVersion":"0.4.0","prevResult":{"interfaces":[{"name":"a"}],"ips":[{"address":"10.0.0.1/8"}]}}`, "")
+
 	f.Fuzz(func(t *testing.T, text, args string) {
 		c, err := parseConfig([]byte(text))
 		if err == nil {
@@ -98,6 +99,7 @@ func TestRequest(t *testing.T) {
 			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
+
 	if _, err := new(config).request("", "IP"); codeOf(err) != types.ErrInvalidEnvironmentVariables {
 		t.Errorf("malformed CNI_ARGS: %v", err)
 	}
@@ -122,20 +124,21 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := c.previous()
+	result, err := c.previous()
 	if err != nil {
 		t.Fatal(err)
 	}
-	extend(r, &skel.CmdArgs{ContainerID: "c", IfName: "eth0", Netns: "/ns"}, workload.Attachment{
+
+	extend(result, &skel.CmdArgs{ContainerID: "c", IfName: "eth0", Netns: "/ns"}, workload.Attachment{
 		Addresses:    []netip.Prefix{netip.MustParsePrefix("10.32.0.5/12")},
 		Gateway:      netip.MustParseAddr("169.254.53.1"),
 		DefaultRoute: true,
 	})
-	routes, _ := json.Marshal(r.Routes)
-	if len(r.IPs) != 2 || r.Interfaces[*r.IPs[0].Interface].Name != "lo" || r.Interfaces[*r.IPs[1].Interface].Name != "eth0" ||
+	routes, _ := json.Marshal(result.Routes)
+	if len(result.IPs) != 2 || result.Interfaces[*result.IPs[0].Interface].Name != "lo" || result.Interfaces[*result.IPs[1].Interface].Name != "eth0" ||
 		string(routes) != `[{"dst":"10.32.0.0/12","gw":"169.254.53.1"},{"dst":"0.0.0.0/0","gw":"169.254.53.1"}]` {
 		t.Errorf("result = %+v with the routes %s, want addresses on lo and eth0, and the mesh and default routes",
-			r, routes)
+			result, routes)
 	}
 }
 
@@ -178,6 +181,7 @@ func TestInstallOffersWhatPortmapSupports(t *testing.T) {
 		if portmap != "" {
 			write(t, in.BinDir+"/portmap", portmap)
 		}
+
 		warnings, err := in.Install(t.Context(), site.Program)
 		l, lerr := readList(in.ConfPath())
 		got := fmt.Sprintf("%s %v %d plugins, %d warnings", l.Version, l.Versions, len(l.Plugins), len(warnings))
@@ -203,9 +207,11 @@ func TestInstallIsIdempotent(t *testing.T) {
 	if !os.SameFile(files[0], files[1]) {
 		t.Error("an unchanged configuration was replaced, which makes runtimes reload it")
 	}
+
 	if err := errors.Join(in.Uninstall(), in.Uninstall()); err != nil {
 		t.Fatal(err)
 	}
+
 	in.Subnet = "10.32.0.1/24"
 	if _, err := in.Install(t.Context(), site.Program); err == nil {
 		t.Error("an invalid subnet was accepted")
@@ -221,6 +227,7 @@ func TestExamine(t *testing.T) {
 			write(t, in.ConfPath(), `{"cniVersion":"1.0.0","name":"weft","plugins":[`+plugins+`]}`)
 		}
 	}
+
 	for want, change := range map[string]func(Installation, *Site){
 		"in order":                  func(Installation, *Site) {},
 		"not in node mode":          func(_ Installation, s *Site) { s.Node = false },
@@ -242,6 +249,7 @@ func TestExamine(t *testing.T) {
 		if found := Examine(t.Context(), site); len(found) > 0 {
 			t.Errorf("before the installation: %+v", found)
 		}
+
 		if _, err := in.Install(t.Context(), site.Program); err != nil {
 			t.Fatal(err)
 		}

@@ -48,38 +48,42 @@ func parseConfig(data []byte) (_ *config, err error) {
 	if len(data) > maxConfig {
 		return nil, errTooLarge
 	}
+
 	var fields map[string]json.RawMessage
-	c := new(config)
-	for _, into := range []any{&fields, c} {
+	conf := new(config)
+	for _, into := range []any{&fields, conf} {
 		if err := json.Unmarshal(data, into); err != nil {
 			return nil, undecodable(err)
 		}
 	}
+
 	if err := checkFields("", data); err != nil {
 		return nil, err
 	}
-	if c.labels, err = labelFields(fields); err != nil {
+	if conf.labels, err = labelFields(fields); err != nil {
 		return nil, err
 	}
-	if c.RunDir != "" && !filepath.IsAbs(c.RunDir) {
-		return nil, invalid("runDir %q is not an absolute path", c.RunDir)
+	if conf.RunDir != "" && !filepath.IsAbs(conf.RunDir) {
+		return nil, invalid("runDir %q is not an absolute path", conf.RunDir)
 	}
-	if c.Subnet != "" {
-		p, err := netip.ParsePrefix(c.Subnet)
+	if conf.Subnet != "" {
+		p, err := netip.ParsePrefix(conf.Subnet)
 		if err != nil || p != p.Masked() || host.CheckAddr(p) != nil {
-			return nil, invalid("subnet %q is not an IPv4 network such as 10.32.1.0/24", c.Subnet)
+			return nil, invalid("subnet %q is not an IPv4 network such as 10.32.1.0/24", conf.Subnet)
 		}
-		c.subnets = []netip.Prefix{p}
+		conf.subnets = []netip.Prefix{p}
 	}
-	for field, value := range c.RawPrevResult { // the library's conversions dereference them
+
+	// The library's conversions dereference the elements of these lists.
+	for field, value := range conf.RawPrevResult {
 		if list, ok := value.([]any); ok && slices.Contains(list, nil) {
 			return nil, types.NewError(types.ErrDecodingFailure, "cannot decode prevResult", field+" contains null")
 		}
 	}
-	if err := version.ParsePrevResult(&c.PluginConf); err != nil {
+	if err := version.ParsePrevResult(&conf.PluginConf); err != nil {
 		return nil, types.NewError(types.ErrDecodingFailure, "cannot decode prevResult", err.Error())
 	}
-	return c, nil
+	return conf, nil
 }
 
 func invalid(format string, args ...any) error {

@@ -28,29 +28,31 @@ type storedList struct {
 
 // readList reads a configuration list, or the configuration of a single plugin. Apart from weft's own file, it ignores
 // files that it cannot read or that do not mention weft.
-func readList(path string) (l storedList, err error) {
+func readList(path string) (list storedList, err error) {
 	data, err := readFile(path)
 	installed := filepath.Base(path) == confFile
 	foreign := !installed && !bytes.Contains(data, []byte(`"`+Type+`"`))
 	if foreign || errors.Is(err, os.ErrNotExist) {
-		return l, nil
+		return list, nil
 	}
 	if err != nil {
-		return l, err
+		return list, err
 	}
+
 	if bytes.HasPrefix(data, []byte("\ufeff")) || bytes.ContainsRune(data, 0) {
-		return l, errors.New("invalid JSON: runtimes need UTF-8 without a byte-order mark")
+		return list, errors.New("invalid JSON: runtimes need UTF-8 without a byte-order mark")
 	}
-	if err := json.Unmarshal(data, &l); err != nil {
-		return l, fmt.Errorf("invalid JSON: %w", err)
+	if err := json.Unmarshal(data, &list); err != nil {
+		return list, fmt.Errorf("invalid JSON: %w", err)
 	}
+
 	if filepath.Ext(path) != ".conflist" {
-		l.Plugins = []json.RawMessage{data}
+		list.Plugins = []json.RawMessage{data}
 	}
 	if installed {
-		return l, l.checkEntries(data)
+		return list, list.checkEntries(data)
 	}
-	return l, nil
+	return list, nil
 }
 
 // checkEntries finds the typos that leave data valid JSON, but put weft's settings where an installation would drop
@@ -80,13 +82,15 @@ func (l storedList) ownEntry() json.RawMessage {
 // subnet returns the subnet of weft's entry as it is written, or "".
 func (l storedList) subnet() string {
 	var own struct{ Subnet string }
-	_ = json.Unmarshal(l.ownEntry(), &own) // parseConfig reports a wrong type
+	// parseConfig reports a subnet of the wrong type.
+	_ = json.Unmarshal(l.ownEntry(), &own)
 	return own.Subnet
 }
 
 func typeOf(plugin json.RawMessage) string {
 	var e struct{ Type string }
-	_ = json.Unmarshal(plugin, &e) // an empty type names no executable
+	// An error leaves the type empty, which names no executable.
+	_ = json.Unmarshal(plugin, &e)
 	return e.Type
 }
 
@@ -117,7 +121,8 @@ func isBlank(path string) bool {
 
 // confFiles returns the network configurations in a directory, in the order in which runtimes consider them.
 func confFiles(dir string) (paths []string) {
-	entries, _ := os.ReadDir(dir) // an unreadable directory has none
+	// An unreadable directory has no configurations.
+	entries, _ := os.ReadDir(dir)
 	for _, e := range entries {
 		if !e.IsDir() && slices.Contains([]string{".conf", ".conflist", ".json"}, filepath.Ext(e.Name())) {
 			paths = append(paths, filepath.Join(dir, e.Name()))
@@ -137,7 +142,8 @@ func podConfFiles(dir string) []string {
 
 // delegates reports whether a configuration is that of Multus, and either names or embeds weft's configuration.
 func delegates(path string) bool {
-	data, _ := readFile(path) // an unreadable one does not
+	// An unreadable file does not delegate.
+	data, _ := readFile(path)
 	namesWeft := bytes.Contains(data, []byte(confFile)) || bytes.Contains(data, []byte(`"`+Type+`"`))
 	return namesWeft && bytes.Contains(data, []byte(`"multus`))
 }

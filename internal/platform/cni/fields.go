@@ -33,22 +33,26 @@ var knownFields = map[string][]string{
 // checkFields returns an error for the first field of an object that the plugin would not obey. path is the object's
 // name followed by a dot, or "" for the configuration, which must be valid JSON.
 func checkFields(path string, object []byte) error {
-	d := json.NewDecoder(bytes.NewReader(object))
-	if open, _ := d.Token(); open != json.Delim('{') { // null; decoding has rejected the rest
+	decoder := json.NewDecoder(bytes.NewReader(object))
+	// Anything but an object is null here, because decoding has rejected the other types.
+	if open, _ := decoder.Token(); open != json.Delim('{') {
 		return nil
 	}
+
 	seen := map[string]bool{}
-	for d.More() {
-		token, _ := d.Token()
+	for decoder.More() {
+		token, _ := decoder.Token()
 		key, _ := token.(string)
 		var value json.RawMessage
-		if err := d.Decode(&value); err != nil {
+		if err := decoder.Decode(&value); err != nil {
 			return undecodable(err)
 		}
+
 		if seen[key] {
 			return invalid("the field %.80q is set twice", path+key)
 		}
 		seen[key] = true
+
 		if hint := refusal(path, key, string(value)); hint != "" {
 			return types.NewError(types.ErrUnsupportedField, fmt.Sprintf("unsupported field %.80q", path+key), hint)
 		}
@@ -93,6 +97,7 @@ func labelFields(fields map[string]json.RawMessage) (map[string]string, error) {
 		if !workload.IsLabel(key) {
 			continue
 		}
+
 		var value *string
 		if json.Unmarshal(fields[key], &value) != nil || value == nil {
 			return nil, types.NewError(types.ErrDecodingFailure, "the label "+workload.ShowKey(key)+" is not a string",

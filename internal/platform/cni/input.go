@@ -22,7 +22,9 @@ func readConfig(r io.Reader) ([]byte, *types.Error) {
 	if len(data) > maxConfig {
 		return nil, errTooLarge
 	}
-	if text, err := textinput.Decode(data); err == nil { // otherwise the JSON decoder reports what is wrong
+
+	// If the text cannot be decoded, the JSON decoder reports what is wrong.
+	if text, err := textinput.Decode(data); err == nil {
 		data = []byte(text)
 	}
 	return data, nil
@@ -36,7 +38,8 @@ func forDel(data []byte) []byte {
 		Name    string `json:"name"`
 		RunDir  string `json:"runDir"`
 	}
-	_ = json.Unmarshal(data, &c) // sets the fields that have the right type
+	// Despite an error, this sets the fields that have the right type.
+	_ = json.Unmarshal(data, &c)
 	c.Version, c.Name = versions[len(versions)-1], Type
 	data, _ = json.Marshal(c) // strings always encode
 	return data
@@ -48,18 +51,21 @@ func replaceStdin(command string) *types.Error {
 	if command == "VERSION" {
 		return nil
 	}
+
 	data, failure := readConfig(os.Stdin)
 	if command == "DEL" {
 		data = forDel(data)
 	} else if failure != nil {
 		return failure
 	}
+
 	r, w, err := os.Pipe()
 	if err != nil {
 		return types.NewError(types.ErrIOFailure, "cannot read the configuration", err.Error())
 	}
 	os.Stdin = r
-	go func() { // ends when skel has read everything, or with the process
+	// This goroutine exits when skel has read everything, or with the process.
+	go func() {
 		defer w.Close()
 		_, _ = w.Write(data) // skel reports a truncated configuration
 	}()

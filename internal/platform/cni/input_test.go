@@ -15,6 +15,7 @@ func TestReadConfig(t *testing.T) {
 			t.Errorf("readConfig(%q) = %q, %v; want {}", text, data, err)
 		}
 	}
+
 	r := strings.NewReader(strings.Repeat(" ", 2*maxConfig))
 	_, err := readConfig(r)
 	if read, _ := r.Seek(0, io.SeekCurrent); err != errTooLarge || read > maxConfig+1 {
@@ -41,6 +42,7 @@ func TestRequestLabels(t *testing.T) {
 		listed  = `"args":{"cni":{"labels":[{"key":"weft.allow","value":"listed"},{"key":"app","value":"x"}]}}`
 		pod     = `"runtimeConfig":{"io.kubernetes.cri.pod-annotations":{"weft.allow":"pod"},"aliases":["a"]}`
 	)
+
 	for _, c := range []struct{ conf, args, want string }{
 		{network, "K8S_POD_UID=1", "map[weft.allow:network weft.balance:api] []"},
 		{network, "weft.allow=a:1,b:2;weft.service=http=80", "map[weft.allow:a:1,b:2 weft.balance:api weft.service:http=80] []"},
@@ -57,6 +59,7 @@ func TestRequestLabels(t *testing.T) {
 			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
+
 	for _, args := range []string{"weft.allow=a;weft.allow=b", "weft.allow=a:1;b:2"} {
 		if _, err := new(config).request("", args); codeOf(err) != types.ErrInvalidEnvironmentVariables {
 			t.Errorf("request with %s = %v, want ErrInvalidEnvironmentVariables", args, err)

@@ -18,13 +18,16 @@ func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
 	if err != nil {
 		return req, err
 	}
-	req.Name = args["K8S_POD_NAME"] // Podman 4 passes its container's name, without a namespace
+
+	// Podman 4 passes its container's name, without a namespace.
+	req.Name = args["K8S_POD_NAME"]
 	if ns := args["K8S_POD_NAMESPACE"]; ns != "" && req.Name != "" {
 		req.Name += "." + ns
 	} else {
 		req.NoPod = strings.Contains(req.Name, ".")
 	}
 	req.UID = args["K8S_POD_UID"]
+
 	req.MAC = cmp.Or(c.RuntimeConfig.MAC, c.Args.CNI.MAC, args["MAC"])
 	switch {
 	case len(c.RuntimeConfig.IPs) > 0:
@@ -37,6 +40,7 @@ func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
 	if req.Aliases, err = c.aliases(); err != nil {
 		return req, err
 	}
+
 	listed := map[string]string{}
 	for _, l := range c.Args.CNI.Labels {
 		if _, twice := listed[l.Key]; twice && workload.IsLabel(l.Key) {
@@ -53,10 +57,10 @@ func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
 func parseArgs(cniArgs string) (map[string]string, error) {
 	args := map[string]string{}
 	for pair := range strings.SplitSeq(cniArgs, ";") {
-		k, v, ok := strings.Cut(pair, "=")
+		key, value, ok := strings.Cut(pair, "=")
 		problem := ""
-		if _, twice := args[k]; twice && workload.IsLabel(k) {
-			problem = workload.ShowKey(k) + " is set twice"
+		if _, twice := args[key]; twice && workload.IsLabel(key) {
+			problem = workload.ShowKey(key) + " is set twice"
 		} else if !ok && pair != "" {
 			problem = fmt.Sprintf("%.80q is not KEY=VALUE", pair)
 		}
@@ -64,7 +68,7 @@ func parseArgs(cniArgs string) (map[string]string, error) {
 			return nil, types.NewError(types.ErrInvalidEnvironmentVariables, "CNI_ARGS: "+problem,
 				"separate arguments with semicolons, and the items of a value with commas")
 		}
-		args[k] = v
+		args[key] = value
 	}
 	return args, nil
 }

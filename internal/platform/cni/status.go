@@ -33,21 +33,25 @@ const statusGrace = time.Minute
 const outageFile = "cni-outage"
 
 func status(ctx context.Context, args *skel.CmdArgs) error {
-	c, err := parseConfig(args.StdinData)
+	conf, err := parseConfig(args.StdinData)
 	if err != nil {
 		return err
 	}
-	marker := filepath.Join(c.runDir(), outageFile)
-	l, err := c.client().List(ctx)
-	if err == nil && l.Waiting == "" {
-		_ = os.Remove(marker) // if it stays, the next outage is reported without delay
+
+	marker := filepath.Join(conf.runDir(), outageFile)
+	list, err := conf.client().List(ctx)
+	if err == nil && list.Waiting == "" {
+		// If the marker stays, the next outage is reported without delay.
+		_ = os.Remove(marker)
 		return nil
 	}
 	if err == nil {
-		err = &api.Error{Msg: l.Waiting, Tip: "weft doctor"}
+		err = &api.Error{Msg: list.Waiting, Tip: "weft doctor"}
 	}
+
 	code := uint(errNotAvailable)
-	if hasInterface(host.Bridge) { // otherwise no router has run since boot
+	// Without the bridge, no router has run since boot.
+	if hasInterface(host.Bridge) {
 		if outageAge(marker) < statusGrace {
 			return nil
 		}
@@ -65,10 +69,13 @@ func outageAge(marker string) time.Duration {
 		return statusGrace
 	}
 	seconds, _ := now.Unix()
-	text, _ := os.ReadFile(marker) // an unreadable one is replaced
+
+	// An unreadable marker is replaced.
+	text, _ := os.ReadFile(marker)
 	if began, err := strconv.ParseInt(string(text), 10, 32); err == nil && began <= seconds {
 		return time.Duration(seconds-began) * time.Second
 	}
+
 	if os.WriteFile(marker, fmt.Append(nil, seconds), 0o600) != nil {
 		return statusGrace
 	}
