@@ -21,11 +21,12 @@ const (
 
 var errBehind = errors.New("the latest policies of the pod's namespace have not arrived yet")
 
-// Admit returns once the policies of a pod that the router has just attached are in force. The CNI plugin waits for
+// Admit returns once the policies of a pod that the router has just attached are applied. The CNI plugin waits for
 // that, so a pod is never open, and its first connection is already judged by its own policies.
 func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, workload.AdmitTimeout)
 	defer cancel()
+
 	retry := wait.Backoff{First: admitRetry, Max: time.Second}
 	for e.state.Load() != disabled {
 		err := e.knows(ctx, pod)
@@ -36,6 +37,7 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 			}
 			return err
 		}
+
 		if retry.Sleep(ctx) != nil {
 			return err
 		}
@@ -46,7 +48,7 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 // statusUnavailable is the HTTP status with which the router reports rules that the kernel has refused.
 const statusUnavailable = 503
 
-// refusedPolicy is the error of an update whose rules the router cannot put in force. Pods that they do not select
+// refusedPolicy is the error of an update whose rules the router cannot apply. Pods that they do not select
 // start anyway.
 type refusedPolicy struct {
 	error
@@ -68,28 +70,32 @@ func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
 	if _, nsErr := e.namespaces.snapshot(); err != nil || nsErr != nil {
 		return cmp.Or(err, nsErr)
 	}
+
 	key := netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()
 	p := e.pods.lookup(key)
 	listed := p != nil && p.Node == e.o.Node && (pod.UID == "" || p.UID == pod.UID)
 	if !listed {
 		return cmp.Or(e.pods.failure(), fmt.Errorf("the API server does not list the pod %s on this node", key))
 	}
+
 	// The watch of policies may lag behind that of pods, and miss a policy that was created just before the pod.
 	confirm, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	path := "/apis/networking.k8s.io/v1/namespaces/" + url.PathEscape(pod.Namespace) + "/networkpolicies"
 	current, _, err := list[netpol.Policy](confirm, e.o.Get, path)
-	if err != nil && ctx.Err() == nil { // the kubelet can restart a known pod during an outage
+	// The kubelet can restart a known pod during an outage.
+	if err != nil && ctx.Err() == nil {
 		return nil
 	}
-	for _, p := range policies {
-		if p.Namespace != pod.Namespace {
+
+	for _, policy := range policies {
+		if policy.Namespace != pod.Namespace {
 			continue
 		}
-		if c := current[p.Key()]; c == nil || c.ResourceVersion != p.ResourceVersion {
+		if c := current[policy.Key()]; c == nil || c.ResourceVersion != policy.ResourceVersion {
 			return errBehind
 		}
-		delete(current, p.Key())
+		delete(current, policy.Key())
 	}
 	if len(current) > 0 {
 		return errBehind

@@ -22,6 +22,7 @@ type changes struct {
 func (c *changes) add(before, after *netpol.Pod) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	unspecified := before == nil && after == nil
 	c.all = c.all || unspecified || len(c.pods) == maxChanges
 	if !c.all {
@@ -35,5 +36,6 @@ func (c *changes) take(d *netpol.Dependencies) bool {
 	all, pods := c.all, c.pods
 	c.all, c.pods = false, nil
 	c.mu.Unlock()
+
 	return all || d == nil || slices.ContainsFunc(pods, func(p [2]*netpol.Pod) bool { return d.Affects(p[0], p[1]) })
 }

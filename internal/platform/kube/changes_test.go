@@ -45,6 +45,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 		go NewEnforcer(o).Run(t.Context())
 		defer send.Close()
 		time.Sleep(time.Minute + resyncPolicies/2)
+
 		for _, c := range []struct {
 			what, event, pod string
 			want             int32
@@ -63,8 +64,10 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 				t.Errorf("%s: compiled %d times and applied %d times, want %d", c.what, compiles.Load(), applies.Load(), c.want)
 			}
 		}
+
 		compiles.Store(0)
-		for i := range 100 { // ignored events do not postpone the periodic update
+		// Ignored events do not postpone the periodic update.
+		for i := range 100 {
 			fmt.Fprintf(send, `{"type":"ADDED","object":{"metadata":{%s}}`, remotePod("c", "batch", podAddr(10+i)))
 			time.Sleep(resyncPolicies / 80)
 		}
@@ -79,10 +82,12 @@ func TestRelist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var all sync.WaitGroup
-		seconds, objects := map[int64]bool{}, map[string]*netpol.Pod{}
+		seconds := map[int64]bool{}
+		objects := map[string]*netpol.Pod{}
 		for i := range 10_000 {
 			objects[fmt.Sprint(i)] = nil
 		}
+
 		for node := range 100 {
 			var asked []string
 			m := &mirror[netpol.Pod, *netpol.Pod]{cached: true, objects: objects, version: []string{"9", "11"}[node%2]}
@@ -99,6 +104,7 @@ func TestRelist(t *testing.T) {
 			})
 		}
 		all.Wait()
+
 		if len(seconds) < 5 {
 			t.Errorf("100 nodes listed within %d seconds", len(seconds))
 		}
@@ -123,43 +129,53 @@ func TestTruncatedListIsAnError(t *testing.T) {
 func BenchmarkPodEvent(b *testing.B) {
 	for _, policies := range []int{0, 10} {
 		b.Run(fmt.Sprint("policies=", policies), func(b *testing.B) {
-			w, body := &policyWorld{dir: b.TempDir()}, ""
-			e := NewEnforcer(Options{Node: "n1", RunDir: w.dir, Router: w,
+			w := &policyWorld{dir: b.TempDir()}
+			body := ""
+			enforcer := NewEnforcer(Options{
+				Node:   "n1",
+				RunDir: w.dir,
+				Router: w,
 				Get: func(context.Context, string, url.Values) (io.ReadCloser, error) {
 					return io.NopCloser(strings.NewReader(body)), nil
-				}})
+				},
+			})
 			load := func(relist func(context.Context) (string, error), items ...string) {
 				body = `{"items":[{"metadata":{` + strings.Join(items, `},{"metadata":{`) + `}]}`
 				if _, err := relist(b.Context()); err != nil {
 					b.Fatal(err)
 				}
 			}
-			pods, rules := []string{`"namespace":"x","name":"db"},"spec":{"nodeName":"n1"}`}, []string{}
+
+			pods := []string{`"namespace":"x","name":"db"},"spec":{"nodeName":"n1"}`}
+			rules := []string{}
 			for i := range 10_000 {
 				pods = append(pods, remotePod(fmt.Sprint(i), fmt.Sprint("app", i%1000), podAddr(i)))
 			}
 			for i := range policies {
 				rules = append(rules, strings.NewReplacer(`"p"`, fmt.Sprintf(`"p%d"`, i), "web", fmt.Sprint("app", i)).Replace(allowWeb))
 			}
-			load(e.namespaces.relist, `"name":"x"}`)
-			load(e.pods.relist, pods...)
-			e.policies.objects = map[string]*netpol.Policy{}
+			load(enforcer.namespaces.relist, `"name":"x"}`)
+			load(enforcer.pods.relist, pods...)
+			enforcer.policies.objects = map[string]*netpol.Policy{}
 			if policies > 0 {
-				load(e.policies.relist, rules...)
+				load(enforcer.policies.relist, rules...)
 			}
+
 			const updates = 5
 			began := time.Now()
 			for range updates {
-				if _, err := e.update(b.Context()); err != nil {
+				if _, err := enforcer.update(b.Context()); err != nil {
 					b.Fatal(err)
 				}
 			}
 			update := time.Since(began) / updates
+
 			pod := `"object":{"metadata":{` + remotePod("new", "batch", podAddr(20_000)) + `}}`
-			bodies, n := []string{`{"type":"ADDED",` + pod, `{"type":"DELETED",` + pod}, 0
+			bodies := []string{`{"type":"ADDED",` + pod, `{"type":"DELETED",` + pod}
+			n := 0
 			for b.Loop() {
 				body, n = bodies[n%2], n+1
-				if _, err := e.pods.watch(b.Context(), "1", e.changes.add); err != nil || len(e.changes.pods) != 1 || e.outdated() {
+				if _, err := enforcer.pods.watch(b.Context(), "1", enforcer.changes.add); err != nil || len(enforcer.changes.pods) != 1 || enforcer.outdated() {
 					b.Fatal("the event was not ignored: ", err)
 				}
 			}

@@ -21,12 +21,14 @@ func TestUnreachableAPIServerIsOneFinding(t *testing.T) {
 		if found := r.Examine(t.Context()); len(found) > 0 {
 			t.Errorf("a healthy node finds %+v", found)
 		}
+
 		r.set(t.Context(), "PolicyProblem", doctor.Result{Text: "changes are not applied"})
 		c.down = true
 		found := r.Examine(t.Context())
 		if len(found) != 1 || found[0].OK || !strings.Contains(found[0].Text, "cannot reach the Kubernetes API server") {
 			t.Errorf("during an outage: %+v", found)
 		}
+
 		c.down = false
 		if found := r.Examine(t.Context()); len(found) != 1 || found[0].Text != "changes are not applied" {
 			t.Errorf("findings after the outage = %+v, want only \"changes are not applied\"", found)
@@ -50,7 +52,8 @@ func TestFindService(t *testing.T) {
 	get := func(_ context.Context, at string, _ url.Values) (io.ReadCloser, error) {
 		return io.NopCloser(strings.NewReader(`{"items": [` + objects[path.Base(at)] + `]}`)), nil
 	}
-	for question, want := range map[string]string{
+
+	for query, want := range map[string]string{
 		"TCP 10.96.0.7:5432":        "shop/db [10.32.0.2:15432]",
 		"UDP 10.96.0.7:53":          "shop/db [10.32.0.2:5353]",
 		"TCP [fd00::7]:5432":        "shop/db [[fd01::2]:15432]",
@@ -60,11 +63,11 @@ func TestFindService(t *testing.T) {
 		"TCP 192.0.2.1:30001 local": "shop/db [10.32.0.2:15432]",
 		"TCP 192.0.2.2:30001":       " []",
 	} {
-		words := strings.Fields(question)
+		words := strings.Fields(query)
 		q := workload.ServiceQuery{Protocol: words[0], To: netip.MustParseAddrPort(words[1]), Local: len(words) > 2}
 		s, err := FindService(t.Context(), get, q)
 		if got := fmt.Sprintf("%s %v", s.Name, s.Backends); err != nil || got != want {
-			t.Errorf("%s: got %q (%v), want %q", question, got, err, want)
+			t.Errorf("%s: got %q (%v), want %q", query, got, err, want)
 		}
 	}
 }

@@ -29,6 +29,7 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 		}
 		return 1
 	})
+
 	var targets []string
 	for _, n := range members[:min(len(members), targetNodes)] {
 		for _, addr := range n.Addrs {
@@ -40,8 +41,8 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 
 // findPeers updates the router's targets from the Node list, and leaves alone those that an operator added. Listing
 // Nodes is expensive, so it does that only if the router reaches no other node, or a target may be outdated.
-func (a *Agent) findPeers(ctx context.Context, r report.Report, roster Roster) error {
-	alive := alivePeers(r)
+func (a *Agent) findPeers(ctx context.Context, status report.Report, roster Roster) error {
+	alive := alivePeers(status)
 	others, reached := false, false
 	for node, ids := range roster {
 		if node != a.o.Node && len(ids) > 0 {
@@ -49,13 +50,15 @@ func (a *Agent) findPeers(ctx context.Context, r report.Report, roster Roster) e
 			reached = reached || slices.ContainsFunc(ids, func(id string) bool { return alive[id] })
 		}
 	}
-	failing := slices.ContainsFunc(r.Router.Targets, func(t report.Target) bool {
+
+	failing := slices.ContainsFunc(status.Router.Targets, func(t report.Target) bool {
 		return t.State != report.StateEstablished
 	})
 	outdated := failing && !maps.EqualFunc(roster, a.roster, slices.Equal)
 	if isolated := others && !reached; !isolated && !outdated {
 		return nil
 	}
+
 	nodes, err := a.o.Cluster.Nodes(ctx)
 	if err != nil {
 		return err
@@ -64,6 +67,7 @@ func (a *Agent) findPeers(ctx context.Context, r report.Report, roster Roster) e
 	if err := changeTargets(ctx, a.o.Router.Connect, without(targets, a.targets)); err != nil {
 		return err
 	}
+
 	obsolete := without(a.targets, targets)
 	a.targets, a.roster = targets, roster
 	return changeTargets(ctx, a.o.Router.Forget, obsolete)
@@ -80,9 +84,9 @@ func changeTargets(ctx context.Context, change func(context.Context, []string) e
 }
 
 // alivePeers returns the IDs of the hosts whose routers are running, including this one.
-func alivePeers(r report.Report) map[string]bool {
-	alive := map[string]bool{r.Router.ID: true}
-	for _, p := range r.Router.Peers {
+func alivePeers(status report.Report) map[string]bool {
+	alive := map[string]bool{status.Router.ID: true}
+	for _, p := range status.Router.Peers {
 		if p.State == report.PeerAlive && !p.RouterDown {
 			alive[p.ID] = true
 		}

@@ -11,10 +11,12 @@ import (
 
 func TestFindPeers(t *testing.T) {
 	setUp := func(t *testing.T) (*fakeCluster, *fakeRouter, *Agent) {
-		c, r := newFakeCluster(2, 0), newFakeRouter("a", newToken())
+		c := newFakeCluster(2, 0)
+		r := newFakeRouter("a", newToken())
 		c.roster = Roster{"n1": {"a"}, "n2": {"b"}}
 		return c, r, newAgent(t, "n1", c, r)
 	}
+
 	bubbleTest(t, "an isolated router follows a node that moves", func(t *testing.T) {
 		c, r, a := setUp(t)
 		r.report.Router.Targets = []report.Target{{Address: "operator:6783"}}
@@ -27,6 +29,7 @@ func TestFindPeers(t *testing.T) {
 			}
 		}
 	})
+
 	bubbleTest(t, "a healthy cluster lists no Nodes", func(t *testing.T) {
 		c, r, a := setUp(t)
 		r.addPeer("b", "alive")

@@ -50,6 +50,7 @@ func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
 	if err == nil {
 		return r.Problems()
 	}
+
 	problem := doctor.Result{
 		Host:  r.node,
 		Check: "kubernetes",
@@ -80,9 +81,11 @@ func (r *Reporter) set(ctx context.Context, reason string, problems ...doctor.Re
 	for i := range problems {
 		problems[i].Host, problems[i].Check = r.node, "kubernetes"
 	}
+
 	r.mu.Lock()
 	r.current[reason] = problems
 	r.mu.Unlock()
+
 	for _, p := range problems {
 		r.warn(ctx, reason, describe(p))
 	}
@@ -97,6 +100,7 @@ func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= repeatWarning })
 	_, recent := r.warned[message]
 	r.mu.Unlock()
+
 	if recent || ctx.Err() != nil {
 		return recent
 	}
@@ -105,6 +109,7 @@ func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 		return false
 	}
 	r.log.Error(message, "reason", reason)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.warned[message] = time.Now()

@@ -27,6 +27,7 @@ func formerNodes(roster Roster, nodes []Node, alive map[string]bool) []formerNod
 			}
 		}
 	}
+
 	// A renamed node has its identity under both names.
 	return slices.DeleteFunc(former, func(f formerNode) bool {
 		return slices.ContainsFunc(nodes, func(n Node) bool {
@@ -52,11 +53,12 @@ func hasWork(self string, roster Roster, alive map[string]bool) bool {
 
 // reclaim takes over the addresses of former nodes that the router has missed for long enough, and drops those that
 // have left the mesh from the roster.
-func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) error {
-	alive := alivePeers(r)
-	if !hasWork(r.Router.ID, roster, alive) {
+func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster) error {
+	alive := alivePeers(status)
+	if !hasWork(status.Router.ID, roster, alive) {
 		return nil
 	}
+
 	nodes, err := a.o.Cluster.Nodes(ctx)
 	if err != nil {
 		return err
@@ -65,21 +67,23 @@ func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) err
 	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
+
 	patch := Roster{}
-	for _, f := range formerNodes(roster, nodes, alive) {
+	for _, node := range formerNodes(roster, nodes, alive) {
 		switch {
-		case slices.ContainsFunc(dead, func(d routerclient.DeadPeer) bool { return d.Peer == f.id }):
-			a.takeOver(ctx, r, f)
-		case hasLeft(r, f.id):
-			if _, ok := patch[f.name]; !ok {
-				patch[f.name] = roster[f.name]
+		case slices.ContainsFunc(dead, func(d routerclient.DeadPeer) bool { return d.Peer == node.id }):
+			a.takeOver(ctx, status, node)
+		case hasLeft(status, node.id):
+			if _, ok := patch[node.name]; !ok {
+				patch[node.name] = roster[node.name]
 			}
-			patch[f.name] = without(patch[f.name], []string{f.id})
-			if len(patch[f.name]) == 0 {
-				patch[f.name] = nil
+			patch[node.name] = without(patch[node.name], []string{node.id})
+			if len(patch[node.name]) == 0 {
+				patch[node.name] = nil
 			}
 		}
 	}
+
 	if len(patch) == 0 {
 		return nil
 	}
@@ -87,34 +91,36 @@ func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) err
 }
 
 // hasLeft reports whether a host owns no addresses and needs no takeover.
-func hasLeft(r report.Report, id string) bool {
-	owns := slices.ContainsFunc(r.IPAM.Owners, func(o report.Owner) bool { return o.ID == id && o.IPs > 0 })
-	return !owns && !slices.ContainsFunc(r.Router.Peers, func(p report.Peer) bool {
+func hasLeft(status report.Report, id string) bool {
+	owns := slices.ContainsFunc(status.IPAM.Owners, func(o report.Owner) bool { return o.ID == id && o.IPs > 0 })
+	return !owns && !slices.ContainsFunc(status.Router.Peers, func(p report.Peer) bool {
 		return p.ID == id && p.TakenBy == "" && p.State != report.PeerLeft && p.State != report.PeerEvicted
 	})
 }
 
 // takeOver has the voters remove a former node, or reports why they cannot. It never forces the removal: without a
 // quorum, this node may be the one that is partitioned.
-func (a *Agent) takeOver(ctx context.Context, r report.Report, f formerNode) {
-	problem := fmt.Sprintf("node %s is gone, but its addresses cannot be reclaimed", f.name)
-	if voters := len(r.IPAM.Electors); r.IPAM.ReachableElectors <= voters/2 {
-		argument := f.id
-		if i := slices.IndexFunc(r.Router.Peers, func(p report.Peer) bool { return p.ID == f.id }); i >= 0 {
-			argument = r.Router.Peers[i].Argument()
+func (a *Agent) takeOver(ctx context.Context, status report.Report, node formerNode) {
+	problem := fmt.Sprintf("node %s is gone, but its addresses cannot be reclaimed", node.name)
+	if voters := len(status.IPAM.Electors); status.IPAM.ReachableElectors <= voters/2 {
+		argument := node.id
+		if i := slices.IndexFunc(status.Router.Peers, func(p report.Peer) bool { return p.ID == node.id }); i >= 0 {
+			argument = status.Router.Peers[i].Argument()
 		}
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s: %d of %d voters are reachable, which is no quorum; "+
 			"if the machine is off for good, run: weft rmpeer --force %s; "+
 			"if it still runs, that can give its pods' addresses to other pods",
-			problem, r.IPAM.ReachableElectors, voters, argument))
+			problem, status.IPAM.ReachableElectors, voters, argument))
 		return
 	}
-	removed, err := a.o.Router.RemovePeer(ctx, f.id, false)
+
+	removed, err := a.o.Router.RemovePeer(ctx, node.id, false)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && !errors.Is(err, api.ErrNotRunning) {
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s yet: %v; %s", problem, refusal, refusal.Hint()))
 	} else if err != nil {
-		a.logOnce(ctx, fmt.Errorf("remove node %s: %w", f.name, err))
+		a.logOnce(ctx, fmt.Errorf("remove node %s: %w", node.name, err))
 	} else {
-		a.o.Log.Info("reclaimed the addresses of a former node", "node", f.name, "peer", f.id, "addresses", removed.IPs)
+		a.o.Log.Info("reclaimed the addresses of a former node",
+			"node", node.name, "peer", node.id, "addresses", removed.IPs)
 	}
 }

@@ -56,30 +56,32 @@ func TestReclaim(t *testing.T) {
 		},
 	} {
 		bubbleTest(t, tc.name, func(t *testing.T) {
-			c, r := newFakeCluster(3, 0), newFakeRouter("b", newToken())
-			r.addPeer("c", "alive")
-			r.addPeer("d", "alive")
+			cluster := newFakeCluster(3, 0)
+			router := newFakeRouter("b", newToken())
+			router.addPeer("c", "alive")
+			router.addPeer("d", "alive")
 			for id, state := range tc.peers {
-				r.addPeer(id, state)
+				router.addPeer(id, state)
 			}
-			c.roster = Roster{"n2": {"c"}}
-			maps.Copy(c.roster, tc.roster)
-			if err := runFor(t, newAgent(t, "n1", c, r), 10*time.Minute); err != nil {
+			cluster.roster = Roster{"n2": {"c"}}
+			maps.Copy(cluster.roster, tc.roster)
+
+			if err := runFor(t, newAgent(t, "n1", cluster, router), 10*time.Minute); err != nil {
 				t.Fatal(err)
 			}
-			if !slices.Equal(r.removed, tc.removed) {
-				t.Errorf("removed %v, want %v", r.removed, tc.removed)
+			if !slices.Equal(router.removed, tc.removed) {
+				t.Errorf("removed %v, want %v", router.removed, tc.removed)
 			}
 			want := Roster{"n1": {"b"}, "n2": {"c"}}
 			maps.Copy(want, tc.left)
 			if tc.left == nil {
 				maps.Copy(want, tc.roster)
 			}
-			if !maps.EqualFunc(c.roster, want, slices.Equal) {
-				t.Errorf("the roster is %v, want %v", c.roster, want)
+			if !maps.EqualFunc(cluster.roster, want, slices.Equal) {
+				t.Errorf("the roster is %v, want %v", cluster.roster, want)
 			}
-			if len(c.events) != min(len(tc.event), 1) || !strings.Contains(strings.Join(c.events, ""), tc.event) {
-				t.Errorf("the events are %q, want %q once", c.events, tc.event)
+			if len(cluster.events) != min(len(tc.event), 1) || !strings.Contains(strings.Join(cluster.events, ""), tc.event) {
+				t.Errorf("the events are %q, want %q once", cluster.events, tc.event)
 			}
 		})
 	}

@@ -45,6 +45,7 @@ func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (work
 	if err != nil {
 		return workload.Service{}, err
 	}
+
 	var found workload.Service
 	for key, s := range services {
 		if port, ok := s.portAt(q); ok {
@@ -52,7 +53,8 @@ func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (work
 			found.Backends, err = s.backends(ctx, get, port, q.To.Addr().Is6())
 			return found, err
 		}
-		if slices.Contains(s.Spec.ClusterIPs, q.To.Addr().String()) { // on a port that it does not have
+		// The destination may be the Service's address with a port that the Service does not have.
+		if slices.Contains(s.Spec.ClusterIPs, q.To.Addr().String()) {
 			found.Name = key
 		}
 	}
@@ -63,10 +65,12 @@ func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (work
 func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
 	addrs := slices.Concat(s.Spec.ClusterIPs, s.Spec.ExternalIPs)
 	for _, balancer := range s.Status.LoadBalancer.Ingress {
-		if balancer.IPMode != "Proxy" { // kube-proxy leaves those to the load balancer
+		// In mode Proxy, kube-proxy leaves the address to the load balancer.
+		if balancer.IPMode != "Proxy" {
 			addrs = append(addrs, balancer.IP)
 		}
 	}
+
 	hasAddr := slices.Contains(addrs, q.To.Addr().String())
 	for _, p := range s.Spec.Ports {
 		isServicePort := hasAddr && p.Port == q.To.Port()
@@ -90,16 +94,19 @@ func (s *serviceObject) backends(
 		if i < 0 || slice.Labels["kubernetes.io/service-name"] != s.Name {
 			continue
 		}
+
 		for _, e := range slice.Endpoints {
 			unready := e.Conditions.Ready != nil && !*e.Conditions.Ready
 			if len(e.Addresses) == 0 || unready {
 				continue
 			}
-			if a, err := netip.ParseAddr(e.Addresses[0]); err == nil && a.Is6() == ipv6 { // kube-proxy uses the first
+			// kube-proxy uses only the first address of an endpoint.
+			if a, err := netip.ParseAddr(e.Addresses[0]); err == nil && a.Is6() == ipv6 {
 				found = append(found, netip.AddrPortFrom(a, slice.Ports[i].Port))
 			}
 		}
 	}
+
 	slices.SortFunc(found, netip.AddrPort.Compare)
 	return slices.Compact(found), err
 }

@@ -99,6 +99,7 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) 
 			version, err = m.watch(ctx, version, changed)
 		}
 		m.setFailure(err)
+
 		if time.Since(began) > syncInterval {
 			retry = wait.Backoff{First: admitRetry, Max: maxJoinRetry}
 		}
@@ -114,19 +115,24 @@ func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
 // relist replaces the objects, and returns their resource version.
 func (m *mirror[T, P]) relist(ctx context.Context) (string, error) {
 	m.mu.Lock()
-	spread, known := min(time.Duration(len(m.objects))*relistPerObject, maxRelistDelay), m.version
+	spread := min(time.Duration(len(m.objects))*relistPerObject, maxRelistDelay)
+	known := m.version
 	m.mu.Unlock()
+
 	if err := wait.Sleep(ctx, rand.N(spread+1)); err != nil {
 		return "", err
 	}
+
 	query := url.Values{}
 	if m.cached {
 		query.Set("resourceVersion", "0")
 	}
 	objects, version, err := listWith[T, P](ctx, m.get, m.path, query)
-	if err == nil && m.cached && older(version, known) { // a lagging cache must not undo changes
+	// A lagging cache must not undo changes.
+	if err == nil && m.cached && older(version, known) {
 		objects, version, err = list[T, P](ctx, m.get, m.path)
 	}
+
 	if err == nil {
 		m.mu.Lock()
 		m.objects, m.version, m.err = objects, version, nil
@@ -145,44 +151,47 @@ type page[T any] struct {
 }
 
 // decode reads one item at a time. A list from the cache has no pages, and would not fit into memory as JSON.
-func (p *page[T]) decode(d *json.Decoder) error {
-	_, err := d.Token()
-	for err == nil && d.More() {
+func (p *page[T]) decode(decoder *json.Decoder) error {
+	_, err := decoder.Token()
+	for err == nil && decoder.More() {
 		var key json.Token
-		switch key, err = d.Token(); {
+		switch key, err = decoder.Token(); {
 		case err != nil:
 		case key == "metadata":
-			err = d.Decode(&p.Metadata)
+			err = decoder.Decode(&p.Metadata)
 		case key == "items":
-			err = p.decodeItems(d)
+			err = p.decodeItems(decoder)
 		default:
-			err = d.Decode(new(json.RawMessage))
+			err = decoder.Decode(new(json.RawMessage))
 		}
 	}
+
 	if err == nil {
-		_, err = d.Token() // fails if the response is truncated
+		// Reading the closing brace fails if the response is truncated.
+		_, err = decoder.Token()
 	}
 	return err
 }
 
-func (p *page[T]) decodeItems(d *json.Decoder) error {
-	if start, err := d.Token(); err != nil || start == nil {
+func (p *page[T]) decodeItems(decoder *json.Decoder) error {
+	if start, err := decoder.Token(); err != nil || start == nil {
 		return err
 	}
-	for d.More() {
+	for decoder.More() {
 		var item T
-		if err := d.Decode(&item); err != nil {
+		if err := decoder.Decode(&item); err != nil {
 			return err
 		}
 		p.Items = append(p.Items, item)
 	}
-	_, err := d.Token()
+	_, err := decoder.Token()
 	return err
 }
 
 func getPage[T any](ctx context.Context, get Getter, path string, query url.Values) (p page[T], err error) {
 	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
 	defer cancel()
+
 	body, err := get(ctx, path, query)
 	if err == nil {
 		defer body.Close()
@@ -210,6 +219,7 @@ func listWith[T any, P object[T]](
 		if err != nil {
 			return nil, "", err
 		}
+
 		for _, o := range p.Items {
 			objects[P(&o).Metadata().Key()] = &o
 		}
@@ -226,6 +236,7 @@ func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(b
 	open := jitter(watchTime)
 	ctx, cancel := context.WithTimeout(ctx, open+watchGrace)
 	defer cancel()
+
 	body, err := m.get(ctx, m.path, url.Values{
 		"watch":               {"true"},
 		"resourceVersion":     {version},
@@ -240,31 +251,36 @@ func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(b
 	}
 	defer body.Close()
 	m.setFailure(nil)
+
 	for events := json.NewDecoder(body); ; {
 		var event struct {
 			Type   string
 			Object json.RawMessage
 		}
 		if err := events.Decode(&event); err != nil {
-			return version, nil // the next request shows whether the API server has failed
+			// The next request shows whether the API server has failed.
+			return version, nil
 		}
-		o := new(T)
-		if event.Type == "ERROR" || json.Unmarshal(event.Object, o) != nil {
+		after := new(T)
+		if event.Type == "ERROR" || json.Unmarshal(event.Object, after) != nil {
 			return "", nil
 		}
-		meta := P(o).Metadata()
+
+		meta := P(after).Metadata()
 		version = meta.ResourceVersion
 		if event.Type == "BOOKMARK" {
 			continue
 		}
+
 		m.mu.Lock()
 		before := m.objects[meta.Key()]
-		m.objects[meta.Key()], m.version = o, version
+		m.objects[meta.Key()], m.version = after, version
 		if event.Type == "DELETED" {
 			delete(m.objects, meta.Key())
-			o = nil
+			after = nil
 		}
 		m.mu.Unlock()
-		changed(before, o)
+
+		changed(before, after)
 	}
 }
