@@ -72,11 +72,13 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 	for _, n := range in.Namespaces {
 		c.namespaces[n.Name] = n
 	}
+
 	policies := map[string][]*Policy{}
 	byName := func(a, b *Policy) int { return cmp.Compare(a.Name, b.Name) }
 	for _, p := range slices.SortedFunc(slices.Values(in.Policies), byName) {
 		policies[p.Namespace] = append(policies[p.Namespace], p)
 	}
+
 	in.Pods = withoutBorrowedUIDs(in.Pods)
 	for _, e := range c.index(in) {
 		selecting := slices.DeleteFunc(slices.Clone(policies[e.Namespace]), func(p *Policy) bool {
@@ -113,11 +115,13 @@ func withoutBorrowedUIDs(pods []*Pod) []*Pod {
 	if len(owners) == 0 {
 		return pods
 	}
+
 	for _, p := range pods {
 		if other := owners[p.UID]; other != nil && p.precedes(other) {
 			owners[p.UID] = p
 		}
 	}
+
 	pods = slices.Clone(pods)
 	for i, p := range pods {
 		if p.Mirror && owners[p.UID] != p {
@@ -139,7 +143,8 @@ func (p *Pod) precedes(o *Pod) bool {
 // index gives each address to one pod, and returns the local ones in the order of their addresses. The object of a
 // dead node's pod keeps an address that has been reclaimed, so of two remote pods the newer one has it.
 func (c *compiler) index(in Input) (local []endpoint) {
-	owners, here := make(map[netip.Addr]*Pod, len(in.Pods)), map[string]*Pod{}
+	owners := make(map[netip.Addr]*Pod, len(in.Pods))
+	here := map[string]*Pod{}
 	for _, p := range in.Pods {
 		switch other := owners[p.Addr]; {
 		case p.Node == in.Node:
@@ -149,6 +154,7 @@ func (c *compiler) index(in Input) (local []endpoint) {
 			owners[p.Addr] = p
 		}
 	}
+
 	for key, addrs := range in.Local {
 		p := here[key]
 		if p == nil {
@@ -159,6 +165,7 @@ func (c *compiler) index(in Input) (local []endpoint) {
 			owners[a], local = p, append(local, endpoint{p, a})
 		}
 	}
+
 	for a, p := range owners {
 		if p.known() {
 			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{p, a})
@@ -169,45 +176,50 @@ func (c *compiler) index(in Input) (local []endpoint) {
 			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{Pod: p})
 		}
 	}
+
 	slices.SortFunc(local, func(a, b endpoint) int { return a.addr.Compare(b.addr) })
 	return local
 }
 
 // filter returns the name of a pod's filter for one direction, or "" if everything is allowed.
 func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
-	f := host.PolicyFilter{Egress: egress}
+	filter := host.PolicyFilter{Egress: egress}
 	for _, p := range selecting {
 		if rules, applies := p.rules(egress); applies {
-			f.Policies = append(f.Policies, p.Key())
+			filter.Policies = append(filter.Policies, p.Key())
 			if pod.known() && slices.ContainsFunc(rules, Rule.allowsAll) {
 				return ""
 			}
 		}
 	}
-	if len(f.Policies) == 0 {
+	if len(filter.Policies) == 0 {
 		return ""
 	}
-	name := nameOf(egress, f.Policies, pod.known(), pod.Ports)
+
+	name := nameOf(egress, filter.Policies, pod.known(), pod.Ports)
 	if _, done := c.out.Filters[name]; done {
 		return name
 	}
+
 	for _, p := range selecting {
 		if rules, applies := p.rules(egress); applies && pod.known() {
 			for i := range rules {
 				for _, r := range c.rules(p, &rules[i], pod, egress) {
 					r.By = p.Key()
-					f.Rules = append(f.Rules, r)
+					filter.Rules = append(filter.Rules, r)
 				}
 			}
 		}
 	}
+
 	compare := func(a, b host.PolicyRule) int {
 		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.FirstPort, b.FirstPort),
 			cmp.Compare(a.LastPort, b.LastPort), cmp.Compare(a.Peers, b.Peers))
 	}
-	slices.SortStableFunc(f.Rules, compare) // of equal rules, the first policy's remains
-	f.Rules = slices.CompactFunc(f.Rules, func(a, b host.PolicyRule) bool { return compare(a, b) == 0 })
-	c.out.Filters[name] = f
+	// The sort is stable, so that of equal rules, the first policy's remains.
+	slices.SortStableFunc(filter.Rules, compare)
+	filter.Rules = slices.CompactFunc(filter.Rules, func(a, b host.PolicyRule) bool { return compare(a, b) == 0 })
+	c.out.Filters[name] = filter
 	return name
 }
 
@@ -217,26 +229,29 @@ func (r Rule) allowsAll() bool { return len(r.From)+len(r.To)+len(r.Ports) == 0 
 var protocols = map[string]uint8{"": 6, "TCP": 6, "UDP": 17, "SCTP": 132}
 
 // rules compiles a rule of a policy for a pod that it selects.
-func (c *compiler) rules(p *Policy, r *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
-	if out, done := c.compiled[r]; done {
+func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
+	if out, done := c.compiled[rule]; done {
 		return out
 	}
-	peers, sameForAll := c.selection(p, slices.Concat(r.From, r.To)), true
+
+	peers := c.selection(policy, slices.Concat(rule.From, rule.To))
+	sameForAll := true
 	allow := func(proto uint8, first, last uint16) {
 		for _, group := range c.groups(peers) {
 			out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: first, LastPort: last})
 		}
 	}
-	if len(r.Ports) == 0 {
+
+	if len(rule.Ports) == 0 {
 		allow(0, 0, 0)
 	}
-	for _, port := range r.Ports {
+	for _, port := range rule.Ports {
 		proto := protocols[port.Protocol]
 		number, _ := port.Port.(float64)
 		name, named := port.Port.(string)
 		switch {
 		case proto == 0:
-			c.problems[fmt.Sprintf("%s: the protocol %q is not supported", p.Key(), port.Protocol)] = true
+			c.problems[fmt.Sprintf("%s: the protocol %q is not supported", policy.Key(), port.Protocol)] = true
 		case port.Port == nil:
 			allow(proto, 0, math.MaxUint16)
 		case !named:
@@ -250,8 +265,9 @@ func (c *compiler) rules(p *Policy, r *Rule, pod *Pod, egress bool) (out []host.
 			}
 		}
 	}
+
 	if sameForAll {
-		c.compiled[r] = out
+		c.compiled[rule] = out
 	}
 	return out
 }
@@ -268,28 +284,30 @@ func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 
 // namedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those are the
 // pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
-func (c *compiler) namedEgress(s *selection, proto uint8, name string) (out []host.PolicyRule) {
+func (c *compiler) namedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
 	byNumber := map[uint16][]endpoint{}
 	add := func(e endpoint) {
 		for _, number := range e.portsNamed(proto, name) {
 			byNumber[number] = append(byNumber[number], e)
 		}
 	}
-	for _, e := range s.pods {
+
+	for _, e := range selected.pods {
 		add(e)
 	}
-	if s.name == "" || len(s.ranges) > 0 {
+	if selected.name == "" || len(selected.ranges) > 0 {
 		for _, all := range c.endpoints {
 			for _, e := range all {
 				within := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
-				if s.name == "" || slices.ContainsFunc(s.ranges, within) {
+				if selected.name == "" || slices.ContainsFunc(selected.ranges, within) {
 					add(e)
 				}
 			}
 		}
 	}
+
 	for number, pods := range byNumber {
-		group := nameOf(s.name, proto, name, number)
+		group := nameOf(selected.name, proto, name, number)
 		c.out.Groups[group] = groupOf(pods)
 		out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: number, LastPort: number})
 	}
@@ -297,32 +315,35 @@ func (c *compiler) namedEgress(s *selection, proto uint8, name string) (out []ho
 }
 
 // selection evaluates the peers of a rule. Without peers, the selection has no name and stands for all addresses.
-func (c *compiler) selection(p *Policy, peers []Peer) *selection {
+func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
 	if len(peers) == 0 {
 		return new(selection)
 	}
+
 	scope := ""
 	if slices.ContainsFunc(peers, func(e Peer) bool { return e.PodSelector != nil && e.NamespaceSelector == nil }) {
-		scope = p.Namespace
+		scope = policy.Namespace
 	}
-	s := &selection{name: nameOf(scope, peers)}
-	if done := c.selections[s.name]; done != nil {
+	selected := &selection{name: nameOf(scope, peers)}
+	if done := c.selections[selected.name]; done != nil {
 		return done
 	}
+
 	var spans []span
 	for _, peer := range peers {
 		if peer.IPBlock != nil {
 			more, err := peer.IPBlock.spans()
 			spans = append(spans, more...)
 			if err != nil {
-				c.problems[fmt.Sprintf("%s: ipBlock: %v", p.Key(), err)] = true
+				c.problems[fmt.Sprintf("%s: ipBlock: %v", policy.Key(), err)] = true
 			}
 		}
-		s.pods = append(s.pods, c.selectPods(p.Namespace, peer)...)
+		selected.pods = append(selected.pods, c.selectPods(policy.Namespace, peer)...)
 	}
-	s.ranges = union(spans)
-	c.selections[s.name] = s
-	return s
+
+	selected.ranges = union(spans)
+	c.selections[selected.name] = selected
+	return selected
 }
 
 // selectPods returns the pods that a peer of a policy in the namespace own selects.
@@ -335,6 +356,7 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 			}
 		}
 	}
+
 	switch {
 	case peer.NamespaceSelector != nil:
 		for name, n := range c.namespaces {
@@ -350,19 +372,20 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 
 // groups adds the groups of a selection to the result, and returns their names. Ranges are named after their content
 // and so never edited, because the kernel is slow to delete intervals.
-func (c *compiler) groups(s *selection) (names []string) {
-	if s.name == "" {
+func (c *compiler) groups(selected *selection) (names []string) {
+	if selected.name == "" {
 		return []string{""}
 	}
-	if len(s.pods) > 0 {
-		if _, done := c.out.Groups[s.name]; !done {
-			c.out.Groups[s.name] = groupOf(s.pods)
+
+	if len(selected.pods) > 0 {
+		if _, done := c.out.Groups[selected.name]; !done {
+			c.out.Groups[selected.name] = groupOf(selected.pods)
 		}
-		names = append(names, s.name)
+		names = append(names, selected.name)
 	}
-	if len(s.ranges) > 0 {
-		name := nameOf(s.ranges)
-		c.out.Groups[name], names = host.PolicyGroup{Ranges: s.ranges}, append(names, name)
+	if len(selected.ranges) > 0 {
+		name := nameOf(selected.ranges)
+		c.out.Groups[name], names = host.PolicyGroup{Ranges: selected.ranges}, append(names, name)
 	}
 	return names
 }
@@ -378,6 +401,7 @@ func groupOf(pods []endpoint) host.PolicyGroup {
 			uids = append(uids, e.UID)
 		}
 	}
+
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	slices.Sort(uids)
 	return host.PolicyGroup{Addrs: slices.Compact(addrs), Pods: slices.Compact(uids)}

@@ -49,6 +49,7 @@ func (in Input) isPeer(policy *Policy, peer Peer, a netip.Addr) bool {
 		contains := func(cidr string) bool { return netip.MustParsePrefix(cidr).Contains(a) }
 		return contains(b.CIDR) && !slices.ContainsFunc(b.Except, contains)
 	}
+
 	pod := in.podAt(a)
 	if pod == nil || (peer.PodSelector != nil && !selects(peer.PodSelector, pod.Labels)) {
 		return false
@@ -61,25 +62,26 @@ func (in Input) isPeer(policy *Policy, peer Peer, a netip.Addr) bool {
 	})
 }
 
-func (in Input) isPort(p Port, c connection) bool {
-	if p.Protocol != c.protocol && (p.Protocol != "" || c.protocol != "TCP") {
+func (in Input) isPort(p Port, conn connection) bool {
+	if p.Protocol != conn.protocol && (p.Protocol != "" || conn.protocol != "TCP") {
 		return false
 	}
 	switch port := p.Port.(type) {
 	case string:
-		target := in.podAt(c.to)
-		return target != nil && slices.Contains(target.Ports, NamedPort{port, c.protocol, c.port})
+		target := in.podAt(conn.to)
+		return target != nil && slices.Contains(target.Ports, NamedPort{port, conn.protocol, conn.port})
 	case float64:
-		return c.port == uint16(port) || (c.port > uint16(port) && c.port <= p.EndPort)
+		return conn.port == uint16(port) || (conn.port > uint16(port) && conn.port <= p.EndPort)
 	}
 	return true
 }
 
-func (in Input) sideAllows(c connection, direction string) bool {
-	subject, other := in.podAt(c.to), c.from
+func (in Input) sideAllows(conn connection, direction string) bool {
+	subject, other := in.podAt(conn.to), conn.from
 	if direction == "Egress" {
-		subject, other = in.podAt(c.from), c.to
+		subject, other = in.podAt(conn.from), conn.to
 	}
+
 	isolated := false
 	for _, p := range in.Policies {
 		if subject == nil || p.Namespace != subject.Namespace || !selects(&p.Spec.PodSelector, subject.Labels) ||
@@ -90,7 +92,7 @@ func (in Input) sideAllows(c connection, direction string) bool {
 		for _, r := range map[string][]Rule{"Ingress": p.Spec.Ingress, "Egress": p.Spec.Egress}[direction] {
 			peers := slices.Concat(r.From, r.To)
 			if (len(peers) == 0 || slices.ContainsFunc(peers, func(e Peer) bool { return in.isPeer(p, e, other) })) &&
-				(len(r.Ports) == 0 || slices.ContainsFunc(r.Ports, func(e Port) bool { return in.isPort(e, c) })) {
+				(len(r.Ports) == 0 || slices.ContainsFunc(r.Ports, func(e Port) bool { return in.isPort(e, conn) })) {
 				return true
 			}
 		}
@@ -149,6 +151,7 @@ func (g generator) cluster() (in Input) {
 	for _, name := range []string{"x", "y", "z"} {
 		in.Namespaces = append(in.Namespaces, &Namespace{Meta{Name: name, Labels: g.labels()}})
 	}
+
 	for i := range 9 {
 		in.Pods = append(in.Pods, &Pod{
 			Meta: Meta{Namespace: pick(g, "x", "y", "z"), Name: fmt.Sprint("pod", i), Labels: g.labels()},
@@ -159,6 +162,7 @@ func (g generator) cluster() (in Input) {
 			}),
 		})
 	}
+
 	for i := range g.IntN(7) {
 		p := &Policy{Meta: Meta{Namespace: pick(g, "x", "y"), Name: fmt.Sprint("policy", i)}}
 		p.Spec.PodSelector = *g.selector()
@@ -186,6 +190,7 @@ func TestCompileAgreesWithReference(t *testing.T) {
 	for i := range 11 { // the last two are not pods
 		addrs = append(addrs, netip.AddrFrom4([4]byte{10, 32, 0, byte(i)}))
 	}
+
 	outcomes := map[bool]int{}
 	for seed := range uint64(400) {
 		g := generator{rand.New(rand.NewPCG(seed, 0))}
@@ -195,6 +200,7 @@ func TestCompileAgreesWithReference(t *testing.T) {
 		if err1, err2 := one.Validate(), two.Validate(); err1 != nil || err2 != nil || problems != nil {
 			t.Fatalf("seed %d: %v, %v, %v", seed, err1, err2, problems)
 		}
+
 		for range 400 {
 			c := connection{pick(g, addrs...), pick(g, addrs...), pick(g, "TCP", "UDP", "SCTP"), uint16(79 + g.IntN(5))}
 			want := c.from == c.to || (in.sideAllows(c, "Egress") && in.sideAllows(c, "Ingress"))
@@ -207,12 +213,14 @@ func TestCompileAgreesWithReference(t *testing.T) {
 				t.Fatalf("seed %d: %v must be allowed: %t\n%s", seed, c, want, text)
 			}
 		}
+
 		slices.Reverse(in.Pods)
 		slices.Reverse(in.Policies)
 		if again, _ := Compile(in.on("n1")); !reflect.DeepEqual(one, again) {
 			t.Fatalf("seed %d: the result depends on the order of the input", seed)
 		}
 	}
+
 	if outcomes[false] < outcomes[true]/10 {
 		t.Errorf("the generator denies too little to test anything: %v", outcomes)
 	}
@@ -252,6 +260,7 @@ func TestUncertaintyDenies(t *testing.T) {
 			namespace, name, year, node, addr)
 	}
 	at := func(n byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 32, 0, n}) }
+
 	out, problems := Compile(Input{
 		Node:       "n1",
 		Namespaces: decode[Namespace](t, `{"metadata":{"name":"x"}}`),
@@ -264,6 +273,7 @@ func TestUncertaintyDenies(t *testing.T) {
 				{"ipBlock":{"cidr":"10.32.0.0/24","except":["010.32.0.6/32"]}}]}]}}`),
 		Local: map[string][]netip.Addr{"x/db": {at(1)}, "x/deleted": {at(5)}, "y/deleted": {at(7)}},
 	})
+
 	for _, tc := range []struct {
 		what     string
 		from, to byte
@@ -304,6 +314,7 @@ func TestMirrorCannotBorrowUID(t *testing.T) {
 			"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"web"}}}]}]}}`),
 		Local: map[string][]netip.Addr{"x/db": {netip.MustParseAddr("10.32.0.1")}},
 	}
+
 	out, _ := Compile(in)
 	var uids []string
 	for _, g := range out.Groups {
@@ -312,6 +323,7 @@ func TestMirrorCannotBorrowUID(t *testing.T) {
 	if got := fmt.Sprint(uids); got != "[hash2]" {
 		t.Errorf("the policy selects the UIDs %s, want [hash2]", got)
 	}
+
 	if !NewDependencies(in, out).Affects(in.Pods[3], nil) {
 		t.Error("the deletion of a UID's owner causes no compilation")
 	}
@@ -324,6 +336,7 @@ func TestGroupsListPodUIDs(t *testing.T) {
 			"spec":{%s},"status":{%s}}`, uid, app, spec, status)
 	}
 	const here, there = `"nodeName":"n1"`, `"nodeName":"n2"`
+
 	out, _ := Compile(Input{
 		Node: "n1",
 		Pods: decode[Pod](t,
@@ -343,6 +356,7 @@ func TestGroupsListPodUIDs(t *testing.T) {
 			"x/local": {netip.MustParseAddr("10.32.0.2")},
 		},
 	})
+
 	var got []string
 	for _, g := range out.Groups {
 		got = append(got, fmt.Sprint(g.Addrs, g.Pods))
@@ -368,6 +382,7 @@ func TestEqualPoliciesKeepNamespacesApart(t *testing.T) {
 			in.Policies = append(in.Policies, decode[Policy](t, fmt.Sprintf(`{"metadata":{"namespace":%q,"name":"p"},
 				"spec":{"policyTypes":["Ingress"],"ingress":[{"from":[%s]}]}}`, namespace, peers))...)
 		}
+
 		out, _ := Compile(in.on("n1"))
 		for _, from := range in.Pods {
 			for _, to := range in.Pods {

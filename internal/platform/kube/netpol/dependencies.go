@@ -20,8 +20,9 @@ type Dependencies struct {
 
 // NewDependencies describes out, which is the result of compiling in.
 func NewDependencies(in Input, out *host.Policy) *Dependencies {
-	d := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, addrs: map[netip.Addr]bool{}}
-	applied, namespaces := map[string]bool{}, map[string]*Namespace{}
+	deps := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, addrs: map[netip.Addr]bool{}}
+	applied := map[string]bool{}
+	namespaces := map[string]*Namespace{}
 	for _, f := range out.Filters {
 		for _, key := range f.Policies {
 			applied[key] = true
@@ -30,40 +31,43 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 	for _, n := range in.Namespaces {
 		namespaces[n.Name] = n
 	}
+
 	for _, p := range in.Policies {
 		if !applied[p.Key()] {
 			continue
 		}
 		for _, r := range slices.Concat(p.Spec.Ingress, p.Spec.Egress) {
 			for _, peer := range slices.Concat(r.From, r.To) {
-				d.addPeer(p.Namespace, peer, namespaces)
+				deps.addPeer(p.Namespace, peer, namespaces)
 			}
 		}
 		for _, r := range p.Spec.Egress {
-			d.addNamedPorts(r)
+			deps.addNamedPorts(r)
 		}
 	}
-	if len(d.selectors) == 0 {
-		return d
+	if len(deps.selectors) == 0 {
+		return deps
 	}
+
 	for _, g := range out.Groups {
 		for _, a := range g.Addrs {
-			d.addrs[a] = true
+			deps.addrs[a] = true
 		}
 	}
+
 	mirrored := map[string]bool{} // UIDs that another pod may take from a selected mirror, or give up
 	seen := make(map[netip.Addr]bool, len(in.Pods))
 	for _, p := range in.Pods {
-		if p.Mirror && d.includes(p) {
+		if p.Mirror && deps.includes(p) {
 			mirrored[p.UID] = true
 		}
 		if seen[p.Addr] {
-			d.addrs[p.Addr] = true
+			deps.addrs[p.Addr] = true
 		}
 		seen[p.Addr] = p.Addr.IsValid()
 	}
-	d.selectors = append(d.selectors, func(p *Pod) bool { return mirrored[p.UID] })
-	return d
+	deps.selectors = append(deps.selectors, func(p *Pod) bool { return mirrored[p.UID] })
+	return deps
 }
 
 // addPeer adds the pods that a peer of a policy in the namespace own selects.

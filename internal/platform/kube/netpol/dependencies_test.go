@@ -18,6 +18,7 @@ func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 		in := g.cluster().on("n1")
 		out, _ := Compile(in)
 		dependencies := NewDependencies(in, out)
+
 		for step := range 30 {
 			var before *Pod
 			after := pick(g, g.cluster().Pods...)
@@ -33,6 +34,7 @@ func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 			if after != nil {
 				in.Pods = append(in.Pods, after)
 			}
+
 			want, _ := Compile(in)
 			if dependencies.Affects(before, after) {
 				out, dependencies = want, NewDependencies(in, want)
@@ -45,6 +47,7 @@ func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 			}
 		}
 	}
+
 	if ignored < 500 || compiled < 500 {
 		t.Errorf("%d changes were ignored, and %d compiled", ignored, compiled)
 	}

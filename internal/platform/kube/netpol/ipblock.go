@@ -15,6 +15,7 @@ func parseSpan(cidr string) (span, error) {
 	if err != nil {
 		return span{}, fmt.Errorf("%q is not a prefix such as 192.0.2.0/24", cidr)
 	}
+
 	b := p.Addr().AsSlice()
 	for bit := p.Bits(); bit < 8*len(b); bit++ {
 		b[bit/8] |= 0x80 >> (bit % 8)
@@ -31,6 +32,7 @@ func (b *IPBlock) spans() (out []span, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	holes := make([]span, len(b.Except))
 	for i, cidr := range b.Except {
 		if holes[i], err = parseSpan(cidr); err != nil {
@@ -38,6 +40,7 @@ func (b *IPBlock) spans() (out []span, err error) {
 		}
 	}
 	slices.SortFunc(holes, byStart)
+
 	for _, hole := range holes {
 		if hole[1].Less(rest[0]) || rest[1].Less(hole[0]) {
 			continue

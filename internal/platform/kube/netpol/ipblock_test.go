@@ -19,6 +19,7 @@ func TestBlocksOfBothFamilies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	const ones = ":ffff:ffff:ffff:ffff:ffff"
 	want := "[[128.0.0.0 255.255.255.255] [:: ::] [2000:: 2001:db8:7fff" + ones + "] [2001:db9:: 7fff:ffff:ffff" + ones + "]]"
 	if got := fmt.Sprint(union(spans)); got != want {

@@ -54,7 +54,7 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		RestartPolicy string
 		Ports         []NamedPort
 	}
-	var o struct {
+	var raw struct {
 		Metadata struct {
 			Meta
 			Annotations struct {
@@ -71,20 +71,24 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 			PodIPs []struct{ IP string }
 		}
 	}
-	if err := json.Unmarshal(data, &o); err != nil {
+	if err := json.Unmarshal(data, &raw); err != nil {
 		return err
 	}
-	*p = Pod{Meta: o.Metadata.Meta, Node: o.Spec.NodeName, Mirror: o.Metadata.Annotations.Mirror != ""}
-	p.UID = cmp.Or(o.Metadata.Annotations.Mirror, p.UID)
-	sidecars := slices.DeleteFunc(o.Spec.InitContainers, func(c container) bool { return c.RestartPolicy != "Always" })
-	for _, c := range append(o.Spec.Containers, sidecars...) {
+
+	*p = Pod{Meta: raw.Metadata.Meta, Node: raw.Spec.NodeName, Mirror: raw.Metadata.Annotations.Mirror != ""}
+	p.UID = cmp.Or(raw.Metadata.Annotations.Mirror, p.UID)
+
+	sidecars := slices.DeleteFunc(raw.Spec.InitContainers,
+		func(c container) bool { return c.RestartPolicy != "Always" })
+	for _, c := range append(raw.Spec.Containers, sidecars...) {
 		p.Ports = append(p.Ports, slices.DeleteFunc(c.Ports, func(port NamedPort) bool { return port.Name == "" })...)
 	}
-	if o.Spec.HostNetwork || o.Status.Phase == "Succeeded" || o.Status.Phase == "Failed" {
+
+	if raw.Spec.HostNetwork || raw.Status.Phase == "Succeeded" || raw.Status.Phase == "Failed" {
 		p.Detached = true
 		return nil
 	}
-	for _, ip := range o.Status.PodIPs {
+	for _, ip := range raw.Status.PodIPs {
 		if a, err := netip.ParseAddr(ip.IP); err == nil && a.Is4() {
 			p.Addr = a
 		}
@@ -143,11 +147,13 @@ type Requirement struct {
 func (s *Selector) matcher() func(labels map[string]string) bool {
 	var all []Requirement
 	if s != nil {
-		for key, value := range s.MatchLabels { // iterating over a map for each pod would be several times slower
+		// The labels become a list, because iterating over a map for each pod would be several times slower.
+		for key, value := range s.MatchLabels {
 			all = append(all, Requirement{key, "In", []string{value}})
 		}
 		all = append(all, s.MatchExpressions...)
 	}
+
 	return func(labels map[string]string) bool {
 		return !slices.ContainsFunc(all, func(r Requirement) bool { return !r.matches(labels) })
 	}
