@@ -58,7 +58,7 @@ func (a *app) background(ctx context.Context, config settings.Config) (greeting 
 		return nil, fmt.Errorf("start the router: %w", err)
 	}
 
-	defer a.afterWhile("weft: waiting for the router, which logs to " + log.Name() + "\n")()
+	defer a.printIfSlow("weft: waiting for the router, which logs to " + log.Name() + "\n")()
 	greeting, err = handOver(ctx, ours, config)
 	if err == nil {
 		return greeting, child.Process.Release()

@@ -33,7 +33,7 @@ address is the same on every host. This command needs Docker, but no router.`,
 			}
 			defer client.Close()
 
-			ctx, cancel := context.WithTimeout(cmd.Context(), answerLimit)
+			ctx, cancel := context.WithTimeout(cmd.Context(), responseTimeout)
 			defer cancel()
 			addr, err := client.BridgeAddr(ctx)
 			switch {

@@ -65,7 +65,7 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", eviction.Peer)
 		}
-		a.tellAway(eviction.Away)
+		a.listOfflineHosts(eviction.Away)
 		for _, member := range eviction.Open {
 			fmt.Fprintf(a.stderr, "weft: warning: the router of %s is down or rejects the new secret: "+
 				"that host may keep exchanging packets with %s; run `weft doctor` there\n", member, name)

@@ -83,7 +83,7 @@ func (a *app) supervised(ctx context.Context, config settings.Config) (greeting 
 		}
 	}
 
-	defer a.afterWhile("weft: waiting for the router: `weft logs` shows what it is doing\n")()
+	defer a.printIfSlow("weft: waiting for the router: `weft logs` shows what it is doing\n")()
 	conn, started, err := acceptUnit(ctx, listener)
 	if err == nil {
 		greeting, err = handOver(ctx, conn, config)

@@ -19,7 +19,7 @@ const maxOtherNetworks = 5
 // hintOtherNetworks names the networks in use on which a host or client has no address, and says how to join
 // one. The command has succeeded by now, so the hint is omitted if the router cannot list its networks.
 func (a *app) hintOtherNetworks(ctx context.Context, who string, addrs []netip.Addr, how string) {
-	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 
 	raw, err := a.client().ListJSON(ctx, routerclient.Networks)

@@ -145,7 +145,7 @@ own mesh and joins that of a peer with the same password.`,
 				return peers.withoutLoggedToken(err)
 			}
 
-			defer a.afterWhile("weft: waiting for an answer\n")()
+			defer a.printIfSlow("weft: waiting for an answer\n")()
 			err = a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: peers.targets(), Replace: replace})
 			return peers.withoutLoggedToken(err)
 		},

@@ -73,7 +73,7 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 
 // lockAsRouter takes the process lock for a router. It waits for a stop or reset that is in progress.
 func lockAsRouter(ctx context.Context, runDir string) (unlock func(), err error) {
-	for deadline := time.Now().Add(endTimeout); ; {
+	for deadline := time.Now().Add(exitTimeout); ; {
 		if unlock, err = lockProcess(runDir, unix.LOCK_SH); !errors.Is(err, errLocked) {
 			return unlock, err
 		}

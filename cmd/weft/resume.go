@@ -78,7 +78,7 @@ func (a *app) recordLaunch(cmd *cobra.Command, config settings.Config, foregroun
 func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (dropped []settings.Setting) {
 	now := given
 	if running, err := a.runningSettings(ctx); err == nil {
-		now = running.inForce()
+		now = running.applied()
 	}
 
 	for _, s := range before.List(before.Differences(now)) {

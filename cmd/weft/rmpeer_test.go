@@ -84,7 +84,7 @@ func TestProgressMessageIsDelayed(t *testing.T) {
 			a := newApp()
 			a.stderr = &stderr
 
-			stop := a.afterWhile("still waiting")
+			stop := a.printIfSlow("still waiting")
 			time.Sleep(wait) // in virtual time
 			stop()
 			time.Sleep(time.Minute)

@@ -42,7 +42,7 @@ func (a *app) takeOver(ctx context.Context) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, endTimeout)
+	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
 	defer cancel()
 	return process.Wait(ctx)
 }

@@ -69,8 +69,8 @@ func (a *app) reason(ctx context.Context) string {
 	return out
 }
 
-// afterWhile prints text unless stop is called within noteAfter. stop waits for a print in progress.
-func (a *app) afterWhile(text string) (stop func()) {
+// printIfSlow prints text unless stop is called within noteAfter. stop waits for a print in progress.
+func (a *app) printIfSlow(text string) (stop func()) {
 	printed := make(chan struct{})
 	t := time.AfterFunc(noteAfter, func() {
 		defer close(printed)

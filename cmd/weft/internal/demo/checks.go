@@ -18,12 +18,12 @@ import (
 
 // The checks behind the demo's output.
 
-// patience is how long a change may take to reach every host.
-const patience = 10 * time.Second
+// convergenceTimeout is how long a change may take to reach every host.
+const convergenceTimeout = 10 * time.Second
 
-// await polls until missing returns "", or patience has passed.
+// await polls until missing returns "", or convergenceTimeout has passed.
 func (d *demo) await(ctx context.Context, missing func(context.Context) string) error {
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, convergenceTimeout)
 	defer cancel()
 
 	last := ""
@@ -37,7 +37,7 @@ func (d *demo) await(ctx context.Context, missing func(context.Context) string) 
 			last = m
 		}
 	}
-	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", patience, last))
+	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", convergenceTimeout, last))
 }
 
 // awaitNames waits until every name has replicated to every host.
