@@ -35,7 +35,8 @@ func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []ho
 
 // bySource returns the port lists of each IPv4 network and address. The addresses of a name share one list.
 func (rs Rules) bySource(resolve Resolver) map[netip.Prefix][][]Ports {
-	sources, named := map[netip.Prefix][][]Ports{}, map[string][]Ports{}
+	sources := map[netip.Prefix][][]Ports{}
+	named := map[string][]Ports{}
 	for _, r := range rs {
 		if r.Name != "" {
 			named[r.Name] = append(named[r.Name], r.Ports)
@@ -43,6 +44,7 @@ func (rs Rules) bySource(resolve Resolver) map[netip.Prefix][][]Ports {
 			sources[r.Net] = append(sources[r.Net], []Ports{r.Ports})
 		}
 	}
+
 	for name, ports := range named {
 		ports = union(ports)
 		for _, a := range resolve(name) {
@@ -60,6 +62,7 @@ func union(all []Ports) []Ports {
 	slices.SortFunc(all, func(a, b Ports) int {
 		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.First, b.First))
 	})
+
 	out := all[:0]
 	for _, p := range all {
 		switch n := len(out) - 1; {

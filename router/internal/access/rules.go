@@ -84,6 +84,7 @@ func Parse(text, domain string) (Rules, error) {
 	if len(text) > MaxLength {
 		return nil, fmt.Errorf("the rules are longer than %d bytes", MaxLength)
 	}
+
 	var rules Rules
 	for item := range strings.SplitSeq(textinput.Value(text), ",") {
 		item = strings.TrimSpace(item)
@@ -93,6 +94,7 @@ func Parse(text, domain string) (Rules, error) {
 		if len(rules) == MaxRules {
 			return nil, fmt.Errorf("there are more than %d rules", MaxRules)
 		}
+
 		r, err := parseRule(strings.ToLower(item), domain)
 		if err != nil {
 			return nil, fmt.Errorf("rule %.80q: %w", item, err)
@@ -102,22 +104,24 @@ func Parse(text, domain string) (Rules, error) {
 	return rules, nil
 }
 
-func parseRule(text, domain string) (r Rule, err error) {
-	r.Text = strings.Join(strings.Fields(text), "")
+func parseRule(text, domain string) (rule Rule, err error) {
+	rule.Text = strings.Join(strings.Fields(text), "")
 	text, proto := cutProto(text)
 	source, ports, hasPorts := strings.Cut(text, ":")
+
 	switch {
 	case strings.Contains(ports, ":"):
-		return r, errors.New("more than one colon; separate rules with commas, and use only IPv4 addresses")
+		return rule, errors.New("more than one colon; separate rules with commas, and use only IPv4 addresses")
 	case hasPorts:
-		if r.Ports, err = parsePorts(ports, proto); err != nil {
-			return r, err
+		if rule.Ports, err = parsePorts(ports, proto); err != nil {
+			return rule, err
 		}
 	case proto != 0:
-		r.Ports = Ports{proto, 0, math.MaxUint16}
+		rule.Ports = Ports{proto, 0, math.MaxUint16}
 	}
-	r.Name, r.Net, err = parseSource(strings.TrimSpace(source), domain)
-	return r, err
+
+	rule.Name, rule.Net, err = parseSource(strings.TrimSpace(source), domain)
+	return rule, err
 }
 
 // cutProto removes a final /tcp or /udp. The protocol is 0 if there is none.
@@ -149,6 +153,7 @@ func parsePorts(text string, proto uint8) (Ports, error) {
 	if strings.Contains(text, "/") {
 		return Ports{}, errors.New("the protocol must be tcp or udp")
 	}
+
 	from, to, isRange := strings.Cut(text, "-")
 	if !isRange {
 		to = from
@@ -178,6 +183,7 @@ func parseSource(text, domain string) (name string, net netip.Prefix, err error)
 	case len(text) > maxName:
 		return "", net, fmt.Errorf("the name is longer than %d characters", maxName)
 	}
+
 	if name, err = directory.Qualify(text, domain); err == nil && !directory.IsLiteral(text, domain) {
 		name = text
 	}
@@ -191,6 +197,7 @@ func parseNet(text string) (netip.Prefix, error) {
 	if !hasBits {
 		bits = "32"
 	}
+
 	p, err := netip.ParsePrefix(strings.TrimSpace(addr) + "/" + strings.TrimSpace(bits))
 	switch {
 	case err != nil:

@@ -91,6 +91,7 @@ func FuzzParse(f *testing.F) {
 	for _, seed := range []string{"api:5432, Web", "10.32.1.0/24:1-9/udp,*:80", "published/udp", "a:b:c", "'x.y'", "::/0"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		rules, err := Parse(text, domain)
 		if err != nil {
@@ -121,6 +122,7 @@ func TestCompileAgreesWithMatch(t *testing.T) {
 		addrs = append(addrs, netip.AddrFrom4([4]byte{10, 32, 0, byte(i)}))
 	}
 	ports := []uint16{1, 2, 3, 4, 5, 65534, 65535}
+
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		addr := func() netip.Addr { return addrs[random.IntN(len(addrs))] }
@@ -138,11 +140,13 @@ func TestCompileAgreesWithMatch(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		grants, _ := rules.Compile(resolve, target, 1000)
 		for _, source := range addrs {
 			for _, proto := range []uint8{1, TCP, UDP} {
 				for _, port := range ports {
-					n, sources := 0, map[[2]netip.Addr]bool{}
+					n := 0
+					sources := map[[2]netip.Addr]bool{}
 					for _, g := range grants {
 						if covers(g, source, proto, port) {
 							n++
@@ -170,6 +174,7 @@ func TestCompileCountsNetworksOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if grants, _ := rules.Compile(func(string) []netip.Addr { return api }, target, 1<<30); len(grants) != 3*170 {
 		t.Errorf("%d grants, want %d", len(grants), 3*170)
 	}
