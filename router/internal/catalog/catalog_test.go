@@ -84,6 +84,7 @@ func (f *fixture) subnetsOf(a netip.Addr) []netip.Prefix {
 func (f *fixture) state() State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	one := func(name string, subnet netip.Prefix, container, addr, state string) report.Service {
 		r := report.Replica{Host: "2", Nickname: "host2", Container: container, State: state}
 		r.Address = netip.MustParseAddr(addr)
@@ -93,6 +94,7 @@ func (f *fixture) state() State {
 		}
 		return report.Service{Name: name, Subnet: subnet, Replicas: []report.Replica{r}}
 	}
+
 	return State{
 		Range: netip.MustParsePrefix("10.32.0.0/12"),
 		Tags: map[string][]payload.Tags{"2": {
@@ -111,7 +113,8 @@ func (f *fixture) state() State {
 }
 
 func (f *fixture) request(ctx context.Context, client, method, path string) *httptest.ResponseRecorder {
-	r, w := httptest.NewRequestWithContext(ctx, method, "/v1/"+path, nil), httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(ctx, method, "/v1/"+path, nil)
+	w := httptest.NewRecorder()
 	r.RemoteAddr = client + ":1234"
 	f.ServeHTTP(w, r)
 	return w
@@ -131,6 +134,7 @@ func TestClientsShareNoView(t *testing.T) {
 	list := func(f *fixture, client string) string {
 		return f.request(t.Context(), client, "GET", "catalog/services").Body.String()
 	}
+
 	f := newFixture()
 	both := list(f, inBoth)
 	if got, want := list(f, inBlog), list(newFixture(), inBlog); got != want || got == both {
@@ -144,7 +148,8 @@ func TestResponses(t *testing.T) {
 		tags = `["traefik.enable=true","v=1"]`
 		meta = `{"container":"c1","port_dns_udp":"53","port_http":"80"}`
 	)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		client, request string
 		code            int
 		body            string // a part of it
@@ -182,11 +187,11 @@ func TestResponses(t *testing.T) {
 		{inShop, "GET catalog/services?index=-1", 400, "invalid index"},
 		{inShop, "GET catalog/services?wait=5", 400, "such as 30s"},
 	} {
-		method, path, _ := strings.Cut(c.request, " ")
-		w := newFixture().request(t.Context(), c.client, method, path)
+		method, path, _ := strings.Cut(tt.request, " ")
+		w := newFixture().request(t.Context(), tt.client, method, path)
 		got := w.Body.String()
-		if w.Code != c.code || !strings.Contains(got, c.body) || (c.body == "[]\n" && got != c.body) {
-			t.Errorf("%s from %s: %d %s\nwant %d %s", c.request, c.client, w.Code, got, c.code, c.body)
+		if w.Code != tt.code || !strings.Contains(got, tt.body) || (tt.body == "[]\n" && got != tt.body) {
+			t.Errorf("%s from %s: %d %s\nwant %d %s", tt.request, tt.client, w.Code, got, tt.code, tt.body)
 		}
 	}
 }
@@ -206,6 +211,7 @@ func TestBlockingQueries(t *testing.T) {
 		if len(done) > 0 || f.Report().Watchers != 1 {
 			t.Fatal("the query ended without a change")
 		}
+
 		f.change(func() { f.apiState = report.ReplicaUnhealthy })
 		if len(done) == 0 || !strings.Contains((<-done).Body.String(), `"Status":"critical"`) {
 			t.Fatal("the query missed a change")
@@ -240,14 +246,17 @@ func TestWatcherLimits(t *testing.T) {
 				t.Errorf("over the limit of %d: %d %s", limit, w.Code, w.Body)
 			}
 		}
+
 		for range maxClientWatchers {
 			f.watch(t, inShop, "catalog/services?")
 		}
 		refused(inShop, maxClientWatchers)
+
 		for range maxWatchers - maxClientWatchers {
 			f.watch(t, inBlog, "catalog/services?")
 		}
 		refused(inBoth, maxWatchers)
+
 		f.change(func() { f.apiState = report.ReplicaUnhealthy })
 		f.watch(t, inShop, "catalog/services?")
 		if f.Report().Watchers != 1 || f.Report().Refused != 2 {

@@ -70,6 +70,7 @@ func (i instance) meta() map[string]string {
 	if i.Container != "" {
 		m["container"] = i.Container
 	}
+
 	for _, p := range i.Ports {
 		switch {
 		case p.Proto == "tcp":

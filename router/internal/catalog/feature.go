@@ -81,9 +81,12 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 	if !f.o.Enabled {
 		return nil
 	}
-	all, _ := f.o.Containers.Tags() // Notices reports the rest
+
+	// Notices reports the labels that are not published.
+	all, _ := f.o.Containers.Tags()
 	for _, t := range all {
-		some, _ := t.Split() // Tags has tried that
+		// Tags has already tried this split.
+		some, _ := t.Split()
 		parts = append(parts, some...)
 	}
 	return parts
@@ -108,6 +111,7 @@ func (f *Feature) Listen(ctx context.Context) (err error) {
 	if !f.o.Enabled {
 		return nil
 	}
+
 	addr := netip.AddrPortFrom(f.o.Addr, Port)
 	open := func(ctx context.Context) (net.Listener, error) {
 		l, err := listen(ctx, addr)
@@ -137,12 +141,15 @@ func (f *Feature) Run(ctx context.Context) error {
 	if !f.o.Enabled {
 		return nil
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return f.server.Serve(ctx, f.listener) })
+
 	for ctx.Err() == nil {
 		names, reconciled := f.o.NamesChanged(), f.o.Reconciled()
 		f.server.Invalidate()
 		_ = wait.Sleep(ctx, updatePause)
+
 		select {
 		case <-ctx.Done():
 		case <-names:
@@ -157,6 +164,7 @@ func (f *Feature) Report() *report.Catalog {
 	if !f.o.Enabled {
 		return nil
 	}
+
 	c := f.server.Report()
 	c.Address = netip.AddrPortFrom(f.o.Addr, Port)
 	labelled, _ := readTags(f.allTags(f.o.Mesh()))
@@ -180,6 +188,7 @@ func referenceNotices(host string, tags map[string][]payload.Tags) (notices []re
 	all, _ := readTags(tags)
 	nameServices(all)
 	defined := definedObjects(all)
+
 	for _, c := range all {
 		if c.host != host {
 			continue
@@ -195,6 +204,7 @@ func referenceNotices(host string, tags map[string][]payload.Tags) (notices []re
 			})
 		}
 	}
+
 	slices.SortFunc(notices, report.Notice.Compare)
 	return notices
 }

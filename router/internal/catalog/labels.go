@@ -109,6 +109,7 @@ func (ls labels) usesDefaultRule() bool {
 	if ls.has("http", "routers") {
 		return len(ls.withoutRule()) > 0
 	}
+
 	notHTTP := ls.has("tcp", "routers") || ls.has("tcp", "services") || ls.has("udp", "routers") ||
 		ls.has("udp", "services")
 	return !notHTTP || ls.has("http", "middlewares") || ls.has("http", "services")
@@ -130,10 +131,12 @@ func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresol
 		if !strings.Contains(l.value, "@docker") {
 			continue
 		}
+
 		for kind, option := range referringOptions {
 			if !option.MatchString(l.option) {
 				continue
 			}
+
 			names := strings.Split(l.value, ",")
 			for j, reference := range names {
 				name, ofDocker := strings.CutSuffix(strings.TrimSpace(reference), "@docker")

@@ -45,6 +45,7 @@ func readTags(tags map[string][]payload.Tags) (all []*routed, unlabelled map[con
 				unlabelled[key] = true
 				continue
 			}
+
 			all = append(all, &routed{
 				containerKey: key,
 				origin:       origin,
@@ -72,6 +73,7 @@ func nameServices(all []*routed) {
 			first[g] = min(cmp.Or(first[g], c.dockerName), c.dockerName)
 		}
 	}
+
 	for _, c := range all {
 		switch g, routers := group(c), c.labels.routers(); {
 		case c.origin.Compose && c.dockerName != "":
@@ -91,7 +93,8 @@ func (c *routed) usesName() bool {
 
 // contestedNames returns the names that unrelated containers would give to a service or a rule.
 func contestedNames(all []*routed) map[string]bool {
-	claimant, contested := map[string]string{}, map[string]bool{}
+	claimant := map[string]string{}
+	contested := map[string]bool{}
 	for _, c := range all {
 		var names []string
 		if c.usesName() {
@@ -102,6 +105,7 @@ func contestedNames(all []*routed) map[string]bool {
 				names = append(names, l.name)
 			}
 		}
+
 		for _, name := range names {
 			claimant[name] = cmp.Or(claimant[name], c.service)
 			contested[name] = contested[name] || claimant[name] != c.service
@@ -117,6 +121,7 @@ func definedObjects(all []*routed) map[object]bool {
 		for _, l := range c.labels {
 			defined[l.object] = true
 		}
+
 		for _, proto := range protocols {
 			if c.labels.usesDefaultService(proto) {
 				defined[object{proto, "services", c.service}] = true
@@ -152,12 +157,16 @@ func (c *routed) entries(port uint16, contested map[string]bool) map[string][]st
 	if !c.labels.usesDefaultRule() || c.dockerName == "" || strings.EqualFold(c.dockerName, short) {
 		return out
 	}
+
 	if contested[short] {
 		clear(out)
 	}
-	second, ruleless := c.withOwnService(c.dockerName, true, port), c.labels.withoutRule()
+
+	second := c.withOwnService(c.dockerName, true, port)
+	ruleless := c.labels.withoutRule()
 	for i, l := range second {
-		if slices.Contains(ruleless, l.object) { // its rule differs between the entries, so its name must too
+		// The rule of such a router differs between the entries, so its name must differ too.
+		if slices.Contains(ruleless, l.object) {
 			l.name += "-" + c.dockerName
 			second[i] = newLabel(l.object, strings.SplitN(l.key, ".", 5)[4], l.value)
 		}
@@ -174,6 +183,7 @@ func (c *routed) withOwnService(implicit string, keep bool, port uint16) labels 
 		if c.service == implicit || !c.labels.usesDefaultService(proto) {
 			continue
 		}
+
 		define := func(name string) {
 			service := object{proto, "services", name}
 			ls = append(ls, newLabel(service, "loadbalancer.server.port", strconv.Itoa(int(port))))
@@ -182,6 +192,7 @@ func (c *routed) withOwnService(implicit string, keep bool, port uint16) labels 
 		if keep && !strings.EqualFold(implicit, c.service) {
 			define(implicit)
 		}
+
 		for _, router := range c.labels.objects(proto, "routers") {
 			if ls.index(router, "service") < 0 {
 				ls = append(ls, newLabel(router, "service", c.service))

@@ -30,7 +30,7 @@ func plain(id, names, labels string) container {
 }
 
 func stateOf(containers ...container) State {
-	s := State{Tags: map[string][]payload.Tags{}}
+	state := State{Tags: map[string][]payload.Tags{}}
 	byName := map[string][]report.Replica{}
 	for n, c := range containers {
 		names := strings.Fields(c.names)
@@ -42,8 +42,9 @@ func stateOf(containers ...container) State {
 			t.List = append(t.List, "traefik."+l)
 		}
 		if c.labels != "-" {
-			s.Tags["host"] = append(s.Tags["host"], t)
+			state.Tags["host"] = append(state.Tags["host"], t)
 		}
+
 		for _, name := range names {
 			if c.origin.Owner == "" {
 				byName[name] = append(byName[name], report.Replica{
@@ -56,10 +57,11 @@ func stateOf(containers ...container) State {
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		s.Services = append(s.Services, report.Service{Name: name, Subnet: shop, Replicas: byName[name]})
+		state.Services = append(state.Services, report.Service{Name: name, Subnet: shop, Replicas: byName[name]})
 	}
-	return s
+	return state
 }
 
 // served returns a line for each instance of the listed services, with abbreviated tags.
@@ -76,7 +78,7 @@ func served(s State) (lines []string) {
 
 func TestTraefikTags(t *testing.T) {
 	const on, a, b = "enable=true ", "enable=true http.routers.a.rule=A ", "enable=true http.routers.b.rule=B "
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name       string
 		containers []container
 		want       []string
@@ -125,8 +127,8 @@ func TestTraefikTags(t *testing.T) {
 			"b 2 [enable=true middlewares.c.chain.middlewares=m middlewares.m.headers.x=m@docker routers.b.rule=B]",
 		}},
 	} {
-		if got := served(stateOf(c.containers...)); !slices.Equal(got, c.want) {
-			t.Errorf("%s:\n%s\nwant\n%s", c.name, strings.Join(got, "\n"), strings.Join(c.want, "\n"))
+		if got := served(stateOf(tt.containers...)); !slices.Equal(got, tt.want) {
+			t.Errorf("%s:\n%s\nwant\n%s", tt.name, strings.Join(got, "\n"), strings.Join(tt.want, "\n"))
 		}
 	}
 }
@@ -145,6 +147,7 @@ func TestContainerOnSeveralNetworks(t *testing.T) {
 	inBlog.Network, inBlog.Subnet = "blog", blog
 	inBlog.Replicas = []report.Replica{{Host: "host", Container: "1", Address: netip.MustParseAddr("10.33.2.1")}}
 	s.Services = append(s.Services, inBlog)
+
 	for name, subnets := range map[string][]netip.Prefix{"name": {blog}, "private": {shop, blog}} {
 		got := distinct(newView(s, subnets).instances[name])
 		if len(got) != 1 || !slices.Contains(got[0].tags, enabled) || !blog.Contains(got[0].Address) {
@@ -157,6 +160,7 @@ func TestReferenceNotices(t *testing.T) {
 	s := stateOf(
 		plain("1", "files", "enable=true http.routers.a.middlewares=zip@docker,login@docker"),
 		plain("2", "zip", "enable=true http.middlewares.zip.compress=true http.routers.b.middlewares=zip@docker"))
+
 	got := referenceNotices("host", s.Tags)
 	if len(got) != 1 || !strings.Contains(got[0].Message, `container files (1): its Traefik labels refer to "login@docker"`) {
 		t.Errorf("notices: %v", got)
@@ -173,6 +177,7 @@ func TestNoRouterLosesItsMiddlewares(t *testing.T) {
 		"http.services.web.x=1", "tcp.routers.a.rule=A", "udp.services.u.x=1", "http.middlewares.m.x=@docker",
 		"http.routers..=", "http", "http.routers.a.service=,@docker,",
 	}
+
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		var all []container
@@ -187,6 +192,7 @@ func TestNoRouterLosesItsMiddlewares(t *testing.T) {
 				{id: id, names: "web old", labels: labels}, plain(id, "web", "-"),
 			}[random.IntN(5)])
 		}
+
 		for name, instances := range newView(stateOf(all...), []netip.Prefix{shop}).instances {
 			for _, i := range instances {
 				ls := parseLabels(i.tags)

@@ -45,6 +45,7 @@ func newView(s State, subnets []netip.Prefix) *view {
 	for _, service := range report.MainServices(visible) {
 		v.listed[service.Name] = nil
 	}
+
 	labelled, unlabelled := readTags(s.Tags)
 	byContainer := map[containerKey][]instance{}
 	for _, service := range visible {
@@ -56,11 +57,13 @@ func newView(s State, subnets []netip.Prefix) *view {
 			if r.Container != "" && !unlabelled[i.key()] {
 				i.disableTraefik()
 			}
+
 			v.instances[i.service] = append(v.instances[i.service], i)
 			byContainer[i.key()] = append(byContainer[i.key()], i)
 		}
 	}
 	v.addLabels(labelled, byContainer)
+
 	for name, instances := range v.instances {
 		setStatus(instances)
 		if _, listed := v.listed[name]; listed {
@@ -82,15 +85,19 @@ func (v *view) addLabels(all []*routed, byContainer map[containerKey][]instance)
 		places[c] = c.places(byContainer)
 		return len(places[c]) == 0
 	})
+
 	for _, c := range all {
 		hasName := func(i instance) bool { return i.service == c.entry }
-		if !slices.ContainsFunc(byContainer[c.containerKey], hasName) { // a sidecar, or an alias on another network
+		// A sidecar lacks the entry's name, and so does a container whose alias is on another network.
+		if !slices.ContainsFunc(byContainer[c.containerKey], hasName) {
 			c.entry = cmp.Or(strings.ToLower(c.dockerName), c.entry)
 		}
 	}
+
 	nameServices(all)
 	defined := definedObjects(all)
 	contested := contestedNames(all)
+
 	for _, c := range all {
 		c.resolveReferences(defined)
 		for name, tags := range c.entries(places[c][0].port(), contested) {
@@ -112,12 +119,15 @@ func (c *routed) places(byContainer map[containerKey][]instance) (out []instance
 		if slices.ContainsFunc(out, func(o instance) bool { return o.Address == i.Address }) {
 			continue
 		}
-		if c.origin.Owner != "" { // a sidecar has its own health, and is published only while it is healthy
+
+		// A sidecar has its own health, and is published only while it is healthy.
+		if c.origin.Owner != "" {
 			i.Container, i.Text, i.Ports = c.id, nil, []report.Port{{Number: c.origin.Port}}
 			if i.State == report.ReplicaUnhealthy {
 				i.State = report.ReplicaHealthy
 			}
 		}
+
 		if i.network != "" && i.network == c.labels.network() {
 			out = slices.Insert(out, 0, i)
 		} else {
@@ -132,6 +142,7 @@ func (c *routed) places(byContainer map[containerKey][]instance) (out []instance
 func unifyTags(instances []instance) []string {
 	enables := func(i instance) bool { return slices.Contains(i.tags, enabled) }
 	some := slices.ContainsFunc(instances, enables)
+
 	var tags [][]string
 	for n, i := range instances {
 		if some && !enables(i) {
@@ -175,6 +186,7 @@ func setStatus(instances []instance) {
 	for _, i := range instances {
 		healthy[i.subnet] = healthy[i.subnet] || i.State == report.ReplicaHealthy
 	}
+
 	for n, i := range instances {
 		switch {
 		case i.State == report.ReplicaHealthy:
@@ -204,6 +216,7 @@ func (v *view) named(d directory.Directory, name string) []instance {
 	if len(instances) > 0 {
 		return distinct(instances)
 	}
+
 	for _, s := range d.Find(name, v.subnets...).Services {
 		for _, i := range v.instances[s.Name] {
 			if i.subnet == s.Subnet {
@@ -221,7 +234,9 @@ func (v *view) find(d directory.Directory, name string, q query) []instance {
 			return !slices.ContainsFunc(i.tags, func(has string) bool { return strings.EqualFold(has, tag) })
 		})
 	})
-	if len(found) == 0 && len(q.tags) == 1 { // consul-template reads web.shop as the service shop with the tag web
+
+	// consul-template reads web.shop as the service shop with the tag web.
+	if len(found) == 0 && len(q.tags) == 1 {
 		found = v.named(d, q.tags[0]+"."+name)
 	}
 	return slices.DeleteFunc(found, func(i instance) bool { return q.passing && i.status != passing })
@@ -246,6 +261,7 @@ func (i instance) port() uint16 {
 	rank := func(p report.Port) int {
 		return slices.Index([]bool{p.Name == "http" && p.Proto == "tcp", p.Proto == "tcp", p.Name == "", true}, true)
 	}
+
 	if len(i.Ports) == 0 {
 		return 0
 	}
