@@ -52,7 +52,7 @@ func describe(services []Service) string {
 }
 
 func TestFindAndSources(t *testing.T) {
-	d := newDirectory([]dns.Record{
+	dir := newDirectory([]dns.Record{
 		container("web", "10.33.0.1"), container("web", "10.34.0.1"), container("web", "10.32.0.1"),
 		container("web._oneoff", "10.33.0.9"),
 		container("db", "10.33.0.2"), container("db.shop_default", "10.34.0.2"),
@@ -63,7 +63,8 @@ func TestFindAndSources(t *testing.T) {
 		{Name: "printer." + domain, Addr: netip.MustParseAddr("192.0.2.1"), Host: "host1"},
 	}, nil)
 	const everyWeb = "web.weft 10.32.0.1; web.Shop_default 10.33.0.1; web.blog.example 10.34.0.1"
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name          string
 		from          []netip.Prefix
 		find, sources string // sources is "=" if it equals find
@@ -90,21 +91,23 @@ func TestFindAndSources(t *testing.T) {
 		{"a..b", nil, "", "="},
 		{strings.Repeat("a.", 200) + "weft", nil, "", "="},
 	} {
-		if got := describe(d.Find(c.name, c.from...).Services); got != c.find {
-			t.Errorf("Find(%q, %v) = %q, want %q", c.name, c.from, got, c.find)
+		if got := describe(dir.Find(tt.name, tt.from...).Services); got != tt.find {
+			t.Errorf("Find(%q, %v) = %q, want %q", tt.name, tt.from, got, tt.find)
 		}
-		if c.sources == "=" {
-			c.sources = c.find
+		if tt.sources == "=" {
+			tt.sources = tt.find
 		}
-		if got := describe(d.Sources(c.name, c.from...).Services); got != c.sources {
-			t.Errorf("Sources(%q, %v) = %q, want %q", c.name, c.from, got, c.sources)
+		if got := describe(dir.Sources(tt.name, tt.from...).Services); got != tt.sources {
+			t.Errorf("Sources(%q, %v) = %q, want %q", tt.name, tt.from, got, tt.sources)
 		}
 	}
-	if got := describe(d.Balanced("web." + domain)); got != "web.Shop_default 10.33.0.1" {
+
+	if got := describe(dir.Balanced("web." + domain)); got != "web.Shop_default 10.33.0.1" {
 		t.Errorf("balanced: %s", got)
 	}
-	d.Counts = func(w Workload) bool { return w.Subnet != blog }
-	if got := describe(d.Find("db.shop_default").Services); got != "db.Shop_default 10.33.0.2" {
+
+	dir.Counts = func(w Workload) bool { return w.Subnet != blog }
+	if got := describe(dir.Find("db.shop_default").Services); got != "db.Shop_default 10.33.0.2" {
 		t.Errorf("a workload that does not count hides NAME.NETWORK: %q", got)
 	}
 }
@@ -137,6 +140,7 @@ func TestAgreesWithDNS(t *testing.T) {
 			records = append(records, r)
 		}
 		d := newDirectory(records, hosts)
+
 		for _, n := range networks.All() {
 			for _, name := range []string{"web", "www"} {
 				var want, got []netip.Addr

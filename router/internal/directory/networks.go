@@ -31,10 +31,12 @@ func NewNetworks(usual netip.Prefix, all []Network) Networks {
 	if usual.IsValid() {
 		n.all, n.names[usual] = append(n.all, Network{DefaultNetwork, usual}), DefaultNetwork
 	}
+
 	slices.SortFunc(n.all, func(a, b Network) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
 	})
 	n.all = slices.Compact(n.all)
+
 	for _, one := range n.all {
 		lower := strings.ToLower(one.Name)
 		n.subnets[lower] = append(n.subnets[lower], one.Subnet)

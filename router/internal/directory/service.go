@@ -87,6 +87,7 @@ func (n Networks) Services(entries []Entry) []Service {
 			oneOff[owner{e.Host, e.ID}] = true
 		}
 	}
+
 	return n.group(slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool {
 		byID := e.ID != "" && strings.HasPrefix(e.Name, e.ID+".")
 		return byID || oneOff[owner{e.Host, e.ID}] || strings.HasPrefix(e.Name, "*")
@@ -99,6 +100,7 @@ func (n Networks) group(entries []Entry) (out []Service) {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet), a.Addr.Compare(b.Addr),
 			strings.Compare(a.Host, b.Host), strings.Compare(a.ID, b.ID))
 	})
+
 	for i, e := range entries {
 		if i == 0 || e.Name != entries[i-1].Name || e.Subnet != entries[i-1].Subnet {
 			out = append(out, Service{Name: e.Name, Network: n.Name(e.Subnet), Subnet: e.Subnet})
