@@ -16,37 +16,41 @@ import (
 	"weft/router/payload"
 )
 
-func (h Handler) nameAdd(ctx context.Context, q routerclient.NameRequest) (routerclient.Name, error) {
+func (h Handler) nameAdd(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
-	ips, fqdn, err := h.parseNames(q)
+	ips, fqdn, err := h.parseNames(req)
 	if err != nil {
 		return none, err
 	}
-	if q.Check != "" {
-		if err := h.checkable(q, ips); err != nil {
+	if req.Check != "" {
+		if err := h.checkable(req, ips); err != nil {
 			return none, err
 		}
 	}
-	if q.CNAME != "" {
-		return h.alias(ctx, q, fqdn, true)
+
+	if req.CNAME != "" {
+		return h.alias(ctx, req, fqdn, true)
 	}
-	if q.Container == "" {
+
+	if req.Container == "" {
 		if fqdn == "" || len(ips) == 0 {
 			return none, api.BadRequest("weft dns-add 10.32.0.9 -h db.weft.local",
 				"a name without a container requires addresses and -h")
 		}
+
 		var failing []string
-		if q.Check == "" {
+		if req.Check == "" {
 			err = h.Names.Change(addrKeys(ips, fqdn), nil)
 		} else {
-			failing, err = h.Names.AddChecked(ctx, addrKeys(ips, fqdn), q.Check)
+			failing, err = h.Names.AddChecked(ctx, addrKeys(ips, fqdn), req.Check)
 		}
 		if err != nil {
 			return none, err
 		}
 		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: append(failing, h.Pass(ctx)...)}, nil
 	}
-	fqdn, ips, err = h.Containers.AddName(ctx, q.Container, fqdn, ips)
+
+	fqdn, ips, err = h.Containers.AddName(ctx, req.Container, fqdn, ips)
 	if err != nil {
 		return none, err
 	}
@@ -54,14 +58,15 @@ func (h Handler) nameAdd(ctx context.Context, q routerclient.NameRequest) (route
 }
 
 // checkable reports why this host cannot run a health check for the records of a request, if it cannot.
-func (h Handler) checkable(q routerclient.NameRequest, ips []netip.Addr) error {
+func (h Handler) checkable(req routerclient.NameRequest, ips []netip.Addr) error {
 	const useDocker = "give the container a Docker health check (--health-cmd), which applies to all of its names"
-	if q.CNAME != "" {
+	if req.CNAME != "" {
 		return api.BadRequest("put the check on the addresses of the CNAME's target", "a CNAME cannot have a check")
 	}
-	if q.Container != "" {
+	if req.Container != "" {
 		return api.BadRequest(useDocker, "--check is for addresses without a container")
 	}
+
 	inMesh := h.InMesh()
 	for _, ip := range ips {
 		if slices.ContainsFunc(inMesh, func(p netip.Prefix) bool { return p.Contains(ip) }) {
@@ -76,20 +81,23 @@ func (h Handler) checkable(q routerclient.NameRequest, ips []netip.Addr) error {
 	return nil
 }
 
-func (h Handler) nameRemove(ctx context.Context, q routerclient.NameRequest) (routerclient.Name, error) {
+func (h Handler) nameRemove(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
-	ips, fqdn, err := h.parseNames(q)
+	ips, fqdn, err := h.parseNames(req)
 	if err != nil {
 		return none, err
 	}
-	if q.CNAME != "" {
-		return h.alias(ctx, q, fqdn, false)
+
+	if req.CNAME != "" {
+		return h.alias(ctx, req, fqdn, false)
 	}
-	if q.Container == "" {
+
+	if req.Container == "" {
 		if len(ips) == 0 {
 			return none, api.BadRequest("weft dns-remove 10.32.0.9 -h db.weft.local",
 				"specify the addresses or the container whose names to remove")
 		}
+
 		var gone []netip.Addr
 		err := h.Names.Change(nil, func(k payload.NameKey) bool {
 			hit := k.Type == payload.TypeAddr && (fqdn == "" || k.Name == fqdn) && slices.Contains(ips, k.Addr)
@@ -103,7 +111,8 @@ func (h Handler) nameRemove(ctx context.Context, q routerclient.NameRequest) (ro
 		}
 		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
 	}
-	gone, err := h.Containers.RemoveName(ctx, q.Container, fqdn, ips)
+
+	gone, err := h.Containers.RemoveName(ctx, req.Container, fqdn, ips)
 	if err == nil && len(gone) == 0 {
 		err = names.ErrNoSuchName
 	}
@@ -114,21 +123,22 @@ func (h Handler) nameRemove(ctx context.Context, q routerclient.NameRequest) (ro
 }
 
 // uniqueAddrs sorts addresses and removes duplicates.
-func uniqueAddrs(as []netip.Addr) []netip.Addr {
-	slices.SortFunc(as, netip.Addr.Compare)
-	return slices.Compact(as)
+func uniqueAddrs(addrs []netip.Addr) []netip.Addr {
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return slices.Compact(addrs)
 }
 
-func (h Handler) parseNames(q routerclient.NameRequest) (ips []netip.Addr, fqdn string, err error) {
-	for _, s := range q.IPs {
+func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqdn string, err error) {
+	for _, s := range req.IPs {
 		ip, err := netip.ParseAddr(s)
 		if err != nil || ip.Zone() != "" {
 			return nil, "", api.BadRequest("for example 10.32.0.9", "%q is not an IP address", s)
 		}
 		ips = append(ips, ip.Unmap())
 	}
-	if q.FQDN != "" {
-		if fqdn, err = dns.ValidPattern(q.FQDN, h.Domain); err != nil {
+
+	if req.FQDN != "" {
+		if fqdn, err = dns.ValidPattern(req.FQDN, h.Domain); err != nil {
 			return nil, "", &api.Error{
 				Err:  err,
 				Code: 400,
@@ -141,19 +151,20 @@ func (h Handler) parseNames(q routerclient.NameRequest) (ips []netip.Addr, fqdn 
 
 // alias adds or removes a CNAME record. It belongs to no container.
 func (h Handler) alias(
-	ctx context.Context, q routerclient.NameRequest, fqdn string, add bool,
+	ctx context.Context, req routerclient.NameRequest, fqdn string, add bool,
 ) (routerclient.Name, error) {
-	if fqdn == "" || q.Container != "" || len(q.IPs) > 0 {
+	if fqdn == "" || req.Container != "" || len(req.IPs) > 0 {
 		return routerclient.Name{}, api.BadRequest("weft dns-add --cname web.weft.local -h www.weft.local",
 			"a CNAME requires -h, and takes neither addresses nor a container")
 	}
-	target := q.CNAME
+
+	target := req.CNAME
 	if !strings.Contains(strings.TrimSuffix(target, "."), ".") {
 		target = strings.TrimSuffix(target, ".") + "." + h.Domain
 	}
 	target, err := dns.ValidTarget(target)
 	if err == nil && target == fqdn {
-		err = fmt.Errorf("name %q: a CNAME cannot point to itself", q.FQDN)
+		err = fmt.Errorf("name %q: a CNAME cannot point to itself", req.FQDN)
 	}
 	if err != nil {
 		return routerclient.Name{}, &api.Error{
@@ -162,15 +173,17 @@ func (h Handler) alias(
 			Tip:  "the target must be a single label within " + h.Domain + " or a fully qualified name",
 		}
 	}
-	k := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
+
+	key := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
 	if add {
-		err = h.Names.Change([]payload.NameKey{k}, nil)
+		err = h.Names.Change([]payload.NameKey{key}, nil)
 	} else {
-		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == k })
+		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == key })
 	}
 	if err != nil {
 		return routerclient.Name{}, err
 	}
+
 	warn := h.Pass(ctx)
 	if add {
 		warn = append(warn, h.Names.AliasWarnings(fqdn, target)...)
@@ -178,9 +191,9 @@ func (h Handler) alias(
 	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warn}, nil
 }
 
-func addrKeys(ips []netip.Addr, fqdn string) (ks []payload.NameKey) {
+func addrKeys(ips []netip.Addr, fqdn string) (keys []payload.NameKey) {
 	for _, ip := range ips {
-		ks = append(ks, payload.NameKey{Name: fqdn, Addr: ip})
+		keys = append(keys, payload.NameKey{Name: fqdn, Addr: ip})
 	}
-	return ks
+	return keys
 }

@@ -42,12 +42,14 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	key := ""
 	if c := q.Path("container"); c != noContainer {
 		if key, err = h.Containers.KeyOf(ctx, c); err != nil {
 			return nil, err
 		}
 	}
+
 	found := h.Names.Static(ips[0])
 	if key != "" {
 		found = h.Containers.NamesOf(key, ips[0])
