@@ -37,6 +37,7 @@ func TestCreateBesideAnUndecodableNetwork(t *testing.T) {
 			}
 		}))
 		t.Cleanup(engine.Close)
+
 		client, err := docker.New(docker.Options{Host: "tcp://" + engine.Listener.Addr().String()})
 		if err != nil {
 			t.Fatal(err)
@@ -47,6 +48,7 @@ func TestCreateBesideAnUndecodableNetwork(t *testing.T) {
 			Driver: runningDocker{},
 			Space:  defaultSpace{},
 		})
+
 		nw.create(t.Context())
 		if !created.Load() {
 			t.Fatalf("with %s, the network weft was not created", config)

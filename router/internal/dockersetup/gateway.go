@@ -65,6 +65,7 @@ func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error)
 	if connection != 0 && connection == g.connection {
 		return g.defaults, nil
 	}
+
 	defaults, err := g.docker.BridgeDefaults(ctx)
 	if err != nil {
 		return nil, err
@@ -83,6 +84,7 @@ func (g *gateway) prepare(ctx context.Context) error {
 			return nil // check reports the outcome
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
 	defer cancel()
 	unlock, err := g.lock.Lock(ctx, "")
@@ -90,37 +92,42 @@ func (g *gateway) prepare(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
+
 	defaults, err := g.defaultsLocked(ctx)
 	if len(defaults) == 0 {
 		return err
 	}
+
 	for {
-		b, err := g.docker.GatewayBridge(ctx)
+		bridge, err := g.docker.GatewayBridge(ctx)
 		if err != nil {
 			return err
 		}
-		outdated := outdatedOptions(b.Options, defaults)
+
+		outdated := outdatedOptions(bridge.Options, defaults)
 		switch pending := connectDelay - time.Since(g.admitted); {
-		case b.ID == "":
+		case bridge.ID == "":
 		case len(outdated) == 0:
 			return nil
-		case len(b.Members) > 0:
+		case len(bridge.Members) > 0:
 			g.admitted = time.Now()
 			return nil
-		case pending > 0: // removing the bridge now could fail that container's start
+		case pending > 0:
+			// Removing the bridge now could fail the start of the container that was last admitted.
 			if err := wait.Sleep(ctx, pending); err != nil {
 				return err
 			}
 			continue
 		}
-		b.Options = maps.Clone(b.Options)
+
+		bridge.Options = maps.Clone(bridge.Options)
 		for _, name := range outdated {
-			delete(b.Options, name)
+			delete(bridge.Options, name)
 		}
-		if err := g.docker.CreateGatewayBridge(ctx, b); err != nil {
+		if err := g.docker.CreateGatewayBridge(ctx, bridge); err != nil {
 			return err
 		}
-		g.log.Info("created docker_gwbridge with Docker's default options for bridges", "replaced", b.ID != "")
+		g.log.Info("created docker_gwbridge with Docker's default options for bridges", "replaced", bridge.ID != "")
 		return nil
 	}
 }
@@ -128,8 +135,10 @@ func (g *gateway) prepare(ctx context.Context) error {
 // check updates the notices. It reports whether Docker has no defaults, so that nothing can change until it restarts.
 func (g *gateway) check(ctx context.Context) (settled bool) {
 	if g.docker.Connection() == 0 {
-		return true // the containers may still run, so the notices stay
+		// The containers may still run, so the notices stay.
+		return true
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
 	defer cancel()
 	unlock, err := g.lock.Lock(ctx, "")
@@ -138,6 +147,7 @@ func (g *gateway) check(ctx context.Context) (settled bool) {
 	}
 	defaults, err := g.defaultsLocked(ctx)
 	unlock()
+
 	var notices []report.Notice
 	if len(defaults) > 0 {
 		notices, err = g.compare(ctx, defaults)
@@ -145,6 +155,7 @@ func (g *gateway) check(ctx context.Context) (settled bool) {
 	if errors.Is(err, docker.ErrUnavailable) || (err != nil && ctx.Err() != nil) {
 		return false
 	}
+
 	if err != nil {
 		notices = []report.Notice{{
 			Code:    report.NoticeBridgeDefaults,
@@ -157,24 +168,27 @@ func (g *gateway) check(ctx context.Context) (settled bool) {
 }
 
 func (g *gateway) compare(ctx context.Context, defaults map[string]string) ([]report.Notice, error) {
-	b, err := g.docker.GatewayBridge(ctx)
-	if err != nil || len(b.Members) == 0 || len(outdatedOptions(b.Options, defaults)) == 0 {
+	bridge, err := g.docker.GatewayBridge(ctx)
+	if err != nil || len(bridge.Members) == 0 || len(outdatedOptions(bridge.Options, defaults)) == 0 {
 		return nil, err
 	}
-	users, err := g.docker.GatewayUsers(ctx, b, driverName)
-	return gatewayNotices(b, defaults, users), err
+	users, err := g.docker.GatewayUsers(ctx, bridge, driverName)
+	return gatewayNotices(bridge, defaults, users), err
 }
 
 // watchGateway keeps the notices about docker_gwbridge current until ctx is canceled.
 func (nw *Network) watchGateway(ctx context.Context) {
 	for ctx.Err() == nil {
-		changed, passed := nw.changed.Next(), nw.o.Passes.Next() // a pass follows each start and stop of a container
+		// A reconciliation follows each start and stop of a container.
+		changed, passed := nw.changed.Next(), nw.o.Passes.Next()
 		if nw.checkGateway(ctx) {
 			passed = nil
 		} else {
-			changed = nil // a check that fails halfway causes such a change itself
+			// A check that fails halfway changes Docker's networks itself.
+			changed = nil
 			_ = wait.Sleep(ctx, checkInterval)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-changed:

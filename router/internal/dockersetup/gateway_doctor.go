@@ -28,26 +28,29 @@ func (nw *Network) ExplainPorts(ctx context.Context, container string) []doctor.
 const explainTimeout = 5 * time.Second
 
 func (g *gateway) explain(ctx context.Context, container string) ([]doctor.Result, error) {
-	b, err := g.docker.GatewayBridge(ctx)
-	if err != nil || len(b.Members) == 0 {
+	bridge, err := g.docker.GatewayBridge(ctx)
+	if err != nil || len(bridge.Members) == 0 {
 		return nil, err
 	}
-	users, err := g.docker.GatewayUsers(ctx, b, driverName)
+
+	users, err := g.docker.GatewayUsers(ctx, bridge, driverName)
 	i := slices.IndexFunc(users, func(u docker.GatewayUser) bool { return u.Name == container })
 	if i < 0 || len(users[i].Published) == 0 {
 		return nil, err
 	}
 	results := []doctor.Result{hiddenAddress(users[i])}
+
 	unlock, err := g.lock.Lock(ctx, "")
 	if err != nil {
 		return results, err
 	}
 	defer unlock()
+
 	defaults, err := g.defaultsLocked(ctx)
 	if err != nil {
 		return results, err
 	}
-	return append(results, keptBinding(users[i], b.Options, defaults)...), nil
+	return append(results, keptBinding(users[i], bridge.Options, defaults)...), nil
 }
 
 func hiddenAddress(u docker.GatewayUser) doctor.Result {
@@ -77,6 +80,7 @@ func keptBinding(u docker.GatewayUser, options, defaults map[string]string) []do
 	if !restricts || isCurrent || slices.Contains(outdatedOptions(options, defaults), optionBinding) {
 		return nil
 	}
+
 	return []doctor.Result{{
 		Check: "published",
 		OK:    true,

@@ -32,6 +32,7 @@ func TestKeptBindingIsExplained(t *testing.T) {
 			}
 		}
 	}
+
 	if got := keptBinding(docker.GatewayUser{Name: "db"}, options{optionBinding: "127.0.0.1"}, nil); got != nil {
 		t.Errorf("a container that chose its addresses is not affected, but got %v", got)
 	}

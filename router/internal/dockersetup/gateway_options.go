@@ -33,6 +33,7 @@ func outdatedOptions(options, defaults map[string]string) (names []string) {
 		n, _ := strconv.Atoi(value) // Docker rejects anything but a number
 		return cmp.Or(n, 1500)
 	}
+
 	binding, _ := netip.ParseAddr(options[optionBinding]) // invalid: all addresses
 	for _, name := range []string{optionBinding, optionMasquerade, optionGatewayMode, optionSource, optionMTU} {
 		has, want := options[name], defaults[name]
@@ -63,14 +64,17 @@ const restartMembers = "stop all its containers together, which removes those ru
 	"docker stop $ids && docker start $ids"
 
 // gatewayNotices describes an outdated bridge, if that affects any of its users.
-func gatewayNotices(b docker.GatewayBridge, defaults map[string]string, users []docker.GatewayUser) []report.Notice {
+func gatewayNotices(
+	bridge docker.GatewayBridge, defaults map[string]string, users []docker.GatewayUser,
+) []report.Notice {
 	var ports, settings []string
 	for _, u := range users {
 		for _, p := range u.Defaulted {
 			ports = append(ports, p+" of "+u.Name)
 		}
 	}
-	outdated := outdatedOptions(b.Options, defaults)
+
+	outdated := outdatedOptions(bridge.Options, defaults)
 	for _, name := range outdated {
 		if name != optionBinding || len(ports) > 0 {
 			settings = append(settings, name+"="+defaults[name])
@@ -79,12 +83,14 @@ func gatewayNotices(b docker.GatewayBridge, defaults map[string]string, users []
 	if len(users) == 0 || len(settings) == 0 {
 		return nil
 	}
+
 	n := report.Notice{
 		Code: report.NoticeBridgeDefaults,
 		Message: "docker_gwbridge, which connects containers on weft networks to the outside, lacks Docker's default " +
 			strings.Join(settings, " and "),
 		Hint: restartMembers,
 	}
+
 	if len(ports) > maxPorts {
 		ports = append(ports[:maxPorts], fmt.Sprintf("and %d more", len(ports)-maxPorts))
 	}
@@ -92,7 +98,8 @@ func gatewayNotices(b docker.GatewayBridge, defaults map[string]string, users []
 	if exposes && len(ports) > 0 {
 		n.Message += ", so these published ports are open: " + strings.Join(ports, ", ")
 	}
-	if slices.Contains(b.Members, "ingress-sbox") {
+
+	if slices.Contains(bridge.Members, "ingress-sbox") {
 		n.Hint = "Swarm's ingress network keeps weft from replacing that bridge, so recreate the containers with an " +
 			"address in each published port, as in -p 127.0.0.1:8080:80" + advice.ContainerLoss
 	}

@@ -52,49 +52,51 @@ func (d *bridgeDocker) GatewayUsers(context.Context, docker.GatewayBridge, strin
 
 func TestGatewayFollowsDockersDefaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &bridgeDocker{connection: 1}
-		nw := &Network{gateway: gateway{docker: d, log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+		engine := &bridgeDocker{connection: 1}
+		nw := &Network{gateway: gateway{docker: engine, log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
 		start := func(wantID string, wantNotices int) {
 			t.Helper()
 			if err := nw.gateway.prepare(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			nw.checkGateway(t.Context())
-			if d.bridge.ID != wantID || len(nw.Notices()) != wantNotices {
-				t.Fatalf("bridge %+v with notices %v; want ID %q and %d notices", d.bridge, nw.Notices(), wantID, wantNotices)
+			if engine.bridge.ID != wantID || len(nw.Notices()) != wantNotices {
+				t.Fatalf("bridge %+v with notices %v; want ID %q and %d notices", engine.bridge, nw.Notices(), wantID, wantNotices)
 			}
 		}
+
 		start("", 0)
 		start("", 0)
-		if d.probes != 1 {
-			t.Errorf("read the defaults %d times in one connection", d.probes)
+		if engine.probes != 1 {
+			t.Errorf("read the defaults %d times in one connection", engine.probes)
 		}
 
-		d.connection++
-		d.defaults = options{optionBinding: "127.0.0.1"}
-		d.bridge = docker.GatewayBridge{ID: "old", Options: options{optionMTU: "1300"}, Members: []string{"db"}}
+		engine.connection++
+		engine.defaults = options{optionBinding: "127.0.0.1"}
+		engine.bridge = docker.GatewayBridge{ID: "old", Options: options{optionMTU: "1300"}, Members: []string{"db"}}
 		start("old", 1)
 		if n := nw.Notices()[0]; !strings.Contains(n.Message, "0.0.0.0:5432/tcp of db") {
 			t.Errorf("the open port is not named: %v", n)
 		}
 
-		d.bridge.Members = nil
+		engine.bridge.Members = nil
 		began := time.Now()
 		start("old+", 0)
 		if time.Since(began) < connectDelay {
 			t.Error("replaced the bridge while Docker may have been connecting a container to it")
 		}
-		if want := (options{optionBinding: "127.0.0.1", optionMTU: "1300"}); !maps.Equal(d.bridge.Options, want) {
-			t.Errorf("options = %v, want %v", d.bridge.Options, want)
+		if want := (options{optionBinding: "127.0.0.1", optionMTU: "1300"}); !maps.Equal(engine.bridge.Options, want) {
+			t.Errorf("options = %v, want %v", engine.bridge.Options, want)
 		}
 		start("old+", 0)
 
-		d.connection = 0 // Docker is back before its event stream
-		d.bridge = docker.GatewayBridge{}
+		// Docker is back before its event stream.
+		engine.connection = 0
+		engine.bridge = docker.GatewayBridge{}
 		start("+", 0)
 
-		d.connection = 3
-		d.defaults, d.refusal = nil, errors.New("authorization denied")
+		engine.connection = 3
+		engine.defaults, engine.refusal = nil, errors.New("authorization denied")
 		if nw.checkGateway(t.Context()) || len(nw.Notices()) != 1 {
 			t.Errorf("notices after a refused request = %v, want one, and a retry", nw.Notices())
 		}
@@ -102,7 +104,7 @@ func TestGatewayFollowsDockersDefaults(t *testing.T) {
 }
 
 func TestOutdatedOptions(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, has, want string
 		outdated        bool
 	}{
@@ -121,9 +123,9 @@ func TestOutdatedOptions(t *testing.T) {
 		{optionMTU, "", "9000", false},
 		{"com.docker.network.bridge.enable_icc", "false", "true", false},
 	} {
-		got := outdatedOptions(options{c.name: c.has}, options{c.name: c.want})
-		if slices.Contains(got, c.name) != c.outdated {
-			t.Errorf("%s=%s with the default %q: outdated = %v", c.name, c.has, c.want, got)
+		got := outdatedOptions(options{tt.name: tt.has}, options{tt.name: tt.want})
+		if slices.Contains(got, tt.name) != tt.outdated {
+			t.Errorf("%s=%s with the default %q: outdated = %v", tt.name, tt.has, tt.want, got)
 		}
 	}
 }

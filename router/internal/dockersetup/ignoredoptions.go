@@ -51,6 +51,7 @@ func (nw *Network) checkOptions(ctx context.Context) error {
 // reportOptions updates the notices about options that need action, and logs the others once for each network.
 func (nw *Network) reportOptions(all []docker.NetworkConfig) {
 	slices.SortFunc(all, func(a, b docker.NetworkConfig) int { return strings.Compare(a.Name, b.Name) })
+
 	var notices []report.Notice
 	seen := map[string]bool{}
 	for _, n := range all {
@@ -63,6 +64,7 @@ func (nw *Network) reportOptions(all []docker.NetworkConfig) {
 		}
 		seen[n.ID] = true
 	}
+
 	nw.logged = seen
 	nw.ignored.Store(&notices)
 }
@@ -92,6 +94,7 @@ func optionNotice(n docker.NetworkConfig, serious []string) report.Notice {
 			abridge.List(serious, maxIgnored, " and "),
 		Hint: "recreate the network without them",
 	}
+
 	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayMode) }
 	if !n.Internal && slices.ContainsFunc(serious, isGatewayMode) {
 		notice.Message += "; published ports are open on the host's addresses, whatever the gateway mode"

@@ -11,7 +11,7 @@ import (
 
 func TestOptionNotices(t *testing.T) {
 	const open = "published ports are open"
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		option, value   string
 		internal        bool
 		named, saysOpen bool
@@ -28,18 +28,19 @@ func TestOptionNotices(t *testing.T) {
 		{option: "driver.mtu", value: "1300"},
 		{option: "enable_ipv4", value: "true"},
 	} {
-		n := docker.NetworkConfig{Options: map[string]string{"com.docker.network." + c.option: c.value}}
-		n.Name, n.Internal = "shop", c.internal
+		n := docker.NetworkConfig{Options: map[string]string{"com.docker.network." + tt.option: tt.value}}
+		n.Name, n.Internal = "shop", tt.internal
 		var log strings.Builder
 		nw := NewNetwork(NetworkOptions{Log: slog.New(slog.NewTextHandler(&log, nil))})
+
 		nw.reportOptions([]docker.NetworkConfig{n})
 		nw.reportOptions([]docker.NetworkConfig{n})
-		if times := strings.Count(log.String(), c.option); times > 1 || (times == 1) != c.logged {
-			t.Errorf("%+v: the log has %q", c, &log)
+		if times := strings.Count(log.String(), tt.option); times > 1 || (times == 1) != tt.logged {
+			t.Errorf("%+v: the log has %q", tt, &log)
 		}
 		got := fmt.Sprint(*nw.ignored.Load())
-		if strings.Contains(got, c.option) != c.named || strings.Contains(got, open) != c.saysOpen {
-			t.Errorf("%+v: got %s", c, got)
+		if strings.Contains(got, tt.option) != tt.named || strings.Contains(got, open) != tt.saysOpen {
+			t.Errorf("%+v: got %s", tt, got)
 		}
 	}
 }

@@ -22,7 +22,8 @@ func (runningDocker) EngineAnswers() bool { return true }
 func TestRemoveDuringCreation(t *testing.T) {
 	const network = `{"Name": "weft", "Id": "1", "Driver": "weft"}`
 	var exists atomic.Bool
-	creating, removed := make(chan struct{}, 2), make(chan struct{})
+	creating := make(chan struct{}, 2)
+	removed := make(chan struct{})
 	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Api-Version", "1.44")
 		w.Header().Set("Content-Type", "application/json")
@@ -30,7 +31,8 @@ func TestRemoveDuringCreation(t *testing.T) {
 		case strings.HasSuffix(path, "/_ping"):
 		case strings.HasSuffix(path, "/networks/create"):
 			creating <- struct{}{}
-			select { // a Remove that does not wait gets the time to finish
+			// A Remove that does not wait gets the time to finish.
+			select {
 			case <-removed:
 			case <-time.After(200 * time.Millisecond):
 			}
@@ -49,6 +51,7 @@ func TestRemoveDuringCreation(t *testing.T) {
 		}
 	}))
 	defer engine.Close()
+
 	client, err := docker.New(docker.Options{Host: "tcp://" + engine.Listener.Addr().String()})
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +70,8 @@ func TestRemoveDuringCreation(t *testing.T) {
 	}()
 	nw.create(t.Context())
 	<-removed
-	nw.create(t.Context()) // as after Docker's event for the removal
+	// The router calls create again after Docker's event for the removal.
+	nw.create(t.Context())
 	if exists.Load() {
 		t.Error("the network weft exists after Remove")
 	}

@@ -54,27 +54,29 @@ func NewProxy(nw *Network, o ProxyOptions) *Proxy {
 }
 
 // Listen opens the listeners given with -H, and the default socket, whose failure is not fatal.
-func (p *Proxy) Listen(ctx context.Context) (ls []net.Listener, err error) {
+func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error) {
 	if p.o.Disabled {
 		return nil, nil
 	}
+
 	for _, host := range p.o.Hosts {
 		open := func(ctx context.Context) (net.Listener, error) { return p.listenOn(ctx, host) }
 		l, err := p.o.Listeners.Listen(ctx, "proxy-listen", host, open)
 		if err != nil {
-			for _, l := range ls {
+			for _, l := range listeners {
 				l.Close()
 			}
 			return nil, err
 		}
-		ls = append(ls, l)
+		listeners = append(listeners, l)
 	}
+
 	if l, err := p.listenUnix(ctx, p.o.Socket); err != nil {
 		p.log.Error("cannot serve the Docker API proxy; `weft env` will not work", "err", err)
 	} else {
-		ls = append(ls, l)
+		listeners = append(listeners, l)
 	}
-	return ls, nil
+	return listeners, nil
 }
 
 // listenOn opens the listener for one -H.
@@ -86,6 +88,7 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 			Code: 409,
 		}
 	}
+
 	path, isSocket := strings.CutPrefix(host, "unix://")
 	if !isSocket {
 		conf, err := proxy.TLSConfig(p.o.TLS)
@@ -98,13 +101,16 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 		}
 		return tls.NewListener(l, conf), nil
 	}
-	if SamePath(path, p.docker.Socket()) { // which is free while Docker is down
+
+	// Docker's socket is free while Docker is down, so the dial below would not detect it.
+	if SamePath(path, p.docker.Socket()) {
 		return nil, failed("that is Docker's own socket")
 	}
 	if c, err := new(net.Dialer).DialContext(ctx, "unix", path); err == nil {
 		c.Close()
 		return nil, failed("the socket is in use")
 	}
+
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, failed(err.Error())
 	}
@@ -121,9 +127,11 @@ func (p *Proxy) listenUnix(ctx context.Context, path string) (net.Listener, erro
 	if err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	p.sockets = append(p.sockets, path)
 	p.mu.Unlock()
+
 	p.adoptOwner()
 	return l, nil
 }
@@ -131,9 +139,11 @@ func (p *Proxy) listenUnix(ctx context.Context, path string) (net.Listener, erro
 // adoptOwner gives the proxy's UNIX sockets the owner and mode of Docker's socket.
 func (p *Proxy) adoptOwner() {
 	info, err := os.Stat(p.docker.Socket())
-	if err != nil { // it is not there yet, or not a socket of this host
+	// Docker's socket may not exist yet, or may not be on this host.
+	if err != nil {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, socket := range p.sockets {
@@ -147,20 +157,23 @@ func (p *Proxy) adoptOwner() {
 	}
 }
 
-// Serve proxies Docker API requests on ls until ctx is canceled.
-func (p *Proxy) Serve(ctx context.Context, ls []net.Listener) error {
-	if len(ls) == 0 {
+// Serve proxies Docker API requests on listeners until ctx is canceled.
+func (p *Proxy) Serve(ctx context.Context, listeners []net.Listener) error {
+	if len(listeners) == 0 {
 		return nil
 	}
+
 	o := p.o.Rewrite
 	o.Dial, o.Backend, o.Log = p.docker.Dial, p, p.log
 	server := proxy.New(o)
-	g, ctx := errgroup.WithContext(ctx)
-	for _, l := range ls {
-		g.Go(func() error { return server.Serve(ctx, l) })
+
+	group, ctx := errgroup.WithContext(ctx)
+	for _, l := range listeners {
+		group.Go(func() error { return server.Serve(ctx, l) })
 	}
-	g.Go(func() error {
-		for ctx.Err() == nil { // Docker recreates its socket when it starts
+	group.Go(func() error {
+		// Docker recreates its socket when it starts.
+		for ctx.Err() == nil {
 			again := p.networks.changed.Next()
 			p.adoptOwner()
 			select {
@@ -170,7 +183,7 @@ func (p *Proxy) Serve(ctx context.Context, ls []net.Listener) error {
 		}
 		return nil
 	})
-	return g.Wait()
+	return group.Wait()
 }
 
 // Endpoints returns the networks and addresses for a WEFT_CIDR value, which has the syntax of `weft attach`. An
@@ -180,13 +193,16 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 		return nil, errors.New(
 			"cannot allocate an address: this host has not joined a mesh yet (`weft status` shows why)")
 	}
+
 	var out []proxy.Endpoint
 	for _, word := range strings.Fields(cmp.Or(cidrs, "net:default")) {
 		arg, err := ipam.ParseAddrArg(word)
 		if err != nil {
 			return nil, fmt.Errorf("WEFT_CIDR: %w", err)
 		}
-		subnet, e := p.space.DefaultSubnet(), proxy.Endpoint{}
+
+		subnet := p.space.DefaultSubnet()
+		endpoint := proxy.Endpoint{}
 		switch arg.Kind {
 		case ipam.ArgNet:
 			subnet = arg.Prefix
@@ -196,16 +212,17 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 					"give a static address, as in ip:%v/%d", subnet, whole, subnet.Addr().Next(), subnet.Bits())
 			}
 		case ipam.ArgIP:
-			subnet, e.Addr = arg.Prefix.Masked(), arg.Prefix.Addr()
+			subnet, endpoint.Addr = arg.Prefix.Masked(), arg.Prefix.Addr()
 		}
-		if e.Network, err = p.network(ctx, subnet); err != nil {
+
+		if endpoint.Network, err = p.network(ctx, subnet); err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(out, func(o proxy.Endpoint) bool { return o.Network == e.Network }) {
+		if slices.ContainsFunc(out, func(o proxy.Endpoint) bool { return o.Network == endpoint.Network }) {
 			return nil, fmt.Errorf("WEFT_CIDR has two addresses in %v, "+
 				"but Docker allows only one per network (add more with `weft attach`)", subnet)
 		}
-		out = append(out, e)
+		out = append(out, endpoint)
 	}
 	return out, nil
 }
@@ -217,10 +234,12 @@ func (p *Proxy) network(ctx context.Context, subnet netip.Prefix) (string, error
 	if subnet != p.space.DefaultSubnet() {
 		own = NetworkName(subnet)
 	}
+
 	all, err := p.docker.Networks(ctx, driverName)
 	if err != nil || hasNetwork(all, own, subnet) {
 		return own, err
 	}
+
 	if _, err := p.networks.o.Driver.Pool(ctx, subnet); err != nil {
 		return "", fmt.Errorf("WEFT_CIDR: %w", err)
 	}

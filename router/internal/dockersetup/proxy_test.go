@@ -40,6 +40,7 @@ func (e *networkEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return false
 	}
+
 	var answer any = map[string]string{}
 	switch {
 	case strings.HasSuffix(r.URL.Path, "/_ping"):
@@ -74,7 +75,8 @@ func TestNetworkOfProxy(t *testing.T) {
 	network := func(name, subnet string, internal bool) map[string]any {
 		return map[string]any{"Name": name, "Internal": internal, "IPAM": map[string]any{"Config": []any{map[string]string{"Subnet": subnet}}}}
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		what, subnet, want, made string
 		weft                     []map[string]any
 		others                   []string
@@ -88,8 +90,8 @@ func TestNetworkOfProxy(t *testing.T) {
 		{what: "the name is another subnet's", subnet: "10.32.0.0/12", weft: []map[string]any{network("weft", "10.32.3.0/24", false)}, conflict: true},
 		{what: "it has no way out", subnet: "10.32.0.0/12", weft: []map[string]any{network("weft", "10.32.0.0/12", true)}, conflict: true},
 	} {
-		e := &networkEngine{weft: c.weft, others: c.others}
-		server := httptest.NewUnstartedServer(e)
+		engine := &networkEngine{weft: tt.weft, others: tt.others}
+		server := httptest.NewUnstartedServer(engine)
 		server.Listener.Close()
 		socket := filepath.Join(t.TempDir(), "docker.sock")
 		var err error
@@ -97,16 +99,18 @@ func TestNetworkOfProxy(t *testing.T) {
 			t.Fatal(err)
 		}
 		server.Start()
+
 		log := slog.New(slog.NewTextHandler(t.Output(), nil))
 		client, err := docker.New(docker.Options{Host: "unix://" + socket, Log: log})
 		if err != nil {
 			t.Fatal(err)
 		}
 		nw := NewNetwork(NetworkOptions{Log: log, Docker: client, Driver: anyPool{}, Space: defaultSpace{}})
-		got, err := NewProxy(nw, ProxyOptions{}).network(t.Context(), netip.MustParsePrefix(c.subnet))
+
+		got, err := NewProxy(nw, ProxyOptions{}).network(t.Context(), netip.MustParsePrefix(tt.subnet))
 		_, conflict := errors.AsType[*otherNetworkError](err)
-		if conflict != c.conflict || (err == nil && got != c.want) || (err != nil && !conflict) || strings.Join(e.made, " ") != c.made {
-			t.Errorf("%s: %q, %v, made %v; want %q, made %q", c.what, got, err, e.made, c.want, c.made)
+		if conflict != tt.conflict || (err == nil && got != tt.want) || (err != nil && !conflict) || strings.Join(engine.made, " ") != tt.made {
+			t.Errorf("%s: %q, %v, made %v; want %q, made %q", tt.what, got, err, engine.made, tt.want, tt.made)
 		}
 		server.Close()
 	}
