@@ -34,6 +34,7 @@ func Parse(text string) (Check, error) {
 	if len(text) > maxCheckLen {
 		return Check{}, fmt.Errorf("a health check is limited to %d bytes", maxCheckLen)
 	}
+
 	kind, rest, _ := strings.Cut(text, ":")
 	portText, path, hasPath := strings.Cut(rest, "/")
 	port, err := strconv.ParseUint(portText, 10, 16)
@@ -41,10 +42,12 @@ func Parse(text string) (Check, error) {
 	if err != nil || port == 0 || !known {
 		return Check{}, fmt.Errorf("invalid health check %q: expected tcp:PORT or http:PORT/PATH", text)
 	}
+
 	c := Check{port: uint16(port)}
 	if kind == "tcp" {
 		return c, nil
 	}
+
 	c.path = "/" + path
 	needsEscape := func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }
 	if _, err := url.ParseRequestURI(c.path); err != nil || strings.ContainsFunc(path, needsEscape) {
@@ -74,6 +77,7 @@ type Target struct {
 func (c Check) probe(ctx context.Context, t Target, within time.Duration) string {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
+
 	to := netip.AddrPortFrom(t.Addr, c.port).String()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", to)
 	if err == nil {
@@ -85,13 +89,15 @@ func (c Check) probe(ctx context.Context, t Target, within time.Duration) string
 	if err == nil {
 		return ""
 	}
+
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
 		return fmt.Sprint("no response within ", within)
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok {
 		err = e.Err // without the addresses
 	}
-	return fmt.Sprintf("%.*s", maxReasonLen, err) // it may quote the response
+	// The error may quote the response, so its length is limited.
+	return fmt.Sprintf("%.*s", maxReasonLen, err)
 }
 
 // get sends the HTTP request over conn. Like a Kubernetes probe, it accepts any status from 200 to 399. A bare
@@ -105,6 +111,7 @@ func (c Check) get(ctx context.Context, conn net.Conn, name string) error {
 		req.Host = net.JoinHostPort(strings.TrimSuffix(name, "."), strconv.Itoa(int(c.port)))
 	}
 	req.Header.Set("User-Agent", "weft-health-check")
+
 	transport := &http.Transport{
 		DialContext:            func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		DisableKeepAlives:      true,
@@ -115,6 +122,7 @@ func (c Check) get(ctx context.Context, conn net.Conn, name string) error {
 		return err
 	}
 	resp.Body.Close()
+
 	if resp.StatusCode < 200 || resp.StatusCode > 399 {
 		return fmt.Errorf("HTTP status %d", resp.StatusCode)
 	}

@@ -44,6 +44,7 @@ func FuzzParse(f *testing.F) {
 		"http:80" + strings.Repeat("/", maxCheckLen-7)} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		c, err := Parse(text)
 		if err != nil {
@@ -83,6 +84,7 @@ func TestProbe(t *testing.T) {
 	probe := func(path string, within time.Duration) string {
 		return Check{at.Port(), path}.probe(t.Context(), target, within)
 	}
+
 	for path, want := range map[string]string{
 		"":           "",
 		"/ok?full=1": "",
@@ -95,9 +97,11 @@ func TestProbe(t *testing.T) {
 			t.Errorf("%q: %q, want %q", path, got, want)
 		}
 	}
+
 	if got := probe("/silent", 50*time.Millisecond); got != "no response within 50ms" {
 		t.Errorf("a silent server: %q", got)
 	}
+
 	target.Addr = netip.MustParseAddr("127.0.0.2") // the server does not listen there
 	if got := probe("", time.Minute); got != "connect: connection refused" {
 		t.Errorf("a closed port: %q", got)
@@ -118,6 +122,7 @@ func TestVerdicts(t *testing.T) {
 			}
 			return strings.Trim(results[probes-1:probes], "+")
 		}
+
 		m.Set(Target{Name: "a"}, Status{Check: Check{port: 1}})
 		_ = m.Run(ctx)
 		if want := []string{"1 true", "7 false", "9 true"}; !slices.Equal(changes, want) {
@@ -129,10 +134,10 @@ func TestVerdicts(t *testing.T) {
 // Requests and the periodic probes share one limit, and a result for a removed target is discarded.
 func TestConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := NewMonitor(func(tg Target, _ Status) { t.Errorf("removed target %v changed", tg) })
+		monitor := NewMonitor(func(tg Target, _ Status) { t.Errorf("removed target %v changed", tg) })
 		var started atomic.Int32
 		finish := make(chan struct{})
-		m.probe = func(Check, context.Context, Target, time.Duration) string {
+		monitor.probe = func(Check, context.Context, Target, time.Duration) string {
 			started.Add(1)
 			<-finish
 			return ""
@@ -140,21 +145,23 @@ func TestConcurrency(t *testing.T) {
 		var targets []Target
 		for i := range MaxTargets {
 			targets = append(targets, Target{Name: fmt.Sprint(i)})
-			m.Set(targets[i], Status{Check: Check{port: 1}})
+			monitor.Set(targets[i], Status{Check: Check{port: 1}})
 		}
-		go func() { _ = m.Run(t.Context()) }()
-		go func() { _, _ = m.Try(t.Context(), Check{port: 2}, targets) }()
+
+		go func() { _ = monitor.Run(t.Context()) }()
+		go func() { _, _ = monitor.Try(t.Context(), Check{port: 2}, targets) }()
 		synctest.Wait()
 		if started.Load() != maxConcurrent {
 			t.Errorf("%d probes run at a time", started.Load())
 		}
+
 		for _, tg := range targets {
-			m.Set(tg, Status{})
+			monitor.Set(tg, Status{})
 		}
 		close(finish)
 		synctest.Wait()
-		if started.Load() != 2*MaxTargets || len(m.All()) > 0 {
-			t.Errorf("%d probes ran, and %d targets remain", started.Load(), len(m.All()))
+		if started.Load() != 2*MaxTargets || len(monitor.All()) > 0 {
+			t.Errorf("%d probes ran, and %d targets remain", started.Load(), len(monitor.All()))
 		}
 	})
 }

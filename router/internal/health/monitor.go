@@ -78,13 +78,15 @@ func (m *Monitor) All() map[Target]Status {
 // Try probes targets once without adding them, and returns the status to add each with. A target that already has
 // this check continues from its current status, and any other is healthy only if the probe passes.
 func (m *Monitor) Try(ctx context.Context, c Check, targets []Target) (map[Target]Status, error) {
-	known, initial := m.All(), map[Target]Status{}
+	known := m.All()
+	initial := map[Target]Status{}
 	for _, t := range targets {
 		initial[t] = known[t]
 		if known[t].Check != c {
 			initial[t] = Status{Check: c}
 		}
 	}
+
 	var mu sync.Mutex
 	results := map[Target]Status{}
 	m.probeAll(ctx, initial, func(t Target, _ Check, reason string) {
@@ -107,12 +109,14 @@ func (m *Monitor) Run(ctx context.Context) error {
 func (m *Monitor) probeAll(ctx context.Context, targets map[Target]Status, report func(Target, Check, string)) {
 	var probes sync.WaitGroup
 	defer probes.Wait()
+
 	for t, s := range targets {
 		select {
 		case m.slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
+
 		probes.Go(func() {
 			reason := m.probe(s.Check, ctx, t, timeout)
 			<-m.slots
@@ -133,6 +137,7 @@ func (m *Monitor) record(t Target, c Check, reason string) {
 		m.targets[t] = now
 	}
 	m.mu.Unlock()
+
 	if now.Healthy != before.Healthy {
 		m.changed(t, now)
 	}
