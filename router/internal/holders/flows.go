@@ -92,6 +92,7 @@ func (r *Registry) BeforeFirewall() {
 	urgent := r.flows.urgent
 	r.flows.urgent = false
 	r.flows.mu.Unlock()
+
 	if urgent {
 		r.endFlows()
 	}
@@ -99,17 +100,19 @@ func (r *Registry) BeforeFirewall() {
 
 // AfterFirewall has Run end the remaining flows, now that the rules for their former holders cannot admit them again.
 func (r *Registry) AfterFirewall() {
-	f := &r.flows
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.learned) > 0 && r.o.Kernel.TracksOtherHosts() {
-		for _, a := range f.learned {
-			add(&f.due.remote, a)
+	queue := &r.flows
+	queue.mu.Lock()
+	defer queue.mu.Unlock()
+
+	if len(queue.learned) > 0 && r.o.Kernel.TracksOtherHosts() {
+		for _, a := range queue.learned {
+			add(&queue.due.remote, a)
 		}
 	}
-	f.learned = nil
-	if !f.due.isEmpty() {
-		wait.Signal(f.wake)
+	queue.learned = nil
+
+	if !queue.due.isEmpty() {
+		wait.Signal(queue.wake)
 	}
 }
 
@@ -128,6 +131,7 @@ func (r *Registry) Run(ctx context.Context) error {
 			return nil
 		case <-r.flows.wake:
 		}
+
 		began := time.Now()
 		r.endFlows()
 		_ = wait.Sleep(ctx, min(pauseFactor*time.Since(began), maxPause)) // the select notices when ctx is done
@@ -136,37 +140,43 @@ func (r *Registry) Run(ctx context.Context) error {
 
 // endFlows ends the flows that are due. It does not retry, because by then they may be those of the next holder.
 func (r *Registry) endFlows() {
-	f := &r.flows
-	f.ending.Lock()
-	defer f.ending.Unlock()
-	f.mu.Lock()
-	b := f.due
-	f.due, f.current = batch{}, b
+	queue := &r.flows
+	queue.ending.Lock()
+	defer queue.ending.Unlock()
+
+	queue.mu.Lock()
+	due := queue.due
+	queue.due, queue.current = batch{}, due
 	inUse := r.local
-	f.mu.Unlock()
-	if b.isEmpty() {
+	queue.mu.Unlock()
+
+	if due.isEmpty() {
 		return
 	}
+
 	err := r.o.Kernel.EndReleasedFlows(host.Released{
 		Has: func(a netip.Addr) bool {
 			_, used := inUse[a]
-			gainedFree := !used && prefixes.AnyContains(b.gained, a)
-			return b.local[a] || b.remote[a] || gainedFree
+			gainedFree := !used && prefixes.AnyContains(due.gained, a)
+			return due.local[a] || due.remote[a] || gainedFree
 		},
-		Only: b.only(),
+		Only: due.only(),
 		Reused: func(a netip.Addr) bool {
-			f.mu.Lock()
-			defer f.mu.Unlock()
+			queue.mu.Lock()
+			defer queue.mu.Unlock()
 			now, held := r.held[a]
-			return held && now.host != r.o.Self // a local holder is admitted only afterwards
+			// A local holder is admitted only after its flows have ended.
+			return held && now.host != r.o.Self
 		},
 		IPv6: r.o.IPv6,
 	})
-	f.mu.Lock()
-	f.current = batch{}
-	f.mu.Unlock()
-	if err != nil && err.Error() != f.lastErr {
-		f.lastErr = err.Error()
+
+	queue.mu.Lock()
+	queue.current = batch{}
+	queue.mu.Unlock()
+
+	if err != nil && err.Error() != queue.lastErr {
+		queue.lastErr = err.Error()
 		r.o.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)
 	}
 }

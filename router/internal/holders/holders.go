@@ -115,6 +115,7 @@ func New(entries *replicated.Registry, o Options) *Registry {
 func (r *Registry) Update(in Inputs) {
 	r.flows.mu.Lock()
 	defer r.flows.mu.Unlock()
+
 	old := r.in
 	r.in = in
 	if in.Ring != old.Ring {
@@ -124,11 +125,13 @@ func (r *Registry) Update(in Inputs) {
 	if in.State != old.State {
 		r.readLogsLocked()
 	}
+
 	for k := range r.unowned {
 		h, listed := r.logs[k.host].holder(k.addr)
 		if _, here := r.local[k.addr]; listed && (here || in.owner(k.addr) != k.host) {
 			continue
 		}
+
 		delete(r.unowned, k)
 		if listed {
 			r.holdLocked(record{k.host, h})
@@ -152,6 +155,7 @@ func (r *Registry) followRingLocked(old *ipam.Ring) {
 			r.unowned[recordKey{was.host, a}] = true
 		}
 	}
+
 	self := ipam.Owner(r.o.Self)
 	r.flows.gainLocked(old.Owned(self), r.in.Ring.Owned(self))
 }
@@ -169,6 +173,7 @@ func (r *Registry) followLocalLocked() {
 		if r.ownedByAnother(h.Addr, r.o.Self) {
 			continue
 		}
+
 		r.local[h.Addr] = h
 		old, had := was[h.Addr]
 		r.holdLocked(record{r.o.Self, h})
@@ -176,6 +181,7 @@ func (r *Registry) followLocalLocked() {
 			r.flows.reuseLocked(h.Addr)
 		}
 	}
+
 	for a := range was {
 		if _, still := r.local[a]; !still {
 			r.releaseLocked(a)
@@ -192,6 +198,7 @@ func (r *Registry) readLogsLocked() {
 			r.version++
 		}
 	}
+
 	for _, h := range st.Hosts {
 		if h.ID != r.o.Self && h.Record.Has(mesh.FeatureHolders) && st.Logs[h.ID] != nil {
 			r.readLogLocked(h.ID, st.Logs[h.ID])
@@ -200,16 +207,18 @@ func (r *Registry) readLogsLocked() {
 }
 
 func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
-	l := r.logs[id]
-	if l == nil {
-		l = new(hostLog)
-		r.logs[id] = l
+	known := r.logs[id]
+	if known == nil {
+		known = new(hostLog)
+		r.logs[id] = known
 	}
-	entries, restarted := l.cursor.Advance(log)
+
+	entries, restarted := known.cursor.Advance(log)
 	if restarted {
-		l.holders = map[netip.Addr]payload.Holder{}
+		known.holders = map[netip.Addr]payload.Holder{}
 		r.version++
 	}
+
 	var deleted []payload.Holder
 	for _, e := range entries {
 		if e.Kind != kind.ID {
@@ -218,16 +227,18 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 		switch op, h, err := kind.Parse(e.Payload); {
 		case err != nil: // a newer version, or malformed and already reported
 		case op == payload.Set:
-			l.holders[h.Addr], r.unowned[recordKey{id, h.Addr}] = h, true
+			known.holders[h.Addr], r.unowned[recordKey{id, h.Addr}] = h, true
 			r.version++
-		case l.holders[h.Addr] == h:
-			delete(l.holders, h.Addr)
+		case known.holders[h.Addr] == h:
+			delete(known.holders, h.Addr)
 			deleted = append(deleted, h)
 			r.version++
 		}
 	}
-	for _, h := range deleted { // only the result counts, because a log may be read again from its start
-		if _, again := l.holders[h.Addr]; !again && r.held[h.Addr] == (record{id, h}) {
+
+	// Only the final result counts, because an oplog may be read again from its start.
+	for _, h := range deleted {
+		if _, again := known.holders[h.Addr]; !again && r.held[h.Addr] == (record{id, h}) {
 			r.releaseLocked(h.Addr)
 		}
 	}
@@ -239,6 +250,7 @@ func (r *Registry) holdLocked(now record) {
 	if was == now {
 		return
 	}
+
 	if had && was.ID != now.ID {
 		r.releaseLocked(now.Addr)
 	}

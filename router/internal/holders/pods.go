@@ -16,30 +16,33 @@ type resolution struct {
 	version  int
 }
 
-// Resolve returns p with the addresses that its groups' pods have now. p may be nil. The result is the same pointer
-// for as long as p is, and none of those addresses changes.
+// Resolve returns policy with the addresses that its groups' pods have now. policy may be nil. The result is the same
+// pointer for as long as policy is, and none of those addresses changes.
 //
 // weft-kube compiles the addresses in the Pods' status, which is late for a new pod, and stale while the API server is
 // unreachable. One of those remains only where the mesh does not know better.
-func (r *Registry) Resolve(p *host.Policy) *host.Policy {
+func (r *Registry) Resolve(policy *host.Policy) *host.Policy {
 	last := r.resolved
-	if p == nil || len(p.Groups) == 0 {
-		return p
+	if policy == nil || len(policy.Groups) == 0 {
+		return policy
 	}
-	if last.from == p && last.version == r.version {
+	if last.from == policy && last.version == r.version {
 		return last.to
 	}
-	pods, out := r.podAddrs(), *p
-	out.Groups = maps.Clone(p.Groups)
-	same := last.from == p
-	for name, g := range p.Groups {
+
+	pods := r.podAddrs()
+	out := *policy
+	out.Groups = maps.Clone(policy.Groups)
+	same := last.from == policy
+	for name, g := range policy.Groups {
 		if len(g.Pods) > 0 {
 			g.Addrs = r.members(g, pods)
 			out.Groups[name] = g
 			same = same && slices.Equal(g.Addrs, last.to.Groups[name].Addrs)
 		}
 	}
-	r.resolved = (resolution{p, &out, r.version})
+
+	r.resolved = (resolution{policy, &out, r.version})
 	if same {
 		r.resolved.to = last.to
 	}
@@ -70,6 +73,7 @@ func (r *Registry) members(g host.PolicyGroup, pods map[string][]record) (addrs 
 			addrs = append(addrs, a)
 		}
 	}
+
 	for _, uid := range g.Pods {
 		records := pods[uid]
 		// Any member can read a UID in the oplog. If two hosts claim it, the Pod's status decides.
@@ -80,6 +84,7 @@ func (r *Registry) members(g host.PolicyGroup, pods map[string][]record) (addrs 
 			}
 		}
 	}
+
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return slices.Compact(addrs)
 }
