@@ -94,6 +94,7 @@ func (f *Feature) Observe(st *mesh.State, local []attach.Local, mtu int) (in Inp
 	if slices.ContainsFunc(local, func(l attach.Local) bool { return len(l.IPv6) > 0 }) {
 		f.used.Store(true)
 	}
+
 	if f.used.Load() {
 		in.Range = f.o.Range
 	}
@@ -135,10 +136,12 @@ func (f *Feature) AddToReport(rep *report.Report) {
 	if !f.registry.InUse() {
 		return
 	}
+
 	rep.Router.IPv6Range = f.o.Range.Prefix()
 	for i, p := range rep.Router.Peers {
 		rep.Router.Peers[i].DualStack = f.registry.Subnets(p.ID)
 	}
+
 	if rep.DNS == nil {
 		return
 	}

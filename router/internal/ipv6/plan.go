@@ -25,10 +25,12 @@ func AddToPeers(
 	if !in.Range.IsValid() || in.Unable {
 		return nil
 	}
+
 	carries := make(map[peer.ID]bool, len(hosts))
 	for _, h := range hosts {
 		carries[h.ID] = h.Record.Has(mesh.FeatureIPv6)
 	}
+
 	// A peer may claim the address of a local container. In IPv4, rp_filter keeps it from using that as a source.
 	local := map[netip.Prefix]bool{}
 	for _, l := range workloads {
@@ -36,11 +38,13 @@ func AddToPeers(
 			local[in.Range.Subnet(netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))] = true
 		}
 	}
+
 	reachable = map[peer.ID]bool{self: true}
 	for i, x := range peers {
 		if !carries[x.ID] {
 			continue
 		}
+
 		allowed := slices.Concat(x.Config.AllowedIPs, in.Range.Subnets(x.Config.AllowedIPs))
 		allowed = slices.DeleteFunc(allowed, func(a netip.Prefix) bool { return local[a] })
 		slices.SortFunc(allowed, netip.Prefix.Compare)

@@ -68,7 +68,9 @@ func newRegistry(entries *replicated.Registry, o registryOptions) *registry {
 // Update reads the other hosts' oplogs and this host's workloads. Calls must not be concurrent.
 func (r *registry) Update(st *mesh.State) {
 	all := maps.Clone(r.set.All(st))
-	all[r.o.Self] = r.o.Local() // its oplog may lag
+	// This host's own oplog may lag behind its workloads.
+	all[r.o.Self] = r.o.Local()
+
 	s := &snapshot{hosts: map[string]host{}}
 	for id, values := range all {
 		if len(values) > 0 {

@@ -11,17 +11,18 @@ import (
 )
 
 func TestRegistry(t *testing.T) {
-	p := netip.MustParsePrefix
+	prefix := netip.MustParsePrefix
 	self, far, narrow, old := peer.ID{1}, peer.ID{2}, peer.ID{3}, peer.ID{4}
-	values := []payload.DualStack{{Prefix: p("10.32.0.0/12")}, {Prefix: p("10.32.0.9/12"), Except: true}}
-	r := newRegistry(new(replicated.Registry), registryOptions{
+	values := []payload.DualStack{{Prefix: prefix("10.32.0.0/12")}, {Prefix: prefix("10.32.0.9/12"), Except: true}}
+	reg := newRegistry(new(replicated.Registry), registryOptions{
 		Self:    self,
 		Local:   func() []payload.DualStack { return values },
 		Reaches: func(id peer.ID) bool { return id != narrow },
 	})
-	if r.InUse() || r.Local(p("10.32.0.1/12")) {
+	if reg.InUse() || reg.Local(prefix("10.32.0.1/12")) {
 		t.Error("a new registry is not empty")
 	}
+
 	st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{old: {{Epoch: 1, Seq: 1}}}}
 	for _, id := range []peer.ID{far, narrow} {
 		for i, v := range values {
@@ -32,14 +33,15 @@ func TestRegistry(t *testing.T) {
 			st.Logs[id] = append(st.Logs[id], mesh.Entry{Epoch: 1, Seq: uint64(i + 1), Kind: mesh.KindIPv6, Payload: body})
 		}
 	}
-	r.Update(st)
+
+	reg.Update(st)
 	for addr, want := range map[string]bool{"10.32.0.1/12": true, "10.32.0.9/12": false, "10.32.0.1/24": false} {
-		if r.Local(p(addr)) != want || r.Has(far.String(), p(addr)) != want || r.Has(old.String(), p(addr)) {
+		if reg.Local(prefix(addr)) != want || reg.Has(far.String(), prefix(addr)) != want || reg.Has(old.String(), prefix(addr)) {
 			t.Errorf("%s: want dual-stack=%t, except on the old host", addr, want)
 		}
 	}
 	for id, want := range map[peer.ID]bool{self: true, far: true, narrow: false, old: false} {
-		if got := r.Reaches(id.String()); got != want {
+		if got := reg.Reaches(id.String()); got != want {
 			t.Errorf("Reaches(%v) = %t", id, got)
 		}
 	}
