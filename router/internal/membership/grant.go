@@ -25,9 +25,11 @@ func recordGrant(g ipam.Grant) recordedGrant {
 // LastGrant returns the grant that the recovery file records, or the zero value. Every start needs it, because the
 // state file may be an old copy, or the result of an unfinished recovery.
 func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.Grant {
-	if m.Newcomer || m.Founded { // the same password may have been that of an earlier mesh
+	// The recovery file may belong to an earlier mesh that had the same password.
+	if m.Newcomer || m.Founded {
 		return ipam.Grant{}
 	}
+
 	rec, err := readRecovery(dir, m.Secret.MeshID())
 	var to peer.ID
 	if err == nil && rec.LastGrant != (recordedGrant{}) {
@@ -39,6 +41,7 @@ func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.G
 	if err != nil || to.IsZero() {
 		return ipam.Grant{}
 	}
+
 	return ipam.Grant{
 		Prefix:  rec.LastGrant.Prefix,
 		From:    ipam.Owner(self),

@@ -27,29 +27,31 @@ import (
 // If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
 // may still contain an expired invitation.
 func UseInvitation(ctx context.Context, o Options) (string, error) {
-	t, err := secret.ParseToken(strings.TrimSpace(o.Token))
-	if err != nil || t.Invitation.IsZero() {
+	token, err := secret.ParseToken(strings.TrimSpace(o.Token))
+	if err != nil || token.Invitation.IsZero() {
 		return o.Token, nil // Resolve reports the error
 	}
-	t.Endpoints = uniqueTargets(append(withPort(o.Named, o.Port), t.Endpoints...))
+	token.Endpoints = uniqueTargets(append(withPort(o.Named, o.Port), token.Endpoints...))
+
 	stored, err := readToken(o.StateDir)
 	if err != nil {
 		return o.Token, err
 	}
 	if !stored.IsZero() {
-		if stored.MeshID() != t.Mesh {
-			return o.Token, otherMesh(stored.MeshID(), t.Mesh)
+		if stored.MeshID() != token.Mesh {
+			return o.Token, otherMesh(stored.MeshID(), token.Mesh)
 		}
-		return refreshToken(ctx, o, t)
+		return refreshToken(ctx, o, token)
 	}
+
 	// The host's permanent identity is created when it joins. This temporary one lasts until the next boot, so that
 	// retrying a failed launch counts as a single use.
 	id, _, err := peer.LoadIdentity(o.RunDir)
 	if err != nil {
 		return o.Token, err
 	}
-	if o.Token, err = mesh.Redeem(ctx, nil, id, t); err != nil {
-		return o.Token, &api.Error{Err: err, Tip: invitationTip(t.Endpoints, err), Code: 409}
+	if o.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
+		return o.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: 409}
 	}
 	return o.Token, nil
 }
@@ -72,6 +74,7 @@ func invitationTip(endpoints []string, err error) string {
 		at, err := netip.ParseAddrPort(endpoint)
 		return err != nil || !prefixes.IsPrivate(at.Addr())
 	}
+
 	_, answered := errors.AsType[*mesh.CallError](err)
 	if answered || len(endpoints) == 0 || slices.ContainsFunc(endpoints, mayBePublic) {
 		return tip + "`weft token` there prints a token that any host accepts"
@@ -85,12 +88,12 @@ const refreshFor = 3 * time.Second
 
 // refreshToken redeems an invitation for a host whose stored secret may have been replaced. It uses the
 // host's own identity, so that the inviting host recognises a member and counts no use.
-func refreshToken(ctx context.Context, o Options, t secret.Token) (string, error) {
+func refreshToken(ctx context.Context, o Options, token secret.Token) (string, error) {
 	id, _, err := peer.LoadIdentity(o.StateDir)
 	if err != nil {
 		return o.Token, err
 	}
-	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, t, refreshFor); err != nil {
+	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshFor); err != nil {
 		cmp.Or(o.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}

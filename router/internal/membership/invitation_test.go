@@ -14,6 +14,7 @@ func TestInvitationAddresses(t *testing.T) {
 	if want := "host1:7000 host2:1 [2001:db8::1]:7000 [2001:db8::2]:7000"; strings.Join(got, " ") != want {
 		t.Errorf("withPort returns %q, want %s", got, want)
 	}
+
 	silent := errors.New("no answer")
 	for _, c := range []struct {
 		endpoints string

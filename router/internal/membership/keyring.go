@@ -30,8 +30,9 @@ func (m Membership) OpenKeyring(dir string) (Store, error) {
 	if err != nil || !m.Newcomer || saved == nil {
 		return f, err
 	}
-	k, err := secret.ParseSignedKeyring(saved[KeyringFile])
-	if err == nil && len(k.Evicted) > 0 && !m.Founded {
+
+	keyring, err := secret.ParseSignedKeyring(saved[KeyringFile])
+	if err == nil && len(keyring.Evicted) > 0 && !m.Founded {
 		return f, nil
 	}
 	return f, os.Remove(filepath.Join(f.dir, KeyringFile))

@@ -23,7 +23,7 @@ const (
 	RecoveryFile = "recovery.json"
 	// recoveryHosts is how many other hosts the file lists. One that answers is enough.
 	recoveryHosts = 8
-	// maxRecoveryFile is the size in bytes above which the file counts as damaged.
+	// maxRecoveryFile is the size in bytes above which the file counts as corrupt.
 	maxRecoveryFile = 1 << 20
 )
 
@@ -40,27 +40,29 @@ type recovery struct {
 
 // readRecovery returns the recovery data for a mesh. It has no peers if the file is missing or there is an error.
 func readRecovery(dir string, id secret.MeshID) (recovery, error) {
-	f, err := os.Open(filepath.Join(dir, RecoveryFile))
+	file, err := os.Open(filepath.Join(dir, RecoveryFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return recovery{}, nil
 	}
 	if err != nil {
 		return recovery{}, err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	var rec recovery
-	if err := json.NewDecoder(io.LimitReader(f, maxRecoveryFile)).Decode(&rec); err != nil {
-		return recovery{}, fmt.Errorf("%s is corrupt: %w", f.Name(), err)
+	if err := json.NewDecoder(io.LimitReader(file, maxRecoveryFile)).Decode(&rec); err != nil {
+		return recovery{}, fmt.Errorf("%s is corrupt: %w", file.Name(), err)
 	}
 	if rec.Mesh != id.String() {
-		return recovery{}, fmt.Errorf("%s is not for this mesh", f.Name())
+		return recovery{}, fmt.Errorf("%s is not for this mesh", file.Name())
 	}
+
 	rec.Peers = slices.DeleteFunc(rec.Peers, func(peer string) bool {
 		at, err := netip.ParseAddrPort(peer)
 		return err != nil || at.Port() == 0
 	})
 	if len(rec.Peers) == 0 {
-		return recovery{}, fmt.Errorf("%s lists no valid address", f.Name())
+		return recovery{}, fmt.Errorf("%s lists no valid address", file.Name())
 	}
 	return rec, nil
 }
@@ -77,13 +79,16 @@ func (m *Membership) recoverFrom(rec recovery, o Options) {
 	if m.Init == "" {
 		m.Init = rec.Init
 	}
-	if len(m.Targets) > 0 && !o.Resume { // the operator has chosen the peers
+
+	// If the operator has chosen the peers, the recovery file adds none.
+	if len(m.Targets) > 0 && !o.Resume {
 		return
 	}
 	m.Targets = uniqueTargets(slices.Concat(m.Targets, rec.Targets))
 	if o.NoDiscovery && len(m.Targets) > 0 {
 		return
 	}
+
 	own := withPort(slices.Concat(rec.Targets, o.Targets), cmp.Or(o.Port, mesh.DefaultPort))
 	for _, peer := range rec.Peers {
 		if !slices.Contains(own, peer) {
@@ -105,6 +110,7 @@ func (m Membership) RecoveryContent(members []mesh.Host, targets []string, last 
 	if len(rec.Peers) == 0 {
 		return nil
 	}
+
 	b, _ := json.Marshal(rec) // strings always encode
 	return append(b, '\n')
 }
@@ -128,6 +134,7 @@ func recentPeers(members []mesh.Host) (peers []string) {
 			away = append(away, h)
 		}
 	}
+
 	listed := 0
 	for _, h := range append(alive, away...) {
 		addrs := recoveryAddrs(h)
@@ -140,6 +147,7 @@ func recentPeers(members []mesh.Host) (peers []string) {
 			break
 		}
 	}
+
 	slices.Sort(peers)
 	return slices.Compact(peers)
 }

@@ -18,7 +18,8 @@ func TestResolveInEachSituation(t *testing.T) {
 		t.Fatal(err)
 	}
 	some, none := []byte(`["host1"]`), []byte("null")
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		founding, targets []byte
 		token, recovery   bool
 
@@ -36,8 +37,8 @@ func TestResolveInEachSituation(t *testing.T) {
 		"lost without peers":     {token: true, lost: true, plain: "fails"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir, s, _ := formerMember(t)
-			for file, kept := range map[string]bool{TokenFile: c.token, RecoveryFile: c.recovery} {
+			dir, meshSecret, _ := formerMember(t)
+			for file, kept := range map[string]bool{TokenFile: tt.token, RecoveryFile: tt.recovery} {
 				if kept {
 					continue
 				}
@@ -45,8 +46,9 @@ func TestResolveInEachSituation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			db := memory{bucket: {keyFounding: c.founding, keyTargets: c.targets}}
+			db := memory{bucket: {keyFounding: tt.founding, keyTargets: tt.targets}}
 			o := Options{StateDir: dir, Range: whole}
+
 			m, err := Resolve(o, db, false)
 			got := "starts"
 			if err != nil {
@@ -54,13 +56,13 @@ func TestResolveInEachSituation(t *testing.T) {
 			} else if m.Founded {
 				got = "creates"
 			}
-			if got != c.plain {
-				t.Errorf("a plain launch %s (%v), want that it %s", got, err, c.plain)
+			if got != tt.plain {
+				t.Errorf("a plain launch %s (%v), want that it %s", got, err, tt.plain)
 			}
 
-			o.Token, o.Targets, o.Named = secret.Token{Secret: s}.Encode(), []string{"host2"}, []string{"host2"}
+			o.Token, o.Targets, o.Named = secret.Token{Secret: meshSecret}.Encode(), []string{"host2"}, []string{"host2"}
 			m, err = Resolve(o, db, false)
-			if err != nil || m.Lost != c.lost || (m.Named != nil) != c.mayBootstrap {
+			if err != nil || m.Lost != tt.lost || (m.Named != nil) != tt.mayBootstrap {
 				t.Errorf("with a peer list: lost %v, bootstrap peers %q, %v", m.Lost, m.Named, err)
 			}
 		})

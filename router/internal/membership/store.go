@@ -44,19 +44,21 @@ func (m Membership) Commit(dir string, db Store) error {
 		}
 		put[keyFounding] = b
 	}
-	t, err := json.Marshal(m.Targets)
+
+	targets, err := json.Marshal(m.Targets)
 	if err != nil {
 		return err
 	}
-	n, err := json.Marshal(m.Named)
+	named, err := json.Marshal(m.Named)
 	if err != nil {
 		return err
 	}
-	c, err := json.Marshal(m.chosen)
+	chosen, err := json.Marshal(m.chosen)
 	if err != nil {
 		return err
 	}
-	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = t, n, c, []byte(m.Init)
+	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = targets, named, chosen, []byte(m.Init)
+
 	var del []string
 	if m.Founding.IsZero() {
 		del = []string{keyFounding}
@@ -64,7 +66,9 @@ func (m Membership) Commit(dir string, db Store) error {
 	if err := db.Apply(bucket, put, del); err != nil {
 		return err
 	}
-	if m.Newcomer { // the same password may have been that of an earlier mesh
+
+	// The recovery file may belong to an earlier mesh that had the same password.
+	if m.Newcomer {
 		if err := removeRecovery(dir); err != nil {
 			return err
 		}

@@ -30,6 +30,7 @@ func (m *Membership) limitTargets(o Options, chosen []string) {
 		}
 	}
 	isChosen := func(t string) bool { return slices.Contains(chosen, withPort([]string{t}, port)[0]) }
+
 	current := slices.Concat(o.Targets, m.InToken, m.Borrowed)
 	m.dropTargets(maxWithOldTokens, func(t string) bool { return isChosen(t) || slices.Contains(current, t) })
 	m.dropTargets(maxTargets, isChosen)
@@ -37,6 +38,7 @@ func (m *Membership) limitTargets(o Options, chosen []string) {
 		cmp.Or(o.Log, slog.Default()).Warn("forgetting stored targets, because there are too many",
 			"targets", lost, "limit", maxTargets)
 	}
+
 	m.chosen = slices.DeleteFunc(slices.Clone(m.Targets), func(t string) bool { return !isChosen(t) })
 }
 
@@ -61,6 +63,7 @@ func SaveChosen(db Store, targets []string) error {
 	if err != nil {
 		return err
 	}
+
 	b, err := json.Marshal(uniqueTargets(append(chosen, targets...)))
 	if err != nil {
 		return err

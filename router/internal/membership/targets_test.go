@@ -31,14 +31,18 @@ func wantTargets(t *testing.T, m Membership, err error, count int, among ...[]st
 }
 
 func TestOldTokensMakeRoom(t *testing.T) {
-	dir, db, s := t.TempDir(), memory{}, secret.New()
+	dir := t.TempDir()
+	db := memory{}
+	s := secret.New()
 	resume := func(endpoints []string, named ...string) (Membership, error) {
 		token := secret.Token{Secret: s, Endpoints: endpoints}.Encode()
 		return launch(t, dir, db, false, Options{Resume: true, Token: token, Targets: slices.Concat(named, endpoints), Named: named})
 	}
+
 	if _, err := resume(numbered(0, 16), "192.0.2.1:6783", "192.0.2.2"); err != nil {
 		t.Fatal(err)
 	}
+
 	// The mesh saves the second host as a token has spelled it, and `weft connect` adds a third.
 	named := []string{"192.0.2.1:6783", "192.0.2.2:6783", "192.0.2.3:7000"}
 	if err := SaveTargets(db, append(numbered(0, 16), named...)); err != nil {
@@ -47,6 +51,7 @@ func TestOldTokensMakeRoom(t *testing.T) {
 	if err := SaveChosen(db, named[2:]); err != nil {
 		t.Fatal(err)
 	}
+
 	var m Membership
 	var err error
 	for i := 1; i <= 20 && err == nil; i++ {
@@ -57,34 +62,44 @@ func TestOldTokensMakeRoom(t *testing.T) {
 
 // Release 0.9.0 did not record which targets the operator had named, except those of the last launch.
 func TestFullTargetsOfOlderRelease(t *testing.T) {
-	dir, db := t.TempDir(), memory{}
+	dir := t.TempDir()
+	db := memory{}
 	first, err := launch(t, dir, db, false, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	named := []string{"192.0.2.1:6783", "host2", "2001:db8::1"}
 	delete(db[bucket], keyChosen)
 	db[bucket][keyNamed] = []byte(`["192.0.2.1:6783"]`)
 	if err := SaveTargets(db, append(numbered(0, maxTargets-len(named)), named...)); err != nil {
 		t.Fatal(err)
 	}
+
 	token := secret.Token{Secret: first.Secret, Endpoints: numbered(1, 2)}.Encode()
 	m, err := launch(t, dir, db, false, Options{Resume: true, Token: token, Targets: numbered(1, 2)})
 	wantTargets(t, m, err, maxWithOldTokens, named, numbered(1, 2))
 }
 
 func TestTooManyNamedTargets(t *testing.T) {
-	dir, db, s := t.TempDir(), memory{}, secret.New()
+	dir := t.TempDir()
+	db := memory{}
+	s := secret.New()
 	var logged strings.Builder
 	resume := func(named []string) (Membership, error) {
 		return launch(t, dir, db, false, Options{
-			Resume: true, Token: secret.Token{Secret: s, Endpoints: numbered(1, 2)}.Encode(), Targets: named, Named: named,
-			Log: slog.New(slog.NewTextHandler(&logged, nil)),
+			Resume:  true,
+			Token:   secret.Token{Secret: s, Endpoints: numbered(1, 2)}.Encode(),
+			Targets: named,
+			Named:   named,
+			Log:     slog.New(slog.NewTextHandler(&logged, nil)),
 		})
 	}
+
 	full := numbered(0, maxTargets)
 	m, err := resume(full)
 	wantTargets(t, m, err, maxTargets, full)
+
 	m, err = resume([]string{"host2"})
 	wantTargets(t, m, err, maxTargets, full[:maxTargets-1], []string{"host2"})
 	if !strings.Contains(logged.String(), full[maxTargets-1]) {

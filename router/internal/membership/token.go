@@ -33,11 +33,13 @@ func readToken(dir string) (secret.Secret, error) {
 	if err != nil {
 		return secret.Secret{}, fmt.Errorf("read token: %w", err)
 	}
+
 	text, err := textinput.Decode(b)
 	if err != nil {
 		return secret.Secret{}, fmt.Errorf("read token %s: %w", path, err)
 	}
-	t, err := secret.ParseToken(textinput.Value(text)) // an operator may have written it
+	// An operator may have written the file.
+	t, err := secret.ParseToken(textinput.Value(text))
 	if err != nil {
 		return secret.Secret{}, &api.Error{
 			Msg: "the token file " + path + " is corrupt",
