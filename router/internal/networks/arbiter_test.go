@@ -25,6 +25,7 @@ func withSpare(t *testing.T) (arbiter, other *testHost, spare netip.Prefix) {
 		other.up(name)
 		other.down(name)
 	}
+
 	all := arbiter.current.Load().history.spare()
 	if len(all) != 1 {
 		t.Fatalf("the spare subnets are %v", all)
@@ -45,9 +46,12 @@ func (h *testHost) choice(name string) netip.Prefix {
 func TestChurnUsesABoundedSetOfSubnets(t *testing.T) {
 	const together = 8
 	m := newTestMesh(t, whole)
-	hosts, used := []*testHost{m.join(), m.join()}, map[netip.Prefix]bool{}
+	hosts := []*testHost{m.join(), m.join()}
+	used := map[netip.Prefix]bool{}
+
 	for round := range 30 {
-		name := func(i int) string { return fmt.Sprint("job", round%20, "-", i) } // names return after they have lapsed
+		// Names return after they have lapsed.
+		name := func(i int) string { return fmt.Sprint("job", round%20, "-", i) }
 		for i := range together {
 			used[hosts[i%2].up(name(i))] = true
 		}
@@ -59,6 +63,7 @@ func TestChurnUsesABoundedSetOfSubnets(t *testing.T) {
 			hosts[0].restart()
 		}
 	}
+
 	if want := maxReserved + together; len(used) != want || len(hosts[1].file) != want {
 		t.Errorf("%d subnets were used and %d records are stored, want %d", len(used), len(hosts[1].file), want)
 	}
@@ -72,6 +77,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	for p := range candidates("", whole) {
 		o.live = append(o.live, payload.Network{Name: p.String(), Subnet: p, Assigned: true})
 	}
+
 	h := history{}.next(o)
 	o.live = nil
 	h = h.next(o)
@@ -88,7 +94,9 @@ func TestConcurrentChoices(t *testing.T) {
 	if shop != spare || blog == shop {
 		t.Errorf("shop gets %v and blog %v; %v is spare", shop, blog, spare)
 	}
-	late.holders[shop] = nil // its subnet is announced before its name
+
+	// The network's subnet is announced before its name.
+	late.holders[shop] = nil
 	for _, h := range []*testHost{arbiter, other} {
 		if got := h.choice("shop"); got != shop {
 			t.Errorf("shop is split between %v and %v", shop, got)
@@ -137,11 +145,13 @@ func blocksWithout(whole, p netip.Prefix) (out []netip.Prefix) {
 func TestUnusableChoicesAreRefused(t *testing.T) {
 	m := newTestMesh(t, whole)
 	_, h := m.join(), m.join()
-	want, taken := assign(t, nil, "shop", m.space()), h.up("blog")
+	want := assign(t, nil, "shop", m.space())
+	taken := h.up("blog")
 	replies := [][]byte{nil, {1, 2, 3}}
 	for _, p := range []netip.Prefix{taken, whole, pfx("10.32.4.0/24"), pfx("192.168.0.0/22"), pfx("fc00::/22")} {
 		replies = append(replies, payload.EncodePrefix(p))
 	}
+
 	for _, reply := range replies {
 		h.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return reply, nil }
 		if got := h.choice("shop"); got != want {
@@ -154,14 +164,17 @@ func TestPendingSubnetsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestMesh(t, whole).join()
 		choose := func(name string) error { _, err := h.HandleChoose(t.Context(), two, []byte(name)); return err }
+
 		if slices.ContainsFunc([]string{"", "a\nb", strings.Repeat("n", 256)}, func(s string) bool { return choose(s) == nil }) {
 			t.Error("an invalid name gets a subnet")
 		}
+
 		for i := range maxPending + 1 {
 			if err := choose(fmt.Sprint("job", i)); (err == nil) != (i < maxPending) {
 				t.Fatalf("request %d: %v", i, err)
 			}
 		}
+
 		time.Sleep(pendingTTL + time.Second)
 		if err := choose("later"); err != nil || len(h.pending.byName) != 1 {
 			t.Errorf("%d subnets remain pending: %v", len(h.pending.byName), err)

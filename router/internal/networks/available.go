@@ -18,9 +18,11 @@ type availability struct {
 // newAvailability takes the subnets in which the default subnet cannot allocate.
 func newAvailability(s Space, excluded []netip.Prefix) availability {
 	a := availability{reachable: s.Reachable, spare: size(s.Range)}
-	if s.Default.Bits() > s.Range.Bits() { // no network is assigned a part of it
+	// No network is assigned a part of a default subnet that is narrower than the range.
+	if s.Default.Bits() > s.Range.Bits() {
 		return a
 	}
+
 	a.spare = overlap(s.Reachable, s.Range) - defaultKeeps<<(32-subnetBits(s.Range))
 	for _, p := range prefixes.Outermost(excluded) {
 		a.spare -= overlap(s.Reachable, p)

@@ -49,24 +49,29 @@ const occupiedLinger = time.Minute
 
 // updateOccupied returns the entries of occupiedKind.
 func (t *Tracker) updateOccupied() []payload.Pool {
-	s, addresses := t.o.Space(), t.o.Addresses()
+	space := t.o.Space()
+	addresses := t.o.Addresses()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	bits := subnetBits(s.Range)
+
+	bits := subnetBits(space.Range)
 	for _, a := range addresses {
 		// No network is assigned a part of any other subnet in use.
-		if s.Range.Contains(a.Addr.Addr()) && a.Addr.Bits() <= s.Range.Bits() && a.Addr.Bits() < bits {
+		if space.Range.Contains(a.Addr.Addr()) && a.Addr.Bits() <= space.Range.Bits() && a.Addr.Bits() < bits {
 			block := netip.PrefixFrom(a.Addr.Addr(), bits).Masked()
 			t.occupied[payload.Pool{Subnet: a.Addr.Masked(), Range: block}] = time.Now()
 		}
 	}
+
 	maps.DeleteFunc(t.occupied, func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger })
 	return slices.Collect(maps.Keys(t.occupied))
 }
 
 // ofCheckingMembers returns the entries of the other members, except those that a downgrade has left behind.
 func ofCheckingMembers[T comparable](t *Tracker, set *replicated.Set[T]) map[peer.ID][]T {
-	announced, all := set.All(t.o.State()), map[peer.ID][]T{}
+	announced := set.All(t.o.State())
+	all := map[peer.ID][]T{}
 	members, _ := t.o.Members()
 	for _, h := range members {
 		if len(announced[h.ID]) > 0 && t.o.Checks(h) {
@@ -89,11 +94,12 @@ func (t *Tracker) occupiedElsewhere() map[netip.Prefix]bool {
 
 // loadVerdict restores the last router's verdict: networkByAddr from the state file, and networkBySubnet from the
 // history. Releases up to 0.5.0 stored only the history.
-func loadVerdict(file statedb.Store, h history, corrupt func(string, error) error) (verdict, error) {
+func loadVerdict(file statedb.Store, past history, corrupt func(string, error) error) (verdict, error) {
 	v := verdict{
 		networkBySubnet: map[netip.Prefix]payload.Network{},
 		networkByAddr:   map[netip.Prefix]payload.Network{},
 	}
+
 	stored, err := statedb.LoadJSON[payload.Network](file, addrBucket, corrupt)
 	if err != nil {
 		return v, fmt.Errorf("load the networks of addresses: %w", err)
@@ -106,8 +112,9 @@ func loadVerdict(file statedb.Store, h history, corrupt func(string, error) erro
 		}
 		v.networkByAddr[addr] = n
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(h), key.compare) {
-		r := h[k]
+
+	for _, k := range slices.SortedFunc(maps.Keys(past), key.compare) {
+		r := past[k]
 		_, found := v.networkBySubnet[k.Subnet]
 		if r.Removed.IsZero() && (!found || !r.Superseded) {
 			v.networkBySubnet[k.Subnet] = payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: r.Assigned}
@@ -121,7 +128,9 @@ func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) err
 	if maps.Equal(byAddr, t.storedByAddr) {
 		return nil
 	}
-	put, del := map[string][]byte{}, []string(nil)
+
+	put := map[string][]byte{}
+	del := []string(nil)
 	for addr, n := range byAddr {
 		if t.storedByAddr[addr] != n {
 			put[addr.String()], _ = json.Marshal(n) // it has only types that cannot fail
@@ -132,6 +141,7 @@ func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) err
 			del = append(del, addr.String())
 		}
 	}
+
 	if err := t.o.File.Apply(addrBucket, put, del); err != nil {
 		return err
 	}
@@ -149,17 +159,19 @@ type refusals struct {
 // refuse computes the refused subnets for every other host. That includes former members, which may keep a tunnel.
 func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
 	nothing := func(netip.Prefix) []payload.Network { return nil }
-	r := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
 	if len(v.used) == 0 {
-		return r
+		return result
 	}
-	st, stale := t.o.State(), t.o.Stale()
+
+	st := t.o.State()
+	stale := t.o.Stale()
 	networks, uses := t.set.All(st), t.useSet.All(st)
 	var checking []peer.ID
 	for _, h := range st.Hosts {
 		switch {
 		case h.Self:
-			r.byHost[h.ID] = nil
+			result.byHost[h.ID] = nil
 		case stale: // what this host knows of the others may be as old as a backup
 		default:
 			checks := t.o.Checks(h)
@@ -168,23 +180,25 @@ func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
 				maps.Copy(theirs, in.index(uses[h.ID]))
 				checking = append(checking, h.ID)
 			}
-			r.byHost[h.ID] = v.refused(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
+			result.byHost[h.ID] = v.refused(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
 		}
 	}
+
 	if !v.hasNested(t.o.InUse()) {
-		return r
+		return result
 	}
-	n := localSubnets{meshRange: in.meshRange, used: v.used, addresses: in.addresses, own: t.o.InUseOn(t.o.Self)}
+
+	local := localSubnets{meshRange: in.meshRange, used: v.used, addresses: in.addresses, own: t.o.InUseOn(t.o.Self)}
 	occupied := t.occupiedSet.All(st)
-	r.blocked = map[blockedSubnet][]peer.ID{}
+	result.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checking {
 		var blocked []blockedSubnet
-		r.byHost[id], blocked = n.exempt(r.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
+		result.byHost[id], blocked = local.exempt(result.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
 		for _, c := range blocked {
-			r.blocked[c] = append(r.blocked[c], id)
+			result.blocked[c] = append(result.blocked[c], id)
 		}
 	}
-	return r
+	return result
 }
 
 // Refused returns the sorted prefixes in which this host exchanges no packets or names with a peer, as of the last
@@ -204,21 +218,23 @@ func (t *Tracker) Misplaced() []Misplaced { return t.current.Load().misplaced }
 // Replacement returns the subnet in which a lost or misplaced address must be replaced: the one that its network has
 // now. It is invalid if the network has none, and another network has the address's subnet.
 func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
-	s := t.current.Load()
-	n, named := s.networkByAddr[addr]
+	last := t.current.Load()
+	n, named := last.networkByAddr[addr]
 	if !named {
 		return addr.Masked()
 	}
+
 	var current []netip.Prefix
-	for _, o := range s.subnets.ByName.All() {
+	for _, o := range last.subnets.ByName.All() {
 		if o.Name == n.Name {
 			current = append(current, o.Subnet)
 		}
 	}
+
 	switch {
 	case len(current) > 0 && !slices.Contains(current, n.Subnet):
 		return current[0]
-	case s.excludes(n):
+	case last.excludes(n):
 		return netip.Prefix{}
 	}
 	return n.Subnet
@@ -259,6 +275,7 @@ func (c subnetClaims) check(n payload.Network) error {
 	if c.occupied[n.Subnet] {
 		return fmt.Errorf("the default network now has addresses in %v", n.Subnet)
 	}
+
 	var moved error
 	for id, all := range c.registry {
 		for _, o := range all {
@@ -290,13 +307,16 @@ func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 	if _, known := t.o.Members(); !known || len(local) == 0 {
 		return nil
 	}
-	c := t.subnetClaims()
-	keepsSubnet := func(n payload.Network) bool { return !c.normalize(n).Assigned || c.check(n) == nil }
+
+	claims := t.subnetClaims()
+	keepsSubnet := func(n payload.Network) bool { return !claims.normalize(n).Assigned || claims.check(n) == nil }
 	local = slices.DeleteFunc(local, keepsSubnet)
 	if len(local) == 0 {
 		return nil
 	}
-	last, taken := t.current.Load(), lost()
+
+	last := t.current.Load()
+	taken := lost()
 	for _, a := range t.o.Addresses() {
 		if !a.Active || last.isMisplaced(a.Addr) || slices.Contains(taken, a.Allocation) {
 			continue
@@ -318,6 +338,7 @@ func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
 	if !found {
 		return nil
 	}
+
 	return &api.Error{
 		Msg: fmt.Sprintf("the network %s has the subnet %v on other hosts, but this host uses that for %s",
 			name, subnet, other.Name),
@@ -332,6 +353,7 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 	if !named || current.Name == n.Name {
 		return nil
 	}
+
 	r, _ := t.live()
 	origins := newSubnetOrigins(r, t.o.Space())
 	local := origins.index(r[t.o.Self])[n.Subnet]
@@ -339,6 +361,7 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 	if !bothLocal || !conflicts(origins.normalize(n), origins.normalize(current)) {
 		return nil
 	}
+
 	return &api.Error{
 		Msg: fmt.Sprintf("the network %s has the subnet %v, but this host uses that for %s",
 			n.Name, n.Subnet, current.Name),
@@ -352,10 +375,11 @@ const removeOneTip = "remove one of the two networks from every host, and create
 
 // sharedSubnets describes each subnet that this host uses, and in which a member has a conflicting network.
 func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
-	c, out := t.subnetClaims(), map[netip.Prefix]Conflict{}
+	claims := t.subnetClaims()
+	out := map[netip.Prefix]Conflict{}
 	for subnet, used := range t.current.Load().used {
 		names := []string{used[0].Name}
-		for _, n := range c.all[subnet] {
+		for _, n := range claims.all[subnet] {
 			if conflicts(n, used[0]) {
 				names = append(names, n.Name)
 			}
@@ -363,6 +387,7 @@ func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
 		if len(names) == 1 {
 			continue
 		}
+
 		out[subnet] = Conflict{
 			Text: fmt.Sprintf("the networks %s share the subnet %v, so this host connects only %s in it",
 				list(names), subnet, used[0].Name),
@@ -383,13 +408,15 @@ type Retained struct {
 
 // Retained returns the subnets that only removed hosts keep in use, sorted.
 func (t *Tracker) Retained() (out []Retained) {
-	st, whole := t.o.State(), t.o.Space().Range
+	st := t.o.State()
+	whole := t.o.Space().Range
 	announced := t.set.All(st)
 	for id, subnets := range t.o.Retained() {
 		for _, subnet := range subnets {
 			if subnet == whole || subnet.IsSingleIP() || !prefixes.Contains(whole, subnet) {
 				continue
 			}
+
 			r := Retained{Subnet: subnet, Host: t.label(id)}
 			for _, n := range announced[id] {
 				if n.Subnet == subnet {
@@ -399,6 +426,7 @@ func (t *Tracker) Retained() (out []Retained) {
 			out = append(out, r)
 		}
 	}
+
 	slices.SortFunc(out, Retained.compare)
 	return out
 }

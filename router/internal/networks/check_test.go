@@ -53,12 +53,15 @@ func (h *testHost) misplacedHolders() (names []string) {
 
 func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
 	m := newTestMesh(t, whole)
-	blog, blog2, gateway := m.join().has("blog", true), m.join().has("blog", true), m.join()
+	blog := m.join().has("blog", true)
+	blog2 := m.join().has("blog", true)
+	gateway := m.join()
 	gateway.holders[contested] = []string{"client:laptop"}
 	shop, bystander := m.join(), m.join()
 	if !blog.refuses(shop) {
 		t.Error("a host that has announced nothing is accepted, as it would be at the end of a partition")
 	}
+
 	shop.has("shop", true)
 	gateway.restart()
 	for _, h := range []*testHost{blog, blog2, gateway} {
@@ -69,6 +72,7 @@ func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
 			t.Errorf("host %d is cut off from its own network", h.id[0])
 		}
 	}
+
 	for h, want := range map[*testHost]string{blog: "blog", gateway: "blog", shop: "shop"} {
 		text := "the networks blog, shop share the subnet 10.32.4.0/22, so this host connects only " + want + " in it"
 		if got := h.Conflicts(); len(got) != 1 || got[0].Text != text || got[0].Hint == "" {
@@ -78,6 +82,7 @@ func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
 			t.Errorf("host %d resolves the networks %v", h.id[0], got)
 		}
 	}
+
 	if len(bystander.Conflicts())+len(bystander.Refused(shop.id)) > 0 {
 		t.Errorf("a host without the subnet reports %v", bystander.Conflicts())
 	}
@@ -110,7 +115,8 @@ func TestWhoIsRefused(t *testing.T) {
 		}
 		h.old, h.stale = s.old, s.stale
 	}
-	for what, c := range map[string]struct {
+
+	for what, tt := range map[string]struct {
 		third, here, there side // set up in this order
 		hereLater          side
 		refused            bool
@@ -159,16 +165,17 @@ func TestWhoIsRefused(t *testing.T) {
 	} {
 		m := newTestMesh(t, whole)
 		here, there := m.join(), m.join()
-		if c.third != (side{}) {
-			setUp(m.join(), c.third)
+		if tt.third != (side{}) {
+			setUp(m.join(), tt.third)
 		}
-		setUp(here, c.here)
-		setUp(there, c.there)
-		if c.hereLater != (side{}) {
-			setUp(here, c.hereLater)
+		setUp(here, tt.here)
+		setUp(there, tt.there)
+		if tt.hereLater != (side{}) {
+			setUp(here, tt.hereLater)
 		}
+
 		m.reconcile()
-		if got := here.refuses(there); got != c.refused {
+		if got := here.refuses(there); got != tt.refused {
 			t.Errorf("%s: refused is %t", what, got)
 		}
 	}
@@ -176,7 +183,8 @@ func TestWhoIsRefused(t *testing.T) {
 
 func TestOverruledNetworkGetsNoContainer(t *testing.T) {
 	m := newTestMesh(t, whole)
-	both, remote := m.join().has("blog", true).has("twin", false), m.join().has("twin", false)
+	both := m.join().has("blog", true).has("twin", false)
+	remote := m.join().has("twin", false)
 	for _, c := range []struct {
 		h       *testHost
 		network payload.Network
@@ -196,7 +204,8 @@ func TestOverruledNetworkGetsNoContainer(t *testing.T) {
 func TestRestoredClientStaysDisconnected(t *testing.T) {
 	for _, format := range []string{"current", "0.5.0"} {
 		m := newTestMesh(t, whole)
-		gateway, worker := m.join(), m.join().has("blog", true)
+		gateway := m.join()
+		worker := m.join().has("blog", true)
 		gateway.holders[contested] = []string{"client:laptop"}
 		m.reconcile()
 		history, addrFile := maps.Clone(gateway.file), maps.Clone(gateway.addrFile)
@@ -216,6 +225,7 @@ func TestRestoredClientStaysDisconnected(t *testing.T) {
 				t.Fatalf("%s: the misplaced addresses are %+v", format, got)
 			}
 		}
+
 		laptop := gateway.Misplaced()[0].Addr
 		if got := gateway.Replacement(laptop); got.IsValid() {
 			t.Errorf("%s: its network has no subnet, and it would move to %v", format, got)
@@ -228,10 +238,12 @@ func TestRestoredClientStaysDisconnected(t *testing.T) {
 
 func TestRemovedHostReturns(t *testing.T) {
 	m := newTestMesh(t, whole)
-	member, runner := m.join(), m.join().has("blog", true)
+	member := m.join()
+	runner := m.join().has("blog", true)
 	web := runner.runs("blog")
 	runner.holders[contested] = []string{"weft:expose"}
 	m.reconcile()
+
 	runner.removed = true
 	m.reconcile()
 	member.has("shop", true).runs("shop")
@@ -243,6 +255,7 @@ func TestRemovedHostReturns(t *testing.T) {
 	if !runner.yields(web.Allocation) {
 		t.Fatal("a network keeps a contested subnet although its only address was taken over")
 	}
+
 	runner.addresses[0].Moved = true
 	runner.down("blog")
 	if got := runner.misplacedHolders(); !slices.Equal(got, []string{"weft:expose", "web of blog"}) {
@@ -282,10 +295,12 @@ func TestSideOfSplitNetworkStays(t *testing.T) {
 	if got := here.Conflicts(); len(got) != 1 || !strings.Contains(got[0].Text, "blog is split") {
 		t.Errorf("the conflicts are %v", got)
 	}
+
 	rival := m.join().has("shop", true)
 	if !here.yields() {
 		t.Error("a host stays in a subnet that another network has")
 	}
+
 	rival.down("shop")
 	partner.down("blog")
 	if !here.yields() {
@@ -299,6 +314,7 @@ func TestDefaultNetworkAndSubnetsStayApart(t *testing.T) {
 		if got := other.Snapshot().WithReserved(); !slices.Contains(got, spare) {
 			t.Errorf("the allocator avoids %v, but not the spare subnet %v", got, spare)
 		}
+
 		other.addresses = []Address{address("stopped", netip.PrefixFrom(spare.Addr().Next(), small.Bits()))}
 		other.m.reconcile()
 		for i := range 15 {
@@ -306,6 +322,7 @@ func TestDefaultNetworkAndSubnetsStayApart(t *testing.T) {
 				t.Fatalf("network %d gets the subnet of a stopped container on another host", i)
 			}
 		}
+
 		other.addresses = nil
 		time.Sleep(occupiedLinger + time.Second)
 		other.m.reconcile()
@@ -333,6 +350,7 @@ func TestSubnetsOfRemovedHosts(t *testing.T) {
 		for i := range 15 {
 			member.up(fmt.Sprint("net", i))
 		}
+
 		got, err := member.Assign("last")
 		named := err != nil && strings.Contains(err.Error(), "still hold "+job.String())
 		if old != named || (!old && got != job) {
@@ -351,9 +369,11 @@ func TestArbiterIsNotProbed(t *testing.T) {
 		t.Error("the arbiter is probed")
 		return true
 	}
+
 	if got := caller.choice("prod"); reserve.Overlaps(got) {
 		t.Errorf("the network gets %v, which is not its first choice", got)
 	}
+
 	caller.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
 	if got := caller.choice("prod"); !reserve.Overlaps(got) {
 		t.Errorf("the network gets %v, whose owner does not answer", got)

@@ -16,9 +16,12 @@ func TestNetworkOutsideRange(t *testing.T) {
 	a.docker = []payload.Network{old, {Name: "static", Subnet: pfx("192.168.9.0/24")}}
 	b.docker = []payload.Network{old}
 	m.reconcile()
-	b.up("static") // it takes the explicit subnet
+
+	// This network takes the explicit subnet.
+	b.up("static")
 	a.down("shop")
-	a.up("shop") // it takes the old subnet from the other host
+	// The recreated network takes the old subnet from the other host.
+	a.up("shop")
 	for _, h := range m.hosts {
 		got := h.Conflicts()
 		if len(got) != 1 || !strings.Contains(got[0].Text, "network shop") || !strings.Contains(got[0].Hint, "every host") {

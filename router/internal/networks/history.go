@@ -80,49 +80,55 @@ type observation struct {
 }
 
 // next returns the history after an observation.
-func (h history) next(o observation) history {
+func (h history) next(seen observation) history {
 	out := history{}
 	subnets, names := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
-	for _, n := range o.live {
+	for _, n := range seen.live {
 		subnets[n.Name], names[n.Subnet] = append(subnets[n.Name], n.Subnet), append(names[n.Subnet], n.Name)
 	}
 	isSuperseded := func(k key) bool {
 		return slices.ContainsFunc(subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
 			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
 	}
-	for _, n := range o.live {
-		if n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
+
+	for _, n := range seen.live {
+		if n.Subnet != seen.Default && n.Subnet.Addr().Is4() && n.Valid() {
 			k := key{n.Name, n.Subnet}
 			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: isSuperseded(k)}
 		}
 	}
+
 	for _, r := range h {
-		o.now = walltime.NotBefore(r.Removed, o.now)
+		seen.now = walltime.NotBefore(r.Removed, seen.now)
 	}
+
 	var removed []key
-	for k, r := range h {
+	for k, rec := range h {
 		if _, live := out[k]; live {
 			continue
 		}
-		r.Superseded = r.Superseded || isSuperseded(k)
+
+		rec.Superseded = rec.Superseded || isSuperseded(k)
 		switch {
-		case r.Spare:
-			if len(names[k.Subnet])+len(o.held[k.Subnet]) == 0 && !o.overlapsOther(k.Subnet) {
-				out[k], removed = r, append(removed, k)
+		case rec.Spare:
+			if len(names[k.Subnet])+len(seen.held[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
+				out[k], removed = rec, append(removed, k)
 			}
-		case len(o.held[k.Subnet]) > 0:
-			r.Removed = time.Time{}
-			out[k] = r
-		case r.Assigned && !r.Superseded && !o.overlapsOther(k.Subnet):
-			r.Removed = cmp.Or(r.Removed, o.now)
-			out[k], removed = r, append(removed, k)
+		case len(seen.held[k.Subnet]) > 0:
+			rec.Removed = time.Time{}
+			out[k] = rec
+		case rec.Assigned && !rec.Superseded && !seen.overlapsOther(k.Subnet):
+			rec.Removed = cmp.Or(rec.Removed, seen.now)
+			out[k], removed = rec, append(removed, k)
 		}
 	}
+
 	slices.SortFunc(removed, out.newestFirst)
-	quota, spare := QuotaOf(o.Range), 0
-	room := size(o.Range) - size(o.Range)/defaultShare - overlap(o.narrower(), o.Range)
+	quota := QuotaOf(seen.Range)
+	spare := 0
+	room := size(seen.Range) - size(seen.Range)/defaultShare - overlap(seen.narrower(), seen.Range)
 	for _, k := range removed {
-		if !slices.Contains(o.InUse, k.Subnet) {
+		if !slices.Contains(seen.InUse, k.Subnet) {
 			room -= size(k.Subnet)
 		}
 		switch r := out[k]; {

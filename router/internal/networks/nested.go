@@ -59,10 +59,12 @@ func (v verdict) hasNested(subnets []netip.Prefix) bool {
 func (n localSubnets) exempt(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
 		var open []netip.Prefix
-		for _, subnet := range p.inUse { // sorted, so a subnet precedes those that it contains
+		// The subnets are sorted, so each precedes those that it contains.
+		for _, subnet := range p.inUse {
 			if !isNested(subnet, outer) || prefixes.AnyContains(open, subnet.Addr()) {
 				continue
 			}
+
 			why := n.whyNotExempt(subnet, p)
 			if why == "" {
 				open = append(open, subnet)
@@ -99,23 +101,25 @@ func (n localSubnets) whyNotExempt(subnet netip.Prefix, p peerSubnets) string {
 // describeBlocked returns a Conflict for each blockedSubnet, which names the affected peers.
 func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 	byText := map[string]Conflict{}
-	for c, peers := range s.refusals.blocked {
+	for blocked, peers := range s.refusals.blocked {
 		var hosts []string
 		for _, id := range peers {
 			hosts = append(hosts, label(id))
 		}
-		what := fmt.Sprintf("the subnet %v", c.subnet)
-		if name := s.networkBySubnet[c.subnet].Name; name != "" {
-			what = fmt.Sprintf("the network %s (%v)", name, c.subnet)
+		what := fmt.Sprintf("the subnet %v", blocked.subnet)
+		if name := s.networkBySubnet[blocked.subnet].Name; name != "" {
+			what = fmt.Sprintf("the network %s (%v)", name, blocked.subnet)
 		}
+
 		text := fmt.Sprintf("%s is cut off from %s: it lies inside %v, the subnet of the network %s, and %s",
-			what, list(hosts), c.outer.Subnet, c.outer.Name, c.why)
+			what, list(hosts), blocked.outer.Subnet, blocked.outer.Name, blocked.why)
 		byText[text] = Conflict{
 			Text: text,
 			Hint: fmt.Sprintf("remove it from every host, and create it again without --subnet, or with one outside %v",
-				c.outer.Subnet) + advice.ReplaceNetwork,
+				blocked.outer.Subnet) + advice.ReplaceNetwork,
 		}
 	}
+
 	var out []Conflict
 	for _, text := range slices.Sorted(maps.Keys(byText)) {
 		out = append(out, byText[text])

@@ -14,7 +14,8 @@ func TestNestedSubnet(t *testing.T) {
 	nested := pfx("10.32.5.0/24")
 	lan := payload.Network{Name: "lan", Subnet: nested}
 	const cutOff = "the network lan (10.32.5.0/24) is cut off from "
-	for what, c := range map[string]struct {
+
+	for what, tt := range map[string]struct {
 		change func(here, there *testHost)
 		open   bool
 		reason string // in the notice; empty: there is none
@@ -44,10 +45,11 @@ func TestNestedSubnet(t *testing.T) {
 		m := newTestMesh(t, whole)
 		here, there := m.join().has("wiki", true), m.join()
 		here.docker, there.docker = append(here.docker, lan), append(there.docker, lan)
-		c.change(here, there)
+		tt.change(here, there)
 		m.reconcile()
+
 		want := []netip.Prefix{contested}
-		if c.open {
+		if tt.open {
 			want = prefixes.Subtract(contested, []netip.Prefix{nested})
 		}
 		if got := here.Refused(there.id); !slices.Equal(got, want) {
@@ -55,9 +57,9 @@ func TestNestedSubnet(t *testing.T) {
 		}
 		notices := slices.DeleteFunc(here.Conflicts(), func(c Conflict) bool { return !strings.Contains(c.Text, "cut off") })
 		reported := len(notices) == 1 && strings.HasPrefix(notices[0].Text, cutOff) && notices[0].Hint != "" &&
-			strings.Contains(notices[0].Text, c.reason)
-		if (c.reason == "" && len(notices) > 0) || (c.reason != "" && !reported) {
-			t.Errorf("%s: the notices are %v, want the reason %q", what, notices, c.reason)
+			strings.Contains(notices[0].Text, tt.reason)
+		if (tt.reason == "" && len(notices) > 0) || (tt.reason != "" && !reported) {
+			t.Errorf("%s: the notices are %v, want the reason %q", what, notices, tt.reason)
 		}
 	}
 }

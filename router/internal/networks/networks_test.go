@@ -37,6 +37,7 @@ func TestAssign(t *testing.T) {
 	if got := assign(t, nil, "prod", empty(whole)); got != first {
 		t.Fatalf("prod gets %v, want %v", got, first)
 	}
+
 	half := netip.PrefixFrom(first.Addr(), 13).Masked()
 	for what, change := range map[string]func(*Space, Registry){
 		"in use":                func(s *Space, _ Registry) { s.InUse = []netip.Prefix{whole, first} },
@@ -47,26 +48,30 @@ func TestAssign(t *testing.T) {
 		"another network's":     func(_ *Space, r Registry) { r[two] = []payload.Network{{Name: "other", Subnet: first}} },
 		"an unreachable host's": func(s *Space, _ Registry) { s.Reachable = []netip.Prefix{pfx("10.33.0.0/20")} },
 	} {
-		s, r := empty(whole), Registry{}
+		s := empty(whole)
+		r := Registry{}
 		change(&s, r)
 		if got := assign(t, r, "prod", s); got == first || got.Bits() != 22 || !whole.Contains(got.Addr()) {
 			t.Errorf("its first choice is %s, and it gets %v", what, got)
 		}
 	}
-	s := empty(whole)
-	s.Reachable = nil
-	if got := assign(t, nil, "prod", s); got != first {
+
+	space := empty(whole)
+	space.Reachable = nil
+	if got := assign(t, nil, "prod", space); got != first {
 		t.Errorf("with no owner reachable: %v", got)
 	}
-	s.Legacy = true
-	if got := assign(t, nil, "prod", s); got != whole {
+
+	space.Legacy = true
+	if got := assign(t, nil, "prod", space); got != whole {
 		t.Errorf("beside an older host: %v", got)
 	}
+
 	named := Registry{two: {{Name: "prod", Subnet: pfx("10.33.0.0/24")}}}
-	if got := assign(t, named, "prod", s); got != pfx("10.33.0.0/24") {
+	if got := assign(t, named, "prod", space); got != pfx("10.33.0.0/24") {
 		t.Errorf("a name in use gets %v", got)
 	}
-	if _, err := named.Assign(strings.Repeat("n", 256), s); err == nil {
+	if _, err := named.Assign(strings.Repeat("n", 256), space); err == nil {
 		t.Error("a name that cannot be announced gets a subnet")
 	}
 }
@@ -74,7 +79,8 @@ func TestAssign(t *testing.T) {
 // Every subnet of a range is assigned once, and then the error says what to do.
 func TestAssignUntilFull(t *testing.T) {
 	for text, want := range map[string]int{"10.9.0.0/16": 256, "10.9.0.0/20": 16, "10.9.8.0/24": 16, "10.9.8.0/28": 4, "10.9.8.0/30": 0} {
-		r, s := Registry{}, empty(pfx(text))
+		r := Registry{}
+		s := empty(pfx(text))
 		for i := range want {
 			name := fmt.Sprint("net", i)
 			p := assign(t, r, name, s)
@@ -83,6 +89,7 @@ func TestAssignUntilFull(t *testing.T) {
 			}
 			r[one] = append(r[one], payload.Network{Name: name, Subnet: p})
 		}
+
 		if p, err := r.Assign("last", s); err == nil || !strings.Contains(err.Error(), "has no free") {
 			t.Errorf("%s: after %d networks: %v, %v", text, want, p, err)
 		}
@@ -110,7 +117,8 @@ func TestConflicts(t *testing.T) {
 	assigned := func(name, subnet string) payload.Network {
 		return payload.Network{Name: name, Subnet: pfx(subnet), Assigned: true}
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		here, there payload.Network
 		want        string
 		problem     bool
@@ -122,9 +130,9 @@ func TestConflicts(t *testing.T) {
 		{explicit("prod", "10.32.0.0/12"), explicit("weft", "10.32.0.0/12"), "the networks prod, weft share the subnet 10.32.0.0/12 and are not isolated", true},
 		{explicit("a", "10.33.0.0/24"), explicit("b", "10.33.0.0/24"), "the networks a, b share the subnet 10.33.0.0/24 and are not isolated", false},
 	} {
-		got := Registry{one: {c.here}, two: {c.there}}.Conflicts(one, whole, func(id peer.ID) string { return fmt.Sprint("host", id[0]) })
-		if (c.want == "" && len(got) > 0) || (c.want != "" && (len(got) != 1 || got[0].Text != c.want || (got[0].Hint != "") != c.problem)) {
-			t.Errorf("%v beside %v: %+v", c.here, c.there, got)
+		got := Registry{one: {tt.here}, two: {tt.there}}.Conflicts(one, whole, func(id peer.ID) string { return fmt.Sprint("host", id[0]) })
+		if (tt.want == "" && len(got) > 0) || (tt.want != "" && (len(got) != 1 || got[0].Text != tt.want || (got[0].Hint != "") != tt.problem)) {
+			t.Errorf("%v beside %v: %+v", tt.here, tt.there, got)
 		}
 	}
 }
@@ -141,27 +149,30 @@ func TestCheckStatic(t *testing.T) {
 // With the first host dead, new networks come from a survivor's reserve, but never take all of it.
 func TestAssignLeavesSpaceForTheDefaultSubnet(t *testing.T) {
 	reserve, leftover := pfx("10.46.0.0/16"), pfx("10.40.183.128/25") // the latter in the first choice of prod
-	r, s := Registry{}, empty(whole)
-	s.Reachable = []netip.Prefix{leftover, reserve, pfx("10.47.255.0/24")}
-	if got := assign(t, r, "prod", s); !reserve.Overlaps(got) {
+	r := Registry{}
+	space := empty(whole)
+	space.Reachable = []netip.Prefix{leftover, reserve, pfx("10.47.255.0/24")}
+	if got := assign(t, r, "prod", space); !reserve.Overlaps(got) {
 		t.Errorf("a new network gets %v, most of which is unreachable", got)
 	}
+
 	inReserve := 0
 	for i := range 70 {
 		name := fmt.Sprint("net", i)
-		p := assign(t, r, name, s)
-		r[one], s.InUse = append(r[one], payload.Network{Name: name, Subnet: p}), append(s.InUse, p)
+		p := assign(t, r, name, space)
+		r[one], space.InUse = append(r[one], payload.Network{Name: name, Subnet: p}), append(space.InUse, p)
 		if reserve.Overlaps(p) {
 			inReserve++
-		} else if slices.ContainsFunc(s.Reachable, p.Overlaps) || i < 62 {
+		} else if slices.ContainsFunc(space.Reachable, p.Overlaps) || i < 62 {
 			t.Fatalf("network %d gets %v", i, p)
 		}
 	}
 	if inReserve != 62 {
 		t.Errorf("networks took %d of the reserve's 64 subnets", inReserve)
 	}
-	s.Reserved = []payload.Network{{Name: "prod", Subnet: pfx("10.40.180.0/22"), Assigned: true}}
-	if got := assign(t, Registry{}, "prod", s); got != s.Reserved[0].Subnet {
+
+	space.Reserved = []payload.Network{{Name: "prod", Subnet: pfx("10.40.180.0/22"), Assigned: true}}
+	if got := assign(t, Registry{}, "prod", space); got != space.Reserved[0].Subnet {
 		t.Errorf("a recreated network moves to %v, although a survivor has a reserve in its subnet", got)
 	}
 }

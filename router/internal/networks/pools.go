@@ -31,6 +31,7 @@ func (t *Tracker) updatePools() []payload.Pool {
 	for _, h := range members {
 		all = append(all, announced[h.ID]...)
 	}
+
 	slices.SortFunc(all, comparePools)
 	t.pools.Store(new(slices.Compact(all)))
 	return own

@@ -37,6 +37,7 @@ func (r Registry) networks() (out []payload.Network) {
 			assigned[k] = assigned[k] || n.Assigned
 		}
 	}
+
 	for k := range assigned {
 		out = append(out, payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: assigned[k]})
 	}

@@ -111,6 +111,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the history of networks: %w", err)
 	}
+
 	t := &Tracker{
 		o:        o,
 		stored:   history{},
@@ -126,12 +127,14 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		}
 		t.stored[key{name, p}] = r
 	}
+
 	last, err := loadVerdict(o.File, t.stored, ignore)
 	if err != nil {
 		return nil, err
 	}
 	t.storedByAddr = last.networkByAddr
 	t.current.Store(newState(t.stored, last))
+
 	t.pools.Store(new([]payload.Pool))
 	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
 	t.set = replicated.Register(entries, Kind, t.update)
@@ -159,9 +162,11 @@ func (t *Tracker) space() Space {
 func (t *Tracker) update() []payload.Network {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	last, s := t.current.Load(), t.space()
+
+	last := t.current.Load()
+	space := t.space()
 	all, known := t.live()
-	origins := newSubnetOrigins(all, s)
+	origins := newSubnetOrigins(all, space)
 	others := maps.Clone(all)
 	delete(others, t.o.Self)
 	in := verdictInput{
@@ -172,12 +177,14 @@ func (t *Tracker) update() []payload.Network {
 		last:          last.verdict,
 	}
 	v := newVerdict(in)
-	h, held := last.history, v.holders(in.addresses)
-	if known && s.Range.IsValid() {
-		h = h.next(observation{Space: s, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
-		t.logStoreErrorLocked(errors.Join(t.storeLocked(h), t.storeByAddrLocked(v.networkByAddr)))
+
+	past, held := last.history, v.holders(in.addresses)
+	if known && space.Range.IsValid() {
+		past = past.next(observation{Space: space, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
+		t.logStoreErrorLocked(errors.Join(t.storeLocked(past), t.storeByAddrLocked(v.networkByAddr)))
 	}
-	all[t.o.Self] = withHeld(all[t.o.Self], h, v, held)
+
+	all[t.o.Self] = withHeld(all[t.o.Self], past, v, held)
 	for _, n := range all[t.o.Self] {
 		// An address may have revived a removed network.
 		if _, named := v.networkBySubnet[n.Subnet]; !named && origins.isAssignable(n.Subnet) {
@@ -185,7 +192,8 @@ func (t *Tracker) update() []payload.Network {
 			v.used.add(origins.normalize(n))
 		}
 	}
-	next := newState(h, v)
+
+	next := newState(past, v)
 	next.refusals, next.uses = t.refuse(v, in), v.uses(in.local)
 	t.publish(next, all, origins)
 	t.pending.dropAnnounced(all)
@@ -202,6 +210,7 @@ func (t *Tracker) publish(next *state, all Registry, origins subnetOrigins) {
 		if next.excludes(n) {
 			continue
 		}
+
 		named = append(named, directory.Network{Name: n.Name, Subnet: n.Subnet})
 		if n.Assigned {
 			assigned = append(assigned, n.Subnet)
@@ -210,6 +219,7 @@ func (t *Tracker) publish(next *state, all Registry, origins subnetOrigins) {
 			local = append(local, n.Subnet)
 		}
 	}
+
 	next.subnets.Local = local
 	next.subnets.ByName = directory.NewNetworks(t.o.State().Founding.Subnet, named).WithAssigned(assigned)
 	t.current.Store(next)
@@ -227,26 +237,29 @@ func (t *Tracker) logStoreErrorLocked(err error) {
 }
 
 // storeLocked writes the difference to the state file.
-func (t *Tracker) storeLocked(h history) error {
-	if maps.Equal(h, t.stored) {
+func (t *Tracker) storeLocked(past history) error {
+	if maps.Equal(past, t.stored) {
 		return nil
 	}
+
 	text := func(k key) string { return k.Subnet.String() + " " + k.Name }
-	put, del := map[string][]byte{}, []string(nil)
-	for k, r := range h {
+	put := map[string][]byte{}
+	del := []string(nil)
+	for k, r := range past {
 		if was, ok := t.stored[k]; !ok || was != r {
 			put[text(k)], _ = json.Marshal(r) // it has only types that cannot fail
 		}
 	}
 	for k := range t.stored {
-		if _, ok := h[k]; !ok {
+		if _, ok := past[k]; !ok {
 			del = append(del, text(k))
 		}
 	}
+
 	if err := t.o.File.Apply(bucket, put, del); err != nil {
 		return err
 	}
-	t.stored = h
+	t.stored = past
 	return nil
 }
 
@@ -284,7 +297,8 @@ func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().Che
 // outside the range, or have moved away from its addresses.
 func (t *Tracker) Conflicts() []Conflict {
 	all, _ := t.live()
-	s, shared := t.current.Load(), t.sharedSubnets()
+	s := t.current.Load()
+	shared := t.sharedSubnets()
 	out := slices.DeleteFunc(all.Conflicts(t.o.Self, t.o.Space().Default, t.label), func(c Conflict) bool {
 		_, separated := shared[c.shared]
 		return separated
@@ -292,6 +306,7 @@ func (t *Tracker) Conflicts() []Conflict {
 	for _, subnet := range slices.SortedFunc(maps.Keys(shared), netip.Prefix.Compare) {
 		out = append(out, shared[subnet])
 	}
+
 	out = append(out, all.outsideRange(t.o.Self, t.o.Space())...)
 	out = append(out, s.describeBlocked(t.label)...)
 	return append(out, s.history.stranded(all, s.holders(t.o.Addresses()))...)

@@ -212,9 +212,14 @@ func TestSnapshot(t *testing.T) {
 	a.down("job")
 	b.unassigned = []string{"shop", "new"} // created on b, but without a container
 	m.reconcile()
-	s, onlyShop := b.Snapshot(), []netip.Prefix{shop}
+
+	s := b.Snapshot()
+	onlyShop := []netip.Prefix{shop}
 	for name, got := range map[string][]netip.Prefix{
-		"InUse": s.InUse, "Local": s.Local, "All": s.All(), "ByName": s.ByName.Subnets("shop"),
+		"InUse":  s.InUse,
+		"Local":  s.Local,
+		"All":    s.All(),
+		"ByName": s.ByName.Subnets("shop"),
 	} {
 		if !slices.Equal(got, onlyShop) {
 			t.Errorf("%s = %v, want %v", name, got, onlyShop)
@@ -231,6 +236,7 @@ func TestHeldNetworkKeepsSubnet(t *testing.T) {
 	shop := worker.up("shop")
 	gateway.holders[shop] = []string{"client:laptop"}
 	worker.down("shop")
+
 	for i := range 2 * maxReserved {
 		if name := fmt.Sprint("job", i); worker.up(name) == shop {
 			t.Fatalf("%s gets the client's subnet", name)
@@ -238,15 +244,18 @@ func TestHeldNetworkKeepsSubnet(t *testing.T) {
 			worker.down(name)
 		}
 	}
+
 	gateway.restart()
 	late := m.join()
 	if got := late.up("shop"); got != shop {
 		t.Errorf("shop has moved from %v to %v", shop, got)
 	}
+
 	late.down("shop")
 	if got := worker.Snapshot().ByName.All(); len(got) != 1 || got[0].Name != "shop" {
 		t.Errorf("while the client exists, the networks are %v", got)
 	}
+
 	clear(gateway.holders)
 	m.reconcile()
 	if len(worker.Snapshot().ByName.All()) > 0 {
@@ -260,22 +269,26 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 	first := assign(t, nil, "shop", m.space())
 	a.holders[first] = []string{"unrelated"}
 	shop := a.up("shop")
+
 	clear(a.holders)
 	a.down("shop")
 	b.restart()
 	if got := b.Snapshot().Reserved; shop == first || !slices.Equal(got, []netip.Prefix{shop}) {
 		t.Fatalf("shop had %v instead of %v, and %v is reserved", shop, first, got)
 	}
+
 	if got := b.up("shop"); got != shop {
 		t.Errorf("shop has moved from %v to %v", shop, got)
 	}
 	b.down("shop")
+
 	// The reservation yields when nothing else is free.
 	for i := range 16 {
 		if got := a.up(fmt.Sprint("net", i)); (got == shop) != (i == 15) {
 			t.Errorf("network %d gets %v, and shop had %v", i, got, shop)
 		}
 	}
+
 	for i := range 16 {
 		a.down(fmt.Sprint("net", i))
 	}
@@ -286,11 +299,14 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 
 func TestExplicitSubnetSupersedesHeldNetwork(t *testing.T) {
 	m := newTestMesh(t, whole)
-	worker, gateways := m.join(), []*testHost{m.join(), m.join()}
-	shop, explicit := worker.up("shop"), payload.Network{Name: "shop", Subnet: pfx("10.47.0.0/24")}
+	worker := m.join()
+	gateways := []*testHost{m.join(), m.join()}
+	shop := worker.up("shop")
+	explicit := payload.Network{Name: "shop", Subnet: pfx("10.47.0.0/24")}
 	for _, g := range gateways {
 		g.holders[shop] = []string{"client:laptop"}
 	}
+
 	worker.down("shop")
 	worker.docker = append(worker.docker, explicit)
 	m.reconcile()
@@ -309,6 +325,7 @@ func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
 	first, second := m.join(), m.join()
 	owned := map[peer.ID][]netip.Prefix{first.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, second.id: {pfx("10.46.0.0/16")}}
 	m.owned = owned
+
 	for responds, owner := range map[bool]peer.ID{true: first.id, false: second.id} {
 		m.mixed = true
 		second.o.Responds = func(peer.ID) bool { return responds }
@@ -322,6 +339,7 @@ func TestPoolsReachHostsWithoutTheNetwork(t *testing.T) {
 	m := newTestMesh(t, netip.MustParsePrefix("10.32.0.0/12"))
 	a, b, keeper := m.join(), m.join(), m.join()
 	pool := payload.Pool{Subnet: netip.MustParsePrefix("10.40.1.0/24"), Range: netip.MustParsePrefix("10.40.1.0/26")}
+
 	for _, want := range [][]payload.Pool{{pool}, nil} {
 		a.ownPools, b.ownPools = want, want
 		m.reconcile()

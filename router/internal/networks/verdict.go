@@ -137,30 +137,33 @@ func newVerdict(in verdictInput) verdict {
 			}
 		}
 	}
+
 	var assigned []payload.Network
 	for _, n := range v.networkBySubnet {
 		if n.Assigned {
 			assigned = append(assigned, n)
 		}
 	}
-	for _, a := range in.addresses {
-		current, named := v.networkBySubnet[a.Addr.Masked()]
-		network := in.networkOf(a, v.networkByAddr)
-		enclosing := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(a, n.Subnet) })
+
+	for _, addr := range in.addresses {
+		current, named := v.networkBySubnet[addr.Addr.Masked()]
+		network := in.networkOf(addr, v.networkByAddr)
+		enclosing := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(addr, n.Subnet) })
 		switch {
-		case a.Moved:
-			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: a.Network})
+		case addr.Moved:
+			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: addr.Network})
 		case v.excludes(network):
-			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: network.Name, Rival: current})
+			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: current})
 		case enclosing >= 0:
-			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: network.Name, Rival: assigned[enclosing]})
-		case named && !a.OnDocker:
-			v.networkByAddr[a.Addr] = current
+			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: assigned[enclosing]})
+		case named && !addr.OnDocker:
+			v.networkByAddr[addr.Addr] = current
 			v.used.add(current)
-		case named && a.Active:
+		case named && addr.Active:
 			v.used.add(current)
 		}
 	}
+
 	slices.SortFunc(v.misplaced, func(a, b Misplaced) int { return a.Addr.Compare(b.Addr) })
 	return v
 }
@@ -188,6 +191,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 			byHolder[holderSubnet{a.Container, n.Subnet}] = n
 		}
 	}
+
 	byAddr := map[netip.Prefix]payload.Network{}
 	for _, a := range in.addresses {
 		subnet := a.Addr.Masked()
@@ -218,6 +222,7 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 	for _, n := range byAddr {
 		ofAddrs.add(n)
 	}
+
 	rank := func(n payload.Network) []int {
 		local := hasName(in.local[n.Subnet], n.Name)
 		unchanged := in.last.networkBySubnet[n.Subnet].Name == n.Name
@@ -229,6 +234,7 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 			bools.Int(hasName(ofAddrs[n.Subnet], n.Name)),
 		}
 	}
+
 	selected := map[netip.Prefix]payload.Network{}
 	for _, source := range []bySubnet{in.local, in.others, ofAddrs} {
 		for subnet, all := range source {
@@ -287,6 +293,7 @@ func (v verdict) refused(peerNetworks func(netip.Prefix) []payload.Network, stri
 			disagrees = disagrees || hasConflict
 			assigned = assigned || n.Assigned
 		}
+
 		needsAgreement := strict && assigned
 		if !agrees && (disagrees || needsAgreement) {
 			out = append(out, subnet)
