@@ -27,8 +27,8 @@ type handler struct {
 	nickname func(peer.ID) string
 }
 
-func (h handler) WithAttrs(as []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(as), h.nickname}
+func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return handler{h.Handler.WithAttrs(attrs), h.nickname}
 }
 func (h handler) WithGroup(name string) slog.Handler {
 	return handler{h.Handler.WithGroup(name), h.nickname}
@@ -39,6 +39,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	for a := range r.Attrs {
 		has[a.Key] = true
 	}
+
 	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	for a := range r.Attrs {
 		out.AddAttrs(a)
