@@ -20,7 +20,8 @@ func TestPlanClientsAndAccess(t *testing.T) {
 			in.Reserved = map[string][]netip.Prefix{"laptop": addrs}
 		}
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name                      string
 		change                    func(*Inputs)
 		tunnels, notices          int
@@ -34,8 +35,8 @@ func TestPlanClientsAndAccess(t *testing.T) {
 		{"the names of a host that was reset grant nothing",
 			func(in *Inputs) { in.Gone = map[peer.ID]bool{other: true} }, 0, 0, "[]", "[10.32.0.1]"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			p := planOf(2, func(in *Inputs) {
+		t.Run(tt.name, func(t *testing.T) {
+			plan := planOf(2, func(in *Inputs) {
 				in.Local = []attach.Local{{
 					Key:     "db",
 					Running: true,
@@ -43,9 +44,13 @@ func TestPlanClientsAndAccess(t *testing.T) {
 					Access:  attach.Access{From: attach.AccessLabel, Rules: "api"},
 				}}
 				var records []dns.Record
-				for _, a := range []string{"10.40.0.2", "10.32.0.9"} { // the other host does not own the second
+				// The other host does not own the second address.
+				for _, a := range []string{"10.40.0.2", "10.32.0.9"} {
 					records = append(records, dns.Record{
-						Name: "api.weft.local.", Addr: netip.MustParseAddr(a), Owner: "c" + a, Host: other.String(),
+						Name:  "api.weft.local.",
+						Addr:  netip.MustParseAddr(a),
+						Owner: "c" + a,
+						Host:  other.String(),
 					})
 				}
 				e := dns.NewTable("weft.local.", nil, nil).Edit()
@@ -55,22 +60,23 @@ func TestPlanClientsAndAccess(t *testing.T) {
 					}
 				}
 				in.Access.Domain, in.Access.Names.Table = "weft.local", e.Done()
-				c.change(in)
+				tt.change(in)
 			})
+
 			var sources []netip.Addr
-			for _, g := range p.Host.Access.Grants {
+			for _, g := range plan.Host.Access.Grants {
 				for a := g.FirstSource; a.Compare(g.LastSource) <= 0; a = a.Next() {
 					sources = append(sources, a)
 				}
 			}
-			if got := fmt.Sprint(sources); got != c.sourcesAllowedIn {
-				t.Errorf("db accepts %s, want %s", got, c.sourcesAllowedIn)
+			if got := fmt.Sprint(sources); got != tt.sourcesAllowedIn {
+				t.Errorf("db accepts %s, want %s", got, tt.sourcesAllowedIn)
 			}
-			if got := fmt.Sprint(p.Host.Clients.Addrs); got != c.clients {
-				t.Errorf("the firewall's clients are %s, want %s", got, c.clients)
+			if got := fmt.Sprint(plan.Host.Clients.Addrs); got != tt.clients {
+				t.Errorf("the firewall's clients are %s, want %s", got, tt.clients)
 			}
-			if len(p.Peers) != c.tunnels || len(p.Clients.Notices) != c.notices {
-				t.Errorf("%d tunnels and notices %v, want %d and %d", len(p.Peers), p.Clients.Notices, c.tunnels, c.notices)
+			if len(plan.Peers) != tt.tunnels || len(plan.Clients.Notices) != tt.notices {
+				t.Errorf("%d tunnels and notices %v, want %d and %d", len(plan.Peers), plan.Clients.Notices, tt.tunnels, tt.notices)
 			}
 		})
 	}

@@ -28,17 +28,20 @@ func planPeers(
 		return h.Self || in.Gone[h.ID] || staysRemoved || h.Liveness == mesh.Evicted ||
 			h.Record.WireGuard.IsZero()
 	})
-	whose, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
+	keyOwner, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
+
 	claimed := map[peer.ID][]netip.Prefix{}
 	for addr, id := range owner {
 		claimed[id] = append(claimed[id], host128(addr))
 	}
+
 	peers = slices.Grow(peers, len(hosts))
 	for _, h := range hosts {
 		largest := in.MTUs.of(h.ID)
-		if whose[h.Record.WireGuard] != h.ID {
+		if keyOwner[h.Record.WireGuard] != h.ID {
 			continue
 		}
+
 		allowed := []netip.Prefix{host128(peer.ControlAddr(in.MeshID.Control(), h.ID))}
 		if may, removed := in.Removed[h.ID]; removed {
 			allowed = append(allowed, may.Regranted...)
@@ -50,6 +53,7 @@ func planPeers(
 		}
 		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
+
 		endpoints := candidates(h, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
 			ID:      h.ID,
@@ -65,6 +69,7 @@ func planPeers(
 			Try: sameFamily(usableEndpoints(endpoints, prefix, in.Range, in.Reaches), in.Own),
 		})
 	}
+
 	slices.SortFunc(peers, func(a, b tunnel.Peer) int { return a.ID.Compare(b.ID) })
 	return peers, disputes
 }
@@ -106,6 +111,7 @@ func ResolveClaims(claims []payload.Claim) (map[netip.Addr]peer.ID, []string) {
 			owner[c.Addr.Addr()] = c.Host
 		}
 	}
+
 	slices.Sort(conflicts)
 	return owner, slices.Compact(conflicts)
 }
@@ -127,14 +133,14 @@ func usableEndpoints(es []netip.AddrPort, control, whole netip.Prefix, reaches f
 }
 
 // sameFamily drops the endpoints of an address family that this host lacks, unless no others remain.
-func sameFamily(es, own []netip.AddrPort) []netip.AddrPort {
-	out := slices.DeleteFunc(slices.Clone(es), func(e netip.AddrPort) bool {
+func sameFamily(endpoints, own []netip.AddrPort) []netip.AddrPort {
+	out := slices.DeleteFunc(slices.Clone(endpoints), func(e netip.AddrPort) bool {
 		return !slices.ContainsFunc(own, func(o netip.AddrPort) bool {
 			return o.Addr().Unmap().Is4() == e.Addr().Unmap().Is4()
 		})
 	})
 	if len(out) == 0 {
-		return es
+		return endpoints
 	}
 	return out
 }

@@ -26,13 +26,20 @@ func planOf(n int, change func(*Inputs)) Plan {
 	for i := range ids {
 		ids[i] = peer.ID{byte(i)}
 	}
-	gs := []ipam.Grant{ipam.Seed(whole, ipam.Owner(ids[1]))}
+	grants := []ipam.Grant{ipam.Seed(whole, ipam.Owner(ids[1]))}
 	if n > 1 {
-		gs = append(gs, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(ids[1]), To: ipam.Owner(ids[2]), Version: 2})
+		grants = append(grants, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(ids[1]), To: ipam.Owner(ids[2]), Version: 2})
 	}
-	ring, _ := ipam.NewRing(whole, gs)
+	ring, _ := ipam.NewRing(whole, grants)
+
 	in := Inputs{
-		Self: ids[1], Key: peer.Key{1}, MeshID: secret.MeshID{9}, Ring: ring, Range: whole, Ports: Ports{Underlay: 6783}, MTUs: MTUs{Device: 1420},
+		Self:    ids[1],
+		Key:     peer.Key{1},
+		MeshID:  secret.MeshID{9},
+		Ring:    ring,
+		Range:   whole,
+		Ports:   Ports{Underlay: 6783},
+		MTUs:    MTUs{Device: 1420},
 		PSK:     func(k peer.Key) peer.Key { return peer.Key{k[0], 77} },
 		PathMTU: func(_ peer.Key, largest int) int { return largest },
 		Observe: func(peer.ID) []netip.AddrPort { return nil },
@@ -40,9 +47,14 @@ func planOf(n int, change func(*Inputs)) Plan {
 		Reaches: func(a netip.Addr) bool { return pfx("10.40.0.0/24").Contains(a) }, // a network of the host
 	}
 	for i := 1; i <= n; i++ {
-		in.Hosts = append(in.Hosts, mesh.Host{ID: ids[i], Self: i == 1, Liveness: mesh.Alive,
-			Record: mesh.Record{WireGuard: peer.Key{byte(i)}, Endpoints: []netip.AddrPort{netip.MustParseAddrPort(fmt.Sprintf("192.0.2.%d:6783", i))}}})
+		in.Hosts = append(in.Hosts, mesh.Host{
+			ID:       ids[i],
+			Self:     i == 1,
+			Liveness: mesh.Alive,
+			Record:   mesh.Record{WireGuard: peer.Key{byte(i)}, Endpoints: []netip.AddrPort{netip.MustParseAddrPort(fmt.Sprintf("192.0.2.%d:6783", i))}},
+		})
 	}
+
 	if change != nil {
 		change(&in)
 	}
@@ -51,16 +63,17 @@ func planOf(n int, change func(*Inputs)) Plan {
 
 func TestPlanPeers(t *testing.T) {
 	control := func(i byte) netip.Prefix { return host128(peer.ControlAddr(secret.MeshID{9}.Control(), peer.ID{i})) }
-	p := planOf(3, func(in *Inputs) {
+	plan := planOf(3, func(in *Inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{3}}, {Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}},
 			{Addr: pfx("10.32.0.7/12"), Host: peer.ID{3}}, // inside the range: the ring alone decides
 			{Addr: control(2), Host: peer.ID{3}}}
 	})
-	if len(p.Peers) != 2 {
-		t.Fatalf("%d peers, want the other two", len(p.Peers))
+
+	if len(plan.Peers) != 2 {
+		t.Fatalf("%d peers, want the other two", len(plan.Peers))
 	}
 	for i, want := range [][]netip.Prefix{{pfx("10.40.0.0/13"), pfx("172.30.5.2/32"), control(2)}, {control(3)}} {
-		c := p.Peers[i].Config
+		c := plan.Peers[i].Config
 		if !slices.Equal(c.AllowedIPs, want) {
 			t.Errorf("peer %d: allowed IPs %v, want %v", i+2, c.AllowedIPs, want)
 		}
@@ -68,11 +81,11 @@ func TestPlanPeers(t *testing.T) {
 			t.Errorf("peer %d = %+v, want its public key, preshared key and the keepalive", i+2, c)
 		}
 	}
-	if own := pfx("10.32.0.0/13"); !slices.Equal(p.Host.Part, []netip.Prefix{own}) {
-		t.Errorf("own part %v, want %v", p.Host.Part, own)
+	if own := pfx("10.32.0.0/13"); !slices.Equal(plan.Host.Part, []netip.Prefix{own}) {
+		t.Errorf("own part %v, want %v", plan.Host.Part, own)
 	}
-	if len(p.ClaimConflicts) != 1 || !strings.Contains(p.ClaimConflicts[0], "172.30.5.2") {
-		t.Errorf("claim conflicts = %q, want one for 172.30.5.2", p.ClaimConflicts)
+	if len(plan.ClaimConflicts) != 1 || !strings.Contains(plan.ClaimConflicts[0], "172.30.5.2") {
+		t.Errorf("claim conflicts = %q, want one for 172.30.5.2", plan.ClaimConflicts)
 	}
 }
 
@@ -84,6 +97,7 @@ func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.31.0.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{3}}}
 		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("172.30.5.1/24")}}}
 	})
+
 	want := []host.Narrow{{Prefix: pfx("10.40.0.0/13"), MTU: 1328}, {Prefix: pfx("172.30.5.2/32"), MTU: 1328}}
 	if !slices.Equal(p.Host.Narrow, want) || p.Peers[0].MTU != 1328 || p.Peers[1].MTU != 8920 || p.Host.MTU != 8920 {
 		t.Errorf("narrow %v, want %v; peers %+v", p.Host.Narrow, want, p.Peers)
@@ -100,6 +114,7 @@ func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 			netip.MustParseAddrPort("10.40.0.2:6783")}
 		in.Claims = []payload.Claim{{Addr: pfx("8.8.8.8/1"), Host: peer.ID{2}}}
 	})
+
 	if got := p.Peers[0].Try; !slices.Equal(got, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.2:6783"), netip.MustParseAddrPort("10.40.0.2:6783")}) {
 		t.Errorf("endpoints to try %v", got)
 	}
@@ -109,24 +124,25 @@ func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 }
 
 func TestPlanLocal(t *testing.T) {
-	p := planOf(2, func(in *Inputs) {
+	plan := planOf(2, func(in *Inputs) {
 		in.Held = []netip.Addr{pfx("10.32.0.9/32").Addr(), pfx("10.40.0.9/32").Addr()}
 		in.Local = []attach.Local{
 			{Key: "b", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}},
 			{Key: "a", Running: false, Addrs: []netip.Prefix{pfx("172.31.0.1/24"), pfx("10.32.0.1/12")}},
 		}
 	})
-	if len(p.Host.Local) != 1 || !slices.Equal(p.Host.Local[0].Addrs, []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}) {
-		t.Errorf("local %v, want what runs", p.Host.Local)
+
+	if len(plan.Host.Local) != 1 || !slices.Equal(plan.Host.Local[0].Addrs, []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}) {
+		t.Errorf("local %v, want what runs", plan.Host.Local)
 	}
-	if got := fmt.Sprint(p.Host.Kept); got != "[10.32.0.1 10.32.0.9 172.31.0.1]" {
+	if got := fmt.Sprint(plan.Host.Kept); got != "[10.32.0.1 10.32.0.9 172.31.0.1]" {
 		t.Errorf("kept %v, want what does not run, and what was released of this host's part", got)
 	}
 	// A subnet outside the range stays covered while its container is down, so that its traffic
 	// does not leave unencrypted.
 	want := []netip.Prefix{pfx("10.32.0.0/12"), pfx("172.30.5.0/24"), pfx("172.31.0.0/24")}
-	if !slices.Equal(p.Host.Covered, want) || !slices.Equal(p.Reverse, want) {
-		t.Errorf("covered %v, reverse %v, want %v", p.Host.Covered, p.Reverse, want)
+	if !slices.Equal(plan.Host.Covered, want) || !slices.Equal(plan.Reverse, want) {
+		t.Errorf("covered %v, reverse %v, want %v", plan.Host.Covered, plan.Reverse, want)
 	}
 }
 
@@ -137,6 +153,7 @@ func TestPlanIsDeterministic(t *testing.T) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{2}}}
 		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}, {Key: "y", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12")}}}
 	}
+
 	a := planOf(5, fill)
 	b := planOf(5, func(in *Inputs) {
 		fill(in)
@@ -144,10 +161,12 @@ func TestPlanIsDeterministic(t *testing.T) {
 		slices.Reverse(in.Claims)
 		slices.Reverse(in.Local)
 	})
-	a.Access, b.Access = guard.Plan{}, guard.Plan{} // it holds functions; Host.Access is its result
+	// The access plan holds functions, which cannot be compared. Host.Access is its result.
+	a.Access, b.Access = guard.Plan{}, guard.Plan{}
 	if !reflect.DeepEqual(a, b) {
 		t.Errorf("the order of the inputs shows:\n%+v\n%+v", a, b)
 	}
+
 	if c := planOf(5, func(in *Inputs) { in.Gone = map[peer.ID]bool{{2}: true} }); len(c.Peers) != 3 {
 		t.Errorf("%d peers, want 3 without the departed one", len(c.Peers))
 	}
@@ -155,16 +174,19 @@ func TestPlanIsDeterministic(t *testing.T) {
 
 // A removed ephemeral host has no tunnel. While it rejoins, only space granted since is accepted from it.
 func TestPlanRefusesRemovedHosts(t *testing.T) {
-	id, regranted := peer.ID{2}, pfx("10.47.255.0/24")
+	id := peer.ID{2}
+	regranted := pfx("10.47.255.0/24")
 	planWith := func(may space.RemovedHost) Plan {
 		return planOf(2, func(in *Inputs) {
 			in.Removed = map[peer.ID]space.RemovedHost{id: may}
 			in.Claims = []payload.Claim{{Addr: pfx("192.0.2.1/24"), Host: id}}
 		})
 	}
+
 	if p := planWith(space.RemovedHost{}); len(p.Peers) != 0 {
 		t.Errorf("peers = %v, want none for a removed host", p.Peers)
 	}
+
 	p := planWith(space.RemovedHost{Rejoining: true, Regranted: []netip.Prefix{regranted}})
 	if allowed := p.Peers[0].Config.AllowedIPs; len(allowed) != 2 || allowed[0] != regranted || !allowed[1].Addr().Is6() {
 		t.Errorf("allowed IPs = %v, want the regranted range and the control address", allowed)
@@ -191,6 +213,7 @@ func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 		return out
 	}
 	const four, six, mapped = "192.0.2.2:6783", "[2001:db8::2]:6783", "[::ffff:192.0.2.2]:6783"
+
 	for _, c := range []struct{ own, there, want []netip.AddrPort }{
 		{at(six), at(four, six), at(six)},
 		{at(four), at(six, mapped), at(mapped)},
