@@ -81,6 +81,7 @@ func (f *Feature) Load() error {
 	if !f.o.Node {
 		return nil
 	}
+
 	path := filepath.Join(f.o.RunDir, workload.PolicyFile)
 	p, err := readPolicy(path)
 	if err != nil {
@@ -102,6 +103,7 @@ func readPolicy(path string) (*host.Policy, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	p := new(host.Policy)
 	if err := json.NewDecoder(io.LimitReader(f, maxPolicyFile)).Decode(p); err != nil {
 		return nil, err
@@ -113,12 +115,14 @@ func readPolicy(path string) (*host.Policy, error) {
 func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 	f.reloading.Lock()
 	defer f.reloading.Unlock()
+
 	if !f.o.Node {
 		return nil, api.BadRequest("launch the router with --node", "network policies require node mode")
 	}
 	if err := f.Load(); err != nil {
 		return nil, err
 	}
+
 	err := f.o.Pass(ctx)
 	if f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{Msg: "the firewall was not updated", Err: err, Tip: "weft doctor", Code: 503}
