@@ -76,41 +76,44 @@ func Decide(o Options) Decision {
 }
 
 func (s system) decide(o Options) Decision {
-	d := Decision{o: o}
+	decision := Decision{o: o}
 	path := filepath.Join(o.StateDir, File)
 	switch {
 	case o.Mode == Take:
-		d.stateErr = forget(path)
+		decision.stateErr = forget(path)
 	case o.NoDNS || o.Explicit:
 	case o.Mode == Leave:
-		d.Reason = "--port-53 is set to leave"
+		decision.Reason = "--port-53 is set to leave"
 	case !o.Node:
-		d.Reason, d.stateErr = s.findConflict(path)
+		decision.Reason, decision.stateErr = s.findConflict(path)
 	}
-	if d.Reason == "" {
-		return d
+	if decision.Reason == "" {
+		return decision
 	}
+
 	if err := s.checkRedirect(); err != nil {
-		d.Unserved = &api.Error{
+		decision.Unserved = &api.Error{
 			Msg: "only Docker containers on weft networks resolve mesh names, because weft leaves port 53 to other " +
 				"DNS servers and cannot redirect its own queries: " + err.Error(),
 			Tip: "bind the other server to specific addresses and run `weft set --port-53 take`, or accept this " +
 				"limit with `weft set --dns-listen-address 169.254.53.1:5300`",
 		}
-		return d
+		return decision
 	}
-	d.SocketPort = socketPort
-	return d
+	decision.SocketPort = socketPort
+	return decision
 }
 
 // findConflict describes a remembered or new conflict, or returns "". It records a new one at path.
 func (s system) findConflict(path string) (reason string, err error) {
-	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) { // in doubt, the other server keeps the port
+	// If the file cannot be checked, the other server keeps the port.
+	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		return "another program has used it before", nil
 	}
 	if reason = s.newConflict(); reason == "" {
 		return "", nil
 	}
+
 	if err = statedb.WriteFile(path, nil); err != nil {
 		err = &api.Error{
 			Msg: "cannot record the conflict over port 53, so weft may take the port at the next boot",
@@ -154,7 +157,8 @@ func (s system) lastingHolder(port uint16) string {
 }
 
 func (s system) checkRedirect() error {
-	if holder := s.lastingHolder(socketPort); holder != "" { // it would receive the queries
+	// A program that has the replacement port would receive the queries.
+	if holder := s.lastingHolder(socketPort); holder != "" {
 		return fmt.Errorf("port %d is in use by %s", socketPort, holder)
 	}
 	return s.checkRewriting(socketPort)

@@ -23,7 +23,7 @@ func fakeHost(heldFor map[uint16]time.Duration, rewriting error) system {
 }
 
 func TestDecide(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		o                 Options
 		held              time.Duration
 		known             bool
@@ -41,17 +41,18 @@ func TestDecide(t *testing.T) {
 		"without DNS":      {o: Options{Mode: Auto, NoDNS: true}, held: time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c.o.StateDir = t.TempDir()
-			path := filepath.Join(c.o.StateDir, File)
-			if c.known {
+			tt.o.StateDir = t.TempDir()
+			path := filepath.Join(tt.o.StateDir, File)
+			if tt.known {
 				os.WriteFile(path, nil, 0o600)
 			}
-			d := fakeHost(map[uint16]time.Duration{53: c.held}, nil).decide(c.o)
-			if (d.Reason != "") != c.leaves || (d.SocketPort != 0) != c.leaves || d.Problem() != nil {
-				t.Errorf("got %+v; want to leave the port: %t", d, c.leaves)
+
+			d := fakeHost(map[uint16]time.Duration{53: tt.held}, nil).decide(tt.o)
+			if (d.Reason != "") != tt.leaves || (d.SocketPort != 0) != tt.leaves || d.Problem() != nil {
+				t.Errorf("got %+v; want to leave the port: %t", d, tt.leaves)
 			}
-			if _, err := os.Stat(path); (err == nil) != c.remembers {
-				t.Errorf("stat returns %v; want the file: %t", err, c.remembers)
+			if _, err := os.Stat(path); (err == nil) != tt.remembers {
+				t.Errorf("stat returns %v; want the file: %t", err, tt.remembers)
 			}
 		})
 	}
@@ -78,7 +79,7 @@ func TestLeavesPortIfConflictCannotBeRecorded(t *testing.T) {
 }
 
 func TestPerAddressServerCountsOnlyWithRedirect(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		s      system
 		node   bool
 		leaves bool
@@ -88,14 +89,15 @@ func TestPerAddressServerCountsOnlyWithRedirect(t *testing.T) {
 		"no nft_socket":   {s: fakeHost(nil, errors.New("no nft_socket"))},
 		"port 253 in use": {s: fakeHost(map[uint16]time.Duration{socketPort: time.Hour}, nil)},
 	} {
-		c.s.perAddress = func() string { return "named (pid 7)" }
-		o := Options{Mode: Auto, StateDir: t.TempDir(), Node: c.node}
-		d := c.s.decide(o)
-		if strings.Contains(d.Reason, "named") != c.leaves || (d.SocketPort != 0) != c.leaves || d.Problem() != nil {
-			t.Errorf("%s: got %+v; want to leave the port: %t", name, d, c.leaves)
+		tt.s.perAddress = func() string { return "named (pid 7)" }
+		o := Options{Mode: Auto, StateDir: t.TempDir(), Node: tt.node}
+
+		d := tt.s.decide(o)
+		if strings.Contains(d.Reason, "named") != tt.leaves || (d.SocketPort != 0) != tt.leaves || d.Problem() != nil {
+			t.Errorf("%s: got %+v; want to leave the port: %t", name, d, tt.leaves)
 		}
-		if _, err := os.Stat(filepath.Join(o.StateDir, File)); (err == nil) != c.leaves {
-			t.Errorf("%s: stat returns %v; want the file: %t", name, err, c.leaves)
+		if _, err := os.Stat(filepath.Join(o.StateDir, File)); (err == nil) != tt.leaves {
+			t.Errorf("%s: stat returns %v; want the file: %t", name, err, tt.leaves)
 		}
 	}
 }
