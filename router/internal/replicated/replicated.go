@@ -53,6 +53,7 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
 			drafts = append(drafts, mesh.Draft{Kind: k.ID, Payload: b})
 		}
 	}
+
 	add(payload.Delete, published, desired)
 	add(payload.Set, desired, published)
 	return drafts, errors.Join(errs...)
@@ -91,6 +92,7 @@ func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[
 func (r *Registry) Publish(log Log) error {
 	r.publishing.Lock()
 	defer r.publishing.Unlock()
+
 	var errs []error
 	for _, s := range r.sets {
 		errs = append(errs, s.publish(log))
@@ -149,9 +151,11 @@ type hostValues[T comparable] struct {
 func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if st == s.state {
 		return s.all
 	}
+
 	s.state, s.all = st, make(map[peer.ID][]T, len(s.all))
 	for id, log := range st.Logs {
 		if h := s.readLocked(id, log); len(h.values) > 0 {
@@ -161,6 +165,7 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 			s.all[id] = h.sorted
 		}
 	}
+
 	if len(s.hosts) > len(st.Logs) {
 		maps.DeleteFunc(s.hosts, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
 	}
@@ -172,29 +177,30 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
 	if s.hosts == nil {
 		s.hosts = map[peer.ID]*hostValues[T]{}
 	}
-	h := s.hosts[id]
-	if h == nil {
-		h = new(hostValues[T])
-		s.hosts[id] = h
+	host := s.hosts[id]
+	if host == nil {
+		host = new(hostValues[T])
+		s.hosts[id] = host
 	}
-	entries, restarted := h.cursor.Advance(log)
+
+	entries, restarted := host.cursor.Advance(log)
 	if restarted {
-		h.values, h.sorted = map[T]bool{}, nil
+		host.values, host.sorted = map[T]bool{}, nil
 	}
 	for _, e := range entries {
 		if e.Kind != s.kind.ID {
 			continue
 		}
-		h.sorted = nil
+		host.sorted = nil
 		switch op, v, err := s.kind.Parse(e.Payload); {
 		case err != nil: // a newer version, or malformed and already reported by Check
 		case op == payload.Set:
-			h.values[v] = true
+			host.values[v] = true
 		default:
-			delete(h.values, v)
+			delete(host.values, v)
 		}
 	}
-	return h
+	return host
 }
 
 func (s *Set[T]) publish(log Log) error {
@@ -203,10 +209,12 @@ func (s *Set[T]) publish(log Log) error {
 		desired[v] = true
 	}
 	s.latest.Store(&desired)
+
 	st := log.State()
 	s.mu.Lock()
 	drafts, err := s.kind.Drafts(s.readLocked(st.Self, st.Logs[st.Self]).values, desired)
 	s.mu.Unlock()
+
 	if len(drafts) > 0 {
 		_, appendErr := log.Append(drafts...)
 		err = errors.Join(err, appendErr)

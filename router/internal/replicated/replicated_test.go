@@ -64,10 +64,11 @@ func (f *fakeLog) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
 }
 
 func TestPublish(t *testing.T) {
-	var r Registry
+	var registry Registry
 	var desired []string
-	Register(&r, words, func() []string { return desired })
+	Register(&registry, words, func() []string { return desired })
 	log := new(fakeLog)
+
 	for _, step := range []struct {
 		desired, appended, base string
 		appendErr, want         error
@@ -80,8 +81,9 @@ func TestPublish(t *testing.T) {
 	} {
 		desired, log.err = strings.Split(step.desired, ","), step.appendErr
 		before := len(log.written)
-		err := r.Publish(log)
-		appended, base := strings.Join(log.written[before:], " "), strings.Join(texts(r.Base()), " ")
+		err := registry.Publish(log)
+		appended := strings.Join(log.written[before:], " ")
+		base := strings.Join(texts(registry.Base()), " ")
 		if !errors.Is(err, step.want) || appended != step.appended || base != step.base {
 			t.Errorf("%+v: appended %q, base %q, error %v", step, appended, base, err)
 		}
@@ -89,13 +91,15 @@ func TestPublish(t *testing.T) {
 }
 
 func TestAll(t *testing.T) {
-	kind, parsed := words, 0
+	kind := words
+	parsed := 0
 	kind.Parse = func(b []byte) (payload.Op, string, error) {
 		parsed++
 		return words.Parse(b)
 	}
 	set := Register(new(Registry), kind, nil)
 	foreign := mesh.Entry{Epoch: 2, Seq: 1, Kind: mesh.KindName, Payload: []byte("+name")}
+
 	for _, step := range []struct {
 		what   string
 		log    []mesh.Entry
@@ -114,6 +118,7 @@ func TestAll(t *testing.T) {
 		if step.log != nil {
 			st.Logs[other], want[other] = step.log, step.want
 		}
+
 		parsed = 0
 		got := set.All(st)
 		if !maps.EqualFunc(got, want, slices.Equal) || parsed != step.parsed || len(set.hosts) != len(want) {
