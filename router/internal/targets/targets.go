@@ -50,12 +50,14 @@ func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the hosts of the targets: %w", err)
 	}
+
 	saved := map[string]peer.ID{}
 	for addr, text := range stored {
 		if saved[addr], err = peer.ParseID(string(text)); err != nil {
 			return nil, fmt.Errorf("load the host of target %s: %w", addr, err)
 		}
 	}
+
 	b := &Book{mesh: m, token: token, file: file, log: log}
 	b.saved.Store(&saved)
 	return b, nil
@@ -64,7 +66,9 @@ func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
 // List returns the mesh's targets. Where no host has answered, Peer is the other member that the target belongs to, if
 // there is one.
 func (b *Book) List() []mesh.Target {
-	all, st, saved := b.mesh.Targets(), b.mesh.State(), *b.saved.Load()
+	all := b.mesh.Targets()
+	st := b.mesh.State()
+	saved := *b.saved.Load()
 	for i, t := range all {
 		if t.Peer.IsZero() && t.State != mesh.TargetSelf && !IsOtherMesh(t.Reason) {
 			all[i].Peer = memberAt(t, st, saved[t.Addr])
@@ -119,9 +123,11 @@ func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
 func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 	for {
 		again := next()
-		if err := b.save(); err != nil { // the router reports a failing disk
+		// The router already reports a failing disk.
+		if err := b.save(); err != nil {
 			b.log.Debug("cannot save the hosts of the targets", "err", err)
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -131,7 +137,9 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 }
 
 func (b *Book) save() error {
-	was, now, put := *b.saved.Load(), map[string]peer.ID{}, map[string][]byte{}
+	was := *b.saved.Load()
+	now := map[string]peer.ID{}
+	put := map[string][]byte{}
 	st := b.mesh.State()
 	for _, t := range b.List() {
 		id, belonged := was[t.Addr]
@@ -145,6 +153,7 @@ func (b *Book) save() error {
 	if maps.Equal(was, now) {
 		return nil
 	}
+
 	del := slices.DeleteFunc(slices.Collect(maps.Keys(was)), func(addr string) bool { return put[addr] != nil })
 	if err := b.file.Apply(bucket, put, del); err != nil {
 		return err

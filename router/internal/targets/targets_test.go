@@ -61,7 +61,8 @@ func TestAttribution(t *testing.T) {
 		member(3, "host3", mesh.Failed, "192.0.2.3:6783"),
 		member(4, "host3", mesh.Alive, "192.0.2.3:6783"),
 	}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		target mesh.Target
 		want   byte // 0: no member
 	}{
@@ -72,26 +73,29 @@ func TestAttribution(t *testing.T) {
 		"wrong port":              {failing("host2:678", "192.0.2.2:678", mesh.Unreachable), 0},
 		"now in a different mesh": {failing("192.0.2.2:6783", "192.0.2.2:6783", mesh.WrongSecret), 0},
 	} {
-		got := open(t, &fakeMesh{targets: []mesh.Target{c.target}, hosts: hosts}, fakeStore{}).List()[0].Peer
-		if got != (peer.ID{c.want}) {
-			t.Errorf("%s: attributed to %v, want host %d", name, got, c.want)
+		got := open(t, &fakeMesh{targets: []mesh.Target{tt.target}, hosts: hosts}, fakeStore{}).List()[0].Peer
+		if got != (peer.ID{tt.want}) {
+			t.Errorf("%s: attributed to %v, want host %d", name, got, tt.want)
 		}
 	}
 }
 
 // A port forward is in no host's record, so only the state file tells a restarted router whose it was.
 func TestAttributionSurvivesRestart(t *testing.T) {
-	forward, file := failing("203.0.113.1:6783", "203.0.113.1:6783", mesh.Unreachable), fakeStore{}
+	forward := failing("203.0.113.1:6783", "203.0.113.1:6783", mesh.Unreachable)
+	file := fakeStore{}
 	m := &fakeMesh{targets: []mesh.Target{forward}, hosts: []mesh.Host{member(1, "host1", mesh.Failed, "10.0.0.1:6783")}}
 	m.targets[0].Peer = peer.ID{1}
 	if err := open(t, m, file).save(); err != nil {
 		t.Fatal(err)
 	}
+
 	m.targets[0] = forward
 	restarted := open(t, m, file)
 	if got := restarted.List()[0].Peer; got != (peer.ID{1}) {
 		t.Errorf("after a restart, the target is attributed to %v", got)
 	}
+
 	m.targets = nil
 	if err := restarted.save(); err != nil || len(file) > 0 {
 		t.Errorf("a forgotten target is still stored: %v, %v", file, err)
@@ -101,7 +105,8 @@ func TestAttributionSurvivesRestart(t *testing.T) {
 // The target of a forgotten member is no fault, even after a restart, unless another router answers there.
 func TestStaleTargets(t *testing.T) {
 	const forgotten, inToken, mistyped = "192.0.2.1:6783", "192.0.2.2:6783", "192.0.2.3:6783"
-	m, file := &fakeMesh{hosts: []mesh.Host{member(1, "worker", mesh.Failed, forgotten)}}, fakeStore{}
+	m := &fakeMesh{hosts: []mesh.Host{member(1, "worker", mesh.Failed, forgotten)}}
+	file := fakeStore{}
 	for _, addr := range []string{forgotten, inToken, mistyped} {
 		target := failing(addr, addr, mesh.Unreachable)
 		target.Given = addr
@@ -122,17 +127,23 @@ func TestStaleTargets(t *testing.T) {
 			t.Errorf("%s: the stale targets are %v, want %v", when, stale, want)
 		}
 	}
+
 	b := open(t, m, file)
 	b.token = []string{inToken}
 	check(b, "before the join")
+
 	m.founding = mesh.Founding{Founder: peer.ID{9}, Nonce: 1}
 	check(b, "while the worker is known", inToken)
+
 	m.hosts = nil
 	check(b, "once it is forgotten", forgotten, inToken)
+
 	b = open(t, m, file)
 	check(b, "after a restart", forgotten, inToken)
+
 	m.targets[0].Peer, m.targets[0].Reason = peer.ID{1}, mesh.WrongSecret
 	check(b, "when it answers with an old secret", forgotten, inToken)
+
 	m.targets[0].Peer, m.targets[1].Reason = peer.ID{2}, mesh.WrongSecret
 	check(b, "when other routers answer")
 }
