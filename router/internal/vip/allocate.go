@@ -62,13 +62,16 @@ func storeLeases(file statedb.Store, p plan) error {
 	if len(p.put)+len(p.del) == 0 {
 		return nil
 	}
-	put, del := map[string][]byte{}, []string(nil)
+
+	put := map[string][]byte{}
+	del := []string(nil)
 	for _, l := range p.put {
 		put[l.Addr.String()], _ = json.Marshal(l) // it has only types that cannot fail
 	}
 	for _, a := range p.del {
 		del = append(del, a.String())
 	}
+
 	if err := file.Apply(bucket, put, del); err != nil {
 		return &api.Error{Msg: "cannot store its address", Err: err, Tip: "check the disk of weft's state directory"}
 	}
@@ -90,6 +93,7 @@ func newSearch(in inputs, live map[key]service) *search {
 	for _, k := range in.went {
 		went[k] = true
 	}
+
 	for _, l := range in.leases {
 		if went[l.key] {
 			l.Used = in.now
@@ -99,6 +103,7 @@ func newSearch(in inputs, live map[key]service) *search {
 			s.idle = append(s.idle, l)
 		}
 	}
+
 	slices.SortStableFunc(s.idle, func(a, b lease) int { return a.Used.Compare(b.Used) })
 	return s
 }
@@ -120,6 +125,7 @@ func (s *search) find(k key) (netip.Addr, error) {
 	visible := func(a netip.Addr) bool {
 		return !slices.ContainsFunc(shadows, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
+
 	addr, ok := s.free(k, mirror, visible)
 	switch {
 	case ok && len(s.at) < s.limit && len(s.idle) < maxIdle:
@@ -133,6 +139,7 @@ func (s *search) find(k key) (netip.Addr, error) {
 		}
 		return addr, nil
 	}
+
 	if addr := s.evict(func(a netip.Addr) bool { return mirror.Contains(a) && visible(a) }); addr.IsValid() {
 		return addr, nil
 	}
@@ -144,7 +151,8 @@ func (s *search) find(k key) (netip.Addr, error) {
 
 // free returns an unused address of a mirror: the one that the name selects, or else the lowest.
 func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool) (netip.Addr, bool) {
-	first, size := binary.BigEndian.Uint32(mirror.Addr().AsSlice()), uint32(1)<<(32-mirror.Bits())
+	first := binary.BigEndian.Uint32(mirror.Addr().AsSlice())
+	size := uint32(1) << (32 - mirror.Bits())
 	at := func(i uint32) (netip.Addr, bool) {
 		var b [4]byte
 		binary.BigEndian.PutUint32(b[:], first+i)
@@ -152,9 +160,11 @@ func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool)
 		// Some programs reject addresses that look like those of a network or its broadcast.
 		return a, b[3] != 0 && b[3] != 255 && !s.at[a].Addr.IsValid() && visible(a)
 	}
+
 	if a, ok := at(crc32.ChecksumIEEE([]byte(k.Name)) % min(size, firstBlock)); ok {
 		return a, true
 	}
+
 	i := s.tried[k.Subnet]
 	defer func() { s.tried[k.Subnet] = i }()
 	for ; i < size; i++ {
@@ -171,6 +181,7 @@ func (s *search) evict(suitable func(netip.Addr) bool) netip.Addr {
 	if i < 0 {
 		return netip.Addr{}
 	}
+
 	addr := s.idle[i].Addr
 	s.idle = slices.Delete(s.idle, i, i+1)
 	delete(s.at, addr)

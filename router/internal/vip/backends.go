@@ -51,29 +51,33 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 			sticky[owner{r.Host, r.Owner}] = true
 		}
 	}
+
 	for _, found := range (directory.Directory{Table: t}).Balanced(name) {
-		s := service{key: key{name, found.Subnet}}
+		svc := service{key: key{name, found.Subnet}}
 		ready := found.Ready()
 		near := nearestFirst(d.near(ready))
-		s.backends = sorted(near[:min(len(near), host.MaxBackends)])
-		isBackend := func(a netip.Addr) bool { return slices.Contains(s.backends, a) }
-		s.standby = sorted(slices.DeleteFunc(nearestFirst(ready), isBackend))
-		reachable := map[netip.Addr]bool{} // after a takeover, two hosts have records with the same address
+		svc.backends = sorted(near[:min(len(near), host.MaxBackends)])
+		isBackend := func(a netip.Addr) bool { return slices.Contains(svc.backends, a) }
+		svc.standby = sorted(slices.DeleteFunc(nearestFirst(ready), isBackend))
+
+		// After a takeover, two hosts have records with the same address.
+		reachable := map[netip.Addr]bool{}
 		for _, w := range found.Workloads {
-			s.affinity = s.affinity || sticky[owner{w.Host, w.ID}]
+			svc.affinity = svc.affinity || sticky[owner{w.Host, w.ID}]
 			reachable[w.Addr] = reachable[w.Addr] || w.State != directory.Unreachable
 			if w.State != directory.Unreachable {
-				s.hosts = append(s.hosts, w.Host)
+				svc.hosts = append(svc.hosts, w.Host)
 			}
 			if !isBackend(w.Addr) {
-				s.others = append(s.others, w.Addr)
+				svc.others = append(svc.others, w.Addr)
 			}
 		}
-		slices.Sort(s.hosts)
-		s.hosts = slices.Compact(s.hosts)
-		s.others = slices.Compact(s.others)
-		s.failed = slices.DeleteFunc(slices.Clone(s.others), func(a netip.Addr) bool { return reachable[a] })
-		out = append(out, s)
+
+		slices.Sort(svc.hosts)
+		svc.hosts = slices.Compact(svc.hosts)
+		svc.others = slices.Compact(svc.others)
+		svc.failed = slices.DeleteFunc(slices.Clone(svc.others), func(a netip.Addr) bool { return reachable[a] })
+		out = append(out, svc)
 	}
 	return out
 }
@@ -87,13 +91,14 @@ func sorted(addrs []netip.Addr) []netip.Addr {
 var tieBreak = maphash.MakeSeed()
 
 // nearestFirst sorts workloads in place, and returns their distinct addresses.
-func nearestFirst(ws []directory.Workload) (addrs []netip.Addr) {
-	slices.SortFunc(ws, func(a, b directory.Workload) int {
+func nearestFirst(workloads []directory.Workload) (addrs []netip.Addr) {
+	slices.SortFunc(workloads, func(a, b directory.Workload) int {
 		return cmp.Or(cmp.Compare(a.Rank, b.Rank),
 			cmp.Compare(maphash.Comparable(tieBreak, a.Addr), maphash.Comparable(tieBreak, b.Addr)))
 	})
+
 	seen := map[netip.Addr]bool{}
-	for _, w := range ws {
+	for _, w := range workloads {
 		if !seen[w.Addr] {
 			seen[w.Addr], addrs = true, append(addrs, w.Addr)
 		}

@@ -70,10 +70,12 @@ func New(o Options) (*Balancer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var near distances
 	if o.Ping != nil {
 		near = distances{o.Self: {}}
 	}
+
 	return &Balancer{
 		o:     o,
 		moved: make(chan struct{}, 1),
@@ -90,22 +92,25 @@ func New(o Options) (*Balancer, error) {
 
 // Update applies the services of a table, and returns the table to serve in its place. It also retries services that
 // have no address.
-func (b *Balancer) Update(t *dns.Table) *dns.Table {
+func (b *Balancer) Update(table *dns.Table) *dns.Table {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	names, first := t.BalancedSince(b.table), b.table == nil
-	if !first && !t.SameHosts(b.table) {
+
+	names := table.BalancedSince(b.table)
+	first := b.table == nil
+	if !first && !table.SameHosts(b.table) {
 		names = slices.AppendSeq(names, maps.Keys(b.live))
 	}
-	b.table = t
+	b.table = table
 	went, changed := b.readLocked(names)
+
 	if unassigned := len(b.plan.failed); first || changed || unassigned > 0 {
 		b.planLocked(went)
 		if first || changed || len(b.plan.failed) != unassigned {
 			b.applyLocked()
 		}
 	}
-	return t.WithVirtualIPs(b.plan.answers)
+	return table.WithVirtualIPs(b.plan.answers)
 }
 
 // readLocked updates the services of some names. It returns those that have disappeared, and whether anything has
@@ -116,6 +121,7 @@ func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 		if slices.EqualFunc(was, is, service.equal) {
 			continue
 		}
+
 		changed = true
 		b.noteHostsLocked(is)
 		for _, old := range was {
@@ -123,6 +129,7 @@ func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 				went = append(went, old.key)
 			}
 		}
+
 		b.live[name] = is
 		if len(is) == 0 {
 			delete(b.live, name)
@@ -138,20 +145,23 @@ func (b *Balancer) planLocked(went []key) {
 	for _, l := range b.plan.leases {
 		now = walltime.NotBefore(l.Used, now)
 	}
+
 	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: now}
-	p := makePlan(in)
-	in.readOnly = storeLeases(b.o.File, p)
+	next := makePlan(in)
+	in.readOnly = storeLeases(b.o.File, next)
 	if in.readOnly != nil {
-		p = makePlan(in)
+		next = makePlan(in)
 	}
-	for k, err := range p.failed {
+
+	for k, err := range next.failed {
 		if b.plan.failed[k] == nil {
 			b.o.Log.Warn("cannot assign a virtual IP; answering with the replicas' addresses",
 				"name", b.shortName(k), "subnet", k.Subnet, "err", err)
 		}
 	}
-	p.answers.Remote = b.o.Remote
-	b.plan = p
+
+	next.answers.Remote = b.o.Remote
+	b.plan = next
 }
 
 func (b *Balancer) applyLocked() {
@@ -179,10 +189,12 @@ func (b *Balancer) Run(ctx context.Context) error {
 	if b.o.Ping != nil {
 		measuring.Go(func() { b.followDistances(ctx) })
 	}
+
 	var graceEnds <-chan time.Time
 	if b.restarted {
 		graceEnds = time.After(restartGrace)
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -191,10 +203,13 @@ func (b *Balancer) Run(ctx context.Context) error {
 		case <-graceEnds:
 			graceEnds = nil
 		}
-		before, early := b.current(), graceEnds != nil
+
+		before := b.current()
+		early := graceEnds != nil
 		if wait.Sleep(ctx, forgetDelay) != nil {
 			return nil
 		}
+
 		// A replica may return while the kernel lists the flows, so each is judged by the current state.
 		stale := func(virtual, backend netip.Addr) bool {
 			return !before[virtual].accepts(backend) && !b.current()[virtual].accepts(backend)
@@ -233,6 +248,7 @@ func (b *Balancer) Report() (out []report.VirtualIP) {
 func (b *Balancer) Notices() (out []report.Notice) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	seen := map[string]bool{}
 	for _, k := range slices.SortedFunc(maps.Keys(b.plan.failed), key.compare) {
 		if err := b.plan.failed[k]; !seen[err.Error()] {

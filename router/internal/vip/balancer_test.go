@@ -159,12 +159,15 @@ func TestAddressOutlivesReplicasAndRouter(t *testing.T) {
 		if f.writes != writes {
 			t.Error("an unrelated change was written to the kernel")
 		}
+
 		f.edit(func(e *dns.Edit) { e.SetHost("h1", dns.HostState{Hidden: true}) })
 		f.expect("after its host has failed", "[{"+virtual+" [] [10.33.1.1]}]")
+
 		f.edit(func(e *dns.Edit) { e.SetHost("h1", dns.HostState{}) })
 		f.stop("10.33.1.1/24", "api")
 		f.restart()
 		f.expect("without replicas", "[{"+virtual+" [] []}]")
+
 		f.start("10.33.1.2/24", "api")
 		f.expect("with a new replica", "[{"+virtual+" [10.33.1.2] []}]")
 	})
@@ -178,8 +181,10 @@ func TestManyNamesKeepDistinctAddresses(t *testing.T) {
 		names = append(names, fmt.Sprint("s", i))
 	}
 	f.start("10.32.0.1/12", names[300:]...)
-	f.start("10.32.0.1/12", names[:300]...) // would get other addresses if they came first
+	// These names would get other addresses if they came first.
+	f.start("10.32.0.1/12", names[:300]...)
 	before := f.Report()
+
 	f.restart()
 	if after := f.Report(); len(f.services) != len(names) || fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("%d addresses for %d names, or a restart has changed them", len(f.services), len(names))
@@ -201,6 +206,7 @@ func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
 			f.limit = 3
 			f.start(replica, "a", "b", "c")
 			a := f.address("a")
+
 			f.stop(replica, "b")
 			f.stop(replica, "a")
 			f.restart()
@@ -210,8 +216,10 @@ func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
 			if f.address("a") != a || !f.address("e").IsValid() {
 				t.Errorf("a had %v; now: %v", a, f.Report())
 			}
+
 			f.start(replica, "d")
 			f.expectNotice(notice)
+
 			f.stop(replica, "c")
 			if !f.address("d").IsValid() {
 				t.Errorf("d has no address, although c is gone: %v", f.Report())
@@ -227,6 +235,7 @@ func TestAddressIsNotUsedUntilStored(t *testing.T) {
 	f.start("10.33.1.1/24", "api")
 	f.expect("with a full disk", "[]")
 	f.expectNotice("no space left on device")
+
 	f.diskErr = nil
 	f.Update(f.table)
 	f.expect("later", "[{"+f.address("api").String()+" [10.33.1.1] []}]")
@@ -238,6 +247,7 @@ func TestFlowsLeaveFormerBackends(t *testing.T) {
 	first.Host = "h2"
 	unhealthy := first
 	unhealthy.Down = true
+
 	for name, test := range map[string]struct {
 		change func(*dns.Edit)
 		reset  bool
@@ -256,9 +266,12 @@ func TestFlowsLeaveFormerBackends(t *testing.T) {
 			defer cancel()
 			go f.Run(ctx)
 			synctest.Wait()
+
 			f.edit(test.change)
-			virtual, other := f.address("api"), netip.MustParseAddr("10.33.1.2")
-			for _, due := range []bool{false, true} { // the first round began before the change
+			virtual := f.address("api")
+			other := netip.MustParseAddr("10.33.1.2")
+			// The first round began before the change.
+			for _, due := range []bool{false, true} {
 				ended := <-f.ended
 				stale, gone := ended[0](virtual, first.Addr), ended[1](virtual, first.Addr)
 				if stale != due || gone != (due && test.reset) {
@@ -282,6 +295,7 @@ func TestRestartedRouterWaitsBeforeResettingHiddenHosts(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go f.Run(ctx)
+
 		for _, over := range []bool{false, true} {
 			gone := (<-f.ended)[1]
 			if got := gone(f.address("api"), netip.MustParseAddr("10.33.1.1")); got != over {

@@ -49,18 +49,19 @@ func (d distances) next(measured map[string]time.Duration) distances {
 
 // near implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all if none
 // of their hosts answers.
-func (d distances) near(ws []directory.Workload) []directory.Workload {
+func (d distances) near(workloads []directory.Workload) []directory.Workload {
 	var rtts []time.Duration
-	for _, w := range ws {
+	for _, w := range workloads {
 		if to, known := d[w.Host]; known {
 			rtts = append(rtts, to.rtt)
 		}
 	}
 	if len(rtts) == 0 {
-		return ws
+		return workloads
 	}
+
 	limit := slices.Min(rtts) + nearMargin
-	return slices.DeleteFunc(slices.Clone(ws), func(w directory.Workload) bool {
+	return slices.DeleteFunc(slices.Clone(workloads), func(w directory.Workload) bool {
 		to, known := d[w.Host]
 		return !known || to.rtt > limit
 	})
@@ -80,6 +81,7 @@ func (b *Balancer) followDistances(ctx context.Context) {
 			b.setDistances(measured)
 			later = time.After(measureEvery + time.Duration(len(hosts))*measurePerHost)
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -93,6 +95,7 @@ func (b *Balancer) followDistances(ctx context.Context) {
 func (b *Balancer) replicaHosts() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	clear(b.pinged)
 	for _, services := range b.live {
 		for _, s := range services {
@@ -120,12 +123,14 @@ func (b *Balancer) noteHostsLocked(services []service) {
 func (b *Balancer) setDistances(measured map[string]time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	was := b.distances
 	b.distances = was.next(measured)
 	b.distances[b.o.Self] = distance{}
 	if maps.EqualFunc(was, b.distances, func(x, y distance) bool { return x.rtt == y.rtt }) {
 		return
 	}
+
 	if _, changed := b.readLocked(slices.Collect(maps.Keys(b.live))); changed {
 		b.planLocked(nil)
 		b.applyLocked()

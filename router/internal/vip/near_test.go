@@ -34,6 +34,7 @@ func TestNearReplicas(t *testing.T) {
 		f.restart()
 		f.ended = make(chan [2]func(_, _ netip.Addr) bool, 100)
 		go func() { _ = f.Run(t.Context()) }()
+
 		addr := func(n byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 32, 0, n}) }
 		start := func(n byte) {
 			f.edit(func(e *dns.Edit) {
@@ -60,18 +61,23 @@ func TestNearReplicas(t *testing.T) {
 				t.Errorf("%s: backends %v, standby %v; want hosts %v and %v", when, s.Backends, s.Standby, backends, standby)
 			}
 		}
+
 		for _, n := range []byte{2, 3, 4} {
 			start(n)
 		}
 		expect("with one distant site", []byte{2, 3}, 4)
+
 		setRTT("h2", time.Second, 2*measureEvery)
 		expect("during a brief queue", []byte{2, 3}, 4)
 		setRTT("h2", time.Second, time.Minute)
 		expect("after a lasting rise", []byte{3}, 2, 4)
+
 		setRTT("h4", 2*ms, 2*measureEvery)
 		expect("after a fall", []byte{4}, 2, 3)
+
 		setRTT("h4", silent, 2*measureEvery)
 		expect("while the nearest host is silent", []byte{3}, 2, 4)
+
 		setRTT("h4", 2*ms, 2*measureEvery)
 		start(1)
 		expect("with a local replica", []byte{1, 4}, 2, 3)
@@ -86,6 +92,7 @@ func TestNearReplicas(t *testing.T) {
 				t.Error("a change in latency ended the flows to a replica")
 			}
 		}
+
 		f.edit(func(e *dns.Edit) {
 			e.SetHost("h1", dns.HostState{RouterDown: true})
 			e.SetHost("h4", dns.HostState{RouterDown: true})

@@ -43,11 +43,12 @@ func makePlan(in inputs) plan {
 			live[s.key] = s
 		}
 	}
-	p := assign(in, live)
-	p.services = make(map[netip.Addr]service, len(live))
-	for _, l := range p.leases {
+
+	next := assign(in, live)
+	next.services = make(map[netip.Addr]service, len(live))
+	for _, l := range next.leases {
 		s, ok := live[l.key]
-		p.kernel = append(p.kernel, host.Service{
+		next.kernel = append(next.kernel, host.Service{
 			Addr:     l.Addr,
 			Backends: s.backends,
 			Others:   s.others,
@@ -55,47 +56,50 @@ func makePlan(in inputs) plan {
 			Standby:  s.standby,
 		})
 		if ok {
-			p.services[l.Addr] = s
-			p.answers.Add(l.Name, l.Subnet, l.Addr)
+			next.services[l.Addr] = s
+			next.answers.Add(l.Name, l.Subnet, l.Addr)
 		}
 	}
-	return p
+	return next
 }
 
 // assign returns a plan with only the leases, their changes and the failures.
 func assign(in inputs, live map[key]service) plan {
-	p := plan{leases: in.leases, failed: map[key]error{}}
-	homeless := maps.Clone(live)
+	next := plan{leases: in.leases, failed: map[key]error{}}
+	unassigned := maps.Clone(live)
 	for _, l := range in.leases {
-		delete(homeless, l.key)
+		delete(unassigned, l.key)
 	}
+
 	if in.readOnly != nil {
-		for k := range homeless {
-			p.failed[k] = in.readOnly
+		for k := range unassigned {
+			next.failed[k] = in.readOnly
 		}
-		return p
+		return next
 	}
-	if len(homeless)+len(in.went) == 0 {
-		return p
+	if len(unassigned)+len(in.went) == 0 {
+		return next
 	}
-	s := newSearch(in, live)
-	for _, k := range slices.SortedFunc(maps.Keys(homeless), key.compare) {
-		if addr, err := s.find(k); err != nil {
-			p.failed[k] = err
+
+	finder := newSearch(in, live)
+	for _, k := range slices.SortedFunc(maps.Keys(unassigned), key.compare) {
+		if addr, err := finder.find(k); err != nil {
+			next.failed[k] = err
 		} else {
-			s.at[addr] = lease{key: k, Addr: addr, Used: in.now}
+			finder.at[addr] = lease{key: k, Addr: addr, Used: in.now}
 		}
 	}
-	p.leases = slices.SortedFunc(maps.Values(s.at), lease.compare)
-	for _, l := range p.leases {
+
+	next.leases = slices.SortedFunc(maps.Values(finder.at), lease.compare)
+	for _, l := range next.leases {
 		if i, ok := slices.BinarySearchFunc(in.leases, l, lease.compare); !ok || in.leases[i] != l {
-			p.put = append(p.put, l)
+			next.put = append(next.put, l)
 		}
 	}
 	for _, l := range in.leases {
-		if _, ok := s.at[l.Addr]; !ok {
-			p.del = append(p.del, l.Addr)
+		if _, ok := finder.at[l.Addr]; !ok {
+			next.del = append(next.del, l.Addr)
 		}
 	}
-	return p
+	return next
 }

@@ -41,7 +41,9 @@ func liveOf(t *testing.T, replicas ...string) map[string][]service {
 			}
 		}
 	}
-	table, live := e.Done(), map[string][]service{}
+
+	table := e.Done()
+	live := map[string][]service{}
 	for _, name := range table.BalancedSince(nil) {
 		live[name] = servicesOf(table, name, nil)
 	}
@@ -74,6 +76,7 @@ func (p plan) lines() (out []string) {
 func TestPlan(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.33.1.0/24")
 	api := lease{key{"api.weft.local.", subnet}, netip.MustParseAddr("250.33.1.7"), time.Unix(1, 0)}
+
 	for name, test := range map[string]struct {
 		replicas []string
 		in       inputs
@@ -122,6 +125,7 @@ func TestPlan(t *testing.T) {
 		if in.limit == 0 {
 			in.limit = maxLeases
 		}
+
 		before := slices.Clone(in.leases)
 		if got := makePlan(in).lines(); !slices.Equal(got, test.want) {
 			t.Errorf("%s:\ngot  %q\nwant %q", name, got, test.want)
@@ -138,6 +142,7 @@ func TestBackendsAreTheNearest(t *testing.T) {
 	for i := range host.MaxBackends {
 		replicas = append(replicas, fmt.Sprintf("api 10.33.1.%d/24 h1", i+2))
 	}
+
 	s := liveOf(t, replicas...)["api.weft.local."][0]
 	far := netip.MustParseAddr("10.33.1.1")
 	if len(s.backends) != host.MaxBackends || !slices.Equal(s.standby, []netip.Addr{far}) || !s.accepts(far) {
@@ -151,6 +156,7 @@ func TestIdleLeasesAreBounded(t *testing.T) {
 		in.live, in.now = liveOf(t, fmt.Sprint("job", i, " 10.33.0.1/22 h1")), time.Unix(int64(i), 0)
 		in.leases = makePlan(in).leases
 	}
+
 	oldest := slices.MinFunc(in.leases, func(a, b lease) int { return a.Used.Compare(b.Used) })
 	if len(in.leases) != maxIdle || oldest.Name != "job20.weft.local." {
 		t.Errorf("%d leases remain, and the oldest is that of %s", len(in.leases), oldest.Name)
