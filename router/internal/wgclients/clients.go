@@ -114,6 +114,7 @@ func New(o Options) (*Registry, error) {
 		c.Name = name
 		all[name] = c
 	}
+
 	r := &Registry{o: o, started: time.Now()}
 	r.all.Store(&all)
 	return r, nil
@@ -135,6 +136,7 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 		return nil, err
 	}
 	defer unlock()
+
 	if _, ok := (*r.all.Load())[name]; !ok {
 		return nil, &api.Error{
 			Msg:  fmt.Sprintf("this host has no client named %q", name),
@@ -142,6 +144,7 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 			Code: 404,
 		}
 	}
+
 	warnings, err = r.removeLocked(context.WithoutCancel(ctx), name)
 	if refusal := r.o.Refusal(); err == nil && refusal.Stale {
 		return nil, refusal.Unenforced("client " + name + " can no longer connect; its removal from the firewall")
@@ -161,6 +164,7 @@ func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []st
 	if err != nil {
 		return nil, fmt.Errorf("remove client %s: %w", name, err)
 	}
+
 	warnings = r.o.Pass(ctx)
 	r.o.Log.Info("client removed", "name", name)
 	if err := r.release(ctx, name); err != nil {
@@ -175,6 +179,7 @@ func (r *Registry) release(ctx context.Context, name string) error {
 	if name != dnsReservation {
 		err = r.o.Addresses.Release(ctx, name)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.adding == 0 && len(*r.all.Load()) == 0 {
@@ -197,6 +202,7 @@ func (r *Registry) Run(ctx context.Context) error {
 				remembered = time.Now()
 			}
 		}
+
 		problem := api.Describe(err)
 		if problem != logged && problem != "" && ctx.Err() == nil {
 			r.o.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
@@ -210,19 +216,22 @@ func (r *Registry) Run(ctx context.Context) error {
 func (r *Registry) sweep(ctx context.Context, now time.Time) error {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(r.o.Reserved())), maps.Keys(*r.all.Load()))
 	slices.Sort(names)
+
 	var errs []error
 	for _, name := range slices.Compact(names) {
 		unlock, ok := r.ops.Try(name)
 		if !ok {
 			continue
 		}
+
 		switch c, stored := (*r.all.Load())[name]; {
 		case !stored:
 			errs = append(errs, r.release(ctx, name))
 		case c.expired(now):
 			r.o.Log.Info("client expired", "name", name)
 			if _, err := r.removeLocked(ctx, name); err != nil {
-				r.o.Pass(ctx) // an expired client is not in the plan, even while it is stored
+				// An expired client is not in the plan, even while it is stored.
+				r.o.Pass(ctx)
 				errs = append(errs, err)
 			}
 		}

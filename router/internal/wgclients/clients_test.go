@@ -156,10 +156,12 @@ func TestAddAndRemove(t *testing.T) {
 	if laptop.PresharedKey == guest.PresharedKey || laptop.Domain != "weft.internal" {
 		t.Errorf("%+v and %+v", laptop, guest)
 	}
+
 	m.restart(t)
 	if c := m.Active(time.Now())[1]; c.PublicKey != keyOf("laptop") || c.PresharedKey.String() != laptop.PresharedKey {
 		t.Error("the keys have changed in a restart")
 	}
+
 	for _, step := range [][3]string{{"Laptop.weft.internal.", "guest", ".dns guest"}, {"guest", "", ""}} {
 		if warnings, err := m.Remove(t.Context(), step[0]); err != nil || warnings != nil {
 			t.Fatal(warnings, err)
@@ -194,6 +196,7 @@ func TestConflictsBetweenClients(t *testing.T) {
 	for i := range maxClients {
 		m.add(t, fmt.Sprint("c", i))
 	}
+
 	for want, req := range map[string]routerclient.ClientRequest{
 		"already has a client named c1":         {Name: "C1", PublicKey: keyOf("new").String()},
 		"client c2 already has this public key": {Name: "new", PublicKey: keyOf("c2").String()},
@@ -212,10 +215,12 @@ func TestLeftoversOfACrash(t *testing.T) {
 	m := newModel(t)
 	m.reserved["laptop"] = []netip.Prefix{prefix("10.33.4.9/22")}
 	m.reserved["gone"] = []netip.Prefix{prefix("10.32.0.9/12")}
+
 	m.add(t, "laptop")
 	if len(m.reserved["laptop"]) != 1 {
 		t.Errorf("the new client inherits a network: %v", m.reserved["laptop"])
 	}
+
 	if err := m.sweep(t.Context(), time.Now()); err != nil {
 		t.Fatal(err)
 	}
@@ -229,15 +234,18 @@ func TestExpiry(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m.restart(t)
 	if err := m.sweep(t.Context(), guest.Expires.Add(-time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	m.holds(t, "guest laptop", ".dns guest laptop")
+
 	m.diskErr = errors.New("no space left")
 	if err := m.sweep(t.Context(), guest.Expires); err == nil || fmt.Sprint(m.Active(guest.Expires)) != "[laptop]" {
 		t.Errorf("with a full disk: %v, active %v", err, m.Active(guest.Expires))
 	}
+
 	m.diskErr = nil
 	if err := m.sweep(t.Context(), guest.Expires); err != nil {
 		t.Fatal(err)
@@ -248,6 +256,7 @@ func TestExpiry(t *testing.T) {
 func TestParse(t *testing.T) {
 	twin := keyOf("member")
 	twin[31] |= 0x80
+
 	for _, tt := range []struct {
 		req  routerclient.ClientRequest
 		want string // the subnets and the endpoint, or a part of the error
@@ -285,6 +294,7 @@ func TestParse(t *testing.T) {
 		if tt.req.PublicKey == "" {
 			tt.req.PublicKey = keyOf("laptop").String()
 		}
+
 		s, err := testGateway().parse(tt.req)
 		got := fmt.Sprint(s.subnets, " ", s.endpoint)
 		if err != nil {
@@ -301,6 +311,7 @@ func FuzzEndpoint(f *testing.F) {
 	for _, seed := range []string{"vpn.example.com", "203.0.113.7:1", "[::1]:5", "fe80::1%a\nb", "a\\010b", "a#b"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		got, err := testGateway().parseEndpoint(text)
 		if err != nil {
@@ -340,6 +351,7 @@ func TestMakePlan(t *testing.T) {
 	addrs := []netip.Prefix{prefix("10.32.0.1/12"), prefix("10.33.4.1/22")}
 	evicted := host("laptop", false)
 	evicted[0].Liveness = mesh.Evicted
+
 	for _, tt := range []struct {
 		name      string
 		hosts     []mesh.Host
@@ -354,28 +366,29 @@ func TestMakePlan(t *testing.T) {
 		{"the client has a host's key", host("laptop", true), addrs, false, 1, report.NoticeClientSuspended},
 		{"its address was taken over", host("member", true), nil, false, 1, report.NoticeClientSuspended},
 	} {
-		p := MakePlan(Inputs{
+		plan := MakePlan(Inputs{
 			Clients:  []Client{{Name: "laptop", PublicKey: keyOf("laptop"), PresharedKey: peer.Key{7}}},
 			Reserved: map[string][]netip.Prefix{"laptop": tt.addrs},
 			Hosts:    tt.hosts,
 		})
+
 		var notice report.NoticeCode
-		if len(p.Notices) > 0 {
-			notice = p.Notices[0].Code
+		if len(plan.Notices) > 0 {
+			notice = plan.Notices[0].Code
 		}
-		state := p.Report(time.Now(), func(peer.Key) peer.Status { return peer.Status{} })[0].State
-		got := fmt.Sprint(len(p.Peers), len(p.Host.Addrs), len(p.Records("weft.local", addrs[0].Masked(), netip.Prefix{})), " "+state)
+		state := plan.Report(time.Now(), func(peer.Key) peer.Status { return peer.Status{} })[0].State
+		got := fmt.Sprint(len(plan.Peers), len(plan.Host.Addrs), len(plan.Records("weft.local", addrs[0].Masked(), netip.Prefix{})), " "+state)
 		want := map[bool]string{true: "1 2 3 offline", false: "0 0 0 suspended"}[tt.connects]
-		if got != want || len(p.Hosts) != tt.hostsLeft || notice != tt.notice {
-			t.Errorf("%s: peers, addresses, records and state %q, %d hosts, notices %v", tt.name, got, len(p.Hosts), p.Notices)
+		if got != want || len(plan.Hosts) != tt.hostsLeft || notice != tt.notice {
+			t.Errorf("%s: peers, addresses, records and state %q, %d hosts, notices %v", tt.name, got, len(plan.Hosts), plan.Notices)
 		}
-		if tt.connects && fmt.Sprint(p.Peers[0].AllowedIPs) != "[10.32.0.1/32 10.33.4.1/32]" {
-			t.Errorf("%s: allowed IPs %v", tt.name, p.Peers[0].AllowedIPs)
+		if tt.connects && fmt.Sprint(plan.Peers[0].AllowedIPs) != "[10.32.0.1/32 10.33.4.1/32]" {
+			t.Errorf("%s: allowed IPs %v", tt.name, plan.Peers[0].AllowedIPs)
 		}
-		if tt.connects && p.Peers[0].PresharedKey != (peer.Key{7}) {
+		if tt.connects && plan.Peers[0].PresharedKey != (peer.Key{7}) {
 			t.Errorf("%s: the peer lacks the client's preshared key", tt.name)
 		}
-		if records := p.Records("weft.local", addrs[0].Masked(), prefix("10.32.0.0/12")); records != nil {
+		if records := plan.Records("weft.local", addrs[0].Masked(), prefix("10.32.0.0/12")); records != nil {
 			t.Errorf("%s: announces withheld addresses: %v", tt.name, records)
 		}
 	}
@@ -388,6 +401,7 @@ func TestHintForASuspendedClient(t *testing.T) {
 	if _, err := m.Add(t.Context(), req); err != nil {
 		t.Fatal(err)
 	}
+
 	delete(m.reserved, "guest")
 	m.replan()
 	const want = "revoke its key and give it a new file: weft client rm guest && weft client add guest --network NETWORK --expires 8h0m0s > guest.conf"

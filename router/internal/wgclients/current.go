@@ -45,9 +45,11 @@ func networkNames(networks directory.Networks, addrs []netip.Prefix) (names []st
 // not be concurrent.
 func (r *Registry) Announced(domain string, defaultSubnet, withheld netip.Prefix) ([]payload.NameKey, bool) {
 	p := r.plan.Load()
-	if p == nil { // the router is starting, and must not withdraw the names
+	// A router that is starting has no plan yet, and must not withdraw the names.
+	if p == nil {
 		p = new(MakePlan(Inputs{Clients: r.Active(time.Now()), Reserved: r.o.Reserved()}))
 	}
+
 	records := p.Records(domain, defaultSubnet, withheld)
 	changed := !slices.Equal(records, r.announced)
 	r.announced = records

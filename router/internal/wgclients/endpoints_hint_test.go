@@ -20,6 +20,7 @@ func TestReplaceCommandSurvivesTheShell(t *testing.T) {
 		m.networks = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{network})
 		e := entry{addrs: []netip.Prefix{prefix("10.33.4.9/22")}}
 		e.Name = "guest"
+
 		_, hint, _ := strings.Cut(m.replaceHint(e), "a new file: ")
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", `weft() { printf '%s|' "$@" >&2; }; `+hint)
 		cmd.Dir = t.TempDir()

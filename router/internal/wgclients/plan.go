@@ -49,56 +49,60 @@ type entry struct {
 // The device has one peer per key, so a client and a host cannot share one. A key belongs to whoever holds its private
 // half: a host that proves this keeps its tunnel, and any other host that names a client's key gets none.
 func MakePlan(in Inputs) Plan {
-	p := Plan{Hosts: in.Hosts}
+	plan := Plan{Hosts: in.Hosts}
 	if len(in.Clients) == 0 {
-		return p
+		return plan
 	}
-	p.Hosts, p.suspended = slices.Clone(in.Hosts), map[int]entry{}
-	for _, c := range in.Clients {
-		e := entry{c, in.Reserved[c.Name]}
+
+	plan.Hosts, plan.suspended = slices.Clone(in.Hosts), map[int]entry{}
+	for _, client := range in.Clients {
+		e := entry{client, in.Reserved[client.Name]}
 		suspend := func(why string) {
-			p.suspended[len(p.Notices)] = e
+			plan.suspended[len(plan.Notices)] = e
 			e.addrs = nil
-			p.Notices = append(p.Notices, report.Notice{
+			plan.Notices = append(plan.Notices, report.Notice{
 				Code:    report.NoticeClientSuspended,
-				Message: fmt.Sprintf("client %s cannot connect, because %s", c.Name, why),
+				Message: fmt.Sprintf("client %s cannot connect, because %s", client.Name, why),
 			})
 		}
-		owner := slices.IndexFunc(p.Hosts, func(h mesh.Host) bool {
-			return h.Record.WireGuard == c.PublicKey && h.Record.ProvesKey()
+
+		owner := slices.IndexFunc(plan.Hosts, func(h mesh.Host) bool {
+			return h.Record.WireGuard == client.PublicKey && h.Record.ProvesKey()
 		})
 		switch {
 		case owner >= 0:
-			suspend("its key is that of the host " + label(p.Hosts[owner]))
+			suspend("its key is that of the host " + label(plan.Hosts[owner]))
 		case len(e.addrs) == 0:
 			suspend("this host no longer owns its address, or that is now in another network")
 		default:
-			p.refuseClaimants(c, in.Hosts)
-			p.admit(e)
+			plan.refuseClaimants(client, in.Hosts)
+			plan.admit(e)
 		}
-		p.entries = append(p.entries, e)
+		plan.entries = append(plan.entries, e)
 	}
+
 	if in.ServesDNS {
-		p.Host.DNS = dnsAddress(in.Reserved)
+		plan.Host.DNS = dnsAddress(in.Reserved)
 	}
-	return p
+	return plan
 }
 
 // refuseClaimants removes the hosts that name a client's key. It adds one notice, unless all are evicted.
-func (p *Plan) refuseClaimants(c Client, all []mesh.Host) {
-	claims := func(h mesh.Host) bool { return h.Record.WireGuard == c.PublicKey }
+func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
+	claims := func(h mesh.Host) bool { return h.Record.WireGuard == client.PublicKey }
 	p.Hosts = slices.DeleteFunc(p.Hosts, func(h mesh.Host) bool { return claims(h) && h.Liveness == mesh.Evicted })
 	i := slices.IndexFunc(p.Hosts, claims)
 	if i < 0 {
 		return
 	}
+
 	claimant := (&mesh.State{Hosts: all}).Arguments()(p.Hosts[i].ID)
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
-			label(p.Hosts[i]), c.Name),
+			label(p.Hosts[i]), client.Name),
 		Hint: fmt.Sprintf("if that host is compromised: weft evict %s, or if the key is that host's: weft client rm %s",
-			claimant, c.Name),
+			claimant, client.Name),
 	})
 	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
 }
@@ -106,12 +110,14 @@ func (p *Plan) refuseClaimants(c Client, all []mesh.Host) {
 // admit adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
 func (p *Plan) admit(e entry) {
 	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
-	if e.Seen.IsValid() { // a keepalive begins a handshake; the tunnels turn it off afterwards
+	// A keepalive begins a handshake. The tunnels disable it afterwards.
+	if e.Seen.IsValid() {
 		c.Endpoint, c.Keepalive = e.Seen, keepalive*time.Second
 	}
 	for _, a := range e.addrs {
 		c.AllowedIPs = append(c.AllowedIPs, netip.PrefixFrom(a.Addr(), 32))
 	}
+
 	p.Peers = append(p.Peers, c)
 	p.Host.Addrs = append(p.Host.Addrs, e.addrs...)
 }
@@ -160,7 +166,7 @@ const sessionLifetime = 3 * time.Minute
 // Report describes the clients, sorted by name. status returns the device's state for a key.
 func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []report.Client) {
 	for _, e := range p.entries {
-		c := report.Client{
+		client := report.Client{
 			Name:      e.Name,
 			State:     report.ClientSuspended,
 			Addresses: e.addrs,
@@ -170,16 +176,16 @@ func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []re
 		}
 		if len(e.addrs) > 0 {
 			s := status(e.PublicKey)
-			c.State, c.RxBytes, c.TxBytes = report.ClientOffline, s.RxBytes, s.TxBytes
+			client.State, client.RxBytes, client.TxBytes = report.ClientOffline, s.RxBytes, s.TxBytes
 			if !s.LastHandshake.IsZero() {
-				c.LastHandshake = s.LastHandshake.UTC()
-				c.Endpoint = netip.AddrPortFrom(s.Endpoint.Addr().Unmap(), s.Endpoint.Port()).String()
+				client.LastHandshake = s.LastHandshake.UTC()
+				client.Endpoint = netip.AddrPortFrom(s.Endpoint.Addr().Unmap(), s.Endpoint.Port()).String()
 			}
 			if now.Sub(s.LastHandshake) < sessionLifetime {
-				c.State = report.ClientConnected
+				client.State = report.ClientConnected
 			}
 		}
-		out = append(out, c)
+		out = append(out, client)
 	}
 	return out
 }
