@@ -21,7 +21,8 @@ func TestExposureFindings(t *testing.T) {
 	)
 	overlap := doctor.Facts{Overlaps: []string{"10.40.5.0/24 on vpn0"}}
 	failure := doctor.Facts{Errors: []doctor.Result{{Check: "firewall"}}}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		script string
 		noDNS  bool
 		known  doctor.Facts
@@ -38,20 +39,20 @@ func TestExposureFindings(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			exposure := host.Exposure{
 				Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.8/12"), netip.MustParsePrefix("10.32.0.9/12")},
-				DNS:   !c.noDNS,
+				DNS:   !tt.noDNS,
 			}
 			s := &Service{o: Options{Domain: "mesh.test", Exposure: func() host.Exposure { return exposure }}}
 
 			var failed []string
-			err := exposedHost(t, c.script).Do(func() error {
-				for _, finding := range s.exposureFindings(t.Context(), c.known) {
+			err := exposedHost(t, tt.script).Do(func() error {
+				for _, finding := range s.exposureFindings(t.Context(), tt.known) {
 					t.Log(finding.Text)
 					failed = append(failed, finding.Check)
 				}
 				return nil
 			})
-			if err != nil || !slices.Equal(failed, c.want) {
-				t.Errorf("the checks %q fail, want %q: %v", failed, c.want, err)
+			if err != nil || !slices.Equal(failed, tt.want) {
+				t.Errorf("the checks %q fail, want %q: %v", failed, tt.want, err)
 			}
 		})
 	}

@@ -11,6 +11,7 @@ func meshOnlyPorts(c doctor.Container, ports []string) []doctor.Result {
 	if len(ports) == 0 {
 		return nil
 	}
+
 	text := "-p does not reach TCP " + abridge.List(ports, 5, " and ") +
 		", because the server listens only on its mesh address"
 	try := "configure the server to listen on 0.0.0.0 (for Next.js, set HOSTNAME=0.0.0.0), " +

@@ -22,6 +22,7 @@ func (s *Service) probeMTUs(ctx context.Context, rep report.Report) []doctor.Res
 			established = append(established, c)
 		}
 	}
+
 	probes := make([]doctor.MTUProbe, len(established))
 	var wg sync.WaitGroup
 	for i, c := range established {

@@ -28,11 +28,13 @@ func (s *Service) oneWayPeers(ctx context.Context, peers []report.Peer) (oneWay 
 	if len(suspects) == 0 {
 		return nil
 	}
+
 	trips, err := s.o.Tunnels.Ping(ctx, 3, suspects...)
 	if err != nil {
 		s.o.Log.Warn("cannot ping the hosts that do not respond", "err", err)
 		return nil
 	}
+
 	for _, id := range suspects {
 		if trips[id].Answered == 0 {
 			oneWay = append(oneWay, id.String())

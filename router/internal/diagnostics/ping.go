@@ -39,10 +39,12 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return api.Stream(func(ctx context.Context, write func(any) error) error {
 		if err := write(to); err != nil {
 			return err
 		}
+
 		for seq := 1; ; seq++ {
 			next := time.After(pingEvery)
 			rtt := s.RoundTrips(ctx, 1, id)[id].Fastest
@@ -51,6 +53,7 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 			if err := write(routerclient.PingResult{Seq: seq, Ms: ms, Path: path, Endpoint: endpoint}); err != nil {
 				return err
 			}
+
 			select {
 			case <-next:
 			case <-ctx.Done():
@@ -83,17 +86,18 @@ func (s *Service) GetConnections(ctx context.Context, q *api.Request) (any, erro
 // measurements are rare in a large mesh, and may have used another path.
 func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 	rep := s.o.Report()
-	cs := rep.Router.Connections
+	conns := rep.Router.Connections
 	ids := establishedPeers(rep)
 	took := s.RoundTrips(ctx, pings, ids...)
-	for i, c := range cs {
+
+	for i, c := range conns {
 		id, err := peer.ParseID(c.Peer)
 		if err != nil || !slices.Contains(ids, id) {
 			continue
 		}
 		trips := took[id]
-		cs[i].RTT = trips.Fastest
-		cs[i].Loss = new(1 - float64(trips.Answered)/float64(pings))
+		conns[i].RTT = trips.Fastest
+		conns[i].Loss = new(1 - float64(trips.Answered)/float64(pings))
 	}
 	return rep
 }
@@ -117,6 +121,7 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 			found = append(found, p)
 		}
 	}
+
 	if i := slices.IndexFunc(found, func(p report.Peer) bool { return p.ID == name }); i >= 0 {
 		found = found[i : i+1]
 	}
@@ -131,6 +136,7 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 			Code: 409,
 		}
 	}
+
 	if len(found) == 0 {
 		to.Container = name
 		id := hostOf(rep, name)
@@ -139,6 +145,7 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 		}
 		found = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool { return p.ID != id })
 	}
+
 	if len(found) == 0 {
 		return to, &api.Error{
 			Msg:  fmt.Sprintf("no host or container is named %q", name),
@@ -153,6 +160,7 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 			Code: 409,
 		}
 	}
+
 	to.Peer, to.Nickname = found[0].ID, found[0].Nickname
 	return to, nil
 }

@@ -16,9 +16,11 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 	c, err := s.o.Docker.Inspect(ctx, name)
-	if err != nil { // it is another kind of workload, or the host's checks report Docker
+	// The workload may be of another kind. If Docker is failing, the host's checks report that.
+	if err != nil {
 		return nil
 	}
+
 	at := deniedDNSAddr(c)
 	if !at.IsValid() {
 		return nil
@@ -27,6 +29,7 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 	if problem == "" {
 		return nil
 	}
+
 	// After a failed start, Docker 29 starts the container without its networks.
 	hint += "; then recreate the container" + advice.ContainerLoss
 	return []doctor.Result{{Check: "ports", Text: name + " needs the host's DNS port, but " + problem, Try: hint}}
@@ -38,6 +41,7 @@ func deniedDNSAddr(c docker.Container) netip.Addr {
 	if failing && c.HostNetwork() && slices.Contains(c.Exposed, docker.Port{Number: 53, Proto: "udp"}) {
 		return netip.IPv4Unspecified()
 	}
+
 	m := regexp.MustCompile(` ([0-9.]+):53[:/].*address already in use`).FindStringSubmatch(c.StartError)
 	if m == nil {
 		return netip.Addr{}

@@ -9,7 +9,7 @@ import (
 func TestDeniedDNSAddr(t *testing.T) {
 	const none = "invalid IP"
 	dns := []docker.Port{{Number: 53, Proto: "udp"}}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		container docker.Container
 		want      string
 	}{
@@ -22,8 +22,8 @@ func TestDeniedDNSAddr(t *testing.T) {
 		{docker.Container{NetworkMode: "host", Exposed: dns, Running: true}, none},
 		{docker.Container{NetworkMode: "bridge", Exposed: dns}, none},
 	} {
-		if got := deniedDNSAddr(c.container).String(); got != c.want {
-			t.Errorf("%+v: got %s, want %s", c.container, got, c.want)
+		if got := deniedDNSAddr(tt.container).String(); got != tt.want {
+			t.Errorf("%+v: got %s, want %s", tt.container, got, tt.want)
 		}
 	}
 }

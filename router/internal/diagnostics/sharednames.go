@@ -40,6 +40,7 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 	if len(self.Networks) < 2 || c.NoNames {
 		return nil
 	}
+
 	var networks []clientNetwork
 	var local []docker.Container
 	var client netip.Addr
@@ -56,12 +57,14 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 		}
 		networks = append(networks, on)
 	}
+
 	resolve := func(name string) []netip.Addr { return s.o.Containers.Resolve(ctx, client, name) }
 	members := projectMembers(self, s.o.Directory().Table, local)
 	choices := ambiguousNames(networks, members, resolve)
 	if len(choices) == 0 {
 		return nil
 	}
+
 	return []doctor.Result{{
 		Check: "names",
 		OK:    true,
@@ -80,6 +83,7 @@ func projectMembers(self docker.Container, t *dns.Table, local []docker.Containe
 	if project == "" {
 		return nil
 	}
+
 	members := map[string]bool{}
 	for _, r := range t.Records() {
 		if r.Text == dns.ProjectMark+project && r.Name == dns.ProjectName(r.Owner)+"."+t.Domain() {
@@ -131,6 +135,7 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 	for _, n := range networks {
 		maps.Copy(all, n.containers)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		var found, own, inProject []clientNetwork
 		var choices []string
@@ -146,7 +151,9 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 				inProject = append(inProject, n)
 			}
 		}
-		if len(own) == 0 { // the project's containers may lack its label, or run on an older host
+
+		// The project's containers may lack its label, or run on an older host.
+		if len(own) == 0 {
 			own = inProject
 		}
 		if agree(found, name) {
@@ -155,6 +162,7 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 		if agree(own, name) && areAllOn(own, resolve(name)) {
 			continue
 		}
+
 		slices.Sort(choices)
 		out = append(out, name+" ("+strings.Join(choices, " or ")+")")
 	}

@@ -10,7 +10,7 @@ func TestAmbiguousNames(t *testing.T) {
 	const advice = "app (app.proxy or app.wiki_default)"
 	const home, away = "10.40.1.2", "10.40.2.2"
 	members := map[string]bool{"member": true, "replica": true} // own has no label
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		inProject        int // how many of the two networks are
 		onFirst, onProxy string
 		answer, want     string
@@ -32,17 +32,18 @@ func TestAmbiguousNames(t *testing.T) {
 		"without Compose":                   {0, "own", "stranger", home, advice},
 	} {
 		networks := []clientNetwork{
-			{"wiki_default", netip.MustParsePrefix("10.40.1.0/24"), c.inProject > 0, map[string][]string{"app": strings.Fields(c.onFirst)}},
-			{"proxy", netip.MustParsePrefix("10.40.2.0/24"), c.inProject > 1, map[string][]string{"app": strings.Fields(c.onProxy)}},
+			{"wiki_default", netip.MustParsePrefix("10.40.1.0/24"), tt.inProject > 0, map[string][]string{"app": strings.Fields(tt.onFirst)}},
+			{"proxy", netip.MustParsePrefix("10.40.2.0/24"), tt.inProject > 1, map[string][]string{"app": strings.Fields(tt.onProxy)}},
 		}
 		resolve := func(string) (addrs []netip.Addr) {
-			for a := range strings.FieldsSeq(c.answer) {
+			for a := range strings.FieldsSeq(tt.answer) {
 				addrs = append(addrs, netip.MustParseAddr(a))
 			}
 			return addrs
 		}
-		if got := strings.Join(ambiguousNames(networks, members, resolve), ", "); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
+
+		if got := strings.Join(ambiguousNames(networks, members, resolve), ", "); got != tt.want {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
 	}
 }

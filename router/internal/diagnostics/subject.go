@@ -18,6 +18,7 @@ func replicaOf(m directory.Match, self string) directory.Workload {
 	for _, s := range m.Services {
 		ready, all = append(ready, s.Ready()...), append(all, s.Workloads...)
 	}
+
 	local := slices.DeleteFunc(slices.Clone(ready), func(w directory.Workload) bool { return w.Host != self })
 	for _, w := range slices.Concat(local, ready, all) {
 		if w.ID != "" {
