@@ -18,6 +18,7 @@ func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) 
 	if g.o.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, bridgesTimeout)
 	defer cancel()
 	for i, source := range q.Sources {
@@ -33,6 +34,7 @@ func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err e
 	if !ok || e.Code != 404 || g.o.BridgeHint == nil {
 		return err
 	}
+
 	container := c.source
 	for _, source := range c.sources {
 		if s := p.targets[source.addr]; s != nil {

@@ -34,6 +34,7 @@ func TestExplainNamesBridges(t *testing.T) {
 			return map[string]string{"app": hint, "unattached": hint}[container]
 		}
 	}
+
 	for question, want := range map[string]bool{
 		"app db:80":                true,
 		"10.33.1.1 db:80":          true,

@@ -23,6 +23,7 @@ func TestDescribe(t *testing.T) {
 		}}
 	}
 	w.reconcile()
+
 	for _, c := range []struct{ key, addr, want string }{
 		{"open", "10.32.0.1/12", "(open)"},
 		{"db", "10.32.0.2/12", "api:5432 192.0.2.0/24"},

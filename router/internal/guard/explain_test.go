@@ -18,7 +18,8 @@ import (
 
 // newNode returns a node at 10.32.0.9 with the dual-stack pods web and db, and a Docker container.
 func newNode(t *testing.T) *world {
-	w, twins := newWorld(t), dualstack.ForMesh([5]byte{255, 255, 255, 255, 255})
+	w := newWorld(t)
+	twins := dualstack.ForMesh([5]byte{255, 255, 255, 255, 255})
 	for i, name := range []string{"web", "db", "docker"} {
 		a := netip.AddrFrom4([4]byte{10, 32, 0, byte(i + 1)})
 		w.run(name, a.String()+"/12", attach.AccessOpen, "")
@@ -29,6 +30,7 @@ func newNode(t *testing.T) *world {
 		}
 	}
 	w.reconcile()
+
 	policy := &host.Policy{
 		Pods: []host.PolicyPod{{Addr: addr("10.32.0.1"), Egress: "out"}, {Addr: addr("10.32.0.2"), Ingress: "in"}},
 		Groups: map[string]host.PolicyGroup{
@@ -36,12 +38,20 @@ func newNode(t *testing.T) *world {
 			"db":   {Addrs: []netip.Addr{addr("10.32.0.2")}},
 		},
 		Filters: map[string]host.PolicyFilter{
-			"out": {Egress: true, Policies: []string{"x/api", "x/db"}, Rules: []host.PolicyRule{
-				{Peers: "db", By: "x/db"}, {Peers: "ipv4", Proto: 6, FirstPort: 6443, LastPort: 6443, By: "x/api"}}},
-			"in": {Policies: []string{"x/in"}, Rules: []host.PolicyRule{
-				{Peers: "ipv4", Proto: 6, FirstPort: 80, LastPort: 80, By: "x/in"}, {Proto: sctp, LastPort: 99, By: "x/in"}}},
+			"out": {
+				Egress:   true,
+				Policies: []string{"x/api", "x/db"},
+				Rules: []host.PolicyRule{
+					{Peers: "db", By: "x/db"}, {Peers: "ipv4", Proto: 6, FirstPort: 6443, LastPort: 6443, By: "x/api"}},
+			},
+			"in": {
+				Policies: []string{"x/in"},
+				Rules: []host.PolicyRule{
+					{Peers: "ipv4", Proto: 6, FirstPort: 80, LastPort: 80, By: "x/in"}, {Proto: sctp, LastPort: 99, By: "x/in"}},
+			},
 		},
 	}
+
 	w.o.IPv6 = twins
 	w.o.Host = func() host.Config {
 		return host.Config{Node: host.Node{Enabled: true, Addr: prefix("10.32.0.9/12")}, Policy: policy, IPv6: twins}
@@ -76,6 +86,7 @@ func newNode(t *testing.T) *world {
 func TestExplainOnNode(t *testing.T) {
 	w := newNode(t)
 	const both = "is allowed by an egress rule of NetworkPolicy x/db and an ingress rule of NetworkPolicy x/in"
+
 	for question, want := range map[string][]string{
 		"web db:80":                   {"ok " + both, "!! over IPv6 is denied by NetworkPolicy: no ingress rule matches"},
 		"docker db:80":                {"ok is allowed by an ingress rule of NetworkPolicy x/in"},

@@ -11,6 +11,7 @@ func (g *Guard) Outdated() bool {
 	if !g.Enforcing() {
 		return false
 	}
+
 	p := g.plan.Load()
 	table, _ := g.o.Names()
 	for name := range p.consulted {
@@ -18,6 +19,7 @@ func (g *Guard) Outdated() bool {
 			return true
 		}
 	}
+
 	roles := g.roles.All(g.o.State())
 	for id, now := range roles {
 		if !slices.Equal(now, p.roles[id.String()]) {

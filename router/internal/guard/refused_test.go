@@ -34,6 +34,7 @@ func TestExplainRefusedSubnet(t *testing.T) {
 				Sources: []sourceDetails{{Refused: refuser == "there"}},
 			})
 		}
+
 		for _, ends := range [][2]netip.Addr{{local, remote}, {remote, local}} {
 			got, err := w.explain(t.Context(), ends[0].String(), ends[1].String()+":80")
 			if err != nil || len(got) != 1 || got[0].OK != (refuser == "") || !strings.Contains(got[0].Text, want) {

@@ -26,10 +26,12 @@ func (g *Guard) judgeRoutes(q query, v *verdict) {
 	if !g.isRouted(q.Target) {
 		return
 	}
+
 	for _, source := range q.Sources {
 		r, via, _ := g.o.Route(source, q.Target)
 		v.Routes, v.Via = append(v.Routes, r), via
 	}
+
 	local, err := g.o.HostLocal()
 	if err != nil {
 		g.o.Log.Warn("cannot check a routed address against this host's own", "err", err)
@@ -67,6 +69,7 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 		})
 	}
 	all.Wait()
+
 	works := map[string]bool{}
 	for _, r := range out {
 		works[r.Host] = works[r.Host] || r.OK
@@ -78,7 +81,7 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 }
 
 // routeOf returns the result for a query with one source, as that source's host sees it.
-func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (r doctor.Result) {
+func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (result doctor.Result) {
 	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), q.Sources[0]) })
 	if i < 0 {
 		return doctor.Result{
@@ -88,41 +91,45 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 			Try:   "weft containers",
 		}
 	}
+
 	var v verdict
 	var err error
-	h := st.Hosts[i]
-	if h.Self {
+	owner := st.Hosts[i]
+	if owner.Self {
 		v = g.judge(ctx, p, q)
-	} else if h.Record.Has(mesh.FeatureRoutes) {
-		v, err = g.ask(ctx, h.ID, q)
+	} else if owner.Record.Has(mesh.FeatureRoutes) {
+		v, err = g.ask(ctx, owner.ID, q)
 	}
-	r.Check = "route"
+
+	result.Check = "route"
 	source := v.source(0)
 	switch {
-	case !h.Self && !h.Record.Has(mesh.FeatureRoutes):
-		r.Text, r.Try = "uses no route: this host's release does not support routes", "upgrade it"
+	case !owner.Self && !owner.Record.Has(mesh.FeatureRoutes):
+		result.Text, result.Try = "uses no route: this host's release does not support routes", "upgrade it"
 	case err != nil:
-		r.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
-		r.Try = "weft doctor " + nickname(st, h.ID)
+		result.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
+		result.Try = "weft doctor " + nickname(st, owner.ID)
 	case source.Egress[ipv4].Denied:
-		r = byPolicies(r, "", source.Egress[ipv4], policyEffect{})
-		r.Check = "access"
+		result = byPolicies(result, "", source.Egress[ipv4], policyEffect{})
+		result.Check = "access"
 	case len(v.Routes) != 1:
-		r.Text, r.Try = "uses no route: this host has not learned of it", "weft doctor "+nickname(st, h.ID)
+		result.Text, result.Try = "uses no route: this host has not learned of it",
+			"weft doctor "+nickname(st, owner.ID)
 	case v.Routes[0].OK && g.endsAtGateway(ctx, p, v.Via, q):
-		r.Text = fmt.Sprintf("is denied: the gateway %s does not forward to its own addresses or local bridges",
+		result.Text = fmt.Sprintf("is denied: the gateway %s does not forward to its own addresses or local bridges",
 			nickname(st, v.Via))
-		r.Try = "import that service on the gateway: see --import in `weft help expose`"
+		result.Try = "import that service on the gateway: see --import in `weft help expose`"
 	default:
-		r.OK, r.Text, r.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
+		result.OK, result.Text, result.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
 	}
-	if by := source.Egress[ipv4].Policies; r.OK && by != "" {
-		r.Text += ", and is allowed by an egress rule of NetworkPolicy " + shorten(by)
+
+	if by := source.Egress[ipv4].Policies; result.OK && by != "" {
+		result.Text += ", and is allowed by an egress rule of NetworkPolicy " + shorten(by)
 	}
-	if !r.OK && source.Client {
-		r.Check = "client"
-		r.Text += "; wg-quick sends to routed networks from the first address of the client's Address line"
+	if !result.OK && source.Client {
+		result.Check = "client"
+		result.Text += "; wg-quick sends to routed networks from the first address of the client's Address line"
 	}
-	r.Host = nickname(st, h.ID)
-	return r
+	result.Host = nickname(st, owner.ID)
+	return result
 }

@@ -118,6 +118,7 @@ func (p *plan) judge(q query) verdict {
 			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client, CanProbe: s.netNS != ""}
 		}
 	}
+
 	t := p.targets[q.Target]
 	if t == nil {
 		return v
@@ -127,6 +128,7 @@ func (p *plan) judge(q query) verdict {
 	if v.Closed != "" {
 		return v
 	}
+
 	for i, source := range q.Sources {
 		rule, _ := t.rules.Match(t.resolve, source, q.Proto, q.Port)
 		v.Allowed[i] = rule.Text
@@ -143,42 +145,47 @@ func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 		v.Sources[i].Refused = refusesSource || refusesTarget
 		v.Sources[i].Docker = g.dockerName(p, source)
 	}
+
 	g.judgeRoutes(q, &v)
 	g.judgeBridges(ctx, p, q, &v)
 	if g.o.Host == nil {
 		return v
 	}
-	c := g.o.Host()
-	node := c.Node.Addr
-	v.Node, v.Own = c.Node.Enabled, c.Exposure.Addrs
+
+	cfg := g.o.Host()
+	node := cfg.Node.Addr
+	v.Node, v.Own = cfg.Node.Enabled, cfg.Exposure.Addrs
 	if node.IsValid() {
 		v.Own = []netip.Prefix{node}
 		if q.Target == node.Addr() {
-			v.Subnet, v.IPv6 = node.Masked(), c.IPv6.IsValid()
+			v.Subnet, v.IPv6 = node.Masked(), cfg.IPv6.IsValid()
 		}
 	}
+
 	for i, source := range q.Sources {
 		if source == node.Addr() {
-			v.Sources[i].Subnet, v.Sources[i].IPv6 = node.Masked(), c.IPv6.IsValid()
+			v.Sources[i].Subnet, v.Sources[i].IPv6 = node.Masked(), cfg.IPv6.IsValid()
 		} else if q.Target != node.Addr() {
-			v.judgePolicies(c, q, i)
+			v.judgePolicies(cfg, q, i)
 		}
 	}
+
 	if q.Outside {
-		g.judgeExits(ctx, p, c, q, &v)
+		g.judgeExits(ctx, p, cfg, q, &v)
 	}
 	return v
 }
 
 // judgePolicies adds the effects of the network policies for one source.
-func (v *verdict) judgePolicies(c host.Config, q query, i int) {
-	twin := func(a netip.Addr) netip.Addr { return cmp.Or(c.IPv6.Addr(a), a) }
+func (v *verdict) judgePolicies(cfg host.Config, q query, i int) {
+	twin := func(a netip.Addr) netip.Addr { return cmp.Or(cfg.IPv6.Addr(a), a) }
 	s, source := &v.Sources[i], q.Sources[i]
 	for family, ends := range [][2]netip.Addr{ipv4: {source, q.Target}, ipv6: {twin(source), twin(q.Target)}} {
-		egress, ingress := c.Policy.Decide(ends[0], ends[1], c.IPv6, q.Proto, q.Port)
+		egress, ingress := cfg.Policy.Decide(ends[0], ends[1], cfg.IPv6, q.Proto, q.Port)
 		s.Egress[family], s.Ingress[family] = policyEffectOf(egress), policyEffectOf(ingress)
 	}
-	if by, denied := c.Policy.Denies(source, q.Target, q.Proto, q.Port); denied {
+
+	if by, denied := cfg.Policy.Denies(source, q.Target, q.Proto, q.Port); denied {
 		if v.Denied == nil {
 			v.Denied = map[int]legacyDenial{}
 		}
@@ -209,6 +216,7 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 	if err != nil {
 		return v, err
 	}
+
 	v.old = len(v.Sources) == 0
 	if v.old {
 		v.Sources = make([]sourceDetails, len(q.Sources))
@@ -220,6 +228,7 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 			}
 		}
 	}
+
 	if len(v.Allowed) != len(q.Sources) || len(v.Sources) != len(q.Sources) {
 		err = errors.New("malformed reply")
 	}
