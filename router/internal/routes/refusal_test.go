@@ -25,6 +25,7 @@ func TestChangesWhileRulesAreRefused(t *testing.T) {
 			f.o.Refusal = func() host.Refusal { return refusal }
 			f.o.Pass = func(context.Context) []string { return nil }
 			want := payload.Route{Prefix: existing, Network: "shop"}
+
 			for _, route := range []netip.Prefix{existing, added} {
 				before := *f.own.Load()
 				req := routerclient.RoutesRequest{Prefixes: []string{route.String()}, Networks: []string{"shop"}}
