@@ -83,8 +83,8 @@ func invitationTip(endpoints []string, err error) string {
 		", and repeat this launch with its PUBLIC-ADDRESS as a further argument"
 }
 
-// refreshFor is how long an invitation may delay the launch of a host that already has a secret.
-const refreshFor = 3 * time.Second
+// refreshTimeout is how long an invitation may delay the launch of a host that already has a secret.
+const refreshTimeout = 3 * time.Second
 
 // refreshToken redeems an invitation for a host whose stored secret may have been replaced. It uses the
 // host's own identity, so that the inviting host recognises a member and counts no use.
@@ -93,7 +93,7 @@ func refreshToken(ctx context.Context, o Options, token secret.Token) (string, e
 	if err != nil {
 		return o.Token, err
 	}
-	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshFor); err != nil {
+	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshTimeout); err != nil {
 		cmp.Or(o.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}
