@@ -32,7 +32,7 @@ func planPeers(
 
 	claimed := map[peer.ID][]netip.Prefix{}
 	for addr, id := range owner {
-		claimed[id] = append(claimed[id], host128(addr))
+		claimed[id] = append(claimed[id], hostPrefix(addr))
 	}
 
 	peers = slices.Grow(peers, len(hosts))
@@ -42,7 +42,7 @@ func planPeers(
 			continue
 		}
 
-		allowed := []netip.Prefix{host128(peer.ControlAddr(in.MeshID.Control(), h.ID))}
+		allowed := []netip.Prefix{hostPrefix(peer.ControlAddr(in.MeshID.Control(), h.ID))}
 		if may, removed := in.Removed[h.ID]; removed {
 			allowed = append(allowed, may.Regranted...)
 		} else if in.Ring != nil {
@@ -145,4 +145,4 @@ func sameFamily(endpoints, own []netip.AddrPort) []netip.AddrPort {
 	return out
 }
 
-func host128(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
