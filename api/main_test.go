@@ -49,7 +49,7 @@ func await[T any](t *testing.T, c <-chan T) (v T) {
 	select {
 	case v = <-c:
 	case <-time.After(30 * time.Second):
-		t.Fatal("nothing came in 10 s")
+		t.Fatal("nothing came in 30 s")
 	}
 	return v
 }
