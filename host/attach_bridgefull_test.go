@@ -14,6 +14,7 @@ func TestBridgeIsFull(t *testing.T) {
 		h.sh(fmt.Sprintf(`for i in $(seq %d %d); do echo "link add p$i master weft type veth peer name q$i
 link set q$i master weft"; done | ip -batch -`, i+1, i+73))
 	}
+
 	last, refused := newSpace(t), newSpace(t)
 	h.attach(last, "last", "10.32.0.1/12")
 	h.in(func() {
@@ -25,6 +26,7 @@ link set q$i master weft"; done | ip -batch -`, i+1, i+73))
 	if out, err := h.try("ip", "link", "show", VethName("refused")); err == nil {
 		t.Errorf("it has left %s", out)
 	}
+
 	h.detach(last, "last")
 	h.attach(refused, "refused", "10.32.0.2/12")
 }

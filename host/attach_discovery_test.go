@@ -15,6 +15,7 @@ func TestDiscoveryFollowsDefaultRouteOnLAN(t *testing.T) {
 			if out, err := a.try("ip", "link", "add", "lan", "up", "link", "nic", "type", kind); err != nil {
 				t.Skipf("the kernel has no %s: %s", kind, out)
 			}
+
 			p := h.port(a, "a", "10.32.0.1/12")
 			for _, step := range []struct {
 				command    string

@@ -28,6 +28,7 @@ func TestOffer(t *testing.T) {
 			h.container("b", "10.32.0.2/12").echo(9)
 			a := newSpace(t)
 			p := h.port(a, "a", "10.32.0.1/12")
+
 			offered := h.offer(p)
 			h.run("ip", "link", "set", offered, "netns", a.path())
 			a.sh(fmt.Sprintf("ip link set %s name %s; ip addr add 10.32.0.1/12 dev %[2]s; ip link set %[2]s up", offered, given))
@@ -37,6 +38,7 @@ func TestOffer(t *testing.T) {
 			if got := a.run("ip", "-o", "link", "show", given); !strings.Contains(got, ": ethwe@") {
 				t.Errorf("Docker finds %s as: %s", given, got)
 			}
+
 			if again := h.offer(p); again != "" {
 				t.Errorf("a second interface, %s, is offered", again)
 			}
@@ -59,6 +61,7 @@ func TestHandoverIsIncremental(t *testing.T) {
 			h.settle()
 		}
 	}
+
 	a := newSpace(t)
 	offered := h.offer(h.port(a, "a", "10.32.0.1/12"))
 	after("an offer")
@@ -85,6 +88,7 @@ func TestPark(t *testing.T) {
 	h.set()
 	h.container("b", "10.32.0.2/12").echo(9)
 	a := newSpace(t)
+
 	h.in(func() {
 		if err := h.h.Park(h.port(a, "a", "10.32.0.1/12")); err != nil {
 			t.Error(err)
@@ -99,6 +103,7 @@ func TestPark(t *testing.T) {
 		t.Errorf("a parked container has: %s", got)
 	}
 	a.misses("10.32.0.2:9")
+
 	h.attach(a, "a", "10.32.0.1/12")
 	a.sh("ip neigh flush all")
 	a.reaches("10.32.0.2:9")
@@ -110,6 +115,7 @@ func TestInterfaceOptions(t *testing.T) {
 	a := newSpace(t)
 	p := h.port(a, "a", "10.32.0.1/12")
 	p.Name, p.MaxMTU, p.Sysctls = "mesh.0", 1300, []string{"net.ipv4.conf.IFNAME.arp_ignore=2", "net.ipv4.neigh.ifname.app_solicit=3"}
+
 	h.in(func() {
 		if _, err := h.h.Attach(p); err != nil {
 			t.Error(err)
@@ -122,6 +128,7 @@ func TestInterfaceOptions(t *testing.T) {
 	if !strings.Contains(got, " mtu 1300 ") || !strings.HasSuffix(strings.TrimSpace(got), "\n2\n3") {
 		t.Errorf("the interface is:\n%s", got)
 	}
+
 	for _, bad := range []string{"", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.forwarding=1", "net.ipv4.conf.IFNAME.../all/forwarding=1", "net.ipv4.conf.IFNAME.none=1"} {
 		if CheckSysctl(bad) == nil {
 			t.Errorf("CheckSysctl accepted %q", bad)
@@ -130,7 +137,8 @@ func TestInterfaceOptions(t *testing.T) {
 }
 
 func TestFindNetNS(t *testing.T) {
-	a, root := newSpace(t), t.TempDir()
+	a := newSpace(t)
+	root := t.TempDir()
 	want, err := NetNSID(a.path())
 	if err != nil {
 		t.Fatal(err)
@@ -141,6 +149,7 @@ func TestFindNetNS(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %q", when, got, err, want)
 		}
 	}
+
 	finds("without the file", "")
 	a.sh("cd " + root + "; mkdir var run; ln -s /run var/run; touch run/key")
 	finds("before the mount", "")
@@ -157,6 +166,7 @@ func TestOfferedNamesAreNeverReused(t *testing.T) {
 	h.set()
 	a := newSpace(t)
 	p := h.port(a, "a", "10.32.0.1/12")
+
 	seen := map[string]bool{}
 	for range 3 {
 		name := h.offer(p)

@@ -20,6 +20,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	h.run("iptables", "-P", "FORWARD", "DROP")
 	h.tunnel()
 	h.set()
+
 	changes := h.events()
 	inside := a.events()
 	// The kernel reports an IPv6 address once one of its workers has created the local route. No further events follow.
@@ -30,6 +31,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	}
 	for len(changes()) > 0 {
 	}
+
 	// A new Host acts like a restarted router, which knows only the kernel's state.
 	again := New(slog.New(slog.DiscardHandler))
 	for _, host := range []*Host{h.h, again} {
@@ -43,6 +45,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	if got := inside(); len(got) > 0 {
 		t.Errorf("the container changed: %v", got)
 	}
+
 	h.c.Local = nil
 	h.set()
 	if got := changes(); len(got) == 0 {
@@ -57,6 +60,7 @@ func TestSeveralAddresses(t *testing.T) {
 	b := h.container("b", "10.32.1.2/24", "10.32.2.2/24", "10.32.1.3/24")
 	a.echo(9)
 	b.echo(9)
+
 	b.hasRoute("10.32.1.0/24 via 169.254.53.1 dev ethwe proto 87 src 10.32.1.2 onlink")
 	b.hasRoute("10.32.2.0/24 via 169.254.53.1 dev ethwe proto 87 src 10.32.2.2 onlink")
 	a.reaches("10.32.1.2:9")
@@ -65,6 +69,7 @@ func TestSeveralAddresses(t *testing.T) {
 			t.Errorf("no reply to a request from %s: %v", src, err)
 		}
 	}
+
 	// When the subnet's first address is removed, the second one stays and becomes the primary address.
 	h.detach(b, "b", "10.32.1.3/24")
 	b.lacksRoute("10.32.2.0/24")
@@ -88,6 +93,7 @@ func (h *testHost) detach(s *space, key string, addrs ...string) {
 			h.t.Errorf("Detach: %v", err)
 		}
 	})
+
 	var local []Local
 	for _, l := range h.c.Local {
 		if l.Veth == VethName(key) {
@@ -105,6 +111,7 @@ func TestDetach(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
+
 	for range 2 {
 		h.detach(a, "a")
 		if got := a.run("ip", "-o", "link"); strings.Contains(got, "ethwe") {
@@ -115,6 +122,7 @@ func TestDetach(t *testing.T) {
 	if got := h.run("nft", "list", "ruleset"); strings.Contains(got, "10.32.0.1 ") {
 		t.Errorf("the firewall still knows the address:\n%s", got)
 	}
+
 	h.in(func() {
 		gone := Port{NetNS: "/proc/0/ns/net", Key: "never", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.9/12")}}
 		if err := h.h.Detach(gone); err != nil {
@@ -137,9 +145,11 @@ func TestContainerRestarts(t *testing.T) {
 	h.set()
 	b := h.container("b", "10.32.0.2/12")
 	b.echo(9)
+
 	old := newSpace(t)
 	mac := h.attach(old, "a", "10.32.0.1/12")
 	old.reaches("10.32.0.2:9")
+
 	// The old namespace may still exist when the new one appears.
 	again := newSpace(t)
 	if got := h.attach(again, "a", "10.32.0.1/12"); got != mac {
@@ -149,6 +159,7 @@ func TestContainerRestarts(t *testing.T) {
 	if got := old.run("ip", "-o", "link"); strings.Contains(got, "ethwe") {
 		t.Errorf("the old namespace keeps %s", got)
 	}
+
 	again.file.Close()
 	third := newSpace(t)
 	h.attach(third, "a", "10.32.0.1/12")
@@ -164,6 +175,7 @@ func TestCustomMAC(t *testing.T) {
 	h.set()
 	client, server := h.container("client", "10.32.0.1/12"), newSpace(t)
 	server.echo(9)
+
 	p := h.port(server, "server", "10.32.0.2/12")
 	p.MAC = "02:42:ac:11:00:02"
 	h.in(func() {
@@ -171,6 +183,7 @@ func TestCustomMAC(t *testing.T) {
 			t.Errorf("Attach = %s, %v; want the MAC %s", mac, err, p.MAC)
 		}
 	})
+
 	h.c.Local = append(h.c.Local, Local{Veth: VethName(p.Key), Addrs: p.Addrs, MAC: p.MAC})
 	h.set()
 	client.reaches("10.32.0.2:9")
@@ -186,6 +199,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 	h.tunnel()
 	h.set()
 	client := h.container("client", "10.32.0.1/12")
+
 	for i := range 3 {
 		key := fmt.Sprint("server ", i)
 		server := newSpace(t)
@@ -195,8 +209,10 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 		if got := h.run("bridge", "fdb", "show", "dev", VethName(key)); !strings.Contains(got, containerMAC(VethName(key)).String()+" master weft static") {
 			t.Errorf("what is for %s may go to all ports: %s", key, got)
 		}
+
 		h.detach(server, key)
-		if i == 2 { // a request during the swap reaches the new container
+		// A request during the swap reaches the new container.
+		if i == 2 {
 			h.c.Kept = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
 			h.set()
 			asked := make(chan error)
@@ -211,6 +227,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 			}
 			break
 		}
+
 		client.wantHostUnreachable("10.32.0.2:80")
 		if got := h.run("ip", "neigh", "show", "10.32.0.2"); got != "" {
 			t.Errorf("neighbour entry of the released address = %s, want none", got)
@@ -230,6 +247,7 @@ func TestAttachRejectsInvalidRequests(t *testing.T) {
 			}
 		})
 	}
+
 	refuse(p, "no such interface") // no bridge yet
 	h.set()
 	own := p
@@ -240,6 +258,7 @@ func TestAttachRejectsInvalidRequests(t *testing.T) {
 		wrong.Addrs = []netip.Prefix{netip.MustParsePrefix(bad)}
 		refuse(wrong, "container address "+bad)
 	}
+
 	a.run("ip", "link", "add", "ethwe", "type", "bridge")
 	refuse(p, "was not created by weft")
 	b := h.container("b", "10.32.0.2/12")
@@ -260,6 +279,7 @@ func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
 			t.Errorf("%s is no name of ours", no)
 		}
 	}
+
 	id, err := NetNSID("/proc/self/ns/net")
 	if again, _ := NetNSID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); err != nil || id != again || id == "" {
 		t.Errorf("NetNSID = %q and %q, %v; want the same ID by both paths", id, again, err)

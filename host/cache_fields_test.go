@@ -13,6 +13,7 @@ func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, dif
 	if differs(base) {
 		t.Fatalf("an unchanged %T counts as changed", base)
 	}
+
 	for i := range reflect.TypeFor[T]().NumField() {
 		changed, name := base, reflect.TypeFor[T]().Field(i).Name
 		switch f := reflect.ValueOf(&changed).Elem().Field(i); f.Kind() {
@@ -27,6 +28,7 @@ func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, dif
 		default:
 			t.Fatalf("this test cannot change %T.%s: add a case for %v", base, name, f.Kind())
 		}
+
 		switch noticed := differs(changed); {
 		case !noticed && exempt[name] == "":
 			t.Errorf("a change of %T.%s is not noticed: compare the field, or list it as exempt", base, name)

@@ -32,6 +32,7 @@ func newWatchedHost(t *testing.T) *watchedHost {
 	h := &watchedHost{testHost: newTestHost(t)}
 	h.tunnel()
 	h.firewall = h.h.firewallChanges()
+
 	var errs [3]error
 	h.in(func() {
 		h.look, errs[0] = netlink.NewHandle(unix.NETLINK_ROUTE)
@@ -76,6 +77,7 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	h := newWatchedHost(t)
 	h.set()
 	h.container("first", "10.32.1.1/12") // creates what all containers share
+
 	n := 0
 	attach := func() uint64 {
 		h.settle()
@@ -83,18 +85,22 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 		h.settle()
 		s := newSpace(t)
 		n++
+
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		h.attach(s, fmt.Sprint("c", n), fmt.Sprintf("10.32.0.%d/12", n))
 		runtime.ReadMemStats(&after)
-		h.run("ip", "link", "set", Bridge, "alias", fmt.Sprint(n)) // not every kernel reports a new port
+		// Not every kernel sends an event for the bridge when it gains a port.
+		h.run("ip", "link", "set", Bridge, "alias", fmt.Sprint(n))
 		if h.news() {
 			t.Error("an attach causes a full reconciliation")
 		}
 		return after.Mallocs - before.Mallocs
 	}
+
 	few := min(attach(), attach())
-	for i := range 500 { // their interfaces need not exist
+	// The interfaces of these containers need not exist.
+	for i := range 500 {
 		a := netip.AddrFrom4([4]byte{10, 33, byte(i >> 8), byte(i)})
 		h.c.Local = append(h.c.Local, Local{Veth: VethName(a.String()), Addrs: []netip.Prefix{netip.PrefixFrom(a, 12)}})
 	}
@@ -112,6 +118,7 @@ func TestOverflowDiscardsQueuedEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.sh(`for i in $(seq 100); do echo "route add 192.0.2.$i dev lo"; done | ip -batch -`)
+
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	defer context.AfterFunc(ctx, h.routes.Close)()
@@ -137,6 +144,7 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 	for i := range 3*recheckPorts - 1 {
 		want[VethName(fmt.Sprint(i))] = Port{}
 	}
+
 	for round := range 3 {
 		looked := map[string]int{}
 		for range 3 {
@@ -153,6 +161,7 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 		}
 		delete(want, slices.Sorted(maps.Keys(want))[round*recheckPorts])
 	}
+
 	for _, few := range []int{0, 1, recheckPorts} {
 		h.cache.ports = map[string]Port{}
 		for i := range few {

@@ -30,6 +30,7 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 	if strings.Contains(with, "blackhole") {
 		t.Errorf("the client's address still has a blackhole route:\n%s", with)
 	}
+
 	written := func() (n uint32) {
 		h.in(func() { n, _ = nft.Generation() })
 		return n
@@ -58,6 +59,7 @@ func TestClientsReachNodeOnlyInItsSubnet(t *testing.T) {
 	device.sh(`ip addr add 10.32.1.7 dev weftwg; ip addr add 10.33.4.2 dev weftwg
 		ip link set weftwg up; ip route add default dev weftwg`)
 	h.tellsSource()
+
 	if got, err := device.sourceAt("10.32.1.7", "10.32.1.1:80", patience); got != "10.32.1.7" {
 		t.Errorf("from the default subnet: the node saw %q (%v)", got, err)
 	}

@@ -23,6 +23,7 @@ func (s *space) tracked(port uint16) (n int) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	for _, f := range flows {
 		if f.Forward.DstPort == port {
 			n++
@@ -35,17 +36,18 @@ func (s *space) tracked(port uint16) (n int) {
 func (s *space) nameServer(addr string) {
 	s.t.Helper()
 	s.echoAt(addr)
-	var l net.Listener
+	var listener net.Listener
 	var err error
-	s.in(func() { l, err = net.Listen("tcp", addr) })
+	s.in(func() { listener, err = net.Listen("tcp", addr) })
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
-			c, err := l.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
@@ -53,7 +55,7 @@ func (s *space) nameServer(addr string) {
 			c.Close()
 		}
 	}()
-	s.t.Cleanup(func() { l.Close(); <-done })
+	s.t.Cleanup(func() { listener.Close(); <-done })
 }
 
 // askTCP is ask over TCP.

@@ -36,6 +36,7 @@ func TestDeleteFlowsAtFindsEveryPosition(t *testing.T) {
 	if !kernelFiltersFlows() {
 		t.Skip("the kernel cannot filter conntrack entries")
 	}
+
 	const released = "10.32.0.9"
 	others := [4]string{"10.32.0.1", "10.32.0.2", "10.32.0.3", "10.32.0.4"}
 	var offered, left []uint16
@@ -51,6 +52,7 @@ func TestDeleteFlowsAtFindsEveryPosition(t *testing.T) {
 				return
 			}
 		}
+
 		err = deleteFlowsAt(netip.MustParseAddr(released), func(f flow) bool {
 			offered = append(offered, f.original.server.Port())
 			return f.original.server.Port() != 5
@@ -66,6 +68,7 @@ func TestDeleteFlowsAtFindsEveryPosition(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if diff := cmp.Diff([]uint16{5}, left); diff != "" {
 		t.Errorf("the ports of the remaining flows (-want +got):\n%s", diff)
 	}
@@ -78,6 +81,7 @@ func TestReleaseOnBusyHost(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	released := netip.MustParseAddr("10.32.0.9")
+
 	unrelated := 0
 	var err error
 	var before, after int
@@ -89,6 +93,7 @@ func TestReleaseOnBusyHost(t *testing.T) {
 		if err != nil {
 			return
 		}
+
 		before = countFlows()
 		err = h.h.EndReleasedFlows(Released{
 			Has: func(a netip.Addr) bool {
@@ -106,6 +111,7 @@ func TestReleaseOnBusyHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if after != before-1 {
 		t.Errorf("%d of %d entries remain, want all but one", after, before)
 	}
@@ -138,6 +144,7 @@ func TestParseFlow(t *testing.T) {
 	if got, ok := parseFlow(message); !ok || got != want {
 		t.Errorf("parseFlow = %+v, %t; want %+v", got, ok, want)
 	}
+
 	for size := range message {
 		if got, ok := parseFlow(message[:size]); ok {
 			t.Fatalf("the first %d bytes parse as %+v", size, got)

@@ -16,25 +16,27 @@ import (
 // tcpPair connects from client to a listener in server, through the given address. It closes the listener.
 func tcpPair(t *testing.T, client, server *space, to string) (dialled, accepted *net.TCPConn) {
 	t.Helper()
-	var l net.Listener
-	var c net.Conn
+	var listener net.Listener
+	var conn net.Conn
 	var err error
-	server.in(func() { l, err = net.Listen("tcp", ":0") })
-	if err != nil { // dual-stack
-		t.Fatal(err)
-	}
-	defer l.Close()
-	_, port, _ := net.SplitHostPort(l.Addr().String())
-	client.in(func() { c, err = net.DialTimeout("tcp", net.JoinHostPort(to, port), patience) })
+	// The listener is dual-stack.
+	server.in(func() { listener, err = net.Listen("tcp", ":0") })
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := l.Accept()
+	defer listener.Close()
+
+	_, port, _ := net.SplitHostPort(listener.Addr().String())
+	client.in(func() { conn, err = net.DialTimeout("tcp", net.JoinHostPort(to, port), patience) })
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Close(); s.Close() })
-	return c.(*net.TCPConn), s.(*net.TCPConn)
+	s, err := listener.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close(); s.Close() })
+	return conn.(*net.TCPConn), s.(*net.TCPConn)
 }
 
 // deliver sends a byte, and waits for it to arrive.
@@ -75,6 +77,7 @@ func TestHalfClosedConnectionsDoNotExpire(t *testing.T) {
 				h.c.Access.Guarded = addresses("10.32.0.1")
 				h.set()
 			}
+
 			dialled, _ := tcpPair(t, client, server, to)
 			dialled.CloseWrite()
 			if got := h.halfClosedTimeout(); got < idleTimeout/2 {
@@ -96,6 +99,7 @@ func TestHalfClosedConnectionsOfExposedHostDoNotExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	dialled, _ := tcpPair(t, h.space, server, "10.32.0.2")
 	dialled.CloseWrite()
 	if got := (&space{t, file}).halfClosedTimeout(); got < idleTimeout/2 {
@@ -112,6 +116,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 			h.set()
 			guarded, peer := h.container("guarded", "10.32.0.1/16"), h.container("peer", "10.32.0.2/16")
 			h.c.Local[0].NetNS = guarded.path()
+
 			own, ownPeer := tcpPair(t, guarded, peer, "10.32.0.2")
 			half, halfPeer := tcpPair(t, guarded, peer, "10.32.0.2")
 			full, fullPeer := tcpPair(t, guarded, peer, "10.32.0.2")
@@ -120,6 +125,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 			halfPeer.Read(make([]byte, 1)) // the FIN
 			full.SetWriteDeadline(time.Now().Add(moment))
 			full.Write(make([]byte, 32<<20)) // leaves unsent data in the socket
+
 			if trackedBefore {
 				h.c.Tracked = addresses("10.32.0.1")
 				h.set()
@@ -132,11 +138,14 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 			if name == "upgrade" {
 				h.h = New(h.h.log)
 			}
+
 			h.c.Access.Guarded = []netip.Addr{netip.MustParseAddr("10.32.0.1")}
 			h.set()
 
 			for kind, c := range map[string][2]net.Conn{
-				"idle": {ownPeer, own}, "half-closed": {halfPeer, half}, "congested": {fullPeer, full},
+				"idle":        {ownPeer, own},
+				"half-closed": {halfPeer, half},
+				"congested":   {fullPeer, full},
 			} {
 				if err := deliver(c[0], c[1], patience); err != nil {
 					t.Errorf("its own %s connection: %v", kind, err)

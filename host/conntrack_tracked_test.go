@@ -55,6 +55,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 			}
 			chain post { type nat hook postrouting priority srcnat; ip saddr 10.32.0.2 ip daddr 10.32.0.2 snat to 169.254.53.1; }
 		}`)
+
 		for _, all := range []bool{false, true} {
 			h.c.TrackAll = all
 			h.set()
@@ -82,7 +83,8 @@ func TestTranslationOnOneBridge(t *testing.T) {
 			t.Error("a unicast frame was bridged to another subnet")
 		}
 
-		h.h = New(h.h.log) // a restarted router finds the ports in hairpin mode
+		// A restarted router finds the ports in hairpin mode.
+		h.h = New(h.h.log)
 		h.c.Tracked, h.c.TrackAll = nil, false
 		h.set()
 		client.reaches("10.32.0.2:7")
@@ -99,6 +101,7 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	a := h.container("a", "10.32.0.1/16")
 	h.container("b", "10.32.0.2/16").echo(7)
 	count := func() string { return strings.TrimSpace(h.run("cat", "/proc/sys/net/netfilter/nf_conntrack_count")) }
+
 	a.reaches("10.32.0.2:7")
 	if n := count(); n != "0" {
 		t.Errorf("%s conntrack entries for untracked containers", n)
@@ -150,15 +153,21 @@ func TestExtraTable(t *testing.T) {
 	h := newTestHost(t)
 	empty := nft.Table{Family: nftables.TableFamilyINet, Suffix: "extra"}
 	small := empty
-	small.Chains = []nft.Chain{{Name: "post", NAT: true, Hook: nftables.ChainHookPostrouting, Rules: []nft.Rule{
-		nft.NewRule("", nft.Translated(), nft.IsReply(), nft.NATTo(expr.NATTypeSourceNAT, Gateway)), nft.NewRule("", nft.L4Proto("tcp"), nft.Masquerade),
-	}}}
+	small.Chains = []nft.Chain{{
+		Name: "post",
+		NAT:  true,
+		Hook: nftables.ChainHookPostrouting,
+		Rules: []nft.Rule{
+			nft.NewRule("", nft.Translated(), nft.IsReply(), nft.NATTo(expr.NATTypeSourceNAT, Gateway)), nft.NewRule("", nft.L4Proto("tcp"), nft.Masquerade),
+		},
+	}}
 	large := empty
 	large.Sets = []nft.Set{nft.AddrSet("some", addresses("10.32.0.1"))}
 	large.Chains = []nft.Chain{
 		{Name: "post", NAT: true, Hook: nftables.ChainHookPostrouting, Rules: []nft.Rule{nft.NewRule("", nft.Jump("more"))}},
 		{Name: "more", Rules: []nft.Rule{nft.NewRule("", nft.AddrIn(nft.Saddr, "some"), nft.Return)}},
 	}
+
 	for i, want := range []nft.Table{small, large, small, empty, large} {
 		h.in(func() {
 			for _, differs := range []bool{true, false} {
@@ -173,6 +182,7 @@ func TestExtraTable(t *testing.T) {
 			t.Errorf("step %d: the table exists: %t", i, exists)
 		}
 	}
+
 	h.in(func() {
 		if err := h.h.Remove(); err != nil {
 			t.Error(err)

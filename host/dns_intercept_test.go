@@ -32,6 +32,7 @@ func serveWord(t *testing.T, word string, udp *net.UDPConn, tcp *net.TCPListener
 			udp.WriteToUDPAddrPort([]byte(word), from)
 		}
 	}()
+
 	go func() {
 		for {
 			c, err := tcp.Accept()
@@ -62,6 +63,7 @@ func (s *space) engineIn() (stop func()) {
 		}
 		stop = func() { udp.Close(); tcp.Close() }
 		s.t.Cleanup(stop)
+
 		serveWord(s.t, "engine", udp, tcp)
 		u, t := udp.LocalAddr().(*net.UDPAddr).Port, tcp.Addr().(*net.TCPAddr).Port
 		s.nft(fmt.Sprintf(`table ip nat {
@@ -97,6 +99,7 @@ func heard(c net.Conn, err error) string {
 	if _, err := c.Write([]byte("who?")); err != nil {
 		return err.Error()
 	}
+
 	buf := make([]byte, 100)
 	n, err := c.Read(buf)
 	if err != nil {
@@ -158,6 +161,7 @@ func (s *space) queriesGet(server string, dropped bool) {
 	if dropped {
 		wait = moment
 	}
+
 	for _, network := range []string{"udp", "tcp"} {
 		c, err := s.dial(network, server, wait)
 		if err == nil {
@@ -186,6 +190,7 @@ func newResolverClient(t *testing.T) (*space, net.Conn) {
 func TestInterceptDNS(t *testing.T) {
 	c, kept := newResolverClient(t)
 	before := c.run("nft", "list", "ruleset")
+
 	for how, end := range map[string]func(*Interception) error{
 		"closed":               (*Interception).Close,
 		"removed after a stop": func(i *Interception) error { return errors.Join(i.Suspend(), RemoveInterception(c.path())) },
@@ -198,6 +203,7 @@ func TestInterceptDNS(t *testing.T) {
 				t.Errorf("Dial over %s was answered by %q, want engine", network, got)
 			}
 		}
+
 		if err := end(i); err != nil {
 			t.Errorf("ending the interception by %s failed: %v", how, err)
 		}
@@ -206,6 +212,7 @@ func TestInterceptDNS(t *testing.T) {
 			t.Errorf("%s: the ruleset was not restored:\n%s", how, after)
 		}
 	}
+
 	if err := RemoveInterception(c.path()); err != nil {
 		t.Errorf("with nothing to remove: %v", err)
 	}
@@ -223,6 +230,7 @@ func TestInterceptAcrossRestart(t *testing.T) {
 }`)
 	first := c.intercept("first", time.Hour)
 	c.answeredBy("first", kept)
+
 	if err := first.Suspend(); err != nil {
 		t.Fatal(err)
 	}
@@ -232,6 +240,7 @@ func TestInterceptAcrossRestart(t *testing.T) {
 	if got, err := exchange(kept, moment); !os.IsTimeout(err) {
 		t.Errorf("between routers the kept socket gets %q, %v", got, err)
 	}
+
 	c.intercept("second", time.Hour)
 	c.answeredBy("second", kept)
 	if got := <-connecting; got != "second" {
@@ -283,6 +292,7 @@ func TestInterceptWithoutZones(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	redirect := hold.Redirect{Log: slog.New(slog.DiscardHandler), UDP: i.udp, TCP: i.tcp, Timeout: hold.Timeout, NoZones: true}
 	i.lease, err = redirect.Start(i.sandbox)
 	if rules := c.run("nft", "list", "ruleset"); err != nil || strings.Contains(rules, "zone") {
@@ -302,6 +312,7 @@ func TestHoldDNS(t *testing.T) {
 	c := h.container("client", "10.32.0.1/12")
 	server := h.c.DNS[0].String()
 	c.queriesGet(server, false)
+
 	h.in(func() {
 		if err := errors.Join(h.h.HoldDNS(h.c.DNS), h.h.SuspendDNS()); err != nil {
 			t.Error(err)
@@ -310,8 +321,10 @@ func TestHoldDNS(t *testing.T) {
 	h.set()
 	c.queriesGet(server, true)
 	h.queriesGet(netip.AddrPortFrom(Gateway, 54).String(), false)
+
 	// Administrators save and restore the host's ruleset.
 	h.nft("delete table ip weft-resolver\n" + h.run("nft", "list", "table", "ip", "weft-resolver"))
+
 	h.in(func() {
 		if err := New(slog.New(slog.DiscardHandler)).Stop(); err != nil {
 			t.Error(err)
@@ -322,7 +335,8 @@ func TestHoldDNS(t *testing.T) {
 
 // A container is in mesh subnets, and on networks whose members Docker resolves by name.
 func TestInterceptNetworks(t *testing.T) {
-	h, c := newTestHost(t), newSpace(t)
+	h := newTestHost(t)
+	c := newSpace(t)
 	h.sh("ip link add docker_gwbridge type bridge; ip addr add 172.18.0.1/16 dev docker_gwbridge")
 	var i *Interception
 	h.in(func() {
@@ -335,6 +349,7 @@ func TestInterceptNetworks(t *testing.T) {
 		return
 	}
 	defer i.Close()
+
 	for _, step := range []struct {
 		do   string
 		want []netip.Prefix // the others
@@ -375,6 +390,7 @@ func TestInterceptCloseDuringQueries(t *testing.T) {
 			return err
 		},
 	}
+
 	var queries sync.WaitGroup
 	for name, call := range calls {
 		queries.Go(func() {
@@ -387,6 +403,7 @@ func TestInterceptCloseDuringQueries(t *testing.T) {
 		t.Error(err)
 	}
 	queries.Wait()
+
 	for name, call := range calls {
 		if err := call(); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("%s after Close: %v, want net.ErrClosed", name, err)
@@ -404,6 +421,7 @@ func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
 	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path())
 	if err != nil {
 		t.Fatal(err)
@@ -414,6 +432,7 @@ func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 	if err := i.Close(); err != nil {
 		t.Error(err)
 	}
+
 	stopEngine()
 	c.file.Close()
 	for deadline := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {

@@ -21,6 +21,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 		h.t.Fatal(err)
 	}
 	h.t.Cleanup(n.Close)
+
 	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes(addrs...)}
 	h.c.Local = append(h.c.Local, Local{Veth: VethName("host"), Addrs: p.Addrs})
 	e := Exposure{Addrs: p.Addrs, Masquerade: masquerade}
@@ -32,6 +33,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 	if err != nil {
 		h.t.Fatal(err)
 	}
+
 	h.c.Exposure = e
 	h.set()
 	return n
@@ -40,14 +42,15 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 // An exposed host and the containers in its subnets reach each other through the host's mesh address.
 func TestExposedHost(t *testing.T) {
 	h := newTestHost(t)
-	n := h.lan()
+	lan := h.lan()
 	h.tunnel()
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
 	apart := h.container("apart", "10.32.8.1/24")
-	for _, s := range []*space{a, apart, h.space, n} {
+	for _, s := range []*space{a, apart, h.space, lan} {
 		s.echo(9)
 	}
+
 	h.misses("10.32.0.1:9")
 	a.misses("10.32.0.9:9")
 
@@ -64,7 +67,7 @@ func TestExposedHost(t *testing.T) {
 	b.reaches("10.32.0.9:9")
 	apart.misses("10.32.0.9:9")
 	h.misses("10.32.8.1:9")
-	n.misses("10.32.0.1:9")
+	lan.misses("10.32.0.1:9")
 
 	var err error
 	h.in(func() { err = h.h.Hide() })
@@ -86,6 +89,7 @@ func TestExposedInTwoSubnets(t *testing.T) {
 	a.echo(9)
 	b.echo(9)
 	h.echo(9)
+
 	h.expose(false, "10.32.0.9/12", "10.32.8.9/24")
 	h.reaches("10.32.0.1:9")
 	h.reaches("10.32.8.1:9")
@@ -114,18 +118,19 @@ func TestStopRemovesExposureLink(t *testing.T) {
 // Containers can reach a port that the host forwards, as Docker does for its published ports.
 func TestExposedHostForwardsPorts(t *testing.T) {
 	h := newTestHost(t)
-	n := h.lan()
-	n.echo(9)
+	lan := h.lan()
+	lan.echo(9)
 	h.tunnel()
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
 	h.expose(false, "10.32.0.9/12")
 	a.misses("10.32.0.9:90")
+
 	h.sh("iptables -P FORWARD DROP; iptables -A FORWARD -d 192.0.2.2 -p udp --dport 9 -j ACCEPT; iptables -A FORWARD -s 192.0.2.2 -j ACCEPT")
 	h.sh("iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -p udp --dport 90 -j DNAT --to 192.0.2.2:9")
 	h.set()
 	a.reaches("10.32.0.9:90")
-	n.misses("10.32.0.1:9")
+	lan.misses("10.32.0.1:9")
 }
 
 // Machines on the LAN can reach the mesh through a host that is exposed with masquerading, but
@@ -133,7 +138,7 @@ func TestExposedHostForwardsPorts(t *testing.T) {
 func TestMasquerade(t *testing.T) {
 	for _, masquerade := range []bool{false, true} {
 		h := newTestHost(t)
-		n := h.lan()
+		lan := h.lan()
 		h.tunnel()
 		h.set()
 		a := h.container("a", "10.32.0.1/12")
@@ -143,11 +148,12 @@ func TestMasquerade(t *testing.T) {
 		// This is Docker's policy for forwarded packets.
 		h.sh("iptables -P FORWARD DROP")
 		h.set()
+
 		if masquerade {
-			n.reaches("10.32.0.1:9")
-			n.reaches("10.32.0.9:9") // the host itself
+			lan.reaches("10.32.0.1:9")
+			lan.reaches("10.32.0.9:9") // the host itself
 		} else {
-			n.misses("10.32.0.1:9")
+			lan.misses("10.32.0.1:9")
 		}
 		a.misses("192.0.2.2:9")
 	}
@@ -160,6 +166,7 @@ func TestNamespaceConnections(t *testing.T) {
 	a := h.container("a", "10.32.0.1/12")
 	a.sink(80)
 	n := h.expose(false, "10.32.0.9/12")
+
 	c, err := n.Dial(t.Context(), netip.MustParseAddrPort("10.32.0.1:80"))
 	if err != nil {
 		t.Fatal(err)
@@ -168,6 +175,7 @@ func TestNamespaceConnections(t *testing.T) {
 		t.Errorf("the connection's source is %s, want 10.32.0.9", from)
 	}
 	c.Close()
+
 	l, err := n.Listen(context.Background(), "81")
 	if err != nil {
 		t.Fatal(err)
@@ -183,6 +191,7 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("iptables -A INPUT -p tcp -j DROP")
 	n := h.expose(false, "10.32.0.9/12")
+
 	ctx, cancel := context.WithCancel(t.Context())
 	const many = 400
 	var all sync.WaitGroup
@@ -196,6 +205,7 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 			}
 		})
 	}
+
 	threads, waiting := 0, 0
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if err := n.sandbox.Run(func() error {
@@ -228,6 +238,7 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	local, nested := h1.container("a", "10.32.0.1/12"), h1.container("b", "10.32.8.1/24")
 	remote := h2.container("c", "10.32.1.1/12")
 	h1.expose(false, "10.32.0.9/12")
+
 	local.wantHostUnreachable("10.32.0.77:80")
 	nested.wantHostUnreachable("10.32.8.77:80")
 	remote.wantHostUnreachable("10.32.0.77:80")
@@ -238,7 +249,8 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 		t.Errorf("no time exceeded error:\n%s", out)
 	}
 
-	h1.in(func() { // as when the router exits
+	// The link is also deleted when the router exits.
+	h1.in(func() {
 		if err := h1.h.Hide(); err != nil {
 			t.Error(err)
 		}

@@ -65,11 +65,13 @@ func newFlowLab(t *testing.T, maxAge time.Duration) *flowLab {
 			}
 		}
 	})
+
 	for i := range l.spaces {
 		l.spaces[i] = newSpace(t)
 		l.spaces[i].run("nft", "add table ip mute; add chain ip mute c { type filter hook prerouting priority 0; policy drop; }")
 		l.c.Local = append(l.c.Local, Local{Veth: VethName(labKey(i)), Addrs: parsePrefixes(fmt.Sprintf("10.32.0.%d/16", i+1))})
 	}
+
 	l.startRouter()
 	// Nothing may depend on time. The packets have no transport checksums.
 	l.sh(`cd /proc/sys/net; echo 0 >ipv4/icmp_ratemask; echo 0 >netfilter/nf_conntrack_checksum
@@ -89,6 +91,7 @@ func (l *flowLab) startRouter() {
 		l.t.Cleanup(func() { flows.Close() })
 		l.h.fast.flows, l.h.fast.failed = flows, map[string]error{}
 	}
+
 	l.set()
 	for i := range l.spaces {
 		l.plug(i)
@@ -101,6 +104,7 @@ func (l *flowLab) plug(i int) {
 	port := l.port(l.spaces[i], labKey(i), "10.32.0.99/16")
 	port.MaxMTU = l.maxMTU[i]
 	l.in(func() { must(l.h.Attach(port)) })
+
 	if l.ends[i] != 0 {
 		unix.Close(l.ends[i])
 	}
@@ -156,6 +160,7 @@ func (p craftedPacket) ip() (b []byte, headers int) {
 	if p.gso {
 		size += 2 * (p.size - headers)
 	}
+
 	b = make([]byte, size)
 	b[0], b[1], b[8], b[9] = 0x40|byte(header/4), p.tos, 64^p.ttl, p.proto
 	binary.BigEndian.PutUint16(b[2:], uint16(size-p.padding))
@@ -164,6 +169,7 @@ func (p craftedPacket) ip() (b []byte, headers int) {
 	copy(b[nft.Saddr:], p.from.Addr().AsSlice())
 	copy(b[nft.Daddr:], p.to.Addr().AsSlice())
 	binary.BigEndian.PutUint16(b[10:], probe.Checksum(b[:header], uint32(bools.Int(p.torn))))
+
 	binary.BigEndian.PutUint16(b[header:], p.from.Port())
 	binary.BigEndian.PutUint16(b[header+2:], p.to.Port())
 	if p.proto == unix.IPPROTO_TCP {
@@ -181,6 +187,7 @@ func (p craftedPacket) encode() []byte {
 	if p.end == labTunnel {
 		return ip
 	}
+
 	ethernet := slices.Concat(bridgeMAC(testControl), containerMAC(VethName(labKey(p.end))))
 	copy(ethernet, p.toMAC)
 	copy(ethernet[6:], p.fromMAC)
@@ -188,6 +195,7 @@ func (p craftedPacket) encode() []byte {
 		ethernet = append(ethernet, 0x81, 0, 0, 7)
 	}
 	ethernet = append(ethernet, 0x08, 0)
+
 	vnet := make([]byte, vnetHeaderSize)
 	if p.gso {
 		vnet[0], vnet[1] = unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, unix.VIRTIO_NET_HDR_GSO_TCPV4
@@ -211,13 +219,15 @@ func (l *flowLab) send(packets ...craftedPacket) (results []string) {
 			}
 		}
 		must(0, unix.SchedSetaffinity(0, &one))
+
 		buf := make([]byte, 1<<14)
 		for _, p := range packets {
 			result := ""
 			if _, err := unix.Write(l.ends[p.end], p.encode()); err != nil {
 				result = err.Error()
 			}
-			for range 3 { // each pass through that queue takes the packet one hop further
+			// Each pass through that queue takes the packet one hop further.
+			for range 3 {
 				must(unix.Write(l.loop, buf[:1]))
 				must(unix.Read(l.loop, buf))
 			}
@@ -261,6 +271,7 @@ func hideRandomPort(ip []byte) {
 	if port < 600 || port > 1023 {
 		return
 	}
+
 	checksum := 6
 	if ip[9] == unix.IPPROTO_TCP {
 		checksum = 16

@@ -30,9 +30,11 @@ func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 		})
 		return n
 	}
+
 	if n := dropped(); n != 0 {
 		t.Errorf("%d packets were dropped before there were any", n)
 	}
+
 	for range 3 {
 		_ = a.ask("", Gateway.String()+":9", moment) // one datagram
 	}
@@ -49,11 +51,13 @@ func TestDropReasonsAreDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := planConfig()
 	c.CatalogPort = 8500
 	c.Clients = Clients{Addrs: parsePrefixes("10.32.0.9/12"), DNS: netip.MustParseAddr("10.32.0.10")}
 	route := []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: parsePrefixes("10.32.0.0/12")}}
 	c.Routes, c.exits = Routes{Accepted: route, Exported: route}, exits{all: []string{"lan"}, opened: []string{"lan"}}
+
 	for _, node := range []bool{false, true} {
 		c.Node = Node{Enabled: node, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 		for _, table := range c.tables(nil) {

@@ -31,6 +31,7 @@ func (h *testHost) checkDrops(cases []dropCase) {
 				})
 				return n
 			}
+
 			const count = 50 // more than the kernel's own packets, such as router solicitations
 			want := dropped() + count
 			for range count {
@@ -52,6 +53,7 @@ func (s *space) sender(from netip.Addr, to netip.AddrPort) func() {
 		udp := s.bind(root, withPort(from, 0))
 		return func() { udp.say(to) }
 	}
+
 	var icmp net.PacketConn
 	var err error
 	s.in(func() { icmp, err = net.ListenPacket("ip4:icmp", from.String()) })
@@ -73,7 +75,9 @@ func (h *testHost) behindTunnel() *space {
 func TestDropRules(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	lan, tunnel, self := h.openLAN(), h.behindTunnel(), h.space
+	lan := h.openLAN()
+	tunnel := h.behindTunnel()
+	self := h.space
 	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.0.0/24"), parsePrefixes("10.33.4.2/22")
 	h.c.Routes.Accepted = []Route{{Prefix: netip.MustParsePrefix("198.18.0.0/24"), Sources: parsePrefixes("10.40.0.0/24")}}
 	h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Sources: parsePrefixes("10.42.0.0/24")}}
@@ -87,6 +91,7 @@ func TestDropRules(t *testing.T) {
 		sysctl -qw net.ipv4.conf.weftwg.rp_filter=0`)
 	tunnel.sh("ip addr add 10.42.0.1/32 dev lo")
 	lan.sh("ip route add ::/0 via 2001:db8:9::1; ip route add 2001:db8:9::3 via 2001:db8:9::1")
+
 	const member, misrouted = "fd57:4e1f:aa01:2::2", "[fd57:4e1f:aa01:9::9]:9"
 	const outside = "other subnet, spoofed or to outside"
 	h.checkDrops([]dropCase{
@@ -121,6 +126,7 @@ func TestDualStackNodeDropRules(t *testing.T) {
 	h.c.Part = parsePrefixes("10.32.1.0/24")
 	h.set()
 	a := h.pod("a", "10.32.1.2/12")
+
 	h.checkDrops([]dropCase{
 		{"tunnel-in-itself", h.space, "10.32.1.1", "10.32.2.2:6783", "a tunnel in itself"},
 		{"unused-address", h.space, "10.32.1.1", "10.32.1.77:9", "no container has it"},
@@ -140,6 +146,7 @@ func TestSpoofedMulticastIsDropped(t *testing.T) {
 	if !heard(patience) {
 		t.Fatal("the neighbour's packet did not arrive")
 	}
+
 	forger := h.container("forger", "10.32.2.1/24")
 	forger.sh("ip addr add 10.32.1.2/32 dev ethwe")
 	forger.send("10.32.1.2", group)

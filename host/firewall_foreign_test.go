@@ -27,14 +27,17 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 				}
 				return out
 			}
+
 			if got := closing(); len(got) > 0 {
 				t.Fatalf("ClosingUDP without a firewall = %v, want none", got)
 			}
+
 			h.sh(test.setup)
 			got := closing()
 			if len(got) != 1 || got[0].What != test.what {
 				t.Fatalf("ClosingUDP = %v, want only %v", got, test.what)
 			}
+
 			h.sh(got[0].Open)
 			if again := closing(); len(again) > 0 {
 				t.Errorf("after %s it still finds %v in\n%s", got[0].Open, again, strings.TrimSpace(h.run("nft", "list", "ruleset")))
@@ -54,6 +57,7 @@ func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
 	const multiport = "-p udp -m multiport --dports "
 	const inSubchain = "add set inet site open { type inet_service; elements = { 6783 }; }; " +
 		"add rule inet site wan udp dport @open accept; add rule inet site in jump wan"
+
 	for setup, blocked := range map[string]bool{
 		nft("drop", "tcp dport 6783 accept"):                                      true,
 		nft("drop", "ip protocol tcp th dport 6783 accept"):                       true,

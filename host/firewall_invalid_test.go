@@ -11,15 +11,18 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	h.container("old", "10.32.0.1/12")
+
 	valid := h.c.Covered
 	h.c.Covered = parsePrefixes("0.0.0.0/2")
 	if err := h.trySet(); !errors.Is(err, ErrRefused) || strings.Contains(err.Error(), "kernel") {
 		t.Fatalf("Set: %v; want ErrRefused, without blaming the kernel", err)
 	}
+
 	port := h.port(newSpace(t), "new", "10.32.0.2/12")
 	var err error
 	h.in(func() {
-		if err = h.h.SetServices(nil); err == nil { // it must not end the refusal
+		// SetServices must not end the refusal.
+		if err = h.h.SetServices(nil); err == nil {
 			_, err = h.h.Attach(port)
 		}
 	})
@@ -36,6 +39,7 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 			t.Errorf("%s is up: %t, want %t\n%s", name, !want, want, up)
 		}
 	}
+
 	h.c.Covered = valid
 	h.set()
 	if cause := h.h.Refusal().Cause; cause != nil {

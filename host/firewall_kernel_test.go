@@ -37,6 +37,7 @@ func TestCheckKernelNamesWhatIsMissing(t *testing.T) {
 	}
 	noSuchHook := func(t *nft.Table) { t.Chains[0].Hook = nftables.ChainHookRef(30) }
 	badSet := func(t *nft.Table) { t.Sets[0].Types = slices.Repeat([]nftables.SetDatatype{nftables.TypeIP6Addr}, 5) }
+
 	h := newTestHost(t)
 	for want, c := range map[string]struct {
 		family nftables.TableFamily
@@ -54,6 +55,7 @@ func TestCheckKernelNamesWhatIsMissing(t *testing.T) {
 		tables := base.mainTables(nil)
 		i := slices.IndexFunc(tables, func(t nft.Table) bool { return t.Family == c.family && t.Suffix == "" })
 		c.spoil(&tables[i])
+
 		var err error
 		h.in(func() { err = checkTables(tables) })
 		if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), want) {

@@ -69,13 +69,14 @@ func (l *firewallLab) repairs() int {
 func (l *firewallLab) staysClosed(during func()) {
 	l.t.Helper()
 	heard := l.server.listen("0.0.0.0:9")
-	var c net.Conn
+	var conn net.Conn
 	var err error
-	l.client.in(func() { c, err = net.Dial("udp", guardedAddr+":9") })
+	l.client.in(func() { conn, err = net.Dial("udp", guardedAddr+":9") })
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	var sender sync.WaitGroup
 	done := make(chan struct{})
 	sender.Go(func() {
@@ -84,10 +85,11 @@ func (l *firewallLab) staysClosed(during func()) {
 			case <-done:
 				return
 			default:
-				c.Write([]byte("x"))
+				conn.Write([]byte("x"))
 			}
 		}
 	})
+
 	func() {
 		defer sender.Wait()
 		defer close(done)
@@ -117,6 +119,7 @@ func TestOwnedTablesSurviveFlush(t *testing.T) {
 			t.Fatalf("after %s and a flush, the connection to the virtual IP: %v", after, err)
 		}
 	}
+
 	l.staysClosed(func() {
 		l.ownTables()
 		check("an upgrade from tables without an owner")
@@ -142,6 +145,7 @@ func TestOwnedTablesSurviveFlush(t *testing.T) {
 			t.Errorf("the table was recreated:\n%swas:\n%s", got, handles)
 		}
 	})
+
 	if _, err := l.try("nft", "flush set inet weft guarded"); err == nil {
 		t.Error("another program can change the table")
 	}
@@ -160,6 +164,7 @@ func TestOwnedTablesCanBeRemoved(t *testing.T) {
 			l.restart()
 			l.guard()
 		}
+
 		l.in(func() {
 			if err := errors.Join(l.h.Stop(), l.h.Remove()); err != nil {
 				t.Error(err)
@@ -176,6 +181,7 @@ func TestOwnedTableChangesKind(t *testing.T) {
 	h := newTestHost(t)
 	t.Cleanup(func() { h.h.ReleaseTables() })
 	h.ownTables()
+
 	extra := nft.Table{Family: nftables.TableFamilyINet, Suffix: "extra"}
 	h.in(func() {
 		extra.Chains = []nft.Chain{{Name: "broken", Rules: []nft.Rule{nft.NewRule("", nft.AddrIn(nft.Saddr, "missing"), nft.Drop)}}}
@@ -190,6 +196,7 @@ func TestOwnedTableChangesKind(t *testing.T) {
 			}
 		}
 	})
+
 	if got := h.sh("nft flush ruleset; nft list ruleset"); !strings.Contains(got, "10.0.0.0/8") ||
 		strings.Contains(got, "-next") {
 		t.Errorf("want the new set and no temporary table in the ruleset after a flush:\n%s", got)
@@ -201,12 +208,14 @@ func TestRepairsAreLogged(t *testing.T) {
 	t.Parallel()
 	l := newFirewallLab(t)
 	tables := strings.Count(l.run("nft", "list", "tables"), "\n")
-	l.in(func() { // an incremental change, as while Watch runs
+	// The next change is incremental, as it is while Watch runs.
+	l.in(func() {
 		was := *l.h.applied
 		l.h.cache.config = &was
 		l.h.cache.rules, _ = nft.Generation()
 	})
 	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 81))
+
 	for _, c := range []struct {
 		change string
 		want   int
@@ -223,6 +232,7 @@ func TestRepairsAreLogged(t *testing.T) {
 			t.Errorf("%s: want %d repairs", c.change, c.want)
 		}
 	}
+
 	l.restart()
 	l.run("nft", "flush ruleset")
 	l.set()

@@ -18,6 +18,7 @@ func TestAnotherOwnerKeepsLinksUp(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	h.container("old", "10.32.0.1/12")
+
 	other := nft.NewWriter(slog.New(slog.DiscardHandler), func(nft.Table) bool { return false })
 	defer other.Release()
 	var err error
@@ -35,9 +36,11 @@ func TestAnotherOwnerKeepsLinksUp(t *testing.T) {
 	} else if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := h.trySet(); !errors.Is(err, ErrRefused) {
 		t.Fatalf("Set: %v; want ErrRefused", err)
 	}
+
 	port := h.port(newSpace(t), "new", "10.32.0.2/12")
 	h.in(func() { _, err = h.h.Attach(port) })
 	if err != nil {

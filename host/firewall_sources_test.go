@@ -43,6 +43,7 @@ func (s *space) bind(uid int, at string) socket {
 		control := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, option, 1) })
 		return errors.Join(control, err)
 	}}
+
 	var c net.PacketConn
 	err := errors.New("did not run")
 	s.as(uid, func() { c, err = config.ListenPacket(context.Background(), "udp", at) })
@@ -90,6 +91,7 @@ func (tunnel *tunnel) receives(from socket, to netip.AddrPort) attempt {
 		for len(tunnel.out) > 0 {
 			<-tunnel.out
 		}
+
 		from.say(to)
 		for limit := time.After(wait); ; {
 			select {
@@ -112,6 +114,7 @@ func (h *testHost) wantDropped(attempts map[string]attempt) {
 			h.t.Errorf("a packet %s has arrived", name)
 		}
 	}
+
 	h.sh(`nft -a list table inet weft |
 		awk '$1 == "chain" { chain = $2 } / drop / { print "delete rule inet weft", chain, "handle", $NF }' | nft -f -`)
 	for name, arrives := range attempts {
@@ -145,23 +148,25 @@ func withPort(a netip.Addr, port int) string { return netip.AddrPortFrom(a, uint
 func TestControlSourcesComeOnlyByTunnel(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	n := h.openLAN()
+	lan := h.openLAN()
 	h.tunnel()
 	h.set()
+
 	member := h.c.ControlPrefix.Addr().Next()
 	attempts := map[string]attempt{}
 	for _, port := range []int{h.c.GossipPort, h.c.RelayPort, h.c.MulticastPort} {
 		router := h.bind(root, withPort(h.c.Control, port))
-		user, neighbour := h.bind(nobody, withPort(member, port)), n.bind(root, withPort(member, port))
+		user, neighbour := h.bind(nobody, withPort(member, port)), lan.bind(root, withPort(member, port))
 		router.say(neighbour.at) // conntrack now expects the reply
 		attempts[fmt.Sprint("of a local user to port ", port)] = datagram(user, router.at, router)
 		attempts[fmt.Sprint("from the LAN to port ", port)] = datagram(neighbour, router.at, router)
 	}
 	service := h.bind(root, "[2001:db8:9::1]:99")
-	attempts["from the LAN with the host's own address"] = datagram(n.bind(root, withPort(h.c.Control, 0)), service.at, service)
+	attempts["from the LAN with the host's own address"] = datagram(lan.bind(root, withPort(h.c.Control, 0)), service.at, service)
 	router := h.bind(root, withPort(h.c.Control, 99))
-	attempts["from the LAN to the control address"] = datagram(n.bind(root, "[2001:db8:9::2]:0"), router.at, router)
+	attempts["from the LAN to the control address"] = datagram(lan.bind(root, "[2001:db8:9::2]:0"), router.at, router)
 	openFlow(t, h.bind(root, withPort(h.c.Control, 0)), router) // the router talks to itself
+
 	h.wantDropped(attempts)
 }
 
@@ -169,15 +174,17 @@ func TestControlSourcesComeOnlyByTunnel(t *testing.T) {
 func TestDualStackNodeForwardsNoControlAddress(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	n := h.openLAN()
+	lan := h.openLAN()
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.set()
+
 	router := h.bind(root, withPort(h.c.Control, h.c.RelayPort))
 	member := netip.AddrPortFrom(h.c.ControlPrefix.Addr().Next(), uint16(h.c.RelayPort))
 	if !tun.receives(router, member)(patience) {
 		t.Fatal("the router's datagram does not enter the tunnel")
 	}
+
 	// The member's reply establishes the flow.
 	reply := []byte{0x60, 0, 0, 0, 0, 8, unix.IPPROTO_UDP, 64}
 	reply = append(append(reply, member.Addr().AsSlice()...), h.c.Control.AsSlice()...)
@@ -187,15 +194,17 @@ func TestDualStackNodeForwardsNoControlAddress(t *testing.T) {
 	if _, err := tun.file.Write(reply); err != nil {
 		t.Fatal(err)
 	}
+
 	// Another program translates a port to the member's address.
 	h.sh("ip6tables -t nat -A PREROUTING -p udp --dport 30000 -j DNAT --to " + member.Addr().String())
 	translated := netip.MustParseAddrPort("[2001:db8:9::1]:30000")
 	pod := h.container("a", "10.32.1.2/12").bind(root, twinOf("10.32.1.2:30001"))
 	h.sh("ip6tables -t nat -A PREROUTING -p udp --dport 30001 -j DNAT --to " + pod.at.Addr().String())
-	neighbour := n.bind(root, router.at.String())
+	neighbour := lan.bind(root, router.at.String())
+
 	h.wantDropped(map[string]attempt{
 		"with the host's control address": tun.receives(neighbour, member),
-		"to a member's control address":   tun.receives(n.bind(root, "[2001:db8:9::2]:0"), translated),
+		"to a member's control address":   tun.receives(lan.bind(root, "[2001:db8:9::2]:0"), translated),
 		"to a NodePort from a control address": datagram(neighbour,
 			netip.MustParseAddrPort("[2001:db8:9::1]:30001"), pod),
 	})
@@ -208,7 +217,7 @@ func TestKnownFlowsAdmitNoMeshSourceFromOutside(t *testing.T) {
 
 	t.Run("DNS", func(t *testing.T) {
 		h := newTestHost(t)
-		n := h.openLAN()
+		lan := h.openLAN()
 		h.sh("ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0")
 		h.c.DNS = append(h.c.DNS, netip.MustParseAddrPort("172.17.0.1:5353")) // queries to this port are tracked
 		h.set()
@@ -223,14 +232,14 @@ func TestKnownFlowsAdmitNoMeshSourceFromOutside(t *testing.T) {
 		gateway := h.bind(root, "169.254.53.1:53")
 		openFlow(t, docker.bind(root, "172.17.0.2:0"), gateway)
 		h.wantDropped(map[string]attempt{
-			"from the LAN":         datagram(n.bind(root, client.String()), server.at, server),
+			"from the LAN":         datagram(lan.bind(root, client.String()), server.at, server),
 			"from a Docker bridge": datagram(docker.bind(root, client.String()), gateway.at, gateway),
 		})
 	})
 
 	t.Run("exposed", func(t *testing.T) {
 		h := newTestHost(t)
-		n := h.openLAN()
+		lan := h.openLAN()
 		h.tunnel()
 		h.set()
 		container := h.container("a", "10.32.0.1/12").bind(root, "10.32.0.1:99")
@@ -238,8 +247,8 @@ func TestKnownFlowsAdmitNoMeshSourceFromOutside(t *testing.T) {
 		service := h.bind(root, withPort(hostEnd.Addr(), 99))
 		openFlow(t, service, container)
 		h.wantDropped(map[string]attempt{
-			"in the host's flow": datagram(n.bind(root, container.at.String()), service.at, service),
-			"through the exposure": datagram(n.bind(root, "10.32.0.1:0"),
+			"in the host's flow": datagram(lan.bind(root, container.at.String()), service.at, service),
+			"through the exposure": datagram(lan.bind(root, "10.32.0.1:0"),
 				netip.MustParseAddrPort("10.32.0.9:99"), service),
 		})
 	})
@@ -252,20 +261,23 @@ func TestDualStackNodeFlowsAdmitNoMeshSource(t *testing.T) {
 
 func nodeFlowsAdmitNoMeshSource(t *testing.T) {
 	h := newTestHost(t)
-	n := h.openLAN()
+	lan := h.openLAN()
 	h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.set()
 	pod := h.pod("a", "10.32.1.2/12")
+
 	attempts := map[string]attempt{}
 	for i, at := range h.families("192.0.2.1:99") {
 		service := h.bind(root, at)
 		client := openFlow(t, pod.bind(root, h.families("10.32.1.2:0")[i]), service)
-		attempts["to "+at] = datagram(n.bind(root, client.String()), service.at, service)
+		attempts["to "+at] = datagram(lan.bind(root, client.String()), service.at, service)
 	}
-	for _, at := range h.families("10.32.1.1:99") { // the node reaches its own mesh address
+	// The node reaches its own mesh address.
+	for _, at := range h.families("10.32.1.1:99") {
 		openFlow(t, h.bind(nobody, at[:len(at)-2]+"0"), h.bind(root, at))
 	}
+
 	h.wantDropped(attempts)
 }
 
@@ -273,10 +285,10 @@ func nodeFlowsAdmitNoMeshSource(t *testing.T) {
 func TestHostKeepsFlowsOverNewRoute(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	n := h.lan()
+	lan := h.lan()
 	h.set()
 	h.sh("ip route add 10.40.0.0/24 via 192.0.2.2")
-	openFlow(t, h.bind(nobody, "192.0.2.1:0"), n.bind(root, "10.40.0.1:99"))
+	openFlow(t, h.bind(nobody, "192.0.2.1:0"), lan.bind(root, "10.40.0.1:99"))
 }
 
 // IPV6_FREEBIND needs no privilege.
@@ -291,6 +303,7 @@ func TestDualStackUsersCannotSendAsContainers(t *testing.T) {
 	for _, own := range []string{"10.32.1.1:0", "169.254.53.1:0"} {
 		openFlow(t, h.bind(nobody, twinOf(own)), pod)
 	}
+
 	user := h.bind(nobody, twinOf("10.32.1.3:0"))
 	h.wantDropped(map[string]attempt{
 		"to the host":     datagram(user, service.at, service),

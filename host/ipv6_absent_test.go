@@ -12,8 +12,10 @@ import (
 func TestKernelWithoutIPv6(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
+
 	var err error
-	h.in(func() { // on a thread that ends with this function
+	// The mounts belong to the thread, which exits with this function.
+	h.in(func() {
 		for _, e := range []error{
 			unix.Unshare(unix.CLONE_NEWNS),
 			unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""),
@@ -30,6 +32,7 @@ func TestKernelWithoutIPv6(t *testing.T) {
 		t.Fatalf("got %v, want an error of the kernel without IPv6", err)
 	}
 	h.hasRoute("unreachable 10.32.0.0/12")
+
 	h.set()
 	if got := h.run("ip", "-6", "addr", "show", "weftwg"); !strings.Contains(got, testControl.String()) {
 		t.Errorf("no control address once IPv6 is there:\n%s", got)

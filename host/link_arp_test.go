@@ -17,6 +17,7 @@ func TestBridgeAnswersARPOnlyForItself(t *testing.T) {
 	a := h.container("a", "10.32.0.1/12")
 	h.container("b", "10.32.0.2/12").echo(9)
 	a.sh("ip route add 192.0.2.1 dev " + containerLink)
+
 	for _, value := range []string{"0", "2"} {
 		h.sh("sysctl -qw net.ipv4.conf.all.arp_ignore=" + value)
 		a.sh("ip neigh flush all")
@@ -41,7 +42,8 @@ func TestWatchRestoresARP(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	pokes, ended := make(chan struct{}, 1), make(chan error, 1)
+	pokes := make(chan struct{}, 1)
+	ended := make(chan error, 1)
 	go h.in(func() { ended <- h.h.Watch(ctx, func() { wait.Signal(pokes) }) })
 	defer func() { cancel(); <-ended }()
 	<-pokes

@@ -16,7 +16,8 @@ import (
 func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	const key = "WEFT_TEST_NETNS"
 	path := os.Getenv(key)
-	if path == "" { // other tests may have used the main thread of this process
+	// The test runs in a child process, because other tests may have used the main thread of this one.
+	if path == "" {
 		cmd := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v")
 		cmd.Env = append(os.Environ(), key+"="+newSpace(t).path(), "GOMAXPROCS=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -24,6 +25,7 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 		}
 		return
 	}
+
 	own, err := NetNSID("/proc/self/ns/net")
 	if err != nil {
 		t.Fatal(err)
@@ -33,8 +35,10 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	inside := ""
-	onMainThread(func() { // with GOMAXPROCS=1, the goroutine that run starts is next on the same thread
+	// With GOMAXPROCS=1, the goroutine that Run starts is next on the same thread.
+	onMainThread(func() {
 		err = s.Run(func() (err error) {
 			inside, err = NetNSID("/proc/thread-self/ns/net")
 			return err

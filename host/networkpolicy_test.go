@@ -47,6 +47,7 @@ func isolating(pod string, egress bool, rules ...PolicyRule) *Policy {
 func TestPolicyPaths(t *testing.T) {
 	l := newNodeLab(t)
 	l.one.shBoth(serviceProxy)
+
 	for _, bridged := range []string{"0", "1"} { // whether a connection to a Service on the same node is bridged
 		l.one.shBoth("sysctl -w net.bridge.bridge-nf-call-iptables=" + bridged)
 		l.one.enforce(isolating("10.32.1.2", false, PolicyRule{Peers: "c"}))
@@ -59,6 +60,7 @@ func TestPolicyPaths(t *testing.T) {
 			nodePath{"a health probe", l.one.space, "10.32.1.2:80", Gateway.String()},
 			nodePath{"the pod to itself through a Service", l.a, "10.96.0.1:80", "10.32.1.1"},
 			nodePath{"replies to the pod", l.a, "10.32.1.3:80", "10.32.1.2"})
+
 		l.one.enforce(isolating("10.32.1.2", true, PolicyRule{Peers: "c"}))
 		checkNodePaths(t,
 			nodePath{"egress to an allowed peer through a Service", l.a, "10.96.0.3:80", "10.32.1.2"},
@@ -67,6 +69,7 @@ func TestPolicyPaths(t *testing.T) {
 			nodePath{"egress to the node", l.a, "192.0.2.1:80", "10.32.1.2"},
 			nodePath{"replies from the pod", l.b, "10.32.1.2:80", "10.32.1.3"})
 	}
+
 	l.one.setChangesNoRule()
 	var denials []Denial
 	l.one.in(func() { denials, _, _ = l.one.h.Denied() })
@@ -77,6 +80,7 @@ func TestPolicyPaths(t *testing.T) {
 			t.Errorf("the denials are %v", denials)
 		}
 	}
+
 	l.one.c.Policy = nil
 	l.one.set()
 	if tables := l.one.run("nft", "list", "tables"); strings.Contains(tables, "weft-policy") {
@@ -113,18 +117,23 @@ func (o opening) packet(from, to netip.Addr, sourcePort uint16) []byte {
 }
 
 func randomPolicy(rng *rand.Rand, pods []netip.Addr) *Policy {
-	p := &Policy{Filters: map[string]PolicyFilter{}, Groups: map[string]PolicyGroup{
-		"addrs": {Addrs: slices.DeleteFunc(slices.Clone(pods), func(netip.Addr) bool { return rng.IntN(2) == 0 })},
-		"ranges": {Ranges: [][2]netip.Addr{
-			{netip.IPv4Unspecified(), pods[rng.IntN(2)].Prev()},
-			{pods[1+rng.IntN(2)].Next(), netip.MustParseAddr("255.255.255.255")},
-		}},
-	}}
+	policy := &Policy{
+		Filters: map[string]PolicyFilter{},
+		Groups: map[string]PolicyGroup{
+			"addrs": {Addrs: slices.DeleteFunc(slices.Clone(pods), func(netip.Addr) bool { return rng.IntN(2) == 0 })},
+			"ranges": {Ranges: [][2]netip.Addr{
+				{netip.IPv4Unspecified(), pods[rng.IntN(2)].Prev()},
+				{pods[1+rng.IntN(2)].Next(), netip.MustParseAddr("255.255.255.255")},
+			}},
+		},
+	}
+
 	filter := func(egress bool) string {
 		if rng.IntN(3) == 0 {
 			return ""
 		}
-		name, f := fmt.Sprint(len(p.Filters)), PolicyFilter{Egress: egress}
+		name := fmt.Sprint(len(policy.Filters))
+		f := PolicyFilter{Egress: egress}
 		for range rng.IntN(6) {
 			first := uint16(80 + rng.IntN(2))
 			f.Rules = append(f.Rules, PolicyRule{
@@ -134,13 +143,14 @@ func randomPolicy(rng *rand.Rand, pods []netip.Addr) *Policy {
 				LastPort:  first + uint16(rng.IntN(2)),
 			})
 		}
-		p.Filters[name] = f
+		policy.Filters[name] = f
 		return name
 	}
+
 	for a := pods[0]; a.Compare(pods[len(pods)-1]) <= 0; a = a.Next() { // enough for several dispatch chains
-		p.Pods = append(p.Pods, PolicyPod{a, filter(false), filter(true)})
+		policy.Pods = append(policy.Pods, PolicyPod{a, filter(false), filter(true)})
 	}
-	return p
+	return policy
 }
 
 // The kernel decides as Policy.Denies does, for every protocol, while one policy is changed into the next.
@@ -148,6 +158,7 @@ func TestPolicyPackets(t *testing.T) {
 	h := newWatchedHost(t)
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.set()
+
 	protos := []uint8{unix.IPPROTO_TCP, unix.IPPROTO_UDP, unix.IPPROTO_SCTP}
 	var addrs []netip.Addr
 	var sockets []map[uint8]*net.IPConn
@@ -165,7 +176,9 @@ func TestPolicyPackets(t *testing.T) {
 			}
 		})
 	}
-	sourcePort, outcomes := uint16(1024), map[bool]int{}
+
+	sourcePort := uint16(1024)
+	outcomes := map[bool]int{}
 	for seed := range uint64(15) {
 		p := randomPolicy(rand.New(rand.NewPCG(seed, 0)), addrs)
 		h.enforce(p)
@@ -174,7 +187,8 @@ func TestPolicyPackets(t *testing.T) {
 			_, denied := p.Denies(addrs[o.from], addrs[o.to], o.proto, o.port)
 			outcomes[denied]++
 			sourcePort++
-			packet, before := o.packet(addrs[o.from], addrs[o.to], sourcePort), h.deniedByPolicy()
+			packet := o.packet(addrs[o.from], addrs[o.to], sourcePort)
+			before := h.deniedByPolicy()
 			if _, err := sockets[o.from][o.proto].WriteTo(packet, &net.IPAddr{IP: addrs[o.to].AsSlice()}); err != nil {
 				t.Fatal(err)
 			}
@@ -184,6 +198,7 @@ func TestPolicyPackets(t *testing.T) {
 			}
 		}
 	}
+
 	if min(outcomes[true], outcomes[false]) < 100 {
 		t.Errorf("the outcomes are too one-sided: %v", outcomes)
 	}
@@ -232,6 +247,7 @@ func TestPolicyStopsBroadcast(t *testing.T) {
 		return c
 	}
 	sender, receiver := listen(l.a), listen(l.b)
+
 	for _, to := range []string{"10.47.255.255:9", "224.0.0.1:9"} {
 		send := func(wait time.Duration) error {
 			if _, err := sender.WriteTo([]byte("hello"), net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to))); err != nil {
@@ -241,10 +257,12 @@ func TestPolicyStopsBroadcast(t *testing.T) {
 			_, _, err := receiver.ReadFrom(make([]byte, 10))
 			return err
 		}
+
 		l.one.enforce(isolating("10.32.1.9", true))
 		if send(patience) != nil {
 			t.Errorf("%s is not delivered for a pod that is not isolated", to)
 		}
+
 		l.one.enforce(isolating("10.32.1.2", true))
 		if send(moment) == nil {
 			t.Errorf("%s bypasses the egress filter", to)

@@ -31,11 +31,13 @@ func newNodeLab(t *testing.T) *nodeLab {
 	l.one.sh("ip link add eth0 type veth peer eth0 netns " + l.outside.path())
 	l.one.shBoth("ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.9")
 	l.outside.shBoth("ip addr add 192.0.2.9/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1")
+
 	for i, h := range []*testHost{l.one, l.two} {
 		h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix(fmt.Sprintf("10.32.%d.1/12", i+1))}
 		h.c.Part = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
 		h.set()
 	}
+
 	l.a, l.b = l.one.pod("a", "10.32.1.2/12"), l.one.pod("b", "10.32.1.3/12")
 	l.c = l.two.pod("c", "10.32.2.2/12")
 	l.x, l.y = l.one.pod("x", "10.40.0.1/24"), l.two.pod("y", "10.40.0.2/24")
@@ -57,17 +59,18 @@ func (h *testHost) pod(key, addr string) *space {
 // tellsSource runs a TCP server on port 80 that returns the client's address.
 func (s *space) tellsSource() {
 	s.t.Helper()
-	var l net.Listener
+	var listener net.Listener
 	var err error
-	s.in(func() { l, err = net.Listen("tcp", ":80") })
+	s.in(func() { listener, err = net.Listen("tcp", ":80") })
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
-			c, err := l.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
@@ -75,7 +78,7 @@ func (s *space) tellsSource() {
 			c.Close()
 		}
 	}()
-	s.t.Cleanup(func() { l.Close(); <-done })
+	s.t.Cleanup(func() { listener.Close(); <-done })
 }
 
 // sourceAt returns the address that such a server sees. from may be empty.
@@ -145,6 +148,7 @@ func TestNodeTraffic(t *testing.T) {
 			}
 			host.shBoth(serviceProxy + "\niptables -P FORWARD DROP\nsysctl -e net.bridge.bridge-nf-call-iptables=" + bridged)
 			l.one.set()
+
 			checkNodePaths(t,
 				nodePath{"node to its pod", host, "10.32.1.2:80", "169.254.53.1"},
 				nodePath{"node to its pod in another subnet", host, "10.40.0.1:80", "169.254.53.1"},
@@ -200,6 +204,7 @@ func TestNodeAdmitsAnySource(t *testing.T) {
 		}
 		l.one.set()
 	}
+
 	for _, ports := range []int{1, maxUnpacked + 1} {
 		allow("0.0.0.0/0", 80, ports)
 		checkNodePaths(t, nodePath{"every source", l.outside, "192.0.2.1:30081", "192.0.2.9"})
@@ -222,6 +227,7 @@ func TestNodeKeepsPrivateServicesClosed(t *testing.T) {
 		sysctl -w net.ipv4.conf.all.route_localnet=1`)
 	docker.sh("ip addr add 172.18.0.2/16 dev eth1; ip link set eth1 up; ip route add default via 172.18.0.1")
 	docker.tellsSource()
+
 	checkNodePaths(t,
 		nodePath{"published port", l.a, "192.0.2.1:8080", "172.18.0.1"},
 		nodePath{"unpublished port", l.a, "172.18.0.2:80", ""},
@@ -237,6 +243,7 @@ func TestNodeReachesItsClients(t *testing.T) {
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12")
 	h.set()
+
 	h.misses("10.32.1.7:9") // nothing answers behind the tunnel
 	for limit := time.After(patience); ; {
 		select {
@@ -255,6 +262,7 @@ func TestNodeWithoutTunnel(t *testing.T) {
 	l := newNodeLab(t)
 	l.one.sh(serviceProxy)
 	l.outside.sh("ip addr add 10.32.2.2/32 dev lo") // answers whatever leaks
+
 	l.one.in(func() {
 		if err := l.one.h.Stop(); err != nil {
 			t.Error(err)
@@ -299,11 +307,13 @@ func TestNodeAcceptsFollowPolicyChains(t *testing.T) {
 				l.b.reaches("169.254.53.1:53")
 				l.a.misses("169.254.53.1:53")
 			}
+
 			// The controller adds its jumps behind weft's rules.
 			l.one.sh(`iptables -A INPUT -j POLICY
 				n=$(iptables -S FORWARD | grep -v -c REJECT); iptables -I FORWARD $n -j POLICY`)
 			l.one.set()
 			check()
+
 			// weft's rules are lost, and rewritten.
 			l.one.sh("iptables-save | grep -v weft | iptables-restore")
 			l.one.set()
@@ -338,6 +348,7 @@ func TestNodeModeCanBeDisabled(t *testing.T) {
 			ip -4 -o addr; ip -4 route show table all; ip rule; bridge -d link | grep -o 'hairpin o[nf]*'`)
 	}
 	before := state()
+
 	h.c.Node.Enabled = true
 	h.set() // no address yet
 	h.c.Node.Addr = netip.MustParsePrefix("10.32.0.1/12")
@@ -346,6 +357,7 @@ func TestNodeModeCanBeDisabled(t *testing.T) {
 		!strings.Contains(out, "mtu 1300") {
 		t.Errorf("the node's route over a path with a lower MTU: %s", out)
 	}
+
 	h.c.Node = Node{}
 	h.set()
 	if after := state(); after != before {
@@ -370,6 +382,7 @@ func TestNodeReportsOtherFirewalls(t *testing.T) {
 			if !ok || !strings.Contains(blocked.Error(), name) {
 				t.Fatalf("Set = %v, want an error that names %s", blocked, name)
 			}
+
 			l.one.sh(blocked.Hint())
 			l.one.set()
 			checkNodePaths(t, nodePath{"egress", l.b, "192.0.2.9:80", "192.0.2.1"})

@@ -34,6 +34,7 @@ func TestProbeOutbound(t *testing.T) {
 	h.set()
 	a, b := h.container("a", "10.32.0.1/12"), h.container("b", "10.32.0.2/12")
 	b.listenTCP("tcp4", ":80")
+
 	for _, c := range []struct {
 		name       string
 		in         *space
@@ -53,6 +54,7 @@ func TestProbeOutbound(t *testing.T) {
 		if c.want != Answered {
 			limit = time.Second
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		var got Outcome
 		var err error
@@ -76,6 +78,7 @@ func TestProbeInbound(t *testing.T) {
 	a.filter("input", "tcp dport 81 drop")
 	a.sh("ip link set ethwe down; ip link set ethwe name mesh0; ip link set mesh0 up; ip route add 10.32.0.0/12 via 169.254.53.1 dev mesh0 onlink")
 	at := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("10.32.0.1"), port) }
+
 	h.in(func() {
 		in, err := h.h.Inspect(a.path(), "a", nil)
 		if err != nil || in.Name != "mesh0" {
@@ -86,6 +89,7 @@ func TestProbeInbound(t *testing.T) {
 			t.Errorf("ProbeInbound = %v, %v; want port 80 answered, 81 unanswered and 82 refused", got, err)
 		}
 	})
+
 	if half := a.run("ss", "-Htn", "state", "syn-recv"); half != "" {
 		t.Errorf("the probe left a half-open connection: %s", half)
 	}
@@ -107,6 +111,7 @@ func TestRemovedAddrs(t *testing.T) {
 			t.Errorf("%s: %v, want %v", when, got, want)
 		}
 	}
+
 	a.sh("ip addr add 10.32.0.8/12 dev ethwe; ip addr add 10.32.0.9/12 dev ethwe")
 	h.attach(a, "a", "10.32.0.1/12")
 	expect("after weft removed its own and two others", "10.32.0.8/12", "10.32.0.9/12")
@@ -161,6 +166,7 @@ func TestMayMasquerade(t *testing.T) {
 			}
 		})
 	}
+
 	expect(false, "no rules")
 	for _, c := range []struct {
 		iptables, nft string

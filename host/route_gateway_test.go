@@ -17,6 +17,7 @@ func TestMulticastLeavesGatewayReachable(t *testing.T) {
 	h.c.DNS = append(h.c.DNS, netip.AddrPortFrom(Gateway, 53))
 	h.set()
 	h.sink(53)
+
 	h.container("a", "10.32.0.1/12").in(func() {
 		// The kernel caches routes for each CPU. This thread ends with the function.
 		var allowed, one unix.CPUSet
@@ -32,6 +33,7 @@ func TestMulticastLeavesGatewayReachable(t *testing.T) {
 		if err := unix.SchedSetaffinity(0, &one); err != nil {
 			t.Error(err)
 		}
+
 		for _, to := range [][2]string{{"udp", "239.255.255.250:1900"}, {"tcp", "169.254.53.1:53"}} {
 			conn, err := net.DialTimeout(to[0], to[1], patience)
 			if err != nil {
@@ -53,6 +55,7 @@ func TestGatewayRouteIsReplacedWithoutGap(t *testing.T) {
 	current := containerRoutes(containerLink, parsePrefixes("10.32.0.1/12"), nil, true)
 	old := slices.Clone(current)
 	old[0].metric = 0
+
 	for _, c := range []struct {
 		from, to []route
 		want     string
@@ -99,6 +102,7 @@ func TestOnLinkRouteCarriesNothing(t *testing.T) {
 	mac := h.attach(b, "b", "10.32.0.2/12")
 	b.echo(9)
 	a.reaches("10.32.0.2:9")
+
 	a.sh("ip route del 10.32.0.0/12 via 169.254.53.1")
 	a.hasRoute("10.32.0.0/12 dev ethwe")
 	a.misses("10.32.0.2:9")

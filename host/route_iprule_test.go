@@ -23,6 +23,7 @@ func TestForeignIPRulesDoNotBreakConnectivity(t *testing.T) {
 	a.echo(9)
 	b.echo(9)
 	h2.echo(6796)
+
 	h.sh(`ip tuntap add dev tun7 mode tun; ip link set tun7 up; ip addr add 192.0.2.7/32 dev tun7; ip addr add fd07::7/128 dev tun7
 for v in -4 -6; do ip $v route add default dev tun7 table 52; ip $v rule add pref 5270 lookup 52; done`)
 	a.reaches("10.44.0.9:9")
@@ -44,6 +45,7 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.set()
+
 	for _, ip := range []string{"ip -4", "ip -6"} {
 		before := h.sh(ip + " rule")
 		h.sh(ip + " rule add not fwmark 51820 table 51820")
@@ -56,6 +58,7 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 			strings.Count(rules, "proto 87") != strings.Count(before, "proto 87") {
 			t.Errorf("%s rule: want weft's rules, then the VPN's second, then its first:\n%s", ip, rules)
 		}
+
 		h.sh(ip + " rule del table 51820; " + ip + " rule del table main suppress_prefixlength 0")
 		h.set()
 		if h.sh(ip+" rule") != before {
@@ -72,6 +75,7 @@ func TestKernelWithoutPolicyRouting(t *testing.T) {
 			t.Errorf("of a family without rules: %v, %v", rules, err)
 		}
 	})
+
 	h.sh("for v in -4 -6; do ip $v rule flush; ip $v rule del pref 0; done") // as if there were none
 	h.tunnel()
 	h.set()
@@ -81,6 +85,7 @@ func TestKernelWithoutPolicyRouting(t *testing.T) {
 	if other := h.sh("ip rule; ip -6 rule; ip route show table all | grep 'table 8[78]' || true"); other != "" {
 		t.Errorf("beside the main table:\n%s", other)
 	}
+
 	h.in(func() {
 		if err := h.h.Stop(); err != nil {
 			t.Errorf("Stop: %v", err)

@@ -14,6 +14,7 @@ func TestExitLeadsOnlyToPublicAddresses(t *testing.T) {
 	excluded := parsePrefixes("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "168.63.129.16/32",
 		"169.254.0.0/16", "172.16.0.0/12", "192.0.0.0/24", "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3",
 		"198.51.100.128/25")
+
 	destinations := exit.Destinations()
 	for _, p := range append(parsePrefixes("::/0"), excluded...) {
 		if slices.ContainsFunc(destinations, p.Overlaps) {
@@ -98,10 +99,12 @@ func TestExitNeedsBothHosts(t *testing.T) {
 	if arrives(moment) {
 		t.Error("the gateway alone has opened the network")
 	}
+
 	offer(with, without)
 	if arrives(moment) {
 		t.Error("the accepting host alone has opened the network")
 	}
+
 	offer(with, with)
 	if from := openFlow(t, db, l.server); from.Addr().String() != "192.0.2.1" {
 		t.Errorf("the server sees %v, want the address of the gateway's uplink", from)
@@ -211,6 +214,7 @@ func TestExitNodeIsClosed(t *testing.T) {
 	l.gateway.echoAt(exitAddress + ":9")
 	l.gateway.publish(newSpace(t))
 	l.gateway.sh("iptables -t nat -A PREROUTING -d " + exitAddress + " -p udp --dport 91 -j DNAT --to " + exitServer)
+
 	for _, port := range []string{":9", ":90"} {
 		l.internet.reaches(exitAddress + port)
 		l.mail.misses(exitAddress + port)

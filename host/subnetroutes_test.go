@@ -32,10 +32,15 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	}
 	before := state()
 
-	wide, sources := netip.MustParsePrefix("192.168.0.0/20"), parsePrefixes("10.32.0.0/13")
+	wide := netip.MustParsePrefix("192.168.0.0/20")
+	sources := parsePrefixes("10.32.0.0/13")
 	h.c.Routes = Routes{
-		Accepted: []Route{{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Sources: sources, MTU: 1300,
-			Aliases: []Alias{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}}}},
+		Accepted: []Route{{
+			Prefix:  netip.MustParsePrefix("10.1.0.0/16"),
+			Sources: sources,
+			MTU:     1300,
+			Aliases: []Alias{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}},
+		}},
 		Exported: []Route{{Prefix: wide, Sources: sources}},
 	}
 	h.set()
@@ -53,6 +58,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 		t.Errorf("the host's own traffic is rerouted:\n%s", main)
 	}
 	h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
+
 	written := func() (n uint32) {
 		h.in(func() { n, _ = nft.Generation() })
 		return n
@@ -62,6 +68,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	if written() != n {
 		t.Error("unchanged rules were written again")
 	}
+
 	h.in(func() {
 		for p, want := range map[string]bool{wide.String(): true, "192.168.9.0/24": false, "172.30.0.0/16": false} {
 			if got := new(Host).CanExport(netip.MustParsePrefix(p)); got != want {
@@ -85,6 +92,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	if strings.Contains(state(), "jump from-opened") {
 		t.Errorf("forwarding is still restricted:\n%s", state())
 	}
+
 	h.c.Routes = Routes{}
 	h.set()
 	if !strings.Contains(state(), "eth1/forwarding:1") {
@@ -117,6 +125,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			far.echoAt("192.168.2.3:9")
 			h.sh("ip route add 192.168.2.0/24 via 192.168.1.3; sysctl -qw net.ipv4.conf." + exit + ".send_redirects=0")
 			lan.sh("ip route add 192.168.2.0/24 via 192.168.1.1")
+
 			h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.Covered}}
 			h.set()
 			lan.reaches("192.168.1.3:9")
@@ -160,6 +169,7 @@ func (h *testHost) freezeSysctls(path string) (restore func()) {
 	if err != nil {
 		h.t.Fatal(err)
 	}
+
 	writable := h.h.sysctls[path]
 	h.h.sysctls[path] = frozen
 	return func() {
@@ -177,6 +187,7 @@ func TestNetworks(t *testing.T) {
 	h.sh(`ip link add eth1 up type veth peer name end; ip addr add 192.168.48.2/24 dev eth1
 		ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0
 		ip route add 192.168.0.0/16 via 192.168.48.1; ip route add default via 192.168.48.1`)
+
 	h.in(func() {
 		all, err := h.h.Networks()
 		all = slices.DeleteFunc(all, func(n Network) bool { return n.Dev == "lo" || n.Prefix.IsSingleIP() })

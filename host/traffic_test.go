@@ -12,27 +12,30 @@ import (
 // number of bytes received.
 func (s *space) sink(port int) {
 	s.t.Helper()
-	var l net.Listener
+	var listener net.Listener
 	var err error
-	s.in(func() { l, err = net.Listen("tcp", fmt.Sprintf(":%d", port)) })
+	s.in(func() { listener, err = net.Listen("tcp", fmt.Sprintf(":%d", port)) })
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
-			c, err := l.Accept()
+			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			c.SetDeadline(time.Now().Add(patience))
-			total, buf := 0, make([]byte, 64<<10)
+
+			conn.SetDeadline(time.Now().Add(patience))
+			total := 0
+			buf := make([]byte, 64<<10)
 			for {
-				n, err := c.Read(buf)
+				n, err := conn.Read(buf)
 				for i := range n {
 					if buf[i] != byte((total+i)*7) {
-						c.Close()
+						conn.Close()
 					}
 				}
 				total += n
@@ -40,11 +43,11 @@ func (s *space) sink(port int) {
 					break
 				}
 			}
-			fmt.Fprint(c, total)
-			c.Close()
+			fmt.Fprint(conn, total)
+			conn.Close()
 		}
 	}()
-	s.t.Cleanup(func() { l.Close(); <-done })
+	s.t.Cleanup(func() { listener.Close(); <-done })
 }
 
 // sendBytes sends n bytes to a sink.
@@ -58,22 +61,24 @@ func (s *space) sendWithin(to string, n int, wait time.Duration) error {
 func (s *space) trySend(to string, n int, wait time.Duration) error {
 	var err error
 	s.in(func() {
-		var c net.Conn
-		if c, err = net.DialTimeout("tcp", to, wait); err != nil {
+		var conn net.Conn
+		if conn, err = net.DialTimeout("tcp", to, wait); err != nil {
 			return
 		}
-		defer c.Close()
-		c.SetDeadline(time.Now().Add(wait))
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(wait))
+
 		buf := make([]byte, n)
 		for i := range buf {
 			buf[i] = byte(i * 7)
 		}
-		if _, err = c.Write(buf); err != nil {
+		if _, err = conn.Write(buf); err != nil {
 			return
 		}
-		c.(*net.TCPConn).CloseWrite()
+
+		conn.(*net.TCPConn).CloseWrite()
 		var answer []byte
-		if answer, err = io.ReadAll(c); err == nil && string(answer) != fmt.Sprint(n) {
+		if answer, err = io.ReadAll(conn); err == nil && string(answer) != fmt.Sprint(n) {
 			err = fmt.Errorf("%q of %d bytes arrived whole", answer, n)
 		}
 	})
@@ -84,7 +89,7 @@ func (s *space) trySend(to string, n int, wait time.Duration) error {
 // it joins the group on ethwe.
 func (s *space) listen(at string) func(time.Duration) bool {
 	s.t.Helper()
-	var c *net.UDPConn
+	var conn *net.UDPConn
 	var err error
 	s.in(func() {
 		addr, _ := net.ResolveUDPAddr("udp4", at)
@@ -94,18 +99,19 @@ func (s *space) listen(at string) func(time.Duration) bool {
 				err = e
 				return
 			}
-			c, err = net.ListenMulticastUDP("udp4", link, addr)
+			conn, err = net.ListenMulticastUDP("udp4", link, addr)
 			return
 		}
-		c, err = net.ListenUDP("udp", &net.UDPAddr{Port: addr.Port})
+		conn, err = net.ListenUDP("udp", &net.UDPAddr{Port: addr.Port})
 	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { c.Close() })
+	s.t.Cleanup(func() { conn.Close() })
+
 	return func(wait time.Duration) bool {
-		c.SetReadDeadline(time.Now().Add(wait))
-		_, _, err := c.ReadFrom(make([]byte, 100))
+		conn.SetReadDeadline(time.Now().Add(wait))
+		_, _, err := conn.ReadFrom(make([]byte, 100))
 		return err == nil
 	}
 }
@@ -157,6 +163,7 @@ func (s *space) icmp6(to string, wait time.Duration) error {
 		if _, err = c.WriteTo([]byte{128, 0, 0, 0, 0x57, 0xef, 0, 1}, &net.IPAddr{IP: net.ParseIP(to)}); err != nil {
 			return
 		}
+
 		c.SetDeadline(time.Now().Add(wait))
 		buf := make([]byte, 1500)
 		for {

@@ -33,6 +33,7 @@ func TestCaptures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
 			h.sh("ip link add eth0 up type bridge; ip addr add 192.168.1.2/24 dev eth0; " + c.script)
+
 			var captures, reaches bool
 			var before, after string
 			h.in(func() { captures, before = Captures(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
@@ -48,6 +49,7 @@ func TestCaptures(t *testing.T) {
 			if want := "ip route add 10.40.0.53 " + c.bypass; before != want || after != want {
 				t.Fatalf("the command is %q, and with the mesh %q; want %q", before, after, want)
 			}
+
 			h.sh(after)
 			h.set()
 			h.in(func() {
@@ -75,7 +77,8 @@ func TestRouteToNeighbourIsNoBypass(t *testing.T) {
 
 func TestTCPPeers(t *testing.T) {
 	t.Parallel()
-	h, gateway := newTestHost(t), newSpace(t)
+	h := newTestHost(t)
+	gateway := newSpace(t)
 	h.sh("ip link add eth0 up type veth peer name eth0 netns " + gateway.path() +
 		"; ip addr add 192.168.1.2/24 dev eth0; ip route add default via 192.168.1.1")
 	gateway.sh("ip link set eth0 up; ip addr add 192.168.1.1/24 dev eth0")
@@ -93,6 +96,7 @@ func TestTCPPeers(t *testing.T) {
 			t.Cleanup(func() { conn.Close() })
 		})
 	}
+
 	gateway.sh("for a in 10.40.0.1 10.40.0.2 10.40.0.3 10.40.0.4 10.40.0.5 10.60.0.1; do ip addr add $a dev eth0; done")
 	connect(gateway, "10.40.0.1", "192.168.1.2:22")
 	connect(h.space, "192.168.1.2", "10.40.0.2:80")

@@ -17,6 +17,7 @@ func TestGateway(t *testing.T) {
 			}
 		})
 	}
+
 	const none = "invalid IP invalid IP"
 	check("for i in 1 2; do ip link add eth$i type bridge; ip link set eth$i up; ip addr add 192.168.$i.5/24 dev eth$i; done", none)
 	check("ip route add default via 192.168.1.1 metric 200", "192.168.1.5 192.168.1.1")

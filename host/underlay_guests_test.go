@@ -12,7 +12,8 @@ import (
 func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 	h := newTestHost(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	pokes, ended := make(chan struct{}, 1), make(chan error, 1)
+	pokes := make(chan struct{}, 1)
+	ended := make(chan error, 1)
 	go h.in(func() {
 		ended <- h.h.Watch(ctx, func() {
 			select {
@@ -22,6 +23,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 		})
 	})
 	<-pokes // Watch has started
+
 	for _, c := range []struct {
 		do   string
 		want []string
@@ -42,6 +44,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 			case <-deadline:
 				t.Fatalf("after %q: %v, want %v", c.do, got, want)
 			}
+
 			var ps []netip.Prefix
 			var err error
 			h.in(func() { ps, err = h.h.Guests() })
@@ -55,6 +58,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 			slices.Sort(got)
 		}
 	}
+
 	cancel()
 	if err := <-ended; err != nil {
 		t.Error(err)

@@ -33,6 +33,7 @@ ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip ro
 	h.c.Covered = parsePrefixes("10.32.0.0/16")
 	h.set()
 	h.container("a", "10.32.0.1/16")
+
 	for p, want := range map[string]string{
 		"10.32.0.0/12":    "10.40.1.0/24 eth0 0",
 		"10.40.1.128/25":  "10.40.1.0/24 eth0 0", // a range on the LAN itself
@@ -56,6 +57,7 @@ func TestOverlapsByRule(t *testing.T) {
 ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 53`)
 	h.tunnel()
 	h.set()
+
 	for _, c := range []struct{ rule, want string }{
 		{"", ""}, // no rule refers to them
 		{"pref 5270 lookup 52", "10.0.0.0/8 tun7 52"},
@@ -75,6 +77,7 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 			h.sh("ip rule del " + c.rule)
 		}
 	}
+
 	// This is what wg-quick does: it consults the main table first, except for its default route.
 	h.sh("ip rule add pref 100 lookup main suppress_prefixlength 0; ip rule add pref 101 lookup 53")
 	if got := h.overlaps("10.32.0.0/12"); got != "" {
@@ -88,11 +91,12 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
 	join(t, h.tunnel(), h2.tunnel())
-	n := h.lan()
+	lan := h.lan()
 	h.sh("ip addr add 10.44.0.1/24 dev lan0; sysctl -qw net.ipv4.conf.all.rp_filter=1")
-	n.sh("ip addr add 10.44.0.2/24 dev eth0; ip addr add 10.45.0.2/32 dev lo")
+	lan.sh("ip addr add 10.44.0.2/24 dev eth0; ip addr add 10.45.0.2/32 dev lo")
 	h.set()
 	h2.set()
+
 	a, b := h.container("a", "10.32.0.1/12"), h2.container("b", "10.44.0.9/12")
 	twin := h.container("twin", "10.44.0.2/12") // the same address as a neighbour of the host
 	other := newSpace(t)                        // a Docker container that is not on the mesh
@@ -101,10 +105,11 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	other.sh("ip addr add 172.17.0.2/16 dev eth0; ip link set eth0 up; ip route add default via 172.17.0.1")
 	a.echo(9)
 	b.echo(9)
-	n.echoAt("10.44.0.2:9")
-	n.echoAt("10.45.0.2:9")
+	lan.echoAt("10.44.0.2:9")
+	lan.echoAt("10.45.0.2:9")
 	h.echo(99)
 	h.echoAt("169.254.53.1:53")
+
 	check := func(when string, host, others, containers bool) {
 		t.Helper()
 		for _, c := range []struct {
@@ -118,7 +123,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 			{"a container with a neighbour's address to one on another host", twin, "10.44.0.9:9", containers},
 			{"a container with a neighbour's address to DNS", twin, "169.254.53.1:53", true},
 			{"the host to its network", h.space, "10.44.0.2:9", true},
-			{"the host's network to the host", n, "10.44.0.1:99", true},
+			{"the host's network to the host", lan, "10.44.0.1:99", true},
 			{"the host to the mesh's addresses elsewhere", h.space, "10.45.0.2:9", host},
 			{"somebody else's container to the host's network", other, "10.44.0.2:9", true},
 			{"somebody else's container to one of the mesh", other, "10.32.0.1:9", false},
@@ -134,15 +139,18 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 			}
 		}
 	}
+
 	check("a LAN in the range", false, false, true)
 	h.sh("ip route add 10.44.0.8/29 via 10.44.0.2")
 	check("a narrower route", false, false, true)
+
 	h.sh("ip route add 10.0.0.0/8 via 10.44.0.2 table 52; ip rule add pref 5270 lookup 52")
 	h.set()
 	check("a policy rule", true, true, true)
-	if err := n.ask("10.45.0.2", "10.44.0.1:99", patience); err != nil {
+	if err := lan.ask("10.45.0.2", "10.44.0.1:99", patience); err != nil {
 		t.Errorf("a policy rule: who is at the mesh's addresses elsewhere does not reach the host: %v", err)
 	}
+
 	h.sh("ip rule del pref 5270")
 	h.set()
 	h.in(func() {
@@ -154,6 +162,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 		t.Errorf("stopped: a container is told %v, not at once that there is no way", err)
 	}
 	check("stopped", true, false, false)
+
 	h.set()
 	if err := h.ask("", "10.45.0.2:9", moment); err == nil {
 		t.Error("Set does not undo Stop")
@@ -165,8 +174,8 @@ func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
 	for _, metric := range []string{"0", "100"} { // the metrics of the kernel and of NetworkManager
 		h := newTestHost(t)
 		h.tunnel()
-		n := h.lan()
-		n.echo(9)
+		lan := h.lan()
+		lan.echo(9)
 		h.sh("ip route del 192.0.2.0/24 dev lan0; ip route add 192.0.2.0/24 dev lan0 metric " + metric)
 		h.c.Covered = parsePrefixes("192.0.2.0/24")
 		h.set()

@@ -25,18 +25,22 @@ func TestEndpointsAndMTU(t *testing.T) {
 			}
 		})
 	}
+
 	check("[]", 1500)
+
 	for i, link := range []string{"eth0", "eth1", "docker0", "br-0123456789ab", "virbr0", "veth9"} {
 		h.sh(fmt.Sprintf("ip link add %s type bridge; ip link set %s mtu %d up; ip addr add 192.0.%d.1/24 dev %s; ip addr add fd0%d::1/64 nodad dev %s", link, link, 1400-i, i, link, i, link))
 	}
 	h.set()
 	h.container("a", "10.32.0.1/12")
 	check("[192.0.0.1 192.0.1.1 fd00::1 fd01::1]", 1500)
+
 	h.sh("ip route add default via 192.0.1.2")
 	check("[192.0.1.1 fd01::1 192.0.0.1 fd00::1]", 1399)
 	check("[192.0.1.1 fd01::1 192.0.0.1 fd00::1]", 1400, "192.0.0.9")
 	check("[192.0.1.1 fd01::1 192.0.0.1 fd00::1]", 1399, "192.0.0.9", "8.8.8.8")
 	check("[192.0.1.1 fd01::1 192.0.0.1 fd00::1]", 1400, "fd00::9")
+
 	h.sh("ip route add 203.0.113.0/24 via 192.0.0.9 mtu 1300")
 	check("[192.0.1.1 fd01::1 192.0.0.1 fd00::1]", 1300, "203.0.113.1")
 	h.in(func() {
@@ -45,6 +49,7 @@ func TestEndpointsAndMTU(t *testing.T) {
 			t.Errorf("UnderlayMTUs(%v) = %d, %v; want [1400 1300 1399]", several, got, err)
 		}
 	})
+
 	h.run("ip", "link", "set", "eth1", "down")
 	check("[192.0.0.1 fd00::1]", 1400, "192.0.0.9")
 }

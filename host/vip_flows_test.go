@@ -38,6 +38,7 @@ func TestConnectionsOfGoneReplicasAreReset(t *testing.T) {
 				}
 			})
 		}
+
 		h.serve(first, nil)
 		waiting, _ := tcpPair(t, client, a, testVIP)
 		halfClosed, _ := tcpPair(t, client, a, testVIP)
@@ -45,6 +46,7 @@ func TestConnectionsOfGoneReplicasAreReset(t *testing.T) {
 		h.halfClosedTimeout()
 		h.serve(second, nil)
 		other, otherPeer := tcpPair(t, client, b, testVIP)
+
 		end(first[0])
 		expectReset(t, "waiting", waiting)
 		expectReset(t, "half-closed", halfClosed)
@@ -84,6 +86,7 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 		t.Fatal(err)
 	}
 	defer raw.Close()
+
 	if err := deliver(peer, c, patience); err != nil {
 		t.Fatal(err)
 	}
@@ -94,6 +97,7 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 			t.Fatal(err)
 		}
 	}
+
 	seq, ack := binary.BigEndian.Uint32(got[4:]), binary.BigEndian.Uint32(got[8:])
 	p := append(probe.Segment{From: from, To: to, Flags: nft.FlagACK}.Packet(ack+1<<30), 'x', 'x')
 	tcp := p[probe.HeaderSize:]
@@ -111,6 +115,7 @@ func TestOutOfWindowSegmentsEndNoConnection(t *testing.T) {
 		client, replica := h.container("client", "10.32.0.1/16"), h.container("replica", "10.32.0.2/16")
 		direct, directPeer := tcpPair(t, client, replica, "10.32.0.2")
 		h.serve(addresses("10.32.0.2"), nil)
+
 		for _, sender := range []string{"replica", "client"} {
 			dialled, accepted := tcpPair(t, client, replica, testVIP)
 			if sender == "replica" {
@@ -127,6 +132,7 @@ func TestOutOfWindowSegmentsEndNoConnection(t *testing.T) {
 				t.Errorf("Dropped = %v, %v; want 2 invalid TCP segments", dropped, err)
 			}
 		})
+
 		// Conntrack has not seen this connection, so its reset is invalid too.
 		direct.SetLinger(0)
 		direct.Close()
@@ -147,6 +153,7 @@ func TestClientAffinity(t *testing.T) {
 		addrs = append(addrs, netip.AddrFrom4([4]byte{10, 32, 0, byte(i + 1)}).String()+"/16")
 	}
 	clients := h.container("clients", addrs...)
+
 	serve := func(backends, standby string) {
 		s := Service{Addr: netip.MustParseAddr(testVIP), Affinity: true}
 		for _, name := range strings.Fields(backends) {
@@ -157,6 +164,7 @@ func TestClientAffinity(t *testing.T) {
 		}
 		h.setService(s)
 	}
+
 	// choices returns the replica of each client, as one letter.
 	choices := func() (all string) {
 		h.in(func() { h.h.ForgetFlows(func(_, _ netip.Addr) bool { return true }) }) // a UDP port may be used again
@@ -188,11 +196,13 @@ func TestClientAffinity(t *testing.T) {
 			t.Errorf("%s: clients use %s, want %s", when, got, want)
 		}
 	}
+
 	serve("a b", "")
 	first := choices()
 	if !strings.Contains(first, "a") || !strings.Contains(first, "b") {
 		t.Errorf("the clients use the replicas %s, want both a and b", first)
 	}
+
 	serve("a b c", "")
 	expect("with a further replica", first)
 	h.h = New(h.h.log)
@@ -225,6 +235,7 @@ func TestStopKeepsOnlyLocalReplicas(t *testing.T) {
 			a, b := h.container("a", "10.32.0.2/16"), far.container("b", "10.32.1.1/16")
 			a.identify("a")
 			near, remote := addresses("10.32.0.2"), addresses("10.32.1.1")
+
 			h.serve(near, nil)
 			local, localPeer := tcpPair(t, client, a, testVIP)
 			s := Service{Addr: netip.MustParseAddr(testVIP), Backends: remote, Others: near, Affinity: name == "no router"}
@@ -237,6 +248,7 @@ func TestStopKeepsOnlyLocalReplicas(t *testing.T) {
 			if name == "no router" {
 				h.h = New(h.h.log)
 			}
+
 			h.in(func() {
 				if err := h.h.Stop(); err != nil {
 					t.Error(err)

@@ -21,22 +21,23 @@ const testVIP = "250.32.0.7"
 // identify answers each line on TCP port 80, and each datagram on UDP port 80, with a name and the client's address.
 func (s *space) identify(name string) {
 	s.t.Helper()
-	var l net.Listener
-	var c net.PacketConn
+	var listener net.Listener
+	var udp net.PacketConn
 	var errs [2]error
 	s.in(func() {
-		l, errs[0] = net.Listen("tcp4", ":80")
-		c, errs[1] = net.ListenPacket("udp4", ":80")
+		listener, errs[0] = net.Listen("tcp4", ":80")
+		udp, errs[1] = net.ListenPacket("udp4", ":80")
 	})
 	if err := errors.Join(errs[:]...); err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { l.Close(); c.Close() })
+	s.t.Cleanup(func() { listener.Close(); udp.Close() })
+
 	reply := func(from net.Addr) []byte {
 		return fmt.Appendln(nil, name, netip.MustParseAddrPort(from.String()).Addr())
 	}
 	go func() {
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			go func() {
 				defer conn.Close()
 				defer context.AfterFunc(s.t.Context(), func() { conn.Close() })()
@@ -48,8 +49,8 @@ func (s *space) identify(name string) {
 	}()
 	go func() {
 		buf := make([]byte, 100)
-		for _, from, err := c.ReadFrom(buf); err == nil; _, from, err = c.ReadFrom(buf) {
-			c.WriteTo(reply(from), from)
+		for _, from, err := udp.ReadFrom(buf); err == nil; _, from, err = udp.ReadFrom(buf) {
+			udp.WriteTo(reply(from), from)
 		}
 	}()
 }
@@ -108,6 +109,7 @@ func (h *testHost) setService(s Service) {
 		if err := h.h.SetServices([]Service{s}); err != nil {
 			h.t.Error(err)
 		}
+
 		before, _ := nft.Generation()
 		if err := h.h.Set(h.c); err != nil {
 			h.t.Error(err)
@@ -200,6 +202,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 	client := h.container("client", "10.32.0.1/16")
 	h.container("a", "10.32.0.2/16").identify("a")
 	h.serve(addresses("10.32.1.1"), nil)
+
 	result := make(chan error)
 	go func() { _, err := client.connect("tcp", testVIP); result <- err }()
 	for p := range tunnel.out {
@@ -207,6 +210,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 			break
 		}
 	}
+
 	h.serve(addresses("10.32.0.2"), addresses("10.32.1.1"))
 	h.in(func() { h.h.ForgetFlows(func(_, _ netip.Addr) bool { return true }) })
 	if err := <-result; err != nil {
@@ -229,7 +233,9 @@ func TestServicesAfterStop(t *testing.T) {
 
 func TestMirror(t *testing.T) {
 	for subnet, want := range map[string]string{
-		"10.33.1.7/24": "250.33.1.0/24", "10.32.0.1/12": "250.32.0.0/12", "8.1.0.1/7": "250.0.0.0/8",
+		"10.33.1.7/24": "250.33.1.0/24",
+		"10.32.0.1/12": "250.32.0.0/12",
+		"8.1.0.1/7":    "250.0.0.0/8",
 	} {
 		if got := Mirror(netip.MustParsePrefix(subnet)).String(); got != want {
 			t.Errorf("the mirror of %s is %s, want %s", subnet, got, want)

@@ -34,6 +34,7 @@ func (s *space) events() func() []string {
 			c.Close()
 		}
 	})
+
 	return func() (got []string) {
 		for _, c := range socks {
 			for {
@@ -70,7 +71,8 @@ func TestWatchHealsDrift(t *testing.T) {
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
-	pokes, ended := make(chan struct{}, 1), make(chan error, 1)
+	pokes := make(chan struct{}, 1)
+	ended := make(chan error, 1)
 	go h.in(func() {
 		ended <- h.h.Watch(ctx, func() {
 			select {
@@ -85,6 +87,7 @@ func TestWatchHealsDrift(t *testing.T) {
 	<-pokes // Watch has started
 	heal()
 	want := whole()
+
 	for _, harm := range []string{
 		"iptables -F FORWARD",
 		"nft delete table inet weft",
@@ -124,6 +127,7 @@ func TestWatchHealsDrift(t *testing.T) {
 		}
 	}
 	a.reaches("10.32.0.2:9")
+
 	// A Set that changes nothing does not wake the router.
 	for quiet := false; !quiet; {
 		select {
@@ -133,6 +137,7 @@ func TestWatchHealsDrift(t *testing.T) {
 			quiet = true
 		}
 	}
+
 	cancel()
 	if err := <-ended; err != nil {
 		t.Errorf("Watch returned %v after cancellation, want nil", err)
@@ -146,6 +151,7 @@ func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 	b := h.container("b", "10.32.0.2/12")
 	b.echo(9)
 	a.reaches("10.32.0.2:9")
+
 	mac := func() string { return h.sh("ip -o link show weft | sed 's/.*ether //;s/ .*//'") }
 	before := mac()
 	h.run("ip", "link", "del", "weft")
@@ -171,11 +177,13 @@ func TestNetlinkEventFilter(t *testing.T) {
 	if ofFirewall(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN}}) {
 		t.Error("a new-generation event counts as a firewall change")
 	}
+
 	cached := make([]byte, unix.SizeofRtMsg)
 	cached[4] = unix.RT_TABLE_LOCAL
 	if ofNetwork(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWROUTE}, Data: cached}) {
 		t.Error("a route of table local matters")
 	}
+
 	link := func(name, kind string) syscall.NetlinkMessage {
 		data := append(nl.NewIfInfomsg(unix.AF_UNSPEC).Serialize(), nl.NewRtAttr(unix.IFLA_IFNAME, nl.ZeroTerminated(name)).Serialize()...)
 		info := nl.NewRtAttr(unix.IFLA_LINKINFO, nil)
@@ -222,17 +230,21 @@ func FuzzEvents(f *testing.F) {
 func TestWatchAddresses(t *testing.T) {
 	h := newTestHost(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	pokes, ended := make(chan struct{}, 9), make(chan error, 1)
+	pokes := make(chan struct{}, 9)
+	ended := make(chan error, 1)
 	go h.in(func() { ended <- h.h.WatchAddresses(ctx, func() { pokes <- struct{}{} }) })
 	<-pokes // the watcher has started
+
 	h.run("ip", "link", "add", "other", "type", "bridge")
 	h.run("ip", "addr", "add", "192.0.2.9/24", "dev", "other")
 	<-pokes
 	if len(pokes) > 0 {
 		t.Error("a new interface is told of")
 	}
+
 	h.run("ip", "addr", "del", "192.0.2.9/24", "dev", "other")
 	<-pokes
+
 	cancel()
 	if err := <-ended; err != nil {
 		t.Error(err)
@@ -245,6 +257,7 @@ func TestAddressEventsThatMatter(t *testing.T) {
 		ip link add veth1a2b3c4 master docker0 type veth peer name eth7
 		ip link add veth5d6e7f8 master docker0 type veth peer name eth8
 		ip link add veth0 type veth peer name eth9`)
+
 	for _, c := range []struct {
 		name, command string
 		want          bool
