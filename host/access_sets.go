@@ -66,6 +66,7 @@ func (g Grant) sources(yield func(netip.Prefix) bool) {
 		b := a.As4()
 		return uint64(binary.BigEndian.Uint32(b[:]))
 	}
+
 	for at, end := number(g.FirstSource), number(g.LastSource)+1; at < end; {
 		hostBits := min(bits.TrailingZeros64(at), bits.Len64(end-at)-1)
 		var b [4]byte
@@ -93,6 +94,7 @@ func (a Access) rangeSets() (out []rangeSet) {
 			}
 		}
 	}
+
 	for length, size := range slices.Backward(sizes[:]) {
 		if size > 0 {
 			out = append(out, rangeSet{length, size > maxUnpacked})
@@ -124,8 +126,10 @@ func (r rangeSet) element(g Grant, source netip.Prefix) nft.Element {
 		low, high := g.keys(first, last)
 		return nft.Element{{Key: low, KeyEnd: high}}
 	}
+
 	low, high := g.keys(first, first)
-	high[len(high)-1] = 1 // the end is exclusive, and this byte is padding
+	// The end is exclusive, and the last byte is padding.
+	high[len(high)-1] = 1
 	return nft.Element{{Key: low}, {Key: high, IntervalEnd: true}}
 }
 
@@ -153,6 +157,7 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 	if i < 0 || !r.IsValid() {
 		return nil
 	}
+
 	twin := s.sets[i].Twin(r)
 	derived := twin.Elements
 	twin.Elements = make(map[string]nft.Element, len(derived))
@@ -180,24 +185,27 @@ func (old *grantSets) updated(a Access) *grantSets {
 	if old != nil && slices.Equal(old.grants, a.Grants) {
 		return old
 	}
-	s := &grantSets{grants: slices.Clone(a.Grants), kinds: a.rangeSets()}
-	gone, more := []Grant(nil), s.grants
-	if old != nil && slices.Equal(old.kinds, s.kinds) {
-		gone, more = trimCommon(old.grants, s.grants)
+
+	next := &grantSets{grants: slices.Clone(a.Grants), kinds: a.rangeSets()}
+	gone := []Grant(nil)
+	more := next.grants
+	if old != nil && slices.Equal(old.kinds, next.kinds) {
+		gone, more = trimCommon(old.grants, next.grants)
 		for _, was := range old.sets {
 			was.Elements = maps.Clone(was.Elements)
-			s.sets = append(s.sets, was)
+			next.sets = append(next.sets, was)
 		}
 	} else {
-		s.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
+		next.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
 			nft.NewSet(setAllowedPorts, false, flowKey...)}
-		for _, r := range s.kinds {
-			s.sets = append(s.sets, r.empty())
+		for _, r := range next.kinds {
+			next.sets = append(next.sets, r.empty())
 		}
 	}
-	s.eachElement(gone, func(in nft.Set, e nft.Element) { delete(in.Elements, nft.KeyOf(e)) })
-	s.eachElement(more, func(in nft.Set, e nft.Element) { in.Put(e...) })
-	return s
+
+	next.eachElement(gone, func(in nft.Set, e nft.Element) { delete(in.Elements, nft.KeyOf(e)) })
+	next.eachElement(more, func(in nft.Set, e nft.Element) { in.Put(e...) })
+	return next
 }
 
 // sameRules reports whether two states differ only in set elements. Either may be nil.
@@ -219,6 +227,7 @@ func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Elemen
 			}
 			continue
 		}
+
 		key, _ := g.keys(g.FirstSource.AsSlice(), nil)
 		if g.Proto == 0 {
 			do(hosts, nft.Element{{Key: key[:8]}})
@@ -241,14 +250,14 @@ func trimCommon(a, b []Grant) (_, _ []Grant) {
 
 // allowGranted returns the rules that accept what the sets of grantSets allow.
 func (a Access) allowGranted() []nft.Rule {
-	rs := []nft.Rule{
+	rules := []nft.Rule{
 		nft.NewRule("", flowIn(setAllowedPorts), nft.Accept),
 		nft.NewRule("", nft.PairIn(nft.Saddr, nft.Daddr, setAllowedHosts), nft.Accept),
 	}
 	for _, r := range a.rangeSets() {
-		rs = append(rs, nft.NewRule("", r.match(), nft.Accept))
+		rules = append(rules, nft.NewRule("", r.match(), nft.Accept))
 	}
-	return rs
+	return rules
 }
 
 // keys returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
@@ -264,7 +273,7 @@ func (g Grant) keys(firstSource, lastSource []byte) (low, high []byte) {
 
 // grantsIn is the inverse of grantSets for one set. It also reads the single interval set of release 0.3.0, and
 // returns nothing for a set of any other name or type.
-func grantsIn(name string, s nft.KernelSet) (grants []Grant) {
+func grantsIn(name string, have nft.KernelSet) (grants []Grant) {
 	var want nft.Set
 	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
 	length, err := strconv.Atoi(suffix)
@@ -278,14 +287,16 @@ func grantsIn(name string, s nft.KernelSet) (grants []Grant) {
 	default:
 		return nil
 	}
-	if s.Def != nft.DefOf(want.Kernel(nil)) {
+	if have.Def != nft.DefOf(want.Kernel(nil)) {
 		return nil
 	}
-	for _, e := range s.Elements {
+
+	for _, e := range have.Elements {
 		low, high := e[0].Key, e[len(e)-1].Key
 		if len(e[0].KeyEnd) > 0 {
 			high = e[0].KeyEnd
 		}
+
 		g := Grant{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
 		if packed {
 			_, last := bounds(netip.PrefixFrom(g.FirstSource, length))

@@ -20,33 +20,36 @@ var discoveryGroups = []netip.Prefix{
 
 // discoveryRoutes returns the routes for Port.LANDiscovery. Other groups stay in the mesh, because a cluster
 // may rely on that, and on its encryption.
-func (p Port) discoveryRoutes(s *netns.Sandbox) (rs []route, err error) {
+func (p Port) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
 	if !p.Multicast || !p.LANDiscovery {
 		return nil, nil
 	}
-	dev, err := lanInterface(s)
+	dev, err := lanInterface(ns)
 	if dev == "" {
 		return nil, err
 	}
+
 	for _, group := range discoveryGroups {
 		// With this metric, a route that the container adds for the group takes precedence.
-		rs = append(rs, route{dst: group, dev: dev, link: true, metric: defaultRouteMetric})
+		routes = append(routes, route{dst: group, dev: dev, link: true, metric: defaultRouteMetric})
 	}
-	return rs, nil
+	return routes, nil
 }
 
 // lanInterface returns the interface of a container's default route if that is macvlan or ipvlan, or else "".
-func lanInterface(s *netns.Sandbox) (string, error) {
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.NL.RouteList(nil, netlink.FAMILY_V4) })
+func lanInterface(ns *netns.Sandbox) (string, error) {
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return "", fmt.Errorf("list routes: %w", err)
 	}
+
 	// The kernel lists the lowest metric first.
 	i := slices.IndexFunc(routes, func(r netlink.Route) bool { return rtnl.PrefixOf(r.Dst).Bits() <= 0 })
 	if i < 0 || routes[i].LinkIndex == 0 {
 		return "", nil
 	}
-	link, err := s.NL.LinkByIndex(routes[i].LinkIndex)
+
+	link, err := ns.NL.LinkByIndex(routes[i].LinkIndex)
 	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
 		return "", nil
 	}

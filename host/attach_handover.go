@@ -33,21 +33,25 @@ func offeredName() string {
 func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.Refusal().Holds(p.Key) {
 		return "", nil
 	}
-	s, err := netns.Open(p.NetNS)
+
+	ns, err := netns.Open(p.NetNS)
 	if err != nil {
 		return "", err
 	}
-	defer s.Close()
-	if _, inner, err := findPair(s, p.Key); inner != nil || err != nil {
+	defer ns.Close()
+
+	if _, inner, err := findPair(ns, p.Key); inner != nil || err != nil {
 		return "", err
 	}
-	if err := checkName(s, p); err != nil {
+	if err := checkName(ns, p); err != nil {
 		return "", err
 	}
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.NL.RouteList(nil, netlink.FAMILY_V4) })
+
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return "", fmt.Errorf("list routes in %s: %w", p.NetNS, err)
 	}
@@ -57,12 +61,14 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	if slices.ContainsFunc(routes, overlaps) {
 		return "", nil
 	}
+
 	veth := VethName(p.Key)
 	delete(h.cache.ports, veth)
 	name = offeredName()
 	if err := addPair(p, name, nil); err != nil {
 		return "", err
 	}
+
 	outer, err := netlink.LinkByName(veth)
 	if err == nil {
 		err = h.prepareOffered(outer, p)
@@ -77,35 +83,36 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 // so that a full bridge fails the container's start; the firewall drops its frames until it is in
 // Config.Local.
 func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
-	br, err := netlink.LinkByName(Bridge)
+	bridge, err := netlink.LinkByName(Bridge)
 	if err != nil {
 		return fmt.Errorf("look up bridge %s: %w", Bridge, err)
 	}
 	if err := h.sysctls.set(outer.Attrs().Name, "ipv6/conf/LINK/disable_ipv6 1"); err != nil {
 		return err
 	}
-	return setPort(outer, br, p.mac())
+	return setPort(outer, bridge, p.mac())
 }
 
 // claimName gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
 // versions that ignore the driver's choice generate a name, and keep looking the interface up by that
 // name, so it stays as an alternative name.
-func claimName(s *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
+func claimName(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
 	given := inner.Attrs().Name
 	if given == p.name() {
 		return inner, nil
 	}
-	err := s.NL.LinkSetDown(inner)
+
+	err := ns.NL.LinkSetDown(inner)
 	if err == nil {
-		err = s.NL.LinkSetName(inner, p.name())
+		err = ns.NL.LinkSetName(inner, p.name())
 	}
 	if err == nil {
-		err = s.NL.LinkAddAltName(inner, given)
+		err = ns.NL.LinkAddAltName(inner, given)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("rename interface %s to %s: %w", given, p.name(), err)
 	}
-	return s.NL.LinkByIndex(inner.Attrs().Index)
+	return ns.NL.LinkByIndex(inner.Attrs().Index)
 }
 
 // Park gives a container its interface, addresses and routes without connecting it, like a NIC whose
@@ -115,23 +122,26 @@ func (h *Host) Park(p Port) error {
 	if err := validAddrs(p.Addrs); err != nil {
 		return err
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s, err := netns.Open(p.NetNS)
+
+	ns, err := netns.Open(p.NetNS)
 	if err != nil {
 		return err
 	}
-	defer s.Close()
-	return h.parkLocked(s, p)
+	defer ns.Close()
+	return h.parkLocked(ns, p)
 }
 
-func (h *Host) parkLocked(s *netns.Sandbox, p Port) error {
-	_, inner, err := h.pair(s, p)
+func (h *Host) parkLocked(ns *netns.Sandbox, p Port) error {
+	_, inner, err := h.pair(ns, p)
 	if err != nil {
 		return err
 	}
-	if err := setDown(VethName(p.Key)); err != nil { // Offer may have brought it up
+	// Offer may have brought the interface up.
+	if err := setDown(VethName(p.Key)); err != nil {
 		return err
 	}
-	return configureContainer(s, inner, p)
+	return configureContainer(ns, inner, p)
 }

@@ -24,20 +24,22 @@ type Inside struct {
 
 // Inspect reads the mesh interface of a container's network namespace, and checks that the given
 // destinations are routed through it. The interface is the peer of the host's veth, whatever its name.
-func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error) {
-	s, err := netns.Open(netNS)
+func (h *Host) Inspect(netNS, key string, to []netip.Addr) (inside Inside, err error) {
+	ns, err := netns.Open(netNS)
 	if err != nil {
-		return in, err
+		return inside, err
 	}
-	defer s.Close()
+	defer ns.Close()
+
 	outer, err := rtnl.FindLink(rtnl.Host, VethName(key))
 	if outer == nil || err != nil {
-		return in, err
+		return inside, err
 	}
-	links, err := rtnl.Dump(s.NL.LinkList)
+	links, err := rtnl.Dump(ns.NL.LinkList)
 	if err != nil {
-		return in, fmt.Errorf("list interfaces: %w", err)
+		return inside, fmt.Errorf("list interfaces: %w", err)
 	}
+
 	var inner netlink.Link
 	names := map[int]string{}
 	for _, l := range links {
@@ -47,34 +49,37 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error
 		}
 	}
 	if inner == nil {
-		return in, nil
+		return inside, nil
 	}
-	in.Name, in.Up = inner.Attrs().Name, inner.Attrs().Flags&net.FlagUp != 0
-	in.MAC = inner.Attrs().HardwareAddr
-	if in.Addrs, err = addrsOf(outer.Attrs()); err != nil {
-		return in, err
+
+	inside.Name, inside.Up = inner.Attrs().Name, inner.Attrs().Flags&net.FlagUp != 0
+	inside.MAC = inner.Attrs().HardwareAddr
+	if inside.Addrs, err = addrsOf(outer.Attrs()); err != nil {
+		return inside, err
 	}
+
 	for _, a := range to {
-		routes, err := s.NL.RouteGet(a.AsSlice())
+		routes, err := ns.NL.RouteGet(a.AsSlice())
 		if err != nil || len(routes) == 0 {
 			continue // ProbeOutbound reports a missing route
 		}
 		if by := routes[0].LinkIndex; by != inner.Attrs().Index {
-			in.Astray, in.By = a, names[by]
+			inside.Astray, inside.By = a, names[by]
 			break
 		}
 	}
-	return in, nil
+	return inside, nil
 }
 
 // NamespaceAddrs returns the IPv4 addresses of all interfaces in a container's network namespace.
 func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
-	s, err := netns.Open(netNS)
+	ns, err := netns.Open(netNS)
 	if err != nil {
 		return nil, err
 	}
-	defer s.Close()
-	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(nil, netlink.FAMILY_V4) })
+	defer ns.Close()
+
+	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses in %s: %w", netNS, err)
 	}

@@ -21,42 +21,47 @@ type removedAddrs struct {
 // maxRemoved limits how many removed addresses are remembered, and logged, per container.
 const maxRemoved = 8
 
-// noteRemovedLocked records the addresses that configure is about to remove and that weft did not
+// noteRemovedLocked records the addresses that configureContainer is about to remove and that weft did not
 // add. weft's own have the noprefixroute flag.
-func (h *Host) noteRemovedLocked(s *netns.Sandbox, outer, inner netlink.Link, p Port) {
-	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(inner, netlink.FAMILY_V4) })
+func (h *Host) noteRemovedLocked(ns *netns.Sandbox, outer, inner netlink.Link, p Port) {
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(inner, netlink.FAMILY_V4) })
 	if err != nil {
-		return // configure reports it
+		return // configureContainer reports it
 	}
+
 	assigned := func(a netip.Prefix) bool {
 		return slices.ContainsFunc(p.Addrs, func(w netip.Prefix) bool { return w.Addr() == a.Addr() })
 	}
-	r, known := h.cache.removed[p.Key]
-	if r.index != outer.Attrs().Index {
-		r = removedAddrs{index: outer.Attrs().Index}
+	record, known := h.cache.removed[p.Key]
+	if record.index != outer.Attrs().Index {
+		record = removedAddrs{index: outer.Attrs().Index}
 	}
-	r.addrs = slices.DeleteFunc(r.addrs, assigned)
+	record.addrs = slices.DeleteFunc(record.addrs, assigned)
+
 	for _, a := range have {
 		addr := rtnl.PrefixOf(a.IPNet)
-		if a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr) || slices.Contains(r.addrs, addr) ||
-			len(r.addrs) == maxRemoved {
+		if a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr) || slices.Contains(record.addrs, addr) ||
+			len(record.addrs) == maxRemoved {
 			continue
 		}
 		h.log.Warn("removing an address that weft did not assign; use `weft attach` to add it",
 			"container", p.Key, "addr", addr)
-		r.addrs = append(r.addrs, addr)
+		record.addrs = append(record.addrs, addr)
 	}
-	if len(r.addrs) == 0 {
+
+	if len(record.addrs) == 0 {
 		delete(h.cache.removed, p.Key)
 		return
 	}
+
 	if h.cache.removed == nil {
 		h.cache.removed = map[string]removedAddrs{}
 	}
-	if !known { // forget containers that are gone
+	// Each new record is an occasion to forget the containers that are gone.
+	if !known {
 		maps.DeleteFunc(h.cache.removed, func(key string, r removedAddrs) bool { return !r.current(key) })
 	}
-	h.cache.removed[p.Key] = r
+	h.cache.removed[p.Key] = record
 }
 
 // current reports whether the container still has the interface that the record is about.

@@ -22,19 +22,21 @@ func VethGone(key string) bool {
 
 // Verify returns an error if a container's interface, addresses or routes differ from p. It changes nothing.
 func (h *Host) Verify(p Port) error {
-	s, err := netns.Open(p.NetNS)
+	ns, err := netns.Open(p.NetNS)
 	if err != nil {
 		return err
 	}
-	defer s.Close()
-	outer, inner, err := findPair(s, p.Key)
+	defer ns.Close()
+
+	outer, inner, err := findPair(ns, p.Key)
 	if err != nil {
 		return err
 	}
 	if inner == nil {
 		return ErrNoInterface
 	}
-	br, err := rtnl.FindLink(rtnl.Host, Bridge)
+
+	bridge, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if err != nil {
 		return err
 	}
@@ -44,11 +46,12 @@ func (h *Host) Verify(p Port) error {
 		return fmt.Errorf("interface %s was renamed to %s", p.name(), in.Name)
 	case in.Flags&out.Flags&net.FlagUp == 0:
 		return fmt.Errorf("interface %s is down", in.Name)
-	case br == nil || out.MasterIndex != br.Attrs().Index:
+	case bridge == nil || out.MasterIndex != bridge.Attrs().Index:
 		return fmt.Errorf("interface %s is not connected to the bridge %s", in.Name, Bridge)
 	case !slices.Equal(in.HardwareAddr, p.mac()):
 		return fmt.Errorf("interface %s has the MAC address %v instead of %v", in.Name, in.HardwareAddr, p.mac())
 	}
+
 	addrs, err := addrsOf(out)
 	if err != nil {
 		return err
@@ -58,15 +61,17 @@ func (h *Host) Verify(p Port) error {
 			return fmt.Errorf("interface %s lacks the address %v", in.Name, a)
 		}
 	}
-	if err := verifyContainerIPv6(s, inner, p); err != nil {
+	if err := verifyContainerIPv6(ns, inner, p); err != nil {
 		return err
 	}
-	routes, err := listRoutes(s.NL)
+
+	routes, err := listRoutes(ns.NL)
 	if err != nil {
 		return err
 	}
 	for _, r := range p.routes(in.Name, nil) {
-		carriesTraffic := r.metric != unreachableMetric // releases before 0.9.0 add no others
+		// Releases before 0.9.0 add only the routes that carry traffic.
+		carriesTraffic := r.metric != unreachableMetric
 		if carriesTraffic && !slices.Contains(routes, r) {
 			return fmt.Errorf("interface %s lacks the route to %v", in.Name, r.dst)
 		}

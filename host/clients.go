@@ -37,13 +37,14 @@ func (cs Clients) addrs() (out []netip.Addr) {
 }
 
 // withClients adds the clients' sets and rules to table inet. free is as for inetTable.
-func (c *Config) withClients(t nft.Table, free []dnsListener) nft.Table {
+func (c *Config) withClients(table nft.Table, free []dnsListener) nft.Table {
 	if len(c.Clients.Addrs) == 0 {
-		return t
+		return table
 	}
+
 	nets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
 	nets.Name = setClientNets
-	t.Sets = append(t.Sets, nft.AddrSet(setClients, c.Clients.addrs()), nets)
+	table.Sets = append(table.Sets, nft.AddrSet(setClients, c.Clients.addrs()), nets)
 
 	toClient := []nft.Match{nft.Oif(Tunnel), nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)}
 	server := dnsListener{Bridge, netip.AddrPortFrom(Gateway, dnsPort)}
@@ -56,6 +57,7 @@ func (c *Config) withClients(t nft.Table, free []dnsListener) nft.Table {
 		nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.GoTo("from-client")),
 		nft.NewRule("to a client", append(slices.Clip(toClient), nft.Accept)...),
 	}
+
 	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
 	// containers, but nothing filters a client before this host does.
 	first["mesh-to-host"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
@@ -63,18 +65,22 @@ func (c *Config) withClients(t nft.Table, free []dnsListener) nft.Table {
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
 				nft.Daddr, setClientNets), nft.Drop)}
 	})
-	for i, ch := range t.Chains {
-		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+
+	for i, ch := range table.Chains {
+		table.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
 	}
-	t.Chains = append(t.Chains, nft.Chain{Name: "from-client", Rules: []nft.Rule{
-		nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets),
-			nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
-		nft.NewRule("to a client",
-			append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.Accept)...),
-		nft.NewRule("", nft.Oif(Tunnel), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.GoTo("to-tunnel")),
-		nft.NewRule(outsideNetworks, nft.Drop),
-	}})
-	return t
+	table.Chains = append(table.Chains, nft.Chain{
+		Name: "from-client",
+		Rules: []nft.Rule{
+			nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets),
+				nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
+			nft.NewRule("to a client",
+				append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.Accept)...),
+			nft.NewRule("", nft.Oif(Tunnel), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.GoTo("to-tunnel")),
+			nft.NewRule(outsideNetworks, nft.Drop),
+		},
+	})
+	return table
 }
 
 func pairNotIn(first, second uint32, set string) nft.Match {
@@ -90,6 +96,7 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 	if !cs.DNS.IsValid() {
 		return rules
 	}
+
 	add := func(chain string, packet []nft.Match, more ...nft.Match) {
 		rules[chain] = append(rules[chain], nft.NewRule("DNS of clients", slices.Concat(packet, more)...))
 	}
@@ -97,6 +104,7 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients)}
 		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, Gateway), nft.Oif(Tunnel),
 			nft.AddrIn(nft.Daddr, setClients)}
+
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, Gateway))
 		if untracked {
 			add("prerouting", query, nft.AddrIs(nft.Daddr, Gateway), nft.NoTrack)
@@ -111,39 +119,44 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 
 // rewriteAddr replaces an IPv4 address of a packet without NAT, and updates the checksums.
 func rewriteAddr(offset uint32, a netip.Addr) nft.Match {
-	return nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
-		&expr.Immediate{Register: nft.Reg1, Data: a.AsSlice()},
-		&expr.Payload{
-			OperationType:  expr.PayloadWrite,
-			SourceRegister: nft.Reg1,
-			Base:           expr.PayloadBaseNetworkHeader,
-			Offset:         offset,
-			Len:            4,
-			CsumType:       expr.CsumTypeInet,
-			CsumOffset:     10,
-			CsumFlags:      unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR,
+	return nft.Match{
+		Needs: []string{"ip"},
+		Exprs: []expr.Any{
+			&expr.Immediate{Register: nft.Reg1, Data: a.AsSlice()},
+			&expr.Payload{
+				OperationType:  expr.PayloadWrite,
+				SourceRegister: nft.Reg1,
+				Base:           expr.PayloadBaseNetworkHeader,
+				Offset:         offset,
+				Len:            4,
+				CsumType:       expr.CsumTypeInet,
+				CsumOffset:     10,
+				CsumFlags:      unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR,
+			},
 		},
-	}}
+	}
 }
 
 // withClientRoutes routes the clients' addresses to the tunnel, in place of their blackhole routes. The route is in
 // the table of local containers, which DNS replies use too.
-func (c *Config) withClientRoutes(rs []route, tunnelUp bool) []route {
+func (c *Config) withClientRoutes(routes []route, tunnelUp bool) []route {
 	if !tunnelUp {
-		return rs
+		return routes
 	}
+
 	addrs := c.Clients.addrs()
-	rs = slices.DeleteFunc(rs, func(r route) bool { return r.silent && slices.Contains(addrs, r.dst.Addr()) })
+	routes = slices.DeleteFunc(routes, func(r route) bool { return r.silent && slices.Contains(addrs, r.dst.Addr()) })
 	_, mtu := c.tunnelMTU()
 	for _, a := range addrs {
-		rs = append(rs, route{dst: netip.PrefixFrom(a, 32), dev: Tunnel, link: true, mtu: mtu, table: localTable})
+		routes = append(routes,
+			route{dst: netip.PrefixFrom(a, 32), dev: Tunnel, link: true, mtu: mtu, table: localTable})
 	}
-	return rs
+	return routes
 }
 
 // servesClients reports whether routes include one to a client.
-func servesClients(rs []route) bool {
-	return slices.ContainsFunc(rs, func(r route) bool {
+func servesClients(routes []route) bool {
+	return slices.ContainsFunc(routes, func(r route) bool {
 		return r.table == localTable && r.dev == Tunnel && r.dst.Addr().Is4()
 	})
 }

@@ -6,7 +6,8 @@ func (h *Host) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.fast.turnOff("not loaded")
-	h.fast.removed = true // a late Set must leave the programs to the next Host
+	// A late Set must leave the programs to the next Host.
+	h.fast.removed = true
 	h.sysctls.close()
 	clear(h.sysctls)
 }

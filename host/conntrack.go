@@ -29,10 +29,13 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 	const seenReply, assured, confirmed = 1 << 1, 1 << 2, 1 << 3
 	const closeInit, beLiberal = 1 << 2, 1 << 3
 
-	flags := byte(beLiberal) // the sequence numbers and window scales are unknown
+	// Window tracking is liberal, because the sequence numbers and window scales are unknown.
+	flags := byte(beLiberal)
 	if state == nl.TCP_CONNTRACK_CLOSE {
-		flags |= closeInit // a new connection from the same port replaces the entry
+		// This flag lets a new connection from the same port replace the entry.
+		flags |= closeInit
 	}
+
 	info := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_PROTOINFO, nil)
 	tcp := info.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_PROTOINFO_TCP, nil)
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_STATE, []byte{state})
@@ -54,6 +57,7 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 
 func (c connection) tuple(kind int) *nl.RtAttr {
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
+
 	ip := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
 	src, dst := nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
 	if c.client.Addr().Is6() {
@@ -61,6 +65,7 @@ func (c connection) tuple(kind int) *nl.RtAttr {
 	}
 	ip.AddRtAttr(src, c.client.Addr().AsSlice())
 	ip.AddRtAttr(dst, c.server.Addr().AsSlice())
+
 	proto := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
 	proto.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
 	proto.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nft.PortBytes(int(c.client.Port())))

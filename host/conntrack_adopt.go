@@ -25,14 +25,17 @@ func (h *Host) newlyGuarded(c Config) (out []Local) {
 	if !c.Access.inUse() || unchanged {
 		return nil
 	}
+
 	var fresh []netip.Addr
 	if h.enforced == nil {
 		fresh = without(c.Access.Guarded, guardedInKernel())
 	} else {
 		fresh = slices.DeleteFunc(without(c.Access.Guarded, h.enforced.Access.Guarded), func(a netip.Addr) bool {
-			return !hasLocal(h.enforced.Local, a) // it is just being attached
+			// An address that was not local before is only just being attached.
+			return !hasLocal(h.enforced.Local, a)
 		})
 	}
+
 	for _, l := range c.Local {
 		l.Addrs = slices.DeleteFunc(slices.Clone(l.Addrs), func(p netip.Prefix) bool {
 			return !slices.Contains(fresh, p.Addr())
@@ -48,7 +51,8 @@ func (h *Host) newlyGuarded(c Config) (out []Local) {
 // guardedInKernel returns the addresses that an earlier process has guarded.
 func guardedInKernel() (out []netip.Addr) {
 	s := nft.AddrSet(setGuarded, nil).Kernel(nft.Table{Family: nftables.TableFamilyINet}.ID())
-	elements, _ := nft.NewConn().GetSetElements(s) // the set exists only while it is in use
+	// The error is ignored, because the set exists only while it is in use.
+	elements, _ := nft.NewConn().GetSetElements(s)
 	for _, e := range elements {
 		out = append(out, addrOf(e.Key))
 	}
@@ -65,6 +69,7 @@ func (h *Host) adoptConnections(containers []Local) {
 			errs = append(errs, err)
 		}
 	}
+
 	families := map[int]bool{}
 	for c := range open {
 		families[nl.GetIPFamily(c.client.Addr().AsSlice())] = true
@@ -74,12 +79,14 @@ func (h *Host) adoptConnections(containers []Local) {
 			return f.protocol == unix.IPPROTO_TCP && open[f.original.reversed()]
 		}))
 	}
+
 	for c := range open {
 		if err := c.track(nl.TCP_CONNTRACK_ESTABLISHED, idleTimeout); err != nil {
 			errs = append(errs, err)
 			break
 		}
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		h.log.Warn("cannot track the open connections of a container with new access rules; "+
 			"restart the container to apply the rules to them", "err", err)
@@ -89,21 +96,25 @@ func (h *Host) adoptConnections(containers []Local) {
 // listConnections adds the current network namespace's TCP connections between addrs and their subnets to open.
 func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 	var sockets []*netlink.InetDiagTCPInfoResp
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // dual-stack sockets have IPv4-mapped addresses
+	// IPv6 is always listed too, because dual-stack sockets have IPv4-mapped addresses.
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		list, err := rtnl.Dump(func() ([]*netlink.InetDiagTCPInfoResp, error) {
 			return netlink.SocketDiagTCPInfo(family)
 		})
-		if err != nil { // not wrapped, so that isGone does not match the ENOENT of a kernel without sock_diag
+		// The error is not wrapped, so that isGone does not match the ENOENT of a kernel without sock_diag.
+		if err != nil {
 			return fmt.Errorf("list TCP sockets: %v", err)
 		}
 		sockets = append(sockets, list...)
 	}
+
 	listening := map[uint16]bool{}
 	for _, s := range sockets {
 		if s.InetDiagMsg.State == netlink.TCP_LISTEN {
 			listening[s.InetDiagMsg.ID.SourcePort] = true
 		}
 	}
+
 	for _, s := range sockets {
 		id := s.InetDiagMsg.ID
 		own, peer := addrOf(id.Source).Unmap(), addrOf(id.Destination).Unmap()
@@ -111,6 +122,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 		if !carriesData(s) || own == peer || !slices.ContainsFunc(addrs, inSubnet) {
 			continue
 		}
+
 		c := connection{netip.AddrPortFrom(own, id.SourcePort), netip.AddrPortFrom(peer, id.DestinationPort)}
 		if !isClient(s, listening[id.SourcePort]) {
 			c = c.reversed()
@@ -140,6 +152,7 @@ func isClient(s *netlink.InetDiagTCPInfoResp, portListens bool) bool {
 	if syn := used - (info.Bytes_sent - info.Bytes_retrans); syn <= 1 {
 		return syn == 1
 	}
+
 	// The counters of a busy socket may be inconsistent, because the kernel does not read them atomically.
 	const firstEphemeralPort = 32768
 	return !portListens && s.InetDiagMsg.ID.SourcePort >= firstEphemeralPort

@@ -15,6 +15,7 @@ func (h *Host) IsHairpinBridge(name string) (bool, error) {
 	if bridge == nil {
 		return false, err
 	}
+
 	links, err := rtnl.Dump(netlink.LinkList)
 	if err != nil {
 		return false, fmt.Errorf("list interfaces: %w", err)
@@ -23,7 +24,8 @@ func (h *Host) IsHairpinBridge(name string) (bool, error) {
 		if l.Attrs().MasterIndex != bridge.Attrs().Index {
 			continue
 		}
-		if info, err := netlink.LinkGetProtinfo(l); err == nil && info.Hairpin { // else the container has just exited
+		// An error means that the container has just exited.
+		if info, err := netlink.LinkGetProtinfo(l); err == nil && info.Hairpin {
 			return true, nil
 		}
 	}

@@ -15,17 +15,21 @@ import (
 // rule comment. Of bridged frames it counts only those with a spoofed source address, because the bridge drops copies
 // of every ARP request. Transmit drops of the tunnel interface are reported as "tunnel full".
 func (h *Host) Dropped() (map[string]uint64, error) {
-	socket, err := nft.Open() // some requests, one after the other
+	// One socket serves all the requests.
+	socket, err := nft.Open()
 	if err != nil {
 		return nil, err
 	}
 	defer socket.Close()
+
 	conn := socket.Conn()
 	chains, err := conn.ListChains()
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
-	dropped := map[string]uint64{notARouter: 0} // only gateways have its rule, but every host exports the series
+
+	// Only gateways have the rule for notARouter, but every host exports its series.
+	dropped := map[string]uint64{notARouter: 0}
 	for _, c := range chains {
 		if !nft.IsOwnTable(c.Table.Name) {
 			continue
@@ -34,18 +38,20 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 		if err != nil {
 			return nil, fmt.Errorf("list rules of chain %s: %w", c.Name, err)
 		}
+
 		for _, r := range rules {
-			why, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-			if c.Table.Family != nftables.TableFamilyINet && why != spoofedSource {
+			reason, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+			if c.Table.Family != nftables.TableFamilyINet && reason != spoofedSource {
 				continue
 			}
 			for _, e := range r.Exprs {
 				if counter, ok := e.(*expr.Counter); ok {
-					dropped[why] += counter.Packets
+					dropped[reason] += counter.Packets
 				}
 			}
 		}
 	}
+
 	tunnel, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if tunnel != nil && tunnel.Attrs().Statistics != nil {
 		dropped["tunnel full"] = tunnel.Attrs().Statistics.TxDropped

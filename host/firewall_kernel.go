@@ -21,11 +21,13 @@ func (h *Host) CheckKernel() error {
 	if nft.IsUnsupported(err) {
 		return lacksModule("nf_tables", "CONFIG_NF_TABLES")
 	}
+
 	if err == nil {
 		c := baseConfig()
 		c.NoRewrites = ForbidsRewrites()
 		err = checkTables(c.mainTables([]dnsListener{{Bridge, c.DNS[0]}}))
 	}
+
 	if _, unsupported := errors.AsType[unsupportedError](err); err != nil && !unsupported {
 		// Not wrapped, because some error numbers match errors.ErrUnsupported.
 		return fmt.Errorf("cannot check whether the kernel supports weft's firewall: %v", err)
@@ -35,7 +37,8 @@ func (h *Host) CheckKernel() error {
 
 // baseConfig returns the configuration of a host that has one container and uses no optional feature.
 func baseConfig() Config {
-	subnet, control := netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("fd00::1/48")
+	subnet := netip.MustParsePrefix("10.32.0.1/12")
+	control := netip.MustParsePrefix("fd00::1/48")
 	return Config{
 		Control:       control.Addr(),
 		ControlPrefix: control.Masked(),
@@ -53,11 +56,13 @@ func checkTables(tables []nft.Table) error {
 		return err
 	}
 	defer scratch.Close()
+
 	socket, err := nft.Open(nftables.WithNetNSFd(scratch.sandbox.FD()))
 	if err != nil {
 		return err
 	}
 	defer socket.Close()
+
 	for _, t := range tables {
 		_, err := t.Write(socket.Conn(), nft.KernelTable{})
 		if nft.IsUnsupported(err) {
@@ -97,6 +102,7 @@ func lacks(t nft.Table, part nft.Part, err error) error {
 			"use Linux 5.6 or later, or a distribution kernel with that feature backported",
 		}
 	}
+
 	switch part.Expr.(type) {
 	case nil:
 		return unsupportedError{fmt.Sprintf("rejects table %s: %v", t.Name(), err), useOtherKernel}
@@ -107,7 +113,8 @@ func lacks(t nft.Table, part nft.Part, err error) error {
 	case *expr.Socket:
 		return lacksModule("nft_socket", "CONFIG_NFT_SOCKET")
 	case *expr.Meta:
-		if t.Family == nftables.TableFamilyBridge { // a kernel that builds the module uses it for every key
+		// A kernel that builds this module uses it for every key.
+		if t.Family == nftables.TableFamilyBridge {
 			return lacksModule("nft_meta_bridge", "CONFIG_NFT_BRIDGE_META")
 		}
 	case *expr.Counter: // a module before Linux 5.17
@@ -139,17 +146,21 @@ func LacksRules() bool {
 // ForbidsRewrites reports whether the kernel refuses rules that write to packet headers in this network namespace, as
 // recent kernels do in an unprivileged system container. See [Config.NoRewrites]. It changes no table.
 func ForbidsRewrites() bool {
-	if ownedByInitialUserNamespace() { // the transaction below waits for an RCU grace period
+	// This shortcut avoids the transaction below, which waits for an RCU grace period.
+	if ownedByInitialUserNamespace() {
 		return false
 	}
+
 	socket, err := nft.Open()
 	if err != nil {
 		return false
 	}
 	defer socket.Close()
-	if _, err := socket.Generation(); err != nil { // no nftables, or no permission for any rule
+	// If this fails, the kernel has no nftables, or permits no rule at all.
+	if _, err := socket.Generation(); err != nil {
 		return false
 	}
+
 	conn := socket.Conn()
 	table := conn.AddTable(nft.Table{Family: nftables.TableFamilyINet, Suffix: "check"}.ID())
 	chain := nft.Chain{Name: "check", Rules: []nft.Rule{nft.NewRule("", nft.SetDport("udp", dnsPort))}}
@@ -169,11 +180,13 @@ func ownedByInitialUserNamespace() bool {
 		return false
 	}
 	defer unix.Close(network)
+
 	owner, err := unix.IoctlRetInt(network, unix.NS_GET_USERNS)
 	if err != nil {
 		return false
 	}
 	defer unix.Close(owner)
+
 	var st unix.Stat_t
 	return unix.Fstat(owner, &st) == nil && st.Ino == initialUserNamespace
 }

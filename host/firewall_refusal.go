@@ -60,8 +60,10 @@ func (r Refusal) Holds(key string) bool {
 	if r.Cause == nil {
 		return false
 	}
+
 	veth := VethName(key)
-	if r.Stale { // earlier rules may grant a new container what they granted the last one with its name or address
+	// Earlier rules may grant a new container what they granted the last one with its name or address.
+	if r.Stale {
 		return !slices.ContainsFunc(r.Admitted, func(l Local) bool { return l.Veth == veth })
 	}
 	return slices.Contains(r.waiting, veth)
@@ -109,6 +111,7 @@ func (h *Host) admittedOf(local []Local) (admitted []Local) {
 	for _, l := range h.admittedBefore(local) {
 		before[l.Veth] = l
 	}
+
 	for _, l := range local {
 		was := before[l.Veth]
 		l.Addrs, l.IPv6 = commonPrefixes(l.Addrs, was.Addrs), commonPrefixes(l.IPv6, was.IPv6)
@@ -154,23 +157,26 @@ func vethsWithout(all, some []Local) (veths []string) {
 }
 
 // withhold publishes a Refusal, and disconnects what it does not admit. mu is held.
-func (h *Host) withhold(c Config, r Refusal) error {
-	if r.Cause == nil {
+func (h *Host) withhold(c Config, refusal Refusal) error {
+	if refusal.Cause == nil {
 		h.refusal.Store(nil)
 		return nil
 	}
-	r.waiting = vethsWithout(c.Local, r.Admitted)
-	h.refusal.Store(&r)
+
+	refusal.waiting = vethsWithout(c.Local, refusal.Admitted)
+	h.refusal.Store(&refusal)
+
 	var errs []error
-	for _, veth := range r.waiting {
+	for _, veth := range refusal.waiting {
 		delete(h.cache.ports, veth)
 		errs = append(errs, setDown(veth))
 	}
+
 	switch {
-	case r.Lowered:
+	case refusal.Lowered:
 		errs = append(errs, h.lowerLocked())
-	case r.Stale: // the bridge would flood the packets for a container that has left to all others
-		c.Local = r.Admitted
+	case refusal.Stale: // the bridge would flood the packets for a container that has left to all others
+		c.Local = refusal.Admitted
 		errs = append(errs, setNeighbours(c))
 	}
 	return errors.Join(errs...)

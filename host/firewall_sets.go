@@ -41,7 +41,8 @@ func prefixSet(name string, ps []netip.Prefix) nft.Set {
 	s := nft.NewSet(name, true, nftables.TypeIPAddr)
 	for _, p := range prefixes.Outermost(ps) {
 		first, last := bounds(p)
-		next := addrOf(last).Next() // below 240.0.0.0 by validation, so it exists
+		// Validation keeps prefixes below 240.0.0.0, so the next address exists.
+		next := addrOf(last).Next()
 		s.Put(nftables.SetElement{Key: first}, nftables.SetElement{Key: next.AsSlice(), IntervalEnd: true})
 	}
 	return s

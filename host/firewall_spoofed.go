@@ -59,6 +59,7 @@ func (h *Host) Spoofed() (map[string][]netip.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list set %s: %w", setSpoofed, err)
 	}
+
 	sources := map[string][]netip.Addr{}
 	for _, e := range elements {
 		if len(e.Key) == unix.IFNAMSIZ+4 {

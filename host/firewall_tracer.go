@@ -69,11 +69,13 @@ func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 			return nil
 		case <-t.wake:
 		}
+
 		err := t.Trace()
 		blocked := errors.Is(err, ErrBlocked)
 		if blocked != wasBlocked {
 			changed(blocked)
 		}
+
 		switch {
 		case fmt.Sprint(err) == logged:
 		case blocked:
@@ -91,10 +93,12 @@ func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 func (t *Tracer) Trace() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	traffic := t.traffic.Load()
 	if traffic == nil {
 		return nil
 	}
+
 	found, err := foreign.MeshObstacles(*traffic)
 	blocked := blockedBy(found)
 	t.blocked.Store(&blocked)
@@ -122,6 +126,7 @@ func (c *Config) traffic() foreign.Mesh {
 	if len(c.Covered) > 0 {
 		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	}
+
 	return foreign.Mesh{
 		Node:       c.Node.Enabled || len(c.exits.all) > 0,
 		IPv4:       ipv4,

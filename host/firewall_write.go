@@ -19,48 +19,53 @@ const writeAttempts = 3
 // is set, the caller may connect that part. Queries to the listeners in free bypass conntrack. mu is held.
 //
 // Policies come first, so that a pod is filtered before the main tables admit it.
-func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, r Refusal, err error) {
+func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal Refusal, err error) {
 	var effects []error
 	refuse := func(cause error, effect string) {
-		r.Cause = errors.Join(r.Cause, cause)
+		refusal.Cause = errors.Join(refusal.Cause, cause)
 		effects = append(effects, refusedError{fmt.Sprintf("%v, so %s", ErrRefused, effect), cause, keepsRetrying})
 	}
+
 	covered = c
 	if err := h.writeFilters(policyTables(c.Policy, c.IPv6)); err != nil {
-		r.policy, covered.Local = true, h.withoutUnfilteredPods(c)
+		refusal.policy, covered.Local = true, h.withoutUnfilteredPods(c)
 		refuse(err, "changes to network policies are not enforced, and new pods that a policy selects do not start")
 	}
+
 	failed := h.writeFilters(covered.mainTables(free))
 	if nft.IsRefused(failed) {
 		if fewer, ok := h.writeFewerRoutes(covered, free); ok {
-			r.Routes = routesWithout(c.Routes, fewer.Routes)
-			refuse(failed, fmt.Sprintf("the routes %v are left out", r.Routes))
+			refusal.Routes = routesWithout(c.Routes, fewer.Routes)
+			refuse(failed, fmt.Sprintf("the routes %v are left out", refusal.Routes))
 			covered, failed = fewer, nil
 		}
 	}
+
 	if failed == nil {
-		r.Admitted, h.enforced = covered.Local, new(covered)
-		if !r.policy {
+		refusal.Admitted, h.enforced = covered.Local, new(covered)
+		if !refusal.policy {
 			h.policy = c.Policy
 		}
-		return covered, r, errors.Join(effects...)
+		return covered, refusal, errors.Join(effects...)
 	}
-	effect, err := markStale(h, &r, covered, nft.IsRefused(failed))
+
+	effect, err := markStale(h, &refusal, covered, nft.IsRefused(failed))
 	refuse(failed, effect)
-	return covered, r, errors.Join(append(effects, err)...)
+	return covered, refusal, errors.Join(append(effects, err)...)
 }
 
 // refuseInvalid treats a Config that has failed validation like one whose main tables the kernel refuses. h.mu is held.
 func refuseInvalid(h *Host, c Config, cause error) error {
 	defer h.fast.flush()
-	h.cache.config = nil // only a full Set ends a refusal
+	// Only a full Set ends a refusal.
+	h.cache.config = nil
 	r := Refusal{Cause: cause, invalid: true}
 	effect, err := markStale(h, &r, c, true)
 	refused := refusedError{fmt.Sprintf("%v, so %s", r.Reason(), effect), cause, keepsRetrying}
 	return errors.Join(refused, err, h.withhold(c, r))
 }
 
-// markStale records in r that the main tables of c are not in force, and describes the effect. With mayLower, it also
+// markStale records in r that the main tables of c are not applied, and describes the effect. With mayLower, it also
 // checks whether the host has any firewall. h.mu is held.
 func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err error) {
 	before := h.Refusal()
@@ -68,6 +73,7 @@ func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err
 	if h.enforced != nil {
 		r.Routes = routesWithout(c.Routes, h.enforced.Routes)
 	}
+
 	r.Lowered = before.Lowered
 	if mayLower && !r.Lowered {
 		r.Lowered, err = lacksMainRules()
@@ -105,7 +111,8 @@ func lacksMainRules() (bool, error) {
 func (h *Host) withoutUnfilteredPods(c Config) []Local {
 	fresh := vethsWithout(c.Local, h.admittedOf(c.Local))
 	table := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}
-	deleted, _ := table.LacksChains() // a failed read disconnects nothing
+	// A failed read disconnects nothing.
+	deleted, _ := table.LacksChains()
 	return slices.DeleteFunc(slices.Clone(c.Local), func(l Local) bool {
 		lostRules := deleted && h.policy.selects(l)
 		return c.Policy.selects(l) && (lostRules || slices.Contains(fresh, l.Veth))
@@ -120,15 +127,16 @@ func (p *Policy) selects(l Local) bool {
 	})
 }
 
-// writeFewerRoutes writes the main tables without the routes that are not in force yet, because those may need what the
+// writeFewerRoutes writes the main tables without the routes that are not applied yet, because those may need what the
 // kernel lacks. Exported and accepted routes need different modules, so it first leaves out only one kind.
 func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok bool) {
-	var inForce Routes
+	var enforced Routes
 	if h.enforced != nil {
-		inForce = h.enforced.Routes
+		enforced = h.enforced.Routes
 	}
 	all := c.Routes
-	accepted, exported := commonRoutes(all.Accepted, inForce.Accepted), commonRoutes(all.Exported, inForce.Exported)
+	accepted, exported := commonRoutes(all.Accepted, enforced.Accepted), commonRoutes(all.Exported, enforced.Exported)
+
 	var candidates []Routes
 	if len(exported) < len(all.Exported) {
 		candidates = append(candidates, Routes{Accepted: all.Accepted, Exported: exported})
@@ -139,6 +147,7 @@ func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok 
 	if len(candidates) == 2 {
 		candidates = append(candidates, Routes{Accepted: accepted, Exported: exported})
 	}
+
 	for _, routes := range candidates {
 		c.Routes = routes
 		var err error

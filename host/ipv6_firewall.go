@@ -34,10 +34,11 @@ func (c *Config) acceptIPv6Senders() []nft.Rule {
 }
 
 // withIPv6 makes table inet dual-stack. Rules that are added afterwards, such as those of WireGuard clients, stay IPv4.
-func (c *Config) withIPv6(t nft.Table) nft.Table {
+func (c *Config) withIPv6(table nft.Table) nft.Table {
 	if !c.IPv6.IsValid() {
-		return t
+		return table
 	}
+
 	first := map[string][]nft.Rule{"output": {c.dropForgedIPv6()}}
 	if c.Node.Enabled {
 		// In IPv6, what is outside the mesh includes the control addresses, to which node mode does not apply.
@@ -50,12 +51,13 @@ func (c *Config) withIPv6(t nft.Table) nft.Table {
 			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
 			nft.NewRule(toMesh, control, nft.Drop),
 		}
-		t.Sets = append(t.Sets, nft.AddrSet(setClients, nil).Twin(c.IPv6))
+		table.Sets = append(table.Sets, nft.AddrSet(setClients, nil).Twin(c.IPv6))
 	}
-	for i, ch := range t.Chains {
-		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+
+	for i, ch := range table.Chains {
+		table.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
 	}
-	return t.DualStack(c.IPv6)
+	return table.DualStack(c.IPv6)
 }
 
 // dropForgedIPv6 returns the rule that keeps the host's users from sending with a container's address. In IPv4, the

@@ -15,12 +15,13 @@ import (
 // IPv6Disabled reports whether net.ipv6.conf.all.disable_ipv6 is set in a container's network namespace. Docker
 // before 26 sets it itself in containers to which it has given no IPv6 address.
 func IPv6Disabled(netNS string) (disabled bool, err error) {
-	s, err := netns.Open(netNS)
+	ns, err := netns.Open(netNS)
 	if err != nil {
 		return false, err
 	}
-	defer s.Close()
-	err = s.Run(func() error {
+	defer ns.Close()
+
+	err = ns.Run(func() error {
 		value, err := os.ReadFile(ipv6Conf + "all/disable_ipv6")
 		disabled = err == nil && !bytes.HasPrefix(value, []byte("0"))
 		return err
@@ -30,12 +31,13 @@ func IPv6Disabled(netNS string) (disabled bool, err error) {
 
 // HasIPv6DefaultRoute reports whether a container can send IPv6 packets to any address.
 func HasIPv6DefaultRoute(netNS string) (bool, error) {
-	s, err := netns.Open(netNS)
+	ns, err := netns.Open(netNS)
 	if err != nil {
 		return false, err
 	}
-	defer s.Close()
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.NL.RouteList(nil, netlink.FAMILY_V6) })
+	defer ns.Close()
+
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V6) })
 	if err != nil {
 		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netNS, err)
 	}

@@ -26,7 +26,8 @@ func (h *Host) restoreARP() {
 	}
 
 	if err := h.sysctls.set(Bridge, answerARP); err != nil {
-		h.cache.config = nil // the next Set retries, and reports the error
+		// The next Set retries, and reports the error.
+		h.cache.config = nil
 	}
 }
 

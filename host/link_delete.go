@@ -28,25 +28,30 @@ func deleteVeth(name string) error {
 // unregisterLink requests the deletion of an interface, and returns at the first reply. That is the echo, which
 // precedes the barrier, or on kernels that send none, the acknowledgement.
 func unregisterLink(index int) error {
-	s, err := nl.Subscribe(unix.NETLINK_ROUTE)
+	socket, err := nl.Subscribe(unix.NETLINK_ROUTE)
 	if err != nil {
 		return err
 	}
+
 	req := nl.NewNetlinkRequest(unix.RTM_DELLINK, unix.NLM_F_ACK|unix.NLM_F_ECHO)
 	msg := nl.NewIfInfomsg(unix.AF_UNSPEC)
 	msg.Index = int32(index)
 	req.AddData(msg)
-	sent, received := make(chan error, 1), make(chan struct{})
+
+	sent := make(chan error, 1)
+	received := make(chan struct{})
 	defer close(received)
-	go func() { // the kernel does all the work within the system call
-		defer s.Close()
-		err := s.Send(req)
+	// Send runs in the background, because the kernel does all the work within the system call.
+	go func() {
+		defer socket.Close()
+		err := socket.Send(req)
 		sent <- err
 		if err == nil {
 			<-received
 		}
 	}()
-	replies, _, err := s.Receive()
+
+	replies, _, err := socket.Receive()
 	if err != nil {
 		return errors.Join(<-sent, err)
 	}

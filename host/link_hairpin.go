@@ -20,6 +20,7 @@ type hairpins struct {
 // do not exist yet.
 func (p *hairpins) change(have map[string]bool, c Config) error {
 	p.wanted = c.hairpinPorts()
+
 	var errs []error
 	for name := range have {
 		if !p.wanted[name] {
@@ -39,6 +40,7 @@ func (p *hairpins) set(c Config) error {
 	if p.wanted != nil && len(p.wanted) == 0 && !c.mayTranslate() {
 		return nil // unused before and after
 	}
+
 	messages, err := rtnl.Dump(func() ([][]byte, error) {
 		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
 		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))
@@ -47,6 +49,7 @@ func (p *hairpins) set(c Config) error {
 	if err != nil {
 		return fmt.Errorf("list bridge ports: %w", err)
 	}
+
 	have := map[string]bool{}
 	for _, m := range messages {
 		l, err := netlink.LinkDeserialize(&unix.NlMsghdr{Type: unix.RTM_NEWLINK}, m)

@@ -37,15 +37,17 @@ func (c *Config) neighbours() map[netip.Addr]string {
 
 // setNeighbours makes the bridge's permanent entries match.
 func setNeighbours(c Config) error {
-	br, err := rtnl.FindLink(rtnl.Host, Bridge)
-	if br == nil || err != nil {
+	bridge, err := rtnl.FindLink(rtnl.Host, Bridge)
+	if bridge == nil || err != nil {
 		return err // reported by setBridge
 	}
+
 	want := c.neighbours()
-	have, err := listNeighbours(br)
+	have, err := listNeighbours(bridge)
 	if err != nil {
 		return err
 	}
+
 	before := map[netip.Addr]string{}
 	for _, n := range have {
 		a, _ := netip.AddrFromSlice(n.IP)
@@ -55,76 +57,82 @@ func setNeighbours(c Config) error {
 		}
 		before[a] = n.HardwareAddr.String()
 	}
-	return changeNeighbours(br, before, want)
+	return changeNeighbours(bridge, before, want)
 }
 
 // dropUnresolvedNeighbours discards the packets that wait on the bridge for a MAC address. Stale rules may have
 // admitted them for a container that has left, and the kernel would deliver them to the next one with its address.
 func dropUnresolvedNeighbours() error {
-	br, err := rtnl.FindLink(rtnl.Host, Bridge)
-	if br == nil || err != nil {
+	bridge, err := rtnl.FindLink(rtnl.Host, Bridge)
+	if bridge == nil || err != nil {
 		return err
 	}
-	have, err := listNeighbours(br)
+
+	have, err := listNeighbours(bridge)
 	for _, n := range have {
 		if a, ok := netip.AddrFromSlice(n.IP); ok && n.State&netlink.NUD_INCOMPLETE != 0 {
-			err = errors.Join(err, dropNeighbour(br, a.Unmap()))
+			err = errors.Join(err, dropNeighbour(bridge, a.Unmap()))
 		}
 	}
 	return err
 }
 
-func listNeighbours(br netlink.Link) ([]netlink.Neigh, error) {
+func listNeighbours(bridge netlink.Link) ([]netlink.Neigh, error) {
 	all, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
-		return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_ALL)
+		return netlink.NeighList(bridge.Attrs().Index, netlink.FAMILY_ALL)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list neighbours on %s: %w", br.Attrs().Name, err)
+		return nil, fmt.Errorf("list neighbours on %s: %w", bridge.Attrs().Name, err)
 	}
 	return all, nil
 }
 
 // changeNeighbours writes the difference.
-func changeNeighbours(br netlink.Link, before, after map[netip.Addr]string) error {
+func changeNeighbours(bridge netlink.Link, before, after map[netip.Addr]string) error {
 	var errs []error
 	for a := range before {
 		if after[a] == "" {
-			errs = append(errs, dropNeighbour(br, a))
+			errs = append(errs, dropNeighbour(bridge, a))
 		}
 	}
 	for a, mac := range after {
 		if before[a] != mac {
-			errs = append(errs, setNeighbour(br, a, mac))
+			errs = append(errs, setNeighbour(bridge, a, mac))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func setNeighbour(br netlink.Link, a netip.Addr, mac string) error {
+func setNeighbour(bridge netlink.Link, a netip.Addr, mac string) error {
 	n := netlink.Neigh{
-		LinkIndex:    br.Attrs().Index,
+		LinkIndex:    bridge.Attrs().Index,
 		IP:           a.AsSlice(),
 		HardwareAddr: macOf("", mac),
 		State:        netlink.NUD_PERMANENT,
 	}
 	if err := netlink.NeighSet(&n); err != nil {
-		return fmt.Errorf("set neighbour %v on %s: %w", a, br.Attrs().Name, err)
+		return fmt.Errorf("set neighbour %v on %s: %w", a, bridge.Attrs().Name, err)
 	}
 	return nil
 }
 
-func dropNeighbour(br netlink.Link, a netip.Addr) error {
-	err := netlink.NeighDel(&netlink.Neigh{LinkIndex: br.Attrs().Index, IP: a.AsSlice()})
+func dropNeighbour(bridge netlink.Link, a netip.Addr) error {
+	err := netlink.NeighDel(&netlink.Neigh{LinkIndex: bridge.Attrs().Index, IP: a.AsSlice()})
 	if err != nil && !errors.Is(err, syscall.ENOENT) {
-		return fmt.Errorf("delete neighbour %v of %s: %w", a, br.Attrs().Name, err)
+		return fmt.Errorf("delete neighbour %v of %s: %w", a, bridge.Attrs().Name, err)
 	}
 	return nil
 }
 
 // setPortMAC adds a static forwarding database entry for the container's MAC.
 func setPortMAC(port netlink.Link, mac net.HardwareAddr) error {
-	n := netlink.Neigh{LinkIndex: port.Attrs().Index, Family: unix.AF_BRIDGE, Flags: netlink.NTF_MASTER,
-		State: netlink.NUD_NOARP, HardwareAddr: mac}
+	n := netlink.Neigh{
+		LinkIndex:    port.Attrs().Index,
+		Family:       unix.AF_BRIDGE,
+		Flags:        netlink.NTF_MASTER,
+		State:        netlink.NUD_NOARP,
+		HardwareAddr: mac,
+	}
 	if err := netlink.NeighSet(&n); err != nil {
 		return fmt.Errorf("add the bridge forwarding entry for %s: %w", port.Attrs().Name, err)
 	}

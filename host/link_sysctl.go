@@ -38,6 +38,7 @@ func (s sysctls) set(link string, settings ...string) error {
 	for _, setting := range settings {
 		path, value, _ := strings.Cut(setting, " ")
 		family, name, _ := strings.Cut(strings.Replace(path, "LINK", link, 1), "/conf/")
+
 		dir, err := s.dir(family + "/conf")
 		if err == nil {
 			err = setSysctl(dir, name, value)

@@ -73,6 +73,7 @@ func (p *Policy) Validate() error {
 			return fmt.Errorf("the group %q is malformed", name)
 		}
 	}
+
 	for name, f := range p.Filters {
 		rules += len(f.Rules)
 		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, func(r PolicyRule) bool {
@@ -83,6 +84,7 @@ func (p *Policy) Validate() error {
 			return fmt.Errorf("the filter %q is malformed", name)
 		}
 	}
+
 	fits := func(name string, egress bool) bool {
 		f, known := p.Filters[name]
 		matches := known && f.Egress == egress
@@ -97,6 +99,7 @@ func (p *Policy) Validate() error {
 			return fmt.Errorf("a filter of the pod %v is missing", pod.Addr)
 		}
 	}
+
 	if rules > maxPolicyRules || addrs > maxPolicyAddrs {
 		return fmt.Errorf("this node's pods need %d rules with %d addresses, but the limits are %d and %d: "+
 			"merge policies, or narrow their selectors", rules, addrs, maxPolicyRules, maxPolicyAddrs)
@@ -112,6 +115,7 @@ func (g PolicyGroup) valid() bool {
 		}
 		previous = a
 	}
+
 	for _, r := range g.Ranges {
 		if r[0].BitLen() != r[1].BitLen() || r[0].Zone()+r[1].Zone() != "" ||
 			!previous.Less(r[0]) || r[1].Less(r[0]) {
@@ -155,6 +159,7 @@ func (p *Policy) Decide(
 		if filter == "" || from == to {
 			return PolicyDecision{}
 		}
+
 		f := p.Filters[filter]
 		for _, r := range f.Rules {
 			inRange := r.Proto == proto && r.FirstPort <= port && port <= r.LastPort
@@ -165,6 +170,7 @@ func (p *Policy) Decide(
 		}
 		return PolicyDecision{Filter: f, Denied: true}
 	}
+
 	source, _ := ipv6.IPv4(from)
 	target, _ := ipv6.IPv4(to)
 	return decide(p.Pod(source).Egress, to), decide(p.Pod(target).Ingress, from)

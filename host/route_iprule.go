@@ -29,9 +29,9 @@ const (
 // inTables assigns each route to its table, and copies most to the main table so that the host's own traffic to
 // the mesh cannot leave unencrypted by the default route. It does not copy routes within the host's other
 // networks, because a container may have the address of the host's gateway.
-func inTables(rs []route, own []netip.Prefix) []route {
+func inTables(routes []route, own []netip.Prefix) []route {
 	var out []route
-	for _, r := range rs {
+	for _, r := range routes {
 		if !slices.ContainsFunc(own, func(p netip.Prefix) bool {
 			return p.Bits() <= r.dst.Bits() && p.Contains(r.dst.Addr())
 		}) {
@@ -53,29 +53,30 @@ func (r route) inOwnTable() route {
 // narrowed adds routes for paths with a lower MTU. They apply only to containers: in the main table they would
 // override an overlapping network of the host. A node sends to other hosts too, so it has them there as well,
 // unless it has such a network.
-func (c *Config) narrowed(rs []route) []route {
+func (c *Config) narrowed(routes []route) []route {
 	if c.Node.Enabled && len(c.own) == 0 {
-		rs = c.narrowedIn(0, rs)
+		routes = c.narrowedIn(0, routes)
 	}
-	return c.narrowedIn(meshTable, rs)
+	return c.narrowedIn(meshTable, routes)
 }
 
-func (c *Config) narrowedIn(table int, rs []route) []route {
-	at := make(map[netip.Prefix]int, len(rs))
-	for i, r := range rs {
+func (c *Config) narrowedIn(table int, routes []route) []route {
+	at := make(map[netip.Prefix]int, len(routes))
+	for i, r := range routes {
 		if r.table == table && r.dev == Tunnel && r.dst.Addr().Is4() {
 			at[r.dst] = i
 		}
 	}
+
 	for _, n := range c.Narrow {
 		r := route{dst: n.Prefix, dev: Tunnel, link: true, mtu: n.MTU, table: table}
 		if i, ok := at[n.Prefix]; ok {
-			rs[i] = r
+			routes[i] = r
 		} else if len(at) > 0 { // the tunnel is up
-			rs = append(rs, r)
+			routes = append(routes, r)
 		}
 	}
-	return rs
+	return routes
 }
 
 // policyRules returns the desired ip rules. servers are the DNS server's addresses.
@@ -83,12 +84,14 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 	local := *netlink.NewRule()
 	local.Family, local.Priority = netlink.FAMILY_V4, rulePriority
 	local.Table, local.Protocol = localTable, routeProtocol
+
 	control, fromBridge, fromTunnel, mesh := local, local, local, local
 	control.Family = netlink.FAMILY_V6
 	fromBridge.IifName, fromTunnel.IifName = Bridge, Tunnel
 	mesh.Priority, mesh.Table, mesh.IifName = rulePriority+1, meshTable, Bridge
 	rules := []netlink.Rule{control, fromBridge, fromTunnel, mesh}
 	rules = slices.Concat(rules, h.resetPolicy(local), h.errorPolicy(local))
+
 	answers := []netip.Addr{Gateway}
 	for _, s := range servers {
 		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(answers, a) {
@@ -128,6 +131,7 @@ func setPolicy(have, want []netlink.Rule) error {
 				rtnl.PrefixOf(a.Src) == rtnl.PrefixOf(b.Src)
 		})
 	}
+
 	var errs []error
 	for _, r := range want {
 		if !has(have, r) {
@@ -136,6 +140,7 @@ func setPolicy(have, want []netlink.Rule) error {
 			}
 		}
 	}
+
 	for _, r := range have {
 		if !has(want, r) {
 			if err := netlink.RuleDel(&r); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -157,32 +162,37 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 	if err != nil {
 		return err
 	}
+
 	h.oneTable = len(rules) == 0
 	plan := planRoutes(have, h.possible(want))
-	old := slices.IndexFunc(plan, func(c routeChange) bool { return c.verb == "delete" })
-	if old < 0 {
-		old = len(plan)
+	firstDelete := slices.IndexFunc(plan, func(c routeChange) bool { return c.verb == "delete" })
+	if firstDelete < 0 {
+		firstDelete = len(plan)
 	}
-	errs := []error{applyRoutes(rtnl.Host, plan[:old])}
+
+	errs := []error{applyRoutes(rtnl.Host, plan[:firstDelete])}
 	if scope == allRoutes {
-		var lead []netlink.Rule
+		var wantRules []netlink.Rule
 		if !h.oneTable && len(want) > 0 {
-			lead = h.policyRules(servers)
-			if servesClients(want) || h.isExposed() { // the exposure would also capture packets for absent containers
-				lead = append(lead, clientRule())
+			wantRules = h.policyRules(servers)
+			// An exposed host needs the rule too, or the exposure would capture packets for absent containers.
+			if servesClients(want) || h.isExposed() {
+				wantRules = append(wantRules, clientRule())
 			}
 		}
-		errs = append(errs, setPolicy(rules, aheadOfOthers(lead, rules)), applyRoutes(rtnl.Host, plan[old:]))
+		errs = append(errs,
+			setPolicy(rules, aheadOfOthers(wantRules, rules)),
+			applyRoutes(rtnl.Host, plan[firstDelete:]))
 	}
 	return errors.Join(errs...)
 }
 
 // possible leaves out routes for tables that the kernel does not have.
-func (h *Host) possible(rs []route) []route {
+func (h *Host) possible(routes []route) []route {
 	if h.oneTable {
-		rs = slices.DeleteFunc(rs, func(r route) bool { return r.table != 0 })
+		routes = slices.DeleteFunc(routes, func(r route) bool { return r.table != 0 })
 	}
-	return rs
+	return routes
 }
 
 // leaveToContainers removes our routes to the mesh from the main table, and keeps them for
@@ -192,6 +202,7 @@ func (h *Host) leaveToContainers() error {
 	if err != nil || len(have) == 0 {
 		return err
 	}
+
 	var want []route
 	for _, r := range have {
 		if r.table != 0 || r.dev == Bridge || r.dst.Addr().Is6() {

@@ -46,12 +46,16 @@ func pinMap() nft.Set {
 
 // pinChain translates to the client's pinned backend. It returns if there is no backend, or no room for the pin.
 func pinChain() nft.Chain {
-	toPinned := nft.NewRule("", nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
-		nft.Network(nft.Saddr, 4, nft.Reg1),
-		nft.Network(nft.Daddr, 4, nft.AfterWord),
-		&expr.Lookup{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, IsDestRegSet: true, SetName: mapPins},
-	}}, toBackend)
+	toPinned := nft.NewRule("", nft.Match{
+		Needs: []string{"ip"},
+		Exprs: []expr.Any{
+			nft.Network(nft.Saddr, 4, nft.Reg1),
+			nft.Network(nft.Daddr, 4, nft.AfterWord),
+			&expr.Lookup{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, IsDestRegSet: true, SetName: mapPins},
+		},
+	}, toBackend)
 	rules := []nft.Rule{toPinned}
+
 	// The backend passes through the packet's priority, which forwarding overwrites anyway, because nft 1.0.6 crashes
 	// when it lists a rule that stores the result of a lookup directly.
 	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
@@ -62,10 +66,15 @@ func pinChain() nft.Chain {
 			nft.Network(nft.Saddr, 4, nft.Reg1),
 			nft.Network(nft.Daddr, 4, nft.AfterWord),
 			nft.Meta(expr.MetaKeyPRIORITY, nft.Reg2),
-			&expr.Dynset{SrcRegKey: nft.Reg1, SrcRegData: nft.Reg2, SetName: mapPins,
-				Operation: unix.NFT_DYNSET_OP_ADD},
+			&expr.Dynset{
+				SrcRegKey:  nft.Reg1,
+				SrcRegData: nft.Reg2,
+				SetName:    mapPins,
+				Operation:  unix.NFT_DYNSET_OP_ADD,
+			},
 		}}))
 	}
+
 	resetPriority := nft.Match{Exprs: []expr.Any{&expr.Immediate{Register: nft.Reg1, Data: make([]byte, 4)},
 		setPriority}}
 	return nft.Chain{Name: "pin", Rules: append(rules, nft.NewRule("", resetPriority), toPinned)}
@@ -77,6 +86,7 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 	if !c.balancing.usesAffinity() || len(c.balancing.tracked()) == 0 {
 		return false, nil
 	}
+
 	healthy := map[[2]netip.Addr]bool{}
 	for _, s := range c.balancing.services {
 		if s.Affinity {
@@ -85,6 +95,7 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 			}
 		}
 	}
+
 	local := c.subnets()
 	return h.keepPins(func(client, virtual, backend netip.Addr) bool {
 		return local[client].IsValid() && healthy[[2]netip.Addr{virtual, backend}]
@@ -109,6 +120,7 @@ func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (ch
 	if err != nil {
 		return false, fmt.Errorf("list elements of map %s: %w", mapPins, err)
 	}
+
 	for _, e := range pins {
 		e = nftables.SetElement{Key: e.Key, Val: e.Val}
 		have.Sets[0].Put(e)
@@ -116,6 +128,7 @@ func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (ch
 			want.Sets[0].Put(e)
 		}
 	}
+
 	if len(want.Sets[0].Elements) >= maxPins {
 		h.log.Warn("too many clients for weft.balance.affinity; further ones get random replicas", "limit", maxPins)
 	}

@@ -47,15 +47,17 @@ const closedTimeout = 10 * time.Second
 // A reset needs a sequence number that only the client knows. So each connection gets an entry without NAT, which
 // leads the client's next segment to refuseUnserved. A client that is only waiting is made to send one: it must
 // acknowledge a segment outside its window (RFC 9293, 3.10.7.4).
-func resetClients(cs []connection) error {
-	if len(cs) == 0 {
+func resetClients(conns []connection) error {
+	if len(conns) == 0 {
 		return nil
 	}
+
 	bridge, err := probe.OpenTap(Bridge, 0)
 	if err != nil {
 		return err
 	}
 	defer bridge.Close()
+
 	neighbours, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
 		return netlink.NeighList(bridge.Index, unix.AF_INET)
 	})
@@ -66,15 +68,19 @@ func resetClients(cs []connection) error {
 	for _, n := range neighbours {
 		macs[addrOf(n.IP).Unmap()] = n.HardwareAddr
 	}
+
 	var first error
-	for _, c := range cs {
+	for _, c := range conns {
 		mac := macs[c.client.Addr()]
-		if mac == nil { // the client is gone too
+		// Without a neighbour entry, the client is gone too.
+		if mac == nil {
 			continue
 		}
+
 		ack := probe.Segment{From: c.server, To: c.client, Flags: nft.FlagACK}
+		// No window contains both sequence numbers.
 		err := errors.Join(c.track(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
-			bridge.Send(mac, ack, 0), bridge.Send(mac, ack, 1<<31)) // no window contains both
+			bridge.Send(mac, ack, 0), bridge.Send(mac, ack, 1<<31))
 		if first == nil && err != nil {
 			first = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)
 		}
@@ -89,18 +95,25 @@ func resetClients(cs []connection) error {
 func invalidSegmentChains() []nft.Chain {
 	const comment = "invalid TCP segment"
 	return []nft.Chain{
-		{Name: "segments",
-			Hook: nftables.ChainHookPrerouting, Priority: *nftables.ChainPriorityMangle, Rules: []nft.Rule{
+		{
+			Name:     "segments",
+			Hook:     nftables.ChainHookPrerouting,
+			Priority: *nftables.ChainPriorityMangle,
+			Rules: []nft.Rule{
 				nft.NewRule("", nft.CtState(expr.CtStateBitINVALID), nft.Iif(Bridge), nft.GoTo("invalid")),
-			}},
-		{Name: "invalid", Rules: []nft.Rule{
-			// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
-			nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(nft.FlagFIN, 0), nft.Drop),
-			// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
-			nft.NewRule(comment, nft.TCPFlags(nft.FlagRST|nft.FlagACK, nft.FlagRST), nft.Drop),
-			// From a replica that has connected to itself. A node would answer it.
-			nft.NewRule(comment, nft.AddrIs(nft.Daddr, Gateway), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
-				nft.L4Proto("tcp"), nft.Drop),
-		}},
+			},
+		},
+		{
+			Name: "invalid",
+			Rules: []nft.Rule{
+				// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
+				nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(nft.FlagFIN, 0), nft.Drop),
+				// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
+				nft.NewRule(comment, nft.TCPFlags(nft.FlagRST|nft.FlagACK, nft.FlagRST), nft.Drop),
+				// From a replica that has connected to itself. A node would answer it.
+				nft.NewRule(comment, nft.AddrIs(nft.Daddr, Gateway), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
+					nft.L4Proto("tcp"), nft.Drop),
+			},
+		},
 	}
 }

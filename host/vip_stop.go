@@ -21,6 +21,7 @@ func (h *Host) keepLocalReplicas() error {
 	if !ok {
 		return nil
 	}
+
 	if h.balancing == nil {
 		h.balancing = newBalancing(servicesOf(backends))
 	}
@@ -28,12 +29,14 @@ func (h *Host) keepLocalReplicas() error {
 	for _, e := range have.Sets[setSelf].Elements {
 		local[addrOf(e[0].Key[:4])] = true
 	}
+
 	want := emptyServiceTable
 	want.Sets = []nft.Set{backendMap(h.balancing.onlyLocal(local))}
 	_, err = h.tables.Change(want, nft.KernelTable{Sets: map[string]nft.KernelSet{mapBackends: backends}})
 	if _, ok := have.Sets[mapPins]; ok && err == nil {
 		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return local[backend] })
 	}
+
 	remote := func(_, backend netip.Addr) bool { return !local[backend] }
 	return errors.Join(err, h.EndFlows(remote, remote))
 }
