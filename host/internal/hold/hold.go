@@ -25,27 +25,30 @@ type hold[Listener comparable] struct {
 	lease     *Lease
 }
 
-// set replaces the current lease by l, which has the rules for the given listeners, unless those have not changed. It
-// provides the socket and the timeout of l.
-func (h *hold[Listener]) set(listeners []Listener, l *Lease) (err error) {
+// set replaces the current lease by one that has the rules for the given listeners, unless those have not changed. It
+// provides the socket and the timeout of the new lease.
+func (h *hold[Listener]) set(listeners []Listener, lease *Lease) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if slices.Equal(listeners, h.listeners) {
 		return nil
 	}
 	if err := h.endLocked(len(listeners) > 0); err != nil || len(listeners) == 0 {
 		return err
 	}
-	l.timeout = Timeout
-	if l.socket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
-		if err = l.start(); err != nil {
-			l.socket.Close()
+
+	lease.timeout = Timeout
+	if lease.socket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
+		if err = lease.start(); err != nil {
+			lease.socket.Close()
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("install the %s for restarts: %w", l.what, err)
+		return fmt.Errorf("install the %s for restarts: %w", lease.what, err)
 	}
-	h.listeners, h.lease = listeners, l
+
+	h.listeners, h.lease = listeners, lease
 	return nil
 }
 

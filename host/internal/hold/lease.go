@@ -65,6 +65,7 @@ type Lease struct {
 func (l *Lease) start(options ...nftables.ConnOption) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.conn, err = nft.Open(options...); err != nil {
 		return err
 	}
@@ -95,6 +96,7 @@ func (l *Lease) installLocked() error {
 	if err != nil {
 		return fmt.Errorf("write table %s: %w", l.name(), err)
 	}
+
 	_, err = l.renew()
 	return err
 }
@@ -115,8 +117,10 @@ func (l *Lease) renew() (received bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	_, _, err = l.socket.WriteMsgUDP([]byte{0}, binary.NativeEndian.AppendUint32(mark, Mark), l.self())
-	if errors.Is(err, unix.EPERM) { // dropped by netfilter
+	// EPERM means that netfilter has dropped the datagram.
+	if errors.Is(err, unix.EPERM) {
 		return true, nil
 	}
 	return false, err
@@ -126,15 +130,18 @@ func (l *Lease) renew() (received bool, err error) {
 func (l *Lease) tick() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.conn == nil {
 		return
 	}
+
 	received, err := l.renew()
 	if err == nil && !received {
 		if err = l.installLocked(); err == nil {
 			l.log.Warn("repaired the "+l.what+", which another program removed", "table", l.name())
 		}
 	}
+
 	if err != nil && !l.failing {
 		l.log.Warn("cannot renew the lease of the "+l.what+"; retrying", "err", err)
 	}
@@ -147,10 +154,12 @@ func (l *Lease) tick() {
 func (l *Lease) End(keep bool) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	conn := l.conn
 	if conn == nil {
 		return nil
 	}
+
 	l.conn = nil
 	l.timer.Stop()
 	if keep {
@@ -158,7 +167,9 @@ func (l *Lease) End(keep bool) (err error) {
 	} else {
 		err = l.delete(conn.Conn())
 	}
-	go func() { _ = conn.Close() }() // it waits for an RCU grace period, and nothing is buffered
+
+	// Closing waits for an RCU grace period, and nothing is buffered.
+	go func() { _ = conn.Close() }()
 	return err
 }
 

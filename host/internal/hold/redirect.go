@@ -84,10 +84,12 @@ func (r *interceptRules) write(conn *nftables.Conn, renewal nft.Rule) {
 			zones = append(zones,
 				nft.NewRule("", leased(nft.Daddr, server), nft.Dport(to.proto, port), setZone(to.port)),
 				nft.NewRule("", leased(nft.Saddr, server), nft.Sport(to.proto, to.port), setZone(to.port)))
-			redirected = inZone(to.port) // not the lease, which may have changed since the zone was set
+			// NAT matches the zone rather than the lease, which may have changed since the zone was set.
+			redirected = inZone(to.port)
 		}
 		nat = append(nat, nft.NewRule("", toServer, redirected, nft.Dport(to.proto, port), toPort(to.port)))
 	}
+
 	writeRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udp, r.tcp), zones)
 	c := conn.AddChain(&nftables.Chain{
 		Table:    leaseTable,
