@@ -23,6 +23,7 @@ func ReadFile(ctx context.Context, pid int, path string, limit int64) ([]byte, e
 		content []byte
 		err     error
 	}
+
 	done := make(chan result, 1)
 	select {
 	case containerReads <- struct{}{}:
@@ -33,6 +34,7 @@ func ReadFile(ctx context.Context, pid int, path string, limit int64) ([]byte, e
 		}()
 	case <-ctx.Done():
 	}
+
 	var r result
 	select {
 	case r = <-done:
@@ -53,16 +55,19 @@ func readInRoot(root, path string, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("open %s: %v", root, err) //nolint:errorlint // ENOENT must mean the file
 	}
 	defer unix.Close(dir)
+
 	// O_PATH does not open the file, so a device or FIFO has no effect.
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
 	fd, err := unix.Openat2(dir, path, &how)
-	for try := 0; errors.Is(err, unix.EAGAIN) && try < 8; try++ { // a concurrent rename or mount
+	// EAGAIN is caused by a concurrent rename or mount.
+	for try := 0; errors.Is(err, unix.EAGAIN) && try < 8; try++ {
 		fd, err = unix.Openat2(dir, path, &how)
 	}
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(fd)
+
 	var st unix.Stat_t
 	var fs unix.Statfs_t
 	if err := errors.Join(unix.Fstat(fd, &st), unix.Fstatfs(fd, &fs)); err != nil {
@@ -76,9 +81,11 @@ func readInRoot(root, path string, limit int64) ([]byte, error) {
 	case st.Size == 0: // includes the files of other pseudo file systems, whose reads may have effects
 		return nil, nil
 	}
+
 	f, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, errors.Unwrap(err) // without the path, which is ours
+		// Unwrapping removes the path under /proc/self, which is not the caller's.
+		return nil, errors.Unwrap(err)
 	}
 	defer f.Close()
 	return io.ReadAll(io.LimitReader(f, st.Size))

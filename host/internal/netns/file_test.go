@@ -25,11 +25,13 @@ func TestReadInRoot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"/file", "/absolute", "/relative"} {
 		if got, err := readInRoot(root, name, 10); string(got) != "inside" || err != nil {
 			t.Errorf("readInRoot(%s) = %q, %v; want inside", name, got, err)
 		}
 	}
+
 	for name, want := range map[string]error{"/host": fs.ErrNotExist, "/fifo": errNotRegular, "/": errNotRegular} {
 		if got, err := readInRoot(root, name, 10); !errors.Is(err, want) {
 			t.Errorf("%s: %q, %v; want %v", name, got, err, want)

@@ -33,6 +33,7 @@ func Find(root, path string) (string, error) {
 		return "", &os.PathError{Op: "open", Path: root, Err: err}
 	}
 	defer unix.Close(dir)
+
 	// Absolute symbolic links, such as /var/run, must resolve within that root too.
 	fd, err := unix.Openat2(dir,
 		path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
@@ -43,6 +44,7 @@ func Find(root, path string) (string, error) {
 		return "", &os.PathError{Op: "open", Path: root + path, Err: err}
 	}
 	defer unix.Close(fd)
+
 	open := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if !Is(open) {
 		return "", nil

@@ -35,6 +35,7 @@ func Open(path string) (*Sandbox, error) {
 		return nil, fmt.Errorf("network namespace %s is the host's own: cannot attach a container with host networking",
 			path)
 	}
+
 	ns, err := netns.GetFromPath(path)
 	if err != nil {
 		return nil, fmt.Errorf("open network namespace %s: %w", path, err)
@@ -57,6 +58,7 @@ func New() (*Sandbox, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create a network namespace: %w", err)
 	}
+
 	nl, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open netlink socket in a new network namespace: %w", err), ns.Close())
@@ -120,7 +122,9 @@ func onOwnThread(f func() error) error {
 			done <- onOwnThread(f)
 			return
 		}
-		done <- f() // still locked, so the thread ends
+
+		// The thread stays locked, so it exits with the goroutine.
+		done <- f()
 	}()
 	return <-done
 }
