@@ -23,6 +23,7 @@ func (k KernelTable) shows(want, have KernelTable) bool {
 			return false
 		}
 	}
+
 	for name, wanted := range want.Sets {
 		s := k.Sets[name]
 		if s.Def != wanted.Def || len(missing(wanted.Elements, s.Elements)) > 0 {
@@ -32,6 +33,7 @@ func (k KernelTable) shows(want, have KernelTable) bool {
 			return false
 		}
 	}
+
 	return !remains(have.Chains, want.Chains, k.Chains) && !remains(have.Sets, want.Sets, k.Sets)
 }
 

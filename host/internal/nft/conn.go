@@ -23,6 +23,7 @@ func ReadChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []L
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
+
 	for _, c := range chains {
 		if !wanted(c) {
 			continue
@@ -65,6 +66,7 @@ func (s *Socket) Generation() (uint32, error) {
 	if err != nil {
 		return 0, fmt.Errorf("read the nftables generation: %w", err)
 	}
+
 	if len(answer) == 1 {
 		if id, ok := GenerationOf(answer[0].Data); ok {
 			return id, nil

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NFT_TABLE_F_OWNER and NFT_TABLE_F_PERSIST of linux/netfilter/nf_tables.w. Without the latter, the kernel deletes a
+// NFT_TABLE_F_OWNER and NFT_TABLE_F_PERSIST of linux/netfilter/nf_tables.h. Without the latter, the kernel deletes a
 // table when its owner exits.
 const flagOwner, flagPersist = 1 << 1, 1 << 2
 
@@ -37,19 +37,23 @@ func (w *Writer) Own() error {
 	if w.owner != nil {
 		return nil
 	}
+
 	socket, err := Open()
 	if err != nil {
 		return err
 	}
 	o := &owner{socket}
+
 	probe := Table{Family: nftables.TableFamilyINet, Suffix: "check"}
 	err = o.transact(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
-	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // of flags that the kernel does not know
+	// The kernel returns these errors for flags that it does not know.
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
 		err = errors.ErrUnsupported
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("create a persistent nftables table: %w", err), o.Close())
 	}
+
 	w.owner = o
 	clear(w.written)
 	return nil
@@ -101,12 +105,14 @@ func (w *Writer) replaceOwned(t Table) error {
 	if err := w.fillOwned(standIn); err != nil {
 		return err
 	}
+
 	if err := w.delete(t.ID()); err != nil {
 		return err
 	}
 	if err := w.fillOwned(t); err != nil {
 		return err
 	}
+
 	return w.delete(standIn.ID())
 }
 
@@ -120,12 +126,14 @@ func (w *Writer) fillOwned(t Table) error {
 	if err == nil {
 		err = w.owner.claim(t)
 	}
+
 	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
 		sets := t
 		sets.Chains = nil
 		_, err = w.update(sets, sets.Kernel(), have)
 		have = sets.Kernel()
 	}
+
 	if err == nil {
 		_, err = w.update(t, t.Kernel(), have)
 	}
@@ -141,6 +149,7 @@ func (o *owner) transact(t *nftables.Table, requests ...netlink.HeaderType) erro
 	if err != nil {
 		return err
 	}
+
 	message := func(kind netlink.HeaderType, data []byte) netlink.Message {
 		return netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: data}
 	}
@@ -150,10 +159,12 @@ func (o *owner) transact(t *nftables.Table, requests ...netlink.HeaderType) erro
 		batch = append(batch,
 			message(unix.NFNL_SUBSYS_NFTABLES<<8|r, append([]byte{byte(t.Family), unix.NFNETLINK_V0, 0, 0}, attrs...)))
 	}
+
 	o.begin()
 	if _, err := o.netlink.SendMessages(append(batch, message(unix.NFNL_MSG_BATCH_END, subsystem))); err != nil {
 		return err
 	}
+
 	// The kernel has processed the batch by now. No acknowledgements were requested, so it replies only with errors.
 	rejected, err := o.drain()
 	return errors.Join(rejected, err)

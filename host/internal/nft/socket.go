@@ -40,6 +40,7 @@ func Prepare(c *netlink.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	noop := netlink.Message{Header: netlink.Header{Type: netlink.Noop, Flags: netlink.Request | netlink.Acknowledge}}
 	if _, err := c.Send(noop); err != nil {
 		return err
@@ -100,6 +101,7 @@ func (s *Socket) drain() (rejected, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var reply [unix.SizeofNlMsghdr + 4]byte // up to the code of an error message
 	control := raw.Control(func(fd uintptr) {
 		for err == nil || err == unix.ENOBUFS || err == unix.EINTR {
@@ -124,6 +126,7 @@ func Flush(conn *nftables.Conn) error {
 	if errors.Is(err, unix.EMSGSIZE) || errors.Is(err, unix.ENOBUFS) {
 		return tooLargeError{err}
 	}
+
 	var distinct []error
 	for _, e := range leaves(err) {
 		seen := slices.ContainsFunc(distinct, func(d error) bool { return d.Error() == e.Error() })
@@ -144,6 +147,7 @@ func leaves(err error) []error {
 		}
 		return []error{err}
 	}
+
 	var all []error
 	for _, e := range joined.Unwrap() {
 		all = append(all, leaves(e)...)

@@ -69,16 +69,19 @@ func TestUnansweredRequestTimesOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	usual := requestTimeout
 	override(t, &requestTimeout, time.Millisecond)
 	s.Conn()
 	if _, err := s.netlink.Receive(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("waiting for a reply that never comes returns %v", err)
 	}
+
 	requestTimeout = -time.Second
 	if _, err := NewConn().ListTables(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a request on its own socket returns %v after its deadline", err)
 	}
+
 	requestTimeout = usual
 	if _, err := s.Generation(); err != nil {
 		t.Errorf("the socket is unusable after a timeout: %v", err)
@@ -94,11 +97,13 @@ func TestTimeoutKeepsOwnership(t *testing.T) {
 	if err := w.Reconcile(first); err != nil {
 		t.Fatal(err)
 	}
+
 	usual := requestTimeout
 	override(t, &requestTimeout, -time.Second)
 	if _, err := w.Change(second, first.Kernel()); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a write after its deadline returns %v", err)
 	}
+
 	requestTimeout = usual
 	other := NewConn()
 	other.DelTable(first.ID())
@@ -118,6 +123,7 @@ func TestTableDecidesAfterTimeout(t *testing.T) {
 	}
 	onlySets := written
 	onlySets.Chains = nil
+
 	for name, c := range map[string]struct {
 		have, want Table
 		committed  bool
@@ -150,9 +156,11 @@ func TestSmallBuffers(t *testing.T) {
 		if _, err := other.Write(conn, KernelTable{}); !errors.Is(err, unix.ENOBUFS) {
 			t.Fatalf("the replies should overflow the buffer, but the write returns %v", err)
 		}
+
 		if err := w.Reconcile(fits); err != nil {
 			t.Errorf("a committed transaction whose replies were lost returns %v", err)
 		}
+
 		tooLarge := sampleTable(1, 10000)
 		if err := w.Reconcile(tooLarge); err == nil || !strings.Contains(err.Error(), "net.core.wmem_max") {
 			t.Errorf("a transaction that does not fit returns %v", err)
@@ -161,6 +169,7 @@ func TestSmallBuffers(t *testing.T) {
 		if err != nil || !now.shows(fits.Kernel(), tooLarge.Kernel()) {
 			t.Errorf("a part of that transaction was written (%v)", err)
 		}
+
 		bufferSize = usual
 		if err := w.Reconcile(tooLarge); err != nil {
 			t.Errorf("with larger buffers: %v", err)

@@ -32,8 +32,10 @@ func (w *Writer) Reconcile(t Table) error {
 	want := t.Kernel()
 	wanted := t.digest(want)
 	written, known := w.written[t.Name()]
+
 	unchanged := map[string]KernelSet{}
-	if known && w.owner != nil && !want.isEmpty() { // no other program can have changed it
+	// No other program can have changed a table that this process owns.
+	if known && w.owner != nil && !want.isEmpty() {
 		if maps.Equal(written, wanted) {
 			return nil
 		}
@@ -43,20 +45,23 @@ func (w *Writer) Reconcile(t Table) error {
 			}
 		}
 	}
+
 	have, err := t.readExcept(NewConn(), unchanged)
 	if err != nil {
 		return fmt.Errorf("read table %s: %w", t.Name(), err)
 	}
-	damaged := known && !maps.Equal(t.digest(have), written)
-	if !known && have.isEmpty() { // it may have been deleted while no router ran
-		damaged = w.existed(t)
+	tampered := known && !maps.Equal(t.digest(have), written)
+	// The table may have been deleted while no router ran.
+	if !known && have.isEmpty() {
+		tampered = w.existed(t)
 	}
+
 	changed, err := w.apply(t, want, have, true)
 	if err != nil {
 		return err
 	}
 	w.written[t.Name()] = wanted
-	if damaged && changed {
+	if tampered && changed {
 		w.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
 			"table", t.Name(), "deleted", have.isEmpty())
 	}
@@ -78,6 +83,7 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 	if w.owner != nil && unclaimed && !want.isEmpty() {
 		err = w.owner.claim(t)
 	}
+
 	switch {
 	case w.owner == nil || want.isEmpty():
 		changed, err = t.Write(w.Conn(), have)
@@ -87,8 +93,10 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 	case err == nil:
 		changed, err = w.update(t, want, have)
 	}
+
 	if err != nil {
-		if w.owner != nil { // the next Set must read the table
+		// The next Set must read the table.
+		if w.owner != nil {
 			delete(w.written, t.Name())
 		}
 		return false, writeError{fmt.Errorf("write table %s: %w", t.Name(), err)}
@@ -117,6 +125,7 @@ func (w *Writer) deleteMatching(match func(name string) bool) error {
 	if err != nil {
 		return fmt.Errorf("list tables: %w", err)
 	}
+
 	var errs []error
 	for _, t := range tables {
 		if IsOwnTable(t.Name) && match(t.Name) {
