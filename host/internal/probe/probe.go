@@ -33,11 +33,12 @@ const (
 // veth pair, which tells a firewall in the container from a silent destination. It closes the
 // connection without sending data. ctx must have a deadline.
 func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outcome, error) {
-	t, err := OpenTap(veth, to.Port())
+	tap, err := OpenTap(veth, to.Port())
 	if err != nil {
 		return 0, err
 	}
-	defer t.Close()
+	defer tap.Close()
+
 	var failure error
 	err = netns.RunInside(netNS, func() error {
 		var conn net.Conn
@@ -49,8 +50,9 @@ func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outco
 	if err != nil || failure == nil {
 		return Answered, err
 	}
+
 	var sent, replied bool
-	err = t.read(time.Now().Add(tapDrain), func(s Segment) bool {
+	err = tap.read(time.Now().Add(tapDrain), func(s Segment) bool {
 		sent, replied = sent || s.To == to, replied || s.From == to
 		return sent && replied
 	})
@@ -81,30 +83,34 @@ func Inbound(
 ) (map[netip.AddrPort]Outcome, error) {
 	// Above Linux's ephemeral ports, so that it matches no connection of the real owner of the address.
 	source := netip.AddrPortFrom(from, uint16(61000+rand.IntN(4000)))
-	t, err := OpenTap(veth, source.Port())
+	tap, err := OpenTap(veth, source.Port())
 	if err != nil {
 		return nil, err
 	}
-	defer t.Close()
+	defer tap.Close()
+
 	outcomes := map[netip.AddrPort]Outcome{}
 	for _, at := range to {
 		outcomes[at] = Unanswered
 	}
+
 	seq := rand.Uint32()
 	pending := slices.Clone(to)
 	for try := 0; try < inboundTries && len(pending) > 0; try++ {
 		for _, at := range pending {
-			err = errors.Join(err, t.Send(mac, Segment{source, at, nft.FlagSYN}, seq))
+			err = errors.Join(err, tap.Send(mac, Segment{source, at, nft.FlagSYN}, seq))
 		}
+
 		var resetErr error
-		readErr := t.read(time.Now().Add(inboundWait), func(s Segment) bool {
+		readErr := tap.read(time.Now().Add(inboundWait), func(s Segment) bool {
 			if s.To != source || !slices.Contains(pending, s.From) {
 				return false
 			}
+
 			outcomes[s.From] = Refused
 			if s.Flags&nft.FlagSYN != 0 {
 				outcomes[s.From] = Answered
-				resetErr = errors.Join(resetErr, t.Send(mac, Segment{source, s.From, nft.FlagRST}, seq+1))
+				resetErr = errors.Join(resetErr, tap.Send(mac, Segment{source, s.From, nft.FlagRST}, seq+1))
 			}
 			pending = slices.DeleteFunc(pending, func(at netip.AddrPort) bool { return at == s.From })
 			return len(pending) == 0
