@@ -40,22 +40,24 @@ func fibRoute(from, to netip.Addr) (r netlink.Route, found bool) {
 	return r, r.Type == unix.RTN_UNICAST
 }
 
-// yieldsToMesh reports whether r is a default route, and the kernel consults the main table no later than r's. That is
-// so for wg-quick's table, but not for that of a Tailscale exit node.
-func yieldsToMesh(r netlink.Route) bool {
-	if !isDefaultRoute(rtnl.PrefixOf(r.Dst)) {
+// yieldsToMesh reports whether route is a default route, and the kernel consults the main table no later than the
+// route's own. That is so for wg-quick's table, but not for that of a Tailscale exit node.
+func yieldsToMesh(route netlink.Route) bool {
+	if !isDefaultRoute(rtnl.PrefixOf(route.Dst)) {
 		return false
 	}
-	if r.Table == unix.RT_TABLE_MAIN {
+	if route.Table == unix.RT_TABLE_MAIN {
 		return true
 	}
-	rules, _ := rtnl.ListRules(netlink.FAMILY_V4) // without them, no harm is known
+
+	// If the rules cannot be read, the route is assumed not to yield.
+	rules, _ := rtnl.ListRules(netlink.FAMILY_V4)
 	for _, rule := range rules {
 		forAll := rule.Src == nil && rule.Dst == nil && rule.Mark == 0 && rule.IifName == "" && rule.OifName == ""
 		if rule.Table == unix.RT_TABLE_MAIN && forAll {
 			return true
 		}
-		if rule.Table == r.Table {
+		if rule.Table == route.Table {
 			break
 		}
 	}
@@ -71,6 +73,7 @@ func Bypasses() (addrs []netip.Addr, err error) {
 		if !dst.IsSingleIP() || r.Table != unix.RT_TABLE_MAIN || r.Type != unix.RTN_UNICAST {
 			continue
 		}
+
 		isDefaultTunnel := func(d netlink.Route) bool {
 			return d.LinkIndex == r.LinkIndex && !hasNextHop(d) && isDefaultRoute(rtnl.PrefixOf(d.Dst))
 		}
@@ -83,15 +86,16 @@ func Bypasses() (addrs []netip.Addr, err error) {
 
 // BypassCommand returns the command that adds a bypass for an address in the range whole. If the mesh has captured the
 // address already, the addresses on both sides of the range show which route it would take.
-func BypassCommand(a netip.Addr, whole netip.Prefix) string {
-	for _, to := range []netip.Addr{a, whole.Addr().Prev(), prefixes.Last(whole).Next()} {
+func BypassCommand(addr netip.Addr, whole netip.Prefix) string {
+	for _, to := range []netip.Addr{addr, whole.Addr().Prev(), prefixes.Last(whole).Next()} {
 		r, found := fibRoute(netip.Addr{}, to)
 		dst := rtnl.PrefixOf(r.Dst)
-		leadsThere := dst.Bits() <= 0 || dst.Contains(a)
+		leadsThere := dst.Bits() <= 0 || dst.Contains(addr)
 		if !found || !leadsThere || r.Protocol == rtnl.Protocol || r.Via != nil {
 			continue
 		}
-		command := fmt.Sprintf("ip route add %v", a)
+
+		command := fmt.Sprintf("ip route add %v", addr)
 		if r.Gw != nil {
 			command += fmt.Sprintf(" via %v", r.Gw)
 		}
@@ -101,5 +105,5 @@ func BypassCommand(a netip.Addr, whole netip.Prefix) string {
 		}
 		return command
 	}
-	return fmt.Sprintf("ip route add %v via GATEWAY", a)
+	return fmt.Sprintf("ip route add %v via GATEWAY", addr)
 }

@@ -16,28 +16,31 @@ import (
 // interfaces that are up, except weft's own and host-local ones. Those of the default route's interface come
 // first, IPv4 before IPv6.
 func Endpoints() ([]netip.Addr, error) {
-	links, out, err := Interfaces()
+	links, uplinks, err := Interfaces()
 	if err != nil {
 		return nil, err
 	}
+
 	var found [4][]netip.Addr // the best first
-	inside := HostLocal(links, out)
+	inside := HostLocal(links, uplinks)
 	for _, l := range links {
-		a := l.Attrs()
-		if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 || inside[a.Index] {
+		attrs := l.Attrs()
+		if attrs.Flags&net.FlagUp == 0 || attrs.Flags&net.FlagLoopback != 0 || inside[attrs.Index] {
 			continue
 		}
 		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
 		if err != nil {
-			return nil, fmt.Errorf("list addresses of %s: %w", a.Name, err)
+			return nil, fmt.Errorf("list addresses of %s: %w", attrs.Name, err)
 		}
-		for _, ad := range addrs {
-			ip := rtnl.PrefixOf(ad.IPNet).Addr()
-			const passing = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
-			temporary := ip.Is6() && ad.Flags&unix.IFA_F_TEMPORARY != 0 // the same bit is IFA_F_SECONDARY for IPv4
-			if ip.IsGlobalUnicast() && ad.Flags&passing == 0 && !temporary {
+
+		for _, addr := range addrs {
+			ip := rtnl.PrefixOf(addr.IPNet).Addr()
+			const transient = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
+			// For IPv4, the same bit is IFA_F_SECONDARY.
+			temporary := ip.Is6() && addr.Flags&unix.IFA_F_TEMPORARY != 0
+			if ip.IsGlobalUnicast() && addr.Flags&transient == 0 && !temporary {
 				rank := 0
-				if !slices.Contains(out, a.Index) {
+				if !slices.Contains(uplinks, attrs.Index) {
 					rank += 2
 				}
 				if ip.Is6() {
@@ -47,6 +50,7 @@ func Endpoints() ([]netip.Addr, error) {
 			}
 		}
 	}
+
 	var addrs []netip.Addr
 	for _, a := range slices.Concat(found[:]...) {
 		if !slices.Contains(addrs, a) {

@@ -23,6 +23,7 @@ func Guests() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
+
 	inside := HostLocal(links, uplinks)
 	out := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	for _, a := range addrs {
@@ -38,20 +39,21 @@ func Guests() ([]netip.Prefix, error) {
 // HostLocal returns the indexes of host-local interfaces: weft's own, container veths, and bridges (Docker, libvirt,
 // LXD, CNI). It excludes a bridge that carries a default route or has a port that may reach other machines.
 func HostLocal(links []netlink.Link, uplinks []int) map[int]bool {
-	in := map[int]bool{}
+	local := map[int]bool{}
 	for _, l := range links {
 		a := l.Attrs()
 		virtualBridge := l.Type() == "bridge" && !isNICName(a.Name)
 		guests := virtualBridge || strings.HasPrefix(a.Name, "veth")
 		onlyGuests := guests && !slices.Contains(uplinks, a.Index)
-		in[a.Index] = linkname.IsOwn(a.Name) || onlyGuests
+		local[a.Index] = linkname.IsOwn(a.Name) || onlyGuests
 	}
+
 	for _, l := range links {
 		if m := l.Attrs().MasterIndex; m != 0 && !IsGuestPort(l) {
-			in[m] = false
+			local[m] = false
 		}
 	}
-	return in
+	return local
 }
 
 // IsGuestPort reports whether an interface connects a container or a virtual machine. Any other bridge port (a

@@ -19,25 +19,28 @@ const defaultMTU = 1500
 // 1,500. towards is the caller's cache, which MTUs reads and fills; it must not be nil.
 func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
 	known := map[egress]int{}
-	otherwise, cached := towards[netip.Addr{}]
+	fallback, cached := towards[netip.Addr{}]
 	var err error
 	if !cached {
 		var links []int
 		links, err = defaultLinks()
 		for _, l := range links {
-			otherwise = SmallerMTU(otherwise, egress{l, 0}.mtuOf(known))
+			fallback = SmallerMTU(fallback, egress{l, 0}.mtuOf(known))
 		}
 		if err == nil {
-			towards[netip.Addr{}] = otherwise
+			towards[netip.Addr{}] = fallback
 		}
 	}
-	nl := new(netlink.Handle) // opens a socket for each request, which costs more than the request
+
+	// The zero handle opens a socket for each request, which costs more than the request.
+	nl := new(netlink.Handle)
 	if len(hosts) > len(towards) {
 		if shared, err := netlink.NewHandle(unix.NETLINK_ROUTE); err == nil {
 			nl = shared
 			defer nl.Close()
 		}
 	}
+
 	mtus := make([]int, len(hosts))
 	for i, addrs := range hosts {
 		for _, a := range addrs {
@@ -46,7 +49,7 @@ func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
 			}
 			mtus[i] = SmallerMTU(mtus[i], towards[a])
 		}
-		mtus[i] = cmp.Or(mtus[i], otherwise, defaultMTU)
+		mtus[i] = cmp.Or(mtus[i], fallback, defaultMTU)
 	}
 	return mtus, err
 }
@@ -72,6 +75,7 @@ func (w egress) mtuOf(known map[egress]int) int {
 	if ok {
 		return mtu
 	}
+
 	if l, err := netlink.LinkByIndex(w.link); err == nil {
 		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
 			mtu = SmallerMTU(a.MTU, w.mtu)

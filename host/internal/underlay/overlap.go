@@ -63,6 +63,7 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 			found = append(found, o)
 		}
 	}
+
 	for _, q := range n.tables {
 		if o, used := n.asked(q, p); used {
 			found = append(found, o)
@@ -71,11 +72,13 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 	for _, q := range n.rules {
 		if o, used := n.asked(q, p); used {
 			if q.Bits() > o.Route.Bits() {
-				o.Route = q // only that part of what the route leads to
+				// The rule selects only this part of the route's destinations.
+				o.Route = q
 			}
 			found = append(found, o)
 		}
 	}
+
 	return slices.DeleteFunc(found, func(o Overlap) bool { return isDefaultRoute(o.Route) })
 }
 
@@ -90,39 +93,41 @@ type Snapshot struct {
 
 // Read reads the host's IPv4 routes and policy rules.
 func Read() (*Snapshot, error) {
-	n := &Snapshot{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
+	snapshot := &Snapshot{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
 	routes, err := allRoutes()
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range routes {
-		o := n.overlap(r)
+		network := snapshot.overlap(r)
 		switch r.Type {
 		case unix.RTN_UNICAST, unix.RTN_LOCAL, unix.RTN_UNREACHABLE, unix.RTN_BLACKHOLE, unix.RTN_PROHIBIT:
 		default:
 			continue // broadcast addresses, and what sends back to the rules
 		}
-		if r.Protocol == rtnl.Protocol || linkname.IsOwn(o.Dev) {
+		if r.Protocol == rtnl.Protocol || linkname.IsOwn(network.Dev) {
 			continue
 		}
-		others, seen := n.nextHop[o]
-		n.nextHop[o] = (others || !seen) && hasNextHop(r)
-		if o.Table == 0 {
-			n.main = append(n.main, o)
+
+		others, seen := snapshot.nextHop[network]
+		snapshot.nextHop[network] = (others || !seen) && hasNextHop(r)
+		if network.Table == 0 {
+			snapshot.main = append(snapshot.main, network)
 		} else {
-			n.tables = append(n.tables, o.Route)
+			snapshot.tables = append(snapshot.tables, network.Route)
 		}
 	}
+
 	rules, err := rtnl.ListRules(netlink.FAMILY_V4)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range rules {
 		if r.Dst != nil {
-			n.rules = append(n.rules, rtnl.PrefixOf(r.Dst))
+			snapshot.rules = append(snapshot.rules, rtnl.PrefixOf(r.Dst))
 		}
 	}
-	return n, nil
+	return snapshot, nil
 }
 
 func (n *Snapshot) overlap(r netlink.Route) Overlap {
@@ -145,6 +150,7 @@ func (n *Snapshot) asked(q, p netip.Prefix) (Overlap, bool) {
 	if !q.Overlaps(p) {
 		return Overlap{}, false
 	}
+
 	both := p
 	if q.Bits() > p.Bits() {
 		both = q
@@ -154,19 +160,21 @@ func (n *Snapshot) asked(q, p netip.Prefix) (Overlap, bool) {
 	if err != nil || len(used) != 1 {
 		return Overlap{}, false
 	}
+
 	o := n.overlap(used[0])
 	return o, o.Table != 0 && !linkname.IsOwn(o.Dev)
 }
 
 // outermost sorts, and drops what lies in another network of the same interface and table, such as
 // this host's address in its network. A network inside p stays beside one that holds all of p.
-func outermost(os []Overlap, p netip.Prefix) []Overlap {
-	slices.SortFunc(os, func(a, b Overlap) int {
+func outermost(overlaps []Overlap, p netip.Prefix) []Overlap {
+	slices.SortFunc(overlaps, func(a, b Overlap) int {
 		return cmp.Or(cmp.Compare(a.Table, b.Table), cmp.Compare(a.Dev, b.Dev), a.Route.Compare(b.Route))
 	})
+
 	inside := func(o Overlap) bool { return o.Route.Bits() > p.Bits() }
 	var out []Overlap
-	for _, o := range os {
+	for _, o := range overlaps {
 		if !slices.ContainsFunc(out, func(w Overlap) bool {
 			return w.Dev == o.Dev && w.Table == o.Table && w.Route.Overlaps(o.Route) && inside(w) == inside(o)
 		}) {
@@ -183,13 +191,14 @@ func OwnNetworks(covered []netip.Prefix) ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var own []netip.Prefix
 	for _, p := range covered {
 		for _, o := range n.Overlaps(p) {
 			switch {
 			case o.Route.Bits() >= p.Bits():
 				own = append(own, o.Route)
-			case o.Table != 0: // weft's route is narrower, and asked later
+			case o.Table != 0: // weft's route is more specific, but its table is consulted later
 				own = append(own, p)
 			}
 		}

@@ -26,6 +26,7 @@ func Gateway() (own, gateway netip.Addr) {
 	if err != nil || !ok {
 		return netip.Addr{}, netip.Addr{}
 	}
+
 	to, err := netlink.RouteGet(egress.Gw)
 	if err != nil || len(to) == 0 {
 		return netip.Addr{}, netip.Addr{}
@@ -66,6 +67,7 @@ func defaultLinks() ([]int, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for _, r := range routes {
 			if rtnl.PrefixOf(r.Dst).Bits() > 0 {
 				continue
@@ -83,14 +85,14 @@ func defaultLinks() ([]int, error) {
 
 // mainRoutes lists the main table of one family; a kernel without IPv6 has none.
 func mainRoutes(family int) ([]netlink.Route, error) {
-	rs, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
 	if family == netlink.FAMILY_V6 && errors.Is(err, unix.EOPNOTSUPP) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
-	return rs, nil
+	return routes, nil
 }
 
 // allRoutes lists the IPv4 routes of all tables.
