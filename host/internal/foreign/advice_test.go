@@ -22,6 +22,7 @@ func TestAdviceSurvivesAReboot(t *testing.T) {
 	const rules = "*filter\n:INPUT DROP [0:0]\n-A INPUT -j DROP\nCOMMIT\n"
 	const nftLoad, nftOpen = "nft -f /etc/nftables.conf", `nft list ruleset | grep -q 'iifname "weft\*" accept'`
 	const first = " -S INPUT | sed /-j.DROP/q | grep -q weft"
+
 	for name, test := range map[string]struct {
 		files      map[string]string
 		advise     func(config) Obstacle
@@ -49,10 +50,12 @@ func TestAdviceSurvivesAReboot(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			o := test.advise(config{os.DirFS(root)})
 			if !o.Saves {
 				t.Fatalf("the rules are not saved: %s", o.Command)
 			}
+
 			for _, steps := range [][]string{{test.load, "! " + test.open, Advice(o), test.open}, {test.load, test.open}} {
 				// The overlay is private, and keeps every change to /etc in the test's directory.
 				const mount = `mount -t overlay -o "lowerdir=/etc,upperdir=$0/etc,workdir=$(mktemp -dp "$0")" overlay /etc`

@@ -26,6 +26,7 @@ func DockerHasIPv6NAT() (bool, error) {
 	}) {
 		return true, nil
 	}
+
 	names, err := os.ReadFile("/proc/thread-self/net/ip6_tables_names")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, fmt.Errorf("look for ip6tables-legacy: %w", err)

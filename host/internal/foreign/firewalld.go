@@ -21,7 +21,8 @@ func firewalldExitObstacles(m Mesh) ([]Obstacle, error) {
 	table := newNFTTable(nft.NewConn(), &nftables.Table{Family: nftables.TableFamilyINet, Name: "firewalld"})
 	for _, exit := range m.Exits {
 		p := m.routePacket(internet, exit)
-		p.keepsDest = true // firewalld accepts all translated connections
+		// Only untranslated connections are traced, because firewalld accepts all translated ones.
+		p.keepsDest = true
 		if table.tracer(p).droppedIn("filter_FORWARD", false) == "" {
 			return nil, table.err
 		}

@@ -31,6 +31,7 @@ func TestLegacyVerdict(t *testing.T) {
 		}
 		return l
 	}
+
 	for name, test := range map[string]struct {
 		table *legacyTable
 		want  bool

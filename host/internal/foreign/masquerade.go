@@ -36,12 +36,14 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 			}
 		}
 	}
+
 	// Asking for a legacy table creates it.
 	names, err := os.ReadFile("/proc/thread-self/net/ip_tables_names")
 	lacksNAT := err == nil && !slices.Contains(strings.Fields(string(names)), "nat")
 	if errors.Is(err, fs.ErrNotExist) || lacksNAT {
 		return false, nil
 	}
+
 	t, readErr := readLegacy("nat")
 	if err := errors.Join(err, readErr); err != nil {
 		return false, fmt.Errorf("read table nat of iptables-legacy: %w", err)
@@ -57,12 +59,14 @@ func isSourceNAT(target string) bool {
 func (t *legacyTable) mayMasquerade(source netip.Addr) bool {
 	const sourceMask, outgoing = 8, entryIn + 16 // offsets in struct ipt_ip
 	const invertOutgoing, invertSource = 0x02, 0x08
+
 	addr := binary.BigEndian.Uint32(source.AsSlice())
 	for e := t.blob; len(e) >= entrySize; {
 		target, next := binary.NativeEndian.Uint16(e[entryTarget:]), binary.NativeEndian.Uint16(e[entryTarget+2:])
 		if int(next) > len(e) || next < entrySize || int(target)+targetSize > int(next) {
 			return true // unknown format
 		}
+
 		_, name := standardTarget(e[target:next])
 		link, _, _ := strings.Cut(string(e[outgoing:outgoing+16]), "\x00")
 		inSubnet := addr&binary.BigEndian.Uint32(e[sourceMask:]) == binary.BigEndian.Uint32(e)

@@ -29,6 +29,7 @@ func ReadChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []n
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
+
 	for _, c := range chains {
 		if !wanted(c) {
 			continue
@@ -62,6 +63,7 @@ func dumpRules(table *nftables.Table, chain string) ([]netlink.Message, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {
 		return nil, err
@@ -70,6 +72,7 @@ func dumpRules(table *nftables.Table, chain string) ([]netlink.Message, error) {
 	if err := nft.Prepare(conn); err != nil {
 		return nil, err
 	}
+
 	return conn.Execute(netlink.Message{
 		Header: netlink.Header{
 			Type:  unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE,
@@ -89,6 +92,7 @@ func parseRule(family nftables.TableFamily, message []byte) *nftables.Rule {
 	for _, element := range list {
 		r.Exprs = append(r.Exprs, parseExpr(family, element.Data))
 	}
+
 	if handle := attributes[unix.NFTA_RULE_HANDLE]; len(handle) == 8 {
 		r.Handle = binary.BigEndian.Uint64(handle)
 	}
@@ -100,10 +104,12 @@ func parseRule(family nftables.TableFamily, message []byte) *nftables.Rule {
 
 func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 	defer func() {
-		if recover() != nil { // the library trusts the lengths of attributes
+		// The library trusts the lengths of attributes, so it may panic.
+		if recover() != nil {
 			e = &opaque{undecoded: true}
 		}
 	}()
+
 	attributes, err := attributesOf(element)
 	if err != nil {
 		return &opaque{undecoded: true}
@@ -113,6 +119,7 @@ func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 	if e == nil {
 		return &opaque{}
 	}
+
 	err = expr.Unmarshal(byte(family), data, e)
 	if i, ok := e.(*expr.Immediate); ok && err == nil && i.Register == unix.NFT_REG_VERDICT {
 		e = &expr.Verdict{}

@@ -54,6 +54,7 @@ func TestNamedAddressSetsAreNeverRead(t *testing.T) {
 	address := &expr.Payload{Base: expr.PayloadBaseNetworkHeader, Offset: nft.Saddr, Len: 4}
 	port := &expr.Payload{Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
 	link := &expr.Meta{Key: expr.MetaKeyIIFNAME}
+
 	for _, test := range []struct {
 		what, set string
 		key       []expr.Any
@@ -72,6 +73,7 @@ func TestNamedAddressSetsAreNeverRead(t *testing.T) {
 			read = true
 			return nil, unix.ENOENT
 		}))
+
 		p := packet{in: "weft", source: netip.MustParsePrefix("10.32.0.0/12"), proto: unix.IPPROTO_TCP, port: 9}
 		p.evaluate(rule, newNFTTable(conn, &nftables.Table{Name: "site"}))
 		if read != test.read {

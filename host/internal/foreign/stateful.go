@@ -34,6 +34,7 @@ func StatefulChain() (string, error) {
 			return fmt.Sprintf("%s of table %s", c.Name, c.Table.Name), nil
 		}
 	}
+
 	legacy, err := legacyFilter()
 	if legacy != nil && !(legacy.accepts(hookInput) && legacy.accepts(hookOutput)) {
 		return "of iptables-legacy", err
@@ -44,12 +45,15 @@ func StatefulChain() (string, error) {
 // mayRefuse reports whether a chain may drop untracked packets. Jumps are not followed, and count as yes, as do rules
 // that cannot be decoded.
 func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
-	if beforeConntrack(c) { // what it drops, it drops whatever conntrack is to know
+	// The verdicts of such a chain cannot depend on whether a packet is tracked.
+	if beforeConntrack(c) {
 		return false
 	}
+
 	for _, r := range rules {
+		// weft's rule accepts the packet, whatever follows it.
 		if IsOurs(r) {
-			return false // accepted, whatever comes behind
+			return false
 		}
 		d := decodeRule(r)
 		if d.undecoded || (d.action != actionNone && d.action != actionAccept) {

@@ -10,9 +10,12 @@ import (
 
 // At the two hooks where conntrack runs, a chain that comes before it cannot depend on connection state.
 func TestChainsBeforeConntrack(t *testing.T) {
-	drop, state := &expr.Verdict{Kind: expr.VerdictDrop}, &expr.Ct{Key: expr.CtKeySTATE}
-	accept, jump := &expr.Verdict{Kind: expr.VerdictAccept}, &expr.Verdict{Kind: expr.VerdictJump, Chain: "more"}
+	drop := &expr.Verdict{Kind: expr.VerdictDrop}
+	state := &expr.Ct{Key: expr.CtKeySTATE}
+	accept := &expr.Verdict{Kind: expr.VerdictAccept}
+	jump := &expr.Verdict{Kind: expr.VerdictJump, Chain: "more"}
 	policy := nftables.ChainPolicyDrop
+
 	for _, c := range []struct {
 		what   string
 		rules  [][]expr.Any
@@ -33,6 +36,7 @@ func TestChainsBeforeConntrack(t *testing.T) {
 		for _, es := range c.rules {
 			rules = append(rules, &nftables.Rule{Exprs: es})
 		}
+
 		for _, at := range []struct {
 			hook     *nftables.ChainHook
 			priority nftables.ChainPriority

@@ -51,6 +51,7 @@ func (m Mesh) packets() []packet {
 			packet{in: tunnel, source: m.Control, dest: m.Control, proto: unix.IPPROTO_TCP, port: m.GossipPort})
 		all = append(all, packet{out: tunnel, source: m.Control, dest: m.Control})
 	}
+
 	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
 		if !addrs.IsValid() {
 			continue
@@ -124,6 +125,7 @@ func (f field) startsWith(value []byte) certainty {
 	if len(value) > len(f.value) {
 		return maybe
 	}
+
 	result := always
 	for i, b := range value {
 		if (b^f.value[i])&f.known[i] != 0 {
@@ -141,12 +143,14 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 	if name == "comment" {
 		return always
 	}
+
 	if c, ok := info.(*xt.ConntrackMtinfo3); ok {
 		const isNew, isUntracked = 1 << 3, 1 << 8 // linux/netfilter/xt_conntrack.h
 		onlyState := c.MatchFlags&^uint16(xt.ConntrackStateAlias) == uint16(xt.ConntrackState)
 		if p.isNew && onlyState {
 			return certain(c.StateMask&isNew != 0).invertedIf(c.InvertFlags != 0)
 		}
+
 		hasState := c.MatchFlags&uint16(xt.ConntrackState) != 0 && c.InvertFlags == 0
 		states := uint16(isNew | isUntracked)
 		if p.untracked {
@@ -156,6 +160,7 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 			return never
 		}
 	}
+
 	ranges := extensionPorts(name, info)
 	if p.proto != 0 && len(ranges) > 0 && !inRanges(ranges, p.port) {
 		return never
@@ -218,6 +223,7 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 		if !applies || s.effect == continues {
 			continue
 		}
+
 		result := s.effect
 		if s.effect == jumps || s.effect == goesTo {
 			result = t.usualEffect(s.chain, depth+1)
@@ -252,6 +258,7 @@ func (t *tracer) follow(chain string, depth int) (effect, string) {
 	if depth > maxTraceDepth {
 		return passes, ""
 	}
+
 	mayReturn := false
 	for _, s := range t.steps(chain) {
 		t.taken++
@@ -261,6 +268,7 @@ func (t *tracer) follow(chain string, depth int) (effect, string) {
 		if s.applies == never || s.effect == continues {
 			continue
 		}
+
 		result, where := s.effect, chain
 		if s.effect == jumps || s.effect == goesTo {
 			result, where = t.follow(s.chain, depth+1)

@@ -76,6 +76,7 @@ func (t *legacyTable) policyDrops(hook int) bool {
 // ERROR and holds its name. A jump is the offset of the next entry.
 func (t *legacyTable) chains() map[string][]legacyRule {
 	const verdictReturn = -5
+
 	names := map[uint32]string{}
 	for hook, name := range map[int]string{hookInput: "INPUT", hookOutput: "OUTPUT"} {
 		if t.entry[hook] != t.entry[hookForward] {
@@ -89,31 +90,34 @@ func (t *legacyTable) chains() map[string][]legacyRule {
 			names[e.next], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
 		}
 	}
+
 	chains := map[string][]legacyRule{}
 	current := ""
-	for _, e := range entries {
-		if name, ok := names[e.at]; ok {
+	for _, entry := range entries {
+		if name, ok := names[entry.at]; ok {
 			current = name
 		}
-		r := legacyRule{head: e.head, matches: e.matches}
-		switch verdict, name := standardTarget(e.target); {
-		case name == "ERROR", e.at == t.underflow[hookInput] && current == "INPUT", e.at == t.underflow[hookForward]:
+
+		rule := legacyRule{head: entry.head, matches: entry.matches}
+		switch verdict, name := standardTarget(entry.target); {
+		case name == "ERROR", entry.at == t.underflow[hookInput] && current == "INPUT",
+			entry.at == t.underflow[hookForward]:
 			continue
 		case name != "":
-			r.effect = targetEffect(name)
+			rule.effect = targetEffect(name)
 		case verdict == -unixNFDrop-1:
-			r.effect = refuses
+			rule.effect = refuses
 		case verdict == verdictReturn:
-			r.effect = returns
+			rule.effect = returns
 		case verdict < 0:
-			r.effect = passes
-		case uint32(verdict) == e.next: // a rule without a target
-		case t.isGoto(e.head):
-			r.effect, r.chain = goesTo, names[uint32(verdict)]
+			rule.effect = passes
+		case uint32(verdict) == entry.next: // a rule without a target
+		case t.isGoto(entry.head):
+			rule.effect, rule.chain = goesTo, names[uint32(verdict)]
 		default:
-			r.effect, r.chain = jumps, names[uint32(verdict)]
+			rule.effect, rule.chain = jumps, names[uint32(verdict)]
 		}
-		chains[current] = append(chains[current], r)
+		chains[current] = append(chains[current], rule)
 	}
 	return chains
 }
@@ -130,6 +134,7 @@ func (t *legacyTable) entries() (all []rawEntry) {
 	if t.ipv6 {
 		size, targetAt = entrySize6, entryTarget6
 	}
+
 	for at := 0; at+size <= len(t.blob); {
 		e := t.blob[at:]
 		target := int(binary.NativeEndian.Uint16(e[targetAt:]))
@@ -170,17 +175,20 @@ func (t *legacyTable) hasNoCondition(r legacyRule) bool {
 }
 
 // applies evaluates the conditions of a rule.
-func (t *legacyTable) applies(r legacyRule, p packet) certainty {
+func (t *legacyTable) applies(rule legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
-	width, inverse, family := 4, r.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
+	width, inverse, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
 	if t.ipv6 {
-		width, inverse, family = 16, r.head[entryInverse6], unix.NFPROTO_IPV6
+		width, inverse, family = 16, rule.head[entryInverse6], unix.NFPROTO_IPV6
 	}
+
 	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
-	addrs, links := r.head[:4*width], r.head[4*width:]
-	if t.namesWeft(r) {
-		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
+	addrs, links := rule.head[:4*width], rule.head[4*width:]
+	// A rule for some of weft's ports is a deliberate filter.
+	if t.namesWeft(rule) {
+		p.proto = 0
 	}
+
 	compare := func(f field, pair []byte, i, n int, invert byte) certainty {
 		value, mask := pair[i*n:][:n], pair[(i+2)*n:][:n]
 		return f.masked(mask).startsWith(exactly(value...).masked(mask).value).invertedIf(inverse&invert != 0)
@@ -191,6 +199,7 @@ func (t *legacyTable) applies(r legacyRule, p packet) certainty {
 		compare(exactly(nft.IfName(p.in)...), links, 0, unix.IFNAMSIZ, invertIn),
 		compare(exactly(nft.IfName(p.out)...), links, 1, unix.IFNAMSIZ, invertOut),
 	)
+
 	switch proto := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:]); {
 	case proto == 0:
 	case p.proto == 0:
@@ -198,17 +207,20 @@ func (t *legacyTable) applies(r legacyRule, p packet) certainty {
 	default:
 		result = min(result, certain(proto == uint16(p.proto)).invertedIf(inverse&invertProto != 0))
 	}
-	if !t.ipv6 && r.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
+	if !t.ipv6 && rule.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
 		result = min(result, maybe)
 	}
-	for m := r.matches; len(m) >= targetSize; { // a match has the same header as a target
+
+	// A match has the same header as a target.
+	for m := rule.matches; len(m) >= targetSize; {
 		length := int(binary.NativeEndian.Uint16(m))
 		if length < targetSize || length > len(m) {
 			return maybe
 		}
 		_, name := standardTarget(m[:length])
 		revision := uint32(m[targetSize-1])
-		info, _ := xt.Unmarshal(name, family, revision, m[targetSize:length]) // a malformed one counts as unknown
+		// A malformed match counts as unknown.
+		info, _ := xt.Unmarshal(name, family, revision, m[targetSize:length])
 		result = min(result, p.meetsExtension(name, info))
 		m = m[length:]
 	}

@@ -41,10 +41,12 @@ func (t *nftTable) rules(chain string) []*nftables.Rule {
 	if ok {
 		return rules
 	}
+
 	rules, err := readRules(t.table, chain)
 	if err != nil {
 		t.err = errors.Join(t.err, err)
-		rules = []*nftables.Rule{{Exprs: nft.Accept.Exprs}} // it may accept the packet
+		// A chain that cannot be read may accept the packet.
+		rules = []*nftables.Rule{{Exprs: nft.Accept.Exprs}}
 	}
 	t.chains[chain] = rules
 	return rules
@@ -56,6 +58,7 @@ func (t *nftTable) elements(set string) []nftables.SetElement {
 	if ok {
 		return elements
 	}
+
 	// A reload may have removed the set. Without elements, its rule counts as one that may apply.
 	elements, _ = t.conn.GetSetElements(&nftables.Set{Table: t.table, Name: set})
 	t.sets[set] = elements
@@ -68,6 +71,7 @@ func (t *nftTable) linkIndex(name string) field {
 	if ok || name == "" {
 		return index
 	}
+
 	if link, err := netlink.LinkByName(name); err == nil {
 		index = exactly(binary.NativeEndian.AppendUint32(nil, uint32(link.Attrs().Index))...)
 	}
@@ -91,6 +95,7 @@ func traceNFT(m Mesh) (out []Obstacle, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
+
 	for _, base := range chains {
 		table := newNFTTable(conn, base.Table)
 		// In iptables-nft, weft's own rules override the policy.
@@ -115,6 +120,7 @@ func (p packet) traverses(c *nftables.Chain) bool {
 	if c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || nft.IsOwnTable(c.Table.Name) {
 		return false
 	}
+
 	family := nftables.TableFamilyIPv4
 	if p.isIPv6() {
 		family = nftables.TableFamilyIPv6
@@ -122,6 +128,7 @@ func (p packet) traverses(c *nftables.Chain) bool {
 	if c.Table.Family != family && c.Table.Family != nftables.TableFamilyINet {
 		return false
 	}
+
 	switch *c.Hooknum {
 	case *nftables.ChainHookPrerouting:
 		return !p.isOutgoing()
@@ -147,20 +154,23 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	case isOtherIptables(base):
 		return p.otherTableObstacle(program+" -t "+base.Table.Name, chain)
 	}
+
 	c := *base
 	c.Name = chain
 	return obstacleOf(&c, node)
 }
 
 // evaluate applies a rule of a table to the packet.
-func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
-	s := step{applies: always, unconditional: hasNoCondition(r)}
-	if strings.HasPrefix(decodeRule(r).in, linkname.Prefix) {
-		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
+func (p packet) evaluate(rule *nftables.Rule, t *nftTable) step {
+	result := step{applies: always, unconditional: hasNoCondition(rule)}
+	// A rule for some of weft's ports is a deliberate filter.
+	if strings.HasPrefix(decodeRule(rule).in, linkname.Prefix) {
+		p.proto = 0
 	}
+
 	var loaded field
 	unreadSet := false
-	for i, e := range r.Exprs {
+	for i, e := range rule.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log:
 		case *expr.Meta, *expr.Payload, *expr.Ct:
@@ -171,48 +181,51 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 				loaded = field{}
 			}
 		case *expr.Cmp:
-			s.applies = min(s.applies, loaded.compare(x.Op, x.Data))
+			result.applies = min(result.applies, loaded.compare(x.Op, x.Data))
 			loaded = field{}
 		case *expr.Range:
 			within := min(loaded.atLeast(x.FromData), loaded.atMost(x.ToData))
-			s.applies = min(s.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
+			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
 			loaded = field{}
 		case *expr.Lookup:
 			found := maybe
 			var element nftables.SetElement
-			if isNamedAddressSet(x, r.Exprs[:i]) {
+			if isNamedAddressSet(x, rule.Exprs[:i]) {
 				unreadSet = true
-				found = always.invertedIf(x.Invert) // the other conditions decide, for now
-			} else if s.applies != never && loaded.value != nil {
+				// For now, the other conditions decide.
+				found = always.invertedIf(x.Invert)
+			} else if result.applies != never && loaded.value != nil {
 				found, element = loaded.in(t.elements(x.SetName))
 			}
-			s.applies = min(s.applies, found.invertedIf(x.Invert))
+			result.applies = min(result.applies, found.invertedIf(x.Invert))
 			if isVerdictMap(x) {
-				s.effect, s.chain = mappedEffect(element.Val)
+				result.effect, result.chain = mappedEffect(element.Val)
 			}
 			loaded = field{}
 		case *expr.Match:
-			s.applies = min(s.applies, p.meetsExtension(x.Name, x.Info))
+			result.applies = min(result.applies, p.meetsExtension(x.Name, x.Info))
 		case *expr.Verdict:
-			s.effect, s.chain = verdictEffect(x.Kind), x.Chain
+			result.effect, result.chain = verdictEffect(x.Kind), x.Chain
 		case *expr.Target:
-			s.effect = targetEffect(x.Name)
+			result.effect = targetEffect(x.Name)
 		case *expr.Reject:
-			s.effect = refuses
+			result.effect = refuses
 		case *expr.Queue:
-			s.effect = passes
+			result.effect = passes
 		default:
-			s.applies = min(s.applies, maybe)
+			result.applies = min(result.applies, maybe)
 			loaded = field{}
 			if o, ok := e.(*opaque); ok && o.undecoded {
-				s.effect = passes // unless a verdict follows
+				// The packet may pass, unless a verdict follows.
+				result.effect = passes
 			}
 		}
 	}
-	if unreadSet && s.applies == always {
-		s.applies, s.presumed = maybe, true
+
+	if unreadSet && result.applies == always {
+		result.applies, result.presumed = maybe, true
 	}
-	return s
+	return result
 }
 
 // load returns what an expression loads from the packet.

@@ -16,6 +16,7 @@ func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
 	if strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map") {
 		return false
 	}
+
 	for _, e := range slices.Backward(before) {
 		switch x := e.(type) {
 		case *expr.Cmp, *expr.Range:
@@ -112,6 +113,7 @@ func (f field) in(elements []nftables.SetElement) (certainty, nftables.SetElemen
 	if slices.ContainsFunc(elements, func(e nftables.SetElement) bool { return e.IntervalEnd }) {
 		return f.inIntervals(elements)
 	}
+
 	result := never
 	if len(elements) < 2 {
 		result = maybe
