@@ -56,7 +56,7 @@ func TestHandoverIsIncremental(t *testing.T) {
 	h.settle()
 	after := func(step string) {
 		t.Helper()
-		if h.news() || h.h.cache.config == nil {
+		if h.processEvents() || h.h.cache.config == nil {
 			t.Errorf("%s causes a full reconciliation", step)
 			h.settle()
 		}

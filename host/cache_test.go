@@ -43,17 +43,17 @@ func newWatchedHost(t *testing.T) *watchedHost {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { h.look.Close(); h.routes.Close(); h.rules.Close() })
-	h.h.watched(h.look)
+	h.h.resetCache(h.look)
 	return h
 }
 
-// news processes the queued events, and reports whether Watch would have poked the router.
-func (h *watchedHost) news() (poked bool) {
+// processEvents processes the queued events, and reports whether Watch would have poked the router.
+func (h *watchedHost) processEvents() (poked bool) {
 	for s, matters := range map[*nl.NetlinkSocket]func(syscall.NetlinkMessage) bool{h.routes: h.h.networkChanged, h.rules: h.firewall} {
 		for hasEvents(s) {
 			batch, _, err := s.Receive()
 			if err != nil { // an overflow
-				h.h.watched(h.look)
+				h.h.resetCache(h.look)
 				poked = true
 			}
 			for _, m := range batch {
@@ -64,9 +64,9 @@ func (h *watchedHost) news() (poked bool) {
 	return poked
 }
 
-// settle applies the configuration until that causes no further news.
+// settle applies the configuration until that causes no further poke.
 func (h *watchedHost) settle() {
-	for h.set(); h.news(); {
+	for h.set(); h.processEvents(); {
 		h.set()
 	}
 }
@@ -81,7 +81,7 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	n := 0
 	attach := func() uint64 {
 		h.settle()
-		h.h.watched(h.look) // as after an overflow
+		h.h.resetCache(h.look) // as after an overflow
 		h.settle()
 		s := newSpace(t)
 		n++
@@ -92,7 +92,7 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		// Not every kernel sends an event for the bridge when it gains a port.
 		h.run("ip", "link", "set", Bridge, "alias", fmt.Sprint(n))
-		if h.news() {
+		if h.processEvents() {
 			t.Error("an attach causes a full reconciliation")
 		}
 		return after.Mallocs - before.Mallocs

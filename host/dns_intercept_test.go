@@ -45,9 +45,9 @@ func serveWord(t *testing.T, word string, udp *net.UDPConn, tcp *net.TCPListener
 	}()
 }
 
-// engineIn runs an imitation of Docker's resolver in the namespace, with the rules that Docker creates for it. It
+// fakeDockerResolver imitates Docker's resolver in the namespace, with the rules that Docker creates for it. It
 // replies "engine" to everything until the test ends or the returned function is called.
-func (s *space) engineIn() (stop func()) {
+func (s *space) fakeDockerResolver() (stop func()) {
 	s.t.Helper()
 	stop = func() {}
 	s.in(func() {
@@ -177,7 +177,7 @@ func (s *space) queriesGet(server string, dropped bool) {
 func newResolverClient(t *testing.T) (*space, net.Conn) {
 	t.Helper()
 	c := newSpace(t)
-	c.engineIn()
+	c.fakeDockerResolver()
 	kept, err := c.dial("udp", hold.DockerResolver.String(), patience)
 	if err != nil {
 		t.Fatal(err)
@@ -414,7 +414,7 @@ func TestInterceptCloseDuringQueries(t *testing.T) {
 // Once interception has stopped, a namespace is destroyed with its container, and so are its veth pairs.
 func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 	h, c := newSpace(t), newSpace(t)
-	stopEngine := c.engineIn()
+	stopEngine := c.fakeDockerResolver()
 	cable := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "cable"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(c.file.Fd())}
 	h.in(func() {
 		if err := netlink.LinkAdd(cable); err != nil {

@@ -164,7 +164,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 	}
 
 	h.oneTable = len(rules) == 0
-	plan := planRoutes(have, h.possible(want))
+	plan := planRoutes(have, h.supportedRoutes(want))
 	firstDelete := slices.IndexFunc(plan, func(c routeChange) bool { return c.verb == "delete" })
 	if firstDelete < 0 {
 		firstDelete = len(plan)
@@ -187,8 +187,8 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 	return errors.Join(errs...)
 }
 
-// possible leaves out routes for tables that the kernel does not have.
-func (h *Host) possible(routes []route) []route {
+// supportedRoutes leaves out routes for tables that the kernel does not have.
+func (h *Host) supportedRoutes(routes []route) []route {
 	if h.oneTable {
 		routes = slices.DeleteFunc(routes, func(r route) bool { return r.table != 0 })
 	}

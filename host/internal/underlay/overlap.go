@@ -65,12 +65,12 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 	}
 
 	for _, q := range n.tables {
-		if o, used := n.asked(q, p); used {
+		if o, used := n.policyRoute(q, p); used {
 			found = append(found, o)
 		}
 	}
 	for _, q := range n.rules {
-		if o, used := n.asked(q, p); used {
+		if o, used := n.policyRoute(q, p); used {
 			if q.Bits() > o.Route.Bits() {
 				// The rule selects only this part of the route's destinations.
 				o.Route = q
@@ -144,9 +144,9 @@ func (n *Snapshot) overlap(r netlink.Route) Overlap {
 	return o
 }
 
-// asked reports whether addresses in both p and q are routed by a table other than the main one, and by which
+// policyRoute reports whether addresses in both p and q are routed by a table other than the main one, and by which
 // route. It queries the kernel instead of evaluating the policy rules.
-func (n *Snapshot) asked(q, p netip.Prefix) (Overlap, bool) {
+func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 	if !q.Overlaps(p) {
 		return Overlap{}, false
 	}
