@@ -121,6 +121,25 @@ func TestRemovedAddrs(t *testing.T) {
 	expect("after a restart")
 }
 
+func TestLostEventsKeepFindings(t *testing.T) {
+	h := newTestHost(t)
+	h.sh("ip link add lan up type veth peer name lan2; ip link set lan2 up; ip addr add 10.40.0.1/24 dev lan")
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	a.sh("ip addr add 10.32.0.8/12 dev ethwe")
+	h.attach(a, "a", "10.32.0.1/12")
+
+	h.h.resetCache(nil)
+	var removed []netip.Prefix
+	h.in(func() { removed = h.h.RemovedAddrs("a") })
+	if !slices.Equal(removed, parsePrefixes("10.32.0.8/12")) {
+		t.Errorf("the removed addresses are %v, want 10.32.0.8/12", removed)
+	}
+	if own := h.h.cache.own; !slices.Contains(own, netip.MustParsePrefix("10.40.0.0/24")) {
+		t.Errorf("the host's own networks are %v, want 10.40.0.0/24", own)
+	}
+}
+
 // keepalived deletes its address when it sees that anybody else has, so assigning it must not remove it first.
 func TestAssignedAddressStaysInPlace(t *testing.T) {
 	h := newTestHost(t)
