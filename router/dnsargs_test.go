@@ -15,10 +15,12 @@ func TestDNSArgs(t *testing.T) {
 	if got := dnsArgs(netip.Addr{}, "weft.local", []string{"corp.example"}); got != "" {
 		t.Errorf("without a name server: %q", got)
 	}
+
 	dir := t.TempDir()
 	if got := DNSArgsOffline(dir); !strings.HasPrefix(got, "--dns=169.254.53.1 --dns-search=weft.local") {
 		t.Errorf("before a first launch: %q", got)
 	}
+
 	r := newRouter(t, func(r *Router) { r.o.NoDNS, r.o.RunDir = true, dir })
 	if err := r.writeDNSArgs(); err != nil {
 		t.Fatal(err)

@@ -20,6 +20,7 @@ func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	out := []routerclient.DeadPeer{}
 	for _, d := range dead {
 		out = append(out, routerclient.DeadPeer{Peer: d.Peer, Nickname: d.Nickname, Seconds: d.Seconds})
@@ -36,6 +37,7 @@ func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, er
 	if err != nil {
 		return nil, err
 	}
+
 	out := routerclient.RemovedPeers{Removed: []routerclient.RemovedPeer{}, Error: removal.Error, Hint: removal.Hint}
 	for _, removed := range removal.Removed {
 		out.Removed = append(out.Removed, routerclient.RemovedPeer(removed))

@@ -17,6 +17,7 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 		}
 		return report.RenderContainers(all), nil
 	}
+
 	named := q.QueryAll("container")
 	rows := h.containers.Report(named)
 	for _, name := range named {
@@ -28,12 +29,14 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 			}
 		}
 	}
+
 	if q.WantsJSON() {
 		if v := h.view.Load(); v != nil {
 			report.Report{Networks: v.networkReport(), Misplaced: h.reporter.misplacedAddrs()}.SetNetworks(rows)
 		}
 		return append([]report.Attachment{}, rows...), nil
 	}
+
 	if len(named) > 0 {
 		return report.RenderAttachments(rows), nil
 	}

@@ -34,6 +34,7 @@ func TestNamesOverTheAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := serve(t, r)
+
 	for _, step := range []struct {
 		path, want string
 		code       int
@@ -64,7 +65,9 @@ func TestDetachIsLogged(t *testing.T) {
 		r.log = slog.New(slog.NewTextHandler(&log, nil))
 	})
 	client := serve(t, r)
-	for range 2 { // the second time, it is an error
+
+	// The second detach fails.
+	for range 2 {
 		_ = client.Do(t.Context(), "POST", "/detach", map[string]any{"container": "netns:/a", "addrs": []string{"ip:10.32.0.1/12"}}, nil)
 	}
 	if want := `msg="container detached" container=netns:/a addrs=[10.32.0.1]`; strings.Count(log.String(), want) != 1 {
@@ -80,6 +83,7 @@ func TestNameRemoveReportsAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := serve(t, r)
+
 	for what, q := range map[string]map[string]any{
 		"static":         {"ips": []string{has.String(), "10.32.0.2"}},
 		"of a container": {"container": "netns:/a"},

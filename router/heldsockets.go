@@ -11,13 +11,14 @@ import (
 // and holds named duplicates of the DNS sockets. That process answers "L" with "." and one name per line, and
 // closes a socket on "D" NAME. Each request uses its own SOCK_SEQPACKET connection.
 func dropHeldSockets(runDir string) {
-	ask := func(text string) string {
+	request := func(text string) string {
 		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, "sockets.sock"), time.Second)
 		if err != nil {
 			return "" // no such process
 		}
 		defer conn.Close()
 		conn.SetDeadline(time.Now().Add(time.Second))
+
 		answer := make([]byte, 64<<10)
 		if _, err := conn.Write([]byte(text)); err != nil {
 			return ""
@@ -25,7 +26,8 @@ func dropHeldSockets(runDir string) {
 		n, _ := conn.Read(answer)
 		return string(answer[:n])
 	}
-	for name := range strings.Lines(strings.TrimPrefix(ask("L"), ".")) {
-		ask("D" + strings.TrimSuffix(name, "\n"))
+
+	for name := range strings.Lines(strings.TrimPrefix(request("L"), ".")) {
+		request("D" + strings.TrimSuffix(name, "\n"))
 	}
 }

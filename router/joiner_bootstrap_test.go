@@ -26,7 +26,8 @@ func TestWaitsForPrivate(t *testing.T) {
 	private := mesh.Target{Resolved: netip.MustParseAddrPort("10.0.0.4:6783"), Reason: mesh.Unreachable}
 	public := mesh.Target{Resolved: netip.MustParseAddrPort("203.0.113.1:6783"), Reason: mesh.Unreachable}
 	self := mesh.Target{Resolved: private.Resolved, State: "self"}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		targets []mesh.Target
 		st      mesh.State
 		want    bool
@@ -41,8 +42,8 @@ func TestWaitsForPrivate(t *testing.T) {
 		"the same address in both VPCs": {targets: []mesh.Target{self}, want: true},
 		"its own entry in a peer list":  {targets: []mesh.Target{self}, st: mesh.State{Prospect: mesh.Prospect{Hosts: 1}}},
 	} {
-		if got := waitsForPrivate(c.targets, &c.st); got != c.want {
-			t.Errorf("%s: %v, want %v", name, got, c.want)
+		if got := waitsForPrivate(tt.targets, &tt.st); got != tt.want {
+			t.Errorf("%s: %v, want %v", name, got, tt.want)
 		}
 	}
 }
@@ -63,6 +64,7 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2, Met: true}, true, []string{"in a moment, provided that 2 of the 3"}},
 	} {
 		got := strings.Join(awaited(tc.p, tc.password), "\n")
+
 		for _, w := range tc.want {
 			if !strings.Contains(got, w) {
 				t.Errorf("%+v: %q is missing in:\n%s", tc.p, w, got)

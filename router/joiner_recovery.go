@@ -11,23 +11,28 @@ import (
 
 // keepRecoveryFile updates the recovery file after each reconciliation that changes it, until ctx is canceled.
 func (j *joiner) keepRecoveryFile(ctx context.Context) error {
-	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, membership.RecoveryFile)) // otherwise it is replaced
-	borrowed, failing := j.member.Borrowed, false
+	// A file that cannot be read is replaced.
+	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, membership.RecoveryFile))
+	borrowed := j.member.Borrowed
+	failing := false
 	// While the state may be stale, the file may know more.
 	current := func() bool {
 		doubt, _ := j.db.Doubt()
 		return doubt == "" && !j.view.Load().State.Founding.IsZero()
 	}
+
 	for j.reconciled.Until(ctx, current) == nil {
 		again := j.reconciled.Next()
 		if len(borrowed) > 0 {
 			j.dropTargets(borrowed)
 			borrowed = nil
 		}
+
 		content := j.member.RecoveryContent(j.view.Load().members, j.givenTargets(), j.space.LastGrant())
 		if !bytes.Equal(content, written) {
 			write := func() error { return membership.WriteRecovery(j.o.StateDir, content) }
-			err := j.reconciler.unlessStopped(write) // a reset must leave no file behind
+			// A reset must leave no file behind.
+			err := j.reconciler.unlessStopped(write)
 			if err == nil {
 				written = content
 			} else if !failing {
@@ -35,6 +40,7 @@ func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 			}
 			failing = err != nil
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-again:

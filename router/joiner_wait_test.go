@@ -17,14 +17,18 @@ func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 		seen.note(x)
 		return x
 	}
+
 	if x := try(mesh.Clone, now); seen.once(x) {
 		t.Error("a refusal in so many words is not believed")
 	}
-	for range 3 { // the same attempt, checked repeatedly
+
+	// The same attempt is checked repeatedly.
+	for range 3 {
 		if x := try(mesh.WrongSecret, now); !seen.once(x) {
 			t.Error("the first connection that ended early is believed")
 		}
 	}
+
 	if x := try(mesh.WrongSecret, now.Add(time.Second)); seen.once(x) {
 		t.Error("the second one is not")
 	}

@@ -28,13 +28,20 @@ func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
 		_, err = membership.Resolve(o.membership(), noStore{}, false)
 		return err
 	}
+
 	for domain, want := range map[string]string{
-		"32.10.in-addr.arpa": "10.32.0.0/12", "1.47.10.in-addr.arpa": "10.32.0.0/12", "10.in-addr.arpa": "", "48.10.in-addr.arpa": "", "132.10.in-addr.arpa": "", "corp.example": "",
+		"32.10.in-addr.arpa":   "10.32.0.0/12",
+		"1.47.10.in-addr.arpa": "10.32.0.0/12",
+		"10.in-addr.arpa":      "",
+		"48.10.in-addr.arpa":   "",
+		"132.10.in-addr.arpa":  "",
+		"corp.example":         "",
 	} {
 		o := Options{DNSForward: map[string][]netip.AddrPort{domain: {netip.MustParseAddrPort("10.1.1.1:53")}}}
 		if err := launch(o); (err != nil) != (want != "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s, with the default range: %v", domain, err)
 		}
+
 		o.Range, o.RangeSet = pfx("10.96.0.0/12"), true
 		if err := launch(o); err != nil {
 			t.Errorf("%s, with another range: %v", domain, err)

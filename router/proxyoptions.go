@@ -60,7 +60,8 @@ func (o Options) hostnameMatch() (*regexp.Regexp, error) {
 }
 
 func (o Options) validateProxy() (errs []error) {
-	hosts, files := o.proxyHosts(), o.ProxyTLS
+	hosts := o.proxyHosts()
+	files := o.ProxyTLS
 	tcp := slices.ContainsFunc(hosts, func(h string) bool { return !strings.HasPrefix(h, "unix://") })
 	switch complete := files.CA != "" && files.Cert != "" && files.Key != ""; {
 	case !tcp && files != (proxy.TLSFiles{}):
@@ -73,6 +74,7 @@ func (o Options) validateProxy() (errs []error) {
 			errors.New("-H tcp:// requires --tlscacert, --tlscert and --tlskey, "+
 				"because Docker API access is equivalent to root"))
 	}
+
 	if _, err := o.hostnameMatch(); err != nil {
 		errs = append(errs, err)
 	}

@@ -9,7 +9,7 @@ import (
 // TCP listeners require client certificates.
 func TestProxyRequiresTLSOnTCP(t *testing.T) {
 	all := proxy.TLSFiles{CA: "ca.pem", Cert: "cert.pem", Key: "key.pem"}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		o    Options
 		good bool
 	}{
@@ -22,8 +22,8 @@ func TestProxyRequiresTLSOnTCP(t *testing.T) {
 		{Options{ProxyHosts: []string{"unix:///run/a.sock", "tcp://127.0.0.1:2376"}}, false},
 		{Options{ProxyHosts: []string{"127.0.0.1:2376"}}, false},
 	} {
-		if _, err := c.o.withDefaults(); (err == nil) != c.good {
-			t.Errorf("listeners %q with TLS %+v: %v, want valid: %v", c.o.ProxyListen, c.o.ProxyTLS, err, c.good)
+		if _, err := tt.o.withDefaults(); (err == nil) != tt.good {
+			t.Errorf("listeners %q with TLS %+v: %v, want valid: %v", tt.o.ProxyListen, tt.o.ProxyTLS, err, tt.good)
 		}
 	}
 }

@@ -27,7 +27,8 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 	withAPI := dns.NewTable("weft.local.", nil, []dns.Record{api})
 	publisher := map[peer.ID][]payload.Role{{2}: {{Kind: payload.RolePublisher, Addr: api.Addr}}}
 	const backoff = 15 * time.Second
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name, rules string
 		applied     guard.Observed // what the last reconciliation saw; since then, the name and the role have gone
 		want        time.Duration
@@ -37,24 +38,29 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 		{"an admitted name has gone", "api:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, 0},
 		{"a publisher has gone", "published:80", guard.Observed{Names: directory.Directory{Table: current}, Roles: publisher}, 0},
 	} {
-		c.applied.Self, c.applied.Domain = r.id.ID(), r.o.Domain
-		r.guard.Adopt(guard.MakePlan(guard.Inputs{Observed: c.applied, Local: []attach.Local{{
-			Key:     "db",
-			Addrs:   []netip.Prefix{pfx("10.32.0.1/12")},
-			Running: true,
-			Access:  attach.Access{From: attach.AccessLabel, Rules: c.rules},
-		}}}))
+		tt.applied.Self, tt.applied.Domain = r.id.ID(), r.o.Domain
+		r.guard.Adopt(guard.MakePlan(guard.Inputs{
+			Observed: tt.applied,
+			Local: []attach.Local{{
+				Key:     "db",
+				Addrs:   []netip.Prefix{pfx("10.32.0.1/12")},
+				Running: true,
+				Access:  attach.Access{From: attach.AccessLabel, Rules: tt.rules},
+			}},
+		}))
 		if !r.wiring.enforcesRules() {
-			t.Fatalf("%s: the names loop would back off", c.name)
+			t.Fatalf("%s: the names loop would back off", tt.name)
 		}
+
 		synctest.Test(t, func(t *testing.T) {
 			r.reconciler.triggered = make(chan struct{}, 1)
-			defer func() { r.reconciler.triggered = nil }() // it belongs to this bubble
+			// The channel belongs to this bubble.
+			defer func() { r.reconciler.triggered = nil }()
 			r.Poke()
 			began := time.Now()
 			r.reconciler.pause(t.Context(), 0)
-			if took := time.Since(began); took != c.want || len(r.reconciler.triggered) != 1 {
-				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.reconciler.triggered))
+			if took := time.Since(began); took != tt.want || len(r.reconciler.triggered) != 1 {
+				t.Errorf("%s: paused for %v, want %v; %d passes are pending", tt.name, took, tt.want, len(r.reconciler.triggered))
 			}
 		})
 	}
@@ -64,6 +70,7 @@ func TestNewlyEvicted(t *testing.T) {
 	state := func(l mesh.Liveness) *mesh.State {
 		return &mesh.State{Hosts: []mesh.Host{{ID: peer.ID{2}, Liveness: l}}}
 	}
+
 	for _, c := range []struct {
 		before, now mesh.Liveness
 		want        bool

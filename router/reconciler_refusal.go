@@ -23,6 +23,7 @@ func retryRefused(ctx context.Context, h *host.Host, reconciled *wait.Broadcast,
 			next = reconciled.Next()
 			trigger()
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -45,12 +46,14 @@ func (g *clientGate) keep(planned []peer.Config, device func(peer.Key) peer.Stat
 		if g.admitted == nil {
 			had = device(c.PublicKey).AllowedIPs
 		}
+
 		isNew := func(p netip.Prefix) bool { return !slices.Contains(had, p) }
 		c.AllowedIPs = slices.DeleteFunc(slices.Clone(c.AllowedIPs), isNew)
 		if len(c.AllowedIPs) > 0 {
 			kept = append(kept, c)
 		}
 	}
+
 	g.admit(kept)
 	return kept
 }

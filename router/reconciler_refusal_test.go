@@ -19,6 +19,7 @@ func TestClientGate(t *testing.T) {
 		}
 		return s
 	}
+
 	var g clientGate
 	keeps := func(when string, planned []peer.Config, want ...peer.Config) {
 		t.Helper()
@@ -26,12 +27,15 @@ func TestClientGate(t *testing.T) {
 			t.Errorf("%s: the device gets %v, want %v", when, got, want)
 		}
 	}
+
 	both := []peer.Config{old, fresh}
 	keeps("after a restart", both, old)
+
 	if !g.admit(both) || g.admit(both) {
 		t.Error("admit must report a new client once")
 	}
 	keeps("once the firewall has both", both, old, fresh)
+
 	keeps("with another address", []peer.Config{old, client(2, "10.40.0.2/32")}, old)
 	keeps("after a removal", nil)
 	keeps("when the same key returns", both)

@@ -46,6 +46,7 @@ func TestClaimsOfFormerMembers(t *testing.T) {
 		return ipam.NewLedger(seed.By, seed.By, seed.Grant.Prefix, facts)
 	}
 	removal := ledger(seed).Force(ipam.Owner(other))
+
 	for name, tt := range map[string]struct {
 		facts    []ipam.Fact
 		liveness mesh.Liveness
@@ -61,6 +62,7 @@ func TestClaimsOfFormerMembers(t *testing.T) {
 			Ledger: ledger(tt.facts...),
 			Folded: payload.Folded{Claims: []payload.Claim{{Addr: pfx("192.168.77.5/24"), Host: other}, {Addr: pfx("192.168.77.5/24"), Host: self}}},
 		}
+
 		var got []peer.ID
 		for _, c := range v.claimsOfMembers() {
 			got = append(got, c.Host)

@@ -33,29 +33,29 @@ func namedServers(names string) (servers []netip.AddrPort) {
 
 // hostOn returns a host that is a node or exposed on some networks, and a model of the servers that reply to it.
 func hostOn(networks string) (*host.Config, func(netip.AddrPort) bool) {
-	c := &host.Config{Covered: []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}}
+	config := &host.Config{Covered: []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}}
 	var reached []netip.AddrPort
 	for network := range strings.FieldsSeq(networks) {
 		switch network {
 		case "node":
-			c.Node.Enabled = true
+			config.Node.Enabled = true
 			reached = append(reached, namedServers("weft")...)
 		case "weft":
-			c.Exposure.Addrs = append(c.Exposure.Addrs, netip.MustParsePrefix("10.32.0.1/12"))
+			config.Exposure.Addrs = append(config.Exposure.Addrs, netip.MustParsePrefix("10.32.0.1/12"))
 			reached = append(reached, namedServers("weft")...)
 		case "shop":
-			c.Exposure.Addrs = append(c.Exposure.Addrs, netip.MustParsePrefix("10.40.1.1/24"))
+			config.Exposure.Addrs = append(config.Exposure.Addrs, netip.MustParsePrefix("10.40.1.1/24"))
 			reached = append(reached, namedServers("shop shop5335")...)
 		}
 	}
-	return c, func(s netip.AddrPort) bool { return slices.Contains(reached, s) }
+	return config, func(s netip.AddrPort) bool { return slices.Contains(reached, s) }
 }
 
 func isBypassed(a netip.Addr) bool { return a == testServers["bypassed"].Addr() }
 
 func TestUnreachableDNSServers(t *testing.T) {
 	type domains = map[string]string
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, on, own, upstream string
 		forward                 domains
 		noDNS                   bool
@@ -98,18 +98,19 @@ func TestUnreachableDNSServers(t *testing.T) {
 		{name: "the host's server without DNS", noDNS: true, own: "weft", want: "weft"},
 		{name: "the exposed host's server without DNS", noDNS: true, on: "weft", own: "stopped"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			o := Options{NoDNS: c.noDNS, Upstream: namedServers(c.upstream), DNSForward: map[string][]netip.AddrPort{}}
-			for domain, names := range c.forward {
+		t.Run(tt.name, func(t *testing.T) {
+			o := Options{NoDNS: tt.noDNS, Upstream: namedServers(tt.upstream), DNSForward: map[string][]netip.AddrPort{}}
+			for domain, names := range tt.forward {
 				o.DNSForward[domain] = namedServers(names)
 			}
 			var own []netip.Addr
-			for _, s := range namedServers(c.own) {
+			for _, s := range namedServers(tt.own) {
 				own = append(own, s.Addr())
 			}
-			config, replies := hostOn(c.on)
+			config, replies := hostOn(tt.on)
+
 			got := new(dnsProbes).unreachable(o, config, hostResolvers{own, isBypassed, replies})
-			if want := namedServers(c.want); !slices.Equal(got, want) {
+			if want := namedServers(tt.want); !slices.Equal(got, want) {
 				t.Errorf("the unreachable servers are %v, want %v", got, want)
 			}
 		})
@@ -119,7 +120,8 @@ func TestUnreachableDNSServers(t *testing.T) {
 func TestDNSReplyHoldsUntilExposureChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probes dnsProbes
-		o := Options{Upstream: namedServers("shop")}
+		opts := Options{Upstream: namedServers("shop")}
+
 		for _, step := range []struct {
 			name, on   string
 			after      time.Duration
@@ -135,7 +137,7 @@ func TestDNSReplyHoldsUntilExposureChanges(t *testing.T) {
 			time.Sleep(step.after)
 			config, reaches := hostOn(step.on)
 			replies := func(s netip.AddrPort) bool { return step.runs && reaches(s) }
-			if got := probes.unreachable(o, config, hostResolvers{nil, isBypassed, replies}); (len(got) > 0) != step.lost {
+			if got := probes.unreachable(opts, config, hostResolvers{nil, isBypassed, replies}); (len(got) > 0) != step.lost {
 				t.Errorf("%s: the unreachable servers are %v", step.name, got)
 			}
 		}

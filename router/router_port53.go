@@ -11,7 +11,9 @@ import (
 
 // decidePort53 decides, for the life of this router, whether its DNS server binds port 53.
 func (r *Router) decidePort53() {
-	dropHeldSockets(r.o.RunDir) // they would count as a conflict
+	// The sockets that release 0.1.0 holds would count as a conflict.
+	dropHeldSockets(r.o.RunDir)
+
 	r.port53 = port53.Decide(port53.Options{
 		Mode:     r.o.Port53,
 		StateDir: r.o.StateDir,
@@ -19,6 +21,7 @@ func (r *Router) decidePort53() {
 		NoDNS:    r.o.NoDNS,
 		Explicit: len(r.o.DNSListen) > 0,
 	})
+
 	if r.port53.Reason != "" {
 		r.log.Info("leaving port 53 to other DNS servers", "reason", r.port53.Reason)
 	}

@@ -21,6 +21,7 @@ func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if _, err := New(Options{StateDir: state, RunDir: run, Token: "weft1-nonsense"}); err == nil {
 			t.Fatal("a launch with a token that is none was a success")
 		}
@@ -34,9 +35,11 @@ func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 		}
 		return names
 	}
+
 	if got := left(); len(got) > 0 {
 		t.Errorf("the first launch of a host left %q", got)
 	}
+
 	for _, f := range []string{"state.db", "token"} {
 		if got := left(f); !slices.Contains(got, f) {
 			t.Errorf("a failed launch removed a %s that it had found: %q are left", f, got)
@@ -65,16 +68,20 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	end(begin(Options{}))
 	if _, err := os.Stat(state); !os.IsNotExist(err) {
 		t.Fatalf("it has left its state: %v", err)
 	}
 
 	r := begin(Options{})
-	r.Keep() // as if it had been killed before its cleanup
+	// The state stays, as if the router had been killed before its cleanup.
+	r.Keep()
 	end(r)
 	left := r.id.ID()
-	r = begin(Options{}) // creates another mesh
+
+	// This launch creates another mesh.
+	r = begin(Options{})
 	if r.id.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
 		t.Errorf("%v has founded %v, its log says %v", r.id, r.member.Founding, r.mesh.State().Founding)
 	}
@@ -82,8 +89,10 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 		t.Fatal(err)
 	}
 	end(r)
+
+	// This launch joins a mesh.
 	token := secret.Token{Secret: secret.New(), Endpoints: []string{"192.0.2.1:6783"}}.Encode()
-	r = begin(Options{Token: token}) // joins
+	r = begin(Options{Token: token})
 	if r.id.ID() != left || !r.mesh.State().Founding.IsZero() {
 		t.Errorf("a newcomer is of the mesh %v", r.mesh.State().Founding)
 	}
@@ -92,6 +101,7 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	}
 	r.Keep()
 	end(r)
+
 	r = begin(Options{})
 	if !slices.Equal(r.member.Targets, []string{"192.0.2.1:6783"}) {
 		t.Errorf("a launch that was a success is forgotten: %+v", r.member)

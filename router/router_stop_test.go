@@ -12,10 +12,10 @@ import (
 
 // A reset leaves nothing in the directories, not even the keys from an interrupted write of the identity.
 func TestRemoveFiles(t *testing.T) {
-	o := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
+	opts := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
 	for dir, names := range map[string][]string{
-		o.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1"},
-		o.RunDir:   {"weft.lock", "mark", "held-1"},
+		opts.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1"},
+		opts.RunDir:   {"weft.lock", "mark", "held-1"},
 	} {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			t.Fatal(err)
@@ -26,10 +26,11 @@ func TestRemoveFiles(t *testing.T) {
 			}
 		}
 	}
-	if err := removeFiles(o); err != nil {
+
+	if err := removeFiles(opts); err != nil {
 		t.Error(err)
 	}
-	for _, dir := range []string{o.StateDir, o.RunDir} {
+	for _, dir := range []string{opts.StateDir, opts.RunDir} {
 		if left, err := os.ReadDir(dir); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s still has %v, %v; want it removed", dir, left, err)
 		}

@@ -28,6 +28,7 @@ func (r *Router) maySwitch() bool {
 	if other.IsZero() || len(st.Hosts) > 1 || len(st.Logs) > 1 || r.mesh.Keyring().Number > 0 || !refused {
 		return false
 	}
+
 	if slices.ContainsFunc(r.containers.Local(nil), func(c attach.Local) bool {
 		for _, p := range c.Addrs {
 			if st.Founding.Range.Contains(p.Addr()) || other.Range.Contains(p.Addr()) {
@@ -38,6 +39,7 @@ func (r *Router) maySwitch() bool {
 	}) {
 		return false
 	}
+
 	return r.joiner.mayJoin(other) == nil
 }
 
@@ -46,15 +48,19 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 	if r.reconciled.Until(ctx, r.maySwitch) != nil {
 		return nil
 	}
+
 	r.done.switching.Store(true)
-	r.done.connecting.Lock() // `weft connect` gets its answer first, and a stop or reset completes
+	// The lock lets `weft connect` get its answer first, and a stop or reset complete.
+	r.done.connecting.Lock()
 	defer r.done.connecting.Unlock()
 	if r.done.stopped.Load() {
 		return nil
 	}
+
 	r.space.Block(errSwitching)
 	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Founding.Subnet {
-		r.network.Remove(ctx) // the next router creates it with the new subnet
+		// The next router creates the Docker network with the new subnet.
+		r.network.Remove(ctx)
 	}
 	return ErrRestart
 }

@@ -52,12 +52,14 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 	if r.o.DockerAPI == "" || r.o.tolerates("docker-api") {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, dockerDialTimeout)
 	defer cancel()
 	conn, err := r.docker.Dial(ctx)
 	if err == nil {
 		return conn.Close()
 	}
+
 	r.launch.dockerErr = fmt.Errorf("cannot reach Docker at --docker-api %s: %v", r.o.DockerAPI, err)
 	if !r.o.Resume {
 		return nil

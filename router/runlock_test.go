@@ -21,12 +21,14 @@ func TestLockOfRemovedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer early.Close()
+
 	if err := errors.Join(os.Remove(path), previous.Close()); err != nil {
 		t.Fatal(err)
 	}
 	if err := tryLock(early); !errors.Is(err, unix.EWOULDBLOCK) {
 		t.Errorf("locking the removed file: %v", err)
 	}
+
 	next, err := waitLock(path)
 	if err != nil {
 		t.Fatal(err)

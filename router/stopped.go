@@ -22,37 +22,43 @@ import (
 
 // Stopped diagnoses why no router is responding, and what would prevent one with these options from starting. It
 // requires root.
-func Stopped(o Options) (doctor.Stopped, error) {
-	s := doctor.Stopped{Host: o.Nickname, Disk: diagnostics.DiskOf(o.StateDir)}
-	if s.Host == "" {
+func Stopped(opts Options) (doctor.Stopped, error) {
+	diagnosis := doctor.Stopped{Host: opts.Nickname, Disk: diagnostics.DiskOf(opts.StateDir)}
+	if diagnosis.Host == "" {
 		name, err := os.Hostname()
 		if err != nil {
-			return s, fmt.Errorf("read hostname: %w", err)
+			return diagnosis, fmt.Errorf("read hostname: %w", err)
 		}
-		s.Host = name
+		diagnosis.Host = name
 	}
-	_, err := os.Stat(filepath.Join(o.StateDir, membership.TokenFile))
-	s.Launched = err == nil
-	if s.Process, s.Crashed, err = lastRouter(o.RunDir); err != nil {
-		return s, err
+
+	_, err := os.Stat(filepath.Join(opts.StateDir, membership.TokenFile))
+	diagnosis.Launched = err == nil
+	if diagnosis.Process, diagnosis.Crashed, err = lastRouter(opts.RunDir); err != nil {
+		return diagnosis, err
 	}
-	if s.Process > 0 { // that router holds the ports
-		return s, nil
+	// A router that is still running holds the ports itself.
+	if diagnosis.Process > 0 {
+		return diagnosis, nil
 	}
-	h := host.New(o.Log)
+
+	h := host.New(opts.Log)
 	if err := h.CheckKernel(); errors.Is(err, errors.ErrUnsupported) {
-		s.Kernel, s.KernelHint = err.Error(), strings.Join(api.Hints(err), "; ")
+		diagnosis.Kernel, diagnosis.KernelHint = err.Error(), strings.Join(api.Hints(err), "; ")
 	} else if err != nil {
-		s.KernelUnchecked = err.Error()
+		diagnosis.KernelUnchecked = err.Error()
 	}
-	if _, err := net.InterfaceByName(wireGuardName); err != nil { // otherwise the last router's device holds the port
-		s.Taken = takenPort("port", "udp", ":"+strconv.Itoa(o.Port))
-		s.Device = deviceProblem(h)
+
+	// If the last router's device still exists, it holds the UDP port.
+	if _, err := net.InterfaceByName(wireGuardName); err != nil {
+		diagnosis.Taken = takenPort("port", "udp", ":"+strconv.Itoa(opts.Port))
+		diagnosis.Device = deviceProblem(h)
 	}
-	s.Taken = append(s.Taken, takenPort("port", "tcp", net.JoinHostPort(o.Host, strconv.Itoa(o.Port)))...)
-	s.Taken = append(s.Taken, takenPort("http-addr", "tcp", o.HTTPAddr)...)
-	s.Taken = append(s.Taken, takenPort("metrics-addr", "tcp", o.MetricsAddr)...)
-	return s, nil
+	diagnosis.Taken = append(diagnosis.Taken,
+		takenPort("port", "tcp", net.JoinHostPort(opts.Host, strconv.Itoa(opts.Port)))...)
+	diagnosis.Taken = append(diagnosis.Taken, takenPort("http-addr", "tcp", opts.HTTPAddr)...)
+	diagnosis.Taken = append(diagnosis.Taken, takenPort("metrics-addr", "tcp", opts.MetricsAddr)...)
+	return diagnosis, nil
 }
 
 // lastRouter inspects the run directory's lock. It returns the PID that holds it, or whether the last router
@@ -66,6 +72,7 @@ func lastRouter(runDir string) (process int, crashed bool, err error) {
 		return 0, false, err
 	}
 	defer f.Close()
+
 	text := make([]byte, 16)
 	n, _ := f.ReadAt(text, 0)
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB); err == nil {
@@ -80,6 +87,7 @@ func takenPort(flag, network, addr string) []doctor.Taken {
 	if addr == "" {
 		return nil
 	}
+
 	var err error
 	if network == "udp" {
 		var c net.PacketConn
@@ -95,6 +103,7 @@ func takenPort(flag, network, addr string) []doctor.Taken {
 	if !errors.Is(err, unix.EADDRINUSE) {
 		return nil
 	}
+
 	_, number, _ := net.SplitHostPort(addr)
 	port, _ := strconv.ParseUint(number, 10, 16)
 	at := netip.IPv4Unspecified()
@@ -110,13 +119,14 @@ func takenPort(flag, network, addr string) []doctor.Taken {
 
 // CheckDatapath returns an error if this host cannot create the kind of tunnel device that Options.Datapath demands.
 // It does not disturb a running device.
-func CheckDatapath(o Options) error {
-	o, h, err := offline(o)
+func CheckDatapath(opts Options) error {
+	opts, h, err := offline(opts)
 	if err != nil {
 		return err
 	}
 	defer h.Close()
-	switch o.Datapath {
+
+	switch opts.Datapath {
 	case "", "auto":
 		return nil
 	case "kernel":
@@ -127,6 +137,7 @@ func CheckDatapath(o Options) error {
 		}
 		return err
 	}
+
 	if err := probeTUN(); err != nil {
 		return api.BadRequest("load it with 'modprobe tun', or keep the present --datapath",
 			"userspace WireGuard needs TUN: %v", err)
@@ -142,6 +153,7 @@ func deviceProblem(h *host.Host) string {
 	case !errors.Is(err, errors.ErrUnsupported):
 		return err.Error()
 	}
+
 	if err := probeTUN(); err != nil {
 		return "this kernel supports neither WireGuard nor TUN: " + err.Error()
 	}

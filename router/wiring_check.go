@@ -12,9 +12,9 @@ import (
 
 // checkEntry validates an oplog entry from another host, so that invalid ones can be reported; they are ignored
 // when oplogs are folded. Unknown kinds and versions are accepted, because newer releases may define them.
-func (w *wiring) checkEntry(author peer.ID, k mesh.Kind, body []byte) error {
+func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 	var err error
-	switch k {
+	switch kind {
 	case mesh.KindGrant:
 		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
 	case mesh.KindName:
@@ -29,8 +29,9 @@ func (w *wiring) checkEntry(author peer.ID, k mesh.Kind, body []byte) error {
 			err = attach.CheckAddress(p)
 		}
 	default:
-		err = w.entries.Check(k, body)
+		err = w.entries.Check(kind, body)
 	}
+
 	if errors.Is(err, payload.ErrNewer) {
 		return nil
 	}

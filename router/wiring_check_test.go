@@ -32,7 +32,8 @@ func TestCheckEntry(t *testing.T) {
 		return b
 	}
 	other := peer.ID{1}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name string
 		kind mesh.Kind
 		body []byte
@@ -56,8 +57,8 @@ func TestCheckEntry(t *testing.T) {
 		{"a network of a later version", mesh.KindNetwork, []byte{99, 1}, true},
 		{"a later release's kind", mesh.Kind(900), []byte("whatever"), true},
 	} {
-		if err := r.wiring.checkEntry(author, c.kind, c.body); (err == nil) != c.ok {
-			t.Errorf("checkEntry of %s = %v, want valid: %v", c.name, err, c.ok)
+		if err := r.wiring.checkEntry(author, tt.kind, tt.body); (err == nil) != tt.ok {
+			t.Errorf("checkEntry of %s = %v, want valid: %v", tt.name, err, tt.ok)
 		}
 	}
 }

@@ -17,6 +17,7 @@ func (w *wiring) hidden(h mesh.Host) bool {
 	if h.Liveness != mesh.Unseen {
 		return true
 	}
+
 	if time.Since(w.launch.began) < sessionGrace {
 		if w.tunnels.HasSession(h.ID) {
 			return false
@@ -68,12 +69,13 @@ type absence struct {
 func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
 	as.mu.Lock()
 	defer as.mu.Unlock()
-	a, tracked := as.hosts[h.ID]
+
+	entry, tracked := as.hosts[h.ID]
 	if h.Liveness != mesh.Alive {
 		if as.hosts == nil {
 			as.hosts = map[peer.ID]absence{}
 		}
-		if !tracked || !a.back.IsZero() {
+		if !tracked || !entry.back.IsZero() {
 			as.hosts[h.ID] = absence{since: time.Now(), device: h.Record.Device()}
 		}
 		return true
@@ -81,17 +83,20 @@ func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
 	if !tracked {
 		return false
 	}
-	if a.back.IsZero() {
-		a.back = time.Now()
-		as.hosts[h.ID] = a
+
+	if entry.back.IsZero() {
+		entry.back = time.Now()
+		as.hosts[h.ID] = entry
 	}
+
 	proof := tunnels.LastReceive
-	if h.Record.Device() != a.device { // the last packets of the old device prove nothing
+	// The last packets of the host's old device prove nothing about its new one.
+	if h.Record.Device() != entry.device {
 		proof = tunnels.LastHandshake
 	}
 	age, ok := proof(h.ID)
-	reachable := ok && age < time.Since(a.since)
-	if reachable || time.Since(a.back) >= maxReturnDelay {
+	reachable := ok && age < time.Since(entry.since)
+	if reachable || time.Since(entry.back) >= maxReturnDelay {
 		delete(as.hosts, h.ID)
 		return false
 	}

@@ -32,6 +32,7 @@ func TestReturningHostWaitsForItsTunnel(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
+
 		expect("never away", mesh.Alive, 1, false)
 		expect("a new device while it stayed alive", mesh.Alive, 2, false)
 
