@@ -44,31 +44,34 @@ type Client struct {
 }
 
 // CountClients summarizes clients, as in "3 (1 connected, 2 offline)".
-func CountClients(cs []Client) string {
+func CountClients(clients []Client) string {
 	states := []string{ClientConnected, ClientOffline, ClientSuspended}
-	return count(cs, func(c Client) string { return c.State }, states)
+	return count(clients, func(c Client) string { return c.State }, states)
 }
 
 // RenderClients formats the table that `weft client ls` prints.
-func RenderClients(cs []Client, now time.Time) string {
+func RenderClients(clients []Client, now time.Time) string {
 	rows := [][]string{
 		{"NAME", "STATE", "ADDRESSES", "ENDPOINT", "HANDSHAKE", "RECEIVED", "SENT", "EXPIRES", "NETWORKS"},
 	}
-	for _, c := range cs {
+	for _, client := range clients {
 		var addrs []string
-		for _, a := range c.Addresses {
+		for _, a := range client.Addresses {
 			addrs = append(addrs, a.String())
 		}
+
 		handshake, expires := "never", "never"
-		if !c.LastHandshake.IsZero() {
-			handshake = roughDuration(now.Sub(c.LastHandshake)) + " ago"
+		if !client.LastHandshake.IsZero() {
+			handshake = roughDuration(now.Sub(client.LastHandshake)) + " ago"
 		}
-		if !c.Expires.IsZero() {
-			expires = "in " + roughDuration(c.Expires.Sub(now))
+		if !client.Expires.IsZero() {
+			expires = "in " + roughDuration(client.Expires.Sub(now))
 		}
+
 		rows = append(rows, []string{
-			c.Name, c.State, strings.Join(addrs, ","), c.Endpoint,
-			handshake, byteCount(c.RxBytes), byteCount(c.TxBytes), expires, strings.Join(c.Networks, ","),
+			client.Name, client.State, strings.Join(addrs, ","), client.Endpoint,
+			handshake, byteCount(client.RxBytes), byteCount(client.TxBytes), expires,
+			strings.Join(client.Networks, ","),
 		})
 	}
 	return renderRows(rows)
@@ -92,7 +95,8 @@ func byteCount(n int64) string {
 	if n < 1000 {
 		return fmt.Sprintf("%dB", n)
 	}
-	size, units := float64(n)/1000, "kMGTPE"
+	size := float64(n) / 1000
+	units := "kMGTPE"
 	for ; size >= 999.95; units = units[1:] {
 		size /= 1000
 	}

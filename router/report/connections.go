@@ -37,33 +37,34 @@ func arrow(outbound bool) string {
 	return "<-"
 }
 
-func connectionInfo(c Connection) string {
+func connectionInfo(conn Connection) string {
 	var info string
 	switch {
-	case c.State == StateEstablished:
-		info = fmt.Sprintf("%-11s %-6s %s", "encrypted", c.Path, Label(c.Peer, c.Nickname))
-		if c.MTU > 0 {
-			info += fmt.Sprintf(" mtu=%d", c.MTU)
+	case conn.State == StateEstablished:
+		info = fmt.Sprintf("%-11s %-6s %s", "encrypted", conn.Path, Label(conn.Peer, conn.Nickname))
+		if conn.MTU > 0 {
+			info += fmt.Sprintf(" mtu=%d", conn.MTU)
 		}
-		if c.RTT > 0 {
-			info += fmt.Sprintf(" rtt=%.1fms", float64(c.RTT)/float64(time.Millisecond))
+		if conn.RTT > 0 {
+			info += fmt.Sprintf(" rtt=%.1fms", float64(conn.RTT)/float64(time.Millisecond))
 		}
-		if c.Loss != nil {
-			info += fmt.Sprintf(" loss=%.0f%%", *c.Loss*100)
+		if conn.Loss != nil {
+			info += fmt.Sprintf(" loss=%.0f%%", *conn.Loss*100)
 		}
 		return info
-	case c.Error != "" && c.Peer != "":
-		info = c.Error + " - " + Label(c.Peer, c.Nickname)
-	case c.Error != "":
-		info = c.Error
-	case c.Peer != "":
-		info = Label(c.Peer, c.Nickname)
+	case conn.Error != "" && conn.Peer != "":
+		info = conn.Error + " - " + Label(conn.Peer, conn.Nickname)
+	case conn.Error != "":
+		info = conn.Error
+	case conn.Peer != "":
+		info = Label(conn.Peer, conn.Nickname)
 	}
-	if !c.Retry.IsZero() {
+
+	if !conn.Retry.IsZero() {
 		if info != "" {
 			info += ", "
 		}
-		info += "retry: " + at(c.Retry)
+		info += "retry: " + at(conn.Retry)
 	}
 	return info
 }
@@ -75,30 +76,33 @@ func RenderPeers(r Report) string {
 	conns := r.Router.Connections
 	endpoints := widest(21, conns, func(c Connection) string { return c.Endpoint })
 	labels := widest(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
-	for _, p := range r.Router.Peers {
-		line := Label(p.ID, p.Nickname)
-		if !p.Self && p.State != PeerAlive {
-			line += " - " + p.State
+
+	for _, peer := range r.Router.Peers {
+		line := Label(peer.ID, peer.Nickname)
+		if !peer.Self && peer.State != PeerAlive {
+			line += " - " + peer.State
 		}
-		if p.TakenBy != "" {
-			line += ", taken over by " + p.TakenBy
+		if peer.TakenBy != "" {
+			line += ", taken over by " + peer.TakenBy
 		}
-		if p.Error != "" {
-			line += " - " + p.Error
+		if peer.Error != "" {
+			line += " - " + peer.Error
 		}
 		b.WriteString(OneLine(line) + "\n")
-		if p.Self {
+
+		if peer.Self {
 			for _, c := range conns {
 				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s", arrow(c.Outbound), column(c.Endpoint, endpoints),
 					column(Label(c.Peer, c.Nickname), labels), c.State)) + "\n")
 			}
 			continue
 		}
-		if len(p.Endpoints) > 0 {
-			b.WriteString("   endpoints: " + OneLine(strings.Join(p.Endpoints, ", ")) + "\n")
+
+		if len(peer.Endpoints) > 0 {
+			b.WriteString("   endpoints: " + OneLine(strings.Join(peer.Endpoints, ", ")) + "\n")
 		}
-		if len(p.AllowedIPs) > 0 {
-			b.WriteString("   allowed ips: " + OneLine(strings.Join(p.AllowedIPs, ", ")) + "\n")
+		if len(peer.AllowedIPs) > 0 {
+			b.WriteString("   allowed ips: " + OneLine(strings.Join(peer.AllowedIPs, ", ")) + "\n")
 		}
 	}
 	return b.String()

@@ -65,6 +65,7 @@ func Hosts(r Report) []Host {
 			containers[w.HostID]++
 		}
 	}
+
 	hosts := hostPaths(r)
 	for i, h := range hosts {
 		if r.DNS != nil || h.ID == r.Router.ID {
@@ -80,31 +81,35 @@ func hostPaths(r Report) []Host {
 	for _, c := range r.Router.Connections {
 		links[c.Peer] = c
 	}
+
 	hosts := []Host{}
-	for _, p := range sortedMembers(r) {
-		h, link := Host{Name: p.displayName(), ID: p.ID, State: HostUp, Version: p.Version}, links[p.ID]
-		endpoints := p.Endpoints
+	for _, member := range sortedMembers(r) {
+		host := Host{Name: member.displayName(), ID: member.ID, State: HostUp, Version: member.Version}
+		link := links[member.ID]
+		endpoints := member.Endpoints
 		switch {
-		case p.Self:
-			h.Path = "self"
-		case p.State == PeerLeft:
-			h.State, h.LastContact = HostStopped, p.LastContact
+		case member.Self:
+			host.Path = "self"
+		case member.State == PeerLeft:
+			host.State, host.LastContact = HostStopped, member.LastContact
 		case link.State != StateEstablished:
-			h.State, h.LastContact = HostUnreachable, p.LastContact
+			host.State, host.LastContact = HostUnreachable, member.LastContact
 		default:
-			h.Path, h.Via, h.RTT = link.Path, link.Via, link.RTT
+			host.Path, host.Via, host.RTT = link.Path, link.Via, link.RTT
 			if link.Path == "direct" {
 				endpoints = []string{link.Endpoint}
 			}
-			if p.RouterDown {
-				h.State = HostRouterDown
+			if member.RouterDown {
+				host.State = HostRouterDown
 			}
 		}
+
 		if len(endpoints) > 0 {
-			endpoint, _ := netip.ParseAddrPort(endpoints[0]) // an invalid one leaves the address unknown
-			h.Address = endpoint.Addr()
+			// An invalid endpoint leaves the address unknown.
+			endpoint, _ := netip.ParseAddrPort(endpoints[0])
+			host.Address = endpoint.Addr()
 		}
-		hosts = append(hosts, h)
+		hosts = append(hosts, host)
 	}
 	return hosts
 }
@@ -123,24 +128,25 @@ func sortedMembers(r Report) (members []Peer) {
 // RenderHosts formats the table that `weft hosts` prints.
 func RenderHosts(hosts []Host, now time.Time) string {
 	rows := [][]string{{"NAME", "STATE", "ADDRESS", "PATH", "LATENCY", "VERSION", "CONTAINERS", "LAST CONTACT"}}
-	for _, h := range hosts {
-		path, latency, containers, contact := h.Path, "", "", "unknown"
-		if h.Via != "" {
-			path += ":" + h.Via
+	for _, host := range hosts {
+		path, latency, containers, contact := host.Path, "", "", "unknown"
+		if host.Via != "" {
+			path += ":" + host.Via
 		}
-		if h.RTT > 0 {
-			latency = fmt.Sprintf("%.1fms", float64(h.RTT)/float64(time.Millisecond))
+		if host.RTT > 0 {
+			latency = fmt.Sprintf("%.1fms", float64(host.RTT)/float64(time.Millisecond))
 		}
-		if h.Containers != nil {
-			containers = strconv.Itoa(*h.Containers)
+		if host.Containers != nil {
+			containers = strconv.Itoa(*host.Containers)
 		}
-		if h.Path != "" {
+		if host.Path != "" {
 			contact = "now"
-		} else if !h.LastContact.IsZero() {
-			contact = roughDuration(now.Sub(h.LastContact)) + " ago"
+		} else if !host.LastContact.IsZero() {
+			contact = roughDuration(now.Sub(host.LastContact)) + " ago"
 		}
+
 		rows = append(rows, []string{
-			h.Name, h.State, ifValid(h.Address), path, latency, h.Version, containers, contact,
+			host.Name, host.State, ifValid(host.Address), path, latency, host.Version, containers, contact,
 		})
 	}
 	return renderRows(rows)
@@ -152,6 +158,7 @@ func (f *form) unreachable(r Report) {
 		if h.Path != "" {
 			continue
 		}
+
 		text := h.Name
 		if h.State == HostStopped {
 			text += " (stopped)"

@@ -17,6 +17,7 @@ func Metrics(r Report) []api.Sample {
 	for _, p := range r.Router.Peers {
 		f.names[p.ID] = p.Nickname
 	}
+
 	f.gauge("weft_info", "Constant 1, labelled with this host's version, peer, name and datapath.", 1,
 		map[string]string{
 			"version":  r.Version,
@@ -33,9 +34,10 @@ func Metrics(r Report) []api.Sample {
 		f.counter("weft_dropped_packets_total", "Packets that this host has dropped, by reason.",
 			float64(d.Packets), map[string]string{"reason": d.Reason})
 	}
-	if i := r.IPAM; i != nil {
+
+	if ipam := r.IPAM; ipam != nil {
 		var reachable float64
-		for _, o := range i.Owners {
+		for _, o := range ipam.Owners {
 			if o.Reachable {
 				reachable += float64(o.IPs)
 			}
@@ -44,17 +46,20 @@ func Metrics(r Report) []api.Sample {
 				f.gauge("weft_ipam_active_ips", "Addresses in use on this host.", float64(o.Active), nil)
 			}
 		}
-		if len(i.Owners) > 0 {
+
+		if len(ipam.Owners) > 0 {
 			f.gauge("weft_ipam_reachable_ips", "Addresses owned by this host and by reachable ones.", reachable, nil)
-			f.gauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.", float64(len(i.Electors)), nil)
+			f.gauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.",
+				float64(len(ipam.Electors)), nil)
 			f.gauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
-				float64(i.ReachableElectors), nil)
+				float64(ipam.ReachableElectors), nil)
 		}
-		for _, l := range i.Limits {
+		for _, l := range ipam.Limits {
 			f.gauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
 				float64(l.Used)/float64(l.Max), map[string]string{"limit": l.Name})
 		}
 	}
+
 	if d := r.DNS; d != nil {
 		f.gauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)
 	}
@@ -85,47 +90,55 @@ func (f *samples) ofHosts(r Router) {
 	for s, n := range states {
 		f.gauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
 	}
+
 	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
-	for _, p := range r.Peers {
-		if p.TakenBy != "" && p.State != PeerEvicted {
+	for _, peer := range r.Peers {
+		if peer.TakenBy != "" && peer.State != PeerEvicted {
 			continue
 		}
-		states[p.State]++
-		if p.Self || p.State == PeerLeft || p.State == PeerEvicted { // these are not expected to be up
+		states[peer.State]++
+
+		// This host has no tunnel to itself, and stopped or evicted hosts are not expected to be up.
+		if peer.Self || peer.State == PeerLeft || peer.State == PeerEvicted {
 			continue
 		}
 		up := 0.0
-		if p.Established {
+		if peer.Established {
 			up = 1
 		}
 		f.gauge("weft_peer_up",
 			"Whether the tunnel to a host is up: 1 or 0. Hosts that were stopped, evicted or taken over have none.",
-			up, f.host(p.ID))
-		if p.RouterDown {
+			up, f.host(peer.ID))
+		if peer.RouterDown {
 			f.gauge("weft_peer_router_down",
 				"1 for each host whose router has stopped responding while its tunnel still answers.",
-				1, f.host(p.ID))
+				1, f.host(peer.ID))
 		}
 	}
+
 	for s, n := range states {
 		f.gauge("weft_peers", "Members of the mesh, this host included, by state.",
 			float64(n), map[string]string{"state": s})
 	}
-	for _, c := range r.Connections {
-		if c.Peer == "" { // a target without a tunnel
+
+	for _, conn := range r.Connections {
+		// A connection without a peer is a target that has no tunnel.
+		if conn.Peer == "" {
 			continue
 		}
+
 		f.counter("weft_received_bytes_total", "Bytes received through the tunnel, by peer.",
-			float64(c.RxBytes), f.host(c.Peer))
+			float64(conn.RxBytes), f.host(conn.Peer))
 		f.counter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
-			float64(c.TxBytes), f.host(c.Peer))
-		if c.RTT > 0 && c.State == StateEstablished {
+			float64(conn.TxBytes), f.host(conn.Peer))
+		if conn.RTT > 0 && conn.State == StateEstablished {
 			f.gauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
-				c.RTT.Seconds(), f.host(c.Peer))
+				conn.RTT.Seconds(), f.host(conn.Peer))
 		}
-		if c.Loss != nil {
+		if conn.Loss != nil {
 			f.gauge("weft_peer_packet_loss_ratio",
-				"Fraction of pings to a host through the tunnel that were lost, from 0 to 1.", *c.Loss, f.host(c.Peer))
+				"Fraction of pings to a host through the tunnel that were lost, from 0 to 1.",
+				*conn.Loss, f.host(conn.Peer))
 		}
 	}
 }
@@ -144,23 +157,30 @@ func (f *samples) ofMesh(r Router) {
 			"Rejected messages and oplog entries, by member and reason. An empty peer stands for several members.",
 			float64(x.Count), labels)
 	}
-	l := r.Log
-	f.gauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.", float64(l.Hosts), nil)
+
+	oplog := r.Log
+	f.gauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.", float64(oplog.Hosts), nil)
 	f.gauge("weft_mesh_log_strangers",
 		"Hosts with a stored oplog that have not been seen since startup, and on which no address range depends.",
-		float64(l.Strangers), nil)
-	f.gauge("weft_mesh_log_entries", "Stored oplog entries.", float64(l.Entries), nil)
-	f.gauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(l.Bytes), nil)
+		float64(oplog.Strangers), nil)
+	f.gauge("weft_mesh_log_entries", "Stored oplog entries.", float64(oplog.Entries), nil)
+	f.gauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(oplog.Bytes), nil)
 	f.gauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
-		float64(l.PastBytes), nil)
-	for q, n := range map[string]int{"disk": l.DiskQueue, "inbox": l.Inbox, "outbox": l.Outbox, "relay": l.Relay} {
+		float64(oplog.PastBytes), nil)
+
+	for q, n := range map[string]int{
+		"disk":   oplog.DiskQueue,
+		"inbox":  oplog.Inbox,
+		"outbox": oplog.Outbox,
+		"relay":  oplog.Relay,
+	} {
 		f.gauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
 			float64(n), map[string]string{"queue": q})
 	}
-	for s, n := range map[string]int{"underlay": l.Guests, "tunnel": l.Locals} {
+	for s, n := range map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals} {
 		f.gauge("weft_mesh_sessions", "Open inbound sessions, by origin.", float64(n), map[string]string{"side": s})
 	}
-	for s, n := range map[string]int{"under way": l.Exchanges, "waiting": l.Turns} {
+	for s, n := range map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns} {
 		f.gauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
 			float64(n), map[string]string{"state": s})
 	}

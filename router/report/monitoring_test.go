@@ -30,6 +30,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 			all = append(all, label)
 		}
 	}
+
 	manual, err := os.ReadFile("../../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)
@@ -42,11 +43,13 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 			}
 		}
 	}
+
 	for _, file := range []string{"alerts.yml", "alerts_test.yml", "dashboard.json"} {
 		text, err := os.ReadFile("../../examples/monitoring/" + file)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		found := selector.FindAllStringSubmatch(string(text), -1)
 		if len(found) < 5 {
 			t.Errorf("%s asks for %v only", file, found)
@@ -62,6 +65,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 				}
 			}
 		}
+
 		var used []string
 		for _, g := range grouping.FindAllStringSubmatch(string(text), -1) {
 			used = append(used, strings.Split(g[1], ", ")...)

@@ -23,8 +23,10 @@ type RetainedNetwork struct {
 func (r Report) networks() directory.Networks {
 	var usual netip.Prefix
 	if r.IPAM != nil {
-		usual, _ = netip.ParsePrefix(r.IPAM.DefaultSubnet) // empty while it is unknown
+		// The default subnet is empty while it is unknown.
+		usual, _ = netip.ParsePrefix(r.IPAM.DefaultSubnet)
 	}
+
 	all := make([]directory.Network, len(r.Networks))
 	for i, n := range r.Networks {
 		all[i] = directory.Network(n)

@@ -40,6 +40,7 @@ func addressesInUse(r Report) (all []usedAddr) {
 			}
 		}
 	}
+
 	addLocal := func(addrs []netip.Prefix) {
 		for _, p := range addrs {
 			if !slices.Contains(r.Misplaced, p) {
@@ -59,13 +60,19 @@ func addressesInUse(r Report) (all []usedAddr) {
 // Networks returns the networks of all members and those that removed hosts retain, sorted by name and subnet. Unnamed
 // subnets come last.
 func Networks(r Report) []NetworkUsage {
-	index, members := r.networks(), sortedMembers(r)
+	index := r.networks()
+	members := sortedMembers(r)
+
 	type use struct {
 		network Network // without a name, it stands for all networks with that subnet
 		host    string
 	}
-	isMember, uses, dualStack := membersOf(r), map[use]bool{}, map[netip.Prefix]bool{}
-	all, addrs := map[Network]bool{}, map[netip.Prefix]map[netip.Addr]bool{}
+	isMember := membersOf(r)
+	uses := map[use]bool{}
+	dualStack := map[netip.Prefix]bool{}
+	all := map[Network]bool{}
+	addrs := map[netip.Prefix]map[netip.Addr]bool{}
+
 	for _, n := range index.All() {
 		all[Network(n)] = true
 	}
@@ -79,10 +86,12 @@ func Networks(r Report) []NetworkUsage {
 		}
 		addrs[a.subnet][a.addr], uses[use{Network{Subnet: a.subnet}, a.host}] = true, true
 	}
+
 	for _, p := range members {
 		for _, n := range p.Networks {
 			if known := index.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
-				n.Subnet = known[0] // its first container will get this one
+				// The network's first container will get this subnet.
+				n.Subnet = known[0]
 			}
 			all[n], uses[use{n, p.ID}] = true, true
 		}
@@ -90,28 +99,31 @@ func Networks(r Report) []NetworkUsage {
 			dualStack[subnet] = true
 		}
 	}
+
 	out := []NetworkUsage{}
-	for n := range all {
-		u := NetworkUsage{Name: n.Name, Subnet: n.Subnet, Hosts: []string{}}
+	for network := range all {
+		usage := NetworkUsage{Name: network.Name, Subnet: network.Subnet, Hosts: []string{}}
 		// The addresses in a disputed subnet are those of the network that this host connects.
-		overruled := index.Name(n.Subnet) != "" && !slices.Contains(index.Subnets(n.Name), n.Subnet)
+		overruled := index.Name(network.Subnet) != "" && !slices.Contains(index.Subnets(network.Name), network.Subnet)
 		if !overruled {
-			u.InUse = len(addrs[n.Subnet])
+			usage.InUse = len(addrs[network.Subnet])
 		}
-		if n.Subnet.Addr().Is4() {
-			u.Size = max(1<<(32-n.Subnet.Bits())-2, u.InUse)
-			if dualStack[n.Subnet] {
-				u.IPv6Subnet = ipv6Subnet(r.Router.IPv6Range, n.Subnet)
+		if network.Subnet.Addr().Is4() {
+			usage.Size = max(1<<(32-network.Subnet.Bits())-2, usage.InUse)
+			if dualStack[network.Subnet] {
+				usage.IPv6Subnet = ipv6Subnet(r.Router.IPv6Range, network.Subnet)
 			}
 		}
+
 		for _, p := range members {
-			hasAddress := !overruled && uses[use{Network{Subnet: n.Subnet}, p.ID}]
-			if hasAddress || uses[use{n, p.ID}] {
-				u.Hosts = append(u.Hosts, p.displayName())
+			hasAddress := !overruled && uses[use{Network{Subnet: network.Subnet}, p.ID}]
+			if hasAddress || uses[use{network, p.ID}] {
+				usage.Hosts = append(usage.Hosts, p.displayName())
 			}
 		}
-		out = append(out, u)
+		out = append(out, usage)
 	}
+
 	for _, n := range r.RetainedNetworks {
 		out = append(out, NetworkUsage{
 			Name:         n.Name,
@@ -121,6 +133,7 @@ func Networks(r Report) []NetworkUsage {
 			RemovedHosts: []string{n.Host},
 		})
 	}
+
 	slices.SortStableFunc(out, func(a, b NetworkUsage) int {
 		return cmp.Or(cmp.Compare(cmp.Or(a.Name, "\xff"), cmp.Or(b.Name, "\xff")), a.Subnet.Compare(b.Subnet))
 	})
@@ -136,13 +149,15 @@ func ipv6Subnet(mesh, subnet netip.Prefix) netip.Prefix {
 
 // RenderNetworks formats the table that `weft networks` prints.
 func RenderNetworks(networks []NetworkUsage) string {
-	rows, hosts := [][]string{{"NAME", "SUBNET", "IPV6", "IN USE"}}, [][]string{{"HOSTS"}}
+	rows := [][]string{{"NAME", "SUBNET", "IPV6", "IN USE"}}
+	hosts := [][]string{{"HOSTS"}}
 	for _, n := range networks {
 		subnet, inUse := "unassigned", ""
 		if n.Subnet.IsValid() {
 			subnet, inUse = n.Subnet.String(), fmt.Sprintf("%d/%d", n.InUse, n.Size)
 		}
 		rows = append(rows, []string{n.Name, subnet, ifValid(n.IPv6Subnet), inUse})
+
 		names := slices.Clone(n.Hosts)
 		for _, name := range n.RemovedHosts {
 			names = append(names, name+" (removed)")

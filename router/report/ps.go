@@ -47,38 +47,44 @@ func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix)
 // Containers returns the local attachments and the containers that other hosts have DNS records for, sorted by host
 // and container.
 func Containers(r Report) []Container {
-	out, networks := []Container{}, r.networks()
+	out := []Container{}
+	networks := r.networks()
 	named := namedContainers(r, networks)
-	for _, a := range r.Attachments {
-		c := Container{
+
+	for _, attachment := range r.Attachments {
+		container := Container{
 			Host:      r.Router.ID,
 			Nickname:  r.Router.Nickname,
-			Container: ShortContainer(a.Container),
+			Container: ShortContainer(attachment.Container),
 			State:     "stopped",
-			Names:     slices.Clone(a.Names),
+			Names:     slices.Clone(attachment.Names),
 		}
-		if a.Running {
-			c.State = "running"
-			if announced := named[containerKey{c.Host, c.Container}]; announced != nil {
-				c.State = announced.State // as the other hosts see it
+		if attachment.Running {
+			container.State = "running"
+			if announced := named[containerKey{container.Host, container.Container}]; announced != nil {
+				// The state is shown as the other hosts see it.
+				container.State = announced.State
 			}
 		}
-		for _, p := range a.Addresses {
-			c.Addresses = append(c.Addresses, p.Addr())
+
+		for _, p := range attachment.Addresses {
+			container.Addresses = append(container.Addresses, p.Addr())
 			if !slices.Contains(r.Misplaced, p) {
-				c.addNetwork(networks, p)
+				container.addNetwork(networks, p)
 			}
 		}
-		for _, p := range a.IPv6Addresses {
-			c.IPv6Addresses = append(c.IPv6Addresses, p.Addr())
+		for _, p := range attachment.IPv6Addresses {
+			container.IPv6Addresses = append(container.IPv6Addresses, p.Addr())
 		}
-		out = append(out, c)
+		out = append(out, container)
 	}
+
 	for _, c := range named {
 		if c.Host != r.Router.ID {
 			out = append(out, *c)
 		}
 	}
+
 	slices.SortFunc(out, func(a, b Container) int {
 		return cmp.Or(cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.Host, b.Host),
 			cmp.Compare(a.Container, b.Container))
@@ -92,28 +98,37 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 	for _, p := range r.Router.Peers {
 		nicknames[p.ID] = p.Nickname
 	}
+
 	all := map[containerKey]*Container{}
-	for _, e := range entriesOf(r) {
-		if e.ID == "" {
+	for _, entry := range entriesOf(r) {
+		if entry.ID == "" {
 			continue
 		}
-		k := containerKey{e.Host, ShortContainer(e.ID)}
-		c := all[k]
-		if c == nil {
-			c = &Container{Host: e.Host, Nickname: nicknames[e.Host], Container: k.container, State: "running"}
-			all[k] = c
+
+		k := containerKey{entry.Host, ShortContainer(entry.ID)}
+		container := all[k]
+		if container == nil {
+			container = &Container{
+				Host:      entry.Host,
+				Nickname:  nicknames[entry.Host],
+				Container: k.container,
+				State:     "running",
+			}
+			all[k] = container
 		}
-		if e.State == directory.Unhealthy || e.State == directory.Unreachable {
-			c.State = string(e.State)
+
+		if entry.State == directory.Unhealthy || entry.State == directory.Unreachable {
+			container.State = string(entry.State)
 		}
-		if !slices.Contains(c.Addresses, e.Addr) {
-			c.Addresses = append(c.Addresses, e.Addr)
-			c.addNetwork(networks, e.Subnet)
+		if !slices.Contains(container.Addresses, entry.Addr) {
+			container.Addresses = append(container.Addresses, entry.Addr)
+			container.addNetwork(networks, entry.Subnet)
 		}
-		if name := qualified(e.Name, r.DNS.Domain); !slices.Contains(c.Names, name) {
-			c.Names = append(c.Names, name)
+		if name := qualified(entry.Name, r.DNS.Domain); !slices.Contains(container.Names, name) {
+			container.Names = append(container.Names, name)
 		}
 	}
+
 	if r.DNS == nil {
 		return all
 	}
@@ -135,26 +150,28 @@ func qualified(name, domain string) string {
 }
 
 // RenderContainers formats one line per container: host, ID, state, addresses, names, and networks=NAME,….
-func RenderContainers(cs []Container) string {
+func RenderContainers(all []Container) string {
 	var b strings.Builder
 	addresses := func(c Container) string {
-		var as []string
+		var addrs []string
 		for _, a := range c.Addresses {
-			as = append(as, a.String())
+			addrs = append(addrs, a.String())
 		}
-		return strings.Join(as, ",")
+		return strings.Join(addrs, ",")
 	}
-	hosts := widest(8, cs, func(c Container) string { return cmp.Or(c.Nickname, c.Host) })
-	containers := widest(12, cs, func(c Container) string { return c.Container })
-	states := widest(7, cs, func(c Container) string { return c.State })
-	as := widest(12, cs, addresses)
-	for _, c := range cs {
+
+	hostWidth := widest(8, all, func(c Container) string { return cmp.Or(c.Nickname, c.Host) })
+	idWidth := widest(12, all, func(c Container) string { return c.Container })
+	stateWidth := widest(7, all, func(c Container) string { return c.State })
+	addrWidth := widest(12, all, addresses)
+
+	for _, c := range all {
 		names := strings.ReplaceAll(strings.Join(c.Names, " ")+" ", ". ", " ")
 		if len(c.Networks) > 0 {
 			names = strings.TrimLeft(names, " ") + "networks=" + strings.Join(c.Networks, ",")
 		}
-		line := strings.Join([]string{column(cmp.Or(c.Nickname, c.Host), hosts), column(c.Container, containers),
-			column(c.State, states), column(addresses(c), as), names}, " ")
+		line := strings.Join([]string{column(cmp.Or(c.Nickname, c.Host), hostWidth), column(c.Container, idWidth),
+			column(c.State, stateWidth), column(addresses(c), addrWidth), names}, " ")
 		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")
 	}
 	return b.String()
@@ -168,15 +185,17 @@ func RenderPS(r Report) string {
 }
 
 // RenderAttachments is like RenderPS, but includes stopped containers, whose MAC address is "-".
-func RenderAttachments(as []Attachment) string {
+func RenderAttachments(attachments []Attachment) string {
 	var b strings.Builder
-	for _, a := range as {
+	for _, a := range attachments {
 		mac := a.MAC
 		if mac == "" {
 			mac = "-"
 		}
+
 		line := ShortContainer(a.Container)
-		if isWorkload(a.Container) && a.Name != "" { // kubectl does not show the ID of a pod's sandbox
+		// kubectl does not show the ID of a pod's sandbox.
+		if isWorkload(a.Container) && a.Name != "" {
 			line = a.Name
 		}
 		line += " " + mac

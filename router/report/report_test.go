@@ -25,8 +25,15 @@ func sample() Report {
 	return Report{
 		Version: "0.1.0",
 		Router: Router{
-			ID: a, Nickname: "host1", Mesh: "mmmmmmmmmmmmmmmm", Datapath: "kernel", FastPath: FastPath{true, "attach to vwe0266a143d4: another program has added an ingress qdisc"}, MTU: 1420, Mapped: "203.0.113.1:6783", Discovery: true,
-			Targets: []Target{{Address: "192.168.48.12"}, {Address: "host3.example:6783", Error: "refused", Retry: retry}},
+			ID:        a,
+			Nickname:  "host1",
+			Mesh:      "mmmmmmmmmmmmmmmm",
+			Datapath:  "kernel",
+			FastPath:  FastPath{true, "attach to vwe0266a143d4: another program has added an ingress qdisc"},
+			MTU:       1420,
+			Mapped:    "203.0.113.1:6783",
+			Discovery: true,
+			Targets:   []Target{{Address: "192.168.48.12"}, {Address: "host3.example:6783", Error: "refused", Retry: retry}},
 			Connections: []Connection{
 				{Outbound: true, Endpoint: "192.168.48.12:6783", State: "established", Peer: b, Nickname: "host2", Path: "direct", MTU: 1420, RTT: 400 * time.Microsecond, Loss: new(0.05), RxBytes: 7, TxBytes: 9},
 				{Endpoint: "via host2", State: "established", Peer: "4444aaaaaaaaaaaa", Path: "relay", RTT: 9 * time.Millisecond, Tried: []string{"10.99.2.2:6783", "203.0.113.9:40000"}},
@@ -45,7 +52,9 @@ func sample() Report {
 			Notices: []string{"two hosts\nclaim 172.16.0.1"},
 		},
 		IPAM: &IPAM{
-			Status: "ready", Range: "10.32.0.0/12", DefaultSubnet: "10.32.0.0/12",
+			Status:        "ready",
+			Range:         "10.32.0.0/12",
+			DefaultSubnet: "10.32.0.0/12",
 			Owners: []Owner{
 				{ID: a, Nickname: "host1", IPs: 393216, Percent: 37.5, Active: 2, Reachable: true},
 				{ID: b, Nickname: "host2", IPs: 327680, Percent: 31.25, Active: -1, Reachable: true},
@@ -56,7 +65,9 @@ func sample() Report {
 			Takeovers: []string{a + "(host1) took over from 5555aaaaaaaaaaaa(host5) by force, without a majority"},
 		},
 		DNS: &DNS{
-			Domain: "weft.local.", Upstream: []string{"8.8.8.8"}, TTL: 1,
+			Domain:   "weft.local.",
+			Upstream: []string{"8.8.8.8"},
+			TTL:      1,
 			Entries: []DNSEntry{
 				{Name: "db", Address: netip.MustParseAddr("10.40.0.1"), Container: "netns:/run/netns/db", Peer: c, Hidden: true},
 				{Name: "static", Address: netip.MustParseAddr("172.16.254.254"), Peer: a},
@@ -64,8 +75,14 @@ func sample() Report {
 			},
 		},
 		Attachments: []Attachment{
-			{Container: id, Name: "web", MAC: "1e:fd:61:ba:a4:8b", Running: true, Names: []string{"shop.weft.local.", "web.weft.local."},
-				Addresses: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("10.50.0.1/24")}},
+			{
+				Container: id,
+				Name:      "web",
+				MAC:       "1e:fd:61:ba:a4:8b",
+				Running:   true,
+				Names:     []string{"shop.weft.local.", "web.weft.local."},
+				Addresses: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("10.50.0.1/24")},
+			},
 			{Container: "netns:/run/netns/db", Running: true, Addresses: []netip.Prefix{netip.MustParsePrefix("10.32.0.2/12")}},
 			{Container: strings.Repeat("ab", 32), Name: "stopped", Addresses: []netip.Prefix{netip.MustParsePrefix("10.32.0.3/12")}},
 		},
@@ -74,24 +91,42 @@ func sample() Report {
 
 func TestRender(t *testing.T) {
 	tables := map[string]func(Report) string{
-		"status": RenderStatus, "targets": RenderTargets, "connections": RenderConnections,
-		"peers": RenderPeers, "ipam": RenderIPAM, "dns": RenderDNS, "ps": RenderPS,
-		"ps-all": func(r Report) string { return RenderContainers(Containers(r)) },
+		"status":      RenderStatus,
+		"targets":     RenderTargets,
+		"connections": RenderConnections,
+		"peers":       RenderPeers,
+		"ipam":        RenderIPAM,
+		"dns":         RenderDNS,
+		"ps":          RenderPS,
+		"ps-all":      func(r Report) string { return RenderContainers(Containers(r)) },
 	}
 	reports := map[string]Report{
 		"full":  sample(),
 		"empty": {Version: "0.1.0", Router: Router{ID: "k3v7q2m5x4n6p8r9", Peers: []Peer{{ID: "k3v7q2m5x4n6p8r9", Self: true}}}},
-		"waiting": {Version: "0.1.0", Router: Router{ID: "k3v7q2m5x4n6p8r9", Targets: []Target{{Address: "host2"}},
-			Connections: []Connection{
-				{Outbound: true, Endpoint: "192.168.48.12:6783", State: "failed", Error: "connection refused"},
-				{Outbound: true, Endpoint: "192.168.48.13:6783", State: "failed", Error: "stopped", Peer: "7qk2aaaaaaaaaaaa", Nickname: "host2"},
+		"waiting": {
+			Version: "0.1.0",
+			Router: Router{
+				ID:      "k3v7q2m5x4n6p8r9",
+				Targets: []Target{{Address: "host2"}},
+				Connections: []Connection{
+					{Outbound: true, Endpoint: "192.168.48.12:6783", State: "failed", Error: "connection refused"},
+					{Outbound: true, Endpoint: "192.168.48.13:6783", State: "failed", Error: "stopped", Peer: "7qk2aaaaaaaaaaaa", Nickname: "host2"},
+				},
+				Peers: []Peer{{ID: "9w1caaaaaaaaaaaa", Nickname: "host3", State: "unseen", Error: "no tunnel"}},
 			},
-			Peers: []Peer{{ID: "9w1caaaaaaaaaaaa", Nickname: "host3", State: "unseen", Error: "no tunnel"}}},
-			IPAM: &IPAM{Status: "awaiting the founder of the mesh"}},
-		"off": {Version: "0.1.0", Router: Router{ID: "k3v7q2m5x4n6p8r9"},
-			IPAM: &IPAM{Status: "off (launched with an empty --ipalloc-range)", Range: "10.32.0.0/12",
-				Owners: []Owner{{ID: "7qk2aaaaaaaaaaaa", IPs: 1 << 20, Percent: 100, Active: -1}}}},
+			IPAM: &IPAM{Status: "awaiting the founder of the mesh"},
+		},
+		"off": {
+			Version: "0.1.0",
+			Router:  Router{ID: "k3v7q2m5x4n6p8r9"},
+			IPAM: &IPAM{
+				Status: "off (launched with an empty --ipalloc-range)",
+				Range:  "10.32.0.0/12",
+				Owners: []Owner{{ID: "7qk2aaaaaaaaaaaa", IPs: 1 << 20, Percent: 100, Active: -1}},
+			},
+		},
 	}
+
 	for kind, r := range reports {
 		for name, render := range tables {
 			t.Run(kind+"/"+name, func(t *testing.T) {
@@ -105,6 +140,7 @@ func TestRender(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				want, err := os.ReadFile(path)
 				if err != nil {
 					t.Fatal(err)
@@ -127,6 +163,7 @@ func TestRenderEscapesControlCharacters(t *testing.T) {
 	r.IPAM.Owners[0].Nickname = r.Router.Nickname
 	r.DNS.Entries[0].Name = r.Router.Nickname
 	clean := sample()
+
 	for _, render := range []func(Report) string{RenderStatus, RenderTargets, RenderConnections, RenderPeers, RenderIPAM, RenderDNS, RenderPS,
 		func(r Report) string { return RenderContainers(Containers(r)) }} {
 		got := render(r)
@@ -150,6 +187,7 @@ func TestMetrics(t *testing.T) {
 			names = append(names, n)
 			id += " " + n + "=" + s.Labels[n]
 		}
+
 		if before, ok := labels[s.Name]; ok && len(before) != len(names) {
 			t.Errorf("the samples of %s have different labels: %v and %v", s.Name, before, names)
 		}
@@ -179,9 +217,11 @@ func TestMetricsAreBounded(t *testing.T) {
 		r.DNS.Entries = append(r.DNS.Entries, DNSEntry{Name: fmt.Sprint(i)})
 		r.Attachments = append(r.Attachments, Attachment{Name: fmt.Sprint(i)})
 	}
+
 	if n := len(Metrics(r)) - before; n > 6*200 {
 		t.Errorf("200 hosts with 2,000 containers make %d more figures", n)
 	}
+
 	r.Router.Peers = append(r.Router.Peers, Peer{ID: "stopped", State: "left"}, Peer{ID: "stopped", State: "evicted"}, Peer{ID: "stopped", State: "failed", TakenBy: "a"})
 	for _, s := range Metrics(r) {
 		if s.Labels["peer"] == "stopped" {
@@ -193,10 +233,25 @@ func TestMetricsAreBounded(t *testing.T) {
 // The metrics report the mesh's counters.
 func TestMetricsOfTheMesh(t *testing.T) {
 	r := sample()
-	r.Router.Log = Log{Hosts: 2, Strangers: 3, Entries: 4, Bytes: 5, DiskQueue: 6, Inbox: 7, Outbox: 8, Relay: 9, Guests: 10, Locals: 11, Exchanges: 12, Turns: 13, PastBytes: 16}
+	r.Router.Log = Log{
+		Hosts:     2,
+		Strangers: 3,
+		Entries:   4,
+		Bytes:     5,
+		DiskQueue: 6,
+		Inbox:     7,
+		Outbox:    8,
+		Relay:     9,
+		Guests:    10,
+		Locals:    11,
+		Exchanges: 12,
+		Turns:     13,
+		PastBytes: 16,
+	}
 	r.Router.Counters = []Counter{{"repairs", 14}}
 	r.Router.Rejected = []Rejection{{Peer: "7qk2aaaaaaaaaaaa", Reason: "invalid", Count: 15}}
 	r.Router.Dropped = []Drop{{Reason: "tunnel full", Packets: 17}}
+
 	got := map[string]float64{}
 	for _, s := range Metrics(r) {
 		id := s.Name
@@ -206,14 +261,29 @@ func TestMetricsOfTheMesh(t *testing.T) {
 		got[id] = s.Value
 	}
 	for id, want := range map[string]float64{
-		"weft_mesh_log_hosts": 2, "weft_mesh_log_strangers": 3, "weft_mesh_log_entries": 4, "weft_mesh_log_bytes": 5, "weft_mesh_past_bytes": 16,
-		"weft_mesh_queue_depth disk": 6, "weft_mesh_queue_depth inbox": 7, "weft_mesh_queue_depth outbox": 8, "weft_mesh_queue_depth relay": 9,
-		"weft_mesh_sessions underlay": 10, "weft_mesh_sessions tunnel": 11, "weft_mesh_exchanges under way": 12, "weft_mesh_exchanges waiting": 13,
-		"weft_mesh_events_total repairs": 14, "weft_mesh_rejected_total host2 7qk2aaaaaaaaaaaa invalid": 15,
-		"weft_notices": 1, "weft_dropped_packets_total tunnel full": 17,
-		"weft_peer_up host2 7qk2aaaaaaaaaaaa": 1, "weft_peer_up host3 9w1caaaaaaaaaaaa": 0,
-		"weft_peer_round_trip_seconds host2 7qk2aaaaaaaaaaaa": 0.0004, "weft_peer_packet_loss_ratio host2 7qk2aaaaaaaaaaaa": 0.05,
-		"weft_received_bytes_total host2 7qk2aaaaaaaaaaaa": 7, "weft_sent_bytes_total host2 7qk2aaaaaaaaaaaa": 9,
+		"weft_mesh_log_hosts":                                     2,
+		"weft_mesh_log_strangers":                                 3,
+		"weft_mesh_log_entries":                                   4,
+		"weft_mesh_log_bytes":                                     5,
+		"weft_mesh_past_bytes":                                    16,
+		"weft_mesh_queue_depth disk":                              6,
+		"weft_mesh_queue_depth inbox":                             7,
+		"weft_mesh_queue_depth outbox":                            8,
+		"weft_mesh_queue_depth relay":                             9,
+		"weft_mesh_sessions underlay":                             10,
+		"weft_mesh_sessions tunnel":                               11,
+		"weft_mesh_exchanges under way":                           12,
+		"weft_mesh_exchanges waiting":                             13,
+		"weft_mesh_events_total repairs":                          14,
+		"weft_mesh_rejected_total host2 7qk2aaaaaaaaaaaa invalid": 15,
+		"weft_notices":                                            1,
+		"weft_dropped_packets_total tunnel full":                  17,
+		"weft_peer_up host2 7qk2aaaaaaaaaaaa":                     1,
+		"weft_peer_up host3 9w1caaaaaaaaaaaa":                     0,
+		"weft_peer_round_trip_seconds host2 7qk2aaaaaaaaaaaa":     0.0004,
+		"weft_peer_packet_loss_ratio host2 7qk2aaaaaaaaaaaa":      0.05,
+		"weft_received_bytes_total host2 7qk2aaaaaaaaaaaa":        7,
+		"weft_sent_bytes_total host2 7qk2aaaaaaaaaaaa":            9,
 	} {
 		if v, ok := got[id]; !ok || v != want {
 			t.Errorf("%s is %v (there: %v), want %v", id, v, ok, want)

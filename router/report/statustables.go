@@ -14,6 +14,7 @@ func RenderIPAM(r Report) string {
 	if r.IPAM == nil {
 		return ""
 	}
+
 	var b strings.Builder
 	owners := r.IPAM.Owners
 	if len(owners) == 0 || r.IPAM.State().Code == IPAMOff {
@@ -22,6 +23,7 @@ func RenderIPAM(r Report) string {
 		b.WriteString(f.String())
 		owners = nil
 	}
+
 	width := widest(36, owners, func(o Owner) string { return Label(o.ID, o.Nickname) })
 	for _, o := range owners {
 		fmt.Fprintf(&b, "%s %8d IPs (%04.1f%% of total)",
@@ -34,6 +36,7 @@ func RenderIPAM(r Report) string {
 		}
 		b.WriteByte('\n')
 	}
+
 	for _, c := range r.IPAM.Conflicts {
 		b.WriteString("conflict: " + OneLine(c) + "\n")
 	}
@@ -46,6 +49,7 @@ func RenderDNS(r Report) string {
 	if r.DNS == nil {
 		return ""
 	}
+
 	var b strings.Builder
 	entries := r.DNS.Entries
 	owner := func(e DNSEntry) string {
@@ -56,20 +60,22 @@ func RenderDNS(r Report) string {
 	}
 	names := widest(12, entries, func(e DNSEntry) string { return e.Name })
 	owners := widest(12, entries, owner)
-	for _, e := range entries {
-		what := e.Address.String()
-		if !e.Address.IsValid() {
-			what = e.Type + " " + e.Data
+
+	for _, entry := range entries {
+		what := entry.Address.String()
+		if !entry.Address.IsValid() {
+			what = entry.Type + " " + entry.Data
 		}
-		line := fmt.Sprintf("%s %-15s %s %s", column(e.Name, names), what, column(owner(e), owners), e.Peer)
-		if e.Hidden {
+
+		line := fmt.Sprintf("%s %-15s %s %s", column(entry.Name, names), what, column(owner(entry), owners), entry.Peer)
+		if entry.Hidden {
 			line += " - hidden"
 		}
-		if e.Unhealthy {
+		if entry.Unhealthy {
 			line += " - unhealthy"
 		}
-		if e.Check != "" {
-			line += " " + checkNote(e)
+		if entry.Check != "" {
+			line += " " + checkNote(entry)
 		}
 		b.WriteString(OneLine(line) + "\n")
 	}

@@ -79,10 +79,12 @@ func count[T any](rows []T, state func(T) string, order []string) string {
 	if len(rows) == 0 {
 		return "0"
 	}
+
 	n := map[string]int{}
 	for _, r := range rows {
 		n[state(r)]++
 	}
+
 	var parts []string
 	for _, s := range order {
 		if n[s] > 0 {

@@ -24,7 +24,10 @@ func twoProjects() Report {
 		DNS:      &DNS{Domain: "weft.local."},
 		Networks: []Network{shop, blog, backend, {"split", prefix("10.1.0.0/24")}, {"split", prefix("10.2.0.0/24")}},
 		Clients:  []Client{{Name: "laptop", Addresses: []netip.Prefix{prefix("10.32.0.9/12")}}},
-		Router: Router{ID: "1", Nickname: "host1", IPv6Range: prefix("fd12:3456:789a:bcde::/96"),
+		Router: Router{
+			ID:        "1",
+			Nickname:  "host1",
+			IPv6Range: prefix("fd12:3456:789a:bcde::/96"),
 			Peers: []Peer{
 				{ID: "1", Nickname: "host1", Self: true, Networks: []Network{shop, backend, {Name: "new"}, {Name: blog.Name}}},
 				{ID: "2", Nickname: "host2", Networks: []Network{shop, blog}, DualStack: []netip.Prefix{shop.Subnet}},
@@ -46,6 +49,7 @@ func twoProjects() Report {
 	for i := range r.Router.Peers {
 		r.Router.Peers[i].Version, r.Router.Peers[i].Endpoints = fmt.Sprintf("0.%d.0", 5-i%5), []string{fmt.Sprintf("192.0.2.%d:6783", i+1)}
 	}
+
 	run := func(host, id, addrs string, access *Access, names ...string) {
 		a := Attachment{Container: id, Running: true, Access: access}
 		for text := range strings.FieldsSeq(addrs) {
@@ -53,14 +57,24 @@ func twoProjects() Report {
 			a.Addresses = append(a.Addresses, p)
 			for i, name := range names {
 				a.Name = names[len(names)-1]
-				r.DNS.Entries = append(r.DNS.Entries, DNSEntry{Name: name, Type: "A", Address: p.Addr(), Subnet: p.Masked(), Container: id,
-					Peer: host, Hidden: host == "3", Unhealthy: id == "c4", Canonical: i > 0 && name == a.Name})
+				r.DNS.Entries = append(r.DNS.Entries, DNSEntry{
+					Name:      name,
+					Type:      "A",
+					Address:   p.Addr(),
+					Subnet:    p.Masked(),
+					Container: id,
+					Peer:      host,
+					Hidden:    host == "3",
+					Unhealthy: id == "c4",
+					Canonical: i > 0 && name == a.Name,
+				})
 			}
 		}
 		if host == "1" {
 			r.Attachments = append(r.Attachments, a)
 		}
 	}
+
 	rules := strings.Fields("web:5432 backup.tools 192.0.2.0/24 metrics:9187")
 	run("1", "c1", "10.46.0.1/22", &Access{Restricted: true, Rules: rules}, "db", "shop-db-1")
 	run("1", "c2", "10.44.0.1/22 10.46.0.2/22", &Access{}, "web", "shop-web-1")
@@ -113,6 +127,7 @@ shop-web-1          host2    shop_default     10.44.0.2     healthy      -
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
+
 	for line := range strings.Lines(got) {
 		if len(line) > tableWidth+1 {
 			t.Errorf("a line exceeds %d columns: %s", tableWidth, line)
@@ -126,6 +141,7 @@ func TestDisputedSubnetCountsForOneNetwork(t *testing.T) {
 	misplaced := netip.MustParsePrefix("10.44.0.9/22")
 	r.Misplaced = []netip.Prefix{misplaced}
 	r.Attachments = append(r.Attachments, Attachment{Container: "c9", Name: "returned", Addresses: r.Misplaced})
+
 	got := map[string]string{}
 	for _, n := range Networks(r) {
 		got[n.Name] = fmt.Sprint(n.InUse, n.Hosts)
@@ -133,6 +149,7 @@ func TestDisputedSubnetCountsForOneNetwork(t *testing.T) {
 	if got["shop_default"] != "3 [host1 host2]" || got["rival"] != "0 [4(twin)]" {
 		t.Errorf("the addresses in use and the hosts are %q", got)
 	}
+
 	for _, w := range Workloads(r) {
 		if w.Name == "returned" && len(w.Networks) > 0 {
 			t.Errorf("a disconnected container is on %v", w.Networks)
