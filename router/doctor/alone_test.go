@@ -9,7 +9,7 @@ import (
 func TestRebootedAlone(t *testing.T) {
 	const room = "unreachable hosts own 93% of 10.32.0.0/12; this host has 65790 free addresses there"
 	const remove = "weft prime --alone && weft rmpeer --force host2"
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		peer             string
 		ipam             report.IPAMCode
 		space            string
@@ -25,13 +25,14 @@ func TestRebootedAlone(t *testing.T) {
 			f := healthy()
 			r := &f.Report.Router
 			r.Connections, r.Peers = nil, r.Peers[:2]
-			r.Peers[1].State = c.peer
+			r.Peers[1].State = tt.peer
 			r.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
 			r.AddMessages(report.NoticeQuorumAtRisk, "weft rmpeer --force host2", "the IPAM quorum is lost")
-			r.AddMessages(report.NoticeSpaceAtRisk, "weft rmpeer --force host2", c.space)
+			r.AddMessages(report.NoticeSpaceAtRisk, "weft rmpeer --force host2", tt.space)
 			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
-			f.Report.IPAM.SetState(report.IPAMState{Code: c.ipam, Message: string(c.ipam)})
-			oneFinding(t, Examine(f), c.check, c.text, c.try)
+			f.Report.IPAM.SetState(report.IPAMState{Code: tt.ipam, Message: string(tt.ipam)})
+
+			oneFinding(t, Examine(f), tt.check, tt.text, tt.try)
 		})
 	}
 }

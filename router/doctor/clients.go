@@ -15,6 +15,7 @@ func clients(f Facts) []Result {
 	if len(all) == 0 {
 		return nil
 	}
+
 	var never, left []string
 	for _, c := range all {
 		switch {
@@ -25,6 +26,7 @@ func clients(f Facts) []Result {
 			left = append(left, c.Name)
 		}
 	}
+
 	reached := slices.ContainsFunc(all, func(c report.Client) bool { return !c.LastHandshake.IsZero() })
 	if !reached && len(f.Closing) > 0 {
 		var out []Result
@@ -33,12 +35,14 @@ func clients(f Facts) []Result {
 		}
 		return out
 	}
+
 	text := report.CountClients(all)
 	if len(never) > 0 {
 		text += fmt.Sprintf("; no handshake yet from %s: the Endpoint line must lead to UDP port %d of this host",
 			strings.Join(never, ", "), f.Report.Router.Port)
 	}
-	if len(left) > 0 { // the device does not report the handshakes that it rejects
+	// The device does not report the handshakes that it rejects.
+	if len(left) > 0 {
 		text += fmt.Sprintf("; if %s cannot reconnect after a clock was set back, correct the client's clock, "+
 			"or remove the client and add it again, which revokes its configuration file", few(left))
 	}

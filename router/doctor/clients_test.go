@@ -13,6 +13,7 @@ func TestClients(t *testing.T) {
 	laptop := report.Client{Name: "laptop", State: report.ClientConnected, LastHandshake: time.Unix(1e9, 0)}
 	pi := report.Client{Name: "pi", State: report.ClientOffline, LastHandshake: time.Unix(1e9, 0)}
 	closing := []Result{{Text: "ufw may drop packets to UDP port 6783", Try: "ufw allow 6783"}}
+
 	for _, tt := range []struct {
 		clients []report.Client
 		closing []Result
@@ -29,6 +30,7 @@ func TestClients(t *testing.T) {
 			t.Errorf("got %+v, want %q", got, tt.text)
 		}
 	}
+
 	if got := clients(Facts{Closing: closing}); got != nil {
 		t.Errorf("findings without clients = %+v, want none", got)
 	}

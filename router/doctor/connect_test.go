@@ -16,12 +16,14 @@ func TestConnectIsAdvisedBeforeGivingUp(t *testing.T) {
 func advisesConnect(t *testing.T, rebooted bool, problems int) {
 	f := healthy()
 	fail(&f, 0, 1)
-	if rebooted { // there is no tunnel before the first join
+	// A rebooted host has no tunnel before its first join.
+	if rebooted {
 		f.Report.Router.Connections = nil
 	}
 	f.Report.IPAM.SetState(report.IPAMState{Code: report.IPAMAwaitingPeer})
 	f.Report.Router.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
 	f.Report.Router.AddMessages(report.NoticeDeadHosts, "weft rmpeer --dead", "many dead hosts")
+
 	rs := Examine(f)
 	if n := Problems(rs); n != problems {
 		t.Errorf("%d problems, want %d: %+v", n, problems, rs)

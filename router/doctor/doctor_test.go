@@ -17,7 +17,10 @@ func healthy() Facts {
 	return Facts{
 		Program: "0.2.0",
 		Report: report.Report{Version: "0.2.0",
-			Router: report.Router{ID: "a1", Nickname: "host1", Port: 6783,
+			Router: report.Router{
+				ID:       "a1",
+				Nickname: "host1",
+				Port:     6783,
 				Peers: []report.Peer{{ID: "a1", Nickname: "host1", Self: true, State: "alive"}, {ID: "b2", Nickname: "host2", State: "alive", Endpoints: []string{"192.0.2.2:7000"}},
 					{ID: "c3", Nickname: "host3", State: "alive"}},
 				Connections: []report.Connection{{Peer: "b2", Nickname: "host2", State: "established", Path: "direct", MTU: 1420},
@@ -59,7 +62,7 @@ func TestDeadHostTakenOver(t *testing.T) {
 
 // Each cause gives a single finding, on the affected host, with a hint.
 func TestEachCauseHasOneFinding(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		change     func(*Facts)
 		host       string // empty: host1
 		check      string
@@ -126,16 +129,17 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := healthy()
-			c.change(&f)
+			tt.change(&f)
+
 			rs := Examine(f)
 			wrong := slices.DeleteFunc(slices.Clone(rs), func(r Result) bool { return r.OK })
 			host := "host1"
-			if c.host != "" {
-				host = c.host
+			if tt.host != "" {
+				host = tt.host
 			}
-			if len(wrong) != 1 || wrong[0].Host != host || wrong[0].Check != c.check || !strings.Contains(wrong[0].Text, c.text) || !strings.Contains(wrong[0].Try, c.says) {
+			if len(wrong) != 1 || wrong[0].Host != host || wrong[0].Check != tt.check || !strings.Contains(wrong[0].Text, tt.text) || !strings.Contains(wrong[0].Try, tt.says) {
 				t.Errorf("want one problem on %s from the check %s, with %q and the hint %q; got\n%s",
-					host, c.check, c.text, c.says, Render(wrong))
+					host, tt.check, tt.text, tt.says, Render(wrong))
 			}
 		})
 	}
@@ -148,6 +152,7 @@ func TestFirewallIsReportedOnlyIfUDPIsBlocked(t *testing.T) {
 	if n := Problems(Examine(f)); n > 0 {
 		t.Errorf("%d problems, though all is well", n)
 	}
+
 	f.Report.Router.Connections[0].Path = "tcp"
 	if text := Render(Examine(f)); !strings.Contains(text, "chain in may drop it") {
 		t.Errorf("it is not named:\n%s", text)
@@ -159,10 +164,12 @@ func TestPath(t *testing.T) {
 	if r := ExaminePath(p); r.OK || !strings.Contains(r.Text, "no ping replies from host2") {
 		t.Errorf("ExaminePath without replies = %v, want the problem \"no ping replies from host2\"", r)
 	}
+
 	p.Answered, p.RTT = 2, 3*time.Millisecond
 	if r := ExaminePath(p); r.OK || !strings.Contains(r.Text, "3 of 5") {
 		t.Errorf("ExaminePath with 2 replies = %v, want the problem that 3 of 5 were lost", r)
 	}
+
 	p.Answered = 5
 	if r := ExaminePath(p); !r.OK || r.Text != "to host2: via host3, 3.0 ms, MTU 1328" {
 		t.Errorf("ExaminePath with all replies = %v, want OK with the relay, RTT and MTU", r)
@@ -171,7 +178,8 @@ func TestPath(t *testing.T) {
 
 func TestStopped(t *testing.T) {
 	disk := Disk{Dir: "/var/lib/weft", Free: 2 << 30}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		s          Stopped
 		check      string
 		text, says string
@@ -188,13 +196,13 @@ func TestStopped(t *testing.T) {
 		{Stopped{Kernel: "Linux 4.19 is too old"}, "kernel", "Linux 4.19", "Linux 5.6"},
 		{Stopped{Device: "no TUN"}, "tunnel", "no TUN", "modprobe wireguard"},
 	} {
-		c.s.Host, c.s.Disk = "host1", disk
-		rs := ExamineStopped(c.s)
+		tt.s.Host, tt.s.Disk = "host1", disk
+		rs := ExamineStopped(tt.s)
 		if !slices.ContainsFunc(rs, func(r Result) bool {
-			return !r.OK && r.Host == "host1" && r.Check == c.check && strings.Contains(r.Text, c.text) && strings.Contains(r.Try, c.says)
+			return !r.OK && r.Host == "host1" && r.Check == tt.check && strings.Contains(r.Text, tt.text) && strings.Contains(r.Try, tt.says)
 		}) {
 			t.Errorf("%+v: want a problem from the check %s, with %q and the hint %q; got\n%s",
-				c.s, c.check, c.text, c.says, Render(rs))
+				tt.s, tt.check, tt.text, tt.says, Render(rs))
 		}
 	}
 }

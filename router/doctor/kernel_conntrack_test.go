@@ -9,7 +9,7 @@ import (
 
 func TestFullConntrackTable(t *testing.T) {
 	node := report.Report{Node: &report.Node{}}
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		facts Facts
 		check string // of the only finding; empty: none
 	}{
@@ -19,13 +19,13 @@ func TestFullConntrackTable(t *testing.T) {
 		"node":                {Facts{Report: node, Conntrack: Conntrack{900, 1000}}, "node"},
 	} {
 		got := ""
-		for _, r := range Examine(c.facts) {
+		for _, r := range Examine(tt.facts) {
 			if !r.OK && strings.Contains(r.Try, "nf_conntrack_max=") {
 				got += r.Check
 			}
 		}
-		if got != c.check {
-			t.Errorf("%s: reported by the checks %q, want %q", name, got, c.check)
+		if got != tt.check {
+			t.Errorf("%s: reported by the checks %q, want %q", name, got, tt.check)
 		}
 	}
 }

@@ -30,6 +30,7 @@ func deadPorts(f Facts) (out []Result) {
 	if f.Report.Exposed == nil {
 		return nil
 	}
+
 	for _, p := range f.Report.Exposed.Published {
 		if p.NoBackend == "" {
 			continue

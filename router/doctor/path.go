@@ -18,20 +18,21 @@ type Path struct {
 }
 
 // ExaminePath evaluates a path as measured from one end.
-func ExaminePath(p Path) Result {
-	lost := p.Sent - p.Answered
+func ExaminePath(path Path) Result {
+	lost := path.Sent - path.Answered
 	switch {
-	case p.Answered == 0:
-		return bad("path", fmt.Sprintf("no ping replies from %s", p.Host), "weft status connections")
-	case lost > p.Sent/20: // some networks lose a packet now and then
-		return bad("path", fmt.Sprintf("%d of %d pings to %s were lost", lost, p.Sent, p.Host),
-			"weft ping "+cmp.Or(p.Argument, p.Connection.Peer)+"; then check the network between the hosts")
+	case path.Answered == 0:
+		return bad("path", fmt.Sprintf("no ping replies from %s", path.Host), "weft status connections")
+	case lost > path.Sent/20: // some networks lose a packet now and then
+		return bad("path", fmt.Sprintf("%d of %d pings to %s were lost", lost, path.Sent, path.Host),
+			"weft ping "+cmp.Or(path.Argument, path.Connection.Peer)+"; then check the network between the hosts")
 	}
-	c := p.Connection
+
+	c := path.Connection
 	route := "direct"
 	if c.Path != "direct" {
 		route = c.Endpoint
 	}
 	return good("path",
-		fmt.Sprintf("to %s: %s, %.1f ms, MTU %d", p.Host, route, float64(p.RTT)/float64(time.Millisecond), c.MTU))
+		fmt.Sprintf("to %s: %s, %.1f ms, MTU %d", path.Host, route, float64(path.RTT)/float64(time.Millisecond), c.MTU))
 }

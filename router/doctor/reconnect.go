@@ -33,9 +33,11 @@ func (r Reconnect) connect() string {
 	for _, alias := range r.Aliases {
 		flags += "--alias " + shell.Quote(alias) + " "
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(r.Options)) {
 		option := name + "=" + r.Options[name]
-		if strings.ContainsAny(option, `,"`) { // Docker parses the flag as CSV
+		// Docker parses the flag as CSV.
+		if strings.ContainsAny(option, `,"`) {
 			option = `"` + strings.ReplaceAll(option, `"`, `""`) + `"`
 		}
 		flags += "--driver-opt " + shell.Quote(option) + " "

@@ -44,6 +44,7 @@ func ExamineStopped(s Stopped) []Result {
 		}
 		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
+
 	if s.Kernel != "" {
 		try := cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")
 		out = append(out, bad("kernel", s.Kernel, try))
@@ -56,11 +57,13 @@ func ExamineStopped(s Stopped) []Result {
 			bad("tunnel", "cannot create a WireGuard device: "+s.Device,
 				"modprobe wireguard, or modprobe tun; in a container: --device /dev/net/tun"))
 	}
+
 	return At(s.Host, append(out, s.Disk.check()))
 }
 
 func (s Stopped) router() Result {
-	launch := "weft launch --resume" // reuses the previous flags
+	// --resume reuses the previous flags.
+	launch := "weft launch --resume"
 	if s.Unit {
 		launch = "systemctl start weft"
 	}
@@ -68,6 +71,7 @@ func (s Stopped) router() Result {
 	if s.Said != "" {
 		said = ": " + s.Said
 	}
+
 	switch {
 	case s.Process > 0:
 		return bad("router",

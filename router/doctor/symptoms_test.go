@@ -26,7 +26,8 @@ func TestSymptomsAreOmitted(t *testing.T) {
 		f.Report.Router.Connections = append(f.Report.Router.Connections,
 			report.Connection{Endpoint: endpoint, State: "retrying", Error: err})
 	}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		change           func(*Facts)
 		check, text, try string
 	}{
@@ -81,16 +82,19 @@ func TestSymptomsAreOmitted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := healthy()
-			c.change(&f)
-			oneFinding(t, Examine(f), c.check, c.text, c.try)
+			tt.change(&f)
+			oneFinding(t, Examine(f), tt.check, tt.text, tt.try)
 		})
 	}
 }
 
 func TestMissingInterfaceIsTheOnlyFinding(t *testing.T) {
 	c := Container{
-		Name: "web", NoInterface: true, Reattach: "weft attach ip:10.32.1.1/24 web",
-		FQDN: "web.weft.local.", Lookup: "no answer",
+		Name:        "web",
+		NoInterface: true,
+		Reattach:    "weft attach ip:10.32.1.1/24 web",
+		FQDN:        "web.weft.local.",
+		Lookup:      "no answer",
 	}
 	rs := ExamineContainer(c)
 	if Problems(rs) != 1 || !strings.Contains(Render(rs), "try: "+c.Reattach) {
