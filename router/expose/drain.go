@@ -26,6 +26,7 @@ const (
 func (e *Exposer) Drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), DrainTime)
 	defer cancel()
+
 	var forwards []*forward
 	e.mu.Lock()
 	for _, f := range e.forwards {
@@ -34,6 +35,7 @@ func (e *Exposer) Drain() {
 		}
 	}
 	e.mu.Unlock()
+
 	if open, err := drain(ctx, forwards); err != nil {
 		e.o.Log.Warn("cannot delay new connections to forwarded ports", "err", err)
 	} else if open > 0 {
@@ -46,9 +48,11 @@ func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
 	if len(forwards) == 0 {
 		return 0, nil
 	}
+
 	for _, f := range forwards {
 		err = errors.Join(err, ignoreSYN(f.listener))
 	}
+
 	for pause := handshakeTime; ctx.Err() == nil; pause = drainPoll {
 		_ = wait.Sleep(ctx, pause)
 		open = 0
@@ -65,13 +69,15 @@ func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
 // ignoreSYN makes a listener drop connection requests, but complete the handshakes that have begun. Closing it would
 // reset those, and the connections in its queue.
 func ignoreSYN(l net.Listener) error {
-	const flags, syn = 13, 0x02 // offset and bit in the TCP header, at which a socket filter's view begins
+	// These are an offset and a bit in the TCP header, at which a socket filter's view begins.
+	const flags, syn = 13, 0x02
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flags},
 		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1},
 	}
+
 	raw, err := l.(syscall.Conn).SyscallConn()
 	if err != nil {
 		return err

@@ -15,19 +15,22 @@ import (
 
 // While it drains, a port ignores new connections and serves the open ones.
 func TestDrain(t *testing.T) {
-	testenv.NeedRoot(t) // recent kernels let only root attach a filter to a TCP socket
+	// Recent kernels let only root attach a filter to a TCP socket.
+	testenv.NeedRoot(t)
+
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
-	l, err := config.Listen(t.Context(), "tcp", "127.0.0.1:0")
+	listener, err := config.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := localListener(t)
-	f := &forward{listener: l, own: limit.NewConns(10, 10), shared: limit.NewConns(10, 10), log: slog.Default()}
-	f.dial = func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
-	f.start()
-	defer f.close()
-	client, err := net.Dial("tcp", l.Addr().String())
+	fwd := &forward{listener: listener, own: limit.NewConns(10, 10), shared: limit.NewConns(10, 10), log: slog.Default()}
+	fwd.dial = func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
+	fwd.start()
+	defer fwd.close()
+
+	client, err := net.Dial("tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,12 +41,13 @@ func TestDrain(t *testing.T) {
 
 	short, cancel := context.WithTimeout(t.Context(), handshakeTime)
 	defer cancel()
-	if open, err := drain(short, []*forward{f}); open != 1 || err != nil {
+	if open, err := drain(short, []*forward{fwd}); open != 1 || err != nil {
 		t.Fatalf("at the deadline, %d connections are open: %v", open, err)
 	}
-	if _, err := net.DialTimeout("tcp", l.Addr().String(), 100*time.Millisecond); !os.IsTimeout(err) {
+	if _, err := net.DialTimeout("tcp", listener.Addr().String(), 100*time.Millisecond); !os.IsTimeout(err) {
 		t.Errorf("a new connection gets %v", err)
 	}
+
 	if _, err := io.WriteString(backend, "done"); err != nil {
 		t.Fatal(err)
 	}
@@ -51,8 +55,9 @@ func TestDrain(t *testing.T) {
 	if got, err := io.ReadAll(client); string(got) != "done" || err != nil {
 		t.Errorf("the open connection gets %q, %v", got, err)
 	}
+
 	client.Close()
-	if open, err := drain(t.Context(), []*forward{f}); open != 0 || err != nil {
+	if open, err := drain(t.Context(), []*forward{fwd}); open != 0 || err != nil {
 		t.Errorf("drain = %d open connections, %v; want 0", open, err)
 	}
 }

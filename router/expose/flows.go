@@ -81,12 +81,15 @@ func (t *flowTable) use(key flowKey) *flow {
 func (t *flowTable) add(f *flow) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	client, remote := limit.Client(f.client.Addr()), net.UDPAddrFromAddrPort(f.client)
+
+	client := limit.Client(f.client.Addr())
+	remote := net.UDPAddrFromAddrPort(f.client)
 	if own := t.byClient[client]; own != nil && own.Len() >= t.perClient {
 		t.removeOldestLocked(own)
 	} else if t.byUse.Len() >= t.total {
 		t.removeOldestLocked(&t.byUse)
 	}
+
 	f.release, err = t.shared.Admit(remote)
 	if own := t.byClient[client]; err != nil && own != nil {
 		t.removeOldestLocked(own)
@@ -95,6 +98,7 @@ func (t *flowTable) add(f *flow) (err error) {
 	if err != nil {
 		return fmt.Errorf("for all UDP ports together, %w; see docs/limits.md", err)
 	}
+
 	if t.byClient[client] == nil {
 		t.byClient[client] = list.New()
 	}

@@ -59,23 +59,24 @@ func TestForwardKeepsHalfClosedConnections(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, "tcp", server.Addr().String())
 	})
 	defer f.close()
+
 	for _, size := range []int{0, 1, 4 << 20} {
-		c, err := net.Dial("tcp", f.listener.Addr().String())
+		conn, err := net.Dial("tcp", f.listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		text := bytes.Repeat([]byte("weft"), size/4+1)[:size]
-		if _, err := c.Write(text); err != nil {
+		if _, err := conn.Write(text); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.(*net.TCPConn).CloseWrite(); err != nil {
+		if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
-		got, err := io.ReadAll(c)
+		got, err := io.ReadAll(conn)
 		if err != nil || !bytes.Equal(got, append(text, '!')) {
 			t.Errorf("of %d bytes %d came back: %v", size, len(got), err)
 		}
-		c.Close()
+		conn.Close()
 	}
 }
 
@@ -96,10 +97,10 @@ func TestForwardWithoutAServer(t *testing.T) {
 // Closing the port also closes its connections.
 func TestForwardCloses(t *testing.T) {
 	server := localListener(t)
-	f := newForward(t, func(ctx context.Context) (net.Conn, error) {
+	fwd := newForward(t, func(ctx context.Context) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", server.Addr().String())
 	})
-	client, err := net.Dial("tcp", f.listener.Addr().String())
+	client, err := net.Dial("tcp", fwd.listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +110,9 @@ func TestForwardCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer behind.Close()
-	f.close() // returns when everything is closed
+
+	// close returns only when everything is closed.
+	fwd.close()
 	for _, c := range []net.Conn{client, behind} {
 		if _, err := c.Read(make([]byte, 1)); err == nil {
 			t.Error("a connection goes on")
@@ -127,6 +130,7 @@ func TestForwardLimits(t *testing.T) {
 			_, _ = c.Write([]byte{1})
 		}
 	}()
+
 	shared := limit.NewConns(3, 3)
 	port := func() *forward {
 		return newLimitedForward(t, limit.NewConns(2, 1), shared, func(ctx context.Context) (net.Conn, error) {
@@ -145,14 +149,16 @@ func TestForwardLimits(t *testing.T) {
 			t.Errorf("client %d: %v, want %v", client, err, want)
 		}
 	}
+
 	a, b := port(), port()
 	defer b.close()
 	connect(a, 1, nil)
 	connect(a, 1, syscall.ECONNRESET) // the client's limit
 	connect(a, 2, nil)
-	connect(a, 3, syscall.ECONNRESET) // the port's
+	connect(a, 3, syscall.ECONNRESET) // the port's limit
 	connect(b, 1, nil)
-	connect(b, 2, syscall.ECONNRESET) // that of all ports
+	connect(b, 2, syscall.ECONNRESET) // the limit of all ports
+
 	a.close()
 	connect(b, 2, nil)
 }

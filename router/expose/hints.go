@@ -40,5 +40,6 @@ func dialsLoopback(text string) bool {
 		return false
 	}
 	server, _, _ := net.SplitHostPort(i.To)
-	return len(portGraph{}.localAddrs(server)) > 0 // without the host's addresses, only loopback is local
+	// Without the host's addresses, only loopback counts as local.
+	return len(portGraph{}.localAddrs(server)) > 0
 }

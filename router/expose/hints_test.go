@@ -8,6 +8,7 @@ import (
 func TestHintsSayWhatServersSee(t *testing.T) {
 	publish := func(args ...string) Request { return Request{Publish: args} }
 	imports := func(args ...string) Request { return Request{Import: args} }
+
 	for want, requests := range map[string][]Request{
 		"one private address": {
 			publish("25:mail:25"),

@@ -17,7 +17,8 @@ func (e *Exposer) HostDNS() (wanted, settled bool) {
 
 // restoreDNS maintains the resolver's settings once the host is linked. It returns false to be called again soon.
 func (e *Exposer) restoreDNS(ctx context.Context, want settings) bool {
-	impossible := want.resolves() && e.o.NoHostDNS // which needs a notice
+	// If the setting cannot work, the resolver is still maintained, so that its error becomes a notice.
+	impossible := want.resolves() && e.o.NoHostDNS
 	if !impossible && !e.Exposure().DNS {
 		return true
 	}
@@ -42,6 +43,7 @@ func (e *Exposer) hideDNS(ctx context.Context, s settings, req Request) error {
 	if !s.resolves() {
 		return nil
 	}
+
 	s.Host = new(*s.Host)
 	s.Host.DNS = false
 	if err := e.store(s); err != nil {

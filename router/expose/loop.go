@@ -17,15 +17,17 @@ func (e *Exposer) checkLoops(before, next settings) error {
 	if err != nil {
 		return err
 	}
-	g := portGraph{settings: before, addrsOf: e.o.Containers.Addrs, networks: e.finder().networks}
+
+	graph := portGraph{settings: before, addrsOf: e.o.Containers.Addrs, networks: e.finder().networks}
 	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {
-			g.local = append(g.local, p.Addr())
+			graph.local = append(graph.local, p.Addr())
 		}
 	}
-	old := g.loops()
-	g.settings = next
-	for _, p := range g.loops() {
+
+	old := graph.loops()
+	graph.settings = next
+	for _, p := range graph.loops() {
 		if !slices.ContainsFunc(old, func(o publication) bool { return o.forwarding() == p.forwarding() }) {
 			return api.BadRequest("use another host port; `weft status` shows what is exposed",
 				"forwarding loop: port %s forwards to %s:%d, which forwards back to it", p.hostPort(), p.Name, p.Port)
@@ -54,6 +56,7 @@ func (g portGraph) loops() (out []publication) {
 				}
 			}
 		}
+
 		if slices.Contains(reached, start) {
 			out = append(out, start)
 		}
@@ -61,29 +64,32 @@ func (g portGraph) loops() (out []publication) {
 	return out
 }
 
-// next returns the published ports that p forwards to.
-func (g portGraph) next(p publication) (out []publication) {
+// next returns the published ports to which a port forwards.
+func (g portGraph) next(from publication) (out []publication) {
 	isTarget := func(key, name string) bool {
-		network, qualified := strings.CutPrefix(p.Name, name+".")
-		return p.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
-			onNetwork := qualified && p.Relative && slices.Contains(g.networks.Subnets(network), a.Masked())
-			return a.Addr().String() == p.Name ||
+		network, qualified := strings.CutPrefix(from.Name, name+".")
+		return from.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
+			onNetwork := qualified && from.Relative && slices.Contains(g.networks.Subnets(network), a.Masked())
+			return a.Addr().String() == from.Name ||
 				onNetwork
 		})
 	}
+
 	if g.Host != nil && isTarget(keyHost, g.Host.Name) {
 		for _, a := range g.addrsOf(keyHost) {
-			out = append(out, g.listening(a.Addr(), p.Port, p.UDP)...)
+			out = append(out, g.listening(a.Addr(), from.Port, from.UDP)...)
 		}
 	}
+
 	for _, i := range g.Imported {
-		if i.Port != p.Port || i.UDP != p.UDP || !isTarget(i.namespace(), i.Name) {
+		if i.Port != from.Port || i.UDP != from.UDP || !isTarget(i.namespace(), i.Name) {
 			continue
 		}
+
 		name, portText, _ := net.SplitHostPort(i.To) // validated by parseImported
 		port, _ := parsePort(portText)
 		for _, a := range g.localAddrs(name) {
-			out = append(out, g.listening(a, port, p.UDP)...)
+			out = append(out, g.listening(a, port, from.UDP)...)
 		}
 	}
 	return out

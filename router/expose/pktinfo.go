@@ -21,7 +21,8 @@ func reportDestinations(network, _ string, c syscall.RawConn) error {
 	var v4, v6 error
 	err := c.Control(func(fd uintptr) {
 		v4 = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
-		if network == "udp6" { // includes dual-stack sockets
+		// "udp6" includes dual-stack sockets.
+		if network == "udp6" {
 			v6 = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
 		}
 	})

@@ -11,7 +11,8 @@ type Port struct {
 
 // Published returns the published ports.
 func (e *Exposer) Published() (ports []Port) {
-	f, joined := e.finder(), e.subnets(keyPublish)
+	f := e.finder()
+	joined := e.subnets(keyPublish)
 	for _, p := range e.settings().Published {
 		backends, _ := f.backends(p, joined) // the error explains why there are none
 		ports = append(ports, Port{p.hostPort(), p.UDP, backends})

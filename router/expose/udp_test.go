@@ -21,22 +21,23 @@ const patience = 30 * time.Second
 // udpServer answers each datagram with its own name, the sender's port (which identifies the flow) and the datagram.
 func udpServer(t *testing.T, name string) (netip.AddrPort, *net.UDPConn) {
 	t.Helper()
-	c, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Close() })
+	t.Cleanup(func() { conn.Close() })
+
 	go func() {
 		buf := make([]byte, maxDatagram)
 		for {
-			n, from, err := c.ReadFromUDPAddrPort(buf)
+			n, from, err := conn.ReadFromUDPAddrPort(buf)
 			if err != nil {
 				return
 			}
-			_, _ = c.WriteToUDPAddrPort(fmt.Appendf(nil, "%s %d %s", name, from.Port(), buf[:n]), from)
+			_, _ = conn.WriteToUDPAddrPort(fmt.Appendf(nil, "%s %d %s", name, from.Port(), buf[:n]), from)
 		}
 	}()
-	return c.LocalAddr().(*net.UDPAddr).AddrPort(), c
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort(), conn
 }
 
 // udpPort is a forward whose backends a test can change.
@@ -53,6 +54,7 @@ func newUDPPort(t *testing.T, network, at string, cacheFor time.Duration, backen
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &udpPort{t: t, found: backends}
 	p.udpForward = &udpForward{
 		conn:     conn.(*net.UDPConn),
@@ -102,42 +104,45 @@ func (p *udpPort) openFlows() int {
 }
 
 // exchange repeats a datagram until it is answered, and returns the server's name and the flow's port.
-func exchange(t *testing.T, c *net.UDPConn, text string) (server, flow string) {
+func exchange(t *testing.T, conn *net.UDPConn, text string) (server, flow string) {
 	t.Helper()
 	buf := make([]byte, maxDatagram)
 	for end := time.Now().Add(patience); time.Now().Before(end); {
-		if _, err := c.Write([]byte(text)); err != nil {
+		if _, err := conn.Write([]byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
-		for n, err := c.Read(buf); err == nil; n, err = c.Read(buf) {
+		_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+		for n, err := conn.Read(buf); err == nil; n, err = conn.Read(buf) {
 			if f := strings.SplitN(string(buf[:n]), " ", 3); f[2] == text {
 				return f[0], f[1]
 			}
 		}
 	}
-	t.Fatalf("no reply from %v to %d bytes", c.RemoteAddr(), len(text))
+
+	t.Fatalf("no reply from %v to %d bytes", conn.RemoteAddr(), len(text))
 	return "", ""
 }
 
 // Each client has one flow, and replies come from the address that it used.
 func TestUDPReplies(t *testing.T) {
 	server, _ := udpServer(t, "a")
-	for _, c := range []struct{ network, at, to string }{
+	for _, tt := range []struct{ network, at, to string }{
 		{"udp", ":0", "127.0.0.7"}, // the kernel would reply from 127.0.0.1
 		{"udp4", "0.0.0.0:0", "127.0.0.7"},
 		{"udp", "127.0.0.8:0", "127.0.0.8"},
 	} {
-		p := newUDPPort(t, c.network, c.at, 0, server)
-		one, other := p.client(c.to), p.client(c.to)
+		p := newUDPPort(t, tt.network, tt.at, 0, server)
+		one, other := p.client(tt.to), p.client(tt.to)
+
 		_, first := exchange(t, one, "hello")
 		for _, text := range []string{"", strings.Repeat("x", 65000)} {
 			if _, flow := exchange(t, one, text); flow != first {
-				t.Errorf("%v: a client moved from port %s to %s", c, first, flow)
+				t.Errorf("%v: a client moved from port %s to %s", tt, first, flow)
 			}
 		}
+
 		if _, flow := exchange(t, other, "hello"); flow == first {
-			t.Errorf("%v: two clients share a flow", c)
+			t.Errorf("%v: two clients share a flow", tt)
 		}
 	}
 }
@@ -145,20 +150,24 @@ func TestUDPReplies(t *testing.T) {
 func TestUDPFlowsFollowBackends(t *testing.T) {
 	a, _ := udpServer(t, "a")
 	b, socketOfB := udpServer(t, "b")
-	p := newUDPPort(t, "udp", "127.0.0.1:0", 0, a)
-	c := p.client("127.0.0.1")
+	port := newUDPPort(t, "udp", "127.0.0.1:0", 0, a)
+	c := port.client("127.0.0.1")
 	expect := func(when, want string) {
 		t.Helper()
 		if got, _ := exchange(t, c, when); got != want {
 			t.Errorf("%s: answered by %s, want %s", when, got, want)
 		}
 	}
+
 	expect("at first", "a")
-	p.change(0, b, a)
+
+	port.change(0, b, a)
 	expect("with a better backend", "a")
-	p.change(0, b)
+
+	port.change(0, b)
 	expect("after its backend was withdrawn", "b")
-	p.change(0, b, a)
+
+	port.change(0, b, a)
 	socketOfB.Close()
 	expect("after its backend closed the port", "a")
 }
@@ -170,10 +179,12 @@ func TestUDPFlowsExpire(t *testing.T) {
 	if _, err := p.open(t.Context(), flowKey{client: netip.MustParseAddrPort("127.0.0.1:9")}); err != nil {
 		t.Fatal(err)
 	}
+
 	p.change(flowIdleTime/2, a)
 	if p.openFlows() != 1 {
 		t.Error("a flow expired early")
 	}
+
 	p.change(flowIdleTime, a)
 	if p.openFlows() != 0 {
 		t.Error("an idle flow remains")
@@ -186,9 +197,11 @@ func TestUDPKeepsResolvedAddresses(t *testing.T) {
 	b, _ := udpServer(t, "b")
 	p := newUDPPort(t, "udp", "127.0.0.1:0", resolveEvery, a)
 	exchange(t, p.client("127.0.0.1"), "first")
+
 	p.change(resolveEvery)
 	c := p.client("127.0.0.1")
 	exchange(t, c, "without DNS")
+
 	p.change(3*resolveEvery, b)
 	if got, _ := exchange(t, c, "moved"); got != "b" {
 		t.Errorf("answered by %s after the name has moved to b", got)
@@ -199,7 +212,8 @@ func TestFlowLimits(t *testing.T) {
 	server, _ := udpServer(t, "a")
 	shared := limit.NewConns(5, 5)
 	a, b := newFlowTable(4, 2, shared), newFlowTable(4, 2, shared)
-	keyOf := func(name string) flowKey { // "x1" is port 1 of client x
+	// The name "x1" means port 1 of client x.
+	keyOf := func(name string) flowKey {
 		return flowKey{client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, name[0]}), uint16(name[1]))}
 	}
 	add := func(table *flowTable, names, want string) {
@@ -212,6 +226,7 @@ func TestFlowLimits(t *testing.T) {
 			t.Cleanup(func() { conn.Close() })
 			_ = table.add(&flow{flowKey: keyOf(name), conn: conn})
 		}
+
 		var got []string
 		for k := range table.byKey {
 			got = append(got, string([]byte{k.client.Addr().As4()[3], byte(k.client.Port())}))
@@ -221,13 +236,20 @@ func TestFlowLimits(t *testing.T) {
 			t.Errorf("after %s: flows %v, want %s", names, got, want)
 		}
 	}
-	add(a, "y1 x1 x2 x3 x4 x5", "x4 x5 y1") // a client at its limit replaces its own flows
+
+	// A client at its limit replaces its own flows.
+	add(a, "y1 x1 x2 x3 x4 x5", "x4 x5 y1")
 	a.use(keyOf("x4"))
 	add(a, "x6", "x4 x6 y1")
+
+	// A full port replaces the least recently used flow.
 	a.use(keyOf("y1"))
-	add(a, "z1 z2", "x6 y1 z1 z2") // a full port replaces the least recently used flow
-	add(b, "x1 y1", "x1")          // the limit of all ports
+	add(a, "z1 z2", "x6 y1 z1 z2")
+
+	// The limit of all ports applies too.
+	add(b, "x1 y1", "x1")
 	add(b, "x2", "x2")
+
 	a.removeIf(func(*flow) bool { return true })
 	add(b, "y1", "x2 y1")
 	if len(a.byClient)+a.byUse.Len() > 0 {
@@ -244,6 +266,7 @@ func TestBroadcastIsRecognized(t *testing.T) {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(patience))
 	p := &udpPort{t: t, udpForward: &udpForward{conn: conn.(*net.UDPConn)}}
+
 	for addr, want := range map[string]bool{"127.0.0.7": true, "127.255.255.255": false} {
 		if _, err := p.client(addr).Write([]byte{0}); err != nil {
 			t.Fatal(err)
