@@ -44,7 +44,7 @@ func clients(f Facts) []Result {
 	// The device does not report the handshakes that it rejects.
 	if len(left) > 0 {
 		text += fmt.Sprintf("; if %s cannot reconnect after a clock was set back, correct the client's clock, "+
-			"or remove the client and add it again, which revokes its configuration file", few(left))
+			"or remove the client and add it again, which revokes its configuration file", abridgedList(left))
 	}
 	return []Result{good("clients", text)}
 }
