@@ -18,8 +18,8 @@ const (
 	// maxFlowsInTotal limits the flows of all ports. Each takes one of about 28,000 ephemeral ports, and those of an
 	// import are the host's own.
 	maxFlowsInTotal = 16384
-	// flowIdleTime is how long a flow lasts without a datagram in either direction.
-	flowIdleTime = 2 * time.Minute
+	// flowIdleTimeout is how long a flow lasts without a datagram in either direction.
+	flowIdleTimeout = 2 * time.Minute
 )
 
 // flowKey identifies a flow.

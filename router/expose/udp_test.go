@@ -180,12 +180,12 @@ func TestUDPFlowsExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	p.change(flowIdleTime/2, a)
+	p.change(flowIdleTimeout/2, a)
 	if p.openFlows() != 1 {
 		t.Error("a flow expired early")
 	}
 
-	p.change(flowIdleTime, a)
+	p.change(flowIdleTimeout, a)
 	if p.openFlows() != 0 {
 		t.Error("an idle flow remains")
 	}
