@@ -9,9 +9,9 @@ import (
 	"weft/router/internal/membership"
 )
 
-// found returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
+// bootstrap returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
 // hosts were launched with. See package mesh.
-func (j *joiner) found() (mesh.Founding, error) {
+func (j *joiner) bootstrap() (mesh.Founding, error) {
 	if j.space.IsObserver() {
 		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
@@ -39,8 +39,8 @@ func withHint(err error) error {
 	return err
 }
 
-// foundedHere reports whether this launch created the mesh.
-func (j *joiner) foundedHere(st *mesh.State) bool {
+// bootstrappedHere reports whether this launch created the mesh.
+func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	// After a loss of state, a peer has returned the record of the mesh's creation.
 	if j.member.Lost {
 		return false

@@ -16,8 +16,8 @@ func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	st := &mesh.State{Self: self, Founding: mesh.Founding{Founder: self, Nonce: 1}}
 	for _, lost := range []bool{false, true} {
 		j := &joiner{shared: &shared{member: membership.Membership{Lost: lost}}}
-		if got := j.foundedHere(st); got == lost {
-			t.Errorf("state lost: %t; foundedHere = %t", lost, got)
+		if got := j.bootstrappedHere(st); got == lost {
+			t.Errorf("state lost: %t; bootstrappedHere = %t", lost, got)
 		}
 	}
 }

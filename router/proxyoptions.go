@@ -30,9 +30,9 @@ func (o Options) proxyHosts() []string {
 	return slices.DeleteFunc(slices.Compact(hosts), func(h string) bool { return isSocketAt(h, ProxySocket(o.RunDir)) })
 }
 
-// engineHost returns Docker's address, or "" for its default. It skips a DOCKER_HOST that points at
+// dockerHost returns Docker's address, or "" for its default. It skips a DOCKER_HOST that points at
 // the API proxy itself, as it does after `weft env`.
-func (o Options) engineHost() string {
+func (o Options) dockerHost() string {
 	host := cmp.Or(o.DockerAPI, os.Getenv("DOCKER_HOST"))
 	inheritedProxy := o.DockerAPI == "" && slices.Contains(o.proxyHosts(), host)
 	if isSocketAt(host, ProxySocket(o.RunDir)) || inheritedProxy {

@@ -6,7 +6,7 @@ import (
 )
 
 // restarting reports whether the router is exiting without `weft stop`, so that another may follow.
-func (e *ending) restarting() bool {
+func (e *exitState) restarting() bool {
 	run := e.run.Load()
 	return run != nil && (*run).Err() != nil && !e.stopped.Load()
 }
@@ -15,7 +15,7 @@ func (e *ending) restarting() bool {
 // resolver would get them, forward mesh names upstream and answer NXDOMAIN, which clients cache.
 type interception struct {
 	*host.Interception
-	exit *ending
+	exit *exitState
 }
 
 func (w *wiring) intercept(netns string) (dns.Interception, error) {
