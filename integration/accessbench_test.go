@@ -32,6 +32,7 @@ func TestAccessBench(t *testing.T) {
 		newAccessContender(t, lab, "one-range", "api:5200-5299", 1, 1),
 		newAccessContender(t, lab, "many-range", "api:5200-5299", 1000, 10),
 	}
+
 	for round := range testenv.Size(t, 201) {
 		for i := range all {
 			c := all[(round+i)%len(all)]
@@ -40,6 +41,7 @@ func TestAccessBench(t *testing.T) {
 			}
 		}
 	}
+
 	for _, c := range all {
 		t.Logf("%-10s connect %5.1f µs, throughput %5.2f Gbit/s", c.name, middle(c.connect), middle(c.gbits))
 	}
@@ -57,7 +59,8 @@ func TestAccessBench(t *testing.T) {
 func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, sources, targets int) *accessContender {
 	h := newHosts(t, lab, netlab.HostOptions{}, name)[0]
 	do(t, h, "launch")
-	c := &accessContender{name: name, client: attachWorkload(t, h, "api")}
+	contender := &accessContender{name: name, client: attachWorkload(t, h, "api")}
+
 	others := []string{"dns-add", "-h", "api.weft.local"}
 	for i := range sources - 1 {
 		others = append(others, fmt.Sprintf("10.40.%d.%d", i/100, 1+i%100*2))
@@ -65,6 +68,7 @@ func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, source
 	if sources > 1 {
 		do(t, h, others...)
 	}
+
 	var server *workload
 	for i := range targets {
 		server = attachWorkload(t, h, fmt.Sprint("db", i))
@@ -75,6 +79,7 @@ func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, source
 	if rule != "" {
 		explains(t, h, others[len(others)-1], server.addr+":5201", true, "by the rule "+rule)
 	}
+
 	var l net.Listener
 	if err := server.Do(func() (err error) { l, err = net.Listen("tcp4", ":5201"); return err }); err != nil {
 		t.Fatal(err)
@@ -89,8 +94,9 @@ func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, source
 			conn.Close()
 		}
 	}()
-	c.server = server.addr + ":5201"
-	return c
+
+	contender.server = server.addr + ":5201"
+	return contender
 }
 
 // measure times 20 connections and one transfer of 8 MiB.
@@ -103,14 +109,17 @@ func (c *accessContender) measure() error {
 			return err
 		}
 		times = append(times, float64(time.Since(began))/float64(time.Microsecond))
-		conn.(*net.TCPConn).SetLinger(0) // leaves no TIME_WAIT to slow later rounds
+		// A reset leaves no socket in TIME_WAIT to slow later rounds.
+		conn.(*net.TCPConn).SetLinger(0)
 		conn.Close()
 	}
+
 	conn, err := net.Dial("tcp4", c.server)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	const blocks = 8
 	block, began := make([]byte, 1<<20), time.Now()
 	for range blocks {
@@ -120,6 +129,7 @@ func (c *accessContender) measure() error {
 	}
 	conn.(*net.TCPConn).CloseWrite()
 	_, err = io.Copy(io.Discard, conn)
+
 	c.gbits = append(c.gbits, float64(8*blocks*len(block))/float64(time.Since(began)))
 	c.connect = append(c.connect, middle(times))
 	return err

@@ -35,19 +35,20 @@ var modelPorts = []int{7000, 7001, 7002}
 
 func (m *accessModel) workload() *workload { return m.all[m.IntN(len(m.all))] }
 
-func (m *accessModel) rule() (r modelRule) {
+func (m *accessModel) rule() (rule modelRule) {
 	var parts []string
 	switch kind := m.IntN(8); {
 	case kind == 0:
-		parts, r.source = []string{"*"}, func(*workload) bool { return true }
+		parts, rule.source = []string{"*"}, func(*workload) bool { return true }
 	case kind < 3:
 		block := netip.PrefixFrom(netip.MustParseAddr(m.workload().addr), []int{13, 30, 31, 32}[m.IntN(4)]).Masked()
-		parts, r.source = []string{block.String()}, func(w *workload) bool { return block.Contains(netip.MustParseAddr(w.addr)) }
+		parts, rule.source = []string{block.String()}, func(w *workload) bool { return block.Contains(netip.MustParseAddr(w.addr)) }
 	default:
 		name := []string{m.workload().Name(), m.workload().Name(), "group", "group", "absent"}[m.IntN(5)]
 		parts = []string{name + []string{"", ".weft.local"}[m.IntN(2)]}
-		r.source = func(w *workload) bool { return slices.Contains(m.names[name], w) }
+		rule.source = func(w *workload) bool { return slices.Contains(m.names[name], w) }
 	}
+
 	first, last, only := 0, 65535, ""
 	if kind := m.IntN(5); kind > 0 {
 		first, only = modelPorts[0]-1+m.IntN(4), "tcp"
@@ -60,14 +61,15 @@ func (m *accessModel) rule() (r modelRule) {
 	if network := []string{"", "", "tcp", "udp", "udp"}[m.IntN(5)]; network != "" {
 		only, parts = network, append(parts, "/", network)
 	}
-	r.port = func(network string, port int) bool {
+	rule.port = func(network string, port int) bool {
 		return cmp.Or(only, network) == network && first <= port && port <= last
 	}
-	r.text = strings.Join(parts, []string{"", "", " "}[m.IntN(3)])
+
+	rule.text = strings.Join(parts, []string{"", "", " "}[m.IntN(3)])
 	if m.IntN(3) == 0 {
-		r.text = strings.ToUpper(r.text)
+		rule.text = strings.ToUpper(rule.text)
 	}
-	return r
+	return rule
 }
 
 // attempts returns every connection between the workloads, with the result that the rules imply. Each IPv4 connection
@@ -100,46 +102,51 @@ func TestAccessProperty(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	ipv6 := launchDualStack(t, hs)
-	m := &accessModel{Rand: rand.New(rand.NewPCG(seed, 0)), names: map[string][]*workload{}, ipv6: ipv6}
+	model := &accessModel{Rand: rand.New(rand.NewPCG(seed, 0)), names: map[string][]*workload{}, ipv6: ipv6}
 	for i := range 5 {
 		w := attachWorkload(t, hs[i%2], fmt.Sprint("w", i))
 		w.servesPorts(t, modelPorts...)
-		m.all, m.names[w.Name()] = append(m.all, w), []*workload{w}
+		model.all, model.names[w.Name()] = append(model.all, w), []*workload{w}
 	}
+
 	rules := map[*workload][]modelRule{}
 	for round := range rounds {
 		what := fmt.Sprintf("seed %d, round %d", seed, round)
-		for _, w := range m.all[:4] { // the last one never has rules
+		// The last workload never has rules.
+		for _, w := range model.all[:4] {
 			rules[w] = nil
 			var texts []string
-			for range m.IntN(6) {
-				r := m.rule()
+			for range model.IntN(6) {
+				r := model.rule()
 				rules[w], texts = append(rules[w], r), append(texts, r.text)
 			}
 			do(t, w.host, "attach", "--allow", strings.Join(texts, ","), w.container)
 			what += fmt.Sprintf("\n%s (%s): %q", w.Name(), w.addr, texts)
 		}
-		attempts := m.attempts(rules)
+
+		attempts := model.attempts(rules)
 		holds(t, what, attempts...)
 		for range 3 {
-			a := attempts[2*m.IntN(len(attempts)/2)]
-			explains(t, m.workload().host, a.from.Name(), a.to+"/"+a.network, a.allowed, "")
+			a := attempts[2*model.IntN(len(attempts)/2)]
+			explains(t, model.workload().host, a.from.Name(), a.to+"/"+a.network, a.allowed, "")
 		}
 
-		w, verb := m.workload(), "dns-add"
-		if at := slices.Index(m.names["group"], w); at >= 0 {
-			m.names["group"], verb = slices.Delete(m.names["group"], at, at+1), "dns-remove"
+		w := model.workload()
+		verb := "dns-add"
+		if at := slices.Index(model.names["group"], w); at >= 0 {
+			model.names["group"], verb = slices.Delete(model.names["group"], at, at+1), "dns-remove"
 		} else {
-			m.names["group"] = append(m.names["group"], w)
+			model.names["group"] = append(model.names["group"], w)
 		}
 		do(t, w.host, verb, w.container, "-h", "group.weft.local")
 		var group []string
-		for _, member := range m.names["group"] {
+		for _, member := range model.names["group"] {
 			group = append(group, member.addr)
 		}
-		for _, h := range hs { // the next round needs up-to-date names
+		// The next round needs up-to-date names.
+		for _, h := range hs {
 			resolves(t, h, 20*time.Second, "group.weft.local", group...)
 		}
-		settles(t, what+"\nafter "+verb+" of group for "+w.Name(), m.attempts(rules)...)
+		settles(t, what+"\nafter "+verb+" of group for "+w.Name(), model.attempts(rules)...)
 	}
 }

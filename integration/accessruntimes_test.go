@@ -74,7 +74,8 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
 	h := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1"))[0]
-	db, open := onNetwork(t, h, "db", "--label", "weft.allow=*"), onNetwork(t, h, "open")
+	db := onNetwork(t, h, "db", "--label", "weft.allow=*")
+	open := onNetwork(t, h, "open")
 	api, other := attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
 	docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "side", "--network", "container:open",
 		"--label", "weft.allow=api", "busybox", "sleep", "1000")
@@ -95,6 +96,7 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 			!strings.Contains(stderr, "is left on this host, except ") {
 			t.Fatalf("weft reset: %v; want it to name the discarded rules and what it leaves:\n%s", err, stderr)
 		}
+
 		do(t, h, "launch")
 		statusWarns(t, h, "db accepts no mesh connections: `weft reset` has discarded its access rules")
 		open.meshAddr(t)
@@ -103,6 +105,7 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 		do(t, h, "attach", "--allow", other.addr, "db")
 		holds(t, "new rules", allowed(other, to))
 	}
+
 	do(t, h, "attach", "--remove-allow", "db")
 	if _, stderr, err := h.Run(weft, "reset"); err != nil || strings.Contains(stderr, "rules") {
 		t.Errorf("weft reset without rules: %v\n%s", err, stderr)

@@ -22,6 +22,7 @@ func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 	hasNetwork(t, hs[0])
 	waitPeers(t, hs...)
 	db := onNetwork(t, hs[0], "db", "--label", "weft.balance=store", "--label", "weft.allow=api:80,laptop:80")
+
 	var afterRestart []func()
 	for _, h := range hs {
 		api, other := attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
@@ -35,6 +36,7 @@ func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 			}
 			return nil
 		})
+
 		check := func() {
 			settles(t, "through the virtual IP on "+h.Name(), allowed(api, virtual+":80"), denied(other, virtual+":80"))
 		}
@@ -52,14 +54,15 @@ func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 	}
 
 	open := onNetwork(t, hs[0], "open")
-	d := newDevice(t, newHosts(t, lab, netlab.HostOptions{}, "device")[0], hs[1])
+	client := newDevice(t, newHosts(t, lab, netlab.HostOptions{}, "device")[0], hs[1])
 	fetch := func(seconds string, c *container) error {
-		_, _, err := d.Run("busybox", "timeout", seconds, "busybox", "wget", "-q", "-O", "-", "http://"+c.addr+"/")
+		_, _, err := client.Run("busybox", "timeout", seconds, "busybox", "wget", "-q", "-O", "-", "http://"+c.addr+"/")
 		return err
 	}
+
 	for _, name := range []string{"phone", "laptop"} {
 		config := do(t, hs[1], "client", "add", name)
-		d.up(t, name, config)
+		client.up(t, name, config)
 		eventually(t, 60*time.Second, name+" reaches a container without rules", func() error { return fetch("5", open) })
 		source := netip.MustParsePrefix(configValue(t, config, "Address")).Addr().String()
 		explains(t, hs[1], name, "db:80", name == "laptop", source)
@@ -68,6 +71,6 @@ func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 		} else if fetch("1", db) == nil {
 			t.Error("phone reaches db")
 		}
-		d.wgQuick(t, "down", name)
+		client.wgQuick(t, "down", name)
 	}
 }

@@ -24,6 +24,7 @@ func TestAdoptsContainers(t *testing.T) {
 	}
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
+
 	web := runContainer(t, h, "web")
 	other := attachWorkload(t, hs[1], "other")
 	other.eventuallyPings(t, web.addr, 2)
@@ -33,7 +34,7 @@ func TestAdoptsContainers(t *testing.T) {
 	before := do(t, h, "ps", "web")
 
 	leavesBroken(h, "mesh", "the state file was damaged")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name string
 		harm func(state []byte) []byte // nil: the file is removed
 		says []string
@@ -50,11 +51,12 @@ func TestAdoptsContainers(t *testing.T) {
 			return out
 		}, []string{"the state file was damaged", "set aside"}, false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			const adopted = "the addresses of a running container differ from the state file"
 			times := strings.Count(routerLog(t, h), adopted)
+
 			killRouter(t, h)
-			if c.harm == nil {
+			if tc.harm == nil {
 				if out, stderr, err := h.Run("rm", stateFile); err != nil {
 					t.Fatalf("remove the state file: %v\n%s%s", err, out, stderr)
 				}
@@ -63,17 +65,19 @@ func TestAdoptsContainers(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if err := h.WriteFile(stateFile, c.harm(b), 0o600); err != nil {
+				if err := h.WriteFile(stateFile, tc.harm(b), 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if c.late {
+
+			if tc.late {
 				if err := h.SignalDocker(syscall.SIGSTOP); err != nil {
 					t.Fatal(err)
 				}
 			}
 			join(t, h, token, hs[1].Addr().String())
-			if c.late { // the kernel still has web's address, so it must not be reallocated
+			// The kernel still has web's address, so it must not be reallocated.
+			if tc.late {
 				if late := attachWorkload(t, h, "late"); late.addr == web.addr {
 					t.Errorf("another workload was allocated %s", late.addr)
 				}
@@ -81,6 +85,7 @@ func TestAdoptsContainers(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			do(t, h, "prime")
 			waitPeers(t, hs...)
 			eventually(t, 20*time.Second, "the container keeps its addresses", func() error {
@@ -92,19 +97,21 @@ func TestAdoptsContainers(t *testing.T) {
 			if log := routerLog(t, h); strings.Count(log, adopted) == times {
 				t.Errorf("the router did not log the adoption:\n%s", tail(log, 3000))
 			}
-			if len(c.says) > 0 {
-				says(t, h, 10*time.Second, []string{"status"}, c.says...)
+			if len(tc.says) > 0 {
+				says(t, h, 10*time.Second, []string{"status"}, tc.says...)
 			}
 			other.eventuallyPings(t, web.addr, 2)
+
 			// Docker still knows the aliases of a container on a weft network, which also keeps its DNS.
 			resolves(t, hs[1], 20*time.Second, "store.weft.local", shop.addr)
 			eventually(t, 20*time.Second, "shop resolves a name of the other host", func() error {
 				_, err := shop.exec("nslookup", "-type=a", "other")
 				return err
 			})
+
 			// No other workload can claim the address, on either host.
 			for _, x := range hs {
-				w, err := x.Workload("rival" + strings.ReplaceAll(c.name, " ", ""))
+				w, err := x.Workload("rival" + strings.ReplaceAll(tc.name, " ", ""))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -112,6 +119,7 @@ func TestAdoptsContainers(t *testing.T) {
 			}
 		})
 	}
+
 	docker(t, h, "restart", "shop")
 	if out, err := shop.exec("ip", "-4", "-o", "addr", "show", "ethwe"); err != nil || strings.Count(out, " inet ") != 1 {
 		t.Errorf("after a restart, shop must have one address: %v\n%s", err, out)
@@ -135,6 +143,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	if out, err := h.Docker("run", "-d", "--stop-timeout", "1", "--name", "c2", "busybox", "sleep", "1000"); err != nil {
 		t.Fatalf("docker run c2: %v\n%s", err, out)
 	}
+
 	old, err := h.ReadFile(stateFile)
 	if err != nil {
 		t.Fatal(err)
@@ -142,6 +151,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	do(t, h, "detach", "c1")
 	do(t, h, "attach", "ip:"+c1.addr+"/12", "c2")
 	second := do(t, h, "attach", "net:10.33.0.0/16", "c3")
+
 	has := func(container string, want ...string) {
 		t.Helper()
 		out, err := h.Docker("exec", container, "ip", "-4", "-o", "addr", "show", "dev", "ethwe")
@@ -159,6 +169,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 			t.Errorf("%s has %v, want %v", container, got, want)
 		}
 	}
+
 	ps := do(t, h, "ps")
 	killRouter(t, h)
 	if err := h.WriteFile(stateFile, old, 0o600); err != nil {
@@ -169,6 +180,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	}
 	do(t, h, "launch", "--resume")
 	do(t, h, "prime")
+
 	rival, err := h.Workload("rival")
 	if err != nil {
 		t.Fatal(err)
@@ -177,6 +189,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 		t.Errorf("another workload was allocated %s, which belongs to c3", got)
 	}
 	do(t, h, "detach", "net:10.33.0.0/16", "netns:"+rival.NetNSPath())
+
 	if err := h.SignalDocker(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
@@ -186,6 +199,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 		}
 		return nil
 	})
+
 	if got := do(t, h, "attach", "c1"); got == c1.addr {
 		t.Errorf("c1 was allocated %s, which belongs to c2", got)
 	}

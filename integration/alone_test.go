@@ -34,6 +34,7 @@ networks:
 		answers(t, h, "^"+nginxPage+"$", append([]string{"docker", "exec", "shop-client-1"}, httpGet("web")...)...)
 		on(t, h, "docker exec shop-web-1 env | grep -x RELEASE="+release)
 	}
+
 	on(t, h, "cd shop; docker compose up -d")
 	serves("1")
 
@@ -42,6 +43,7 @@ networks:
 	}
 	reboot(t, h)
 	serves("1")
+
 	on(t, h, "cd shop; sed -i s/RELEASE=1/RELEASE=2/ compose.yaml; docker compose up -d")
 	serves("2")
 	on(t, h, "cd shop; docker compose down; docker compose up -d")
@@ -53,28 +55,31 @@ networks:
 // networks stay apart when the hosts meet.
 func TestNetworkCreatedAlone(t *testing.T) {
 	netlab.Require(t, "root", "current-docker")
-	l := &projectLab{t: t, lab: newLab(t)}
-	hs := newHosts(t, l.lab, netlab.HostOptions{Docker: true}, "host1", "host2")
+	projects := &projectLab{t: t, lab: newLab(t)}
+	hs := newHosts(t, projects.lab, netlab.HostOptions{Docker: true}, "host1", "host2")
 	h := hs[1]
 	launchNearlyFull(t, hs)
-	l.inLastSubnet("earlier", hs...).end() // each host now owns a part of the subnet
+	// After this project, each host owns a part of the subnet.
+	projects.inLastSubnet("earlier", hs...).end()
 	for _, h := range hs {
 		stopsReporting(t, h, "weft networks", lastSubnet.String())
 	}
 
-	l.must(l.lab.Cut(hs[0], h))
-	shutDown(t, h) // it must remember that the subnet is free
-	blog := l.inLastSubnet("blog", hs[0])
+	projects.must(projects.lab.Cut(hs[0], h))
+	// The host must remember that the subnet is free.
+	shutDown(t, h)
+	blog := projects.inLastSubnet("blog", hs[0])
 	blog.run(hs[0])
+
 	do(t, h, "launch", "--resume")
-	l.must(h.StartDocker())
-	shop := l.inLastSubnet("shop", h)
+	projects.must(h.StartDocker())
+	shop := projects.inLastSubnet("shop", h)
 	shop.run(h)
 	shop.works()
 	statusWarns(t, h, allocatesAlone)
 
-	l.keepsApart(blog, shop, func() {
-		l.must(l.lab.Heal(hs[0], h))
+	projects.keepsApart(blog, shop, func() {
+		projects.must(projects.lab.Heal(hs[0], h))
 		waitPeers(t, hs...)
 		for _, h := range hs {
 			statusWarns(t, h, "the networks blog, shop share the subnet "+lastSubnet.String())
@@ -117,6 +122,7 @@ func TestUnconfirmedBesideCrashedRouter(t *testing.T) {
 	cutPower(t, []*netlab.Host{peer})
 	says(t, h, 30*time.Second, []string{"status"}, allocatesAlone)
 	docker(t, h, run...)
+
 	claim := "weft attach ip:" + theirs.addr + "/12 netns:" + boxOn(t, h)
 	runHint(t, h, hintFor(t, h, claim, "which is unreachable", "weft prime"))
 	runHint(t, h, claim)
@@ -125,6 +131,7 @@ func TestUnconfirmedBesideCrashedRouter(t *testing.T) {
 	sh(t, h, "rm /run/weft/mark")
 	do(t, h, "launch", "--resume")
 	stopsReporting(t, h, "weft status", "may be stale")
+
 	do(t, h, "reset")
 	do(t, peer, "reset", "--force", "--no-start")
 }
@@ -142,6 +149,7 @@ func TestServerAlone(t *testing.T) {
 			waitPeers(t, hs...)
 			h := hs[1]
 			attachWorkload(t, h, "db")
+
 			if peer == "stopped" {
 				do(t, hs[0], "stop")
 				says(t, h, 30*time.Second, []string{"status"}, "host1 (stopped)")
@@ -157,6 +165,7 @@ func TestServerAlone(t *testing.T) {
 			if status := do(t, h, "status"); !strings.Contains(status, allocatesAlone) {
 				t.Errorf("it waits again after a restart:\n%s", status)
 			}
+
 			if peer == "vanished" {
 				followHint(t, h, "weft doctor", "host1 is not responding", "weft prime")
 				return
@@ -175,9 +184,11 @@ func TestLostStateFileWithoutPeer(t *testing.T) {
 	launchMesh(t, hs)
 	h := hs[1]
 	awaitScript(t, h, "test -s /var/lib/weft/recovery.json")
+
 	cutPower(t, hs)
 	sh(t, h, "rm "+stateFile)
 	do(t, h, "launch", "--resume")
+
 	runHint(t, h, hintFor(t, h, "weft status", "has lost its state file", "weft reset"))
 	do(t, h, "launch")
 	attachWorkload(t, h, "a")

@@ -15,6 +15,7 @@ import (
 func TestARM(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "make", "dpkg-deb", "qemu-system-arm", "qemu-system-aarch64", "qemu-arm")
+
 	dist := t.TempDir()
 	if out, err := command("..", "make", "packages", "PKGARCH=arm64 arm", "DIST="+dist); err != nil {
 		t.Fatalf("make packages: %v\n%s", err, out)
@@ -22,6 +23,7 @@ func TestARM(t *testing.T) {
 	for _, ending := range []string{".aarch64.rpm", ".armv7hl.rpm", "-linux-arm64.tar.gz", "-linux-arm.tar.gz"} {
 		onlyFile(t, dist+"/weft-*"+ending)
 	}
+
 	binaryOf := func(t *testing.T, arch string) string {
 		dir := t.TempDir()
 		if out, err := command(".", "dpkg-deb", "--extract", onlyFile(t, dist+"/weft_*_"+arch+".deb"), dir); err != nil {
@@ -66,6 +68,7 @@ func TestARMImages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, suite := range []string{"bookworm", "trixie", "forky", "current"} {
 		t.Run(suite, func(t *testing.T) {
 			options := netlab.HostOptions{Docker: true}
@@ -74,6 +77,7 @@ func TestARMImages(t *testing.T) {
 				options.DockerSuite = suite
 			}
 			h := newHosts(t, newLab(t), options, "host1")[0]
+
 			for arch, machine := range map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "arm": elf.EM_ARM} {
 				image := "weft:" + arch
 				if out, stderr, err := h.Run("make", "-C", source, "image", "GOARCH="+arch, "IMAGE="+image); err != nil {
@@ -82,6 +86,7 @@ func TestARMImages(t *testing.T) {
 				if label := docker(t, h, "image", "inspect", "-f", "{{.Os}}/{{.Architecture}}", image); label != "linux/"+arch {
 					t.Errorf("%s is labelled %s", image, label)
 				}
+
 				docker(t, h, "create", "--name", arch, image)
 				for _, program := range []string{"/weft", "/weft-kube"} {
 					file := t.TempDir() + program

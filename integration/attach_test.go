@@ -23,6 +23,7 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 		t.Helper()
 		docker(append(append(append([]string{"run", "-d", "--name", name}, flags...), args...), sleep...)...)
 	}
+
 	run("hostmode", "--network", "host")
 	refused(t, h, []string{"attach", "hostmode"}, "host's network")
 
@@ -39,20 +40,26 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 				t.Errorf("%s pings %s: %v\n%s", name, at, err, out)
 			}
 		}
-		resolves(t, h, 5*time.Second, name+".weft.local", c.addr) // Docker's name, without -h
+		// Without -h, the container has Docker's name.
+		resolves(t, h, 5*time.Second, name+".weft.local", c.addr)
 	}
+
 	// Attaching a container does not prevent Docker from connecting it to more networks.
 	docker("network", "create", "--internal", "inner")
 	run("inside", "--network", "inner")
 	do(t, h, "attach", "inside")
 	docker("network", "connect", "bridge", "inside")
+
 	docker("rename", "usernet", "renamed")
-	resolves(t, h, 10*time.Second, "renamed.weft.local", do(t, h, "attach", "renamed")) // whether or not the rename event has arrived
+	// The new name resolves whether or not the rename event has arrived.
+	resolves(t, h, 10*time.Second, "renamed.weft.local", do(t, h, "attach", "renamed"))
 	resolves(t, h, 10*time.Second, "usernet.weft.local")
+
 	docker("run", "-d", "--name", "shared", "--network", "container:nonet", "busybox", "sleep", "1000")
 	if got, want := do(t, h, "attach", "shared"), do(t, h, "attach", "nonet"); got != want {
 		t.Errorf("container mode: %s, its target has %s", got, want)
 	}
+
 	docker("create", "--name", "created", "busybox")
 	refused(t, h, []string{"attach", "created"}, "not running")
 	refused(t, h, []string{"attach", "nobody"}, "no container nobody")
@@ -65,6 +72,7 @@ func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 	if got := do(t, h, "docker-bridge-ip"); got != bridge {
 		t.Errorf("docker-bridge-ip prints %q, want %s", got, bridge)
 	}
+
 	args := do(t, h, "dns-args")
 	loner := startContainer(t, h, "loner", strings.Fields(args)...)
 	for _, to := range []*container{local, remote} {
@@ -78,6 +86,7 @@ func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 			t.Errorf("a container that is not attached reaches %s on %s: %v\n%s", to.name, to.host.Name(), err, out)
 		}
 	}
+
 	// Attaching the container makes the mesh reachable.
 	loner.addr = do(t, h, "attach", "loner")
 	for _, to := range []*container{local, remote} {
@@ -107,6 +116,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 		}
 		return out
 	}
+
 	const multicast = "224.0.0.0/4"
 	if out := exec(plain, "ip", "route"); !strings.Contains(out, multicast+" dev ethwe") {
 		t.Errorf("a container has no route for multicast:\n%s", out)
@@ -114,36 +124,40 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 	if out := exec(plain, "cat", "/etc/hosts"); strings.Contains(out, plain.addr) {
 		t.Errorf("/etc/hosts was rewritten without --rewrite-hosts:\n%s", out)
 	}
-	c := startContainer(t, h, "quiet")
-	c.addr = do(t, h, "attach", "--without-dns", "--rewrite-hosts", "--add-host", "db:10.32.3.7", "--no-multicast-route", "quiet")
-	if out := exec(c, "ping", "-c", "1", "-W", "2", remote.addr); lossOf(out) != "0" {
+
+	quiet := startContainer(t, h, "quiet")
+	quiet.addr = do(t, h, "attach", "--without-dns", "--rewrite-hosts", "--add-host", "db:10.32.3.7", "--no-multicast-route", "quiet")
+	if out := exec(quiet, "ping", "-c", "1", "-W", "2", remote.addr); lossOf(out) != "0" {
 		t.Errorf("quiet pings %s:\n%s", remote.name, out)
 	}
-	if out := exec(c, "ip", "route"); strings.Contains(out, "224.") || !strings.Contains(out, "ethwe") {
+	if out := exec(quiet, "ip", "route"); strings.Contains(out, "224.") || !strings.Contains(out, "ethwe") {
 		t.Errorf("routes with --no-multicast-route:\n%s", out)
 	}
+
 	rewritten := func() error {
-		if out := exec(c, "cat", "/etc/hosts"); !strings.Contains(out, c.addr+"\tquiet") || !strings.Contains(out, "quiet.weft.local") || !strings.Contains(out, "10.32.3.7\tdb") {
+		if out := exec(quiet, "cat", "/etc/hosts"); !strings.Contains(out, quiet.addr+"\tquiet") || !strings.Contains(out, "quiet.weft.local") || !strings.Contains(out, "10.32.3.7\tdb") {
 			return errText(out)
 		}
 		return nil
 	}
 	if err := rewritten(); err != nil {
-		t.Errorf("/etc/hosts with --rewrite-hosts lacks %s:\n%v", c.addr, err)
+		t.Errorf("/etc/hosts with --rewrite-hosts lacks %s:\n%v", quiet.addr, err)
 	}
+
 	// Docker recreates the file on every start.
 	if out, err := h.Docker("restart", "quiet"); err != nil {
 		t.Fatalf("docker restart: %v\n%s", err, out)
 	}
 	eventually(t, 20*time.Second, "/etc/hosts is rewritten again", rewritten)
-	if out := do(t, h, "status", "dns"); strings.Contains(out, c.addr) || !strings.Contains(out, plain.addr) {
+
+	if out := do(t, h, "status", "dns"); strings.Contains(out, quiet.addr) || !strings.Contains(out, plain.addr) {
 		t.Errorf("names with --without-dns:\n%s", out)
 	}
-	if got, err := dig(h, c.fqdn()); err != nil || len(got) != 0 {
-		t.Errorf("--without-dns: %s is %v (%v)", c.fqdn(), got, err)
+	if got, err := dig(h, quiet.fqdn()); err != nil || len(got) != 0 {
+		t.Errorf("--without-dns: %s is %v (%v)", quiet.fqdn(), got, err)
 	}
 	do(t, h, "dns-add", "quiet")
-	resolves(t, h, 5*time.Second, c.fqdn(), c.addr)
+	resolves(t, h, 5*time.Second, quiet.fqdn(), quiet.addr)
 }
 
 // resetBesideDocker checks that reset removes all of weft's firewall rules and keeps Docker's.
@@ -162,11 +176,13 @@ func resetBesideDocker(t *testing.T, h *netlab.Host) {
 		}
 		return found
 	}
+
 	for _, want := range []string{"iptables -S: ", "ip6tables -S: ", "nft list tables: ", "ip -br link: weftwg", "ip -br link: weft "} {
 		if found := look(); !strings.Contains(found, want) {
 			t.Errorf("a running router has no entry in %q, so the check after the reset would prove nothing:\n%s", want, found)
 		}
 	}
+
 	do(t, h, "reset")
 	if found := look(); found != "" {
 		t.Errorf("reset left:\n%s", found)

@@ -19,6 +19,7 @@ func TestBlockedUDPIsReported(t *testing.T) {
 			t.Fatalf("%s: %v\n%s", command, err, stderr)
 		}
 	}
+
 	firewall(hs[1], `nft add table inet closed && nft 'add chain inet closed in { type filter hook input priority 0; }' && nft add rule inet closed in iifname eth0 udp dport 6783 drop`)
 	const want = "since UDP does not get through: open UDP port 6783 here and at "
 	do(t, hs[0], "launch")
@@ -37,6 +38,7 @@ func TestBlockedUDPIsReported(t *testing.T) {
 			return nil
 		})
 	}
+
 	if _, said, err := hs[1].Run(weft, "connect", "nosuch.invalid"); err != nil || !strings.Contains(said, "weft: warning: nosuch.invalid: cannot resolve the name: ") {
 		t.Errorf("connect to a name without an address: %v\n%s", err, said)
 	}

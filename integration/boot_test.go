@@ -35,6 +35,7 @@ func TestResumeWithUnavailableSettings(t *testing.T) {
 	do(t, h, "set", "--metrics-addr", addr+":6782", "--host", addr, "--advertise-address", h.Addr().String(),
 		"--dns-listen-address", "169.254.53.1,"+addr, "--catalog", "-H", "tcp://127.0.0.1:2376",
 		"--tlscacert", "/run/cert.pem", "--tlscert", "/run/cert.pem", "--tlskey", "/run/key.pem")
+
 	do(t, h, "stop")
 	sh(t, h, "ip address del "+addr+"/32 dev lo; mv /run/key.pem /run/away.pem")
 	var others []*netlab.Proc
@@ -54,7 +55,8 @@ func TestResumeWithUnavailableSettings(t *testing.T) {
 	if out := sh(t, h, "ss -Hltn '( sport 6782 or sport 2376 or sport 6783 )'"); strings.Count(out, "LISTEN") != 1 {
 		t.Errorf("want only the join port inside the tunnel, got:\n%s", out)
 	}
-	sh(t, h, "test ! -e /run/weft/http-addr") // it would send local users to the other program
+	// This file would send local users to the other program.
+	sh(t, h, "test ! -e /run/weft/http-addr")
 	const catalogRule = `nft list ruleset | grep 'dport 8500'`
 	if out, err := outputOf(h, catalogRule); err == nil {
 		t.Errorf("containers may connect to the other program on the catalog's port:\n%s", out)
@@ -66,8 +68,13 @@ func TestResumeWithUnavailableSettings(t *testing.T) {
 	refused(t, h, []string{"set", "--tlskey", "/run/none.pem"}, "returned to the old", "none.pem")
 	refused(t, h, []string{"set", "--dns-listen-address", "127.0.0.1:8500"}, "returned to the old", "8500")
 	refused(t, h, []string{"set", "--docker-api", "unix:///run/none"}, "returned to the old", "cannot reach Docker")
-	followHints(t, h, hintCase{name: "another address", check: "weft status", problem: "without --http-addr",
-		start: "weft set", fill: []string{"VALUE", "127.0.0.1:6785"}})
+	followHints(t, h, hintCase{
+		name:    "another address",
+		check:   "weft status",
+		problem: "without --http-addr",
+		start:   "weft set",
+		fill:    []string{"VALUE", "127.0.0.1:6785"},
+	})
 
 	sh(t, h, withAddr+"; mv /run/away.pem /run/key.pem")
 	for _, p := range others {
@@ -89,7 +96,8 @@ func TestResumeWithoutStateFile(t *testing.T) {
 	do(t, hs[1], "launch", "--no-port-mapping", "--dns-ttl", "7", do(t, hs[0], "token"))
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 1)
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		host    *netlab.Host
 		harm    string
 		targets string // its own, without those that it borrows for the recovery
@@ -97,11 +105,12 @@ func TestResumeWithoutStateFile(t *testing.T) {
 		{host: hs[0], harm: "truncate -s 10K "},
 		{host: hs[1], harm: "rm ", targets: hs[0].Addr().String() + ":6783"},
 	} {
-		h := c.host
+		h := tc.host
 		awaitScript(t, h, "test -s /var/lib/weft/recovery.json")
 		attached := do(t, h, "ps")
+
 		killRouter(t, h)
-		sh(t, h, c.harm+stateFile)
+		sh(t, h, tc.harm+stateFile)
 		do(t, h, "launch", "--resume")
 		do(t, h, "prime")
 		waitPeers(t, hs...)
@@ -110,8 +119,8 @@ func TestResumeWithoutStateFile(t *testing.T) {
 			t.Errorf("%s had\n%s\nand has\n%s", h.Name(), attached, now)
 		}
 		eventually(t, 30*time.Second, h.Name()+" has only its own targets", func() error {
-			if got := do(t, h, "report", "-f", "{{range .Router.Targets}}{{.Address}}{{end}}"); got != c.targets {
-				return fmt.Errorf("got %q, want %q", got, c.targets)
+			if got := do(t, h, "report", "-f", "{{range .Router.Targets}}{{.Address}}{{end}}"); got != tc.targets {
+				return fmt.Errorf("got %q, want %q", got, tc.targets)
 			}
 			return nil
 		})
@@ -123,19 +132,24 @@ func TestResumeWithoutStateFile(t *testing.T) {
 func TestEndedSettingsLeaveNothing(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "nft", "iptables")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
-	sh(t, h, "iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT") // so that weft adds rules of its own
-	do(t, h, "launch", "--no-port-mapping", "--fast-path=false")          // after node mode, it would wait for a reboot
+	// With this policy, weft adds iptables rules of its own.
+	sh(t, h, "iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT")
+	// After node mode, the fast path would wait for a reboot.
+	do(t, h, "launch", "--no-port-mapping", "--fast-path=false")
 	attachWorkload(t, h, "a")
+
 	// Ephemeral ports, such as that of the DNS hold's lease, differ between routers.
 	const snapshot = `ss -Hlntu | awk '$5 !~ /:[3-6][0-9][0-9][0-9][0-9]$/ {print $1, $5}' | sort -u; find /run -type s | sort
 nft -s list ruleset 2>/dev/null | grep -v lease | sed 's/ expires [0-9a-z]*//; s/ # progname .*//' | sort
 ip -br address; ip rule; ip route show table all`
 	before := sh(t, h, "{ "+snapshot+"; } | tee /run/before")
+
 	do(t, h, "set", "--catalog", "--node", "--port", "7783", "--dns-listen-address", h.Addr().String()+":5353",
 		"--metrics-addr", "127.0.0.1:7782", "-H", "unix:///run/other.sock")
 	if sh(t, h, snapshot) == before {
 		t.Fatal("the settings change nothing")
 	}
+
 	do(t, h, "set", "--reset", "catalog,node,port,dns-listen-address,metrics-addr,proxy-listen")
 	eventually(t, quarantineWait, "the host is as before", func() error {
 		if out, err := outputOf(h, "{ "+snapshot+"; } | diff /run/before -"); err != nil {

@@ -29,6 +29,7 @@ func TestCheckpointAtQuarter(t *testing.T) {
 	first := hs[0]
 	do(t, first, "launch")
 	a := attachWorkload(t, first, "a")
+
 	var past history.Workers
 	const workers = 150
 	writeHistory(t, first, func(w *history.Writer) {
@@ -36,13 +37,15 @@ func TestCheckpointAtQuarter(t *testing.T) {
 		w.RemovedWorkers(&past, workers)
 	})
 	do(t, first, "launch")
-	holdsOplogs(t, 1, first) // so it has made a base
+	// A single oplog shows that the host has created a base.
+	holdsOplogs(t, 1, first)
 	hasNoCheckpoint(t, first)
 
 	writeHistory(t, first, func(w *history.Writer) { w.RemovedWorkers(&past, history.MaxWorkers) })
 	do(t, first, "launch")
 	awaitCheckpoint(t, first)
 	holdsOplogs(t, 1, first)
+
 	join(t, hs[1], do(t, first, "token"))
 	awaitCheckpoint(t, hs[1])
 	oneMesh(t, a, attachWorkload(t, hs[1], "b"))
@@ -74,9 +77,11 @@ func TestFirstCheckpoint(t *testing.T) {
 	waitsFor := "drop its history: " + do(t, third, "report", "-f", "{{.Router.ID}}") + "(host3)"
 	says(t, first, time.Minute, listNotices, wearWarning, waitsFor)
 	oneMesh(t, a, b, c)
+
 	do(t, first, "reset")
 	says(t, second, time.Minute, listVoters, "2 voters")
 	hasNoCheckpoint(t, second)
+
 	upgrade(t, third)
 	awaitCheckpoint(t, second, third)
 	oneMesh(t, b, c)
@@ -139,9 +144,11 @@ func TestNoCheckpointInEarlierMesh(t *testing.T) {
 		w.CompactedRemovals(aboveHalf)
 		w.RemovedWorkers(new(history.Workers), 200)
 	})
+
 	uninstallRelease(t, first)
 	do(t, first, "launch")
-	holdsOplogs(t, 1, first) // so it has made a base
+	// A single oplog shows that the host has created a base.
+	holdsOplogs(t, 1, first)
 	hasNoCheckpoint(t, first)
 	says(t, first, time.Minute, listNotices, wearWarning, "new mesh")
 

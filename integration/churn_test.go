@@ -30,7 +30,9 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 			t.Fatalf("start %d containers: %v\n%s%s", n, err, out, stderr)
 		}
 	}
-	storm(8) // warms up, so that one-time resources are in the baseline
+
+	// Warm up, so that one-time resources are in the baseline.
+	storm(8)
 	router := routerPID(t, h)
 	var before map[string]string
 	eventually(t, quarantineWait, "the host is quiet", func() error {
@@ -40,6 +42,7 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 		}
 		return nil
 	})
+
 	begin := time.Now()
 	storm(many)
 	t.Logf("%d containers in %v", many, time.Since(begin).Round(time.Second))
@@ -67,6 +70,7 @@ func leftovers(t *testing.T, h *netlab.Host, router int) map[string]string {
 		}
 		found[what] = strings.TrimSpace(out)
 	}
+
 	found["rules"] = withoutOwnerNames(found["rules"])
 	return found
 }

@@ -29,39 +29,41 @@ func TestClockSteps(t *testing.T) {
 		runClockStepsInGuest(t)
 		return
 	}
+
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "cloud", "office", "laptop")
-	l := &clockLab{cloud: hs[0], office: hs[1], lan: newLAN(t, lab, hs[1])}
+	clocks := &clockLab{cloud: hs[0], office: hs[1], lan: newLAN(t, lab, hs[1])}
 	launchMesh(t, hs[:2], "--accept-routes")
-	l.app = attachWorkload(t, l.cloud, "app")
-	l.db = attachWorkload(t, l.office, "db")
-	do(t, l.office, "expose", "--route", lanPrefix)
-	l.laptop = newDevice(t, hs[2], l.cloud)
-	l.laptop.up(t, "laptop", do(t, l.cloud, "client", "add", "laptop"))
-	do(t, l.cloud, "client", "add", "visitor", "--expires", "8h")
-	l.works(t)
+	clocks.app = attachWorkload(t, clocks.cloud, "app")
+	clocks.db = attachWorkload(t, clocks.office, "db")
+	do(t, clocks.office, "expose", "--route", lanPrefix)
+	clocks.laptop = newDevice(t, hs[2], clocks.cloud)
+	clocks.laptop.up(t, "laptop", do(t, clocks.cloud, "client", "add", "laptop"))
+	do(t, clocks.cloud, "client", "add", "visitor", "--expires", "8h")
+	clocks.works(t)
 
 	const week = 7 * 24 * time.Hour
 	present := time.Now().Round(0)
 	t.Log("a step forward, which only the visitor notices")
-	l.ignoresStep(t, present.Add(week))
+	clocks.ignoresStep(t, present.Add(week))
 
 	t.Log("a step back")
-	l.ignoresStep(t, present.Add(-week))
-	l.outlivesSessions(t)
-	l.works(t)
+	clocks.ignoresStep(t, present.Add(-week))
+	clocks.outlivesSessions(t)
+	clocks.works(t)
 
 	t.Log("a boot in 1970, and a step to the present")
-	cutPower(t, []*netlab.Host{l.cloud})
-	sh(t, l.cloud, "ip link del weftwg || true; ip link del weft; nft delete table inet weft")
-	setClock(t, time.Unix(3600, 0)) // the kernel refuses a time below its uptime
-	do(t, l.cloud, "launch", "--accept-routes")
-	late := attachWorkload(t, l.cloud, "late")
-	if late.addr == l.app.addr || late.addr == l.db.addr {
+	cutPower(t, []*netlab.Host{clocks.cloud})
+	sh(t, clocks.cloud, "ip link del weftwg || true; ip link del weft; nft delete table inet weft")
+	// The kernel refuses a time below its uptime.
+	setClock(t, time.Unix(3600, 0))
+	do(t, clocks.cloud, "launch", "--accept-routes")
+	late := attachWorkload(t, clocks.cloud, "late")
+	if late.addr == clocks.app.addr || late.addr == clocks.db.addr {
 		t.Errorf("%s was allocated twice", late.addr)
 	}
-	l.works(t)
-	l.ignoresStep(t, present)
+	clocks.works(t)
+	clocks.ignoresStep(t, present)
 }
 
 func runClockStepsInGuest(t *testing.T) {
@@ -111,12 +113,14 @@ func (l *clockLab) lossOver(seconds int) map[string]int {
 				if err != nil {
 					loss = 100
 				}
+
 				mu.Lock()
 				defer mu.Unlock()
 				losses[name+" to "+to] = loss
 			})
 		}
 	}
+
 	pings.Wait()
 	return losses
 }
@@ -127,6 +131,7 @@ func (l *clockLab) ignoresStep(t *testing.T, to time.Time) {
 	routeChanges := func() int { return strings.Count(sh(t, l.cloud, "cat /run/weft/router.log"), "route changed") }
 	before := routeChanges()
 	echo := openEcho(t, l.lan, l.app)
+
 	setClock(t, to)
 	for path, loss := range l.lossOver(15) {
 		if loss > 0 {
@@ -140,6 +145,7 @@ func (l *clockLab) ignoresStep(t *testing.T, to time.Time) {
 		t.Errorf("the log has %d changes of routes, and had %d", after, before)
 	}
 	resolves(t, l.cloud, 0, "db.weft.local", l.db.addr)
+
 	clients := listClients(t, l.cloud)
 	if len(clients) != 1 || clients[0].State != "connected" {
 		t.Fatalf("clients: %+v, want only the connected laptop", clients)
@@ -159,6 +165,7 @@ func (l *clockLab) outlivesSessions(t *testing.T) {
 			lost[path] += (loss*seconds + 99) / 100
 		}
 	}
+
 	for path, n := range lost {
 		t.Logf("%s lost %d of %d pings", path, n, rounds*seconds)
 		if n > 15 {

@@ -103,6 +103,7 @@ func TestBootstrapBehindOneToOneNAT(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
 	a, b := newSite(t, lab, 1, "host1", oneToOne), newSite(t, lab, 2, "host2", oneToOneHairpin)
+
 	launch := "echo a-password-of-sufficient-length | weft launch --password-file - " + a.public() + " " + b.public()
 	runHint(t, a.Host, launch)
 	runHint(t, b.Host, launch)
@@ -110,6 +111,7 @@ func TestBootstrapBehindOneToOneNAT(t *testing.T) {
 		says(t, s.Host, 30*time.Second, []string{"report", "-f", "{{.Router.Founded}}"}, "(host1)")
 		healthy(t, s.Host)
 	}
+
 	killRouter(t, a.Host)
 	runHint(t, a.Host, "weft launch --resume")
 	healthy(t, a.Host)
@@ -130,11 +132,14 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 	first := newSite(t, lab, 1, "first", noNAT)
 	runHint(t, first.Host, "weft launch")
 	token := do(t, first.Host, "token")
+
 	kinds := []string{oneToOne, oneToOneHairpin, cone, symmetric}
-	if seed%2 == 0 { // not always, since such a host can introduce all others
+	// Only some runs have a host without NAT, since it can introduce all others.
+	if seed%2 == 0 {
 		kinds = append(kinds, noNAT)
 	}
 	rng.Shuffle(len(kinds), func(i, j int) { kinds[i], kinds[j] = kinds[j], kinds[i] })
+
 	var sites []site
 	var hs []*netlab.Host
 	for i := range 4 {
@@ -147,6 +152,7 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 		runHint(t, s.Host, "weft launch "+token)
 		sites, hs = append(sites, s), append(hs, s.Host)
 	}
+
 	for _, s := range sites {
 		for _, other := range sites {
 			if s != other && other.accepts() {
@@ -154,6 +160,7 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 			}
 		}
 	}
+
 	if rng.IntN(2) == 0 {
 		t.Log("the first host is reset")
 		do(t, first.Host, "reset")
@@ -164,7 +171,8 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 	for round := range rounds {
 		down := slices.Clone(hs)
 		rng.Shuffle(len(down), func(i, j int) { down[i], down[j] = down[j], down[i] })
-		if round < rounds-1 { // the last reboots all
+		// The last round reboots all hosts.
+		if round < rounds-1 {
 			down = down[:1+rng.IntN(len(down)-1)]
 		}
 		cutPower(t, down)
@@ -180,12 +188,14 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 func TestDeadPeerGetsNoPrivatePackets(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
-	peer, server := newSite(t, lab, 1, "peer", oneToOne), newSite(t, lab, 2, "server", noNAT)
+	peer := newSite(t, lab, 1, "peer", oneToOne)
+	server := newSite(t, lab, 2, "server", noNAT)
 	uplink := newSite(t, lab, 254, "uplink", noNAT) // drops what it gets
 	sh(t, server.Host, "ip route add default via "+uplink.public())
 	runHint(t, peer.Host, "weft launch")
 	runHint(t, server.Host, "weft launch "+do(t, peer.Host, "token")+" "+peer.public())
 	server.remembers(t, peer)
+
 	sh(t, server.Host, "nft 'add table ip count; add chain ip count out { type filter hook output priority 0; };"+
 		"add counter ip count private; add rule ip count out ip daddr "+peer.Addr().String()+" counter name private;"+
 		"add counter ip count public; add rule ip count out ip daddr "+peer.public()+" udp dport 6783 counter name public'")
@@ -212,12 +222,15 @@ func TestDeadPeerGetsNoPrivatePackets(t *testing.T) {
 		}
 		return nil
 	})
-	afterPublicPackets(2) // outlasts a dial that was under way
+
+	// This wait outlasts a dial that was in progress.
+	afterPublicPackets(2)
 	before := packets("private")
 	afterPublicPackets(3)
 	if now := packets("private"); before == 0 || now != before {
 		t.Errorf("%d packets went to the private address at first, and %d after it was withheld", before, now-before)
 	}
+
 	runHint(t, peer.Host, "weft launch --resume")
 	waitPeers(t, peer.Host, server.Host)
 }

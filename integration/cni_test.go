@@ -65,11 +65,12 @@ func (c cniCall) with(key string, value any) cniCall {
 	return c
 }
 
-func (c cniCall) run(t *testing.T, h *netlab.Host, verb string) (r cniReply) {
+func (c cniCall) run(t *testing.T, h *netlab.Host, verb string) (reply cniReply) {
 	t.Helper()
 	conf := map[string]any{"cniVersion": "1.1.0", "name": "weft", "type": "weft"}
 	maps.Copy(conf, c.conf)
 	in, _ := json.Marshal(conf)
+
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	plugin := cmp.Or(c.plugin, weft)
@@ -78,12 +79,13 @@ func (c cniCall) run(t *testing.T, h *netlab.Host, verb string) (r cniReply) {
 		"CNI_IFNAME="+cmp.Or(c.ifname, "eth0"), "CNI_ARGS="+c.args, "CNI_PATH="+filepath.Dir(plugin))
 	var out, stderr bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &stderr
+
 	err := cmd.Run()
-	r.raw = out.Bytes()
-	if (out.Len() > 0 && json.Unmarshal(r.raw, &r) != nil) || (err != nil) != (r.Code != 0) {
+	reply.raw = out.Bytes()
+	if (out.Len() > 0 && json.Unmarshal(reply.raw, &reply) != nil) || (err != nil) != (reply.Code != 0) {
 		t.Fatalf("%s %s: %v\n%s%s", verb, c.id, err, &out, &stderr)
 	}
-	return r
+	return reply
 }
 
 // expect makes a call that must return an error code, or 0 for success.
@@ -153,9 +155,11 @@ func TestCNI(t *testing.T) {
 	h := hs[0]
 	web := newPod(t, h, "web")
 	call := podCall(web.Workload)
+
 	call.expect(t, h, "STATUS", 50)
 	call.expect(t, h, "ADD", 11)
 	call.expect(t, h, "DEL", 0)
+
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	call.expect(t, h, "STATUS", 0)
@@ -179,8 +183,11 @@ func TestCNI(t *testing.T) {
 	if out, _, _ := h.Run(weft, "doctor", "web.default"); !strings.Contains(out, "eth0 is up and routes to the mesh") {
 		t.Errorf("weft doctor does not say that eth0 routes to the mesh:\n%s", out)
 	}
-	cniOutput(t, h, "tc", "qdisc", "add", "dev", added.Interfaces[0].Name, "ingress") // the fast path would prevent that
-	call.expect(t, h, "ADD", 999)                                                     // the interface exists
+
+	// The fast path would prevent adding this qdisc.
+	cniOutput(t, h, "tc", "qdisc", "add", "dev", added.Interfaces[0].Name, "ingress")
+	// A second ADD fails, because the interface exists.
+	call.expect(t, h, "ADD", 999)
 	call.with("prevResult", added.raw).expect(t, h, "CHECK", 0)
 
 	cniRejects(t, h)
@@ -191,7 +198,8 @@ func TestCNI(t *testing.T) {
 	cniOutput(t, h, "umount", "-l", call.netns)
 	killRouter(t, h)
 	call.expect(t, h, "STATUS", 0)
-	sh(t, h, "printf %s -120 >/run/weft/cni-outage") // it began two minutes before boot
+	// The outage began two minutes before boot.
+	sh(t, h, "printf %s -120 >/run/weft/cni-outage")
 	call.expect(t, h, "STATUS", 50)
 	do(t, h, "launch", "--resume")
 	resolves(t, h, 20*time.Second, "web.default.weft.local", added.addr())
@@ -202,7 +210,8 @@ func TestCNI(t *testing.T) {
 	call = podCall(db.Workload)
 	check := call.with("prevResult", call.expect(t, h, "ADD", 0).raw)
 	killRouter(t, h)
-	check.expect(t, h, "CHECK", 0) // without a router, it passes while the interface exists
+	// Without a router, CHECK passes while the interface exists.
+	check.expect(t, h, "CHECK", 0)
 	call.netns = ""
 	call.expect(t, h, "DEL", 0)
 	call.expect(t, h, "DEL", 0)
@@ -213,8 +222,8 @@ func TestCNI(t *testing.T) {
 		t.Errorf("eth0 still exists after DEL:\n%s", links)
 	}
 
-	// A missed DEL.
-	_ = web.Close() // it fails to unmount the path again, but destroys the namespace
+	// A DEL is missed. Close fails to unmount the path again, but destroys the namespace.
+	_ = web.Close()
 	awaitAttached(t, h)
 	resolves(t, hs[1], 20*time.Second, "web.default.weft.local")
 }
@@ -225,6 +234,7 @@ func cniRejects(t *testing.T, h *netlab.Host) {
 	pod := newPod(t, h, "bad")
 	defer pod.Close()
 	call := podCall(pod.Workload)
+
 	call.with("cniVersion", "0.2.0").expect(t, h, "ADD", 1)
 	call.with("cniVersion", "0.2.0").expect(t, h, "DEL", 0)
 	call.with("subnett", "10.32.1.0/24").expect(t, h, "ADD", 2)
@@ -235,6 +245,7 @@ func cniRejects(t *testing.T, h *netlab.Host) {
 	call.with("runtimeConfig", map[string]any{"mac": "01:00:5e:00:00:01"}).expect(t, h, "ADD", 7)
 	call.with("runtimeConfig", map[string]any{"mac": "00:00:00:00:00:00"}).expect(t, h, "ADD", 7)
 	call.with("prevResult", map[string]any{"cniVersion": "1.1.0"}).expect(t, h, "CHECK", 3)
+
 	for _, path := range []string{"/run/netns/none", "/etc/hostname", "/proc/self/ns/net"} {
 		c := call
 		c.netns = path
@@ -242,10 +253,12 @@ func cniRejects(t *testing.T, h *netlab.Host) {
 		c.netns = ""
 		c.expect(t, h, "ADD", 4)
 	}
+
 	cniOutput(t, pod, "ip", "link", "add", "eth0", "type", "bridge")
 	call.expect(t, h, "ADD", 999)
 	call.expect(t, h, "DEL", 0)
-	cniOutput(t, pod, "ip", "link", "show", "eth0") // DEL leaves another plugin's interface
+	// DEL leaves another plugin's interface.
+	cniOutput(t, pod, "ip", "link", "show", "eth0")
 	awaitAttached(t, h, "web.default")
 }
 
@@ -255,19 +268,23 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 	defer pod.Close()
 	call := podCall(pod.Workload).with("subnet", "10.32.7.0/24")
 	call.ifname = "net1"
-	for _, version := range []string{"0.3.0", "0.3.1"} { // they have no CHECK
-		c := call.with("cniVersion", version)
-		if r := c.expect(t, h, "ADD", 0); r.Version != version || !strings.HasPrefix(r.addr(), "10.32.7.") {
+
+	// These versions have no CHECK.
+	for _, version := range []string{"0.3.0", "0.3.1"} {
+		versioned := call.with("cniVersion", version)
+		if r := versioned.expect(t, h, "ADD", 0); r.Version != version || !strings.HasPrefix(r.addr(), "10.32.7.") {
 			t.Errorf("ADD returned %s, want version %s and an address in 10.32.7.0/24", r.raw, version)
 		}
-		c.expect(t, h, "DEL", 0)
+		versioned.expect(t, h, "DEL", 0)
 	}
+
 	for _, version := range []string{"0.4.0", "1.0.0", "1.1.0"} {
-		c := call.with("cniVersion", version)
-		if version != "0.4.0" { // the same address twice: a released address can be claimed immediately
-			c.args += ";IP=10.32.7.77;MAC=02:00:00:00:00:77"
+		versioned := call.with("cniVersion", version)
+		// Two versions use the same address, because a released address can be claimed immediately.
+		if version != "0.4.0" {
+			versioned.args += ";IP=10.32.7.77;MAC=02:00:00:00:00:77"
 		}
-		r := c.expect(t, h, "ADD", 0)
+		r := versioned.expect(t, h, "ADD", 0)
 		link := cniOutput(t, pod, "ip", "addr", "show", "net1")
 		static := r.IPs[0].Address == "10.32.7.77/24" && strings.Contains(link, "02:00:00:00:00:77")
 		if r.Version != version || (r.IPs[0].Version == "4") != (version == "0.4.0") || static == (version == "0.4.0") ||
@@ -275,13 +292,15 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 			t.Errorf("ADD returned %s, want the format of version %s and the interface's address:\n%s",
 				r.raw, version, link)
 		}
-		c = c.with("prevResult", r.raw)
-		c.expect(t, h, "CHECK", 0)
-		cniOutput(t, pod, "ip", "link", "del", "net1") // the router would repair anything less
-		if c.run(t, h, "CHECK").Code == 0 {
+
+		versioned = versioned.with("prevResult", r.raw)
+		versioned.expect(t, h, "CHECK", 0)
+		// The router would repair anything less than a deleted interface.
+		cniOutput(t, pod, "ip", "link", "del", "net1")
+		if versioned.run(t, h, "CHECK").Code == 0 {
 			t.Error("CHECK succeeds without the interface")
 		}
-		c.expect(t, h, "DEL", 0)
+		versioned.expect(t, h, "DEL", 0)
 	}
 }
 
@@ -302,11 +321,13 @@ func cniCollects(t *testing.T, h *netlab.Host, valid cniCall) {
 // TestCNIPortmap installs the plugin beside the reference plugins, and drives the chain with the CNI project's cnitool.
 func TestCNIPortmap(t *testing.T) {
 	netlab.Require(t, "busybox", "iptables")
-	plugins, cnitool := referencePlugins(t), filepath.Join(condaBin(t, "kubernetes"), "cnitool")
+	plugins := referencePlugins(t)
+	cnitool := filepath.Join(condaBin(t, "kubernetes"), "cnitool")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "node", "outside")
 	h := hs[0]
 	cniOutput(t, h, "install", "-D", plugins+"/portmap", "/var/lib/cni-bin/portmap")
+
 	do(t, h, "cni", "install", "--bin-dir", "/var/lib/cni-bin")
 	do(t, h, "launch", "--node")
 	eventually(t, 30*time.Second, "doctor accepts the installation", func() error {
@@ -315,12 +336,14 @@ func TestCNIPortmap(t *testing.T) {
 		}
 		return nil
 	})
+
 	pod := newPod(t, h, "web")
 	tool := func(verb string) {
 		cniOutput(t, h, "env", "CNI_PATH=/var/lib/cni-bin",
 			`CAP_ARGS={"portMappings":[{"hostPort":8080,"containerPort":80,"protocol":"tcp"}],"ips":["10.32.0.80/12"]}`,
 			cnitool, verb, "weft", pod.NetNSPath())
 	}
+
 	tool("add")
 	if routes := cniOutput(t, pod, "ip", "route"); !strings.Contains(routes, "default via 169.254.53.1 dev eth0 proto 87 src 10.32.0.80") {
 		t.Errorf("the pod has no default route through weft:\n%s", routes)
@@ -335,6 +358,7 @@ func TestCNIPortmap(t *testing.T) {
 		}
 		return nil
 	})
+
 	tool("del")
 	awaitAttached(t, h)
 	if rules := cniOutput(t, h, "iptables", "-t", "nat", "-S"); strings.Contains(rules, "8080") {
@@ -356,7 +380,8 @@ func TestCNIKilledRouters(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
-	cycles, failed := 200, 0
+	cycles := 200
+	failed := 0
 	if testenv.InVM() {
 		cycles = 20
 	}
@@ -367,7 +392,9 @@ func TestCNIKilledRouters(t *testing.T) {
 		if i%10 == 0 {
 			victim = []string{"ADD", "DEL"}[i/10%2]
 		}
-		killed, pid := make(chan error, 1), routerPID(t, h)
+		killed := make(chan error, 1)
+		pid := routerPID(t, h)
+
 		for _, verb := range []string{"ADD", "DEL"} {
 			if verb == victim {
 				delay := time.Duration(random.Int64N(int64(stretched(40 * time.Millisecond))))
@@ -383,6 +410,7 @@ func TestCNIKilledRouters(t *testing.T) {
 				t.Fatalf("cycle %d: %s returned %s, want success without reusing a held address", i, verb, r.raw)
 			}
 		}
+
 		if err := pod.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -399,9 +427,12 @@ func TestCNIKilledRouters(t *testing.T) {
 			do(t, h, "launch", "--resume")
 		}
 	}
+
 	t.Logf("%d ADDs were interrupted", failed)
 	awaitAttached(t, h, "keep.default")
-	killRouter(t, h) // the state file must agree too
+
+	// The state file must agree too.
+	killRouter(t, h)
 	do(t, h, "launch", "--resume")
 	eventually(t, 2*time.Minute, "the host is back in its initial state", func() error {
 		if now := cniFootprint(t, h); now != before {
@@ -416,7 +447,8 @@ func cniFootprint(t *testing.T, h *netlab.Host) string {
 	all := cniOutput(t, h, "sh", "-ec", `ip -br link | cut -d' ' -f1; ip -4 route show table all; ip rule
 		ip neigh show nud permanent; bridge fdb | grep static || true; nft -s list ruleset; iptables -S
 		"$0" ps; "$0" status dns; "$0" status ipam`, weft)
-	all = regexp.MustCompile(`dport \d+ update @lease`).ReplaceAllString(all, "") // each router picks another port
+	// Each router picks another port for its lease.
+	all = regexp.MustCompile(`dport \d+ update @lease`).ReplaceAllString(all, "")
 	all = withoutOwnerNames(all)
 	lines := strings.Split(all, "\n")
 	slices.Sort(lines)

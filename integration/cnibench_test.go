@@ -20,6 +20,7 @@ func TestCNIBench(t *testing.T) {
 	bridge := filepath.Join(referencePlugins(t), "bridge")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "mesh", "reference", "peer")
+
 	// Both keep their state on the same disk, where weft waits for fsync.
 	state, err := os.MkdirTemp("/var/tmp", "weft-bench-")
 	if err != nil {
@@ -28,6 +29,7 @@ func TestCNIBench(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(state) })
 	launchMesh(t, []*netlab.Host{hs[0], hs[2]}, "--node", "--state-dir", state+"/weft")
 	waitPeers(t, hs[0], hs[2])
+
 	reference := map[string]any{
 		"type":             "bridge",
 		"isDefaultGateway": true,
@@ -50,6 +52,7 @@ func TestCNIBench(t *testing.T) {
 			pod.Close()
 		}
 	}
+
 	limits := map[int]float64{10: 2.0, 250: 1.3} // about a fifth above the ratios in docs/performance.md
 	running := 0
 	for _, beside := range []int{10, 250} {
@@ -57,15 +60,18 @@ func TestCNIBench(t *testing.T) {
 			add(0)
 			add(1)
 		}
+
 		var times [2][]time.Duration
 		for range rounds {
 			for contender := range times {
-				time.Sleep(100 * time.Millisecond) // the kernel and the router finish the last removal
+				// Let the kernel and the router finish the last removal.
+				time.Sleep(100 * time.Millisecond)
 				took, remove := add(contender)
 				times[contender] = append(times[contender], took)
 				remove()
 			}
 		}
+
 		at := func(contender, percent int) float64 {
 			return slices.Sorted(slices.Values(times[contender]))[rounds*percent/100].Seconds() * 1000
 		}

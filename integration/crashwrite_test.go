@@ -42,6 +42,7 @@ func TestCrashAtDiskWrites(t *testing.T) {
 			holds[ns] = strings.TrimSpace(out)
 		}
 	}
+
 	const inject = "inject=pwrite64,fdatasync:signal=KILL:when=%d"
 	kills := 0
 	var left []string
@@ -49,6 +50,7 @@ func TestCrashAtDiskWrites(t *testing.T) {
 	for range 5 {
 		at = append(at, 1+rng.IntN(30))
 	}
+
 	for round, n := range at {
 		pid := routerPID(t, h)
 		tracer, err := h.Start(fmt.Sprintf("strace%d", round), "strace", "-f", "-e", "trace=pwrite64,fdatasync", "-e", fmt.Sprintf(inject, n), "-o", "/dev/null", "-p", fmt.Sprint(pid))
@@ -61,14 +63,17 @@ func TestCrashAtDiskWrites(t *testing.T) {
 			}
 			return nil
 		})
+
 		_, one := workload(h, fmt.Sprintf("one%d", round))
 		_, two := workload(hs[1], fmt.Sprintf("two%d", round))
 		attach(h, one)
-		asks, err := hs[1].Start(fmt.Sprintf("asks%d", round), weft, "attach", fmt.Sprintf("net:10.33.%d.0/24", round), two) // the first host's space
+		// This subnet is in the first host's address space.
+		asks, err := hs[1].Start(fmt.Sprintf("asks%d", round), weft, "attach", fmt.Sprintf("net:10.33.%d.0/24", round), two)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(left) > 1 { // leave one, detach one
+		// Leave one workload attached, and detach one.
+		if len(left) > 1 {
 			if _, _, err := h.Run(weft, "detach", left[0]); err == nil {
 				delete(holds, left[0])
 			} else {
@@ -79,19 +84,23 @@ func TestCrashAtDiskWrites(t *testing.T) {
 		left = append(left, one)
 		_, three := workload(h, fmt.Sprintf("three%d", round))
 		attach(h, three, fmt.Sprintf("ip:10.34.0.%d/24", round+1))
+
 		if _, _, err := h.Run(weft, "status"); err != nil {
 			kills++
 		}
-		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have made fewer than n writes
+		// The router may have made fewer than n writes.
+		_ = syscall.Kill(pid, syscall.SIGKILL)
 		ended(t, "strace", tracer)
-		if round%3 == 2 { // kill it again during startup
-			p, err := h.Start(fmt.Sprintf("start%d", round), "strace", "-f", "-e", "trace=pwrite64,fdatasync", "-e", fmt.Sprintf(inject, 1+rng.IntN(12)), "-o", "/dev/null", weft, "launch")
+
+		// Kill the router again during startup.
+		if round%3 == 2 {
+			launcher, err := h.Start(fmt.Sprintf("start%d", round), "strace", "-f", "-e", "trace=pwrite64,fdatasync", "-e", fmt.Sprintf(inject, 1+rng.IntN(12)), "-o", "/dev/null", weft, "launch")
 			if err != nil {
 				t.Fatal(err)
 			}
 			eventually(t, 20*time.Second, "the router is killed or finishes starting", func() error {
 				select {
-				case <-p.Done():
+				case <-launcher.Done():
 					return nil
 				default:
 				}
@@ -102,21 +111,24 @@ func TestCrashAtDiskWrites(t *testing.T) {
 				t.Logf("round %d: the router survived startup", round)
 				return nil
 			})
+
 			eventually(t, 20*time.Second, "the router has exited", func() error {
 				var pid int
 				if b, err := h.ReadFile("/run/weft/weft.lock"); err == nil {
-					if _, err := fmt.Sscan(string(b), &pid); err == nil { // otherwise it has not written its PID yet
+					// The router may not have written its PID yet.
+					if _, err := fmt.Sscan(string(b), &pid); err == nil {
 						_ = syscall.Kill(pid, syscall.SIGKILL)
 					}
 				}
 				select {
-				case <-p.Done():
+				case <-launcher.Done():
 					return nil
 				default:
 					return fmt.Errorf("process %d or its launcher is still running", pid)
 				}
 			})
 		}
+
 		eventually(t, 20*time.Second, "it can be launched", func() error {
 			_, stderr, err := h.Run(weft, "launch")
 			if err != nil {
@@ -134,6 +146,7 @@ func TestCrashAtDiskWrites(t *testing.T) {
 			return sameAsAnswered(hs, all, holds)
 		})
 	}
+
 	if kills < len(at)/2 {
 		t.Errorf("the router was killed at a write in only %d of %d rounds", kills, len(at))
 	}
@@ -163,6 +176,7 @@ func sameAsAnswered(hs []*netlab.Host, all []*netlab.Workload, holds map[string]
 			}
 		}
 	}
+
 	users := map[string]string{}
 	for _, w := range all {
 		ns := "netns:" + w.NetNSPath()
@@ -174,6 +188,7 @@ func sameAsAnswered(hs []*netlab.Host, all []*netlab.Workload, holds map[string]
 		if f := strings.Fields(out); len(f) > 3 {
 			has, _, _ = strings.Cut(f[3], "/")
 		}
+
 		if has != told[ns] {
 			return fmt.Errorf("%s has %q, but weft ps lists %q", ns, has, told[ns])
 		}

@@ -38,14 +38,15 @@ func startDemo(t *testing.T, env []string, args ...string) *demonstration {
 
 func startAgain(t *testing.T, env []string, args ...string) *demonstration {
 	t.Helper()
-	d := &demonstration{links: links(t)}
-	d.cmd = exec.CommandContext(t.Context(), weft, append([]string{"demo"}, args...)...)
-	d.cmd.Env = append(os.Environ(), env...)
-	d.cmd.Stdout, d.cmd.Stderr = &d.out, &d.out
-	d.cmd.WaitDelay = 10 * time.Second
-	if err := d.cmd.Start(); err != nil {
+	demo := &demonstration{links: links(t)}
+	demo.cmd = exec.CommandContext(t.Context(), weft, append([]string{"demo"}, args...)...)
+	demo.cmd.Env = append(os.Environ(), env...)
+	demo.cmd.Stdout, demo.cmd.Stderr = &demo.out, &demo.out
+	demo.cmd.WaitDelay = 10 * time.Second
+	if err := demo.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, 10*time.Second, "the demo's lab is recorded", func() error {
 		files, err := filepath.Glob(registry + "/*.json")
 		if err != nil {
@@ -56,14 +57,14 @@ func startAgain(t *testing.T, env []string, args ...string) *demonstration {
 				ID    string
 				Owner int
 			}
-			if b, err := os.ReadFile(f); err == nil && json.Unmarshal(b, &record) == nil && record.Owner == d.cmd.Process.Pid {
-				d.lab = record.ID
+			if b, err := os.ReadFile(f); err == nil && json.Unmarshal(b, &record) == nil && record.Owner == demo.cmd.Process.Pid {
+				demo.lab = record.ID
 				return nil
 			}
 		}
-		return fmt.Errorf("none of %q has owner %d", files, d.cmd.Process.Pid)
+		return fmt.Errorf("none of %q has owner %d", files, demo.cmd.Process.Pid)
 	})
-	return d
+	return demo
 }
 
 func links(t *testing.T) []string {
@@ -86,6 +87,7 @@ func (d *demonstration) processes(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var found []string
 	for _, p := range dirs {
 		env, _ := os.ReadFile(p + "/environ") // unreadable if the process has exited
@@ -122,17 +124,17 @@ func (d *demonstration) gone(t *testing.T) {
 
 // TestDemo runs the demo as the README does, with no tools in the PATH and no Docker.
 func TestDemo(t *testing.T) {
-	d := startDemo(t, []string{"PATH=/nonexistent", "DOCKER_HOST=unix:///nonexistent"})
-	if err := d.cmd.Wait(); err != nil {
-		t.Fatalf("weft demo: %v\n%s", err, d.out.String())
+	demo := startDemo(t, []string{"PATH=/nonexistent", "DOCKER_HOST=unix:///nonexistent"})
+	if err := demo.cmd.Wait(); err != nil {
+		t.Fatalf("weft demo: %v\n%s", err, demo.out.String())
 	}
-	out := d.out.String()
+	out := demo.out.String()
 	for _, want := range []string{"created the mesh", "24 pages", "WireGuard", "no unencrypted page", "taken down"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("weft demo lacks %q:\n%s", want, out)
 		}
 	}
-	d.gone(t)
+	demo.gone(t)
 	t.Logf("\n%s", out)
 }
 
@@ -153,6 +155,7 @@ func TestMakeDemo(t *testing.T) {
 			t.Fatalf("copy the source: %v\n%s", err, out)
 		}
 	}
+
 	cmd := exec.CommandContext(t.Context(), "make", "--no-print-directory", "demo")
 	cmd.Dir = src
 	out, err := cmd.CombinedOutput()
@@ -168,33 +171,35 @@ func TestMakeDemo(t *testing.T) {
 
 // TestDemoInterrupted checks that Ctrl-C cleans up everything.
 func TestDemoInterrupted(t *testing.T) {
-	interrupted := func(d *demonstration) error {
+	interrupted := func(demo *demonstration) error {
 		t.Helper()
 		eventually(t, 20*time.Second, "a router of the demo runs", func() error {
-			ps := strings.Join(d.processes(t), "\n")
+			ps := strings.Join(demo.processes(t), "\n")
 			if !strings.Contains(ps, weft+" router") {
 				return errText(ps)
 			}
 			return nil
 		})
-		if err := d.cmd.Process.Signal(os.Interrupt); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		if err := demo.cmd.Process.Signal(os.Interrupt); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			t.Fatal(err)
 		}
-		return d.cmd.Wait()
+		return demo.cmd.Wait()
 	}
-	d := startDemo(t, nil)
-	err := interrupted(d)
-	if err == nil { // the demo had already finished
-		d = startAgain(t, nil)
-		err = interrupted(d)
+
+	demo := startDemo(t, nil)
+	err := interrupted(demo)
+	// Try again if the demo had already finished.
+	if err == nil {
+		demo = startAgain(t, nil)
+		err = interrupted(demo)
 	}
 	if code := exitCode(err); code != 1 {
 		t.Errorf("an interrupted demo returned %v", err)
 	}
-	if out := d.out.String(); !strings.Contains(out, "taken down") || !strings.Contains(out, "interrupted") {
+	if out := demo.out.String(); !strings.Contains(out, "taken down") || !strings.Contains(out, "interrupted") {
 		t.Errorf("an interrupted demo does not report it, or does not clean up:\n%s", out)
 	}
-	d.gone(t)
+	demo.gone(t)
 }
 
 var (
@@ -204,16 +209,18 @@ var (
 
 // TestDemoKept runs the commands that `weft demo --keep` prints.
 func TestDemoKept(t *testing.T) {
-	d := startDemo(t, nil, "--keep")
-	t.Cleanup(func() { _ = exec.Command(weft, "demo", "--end", d.lab).Run() }) // fails if the test has already ended the demo
-	if err := d.cmd.Wait(); err != nil {
-		t.Fatalf("weft demo --keep: %v\n%s", err, d.out.String())
+	demo := startDemo(t, nil, "--keep")
+	// This command fails if the test has already ended the demo.
+	t.Cleanup(func() { _ = exec.Command(weft, "demo", "--end", demo.lab).Run() })
+	if err := demo.cmd.Wait(); err != nil {
+		t.Fatalf("weft demo --keep: %v\n%s", err, demo.out.String())
 	}
-	out := d.out.String()
+	out := demo.out.String()
 	enter, end := enterLine.FindStringSubmatch(out), endLine.FindStringSubmatch(out)
-	if enter == nil || end == nil || end[2] != d.lab {
-		t.Fatalf("--keep does not print how to enter lab %s and how to end it:\n%s", d.lab, out)
+	if enter == nil || end == nil || end[2] != demo.lab {
+		t.Fatalf("--keep does not print how to enter lab %s and how to end it:\n%s", demo.lab, out)
 	}
+
 	sh := func(line string) string {
 		t.Helper()
 		b, err := exec.CommandContext(t.Context(), "sh", "-c", line).CombinedOutput()
@@ -228,14 +235,16 @@ func TestDemoKept(t *testing.T) {
 	if out := sh(enter[1] + " " + weft + " status dns"); !strings.Contains(out, "shop") {
 		t.Errorf("weft status dns inside:\n%s", out)
 	}
-	if out := sh("echo hostname | " + enter[1]); strings.TrimSpace(out) != "host1" { // an interactive shell, as a user would open it
+	// Open an interactive shell, as a user would.
+	if out := sh("echo hostname | " + enter[1]); strings.TrimSpace(out) != "host1" {
 		t.Errorf("the shell inside is on %q", out)
 	}
-	if len(d.processes(t)) == 0 {
+
+	if len(demo.processes(t)) == 0 {
 		t.Error("no process of the kept demo was found, so the check for leftovers would prove nothing")
 	}
 	if out := sh(end[1]); !strings.Contains(out, "taken down") {
 		t.Errorf("weft demo --end does not confirm the removal:\n%s", out)
 	}
-	d.gone(t)
+	demo.gone(t)
 }

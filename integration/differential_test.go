@@ -82,11 +82,13 @@ func withoutSubnet(project, second string) composeSetup {
 
 // file returns the Compose file for a network driver.
 func (s composeSetup) file(driver string) string {
-	plain, subnet := "driver: bridge", "driver: bridge, ipam: {config: [{subnet: 10.33.$1.0/24}]}"
+	plain := "driver: bridge"
+	subnet := "driver: bridge, ipam: {config: [{subnet: 10.33.$1.0/24}]}"
 	if driver == "weft" {
 		plain = "driver: weft, ipam: {driver: weft}"
 		subnet = "driver: weft, ipam: {driver: weft, config: [{subnet: 10.33.$1.0/24}]}"
 	}
+
 	networks := regexp.MustCompile(`SUBNET\((\d)\)`).ReplaceAllString(s.networks, subnet)
 	text := "networks: {" + strings.ReplaceAll(networks, "DRIVER", plain) + "}\nservices:\n"
 	for name, rest := range s.services {
@@ -118,7 +120,8 @@ type deployed struct {
 func deployedOn(t *testing.T, hs ...*netlab.Host) (all []deployed) {
 	t.Helper()
 	const format = `{{slice .Name 1}} {{.Config.Hostname}} {{.State.Pid}}{{range $n, $e := .NetworkSettings.Networks}} {{$e.IPAddress}} {{$n}}` +
-		`{{if gt (len (print $e.GlobalIPv6Address)) 10}} {{$e.GlobalIPv6Address}} {{$n}}/IPv6{{end}}{{end}}` // not "invalid IP"
+		// The length check excludes the text "invalid IP".
+		`{{if gt (len (print $e.GlobalIPv6Address)) 10}} {{$e.GlobalIPv6Address}} {{$n}}/IPv6{{end}}{{end}}`
 	for _, h := range hs {
 		ids := strings.Fields(docker(t, h, "ps", "-q"))
 		for line := range strings.Lines(docker(t, h, append([]string{"inspect", "-f", format}, ids...)...)) {
@@ -160,37 +163,44 @@ func observe(all []deployed) (facts []string, err error) {
 			connect += fmt.Sprintf("busybox nc -w 2 %s 80 </dev/null >/dev/null && echo %s on %s &\n", addr, c.name, network)
 		}
 	}
+
 	var mu sync.Mutex // guards the results
 	var wg sync.WaitGroup
-	for _, c := range all {
+	for _, client := range all {
 		wg.Go(func() {
-			answers, digErr := c.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer"}, maps.Keys(names))...)
-			answers6, digErr6 := c.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer", "-t", "AAAA"}, maps.Keys(names))...)
-			reached, _, connectErr := c.host.Run("nsenter", "-n", "-t", c.pid, "sh", "-c", connect+"wait")
+			answers, digErr := client.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer"}, maps.Keys(names))...)
+			answers6, digErr6 := client.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer", "-t", "AAAA"}, maps.Keys(names))...)
+			reached, _, connectErr := client.host.Run("nsenter", "-n", "-t", client.pid, "sh", "-c", connect+"wait")
+
 			mu.Lock()
 			defer mu.Unlock()
 			err = errors.Join(err, digErr, digErr6, connectErr)
 			for line := range strings.Lines(answers6) {
-				if strings.Contains(line, "AAAA") { // the upstream server answers every query with an A record
+				// The upstream server answers every query with an A record.
+				if strings.Contains(line, "AAAA") {
 					answers += line
 				}
 			}
+
 			for line := range strings.Lines(answers) {
 				f := strings.Fields(line)
 				name, addr := strings.TrimSuffix(f[0], "."), f[len(f)-1]
-				facts = append(facts, fmt.Sprintf("%s resolves %s to %s", c.name, names[name], cmp.Or(owners[addr].name, addr)))
-				if to := owners[addr]; to.name != c.name && len(to.addrs) > 1 { // it must be the right address, too
+				facts = append(facts, fmt.Sprintf("%s resolves %s to %s", client.name, names[name], cmp.Or(owners[addr].name, addr)))
+				// If a container has several addresses, the name must resolve to the right one.
+				if to := owners[addr]; to.name != client.name && len(to.addrs) > 1 {
 					facts[len(facts)-1] += " on " + to.addrs[addr]
 				} else if strings.Contains(addr, ":") {
 					facts[len(facts)-1] += " over IPv6"
 				}
 			}
+
 			for line := range strings.Lines(reached) {
-				facts = append(facts, c.name+" reaches "+strings.TrimSpace(line))
+				facts = append(facts, client.name+" reaches "+strings.TrimSpace(line))
 			}
 		})
 	}
 	wg.Wait()
+
 	slices.Sort(facts)
 	return slices.Compact(facts), err
 }
@@ -213,6 +223,7 @@ func TestSameAsDockerBridge(t *testing.T) {
 	}
 	allowIPv6Forwarding(t, hs...)
 	withNetwork(t, hs[:2])
+
 	var wg sync.WaitGroup
 	for _, s := range composeSetups {
 		first := slices.DeleteFunc(slices.Collect(maps.Keys(s.services)), func(name string) bool { return slices.Contains(s.second, name) })
@@ -238,7 +249,9 @@ func TestSameAsDockerBridge(t *testing.T) {
 		return errors.Join(err, onlyIn(want, got, "only on bridges"), onlyIn(got, want, "only on weft"))
 	})
 	t.Logf("%d facts agree", len(want))
-	for _, fact := range []string{ // two empty observations would agree, too
+
+	// Two empty observations would agree, too.
+	for _, fact := range []string{
 		"shop-proxy-1 resolves auth.api to shop-web-1 on shop_front",
 		"shop-proxy-1 resolves auth.api to shop-web-1 on shop_front/IPv6",
 		"dual-db-1 reaches dual-app-1 on dual_inner/IPv6",
@@ -273,20 +286,22 @@ func TestSameAsDockerBridge(t *testing.T) {
 
 // testInternalDNS checks that a container gets upstream resolution from weft's own address only while it
 // is connected to a network that is not internal.
-func testInternalDNS(t *testing.T, c deployed, up *upstream) {
+func testInternalDNS(t *testing.T, client deployed, up *upstream) {
 	expect := func(name, status string) error {
-		out, err := c.dig("@169.254.53.1", name)
+		out, err := client.dig("@169.254.53.1", name)
 		if err == nil && !strings.Contains(out, "status: "+status) {
 			err = fmt.Errorf("want %s:\n%s", status, out)
 		}
 		return err
 	}
+
 	if err := errors.Join(expect("web.weft.local", "NOERROR"), expect("leak.example", "REFUSED")); err != nil || up.wasAsked("leak") {
 		t.Errorf("upstream was queried: %v; %v", up.wasAsked("leak"), err)
 	}
-	docker(t, c.host, "network", "connect", "bridge", c.name)
+
+	docker(t, client.host, "network", "connect", "bridge", client.name)
 	eventually(t, 5*time.Second, "a bridge enables upstream resolution", func() error { return expect("open.example", "NOERROR") })
-	docker(t, c.host, "network", "disconnect", "bridge", c.name)
+	docker(t, client.host, "network", "disconnect", "bridge", client.name)
 	eventually(t, 5*time.Second, "it is internal again", func() error { return expect("open.example", "REFUSED") })
 }
 

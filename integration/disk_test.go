@@ -51,6 +51,7 @@ func TestDiskFull(t *testing.T) {
 		given[addr] = w.Name()
 		return nil
 	}
+
 	var w *netlab.Workload // the first workload whose allocation fails
 	tried := 0
 	useUp := func() {
@@ -65,6 +66,7 @@ func TestDiskFull(t *testing.T) {
 			err = attach(w)
 		}
 	}
+
 	useUp()
 	nothing := func() {
 		t.Helper()
@@ -80,17 +82,21 @@ func TestDiskFull(t *testing.T) {
 		a.losesNoPing(t, b.addr, 3)
 	}
 	nothing()
+
 	// A grant of address space must be durable: the requesting host either waits or keeps the space permanently.
 	c, err := hs[1].Workload("c")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := hs[1].Start("asks", weft, "attach", "net:10.33.7.0/24", "netns:"+c.NetNSPath()) // the first host's space
+	// This subnet is in the first host's address space.
+	request, err := hs[1].Start("asks", weft, "attach", "net:10.33.7.0/24", "netns:"+c.NetNSPath())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	killRouter(t, h)
 	a.losesNoPing(t, b.addr, 3)
+
 	// Startup also writes to the disk, and succeeds with a little free space.
 	inDisk := func(cmd string) {
 		t.Helper()
@@ -106,8 +112,8 @@ func TestDiskFull(t *testing.T) {
 
 	room()
 	eventually(t, 20*time.Second, "attach succeeds once the disk has space", func() error { return attach(w) })
-	ended(t, "the other host's attach", p)
-	got := lastLine(p.Log())
+	ended(t, "the other host's attach", request)
+	got := lastLine(request.Log())
 	if !strings.HasPrefix(got, "10.33.7.") {
 		t.Fatalf("the other host's attach printed %q", got)
 	}
@@ -125,10 +131,12 @@ func TestFsyncFailure(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	const unit = `until "$0" launch --foreground --resume; do echo "ended with $?"; done`
 	h := hs[0]
-	do(t, h, "launch") // manually at first, then through a service manager
+
+	// Launch manually at first, and then through a service manager.
+	do(t, h, "launch")
 	token := do(t, h, "token")
 	killRouter(t, h)
-	p, err := h.Start("unit", "sh", "-c", unit, weft)
+	manager, err := h.Start("unit", "sh", "-c", unit, weft)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,13 +147,15 @@ func TestFsyncFailure(t *testing.T) {
 		}
 		return nil
 	})
+
 	join(t, hs[1], token, h.Addr().String())
 	waitPeers(t, hs...)
 	do(t, h, "prime")
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	all := []*netlab.Workload{a.Workload, b.Workload}
 	holds := map[string]string{a.container: a.addr, b.container: b.addr}
-	awaitWrites(t, h) // the next router must know its peer to keep the tunnel
+	// The next router must know its peer to keep the tunnel.
+	awaitWrites(t, h)
 
 	// Each change needs two syncs. Which of them fails depends on how the router's threads are scheduled. The fsync
 	// that tries to recover from a failure of the second one always fails.
@@ -155,7 +165,8 @@ func TestFsyncFailure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := 0; !strings.Contains(p.Log(), "ended with"); i++ {
+
+	for i := 0; !strings.Contains(manager.Log(), "ended with"); i++ {
 		if i == 200 {
 			t.Fatal("the router keeps running although its syncs fail")
 		}
@@ -174,8 +185,9 @@ func TestFsyncFailure(t *testing.T) {
 			holds[ns] = nothing
 		}
 	}
+
 	ended(t, "strace", tracer)
-	log := p.Log()
+	log := manager.Log()
 	for _, want := range []string{"weft: error: the router is exiting because of a disk failure; its tunnels stay up: the outcome of a write is unknown", "input/output error",
 		"weft: hint: check the kernel log (`dmesg`)", "ended with 1\n"} {
 		if !strings.Contains(log, want) {
@@ -198,6 +210,7 @@ func TestFsyncFailure(t *testing.T) {
 		all = append(all, attachWorkload(t, h, fmt.Sprint("later", i)).Workload)
 	}
 	eventually(t, 10*time.Second, "the state matches the replies, and no address is duplicated", func() error { return sameAsAnswered(hs, all, holds) })
+
 	do(t, h, "stop")
-	ended(t, "the unit", p)
+	ended(t, "the unit", manager)
 }

@@ -25,10 +25,12 @@ func TestContainerDNSBench(t *testing.T) {
 	if err := h.WriteFile("/etc/resolv.conf", []byte("nameserver "+hs[1].Addr().String()+"\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	docker(t, h, "network", "create", "local")
 	createOverlay(t, h, hs[1])
 	for network, on := range map[string]*netlab.Host{"local": h, "swarm": hs[1], "weft": hs[1]} {
-		args, queries := []string{"run", "-d", "--network", network}, ""
+		args := []string{"run", "-d", "--network", network}
+		queries := ""
 		for i := range 50 {
 			args = append(args, "--network-alias", fmt.Sprint(network, i))
 			queries += fmt.Sprint(network, i, " A\n")
@@ -38,6 +40,7 @@ func TestContainerDNSBench(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	docker(t, h, "run", "-d", "--name", "bridge", "--network", "local", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "swarm", "--network", "swarm", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "weft", "--network", "weft", "busybox", "sleep", "1d")
@@ -62,6 +65,7 @@ func TestContainerDNSBench(t *testing.T) {
 			s.rates = append(s.rates, queryRate(t, h, s.client, "/run/queries-"+s.names))
 		}
 	}
+
 	for _, s := range setups {
 		slices.Sort(s.rates)
 	}

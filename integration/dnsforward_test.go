@@ -44,9 +44,11 @@ func (u *upstream) serve() {
 			return
 		}
 		reply, name := answer(buf[:n])
+
 		u.mu.Lock()
 		u.asked = append(u.asked, name)
 		u.mu.Unlock()
+
 		if reply != nil && !strings.HasPrefix(name, "silent") {
 			_, _ = u.conn.WriteTo(reply, from) // the client retries
 		}
@@ -55,26 +57,29 @@ func (u *upstream) serve() {
 
 // answer builds the reply to an A query (RFC 1035, section 4.1): a 12-byte header, the question, and one A record
 // whose name is a pointer to the question.
-func answer(q []byte) (reply []byte, name string) {
-	if len(q) < 17 {
+func answer(query []byte) (reply []byte, name string) {
+	if len(query) < 17 {
 		return nil, ""
 	}
+
 	end := 12
 	var labels []string
-	for end < len(q) && q[end] != 0 {
-		next := end + 1 + int(q[end])
-		if next > len(q) {
+	for end < len(query) && query[end] != 0 {
+		next := end + 1 + int(query[end])
+		if next > len(query) {
 			return nil, ""
 		}
-		labels = append(labels, string(q[end+1:next]))
+		labels = append(labels, string(query[end+1:next]))
 		end = next
 	}
 	end += 5
-	if end > len(q) {
+	if end > len(query) {
 		return nil, ""
 	}
-	reply = append(reply, q[:end]...)
-	copy(reply[2:], []byte{0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0}) // a recursive answer, one question, one answer
+
+	reply = append(reply, query[:end]...)
+	// The header marks a recursive reply with one question and one answer.
+	copy(reply[2:], []byte{0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0})
 	reply = append(reply, 0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4)
 	return binary.BigEndian.AppendUint32(reply, 0xc0000235), strings.ToLower(strings.Join(labels, "."))
 }
@@ -96,6 +101,7 @@ func TestDNSFlags(t *testing.T) {
 	do(t, hs[0], "launch", "--dns-order", "shuffle", "--dns-upstream", upstream)
 	joins(t, hs[1], do(t, hs[0], "token"), "--dns-upstream", upstream, "--dns-forward", "corp.example="+upstream, "--dns-rebind-protect", hs[0].Addr().String())
 	waitPeers(t, hs...)
+
 	ask := func(h *netlab.Host, args ...string) string {
 		t.Helper()
 		out, stderr, err := h.Run(append([]string{"dig", "+time=5", "+tries=1", "@169.254.53.1"}, args...)...)
@@ -104,6 +110,7 @@ func TestDNSFlags(t *testing.T) {
 		}
 		return out
 	}
+
 	// The upstream server's answer is not a globally routable address.
 	for _, c := range []struct {
 		host   *netlab.Host
@@ -115,6 +122,7 @@ func TestDNSFlags(t *testing.T) {
 			t.Errorf("%s queries %s: want an answer (%v), or else REFUSED:\n%s", c.host.Name(), c.name, c.answer, out)
 		}
 	}
+
 	addrs := []string{"192.0.2.1", "192.0.2.2"}
 	for i, h := range hs {
 		do(t, h, "dns-add", addrs[i], "-h", "both.weft.local")
@@ -127,7 +135,8 @@ func TestDNSFlags(t *testing.T) {
 				own++
 			}
 		}
-		if shuffle := i == 0; shuffle == (own == 40) { // fails by chance once in 10^12 runs
+		// This check fails by chance once in 10^12 runs.
+		if shuffle := i == 0; shuffle == (own == 40) {
 			t.Errorf("%s answers with its own address first %d times of 40", h.Name(), own)
 		}
 	}
@@ -138,10 +147,10 @@ func TestDNSForwarding(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "outside")
-	u := startUpstream(t, hs[1])
+	server := startUpstream(t, hs[1])
 	const limit = 6 * time.Second // longer than the default
 	do(t, hs[0], "launch", "--dns-upstream", hs[1].Addr().String(), "--dns-fallback-timeout", limit.String())
-	a := attachWorkload(t, hs[0], "a")
+	client := attachWorkload(t, hs[0], "a")
 
 	ask := func(args ...string) (string, time.Duration) {
 		t.Helper()
@@ -152,11 +161,12 @@ func TestDNSForwarding(t *testing.T) {
 		}
 		return out, time.Since(began)
 	}
+
 	out, _ := ask("www.example.net")
 	if !strings.Contains(out, "status: NOERROR") || !strings.Contains(out, upstreamAnswer) || strings.Contains(out, "flags: qr aa") {
 		t.Errorf("a name outside the domain:\n%s", out)
 	}
-	if out, stderr, err := a.Run("busybox", "nslookup", "ftp.example.net"); err != nil || !strings.Contains(out, upstreamAnswer) {
+	if out, stderr, err := client.Run("busybox", "nslookup", "ftp.example.net"); err != nil || !strings.Contains(out, upstreamAnswer) {
 		t.Errorf("a container resolves a name outside the domain: %v\n%s%s", err, out, stderr)
 	}
 	if out := do(t, hs[0], "status"); !strings.Contains(out, "Upstream: "+hs[1].Addr().String()) {
@@ -167,17 +177,20 @@ func TestDNSForwarding(t *testing.T) {
 	if !strings.Contains(out, "status: SERVFAIL") {
 		t.Errorf("a query that upstream does not answer:\n%s", out)
 	}
-	if took < limit*9/10 { // the forwarder gives up slightly early
+	// The forwarder gives up slightly early.
+	if took < limit*9/10 {
 		t.Errorf("SERVFAIL after %v, the limit is %v", took, limit)
 	}
+
 	if out, _ := ask("nobody.weft.local"); !strings.Contains(out, "status: NXDOMAIN") {
 		t.Errorf("an unknown name in the mesh domain:\n%s", out)
 	}
-	if !u.wasAsked("silent.example.net") || u.wasAsked("weft.local") {
-		t.Errorf("upstream received queries for %q", u.asked)
+	if !server.wasAsked("silent.example.net") || server.wasAsked("weft.local") {
+		t.Errorf("upstream received queries for %q", server.asked)
 	}
+
 	// When the upstream server is down, the client gets an error.
-	if err := u.conn.Close(); err != nil {
+	if err := server.conn.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if out, _ := ask("later.example.net"); !strings.Contains(out, "status: SERVFAIL") {

@@ -36,24 +36,25 @@ func TestDNSOutage(t *testing.T) {
 	defer streams.Wait()
 	defer stop()
 	var answers []*atomic.Int64
-	for _, c := range clients {
+	for _, client := range clients {
 		for _, server := range []string{dockerResolver, nameServer} {
-			kept := c.keep(t, server)
-			eventually(t, 10*time.Second, "the name resolves", func() error { return resolvesOn(kept, c.remote, time.Second) })
+			kept := client.keep(t, server)
+			eventually(t, 10*time.Second, "the name resolves", func() error { return resolvesOn(kept, client.remote, time.Second) })
 			n := new(atomic.Int64)
 			answers = append(answers, n)
 			streams.Go(func() {
 				for tick := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-tick {
-					if err := resolvesOn(kept, c.remote, 20*time.Millisecond); err == nil {
+					if err := resolvesOn(kept, client.remote, 20*time.Millisecond); err == nil {
 						n.Add(1)
 					} else if !os.IsTimeout(err) {
-						t.Errorf("%s queries %s: %v", c.name, server, err)
+						t.Errorf("%s queries %s: %v", client.name, server, err)
 						return
 					}
 				}
 			})
 		}
 	}
+
 	for sig, outage := range map[syscall.Signal]time.Duration{syscall.SIGTERM: 0, syscall.SIGKILL: 3 * time.Second} {
 		restartRouters(t, sig, outage, hs...)
 		for _, n := range answers {
@@ -71,24 +72,27 @@ func TestDNSOutage(t *testing.T) {
 
 	kept := []net.Conn{clients[0].keep(t, dockerResolver), clients[1].keep(t, dockerResolver)}
 	// The routers are killed in turn, because one that has been down for 30 s withholds its names at first.
-	for i, c := range clients {
-		endRouter(t, c.host, syscall.SIGKILL)
-		eventually(t, 15*time.Second, "Docker answers "+c.name, func() error { return resolvesOn(kept[i], c.container, time.Second) })
-		leavesBroken(c.host, "router", "the router was stopped")
+	for i, client := range clients {
+		endRouter(t, client.host, syscall.SIGKILL)
+		eventually(t, 15*time.Second, "Docker answers "+client.name, func() error { return resolvesOn(kept[i], client.container, time.Second) })
+		leavesBroken(client.host, "router", "the router was stopped")
+
 		for _, end := range []func(){
-			func() { do(t, c.host, "stop") },
-			func() { endRouter(t, c.host, syscall.SIGTERM); do(t, c.host, "stop") },
+			func() { do(t, client.host, "stop") },
+			func() { endRouter(t, client.host, syscall.SIGTERM); do(t, client.host, "stop") },
 		} {
-			do(t, c.host, "launch", "--resume")
-			if err := resolvesOn(kept[i], &container{name: c.fqdn(), addr: c.addr}, 5*time.Second); err != nil {
-				t.Errorf("%s, with the router back: %v", c.name, err)
+			do(t, client.host, "launch", "--resume")
+			if err := resolvesOn(kept[i], &container{name: client.fqdn(), addr: client.addr}, 5*time.Second); err != nil {
+				t.Errorf("%s, with the router back: %v", client.name, err)
 			}
+
 			end()
-			if err := resolvesOn(kept[i], c.container, 5*time.Second); err != nil { // one query, no retry
-				t.Errorf("%s, after weft stop: %v", c.name, err)
+			// A single query must succeed, without a retry.
+			if err := resolvesOn(kept[i], client.container, 5*time.Second); err != nil {
+				t.Errorf("%s, after weft stop: %v", client.name, err)
 			}
-			if err := resolvesOn(c.keep(t, nameServer), c.container, 5*time.Second); !errors.Is(err, unix.ECONNREFUSED) {
-				t.Errorf("%s queries %s after weft stop: %v", c.name, nameServer, err)
+			if err := resolvesOn(client.keep(t, nameServer), client.container, 5*time.Second); !errors.Is(err, unix.ECONNREFUSED) {
+				t.Errorf("%s queries %s after weft stop: %v", client.name, nameServer, err)
 			}
 		}
 	}
@@ -127,6 +131,7 @@ func resolvesOn(conn net.Conn, want *container, wait time.Duration) error {
 	if err := c.WriteMsg(q); err != nil {
 		return err
 	}
+
 	for {
 		m, err := c.ReadMsg()
 		if err != nil {

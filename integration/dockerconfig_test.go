@@ -14,6 +14,7 @@ func TestHardenedDocker(t *testing.T) {
 	flags := []string{"--default-network-opt=bridge=" + binding + "=127.0.0.1", "--userland-proxy=false"}
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true, DockerFlags: flags}, "host1")
 	h := withNetwork(t, hs)[0]
+
 	run := func(name string, flags ...string) {
 		t.Helper()
 		args := append([]string{"run", "-d", "--stop-signal", "KILL", "--name", name}, flags...)
@@ -49,6 +50,7 @@ func TestHardenedDocker(t *testing.T) {
 	if status := do(t, h, "status"); !strings.Contains(status, "8080/tcp") || strings.Contains(status, "8081/tcp") {
 		t.Errorf("status must name port 8080, but not 8081, which is open on purpose:\n%s", status)
 	}
+
 	docker(t, h, "rm", "-f", "holder")
 	repair(t, h, "mesh", "8080/tcp of db", "start them again: ")
 	onLoopback("db")

@@ -22,6 +22,7 @@ func TestNestedSubnet(t *testing.T) {
 	for _, h := range hs {
 		createNetwork(t, h, "--subnet", nested.String(), "lan")
 	}
+
 	web, _ := serveOn(t, hs[0], "lan", "web")
 	db, _ := serveOn(t, hs[1], "lan", "db")
 	fetches(t, web, "db")
@@ -45,6 +46,7 @@ func TestNestedSubnet(t *testing.T) {
 		finds(t, h, []string{web.addr, db.addr + ":80"}, "host2", "access", "is denied: host1 exchanges no", "weft status")
 		finds(t, h, []string{db.addr, web.addr + ":80"}, "host1", "access", "is denied: host1 exchanges no", "weft status")
 	}
+
 	do(t, hs[0], "detach", inside, "wiki")
 	fetches(t, web, "db")
 }
@@ -73,12 +75,14 @@ func TestBridgeWithNetworkName(t *testing.T) {
 	app, _ := serveOn(t, h, "kamal", "app")
 	docker(t, h, "create", "--name", "proxy", "--network", "kamal", "--network-alias", "edge", "busybox", "sleep", "1000")
 	says(t, h, 20*time.Second, []string{"containers"}, "proxy")
+
 	for _, name := range []string{"app", "proxy"} {
 		finds(t, h, []string{name}, "host2", "networks", "not connected to the weft network kamal of host1", "docker network rm")
 	}
 	if out := healthy(t, h) + do(t, h, "status"); strings.Contains(out, "kamal") {
 		t.Errorf("status or plain doctor reports the bridge:\n%s", out)
 	}
+
 	followHint(t, h, "weft doctor app", "is on the bridge kamal", "docker network disconnect")
 	fetches(t, app, "db")
 	docker(t, h, "start", "proxy")
@@ -91,6 +95,7 @@ func TestDuplicateNetworks(t *testing.T) {
 	needDebianDocker(t, "bookworm")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true, DockerSuite: "bookworm"}, "host1"))[0]
 	customize(t, h)
+
 	duplicate := func(name, subnet string) (id string) {
 		t.Helper()
 		out := sh(t, h, fmt.Sprintf(`curl -sS --unix-socket /var/run/docker.sock -H 'Content-Type: application/json' `+
@@ -107,6 +112,7 @@ func TestDuplicateNetworks(t *testing.T) {
 			return nil
 		})
 	}
+
 	duplicate("weft", "10.32.0.0/12")
 	remains("")
 	web, _ := serveOn(t, h, "weft", "web")

@@ -54,20 +54,24 @@ func filtersRouteInDockerUser(t *testing.T, cloud, office *netlab.Host, fromApp 
 			return nil
 		})
 	}
+
 	sh(t, office, "iptables -I DOCKER-USER -j DROP")
 	const problem = "the final drop in chain DOCKER-USER of iptables (route to " + lanPrefix + ")"
 	command := hintFor(t, office, "weft status", problem, "iptables -I DOCKER-USER")
 	if same := hintFor(t, office, "weft doctor", problem, "iptables -I DOCKER-USER"); same != command {
 		t.Errorf("status advises %q, but doctor %q", command, same)
 	}
+
 	if out, _ := outputOf(office, "weft hide --route "+lanPrefix); strings.Contains(out, problem) {
 		t.Errorf("the route is withdrawn, but still reported:\n%s", out)
 	}
+
 	if out, _ := outputOf(office, "weft expose --route "+lanPrefix+" --network weft,shop"); !strings.Contains(out, problem) {
 		t.Errorf("weft expose does not warn:\n%s", out)
 	}
 	showsRoute(t, office, "another firewall on this host drops mesh traffic")
 	passes(false)
+
 	runHint(t, office, command)
 	stopsReporting(t, office, "weft status", problem)
 	passes(true)

@@ -28,6 +28,7 @@ func TestDoctorRepairsDockerProblems(t *testing.T) {
 			}
 			withNetwork(t, []*netlab.Host{h})
 			customize(t, h)
+
 			testDoctorRepairsNetworks(t, h)
 			testDoctorInsideContainers(t, h)
 		})
@@ -50,6 +51,7 @@ func repair(t *testing.T, h *netlab.Host, check, text, before string) {
 func testDoctorRepairsNetworks(t *testing.T, h *netlab.Host) {
 	onNetwork(t, h, "web", "--network-alias", "www", "--ip", "10.32.7.7", "--stop-timeout", "0")
 	docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft", "--internal", "--subnet", "10.33.0.0/24", "closed")
+
 	_, shown := doctor(t, h)
 	_, recreate, ok := strings.Cut(shown, "stop the containers on weft networks, then: ")
 	if !ok || !strings.Contains(shown, "docker_gwbridge has MTU 1500") {

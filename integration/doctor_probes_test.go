@@ -59,6 +59,7 @@ func TestDoctorProbes(t *testing.T) {
 	if err := h.WriteFile("/run/public-weft", binary, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	const nobody = "setpriv --reuid=65534 --regid=65534 --clear-groups "
 	const get = nobody + "busybox wget -qO- http://127.0.0.1"
 	for command, want := range map[string]string{
@@ -83,6 +84,7 @@ func TestDoctorProbes(t *testing.T) {
 		_, _, err := h.Run("busybox", "nc", "-w", "2", db.addr, "80")
 		return err
 	})
+
 	dropped := func() (text string) {
 		for _, h := range hs {
 			text += on(t, h, get+":6782/metrics | grep ^weft_dropped_packets_total") + "\n" + do(t, h, "denied", "--json") + "\n"

@@ -20,8 +20,9 @@ func TestEphemeralHost(t *testing.T) {
 	refused(t, first, []string{"launch", "--ephemeral"}, "an ephemeral host cannot create a mesh")
 	do(t, first, "launch")
 	join(t, worker, do(t, first, "token"), "--ephemeral", "--ephemeral-timeout", "1m", first.Addr().String())
-	a, job := attachWorkload(t, first, "a"), attachWorkload(t, worker, "job")
-	crosses(t, job, a, 20*time.Second)
+	server, job := attachWorkload(t, first, "a"), attachWorkload(t, worker, "job")
+	crosses(t, job, server, 20*time.Second)
+
 	if err := lab.Cut(first, worker); err != nil {
 		t.Fatal(err)
 	}
@@ -33,6 +34,7 @@ func TestEphemeralHost(t *testing.T) {
 		return nil
 	})
 	healthy(t, first)
+
 	rival, err := first.Workload("rival")
 	if err != nil {
 		t.Fatal(err)
@@ -42,8 +44,8 @@ func TestEphemeralHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	says(t, worker, 90*time.Second, []string{"status"}, "its address "+job.addr+" belongs to ")
-	crosses(t, attachWorkload(t, worker, "next"), a, 60*time.Second)
-	if out, _, err := job.Run("busybox", "ping", "-c", "1", "-W", "1", a.addr); err == nil {
+	crosses(t, attachWorkload(t, worker, "next"), server, 60*time.Second)
+	if out, _, err := job.Run("busybox", "ping", "-c", "1", "-W", "1", server.addr); err == nil {
 		t.Errorf("the old address still works:\n%s", out)
 	}
 	eventually(t, 60*time.Second, "the tunnel is direct again", func() error {
@@ -69,14 +71,17 @@ func TestWorkersVanish(t *testing.T) {
 	launchMesh(t, hs[:2])
 	voters := []string{"report", "-f", "{{len .IPAM.Electors}} voters"}
 	says(t, hs[0], 60*time.Second, voters, "2 voters")
-	a, token := attachWorkload(t, hs[0], "a"), do(t, hs[0], "token")
+	server := attachWorkload(t, hs[0], "a")
+	token := do(t, hs[0], "token")
+
 	for i, h := range hs[2:] {
 		join(t, h, token, fmt.Sprint("--ephemeral=", i%2 == 1), "--ephemeral-timeout=1m", hs[0].Addr().String())
-		crosses(t, attachWorkload(t, h, h.Name()), a, 30*time.Second)
+		crosses(t, attachWorkload(t, h, h.Name()), server, 30*time.Second)
 		if err := h.Kill(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	eventually(t, 4*time.Minute, "no worker owns addresses", func() error {
 		out, stderr, _ := hs[0].Run(weft, "rmpeer", "--dead", "--older-than", "1m")
 		if owners := do(t, hs[0], "status", "ipam"); strings.Contains(owners, "worker") {
@@ -85,6 +90,6 @@ func TestWorkersVanish(t *testing.T) {
 		return nil
 	})
 	says(t, hs[0], 10*time.Second, voters, "2 voters")
-	crosses(t, attachWorkload(t, hs[1], "b"), a, 30*time.Second)
+	crosses(t, attachWorkload(t, hs[1], "b"), server, 30*time.Second)
 	healthy(t, hs[0])
 }

@@ -23,7 +23,9 @@ func TestFirewallReload(t *testing.T) {
 	do(t, h, "attach", "--allow", "api:5000-6000", db.container)
 	rules := []attempt{allowed(api, db.addr+":5432"), denied(other, db.addr+":5432")}
 	holds(t, "release 0.3.0", rules...)
-	stop := other.keepsSending(t, db.addr+":9") // db's kernel counts any that arrive
+
+	// db's kernel counts any datagrams that arrive.
+	stop := other.keepsSending(t, db.addr+":9")
 	nonePassed := func(during string) {
 		t.Helper()
 		if snmp, stderr, err := db.Run("cat", "/proc/net/snmp"); !regexp.MustCompile(`Udp: \d+ 0 `).MatchString(snmp) {
@@ -65,6 +67,7 @@ func TestFirewallReload(t *testing.T) {
 	if log := sh(t, h, "cat /run/weft/router.log"); strings.Contains(log, "write table") {
 		t.Errorf("release 0.3.0 cannot write to the tables:\n%s", log)
 	}
+
 	upgrade(t, h)
 	killRouter(t, h)
 	do(t, h, "reset", "--force")
@@ -83,6 +86,7 @@ func listsDenial(t *testing.T, h *netlab.Host, source, target string, port int) 
 		}
 		return nil
 	})
+
 	var list struct {
 		Connections []struct {
 			Source, Target struct{ Name string }

@@ -17,17 +17,18 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	launchMesh(t, hs)
-	var ws []*workload
+	var workloads []*workload
 	for i, h := range hs {
-		ws = append(ws, attachWorkload(t, h, string(rune('a'+i))))
+		workloads = append(workloads, attachWorkload(t, h, string(rune('a'+i))))
 	}
 	for _, h := range hs {
-		for _, w := range ws {
+		for _, w := range workloads {
 			resolves(t, h, 5*time.Second, w.Name()+".weft.local", w.addr)
 		}
 	}
-	for _, from := range ws {
-		for _, to := range ws {
+
+	for _, from := range workloads {
+		for _, to := range workloads {
 			if from == to {
 				continue
 			}
@@ -39,17 +40,19 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 
 	// When an address is reused, clients of the previous container reach the new one immediately. Connecting to an
 	// unallocated address fails with "No route to host".
-	next, old := attachWorkload(t, hs[1], "next"), ws[1]
+	next := attachWorkload(t, hs[1], "next")
+	old := workloads[1]
 	free := netip.MustParseAddr(next.addr).As4()
 	free[3] += 100
 	nobody := netip.AddrFrom4(free).String()
 	do(t, hs[1], "detach", next.container)
-	for _, from := range []*workload{ws[0], attachWorkload(t, hs[1], "beside")} {
+	for _, from := range []*workload{workloads[0], attachWorkload(t, hs[1], "beside")} {
 		from.eventuallyPings(t, old.addr, 1)
 		do(t, hs[1], "detach", old.container)
 		if _, stderr, err := from.Run("busybox", "nc", "-w", "5", nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
 			t.Errorf("%s connects to an unallocated address: %v\n%s", from.Name(), err, stderr)
 		}
+
 		do(t, hs[1], "attach", "ip:"+old.addr+"/12", next.container)
 		if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", "1", old.addr); err != nil {
 			t.Errorf("%s pings the container that reuses the address: %v\n%s", from.Name(), err, out)

@@ -20,9 +20,11 @@ func TestTokenListsFormerHosts(t *testing.T) {
 		join(t, h, do(t, server, "token"), "--ephemeral")
 	}
 	waitPeers(t, server, hs[3], hs[4])
-	token, id := do(t, server, "token"), do(t, worker, "report", "-f", "{{.Router.ID}}")
+	token := do(t, server, "token")
+	id := do(t, worker, "report", "-f", "{{.Router.ID}}")
 	join(t, early, token)
 	waitPeers(t, server, early, hs[3], hs[4])
+
 	do(t, worker, "reset")
 	compactHistory(t, hs[:2])
 	for _, h := range hs[:2] {
@@ -34,6 +36,7 @@ func TestTokenListsFormerHosts(t *testing.T) {
 			return err
 		})
 	}
+
 	join(t, late, token)
 	waitPeers(t, server, early, late, hs[4])
 	do(t, server, "evict", "stolen")
@@ -45,6 +48,7 @@ func TestTokenListsFormerHosts(t *testing.T) {
 		waitPeers(t, hs[:3]...)
 		healthy(t, h)
 	}
+
 	out, stderr, err := server.Run(weft, "evict", id)
 	if err != nil || !strings.Contains(out, " is evicted") || strings.Contains(stderr, "keeps its addresses") {
 		t.Errorf("evicting the forgotten worker: %v\n%s%s", err, out, stderr)

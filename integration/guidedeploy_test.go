@@ -108,6 +108,7 @@ func TestGuideDeploy(t *testing.T) {
 	server, proxy := hs[0], hs[1]
 	launchPair(t, hs)
 	on(t, server, webImages+"\nmkdir shop")
+
 	replay := func(heading string, h *debianlab.Host, file string) {
 		t.Helper()
 		text := section(t, deployPage, heading)

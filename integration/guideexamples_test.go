@@ -37,6 +37,7 @@ func TestManualContainers(t *testing.T) {
 			on(t, h, "docker ps -aq | xargs -r docker rm -f")
 		}
 	}
+
 	replay(t, hs, "docs/install.md", "Create and join a mesh")
 	replay(t, hs, "docs/install.md", "Change a setting")
 
@@ -72,6 +73,7 @@ func TestManualDoctor(t *testing.T) {
 	replay(t, hs, page, "A name does not resolve")
 	replay(t, hs, page, "A container cannot reach another")
 	on(t, hs[0], "nft delete table inet filter")
+
 	on(t, hs[1], "docker run -d --network weft --name deaf --sysctl net.ipv4.icmp_echo_ignore_all=1 my-api")
 	replay(t, hs, page, "Probes are not answered")
 	on(t, hs[1], "docker rm -f deaf")
@@ -108,6 +110,7 @@ func TestGuideJoinHosts(t *testing.T) {
 	for _, h := range hs {
 		on(t, h, "umask 077; echo correct-horse-Battery-91-staple >password")
 	}
+
 	on(t, hs[2], "weft launch --password-file password "+hs[0].Addr().String())
 	replay(t, hs, "docs/troubleshooting.md", "A host does not join")
 	on(t, hs[2], "weft reset --force")

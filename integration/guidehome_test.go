@@ -43,13 +43,16 @@ func TestGuideHomeServer(t *testing.T) {
 	const hello = "^Hello from home"
 	visit := curl + " -sS --write-out '%{http_code}' https://notes.example.com"
 	badGateway := func() {
-		answers(t, rented, "^308$", "curl", "-sS", "--write-out", "%{http_code}", "http://"+address) // Caddy has started
+		// Wait until Caddy has started.
+		answers(t, rented, "^308$", "curl", "-sS", "--write-out", "%{http_code}", "http://"+address)
+
 		// Even the first request of the outage gets an answer.
 		if got := on(t, rented, visit); got != "502" {
 			t.Errorf("the site answers %q, want 502", got)
 		}
 	}
 	servesAtHome := func() { answers(t, home, hello, "curl", "-sS", "http://"+home.Addr().String()+":8080") }
+
 	for _, outage := range []struct {
 		off, other guideHost
 		check      func()

@@ -39,11 +39,11 @@ func TestGuideMoveService(t *testing.T) {
 	})
 }
 
-func moveService(t *testing.T, o netlab.HostOptions, compose string) {
+func moveService(t *testing.T, options netlab.HostOptions, compose string) {
 	netlab.Require(t, "ldd")
 	files := strings.TrimSuffix(condaBin(t, "postgresql"), "bin") +
 		"{bin/{postgres,initdb,psql,pg_isready},lib/{plpgsql,dict_snowball}.so,share/{*.*,extension,timezonesets,tsearch_data,zoneinfo}}"
-	hosts := newHosts(t, newLab(t), o, "host1", "host2")
+	hosts := newHosts(t, newLab(t), options, "host1", "host2")
 	launchMesh(t, hosts)
 	hs := guideHosts(t, "shop", hosts...)
 	page := strings.ReplaceAll(section(t, "docs/move-service.md", ""), "docker compose", compose)
@@ -51,6 +51,7 @@ func moveService(t *testing.T, o netlab.HostOptions, compose string) {
 		h.importPrograms(t, "postgres:17", files, startPostgreSQL)
 		h.save(t, "compose.yaml", quoted(t, page, firstBlock))
 	}
+
 	move, cleanUp, _ := strings.Cut(page, "## Remove the old copy")
 	follow(t, hs, transcript(move))
 
@@ -109,7 +110,9 @@ func TestSplitProjectFailover(t *testing.T) {
 	for _, h := range hs {
 		h.save(t, "compose.yaml", splitProject)
 	}
-	steps := func(page, heading string) []transcriptStep { // Compose 1 is no plugin
+
+	// Compose 1 is not a plugin of the docker command.
+	steps := func(page, heading string) []transcriptStep {
 		return transcript(strings.ReplaceAll(section(t, page, heading), "docker compose", "docker-compose"))
 	}
 	fetch := append([]string{"docker-compose", "exec", "-T", "web"}, httpGet("db")...)
@@ -123,11 +126,13 @@ func TestSplitProjectFailover(t *testing.T) {
 	dead.powerOff(t, lab, survivor.Host)
 	leavesBroken(dead.Host, "router", "was stopped")
 	failover := steps("docs/failover.md", "Start the project on another host")
-	answers(t, survivor, "host1 +unreachable", "sh", "-c", failover[0].command) // it takes a few seconds
+	// It takes a few seconds until the host is listed as unreachable.
+	answers(t, survivor, "host1 +unreachable", "sh", "-c", failover[0].command)
 	replayStep(t, survivor, failover[0])
 	follow(t, hs, failover[1:])
 	runsServices(t, survivor, "db", "web")
 	answers(t, survivor, "^12 apples$", fetch...)
+
 	// A host is listed as unreachable before gossip declares it failed, which a removal requires.
 	says(t, survivor.Host, time.Minute, []string{"report", "-f", "{{range .Router.Peers}}{{.State}} {{end}}"}, "failed")
 	on(t, survivor, "weft rmpeer --force host1")

@@ -37,24 +37,27 @@ func TestGuidePodmanCompose(t *testing.T) {
 		{name: "shop", program: "podman compose", web: "shop-web-1", port: "8080"},
 		{name: "blog", program: "podman-compose", web: "blog_web_1", port: "8081"},
 	}
-	for _, p := range projects {
+	for _, project := range projects {
 		unlabeled := strings.Replace(example, `, labels: {weft.named: "true"}`, "", 1)
-		override := "services: {web: {environment: [PLACE=web]}, db: {environment: [PLACE=" + p.name + "]}}"
-		p.save(t, podman, unlabeled, override)
-		p.run(t, podman, "up -d")
-		for _, command := range []string{"weft status", "weft doctor"} { // doctor passes
-			if out := on(t, podman, command); !strings.Contains(out, p.name+"_default is in the default subnet") {
+		override := "services: {web: {environment: [PLACE=web]}, db: {environment: [PLACE=" + project.name + "]}}"
+		project.save(t, podman, unlabeled, override)
+		project.run(t, podman, "up -d")
+		// Doctor passes despite the warning.
+		for _, command := range []string{"weft status", "weft doctor"} {
+			if out := on(t, podman, command); !strings.Contains(out, project.name+"_default is in the default subnet") {
 				t.Errorf("%s does not warn of a network without the label:\n%s", command, out)
 			}
 		}
-		p.save(t, podman, example, override)
-		p.run(t, podman, "down")
-		p.run(t, podman, "up -d")
-		answers(t, podman, "^web$", httpGet(podman.Addr().String()+":"+p.port)...)
+
+		project.save(t, podman, example, override)
+		project.run(t, podman, "down")
+		project.run(t, podman, "up -d")
+		answers(t, podman, "^web$", httpGet(podman.Addr().String()+":"+project.port)...)
 	}
-	for _, p := range projects {
-		p.reachesOnly(t, podman, p.name)
-		timesOut(t, podman, "podman run --rm --network "+p.name+"_default docker.io/example/web", "db:5432")
+
+	for _, project := range projects {
+		project.reachesOnly(t, podman, project.name)
+		timesOut(t, podman, "podman run --rm --network "+project.name+"_default docker.io/example/web", "db:5432")
 	}
 	if out := on(t, podman, "weft status"); strings.Contains(out, "Podman network") {
 		t.Errorf("weft status still warns:\n%s", out)
@@ -63,16 +66,16 @@ func TestGuidePodmanCompose(t *testing.T) {
 	// The databases move to the Docker host.
 	elsewhere := quoted(t, page, "`(deploy: .*?)`")
 	ipam := quoted(t, page, "`(networks: .*?)`")
-	for _, p := range projects {
-		p.run(t, podman, "down")
-		p.save(t, podman, example, "services: {web: {depends_on: [db]}, db: {"+elsewhere+"}}")
-		p.run(t, podman, "up -d")
-		p.save(t, docker, example, ipam+"\nservices: {web: {scale: 0}, db: {environment: [PLACE=moved-"+p.name+"]}}")
-		on(t, docker, "cd "+p.name+"; docker compose up -d")
+	for _, project := range projects {
+		project.run(t, podman, "down")
+		project.save(t, podman, example, "services: {web: {depends_on: [db]}, db: {"+elsewhere+"}}")
+		project.run(t, podman, "up -d")
+		project.save(t, docker, example, ipam+"\nservices: {web: {scale: 0}, db: {environment: [PLACE=moved-"+project.name+"]}}")
+		on(t, docker, "cd "+project.name+"; docker compose up -d")
 	}
-	for _, p := range projects {
-		p.reachesOnly(t, podman, "moved-"+p.name)
-		on(t, podman, "weft doctor "+p.web)
+	for _, project := range projects {
+		project.reachesOnly(t, podman, "moved-"+project.name)
+		on(t, podman, "weft doctor "+project.web)
 	}
 
 	// Follow the hint about a bridge with DNS.

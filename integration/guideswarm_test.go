@@ -28,7 +28,8 @@ func TestGuideSwarm(t *testing.T) {
 	on(t, manager, "docker swarm init --advertise-addr eth0")
 	on(t, worker, "docker swarm join --token $(ssh host1 docker swarm join-token -q worker) "+manager.Addr().String())
 
-	const imageID = "docker images -q --no-trunc busybox" // Swarm would try to pull an image that is given by name
+	// Swarm would try to pull an image that is given by name.
+	const imageID = "docker images -q --no-trunc busybox"
 	manager.save(t, "stack.yaml", "version: '3.8'\nservices:"+
 		fmt.Sprintf(stackService, "stock", on(t, manager, imageID), "12 apples", "host1")+
 		fmt.Sprintf(stackService, "web", on(t, worker, imageID), "Welcome", "host2"))

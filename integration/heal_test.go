@@ -27,11 +27,14 @@ func TestHealing(t *testing.T) {
 		if err := lab.CutOneWay(hs[0], hs[1]); err != nil {
 			t.Fatal(err)
 		}
-		steady(t, 20*time.Second, hs...) // host3 vouches for both
+		// host3 vouches for both hosts.
+		steady(t, 20*time.Second, hs...)
 		c.eventuallyPings(t, a.addr, 2)
 		c.eventuallyPings(t, b.addr, 2)
 		do(t, hs[0], "dns-add", a.addr, a.container, "-h", "oneway.weft.local")
-		resolves(t, hs[1], 20*time.Second, "oneway.weft.local", a.addr) // via host3
+		// The name arrives via host3.
+		resolves(t, hs[1], 20*time.Second, "oneway.weft.local", a.addr)
+
 		if err := lab.Heal(hs[0], hs[1]); err != nil {
 			t.Fatal(err)
 		}
@@ -55,6 +58,7 @@ func TestHealing(t *testing.T) {
 				resolves(t, h, 20*time.Second, name, "10.32.200.1")
 			}
 		}
+
 		for i, h := range hs {
 			for _, o := range hs[i+1:] {
 				if err := lab.Impair(h, o, netlab.Impairment{}); err != nil {
@@ -64,7 +68,8 @@ func TestHealing(t *testing.T) {
 		}
 	})
 
-	move := func(to ...string) { // partitions the first two hosts while they move, so neither learns the other's new address
+	// move partitions the first two hosts while they move, so neither learns the other's new address.
+	move := func(to ...string) {
 		t.Helper()
 		err := lab.Cut(hs[0], hs[1])
 		for i, a := range to {
@@ -74,6 +79,7 @@ func TestHealing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	t.Run("two addresses change at once", func(t *testing.T) {
 		move("192.168.48.111", "192.168.48.112")
 		crosses(t, a, b, 40*time.Second)
@@ -99,10 +105,13 @@ func TestHealing(t *testing.T) {
 			}
 			return nil
 		})
+
 		move("192.168.48.121", "192.168.48.122")
 		crosses(t, a, b, 40*time.Second)
 		crosses(t, b, a, time.Second)
-		do(t, hs[2], "launch", "host1") // it knows only the old addresses
+
+		// host3 knows only the old addresses.
+		do(t, hs[2], "launch", "host1")
 		waitPeers(t, hs...)
 	})
 
@@ -119,18 +128,22 @@ func TestHealing(t *testing.T) {
 			old, err = hs[2].ReadFile("/var/lib/weft/state.db")
 			return err
 		})
-		for i := range 3 { // the old file has no record of these launches
+
+		// The old file has no record of these launches.
+		for i := range 3 {
 			do(t, hs[2], "launch")
 			do(t, hs[2], "dns-add", "10.32.200.2", "-h", fmt.Sprintf("later%d.weft.local", i))
 			resolves(t, hs[0], 20*time.Second, fmt.Sprintf("later%d.weft.local", i), "10.32.200.2")
 			kill()
 		}
+
 		if err := hs[2].WriteFile("/var/lib/weft/state.db", old, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		do(t, hs[2], "launch")
 		waitPeers(t, hs...)
 		c.eventuallyPings(t, a.addr, 2)
+
 		// Peers accept the host's updates again, and drop the records that it has lost.
 		do(t, hs[2], "dns-add", "10.32.200.3", "-h", "after.weft.local")
 		for _, h := range hs[:2] {

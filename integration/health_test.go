@@ -36,15 +36,18 @@ func checkHealth(t *testing.T, lab *netlab.Lab) {
 	if !slices.ContainsFunc(hosts, (*netlab.Host).HasRunDocker) {
 		return
 	}
+
 	const within = 30 * time.Second // a dead host is detected within about 15 s
 	begin := time.Now()
 	tick := time.NewTicker(2 * time.Second) // doctor reconciles and probes
 	defer tick.Stop()
+
 	for _, h := range hosts {
 		declared.Lock()
 		want := declared.findings[h]
 		delete(declared.findings, h)
 		declared.Unlock()
+
 		wrong := surprisesOn(h, want)
 		for ; len(wrong) > 0 && time.Since(begin) < stretched(within); wrong = surprisesOn(h, want) {
 			<-tick.C
@@ -67,6 +70,7 @@ func surprisesOn(h *netlab.Host, want []finding) []string {
 	default:
 		wrong = d.surprises(want)
 	}
+
 	if len(wrong) > 0 {
 		if r, err := reportOf(h); err == nil && strings.HasPrefix(r.Version, "released-") {
 			return nil
@@ -95,6 +99,7 @@ func (d diagnosis) surprises(want []finding) (out []string) {
 			out = append(out, fmt.Sprintf("undeclared %q finding: %s", r.Check, r.Text))
 		}
 	}
+
 	for _, f := range want {
 		if !seen[f] {
 			out = append(out, fmt.Sprintf("the declared %q finding %q is absent", f.check, f.text))

@@ -51,42 +51,111 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	const keptFlags = "weft status | grep saved-name"
 	followHints(t, h,
-		hintCase{name: "nothing to resume", check: "weft launch --resume", problem: "no mesh to resume",
-			start: "weft launch", fixed: "weft stop && weft launch --resume"},
+		hintCase{
+			name:    "nothing to resume",
+			check:   "weft launch --resume",
+			problem: "no mesh to resume",
+			start:   "weft launch",
+			fixed:   "weft stop && weft launch --resume",
+		},
 	)
+
 	customize(t, h)
 	followHints(t, h,
-		hintCase{name: "not running", setup: "weft set --nickname saved-name && weft stop",
-			check: "weft status", problem: "router is not running", start: "weft launch", fixed: keptFlags},
-		hintCase{name: "no log", setup: "weft stop && rm /run/weft/router.log*",
-			check: "weft logs", problem: "there is no log", start: "weft launch", fixed: "weft logs && " + keptFlags},
-		hintCase{name: "restored", setup: "weft stop", check: "weft restore " + stateFile,
-			problem: "restored", start: "weft launch", fixed: keptFlags},
-		hintCase{name: "readable keys", setup: "weft stop && chmod 644 /var/lib/weft/identity",
-			check: "weft launch --resume", problem: "other users can read", start: "chmod"},
-		hintCase{name: "no proxy", setup: "weft set --proxy=false --plugin=false",
-			check: "weft env", problem: "proxy is not running", start: "weft set"},
-		hintCase{name: "lookup without DNS", setup: "weft set --no-dns", check: "weft dns-lookup web",
-			problem: "without DNS", start: "weft set", fixed: "weft dns-args | grep dns"},
-		hintCase{name: "services without DNS", setup: "weft set --no-dns", check: "weft services",
-			problem: "without DNS", start: "weft set"},
-		hintCase{name: "port in use", setup: "weft stop && (busybox nc -l -p 6784 >/dev/null 2>&1 &)",
-			check: "weft doctor", problem: "is in use by", start: "weft set", fill: []string{"VALUE", "127.0.0.1:6785"},
-			then: "weft launch --resume && busybox nc 127.0.0.1 6784 </dev/null", fixed: "weft status --web | grep 6785"},
-		hintCase{name: "the first host is an observer",
+		hintCase{
+			name:    "not running",
+			setup:   "weft set --nickname saved-name && weft stop",
+			check:   "weft status",
+			problem: "router is not running",
+			start:   "weft launch",
+			fixed:   keptFlags,
+		},
+		hintCase{
+			name:    "no log",
+			setup:   "weft stop && rm /run/weft/router.log*",
+			check:   "weft logs",
+			problem: "there is no log",
+			start:   "weft launch",
+			fixed:   "weft logs && " + keptFlags,
+		},
+		hintCase{
+			name:    "restored",
+			setup:   "weft stop",
+			check:   "weft restore " + stateFile,
+			problem: "restored",
+			start:   "weft launch",
+			fixed:   keptFlags,
+		},
+		hintCase{
+			name:    "readable keys",
+			setup:   "weft stop && chmod 644 /var/lib/weft/identity",
+			check:   "weft launch --resume",
+			problem: "other users can read",
+			start:   "chmod",
+		},
+		hintCase{
+			name:    "no proxy",
+			setup:   "weft set --proxy=false --plugin=false",
+			check:   "weft env",
+			problem: "proxy is not running",
+			start:   "weft set",
+		},
+		hintCase{
+			name:    "lookup without DNS",
+			setup:   "weft set --no-dns",
+			check:   "weft dns-lookup web",
+			problem: "without DNS",
+			start:   "weft set",
+			fixed:   "weft dns-args | grep dns",
+		},
+		hintCase{
+			name:    "services without DNS",
+			setup:   "weft set --no-dns",
+			check:   "weft services",
+			problem: "without DNS",
+			start:   "weft set",
+		},
+		hintCase{
+			name:    "port in use",
+			setup:   "weft stop && (busybox nc -l -p 6784 >/dev/null 2>&1 &)",
+			check:   "weft doctor",
+			problem: "is in use by",
+			start:   "weft set",
+			fill:    []string{"VALUE", "127.0.0.1:6785"},
+			then:    "weft launch --resume && busybox nc 127.0.0.1 6784 </dev/null",
+			fixed:   "weft status --web | grep 6785",
+		},
+		hintCase{
+			name: "the first host is an observer",
 			setup: "weft reset --force && WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern " +
 				"weft launch --ipalloc-init observer " + h.Addr().String(),
-			check: "weft status", problem: "an observer cannot create a mesh", start: "weft set",
-			fixed: "weft prime && weft status"},
+			check:   "weft status",
+			problem: "an observer cannot create a mesh",
+			start:   "weft set",
+			fixed:   "weft prime && weft status",
+		},
 	)
+
 	customize(t, h)
 	followHints(t, h,
-		hintCase{name: "internal command", setup: "weft stop", check: "weft router", problem: "internal command",
-			start: "hint: weft launch", fill: []string{"hint: ", ""}, fixed: "weft status"},
-		hintCase{name: "another datapath",
-			setup: "weft stop && weft set --datapath userspace && weft launch --resume && kill -9 $(cat /run/weft/weft.lock)",
-			check: "weft launch --datapath kernel", problem: "device was requested", start: "weft stop", end: "'",
-			fixed: "! ip link show weftwg"},
+		hintCase{
+			name:    "internal command",
+			setup:   "weft stop",
+			check:   "weft router",
+			problem: "internal command",
+			start:   "hint: weft launch",
+			fill:    []string{"hint: ", ""},
+			fixed:   "weft status",
+		},
+		hintCase{
+			name:    "another datapath",
+			setup:   "weft stop && weft set --datapath userspace && weft launch --resume && kill -9 $(cat /run/weft/weft.lock)",
+			check:   "weft launch --datapath kernel",
+			problem: "device was requested",
+			start:   "weft stop",
+			end:     "'",
+			fixed:   "! ip link show weftwg",
+		},
 	)
 }
 
@@ -105,6 +174,7 @@ func TestHintsForUnreadableRecords(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		followHints(t, h, hintCase{name: bucket, check: "weft launch", problem: "cannot read the", start: "weft reset"})
 	}
 }
@@ -114,9 +184,15 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 	member, h := hs[0], hs[1]
 	addr := member.Addr().String()
 	const password = "WEFT_PASSWORD=crumpet-velocity-anchor-91-tundra "
-	followHints(t, h, hintCase{name: "the first host never comes", setup: password + "weft launch " + addr,
-		check: "weft status", problem: "if that never happens", start: "weft stop", then: password + "weft launch",
-		fixed: "weft prime && weft status"})
+	followHints(t, h, hintCase{
+		name:    "the first host never comes",
+		setup:   password + "weft launch " + addr,
+		check:   "weft status",
+		problem: "if that never happens",
+		start:   "weft stop",
+		then:    password + "weft launch",
+		fixed:   "weft prime && weft status",
+	})
 
 	const membersPassword = "WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern "
 	runHint(t, member, membersPassword+"weft launch")
@@ -129,27 +205,74 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 	const ownID = "weft report -f '{{.Router.ID}}'"
 	const rejoin = "weft launch --token-file /run/token"
 	followHints(t, h,
-		hintCase{name: "token of another mesh", check: "weft connect " + token, problem: "but this host is in mesh",
-			start: "weft reset", end: ",", then: rejoin, fixed: joined},
-		hintCase{name: "evicting itself", check: "weft evict host2", problem: "cannot evict itself",
-			start: "weft reset", fixed: "! ip link show weft"},
-		hintCase{name: "no secret", check: "weft launch " + addr, problem: "requires its secret",
-			start: "TOKEN", end: " to this launch", fill: []string{"TOKEN", "weft launch " + addr + " " + token}, fixed: joined},
-		hintCase{name: "removing itself", check: "weft rmpeer $(" + ownID + ")", problem: "cannot remove itself",
-			start: "weft reset", fixed: "! ip link show weft"},
-		hintCase{name: "token as password", check: "weft launch --password-file /run/token",
-			problem: "given as the password", start: "--token-file", fill: []string{"--", "weft launch --", "FILE", "/run/token"},
-			fixed: joined},
-		hintCase{name: "the listed host is wrong", setup: "weft reset && " + membersPassword + "weft launch 127.0.0.1:9",
-			check: "weft doctor", problem: "not in a mesh yet", start: "weft connect", fill: []string{"HOST", addr},
-			fixed: joined},
+		hintCase{
+			name:    "token of another mesh",
+			check:   "weft connect " + token,
+			problem: "but this host is in mesh",
+			start:   "weft reset",
+			end:     ",",
+			then:    rejoin,
+			fixed:   joined,
+		},
+		hintCase{
+			name:    "evicting itself",
+			check:   "weft evict host2",
+			problem: "cannot evict itself",
+			start:   "weft reset",
+			fixed:   "! ip link show weft",
+		},
+		hintCase{
+			name:    "no secret",
+			check:   "weft launch " + addr,
+			problem: "requires its secret",
+			start:   "TOKEN",
+			end:     " to this launch",
+			fill:    []string{"TOKEN", "weft launch " + addr + " " + token},
+			fixed:   joined,
+		},
+		hintCase{
+			name:    "removing itself",
+			check:   "weft rmpeer $(" + ownID + ")",
+			problem: "cannot remove itself",
+			start:   "weft reset",
+			fixed:   "! ip link show weft",
+		},
+		hintCase{
+			name:    "token as password",
+			check:   "weft launch --password-file /run/token",
+			problem: "given as the password",
+			start:   "--token-file",
+			fill:    []string{"--", "weft launch --", "FILE", "/run/token"},
+			fixed:   joined,
+		},
+		hintCase{
+			name:    "the listed host is wrong",
+			setup:   "weft reset && " + membersPassword + "weft launch 127.0.0.1:9",
+			check:   "weft doctor",
+			problem: "not in a mesh yet",
+			start:   "weft connect",
+			fill:    []string{"HOST", addr},
+			fixed:   joined,
+		},
 	)
+
 	customize(t, h)
 	followHints(t, h,
-		hintCase{name: "already running", check: "weft launch --foreground " + addr, problem: "already running",
-			start: "weft connect", fill: []string{"PEER", addr}, fixed: "weft status targets | grep " + addr},
-		hintCase{name: "running with other peers", setup: "weft forget " + addr, check: "weft launch --resume " + addr,
-			problem: "its peers do not include", start: "weft connect"},
+		hintCase{
+			name:    "already running",
+			check:   "weft launch --foreground " + addr,
+			problem: "already running",
+			start:   "weft connect",
+			fill:    []string{"PEER", addr},
+			fixed:   "weft status targets | grep " + addr,
+		},
+		hintCase{
+			name:    "running with other peers",
+			setup:   "weft forget " + addr,
+			check:   "weft launch --resume " + addr,
+			problem: "its peers do not include",
+			start:   "weft connect",
+		},
 	)
 
 	// These hints are printed on one host, and run on the other.
@@ -163,9 +286,13 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 	invite := hintFor(t, h, "weft launch "+invitation, "usage limit", "weft token")
 	runHint(t, h, "weft launch "+said(t, member, invite)+" && "+joined)
 
-	followHints(t, member, hintCase{name: "too many invitations",
-		setup: "for i in $(seq 100); do weft token --expires 1h || break; done",
-		check: "weft token --expires 1h", problem: "open invitations", start: "weft token"})
+	followHints(t, member, hintCase{
+		name:    "too many invitations",
+		setup:   "for i in $(seq 100); do weft token --expires 1h || break; done",
+		check:   "weft token --expires 1h",
+		problem: "open invitations",
+		start:   "weft token",
+	})
 }
 
 func TestHintsForWorkloads(t *testing.T) {
@@ -175,27 +302,46 @@ func TestHintsForWorkloads(t *testing.T) {
 	const dirs = " --bin-dir /run/cni/bin --conf-dir /run/cni/conf"
 	const examine = "weft doctor --cni-bin-dir /run/cni/bin --cni-conf-dir /run/cni/conf"
 	followHints(t, h,
-		hintCase{name: "outdated CNI plugin",
-			setup: "weft cni install --subnet 10.34.0.0/24" + dirs + " && echo >>/run/cni/bin/weft",
-			check: examine, problem: "another build", start: "weft cni install",
-			fixed: examine + " && grep 10.34.0.0/24 /run/cni/conf/10-weft.conflist"},
-		hintCase{name: "corrupt CNI configuration", setup: "echo { >/run/cni/conf/10-weft.conflist",
-			check: examine, problem: "invalid JSON", start: "weft cni install"},
+		hintCase{
+			name:    "outdated CNI plugin",
+			setup:   "weft cni install --subnet 10.34.0.0/24" + dirs + " && echo >>/run/cni/bin/weft",
+			check:   examine,
+			problem: "another build",
+			start:   "weft cni install",
+			fixed:   examine + " && grep 10.34.0.0/24 /run/cni/conf/10-weft.conflist",
+		},
+		hintCase{
+			name:    "corrupt CNI configuration",
+			setup:   "echo { >/run/cni/conf/10-weft.conflist",
+			check:   examine,
+			problem: "invalid JSON",
+			start:   "weft cni install",
+		},
 	)
+
 	runHint(t, h, "weft reset && weft launch")
 	customize(t, h)
 	followHints(t, h,
-		hintCase{name: "client configuration lost",
+		hintCase{
+			name:    "client configuration lost",
 			check:   "weft client add lost --endpoint 192.0.2.1 >/dev/full",
-			problem: "configuration is lost", start: "weft client rm", end: ",",
-			then: "weft client add lost --endpoint 192.0.2.1", fixed: "weft client rm lost"},
-		hintCase{name: "gateway moved",
+			problem: "configuration is lost",
+			start:   "weft client rm",
+			end:     ",",
+			then:    "weft client add lost --endpoint 192.0.2.1",
+			fixed:   "weft client rm lost",
+		},
+		hintCase{
+			name: "gateway moved",
 			setup: "weft set --advertise-address 192.0.2.1 && " +
 				"weft client add guest --network 10.35.0.0/24 --expires 8h && " +
 				"weft set --advertise-address 192.0.2.2",
-			check: "weft status", problem: "no longer has", start: "weft client rm",
-			fill:  []string{"> ", "> /run/"},
-			fixed: "weft status && grep 192.0.2.2 /run/guest.conf && grep 'Address = 10.35.0.' /run/guest.conf"},
+			check:   "weft status",
+			problem: "no longer has",
+			start:   "weft client rm",
+			fill:    []string{"> ", "> /run/"},
+			fixed:   "weft status && grep 192.0.2.2 /run/guest.conf && grep 'Address = 10.35.0.' /run/guest.conf",
+		},
 	)
 
 	pod, err := h.Workload("pod")
@@ -205,9 +351,15 @@ func TestHintsForWorkloads(t *testing.T) {
 	do(t, h, "stop")
 	runHint(t, h, commandIn(string(podCall(pod).run(t, h, "ADD").raw), "weft launch"))
 	podCall(pod).expect(t, h, "ADD", 0)
+
 	hintFor(t, h, "weft doctor", "node mode is off", "despite access rules")
-	followHints(t, h, hintCase{name: "CNI without node mode", check: "weft doctor", problem: "node mode is off",
-		start: "weft set", fixed: "weft doctor | grep 'routes its workloads'"})
+	followHints(t, h, hintCase{
+		name:    "CNI without node mode",
+		check:   "weft doctor",
+		problem: "node mode is off",
+		start:   "weft set",
+		fixed:   "weft doctor | grep 'routes its workloads'",
+	})
 }
 
 // lostDocker leaves a router whose --docker-api does not exist. A running router refuses that change.
@@ -225,52 +377,138 @@ func TestHintsForDockerContainers(t *testing.T) {
 		"http://weft/ip/$(docker inspect -f '{{.Id}}' plain)"
 	const dnsArgs = "$(weft dns-args)"
 	unnamed := strings.Repeat("x", 70) // too long for a DNS label
+
 	followHints(t, h,
-		hintCase{name: "stopped", setup: run("plain", "") + " && docker stop plain", check: "weft attach plain",
-			problem: "is not running", start: "docker start"},
-		hintCase{name: "released through the API", check: release, problem: "cannot be released",
-			start: "weft detach", end: `"`, fixed: "weft ps >/run/ps && ! grep $(docker ps -qf name=plain) /run/ps"},
-		hintCase{name: "another DNS server", check: "weft attach plain", problem: "cannot resolve mesh names",
-			start: dnsArgs, fill: []string{dnsArgs, "docker rm -f plain && " + run("plain", dnsArgs)},
-			fixed: "weft attach plain && docker exec plain ping -c1 -W1 plain.weft.local"},
-		hintCase{name: "lookups fail", setup: run("deaf", "") + " && weft attach deaf", check: "weft doctor deaf",
-			problem: "cannot resolve mesh names", start: dnsArgs,
-			fill: []string{dnsArgs, "docker rm -f deaf && " + run("deaf", dnsArgs)}, then: "weft attach deaf",
-			fixed: "weft doctor deaf | grep 'it resolves'"},
-		hintCase{name: "name before attach", setup: run("early", ""), check: "weft dns-add early -h bird.weft.local",
-			problem: "is not attached", start: "weft attach"},
-		hintCase{name: "invalid name", setup: run(unnamed, ""), check: "weft attach " + unnamed,
-			problem: "has no DNS name", start: "weft dns-add", fill: []string{"NAME", "short"},
-			fixed: "weft dns-lookup short | grep ^10"},
-		hintCase{name: "Traefik labels without a name", setup: run("anon", traefik) + " && weft attach --without-dns anon",
-			check: "weft status", problem: "it has no DNS name", start: "weft dns-add", fill: []string{"NAME", "anon"}},
-		hintCase{name: "sidecar of an unnamed container",
+		hintCase{
+			name:    "stopped",
+			setup:   run("plain", "") + " && docker stop plain",
+			check:   "weft attach plain",
+			problem: "is not running",
+			start:   "docker start",
+		},
+		hintCase{
+			name:    "released through the API",
+			check:   release,
+			problem: "cannot be released",
+			start:   "weft detach",
+			end:     `"`,
+			fixed:   "weft ps >/run/ps && ! grep $(docker ps -qf name=plain) /run/ps",
+		},
+		hintCase{
+			name:    "another DNS server",
+			check:   "weft attach plain",
+			problem: "cannot resolve mesh names",
+			start:   dnsArgs,
+			fill:    []string{dnsArgs, "docker rm -f plain && " + run("plain", dnsArgs)},
+			fixed:   "weft attach plain && docker exec plain ping -c1 -W1 plain.weft.local",
+		},
+		hintCase{
+			name:    "lookups fail",
+			setup:   run("deaf", "") + " && weft attach deaf",
+			check:   "weft doctor deaf",
+			problem: "cannot resolve mesh names",
+			start:   dnsArgs,
+			fill:    []string{dnsArgs, "docker rm -f deaf && " + run("deaf", dnsArgs)},
+			then:    "weft attach deaf",
+			fixed:   "weft doctor deaf | grep 'it resolves'",
+		},
+		hintCase{
+			name:    "name before attach",
+			setup:   run("early", ""),
+			check:   "weft dns-add early -h bird.weft.local",
+			problem: "is not attached",
+			start:   "weft attach",
+		},
+		hintCase{
+			name:    "invalid name",
+			setup:   run(unnamed, ""),
+			check:   "weft attach " + unnamed,
+			problem: "has no DNS name",
+			start:   "weft dns-add",
+			fill:    []string{"NAME", "short"},
+			fixed:   "weft dns-lookup short | grep ^10",
+		},
+		hintCase{
+			name:    "Traefik labels without a name",
+			setup:   run("anon", traefik) + " && weft attach --without-dns anon",
+			check:   "weft status",
+			problem: "it has no DNS name",
+			start:   "weft dns-add",
+			fill:    []string{"NAME", "anon"},
+		},
+		hintCase{
+			name: "sidecar of an unnamed container",
 			setup: run("owner", "") + " && weft attach --without-dns owner && " +
 				run("side", "--network container:owner"+traefik),
-			check: "weft status", problem: "which has no DNS name", start: "weft dns-add", fill: []string{"NAME", "owner"}},
-		hintCase{name: "sidecar of an earlier run",
+			check:   "weft status",
+			problem: "which has no DNS name",
+			start:   "weft dns-add",
+			fill:    []string{"NAME", "owner"},
+		},
+		hintCase{
+			name: "sidecar of an earlier run",
 			setup: run("app", "--network weft") + " && " + run("proxy", "--network container:app"+traefik) +
 				" && docker restart app",
-			check: "weft status", problem: "an earlier run of app", start: "docker restart"},
-		hintCase{name: "shared namespace restarted",
-			setup: "docker rm -f proxy && " + run("helper", "--network container:app") + " && docker restart app",
-			check: "weft doctor helper", problem: "lost its network", start: "docker restart",
-			fixed: "weft doctor helper | grep 'helper is running'"},
-		hintCase{name: "malformed rules", setup: run("db", "--network weft --label weft.allow=app:port"),
-			check: "weft status", problem: "is malformed", start: "weft attach", fill: []string{"RULES", "app:80"}},
-		hintCase{name: "no rule matches", check: "weft doctor app db:81", problem: "no rule matches",
-			start: "weft attach", fill: []string{"--allow", "--allow app:80,app:81 db"}},
-		hintCase{name: "network name taken", setup: "docker network create weft-10.36.0.0-24",
+			check:   "weft status",
+			problem: "an earlier run of app",
+			start:   "docker restart",
+		},
+		hintCase{
+			name:    "shared namespace restarted",
+			setup:   "docker rm -f proxy && " + run("helper", "--network container:app") + " && docker restart app",
+			check:   "weft doctor helper",
+			problem: "lost its network",
+			start:   "docker restart",
+			fixed:   "weft doctor helper | grep 'helper is running'",
+		},
+		hintCase{
+			name:    "malformed rules",
+			setup:   run("db", "--network weft --label weft.allow=app:port"),
+			check:   "weft status",
+			problem: "is malformed",
+			start:   "weft attach",
+			fill:    []string{"RULES", "app:80"},
+		},
+		hintCase{
+			name:    "no rule matches",
+			check:   "weft doctor app db:81",
+			problem: "no rule matches",
+			start:   "weft attach",
+			fill:    []string{"--allow", "--allow app:80,app:81 db"},
+		},
+		hintCase{
+			name:    "network name taken",
+			setup:   "docker network create weft-10.36.0.0-24",
 			check:   "eval $(weft env) && " + run("cidr", "-e WEFT_CIDR=net:10.36.0.0/24"),
-			problem: "another network called", start: "docker network rm", end: ")"},
-		hintCase{name: "another IPAM driver", check: "docker network create -d weft shop", problem: "other IPAM drivers",
-			start: "--ipam-driver", fill: []string{"--", "docker network create -d weft shop --"}, fixed: "docker network inspect shop"},
-		hintCase{name: "Docker's socket is elsewhere", setup: lostDocker,
-			check: "weft attach plain", problem: "Docker is not responding", start: "weft set",
-			fill: []string{"PATH", "run/docker.sock"}},
-		hintCase{name: "doctor cannot reach Docker", setup: lostDocker,
-			check: "weft doctor", problem: "Docker is not responding", start: "weft set",
-			fill: []string{"PATH", "run/docker.sock"}, fixed: "weft doctor | grep 'Docker is responding'"},
+			problem: "another network called",
+			start:   "docker network rm",
+			end:     ")",
+		},
+		hintCase{
+			name:    "another IPAM driver",
+			check:   "docker network create -d weft shop",
+			problem: "other IPAM drivers",
+			start:   "--ipam-driver",
+			fill:    []string{"--", "docker network create -d weft shop --"},
+			fixed:   "docker network inspect shop",
+		},
+		hintCase{
+			name:    "Docker's socket is elsewhere",
+			setup:   lostDocker,
+			check:   "weft attach plain",
+			problem: "Docker is not responding",
+			start:   "weft set",
+			fill:    []string{"PATH", "run/docker.sock"},
+		},
+		hintCase{
+			name:    "doctor cannot reach Docker",
+			setup:   lostDocker,
+			check:   "weft doctor",
+			problem: "Docker is not responding",
+			start:   "weft set",
+			fill:    []string{"PATH", "run/docker.sock"},
+			fixed:   "weft doctor | grep 'Docker is responding'",
+		},
 	)
 }
 
@@ -300,9 +538,11 @@ func TestStopAndResetKillHungRouter(t *testing.T) {
 			return nil
 		})
 	}
+
 	if err := concurrently(commands); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, h := range hs {
 		nothingRuns(t, h)
 		do(t, h, "launch", "--no-port-mapping")

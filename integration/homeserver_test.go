@@ -21,6 +21,7 @@ func TestHomeServerSetups(t *testing.T) {
 	customize(t, h)
 	tv := newHosts(t, lab, netlab.HostOptions{}, "tv")[0]
 	docker(t, h, "network", "create", "proxy")
+
 	t.Run("private service", func(t *testing.T) { prefersOwnProject(t, h) })
 	t.Run("discovery", func(t *testing.T) { discoversOnLAN(t, h, tv) })
 	t.Run("server on its hostname", func(t *testing.T) { explainsServerOnHostname(t, h) })
@@ -58,6 +59,7 @@ func prefersOwnProject(t *testing.T, h *netlab.Host) {
 		lookup := fmt.Sprintf("nsenter -n -t %s dig +short @127.0.0.11 %s", docker(t, h, "inspect", "-f", "{{.State.Pid}}", client), name)
 		awaitOutput(t, h, `echo "<"$(`+lookup+` | LC_ALL=C sort)">"`, "<"+strings.Join(want, " ")+">")
 	}
+
 	runWebServer(t, h, "stranger", "80", "--network name=proxy,alias=app --network name=weft,alias=app")
 	sh(t, h, "docker network create blog_default; docker network create -d weft --ipam-driver weft cloud_default")
 	runWebServer(t, h, "own", "80", "--network name=blog_default,alias=app --network name=cloud_default,alias=app")
@@ -95,6 +97,7 @@ func discoversOnLAN(t *testing.T, h, tv *netlab.Host) {
 		t.Fatal(err)
 	}
 	defer device.Close()
+
 	searches := func(when string) {
 		t.Helper()
 		pid := docker(t, h, "inspect", "-f", "{{.State.Pid}}", "assistant")
@@ -106,16 +109,19 @@ func discoversOnLAN(t *testing.T, h, tv *netlab.Host) {
 			return nil
 		})
 	}
+
 	lan := netip.PrefixFrom(h.Addr(), 24).Masked()
 	docker(t, h, "network", "create", "-d", "macvlan", "-o", "parent=eth0", "--subnet", lan.String(),
 		"--gateway", lan.Addr().Next().String(), "lan")
 	runWebServer(t, h, "assistant", "80", "--network lan --network proxy")
 	searches("beside a bridge")
+
 	sh(t, h, "docker network disconnect proxy assistant; docker network connect weft assistant")
 	searches("beside weft")
 	docker(t, h, "restart", "assistant")
 	searches("after a restart")
 	awaitOutput(t, h, "docker exec assistant ip route get 224.2.2.3", "dev ethwe")
+
 	docker(t, h, "network", "disconnect", "lan", "assistant")
 	awaitOutput(t, h, "docker exec assistant ip route get 224.0.0.251", "dev ethwe")
 	docker(t, h, "network", "connect", "lan", "assistant")
@@ -150,6 +156,7 @@ func connectsHostNetwork(t *testing.T, h *netlab.Host) {
 	offer := hintFor(t, h, "weft doctor plex", problem, "weft expose --import")
 	runHint(t, h, strings.NewReplacer("NAME", "media", "PORT", "8100").Replace(offer))
 	awaitOutput(t, h, "docker exec sonarr wget -qO- http://media:8100", "plex")
+
 	reach := hintFor(t, h, "weft doctor plex", problem, "weft expose --publish")
 	runHint(t, h, strings.NewReplacer("SERVICE", "sonarr", "PORT", "8200").Replace(reach))
 	awaitOutput(t, h, "docker exec plex wget -qO- http://127.0.0.1:8200", "sonarr")
