@@ -33,6 +33,7 @@ func TestExitNode(t *testing.T) {
 	if err := home.ImportImage("busybox"); err != nil {
 		t.Fatal(err)
 	}
+
 	do(t, rented, "launch", "--no-port-mapping")
 	do(t, home, "launch", "--no-port-mapping", "--accept-routes=0.0.0.0/0", do(t, rented, "token"))
 	waitPeers(t, rented, home)

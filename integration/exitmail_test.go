@@ -110,6 +110,7 @@ func TestGuideMail(t *testing.T) {
 	rented.powerOff(t, l.Lab, l.internet)
 	send("dave@example.org")
 	logs("to=<dave@example.org>.* status=deferred")
+
 	rented.powerOn(t, l.Lab, l.internet)
 	answers(t, home, rentedPublicAddr, "sh", "-c", inContainer+"nc -w 2 "+strangerAddr+" 80")
 	on(t, home, inContainer+"postqueue -f")

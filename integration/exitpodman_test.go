@@ -17,15 +17,15 @@ func TestPodmanThroughExit(t *testing.T) {
 	l := newRentedLab(t)
 	l.serveNames(t)
 	l.launch(t)
-	p := newPodman(t, l.Lab, l.home)
-	p.must("network create -d weft --label weft.named=true --internal mail")
-	p.must("run -d --name smtp --network mail --dns " + strangerAddr + " BUSYBOX sleep 1d")
+	engine := newPodman(t, l.Lab, l.home)
+	engine.must("network create -d weft --label weft.named=true --internal mail")
+	engine.must("run -d --name smtp --network mail --dns " + strangerAddr + " BUSYBOX sleep 1d")
 
 	const connect = " busybox nc -w 2 " + strangerAddr + " 80"
 	usesExit := func() {
 		t.Helper()
 		eventually(t, time.Minute, "the container uses the exit", func() error {
-			if out, _ := p.try("exec smtp" + connect); !strings.HasPrefix(out, rentedPublicAddr) {
+			if out, _ := engine.try("exec smtp" + connect); !strings.HasPrefix(out, rentedPublicAddr) {
 				return errText(out)
 			}
 			return nil
@@ -33,7 +33,7 @@ func TestPodmanThroughExit(t *testing.T) {
 	}
 	prints := func(command, want string) {
 		t.Helper()
-		if out := p.must(command); !strings.Contains(out, want) {
+		if out := engine.must(command); !strings.Contains(out, want) {
 			t.Errorf("podman %s prints %q, want %s", command, out, want)
 		}
 	}
@@ -41,7 +41,7 @@ func TestPodmanThroughExit(t *testing.T) {
 	// The exit needs both hosts' consent. It then serves a running container, and a new one from its first packet.
 	do(t, l.rented, "expose", "--route", "0.0.0.0/0", "--network", "mail")
 	showsRoute(t, l.home, "0.0.0.0/0 refused")
-	p.refuses("exec smtp"+connect, "unreachable")
+	engine.refuses("exec smtp"+connect, "unreachable")
 	do(t, l.home, "set", "--accept-exit=mail")
 	usesExit()
 	prints("run --rm --network mail BUSYBOX"+connect, rentedPublicAddr)
@@ -51,12 +51,13 @@ func TestPodmanThroughExit(t *testing.T) {
 	usesExit()
 	do(t, l.home, "launch", "--resume")
 	do(t, l.home, "stop")
-	p.refuses("exec smtp"+connect, "nc: ")
+	engine.refuses("exec smtp"+connect, "nc: ")
 	do(t, l.home, "launch", "--resume")
 	usesExit()
+
 	do(t, l.rented, "hide", "--route", "0.0.0.0/0")
 	showsRoute(t, l.home, "no exit node serves")
-	p.refuses("exec smtp"+connect, "nc: ")
+	engine.refuses("exec smtp"+connect, "nc: ")
 	do(t, l.rented, "expose", "--route", "0.0.0.0/0", "--network", "mail")
 	usesExit()
 
@@ -83,9 +84,9 @@ func TestPodmanThroughExit(t *testing.T) {
 	for range 4 {
 		prints("run --rm --network podman,mail BUSYBOX"+connect, homePublicAddr)
 	}
-	p.must("network connect podman smtp")
+	engine.must("network connect podman smtp")
 	answers(t, l.home, "container smtp has another default route", weft, "doctor")
-	p.must("network disconnect podman smtp")
+	engine.must("network disconnect podman smtp")
 	stopsReporting(t, l.home, "weft doctor", "another default route")
 	usesExit()
 }

@@ -27,6 +27,7 @@ func TestHintsOnClone(t *testing.T) {
 			}
 		}
 	}
+
 	for _, command := range []string{"weft launch " + member.Addr().String(), "weft reset"} {
 		copyState()
 		out, _ := outputOf(clone, command)
@@ -37,6 +38,7 @@ func TestHintsOnClone(t *testing.T) {
 		if !strings.Contains(out, "which may be either of the two") || strings.Contains(out, "launched last") {
 			t.Errorf("%s claims to know which host is the clone:\n%s", command, out)
 		}
+
 		do(t, original, "stop")
 		runHint(t, clone, commandIn(hints, "weft stop"))
 		runHint(t, original, "weft launch --resume")

@@ -32,11 +32,17 @@ func TestHintForFullBridge(t *testing.T) {
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	runHint(t, h, "weft launch && ip netns add first && ip netns add last && weft attach netns:/run/netns/first")
 	customize(t, h)
+
 	sh(t, h, `for i in $(seq $((1023 - $(ls /sys/class/net/weft/brif | wc -l)))); do
 		echo link add port$i master weft type veth peer name end$i
 	done | ip -batch -`)
-	followHints(t, h, hintCase{name: "attach", check: "weft attach netns:/run/netns/last", problem: "1,023 containers",
-		start: "weft detach", fill: []string{"detach", "detach netns:/run/netns/first"}})
+	followHints(t, h, hintCase{
+		name:    "attach",
+		check:   "weft attach netns:/run/netns/last",
+		problem: "1,023 containers",
+		start:   "weft detach",
+		fill:    []string{"detach", "detach netns:/run/netns/first"},
+	})
 }
 
 func TestHintsForAccessRules(t *testing.T) {
@@ -50,15 +56,27 @@ func TestHintsForAccessRules(t *testing.T) {
 		t.Fatal(err)
 	}
 	do(t, h, "attach", "--allow", "api.weft:8080", db.container)
+
 	upgrade(t, h)
 	customize(t, h)
 	followHints(t, h,
-		hintCase{name: "stored by release 0.3.0", check: "weft status", problem: "stored by release 0.3.0",
-			start: "weft attach", fill: []string{"RULES", "api.weft:8080"}, fixed: "weft status && weft doctor api db:8080"},
-		hintCase{name: "published port", setup: "weft expose --publish 8081:db:8080", check: "weft doctor",
-			problem: "is denied by the access rules", start: "weft attach",
-			fill:  []string{"--allow", "--allow api.weft:8080,published:8080 " + db.container},
-			fixed: "weft doctor && timeout 5 busybox wget -O- http://127.0.0.1:8081 2>&1 | grep 404"},
+		hintCase{
+			name:    "stored by release 0.3.0",
+			check:   "weft status",
+			problem: "stored by release 0.3.0",
+			start:   "weft attach",
+			fill:    []string{"RULES", "api.weft:8080"},
+			fixed:   "weft status && weft doctor api db:8080",
+		},
+		hintCase{
+			name:    "published port",
+			setup:   "weft expose --publish 8081:db:8080",
+			check:   "weft doctor",
+			problem: "is denied by the access rules",
+			start:   "weft attach",
+			fill:    []string{"--allow", "--allow api.weft:8080,published:8080 " + db.container},
+			fixed:   "weft doctor && timeout 5 busybox wget -O- http://127.0.0.1:8081 2>&1 | grep 404",
+		},
 	)
 }
 
@@ -75,6 +93,7 @@ func startFirewalld(t *testing.T, h *netlab.Host) {
 		t.Fatal(err)
 	}
 	answers(t, h, "socket", "ls", "/run/dbus")
+
 	if _, err := h.Start("firewalld", "bash", "-c", withFirewalld+"exec firewalld --nofork --nopid --log-target console "+
 		"--log-file /run/firewalld/log --default-config "+firewalldDir+"/usr/lib/firewalld"); err != nil {
 		t.Fatal(err)
@@ -93,22 +112,27 @@ func TestHintsForFirewalld(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	for _, h := range hs {
 		startFirewalld(t, h)
-		runHint(t, h, withFirewalld+"firewall-cmd --add-port=8080/tcp") // unsaved, so a reload would close it
+		// This port is not saved, so a reload would close it.
+		runHint(t, h, withFirewalld+"firewall-cmd --add-port=8080/tcp")
 	}
 	// Hole punching would get through two stateful firewalls, so one host is also behind a symmetric NAT.
 	sh(t, hs[1], `nft 'add table ip site; add chain ip site out { type nat hook postrouting priority 100; }
 		add rule ip site out oifname eth0 meta l4proto udp masquerade fully-random'`)
 	runHint(t, hs[0], "weft launch")
 	customize(t, hs[0])
-	runHint(t, hs[1], "weft launch "+do(t, hs[0], "token")) // it gets no addresses yet
+	// The joining host gets no addresses yet.
+	runHint(t, hs[1], "weft launch "+do(t, hs[0], "token"))
+
 	for _, h := range hs {
 		runHint(t, h, withFirewalld+hintFor(t, h, "weft status", "dropped by firewalld", "firewall-cmd"))
 		stopsReporting(t, h, "weft status", "dropped by firewalld")
 	}
+
 	const closed = "firewalld may drop packets to UDP port"
 	runHint(t, hs[0], withFirewalld+hintFor(t, hs[0], "weft doctor", closed, "firewall-cmd"))
 	stopsReporting(t, hs[0], "weft doctor", closed)
 	runHint(t, hs[0], withFirewalld+"firewall-cmd --query-port=8080/tcp && firewall-cmd --permanent --query-port=6783/udp")
+
 	waitPeers(t, hs...)
 	a, _ := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	eventually(t, 30*time.Second, "a reaches b by name", func() error { return a.ping("b", 1) })
@@ -123,6 +147,7 @@ func TestHintsInVM(t *testing.T) {
 	const engine = "/var/cache/weft-test/engine/bin"
 	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "/lib/systemd/systemd", "current-docker", "containerd")
 	t.Parallel()
+
 	err := kernellab.Run(t.Context(), kernellab.Guest{
 		Programs: []string{"/lib/systemd/systemd", "systemctl", "dash", "nft", "containerd", engine + "/dockerd", engine + "/runc"},
 		Files: map[string]string{

@@ -34,6 +34,7 @@ func customize(t *testing.T, hs ...*netlab.Host) {
 		if out, err := outputOf(h, commands); err != nil {
 			t.Fatalf("customize %s: %v\n%s", h.Name(), err, out)
 		}
+
 		eventually(t, 20*time.Second, h.Name()+" shows its setup", func() error {
 			s, _ := setupOf(h)
 			for _, part := range []string{"150", "3s", "18080", "published:80"} {
@@ -69,6 +70,7 @@ func keepsSetup(t *testing.T, h *netlab.Host, command string) {
 	if !ok {
 		return
 	}
+
 	want := stored.(setup)
 	eventually(t, 20*time.Second, h.Name()+" keeps its setup after "+command, func() error {
 		got, running := setupOf(h)

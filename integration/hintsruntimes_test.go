@@ -25,6 +25,7 @@ func takeAddresses(t *testing.T, lab *netlab.Lab, taker, from *netlab.Host, addr
 	if err := lab.Cut(taker, from); err != nil {
 		t.Fatal(err)
 	}
+
 	says(t, taker, 30*time.Second, []string{"status", "ipam"}, "- unreachable!")
 	do(t, taker, "rmpeer", "--force", id)
 	for _, addr := range addrs {
@@ -55,6 +56,7 @@ func TestHintForStoppedContainerAfterTakeover(t *testing.T) {
 	client := attachWorkload(t, stays, "client")
 	startContainer(t, h, "web")
 	addr := do(t, h, "attach", "web")
+
 	docker(t, h, "stop", "web")
 	takeAddresses(t, lab, stays, h, addr)
 	followHint(t, h, "weft status", "web is unreachable", "docker start")
@@ -80,12 +82,19 @@ func TestHintForStaticIPAfterReset(t *testing.T) {
 		docker(t, h, "network", "connect", "--ip", addr, "--alias", name+"-alias", "--driver-opt", sysctls,
 			"--driver-opt", "com.docker.network.endpoint.ifname=mesh0", "weft", name)
 	}
+
 	do(t, h, "reset", "--force")
 	eventually(t, 20*time.Second, "claim the address", func() error { return apiOf(stays)("PUT", "/ip/rival/10.32.7.7/12", nil) })
 	join(t, h, do(t, stays, "token"))
 	customize(t, h)
-	followHints(t, h, hintCase{name: "reconnect", check: "weft status", problem: "container db has been disconnected",
-		start: "docker network disconnect", fill: []string{"FREE_ADDRESS", "10.32.7.8"}})
+
+	followHints(t, h, hintCase{
+		name:    "reconnect",
+		check:   "weft status",
+		problem: "container db has been disconnected",
+		start:   "docker network disconnect",
+		fill:    []string{"FREE_ADDRESS", "10.32.7.8"},
+	})
 	for _, name := range []string{"db", "web"} {
 		reachesByName(t, client, name+"-alias")
 		if out := docker(t, h, "exec", name, "cat", "/proc/sys/net/ipv4/conf/mesh0/tag"); out != "7" {
@@ -101,7 +110,9 @@ func serveUnix(t *testing.T, h *netlab.Host, path string, handler http.HandlerFu
 	if err := h.Do(func() (err error) { l, err = net.Listen("unix", path); return err }); err != nil {
 		t.Fatal(err)
 	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // outside the host, the path is another file
+	// Outside the host, the path names another file.
+	l.(*net.UnixListener).SetUnlinkOnClose(false)
+
 	server := &http.Server{Handler: handler}
 	go func() { _ = server.Serve(l) }()
 	stop = func() { server.Close() }
@@ -129,8 +140,11 @@ func TestHintForDroppedEndpoint(t *testing.T) {
 		}
 		proxy.ServeHTTP(w, r)
 	})
-	leavesBroken(h, "engine", "Docker is not responding") // the proxy closes with the test
-	killRouter(t, h)                                      // this also closes Docker's connections to the driver
+
+	// The proxy closes when the test ends.
+	leavesBroken(h, "engine", "Docker is not responding")
+	// Killing the router also closes Docker's connections to the driver.
+	killRouter(t, h)
 	do(t, h, "launch", "--no-port-mapping", "--docker-api", "unix:///run/quiet.sock")
 	customize(t, h)
 	healthy(t, h)
@@ -157,12 +171,19 @@ func TestHintForPodman(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs, "--no-port-mapping")
 	customize(t, hs[1])
-	client, p := attachWorkload(t, hs[0], "client"), newPodman(t, lab, hs[1])
-	p.must("network create -d weft weft")
-	p.must("run -d --stop-timeout 0 --name web --network weft BUSYBOX httpd -f -h /www")
-	takeAddresses(t, lab, hs[0], hs[1], p.addrOf("web"))
-	followHints(t, hs[1], hintCase{name: "lost address", check: "weft status", problem: "web is unreachable",
-		start: "podman restart", fill: []string{"podman", strings.Join(p.command, " ")}})
+	client := attachWorkload(t, hs[0], "client")
+	engine := newPodman(t, lab, hs[1])
+	engine.must("network create -d weft weft")
+	engine.must("run -d --stop-timeout 0 --name web --network weft BUSYBOX httpd -f -h /www")
+
+	takeAddresses(t, lab, hs[0], hs[1], engine.addrOf("web"))
+	followHints(t, hs[1], hintCase{
+		name:    "lost address",
+		check:   "weft status",
+		problem: "web is unreachable",
+		start:   "podman restart",
+		fill:    []string{"podman", strings.Join(engine.command, " ")},
+	})
 	reachesByName(t, client, "web")
 }
 
@@ -178,6 +199,7 @@ func TestHintForNomad(t *testing.T) {
 		" && weft prime && weft cni install --bin-dir /run/cni/bin --conf-dir /run/cni/config")
 	customize(t, h)
 	client := attachWorkload(t, stays, "client")
+
 	startNomad(t, h, nomad)
 	nomad = "CHECKPOINT_DISABLE=1 " + nomad
 	if err := h.WriteFile("/run/job.hcl", fmt.Appendf(nil, nomadJob, "web", "raw_exec", "", "weft"), 0o600); err != nil {
@@ -198,9 +220,15 @@ func TestHintForNomad(t *testing.T) {
 		})
 		return addr
 	}
+
 	takeAddresses(t, lab, stays, h, served())
-	followHints(t, h, hintCase{name: "lost address", check: "weft status", problem: "is unreachable: its address",
-		start: "nomad alloc", fill: []string{"nomad", nomad}})
+	followHints(t, h, hintCase{
+		name:    "lost address",
+		check:   "weft status",
+		problem: "is unreachable: its address",
+		start:   "nomad alloc",
+		fill:    []string{"nomad", nomad},
+	})
 	served()
 }
 
@@ -210,6 +238,7 @@ func TestHintsForKubernetes(t *testing.T) {
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
 	c.installWeft(t)
 	first, second := c.nodes[0], c.nodes[1]
+
 	create := func(node string) pod {
 		t.Helper()
 		c.await(t, "run", "web", "--image", "tools:1", "--image-pull-policy", "Never",

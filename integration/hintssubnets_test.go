@@ -25,6 +25,7 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 		on(t, h, "docker compose -p "+project+" up -d")
 		docker(t, host, "exec", project+"-db-1", "sh", "-c", "echo "+project+" >/data/index.html")
 	}
+
 	do(t, host, "reset")
 	do(t, host, "launch", "--no-port-mapping", "--ipalloc-range", "10.96.0.0/12")
 	customize(t, host)
@@ -74,27 +75,27 @@ func TestHintForPodmanNetworkThatLostSubnet(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "current-docker")
 	condaBin(t, "podman")
-	l := &projectLab{t: t, lab: newLab(t)}
-	cloud := newHosts(t, l.lab, netlab.HostOptions{Docker: true}, "cloud")[0]
-	office := newHosts(t, l.lab, netlab.HostOptions{}, "office")[0]
+	projects := &projectLab{t: t, lab: newLab(t)}
+	cloud := newHosts(t, projects.lab, netlab.HostOptions{Docker: true}, "cloud")[0]
+	office := newHosts(t, projects.lab, netlab.HostOptions{}, "office")[0]
 	launchNearlyFull(t, []*netlab.Host{cloud, office})
-	p := newPodman(t, l.lab, office)
-	p.must("network create -d weft --label weft.named=true blog")
-	p.must("run -d --name web --network blog BUSYBOX httpd -f -h /www")
+	engine := newPodman(t, projects.lab, office)
+	engine.must("network create -d weft --label weft.named=true blog")
+	engine.must("run -d --name web --network blog BUSYBOX httpd -f -h /www")
 	listsNetwork(t, cloud, "blog 10.40.15.0/24 - 1/254 office")
 
 	stopAndRemove(t, office, cloud)
 	stopsReporting(t, cloud, "weft networks", lastSubnet.String())
-	l.inLastSubnet("shop", cloud)
+	projects.inLastSubnet("shop", cloud)
 	docker(t, cloud, "network", "rm", "filler-24")
 	do(t, office, "launch", "--resume")
 	waitPeers(t, cloud, office)
 	const hint = "stop the containers of blog on all hosts, and then start them again"
 	says(t, office, time.Minute, []string{"status"}, hint)
 
-	p.must("stop -t0 web")
-	p.must("start web")
-	if addr := p.addrOf("web"); !strings.HasPrefix(addr, "10.40.14.") {
+	engine.must("stop -t0 web")
+	engine.must("start web")
+	if addr := engine.addrOf("web"); !strings.HasPrefix(addr, "10.40.14.") {
 		t.Fatalf("web has the address %s, which is not in the free subnet", addr)
 	}
 	listsNetwork(t, cloud, "blog 10.40.14.0/24 - 1/254 office")
