@@ -36,7 +36,7 @@ func TestOnlyGETIsReadOnly(t *testing.T) {
 
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "http://localhost/change", nil))
-	if w.Code != 403 {
+	if w.Code != http.StatusForbidden {
 		t.Errorf("the status is %d, want 403", w.Code)
 	}
 }

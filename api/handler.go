@@ -136,7 +136,7 @@ func encode(result any, err error) (code int, contentType string, body []byte) {
 	case errors.Is(err, context.DeadlineExceeded):
 		code = http.StatusServiceUnavailable
 	}
-	if code < 400 || code > 599 {
+	if code < http.StatusBadRequest || code > 599 {
 		code = http.StatusInternalServerError
 	}
 

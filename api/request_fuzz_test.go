@@ -51,7 +51,7 @@ func FuzzRequest(f *testing.F) {
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, req)
 			var e errorBody
-			if w.Code >= 500 || (w.Code >= 400 && (json.Unmarshal(w.Body.Bytes(), &e) != nil || e.Error == "")) {
+			if w.Code >= http.StatusInternalServerError || (w.Code >= http.StatusBadRequest && (json.Unmarshal(w.Body.Bytes(), &e) != nil || e.Error == "")) {
 				t.Errorf("%s %q: status %d, body %q; want no 5xx, and a JSON error with any 4xx",
 					method, url, w.Code, w.Body)
 			}

@@ -193,9 +193,9 @@ func (e *fakeEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		intercept(w, r)
 	case path == "/_ping":
 	case version != "" && minor(version) > minor(high):
-		fail(w, 400, fmt.Sprintf("client version %s is too new. Maximum supported API version is %s", version, high))
+		fail(w, http.StatusBadRequest, fmt.Sprintf("client version %s is too new. Maximum supported API version is %s", version, high))
 	case version != "" && minor(version) < minor(low):
-		fail(w, 400, fmt.Sprintf("client version %s is too old. Minimum supported API version is %s, please upgrade your client to a newer version", version, low))
+		fail(w, http.StatusBadRequest, fmt.Sprintf("client version %s is too old. Minimum supported API version is %s, please upgrade your client to a newer version", version, low))
 	case path == "/events":
 		e.serveEvents(w, r)
 	case path == "/containers/json":
@@ -204,14 +204,14 @@ func (e *fakeEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		if e.bridge == nil {
-			fail(w, 404, "network bridge not found")
+			fail(w, http.StatusNotFound, "network bridge not found")
 			return
 		}
 		answer(w, e.bridge)
 	case strings.HasPrefix(path, "/containers/") && strings.HasSuffix(path, "/json"):
 		e.serveInspect(w, strings.TrimSuffix(strings.TrimPrefix(path, "/containers/"), "/json"))
 	default:
-		fail(w, 404, "page not found")
+		fail(w, http.StatusNotFound, "page not found")
 	}
 }
 
@@ -262,7 +262,7 @@ func (e *fakeEngine) serveInspect(w http.ResponseWriter, name string) {
 
 	switch len(found) {
 	case 0:
-		fail(w, 404, "No such container: "+name)
+		fail(w, http.StatusNotFound, "No such container: "+name)
 	case 1:
 		c := found[0]
 		state := map[string]any{"Running": c.Running || c.Restarting, "Restarting": c.Restarting, "Pid": c.PID}
@@ -294,7 +294,7 @@ func (e *fakeEngine) serveInspect(w http.ResponseWriter, name string) {
 func (e *fakeEngine) serveEvents(w http.ResponseWriter, r *http.Request) {
 	var filters map[string]map[string]bool
 	if err := json.Unmarshal([]byte(r.URL.Query().Get("filters")), &filters); err != nil {
-		fail(w, 400, err.Error())
+		fail(w, http.StatusBadRequest, err.Error())
 		return
 	}
 	sec, nano, _ := strings.Cut(r.URL.Query().Get("since"), ".")

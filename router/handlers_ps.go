@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"net/http"
 
 	"weft/api"
 	"weft/router/report"
@@ -25,7 +26,7 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 			return nil, &api.Error{
 				Msg:  name + " is not attached here",
 				Tip:  "`weft containers` lists the containers of all hosts",
-				Code: 404,
+				Code: http.StatusNotFound,
 			}
 		}
 	}

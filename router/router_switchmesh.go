@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 
 	"weft/api"
@@ -15,7 +16,11 @@ import (
 // with the same secret. The caller should run a new router with Options.Resume set.
 var ErrRestart = errors.New("the router restarts to join another mesh")
 
-var errSwitching = &api.Error{Msg: "this host is switching to another mesh", Tip: "try again in a moment", Code: 503}
+var errSwitching = &api.Error{
+	Msg:  "this host is switching to another mesh",
+	Tip:  "try again in a moment",
+	Code: http.StatusServiceUnavailable,
+}
 
 // maySwitch reports whether a target is in another mesh with the same secret, and this host loses nothing
 // by joining that: it knows no other host, and uses no address of either range.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"slices"
 	"time"
 
@@ -64,5 +65,9 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 	if !r.o.Resume {
 		return nil
 	}
-	return &api.Error{Err: r.launch.dockerErr, Tip: "start Docker first, or correct the address", Code: 409}
+	return &api.Error{
+		Err:  r.launch.dockerErr,
+		Tip:  "start Docker first, or correct the address",
+		Code: http.StatusConflict,
+	}
 }

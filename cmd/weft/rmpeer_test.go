@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -42,7 +43,7 @@ func TestRmpeer(t *testing.T) {
 					n := asked[id]
 					mu.Unlock()
 					if id == "bad" || (id == "late" && n == 1) {
-						return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: 409}
+						return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: http.StatusConflict}
 					}
 					return routerclient.RemovedPeer{Peer: id, IPs: 4}, nil
 				},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/http"
 	"net/url"
 	"time"
 
@@ -76,7 +77,7 @@ func (c Workloads) call(ctx context.Context, limit time.Duration, method, path s
 	err := c.api.Do(ctx, method, path, in, out)
 
 	later := func(msg, tip string) error {
-		return &api.Error{Msg: msg, Tip: tip, Code: 503}
+		return &api.Error{Msg: msg, Tip: tip, Code: http.StatusServiceUnavailable}
 	}
 	switch {
 	case err == nil:

@@ -2,6 +2,7 @@ package expose
 
 import (
 	"context"
+	"net/http"
 
 	"weft/api"
 	"weft/internal/routerclient"
@@ -38,7 +39,7 @@ func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, e
 		return Changed{}, &api.Error{
 			Msg:  "this host runs in node mode, so it is on the mesh already",
 			Tip:  "`weft status` shows its address",
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	}
 	return e.Expose(ctx, req)

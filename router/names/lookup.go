@@ -3,6 +3,7 @@ package names
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -41,7 +42,7 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 	if nk.dns == nil {
 		return nil, &api.Error{
 			Msg:  "this router was launched without DNS",
-			Code: 409,
+			Code: http.StatusConflict,
 			Tip:  "run `weft status dns` on another host, or `weft set --no-dns=false` here",
 		}
 	}
@@ -59,14 +60,14 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 				return nil, &api.Error{
 					Msg:  fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
 					Tip:  "`weft hosts`",
-					Code: 404,
+					Code: http.StatusNotFound,
 				}
 			}
 		}
 		return nil, &api.Error{
 			Msg:  fmt.Sprintf("no container is named %s", name),
 			Tip:  "`weft status dns` lists the names",
-			Code: 404,
+			Code: http.StatusNotFound,
 		}
 	}
 	return addrs, nil

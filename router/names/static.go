@@ -3,6 +3,7 @@ package names
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 
@@ -16,7 +17,7 @@ import (
 var ErrNoSuchName = &api.Error{
 	Msg:  "there is no such name to remove",
 	Tip:  "`weft status dns` lists the names",
-	Code: 404,
+	Code: http.StatusNotFound,
 }
 
 // AliasWarnings returns the reasons why a CNAME record would not be served.

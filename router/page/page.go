@@ -9,6 +9,7 @@ import (
 	"context"
 	"embed"
 	"fmt"
+	"net/http"
 	"path"
 	"reflect"
 	"time"
@@ -71,7 +72,7 @@ var types = map[string]string{
 func file(name string) (any, error) {
 	b, err := files.ReadFile(path.Join("files", path.Base(name)))
 	if err != nil {
-		return nil, &api.Error{Code: 404, Msg: fmt.Sprintf("the web UI has no file %q", name)}
+		return nil, &api.Error{Code: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
 	}
 	return api.File{Type: types[path.Ext(name)], Body: b}, nil
 }

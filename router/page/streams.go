@@ -3,6 +3,7 @@ package page
 import (
 	"context"
 	"fmt"
+	"net/http"
 
 	"weft/api"
 )
@@ -25,7 +26,7 @@ func (open streams) admit(stream api.Stream, err error) (any, error) {
 	case open <- struct{}{}:
 	default:
 		return nil, &api.Error{
-			Code: 503,
+			Code: http.StatusServiceUnavailable,
 			Msg:  fmt.Sprintf("the web UI already has %d clients", cap(open)),
 			Tip:  "close some browser tabs",
 		}

@@ -3,6 +3,7 @@ package page
 import (
 	"errors"
 	"io"
+	"net/http"
 	"slices"
 	"testing"
 
@@ -22,7 +23,7 @@ func TestWatchersAreLimited(t *testing.T) {
 	}
 
 	_, err := watch(t.Context(), nil)
-	if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != 503 {
+	if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != http.StatusServiceUnavailable {
 		t.Fatalf("beyond the limit: %v", err)
 	}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"time"
 
@@ -116,26 +117,26 @@ func (sp *Space) notGiven(foreign *ipam.NotOwnedError, addr netip.Prefix, reques
 		return &api.Error{
 			Msg:  msg + ", and the request for it failed: " + api.Describe(requestErr),
 			Tip:  "try again, or " + tip,
-			Code: 503,
+			Code: http.StatusServiceUnavailable,
 		}
 	case !reachable && owner.Liveness == mesh.Alive:
 		return &api.Error{
 			Msg:  msg + ", which other hosts can reach but this host cannot",
 			Tip:  "`weft status connections` shows the endpoints that were tried; or " + tip,
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	case !reachable:
 		if ring, err := sp.currentRing(); err == nil {
 			tip += "; or " + ring.reclaimHint([]ipam.Owner{foreign.Owner}, sp.InDoubt())
 		}
-		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: 409}
+		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: http.StatusConflict}
 	}
 
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
 			"or the host has just started", msg, ipam.Hold),
 		Tip:  "`weft containers` shows which container uses it; or " + tip,
-		Code: 409,
+		Code: http.StatusConflict,
 	}
 }
 
@@ -168,7 +169,7 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 	case errors.As(err, &taken):
 		return al, false, &api.Error{
 			Err:  err,
-			Code: 409,
+			Code: http.StatusConflict,
 			Tip:  "`weft containers` shows which container uses each address",
 		}
 	case errors.As(err, &foreign) && foreign.Owner == ipam.Owner(sp.o.ID):
@@ -177,13 +178,13 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 				"its previous owner may not know of the takeover", foreign.Addr),
 			Tip: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
 				addr.Masked().String(),
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	case errors.As(err, &foreign) && !foreign.Owner.IsZero():
 		// The caller requests the address from its owner.
 		return al, false, err
 	case err != nil && !ipam.Waits(err):
-		return al, false, &api.Error{Err: err, Code: 400}
+		return al, false, &api.Error{Err: err, Code: http.StatusBadRequest}
 	}
 	return al, isNew, err
 }

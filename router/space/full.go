@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"time"
 
@@ -53,11 +54,15 @@ func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
 		return &api.Error{
 			Msg:  fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
 			Tip:  fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
-			Code: 503,
+			Code: http.StatusServiceUnavailable,
 		}
 	}
 
-	return &api.Error{Msg: fmt.Sprintf("%v is full: every address is in use", subnet), Tip: fullHint, Code: 503}
+	return &api.Error{
+		Msg:  fmt.Sprintf("%v is full: every address is in use", subnet),
+		Tip:  fullHint,
+		Code: http.StatusServiceUnavailable,
+	}
 }
 
 // meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its

@@ -45,9 +45,6 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 	return nil
 }
 
-// statusUnavailable is the HTTP status with which the router reports rules that the kernel has refused.
-const statusUnavailable = 503
-
 // refusedPolicy is the error of an update whose rules the router cannot apply. Pods that they do not select
 // start anyway.
 type refusedPolicy struct {

@@ -219,12 +219,12 @@ func TestBlockingQueries(t *testing.T) {
 
 		for wait, want := range map[string]time.Duration{"": defaultWait, "2000ms": 2 * time.Second, "1h": maxWait} {
 			began := time.Now()
-			if w := <-f.watch(t, inShop, "catalog/services?wait="+wait); w.Code != 200 || time.Since(began) != want {
+			if w := <-f.watch(t, inShop, "catalog/services?wait="+wait); w.Code != http.StatusOK || time.Since(began) != want {
 				t.Errorf("wait=%s: status %d after %v", wait, w.Code, time.Since(began))
 			}
 		}
 
-		if w := <-f.watch(t, inShop, "kv/fabio/config?recurse"); w.Code != 404 || w.Header().Get("X-Consul-Index") == "" {
+		if w := <-f.watch(t, inShop, "kv/fabio/config?recurse"); w.Code != http.StatusNotFound || w.Header().Get("X-Consul-Index") == "" {
 			t.Errorf("watching Fabio's keys: status %d, headers %v", w.Code, w.Header())
 		}
 

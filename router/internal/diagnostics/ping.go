@@ -3,6 +3,7 @@ package diagnostics
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -133,7 +134,7 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 		return to, &api.Error{
 			Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
 			Tip:  "use its peer ID, which `weft hosts` shows",
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	}
 
@@ -150,14 +151,14 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 		return to, &api.Error{
 			Msg:  fmt.Sprintf("no host or container is named %q", name),
 			Tip:  "`weft hosts` and `weft containers` list them",
-			Code: 404,
+			Code: http.StatusNotFound,
 		}
 	}
 	if found[0].Self {
 		return to, &api.Error{
 			Msg:  name + " is on this host: there is no path to measure",
 			Tip:  "`weft hosts` lists the paths to others",
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	}
 

@@ -5,6 +5,7 @@ package dnsapi
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -141,7 +142,7 @@ func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqd
 		if fqdn, err = dns.ValidPattern(req.FQDN, h.Domain); err != nil {
 			return nil, "", &api.Error{
 				Err:  err,
-				Code: 400,
+				Code: http.StatusBadRequest,
 				Tip:  "names consist of letters, digits and hyphens, within " + h.Domain + "; *.NAME is a wildcard",
 			}
 		}
@@ -169,7 +170,7 @@ func (h Handler) alias(
 	if err != nil {
 		return routerclient.Name{}, &api.Error{
 			Err:  err,
-			Code: 400,
+			Code: http.StatusBadRequest,
 			Tip:  "the target must be a single label within " + h.Domain + " or a fully qualified name",
 		}
 	}

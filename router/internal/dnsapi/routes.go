@@ -2,6 +2,7 @@ package dnsapi
 
 import (
 	"context"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -56,7 +57,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	}
 	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
 	if len(found) == 0 {
-		return nil, &api.Error{Msg: "no such name", Code: 404}
+		return nil, &api.Error{Msg: "no such name", Code: http.StatusNotFound}
 	}
 	return strings.Join(found, "\n") + "\n", nil
 }

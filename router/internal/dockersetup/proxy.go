@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -85,7 +86,7 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 		return &api.Error{
 			Msg:  "cannot serve the Docker API at " + host + ": " + reason,
 			Tip:  "give another address with -H",
-			Code: 409,
+			Code: http.StatusConflict,
 		}
 	}
 
@@ -93,7 +94,11 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 	if !isSocket {
 		conf, err := proxy.TLSConfig(p.o.TLS)
 		if err != nil {
-			return nil, &api.Error{Err: err, Tip: "check the files of --tlscacert, --tlscert and --tlskey", Code: 409}
+			return nil, &api.Error{
+				Err:  err,
+				Tip:  "check the files of --tlscacert, --tlscert and --tlskey",
+				Code: http.StatusConflict,
+			}
 		}
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", strings.TrimPrefix(host, "tcp://"))
 		if err != nil {

@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"time"
 
@@ -31,7 +32,7 @@ func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) 
 // withBridgeHint adds the hint for a local source to the error that one of the ends is not on the mesh.
 func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err error) error {
 	e, ok := errors.AsType[*api.Error](err)
-	if !ok || e.Code != 404 || g.o.BridgeHint == nil {
+	if !ok || e.Code != http.StatusNotFound || g.o.BridgeHint == nil {
 		return err
 	}
 

@@ -123,7 +123,7 @@ func (c Check) get(ctx context.Context, conn net.Conn, name string) error {
 	}
 	resp.Body.Close()
 
-	if resp.StatusCode < 200 || resp.StatusCode > 399 {
+	if resp.StatusCode < http.StatusOK || resp.StatusCode >= http.StatusBadRequest {
 		return fmt.Errorf("HTTP status %d", resp.StatusCode)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -51,7 +52,7 @@ func UseInvitation(ctx context.Context, o Options) (string, error) {
 		return o.Token, err
 	}
 	if o.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
-		return o.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: 409}
+		return o.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: http.StatusConflict}
 	}
 	return o.Token, nil
 }
@@ -105,6 +106,6 @@ func otherMesh(here, given secret.MeshID) error {
 		Msg: fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
 		Tip: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +
 			"on a copy of another host's disk, run `weft reset --force --no-start` instead",
-		Code: 409,
+		Code: http.StatusConflict,
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -343,7 +344,7 @@ func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
 		Msg: fmt.Sprintf("the network %s has the subnet %v on other hosts, but this host uses that for %s",
 			name, subnet, other.Name),
 		Tip:  removeOneTip,
-		Code: 409,
+		Code: http.StatusConflict,
 	}
 }
 
@@ -366,7 +367,7 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 		Msg: fmt.Sprintf("the network %s has the subnet %v, but this host uses that for %s",
 			n.Name, n.Subnet, current.Name),
 		Tip:  removeOneTip,
-		Code: 409,
+		Code: http.StatusConflict,
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -125,7 +126,12 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 
 	err := f.o.Pass(ctx)
 	if f.enforced.Load() != f.current.Load() {
-		return nil, &api.Error{Msg: "the firewall was not updated", Err: err, Tip: "weft doctor", Code: 503}
+		return nil, &api.Error{
+			Msg:  "the firewall was not updated",
+			Err:  err,
+			Tip:  "weft doctor",
+			Code: http.StatusServiceUnavailable,
+		}
 	}
 	return nil, nil
 }

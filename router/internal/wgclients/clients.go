@@ -21,6 +21,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -141,7 +142,7 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 		return nil, &api.Error{
 			Msg:  fmt.Sprintf("this host has no client named %q", name),
 			Tip:  "`weft client ls` lists them; run both commands on the host that added the client",
-			Code: 404,
+			Code: http.StatusNotFound,
 		}
 	}
 
