@@ -144,7 +144,10 @@ func TestMakeDemo(t *testing.T) {
 	t.Parallel()
 	src := filepath.Join(t.TempDir(), "weft")
 	files, err := filepath.Glob("../*") // without .git
-	if err != nil || os.Mkdir(src, 0o755) != nil {
+	if err == nil {
+		err = os.Mkdir(src, 0o755)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range files {
