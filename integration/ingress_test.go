@@ -38,6 +38,7 @@ func TestIngress(t *testing.T) {
 	for i, h := range hs[:2] {
 		sh(t, h, fmt.Sprintf("f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -e $f ] || echo %d >$f", 1-i))
 	}
+
 	sh(t, hs[0], ingressCompose("")+" up -d")
 	sh(t, hs[1], ingressCompose("")+" up -d traefik")
 	replicas := make([]string, len(hs))
@@ -57,6 +58,7 @@ func TestIngress(t *testing.T) {
 		loads = append(loads, startRequests(t, name, client, "https://api.example.com/"))
 		defer loads[i].finish()
 	}
+
 	balanced := func(after string, replicas ...string) {
 		t.Helper()
 		for _, l := range loads {
@@ -79,7 +81,8 @@ func TestIngress(t *testing.T) {
 			t.Fatal(err)
 		}
 		balanced("SIGTERM", replicas[(i+1)%3], replicas[(i+2)%3])
-		if !testenv.ChecksTiming() { // the replica drains until it is killed
+		// The replica drains until it is killed.
+		if !testenv.ChecksTiming() {
 			docker(t, hs[i], "kill", replicas[i])
 		}
 		ended(t, "docker stop", stopping)
@@ -154,6 +157,7 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
 		}
 		files[name] = string(text)
 	}
+
 	files["test.yaml"] = fmt.Sprintf(`services:
   traefik:
     image: busybox
@@ -166,7 +170,9 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
     volumes: ["%[1]s:/opt:ro"]
     stop_grace_period: 0s
 `, bin, elfInterpreter(t, bin+"/traefik"))
-	var users []string // a label that spans several oplog entries
+
+	// The users form a label that spans several oplog entries.
+	var users []string
 	for i := range 100 {
 		hash := sha1.Sum(fmt.Append(nil, "password", i))
 		users = append(users, fmt.Sprintf("user%d:{SHA}%s", i, base64.StdEncoding.EncodeToString(hash[:])))
@@ -179,9 +185,11 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
       traefik.http.routers.private.priority: "100"
       traefik.http.routers.private.middlewares: users
       traefik.http.middlewares.users.basicauth.users: "` + strings.Join(users, ",") + "\"\n"
-	if !testenv.ChecksTiming() { // an overloaded machine may need longer than the example allows
+	// An overloaded machine may need longer than the example allows.
+	if !testenv.ChecksTiming() {
 		files["api/test.yaml"] += "    environment: {DRAIN: 600}\n    stop_grace_period: 10m\n"
 	}
+
 	files["cert.pem"], files["key.pem"] = selfSigned(t, "api.example.com")
 	for _, h := range hs {
 		sh(t, h, "mkdir -p "+ingressDir+"api")
@@ -191,6 +199,7 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
 			}
 		}
 	}
+
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(files["cert.pem"]))
 	return &tls.Config{RootCAs: roots}
@@ -204,6 +213,7 @@ func elfInterpreter(t *testing.T, program string) string {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	section := f.Section(".interp")
 	if section == nil {
 		return "/dev/null" // harmless to mount
@@ -228,6 +238,7 @@ func selfSigned(t *testing.T, name string) (cert, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	template := &x509.Certificate{DNSNames: []string{name}, NotAfter: time.Now().Add(time.Hour)}
 	certDER, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 	if err != nil {

@@ -21,6 +21,7 @@ func TestInterface(t *testing.T) {
 		if got := docker(t, h, "stats", "--no-stream", "--format", "{{.NetIO}}", "web"); !strings.HasSuffix(got, "MB") {
 			t.Errorf("it sent 5 MB, and docker stats shows %s", got)
 		}
+
 		receiver, _ := serveOn(t, h, "weft", "receiver")
 		docker(t, h, "exec", receiver.name, "wget", "-q", "-O", "/dev/null", "http://"+web.addr+"/big")
 		if got := docker(t, h, "stats", "--no-stream", "--format", "{{.NetIO}}", receiver.name); !strings.HasPrefix(got, "5.") ||
@@ -71,15 +72,18 @@ func TestInterfaceAfterDockerRestart(t *testing.T) {
 			if err := h.ImportImage("busybox"); err != nil {
 				t.Fatal(err)
 			}
+
 			const hide = `mkdir -p /run/docker/netns && mount -t tmpfs none /run/docker/netns && exec "$0" launch`
 			if _, stderr, err := h.Run("unshare", "--mount", "sh", "-c", hide, weft); err != nil {
 				t.Fatalf("launch in a private mount namespace: %v\n%s", err, stderr)
 			}
 			hasNetwork(t, h)
+
 			var all []*container
 			for i := range 6 {
 				all = append(all, onNetwork(t, h, fmt.Sprint("c", i), "--restart", "always", "--stop-signal", "KILL"))
 			}
+
 			if err := h.RestartDocker(); err != nil {
 				t.Fatal(err)
 			}
@@ -89,6 +93,7 @@ func TestInterfaceAfterDockerRestart(t *testing.T) {
 			for i, c := range all {
 				c.fetches(t, all[(i+1)%len(all)])
 			}
+
 			// A running container gets its interface from Docker on any version.
 			docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "late", "busybox", "sleep", "1d")
 			for range 2 {

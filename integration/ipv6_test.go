@@ -99,7 +99,9 @@ func TestIPv6(t *testing.T) {
 	if oldDocker {
 		netlab.Require(t, "old-docker")
 	}
-	oldWeft, lab := released(t, release030), newLab(t)
+
+	oldWeft := released(t, release030)
+	lab := newLab(t)
 	newHost := func(name, addr string, o netlab.HostOptions) *netlab.Host {
 		o.Addr6 = netip.MustParsePrefix(addr)
 		return newHosts(t, lab, o, name)[0]
@@ -109,6 +111,7 @@ func TestIPv6(t *testing.T) {
 		newHost("host2", "2001:db8:48::2/64", netlab.HostOptions{Docker: true, OldDocker: oldDocker}),
 	}
 	old := newHost("old", "2001:db8:48::3/64", netlab.HostOptions{})
+
 	allowIPv6Forwarding(t, hs...)
 	withNetwork(t, hs)
 	customize(t, hs[0])
@@ -157,11 +160,13 @@ func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
 			t.Errorf("a container of the IPv4-only project has IPv6: %s\n%s", blog.ipv6, out)
 		}
 	}
+
 	compose(hs[1], "blog", "up -d")
 	for _, h := range hs {
 		compose(h, "shop", "up -d")
 	}
 	check()
+
 	restartRouters(t, syscall.SIGKILL, 0, hs...)
 	for _, h := range hs {
 		if err := h.RestartDocker(); err != nil {
@@ -169,6 +174,7 @@ func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
 		}
 	}
 	check()
+
 	for _, args := range []string{"down", "up -d"} {
 		for _, h := range hs {
 			compose(h, "shop", args)
@@ -185,6 +191,7 @@ func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
 		answers(t, dockerContainer{&container{host: hs[1], name: name}}, "^"+target.hostname+"$", httpGet("["+target.ipv6+"]")...)
 		docker(t, hs[1], "rm", "-f", name)
 	}
+
 	docker(t, hs[0], "run", "-d", "--name", "declines", "--network",
 		"name=shop_default,driver-opt=com.docker.network.endpoint.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1",
 		"busybox", "sleep", "1d")
@@ -204,9 +211,11 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 		killRouter(t, h)
 		do(t, h, append([]string{"launch", "--resume"}, flags...)...)
 	}
+
 	prefix := ipv6Range(t, hs[0])
 	twin := func(addr string) string { return ipv6Of(prefix, netip.MustParseAddr(addr)).String() }
-	client, server := run(hs[1], "client"), attachWorkload(t, hs[0], "nginx")
+	client := run(hs[1], "client")
+	server := attachWorkload(t, hs[0], "nginx")
 	relaunch(hs[1], "--ipv6")
 	client.resolvesTo(t, "client AAAA", twin(client.ipv4))
 	client.resolvesTo(t, "nginx A", server.addr)
@@ -225,16 +234,20 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	if _, err := server.Start("nginx", nginxBinary, "-e", "stderr", "-c", dir+"/nginx.conf"); err != nil {
 		t.Fatal(err)
 	}
+
 	client.resolvesTo(t, "nginx AAAA", twin(server.addr))
 	client.resolvesTo(t, "-x "+twin(server.addr), "nginx.weft.local.")
 	answers(t, client, "^"+twin(client.ipv4)+"$", httpGet("["+twin(server.addr)+"]")...)
-	libc := attachWorkload(t, hs[1], "libc") // unlike busybox, bash tries all addresses of a name
+	// Unlike busybox, bash tries all addresses of a name.
+	libc := attachWorkload(t, hs[1], "libc")
 	answers(t, libc, "^"+twin(libc.addr)+"$", "bash", "-c", `exec 3<>/dev/tcp/nginx/80; echo GET / >&3; cat <&3`)
+
 	for _, h := range hs {
 		run(h, "late").startedDualStack(t, prefix)
 	}
 	testIPv6OptOut(t, hs, client)
 	testIPv6Proxy(t, hs[0], prefix)
+
 	answers(t, hs[0], `"`+twin(server.addr)+`/108"`, weft, "ps", "--json")
 	answers(t, hs[0], `"`+twin(client.ipv4)+`"`, weft, "ps", "--all", "--json")
 	if out := do(t, hs[0], "ps"); strings.Contains(out, "::") {
@@ -267,10 +280,12 @@ func testIPv6OptOut(t *testing.T, hs []*netlab.Host, client inspected) {
 			if network == "bridge" {
 				c.ipv4 = do(t, h, "attach", name)
 			}
+
 			client.resolvesTo(t, name+" A", c.ipv4)
 			client.resolvesTo(t, name+" AAAA")
 			answers(t, c, "^$", "ip", "-6", "addr", "show", "ethwe")
-			if i == 0 { // an old Docker release reveals the setting only after the start
+			// An old Docker release reveals the setting only after the start.
+			if i == 0 {
 				answers(t, c, "^0$", "sh", "-c", "test -e /tmp/index.html && grep inet6 /tmp/addrs | wc -l")
 			}
 			docker(t, h, "rm", "-f", name)
@@ -312,27 +327,30 @@ func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	if _, err := outside.Start("httpd", "busybox", "httpd", "-f", "-p", server, "-h", "/run/www"); err != nil {
 		t.Fatal(err)
 	}
+
 	docker(t, h, "run", "-d", "--name", "ipv4", "--network", "shop_default", "-p", "0.0.0.0:2524:80", "busybox", "sleep", "1d")
 	if out := do(t, h, "doctor"); !strings.Contains(unwrapped(out), "over IPv4 only") || strings.Contains(out, "try:") {
 		t.Errorf("with a port on IPv4 only, want IPv4-only egress without advice, got:\n%s", out)
 	}
 	docker(t, h, "rm", "-f", "ipv4")
+
 	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default",
 		"-p", "2525:80", "-p", "0.0.0.0:2526:80", "busybox", "httpd", "-f", "-vv")
-	c := inspect(t, h, "out")
+	published := inspect(t, h, "out")
 	const hidden = "container out sees IPv6 clients of the published port 2525/tcp with"
 	answers(t, h, hidden, weft, "status")
 	if out, err := outputOf(h, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), hidden) {
 		t.Errorf("doctor does not fail with %q: %v\n%s", hidden, err, out)
 	}
 	// Without a default route, a client falls back to IPv4 immediately.
-	if _, stderr, _ := c.Run(httpGet(server)...); !strings.Contains(stderr, "Network is unreachable") {
+	if _, stderr, _ := published.Run(httpGet(server)...); !strings.Contains(stderr, "Network is unreachable") {
 		t.Errorf("without IPv6 on docker_gwbridge: %s", stderr)
 	}
+
 	command := hintFor(t, h, "weft doctor", "over IPv4 only", "docker network rm")
 	runHint(t, h, "docker stop out && "+command+" && docker start out")
 	stopsReporting(t, h, "weft doctor", "over IPv4 only")
-	answers(t, c, "^outside$", httpGet(server)...)
+	answers(t, published, "^outside$", httpGet(server)...)
 	stopsReporting(t, h, "weft doctor", hidden)
 	answers(t, outside, "404", "sh", "-c", "busybox timeout 10 busybox wget -O- http://[2001:db8:48::1]:2525/ 2>&1; true")
 	answers(t, h, `\[2001:db8:48::3\]`, "sh", "-c", "docker logs out 2>&1")
@@ -348,9 +366,11 @@ func testForeignSource(t *testing.T, h *netlab.Host) {
 	sh(t, h, "ip netns add phone && "+inVPN+`sh -ec 'ip link add wg0 type veth peer name tun0 netns phone
 		ip addr add 10.8.0.1/24 dev wg0; ip link set wg0 up' &&
 		ip netns exec phone sh -ec 'ip addr add 10.8.0.2/24 dev tun0; ip link set tun0 up; ip route add default via 10.8.0.1'`)
+
 	ping := "ip netns exec phone busybox ping -c 1 -W 1 " + inspect(t, h, "pihole").ipv4
 	const dropped = "container vpn has sent packets from 10.8.0.2 into the mesh"
 	answers(t, h, dropped, "sh", "-c", ping+"; "+weft+" status")
+
 	command := hintFor(t, h, "weft doctor", dropped, "iptables")
 	sh(t, h, inVPN+strings.Replace(command, "CLIENT_SUBNET", "10.8.0.0/24", 1))
 	answers(t, h, " 0% packet loss", "sh", "-c", ping)

@@ -40,6 +40,7 @@ func TestIPv6Paths(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	impair(1300)
 	prefix := launchDualStack(t, hs)
 	a4, b4, c4 := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[2], "c")
@@ -50,11 +51,13 @@ func TestIPv6Paths(t *testing.T) {
 		answers(t, a, "^"+regexp.QuoteMeta(want)+"$", "dig", "+short", "@169.254.53.1", name, "A", name, "AAAA")
 	}
 	finds("c", c4.addr+"\n"+c.addr)
-	finds("b", b4.addr) // although no workload has used the path
+	// DNS withholds the IPv6 address of b, although no workload has used the path.
+	finds("b", b4.addr)
 	a.sends(t, c, 20<<20)
 
 	impair(1400)
-	for _, pair := range [][2]*workload{{a4, b4}, {b4, a4}} { // a busy path is probed for a higher MTU
+	// A busy path is probed for a higher MTU.
+	for _, pair := range [][2]*workload{{a4, b4}, {b4, a4}} {
 		eventually(t, time.Minute, "the path MTU rises", func() error {
 			pair[0].sends(t, pair[1], 100<<10)
 			_, _, err := script(pair[0].host, weft+" status connections | grep -q ' mtu=1328'")

@@ -18,10 +18,12 @@ func TestIPVersions(t *testing.T) {
 	six := newHosts(t, lab, netlab.HostOptions{Addr6: netip.MustParsePrefix("fd00:99::2/64")}, "six")[0]
 	four := newHosts(t, lab, netlab.HostOptions{}, "four")[0]
 	sh(t, six, "ip -4 addr flush dev eth0")
+
 	do(t, both, "launch")
 	token := do(t, both, "token")
 	join(t, six, token, "fd00:99::1")
 	join(t, four, token, both.Addr().String())
+
 	a, b := attachWorkload(t, six, "a"), attachWorkload(t, four, "b")
 	took := crosses(t, a, b, 30*time.Second)
 	t.Logf("they reach each other after %v", took)
@@ -30,7 +32,8 @@ func TestIPVersions(t *testing.T) {
 			t.Errorf("%s: want%s in\n%s", h.Name(), want, out)
 		}
 	}
-	eventually(t, 10*time.Second, "six reaches four through a relay", func() error { // the device's endpoints are read every second
+	// The device's endpoints are read every second.
+	eventually(t, 10*time.Second, "six reaches four through a relay", func() error {
 		if out := do(t, six, "ping", "-c", "1", "four"); !strings.Contains(out, " via both") {
 			return errors.New(out)
 		}

@@ -30,6 +30,7 @@ func TestJoinByPassword(t *testing.T) {
 		do(t, h, args...)
 	}
 	do(t, hs[1], "prime")
+
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	resolves(t, hs[1], 5*time.Second, "a.weft.local", a.addr)
 	b.eventuallyPings(t, "a.weft.local", 2)
@@ -43,6 +44,7 @@ func TestWrongSecret(t *testing.T) {
 	if err := hs[1].WriteFile("/run/password", []byte(password), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	refused(t, hs[1], []string{"launch", "--password-file", "/run/password", hs[0].Addr().String()}, "wrong secret")
 	// The launch failed completely: nothing is running, and another secret can be tried.
 	refused(t, hs[1], []string{"status"}, "not running")
@@ -53,6 +55,7 @@ func TestWrongSecret(t *testing.T) {
 		}
 		return err
 	})
+
 	join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
 	waitPeers(t, hs...)
 }
@@ -89,22 +92,26 @@ func TestTargetsThatComeUpLater(t *testing.T) {
 		}
 		return stderr
 	}
+
 	out := launch(hs[2], "host1", "host2")
 	for _, want := range []string{"host1:6783", "host2:6783", "waiting"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("launch does not mention %s:\n%s", want, out)
 		}
 	}
-	if status := do(t, hs[2], "status", "targets"); status != "host1\nhost2" { // as given
+	// The targets are listed as they were given.
+	if status := do(t, hs[2], "status", "targets"); status != "host1\nhost2" {
 		t.Errorf("weft status targets on a waiting host:\n%s", status)
 	}
 	if status := do(t, hs[2], "status", "connections"); !strings.Contains(status, "-> host1:6783") || !strings.Contains(status, "nothing listens there") {
 		t.Errorf("weft status connections on a waiting host:\n%s", status)
 	}
+
 	launch(hs[1], "host1", "host3")
 	if r, err := reportOf(hs[1]); err != nil || len(r.IPAM.Owners) != 0 {
 		t.Errorf("a launch with peers created a mesh: %+v %v", r.IPAM, err)
 	}
+
 	launch(hs[0])
 	waitPeers(t, hs...)
 	ids := map[string]bool{}
@@ -119,6 +126,7 @@ func TestTargetsThatComeUpLater(t *testing.T) {
 	if len(ids) != 1 {
 		t.Errorf("the hosts are in meshes %v", ids)
 	}
+
 	a, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[2], "c")
 	a.eventuallyPings(t, c.addr, 2)
 }
@@ -130,6 +138,7 @@ func TestUnreachableTarget(t *testing.T) {
 	if err := hs[1].WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := lab.Cut(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
 	}
@@ -137,10 +146,12 @@ func TestUnreachableTarget(t *testing.T) {
 	if err != nil || !strings.Contains(stderr, "waiting for "+hs[0].Addr().String()) {
 		t.Errorf("weft launch: %v; want success, and a note that it waits for the target:\n%s", err, stderr)
 	}
+
 	if err := lab.Heal(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
 	}
 	waitPeers(t, hs...)
+
 	do(t, hs[1], "connect", "192.168.48.99")
 	eventually(t, 20*time.Second, "the status reports the unreachable target", func() error {
 		if out := do(t, hs[1], "status", "connections"); !strings.Contains(out, "-> 192.168.48.99:6783") || !strings.Contains(out, "no route") {
@@ -148,6 +159,7 @@ func TestUnreachableTarget(t *testing.T) {
 		}
 		return nil
 	})
+
 	do(t, hs[1], "forget", "192.168.48.99")
 	if out := do(t, hs[1], "status", "targets"); strings.Contains(out, "192.168.48.99") {
 		t.Errorf("a forgotten target is still there:\n%s", out)
@@ -165,7 +177,9 @@ func TestConnectRefusesAnotherMesh(t *testing.T) {
 		}
 		do(t, h, "launch", "--password-file", "/run/password")
 	}
-	attachWorkload(t, hs[1], "w") // without an address in use, the host would abandon its own mesh
+	// Without an address in use, the host would abandon its own mesh.
+	attachWorkload(t, hs[1], "w")
+
 	do(t, hs[1], "connect", "host1")
 	for i, h := range hs {
 		eventually(t, 10*time.Second, h.Name()+" reports why it refuses the other mesh", func() error {
@@ -187,6 +201,7 @@ func TestConnectRefusesAnotherMesh(t *testing.T) {
 			}
 		}
 	}
+
 	// Follow the advice in the notice.
 	do(t, hs[1], "reset")
 	do(t, hs[1], "launch", "--password-file", "/run/password", "host1")
@@ -217,6 +232,7 @@ func TestClonedIdentity(t *testing.T) {
 	launchMesh(t, hs[:2])
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 1)
+
 	for _, f := range []string{"identity", "token", "state.db"} {
 		data, err := hs[1].ReadFile("/var/lib/weft/" + f)
 		if err != nil {
@@ -236,6 +252,7 @@ func TestClonedIdentity(t *testing.T) {
 	})
 	a.losesNoPing(t, b.addr, 3)
 	resolves(t, hs[0], 10*time.Second, "b.weft.local", b.addr)
+
 	// The original is not mistaken for the clone, and keeps working.
 	if r, err := reportOf(hs[1]); err != nil || len(r.Router.Notices) > 0 {
 		t.Errorf("notices of the original: %q (%v)", r.Router.Notices, err)
@@ -243,6 +260,7 @@ func TestClonedIdentity(t *testing.T) {
 	late := attachWorkload(t, hs[1], "late")
 	resolves(t, hs[0], 10*time.Second, "late.weft.local", late.addr)
 	late.eventuallyPings(t, a.addr, 3)
+
 	// Follow the hint.
 	runHint(t, hs[2], commandIn(advice, "weft stop"))
 	join(t, hs[2], do(t, hs[0], "token"), hs[0].Addr().String())
@@ -275,6 +293,7 @@ func TestRepeatedLaunchAfterRemoval(t *testing.T) {
 		do(t, h, "prime")
 	}
 	do(t, hs[0], "connect", "host2", "host3")
+
 	do(t, hs[2], "stop")
 	eventually(t, 30*time.Second, "the log names the host that cannot be dialed", func() error {
 		log := do(t, hs[0], "logs")
@@ -283,6 +302,7 @@ func TestRepeatedLaunchAfterRemoval(t *testing.T) {
 		}
 		return nil
 	})
+
 	eventually(t, 30*time.Second, "host3 is removed", func() error {
 		_, stderr, err := hs[0].Run(weft, "rmpeer", "--force", "host3")
 		if err != nil {
@@ -329,6 +349,7 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 		}
 		return slices.Collect(maps.Keys(by))[0]
 	}
+
 	for _, h := range hs {
 		if err := h.WriteFile("/run/password", []byte(password), 0o600); err != nil {
 			t.Fatal(err)
@@ -338,6 +359,7 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 	if _, stderr, err := hs[0].Run("sh", "-c", own); err != nil {
 		t.Fatal(stderr)
 	}
+
 	launch(hs...)
 	waitPeers(t, hs...)
 	first := founded()
@@ -348,7 +370,9 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 		healthy(t, h)
 		expectNoWarning(t, h, 3)
 	}
-	do(t, hs[0], "reset", "--force") // discards all of its state
+
+	// The reset discards all of the host's state.
+	do(t, hs[0], "reset", "--force")
 	launch(hs[0])
 	eventually(t, 30*time.Second, "host1 is in the mesh again", func() error {
 		if r, err := reportOf(hs[0]); err != nil || (r.Router.Founded != first && !strings.HasPrefix(first, r.Router.Founded)) || r.Router.Founded == "" {

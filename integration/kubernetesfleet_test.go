@@ -23,6 +23,7 @@ func TestKubernetesScaleDown(t *testing.T) {
 	c.addNode(t, "node4")
 	voters := newHosts(t, c.lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	c.followFleetGuide(t, voters)
+
 	first := c.nodes[0]
 	stays := c.runPod(t, first)
 	for _, h := range c.nodes[1:] {
@@ -46,6 +47,7 @@ func TestKubernetesScaleDown(t *testing.T) {
 	answers(t, c.runPod(t, late), "bytes from "+stays.ip, "ping", "-c", "1", "-W", "3", stays.ip)
 	c.deleteNodes(t, late)
 	c.awaitBlocked(t, "0 of 3 voters are reachable")
+
 	do(t, voters[0], "launch", "--resume")
 	do(t, voters[1], "launch", "--resume")
 	c.awaitBlocked(t, "(host3) may have received grants")
@@ -82,6 +84,7 @@ func (c *cluster) followFleetGuide(t *testing.T, voters []*netlab.Host) {
 	for _, h := range voters {
 		shells = append(shells, c.shell(t, h, voters[0]))
 	}
+
 	steps := section(t, kubernetesGuide, "Keep a quorum")
 	follow(t, shells, transcript(steps))
 	on(t, admin, quoted(t, steps, "(?s)```\n(kubectl .*?)```"))

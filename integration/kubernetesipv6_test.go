@@ -43,6 +43,7 @@ func TestKubernetesDualStack(t *testing.T) {
 	if _, err := c.outside.Start("httpd", "busybox", "httpd", "-f", "-p", "8000", "-h", c.dir+"/tools/root/www"); err != nil {
 		t.Fatal(err)
 	}
+
 	addrs := map[string]string{}
 	for _, name := range []string{"client", "near", "far"} {
 		p := c.pod(t, name)
@@ -51,8 +52,10 @@ func TestKubernetesDualStack(t *testing.T) {
 			t.Fatalf("pod %s has the addresses %s, want %s and %s", name, got, p.ip, addrs[name])
 		}
 	}
+
 	const anyAddr = `[0-9a-f:]+`
-	client, node1 := c.pod(t, "client"), underlayIPv6(c.nodes[0])
+	client := c.pod(t, "client")
+	node1 := underlayIPv6(c.nodes[0])
 	for _, path := range []struct {
 		name   string
 		from   runner
@@ -74,5 +77,6 @@ func TestKubernetesDualStack(t *testing.T) {
 			answers(t, path.from, `^from \[`+path.source+`\]$`, httpGet(path.to+"/cgi-bin/client")...)
 		})
 	}
+
 	answers(t, client, regexp.QuoteMeta(addrs["far"]), strings.Fields("nslookup -type=AAAA far.default.weft.local 169.254.53.1")...)
 }

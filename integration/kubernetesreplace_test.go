@@ -33,6 +33,7 @@ func TestKubernetesNodeReplacement(t *testing.T) {
 			answers(t, p, "bytes from "+to, "ping", "-c", "1", "-W", "3", to)
 		}
 	}
+
 	c.awaitVoters(t)
 	if events := c.await(t, "-n", "weft-system", "get", "events"); strings.Contains(events, "ReclaimBlocked") {
 		t.Errorf("a removal was blocked:\n%s", events)
@@ -55,6 +56,7 @@ func TestKubernetesOutlivesItsNodes(t *testing.T) {
 	for _, h := range c.nodes {
 		pods[h] = c.runPod(t, h)
 	}
+
 	settle := func() {
 		t.Helper()
 		var names []string
@@ -76,6 +78,7 @@ func TestKubernetesOutlivesItsNodes(t *testing.T) {
 		t.Fatalf("no node has created the mesh %s", founded)
 	}
 	meshID := do(t, c.nodes[0], "report", "-f", "{{.Router.Mesh}}")
+
 	for i, old := range slices.Concat(c.nodes[creator:], c.nodes[:creator]) {
 		c.deleteNodes(t, old)
 		delete(pods, old)
@@ -90,6 +93,7 @@ func TestKubernetesOutlivesItsNodes(t *testing.T) {
 		}
 		pods[next] = added
 	}
+
 	for _, h := range c.nodes {
 		says(t, h, clusterWait, []string{"report", "-f", "{{.Router.Mesh}}"}, meshID)
 		healthy(t, h)

@@ -51,10 +51,11 @@ func (c *cluster) withIPv6(ipv4, ipv6 string) string {
 }
 
 // newCluster starts two nodes, and loads the images weft:latest and tools:1.
-func newCluster(t *testing.T, o clusterOptions) *cluster {
+func newCluster(t *testing.T, opts clusterOptions) *cluster {
 	t.Helper()
 	netlab.Require(t, "root", "docker", "go", "openssl", "iptables", "nft", "dig", "/usr/bin/containerd")
-	c := &cluster{bin: condaBin(t, "kubernetes"), clusterOptions: o}
+
+	c := &cluster{bin: condaBin(t, "kubernetes"), clusterOptions: opts}
 	c.lab = newLab(t)
 	c.dir = filepath.Join(c.lab.Dir(), "cluster")
 	c.nodes = append(newHosts(t, c.lab, netlab.HostOptions{Docker: !c.managed}, "node1"),
@@ -69,6 +70,7 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 			c.printState(t)
 		}
 	})
+
 	if c.dualStack {
 		for _, h := range c.lab.Hosts() {
 			c.script(t, h, "sysctl -w net.ipv6.conf.eth0.disable_ipv6=0; ip addr add "+underlayIPv6(h)+"/64 dev eth0 nodad")
@@ -77,6 +79,7 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 			c.script(t, h, "ip -6 route add default via "+underlayIPv6(c.outside)+"; sysctl -w net.ipv6.conf.all.forwarding=1")
 		}
 	}
+
 	c.buildImages(t)
 	c.startControlPlane(t)
 	for _, h := range c.nodes {
@@ -85,6 +88,7 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 	}
 	c.await(t, "get", "--raw", "/readyz")
 	c.startControllers(t)
+
 	for i, h := range c.nodes {
 		var proxyFlags []string
 		if i == 1 && c.misconfigured {
@@ -152,7 +156,8 @@ func (c *cluster) start(t *testing.T, h *netlab.Host, program string, args ...st
 		"env", "PATH=/usr/sbin:/usr/bin:/sbin:/bin:" + c.bin,
 		"sh", "-c", `for try in 1 2 3 4 5; do "$@" && exit; done`, "sh", program,
 	}
-	if program == "etcd" || strings.HasPrefix(program, "kube") { // not the machine's own, if it has any
+	// These programs come from c.bin, even if the machine has its own.
+	if program == "etcd" || strings.HasPrefix(program, "kube") {
 		command[len(command)-1] = filepath.Join(c.bin, program)
 	}
 	if _, err := h.Start(program, append(command, args...)...); err != nil {
@@ -170,6 +175,7 @@ func (c *cluster) buildImages(t *testing.T) {
 		"-o", c.dir+"/weft/bin/weft-kube", "./cmd/weft-kube"); err != nil {
 		t.Fatalf("build weft-kube: %v\n%s", err, out)
 	}
+
 	root, err := filepath.Abs("..")
 	if err != nil {
 		t.Fatal(err)
@@ -209,6 +215,7 @@ contexts:
     context: {cluster: test, user: test}
 current-context: test
 `, h.Addr(), token))
+
 	c.start(t, h, "etcd", "--data-dir", "/run/etcd")
 	c.start(t, h, "kube-apiserver",
 		"--etcd-servers", "http://127.0.0.1:2379",
@@ -276,6 +283,7 @@ func (c *cluster) startRuntime(t *testing.T, h *netlab.Host) {
 		mkdir -p /opt/plugins %[3]s
 		cp %[2]s/../lib/cni/loopback %[2]s/../lib/cni/portmap /opt/plugins
 		ln -s /opt/plugins/* %[3]s`, c.outside.Addr(), c.bin, bin))
+
 	c.start(t, h, "containerd", "--config", c.write(t, h.Name()+"/containerd.toml", `version = 2
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "docker.io/library/tools:1"
@@ -295,6 +303,7 @@ func (c *cluster) startKubelet(t *testing.T, h *netlab.Host) {
 	// The lab finds a host's containers by this parent cgroup.
 	cgroup := fmt.Sprintf("/weft-netlab-%s/%s/kubelet", c.lab.ID(), h.Name())
 	c.script(t, h, "for mount in $(findmnt -n -l -o TARGET -t cgroup,cgroup2); do mkdir -p $mount"+cgroup+"; done")
+
 	config := c.write(t, h.Name()+"/kubelet.yaml", fmt.Sprintf(`apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 protectKernelDefaults: true
@@ -330,7 +339,8 @@ func (c *cluster) kubectl(args ...string) (string, error) {
 // await runs kubectl until it succeeds, and returns its output.
 func (c *cluster) await(t *testing.T, args ...string) (out string) {
 	t.Helper()
-	retry := time.NewTicker(500 * time.Millisecond) // kubectl is expensive
+	// The retries are paced, because kubectl is expensive.
+	retry := time.NewTicker(500 * time.Millisecond)
 	defer retry.Stop()
 	eventually(t, clusterWait, "kubectl "+strings.Join(args, " "), func() (err error) {
 		if out, err = c.kubectl(args...); err != nil {
@@ -348,6 +358,7 @@ func (c *cluster) installWeft(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.await(t, "apply", "-f", manifest)
 	if c.dualStack {
 		c.await(t, "-n", "weft-system", "set", "env", "daemonset/weft", "WEFT_IPV6=true")
@@ -383,6 +394,7 @@ func (c *cluster) podIn(t *testing.T, namespace, name string) pod {
 	if err := json.Unmarshal([]byte(out), &object); err != nil {
 		t.Fatal(err)
 	}
+
 	p := pod{ip: object.Status.PodIP}
 	for _, h := range c.nodes {
 		if h.Name() == object.Spec.NodeName {

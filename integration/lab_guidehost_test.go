@@ -79,7 +79,8 @@ func (h guideHost) powerOff(t *testing.T, lab *netlab.Lab, neighbor *netlab.Host
 		t.Fatal(err)
 	}
 	killAndClear(t, h.Host)
-	if err := h.KillDocker(); err != nil { // waits until the lab has seen Docker exit
+	// KillDocker waits until the lab has seen Docker exit.
+	if err := h.KillDocker(); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -20,6 +20,7 @@ func section(t *testing.T, page, heading string) string {
 	if heading == "" {
 		return string(b)
 	}
+
 	_, text, found := strings.Cut(string(b), "# "+heading+"\n")
 	if !found {
 		t.Fatalf("%s has no heading %q", page, heading)
@@ -77,6 +78,7 @@ func follow[H namedRunner](t *testing.T, hs []H, steps []transcriptStep) (output
 			outputs = append(outputs, on(t, h, step.command))
 			continue
 		}
+
 		eventually(t, 20*time.Second, h.Name()+"# "+step.command, func() error {
 			out, _, err := h.Run("bash", "-ec", step.command)
 			if err == nil && !slices.Equal(stableParts(out), stableParts(step.output)) {
@@ -98,6 +100,7 @@ func stableParts(output string) []string {
 	if !regexp.MustCompile(`^[A-Z]+  [A-Z0-9 -]+$`).MatchString(lines[0]) {
 		return lines
 	}
+
 	gap := regexp.MustCompile(`  +`)
 	parts := gap.Split(lines[0], -1)
 	header := slices.Clone(parts)

@@ -25,10 +25,12 @@ func setRTT(t *testing.T, lab *netlab.Lab, a, b *netlab.Host, rtt time.Duration)
 func TestSlowIsNotLost(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
-	setRTT(t, lab, hs[0], hs[1], 2*time.Millisecond) // adding the delay line loses frames; changing it does not
+	// The delay line is added before the launch, because adding it loses frames, whereas changing it does not.
+	setRTT(t, lab, hs[0], hs[1], 2*time.Millisecond)
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	setRTT(t, lab, hs[0], hs[1], 2*time.Second)
+
 	shows := func(out, pattern string, atLeast float64) {
 		t.Helper()
 		m := regexp.MustCompile(`(?m)` + pattern).FindStringSubmatch(out)
@@ -39,6 +41,7 @@ func TestSlowIsNotLost(t *testing.T) {
 			t.Errorf("%s: want at least %v", m[0], atLeast)
 		}
 	}
+
 	shows(do(t, hs[0], "status", "connections"), `established .* direct .* mtu=1420 rtt=([0-9.]+)ms loss=0%`, 2000)
 	metrics := sh(t, hs[0], "busybox wget -qO- http://127.0.0.1:6782/metrics")
 	shows(metrics, `^weft_peer_round_trip_seconds\{.*\} (.+)$`, 2)
@@ -58,6 +61,7 @@ func TestCongestionKeepsPathMTU(t *testing.T) {
 	if err := lab.Impair(hs[0], hs[1], netlab.Impairment{Rate: 500e3, Queue: 50 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
+
 	var flood net.Conn
 	if err := a.Do(func() (err error) {
 		flood, err = net.Dial("udp4", b.addr+":9")
@@ -66,11 +70,14 @@ func TestCongestionKeepsPathMTU(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer flood.Close()
+
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for range 4000 { // about six times the link's rate, for the time of four scheduled probes
+	// The flood has about six times the link's rate, and lasts for four scheduled probes.
+	for range 4000 {
 		<-tick.C
-		_, _ = flood.Write(make([]byte, 700)) // fails after each ICMP error
+		// The write fails after each ICMP error.
+		_, _ = flood.Write(make([]byte, 700))
 	}
 	if out := do(t, hs[0], "logs"); strings.Contains(out, "the path MTU has changed") {
 		t.Errorf("congestion has changed the path MTU:\n%s", out)
@@ -85,6 +92,7 @@ func TestRelayWithShortestPath(t *testing.T) {
 	east, west, ada, bob := hs[0], hs[1], hs[2], hs[3]
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
+
 	place := func(relay *netlab.Host, toAda, toBob time.Duration) {
 		setRTT(t, lab, relay, ada, toAda)
 		setRTT(t, lab, relay, bob, toBob)
@@ -101,6 +109,7 @@ func TestRelayWithShortestPath(t *testing.T) {
 			t.Logf("%s uses %s after %v", h.Name(), relay.Name(), took.Round(ms))
 		}
 	}
+
 	place(east, 2*ms, 400*ms)
 	place(west, 60*ms, 60*ms)
 	if err := lab.Cut(ada, bob); err != nil {
@@ -125,6 +134,7 @@ func TestVirtualIPNearReplicas(t *testing.T) {
 	const near, far = time.Millisecond, 100 * time.Millisecond
 	setRTT(t, lab, hs[0], hs[1], near)
 	setRTT(t, lab, hs[0], hs[2], far)
+
 	client := onNetwork(t, hs[0], "client")
 	for name, h := range map[string]*netlab.Host{"two": hs[1], "three": hs[2]} {
 		replica := balancedContainer(t, h, name, "api,ftp")
@@ -135,6 +145,7 @@ func TestVirtualIPNearReplicas(t *testing.T) {
 	onNetwork(t, hs[2], "sticky", "--label", "weft.balance=ftp", "--label", "weft.balance.affinity=client").greet(t)
 	client.addresses(t, "tasks.ftp", "10.", 3)
 	api, ftp := client.addresses(t, "api", "250.", 1)[0], client.addresses(t, "ftp", "250.", 1)[0]
+
 	always := func(virtual, replica string) (err error) {
 		client.inside(t, func() error {
 			for i := 0; i < 15 && err == nil; i++ {
@@ -146,7 +157,9 @@ func TestVirtualIPNearReplicas(t *testing.T) {
 		})
 		return err
 	}
-	distant := client.connectTo(t, api, "three") // by default, distance does not matter
+
+	// By default, distance does not matter.
+	distant := client.connectTo(t, api, "three")
 
 	do(t, hs[0], "set", "--balance", "near")
 	eventually(t, time.Minute, "only the near replica gets connections", func() error { return always(api, "two") })

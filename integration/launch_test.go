@@ -22,6 +22,7 @@ func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "wg")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
+
 	out, stderr, err := hs[0].Run(weft, "launch")
 	if err != nil || out != "" {
 		t.Fatalf("weft launch: %v, stdout %q; want success and no output\n%s", err, out, stderr)
@@ -35,6 +36,7 @@ func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	if strings.Contains(stderr, token[:20]) {
 		t.Error("the first launch printed the token")
 	}
+
 	for _, h := range hs[1:] {
 		join(t, h, token, hs[0].Addr().String())
 	}
@@ -52,6 +54,7 @@ func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	for _, h := range hs {
 		name[wg(h, "public-key")] = h.Name()
 	}
+
 	eventually(t, 20*time.Second, "every pair of hosts has a tunnel with a unique preshared key", func() error {
 		pair := map[string]string{} // maps each preshared key to the pair that uses it
 		count := map[string]int{}   // how many hosts report each pair
@@ -88,6 +91,7 @@ func TestMTUFollowsUnderlay(t *testing.T) {
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
+
 	for i, want := range []string{"mtu=1312", "mtu=1320"} {
 		eventually(t, 10*time.Second, hs[i].Name()+" has "+want, func() error {
 			if out := do(t, hs[i], "status", "connections"); !strings.Contains(out, want) {
@@ -106,10 +110,12 @@ func TestMTUFollowsUnderlay(t *testing.T) {
 			t.Errorf("%s does not have mtu 1320: %v\n%s%s", what, err, out, stderr)
 		}
 	}
+
 	// A packet of exactly the MTU gets through.
 	if out, _, err := b.Run("busybox", "ping", "-c", "1", "-W", "2", "-s", "1292", a.addr); err != nil {
 		t.Errorf("a packet of 1,320 bytes does not get through: %v\n%s", err, out)
 	}
+
 	// The container's MTU follows each change promptly, long before the next periodic reconciliation.
 	for _, under := range []int{1380, 1360, 1390, 1350} {
 		if _, stderr, err := hs[1].Run("ip", "link", "set", "eth0", "mtu", fmt.Sprint(under)); err != nil {
@@ -147,6 +153,7 @@ func processesOf(t *testing.T, h *netlab.Host) []string {
 	if err := h.Do(func() (err error) { netns, err = os.Readlink("/proc/thread-self/ns/net"); return err }); err != nil {
 		t.Fatal(err)
 	}
+
 	dirs, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
 		t.Fatal(err)
@@ -201,41 +208,47 @@ func TestFailedLaunchLeavesNoTrace(t *testing.T) {
 	if ps := processesOf(t, hs[0]); !strings.Contains(strings.Join(ps, "\n"), weft) {
 		t.Fatalf("the running router is missing from %q", ps)
 	}
-	for _, addr := range []string{":6783", "127.0.0.1:6784", "127.0.0.1:6782", "[::]:6796"} { // Weave Net has the first three
+
+	// Weave Net uses the first three ports.
+	for _, addr := range []string{":6783", "127.0.0.1:6784", "127.0.0.1:6782", "[::]:6796"} {
 		free := taken(t, hs[1], addr)
 		refused(t, hs[1], []string{"launch"}, addr[len(addr)-4:])
 		nothingIsLeft(t, hs[1])
 		free()
 	}
 	refused(t, hs[1], []string{"status"}, "not running")
+
 	// The host has neither created nor joined a mesh.
 	if err := hs[1].WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Cut(hs[0], hs[1]); err != nil { // makes the launch wait for a reply
+	// The cut makes the launch wait for a reply.
+	if err := lab.Cut(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
 	}
 	for _, there := range []string{stateFile, "/var/lib/weft/token", "/run/weft/weft.sock"} {
-		p, err := hs[1].Start("interrupted", weft, "launch", "--token-file", "/run/token", hs[0].Addr().String())
+		launch, err := hs[1].Start("interrupted", weft, "launch", "--token-file", "/run/token", hs[0].Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, 10*time.Second, there+" exists", func() error {
 			_, err := hs[1].ReadFile(there)
-			if errors.Is(err, syscall.ENXIO) { // a socket
+			// Reading a socket fails with ENXIO.
+			if errors.Is(err, syscall.ENXIO) {
 				return nil
 			}
 			return err
 		})
-		if err := p.Kill(os.Interrupt); err != nil {
+		if err := launch.Kill(os.Interrupt); err != nil {
 			t.Fatal(err)
 		}
-		ended(t, "an interrupted launch", p)
-		if p.Wait() == nil {
-			t.Errorf("the launch succeeded although it was interrupted when %s appeared: %s", there, p.Log())
+		ended(t, "an interrupted launch", launch)
+		if launch.Wait() == nil {
+			t.Errorf("the launch succeeded although it was interrupted when %s appeared: %s", there, launch.Log())
 		}
 		nothingIsLeft(t, hs[1])
 	}
+
 	if err := lab.Heal(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
 	}
@@ -243,6 +256,7 @@ func TestFailedLaunchLeavesNoTrace(t *testing.T) {
 	refused(t, hs[1], []string{"launch", "--token-file", "/run/token", hs[0].Addr().String()}, "6783")
 	nothingRuns(t, hs[1])
 	free()
+
 	do(t, hs[1], "launch", do(t, hs[0], "token"))
 	do(t, hs[1], "prime")
 	waitPeers(t, hs...)
@@ -251,26 +265,28 @@ func TestFailedLaunchLeavesNoTrace(t *testing.T) {
 // swarm binds Docker Swarm's gossip port on all addresses, as dockerd does, and echoes datagrams.
 func swarm(t *testing.T, h *netlab.Host) {
 	t.Helper()
-	var l net.Listener
-	var p net.PacketConn
+	var tcp net.Listener
+	var udp net.PacketConn
 	err := h.Do(func() (err error) {
-		if l, err = net.Listen("tcp", ":7946"); err == nil {
-			p, err = net.ListenPacket("udp", ":7946")
+		if tcp, err = net.Listen("tcp", ":7946"); err == nil {
+			udp, err = net.ListenPacket("udp", ":7946")
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatalf("%s: Docker Swarm cannot bind its port: %v", h.Name(), err)
 	}
-	t.Cleanup(func() { l.Close(); p.Close() })
-	go func() { // ends with p
+	t.Cleanup(func() { tcp.Close(); udp.Close() })
+
+	// The goroutine exits when the socket is closed.
+	go func() {
 		b := make([]byte, 100)
 		for {
-			n, from, err := p.ReadFrom(b)
+			n, from, err := udp.ReadFrom(b)
 			if err != nil {
 				return
 			}
-			p.WriteTo(b[:n], from)
+			udp.WriteTo(b[:n], from)
 		}
 	}()
 }
@@ -284,9 +300,11 @@ func TestCoexistsWithDockerSwarm(t *testing.T) {
 	launchMesh(t, hs)
 	swarm(t, hs[1])
 	waitPeers(t, hs...)
+
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 2)
 	resolves(t, hs[0], 5*time.Second, "b.weft.local", b.addr)
+
 	for i, h := range hs {
 		other := hs[1-i].Addr().String()
 		err := h.Do(func() error {
@@ -305,6 +323,7 @@ func TestCoexistsWithDockerSwarm(t *testing.T) {
 			t.Errorf("%s does not reach the other's Swarm: %v", h.Name(), err)
 		}
 	}
+
 	// weft's gossip still works: it announces a stop immediately.
 	do(t, hs[1], "stop")
 	eventually(t, 5*time.Second, "the peer is marked as left", func() error {
@@ -332,6 +351,7 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	attach := func() string {
 		t.Helper()
 		out, stderr, err := h.Run(weft, "attach", "netns:"+w.NetNSPath())
@@ -340,6 +360,7 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 		}
 		return stderr
 	}
+
 	const chain = "chain transit of table inet mine"
 	hint := regexp.MustCompile(`try: (nft 'insert rule inet mine transit [^']* accept')`)
 	for what, said := range map[string]string{"weft attach": attach(), "weft status": do(t, h, "status")} {
@@ -353,7 +374,9 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 			}
 		}
 	}
-	stopsReporting(t, h, "weft status", chain) // the router traces in the background
+
+	// The router traces the firewall in the background.
+	stopsReporting(t, h, "weft status", chain)
 	if said := attach(); said != "" {
 		t.Errorf("weft attach still reports:\n%s", said)
 	}
@@ -376,6 +399,7 @@ func TestNotRoot(t *testing.T) {
 	nobody := func(args ...string) []string {
 		return append([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", public}, args...)
 	}
+
 	if out, stderr, err := h.Run(nobody("version")...); err != nil || !strings.Contains(out, "weft") {
 		t.Fatalf("the user nobody cannot run weft at all: %v\n%s", err, stderr)
 	}
@@ -385,6 +409,7 @@ func TestNotRoot(t *testing.T) {
 	if ps := processesOf(t, h); strings.Contains(strings.Join(ps, " "), public) {
 		t.Errorf("left running: %q", ps)
 	}
+
 	sh(t, h, "umask 077; "+public+" launch --http-addr 127.0.0.1:7784")
 	for _, verb := range []string{"connect", "forget"} {
 		refusedCommand(t, h, nobody(verb, do(t, h, "token")), "sudo would log the token", h.Addr().String())
@@ -407,6 +432,8 @@ func TestNotRoot(t *testing.T) {
 	for _, verb := range []string{"token", "doctor", "stop"} {
 		refusedCommand(t, h, nobody(verb), "permission")
 	}
-	do(t, h, "set", "--http-addr=") // it was not stopped
+
+	// The router still runs, because the stop was refused.
+	do(t, h, "set", "--http-addr=")
 	refusedCommand(t, h, nobody("status"), "permission", "--http-addr")
 }

@@ -38,6 +38,7 @@ func TestLaunchFlags(t *testing.T) {
 			t.Errorf("without --host, the router does not listen on all addresses:\n%s", out)
 		}
 		do(t, h, "reset")
+
 		addr := h.Addr().String()
 		do(t, h, "launch", "--host", addr)
 		for l := range strings.Lines(listens()) {
@@ -147,6 +148,7 @@ func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 	if out := targets(); !strings.Contains(out, first) {
 		t.Errorf("targets of launch --resume: %q", out)
 	}
+
 	do(t, hs[1], "stop")
 	do(t, hs[1], "launch")
 	if out := targets(); out != "" {
@@ -174,6 +176,7 @@ func TestNoDiscovery(t *testing.T) {
 			t.Errorf("status on %s lacks %s:\n%s", hs[i].Name(), want, out)
 		}
 	}
+
 	for _, h := range []*netlab.Host{hs[0], hs[2]} {
 		if err := lab.Cut(h, hs[1]); err != nil {
 			t.Fatal(err)
@@ -189,7 +192,8 @@ func TestNoDiscovery(t *testing.T) {
 		return strings.Contains(out, join)
 	}
 	// host1 redials repeatedly. By the start of its second attempt, host3 would have made one too.
-	began, dialling := 0, false
+	began := 0
+	dialling := false
 	eventually(t, 40*time.Second, "host1 dials the lost host", func() error {
 		if dials(hs[2]) {
 			t.Fatal("with --no-discovery, host3 dialled a host that is not one of its targets")
@@ -204,12 +208,14 @@ func TestNoDiscovery(t *testing.T) {
 		}
 		return nil
 	})
+
 	for _, h := range []*netlab.Host{hs[0], hs[2]} {
 		if err := lab.Heal(h, hs[1]); err != nil {
 			t.Fatal(err)
 		}
 	}
-	waitPeers(t, hs...) // host1 has reconnected, and informed host3
+	// host1 reconnects, and informs host3.
+	waitPeers(t, hs...)
 }
 
 // Until a host has joined, it cannot know who owns an address, so a static IP claim waits and reports why. It
@@ -224,12 +230,13 @@ func TestClaimBeforeJoining(t *testing.T) {
 		}
 	}
 	do(t, hs[1], "launch", "--password-file", "/run/password", "host1")
+
 	w, err := hs[1].Workload("w")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := "netns:" + w.NetNSPath()
-	early, err := hs[1].Start("early", weft, "attach", "ip:10.32.0.9/12", c)
+	claimant := "netns:" + w.NetNSPath()
+	early, err := hs[1].Start("early", weft, "attach", "ip:10.32.0.9/12", claimant)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,34 +246,38 @@ func TestClaimBeforeJoining(t *testing.T) {
 		}
 		return nil
 	})
+
 	do(t, hs[0], "launch", "--password-file", "/run/password")
 	do(t, hs[1], "prime")
 	ended(t, "attach", early)
 	if err := early.Wait(); err != nil || !strings.Contains(early.Log(), "10.32.0.9\n") {
 		t.Errorf("a claim in the bootstrap host's space: %v %s", err, early.Log())
 	}
+
 	other, err := hs[0].Workload("other")
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := "netns:" + other.NetNSPath()
-	refused(t, hs[0], []string{"attach", "ip:10.32.0.9/12", o}, "address 10.32.0.9 belongs to ", "(host2), which did not release it", "weft containers")
+	rival := "netns:" + other.NetNSPath()
+	refused(t, hs[0], []string{"attach", "ip:10.32.0.9/12", rival}, "address 10.32.0.9 belongs to ", "(host2), which did not release it", "weft containers")
 	if out := do(t, hs[0], "ps"); strings.Contains(out, "10.32.0.9") {
 		t.Errorf("a claim that was refused is in weft ps:\n%s", out)
 	}
 	if out, _, err := other.Run("ip", "link", "show", "ethwe"); err == nil {
 		t.Errorf("a claim that was refused left an interface:\n%s", out)
 	}
-	do(t, hs[1], "detach", "ip:10.32.0.9/12", c)
+
+	do(t, hs[1], "detach", "ip:10.32.0.9/12", claimant)
 	eventually(t, 60*time.Second, "the address moves to the other host", func() error {
-		out, stderr, err := hs[0].Run(weft, "attach", "ip:10.32.0.9/12", o)
+		out, stderr, err := hs[0].Run(weft, "attach", "ip:10.32.0.9/12", rival)
 		if err != nil || strings.TrimSpace(out) != "10.32.0.9" {
 			return fmt.Errorf("%v: %s%s", err, out, stderr)
 		}
 		return nil
 	})
+
 	owner := "10.47.254.9" // in the joining host's first grant
-	if out := do(t, hs[1], "attach", "ip:"+owner+"/12", c); out != owner {
+	if out := do(t, hs[1], "attach", "ip:"+owner+"/12", claimant); out != owner {
 		t.Errorf("the claim after joining: %q", out)
 	}
 }

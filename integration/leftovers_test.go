@@ -19,6 +19,7 @@ func TestLeftovers(t *testing.T) {
 	create()
 	docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "web", "--network", "jobs", "busybox", "sleep", "1000")
 	do(t, h, "attach", "--allow", "10.32.9.0/27:80", "web")
+
 	docker(t, h, "stop", "web")
 	docker(t, h, "network", "rm", "jobs")
 	eventually(t, 30*time.Second, "the address is released", func() error {
@@ -33,7 +34,8 @@ func TestLeftovers(t *testing.T) {
 	docker(t, h, "start", "web")
 	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
 
-	for range 28 { // with web, 90% of the subnet
+	// Together with web, these containers fill 90% of the subnet.
+	for range 28 {
 		docker(t, h, "run", "--network", "jobs", "busybox", "true")
 	}
 	sh(t, h, "echo y | "+hintFor(t, h, "weft status", "addresses in 10.32.9.0/27 left", "docker container prune"))

@@ -26,11 +26,13 @@ func TestLogs(t *testing.T) {
 			return nil
 		})
 	}
+
 	do(t, h, "launch", "--nickname", "background")
 	says("background")
 	do(t, h, "stop")
 
-	sh(t, h, "mount -t tmpfs tmpfs /var/log") // otherwise the journal would persist on this machine
+	// Without this mount, the journal would persist on this machine.
+	sh(t, h, "mount -t tmpfs tmpfs /var/log")
 	journal, err := h.Start("journald", "/lib/systemd/systemd-journald")
 	if err != nil {
 		t.Fatal(err)
@@ -47,10 +49,12 @@ func TestLogs(t *testing.T) {
 		}
 		return nil
 	})
+
 	if err := router.Start(); err != nil {
 		t.Fatal(err)
 	}
 	says("unit")
+
 	if err := router.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +67,7 @@ func TestLogs(t *testing.T) {
 
 // streamOfUnit connects to the journal as systemd does for a unit's process; sd_journal_stream_fd(3) is the variant
 // without a unit. The header is an identifier, the unit, a priority and four flags. One log line follows.
-func streamOfUnit(h *netlab.Host, unit string) (f *os.File, err error) {
+func streamOfUnit(h *netlab.Host, unit string) (stream *os.File, err error) {
 	err = h.Do(func() error {
 		c, err := net.Dial("unix", "/run/systemd/journal/stdout")
 		if err != nil {
@@ -73,8 +77,8 @@ func streamOfUnit(h *netlab.Host, unit string) (f *os.File, err error) {
 		if _, err := fmt.Fprintf(c, "weft\n%s\n6\n1\n0\n0\n0\nbegun\n", unit); err != nil {
 			return err
 		}
-		f, err = c.(*net.UnixConn).File()
+		stream, err = c.(*net.UnixConn).File()
 		return err
 	})
-	return f, err
+	return stream, err
 }

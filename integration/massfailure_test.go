@@ -22,6 +22,7 @@ func TestWorkersFailAtOnce(t *testing.T) {
 	}
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, names...)
 	launchMesh(t, hs, "--no-port-mapping")
+
 	var addrs []string
 	for _, h := range hs {
 		w := attachWorkload(t, h, h.Name())
@@ -46,6 +47,7 @@ func TestWorkersFailAtOnce(t *testing.T) {
 	}
 	kills.Wait()
 	t.Logf("powering off took %v", time.Since(began).Round(time.Millisecond))
+
 	began = time.Now()
 	for _, h := range survivors {
 		resolves(t, h, 3*time.Minute, "all.weft.local", addrs[0], addrs[1])

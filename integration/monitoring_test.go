@@ -48,6 +48,7 @@ func TestDocumentedAlerts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if out, err := command(dir, promtool, "test", "rules", "tests.yml"); err != nil {
 		t.Errorf("promtool: %v\n%s", err, out)
 	}
@@ -66,6 +67,7 @@ func TestMonitoring(t *testing.T) {
 	}
 	attachWorkload(t, hs[0], "a")
 	waitPeers(t, hs...)
+
 	for _, name := range []string{"prometheus.yml", "alerts.yml"} {
 		text, err := os.ReadFile("../examples/monitoring/" + name)
 		if err == nil {

@@ -30,7 +30,9 @@ func twoLinks(t *testing.T, mtu int, lanFirst bool, release string) []*netlab.Ho
 	if release != "" {
 		install(t, released(t, release), hs[1])
 	}
-	inside, err := hs[1].Start("netns", "sleep", "3600") // its PID names the namespace
+
+	// The PID of this process names the namespace.
+	inside, err := hs[1].Start("netns", "sleep", "3600")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,6 +45,7 @@ func twoLinks(t *testing.T, mtu int, lanFirst bool, release string) []*netlab.Ho
 		sh(t, h, fmt.Sprintf("ip link set eth0 mtu %d; ip link set lan up; ip addr add %s/24 dev lan; ip route replace default via %s",
 			mtu, lanAddrs[i], gateway))
 	}
+
 	// Under load, this link always has packets in flight, which arrive long after a handshake over lan.
 	if err := lab.Impair(hs[0], hs[1], netlab.Impairment{Delay: 20 * time.Millisecond, Rate: 5e6, Queue: 30 * time.Millisecond}); err != nil {
 		t.Fatal(err)
@@ -108,6 +111,7 @@ func startBulk(t *testing.T, from, to *workload) *bulk {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	var client net.Conn
 	if err := from.Do(func() (err error) { client, err = net.DialTimeout("tcp", l.Addr().String(), time.Minute); return err }); err != nil {
 		t.Fatal(err)
@@ -116,21 +120,23 @@ func startBulk(t *testing.T, from, to *workload) *bulk {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := new(bulk)
+
+	traffic := new(bulk)
 	var wg sync.WaitGroup
 	for i, c := range []net.Conn{client, server} {
 		wg.Go(func() { io.Copy(c, zeros{}) })
-		wg.Go(func() { b.read(c, &b.received[i]) })
+		wg.Go(func() { traffic.read(c, &traffic.received[i]) })
 	}
-	b.stop = sync.OnceFunc(func() {
+	traffic.stop = sync.OnceFunc(func() {
 		client.Close()
 		server.Close()
 		wg.Wait()
-		t.Logf("the longest stall was %v", time.Duration(b.stall.Load()).Round(time.Millisecond))
+		t.Logf("the longest stall was %v", time.Duration(traffic.stall.Load()).Round(time.Millisecond))
 	})
-	t.Cleanup(b.stop)
-	b.carries(t, 200<<10)
-	return b
+	t.Cleanup(traffic.stop)
+
+	traffic.carries(t, 200<<10)
+	return traffic
 }
 
 // carries waits until n more bytes have arrived in each direction.
@@ -160,6 +166,7 @@ func (b *bulk) endsOnLAN(t *testing.T, hs []*netlab.Host) {
 		}
 		return sum
 	}
+
 	before := onEth0()
 	b.carries(t, 8<<20)
 	if n := onEth0() - before; n > 20<<10 {
@@ -184,7 +191,7 @@ func (w *workload) hasLink(t *testing.T, mtu, ipv6 int) {
 // A failure moves the tunnel to a link like that of another VPN. It returns when the LAN has been repaired.
 func TestNarrowPathIsLeft(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name, release string
 		stillDropped  string // after the repair
 	}{
@@ -192,8 +199,8 @@ func TestNarrowPathIsLeft(t *testing.T) {
 		{"earlier release", release060, noPacket},
 		{"no TCP", "", "meta l4proto tcp"}, // as between two NATs
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			hs := twoLinks(t, 1280, true, c.release)
+		t.Run(tc.name, func(t *testing.T) {
+			hs := twoLinks(t, 1280, true, tc.release)
 			allowIPv6Forwarding(t, hs...)
 			do(t, hs[0], "launch", "--ipv6", "--no-port-mapping")
 			join(t, hs[1], do(t, hs[0], "token"), "--ipv6", "--no-port-mapping", lanAddrs[0])
@@ -206,12 +213,14 @@ func TestNarrowPathIsLeft(t *testing.T) {
 			crosses(t, a, b, time.Minute)
 			tunnelUses(t, hs, "eth0")
 			for _, h := range hs {
-				h.Run(weft, "doctor") // reconciles, which would otherwise take up to 30 s
+				// Doctor triggers a reconciliation, which would otherwise take up to 30 s.
+				h.Run(weft, "doctor")
 			}
 			a.hasLink(t, 1200, 0)
 			traffic := startBulk(t, a, b)
 
-			if c.stillDropped == noPacket { // first the candidate passes the verification, but carries no tunnel
+			// At first, the candidate passes the verification, but carries no tunnel.
+			if tc.stillDropped == noPacket {
 				dropOnLAN(t, hs, "meta l4proto udp")
 				eventually(t, time.Minute, "an attempt fails", func() error {
 					if out := do(t, hs[0], "logs"); !strings.Contains(out, "cannot move a tunnel") {
@@ -223,7 +232,7 @@ func TestNarrowPathIsLeft(t *testing.T) {
 				tunnelUses(t, hs, "eth0")
 			}
 
-			dropOnLAN(t, hs, c.stillDropped)
+			dropOnLAN(t, hs, tc.stillDropped)
 			tunnelUses(t, hs, "lan")
 			traffic.endsOnLAN(t, hs)
 			prefix := ipv6Range(t, hs[0])
@@ -240,7 +249,7 @@ func TestNarrowPathIsLeft(t *testing.T) {
 func TestWithdrawnAddressIsLeft(t *testing.T) {
 	t.Parallel()
 	set := func(t *testing.T, hs []*netlab.Host, i int) { do(t, hs[i], "set", "--advertise-address", lanAddrs[i]) }
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name, release string
 		mtu           int
 		withdraw      func(*testing.T, []*netlab.Host)
@@ -255,14 +264,15 @@ func TestWithdrawnAddressIsLeft(t *testing.T) {
 			runHint(t, hs[1], strings.Replace(command, "ADDRESS,…", lanAddrs[1], 1))
 		}},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			hs := twoLinks(t, c.mtu, false, c.release)
+		t.Run(tc.name, func(t *testing.T) {
+			hs := twoLinks(t, tc.mtu, false, tc.release)
 			launchMesh(t, hs, "--no-port-mapping")
 			tunnelUses(t, hs, "eth0")
 			a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 			crosses(t, a, b, 30*time.Second)
 			traffic := startBulk(t, a, b)
-			c.withdraw(t, hs)
+
+			tc.withdraw(t, hs)
 			tunnelUses(t, hs, "lan")
 			traffic.endsOnLAN(t, hs)
 			for _, w := range []*workload{a, b} {

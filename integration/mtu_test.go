@@ -27,6 +27,7 @@ func TestPathMTUBlackHole(t *testing.T) {
 	narrow(1400)
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
+
 	// A connection that starts before the path MTU is discovered must also complete.
 	a.sends(t, b, 20<<20)
 	b.sends(t, a, 20<<20)
@@ -34,12 +35,15 @@ func TestPathMTUBlackHole(t *testing.T) {
 	for _, h := range hs {
 		showsMTU(t, h, "1328") // the largest multiple of 16 that fits into 1,400 bytes with WireGuard's overhead
 	}
+
 	narrow(0)
 	for _, h := range hs {
 		showsMTU(t, h, "1420")
 	}
+
 	narrow(1400)
-	attachWorkload(t, hs[0], "c").sends(t, b, 20<<20) // this workload has no cached path MTU yet
+	// The new workload has no cached path MTU yet.
+	attachWorkload(t, hs[0], "c").sends(t, b, 20<<20)
 }
 
 // TestJumboFrames connects two hosts with an MTU of 9,000 and a third with an MTU of 1,500.
@@ -47,11 +51,14 @@ func TestJumboFrames(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{MTU: 9000}, "jumbo1", "jumbo2")
 	hs = append(hs, newHosts(t, lab, netlab.HostOptions{}, "plain")...)
-	sh(t, hs[0], "ip route add "+hs[2].Addr().String()+" dev eth0 mtu 1500") // the other jumbo host must discover this
-	sh(t, hs[1], "ip addr add 192.168.48.99/24 dev eth0")                    // also advertised, but not used
+	// The other jumbo host must discover this path MTU.
+	sh(t, hs[0], "ip route add "+hs[2].Addr().String()+" dev eth0 mtu 1500")
+	// This address is also advertised, but not used.
+	sh(t, hs[1], "ip addr add 192.168.48.99/24 dev eth0")
 	sh(t, hs[0], "ip route add 192.168.48.99 dev eth0 mtu 1300")
 	launchMesh(t, hs)
 	a, b, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[2], "c")
+
 	for _, h := range hs[:2] {
 		showsMTU(t, h, "8920")
 		showsMTU(t, h, "1408") // in steps of 16
@@ -73,7 +80,8 @@ func TestJumboFrames(t *testing.T) {
 	do(t, hs[0], "launch")
 	showsMTU(t, hs[0], "8920")
 	a.asks(t, b, 8800)
-	sh(t, hs[0], "ip link set lo mtu 60000") // a marker that is reported after all earlier changes
+	// This change is a marker, which is reported after all earlier changes.
+	sh(t, hs[0], "ip link set lo mtu 60000")
 	eventually(t, time.Minute, "the monitor has reported all changes", func() error {
 		if !strings.Contains(changes.Log(), "mtu 60000") {
 			return errors.New(changes.Log())
@@ -105,15 +113,16 @@ func (w *workload) sends(t *testing.T, to *workload, n int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	var l net.Listener
-	if err := to.Do(func() (err error) { l, err = net.Listen("tcp", net.JoinHostPort(to.addr, "0")); return err }); err != nil {
+
+	var ln net.Listener
+	if err := to.Do(func() (err error) { ln, err = net.Listen("tcp", net.JoinHostPort(to.addr, "0")); return err }); err != nil {
 		t.Fatal(err)
 	}
-	defer context.AfterFunc(ctx, func() { l.Close() })()
-	defer l.Close()
+	defer context.AfterFunc(ctx, func() { ln.Close() })()
+	defer ln.Close()
 	got := make(chan error, 1)
 	go func() {
-		c, err := l.Accept()
+		c, err := ln.Accept()
 		if err != nil {
 			got <- err
 			return
@@ -126,9 +135,10 @@ func (w *workload) sends(t *testing.T, to *workload, n int64) {
 		}
 		got <- err
 	}()
+
 	begin := time.Now()
 	var c net.Conn
-	err := w.Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, "tcp", l.Addr().String()); return err })
+	err := w.Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String()); return err })
 	if err == nil {
 		defer c.Close()
 		defer context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })()
@@ -166,6 +176,7 @@ func (w *workload) asks(t *testing.T, of *workload, n int) {
 			echo.WriteTo(buf[:n], from)
 		}
 	}()
+
 	var c net.Conn
 	if err := w.Do(func() (err error) { c, err = net.Dial("udp", echo.LocalAddr().String()); return err }); err != nil {
 		t.Fatal(err)

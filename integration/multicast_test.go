@@ -20,23 +20,23 @@ type listener struct {
 // listens opens a UDP socket in the workload, and joins the multicast group unless it is empty.
 func (w *workload) listens(t *testing.T, group string, port int) listener {
 	t.Helper()
-	l := listener{name: w.Name()}
+	socket := listener{name: w.Name()}
 	err := w.Do(func() (err error) {
 		if group == "" {
-			l.UDPConn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: port})
+			socket.UDPConn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: port})
 			return err
 		}
 		link, err := net.InterfaceByName("ethwe")
 		if err == nil {
-			l.UDPConn, err = net.ListenMulticastUDP("udp4", link, &net.UDPAddr{IP: net.ParseIP(group), Port: port})
+			socket.UDPConn, err = net.ListenMulticastUDP("udp4", link, &net.UDPAddr{IP: net.ParseIP(group), Port: port})
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { l.Close() })
-	return l
+	t.Cleanup(func() { socket.Close() })
+	return socket
 }
 
 // hears waits for a datagram with the given text, and reports whether it arrived.
@@ -108,6 +108,7 @@ func TestMulticast(t *testing.T) {
 	do(t, bob, "detach", apart.container)
 	do(t, bob, "attach", "net:10.41.9.0/24", apart.container)
 	waitPeers(t, hs...)
+
 	toEve := overheard(t, eve, "weftwg", "udp port 6799 or ip6[6] = 44") // 44 is an IPv6 fragment
 	toOld := overheard(t, old, "weftwg", "udp port 6799")
 	atE := overheard(t, e, "ethwe", "arp or ip")
@@ -136,7 +137,8 @@ func TestMulticast(t *testing.T) {
 
 	// An ARP request for an unallocated address is broadcast on the local subnet, but does not leave this host.
 	_, _, _ = a.Run("busybox", "arping", "-c", "1", "-w", "1", "-I", "ethwe", "10.47.0.99")
-	all, otherAll := []listener{b.listens(t, "", 7001), e.listens(t, "", 7001)}, apart.listens(t, "", 7001)
+	all := []listener{b.listens(t, "", 7001), e.listens(t, "", 7001)}
+	otherAll := apart.listens(t, "", 7001)
 	a.tells(t, "10.47.255.255:7001", "to the subnet", all...)
 	// Once tcpdump shows this broadcast, it has also written all earlier packets.
 	eventually(t, 10*time.Second, "tcpdump sees broadcast", func() error {
@@ -145,6 +147,7 @@ func TestMulticast(t *testing.T) {
 		}
 		return nil
 	})
+
 	// Lengths do not identify datagrams, because the tunnel merges consecutive ones (UDP GRO).
 	for _, text := range []string{"first", "xxxxxxxx", "back", "narrow"} {
 		if out := toEve.Log(); strings.Contains(out, text) {

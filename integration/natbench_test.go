@@ -26,10 +26,12 @@ func newKind(t *testing.T, lab *netlab.Lab, n, kind int, name string) *netlab.Ho
 	if k.nat == "" {
 		return newHosts(t, lab, netlab.HostOptions{}, name)[0]
 	}
+
 	h := behindNAT(t, lab, n, name, k.nat)
 	if k.more != "" {
 		hs := lab.Hosts()
-		box, more := hs[len(hs)-2], k.more
+		box := hs[len(hs)-2]
+		more := k.more
 		if strings.Contains(more, "%s") {
 			more = fmt.Sprintf(more, box.Addr(), n)
 		}
@@ -55,6 +57,7 @@ func TestNATMatrixBench(t *testing.T) {
 					launchMesh(t, []*netlab.Host{hub, ada})
 					a := attachWorkload(t, ada, "a")
 					token := do(t, hub, "token")
+
 					begin := time.Now()
 					join(t, bob, token, hub.Addr().String())
 					b := attachWorkload(t, bob, "b")
@@ -63,7 +66,9 @@ func TestNATMatrixBench(t *testing.T) {
 						return err
 					})
 					took := time.Since(begin)
-					time.Sleep(5 * time.Second) // allows time to find a better path
+
+					// The hosts get time to find a better path.
+					time.Sleep(5 * time.Second)
 					a.eventuallyPings(t, b.addr, 3)
 					path := "?"
 					for line := range strings.Lines(do(t, ada, "status", "connections")) {
@@ -73,6 +78,7 @@ func TestNATMatrixBench(t *testing.T) {
 							}
 						}
 					}
+
 					mu.Lock()
 					found[[2]int{i, j}] = fmt.Sprintf("%s %.1f s", path, took.Seconds())
 					mu.Unlock()
@@ -80,6 +86,7 @@ func TestNATMatrixBench(t *testing.T) {
 			}
 		}
 	})
+
 	fmt.Printf("%-16s", "")
 	for _, k := range kinds {
 		fmt.Printf("%-16s", k.name)

@@ -17,6 +17,7 @@ func TestPerAddressDNSServerRestarts(t *testing.T) {
 	stop := startDnsmasq(t, h, runDnsmasq+" --bind-interfaces")
 	do(t, h, "launch")
 	addContestedName(t, h)
+
 	stop()
 	startDnsmasq(t, h, runDnsmasq+" --bind-interfaces")
 	getsAnswer(t, hs[1], "", h.Addr().String(), dnsmasqAnswer)
@@ -46,6 +47,7 @@ func TestProjectFindsItsDatabase(t *testing.T) {
 	address := func(name string) string {
 		return docker(t, h, "inspect", "-f", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", name)
 	}
+
 	docker(t, h, "network", "create", own, "npm-private")
 	createNetwork(t, h, own, "npm_proxy")
 	createNetwork(t, h, own, "npm_default")
@@ -77,7 +79,8 @@ func TestBridgeOptionsAndGatewayOverlap(t *testing.T) {
 	netlab.Require(t, "root", "current-docker")
 	h := networkHosts(t, newLab(t), "host1")[0]
 	customize(t, h)
-	createNetwork(t, h, "-o", "com.docker.network.bridge.name=br-mail", "mail") // which needs no action
+	// This option needs no action from the user.
+	createNetwork(t, h, "-o", "com.docker.network.bridge.name=br-mail", "mail")
 	createNetwork(t, h, "-o", "com.docker.network.bridge.gateway_mode_ipv4=routed", "shop")
 	serveOn(t, h, "shop", "web")
 	statusWarns(t, h, "published ports are open")
@@ -102,6 +105,7 @@ func TestBannedPeer(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
+
 	sh(t, hs[0], "nft 'add table inet bans; add chain inet bans input { type filter hook input priority -10; }; "+
 		"add rule inet bans input ip saddr "+hs[1].Addr().String()+" drop'")
 	finds(t, hs[0], nil, "host1", "links", "host2 is not responding", "a firewall here has banned it")
@@ -110,6 +114,7 @@ func TestBannedPeer(t *testing.T) {
 	if d, shown := doctor(t, hs[1]); len(d.wrong()) != 1 {
 		t.Errorf("want one finding:\n%s", shown)
 	}
+
 	sh(t, hs[0], "nft delete table inet bans")
 	healthy(t, hs[1])
 }

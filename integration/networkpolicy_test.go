@@ -53,7 +53,7 @@ const policyPod = `{apiVersion: v1, kind: Pod, metadata: {name: %[1]s, namespace
   ports: [{name: web, containerPort: %[4]d}, {name: dns, containerPort: 80, protocol: UDP}]}]}}`
 
 func (w *deployment) newPolicyLab(t *testing.T) *policyLab {
-	l := &policyLab{deployment: w, ends: map[string]*policyEnd{}}
+	lab := &policyLab{deployment: w, ends: map[string]*policyEnd{}}
 	certificate, err := os.ReadFile(w.dir + "/cert.pem")
 	tokens, tokensErr := os.ReadFile(w.dir + "/tokens.csv")
 	if err := errors.Join(err, tokensErr); err != nil {
@@ -61,41 +61,47 @@ func (w *deployment) newPolicyLab(t *testing.T) *policyLab {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(certificate)
-	l.token, _, _ = strings.Cut(string(tokens), ",")
-	l.api = &http.Client{Timeout: clusterWait, Transport: &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: roots},
-		DialContext: func(ctx context.Context, network, addr string) (c net.Conn, err error) {
-			err = w.nodes[0].Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, network, addr); return err })
-			return c, err
+	lab.token, _, _ = strings.Cut(string(tokens), ",")
+	lab.api = &http.Client{
+		Timeout: clusterWait,
+		Transport: &http.Transport{
+			TLSClientConfig: &tls.Config{RootCAs: roots},
+			DialContext: func(ctx context.Context, network, addr string) (c net.Conn, err error) {
+				err = w.nodes[0].Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, network, addr); return err })
+				return c, err
+			},
 		},
-	}}
-	t.Cleanup(l.api.CloseIdleConnections)
+	}
+	t.Cleanup(lab.api.CloseIdleConnections)
 
 	var objects []string
-	for i, ns := range []string{"x", "y", "z"} { // quoted, because YAML reads y as true
+	// The namespaces' names are quoted, because YAML reads y as true.
+	for i, ns := range []string{"x", "y", "z"} {
 		objects = append(objects,
 			fmt.Sprintf(`{apiVersion: v1, kind: Namespace, metadata: {name: %q, labels: {ns: %[1]q}}}`, ns),
 			fmt.Sprintf(policyPod, "a", `"`+ns+`"`, w.nodes[i%2].Name(), 80),
 			fmt.Sprintf(policyPod, "b", `"`+ns+`"`, w.nodes[1-i%2].Name(), 81))
 	}
 	w.await(t, "apply", "-f", w.write(t, "matrix.yaml", "# pods\n"+strings.Join(objects, "\n---\n")))
+
 	for _, name := range []string{"xa", "xb", "ya", "yb", "za", "zb"} {
-		l.ends[name] = &policyEnd{pod: w.podIn(t, name[:1], name[1:])}
+		lab.ends[name] = &policyEnd{pod: w.podIn(t, name[:1], name[1:])}
 	}
 	pid := w.script(t, w.nodes[0], "docker inspect -f '{{.State.Pid}}' "+w.docker.name)
-	l.ends["docker"] = &policyEnd{pod: pod{ip: w.docker.addr, pid: pid}}
-	for name, e := range l.ends {
-		if err := inNetworkOf(e.pid, func() error { return l.listen(t, name, e) }); err != nil {
+	lab.ends["docker"] = &policyEnd{pod: pod{ip: w.docker.addr, pid: pid}}
+	for name, e := range lab.ends {
+		if err := inNetworkOf(e.pid, func() error { return lab.listen(t, name, e) }); err != nil {
 			t.Fatal(err)
 		}
 	}
-	return l
+	return lab
 }
 
 // listen opens the ports of an end. UDP and SCTP packets start with the number of their matrix.
-func (l *policyLab) listen(t *testing.T, name string, e *policyEnd) error {
+func (l *policyLab) listen(t *testing.T, name string, end *policyEnd) error {
 	for _, port := range []string{":80", ":81"} {
-		if name == "docker" && port == ":80" { // it runs a web server
+		// The Docker container already runs a web server.
+		if name == "docker" && port == ":80" {
 			continue
 		}
 		listener, err := net.Listen("tcp4", port)
@@ -109,6 +115,7 @@ func (l *policyLab) listen(t *testing.T, name string, e *policyEnd) error {
 			}
 		}()
 	}
+
 	for port, at := range map[string][2]string{"udp80": {"udp4", ":80"}, "sctp80": {"ip4:132", ""}} {
 		c, err := net.ListenPacket(at[0], at[1])
 		if err != nil {
@@ -116,7 +123,7 @@ func (l *policyLab) listen(t *testing.T, name string, e *policyEnd) error {
 		}
 		t.Cleanup(func() { c.Close() })
 		if port == "sctp80" {
-			e.sctp = c
+			end.sctp = c
 		}
 		go func() {
 			b := make([]byte, 100)
@@ -141,12 +148,14 @@ func (l *policyLab) record(matrix uint16, connection string) {
 func (l *policyLab) probe(ctx context.Context, matrix uint16, from *policyEnd, to, port string) error {
 	target := l.ends[to].ip
 	packet := binary.BigEndian.AppendUint16(nil, matrix)
-	if port == "sctp80" { // an INIT chunk (RFC 9260, section 3.3.2)
+	// The SCTP probe is an INIT chunk (RFC 9260, section 3.3.2).
+	if port == "sctp80" {
 		packet = append(packet, 0, 80, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0)
 		binary.LittleEndian.PutUint32(packet[8:], crc32.Checksum(packet, crc32.MakeTable(crc32.Castagnoli)))
 		_, err := from.sctp.WriteTo(packet, &net.IPAddr{IP: net.ParseIP(target)})
 		return err
 	}
+
 	return inNetworkOf(from.pid, func() error {
 		c, err := new(net.Dialer).DialContext(ctx, port[:3]+"4", target+":"+port[3:])
 		if err != nil {
@@ -182,10 +191,12 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 	l.matrix, l.arrived = l.matrix+1, map[string]bool{}
 	matrix := l.matrix
 	l.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	defer cancel()
+
 	// each calls f for the connections that should be allowed (or denied), and returns those that were not.
 	each := func(want bool, f func(from *policyEnd, to, port string)) (wrong []string) {
 		l.mu.Lock()
@@ -205,6 +216,7 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 		}
 		return slices.Sorted(slices.Values(wrong))
 	}
+
 	start := func(from *policyEnd, to, port string) {
 		probes.Go(func() {
 			if err := l.probe(ctx, matrix, from, to, port); err != nil {
@@ -212,11 +224,13 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 			}
 		})
 	}
-	resend := func(from *policyEnd, to, port string) { // as TCP does
+	// UDP and SCTP probes are retransmitted, as TCP does by itself.
+	resend := func(from *policyEnd, to, port string) {
 		if !strings.HasPrefix(port, "tcp") && !l.arrived[from.ip+" "+to+" "+port] {
 			start(from, to, port)
 		}
 	}
+
 	each(false, start)
 	each(true, start)
 	eventually(t, time.Minute, "the allowed connections get through", func() error {
@@ -225,6 +239,7 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 		}
 		return nil
 	})
+
 	<-time.After(50 * time.Millisecond)
 	if wrong := each(false, func(*policyEnd, string, string) {}); len(wrong) > 0 {
 		t.Errorf("not denied: %q", wrong)
@@ -240,6 +255,7 @@ func (l *policyLab) request(t *testing.T, method, namespace, name, body string) 
 		t.Fatal(err)
 	}
 	req.Header = http.Header{"Authorization": {"Bearer " + l.token}, "Content-Type": {"application/apply-patch+yaml"}}
+
 	resp, err := l.api.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -268,6 +284,7 @@ func (l *policyLab) setPolicies(t *testing.T, policies ...string) {
 		namespace, spec, _ := strings.Cut(os.Expand(p, func(name string) string { return l.ends[name].ip }), ": ")
 		l.apply(t, namespace, fmt.Sprint("p", i), spec)
 	}
+
 	l.round++
 	marker := fmt.Sprint(20000 + l.round)
 	l.apply(t, "default", "marker", `podSelector: {matchExpressions: [{key: app, operator: In, values: [near, far]}]},
@@ -285,6 +302,7 @@ func (l *policyLab) checkPolicies(t *testing.T) {
 			l.checkMatrix(t, tc.expectation)
 		})
 	}
+
 	t.Run("Services and probes", l.checkServices)
 	t.Run("a new pod", l.checkNewPod)
 	l.setPolicies(t, "x: "+selectB+`, ingress: [{from: [{`+selectA+`}]}]`, "y: "+selectA+", policyTypes: [Egress]")
@@ -302,14 +320,20 @@ func (l *policyLab) checkServices(t *testing.T) {
   ingress: [{from: [{podSelector: {matchLabels: {app: far}}}]}], egress: [{to: [{podSelector: {matchLabels: {app: far}}}]}]`)
 	defer l.request(t, "DELETE", "default", "/client", "")
 	l.setPolicies(t)
+
 	answers(t, l.client, "^from "+l.client.ip+"$", httpGet("10.96.1.3/cgi-bin/client")...)
 	answers(t, l.far, "^from "+l.far.ip+"$", httpGet("10.96.1.1/cgi-bin/client")...)
-	answers(t, l.nodes[0], "^from ", httpGet(l.client.ip+"/cgi-bin/client")...) // as the kubelet probes
+	// The node connects as the kubelet's probes do.
+	answers(t, l.nodes[0], "^from ", httpGet(l.client.ip+"/cgi-bin/client")...)
+
 	var all sync.WaitGroup
 	node := l.nodes[0].Addr().String()
 	for to, from := range map[string]runner{
-		"10.96.1.2": l.client, l.outside.Addr().String() + ":8000": l.client,
-		"10.96.1.1": l.near, node + ":30001": l.outside, node + ":8080": l.outside,
+		"10.96.1.2":                         l.client,
+		l.outside.Addr().String() + ":8000": l.client,
+		"10.96.1.1":                         l.near,
+		node + ":30001":                     l.outside,
+		node + ":8080":                      l.outside,
 	} {
 		all.Go(func() {
 			if out, _, _ := from.Run("busybox", "timeout", "1", "busybox", "wget", "-qO-", to+"/cgi-bin/client"); out != "" {
@@ -330,6 +354,7 @@ func (l *policyLab) checkNewPod(t *testing.T) {
   nodeName: node1, restartPolicy: Never, containers: [{name: new, image: "tools:1", imagePullPolicy: Never, command: [sh, -c,
   "echo denied=$(timeout 1 wget -qO- %[1]s/cgi-bin/client) allowed=$(wget -qO- %[2]s/cgi-bin/client)"]}]}}`,
 		l.near.ip, l.far.ip)))
+
 	var log string
 	eventually(t, clusterWait, "the pod has tried both", func() error {
 		log = podLogs(l.nodes[0], "z")
@@ -362,11 +387,13 @@ func (l *policyLab) checkMulticast(t *testing.T) {
 	l.matrix, l.arrived = l.matrix+1, map[string]bool{}
 	packet := binary.BigEndian.AppendUint16(nil, l.matrix)
 	l.mu.Unlock()
+
 	got := func(from, to string) bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.arrived[l.ends[from].ip+" "+to+" udp80"]
 	}
+
 	eventually(t, time.Minute, "pods without policies receive multicast and broadcast", func() (err error) {
 		for _, from := range []string{"ya", "za", "zb"} {
 			for _, group := range []string{"224.0.0.1:80", "10.47.255.255:80"} {
@@ -385,6 +412,7 @@ func (l *policyLab) checkMulticast(t *testing.T) {
 		}
 		return err
 	})
+
 	for _, pair := range [][2]string{{"za", "xb"}, {"zb", "xb"}, {"ya", "za"}, {"ya", "zb"}} {
 		if got(pair[0], pair[1]) {
 			t.Errorf("multicast from %s reaches %s, want it denied", pair[0], pair[1])

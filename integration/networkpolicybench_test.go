@@ -19,19 +19,21 @@ import (
 // benchCluster returns a cluster with five pods per policy, in namespaces of 100 pods. Each policy isolates one
 // application in both directions. The node has 110 of the pods, and the first two have the given addresses.
 func benchCluster(t *testing.T, policies int, client, server string) netpol.Input {
-	in := netpol.Input{Node: "here", Local: map[string][]netip.Addr{}}
+	input := netpol.Input{Node: "here", Local: map[string][]netip.Addr{}}
 	decode := func(into any, format string, args ...any) {
 		if err := json.Unmarshal(fmt.Appendf(nil, format, args...), into); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for i := range policies / 20 {
-		in.Namespaces = append(in.Namespaces, new(netpol.Namespace))
-		decode(in.Namespaces[i], `{"metadata":{"name":"ns%d","labels":{"team":"%d"}}}`, i, i%10)
+		input.Namespaces = append(input.Namespaces, new(netpol.Namespace))
+		decode(input.Namespaces[i], `{"metadata":{"name":"ns%d","labels":{"team":"%d"}}}`, i, i%10)
 	}
+
 	for i := range policies {
-		in.Policies = append(in.Policies, new(netpol.Policy))
-		decode(in.Policies[i], `{"metadata":{"namespace":"ns%d","name":"p%d"},"spec":{"policyTypes":["Ingress","Egress"],
+		input.Policies = append(input.Policies, new(netpol.Policy))
+		decode(input.Policies[i], `{"metadata":{"namespace":"ns%d","name":"p%d"},"spec":{"policyTypes":["Ingress","Egress"],
 			"podSelector":{"matchLabels":{"app":"%[2]d"}},
 			"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"%d"}}}],"ports":[{"port":"web"}]},
 				{"from":[{"namespaceSelector":{"matchLabels":{"team":"%d"}}}],"ports":[{"port":7000,"endPort":7100}]}],
@@ -39,23 +41,24 @@ func benchCluster(t *testing.T, policies int, client, server string) netpol.Inpu
 				{"to":[{"ipBlock":{"cidr":"0.0.0.0/0","except":["10.0.0.0/8"]}}],"ports":[{"port":443}]}]}}`,
 			i/20, i%20, (i+19)%20, i%10)
 	}
+
 	for i, pods := 0, 5*policies; i < pods; i++ {
 		p, addr, node := new(netpol.Pod), netip.AddrFrom4([4]byte{10, 40, byte(i >> 8), byte(i)}).String(), "there"
 		if i < 2 {
 			addr = []string{client, server}[i]
 		}
-		if i < 2 || (i%(pods/108) == 2 && len(in.Local) < 110) {
+		if i < 2 || (i%(pods/108) == 2 && len(input.Local) < 110) {
 			node = "here"
 		}
 		decode(p, `{"metadata":{"namespace":"ns%d","name":"pod%d","uid":"%[2]d","labels":{"app":"%d"}},"spec":{"nodeName":%q,
 			"containers":[{"ports":[{"name":"web","containerPort":8080}]}]},"status":{"podIPs":[{"ip":%q}]}}`,
 			i/100, i, i%20, node, addr)
-		in.Pods = append(in.Pods, p)
+		input.Pods = append(input.Pods, p)
 		if node == "here" {
-			in.Local[p.Key()] = []netip.Addr{p.Addr}
+			input.Local[p.Key()] = []netip.Addr{p.Addr}
 		}
 	}
-	return in
+	return input
 }
 
 // attachBenchPod attaches a pod of benchCluster through the CNI plugin, because policies select a pod by its UID.
@@ -70,9 +73,9 @@ func attachBenchPod(t *testing.T, h *netlab.Host, i int) *workload {
 }
 
 // applyPolicies does what weft-kube does after a change, and returns the time that it took and the size of the rules.
-func applyPolicies(t *testing.T, h *netlab.Host, in netpol.Input) (took time.Duration, size int) {
+func applyPolicies(t *testing.T, h *netlab.Host, input netpol.Input) (took time.Duration, size int) {
 	began := time.Now()
-	compiled, _ := netpol.Compile(in)
+	compiled, _ := netpol.Compile(input)
 	content, err := json.Marshal(compiled)
 	if err == nil {
 		err = h.WriteFile("/run/weft/network-policy.json", content, 0o600)
@@ -101,25 +104,26 @@ func TestPolicyBench(t *testing.T) {
 	client, server := attachBenchPod(t, h, 0), attachBenchPod(t, h, 1)
 
 	t.Log("policies | pods | objects, KiB | rules, KiB | first load | a pod's labels change | a policy changes")
-	var in netpol.Input
+	var input netpol.Input
 	for _, policies := range []int{250, 500, 2000, 1000} {
-		in = netpol.Input{}
-		applyPolicies(t, h, in)
+		input = netpol.Input{}
+		applyPolicies(t, h, input)
 		before := liveHeap()
-		in = benchCluster(t, policies, client.addr, server.addr)
+		input = benchCluster(t, policies, client.addr, server.addr)
 		objects := liveHeap() - before
-		first, size := applyPolicies(t, h, in)
+		first, size := applyPolicies(t, h, input)
+
 		var pod, policy []time.Duration
 		for i := range 5 {
-			in.Pods[20*(i%4+1)].Labels["app"] = []string{"other", "0"}[i/4]
-			took, _ := applyPolicies(t, h, in)
+			input.Pods[20*(i%4+1)].Labels["app"] = []string{"other", "0"}[i/4]
+			took, _ := applyPolicies(t, h, input)
 			pod = append(pod, took)
-			in.Policies[1].Spec.Ingress[1].From[0].NamespaceSelector.MatchLabels["team"] = fmt.Sprint(i + 2)
-			took, _ = applyPolicies(t, h, in)
+			input.Policies[1].Spec.Ingress[1].From[0].NamespaceSelector.MatchLabels["team"] = fmt.Sprint(i + 2)
+			took, _ = applyPolicies(t, h, input)
 			policy = append(policy, took)
 		}
 		t.Logf("%d | %d | %d | %d | %v | %v | %v",
-			policies, len(in.Pods), objects>>10, size>>10, first, slices.Max(pod), slices.Max(policy))
+			policies, len(input.Pods), objects>>10, size>>10, first, slices.Max(pod), slices.Max(policy))
 	}
 
 	var listener net.Listener
@@ -127,11 +131,12 @@ func TestPolicyBench(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	var ratios []float64
 	for range 15 {
 		applyPolicies(t, h, netpol.Input{})
 		without := connectCost(t, client, listener, server.addr+":8080")
-		applyPolicies(t, h, in)
+		applyPolicies(t, h, input)
 		ratios = append(ratios, connectCost(t, client, listener, server.addr+":8080")/without)
 	}
 	slices.Sort(ratios)
@@ -150,13 +155,15 @@ func connectCost(t *testing.T, from *workload, listener net.Listener, to string)
 			return 0, err
 		}
 		defer c.Close()
-		_ = c.(*net.TCPConn).SetLinger(0) // TIME_WAIT would slow down later rounds
+		// TIME_WAIT would slow down later rounds.
+		_ = c.(*net.TCPConn).SetLinger(0)
 		accepted, err := listener.Accept()
 		if err != nil {
 			return 0, err
 		}
 		return took, errors.Join(c.Close(), accepted.Close())
 	}
+
 	mesh, local := make([]time.Duration, 1000), make([]time.Duration, 1000)
 	if err := from.Do(func() error {
 		loopback, err := net.Listen("tcp4", "127.0.0.1:0")
@@ -173,6 +180,7 @@ func connectCost(t *testing.T, from *workload, listener net.Listener, to string)
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	slices.Sort(mesh)
 	slices.Sort(local)
 	return float64(mesh[len(mesh)/2]) / float64(local[len(local)/2])

@@ -88,7 +88,8 @@ func TestPolicyOnMesh(t *testing.T) {
 
 	killRouter(t, node)
 	explains(t, other, "db", "far:80", false, "cannot be checked")
-	sh(t, node, "nft flush ruleset") // without an owner, the tables are lost, and the next router has only the file
+	// Without an owner, the tables are lost, and the next router has only the file.
+	sh(t, node, "nft flush ruleset")
 	do(t, node, "launch", "--resume")
 	flush(7010)
 

@@ -28,10 +28,12 @@ func TestNodeMode(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	sh(t, node, "iptables -P FORWARD DROP") // as Docker does
+	// Docker sets the same policy.
+	sh(t, node, "iptables -P FORWARD DROP")
 	for _, at := range []doer{node, outside, near, far} {
 		serveSource(t, at)
 	}
+
 	works := func() {
 		t.Helper()
 		seenAs(t, node, near.addr, "169.254.53.1")
@@ -46,6 +48,7 @@ func TestNodeMode(t *testing.T) {
 			t.Errorf("%s is reachable, from %s", to, got)
 		}
 	}
+
 	works()
 	closed(plain, far.addr)
 	closed(far, outside.Addr().String())
@@ -127,6 +130,7 @@ func serveSource(t *testing.T, at doer) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+
 	go func() {
 		for {
 			c, err := l.Accept()

@@ -103,6 +103,7 @@ func TestNomad(t *testing.T) {
 	other := newHosts(t, lab, netlab.HostOptions{}, "other")[0]
 	launchMesh(t, []*netlab.Host{client, other}, "--node")
 	far, stranger := attachWorkload(t, other, "far"), attachWorkload(t, other, "stranger")
+
 	do(t, client, "cni", "install", "--bin-dir", "/run/cni/bin", "--conf-dir", "/run/cni/config")
 	const guarded = `{"cniVersion": "1.0.0", "name": "guarded", "plugins": [{"type": "weft", "weft.allow": "far:8080"}]}`
 	if err := client.WriteFile("/run/cni/config/20-guarded.conflist", []byte(guarded), 0o644); err != nil {
@@ -134,6 +135,7 @@ func TestNomad(t *testing.T) {
 			}
 			return err
 		})
+
 		service := services[0]
 		eventually(t, 60*time.Second, "the health check of "+name+" passes", func() error {
 			out, err := run("operator api /v1/client/allocation/" + service.AllocID + "/checks")
@@ -152,6 +154,7 @@ func TestNomad(t *testing.T) {
 		if out := do(t, client, "ps"); !strings.Contains(out, service.Address+"/") {
 			t.Errorf("weft ps lacks %s:\n%s", service.Address, out)
 		}
+
 		to := service.Address + ":8080"
 		created := []attempt{allowed(far, to), {stranger, "tcp", to, task[2] == "weft"}}
 		holds(t, "the rules of its network", created...)
@@ -160,8 +163,10 @@ func TestNomad(t *testing.T) {
 		id := strings.Fields(do(t, client, "ps", "cni:"+service.AllocID+":eth0"))[0]
 		do(t, client, "attach", "--remove-allow", id)
 		holds(t, "the rules of its network again", created...)
+
 		do(t, client, "dns-add", id, "-h", name+".weft.local")
 		resolves(t, other, 20*time.Second, name+".weft.local", service.Address)
+
 		if _, err := run("job stop -detach " + name); err != nil {
 			t.Fatal(err)
 		}
@@ -189,6 +194,7 @@ func startNomad(t *testing.T, h *netlab.Host, nomad string) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := h.WriteFile("/run/nomad.hcl", fmt.Appendf(nil, nomadAgent, h.Addr()), 0o600); err != nil {
 		t.Fatal(err)
 	}

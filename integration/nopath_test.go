@@ -25,6 +25,7 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 		do(t, w.host, "dns-add", w.addr, w.container, "-h", "both.weft.local")
 	}
 	resolves(t, ada, 10*time.Second, "both.weft.local", near.addr, far.addr)
+
 	if err := lab.Cut(ada, bob); err != nil {
 		t.Fatal(err)
 	}
@@ -34,8 +35,10 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 		}
 		return nil
 	})
+
 	// Both other hosts have free space, and ada has to request it repeatedly.
-	call, longest := apiOf(ada), time.Duration(0)
+	call := apiOf(ada)
+	longest := time.Duration(0)
 	for i := range 80 {
 		began := time.Now()
 		if err := call("POST", fmt.Sprintf("/ip/vm%d", i), nil); err != nil {
@@ -47,12 +50,14 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 	if limit := time.Second; testenv.ChecksTiming() && longest > limit {
 		t.Errorf("an address took %v, more than %v", longest, limit)
 	}
+
 	for range 10 {
 		out, _, err := ada.Run("dig", "+short", "@169.254.53.1", "both.weft.local")
 		if first, _, _ := strings.Cut(out, "\n"); err != nil || first != near.addr {
 			t.Fatalf("the container on the unreachable host is listed first: %v\n%s", err, out)
 		}
 	}
+
 	// Once hub has no free space, an allocation waits for bob and completes soon after the path is restored.
 	got := make(chan error, 50)
 	go func() {
@@ -70,6 +75,7 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 			waits = true
 		}
 	}
+
 	if err := lab.Heal(ada, bob); err != nil {
 		t.Fatal(err)
 	}

@@ -20,18 +20,24 @@ func TestOplogCompaction(t *testing.T) {
 	launchMesh(t, hs[:2])
 	waitPeers(t, hs[:2]...)
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2")
+
 	call := apiOf(hs[1])
 	const subnets = 150
-	const gifts = 2 * subnets // a first grant and a reserve; each is an entry in both oplogs, which are compacted beyond 256
+	// Each subnet has a first grant and a reserve. Each of those is an entry in both oplogs, which are compacted beyond
+	// 256 entries.
+	const grants = 2 * subnets
 	for i := range subnets {
-		if err := call("POST", fmt.Sprintf("/ip/x%d/10.%d.%d.0/24", i, 32+i/256, i%256), nil); err != nil { // in host1's space
+		// The subnets are in host1's address space.
+		if err := call("POST", fmt.Sprintf("/ip/x%d/10.%d.%d.0/24", i, 32+i/256, i%256), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	owners := func(h *netlab.Host) string {
 		t.Helper()
 		has := strings.Fields(do(t, h, "report", "-f", "{{range .IPAM.Owners}}{{.Nickname}}:{{.IPs}} {{end}}"))
-		slices.Sort(has) // each host lists itself first
+		// Each host lists itself first.
+		slices.Sort(has)
 		return strings.Join(has, " ")
 	}
 	const second = keeperShare + subnets*(4+32)
@@ -43,7 +49,8 @@ func TestOplogCompaction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n >= 2*gifts+subnets { // one entry remains for each subnet in use
+		// One entry remains for each subnet in use.
+		if n >= 2*grants+subnets {
 			return fmt.Errorf("%s holds %d entries", h.Name(), n)
 		}
 		return nil
@@ -54,12 +61,14 @@ func TestOplogCompaction(t *testing.T) {
 			t.Errorf("%s reports the owners %s, want %s", h.Name(), got, before)
 		}
 	}
+
 	for _, h := range hs[:2] {
 		eventually(t, 60*time.Second, h.Name()+" compacts its oplog", func() error {
 			return hasParts(routerLog(t, h), "compacting the IPAM entries")
 		})
 		same(h)
 	}
+
 	// A router compacts only once in ten minutes, so the grants that came later remain until it restarts.
 	for _, h := range hs[:2] {
 		killRouter(t, h)
@@ -70,7 +79,9 @@ func TestOplogCompaction(t *testing.T) {
 		eventually(t, 60*time.Second, "the oplog is compacted", func() error { return entries(h) })
 		same(h)
 	}
-	joins(t, hs[2], do(t, hs[0], "token"), "--ipalloc-init", "observer", hs[0].Addr().String()) // requests no space yet
+
+	// An observer requests no address space yet.
+	joins(t, hs[2], do(t, hs[0], "token"), "--ipalloc-init", "observer", hs[0].Addr().String())
 	waitPeers(t, hs...)
 	for _, h := range hs[1:] {
 		eventually(t, 20*time.Second, "the host has the compacted oplog", func() error { return entries(h) })

@@ -23,6 +23,7 @@ func TestPathMTUDrops(t *testing.T) {
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	crosses(t, a, b, 30*time.Second)
+
 	for _, h := range hs {
 		sh(t, hop, fmt.Sprintf("ip route add %v dev eth0 mtu lock 1400", h.Addr()))
 	}
@@ -62,7 +63,9 @@ func TestPathMTUDrops(t *testing.T) {
 	}
 	drop(1380)
 	a.sends(t, b, 3<<20)
-	drop(1350) // while idle
+
+	// This time, the MTU drops while the path is idle.
+	drop(1350)
 	if out, _, _ := hs[0].Run(weft, "doctor", "host2"); strings.Count(out, "MTU 1280") != 2 {
 		t.Errorf("doctor has not probed the path from both ends:\n%s", out)
 	}

@@ -46,32 +46,38 @@ func TestPausedProcesses(t *testing.T) {
 		{"router and device", []int{router, device}, 3 * time.Second, 0},
 		{"router and device", []int{router, device}, 30 * time.Second, 1},
 	}
+	// The kernel device cannot be paused separately.
 	if device == 0 {
-		stops = stops[:2] // the kernel device cannot be paused separately
+		stops = stops[:2]
 	}
-	for i, s := range stops {
-		t.Run(fmt.Sprintf("%s for %v", s.what, s.long), func(t *testing.T) {
+
+	for i, stop := range stops {
+		t.Run(fmt.Sprintf("%s for %v", stop.what, stop.long), func(t *testing.T) {
 			before := failures(t)
-			for _, pid := range s.pids {
-				t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // a second SIGCONT is harmless
+			for _, pid := range stop.pids {
+				// A second SIGCONT is harmless.
+				t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 				if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 					t.Fatal(err)
 				}
 			}
-			end := time.Now().Add(s.long)
-			if s.want > 0 {
+			end := time.Now().Add(stop.long)
+			if stop.want > 0 {
 				for _, h := range hs[:2] {
-					took := resolves(t, h, 20*time.Second, "c.weft.local") // normally within 16 s on an idle machine
+					// On an idle machine, the names are normally hidden within 16 s.
+					took := resolves(t, h, 20*time.Second, "c.weft.local")
 					t.Logf("%s hides its names after %v", h.Name(), took.Round(time.Millisecond))
 				}
 			}
 			for time.Now().Before(end) {
 				a.losesNoPing(t, b.addr, 1)
-				if len(s.pids) == 1 {
-					a.losesNoPing(t, c.addr, 1) // the router is not on the datapath
+				if len(stop.pids) == 1 {
+					// The router is not on the datapath.
+					a.losesNoPing(t, c.addr, 1)
 				}
 			}
-			for _, pid := range s.pids {
+
+			for _, pid := range stop.pids {
 				if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 					t.Fatal(err)
 				}
@@ -85,9 +91,11 @@ func TestPausedProcesses(t *testing.T) {
 				t.Logf("%s resolves its names %v after it resumes", h.Name(), took.Round(time.Millisecond))
 			}
 			allReach(t, a, b, c)
-			steady(t, 6*time.Second, hs...) // outlasts earlier suspicions, which time out after 4 s with three hosts
+
+			// This wait outlasts earlier suspicions, which time out after 4 s with three hosts.
+			steady(t, 6*time.Second, hs...)
 			now := failures(t)
-			for i, want := range [3]int{s.want, s.want, 0} {
+			for i, want := range [3]int{stop.want, stop.want, 0} {
 				if got := now[i] - before[i]; got != want {
 					t.Errorf("%s declared a peer failed %d times, want %d", hs[i].Name(), got, want)
 				}

@@ -26,19 +26,23 @@ func TestPing(t *testing.T) {
 			t.Errorf("%s is not in\n%s", want, out)
 		}
 	}
+
 	matches(do(t, ada, "ping", "-c", "1", "hub"), `^seq=1 rtt=[0-9.]+ms direct `+regexp.QuoteMeta(hub.Addr().String())+`:6783$`)
 	out := do(t, ada, "ping", "-c", "2", "b")
 	matches(out, `^b runs on .*\(bob\)$`)
 	matches(out, `^seq=2 rtt=[0-9.]+ms via hub$`)
 	matches(out, `^2 sent, 0 lost, min/median/max `)
 	matches(do(t, ada, "status", "connections"), `^.* via hub +established encrypted +relay  .*\(bob\) mtu=\d+ rtt=[0-9.]+ms loss=\d+% \(no answer from .*10\.99\.2\.2:6783`)
-	if err := lab.Impair(lab.Hosts()[1], hub, netlab.Impairment{Loss: 0.3}); err != nil { // ada's NAT gateway
+
+	// The lab's second host is ada's NAT gateway.
+	if err := lab.Impair(lab.Hosts()[1], hub, netlab.Impairment{Loss: 0.3}); err != nil {
 		t.Fatal(err)
 	}
 	matches(do(t, ada, "status", "connections"), `\(hub\) .* loss=[1-9]`)
 	if err := lab.Heal(lab.Hosts()[1], hub); err != nil {
 		t.Fatal(err)
 	}
+
 	out, stderr, err := ada.Run("timeout", "--preserve-status", "--signal", "INT", "3", weft, "ping", "hub")
 	if err != nil || !strings.Contains(out, " sent, 0 lost, ") {
 		t.Errorf("interrupted weft ping: %v; want success and a summary without loss:\n%s%s", err, out, stderr)

@@ -38,6 +38,7 @@ func allAnswered(t *testing.T, out string, least int) {
 		}
 		seen[n] = true
 	}
+
 	for seen[next] {
 		next++
 	}
@@ -46,6 +47,7 @@ func allAnswered(t *testing.T, out string, least int) {
 	if m := pingSent.FindStringSubmatch(out); m != nil {
 		sent, _ = strconv.Atoi(m[1])
 	}
+
 	if answered != len(seen) || sent-answered > inFlight || answered < max(100, least) || strings.Contains(out, "Unreachable") {
 		t.Errorf("%d pings were sent and %d answered, with no gap up to number %d: %s", sent, len(seen), answered, tail(out, 400))
 	}

@@ -76,6 +76,7 @@ func TestGuidePodmanBoot(t *testing.T) {
 		systemctl enable podman-restart.service`)
 	const subnet = `weft networks | awk '$1 == "shop" { print $2 }' | grep /`
 	before := on(t, h, subnet)
+
 	reboot(t, h)
 	for _, name := range []string{"plain", "quadlet", "api", "stranger", "db"} {
 		answers(t, h, "(?m)^"+name+" ", "weft", "ps")

@@ -90,7 +90,8 @@ func TestPort53AfterDnsmasq(t *testing.T) {
 
 	// A reconciliation recognizes the rules, nft reads its own listing of them, and no setting has changed.
 	const list = "nft -a -s list chain inet weft dns-to-socket"
-	rules, pid := sh(t, h, list), routerPID(t, h)
+	rules := sh(t, h, list)
+	pid := routerPID(t, h)
 	healthy(t, h)
 	do(t, h, "launch", "--no-port-mapping")
 	if sh(t, h, list) != rules || routerPID(t, h) != pid {
@@ -100,7 +101,8 @@ func TestPort53AfterDnsmasq(t *testing.T) {
 	sh(t, h, "! grep port-53 /var/lib/weft/launch.json")
 
 	// Unlike a veth, a tunnel carries real checksums.
-	laptop, config := newDevice(t, hs[1], h), do(t, h, "client", "add", "laptop")
+	laptop := newDevice(t, hs[1], h)
+	config := do(t, h, "client", "add", "laptop")
 	laptop.up(t, "laptop", config)
 	pingsSoon(t, laptop, web.addr)
 	getsAnswer(t, hs[1], "", configValue(t, config, "DNS"), weftAnswer)
@@ -139,7 +141,8 @@ func resolvesWithoutChecksum(t *testing.T, h *netlab.Host, server string) {
 func TestPort53BeforeDnsmasq(t *testing.T) {
 	netlab.Require(t, "root", "dig", "dnsmasq", "nft", "ss")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
-	freeStub := taken(t, h, "127.0.0.53:53") // like systemd-resolved
+	// systemd-resolved binds this address too.
+	freeStub := taken(t, h, "127.0.0.53:53")
 	do(t, h, "launch", "--no-port-mapping")
 	bindsPort53(t, h, true)
 	sh(t, h, "! nft list table inet weft | grep dns-to-socket")
@@ -160,6 +163,7 @@ func TestPort53BeforeDnsmasq(t *testing.T) {
 	stop := startDnsmasq(t, h, runDnsmasq)
 	getsAnswer(t, h, "", "127.0.0.1", dnsmasqAnswer)
 	getsAnswer(t, h, "", gatewayAddr, weftAnswer)
+
 	stop()
 	runHint(t, h, publish)
 	getsAnswer(t, h, "", gatewayAddr, weftAnswer)
@@ -194,6 +198,7 @@ func testPort53Published(t *testing.T, h *netlab.Host, network string) {
 		sh(t, h, "docker run -d --stop-signal KILL --name "+name+" "+flags+" busybox sleep 3600")
 		return enterContainer(t, h, name)
 	}
+
 	docker(t, h, "network", "create", "home")
 	published := "-p 53:53 -p 53:53/udp --network " + network
 	stop := startDnsmasq(t, h, run("pihole", published)+runDnsmasq)
@@ -251,6 +256,7 @@ func TestPort53WithoutRedirect(t *testing.T) {
 	do(t, h, "dns-add", weftAnswer, "-h", "printer.weft.local")
 	docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft", "--internal", "private")
 	docker(t, h, "run", "-d", "--stop-signal", "KILL", "--name", "app", "--network", "private", "busybox", "sleep", "3600")
+
 	app := enterContainer(t, h, "app")
 	getsAnswer(t, h, app, "127.0.0.11", weftAnswer)
 	for _, transport := range []string{"+notcp", "+tcp"} {

@@ -43,10 +43,12 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 				})
 				t.Logf("%s is reached at %s after %v", h.Name(), endpoint, took.Round(time.Millisecond))
 			}
+
 			opened(home, "11.0.0.1:6783")
 			token := do(t, home, "token")
 			join(t, second, token)
 			opened(second, "11.0.0.1:6784")
+
 			join(t, far, token)
 			a, b, c := attachWorkload(t, home, "a"), attachWorkload(t, second, "b"), attachWorkload(t, far, "c")
 			for _, w := range []*workload{a, b} {
@@ -77,9 +79,11 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 			if rules := sh(t, router, "nft list chain inet upnp nat"); strings.Contains(rules, "10.99.1.") {
 				t.Errorf("ports are still open:\n%s", rules)
 			}
+
 			do(t, home, "launch", "--no-port-mapping")
 			do(t, home, "prime")
-			time.Sleep(3 * time.Second) // longer than a port mapping takes
+			// The pause is longer than a port mapping takes.
+			time.Sleep(3 * time.Second)
 			if out := do(t, home, "status"); strings.Contains(out, "PortMapping") {
 				t.Errorf("with --no-port-mapping:\n%s", out)
 			}

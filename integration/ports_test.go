@@ -84,6 +84,7 @@ func TestProxyProtocol(t *testing.T) {
 	if _, err := web.Start("nginx", nginxBinary, "-e", "stderr", "-c", path); err != nil {
 		t.Fatal(err)
 	}
+
 	do(t, hs[0], "expose", "--publish", "8001:web:80", "--proxy-protocol", "v1")
 	do(t, hs[0], "expose", "--publish", "8002:web:80", "--proxy-protocol", "v2")
 	restartRouters(t, syscall.SIGTERM, 0, hs[0])
@@ -107,6 +108,7 @@ func seesClient(from doer, at string) error {
 	if _, err := io.WriteString(c, "GET / HTTP/1.0\r\n\r\n"); err != nil {
 		return err
 	}
+
 	response, err := io.ReadAll(c)
 	client, server := netip.MustParseAddrPort(c.LocalAddr().String()), netip.MustParseAddrPort(at)
 	want := fmt.Sprintf("[%v]:%d [%v]:%d", client.Addr(), client.Port(), server.Addr(), server.Port())
@@ -133,13 +135,16 @@ func TestExternalHealthChecks(t *testing.T) {
 			resolves(t, h, 60*time.Second, name+".weft.local", want...)
 		}
 	}
+
 	do(t, hs[0], "dns-add", one, two, "-h", "api", "--check", "http:8080/health")
 	answers("api", one, two)
+
 	broken.Store(true)
 	answers("api", one)
 	restartRouters(t, syscall.SIGKILL, 0, hs[0])
 	outputHas(t, hs[0], []string{"status"}, "Unhealthy: api "+two+" (check http:8080/health: HTTP status 503)")
 	outputHas(t, hs[0], []string{"status", "dns"}, " (check http:8080/health)")
+
 	broken.Store(false)
 	answers("api", one, two)
 
@@ -150,7 +155,8 @@ func TestExternalHealthChecks(t *testing.T) {
 	}
 	answers("db", two)
 	do(t, hs[0], "dns-remove", two, "-h", "db")
-	answers("db", one) // unhealthy, but the only one
+	// The address is unhealthy, but it is the only one.
+	answers("db", one)
 
 	refused(t, hs[0], []string{"dns-add", "10.32.0.9", "-h", "x", "--check", "tcp:80"}, "isolated from mesh addresses")
 	refused(t, hs[0], []string{"dns-add", "web", "--check", "tcp:80"}, "--health-cmd")
@@ -179,7 +185,8 @@ func TestDowngradeWithNewPorts(t *testing.T) {
 		_, err := asks(h, "127.0.0.1:8001", "x")
 		return err
 	})
-	sh(t, h, "nft flush set inet weft-ports lease") // instead of waiting 14 s for the last router's hold to expire
+	// The flush saves waiting 14 s for the last router's hold to expire.
+	sh(t, h, "nft flush set inet weft-ports lease")
 	for _, port := range []string{"8002", "8003"} {
 		if _, err := asks(h, "127.0.0.1:"+port, "x"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("TCP port %s is open: %v", port, err)
@@ -256,7 +263,8 @@ func udpAnswers(t *testing.T, c net.Conn, name, text string) {
 			return err
 		}
 		_ = c.SetReadDeadline(time.Now().Add(500 * time.Millisecond))
-		for { // skips late answers to earlier datagrams
+		// The loop skips late answers to earlier datagrams.
+		for {
 			if n, err := c.Read(buf); err != nil || string(buf[:n]) == name+" "+text {
 				return err
 			}

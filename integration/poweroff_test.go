@@ -16,6 +16,7 @@ func TestResetAtPowerOff(t *testing.T) {
 	server, worker, bare := hs[0], hs[1], hs[2]
 	on(t, bare, "systemctl stop docker.socket docker; dpkg --purge --force-depends docker.io; ! command -v docker")
 	on(t, server, "weft launch")
+
 	for _, h := range hs[1:] {
 		if err := h.WriteFile("/root/token", []byte(on(t, server, "weft token")), 0o600); err != nil {
 			t.Fatal(err)
@@ -25,6 +26,7 @@ func TestResetAtPowerOff(t *testing.T) {
 		copyTo(t, h, "../examples/autoscaling/weft-reset.service", "/etc/systemd/system/")
 		on(t, h, "systemctl enable --now weft-reset")
 	}
+
 	on(t, bare, "weft expose")
 	passes(t, server, "weft status ipam | grep "+bare.Name())
 	passes(t, worker, "docker network inspect weft")
@@ -40,6 +42,7 @@ func TestResetAtPowerOff(t *testing.T) {
 		}
 		passes(t, server, "weft status ipam | grep "+worker.Name())
 	}
+
 	for _, script := range []string{
 		"systemctl restart weft",
 		"weft stop && systemctl start weft",

@@ -64,6 +64,7 @@ func probeWatch(question string) error {
 	if err != nil {
 		return err
 	}
+
 	var last []string
 	out := json.NewEncoder(os.Stdout)
 	for first := true; ; {
@@ -71,6 +72,7 @@ func probeWatch(question string) error {
 		if err != nil {
 			continue
 		}
+
 		addrs := []string{}
 		for _, rr := range m.Answer {
 			switch rr := rr.(type) {
@@ -81,6 +83,7 @@ func probeWatch(question string) error {
 			}
 		}
 		slices.Sort(addrs)
+
 		if first || !slices.Equal(addrs, last) {
 			if err := out.Encode(sighting{time.Now(), addrs}); err != nil {
 				return err
@@ -108,8 +111,9 @@ func probeStream(name string) error {
 	if raw, err := conn.(*net.UDPConn).SyscallConn(); err == nil {
 		raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 8<<20) })
 	}
+
 	var mu sync.Mutex
-	var s streamed
+	var stats streamed
 	var took []float64
 	sent := map[uint16]time.Time{}
 	go func() {
@@ -123,18 +127,20 @@ func probeStream(name string) error {
 			if m.Unpack(buf[:n]) != nil {
 				continue
 			}
+
 			mu.Lock()
 			if at, ok := sent[m.Id]; ok {
 				delete(sent, m.Id)
-				s.Answered++
+				stats.Answered++
 				took = append(took, float64(time.Since(at).Microseconds())/1000)
 				if len(m.Answer) == 0 {
-					s.Empty++
+					stats.Empty++
 				}
 			}
 			mu.Unlock()
 		}
 	}()
+
 	end := make(chan struct{})
 	go func() { io.Copy(io.Discard, os.Stdin); close(end) }()
 	tick := time.NewTicker(time.Millisecond)
@@ -145,10 +151,12 @@ func probeStream(name string) error {
 		if err != nil {
 			return err
 		}
+
 		mu.Lock()
 		sent[id] = time.Now()
-		s.Sent++
+		stats.Sent++
 		mu.Unlock()
+
 		conn.Write(p)
 		select {
 		case <-tick.C:
@@ -157,6 +165,7 @@ func probeStream(name string) error {
 		}
 		break
 	}
+
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		mu.Lock()
 		left := len(sent)
@@ -165,29 +174,32 @@ func probeStream(name string) error {
 			break
 		}
 	}
+
 	mu.Lock()
 	defer mu.Unlock()
 	slices.Sort(took)
 	if len(took) > 0 {
-		s.MedianMS, s.LongestMS = took[len(took)/2], took[len(took)-1]
+		stats.MedianMS, stats.LongestMS = took[len(took)/2], took[len(took)-1]
 	}
-	return json.NewEncoder(os.Stdout).Encode(s)
+	return json.NewEncoder(os.Stdout).Encode(stats)
 }
 
 // probeFlood sends queries as fast as it can from many sockets, until its input is closed. Over TCP it opens as many
 // connections as the server allows one client. It ignores the answers, and prints the number of queries.
 func probeFlood(question string) error {
 	network, name, _ := strings.Cut(question, " ")
-	p, err := new(miekg.Msg).SetQuestion(name, miekg.TypeA).Pack()
+	query, err := new(miekg.Msg).SetQuestion(name, miekg.TypeA).Pack()
 	if err != nil {
 		return err
 	}
+
 	var sent atomic.Int64
 	sockets, each := 8, int64(1)
 	if network == "tcp" {
 		sockets, each = 64, 500
-		p = bytes.Repeat(append(binary.BigEndian.AppendUint16(nil, uint16(len(p))), p...), int(each))
+		query = bytes.Repeat(append(binary.BigEndian.AppendUint16(nil, uint16(len(query))), query...), int(each))
 	}
+
 	for range sockets {
 		conn, err := net.Dial(network, nameServer)
 		if err != nil {
@@ -195,7 +207,7 @@ func probeFlood(question string) error {
 		}
 		go func() {
 			for {
-				if _, err := conn.Write(p); err == nil {
+				if _, err := conn.Write(query); err == nil {
 					sent.Add(each)
 				} else if network == "tcp" {
 					return
@@ -206,6 +218,7 @@ func probeFlood(question string) error {
 			go io.Copy(io.Discard, conn)
 		}
 	}
+
 	io.Copy(io.Discard, os.Stdin)
 	return json.NewEncoder(os.Stdout).Encode(streamed{Sent: int(sent.Load())})
 }
@@ -228,6 +241,7 @@ func startProbe(t *testing.T, in commander, what string) (*netlab.Cmd, io.WriteC
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,8 @@ func (l *projectLab) newFlows() *openFlows {
 func (h *holding) close() {
 	for _, c := range h.sockets {
 		if tcp, ok := c.(*net.TCPConn); ok {
-			_ = setTCPOption(tcp, unix.TCP_REPAIR, 1) // fails only for a connection that has ended
+			// Setting the option fails only for a connection that has ended.
+			_ = setTCPOption(tcp, unix.TCP_REPAIR, 1)
 		}
 		c.Close()
 	}
@@ -111,55 +112,58 @@ func setTCPOption(c *net.TCPConn, option, value int) error {
 
 // followFlows moves the ends of all flows to the containers that have their addresses now.
 func (l *projectLab) followFlows() {
-	f, was := l.flows, l.flows.now
-	f.now = map[netip.Addr]*holding{}
+	flows := l.flows
+	was := l.flows.now
+	flows.now = map[netip.Addr]*holding{}
 	for _, r := range l.replicas {
 		for network, addr := range r.addrs {
-			if last := f.last[addr]; last != nil && last.id != r.id && last.name != r.name {
-				f.reused++
+			if last := flows.last[addr]; last != nil && last.id != r.id && last.name != r.name {
+				flows.reused++
 				l.t.Logf("  %v reuses %v", r, addr)
 			}
-			f.last[addr] = r
+			flows.last[addr] = r
 			for _, a := range []netip.Addr{addr, r.ipv6[network]} {
 				h := was[a]
 				if h == nil || h.id != r.id || h.netns != r.netns {
 					h = &holding{replica: r, addr: a}
 				}
-				f.now[a] = h
+				flows.now[a] = h
 			}
 		}
 	}
+
 	for a, h := range was {
-		if f.now[a] != h {
+		if flows.now[a] != h {
 			h.close()
 		}
 	}
-	for _, flow := range f.all {
-		client, server := f.now[flow.client.addr], f.now[flow.server.addr]
+
+	for _, flow := range flows.all {
+		client, server := flows.now[flow.client.addr], flows.now[flow.server.addr]
 		if client == flow.client.current && server == flow.server.current {
 			continue
 		}
-		l.must(f.bind(l.t.Context(), flow))
+		l.must(flows.bind(l.t.Context(), flow))
 		if client != nil && server != nil && flow.isInherited() && l.rule(client.replica) != "" {
-			f.tested++
+			flows.tested++
 		}
 	}
 }
 
 // openNewFlows opens a flow on each new path to a container without rules. The hosts must match the model.
 func (l *projectLab) openNewFlows() {
-	f := l.flows
+	flows := l.flows
 	for _, p := range l.paths() {
 		if l.rule(p.to) != "" || !l.permits(p.from, p.to, p.network) || !l.connected(p.from.host, p.to.host) {
 			continue
 		}
 		for _, ipv6 := range []bool{false, true} {
-			ends := [2]*holding{f.now[p.from.addr(p.network, ipv6)], f.now[p.to.addr(p.network, ipv6)]}
-			if f.opened[ends] {
+			ends := [2]*holding{flows.now[p.from.addr(p.network, ipv6)], flows.now[p.to.addr(p.network, ipv6)]}
+			if flows.opened[ends] {
 				continue
 			}
-			f.opened[ends] = true
-			if err := f.open(l.t.Context(), ends[0], ends[1]); err != nil {
+			flows.opened[ends] = true
+			if err := flows.open(l.t.Context(), ends[0], ends[1]); err != nil {
 				l.t.Fatalf("open a flow from %v: %v", p, err)
 			}
 		}
@@ -180,6 +184,7 @@ func (f *openFlows) open(ctx context.Context, client, server *holding) error {
 		server: flowEnd{addr: server.addr, first: server.id, current: server},
 	}
 	f.all = append(f.all, flow)
+
 	answering, err := server.listenUDP(flow.port)
 	if err != nil {
 		return err
@@ -188,6 +193,7 @@ func (f *openFlows) open(ctx context.Context, client, server *holding) error {
 	if err != nil {
 		return err
 	}
+
 	// The server waits for the request, or conntrack would take its reply for the start of the flow.
 	if _, err := asking.WriteToUDPAddrPort([]byte(client.id), flow.at(&flow.server)); err != nil {
 		return err
@@ -196,6 +202,7 @@ func (f *openFlows) open(ctx context.Context, client, server *holding) error {
 	if _, err := answering.Read(make([]byte, 64)); err != nil {
 		return err
 	}
+
 	flow.client.current = client
 	f.running.Go(func() { f.receive(flow, asking, client.id) })
 	f.running.Go(func() { keepReplying(ctx, answering, flow.at(&flow.client), server.id) })
@@ -215,23 +222,24 @@ func (h *holding) listenUDP(port uint16) (c *net.UDPConn, err error) {
 
 // bind gives each end of a UDP flow a socket in the container that has its address.
 func (f *openFlows) bind(ctx context.Context, flow *openFlow) error {
-	for _, e := range []*flowEnd{&flow.client, &flow.server} {
-		h := f.now[e.addr]
-		if h == e.current {
+	for _, end := range []*flowEnd{&flow.client, &flow.server} {
+		holder := f.now[end.addr]
+		if holder == end.current {
 			continue
 		}
-		e.current = h
-		if h == nil {
+		end.current = holder
+		if holder == nil {
 			continue
 		}
-		c, err := h.listenUDP(flow.port)
+
+		c, err := holder.listenUDP(flow.port)
 		if err != nil {
-			return fmt.Errorf("continue a flow in %v: %w", h.replica, err)
+			return fmt.Errorf("continue a flow in %v: %w", holder.replica, err)
 		}
-		if e == &flow.client {
-			f.running.Go(func() { f.receive(flow, c, h.id) })
+		if end == &flow.client {
+			f.running.Go(func() { f.receive(flow, c, holder.id) })
 		} else {
-			f.running.Go(func() { keepReplying(ctx, c, flow.at(&flow.client), h.id) })
+			f.running.Go(func() { keepReplying(ctx, c, flow.at(&flow.client), holder.id) })
 		}
 	}
 	return nil
@@ -274,6 +282,7 @@ func (f *openFlows) connect(flow *openFlow, client, server *holding) error {
 		return err
 	}
 	defer listener.Close()
+
 	var dialed net.Conn
 	if err := client.Do(func() (err error) {
 		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(flow.at(&flow.client)), Timeout: stretched(answerWait)}
@@ -283,6 +292,7 @@ func (f *openFlows) connect(flow *openFlow, client, server *holding) error {
 		return err
 	}
 	client.sockets = append(client.sockets, dialed)
+
 	listener.SetDeadline(time.Now().Add(stretched(answerWait)))
 	accepted, err := listener.AcceptTCP()
 	if err != nil {
@@ -307,13 +317,14 @@ func (f *openFlows) keepAlive(flow *openFlow, c *net.TCPConn, other *flowEnd) er
 // checkFlows fails the test if a container with rules has received a packet in a flow of other containers.
 func (l *projectLab) checkFlows(what string, before world) {
 	l.t.Helper()
-	f := l.flows
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	flows := l.flows
+	flows.mu.Lock()
+	defer flows.mu.Unlock()
+
 	var wrong []string
-	for a := range f.arrivals {
+	for a := range flows.arrivals {
 		to := before.byID(a.receiver)
-		if h := f.now[a.at.addr]; a.protocol == "TCP" && h != nil && h.id != a.at.first {
+		if h := flows.now[a.at.addr]; a.protocol == "TCP" && h != nil && h.id != a.at.first {
 			to = h.replica
 		} else if now := l.byID(a.receiver); now != nil {
 			to = now
@@ -323,7 +334,8 @@ func (l *projectLab) checkFlows(what string, before world) {
 				to, a.protocol, a.flow.at(a.at), a.flow.client.first, a.flow.server.first, a.flow.server.addr))
 		}
 	}
-	clear(f.arrivals)
+	clear(flows.arrivals)
+
 	if len(wrong) > 0 {
 		slices.Sort(wrong)
 		l.t.Fatalf("during %s, flows have outlived the holders of their addresses:\n%s", what, strings.Join(wrong, "\n"))

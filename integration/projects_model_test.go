@@ -110,12 +110,15 @@ func (w world) fit(from *replica, name, network string) int {
 	}
 	isMember := func(r *replica) bool { return r.project != "" && r.project == from.project }
 	isStranger := func(r *replica) bool { return !isMember(r) }
-	home, anyMember := networkOf(from.project), false
+
+	home := networkOf(from.project)
+	anyMember := false
 	for on := range from.addrs {
 		anyMember = anyMember || slices.ContainsFunc(others(on), isMember)
 	}
 	_, atHome := from.addrs[home]
 	standsIn := func(r *replica) bool { return atHome && !anyMember && r.hasName(name, home) }
+
 	switch found := others(network); {
 	case len(found) == 0:
 		return 0

@@ -35,6 +35,7 @@ func testShortNames(t *testing.T, h *netlab.Host) {
 			eventually(t, time.Minute, fmt.Sprintf("%s: %+v", when, c), func() error { return c.check(h) })
 		}
 	}
+
 	checkAll("at first")
 	if out := healthy(t, h, "shop-app"); strings.Contains(out, "NAME.NETWORK") {
 		t.Errorf("doctor warns about a name that means the project's own container:\n%s", out)
@@ -74,15 +75,20 @@ func orderCases(t *testing.T, h *netlab.Host, driver string) []shortNameCase {
 		}
 		return name
 	}
+
 	internal, first, second := create("a", "--internal"), create("b"), create("c")
 	db, byName := driver+"-db", driver+"-by-name"
 	startInProject(t, h, driver, db, "--alias=db "+second, "--alias=db "+internal, "--alias=db "+first)
 	startInProject(t, h, driver, byName, second, internal, first)
 	cases := []shortNameCase{{byName, db, first}}
-	if dockerMajor(t, h) < 28 { // it lacks gw-priority, and chooses no IPv6 subnet
+	// Docker before 28 lacks gw-priority, and chooses no IPv6 subnet.
+	if dockerMajor(t, h) < 28 {
 		return cases
 	}
-	dualStack, byPriority, byIPv6 := create("d", "--ipv6"), driver+"-by-priority", driver+"-by-ipv6"
+
+	dualStack := create("d", "--ipv6")
+	byPriority := driver + "-by-priority"
+	byIPv6 := driver + "-by-ipv6"
 	docker(t, h, "network", "connect", "--alias=db", dualStack, db)
 	startInProject(t, h, driver, byPriority, first, "--gw-priority=1 "+second, dualStack)
 	startInProject(t, h, driver, byIPv6, first, dualStack, second)

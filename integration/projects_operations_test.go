@@ -47,7 +47,8 @@ func (l *projectLab) up() {
 func (l *projectLab) downAndUp() {
 	project := pickOne(l, projects)
 	l.step("down "+project, func() {
-		for _, r := range l.replicas { // or its network would stay
+		// Other containers must leave the project's network, or the network would stay.
+		for _, r := range l.replicas {
 			switch _, on := r.addrs[networkOf(project)]; {
 			case on && r.project == "":
 				docker(l.t, r.host, "rm", "-f", r.name)
@@ -59,6 +60,7 @@ func (l *projectLab) downAndUp() {
 			l.compose(h, project, "down", "--remove-orphans")
 		}
 	})
+
 	order := l.random.Perm(len(l.hosts))
 	first, second := l.hosts[order[0]], l.hosts[order[1]]
 	l.step(fmt.Sprintf("up %s on %s and %s", project, first.Name(), second.Name()), func() {
@@ -68,21 +70,24 @@ func (l *projectLab) downAndUp() {
 }
 
 func (l *projectLab) runJob() {
-	r, name := l.pickReplica("web"), fmt.Sprint("job-", l.random.Uint32())
+	r := l.pickReplica("web")
+	name := fmt.Sprint("job-", l.random.Uint32())
 	l.step(fmt.Sprintf("run web of %s on %s", r.project, r.host.Name()), func() {
 		l.compose(r.host, r.project, "run", "-d", "--name", name, "web")
 	})
 }
 
 func (l *projectLab) scale() {
-	r, scale := l.pickReplica("web"), fmt.Sprint("web=", 2+l.random.IntN(2))
+	r := l.pickReplica("web")
+	scale := fmt.Sprint("web=", 2+l.random.IntN(2))
 	l.step(fmt.Sprintf("scale %s of %s on %s", scale, r.project, r.host.Name()), func() {
 		l.compose(r.host, r.project, "up", "-d", "--scale", scale)
 	})
 }
 
 func (l *projectLab) rename() {
-	r, name := l.pickReplica("web", "db"), fmt.Sprint("renamed-", len(l.renamed))
+	r := l.pickReplica("web", "db")
+	name := fmt.Sprint("renamed-", len(l.renamed))
 	l.renamed = append(l.renamed, name)
 	l.step(fmt.Sprintf("rename %v to %s", r, name), func() { docker(l.t, r.host, "rename", r.name, name) })
 }
@@ -96,6 +101,7 @@ func (l *projectLab) recreate() {
 		l.compose(old.host, old.project, "up", "-d", "--force-recreate", "--no-deps", old.service)
 		l.awaitEndOfFlowsTo(old.host)
 	})
+
 	network := networkOf(old.project)
 	for _, r := range l.replicas {
 		if r.host != old.host || r.name != old.name {
@@ -118,8 +124,10 @@ func (l *projectLab) connect() {
 		})
 		return
 	}
+
 	l.step(fmt.Sprintf("connect %v to %s", r, other), func() {
-		l.compose(r.host, other, "up", "-d", "db") // creates the network on this host
+		// Starting db creates the network on this host.
+		l.compose(r.host, other, "up", "-d", "db")
 		docker(l.t, r.host, "network", "connect", networkOf(other), r.name)
 	})
 }
@@ -138,7 +146,8 @@ func (l *projectLab) inherit() {
 
 // runGuarded starts a container on the network of blog that admits only its web.
 func (l *projectLab) runGuarded(h *netlab.Host, flags ...string) {
-	name, network := fmt.Sprint("guarded-", l.random.Uint32()), networkOf("blog")
+	name := fmt.Sprint("guarded-", l.random.Uint32())
+	network := networkOf("blog")
 	l.step(fmt.Sprintf("run %s on %s %v", name, h.Name(), flags), func() {
 		docker(l.t, h, slices.Concat([]string{"run", "-d", "--rm", "--stop-timeout", "0", "--name", name,
 			"--network", network, "--label", "weft.allow=web." + network + ":80"}, flags,
@@ -152,7 +161,8 @@ func (l *projectLab) exhaustFreshAddresses() {
 		if i == 16 {
 			l.t.Fatal("weft has not allocated any address twice; use a smaller subnet")
 		}
-		l.compose(l.hosts[1], "blog", "up", "--no-start", "db") // creates the network on this host
+		// Creating db creates the network on this host.
+		l.compose(l.hosts[1], "blog", "up", "--no-start", "db")
 		l.runGuarded(l.hosts[1])
 	}
 }
@@ -217,21 +227,23 @@ func (l *projectLab) allowPeers(r *replica) {
 
 // resetHost makes a host leave and join again while its containers run. Those with --allow rules return closed.
 func (l *projectLab) resetHost() {
-	r := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+	db := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
 		return r.service != "db" || r.host == l.gateway
 	}))
-	l.allowPeers(r)
-	l.keepingServices("reset "+r.host.Name(), func() {
-		out, stderr, err := r.host.Run(weft, "reset")
-		l.must(errors.Join(err, hasParts(out+stderr, r.name)))
+	l.allowPeers(db)
+
+	l.keepingServices("reset "+db.host.Name(), func() {
+		out, stderr, err := db.host.Run(weft, "reset")
+		l.must(errors.Join(err, hasParts(out+stderr, db.name)))
 		for id := range l.allow {
-			if closed := l.byID(id); closed != nil && closed.host == r.host {
+			if closed := l.byID(id); closed != nil && closed.host == db.host {
 				l.allow[id] = "nothing"
 			}
 		}
-		l.must(r.host.WriteFile("/run/token", []byte(do(l.t, l.gateway, "token")), 0o600))
-		do(l.t, r.host, "launch", "--catalog", "--token-file", "/run/token")
+		l.must(db.host.WriteFile("/run/token", []byte(do(l.t, l.gateway, "token")), 0o600))
+		do(l.t, db.host, "launch", "--catalog", "--token-file", "/run/token")
 	})
+
 	for _, closed := range l.replicas {
 		if l.allow[closed.id] == "nothing" {
 			l.allowPeers(closed)
@@ -248,16 +260,19 @@ func (l *projectLab) flushFirewall() {
 }
 
 func (l *projectLab) killHost() {
-	h, before := pickOne(l, l.hosts), l.clone()
+	h := pickOne(l, l.hosts)
+	before := l.clone()
 	l.step("kill "+h.Name(), func() {
 		l.must(h.Kill())
 		l.away, l.dead = h, h
 	})
+
 	l.up()
 	// On another host, `up` may have removed replicas of web that an earlier `scale` added.
 	before.replicas = slices.DeleteFunc(before.replicas, func(r *replica) bool {
 		return r.host != h && r.service == "web" && l.byID(r.id) == nil
 	})
+
 	l.step("boot "+h.Name(), func() {
 		do(l.t, h, "launch", "--resume")
 		l.must(h.StartDocker())
@@ -269,13 +284,15 @@ func (l *projectLab) killHost() {
 func (l *projectLab) cutOffHost() {
 	h := pickOne(l, l.hosts)
 	others := slices.DeleteFunc(slices.Clone(l.hosts), func(o *netlab.Host) bool { return o == h })
-	others = append(others, l.observer) // or it would relay
+	// The observer is cut off too, or it would relay.
+	others = append(others, l.observer)
 	l.step("cut off "+h.Name(), func() {
 		for _, o := range others {
 			l.must(l.lab.Cut(h, o))
 		}
 		l.away = h
 	})
+
 	l.up()
 	l.keepingServices("reconnect "+h.Name(), func() {
 		for _, o := range others {

@@ -54,6 +54,7 @@ func (l *projectLab) damageAndReboot() {
 	h := db.host
 	l.step(fmt.Sprintf("up %s on the gateway", db.project), func() { l.compose(l.gateway, db.project, "up", "-d") })
 	l.allowPeers(db)
+
 	// The label of db admits web, so only the rules keep it out.
 	web := l.replicas[slices.IndexFunc(l.replicas, func(r *replica) bool {
 		return r.host == l.gateway && r.project == db.project && r.service == "web"
@@ -70,8 +71,10 @@ func (l *projectLab) damageAndReboot() {
 	if stop() {
 		l.t.Fatalf("during the recovery, %v reached %v", web, db)
 	}
-	l.static += l.flows.reused - reused // the host has forgotten which container had which address
+	// The host has forgotten which container had which address.
+	l.static += l.flows.reused - reused
 	statusWarns(l.t, h, "the state file was damaged")
+
 	l.step("restart the router on "+h.Name()+", which ends the notice", func() {
 		l.must(syscall.Kill(routerPID(l.t, h), syscall.SIGTERM))
 		do(l.t, h, "launch", "--resume")
@@ -89,6 +92,7 @@ func (l *projectLab) awaitEndOfFlowsTo(h *netlab.Host) {
 			holders[addr], holders[r.ipv6[network]] = r.id, r.id
 		}
 	}
+
 	for _, flow := range l.flows.all {
 		client, server, next := flow.client.current, flow.server.current, holders[flow.server.addr]
 		guardedElsewhere := client != nil && client.host != h && l.rule(client.replica) != ""
@@ -118,14 +122,17 @@ func searchFor(t *testing.T, from doer, subnet netip.Prefix, id string) (stop fu
 	ctx, cancel := context.WithCancel(t.Context())
 	var found atomic.Bool
 	var all sync.WaitGroup
+
 	ask := func(conn *os.File) {
 		defer conn.Close()
-		conn.SetWriteDeadline(time.Now().Add(silenceWait)) // a write waits for the connection
+		// A write waits for the connection.
+		conn.SetWriteDeadline(time.Now().Add(silenceWait))
 		conn.SetReadDeadline(time.Now().Add(answerWait))
 		if got, _ := getBody(conn, "/"); got == id {
 			found.Store(true)
 		}
 	}
+
 	// One thread opens all sockets. With a thread for each, the test's other calls to Do would wait for minutes.
 	sweep := func() error {
 		for addr := subnet.Addr().Next(); subnet.Contains(addr); addr = addr.Next() {
@@ -133,11 +140,13 @@ func searchFor(t *testing.T, from doer, subnet netip.Prefix, id string) (stop fu
 			if err != nil {
 				return err
 			}
-			_ = syscall.Connect(fd, &syscall.SockaddrInet4{Addr: addr.As4(), Port: 80}) // the write reports the result
+			// The first write reports the result of the connect.
+			_ = syscall.Connect(fd, &syscall.SockaddrInet4{Addr: addr.As4(), Port: 80})
 			all.Go(func() { ask(os.NewFile(uintptr(fd), addr.String())) })
 		}
 		return nil
 	}
+
 	all.Go(func() {
 		for range wait.Ticks(ctx, 2*silenceWait) {
 			if err := from.Do(sweep); err != nil {

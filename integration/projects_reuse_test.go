@@ -57,7 +57,8 @@ func (v *visit) inspect(r *replica) {
 	addr := netip.MustParsePrefix(fields[2])
 	r.id, r.netns = fields[0], "/proc/"+fields[1]+"/ns/net"
 	r.addrs = map[string]netip.Addr{v.network: addr.Addr()}
-	r.ipv6 = r.addrs // watchDenied alternates between them
+	// watchDenied alternates between the two IP versions.
+	r.ipv6 = r.addrs
 	var err error
 	r.netnsID, err = os.Readlink(r.netns)
 	v.l.must(err)
@@ -99,6 +100,7 @@ func (l *projectLab) keepsApart(a, b *visit, operation func()) {
 	stop := watchDenied(l.t.Context(), w)
 	defer stop()
 	operation()
+
 	var checks []func() error
 	for _, p := range w.paths() {
 		addr := p.to.addrs[p.network]
@@ -116,9 +118,11 @@ func (l *projectLab) keepsApart(a, b *visit, operation func()) {
 		})
 	}
 	l.must(concurrently(checks))
+
 	breaches, tried := stop()
 	l.tried += tried
-	for breach := range breaches { // a container may have the address of one of the other network
+	// A container may have the same address as a container of the other network.
+	for breach := range breaches {
 		from, to := w.byID(breach.from), w.byID(breach.to)
 		if to == nil || from.addrs[a.network].IsValid() != to.addrs[a.network].IsValid() {
 			l.t.Fatalf("%v reached %s (%v) in another network", from, breach.to, to)
@@ -128,7 +132,9 @@ func (l *projectLab) keepsApart(a, b *visit, operation func()) {
 
 // movesOut runs the command that doctor advises for a network's disconnected container, which must change its subnet.
 func (v *visit) movesOut(problem string) {
-	l, r, old := v.l, v.members[0], v.subnet
+	l := v.l
+	r := v.members[0]
+	old := v.subnet
 	followHint(l.t, r.host, weft+" doctor", r.name+problem, "docker restart")
 	v.inspect(r)
 	if v.subnet == old {
@@ -177,6 +183,7 @@ func (l *projectLab) returnAfterReuse() {
 		do(l.t, l.observer, "expose", "--publish", "8090:visitor:80", "net:"+old.network)
 		published := func() error { return answeredBy(l.observer, "the published port", port, old.members) }
 		eventually(l.t, 30*time.Second, "the port works", published)
+
 		r, err := reportOf(l.observer)
 		l.must(err)
 		do(l.t, l.observer, "stop")
@@ -187,6 +194,7 @@ func (l *projectLab) returnAfterReuse() {
 			}
 			return nil
 		})
+
 		heir := l.reuse(l.hosts[0], old.subnet)
 		l.keepsApart(old, heir, func() {
 			do(l.t, l.observer, "launch", "--resume")
@@ -194,6 +202,7 @@ func (l *projectLab) returnAfterReuse() {
 				old.members[0].name+" is disconnected", "port 8090 forwards nothing")
 			l.must(answeredBy(l.observer, "the published port", port, nil))
 		})
+
 		old.movesOut(" is disconnected")
 		eventually(l.t, 30*time.Second, "the port has followed its network", published)
 		do(l.t, l.observer, "hide", "--publish", "8090")
@@ -206,49 +215,52 @@ func (l *projectLab) returnAfterReuse() {
 // whose subnet now belongs to another network of the same host.
 func (l *projectLab) restoreAfterReuse() {
 	l.step("restore the observer after a subnet was reused", func() {
-		h := l.observer
+		observer := l.observer
 		stopRouter := func() {
-			l.must(syscall.Kill(routerPID(l.t, h), syscall.SIGTERM))
+			l.must(syscall.Kill(routerPID(l.t, observer), syscall.SIGTERM))
 			eventually(l.t, 30*time.Second, "the router exits", func() error {
-				_, _, err := h.Run("flock", "-n", "/run/weft/weft.lock", "true")
+				_, _, err := observer.Run("flock", "-n", "/run/weft/weft.lock", "true")
 				return err
 			})
 		}
-		old := l.newVisit(h)
-		do(l.t, h, "expose", "net:"+old.network)
-		do(l.t, h, "client", "add", "phone", "--network", old.network)
-		tool, err := h.Workload(old.network)
+
+		old := l.newVisit(observer)
+		do(l.t, observer, "expose", "net:"+old.network)
+		do(l.t, observer, "client", "add", "phone", "--network", old.network)
+		tool, err := observer.Workload(old.network)
 		l.must(err)
 		namespace := "netns:" + tool.NetNSPath()
-		do(l.t, h, "attach", "net:"+old.subnet.String(), namespace)
+		do(l.t, observer, "attach", "net:"+old.subnet.String(), namespace)
+
 		stopRouter()
-		backup, err := h.ReadFile(stateFile)
+		backup, err := observer.ReadFile(stateFile)
 		l.must(err)
-		do(l.t, h, "launch", "--resume")
-		eventually(l.t, 30*time.Second, "the host is exposed", func() error { return exposedTo(h, old) })
-		do(l.t, h, "hide")
-		do(l.t, h, "client", "rm", "phone")
-		do(l.t, h, "detach", "net:"+old.subnet.String(), namespace)
+
+		do(l.t, observer, "launch", "--resume")
+		eventually(l.t, 30*time.Second, "the host is exposed", func() error { return exposedTo(observer, old) })
+		do(l.t, observer, "hide")
+		do(l.t, observer, "client", "rm", "phone")
+		do(l.t, observer, "detach", "net:"+old.subnet.String(), namespace)
 		old.end()
 
-		heir := l.reuse(h, old.subnet)
+		heir := l.reuse(observer, old.subnet)
 		stopRouter()
-		l.must(h.WriteFile(stateFile, backup, 0o600))
-		do(l.t, h, "launch", "--resume")
+		l.must(observer.WriteFile(stateFile, backup, 0o600))
+		do(l.t, observer, "launch", "--resume")
 		const client = "client:phone is disconnected"
-		says(l.t, h, 30*time.Second, []string{"status"}, client, "weft:expose is disconnected")
+		says(l.t, observer, 30*time.Second, []string{"status"}, client, "weft:expose is disconnected")
 		heir.works()
-		if exposedTo(h, heir) == nil || exposedTo(tool, heir) == nil {
+		if exposedTo(observer, heir) == nil || exposedTo(tool, heir) == nil {
 			l.t.Fatalf("the host or a namespace was on %s, and reaches %s", old.network, heir.network)
 		}
-		says(l.t, h, 30*time.Second, []string{"client", "ls"}, "suspended")
-		followHint(l.t, h, weft+" doctor", client, "weft client rm")
-		followHint(l.t, h, weft+" status", old.network+" is disconnected", "weft detach")
+		says(l.t, observer, 30*time.Second, []string{"client", "ls"}, "suspended")
+		followHint(l.t, observer, weft+" doctor", client, "weft client rm")
+		followHint(l.t, observer, weft+" status", old.network+" is disconnected", "weft detach")
 
 		again := &visit{l: l, network: old.network}
 		again.extendTo(l.gateway)
-		eventually(l.t, 30*time.Second, "the host has followed its network", func() error { return exposedTo(h, again) })
-		do(l.t, h, "hide")
+		eventually(l.t, 30*time.Second, "the host has followed its network", func() error { return exposedTo(observer, again) })
+		do(l.t, observer, "hide")
 		again.end()
 		heir.end()
 	})

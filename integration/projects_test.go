@@ -71,6 +71,7 @@ func TestProjects(t *testing.T) {
 				}
 			}
 			l.exhaustFreshAddresses()
+
 			t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
 			if l.flows.tested == 0 {
 				t.Error("no flow has outlived its container")
@@ -111,6 +112,7 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	l.observer = newHosts(t, l.lab, netlab.HostOptions{Docker: true}, "observer")[0]
 	l.must(l.observer.ImportImage("busybox"))
 	l.joinObserver()
+
 	l.must(os.WriteFile(l.file, []byte(projectFile), 0o600))
 	l.must(os.WriteFile(l.file+".blog", []byte(smallSubnet), 0o600))
 	l.flows = l.newFlows()
@@ -121,8 +123,10 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	}
 	l.laptop = newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.gateway)
 	l.laptop.up(t, "laptop", do(t, l.gateway, "client", "add", "laptop", "--network", networkOf("shop")))
+
 	l.step("start", func() { l.compose(l.hosts[1], "blog", "run", "-d", "--name", "first-job", "web") })
-	l.step("remove a job of blog on host2", func() { // early, so that the hold on its address ends during the test
+	// The job is removed early, so that the hold on its address ends during the test.
+	l.step("remove a job of blog on host2", func() {
 		docker(t, l.hosts[1], "rm", "-f", "first-job")
 	})
 	return l
@@ -147,22 +151,27 @@ func (l *projectLab) running() []*netlab.Host {
 // step applies an operation while denied connections are tried, and waits until the hosts match the model.
 func (l *projectLab) step(what string, operation func()) {
 	l.t.Helper()
-	before, began := l.clone(), time.Now()
+	before := l.clone()
+	began := time.Now()
 	stop := watchDenied(l.t.Context(), before)
 	defer stop()
+
 	l.t.Log(what)
 	operation()
 	l.readDocker()
 	l.followFlows()
 	took := eventually(l.t, time.Minute, "after "+what, l.compare)
+
 	breaches, tried := stop()
 	l.tried += tried
 	for b := range breaches {
 		from, to := cmp.Or(l.byID(b.from), before.byID(b.from)), l.byID(b.to)
-		if to == nil || !l.permits(from, to, b.network) { // unless this operation has allowed it
+		// The connection is no breach if this operation has allowed it.
+		if to == nil || !l.permits(from, to, b.network) {
 			l.t.Fatalf("during %s, %v reached %s (%v) in %s", what, from, b.to, cmp.Or(to, before.byID(b.to)), b.network)
 		}
 	}
+
 	l.checkFlows(what, before)
 	l.openNewFlows()
 	l.t.Logf("  %d containers; took %.1f s, and matched after %.1f s",
@@ -177,6 +186,7 @@ func (l *projectLab) readDocker() {
 		if len(ids) == 0 {
 			continue
 		}
+
 		var containers []struct {
 			Name   string
 			State  struct{ Pid int }
@@ -196,22 +206,24 @@ func (l *projectLab) readDocker() {
 		if err := json.Unmarshal([]byte(docker(l.t, h, append([]string{"inspect"}, ids...)...)), &containers); err != nil {
 			l.t.Fatal(err)
 		}
-		for _, c := range containers {
+
+		for _, info := range containers {
 			r := &replica{
-				id:      c.Config.Hostname,
-				name:    c.Name[1:],
+				id:      info.Config.Hostname,
+				name:    info.Name[1:],
 				host:    h,
-				netns:   fmt.Sprintf("/proc/%d/ns/net", c.State.Pid),
-				project: c.Config.Labels["com.docker.compose.project"],
-				service: c.Config.Labels["com.docker.compose.service"],
-				oneOff:  c.Config.Labels["com.docker.compose.oneoff"] != "False",
-				allow:   strings.TrimSuffix(c.Config.Labels["weft.allow"], ":80"),
+				netns:   fmt.Sprintf("/proc/%d/ns/net", info.State.Pid),
+				project: info.Config.Labels["com.docker.compose.project"],
+				service: info.Config.Labels["com.docker.compose.service"],
+				oneOff:  info.Config.Labels["com.docker.compose.oneoff"] != "False",
+				allow:   strings.TrimSuffix(info.Config.Labels["weft.allow"], ":80"),
 				addrs:   map[string]netip.Addr{},
 				ipv6:    map[string]netip.Addr{},
 				aliases: map[string][]string{},
 			}
-			r.netnsID, _ = os.Readlink(r.netns) // empty if it has just exited, and Do then fails
-			for network, n := range c.NetworkSettings.Networks {
+			// The ID is empty if the container has just exited, and Do then fails.
+			r.netnsID, _ = os.Readlink(r.netns)
+			for network, n := range info.NetworkSettings.Networks {
 				r.aliases[network], r.ipv6[network] = n.Aliases, n.GlobalIPv6Address
 				r.addrs[network] = n.IPAddress
 				if !l.subnets[network].IsValid() {
@@ -221,6 +233,7 @@ func (l *projectLab) readDocker() {
 			l.replicas = append(l.replicas, r)
 		}
 	}
+
 	// The order must not depend on Docker's random IDs, so that a seed always picks the same containers.
 	key := func(r *replica) string { return fmt.Sprint(r.host.Name(), r.name) }
 	slices.SortFunc(l.replicas, func(a, b *replica) int { return strings.Compare(key(a), key(b)) })

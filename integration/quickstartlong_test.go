@@ -135,6 +135,7 @@ func TestQuickStartBeside(t *testing.T) {
 			for _, h := range hs {
 				on(t, h, software.enable)
 			}
+
 			for _, step := range transcript(section(t, "README.md", "Quick start")) {
 				step.command = "exec 2>&1; " + step.command
 				for _, advice := range adviceLine.FindAllStringSubmatch(follow(t, hs, []transcriptStep{step})[0], -1) {
@@ -142,12 +143,14 @@ func TestQuickStartBeside(t *testing.T) {
 					on(t, hs[step.host], advice[1])
 				}
 			}
+
 			on(t, hs[0], "docker update --restart always web")
 			for _, h := range hs {
 				on(t, h, software.reload)
 			}
 			on(t, hs[0], "docker start web")
 			fetchesWeb(t, hs[1])
+
 			reboot(t, hs...)
 			fetchesWeb(t, hs[1])
 			for _, h := range hs {

@@ -25,6 +25,7 @@ func TestTwoDeadHosts(t *testing.T) {
 	for _, h := range hs[:3] {
 		says(t, h, 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2", "host3", "host4", "host5")
 	}
+
 	for _, h := range hs[3:] {
 		if err := h.Kill(); err != nil {
 			t.Fatal(err)
@@ -33,6 +34,7 @@ func TestTwoDeadHosts(t *testing.T) {
 	for _, h := range hs[:3] {
 		unreachable(t, h, "host4", "host5")
 	}
+
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	var out, stderr string
@@ -48,7 +50,9 @@ func TestTwoDeadHosts(t *testing.T) {
 		t.Errorf("rmpeer does not report what it is waiting for: %v\n%s%s", err, out, stderr)
 	}
 	says(t, hs[1], 10*time.Second, []string{"status"}, "host4)", "host5)")
-	for range 2 { // rmpeer is idempotent
+
+	// The second run shows that rmpeer is idempotent.
+	for range 2 {
 		out = do(t, hs[0], "rmpeer", "host4", "host5")
 		if strings.Count(out, " IPs taken over from ") != 2 {
 			t.Errorf("rmpeer does not report both takeovers:\n%s", out)
@@ -63,6 +67,7 @@ func TestTwoDeadHosts(t *testing.T) {
 			return nil
 		})
 	}
+
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 2)
 }
@@ -78,6 +83,7 @@ func TestAllocationWithoutQuorum(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	impatient, err := hs[0].Start("impatient", weft, "attach", "netns:"+w.NetNSPath())
 	if err != nil {
 		t.Fatal(err)
@@ -92,6 +98,7 @@ func TestAllocationWithoutQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	ended(t, "attach", impatient)
+
 	token := do(t, hs[0], "token")
 	for _, h := range hs[1:] {
 		joins(t, h, token, hs[0].Addr().String())
@@ -103,6 +110,7 @@ func TestAllocationWithoutQuorum(t *testing.T) {
 		t.Errorf("the cancelled request was attached:\n%s", out)
 	}
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "(0 active)")
+
 	for _, h := range hs[1:] {
 		if err := h.Kill(); err != nil {
 			t.Fatal(err)
@@ -110,6 +118,7 @@ func TestAllocationWithoutQuorum(t *testing.T) {
 	}
 	unreachable(t, hs[0], "host2", "host3")
 	a := attachWorkload(t, hs[0], "a")
+
 	killRouter(t, hs[0])
 	do(t, hs[0], "launch")
 	b := attachWorkload(t, hs[0], "b")

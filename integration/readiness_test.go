@@ -13,14 +13,17 @@ func TestReplicaReadiness(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true, DockerFlags: []string{"--live-restore"}}, "host1")
 	h := withNetwork(t, hs)[0]
-	run := func(name string, flags ...string) string { // as process 1, sleep ignores all signals but SIGKILL
+	// As process 1, sleep ignores all signals but SIGKILL.
+	run := func(name string, flags ...string) string {
 		flags = append([]string{"run", "-d", "--name", name, "--network", "weft", "--network-alias", "api"}, flags...)
 		docker(t, h, append(flags, "busybox", "sleep", "1000")...)
 		addr := (&container{host: h, name: name}).meshAddr(t)
-		resolves(t, h, 5*time.Second, name+".weft.local", addr) // its own name has no other replica
+		// The container's own name has no other replica.
+		resolves(t, h, 5*time.Second, name+".weft.local", addr)
 		return addr
 	}
 	answered := func(addrs ...string) { t.Helper(); resolves(t, h, 10*time.Second, "api.weft.local", addrs...) }
+
 	steady := run("steady", "--stop-timeout", "3")
 	checked := run("checked", "--stop-timeout", "600", "--stop-signal", "QUIT",
 		"--health-cmd", "[ -e /ready ] && rm /ready", "--health-interval", "500ms", "--health-retries", "9999")
@@ -39,13 +42,16 @@ func TestReplicaReadiness(t *testing.T) {
 	docker(t, h, "kill", "-s", "TERM", "checked")
 	docker(t, h, "kill", "-s", "TERM", "steady")
 	answered(checked)
-	answered(steady, checked) // it has outlived its stop timeout
+	// steady returns once it has outlived its stop timeout.
+	answered(steady, checked)
 
 	endRouter(t, h, syscall.SIGKILL)
 	docker(t, h, "kill", "-s", "QUIT", "checked")
 	do(t, h, "launch", "--resume")
 	answered(steady)
-	if err := h.KillDocker(); err != nil { // it forgets its events
+
+	// A killed Docker forgets its events.
+	if err := h.KillDocker(); err != nil {
 		t.Fatal(err)
 	}
 	restartRouters(t, syscall.SIGKILL, 0, h)
@@ -53,7 +59,9 @@ func TestReplicaReadiness(t *testing.T) {
 	if err := h.StartDocker(); err != nil {
 		t.Fatal(err)
 	}
+
 	docker(t, h, "rm", "-f", "steady")
-	answered(checked) // no other replica is left
+	// No other replica is left.
+	answered(checked)
 	docker(t, h, "rm", "-f", "checked")
 }

@@ -20,6 +20,7 @@ func TestContainersDownAfterRestore(t *testing.T) {
 	do(t, h, "stop")
 	sh(t, h, "tar -C /var/lib -czf /run/backup weft")
 	do(t, h, "launch", "--resume")
+
 	createNetwork(t, h, "shop")
 	for _, name := range []string{"db", "job", "paused"} {
 		serveOn(t, h, "shop", name)
@@ -28,6 +29,7 @@ func TestContainersDownAfterRestore(t *testing.T) {
 	docker(t, h, "update", "--restart", "unless-stopped", "paused")
 	docker(t, h, "stop", "paused")
 	do(t, h, "attach", "--allow", "api:80", "db")
+
 	if err := h.StopDocker(); err != nil {
 		t.Fatal(err)
 	}
@@ -48,6 +50,7 @@ tar -C /var/lib -xzf /run/backup --skip-old-files`)
 	if running := docker(t, h, "ps", "-q"); running != "" {
 		t.Fatalf("containers are running: %s", running)
 	}
+
 	followHint(t, h, "weft doctor", problem, "docker start")
 	docker(t, h, "start", "job")
 	explains(t, h, "job.shop", "db.shop:80", false, "is denied: no rule matches")
@@ -67,6 +70,7 @@ func TestStaticAddressesAfterDamagedState(t *testing.T) {
 	docker(t, h, append(flags, "web", "busybox", "sleep", "1d")...)
 	do(t, h, "attach", "--allow", "web:80", "db")
 	awaitScript(t, h, "cd /var/lib/weft && test -s recovery.json && grep "+static+" docker-networks.json")
+
 	cutPowerAndDamageState(t, h)
 	do(t, h, "launch", "--resume")
 	if err := h.StartDocker(); err != nil {
@@ -87,6 +91,7 @@ func TestRecoveryFromAStalePeer(t *testing.T) {
 		do(t, h, "launch", "--no-port-mapping", "--ipalloc-init", "observer", do(t, donor, "token"))
 	}
 	waitPeers(t, hs...)
+
 	do(t, stale, "stop")
 	theirs := attachWorkload(t, recipient, "theirs")
 	awaitScript(t, donor, "grep lastGrant /var/lib/weft/recovery.json")
@@ -95,11 +100,13 @@ func TestRecoveryFromAStalePeer(t *testing.T) {
 	sh(t, donor, damageStateFile)
 
 	do(t, stale, "launch", "--resume")
-	for range 2 { // the second start finds a state file
+	// The second start finds a state file.
+	for range 2 {
 		do(t, donor, "launch", "--resume")
 		says(t, donor, 30*time.Second, []string{"status"}, "waiting to hear from another host", "the last grant, to", "(recipient)")
 		killRouter(t, donor)
 	}
+
 	do(t, donor, "launch", "--resume")
 	do(t, recipient, "launch", "--resume")
 	do(t, donor, "prime")

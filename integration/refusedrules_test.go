@@ -114,6 +114,7 @@ func eachTransaction(t *testing.T, what string, round func(what string, refuse f
 	if count == 0 {
 		t.Fatalf("%s takes no transaction", what)
 	}
+
 	t.Logf("%s takes %d transactions", what, count)
 	for n := 1; n <= count; n++ {
 		round(fmt.Sprintf("%s, with transaction %d and all later ones refused", what, n), nth(n, true))
@@ -156,6 +157,7 @@ func (l *refusalLab) sweepAddition(t *testing.T, c change) {
 		l.kernel.refuse(refuse)
 		err := c.add()
 		holds(t, what, l.running(c.connection(err == nil)...)...)
+
 		refused := l.recovers(t)
 		if err != nil {
 			mustSay(t, what, err, refusedReason)
@@ -167,6 +169,7 @@ func (l *refusalLab) sweepAddition(t *testing.T, c change) {
 			}
 			holds(t, what+": the next attempt", c.connection(true)...)
 		}
+
 		if err := c.remove(); err != nil {
 			t.Fatalf("%s: undo: %v", what, err)
 		}
@@ -181,6 +184,7 @@ func (l *refusalLab) sweepRemoval(t *testing.T, c change) {
 			t.Fatalf("%s: prepare: %v", what, err)
 		}
 		holds(t, what+": before", c.connection(true)[0])
+
 		l.kernel.refuse(refuse)
 		err := c.remove()
 		if err == nil || !c.restricts {
@@ -191,6 +195,7 @@ func (l *refusalLab) sweepRemoval(t *testing.T, c change) {
 		if err == nil {
 			return l.recovers(t)
 		}
+
 		mustSay(t, what, err, "stored but not enforced yet", refusedReason)
 		statusWarns(t, l.h, "no addition or new restriction takes effect")
 		refused := l.recovers(t)
@@ -311,7 +316,8 @@ func refusedPlugins(t *testing.T, l *refusalLab) {
 func refusedClient(t *testing.T, l *refusalLab) {
 	laptop := newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.h)
 	serveSource(t, laptop.Host)
-	address, isUp := "10.40.1.200", false
+	address := "10.40.1.200"
+	isUp := false
 	add := func() error {
 		config, stderr, err := l.h.Run(weft, "client", "add", "laptop", "--network", apartSubnet)
 		if err != nil {
@@ -324,6 +330,7 @@ func refusedClient(t *testing.T, l *refusalLab) {
 		laptop.up(t, "laptop", config)
 		return nil
 	}
+
 	c := change{add: add, remove: l.command("client", "rm", "laptop"), from: l.apart, to: &address}
 	l.sweepAddition(t, c)
 	l.sweepRemoval(t, c)
@@ -369,9 +376,11 @@ func TestRefusedLaunch(t *testing.T) {
 	eachTransaction(t, "the launch", func(what string, refuse func([]byte) bool) int {
 		l.kernel.refuse(refuse)
 		l.launch(t)
-		if !l.kernel.hasRefused() { // the transactions that follow are not the launch's
+		// The transactions that follow are not part of the launch.
+		if !l.kernel.hasRefused() {
 			l.kernel.refuse(nil)
 		}
+
 		err := l.attachAll()
 		if err == nil {
 			holds(t, what, l.running()...)
@@ -379,6 +388,7 @@ func TestRefusedLaunch(t *testing.T) {
 			holds(t, what, l.forbidden()...)
 			mustSay(t, what, err, "was not attached", refusedReason)
 		}
+
 		refused := l.recovers(t)
 		if err != nil {
 			if err := l.attachAll(); err != nil {
@@ -404,6 +414,7 @@ func TestRefusedResume(t *testing.T) {
 			far := attachWorkload(t, other, "far")
 			farAllowed, farDenied := allowed(far, l.web.addr+":80"), denied(far, l.db.addr+":80")
 			holds(t, "before", l.running(farAllowed, farDenied)...)
+
 			eachTransaction(t, "the resume", func(what string, refuse func([]byte) bool) int {
 				killRouter(t, l.h)
 				if flush {
@@ -415,6 +426,7 @@ func TestRefusedResume(t *testing.T) {
 					holds(t, what, l.running(farAllowed, farDenied)...)
 					return l.recovers(t)
 				}
+
 				holds(t, what, l.forbidden(farDenied)...)
 				if !strings.Contains(sh(t, l.h, "nft list chains bridge"), "between-ports") {
 					isLowered(t, l.h)
@@ -468,6 +480,7 @@ func TestRefusedFeatures(t *testing.T) {
 		})
 	}
 	advertised(true)
+
 	killRouter(t, l.h)
 	sh(t, l.h, "nft flush ruleset")
 	l.kernel.refuse(mentioning("export-nat"))
@@ -477,6 +490,7 @@ func TestRefusedFeatures(t *testing.T) {
 	if out, _, err := l.h.Run(weft, "doctor"); err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), "are left out") {
 		t.Errorf("doctor does not report the route: %v\n%s", err, out)
 	}
+
 	l.recovers(t)
 	advertised(true)
 
@@ -494,6 +508,7 @@ func TestRefusedFeatures(t *testing.T) {
 	mustSay(t, "attach a selected pod", attachSelected(), "was not attached", "weft-policy")
 	attaches("without the policy")
 	holds(t, "the running pod", allowed(l.web, l.stranger.addr+":80"))
+
 	l.recovers(t)
 	if err := attachSelected(); err != nil {
 		t.Fatal(err)
@@ -510,9 +525,11 @@ func TestRefusedDockerStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.start(t)
+
 	l.kernel.refuse(nth(1, true))
 	var disconnected, connected []attempt
-	for _, name := range []string{"first", "second"} { // the second one finds the rules refused already
+	// The second container finds the rules refused already.
+	for _, name := range []string{"first", "second"} {
 		sh(t, l.h, "docker run -d --network weft --label weft.allow="+refusalWeb+" --name "+name+" busybox httpd -f")
 		at := strings.TrimSpace(sh(t, l.h, "docker inspect -f '{{.NetworkSettings.Networks.weft.IPAddress}}' "+name)) + ":80"
 		disconnected = append(disconnected, denied(l.web, at), denied(l.stranger, at))
@@ -520,6 +537,7 @@ func TestRefusedDockerStart(t *testing.T) {
 	}
 	holds(t, "refused", l.running(disconnected...)...)
 	statusWarns(t, l.h, "they are disconnected: first, second")
+
 	l.recovers(t)
 	holds(t, "accepted", l.running(connected...)...)
 }

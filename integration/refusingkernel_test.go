@@ -67,6 +67,7 @@ func (k *refusingKernel) run(t *testing.T, h *netlab.Host, args ...string) (outp
 	defer unix.Close(pair[0])
 	theirs := os.NewFile(uintptr(pair[1]), "socket")
 	defer theirs.Close()
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -79,12 +80,14 @@ func (k *refusingKernel) run(t *testing.T, h *netlab.Host, args ...string) (outp
 		t.Fatal(err)
 	}
 	theirs.Close()
+
 	listener, err := receiveFD(pair[0])
 	if err != nil {
 		cmd.Wait()
 		t.Fatalf("receive the seccomp listener: %v\n%s", err, &out)
 	}
 	go k.supervise(listener)
+
 	err = cmd.Wait()
 	return out.String(), err
 }
@@ -110,13 +113,16 @@ func execSupervised(command []string) error {
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_USER_NOTIF},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
 	}
-	runtime.LockOSThread() // only this thread gets the filter, so another one can send the listener
+
+	// Only this thread gets the filter, so another thread can send the listener.
+	runtime.LockOSThread()
 	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, // or a signal repeats a call
 		uintptr(unsafe.Pointer(&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})))
 	if errno != 0 {
 		return fmt.Errorf("install the seccomp filter: %w", errno)
 	}
+
 	sent := make(chan error)
 	go func() { sent <- unix.Sendmsg(socket, []byte{0}, unix.UnixRights(int(listener)), nil, 0) }()
 	if err := errors.Join(<-sent, unix.Close(socket), os.Unsetenv(supervisedVar)); err != nil {
@@ -148,18 +154,22 @@ func (k *refusingKernel) supervise(listener int) {
 	defer unix.Close(listener)
 	ioctl := func(request uintptr, arg unsafe.Pointer) bool {
 		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), request, uintptr(arg))
-		return errno == 0 // it fails if a signal has interrupted the call
+		// The ioctl fails if a signal has interrupted the call.
+		return errno == 0
 	}
+
 	for {
 		ready := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}}
 		unix.Poll(ready, -1)
 		if ready[0].Revents&unix.POLLHUP != 0 {
 			return
 		}
+
 		var call seccompCall
 		if ready[0].Revents&unix.POLLIN == 0 || !ioctl(unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&call)) {
 			continue
 		}
+
 		verdict := seccompVerdict{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 		batch := call.transaction()
 		k.mu.Lock()
@@ -168,13 +178,15 @@ func (k *refusingKernel) supervise(listener int) {
 			k.refused++
 		}
 		k.mu.Unlock()
+
 		ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&verdict))
 	}
 }
 
 // transaction returns the data of a call if that is an nftables transaction, and otherwise nil.
 func (c seccompCall) transaction() []byte {
-	read := func(address, size uint64) []byte { // zeros if the process has exited
+	// read returns zeros if the process has exited.
+	read := func(address, size uint64) []byte {
 		b := make([]byte, size)
 		local := unix.Iovec{Base: &b[0]}
 		local.SetLen(len(b))
@@ -185,12 +197,15 @@ func (c seccompCall) transaction() []byte {
 	readWord := func(address uint64) uint64 {
 		return binary.LittleEndian.Uint64(append(read(address, word), 0, 0, 0, 0))
 	}
+
 	iovec := readWord(c.header + uint64(unsafe.Offsetof(unix.Msghdr{}.Iov)))
 	data, size := readWord(iovec), readWord(iovec+word)
-	const begin = unix.SizeofNlMsghdr + 4 // the message that begins a batch ends with the number of its subsystem
+	// The message that begins a batch ends with the number of its subsystem.
+	const begin = unix.SizeofNlMsghdr + 4
 	if size <= begin {
 		return nil
 	}
+
 	first := read(data, begin)
 	isBatch := binary.NativeEndian.Uint32(first) == begin && binary.NativeEndian.Uint16(first[4:]) == unix.NFNL_MSG_BATCH_BEGIN
 	if !isBatch || first[begin-1] != unix.NFNL_SUBSYS_NFTABLES {

@@ -29,9 +29,11 @@ func TestRelayCannotReadTraffic(t *testing.T) {
 	control := func(h *netlab.Host) string {
 		return strings.Fields(sh(t, h, "ip -6 -o addr show dev weftwg scope global | sed 's/.*inet6 //; s,/.*,,'"))[0]
 	}
-	to := net.ParseIP(control(bob))[6:]                                     // its peer ID
-	mac := strings.TrimSpace(sh(t, hub, "cat /sys/class/net/eth0/address")) // neighbor discovery would fail, because replies to ada's address go to ada
+	peerID := net.ParseIP(control(bob))[6:]
+	// Neighbor discovery would fail, because replies to ada's address go to ada.
+	mac := strings.TrimSpace(sh(t, hub, "cat /sys/class/net/eth0/address"))
 	sh(t, stranger, "ip addr add "+control(ada)+"/128 dev eth0 nodad; ip neigh replace fd00:99::1 lladdr "+mac+" dev eth0; ip route add "+control(hub)+" via fd00:99::1")
+
 	for _, sender := range []struct {
 		*netlab.Host
 		pings int
@@ -45,7 +47,7 @@ func TestRelayCannotReadTraffic(t *testing.T) {
 		}
 		defer c.Close()
 		for range sender.pings {
-			if _, err := c.Write(append([]byte{1, 0x82}, to...)); err != nil {
+			if _, err := c.Write(append([]byte{1, 0x82}, peerID...)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -68,6 +70,7 @@ func TestRelayCannotReadTraffic(t *testing.T) {
 	a, b, c := attachWorkload(t, ada, "a"), attachWorkload(t, bob, "b"), attachWorkload(t, hub, "c")
 	crosses(t, a, b, 30*time.Second)
 	isReached(t, ada, "bob", "relay")
+
 	if _, err := hub.Start("tcpdump", "tcpdump", "-i", "any", "-U", "--immediate-mode", "-w", "/run/all.pcap"); err != nil {
 		t.Fatal(err)
 	}
@@ -101,6 +104,7 @@ func tells(t *testing.T, from, to *workload, text string) {
 		t.Fatal(err)
 	}
 	defer out.Close()
+
 	eventually(t, 10*time.Second, to.Name()+" receives from "+from.Name(), func() error {
 		if _, err := out.Write([]byte(text)); err != nil {
 			return err
@@ -135,6 +139,7 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 	a, b := attachWorkload(t, ada, "a"), attachWorkload(t, bob, "b")
 	crosses(t, a, b, 20*time.Second)
 	isReached(t, ada, "bob", "relay")
+
 	for _, pair := range [][2]*workload{{a, b}, {b, a}} {
 		var c net.Conn
 		if err := pair[0].Do(func() (err error) { c, err = net.Dial("udp4", pair[1].addr+":9"); return err }); err != nil {
@@ -149,6 +154,7 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 			}
 		}()
 	}
+
 	relayed := func() uint64 {
 		r, err := reportOf(hub)
 		if err != nil {
@@ -163,6 +169,7 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 		}
 		return nil
 	})
+
 	if err := lab.Heal(ada, bob); err != nil {
 		t.Fatal(err)
 	}
@@ -171,7 +178,8 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 	}
 	begin, was := time.Now(), relayed()
 	took := eventually(t, 40*time.Second, "the relay is idle", func() error {
-		time.Sleep(time.Second) // measures a rate over one second
+		// The rate is measured over one second.
+		time.Sleep(time.Second)
 		now := relayed()
 		defer func() { was = now }()
 		t.Logf("%v: %d datagrams", time.Since(begin).Round(time.Millisecond), now-was)

@@ -24,6 +24,7 @@ func TestRelayThroughputBench(t *testing.T) {
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[1], "a"), attachWorkload(t, hs[2], "b")
 	crosses(t, a, b, 30*time.Second)
+
 	const rounds = 3
 	for _, link := range []string{"100 Mbit/s", "no limit"} {
 		var direct, relayed float64
@@ -34,10 +35,12 @@ func TestRelayThroughputBench(t *testing.T) {
 				sh(t, h, "tc qdisc add dev eth0 root tbf rate 100mbit burst 256k latency 50ms")
 			}
 		}
+
 		for range rounds {
 			isReached(t, hs[1], "bob", "direct")
 			isReached(t, hs[2], "ada", "direct")
 			direct += transfer(t, a, b, 5*time.Second) / rounds
+
 			if err := lab.Cut(hs[1], hs[2]); err != nil {
 				t.Fatal(err)
 			}
@@ -56,16 +59,17 @@ func TestRelayThroughputBench(t *testing.T) {
 // transfer sends over TCP for the given duration, and returns the throughput in Mbit/s.
 func transfer(t *testing.T, from, to *workload, during time.Duration) float64 {
 	t.Helper()
-	var l net.Listener
-	if err := to.Do(func() (err error) { l, err = net.Listen("tcp4", to.addr+":0"); return err }); err != nil {
+	var ln net.Listener
+	if err := to.Do(func() (err error) { ln, err = net.Listen("tcp4", to.addr+":0"); return err }); err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
+	defer ln.Close()
+
 	go func() {
 		var c net.Conn
-		err := from.Do(func() (err error) { c, err = net.Dial("tcp4", l.Addr().String()); return err })
+		err := from.Do(func() (err error) { c, err = net.Dial("tcp4", ln.Addr().String()); return err })
 		if err != nil {
-			l.Close()
+			ln.Close()
 			return
 		}
 		defer c.Close()
@@ -73,7 +77,8 @@ func transfer(t *testing.T, from, to *workload, during time.Duration) float64 {
 			_, err = c.Write(block)
 		}
 	}()
-	c, err := l.Accept()
+
+	c, err := ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -65,6 +65,7 @@ func released(t *testing.T, release string) string {
 	t.Helper()
 	building.Lock()
 	defer building.Unlock()
+
 	root, err := filepath.Abs("..")
 	if err != nil {
 		t.Fatal(err)
@@ -73,6 +74,7 @@ func released(t *testing.T, release string) string {
 	if _, err := os.Stat(binary); err == nil {
 		return binary
 	}
+
 	source := releaseSource(t, release)
 	// Build under a temporary name and rename, so that an interrupted build leaves no partial binary.
 	built := binary + ".new"
@@ -90,10 +92,12 @@ func releasedPackage(t *testing.T, release string) string {
 	t.Helper()
 	building.Lock()
 	defer building.Unlock()
+
 	deb := filepath.Join("..", "bin", "released", release, "weft.deb")
 	if _, err := os.Stat(deb); err == nil {
 		return deb
 	}
+
 	source := releaseSource(t, release)
 	// With the flags of today's script, nfpm comes from the build cache.
 	out, err := command(source, "env", "GOFLAGS=-trimpath", "scripts/package.sh", "deb", "released-"+release, runtime.GOARCH)
@@ -116,6 +120,7 @@ func releaseSource(t *testing.T, release string) string {
 	if !ok {
 		t.Fatalf("unknown release %q: use one of %q", release, releases)
 	}
+
 	source := t.TempDir()
 	archive := filepath.Join(source, "source.tar")
 	if out, err := command("..", "git", "archive", "--output", archive, commit); err != nil {
@@ -185,7 +190,9 @@ func upgrade(t *testing.T, h *netlab.Host) {
 	if !runsReleased() {
 		t.Fatalf("%s is not running an earlier release", h.Name())
 	}
-	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil { // the old binary keeps running
+
+	// The unmount is lazy, because the old binary keeps running.
+	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil {
 		t.Fatalf("%s: %v\n%s", h.Name(), err, stderr)
 	}
 	killRouter(t, h)

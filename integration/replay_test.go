@@ -31,6 +31,7 @@ func replayStep(t *testing.T, h guideHost, step transcriptStep) {
 		on(t, h, step.command)
 		return
 	}
+
 	mustFail := strings.Contains(step.output, "weft: error:")
 	compare := func() error {
 		out, _, err := h.Run("bash", "-ec", "exec 2>&1; "+step.command)
@@ -40,6 +41,7 @@ func replayStep(t *testing.T, h guideHost, step transcriptStep) {
 		}
 		return nil
 	}
+
 	what := h.Name() + "# " + step.command
 	if !changesState.MatchString(step.command) {
 		eventually(t, time.Minute, what, compare)

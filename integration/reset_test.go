@@ -36,6 +36,7 @@ func TestReset(t *testing.T) {
 	if state() == clean {
 		t.Fatal("a running router does not change the state that this test compares")
 	}
+
 	do(t, hs[1], "reset")
 	if left := state(); left != clean {
 		t.Errorf("reset left something:\n%s\nbefore launch it was:\n%s", left, clean)
@@ -62,6 +63,7 @@ func TestReset(t *testing.T) {
 			t.Errorf("%v left something:\n%s\nbefore launch it was:\n%s", args, left, clean)
 		}
 	}
+
 	for _, args := range [][]string{{"reset"}, {"reset", "--force"}} {
 		rejoin()
 		killed(t, routerPID(t, hs[1]))
@@ -89,7 +91,8 @@ func killed(t *testing.T, pid int) {
 		t.Fatal(err)
 	}
 	eventually(t, 5*time.Second, "the killed process exits", func() error {
-		if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid)); err == nil { // a zombie has none
+		// A zombie has no executable.
+		if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid)); err == nil {
 			return errText(exe)
 		}
 		return nil
@@ -107,6 +110,7 @@ func TestResetRefused(t *testing.T) {
 	a, b, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[1], "c")
 	waitPeers(t, hs...)
 	crosses(t, a, b, 5*time.Second)
+
 	cut := func() {
 		t.Helper()
 		if err := lab.Cut(hs[0], hs[1]); err != nil {
@@ -126,8 +130,10 @@ func TestResetRefused(t *testing.T) {
 		slices.Sort(each)
 		return strings.Join(each, ", ")
 	}
+
 	awaitSpace(t, keeperShare, hs[1])
-	before, shares := do(t, hs[1], "ps"), owners(hs[1])
+	before := do(t, hs[1], "ps")
+	shares := owners(hs[1])
 
 	cut()
 	refused(t, hs[1], []string{"reset"}, "address space", "weft reset --force")
@@ -139,10 +145,12 @@ func TestResetRefused(t *testing.T) {
 	}
 	b.eventuallyPings(t, c.addr, 1)
 	resolves(t, hs[1], 2*time.Second, "c.weft.local", c.addr)
-	d := attachWorkload(t, hs[1], "d") // it still allocates
+	// The host still allocates addresses.
+	d := attachWorkload(t, hs[1], "d")
 	if slices.Contains([]string{a.addr, b.addr, c.addr}, d.addr) {
 		t.Errorf("%s was allocated twice", d.addr)
 	}
+
 	if err := lab.Heal(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
 	}
@@ -178,10 +186,12 @@ func TestResetKeepsUnrelatedFiles(t *testing.T) {
 		}
 		return out
 	}
+
 	const foreign = "/run/run/notes:mine\n/run/run/notes.d/keep:mine\n/var/lib/state/notes:mine\n/var/lib/state/notes.d/keep:mine\n"
 	if _, stderr, err := h.Run("sh", "-c", "for d in /var/lib/state /run/run; do mkdir -p $d/notes.d && echo mine >$d/notes && echo mine >$d/notes.d/keep; done"); err != nil {
 		t.Fatal(stderr)
 	}
+
 	for _, how := range []string{"reset", "reset --force without a router"} {
 		run("launch")
 		out, _, err := h.Run("ls", "/var/lib/state/state.db", "/run/run/weft.lock", "/run/run/weft.sock")
@@ -222,32 +232,38 @@ func TestResetWithStaleState(t *testing.T) {
 		awaitWrites(t, hs...)
 		killRouter(t, hs[0])
 		killRouter(t, hs[1])
-		if _, stderr, err := hs[1].Run("rm", "/run/weft/mark"); err != nil { // as a reboot does
+		// A reboot removes the mark too.
+		if _, stderr, err := hs[1].Run("rm", "/run/weft/mark"); err != nil {
 			t.Fatal(stderr)
 		}
 		do(t, hs[1], "launch")
 		refused(t, hs[1], []string{"reset"}, "this host's state may be stale", "make another host of the mesh reachable", "weft reset --force")
 	}
+
 	unproven()
 	do(t, hs[0], "launch")
 	do(t, hs[0], "prime")
 	waitPeers(t, hs...)
-	out, stderr, err := hs[1].Run(weft, "reset") // it has synced with the other host, or does so now
+	// The host has synced with the other host, or does so now.
+	out, stderr, err := hs[1].Run(weft, "reset")
 	if err != nil || strings.Contains(stderr, "warning") {
 		t.Fatalf("reset with a reachable peer: %v\n%s%s", err, out, stderr)
 	}
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)")
+
 	join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
 	unproven()
 	if out, stderr, err = hs[1].Run(weft, "reset", "--force"); err != nil || !strings.Contains(stderr, "weft: warning: this host's state may be stale, so it has handed no address space over; run `weft rmpeer ") {
 		t.Fatalf("weft reset --force: %v; want success with a warning about stale state\n%s%s", err, out, stderr)
 	}
+
 	do(t, hs[0], "launch")
 	do(t, hs[0], "prime", "--alone")
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "host2)", "- unreachable!")
 	_, id, _ := strings.Cut(stderr, "`weft rmpeer ")
 	id, _, _ = strings.Cut(id, "`")
-	do(t, hs[0], "rmpeer", "--force", id) // one of two hosts is not a quorum
+	// One of two hosts is not a quorum.
+	do(t, hs[0], "rmpeer", "--force", id)
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)")
 
 	// The only host of a mesh needs no confirmation, once it has run long enough for any peer to have dialled it.

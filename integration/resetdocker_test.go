@@ -30,8 +30,10 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 	if len(hints) != 2 || !strings.Contains(said, "then remove the containers") {
 		t.Fatalf("weft reset printed:\n%s", said)
 	}
+
 	runHint(t, host, hints[0])
-	do(t, host, "status") // without a router, the next step would stall
+	// Without a router, the next step would stall.
+	do(t, host, "status")
 	// One project takes its network with it, and the other leaves it to the hint.
 	on(t, h, "docker-compose down; docker-compose -p staging rm --stop --force")
 	said, err := outputOf(host, hints[1])

@@ -10,7 +10,7 @@ import (
 func TestResetNamesLeftoverResolver(t *testing.T) {
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	sh(t, h, "mkdir -p /run/systemd/resolve")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		direct, behindResolved string
 		warns                  bool
 	}{
@@ -19,11 +19,11 @@ func TestResetNamesLeftoverResolver(t *testing.T) {
 		{"127.0.0.53", "127.0.0.1", false},
 	} {
 		do(t, h, "launch", "--no-port-mapping")
-		sh(t, h, "echo nameserver "+c.direct+" >/etc/resolv.conf")
-		sh(t, h, "echo nameserver "+c.behindResolved+" >/run/systemd/resolve/resolv.conf")
+		sh(t, h, "echo nameserver "+tc.direct+" >/etc/resolv.conf")
+		sh(t, h, "echo nameserver "+tc.behindResolved+" >/run/systemd/resolve/resolv.conf")
 		out, err := outputOf(h, "weft reset")
-		if warns := strings.Contains(out, "resolver still uses "+gatewayAddr); err != nil || warns != c.warns {
-			t.Errorf("%+v: weft reset: %v\n%s", c, err, out)
+		if warns := strings.Contains(out, "resolver still uses "+gatewayAddr); err != nil || warns != tc.warns {
+			t.Errorf("%+v: weft reset: %v\n%s", tc, err, out)
 		}
 	}
 }

@@ -20,7 +20,8 @@ func TestHintForStalledReset(t *testing.T) {
 	launchMesh(t, hs)
 	says(t, donor, time.Minute, []string{"report", "-f", "{{len .IPAM.Electors}} voters"}, "3 voters")
 	sh(t, recipient, "ip netns add box")
-	for round := range 10 { // each scattered static IP leaves the first host about ten blocks
+	// Each scattered static IP leaves the first host about ten blocks.
+	for round := range 10 {
 		var args []string
 		for i := round * 16; i < (round+1)*16; i++ {
 			args = append(args, fmt.Sprintf("ip:10.%d.%d.77/12", 33+i/64, i%64*4))
@@ -40,6 +41,7 @@ func TestHintForStalledReset(t *testing.T) {
 		}
 		return found[1]
 	}
+
 	left := stalls()
 	eventually(t, 20*time.Second, "the router has exited", func() error {
 		if _, _, err := donor.Run(weft, "status"); err == nil {
@@ -50,6 +52,7 @@ func TestHintForStalledReset(t *testing.T) {
 	if now := stalls(); now != left {
 		t.Errorf("the repeated reset has sent a batch: %s ranges were left, and now %s are", left, now)
 	}
+
 	do(t, voter, "launch", "--resume")
 	do(t, donor, "reset")
 	eventually(t, time.Minute, "host1 owns nothing", func() error {

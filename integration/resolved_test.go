@@ -39,6 +39,7 @@ func startResolved(t *testing.T, h machine, conf string) (stop func()) {
 			t.Fatalf("mount: %v\n%s%s", err, out, stderr)
 		}
 	}
+
 	const setUp = "mkdir -p /etc/systemd /run/systemd/resolve && mount -t tmpfs resolved /etc/systemd && chown 991:991 /run/systemd/resolve"
 	if out, stderr, err := h.Run("sh", "-c", setUp); err != nil {
 		t.Fatalf("%s: %v\n%s%s", setUp, err, out, stderr)
@@ -46,20 +47,23 @@ func startResolved(t *testing.T, h machine, conf string) (stop func()) {
 	if err := h.WriteFile("/etc/systemd/resolved.conf", []byte("[Resolve]\nFallbackDNS=\n"+conf), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	p, err := h.Start("systemd-resolved", "sh", "-c", fmt.Sprintf(
+
+	resolved, err := h.Start("systemd-resolved", "sh", "-c", fmt.Sprintf(
 		"LD_LIBRARY_PATH=$(echo %[1]s/usr/lib/*/systemd) exec %[1]s/lib/systemd/systemd-resolved", systemdResolved))
 	if err != nil {
 		t.Fatal(err)
 	}
 	stop = func() {
-		_ = p.Kill(os.Interrupt) // it may have exited already
-		<-p.Done()
+		// The process may have exited already.
+		_ = resolved.Kill(os.Interrupt)
+		<-resolved.Done()
 	}
 	t.Cleanup(stop)
+
 	eventually(t, 10*time.Second, "systemd-resolved answers", func() error {
 		out, stderr, err := h.Run("dig", "+time=1", "+tries=1", "@127.0.0.53", "localhost")
 		if err != nil || !strings.Contains(out, "NOERROR") {
-			return fmt.Errorf("%w: %s%s\n%s", err, out, stderr, p.Log())
+			return fmt.Errorf("%w: %s%s\n%s", err, out, stderr, resolved.Log())
 		}
 		return nil
 	})
@@ -86,6 +90,7 @@ func TestSystemdResolved(t *testing.T) {
 			t.Errorf("dig %s through systemd-resolved: %v\n%s%s, want %q", name, err, out, stderr, want)
 		}
 	}
+
 	stop()
 	startResolved(t, hs[0], "DNS=169.254.53.1\nDomains=~weft.local ~32.10.in-addr.arpa\n")
 	for question, want := range map[string]string{"a.weft.local": a.addr, "-x " + a.addr: "a.weft.local."} {

@@ -52,6 +52,7 @@ func TestCommonResolvers(t *testing.T) {
 			t.Fatalf("%s: %v\n%s%s", cc, err, out, stderr)
 		}
 	}
+
 	do(t, hs[0], "launch")
 	do(t, hs[0], "prime")
 	w := attachWorkload(t, hs[0], "web")
@@ -88,10 +89,10 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 		{"drill over tcp", []string{"drill", "-t", "-Q", at}, false, false, "rcode: NXDOMAIN", "rcode: NOERROR"},
 	}
 	slices.Sort(many)
-	for _, c := range clients {
-		t.Run(c.name, func(t *testing.T) {
+	for _, client := range clients {
+		t.Run(client.name, func(t *testing.T) {
 			ask := func(question ...string) ([]string, error) {
-				out, stderr, err := w.Run(append(slices.Clone(c.cmd), question...)...)
+				out, stderr, err := w.Run(append(slices.Clone(client.cmd), question...)...)
 				if err != nil {
 					return nil, fmt.Errorf("%w: %s%s", err, out, stderr)
 				}
@@ -104,8 +105,9 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 				slices.Sort(got)
 				return slices.Compact(got), nil
 			}
+
 			names := []string{"web.weft.local", "WEB.weft.LOCAL", "www.weft.local"}
-			if c.searches {
+			if client.searches {
 				names = append(names, "web", "www")
 			}
 			for _, name := range names {
@@ -114,17 +116,18 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 				}
 			}
 			got, err := ask("many.weft.local")
-			if err != nil || (!c.some && !slices.Equal(got, many)) || len(got) < 20 {
+			if err != nil || (!client.some && !slices.Equal(got, many)) || len(got) < 20 {
 				t.Errorf("a name with 200 addresses resolves to %d, %v; want all, or at least 20 where truncated",
 					len(got), err)
 			}
 			if got, err := ask("six.weft.local", "AAAA"); err != nil || !slices.Equal(got, []string{"fd00::6"}) {
 				t.Errorf("an IPv6 address: %v, %v", got, err)
 			}
+
 			// Use the full output, because the short form omits the response code.
-			long := slices.DeleteFunc(slices.Clone(c.cmd), func(arg string) bool { return arg == "+short" || arg == "-Q" })
+			long := slices.DeleteFunc(slices.Clone(client.cmd), func(arg string) bool { return arg == "+short" || arg == "-Q" })
 			for _, none := range []struct{ name, family, want string }{
-				{"nosuch.weft.local", "", c.unknown}, {"web.weft.local", "AAAA", c.nothing},
+				{"nosuch.weft.local", "", client.unknown}, {"web.weft.local", "AAAA", client.nothing},
 			} {
 				out, stderr, _ := w.Run(append(slices.Clone(long), strings.Fields(none.name+" "+none.family)...)...)
 				if !strings.Contains(out+stderr, none.want) {

@@ -24,6 +24,7 @@ func TestNamesSurviveRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	do(t, h, "stop")
 	do(t, h, "launch")
 	resolves(t, h, 5*time.Second, "name99.weft.local", w.addr)
@@ -42,6 +43,7 @@ func TestNamesSurviveRestart(t *testing.T) {
 	if command == nil {
 		t.Fatalf("the error does not name a restore command:\n%s", said)
 	}
+
 	do(t, h, command[1:]...)
 	do(t, h, "launch")
 	do(t, h, "prime", "--alone")

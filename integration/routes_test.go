@@ -28,6 +28,7 @@ func newLAN(t *testing.T, lab *netlab.Lab, gateways ...*netlab.Host) *netlab.Hos
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sh(t, lan, "ip link add br0 type bridge; ip link set br0 up; ip addr add "+lanMachine+"/24 dev br0")
 	for i, h := range gateways {
 		sh(t, h, fmt.Sprintf("ip link add eth1 type veth peer name port%d netns %d; "+
@@ -104,6 +105,7 @@ func openEcho(t *testing.T, lan *netlab.Host, from doer) (echo func(limit time.D
 	}
 	t.Cleanup(func() { client.Close(); server.Close() })
 	go io.Copy(server, server)
+
 	return func(limit time.Duration) error {
 		client.SetDeadline(time.Now().Add(limit))
 		_, sendErr := client.Write([]byte{1})
@@ -132,11 +134,13 @@ func TestRoutes(t *testing.T) {
 		sh(t, h, "sysctl -qw net.ipv4.ip_forward=0")
 	}
 	sh(t, l.office2, "nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'")
+
 	launchMesh(t, hs[:3], "--accept-routes", "--dns-forward", "office.lan="+lanMachine)
 	customize(t, l.cloud, l.office1)
 	serveLANNames(t, l.lan)
 	sh(t, l.old, fmt.Sprintf("%s launch --no-port-mapping --token %s %v", old, do(t, l.cloud, "token"), l.cloud.Addr()))
 	waitPeers(t, hs...)
+
 	// An exposure diverts the host's own routes to the mesh.
 	do(t, l.cloud, "expose")
 	do(t, l.office1, "expose")
@@ -181,7 +185,9 @@ func (l *routeLab) reaches(t *testing.T) {
 		seenAs(t, from, lanMachine, "192.168.1.1")
 		transfersBulk(t, from, lanMachine)
 	}
-	do(t, l.cloud, "attach", "--allow", "nobody:80", l.app.container) // replies need no rule
+
+	// Replies need no access rule.
+	do(t, l.cloud, "attach", "--allow", "nobody:80", l.app.container)
 	seenAs(t, l.app, lanMachine, "192.168.1.1")
 	do(t, l.cloud, "attach", "--allow", "10.32.0.0/12", l.app.container)
 	if out := do(t, l.office2, "doctor", "app", lanMachine+":80"); !strings.Contains(unwrapped(out), "via office1") {
@@ -206,6 +212,7 @@ func (l *routeLab) confines(t *testing.T) {
 		t.Fatal(err)
 	}
 	isRejected(t, l.apart, "another network")
+
 	advice := hintFor(t, l.cloud, "weft doctor "+l.apart.addr+" "+lanMachine+":80", "only for weft", "weft expose")
 	runHint(t, l.office1, advice)
 	seenAs(t, l.apart, lanMachine, "192.168.1.1")
@@ -220,10 +227,12 @@ func (l *routeLab) confines(t *testing.T) {
 	if _, _, err := l.app.Run("ip", "route", "add", "192.168.48.0/24", "via", "169.254.53.1", "dev", "ethwe"); err != nil {
 		t.Fatal(err)
 	}
+
 	silent := udpSink(t, l.lan, "the LAN machine", 5000)
 	sendDatagram(t, l.apart, l.apart.addr, lanMachine+":5000")
 	sendDatagram(t, l.app, l.app.addr, l.lan.Addr().String()+":5000")
-	seenAs(t, l.app, lanMachine, "192.168.1.1") // by the same path, so the datagrams have been decided on
+	// This connection takes the same path, so the datagrams have been decided on once it succeeds.
+	seenAs(t, l.app, lanMachine, "192.168.1.1")
 	silent()
 	sh(t, l.cloud, "ip route del 192.168.48.0/24 dev weftwg table 88")
 	do(t, l.cloud, "launch", "--resume")
@@ -236,6 +245,7 @@ func (l *routeLab) keepsLANOut(t *testing.T) {
 	sinks := []func(){
 		udpSink(t, l.app, "app", 5000), udpSink(t, l.local, "local", 5000), udpSink(t, l.old, "another network", 5000),
 	}
+
 	for _, from := range []string{lanMachine, spoofed} {
 		for _, to := range []string{l.app.addr, l.local.addr, l.old.Addr().String()} {
 			sendDatagram(t, l.lan, from, to+":5000")
@@ -254,6 +264,7 @@ func (l *routeLab) survivesRestarts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// Each call waits until the monitor has printed all earlier changes.
 	changes := func(marker string) string {
 		eventually(t, 30*time.Second, "ip monitor prints "+marker, func() error {
@@ -271,6 +282,7 @@ func (l *routeLab) survivesRestarts(t *testing.T) {
 			t.Errorf("the container's route has changed:\n%s", out)
 		}
 	}()
+
 	for _, h := range []*netlab.Host{l.office1, l.cloud} {
 		killRouter(t, h)
 		seenAs(t, l.app, lanMachine, "192.168.1.1")
@@ -332,6 +344,7 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 	if out := sh(t, l.office1, forwarding+"; nft list ruleset"); out[0] != '0' || strings.Contains(out, "export") {
 		t.Errorf("left on the gateway:\n%s", out)
 	}
+
 	// office2 has failed, but is still a member.
 	showsRoute(t, l.cloud, "no gateway is up: office2 is unreachable\n")
 	do(t, l.cloud, "evict", "office2")
@@ -349,6 +362,7 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 	l.laptop.wgQuick(t, "down", "laptop")
 	l.laptop.up(t, "office", do(t, l.office1, "client", "add", "office"))
 	seenAs(t, l.laptop, lanMachine, "192.168.1.1")
+
 	do(t, l.office1, "reset", "--force")
 	if out := sh(t, l.office1, forwarding); out != "0\n" {
 		t.Errorf("after a reset, forwarding is %s", out)
@@ -372,6 +386,7 @@ func TestRoutesWithDocker(t *testing.T) {
 		}
 		sh(t, h, "iptables -P FORWARD DROP; docker run -d --name app --network weft busybox sleep 3600")
 	}
+
 	connect := func(to string) string { return " nc -w 5 " + to + " 80 </dev/null" }
 	sees := func(h *netlab.Host, command, want string) {
 		t.Helper()
@@ -382,12 +397,14 @@ func TestRoutesWithDocker(t *testing.T) {
 			return nil
 		})
 	}
+
 	fromApp, direct := "docker exec app"+connect(lanMachine), cloud.Addr().String()
 	sees(cloud, fromApp, direct)
 	do(t, office, "expose", "--route", lanPrefix, "--network", "weft,shop")
 	sees(cloud, fromApp, "192.168.1.1")
 	sees(office, fromApp, "192.168.1.1")
-	sees(office, "docker exec app"+connect("192.168.1.1"), "172.") // as before, by docker_gwbridge
+	// The container reaches its own host through docker_gwbridge, as before.
+	sees(office, "docker exec app"+connect("192.168.1.1"), "172.")
 	if got, err := sourceSeenWithin(cloud, lanMachine, 30*time.Second); got != direct {
 		t.Errorf("the host's own traffic is seen as %q, %v", got, err)
 	}
@@ -431,6 +448,7 @@ func TestRoutesWithDocker(t *testing.T) {
 			t.Errorf("after weft %s, the LAN machine sees %s", command, out)
 		}
 	}
+
 	do(t, office, "launch", "--resume")
 	sees(cloud, fromApp, "192.168.1.1")
 	do(t, office, "hide", "--route", lanPrefix)
@@ -447,6 +465,7 @@ func TestRoutesOnNodes(t *testing.T) {
 	do(t, cloud, "launch", "--node", "--accept-routes=private,100.64.0.0/10")
 	join(t, office, do(t, cloud, "token"), "--node", cloud.Addr().String())
 	app, apart := attachWorkload(t, cloud, "app"), attachApart(t, cloud, "apart")
+
 	do(t, office, "expose", "--route", lanPrefix, "--network", apartSubnet)
 	seenAs(t, apart, lanMachine, "192.168.1.1")
 	transfersBulk(t, apart, lanMachine)

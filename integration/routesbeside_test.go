@@ -50,6 +50,7 @@ func (l *routeLab) reportsUnreachableDNSServer(t *testing.T) {
 	if out, err := outputOf(l.cloud, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), notice) {
 		t.Errorf("weft doctor: got %v, want a failure with %q:\n%s", err, notice, out)
 	}
+
 	do(t, l.office1, "expose", "--route", lanPrefix, "--network", "weft")
 	stopsReporting(t, l.cloud, "weft status", notice)
 	l.resolves(t)
@@ -57,7 +58,8 @@ func (l *routeLab) reportsUnreachableDNSServer(t *testing.T) {
 
 // acceptsListedPrefix gives cloud a wider route, on which the LAN machine sees cloud's own address.
 func (l *routeLab) acceptsListedPrefix(t *testing.T) {
-	do(t, l.office2, "hide", "--route", lanPrefix) // after a refusal, the router could choose either gateway
+	// After a refusal, the router could choose either gateway, so only one remains.
+	do(t, l.office2, "hide", "--route", lanPrefix)
 	defer do(t, l.office2, "expose", "--route", lanPrefix)
 	wide := fmt.Sprint("192.168.0.0/16 via ", l.lan.Addr())
 	sh(t, l.cloud, "ip route add "+wide)
@@ -76,7 +78,8 @@ func (l *routeLab) servesBothNetworks(t *testing.T) {
 	for _, network := range []string{apartSubnet, "weft"} {
 		do(t, l.office1, "expose", "--route", lanPrefix, "--network", network)
 		member := map[string]doer{apartSubnet: l.apart, "weft": l.app}[network]
-		seenAs(t, member, lanMachine, "192.168.1.1") // so cloud has applied the change
+		// This connection shows that cloud has applied the change.
+		seenAs(t, member, lanMachine, "192.168.1.1")
 		seenAs(t, l.laptop, lanMachine, "192.168.1.1")
 		transfersBulk(t, l.laptop, lanMachine)
 		l.resolves(t)
@@ -96,6 +99,7 @@ func (l *routeLab) besideVPN(t *testing.T) {
 	vpn := func(h *netlab.Host, verb string) {
 		sh(t, h, "WG_QUICK_USERSPACE_IMPLEMENTATION="+l.laptop.userspace+` bash "$(command -v wg-quick)" `+verb+" /run/vpn0.conf")
 	}
+
 	serverKey, clientKey := newKey(server), newKey(client)
 	configure(server, fmt.Sprintf("Address=%s/32\nListenPort=51821\n[Peer]\nPublicKey=%s\nAllowedIPs=%s/32",
 		internet, clientKey, inVPN))
@@ -155,9 +159,11 @@ func reportsDockerNetworksInRoute(t *testing.T, cloud, office *netlab.Host) {
 			return nil
 		})
 	}
+
 	sh(t, cloud, "ip link add vlan0 up type veth peer name vlan1; ip link set vlan1 up; "+
 		"docker network create -d macvlan -o parent=vlan0 --subnet 192.168.1.128/25 zone")
 	doctorSays("app cannot join the network zone")
+
 	// The advice: narrower prefixes.
 	do(t, office, "expose", "--route", "192.168.1.0/25")
 	do(t, office, "hide", "--route", lanPrefix)

@@ -44,6 +44,7 @@ func TestRunBench(t *testing.T) {
 			printRatios("run --rm, on weft"+suffix, trials[0], trials[1], trials[2])
 		}
 	})
+
 	t.Run("start", func(t *testing.T) {
 		var trials []*trial
 		for _, network := range []string{"bridge", "plain", "swarm", "weft"} {
@@ -53,12 +54,14 @@ func TestRunBench(t *testing.T) {
 		printRatios("first response", trials[1], trials[2], trials[3])
 		printRatios("first response, default bridge", trials[0], trials[2], trials[3])
 	})
+
 	t.Run("compose", func(t *testing.T) {
 		const services = 20
 		var ups, downs []*trial
 		for _, driver := range []string{"bridge", "overlay", "weft"} {
 			up, down := composeUpDown(t, h, driver, services)
-			up.next = down // a project that stayed up would slow the start of the next one
+			// A project that stayed up would slow the start of the next one.
+			up.next = down
 			ups = append(ups, up)
 			downs = append(downs, down)
 		}
@@ -76,6 +79,7 @@ func TestReleaseRunBench(t *testing.T) {
 	const services = 10
 	latest := releases[len(releases)-1]
 	lab := newLab(t)
+
 	var runs, ups, downs []*trial
 	for _, name := range []string{"old", "new"} {
 		h := newHosts(t, lab, netlab.HostOptions{Docker: true}, name+"1")[0]
@@ -85,13 +89,15 @@ func TestReleaseRunBench(t *testing.T) {
 		}
 		withNetwork(t, []*netlab.Host{h})
 		join(t, peer, do(t, h, "token"))
-		docker(t, h, "run", "-d", "--network", "weft", "busybox", "sleep", "1d") // keeps the bridges up
+		// This container keeps the bridges up.
+		docker(t, h, "run", "-d", "--network", "weft", "busybox", "sleep", "1d")
 		up, down := composeUpDown(t, h, "weft", services)
 		up.next = down
 		runs = append(runs, runOnce(t, h, "weft"))
 		ups = append(ups, up)
 		downs = append(downs, down)
 	}
+
 	alternate(rounds, runs)
 	alternate((rounds+3)/4, ups)
 
@@ -195,6 +201,7 @@ func firstResponse(t *testing.T, server, other *netlab.Host, network string) *tr
 	// bridge too early would not be retransmitted for a second.
 	client = append(client, "sh", "-c",
 		"echo ready; read go; until busybox wget -q -O /dev/null "+page+" 2>/dev/null; do busybox usleep 2000; done")
+
 	fetch := func() time.Duration {
 		must := func(err error) {
 			if err != nil {
@@ -209,6 +216,7 @@ func firstResponse(t *testing.T, server, other *netlab.Host, network string) *tr
 		must(cmd.Start())
 		_, err = bufio.NewReader(stdout).ReadString('\n')
 		must(err)
+
 		defer docker(t, server, "rm", "-f", "web")
 		return timed(func() {
 			docker(t, server, run...)
@@ -228,6 +236,7 @@ func composeUpDown(t *testing.T, h *netlab.Host, driver string, services int) (u
 	for i := range services {
 		s.services[fmt.Sprint("service", i)] = `networks: [default]`
 	}
+
 	runUp := func() time.Duration { return timed(func() { s.up(t, h, driver, nil) }) }
 	runDown := func() time.Duration {
 		return timed(func() { sh(t, h, fmt.Sprintf("docker-compose -p %s -f /run/%[1]s.yaml down", s.project)) })

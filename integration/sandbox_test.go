@@ -27,6 +27,7 @@ func TestFeaturesInSandbox(t *testing.T) {
 	for _, file := range []string{wireguardGo, "/usr/sbin/dnsmasq", "testdata/systemd/checks.sh", "testdata/systemd/features.sh"} {
 		copyTo(t, hs[0], file, "/root/")
 	}
+
 	const launch = `(cd /proc/sys/net/ipv6/conf/all; test -e force_forwarding || echo 1 >forwarding)
 		weft launch --ipv6 --catalog --accept-routes=198.51.100.0/24,203.0.113.0/24`
 	on(t, hs[0], "lan=198.51.100\n"+lanBehindHost+launch)

@@ -12,8 +12,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// underPings runs f while from pings to, and checks that no ping is lost.
-func underPings(t *testing.T, from *workload, to string, f func()) {
+// underPings runs action while from pings to, and checks that no ping is lost.
+func underPings(t *testing.T, from *workload, to string, action func()) {
 	t.Helper()
 	ping, err := from.Start("ping", "ping", "-i", "0.02", to)
 	if err != nil {
@@ -29,9 +29,11 @@ func underPings(t *testing.T, from *workload, to string, f func()) {
 			return nil
 		})
 	}
+
 	awaitReplies(1)
-	f()
+	action()
 	awaitReplies(100)
+
 	if err := syscall.Kill(ping.Pid(), syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +78,8 @@ func TestSet(t *testing.T) {
 		refused(t, h, []string{"set", "--metrics-addr", "127.0.0.1:6784"}, "returned to the old", "address already in use")
 	})
 	eventually(t, 20*time.Second, "the earlier routers' files are closed", func() error {
-		if now := openFiles(t, h); len(now) > len(before)+4 { // a file that each restart leaks would add ten
+		// A file that each restart leaks would add ten.
+		if now := openFiles(t, h); len(now) > len(before)+4 {
 			return fmt.Errorf("%d are open, want about %d:\n%v\nbefore:\n%v", len(now), len(before), now, before)
 		}
 		return nil
@@ -109,6 +112,7 @@ func TestDatapathChange(t *testing.T) {
 	h := hs[0]
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 3)
+
 	datapath := []string{"report", "-f", "{{.Router.Datapath}}"}
 	if !strings.Contains(do(t, h, datapath...), "kernel") {
 		underPings(t, a, b.addr, func() {
@@ -154,6 +158,7 @@ func TestAnsibleAndSet(t *testing.T) {
 	passes(t, hs[1], "weft dns-lookup web | grep .")
 	on(t, hs[1], "docker run -d --name ping --network weft busybox ping -i 0.02 web")
 	passes(t, hs[1], "docker logs ping | grep seq=50")
+
 	on(t, h, "weft set --dns-ttl 9 --ipv6")
 	if out := on(t, h, "weft set --metrics-addr 0.0.0.0:22 2>&1 || echo status $?"); !strings.Contains(out, "status 1") ||
 		!strings.Contains(out, "returned to the old") {

@@ -20,6 +20,7 @@ func TestStartCPUBench(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	h := networkHosts(t, newLab(t), "host1")[0]
 	router := routerPID(t, h)
+
 	run := []string{"run", "--rm", "--network", "weft"}
 	for _, label := range []string{
 		"config-hash", "container-number", "depends_on", "image", "oneoff", "project", "project.config_files",
@@ -33,6 +34,7 @@ func TestStartCPUBench(t *testing.T) {
 		docker(t, h, run...)
 		return cpuTime(t, router) - before
 	}
+
 	for _, processes := range []int{0, 250 * rounds} {
 		startIdleProcesses(t, processes)
 		tr := &trial{run: start}
@@ -52,6 +54,7 @@ func startIdleProcesses(t *testing.T, n int) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = cmd.Wait() }) // it reports that the process was killed
+		// Wait reports only that the process was killed.
+		t.Cleanup(func() { _ = cmd.Wait() })
 	}
 }

@@ -30,6 +30,7 @@ func newSystemContainer(t *testing.T, h *netlab.Host) systemContainer {
 		}
 		return nil
 	})
+
 	c := systemContainer{h, strconv.Itoa(first.Pid())}
 	sh(t, h, "ip link set eth0 netns "+c.pid)
 	c.sh(t, "mount -t sysfs sys /sys; ip link set lo up; ip link set eth0 up; ip addr add "+h.Addr().String()+"/24 dev eth0")
@@ -66,16 +67,16 @@ func (c systemContainer) serve(t *testing.T, name, attachArgs string) string {
 func TestUnprivilegedSystemContainer(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "ip", "nft", "nsenter", "unshare")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
-	c := newSystemContainer(t, hs[1])
+	guest := newSystemContainer(t, hs[1])
 	launchMesh(t, hs[:1])
 	if err := hs[1].WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.sh(t, "$weft launch --token-file /run/token; $weft prime")
+	guest.sh(t, "$weft launch --token-file /run/token; $weft prime")
 
 	api, stranger := attachWorkload(t, hs[0], "api"), attachWorkload(t, hs[0], "stranger")
-	web, db := c.serve(t, "web", ""), c.serve(t, "db", "--allow api:5432")
-	apart := c.serve(t, "apart", "net:10.40.0.0/24")
+	web, db := guest.serve(t, "web", ""), guest.serve(t, "db", "--allow api:5432")
+	apart := guest.serve(t, "apart", "net:10.40.0.0/24")
 	rules := []attempt{
 		allowed(stranger, web+":80"),
 		allowed(api, db+":5432"),
@@ -85,28 +86,31 @@ func TestUnprivilegedSystemContainer(t *testing.T) {
 	}
 	settles(t, "launched", rules...)
 	for _, to := range []string{db, apart} {
-		if _, err := c.try("ip netns exec web busybox nc -w 1 " + to + " 80 </dev/null"); err == nil {
+		if _, err := guest.try("ip netns exec web busybox nc -w 1 " + to + " 80 </dev/null"); err == nil {
 			t.Errorf("web connects to %s:80 on its own host", to)
 		}
 	}
-	c.sh(t, "ip netns exec db busybox nc -w 30 "+web+" 80 </dev/null")
+	guest.sh(t, "ip netns exec db busybox nc -w 30 "+web+" 80 </dev/null")
 
 	// Older kernels accept rewrites in a user namespace.
-	_, refusal := c.try("nft -c 'table ip probe { chain probe { udp dport set 1; }; }'")
-	status := c.sh(t, "$weft status")
+	_, refusal := guest.try("nft -c 'table ip probe { chain probe { udp dport set 1; }; }'")
+	status := guest.sh(t, "$weft status")
 	if strings.Contains(status, "forbids rewriting packets") != (refusal != nil) {
 		t.Errorf("a rewrite returns %v, but the status is:\n%s", refusal, status)
 	}
-	client := c.sh(t, "$weft client add laptop 2>&1")
+
+	client := guest.sh(t, "$weft client add laptop 2>&1")
 	if strings.Contains(client, "\nDNS = ") != (refusal == nil) {
 		t.Errorf("a rewrite returns %v, but a new client gets DNS: %t", refusal, refusal != nil)
 	}
-	c.sh(t, "$weft expose")
+
+	guest.sh(t, "$weft expose")
 	settles(t, "with a client and an exposure", rules...)
-	if status := c.sh(t, "$weft status"); strings.Contains(status, "write table") {
+	if status := guest.sh(t, "$weft status"); strings.Contains(status, "write table") {
 		t.Errorf("the kernel refuses a table:\n%s", status)
 	}
-	status = c.sh(t, "$weft set --port-53 leave; busybox httpd -p 53 -h /run >/dev/null 2>&1; $weft status")
+
+	status = guest.sh(t, "$weft set --port-53 leave; busybox httpd -p 53 -h /run >/dev/null 2>&1; $weft status")
 	if strings.Contains(status, "cannot redirect its own queries") != (refusal != nil) {
 		t.Errorf("a rewrite returns %v, but the status with --port-53 leave is:\n%s", refusal, status)
 	}
@@ -116,22 +120,23 @@ func TestUnprivilegedSystemContainer(t *testing.T) {
 func TestManyWorkloadsInSystemContainer(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "busybox", "ip", "nft", "nsenter", "unshare")
-	c := newSystemContainer(t, newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0])
-	c.sh(t, "$weft launch")
-	db := c.serve(t, "db", "--allow w1:5432")
+	guest := newSystemContainer(t, newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0])
+	guest.sh(t, "$weft launch")
+	db := guest.serve(t, "db", "--allow w1:5432")
 	for i := range 200 {
-		c.sh(t, fmt.Sprintf(`ip netns add w%[1]d
+		guest.sh(t, fmt.Sprintf(`ip netns add w%[1]d
 			$weft dns-add $($weft attach --allow w%[2]d:80,w%[2]d:443 netns:/run/netns/w%[1]d) netns:/run/netns/w%[1]d -h w%[1]d.weft.local`, i, i+1))
 	}
-	c.sh(t, "$weft stop; nft flush ruleset; $weft launch --resume")
+
+	guest.sh(t, "$weft stop; nft flush ruleset; $weft launch --resume")
 	eventually(t, 30*time.Second, "w1 connects to db", func() error {
-		_, err := c.try("ip netns exec w1 busybox nc -w 2 " + db + " 5432 </dev/null")
+		_, err := guest.try("ip netns exec w1 busybox nc -w 2 " + db + " 5432 </dev/null")
 		return err
 	})
-	if _, err := c.try("ip netns exec w2 busybox nc -w 2 " + db + " 5432 </dev/null"); err == nil {
+	if _, err := guest.try("ip netns exec w2 busybox nc -w 2 " + db + " 5432 </dev/null"); err == nil {
 		t.Error("w2 connects to db")
 	}
-	if log := c.sh(t, "cat /run/weft/router.log"); strings.Contains(log, "write table") {
+	if log := guest.sh(t, "cat /run/weft/router.log"); strings.Contains(log, "write table") {
 		t.Errorf("a write has failed:\n%s", tail(log, 4000))
 	}
 }

@@ -15,16 +15,17 @@ func TestContainerReturnsAfterTakeover(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "dig")
 	lab := newLab(t)
 	hs := []*netlab.Host{newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1")[0], newHosts(t, lab, netlab.HostOptions{}, "host2")[0]}
-	h := hs[0]
-	if err := h.ImportImage("busybox"); err != nil {
+	removed := hs[0]
+	if err := removed.ImportImage("busybox"); err != nil {
 		t.Fatal(err)
 	}
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
-	web := runContainer(t, h, "web")
+	web := runContainer(t, removed, "web")
 	other := attachWorkload(t, hs[1], "other")
 	other.eventuallyPings(t, web.addr, 2)
-	if err := h.Kill(); err != nil {
+
+	if err := removed.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	says(t, hs[1], 30*time.Second, []string{"status", "ipam"}, "host1)", "- unreachable!")
@@ -35,29 +36,31 @@ func TestContainerReturnsAfterTakeover(t *testing.T) {
 	}
 	do(t, hs[1], "attach", "ip:"+web.addr+"/12", "netns:"+rival.NetNSPath())
 
-	if err := h.StartDocker(); err != nil {
+	if err := removed.StartDocker(); err != nil {
 		t.Fatal(err)
 	}
-	do(t, h, "launch")
+	do(t, removed, "launch")
 	waitPeers(t, hs...)
-	probe := attachWorkload(t, h, "probe")
+	probe := attachWorkload(t, removed, "probe")
 	for _, how := range []string{"start", "restart"} {
-		if out, err := h.Docker(how, "web"); err != nil {
+		if out, err := removed.Docker(how, "web"); err != nil {
 			t.Fatalf("docker %s: %v\n%s", how, err, out)
 		}
-		says(t, h, 20*time.Second, []string{"status"}, "web is unreachable: its address "+web.addr+" belongs to ", "host2), which took over while this host was away; try: weft attach net:")
+		says(t, removed, 20*time.Second, []string{"status"}, "web is unreachable: its address "+web.addr+" belongs to ", "host2), which took over while this host was away; try: weft attach net:")
 		for _, x := range hs {
 			resolves(t, x, 20*time.Second, web.fqdn())
 		}
-		for _, w := range []*workload{probe, other} { // the address belongs to the rival, which runs no server
+		// The address belongs to the rival, which runs no server.
+		for _, w := range []*workload{probe, other} {
 			w.eventuallyPings(t, web.addr, 2)
 			if out, stderr, err := w.Run("busybox", "nc", "-w", "5", web.addr, "80"); err == nil || !strings.Contains(stderr, "refused") {
 				t.Errorf("after docker %s, the wrong container answers at %s: %v\n%s%s", how, web.addr, err, out, stderr)
 			}
 		}
 	}
-	do(t, h, "detach", "web")
-	again := do(t, h, "attach", "web")
+
+	do(t, removed, "detach", "web")
+	again := do(t, removed, "attach", "web")
 	if again == web.addr {
 		t.Fatalf("it got %s again", again)
 	}
@@ -65,7 +68,7 @@ func TestContainerReturnsAfterTakeover(t *testing.T) {
 	for _, x := range hs {
 		resolves(t, x, 20*time.Second, web.fqdn(), again)
 	}
-	if out := do(t, h, "status"); strings.Contains(out, "is unreachable") {
+	if out := do(t, removed, "status"); strings.Contains(out, "is unreachable") {
 		t.Errorf("the status still reports the conflict:\n%s", out)
 	}
 }

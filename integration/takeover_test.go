@@ -18,27 +18,31 @@ func TestSuspendedHost(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
-	h := hs[1]
-	had := attachWorkload(t, h, "had")
-	next, err := h.Workload("next")
+	suspended := hs[1]
+	had := attachWorkload(t, suspended, "had")
+	next, err := suspended.Workload("next")
 	if err != nil {
 		t.Fatal(err)
 	}
 	container := "netns:" + next.NetNSPath()
-	promised := do(t, h, "attach", container)
-	do(t, h, "detach", container) // the address stays reserved for this container for a while
+	promised := do(t, suspended, "attach", container)
+	// The address stays reserved for this container for a while.
+	do(t, suspended, "detach", container)
 
-	pids := []int{routerPID(t, h)}
-	if device := devicePID(t, h); device != 0 { // the kernel device cannot be paused separately
+	pids := []int{routerPID(t, suspended)}
+	// The kernel device cannot be paused separately.
+	if device := devicePID(t, suspended); device != 0 {
 		pids = append(pids, device)
 	}
 	for _, pid := range pids {
-		t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // a second SIGCONT is harmless
+		// A second SIGCONT is harmless.
+		t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
 	}
 	slept := time.Now().Add(32 * time.Second)
+
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "host2)", "- unreachable!")
 	do(t, hs[0], "rmpeer", "--force", "host2")
 	rival, err := hs[0].Workload("rival")
@@ -51,7 +55,7 @@ func TestSuspendedHost(t *testing.T) {
 		other.losesNoPing(t, promised, 1)
 	}
 
-	if err := lab.Cut(hs[0], h); err != nil {
+	if err := lab.Cut(hs[0], suspended); err != nil {
 		t.Fatal(err)
 	}
 	for _, pid := range pids {
@@ -59,29 +63,30 @@ func TestSuspendedHost(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := do(t, h, "attach", container); got != promised {
+	if got := do(t, suspended, "attach", container); got != promised {
 		t.Fatalf("the host allocated %s, want its first free address, %s", got, promised)
 	}
-	refused(t, h, []string{"rmpeer", "--force", "host1"}, "no other host has confirmed")
+	refused(t, suspended, []string{"rmpeer", "--force", "host1"}, "no other host has confirmed")
 
-	if err := lab.Heal(hs[0], h); err != nil {
+	if err := lab.Heal(hs[0], suspended); err != nil {
 		t.Fatal(err)
 	}
 	lost := "its address " + promised + " belongs to "
-	repair := hintFor(t, h, "weft status", lost, "weft attach")
+	repair := hintFor(t, suspended, "weft status", lost, "weft attach")
 	other.eventuallyPings(t, promised, 2)
-	out, stderr, err := script(h, repair)
+
+	out, stderr, err := script(suspended, repair)
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", repair, err, stderr)
 	}
-	w := &workload{Workload: next, host: h, container: container, addr: strings.Fields(out)[0]}
-	stopsReporting(t, h, "weft status", lost)
+	w := &workload{Workload: next, host: suspended, container: container, addr: strings.Fields(out)[0]}
+	stopsReporting(t, suspended, "weft status", lost)
 	if w.addr == promised || w.addr == had.addr {
 		t.Fatalf("the host allocated %s, which another host has taken over", w.addr)
 	}
 	crosses(t, other, w, 20*time.Second)
 	w.eventuallyPings(t, promised, 2)
-	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
+	says(t, suspended, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
 }
 
 // In TestJoinAfterTakeover, a host dies, is taken over, returns and learns of the takeover. More hosts then
@@ -92,13 +97,15 @@ func TestJoinAfterTakeover(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "new1", "new2")
 	launchMesh(t, hs[:2])
 	waitPeers(t, hs[:2]...)
+
 	if err := hs[1].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "host2)", "- unreachable!")
 	do(t, hs[0], "rmpeer", "--force", "host2")
 	do(t, hs[1], "launch")
-	do(t, hs[1], "prime") // it has new space, so it has learnt of the takeover
+	// Once the host has new address space, it has learnt of the takeover.
+	do(t, hs[1], "prime")
 	all := []*workload{attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")}
 
 	token := do(t, hs[0], "token")
@@ -127,6 +134,7 @@ func TestJoinAfterTakeover(t *testing.T) {
 		do(t, h, "prime")
 		all = append(all, attachWorkload(t, h, "of-"+h.Name()))
 	}
+
 	waitPeers(t, hs...)
 	allReach(t, all...)
 	for _, h := range hs {

@@ -35,19 +35,20 @@ func TestTraefikProviders(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	bin := condaBin(t, "traefik")
 	hs := catalogHosts(t, newLab(t), "host1", "host2")
-	a, b := hs[0], hs[1]
-	startTraefik(t, a, bin, "--providers.docker.exposedByDefault=false")
-	startTraefik(t, b, bin, "--providers.consulCatalog.endpoint.address=169.254.53.1:8500",
+	local, remote := hs[0], hs[1]
+	startTraefik(t, local, bin, "--providers.docker.exposedByDefault=false")
+	startTraefik(t, remote, bin, "--providers.consulCatalog.endpoint.address=169.254.53.1:8500",
 		"--providers.consulCatalog.refreshInterval=1s", "--providers.consulCatalog.exposedByDefault=true")
 
-	if err := a.WriteFile("/run/compose.yaml", []byte(traefikProject), 0o644); err != nil {
+	if err := local.WriteFile("/run/compose.yaml", []byte(traefikProject), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	compose := func(project, args string) {
-		sh(t, a, "P="+project+" docker-compose -f /run/compose.yaml -p "+project+" "+args)
+		sh(t, local, "P="+project+" docker-compose -f /run/compose.yaml -p "+project+" "+args)
 	}
 	compose("shop", "up -d")
 	compose("blog", "up -d")
+
 	serve := func(name, network string, labels ...string) {
 		args := []string{"run", "-d", "--name", name, "--stop-timeout", "0", "--network", network}
 		if network == "weft" {
@@ -56,24 +57,41 @@ func TestTraefikProviders(t *testing.T) {
 		for _, l := range labels {
 			args = append(args, "--label", "traefik."+l)
 		}
-		docker(t, a, append(args, "busybox", "sh", "-c", "mkdir -p /w; echo "+name+" >/w/index.html; exec httpd -f -h /w")...)
+		docker(t, local, append(args, "busybox", "sh", "-c", "mkdir -p /w; echo "+name+" >/w/index.html; exec httpd -f -h /w")...)
 	}
 	const login = "http.middlewares.login.basicauth.users=ada:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="
 	serve("admin", "weft", "enable=false")
 	serve("wiki", "weft", `http.routers.wiki.rule=Host("wiki.test")`, "http.routers.wiki.middlewares=login@docker")
 	serve("gate", "weft", "enable=true", login, "http.routers.gate.middlewares=login",
 		`http.routers.mirror.rule=Host("mirror.test")`, "http.routers.mirror.service=web-shop@docker")
-	docker(t, a, "run", "-d", "--name", "vpn", "--stop-timeout", "0", "--network", "weft", "busybox", "sleep", "3600")
+	docker(t, local, "run", "-d", "--name", "vpn", "--stop-timeout", "0", "--network", "weft", "busybox", "sleep", "3600")
 	serve("files", "container:vpn", "enable=true", "http.services.files.loadbalancer.server.port=80",
 		`http.routers.files.rule=Host("files.test")`,
 		`http.routers.locked.rule=Host("locked.test")`, "http.routers.locked.middlewares=login@docker")
 
 	want := map[string]string{
-		"shop.test": "shop", "blog.test": "blog", // routers without a service
-		"plain-shop": "shop", "plain-blog": "blog", "plain": "404", "web": "404", // the default rule
-		"admin": "404", "wiki": "404", "wiki.test": "404", // not enabled
-		"gate": "401", "mirror.test": "shop", // a router without a rule, and a reference to a default service
-		"files.test": "files", "locked.test": "401", // a sidecar, and a reference to a middleware
+		// These routers have no service.
+		"shop.test": "shop",
+		"blog.test": "blog",
+
+		// The default rule applies.
+		"plain-shop": "shop",
+		"plain-blog": "blog",
+		"plain":      "404",
+		"web":        "404",
+
+		// These containers are not enabled.
+		"admin":     "404",
+		"wiki":      "404",
+		"wiki.test": "404",
+
+		// One router has no rule, and one refers to a default service.
+		"gate":        "401",
+		"mirror.test": "shop",
+
+		// These routers belong to a sidecar, and one refers to a middleware.
+		"files.test":  "files",
+		"locked.test": "401",
 	}
 	routesAlike := func(when string, proxies ...*netlab.Host) {
 		t.Helper()
@@ -81,25 +99,25 @@ func TestTraefikProviders(t *testing.T) {
 			eventually(t, 2*time.Minute, "Traefik on "+h.Name()+" "+when, func() error { return traefikAnswers(h, want) })
 		}
 	}
-	routesAlike("routes all containers", a, b)
+	routesAlike("routes all containers", local, remote)
 
 	// At startup, the router must notice that the sidecar has stopped.
-	endRouter(t, a, syscall.SIGTERM)
-	docker(t, a, "stop", "files")
-	do(t, a, "launch", "--catalog")
+	endRouter(t, local, syscall.SIGTERM)
+	docker(t, local, "stop", "files")
+	do(t, local, "launch", "--catalog")
 	want["files.test"], want["locked.test"] = "404", "404"
-	routesAlike("drops the sidecar", a, b)
+	routesAlike("drops the sidecar", local, remote)
 
 	// The Docker provider sends requests to one-off containers, and the catalog must not.
 	compose("shop", "run -d web sleep 3600")
-	docker(t, a, "start", "files")
+	docker(t, local, "start", "files")
 	want["files.test"], want["locked.test"] = "files", "401"
-	routesAlike("ignores a one-off container", b)
-	list := docker(t, b, "exec", "traefik", "wget", "-qO-", "http://169.254.53.1:8500/v1/catalog/services")
+	routesAlike("ignores a one-off container", remote)
+	list := docker(t, remote, "exec", "traefik", "wget", "-qO-", "http://169.254.53.1:8500/v1/catalog/services")
 	if strings.Contains(list, "run") {
 		t.Errorf("the catalog lists a one-off container: %s", list)
 	}
-	if err := hasParts(docker(t, b, "exec", "traefik", "wget", "-qO-",
+	if err := hasParts(docker(t, remote, "exec", "traefik", "wget", "-qO-",
 		"http://169.254.53.1:8500/v1/health/service/web.weft"), "shop.test", "blog.test"); err != nil {
 		t.Error(err)
 	}
@@ -130,6 +148,7 @@ func traefikAnswers(h *netlab.Host, want map[string]string) error {
 		echo $site $(for i in 1 2 3 4; do wget -qO- --header "Host: $site" http://127.0.0.1/ 2>&1; done |
 			sed -E 's|.*HTTP/1.1 ([0-9]+).*|\1|' | sort -u)
 	done`)
+
 	var wanted []string
 	for _, site := range sites {
 		wanted = append(wanted, site+" "+want[site])

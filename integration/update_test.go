@@ -30,6 +30,7 @@ func TestUpdateBehindNginx(t *testing.T) {
 			t.Helper()
 			answers(t, front, "^"+version+"$", append([]string{"docker", "exec", proxy}, httpGet("127.0.0.1")...)...)
 		}
+
 		deploy("v1")
 		if network == "weft" {
 			resolves(t, front, 20*time.Second, app+".weft.local", inspect(t, hs[1], app).ipv4)
@@ -47,7 +48,8 @@ func TestUpdateBehindNginx(t *testing.T) {
 		deploy("v3")
 		serves("v3")
 
-		docker(t, hs[1], "rm", "-f", app) // a rollback
+		// The update is rolled back.
+		docker(t, hs[1], "rm", "-f", app)
 		docker(t, hs[1], "rename", app+"-old", app)
 		docker(t, hs[1], "start", app)
 		serves("v2")
@@ -68,7 +70,8 @@ func TestSuccessorKeepsItsConnection(t *testing.T) {
 	answers(t, hs[0], marker, fetch...)
 
 	endRouter(t, hs[0], syscall.SIGTERM)
-	stale.Close() // or it would keep the namespace alive
+	// An open connection would keep the namespace alive.
+	stale.Close()
 	docker(t, hs[1], "rm", "-f", "app")
 	app := onNetwork(t, hs[1], "app", "--label", "weft.allow=nobody", "--network-alias", "successor")
 	if app.addr != old.addr {
@@ -98,7 +101,9 @@ func TestSuccessorKeepsItsConnection(t *testing.T) {
 	}
 	fmt.Fprint(probe, "probe")
 	eventually(t, 10*time.Second, "host1 tracks the datagram", func() error { return tracks(true) })
-	sh(t, hs[0], "echo 0 >/proc/sys/net/netfilter/nf_conntrack_tcp_loose") // a deleted entry must not return
+
+	// A deleted conntrack entry must not return.
+	sh(t, hs[0], "echo 0 >/proc/sys/net/netfilter/nf_conntrack_tcp_loose")
 	do(t, hs[0], "launch", "--resume")
 	resolves(t, hs[0], 20*time.Second, "successor.weft.local", app.addr)
 	eventually(t, 20*time.Second, "host1 ends the flows", func() error { return tracks(false) })

@@ -23,8 +23,11 @@ func TestServicesBench(t *testing.T) {
 	hs := networkHosts(t, newLab(t), "host1", "host2", "host3", "host4", "host5")
 	waitPeers(t, hs...)
 	h := hs[0]
-	client, direct, replica := onNetwork(t, h, "client"), onNetwork(t, h, "direct"), balancedContainer(t, h, "replica", "api")
-	direct.greet(t) // not a replica, so it bypasses conntrack
+	client := onNetwork(t, h, "client")
+	direct := onNetwork(t, h, "direct")
+	replica := balancedContainer(t, h, "replica", "api")
+	// This container is not a replica, so its traffic bypasses conntrack.
+	direct.greet(t)
 	replica.greet(t)
 	config := "defaults\n mode tcp\n timeout connect 5s\n timeout client 5s\n timeout server 5s\n" +
 		"listen api\n bind :7000\n server s " + direct.addr + ":7000\n"
@@ -46,6 +49,7 @@ func TestServicesBench(t *testing.T) {
 		}
 	}
 	compare(1)
+
 	// A host's oplog holds about 4,000 records, and a service takes two.
 	const perContainer, perHost = 250, 5
 	memory := []int{routerKiB(t, h)}
@@ -62,6 +66,7 @@ func TestServicesBench(t *testing.T) {
 		client.addresses(t, slices.Max(names), "250.", 1)
 		memory = append(memory, routerKiB(t, h))
 	}
+
 	compare(1 + 4*perHost*perContainer)
 	fmt.Printf("router memory with 1 service, and after each %d more: %v KiB\n", perHost*perContainer, memory)
 	// Quadratic growth would triple the second half. The slack covers the garbage collector.
@@ -77,7 +82,8 @@ func connectTimes(t *testing.T, client *container, targets []string) (connect, f
 	client.inside(t, func() error {
 		for range rounds {
 			for i, addr := range targets {
-				time.Sleep(200 * time.Microsecond) // the previous connection closes first
+				// The pause lets the previous connection close first.
+				time.Sleep(200 * time.Microsecond)
 				connected, greeted, err := timeGreeting(netip.MustParseAddr(addr))
 				if err != nil {
 					return err
@@ -87,6 +93,7 @@ func connectTimes(t *testing.T, client *container, targets []string) (connect, f
 		}
 		return nil
 	})
+
 	for _, of := range times {
 		slices.Sort(of[0])
 		slices.Sort(of[1])
@@ -102,6 +109,7 @@ func timeGreeting(to netip.Addr) (connected, greeted time.Duration, err error) {
 		return 0, 0, err
 	}
 	defer unix.Close(fd)
+
 	began := time.Now()
 	await := func(event int16) time.Duration {
 		for fds := []unix.PollFd{{Fd: int32(fd), Events: event}}; ; {

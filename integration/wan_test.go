@@ -34,6 +34,7 @@ func TestMeshOverSlowLossyLinks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	began := time.Now()
 	var all sync.WaitGroup
 	for _, h := range hs {
@@ -51,6 +52,7 @@ func TestMeshOverSlowLossyLinks(t *testing.T) {
 	if t.Failed() {
 		return
 	}
+
 	waitPeers(t, hs...)
 	a, b := attachWorkload(t, hs[1], "a"), attachWorkload(t, hs[2], "b")
 	resolves(t, hs[1], 30*time.Second, "b.weft.local", b.addr)
@@ -67,6 +69,7 @@ func TestNewNetworkOverSlowestLink(t *testing.T) {
 	impairAll(t, lab, hs, netlab.Impairment{Delay: time.Second})
 	withNetwork(t, hs)
 	waitPeers(t, hs...)
+
 	docker(t, hs[1], "network", "create", "-d", "weft", "--ipam-driver", "weft", "shop")
 	began := time.Now()
 	out := docker(t, hs[1], "run", "--rm", "--network", "shop", "busybox", "ip", "-4", "-o", "addr")

@@ -18,14 +18,15 @@ import (
 func pageOf(t *testing.T, h *netlab.Host) string {
 	t.Helper()
 	there := strings.TrimSuffix(strings.TrimPrefix(do(t, h, "status", "--web"), "http://"), "/")
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { l.Close() })
+	t.Cleanup(func() { ln.Close() })
+
 	go func() {
 		for {
-			c, err := l.Accept()
+			c, err := ln.Accept()
 			if err != nil {
 				return
 			}
@@ -38,7 +39,7 @@ func pageOf(t *testing.T, h *netlab.Host) string {
 			go func() { io.Copy(c, far); c.Close() }()
 		}
 	}()
-	return "http://" + l.Addr().String() + "/"
+	return "http://" + ln.Addr().String() + "/"
 }
 
 // The web UI at the URL that `weft status --web` prints shows the state of the mesh, and updates as it changes.
@@ -49,6 +50,7 @@ func TestWebUI(t *testing.T) {
 	launchMesh(t, hs)
 	web := attachWorkload(t, hs[1], "web")
 	waitPeers(t, hs...)
+
 	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, hs[0])), chromedp.Click("#hosts tbody tr:nth-child(2) a"))
 	browser.Await(t, ctx, `document.querySelector("#card-name").innerText === "host2"`)
@@ -56,7 +58,9 @@ func TestWebUI(t *testing.T) {
 	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "owns 65,792 addresses", "web", web.addr, "healthy"} {
 		browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+text+`")`)
 	}
-	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`) // as reported by host2
+	// The card shows the links as host2 reports them.
+	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`)
+
 	do(t, hs[1], "stop")
 	browser.Await(t, ctx, `document.querySelector("#facts").innerText.includes("stopped")`)
 }
@@ -67,18 +71,27 @@ func TestScreenshot(t *testing.T) {
 	if path == "" {
 		t.Skip("run with make screenshot")
 	}
+
 	netlab.Require(t, "root", "nft", "dig", "chromium")
 	lab := newLab(t)
 	open := newHosts(t, lab, netlab.HostOptions{}, "fra1", "fra2", "par1", "ber1", "ber2")
 	office, laptop := behindNAT(t, lab, 1, "office", "masquerade fully-random"), behindNAT(t, lab, 2, "laptop", "masquerade fully-random")
 	launchMesh(t, append(open, office, laptop))
 	on := map[string]*workload{}
-	for host, names := range map[*netlab.Host][]string{open[0]: {"web", "api"}, open[1]: {"web2", "db"}, open[2]: {"shop", "mail"},
-		open[3]: {"metrics"}, open[4]: {"backup"}, office: {"ci", "registry"}, laptop: {"dev"}} {
+	for host, names := range map[*netlab.Host][]string{
+		open[0]: {"web", "api"},
+		open[1]: {"web2", "db"},
+		open[2]: {"shop", "mail"},
+		open[3]: {"metrics"},
+		open[4]: {"backup"},
+		office:  {"ci", "registry"},
+		laptop:  {"dev"},
+	} {
 		for _, name := range names {
 			on[name] = attachWorkload(t, host, name)
 		}
 	}
+
 	for _, flow := range []struct {
 		from, to string
 		rate     int
@@ -89,6 +102,7 @@ func TestScreenshot(t *testing.T) {
 	if err := open[4].Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx := browser.Start(t, browser.Window{Width: 1360, Height: 790})
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, office)))
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tr.relay, #hosts tr.none").length === 2`)
@@ -96,7 +110,9 @@ func TestScreenshot(t *testing.T) {
 	browser.Await(t, ctx, `document.querySelector("#hosts tr.relay").children[4].innerText`) // its RTT
 	browser.Await(t, ctx, `[...document.querySelectorAll("#picture g:first-child path")].some((line) => line.getAttribute("stroke-width") > 3)`)
 	browser.Await(t, ctx, `document.querySelector("#notices").innerText.includes("backup has no replica")`)
-	browser.Do(t, ctx, chromedp.Sleep(8*time.Second)) // lets the measurements settle
+
+	// The pause lets the measurements settle.
+	browser.Do(t, ctx, chromedp.Sleep(8*time.Second))
 	png, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err != nil {
 		t.Fatal(err)
@@ -108,12 +124,13 @@ func TestScreenshot(t *testing.T) {
 
 // send sends rate datagrams of 1,200 bytes per second to an address, until the test ends.
 func send(t *testing.T, from *workload, to string, rate int) {
-	var c net.Conn
-	if err := from.Do(func() (err error) { c, err = net.Dial("udp", net.JoinHostPort(to, "9")); return err }); err != nil {
+	var conn net.Conn
+	if err := from.Do(func() (err error) { conn, err = net.Dial("udp", net.JoinHostPort(to, "9")); return err }); err != nil {
 		t.Error(err)
 		return
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	tick := time.NewTicker(time.Second / time.Duration(rate))
 	defer tick.Stop()
 	for {
@@ -121,7 +138,8 @@ func send(t *testing.T, from *workload, to string, rate int) {
 		case <-t.Context().Done():
 			return
 		case <-tick.C:
-			_, _ = c.Write(make([]byte, 1200)) // errors are expected, because nothing listens there
+			// Errors are expected, because nothing listens there.
+			_, _ = conn.Write(make([]byte, 1200))
 		}
 	}
 }

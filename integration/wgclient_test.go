@@ -35,20 +35,21 @@ printf '%s\n' '#!/bin/sh' 'if [ "$1" = -a ]; then cat; fi >/run/resolv.conf' >/r
 chmod +x /run/bin/resolvconf
 : >/run/resolv.conf
 mount --bind /run/resolv.conf /etc/resolv.conf`)
-	d := &device{Host: h}
+
+	laptop := &device{Host: h}
 	r, err := reportOf(gateway)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if r.Router.Datapath != "kernel" {
-		d.userspace = filepath.Join(t.TempDir(), "wireguard-go")
-		build := exec.CommandContext(t.Context(), "go", "build", "-o", d.userspace, "golang.zx2c4.com/wireguard")
+		laptop.userspace = filepath.Join(t.TempDir(), "wireguard-go")
+		build := exec.CommandContext(t.Context(), "go", "build", "-o", laptop.userspace, "golang.zx2c4.com/wireguard")
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := build.CombinedOutput(); err != nil {
 			t.Fatalf("build wireguard-go: %v\n%s", err, out)
 		}
 	}
-	return d
+	return laptop
 }
 
 func (d *device) wgQuick(t *testing.T, verb, name string) {
@@ -202,6 +203,7 @@ func (l *clientLab) reaches(t *testing.T) {
 	for _, name := range []string{"near.weft.internal", "far.weft.internal", "far"} {
 		pingsSoon(t, l.laptop, name)
 	}
+
 	for _, transport := range []string{"+notcp", "+tcp"} {
 		for name, want := range map[string]string{"far.weft.internal": l.far.addr, "www.example.org": "192.0.2.53"} {
 			eventually(t, 20*time.Second, "dig "+transport+" "+name, func() error {
@@ -213,7 +215,9 @@ func (l *clientLab) reaches(t *testing.T) {
 			})
 		}
 	}
-	text := strings.Repeat("a", 100_000) // needs full-sized packets in both directions
+
+	// This text needs full-sized packets in both directions.
+	text := strings.Repeat("a", 100_000)
 	for _, w := range []*workload{l.near, l.far} {
 		reverses(t, w, ":3000", w.Name())
 		eventually(t, 30*time.Second, "TCP to "+w.Name(), func() error {
@@ -223,7 +227,8 @@ func (l *clientLab) reaches(t *testing.T) {
 			}
 			return err
 		})
-		pingsSoon(t, w, "-s", "1350", "laptop") // larger than the client's MTU
+		// This ping is larger than the client's MTU.
+		pingsSoon(t, w, "-s", "1350", "laptop")
 	}
 }
 
@@ -242,12 +247,14 @@ func (l *clientLab) isListed(t *testing.T) {
 	if out := do(t, l.gateway, "services"); strings.Contains(out, "laptop") {
 		t.Errorf("the client is a service:\n%s", out)
 	}
+
 	public := do(t, l.gateway, "report") + sh(t, l.gateway, "cat /run/weft/router.log")
 	for _, key := range []string{"PrivateKey", "PresharedKey"} {
 		if strings.Contains(public, configValue(t, l.config, key)) {
 			t.Errorf("the %s is in the report or the log", key)
 		}
 	}
+
 	refused(t, l.gateway, []string{"client", "add", "laptop"}, "already has a client named laptop")
 	refused(t, l.gateway, []string{"client", "add", "far"}, "the name far is in use")
 	for _, h := range []*netlab.Host{l.gateway, l.other} {
@@ -292,11 +299,16 @@ for to in %s 169.254.53.1 %v; do ip route add $to dev laptop; done`,
 
 	var sinks []func()
 	for name, at := range map[string]doer{
-		"the gateway": l.gateway, "the gateway's LAN": l.other, "near": l.near, "far": l.far,
-		"another subnet on the gateway": l.nearApart, "another subnet on the other host": l.farApart,
+		"the gateway":                      l.gateway,
+		"the gateway's LAN":                l.other,
+		"near":                             l.near,
+		"far":                              l.far,
+		"another subnet on the gateway":    l.nearApart,
+		"another subnet on the other host": l.farApart,
 	} {
 		sinks = append(sinks, udpSink(t, at, name, port))
 	}
+
 	server := configValue(t, l.config, "DNS")
 	for _, to := range []string{l.nearApart.addr, l.farApart.addr, hostAddr, "169.254.53.1", server, l.other.Addr().String()} {
 		sendDatagram(t, l.laptop, l.address, fmt.Sprint(to, ":", port))
@@ -308,7 +320,8 @@ for to in %s 169.254.53.1 %v; do ip route add $to dev laptop; done`,
 	if _, _, err := l.laptop.Run("ping", "-c", "1", "-W", "1", control.String()); exitCode(err) != 1 {
 		t.Errorf("ping the gateway's control address: %v, want no reply", err)
 	}
-	pingsSoon(t, l.laptop, l.far.addr) // follows the datagrams
+	// This ping follows the datagrams.
+	pingsSoon(t, l.laptop, l.far.addr)
 	for _, empty := range sinks {
 		empty()
 	}
@@ -330,6 +343,7 @@ func (l *clientLab) survivesRestarts(t *testing.T) {
 		})
 	}
 	answered(10)
+
 	for range 2 {
 		if err := syscall.Kill(routerPID(t, l.gateway), syscall.SIGKILL); err != nil {
 			t.Fatal(err)
@@ -339,6 +353,7 @@ func (l *clientLab) survivesRestarts(t *testing.T) {
 	}
 	do(t, l.gateway, "token", "--rotate")
 	answered(60)
+
 	if err := ping.Kill(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
@@ -351,8 +366,9 @@ func (l *clientLab) survivesStop(t *testing.T) {
 	l.laptop.wgQuick(t, "down", "laptop")
 	l.laptop.wgQuick(t, "up", "laptop")
 	pingsSoon(t, l.near, l.address)
+	// The rule drops the laptop's handshake initiations.
 	sh(t, l.laptop.Host, "nft 'add table ip mute; add chain ip mute out { type filter hook output priority 0; };"+
-		"add rule ip mute out udp dport 6783 udp length 156 drop'") // its handshake initiations
+		"add rule ip mute out udp dport 6783 udp length 156 drop'")
 	do(t, l.gateway, "stop")
 	do(t, l.gateway, append([]string{"launch"}, l.flags...)...)
 	pingsSoon(t, l.near, l.address)
@@ -364,11 +380,13 @@ func (l *clientLab) losesEndpoint(t *testing.T) {
 	sh(t, l.gateway, "ip address add "+spare+"/32 dev eth0")
 	do(t, l.gateway, "client", "add", "tablet", "--network", apartSubnet, "--endpoint", spare)
 	sh(t, l.gateway, "ip address del "+spare+"/32 dev eth0")
+
 	out, _, _ := l.gateway.Run(weft, "doctor")
 	hint := regexp.MustCompile(`weft client rm tablet && .* > tablet.conf`).FindString(out)
 	if !strings.Contains(out, "client tablet names the endpoint "+spare+":6783") || hint == "" {
 		t.Fatalf("weft doctor does not report the lost endpoint with a hint:\n%s", out)
 	}
+
 	sh(t, l.gateway, "cd /run && "+strings.ReplaceAll(hint, "weft client", weft+" client"))
 	if out, _, _ := l.gateway.Run(weft, "doctor"); strings.Contains(out, spare) {
 		t.Errorf("weft doctor after following its hint:\n%s", out)
@@ -419,7 +437,9 @@ func (l *clientLab) otherNetworks(t *testing.T) {
 	address := connect("apart", "--network", apartSubnet)
 	pingsSoon(t, l.laptop, l.nearApart.addr)
 	pingsSoon(t, l.laptop, l.farApart.addr)
-	pingsSoon(t, l.laptop, "apart.weft.internal") // the DNS address is outside its network
+	// The DNS address is outside the client's network.
+	pingsSoon(t, l.laptop, "apart.weft.internal")
+
 	// The default subnet contains the client's address, but the client is not in it.
 	sh(t, l.laptop.Host, "wg set apart peer "+configValue(t, l.config, "PublicKey")+" allowed-ips 10.32.0.0/12;"+
 		"ip route add 10.32.0.0/12 dev apart")
@@ -445,7 +465,8 @@ func (l *clientLab) otherNetworks(t *testing.T) {
 func (l *clientLab) expires(t *testing.T) {
 	do(t, l.gateway, "client", "add", "guest", "--expires", "1s")
 	eventually(t, 20*time.Second, "only the guest is removed", func() error {
-		all, peers := listClients(t, l.gateway), strings.Fields(sh(t, l.gateway, "wg show weftwg peers"))
+		all := listClients(t, l.gateway)
+		peers := strings.Fields(sh(t, l.gateway, "wg show weftwg peers"))
 		if len(all) != 1 || all[0].Name != "both" || len(peers) != 2 {
 			return fmt.Errorf("clients %+v, peers %v", all, peers)
 		}
