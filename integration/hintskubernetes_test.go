@@ -28,8 +28,11 @@ func TestHintsForKubernetesRanges(t *testing.T) {
 	c.await(t, "create", "namespace", "weft-system")
 	c.await(t, "-n", "weft-system", "create", "secret", "generic", "weft", "--from-file", "token="+token)
 	c.await(t, "apply", "-f", manifest)
+
+	// The overlap cuts the nodes off from the API server, so they cannot record an Event.
 	for _, h := range c.nodes {
-		c.awaitEvent(t, h, "RangeOverlap", "docs/kubernetes.md#uninstall")
+		answers(t, h, "overlaps the cluster's Service range", weft, "doctor", "--json")
+		hintFor(t, h, "weft doctor", "Service range", "docs/kubernetes.md#uninstall")
 	}
 
 	// These nodes never got the plugin, so the manual has them use another binary.
@@ -37,7 +40,9 @@ func TestHintsForKubernetesRanges(t *testing.T) {
 	for _, h := range c.nodes {
 		runHint(t, h, "test ! -e /opt/cni/bin/weft && weft reset --force && weft cni uninstall")
 	}
+	runHint(t, c.outside, "weft reset --force") // or it would keep dialing the nodes with the old mesh's secret
 	c.installWeft(t)
+	leavesBroken(c.nodes[1], "cni", "host ports do not work")
 	stopsReporting(t, c.nodes[0], "weft doctor", "Service range")
 
 	// This kube-proxy already has the advised flag, which its file overrides.

@@ -41,8 +41,8 @@ func NewReporter(node string, cluster Cluster, log *slog.Logger) *Reporter {
 // probeTimeout is how long the API server may take to answer Examine. `weft doctor` waits a little longer.
 const probeTimeout = 4 * time.Second
 
-// Examine returns the findings for `weft doctor`. It probes the API server, and reports nothing else if that fails,
-// because the other problems are then symptoms or outdated.
+// Examine returns the findings for `weft doctor`. It probes the API server, and omits most problems if that fails,
+// because they are then symptoms or outdated.
 func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -62,7 +62,11 @@ func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
 		problem.Text = "the Kubernetes API server refuses this node's requests: " + err.Error()
 		problem.Try = ErrForbidden.Error()
 	}
-	return []doctor.Result{problem}
+
+	// An overlap can be the cause, because it routes the API server's address into the mesh.
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return append(slices.Clone(r.current["RangeOverlap"]), problem)
 }
 
 // Problems returns the problems that were last found.
