@@ -91,6 +91,7 @@ func TestProbeTargets(t *testing.T) {
 				entry("self", "10.32.0.2", "here"),
 				entry("local", "10.32.0.3", "here"),
 				entry("unreachable", "10.32.0.4", "down"),
+				{Name: "phone", Type: "A", Address: netip.MustParseAddr("10.32.0.6"), Container: "client:phone", Peer: "up"},
 				entry("apart", "10.32.1.1", "up"),
 				entry("*.db", "10.32.0.5", "up"),
 				entry("db", "10.32.0.5", "up"),
