@@ -22,7 +22,7 @@ import (
 //
 // A change to the order or form of rules must pass against it. To change a verdict on purpose, commit that change
 // alone, check that the reported differences are the intended ones, and name that commit here in the next one.
-const reference = "db3ff3f50913b090f99d36cc3f7a55795c773ee9"
+const reference = "3f6481e2b1345bd9232521b0af81f8d6a52c2b0d"
 
 // TestSameVerdicts sends the same random packets through the reference's rules and today's, in the real kernel. It
 // compares how far each gets, its conntrack state, mark and headers along the way, and the reason for a drop.
