@@ -83,6 +83,12 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 	if got := h.overlaps("10.32.0.0/12"); got != "" {
 		t.Errorf("weft's routes are asked first, and yet: %s", got)
 	}
+
+	// A VPN may later overtake the exemption that doctor suggests.
+	h.sh("ip rule add pref 99 to 10.32.0.0/12 lookup main; ip rule add pref 86 lookup 53")
+	if got := h.overlaps("10.32.0.0/12"); got != "" {
+		t.Errorf("an exemption from the VPN counts as its network: %s", got)
+	}
 }
 
 // If a host network or a VPN overlaps the mesh's addresses, containers still reach containers, and the host's programs

@@ -123,7 +123,9 @@ func Read() (*Snapshot, error) {
 		return nil, err
 	}
 	for _, r := range rules {
-		if r.Dst != nil {
+		// A rule that exempts a subnet from a VPN does not make it the VPN's, even if the VPN's rule comes first.
+		exempts := r.Table == unix.RT_TABLE_MAIN && !r.Invert
+		if r.Dst != nil && !exempts {
 			snapshot.rules = append(snapshot.rules, rtnl.PrefixOf(r.Dst))
 		}
 	}
