@@ -69,6 +69,15 @@ func TestARMImages(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// A first build can take longer than a command on a lab host may, so fill the build cache here.
+	machines := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "arm": elf.EM_ARM}
+	for arch := range machines {
+		out, err := command(source, "env", "GOARCH="+arch, "GOARM=6", "go", "build", "-trimpath", "./cmd/weft", "./cmd/weft-kube")
+		if err != nil {
+			t.Fatalf("build for %s: %v\n%s", arch, err, out)
+		}
+	}
+
 	for _, suite := range []string{"bookworm", "trixie", "forky", "current"} {
 		t.Run(suite, func(t *testing.T) {
 			options := netlab.HostOptions{Docker: true}
@@ -78,7 +87,7 @@ func TestARMImages(t *testing.T) {
 			}
 			h := newHosts(t, newLab(t), options, "host1")[0]
 
-			for arch, machine := range map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "arm": elf.EM_ARM} {
+			for arch, machine := range machines {
 				image := "weft:" + arch
 				if out, stderr, err := h.Run("make", "-C", source, "image", "GOARCH="+arch, "IMAGE="+image); err != nil {
 					t.Fatalf("make image GOARCH=%s: %v\n%s%s", arch, err, out, stderr)
