@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestTwoDeadHosts kills two hosts together. Either may have granted space to the other, so each takeover waits for
 // the other. Once rmpeer names both, in any order, all their space is reclaimed.
 func TestTwoDeadHosts(t *testing.T) {
+	testenv.Long(t)
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3", "host4", "host5")
