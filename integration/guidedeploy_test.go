@@ -101,7 +101,8 @@ image crashing 'exit 1'
 image unhealthy 'rm /www/index.html; httpd -f -h /www'
 docker rm $base`
 
-// TestGuideDeploy follows the guide with Debian's nginx. Under traffic, it deploys two versions and three broken images.
+// TestGuideDeploy follows the guide with Debian's nginx. Under traffic, it deploys two versions and three broken
+// images.
 func TestGuideDeploy(t *testing.T) {
 	testenv.Long(t)
 	hs := installedHosts(t, debianlab.Debian13Full, 2)
