@@ -13,6 +13,10 @@ import (
 	"weft/router/report"
 )
 
+// reclaimAfter is how long the router must have missed a former node. The voters refuse a removal until they have
+// missed the node for a minute, and they can notice its failure some seconds after this router.
+const reclaimAfter = time.Minute + 15*time.Second
+
 // formerNode is an identity of a node that has been deleted, or reinstalled under the same name.
 type formerNode struct{ name, id string }
 
@@ -63,7 +67,7 @@ func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster
 	if err != nil {
 		return err
 	}
-	dead, err := a.o.Router.DeadPeers(ctx, time.Minute)
+	dead, err := a.o.Router.DeadPeers(ctx, reclaimAfter)
 	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)
 	}

@@ -1,11 +1,16 @@
 package kube
 
 import (
+	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // The agent runs on n1 as peer b. The Nodes are n1 to n3, so n9 has been deleted. Peers c and d are alive.
@@ -82,6 +87,54 @@ func TestReclaim(t *testing.T) {
 			}
 			if len(cluster.events) != min(len(tc.event), 1) || !strings.Contains(strings.Join(cluster.events, ""), tc.event) {
 				t.Errorf("the events are %q, want %q once", cluster.events, tc.event)
+			}
+		})
+	}
+}
+
+// youngRouter has missed the failed hosts since it started, which was before the voters noticed the failure.
+type youngRouter struct {
+	*fakeRouter
+
+	started time.Time
+	noticed time.Time
+}
+
+func (r youngRouter) DeadPeers(ctx context.Context, olderThan time.Duration) ([]routerclient.DeadPeer, error) {
+	if time.Since(r.started) < olderThan {
+		return nil, nil
+	}
+	return r.fakeRouter.DeadPeers(ctx, olderThan)
+}
+
+func (r youngRouter) RemovePeer(ctx context.Context, id string, force bool) (routerclient.RemovedPeer, error) {
+	if absence := time.Since(r.noticed); absence < time.Minute {
+		return routerclient.RemovedPeer{}, &api.Error{Msg: fmt.Sprintf("%s was seen here %v ago", id, absence)}
+	}
+	return r.fakeRouter.RemovePeer(ctx, id, force)
+}
+
+// A node's replacement reclaims its addresses within two minutes, and without a warning.
+func TestReclaimWaitsForVoters(t *testing.T) {
+	for _, lag := range []time.Duration{0, time.Second, 15 * time.Second} {
+		bubbleTest(t, lag.String(), func(t *testing.T) {
+			cluster := newFakeCluster(2, 0)
+			cluster.roster = Roster{"n2": {"c"}, "n9": {"x"}}
+			router := newFakeRouter("b", newToken())
+			router.addPeer("c", "alive")
+			router.addPeer("x", "failed")
+			agent := newAgent(t, "n1", cluster, router)
+			agent.o.Router = youngRouter{fakeRouter: router, started: time.Now(), noticed: time.Now().Add(lag)}
+
+			if err := runFor(t, agent, 2*time.Minute); err != nil {
+				t.Fatal(err)
+			}
+
+			if !slices.Equal(router.removed, []string{"x"}) {
+				t.Errorf("removed %v, want x", router.removed)
+			}
+			if len(cluster.events) > 0 {
+				t.Errorf("the events are %q, want none", cluster.events)
 			}
 		})
 	}
