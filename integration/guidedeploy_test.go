@@ -147,5 +147,10 @@ func TestGuideDeploy(t *testing.T) {
 	if got := on(t, proxy, "sort -u replies"); got != "version 1\nversion 2\nversion 3" {
 		t.Errorf("want only replies from the three versions, got:\n%s", got)
 	}
+
+	// Compose reports a container without a health check as healthy. It can get requests before the script rejects it.
+	runSteps(t, server, `cd shop; docker compose up -d --no-recreate --scale web=1 --wait
+		sed -i /healthcheck/d compose.yaml
+		`+failsCleanly)
 	runSteps(t, proxy, "soon weft doctor")
 }
