@@ -24,6 +24,9 @@ type protocol interface {
 	close(ctx context.Context, transport string, port uint16) error
 	// intact reports whether the gateway answers, and still has that address and that mapping.
 	intact(ctx context.Context, outside netip.AddrPort) bool
+	// target returns the host to which a port is forwarded, and whether the mapping is permanent. The address is invalid
+	// if the gateway does not report it.
+	target(ctx context.Context, port uint16) (host netip.Addr, permanent bool)
 	// watch calls announced when the gateway announces a change, until ctx ends. It may return early.
 	watch(ctx context.Context, announced func()) error
 }
@@ -99,15 +102,20 @@ func (m *Mapper) requestVia(ctx context.Context, speak speaker, at Place, first 
 	return lease{}, errTaken
 }
 
-// unmap closes a port, even during shutdown. If that fails, the lease expires.
-func (m *Mapper) unmap(gateway protocol, port uint16, transports ...string) {
+// unmap closes a port, even during shutdown, and reports whether the gateway has done so. If not, the lease expires,
+// unless the gateway grants only permanent ones.
+func (m *Mapper) unmap(gateway protocol, port uint16, transports ...string) (closed bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), endTime)
 	defer cancel()
+
+	closed = true
 	for _, t := range transports {
 		if err := gateway.close(ctx, t, port); err != nil {
+			closed = false
 			m.o.Log.Debug("delete a port mapping", "port", port, "transport", t, "err", err)
 		}
 	}
+	return closed
 }
 
 // isGlobal excludes the networks of providers (RFC 6598): a router there is behind a further NAT.

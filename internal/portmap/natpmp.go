@@ -20,7 +20,7 @@ const (
 
 type natPMP struct {
 	client  *natpmp.Client
-	gateway netip.Addr
+	at      Place
 	port    int
 	epoch   uint32    // the gateway's seconds since it last lost its mappings,
 	epochAt time.Time // and when it reported them
@@ -32,7 +32,7 @@ func speakNATPMP(_ context.Context, at Place, port int) (protocol, netip.Addr, e
 	if err != nil {
 		return nil, netip.Addr{}, fmt.Errorf("NAT-PMP: %w", err)
 	}
-	return natPMP{c, at.Gateway, port, r.SecondsSinceStartOfEpoc, time.Now()}, netip.AddrFrom4(r.ExternalIPAddress), nil
+	return natPMP{c, at, port, r.SecondsSinceStartOfEpoc, time.Now()}, netip.AddrFrom4(r.ExternalIPAddress), nil
 }
 
 func (n natPMP) open(ctx context.Context, transport string, wanted uint16) (uint16, time.Duration, error) {
@@ -63,6 +63,9 @@ func (n natPMP) intact(_ context.Context, outside netip.AddrPort) bool {
 		float64(r.SecondsSinceStartOfEpoc) >= least
 }
 
+// target returns this host's present address, because a request can concern only the mappings of its sender.
+func (n natPMP) target(context.Context, uint16) (netip.Addr, bool) { return n.at.Host, false }
+
 // watch does not parse announcements: anyone on the LAN can forge one, so the gateway is queried anyway.
 func (n natPMP) watch(ctx context.Context, announced func()) error {
 	// The port is shared with other NAT-PMP clients.
@@ -78,7 +81,7 @@ func (n natPMP) watch(ctx context.Context, announced func()) error {
 		if err != nil {
 			return err
 		}
-		if from.Addr() == n.gateway {
+		if from.Addr() == n.at.Gateway {
 			announced()
 		}
 	}

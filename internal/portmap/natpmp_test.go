@@ -85,7 +85,7 @@ func TestNATPMPAnnouncement(t *testing.T) {
 	ctx, heard := context.WithCancel(t.Context())
 	defer heard()
 	ended := make(chan error)
-	go func() { ended <- natPMP{gateway: gw.place.Gateway}.watch(ctx, heard) }()
+	go func() { ended <- natPMP{at: gw.place}.watch(ctx, heard) }()
 
 	for repeat, limit := time.Tick(10*time.Millisecond), time.After(time.Minute); ; {
 		select {

@@ -172,12 +172,11 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	at := m.o.Place()
 	var got lease
 	port := uint16(m.o.Port)
-	earlier, inherited := m.earlier(at)
-	if inherited && (m.o.Disabled || earlier.Port != m.o.Port) {
-		m.release(earlier)
-		inherited = false
-	}
-	if inherited {
+	earlier, found := m.earlier(at)
+	outdated := found && (m.o.Disabled || earlier.Port != m.o.Port || earlier.At != at)
+	if outdated {
+		m.release(earlier, at)
+	} else if found {
 		port = earlier.Outside.Port()
 	}
 
@@ -203,8 +202,9 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	}
 
 	m.held = got
-	// An earlier lease that could not be renewed stays on record, because it still has to be released.
-	if ok || !inherited {
+	// A lease that could not be renewed stays on record, because it still has to be released. That includes the time
+	// between two addresses, when the host has no gateway.
+	if ok || outdated {
 		m.save()
 	}
 
@@ -228,7 +228,7 @@ func (m *Mapper) Remove() {
 
 	at := m.o.Place()
 	if earlier, ok := m.earlier(at); ok {
-		m.release(earlier)
+		m.release(earlier, at)
 	}
 	if m.held.outside.IsValid() && m.held.at == at {
 		m.unmap(m.held.by, m.held.outside.Port(), transports...)

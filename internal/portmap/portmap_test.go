@@ -25,10 +25,13 @@ type fakeGateway struct {
 	err      error
 	remaps   bool // it grants the next port if the requested one is in use
 
-	lease    time.Duration // 0: leaseTime
-	noTCP    bool          // requests for TCP fail
-	checks   int
-	announce chan struct{}
+	lease     time.Duration // 0: leaseTime
+	noTCP     bool          // requests for TCP fail
+	checks    int
+	client    netip.Addr // to which it reports that ports are forwarded; invalid: it does not tell
+	permanent bool       // it reports its mappings as permanent
+	keeps     bool       // it refuses to delete mappings
+	announce  chan struct{}
 }
 
 func (gw *fakeGateway) speak(context.Context, Place, int) (protocol, netip.Addr, error) {
@@ -67,6 +70,12 @@ func (gw *fakeGateway) intact(_ context.Context, outside netip.AddrPort) bool {
 	return gw.err == nil && gw.address == outside.Addr().String() && len(gw.expiry) > 0
 }
 
+func (gw *fakeGateway) target(context.Context, uint16) (netip.Addr, bool) {
+	gw.Lock()
+	defer gw.Unlock()
+	return gw.client, gw.permanent
+}
+
 func (gw *fakeGateway) watch(ctx context.Context, announced func()) error {
 	for {
 		select {
@@ -81,6 +90,9 @@ func (gw *fakeGateway) watch(ctx context.Context, announced func()) error {
 func (gw *fakeGateway) close(_ context.Context, transport string, port uint16) error {
 	gw.Lock()
 	defer gw.Unlock()
+	if gw.keeps {
+		return errors.New("not authorized")
+	}
 	delete(gw.expiry, fmt.Sprint(transport, port))
 	return nil
 }

@@ -62,31 +62,45 @@ func (m *Mapper) load() (r record) {
 	return record{}
 }
 
-// earlier returns the lease that an earlier Mapper holds at this place, if any. After it has run out, the port may
-// be another host's. m.requestMu must be held.
+// earlier returns the recorded lease at this place's gateway that is no longer held: that of an earlier Mapper, of
+// a former address of this host, or one that has run out. m.requestMu must be held.
 func (m *Mapper) earlier(at Place) (r record, ok bool) {
 	// While this Mapper holds a lease, the file describes that lease.
-	if m.held.outside.IsValid() {
+	if m.held.outside.IsValid() && m.held.at == at {
 		return record{}, false
 	}
 	r = m.load()
-	return r, r.Outside.IsValid() && r.At == at && time.Now().Before(r.Until)
+	return r, r.Outside.IsValid() && r.At.Gateway == at.Gateway
 }
 
-// release closes the ports of an earlier Mapper's lease.
-func (m *Mapper) release(r record) {
+// release closes the ports of an earlier lease, unless they may be another host's by now.
+func (m *Mapper) release(r record, at Place) {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTime)
 	defer cancel()
 
-	gateway, _, err := m.speakers[r.Speaker](ctx, r.At, r.Port)
+	gateway, _, err := m.speakers[r.Speaker](ctx, at, r.Port)
 	if err != nil {
-		m.o.Log.Warn("cannot release the earlier port mapping, which will run out",
+		m.o.Log.Warn("cannot release the earlier port mapping, which will run out unless it is permanent",
 			"endpoint", r.Outside, "until", r.Until, "err", err)
 		return
 	}
 
-	if gateway.intact(ctx, r.Outside) {
-		m.unmap(gateway, r.Outside.Port(), transports...)
+	// A gateway at the same private address may be another network's, but then its public address differs.
+	if !gateway.intact(ctx, r.Outside) {
+		return
+	}
+
+	host, permanent := gateway.target(ctx, r.Outside.Port())
+	reassigned := host.IsValid() && host != r.At.Host
+	expired := !permanent && !time.Now().Before(r.Until)
+	if reassigned || expired {
+		return
+	}
+
+	if m.unmap(gateway, r.Outside.Port(), transports...) {
 		m.o.Log.Info("released the earlier port mapping", "endpoint", r.Outside)
+	} else {
+		m.o.Log.Warn("the gateway keeps the earlier port mapping; if it is permanent, delete it on the gateway",
+			"endpoint", r.Outside, "target", r.At.Host)
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func TestNextMapperTakesOver(t *testing.T) {
-	elsewhere := Place{Host: home.Host.Next(), Gateway: home.Gateway}
+	elsewhere := Place{Host: home.Host, Gateway: home.Gateway.Next()}
 	for name, c := range map[string]struct {
 		next    Options
 		at      Place
@@ -69,6 +69,57 @@ func TestExpiredLeaseIsNotReleased(t *testing.T) {
 			t.Errorf("open ports: %q, want those of the other host", got)
 		}
 	})
+}
+
+func TestMappingOfFormerAddress(t *testing.T) {
+	renumbered := Place{Host: home.Host.Next(), Gateway: home.Gateway}
+	const old = "tcp6784 udp6784"
+	for name, c := range map[string]struct {
+		meanwhile func(*fakeGateway)
+		places    []Place // at which it renews before it stops
+		want      string
+		warns     bool
+	}{
+		"released at the renewal":      {places: []Place{renumbered}},
+		"released at the stop":         {},
+		"after a time without address": {places: []Place{{}, renumbered}},
+		"permanent, after a long sleep": {meanwhile: func(gw *fakeGateway) {
+			gw.client, gw.permanent = home.Host, true
+			time.Sleep(8 * time.Hour)
+		}},
+		"expired, and perhaps taken over": {want: old, meanwhile: func(*fakeGateway) { time.Sleep(8 * time.Hour) }},
+		"now another host's":              {want: old, meanwhile: func(gw *fakeGateway) { gw.client = home.Host.Prev() }},
+		"another network's gateway":       {want: old, meanwhile: func(gw *fakeGateway) { gw.address = "11.0.0.2" }},
+		"the gateway refuses":             {want: old, warns: true, meanwhile: func(gw *fakeGateway) { gw.keeps = true }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				gw := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, lease: 24 * time.Hour, expiry: map[string]time.Time{}}
+				m := recordingMapper(gw, Options{Port: 6783}, filepath.Join(t.TempDir(), "lease"), home)
+				var log strings.Builder
+				m.o.Log = slog.New(slog.NewTextHandler(&log, nil))
+				m.renew(t.Context())
+				gw.taken = nil
+
+				if c.meanwhile != nil {
+					c.meanwhile(gw)
+				}
+				for _, at := range c.places {
+					m.o.Place = func() Place { return at }
+					m.renew(t.Context())
+				}
+				m.o.Place = func() Place { return renumbered }
+				m.Remove()
+
+				if got := gw.ports(); got != c.want {
+					t.Errorf("open ports: %q, want %q", got, c.want)
+				}
+				if warned := strings.Contains(log.String(), "delete it on the gateway"); warned != c.warns {
+					t.Errorf("warned of a mapping that stays: %t, want %t", warned, c.warns)
+				}
+			})
+		})
+	}
 }
 
 func recordingMapper(gw *fakeGateway, o Options, file string, at Place) *Mapper {
