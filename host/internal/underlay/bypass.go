@@ -67,7 +67,10 @@ func yieldsToMesh(route netlink.Route) bool {
 // Bypasses returns the destinations of the main table's routes to a single address that lead through a router, or
 // through a tunnel that has a default route.
 func Bypasses() (addrs []netip.Addr, err error) {
-	routes, err := allRoutes()
+	routes, err := listRoutes(netlink.FAMILY_V4, func(r netlink.Route) bool {
+		dst := rtnl.PrefixOf(r.Dst)
+		return isDefaultRoute(dst) || (dst.IsSingleIP() && r.Type == unix.RTN_UNICAST)
+	})
 	for _, r := range routes {
 		dst := rtnl.PrefixOf(r.Dst)
 		if !dst.IsSingleIP() || r.Table != unix.RT_TABLE_MAIN || r.Type != unix.RTN_UNICAST {

@@ -94,23 +94,27 @@ type Snapshot struct {
 // Read reads the host's IPv4 routes and policy rules.
 func Read() (*Snapshot, error) {
 	snapshot := &Snapshot{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
-	routes, err := allRoutes()
-	if err != nil {
-		return nil, err
+	type route struct {
+		network    Overlap
+		hasNextHop bool
 	}
-	for _, r := range routes {
-		network := snapshot.overlap(r)
+	routes, err := collectRoutes(netlink.FAMILY_V4, func(r netlink.Route) (route, bool) {
 		switch r.Type {
 		case unix.RTN_UNICAST, unix.RTN_LOCAL, unix.RTN_UNREACHABLE, unix.RTN_BLACKHOLE, unix.RTN_PROHIBIT:
 		default:
-			continue // broadcast addresses, and what sends back to the rules
+			return route{}, false // broadcast addresses, and what sends back to the rules
 		}
-		if r.Protocol == rtnl.Protocol || linkname.IsOwn(network.Dev) {
-			continue
-		}
+		network := snapshot.overlap(r)
+		return route{network, hasNextHop(r)}, r.Protocol != rtnl.Protocol && !linkname.IsOwn(network.Dev)
+	})
+	if err != nil {
+		return nil, err
+	}
 
+	for _, r := range routes {
+		network := r.network
 		others, seen := snapshot.nextHop[network]
-		snapshot.nextHop[network] = (others || !seen) && hasNextHop(r)
+		snapshot.nextHop[network] = (others || !seen) && r.hasNextHop
 		if network.Table == 0 {
 			snapshot.main = append(snapshot.main, network)
 		} else {

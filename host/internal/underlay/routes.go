@@ -15,10 +15,10 @@ import (
 // Gateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if there is
 // no gateway.
 func Gateway() (own, gateway netip.Addr) {
-	routes, err := mainRoutes(netlink.FAMILY_V4)
+	routes, err := defaultRoutes(netlink.FAMILY_V4)
 	var egress netlink.Route
 	for _, r := range routes {
-		if rtnl.PrefixOf(r.Dst).Bits() <= 0 && (egress.Table == 0 || r.Priority < egress.Priority) {
+		if egress.Table == 0 || r.Priority < egress.Priority {
 			egress = r
 		}
 	}
@@ -63,15 +63,12 @@ func isDefaultRoute(p netip.Prefix) bool { return p.Bits() < 8 }
 func defaultLinks() ([]int, error) {
 	var out []int
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		routes, err := mainRoutes(family)
+		routes, err := defaultRoutes(family)
 		if err != nil {
 			return nil, err
 		}
 
 		for _, r := range routes {
-			if rtnl.PrefixOf(r.Dst).Bits() > 0 {
-				continue
-			}
 			if r.LinkIndex != 0 {
 				out = append(out, r.LinkIndex)
 			}
@@ -83,28 +80,39 @@ func defaultLinks() ([]int, error) {
 	return out, nil
 }
 
-// mainRoutes lists the main table of one family; a kernel without IPv6 has none.
-func mainRoutes(family int) ([]netlink.Route, error) {
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
+// defaultRoutes lists the default routes in the main table of one family; a kernel without IPv6 has none.
+func defaultRoutes(family int) ([]netlink.Route, error) {
+	routes, err := listRoutes(family, func(r netlink.Route) bool {
+		return r.Table == unix.RT_TABLE_MAIN && rtnl.PrefixOf(r.Dst).Bits() <= 0
+	})
 	if family == netlink.FAMILY_V6 && errors.Is(err, unix.EOPNOTSUPP) {
 		return nil, nil
 	}
-	if err != nil {
-		return nil, fmt.Errorf("list routes: %w", err)
-	}
-	return routes, nil
+	return routes, err
 }
 
-// allRoutes lists the IPv4 routes of all tables.
-func allRoutes() ([]netlink.Route, error) {
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) {
-		return netlink.RouteListFiltered(netlink.FAMILY_V4,
-			&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
+// listRoutes lists the routes of all tables that are wanted.
+func listRoutes(family int, wanted func(netlink.Route) bool) ([]netlink.Route, error) {
+	return collectRoutes(family, func(r netlink.Route) (netlink.Route, bool) { return r, wanted(r) })
+}
+
+// collectRoutes returns what pick takes from the routes of all tables. It holds one route at a time, because a host
+// that speaks BGP may have very many, and each takes hundreds of bytes.
+func collectRoutes[T any](family int, pick func(netlink.Route) (T, bool)) ([]T, error) {
+	all, err := rtnl.Dump(func() (picked []T, err error) {
+		anyTable := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
+		err = netlink.RouteListFilteredIter(family, anyTable, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
+			if v, ok := pick(r); ok {
+				picked = append(picked, v)
+			}
+			return true
+		})
+		return picked, err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
-	return routes, nil
+	return all, nil
 }
 
 func hasNextHop(r netlink.Route) bool { return r.Gw != nil || r.Via != nil || len(r.MultiPath) > 0 }
