@@ -98,6 +98,63 @@ func TestExposedInTwoSubnets(t *testing.T) {
 	b.misses("10.32.0.9:9")
 }
 
+// Like a syslog forwarder, the host keeps one UDP socket while it gets an address in the receiver's subnet.
+func TestUDPSenderFollowsNewExposure(t *testing.T) {
+	h := newTestHost(t)
+	h.tunnel()
+	h.set()
+	h.container("wide", "10.32.8.2/12").echo(9)
+	h.container("narrow", "10.32.8.1/24").echo(9)
+	n := h.expose(false, "10.32.0.9/12")
+
+	dial := func(to string) (conn net.Conn) {
+		var err error
+		if h.in(func() { conn, err = net.Dial("udp", to) }); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		return conn
+	}
+	ask := func(conn net.Conn) error {
+		conn.SetDeadline(time.Now().Add(patience))
+		conn.Write([]byte("hello"))
+		_, err := conn.Read(make([]byte, 10))
+		return err
+	}
+	cutOff, working := dial("10.32.8.1:9"), dial("10.32.8.2:9")
+	cutOff.Write([]byte("lost"))
+	if err := ask(working); err != nil {
+		t.Fatal(err)
+	}
+
+	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes("10.32.0.9/12", "10.32.8.9/24")}
+	h.c.Local[len(h.c.Local)-1].Addrs, h.c.Exposure.Addrs = p.Addrs, p.Addrs
+	var err error
+	h.in(func() {
+		if _, err = h.h.Attach(p); err == nil {
+			err = h.h.Expose(n, h.c.Exposure, 1420)
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.set()
+
+	if err := ask(cutOff); err != nil {
+		t.Errorf("the socket from before the exposure is still cut off: %v", err)
+	}
+	kept := false
+	err = n.sandbox.Run(func() error {
+		return deleteFlows(0, func(f flow) bool {
+			kept = kept || f.final.server.String() == "10.32.8.2:9"
+			return false
+		})
+	})
+	if err != nil || !kept {
+		t.Errorf("the flow that already worked has lost its conntrack entry (error: %v)", err)
+	}
+}
+
 // The link is removed immediately, not with its namespace, which the kernel cleans up later.
 func TestStopRemovesExposureLink(t *testing.T) {
 	for name, end := range map[string]func(*Host) error{"stop": (*Host).Stop, "reset": (*Host).Remove} {
