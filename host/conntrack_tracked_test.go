@@ -151,7 +151,7 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 
 func TestExtraTable(t *testing.T) {
 	h := newTestHost(t)
-	empty := nft.Table{Family: nftables.TableFamilyINet, Suffix: "extra"}
+	empty := nft.Table{Family: nftables.TableFamilyINet, Suffix: "owned-extra"}
 	small := empty
 	small.Chains = []nft.Chain{{
 		Name: "post",
@@ -178,7 +178,7 @@ func TestExtraTable(t *testing.T) {
 				}
 			}
 		})
-		if exists := strings.Contains(h.run("nft", "list", "tables"), "weft-extra"); exists != (want.Chains != nil) {
+		if exists := strings.Contains(h.run("nft", "list", "tables"), "weft-owned-extra"); exists != (want.Chains != nil) {
 			t.Errorf("step %d: the table exists: %t", i, exists)
 		}
 	}

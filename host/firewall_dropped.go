@@ -31,7 +31,7 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 	// Only gateways have the rule for notARouter, but every host exports its series.
 	dropped := map[string]uint64{notARouter: 0}
 	for _, c := range chains {
-		if !nft.IsOwnTable(c.Table.Name) {
+		if !nft.IsOwnTable(c.Table) {
 			continue
 		}
 		rules, err := conn.GetRules(c.Table, c)

@@ -24,8 +24,14 @@ func (h *Host) Lower() error {
 func (h *Host) lowerLocked() error {
 	defer h.fast.flush()
 	h.cache.config = nil
+
+	names := []string{Bridge, Tunnel}
+	if _, err := findBridge(); errors.Is(err, errBridgeName) {
+		names = []string{Tunnel}
+	}
+
 	var errs []error
-	for _, name := range []string{Bridge, Tunnel} {
+	for _, name := range names {
 		errs = append(errs, setDown(name))
 		errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
 	}

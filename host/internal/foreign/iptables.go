@@ -6,13 +6,9 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/xt"
 
 	"weft/host/internal/linkname"
 )
-
-// AcceptComment marks weft's rules in tables that it does not own.
-const AcceptComment = "weft"
 
 // DockerUser is the chain that Docker reserves for the administrator's rules.
 const DockerUser = "DOCKER-USER"
@@ -56,16 +52,4 @@ func LeavesMesh(exprs []expr.Any) bool {
 func MayDrop(r *nftables.Rule) bool {
 	a := decodeRule(r).action
 	return a == actionRefuse || a == actionUnknown
-}
-
-// IsOurs reports whether a rule has the comment [AcceptComment].
-func IsOurs(r *nftables.Rule) bool {
-	return slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
-		m, ok := e.(*expr.Match)
-		if !ok || m.Name != "comment" {
-			return false
-		}
-		c, ok := m.Info.(*xt.Comment)
-		return ok && *c == AcceptComment
-	})
 }

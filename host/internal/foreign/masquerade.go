@@ -22,7 +22,7 @@ import (
 func MayMasquerade(source netip.Addr) (bool, error) {
 	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		ipv4 := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet
-		return ipv4 && !nft.IsOwnTable(c.Table.Name) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
+		return ipv4 && !nft.IsOwnTable(c.Table) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
 	})
 	if err != nil {
 		return false, err

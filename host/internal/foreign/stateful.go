@@ -22,7 +22,7 @@ func StatefulChain() (string, error) {
 	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		f := c.Table.Family
 		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
-			!nft.IsOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
+			!nft.IsOwnTable(c.Table) && c.Type != nftables.ChainTypeNAT &&
 			c.Hooknum != nil &&
 			slices.Contains(dnsHooks, *c.Hooknum)
 	})
@@ -50,9 +50,10 @@ func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 		return false
 	}
 
+	isOurs := OwnRules(nft.ListedChain{Chain: c, Rules: rules})
 	for _, r := range rules {
 		// weft's rule accepts the packet, whatever follows it.
-		if IsOurs(r) {
+		if isOurs(r) {
 			return false
 		}
 		d := decodeRule(r)

@@ -117,7 +117,7 @@ func (m Mesh) packetsThrough(c *nftables.Chain) []packet {
 
 // traverses reports whether another program's base chain filters the packet.
 func (p packet) traverses(c *nftables.Chain) bool {
-	if c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || nft.IsOwnTable(c.Table.Name) {
+	if c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || nft.IsOwnTable(c.Table) {
 		return false
 	}
 

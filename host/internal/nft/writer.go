@@ -128,7 +128,7 @@ func (w *Writer) deleteMatching(match func(name string) bool) error {
 
 	var errs []error
 	for _, t := range tables {
-		if IsOwnTable(t.Name) && match(t.Name) {
+		if IsOwnTable(t) && match(t.Name) {
 			errs = append(errs, w.delete(t))
 		}
 	}
