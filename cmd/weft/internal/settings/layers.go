@@ -125,7 +125,7 @@ func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 		case l.FromEnv[name]:
 			source = SourceEnvironment
 		}
-		given[name] = Setting{name, FlagText(flag), source}
+		given[name] = Setting{name, flag.Value.String(), source}
 	}
 	return given
 }

@@ -39,7 +39,7 @@ func (v Values) Get(name string) Setting {
 	if s, ok := v[name]; ok {
 		return s
 	}
-	return Setting{name, FlagText(settingFlags()[name]), SourceDefault}
+	return Setting{name, settingFlags()[name].Value.String(), SourceDefault}
 }
 
 // List returns the named settings, including those that have their default.
