@@ -36,6 +36,14 @@ func TestPathMTUBlackHole(t *testing.T) {
 		showsMTU(t, h, "1328") // the largest multiple of 16 that fits into 1,400 bytes with WireGuard's overhead
 	}
 
+	t.Run("multicast", func(t *testing.T) {
+		member := b.listens(t, "239.1.2.3", 7000)
+		// 1,250 bytes is the most that fits into the path, and 1,342 into the device. MPEG-TS uses 1,316.
+		for _, size := range []int{1250, 1251, 1316, 1342, 1343, 1392, 8000} {
+			a.tells(t, "239.1.2.3:7000", strings.Repeat("x", size), member)
+		}
+	})
+
 	narrow(0)
 	for _, h := range hs {
 		showsMTU(t, h, "1420")

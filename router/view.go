@@ -37,6 +37,17 @@ type view struct {
 	allowed map[peer.ID][]netip.Prefix
 }
 
+// lowerPathMTUs returns the path MTUs that are below the MTU of the tunnel device.
+func (v *view) lowerPathMTUs() map[peer.ID]int {
+	mtus := map[peer.ID]int{}
+	for _, p := range v.Plan.Peers {
+		if p.MTU < max(v.MTU, minTunnelMTU) {
+			mtus[p.ID] = p.MTU
+		}
+	}
+	return mtus
+}
+
 // membersOf returns view.members for a state that may be newer than the view.
 func (v *view) membersOf(st *mesh.State) []mesh.Host {
 	return slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool { return h.Self || v.isFormerMember(h) })

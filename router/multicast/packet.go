@@ -3,6 +3,7 @@ package multicast
 import (
 	"encoding/binary"
 	"iter"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 
@@ -55,6 +56,13 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 			return
 		}
 
+		// A sender that forbids fragmentation may give every packet the ID 0 (RFC 6864). After one lost fragment, the
+		// receiver would then keep joining the fragments of different packets.
+		id := binary.BigEndian.Uint16(header[4:])
+		if id == 0 && !p.fragment {
+			id = uint16(rand.Uint32())
+		}
+
 		offset := binary.BigEndian.Uint16(header[6:]) & fragmentOffset
 		for rest := p.body; len(rest) > 0; offset += uint16(size / 8) {
 			n := min(size, len(rest))
@@ -66,6 +74,7 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 				flags = moreFragments
 			}
 			binary.BigEndian.PutUint16(fragment[2:], uint16(len(fragment)))
+			binary.BigEndian.PutUint16(fragment[4:], id)
 			binary.BigEndian.PutUint16(fragment[6:], flags|offset)
 			binary.BigEndian.PutUint16(fragment[10:], 0)
 			binary.BigEndian.PutUint16(fragment[10:], ^checksum(fragment[:len(header)]))

@@ -149,6 +149,26 @@ func TestFragments(t *testing.T) {
 	}
 }
 
+func TestFragmentsOfPacketsWithoutID(t *testing.T) {
+	const packets = 20
+	pkt, _ := parsePacket(append(raw(t, "4500 0540 0000 4000 0111 0000 0a200001 ef010203"), make([]byte, 1324)...))
+
+	seen := map[string]bool{}
+	for range packets {
+		var ids []string
+		for fragment := range pkt.fragments(1278) {
+			ids = append(ids, string(fragment[4:6]))
+		}
+		if len(ids) != 2 || ids[0] != ids[1] {
+			t.Fatalf("the fragments of one packet have the IDs %x, want the same ID twice", ids)
+		}
+		seen[ids[0]] = true
+	}
+	if len(seen) < packets/2 {
+		t.Errorf("%d packets got %d different IDs, so their fragments can be confused", packets, len(seen))
+	}
+}
+
 func TestFilter(t *testing.T) {
 	const unicast, broadcast, multicast = 0, 1, 2
 	const ip, arp = 0x800, 0x806
