@@ -57,6 +57,14 @@ func TestHintsForAccessRules(t *testing.T) {
 	}
 	do(t, h, "attach", "--allow", "api.weft:8080", db.container)
 
+	const addAlias = "weft dns-add --cname api.weft.internal -h www.weft.local"
+	runHint(t, h, addAlias)
+	cache := attachWorkload(t, h, "cache")
+	do(t, h, "attach", "--allow", "www:8080", cache.container)
+	if _, err := cache.Start("httpd", "busybox", "httpd", "-f", "-p", "8080"); err != nil {
+		t.Fatal(err)
+	}
+
 	upgrade(t, h)
 	customize(t, h)
 	followHints(t, h,
@@ -69,6 +77,14 @@ func TestHintsForAccessRules(t *testing.T) {
 			fixed:   "weft status && weft doctor api db:8080",
 		},
 		hintCase{
+			name:    "CNAME record of an earlier release",
+			setup:   addAlias + " && ! weft doctor api cache:8080", // Repeating the command admits no new source.
+			check:   "weft status",
+			problem: "do not admit www",
+			start:   "weft dns-remove",
+			fixed:   "weft status && weft doctor api cache:8080",
+		},
+		hintCase{
 			name:    "published port",
 			setup:   "weft expose --publish 8081:db:8080",
 			check:   "weft doctor",
@@ -78,6 +94,14 @@ func TestHintsForAccessRules(t *testing.T) {
 			fixed:   "weft doctor && timeout 5 busybox wget -O- http://127.0.0.1:8081 2>&1 | grep 404",
 		},
 	)
+
+	t.Run("a new CNAME record into weft.internal", func(t *testing.T) {
+		const flags = " --cname api.weft.internal -h new.weft.local"
+		runHint(t, h, "weft dns-add"+flags+" && weft attach --allow new:8080 "+cache.container)
+		sh(t, h, "weft doctor api cache:8080")
+		sh(t, h, "weft services new")
+		sh(t, h, "weft dns-remove"+flags)
+	})
 }
 
 // firewalldDir is where scripts/deps.sh unpacks Debian's firewalld.

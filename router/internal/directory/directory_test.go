@@ -59,6 +59,9 @@ func TestFindAndSources(t *testing.T) {
 		container("*.apps", "10.33.0.3"),
 		{Name: "web." + domain, Text: dns.BalanceMark, Owner: "c10.33.0.1", Host: "host1"},
 		{Name: "www." + domain, Target: "web." + domain, Host: "host1"},
+		{Name: "mirrored." + domain, Target: "db.weft.internal.", Host: "host1"},
+		{Name: "chained." + domain, Target: "mirrored." + domain, Host: "host1"},
+		{Name: "public." + domain, Target: "db.example.com.", Host: "host1"},
 		{Name: "loop." + domain, Target: "loop." + domain, Host: "host1"},
 		{Name: "printer." + domain, Addr: netip.MustParseAddr("192.0.2.1"), Host: "host1"},
 	}, nil)
@@ -84,6 +87,9 @@ func TestFindAndSources(t *testing.T) {
 		{"db.shop_default", []netip.Prefix{shop, blog}, "db.shop_default.blog.example 10.34.0.2", "="},
 		{"db.shop_default", []netip.Prefix{shop}, "db.Shop_default 10.33.0.2", "="},
 		{"x.apps", nil, "x.apps.Shop_default 10.33.0.3", ""},
+		{"mirrored", nil, "mirrored.Shop_default 10.33.0.2", ""},
+		{"chained.shop_default", nil, "chained.Shop_default 10.33.0.2", ""},
+		{"public", nil, "", "="},
 		{"printer", nil, "printer 192.0.2.1", "="},
 		{"printer.weft", nil, "", "="},
 		{"loop", nil, "", "="},
@@ -133,7 +139,10 @@ func TestAgreesWithDNS(t *testing.T) {
 		for i := range 3 {
 			hosts[fmt.Sprint("host", i)] = dns.HostState{Hidden: random.IntN(4) == 0, RouterDown: random.IntN(4) == 0}
 		}
-		records := []dns.Record{{Name: "www." + domain, Target: "web." + domain, Host: "host9"}}
+		records := []dns.Record{
+			{Name: "www." + domain, Target: "web." + domain, Host: "host9"},
+			{Name: "mirrored." + domain, Target: "www.weft.internal.", Host: "host9"},
+		}
 		for i := range random.IntN(9) {
 			r := container("web", fmt.Sprintf("10.%d.0.%d", 32+random.IntN(3), i+1))
 			r.Host, r.Down = fmt.Sprint("host", random.IntN(3)), random.IntN(3) == 0
@@ -142,7 +151,7 @@ func TestAgreesWithDNS(t *testing.T) {
 		d := newDirectory(records, hosts)
 
 		for _, n := range networks.All() {
-			for _, name := range []string{"web", "www"} {
+			for _, name := range []string{"web", "www", "mirrored"} {
 				var want, got []netip.Addr
 				for _, p := range d.Table.LookupFrom([]netip.Prefix{n.Subnet}, name) {
 					if p.Masked() == n.Subnet {

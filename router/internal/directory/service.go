@@ -15,6 +15,9 @@ type Service struct {
 	Network   string       // see [Networks.Name]
 	Subnet    netip.Prefix // invalid for addresses that belong to no network
 	Workloads []Workload   // sorted by address
+	// Canonical is set in a [Match]. It is the name under which the workloads are registered, which differs from Name
+	// for a CNAME record, a wildcard and tasks.NAME.
+	Canonical string
 }
 
 // Workload is a container, pod, WireGuard client or static record, at one of its addresses.

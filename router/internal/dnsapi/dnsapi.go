@@ -13,6 +13,7 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/internal/routerclient"
+	"weft/router/internal/directory"
 	"weft/router/names"
 	"weft/router/payload"
 )
@@ -175,11 +176,13 @@ func (h Handler) alias(
 		}
 	}
 
-	key := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
+	typed := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
+	key := typed
+	key.Data = h.storedTarget(fqdn, target, add)
 	if add {
 		err = h.Names.Change([]payload.NameKey{key}, nil)
 	} else {
-		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == key })
+		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == key || o == typed })
 	}
 	if err != nil {
 		return routerclient.Name{}, err
@@ -187,9 +190,25 @@ func (h Handler) alias(
 
 	warn := h.Pass(ctx)
 	if add {
-		warn = append(warn, h.Names.AliasWarnings(fqdn, target)...)
+		warn = append(warn, h.Names.AliasWarnings(fqdn, key.Data)...)
 	}
 	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warn}, nil
+}
+
+// storedTarget returns a CNAME target in the form in which it is stored. A target in weft.internal moves to the mesh
+// domain, where the access rules and published ports of every release follow it.
+func (h Handler) storedTarget(fqdn, target string, add bool) string {
+	// Releases up to 0.13.0 stored the target as it was typed. A script that repeats its command after the upgrade
+	// must not change whom the rules admit.
+	table, _ := h.Names.Table()
+	if add && slices.ContainsFunc(table.Registered(fqdn), func(r dns.Record) bool { return r.Target == target }) {
+		return target
+	}
+
+	if inDomain, err := directory.Qualify(target, h.Domain); err == nil {
+		return inDomain
+	}
+	return target
 }
 
 func addrKeys(ips []netip.Addr, fqdn string) (keys []payload.NameKey) {
