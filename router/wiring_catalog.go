@@ -16,7 +16,7 @@ func (w *wiring) newCatalog() *catalog.Feature {
 		Entries:      &w.entries,
 		Containers:   w.containers,
 		Mesh:         w.meshState,
-		Services:     w.reporter.catalogServices,
+		Names:        w.reporter.catalogNames,
 		Directory:    w.reconciler.directory,
 		NamesChanged: w.names.Changed,
 		Reconciled:   w.reconciled.Next,

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -38,7 +39,7 @@ type FeatureOptions struct {
 	Entries    *replicated.Registry
 	Containers Containers
 	Mesh       func() *mesh.State
-	Services   func() []report.Service // see State.Services
+	Names      func() report.Report // a new report with the DNS records, networks and members
 	Directory  func() directory.Directory
 	Poke       func() // requests a reconciliation
 	// NamesChanged and Reconciled return channels that are closed at the next such event.
@@ -95,7 +96,28 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 // state collects the services and tags of all hosts.
 func (f *Feature) state() State {
 	st := f.o.Mesh()
-	return State{Services: f.o.Services(), Tags: f.allTags(st), Range: st.Founding.Range}
+	return State{Services: servicesOf(f.o.Names()), Tags: f.allTags(st), Range: st.Founding.Range}
+}
+
+// wildcardMark precedes the name of a wildcard's service. No DNS name begins with it.
+const wildcardMark = "."
+
+// servicesOf is report.AllServices with the wildcards, which that omits unless they are renamed. It modifies rep.
+func servicesOf(rep report.Report) []report.Service {
+	if rep.DNS != nil {
+		for i, e := range rep.DNS.Entries {
+			rep.DNS.Entries[i].Name = serviceName(e.Name)
+		}
+	}
+	return report.AllServices(rep)
+}
+
+// serviceName returns the name that the service of a DNS name has in a [State].
+func serviceName(name string) string {
+	if strings.HasPrefix(name, "*") {
+		return wildcardMark + name
+	}
+	return name
 }
 
 func (f *Feature) allTags(st *mesh.State) map[string][]payload.Tags {

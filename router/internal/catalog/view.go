@@ -42,7 +42,8 @@ func (i instance) key() containerKey { return containerKey{i.Host, i.ID()} }
 func newView(s State, subnets []netip.Prefix) *view {
 	v := &view{subnets: subnets, instances: map[string][]instance{}, listed: map[string][]string{}}
 	visible := visibleServices(s, subnets)
-	for _, service := range report.MainServices(visible) {
+	isWildcard := func(s report.Service) bool { return strings.HasPrefix(s.Name, wildcardMark) }
+	for _, service := range report.MainServices(slices.DeleteFunc(slices.Clone(visible), isWildcard)) {
 		v.listed[service.Name] = nil
 	}
 
@@ -210,7 +211,8 @@ func distinct(instances []instance) (out []instance) {
 	return out
 }
 
-// named returns the instances of a catalog entry, or of what the directory takes the name for, such as NAME.NETWORK.
+// named returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK, the
+// target of a CNAME record, a wildcard or tasks.NAME.
 func (v *view) named(d directory.Directory, name string) []instance {
 	instances := v.instances[strings.ToLower(name)]
 	if len(instances) > 0 {
@@ -218,8 +220,9 @@ func (v *view) named(d directory.Directory, name string) []instance {
 	}
 
 	for _, s := range d.Find(name, v.subnets...).Services {
-		for _, i := range v.instances[s.Name] {
+		for _, i := range v.instances[serviceName(s.Canonical)] {
 			if i.subnet == s.Subnet {
+				i.service = s.Name
 				instances = append(instances, i)
 			}
 		}
