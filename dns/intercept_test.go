@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -22,6 +23,8 @@ type inside struct {
 	tcp              *net.TCPListener
 	engine           atomic.Pointer[netip.AddrPort]
 	mesh, neighbours []netip.Prefix
+	// behindExit maps the servers that an exit node leads to, to their stand-ins.
+	behindExit sync.Map
 }
 
 func (c *inside) Sockets() (*net.UDPConn, *net.TCPListener) { return c.udp, c.tcp }
