@@ -80,6 +80,14 @@ func TestPodmanThroughExit(t *testing.T) {
 		t.Errorf("doctor does not mention the queries:\n%s", out)
 	}
 
+	// The warning about -p advises a way to publish the port that keeps the exit.
+	const server = " --network mail BUSYBOX httpd -f -h /www"
+	publish := quoted(t, engine.must("run --rm -p 18080:80 --network mail BUSYBOX sleep 0"), "exit node.* use `(.*?)`")
+	engine.must("run -d --name web" + server)
+	runHint(t, l.home, publish+" 18080:web.mail:80")
+	answers(t, l.nat, "^hello$", "busybox", "wget", "-qO-", "http://"+l.home.Addr().String()+":18080")
+	prints("exec web"+connect, rentedPublicAddr)
+
 	// A bridge takes precedence, in whichever order netavark sets up the networks.
 	for range 4 {
 		prints("run --rm --network podman,mail BUSYBOX"+connect, homePublicAddr)
