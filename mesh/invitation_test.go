@@ -151,3 +151,29 @@ func TestInvitationsAndKeyring(t *testing.T) {
 		}
 	})
 }
+
+// A mesh whose secret was never rotated has an empty keyring, so that does not tell it from the host's next mesh.
+func TestInvitationEndsWithItsMesh(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, guest := w.box("host1"), w.box("guest")
+		withToken := func(o *Options) { o.Token = secret.Token{Secret: a.secret}.Encode }
+		a.found(withToken)
+		invitation, err := a.mesh.Invite(time.Hour, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		invitation.Endpoints = []string{a.target()}
+
+		a.stop()
+		if err := Forget(a.disk); err != nil {
+			t.Fatal(err)
+		}
+		a.found(withToken)
+		advance(time.Second)
+
+		_, err = Redeem(t.Context(), guest.host, guest.id, invitation)
+		if err == nil || !strings.Contains(err.Error(), "does not know the invitation") {
+			t.Errorf("redeeming the old mesh's invitation returned %v, want it unknown", err)
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -240,9 +241,20 @@ func (m *Mesh) SetBase(f func() []Draft) {
 	m.writer.base = f
 }
 
-// Forget removes the Founding and the secret from a store, for a host that is not a member of that mesh.
+// Forget removes the Founding, the secret and the invitations from a store, for a host that is not a member of that
+// mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
 func Forget(s Store) error {
-	err := s.Apply(bucketMesh, nil, []string{keyFounding, keyKeyring})
+	meta, err := s.Load(bucketMesh)
+	keys := []string{keyFounding, keyKeyring}
+	for key := range meta {
+		if strings.HasPrefix(key, keyInvitation) {
+			keys = append(keys, key)
+		}
+	}
+
+	if err == nil {
+		err = s.Apply(bucketMesh, nil, keys)
+	}
 	if err == nil {
 		err = s.Apply(bucketKeyring, nil, []string{keyKeyring})
 	}
