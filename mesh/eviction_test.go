@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -326,4 +327,37 @@ func TestEvictedTargetIsNoFault(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Both remedies in the error of an eviction that cannot be saved bring it to all members.
+func TestEvictionOnFullDisk(t *testing.T) {
+	for _, remedy := range []string{"on another host", "once the directory is writable"} {
+		t.Run(remedy, func(t *testing.T) {
+			bubble(t, func(t *testing.T, w *world) {
+				bs := w.meet(3)
+				full, b, lost := bs[0], bs[1], bs[2]
+				failWrites := func(err error) {
+					full.disk.mu.Lock()
+					defer full.disk.mu.Unlock()
+					full.disk.fail = err
+				}
+
+				failWrites(errors.New("no space left"))
+				err := full.mesh.ReplaceSecret(t.Context(), lost.id.ID())
+				if err == nil || !strings.Contains(err.Error(), "may not learn") || !strings.Contains(err.Error(), remedy) {
+					t.Fatalf("the eviction returned %v, want a warning about the other hosts, and the remedy", err)
+				}
+
+				if remedy == "on another host" {
+					b.replace(lost)
+					w.within(time.Minute, "the eviction", func() bool { return b.sees(lost) == Evicted })
+				}
+				failWrites(nil)
+				// The router does this every 30 s.
+				full.mesh.Refresh()
+				w.within(time.Minute, "one secret", func() bool { return agree(full, b) })
+				w.staysOut(lost, full, b)
+			})
+		})
+	}
 }
