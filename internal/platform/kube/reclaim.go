@@ -17,6 +17,9 @@ import (
 // missed the node for a minute, and they can notice its failure some seconds after this router.
 const reclaimAfter = time.Minute + 15*time.Second
 
+// deferPerNode is how long an agent leaves the reclaiming to each node ahead of it, before it checks that they exist.
+const deferPerNode = 2 * time.Minute
+
 // formerNode is an identity of a node that has been deleted, or reinstalled under the same name.
 type formerNode struct{ name, id string }
 
@@ -40,33 +43,51 @@ func formerNodes(roster Roster, nodes []Node, alive map[string]bool) []formerNod
 	})
 }
 
-// hasWork reports whether this node is the one to reclaim addresses, and whether there may be any. The running
-// node with the lowest peer ID does it. If two believe that they are, the voters still decide on one takeover.
-func hasWork(self string, roster Roster, alive map[string]bool) bool {
-	missing := false
+// anyMissing reports whether the roster has an identity that is not running, and so may have addresses to reclaim.
+func anyMissing(roster Roster, alive map[string]bool) bool {
 	for _, ids := range roster {
-		for _, id := range ids {
-			if alive[id] && id < self {
-				return false
-			}
-			missing = missing || !alive[id]
+		if slices.ContainsFunc(ids, func(id string) bool { return !alive[id] }) {
+			return true
 		}
 	}
-	return missing
+	return false
+}
+
+// nodesAhead returns the names in the roster that run with a lower peer ID than self.
+func nodesAhead(self string, roster Roster, alive map[string]bool) (names []string) {
+	for name, ids := range roster {
+		if slices.ContainsFunc(ids, func(id string) bool { return alive[id] && id < self }) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // reclaim takes over the addresses of former nodes that the router has missed for long enough, and drops those that
-// have left the mesh from the roster.
+// have left the mesh from the roster. The running Node with the lowest peer ID does that. If two believe that they
+// have it, the voters still decide on one takeover.
 func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
-	if !hasWork(status.Router.ID, roster, alive) {
+	if !anyMissing(roster, alive) {
+		a.deferredAt = time.Now()
 		return nil
 	}
 
+	// A host can stay in the mesh after its Node was deleted, and then runs no agent. Listing Nodes is expensive, so an
+	// agent checks for that less often the more nodes are ahead of it.
+	ahead := nodesAhead(status.Router.ID, roster, alive)
+	if time.Since(a.deferredAt) < time.Duration(len(ahead))*deferPerNode {
+		return nil
+	}
 	nodes, err := a.o.Cluster.Nodes(ctx)
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(ahead, func(name string) bool { return hasNode(nodes, name) }) {
+		a.deferredAt = time.Now()
+		return nil
+	}
+
 	dead, err := a.o.Router.DeadPeers(ctx, reclaimAfter)
 	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)

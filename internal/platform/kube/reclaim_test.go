@@ -54,6 +54,13 @@ func TestReclaim(t *testing.T) {
 			peers:  map[string]string{"x": "failed", "a": "alive"},
 		},
 		{
+			name:    "the lowest ID is that of a former node that is still in the mesh",
+			roster:  Roster{"n9": {"x"}, "n8": {"a"}},
+			peers:   map[string]string{"x": "failed", "a": "alive"},
+			removed: []string{"x"},
+			left:    Roster{"n8": {"a"}},
+		},
+		{
 			name:   "no quorum",
 			roster: Roster{"n9": {"x"}},
 			peers:  map[string]string{"x": "failed", "y": "failed", "z": "failed"},
@@ -90,6 +97,28 @@ func TestReclaim(t *testing.T) {
 			}
 		})
 	}
+}
+
+// While a node is down, the agents of a large cluster must not all list its Nodes at every reconciliation.
+func TestDeferringAgentRarelyListsNodes(t *testing.T) {
+	bubbleTest(t, "ten nodes are ahead", func(t *testing.T) {
+		cluster := newFakeCluster(12, 0)
+		router := newFakeRouter("b", newToken())
+		router.addPeer("x", "failed")
+		cluster.roster = Roster{"n12": {"x"}}
+		for i := 2; i <= 11; i++ {
+			id := fmt.Sprint("a", i)
+			router.addPeer(id, "alive")
+			cluster.roster[fmt.Sprint("n", i)] = []string{id}
+		}
+
+		if err := runFor(t, newAgent(t, "n1", cluster, router), time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		if cluster.nodeLists > 5 {
+			t.Errorf("the agent listed the Nodes %d times in an hour, want at most 5", cluster.nodeLists)
+		}
+	})
 }
 
 // youngRouter has missed the failed hosts since it started, which was before the voters noticed the failure.
