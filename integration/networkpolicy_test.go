@@ -315,6 +315,20 @@ func (l *policyLab) checkPoliciesHold(t *testing.T) {
 	l.checkMatrix(t, "- * xb *, + xa xb *, - ya * *")
 }
 
+// checkLostState deletes the state file of node2, whose next router knows its pods only by their addresses.
+func (l *policyLab) checkLostState(t *testing.T) {
+	h := l.nodes[1]
+	l.script(t, h, "rm /var/lib/weft/state.db")
+	l.killAndAwait(t, routerPID(t, h))
+	if log := podLogs(h, "weft-system"); !strings.Contains(log, "the state file is gone") {
+		t.Fatalf("the router has not lost its state:\n%s", log)
+	}
+
+	// This waits until the node has compiled the policies again.
+	l.setPolicies(t, "x: "+selectB+`, ingress: [{from: [{`+selectA+`}]}]`, "y: "+selectA+", policyTypes: [Egress]")
+	l.checkPoliciesHold(t)
+}
+
 func (l *policyLab) checkServices(t *testing.T) {
 	l.apply(t, "default", "client", `podSelector: {matchLabels: {app: client}}, policyTypes: [Ingress, Egress],
   ingress: [{from: [{podSelector: {matchLabels: {app: far}}}]}], egress: [{to: [{podSelector: {matchLabels: {app: far}}}]}]`)

@@ -99,7 +99,8 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 // known reports whether the cluster lists the pod.
 func (p *Pod) known() bool { return p.Node != "" }
 
-func (p *Pod) newerThan(o *Pod) bool {
+// NewerThan reports whether p was created after o. Their UIDs break a tie.
+func (p *Pod) NewerThan(o *Pod) bool {
 	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.UID, o.UID)) > 0
 }
 
@@ -150,7 +151,7 @@ func (c *compiler) index(in Input) (local []endpoint) {
 		case p.Node == in.Node:
 			here[p.Key()] = p
 		case !p.Addr.IsValid():
-		case other == nil || p.newerThan(other):
+		case other == nil || p.NewerThan(other):
 			owners[p.Addr] = p
 		}
 	}
