@@ -156,6 +156,12 @@ func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 	}
 	waitPeers(t, hs...)
 	crosses(t, b, a, 10*time.Second)
+
+	// A member that is launched with another default subnet starts, but reports it.
+	do(t, hs[1], "stop")
+	do(t, hs[1], "launch", "--resume", "--ipalloc-default-subnet", "10.40.0.0/16")
+	followHint(t, hs[1], "weft doctor", "10.40.0.0/16 differs from the mesh's", "weft set")
+	crosses(t, a, attachWorkload(t, hs[1], "c"), 10*time.Second)
 }
 
 // Every host that knows an unreachable peer redials it, except a host with --no-discovery, which dials only its

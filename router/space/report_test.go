@@ -10,6 +10,7 @@ import (
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/report"
 )
 
 // The IPAM line of `weft status`, once the ring is seeded.
@@ -229,5 +230,27 @@ func TestConflictText(t *testing.T) {
 				t.Errorf("%q lacks %q", got, w)
 			}
 		}
+	}
+}
+
+func TestDefaultSubnetNotice(t *testing.T) {
+	for _, tc := range []struct {
+		name   string
+		option netip.Prefix
+		want   bool
+	}{
+		{"inherited", netip.Prefix{}, false},
+		{"the mesh's", wholeRange, false},
+		{"another", partOfIt, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			sp := joined(t)
+			sp.o.DefaultSubnet = tc.option
+
+			notices := report.Router{NoticeDetails: sp.NoticeDetails(strings.Clone)}
+			if got := notices.HasNotice(report.NoticeDefaultSubnet); got != tc.want {
+				t.Errorf("the subnet is reported: %t, want %t; the notices are %v", got, tc.want, notices.NoticeDetails)
+			}
+		})
 	}
 }
