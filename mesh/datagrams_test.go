@@ -1,7 +1,10 @@
 package mesh
 
 import (
+	"bytes"
+	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +52,51 @@ func TestDatagrams(t *testing.T) {
 				t.Errorf("Receive = %q, %v; want \"echo of hello\"", got, err)
 			}
 			datagrams.Close()
+		}
+	})
+}
+
+// A batch arrives as its datagrams, even over a link that needs more than the write timeout for all of it.
+func TestBatchOfDatagramsOverASlowLink(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		const size, batches = 1452, 8
+		batch := make([]byte, 44*size+100)
+		rand.NewChaCha8([32]byte{}).Read(batch)
+		want := slices.Repeat(slices.Collect(slices.Chunk(batch, size)), batches)
+
+		received := make(chan [][]byte, 1)
+		a, b := w.box("host1"), w.box("host2")
+		a.found(func(o *Options) {
+			o.Datagrams = func(_ peer.ID, d *Datagrams) {
+				defer d.Close()
+				var got [][]byte
+				for len(got) < len(want) {
+					datagram, err := d.Receive()
+					if err != nil {
+						break
+					}
+					got = append(got, datagram)
+				}
+				received <- got
+			}
+		})
+		b.launch(func(o *Options) { o.Targets = []string{a.target()} })
+		w.within(30*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
+		datagrams, err := b.mesh.OpenDatagrams(t.Context(), a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer datagrams.Close()
+
+		b.host.SetUplink(2 * minSpeed)
+		for i := range batches {
+			if err := datagrams.SendBatch(batch, size); err != nil {
+				t.Fatalf("batch %d: %v", i, err)
+			}
+		}
+		if got := <-received; !slices.EqualFunc(got, want, bytes.Equal) {
+			t.Errorf("the %d datagrams that arrived differ from the %d that were sent", len(got), len(want))
 		}
 	})
 }

@@ -1,0 +1,135 @@
+package relay
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"weft/peer"
+)
+
+// Stream is a direct TCP connection to a host, used when UDP is blocked.
+type Stream interface {
+	Send([]byte) error // an empty datagram is a keepalive
+	Receive() ([]byte, error)
+	Close()
+}
+
+// batchStream is a Stream that can keep the device's batches together, which is several times cheaper.
+type batchStream interface {
+	SendBatch(batch []byte, size int) error
+	Pending() bool // Receive would not wait
+}
+
+// connect dials a host over TCP and carries datagrams until the connection closes.
+func (r *Relay) connect(ctx context.Context, path *relayPath) {
+	soon, cancel := context.WithTimeout(ctx, tcpEvery)
+	defer cancel()
+	tcp, err := r.o.Connect(soon, path.id)
+	if err != nil {
+		r.o.Log.Debug("cannot connect over TCP", "peer", path.id.String(), "err", err)
+		return
+	}
+	defer context.AfterFunc(ctx, tcp.Close)()
+	r.stream(path, tcp, r.o.Self.Compare(path.id) < 0)
+}
+
+// Serve carries the datagrams of an incoming TCP connection until it closes.
+func (r *Relay) Serve(id peer.ID, tcp Stream) {
+	if path, err := r.path(time.Now(), id, true); path != nil {
+		r.stream(path, tcp, id.Compare(r.o.Self) < 0)
+	} else if err != nil {
+		r.o.Log.Warn("cannot serve a TCP fallback connection", "peer", id.String(), "err", err)
+	}
+}
+
+func (r *Relay) stream(path *relayPath, tcp Stream, first bool) {
+	defer tcp.Close()
+	if drop := path.connect(time.Now(), tcp, first); drop == tcp {
+		return
+	} else if drop != nil {
+		drop.Close()
+	}
+
+	r.o.Log.Info("connected to a peer over TCP, which is slow: UDP does not get through", "peer", path.id.String())
+	r.o.Works()
+	ended := make(chan struct{})
+	var beats sync.WaitGroup
+	beats.Go(func() { sendKeepalives(tcp, ended) })
+
+	r.receiveByTCP(path, tcp)
+	close(ended)
+	tcp.Close()
+	beats.Wait()
+	path.disconnect(time.Now(), tcp)
+}
+
+// receiveByTCP writes a connection's datagrams to the device until it closes. Those that arrive together form a batch.
+func (r *Relay) receiveByTCP(path *relayPath, tcp Stream) {
+	var batch []byte
+	size := 0 // of the batch's first datagram
+	flush := func() {
+		if len(batch) > 0 {
+			r.writeToDevice(path, batch, size)
+		}
+		batch, size = batch[:0], 0
+	}
+	defer flush()
+
+	batched, canBatch := tcp.(batchStream)
+	for {
+		// Waiting for more datagrams would delay those that have arrived.
+		if !canBatch || !batched.Pending() {
+			flush()
+		}
+
+		datagram, err := tcp.Receive()
+		switch {
+		case err != nil:
+			return
+		case len(datagram) == 0: // a keepalive
+		case !r.byTCP.Allow(time.Now(), path.id, len(datagram)):
+			r.dropped.Add(1)
+		default:
+			// No datagram of a batch may be longer than the first, and only the last may be shorter.
+			joinsBatch := len(datagram) <= size && len(batch)%size == 0 && len(batch) < peer.MaxBatch
+			if !joinsBatch {
+				flush()
+				size = len(datagram)
+			}
+			batch = append(batch, datagram...)
+		}
+	}
+}
+
+// sendByTCP sends datagrams of one size; the last may be shorter.
+func sendByTCP(tcp Stream, batch []byte, size int) error {
+	if batched, ok := tcp.(batchStream); ok {
+		return batched.SendBatch(batch, size)
+	}
+
+	for datagram := range slices.Chunk(batch, size) {
+		if err := tcp.Send(datagram); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sendKeepalives sends keepalives until ended is closed.
+func sendKeepalives(tcp Stream, ended <-chan struct{}) {
+	tick := time.NewTicker(5 * time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ended:
+			return
+		case <-tick.C:
+			if tcp.Send(nil) != nil {
+				tcp.Close()
+				return
+			}
+		}
+	}
+}
