@@ -1,11 +1,15 @@
 package integration
 
 import (
+	"bytes"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -13,14 +17,7 @@ import (
 func TestBlockedUDPIsReported(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
-	firewall := func(h *netlab.Host, command string) {
-		t.Helper()
-		if _, stderr, err := h.Run("sh", "-c", command); err != nil {
-			t.Fatalf("%s: %v\n%s", command, err, stderr)
-		}
-	}
-
-	firewall(hs[1], `nft add table inet closed && nft 'add chain inet closed in { type filter hook input priority 0; }' && nft add rule inet closed in iifname eth0 udp dport 6783 drop`)
+	blockUDP(t, hs[1])
 	const want = "since UDP does not get through: open UDP port 6783 here and at "
 	do(t, hs[0], "launch")
 	token := do(t, hs[0], "token")
@@ -43,7 +40,7 @@ func TestBlockedUDPIsReported(t *testing.T) {
 		t.Errorf("connect to a name without an address: %v\n%s", err, said)
 	}
 
-	firewall(hs[1], "nft delete table inet closed")
+	sh(t, hs[1], "nft delete table inet closed")
 	for _, h := range hs {
 		eventually(t, 60*time.Second, h.Name()+" uses UDP", func() error {
 			if out := do(t, h, "status") + do(t, h, "status", "connections"); strings.Contains(out, want) || !strings.Contains(out, " direct ") {
@@ -51,5 +48,70 @@ func TestBlockedUDPIsReported(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+// Streams cross a tunnel over TCP in both directions when its other end runs the last release, also on a slow link.
+func TestBlockedUDPWithLastRelease(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "nft", "git", "go")
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "current", "released")
+	install(t, released(t, releases[len(releases)-1]), hs[1])
+	blockUDP(t, hs[1])
+	a, b := connectPair(t, hs, "tcp")
+
+	streamsIntact(t, a, b, 20<<20)
+	streamsIntact(t, b, a, 20<<20)
+
+	if err := lab.Impair(hs[0], hs[1], netlab.Impairment{Rate: 512e3, Delay: 50 * time.Millisecond}); err != nil {
+		t.Fatal(err)
+	}
+	streamsIntact(t, a, b, 400<<10)
+	streamsIntact(t, b, a, 400<<10)
+}
+
+// blockUDP makes a host drop the tunnel packets that arrive over UDP.
+func blockUDP(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	sh(t, h, `nft add table inet closed
+		nft 'add chain inet closed in { type filter hook input priority 0; }'
+		nft add rule inet closed in iifname eth0 udp dport 6783 drop`)
+}
+
+// connectPair makes a mesh of two hosts, and returns a workload of each once the tunnel uses that kind of path.
+func connectPair(t *testing.T, hs []*netlab.Host, path string, flags ...string) (a, b *workload) {
+	t.Helper()
+	do(t, hs[0], append([]string{"launch"}, flags...)...)
+	join(t, hs[1], do(t, hs[0], "token"), append(flags, hs[0].Addr().String())...)
+
+	a, b = attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
+	crosses(t, a, b, time.Minute)
+	isReached(t, hs[0], hs[1].Name(), path)
+	isReached(t, hs[1], hs[0].Name(), path)
+	return a, b
+}
+
+// streamsIntact sends random bytes over one TCP connection, and checks that exactly those arrive.
+func streamsIntact(t *testing.T, from, to *workload, size int) {
+	t.Helper()
+	sent := make([]byte, size)
+	rand.NewChaCha8([32]byte{}).Read(sent)
+	sender, receiver := connectedEnds(t, from, to, to.addr)
+	defer receiver.Close()
+
+	// A failed write shows as missing bytes.
+	go func() {
+		defer sender.Close()
+		sender.Write(sent)
+	}()
+
+	receiver.SetDeadline(time.Now().Add(3 * time.Minute))
+	got, err := io.ReadAll(receiver)
+	if err != nil {
+		t.Fatalf("%s to %s, after %d of %d bytes: %v", from.Name(), to.Name(), len(got), size, err)
+	}
+	if !bytes.Equal(got, sent) {
+		t.Errorf("%s to %s: the %d bytes that arrived differ from the %d that were sent", from.Name(), to.Name(), len(got), size)
 	}
 }
