@@ -13,7 +13,8 @@ import (
 )
 
 // TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge and on a
-// Swarm overlay, and with weft with and without a bridge. The order of the setups rotates from round to round.
+// Swarm overlay, and with weft with and without a bridge. External names come from a DNS server on another host.
+// The order of the setups rotates from round to round.
 func TestContainerDNSBench(t *testing.T) {
 	testenv.Bench(t, "bench-dns")
 	rounds := testenv.Size(t, 5)
@@ -41,6 +42,14 @@ func TestContainerDNSBench(t *testing.T) {
 		}
 	}
 
+	external := ""
+	for i := range 50 {
+		external += fmt.Sprint("site", i, ".example.com A\n")
+	}
+	if err := h.WriteFile("/run/queries-external", []byte(external), 0o644); err != nil {
+		t.Fatal(err)
+	}
+
 	docker(t, h, "run", "-d", "--name", "bridge", "--network", "local", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "swarm", "--network", "swarm", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "weft", "--network", "weft", "busybox", "sleep", "1d")
@@ -58,6 +67,9 @@ func TestContainerDNSBench(t *testing.T) {
 		{title: "weft", client: "weft", names: "weft"},
 		{title: "weft and bridge, mesh names", client: "both", names: "weft"},
 		{title: "weft and bridge, bridge names", client: "both", names: "local"},
+		{title: "bridge, external names", client: "bridge", names: "external"},
+		{title: "weft, external names", client: "weft", names: "external"},
+		{title: "weft and bridge, external names", client: "both", names: "external"},
 	}
 	for round := range rounds {
 		for i := range setups {
@@ -70,9 +82,16 @@ func TestContainerDNSBench(t *testing.T) {
 		slices.Sort(s.rates)
 	}
 	bridge, overlay := setups[0].rates[rounds/2], setups[1].rates[rounds/2]
+	externalOnBridge := setups[5].rates[rounds/2]
 	for _, s := range setups {
 		median := s.rates[rounds/2]
-		fmt.Printf("%-30s %7.0f queries/s (%.0f-%.0f), %.1f times the bridge's, %.1f times the overlay's\n",
+		if s.names == "external" {
+			fmt.Printf("%-32s %7.0f queries/s (%.0f-%.0f), %.2f times the bridge's\n",
+				s.title, median, s.rates[0], s.rates[rounds-1], median/externalOnBridge)
+			continue
+		}
+
+		fmt.Printf("%-32s %7.0f queries/s (%.0f-%.0f), %.1f times the bridge's, %.1f times the overlay's\n",
 			s.title, median, s.rates[0], s.rates[rounds-1], median/bridge, median/overlay)
 		usesWeft := strings.HasPrefix(s.title, "weft")
 		if testenv.ChecksTiming() && usesWeft && median < max(bridge, overlay) {
@@ -81,11 +100,11 @@ func TestContainerDNSBench(t *testing.T) {
 	}
 }
 
-// queryRate runs dnsperf in a container's network namespace for 5 s.
+// queryRate runs dnsperf in a container's network namespace for 3 s.
 func queryRate(t *testing.T, h *netlab.Host, container, queries string) float64 {
 	t.Helper()
 	pid := docker(t, h, "inspect", "--type", "container", "-f", "{{.State.Pid}}", container)
-	out, stderr, err := h.Run("nsenter", "-n", "-t", pid, "dnsperf", "-s", "127.0.0.11", "-d", queries, "-l", "5", "-t", "2", "-q", "100")
+	out, stderr, err := h.Run("nsenter", "-n", "-t", pid, "dnsperf", "-s", "127.0.0.11", "-d", queries, "-l", "3", "-t", "2", "-q", "100")
 	rate := regexp.MustCompile(`Queries per second:\s+([\d.]+)`).FindStringSubmatch(out)
 	if err != nil || rate == nil || !regexp.MustCompile(`Response codes:\s+NOERROR \d+ \(100.00%\)\n`).MatchString(out) {
 		t.Fatalf("dnsperf in %s: %v\n%s%s", container, err, tail(out, 2000), stderr)
