@@ -45,6 +45,10 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			attachment{Key: "c1", Name: "web", Claimed: static, running: true},
 			"weft detach ip:10.33.0.9/24 web && weft attach --without-dns ip:10.33.0.9/24 web" + anotherIP,
 		},
+		"attached with a name that is no hostname": {
+			attachment{Key: "c1", Name: "web-", AwaitsName: true, running: true},
+			"weft attach net:10.33.0.0/24 web- && weft detach ip:10.33.0.9/24 web-",
+		},
 		"a namespace with an added name": {
 			attachment{Key: "netns:/a b", NoMulticast: true, Names: []attachedName{{FQDN: web, Addr: addr}}},
 			"weft attach --no-multicast-route net:10.33.0.0/24 'netns:/a b' && weft detach ip:10.33.0.9/24 'netns:/a b' && " +

@@ -71,3 +71,39 @@ func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 		}
 	}
 }
+
+func TestRemoveExitRoutes(t *testing.T) {
+	for _, tc := range []struct {
+		name      string
+		a         attachment
+		wantRoute bool
+	}{
+		{"a Docker container", attachment{Key: dockerID("c1")}, false},
+		{"a workload on an internal network", attachment{Key: "podman:c1:eth0", Workload: workloadInfo{Internal: true}}, false},
+		{"a workload that a node routes anyway", attachment{Key: "podman:c1:eth0"}, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			h := newRealHost(t)
+			a, addr := tc.a, pfx("10.32.0.9/12")
+			a.NetNS, a.Addrs = pidNetNS(h.process()), []netip.Prefix{addr}
+			var err error
+			if a.NSID, err = host.NetNSID(a.NetNS); err != nil {
+				t.Fatal(err)
+			}
+			h.stored(&a)
+			exit := []host.PortRoute{{Prefix: host.Internet, Source: addr.Addr()}}
+			if _, err := h.o.Host.Attach(host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.Addrs, Routes: exit}); err != nil {
+				t.Fatal(err)
+			}
+
+			h.RemoveExitRoutes()
+			routes, err := exec.Command("nsenter", "--net="+a.NetNS, "ip", "-4", "route", "show", "table", "all").CombinedOutput()
+			if err != nil {
+				t.Fatalf("list the routes: %v\n%s", err, routes)
+			}
+			if got := strings.Contains(string(routes), "default via"); got != tc.wantRoute {
+				t.Errorf("default route: %t, want %t\n%s", got, tc.wantRoute, routes)
+			}
+		})
+	}
+}

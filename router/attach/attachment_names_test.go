@@ -1,0 +1,92 @@
+package attach
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"testing"
+
+	"weft/docker"
+	"weft/ipam"
+)
+
+var twoAllocations = []ipam.Allocation{{Addr: pfx("10.32.0.1/12")}, {Addr: pfx("10.33.0.1/24")}}
+
+// wantNameEverywhere checks that an attachment has one name on each of twoAllocations, or none if name is empty.
+func wantNameEverywhere(t *testing.T, a *attachment, name string) {
+	t.Helper()
+	var want []attachedName
+	for _, alloc := range twoAllocations {
+		if name != "" {
+			want = append(want, attachedName{FQDN: name + ".weft.local.", Addr: alloc.Addr.Addr()})
+		}
+	}
+	if !slices.Equal(a.Names, want) {
+		t.Errorf("the names are %v, want %v", a.Names, want)
+	}
+}
+
+// A name that ends in a hyphen is valid for Docker, but is not a hostname.
+func TestRenameToAndFromInvalidHostname(t *testing.T) {
+	for _, tc := range []struct {
+		name       string
+		withoutDNS bool
+		names      []string // the first is the name at the attach
+		want       string
+	}{
+		{name: "the old name goes", names: []string{"api", "api-"}},
+		{name: "the first valid name is registered", names: []string{"job-", "job"}, want: "job"},
+		{name: "there and back", names: []string{"api", "api-", "web-", "web"}, want: "web"},
+		{name: "without DNS", withoutDNS: true, names: []string{"job", "api"}},
+		{name: "without DNS, from an invalid name", withoutDNS: true, names: []string{"job-", "api"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: tc.names[0]})
+			a := attachedTo(nil, spec, Request{WithoutDNS: tc.withoutDNS}, twoAllocations, spec.defaultName(domain), domain)
+
+			for _, name := range tc.names[1:] {
+				// The router may restart before each rename.
+				stored, err := json.Marshal(a)
+				if err != nil {
+					t.Fatal(err)
+				}
+				a = new(attachment)
+				if err := json.Unmarshal(stored, a); err != nil {
+					t.Fatal(err)
+				}
+				a.applyRename(docker.Container{ID: a.Key, Name: name}, domain)
+			}
+			wantNameEverywhere(t, a, tc.want)
+		})
+	}
+}
+
+func TestLateNameOfHostCoversAllItsNetworks(t *testing.T) {
+	spec := Spec{Key: ownPrefix + "expose"}
+	a := attachedTo(nil, spec, Request{}, twoAllocations, "", domain)
+
+	spec.Name = "server"
+	a = attachedTo(a, spec, Request{}, twoAllocations[:1], spec.defaultName(domain), domain)
+	wantNameEverywhere(t, a, "server")
+}
+
+func TestRepeatedAliasesCountOnce(t *testing.T) {
+	var shared []string
+	for i := range maxAliases - 1 {
+		shared = append(shared, fmt.Sprint("site", i))
+	}
+	a := &attachment{Key: dockerID("c1"), Default: "proxy.weft.local.", Networks: []endpoint{{Network: "a"}, {Network: "b"}}}
+	ctr := docker.Container{
+		ID:       a.Key,
+		Name:     "proxy",
+		Networks: []docker.Network{{ID: "a", Names: shared}, {ID: "b", Names: slices.Concat(shared, []string{"admin", "excess"})}},
+	}
+
+	got := a.aliases(ctr, domain)
+	if !slices.Contains(got, "admin.weft.local.") {
+		t.Errorf("the last alias within the limit is missing from %v", got)
+	}
+	if len(got) != maxAliases {
+		t.Errorf("the container has %d aliases, want %d", len(got), maxAliases)
+	}
+}
