@@ -1,11 +1,13 @@
 package integration
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -81,6 +83,7 @@ func TestNodeMode(t *testing.T) {
 	})
 	seenAs(t, node, far.addr, own)
 
+	carriesData := openConnection(t, node, near, near.addr)
 	killRouter(t, node)
 	do(t, node, "launch")
 	eventually(t, 30*time.Second, "nothing remains of node mode", func() error {
@@ -95,14 +98,98 @@ func TestNodeMode(t *testing.T) {
 	seenAs(t, near, far.addr, near.addr)
 	closed(node, near.addr)
 	closed(near, outside.Addr().String())
+	if carriesData() {
+		t.Error("a connection from the host to its container outlasts node mode")
+	}
+}
+
+// openConnection connects to port 81 of an address, and returns a function that reports whether the server still
+// receives what the client sends.
+func openConnection(t *testing.T, from, to doer, addr string) (carriesData func() bool) {
+	t.Helper()
+	var l net.Listener
+	if err := to.Do(func() (err error) { l, err = net.Listen("tcp4", ":81"); return err }); err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+
+	var client net.Conn
+	if err := from.Do(func() (err error) { client, err = net.DialTimeout("tcp4", addr+":81", 10*time.Second); return err }); err != nil {
+		t.Fatal(err)
+	}
+	server, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close(); server.Close() })
+
+	return func() bool {
+		client.Write([]byte{1})
+		server.SetReadDeadline(time.Now().Add(time.Second))
+		_, err := server.Read(make([]byte, 1))
+		return err == nil
+	}
+}
+
+// A node forwards to its own uplink. When a host gives up its exit node and becomes a node in one step, no packet that
+// was meant for the exit node may go there.
+func TestExitUserBecomesNode(t *testing.T) {
+	netlab.Require(t, "root", "nft")
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "rented", "home")
+	rented, home := hs[0], hs[1]
+	server := newExitTarget(t, lab, rented, home)
+	do(t, rented, "launch", "--no-port-mapping")
+	do(t, rented, "expose", "--route", "0.0.0.0/0", "--network", "weft")
+	do(t, home, "launch", "--no-port-mapping", "--accept-exit=weft", do(t, rented, "token"))
+	app := attachWorkload(t, home, "app")
+	seenAs(t, app, exitTarget, rented.Addr().String())
+
+	sh(t, server, "nft 'table ip seen { counter leaked {}; chain in { type filter hook prerouting priority 0; "+
+		"udp dport 9 ip saddr != "+rented.Addr().String()+" counter name leaked; }; }'")
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	defer stop()
+	sender.Go(func() {
+		app.Do(func() error {
+			// Each datagram is a new flow, which no conntrack entry of the exit node's route covers.
+			for tick := time.Tick(200 * time.Microsecond); ctx.Err() == nil; <-tick {
+				if c, err := net.Dial("udp4", exitTarget+":9"); err == nil {
+					c.Write([]byte{1})
+					c.Close()
+				}
+			}
+			return nil
+		})
+	})
+
+	do(t, home, "set", "--accept-exit=", "--node")
+	nodeAddress(t, home)
+	if counted := sh(t, server, "nft list counter ip seen leaked"); !strings.Contains(counted, "packets 0 ") {
+		t.Errorf("packets have taken the host's own uplink:\n%s", counted)
+	}
 }
 
 func TestResetOfNodeNamesForwarding(t *testing.T) {
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "node")[0]
-	do(t, h, "launch", "--node")
-	said := sh(t, h, weft+" reset 2>&1; grep -qx 1 /proc/sys/net/ipv4/ip_forward")
-	if !strings.Contains(unwrapped(said), "ip_forward stays enabled") {
+	allowIPv6Forwarding(t, h)
+	do(t, h, "launch", "--node", "--ipv6")
+	nodeAddress(t, h)
+	said := unwrapped(sh(t, h, weft+" reset 2>&1; grep -qx 1 /proc/sys/net/ipv4/ip_forward"))
+	if !strings.Contains(said, "ip_forward stays enabled") {
 		t.Errorf("the reset does not say that forwarding stays enabled:\n%s", said)
+	}
+
+	// The setting is missing before Linux 6.17.
+	const isForced = "grep -sx 1 /proc/sys/net/ipv6/conf/all/force_forwarding || true"
+	hint := commandIn(said, "sysctl -w")
+	if forced := sh(t, h, isForced) != ""; forced != (hint != "") {
+		t.Fatalf("IPv6 forwarding is forced: %t, but the reset says:\n%s", forced, said)
+	}
+	sh(t, h, hint)
+	if sh(t, h, isForced) != "" {
+		t.Errorf("IPv6 forwarding is still forced after %s", hint)
 	}
 }
 

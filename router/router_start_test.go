@@ -107,3 +107,34 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 		t.Errorf("a launch that was a success is forgotten: %+v", r.member)
 	}
 }
+
+// systemd reports a router as started while its launch still waits for Docker, so `weft stop` can come before Keep.
+func TestEarlyStopKeepsOnlyAMember(t *testing.T) {
+	testenv.NeedRoot(t)
+	token := secret.Token{Secret: secret.New(), Endpoints: []string{"192.0.2.1:6783"}}.Encode()
+
+	for _, tc := range []struct {
+		name, token  string
+		wantIdentity bool
+	}{
+		{"a member of a mesh", "", true},
+		{"a host that has not joined yet", token, false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			state := t.TempDir()
+			r, err := New(Options{StateDir: state, RunDir: t.TempDir(), Token: tc.token, NoDNS: true, Range: pfx("10.96.0.0/16"), RangeSet: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			// The rest of a stop would change this machine's network.
+			r.done.stopped.Store(true)
+			if err := r.Close(); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := os.Stat(filepath.Join(state, "identity")); (err == nil) != tc.wantIdentity {
+				t.Errorf("looking for the identity: %v; want it kept: %t", err, tc.wantIdentity)
+			}
+		})
+	}
+}

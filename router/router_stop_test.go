@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"weft/router/attach"
 	"weft/router/internal/membership"
 )
 
@@ -34,5 +35,25 @@ func TestRemoveFiles(t *testing.T) {
 		if left, err := os.ReadDir(dir); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s still has %v, %v; want it removed", dir, left, err)
 		}
+	}
+}
+
+// The state directory may be a link to another disk. The next launch needs the rules that a reset keeps there.
+func TestRemoveFilesKeepsLinkedDirectory(t *testing.T) {
+	disk, link := t.TempDir(), filepath.Join(t.TempDir(), "state")
+	if err := os.Symlink(disk, link); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"identity", attach.KeptRulesFile} {
+		if err := os.WriteFile(filepath.Join(disk, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if err := removeFiles(Options{StateDir: link}); err != nil {
+		t.Error(err)
+	}
+	if left, err := os.ReadDir(link); err != nil || len(left) != 1 || left[0].Name() != attach.KeptRulesFile {
+		t.Errorf("the link leads to %v, %v; want only %s", left, err, attach.KeptRulesFile)
 	}
 }
