@@ -136,6 +136,8 @@ func (r rangeSet) element(g Grant, source netip.Prefix) nft.Element {
 // match looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
 func (r rangeSet) match() nft.Match {
 	m := flowIn(r.name())
+	// For ranges of "meta l4proto", nft 1.0.6 loads a conversion that recent kernels refuse.
+	m.Exprs[2] = nft.Network(nft.Protocol, 1, unix.NFT_REG32_02)
 	if r.packed && r.bits < 32 {
 		m.Exprs = slices.Insert(m.Exprs, 1, expr.Any(&expr.Bitwise{
 			SourceRegister: nft.Reg1,
