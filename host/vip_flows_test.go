@@ -218,7 +218,7 @@ func TestClientAffinity(t *testing.T) {
 	h.set()
 	h.h.Recheck()
 	h.set()
-	if listed := h.run("nft", "list", "ruleset"); strings.Contains(listed, " . "+testVIP) {
+	if listed := h.sh("nft list map inet weft-services pins"); strings.Contains(listed, testVIP) {
 		t.Errorf("departed clients are still pinned: %s", listed)
 	}
 }

@@ -45,7 +45,7 @@ func (h *Host) keepLocalReplicas() error {
 func servicesOf(backends nft.KernelSet) (out []Service) {
 	of := map[netip.Addr][]netip.Addr{}
 	for _, e := range backends.Elements {
-		virtual := addrOf(e[0].Key[:4])
+		virtual := addrOf(e[0].Key[4:])
 		of[virtual] = append(of[virtual], addrOf(e[0].Val))
 	}
 	for _, virtual := range slices.SortedFunc(maps.Keys(of), netip.Addr.Compare) {
