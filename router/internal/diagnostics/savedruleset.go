@@ -1,0 +1,57 @@
+package diagnostics
+
+import (
+	"io"
+	"os"
+	"regexp"
+
+	"weft/router/doctor"
+)
+
+const (
+	// savedRulesetFile is what nftables.service loads at boot.
+	savedRulesetFile = "/etc/nftables.conf"
+	// maxSavedRuleset is how many of its bytes are examined.
+	maxSavedRuleset = 16 << 20
+
+	// savedTableStart matches the first line of one of weft's tables in a listing. Go and sed -E read it alike.
+	savedTableStart = `^table [a-z]+ weft(-[a-z]+)? \{( #.*)?$`
+	// unloadableRule matches the rules that some version of nft(8) lists in a form that it cannot load.
+	unloadableRule = `@pins\b` + // client affinity
+		`|@allowed-packed-` + // access rules with many ranges
+		`|l4proto \. th dport @allowed-ranges` + // with nft 1.0.6: ranges for IPv6, and up to release 0.13.0 for IPv4
+		`|map @backends\b|saddr set @th,` // up to release 0.13.0: virtual IPs, and with nft 1.1 every host
+)
+
+// examine runs all checks of this host.
+func (s *Service) examine(facts doctor.Facts) []doctor.Result {
+	// The root of PID 1 is the host's, even for a router in a container.
+	saved := savedRulesetFindings("/proc/1/root" + savedRulesetFile)
+	return append(doctor.Examine(facts), doctor.At(s.o.Nickname, saved)...)
+}
+
+// savedRulesetFindings warns if a saved ruleset has a table of weft that may keep the whole file from loading. That is
+// only a note, because it depends on the versions of nft and the kernel at the next boot.
+func savedRulesetFindings(path string) []doctor.Result {
+	// Most hosts have no such file.
+	file, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer file.Close()
+	ruleset, _ := io.ReadAll(io.LimitReader(file, maxSavedRuleset))
+
+	// The lines inside a table are indented or empty.
+	unloadableTable := regexp.MustCompile(`(?m)` + savedTableStart + `(\n(\t.*)?)*(` + unloadableRule + `)`)
+	if !unloadableTable.Match(ruleset) {
+		return nil
+	}
+	return []doctor.Result{{
+		Check: "firewall",
+		OK:    true,
+		Note:  true,
+		Text: savedRulesetFile + " contains rules of weft that nft may refuse, and the host then boots without its " +
+			"firewall. weft needs no saved rules: the command deletes its tables from the file, and keeps a backup",
+		Try: "sed -E -i.bak --follow-symlinks '/" + savedTableStart + "/,/^}/d' " + savedRulesetFile,
+	}}
+}
