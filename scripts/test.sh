@@ -27,6 +27,9 @@ core=(
 )
 # Those that send container traffic, which `make test-system` repeats without the fast path.
 uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
+# The tests of host that load a listing of weft's rules, which `make test-system` repeats with other versions of nft.
+load_rules=(TestSavedRulesetLoads TestSavedARPRuleLoads TestRulesetText TestHoldPorts TestHoldDNS
+	TestRoutesAreAddedAndRemoved TestGatewayDoesNotRouteBackToLAN)
 # Go starts parallel tests in any order, and this long one must start early, so it has a stage in the background.
 in_vm=TestKernelWireGuard
 # The long simulations of router/space, which the unit tests skip.
@@ -76,6 +79,17 @@ not_unit=("${browser[@]}" "${space_simulations[@]}")
 simulations() { RAPID_SEED=$seed RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.
 integration() { WEFT_BINARY=$PWD/bin/weft run -count 1 -parallel 6 "$@" ./integration/...; }
+# with_other_nft runs a command with the nft of each Debian root whose version differs from this machine's.
+with_other_nft() {
+	local suite dir failed=0
+	for suite in bookworm trixie; do
+		dir=$(./scripts/nft.sh $suite) || return
+		[ "$("$dir/nft" --version)" != "$(nft --version)" ] || continue
+		"$dir/nft" --version
+		PATH=$dir:$PATH "$@" || failed=1
+	done
+	return $failed
+}
 source scripts/long-stages.sh
 
 stage() {
@@ -95,13 +109,15 @@ stage() {
 	vm) integration -run "^$in_vm\$" ;;
 	system) integration -skip "$(any_of "${core[@]}" "$in_vm")" ;;
 	verdicts) run -count 1 ./internal/dev/setfirewall ;;
+	other-nft) with_other_nft run -count 1 -run "$(any_of "${load_rules[@]}")" ./host ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
 	*) long_stage "$1" ;;
 	esac
 }
 
-for name in "$in_vm" "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${no_race[@]}" "${variants[@]}"; do
+for name in "$in_vm" "${core[@]}" "${uncached[@]}" "${load_rules[@]}" "${long_simulations[@]}" "${no_race[@]}" \
+	"${variants[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" .)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog
