@@ -73,6 +73,37 @@ func TestExitNode(t *testing.T) {
 	leavesBroken(home, "mesh", "no exit node serves that network")
 }
 
+// Debian 12's security updates of Docker forward no DNS query of a container that has only internal networks.
+func TestExitResolvesNamesOnDebianDocker(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "docker", "old-docker", "busybox", "dnsmasq")
+	lab := newLab(t)
+	rented := newHosts(t, lab, netlab.HostOptions{}, "rented")[0]
+	home := newHosts(t, lab, netlab.HostOptions{Docker: true, OldDocker: true}, "home")[0]
+	server := newExitTarget(t, lab, rented, home)
+	if err := home.ImportImage("busybox"); err != nil {
+		t.Fatal(err)
+	}
+
+	// The DNS server answers only the exit node.
+	sh(t, server, "iptables -A INPUT -p udp --dport 53 ! -s "+rented.Addr().String()+" -j DROP")
+	_, err := server.Start("dnsmasq", "dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=",
+		"--user=root", "--log-facility=-", "--no-resolv", "--no-hosts", "--mx-host=example.org,mx.example.org")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	do(t, rented, "launch", "--no-port-mapping")
+	do(t, home, "launch", "--no-port-mapping", "--accept-exit=mail", do(t, rented, "token"))
+	waitPeers(t, rented, home)
+	sh(t, home, "docker network create -d weft --ipam-driver weft --internal mail; "+
+		"docker run -d --stop-timeout 0 --network mail --name smtp --dns "+exitTarget+" busybox sleep 3600")
+
+	// The container is already running when it gets the exit.
+	do(t, rented, "expose", "--route", "0.0.0.0/0", "--network", "mail")
+	answers(t, home, "mx.example.org", "docker", "exec", "smtp", "nslookup", "-type=mx", "example.org.")
+}
+
 func TestHintsForExitNodes(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")
