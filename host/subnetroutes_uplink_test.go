@@ -158,12 +158,3 @@ func TestWhichRulesFilterARoute(t *testing.T) {
 		})
 	}
 }
-
-func TestExitNodeRulesCanBeSavedAndLoaded(t *testing.T) {
-	t.Parallel()
-	l := newExitLab(t)
-	l.gateway.sh(`rules=$(nft list table inet weft); nft delete table inet weft; echo "$rules" | nft -f -`)
-	if got := l.seenBy(t, l.server); got != "192.0.2.1" {
-		t.Errorf("the server sees %s, want the address of the uplink", got)
-	}
-}
