@@ -1,4 +1,4 @@
-package attach
+package listeners
 
 import (
 	"fmt"
