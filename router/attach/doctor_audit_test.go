@@ -126,3 +126,15 @@ func TestProbeTargets(t *testing.T) {
 		t.Errorf("containers of another network are probed: %v", got)
 	}
 }
+
+func TestCompareListsRestartingContainersOfTheMesh(t *testing.T) {
+	inv := docker.Inventory{Containers: []docker.ListedContainer{
+		{ID: "1", Name: "loop", Restarting: true},
+		{ID: "2", Name: "stopped"},
+		{ID: "3", Name: "outside", Restarting: true},
+	}}
+	got := compare(inv, map[string]*attachment{"1": {}, "2": {}}, nil).Restarting
+	if want := []string{"loop"}; !reflect.DeepEqual(got, want) {
+		t.Errorf("Restarting = %q, want %q", got, want)
+	}
+}

@@ -25,6 +25,16 @@ func lostServices(f Facts) []Result {
 	return []Result{note("services", report.Outage(f.Report, lost), try)}
 }
 
+// crashLoops notes the containers that Docker is restarting.
+func crashLoops(f Facts) []Result {
+	names := f.Networks.Restarting
+	if len(names) == 0 {
+		return nil
+	}
+	return []Result{note("services", "Docker is restarting "+abridgedList(names)+" after an exit, as in a crash loop",
+		"docker logs --tail 50 "+shell.Quote(names[0]))}
+}
+
 // deadPorts notes this host's published ports that have no backend.
 func deadPorts(f Facts) (out []Result) {
 	if f.Report.Exposed == nil {
