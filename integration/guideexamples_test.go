@@ -9,11 +9,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// standInImages creates the images that the examples name. Each is a web server.
+// standInImages creates the images that the examples name. Each is a web server, and my-db also listens
+// on the ports that the examples allow.
 const standInImages = `id=$(docker create busybox sh -c \
 	'echo "<title>Welcome to nginx!</title>" >/tmp/index.html; exec httpd -f -h /tmp')
 docker commit $id my-api
-docker tag my-api my-db
+docker commit --change 'CMD httpd -p 22; httpd -p 5432; exec httpd -f -h /tmp' $id my-db
 docker commit --change 'EXPOSE 80' $id nginx
 docker rm $id`
 

@@ -471,6 +471,7 @@ func TestHintsForDockerContainers(t *testing.T) {
 		},
 		hintCase{
 			name:    "no rule matches",
+			setup:   "docker exec db httpd -p 81",
 			check:   "weft doctor app db:81",
 			problem: "no rule matches",
 			start:   "weft attach",

@@ -85,7 +85,7 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), q.Sources[0]) })
 	if i < 0 {
 		return doctor.Result{
-			Host:  nickname(st, g.o.Self),
+			Host:  hostName(st, g.o.Self),
 			Check: "route",
 			Text:  "fails: the source is not a mesh address",
 			Try:   "weft containers",
@@ -108,16 +108,15 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		result.Text, result.Try = "uses no route: this host's release does not support routes", "upgrade it"
 	case err != nil:
 		result.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
-		result.Try = "weft doctor " + nickname(st, owner.ID)
+		result.Try = doctorCommand(st, owner.ID)
 	case source.Egress[ipv4].Denied:
 		result = byPolicies(result, "", source.Egress[ipv4], policyEffect{})
 		result.Check = "access"
 	case len(v.Routes) != 1:
-		result.Text, result.Try = "uses no route: this host has not learned of it",
-			"weft doctor "+nickname(st, owner.ID)
+		result.Text, result.Try = "uses no route: this host has not learned of it", doctorCommand(st, owner.ID)
 	case v.Routes[0].OK && g.endsAtGateway(ctx, p, v.Via, q):
 		result.Text = fmt.Sprintf("is denied: the gateway %s does not forward to its own addresses or local bridges",
-			nickname(st, v.Via))
+			hostName(st, v.Via))
 		result.Try = "import that service on the gateway: see --import in `weft help expose`"
 	default:
 		result.OK, result.Text, result.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
@@ -130,6 +129,6 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		result.Check = "client"
 		result.Text += "; wg-quick sends to routed networks from the first address of the client's Address line"
 	}
-	result.Host = nickname(st, owner.ID)
+	result.Host = hostName(st, owner.ID)
 	return result
 }

@@ -30,6 +30,8 @@ type query struct {
 	Port    uint16
 	Outside bool `json:",omitempty"` // the target is not on the mesh, and no route to it is advertised
 	Backend bool `json:",omitempty"` // it is an endpoint of a Kubernetes Service, and so is not translated again
+	// Name asks only for the Lookups of the sources for that name.
+	Name string `json:",omitempty"`
 }
 
 type verdict struct {
@@ -52,6 +54,10 @@ type verdict struct {
 	Node    bool             `json:",omitempty"` // the host is in node mode
 	Own     []netip.Prefix   `json:",omitempty"` // the mesh addresses of the host's own processes
 	Service workload.Service `json:",omitzero"`  // to which this node translates a target outside the mesh
+
+	// Release 0.13.0 and earlier omit these too.
+	NoListener doctor.Result   `json:",omitzero"`  // see Guard.missingListener
+	Lookups    []doctor.Result `json:",omitempty"` // see Guard.judgeLookups
 
 	old bool // the reply lacked those fields
 }
@@ -139,6 +145,12 @@ func (p *plan) judge(q query) verdict {
 // judge returns this host's whole verdict.
 func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 	v := p.judge(q)
+	if q.Name != "" {
+		v.Lookups = g.judgeLookups(ctx, p, q)
+		return v
+	}
+
+	v.NoListener = g.missingListener(p, q)
 	_, refusesTarget := g.refused(q.Target)
 	for i, source := range q.Sources {
 		_, refusesSource := g.refused(source)
