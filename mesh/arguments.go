@@ -43,9 +43,10 @@ func (s *State) Arguments() func(peer.ID) string {
 	}
 }
 
-// isShellWord reports whether a nickname can be pasted into a shell. Other hosts choose theirs.
+// isShellWord reports whether a nickname can be pasted into a command, which refuses "." and "..". Other hosts choose
+// theirs.
 func isShellWord(name string) bool {
-	return name != "" && name[0] != '-' && !strings.ContainsFunc(name, func(r rune) bool {
+	return strings.Trim(name, ".") != "" && name[0] != '-' && !strings.ContainsFunc(name, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
 	})
 }

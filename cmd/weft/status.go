@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/cmd/weft/internal/typo"
 	"weft/internal/routerclient"
 )
@@ -57,6 +58,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 	}
 
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
+	settings.YieldVariable(cmd.Flag("web"), settings.Arguments)
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
@@ -113,7 +115,9 @@ func newReportCmd(a *app) *cobra.Command {
 	}
 
 	cmd.Flags().StringVarP(&format, "format", "f", "", "format the output with a Go template")
-	return a.socketFlags(a.jsonFlag(cmd))
+	a.jsonFlag(cmd)
+	settings.YieldVariable(cmd.Flag("json"), "format")
+	return a.socketFlags(cmd)
 }
 
 func newPsCmd(a *app) *cobra.Command {
@@ -146,5 +150,6 @@ are listed only if they have a DNS name.`,
 	}
 
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "list the containers of all hosts")
+	settings.YieldVariable(cmd.Flag("all"), settings.Arguments)
 	return a.socketFlags(a.jsonFlag(cmd))
 }

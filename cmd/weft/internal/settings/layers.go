@@ -21,11 +21,21 @@ type Layers struct {
 // ApplyEnv sets the flags that are still unset from the environment.
 func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 	l.FromEnv = map[string]bool{}
+	typed := func(rival string) bool {
+		if rival == Arguments {
+			return flags.NArg() > 0
+		}
+		return flags.Changed(rival) && !l.FromEnv[rival]
+	}
+
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
 		value, set := os.LookupEnv(EnvName(f.Name))
 		value, set = flagValue(f.Name, value, set)
 		if !set || f.Changed || !HasVariable(f) || IsLinkVariable(EnvName(f.Name), value) {
+			return
+		}
+		if slices.ContainsFunc(f.Annotations[yieldsTo], typed) {
 			return
 		}
 
