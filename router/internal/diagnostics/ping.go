@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/nicknames"
 	"weft/internal/routerclient"
 	"weft/peer"
 	"weft/router/internal/directory"
@@ -117,7 +118,7 @@ func establishedPeers(rep report.Report) (ids []peer.ID) {
 func pingable(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
-		byNickname := p.Nickname == name && p.State != report.PeerEvicted
+		byNickname := p.Nickname == nicknames.Shorten(name) && p.State != report.PeerEvicted
 		if p.ID == name || byNickname {
 			found = append(found, p)
 		}
