@@ -15,8 +15,7 @@ func (a *app) checkStateDir(ctx context.Context, stateDir string) error {
 	if err != nil || sameDir(stateDir, running.StateDir) {
 		return err
 	}
-	return fail("to act on that router, omit --state-dir and WEFT_STATE_DIR; for the other directory, "+
-		"first run `weft stop`",
+	return fail("to act on that router, omit --state-dir and WEFT_STATE_DIR",
 		"the running router uses the state directory %s, not %s", running.StateDir, stateDir)
 }
 
