@@ -15,8 +15,10 @@ import (
 func TestRemoveFiles(t *testing.T) {
 	opts := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
 	for dir, names := range map[string][]string{
-		opts.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1"},
-		opts.RunDir:   {"weft.lock", "mark", "held-1"},
+		opts.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1",
+			"state.db.replaced-1", "state.db.new", "state.db.copy"},
+		opts.RunDir: {"weft.lock", "mark", "mark.waited", "held-0123456789abcdef", "held-0123456789abcdef.new", ".sAB2CD3EF",
+			"router.log", "router.log.old", "device.log.old", "device.pid.tmp", "portmap.json.new", "network-policy.json.tmp"},
 	} {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			t.Fatal(err)
@@ -55,5 +57,32 @@ func TestRemoveFilesKeepsLinkedDirectory(t *testing.T) {
 	}
 	if left, err := os.ReadDir(link); err != nil || len(left) != 1 || left[0].Name() != attach.KeptRulesFile {
 		t.Errorf("the link leads to %v, %v; want only %s", left, err, attach.KeptRulesFile)
+	}
+}
+
+func TestRemoveFilesKeepsOtherFiles(t *testing.T) {
+	root := t.TempDir()
+	opts := Options{StateDir: filepath.Join(root, "weft[1]"), RunDir: filepath.Join(root, "run")}
+	for path, kept := range map[string]bool{
+		"weft[1]/identity":      false,
+		"weft1/identity":        true,
+		"weft[1]/state.db.bak":  true,
+		"run/.selected_editor":  true,
+		"run/marketing.txt":     true,
+		"run/held-packages":     true,
+		"run/router.log.ticket": true,
+	} {
+		t.Run(path, func(t *testing.T) {
+			path := filepath.Join(root, path)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+			if err := removeFiles(opts); err != nil {
+				t.Error(err)
+			}
+			if _, err := os.Stat(path); (err == nil) != kept {
+				t.Errorf("the file is kept: %t, want %t", err == nil, kept)
+			}
+		})
 	}
 }
