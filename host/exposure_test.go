@@ -109,7 +109,8 @@ func TestUDPSenderFollowsNewExposure(t *testing.T) {
 
 	dial := func(to string) (conn net.Conn) {
 		var err error
-		if h.in(func() { conn, err = net.Dial("udp", to) }); err != nil {
+		h.in(func() { conn, err = net.Dial("udp", to) })
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })

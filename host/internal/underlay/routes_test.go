@@ -40,7 +40,8 @@ func TestUnwantedRoutesAreNotHeld(t *testing.T) {
 	before := liveHeap()
 	var seen, held int64
 	_, err := listRoutes(netlink.FAMILY_V4, func(netlink.Route) bool {
-		if seen++; seen == count {
+		seen++
+		if seen == count {
 			held = liveHeap() - before
 		}
 		return false
