@@ -24,8 +24,8 @@ type protocol interface {
 	close(ctx context.Context, transport string, port uint16) error
 	// intact reports whether the gateway answers, and still has that address and that mapping.
 	intact(ctx context.Context, outside netip.AddrPort) bool
-	// target returns the host to which a port is forwarded, and whether the mapping is permanent. The address is invalid
-	// if the gateway does not report it.
+	// target returns the host to which a port is forwarded, and whether the mapping is permanent. The address is
+	// invalid if the gateway does not report it.
 	target(ctx context.Context, port uint16) (host netip.Addr, permanent bool)
 	// watch calls announced when the gateway announces a change, until ctx ends. It may return early.
 	watch(ctx context.Context, announced func()) error

@@ -120,7 +120,8 @@ func describeRule(chain string, r *nftables.Rule) string {
 // describeComparison returns the option of iptables that compares a field with data.
 func describeComparison(field expr.Any, data []byte) (option, value string) {
 	if isProtocol(field) {
-		return "-p", map[byte]string{unix.IPPROTO_ICMP: "icmp", unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp"}[data[0]]
+		names := map[byte]string{unix.IPPROTO_ICMP: "icmp", unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp"}
+		return "-p", names[data[0]]
 	}
 
 	switch f := field.(type) {
