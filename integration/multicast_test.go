@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"weft/internal/netlab"
 )
@@ -121,6 +124,26 @@ func TestMulticast(t *testing.T) {
 		a.tells(t, group, strings.Repeat("x", size), far)
 	}
 	b.tells(t, group, "back", near)
+
+	t.Run("the manual's workaround for UDP_SEGMENT", func(t *testing.T) {
+		const size = 500
+		on(t, a, "ip link set ethwe gso_max_segs 1")
+		segment := func(_, _ string, c syscall.RawConn) error {
+			return c.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_SEGMENT, size) })
+		}
+
+		var c net.Conn
+		if err := a.Do(func() (err error) { c, err = (&net.Dialer{Control: segment}).Dial("udp4", group); return err }); err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := c.Write([]byte(strings.Repeat("s", 3*size))); err != nil {
+			t.Fatal(err)
+		}
+		if !far.hears(strings.Repeat("s", size), 10*time.Second) {
+			t.Errorf("the member on the other host receives no datagram of %d bytes", size)
+		}
+	})
 
 	a.tells(t, "224.0.0.1:7000", "everybody", far)
 
