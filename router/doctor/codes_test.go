@@ -25,6 +25,16 @@ func TestFindingsDependOnCodes(t *testing.T) {
 	oneFinding(t, Examine(f), "mesh", "a host at the edge", "upgrade")
 }
 
+// The target of a rewrite may be on a host that is often off.
+func TestUnusedRewriteIsNoProblem(t *testing.T) {
+	f := healthy()
+	f.Report.Router.AddMessages(report.NoticeRewriteUnused, "start it", "no client can resolve proxy")
+	results := Examine(f)
+	if text := Render(results); Problems(results) != 0 || !strings.Contains(text, "no client can resolve proxy") {
+		t.Errorf("want the notice, and no problem, in:\n%s", text)
+	}
+}
+
 // A limit fails doctor only once it has stopped something.
 func TestLimitsAreMentionedUntilReached(t *testing.T) {
 	for code, problems := range map[report.NoticeCode]int{
