@@ -98,9 +98,9 @@ func TestHintsForAccessRules(t *testing.T) {
 	t.Run("a new CNAME record into weft.internal", func(t *testing.T) {
 		const flags = " --cname api.weft.internal -h new.weft.local"
 		runHint(t, h, "weft dns-add"+flags+" && weft attach --allow new:8080 "+cache.container)
-		sh(t, h, "weft doctor api cache:8080")
-		sh(t, h, "weft services new")
-		sh(t, h, "weft dns-remove"+flags)
+		runHint(t, h, "weft doctor api cache:8080")
+		runHint(t, h, "weft services new")
+		runHint(t, h, "weft dns-remove"+flags)
 	})
 }
 
