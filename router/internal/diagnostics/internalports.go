@@ -22,7 +22,8 @@ func internalPorts(c docker.Container, client *dns.Client) []doctor.Result {
 	}
 	return []doctor.Result{{
 		Check: "published",
-		Text:  "Docker does not publish " + abridge.List(ports, 5, " and ") + ", because all its networks are internal",
+		Text: "Docker does not publish " + abridge.List(ports, 5, " and ") +
+			", because all of the container's networks are internal",
 		Try: "add a network that is not internal, which also gives it internet access from this host. If it must " +
 			"stay internal, as for an exit node, publish the port on a proxy instead: " +
 			"see docs/routes.md#published-ports-and-the-exit",
