@@ -53,7 +53,7 @@ func startRefusingRouter(t *testing.T) *refusingRouter {
 // actsOnHost lists the commands that do their work without the router. The tests run only their validation.
 var actsOnHost = []string{
 	"launch", "stop", "reset", "restore", "cni", "demo", "logs", "env", "config", "dns-args", "docker-bridge-ip",
-	"version", "netavark", "device", "router", "demo-respond", "demo-fetch", "man-page",
+	"version",
 }
 
 // outcome is what a command line has led to.
@@ -93,7 +93,7 @@ var validArguments = map[string][]string{
 	"launch": {"host2"}, "connect": {"host2"}, "forget": {"host2"}, "rmpeer": {"host2"}, "evict": {"host2"},
 	"ping": {"host2"}, "attach": {"web"}, "detach": {"web"}, "dns-add": {"web"}, "dns-remove": {"web"},
 	"dns-lookup": {"web"}, "client add": {"laptop"}, "client rm": {"laptop"}, "cni": {"install"},
-	"restore": {"state.db"}, "demo-respond": {"host2", "web"}, "demo-fetch": {"web"},
+	"restore": {"state.db"},
 }
 
 // neededFlags has the flag without which another one is refused anyway.
@@ -121,6 +121,9 @@ var oddValues = []string{"", " ", ".", "..", "/", "8081\n8082", "off", "no"}
 func TestOddArgumentsNeverWidenACommand(t *testing.T) {
 	router := startRefusingRouter(t)
 	commands(t, func(_ *app, cmd *cobra.Command) {
+		if cmd.Hidden {
+			return // only programs call these
+		}
 		name := commandName(cmd)
 		words, valid := strings.Fields(name), validArguments[name]
 
