@@ -15,6 +15,10 @@ shift
 [ $# -gt 0 ] || set -- sh -c 'make demo && make test'
 go=${GO:-go}
 
+# mirror LABEL prints the address at which this machine's apt finds that archive.
+mirror() { apt-get indextargets --format '$(REPO_URI)' "Label: $1" | sed -n 1p; }
+[ -n "$(mirror Debian-Security)" ] || ./scripts/apt-get.sh -qq update
+
 # Not in /tmp, which may be too small, or have a file system that Docker cannot use.
 mkdir -p /var/cache/weft-test
 root=$(mktemp -d "/var/cache/weft-test/fresh-$suite.XXXXXX")
@@ -24,9 +28,9 @@ chmod 755 "$root"
 echo "building a fresh root of Debian $suite" >&2
 # In a mount namespace, so that an interrupted build leaves no mounts.
 unshare --mount mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --include=git,make "$suite" "$root" \
-	"deb http://deb.debian.org/debian $suite main" \
-	"deb http://deb.debian.org/debian $suite-updates main" \
-	"deb http://deb.debian.org/debian-security $suite-security main"
+	"deb $(mirror Debian) $suite main" \
+	"deb $(mirror Debian) $suite-updates main" \
+	"deb $(mirror Debian-Security) $suite-security main"
 cp /etc/hosts "$root/etc/"
 git clone --quiet --no-hardlinks . "$root/root/weft"
 # The root lacks this machine's certificates and proxy settings, so it cannot download modules itself.
