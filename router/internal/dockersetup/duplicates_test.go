@@ -17,7 +17,8 @@ func TestCreateBesideAnUndecodableNetwork(t *testing.T) {
 	for config, wantNotices := range map[string]int{
 		`"IPRange":"192.168.1.64/26"`: 1,
 		`"IPRange":"192.168.1.64"`:    1,
-		`"Gateway":"router"`:          0,
+		`"Gateway":"router"`:          1,
+		`"Gateway":53`:                0, // a value of the wrong type fails the list
 	} {
 		var created atomic.Bool
 		engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
