@@ -123,6 +123,16 @@ func TestSavedRulesetLoads(t *testing.T) {
 				t.Errorf("the administrator's rule is missing in:\n%s", rules)
 			}
 
+			// A router that took these for its predecessor's would close other containers, and admit former sources.
+			var inherited Access
+			rebooted.must(func() (err error) {
+				inherited, err = rebooted.h.Access()
+				return err
+			})
+			if len(inherited.Guarded)+len(inherited.Grants) > 0 {
+				t.Errorf("the router inherits the saved access rules %+v, want none", inherited)
+			}
+
 			launch(rebooted)
 			allFields := cmp.Exporter(func(reflect.Type) bool { return true })
 			if diff := cmp.Diff(before.weftTables(), rebooted.weftTables(), allFields); diff != "" {
