@@ -15,7 +15,9 @@ const (
 	maxSavedRuleset = 16 << 20
 
 	// savedTableStart matches the first line of one of weft's tables in a listing. Go and sed -E read it alike.
-	savedTableStart = `^table [a-z]+ weft(-[a-z]+)? \{( #.*)?$`
+	// It names the tables, because the administrator's may have a similar name, such as weft-allow.
+	savedTableStart = `^table (inet weft(-check|-policy|-ports|-services|-timeouts)?|bridge weft(-policy)?|` +
+		`ip weft-resolver) \{( #.*)?$`
 	// unloadableRule matches the rules that some version of nft(8) lists in a form that it cannot load.
 	unloadableRule = `@pins\b` + // client affinity
 		`|@allowed-packed-` + // access rules with many ranges

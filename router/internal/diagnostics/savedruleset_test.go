@@ -54,7 +54,9 @@ func TestSavedRulesetWarning(t *testing.T) {
 
 func TestSavedRulesetHintKeepsOtherTables(t *testing.T) {
 	first, last := listing("table inet admin {", `iifname "weft*" accept`), listing("table ip weftish {", "drop")
-	path := writeRuleset(t, first+listing(mainTable, "accept")+listing(serviceTable, pinRule)+last)
+	last += listing("table inet weft-allow {", "drop") + listing("table ip weft {", "drop")
+	own := listing(mainTable, "accept") + listing(serviceTable, pinRule) + listing("table bridge weft {", "drop")
+	path := writeRuleset(t, first+own+last)
 
 	hint := strings.Replace(savedRulesetFindings(path)[0].Try, savedRulesetFile, path, 1)
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", hint).CombinedOutput(); err != nil {
