@@ -35,6 +35,15 @@ func TestUnusedRewriteIsNoProblem(t *testing.T) {
 	}
 }
 
+func TestOwnDefaultSubnetIsNoProblem(t *testing.T) {
+	f := healthy()
+	f.Report.Router.AddMessages(report.NoticeDefaultSubnet, "reset it", "the subnet differs")
+	results := Examine(f)
+	if text := Render(results); Problems(results) != 0 || !strings.Contains(text, "the subnet differs") {
+		t.Errorf("want the notice, and no problem, in:\n%s", text)
+	}
+}
+
 // A limit fails doctor only once it has stopped something.
 func TestLimitsAreMentionedUntilReached(t *testing.T) {
 	for code, problems := range map[report.NoticeCode]int{
