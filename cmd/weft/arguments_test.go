@@ -108,6 +108,7 @@ var meansNone = []string{
 	"attach --allow", "attach --add-host", "client add --endpoint", "dns-add --check", "dns-add --fqdn",
 	"doctor --cni-bin-dir", "doctor --cni-conf-dir", "expose --fqdn", "expose --proxy-protocol", "logs --since",
 	"report --format", "launch --password", "launch --password-file", "launch --token", "launch --token-file",
+	"set --reset",
 }
 
 // takesAnyText lists the flags whose values are passwords, wrapped tokens, templates or patterns.
@@ -194,7 +195,7 @@ func TestDocumentedEmptyValuesAreAccepted(t *testing.T) {
 	router := startRefusingRouter(t)
 	for _, line := range []string{
 		"set --accept-exit=", "set --accept-routes=", "set --http-addr=", "launch --ipalloc-range=", "attach --allow= db",
-		"expose --publish 80:web:80 --publish= --import=",
+		"expose --publish 80:web:80 --publish= --import=", "set --reset= --mtu 1380",
 	} {
 		t.Run(line, func(t *testing.T) {
 			if router.run(t, strings.Fields(line)).refused {
