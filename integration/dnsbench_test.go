@@ -100,11 +100,11 @@ func TestContainerDNSBench(t *testing.T) {
 	}
 }
 
-// queryRate runs dnsperf in a container's network namespace for 3 s.
+// queryRate runs dnsperf in a container's network namespace for 5 s.
 func queryRate(t *testing.T, h *netlab.Host, container, queries string) float64 {
 	t.Helper()
 	pid := docker(t, h, "inspect", "--type", "container", "-f", "{{.State.Pid}}", container)
-	out, stderr, err := h.Run("nsenter", "-n", "-t", pid, "dnsperf", "-s", "127.0.0.11", "-d", queries, "-l", "3", "-t", "2", "-q", "100")
+	out, stderr, err := h.Run("nsenter", "-n", "-t", pid, "dnsperf", "-s", "127.0.0.11", "-d", queries, "-l", "5", "-t", "2", "-q", "100")
 	rate := regexp.MustCompile(`Queries per second:\s+([\d.]+)`).FindStringSubmatch(out)
 	if err != nil || rate == nil || !regexp.MustCompile(`Response codes:\s+NOERROR \d+ \(100.00%\)\n`).MatchString(out) {
 		t.Fatalf("dnsperf in %s: %v\n%s%s", container, err, tail(out, 2000), stderr)
