@@ -306,6 +306,8 @@ func TestInterceptWithoutZones(t *testing.T) {
 }
 
 // Queries to the host's DNS address are dropped between two routers, and refused after a stop.
+//
+//weft:stage other-nft
 func TestHoldDNS(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

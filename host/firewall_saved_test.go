@@ -89,6 +89,8 @@ func useDualStackNode(h *testHost) {
 
 // An administrator saves `nft list ruleset`, and the next boot loads it. If nft rejects a single line, the host has no
 // firewall. The router then starts, and must replace whatever nft has made of its rules.
+//
+//weft:stage other-nft
 func TestSavedRulesetLoads(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

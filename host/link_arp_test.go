@@ -89,6 +89,7 @@ func TestDroppedARPIsNotReported(t *testing.T) {
 	})
 }
 
+//weft:stage other-nft
 func TestSavedARPRuleLoads(t *testing.T) {
 	for _, node := range []Node{{}, {Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}} {
 		h := newTestHost(t)

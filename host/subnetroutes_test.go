@@ -15,6 +15,8 @@ import (
 )
 
 // The packets of routes are tested with real tunnels in package integration.
+//
+//weft:stage other-nft
 func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
@@ -102,6 +104,8 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 
 // A gateway on which weft has enabled forwarding must not route between two networks on the same LAN. A bridge must
 // still switch their frames.
+//
+//weft:stage other-nft
 func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 	t.Parallel()
 	for _, exit := range []string{"eth1", "br0"} {
