@@ -131,7 +131,8 @@ func (r *resolver) spawn(f func()) {
 	}
 }
 
-// forget discards all cached and pending upstream answers, because new servers may answer differently.
+// forget discards all cached and pending upstream answers, because new servers may answer differently. It also resets
+// what is known about the servers, such as which one is preferred.
 func (r *resolver) forget() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -140,6 +141,7 @@ func (r *resolver) forget() {
 	clear(r.failed)
 	for _, z := range r.forwarders {
 		z.silent = false
+		z.first.Store(0)
 	}
 }
 
