@@ -49,3 +49,40 @@ func TestConfinedClientGetsOnlyReachableAddresses(t *testing.T) {
 		}
 	}
 }
+
+// The addresses that accompany SRV records are confined like those of an A query.
+func TestConfinedClientGetsOnlyReachableSRVTargets(t *testing.T) {
+	edit := projects().Edit()
+	for _, r := range []Record{
+		{Name: "_sql._tcp.shop-db.weft.local.", Port: 1, Target: "shop-db.weft.local.", Owner: shopDBID, Host: "h1"},
+		{Name: "_sql._tcp.secret.weft.local.", Port: 2, Target: "secret.weft.local.", Owner: otherDBID, Host: "h1"},
+	} {
+		if err := edit.Add(r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	table := edit.Done()
+
+	for _, tc := range []struct {
+		name, service string
+		confined      bool
+		wantAddrs     int
+	}{
+		{"confined, on the target's network", "shop-db", true, 1},
+		{"confined, on another network", "secret", true, 0},
+		{"not confined", "secret", false, 1},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s, addr := start(t, Options{
+				Subnets:  func(netip.Addr) []netip.Prefix { return []netip.Prefix{back.Addr} },
+				Confined: func(netip.Addr) bool { return tc.confined },
+			})
+			s.SetTable(table)
+
+			reply := ask(t, "udp", addr, question("_sql._tcp."+tc.service+".weft.local.", miekg.TypeSRV))
+			if len(reply.Extra) != tc.wantAddrs {
+				t.Errorf("the additional section has %v, want %d addresses", reply.Extra, tc.wantAddrs)
+			}
+		})
+	}
+}
