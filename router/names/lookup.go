@@ -55,8 +55,13 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 	}
 
 	if len(addrs) == 0 {
+		// The name may belong to a hidden host. The report lists those too, without the domain.
+		short := strings.TrimSuffix(fqdn, "."+nk.o.Domain+".")
+		if second := dns.SecondDomain(nk.o.Domain); second != "" {
+			short = strings.TrimSuffix(short, "."+second)
+		}
 		for _, e := range nk.Report().Entries {
-			if e.Hidden && (e.Name == strings.TrimSuffix(fqdn, "."+nk.o.Domain+".") || e.Name+"." == fqdn) {
+			if e.Hidden && (e.Name == short || e.Name+"." == fqdn) {
 				return nil, &api.Error{
 					Msg:  fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
 					Tip:  "`weft hosts`",
