@@ -11,12 +11,12 @@ import (
 // Routes returns the API routes of `weft expose` and `weft hide`.
 func (e *Exposer) Routes() []api.Route {
 	return []api.Route{
-		{Method: "POST", Path: "/expose", Handle: handler(e.exposeUnlessNode)},
-		{Method: "POST", Path: "/hide", Handle: handler(e.Hide)},
+		{Method: "POST", Path: "/expose", Handle: changeHandler(e.exposeUnlessNode)},
+		{Method: "POST", Path: "/hide", Handle: changeHandler(e.Hide)},
 	}
 }
 
-func handler(change func(context.Context, Request) (Changed, error)) api.Handler {
+func changeHandler(change func(context.Context, Request) (Changed, error)) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.ExposeRequest
 		if err := q.JSON(&req); err != nil {
@@ -32,10 +32,10 @@ func handler(change func(context.Context, Request) (Changed, error)) api.Handler
 
 // exposeUnlessNode is Expose, except that a node has its address already.
 func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, error) {
-	if e.o.Node && req.DNS {
+	if e.opts.Node && req.DNS {
 		return Changed{}, cannotResolve("--dns does not work in node mode", publishInstead)
 	}
-	if e.o.Node && len(req.Publish)+len(req.Import) == 0 {
+	if e.opts.Node && len(req.Publish)+len(req.Import) == 0 {
 		return Changed{}, &api.Error{
 			Msg:  "this host runs in node mode, so it is on the mesh already",
 			Tip:  "`weft status` shows its address",

@@ -27,24 +27,24 @@ func (e *Exposer) Drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), DrainTime)
 	defer cancel()
 
-	var forwards []*forward
+	var forwards []*tcpForward
 	e.mu.Lock()
 	for _, f := range e.forwards {
-		if f, ok := f.(*forward); ok {
+		if f, ok := f.(*tcpForward); ok {
 			forwards = append(forwards, f)
 		}
 	}
 	e.mu.Unlock()
 
 	if open, err := drain(ctx, forwards); err != nil {
-		e.o.Log.Warn("cannot delay new connections to forwarded ports", "err", err)
+		e.opts.Log.Warn("cannot delay new connections to forwarded ports", "err", err)
 	} else if open > 0 {
-		e.o.Log.Info("closing the remaining connections of forwarded ports", "count", open)
+		e.opts.Log.Info("closing the remaining connections of forwarded ports", "count", open)
 	}
 }
 
 // drain returns the number of connections that are still open when ctx ends.
-func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
+func drain(ctx context.Context, forwards []*tcpForward) (open int64, err error) {
 	if len(forwards) == 0 {
 		return 0, nil
 	}
@@ -57,7 +57,7 @@ func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
 		_ = wait.Sleep(ctx, pause)
 		open = 0
 		for _, f := range forwards {
-			open += f.open.Load()
+			open += f.openConns.Load()
 		}
 		if open == 0 {
 			break

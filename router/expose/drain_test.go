@@ -25,7 +25,7 @@ func TestDrain(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := localListener(t)
-	fwd := &forward{listener: listener, own: limit.NewConns(10, 10), shared: limit.NewConns(10, 10), log: slog.Default()}
+	fwd := &tcpForward{listener: listener, portLimit: limit.NewConns(10, 10), sharedLimit: limit.NewConns(10, 10), log: slog.Default()}
 	fwd.dial = func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
 	fwd.start()
 	defer fwd.close()
@@ -41,7 +41,7 @@ func TestDrain(t *testing.T) {
 
 	short, cancel := context.WithTimeout(t.Context(), handshakeTime)
 	defer cancel()
-	if open, err := drain(short, []*forward{fwd}); open != 1 || err != nil {
+	if open, err := drain(short, []*tcpForward{fwd}); open != 1 || err != nil {
 		t.Fatalf("at the deadline, %d connections are open: %v", open, err)
 	}
 	if _, err := net.DialTimeout("tcp", listener.Addr().String(), 100*time.Millisecond); !os.IsTimeout(err) {
@@ -57,7 +57,7 @@ func TestDrain(t *testing.T) {
 	}
 
 	client.Close()
-	if open, err := drain(t.Context(), []*forward{fwd}); open != 0 || err != nil {
+	if open, err := drain(t.Context(), []*tcpForward{fwd}); open != 0 || err != nil {
 		t.Errorf("drain = %d open connections, %v; want 0", open, err)
 	}
 }

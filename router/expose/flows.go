@@ -24,29 +24,29 @@ const (
 
 // flowKey identifies a flow.
 type flowKey struct {
-	client netip.AddrPort
-	local  netip.Addr // the address that the client sends to
+	client    netip.AddrPort
+	localAddr netip.Addr // the address that the client sends to
 }
 
 // flow is the UDP counterpart of a connection. It has its own socket, so that replies identify their client.
 type flow struct {
 	flowKey
-	backend netip.AddrPort
-	conn    *net.UDPConn // connected to backend
-	started time.Time
+	backend   netip.AddrPort
+	conn      *net.UDPConn // connected to backend
+	startedAt time.Time
 
 	// These belong to the flowTable.
-	used             time.Time
+	lastUsed         time.Time
 	inPort, inClient *list.Element
-	release          func()
+	releaseShared    func()
 }
 
 // flowTable holds the flows of one port. UDP clients never close a flow, and a DNS client starts one per query, so a
 // new flow at a limit replaces the least recently used one instead of being refused. A client at its own limit
 // replaces only its own flows.
 type flowTable struct {
-	total, perClient int
-	shared           *limit.Conns // with other ports
+	maxTotal, maxPerClient int
+	sharedLimit            *limit.Conns // with other ports
 
 	mu       sync.Mutex // guards the fields below
 	byKey    map[flowKey]*flow
@@ -56,21 +56,21 @@ type flowTable struct {
 
 func newFlowTable(total, perClient int, shared *limit.Conns) *flowTable {
 	return &flowTable{
-		total:     total,
-		perClient: perClient,
-		shared:    shared,
-		byKey:     map[flowKey]*flow{},
-		byClient:  map[netip.Addr]*list.List{},
+		maxTotal:     total,
+		maxPerClient: perClient,
+		sharedLimit:  shared,
+		byKey:        map[flowKey]*flow{},
+		byClient:     map[netip.Addr]*list.List{},
 	}
 }
 
-// use returns the flow with a key, or nil, and records that it is active.
-func (t *flowTable) use(key flowKey) *flow {
+// markUsed returns the flow with a key, or nil, and records that it is active.
+func (t *flowTable) markUsed(key flowKey) *flow {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.byKey[key]
 	if f != nil {
-		f.used = time.Now()
+		f.lastUsed = time.Now()
 		t.byUse.MoveToBack(f.inPort)
 		t.byClient[limit.Client(key.client.Addr())].MoveToBack(f.inClient)
 	}
@@ -84,16 +84,16 @@ func (t *flowTable) add(f *flow) (err error) {
 
 	client := limit.Client(f.client.Addr())
 	remote := net.UDPAddrFromAddrPort(f.client)
-	if own := t.byClient[client]; own != nil && own.Len() >= t.perClient {
+	if own := t.byClient[client]; own != nil && own.Len() >= t.maxPerClient {
 		t.removeOldestLocked(own)
-	} else if t.byUse.Len() >= t.total {
+	} else if t.byUse.Len() >= t.maxTotal {
 		t.removeOldestLocked(&t.byUse)
 	}
 
-	f.release, err = t.shared.Admit(remote)
+	f.releaseShared, err = t.sharedLimit.Admit(remote)
 	if own := t.byClient[client]; err != nil && own != nil {
 		t.removeOldestLocked(own)
-		f.release, err = t.shared.Admit(remote)
+		f.releaseShared, err = t.sharedLimit.Admit(remote)
 	}
 	if err != nil {
 		return fmt.Errorf("for all UDP ports together, %w; see docs/limits.md", err)
@@ -102,7 +102,7 @@ func (t *flowTable) add(f *flow) (err error) {
 	if t.byClient[client] == nil {
 		t.byClient[client] = list.New()
 	}
-	f.used, f.inPort, f.inClient = time.Now(), t.byUse.PushBack(f), t.byClient[client].PushBack(f)
+	f.lastUsed, f.inPort, f.inClient = time.Now(), t.byUse.PushBack(f), t.byClient[client].PushBack(f)
 	t.byKey[f.flowKey] = f
 	return nil
 }
@@ -138,5 +138,5 @@ func (t *flowTable) removeLocked(f *flow) {
 		delete(t.byClient, client)
 	}
 	f.conn.Close()
-	f.release()
+	f.releaseShared()
 }

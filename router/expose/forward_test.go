@@ -23,18 +23,18 @@ func localListener(t *testing.T) net.Listener {
 	return l
 }
 
-func newForward(t *testing.T, dial func(context.Context) (net.Conn, error)) *forward {
+func newForward(t *testing.T, dial func(context.Context) (net.Conn, error)) *tcpForward {
 	return newLimitedForward(t, limit.NewConns(10, 10), limit.NewConns(10, 10), dial)
 }
 
-func newLimitedForward(t *testing.T, own, shared *limit.Conns, dial func(context.Context) (net.Conn, error)) *forward {
-	f := &forward{
-		listener: localListener(t),
-		dial:     dial,
-		own:      own,
-		shared:   shared,
-		log:      slog.New(slog.NewTextHandler(t.Output(), nil)),
-		to:       "the test's server",
+func newLimitedForward(t *testing.T, own, shared *limit.Conns, dial func(context.Context) (net.Conn, error)) *tcpForward {
+	f := &tcpForward{
+		listener:    localListener(t),
+		dial:        dial,
+		portLimit:   own,
+		sharedLimit: shared,
+		log:         slog.New(slog.NewTextHandler(t.Output(), nil)),
+		destination: "the test's server",
 	}
 	f.start()
 	return f
@@ -132,12 +132,12 @@ func TestForwardLimits(t *testing.T) {
 	}()
 
 	shared := limit.NewConns(3, 3)
-	port := func() *forward {
+	port := func() *tcpForward {
 		return newLimitedForward(t, limit.NewConns(2, 1), shared, func(ctx context.Context) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", server.Addr().String())
 		})
 	}
-	connect := func(f *forward, client byte, want error) {
+	connect := func(f *tcpForward, client byte, want error) {
 		t.Helper()
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, client)}}
 		c, err := d.Dial("tcp", f.listener.Addr().String())

@@ -18,17 +18,17 @@ func (e *Exposer) checkLoops(before, next settings) error {
 		return err
 	}
 
-	graph := portGraph{settings: before, addrsOf: e.o.Containers.Addrs, networks: e.finder().networks}
+	graph := portGraph{settings: before, addrsOf: e.opts.Containers.Addrs, networks: e.newFinder().networks}
 	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {
-			graph.local = append(graph.local, p.Addr())
+			graph.hostAddrs = append(graph.hostAddrs, p.Addr())
 		}
 	}
 
-	old := graph.loops()
+	old := graph.loopingPorts()
 	graph.settings = next
-	for _, p := range graph.loops() {
-		if !slices.ContainsFunc(old, func(o publication) bool { return o.forwarding() == p.forwarding() }) {
+	for _, p := range graph.loopingPorts() {
+		if !slices.ContainsFunc(old, func(o publication) bool { return o.forwardSpec() == p.forwardSpec() }) {
 			return api.BadRequest("use another host port; `weft status` shows what is exposed",
 				"forwarding loop: port %s forwards to %s:%d, which forwards back to it", p.hostPort(), p.Name, p.Port)
 		}
@@ -40,17 +40,17 @@ func (e *Exposer) checkLoops(before, next settings) error {
 // see other hosts, and resolves no hostname except localhost.
 type portGraph struct {
 	settings
-	local    []netip.Addr                    // the host's addresses
-	addrsOf  func(key string) []netip.Prefix // a namespace's addresses
-	networks directory.Networks
+	hostAddrs []netip.Addr                    // the host's addresses
+	addrsOf   func(key string) []netip.Prefix // a namespace's addresses
+	networks  directory.Networks
 }
 
-// loops returns the published ports that can reach themselves.
-func (g portGraph) loops() (out []publication) {
+// loopingPorts returns the published ports that can reach themselves.
+func (g portGraph) loopingPorts() (out []publication) {
 	for _, start := range g.Published {
-		reached := g.next(start)
+		reached := g.portsReachedFrom(start)
 		for i := 0; i < len(reached); i++ {
-			for _, p := range g.next(reached[i]) {
+			for _, p := range g.portsReachedFrom(reached[i]) {
 				if !slices.Contains(reached, p) {
 					reached = append(reached, p)
 				}
@@ -64,8 +64,8 @@ func (g portGraph) loops() (out []publication) {
 	return out
 }
 
-// next returns the published ports to which a port forwards.
-func (g portGraph) next(from publication) (out []publication) {
+// portsReachedFrom returns the published ports to which a port forwards.
+func (g portGraph) portsReachedFrom(from publication) (out []publication) {
 	isTarget := func(key, name string) bool {
 		network, qualified := strings.CutPrefix(from.Name, name+".")
 		return from.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
@@ -77,19 +77,19 @@ func (g portGraph) next(from publication) (out []publication) {
 
 	if g.Host != nil && isTarget(keyHost, g.Host.Name) {
 		for _, a := range g.addrsOf(keyHost) {
-			out = append(out, g.listening(a.Addr(), from.Port, from.UDP)...)
+			out = append(out, g.portsListeningAt(a.Addr(), from.Port, from.UDP)...)
 		}
 	}
 
 	for _, i := range g.Imported {
-		if i.Port != from.Port || i.UDP != from.UDP || !isTarget(i.namespace(), i.Name) {
+		if i.Port != from.Port || i.UDP != from.UDP || !isTarget(i.namespaceKey(), i.Name) {
 			continue
 		}
 
 		name, portText, _ := net.SplitHostPort(i.To) // validated by parseImported
 		port, _ := parsePort(portText)
 		for _, a := range g.localAddrs(name) {
-			out = append(out, g.listening(a, port, from.UDP)...)
+			out = append(out, g.portsListeningAt(a, port, from.UDP)...)
 		}
 	}
 	return out
@@ -101,14 +101,14 @@ func (g portGraph) localAddrs(name string) []netip.Addr {
 	switch {
 	case strings.EqualFold(name, "localhost") || a.IsUnspecified():
 		return []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}
-	case err == nil && (a.IsLoopback() || slices.Contains(g.local, a)):
+	case err == nil && (a.IsLoopback() || slices.Contains(g.hostAddrs, a)):
 		return []netip.Addr{a}
 	}
 	return nil
 }
 
-// listening returns the published ports that receive what is sent to an address of this host.
-func (g portGraph) listening(to netip.Addr, port uint16, udp bool) (out []publication) {
+// portsListeningAt returns the published ports that receive what is sent to an address of this host.
+func (g portGraph) portsListeningAt(to netip.Addr, port uint16, udp bool) (out []publication) {
 	for _, p := range g.Published {
 		at, n := splitListen(p.Listen)
 		anyAddress := at.IsUnspecified() && (at.Is6() || to.Is4())

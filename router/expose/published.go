@@ -11,10 +11,10 @@ type Port struct {
 
 // Published returns the published ports.
 func (e *Exposer) Published() (ports []Port) {
-	f := e.finder()
-	joined := e.subnets(keyPublish)
-	for _, p := range e.settings().Published {
-		backends, _ := f.backends(p, joined) // the error explains why there are none
+	f := e.newFinder()
+	joined := e.joinedSubnets(keyPublish)
+	for _, p := range e.currentSettings().Published {
+		backends, _ := f.backendsOf(p, joined) // the error explains why there are none
 		ports = append(ports, Port{p.hostPort(), p.UDP, backends})
 	}
 	return ports

@@ -59,7 +59,7 @@ func newUDPPort(t *testing.T, network, at string, cacheFor time.Duration, backen
 	p.udpForward = &udpForward{
 		conn:     conn.(*net.UDPConn),
 		resolve:  p.lookup,
-		cacheFor: cacheFor,
+		cacheTTL: cacheFor,
 		dial:     dialUDP,
 		flows:    newFlowTable(10, 10, limit.NewConns(10, 10)),
 		log:      slog.New(slog.NewTextHandler(t.Output(), nil)),
@@ -83,7 +83,7 @@ func (p *udpPort) change(after time.Duration, backends ...netip.AddrPort) {
 	p.setting.Lock()
 	p.found = backends
 	p.setting.Unlock()
-	p.sweep(p.t.Context(), time.Now().Add(after))
+	p.sweepFlows(p.t.Context(), time.Now().Add(after))
 }
 
 // client returns a connected socket, which accepts replies only from the address that it sends to.
@@ -176,7 +176,7 @@ func TestUDPFlowsExpire(t *testing.T) {
 	a, _ := udpServer(t, "a")
 	p := newUDPPort(t, "udp", "127.0.0.1:0", 0, a)
 	p.change(0, a)
-	if _, err := p.open(t.Context(), flowKey{client: netip.MustParseAddrPort("127.0.0.1:9")}); err != nil {
+	if _, err := p.openFlow(t.Context(), flowKey{client: netip.MustParseAddrPort("127.0.0.1:9")}); err != nil {
 		t.Fatal(err)
 	}
 
@@ -195,14 +195,14 @@ func TestUDPFlowsExpire(t *testing.T) {
 func TestUDPKeepsResolvedAddresses(t *testing.T) {
 	a, _ := udpServer(t, "a")
 	b, _ := udpServer(t, "b")
-	p := newUDPPort(t, "udp", "127.0.0.1:0", resolveEvery, a)
+	p := newUDPPort(t, "udp", "127.0.0.1:0", resolveInterval, a)
 	exchange(t, p.client("127.0.0.1"), "first")
 
-	p.change(resolveEvery)
+	p.change(resolveInterval)
 	c := p.client("127.0.0.1")
 	exchange(t, c, "without DNS")
 
-	p.change(3*resolveEvery, b)
+	p.change(3*resolveInterval, b)
 	if got, _ := exchange(t, c, "moved"); got != "b" {
 		t.Errorf("answered by %s after the name has moved to b", got)
 	}
@@ -239,11 +239,11 @@ func TestFlowLimits(t *testing.T) {
 
 	// A client at its limit replaces its own flows.
 	add(a, "y1 x1 x2 x3 x4 x5", "x4 x5 y1")
-	a.use(keyOf("x4"))
+	a.markUsed(keyOf("x4"))
 	add(a, "x6", "x4 x6 y1")
 
 	// A full port replaces the least recently used flow.
-	a.use(keyOf("y1"))
+	a.markUsed(keyOf("y1"))
 	add(a, "z1 z2", "x6 y1 z1 z2")
 
 	// The limit of all ports applies too.

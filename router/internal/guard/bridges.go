@@ -16,7 +16,7 @@ const bridgesTimeout = 2 * time.Second
 // judgeBridges adds the hints for this host's sources, if none of them shares a subnet with the target.
 func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) {
 	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
-	if g.o.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
+	if g.opts.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
 		return
 	}
 
@@ -24,7 +24,7 @@ func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) 
 	defer cancel()
 	for i, source := range q.Sources {
 		if s := p.targets[source]; s != nil {
-			v.Sources[i].BridgeHint = g.o.BridgeHint(ctx, s.key)
+			v.Sources[i].BridgeHint = g.opts.BridgeHint(ctx, s.key)
 		}
 	}
 }
@@ -32,22 +32,22 @@ func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) 
 // withBridgeHint adds the hint for a local source to the error that one of the ends is not on the mesh.
 func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err error) error {
 	e, ok := errors.AsType[*api.Error](err)
-	if !ok || e.Code != http.StatusNotFound || g.o.BridgeHint == nil {
+	if !ok || e.Code != http.StatusNotFound || g.opts.BridgeHint == nil {
 		return err
 	}
 
-	container := c.source
+	container := c.sourceArg
 	for _, source := range c.sources {
 		if s := p.targets[source.addr]; s != nil {
 			container = s.key
 		}
 	}
-	e.Tip = orConvert(e.Tip, g.o.BridgeHint(ctx, container))
+	e.Tip = appendBridgeHint(e.Tip, g.opts.BridgeHint(ctx, container))
 	return err
 }
 
-// orConvert appends a hint about the source's bridges, if there is one.
-func orConvert(try, bridgeHint string) string {
+// appendBridgeHint appends a hint about the source's bridges, if there is one.
+func appendBridgeHint(try, bridgeHint string) string {
 	if bridgeHint == "" {
 		return try
 	}

@@ -21,16 +21,16 @@ func TestExplainNamesBridges(t *testing.T) {
 	w.add(t, named("app", "10.32.1.1", here), named("cache", "10.32.1.2", here), named("db", "10.32.2.1", here))
 	other.run("app", "10.33.1.1/24", attach.AccessOpen, "")
 	other.in.Own, other.in.Others = w.in.Others[there.String()], nil
-	w.o.State().Hosts[1].Liveness = mesh.Alive
+	w.opts.State().Hosts[1].Liveness = mesh.Alive
 	const extFeatures = 16
-	w.o.State().Hosts[1].Record.Ext = []wire.TLV{{Type: extFeatures, Value: []byte{byte(mesh.FeatureAccess)}}}
-	w.o.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+	w.opts.State().Hosts[1].Record.Ext = []wire.TLV{{Type: extFeatures, Value: []byte{byte(mesh.FeatureAccess)}}}
+	w.opts.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
 		return other.HandleExplain(ctx, here, body)
 	}
 	const hint = "convert shop_back"
 	for _, each := range []*world{w, other} {
 		each.reconcile()
-		each.o.BridgeHint = func(_ context.Context, container string) string {
+		each.opts.BridgeHint = func(_ context.Context, container string) string {
 			return map[string]string{"app": hint, "unattached": hint}[container]
 		}
 	}

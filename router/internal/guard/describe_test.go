@@ -16,7 +16,7 @@ func TestDescribe(t *testing.T) {
 	w.run("db", "10.32.0.2/12", attach.AccessLabel, "API:5432, 192.0.2.0/24")
 	w.run("typo", "10.32.0.3/12", attach.AccessLabel, "api:5432,api:http")
 	w.run("pod", "10.32.0.4/12", attach.AccessOpen, "")
-	w.o.Host = func() host.Config {
+	w.opts.Host = func() host.Config {
 		return host.Config{Policy: &host.Policy{
 			Pods:    []host.PolicyPod{{Addr: addr("10.32.0.4"), Ingress: "in", Egress: "out"}},
 			Filters: map[string]host.PolicyFilter{"in": {Policies: []string{"x/a", "x/b"}}, "out": {Policies: []string{"x/a"}}},

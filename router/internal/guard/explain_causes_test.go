@@ -27,9 +27,9 @@ import (
 func newCauseWorld(t *testing.T) *probeWorld {
 	w := newProbeWorld(t)
 	w.answer = func(context.Context, probe) error { return nil }
-	w.o.State().Hosts[0].Record.Nickname = "host1"
-	w.remote.o.State = w.o.State
-	w.remote.o.Names = w.o.Names
+	w.opts.State().Hosts[0].Record.Nickname = "host1"
+	w.remote.opts.State = w.opts.State
+	w.remote.opts.Names = w.opts.Names
 	return w
 }
 
@@ -68,7 +68,7 @@ func (w *probeWorld) showsLines(t *testing.T, args string, want ...string) {
 func (w *probeWorld) listensOn(sockets string) {
 	for _, each := range []*world{w.world, w.remote} {
 		each.sourceAddr = func(_ string, to netip.Addr) (netip.Addr, error) { return to, nil }
-		each.listeners = func(string) (all []netip.AddrPort, _ error) {
+		each.tcpListeners = func(string) (all []netip.AddrPort, _ error) {
 			for at := range strings.FieldsSeq(sockets) {
 				all = append(all, netip.MustParseAddrPort(at))
 			}
@@ -79,13 +79,13 @@ func (w *probeWorld) listensOn(sockets string) {
 
 // runsOlderRelease makes the other host ignore the query's fields, and omit the verdict's, that 0.13.0 lacks.
 func (w *probeWorld) runsOlderRelease() {
-	w.o.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+	w.opts.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
 		var q query
 		if err := json.Unmarshal(body, &q); err != nil {
 			return nil, err
 		}
 		q.Name = ""
-		v := w.remote.judge(ctx, w.remote.plan.Load(), q)
+		v := w.remote.judgeQuery(ctx, w.remote.plan.Load(), q)
 		v.NoListener.Text = ""
 		return json.Marshal(v)
 	}
@@ -127,7 +127,7 @@ func TestExplainClosedPort(t *testing.T) {
 			w.remote.sourceAddr = func(string, netip.Addr) (netip.Addr, error) { return netip.Addr{}, syscall.ENETUNREACH }
 		},
 		"the sockets are unreadable": func(w *probeWorld) {
-			w.remote.listeners = func(string) ([]netip.AddrPort, error) { return nil, fs.ErrNotExist }
+			w.remote.tcpListeners = func(string) ([]netip.AddrPort, error) { return nil, fs.ErrNotExist }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -186,8 +186,8 @@ func TestExplainSilentHost(t *testing.T) {
 	} {
 		t.Run(liveness.String(), func(t *testing.T) {
 			w := newCauseWorld(t)
-			w.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
-				w.o.State().Hosts[1].Liveness = liveness
+			w.opts.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
+				w.opts.State().Hosts[1].Liveness = liveness
 				return nil, errors.New("timeout")
 			}
 			w.showsLines(t, "web db:80", want)
@@ -196,9 +196,9 @@ func TestExplainSilentHost(t *testing.T) {
 
 	t.Run("after it has stopped its containers", func(t *testing.T) {
 		w := newCauseWorld(t)
-		w.o.State().Hosts[1].Liveness = mesh.Failed
+		w.opts.State().Hosts[1].Liveness = mesh.Failed
 		replica := report.Replica{Host: there.String(), Nickname: "host2", Address: addr("10.33.0.7"), State: report.ReplicaStopped}
-		w.o.Listed = func(name string) []report.Service {
+		w.opts.Listed = func(name string) []report.Service {
 			return []report.Service{{Name: name, Network: "weft", Replicas: []report.Replica{replica, replica}}}
 		}
 		w.showsLines(t, "web mail:25", "host1 !! …mail is stopped on host2 (network weft); host2 is down or unreachable | …")
@@ -220,8 +220,8 @@ func (a attachedOnly) Report(only []string) []report.Attachment {
 
 func TestExplainNamesOutsideMesh(t *testing.T) {
 	w := newCauseWorld(t)
-	w.o.Containers = attachedOnly{w.world, "1"}
-	w.o.ListDocker = func(context.Context) ([]docker.Container, error) {
+	w.opts.Containers = attachedOnly{w.world, "1"}
+	w.opts.ListDocker = func(context.Context) ([]docker.Container, error) {
 		return []docker.Container{
 			{ID: "1", Name: "web"},
 			{ID: "2", Name: "sidecar", NetworkMode: "container:1"},
@@ -266,8 +266,8 @@ func TestExplainHostsFile(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newCauseWorld(t)
-			w.o.ReadHosts = func(context.Context, string) ([]byte, error) { return []byte(tt.file), tt.err }
-			w.remote.o.ReadHosts = w.o.ReadHosts
+			w.opts.ReadHosts = func(context.Context, string) ([]byte, error) { return []byte(tt.file), tt.err }
+			w.remote.opts.ReadHosts = w.opts.ReadHosts
 			w.showsLines(t, tt.args, tt.want...)
 		})
 	}
@@ -341,7 +341,7 @@ func TestExplainFirstReplica(t *testing.T) {
 			edit := w.table.Edit()
 			edit.SetHost(there.String(), tt.remote)
 			w.table = edit.Done()
-			w.o.VirtualIPs = func() []report.VirtualIP { return tt.virtual }
+			w.opts.VirtualIPs = func() []report.VirtualIP { return tt.virtual }
 
 			w.showsLines(t, "web db:80", "host1 ok …", "host2 ok …", get+tt.want+" | ")
 		})
@@ -351,9 +351,9 @@ func TestExplainFirstReplica(t *testing.T) {
 func TestExplainNamesHosts(t *testing.T) {
 	t.Run("two hosts with one nickname", func(t *testing.T) {
 		w := newCauseWorld(t)
-		w.o.State().Hosts[0].Record.Nickname = "host2"
-		w.o.State().Hosts[1].Liveness = mesh.Failed
-		w.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
+		w.opts.State().Hosts[0].Record.Nickname = "host2"
+		w.opts.State().Hosts[1].Liveness = mesh.Failed
+		w.opts.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
 		label := there.String() + "(host2)"
 		w.showsLines(t, "web db:80", label+" !! …fails: "+label+" is down…weft doctor "+there.String())
 	})

@@ -52,16 +52,16 @@ func newNode(t *testing.T) *world {
 		},
 	}
 
-	w.o.IPv6 = twins
-	w.o.Host = func() host.Config {
+	w.opts.IPv6 = twins
+	w.opts.Host = func() host.Config {
 		return host.Config{Node: host.Node{Enabled: true, Addr: prefix("10.32.0.9/12")}, Policy: policy, IPv6: twins}
 	}
-	w.o.State().Hosts[0].Record.Nickname = "node1"
-	w.o.HostLocal = func() ([]netip.Prefix, error) { return []netip.Prefix{prefix("192.0.2.1/32")}, nil }
-	w.o.VirtualIPs = func() []report.VirtualIP {
+	w.opts.State().Hosts[0].Record.Nickname = "node1"
+	w.opts.HostLocal = func() ([]netip.Prefix, error) { return []netip.Prefix{prefix("192.0.2.1/32")}, nil }
+	w.opts.VirtualIPs = func() []report.VirtualIP {
 		return []report.VirtualIP{{Address: addr("250.32.0.1"), Backends: []netip.Addr{addr("10.32.0.2")}}}
 	}
-	w.o.Service = func(_ context.Context, q workload.ServiceQuery) (s workload.Service, err error) {
+	w.opts.Service = func(_ context.Context, q workload.ServiceQuery) (s workload.Service, err error) {
 		if q.To.Addr() == addr("10.96.0.9") {
 			return s, errors.New("timeout")
 		}

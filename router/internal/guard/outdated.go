@@ -13,14 +13,14 @@ func (g *Guard) Outdated() bool {
 	}
 
 	p := g.plan.Load()
-	table, _ := g.o.Names()
-	for name := range p.consulted {
+	table, _ := g.opts.Names()
+	for name := range p.consultedNames {
 		if !table.SameAt(p.names.Table, name) {
 			return true
 		}
 	}
 
-	roles := g.roles.All(g.o.State())
+	roles := g.roles.All(g.opts.State())
 	for id, now := range roles {
 		if !slices.Equal(now, p.roles[id.String()]) {
 			return true

@@ -21,13 +21,13 @@ func TestExplainRefusedSubnet(t *testing.T) {
 		w.run("web", "10.32.0.1/12", attach.AccessOpen, "")
 		if refuser == "here" {
 			w.in.Others[there.String()] = nil
-			w.o.Refused = func(a netip.Addr) (peer.ID, bool) { return there, a == remote }
+			w.opts.Refused = func(a netip.Addr) (peer.ID, bool) { return there, a == remote }
 		}
 		w.reconcile()
-		hosts := w.o.State().Hosts
+		hosts := w.opts.State().Hosts
 		hosts[0].Record.Nickname, hosts[1].Record.Nickname = "here", "there"
 		hosts[1].Record.Ext, hosts[1].Liveness = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureAccess)}}}, mesh.Alive
-		w.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
+		w.opts.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
 			return json.Marshal(verdict{
 				Subnet:  prefix("10.32.0.0/12"),
 				Allowed: []string{""},

@@ -14,10 +14,10 @@ import (
 
 // isRouted reports whether a host advertises a route to a target outside the mesh.
 func (g *Guard) isRouted(target netip.Addr) bool {
-	if g.o.Route == nil {
+	if g.opts.Route == nil {
 		return false
 	}
-	_, _, found := g.o.Route(netip.Addr{}, target)
+	_, _, found := g.opts.Route(netip.Addr{}, target)
 	return found
 }
 
@@ -28,13 +28,13 @@ func (g *Guard) judgeRoutes(q query, v *verdict) {
 	}
 
 	for _, source := range q.Sources {
-		r, via, _ := g.o.Route(source, q.Target)
+		r, via, _ := g.opts.Route(source, q.Target)
 		v.Routes, v.Via = append(v.Routes, r), via
 	}
 
-	local, err := g.o.HostLocal()
+	local, err := g.opts.HostLocal()
 	if err != nil {
-		g.o.Log.Warn("cannot check a routed address against this host's own", "err", err)
+		g.opts.Log.Warn("cannot check a routed address against this host's own", "err", err)
 	}
 	v.HostLocal = slices.ContainsFunc(local, func(p netip.Prefix) bool { return p.Contains(q.Target) })
 }
@@ -45,10 +45,10 @@ func (g *Guard) endsAtGateway(ctx context.Context, p *plan, gateway peer.ID, q q
 	switch gateway {
 	case peer.ID{}:
 		return false
-	case g.o.Self:
-		return g.judge(ctx, p, q).HostLocal
+	case g.opts.Self:
+		return g.judgeQuery(ctx, p, q).HostLocal
 	}
-	v, err := g.ask(ctx, gateway, q)
+	v, err := g.requestVerdict(ctx, gateway, q)
 	return err == nil && v.HostLocal
 }
 
@@ -65,7 +65,7 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 			q.Sources = []netip.Addr{s.addr}
 			out[i] = g.routeOf(ctx, p, st, q)
 			out[i].Text = fmt.Sprintf("%s to %s port %s %s",
-				withAddrs(c.source, s.addr.String()), withAddrs(c.target, c.Target.String()), c.port(), out[i].Text)
+				withAddrs(c.sourceArg, s.addr.String()), withAddrs(c.targetArg, c.Target.String()), c.portText(), out[i].Text)
 		})
 	}
 	all.Wait()
@@ -74,7 +74,7 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 	for _, r := range out {
 		works[r.Host] = works[r.Host] || r.OK
 	}
-	oneService := len(unrelated(sources)) == 0
+	oneService := len(unrelatedServices(sources)) == 0
 	return slices.DeleteFunc(out, func(r doctor.Result) bool {
 		return oneService && works[r.Host] && !r.OK && r.Check == "route"
 	})
@@ -82,10 +82,10 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 
 // routeOf returns the result for a query with one source, as that source's host sees it.
 func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (result doctor.Result) {
-	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), q.Sources[0]) })
+	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.hostOwns(h.ID.String(), q.Sources[0]) })
 	if i < 0 {
 		return doctor.Result{
-			Host:  hostName(st, g.o.Self),
+			Host:  hostName(st, g.opts.Self),
 			Check: "route",
 			Text:  "fails: the source is not a mesh address",
 			Try:   "weft containers",
@@ -96,13 +96,13 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 	var err error
 	owner := st.Hosts[i]
 	if owner.Self {
-		v = g.judge(ctx, p, q)
+		v = g.judgeQuery(ctx, p, q)
 	} else if owner.Record.Has(mesh.FeatureRoutes) {
-		v, err = g.ask(ctx, owner.ID, q)
+		v, err = g.requestVerdict(ctx, owner.ID, q)
 	}
 
 	result.Check = "route"
-	source := v.source(0)
+	source := v.sourceAt(0)
 	switch {
 	case !owner.Self && !owner.Record.Has(mesh.FeatureRoutes):
 		result.Text, result.Try = "uses no route: this host's release does not support routes", "upgrade it"

@@ -9,38 +9,38 @@ import (
 	"weft/router/payload"
 )
 
-// sources resolves the names in rules. It includes workloads that are unhealthy or on unreachable hosts: neither is a
+// sourceResolver resolves the names in rules. It includes workloads that are unhealthy or on unreachable hosts: neither is a
 // reason to interrupt connections.
-type sources struct {
-	names  directory.Directory
-	self   string                    // this host's ID
-	own    []netip.Prefix            // see Inputs
-	others map[string][]netip.Prefix // likewise
-	roles  map[string][]payload.Role // by host ID
+type sourceResolver struct {
+	names       directory.Directory
+	self        string                    // this host's ID
+	ownAddrs    []netip.Prefix            // see Inputs
+	addrsByHost map[string][]netip.Prefix // likewise
+	roles       map[string][]payload.Role // by host ID
 }
 
-// match returns what a name in a rule means for a container in some subnets.
-func (s sources) match(name string, from []netip.Prefix) directory.Match {
+// matchSource returns what a name in a rule means for a container in some subnets.
+func (s sourceResolver) matchSource(name string, from []netip.Prefix) directory.Match {
 	if name == access.Published {
 		publishers := directory.Service{Name: name, Workloads: s.withRole(payload.RolePublisher)}
 		return directory.Match{Services: []directory.Service{publishers}}
 	}
 	d := s.names
-	d.Counts = s.counts
+	d.Counts = s.acceptsRecord
 	return d.Sources(name, from...)
 }
 
-// counts accepts a container's record only while its host owns the address, so that a dead host's names grant nothing
+// acceptsRecord accepts a container's record only while its host owns the address, so that a dead host's names grant nothing
 // to the next owner. A member's static record may name any address.
-func (s sources) counts(w directory.Workload) bool {
+func (s sourceResolver) acceptsRecord(w directory.Workload) bool {
 	_, member := s.addressesOf(w.Host)
-	return member && !w.Addr.Is6() && (w.ID == "" || !w.Addr.IsValid() || s.owns(w.Host, w.Addr))
+	return member && !w.Addr.Is6() && (w.ID == "" || !w.Addr.IsValid() || s.hostOwns(w.Host, w.Addr))
 }
 
-func (s sources) withRole(kind payload.RoleKind) (found []directory.Workload) {
+func (s sourceResolver) withRole(kind payload.RoleKind) (found []directory.Workload) {
 	for id, roles := range s.roles {
 		for _, r := range roles {
-			if r.Kind == kind && s.owns(id, r.Addr) {
+			if r.Kind == kind && s.hostOwns(id, r.Addr) {
 				found = append(found, directory.Workload{Host: id, Addr: r.Addr})
 			}
 		}
@@ -48,16 +48,16 @@ func (s sources) withRole(kind payload.RoleKind) (found []directory.Workload) {
 	return found
 }
 
-func (s sources) owns(host string, a netip.Addr) bool {
+func (s sourceResolver) hostOwns(host string, a netip.Addr) bool {
 	owned, _ := s.addressesOf(host)
 	return slices.ContainsFunc(owned, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // addressesOf returns the addresses from which a host may send.
-func (s sources) addressesOf(host string) (_ []netip.Prefix, member bool) {
+func (s sourceResolver) addressesOf(host string) (_ []netip.Prefix, member bool) {
 	if host == s.self {
-		return s.own, true
+		return s.ownAddrs, true
 	}
-	owned, member := s.others[host]
+	owned, member := s.addrsByHost[host]
 	return owned, member
 }

@@ -72,10 +72,10 @@ func TestNoPingThatWeftMayDrop(t *testing.T) {
 	for name, change := range map[string]func(*probeWorld){
 		"access rules":   func(w *probeWorld) { w.remote.in.Local[0].Access.From = attach.AccessLabel },
 		"stopped target": func(w *probeWorld) { w.remote.in.Local = nil },
-		"local node":     func(w *probeWorld) { w.o.Host = node },
-		"remote node":    func(w *probeWorld) { w.remote.o.Host = node },
-		"refused here":   func(w *probeWorld) { w.o.Refused = refuses },
-		"refused there":  func(w *probeWorld) { w.remote.o.Refused = refuses },
+		"local node":     func(w *probeWorld) { w.opts.Host = node },
+		"remote node":    func(w *probeWorld) { w.remote.opts.Host = node },
+		"refused here":   func(w *probeWorld) { w.opts.Refused = refuses },
+		"refused there":  func(w *probeWorld) { w.remote.opts.Refused = refuses },
 		"host is off":    func(w *probeWorld) { w.services[1].Replicas[0].State = report.ReplicaUnreachable },
 		"exposed target": func(w *probeWorld) { w.services[1].Replicas[0].Container = exposedKey },
 	} {

@@ -59,7 +59,7 @@ type verdict struct {
 	NoListener doctor.Result   `json:",omitzero"`  // see Guard.missingListener
 	Lookups    []doctor.Result `json:",omitempty"` // see Guard.judgeLookups
 
-	old bool // the reply lacked those fields
+	lacksDetails bool // the reply lacked those fields
 }
 
 // The address families, as indexes.
@@ -113,15 +113,15 @@ func (g *Guard) HandleExplain(ctx context.Context, _ peer.ID, body []byte) ([]by
 	if len(q.Sources) > maxExplained {
 		return nil, fmt.Errorf("more than %d sources", maxExplained)
 	}
-	return json.Marshal(g.judge(ctx, g.plan.Load(), q))
+	return json.Marshal(g.judgeQuery(ctx, g.plan.Load(), q))
 }
 
-// judge returns the verdict of the access rules.
-func (p *plan) judge(q query) verdict {
+// judgeRules returns the verdict of the access rules.
+func (p *plan) judgeRules(q query) verdict {
 	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
 		if s := p.targets[source]; s != nil {
-			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client, CanProbe: s.netNS != ""}
+			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.isClient, CanProbe: s.netNS != ""}
 		}
 	}
 
@@ -136,35 +136,35 @@ func (p *plan) judge(q query) verdict {
 	}
 
 	for i, source := range q.Sources {
-		rule, _ := t.rules.Match(t.resolve, source, q.Proto, q.Port)
+		rule, _ := t.rules.Match(t.resolveName, source, q.Proto, q.Port)
 		v.Allowed[i] = rule.Text
 	}
 	return v
 }
 
-// judge returns this host's whole verdict.
-func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
-	v := p.judge(q)
+// judgeQuery returns this host's whole verdict.
+func (g *Guard) judgeQuery(ctx context.Context, p *plan, q query) verdict {
+	v := p.judgeRules(q)
 	if q.Name != "" {
 		v.Lookups = g.judgeLookups(ctx, p, q)
 		return v
 	}
 
 	v.NoListener = g.missingListener(p, q)
-	_, refusesTarget := g.refused(q.Target)
+	_, refusesTarget := g.refusesAddr(q.Target)
 	for i, source := range q.Sources {
-		_, refusesSource := g.refused(source)
+		_, refusesSource := g.refusesAddr(source)
 		v.Sources[i].Refused = refusesSource || refusesTarget
 		v.Sources[i].Docker = g.dockerName(p, source)
 	}
 
 	g.judgeRoutes(q, &v)
 	g.judgeBridges(ctx, p, q, &v)
-	if g.o.Host == nil {
+	if g.opts.Host == nil {
 		return v
 	}
 
-	cfg := g.o.Host()
+	cfg := g.opts.Host()
 	node := cfg.Node.Addr
 	v.Node, v.Own = cfg.Node.Enabled, cfg.Exposure.Addrs
 	if node.IsValid() {
@@ -212,15 +212,15 @@ func policyEffectOf(d host.PolicyDecision) policyEffect {
 // verdictOf returns the verdict of a host, which may be this one. Its Allowed and Sources are complete.
 func (g *Guard) verdictOf(ctx context.Context, p *plan, h mesh.Host, q query) (verdict, error) {
 	if h.Self {
-		return g.judge(ctx, p, q), nil
+		return g.judgeQuery(ctx, p, q), nil
 	}
-	return g.ask(ctx, h.ID, q)
+	return g.requestVerdict(ctx, h.ID, q)
 }
 
-func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
+func (g *Guard) requestVerdict(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
 	body, err := json.Marshal(q)
 	if err == nil {
-		body, err = g.o.Call(ctx, to, MethodExplain, body)
+		body, err = g.opts.Call(ctx, to, MethodExplain, body)
 	}
 	if err == nil {
 		err = json.Unmarshal(body, &v)
@@ -229,8 +229,8 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 		return v, err
 	}
 
-	v.old = len(v.Sources) == 0
-	if v.old {
+	v.lacksDetails = len(v.Sources) == 0
+	if v.lacksDetails {
 		v.Sources = make([]sourceDetails, len(q.Sources))
 		for i := range v.Sources {
 			if d, denied := v.Denied[i]; denied && d.Egress {

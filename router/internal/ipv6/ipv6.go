@@ -50,28 +50,28 @@ type Options struct {
 
 // Feature holds what this host knows about IPv6 in the mesh. It is safe for concurrent use.
 type Feature struct {
-	o        Options
+	opts     Options
 	registry *registry
-	// used is set from the first dual-stack workload until the router exits, so that short-lived containers do not
+	// usesIPv6 is set from the first dual-stack workload until the router exits, so that short-lived containers do not
 	// each rewrite the firewall and the allowed IPs of all peers.
-	used atomic.Bool
-	// unable means that the last check found that this host cannot carry IPv6.
-	unable    atomic.Bool
-	reachable atomic.Pointer[map[peer.ID]bool] // nil before the first Adopt
+	usesIPv6 atomic.Bool
+	// cannotCarry means that the last check found that this host cannot carry IPv6.
+	cannotCarry    atomic.Bool
+	reachableHosts atomic.Pointer[map[peer.ID]bool] // nil before the first Adopt
 }
 
 // New registers the oplog entries.
 func New(o Options) *Feature {
-	f := &Feature{o: o}
-	f.used.Store(o.Always)
-	f.registry = newRegistry(o.Entries, registryOptions{Self: o.Self, Local: o.Local, Reaches: f.reaches})
+	f := &Feature{opts: o}
+	f.usesIPv6.Store(o.Always)
+	f.registry = newRegistry(o.Entries, registryOptions{Self: o.Self, Local: o.Local, Reaches: f.reachesHost})
 	return f
 }
 
 // Features returns what this host advertises. That does not depend on whether it uses IPv6, so a host's first
 // dual-stack workload need not wait for its peers to learn of it.
 func (f *Feature) Features() mesh.Features {
-	if f.unable.Load() {
+	if f.cannotCarry.Load() {
 		return 0
 	}
 	return mesh.FeatureIPv6
@@ -80,9 +80,9 @@ func (f *Feature) Features() mesh.Features {
 // Check returns an error with a hint if this host cannot carry dual-stack workloads. An MTU of 0 is not checked.
 // Check updates the host's record if the result has changed.
 func (f *Feature) Check(mtu int) error {
-	err := f.o.Check(mtu)
-	if unable := err != nil; f.unable.Swap(unable) != unable {
-		f.o.Refresh()
+	err := f.opts.Check(mtu)
+	if unable := err != nil; f.cannotCarry.Swap(unable) != unable {
+		f.opts.Refresh()
 	}
 	return err
 }
@@ -92,13 +92,13 @@ func (f *Feature) Check(mtu int) error {
 func (f *Feature) Observe(st *mesh.State, local []attach.Local, mtu int) (in Inputs) {
 	f.registry.Update(st)
 	if slices.ContainsFunc(local, func(l attach.Local) bool { return len(l.IPv6) > 0 }) {
-		f.used.Store(true)
+		f.usesIPv6.Store(true)
 	}
 
-	if f.used.Load() {
-		in.Range = f.o.Range
+	if f.usesIPv6.Load() {
+		in.Range = f.opts.Range
 	}
-	if in.Range.IsValid() || f.reachable.Load() == nil {
+	if in.Range.IsValid() || f.reachableHosts.Load() == nil {
 		in.Unable = f.Check(mtu) != nil
 	}
 	return in
@@ -106,12 +106,12 @@ func (f *Feature) Observe(st *mesh.State, local []attach.Local, mtu int) (in Inp
 
 // Adopt takes the result of [AddToPeers], and reports whether it has changed, and with it the AAAA records.
 func (f *Feature) Adopt(reachable map[peer.ID]bool) (changed bool) {
-	old := f.reachable.Swap(&reachable)
+	old := f.reachableHosts.Swap(&reachable)
 	return old != nil && !maps.Equal(*old, reachable)
 }
 
-func (f *Feature) reaches(id peer.ID) bool {
-	all := f.reachable.Load()
+func (f *Feature) reachesHost(id peer.ID) bool {
+	all := f.reachableHosts.Load()
 	return all != nil && (*all)[id]
 }
 
@@ -120,7 +120,7 @@ func (f *Feature) WithAAAA(t *dns.Table) *dns.Table {
 	if !f.registry.InUse() {
 		return t
 	}
-	return t.WithIPv6(f.o.Range.Prefix(), f.registry)
+	return t.WithIPv6(f.opts.Range.Prefix(), f.registry)
 }
 
 // WithReverseZone adds the mesh's IPv6 prefix to the ranges whose PTR queries are answered here, if it is in use.
@@ -128,7 +128,7 @@ func (f *Feature) WithReverseZone(ranges []netip.Prefix) []netip.Prefix {
 	if !f.registry.InUse() {
 		return ranges
 	}
-	return append(slices.Clone(ranges), f.o.Range.Prefix())
+	return append(slices.Clone(ranges), f.opts.Range.Prefix())
 }
 
 // AddToReport adds the mesh's IPv6 prefix, each host's dual-stack subnets and the IPv6 addresses of names to a report.
@@ -137,7 +137,7 @@ func (f *Feature) AddToReport(rep *report.Report) {
 		return
 	}
 
-	rep.Router.IPv6Range = f.o.Range.Prefix()
+	rep.Router.IPv6Range = f.opts.Range.Prefix()
 	for i, p := range rep.Router.Peers {
 		rep.Router.Peers[i].DualStack = f.registry.Subnets(p.ID)
 	}
@@ -147,7 +147,7 @@ func (f *Feature) AddToReport(rep *report.Report) {
 	}
 	for i, e := range rep.DNS.Entries {
 		if e.Subnet.IsValid() && f.registry.Has(e.Peer, netip.PrefixFrom(e.Address, e.Subnet.Bits())) {
-			rep.DNS.Entries[i].IPv6Address = f.o.Range.Addr(e.Address)
+			rep.DNS.Entries[i].IPv6Address = f.opts.Range.Addr(e.Address)
 		}
 	}
 }

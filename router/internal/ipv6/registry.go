@@ -29,55 +29,55 @@ type registryOptions struct {
 
 // registry implements dns.DualStack. Hosts are identified by the text form of their peer ID.
 type registry struct {
-	o       registryOptions
-	set     *replicated.Set[payload.DualStack]
+	opts    registryOptions
+	entries *replicated.Set[payload.DualStack]
 	current atomic.Pointer[snapshot]
 }
 
 // snapshot is immutable.
 type snapshot struct {
-	self  host
-	hosts map[string]host // only those with a dual-stack subnet
+	self  dualStackHost
+	hosts map[string]dualStackHost // only those with a dual-stack subnet
 }
 
-type host struct {
+type dualStackHost struct {
 	id     peer.ID
 	values map[payload.DualStack]bool
 }
 
-func newHost(id peer.ID, values []payload.DualStack) host {
-	h := host{id, make(map[payload.DualStack]bool, len(values))}
+func newHost(id peer.ID, values []payload.DualStack) dualStackHost {
+	h := dualStackHost{id, make(map[payload.DualStack]bool, len(values))}
 	for _, v := range values {
 		h.values[v] = true
 	}
 	return h
 }
 
-func (h host) has(addr netip.Prefix) bool {
+func (h dualStackHost) isDualStack(addr netip.Prefix) bool {
 	return len(h.values) > 0 && h.values[payload.DualStack{Prefix: addr.Masked()}] &&
 		!h.values[payload.DualStack{Prefix: addr, Except: true}]
 }
 
 // newRegistry registers the oplog entries, and returns a registry that is empty until the first Update.
 func newRegistry(entries *replicated.Registry, o registryOptions) *registry {
-	r := &registry{o: o, set: replicated.Register(entries, kind, o.Local)}
+	r := &registry{opts: o, entries: replicated.Register(entries, kind, o.Local)}
 	r.current.Store(new(snapshot))
 	return r
 }
 
 // Update reads the other hosts' oplogs and this host's workloads. Calls must not be concurrent.
 func (r *registry) Update(st *mesh.State) {
-	all := maps.Clone(r.set.All(st))
+	all := maps.Clone(r.entries.All(st))
 	// This host's own oplog may lag behind its workloads.
-	all[r.o.Self] = r.o.Local()
+	all[r.opts.Self] = r.opts.Local()
 
-	s := &snapshot{hosts: map[string]host{}}
+	s := &snapshot{hosts: map[string]dualStackHost{}}
 	for id, values := range all {
 		if len(values) > 0 {
 			s.hosts[id.String()] = newHost(id, values)
 		}
 	}
-	s.self = s.hosts[r.o.Self.String()]
+	s.self = s.hosts[r.opts.Self.String()]
 	r.current.Store(s)
 }
 
@@ -85,11 +85,11 @@ func (r *registry) Update(st *mesh.State) {
 func (r *registry) InUse() bool { return len(r.current.Load().hosts) > 0 }
 
 // Local reports whether an IPv4 address on this host, with the length of its subnet, has an IPv6 counterpart.
-func (r *registry) Local(addr netip.Prefix) bool { return r.current.Load().self.has(addr) }
+func (r *registry) Local(addr netip.Prefix) bool { return r.current.Load().self.isDualStack(addr) }
 
 // Has is like Local for an address on any host.
 func (r *registry) Has(host string, addr netip.Prefix) bool {
-	return r.current.Load().hosts[host].has(addr)
+	return r.current.Load().hosts[host].isDualStack(addr)
 }
 
 // Subnets returns the sorted dual-stack subnets of a host.
@@ -106,5 +106,5 @@ func (r *registry) Subnets(host string) (subnets []netip.Prefix) {
 // Reaches reports whether local workloads can use IPv6 with the dual-stack workloads of a host.
 func (r *registry) Reaches(host string) bool {
 	h, ok := r.current.Load().hosts[host]
-	return ok && r.o.Reaches(h.id)
+	return ok && r.opts.Reaches(h.id)
 }

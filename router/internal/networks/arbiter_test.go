@@ -26,7 +26,7 @@ func withSpare(t *testing.T) (arbiter, other *testHost, spare netip.Prefix) {
 		other.down(name)
 	}
 
-	all := arbiter.current.Load().history.spare()
+	all := arbiter.current.Load().history.spareSubnets()
 	if len(all) != 1 {
 		t.Fatalf("the spare subnets are %v", all)
 	}
@@ -78,11 +78,11 @@ func TestHistoryIsBounded(t *testing.T) {
 		o.live = append(o.live, payload.Network{Name: p.String(), Subnet: p, Assigned: true})
 	}
 
-	h := history{}.next(o)
+	h := history{}.afterObserving(o)
 	o.live = nil
-	h = h.next(o)
-	if len(h) != maxReserved+maxSpare || len(h.spare()) != maxSpare {
-		t.Errorf("%d records remain, of which %d are spare", len(h), len(h.spare()))
+	h = h.afterObserving(o)
+	if len(h) != maxReserved+maxSpare || len(h.spareSubnets()) != maxSpare {
+		t.Errorf("%d records remain, of which %d are spare", len(h), len(h.spareSubnets()))
 	}
 }
 
@@ -117,11 +117,11 @@ func TestSpareSubnetIsNotReused(t *testing.T) {
 			}
 		},
 		"a container that only the caller knows is in it": func(h *testHost, p netip.Prefix) {
-			h.o.Space = func() Space { s := h.m.space(); s.Occupied = p.Overlaps; return s }
+			h.opts.Space = func() Space { s := h.m.space(); s.Occupied = p.Overlaps; return s }
 		},
 		"a client is in it": func(h *testHost, p netip.Prefix) { h.holders[p] = []string{"client:laptop"} },
 		"the arbiter fails": func(h *testHost, _ netip.Prefix) {
-			h.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("lost") }
+			h.opts.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("lost") }
 		},
 	} {
 		_, caller, spare := withSpare(t)
@@ -153,7 +153,7 @@ func TestUnusableChoicesAreRefused(t *testing.T) {
 	}
 
 	for _, reply := range replies {
-		h.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return reply, nil }
+		h.opts.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return reply, nil }
 		if got := h.choice("shop"); got != want {
 			t.Errorf("after the reply %v, the network gets %v, want %v", reply, got, want)
 		}

@@ -31,7 +31,7 @@ var useKind = replicated.Kind[payload.Network]{
 	Name:    "uses of subnets",
 	Encode:  payload.EncodeNetwork,
 	Parse:   payload.ParseNetwork,
-	Compare: compare,
+	Compare: compareNetworks,
 }
 
 // occupiedKind announces the assignable subnets (Range) in which a host has addresses of a wider one (Subnet). DNS
@@ -50,8 +50,8 @@ const occupiedLinger = time.Minute
 
 // updateOccupied returns the entries of occupiedKind.
 func (t *Tracker) updateOccupied() []payload.Pool {
-	space := t.o.Space()
-	addresses := t.o.Addresses()
+	space := t.opts.Space()
+	addresses := t.opts.Addresses()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,21 +61,21 @@ func (t *Tracker) updateOccupied() []payload.Pool {
 		// No network is assigned a part of any other subnet in use.
 		if space.Range.Contains(a.Addr.Addr()) && a.Addr.Bits() <= space.Range.Bits() && a.Addr.Bits() < bits {
 			block := netip.PrefixFrom(a.Addr.Addr(), bits).Masked()
-			t.occupied[payload.Pool{Subnet: a.Addr.Masked(), Range: block}] = time.Now()
+			t.lastOccupiedAt[payload.Pool{Subnet: a.Addr.Masked(), Range: block}] = time.Now()
 		}
 	}
 
-	maps.DeleteFunc(t.occupied, func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger })
-	return slices.Collect(maps.Keys(t.occupied))
+	maps.DeleteFunc(t.lastOccupiedAt, func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger })
+	return slices.Collect(maps.Keys(t.lastOccupiedAt))
 }
 
 // ofCheckingMembers returns the entries of the other members, except those that a downgrade has left behind.
 func ofCheckingMembers[T comparable](t *Tracker, set *replicated.Set[T]) map[peer.ID][]T {
-	announced := set.All(t.o.State())
+	announced := set.All(t.opts.State())
 	all := map[peer.ID][]T{}
-	members, _ := t.o.Members()
+	members, _ := t.opts.Members()
 	for _, h := range members {
-		if len(announced[h.ID]) > 0 && t.o.Checks(h) {
+		if len(announced[h.ID]) > 0 && t.opts.Checks(h) {
 			all[h.ID] = announced[h.ID]
 		}
 	}
@@ -114,7 +114,7 @@ func loadVerdict(file statedb.Store, past history, corrupt func(string, error) e
 		v.networkByAddr[addr] = n
 	}
 
-	for _, k := range slices.SortedFunc(maps.Keys(past), key.compare) {
+	for _, k := range slices.SortedFunc(maps.Keys(past), networkKey.compare) {
 		r := past[k]
 		_, found := v.networkBySubnet[k.Subnet]
 		if r.Removed.IsZero() && (!found || !r.Superseded) {
@@ -143,7 +143,7 @@ func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) err
 		}
 	}
 
-	if err := t.o.File.Apply(addrBucket, put, del); err != nil {
+	if err := t.opts.File.Apply(addrBucket, put, del); err != nil {
 		return err
 	}
 	t.storedByAddr = byAddr
@@ -152,22 +152,22 @@ func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) err
 
 // refusals holds the subnets in which this host accepts no address of a peer.
 type refusals struct {
-	byHost  map[peer.ID][]netip.Prefix
-	unknown []netip.Prefix // for a host that was not known yet
-	blocked map[blockedSubnet][]peer.ID
+	byHost         map[peer.ID][]netip.Prefix
+	forUnknownHost []netip.Prefix // for a host that was not known yet
+	blocked        map[blockedSubnet][]peer.ID
 }
 
-// refuse computes the refused subnets for every other host. That includes former members, which may keep a tunnel.
-func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
+// computeRefusals computes the refused subnets for every other host. That includes former members, which may keep a tunnel.
+func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	nothing := func(netip.Prefix) []payload.Network { return nil }
-	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
-	if len(v.used) == 0 {
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nothing, true)}
+	if len(v.usedNetworks) == 0 {
 		return result
 	}
 
-	st := t.o.State()
-	stale := t.o.Stale()
-	networks, uses := t.set.All(st), t.useSet.All(st)
+	st := t.opts.State()
+	stale := t.opts.Stale()
+	networks, uses := t.networkSet.All(st), t.useSet.All(st)
 	var checking []peer.ID
 	for _, h := range st.Hosts {
 		switch {
@@ -175,26 +175,26 @@ func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
 			result.byHost[h.ID] = nil
 		case stale: // what this host knows of the others may be as old as a backup
 		default:
-			checks := t.o.Checks(h)
-			theirs := in.index(networks[h.ID])
+			checks := t.opts.Checks(h)
+			theirs := in.indexBySubnet(networks[h.ID])
 			if checks {
-				maps.Copy(theirs, in.index(uses[h.ID]))
+				maps.Copy(theirs, in.indexBySubnet(uses[h.ID]))
 				checking = append(checking, h.ID)
 			}
-			result.byHost[h.ID] = v.refused(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
+			result.byHost[h.ID] = v.refusedSubnets(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
 		}
 	}
 
-	if !v.hasNested(t.o.InUse()) {
+	if !v.hasNested(t.opts.InUse()) {
 		return result
 	}
 
-	local := localSubnets{meshRange: in.meshRange, used: v.used, addresses: in.addresses, own: t.o.InUseOn(t.o.Self)}
+	local := localSubnets{meshRange: in.meshRange, used: v.usedNetworks, addresses: in.addresses, inUse: t.opts.InUseOn(t.opts.Self)}
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checking {
 		var blocked []blockedSubnet
-		result.byHost[id], blocked = local.exempt(result.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
+		result.byHost[id], blocked = local.exemptNested(result.byHost[id], peerSubnets{t.opts.InUseOn(id), occupied[id]})
 		for _, c := range blocked {
 			result.blocked[c] = append(result.blocked[c], id)
 		}
@@ -206,10 +206,10 @@ func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
 // reconciliation. It takes no lock, and the caller must not modify the result.
 func (t *Tracker) Refused(id peer.ID) []netip.Prefix {
 	r := t.current.Load().refusals
-	if subnets, known := r.byHost[id]; known || id == t.o.Self {
+	if subnets, known := r.byHost[id]; known || id == t.opts.Self {
 		return subnets
 	}
-	return r.unknown
+	return r.forUnknownHost
 }
 
 // Misplaced returns this host's addresses that must stay disconnected, sorted, as of the last reconciliation. It takes
@@ -226,7 +226,7 @@ func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
 	}
 
 	var current []netip.Prefix
-	for _, o := range last.subnets.ByName.All() {
+	for _, o := range last.snapshot.ByName.All() {
 		if o.Name == n.Name {
 			current = append(current, o.Subnet)
 		}
@@ -244,30 +244,30 @@ func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
 // subnetClaims holds what all members use each subnet for. It decides whether a local network can keep its subnet.
 type subnetClaims struct {
 	subnetOrigins
-	all      bySubnet // of all members, including this host
-	registry Registry
-	self     peer.ID
-	occupied map[netip.Prefix]bool
+	ofAllMembers bySubnet // of all members, including this host
+	registry     Registry
+	self         peer.ID
+	occupied     map[netip.Prefix]bool
 }
 
 func (t *Tracker) subnetClaims() subnetClaims {
-	r, _ := t.live()
+	r, _ := t.liveRegistry()
 	c := subnetClaims{
-		subnetOrigins: newSubnetOrigins(r, t.o.Space()),
+		subnetOrigins: newSubnetOrigins(r, t.opts.Space()),
 		registry:      r,
-		self:          t.o.Self,
+		self:          t.opts.Self,
 		occupied:      t.occupiedElsewhere(),
 	}
 	uses := slices.Collect(maps.Values(ofCheckingMembers(t, t.useSet)))
-	c.all = c.index(append(uses, r.networks())...)
+	c.ofAllMembers = c.indexBySubnet(append(uses, r.distinctNetworks())...)
 	return c
 }
 
-// check returns an error if n conflicts with another network. If weft assigned its subnet, check also fails if the
+// checkMayKeep returns an error if n conflicts with another network. If weft assigned its subnet, check also fails if the
 // default network has addresses there, or if the name now has a different subnet. The last does not count while another
 // member has the same name and subnet, as on either side of a split network.
-func (c subnetClaims) check(n payload.Network) error {
-	if other, found := firstConflict(c.all[n.Subnet], c.normalize(n)); found {
+func (c subnetClaims) checkMayKeep(n payload.Network) error {
+	if other, found := firstConflict(c.ofAllMembers[n.Subnet], c.normalize(n)); found {
 		return fmt.Errorf("%v is now the subnet of the network %s", n.Subnet, other.Name)
 	}
 	if !c.normalize(n).Assigned {
@@ -295,7 +295,7 @@ func (c subnetClaims) check(n payload.Network) error {
 // CheckReturning returns an error if a container must not be reconnected with the address that it had on a network
 // before this host was reset.
 func (t *Tracker) CheckReturning(n payload.Network, addr netip.Prefix) error {
-	if err := t.subnetClaims().check(n); err != nil {
+	if err := t.subnetClaims().checkMayKeep(n); err != nil {
 		return err
 	}
 	return t.CheckStatic(addr)
@@ -304,13 +304,13 @@ func (t *Tracker) CheckReturning(n payload.Network, addr netip.Prefix) error {
 // Yielding returns this host's Docker networks that must give up their assigned subnets, because they fail
 // subnetClaims.check and have no connected container. lost returns the addresses that other hosts have taken over.
 func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
-	local := slices.DeleteFunc(t.o.Local(), func(n payload.Network) bool { return !n.Assigned })
-	if _, known := t.o.Members(); !known || len(local) == 0 {
+	local := slices.DeleteFunc(t.opts.Local(), func(n payload.Network) bool { return !n.Assigned })
+	if _, known := t.opts.Members(); !known || len(local) == 0 {
 		return nil
 	}
 
 	claims := t.subnetClaims()
-	keepsSubnet := func(n payload.Network) bool { return !claims.normalize(n).Assigned || claims.check(n) == nil }
+	keepsSubnet := func(n payload.Network) bool { return !claims.normalize(n).Assigned || claims.checkMayKeep(n) == nil }
 	local = slices.DeleteFunc(local, keepsSubnet)
 	if len(local) == 0 {
 		return nil
@@ -318,7 +318,7 @@ func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 
 	last := t.current.Load()
 	taken := lost()
-	for _, a := range t.o.Addresses() {
+	for _, a := range t.opts.Addresses() {
 		if !a.Active || last.isMisplaced(a.Addr) || slices.Contains(taken, a.Allocation) {
 			continue
 		}
@@ -332,10 +332,10 @@ func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 // checkLocal returns an error if a network would conflict with a Docker network of this host. The firewall could not
 // separate the two.
 func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
-	r, _ := t.live()
-	origins := newSubnetOrigins(r, t.o.Space())
+	r, _ := t.liveRegistry()
+	origins := newSubnetOrigins(r, t.opts.Space())
 	n := origins.normalize(payload.Network{Name: name, Subnet: subnet, Assigned: true})
-	other, found := firstConflict(origins.index(r[t.o.Self])[subnet], n)
+	other, found := firstConflict(origins.indexBySubnet(r[t.opts.Self])[subnet], n)
 	if !found {
 		return nil
 	}
@@ -355,9 +355,9 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 		return nil
 	}
 
-	r, _ := t.live()
-	origins := newSubnetOrigins(r, t.o.Space())
-	local := origins.index(r[t.o.Self])[n.Subnet]
+	r, _ := t.liveRegistry()
+	origins := newSubnetOrigins(r, t.opts.Space())
+	local := origins.indexBySubnet(r[t.opts.Self])[n.Subnet]
 	bothLocal := hasName(local, n.Name) && hasName(local, current.Name)
 	if !bothLocal || !conflicts(origins.normalize(n), origins.normalize(current)) {
 		return nil
@@ -378,9 +378,9 @@ const removeOneTip = "remove one of the two networks from every host, and create
 func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
 	claims := t.subnetClaims()
 	out := map[netip.Prefix]Conflict{}
-	for subnet, used := range t.current.Load().used {
+	for subnet, used := range t.current.Load().usedNetworks {
 		names := []string{used[0].Name}
-		for _, n := range claims.all[subnet] {
+		for _, n := range claims.ofAllMembers[subnet] {
 			if conflicts(n, used[0]) {
 				names = append(names, n.Name)
 			}
@@ -391,7 +391,7 @@ func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
 
 		out[subnet] = Conflict{
 			Text: fmt.Sprintf("the networks %s share the subnet %v, so this host connects only %s in it",
-				list(names), subnet, used[0].Name),
+				listSorted(names), subnet, used[0].Name),
 			Hint: "remove all but one of them from every host, and create them again without --subnet" +
 				advice.ReplaceNetwork,
 		}
@@ -409,16 +409,16 @@ type Retained struct {
 
 // Retained returns the subnets that only removed hosts keep in use, sorted.
 func (t *Tracker) Retained() (out []Retained) {
-	st := t.o.State()
-	whole := t.o.Space().Range
-	announced := t.set.All(st)
-	for id, subnets := range t.o.Retained() {
+	st := t.opts.State()
+	whole := t.opts.Space().Range
+	announced := t.networkSet.All(st)
+	for id, subnets := range t.opts.Retained() {
 		for _, subnet := range subnets {
 			if subnet == whole || subnet.IsSingleIP() || !prefixes.Contains(whole, subnet) {
 				continue
 			}
 
-			r := Retained{Subnet: subnet, Host: t.label(id)}
+			r := Retained{Subnet: subnet, Host: t.hostLabel(id)}
 			for _, n := range announced[id] {
 				if n.Subnet == subnet {
 					r.Name = n.Name
@@ -433,5 +433,5 @@ func (t *Tracker) Retained() (out []Retained) {
 }
 
 func (r Retained) compare(o Retained) int {
-	return key{r.Host, r.Subnet}.compare(key{o.Host, o.Subnet})
+	return networkKey{r.Host, r.Subnet}.compare(networkKey{o.Host, o.Subnet})
 }

@@ -365,7 +365,7 @@ func TestArbiterIsNotProbed(t *testing.T) {
 	arbiter, caller := m.join(), m.join()
 	reserve := pfx("10.46.0.0/16")
 	m.owned = map[peer.ID][]netip.Prefix{arbiter.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, caller.id: {reserve}}
-	caller.o.Responds = func(peer.ID) bool {
+	caller.opts.Responds = func(peer.ID) bool {
 		t.Error("the arbiter is probed")
 		return true
 	}
@@ -374,7 +374,7 @@ func TestArbiterIsNotProbed(t *testing.T) {
 		t.Errorf("the network gets %v, which is not its first choice", got)
 	}
 
-	caller.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
+	caller.opts.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
 	if got := caller.choice("prod"); !reserve.Overlaps(got) {
 		t.Errorf("the network gets %v, whose owner does not answer", got)
 	}

@@ -27,8 +27,8 @@ const defaultShare = 4
 
 // Quota limits the subnets that are kept for removed networks. Callers offer it the most recently removed one first.
 type Quota struct {
-	subnets   int
-	addresses uint64
+	subnetsLeft   int
+	addressesLeft uint64
 }
 
 // QuotaOf returns the quota for the subnets within a prefix: the range for assigned subnets, and the default subnet for
@@ -40,25 +40,25 @@ func QuotaOf(whole netip.Prefix) Quota {
 // Take reports whether a subnet fits into what remains of the quota, and if so deducts it.
 func (q *Quota) Take(subnet netip.Prefix) bool {
 	size := prefixes.Size(subnet)
-	if q.subnets == 0 || size > q.addresses {
+	if q.subnetsLeft == 0 || size > q.addressesLeft {
 		return false
 	}
-	q.subnets, q.addresses = q.subnets-1, q.addresses-size
+	q.subnetsLeft, q.addressesLeft = q.subnetsLeft-1, q.addressesLeft-size
 	return true
 }
 
-// key identifies a network in the history.
-type key struct {
+// networkKey identifies a network in the history.
+type networkKey struct {
 	Name   string
 	Subnet netip.Prefix
 }
 
-func (k key) compare(o key) int {
+func (k networkKey) compare(o networkKey) int {
 	return cmp.Or(cmp.Compare(k.Name, o.Name), k.Subnet.Compare(o.Subnet))
 }
 
-// record is what the history holds of a network.
-type record struct {
+// historyRecord is what the history holds of a network.
+type historyRecord struct {
 	Assigned bool      `json:",omitempty"`
 	Removed  time.Time `json:",omitzero"` // zero while a host announces the network
 	// Superseded is set once the name had another subnet, or the subnet another name. It is cleared only if another
@@ -69,32 +69,32 @@ type record struct {
 }
 
 // history holds the networks that this host has seen in the mesh, including removed ones.
-type history map[key]record
+type history map[networkKey]historyRecord
 
 // observation is the input of history.next.
 type observation struct {
 	Space
-	live []payload.Network         // of Docker on this host, and announced by other hosts
-	held map[netip.Prefix][]string // see verdict.holders
-	now  time.Time
+	live            []payload.Network         // of Docker on this host, and announced by other hosts
+	holdersBySubnet map[netip.Prefix][]string // see verdict.holders
+	now             time.Time
 }
 
-// next returns the history after an observation.
-func (h history) next(seen observation) history {
+// afterObserving returns the history after an observation.
+func (h history) afterObserving(seen observation) history {
 	out := history{}
 	subnets, names := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
 	for _, n := range seen.live {
 		subnets[n.Name], names[n.Subnet] = append(subnets[n.Name], n.Subnet), append(names[n.Subnet], n.Name)
 	}
-	isSuperseded := func(k key) bool {
+	isSuperseded := func(k networkKey) bool {
 		return slices.ContainsFunc(subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
 			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
 	}
 
 	for _, n := range seen.live {
 		if n.Subnet != seen.Default && n.Subnet.Addr().Is4() && n.Valid() {
-			k := key{n.Name, n.Subnet}
-			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: isSuperseded(k)}
+			k := networkKey{n.Name, n.Subnet}
+			out[k] = historyRecord{Assigned: n.Assigned || out[k].Assigned, Superseded: isSuperseded(k)}
 		}
 	}
 
@@ -102,7 +102,7 @@ func (h history) next(seen observation) history {
 		seen.now = walltime.NotBefore(r.Removed, seen.now)
 	}
 
-	var removed []key
+	var removed []networkKey
 	for k, rec := range h {
 		if _, live := out[k]; live {
 			continue
@@ -111,10 +111,10 @@ func (h history) next(seen observation) history {
 		rec.Superseded = rec.Superseded || isSuperseded(k)
 		switch {
 		case rec.Spare:
-			if len(names[k.Subnet])+len(seen.held[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
+			if len(names[k.Subnet])+len(seen.holdersBySubnet[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
 				out[k], removed = rec, append(removed, k)
 			}
-		case len(seen.held[k.Subnet]) > 0:
+		case len(seen.holdersBySubnet[k.Subnet]) > 0:
 			rec.Removed = time.Time{}
 			out[k] = rec
 		case rec.Assigned && !rec.Superseded && !seen.overlapsOther(k.Subnet):
@@ -126,7 +126,7 @@ func (h history) next(seen observation) history {
 	slices.SortFunc(removed, out.newestFirst)
 	quota := QuotaOf(seen.Range)
 	spare := 0
-	room := size(seen.Range) - size(seen.Range)/defaultShare - overlap(seen.narrower(), seen.Range)
+	room := size(seen.Range) - size(seen.Range)/defaultShare - countWithin(seen.narrowSubnetsInUse(), seen.Range)
 	for _, k := range removed {
 		if !slices.Contains(seen.InUse, k.Subnet) {
 			room -= size(k.Subnet)
@@ -144,12 +144,12 @@ func (h history) next(seen observation) history {
 }
 
 // newestFirst orders removed networks.
-func (h history) newestFirst(a, b key) int {
+func (h history) newestFirst(a, b networkKey) int {
 	return cmp.Or(h[b].Removed.Compare(h[a].Removed), a.Subnet.Compare(b.Subnet))
 }
 
-// spare returns the spare subnets, the longest unused first.
-func (h history) spare() (out []netip.Prefix) {
+// spareSubnets returns the spare subnets, the longest unused first.
+func (h history) spareSubnets() (out []netip.Prefix) {
 	for _, k := range slices.Backward(slices.SortedFunc(maps.Keys(h), h.newestFirst)) {
 		if h[k].Spare {
 			out = append(out, k.Subnet)
@@ -158,8 +158,8 @@ func (h history) spare() (out []netip.Prefix) {
 	return out
 }
 
-// narrower returns the outermost subnets in use that are narrower than the range.
-func (s Space) narrower() []netip.Prefix {
+// narrowSubnetsInUse returns the outermost subnets in use that are narrower than the range.
+func (s Space) narrowSubnetsInUse() []netip.Prefix {
 	isWide := func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() }
 	return prefixes.Outermost(slices.DeleteFunc(slices.Clone(s.InUse), isWide))
 }
@@ -178,19 +178,19 @@ func (h history) matching(keep func(payload.Network) bool) (out []payload.Networ
 			out = append(out, n)
 		}
 	}
-	slices.SortFunc(out, compare)
+	slices.SortFunc(out, compareNetworks)
 	return out
 }
 
-// stranded returns a conflict for each network that now has another subnet, while addresses remain in the old one.
-func (h history) stranded(r Registry, held map[netip.Prefix][]string) (out []Conflict) {
-	all := r.networks()
-	for _, k := range slices.SortedFunc(maps.Keys(h), key.compare) {
-		exists := slices.ContainsFunc(all, func(n payload.Network) bool { return k == key{n.Name, n.Subnet} })
+// strandedConflicts returns a conflict for each network that now has another subnet, while addresses remain in the old one.
+func (h history) strandedConflicts(r Registry, held map[netip.Prefix][]string) (out []Conflict) {
+	all := r.distinctNetworks()
+	for _, k := range slices.SortedFunc(maps.Keys(h), networkKey.compare) {
+		exists := slices.ContainsFunc(all, func(n payload.Network) bool { return k == networkKey{n.Name, n.Subnet} })
 		if now := r.subnetOf(k.Name); now.IsValid() && !exists && len(held[k.Subnet]) > 0 {
 			out = append(out, Conflict{
 				Text: "the network " + k.Name + " has moved from " + k.Subnet.String() + " to " + now.String() +
-					", so it is unreachable for " + list(slices.Clone(held[k.Subnet])),
+					", so it is unreachable for " + listSorted(slices.Clone(held[k.Subnet])),
 				Hint: "take them off the network and add them again, after which a client needs its new file, " +
 					"or recreate it with --subnet " + k.Subnet.String() + advice.ReplaceNetwork,
 			})

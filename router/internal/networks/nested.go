@@ -22,7 +22,7 @@ import (
 type blockedSubnet struct {
 	subnet netip.Prefix
 	outer  payload.Network
-	why    string // see localSubnets.whyNotExempt
+	reason string // see localSubnets.whyNotExempt
 }
 
 // localSubnets is the local counterpart of peerSubnets: the subnets and addresses of this host.
@@ -30,7 +30,7 @@ type localSubnets struct {
 	meshRange netip.Prefix
 	used      bySubnet
 	addresses []Address
-	own       []netip.Prefix // the subnets that are in use on this host
+	inUse     []netip.Prefix // the subnets that are in use on this host
 }
 
 // peerSubnets is what a peer announces about its subnets.
@@ -46,7 +46,7 @@ func isNested(subnet, outer netip.Prefix) bool {
 
 // hasNested reports whether any of some subnets is nested in one that this host uses.
 func (v verdict) hasNested(subnets []netip.Prefix) bool {
-	for outer := range v.used {
+	for outer := range v.usedNetworks {
 		if slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return isNested(p, outer) }) {
 			return true
 		}
@@ -54,9 +54,9 @@ func (v verdict) hasNested(subnets []netip.Prefix) bool {
 	return false
 }
 
-// exempt subtracts a peer's nested subnets from its refused subnets, and returns the sorted rest. It also returns the
+// exemptNested subtracts a peer's nested subnets from its refused subnets, and returns the sorted rest. It also returns the
 // nested subnets that both hosts use and that it could not exempt.
-func (n localSubnets) exempt(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
+func (n localSubnets) exemptNested(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
 		var open []netip.Prefix
 		// The subnets are sorted, so each precedes those that it contains.
@@ -65,10 +65,10 @@ func (n localSubnets) exempt(refused []netip.Prefix, p peerSubnets) (rest []neti
 				continue
 			}
 
-			why := n.whyNotExempt(subnet, p)
+			why := n.exemptionObstacle(subnet, p)
 			if why == "" {
 				open = append(open, subnet)
-			} else if slices.Contains(n.own, subnet) {
+			} else if slices.Contains(n.inUse, subnet) {
 				blocked = append(blocked, blockedSubnet{subnet, n.used[outer][0], why})
 			}
 		}
@@ -77,9 +77,9 @@ func (n localSubnets) exempt(refused []netip.Prefix, p peerSubnets) (rest []neti
 	return prefixes.Sorted(rest), blocked
 }
 
-// whyNotExempt returns why an address of a wider subnet may lie in a nested one, or "" if none does. Peers do not
+// exemptionObstacle returns why an address of a wider subnet may lie in a nested one, or "" if none does. Peers do not
 // announce all their addresses, so any wider subnet on the peer counts.
-func (n localSubnets) whyNotExempt(subnet netip.Prefix, p peerSubnets) string {
+func (n localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) string {
 	for _, a := range n.addresses {
 		if a.Addr.Bits() < subnet.Bits() && subnet.Contains(a.Addr.Addr()) {
 			return "this host has addresses of a wider subnet inside it"
@@ -112,7 +112,7 @@ func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 		}
 
 		text := fmt.Sprintf("%s is cut off from %s: it lies inside %v, the subnet of the network %s, and %s",
-			what, list(hosts), blocked.outer.Subnet, blocked.outer.Name, blocked.why)
+			what, listSorted(hosts), blocked.outer.Subnet, blocked.outer.Name, blocked.reason)
 		byText[text] = Conflict{
 			Text: text,
 			Hint: fmt.Sprintf("remove it from every host, and create it again without --subnet, or with one outside %v",

@@ -25,9 +25,9 @@ func comparePools(a, b payload.Pool) int {
 
 // updatePools replaces Snapshot.Pools, and returns the pools that this host announces.
 func (t *Tracker) updatePools() []payload.Pool {
-	own := t.o.LocalPools()
-	all, announced := slices.Clone(own), t.poolSet.All(t.o.State())
-	members, _ := t.o.Members()
+	own := t.opts.LocalPools()
+	all, announced := slices.Clone(own), t.poolSet.All(t.opts.State())
+	members, _ := t.opts.Members()
 	for _, h := range members {
 		all = append(all, announced[h.ID]...)
 	}

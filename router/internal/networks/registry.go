@@ -21,19 +21,19 @@ var Kind = replicated.Kind[payload.Network]{
 	Name:    "Docker networks",
 	Encode:  payload.EncodeNetwork,
 	Parse:   payload.ParseNetwork,
-	Compare: compare,
+	Compare: compareNetworks,
 }
 
-func compare(a, b payload.Network) int {
+func compareNetworks(a, b payload.Network) int {
 	return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
 }
 
-// networks returns the networks of all hosts, sorted, with each pair of name and subnet once.
-func (r Registry) networks() (out []payload.Network) {
-	assigned := map[key]bool{}
+// distinctNetworks returns the networks of all hosts, sorted, with each pair of name and subnet once.
+func (r Registry) distinctNetworks() (out []payload.Network) {
+	assigned := map[networkKey]bool{}
 	for _, all := range r {
 		for _, n := range all {
-			k := key{n.Name, n.Subnet}
+			k := networkKey{n.Name, n.Subnet}
 			assigned[k] = assigned[k] || n.Assigned
 		}
 	}
@@ -41,7 +41,7 @@ func (r Registry) networks() (out []payload.Network) {
 	for k := range assigned {
 		out = append(out, payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: assigned[k]})
 	}
-	slices.SortFunc(out, compare)
+	slices.SortFunc(out, compareNetworks)
 	return out
 }
 

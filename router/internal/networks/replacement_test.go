@@ -16,8 +16,8 @@ func TestReplacementKeepsItsNetwork(t *testing.T) {
 	}
 	c := newSubnetOrigins(nil, Space{Range: whole, Default: whole})
 	next := func(last verdict, network string, addresses ...Address) verdict {
-		others := c.index([]payload.Network{{Name: network, Subnet: contested, Assigned: true}})
-		return newVerdict(verdictInput{subnetOrigins: c, others: others, addresses: addresses, last: last})
+		others := c.indexBySubnet([]payload.Network{{Name: network, Subnet: contested, Assigned: true}})
+		return newVerdict(verdictInput{subnetOrigins: c, others: others, addresses: addresses, lastVerdict: last})
 	}
 	lost := held("weft:expose", "10.32.4.10/22")
 	replacement := held("weft:expose", "10.32.4.11/22")

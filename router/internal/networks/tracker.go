@@ -22,8 +22,8 @@ import (
 	"weft/router/payload"
 )
 
-// bucket holds each record of the history as JSON under the key "SUBNET NAME".
-const bucket = "networkhistory"
+// historyBucket holds each record of the history as JSON under the key "SUBNET NAME".
+const historyBucket = "networkhistory"
 
 // Options are the dependencies of a Tracker.
 type Options struct {
@@ -64,39 +64,39 @@ type Options struct {
 
 // Tracker announces this host's networks and follows those of the mesh. It is safe for concurrent use.
 type Tracker struct {
-	o       Options
-	set     *replicated.Set[payload.Network]
-	current atomic.Pointer[state]
-	poolSet *replicated.Set[payload.Pool]
-	pools   atomic.Pointer[[]payload.Pool]
+	opts       Options
+	networkSet *replicated.Set[payload.Network]
+	current    atomic.Pointer[state]
+	poolSet    *replicated.Set[payload.Pool]
+	pools      atomic.Pointer[[]payload.Pool]
 
 	useSet      *replicated.Set[payload.Network]
 	occupiedSet *replicated.Set[payload.Pool]
 
 	pending pendingSubnets // locked after mu
 
-	mu           sync.Mutex // serializes update; guards the fields below
-	stored       history
-	storedByAddr map[netip.Prefix]payload.Network
-	occupied     map[payload.Pool]time.Time // when each last had an address
-	storeErr     string                     // the last failure to store, so that it is logged once
+	mu             sync.Mutex // serializes update; guards the fields below
+	storedHistory  history
+	storedByAddr   map[netip.Prefix]payload.Network
+	lastOccupiedAt map[payload.Pool]time.Time // when each last had an address
+	storeErr       string                     // the last failure to store, so that it is logged once
 }
 
 // state is the immutable result of an update.
 type state struct {
 	verdict
-	refusals refusals
-	uses     []payload.Network // the entries of useKind
-	history  history
-	reserved []payload.Network
-	subnets  Snapshot // without InUse
+	refusals      refusals
+	announcedUses []payload.Network // the entries of useKind
+	history       history
+	reserved      []payload.Network
+	snapshot      Snapshot // without InUse
 }
 
 func newState(h history, v verdict) *state {
 	s := &state{verdict: v, history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
-	s.subnets.Reserved = h.spare()
+	s.snapshot.Reserved = h.spareSubnets()
 	for _, n := range s.reserved {
-		s.subnets.Reserved = append(s.subnets.Reserved, n.Subnet)
+		s.snapshot.Reserved = append(s.snapshot.Reserved, n.Subnet)
 	}
 	return s
 }
@@ -107,16 +107,16 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		o.Log.Warn("ignoring a corrupt record of a network in the state file", "name", text)
 		return nil
 	}
-	stored, err := statedb.LoadJSON[record](o.File, bucket, ignore)
+	stored, err := statedb.LoadJSON[historyRecord](o.File, historyBucket, ignore)
 	if err != nil {
 		return nil, fmt.Errorf("load the history of networks: %w", err)
 	}
 
 	t := &Tracker{
-		o:        o,
-		stored:   history{},
-		occupied: map[payload.Pool]time.Time{},
-		pending:  pendingSubnets{byName: map[string]pendingSubnet{}},
+		opts:           o,
+		storedHistory:  history{},
+		lastOccupiedAt: map[payload.Pool]time.Time{},
+		pending:        pendingSubnets{byName: map[string]pendingSubnet{}},
 	}
 	for text, r := range stored {
 		subnet, name, _ := strings.Cut(text, " ")
@@ -125,20 +125,20 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 			_ = ignore(text, nil)
 			continue
 		}
-		t.stored[key{name, p}] = r
+		t.storedHistory[networkKey{name, p}] = r
 	}
 
-	last, err := loadVerdict(o.File, t.stored, ignore)
+	last, err := loadVerdict(o.File, t.storedHistory, ignore)
 	if err != nil {
 		return nil, err
 	}
 	t.storedByAddr = last.networkByAddr
-	t.current.Store(newState(t.stored, last))
+	t.current.Store(newState(t.storedHistory, last))
 
 	t.pools.Store(new([]payload.Pool))
 	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
-	t.set = replicated.Register(entries, Kind, t.update)
-	t.useSet = replicated.Register(entries, useKind, func() []payload.Network { return t.current.Load().uses })
+	t.networkSet = replicated.Register(entries, Kind, t.updateNetworks)
+	t.useSet = replicated.Register(entries, useKind, func() []payload.Network { return t.current.Load().announcedUses })
 	t.occupiedSet = replicated.Register(entries, occupiedKind, t.updateOccupied)
 	return t, nil
 }
@@ -146,66 +146,66 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 // Snapshot returns the mesh's subnets. InUse is current, and the rest is as of the last reconciliation. It takes no
 // lock, so the allocator may call it while it holds its own.
 func (t *Tracker) Snapshot() Snapshot {
-	s := t.current.Load().subnets
-	s.InUse, s.Pools = t.o.InUse(), *t.pools.Load()
+	s := t.current.Load().snapshot
+	s.InUse, s.Pools = t.opts.InUse(), *t.pools.Load()
 	return s
 }
 
-func (t *Tracker) space() Space {
-	s := t.o.Space()
-	s.InUse = t.o.InUse()
+func (t *Tracker) currentSpace() Space {
+	s := t.opts.Space()
+	s.InUse = t.opts.InUse()
 	return s
 }
 
-// update computes a new verdict, advances the history, and returns the networks that this host announces. It omits
+// updateNetworks computes a new verdict, advances the history, and returns the networks that this host announces. It omits
 // names that cannot be encoded, which only networks with an explicit subnet can have.
-func (t *Tracker) update() []payload.Network {
+func (t *Tracker) updateNetworks() []payload.Network {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	last := t.current.Load()
-	space := t.space()
-	all, known := t.live()
+	space := t.currentSpace()
+	all, known := t.liveRegistry()
 	origins := newSubnetOrigins(all, space)
 	others := maps.Clone(all)
-	delete(others, t.o.Self)
+	delete(others, t.opts.Self)
 	in := verdictInput{
 		subnetOrigins: origins,
-		local:         origins.index(all[t.o.Self]),
-		others:        origins.index(others.networks()),
-		addresses:     t.o.Addresses(),
-		last:          last.verdict,
+		local:         origins.indexBySubnet(all[t.opts.Self]),
+		others:        origins.indexBySubnet(others.distinctNetworks()),
+		addresses:     t.opts.Addresses(),
+		lastVerdict:   last.verdict,
 	}
 	v := newVerdict(in)
 
-	past, held := last.history, v.holders(in.addresses)
+	past, held := last.history, v.holdersBySubnet(in.addresses)
 	if known && space.Range.IsValid() {
-		past = past.next(observation{Space: space, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
-		t.logStoreErrorLocked(errors.Join(t.storeLocked(past), t.storeByAddrLocked(v.networkByAddr)))
+		past = past.afterObserving(observation{Space: space, live: all.distinctNetworks(), holdersBySubnet: held, now: time.Now().UTC().Round(0)})
+		t.logStoreErrorLocked(errors.Join(t.storeHistoryLocked(past), t.storeByAddrLocked(v.networkByAddr)))
 	}
 
-	all[t.o.Self] = withHeld(all[t.o.Self], past, v, held)
-	for _, n := range all[t.o.Self] {
+	all[t.opts.Self] = withHeld(all[t.opts.Self], past, v, held)
+	for _, n := range all[t.opts.Self] {
 		// An address may have revived a removed network.
 		if _, named := v.networkBySubnet[n.Subnet]; !named && origins.isAssignable(n.Subnet) {
 			v.networkBySubnet[n.Subnet] = origins.normalize(n)
-			v.used.add(origins.normalize(n))
+			v.usedNetworks.add(origins.normalize(n))
 		}
 	}
 
 	next := newState(past, v)
-	next.refusals, next.uses = t.refuse(v, in), v.uses(in.local)
-	t.publish(next, all, origins)
+	next.refusals, next.announcedUses = t.computeRefusals(v, in), v.useEntries(in.local)
+	t.publishState(next, all, origins)
 	t.pending.dropAnnounced(all)
-	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
+	return slices.DeleteFunc(all[t.opts.Self], func(n payload.Network) bool { return !n.Valid() })
 }
 
-// publish completes a state, and replaces what Snapshot returns.
-func (t *Tracker) publish(next *state, all Registry, origins subnetOrigins) {
-	local, unassigned := t.o.LocalSubnets()
+// publishState completes a state, and replaces what Snapshot returns.
+func (t *Tracker) publishState(next *state, all Registry, origins subnetOrigins) {
+	local, unassigned := t.opts.LocalSubnets()
 	var named []directory.Network
 	var assigned []netip.Prefix
-	for _, n := range all.networks() {
+	for _, n := range all.distinctNetworks() {
 		n = origins.normalize(n)
 		if next.excludes(n) {
 			continue
@@ -220,8 +220,8 @@ func (t *Tracker) publish(next *state, all Registry, origins subnetOrigins) {
 		}
 	}
 
-	next.subnets.Local = local
-	next.subnets.ByName = directory.NewNetworks(t.o.State().Founding.Subnet, named).WithAssigned(assigned)
+	next.snapshot.Local = local
+	next.snapshot.ByName = directory.NewNetworks(t.opts.State().Founding.Subnet, named).WithAssigned(assigned)
 	t.current.Store(next)
 }
 
@@ -232,42 +232,42 @@ func (t *Tracker) logStoreErrorLocked(err error) {
 		t.storeErr = ""
 	case err.Error() != t.storeErr:
 		t.storeErr = err.Error()
-		t.o.Log.Warn("cannot store the history of networks; retrying", "err", err)
+		t.opts.Log.Warn("cannot store the history of networks; retrying", "err", err)
 	}
 }
 
-// storeLocked writes the difference to the state file.
-func (t *Tracker) storeLocked(past history) error {
-	if maps.Equal(past, t.stored) {
+// storeHistoryLocked writes the difference to the state file.
+func (t *Tracker) storeHistoryLocked(past history) error {
+	if maps.Equal(past, t.storedHistory) {
 		return nil
 	}
 
-	text := func(k key) string { return k.Subnet.String() + " " + k.Name }
+	text := func(k networkKey) string { return k.Subnet.String() + " " + k.Name }
 	put := map[string][]byte{}
 	del := []string(nil)
 	for k, r := range past {
-		if was, ok := t.stored[k]; !ok || was != r {
+		if was, ok := t.storedHistory[k]; !ok || was != r {
 			put[text(k)], _ = json.Marshal(r) // it has only types that cannot fail
 		}
 	}
-	for k := range t.stored {
+	for k := range t.storedHistory {
 		if _, ok := past[k]; !ok {
 			del = append(del, text(k))
 		}
 	}
 
-	if err := t.o.File.Apply(bucket, put, del); err != nil {
+	if err := t.opts.File.Apply(historyBucket, put, del); err != nil {
 		return err
 	}
-	t.stored = past
+	t.storedHistory = past
 	return nil
 }
 
-// live returns this host's Docker networks, and what the other members announce.
-func (t *Tracker) live() (_ Registry, known bool) {
-	announced := t.set.All(t.o.State())
-	all := Registry{t.o.Self: t.o.Local()}
-	members, known := t.o.Members()
+// liveRegistry returns this host's Docker networks, and what the other members announce.
+func (t *Tracker) liveRegistry() (_ Registry, known bool) {
+	announced := t.networkSet.All(t.opts.State())
+	all := Registry{t.opts.Self: t.opts.Local()}
+	members, known := t.opts.Members()
 	for _, h := range members {
 		all[h.ID] = announced[h.ID]
 	}
@@ -284,9 +284,9 @@ func withHeld(local []payload.Network, h history, v verdict, held map[netip.Pref
 
 // Registry returns the current networks of all members.
 func (t *Tracker) Registry() Registry {
-	all, _ := t.live()
+	all, _ := t.liveRegistry()
 	s := t.current.Load()
-	all[t.o.Self] = withHeld(all[t.o.Self], s.history, s.verdict, s.holders(t.o.Addresses()))
+	all[t.opts.Self] = withHeld(all[t.opts.Self], s.history, s.verdict, s.holdersBySubnet(t.opts.Addresses()))
 	return all
 }
 
@@ -296,24 +296,24 @@ func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().Che
 // Conflicts returns this host's networks that are split, share their subnet, are cut off inside another's, lie
 // outside the range, or have moved away from its addresses.
 func (t *Tracker) Conflicts() []Conflict {
-	all, _ := t.live()
+	all, _ := t.liveRegistry()
 	s := t.current.Load()
 	shared := t.sharedSubnets()
-	out := slices.DeleteFunc(all.Conflicts(t.o.Self, t.o.Space().Default, t.label), func(c Conflict) bool {
-		_, separated := shared[c.shared]
+	out := slices.DeleteFunc(all.Conflicts(t.opts.Self, t.opts.Space().Default, t.hostLabel), func(c Conflict) bool {
+		_, separated := shared[c.sharedSubnet]
 		return separated
 	})
 	for _, subnet := range slices.SortedFunc(maps.Keys(shared), netip.Prefix.Compare) {
 		out = append(out, shared[subnet])
 	}
 
-	out = append(out, all.outsideRange(t.o.Self, t.o.Space())...)
-	out = append(out, s.describeBlocked(t.label)...)
-	return append(out, s.history.stranded(all, s.holders(t.o.Addresses()))...)
+	out = append(out, all.outsideRange(t.opts.Self, t.opts.Space())...)
+	out = append(out, s.describeBlocked(t.hostLabel)...)
+	return append(out, s.history.strandedConflicts(all, s.holdersBySubnet(t.opts.Addresses()))...)
 }
 
-// label names a host in messages.
-func (t *Tracker) label(id peer.ID) string {
-	h, _ := t.o.State().Host(id)
+// hostLabel names a host in messages.
+func (t *Tracker) hostLabel(id peer.ID) string {
+	h, _ := t.opts.State().Host(id)
 	return cmp.Or(h.Record.Nickname, id.String())
 }

@@ -328,7 +328,7 @@ func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
 
 	for responds, owner := range map[bool]peer.ID{true: first.id, false: second.id} {
 		m.mixed = true
-		second.o.Responds = func(peer.ID) bool { return responds }
+		second.opts.Responds = func(peer.ID) bool { return responds }
 		if p, err := second.Assign("prod"); err != nil || !slices.ContainsFunc(owned[owner], p.Overlaps) {
 			t.Errorf("the first host responds: %v; the network gets %v, %v", responds, p, err)
 		}

@@ -63,15 +63,15 @@ func (b bySubnet) add(n payload.Network) {
 // explicit subnet that its name has on another host.
 type subnetOrigins struct {
 	meshRange, defaultSubnet netip.Prefix
-	explicit                 map[key]bool // the networks that some host created with --subnet
+	explicit                 map[networkKey]bool // the networks that some host created with --subnet
 }
 
 func newSubnetOrigins(r Registry, s Space) subnetOrigins {
-	o := subnetOrigins{meshRange: s.Range, defaultSubnet: s.Default, explicit: map[key]bool{}}
+	o := subnetOrigins{meshRange: s.Range, defaultSubnet: s.Default, explicit: map[networkKey]bool{}}
 	for _, all := range r {
 		for _, n := range all {
 			if !n.Assigned {
-				o.explicit[key{n.Name, n.Subnet}] = true
+				o.explicit[networkKey{n.Name, n.Subnet}] = true
 			}
 		}
 	}
@@ -80,7 +80,7 @@ func newSubnetOrigins(r Registry, s Space) subnetOrigins {
 
 // normalize returns n with Assigned set only if weft chose its subnet.
 func (o subnetOrigins) normalize(n payload.Network) payload.Network {
-	n.Assigned = n.Assigned && o.isAssignable(n.Subnet) && !o.explicit[key{n.Name, n.Subnet}]
+	n.Assigned = n.Assigned && o.isAssignable(n.Subnet) && !o.explicit[networkKey{n.Name, n.Subnet}]
 	return n
 }
 
@@ -89,8 +89,8 @@ func (o subnetOrigins) isAssignable(p netip.Prefix) bool {
 	return p != o.defaultSubnet && p != o.meshRange && prefixes.Contains(o.meshRange, p)
 }
 
-// index normalizes and indexes the networks whose subnets are assignable, and omits the others.
-func (o subnetOrigins) index(networks ...[]payload.Network) bySubnet {
+// indexBySubnet normalizes and indexes the networks whose subnets are assignable, and omits the others.
+func (o subnetOrigins) indexBySubnet(networks ...[]payload.Network) bySubnet {
 	b := bySubnet{}
 	for _, all := range networks {
 		for _, n := range all {
@@ -105,10 +105,10 @@ func (o subnetOrigins) index(networks ...[]payload.Network) bySubnet {
 // verdictInput is the input of newVerdict. Its networks come from subnetOrigins.index.
 type verdictInput struct {
 	subnetOrigins
-	local     bySubnet // this host's Docker networks
-	others    bySubnet // the networks that the other members announce
-	addresses []Address
-	last      verdict
+	local       bySubnet // this host's Docker networks
+	others      bySubnet // the networks that the other members announce
+	addresses   []Address
+	lastVerdict verdict
 }
 
 // verdict records which network each subnet belongs to on this host, and which local addresses must therefore stay
@@ -120,7 +120,7 @@ type verdict struct {
 	// networkByAddr holds the network that each address was allocated for. It omits Docker's addresses, whose endpoints
 	// name their networks, and addresses in a subnet that has never had a name.
 	networkByAddr map[netip.Prefix]payload.Network
-	used          bySubnet // the networks in which this host has, or may soon have, connected addresses
+	usedNetworks  bySubnet // the networks in which this host has, or may soon have, connected addresses
 	misplaced     []Misplaced
 }
 
@@ -128,12 +128,12 @@ type verdict struct {
 // refused a connection, in three cases: its Docker network has given up the subnet, its network conflicts with the
 // selected one, or it was allocated for a wider subnet and lies inside an assigned one.
 func newVerdict(in verdictInput) verdict {
-	v := verdict{networkByAddr: in.recordedNetworks(), used: bySubnet{}}
+	v := verdict{networkByAddr: in.recordedNetworks(), usedNetworks: bySubnet{}}
 	v.networkBySubnet = in.selectNetworks(v.networkByAddr)
 	for _, all := range in.local {
 		for _, n := range all {
 			if !v.excludes(n) {
-				v.used.add(n)
+				v.usedNetworks.add(n)
 			}
 		}
 	}
@@ -158,9 +158,9 @@ func newVerdict(in verdictInput) verdict {
 			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: assigned[enclosing]})
 		case named && !addr.OnDocker:
 			v.networkByAddr[addr.Addr] = current
-			v.used.add(current)
+			v.usedNetworks.add(current)
 		case named && addr.Active:
-			v.used.add(current)
+			v.usedNetworks.add(current)
 		}
 	}
 
@@ -187,7 +187,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	}
 	byHolder := map[holderSubnet]payload.Network{}
 	for _, a := range in.addresses {
-		if n, known := in.last.networkByAddr[a.Addr]; known {
+		if n, known := in.lastVerdict.networkByAddr[a.Addr]; known {
 			byHolder[holderSubnet{a.Container, n.Subnet}] = n
 		}
 	}
@@ -196,7 +196,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	for _, a := range in.addresses {
 		subnet := a.Addr.Masked()
 		replaced := byHolder[holderSubnet{a.Container, subnet}]
-		n := cmp.Or(in.last.networkByAddr[a.Addr], replaced, in.last.networkBySubnet[subnet])
+		n := cmp.Or(in.lastVerdict.networkByAddr[a.Addr], replaced, in.lastVerdict.networkBySubnet[subnet])
 		if in.isAssignable(n.Subnet) && !a.OnDocker {
 			byAddr[a.Addr] = n
 		}
@@ -225,7 +225,7 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 
 	rank := func(n payload.Network) []int {
 		local := hasName(in.local[n.Subnet], n.Name)
-		unchanged := in.last.networkBySubnet[n.Subnet].Name == n.Name
+		unchanged := in.lastVerdict.networkBySubnet[n.Subnet].Name == n.Name
 		return []int{
 			bools.Int(local),
 			bools.Int(local && unchanged),
@@ -254,8 +254,8 @@ func (v verdict) isMisplaced(addr netip.Prefix) bool {
 	return slices.ContainsFunc(v.misplaced, func(m Misplaced) bool { return m.Addr == addr })
 }
 
-// holders returns, by subnet, the holders of the connected addresses that Docker has not requested.
-func (v verdict) holders(addresses []Address) map[netip.Prefix][]string {
+// holdersBySubnet returns, by subnet, the holders of the connected addresses that Docker has not requested.
+func (v verdict) holdersBySubnet(addresses []Address) map[netip.Prefix][]string {
 	held := map[netip.Prefix][]string{}
 	for _, a := range addresses {
 		if !a.OnDocker && !v.isMisplaced(a.Addr) {
@@ -265,10 +265,10 @@ func (v verdict) holders(addresses []Address) map[netip.Prefix][]string {
 	return held
 }
 
-// uses returns the entries of useKind. They name the networks that this host uses a subnet for, where peers cannot
+// useEntries returns the entries of useKind. They name the networks that this host uses a subnet for, where peers cannot
 // infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
-func (v verdict) uses(local bySubnet) (out []payload.Network) {
-	for subnet, used := range v.used {
+func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
+	for subnet, used := range v.usedNetworks {
 		overruled := slices.ContainsFunc(local[subnet], v.excludes)
 		withoutDocker := len(local[subnet]) == 0 && used[0].Assigned
 		if overruled || withoutDocker {
@@ -278,16 +278,16 @@ func (v verdict) uses(local bySubnet) (out []payload.Network) {
 	return slices.DeleteFunc(out, func(n payload.Network) bool { return !n.Valid() })
 }
 
-// refused returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the networks
+// refusedSubnets returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the networks
 // that the peer uses a subnet for.
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
 // until the peer has announced the same name, and not only once it has announced a different name.
-func (v verdict) refused(peerNetworks func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
-	for _, subnet := range slices.SortedFunc(maps.Keys(v.used), netip.Prefix.Compare) {
+func (v verdict) refusedSubnets(peerNetworks func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
+	for _, subnet := range slices.SortedFunc(maps.Keys(v.usedNetworks), netip.Prefix.Compare) {
 		agrees, disagrees, assigned := false, false, false
 		theirs := peerNetworks(subnet)
-		for _, n := range v.used[subnet] {
+		for _, n := range v.usedNetworks[subnet] {
 			_, hasConflict := firstConflict(theirs, n)
 			agrees = agrees || hasName(theirs, n.Name)
 			disagrees = disagrees || hasConflict

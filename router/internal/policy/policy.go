@@ -37,29 +37,29 @@ type Options struct {
 
 // Feature holds the policy of this node. It is safe for concurrent use.
 type Feature struct {
-	o         Options
-	reloading sync.Mutex
-	current   atomic.Pointer[host.Policy] // as in the file
-	enforced  atomic.Pointer[host.Policy] // the last value of current that has reached the firewall
+	opts     Options
+	reloadMu sync.Mutex
+	current  atomic.Pointer[host.Policy] // as in the file
+	enforced atomic.Pointer[host.Policy] // the last value of current that has reached the firewall
 
-	planned, resolved *host.Policy // of the last Plan; only reconciliation uses them
+	lastPlanned, lastResolved *host.Policy // of the last Plan; only reconciliation uses them
 }
 
 // New returns a Feature that has no policy until Load is called.
-func New(o Options) *Feature { return &Feature{o: o} }
+func New(o Options) *Feature { return &Feature{opts: o} }
 
 // Plan returns the policy to enforce, or nil. resolve corrects the addresses of its pods. Calls of Plan and Applied
 // must not be concurrent.
 func (f *Feature) Plan(resolve func(*host.Policy) *host.Policy) *host.Policy {
-	f.planned = f.current.Load()
-	f.resolved = resolve(f.planned)
-	return f.resolved
+	f.lastPlanned = f.current.Load()
+	f.lastResolved = resolve(f.lastPlanned)
+	return f.lastResolved
 }
 
 // Applied notes that the result of the last Plan was given to the firewall.
 func (f *Feature) Applied() {
-	if f.o.Enforces(f.resolved) {
-		f.enforced.Store(f.planned)
+	if f.opts.Enforces(f.lastResolved) {
+		f.enforced.Store(f.lastPlanned)
 	}
 }
 
@@ -70,7 +70,7 @@ func (f *Feature) Routes() []api.Route {
 
 // Features tells doctor on other hosts whether it has to ask this one about outgoing connections.
 func (f *Feature) Features() mesh.Features {
-	if !f.o.Node {
+	if !f.opts.Node {
 		return 0
 	}
 	return mesh.FeaturePolicy
@@ -79,11 +79,11 @@ func (f *Feature) Features() mesh.Features {
 // Load reads the compiled policy. A new router does so before it touches the firewall, so the rules stay in
 // force even if weft-kube cannot reach the API server.
 func (f *Feature) Load() error {
-	if !f.o.Node {
+	if !f.opts.Node {
 		return nil
 	}
 
-	path := filepath.Join(f.o.RunDir, workload.PolicyFile)
+	path := filepath.Join(f.opts.RunDir, workload.PolicyFile)
 	p, err := readPolicy(path)
 	if err != nil {
 		return &api.Error{
@@ -114,17 +114,17 @@ func readPolicy(path string) (*host.Policy, error) {
 
 // postPolicy handles POST /network-policy. It succeeds if the firewall enforces the file, whatever else has failed.
 func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
-	f.reloading.Lock()
-	defer f.reloading.Unlock()
+	f.reloadMu.Lock()
+	defer f.reloadMu.Unlock()
 
-	if !f.o.Node {
+	if !f.opts.Node {
 		return nil, api.BadRequest("launch the router with --node", "network policies require node mode")
 	}
 	if err := f.Load(); err != nil {
 		return nil, err
 	}
 
-	err := f.o.Pass(ctx)
+	err := f.opts.Pass(ctx)
 	if f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{
 			Msg:  "the firewall was not updated",

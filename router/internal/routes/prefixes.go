@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// common returns the prefixes of a that are also in b.
-func common(a, b []netip.Prefix) []netip.Prefix {
+// intersect returns the prefixes of a that are also in b.
+func intersect(a, b []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return !slices.Contains(b, p) })
 }
 
-func join(ps []netip.Prefix) string {
+func joinPrefixes(ps []netip.Prefix) string {
 	texts := make([]string, len(ps))
 	for i, p := range ps {
 		texts[i] = p.String()

@@ -22,21 +22,21 @@ func TestChangesWhileRulesAreRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := &machine{values: map[string][]byte{existing.String(): []byte(`{"Networks":["weft"]}`)}}
 			f := m.start(t)
-			f.o.Refusal = func() host.Refusal { return refusal }
-			f.o.Pass = func(context.Context) []string { return nil }
+			f.opts.Refusal = func() host.Refusal { return refusal }
+			f.opts.Pass = func(context.Context) []string { return nil }
 			want := payload.Route{Prefix: existing, Network: "shop"}
 
 			for _, route := range []netip.Prefix{existing, added} {
-				before := *f.own.Load()
+				before := *f.ownRoutes.Load()
 				req := routerclient.RoutesRequest{Prefixes: []string{route.String()}, Networks: []string{"shop"}}
-				out, err := f.change(req, f.advertise)
+				out, err := f.applyEdit(req, f.advertise)
 				if err != nil {
 					t.Fatal(err)
 				}
 				if err := f.checkEnforced(t.Context(), out.Routes, before); !errors.Is(err, host.ErrRefused) {
 					t.Errorf("the change of %v returned %v, want ErrRefused", route, err)
 				}
-				if got := m.start(t).announced(); len(got) != 1 || got[0] != want {
+				if got := m.start(t).allOwnEntries(); len(got) != 1 || got[0] != want {
 					t.Errorf("after the change of %v, the stored routes are %v, want only %v", route, got, want)
 				}
 			}
