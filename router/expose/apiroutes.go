@@ -16,6 +16,7 @@ func (e *Exposer) Routes() []api.Route {
 	}
 }
 
+// changeHandler returns the API handler that decodes a Request and passes it to change.
 func changeHandler(change func(context.Context, Request) (Changed, error)) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.ExposeRequest
@@ -30,7 +31,8 @@ func changeHandler(change func(context.Context, Request) (Changed, error)) api.H
 	}
 }
 
-// exposeUnlessNode is Expose, except that a node has its address already.
+// exposeUnlessNode is Expose, except that it refuses to expose a host in node mode, which has a mesh address already.
+// Such a host can still publish and import ports.
 func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, error) {
 	if e.opts.Node && req.DNS {
 		return Changed{}, cannotResolve("--dns does not work in node mode", publishInstead)

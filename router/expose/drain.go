@@ -43,7 +43,8 @@ func (e *Exposer) Drain() {
 	}
 }
 
-// drain returns the number of connections that are still open when ctx ends.
+// drain makes the listeners ignore new connections, and waits until the open ones have ended or ctx is done. It returns
+// the number that are still open.
 func drain(ctx context.Context, forwards []*tcpForward) (open int64, err error) {
 	if len(forwards) == 0 {
 		return 0, nil
@@ -53,6 +54,7 @@ func drain(ctx context.Context, forwards []*tcpForward) (open int64, err error) 
 		err = errors.Join(err, ignoreSYN(f.listener))
 	}
 
+	// The first pause lets handshakes that have begun complete, so that their connections are counted.
 	for pause := handshakeTime; ctx.Err() == nil; pause = drainPoll {
 		_ = wait.Sleep(ctx, pause)
 		open = 0
@@ -71,6 +73,7 @@ func drain(ctx context.Context, forwards []*tcpForward) (open int64, err error) 
 func ignoreSYN(l net.Listener) error {
 	// These are an offset and a bit in the TCP header, at which a socket filter's view begins.
 	const flags, syn = 13, 0x02
+	// This classic BPF program drops a segment if its SYN flag is set, and otherwise keeps all of it.
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flags},
 		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jf: 1},

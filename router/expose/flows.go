@@ -35,8 +35,9 @@ type flow struct {
 	conn      *net.UDPConn // connected to backend
 	startedAt time.Time
 
-	// These belong to the flowTable.
-	lastUsed         time.Time
+	// The flowTable sets these fields, under its lock.
+	lastUsed time.Time
+	// inPort and inClient are the flow's entries in byUse and byClient.
 	inPort, inClient *list.Element
 	releaseShared    func()
 }
@@ -46,7 +47,7 @@ type flow struct {
 // replaces only its own flows.
 type flowTable struct {
 	maxTotal, maxPerClient int
-	sharedLimit            *limit.Conns // with other ports
+	sharedLimit            *limit.Conns // counts the flows of all ports
 
 	mu       sync.Mutex // guards the fields below
 	byKey    map[flowKey]*flow
@@ -84,15 +85,17 @@ func (t *flowTable) add(f *flow) (err error) {
 
 	client := limit.Client(f.client.Addr())
 	remote := net.UDPAddrFromAddrPort(f.client)
-	if own := t.byClient[client]; own != nil && own.Len() >= t.maxPerClient {
-		t.removeOldestLocked(own)
+	// Make room within this port's limits.
+	if clientFlows := t.byClient[client]; clientFlows != nil && clientFlows.Len() >= t.maxPerClient {
+		t.removeOldestLocked(clientFlows)
 	} else if t.byUse.Len() >= t.maxTotal {
 		t.removeOldestLocked(&t.byUse)
 	}
 
+	// At the limit for all ports, a client may replace one of its own flows on this port, but nobody else's.
 	f.releaseShared, err = t.sharedLimit.Admit(remote)
-	if own := t.byClient[client]; err != nil && own != nil {
-		t.removeOldestLocked(own)
+	if clientFlows := t.byClient[client]; err != nil && clientFlows != nil {
+		t.removeOldestLocked(clientFlows)
 		f.releaseShared, err = t.sharedLimit.Admit(remote)
 	}
 	if err != nil {

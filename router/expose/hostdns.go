@@ -6,8 +6,8 @@ import (
 	"weft/api"
 )
 
-// HostDNS reports whether the host's resolver is to send mesh names to weft, and whether this router has configured
-// that resolver or has stopped retrying quickly.
+// HostDNS reports whether the host's resolver should send mesh names to weft (wanted), and whether this router has
+// configured that resolver or has used up its quick attempts (settled).
 func (e *Exposer) HostDNS() (wanted, settled bool) {
 	want := e.currentSettings().Host
 	wanted = want != nil && e.exposureFor(*want).DNS
@@ -25,7 +25,7 @@ func (e *Exposer) restoreDNS(ctx context.Context, want settings) bool {
 	return e.resolver.applyIfDue(ctx)
 }
 
-// addDNS applies the settings of an exposed host with mesh names. It stores nothing.
+// addDNS applies the settings of an exposed host, and makes its resolver send mesh names to weft. It stores nothing.
 func (e *Exposer) addDNS(ctx context.Context, s settings) error {
 	s.Host = new(*s.Host)
 	s.Host.DNS = true
@@ -35,7 +35,7 @@ func (e *Exposer) addDNS(ctx context.Context, s settings) error {
 	return e.resolver.applySettings(ctx)
 }
 
-// hideDNS stores and applies s without mesh names on the host.
+// hideDNS handles `weft hide --dns`: the host stays exposed, but no longer resolves mesh names.
 func (e *Exposer) hideDNS(ctx context.Context, s settings, req Request) error {
 	if !req.isAboutHost() || len(req.Addrs) > 0 {
 		return api.BadRequest("run two commands", "--dns cannot be combined with addresses or ports")

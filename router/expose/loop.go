@@ -25,10 +25,11 @@ func (e *Exposer) checkLoops(before, next settings) error {
 		}
 	}
 
-	old := graph.loopingPorts()
+	// A loop that exists already must not block unrelated requests, so only new ones are refused.
+	existingLoops := graph.loopingPorts()
 	graph.settings = next
 	for _, p := range graph.loopingPorts() {
-		if !slices.ContainsFunc(old, func(o publication) bool { return o.forwardSpec() == p.forwardSpec() }) {
+		if !slices.ContainsFunc(existingLoops, func(o publication) bool { return o.forwardSpec() == p.forwardSpec() }) {
 			return api.BadRequest("use another host port; `weft status` shows what is exposed",
 				"forwarding loop: port %s forwards to %s:%d, which forwards back to it", p.hostPort(), p.Name, p.Port)
 		}
@@ -48,6 +49,7 @@ type portGraph struct {
 // loopingPorts returns the published ports that can reach themselves.
 func (g portGraph) loopingPorts() (out []publication) {
 	for _, start := range g.Published {
+		// This is a breadth-first search, with reached as its queue.
 		reached := g.portsReachedFrom(start)
 		for i := 0; i < len(reached); i++ {
 			for _, p := range g.portsReachedFrom(reached[i]) {
@@ -64,8 +66,10 @@ func (g portGraph) loopingPorts() (out []publication) {
 	return out
 }
 
-// portsReachedFrom returns the published ports to which a port forwards.
+// portsReachedFrom returns the published ports of this host that receive what another published port forwards.
 func (g portGraph) portsReachedFrom(from publication) (out []publication) {
+	// isTarget reports whether the port forwards to one of the router's namespaces: by its name, by one of its
+	// addresses, or as NAME.NETWORK.
 	isTarget := func(key, name string) bool {
 		network, qualified := strings.CutPrefix(from.Name, name+".")
 		return from.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
@@ -75,18 +79,20 @@ func (g portGraph) portsReachedFrom(from publication) (out []publication) {
 		})
 	}
 
+	// What is sent to the host's mesh address arrives at the host's own ports.
 	if g.Host != nil && isTarget(keyHost, g.Host.Name) {
 		for _, a := range g.addrsOf(keyHost) {
 			out = append(out, g.portsListeningAt(a.Addr(), from.Port, from.UDP)...)
 		}
 	}
 
-	for _, i := range g.Imported {
-		if i.Port != from.Port || i.UDP != from.UDP || !isTarget(i.namespaceKey(), i.Name) {
+	// So does what is sent to an import whose server is this host.
+	for _, imp := range g.Imported {
+		if imp.Port != from.Port || imp.UDP != from.UDP || !isTarget(imp.namespaceKey(), imp.Name) {
 			continue
 		}
 
-		name, portText, _ := net.SplitHostPort(i.To) // validated by parseImported
+		name, portText, _ := net.SplitHostPort(imp.To) // validated by parseImported
 		port, _ := parsePort(portText)
 		for _, a := range g.localAddrs(name) {
 			out = append(out, g.portsListeningAt(a, port, from.UDP)...)
@@ -111,6 +117,7 @@ func (g portGraph) localAddrs(name string) []netip.Addr {
 func (g portGraph) portsListeningAt(to netip.Addr, port uint16, udp bool) (out []publication) {
 	for _, p := range g.Published {
 		at, n := splitListen(p.Listen)
+		// "0.0.0.0" receives only IPv4, but "::" and a port without an address receive both families.
 		anyAddress := at.IsUnspecified() && (at.Is6() || to.Is4())
 		wildcard := !at.IsValid() || anyAddress
 		if p.UDP == udp && n == port && (wildcard || at == to) {

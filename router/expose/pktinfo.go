@@ -41,6 +41,8 @@ func destinationOf(control []byte) (to netip.Addr, unicast bool) {
 			local, header := [4]byte(data[4:]), [4]byte(data[8:])
 			return netip.AddrFrom4(header), local == header
 		case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(data) >= unix.SizeofInet6Pktinfo:
+			// An IPv4 datagram on a dual-stack socket has both messages, and only the IPv4 one identifies a broadcast.
+			// So the search continues.
 			to = netip.AddrFrom16([16]byte(data))
 		}
 		control = rest

@@ -24,6 +24,7 @@ func ReadFile(ctx context.Context, pid int, path string, limit int64) ([]byte, e
 		err     error
 	}
 
+	// The read runs in a goroutine of its own, which is abandoned if ctx ends first.
 	done := make(chan result, 1)
 	select {
 	case containerReads <- struct{}{}:
@@ -49,6 +50,7 @@ func ReadFile(ctx context.Context, pid int, path string, limit int64) ([]byte, e
 
 var errNotRegular = errors.New("not a regular file")
 
+// readInRoot reads a regular file of at most limit bytes, and resolves its path as if root were "/".
 func readInRoot(root, path string, limit int64) ([]byte, error) {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -82,6 +84,7 @@ func readInRoot(root, path string, limit int64) ([]byte, error) {
 		return nil, nil
 	}
 
+	// The file is reopened through its descriptor, so the container cannot substitute another after the checks.
 	f, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		// Unwrapping removes the path under /proc/self, which is not the caller's.

@@ -35,6 +35,7 @@ func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []ho
 
 // bySource returns the port lists of each IPv4 network and address. The addresses of a name share one list.
 func (rs Rules) bySource(resolve Resolver) map[netip.Prefix][][]Ports {
+	// The rules of one name are merged first, so that its ports are sorted once, however many addresses it has.
 	sources := map[netip.Prefix][][]Ports{}
 	named := map[string][]Ports{}
 	for _, r := range rs {
@@ -69,6 +70,7 @@ func union(all []Ports) []Ports {
 		case p.Proto == 0: // it sorts first, and includes the rest
 			return all[:1]
 		case n >= 0 && out[n].Contains(p.Proto, p.First):
+			// The range begins inside the previous one, which grows to include it.
 			out[n].Last = max(out[n].Last, p.Last)
 		default:
 			out = append(out, p)

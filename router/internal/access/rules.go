@@ -104,6 +104,7 @@ func Parse(text, domain string) (Rules, error) {
 	return rules, nil
 }
 
+// parseRule parses one rule in lower case.
 func parseRule(text, domain string) (rule Rule, err error) {
 	rule.Text = strings.Join(strings.Fields(text), "")
 	text, proto := cutProto(text)
@@ -117,6 +118,7 @@ func parseRule(text, domain string) (rule Rule, err error) {
 			return rule, err
 		}
 	case proto != 0:
+		// SOURCE/udp, without ports, allows all ports of that protocol.
 		rule.Ports = Ports{proto, 0, math.MaxUint16}
 	}
 
@@ -146,6 +148,7 @@ func ParsePort(text string) (proto uint8, port uint16, err error) {
 	return p.Proto, p.First, err
 }
 
+// parsePorts parses PORT[-PORT], from which cutProto has removed the protocol. The default protocol is TCP.
 func parsePorts(text string, proto uint8) (Ports, error) {
 	if proto == 0 {
 		proto = TCP
@@ -169,6 +172,7 @@ func parsePorts(text string, proto uint8) (Ports, error) {
 	return Ports{proto, uint16(first), uint16(last)}, nil
 }
 
+// parseSource returns Rule.Name or Rule.Net for the source of a rule.
 func parseSource(text, domain string) (name string, net netip.Prefix, err error) {
 	switch {
 	case text == "*":
@@ -184,6 +188,7 @@ func parseSource(text, domain string) (name string, net netip.Prefix, err error)
 		return "", net, fmt.Errorf("the name is longer than %d characters", maxName)
 	}
 
+	// A name that may be NAME.NETWORK stays as it is written. Qualify then only validates it.
 	if name, err = directory.Qualify(text, domain); err == nil && !directory.IsLiteral(text, domain) {
 		name = text
 	}
@@ -192,6 +197,7 @@ func parseSource(text, domain string) (name string, net netip.Prefix, err error)
 
 const maxName = 254 // RFC 1035, with the trailing dot
 
+// parseNet parses an IPv4 address or network.
 func parseNet(text string) (netip.Prefix, error) {
 	addr, bits, hasBits := strings.Cut(text, "/")
 	if !hasBits {

@@ -13,7 +13,8 @@ import (
 // bridgesTimeout limits the requests to Docker for one verdict, so that they end within ExplainTimeout.
 const bridgesTimeout = 2 * time.Second
 
-// judgeBridges adds the hints for this host's sources, if none of them shares a subnet with the target.
+// judgeBridges adds Options.BridgeHint to the verdict of each local source, if none of the sources shares a subnet with
+// the target. The two ends may then be meant to meet on a Compose network that is still a Docker bridge.
 func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) {
 	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
 	if g.opts.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
@@ -29,13 +30,15 @@ func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) 
 	}
 }
 
-// withBridgeHint adds the hint for a local source to the error that one of the ends is not on the mesh.
+// withBridgeHint adds Options.BridgeHint to the error that one of the ends is not on the mesh. It returns other errors
+// unchanged.
 func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err error) error {
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok || e.Code != http.StatusNotFound || g.opts.BridgeHint == nil {
 		return err
 	}
 
+	// A source that is on the mesh is identified by its key. Any other is passed as it was typed.
 	container := c.sourceArg
 	for _, source := range c.sources {
 		if s := p.targets[source.addr]; s != nil {
@@ -46,7 +49,7 @@ func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err e
 	return err
 }
 
-// appendBridgeHint appends a hint about the source's bridges, if there is one.
+// appendBridgeHint appends a hint about the source's bridges to the hint try, if there is one.
 func appendBridgeHint(try, bridgeHint string) string {
 	if bridgeHint == "" {
 		return try

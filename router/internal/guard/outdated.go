@@ -20,6 +20,7 @@ func (g *Guard) Outdated() bool {
 		}
 	}
 
+	// Roles matter because the source "published" stands for the addresses that hosts announce with one.
 	roles := g.roles.All(g.opts.State())
 	for id, now := range roles {
 		if !slices.Equal(now, p.roles[id.String()]) {

@@ -21,7 +21,7 @@ func (g *Guard) isRouted(target netip.Addr) bool {
 	return found
 }
 
-// judgeRoutes completes the verdict for a routed target.
+// judgeRoutes completes the verdict for a target to which a host advertises a route.
 func (g *Guard) judgeRoutes(q query, v *verdict) {
 	if !g.isRouted(q.Target) {
 		return
@@ -32,6 +32,7 @@ func (g *Guard) judgeRoutes(q query, v *verdict) {
 		v.Routes, v.Via = append(v.Routes, r), via
 	}
 
+	// This host may be the gateway, and a route never leads to the gateway's own addresses.
 	local, err := g.opts.HostLocal()
 	if err != nil {
 		g.opts.Log.Warn("cannot check a routed address against this host's own", "err", err)
@@ -52,15 +53,14 @@ func (g *Guard) endsAtGateway(ctx context.Context, p *plan, gateway peer.ID, q q
 	return err == nil && v.HostLocal
 }
 
-// explainRouted asks the host of each source about a connection to a routed address. A container on several networks
-// needs the route on only one of them. A WireGuard client does not choose its source by the route, so each of its
-// addresses is reported.
+// explainRouted asks the host of each source about a connection to a routed address, and returns a result for each
+// source.
 func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c connection) []doctor.Result {
 	sources := c.sources[:min(len(c.sources), maxExplained)]
 	out := make([]doctor.Result, len(sources))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, s := range sources {
-		all.Go(func() {
+		wg.Go(func() {
 			q := c.query
 			q.Sources = []netip.Addr{s.addr}
 			out[i] = g.routeOf(ctx, p, st, q)
@@ -68,15 +68,18 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 				withAddrs(c.sourceArg, s.addr.String()), withAddrs(c.targetArg, c.Target.String()), c.portText(), out[i].Text)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 
-	works := map[string]bool{}
+	// A container on several networks needs the route on only one of them, so its other addresses are not reported as
+	// failures. A WireGuard client does not choose its source address by the route, so its failures stay: they have
+	// another Check.
+	hostHasRoute := map[string]bool{}
 	for _, r := range out {
-		works[r.Host] = works[r.Host] || r.OK
+		hostHasRoute[r.Host] = hostHasRoute[r.Host] || r.OK
 	}
 	oneService := len(unrelatedServices(sources)) == 0
 	return slices.DeleteFunc(out, func(r doctor.Result) bool {
-		return oneService && works[r.Host] && !r.OK && r.Check == "route"
+		return oneService && hostHasRoute[r.Host] && !r.OK && r.Check == "route"
 	})
 }
 
@@ -92,6 +95,7 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		}
 	}
 
+	// The source's host decides about the route, so its verdict is needed.
 	var v verdict
 	var err error
 	owner := st.Hosts[i]
@@ -122,6 +126,7 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		result.OK, result.Text, result.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
 	}
 
+	// Add the details that apply whatever the route's state.
 	if by := source.Egress[ipv4].Policies; result.OK && by != "" {
 		result.Text += ", and is allowed by an egress rule of NetworkPolicy " + shorten(by)
 	}

@@ -9,8 +9,8 @@ import (
 	"weft/router/payload"
 )
 
-// sourceResolver resolves the names in rules. It includes workloads that are unhealthy or on unreachable hosts: neither is a
-// reason to interrupt connections.
+// sourceResolver resolves the names in rules. It includes workloads that are unhealthy or on unreachable hosts, because
+// neither is a reason to interrupt their connections.
 type sourceResolver struct {
 	names       directory.Directory
 	self        string                    // this host's ID
@@ -30,13 +30,16 @@ func (s sourceResolver) matchSource(name string, from []netip.Prefix) directory.
 	return d.Sources(name, from...)
 }
 
-// acceptsRecord accepts a container's record only while its host owns the address, so that a dead host's names grant nothing
-// to the next owner. A member's static record may name any address.
+// acceptsRecord reports whether a name record may admit its address. A container's record counts only while its host
+// owns the address, so that a dead host's names grant nothing to the address's next owner. A member's static record,
+// which has no ID, may name any IPv4 address.
 func (s sourceResolver) acceptsRecord(w directory.Workload) bool {
 	_, member := s.addressesOf(w.Host)
 	return member && !w.Addr.Is6() && (w.ID == "" || !w.Addr.IsValid() || s.hostOwns(w.Host, w.Addr))
 }
 
+// withRole returns the addresses that hosts announce with a role. A host can give a role only to addresses that it
+// owns.
 func (s sourceResolver) withRole(kind payload.RoleKind) (found []directory.Workload) {
 	for id, roles := range s.roles {
 		for _, r := range roles {
@@ -48,6 +51,7 @@ func (s sourceResolver) withRole(kind payload.RoleKind) (found []directory.Workl
 	return found
 }
 
+// hostOwns reports whether a host may send from an address.
 func (s sourceResolver) hostOwns(host string, a netip.Addr) bool {
 	owned, _ := s.addressesOf(host)
 	return slices.ContainsFunc(owned, func(p netip.Prefix) bool { return p.Contains(a) })

@@ -34,6 +34,7 @@ type query struct {
 	Name string `json:",omitempty"`
 }
 
+// verdict is one host's reply to a query: how it treats the connections, as far as it has either end.
 type verdict struct {
 	Subnet  netip.Prefix // of the target; invalid if no running container has the address
 	Guarded bool         // the target has access rules
@@ -59,7 +60,7 @@ type verdict struct {
 	NoListener doctor.Result   `json:",omitzero"`  // see Guard.missingListener
 	Lookups    []doctor.Result `json:",omitempty"` // see Guard.judgeLookups
 
-	lacksDetails bool // the reply lacked those fields
+	lacksDetails bool // the reply had no Sources, as from release 0.4.0 or earlier
 }
 
 // The address families, as indexes.
@@ -116,7 +117,8 @@ func (g *Guard) HandleExplain(ctx context.Context, _ peer.ID, body []byte) ([]by
 	return json.Marshal(g.judgeQuery(ctx, g.plan.Load(), q))
 }
 
-// judgeRules returns the verdict of the access rules.
+// judgeRules returns the part of a verdict that the plan decides: what it knows about local sources, and for a local
+// target, which rule allows each source.
 func (p *plan) judgeRules(q query) verdict {
 	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
@@ -142,9 +144,10 @@ func (p *plan) judgeRules(q query) verdict {
 	return v
 }
 
-// judgeQuery returns this host's whole verdict.
+// judgeQuery returns this host's whole verdict: that of the access rules, the routes and the network policies.
 func (g *Guard) judgeQuery(ctx context.Context, p *plan, q query) verdict {
 	v := p.judgeRules(q)
+	// A query with a name asks only how the sources resolve it.
 	if q.Name != "" {
 		v.Lookups = g.judgeLookups(ctx, p, q)
 		return v
@@ -167,6 +170,7 @@ func (g *Guard) judgeQuery(ctx context.Context, p *plan, q query) verdict {
 	cfg := g.opts.Host()
 	node := cfg.Node.Addr
 	v.Node, v.Own = cfg.Node.Enabled, cfg.Exposure.Addrs
+	// A node's own address is not in the plan, so its details come from the host's configuration.
 	if node.IsValid() {
 		v.Own = []netip.Prefix{node}
 		if q.Target == node.Addr() {
@@ -174,6 +178,7 @@ func (g *Guard) judgeQuery(ctx context.Context, p *plan, q query) verdict {
 		}
 	}
 
+	// Network policies do not apply to connections from or to the node itself.
 	for i, source := range q.Sources {
 		if source == node.Addr() {
 			v.Sources[i].Subnet, v.Sources[i].IPv6 = node.Masked(), cfg.IPv6.IsValid()
@@ -197,6 +202,7 @@ func (v *verdict) judgePolicies(cfg host.Config, q query, i int) {
 		s.Egress[family], s.Ingress[family] = policyEffectOf(egress), policyEffectOf(ingress)
 	}
 
+	// Older releases read only Denied.
 	if by, denied := cfg.Policy.Denies(source, q.Target, q.Proto, q.Port); denied {
 		if v.Denied == nil {
 			v.Denied = map[int]legacyDenial{}
@@ -217,6 +223,7 @@ func (g *Guard) verdictOf(ctx context.Context, p *plan, h mesh.Host, q query) (v
 	return g.requestVerdict(ctx, h.ID, q)
 }
 
+// requestVerdict calls MethodExplain on another host, and converts the reply of an old release.
 func (g *Guard) requestVerdict(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
 	body, err := json.Marshal(q)
 	if err == nil {
@@ -229,6 +236,7 @@ func (g *Guard) requestVerdict(ctx context.Context, to peer.ID, q query) (v verd
 		return v, err
 	}
 
+	// An old release reports only the denials of network policies, over IPv4.
 	v.lacksDetails = len(v.Sources) == 0
 	if v.lacksDetails {
 		v.Sources = make([]sourceDetails, len(q.Sources))
@@ -241,6 +249,7 @@ func (g *Guard) requestVerdict(ctx context.Context, to peer.ID, q query) (v verd
 		}
 	}
 
+	// Callers index both lists by source.
 	if len(v.Allowed) != len(q.Sources) || len(v.Sources) != len(q.Sources) {
 		err = errors.New("malformed reply")
 	}
@@ -252,6 +261,7 @@ func (v verdict) isNode(a netip.Addr) bool {
 	return v.Node && slices.ContainsFunc(v.Own, func(own netip.Prefix) bool { return own.Addr() == a })
 }
 
+// shorten limits a text to maxText bytes. Texts from other hosts pass through it before they are shown.
 func shorten(s string) string {
 	if len(s) > maxText {
 		return strings.ToValidUTF8(s[:maxText], "") + "…"

@@ -31,26 +31,28 @@ func AddToPeers(
 		carries[h.ID] = h.Record.Has(mesh.FeatureIPv6)
 	}
 
-	// A peer may claim the address of a local container. In IPv4, rp_filter keeps it from using that as a source.
-	local := map[netip.Prefix]bool{}
+	// A peer's allowed IPs may contain the address of a local container. In IPv4, rp_filter keeps the peer from using
+	// that as a source. IPv6 has no rp_filter, so the twins of those addresses are left out.
+	isLocalTwin := map[netip.Prefix]bool{}
 	for _, l := range workloads {
 		for _, a := range l.Addrs {
-			local[in.Range.Subnet(netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))] = true
+			isLocalTwin[in.Range.Subnet(netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))] = true
 		}
 	}
 
 	reachable = map[peer.ID]bool{self: true}
-	for i, x := range peers {
-		if !carries[x.ID] {
+	for i, p := range peers {
+		if !carries[p.ID] {
 			continue
 		}
 
-		allowed := slices.Concat(x.Config.AllowedIPs, in.Range.Subnets(x.Config.AllowedIPs))
-		allowed = slices.DeleteFunc(allowed, func(a netip.Prefix) bool { return local[a] })
+		allowed := slices.Concat(p.Config.AllowedIPs, in.Range.Subnets(p.Config.AllowedIPs))
+		allowed = slices.DeleteFunc(allowed, func(a netip.Prefix) bool { return isLocalTwin[a] })
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 		peers[i].Config.AllowedIPs, peers[i].IPv6 = allowed, true
-		if x.MTU >= dualstack.MinMTU {
-			reachable[x.ID] = true
+		// IPv6 cannot cross a path with a smaller MTU.
+		if p.MTU >= dualstack.MinMTU {
+			reachable[p.ID] = true
 		}
 	}
 	return reachable

@@ -40,6 +40,7 @@ type snapshot struct {
 	hosts map[string]dualStackHost // only those with a dual-stack subnet
 }
 
+// dualStackHost holds what one host announces: its dual-stack subnets, and the addresses that are exceptions in them.
 type dualStackHost struct {
 	id     peer.ID
 	values map[payload.DualStack]bool
@@ -53,6 +54,7 @@ func newHost(id peer.ID, values []payload.DualStack) dualStackHost {
 	return h
 }
 
+// isDualStack reports whether an address is in one of the host's dual-stack subnets, and is not an exception.
 func (h dualStackHost) isDualStack(addr netip.Prefix) bool {
 	return len(h.values) > 0 && h.values[payload.DualStack{Prefix: addr.Masked()}] &&
 		!h.values[payload.DualStack{Prefix: addr, Except: true}]

@@ -15,10 +15,10 @@ type availability struct {
 	spareAddrs int64 // how many reachable addresses a new network may take from the default subnet
 }
 
-// newAvailability takes the subnets in which the default subnet cannot allocate.
+// newAvailability rates the subnets of a Space. excluded are those in which the default subnet cannot allocate.
 func newAvailability(s Space, excluded []netip.Prefix) availability {
 	a := availability{reachable: s.Reachable, spareAddrs: size(s.Range)}
-	// No network is assigned a part of a default subnet that is narrower than the range.
+	// A default subnet that is narrower than the range loses nothing to new networks, which never get a part of it.
 	if s.Default.Bits() > s.Range.Bits() {
 		return a
 	}
@@ -36,7 +36,7 @@ func (a availability) isPreferred(p netip.Prefix) bool {
 	return 2*n >= size(p) && n <= a.spareAddrs
 }
 
-// hasReserve reports whether reachable hosts own at least a keeper's minimum in a subnet.
+// hasReserve reports whether reachable hosts own at least a sixteenth of a subnet, which is a keeper's minimum.
 func (a availability) hasReserve(p netip.Prefix) bool {
 	return 16*countWithin(a.reachable, p) >= size(p)
 }
@@ -44,10 +44,10 @@ func (a availability) hasReserve(p netip.Prefix) bool {
 // isUnreachable reports whether only unreachable hosts own a subnet.
 func (a availability) isUnreachable(p netip.Prefix) bool { return countWithin(a.reachable, p) == 0 }
 
-// size is signed, because the spare addresses can be negative.
+// size returns the number of addresses in a prefix. It is signed, because spareAddrs can be negative.
 func size(p netip.Prefix) int64 { return int64(prefixes.Size(p)) }
 
-// countWithin is signed like size.
+// countWithin returns how many addresses of blocks lie in p. It is signed like size.
 func countWithin(blocks []netip.Prefix, p netip.Prefix) int64 {
 	return int64(prefixes.CountIn(p, blocks...))
 }

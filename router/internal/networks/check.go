@@ -48,7 +48,8 @@ var occupiedKind = replicated.Kind[payload.Pool]{
 // which a series of short-lived containers should not.
 const occupiedLinger = time.Minute
 
-// updateOccupied returns the entries of occupiedKind.
+// updateOccupied returns this host's entries of occupiedKind: the assignable subnets in which it has, or has recently
+// had, an address of a subnet as wide as the range.
 func (t *Tracker) updateOccupied() []payload.Pool {
 	space := t.opts.Space()
 	addresses := t.opts.Addresses()
@@ -58,7 +59,7 @@ func (t *Tracker) updateOccupied() []payload.Pool {
 
 	bits := subnetBits(space.Range)
 	for _, a := range addresses {
-		// No network is assigned a part of any other subnet in use.
+		// Only a subnet as wide as the range matters, because no network is assigned a part of any other subnet in use.
 		if space.Range.Contains(a.Addr.Addr()) && a.Addr.Bits() <= space.Range.Bits() && a.Addr.Bits() < bits {
 			block := netip.PrefixFrom(a.Addr.Addr(), bits).Masked()
 			t.lastOccupiedAt[payload.Pool{Subnet: a.Addr.Masked(), Range: block}] = time.Now()
@@ -69,7 +70,8 @@ func (t *Tracker) updateOccupied() []payload.Pool {
 	return slices.Collect(maps.Keys(t.lastOccupiedAt))
 }
 
-// ofCheckingMembers returns the entries of the other members, except those that a downgrade has left behind.
+// ofCheckingMembers returns a set's entries of the other members that advertise mesh.FeatureNameCheck. A host that was
+// downgraded cannot withdraw such entries, so they would be stale.
 func ofCheckingMembers[T comparable](t *Tracker, set *replicated.Set[T]) map[peer.ID][]T {
 	announced := set.All(t.opts.State())
 	all := map[peer.ID][]T{}
@@ -114,6 +116,7 @@ func loadVerdict(file statedb.Store, past history, corrupt func(string, error) e
 		v.networkByAddr[addr] = n
 	}
 
+	// The history may have several networks for one subnet. One that is not superseded wins.
 	for _, k := range slices.SortedFunc(maps.Keys(past), networkKey.compare) {
 		r := past[k]
 		_, found := v.networkBySubnet[k.Subnet]
@@ -153,14 +156,17 @@ func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) err
 // refusals holds the subnets in which this host accepts no address of a peer.
 type refusals struct {
 	byHost         map[peer.ID][]netip.Prefix
-	forUnknownHost []netip.Prefix // for a host that was not known yet
-	blocked        map[blockedSubnet][]peer.ID
+	forUnknownHost []netip.Prefix // for a host that is not in byHost
+	// blocked lists the peers that stay refused in each nested subnet.
+	blocked map[blockedSubnet][]peer.ID
 }
 
-// computeRefusals computes the refused subnets for every other host. That includes former members, which may keep a tunnel.
+// computeRefusals returns the refused subnets for every other host. That includes former members, which may keep a
+// tunnel.
 func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
-	nothing := func(netip.Prefix) []payload.Network { return nil }
-	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nothing, true)}
+	// A host that has announced nothing is refused in every assigned subnet that this host uses.
+	noNetworks := func(netip.Prefix) []payload.Network { return nil }
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(noNetworks, true)}
 	if len(v.usedNetworks) == 0 {
 		return result
 	}
@@ -173,18 +179,21 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		switch {
 		case h.Self:
 			result.byHost[h.ID] = nil
-		case stale: // what this host knows of the others may be as old as a backup
+		// what this host knows of the others may be as old as a backup, so they count as unknown
+		case stale:
 		default:
+			// A peer's uses of a subnet override its Docker networks there. Older releases announce no uses.
 			checks := t.opts.Checks(h)
-			theirs := in.indexBySubnet(networks[h.ID])
+			peerNetworks := in.indexBySubnet(networks[h.ID])
 			if checks {
-				maps.Copy(theirs, in.indexBySubnet(uses[h.ID]))
+				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
 				checking = append(checking, h.ID)
 			}
-			result.byHost[h.ID] = v.refusedSubnets(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
+			result.byHost[h.ID] = v.refusedSubnets(func(p netip.Prefix) []payload.Network { return peerNetworks[p] }, checks)
 		}
 	}
 
+	// A refusal of a subnet would also cut off the networks that are nested in it: see nested.go.
 	if !v.hasNested(t.opts.InUse()) {
 		return result
 	}
@@ -221,20 +230,22 @@ func (t *Tracker) Misplaced() []Misplaced { return t.current.Load().misplaced }
 func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
 	last := t.current.Load()
 	n, named := last.networkByAddr[addr]
+	// An address in a subnet that has never had a name stays in that subnet.
 	if !named {
 		return addr.Masked()
 	}
 
-	var current []netip.Prefix
+	var currentSubnets []netip.Prefix
 	for _, o := range last.snapshot.ByName.All() {
 		if o.Name == n.Name {
-			current = append(current, o.Subnet)
+			currentSubnets = append(currentSubnets, o.Subnet)
 		}
 	}
 
 	switch {
-	case len(current) > 0 && !slices.Contains(current, n.Subnet):
-		return current[0]
+	case len(currentSubnets) > 0 && !slices.Contains(currentSubnets, n.Subnet):
+		// The network has moved.
+		return currentSubnets[0]
 	case last.excludes(n):
 		return netip.Prefix{}
 	}
@@ -263,9 +274,9 @@ func (t *Tracker) subnetClaims() subnetClaims {
 	return c
 }
 
-// checkMayKeep returns an error if n conflicts with another network. If weft assigned its subnet, check also fails if the
-// default network has addresses there, or if the name now has a different subnet. The last does not count while another
-// member has the same name and subnet, as on either side of a split network.
+// checkMayKeep returns an error if n cannot keep its subnet, because it conflicts with another network. If weft
+// assigned the subnet, it also fails if the default network has addresses there, or if the name now has a different
+// subnet.
 func (c subnetClaims) checkMayKeep(n payload.Network) error {
 	if other, found := firstConflict(c.ofAllMembers[n.Subnet], c.normalize(n)); found {
 		return fmt.Errorf("%v is now the subnet of the network %s", n.Subnet, other.Name)
@@ -277,6 +288,8 @@ func (c subnetClaims) checkMayKeep(n payload.Network) error {
 		return fmt.Errorf("the default network now has addresses in %v", n.Subnet)
 	}
 
+	// Another subnet for the name does not count while another member has the same name and subnet as this host, as on
+	// either side of a split network.
 	var moved error
 	for id, all := range c.registry {
 		for _, o := range all {
@@ -302,31 +315,33 @@ func (t *Tracker) CheckReturning(n payload.Network, addr netip.Prefix) error {
 }
 
 // Yielding returns this host's Docker networks that must give up their assigned subnets, because they fail
-// subnetClaims.check and have no connected container. lost returns the addresses that other hosts have taken over.
+// subnetClaims.checkMayKeep and have no connected container. lost returns the addresses that other hosts have taken
+// over.
 func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
-	local := slices.DeleteFunc(t.opts.Local(), func(n payload.Network) bool { return !n.Assigned })
-	if _, known := t.opts.Members(); !known || len(local) == 0 {
+	yielding := slices.DeleteFunc(t.opts.Local(), func(n payload.Network) bool { return !n.Assigned })
+	if _, known := t.opts.Members(); !known || len(yielding) == 0 {
 		return nil
 	}
 
 	claims := t.subnetClaims()
 	keepsSubnet := func(n payload.Network) bool { return !claims.normalize(n).Assigned || claims.checkMayKeep(n) == nil }
-	local = slices.DeleteFunc(local, keepsSubnet)
-	if len(local) == 0 {
+	yielding = slices.DeleteFunc(yielding, keepsSubnet)
+	if len(yielding) == 0 {
 		return nil
 	}
 
+	// A network keeps its subnet while it has a running container with a usable address.
 	last := t.current.Load()
-	taken := lost()
+	lostAddrs := lost()
 	for _, a := range t.opts.Addresses() {
-		if !a.Active || last.isMisplaced(a.Addr) || slices.Contains(taken, a.Allocation) {
+		if !a.Active || last.isMisplaced(a.Addr) || slices.Contains(lostAddrs, a.Allocation) {
 			continue
 		}
-		local = slices.DeleteFunc(local, func(n payload.Network) bool {
+		yielding = slices.DeleteFunc(yielding, func(n payload.Network) bool {
 			return a.Addr.Masked() == n.Subnet && (a.Network == n.Name || a.Network == "")
 		})
 	}
-	return local
+	return yielding
 }
 
 // checkLocal returns an error if a network would conflict with a Docker network of this host. The firewall could not
@@ -355,6 +370,7 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 		return nil
 	}
 
+	// Only a conflict between two of this host's own Docker networks is an error here.
 	r, _ := t.liveRegistry()
 	origins := newSubnetOrigins(r, t.opts.Space())
 	local := origins.indexBySubnet(r[t.opts.Self])[n.Subnet]
@@ -414,6 +430,7 @@ func (t *Tracker) Retained() (out []Retained) {
 	announced := t.networkSet.All(st)
 	for id, subnets := range t.opts.Retained() {
 		for _, subnet := range subnets {
+			// These never keep a subnet from being assigned.
 			if subnet == whole || subnet.IsSingleIP() || !prefixes.Contains(whole, subnet) {
 				continue
 			}

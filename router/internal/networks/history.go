@@ -22,7 +22,7 @@ const (
 // maxSpare limits the subnets that a host remembers for reuse, after they have dropped out of the quota.
 const maxSpare = 256
 
-// defaultShare is the part of the range, one in this many addresses, that spare subnets leave to the default network.
+// defaultShare says that spare subnets leave one address in this many to the default network.
 const defaultShare = 4
 
 // Quota limits the subnets that are kept for removed networks. Callers offer it the most recently removed one first.
@@ -71,26 +71,28 @@ type historyRecord struct {
 // history holds the networks that this host has seen in the mesh, including removed ones.
 type history map[networkKey]historyRecord
 
-// observation is the input of history.next.
+// observation is the mesh's present state, from which history.afterObserving derives the next history.
 type observation struct {
 	Space
 	live            []payload.Network         // of Docker on this host, and announced by other hosts
-	holdersBySubnet map[netip.Prefix][]string // see verdict.holders
+	holdersBySubnet map[netip.Prefix][]string // see verdict.holdersBySubnet
 	now             time.Time
 }
 
-// afterObserving returns the history after an observation.
+// afterObserving returns the next history. Networks that exist are recorded. A removed one stays while this host has an
+// address in it, or else as a reserved or spare subnet, as far as the limits allow. It does not modify h.
 func (h history) afterObserving(seen observation) history {
 	out := history{}
-	subnets, names := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
+	subnetsByName, namesBySubnet := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
 	for _, n := range seen.live {
-		subnets[n.Name], names[n.Subnet] = append(subnets[n.Name], n.Subnet), append(names[n.Subnet], n.Name)
+		subnetsByName[n.Name], namesBySubnet[n.Subnet] = append(subnetsByName[n.Name], n.Subnet), append(namesBySubnet[n.Subnet], n.Name)
 	}
 	isSuperseded := func(k networkKey) bool {
-		return slices.ContainsFunc(subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
-			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
+		return slices.ContainsFunc(subnetsByName[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
+			slices.ContainsFunc(namesBySubnet[k.Subnet], func(name string) bool { return name != k.Name })
 	}
 
+	// The default subnet belongs to no single network, and so is not recorded.
 	for _, n := range seen.live {
 		if n.Subnet != seen.Default && n.Subnet.Addr().Is4() && n.Valid() {
 			k := networkKey{n.Name, n.Subnet}
@@ -98,10 +100,12 @@ func (h history) afterObserving(seen observation) history {
 		}
 	}
 
+	// The clock may have been set back, but a new removal must not seem older than the recorded ones.
 	for _, r := range h {
 		seen.now = walltime.NotBefore(r.Removed, seen.now)
 	}
 
+	// Each network that no longer exists is forgotten, unless one of the cases below keeps it.
 	var removed []networkKey
 	for k, rec := range h {
 		if _, live := out[k]; live {
@@ -111,21 +115,26 @@ func (h history) afterObserving(seen observation) history {
 		rec.Superseded = rec.Superseded || isSuperseded(k)
 		switch {
 		case rec.Spare:
-			if len(names[k.Subnet])+len(seen.holdersBySubnet[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
+			// A spare subnet stays spare until something uses it again.
+			if len(namesBySubnet[k.Subnet])+len(seen.holdersBySubnet[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
 				out[k], removed = rec, append(removed, k)
 			}
 		case len(seen.holdersBySubnet[k.Subnet]) > 0:
+			// A local address keeps the network alive.
 			rec.Removed = time.Time{}
 			out[k] = rec
 		case rec.Assigned && !rec.Superseded && !seen.overlapsOther(k.Subnet):
+			// An assigned subnet is reserved for its name, from the time when the network was first missed.
 			rec.Removed = cmp.Or(rec.Removed, seen.now)
 			out[k], removed = rec, append(removed, k)
 		}
 	}
 
+	// The most recently removed networks keep their reservations. Older ones become spare, as long as there are few of
+	// those and they leave enough room to the default network.
 	slices.SortFunc(removed, out.newestFirst)
 	quota := QuotaOf(seen.Range)
-	spare := 0
+	spareCount := 0
 	room := size(seen.Range) - size(seen.Range)/defaultShare - countWithin(seen.narrowSubnetsInUse(), seen.Range)
 	for _, k := range removed {
 		if !slices.Contains(seen.InUse, k.Subnet) {
@@ -133,11 +142,11 @@ func (h history) afterObserving(seen observation) history {
 		}
 		switch r := out[k]; {
 		case !r.Spare && quota.Take(k.Subnet):
-		case spare == maxSpare || room < 0:
+		case spareCount == maxSpare || room < 0:
 			delete(out, k)
 		default:
 			r.Spare, r.Superseded = true, true
-			out[k], spare = r, spare+1
+			out[k], spareCount = r, spareCount+1
 		}
 	}
 	return out
@@ -182,7 +191,8 @@ func (h history) matching(keep func(payload.Network) bool) (out []payload.Networ
 	return out
 }
 
-// strandedConflicts returns a conflict for each network that now has another subnet, while addresses remain in the old one.
+// strandedConflicts returns a conflict for each network that now has another subnet, while addresses of this host
+// remain in the old one.
 func (h history) strandedConflicts(r Registry, held map[netip.Prefix][]string) (out []Conflict) {
 	all := r.distinctNetworks()
 	for _, k := range slices.SortedFunc(maps.Keys(h), networkKey.compare) {

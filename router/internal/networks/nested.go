@@ -22,7 +22,7 @@ import (
 type blockedSubnet struct {
 	subnet netip.Prefix
 	outer  payload.Network
-	reason string // see localSubnets.whyNotExempt
+	reason string // see localSubnets.exemptionObstacle
 }
 
 // localSubnets is the local counterpart of peerSubnets: the subnets and addresses of this host.
@@ -54,25 +54,25 @@ func (v verdict) hasNested(subnets []netip.Prefix) bool {
 	return false
 }
 
-// exemptNested subtracts a peer's nested subnets from its refused subnets, and returns the sorted rest. It also returns the
-// nested subnets that both hosts use and that it could not exempt.
+// exemptNested subtracts a peer's nested subnets from the subnets in which it is refused, and returns the sorted rest.
+// It also returns the nested subnets that both hosts use and that it could not exempt.
 func (n localSubnets) exemptNested(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
-		var open []netip.Prefix
-		// The subnets are sorted, so each precedes those that it contains.
+		var exempt []netip.Prefix
+		// The subnets are sorted, so each precedes those that it contains. These need no exemption of their own.
 		for _, subnet := range p.inUse {
-			if !isNested(subnet, outer) || prefixes.AnyContains(open, subnet.Addr()) {
+			if !isNested(subnet, outer) || prefixes.AnyContains(exempt, subnet.Addr()) {
 				continue
 			}
 
-			why := n.exemptionObstacle(subnet, p)
-			if why == "" {
-				open = append(open, subnet)
+			obstacle := n.exemptionObstacle(subnet, p)
+			if obstacle == "" {
+				exempt = append(exempt, subnet)
 			} else if slices.Contains(n.inUse, subnet) {
-				blocked = append(blocked, blockedSubnet{subnet, n.used[outer][0], why})
+				blocked = append(blocked, blockedSubnet{subnet, n.used[outer][0], obstacle})
 			}
 		}
-		rest = append(rest, prefixes.Subtract(outer, open)...)
+		rest = append(rest, prefixes.Subtract(outer, exempt)...)
 	}
 	return prefixes.Sorted(rest), blocked
 }
@@ -90,6 +90,8 @@ func (n localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) stri
 			return fmt.Sprintf("%v is in use there for another network", wider)
 		}
 	}
+
+	// For a subnet as wide as the range, the peer announces where its addresses lie.
 	for _, o := range p.occupied {
 		if o.Range.Overlaps(subnet) {
 			return fmt.Sprintf("the default network has addresses in %v there", o.Range)
@@ -98,7 +100,7 @@ func (n localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) stri
 	return ""
 }
 
-// describeBlocked returns a Conflict for each blockedSubnet, which names the affected peers.
+// describeBlocked returns a Conflict for each blockedSubnet, which names the affected peers. They are sorted by text.
 func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 	byText := map[string]Conflict{}
 	for blocked, peers := range s.refusals.blocked {

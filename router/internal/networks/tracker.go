@@ -73,16 +73,16 @@ type Tracker struct {
 	useSet      *replicated.Set[payload.Network]
 	occupiedSet *replicated.Set[payload.Pool]
 
-	pending pendingSubnets // locked after mu
+	pending pendingSubnets // its lock is taken after mu
 
-	mu             sync.Mutex // serializes update; guards the fields below
+	mu             sync.Mutex // serializes updateNetworks; guards the fields below
 	storedHistory  history
 	storedByAddr   map[netip.Prefix]payload.Network
-	lastOccupiedAt map[payload.Pool]time.Time // when each last had an address
+	lastOccupiedAt map[payload.Pool]time.Time // when each entry of occupiedKind last had an address
 	storeErr       string                     // the last failure to store, so that it is logged once
 }
 
-// state is the immutable result of an update.
+// state is the immutable result of updateNetworks.
 type state struct {
 	verdict
 	refusals      refusals
@@ -92,6 +92,7 @@ type state struct {
 	snapshot      Snapshot // without InUse
 }
 
+// newState returns a state with the reserved subnets of a history. publishState completes its snapshot.
 func newState(h history, v verdict) *state {
 	s := &state{verdict: v, history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
 	s.snapshot.Reserved = h.spareSubnets()
@@ -103,6 +104,7 @@ func newState(h history, v verdict) *state {
 
 // NewTracker loads the history, and registers the oplog entries that announce networks.
 func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
+	// A corrupt record costs at most a reservation or an address's recorded network, so it does not stop the router.
 	ignore := func(text string, _ error) error {
 		o.Log.Warn("ignoring a corrupt record of a network in the state file", "name", text)
 		return nil
@@ -128,6 +130,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		t.storedHistory[networkKey{name, p}] = r
 	}
 
+	// Until the first reconciliation, the last router's verdict applies.
 	last, err := loadVerdict(o.File, t.storedHistory, ignore)
 	if err != nil {
 		return nil, err
@@ -157,36 +160,38 @@ func (t *Tracker) currentSpace() Space {
 	return s
 }
 
-// updateNetworks computes a new verdict, advances the history, and returns the networks that this host announces. It omits
-// names that cannot be encoded, which only networks with an explicit subnet can have.
+// updateNetworks computes a new verdict, advances the history, and returns the networks that this host announces. It
+// omits names that cannot be encoded, which only networks with an explicit subnet can have.
 func (t *Tracker) updateNetworks() []payload.Network {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	last := t.current.Load()
 	space := t.currentSpace()
-	all, known := t.liveRegistry()
-	origins := newSubnetOrigins(all, space)
-	others := maps.Clone(all)
+	registry, membersKnown := t.liveRegistry()
+	origins := newSubnetOrigins(registry, space)
+	others := maps.Clone(registry)
 	delete(others, t.opts.Self)
 	in := verdictInput{
 		subnetOrigins: origins,
-		local:         origins.indexBySubnet(all[t.opts.Self]),
+		local:         origins.indexBySubnet(registry[t.opts.Self]),
 		others:        origins.indexBySubnet(others.distinctNetworks()),
 		addresses:     t.opts.Addresses(),
 		lastVerdict:   last.verdict,
 	}
 	v := newVerdict(in)
 
+	// While the router is starting, it does not know which networks exist, so the history must not advance.
 	past, held := last.history, v.holdersBySubnet(in.addresses)
-	if known && space.Range.IsValid() {
-		past = past.afterObserving(observation{Space: space, live: all.distinctNetworks(), holdersBySubnet: held, now: time.Now().UTC().Round(0)})
+	if membersKnown && space.Range.IsValid() {
+		past = past.afterObserving(observation{Space: space, live: registry.distinctNetworks(), holdersBySubnet: held, now: time.Now().UTC().Round(0)})
 		t.logStoreErrorLocked(errors.Join(t.storeHistoryLocked(past), t.storeByAddrLocked(v.networkByAddr)))
 	}
 
-	all[t.opts.Self] = withHeld(all[t.opts.Self], past, v, held)
-	for _, n := range all[t.opts.Self] {
-		// An address may have revived a removed network.
+	// This host also announces the networks in which it has only addresses, such as a WireGuard client's.
+	registry[t.opts.Self] = withHeld(registry[t.opts.Self], past, v, held)
+	for _, n := range registry[t.opts.Self] {
+		// An address may have revived a removed network, which the verdict has not seen.
 		if _, named := v.networkBySubnet[n.Subnet]; !named && origins.isAssignable(n.Subnet) {
 			v.networkBySubnet[n.Subnet] = origins.normalize(n)
 			v.usedNetworks.add(origins.normalize(n))
@@ -195,18 +200,19 @@ func (t *Tracker) updateNetworks() []payload.Network {
 
 	next := newState(past, v)
 	next.refusals, next.announcedUses = t.computeRefusals(v, in), v.useEntries(in.local)
-	t.publishState(next, all, origins)
-	t.pending.dropAnnounced(all)
-	return slices.DeleteFunc(all[t.opts.Self], func(n payload.Network) bool { return !n.Valid() })
+	t.publishState(next, registry, origins)
+	t.pending.dropAnnounced(registry)
+	return slices.DeleteFunc(registry[t.opts.Self], func(n payload.Network) bool { return !n.Valid() })
 }
 
-// publishState completes a state, and replaces what Snapshot returns.
+// publishState completes a state with the subnets by name, and makes it the current one.
 func (t *Tracker) publishState(next *state, all Registry, origins subnetOrigins) {
 	local, unassigned := t.opts.LocalSubnets()
 	var named []directory.Network
 	var assigned []netip.Prefix
 	for _, n := range all.distinctNetworks() {
 		n = origins.normalize(n)
+		// A network that conflicts with the one selected for its subnet has no subnet on this host.
 		if next.excludes(n) {
 			continue
 		}
@@ -215,6 +221,8 @@ func (t *Tracker) publishState(next *state, all Registry, origins subnetOrigins)
 		if n.Assigned {
 			assigned = append(assigned, n.Subnet)
 		}
+
+		// A local network that has had no container yet will get the subnet that its name has in the mesh.
 		if slices.Contains(unassigned, n.Name) {
 			local = append(local, n.Subnet)
 		}
@@ -236,7 +244,7 @@ func (t *Tracker) logStoreErrorLocked(err error) {
 	}
 }
 
-// storeHistoryLocked writes the difference to the state file.
+// storeHistoryLocked writes the changes of the history to the state file.
 func (t *Tracker) storeHistoryLocked(past history) error {
 	if maps.Equal(past, t.storedHistory) {
 		return nil
@@ -263,7 +271,8 @@ func (t *Tracker) storeHistoryLocked(past history) error {
 	return nil
 }
 
-// liveRegistry returns this host's Docker networks, and what the other members announce.
+// liveRegistry returns this host's Docker networks, and those that the other members announce. known is as in
+// Options.Members.
 func (t *Tracker) liveRegistry() (_ Registry, known bool) {
 	announced := t.networkSet.All(t.opts.State())
 	all := Registry{t.opts.Self: t.opts.Local()}
@@ -274,7 +283,8 @@ func (t *Tracker) liveRegistry() (_ Registry, known bool) {
 	return all, known
 }
 
-// withHeld adds to a host's Docker networks those in which it holds an address.
+// withHeld adds to a host's Docker networks those from the history in which it holds an address, unless a Docker
+// network has taken the name or the subnet, or the verdict excludes them.
 func withHeld(local []payload.Network, h history, v verdict, held map[netip.Prefix][]string) []payload.Network {
 	return slices.Concat(local, h.matching(func(n payload.Network) bool {
 		replaces := func(l payload.Network) bool { return l.Name == n.Name || l.Subnet == n.Subnet }
@@ -298,6 +308,8 @@ func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().Che
 func (t *Tracker) Conflicts() []Conflict {
 	all, _ := t.liveRegistry()
 	s := t.current.Load()
+	// Registry.Conflicts says that networks in one subnet are not isolated. That is wrong where this host separates
+	// them, so sharedSubnets describes those instead.
 	shared := t.sharedSubnets()
 	out := slices.DeleteFunc(all.Conflicts(t.opts.Self, t.opts.Space().Default, t.hostLabel), func(c Conflict) bool {
 		_, separated := shared[c.sharedSubnet]

@@ -130,6 +130,7 @@ type verdict struct {
 func newVerdict(in verdictInput) verdict {
 	v := verdict{networkByAddr: in.recordedNetworks(), usedNetworks: bySubnet{}}
 	v.networkBySubnet = in.selectNetworks(v.networkByAddr)
+	// A Docker network counts as used even without containers, because one may start at any time.
 	for _, all := range in.local {
 		for _, n := range all {
 			if !v.excludes(n) {
@@ -146,21 +147,22 @@ func newVerdict(in verdictInput) verdict {
 	}
 
 	for _, addr := range in.addresses {
-		current, named := v.networkBySubnet[addr.Addr.Masked()]
+		selected, named := v.networkBySubnet[addr.Addr.Masked()]
 		network := in.networkOf(addr, v.networkByAddr)
 		enclosing := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(addr, n.Subnet) })
 		switch {
 		case addr.Moved:
 			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: addr.Network})
 		case v.excludes(network):
-			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: current})
+			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: selected})
 		case enclosing >= 0:
 			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: assigned[enclosing]})
 		case named && !addr.OnDocker:
-			v.networkByAddr[addr.Addr] = current
-			v.usedNetworks.add(current)
+			// From now on, the address is tied to the selected network. Docker's addresses need no such record.
+			v.networkByAddr[addr.Addr] = selected
+			v.usedNetworks.add(selected)
 		case named && addr.Active:
-			v.usedNetworks.add(current)
+			v.usedNetworks.add(selected)
 		}
 	}
 
@@ -185,6 +187,8 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 		holder string
 		subnet netip.Prefix
 	}
+
+	// First find the network of each holder's existing addresses, which a replacement inherits.
 	byHolder := map[holderSubnet]payload.Network{}
 	for _, a := range in.addresses {
 		if n, known := in.lastVerdict.networkByAddr[a.Addr]; known {
@@ -218,11 +222,12 @@ func (in verdictInput) networkOf(a Address, byAddr map[netip.Prefix]payload.Netw
 // disconnected when a partition heals. A network in which this host has only addresses keeps the subnet while another
 // member announces that network too, or while no network conflicts with it.
 func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) map[netip.Prefix]payload.Network {
-	ofAddrs := bySubnet{}
+	ofLocalAddrs := bySubnet{}
 	for _, n := range byAddr {
-		ofAddrs.add(n)
+		ofLocalAddrs.add(n)
 	}
 
+	// Ranks are compared element by element, and the higher one wins.
 	rank := func(n payload.Network) []int {
 		local := hasName(in.local[n.Subnet], n.Name)
 		unchanged := in.lastVerdict.networkBySubnet[n.Subnet].Name == n.Name
@@ -231,15 +236,17 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 			bools.Int(local && unchanged),
 			bools.Int(hasName(in.others[n.Subnet], n.Name)),
 			bools.Int(unchanged),
-			bools.Int(hasName(ofAddrs[n.Subnet], n.Name)),
+			bools.Int(hasName(ofLocalAddrs[n.Subnet], n.Name)),
 		}
 	}
 
 	selected := map[netip.Prefix]payload.Network{}
-	for _, source := range []bySubnet{in.local, in.others, ofAddrs} {
+	for _, source := range []bySubnet{in.local, in.others, ofLocalAddrs} {
 		for subnet, all := range source {
 			for _, n := range all {
 				best, found := selected[subnet]
+				// Between equal ranks, the first name in alphabetical order wins, so that the result does not depend on
+				// map order.
 				if !found || cmp.Or(slices.Compare(rank(n), rank(best)), cmp.Compare(best.Name, n.Name)) > 0 {
 					selected[subnet] = n
 				}
@@ -285,6 +292,7 @@ func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
 // until the peer has announced the same name, and not only once it has announced a different name.
 func (v verdict) refusedSubnets(peerNetworks func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
 	for _, subnet := range slices.SortedFunc(maps.Keys(v.usedNetworks), netip.Prefix.Compare) {
+		// One name in common is enough, because networks that share an explicit subnet are one network.
 		agrees, disagrees, assigned := false, false, false
 		theirs := peerNetworks(subnet)
 		for _, n := range v.usedNetworks[subnet] {

@@ -56,7 +56,7 @@ func (f *Feature) Plan(resolve func(*host.Policy) *host.Policy) *host.Policy {
 	return f.lastResolved
 }
 
-// Applied notes that the result of the last Plan was given to the firewall.
+// Applied records that the result of the last Plan was given to the firewall, which may have refused it.
 func (f *Feature) Applied() {
 	if f.opts.Enforces(f.lastResolved) {
 		f.enforced.Store(f.lastPlanned)
@@ -124,6 +124,7 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 		return nil, err
 	}
 
+	// A reconciliation can fail for unrelated reasons, so its error alone does not mean that the policy is missing.
 	err := f.opts.Pass(ctx)
 	if f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{
@@ -140,6 +141,7 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 func AddToHost(c *host.Config, p *host.Policy) {
 	c.Policy = p
 	for i, l := range c.Local {
+		// A pod that an ingress policy isolates gets no multicast or broadcast, which the policy could not filter.
 		if slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return p.Pod(a.Addr()).Ingress != "" }) {
 			c.Local[i].UnicastOnly = true
 		}
