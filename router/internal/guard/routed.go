@@ -65,7 +65,8 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 			q.Sources = []netip.Addr{s.addr}
 			out[i] = g.routeOf(ctx, p, st, q)
 			out[i].Text = fmt.Sprintf("%s to %s port %s %s",
-				withAddrs(c.sourceArg, s.addr.String()), withAddrs(c.targetArg, c.Target.String()), c.portText(), out[i].Text)
+				withAddrs(c.sourceArg, s.addr.String()), withAddrs(c.targetArg, c.Target.String()),
+				c.portText(), out[i].Text)
 		})
 	}
 	wg.Wait()

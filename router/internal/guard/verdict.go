@@ -123,7 +123,12 @@ func (p *plan) judgeRules(q query) verdict {
 	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
 		if s := p.targets[source]; s != nil {
-			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.isClient, CanProbe: s.netNS != ""}
+			v.Sources[i] = sourceDetails{
+				Subnet:   s.subnet,
+				IPv6:     s.dualStack,
+				Client:   s.isClient,
+				CanProbe: s.netNS != "",
+			}
 		}
 	}
 

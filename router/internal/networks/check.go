@@ -66,7 +66,8 @@ func (t *Tracker) updateOccupied() []payload.Pool {
 		}
 	}
 
-	maps.DeleteFunc(t.lastOccupiedAt, func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger })
+	isExpired := func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger }
+	maps.DeleteFunc(t.lastOccupiedAt, isExpired)
 	return slices.Collect(maps.Keys(t.lastOccupiedAt))
 }
 
@@ -189,7 +190,8 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
 				checking = append(checking, h.ID)
 			}
-			result.byHost[h.ID] = v.refusedSubnets(func(p netip.Prefix) []payload.Network { return peerNetworks[p] }, checks)
+			networksIn := func(p netip.Prefix) []payload.Network { return peerNetworks[p] }
+			result.byHost[h.ID] = v.refusedSubnets(networksIn, checks)
 		}
 	}
 
@@ -198,12 +200,18 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		return result
 	}
 
-	local := localSubnets{meshRange: in.meshRange, used: v.usedNetworks, addresses: in.addresses, inUse: t.opts.InUseOn(t.opts.Self)}
+	local := localSubnets{
+		meshRange: in.meshRange,
+		used:      v.usedNetworks,
+		addresses: in.addresses,
+		inUse:     t.opts.InUseOn(t.opts.Self),
+	}
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checking {
 		var blocked []blockedSubnet
-		result.byHost[id], blocked = local.exemptNested(result.byHost[id], peerSubnets{t.opts.InUseOn(id), occupied[id]})
+		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
+		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)
 		for _, c := range blocked {
 			result.blocked[c] = append(result.blocked[c], id)
 		}
@@ -324,7 +332,9 @@ func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 	}
 
 	claims := t.subnetClaims()
-	keepsSubnet := func(n payload.Network) bool { return !claims.normalize(n).Assigned || claims.checkMayKeep(n) == nil }
+	keepsSubnet := func(n payload.Network) bool {
+		return !claims.normalize(n).Assigned || claims.checkMayKeep(n) == nil
+	}
 	yielding = slices.DeleteFunc(yielding, keepsSubnet)
 	if len(yielding) == 0 {
 		return nil

@@ -85,7 +85,8 @@ func (h history) afterObserving(seen observation) history {
 	out := history{}
 	subnetsByName, namesBySubnet := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
 	for _, n := range seen.live {
-		subnetsByName[n.Name], namesBySubnet[n.Subnet] = append(subnetsByName[n.Name], n.Subnet), append(namesBySubnet[n.Subnet], n.Name)
+		subnetsByName[n.Name] = append(subnetsByName[n.Name], n.Subnet)
+		namesBySubnet[n.Subnet] = append(namesBySubnet[n.Subnet], n.Name)
 	}
 	isSuperseded := func(k networkKey) bool {
 		return slices.ContainsFunc(subnetsByName[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
@@ -142,6 +143,7 @@ func (h history) afterObserving(seen observation) history {
 		}
 		switch r := out[k]; {
 		case !r.Spare && quota.Take(k.Subnet):
+			// The subnet stays reserved, and Take has deducted it from the quota.
 		case spareCount == maxSpare || room < 0:
 			delete(out, k)
 		default:

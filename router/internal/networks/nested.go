@@ -56,7 +56,9 @@ func (v verdict) hasNested(subnets []netip.Prefix) bool {
 
 // exemptNested subtracts a peer's nested subnets from the subnets in which it is refused, and returns the sorted rest.
 // It also returns the nested subnets that both hosts use and that it could not exempt.
-func (n localSubnets) exemptNested(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
+func (n localSubnets) exemptNested(
+	refused []netip.Prefix, p peerSubnets,
+) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
 		var exempt []netip.Prefix
 		// The subnets are sorted, so each precedes those that it contains. These need no exemption of their own.

@@ -184,7 +184,12 @@ func (t *Tracker) updateNetworks() []payload.Network {
 	// While the router is starting, it does not know which networks exist, so the history must not advance.
 	past, held := last.history, v.holdersBySubnet(in.addresses)
 	if membersKnown && space.Range.IsValid() {
-		past = past.afterObserving(observation{Space: space, live: registry.distinctNetworks(), holdersBySubnet: held, now: time.Now().UTC().Round(0)})
+		past = past.afterObserving(observation{
+			Space:           space,
+			live:            registry.distinctNetworks(),
+			holdersBySubnet: held,
+			now:             time.Now().UTC().Round(0),
+		})
 		t.logStoreErrorLocked(errors.Join(t.storeHistoryLocked(past), t.storeByAddrLocked(v.networkByAddr)))
 	}
 

@@ -272,8 +272,8 @@ func (v verdict) holdersBySubnet(addresses []Address) map[netip.Prefix][]string 
 	return held
 }
 
-// useEntries returns the entries of useKind. They name the networks that this host uses a subnet for, where peers cannot
-// infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
+// useEntries returns the entries of useKind. They name the networks that this host uses a subnet for, where peers
+// cannot infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
 func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
 	for subnet, used := range v.usedNetworks {
 		overruled := slices.ContainsFunc(local[subnet], v.excludes)
@@ -285,8 +285,8 @@ func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
 	return slices.DeleteFunc(out, func(n payload.Network) bool { return !n.Valid() })
 }
 
-// refusedSubnets returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the networks
-// that the peer uses a subnet for.
+// refusedSubnets returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the
+// networks that the peer uses a subnet for.
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
 // until the peer has announced the same name, and not only once it has announced a different name.
