@@ -19,3 +19,6 @@ func (e *Exposer) Published() (ports []Port) {
 	}
 	return ports
 }
+
+// Publisher returns the mesh addresses from which this host's published ports connect to containers.
+func (e *Exposer) Publisher() []netip.Prefix { return e.opts.Containers.Addrs(keyPublish) }

@@ -1,0 +1,118 @@
+package expose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+
+	"weft/api"
+)
+
+// checkRemovalEnforced returns an error if the kernel has refused the new firewall rules, and so still has those from
+// before a removal.
+func (e *Exposer) checkRemovalEnforced() error {
+	if refusal := e.opts.Host.Refusal(); refusal.Stale {
+		return refusal.Unenforced("the addresses and ports are closed; their removal from the firewall")
+	}
+	return nil
+}
+
+// Hide undoes Expose. A request for the host that lists no addresses removes all of them.
+func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error) {
+	unlock, err := e.changeLock.Lock(ctx, "")
+	if err != nil {
+		return out, err
+	}
+	defer unlock()
+
+	before := e.currentSettings()
+	if req.DNS {
+		return out, e.hideDNS(ctx, before, req)
+	}
+
+	// A request with addresses releases only those. If they were the host's last, it is hidden as a whole below.
+	if req.isAboutHost() && len(req.Addrs) > 0 && before.Host != nil {
+		if req.Addrs, err = e.resolveNetworkArgs(ctx, req.Addrs); err == nil {
+			out.Addresses, err = e.opts.Containers.Detach(ctx, keyHost, req.Addrs)
+		}
+		if err != nil {
+			return out, err
+		}
+		if len(e.opts.Containers.Addrs(keyHost)) > 0 {
+			err := e.applySettings(ctx, before).errorFor(settings{Host: before.Host})
+			return out, errors.Join(err, e.checkRemovalEnforced())
+		}
+	}
+
+	next, err := settingsWithout(before, req, e.opts.Domain)
+	if err != nil {
+		return out, err
+	}
+
+	// Collect the namespaces that disappear, and their addresses for the response, before they are detached.
+	remaining := next.namespaceNames()
+	droppedNamespaces := []forwardSpec(nil)
+	for key := range before.namespaceNames() {
+		if _, stays := remaining[key]; stays {
+			continue
+		}
+		droppedNamespaces = append(droppedNamespaces, forwardSpec{namespace: key})
+		if key != keyPublish {
+			out.Addresses = append(out.Addresses, bareAddrs(e.opts.Containers.Addrs(key))...)
+		}
+	}
+
+	// Unlike in Expose, the settings are stored first. If applying them fails, Run retries, and nothing is reopened.
+	if err := e.storeSettings(next); err != nil {
+		return Changed{}, err
+	}
+	slices.SortFunc(out.Addresses, netip.Addr.Compare)
+
+	failed := e.applySettings(ctx, next)
+	// The firewall holds published ports for the router's restarts, and the reconciliation releases the closed ones.
+	out.Warnings = e.opts.Pass(ctx)
+	for _, spec := range droppedNamespaces {
+		err = errors.Join(err, failed[spec])
+	}
+	return out, errors.Join(err, e.checkRemovalEnforced())
+}
+
+// settingsWithout returns the settings without what a request names. It fails if any of that is not exposed.
+func settingsWithout(want settings, req Request, domain string) (settings, error) {
+	if req.isAboutHost() {
+		if want.Host == nil {
+			return want, &api.Error{
+				Msg:  "this host has no address on the mesh",
+				Code: http.StatusNotFound,
+				Tip:  "`weft status` shows what is exposed",
+			}
+		}
+		want.Host = nil
+		return want, nil
+	}
+
+	want.Published, want.Imported = slices.Clone(want.Published), slices.Clone(want.Imported)
+	var errs []error
+	for _, text := range req.Publish {
+		n := len(want.Published)
+		want.Published = slices.DeleteFunc(want.Published, func(p publication) bool { return p.isMeantBy(text) })
+		if len(want.Published) == n {
+			errs = append(errs, fmt.Errorf("port %s is not published", text))
+		}
+	}
+	for _, text := range req.Import {
+		n := len(want.Imported)
+		want.Imported = slices.DeleteFunc(want.Imported, func(i imported) bool { return i.isMeantBy(text, domain) })
+		if len(want.Imported) == n {
+			errs = append(errs, fmt.Errorf("%s is not imported", text))
+		}
+	}
+
+	if err := errors.Join(errs...); err != nil {
+		return want, &api.Error{Err: err, Code: http.StatusNotFound, Tip: "`weft status` shows what is exposed"}
+	}
+	return want, nil
+}

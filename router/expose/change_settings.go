@@ -1,0 +1,192 @@
+package expose
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/dns"
+	"weft/router/internal/directory"
+)
+
+// withChosenNetwork pins the ports of a request to the network that its only address argument names, as in `--publish
+// 80:web:80 net:shop`. Requests with imports or other arguments pin nothing. addrs are the publishing namespace's
+// arguments from requestedAddrs.
+func (e *Exposer) withChosenNetwork(want settings, req Request, addrs []string) settings {
+	if len(addrs) != 1 || len(req.Import) > 0 || !strings.HasPrefix(addrs[0], "net:") {
+		return want
+	}
+
+	subnet, err := netip.ParsePrefix(strings.TrimPrefix(addrs[0], "net:"))
+	if addrs[0] == "net:default" {
+		subnet, err = e.opts.Containers.DefaultSubnet(), nil
+	}
+	if err != nil {
+		return want // attaching the namespace reports it
+	}
+
+	_, givenByName := networkArg(req.Addrs[0])
+	finder := e.newFinder()
+	for i, p := range want.Published {
+		// A subnet that is given as CIDR may be meant for another port of the request. So it does not pin a port whose
+		// name exists only on other networks.
+		p.Pin = pin{}
+		found := finder.currentPin(p, []netip.Prefix{subnet.Masked()}).Subnet
+		onlyElsewhere := found.IsValid() && found != subnet.Masked()
+		if slices.ContainsFunc(req.Publish, p.isMeantBy) && (givenByName || !onlyElsewhere) {
+			want.Published[i].Pin = pin{Subnet: subnet.Masked(), Chosen: true}
+		}
+	}
+	return want
+}
+
+// settingsWith returns the settings with a request applied, and the keys of the affected namespaces. It changes
+// nothing.
+func (e *Exposer) settingsWith(want settings, req Request) (settings, []string, error) {
+	var namespaces []string
+	var errs []error
+	if req.ProxyProtocol != "" && len(req.Publish) == 0 {
+		return want, nil, api.BadRequest("weft expose --publish 8080:web:80 --proxy-protocol v2",
+			"the PROXY protocol applies only to published ports")
+	}
+
+	if req.isAboutHost() {
+		// Options that the request omits keep their values.
+		h := hostSettings{}
+		if want.Host != nil {
+			h = *want.Host
+		}
+		name, err := e.shortName(req.Name)
+		h.Name = cmp.Or(name, h.Name)
+		if req.Masquerade != nil {
+			h.Masquerade = *req.Masquerade
+		}
+		h.DNS = h.DNS || req.DNS
+		want.Host = &h
+		return want, []string{keyHost}, err
+	}
+
+	if req.DNS {
+		return want, nil, api.BadRequest("run weft expose separately for the host itself",
+			"--dns applies to the host, not to ports")
+	}
+	if req.Name != "" || req.Masquerade != nil {
+		return want, nil, api.BadRequest("run weft expose separately for the host itself",
+			"a name and masquerading apply to the host, not to ports")
+	}
+
+	// The caller keeps the previous settings, so their slices must not change. A port of the request replaces a stored
+	// one, but two in the same request must agree.
+	want.Published, want.Imported = slices.Clone(want.Published), slices.Clone(want.Imported)
+	requested := map[string]publication{}
+	for _, text := range req.Publish {
+		port, err := e.parseAndCheckPublication(text, req.ProxyProtocol)
+		if first, ok := requested[port.hostPort()]; err == nil && ok && first != port {
+			err = fmt.Errorf("cannot publish %q: another --publish gives that port a different backend", text)
+		}
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		requested[port.hostPort()] = port
+
+		for _, old := range want.Published {
+			// Repeating the command must not move the port to another network.
+			if old.hostPort() == port.hostPort() && old.Name == port.Name {
+				port.Pin = old.Pin
+			}
+		}
+		want.Published = slices.DeleteFunc(want.Published, func(o publication) bool {
+			return o.hostPort() == port.hostPort()
+		})
+		want.Published = append(want.Published, port)
+		namespaces = append(namespaces, keyPublish)
+	}
+
+	var imports []imported
+	for _, text := range req.Import {
+		imp, err := parseImported(text)
+		// A name with a dot and without the domain is NAME.NETWORK.
+		if err == nil && !directory.IsLiteral(imp.Name, e.opts.Domain) {
+			imp.Name, imp.Network, _ = strings.Cut(imp.Name, ".")
+		}
+		if err == nil {
+			imp.Name, err = e.shortName(imp.Name)
+		}
+		if i := slices.IndexFunc(imports, imp.hasSamePort); err == nil && i >= 0 && imports[i] != imp {
+			err = fmt.Errorf("cannot import %q: another --import gives that port a different server", text)
+		}
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		imports = append(imports, imp)
+
+		want.Imported = slices.DeleteFunc(want.Imported, imp.hasSamePort)
+		want.Imported = append(want.Imported, imp)
+		namespaces = append(namespaces, imp.namespaceKey())
+	}
+
+	if err := errors.Join(errs...); err != nil {
+		return want, nil, &api.Error{Err: err, Code: http.StatusBadRequest, Tip: "weft help expose"}
+	}
+	slices.Sort(namespaces)
+	return want, slices.Compact(namespaces), nil
+}
+
+// parseAndCheckPublication parses an argument of --publish, and validates its name against the mesh's domain.
+func (e *Exposer) parseAndCheckPublication(text, proxyVersion string) (port publication, err error) {
+	if port, err = parsePublication(text); err != nil {
+		return port, err
+	}
+	if port.Proxy, err = parseProxyVersion(proxyVersion); err != nil {
+		return port, err
+	}
+	if port.UDP && port.Proxy != 0 {
+		return port, fmt.Errorf("cannot publish %q with the PROXY protocol, which weft sends only over TCP", text)
+	}
+
+	if _, err := netip.ParseAddr(port.Name); err == nil {
+		return port, nil
+	}
+
+	// A relative name stays as it was typed, so here it is only validated.
+	port.Relative = e.mayBeRelative(port.Name)
+	if port.Relative {
+		_, err = e.shortName(port.Name + "." + e.opts.Domain)
+	} else {
+		port.Name, err = e.shortName(port.Name)
+	}
+	return port, err
+}
+
+// mayBeRelative reports whether a name with dots and without the domain can be a mesh name. NAME.NETWORK is accepted
+// even before the network exists. A name with more dots is more likely an Internet name, so the mesh must already know
+// it, or the network in which it ends.
+func (e *Exposer) mayBeRelative(name string) bool {
+	if directory.IsLiteral(name, e.opts.Domain) {
+		return false
+	}
+	f := e.newFinder()
+	return strings.Count(name, ".") == 1 || len(f.find(name).Services) > 0 ||
+		slices.ContainsFunc(f.networks.All(), func(n directory.Network) bool {
+			return strings.HasSuffix(name, "."+strings.ToLower(n.Name))
+		})
+}
+
+// shortName validates a mesh name, and returns it without the domain.
+func (e *Exposer) shortName(name string) (string, error) {
+	if name == "" {
+		return "", nil
+	}
+	fqdn, err := dns.ValidName(name, e.opts.Domain)
+	if err != nil {
+		return "", api.BadRequest("use a name such as db or db."+e.opts.Domain, "%v", err)
+	}
+	return strings.TrimSuffix(fqdn, "."+e.opts.Domain+"."), nil
+}
