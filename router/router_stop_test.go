@@ -86,3 +86,23 @@ func TestRemoveFilesKeepsOtherFiles(t *testing.T) {
 		})
 	}
 }
+
+// --state-dir and --run-dir may name the same directory.
+func TestRemoveFilesFromSharedDirectory(t *testing.T) {
+	for _, name := range []string{membership.TokenFile, "state.db", "router.log"} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			path := filepath.Join(dir, name)
+			if err := os.WriteFile(path, nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			if err := removeFiles(Options{StateDir: dir, RunDir: dir}); err != nil {
+				t.Error(err)
+			}
+			if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("Stat returns %v, want the file removed", err)
+			}
+		})
+	}
+}
