@@ -3,6 +3,7 @@ package page
 import (
 	"encoding"
 	"reflect"
+	"strings"
 )
 
 // mergePatch returns the JSON Merge Patch (RFC 7396) from old to next, which have the same type, ready for
@@ -14,9 +15,17 @@ func mergePatch(old, next reflect.Value) any {
 	case next.Kind() == reflect.Struct && !isText(next):
 		patch := map[string]any{}
 		for i := range next.NumField() {
-			if p := mergePatch(old.Field(i), next.Field(i)); p != nil {
-				patch[next.Type().Field(i).Name] = p
+			p := mergePatch(old.Field(i), next.Field(i))
+			if p == nil {
+				continue
 			}
+
+			// A snapshot would lack the field, so the patch deletes it with a null.
+			field := next.Type().Field(i)
+			if next.Field(i).IsZero() && strings.Contains(field.Tag.Get("json"), ",omitzero") {
+				p = nil
+			}
+			patch[field.Name] = p
 		}
 		return unlessEmpty(patch)
 	case next.Kind() == reflect.Map:
