@@ -90,7 +90,12 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 	rep := s.o.Report()
 	conns := rep.Router.Connections
 	ids := establishedPeers(rep)
-	took := s.RoundTrips(ctx, pings, ids...)
+	took, err := s.o.Tunnels.Ping(ctx, pings, ids...)
+	// Pings that this host could not send say nothing about the paths, and must not count as lost.
+	if err != nil {
+		s.o.Log.Warn("cannot measure RTTs", "err", err)
+		return rep
+	}
 
 	for i, c := range conns {
 		id, err := peer.ParseID(c.Peer)
