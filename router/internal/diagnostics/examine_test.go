@@ -7,8 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"weft/internal/nicknames"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -46,4 +48,26 @@ func TestUnsentPingsAreNotLost(t *testing.T) {
 			t.Errorf("finding = %q, want the reason why no ping was sent", got.Text)
 		}
 	})
+}
+
+// `weft hosts` shows a long hostname shortened, and `weft doctor` must accept that for this host too.
+func TestShortenedNicknameMeansThisHost(t *testing.T) {
+	const hostname = "gke-production-default-pool-1a2b3c4d-x1y2"
+	short := nicknames.Shorten(hostname)
+	s := New(Options{Nickname: hostname, Directory: func() (none directory.Directory) { return none }})
+
+	for name, ambiguous := range map[string]bool{"unique": false, "shared with another host": true} {
+		t.Run(name, func(t *testing.T) {
+			var rep report.Report
+			rep.Router.ID = "a"
+			rep.Router.Peers = []report.Peer{{ID: "a", Nickname: short, Self: true, Ambiguous: ambiguous}}
+			if ambiguous {
+				rep.Router.Peers = append(rep.Router.Peers, report.Peer{ID: "b", Nickname: short, Ambiguous: true})
+			}
+
+			if _, _, err := s.subject(t.Context(), rep, short); (err != nil) != ambiguous {
+				t.Errorf("error = %v, want an error: %t", err, ambiguous)
+			}
+		})
+	}
 }
