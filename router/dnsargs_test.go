@@ -21,7 +21,7 @@ func TestDNSArgs(t *testing.T) {
 		t.Errorf("before a first launch: %q", got)
 	}
 
-	r := newRouter(t, func(r *Router) { r.o.NoDNS, r.o.RunDir = true, dir })
+	r := newRouter(t, func(r *Router) { r.opts.NoDNS, r.opts.RunDir = true, dir })
 	if err := r.writeDNSArgs(); err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 const DefaultDeadAge = time.Hour
 
 func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) {
-	age, err := deadAge(q)
+	age, err := parseDeadAge(q)
 	if err != nil {
 		return nil, err
 	}
@@ -29,7 +29,7 @@ func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) 
 }
 
 func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, error) {
-	age, err := deadAge(q)
+	age, err := parseDeadAge(q)
 	if err != nil {
 		return nil, err
 	}
@@ -45,8 +45,8 @@ func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, er
 	return out, nil
 }
 
-// deadAge parses the query parameter older-than.
-func deadAge(q *api.Request) (time.Duration, error) {
+// parseDeadAge parses the query parameter older-than.
+func parseDeadAge(q *api.Request) (time.Duration, error) {
 	text := q.Query("older-than")
 	if text == "" {
 		return DefaultDeadAge, nil

@@ -36,7 +36,7 @@ func (h *handlers) getContainers(_ context.Context, q *api.Request) (any, error)
 }
 
 func (h *handlers) withoutDNSNote() string {
-	if !h.o.NoDNS {
+	if !h.opts.NoDNS {
 		return ""
 	}
 	return "The containers of other hosts are omitted, because this router runs with --no-dns.\n"

@@ -9,16 +9,16 @@ import (
 	"weft/router/internal/membership"
 )
 
-// bootstrap returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
+// chooseFounding returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
 // hosts were launched with. See package mesh.
-func (j *joiner) bootstrap() (mesh.Founding, error) {
+func (j *joiner) chooseFounding() (mesh.Founding, error) {
 	if j.space.IsObserver() {
 		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
 
-	founding, err := membership.NewFounding(j.o.membership())
+	founding, err := membership.NewFounding(j.opts.membershipOptions())
 	if err != nil {
 		return founding, withHint(err)
 	}
@@ -49,9 +49,9 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	return j.member.Founded || justFounded
 }
 
-// awaited describes which host will create the mesh, what it is waiting for, and what to do if that never happens.
+// describeBootstrapWait describes which host will create the mesh, what it is waiting for, and what to do if that never happens.
 // It returns nil if no peers are listed or the mesh is known. password is true if the secret is derived from one.
-func awaited(prospect mesh.Prospect, password bool) []string {
+func describeBootstrapWait(prospect mesh.Prospect, password bool) []string {
 	if prospect.Hosts == 0 {
 		return nil
 	}

@@ -63,7 +63,7 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 		{mesh.Prospect{First: "host1:6783", Hosts: 2, There: 2, Self: true, Met: true, Astray: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
 		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2, Met: true}, true, []string{"in a moment, provided that 2 of the 3"}},
 	} {
-		got := strings.Join(awaited(tc.p, tc.password), "\n")
+		got := strings.Join(describeBootstrapWait(tc.p, tc.password), "\n")
 
 		for _, w := range tc.want {
 			if !strings.Contains(got, w) {

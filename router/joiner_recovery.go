@@ -9,10 +9,10 @@ import (
 	"weft/router/internal/membership"
 )
 
-// keepRecoveryFile updates the recovery file after each reconciliation that changes it, until ctx is canceled.
-func (j *joiner) keepRecoveryFile(ctx context.Context) error {
+// maintainRecoveryFile updates the recovery file after each reconciliation that changes it, until ctx is canceled.
+func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 	// A file that cannot be read is replaced.
-	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, membership.RecoveryFile))
+	written, _ := os.ReadFile(filepath.Join(j.opts.StateDir, membership.RecoveryFile))
 	borrowed := j.member.Borrowed
 	failing := false
 	// While the state may be stale, the file may know more.
@@ -30,7 +30,7 @@ func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 
 		content := j.member.RecoveryContent(j.view.Load().members, j.givenTargets(), j.space.LastGrant())
 		if !bytes.Equal(content, written) {
-			write := func() error { return membership.WriteRecovery(j.o.StateDir, content) }
+			write := func() error { return membership.WriteRecovery(j.opts.StateDir, content) }
 			// A reset must leave no file behind.
 			err := j.reconciler.unlessStopped(write)
 			if err == nil {
@@ -52,7 +52,7 @@ func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 // dropTargets forgets the addresses that were only needed for a recovery.
 func (j *joiner) dropTargets(addrs []string) {
 	_ = j.mesh.Forget(addrs) // the operator may have been faster
-	if err := j.changeTargets(nil); err != nil {
+	if err := j.saveTargets(nil); err != nil {
 		j.log.Warn("cannot save the targets", "err", err)
 	}
 }

@@ -17,7 +17,7 @@ var ErrNothingToResume = membership.ErrNothingToResume
 // If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
 // may still contain an expired invitation.
 func UseInvitation(ctx context.Context, o Options) (Options, error) {
-	token, err := membership.UseInvitation(ctx, o.membership())
+	token, err := membership.UseInvitation(ctx, o.membershipOptions())
 	o.Token = token
 	return o, err
 }
@@ -26,8 +26,8 @@ func UseInvitation(ctx context.Context, o Options) (Options, error) {
 // its old or its new contents.
 func WriteFileDurable(path string, b []byte) error { return statedb.WriteFile(path, b) }
 
-// membership returns the options that package membership needs.
-func (o Options) membership() membership.Options {
+// membershipOptions returns the options that package membership needs.
+func (o Options) membershipOptions() membership.Options {
 	checkRange := func(p netip.Prefix) error { return checkForwards(o, p) }
 	return membership.Options{
 		StateDir:        o.StateDir,

@@ -25,7 +25,7 @@ func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		_, err = membership.Resolve(o.membership(), noStore{}, false)
+		_, err = membership.Resolve(o.membershipOptions(), noStore{}, false)
 		return err
 	}
 

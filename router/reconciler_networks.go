@@ -26,8 +26,8 @@ func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 	return append(stray, attach.Unusable(r.containers)...)
 }
 
-// foreign returns the addresses that this host must not announce now.
-func (r *reconciler) foreign() attach.Foreign {
+// foreignAddrs returns the addresses that this host must not announce now.
+func (r *reconciler) foreignAddrs() attach.Foreign {
 	f := attach.Foreign(r.space.Foreign())
 	f.Stray = r.withMisplaced(f.Stray)
 	return f

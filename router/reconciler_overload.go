@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	pauseFactor = 8 // the pause after a reconciliation, as a multiple of the time that it took
-	maxPause    = time.Second
-	pauseFrom   = 16 // peers; with fewer, a reconciliation is cheap and a pause would only delay routes
+	pauseFactor      = 8 // the pause after a reconciliation, as a multiple of the time that it took
+	maxPause         = time.Second
+	minPeersForPause = 16 // peers; with fewer, a reconciliation is cheap and a pause would only delay routes
 )
 
-// pause waits in proportion to the time that a reconciliation took. Changes that arrive meanwhile share the next one,
+// pauseAfter waits in proportion to the time that a reconciliation took. Changes that arrive meanwhile share the next one,
 // so a busy host falls no further behind. A change that may remove access ends the overload backoff.
-func (r *reconciler) pause(ctx context.Context, took time.Duration) {
+func (r *reconciler) pauseAfter(ctx context.Context, took time.Duration) {
 	v := r.view.Load()
-	if v == nil || len(v.Plan.Peers) < pauseFrom {
+	if v == nil || len(v.Plan.Peers) < minPeersForPause {
 		return
 	}
 	_ = wait.Sleep(ctx, min(pauseFactor*took, maxPause))

@@ -38,7 +38,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 		{"an admitted name has gone", "api:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, 0},
 		{"a publisher has gone", "published:80", guard.Observed{Names: directory.Directory{Table: current}, Roles: publisher}, 0},
 	} {
-		tt.applied.Self, tt.applied.Domain = r.id.ID(), r.o.Domain
+		tt.applied.Self, tt.applied.Domain = r.identity.ID(), r.opts.Domain
 		r.guard.Adopt(guard.MakePlan(guard.Inputs{
 			Observed: tt.applied,
 			Local: []attach.Local{{
@@ -58,7 +58,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 			defer func() { r.reconciler.triggered = nil }()
 			r.Poke()
 			began := time.Now()
-			r.reconciler.pause(t.Context(), 0)
+			r.reconciler.pauseAfter(t.Context(), 0)
 			if took := time.Since(began); took != tt.want || len(r.reconciler.triggered) != 1 {
 				t.Errorf("%s: paused for %v, want %v; %d passes are pending", tt.name, took, tt.want, len(r.reconciler.triggered))
 			}

@@ -11,9 +11,9 @@ import (
 	"weft/peer"
 )
 
-// retryRefused requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event says
+// retryRefusedTables requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event says
 // when it would accept the table.
-func retryRefused(ctx context.Context, h *host.Host, reconciled *wait.Broadcast, trigger func()) error {
+func retryRefusedTables(ctx context.Context, h *host.Host, reconciled *wait.Broadcast, trigger func()) error {
 	retry := wait.Backoff{First: time.Second, Max: 8 * time.Second}
 	for {
 		next := reconciled.Next()
@@ -38,9 +38,9 @@ type clientGate struct {
 	admitted map[peer.Key][]netip.Prefix // the allowed IPs of each client; nil before the first plan
 }
 
-// keep returns the planned clients that are admitted, and forgets the others. A new router admits those that the
+// retainAdmitted returns the planned clients that are admitted, and forgets the others. A new router admits those that the
 // device has.
-func (g *clientGate) keep(planned []peer.Config, device func(peer.Key) peer.Status) (kept []peer.Config) {
+func (g *clientGate) retainAdmitted(planned []peer.Config, device func(peer.Key) peer.Status) (kept []peer.Config) {
 	for _, c := range planned {
 		had := g.admitted[c.PublicKey]
 		if g.admitted == nil {
@@ -54,12 +54,12 @@ func (g *clientGate) keep(planned []peer.Config, device func(peer.Key) peer.Stat
 		}
 	}
 
-	g.admit(kept)
+	g.setAdmitted(kept)
 	return kept
 }
 
-// admit replaces the admitted clients, and reports whether any of them or their addresses is new.
-func (g *clientGate) admit(clients []peer.Config) (added bool) {
+// setAdmitted replaces the admitted clients, and reports whether any of them or their addresses is new.
+func (g *clientGate) setAdmitted(clients []peer.Config) (added bool) {
 	before := g.admitted
 	g.admitted = make(map[peer.Key][]netip.Prefix, len(clients))
 	for _, c := range clients {

@@ -23,7 +23,7 @@ func TestClientGate(t *testing.T) {
 	var g clientGate
 	keeps := func(when string, planned []peer.Config, want ...peer.Config) {
 		t.Helper()
-		if got := g.keep(planned, device); !reflect.DeepEqual(got, want) {
+		if got := g.retainAdmitted(planned, device); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: the device gets %v, want %v", when, got, want)
 		}
 	}
@@ -31,7 +31,7 @@ func TestClientGate(t *testing.T) {
 	both := []peer.Config{old, fresh}
 	keeps("after a restart", both, old)
 
-	if !g.admit(both) || g.admit(both) {
+	if !g.setAdmitted(both) || g.setAdmitted(both) {
 		t.Error("admit must report a new client once")
 	}
 	keeps("once the firewall has both", both, old, fresh)

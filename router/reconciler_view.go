@@ -34,9 +34,9 @@ func (r *reconciler) nicknameOf(id peer.ID) string {
 	return h.Record.Nickname
 }
 
-// directory returns the current names, with the networks and members of the last reconciliation. Names change in
+// currentDirectory returns the current names, with the networks and members of the last reconciliation. Names change in
 // between.
-func (r *reconciler) directory() (d directory.Directory) {
+func (r *reconciler) currentDirectory() (d directory.Directory) {
 	if v := r.view.Load(); v != nil {
 		d = v.Directory
 	}

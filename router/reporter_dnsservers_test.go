@@ -109,7 +109,7 @@ func TestUnreachableDNSServers(t *testing.T) {
 			}
 			config, replies := hostOn(tt.on)
 
-			got := new(dnsProbes).unreachable(o, config, hostResolvers{own, isBypassed, replies})
+			got := new(dnsProbes).findUnreachable(o, config, hostResolvers{own, isBypassed, replies})
 			if want := namedServers(tt.want); !slices.Equal(got, want) {
 				t.Errorf("the unreachable servers are %v, want %v", got, want)
 			}
@@ -129,7 +129,7 @@ func TestDNSReplyHoldsUntilExposureChanges(t *testing.T) {
 		}{
 			{name: "not started", on: "shop", lost: true},
 			{name: "not queried again yet", on: "shop", runs: true, lost: true},
-			{name: "queried again", on: "shop", after: 2 * queryPause, runs: true},
+			{name: "queried again", on: "shop", after: 2 * dnsProbeInterval, runs: true},
 			{name: "its host is off", on: "shop", after: time.Hour},
 			{name: "exposed elsewhere", on: "weft", runs: true, lost: true},
 			{name: "exposed there again", on: "weft shop", runs: true},
@@ -137,7 +137,7 @@ func TestDNSReplyHoldsUntilExposureChanges(t *testing.T) {
 			time.Sleep(step.after)
 			config, reaches := hostOn(step.on)
 			replies := func(s netip.AddrPort) bool { return step.runs && reaches(s) }
-			if got := probes.unreachable(opts, config, hostResolvers{nil, isBypassed, replies}); (len(got) > 0) != step.lost {
+			if got := probes.findUnreachable(opts, config, hostResolvers{nil, isBypassed, replies}); (len(got) > 0) != step.lost {
 				t.Errorf("%s: the unreachable servers are %v", step.name, got)
 			}
 		}
@@ -166,7 +166,7 @@ func TestForwarderIsQueriedForItsDomain(t *testing.T) {
 	}()
 
 	server := conn.LocalAddr().(*net.UDPAddr).AddrPort()
-	r := &reporter{shared: &shared{o: Options{DNSForward: map[string][]netip.AddrPort{"corp.example": {server}}}}}
+	r := &reporter{shared: &shared{opts: Options{DNSForward: map[string][]netip.AddrPort{"corp.example": {server}}}}}
 	if !r.serverReplies(server) {
 		t.Error("the forwarder counts as unreachable")
 	}

@@ -17,7 +17,7 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 	isTarget := map[peer.ID]bool{}
 	for _, t := range r.targets.List() {
 		// A former member is still dialed, so that it can return, but is not expected to answer.
-		if r.leadsToFormer(t, v, st) {
+		if r.leadsToFormerMember(t, v, st) {
 			out.RemovedTargets = append(out.RemovedTargets, t.Given)
 			continue
 		}
@@ -62,8 +62,8 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 	}
 }
 
-// leadsToFormer reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten one.
-func (r *reporter) leadsToFormer(t mesh.Target, v *view, st *mesh.State) bool {
+// leadsToFormerMember reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten one.
+func (r *reporter) leadsToFormerMember(t mesh.Target, v *view, st *mesh.State) bool {
 	return v.isAbsentFormer(st, t.Peer) || r.targets.IsStale(t) || r.mesh.Keyring().HasEvicted(t.Peer)
 }
 
@@ -73,7 +73,7 @@ func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
 		ID:       h.ID.String(),
 		Nickname: h.Record.Nickname,
 		Self:     h.Self,
-		State:    liveness(h),
+		State:    peerState(h),
 		Error:    closed,
 	}
 	member.RouterDown = h.RouterDown
@@ -103,7 +103,7 @@ func targetState(t mesh.Target) string {
 	return t.State
 }
 
-func liveness(h mesh.Host) string {
+func peerState(h mesh.Host) string {
 	if h.Self {
 		return report.PeerAlive
 	}
@@ -136,7 +136,7 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 
 		if member.Self {
 			// The host's record may truncate the version.
-			member.Version = r.o.Version
+			member.Version = r.opts.Version
 			_, unassigned := r.containers.Networks().Subnets()
 			for _, name := range slices.Sorted(slices.Values(unassigned)) {
 				// A network has no name until Docker has reported one.

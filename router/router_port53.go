@@ -12,14 +12,14 @@ import (
 // decidePort53 decides, for the life of this router, whether its DNS server binds port 53.
 func (r *Router) decidePort53() {
 	// The sockets that release 0.1.0 holds would count as a conflict.
-	dropHeldSockets(r.o.RunDir)
+	dropHeldSockets(r.opts.RunDir)
 
 	r.port53 = port53.Decide(port53.Options{
-		Mode:     r.o.Port53,
-		StateDir: r.o.StateDir,
-		Node:     r.o.Node,
-		NoDNS:    r.o.NoDNS,
-		Explicit: len(r.o.DNSListen) > 0,
+		Mode:     r.opts.Port53,
+		StateDir: r.opts.StateDir,
+		Node:     r.opts.Node,
+		NoDNS:    r.opts.NoDNS,
+		Explicit: len(r.opts.DNSListen) > 0,
 	})
 
 	if r.port53.Reason != "" {
@@ -34,7 +34,7 @@ func (r *Router) decidePort53() {
 func (s *shared) port53Summary() (lines []string) {
 	if s.port53.Reason != "" {
 		lines = append(lines, "weft leaves port 53 to other DNS servers, because "+s.port53.Reason)
-	} else if len(s.o.DNSListen) == 0 && errors.Is(s.launch.dnsErr, syscall.EADDRINUSE) {
+	} else if len(s.opts.DNSListen) == 0 && errors.Is(s.launch.dnsErr, syscall.EADDRINUSE) {
 		lines = append(lines, fmt.Sprintf("warning: %v; weft takes the port as soon as it is free, unless you run `%s`",
 			s.launch.dnsErr, port53.LeaveCommand))
 	}

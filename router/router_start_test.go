@@ -78,14 +78,14 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	// The state stays, as if the router had been killed before its cleanup.
 	r.Keep()
 	end(r)
-	left := r.id.ID()
+	left := r.identity.ID()
 
 	// This launch creates another mesh.
 	r = begin(Options{})
-	if r.id.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
-		t.Errorf("%v has founded %v, its log says %v", r.id, r.member.Founding, r.mesh.State().Founding)
+	if r.identity.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
+		t.Errorf("%v has founded %v, its log says %v", r.identity, r.member.Founding, r.mesh.State().Founding)
 	}
-	if err := r.member.Commit(r.o.StateDir, r.db); err != nil {
+	if err := r.member.Commit(r.opts.StateDir, r.db); err != nil {
 		t.Fatal(err)
 	}
 	end(r)
@@ -93,10 +93,10 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	// This launch joins a mesh.
 	token := secret.Token{Secret: secret.New(), Endpoints: []string{"192.0.2.1:6783"}}.Encode()
 	r = begin(Options{Token: token})
-	if r.id.ID() != left || !r.mesh.State().Founding.IsZero() {
+	if r.identity.ID() != left || !r.mesh.State().Founding.IsZero() {
 		t.Errorf("a newcomer is of the mesh %v", r.mesh.State().Founding)
 	}
-	if err := r.member.Commit(r.o.StateDir, r.db); err != nil {
+	if err := r.member.Commit(r.opts.StateDir, r.db); err != nil {
 		t.Fatal(err)
 	}
 	r.Keep()
@@ -128,7 +128,7 @@ func TestEarlyStopKeepsOnlyAMember(t *testing.T) {
 			}
 
 			// The rest of a stop would change this machine's network.
-			r.done.stopped.Store(true)
+			r.exit.stopBegun.Store(true)
 			if err := r.Close(); err != nil {
 				t.Fatal(err)
 			}

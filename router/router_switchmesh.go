@@ -28,7 +28,7 @@ func (r *Router) maySwitch() bool {
 	st := r.mesh.State()
 	other := st.OtherMesh
 	// A retry clears the target's error, which must not undo a switch that has begun.
-	refused := r.done.switching.Load() ||
+	refused := r.exit.switchingMesh.Load() ||
 		slices.ContainsFunc(r.mesh.Targets(), func(t mesh.Target) bool { return t.Reason == mesh.OtherMesh })
 	if other.IsZero() || len(st.Hosts) > 1 || len(st.Logs) > 1 || r.mesh.Keyring().Number > 0 || !refused {
 		return false
@@ -45,7 +45,7 @@ func (r *Router) maySwitch() bool {
 		return false
 	}
 
-	return r.joiner.mayJoin(other) == nil
+	return r.joiner.vetMesh(other) == nil
 }
 
 // awaitSwitch returns ErrRestart as soon as this host may switch to another mesh.
@@ -54,18 +54,18 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 		return nil
 	}
 
-	r.done.switching.Store(true)
+	r.exit.switchingMesh.Store(true)
 	// The lock lets `weft connect` get its answer first, and a stop or reset complete.
-	r.done.connecting.Lock()
-	defer r.done.connecting.Unlock()
-	if r.done.stopped.Load() {
+	r.exit.restartMu.Lock()
+	defer r.exit.restartMu.Unlock()
+	if r.exit.stopBegun.Load() {
 		return nil
 	}
 
 	r.space.Block(errSwitching)
 	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Founding.Subnet {
 		// The next router creates the Docker network with the new subnet.
-		r.network.Remove(ctx)
+		r.dockerNetwork.Remove(ctx)
 	}
 	return ErrRestart
 }
@@ -73,9 +73,9 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 // holdRestart keeps the router from restarting until release is called, so that no successor outlives a stop or
 // reset. If the restart has begun, the caller must ask the successor instead.
 func (r *Router) holdRestart() (release func(), err error) {
-	r.done.connecting.RLock()
-	if r.done.switching.Load() {
-		r.done.connecting.RUnlock()
+	r.exit.restartMu.RLock()
+	if r.exit.switchingMesh.Load() {
+		r.exit.restartMu.RUnlock()
 		return nil, &api.Error{
 			Err:    ErrRestart,
 			Tip:    errSwitching.Tip,
@@ -83,7 +83,7 @@ func (r *Router) holdRestart() (release func(), err error) {
 			Reason: api.CodeRestarting,
 		}
 	}
-	return r.done.connecting.RUnlock, nil
+	return r.exit.restartMu.RUnlock, nil
 }
 
 // abandonMesh makes the state that of a host which waits to join its targets. All parts have stopped. If

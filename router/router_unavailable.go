@@ -38,7 +38,7 @@ func dnsListenError(err error) error {
 
 // checkDNSListen refuses a new --dns-listen-address that could not be bound. Otherwise every reconciliation retries.
 func (r *Router) checkDNSListen() error {
-	if len(r.o.DNSListen) == 0 || r.o.tolerates("dns-listen-address") {
+	if len(r.opts.DNSListen) == 0 || r.opts.tolerates("dns-listen-address") {
 		return nil
 	}
 	return r.launch.dnsErr
@@ -50,7 +50,7 @@ const dockerDialTimeout = 2 * time.Second
 // checkDockerAPI refuses a change to a --docker-api at which nothing listens. A launch only warns, because it may
 // precede Docker's start.
 func (r *Router) checkDockerAPI(ctx context.Context) error {
-	if r.o.DockerAPI == "" || r.o.tolerates("docker-api") {
+	if r.opts.DockerAPI == "" || r.opts.tolerates("docker-api") {
 		return nil
 	}
 
@@ -61,8 +61,8 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 		return conn.Close()
 	}
 
-	r.launch.dockerErr = fmt.Errorf("cannot reach Docker at --docker-api %s: %v", r.o.DockerAPI, err)
-	if !r.o.Resume {
+	r.launch.dockerErr = fmt.Errorf("cannot reach Docker at --docker-api %s: %v", r.opts.DockerAPI, err)
+	if !r.opts.Resume {
 		return nil
 	}
 	return &api.Error{

@@ -12,7 +12,7 @@ import (
 // The next router opens the lock file just before the previous one removes it and exits.
 func TestLockOfRemovedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "weft.lock")
-	previous, err := waitLock(path)
+	previous, err := openAndLock(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestLockOfRemovedFile(t *testing.T) {
 		t.Errorf("locking the removed file: %v", err)
 	}
 
-	next, err := waitLock(path)
+	next, err := openAndLock(path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -34,7 +34,7 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 
 	_, err := os.Stat(filepath.Join(opts.StateDir, membership.TokenFile))
 	diagnosis.Launched = err == nil
-	if diagnosis.Process, diagnosis.Crashed, err = lastRouter(opts.RunDir); err != nil {
+	if diagnosis.Process, diagnosis.Crashed, err = inspectRunLock(opts.RunDir); err != nil {
 		return diagnosis, err
 	}
 	// A router that is still running holds the ports itself.
@@ -51,19 +51,19 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 
 	// If the last router's device still exists, it holds the UDP port.
 	if _, err := net.InterfaceByName(wireGuardName); err != nil {
-		diagnosis.Taken = takenPort("port", "udp", ":"+strconv.Itoa(opts.Port))
+		diagnosis.Taken = findPortHolder("port", "udp", ":"+strconv.Itoa(opts.Port))
 		diagnosis.Device = deviceProblem(h)
 	}
 	diagnosis.Taken = append(diagnosis.Taken,
-		takenPort("port", "tcp", net.JoinHostPort(opts.Host, strconv.Itoa(opts.Port)))...)
-	diagnosis.Taken = append(diagnosis.Taken, takenPort("http-addr", "tcp", opts.HTTPAddr)...)
-	diagnosis.Taken = append(diagnosis.Taken, takenPort("metrics-addr", "tcp", opts.MetricsAddr)...)
+		findPortHolder("port", "tcp", net.JoinHostPort(opts.Host, strconv.Itoa(opts.Port)))...)
+	diagnosis.Taken = append(diagnosis.Taken, findPortHolder("http-addr", "tcp", opts.HTTPAddr)...)
+	diagnosis.Taken = append(diagnosis.Taken, findPortHolder("metrics-addr", "tcp", opts.MetricsAddr)...)
 	return diagnosis, nil
 }
 
-// lastRouter inspects the run directory's lock. It returns the PID that holds it, or whether the last router
+// inspectRunLock inspects the run directory's lock. It returns the PID that holds it, or whether the last router
 // crashed.
-func lastRouter(runDir string) (process int, crashed bool, err error) {
+func inspectRunLock(runDir string) (process int, crashed bool, err error) {
 	f, err := os.Open(filepath.Join(runDir, "weft.lock"))
 	if errors.Is(err, os.ErrNotExist) {
 		return 0, false, nil
@@ -82,8 +82,8 @@ func lastRouter(runDir string) (process int, crashed bool, err error) {
 	return process, false, err
 }
 
-// takenPort tries to listen on addr, and identifies the process that is using it, if any.
-func takenPort(flag, network, addr string) []doctor.Taken {
+// findPortHolder tries to listen on addr, and identifies the process that is using it, if any.
+func findPortHolder(flag, network, addr string) []doctor.Taken {
 	if addr == "" {
 		return nil
 	}
@@ -120,7 +120,7 @@ func takenPort(flag, network, addr string) []doctor.Taken {
 // CheckDatapath returns an error if this host cannot create the kind of tunnel device that Options.Datapath demands.
 // It does not disturb a running device.
 func CheckDatapath(opts Options) error {
-	opts, h, err := offline(opts)
+	opts, h, err := prepareOffline(opts)
 	if err != nil {
 		return err
 	}

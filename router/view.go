@@ -33,8 +33,8 @@ type view struct {
 	meshPlan plan.Mesh
 	// members are the other hosts that may still run containers: those not reset, evicted or removed.
 	members []mesh.Host
-	// allowed are the allowed IPs of each peer, as the tunnels have them.
-	allowed map[peer.ID][]netip.Prefix
+	// allowedIPs are the allowed IPs of each peer, as the tunnels have them.
+	allowedIPs map[peer.ID][]netip.Prefix
 }
 
 // lowerPathMTUs returns the path MTUs that are below the MTU of the tunnel device.

@@ -21,7 +21,7 @@ func (w *wiring) wakeNames() { w.names.Wake() }
 
 func (w *wiring) dockerBridge() netip.Addr           { return w.containers.Bridge() }
 func (w *wiring) dnsClients() map[string]*dns.Client { return w.containers.Clients() }
-func (w *wiring) dockerChanged()                     { w.network.DockerChanged() }
+func (w *wiring) dockerChanged()                     { w.dockerNetwork.DockerChanged() }
 
 func (w *wiring) tunnelSilent(id peer.ID) bool  { return w.tunnels.Silent(id) }
 func (w *wiring) tunnelPlanned(id peer.ID) bool { return w.tunnels.Planned(id) }
@@ -41,5 +41,5 @@ func (w *wiring) openRelayStream(ctx context.Context, id peer.ID) (relay.Stream,
 func (w *wiring) serveRelayStream(id peer.ID, d *mesh.Datagrams) { w.tunnels.Relays().Serve(id, d) }
 
 func (w *wiring) listenOnHost(ctx context.Context, open relisten.Open) (net.Listener, error) {
-	return w.listeners.Listen(ctx, "host", net.JoinHostPort(w.o.Host, strconv.Itoa(w.o.Port)), open)
+	return w.listeners.Listen(ctx, "host", net.JoinHostPort(w.opts.Host, strconv.Itoa(w.opts.Port)), open)
 }

@@ -7,17 +7,17 @@ import (
 
 func (w *wiring) newCatalog() *catalog.Feature {
 	return catalog.NewFeature(catalog.FeatureOptions{
-		Enabled:      w.o.Catalog,
+		Enabled:      w.opts.Catalog,
 		Addr:         host.Gateway,
-		Node:         w.o.Nickname,
+		Node:         w.opts.Nickname,
 		Log:          w.log,
 		Listeners:    &w.listeners,
 		Poke:         w.reconciler.trigger,
-		Entries:      &w.entries,
+		Entries:      &w.entryKinds,
 		Containers:   w.containers,
 		Mesh:         w.meshState,
-		Names:        w.reporter.catalogNames,
-		Directory:    w.reconciler.directory,
+		Names:        w.reporter.catalogReport,
+		Directory:    w.reconciler.currentDirectory,
 		NamesChanged: w.names.Changed,
 		Reconciled:   w.reconciled.Next,
 	})

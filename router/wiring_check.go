@@ -21,7 +21,7 @@ func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 		var o payload.Op
 		var n payload.NameKey
 		if o, n, err = payload.ParseName(body); err == nil && o == payload.Set && !n.IsMark() {
-			_, err = dns.ValidPattern(n.Name, w.o.Domain)
+			_, err = dns.ValidPattern(n.Name, w.opts.Domain)
 		}
 	case mesh.KindClaim:
 		_, p, perr := payload.ParseClaim(body)
@@ -29,7 +29,7 @@ func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 			err = attach.CheckAddress(p)
 		}
 	default:
-		err = w.entries.Check(kind, body)
+		err = w.entryKinds.Check(kind, body)
 	}
 
 	if errors.Is(err, payload.ErrNewer) {

@@ -12,7 +12,7 @@ import (
 
 func TestCheckEntry(t *testing.T) {
 	r := newRouter(t)
-	author := r.id.ID()
+	author := r.identity.ID()
 	mark := func(k payload.NameKey) []byte {
 		b, err := payload.EncodeName(payload.Set, k)
 		if err != nil {

@@ -5,10 +5,10 @@ import (
 	"weft/host"
 )
 
-// restarting reports whether the router is exiting without `weft stop`, so that another may follow.
-func (e *exitState) restarting() bool {
-	run := e.run.Load()
-	return run != nil && (*run).Err() != nil && !e.stopped.Load()
+// isRestarting reports whether the router is exiting without `weft stop`, so that another may follow.
+func (e *exitState) isRestarting() bool {
+	run := e.runCtx.Load()
+	return run != nil && (*run).Err() != nil && !e.stopBegun.Load()
 }
 
 // interception holds a container's DNS queries across a restart of the router. Otherwise Docker's
@@ -18,17 +18,17 @@ type interception struct {
 	exit *exitState
 }
 
-func (w *wiring) intercept(netns string) (dns.Interception, error) {
+func (w *wiring) interceptDNS(netns string) (dns.Interception, error) {
 	i, err := w.host.InterceptDNS(netns)
 	if err != nil {
 		return nil, err
 	}
-	return interception{i, w.done}, nil
+	return interception{i, w.exit}, nil
 }
 
 // Close implements dns.Interception.
 func (i interception) Close() error {
-	if i.exit.restarting() {
+	if i.exit.isRestarting() {
 		return i.Suspend()
 	}
 	return i.Interception.Close()

@@ -10,14 +10,14 @@ import (
 // gatewayDriver is the network driver, extended to prepare docker_gwbridge before Docker connects a container to it.
 type gatewayDriver struct {
 	attach.TrackedDriver
-	parts *components // its network is created after the driver
+	components *components // its network is created after the driver
 }
 
 // JoinSandbox implements [plugin.Driver].
 func (d gatewayDriver) JoinSandbox(ctx context.Context, network, id string, s plugin.Sandbox) (plugin.Joined, error) {
 	j, err := d.TrackedDriver.JoinSandbox(ctx, network, id, s)
 	if err == nil && !j.Internal {
-		d.parts.network.PrepareGateway(ctx)
+		d.components.dockerNetwork.PrepareGateway(ctx)
 	}
 	return j, err
 }

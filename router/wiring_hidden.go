@@ -8,9 +8,9 @@ import (
 	"weft/peer"
 )
 
-// hidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
+// isHidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
 // seen yet counts as alive while its tunnel carries traffic.
-func (w *wiring) hidden(h mesh.Host) bool {
+func (w *wiring) isHidden(h mesh.Host) bool {
 	if h.Self || h.Liveness == mesh.Alive {
 		return false
 	}
@@ -18,7 +18,7 @@ func (w *wiring) hidden(h mesh.Host) bool {
 		return true
 	}
 
-	if time.Since(w.launch.began) < sessionGrace {
+	if time.Since(w.launch.startedAt) < sessionGrace {
 		if w.tunnels.HasSession(h.ID) {
 			return false
 		}
@@ -39,8 +39,8 @@ const maxReturnDelay = 10 * time.Second
 func (w *wiring) hiddenUntilReachable() func(mesh.Host) bool {
 	var as absences
 	return func(h mesh.Host) bool {
-		absent := !h.Self && h.Liveness != mesh.Unseen && as.absent(h, w.tunnels)
-		return absent || w.hidden(h)
+		absent := !h.Self && h.Liveness != mesh.Unseen && as.updateAbsence(h, w.tunnels)
+		return absent || w.isHidden(h)
 	}
 }
 
@@ -59,14 +59,14 @@ type absences struct {
 }
 
 type absence struct {
-	since  time.Time // when the host was first seen as failed or stopped
-	device uint64    // its device generation then
-	back   time.Time // when it was first seen alive again; zero: not yet
+	since            time.Time // when the host was first seen as failed or stopped
+	deviceGeneration uint64    // its device generation then
+	returnedAt       time.Time // when it was first seen alive again; zero: not yet
 }
 
-// absent records a host's liveness, and reports whether it has failed or stopped and is not yet
+// updateAbsence records a host's liveness, and reports whether it has failed or stopped and is not yet
 // reachable again.
-func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
+func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 
@@ -75,8 +75,8 @@ func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
 		if as.hosts == nil {
 			as.hosts = map[peer.ID]absence{}
 		}
-		if !tracked || !entry.back.IsZero() {
-			as.hosts[h.ID] = absence{since: time.Now(), device: h.Record.Device()}
+		if !tracked || !entry.returnedAt.IsZero() {
+			as.hosts[h.ID] = absence{since: time.Now(), deviceGeneration: h.Record.Device()}
 		}
 		return true
 	}
@@ -84,19 +84,19 @@ func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
 		return false
 	}
 
-	if entry.back.IsZero() {
-		entry.back = time.Now()
+	if entry.returnedAt.IsZero() {
+		entry.returnedAt = time.Now()
 		as.hosts[h.ID] = entry
 	}
 
 	proof := tunnels.LastReceive
 	// The last packets of the host's old device prove nothing about its new one.
-	if h.Record.Device() != entry.device {
+	if h.Record.Device() != entry.deviceGeneration {
 		proof = tunnels.LastHandshake
 	}
 	age, ok := proof(h.ID)
 	reachable := ok && age < time.Since(entry.since)
-	if reachable || time.Since(entry.back) >= maxReturnDelay {
+	if reachable || time.Since(entry.returnedAt) >= maxReturnDelay {
 		delete(as.hosts, h.ID)
 		return false
 	}

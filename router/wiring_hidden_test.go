@@ -27,7 +27,7 @@ func TestReturningHostWaitsForItsTunnel(t *testing.T) {
 			time.Sleep(time.Second)
 			const extDevice = 3 // docs/wire.md
 			rec := mesh.Record{Ext: []wire.TLV{{Type: extDevice, Value: binary.BigEndian.AppendUint64(nil, device)}}}
-			if got := as.absent(mesh.Host{Liveness: liveness, Record: rec}, tunnel); got != absent {
+			if got := as.updateAbsence(mesh.Host{Liveness: liveness, Record: rec}, tunnel); got != absent {
 				t.Errorf("%s: absent = %v, want %v", what, got, absent)
 			}
 			time.Sleep(time.Second)

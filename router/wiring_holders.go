@@ -6,8 +6,8 @@ import (
 )
 
 func (w *wiring) newHolders() *holders.Registry {
-	return holders.New(&w.entries, holders.Options{
-		Self:   w.id.ID(),
+	return holders.New(&w.entryKinds, holders.Options{
+		Self:   w.identity.ID(),
 		IPv6:   dualstack.ForMesh(w.member.Secret.MeshID().Control()),
 		Kernel: w.host,
 		Log:    w.log,

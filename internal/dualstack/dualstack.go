@@ -13,14 +13,14 @@ const Bits = 96
 const MinMTU = 1280
 
 // Range is the /96 of a mesh. The zero Range means no IPv6.
-type Range struct{ first [Bits / 8]byte }
+type Range struct{ prefixBytes [Bits / 8]byte }
 
 // ForMesh returns the range of the mesh with the given secret.MeshID.Control. It is a ULA (RFC 4193) whose global ID is
 // the complement of that of the control addresses, so it is always outside their /48, which the firewall trusts.
 func ForMesh(control [5]byte) Range {
 	r := Range{[Bits / 8]byte{0xfd}}
 	for i, b := range control {
-		r.first[1+i] = ^b
+		r.prefixBytes[1+i] = ^b
 	}
 	return r
 }
@@ -43,7 +43,7 @@ func (r Range) Addr(a netip.Addr) netip.Addr {
 		return netip.Addr{}
 	}
 	b := a.As16()
-	copy(b[:], r.first[:])
+	copy(b[:], r.prefixBytes[:])
 	return netip.AddrFrom16(b)
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	interval = 500 * time.Millisecond
+	sampleInterval = 500 * time.Millisecond
 	// A process is busy from the first interval in which it uses busyShare of a core, until it has stayed below
 	// that for coolDown.
 	busyShare = 0.15
@@ -33,12 +33,12 @@ const (
 // busy, GOMAXPROCS is procs. Run also reports the lateness of its timer to package overload. A process must call it
 // only once at a time.
 func Run(ctx context.Context, procs int) {
-	tick := time.NewTicker(interval)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
-	defer configure(procs, busySlack)
+	defer configureRuntime(procs, busySlack)
 
-	usage := load{at: time.Now(), cpu: cpuTime()}
-	configure(1, idleSlack)
+	usage := loadMeter{sampledAt: time.Now(), cpuTime: cpuTime()}
+	configureRuntime(1, idleSlack)
 	for busy := false; ; {
 		select {
 		case <-ctx.Done():
@@ -48,33 +48,33 @@ func Run(ctx context.Context, procs int) {
 		}
 
 		was := busy
-		switch busy = usage.busy(time.Now(), cpuTime()); {
+		switch busy = usage.recordSample(time.Now(), cpuTime()); {
 		case busy && !was:
-			configure(procs, busySlack)
+			configureRuntime(procs, busySlack)
 		case was && !busy:
 			// The runtime would keep the heap of a burst, such as a join, for minutes.
 			debug.FreeOSMemory()
-			configure(1, idleSlack)
+			configureRuntime(1, idleSlack)
 			// That collection counts as neither load nor lateness.
-			usage = load{at: time.Now(), cpu: cpuTime()}
-			tick.Reset(interval)
+			usage = loadMeter{sampledAt: time.Now(), cpuTime: cpuTime()}
+			tick.Reset(sampleInterval)
 		}
 	}
 }
 
-// load is the last reading of the CPU time.
-type load struct {
-	at        time.Time
-	cpu       time.Duration
+// loadMeter is the last reading of the CPU time.
+type loadMeter struct {
+	sampledAt time.Time
+	cpuTime   time.Duration
 	busyUntil time.Time
 }
 
-// busy records a reading and reports whether the process counts as busy.
-func (l *load) busy(now time.Time, cpu time.Duration) bool {
-	if float64(cpu-l.cpu) >= busyShare*float64(now.Sub(l.at)) {
+// recordSample records a reading and reports whether the process counts as busy.
+func (l *loadMeter) recordSample(now time.Time, cpu time.Duration) bool {
+	if float64(cpu-l.cpuTime) >= busyShare*float64(now.Sub(l.sampledAt)) {
 		l.busyUntil = now.Add(coolDown)
 	}
-	l.at, l.cpu = now, cpu
+	l.sampledAt, l.cpuTime = now, cpu
 	return now.Before(l.busyUntil)
 }
 
@@ -84,7 +84,7 @@ func cpuTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func configure(procs int, slack time.Duration) {
+func configureRuntime(procs int, slack time.Duration) {
 	runtime.GOMAXPROCS(procs)
 	// This fails in a binary built with cgo, whose timers then keep the default slack.
 	_, _, _ = syscall.AllThreadsSyscall(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, uintptr(slack), 0)

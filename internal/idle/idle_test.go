@@ -11,20 +11,20 @@ import (
 )
 
 func TestLoad(t *testing.T) {
-	l := load{at: time.Unix(1, 0)}
+	l := loadMeter{sampledAt: time.Unix(1, 0)}
 	for i, step := range []struct {
 		elapsed, used time.Duration
 		busy          bool
 	}{
-		{interval, time.Millisecond, false},
-		{10 * interval, interval, false}, // a late tick on an overloaded host
-		{interval, interval / 2, true},
+		{sampleInterval, time.Millisecond, false},
+		{10 * sampleInterval, sampleInterval, false}, // a late tick on an overloaded host
+		{sampleInterval, sampleInterval / 2, true},
 		{coolDown / 2, 0, true},
-		{interval, interval, true},
-		{coolDown - interval, 0, true},
-		{interval, 0, false},
+		{sampleInterval, sampleInterval, true},
+		{coolDown - sampleInterval, 0, true},
+		{sampleInterval, 0, false},
 	} {
-		if got := l.busy(l.at.Add(step.elapsed), l.cpu+step.used); got != step.busy {
+		if got := l.recordSample(l.sampledAt.Add(step.elapsed), l.cpuTime+step.used); got != step.busy {
 			t.Errorf("step %d: busy is %v", i, got)
 		}
 	}
@@ -68,7 +68,7 @@ func TestRunReportsLag(t *testing.T) {
 		select {
 		case <-ctx.Done():
 			t.Fatal("Run reported no lag")
-		case <-time.After(interval / 10):
+		case <-time.After(sampleInterval / 10):
 		}
 	}
 }

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// shares is how many senders at a time are sure of their share.
-	shares = 16
-	// pruneAt is the number of remembered senders from which idle ones are forgotten.
-	pruneAt = 1024
+	// guaranteedSenders is how many senders at a time are sure of their share.
+	guaranteedSenders = 16
+	// pruneThreshold is the number of remembered senders from which idle ones are forgotten.
+	pruneThreshold = 1024
 )
 
 // Bandwidth limits the bytes per second of all senders together. One sender may use all of it, but those
@@ -20,18 +20,18 @@ const (
 type Bandwidth[K comparable] struct {
 	perSecond, burst int
 
-	mu      sync.Mutex    // guards the fields below
-	all     *rate.Limiter // holds two bursts: the lower one is reserved for senders within their share
-	senders map[K]*rate.Limiter
+	mu           sync.Mutex    // guards the fields below
+	totalLimiter *rate.Limiter // holds two bursts: the lower one is reserved for senders within their share
+	bySender     map[K]*rate.Limiter
 }
 
 // NewBandwidth allows perSecond bytes a second, after a burst of so many bytes.
 func NewBandwidth[K comparable](perSecond, burst int) *Bandwidth[K] {
 	return &Bandwidth[K]{
-		perSecond: perSecond,
-		burst:     burst,
-		all:       rate.NewLimiter(rate.Limit(perSecond), 2*burst),
-		senders:   map[K]*rate.Limiter{},
+		perSecond:    perSecond,
+		burst:        burst,
+		totalLimiter: rate.NewLimiter(rate.Limit(perSecond), 2*burst),
+		bySender:     map[K]*rate.Limiter{},
 	}
 }
 
@@ -40,15 +40,15 @@ func (b *Bandwidth[K]) Allow(now time.Time, sender K, n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	own := b.senders[sender]
+	own := b.bySender[sender]
 	if own == nil {
-		if len(b.senders) >= pruneAt {
-			maps.DeleteFunc(b.senders, func(_ K, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(l.Burst()) })
+		if len(b.bySender) >= pruneThreshold {
+			maps.DeleteFunc(b.bySender, func(_ K, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(l.Burst()) })
 		}
-		own = rate.NewLimiter(rate.Limit(b.perSecond/shares), b.burst/shares)
-		b.senders[sender] = own
+		own = rate.NewLimiter(rate.Limit(b.perSecond/guaranteedSenders), b.burst/guaranteedSenders)
+		b.bySender[sender] = own
 	}
 
 	// A sender beyond its share must leave the reserved burst untouched.
-	return (own.AllowN(now, n) || b.all.TokensAt(now) >= float64(b.burst+n)) && b.all.AllowN(now, n)
+	return (own.AllowN(now, n) || b.totalLimiter.TokensAt(now) >= float64(b.burst+n)) && b.totalLimiter.AllowN(now, n)
 }

@@ -18,7 +18,7 @@ import (
 // Conns counts open connections, or other things that clients hold, such as queued packets. Several listeners may
 // share one.
 type Conns struct {
-	total, perClient int
+	maxTotal, maxPerClient int
 
 	mu       sync.Mutex // guards the fields below
 	open     int
@@ -27,7 +27,7 @@ type Conns struct {
 
 // NewConns allows total connections, and perClient of them from one client.
 func NewConns(total, perClient int) *Conns {
-	return &Conns{total: total, perClient: perClient, byClient: map[netip.Addr]int{}}
+	return &Conns{maxTotal: total, maxPerClient: perClient, byClient: map[netip.Addr]int{}}
 }
 
 // Admit counts a connection from a remote address, or returns which limit it exceeds. A client is an IPv4 address or
@@ -41,10 +41,10 @@ func (c *Conns) Admit(remote net.Addr) (release func(), err error) {
 	switch {
 	case c.acquireLocked(client):
 		return sync.OnceFunc(func() { c.Release(client) }), nil
-	case c.open >= c.total:
-		return nil, fmt.Errorf("the limit of %d open connections is reached", c.total)
+	case c.open >= c.maxTotal:
+		return nil, fmt.Errorf("the limit of %d open connections is reached", c.maxTotal)
 	}
-	return nil, fmt.Errorf("%v has reached the limit of %d open connections per client", client, c.perClient)
+	return nil, fmt.Errorf("%v has reached the limit of %d open connections per client", client, c.maxPerClient)
 }
 
 // Acquire is like Admit for callers that decide what counts as one client. If it returns true, the caller
@@ -56,7 +56,7 @@ func (c *Conns) Acquire(client netip.Addr) bool {
 }
 
 func (c *Conns) acquireLocked(client netip.Addr) bool {
-	if c.open >= c.total || c.byClient[client] >= c.perClient {
+	if c.open >= c.maxTotal || c.byClient[client] >= c.maxPerClient {
 		return false
 	}
 	c.open++
@@ -110,14 +110,14 @@ func Refuse(c net.Conn) {
 // Listener returns a listener that refuses the connections that conns does not admit, and logs that at
 // most once a minute.
 func Listener(l net.Listener, conns *Conns, log *slog.Logger) net.Listener {
-	return &listener{Listener: l, conns: conns, log: log, logged: rate.Sometimes{Interval: time.Minute}}
+	return &listener{Listener: l, conns: conns, log: log, logLimiter: rate.Sometimes{Interval: time.Minute}}
 }
 
 type listener struct {
 	net.Listener
-	conns  *Conns
-	log    *slog.Logger
-	logged rate.Sometimes
+	conns      *Conns
+	log        *slog.Logger
+	logLimiter rate.Sometimes
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -129,29 +129,29 @@ func (l *listener) Accept() (net.Conn, error) {
 
 		release, err := l.conns.Admit(conn.RemoteAddr())
 		if err == nil {
-			return &counted{conn, release}, nil
+			return &countedConn{conn, release}, nil
 		}
 
-		l.logged.Do(func() {
+		l.logLimiter.Do(func() {
 			l.log.Warn("refusing connections: see docs/limits.md", "listener", l.Addr().String(), "err", err)
 		})
 		Refuse(conn)
 	}
 }
 
-// counted is a connection that gives up its place when it is closed.
-type counted struct {
+// countedConn is a connection that gives up its place when it is closed.
+type countedConn struct {
 	net.Conn
 	release func()
 }
 
-func (c *counted) Close() error {
+func (c *countedConn) Close() error {
 	c.release()
 	return c.Conn.Close()
 }
 
 // CloseWrite lets an HTTP server deliver an error response before it closes the connection.
-func (c *counted) CloseWrite() error {
+func (c *countedConn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
@@ -159,7 +159,7 @@ func (c *counted) CloseWrite() error {
 }
 
 // SyscallConn gives access to the socket, for example to read the peer's credentials.
-func (c *counted) SyscallConn() (syscall.RawConn, error) {
+func (c *countedConn) SyscallConn() (syscall.RawConn, error) {
 	if socket, ok := c.Conn.(syscall.Conn); ok {
 		return socket.SyscallConn()
 	}

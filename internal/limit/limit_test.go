@@ -97,10 +97,10 @@ func TestBandwidthIsShared(t *testing.T) {
 
 func TestBandwidthForgetsIdleSenders(t *testing.T) {
 	b, now := NewBandwidth[int](1<<20, 1<<20), time.Unix(1e9, 0)
-	for i := range 3 * pruneAt {
+	for i := range 3 * pruneThreshold {
 		b.Allow(now.Add(time.Duration(i)*time.Second), i, 1000)
 	}
-	if len(b.senders) > pruneAt {
-		t.Errorf("%d senders are remembered", len(b.senders))
+	if len(b.bySender) > pruneThreshold {
+		t.Errorf("%d senders are remembered", len(b.bySender))
 	}
 }

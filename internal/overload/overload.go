@@ -21,14 +21,14 @@ const (
 	maxBackoff = 15 * time.Second
 )
 
-// process is the lag of this process, which all of its goroutines share.
-var process meter
+// processLag is the lag of this process, which all of its goroutines share.
+var processLag lagMeter
 
 // Observe records how late a timer of this process has fired. Call it about twice a second.
-func Observe(late time.Duration) { process.observe(late) }
+func Observe(late time.Duration) { processLag.addSample(late) }
 
 // Lag returns the moving average of how late this process's timers fire.
-func Lag() time.Duration { return process.average() }
+func Lag() time.Duration { return processLag.averageLag() }
 
 // Backoff returns the unit of every [Delay] in a mesh with so many peers. It is zero on a healthy host, and
 // negligible in a small mesh.
@@ -38,19 +38,19 @@ func backoff(lag time.Duration, peers int) time.Duration {
 	return min(max(0, lag-usualLag)*time.Duration(min(peers, maxPeers)), maxBackoff)
 }
 
-// meter averages the lateness of a timer.
-type meter struct {
+// lagMeter averages the lateness of a timer.
+type lagMeter struct {
 	mu  sync.Mutex // guards the fields below
 	lag time.Duration
 }
 
-func (m *meter) observe(late time.Duration) {
+func (m *lagMeter) addSample(late time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.lag += (min(max(late, 0), maxSample) - m.lag) / 8
 }
 
-func (m *meter) average() time.Duration {
+func (m *lagMeter) averageLag() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.lag

@@ -31,8 +31,8 @@ func TestDelayScalesTheBackoff(t *testing.T) {
 		t.Errorf("a healthy host adds %v", d)
 	}
 
-	process.lag = 60 * time.Millisecond // a backoff of 5 s
-	defer func() { process.lag = 0 }()
+	processLag.lag = 60 * time.Millisecond // a backoff of 5 s
+	defer func() { processLag.lag = 0 }()
 	if half, four := Names.For(100), Redial.For(100); half != 2500*time.Millisecond || four != 20*time.Second {
 		t.Errorf("the delays are %v and %v, want 2.5s and 20s", half, four)
 	}
@@ -64,12 +64,12 @@ func TestPause(t *testing.T) {
 }
 
 func TestLagFollowsTheLoad(t *testing.T) {
-	var m meter
+	var m lagMeter
 	observe := func(n int, late time.Duration) time.Duration {
 		for range n {
-			m.observe(late)
+			m.addSample(late)
 		}
-		return m.average()
+		return m.averageLag()
 	}
 
 	if lag := observe(1, time.Hour); lag > 70*time.Millisecond {

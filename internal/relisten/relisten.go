@@ -17,8 +17,8 @@ import (
 	"weft/internal/wait"
 )
 
-// retryEvery is the interval between attempts to open a listener.
-const retryEvery = 2 * time.Second
+// retryInterval is the interval between attempts to open a listener.
+const retryInterval = 2 * time.Second
 
 // Open makes one attempt to open a listener.
 type Open = func(context.Context) (net.Listener, error)
@@ -35,7 +35,7 @@ type Set struct {
 	Log      *slog.Logger // required if Tolerate is not empty
 
 	mu      sync.Mutex // guards waiting, and err of its elements
-	waiting []*listener
+	pending []*pendingListener
 }
 
 // Listen calls open. If that fails for a tolerated setting, it returns a listener that retries until it is closed.
@@ -49,12 +49,12 @@ func (s *Set) Listen(ctx context.Context, setting, address string, open Open) (n
 	s.Log.Warn("starting without a listener; retrying", "setting", setting, "address", address, "err", err)
 	// Like any listener, this one ends only with Close.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	l := &listener{set: s, setting: setting, address: address, cancel: cancel, err: err}
-	l.await = sync.OnceValue(func() net.Listener { return l.retry(ctx, open) })
+	l := &pendingListener{set: s, setting: setting, address: address, cancel: cancel, lastErr: err}
+	l.awaitOpen = sync.OnceValue(func() net.Listener { return l.retryOpen(ctx, open) })
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.waiting = append(s.waiting, l)
+	s.pending = append(s.pending, l)
 	return l, nil
 }
 
@@ -62,27 +62,27 @@ func (s *Set) Listen(ctx context.Context, setting, address string, open Open) (n
 func (s *Set) Missing() (missing []Missing) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.waiting {
-		if l.err != nil {
-			missing = append(missing, Missing{l.setting, l.err})
+	for _, l := range s.pending {
+		if l.lastErr != nil {
+			missing = append(missing, Missing{l.setting, l.lastErr})
 		}
 	}
 	return missing
 }
 
-// listener stands in for one that could not be opened.
-type listener struct {
+// pendingListener stands in for one that could not be opened.
+type pendingListener struct {
 	set              *Set
 	setting, address string
-	await            func() net.Listener // blocks until the listener is open; nil: it was closed first
+	awaitOpen        func() net.Listener // blocks until the listener is open; nil: it was closed first
 	cancel           context.CancelFunc
 
-	err error // nil once it is open or closed
+	lastErr error // nil once it is open or closed
 }
 
-// retry returns the open listener, or nil when ctx is done.
-func (l *listener) retry(ctx context.Context, open Open) net.Listener {
-	for wait.Sleep(ctx, retryEvery) == nil {
+// retryOpen returns the open listener, or nil when ctx is done.
+func (l *pendingListener) retryOpen(ctx context.Context, open Open) net.Listener {
+	for wait.Sleep(ctx, retryInterval) == nil {
 		opened, err := open(ctx)
 		l.setErr(err)
 		if err == nil {
@@ -94,14 +94,14 @@ func (l *listener) retry(ctx context.Context, open Open) net.Listener {
 	return nil
 }
 
-func (l *listener) setErr(err error) {
+func (l *pendingListener) setErr(err error) {
 	l.set.mu.Lock()
 	defer l.set.mu.Unlock()
-	l.err = err
+	l.lastErr = err
 }
 
-func (l *listener) Accept() (net.Conn, error) {
-	opened := l.await()
+func (l *pendingListener) Accept() (net.Conn, error) {
+	opened := l.awaitOpen()
 	if opened == nil {
 		return nil, net.ErrClosed
 	}
@@ -109,15 +109,15 @@ func (l *listener) Accept() (net.Conn, error) {
 }
 
 // Close waits for an attempt in progress, so that no socket outlives it.
-func (l *listener) Close() error {
+func (l *pendingListener) Close() error {
 	l.cancel()
-	if opened := l.await(); opened != nil {
+	if opened := l.awaitOpen(); opened != nil {
 		return opened.Close()
 	}
 	return nil
 }
 
-func (l *listener) Addr() net.Addr {
+func (l *pendingListener) Addr() net.Addr {
 	if path, ok := strings.CutPrefix(l.address, "unix://"); ok {
 		return &net.UnixAddr{Net: "unix", Name: path}
 	}

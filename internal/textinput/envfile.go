@@ -54,7 +54,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 				return nil, nil, fmt.Errorf("line %d: %w", line, ErrNotText)
 			}
 			all = append(all, a)
-		} else if trim(first) != "" && first[0] != '#' && first[0] != ';' {
+		} else if trimInvisible(first) != "" && first[0] != '#' && first[0] != ';' {
 			ignored = append(ignored, line)
 		}
 

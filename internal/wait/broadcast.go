@@ -8,27 +8,27 @@ import (
 
 // Broadcast wakes all waiting goroutines. The zero value is ready to use.
 type Broadcast struct {
-	mu sync.Mutex // guards c
-	c  chan struct{}
+	mu   sync.Mutex // guards c
+	next chan struct{}
 }
 
 // Next returns a channel that the next call to Wake closes.
 func (b *Broadcast) Next() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.c == nil {
-		b.c = make(chan struct{})
+	if b.next == nil {
+		b.next = make(chan struct{})
 	}
-	return b.c
+	return b.next
 }
 
 // Wake wakes all current waiters.
 func (b *Broadcast) Wake() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.c != nil {
-		close(b.c)
-		b.c = nil
+	if b.next != nil {
+		close(b.next)
+		b.next = nil
 	}
 }
 

@@ -9,15 +9,15 @@ import (
 
 // Keyed is a set of locks, one per key. The zero value is ready to use.
 type Keyed struct {
-	mu   sync.Mutex // guards the fields below
-	held map[string]chan struct{}
-	then map[string]func() // see WhenFree
+	mu       sync.Mutex // guards the fields below
+	held     map[string]chan struct{}
+	onUnlock map[string]func() // see WhenFree
 }
 
 // Lock acquires the key's lock, or fails when ctx is done.
 func (k *Keyed) Lock(ctx context.Context, key string) (unlock func(), err error) {
 	for {
-		unlock, busy := k.take(key)
+		unlock, busy := k.tryLock(key)
 		if busy == nil {
 			return unlock, nil
 		}
@@ -31,12 +31,12 @@ func (k *Keyed) Lock(ctx context.Context, key string) (unlock func(), err error)
 
 // Try acquires the key's lock if it is free.
 func (k *Keyed) Try(key string) (unlock func(), ok bool) {
-	unlock, busy := k.take(key)
+	unlock, busy := k.tryLock(key)
 	return unlock, busy == nil
 }
 
-// take acquires the key's lock, or returns a channel that is closed when the lock is free.
-func (k *Keyed) take(key string) (unlock func(), busy <-chan struct{}) {
+// tryLock acquires the key's lock, or returns a channel that is closed when the lock is free.
+func (k *Keyed) tryLock(key string) (unlock func(), busy <-chan struct{}) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 
@@ -52,9 +52,9 @@ func (k *Keyed) take(key string) (unlock func(), busy <-chan struct{}) {
 
 	return func() {
 		k.mu.Lock()
-		then := k.then[key]
+		then := k.onUnlock[key]
 		delete(k.held, key)
-		delete(k.then, key)
+		delete(k.onUnlock, key)
 		k.mu.Unlock()
 
 		close(mine)
@@ -69,10 +69,10 @@ func (k *Keyed) WhenFree(key string, f func()) {
 	k.mu.Lock()
 	_, busy := k.held[key]
 	if busy {
-		if k.then == nil {
-			k.then = map[string]func(){}
+		if k.onUnlock == nil {
+			k.onUnlock = map[string]func(){}
 		}
-		k.then[key] = f
+		k.onUnlock[key] = f
 	}
 	k.mu.Unlock()
 

@@ -51,17 +51,17 @@ func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.S
 // Backoff is a retry delay that starts at First and doubles up to Max. It is not safe for concurrent use.
 type Backoff struct {
 	First, Max time.Duration
-	last       time.Duration
+	lastDelay  time.Duration
 }
 
 // Next returns the delay before the next attempt.
 func (b *Backoff) Next() time.Duration {
-	b.last = max(b.First, min(2*b.last, b.Max))
-	return b.last
+	b.lastDelay = max(b.First, min(2*b.lastDelay, b.Max))
+	return b.lastDelay
 }
 
 // Sleep waits for the next delay. If ctx is done first, it returns ctx.Err().
 func (b *Backoff) Sleep(ctx context.Context) error { return Sleep(ctx, b.Next()) }
 
 // Reset starts again from First.
-func (b *Backoff) Reset() { b.last = 0 }
+func (b *Backoff) Reset() { b.lastDelay = 0 }

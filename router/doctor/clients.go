@@ -8,9 +8,9 @@ import (
 	"weft/router/report"
 )
 
-// clients checks the WireGuard clients of a gateway. An offline client is no problem, since laptops sleep, unless none
+// checkClients checks the WireGuard clients of a gateway. An offline client is no problem, since laptops sleep, unless none
 // has ever connected and a firewall may be the reason. Suspended clients are notices.
-func clients(f Facts) []Result {
+func checkClients(f Facts) []Result {
 	all := f.Report.Clients
 	if len(all) == 0 {
 		return nil

@@ -25,13 +25,13 @@ func TestClients(t *testing.T) {
 		{[]report.Client{laptop, phone}, closing, true, "2 (1 connected, 1 offline)"},
 		{[]report.Client{laptop, pi}, nil, true, "if pi cannot reconnect after a clock was set back"},
 	} {
-		got := clients(Facts{Report: report.Report{Clients: tt.clients}, Closing: tt.closing})
+		got := checkClients(Facts{Report: report.Report{Clients: tt.clients}, Closing: tt.closing})
 		if len(got) != 1 || got[0].OK != tt.ok || !strings.Contains(got[0].Text, tt.text) {
 			t.Errorf("got %+v, want %q", got, tt.text)
 		}
 	}
 
-	if got := clients(Facts{Closing: closing}); got != nil {
+	if got := checkClients(Facts{Closing: closing}); got != nil {
 		t.Errorf("findings without clients = %+v, want none", got)
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"weft/router/report"
 )
 
-// missesPeers reports whether a member that has not been removed is absent. It does not look at the connections,
+// hasAbsentPeers reports whether a member that has not been removed is absent. It does not look at the connections,
 // because a rebooted host has none until it has reached a member.
-func (f Facts) missesPeers() bool {
+func (f Facts) hasAbsentPeers() bool {
 	return slices.ContainsFunc(f.Report.Router.Peers, func(p report.Peer) bool {
 		absent := p.State == report.PeerFailed || p.State == report.PeerUnseen || p.State == report.PeerLeft
 		return p.TakenBy == "" && absent

@@ -22,7 +22,7 @@ func TestNarrowLinkNamesTheInterface(t *testing.T) {
 	c := &f.Report.Router.Connections[0]
 	c.MTU, c.Endpoint = 1200, "100.64.0.2:6783"
 	f.NarrowInterfaces = map[string]string{c.Peer: "tailscale0"}
-	found := f.link(*c)
+	found := f.checkLink(*c)
 	if len(found) != 1 || !strings.HasSuffix(found[0].Text, "interface tailscale0") ||
 		!strings.Contains(found[0].Try, "on host2, with its private and public addresses except 100.64.0.2:") {
 		t.Errorf("got %+v, want one finding with the interface, and the address to withdraw", found)

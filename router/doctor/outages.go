@@ -15,8 +15,8 @@ func note(check, text, try string) Result {
 	return Result{Check: check, OK: true, Note: true, Text: text, Try: try}
 }
 
-// lostServices notes the services whose replicas are all on unreachable or stopped hosts.
-func lostServices(f Facts) []Result {
+// noteLostServices notes the services whose replicas are all on unreachable or stopped hosts.
+func noteLostServices(f Facts) []Result {
 	lost := report.LostServices(f.Report, report.Services(f.Report))
 	if len(lost) == 0 {
 		return nil
@@ -25,8 +25,8 @@ func lostServices(f Facts) []Result {
 	return []Result{note("services", report.Outage(f.Report, lost), try)}
 }
 
-// crashLoops notes the containers that Docker is restarting.
-func crashLoops(f Facts) []Result {
+// noteCrashLoops notes the containers that Docker is restarting.
+func noteCrashLoops(f Facts) []Result {
 	names := f.Networks.Restarting
 	if len(names) == 0 {
 		return nil
@@ -35,8 +35,8 @@ func crashLoops(f Facts) []Result {
 		"docker logs --tail 50 "+shell.Quote(names[0]))}
 }
 
-// deadPorts notes this host's published ports that have no backend.
-func deadPorts(f Facts) (out []Result) {
+// noteDeadPorts notes this host's published ports that have no backend.
+func noteDeadPorts(f Facts) (out []Result) {
 	if f.Report.Exposed == nil {
 		return nil
 	}

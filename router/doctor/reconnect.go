@@ -19,13 +19,15 @@ type Reconnect struct {
 }
 
 // Command returns the shell command that disconnects the container and connects it again.
-func (r Reconnect) Command() string { return r.disconnect() + " && " + r.connect() }
+func (r Reconnect) Command() string { return r.disconnectCommand() + " && " + r.connectCommand() }
 
-func (r Reconnect) target() string { return shell.Quote(r.Network) + " " + shell.Quote(r.Container) }
+func (r Reconnect) quotedArgs() string {
+	return shell.Quote(r.Network) + " " + shell.Quote(r.Container)
+}
 
-func (r Reconnect) disconnect() string { return "docker network disconnect " + r.target() }
+func (r Reconnect) disconnectCommand() string { return "docker network disconnect " + r.quotedArgs() }
 
-func (r Reconnect) connect() string {
+func (r Reconnect) connectCommand() string {
 	flags := ""
 	if r.IP != "" {
 		flags = "--ip " + r.IP + " "
@@ -42,5 +44,5 @@ func (r Reconnect) connect() string {
 		}
 		flags += "--driver-opt " + shell.Quote(option) + " "
 	}
-	return "docker network connect " + flags + r.target()
+	return "docker network connect " + flags + r.quotedArgs()
 }

@@ -15,7 +15,7 @@ type RoutedNetwork struct {
 	Joined        bool // the container is on the network
 }
 
-func (c Container) routedNetworks() (out []Result) {
+func (c Container) checkRoutedNetworks() (out []Result) {
 	for _, n := range c.Routed {
 		cause := fmt.Sprintf("the network %s, because its subnet %v overlaps the route to %v",
 			n.Name, n.Subnet, n.Route)

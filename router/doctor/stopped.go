@@ -32,7 +32,7 @@ type Taken struct {
 // ExamineStopped reports why the router is not responding, followed by anything that would prevent a new one from
 // starting.
 func ExamineStopped(s Stopped) []Result {
-	out := []Result{s.router()}
+	out := []Result{s.explainRouter()}
 	for _, t := range s.Taken {
 		holder := t.Holder
 		if holder == "" {
@@ -61,7 +61,7 @@ func ExamineStopped(s Stopped) []Result {
 	return At(s.Host, append(out, s.Disk.check()))
 }
 
-func (s Stopped) router() Result {
+func (s Stopped) explainRouter() Result {
 	// --resume reuses the previous flags.
 	launch := "weft launch --resume"
 	if s.Unit {

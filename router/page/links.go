@@ -43,10 +43,10 @@ func LinksOf(r report.Report) []Link {
 }
 
 const (
-	// linksEvery is how often other hosts are polled. More frequent calls would show up as traffic.
-	linksEvery = 5 * time.Second
-	// maxQueried limits how many hosts are queried concurrently.
-	maxQueried = 16
+	// linksInterval is how often other hosts are polled. More frequent calls would show up as traffic.
+	linksInterval = 5 * time.Second
+	// maxQueriedHosts limits how many hosts are queried concurrently.
+	maxQueriedHosts = 16
 )
 
 // linksReply is one host's reply.
@@ -58,8 +58,8 @@ type linksReply struct {
 // watchLinks periodically streams the links of the given hosts, keyed by peer ID. Each round makes one RPC per
 // host.
 func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string) (api.Stream, error) {
-	if len(ids) > maxQueried {
-		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueried)
+	if len(ids) > maxQueriedHosts {
+		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueriedHosts)
 	}
 
 	return func(ctx context.Context, write func(any) error) error {
@@ -85,7 +85,7 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 				return err
 			}
 
-			if wait.Sleep(ctx, linksEvery) != nil {
+			if wait.Sleep(ctx, linksInterval) != nil {
 				return nil
 			}
 		}

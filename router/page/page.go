@@ -38,7 +38,7 @@ func Routes(now func() report.Report, links func(ctx context.Context, id string)
 	}
 
 	// All clients share this limit, because any local user can open the UI.
-	asking := make(chan struct{}, maxQueried)
+	asking := make(chan struct{}, maxQueriedHosts)
 	ask := func(ctx context.Context, id string) ([]Link, error) {
 		select {
 		case asking <- struct{}{}:
@@ -49,37 +49,37 @@ func Routes(now func() report.Report, links func(ctx context.Context, id string)
 		}
 	}
 
-	watchers, linkWatchers := make(streams, maxStreams), make(streams, maxStreams)
+	watchers, linkWatchers := make(streamSlots, maxStreams), make(streamSlots, maxStreams)
 	return []api.Route{
-		read("/{$}", func(context.Context, *api.Request) (any, error) { return file("index.html") }),
+		read("/{$}", func(context.Context, *api.Request) (any, error) { return staticFile("index.html") }),
 		read("/page/watch", func(context.Context, *api.Request) (any, error) {
-			return watchers.admit(watch(now), nil)
+			return watchers.admitStream(watchViewModel(now), nil)
 		}),
 		read("/page/links", func(_ context.Context, q *api.Request) (any, error) {
-			return linkWatchers.admit(watchLinks(ask, q.QueryAll("peer")))
+			return linkWatchers.admitStream(watchLinks(ask, q.QueryAll("peer")))
 		}),
-		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) { return file(q.Path("file")) }),
+		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) { return staticFile(q.Path("file")) }),
 	}
 }
 
-var types = map[string]string{
+var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8",
 	".css":  "text/css; charset=utf-8",
 	".js":   "text/javascript; charset=utf-8",
 	".svg":  "image/svg+xml",
 }
 
-func file(name string) (any, error) {
+func staticFile(name string) (any, error) {
 	b, err := files.ReadFile(path.Join("files", path.Base(name)))
 	if err != nil {
 		return nil, &api.Error{Code: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
 	}
-	return api.File{Type: types[path.Ext(name)], Body: b}, nil
+	return api.File{Type: contentTypes[path.Ext(name)], Body: b}, nil
 }
 
-// watch sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. An empty patch serves as a
+// watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. An empty patch serves as a
 // heartbeat.
-func watch(now func() report.Report) api.Stream {
+func watchViewModel(now func() report.Report) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
 		shown := viewModelOf(now())

@@ -121,7 +121,7 @@ func TestWatchSendsChanges(t *testing.T) {
 		var got []string
 		ctx, cancel := context.WithCancel(t.Context())
 		began := time.Now()
-		err := watch(now)(ctx, func(v any) error {
+		err := watchViewModel(now)(ctx, func(v any) error {
 			time.Sleep(10 * time.Second) // a slow reader
 			b, err := json.Marshal(v)
 			got = append(got, string(b))

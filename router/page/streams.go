@@ -12,12 +12,12 @@ import (
 // costs a report a second, or calls to other hosts.
 const maxStreams = 32
 
-// streams has an element for each open stream.
-type streams chan struct{}
+// streamSlots has an element for each open stream.
+type streamSlots chan struct{}
 
-// admit takes a handler's result, and refuses the stream if too many are open. The stream that it returns
+// admitStream takes a handler's result, and refuses the stream if too many are open. The stream that it returns
 // must be run: it holds its place until it ends.
-func (open streams) admit(stream api.Stream, err error) (any, error) {
+func (open streamSlots) admitStream(stream api.Stream, err error) (any, error) {
 	if err != nil {
 		return nil, err
 	}

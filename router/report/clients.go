@@ -46,7 +46,7 @@ type Client struct {
 // CountClients summarizes clients, as in "3 (1 connected, 2 offline)".
 func CountClients(clients []Client) string {
 	states := []string{ClientConnected, ClientOffline, ClientSuspended}
-	return count(clients, func(c Client) string { return c.State }, states)
+	return countByState(clients, func(c Client) string { return c.State }, states)
 }
 
 // RenderClients formats the table that `weft client ls` prints.
@@ -70,7 +70,7 @@ func RenderClients(clients []Client, now time.Time) string {
 
 		rows = append(rows, []string{
 			client.Name, client.State, strings.Join(addrs, ","), client.Endpoint,
-			handshake, byteCount(client.RxBytes), byteCount(client.TxBytes), expires,
+			handshake, formatBytes(client.RxBytes), formatBytes(client.TxBytes), expires,
 			strings.Join(client.Networks, ","),
 		})
 	}
@@ -91,7 +91,7 @@ func roughDuration(d time.Duration) string {
 	return fmt.Sprintf("%ds", max(d, 0).Round(time.Second)/time.Second)
 }
 
-func byteCount(n int64) string {
+func formatBytes(n int64) string {
 	if n < 1000 {
 		return fmt.Sprintf("%dB", n)
 	}

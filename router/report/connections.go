@@ -19,9 +19,9 @@ func RenderTargets(r Report) string {
 // path or the error. For a host without a direct path, it appends the endpoints that do not respond.
 func RenderConnections(r Report) string {
 	var b strings.Builder
-	width := widest(21, r.Router.Connections, func(c Connection) string { return c.Endpoint })
+	width := maxWidth(21, r.Router.Connections, func(c Connection) string { return c.Endpoint })
 	for _, c := range r.Router.Connections {
-		line := fmt.Sprintf("%s %s %-11s %s", arrow(c.Outbound), column(c.Endpoint, width), c.State, connectionInfo(c))
+		line := fmt.Sprintf("%s %s %-11s %s", directionArrow(c.Outbound), padRight(c.Endpoint, width), c.State, connectionInfo(c))
 		if len(c.Tried) > 0 {
 			line += " (no answer from " + strings.Join(c.Tried, ", ") + ")"
 		}
@@ -30,7 +30,7 @@ func RenderConnections(r Report) string {
 	return b.String()
 }
 
-func arrow(outbound bool) string {
+func directionArrow(outbound bool) string {
 	if outbound {
 		return "->"
 	}
@@ -64,7 +64,7 @@ func connectionInfo(conn Connection) string {
 		if info != "" {
 			info += ", "
 		}
-		info += "retry: " + at(conn.Retry)
+		info += "retry: " + formatTime(conn.Retry)
 	}
 	return info
 }
@@ -74,8 +74,8 @@ func connectionInfo(conn Connection) string {
 func RenderPeers(r Report) string {
 	var b strings.Builder
 	conns := r.Router.Connections
-	endpoints := widest(21, conns, func(c Connection) string { return c.Endpoint })
-	labels := widest(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
+	endpoints := maxWidth(21, conns, func(c Connection) string { return c.Endpoint })
+	labels := maxWidth(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
 
 	for _, peer := range r.Router.Peers {
 		line := Label(peer.ID, peer.Nickname)
@@ -92,8 +92,8 @@ func RenderPeers(r Report) string {
 
 		if peer.Self {
 			for _, c := range conns {
-				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s", arrow(c.Outbound), column(c.Endpoint, endpoints),
-					column(Label(c.Peer, c.Nickname), labels), c.State)) + "\n")
+				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s", directionArrow(c.Outbound), padRight(c.Endpoint, endpoints),
+					padRight(Label(c.Peer, c.Nickname), labels), c.State)) + "\n")
 			}
 			continue
 		}

@@ -116,7 +116,7 @@ func hostPaths(r Report) []Host {
 
 // sortedMembers returns the result of membersOf, sorted by nickname.
 func sortedMembers(r Report) (members []Peer) {
-	for _, p := range membersOf(r) {
+	for _, p := range membersByID(r) {
 		members = append(members, p)
 	}
 	slices.SortFunc(members, func(a, b Peer) int {
@@ -146,14 +146,14 @@ func RenderHosts(hosts []Host, now time.Time) string {
 		}
 
 		rows = append(rows, []string{
-			host.Name, host.State, ifValid(host.Address), path, latency, host.Version, containers, contact,
+			host.Name, host.State, stringIfValid(host.Address), path, latency, host.Version, containers, contact,
 		})
 	}
 	return renderRows(rows)
 }
 
-// unreachable writes a line for each member to which this host has no working tunnel.
-func (f *form) unreachable(r Report) {
+// writeUnreachable writes a line for each member to which this host has no working tunnel.
+func (f *form) writeUnreachable(r Report) {
 	for _, h := range hostPaths(r) {
 		if h.Path != "" {
 			continue
@@ -166,6 +166,6 @@ func (f *form) unreachable(r Report) {
 		if !h.LastContact.IsZero() {
 			text += ", last contact " + h.LastContact.UTC().Format("2006-01-02 15:04:05 MST")
 		}
-		f.line("Unreachable", "%s", text)
+		f.writeLine("Unreachable", "%s", text)
 	}
 }

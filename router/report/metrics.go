@@ -4,34 +4,34 @@ import (
 	"weft/api"
 )
 
-// samples collects Prometheus samples.
-type samples struct {
-	out   []api.Sample
-	names map[string]string // of hosts, by peer ID
+// sampleSet collects Prometheus samples.
+type sampleSet struct {
+	samples   []api.Sample
+	nicknames map[string]string // of hosts, by peer ID
 }
 
 // Metrics converts a report to Prometheus samples. Label cardinality is bounded by the number of peers. Every
 // "peer" label is accompanied by a "name" label with the host's nickname.
 func Metrics(r Report) []api.Sample {
-	f := &samples{names: map[string]string{}}
+	f := &sampleSet{nicknames: map[string]string{}}
 	for _, p := range r.Router.Peers {
-		f.names[p.ID] = p.Nickname
+		f.nicknames[p.ID] = p.Nickname
 	}
 
-	f.gauge("weft_info", "Constant 1, labelled with this host's version, peer, name and datapath.", 1,
+	f.addGauge("weft_info", "Constant 1, labelled with this host's version, peer, name and datapath.", 1,
 		map[string]string{
 			"version":  r.Version,
 			"peer":     r.Router.ID,
 			"name":     r.Router.Nickname,
 			"datapath": r.Router.Datapath,
 		})
-	f.gauge("weft_notices", "Notices that need an operator's attention; weft status lists them.",
+	f.addGauge("weft_notices", "Notices that need an operator's attention; weft status lists them.",
 		float64(len(r.Router.Notices)), nil)
-	f.ofHosts(r.Router)
-	f.ofMesh(r.Router)
-	f.ofServices(r)
+	f.addHostMetrics(r.Router)
+	f.addMeshMetrics(r.Router)
+	f.addServiceMetrics(r)
 	for _, d := range r.Router.Dropped {
-		f.counter("weft_dropped_packets_total", "Packets that this host has dropped, by reason.",
+		f.addCounter("weft_dropped_packets_total", "Packets that this host has dropped, by reason.",
 			float64(d.Packets), map[string]string{"reason": d.Reason})
 	}
 
@@ -41,54 +41,54 @@ func Metrics(r Report) []api.Sample {
 			if o.Reachable {
 				reachable += float64(o.IPs)
 			}
-			f.gauge("weft_ipam_owned_ips", "Addresses owned, by host.", float64(o.IPs), f.host(o.ID))
+			f.addGauge("weft_ipam_owned_ips", "Addresses owned, by host.", float64(o.IPs), f.hostLabels(o.ID))
 			if o.Active >= 0 {
-				f.gauge("weft_ipam_active_ips", "Addresses in use on this host.", float64(o.Active), nil)
+				f.addGauge("weft_ipam_active_ips", "Addresses in use on this host.", float64(o.Active), nil)
 			}
 		}
 
 		if len(ipam.Owners) > 0 {
-			f.gauge("weft_ipam_reachable_ips", "Addresses owned by this host and by reachable ones.", reachable, nil)
-			f.gauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.",
+			f.addGauge("weft_ipam_reachable_ips", "Addresses owned by this host and by reachable ones.", reachable, nil)
+			f.addGauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.",
 				float64(len(ipam.Electors)), nil)
-			f.gauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
+			f.addGauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
 				float64(ipam.ReachableElectors), nil)
 		}
 		for _, l := range ipam.Limits {
-			f.gauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
+			f.addGauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
 				float64(l.Used)/float64(l.Max), map[string]string{"limit": l.Name})
 		}
 	}
 
 	if d := r.DNS; d != nil {
-		f.gauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)
+		f.addGauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)
 	}
-	f.gauge("weft_attached_containers", "Attached containers, including stopped ones that keep their addresses.",
+	f.addGauge("weft_attached_containers", "Attached containers, including stopped ones that keep their addresses.",
 		float64(len(r.Attachments)), nil)
-	return f.out
+	return f.samples
 }
 
-func (f *samples) gauge(name, help string, v float64, labels map[string]string) {
-	f.out = append(f.out, api.Sample{Name: name, Help: help, Labels: labels, Value: v})
+func (f *sampleSet) addGauge(name, help string, v float64, labels map[string]string) {
+	f.samples = append(f.samples, api.Sample{Name: name, Help: help, Labels: labels, Value: v})
 }
 
-func (f *samples) counter(name, help string, v float64, labels map[string]string) {
-	f.out = append(f.out, api.Sample{Name: name, Help: help, Counter: true, Labels: labels, Value: v})
+func (f *sampleSet) addCounter(name, help string, v float64, labels map[string]string) {
+	f.samples = append(f.samples, api.Sample{Name: name, Help: help, Counter: true, Labels: labels, Value: v})
 }
 
-// host returns the labels that identify a host.
-func (f *samples) host(peer string) map[string]string {
-	return map[string]string{"peer": peer, "name": f.names[peer]}
+// hostLabels returns the labels that identify a host.
+func (f *sampleSet) hostLabels(peer string) map[string]string {
+	return map[string]string{"peer": peer, "name": f.nicknames[peer]}
 }
 
-// ofHosts adds the samples for members and tunnels.
-func (f *samples) ofHosts(r Router) {
+// addHostMetrics adds the samples for members and tunnels.
+func (f *sampleSet) addHostMetrics(r Router) {
 	states := map[string]int{StateEstablished: 0, StateConnecting: 0, StateRetrying: 0, StateFailed: 0}
 	for _, c := range r.Connections {
 		states[c.State]++
 	}
 	for s, n := range states {
-		f.gauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
+		f.addGauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
 	}
 
 	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
@@ -106,18 +106,18 @@ func (f *samples) ofHosts(r Router) {
 		if peer.Established {
 			up = 1
 		}
-		f.gauge("weft_peer_up",
+		f.addGauge("weft_peer_up",
 			"Whether the tunnel to a host is up: 1 or 0. Hosts that were stopped, evicted or taken over have none.",
-			up, f.host(peer.ID))
+			up, f.hostLabels(peer.ID))
 		if peer.RouterDown {
-			f.gauge("weft_peer_router_down",
+			f.addGauge("weft_peer_router_down",
 				"1 for each host whose router has stopped responding while its tunnel still answers.",
-				1, f.host(peer.ID))
+				1, f.hostLabels(peer.ID))
 		}
 	}
 
 	for s, n := range states {
-		f.gauge("weft_peers", "Members of the mesh, this host included, by state.",
+		f.addGauge("weft_peers", "Members of the mesh, this host included, by state.",
 			float64(n), map[string]string{"state": s})
 	}
 
@@ -127,45 +127,45 @@ func (f *samples) ofHosts(r Router) {
 			continue
 		}
 
-		f.counter("weft_received_bytes_total", "Bytes received through the tunnel, by peer.",
-			float64(conn.RxBytes), f.host(conn.Peer))
-		f.counter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
-			float64(conn.TxBytes), f.host(conn.Peer))
+		f.addCounter("weft_received_bytes_total", "Bytes received through the tunnel, by peer.",
+			float64(conn.RxBytes), f.hostLabels(conn.Peer))
+		f.addCounter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
+			float64(conn.TxBytes), f.hostLabels(conn.Peer))
 		if conn.RTT > 0 && conn.State == StateEstablished {
-			f.gauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
-				conn.RTT.Seconds(), f.host(conn.Peer))
+			f.addGauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
+				conn.RTT.Seconds(), f.hostLabels(conn.Peer))
 		}
 		if conn.Loss != nil {
-			f.gauge("weft_peer_packet_loss_ratio",
+			f.addGauge("weft_peer_packet_loss_ratio",
 				"Fraction of pings to a host through the tunnel that were lost, from 0 to 1.",
-				*conn.Loss, f.host(conn.Peer))
+				*conn.Loss, f.hostLabels(conn.Peer))
 		}
 	}
 }
 
-// ofMesh adds the event counters, oplog sizes and queue depths.
-func (f *samples) ofMesh(r Router) {
+// addMeshMetrics adds the event counters, oplog sizes and queue depths.
+func (f *sampleSet) addMeshMetrics(r Router) {
 	for _, c := range r.Counters {
-		f.counter("weft_mesh_events_total",
+		f.addCounter("weft_mesh_events_total",
 			"Mesh events since startup, such as joins, refusals and rejected entries, by kind.",
 			float64(c.Count), map[string]string{"event": c.Event})
 	}
 	for _, x := range r.Rejected {
-		labels := f.host(x.Peer)
+		labels := f.hostLabels(x.Peer)
 		labels["reason"] = x.Reason
-		f.counter("weft_mesh_rejected_total",
+		f.addCounter("weft_mesh_rejected_total",
 			"Rejected messages and oplog entries, by member and reason. An empty peer stands for several members.",
 			float64(x.Count), labels)
 	}
 
 	oplog := r.Log
-	f.gauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.", float64(oplog.Hosts), nil)
-	f.gauge("weft_mesh_log_strangers",
+	f.addGauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.", float64(oplog.Hosts), nil)
+	f.addGauge("weft_mesh_log_strangers",
 		"Hosts with a stored oplog that have not been seen since startup, and on which no address range depends.",
 		float64(oplog.Strangers), nil)
-	f.gauge("weft_mesh_log_entries", "Stored oplog entries.", float64(oplog.Entries), nil)
-	f.gauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(oplog.Bytes), nil)
-	f.gauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
+	f.addGauge("weft_mesh_log_entries", "Stored oplog entries.", float64(oplog.Entries), nil)
+	f.addGauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(oplog.Bytes), nil)
+	f.addGauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
 		float64(oplog.PastBytes), nil)
 
 	for q, n := range map[string]int{
@@ -174,14 +174,14 @@ func (f *samples) ofMesh(r Router) {
 		"outbox": oplog.Outbox,
 		"relay":  oplog.Relay,
 	} {
-		f.gauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
+		f.addGauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
 			float64(n), map[string]string{"queue": q})
 	}
 	for s, n := range map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals} {
-		f.gauge("weft_mesh_sessions", "Open inbound sessions, by origin.", float64(n), map[string]string{"side": s})
+		f.addGauge("weft_mesh_sessions", "Open inbound sessions, by origin.", float64(n), map[string]string{"side": s})
 	}
 	for s, n := range map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns} {
-		f.gauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
+		f.addGauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
 			float64(n), map[string]string{"state": s})
 	}
 }

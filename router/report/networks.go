@@ -19,8 +19,8 @@ type RetainedNetwork struct {
 	Host   string
 }
 
-// networks returns the index of r.Networks.
-func (r Report) networks() directory.Networks {
+// networkIndex returns the index of r.Networks.
+func (r Report) networkIndex() directory.Networks {
 	var usual netip.Prefix
 	if r.IPAM != nil {
 		// The default subnet is empty while it is unknown.

@@ -60,14 +60,14 @@ func addressesInUse(r Report) (all []usedAddr) {
 // Networks returns the networks of all members and those that removed hosts retain, sorted by name and subnet. Unnamed
 // subnets come last.
 func Networks(r Report) []NetworkUsage {
-	index := r.networks()
+	index := r.networkIndex()
 	members := sortedMembers(r)
 
 	type use struct {
 		network Network // without a name, it stands for all networks with that subnet
 		host    string
 	}
-	isMember := membersOf(r)
+	isMember := membersByID(r)
 	uses := map[use]bool{}
 	dualStack := map[netip.Prefix]bool{}
 	all := map[Network]bool{}
@@ -156,7 +156,7 @@ func RenderNetworks(networks []NetworkUsage) string {
 		if n.Subnet.IsValid() {
 			subnet, inUse = n.Subnet.String(), fmt.Sprintf("%d/%d", n.InUse, n.Size)
 		}
-		rows = append(rows, []string{n.Name, subnet, ifValid(n.IPv6Subnet), inUse})
+		rows = append(rows, []string{n.Name, subnet, stringIfValid(n.IPv6Subnet), inUse})
 
 		names := slices.Clone(n.Hosts)
 		for _, name := range n.RemovedHosts {

@@ -24,7 +24,7 @@ type Container struct {
 
 // SetNetworks sets Networks in attachments, from their addresses, r.Networks and r.Misplaced.
 func (r Report) SetNetworks(attachments []Attachment) {
-	networks := r.networks()
+	networks := r.networkIndex()
 	for i, a := range attachments {
 		var c Container
 		for _, p := range a.Addresses {
@@ -38,7 +38,7 @@ func (r Report) SetNetworks(attachments []Attachment) {
 
 // addNetwork notes the network of one of the container's addresses.
 func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix) {
-	name := cmp.Or(networks.Name(subnet), ifValid(subnet.Masked()))
+	name := cmp.Or(networks.Name(subnet), stringIfValid(subnet.Masked()))
 	if i, known := slices.BinarySearch(c.Networks, name); !known && name != "" {
 		c.Networks = slices.Insert(c.Networks, i, name)
 	}
@@ -48,7 +48,7 @@ func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix)
 // and container.
 func Containers(r Report) []Container {
 	out := []Container{}
-	networks := r.networks()
+	networks := r.networkIndex()
 	named := namedContainers(r, networks)
 
 	for _, attachment := range r.Attachments {
@@ -100,7 +100,7 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 	}
 
 	all := map[containerKey]*Container{}
-	for _, entry := range entriesOf(r) {
+	for _, entry := range addressEntries(r) {
 		if entry.ID == "" {
 			continue
 		}
@@ -124,7 +124,7 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 			container.Addresses = append(container.Addresses, entry.Addr)
 			container.addNetwork(networks, entry.Subnet)
 		}
-		if name := qualified(entry.Name, r.DNS.Domain); !slices.Contains(container.Names, name) {
+		if name := qualifyName(entry.Name, r.DNS.Domain); !slices.Contains(container.Names, name) {
 			container.Names = append(container.Names, name)
 		}
 	}
@@ -141,8 +141,8 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 	return all
 }
 
-// qualified returns the fully qualified form of a name, since the report omits the mesh domain.
-func qualified(name, domain string) string {
+// qualifyName returns the fully qualified form of a name, since the report omits the mesh domain.
+func qualifyName(name, domain string) string {
 	if strings.HasSuffix(name, ".") {
 		return name
 	}
@@ -160,18 +160,18 @@ func RenderContainers(all []Container) string {
 		return strings.Join(addrs, ",")
 	}
 
-	hostWidth := widest(8, all, func(c Container) string { return cmp.Or(c.Nickname, c.Host) })
-	idWidth := widest(12, all, func(c Container) string { return c.Container })
-	stateWidth := widest(7, all, func(c Container) string { return c.State })
-	addrWidth := widest(12, all, addresses)
+	hostWidth := maxWidth(8, all, func(c Container) string { return cmp.Or(c.Nickname, c.Host) })
+	idWidth := maxWidth(12, all, func(c Container) string { return c.Container })
+	stateWidth := maxWidth(7, all, func(c Container) string { return c.State })
+	addrWidth := maxWidth(12, all, addresses)
 
 	for _, c := range all {
 		names := strings.ReplaceAll(strings.Join(c.Names, " ")+" ", ". ", " ")
 		if len(c.Networks) > 0 {
 			names = strings.TrimLeft(names, " ") + "networks=" + strings.Join(c.Networks, ",")
 		}
-		line := strings.Join([]string{column(cmp.Or(c.Nickname, c.Host), hostWidth), column(c.Container, idWidth),
-			column(c.State, stateWidth), column(addresses(c), addrWidth), names}, " ")
+		line := strings.Join([]string{padRight(cmp.Or(c.Nickname, c.Host), hostWidth), padRight(c.Container, idWidth),
+			padRight(c.State, stateWidth), padRight(addresses(c), addrWidth), names}, " ")
 		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")
 	}
 	return b.String()
@@ -195,7 +195,7 @@ func RenderAttachments(attachments []Attachment) string {
 
 		line := ShortContainer(a.Container)
 		// kubectl does not show the ID of a pod's sandbox.
-		if isWorkload(a.Container) && a.Name != "" {
+		if isPluginKey(a.Container) && a.Name != "" {
 			line = a.Name
 		}
 		line += " " + mac

@@ -35,7 +35,7 @@ const tableWidth = 100
 func roomAfter(rows [][]string) int {
 	room := tableWidth
 	for i := range rows[0] {
-		room -= widest(1, rows, func(row []string) string { return row[i] }) + 2
+		room -= maxWidth(1, rows, func(row []string) string { return row[i] }) + 2
 	}
 	return room
 }

@@ -19,15 +19,15 @@ func RenderIPAM(r Report) string {
 	owners := r.IPAM.Owners
 	if len(owners) == 0 || r.IPAM.State().Code == IPAMOff {
 		var f form
-		f.known("Status", r.IPAM.Status)
+		f.writeIfSet("Status", r.IPAM.Status)
 		b.WriteString(f.String())
 		owners = nil
 	}
 
-	width := widest(36, owners, func(o Owner) string { return Label(o.ID, o.Nickname) })
+	width := maxWidth(36, owners, func(o Owner) string { return Label(o.ID, o.Nickname) })
 	for _, o := range owners {
 		fmt.Fprintf(&b, "%s %8d IPs (%04.1f%% of total)",
-			column(OneLine(Label(o.ID, o.Nickname)), width), o.IPs, o.Percent)
+			padRight(OneLine(Label(o.ID, o.Nickname)), width), o.IPs, o.Percent)
 		if o.Active >= 0 {
 			fmt.Fprintf(&b, " (%d active)", o.Active)
 		}
@@ -58,8 +58,8 @@ func RenderDNS(r Report) string {
 		}
 		return ShortContainer(e.Container)
 	}
-	names := widest(12, entries, func(e DNSEntry) string { return e.Name })
-	owners := widest(12, entries, owner)
+	names := maxWidth(12, entries, func(e DNSEntry) string { return e.Name })
+	owners := maxWidth(12, entries, owner)
 
 	for _, entry := range entries {
 		what := entry.Address.String()
@@ -67,7 +67,7 @@ func RenderDNS(r Report) string {
 			what = entry.Type + " " + entry.Data
 		}
 
-		line := fmt.Sprintf("%s %-15s %s %s", column(entry.Name, names), what, column(owner(entry), owners), entry.Peer)
+		line := fmt.Sprintf("%s %-15s %s %s", padRight(entry.Name, names), what, padRight(owner(entry), owners), entry.Peer)
 		if entry.Hidden {
 			line += " - hidden"
 		}

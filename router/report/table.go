@@ -15,7 +15,7 @@ import (
 // keys unchanged.
 func ShortContainer(key string) string {
 	id := key
-	if isWorkload(key) {
+	if isPluginKey(key) {
 		id = strings.Split(key, ":")[1]
 	}
 	if len(id) == 64 && strings.Trim(id, "0123456789abcdef") == "" {
@@ -24,21 +24,21 @@ func ShortContainer(key string) string {
 	return key
 }
 
-// isWorkload reports whether a key belongs to the CNI or netavark plugin: RUNTIME:ID:INTERFACE.
-func isWorkload(key string) bool {
+// isPluginKey reports whether a key belongs to the CNI or netavark plugin: RUNTIME:ID:INTERFACE.
+func isPluginKey(key string) bool {
 	return strings.HasPrefix(key, "cni:") || strings.HasPrefix(key, "podman:")
 }
 
-// at formats a time for the tables.
-func at(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 -0700 MST") }
+// formatTime formats a time for the tables.
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 -0700 MST") }
 
-// column pads s to width characters, not bytes.
-func column(s string, width int) string {
+// padRight pads s to width characters, not bytes.
+func padRight(s string, width int) string {
 	return s + strings.Repeat(" ", max(0, width-utf8.RuneCountInString(s)))
 }
 
-// widest returns the width of the widest cell, or least if that is greater.
-func widest[T any](least int, rows []T, cell func(T) string) int {
+// maxWidth returns the width of the widest cell, or least if that is greater.
+func maxWidth[T any](least int, rows []T, cell func(T) string) int {
 	for _, r := range rows {
 		least = max(least, utf8.RuneCountInString(cell(r)))
 	}
@@ -62,20 +62,20 @@ func OneLine(s string) string {
 // form writes "key: value" lines with right-aligned keys.
 type form struct{ strings.Builder }
 
-func (f *form) line(key, format string, args ...any) {
+func (f *form) writeLine(key, format string, args ...any) {
 	fmt.Fprintf(f, "%15s: %s\n", key, OneLine(fmt.Sprintf(format, args...)))
 }
 
-// known writes a line unless the value is empty.
-func (f *form) known(key, value string) {
+// writeIfSet writes a line unless the value is empty.
+func (f *form) writeIfSet(key, value string) {
 	if value != "" {
-		f.line(key, "%s", value)
+		f.writeLine(key, "%s", value)
 	}
 }
 
-// count writes "3 (2 established, 1 failed)": the total, and how many of each
+// countByState writes "3 (2 established, 1 failed)": the total, and how many of each
 // state in the order given, leaving out the empty ones.
-func count[T any](rows []T, state func(T) string, order []string) string {
+func countByState[T any](rows []T, state func(T) string, order []string) string {
 	if len(rows) == 0 {
 		return "0"
 	}

@@ -44,7 +44,7 @@ func TestUnsentPingsAreNotLost(t *testing.T) {
 		}
 	})
 	t.Run("doctor", func(t *testing.T) {
-		if got := s.path(t.Context(), id, "host2"); !strings.Contains(got.Text, "operation not permitted") {
+		if got := s.examinePath(t.Context(), id, "host2"); !strings.Contains(got.Text, "operation not permitted") {
 			t.Errorf("finding = %q, want the reason why no ping was sent", got.Text)
 		}
 	})
@@ -65,7 +65,7 @@ func TestShortenedNicknameMeansThisHost(t *testing.T) {
 				rep.Router.Peers = append(rep.Router.Peers, report.Peer{ID: "b", Nickname: short, Ambiguous: true})
 			}
 
-			if _, _, err := s.subject(t.Context(), rep, short); (err != nil) != ambiguous {
+			if _, _, err := s.resolveSubject(t.Context(), rep, short); (err != nil) != ambiguous {
 				t.Errorf("error = %v, want an error: %t", err, ambiguous)
 			}
 		})

@@ -14,18 +14,18 @@ func (s *Service) exposureFindings(ctx context.Context, known doctor.Facts) (fin
 	if len(known.Errors) > 0 {
 		return nil
 	}
-	exposure := s.o.Exposure()
+	exposure := s.opts.Exposure()
 
 	// An overlap has its own finding, and the suggested rule would cut the host off from the overlapping network.
 	if len(known.Overlaps) == 0 {
 		for _, addr := range exposure.Addrs {
-			findings = append(findings, errorsOf(hostpath.CheckRoute(addr))...)
+			findings = append(findings, findingsOf(hostpath.CheckRoute(addr))...)
 		}
 		findings = slices.Compact(findings) // a subnet may have several addresses
 	}
 
 	if exposure.DNS {
-		for _, finding := range errorsOf(hostpath.CheckDNS(ctx, s.o.Domain)) {
+		for _, finding := range findingsOf(hostpath.CheckDNS(ctx, s.opts.Domain)) {
 			finding.Check = "names"
 			findings = append(findings, finding)
 		}

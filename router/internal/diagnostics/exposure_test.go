@@ -41,7 +41,7 @@ func TestExposureFindings(t *testing.T) {
 				Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.8/12"), netip.MustParsePrefix("10.32.0.9/12")},
 				DNS:   !tt.noDNS,
 			}
-			s := &Service{o: Options{Domain: "mesh.test", Exposure: func() host.Exposure { return exposure }}}
+			s := &Service{opts: Options{Domain: "mesh.test", Exposure: func() host.Exposure { return exposure }}}
 
 			var failed []string
 			err := exposedHost(t, tt.script).Do(func() error {

@@ -9,9 +9,9 @@ import (
 	"weft/router/internal/abridge"
 )
 
-// internalPorts reports the ports that Docker silently leaves unpublished, because all networks of the container are
+// unpublishedPorts reports the ports that Docker silently leaves unpublished, because all networks of the container are
 // internal. client is nil for a container without weft networks.
-func internalPorts(c docker.Container, client *dns.Client) []doctor.Result {
+func unpublishedPorts(c docker.Container, client *dns.Client) []doctor.Result {
 	if client == nil || !client.Internal || len(c.Requested) == 0 || len(c.Published) > 0 {
 		return nil
 	}

@@ -13,7 +13,7 @@ func TestInternalPorts(t *testing.T) {
 	internal := &dns.Client{Internal: true}
 
 	t.Run("only internal networks", func(t *testing.T) {
-		results := internalPorts(docker.Container{Requested: ports}, internal)
+		results := unpublishedPorts(docker.Container{Requested: ports}, internal)
 		if len(results) != 1 || results[0].OK {
 			t.Fatalf("got %+v, want one failure", results)
 		}
@@ -35,7 +35,7 @@ func TestInternalPorts(t *testing.T) {
 		{"Docker has published the ports", docker.Container{Requested: ports, Published: ports}, internal},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if results := internalPorts(c.container, c.client); len(results) > 0 {
+			if results := unpublishedPorts(c.container, c.client); len(results) > 0 {
 				t.Errorf("got %+v, want no result", results)
 			}
 		})

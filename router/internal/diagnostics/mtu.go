@@ -29,7 +29,7 @@ func (s *Service) probeMTUs(ctx context.Context, rep report.Report) []doctor.Res
 		wg.Go(func() { probes[i] = s.probeMTU(ctx, c) })
 	}
 	wg.Wait()
-	return doctor.At(s.o.Nickname, doctor.ExamineMTUs(probes))
+	return doctor.At(s.opts.Nickname, doctor.ExamineMTUs(probes))
 }
 
 // probeMTU probes the path MTU of one tunnel, and applies the result.
@@ -39,10 +39,10 @@ func (s *Service) probeMTU(ctx context.Context, c report.Connection) doctor.MTUP
 	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, s.peerTimeout(id))
 		defer cancel()
-		p.MTU, p.Largest, err = s.o.Tunnels.ProbeMTU(ctx, id)
+		p.MTU, p.Largest, err = s.opts.Tunnels.ProbeMTU(ctx, id)
 	}
 	if err != nil {
-		s.o.Log.Debug("probe the path MTU", "peer", c.Peer, "err", err)
+		s.opts.Log.Debug("probe the path MTU", "peer", c.Peer, "err", err)
 	}
 	return p
 }

@@ -29,9 +29,9 @@ func (s *Service) oneWayPeers(ctx context.Context, peers []report.Peer) (oneWay 
 		return nil
 	}
 
-	trips, err := s.o.Tunnels.Ping(ctx, 3, suspects...)
+	trips, err := s.opts.Tunnels.Ping(ctx, 3, suspects...)
 	if err != nil {
-		s.o.Log.Warn("cannot ping the hosts that do not respond", "err", err)
+		s.opts.Log.Warn("cannot ping the hosts that do not respond", "err", err)
 		return nil
 	}
 

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	pingEvery = time.Second
+	pingInterval = time.Second
 	// tablePings is how many pings measure the packet loss of each path for status and doctor output.
 	tablePings = 20
 	// MetricPings is how many pings measure it for each metrics scrape.
@@ -33,7 +33,7 @@ type pingTarget struct {
 
 // GetPing handles GET /ping/{name}. It pings a host, or the host of a container, until the client disconnects.
 func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
-	to, err := pingable(s.o.Report(), s.o.Directory(), q.Path("name"))
+	to, err := resolvePingTarget(s.opts.Report(), s.opts.Directory(), q.Path("name"))
 	if err != nil {
 		return nil, err
 	}
@@ -48,9 +48,9 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 		}
 
 		for seq := 1; ; seq++ {
-			next := time.After(pingEvery)
+			next := time.After(pingInterval)
 			rtt := s.RoundTrips(ctx, 1, id)[id].Fastest
-			path, endpoint := s.o.Tunnels.Path(id)
+			path, endpoint := s.opts.Tunnels.Path(id)
 			ms := float64(rtt.Microseconds()) / 1000
 			if err := write(routerclient.PingResult{Seq: seq, Ms: ms, Path: path, Endpoint: endpoint}); err != nil {
 				return err
@@ -67,9 +67,9 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 
 // RoundTrips pings hosts concurrently through their tunnels. Hosts that do not reply are omitted.
 func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]peer.Trips {
-	took, err := s.o.Tunnels.Ping(ctx, pings, ids...)
+	took, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
 	if err != nil {
-		s.o.Log.Warn("cannot measure RTTs", "err", err)
+		s.opts.Log.Warn("cannot measure RTTs", "err", err)
 	}
 	return took
 }
@@ -87,13 +87,13 @@ func (s *Service) GetConnections(ctx context.Context, q *api.Request) (any, erro
 // Measured returns the report with the RTT and loss of the given number of pings through each tunnel. Gossip's own
 // measurements are rare in a large mesh, and may have used another path.
 func (s *Service) Measured(ctx context.Context, pings int) report.Report {
-	rep := s.o.Report()
+	rep := s.opts.Report()
 	conns := rep.Router.Connections
 	ids := establishedPeers(rep)
-	took, err := s.o.Tunnels.Ping(ctx, pings, ids...)
+	took, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
 	// Pings that this host could not send say nothing about the paths, and must not count as lost.
 	if err != nil {
-		s.o.Log.Warn("cannot measure RTTs", "err", err)
+		s.opts.Log.Warn("cannot measure RTTs", "err", err)
 		return rep
 	}
 
@@ -119,8 +119,8 @@ func establishedPeers(rep report.Report) (ids []peer.ID) {
 	return ids
 }
 
-// pingable finds a host by its nickname or ID, or by the name or address of a container on it.
-func pingable(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
+// resolvePingTarget finds a host by its nickname or ID, or by the name or address of a container on it.
+func resolvePingTarget(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
 		byNickname := p.Nickname == nicknames.Shorten(name) && p.State != report.PeerEvicted

@@ -65,7 +65,7 @@ func TestPingable(t *testing.T) {
 		"printer":       {"", 404},
 		"":              {"", 404},
 	} {
-		got, err := pingable(rep, names, name)
+		got, err := resolvePingTarget(rep, names, name)
 		e, _ := errors.AsType[*api.Error](err)
 		if got.Peer != want.host || (want.code == 0 && err != nil) || (want.code != 0 && (e == nil || e.Code != want.code || e.Tip == "")) {
 			t.Errorf("%q: %+v, %v", name, got, err)

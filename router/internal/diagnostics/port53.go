@@ -15,7 +15,7 @@ import (
 func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Result {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	c, err := s.o.Docker.Inspect(ctx, name)
+	c, err := s.opts.Docker.Inspect(ctx, name)
 	// The workload may be of another kind. If Docker is failing, the host's checks report that.
 	if err != nil {
 		return nil
@@ -25,7 +25,7 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 	if !at.IsValid() {
 		return nil
 	}
-	problem, hint := s.o.ExplainPort53(at)
+	problem, hint := s.opts.ExplainPort53(at)
 	if problem == "" {
 		return nil
 	}

@@ -25,11 +25,11 @@ const (
 		`|map @backends\b|saddr set @th,` // up to release 0.13.0: virtual IPs, and with nft 1.1 every host
 )
 
-// examine runs all checks of this host.
-func (s *Service) examine(facts doctor.Facts) []doctor.Result {
+// examineHost runs all checks of this host.
+func (s *Service) examineHost(facts doctor.Facts) []doctor.Result {
 	// The root of PID 1 is the host's, even for a router in a container.
 	saved := savedRulesetFindings("/proc/1/root" + savedRulesetFile)
-	return append(doctor.Examine(facts), doctor.At(s.o.Nickname, saved)...)
+	return append(doctor.Examine(facts), doctor.At(s.opts.Nickname, saved)...)
 }
 
 // savedRulesetFindings warns if a saved ruleset has a table of weft that may keep the whole file from loading. That is

@@ -18,19 +18,19 @@ import (
 
 // clientNetwork is a network of the examined container.
 type clientNetwork struct {
-	name       string
-	subnet     netip.Prefix
-	inProject  bool
-	containers map[string][]string // the short IDs of those that have each name there
+	name      string
+	subnet    netip.Prefix
+	inProject bool
+	idsByName map[string][]string // the short IDs of those that have each name there
 }
 
 // hasOnly reports whether all containers that have a name on the network are among these.
 func (n clientNetwork) hasOnly(ids map[string]bool, name string) bool {
-	return !slices.ContainsFunc(n.containers[name], func(id string) bool { return !ids[id] })
+	return !slices.ContainsFunc(n.idsByName[name], func(id string) bool { return !ids[id] })
 }
 
-// has reports whether an address is on the network, or is one of its virtual IPs.
-func (n clientNetwork) has(a netip.Addr) bool {
+// containsAddr reports whether an address is on the network, or is one of its virtual IPs.
+func (n clientNetwork) containsAddr(a netip.Addr) bool {
 	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.Mirror(n.subnet).Contains(a))
 }
 
@@ -48,18 +48,18 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 		on := clientNetwork{name: n.Name, subnet: n.Addr.Masked(), inProject: n.InProject}
 		if slices.Contains(c.Addresses, n.Addr.Addr().String()) {
 			client = n.Addr.Addr()
-			on.containers = meshNames(s.o.Directory().Table, n.Addr.Masked())
+			on.idsByName = meshNames(s.opts.Directory().Table, n.Addr.Masked())
 		} else {
 			if local == nil {
-				local, _ = s.o.Docker.List(ctx)
+				local, _ = s.opts.Docker.List(ctx)
 			}
-			on.containers = dockerNames(local, n.ID)
+			on.idsByName = dockerNames(local, n.ID)
 		}
 		networks = append(networks, on)
 	}
 
-	resolve := func(name string) []netip.Addr { return s.o.Containers.Resolve(ctx, client, name) }
-	members := projectMembers(self, s.o.Directory().Table, local)
+	resolve := func(name string) []netip.Addr { return s.opts.Containers.Resolve(ctx, client, name) }
+	members := projectMembers(self, s.opts.Directory().Table, local)
 	choices := ambiguousNames(networks, members, resolve)
 	if len(choices) == 0 {
 		return nil
@@ -133,14 +133,14 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 	var out []string
 	all := map[string][]string{}
 	for _, n := range networks {
-		maps.Copy(all, n.containers)
+		maps.Copy(all, n.idsByName)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		var found, own, inProject []clientNetwork
 		var choices []string
 		for _, n := range networks {
-			if len(n.containers[name]) == 0 {
+			if len(n.idsByName[name]) == 0 {
 				continue
 			}
 			found, choices = append(found, n), append(choices, name+"."+n.name)
@@ -156,10 +156,10 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 		if len(own) == 0 {
 			own = inProject
 		}
-		if agree(found, name) {
+		if meansSameContainers(found, name) {
 			continue
 		}
-		if agree(own, name) && areAllOn(own, resolve(name)) {
+		if meansSameContainers(own, name) && areAllOn(own, resolve(name)) {
 			continue
 		}
 
@@ -169,11 +169,11 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 	return out
 }
 
-// agree reports whether there are networks, and a name means the same containers on all of them.
-func agree(networks []clientNetwork, name string) bool {
+// meansSameContainers reports whether there are networks, and a name means the same containers on all of them.
+func meansSameContainers(networks []clientNetwork, name string) bool {
 	meanings := map[string]bool{}
 	for _, n := range networks {
-		ids := slices.Compact(slices.Sorted(slices.Values(n.containers[name])))
+		ids := slices.Compact(slices.Sorted(slices.Values(n.idsByName[name])))
 		meanings[strings.Join(ids, " ")] = true
 	}
 	return len(meanings) == 1
@@ -182,7 +182,7 @@ func agree(networks []clientNetwork, name string) bool {
 // areAllOn reports whether there are addresses, and each is on one of the networks.
 func areAllOn(networks []clientNetwork, addrs []netip.Addr) bool {
 	for _, a := range addrs {
-		if !slices.ContainsFunc(networks, func(n clientNetwork) bool { return n.has(a) }) {
+		if !slices.ContainsFunc(networks, func(n clientNetwork) bool { return n.containsAddr(a) }) {
 			return false
 		}
 	}

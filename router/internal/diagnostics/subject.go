@@ -42,8 +42,8 @@ func hostOf(rep report.Report, container string) (id string) {
 	return id
 }
 
-// ambiguity warns that a name means unrelated services, of which only one is examined.
-func ambiguity(name string, m directory.Match) []doctor.Result {
+// ambiguityFindings warns that a name means unrelated services, of which only one is examined.
+func ambiguityFindings(name string, m directory.Match) []doctor.Result {
 	services := m.Ambiguous()
 	if len(services) == 0 {
 		return nil

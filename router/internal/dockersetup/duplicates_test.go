@@ -50,11 +50,11 @@ func TestCreateBesideAnUndecodableNetwork(t *testing.T) {
 			Space:  defaultSpace{},
 		})
 
-		nw.create(t.Context())
+		nw.ensureDefault(t.Context())
 		if !created.Load() {
 			t.Fatalf("with %s, the network weft was not created", config)
 		}
-		if got := *nw.duplicates.Load(); len(got) != wantNotices {
+		if got := *nw.duplicateNotices.Load(); len(got) != wantNotices {
 			t.Errorf("with %s, the notices are %v, want %d", config, got, wantNotices)
 		}
 	}

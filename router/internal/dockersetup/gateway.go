@@ -53,16 +53,16 @@ type gateway struct {
 	log     *slog.Logger
 	notices atomic.Pointer[[]report.Notice]
 
-	lock       wait.Keyed // guards the fields below; unlike a mutex, it lets a driver call time out
-	defaults   map[string]string
-	connection uint64    // the docker.Client.Connection that defaults were read in; 0: unknown
-	admitted   time.Time // when a container was last left to join an outdated bridge
+	lock               wait.Keyed // guards the fields below; unlike a mutex, it lets a driver call time out
+	defaults           map[string]string
+	defaultsConnection uint64    // the docker.Client.Connection that defaults were read in; 0: unknown
+	lastAdmitted       time.Time // when a container was last left to join an outdated bridge
 }
 
 // defaultsLocked returns Docker's defaults, which change only when it restarts.
 func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error) {
 	connection := g.docker.Connection()
-	if connection != 0 && connection == g.connection {
+	if connection != 0 && connection == g.defaultsConnection {
 		return g.defaults, nil
 	}
 
@@ -70,13 +70,13 @@ func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error)
 	if err != nil {
 		return nil, err
 	}
-	g.defaults, g.connection = defaults, connection
+	g.defaults, g.defaultsConnection = defaults, connection
 	return defaults, nil
 }
 
-// prepare creates the bridge if it is missing, and replaces it if it is outdated and unused. Docker is about to connect
+// prepareBridge creates the bridge if it is missing, and replaces it if it is outdated and unused. Docker is about to connect
 // a container to it. Doing this only then leaves users free to recreate the bridge themselves.
-func (g *gateway) prepare(ctx context.Context) error {
+func (g *gateway) prepareBridge(ctx context.Context) error {
 	if g.docker.Connection() == 0 {
 		ping, cancel := context.WithTimeout(ctx, startingTimeout)
 		defer cancel()
@@ -105,12 +105,12 @@ func (g *gateway) prepare(ctx context.Context) error {
 		}
 
 		outdated := outdatedOptions(bridge.Options, defaults)
-		switch pending := connectDelay - time.Since(g.admitted); {
+		switch pending := connectDelay - time.Since(g.lastAdmitted); {
 		case bridge.ID == "":
 		case len(outdated) == 0:
 			return nil
 		case len(bridge.Members) > 0:
-			g.admitted = time.Now()
+			g.lastAdmitted = time.Now()
 			return nil
 		case pending > 0:
 			// Removing the bridge now could fail the start of the container that was last admitted.
@@ -132,8 +132,8 @@ func (g *gateway) prepare(ctx context.Context) error {
 	}
 }
 
-// check updates the notices. It reports whether Docker has no defaults, so that nothing can change until it restarts.
-func (g *gateway) check(ctx context.Context) (settled bool) {
+// updateNotices updates the notices. It reports whether Docker has no defaults, so that nothing can change until it restarts.
+func (g *gateway) updateNotices(ctx context.Context) (settled bool) {
 	if g.docker.Connection() == 0 {
 		// The containers may still run, so the notices stay.
 		return true
@@ -150,7 +150,7 @@ func (g *gateway) check(ctx context.Context) (settled bool) {
 
 	var notices []report.Notice
 	if len(defaults) > 0 {
-		notices, err = g.compare(ctx, defaults)
+		notices, err = g.compareWithDefaults(ctx, defaults)
 	}
 	if errors.Is(err, docker.ErrUnavailable) || (err != nil && ctx.Err() != nil) {
 		return false
@@ -167,7 +167,7 @@ func (g *gateway) check(ctx context.Context) (settled bool) {
 	return err == nil && len(defaults) == 0
 }
 
-func (g *gateway) compare(ctx context.Context, defaults map[string]string) ([]report.Notice, error) {
+func (g *gateway) compareWithDefaults(ctx context.Context, defaults map[string]string) ([]report.Notice, error) {
 	bridge, err := g.docker.GatewayBridge(ctx)
 	if err != nil || len(bridge.Members) == 0 || len(outdatedOptions(bridge.Options, defaults)) == 0 {
 		return nil, err
@@ -180,7 +180,7 @@ func (g *gateway) compare(ctx context.Context, defaults map[string]string) ([]re
 func (nw *Network) watchGateway(ctx context.Context) {
 	for ctx.Err() == nil {
 		// A reconciliation follows each start and stop of a container.
-		changed, passed := nw.changed.Next(), nw.o.Passes.Next()
+		changed, passed := nw.dockerChanged.Next(), nw.opts.Passes.Next()
 		if nw.checkGateway(ctx) {
 			passed = nil
 		} else {
@@ -201,14 +201,14 @@ func (nw *Network) watchGateway(ctx context.Context) {
 func (nw *Network) checkGateway(ctx context.Context) (settled bool) {
 	nw.createMu.Lock()
 	defer nw.createMu.Unlock()
-	return nw.retired || nw.gateway.check(ctx)
+	return nw.retired || nw.gateway.updateNotices(ctx)
 }
 
 // PrepareGateway applies Docker's defaults for bridges to docker_gwbridge. The driver calls it before Docker connects a
 // container to that bridge. A failure does not prevent the container's start: Notices reports its consequences.
 func (nw *Network) PrepareGateway(ctx context.Context) {
-	if err := nw.gateway.prepare(ctx); err != nil {
-		nw.o.Log.Warn("cannot apply Docker's default options for bridges to docker_gwbridge", "err", err)
+	if err := nw.gateway.prepareBridge(ctx); err != nil {
+		nw.opts.Log.Warn("cannot apply Docker's default options for bridges to docker_gwbridge", "err", err)
 	}
 }
 
@@ -216,7 +216,7 @@ func (nw *Network) PrepareGateway(ctx context.Context) {
 // for bridges while weft's containers use it.
 func (nw *Network) Notices() []report.Notice {
 	var all []report.Notice
-	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicates.Load(), nw.ignored.Load()} {
+	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicateNotices.Load(), nw.optionNotices.Load()} {
 		if notices != nil {
 			all = append(all, *notices...)
 		}

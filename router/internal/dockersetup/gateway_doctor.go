@@ -17,9 +17,9 @@ import (
 func (nw *Network) ExplainPorts(ctx context.Context, container string) []doctor.Result {
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
-	results, err := nw.gateway.explain(ctx, container)
+	results, err := nw.gateway.explainPorts(ctx, container)
 	if err != nil {
-		nw.o.Log.Debug("cannot inspect docker_gwbridge", "err", err)
+		nw.opts.Log.Debug("cannot inspect docker_gwbridge", "err", err)
 	}
 	return results
 }
@@ -27,7 +27,7 @@ func (nw *Network) ExplainPorts(ctx context.Context, container string) []doctor.
 // explainTimeout bounds ExplainPorts.
 const explainTimeout = 5 * time.Second
 
-func (g *gateway) explain(ctx context.Context, container string) ([]doctor.Result, error) {
+func (g *gateway) explainPorts(ctx context.Context, container string) ([]doctor.Result, error) {
 	bridge, err := g.docker.GatewayBridge(ctx)
 	if err != nil || len(bridge.Members) == 0 {
 		return nil, err
@@ -38,7 +38,7 @@ func (g *gateway) explain(ctx context.Context, container string) ([]doctor.Resul
 	if i < 0 || len(users[i].Published) == 0 {
 		return nil, err
 	}
-	results := []doctor.Result{hiddenAddress(users[i])}
+	results := []doctor.Result{explainBridgeAddress(users[i])}
 
 	unlock, err := g.lock.Lock(ctx, "")
 	if err != nil {
@@ -50,10 +50,10 @@ func (g *gateway) explain(ctx context.Context, container string) ([]doctor.Resul
 	if err != nil {
 		return results, err
 	}
-	return append(results, keptBinding(users[i], bridge.Options, defaults)...), nil
+	return append(results, explainOldBinding(users[i], bridge.Options, defaults)...), nil
 }
 
-func hiddenAddress(u docker.GatewayUser) doctor.Result {
+func explainBridgeAddress(u docker.GatewayUser) doctor.Result {
 	return doctor.Result{
 		Check: "published",
 		OK:    true,
@@ -64,16 +64,16 @@ func hiddenAddress(u docker.GatewayUser) doctor.Result {
 	}
 }
 
-// recreateBridge is the hint that lets Docker's current defaults widen the bridge's binding. weft never does that
+// recreateBridgeHint is the hint that lets Docker's current defaults widen the bridge's binding. weft never does that
 // itself, because the ports may be closed on purpose.
-const recreateBridge = "to apply the current default to all containers on that bridge, which removes those run with " +
+const recreateBridgeHint = "to apply the current default to all containers on that bridge, which removes those run with " +
 	"--rm and resets the bridge's other settings: " +
 	`ids=$(docker network inspect -f '{{range $id, $_ := .Containers}}{{$id}} {{end}}' docker_gwbridge) && ` +
 	"docker stop $ids && docker network rm docker_gwbridge && docker start $ids"
 
-// keptBinding explains a binding of the bridge that is no longer Docker's default, if it affects the container. A
+// explainOldBinding explains a binding of the bridge that is no longer Docker's default, if it affects the container. A
 // notice reports a binding that violates the default.
-func keptBinding(u docker.GatewayUser, options, defaults map[string]string) []doctor.Result {
+func explainOldBinding(u docker.GatewayUser, options, defaults map[string]string) []doctor.Result {
 	binding, _ := netip.ParseAddr(options[optionBinding]) // invalid: all addresses
 	restricts := binding.IsValid() && !binding.IsUnspecified() && len(u.Defaulted) > 0
 	isCurrent := options[optionBinding] == defaults[optionBinding]
@@ -87,7 +87,7 @@ func keptBinding(u docker.GatewayUser, options, defaults map[string]string) []do
 		Text: fmt.Sprintf("its ports are published only on %s: docker_gwbridge keeps the host_binding_ipv4=%v with "+
 			"which it was created, although daemon.json no longer has that setting. An address in -p overrides it, as "+
 			"in -p 0.0.0.0:8080:80", listPorts(u.Defaulted), binding),
-		Try: recreateBridge,
+		Try: recreateBridgeHint,
 	}}
 }
 

@@ -22,7 +22,7 @@ func TestKeptBindingIsExplained(t *testing.T) {
 		{"0.0.0.0", "", false},
 		{"192.0.2.1", "127.0.0.1", false}, // a notice reports this
 	} {
-		got := keptBinding(user, options{optionBinding: test.bridge}, options{optionBinding: test.daemon})
+		got := explainOldBinding(user, options{optionBinding: test.bridge}, options{optionBinding: test.daemon})
 		if (len(got) == 1) != test.explained {
 			t.Errorf("%+v: got %v", test, got)
 		}
@@ -33,7 +33,7 @@ func TestKeptBindingIsExplained(t *testing.T) {
 		}
 	}
 
-	if got := keptBinding(docker.GatewayUser{Name: "db"}, options{optionBinding: "127.0.0.1"}, nil); got != nil {
+	if got := explainOldBinding(docker.GatewayUser{Name: "db"}, options{optionBinding: "127.0.0.1"}, nil); got != nil {
 		t.Errorf("a container that chose its addresses is not affected, but got %v", got)
 	}
 }

@@ -58,8 +58,8 @@ func outdatedOptions(options, defaults map[string]string) (names []string) {
 // maxPorts limits the ports that a notice lists.
 const maxPorts = 20
 
-// restartMembers is the hint that has prepare replace the bridge.
-const restartMembers = "stop all its containers together, which removes those run with --rm, and start them again: " +
+// restartMembersHint is the hint that has prepare replace the bridge.
+const restartMembersHint = "stop all its containers together, which removes those run with --rm, and start them again: " +
 	`ids=$(docker network inspect -f '{{range $id, $_ := .Containers}}{{$id}} {{end}}' docker_gwbridge) && ` +
 	"docker stop $ids && docker start $ids"
 
@@ -88,7 +88,7 @@ func gatewayNotices(
 		Code: report.NoticeBridgeDefaults,
 		Message: "docker_gwbridge, which connects containers on weft networks to the outside, lacks Docker's default " +
 			strings.Join(settings, " and "),
-		Hint: restartMembers,
+		Hint: restartMembersHint,
 	}
 
 	if len(ports) > maxPorts {

@@ -56,7 +56,7 @@ func TestGatewayFollowsDockersDefaults(t *testing.T) {
 		nw := &Network{gateway: gateway{docker: engine, log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
 		start := func(wantID string, wantNotices int) {
 			t.Helper()
-			if err := nw.gateway.prepare(t.Context()); err != nil {
+			if err := nw.gateway.prepareBridge(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			nw.checkGateway(t.Context())

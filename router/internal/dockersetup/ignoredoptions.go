@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	bridgeOption = "com.docker.network.bridge." // the prefix of most options of Docker's bridge driver
-	gatewayMode  = bridgeOption + "gateway_mode_"
-	hostIPv4     = "com.docker.network.host_ipv4"
+	bridgeOptionPrefix = "com.docker.network.bridge." // the prefix of most options of Docker's bridge driver
+	gatewayModePrefix  = bridgeOptionPrefix + "gateway_mode_"
+	hostIPv4           = "com.docker.network.host_ipv4"
 	// maxIgnored limits the options in one notice.
 	maxIgnored = 16
 )
@@ -28,8 +28,8 @@ var otherBridgeOptions = []string{
 	"com.docker.network.host_ipv6",
 }
 
-// bridgeDefaults are the values that ask for what a weft network does anyway, by the rest of the option's name.
-var bridgeDefaults = map[string]string{
+// noOpValues are the values that ask for what a weft network does anyway, by the rest of the option's name.
+var noOpValues = map[string]string{
 	"enable_icc":           "true",
 	"enable_ip_masquerade": "true",
 	"gateway_mode_ipv4":    "nat",
@@ -41,7 +41,7 @@ var bridgeDefaults = map[string]string{
 // checkOptions reports the bridge options on weft networks. The driver accepts those options, because Compose files
 // that were written for a bridge have them.
 func (nw *Network) checkOptions(ctx context.Context) error {
-	all, err := nw.o.Docker.NetworkConfigs(ctx, driverName)
+	all, err := nw.opts.Docker.NetworkConfigs(ctx, driverName)
 	if err == nil {
 		nw.reportOptions(all)
 	}
@@ -59,25 +59,25 @@ func (nw *Network) reportOptions(all []docker.NetworkConfig) {
 		if len(serious) > 0 {
 			notices = append(notices, optionNotice(n, serious))
 		}
-		if len(harmless) > 0 && !nw.logged[n.ID] {
-			nw.o.Log.Info("bridge options have no effect on a weft network", "network", n.Name, "options", harmless)
+		if len(harmless) > 0 && !nw.loggedNetworks[n.ID] {
+			nw.opts.Log.Info("bridge options have no effect on a weft network", "network", n.Name, "options", harmless)
 		}
 		seen[n.ID] = true
 	}
 
-	nw.logged = seen
-	nw.ignored.Store(&notices)
+	nw.loggedNetworks = seen
+	nw.optionNotices.Store(&notices)
 }
 
 // ignoredOptions returns a network's bridge options that have no effect. On a bridge, the serious ones change who can
 // connect, or from which address.
 func ignoredOptions(n docker.NetworkConfig) (serious, harmless []string) {
 	for _, name := range slices.Sorted(maps.Keys(n.Options)) {
-		short, hasPrefix := strings.CutPrefix(name, bridgeOption)
+		short, hasPrefix := strings.CutPrefix(name, bridgeOptionPrefix)
 		isBridgeOption := hasPrefix || slices.Contains(otherBridgeOptions, name)
 		switch {
-		case !isBridgeOption, strings.EqualFold(n.Options[name], bridgeDefaults[short]):
-		case strings.HasPrefix(name, gatewayMode), name == hostIPv4:
+		case !isBridgeOption, strings.EqualFold(n.Options[name], noOpValues[short]):
+		case strings.HasPrefix(name, gatewayModePrefix), name == hostIPv4:
 			serious = append(serious, fmt.Sprintf("%.80q", name))
 		default:
 			harmless = append(harmless, name)
@@ -95,7 +95,7 @@ func optionNotice(n docker.NetworkConfig, serious []string) report.Notice {
 		Hint: "recreate the network without them",
 	}
 
-	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayMode) }
+	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayModePrefix) }
 	if !n.Internal && slices.ContainsFunc(serious, isGatewayMode) {
 		notice.Message += "; published ports are open on the host's addresses, whatever the gateway mode"
 		notice.Hint += ", and remove each -p that must stay closed, or give it an address such as 127.0.0.1" +

@@ -38,7 +38,7 @@ func TestOptionNotices(t *testing.T) {
 		if times := strings.Count(log.String(), tt.option); times > 1 || (times == 1) != tt.logged {
 			t.Errorf("%+v: the log has %q", tt, &log)
 		}
-		got := fmt.Sprint(*nw.ignored.Load())
+		got := fmt.Sprint(*nw.optionNotices.Load())
 		if strings.Contains(got, tt.option) != tt.named || strings.Contains(got, open) != tt.saysOpen {
 			t.Errorf("%+v: got %s", tt, got)
 		}

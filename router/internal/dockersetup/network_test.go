@@ -68,10 +68,10 @@ func TestRemoveDuringCreation(t *testing.T) {
 		<-creating
 		nw.Remove(t.Context())
 	}()
-	nw.create(t.Context())
+	nw.ensureDefault(t.Context())
 	<-removed
 	// The router calls create again after Docker's event for the removal.
-	nw.create(t.Context())
+	nw.ensureDefault(t.Context())
 	if exists.Load() {
 		t.Error("the network weft exists after Remove")
 	}

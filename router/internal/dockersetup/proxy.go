@@ -39,7 +39,7 @@ type ProxyOptions struct {
 
 // Proxy serves the Docker API to clients whose containers should join the mesh. It implements proxy.Backend.
 type Proxy struct {
-	o        ProxyOptions
+	opts     ProxyOptions
 	log      *slog.Logger
 	docker   *docker.Client
 	space    Space
@@ -51,18 +51,18 @@ type Proxy struct {
 
 // NewProxy returns a Proxy that creates Docker networks through nw, and shares its Docker client.
 func NewProxy(nw *Network, o ProxyOptions) *Proxy {
-	return &Proxy{o: o, log: nw.o.Log, docker: nw.o.Docker, space: nw.o.Space, networks: nw}
+	return &Proxy{opts: o, log: nw.opts.Log, docker: nw.opts.Docker, space: nw.opts.Space, networks: nw}
 }
 
 // Listen opens the listeners given with -H, and the default socket, whose failure is not fatal.
 func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error) {
-	if p.o.Disabled {
+	if p.opts.Disabled {
 		return nil, nil
 	}
 
-	for _, host := range p.o.Hosts {
+	for _, host := range p.opts.Hosts {
 		open := func(ctx context.Context) (net.Listener, error) { return p.listenOn(ctx, host) }
-		l, err := p.o.Listeners.Listen(ctx, "proxy-listen", host, open)
+		l, err := p.opts.Listeners.Listen(ctx, "proxy-listen", host, open)
 		if err != nil {
 			for _, l := range listeners {
 				l.Close()
@@ -72,7 +72,7 @@ func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error
 		listeners = append(listeners, l)
 	}
 
-	if l, err := p.listenUnix(ctx, p.o.Socket); err != nil {
+	if l, err := p.listenUnix(ctx, p.opts.Socket); err != nil {
 		p.log.Error("cannot serve the Docker API proxy; `weft env` will not work", "err", err)
 	} else {
 		listeners = append(listeners, l)
@@ -92,7 +92,7 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 
 	path, isSocket := strings.CutPrefix(host, "unix://")
 	if !isSocket {
-		conf, err := proxy.TLSConfig(p.o.TLS)
+		conf, err := proxy.TLSConfig(p.opts.TLS)
 		if err != nil {
 			return nil, &api.Error{
 				Err:  err,
@@ -137,12 +137,12 @@ func (p *Proxy) listenUnix(ctx context.Context, path string) (net.Listener, erro
 	p.sockets = append(p.sockets, path)
 	p.mu.Unlock()
 
-	p.adoptOwner()
+	p.copySocketOwner()
 	return l, nil
 }
 
-// adoptOwner gives the proxy's UNIX sockets the owner and mode of Docker's socket.
-func (p *Proxy) adoptOwner() {
+// copySocketOwner gives the proxy's UNIX sockets the owner and mode of Docker's socket.
+func (p *Proxy) copySocketOwner() {
 	info, err := os.Stat(p.docker.Socket())
 	// Docker's socket may not exist yet, or may not be on this host.
 	if err != nil {
@@ -168,7 +168,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners []net.Listener) error {
 		return nil
 	}
 
-	o := p.o.Rewrite
+	o := p.opts.Rewrite
 	o.Dial, o.Backend, o.Log = p.docker.Dial, p, p.log
 	server := proxy.New(o)
 
@@ -179,8 +179,8 @@ func (p *Proxy) Serve(ctx context.Context, listeners []net.Listener) error {
 	group.Go(func() error {
 		// Docker recreates its socket when it starts.
 		for ctx.Err() == nil {
-			again := p.networks.changed.Next()
-			p.adoptOwner()
+			again := p.networks.dockerChanged.Next()
+			p.copySocketOwner()
 			select {
 			case <-ctx.Done():
 			case <-again:
@@ -220,7 +220,7 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 			subnet, endpoint.Addr = arg.Prefix.Masked(), arg.Prefix.Addr()
 		}
 
-		if endpoint.Network, err = p.network(ctx, subnet); err != nil {
+		if endpoint.Network, err = p.ensureSubnetNetwork(ctx, subnet); err != nil {
 			return nil, err
 		}
 		if slices.ContainsFunc(out, func(o proxy.Endpoint) bool { return o.Network == endpoint.Network }) {
@@ -232,9 +232,9 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 	return out, nil
 }
 
-// network returns the name of weft's own Docker network for a subnet, creating it if necessary. It never reuses a
+// ensureSubnetNetwork returns the name of weft's own Docker network for a subnet, creating it if necessary. It never reuses a
 // user's network, which may have other settings.
-func (p *Proxy) network(ctx context.Context, subnet netip.Prefix) (string, error) {
+func (p *Proxy) ensureSubnetNetwork(ctx context.Context, subnet netip.Prefix) (string, error) {
 	own := driverName
 	if subnet != p.space.DefaultSubnet() {
 		own = NetworkName(subnet)
@@ -245,10 +245,10 @@ func (p *Proxy) network(ctx context.Context, subnet netip.Prefix) (string, error
 		return own, err
 	}
 
-	if _, err := p.networks.o.Driver.Pool(ctx, subnet); err != nil {
+	if _, err := p.networks.opts.Driver.Pool(ctx, subnet); err != nil {
 		return "", fmt.Errorf("WEFT_CIDR: %w", err)
 	}
-	_, err = p.networks.ensure(ctx, own, subnet)
+	_, err = p.networks.ensureNetwork(ctx, own, subnet)
 	return own, err
 }
 

@@ -107,7 +107,7 @@ func TestNetworkOfProxy(t *testing.T) {
 		}
 		nw := NewNetwork(NetworkOptions{Log: log, Docker: client, Driver: anyPool{}, Space: defaultSpace{}})
 
-		got, err := NewProxy(nw, ProxyOptions{}).network(t.Context(), netip.MustParsePrefix(tt.subnet))
+		got, err := NewProxy(nw, ProxyOptions{}).ensureSubnetNetwork(t.Context(), netip.MustParsePrefix(tt.subnet))
 		_, conflict := errors.AsType[*otherNetworkError](err)
 		if conflict != tt.conflict || (err == nil && got != tt.want) || (err != nil && !conflict) || strings.Join(engine.made, " ") != tt.made {
 			t.Errorf("%s: %q, %v, made %v; want %q, made %q", tt.what, got, err, engine.made, tt.want, tt.made)

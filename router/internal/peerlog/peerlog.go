@@ -24,14 +24,14 @@ func New(log *slog.Logger, nickname func(peer.ID) string) *slog.Logger {
 
 type handler struct {
 	slog.Handler
-	nickname func(peer.ID) string
+	nicknameOf func(peer.ID) string
 }
 
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.nickname}
+	return handler{h.Handler.WithAttrs(attrs), h.nicknameOf}
 }
 func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.nickname}
+	return handler{h.Handler.WithGroup(name), h.nicknameOf}
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
@@ -48,7 +48,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 			continue
 		}
 		if id, err := peer.ParseID(a.Value.String()); err == nil {
-			if name := h.nickname(id); name != "" {
+			if name := h.nicknameOf(id); name != "" {
 				out.AddAttrs(slog.String(key, name))
 			}
 		}

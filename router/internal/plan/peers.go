@@ -37,7 +37,7 @@ func planPeers(
 
 	peers = slices.Grow(peers, len(hosts))
 	for _, h := range hosts {
-		largest := in.MTUs.of(h.ID)
+		largest := in.MTUs.toHost(h.ID)
 		if keyOwner[h.Record.WireGuard] != h.ID {
 			continue
 		}
@@ -49,12 +49,12 @@ func planPeers(
 			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
 		}
 		if in.Refused != nil {
-			allowed = without(allowed, in.Refused(h.ID))
+			allowed = subtractRefused(allowed, in.Refused(h.ID))
 		}
 		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 
-		endpoints := candidates(h, in.Observe(h.ID))
+		endpoints := candidateEndpoints(h, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
 			ID:      h.ID,
 			Device:  h.Record.Device(),
@@ -66,7 +66,7 @@ func planPeers(
 				AllowedIPs:   slices.Compact(allowed),
 				Keepalive:    keepalive,
 			},
-			Try: sameFamily(usableEndpoints(endpoints, prefix, in.Range, in.Reaches), in.Own),
+			Try: inOwnFamilies(usableEndpoints(endpoints, prefix, in.Range, in.Reaches), in.Own),
 		})
 	}
 
@@ -74,9 +74,9 @@ func planPeers(
 	return peers, disputes
 }
 
-// candidates returns the endpoints that a host's tunnel may try, best first. While some are withheld, the address at
+// candidateEndpoints returns the endpoints that a host's tunnel may try, best first. While some are withheld, the address at
 // which it was last heard stands in for them, so that the device does not keep sending to one of them.
-func candidates(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
+func candidateEndpoints(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
 	all := slices.Concat(h.Record.Endpoints, observed)
 	if len(h.Withheld) == 0 {
 		return all
@@ -85,8 +85,8 @@ func candidates(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
 	return append(all, h.LastHeard)
 }
 
-// without returns the parts of some blocks that are outside the refused IPv4 subnets.
-func without(blocks, refused []netip.Prefix) []netip.Prefix {
+// subtractRefused returns the parts of some blocks that are outside the refused IPv4 subnets.
+func subtractRefused(blocks, refused []netip.Prefix) []netip.Prefix {
 	if len(refused) == 0 {
 		return blocks
 	}
@@ -132,8 +132,8 @@ func usableEndpoints(es []netip.AddrPort, control, whole netip.Prefix, reaches f
 	return out
 }
 
-// sameFamily drops the endpoints of an address family that this host lacks, unless no others remain.
-func sameFamily(endpoints, own []netip.AddrPort) []netip.AddrPort {
+// inOwnFamilies drops the endpoints of an address family that this host lacks, unless no others remain.
+func inOwnFamilies(endpoints, own []netip.AddrPort) []netip.AddrPort {
 	out := slices.DeleteFunc(slices.Clone(endpoints), func(e netip.AddrPort) bool {
 		return !slices.ContainsFunc(own, func(o netip.AddrPort) bool {
 			return o.Addr().Unmap().Is4() == e.Addr().Unmap().Is4()

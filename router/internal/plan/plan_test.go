@@ -244,7 +244,7 @@ func TestCandidatesOfHostBehindNAT(t *testing.T) {
 		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, try: []netip.AddrPort{vpn, public}},
 	} {
 		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
-		if got := candidates(h, nil); fmt.Sprint(got) != fmt.Sprint(c.try) {
+		if got := candidateEndpoints(h, nil); fmt.Sprint(got) != fmt.Sprint(c.try) {
 			t.Errorf("%s: the tunnel tries %v, want %v", name, got, c.try)
 		}
 	}
