@@ -16,12 +16,12 @@ const dnsArgsFile = "dns-args"
 
 // dnsArgs returns the docker run flags that select the mesh's DNS server and search both the mesh domain and the
 // host's domains. It returns "" if there is no server.
-func dnsArgs(server netip.Addr, domain string, hosts []string) string {
+func dnsArgs(server netip.Addr, domain string, hostDomains []string) string {
 	if !server.IsValid() {
 		return ""
 	}
 	args := "--dns=" + server.String()
-	for _, d := range append([]string{domain}, hosts...) {
+	for _, d := range append([]string{domain}, hostDomains...) {
 		if arg := " --dns-search=" + strings.TrimSuffix(d, "."); !strings.Contains(args+" ", arg+" ") {
 			args += arg
 		}

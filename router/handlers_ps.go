@@ -32,12 +32,14 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 	}
 
 	if q.WantsJSON() {
+		// Only the JSON form names each container's networks, and a partial report is enough to look those up.
 		if v := h.view.Load(); v != nil {
 			report.Report{Networks: v.networkReport(), Misplaced: h.reporter.misplacedAddrs()}.SetNetworks(rows)
 		}
 		return append([]report.Attachment{}, rows...), nil
 	}
 
+	// A container that was asked for by name is listed even if it is stopped.
 	if len(named) > 0 {
 		return report.RenderAttachments(rows), nil
 	}

@@ -11,6 +11,7 @@ import (
 // and holds named duplicates of the DNS sockets. That process answers "L" with "." and one name per line, and
 // closes a socket on "D" NAME. Each request uses its own SOCK_SEQPACKET connection.
 func dropHeldSockets(runDir string) {
+	// request returns the reply, or "" after any failure.
 	request := func(text string) string {
 		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, "sockets.sock"), time.Second)
 		if err != nil {

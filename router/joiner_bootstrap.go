@@ -9,8 +9,8 @@ import (
 	"weft/router/internal/membership"
 )
 
-// chooseFounding returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
-// hosts were launched with. See package mesh.
+// chooseFounding returns the parameters, such as the address range, with which this host creates the mesh. Package mesh
+// calls it if this host is elected to do so, usually as the first in the peer list that all hosts were launched with.
 func (j *joiner) chooseFounding() (mesh.Founding, error) {
 	if j.space.IsObserver() {
 		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
@@ -23,7 +23,7 @@ func (j *joiner) chooseFounding() (mesh.Founding, error) {
 		return founding, withHint(err)
 	}
 
-	// A running router cannot change its range.
+	// A running router cannot change its range, so the operator must stop it before following the hint.
 	if err := j.underlay.checkFounding(founding); err != nil {
 		return founding, fmt.Errorf("%w; first run `weft stop`, and launch with the same flags, peers and secret",
 			withHint(err))
@@ -41,7 +41,7 @@ func withHint(err error) error {
 
 // bootstrappedHere reports whether this launch created the mesh.
 func (j *joiner) bootstrappedHere(st *mesh.State) bool {
-	// After a loss of state, a peer has returned the record of the mesh's creation.
+	// A host that has lost its state learns from a peer that it once created the mesh. This launch did not.
 	if j.member.Lost {
 		return false
 	}
@@ -49,29 +49,34 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	return j.member.Founded || justFounded
 }
 
-// describeBootstrapWait describes which host will create the mesh, what it is waiting for, and what to do if that never happens.
-// It returns nil if no peers are listed or the mesh is known. password is true if the secret is derived from one.
-func describeBootstrapWait(prospect mesh.Prospect, password bool) []string {
+// describeBootstrapWait returns the status lines for a host that was launched with a peer list, while no mesh exists:
+// which host will create it, what that host is waiting for, and what to do if that never happens. It returns nil if no
+// peers are listed or the mesh is known. hasPassword is true if the secret is derived from a password.
+func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 	if prospect.Hosts == 0 {
 		return nil
 	}
 
-	who := prospect.First
+	creator := prospect.First
 	if prospect.Self {
-		who = "this host"
+		creator = "this host"
 	}
-	text := who + ", the first host listed, creates the mesh if none exists"
+	text := creator + ", the first host listed, creates the mesh if none exists"
 
+	// The first host creates the mesh once it reaches a majority of the listed hosts, and none of them has another
+	// list. The cases name the first obstacle. Without one, no advice is needed.
 	majority := fmt.Sprintf("%d of the %d listed hosts", prospect.Majority(), prospect.Hosts)
 	switch {
 	case !prospect.Met:
 		text += ", but has not been reached yet"
 	case prospect.Forwarded && prospect.Hosts == 1:
 		text += ", but its address may lead to other hosts too, so list at least one more"
+	// Astray lists the hosts that are reachable, but do not wait for the first one.
 	case len(prospect.Astray) > 0:
 		text += fmt.Sprintf(" once %s wait for it, but these do not: %s (launch all hosts with the same peers in the "+
 			"same order, and the same release)",
 			majority, strings.Join(prospect.Astray, ", "))
+	// There counts the listed hosts that are reachable, including this one.
 	case prospect.There < prospect.Majority():
 		text += " once " + majority + " accept its connections; some accept none from here, because they are not " +
 			"running or are behind a firewall or NAT (see `weft status connections`)"
@@ -89,31 +94,32 @@ func describeBootstrapWait(prospect mesh.Prospect, password bool) []string {
 	}
 
 	fallback := "`weft reset`, then `weft launch`, creates a separate mesh here, with its own token"
-	if password {
+	if hasPassword {
 		fallback = "`weft stop`, then `weft launch` with the same password and flags but no peers, creates it here"
 	}
 	return []string{text, "if that never happens: " + fallback}
 }
 
-// waitsForPrivate reports whether this host has not joined, and all targets that do not answer have private addresses.
-// A cloud VM does not know its public address, so its token has only those.
+// waitsForPrivate reports whether this host has not joined, and waits for silent targets that all have private
+// addresses. That deserves a hint: a cloud VM does not know its public address, so its token has only private ones.
 func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 	if !st.Founding.IsZero() {
 		return false
 	}
 
-	private := false
+	foundPrivate := false
 	for _, t := range targets {
-		// Without a peer list, a target is this host only if the token's issuer has the same private address.
+		// This host's own entry in a peer list is not waited for. Without a peer list, a target leads to this host only
+		// because the token's issuer has the same private address, so it counts as silent.
 		ownEntry := t.State == mesh.TargetSelf && st.Prospect.Hosts > 0
 		answered := !t.Peer.IsZero() || t.Refused || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
 		switch {
 		case ownEntry, answered:
 		case prefixes.IsPrivate(t.Resolved.Addr()):
-			private = true
+			foundPrivate = true
 		default:
 			return false
 		}
 	}
-	return private
+	return foundPrivate
 }

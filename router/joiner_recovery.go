@@ -9,33 +9,36 @@ import (
 	"weft/router/internal/membership"
 )
 
-// maintainRecoveryFile updates the recovery file after each reconciliation that changes it, until ctx is canceled.
+// maintainRecoveryFile keeps the recovery file current until ctx is canceled. That file lists the peers' addresses, the
+// targets and the last grant, with which this host finds its mesh again if it loses its state file.
 func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 	// A file that cannot be read is replaced.
 	written, _ := os.ReadFile(filepath.Join(j.opts.StateDir, membership.RecoveryFile))
-	borrowed := j.member.Borrowed
+	recoveryTargets := j.member.Borrowed
 	failing := false
-	// While the state may be stale, the file may know more.
-	current := func() bool {
+	// While the state may be stale, the file may know more than the state does, and must not be overwritten.
+	stateIsCurrent := func() bool {
 		doubt, _ := j.db.Doubt()
 		return doubt == "" && !j.view.Load().State.Founding.IsZero()
 	}
 
-	for j.reconciled.Until(ctx, current) == nil {
-		again := j.reconciled.Next()
-		if len(borrowed) > 0 {
-			j.dropTargets(borrowed)
-			borrowed = nil
+	for j.reconciled.Until(ctx, stateIsCurrent) == nil {
+		nextReconciliation := j.reconciled.Next()
+		// If this launch has recovered from the file, the addresses that it took from there have done their job.
+		if len(recoveryTargets) > 0 {
+			j.dropTargets(recoveryTargets)
+			recoveryTargets = nil
 		}
 
 		content := j.member.RecoveryContent(j.view.Load().members, j.givenTargets(), j.space.LastGrant())
 		if !bytes.Equal(content, written) {
 			write := func() error { return membership.WriteRecovery(j.opts.StateDir, content) }
-			// A reset must leave no file behind.
+			// The write must not follow a reset, which has to leave no file behind.
 			err := j.reconciler.unlessStopped(write)
 			if err == nil {
 				written = content
 			} else if !failing {
+				// Only the first of a series of failures is logged.
 				j.log.Warn("cannot save the peers' addresses for recovery; retrying", "err", err)
 			}
 			failing = err != nil
@@ -43,7 +46,7 @@ func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 
 		select {
 		case <-ctx.Done():
-		case <-again:
+		case <-nextReconciliation:
 		}
 	}
 	return nil
@@ -51,7 +54,7 @@ func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 
 // dropTargets forgets the addresses that were only needed for a recovery.
 func (j *joiner) dropTargets(addrs []string) {
-	_ = j.mesh.Forget(addrs) // the operator may have been faster
+	_ = j.mesh.Forget(addrs) // the operator may have forgotten them already
 	if err := j.saveTargets(nil); err != nil {
 		j.log.Warn("cannot save the targets", "err", err)
 	}

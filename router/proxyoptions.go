@@ -59,17 +59,19 @@ func (o Options) hostnameMatch() (*regexp.Regexp, error) {
 	return match, nil
 }
 
+// validateProxy returns the errors in the flags of the Docker API proxy. A TCP listener requires all three TLS files,
+// and those files require a TCP listener.
 func (o Options) validateProxy() (errs []error) {
 	hosts := o.proxyHosts()
 	files := o.ProxyTLS
-	tcp := slices.ContainsFunc(hosts, func(h string) bool { return !strings.HasPrefix(h, "unix://") })
-	switch complete := files.CA != "" && files.Cert != "" && files.Key != ""; {
-	case !tcp && files != (proxy.TLSFiles{}):
+	hasTCP := slices.ContainsFunc(hosts, func(h string) bool { return !strings.HasPrefix(h, "unix://") })
+	switch hasAllFiles := files.CA != "" && files.Cert != "" && files.Key != ""; {
+	case !hasTCP && files != (proxy.TLSFiles{}):
 		errs = append(errs,
 			errors.New("--tlscacert, --tlscert and --tlskey apply only to -H tcp://, which is not given"))
 	case len(hosts) > 0 && o.NoProxy:
 		errs = append(errs, errors.New("-H sets an address for the API proxy, which is disabled"))
-	case tcp && !complete:
+	case hasTCP && !hasAllFiles:
 		errs = append(errs,
 			errors.New("-H tcp:// requires --tlscacert, --tlscert and --tlskey, "+
 				"because Docker API access is equivalent to root"))

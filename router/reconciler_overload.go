@@ -16,14 +16,16 @@ const (
 	minPeersForPause = 16 // peers; with fewer, a reconciliation is cheap and a pause would only delay routes
 )
 
-// pauseAfter waits in proportion to the time that a reconciliation took. Changes that arrive meanwhile share the next one,
-// so a busy host falls no further behind. A change that may remove access ends the overload backoff.
+// pauseAfter waits in proportion to the time that a reconciliation took. Changes that arrive meanwhile share the next
+// one, so a busy host falls no further behind. An overloaded host waits longer still, unless a change may remove
+// access.
 func (r *reconciler) pauseAfter(ctx context.Context, took time.Duration) {
 	v := r.view.Load()
 	if v == nil || len(v.Plan.Peers) < minPeersForPause {
 		return
 	}
 	_ = wait.Sleep(ctx, min(pauseFactor*took, maxPause))
+	// Pause consumes the triggers that arrive while it waits, so one is put back.
 	if overload.Pause(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.triggered, r.mayRemoveAccess) {
 		r.trigger()
 	}

@@ -11,15 +11,17 @@ import (
 	"weft/peer"
 )
 
-// retryRefusedTables requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event says
-// when it would accept the table.
+// retryRefusedTables requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event
+// says when it would accept the table.
 func retryRefusedTables(ctx context.Context, h *host.Host, reconciled *wait.Broadcast, trigger func()) error {
 	retry := wait.Backoff{First: time.Second, Max: 8 * time.Second}
 	for {
+		// The channel is taken before the check, so that a reconciliation in between is not missed.
 		next := reconciled.Next()
 		if h.Refusal().Cause == nil {
 			retry.Reset()
 		} else if retry.Sleep(ctx) == nil {
+			// Wait for the reconciliation that is requested now, and not for one that ran during the sleep.
 			next = reconciled.Next()
 			trigger()
 		}
@@ -38,16 +40,18 @@ type clientGate struct {
 	admitted map[peer.Key][]netip.Prefix // the allowed IPs of each client; nil before the first plan
 }
 
-// retainAdmitted returns the planned clients that are admitted, and forgets the others. A new router admits those that the
-// device has.
-func (g *clientGate) retainAdmitted(planned []peer.Config, device func(peer.Key) peer.Status) (kept []peer.Config) {
+// retainAdmitted returns the planned clients with only their admitted addresses, and forgets all other clients and
+// addresses. A new router admits what the device has already.
+func (g *clientGate) retainAdmitted(
+	planned []peer.Config, deviceStatus func(peer.Key) peer.Status,
+) (kept []peer.Config) {
 	for _, c := range planned {
-		had := g.admitted[c.PublicKey]
+		admitted := g.admitted[c.PublicKey]
 		if g.admitted == nil {
-			had = device(c.PublicKey).AllowedIPs
+			admitted = deviceStatus(c.PublicKey).AllowedIPs
 		}
 
-		isNew := func(p netip.Prefix) bool { return !slices.Contains(had, p) }
+		isNew := func(p netip.Prefix) bool { return !slices.Contains(admitted, p) }
 		c.AllowedIPs = slices.DeleteFunc(slices.Clone(c.AllowedIPs), isNew)
 		if len(c.AllowedIPs) > 0 {
 			kept = append(kept, c)

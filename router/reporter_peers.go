@@ -11,9 +11,10 @@ import (
 	"weft/router/space"
 )
 
-// addPeers adds the targets, connections and members to a report.
+// addPeers adds three lists to a report: the targets, which are the addresses that this host was told to dial; the
+// connections, which are tunnels and unanswered targets; and the members.
 func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
-	closed := r.tunnels.ClosedWays(st)
+	udpBlocked := r.tunnels.ClosedWays(st)
 	isTarget := map[peer.ID]bool{}
 	for _, t := range r.targets.List() {
 		// A former member is still dialed, so that it can return, but is not expected to answer.
@@ -25,12 +26,13 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 		target := report.Target{Address: t.Given, State: t.State, Error: t.Err, Retry: t.NextTry}
 		if !t.Peer.IsZero() {
 			target.Peer = t.Peer.String()
-			target.Error = cmp.Or(closed[t.Peer], t.Err)
+			target.Error = cmp.Or(udpBlocked[t.Peer], t.Err)
 			isTarget[t.Peer] = true
 		}
 		out.Targets = append(out.Targets, target)
 
-		// A target may be this host, because every host may be launched with the same list of peers.
+		// A target without a known host has no tunnel, so it is listed as a connection of its own. It may also be this
+		// host, because every host may be launched with the same list of peers.
 		if t.Peer.IsZero() && t.State != mesh.TargetSelf {
 			out.Connections = append(out.Connections, report.Connection{
 				Outbound: true,
@@ -42,11 +44,12 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 		}
 	}
 
+	// Each planned tunnel is a connection. It counts as outbound if a target leads to that host.
 	for _, p := range v.Plan.Peers {
 		if v.isAbsentFormer(st, p.ID) {
 			continue
 		}
-		c := r.tunnels.Connection(p, st, closed[p.ID])
+		c := r.tunnels.Connection(p, st, udpBlocked[p.ID])
 		c.Outbound, c.Nickname = isTarget[p.ID], names[p.ID]
 		out.Connections = append(out.Connections, c)
 	}
@@ -56,27 +59,30 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 	})
 
 	for _, h := range st.Hosts {
+		// Hosts that were reset are omitted, and so are removed ones that are not expected back.
 		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
-			out.Peers = append(out.Peers, r.peerReport(h, v, closed[h.ID]))
+			out.Peers = append(out.Peers, r.peerReport(h, v, udpBlocked[h.ID]))
 		}
 	}
 }
 
-// leadsToFormerMember reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten one.
+// leadsToFormerMember reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten
+// one.
 func (r *reporter) leadsToFormerMember(t mesh.Target, v *view, st *mesh.State) bool {
 	return v.isAbsentFormer(st, t.Peer) || r.targets.IsStale(t) || r.mesh.Keyring().HasEvicted(t.Peer)
 }
 
-// peerReport describes a member of the mesh. closed is the reason why no tunnel to it is possible, if any.
-func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
+// peerReport describes a member of the mesh. tunnelErr is the reason why no tunnel to it is possible, if any.
+func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Peer {
 	member := report.Peer{
 		ID:       h.ID.String(),
 		Nickname: h.Record.Nickname,
 		Self:     h.Self,
 		State:    peerState(h),
-		Error:    closed,
+		Error:    tunnelErr,
 	}
 	member.RouterDown = h.RouterDown
+	// Another host may have taken over the address space of an absent one.
 	if !h.Self && h.Liveness != mesh.Alive {
 		member.TakenBy = space.TakenBy(v.State, v.Ledger, h.ID)
 	}
@@ -89,8 +95,10 @@ func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
 			for _, a := range p.Config.AllowedIPs {
 				member.AllowedIPs = append(member.AllowedIPs, a.String())
 			}
+
+			// A WireGuard session outlives its peer for a while, so the host must also be alive and answer probes.
 			session := r.tunnels.HasSession(p.ID)
-			member.Established = session && h.Liveness == mesh.Alive && closed == "" && !r.tunnels.Silent(p.ID)
+			member.Established = session && h.Liveness == mesh.Alive && tunnelErr == "" && !r.tunnels.Silent(p.ID)
 		}
 	}
 	return member
@@ -123,6 +131,7 @@ func peerState(h mesh.Host) string {
 // describePeers adds to each member of a report what the tables and hints need to know about it.
 func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 	networks := r.networks.Registry()
+	// argument names a host in a command: by its nickname if that is unambiguous, and else by its ID.
 	argument := r.space.Arguments(st)
 	for i := range peers {
 		member := &peers[i]
@@ -137,6 +146,7 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 		if member.Self {
 			// The host's record may truncate the version.
 			member.Version = r.opts.Version
+			// Only this host knows its networks that have no subnet yet.
 			_, unassigned := r.containers.Networks().Subnets()
 			for _, name := range slices.Sorted(slices.Values(unassigned)) {
 				// A network has no name until Docker has reported one.

@@ -48,7 +48,8 @@ func (r *Router) maySwitch() bool {
 	return r.joiner.vetMesh(other) == nil
 }
 
-// awaitSwitch returns ErrRestart as soon as this host may switch to another mesh.
+// awaitSwitch returns ErrRestart as soon as this host may switch to another mesh. It returns nil if the router exits or
+// is stopped first.
 func (r *Router) awaitSwitch(ctx context.Context) error {
 	if r.reconciled.Until(ctx, r.maySwitch) != nil {
 		return nil
@@ -62,6 +63,7 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 		return nil
 	}
 
+	// No address may be allocated from the range that is about to be given up.
 	r.space.Block(errSwitching)
 	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Founding.Subnet {
 		// The next router creates the Docker network with the new subnet.
@@ -86,8 +88,9 @@ func (r *Router) holdRestart() (release func(), err error) {
 	return r.exit.restartMu.RUnlock, nil
 }
 
-// abandonMesh makes the state that of a host which waits to join its targets. All parts have stopped. If
-// an address was allocated or a host has joined at the last moment, the router merely restarts.
+// abandonMesh discards this host's own mesh from the state, so that the next router waits to join its targets. All
+// components have stopped. If an address was allocated or a host has joined at the last moment, the router merely
+// restarts.
 func (r *Router) abandonMesh() error {
 	if !r.maySwitch() {
 		return nil

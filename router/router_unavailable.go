@@ -47,8 +47,9 @@ func (r *Router) checkDNSListen() error {
 // dockerDialTimeout limits the check of --docker-api.
 const dockerDialTimeout = 2 * time.Second
 
-// checkDockerAPI refuses a change to a --docker-api at which nothing listens. A launch only warns, because it may
-// precede Docker's start.
+// checkDockerAPI dials --docker-api, unless that setting is tolerated. If nothing listens there, a router that resumes
+// fails, so that a change to a wrong address is refused. Other launches only warn, because they may precede Docker's
+// start.
 func (r *Router) checkDockerAPI(ctx context.Context) error {
 	if r.opts.DockerAPI == "" || r.opts.tolerates("docker-api") {
 		return nil

@@ -32,6 +32,7 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 		diagnosis.Host = name
 	}
 
+	// The token file shows that this host is in a mesh, and the lock file how its last router has ended.
 	_, err := os.Stat(filepath.Join(opts.StateDir, membership.TokenFile))
 	diagnosis.Launched = err == nil
 	if diagnosis.Process, diagnosis.Crashed, err = inspectRunLock(opts.RunDir); err != nil {
@@ -42,6 +43,7 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 		return diagnosis, nil
 	}
 
+	// Try what a start would need: the kernel's features, the device and the ports.
 	h := host.New(opts.Log)
 	if err := h.CheckKernel(); errors.Is(err, errors.ErrUnsupported) {
 		diagnosis.Kernel, diagnosis.KernelHint = err.Error(), strings.Join(api.Hints(err), "; ")
@@ -63,7 +65,7 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 
 // inspectRunLock inspects the run directory's lock. It returns the PID that holds it, or whether the last router
 // crashed.
-func inspectRunLock(runDir string) (process int, crashed bool, err error) {
+func inspectRunLock(runDir string) (pid int, crashed bool, err error) {
 	f, err := os.Open(filepath.Join(runDir, "weft.lock"))
 	if errors.Is(err, os.ErrNotExist) {
 		return 0, false, nil
@@ -75,14 +77,16 @@ func inspectRunLock(runDir string) (process int, crashed bool, err error) {
 
 	text := make([]byte, 16)
 	n, _ := f.ReadAt(text, 0)
+	// If the lock is free, no router runs, and a PID in the file is left from a crash.
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB); err == nil {
 		return 0, n > 0, nil
 	}
-	process, err = strconv.Atoi(strings.TrimSpace(string(text[:n])))
-	return process, false, err
+	pid, err = strconv.Atoi(strings.TrimSpace(string(text[:n])))
+	return pid, false, err
 }
 
-// findPortHolder tries to listen on addr, and identifies the process that is using it, if any.
+// findPortHolder tries to listen on addr. If the port is in use, it returns one element that names the process, and the
+// launch flag that selects another port.
 func findPortHolder(flag, network, addr string) []doctor.Taken {
 	if addr == "" {
 		return nil
@@ -104,16 +108,17 @@ func findPortHolder(flag, network, addr string) []doctor.Taken {
 		return nil
 	}
 
+	// Listen has accepted the syntax of addr. A host name leaves the address invalid.
 	_, number, _ := net.SplitHostPort(addr)
 	port, _ := strconv.ParseUint(number, 10, 16)
-	at := netip.IPv4Unspecified()
+	ip := netip.IPv4Unspecified()
 	if host, _, _ := net.SplitHostPort(addr); host != "" {
-		at, _ = netip.ParseAddr(host)
+		ip, _ = netip.ParseAddr(host)
 	}
 	return []doctor.Taken{{
 		Flag:   flag,
 		At:     strings.ToUpper(network) + " port " + number,
-		Holder: dns.Holder(network, netip.AddrPortFrom(at, uint16(port))),
+		Holder: dns.Holder(network, netip.AddrPortFrom(ip, uint16(port))),
 	}}
 }
 

@@ -20,12 +20,12 @@ type view struct {
 	Folded payload.Folded
 	Ring   *ipam.Ring
 	Ledger *ipam.Ledger      // nil while the range is not known
-	Stray  []ipam.Allocation // local allocations in ranges that another host now owns
+	Stray  []ipam.Allocation // local addresses that other hosts now own, and misplaced ones
 	Plan   plan.Plan
 	MTU    int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
-	// Directory has the networks and members. reconciler.directory adds the current names.
+	// Directory has the networks and members. reconciler.currentDirectory adds the current names.
 	Directory directory.Directory
 
 	// Plan follows from these.

@@ -14,8 +14,8 @@ import (
 	"weft/router/relay"
 )
 
-// These callbacks let a component use one that makeParts creates after it. A method value such as w.tunnels.Silent
-// would capture the nil pointer; these read the field when they are called.
+// These callbacks let a component use one that createComponents creates after it. A method value such as
+// w.tunnels.Silent would capture the nil pointer; these read the field when they are called.
 
 func (w *wiring) wakeNames() { w.names.Wake() }
 

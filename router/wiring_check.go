@@ -18,15 +18,16 @@ func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 	case mesh.KindGrant:
 		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
 	case mesh.KindName:
-		var o payload.Op
-		var n payload.NameKey
-		if o, n, err = payload.ParseName(body); err == nil && o == payload.Set && !n.IsMark() {
-			_, err = dns.ValidPattern(n.Name, w.opts.Domain)
+		var op payload.Op
+		var key payload.NameKey
+		// Only names that are being added are validated, and marks are not DNS names.
+		if op, key, err = payload.ParseName(body); err == nil && op == payload.Set && !key.IsMark() {
+			_, err = dns.ValidPattern(key.Name, w.opts.Domain)
 		}
 	case mesh.KindClaim:
-		_, p, perr := payload.ParseClaim(body)
-		if err = perr; err == nil {
-			err = attach.CheckAddress(p)
+		_, claimed, parseErr := payload.ParseClaim(body)
+		if err = parseErr; err == nil {
+			err = attach.CheckAddress(claimed)
 		}
 	default:
 		err = w.entryKinds.Check(kind, body)

@@ -18,6 +18,8 @@ func (w *wiring) isHidden(h mesh.Host) bool {
 		return true
 	}
 
+	// The host is unseen. Right after startup, a session that the last router has left is enough. Later, its tunnel
+	// must have received something recently.
 	if time.Since(w.launch.startedAt) < sessionGrace {
 		if w.tunnels.HasSession(h.ID) {
 			return false
@@ -34,12 +36,12 @@ const sessionGrace = 10 * time.Second
 // treated like any other live host without a path: its names are answered, and ranked last.
 const maxReturnDelay = 10 * time.Second
 
-// hiddenUntilReachable returns a function like hidden that also hides the names of a returning host
-// until its tunnel works.
+// hiddenUntilReachable returns a function like isHidden that also hides the names of a returning host until its tunnel
+// works.
 func (w *wiring) hiddenUntilReachable() func(mesh.Host) bool {
-	var as absences
+	var tracker absences
 	return func(h mesh.Host) bool {
-		absent := !h.Self && h.Liveness != mesh.Unseen && as.updateAbsence(h, w.tunnels)
+		absent := !h.Self && h.Liveness != mesh.Unseen && tracker.updateAbsence(h, w.tunnels)
 		return absent || w.isHidden(h)
 	}
 }
@@ -64,8 +66,8 @@ type absence struct {
 	returnedAt       time.Time // when it was first seen alive again; zero: not yet
 }
 
-// updateAbsence records a host's liveness, and reports whether it has failed or stopped and is not yet
-// reachable again.
+// updateAbsence records a host's liveness, and reports whether its names must stay hidden: it has failed or stopped, or
+// it is back, but its tunnel has not worked since and maxReturnDelay has not passed.
 func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 	as.mu.Lock()
 	defer as.mu.Unlock()
@@ -75,6 +77,8 @@ func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 		if as.hosts == nil {
 			as.hosts = map[peer.ID]absence{}
 		}
+
+		// An absence begins now, unless one is in progress. A host that fails again while it is returning starts over.
 		if !tracked || !entry.returnedAt.IsZero() {
 			as.hosts[h.ID] = absence{since: time.Now(), deviceGeneration: h.Record.Device()}
 		}
@@ -84,17 +88,19 @@ func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 		return false
 	}
 
+	// Gossip says that the host is back.
 	if entry.returnedAt.IsZero() {
 		entry.returnedAt = time.Now()
 		as.hosts[h.ID] = entry
 	}
 
-	proof := tunnels.LastReceive
+	// Its tunnel works if it has shown life since the absence began.
+	lastProof := tunnels.LastReceive
 	// The last packets of the host's old device prove nothing about its new one.
 	if h.Record.Device() != entry.deviceGeneration {
-		proof = tunnels.LastHandshake
+		lastProof = tunnels.LastHandshake
 	}
-	age, ok := proof(h.ID)
+	age, ok := lastProof(h.ID)
 	reachable := ok && age < time.Since(entry.since)
 	if reachable || time.Since(entry.returnedAt) >= maxReturnDelay {
 		delete(as.hosts, h.ID)

@@ -37,6 +37,7 @@ func Run(ctx context.Context, procs int) {
 	defer tick.Stop()
 	defer configureRuntime(procs, busySlack)
 
+	// The process starts out as idle: on one thread, and with timers that the kernel may delay to coalesce them.
 	usage := loadMeter{sampledAt: time.Now(), cpuTime: cpuTime()}
 	configureRuntime(1, idleSlack)
 	for busy := false; ; {
@@ -47,11 +48,11 @@ func Run(ctx context.Context, procs int) {
 			overload.Observe(time.Since(due))
 		}
 
-		was := busy
+		wasBusy := busy
 		switch busy = usage.recordSample(time.Now(), cpuTime()); {
-		case busy && !was:
+		case busy && !wasBusy:
 			configureRuntime(procs, busySlack)
-		case was && !busy:
+		case wasBusy && !busy:
 			// The runtime would keep the heap of a burst, such as a join, for minutes.
 			debug.FreeOSMemory()
 			configureRuntime(1, idleSlack)
@@ -62,7 +63,7 @@ func Run(ctx context.Context, procs int) {
 	}
 }
 
-// loadMeter is the last reading of the CPU time.
+// loadMeter decides from samples of the process's CPU time whether it is busy.
 type loadMeter struct {
 	sampledAt time.Time
 	cpuTime   time.Duration
@@ -84,6 +85,7 @@ func cpuTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
+// configureRuntime sets GOMAXPROCS, and the timer slack of all threads.
 func configureRuntime(procs int, slack time.Duration) {
 	runtime.GOMAXPROCS(procs)
 	// This fails in a binary built with cgo, whose timers then keep the default slack.

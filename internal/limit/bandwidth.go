@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// guaranteedSenders is how many senders at a time are sure of their share.
+	// guaranteedSenders is how many senders at a time are sure of their share, which is that fraction of the total.
 	guaranteedSenders = 16
 	// pruneThreshold is the number of remembered senders from which idle ones are forgotten.
 	pruneThreshold = 1024
@@ -40,15 +40,18 @@ func (b *Bandwidth[K]) Allow(now time.Time, sender K, n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	own := b.bySender[sender]
-	if own == nil {
+	share := b.bySender[sender]
+	if share == nil {
+		// A sender whose bucket is full again is the same as a new one, and can be forgotten.
 		if len(b.bySender) >= pruneThreshold {
-			maps.DeleteFunc(b.bySender, func(_ K, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(l.Burst()) })
+			maps.DeleteFunc(b.bySender, func(_ K, l *rate.Limiter) bool {
+				return l.TokensAt(now) >= float64(l.Burst())
+			})
 		}
-		own = rate.NewLimiter(rate.Limit(b.perSecond/guaranteedSenders), b.burst/guaranteedSenders)
-		b.bySender[sender] = own
+		share = rate.NewLimiter(rate.Limit(b.perSecond/guaranteedSenders), b.burst/guaranteedSenders)
+		b.bySender[sender] = share
 	}
 
 	// A sender beyond its share must leave the reserved burst untouched.
-	return (own.AllowN(now, n) || b.totalLimiter.TokensAt(now) >= float64(b.burst+n)) && b.totalLimiter.AllowN(now, n)
+	return (share.AllowN(now, n) || b.totalLimiter.TokensAt(now) >= float64(b.burst+n)) && b.totalLimiter.AllowN(now, n)
 }

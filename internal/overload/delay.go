@@ -59,13 +59,13 @@ func Pause(ctx context.Context, d time.Duration, requests <-chan struct{}, urgen
 		return false
 	}
 
-	over := time.NewTimer(d)
-	defer over.Stop()
+	timer := time.NewTimer(d)
+	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return requested
-		case <-over.C:
+		case <-timer.C:
 			return requested
 		case <-requests:
 			requested = true

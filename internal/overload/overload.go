@@ -47,6 +47,7 @@ type lagMeter struct {
 func (m *lagMeter) addSample(late time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// This is an exponential moving average, in which each sample has a weight of 1/8.
 	m.lag += (min(max(late, 0), maxSample) - m.lag) / 8
 }
 

@@ -36,6 +36,7 @@ func Sorted(ps []netip.Prefix) []netip.Prefix {
 // prefixes.
 func Outermost(ps []netip.Prefix) []netip.Prefix {
 	var out []netip.Prefix
+	// In this order, a prefix can only be contained in the last one that was kept.
 	for _, p := range Sorted(ps) {
 		if n := len(out); n == 0 || !Contains(out[n-1], p) {
 			out = append(out, p.Masked())
@@ -84,6 +85,7 @@ func CountIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint64) {
 
 // Subtract returns the fewest prefixes that cover the addresses of the IPv4 prefix p outside holes, in order.
 func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
+	// Only the holes that lie inside p matter below.
 	var inside []netip.Prefix
 	for _, hole := range holes {
 		if Contains(hole, p) {
@@ -97,7 +99,7 @@ func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 		return []netip.Prefix{p}
 	}
 
-	// Split p into halves, and subtract from each.
+	// Split p into halves, and subtract from each. The upper half has the first host bit set.
 	upper := p.Addr().As4()
 	upper[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
 	return append(Subtract(netip.PrefixFrom(p.Addr(), p.Bits()+1), inside),

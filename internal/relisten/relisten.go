@@ -47,9 +47,10 @@ func (s *Set) Listen(ctx context.Context, setting, address string, open Open) (n
 	}
 
 	s.Log.Warn("starting without a listener; retrying", "setting", setting, "address", address, "err", err)
-	// Like any listener, this one ends only with Close.
+	// Like any listener, this one ends only with Close, and not with the caller's context.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &pendingListener{set: s, setting: setting, address: address, cancel: cancel, lastErr: err}
+	// The retries run in the first call of Accept, and later calls share their result.
 	l.awaitOpen = sync.OnceValue(func() net.Listener { return l.retryOpen(ctx, open) })
 
 	s.mu.Lock()

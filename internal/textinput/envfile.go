@@ -36,14 +36,16 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		if bytes.IndexByte(b, 0) >= 0 {
 			return nil, nil, err
 		}
-		// A legacy encoding is harmless in comments.
+		// A file with NUL bytes is binary. Any other is taken to have a legacy encoding, which is harmless in comments.
+		// Values are checked below.
 		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(b), "\uFEFF"))
 	}
 
 	for line := 1; text != ""; {
+		// Each round consumes one line, or one assignment, whose quoted value may span several.
 		start := strings.TrimLeftFunc(text, isBlank)
-		first, rest, _ := strings.Cut(start, "\n")
-		if m := assignmentStart.FindStringSubmatch(first); m != nil {
+		firstLine, rest, _ := strings.Cut(start, "\n")
+		if m := assignmentStart.FindStringSubmatch(firstLine); m != nil {
 			a := Assignment{Name: m[1], Line: line}
 			var closed bool
 			rest, closed = a.readValue(start[len(m[0]):])
@@ -54,7 +56,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 				return nil, nil, fmt.Errorf("line %d: %w", line, ErrNotText)
 			}
 			all = append(all, a)
-		} else if trimInvisible(first) != "" && first[0] != '#' && first[0] != ';' {
+		} else if trimInvisible(firstLine) != "" && firstLine[0] != '#' && firstLine[0] != ';' {
 			ignored = append(ignored, line)
 		}
 
@@ -70,17 +72,20 @@ func isBlank(r rune) bool { return r != '\n' && (unicode.IsSpace(r) || unicode.I
 // shellComment matches unquoted text in which a shell would see a comment.
 var shellComment = regexp.MustCompile(`^(?:[^\n\\]|\\.)*?[\t\pZ]#`)
 
-// readValue reads the value: any number of quoted parts, then unquoted text up to the end of the line.
+// readValue reads a value into a: any number of quoted parts, and then unquoted text up to the end of the line. It
+// returns the text after that line. closed is false if a quote is not closed.
 func (a *Assignment) readValue(text string) (rest string, closed bool) {
-	for quoted := false; ; quoted = true {
+	for afterQuote := false; ; afterQuote = true {
 		next := strings.TrimLeftFunc(text, isBlank)
 		var part string
 		switch {
+		// Single quotes keep everything literal. In double quotes, a backslash escapes only a few characters.
 		case strings.HasPrefix(next, "'"):
 			part, text, closed = strings.Cut(next[1:], "'")
 		case strings.HasPrefix(next, `"`):
 			part, text, closed = unescape(next[1:], '"', "\"\\`$")
-		case quoted && next != text && strings.HasPrefix(next, "#"):
+		// A space and "#" after a closing quote begin a comment.
+		case afterQuote && next != text && strings.HasPrefix(next, "#"):
 			_, rest, _ = strings.Cut(next, "\n")
 			return rest, true
 		default:
@@ -107,6 +112,7 @@ func unescape(s string, end byte, escapable string) (text, rest string, found bo
 			return out.String(), s[i+1:], true
 		case s[i] != '\\':
 			out.WriteByte(s[i])
+		// A backslash at the end of a line or of the text is dropped, with the newline.
 		case i+1 == len(s) || s[i+1] == '\n':
 			i++
 		case escapable == "" || strings.IndexByte(escapable, s[i+1]) >= 0:

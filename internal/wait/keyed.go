@@ -47,19 +47,21 @@ func (k *Keyed) tryLock(key string) (unlock func(), busy <-chan struct{}) {
 	if k.held == nil {
 		k.held = map[string]chan struct{}{}
 	}
-	mine := make(chan struct{})
-	k.held[key] = mine
+
+	// A held key has a channel, which is closed on unlock to wake the waiters.
+	released := make(chan struct{})
+	k.held[key] = released
 
 	return func() {
 		k.mu.Lock()
-		then := k.onUnlock[key]
+		onUnlock := k.onUnlock[key]
 		delete(k.held, key)
 		delete(k.onUnlock, key)
 		k.mu.Unlock()
 
-		close(mine)
-		if then != nil {
-			then()
+		close(released)
+		if onUnlock != nil {
+			onUnlock()
 		}
 	}, nil
 }

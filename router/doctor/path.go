@@ -30,6 +30,7 @@ func ExaminePath(path Path) Result {
 
 	c := path.Connection
 	route := "direct"
+	// The endpoint of an indirect path describes it, as in "via host3".
 	if c.Path != "direct" {
 		route = c.Endpoint
 	}

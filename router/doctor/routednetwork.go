@@ -15,6 +15,7 @@ type RoutedNetwork struct {
 	Joined        bool // the container is on the network
 }
 
+// checkRoutedNetworks reports the networks that overlap the container's routes. That is a problem only if it is on one.
 func (c Container) checkRoutedNetworks() (out []Result) {
 	for _, n := range c.Routed {
 		cause := fmt.Sprintf("the network %s, because its subnet %v overlaps the route to %v",

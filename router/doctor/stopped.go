@@ -38,6 +38,8 @@ func ExamineStopped(s Stopped) []Result {
 		if holder == "" {
 			holder = "another program"
 		}
+
+		// A member keeps its settings, so it changes the port with `weft set`.
 		try := "stop that program, or launch with a different --" + t.Flag
 		if s.Launched {
 			try = "stop that program, or choose another: weft set --" + t.Flag + "=VALUE"
@@ -61,15 +63,16 @@ func ExamineStopped(s Stopped) []Result {
 	return At(s.Host, append(out, s.Disk.check()))
 }
 
+// explainRouter says why no router responds, and how to start one.
 func (s Stopped) explainRouter() Result {
 	// --resume reuses the previous flags.
 	launch := "weft launch --resume"
 	if s.Unit {
 		launch = "systemctl start weft"
 	}
-	said := ""
+	exitError := ""
 	if s.Said != "" {
-		said = ": " + s.Said
+		exitError = ": " + s.Said
 	}
 
 	switch {
@@ -78,15 +81,16 @@ func (s Stopped) explainRouter() Result {
 			fmt.Sprintf("the router (process %d) is running but not responding: it is still starting, or it is hung",
 				s.Process),
 			fmt.Sprintf("weft logs --tail 50; if it makes no progress: kill -9 %d && %s", s.Process, launch))
-	case !s.Launched && (s.Crashed || said != ""):
-		return bad("router", "the first launch on this host failed"+said,
+	case !s.Launched && (s.Crashed || exitError != ""):
+		return bad("router", "the first launch on this host failed"+exitError,
 			"repeat the same weft launch command; the log: weft logs --tail 50")
-	case s.Crashed && said == "":
+	// A router that was killed has had no chance to log an error.
+	case s.Crashed && exitError == "":
 		return bad("router", "the router was killed, or the host lost power", launch+"; the log: weft logs --tail 50")
 	case s.Crashed:
-		return bad("router", "the router crashed"+said, launch+"; the log: weft logs --tail 50")
-	case said != "":
-		return bad("router", "the router exited"+said, launch+"; the log: weft logs --tail 50")
+		return bad("router", "the router crashed"+exitError, launch+"; the log: weft logs --tail 50")
+	case exitError != "":
+		return bad("router", "the router exited"+exitError, launch+"; the log: weft logs --tail 50")
 	case s.Launched:
 		return bad("router", "the router was stopped", launch)
 	}

@@ -30,6 +30,7 @@ func LinksOf(r report.Report) []Link {
 
 	links := []Link{}
 	for _, c := range r.Router.Connections {
+		// A connection without a peer is a target that has no tunnel.
 		if c.Peer == "" {
 			continue
 		}
@@ -55,31 +56,32 @@ type linksReply struct {
 	Error string // why the request failed
 }
 
-// watchLinks periodically streams the links of the given hosts, keyed by peer ID. Each round makes one RPC per
-// host.
-func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string) (api.Stream, error) {
+// watchLinks returns a stream that sends the links of the given hosts every linksInterval, keyed by peer ID. Each round
+// calls fetch once for each host, concurrently.
+func watchLinks(fetch func(context.Context, string) ([]Link, error), ids []string) (api.Stream, error) {
 	if len(ids) > maxQueriedHosts {
 		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueriedHosts)
 	}
 
 	return func(ctx context.Context, write func(any) error) error {
 		for {
-			answers := make([]linksReply, len(ids))
-			var asking sync.WaitGroup
+			replies := make([]linksReply, len(ids))
+			var fetching sync.WaitGroup
 			for i, id := range ids {
-				asking.Go(func() {
-					links, err := ask(ctx, id)
-					answers[i].Links = links
+				fetching.Go(func() {
+					links, err := fetch(ctx, id)
+					replies[i].Links = links
 					if err != nil {
-						answers[i].Error = err.Error()
+						replies[i].Error = err.Error()
 					}
 				})
 			}
-			asking.Wait()
+			fetching.Wait()
 
+			// A host that fails is reported in the event, and does not end the stream.
 			event := map[string]linksReply{}
 			for i, id := range ids {
-				event[id] = answers[i]
+				event[id] = replies[i]
 			}
 			if err := write(event); err != nil {
 				return err

@@ -30,35 +30,41 @@ const (
 	maxInterval = 10 * time.Second
 )
 
-// Routes serves the web UI at / and its resources under /page/. now returns the router's report, and links fetches
-// the tunnels of the host with the given peer ID.
-func Routes(now func() report.Report, links func(ctx context.Context, id string) ([]Link, error)) []api.Route {
+// Routes serves the web UI at / and its resources under /page/. currentReport returns the router's report, and links
+// fetches the tunnels of the host with the given peer ID.
+func Routes(
+	currentReport func() report.Report, links func(ctx context.Context, id string) ([]Link, error),
+) []api.Route {
 	read := func(path string, h api.Handler) api.Route {
 		return api.Route{Method: "GET", Path: path, Read: true, Handle: h}
 	}
 
-	// All clients share this limit, because any local user can open the UI.
-	asking := make(chan struct{}, maxQueriedHosts)
-	ask := func(ctx context.Context, id string) ([]Link, error) {
+	// Each fetch is an RPC to another host. All clients share one limit on them, because any local user can open the
+	// UI.
+	fetchSlots := make(chan struct{}, maxQueriedHosts)
+	fetchLinks := func(ctx context.Context, id string) ([]Link, error) {
 		select {
-		case asking <- struct{}{}:
-			defer func() { <-asking }()
+		case fetchSlots <- struct{}{}:
+			defer func() { <-fetchSlots }()
 			return links(ctx, id)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 
+	// The two event streams each have a limit of their own.
 	watchers, linkWatchers := make(streamSlots, maxStreams), make(streamSlots, maxStreams)
 	return []api.Route{
 		read("/{$}", func(context.Context, *api.Request) (any, error) { return staticFile("index.html") }),
 		read("/page/watch", func(context.Context, *api.Request) (any, error) {
-			return watchers.admitStream(watchViewModel(now), nil)
+			return watchers.admitStream(watchViewModel(currentReport), nil)
 		}),
 		read("/page/links", func(_ context.Context, q *api.Request) (any, error) {
-			return linkWatchers.admitStream(watchLinks(ask, q.QueryAll("peer")))
+			return linkWatchers.admitStream(watchLinks(fetchLinks, q.QueryAll("peer")))
 		}),
-		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) { return staticFile(q.Path("file")) }),
+		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) {
+			return staticFile(q.Path("file"))
+		}),
 	}
 }
 
@@ -79,12 +85,12 @@ func staticFile(name string) (any, error) {
 
 // watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. An empty patch serves as a
 // heartbeat.
-func watchViewModel(now func() report.Report) api.Stream {
+func watchViewModel(currentReport func() report.Report) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
-		shown := viewModelOf(now())
+		shown := viewModelOf(currentReport())
 		for event := any(shown); ; {
-			// This excludes the time spent on a slow client.
+			// The pause depends on how long the event took to build, without the time spent on a slow client.
 			took := time.Since(began)
 			if err := write(event); err != nil {
 				return err
@@ -95,7 +101,7 @@ func watchViewModel(now func() report.Report) api.Stream {
 			}
 
 			began = time.Now()
-			next := viewModelOf(now())
+			next := viewModelOf(currentReport())
 			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))
 			if event == nil {
 				event = struct{}{}

@@ -9,6 +9,8 @@ import (
 // mergePatch returns the JSON Merge Patch (RFC 7396) from old to next, which have the same type, ready for
 // json.Marshal. It returns nil if they are equal. Comparing values costs a tenth of comparing their JSON.
 func mergePatch(old, next reflect.Value) any {
+	// Structs and maps are JSON objects, which are patched member by member. Any other value, including a slice, is
+	// replaced as a whole.
 	switch {
 	case next.Kind() == reflect.Pointer && !old.IsNil() && !next.IsNil():
 		return mergePatch(old.Elem(), next.Elem())
@@ -30,15 +32,16 @@ func mergePatch(old, next reflect.Value) any {
 		return unlessEmpty(patch)
 	case next.Kind() == reflect.Map:
 		patch := map[string]any{}
+		// In a merge patch, null deletes a key.
 		for _, k := range old.MapKeys() {
 			if !next.MapIndex(k).IsValid() {
 				patch[k.String()] = nil
 			}
 		}
 		for k, v := range next.Seq2() {
-			if was := old.MapIndex(k); !was.IsValid() {
+			if oldValue := old.MapIndex(k); !oldValue.IsValid() {
 				patch[k.String()] = v.Interface()
-			} else if p := mergePatch(was, v); p != nil {
+			} else if p := mergePatch(oldValue, v); p != nil {
 				patch[k.String()] = p
 			}
 		}

@@ -12,7 +12,7 @@ import (
 // costs a report a second, or calls to other hosts.
 const maxStreams = 32
 
-// streamSlots has an element for each open stream.
+// streamSlots is a semaphore with an element for each open stream.
 type streamSlots chan struct{}
 
 // admitStream takes a handler's result, and refuses the stream if too many are open. The stream that it returns

@@ -91,12 +91,14 @@ func roughDuration(d time.Duration) string {
 	return fmt.Sprintf("%ds", max(d, 0).Round(time.Second)/time.Second)
 }
 
+// formatBytes formats a size in decimal units, as in "1.5MB".
 func formatBytes(n int64) string {
 	if n < 1000 {
 		return fmt.Sprintf("%dB", n)
 	}
 	size := float64(n) / 1000
 	units := "kMGTPE"
+	// From 999.95 on, a size would be printed as 1000.0.
 	for ; size >= 999.95; units = units[1:] {
 		size /= 1000
 	}

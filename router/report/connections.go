@@ -21,7 +21,8 @@ func RenderConnections(r Report) string {
 	var b strings.Builder
 	width := maxWidth(21, r.Router.Connections, func(c Connection) string { return c.Endpoint })
 	for _, c := range r.Router.Connections {
-		line := fmt.Sprintf("%s %s %-11s %s", directionArrow(c.Outbound), padRight(c.Endpoint, width), c.State, connectionInfo(c))
+		line := fmt.Sprintf("%s %s %-11s %s",
+			directionArrow(c.Outbound), padRight(c.Endpoint, width), c.State, connectionInfo(c))
 		if len(c.Tried) > 0 {
 			line += " (no answer from " + strings.Join(c.Tried, ", ") + ")"
 		}
@@ -37,6 +38,9 @@ func directionArrow(outbound bool) string {
 	return "<-"
 }
 
+// connectionInfo returns the end of a line of `weft status connections`. For an established tunnel, that is its path,
+// peer and measurements. Otherwise it is the error, the peer and the time of the next attempt, as far as they are
+// known.
 func connectionInfo(conn Connection) string {
 	var info string
 	switch {
@@ -74,8 +78,8 @@ func connectionInfo(conn Connection) string {
 func RenderPeers(r Report) string {
 	var b strings.Builder
 	conns := r.Router.Connections
-	endpoints := maxWidth(21, conns, func(c Connection) string { return c.Endpoint })
-	labels := maxWidth(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
+	endpointWidth := maxWidth(21, conns, func(c Connection) string { return c.Endpoint })
+	labelWidth := maxWidth(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
 
 	for _, peer := range r.Router.Peers {
 		line := Label(peer.ID, peer.Nickname)
@@ -92,8 +96,9 @@ func RenderPeers(r Report) string {
 
 		if peer.Self {
 			for _, c := range conns {
-				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s", directionArrow(c.Outbound), padRight(c.Endpoint, endpoints),
-					padRight(Label(c.Peer, c.Nickname), labels), c.State)) + "\n")
+				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s",
+					directionArrow(c.Outbound), padRight(c.Endpoint, endpointWidth),
+					padRight(Label(c.Peer, c.Nickname), labelWidth), c.State)) + "\n")
 			}
 			continue
 		}

@@ -68,6 +68,7 @@ func Hosts(r Report) []Host {
 
 	hosts := hostPaths(r)
 	for i, h := range hosts {
+		// Other hosts' containers are known only from their DNS records.
 		if r.DNS != nil || h.ID == r.Router.ID {
 			hosts[i].Containers = new(containers[h.ID])
 		}
@@ -75,29 +76,30 @@ func Hosts(r Report) []Host {
 	return hosts
 }
 
-// hostPaths is Hosts without the containers.
+// hostPaths returns the rows of Hosts without their container counts: each member's state, and the path to it.
 func hostPaths(r Report) []Host {
-	links := map[string]Connection{}
+	connections := map[string]Connection{}
 	for _, c := range r.Router.Connections {
-		links[c.Peer] = c
+		connections[c.Peer] = c
 	}
 
 	hosts := []Host{}
 	for _, member := range sortedMembers(r) {
 		host := Host{Name: member.displayName(), ID: member.ID, State: HostUp, Version: member.Version}
-		link := links[member.ID]
+		conn := connections[member.ID]
+		// The address shown is the host's first advertised endpoint, unless a direct tunnel uses another.
 		endpoints := member.Endpoints
 		switch {
 		case member.Self:
 			host.Path = "self"
 		case member.State == PeerLeft:
 			host.State, host.LastContact = HostStopped, member.LastContact
-		case link.State != StateEstablished:
+		case conn.State != StateEstablished:
 			host.State, host.LastContact = HostUnreachable, member.LastContact
 		default:
-			host.Path, host.Via, host.RTT = link.Path, link.Via, link.RTT
-			if link.Path == "direct" {
-				endpoints = []string{link.Endpoint}
+			host.Path, host.Via, host.RTT = conn.Path, conn.Via, conn.RTT
+			if conn.Path == "direct" {
+				endpoints = []string{conn.Endpoint}
 			}
 			if member.RouterDown {
 				host.State = HostRouterDown
@@ -114,7 +116,7 @@ func hostPaths(r Report) []Host {
 	return hosts
 }
 
-// sortedMembers returns the result of membersOf, sorted by nickname.
+// sortedMembers returns the result of membersByID, sorted by nickname.
 func sortedMembers(r Report) (members []Peer) {
 	for _, p := range membersByID(r) {
 		members = append(members, p)
@@ -139,6 +141,8 @@ func RenderHosts(hosts []Host, now time.Time) string {
 		if host.Containers != nil {
 			containers = strconv.Itoa(*host.Containers)
 		}
+
+		// Path is set for this host, and for those with a working tunnel.
 		if host.Path != "" {
 			contact = "now"
 		} else if !host.LastContact.IsZero() {

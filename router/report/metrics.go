@@ -13,25 +13,25 @@ type sampleSet struct {
 // Metrics converts a report to Prometheus samples. Label cardinality is bounded by the number of peers. Every
 // "peer" label is accompanied by a "name" label with the host's nickname.
 func Metrics(r Report) []api.Sample {
-	f := &sampleSet{nicknames: map[string]string{}}
+	set := &sampleSet{nicknames: map[string]string{}}
 	for _, p := range r.Router.Peers {
-		f.nicknames[p.ID] = p.Nickname
+		set.nicknames[p.ID] = p.Nickname
 	}
 
-	f.addGauge("weft_info", "Constant 1, labelled with this host's version, peer, name and datapath.", 1,
+	set.addGauge("weft_info", "Constant 1, labelled with this host's version, peer, name and datapath.", 1,
 		map[string]string{
 			"version":  r.Version,
 			"peer":     r.Router.ID,
 			"name":     r.Router.Nickname,
 			"datapath": r.Router.Datapath,
 		})
-	f.addGauge("weft_notices", "Notices that need an operator's attention; weft status lists them.",
+	set.addGauge("weft_notices", "Notices that need an operator's attention; weft status lists them.",
 		float64(len(r.Router.Notices)), nil)
-	f.addHostMetrics(r.Router)
-	f.addMeshMetrics(r.Router)
-	f.addServiceMetrics(r)
+	set.addHostMetrics(r.Router)
+	set.addMeshMetrics(r.Router)
+	set.addServiceMetrics(r)
 	for _, d := range r.Router.Dropped {
-		f.addCounter("weft_dropped_packets_total", "Packets that this host has dropped, by reason.",
+		set.addCounter("weft_dropped_packets_total", "Packets that this host has dropped, by reason.",
 			float64(d.Packets), map[string]string{"reason": d.Reason})
 	}
 
@@ -41,58 +41,63 @@ func Metrics(r Report) []api.Sample {
 			if o.Reachable {
 				reachable += float64(o.IPs)
 			}
-			f.addGauge("weft_ipam_owned_ips", "Addresses owned, by host.", float64(o.IPs), f.hostLabels(o.ID))
+			set.addGauge("weft_ipam_owned_ips", "Addresses owned, by host.", float64(o.IPs), set.hostLabels(o.ID))
+			// Active is -1 for other hosts, whose usage is unknown here.
 			if o.Active >= 0 {
-				f.addGauge("weft_ipam_active_ips", "Addresses in use on this host.", float64(o.Active), nil)
+				set.addGauge("weft_ipam_active_ips", "Addresses in use on this host.", float64(o.Active), nil)
 			}
 		}
 
+		// These gauges mean nothing until the range has been divided.
 		if len(ipam.Owners) > 0 {
-			f.addGauge("weft_ipam_reachable_ips", "Addresses owned by this host and by reachable ones.", reachable, nil)
-			f.addGauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.",
+			set.addGauge("weft_ipam_reachable_ips", "Addresses owned by this host and by reachable ones.",
+				reachable, nil)
+			set.addGauge("weft_ipam_voters", "Hosts that vote on the removal of dead hosts.",
 				float64(len(ipam.Electors)), nil)
-			f.addGauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
+			set.addGauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
 				float64(ipam.ReachableElectors), nil)
 		}
 		for _, l := range ipam.Limits {
-			f.addGauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
+			set.addGauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
 				float64(l.Used)/float64(l.Max), map[string]string{"limit": l.Name})
 		}
 	}
 
 	if d := r.DNS; d != nil {
-		f.addGauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)
+		set.addGauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)
 	}
-	f.addGauge("weft_attached_containers", "Attached containers, including stopped ones that keep their addresses.",
+	set.addGauge("weft_attached_containers", "Attached containers, including stopped ones that keep their addresses.",
 		float64(len(r.Attachments)), nil)
-	return f.samples
+	return set.samples
 }
 
-func (f *sampleSet) addGauge(name, help string, v float64, labels map[string]string) {
-	f.samples = append(f.samples, api.Sample{Name: name, Help: help, Labels: labels, Value: v})
+func (set *sampleSet) addGauge(name, help string, v float64, labels map[string]string) {
+	set.samples = append(set.samples, api.Sample{Name: name, Help: help, Labels: labels, Value: v})
 }
 
-func (f *sampleSet) addCounter(name, help string, v float64, labels map[string]string) {
-	f.samples = append(f.samples, api.Sample{Name: name, Help: help, Counter: true, Labels: labels, Value: v})
+func (set *sampleSet) addCounter(name, help string, v float64, labels map[string]string) {
+	set.samples = append(set.samples, api.Sample{Name: name, Help: help, Counter: true, Labels: labels, Value: v})
 }
 
 // hostLabels returns the labels that identify a host.
-func (f *sampleSet) hostLabels(peer string) map[string]string {
-	return map[string]string{"peer": peer, "name": f.nicknames[peer]}
+func (set *sampleSet) hostLabels(peer string) map[string]string {
+	return map[string]string{"peer": peer, "name": set.nicknames[peer]}
 }
 
 // addHostMetrics adds the samples for members and tunnels.
-func (f *sampleSet) addHostMetrics(r Router) {
+func (set *sampleSet) addHostMetrics(r Router) {
+	// Every state is reported even if its count is 0, so that its series does not come and go.
 	states := map[string]int{StateEstablished: 0, StateConnecting: 0, StateRetrying: 0, StateFailed: 0}
-	for _, c := range r.Connections {
-		states[c.State]++
+	for _, conn := range r.Connections {
+		states[conn.State]++
 	}
 	for s, n := range states {
-		f.addGauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
+		set.addGauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
 	}
 
 	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
 	for _, peer := range r.Peers {
+		// A host that was taken over is no longer a member. An evicted one is still counted as such.
 		if peer.TakenBy != "" && peer.State != PeerEvicted {
 			continue
 		}
@@ -106,18 +111,18 @@ func (f *sampleSet) addHostMetrics(r Router) {
 		if peer.Established {
 			up = 1
 		}
-		f.addGauge("weft_peer_up",
+		set.addGauge("weft_peer_up",
 			"Whether the tunnel to a host is up: 1 or 0. Hosts that were stopped, evicted or taken over have none.",
-			up, f.hostLabels(peer.ID))
+			up, set.hostLabels(peer.ID))
 		if peer.RouterDown {
-			f.addGauge("weft_peer_router_down",
+			set.addGauge("weft_peer_router_down",
 				"1 for each host whose router has stopped responding while its tunnel still answers.",
-				1, f.hostLabels(peer.ID))
+				1, set.hostLabels(peer.ID))
 		}
 	}
 
 	for s, n := range states {
-		f.addGauge("weft_peers", "Members of the mesh, this host included, by state.",
+		set.addGauge("weft_peers", "Members of the mesh, this host included, by state.",
 			float64(n), map[string]string{"state": s})
 	}
 
@@ -127,61 +132,64 @@ func (f *sampleSet) addHostMetrics(r Router) {
 			continue
 		}
 
-		f.addCounter("weft_received_bytes_total", "Bytes received through the tunnel, by peer.",
-			float64(conn.RxBytes), f.hostLabels(conn.Peer))
-		f.addCounter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
-			float64(conn.TxBytes), f.hostLabels(conn.Peer))
+		set.addCounter("weft_received_bytes_total", "Bytes received through the tunnel, by peer.",
+			float64(conn.RxBytes), set.hostLabels(conn.Peer))
+		set.addCounter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
+			float64(conn.TxBytes), set.hostLabels(conn.Peer))
 		if conn.RTT > 0 && conn.State == StateEstablished {
-			f.addGauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
-				conn.RTT.Seconds(), f.hostLabels(conn.Peer))
+			set.addGauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
+				conn.RTT.Seconds(), set.hostLabels(conn.Peer))
 		}
 		if conn.Loss != nil {
-			f.addGauge("weft_peer_packet_loss_ratio",
+			set.addGauge("weft_peer_packet_loss_ratio",
 				"Fraction of pings to a host through the tunnel that were lost, from 0 to 1.",
-				*conn.Loss, f.hostLabels(conn.Peer))
+				*conn.Loss, set.hostLabels(conn.Peer))
 		}
 	}
 }
 
 // addMeshMetrics adds the event counters, oplog sizes and queue depths.
-func (f *sampleSet) addMeshMetrics(r Router) {
+func (set *sampleSet) addMeshMetrics(r Router) {
 	for _, c := range r.Counters {
-		f.addCounter("weft_mesh_events_total",
+		set.addCounter("weft_mesh_events_total",
 			"Mesh events since startup, such as joins, refusals and rejected entries, by kind.",
 			float64(c.Count), map[string]string{"event": c.Event})
 	}
-	for _, x := range r.Rejected {
-		labels := f.hostLabels(x.Peer)
-		labels["reason"] = x.Reason
-		f.addCounter("weft_mesh_rejected_total",
+	for _, rejected := range r.Rejected {
+		labels := set.hostLabels(rejected.Peer)
+		labels["reason"] = rejected.Reason
+		set.addCounter("weft_mesh_rejected_total",
 			"Rejected messages and oplog entries, by member and reason. An empty peer stands for several members.",
-			float64(x.Count), labels)
+			float64(rejected.Count), labels)
 	}
 
+	// The sizes of the oplogs, and the queues and sessions that replicate them.
 	oplog := r.Log
-	f.addGauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.", float64(oplog.Hosts), nil)
-	f.addGauge("weft_mesh_log_strangers",
+	set.addGauge("weft_mesh_log_hosts", "Hosts whose oplogs are stored here, including this one.",
+		float64(oplog.Hosts), nil)
+	set.addGauge("weft_mesh_log_strangers",
 		"Hosts with a stored oplog that have not been seen since startup, and on which no address range depends.",
 		float64(oplog.Strangers), nil)
-	f.addGauge("weft_mesh_log_entries", "Stored oplog entries.", float64(oplog.Entries), nil)
-	f.addGauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(oplog.Bytes), nil)
-	f.addGauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
+	set.addGauge("weft_mesh_log_entries", "Stored oplog entries.", float64(oplog.Entries), nil)
+	set.addGauge("weft_mesh_log_bytes", "Size of the stored oplog entries in bytes.", float64(oplog.Bytes), nil)
+	set.addGauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
 		float64(oplog.PastBytes), nil)
 
-	for q, n := range map[string]int{
+	for queue, n := range map[string]int{
 		"disk":   oplog.DiskQueue,
 		"inbox":  oplog.Inbox,
 		"outbox": oplog.Outbox,
 		"relay":  oplog.Relay,
 	} {
-		f.addGauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
-			float64(n), map[string]string{"queue": q})
+		set.addGauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
+			float64(n), map[string]string{"queue": queue})
 	}
-	for s, n := range map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals} {
-		f.addGauge("weft_mesh_sessions", "Open inbound sessions, by origin.", float64(n), map[string]string{"side": s})
+	for side, n := range map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals} {
+		set.addGauge("weft_mesh_sessions", "Open inbound sessions, by origin.",
+			float64(n), map[string]string{"side": side})
 	}
-	for s, n := range map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns} {
-		f.addGauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
-			float64(n), map[string]string{"state": s})
+	for state, n := range map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns} {
+		set.addGauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
+			float64(n), map[string]string{"state": state})
 	}
 }

@@ -21,15 +21,15 @@ type RetainedNetwork struct {
 
 // networkIndex returns the index of r.Networks.
 func (r Report) networkIndex() directory.Networks {
-	var usual netip.Prefix
+	var defaultSubnet netip.Prefix
 	if r.IPAM != nil {
 		// The default subnet is empty while it is unknown.
-		usual, _ = netip.ParsePrefix(r.IPAM.DefaultSubnet)
+		defaultSubnet, _ = netip.ParsePrefix(r.IPAM.DefaultSubnet)
 	}
 
 	all := make([]directory.Network, len(r.Networks))
 	for i, n := range r.Networks {
 		all[i] = directory.Network(n)
 	}
-	return directory.NewNetworks(usual, all)
+	return directory.NewNetworks(defaultSubnet, all)
 }

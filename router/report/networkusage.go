@@ -26,6 +26,7 @@ type hostAddr struct {
 	addr netip.Addr
 }
 
+// usedAddr is an address that is in use, and its subnet.
 type usedAddr struct {
 	hostAddr
 	subnet netip.Prefix // invalid if unknown
@@ -33,6 +34,7 @@ type usedAddr struct {
 
 // addressesInUse lists the addresses that the report knows of, possibly more than once.
 func addressesInUse(r Report) (all []usedAddr) {
+	// Other hosts' addresses are known from their containers' DNS records.
 	if r.DNS != nil {
 		for _, e := range r.DNS.Entries {
 			if e.Container != "" && e.Address.IsValid() {
@@ -41,6 +43,8 @@ func addressesInUse(r Report) (all []usedAddr) {
 		}
 	}
 
+	// This host also knows its nameless containers and its clients. A misplaced address is disconnected, and not in
+	// use.
 	addLocal := func(addrs []netip.Prefix) {
 		for _, p := range addrs {
 			if !slices.Contains(r.Misplaced, p) {
@@ -141,8 +145,8 @@ func Networks(r Report) []NetworkUsage {
 }
 
 // ipv6Subnet returns the counterpart of an IPv4 subnet in the mesh's /96.
-func ipv6Subnet(mesh, subnet netip.Prefix) netip.Prefix {
-	b := mesh.Addr().As16()
+func ipv6Subnet(meshRange, subnet netip.Prefix) netip.Prefix {
+	b := meshRange.Addr().As16()
 	copy(b[12:], subnet.Addr().AsSlice())
 	return netip.PrefixFrom(netip.AddrFrom16(b), 96+subnet.Bits())
 }

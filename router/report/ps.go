@@ -36,7 +36,7 @@ func (r Report) SetNetworks(attachments []Attachment) {
 	}
 }
 
-// addNetwork notes the network of one of the container's addresses.
+// addNetwork adds the network of one of the container's addresses to c.Networks, which stays sorted and distinct.
 func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix) {
 	name := cmp.Or(networks.Name(subnet), stringIfValid(subnet.Masked()))
 	if i, known := slices.BinarySearch(c.Networks, name); !known && name != "" {
@@ -49,8 +49,9 @@ func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix)
 func Containers(r Report) []Container {
 	out := []Container{}
 	networks := r.networkIndex()
-	named := namedContainers(r, networks)
+	fromDNS := namedContainers(r, networks)
 
+	// This host's containers come from its attachments, which include the stopped and the nameless ones.
 	for _, attachment := range r.Attachments {
 		container := Container{
 			Host:      r.Router.ID,
@@ -61,14 +62,15 @@ func Containers(r Report) []Container {
 		}
 		if attachment.Running {
 			container.State = "running"
-			if announced := named[containerKey{container.Host, container.Container}]; announced != nil {
-				// The state is shown as the other hosts see it.
+			if announced := fromDNS[containerKey{container.Host, container.Container}]; announced != nil {
+				// Its DNS records carry its health, so the state is shown as the other hosts see it.
 				container.State = announced.State
 			}
 		}
 
 		for _, p := range attachment.Addresses {
 			container.Addresses = append(container.Addresses, p.Addr())
+			// A misplaced address is disconnected, so it puts the container on no network.
 			if !slices.Contains(r.Misplaced, p) {
 				container.addNetwork(networks, p)
 			}
@@ -79,7 +81,8 @@ func Containers(r Report) []Container {
 		out = append(out, container)
 	}
 
-	for _, c := range named {
+	// Other hosts' containers are known only from their DNS records.
+	for _, c := range fromDNS {
 		if c.Host != r.Router.ID {
 			out = append(out, *c)
 		}
@@ -101,22 +104,24 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 
 	all := map[containerKey]*Container{}
 	for _, entry := range addressEntries(r) {
+		// A static record belongs to no container.
 		if entry.ID == "" {
 			continue
 		}
 
-		k := containerKey{entry.Host, ShortContainer(entry.ID)}
-		container := all[k]
+		key := containerKey{entry.Host, ShortContainer(entry.ID)}
+		container := all[key]
 		if container == nil {
 			container = &Container{
 				Host:      entry.Host,
 				Nickname:  nicknames[entry.Host],
-				Container: k.container,
+				Container: key.container,
 				State:     "running",
 			}
-			all[k] = container
+			all[key] = container
 		}
 
+		// A container has a record for each name and address. One bad record sets the state of the whole container.
 		if entry.State == directory.Unhealthy || entry.State == directory.Unreachable {
 			container.State = string(entry.State)
 		}
@@ -129,6 +134,7 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 		}
 	}
 
+	// The entries above lack the IPv6 addresses, so those come from the records themselves.
 	if r.DNS == nil {
 		return all
 	}
@@ -166,6 +172,7 @@ func RenderContainers(all []Container) string {
 	addrWidth := maxWidth(12, all, addresses)
 
 	for _, c := range all {
+		// Drop the trailing dot of each name.
 		names := strings.ReplaceAll(strings.Join(c.Names, " ")+" ", ". ", " ")
 		if len(c.Networks) > 0 {
 			names = strings.TrimLeft(names, " ") + "networks=" + strings.Join(c.Networks, ",")

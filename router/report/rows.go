@@ -12,9 +12,9 @@ import (
 
 // shortList joins the first few words, and counts the rest.
 func shortList(words []string) string {
-	const most = 6
-	if len(words) > most {
-		return fmt.Sprintf("%s,+%d", strings.Join(words[:most], ","), len(words)-most)
+	const maxWords = 6
+	if len(words) > maxWords {
+		return fmt.Sprintf("%s,+%d", strings.Join(words[:maxWords], ","), len(words)-maxWords)
 	}
 	return strings.Join(words, ",")
 }
@@ -35,6 +35,7 @@ const tableWidth = 100
 func roomAfter(rows [][]string) int {
 	room := tableWidth
 	for i := range rows[0] {
+		// Columns are two spaces apart, and an empty cell is shown as a dash.
 		room -= maxWidth(1, rows, func(row []string) string { return row[i] }) + 2
 	}
 	return room
@@ -52,6 +53,7 @@ func renderWithLists(rows, lists [][]string) string {
 // fitList joins as many words as fit into width, but at least one, and counts the rest.
 func fitList(words []string, width int) string {
 	list := strings.Join(words, ",")
+	// More than tableWidth words cannot fit, so the search starts there at most.
 	for n := min(len(words)-1, tableWidth); n > 0 && utf8.RuneCountInString(list) > width; n-- {
 		list = fmt.Sprintf("%s,+%d", strings.Join(words[:n], ","), len(words)-n)
 	}

@@ -28,6 +28,7 @@ func RenderIPAM(r Report) string {
 	for _, o := range owners {
 		fmt.Fprintf(&b, "%s %8d IPs (%04.1f%% of total)",
 			padRight(OneLine(Label(o.ID, o.Nickname)), width), o.IPs, o.Percent)
+		// The number of active addresses is known only for this host.
 		if o.Active >= 0 {
 			fmt.Fprintf(&b, " (%d active)", o.Active)
 		}
@@ -58,16 +59,18 @@ func RenderDNS(r Report) string {
 		}
 		return ShortContainer(e.Container)
 	}
-	names := maxWidth(12, entries, func(e DNSEntry) string { return e.Name })
-	owners := maxWidth(12, entries, owner)
+	nameWidth := maxWidth(12, entries, func(e DNSEntry) string { return e.Name })
+	ownerWidth := maxWidth(12, entries, owner)
 
 	for _, entry := range entries {
-		what := entry.Address.String()
+		// Records other than A and AAAA show their type and data in the address column.
+		value := entry.Address.String()
 		if !entry.Address.IsValid() {
-			what = entry.Type + " " + entry.Data
+			value = entry.Type + " " + entry.Data
 		}
 
-		line := fmt.Sprintf("%s %-15s %s %s", padRight(entry.Name, names), what, padRight(owner(entry), owners), entry.Peer)
+		line := fmt.Sprintf("%s %-15s %s %s",
+			padRight(entry.Name, nameWidth), value, padRight(owner(entry), ownerWidth), entry.Peer)
 		if entry.Hidden {
 			line += " - hidden"
 		}

@@ -73,8 +73,8 @@ func (f *form) writeIfSet(key, value string) {
 	}
 }
 
-// countByState writes "3 (2 established, 1 failed)": the total, and how many of each
-// state in the order given, leaving out the empty ones.
+// countByState formats "3 (2 established, 1 failed)": the total, and the number in each state, in the given order. It
+// omits the states without rows.
 func countByState[T any](rows []T, state func(T) string, order []string) string {
 	if len(rows) == 0 {
 		return "0"

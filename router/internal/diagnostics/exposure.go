@@ -9,15 +9,15 @@ import (
 )
 
 // exposureFindings reports what keeps an exposed host's programs from the mesh and its names.
-func (s *Service) exposureFindings(ctx context.Context, known doctor.Facts) (findings []doctor.Result) {
+func (s *Service) exposureFindings(ctx context.Context, facts doctor.Facts) (findings []doctor.Result) {
 	// After a failed reconciliation, these findings would only be symptoms.
-	if len(known.Errors) > 0 {
+	if len(facts.Errors) > 0 {
 		return nil
 	}
 	exposure := s.opts.Exposure()
 
 	// An overlap has its own finding, and the suggested rule would cut the host off from the overlapping network.
-	if len(known.Overlaps) == 0 {
+	if len(facts.Overlaps) == 0 {
 		for _, addr := range exposure.Addrs {
 			findings = append(findings, findingsOf(hostpath.CheckRoute(addr))...)
 		}

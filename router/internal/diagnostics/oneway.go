@@ -17,11 +17,13 @@ const handshakeRetry = 8 * time.Second
 func (s *Service) oneWayPeers(ctx context.Context, peers []report.Peer) (oneWay []string) {
 	var suspects []peer.ID
 	for _, p := range peers {
-		// A host that has failed a moment ago has a recent contact too, so the state failed does not count.
+		// Packets arrive from a host whose tunnel answers without its router, and from one that has no tunnel but keeps
+		// sending handshakes. A host that has failed a moment ago has a recent contact too, so the state failed does
+		// not count.
 		hasNoTunnel := p.Error != "" || p.State == report.PeerUnseen
-		stillCalls := hasNoTunnel && time.Since(p.LastContact) < handshakeRetry
+		sendsHandshakes := hasNoTunnel && time.Since(p.LastContact) < handshakeRetry
 		id, err := peer.ParseID(p.ID)
-		if err == nil && (p.RouterDown || stillCalls) && len(suspects) < maxPeers {
+		if err == nil && (p.RouterDown || sendsHandshakes) && len(suspects) < maxPeers {
 			suspects = append(suspects, id)
 		}
 	}

@@ -42,6 +42,7 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 
+	// The stream begins with the target, followed by one result a second. An RTT of 0 means that the ping got no reply.
 	return api.Stream(func(ctx context.Context, write func(any) error) error {
 		if err := write(to); err != nil {
 			return err
@@ -90,7 +91,7 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 	rep := s.opts.Report()
 	conns := rep.Router.Connections
 	ids := establishedPeers(rep)
-	took, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
+	tripsByHost, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
 	// Pings that this host could not send say nothing about the paths, and must not count as lost.
 	if err != nil {
 		s.opts.Log.Warn("cannot measure RTTs", "err", err)
@@ -102,7 +103,7 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 		if err != nil || !slices.Contains(ids, id) {
 			continue
 		}
-		trips := took[id]
+		trips := tripsByHost[id]
 		conns[i].RTT = trips.Fastest
 		conns[i].Loss = new(1 - float64(trips.Answered)/float64(pings))
 	}
@@ -120,7 +121,7 @@ func establishedPeers(rep report.Report) (ids []peer.ID) {
 }
 
 // resolvePingTarget finds a host by its nickname or ID, or by the name or address of a container on it.
-func resolvePingTarget(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
+func resolvePingTarget(rep report.Report, names directory.Directory, name string) (target pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
 		byNickname := p.Nickname == nicknames.Shorten(name) && p.State != report.PeerEvicted
@@ -129,6 +130,7 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 		}
 	}
 
+	// A peer ID beats a nickname, and a member beats a host that was taken over.
 	if i := slices.IndexFunc(found, func(p report.Peer) bool { return p.ID == name }); i >= 0 {
 		found = found[i : i+1]
 	}
@@ -137,37 +139,38 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 		found = members
 	}
 	if len(found) > 1 {
-		return to, &api.Error{
+		return target, &api.Error{
 			Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
 			Tip:  "use its peer ID, which `weft hosts` shows",
 			Code: http.StatusConflict,
 		}
 	}
 
+	// No host has that name, so find the host of a container: by its ID or address, or else by its DNS name.
 	if len(found) == 0 {
-		to.Container = name
+		target.Container = name
 		id := hostOf(rep, name)
 		if w := replicaOf(names.Find(name), rep.Router.ID); id == "" && w.ID != "" {
-			id, to.addr = w.Host, w.Addr
+			id, target.addr = w.Host, w.Addr
 		}
 		found = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool { return p.ID != id })
 	}
 
 	if len(found) == 0 {
-		return to, &api.Error{
+		return target, &api.Error{
 			Msg:  fmt.Sprintf("no host or container is named %q", name),
 			Tip:  "`weft hosts` and `weft containers` list them",
 			Code: http.StatusNotFound,
 		}
 	}
 	if found[0].Self {
-		return to, &api.Error{
+		return target, &api.Error{
 			Msg:  name + " is on this host: there is no path to measure",
 			Tip:  "`weft hosts` lists the paths to others",
 			Code: http.StatusConflict,
 		}
 	}
 
-	to.Peer, to.Nickname = found[0].ID, found[0].Nickname
-	return to, nil
+	target.Peer, target.Nickname = found[0].ID, found[0].Nickname
+	return target, nil
 }

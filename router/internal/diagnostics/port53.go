@@ -37,11 +37,13 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 
 // deniedDNSAddr returns the host address on which a container has apparently failed to bind port 53, if any.
 func deniedDNSAddr(c docker.Container) netip.Addr {
+	// A container on the host's network binds the port itself, so only its failure shows a conflict.
 	failing := !c.Running || c.Unhealthy
 	if failing && c.HostNetwork() && slices.Contains(c.Exposed, docker.Port{Number: 53, Proto: "udp"}) {
 		return netip.IPv4Unspecified()
 	}
 
+	// For a published port, Docker's error names the address.
 	m := regexp.MustCompile(` ([0-9.]+):53[:/].*address already in use`).FindStringSubmatch(c.StartError)
 	if m == nil {
 		return netip.Addr{}

@@ -34,32 +34,33 @@ func (n clientNetwork) containsAddr(a netip.Addr) bool {
 	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.Mirror(n.subnet).Contains(a))
 }
 
-// sharedNames advises NAME.NETWORK for the names that mean different containers on the networks of a Docker
-// container.
+// sharedNames advises NAME.NETWORK for the names that mean different containers on the networks of a Docker container.
+// c has the results of its tests, and self is what Docker says about it.
 func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self docker.Container) []doctor.Result {
 	if len(self.Networks) < 2 || c.NoNames {
 		return nil
 	}
 
 	var networks []clientNetwork
-	var local []docker.Container
-	var client netip.Addr
+	var localContainers []docker.Container
+	var meshAddr netip.Addr
+	// Collect the names on each network: from the mesh's records for a weft network, and from Docker for any other.
 	for _, n := range self.Networks {
-		on := clientNetwork{name: n.Name, subnet: n.Addr.Masked(), inProject: n.InProject}
+		network := clientNetwork{name: n.Name, subnet: n.Addr.Masked(), inProject: n.InProject}
 		if slices.Contains(c.Addresses, n.Addr.Addr().String()) {
-			client = n.Addr.Addr()
-			on.idsByName = meshNames(s.opts.Directory().Table, n.Addr.Masked())
+			meshAddr = n.Addr.Addr()
+			network.idsByName = meshNames(s.opts.Directory().Table, n.Addr.Masked())
 		} else {
-			if local == nil {
-				local, _ = s.opts.Docker.List(ctx)
+			if localContainers == nil {
+				localContainers, _ = s.opts.Docker.List(ctx)
 			}
-			on.idsByName = dockerNames(local, n.ID)
+			network.idsByName = dockerNames(localContainers, n.ID)
 		}
-		networks = append(networks, on)
+		networks = append(networks, network)
 	}
 
-	resolve := func(name string) []netip.Addr { return s.opts.Containers.Resolve(ctx, client, name) }
-	members := projectMembers(self, s.opts.Directory().Table, local)
+	resolve := func(name string) []netip.Addr { return s.opts.Containers.Resolve(ctx, meshAddr, name) }
+	members := projectMembers(self, s.opts.Directory().Table, localContainers)
 	choices := ambiguousNames(networks, members, resolve)
 	if len(choices) == 0 {
 		return nil
@@ -85,6 +86,7 @@ func projectMembers(self docker.Container, t *dns.Table, local []docker.Containe
 	}
 
 	members := map[string]bool{}
+	// A container on the mesh announces its project in a TXT record.
 	for _, r := range t.Records() {
 		if r.Text == dns.ProjectMark+project && r.Name == dns.ProjectName(r.Owner)+"."+t.Domain() {
 			members[r.Owner] = true
@@ -103,6 +105,7 @@ func meshNames(t *dns.Table, subnet netip.Prefix) map[string][]string {
 	names := map[string][]string{}
 	for _, r := range t.Records() {
 		name := strings.TrimSuffix(r.Name, "."+t.Domain())
+		// A record without a subnet is in the default one.
 		bits := cmp.Or(int(r.Subnet), t.Subnet().Bits())
 		if r.Owner != "" && subnet.Contains(r.Addr) && bits == subnet.Bits() && !dns.IsOneOffName(name) {
 			names[name] = append(names[name], r.Owner)
@@ -127,16 +130,19 @@ func dockerNames(all []docker.Container, networkID string) map[string][]string {
 	return names
 }
 
-// ambiguousNames lists the ambiguous names of a container, as in "app (app.proxy or app.wiki_default)". members are the
-// containers of its project. resolve returns what DNS answers there, so that only package dns has the rule.
+// ambiguousNames lists the names that mean different containers on a container's networks, as in "app (app.proxy or
+// app.wiki_default)". It omits a name that DNS resolves to the container's own project, because the user expects that.
+// members are the containers of that project. resolve returns what DNS answers in the container, so that only package
+// dns has the rule.
 func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve func(string) []netip.Addr) []string {
 	var out []string
-	all := map[string][]string{}
+	allNames := map[string][]string{}
 	for _, n := range networks {
-		maps.Copy(all, n.idsByName)
+		maps.Copy(allNames, n.idsByName)
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(all)) {
+	for _, name := range slices.Sorted(maps.Keys(allNames)) {
+		// Find the networks that have the name, and among them those on which only the project's containers have it.
 		var found, own, inProject []clientNetwork
 		var choices []string
 		for _, n := range networks {
@@ -152,7 +158,7 @@ func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve f
 			}
 		}
 
-		// The project's containers may lack its label, or run on an older host.
+		// The project's containers may lack its label, or run on an older host. The project's networks stand in then.
 		if len(own) == 0 {
 			own = inProject
 		}

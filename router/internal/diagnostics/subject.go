@@ -34,8 +34,8 @@ func hostOf(rep report.Report, container string) (id string) {
 	addr, _ := netip.ParseAddr(container)
 	for _, c := range report.Containers(rep) {
 		atAddr := addr.IsValid() && slices.Contains(c.Addresses, addr)
-		is := c.Container == container || atAddr
-		if is && (id == "" || c.State == "running") {
+		matches := c.Container == container || atAddr
+		if matches && (id == "" || c.State == "running") {
 			id = c.Host
 		}
 	}

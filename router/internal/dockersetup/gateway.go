@@ -74,14 +74,16 @@ func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error)
 	return defaults, nil
 }
 
-// prepareBridge creates the bridge if it is missing, and replaces it if it is outdated and unused. Docker is about to connect
-// a container to it. Doing this only then leaves users free to recreate the bridge themselves.
+// prepareBridge creates docker_gwbridge if it is missing, and replaces it if it lacks Docker's default options for
+// bridges and is unused. Docker is about to connect a container to it. Doing this only then leaves users free to
+// recreate the bridge themselves.
 func (g *gateway) prepareBridge(ctx context.Context) error {
+	// While Docker starts, it runs containers before it serves its API. Their start must not wait for that.
 	if g.docker.Connection() == 0 {
-		ping, cancel := context.WithTimeout(ctx, startingTimeout)
+		pingCtx, cancel := context.WithTimeout(ctx, startingTimeout)
 		defer cancel()
-		if _, err := g.docker.Ping(ping); err != nil {
-			return nil // check reports the outcome
+		if _, err := g.docker.Ping(pingCtx); err != nil {
+			return nil // updateNotices reports the outcome
 		}
 	}
 
@@ -93,6 +95,7 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 	}
 	defer unlock()
 
+	// Without defaults, Docker's own bridge is fine.
 	defaults, err := g.defaultsLocked(ctx)
 	if len(defaults) == 0 {
 		return err
@@ -105,21 +108,24 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 		}
 
 		outdated := outdatedOptions(bridge.Options, defaults)
-		switch pending := connectDelay - time.Since(g.lastAdmitted); {
+		switch untilConnected := connectDelay - time.Since(g.lastAdmitted); {
+		// The bridge is missing.
 		case bridge.ID == "":
 		case len(outdated) == 0:
 			return nil
 		case len(bridge.Members) > 0:
+			// A bridge in use cannot be replaced, so this container joins it as it is.
 			g.lastAdmitted = time.Now()
 			return nil
-		case pending > 0:
+		case untilConnected > 0:
 			// Removing the bridge now could fail the start of the container that was last admitted.
-			if err := wait.Sleep(ctx, pending); err != nil {
+			if err := wait.Sleep(ctx, untilConnected); err != nil {
 				return err
 			}
 			continue
 		}
 
+		// Docker fills in its defaults for the options that are left out.
 		bridge.Options = maps.Clone(bridge.Options)
 		for _, name := range outdated {
 			delete(bridge.Options, name)
@@ -132,10 +138,12 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 	}
 }
 
-// updateNotices updates the notices. It reports whether Docker has no defaults, so that nothing can change until it restarts.
+// updateNotices compares docker_gwbridge with Docker's default options for bridges, and stores the resulting notices.
+// It returns true if nothing can change until Docker restarts or reconnects: there are no such defaults, or no
+// connection.
 func (g *gateway) updateNotices(ctx context.Context) (settled bool) {
 	if g.docker.Connection() == 0 {
-		// The containers may still run, so the notices stay.
+		// Docker is down. Its containers may still run, so the notices stay.
 		return true
 	}
 
@@ -152,6 +160,8 @@ func (g *gateway) updateNotices(ctx context.Context) (settled bool) {
 	if len(defaults) > 0 {
 		notices, err = g.compareWithDefaults(ctx, defaults)
 	}
+
+	// A passing failure keeps the old notices. Any other one becomes a notice itself.
 	if errors.Is(err, docker.ErrUnavailable) || (err != nil && ctx.Err() != nil) {
 		return false
 	}
@@ -179,12 +189,13 @@ func (g *gateway) compareWithDefaults(ctx context.Context, defaults map[string]s
 // watchGateway keeps the notices about docker_gwbridge current until ctx is canceled.
 func (nw *Network) watchGateway(ctx context.Context) {
 	for ctx.Err() == nil {
-		// A reconciliation follows each start and stop of a container.
-		changed, passed := nw.dockerChanged.Next(), nw.opts.Passes.Next()
+		// changed fires when Docker reconnects or its networks change. reconciled fires after each reconciliation, and
+		// so after each start and stop of a container. Only one of them is awaited.
+		changed, reconciled := nw.dockerChanged.Next(), nw.opts.Passes.Next()
 		if nw.checkGateway(ctx) {
-			passed = nil
+			reconciled = nil
 		} else {
-			// A check that fails halfway changes Docker's networks itself.
+			// A check that fails halfway changes Docker's networks itself, and would wake this loop again.
 			changed = nil
 			_ = wait.Sleep(ctx, checkInterval)
 		}
@@ -192,12 +203,12 @@ func (nw *Network) watchGateway(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-changed:
-		case <-passed:
+		case <-reconciled:
 		}
 	}
 }
 
-// checkGateway is gateway.check, unless the host is being reset: it may create a network for a moment.
+// checkGateway calls gateway.updateNotices, unless the host is being reset: that may create a network for a moment.
 func (nw *Network) checkGateway(ctx context.Context) (settled bool) {
 	nw.createMu.Lock()
 	defer nw.createMu.Unlock()
@@ -216,7 +227,9 @@ func (nw *Network) PrepareGateway(ctx context.Context) {
 // for bridges while weft's containers use it.
 func (nw *Network) Notices() []report.Notice {
 	var all []report.Notice
-	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicateNotices.Load(), nw.optionNotices.Load()} {
+	for _, notices := range []*[]report.Notice{
+		nw.gateway.notices.Load(), nw.duplicateNotices.Load(), nw.optionNotices.Load(),
+	} {
 		if notices != nil {
 			all = append(all, *notices...)
 		}

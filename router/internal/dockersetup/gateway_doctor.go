@@ -27,6 +27,8 @@ func (nw *Network) ExplainPorts(ctx context.Context, container string) []doctor.
 // explainTimeout bounds ExplainPorts.
 const explainTimeout = 5 * time.Second
 
+// explainPorts returns two notes for a container with published ports: the address to which Docker forwards them, and a
+// binding that the bridge has kept from earlier defaults, if that affects them.
 func (g *gateway) explainPorts(ctx context.Context, container string) ([]doctor.Result, error) {
 	bridge, err := g.docker.GatewayBridge(ctx)
 	if err != nil || len(bridge.Members) == 0 {
@@ -53,6 +55,7 @@ func (g *gateway) explainPorts(ctx context.Context, container string) ([]doctor.
 	return append(results, explainOldBinding(users[i], bridge.Options, defaults)...), nil
 }
 
+// explainBridgeAddress names the address to which Docker forwards a container's published ports.
 func explainBridgeAddress(u docker.GatewayUser) doctor.Result {
 	return doctor.Result{
 		Check: "published",

@@ -36,17 +36,17 @@ func outdatedOptions(options, defaults map[string]string) (names []string) {
 
 	binding, _ := netip.ParseAddr(options[optionBinding]) // invalid: all addresses
 	for _, name := range []string{optionBinding, optionMasquerade, optionGatewayMode, optionSource, optionMTU} {
-		has, want := options[name], defaults[name]
-		violated := want != "" && has != want
+		actual, want := options[name], defaults[name]
+		violated := want != "" && actual != want
 		switch name {
 		case optionBinding:
 			violated = violated && want != "0.0.0.0" && !binding.IsLoopback()
 		case optionMasquerade:
-			violated = isOff(want) && !isOff(has)
+			violated = isOff(want) && !isOff(actual)
 		case optionGatewayMode:
 			violated = violated && want == "routed"
 		case optionMTU:
-			violated = violated && mtu(has) > mtu(want)
+			violated = violated && mtu(actual) > mtu(want)
 		}
 		if violated {
 			names = append(names, name)
@@ -67,6 +67,7 @@ const restartMembersHint = "stop all its containers together, which removes thos
 func gatewayNotices(
 	bridge docker.GatewayBridge, defaults map[string]string, users []docker.GatewayUser,
 ) []report.Notice {
+	// Defaulted has the ports that were published without an address, and so follow the bridge's binding.
 	var ports, settings []string
 	for _, u := range users {
 		for _, p := range u.Defaulted {
@@ -74,6 +75,7 @@ func gatewayNotices(
 		}
 	}
 
+	// An outdated binding matters only if there are such ports. The other options affect every container.
 	outdated := outdatedOptions(bridge.Options, defaults)
 	for _, name := range outdated {
 		if name != optionBinding || len(ports) > 0 {
@@ -99,6 +101,7 @@ func gatewayNotices(
 		n.Message += ", so these published ports are open: " + strings.Join(ports, ", ")
 	}
 
+	// Swarm's own sandbox stays on the bridge even when all containers have stopped.
 	if slices.Contains(bridge.Members, "ingress-sbox") {
 		n.Hint = "Swarm's ingress network keeps weft from replacing that bridge, so recreate the containers with an " +
 			"address in each published port, as in -p 127.0.0.1:8080:80" + advice.ContainerLoss

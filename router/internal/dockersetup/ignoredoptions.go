@@ -28,7 +28,8 @@ var otherBridgeOptions = []string{
 	"com.docker.network.host_ipv6",
 }
 
-// noOpValues are the values that ask for what a weft network does anyway, by the rest of the option's name.
+// noOpValues are the values that ask for what a weft network does anyway, by the option's name without
+// bridgeOptionPrefix.
 var noOpValues = map[string]string{
 	"enable_icc":           "true",
 	"enable_ip_masquerade": "true",
@@ -95,6 +96,7 @@ func optionNotice(n docker.NetworkConfig, serious []string) report.Notice {
 		Hint: "recreate the network without them",
 	}
 
+	// The user may rely on a gateway mode to keep published ports closed, so that needs a warning.
 	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayModePrefix) }
 	if !n.Internal && slices.ContainsFunc(serious, isGatewayMode) {
 		notice.Message += "; published ports are open on the host's addresses, whatever the gateway mode"

@@ -50,8 +50,8 @@ type Proxy struct {
 }
 
 // NewProxy returns a Proxy that creates Docker networks through nw, and shares its Docker client.
-func NewProxy(nw *Network, o ProxyOptions) *Proxy {
-	return &Proxy{opts: o, log: nw.opts.Log, docker: nw.opts.Docker, space: nw.opts.Space, networks: nw}
+func NewProxy(nw *Network, opts ProxyOptions) *Proxy {
+	return &Proxy{opts: opts, log: nw.opts.Log, docker: nw.opts.Docker, space: nw.opts.Space, networks: nw}
 }
 
 // Listen opens the listeners given with -H, and the default socket, whose failure is not fatal.
@@ -60,6 +60,7 @@ func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error
 		return nil, nil
 	}
 
+	// If the setting is tolerated, Listeners keeps retrying instead of returning an error.
 	for _, host := range p.opts.Hosts {
 		open := func(ctx context.Context) (net.Listener, error) { return p.listenOn(ctx, host) }
 		l, err := p.opts.Listeners.Listen(ctx, "proxy-listen", host, open)
@@ -80,7 +81,7 @@ func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error
 	return listeners, nil
 }
 
-// listenOn opens the listener for one -H.
+// listenOn opens the listener for one -H, which is tcp://ADDRESS:PORT, served with TLS, or unix:///PATH.
 func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error) {
 	failed := func(reason string) error {
 		return &api.Error{
@@ -168,22 +169,22 @@ func (p *Proxy) Serve(ctx context.Context, listeners []net.Listener) error {
 		return nil
 	}
 
-	o := p.opts.Rewrite
-	o.Dial, o.Backend, o.Log = p.docker.Dial, p, p.log
-	server := proxy.New(o)
+	opts := p.opts.Rewrite
+	opts.Dial, opts.Backend, opts.Log = p.docker.Dial, p, p.log
+	server := proxy.New(opts)
 
 	group, ctx := errgroup.WithContext(ctx)
 	for _, l := range listeners {
 		group.Go(func() error { return server.Serve(ctx, l) })
 	}
 	group.Go(func() error {
-		// Docker recreates its socket when it starts.
+		// Docker recreates its socket when it starts, perhaps with another owner.
 		for ctx.Err() == nil {
-			again := p.networks.dockerChanged.Next()
+			changed := p.networks.dockerChanged.Next()
 			p.copySocketOwner()
 			select {
 			case <-ctx.Done():
-			case <-again:
+			case <-changed:
 			}
 		}
 		return nil
@@ -206,24 +207,26 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 			return nil, fmt.Errorf("WEFT_CIDR: %w", err)
 		}
 
+		// net:default selects the default subnet, net:CIDR another subnet, and ip:CIDR a static address.
 		subnet := p.space.DefaultSubnet()
 		endpoint := proxy.Endpoint{}
 		switch arg.Kind {
 		case ipam.ArgNet:
 			subnet = arg.Prefix
-			if whole := p.space.Range(); !whole.Overlaps(subnet) {
+			if meshRange := p.space.Range(); !meshRange.Overlaps(subnet) {
 				return nil, fmt.Errorf("WEFT_CIDR: cannot allocate an address in %v, "+
 					"which is outside the mesh's range %v: "+
-					"give a static address, as in ip:%v/%d", subnet, whole, subnet.Addr().Next(), subnet.Bits())
+					"give a static address, as in ip:%v/%d", subnet, meshRange, subnet.Addr().Next(), subnet.Bits())
 			}
 		case ipam.ArgIP:
 			subnet, endpoint.Addr = arg.Prefix.Masked(), arg.Prefix.Addr()
 		}
 
+		// Docker knows addresses only by their network, so each subnet needs one.
 		if endpoint.Network, err = p.ensureSubnetNetwork(ctx, subnet); err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(out, func(o proxy.Endpoint) bool { return o.Network == endpoint.Network }) {
+		if slices.ContainsFunc(out, func(other proxy.Endpoint) bool { return other.Network == endpoint.Network }) {
 			return nil, fmt.Errorf("WEFT_CIDR has two addresses in %v, "+
 				"but Docker allows only one per network (add more with `weft attach`)", subnet)
 		}
@@ -232,24 +235,25 @@ func (p *Proxy) Endpoints(ctx context.Context, cidrs string) ([]proxy.Endpoint, 
 	return out, nil
 }
 
-// ensureSubnetNetwork returns the name of weft's own Docker network for a subnet, creating it if necessary. It never reuses a
-// user's network, which may have other settings.
+// ensureSubnetNetwork returns the name of weft's own Docker network for a subnet, creating it if necessary. It never
+// reuses a user's network, which may have other settings.
 func (p *Proxy) ensureSubnetNetwork(ctx context.Context, subnet netip.Prefix) (string, error) {
-	own := driverName
+	name := driverName
 	if subnet != p.space.DefaultSubnet() {
-		own = NetworkName(subnet)
+		name = NetworkName(subnet)
 	}
 
 	all, err := p.docker.Networks(ctx, driverName)
-	if err != nil || hasNetwork(all, own, subnet) {
-		return own, err
+	if err != nil || hasNetwork(all, name, subnet) {
+		return name, err
 	}
 
+	// Pool returns an error if the driver would refuse a network with this subnet.
 	if _, err := p.networks.opts.Driver.Pool(ctx, subnet); err != nil {
 		return "", fmt.Errorf("WEFT_CIDR: %w", err)
 	}
-	_, err = p.networks.ensureNetwork(ctx, own, subnet)
-	return own, err
+	_, err = p.networks.ensureNetwork(ctx, name, subnet)
+	return name, err
 }
 
 // NetworkName returns the name of the Docker network that the proxy creates for a subnet, such as

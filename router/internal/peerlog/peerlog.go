@@ -34,22 +34,24 @@ func (h handler) WithGroup(name string) slog.Handler {
 	return handler{h.Handler.WithGroup(name), h.nicknameOf}
 }
 
+// Handle copies the record, and adds a nickname after each attribute with a host's ID, unless the record has one
+// already.
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	has := map[string]bool{}
+	hasKey := map[string]bool{}
 	for a := range r.Attrs {
-		has[a.Key] = true
+		hasKey[a.Key] = true
 	}
 
 	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	for a := range r.Attrs {
 		out.AddAttrs(a)
-		key := nicknameKeys[a.Key]
-		if key == "" || has[key] {
+		nicknameKey := nicknameKeys[a.Key]
+		if nicknameKey == "" || hasKey[nicknameKey] {
 			continue
 		}
 		if id, err := peer.ParseID(a.Value.String()); err == nil {
 			if name := h.nicknameOf(id); name != "" {
-				out.AddAttrs(slog.String(key, name))
+				out.AddAttrs(slog.String(nicknameKey, name))
 			}
 		}
 	}

@@ -13,11 +13,12 @@ import (
 	"weft/router/tunnel"
 )
 
-// planHost returns the configuration of the host's routes, firewall and bridge.
-func planHost(in Inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
+// planHost returns the configuration of the host's routes, firewall and bridge. controlPrefix has the control addresses
+// of all hosts.
+func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.Config {
 	config := host.Config{
 		Control:       peer.ControlAddr(in.MeshID.Control(), in.Self),
-		ControlPrefix: prefix,
+		ControlPrefix: controlPrefix,
 		GossipPort:    in.Ports.Gossip,
 		GossipAs:      in.Ports.GossipAs,
 		NoRewrites:    in.NoRewrites,
@@ -31,6 +32,8 @@ func planHost(in Inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 		CatalogPort:   in.Catalog,
 		Exposure:      in.Exposed,
 	}
+
+	// Covered is what gets a route into the mesh, and Part is this host's share of it.
 	if in.Range.IsValid() {
 		config.Covered = append(config.Covered, in.Range)
 		config.Part = in.Ring.Owned(ipam.Owner(in.Self))
@@ -56,13 +59,16 @@ func planHost(in Inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 			})
 			continue
 		}
+
+		// Packets to the addresses in Kept are dropped rather than rejected, so that a client retries until the
+		// container, or its successor, runs.
 		for _, addr := range local.Addrs {
 			config.Kept = append(config.Kept, addr.Addr())
 		}
 	}
 
 	for _, addr := range in.Held {
-		// Skip addresses in ranges that were taken over.
+		// Recently released addresses are kept too, unless their range was taken over.
 		if prefixes.AnyContains(config.Part, addr) {
 			config.Kept = append(config.Kept, addr)
 		}
@@ -70,14 +76,15 @@ func planHost(in Inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 	slices.SortFunc(config.Kept, netip.Addr.Compare)
 	config.Covered = prefixes.Outermost(config.Covered)
 
-	for _, x := range peers {
-		if x.MTU >= in.MTUs.Device {
+	// A peer whose path has a lower MTU than the device gets narrower routes with that MTU.
+	for _, remote := range peers {
+		if remote.MTU >= in.MTUs.Device {
 			continue
 		}
-		for _, a := range x.Config.AllowedIPs {
-			covers := func(p netip.Prefix) bool { return prefixes.Contains(p, a) }
+		for _, allowed := range remote.Config.AllowedIPs {
+			covers := func(p netip.Prefix) bool { return prefixes.Contains(p, allowed) }
 			if slices.ContainsFunc(config.Covered, covers) {
-				config.Narrow = append(config.Narrow, host.Narrow{Prefix: a, MTU: x.MTU})
+				config.Narrow = append(config.Narrow, host.Narrow{Prefix: allowed, MTU: remote.MTU})
 			}
 		}
 	}

@@ -17,34 +17,37 @@ import (
 // them after 30 s.
 const keepalive = 25 * time.Second
 
-// planPeers returns the WireGuard peers. A peer's allowed IPs are its control address, its ranges in the ring, and
-// its claims outside the mesh's range, without the subnets that it may use for another network.
+// planPeers returns the WireGuard peers, and the hosts that get none because another host has their key. A peer's
+// allowed IPs are its control address and its ranges in the ring, without the subnets that it may use for another
+// network, and the addresses outside the mesh's range that claimOwners assigns to it.
 func planPeers(
-	in Inputs, owner map[netip.Addr]peer.ID, prefix netip.Prefix,
+	in Inputs, claimOwners map[netip.Addr]peer.ID, controlPrefix netip.Prefix,
 ) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
+	// Former members get no tunnel, except that a removed host which has returned needs one to learn of its removal.
 	hosts := slices.DeleteFunc(slices.Clone(in.Hosts), func(h mesh.Host) bool {
-		may, removed := in.Removed[h.ID]
-		staysRemoved := removed && !may.Rejoining
+		removal, removed := in.Removed[h.ID]
+		staysRemoved := removed && !removal.Rejoining
 		return h.Self || in.Gone[h.ID] || staysRemoved || h.Liveness == mesh.Evicted ||
 			h.Record.WireGuard.IsZero()
 	})
 	keyOwner, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
 
 	claimed := map[peer.ID][]netip.Prefix{}
-	for addr, id := range owner {
+	for addr, id := range claimOwners {
 		claimed[id] = append(claimed[id], hostPrefix(addr))
 	}
 
 	peers = slices.Grow(peers, len(hosts))
 	for _, h := range hosts {
-		largest := in.MTUs.toHost(h.ID)
+		maxMTU := in.MTUs.toHost(h.ID)
 		if keyOwner[h.Record.WireGuard] != h.ID {
 			continue
 		}
 
 		allowed := []netip.Prefix{hostPrefix(peer.ControlAddr(in.MeshID.Control(), h.ID))}
-		if may, removed := in.Removed[h.ID]; removed {
-			allowed = append(allowed, may.Regranted...)
+		// A removed host may use only the addresses that it has been granted since.
+		if removal, removed := in.Removed[h.ID]; removed {
+			allowed = append(allowed, removal.Regranted...)
 		} else if in.Ring != nil {
 			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
 		}
@@ -58,15 +61,15 @@ func planPeers(
 		peers = append(peers, tunnel.Peer{
 			ID:      h.ID,
 			Device:  h.Record.Device(),
-			MTU:     in.PathMTU(h.Record.WireGuard, largest),
-			Largest: largest,
+			MTU:     in.PathMTU(h.Record.WireGuard, maxMTU),
+			Largest: maxMTU,
 			Config: peer.Config{
 				PublicKey:    h.Record.WireGuard,
 				PresharedKey: in.PSK(h.Record.WireGuard),
 				AllowedIPs:   slices.Compact(allowed),
 				Keepalive:    keepalive,
 			},
-			Try: inOwnFamilies(usableEndpoints(endpoints, prefix, in.Range, in.Reaches), in.Own),
+			Try: inOwnFamilies(usableEndpoints(endpoints, controlPrefix, in.Range, in.Reaches), in.Own),
 		})
 	}
 
@@ -74,8 +77,8 @@ func planPeers(
 	return peers, disputes
 }
 
-// candidateEndpoints returns the endpoints that a host's tunnel may try, best first. While some are withheld, the address at
-// which it was last heard stands in for them, so that the device does not keep sending to one of them.
+// candidateEndpoints returns the endpoints that a host's tunnel may try, best first. While some are withheld, the
+// address at which it was last heard stands in for them, so that the device does not keep sending to one of them.
 func candidateEndpoints(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
 	all := slices.Concat(h.Record.Endpoints, observed)
 	if len(h.Withheld) == 0 {
@@ -118,13 +121,15 @@ func ResolveClaims(claims []payload.Claim) (map[netip.Addr]peer.ID, []string) {
 
 // usableEndpoints drops endpoints inside the mesh's own prefixes, unless a local network has them. A tunnel that is
 // routed through itself carries nothing and wastes CPU.
-func usableEndpoints(es []netip.AddrPort, control, whole netip.Prefix, reaches func(netip.Addr) bool) []netip.AddrPort {
+func usableEndpoints(
+	endpoints []netip.AddrPort, control, meshRange netip.Prefix, reaches func(netip.Addr) bool,
+) []netip.AddrPort {
 	var out []netip.AddrPort
-	for _, e := range es {
+	for _, e := range endpoints {
 		if !e.IsValid() || control.Contains(e.Addr()) || slices.Contains(out, e) {
 			continue
 		}
-		if whole.IsValid() && whole.Contains(e.Addr().Unmap()) && !reaches(e.Addr().Unmap()) {
+		if meshRange.IsValid() && meshRange.Contains(e.Addr().Unmap()) && !reaches(e.Addr().Unmap()) {
 			continue
 		}
 		out = append(out, e)
