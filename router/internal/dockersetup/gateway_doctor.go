@@ -69,8 +69,8 @@ func explainBridgeAddress(u docker.GatewayUser) doctor.Result {
 
 // recreateBridgeHint is the hint that lets Docker's current defaults widen the bridge's binding. weft never does that
 // itself, because the ports may be closed on purpose.
-const recreateBridgeHint = "to apply the current default to all containers on that bridge, which removes those run with " +
-	"--rm and resets the bridge's other settings: " +
+const recreateBridgeHint = "to apply the current default to all containers on that bridge, " +
+	"which removes those run with --rm and resets the bridge's other settings: " +
 	`ids=$(docker network inspect -f '{{range $id, $_ := .Containers}}{{$id}} {{end}}' docker_gwbridge) && ` +
 	"docker stop $ids && docker network rm docker_gwbridge && docker start $ids"
 

@@ -59,7 +59,8 @@ func outdatedOptions(options, defaults map[string]string) (names []string) {
 const maxPorts = 20
 
 // restartMembersHint is the hint that has prepare replace the bridge.
-const restartMembersHint = "stop all its containers together, which removes those run with --rm, and start them again: " +
+const restartMembersHint = "stop all its containers together, which removes those run with --rm, " +
+	"and start them again: " +
 	`ids=$(docker network inspect -f '{{range $id, $_ := .Containers}}{{$id}} {{end}}' docker_gwbridge) && ` +
 	"docker stop $ids && docker start $ids"
 
