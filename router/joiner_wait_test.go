@@ -33,3 +33,37 @@ func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 		t.Error("the second one is not")
 	}
 }
+
+func TestJudgeTargets(t *testing.T) {
+	untried := mesh.Target{State: mesh.TargetConnecting}
+	established := mesh.Target{State: mesh.TargetEstablished}
+	failed := func(reason mesh.Reason) mesh.Target { return mesh.Target{State: mesh.TargetRetrying, Reason: reason} }
+	silent, full := failed(mesh.Unreachable), failed(mesh.MeshFull)
+
+	member := mesh.State{Founding: mesh.Founding{Range: DefaultRange}}
+	listed := mesh.State{Prospect: mesh.Prospect{Hosts: 2}}
+
+	for name, tc := range map[string]struct {
+		targets []mesh.Target
+		state   mesh.State
+		waited  time.Duration
+		want    joinVerdict
+	}{
+		"joined through one target":   {targets: []mesh.Target{established, untried}, state: member, want: stopWaiting},
+		"a member whose peer is off":  {targets: []mesh.Target{silent}, state: member, want: stopWaiting},
+		"a member is never refused":   {targets: []mesh.Target{failed(mesh.OtherMesh)}, state: member, want: stopWaiting},
+		"one target is untried":       {targets: []mesh.Target{silent, untried}, want: keepWaiting},
+		"all are in another mesh":     {targets: []mesh.Target{failed(mesh.OtherMesh)}, want: joinRefused},
+		"a silent one may accept":     {targets: []mesh.Target{failed(mesh.OtherMesh), silent}, want: stopWaiting},
+		"the secret is refused once":  {targets: []mesh.Target{failed(mesh.WrongSecret)}, want: keepWaiting},
+		"the mesh is full":            {targets: []mesh.Target{full, silent}, want: joinRefused},
+		"listed hosts may be booting": {targets: []mesh.Target{silent}, state: listed, want: keepWaiting},
+		"listed hosts stay silent":    {targets: []mesh.Target{silent}, state: listed, waited: rejoinTimeout, want: stopWaiting},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := judgeTargets(tc.targets, &tc.state, secretRefusals{}, tc.waited); got != tc.want {
+				t.Errorf("verdict = %v, want %v", got, tc.want)
+			}
+		})
+	}
+}

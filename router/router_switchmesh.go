@@ -8,7 +8,6 @@ import (
 
 	"weft/api"
 	"weft/mesh"
-	"weft/router/attach"
 	"weft/router/internal/membership"
 )
 
@@ -22,27 +21,31 @@ var errSwitching = &api.Error{
 	Code: http.StatusServiceUnavailable,
 }
 
-// maySwitch reports whether a target is in another mesh with the same secret, and this host loses nothing
-// by joining that: it knows no other host, and uses no address of either range.
+// maySwitch reports whether a target is in another mesh with the same secret, and this host loses nothing by joining
+// that: it knows no other host, and uses no address of either range. That happens when hosts are each launched alone
+// with one password, and connected later. If this host would refuse that mesh, vetMesh records why.
 func (r *Router) maySwitch() bool {
 	st := r.mesh.State()
 	other := st.OtherMesh
 	// A retry clears the target's error, which must not undo a switch that has begun.
-	refused := r.exit.switchingMesh.Load() ||
+	targetInOtherMesh := r.exit.switchingMesh.Load() ||
 		slices.ContainsFunc(r.mesh.Targets(), func(t mesh.Target) bool { return t.Reason == mesh.OtherMesh })
-	if other.IsZero() || len(st.Hosts) > 1 || len(st.Logs) > 1 || r.mesh.Keyring().Number > 0 || !refused {
+	if other.IsZero() || !targetInOtherMesh {
 		return false
 	}
 
-	if slices.ContainsFunc(r.containers.Local(nil), func(c attach.Local) bool {
-		for _, p := range c.Addrs {
+	// A mesh that has had another member, or whose secret was replaced, is in use.
+	if len(st.Hosts) > 1 || len(st.Logs) > 1 || r.mesh.Keyring().Number > 0 {
+		return false
+	}
+
+	// The other mesh may have allocated the same addresses, and would not route those of this mesh's range.
+	for _, container := range r.containers.Local(nil) {
+		for _, p := range container.Addrs {
 			if st.Founding.Range.Contains(p.Addr()) || other.Range.Contains(p.Addr()) {
-				return true
+				return false
 			}
 		}
-		return false
-	}) {
-		return false
 	}
 
 	return r.joiner.vetMesh(other) == nil

@@ -49,7 +49,8 @@ func Run(ctx context.Context, procs int) {
 		}
 
 		wasBusy := busy
-		switch busy = usage.recordSample(time.Now(), cpuTime()); {
+		busy = usage.recordSample(time.Now(), cpuTime())
+		switch {
 		case busy && !wasBusy:
 			configureRuntime(procs, busySlack)
 		case wasBusy && !busy:

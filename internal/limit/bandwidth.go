@@ -53,5 +53,9 @@ func (b *Bandwidth[K]) Allow(now time.Time, sender K, n int) bool {
 	}
 
 	// A sender beyond its share must leave the reserved burst untouched.
-	return (share.AllowN(now, n) || b.totalLimiter.TokensAt(now) >= float64(b.burst+n)) && b.totalLimiter.AllowN(now, n)
+	withinShare := share.AllowN(now, n)
+	if !withinShare && b.totalLimiter.TokensAt(now) < float64(b.burst+n) {
+		return false
+	}
+	return b.totalLimiter.AllowN(now, n)
 }

@@ -38,10 +38,10 @@ func (c *Conns) Admit(remote net.Addr) (release func(), err error) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case c.acquireLocked(client):
+	if acquired := c.acquireLocked(client); acquired {
 		return sync.OnceFunc(func() { c.Release(client) }), nil
-	case c.open >= c.maxTotal:
+	}
+	if c.open >= c.maxTotal {
 		return nil, fmt.Errorf("the limit of %d open connections is reached", c.maxTotal)
 	}
 	return nil, fmt.Errorf("%v has reached the limit of %d open connections per client", client, c.maxPerClient)

@@ -61,68 +61,85 @@ func addressesInUse(r Report) (all []usedAddr) {
 	return all
 }
 
+// subnetUse is what the addresses in use tell about one subnet.
+type subnetUse struct {
+	addrs map[netip.Addr]bool
+	hosts map[string]bool // that have one of those addresses, by peer ID
+}
+
+// usesBySubnet groups the addresses that members use by their subnet.
+func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
+	members := membersByID(r)
+	uses := map[netip.Prefix]subnetUse{}
+	for _, a := range addressesInUse(r) {
+		if _, isMember := members[a.host]; !isMember || !a.subnet.IsValid() {
+			continue
+		}
+		if _, known := uses[a.subnet]; !known {
+			uses[a.subnet] = subnetUse{addrs: map[netip.Addr]bool{}, hosts: map[string]bool{}}
+		}
+		uses[a.subnet].addrs[a.addr] = true
+		uses[a.subnet].hosts[a.host] = true
+	}
+	return uses
+}
+
 // Networks returns the networks of all members and those that removed hosts retain, sorted by name and subnet. Unnamed
 // subnets come last.
 func Networks(r Report) []NetworkUsage {
 	index := r.networkIndex()
 	members := sortedMembers(r)
+	uses := usesBySubnet(r)
 
-	type use struct {
-		network Network // without a name, it stands for all networks with that subnet
+	// There is a row for each network that this host knows, and for each subnet in which addresses are in use.
+	listed := map[Network]bool{}
+	for _, n := range index.All() {
+		listed[Network(n)] = true
+	}
+	for subnet := range uses {
+		listed[Network{index.Name(subnet), subnet}] = true
+	}
+
+	// There is also one for each network that a member announces, which may disagree with this host's.
+	type announcement struct {
+		network Network
 		host    string
 	}
-	isMember := membersByID(r)
-	uses := map[use]bool{}
+	announced := map[announcement]bool{}
 	dualStack := map[netip.Prefix]bool{}
-	all := map[Network]bool{}
-	addrs := map[netip.Prefix]map[netip.Addr]bool{}
-
-	for _, n := range index.All() {
-		all[Network(n)] = true
-	}
-	for _, a := range addressesInUse(r) {
-		if _, member := isMember[a.host]; !member || !a.subnet.IsValid() {
-			continue
-		}
-		if addrs[a.subnet] == nil {
-			addrs[a.subnet] = map[netip.Addr]bool{}
-			all[Network{index.Name(a.subnet), a.subnet}] = true
-		}
-		addrs[a.subnet][a.addr], uses[use{Network{Subnet: a.subnet}, a.host}] = true, true
-	}
-
-	for _, p := range members {
-		for _, n := range p.Networks {
+	for _, member := range members {
+		for _, n := range member.Networks {
+			// A network without a subnet will get the one that its name has, when its first container starts.
 			if known := index.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
-				// The network's first container will get this subnet.
 				n.Subnet = known[0]
 			}
-			all[n], uses[use{n, p.ID}] = true, true
+			listed[n] = true
+			announced[announcement{n, member.ID}] = true
 		}
-		for _, subnet := range p.DualStack {
+		for _, subnet := range member.DualStack {
 			dualStack[subnet] = true
 		}
 	}
 
 	out := []NetworkUsage{}
-	for network := range all {
-		usage := NetworkUsage{Name: network.Name, Subnet: network.Subnet, Hosts: []string{}}
-		// The addresses in a disputed subnet are those of the network that this host connects.
+	for network := range listed {
+		// If two networks dispute a subnet, its addresses count only for the one that this host has selected.
+		var use subnetUse
 		overruled := index.Name(network.Subnet) != "" && !slices.Contains(index.Subnets(network.Name), network.Subnet)
 		if !overruled {
-			usage.InUse = len(addrs[network.Subnet])
+			use = uses[network.Subnet]
 		}
+
+		usage := NetworkUsage{Name: network.Name, Subnet: network.Subnet, InUse: len(use.addrs), Hosts: []string{}}
 		if network.Subnet.Addr().Is4() {
-			usage.Size = max(1<<(32-network.Subnet.Bits())-2, usage.InUse)
+			usage.Size = max(assignable(network.Subnet), usage.InUse)
 			if dualStack[network.Subnet] {
 				usage.IPv6Subnet = ipv6Subnet(r.Router.IPv6Range, network.Subnet)
 			}
 		}
-
-		for _, p := range members {
-			hasAddress := !overruled && uses[use{Network{Subnet: network.Subnet}, p.ID}]
-			if hasAddress || uses[use{network, p.ID}] {
-				usage.Hosts = append(usage.Hosts, p.displayName())
+		for _, member := range members {
+			if use.hosts[member.ID] || announced[announcement{network, member.ID}] {
+				usage.Hosts = append(usage.Hosts, member.displayName())
 			}
 		}
 		out = append(out, usage)
@@ -132,17 +149,22 @@ func Networks(r Report) []NetworkUsage {
 		out = append(out, NetworkUsage{
 			Name:         n.Name,
 			Subnet:       n.Subnet,
-			Size:         max(1<<(32-n.Subnet.Bits())-2, 0),
+			Size:         assignable(n.Subnet),
 			Hosts:        []string{},
 			RemovedHosts: []string{n.Host},
 		})
 	}
 
+	const afterAllNames = "\xff"
 	slices.SortStableFunc(out, func(a, b NetworkUsage) int {
-		return cmp.Or(cmp.Compare(cmp.Or(a.Name, "\xff"), cmp.Or(b.Name, "\xff")), a.Subnet.Compare(b.Subnet))
+		byName := cmp.Compare(cmp.Or(a.Name, afterAllNames), cmp.Or(b.Name, afterAllNames))
+		return cmp.Or(byName, a.Subnet.Compare(b.Subnet))
 	})
 	return out
 }
+
+// assignable returns the number of addresses in an IPv4 subnet, without its network and broadcast addresses.
+func assignable(subnet netip.Prefix) int { return max(1<<(32-subnet.Bits())-2, 0) }
 
 // ipv6Subnet returns the counterpart of an IPv4 subnet in the mesh's /96.
 func ipv6Subnet(meshRange, subnet netip.Prefix) netip.Prefix {

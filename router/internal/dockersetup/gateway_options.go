@@ -37,16 +37,22 @@ func outdatedOptions(options, defaults map[string]string) (names []string) {
 	binding, _ := netip.ParseAddr(options[optionBinding]) // invalid: all addresses
 	for _, name := range []string{optionBinding, optionMasquerade, optionGatewayMode, optionSource, optionMTU} {
 		actual, want := options[name], defaults[name]
-		violated := want != "" && actual != want
+		differs := want != "" && actual != want
+
+		var violated bool
 		switch name {
 		case optionBinding:
-			violated = violated && want != "0.0.0.0" && !binding.IsLoopback()
+			// A default of all addresses restricts nothing, and loopback is stricter than any other address.
+			violated = differs && want != "0.0.0.0" && !binding.IsLoopback()
 		case optionMasquerade:
 			violated = isOff(want) && !isOff(actual)
 		case optionGatewayMode:
-			violated = violated && want == "routed"
+			// Of the gateway modes, only routed counts, because it opens no port on the host's addresses.
+			violated = differs && want == "routed"
+		case optionSource:
+			violated = differs
 		case optionMTU:
-			violated = violated && mtu(actual) > mtu(want)
+			violated = differs && mtu(actual) > mtu(want)
 		}
 		if violated {
 			names = append(names, name)
