@@ -131,6 +131,7 @@ func CheckDatapath(opts Options) error {
 	}
 	defer h.Close()
 
+	// auto demands nothing, and the remaining value, userspace, needs a TUN device.
 	switch opts.Datapath {
 	case "", "auto":
 		return nil

@@ -62,6 +62,7 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 		return conn.Close()
 	}
 
+	// The launch's summary prints this as a warning.
 	r.launch.dockerErr = fmt.Errorf("cannot reach Docker at --docker-api %s: %v", r.opts.DockerAPI, err)
 	if !r.opts.Resume {
 		return nil

@@ -13,6 +13,7 @@ func Table(rows [][]string) (lines []string) {
 		return nil
 	}
 
+	// A column is as wide as its widest cell, in characters, and at least as wide as the dash.
 	widths := make([]int, len(rows[0]))
 	for _, row := range rows {
 		for i, cell := range row {

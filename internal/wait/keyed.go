@@ -52,6 +52,7 @@ func (k *Keyed) tryLock(key string) (unlock func(), busy <-chan struct{}) {
 	released := make(chan struct{})
 	k.held[key] = released
 
+	// The callback of WhenFree runs last and without mu, so that it may lock the key again.
 	return func() {
 		k.mu.Lock()
 		onUnlock := k.onUnlock[key]

@@ -27,6 +27,7 @@ func Ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return ticks(ctx, interval, false)
 }
 
+// ticks implements Poll and Ticks. If immediately is set, it yields once before the first tick.
 func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.Seq[time.Time] {
 	return func(yield func(time.Time) bool) {
 		tick := time.NewTicker(interval)

@@ -33,6 +33,7 @@ type Taken struct {
 // starting.
 func ExamineStopped(s Stopped) []Result {
 	out := []Result{s.explainRouter()}
+	// Taken lists the ports that the router needs, but that another program uses.
 	for _, t := range s.Taken {
 		holder := t.Holder
 		if holder == "" {
@@ -47,6 +48,7 @@ func ExamineStopped(s Stopped) []Result {
 		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
 
+	// Kernel and Device are empty unless they describe a problem.
 	if s.Kernel != "" {
 		try := cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")
 		out = append(out, bad("kernel", s.Kernel, try))

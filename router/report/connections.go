@@ -94,6 +94,7 @@ func RenderPeers(r Report) string {
 		}
 		b.WriteString(OneLine(line) + "\n")
 
+		// For this host, list its connections: direction, endpoint, peer and state.
 		if peer.Self {
 			for _, c := range conns {
 				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s",

@@ -35,6 +35,7 @@ func Metrics(r Report) []api.Sample {
 			float64(d.Packets), map[string]string{"reason": d.Reason})
 	}
 
+	// The address range: each host's share, and how much of it is reachable.
 	if ipam := r.IPAM; ipam != nil {
 		var reachable float64
 		for _, o := range ipam.Owners {

@@ -59,6 +59,7 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 		networks = append(networks, network)
 	}
 
+	// Ask the DNS server as the container would, and compare the answers with the container's Compose project.
 	resolve := func(name string) []netip.Addr { return s.opts.Containers.Resolve(ctx, meshAddr, name) }
 	members := projectMembers(self, s.opts.Directory().Table, localContainers)
 	choices := ambiguousNames(networks, members, resolve)

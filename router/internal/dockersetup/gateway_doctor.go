@@ -42,6 +42,7 @@ func (g *gateway) explainPorts(ctx context.Context, container string) ([]doctor.
 	}
 	results := []doctor.Result{explainBridgeAddress(users[i])}
 
+	// The second note needs Docker's defaults. If they cannot be read, the first is still returned.
 	unlock, err := g.lock.Lock(ctx, "")
 	if err != nil {
 		return results, err

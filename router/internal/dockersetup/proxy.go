@@ -117,6 +117,7 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 		return nil, failed("the socket is in use")
 	}
 
+	// The socket's directory may be under /run, which a reboot empties.
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, failed(err.Error())
 	}
