@@ -21,7 +21,7 @@ type natTraversal struct {
 	// The prober is there only during searches, since the kernel shows its sockets each UDP packet
 	// that the host gets. Run's goroutine has the next four.
 	prober  *peer.Prober
-	cannot  bool // opening the prober failed
+	cannot  bool // the last attempt to open the prober failed, and that was logged
 	listens sync.WaitGroup
 	// returning is true while a tunnel looks for its wider path, which needs the prober too.
 	returning bool
@@ -110,18 +110,21 @@ func (t *Tunnels) send(p Peer, probes map[uint64]probe) {
 // listen opens the prober, and reports whether there is one.
 func (t *Tunnels) listen() bool {
 	r := &t.nat
-	if r.prober != nil || r.cannot {
-		return !r.cannot
+	if r.prober != nil {
+		return true
 	}
 
-	prober, err := peer.OpenProber(t.o.Port)
+	prober, err := t.openProber(t.o.Port)
 	if err != nil {
+		// The cause may pass, as a lack of descriptors does, so the next call tries again.
+		if !r.cannot {
+			t.o.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
+		}
 		r.cannot = true
-		t.o.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
 		return false
 	}
 
-	r.prober = prober
+	r.prober, r.cannot = prober, false
 	r.listens.Go(func() {
 		prober.Receive(func(body []byte, from netip.AddrPort) { t.probed(prober, body, from) })
 	})
