@@ -41,3 +41,29 @@ func TestNewPeersHandshakeJustBeforeStep(t *testing.T) {
 		t.Errorf("the handshake was at %v, want the previous poll at %v", got, polled)
 	}
 }
+
+// Renewing a peer sets its counters back to zero. That must not count as a sign of life.
+func TestResetCountersAreNoContact(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		rxBytes int64
+		heard   bool
+	}{
+		{"the peer stays silent", 0, false},
+		{"the peer answers before the next poll", 92, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			tn, planned, _ := searcher(t)
+			key := planned[0].Config.PublicKey
+			hourAgo := time.Now().Add(-time.Hour)
+			tn.observe(hourAgo, []peer.Status{{PublicKey: key}})
+			tn.observe(hourAgo, []peer.Status{{PublicKey: key, RxBytes: 5000}})
+			tn.observe(time.Now(), []peer.Status{{PublicKey: key, RxBytes: tc.rxBytes}})
+
+			age, _ := tn.LastReceive(planned[0].ID)
+			if heard := age < time.Hour; heard != tc.heard {
+				t.Errorf("the last packet came %v ago; want a recent one: %v", age, tc.heard)
+			}
+		})
+	}
+}
