@@ -13,7 +13,7 @@ import (
 
 // Socket is a UDP socket that sends and receives batches in one system call (GSO and GRO) if the kernel supports
 // it. A batch is a sequence of equally sized datagrams, of which the last may be shorter.
-type Socket struct{ s *udpSocket }
+type Socket struct{ udp *udpSocket }
 
 // MaxBatch is the size of the largest batch, in bytes.
 const MaxBatch = 1 << 16
@@ -21,14 +21,14 @@ const MaxBatch = 1 << 16
 // NewSocket takes ownership of c.
 func NewSocket(c *net.UDPConn) *Socket {
 	s := &udpSocket{UDPConn: c}
-	s.batch()
+	s.enableBatching()
 	return &Socket{s}
 }
 
 // Read reads a batch into b, and returns the size of its datagrams.
 func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, err error) {
 	control := make([]byte, unix.CmsgSpace(4))
-	n, m, _, from, err := s.s.ReadMsgUDPAddrPort(b, control)
+	n, m, _, from, err := s.udp.ReadMsgUDPAddrPort(b, control)
 	if err != nil {
 		return nil, 0, from, err
 	}
@@ -43,16 +43,16 @@ func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, er
 // Write sends a batch.
 func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 	if len(batch) <= size {
-		_, err := s.s.WriteToUDPAddrPort(batch, to)
+		_, err := s.udp.WriteToUDPAddrPort(batch, to)
 		return err
 	}
-	if !s.s.gso.Load() {
+	if !s.udp.gso.Load() {
 		return s.writeEach(batch, size, to)
 	}
 
 	control := udpmsg.AppendSegmentSize(nil, size)
 	for part := range slices.Chunk(batch, size*max(1, min(udpmsg.MaxSegments, udpmsg.MaxPayload/size))) {
-		if _, _, err := s.s.WriteMsgUDPAddrPort(part, control, to); err != nil {
+		if _, _, err := s.udp.WriteMsgUDPAddrPort(part, control, to); err != nil {
 			// Datagrams of this size need fragmentation, or the NIC lacks checksum offload.
 			if err := s.writeEach(part, size, to); err != nil {
 				return err
@@ -65,14 +65,14 @@ func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 func (s *Socket) writeEach(batch []byte, size int, to netip.AddrPort) error {
 	var errs []error
 	for d := range slices.Chunk(batch, size) {
-		_, err := s.s.WriteToUDPAddrPort(d, to)
+		_, err := s.udp.WriteToUDPAddrPort(d, to)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
 // Port returns the local port.
-func (s *Socket) Port() uint16 { return s.s.LocalAddr().(*net.UDPAddr).AddrPort().Port() }
+func (s *Socket) Port() uint16 { return s.udp.LocalAddr().(*net.UDPAddr).AddrPort().Port() }
 
 // Close closes the socket and unblocks Read.
-func (s *Socket) Close() error { return s.s.Close() }
+func (s *Socket) Close() error { return s.udp.Close() }

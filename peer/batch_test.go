@@ -21,7 +21,7 @@ func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 	b, to := open()
 
 	for _, segment := range []bool{true, false} {
-		a.s.gso.Store(segment && a.s.gso.Load())
+		a.udp.gso.Store(segment && a.udp.gso.Load())
 		for _, size := range []int{1, 60, 1400, 9000} {
 			sent := make([]byte, 0, MaxBatch)
 			for n := byte(0); len(sent)+size <= cap(sent)-2 && n < 200; n++ {

@@ -48,7 +48,7 @@ func (b *bind) openLocked(port uint16) (fns []conn.ReceiveFunc, _ uint16, err er
 
 	for _, s := range []*udpSocket{b.v4, b.v6} {
 		if s != nil {
-			fns = append(fns, s.receive)
+			fns = append(fns, s.receiveBatch)
 		}
 	}
 	if len(fns) == 0 {
@@ -81,7 +81,7 @@ func (b *bind) SetMark(mark uint32) error {
 	var errs []error
 	for _, s := range []*udpSocket{b.v4, b.v6} {
 		if s != nil {
-			errs = append(errs, s.set(unix.SOL_SOCKET, unix.SO_MARK, int(mark)))
+			errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_MARK, int(mark)))
 		}
 	}
 	return errors.Join(errs...)
@@ -103,7 +103,7 @@ func (b *bind) Send(packets [][]byte, to conn.Endpoint) error {
 	if sock == nil {
 		return unix.EAFNOSUPPORT
 	}
-	return sock.send(packets, endpoint)
+	return sock.sendBatch(packets, endpoint)
 }
 
 func (b *bind) ParseEndpoint(text string) (conn.Endpoint, error) {
@@ -120,7 +120,7 @@ func (*bind) BatchSize() int { return conn.IdealBatchSize }
 // drop packets from another source.
 type udpEndpoint struct {
 	netip.AddrPort              // not IPv4 mapped into IPv6
-	udp            *net.UDPAddr // the same
+	udpAddr        *net.UDPAddr // the same
 	src            netip.Addr   // invalid: the kernel chooses
 	noSrc          atomic.Bool  // set by ClearSrc: ignore src, and let the kernel choose
 }
@@ -128,7 +128,7 @@ type udpEndpoint struct {
 var _ conn.Endpoint = (*udpEndpoint)(nil)
 
 func newEndpoint(to netip.AddrPort, src netip.Addr) *udpEndpoint {
-	return &udpEndpoint{AddrPort: to, udp: net.UDPAddrFromAddrPort(to), src: src}
+	return &udpEndpoint{AddrPort: to, udpAddr: net.UDPAddrFromAddrPort(to), src: src}
 }
 
 func (e *udpEndpoint) ClearSrc() { e.noSrc.Store(true) }

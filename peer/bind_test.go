@@ -215,7 +215,7 @@ func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	}
 
 	for _, s := range []*udpSocket{from.(*bind).v4, from.(*bind).v6} {
-		eventually(t, "packets travel whole again", func() bool { return !s.frag.Load() })
+		eventually(t, "packets travel whole again", func() bool { return !s.mayFragment.Load() })
 	}
 }
 

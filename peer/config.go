@@ -38,13 +38,13 @@ type Status struct {
 // peerState is the actual or desired state of a peer, in the form that plan compares: its allowed IPs are sorted.
 type peerState struct{ Config }
 
-func (p peerState) allows(a netip.Prefix) bool {
+func (p peerState) allowsPrefix(a netip.Prefix) bool {
 	_, found := slices.BinarySearchFunc(p.AllowedIPs, a, netip.Prefix.Compare)
 	return found
 }
 
-// statesOf sorts by key.
-func statesOf(configs []Config) []peerState {
+// sortedStates sorts by key.
+func sortedStates(configs []Config) []peerState {
 	out := make([]peerState, len(configs))
 	for i, c := range configs {
 		c.Endpoint = unmapped(c.Endpoint)

@@ -22,5 +22,5 @@ func ParseDatapath(s string) (Datapath, error) {
 	case Auto, Kernel, Userspace, WireGuardGo:
 		return d, nil
 	}
-	return "", fmt.Errorf("parse datapath %q: want auto, kernel, userspace or wireguard-go", clip(s))
+	return "", fmt.Errorf("parse datapath %q: want auto, kernel, userspace or wireguard-go", truncate(s))
 }

@@ -98,7 +98,7 @@ func benchSmall(b *testing.B, here, there *testHost) {
 func reportCPU(b *testing.B, here, there *testHost, packets int, round func() error) {
 	cpu := func() (sum time.Duration) {
 		for _, h := range []*testHost{here, there} {
-			p, err := readProcess(h.runDir)
+			p, err := readPIDFile(h.runDir)
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -13,9 +13,9 @@ import (
 // is 16 characters of lower-case base32.
 type ID [10]byte
 
-// idText is RFC 4648 base32 in lower case and without padding. 10 bytes are exactly 16 characters, with no spare bits,
+// idEncoding is RFC 4648 base32 in lower case and without padding. 10 bytes are exactly 16 characters, with no spare bits,
 // so every ID has exactly one encoding.
-var idText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // IDOf returns the ID that belongs to an identity key.
 func IDOf(pub ed25519.PublicKey) ID {
@@ -26,18 +26,18 @@ func IDOf(pub ed25519.PublicKey) ID {
 // ParseID parses the text form of an ID, ignoring case.
 func ParseID(s string) (ID, error) {
 	// The length is checked first since the decoder skips line breaks.
-	if len(s) != idText.EncodedLen(len(ID{})) {
-		return ID{}, fmt.Errorf("parse peer ID %q: want 16 characters, have %d", clip(s), len(s))
+	if len(s) != idEncoding.EncodedLen(len(ID{})) {
+		return ID{}, fmt.Errorf("parse peer ID %q: want 16 characters, have %d", truncate(s), len(s))
 	}
-	b, err := idText.DecodeString(strings.ToLower(s))
+	b, err := idEncoding.DecodeString(strings.ToLower(s))
 	if err != nil || len(b) != len(ID{}) {
-		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed", clip(s))
+		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed", truncate(s))
 	}
 	return ID(b), nil
 }
 
-// clip truncates untrusted text for an error message.
-func clip(s string) string {
+// truncate truncates untrusted text for an error message.
+func truncate(s string) string {
 	if len(s) > 40 {
 		return s[:40] + "…"
 	}
@@ -45,7 +45,7 @@ func clip(s string) string {
 }
 
 // String returns the text form of the ID.
-func (id ID) String() string { return idText.EncodeToString(id[:]) }
+func (id ID) String() string { return idEncoding.EncodeToString(id[:]) }
 
 // IsZero reports whether id is the zero ID.
 func (id ID) IsZero() bool { return id == ID{} }

@@ -77,10 +77,10 @@ func TestControlAddr(t *testing.T) {
 // TestKeyPublic checks against wg(8): echo QUFB… | wg pubkey.
 func TestKeyPublic(t *testing.T) {
 	priv := Key(bytes.Repeat([]byte("A"), 32))
-	if got, want := priv.public().String(), "ehpOcJvwhaxJSroEabmx7aCrH3ixaqu3n/7akGI+hSI="; got != want {
+	if got, want := priv.publicKey().String(), "ehpOcJvwhaxJSroEabmx7aCrH3ixaqu3n/7akGI+hSI="; got != want {
 		t.Errorf("public key %s, want %s", got, want)
 	}
-	if priv.clamped() == priv || priv.clamped().public() != priv.public() {
+	if priv.clamped() == priv || priv.clamped().publicKey() != priv.publicKey() {
 		t.Error("clamping must change this private key, and not its public key")
 	}
 }

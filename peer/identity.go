@@ -13,11 +13,11 @@ import (
 // and the join handshake. Each key has a single purpose, except that the WireGuard key also signs
 // [Identity.KeyProof]. Printing or logging an Identity reveals only its ID.
 type Identity struct {
-	sign           ed25519.PrivateKey
-	wg, join       Key // private
-	wgPub, joinPub Key
-	proof          []byte // binds the WireGuard key to this identity; see KeyProof
-	id             ID
+	signingKey             ed25519.PrivateKey
+	wgPrivate, joinPrivate Key // private
+	wgPub, joinPub         Key
+	keyProof               []byte // binds the WireGuard key to this identity; see KeyProof
+	id                     ID
 }
 
 // NewIdentity creates an in-memory identity for tests. Hosts use [LoadIdentity].
@@ -32,13 +32,13 @@ func newIdentity(seed [ed25519.SeedSize]byte, wg, join Key) *Identity {
 	sign := ed25519.NewKeyFromSeed(seed[:])
 	public := sign.Public().(ed25519.PublicKey)
 	return &Identity{
-		sign:    sign,
-		wg:      wg,
-		wgPub:   wg.public(),
-		join:    join,
-		joinPub: join.public(),
-		proof:   newKeyProof(wg, public),
-		id:      IDOf(public),
+		signingKey:  sign,
+		wgPrivate:   wg,
+		wgPub:       wg.publicKey(),
+		joinPrivate: join,
+		joinPub:     join.publicKey(),
+		keyProof:    newKeyProof(wg, public),
+		id:          IDOf(public),
 	}
 }
 
@@ -46,22 +46,22 @@ func newIdentity(seed [ed25519.SeedSize]byte, wg, join Key) *Identity {
 func (i *Identity) ID() ID { return i.id }
 
 // Public is the key that verifies what [Identity.Sign] signed.
-func (i *Identity) Public() ed25519.PublicKey { return i.sign.Public().(ed25519.PublicKey) }
+func (i *Identity) Public() ed25519.PublicKey { return i.signingKey.Public().(ed25519.PublicKey) }
 
 // Sign returns the 64-byte Ed25519 signature of msg (RFC 8032).
-func (i *Identity) Sign(msg []byte) []byte { return ed25519.Sign(i.sign, msg) }
+func (i *Identity) Sign(msg []byte) []byte { return ed25519.Sign(i.signingKey, msg) }
 
 // WireGuardPublic is the public key of the host's WireGuard device.
 func (i *Identity) WireGuardPublic() Key { return i.wgPub }
 
 // WireGuardPrivate is the device's private key, for [Options]. Never print it.
-func (i *Identity) WireGuardPrivate() Key { return i.wg }
+func (i *Identity) WireGuardPrivate() Key { return i.wgPrivate }
 
 // JoinPublic is the public static key of the join handshake.
 func (i *Identity) JoinPublic() Key { return i.joinPub }
 
 // JoinPrivate is the private static key of the join handshake. Never print it.
-func (i *Identity) JoinPrivate() Key { return i.join }
+func (i *Identity) JoinPrivate() Key { return i.joinPrivate }
 
 // The following methods have value receivers, so that printing a copy does not reveal keys either.
 

@@ -33,7 +33,7 @@ func TestIdentityFile(t *testing.T) {
 	if a.ID() != IDOf(a.Public()) || !ed25519.Verify(b.Public(), []byte("m"), a.Sign([]byte("m"))) {
 		t.Error("the ID or the signature does not match the public key")
 	}
-	if a.WireGuardPublic() != a.WireGuardPrivate().public() || a.JoinPublic() != a.JoinPrivate().public() || a.WireGuardPublic() == a.JoinPublic() {
+	if a.WireGuardPublic() != a.WireGuardPrivate().publicKey() || a.JoinPublic() != a.JoinPrivate().publicKey() || a.WireGuardPublic() == a.JoinPublic() {
 		t.Error("the X25519 private and public keys do not match")
 	}
 
@@ -92,7 +92,7 @@ func TestIdentityCreatedOnce(t *testing.T) {
 }
 
 func TestInvalidIdentityFilesAreRejected(t *testing.T) {
-	good := string(mustIdentity(t).encode())
+	good := string(mustIdentity(t).encodeFile())
 	// flip flips one bit of a key.
 	flip := func(s, field string) string {
 		i := strings.Index(s, field) + len(field) + 5
@@ -147,7 +147,7 @@ func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 func TestIdentityIsNotARegularFile(t *testing.T) {
 	dir := t.TempDir()
 	target := filepath.Join(t.TempDir(), "elsewhere")
-	if err := os.WriteFile(target, mustIdentity(t).encode(), 0o600); err != nil {
+	if err := os.WriteFile(target, mustIdentity(t).encodeFile(), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "identity")
@@ -177,7 +177,7 @@ func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 
 	var out bytes.Buffer
 	for _, v := range []any{id, *id, holder{id}, []*Identity{id}, opts, &opts, cfg, &cfg, []Config{cfg},
-		step{verb: stepAdd, key: cfg.PublicKey, psk: &cfg.PresharedKey}} {
+		deviceStep{verb: stepAdd, key: cfg.PublicKey, psk: &cfg.PresharedKey}} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%X", "%d", "%q"} {
 			fmt.Fprintf(&out, verb+"\n", v)
 		}
@@ -190,7 +190,7 @@ func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 		t.Errorf("Marshal = %s, %v; want only the ID", b, err)
 	}
 
-	for name, secret := range map[string]Key{"seed": Key(id.sign.Seed()), "wireguard": id.wg, "join": id.join} {
+	for name, secret := range map[string]Key{"seed": Key(id.signingKey.Seed()), "wireguard": id.wgPrivate, "join": id.joinPrivate} {
 		for _, text := range []string{
 			base64.StdEncoding.EncodeToString(secret[:])[:20], hex.EncodeToString(secret[:])[:20],
 			strings.ToUpper(hex.EncodeToString(secret[:])[:20]), strings.Trim(fmt.Sprint(secret[:6]), "[]"),
@@ -208,7 +208,7 @@ func FuzzIdentityFile(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	good := id.encode()
+	good := id.encodeFile()
 	f.Add(good)
 	f.Add(good[:len(good)/2])
 	f.Add([]byte("weft-identity 1\ncheck "))
@@ -216,7 +216,7 @@ func FuzzIdentityFile(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		id, err := parseIdentity(b)
-		if err == nil && !bytes.Equal(id.encode(), b) {
+		if err == nil && !bytes.Equal(id.encodeFile(), b) {
 			t.Errorf("accepted input that does not round-trip: %q", b)
 		}
 	})

@@ -24,8 +24,8 @@ const (
 	identityName    = "identity"
 	identityHeader  = "weft-identity "
 	identityVersion = 1
-	identityLines   = identityHeader + "1\ned25519 %s\nwireguard %s\njoin %s\n"
-	identityMax     = 4096 // bytes; the file has about 250
+	identityFormat  = identityHeader + "1\ned25519 %s\nwireguard %s\njoin %s\n"
+	maxIdentitySize = 4096 // bytes; the file has about 250
 )
 
 // LoadIdentity reads DIR/identity. If the directory (0700) or the file (0600) is missing, it creates them and sets
@@ -69,7 +69,7 @@ func readIdentity(path string) (*Identity, error) {
 		)
 	}
 
-	data, err := io.ReadAll(io.LimitReader(file, identityMax+1))
+	data, err := io.ReadAll(io.LimitReader(file, maxIdentitySize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read identity %s: %w", path, err)
 	}
@@ -107,7 +107,7 @@ func createIdentity(dir, path string) (*Identity, bool, error) {
 	if err != nil {
 		return nil, false, err
 	}
-	if err := writeNew(path, id.encode()); err != nil {
+	if err := writeIdentityFile(path, id.encodeFile()); err != nil {
 		return nil, false, fmt.Errorf("create identity: %w", err)
 	}
 	if err := dirFile.Sync(); err != nil {
@@ -116,8 +116,8 @@ func createIdentity(dir, path string) (*Identity, bool, error) {
 	return id, true, nil
 }
 
-// writeNew overwrites any partial file that a crash has left, which was never used.
-func writeNew(path string, b []byte) error {
+// writeIdentityFile overwrites any partial file that a crash has left, which was never used.
+func writeIdentityFile(path string, b []byte) error {
 	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -125,14 +125,14 @@ func writeNew(path string, b []byte) error {
 	return atomicfile.Commit(f, path, b)
 }
 
-// encode gives the file's text (see the package comment).
-func (i *Identity) encode() []byte {
+// encodeFile gives the file's text (see the package comment).
+func (i *Identity) encodeFile() []byte {
 	b64 := base64.StdEncoding.EncodeToString
-	b := fmt.Appendf(nil, identityLines, b64(i.sign.Seed()), b64(i.wg[:]), b64(i.join[:]))
-	return fmt.Appendf(b, "check %s\n", identityCheck(b))
+	b := fmt.Appendf(nil, identityFormat, b64(i.signingKey.Seed()), b64(i.wgPrivate[:]), b64(i.joinPrivate[:]))
+	return fmt.Appendf(b, "check %s\n", identityChecksum(b))
 }
 
-func identityCheck(b []byte) string {
+func identityChecksum(b []byte) string {
 	sum := sha256.Sum256(b)
 	return hex.EncodeToString(sum[:8])
 }
@@ -150,7 +150,7 @@ func parseIdentity(data []byte) (*Identity, error) {
 	}
 
 	var texts [3]string
-	_, _ = fmt.Sscanf(string(data), identityLines, &texts[0], &texts[1], &texts[2])
+	_, _ = fmt.Sscanf(string(data), identityFormat, &texts[0], &texts[1], &texts[2])
 	var keys [3]Key
 	for i, text := range texts {
 		raw, _ := base64.StdEncoding.DecodeString(text)
@@ -159,7 +159,7 @@ func parseIdentity(data []byte) (*Identity, error) {
 
 	// Encoding the identity again verifies both syntax and checksum, so the errors above can be ignored.
 	id := newIdentity(keys[0], keys[1].clamped(), keys[2].clamped())
-	if !bytes.Equal(id.encode(), data) {
+	if !bytes.Equal(id.encodeFile(), data) {
 		return nil, errors.New("the file is corrupt or is not a weft identity")
 	}
 	return id, nil

@@ -32,8 +32,8 @@ func (k Key) clamped() Key {
 	return k
 }
 
-// public is the public key that belongs to the private key k.
-func (k Key) public() Key {
+// publicKey is the public key that belongs to the private key k.
+func (k Key) publicKey() Key {
 	priv, err := ecdh.X25519().NewPrivateKey(k[:])
 	if err != nil {
 		panic("peer: X25519 refused 32 bytes: " + err.Error()) // only the length can be wrong

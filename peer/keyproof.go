@@ -14,19 +14,19 @@ func newKeyProof(wg Key, identity ed25519.PublicKey) []byte {
 	var random [64]byte
 	// Read never fails (crypto/rand, Go 1.24).
 	rand.Read(random[:])
-	return xeddsaSign(wg, keyProofText(identity), random)
+	return xeddsaSign(wg, keyProofMessage(identity), random)
 }
 
-func keyProofText(identity ed25519.PublicKey) []byte {
+func keyProofMessage(identity ed25519.PublicKey) []byte {
 	return append([]byte(keyProofDomain), identity...)
 }
 
 // KeyProof returns the 64-byte signature that binds the host's WireGuard key to this identity. It is constant for
 // the lifetime of the Identity.
-func (i *Identity) KeyProof() []byte { return append([]byte(nil), i.proof...) }
+func (i *Identity) KeyProof() []byte { return append([]byte(nil), i.keyProof...) }
 
 // VerifyKeyProof reports whether the proof for this identity was signed with the private half of the WireGuard
 // key. It prevents a host from claiming another host's key.
 func VerifyKeyProof(identity ed25519.PublicKey, wg Key, proof []byte) bool {
-	return xeddsaVerify(wg, keyProofText(identity), proof)
+	return xeddsaVerify(wg, keyProofMessage(identity), proof)
 }

@@ -37,8 +37,8 @@ func TestXEdDSAVectors(t *testing.T) {
 			"5fdcaefa588628a5affb8dcb2634b40eb7b54f1c6f6e068e0245c6120b526497a96a0f45000337ccbca4ee6c6a11d001d962c6c5b018d795c931bf666a26bd06"},
 	} {
 		private, public, sig := Key(unhex(t, v.private)), Key(unhex(t, v.public)), unhex(t, v.sig)
-		if private.public() != public {
-			t.Errorf("public key = %x, want %x", private.public(), public)
+		if private.publicKey() != public {
+			t.Errorf("public key = %x, want %x", private.publicKey(), public)
 		}
 		if got := xeddsaSign(private, msg, random); !bytes.Equal(got, sig) {
 			t.Errorf("signature %x, want %x", got, sig)
@@ -78,7 +78,7 @@ func TestKeyProof(t *testing.T) {
 		if !VerifyKeyProof(id.Public(), id.WireGuardPublic(), proof) {
 			t.Fatalf("rejected the valid proof of %v", id.WireGuardPublic())
 		}
-		e, _ := edwards25519.NewScalar().SetBytesWithClamping(id.wg[:])
+		e, _ := edwards25519.NewScalar().SetBytesWithClamping(id.wgPrivate[:])
 		signs[new(edwards25519.Point).ScalarBaseMult(e).Bytes()[31]>>7] = true
 
 		if VerifyKeyProof(other.Public(), id.WireGuardPublic(), proof) {
@@ -87,7 +87,7 @@ func TestKeyProof(t *testing.T) {
 		if VerifyKeyProof(id.Public(), other.WireGuardPublic(), proof) || VerifyKeyProof(id.Public(), id.JoinPublic(), proof) {
 			t.Error("accepted the proof for another key")
 		}
-		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), id.Sign(keyProofText(id.Public()))) {
+		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), id.Sign(keyProofMessage(id.Public()))) {
 			t.Error("accepted the identity's signature as the key's proof")
 		}
 
@@ -116,7 +116,7 @@ func TestKeyProof(t *testing.T) {
 		}
 	}
 
-	again, err := parseIdentity(id.encode())
+	again, err := parseIdentity(id.encodeFile())
 	if err != nil || !VerifyKeyProof(id.Public(), id.WireGuardPublic(), again.KeyProof()) {
 		t.Errorf("the proof of a reloaded identity does not verify (parse error: %v)", err)
 	}
@@ -176,7 +176,7 @@ func FuzzKeyProof(f *testing.F) {
 	// The identity must be the same in every process of the fuzzer.
 	id := newIdentity([32]byte{1}, Key{2}.clamped(), Key{3}.clamped())
 	wg := id.WireGuardPublic()
-	proof := xeddsaSign(id.wg, keyProofText(id.Public()), [64]byte{4})
+	proof := xeddsaSign(id.wgPrivate, keyProofMessage(id.Public()), [64]byte{4})
 	f.Add([]byte(id.Public()), wg[:], proof)
 	f.Add([]byte{}, make([]byte, 32), make([]byte, 64))
 	f.Add([]byte{}, bytes.Repeat([]byte{0xff}, 32), bytes.Repeat([]byte{0xff}, 64))

@@ -79,66 +79,66 @@ const (
 	mtuRaiseMax = 10 * time.Minute
 	// mtuProbeInterval is the minimum interval between probes of a path: every second sample, despite jitter.
 	mtuProbeInterval = 1500 * time.Millisecond
-	// A path is probed after it has carried mtuPackets full-size packets. TCP retransmits that many within
+	// A path is probed after it has carried mtuProbePackets full-size packets. TCP retransmits that many within
 	// two seconds, and the probes of both ends together are fewer, so they do not trigger each other.
-	mtuPackets = 4
-	// mtuIdle is the number of bytes between two samples below which traffic does not count: it is gossip
+	mtuProbePackets = 4
+	// mtuIdleBytes is the number of bytes between two samples below which traffic does not count: it is gossip
 	// and keepalives, with no large packet among them.
-	mtuIdle = 1280
+	mtuIdleBytes = 1280
 )
 
 // PathMTU is the MTU of the path to one peer, and the schedule for probing it. An idle path is probed only
 // after ProbeIfNew. PathMTU reads no clock and does no I/O. The zero value is ready to use.
 type PathMTU struct {
-	lowered int // the path MTU in bytes; 0 unless it is known to be below the device's
+	loweredMTU int // the path MTU in bytes; 0 unless it is known to be below the device's
 
-	sampled bool  // tx is valid
-	tx      int64 // the device's counter at the last sample
-	sent    int64 // bytes sent since the last probe, excluding idle samples
+	hasSample      bool  // lastTxBytes is valid
+	lastTxBytes    int64 // the device's counter at the last sample
+	sentSinceProbe int64 // bytes sent since the last probe, excluding idle samples
 
-	probing  bool // set between Due and Measured; the next four fields describe that probe
-	largest  int
-	upTo     int
-	endpoint netip.AddrPort
-	at       time.Time
+	probing        bool // set between Due and Measured; the next four fields describe that probe
+	deviceMTU      int
+	searchLimit    int
+	probedEndpoint netip.AddrPort
+	probeStart     time.Time
 
-	next    time.Time // when a larger MTU may be tried; zero means immediately
-	backoff time.Duration
+	nextRaise    time.Time // when a larger MTU may be tried; zero means immediately
+	raiseBackoff time.Duration
 }
 
 // MTU returns the path MTU in bytes. largest is the MTU of the device.
 func (p *PathMTU) MTU(largest int) int {
-	if p.lowered == 0 {
+	if p.loweredMTU == 0 {
 		return largest
 	}
-	return min(p.lowered, largest)
+	return min(p.loweredMTU, largest)
 }
 
 // Due takes a sample, about once a second, of a peer that has a session. It reports whether to probe
 // now, and with what arguments for [SearchMTU]. If so, it is not due again until Measured is called.
 func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo int, due bool) {
-	if n := status.TxBytes - p.tx; p.sampled && n >= mtuIdle {
-		p.sent += n
+	if n := status.TxBytes - p.lastTxBytes; p.hasSample && n >= mtuIdleBytes {
+		p.sentSinceProbe += n
 	}
-	p.sampled, p.tx = true, status.TxBytes
+	p.hasSample, p.lastTxBytes = true, status.TxBytes
 
 	guess, upTo = p.MTU(largest), largest
-	if p.probing || now.Sub(p.at) < mtuProbeInterval || p.sent < int64(mtuPackets*max(guess, mtuIdle)) {
+	if p.probing || now.Sub(p.probeStart) < mtuProbeInterval || p.sentSinceProbe < int64(mtuProbePackets*max(guess, mtuIdleBytes)) {
 		return 0, 0, false
 	}
 
-	if largest == p.largest && status.Endpoint == p.endpoint && now.Before(p.next) {
+	if largest == p.deviceMTU && status.Endpoint == p.probedEndpoint && now.Before(p.nextRaise) {
 		// Only the MTU in use is checked.
 		upTo = guess
 	}
-	p.probing, p.largest, p.upTo, p.endpoint, p.at, p.sent = true, largest, upTo, status.Endpoint, now, 0
+	p.probing, p.deviceMTU, p.searchLimit, p.probedEndpoint, p.probeStart, p.sentSinceProbe = true, largest, upTo, status.Endpoint, now, 0
 	return guess, upTo, true
 }
 
 // ProbeIfNew makes a probe due, whatever the traffic, unless the last one went to the same endpoint.
 func (p *PathMTU) ProbeIfNew(endpoint netip.AddrPort) {
-	if endpoint != p.endpoint {
-		p.sent = math.MaxInt32
+	if endpoint != p.probedEndpoint {
+		p.sentSinceProbe = math.MaxInt32
 	}
 }
 
@@ -149,10 +149,10 @@ func (p *PathMTU) Measured(now time.Time, mtu int, err error) (changed bool) {
 		return false
 	}
 
-	changed = p.Set(now, mtu, p.largest)
-	if !changed && p.upTo == p.largest {
-		p.backoff = min(max(2*p.backoff, mtuRaiseMin), mtuRaiseMax)
-		p.next = now.Add(p.backoff)
+	changed = p.Set(now, mtu, p.deviceMTU)
+	if !changed && p.searchLimit == p.deviceMTU {
+		p.raiseBackoff = min(max(2*p.raiseBackoff, mtuRaiseMin), mtuRaiseMax)
+		p.nextRaise = now.Add(p.raiseBackoff)
 	}
 	return changed
 }
@@ -165,13 +165,13 @@ func (p *PathMTU) Set(now time.Time, mtu, largest int) (changed bool) {
 		return false
 	}
 
-	p.lowered = mtu
+	p.loweredMTU = mtu
 	if mtu >= largest {
-		p.lowered = 0
+		p.loweredMTU = 0
 	}
-	p.backoff, p.next = mtuRaiseMin, now.Add(mtuRaiseMin)
+	p.raiseBackoff, p.nextRaise = mtuRaiseMin, now.Add(mtuRaiseMin)
 	return true
 }
 
 // Lost records that the peer has no session. Its next session may use a different path.
-func (p *PathMTU) Lost() { p.next, p.sampled = time.Time{}, false }
+func (p *PathMTU) Lost() { p.nextRaise, p.hasSample = time.Time{}, false }

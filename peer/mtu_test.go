@@ -130,14 +130,14 @@ func (p *pmtuPath) run(d time.Duration, perSecond int64) {
 				self.searches++
 			}
 			mtu, err := SearchMTU(guess, upTo, func(size int) (bool, error) {
-				const small = 2 * (smallPing + 32)
+				const small = 2 * (smallPingSize + 32)
 				self.st.TxBytes += int64(size + 32 + small)
 				other.st.TxBytes += small
 				if size <= p.mtu {
 					other.st.TxBytes += int64(size + 32)
 					return true, nil
 				}
-				fillers := int64(fillersFor(size)*(fillerPing+32) + small/2)
+				fillers := int64(fillersFor(size)*(fillerPingSize+32) + small/2)
 				self.st.TxBytes += int64(size+32) + fillers
 				other.st.TxBytes += fillers
 				return false, nil
@@ -180,7 +180,7 @@ func TestPathMTU(t *testing.T) {
 		idle("after a transfer")
 
 		path.mtu = tc.lower
-		path.run(mtuPackets*time.Second, int64(tc.device))
+		path.run(mtuProbePackets*time.Second, int64(tc.device))
 		expect("after retransmissions of one segment", tc.lower)
 		path.run(time.Hour, 1<<20)
 		if a.searches < 5 || a.searches > 15 {

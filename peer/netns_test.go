@@ -57,13 +57,13 @@ func newHost(t testing.TB, name string) *testHost {
 	err := <-up
 
 	t.Cleanup(func() {
-		if p, err := readProcess(h.runDir); err == nil {
+		if p, err := readPIDFile(h.runDir); err == nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			defer cancel()
 			if err := p.stop(ctx); err != nil {
 				t.Error(err)
 			}
-			reap(p.pid)
+			reapChild(p.pid)
 		}
 		if t.Failed() {
 			b, _ := os.ReadFile(logPath(h.runDir))
@@ -118,16 +118,16 @@ func (h *testHost) options() Options {
 		h.t.Fatal(err)
 	}
 	return Options{
-		Interface:  "weftwg",
-		ListenPort: 6783,
-		PrivateKey: h.id.WireGuardPrivate(),
-		RunDir:     h.runDir,
-		Links:      links{},
-		inline:     true,
-		MTU:        1420,
-		Log:        slog.New(slog.DiscardHandler),
-		Datapath:   cmp.Or(h.kind, Userspace),
-		Executable: []string{self, "device", "--leash", fmt.Sprint(os.Getpid()), "--queues", fmt.Sprint(h.queues)},
+		Interface:   "weftwg",
+		ListenPort:  6783,
+		PrivateKey:  h.id.WireGuardPrivate(),
+		RunDir:      h.runDir,
+		Links:       links{},
+		inlineCalls: true,
+		MTU:         1420,
+		Log:         slog.New(slog.DiscardHandler),
+		Datapath:    cmp.Or(h.kind, Userspace),
+		Executable:  []string{self, "device", "--leash", fmt.Sprint(os.Getpid()), "--queues", fmt.Sprint(h.queues)},
 	}
 }
 
@@ -266,7 +266,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for !ok() {
-		if pause(ctx) != nil {
+		if sleepBetweenPolls(ctx) != nil {
 			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
@@ -352,7 +352,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 		// The last packets may be late on a busy machine. The wait only times out if some are lost.
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		for got.Load() < sent.Load() && pause(ctx) == nil {
+		for got.Load() < sent.Load() && sleepBetweenPolls(ctx) == nil {
 		}
 
 		conn.SetReadDeadline(time.Unix(1, 0))

@@ -23,59 +23,59 @@ const (
 	// a suspended host sends none. Together they outlast WireGuard's 10 s passive keepalive, in case the peer
 	// ignores pings.
 	maxPings = 12
-	// tryTime is how long an unproven endpoint is tried. Without a session, only WireGuard's handshakes probe it,
+	// endpointTrialTime is how long an unproven endpoint is tried. Without a session, only WireGuard's handshakes probe it,
 	// every 5 s plus up to 333 ms of jitter.
-	tryTime = 5 * time.Second
-	// quietTime is how long a peer may have no traffic in either direction before it is pinged. A
+	endpointTrialTime = 5 * time.Second
+	// maxIdleTime is how long a peer may have no traffic in either direction before it is pinged. A
 	// keepalive is due every 25 s, so perhaps nothing can be sent.
-	quietTime = 30 * time.Second
-	// freeBytes is how much may be sent to a peer without a reply before it is pinged: four keepalives,
+	maxIdleTime = 30 * time.Second
+	// maxUnansweredBytes is how much may be sent to a peer without a reply before it is pinged: four keepalives,
 	// or one gossip datagram that expects none. A retransmission or a second packet exceeds it.
-	freeBytes = 128
-	// sessionLife is the age at which WireGuard drops a session's keys (REJECT_AFTER_TIME).
-	sessionLife = 180 * time.Second
+	maxUnansweredBytes = 128
+	// sessionLifetime is the age at which WireGuard drops a session's keys (REJECT_AFTER_TIME).
+	sessionLifetime = 180 * time.Second
 	// rekeyOverdue is the age by which a session in use is replaced: REKEY_AFTER_TIME, plus one keepalive interval.
 	rekeyOverdue = 150 * time.Second
-	// seeSlack is how much older than the previous call of See a new handshake may appear without a step of the clock.
-	seeSlack = 2 * time.Second
+	// handshakeSlack is how much older than the previous call of See a new handshake may appear without a step of the clock.
+	handshakeSlack = 2 * time.Second
 )
 
 // Path tracks the health of the path to one peer, from the device's counters. It reads no clock and does no I/O.
 // Call See with each Status, about once a second, and then act on Step. The zero Path is a peer that is not on the
 // device yet.
 type Path struct {
-	at     netip.AddrPort // the peer's endpoint, as the device has it
-	good   netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
-	works  bool           // the peer has been heard at the current endpoint
-	since  time.Time      // when the peer was last heard there, or when the trial of that endpoint began
-	sent   int64          // bytes sent after that
-	active time.Time      // when something was last sent, or since
-	asked  int            // pings since then
-	heard  time.Time      // when the peer was last heard at any endpoint; zero: never
-	asking time.Time      // when the peer was first probed after that; zero: not yet
-	rx, tx int64
-	shake  time.Time // the last handshake, in the wall-clock time that the device reports
-	shaken time.Time // the same moment on the monotonic clock; zero: no handshake
-	seen   time.Time // the last call of See
+	endpoint         netip.AddrPort // the peer's endpoint, as the device has it
+	lastGood         netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
+	verified         bool           // the peer has been heard at the current endpoint
+	quietSince       time.Time      // when the peer was last heard there, or when the trial of that endpoint began
+	unansweredBytes  int64          // bytes sent after that
+	lastActive       time.Time      // when something was last sent, or since
+	pingsSent        int            // pings since then
+	lastReceived     time.Time      // when the peer was last heard at any endpoint; zero: never
+	probingSince     time.Time      // when the peer was first probed after that; zero: not yet
+	rxBytes, txBytes int64
+	wallHandshake    time.Time // the last handshake, in the wall-clock time that the device reports
+	handshakeAt      time.Time // the same moment on the monotonic clock; zero: no handshake
+	lastSample       time.Time // the last call of See
 }
 
 // Step decides whether to keep, probe or change the peer's endpoint.
 //
-// A working endpoint is kept as long as traffic to it is answered. If more than freeBytes get no reply within a
+// A working endpoint is kept as long as traffic to it is answered. If more than maxUnansweredBytes get no reply within a
 // second, the peer is pinged, and if that fails too, the next endpoint is tried. An idle peer costs only
 // keepalives.
 func (p Path) Step(now time.Time) Step {
-	quiet := now.Sub(p.since)
+	quiet := now.Sub(p.quietSince)
 	switch {
-	case !p.at.IsValid():
+	case !p.endpoint.IsValid():
 		return Next
-	case !p.works && quiet >= tryTime:
+	case !p.verified && quiet >= endpointTrialTime:
 		return Next
-	case !p.works:
+	case !p.verified:
 		return Ask
-	case p.asked >= maxPings:
+	case p.pingsSent >= maxPings:
 		return Next
-	case p.asked > 0 || p.sent > freeBytes || now.Sub(p.active) >= quietTime:
+	case p.pingsSent > 0 || p.unansweredBytes > maxUnansweredBytes || now.Sub(p.lastActive) >= maxIdleTime:
 		return Ask
 	}
 	return Stay
@@ -83,99 +83,99 @@ func (p Path) Step(now time.Time) Step {
 
 // See records the device's current status of the peer.
 func (p *Path) See(now time.Time, status Status) {
-	if !status.LastHandshake.Equal(p.shake) {
-		p.shake = status.LastHandshake
-		p.shaken = walltime.Anchor(p.shake, now)
+	if !status.LastHandshake.Equal(p.wallHandshake) {
+		p.wallHandshake = status.LastHandshake
+		p.handshakeAt = walltime.Anchor(p.wallHandshake, now)
 		// If a new handshake seems older than the previous call, the clock was stepped forward just after it.
-		if !p.shake.IsZero() && p.shaken.Before(p.seen.Add(-seeSlack)) {
-			p.shaken = p.seen
+		if !p.wallHandshake.IsZero() && p.handshakeAt.Before(p.lastSample.Add(-handshakeSlack)) {
+			p.handshakeAt = p.lastSample
 		}
 	}
-	p.seen = now
+	p.lastSample = now
 
 	at := unmapped(status.Endpoint)
 	switch {
-	case status.RxBytes != p.rx && p.Session(now): // without a session, the bytes are only an unfinished handshake
-		p.begin(now, at)
-		p.works = true
+	case status.RxBytes != p.rxBytes && p.Session(now): // without a session, the bytes are only an unfinished handshake
+		p.resetEndpoint(now, at)
+		p.verified = true
 		// A relay's local port is valid only for this router.
 		if !at.Addr().IsLoopback() {
-			p.good = at
+			p.lastGood = at
 		}
-		p.heard, p.asking = now, time.Time{}
-	case at != p.at: // the endpoint was configured, or learned from a handshake in progress
-		p.begin(now, at)
-	case status.TxBytes > p.tx:
-		p.sent, p.active = p.sent+status.TxBytes-p.tx, now
+		p.lastReceived, p.probingSince = now, time.Time{}
+	case at != p.endpoint: // the endpoint was configured, or learned from a handshake in progress
+		p.resetEndpoint(now, at)
+	case status.TxBytes > p.txBytes:
+		p.unansweredBytes, p.lastActive = p.unansweredBytes+status.TxBytes-p.txBytes, now
 	}
-	p.rx, p.tx = status.RxBytes, status.TxBytes
+	p.rxBytes, p.txBytes = status.RxBytes, status.TxBytes
 }
 
 // Direct returns the current endpoint if the peer has been heard there. It is invalid while an endpoint is only being
 // tried, and while the peer is relayed.
 func (p Path) Direct() netip.AddrPort {
-	if !p.works || p.at.Addr().IsLoopback() {
+	if !p.verified || p.endpoint.Addr().IsLoopback() {
 		return netip.AddrPort{}
 	}
-	return p.at
+	return p.endpoint
 }
 
 // Owed returns how many bytes have gone unanswered on a working path that has not been pinged for them.
 func (p Path) Owed() int64 {
-	if !p.works || p.asked > 0 {
+	if !p.verified || p.pingsSent > 0 {
 		return 0
 	}
-	return p.sent
+	return p.unansweredBytes
 }
 
 // Asked records that the peer was probed, by a ping or by WireGuard's own handshakes.
 func (p *Path) Asked(now time.Time) {
-	p.asked++
-	if p.asking.IsZero() {
-		p.asking = now
+	p.pingsSent++
+	if p.probingSince.IsZero() {
+		p.probingSince = now
 	}
 }
 
 // Unanswered returns how long the peer has been probed without a reply, at any endpoint, and when it was last
 // heard from (zero if never).
 func (p Path) Unanswered(now time.Time) (time.Duration, time.Time) {
-	if p.asking.IsZero() {
-		return 0, p.heard
+	if p.probingSince.IsZero() {
+		return 0, p.lastReceived
 	}
-	return now.Sub(p.asking), p.heard
+	return now.Sub(p.probingSince), p.lastReceived
 }
 
 // Doubt marks the path as unverified, after this host's addresses have changed.
-func (p *Path) Doubt(now time.Time) { p.begin(now, p.at) }
+func (p *Path) Doubt(now time.Time) { p.resetEndpoint(now, p.endpoint) }
 
-func (p *Path) begin(now time.Time, at netip.AddrPort) {
-	p.at, p.works, p.since, p.active, p.sent, p.asked = at, false, now, now, 0, 0
+func (p *Path) resetEndpoint(now time.Time, at netip.AddrPort) {
+	p.endpoint, p.verified, p.quietSince, p.lastActive, p.unansweredBytes, p.pingsSent = at, false, now, now, 0, 0
 }
 
 // Session reports whether the peer has valid session keys.
 func (p Path) Session(now time.Time) bool {
-	return !p.shaken.IsZero() && p.SessionAge(now) < sessionLife
+	return !p.handshakeAt.IsZero() && p.SessionAge(now) < sessionLifetime
 }
 
 // SessionAge returns the time since the last handshake. It is undefined if there was none.
-func (p Path) SessionAge(now time.Time) time.Duration { return now.Sub(p.shaken) }
+func (p Path) SessionAge(now time.Time) time.Duration { return now.Sub(p.handshakeAt) }
 
 // LastHandshake returns the time of the last handshake, or zero if there was none. Unlike the device's, it has a
 // monotonic reading, and is corrected for steps of the wall clock.
-func (p Path) LastHandshake(now time.Time) time.Time { return walltime.Rebase(p.shaken, now) }
+func (p Path) LastHandshake(now time.Time) time.Time { return walltime.Rebase(p.handshakeAt, now) }
 
 // RekeyFailed reports whether a session has expired although the peer was still using it. WireGuard rejects the
 // handshakes of a peer whose clock was set back: see [Device.Renew].
 func (p Path) RekeyFailed(now time.Time) bool {
-	expired := !p.shaken.IsZero() && p.SessionAge(now) >= sessionLife+time.Second // the expiry prompts one more try
-	return expired && p.heard.Sub(p.shaken) >= rekeyOverdue
+	expired := !p.handshakeAt.IsZero() && p.SessionAge(now) >= sessionLifetime+time.Second // the expiry prompts one more try
+	return expired && p.lastReceived.Sub(p.handshakeAt) >= rekeyOverdue
 }
 
 // Next returns the endpoint to try after the current one, or zero if there is no other. It cycles through the
 // candidates, in order of preference, and the endpoint where the peer was last heard from.
 func (p Path) Next(candidates []netip.AddrPort) netip.AddrPort {
 	turns := make([]netip.AddrPort, 0, len(candidates)+1)
-	for _, c := range append(slices.Clip(candidates), p.good) {
+	for _, c := range append(slices.Clip(candidates), p.lastGood) {
 		c = unmapped(c)
 		if c.IsValid() && !slices.Contains(turns, c) {
 			turns = append(turns, c)
@@ -186,8 +186,8 @@ func (p Path) Next(candidates []netip.AddrPort) netip.AddrPort {
 	}
 
 	// If the current endpoint is no longer a candidate, Index returns -1, which selects the first one.
-	next := turns[(slices.Index(turns, p.at)+1)%len(turns)]
-	if next == p.at {
+	next := turns[(slices.Index(turns, p.endpoint)+1)%len(turns)]
+	if next == p.endpoint {
 		return netip.AddrPort{}
 	}
 	return next

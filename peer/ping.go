@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	ip6Header    = 40
-	icmp6Request = 128 // echo, RFC 4443 section 4
-	icmp6Reply   = 129
-	icmp6Header  = 8
-	nonceLen     = 16
-	smallPing    = ip6Header + icmp6Header + nonceLen
+	ip6Header     = 40
+	icmp6Request  = 128 // echo, RFC 4443 section 4
+	icmp6Reply    = 129
+	icmp6Header   = 8
+	nonceLen      = 16
+	smallPingSize = ip6Header + icmp6Header + nonceLen
 	// reorderWindow is how much reordering is tolerated between a large probe and the small ones that follow it.
 	reorderWindow = 100 * time.Millisecond
-	// fillerPing is a size that fits a tunnel over any path: smallestMTU less the tunnel's headers and padding.
-	fillerPing = 480
+	// fillerPingSize is a size that fits a tunnel over any path: smallestMTU less the tunnel's headers and padding.
+	fillerPingSize = 480
 	// minOverhead is the least that the tunnel adds to a packet: the IPv4, UDP and WireGuard headers.
 	minOverhead = 20 + 8 + 32
 )
@@ -39,27 +39,27 @@ var errCongested = errors.New("the path is congested")
 // large one, followed by fillers that together have as many bytes. False means that all fillers were answered and
 // neither large packet was, which random loss can also cause.
 func Carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
-	yes, err := carries(ctx, from, to, max(size, smallPing))
+	yes, err := pingWithSize(ctx, from, to, max(size, smallPingSize))
 	if err != nil {
 		return false, fmt.Errorf("ping %v with %d bytes: %w", to, size, err)
 	}
 	return yes, nil
 }
 
-func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
+func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	// A connected raw socket receives packets only from that address.
 	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
 	if err != nil {
 		return false, err
 	}
 	defer conn.Close()
-	if err := pingSocket(conn); err != nil {
+	if err := configurePingSocket(conn); err != nil {
 		return false, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
 	// The kernel fills in the checksum.
-	request := make([]byte, max(size, fillerPing)-ip6Header)
+	request := make([]byte, max(size, fillerPingSize)-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen]
 	rand.Read(nonce)
@@ -70,13 +70,13 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 
 		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
 		// with its first shorter packet, so the followers always travel apart.
-		_, err := conn.Write(request[:smallPing-ip6Header])
+		_, err := conn.Write(request[:smallPingSize-ip6Header])
 		for i := 0; i < followers && err == nil; i++ {
 			_, err = conn.Write(request[:followerSize-ip6Header])
 		}
 		return err
 	}
-	if err := send(1, smallPing); err != nil {
+	if err := send(1, smallPingSize); err != nil {
 		return false, err
 	}
 
@@ -96,11 +96,11 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 			return false, context.Cause(ctx)
 		case err != nil:
 			return false, err
-		case n < smallPing-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
+		case n < smallPingSize-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
 		case n == size-ip6Header:
 			// A fragmented reply means that this size exceeds the MTU of the other host's tunnel.
 			return fragment == 0, nil
-		case n == fillerPing-ip6Header:
+		case n == fillerPingSize-ip6Header:
 			filled++
 			// Further replies must not extend the wait.
 			if filled <= fillers {
@@ -108,7 +108,7 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 			}
 		case !repeated:
 			repeated = true
-			if err := send(fillers, fillerPing); err != nil {
+			if err := send(fillers, fillerPingSize); err != nil {
 				return false, err
 			}
 		}
@@ -117,13 +117,13 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 
 // fillersFor returns how many fillers take at least as much room in a queue as a packet of size bytes.
 func fillersFor(size int) int {
-	const each = fillerPing + minOverhead
+	const each = fillerPingSize + minOverhead
 	return (size + minOverhead + each - 1) / each
 }
 
-// pingSocket makes the socket receive only echo replies, report whether they were fragmented, and never fragment,
+// configurePingSocket makes the socket receive only echo replies, report whether they were fragmented, and never fragment,
 // regardless of the kernel's PMTU cache.
-func pingSocket(conn *net.IPConn) error {
+func configurePingSocket(conn *net.IPConn) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return err

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// step is one change to the device. It affects one peer, except for drop, which removes allowed IPs from any peer.
-type step struct {
-	verb      stepVerb
-	key       Key // add, update, remove
-	psk       *Key
-	endpoint  netip.AddrPort // zero: unchanged
-	keepalive *time.Duration
-	allowed   []netip.Prefix // add, update: assigned to the peer, even if another peer has them; drop: removed
+// deviceStep is one change to the device. It affects one peer, except for drop, which removes allowed IPs from any peer.
+type deviceStep struct {
+	verb       stepVerb
+	key        Key // add, update, remove
+	psk        *Key
+	endpoint   netip.AddrPort // zero: unchanged
+	keepalive  *time.Duration
+	allowedIPs []netip.Prefix // add, update: assigned to the peer, even if another peer has them; drop: removed
 }
 
 type stepVerb string
@@ -30,7 +30,7 @@ const (
 )
 
 // String is one line as an operator would read it. It does not show preshared keys.
-func (s step) String() string {
+func (s deviceStep) String() string {
 	var text strings.Builder
 	text.WriteString(string(s.verb))
 	if !s.key.IsZero() {
@@ -49,16 +49,16 @@ func (s step) String() string {
 	if s.keepalive != nil {
 		text.WriteString(" keepalive " + s.keepalive.String())
 	}
-	if len(s.allowed) > 0 {
+	if len(s.allowedIPs) > 0 {
 		text.WriteString(" allowed")
-		for _, p := range s.allowed {
+		for _, p := range s.allowedIPs {
 			text.WriteString(" " + p.String())
 		}
 	}
 	return text.String()
 }
 
-// plan returns the steps from the device's state to the desired one. Each list must be sorted by key, and must not
+// planSteps returns the steps from the device's state to the desired one. Each list must be sorted by key, and must not
 // repeat a key or an allowed IP.
 //
 // The order keeps traffic going:
@@ -70,14 +70,14 @@ func (s step) String() string {
 //  3. Unwanted peers are removed, with their remaining allowed IPs.
 //
 // A step that fails leaves its IPs where they were; the next Set tries again.
-func plan(have, want []peerState) []step {
-	var steps, remove []step
+func planSteps(have, want []peerState) []deviceStep {
+	var steps, remove []deviceStep
 	given := map[netip.Prefix]bool{}
 	for _, w := range want {
 		h, exists := findPeer(have, w.PublicKey)
-		if s, ok := change(h, exists, w); ok {
+		if s, ok := diffPeer(h, exists, w); ok {
 			steps = append(steps, s)
-			for _, p := range s.allowed {
+			for _, p := range s.allowedIPs {
 				given[p] = true
 			}
 		}
@@ -87,18 +87,18 @@ func plan(have, want []peerState) []step {
 	for _, h := range have {
 		w, stays := findPeer(want, h.PublicKey)
 		if !stays {
-			remove = append(remove, step{verb: stepRemove, key: h.PublicKey})
+			remove = append(remove, deviceStep{verb: stepRemove, key: h.PublicKey})
 			continue
 		}
 		for _, p := range h.AllowedIPs {
-			if !w.allows(p) && !given[p] {
+			if !w.allowsPrefix(p) && !given[p] {
 				drop = append(drop, p)
 			}
 		}
 	}
 	if len(drop) > 0 {
 		slices.SortFunc(drop, netip.Prefix.Compare)
-		steps = append(steps, step{verb: stepDrop, allowed: drop})
+		steps = append(steps, deviceStep{verb: stepDrop, allowedIPs: drop})
 	}
 
 	return append(steps, remove...)
@@ -113,10 +113,10 @@ func findPeer(ps []peerState, k Key) (peerState, bool) {
 	return ps[i], true
 }
 
-// change returns the step that takes one peer to its desired state, or false if it is already in that state. have is
+// diffPeer returns the step that takes one peer to its desired state, or false if it is already in that state. have is
 // zero unless the peer exists.
-func change(have peerState, exists bool, want peerState) (step, bool) {
-	s := step{verb: stepUpdate, key: want.PublicKey}
+func diffPeer(have peerState, exists bool, want peerState) (deviceStep, bool) {
+	s := deviceStep{verb: stepUpdate, key: want.PublicKey}
 	if !exists {
 		s.verb = stepAdd
 	}
@@ -131,19 +131,19 @@ func change(have peerState, exists bool, want peerState) (step, bool) {
 		s.keepalive = new(want.Keepalive)
 	}
 	for _, p := range want.AllowedIPs {
-		if !have.allows(p) {
-			s.allowed = append(s.allowed, p)
+		if !have.allowsPrefix(p) {
+			s.allowedIPs = append(s.allowedIPs, p)
 		}
 	}
 
-	same := s.psk == nil && !s.endpoint.IsValid() && s.keepalive == nil && len(s.allowed) == 0
+	same := s.psk == nil && !s.endpoint.IsValid() && s.keepalive == nil && len(s.allowedIPs) == 0
 	return s, !exists || !same
 }
 
-// renewal is a peer's configuration as the device has it, to add it again.
-func renewal(h peerState) step {
-	s, _ := change(peerState{}, false, h)
+// addAgainStep is a peer's configuration as the device has it, to add it again.
+func addAgainStep(h peerState) deviceStep {
+	s, _ := diffPeer(peerState{}, false, h)
 	return s
 }
 
-var _ fmt.Stringer = step{}
+var _ fmt.Stringer = deviceStep{}

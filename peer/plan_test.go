@@ -89,7 +89,7 @@ func TestPlan(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var got []string
-			for _, s := range plan(statesOf(configs(tc.have)), statesOf(configs(tc.want))) {
+			for _, s := range planSteps(sortedStates(configs(tc.have)), sortedStates(configs(tc.want))) {
 				got = append(got, words(s.String()))
 			}
 			if d := cmp.Diff(tc.steps, strings.Join(got, "\n")); d != "" {
@@ -102,14 +102,14 @@ func TestPlan(t *testing.T) {
 // model simulates what each step does to the peers of a WireGuard device.
 type model map[Key]Config
 
-func (m model) do(s step) {
+func (m model) do(s deviceStep) {
 	take := func(from Key) {
 		c := m[from]
-		c.AllowedIPs = slices.DeleteFunc(slices.Clone(c.AllowedIPs), func(p netip.Prefix) bool { return slices.Contains(s.allowed, p) })
+		c.AllowedIPs = slices.DeleteFunc(slices.Clone(c.AllowedIPs), func(p netip.Prefix) bool { return slices.Contains(s.allowedIPs, p) })
 		m[from] = c
 	}
 	for k := range m {
-		if len(s.allowed) > 0 {
+		if len(s.allowedIPs) > 0 {
 			take(k)
 		}
 	}
@@ -129,7 +129,7 @@ func (m model) do(s step) {
 		if s.keepalive != nil {
 			c.Keepalive = *s.keepalive
 		}
-		c.AllowedIPs = append(c.AllowedIPs, s.allowed...)
+		c.AllowedIPs = append(c.AllowedIPs, s.allowedIPs...)
 		m[s.key] = c
 	}
 }
@@ -171,7 +171,7 @@ func genConfigs(t *rapid.T, label string) []Config {
 // and after has one at every step.
 func TestPlanModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		have, want := statesOf(genConfigs(t, "have")), statesOf(genConfigs(t, "want"))
+		have, want := sortedStates(genConfigs(t, "have")), sortedStates(genConfigs(t, "want"))
 		start := func(ps []peerState) model {
 			m := make(model)
 			for _, p := range ps {
@@ -181,7 +181,7 @@ func TestPlanModel(t *testing.T) {
 		}
 
 		device, before, after := start(have), start(have), start(want)
-		for _, s := range plan(have, want) {
+		for _, s := range planSteps(have, want) {
 			device.do(s)
 			for i := range 8 {
 				a := netip.AddrFrom4([4]byte{10, byte(i << 5), 0, 1})
@@ -199,7 +199,7 @@ func TestPlanModel(t *testing.T) {
 		for _, c := range end {
 			again = append(again, c)
 		}
-		states := statesOf(again)
+		states := sortedStates(again)
 		// The generated configurations have no endpoints.
 		for i := range states {
 			states[i].Endpoint = netip.AddrPort{}
@@ -209,7 +209,7 @@ func TestPlanModel(t *testing.T) {
 			t.Fatalf("peers after applying the plan (-want +got):\n%s", words(d))
 		}
 
-		if steps := plan(states, want); len(steps) > 0 {
+		if steps := planSteps(states, want); len(steps) > 0 {
 			t.Fatalf("a second plan has the steps %v, want none", steps)
 		}
 	})

@@ -39,7 +39,7 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		return nil, fmt.Errorf("ping other hosts: %w", err)
 	}
 	defer conn.Close()
-	if err := pingSocket(conn); err != nil {
+	if err := configurePingSocket(conn); err != nil {
 		return nil, fmt.Errorf("ping other hosts: %w", err)
 	}
 
@@ -50,7 +50,7 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 	// Each request carries its send time as an offset from begun, and the reply echoes it.
 	begun := time.Now()
 	// The kernel fills in the checksum.
-	request := make([]byte, smallPing-ip6Header)
+	request := make([]byte, smallPingSize-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen-8]
 	rand.Read(nonce)

@@ -8,75 +8,75 @@ import (
 )
 
 const (
-	// searchFast is how long probes are sent every second. Both sides start at about the same time, which punches
+	// fastSearchTime is how long probes are sent every second. Both sides start at about the same time, which punches
 	// a hole in each NAT.
-	searchFast = 30 * time.Second
-	// searchSlow is the probe interval after that. Many NAT mappings expire after 30 s.
-	searchSlow = 20 * time.Second
-	// answerFor is how long a reply to a probe shows that a path is open.
-	answerFor = 5 * time.Second
-	// failedFor is how long to avoid an endpoint that answers probes but not WireGuard, which a firewall may be
+	fastSearchTime = 30 * time.Second
+	// slowProbeInterval is the probe interval after that. Many NAT mappings expire after 30 s.
+	slowProbeInterval = 20 * time.Second
+	// replyLifetime is how long a reply to a probe shows that a path is open.
+	replyLifetime = 5 * time.Second
+	// failureLifetime is how long to avoid an endpoint that answers probes but not WireGuard, which a firewall may be
 	// blocking.
-	failedFor = 10 * time.Minute
+	failureLifetime = 10 * time.Minute
 	// maxSwitches is how many times the device is switched from a relay to the same endpoint before giving up. A peer
 	// that still sends via the relay makes the device roam back.
-	maxSwitches = 3
-	maxFound    = 8
+	maxSwitches    = 3
+	maxPeerSources = 8
 )
 
 // Search looks for a direct path to a peer that is relayed or unreachable (NAT traversal). It reads no clock and
 // does no I/O. The zero Search starts with the first call to Due.
 type Search struct {
-	begun, last time.Time
-	named       []netip.AddrPort // the last candidates
-	tried       []netip.AddrPort // by the last probes
-	found       []netip.AddrPort // source addresses of the peer's probes; a symmetric NAT has a port per destination
-	answers     map[netip.AddrPort]answer
-	failed      map[netip.AddrPort]time.Time
-	led         map[netip.AddrPort]int
+	fastSince, lastProbe time.Time
+	lastCandidates       []netip.AddrPort // the last candidates
+	probedEndpoints      []netip.AddrPort // by the last probes
+	peerSources          []netip.AddrPort // source addresses of the peer's probes; a symmetric NAT has a port per destination
+	replies              map[netip.AddrPort]probeReply
+	failedAt             map[netip.AddrPort]time.Time
+	switchCounts         map[netip.AddrPort]int
 }
 
-type answer struct {
-	at   time.Time
-	took time.Duration
+type probeReply struct {
+	receivedAt time.Time
+	rtt        time.Duration
 }
 
 // Due returns the endpoints to probe now. candidates are the peer's advertised and observed endpoints. A new
 // candidate restarts fast probing.
 func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPort {
-	if s.begun.IsZero() ||
+	if s.fastSince.IsZero() ||
 		slices.ContainsFunc(candidates, func(a netip.AddrPort) bool {
-			return a.IsValid() && !slices.Contains(s.named, a)
+			return a.IsValid() && !slices.Contains(s.lastCandidates, a)
 		}) {
 		s.Restart(now)
 	}
-	s.named = candidates
+	s.lastCandidates = candidates
 
-	wait := searchSlow
-	if now.Sub(s.begun) < searchFast {
+	wait := slowProbeInterval
+	if now.Sub(s.fastSince) < fastSearchTime {
 		// Due is called once a second, so the interval allows for jitter.
 		wait = time.Second - 100*time.Millisecond
 	}
-	if now.Sub(s.last) < wait {
+	if now.Sub(s.lastProbe) < wait {
 		return nil
 	}
-	s.last = now
+	s.lastProbe = now
 
 	var out []netip.AddrPort
-	for _, a := range append(slices.Clip(candidates), s.found...) {
+	for _, a := range append(slices.Clip(candidates), s.peerSources...) {
 		a = unmapped(a)
 		if a.IsValid() && !a.Addr().IsLoopback() && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}
-	s.tried = out
+	s.probedEndpoints = out
 	return out
 }
 
 // Unanswered returns the most recently probed endpoints that have not replied.
 func (s *Search) Unanswered(now time.Time) (out []netip.AddrPort) {
-	for _, a := range s.tried {
-		if got, ok := s.answers[a]; !ok || now.Sub(got.at) > answerFor {
+	for _, a := range s.probedEndpoints {
+		if got, ok := s.replies[a]; !ok || now.Sub(got.receivedAt) > replyLifetime {
 			out = append(out, a)
 		}
 	}
@@ -84,29 +84,29 @@ func (s *Search) Unanswered(now time.Time) (out []netip.AddrPort) {
 }
 
 // Restart resumes fast probing, after this host's addresses have changed.
-func (s *Search) Restart(now time.Time) { s.begun, s.last = now, time.Time{} }
+func (s *Search) Restart(now time.Time) { s.fastSince, s.lastProbe = now, time.Time{} }
 
 // Probed records a probe received from the peer.
 func (s *Search) Probed(from netip.AddrPort) {
 	from = unmapped(from)
-	if !slices.Contains(s.found, from) {
-		s.found = append(s.found, from)
-		s.found = s.found[max(0, len(s.found)-maxFound):]
+	if !slices.Contains(s.peerSources, from) {
+		s.peerSources = append(s.peerSources, from)
+		s.peerSources = s.peerSources[max(0, len(s.peerSources)-maxPeerSources):]
 	}
 }
 
 // Answered records the peer's reply to a probe.
 func (s *Search) Answered(now time.Time, at netip.AddrPort, took time.Duration) {
-	if s.answers == nil {
-		s.answers = map[netip.AddrPort]answer{}
+	if s.replies == nil {
+		s.replies = map[netip.AddrPort]probeReply{}
 	}
-	s.answers[unmapped(at)] = answer{now, took}
+	s.replies[unmapped(at)] = probeReply{now, took}
 }
 
 // Ended reports whether all results of the search have expired.
 func (s *Search) Ended(now time.Time) bool {
-	for _, at := range s.failed {
-		if now.Sub(at) < failedFor {
+	for _, at := range s.failedAt {
+		if now.Sub(at) < failureLifetime {
 			return false
 		}
 	}
@@ -115,18 +115,18 @@ func (s *Search) Ended(now time.Time) bool {
 
 // Best returns the open endpoint with the lowest RTT, or an invalid one if none is open.
 func (s *Search) Best(now time.Time) (best netip.AddrPort) {
-	for at, a := range s.answers {
-		if now.Sub(a.at) > answerFor {
-			delete(s.answers, at)
+	for at, a := range s.replies {
+		if now.Sub(a.receivedAt) > replyLifetime {
+			delete(s.replies, at)
 			continue
 		}
-		if failed, ok := s.failed[at]; ok && now.Sub(failed) < failedFor {
+		if failed, ok := s.failedAt[at]; ok && now.Sub(failed) < failureLifetime {
 			continue
 		}
 
-		b := s.answers[best]
-		winsTie := a.took == b.took && at.Compare(best) < 0
-		if !best.IsValid() || a.took < b.took || winsTie {
+		b := s.replies[best]
+		winsTie := a.rtt == b.rtt && at.Compare(best) < 0
+		if !best.IsValid() || a.rtt < b.rtt || winsTie {
 			best = at
 		}
 	}
@@ -143,23 +143,23 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 	}
 
 	// The endpoint answers probes, but not WireGuard.
-	if _, answers := s.answers[at]; answers && over {
-		s.fail(now, at)
+	if _, answers := s.replies[at]; answers && over {
+		s.markFailed(now, at)
 	}
 
 	best := s.Best(now)
 	if relayed && best.IsValid() {
-		if s.led == nil {
-			s.led = map[netip.AddrPort]int{}
+		if s.switchCounts == nil {
+			s.switchCounts = map[netip.AddrPort]int{}
 		}
-		s.led[best]++
-		if s.led[best] > maxSwitches {
-			s.fail(now, best)
+		s.switchCounts[best]++
+		if s.switchCounts[best] > maxSwitches {
+			s.markFailed(now, best)
 			return cmp.Or(relay, at)
 		}
 	}
 
-	switch _, answers := s.answers[at]; {
+	switch _, answers := s.replies[at]; {
 	case answers && !over: // finish trying this endpoint, even if another is now faster
 		return at
 	case best.IsValid():
@@ -170,10 +170,10 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 	return at
 }
 
-func (s *Search) fail(now time.Time, at netip.AddrPort) {
-	if s.failed == nil {
-		s.failed = map[netip.AddrPort]time.Time{}
+func (s *Search) markFailed(now time.Time, at netip.AddrPort) {
+	if s.failedAt == nil {
+		s.failedAt = map[netip.AddrPort]time.Time{}
 	}
-	s.failed[at] = now
-	delete(s.led, at)
+	s.failedAt[at] = now
+	delete(s.switchCounts, at)
 }

@@ -20,19 +20,19 @@ const maxSnapshot = 64 << 20
 
 // snapshot is a device's configuration and counters at one moment.
 type snapshot struct {
-	private Key
-	port    int
-	peers   []peerSnapshot // sorted by key
+	privateKey Key
+	listenPort int
+	peers      []peerSnapshot // sorted by key
 }
 
 type peerSnapshot struct {
 	peerState
-	handshake time.Time
-	rx, tx    int64
+	lastHandshake    time.Time
+	rxBytes, txBytes int64
 }
 
-// states returns the peers for plan.
-func (s *snapshot) states() []peerState {
+// peerStates returns the peers for plan.
+func (s *snapshot) peerStates() []peerState {
 	out := make([]peerState, len(s.peers))
 	for i, p := range s.peers {
 		out[i] = p.peerState
@@ -40,8 +40,8 @@ func (s *snapshot) states() []peerState {
 	return out
 }
 
-// sort orders the peers and their allowed IPs.
-func (s *snapshot) sort() {
+// sortPeers orders the peers and their allowed IPs.
+func (s *snapshot) sortPeers() {
 	for i := range s.peers {
 		slices.SortFunc(s.peers[i].AllowedIPs, netip.Prefix.Compare)
 	}
@@ -50,13 +50,13 @@ func (s *snapshot) sort() {
 
 // snapshotOf converts what wgctrl has read.
 func snapshotOf(d *wgtypes.Device) *snapshot {
-	snap := &snapshot{private: Key(d.PrivateKey), port: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
+	snap := &snapshot{privateKey: Key(d.PrivateKey), listenPort: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
 	for i, p := range d.Peers {
 		c := Config{
 			PublicKey:    Key(p.PublicKey),
 			PresharedKey: Key(p.PresharedKey),
 			Keepalive:    p.PersistentKeepaliveInterval.Truncate(time.Second),
-			AllowedIPs:   prefixes(p.AllowedIPs),
+			AllowedIPs:   toPrefixes(p.AllowedIPs),
 		}
 		if p.Endpoint != nil {
 			c.Endpoint = unmapped(p.Endpoint.AddrPort())
@@ -64,13 +64,13 @@ func snapshotOf(d *wgtypes.Device) *snapshot {
 		snap.peers[i] = peerSnapshot{peerState{c}, p.LastHandshakeTime, p.ReceiveBytes, p.TransmitBytes}
 	}
 
-	snap.sort()
+	snap.sortPeers()
 	return snap
 }
 
 // readUserspace reads a userspace device through its control socket. The router does that every second, and with
 // wgctrl's parser, which allocates for every line, it would be the largest cost of an idle host in a large mesh.
-func (c *control) readUserspace() (*snapshot, error) {
+func (c *deviceControl) readUserspace() (*snapshot, error) {
 	conn, err := net.Dial("unix", socketPath(c.name))
 	if err != nil {
 		return nil, err
@@ -80,9 +80,9 @@ func (c *control) readUserspace() (*snapshot, error) {
 		return nil, err
 	}
 
-	buf := c.buffer[:0]
+	buf := c.readBuffer[:0]
 	// The buffer is cleared because it has held keys.
-	defer func() { clear(buf); c.buffer = buf }()
+	defer func() { clear(buf); c.readBuffer = buf }()
 	for !bytes.HasSuffix(buf, []byte("\n\n")) {
 		if len(buf) >= maxSnapshot {
 			return nil, fmt.Errorf("its state exceeds %d bytes", maxSnapshot)
@@ -111,21 +111,21 @@ func parseSnapshot(b []byte) (*snapshot, error) {
 		case string(name) == "errno" && string(value) != "0":
 			n, _ := strconv.Atoi(string(value))
 			return nil, fmt.Errorf("it failed: %w", unix.Errno(max(n, -n)))
-		case snap.set(name, value) != nil:
+		case snap.setField(name, value) != nil:
 			return nil, fmt.Errorf("its state has an invalid %.32q", name)
 		}
 	}
 
-	snap.sort()
+	snap.sortPeers()
 	return snap, nil
 }
 
-func (s *snapshot) set(name, value []byte) (err error) {
+func (s *snapshot) setField(name, value []byte) (err error) {
 	switch string(name) {
 	case "private_key":
-		return decodeKey(&s.private, value)
+		return decodeKey(&s.privateKey, value)
 	case "listen_port":
-		s.port, err = strconv.Atoi(string(value))
+		s.listenPort, err = strconv.Atoi(string(value))
 		return err
 	case "public_key":
 		s.peers = append(s.peers, peerSnapshot{})
@@ -134,10 +134,10 @@ func (s *snapshot) set(name, value []byte) (err error) {
 	if len(s.peers) == 0 {
 		return nil
 	}
-	return s.peers[len(s.peers)-1].set(name, value)
+	return s.peers[len(s.peers)-1].setField(name, value)
 }
 
-func (p *peerSnapshot) set(name, value []byte) (err error) {
+func (p *peerSnapshot) setField(name, value []byte) (err error) {
 	number := func() (n int64) {
 		n, err = strconv.ParseInt(string(value), 10, 64)
 		return n
@@ -158,17 +158,17 @@ func (p *peerSnapshot) set(name, value []byte) (err error) {
 	case "persistent_keepalive_interval":
 		p.Keepalive = time.Duration(number()) * time.Second
 	case "rx_bytes":
-		p.rx = number()
+		p.rxBytes = number()
 	case "tx_bytes":
-		p.tx = number()
+		p.txBytes = number()
 	case "last_handshake_time_sec":
 		if n := number(); n != 0 {
-			p.handshake = time.Unix(n, 0)
+			p.lastHandshake = time.Unix(n, 0)
 		}
 	case "last_handshake_time_nsec": // follows the seconds
 		n := number()
-		if !p.handshake.IsZero() {
-			p.handshake = p.handshake.Add(time.Duration(n))
+		if !p.lastHandshake.IsZero() {
+			p.lastHandshake = p.lastHandshake.Add(time.Duration(n))
 		}
 	}
 	return err

@@ -22,8 +22,8 @@ var getResponse = "private_key=" + hexKey("aa") + "\nlisten_port=6783\nfwmark=7\
 
 func TestParseSnapshot(t *testing.T) {
 	want := &snapshot{
-		private: Key{0xaa},
-		port:    6783,
+		privateKey: Key{0xaa},
+		listenPort: 6783,
 		peers: []peerSnapshot{
 			{peerState: peerState{Config{PublicKey: Key{1}}}},
 			{peerState{Config{
@@ -71,7 +71,7 @@ func TestSnapshotAgreesWithWgctrl(t *testing.T) {
 	h.must("compare", func() error {
 		setErr := dev.Set(want)
 		_, own, ownErr := dev.control.findUserspace()
-		_, theirs, err := dev.control.find()
+		_, theirs, err := dev.control.findDevice()
 		if err = errors.Join(setErr, ownErr, err); err == nil && (len(own.peers) != 200 || !reflect.DeepEqual(own, theirs)) {
 			t.Errorf("got %+v, want %+v", own, theirs)
 		}
@@ -87,7 +87,7 @@ func FuzzParseSnapshot(f *testing.F) {
 		if err != nil {
 			return
 		}
-		states := s.states()
+		states := s.peerStates()
 		for _, p := range states {
 			if _, found := findPeer(states, p.PublicKey); !found || !slices.IsSortedFunc(p.AllowedIPs, netip.Prefix.Compare) {
 				t.Errorf("the peers or their allowed IPs are not sorted: %+v", states)

@@ -37,13 +37,13 @@ type TooBig struct {
 // IPv6 may overlap.
 func WatchTooBig(ctx context.Context, port int, handle func(TooBig)) error {
 	// The kernel gives an IPv4 socket's filter the IP header, and an IPv6 socket's not.
-	v4, err := openRaw("ip4:icmp", icmpFilter(bpf.LoadMemShift{Off: 0}, icmpUnreachable, icmpNeedsFrag))
+	v4, err := openRawSocket("ip4:icmp", icmpFilter(bpf.LoadMemShift{Off: 0}, icmpUnreachable, icmpNeedsFrag))
 	if err != nil {
 		return fmt.Errorf("open a raw socket for ICMP: %w", err)
 	}
 	conns := []*net.IPConn{v4}
 
-	v6, err := openRaw("ip6:ipv6-icmp", icmpFilter(bpf.LoadConstant{Dst: bpf.RegX}, icmp6TooBig, 0))
+	v6, err := openRawSocket("ip6:ipv6-icmp", icmpFilter(bpf.LoadConstant{Dst: bpf.RegX}, icmp6TooBig, 0))
 	if err == nil {
 		conns = append(conns, v6)
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {

@@ -114,7 +114,7 @@ func TestRestart(t *testing.T) {
 		}
 		d := a.open()
 		a.must("set", func() error { return d.Set([]Config{b.peerOf()}) })
-		*da = Device{o: d.o, kind: d.kind, control: d.control}
+		*da = Device{opts: d.opts, kind: d.kind, control: d.control}
 	}
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, pub))

@@ -23,9 +23,9 @@ func socketPath(name string) string { return filepath.Join(socketDir, name+".soc
 // still flow.
 const answerTimeout = 3 * time.Second
 
-// probe checks that the userspace device is responsive with an empty "set" operation, which takes its
+// checkResponsive checks that the userspace device is responsive with an empty "set" operation, which takes its
 // configuration lock. It returns ErrGone if no process listens on the socket.
-func probe(name string) error {
+func checkResponsive(name string) error {
 	path := socketPath(name)
 	conn, err := net.DialTimeout("unix", path, answerTimeout)
 	switch {
@@ -46,7 +46,7 @@ func probe(name string) error {
 
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return notAnswering(name)
+		return unresponsiveError(name)
 	case err != nil && isGone(err):
 		return ErrGone
 	case err != nil:
@@ -57,7 +57,7 @@ func probe(name string) error {
 	return nil
 }
 
-func notAnswering(name string) error {
+func unresponsiveError(name string) error {
 	path := socketPath(name)
 	return withHint(
 		fmt.Errorf("query WireGuard device %s: the process behind %s has not responded for %s",

@@ -20,27 +20,27 @@ import (
 // device.
 var ErrGone = errors.New("the WireGuard device is gone")
 
-// control configures a kernel or userspace device by name.
-type control struct {
-	name   string
-	client *wgctrl.Client
-	hung   atomic.Bool // a call is in progress, possibly one that has timed out
-	buffer []byte      // for readUserspace
-	inline bool        // call without a goroutine or timeout, for tests whose namespace is bound to a thread
+// deviceControl configures a kernel or userspace device by name.
+type deviceControl struct {
+	name        string
+	client      *wgctrl.Client
+	callPending atomic.Bool // a call is in progress, possibly one that has timed out
+	readBuffer  []byte      // for readUserspace
+	inlineCalls bool        // call without a goroutine or timeout, for tests whose namespace is bound to a thread
 }
 
-func newControl(name string, inline bool) (*control, error) {
+func newControl(name string, inline bool) (*deviceControl, error) {
 	client, err := wgctrl.New()
 	if err != nil {
 		return nil, err
 	}
-	return &control{name: name, client: client, inline: inline}, nil
+	return &deviceControl{name: name, client: client, inlineCalls: inline}, nil
 }
 
-// find returns the kind and state of the device, or "" if there is none. An unresponsive device is an error.
-func (c *control) find() (Datapath, *snapshot, error) {
+// findDevice returns the kind and state of the device, or "" if there is none. An unresponsive device is an error.
+func (c *deviceControl) findDevice() (Datapath, *snapshot, error) {
 	var d *wgtypes.Device
-	found, err := c.read(func() (err error) {
+	found, err := c.tryRead(func() (err error) {
 		d, err = c.client.Device(c.name)
 		return err
 	})
@@ -54,9 +54,9 @@ func (c *control) find() (Datapath, *snapshot, error) {
 }
 
 // findUserspace is like find for a device that is known not to be the kernel's.
-func (c *control) findUserspace() (Datapath, *snapshot, error) {
+func (c *deviceControl) findUserspace() (Datapath, *snapshot, error) {
 	var s *snapshot
-	found, err := c.read(func() (err error) {
+	found, err := c.tryRead(func() (err error) {
 		s, err = c.readUserspace()
 		return err
 	})
@@ -66,41 +66,41 @@ func (c *control) findUserspace() (Datapath, *snapshot, error) {
 	return Userspace, s, nil
 }
 
-// read runs f, which reads the device, and reports whether it has. A device that is gone is no error.
-func (c *control) read(f func() error) (found bool, err error) {
+// tryRead runs f, which reads the device, and reports whether it has. A device that is gone is no error.
+func (c *deviceControl) tryRead(f func() error) (found bool, err error) {
 	// Inline calls have no timeout, so the device is probed first.
-	if c.inline {
-		if err := probe(c.name); err != nil && !errors.Is(err, ErrGone) {
+	if c.inlineCalls {
+		if err := checkResponsive(c.name); err != nil && !errors.Is(err, ErrGone) {
 			return false, err
 		}
 	}
-	if err = c.call(f); err != nil && !errors.Is(err, ErrGone) {
+	if err = c.callWithTimeout(f); err != nil && !errors.Is(err, ErrGone) {
 		return false, fmt.Errorf("read WireGuard device %s: %w", c.name, err)
 	}
 	return err == nil, nil
 }
 
-// set changes the device.
-func (c *control) set(cfg wgtypes.Config) error {
-	return c.call(func() error { return c.client.ConfigureDevice(c.name, cfg) })
+// configure changes the device.
+func (c *deviceControl) configure(cfg wgtypes.Config) error {
+	return c.callWithTimeout(func() error { return c.client.ConfigureDevice(c.name, cfg) })
 }
 
-// call runs f, a single wgctrl call, with a timeout. wgctrl has none, so a stopped or deadlocked device process
+// callWithTimeout runs f, a single wgctrl call, with a timeout. wgctrl has none, so a stopped or deadlocked device process
 // would hang the router. A call that times out stays in its goroutine until the process resumes or dies, and no
 // other call is made until then.
-func (c *control) call(f func() error) error {
+func (c *deviceControl) callWithTimeout(f func() error) error {
 	var err error
-	if c.inline {
+	if c.inlineCalls {
 		err = f()
 	} else {
-		if c.hung.Swap(true) {
-			return notAnswering(c.name)
+		if c.callPending.Swap(true) {
+			return unresponsiveError(c.name)
 		}
 
 		done := make(chan error, 1)
 		go func() {
 			err := f()
-			c.hung.Store(false)
+			c.callPending.Store(false)
 			done <- err
 		}()
 
@@ -109,7 +109,7 @@ func (c *control) call(f func() error) error {
 		select {
 		case err = <-done:
 		case <-late.C:
-			return notAnswering(c.name)
+			return unresponsiveError(c.name)
 		}
 	}
 
@@ -131,8 +131,8 @@ func isGone(err error) bool {
 	return false
 }
 
-// do applies one step to the device.
-func (c *control) do(s step) error {
+// applyStep applies one step to the device.
+func (c *deviceControl) applyStep(s deviceStep) error {
 	key := wgtypes.Key(s.key)
 	switch s.verb {
 	case stepRemove:
@@ -143,10 +143,10 @@ func (c *control) do(s step) error {
 		// and its packets would be lost in between.
 		// Read never fails (crypto/rand, Go 1.24).
 		rand.Read(key[:])
-		return c.set(
+		return c.configure(
 			wgtypes.Config{
 				Peers: []wgtypes.PeerConfig{
-					{PublicKey: key, AllowedIPs: ipNets(s.allowed)},
+					{PublicKey: key, AllowedIPs: toIPNets(s.allowedIPs)},
 					{PublicKey: key, Remove: true},
 				},
 			},
@@ -158,7 +158,7 @@ func (c *control) do(s step) error {
 		UpdateOnly:                  s.verb == stepUpdate, // do not recreate a concurrently removed peer
 		PresharedKey:                (*wgtypes.Key)(s.psk),
 		PersistentKeepaliveInterval: s.keepalive,
-		AllowedIPs:                  ipNets(s.allowed),
+		AllowedIPs:                  toIPNets(s.allowedIPs),
 	}
 	if s.endpoint.IsValid() {
 		cfg.Endpoint = net.UDPAddrFromAddrPort(s.endpoint)
@@ -166,11 +166,11 @@ func (c *control) do(s step) error {
 	return c.setPeer(cfg)
 }
 
-func (c *control) setPeer(p wgtypes.PeerConfig) error {
-	return c.set(wgtypes.Config{Peers: []wgtypes.PeerConfig{p}})
+func (c *deviceControl) setPeer(p wgtypes.PeerConfig) error {
+	return c.configure(wgtypes.Config{Peers: []wgtypes.PeerConfig{p}})
 }
 
-func ipNets(ps []netip.Prefix) []net.IPNet {
+func toIPNets(ps []netip.Prefix) []net.IPNet {
 	out := make([]net.IPNet, 0, len(ps))
 	for _, p := range ps {
 		out = append(out, net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())})
@@ -178,7 +178,7 @@ func ipNets(ps []netip.Prefix) []net.IPNet {
 	return out
 }
 
-func prefixes(ns []net.IPNet) []netip.Prefix {
+func toPrefixes(ns []net.IPNet) []netip.Prefix {
 	out := make([]netip.Prefix, 0, len(ns))
 	for _, n := range ns {
 		a, ok := netip.AddrFromSlice(n.IP)

@@ -65,10 +65,10 @@ const (
 
 // Cache is a set of loaded programs that share their tables. It is not safe for concurrent use.
 type Cache struct {
-	maxAge          time.Duration
-	entries, epochs *ebpf.Map
-	epoch           uint32 // the only value in epochs; entries of other epochs are void
-	ingress, egress map[Link]*ebpf.Program
+	maxAge             time.Duration
+	entryMap, epochMap *ebpf.Map
+	epoch              uint32 // the only value in epochs; entries of other epochs are void
+	ingress, egress    map[Link]*ebpf.Program
 }
 
 // Load loads the programs into the kernel, which requires Linux 5.13 and CAP_SYS_ADMIN. They repeat a decision
@@ -81,10 +81,10 @@ func Load(maxAge time.Duration) (_ *Cache, err error) {
 		}
 	}()
 
-	if cache.entries, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
+	if cache.entryMap, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
 		return nil, err
 	}
-	if cache.epochs, err = newArray("weft_epoch", ebpf.Array, 4, 1); err != nil {
+	if cache.epochMap, err = newArray("weft_epoch", ebpf.Array, 4, 1); err != nil {
 		return nil, err
 	}
 
@@ -131,7 +131,7 @@ func (c *Cache) Programs(l Link) (ingress, egress int) { return c.ingress[l].FD(
 // no decision from before the call is repeated after it.
 func (c *Cache) Flush() error {
 	c.epoch++
-	if err := c.epochs.Put(uint32(0), c.epoch); err != nil {
+	if err := c.epochMap.Put(uint32(0), c.epoch); err != nil {
 		return fmt.Errorf("flush the flow cache: %w", err)
 	}
 	return nil
@@ -139,6 +139,6 @@ func (c *Cache) Flush() error {
 
 // Close releases the file descriptors. Attached programs keep running.
 func (c *Cache) Close() error {
-	return errors.Join(c.entries.Close(), c.epochs.Close(),
+	return errors.Join(c.entryMap.Close(), c.epochMap.Close(),
 		c.ingress[Veth].Close(), c.egress[Veth].Close(), c.ingress[Tunnel].Close(), c.egress[Tunnel].Close())
 }

@@ -52,12 +52,12 @@ func newMockNATPMP(t *testing.T) *mockNATPMP {
 
 func TestNATPMP(t *testing.T) {
 	gw := newMockNATPMP(t)
-	p, address, err := speakNATPMP(t.Context(), gw.place, 6783)
+	p, address, err := connectNATPMP(t.Context(), gw.place, 6783)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	port, lifetime, err := p.open(t.Context(), "udp", 6784)
+	port, lifetime, err := p.addMapping(t.Context(), "udp", 6784)
 	outside := netip.AddrPortFrom(address, port)
 	if outside.String() != "203.0.113.1:6784" || lifetime != 2*time.Minute || err != nil {
 		t.Fatalf("%v for %v: %v", outside, lifetime, err)
@@ -74,7 +74,7 @@ func TestNATPMP(t *testing.T) {
 	} {
 		gw.epoch.Store(c.epoch)
 		gw.address.Store(c.address)
-		if got := p.intact(t.Context(), outside); got != c.want {
+		if got := p.mappingIntact(t.Context(), outside); got != c.want {
 			t.Errorf("%s: intact = %v", c.name, got)
 		}
 	}
@@ -85,7 +85,7 @@ func TestNATPMPAnnouncement(t *testing.T) {
 	ctx, heard := context.WithCancel(t.Context())
 	defer heard()
 	ended := make(chan error)
-	go func() { ended <- natPMP{at: gw.place}.watch(ctx, heard) }()
+	go func() { ended <- natPMP{place: gw.place}.watchAnnouncements(ctx, heard) }()
 
 	for repeat, limit := time.Tick(10*time.Millisecond), time.After(time.Minute); ; {
 		select {

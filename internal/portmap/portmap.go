@@ -23,19 +23,19 @@ const (
 	// leaseTime is how long a port stays open after this host has gone. A gateway may grant less. The lease is
 	// renewed after half of the granted time.
 	leaseTime = 20 * time.Minute
-	// checkEvery is how often the gateway is checked for a restart or a new address. UPnP gateways do not
+	// checkInterval is how often the gateway is checked for a restart or a new address. UPnP gateways do not
 	// announce these, and a host firewall drops the announcements of NAT-PMP.
-	checkEvery = time.Minute
-	// leastPause is the shortest interval between two renewals, or checks, that a gateway can cause.
-	leastPause = time.Second
+	checkInterval = time.Minute
+	// minPause is the shortest interval between two renewals, or checks, that a gateway can cause.
+	minPause = time.Second
 	// After a failure, requests back off from retryFirst to retryMax. A gateway may be slow to boot, but most never
 	// grant a mapping.
 	retryFirst = time.Minute
 	retryMax   = 2 * time.Hour
-	// endTime is the timeout for releasing a lease.
-	endTime = 2 * time.Second
-	// releaseTime is the timeout for finding the gateway of an earlier lease again.
-	releaseTime = 5 * time.Second
+	// closeTimeout is the timeout for releasing a lease.
+	closeTimeout = 2 * time.Second
+	// releaseTimeout is the timeout for finding the gateway of an earlier lease again.
+	releaseTimeout = 5 * time.Second
 )
 
 // Place is where this host is in a private network.
@@ -58,24 +58,24 @@ type Options struct {
 
 // Mapper keeps a port open. Create it with New.
 type Mapper struct {
-	o        Options
-	speakers []speaker
-	moved    chan struct{}
-	ended    context.Context // canceled by Remove
-	end      context.CancelFunc
+	opts        Options
+	protocols   []connectFunc
+	moved       chan struct{}
+	removed     context.Context // canceled by Remove
+	markRemoved context.CancelFunc
 
 	requestMu sync.Mutex // guards the next two
-	held      lease
+	heldLease lease
 	refusedAt Place // where the last attempt failed, to log that once
 
-	mu    sync.Mutex
-	shown netip.AddrPort
+	mu             sync.Mutex
+	publicEndpoint netip.AddrPort
 }
 
 // New returns a Mapper that has not contacted a gateway yet.
 func New(o Options) *Mapper {
-	m := &Mapper{o: o, speakers: []speaker{speakNATPMP, speakUPnP}, moved: make(chan struct{}, 1)}
-	m.ended, m.end = context.WithCancel(context.Background())
+	m := &Mapper{opts: o, protocols: []connectFunc{connectNATPMP, connectUPnP}, moved: make(chan struct{}, 1)}
+	m.removed, m.markRemoved = context.WithCancel(context.Background())
 	return m
 }
 
@@ -83,7 +83,7 @@ func New(o Options) *Mapper {
 func (m *Mapper) Endpoint() netip.AddrPort {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.shown
+	return m.publicEndpoint
 }
 
 // Moved signals that this host may have moved to another network. It does not block.
@@ -94,27 +94,27 @@ func (m *Mapper) Moved() { wait.Signal(m.moved) }
 func (m *Mapper) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(m.ended, cancel)()
+	defer context.AfterFunc(m.removed, cancel)()
 
 	retry := wait.Backoff{First: retryFirst, Max: retryMax}
 	for ctx.Err() == nil {
-		held, renewed := m.renew(ctx)
-		delay := time.Until(held.until) / 2
+		held, renewed := m.renewLease(ctx)
+		delay := time.Until(held.expiresAt) / 2
 		if renewed {
 			retry.Reset()
-		} else if !held.outside.IsValid() {
+		} else if !held.external.IsValid() {
 			delay = retry.Next()
 		}
 
-		if moved := m.wait(ctx, held, max(delay, leastPause)); moved {
+		if moved := m.waitForRenewal(ctx, held, max(delay, minPause)); moved {
 			retry.Reset()
 		}
 	}
 	return nil
 }
 
-// wait returns after d, or earlier if this host has moved or the gateway has lost the lease.
-func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved bool) {
+// waitForRenewal returns after d, or earlier if this host has moved or the gateway has lost the lease.
+func (m *Mapper) waitForRenewal(ctx context.Context, held lease, d time.Duration) (moved bool) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	ctx, cancel := context.WithTimeout(ctx, d)
@@ -122,9 +122,9 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 
 	var checks <-chan time.Time
 	announced := make(chan struct{})
-	if held.outside.IsValid() {
-		checks = time.Tick(checkEvery)
-		watching.Go(func() { m.watch(ctx, held.by, announced) })
+	if held.external.IsValid() {
+		checks = time.Tick(checkInterval)
+		watching.Go(func() { m.forwardAnnouncements(ctx, held.gateway, announced) })
 	}
 
 	for {
@@ -138,7 +138,7 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 		}
 
 		m.requestMu.Lock()
-		intact := held.by.intact(ctx, held.outside)
+		intact := held.gateway.mappingIntact(ctx, held.external)
 		m.requestMu.Unlock()
 		if !intact {
 			return false
@@ -146,94 +146,94 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 	}
 }
 
-// watch forwards the gateway's announcements until ctx is done, delaying each by leastPause.
-func (m *Mapper) watch(ctx context.Context, gateway protocol, announced chan<- struct{}) {
-	err := gateway.watch(ctx, func() {
-		_ = wait.Sleep(ctx, leastPause)
+// forwardAnnouncements forwards the gateway's announcements until ctx is done, delaying each by minPause.
+func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient, announced chan<- struct{}) {
+	err := gateway.watchAnnouncements(ctx, func() {
+		_ = wait.Sleep(ctx, minPause)
 		select {
 		case announced <- struct{}{}:
 		case <-ctx.Done():
 		}
 	})
 	if err != nil && ctx.Err() == nil {
-		m.o.Log.Debug("listen for the NAT gateway's announcements", "err", err)
+		m.opts.Log.Debug("listen for the NAT gateway's announcements", "err", err)
 	}
 }
 
-// renew obtains or extends the lease. It returns the current lease, and whether it was just granted.
-func (m *Mapper) renew(ctx context.Context) (lease, bool) {
+// renewLease obtains or extends the lease. It returns the current lease, and whether it was just granted.
+func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
 
-	if m.ended.Err() != nil {
+	if m.removed.Err() != nil {
 		return lease{}, false
 	}
 
-	at := m.o.Place()
+	at := m.opts.Place()
 	var got lease
-	port := uint16(m.o.Port)
-	earlier, found := m.earlier(at)
-	outdated := found && (m.o.Disabled || earlier.Port != m.o.Port || earlier.At != at)
+	port := uint16(m.opts.Port)
+	earlier, found := m.findEarlierLease(at)
+	outdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.At != at)
 	if outdated {
-		m.release(earlier, at)
+		m.releaseEarlier(earlier, at)
 	} else if found {
 		port = earlier.Outside.Port()
 	}
 
-	if !m.o.Disabled && at.Host.IsPrivate() && at.Gateway.IsValid() {
-		if m.held.at == at {
-			port = cmp.Or(m.held.outside.Port(), port)
+	if !m.opts.Disabled && at.Host.IsPrivate() && at.Gateway.IsValid() {
+		if m.heldLease.place == at {
+			port = cmp.Or(m.heldLease.external.Port(), port)
 		}
 		var err error
-		if got, err = m.request(ctx, at, port); err == nil {
+		if got, err = m.requestLease(ctx, at, port); err == nil {
 			m.refusedAt = Place{}
 		} else if m.refusedAt != at && ctx.Err() == nil {
 			m.refusedAt = at
-			m.o.Log.Info("the gateway grants no port mapping; if hosts outside this network must reach this one, "+
+			m.opts.Log.Info("the gateway grants no port mapping; if hosts outside this network must reach this one, "+
 				"forward the port manually",
-				"gateway", at.Gateway, "port", m.o.Port, "err", err)
+				"gateway", at.Gateway, "port", m.opts.Port, "err", err)
 		}
 	}
 
-	ok := got.outside.IsValid()
+	ok := got.external.IsValid()
 	// The held lease stays in use until it expires.
-	if !ok && m.held.at == at && time.Now().Before(m.held.until) {
-		return m.held, false
+	if !ok && m.heldLease.place == at && time.Now().Before(m.heldLease.expiresAt) {
+		return m.heldLease, false
 	}
 
-	m.held = got
+	m.heldLease = got
 	// A lease that could not be renewed stays on record, because it still has to be released. That includes the time
 	// between two addresses, when the host has no gateway.
 	if ok || outdated {
-		m.save()
+		m.saveRecord()
 	}
 
 	m.mu.Lock()
-	changed := m.shown != got.outside
-	m.shown = got.outside
+	changed := m.publicEndpoint != got.external
+	m.publicEndpoint = got.external
 	m.mu.Unlock()
 
 	if changed {
-		m.o.Log.Info("the port mapping has changed", "gateway", at.Gateway, "endpoint", got.outside)
-		m.o.Changed()
+		m.opts.Log.Info("the port mapping has changed", "gateway", at.Gateway, "endpoint", got.external)
+		m.opts.Changed()
 	}
 	return got, ok
 }
 
 // Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.
 func (m *Mapper) Remove() {
-	m.end()
+	m.markRemoved()
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
 
-	at := m.o.Place()
-	if earlier, ok := m.earlier(at); ok {
-		m.release(earlier, at)
+	at := m.opts.Place()
+	if earlier, ok := m.findEarlierLease(at); ok {
+		m.releaseEarlier(earlier, at)
 	}
-	if m.held.outside.IsValid() && m.held.at == at {
-		m.unmap(m.held.by, m.held.outside.Port(), transports...)
+	if m.heldLease.external.IsValid() && m.heldLease.place == at {
+		m.closePort(m.heldLease.gateway, m.heldLease.external.Port(), transports...)
 	}
 
-	m.held = lease{}
-	m.save()
+	m.heldLease = lease{}
+	m.saveRecord()
 }

@@ -34,7 +34,7 @@ type fakeGateway struct {
 	announce  chan struct{}
 }
 
-func (gw *fakeGateway) speak(context.Context, Place, int) (protocol, netip.Addr, error) {
+func (gw *fakeGateway) speak(context.Context, Place, int) (gatewayClient, netip.Addr, error) {
 	gw.Lock()
 	defer gw.Unlock()
 	gw.requests++
@@ -44,7 +44,7 @@ func (gw *fakeGateway) speak(context.Context, Place, int) (protocol, netip.Addr,
 	return gw, netip.MustParseAddr(gw.address), nil
 }
 
-func (gw *fakeGateway) open(_ context.Context, transport string, wanted uint16) (uint16, time.Duration, error) {
+func (gw *fakeGateway) addMapping(_ context.Context, transport string, wanted uint16) (uint16, time.Duration, error) {
 	gw.Lock()
 	defer gw.Unlock()
 
@@ -63,20 +63,20 @@ func (gw *fakeGateway) open(_ context.Context, transport string, wanted uint16) 
 	return wanted, lifetime, nil
 }
 
-func (gw *fakeGateway) intact(_ context.Context, outside netip.AddrPort) bool {
+func (gw *fakeGateway) mappingIntact(_ context.Context, outside netip.AddrPort) bool {
 	gw.Lock()
 	defer gw.Unlock()
 	gw.checks++
 	return gw.err == nil && gw.address == outside.Addr().String() && len(gw.expiry) > 0
 }
 
-func (gw *fakeGateway) target(context.Context, uint16) (netip.Addr, bool) {
+func (gw *fakeGateway) mappingTarget(context.Context, uint16) (netip.Addr, bool) {
 	gw.Lock()
 	defer gw.Unlock()
 	return gw.client, gw.permanent
 }
 
-func (gw *fakeGateway) watch(ctx context.Context, announced func()) error {
+func (gw *fakeGateway) watchAnnouncements(ctx context.Context, announced func()) error {
 	for {
 		select {
 		case <-gw.announce:
@@ -87,7 +87,7 @@ func (gw *fakeGateway) watch(ctx context.Context, announced func()) error {
 	}
 }
 
-func (gw *fakeGateway) close(_ context.Context, transport string, port uint16) error {
+func (gw *fakeGateway) deleteMapping(_ context.Context, transport string, port uint16) error {
 	gw.Lock()
 	defer gw.Unlock()
 	if gw.keeps {
@@ -129,10 +129,10 @@ type mapperTest struct {
 func run(t *testing.T, gateways ...*fakeGateway) *mapperTest {
 	m := &mapperTest{at: home}
 	m.Mapper = New(Options{Port: 6783, Place: func() Place { return m.at }, Changed: func() { m.changes++ }, Log: slog.New(slog.DiscardHandler)})
-	m.speakers = nil
+	m.protocols = nil
 	for _, gw := range gateways {
 		gw.expiry, gw.announce = map[string]time.Time{}, make(chan struct{})
-		m.speakers = append(m.speakers, gw.speak)
+		m.protocols = append(m.protocols, gw.speak)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -253,7 +253,7 @@ func TestShortLease(t *testing.T) {
 		}
 
 		gw.change(func() { gw.err = errors.New("no answer") })
-		time.Sleep(gw.lease + leastPause)
+		time.Sleep(gw.lease + minPause)
 		m.check(t, gw, "", "")
 	})
 }
@@ -266,16 +266,16 @@ func TestGatewayChanges(t *testing.T) {
 
 		// The gateway restarts.
 		gw.change(func() { clear(gw.expiry) })
-		time.Sleep(checkEvery)
+		time.Sleep(checkInterval)
 		m.check(t, gw, "203.0.113.1:6783", open)
 
 		gw.change(func() { gw.address = "203.0.113.2" })
 		gw.announce <- struct{}{}
-		time.Sleep(leastPause)
+		time.Sleep(minPause)
 		m.check(t, gw, "203.0.113.2:6783", open)
 
 		requests, checks := gw.requests, gw.checks
-		for end := time.Now().Add(10 * leastPause); time.Now().Before(end); {
+		for end := time.Now().Add(10 * minPause); time.Now().Before(end); {
 			gw.announce <- struct{}{}
 		}
 		synctest.Wait()

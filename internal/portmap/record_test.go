@@ -29,7 +29,7 @@ func TestNextMapperTakesOver(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "lease")
 			gw := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, expiry: map[string]time.Time{}}
-			recordingMapper(gw, Options{Port: 6783}, file, home).renew(t.Context())
+			recordingMapper(gw, Options{Port: 6783}, file, home).renewLease(t.Context())
 			gw.taken = nil
 			if c.damaged {
 				if err := os.WriteFile(file, []byte(`{"Speaker":7}`), 0o600); err != nil {
@@ -39,11 +39,11 @@ func TestNextMapperTakesOver(t *testing.T) {
 
 			next := recordingMapper(gw, c.next, file, c.at)
 			var log strings.Builder
-			next.o.Log = slog.New(slog.NewTextHandler(&log, nil))
+			next.opts.Log = slog.New(slog.NewTextHandler(&log, nil))
 			if c.removes {
 				next.Remove()
 			} else {
-				next.renew(t.Context())
+				next.renewLease(t.Context())
 			}
 			if warned := strings.Contains(log.String(), "cannot read"); warned != c.damaged {
 				t.Errorf("warned of a corrupt file: %v, want %v", warned, c.damaged)
@@ -60,9 +60,9 @@ func TestExpiredLeaseIsNotReleased(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "lease")
 		gw := &fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}
-		recordingMapper(gw, Options{Port: 6783}, file, home).renew(t.Context())
+		recordingMapper(gw, Options{Port: 6783}, file, home).renewLease(t.Context())
 		time.Sleep(leaseTime)
-		recordingMapper(gw, Options{Port: 6783}, "", home).renew(t.Context()) // the other host
+		recordingMapper(gw, Options{Port: 6783}, "", home).renewLease(t.Context()) // the other host
 
 		recordingMapper(gw, Options{Port: 6783}, file, home).Remove()
 		if got := gw.ports(); got != "tcp6783 udp6783" {
@@ -97,18 +97,18 @@ func TestMappingOfFormerAddress(t *testing.T) {
 				gw := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, lease: 24 * time.Hour, expiry: map[string]time.Time{}}
 				m := recordingMapper(gw, Options{Port: 6783}, filepath.Join(t.TempDir(), "lease"), home)
 				var log strings.Builder
-				m.o.Log = slog.New(slog.NewTextHandler(&log, nil))
-				m.renew(t.Context())
+				m.opts.Log = slog.New(slog.NewTextHandler(&log, nil))
+				m.renewLease(t.Context())
 				gw.taken = nil
 
 				if c.meanwhile != nil {
 					c.meanwhile(gw)
 				}
 				for _, at := range c.places {
-					m.o.Place = func() Place { return at }
-					m.renew(t.Context())
+					m.opts.Place = func() Place { return at }
+					m.renewLease(t.Context())
 				}
-				m.o.Place = func() Place { return renumbered }
+				m.opts.Place = func() Place { return renumbered }
 				m.Remove()
 
 				if got := gw.ports(); got != c.want {
@@ -128,14 +128,14 @@ func recordingMapper(gw *fakeGateway, o Options, file string, at Place) *Mapper 
 	o.Changed = func() {}
 	o.Log = slog.New(slog.DiscardHandler)
 	m := New(o)
-	m.speakers = []speaker{gw.speak}
+	m.protocols = []connectFunc{gw.speak}
 	return m
 }
 
 func FuzzLoadRecord(f *testing.F) {
 	file := filepath.Join(f.TempDir(), "lease")
 	m := recordingMapper(&fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}, Options{Port: 6783}, file, home)
-	m.renew(f.Context())
+	m.renewLease(f.Context())
 	saved, err := os.ReadFile(file)
 	if err != nil {
 		f.Fatal(err)
@@ -147,8 +147,8 @@ func FuzzLoadRecord(f *testing.F) {
 		if err := os.WriteFile(file, in, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if r := m.load(); r.Speaker < 0 || r.Speaker >= len(m.speakers) {
-			t.Errorf("loaded protocol %d of %d", r.Speaker, len(m.speakers))
+		if r := m.loadRecord(); r.Speaker < 0 || r.Speaker >= len(m.protocols) {
+			t.Errorf("loaded protocol %d of %d", r.Speaker, len(m.protocols))
 		}
 	})
 }

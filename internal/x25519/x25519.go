@@ -49,14 +49,14 @@ func (d *DH) DH(private, public []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, err := d.parse(private)
+	key, err := d.parsePrivateKey(private)
 	if err != nil {
 		return nil, err
 	}
 	return key.ECDH(remote)
 }
 
-func (d *DH) parse(private []byte) (*ecdh.PrivateKey, error) {
+func (d *DH) parsePrivateKey(private []byte) (*ecdh.PrivateKey, error) {
 	for _, key := range []*ecdh.PrivateKey{d.static, d.ephemeral} {
 		if key == nil {
 			continue

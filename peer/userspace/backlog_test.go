@@ -8,8 +8,8 @@ import (
 // drops returns how many packets are dropped if a queue is checked every millisecond.
 func drops(b *backlog, from, to time.Duration, long func(time.Duration) bool) (n int) {
 	for now := from; now < to; now += time.Millisecond {
-		b.sample(now, long(now))
-		if b.drops(now) {
+		b.recordQueue(now, long(now))
+		if b.claimDrop(now) {
 			n++
 		}
 	}
@@ -21,15 +21,15 @@ func TestBacklog(t *testing.T) {
 	always := func(time.Duration) bool { return true }
 	var queue backlog
 
-	if n := drops(&queue, time.Hour, time.Hour+backlogFor, always); n != 0 {
+	if n := drops(&queue, time.Hour, time.Hour+maxBacklogTime, always); n != 0 {
 		t.Errorf("%d packets of a short burst are dropped", n)
 	}
-	if n := drops(&queue, time.Hour+backlogFor, time.Hour+2*backlogFor, always); n != 1 {
+	if n := drops(&queue, time.Hour+maxBacklogTime, time.Hour+2*maxBacklogTime, always); n != 1 {
 		t.Errorf("%d packets are dropped at first, want 1", n)
 	}
 
-	few := drops(&queue, time.Hour+2*backlogFor, time.Hour+12*backlogFor, always)
-	more := drops(&queue, time.Hour+12*backlogFor, time.Hour+22*backlogFor, always)
+	few := drops(&queue, time.Hour+2*maxBacklogTime, time.Hour+12*maxBacklogTime, always)
+	more := drops(&queue, time.Hour+12*maxBacklogTime, time.Hour+22*maxBacklogTime, always)
 	if few < 11 || more <= few {
 		t.Errorf("dropped %d and then %d packets from a standing queue", few, more)
 	}
@@ -44,18 +44,18 @@ func TestBacklog(t *testing.T) {
 		t.Errorf("dropped %d packets because the thread was stalled", n)
 	}
 
-	queue = backlog{sampled: time.Hour, due: true}
-	if queue.drops(time.Hour + time.Second) {
+	queue = backlog{sampledAt: time.Hour, dropDue: true}
+	if queue.claimDrop(time.Hour + time.Second) {
 		t.Error("dropped a packet that arrived after the queue had drained")
 	}
 
 	queue = backlog{}
-	queue.sample(time.Hour, true)
+	queue.recordQueue(time.Hour, true)
 	for now := time.Hour; now < time.Hour+time.Second; now += time.Millisecond {
-		queue.pass(now)
+		queue.skipTime(now)
 	}
-	queue.sample(time.Hour+time.Second, true)
-	if queue.due {
+	queue.recordQueue(time.Hour+time.Second, true)
+	if queue.dropDue {
 		t.Error("a packet is dropped for the time that others have taken")
 	}
 }

@@ -10,7 +10,7 @@ import (
 const (
 	// A burst is burstPackets small packets in quick succession. A single request and reply is not a burst.
 	burstPackets = 8
-	burstWithin  = 200 * time.Microsecond
+	burstWindow  = 200 * time.Microsecond
 	// burstPause is how long to wait for more packets of a burst. The kernel adds up to 50 µs.
 	burstPause = 150 * time.Microsecond
 )
@@ -18,19 +18,19 @@ const (
 // burst detects runs of small packets. Batching them, like interrupt coalescing in a NIC, is several times cheaper
 // than sending each alone.
 type burst struct {
-	times [burstPackets]time.Duration // of the last packets
-	next  int                         // the oldest of them
+	arrivals [burstPackets]time.Duration // of the last packets
+	oldest   int                         // the oldest of them
 }
 
-func (b *burst) add(now time.Duration) {
-	b.times[b.next] = now
-	b.next = (b.next + 1) % burstPackets
+func (b *burst) recordPacket(now time.Duration) {
+	b.arrivals[b.oldest] = now
+	b.oldest = (b.oldest + 1) % burstPackets
 }
 
-func (b *burst) lasts(now time.Duration) bool { return now-b.times[b.next] < burstWithin }
+func (b *burst) inProgress(now time.Duration) bool { return now-b.arrivals[b.oldest] < burstWindow }
 
-// pause sleeps in a raw system call, which avoids the cost of Go's scheduler looking for other work.
-func pause(d time.Duration) {
+// rawSleep sleeps in a raw system call, which avoids the cost of Go's scheduler looking for other work.
+func rawSleep(d time.Duration) {
 	t := unix.NsecToTimespec(int64(d))
 	_, _, _ = unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&t)), 0, 0)
 }

@@ -20,13 +20,13 @@ func TestBurst(t *testing.T) {
 		now := time.Hour
 		for range 3 * burstPackets {
 			now += tc.every
-			b.add(now)
+			b.recordPacket(now)
 		}
 
-		if got := b.lasts(now); got != tc.want {
+		if got := b.inProgress(now); got != tc.want {
 			t.Errorf("%s: burst: %v, want %v", tc.name, got, tc.want)
 		}
-		if b.lasts(now + time.Millisecond) {
+		if b.inProgress(now + time.Millisecond) {
 			t.Errorf("%s: the burst never ended", tc.name)
 		}
 	}

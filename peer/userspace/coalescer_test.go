@@ -27,7 +27,7 @@ func TestJoinerWriteErrors(t *testing.T) {
 			var log strings.Builder
 			var sent, arrived [][]byte
 			writes := 0
-			w := newCoalescer(&link{}, slog.New(slog.NewTextHandler(&log, nil)))
+			w := newCoalescer(&tunQueue{}, slog.New(slog.NewTextHandler(&log, nil)))
 			w.write = func(vs []unix.Iovec) unix.Errno {
 				writes++
 				if len(vs) > 2 {
@@ -42,7 +42,7 @@ func TestJoinerWriteErrors(t *testing.T) {
 			for i := range 6 {
 				p := tcpPacket(false, uint16(i), uint32(100*i), tcpACK, bytes.Repeat([]byte{byte(i)}, 100))
 				sent = append(sent, bytes.Clone(p))
-				w.add(p)
+				w.addPacket(p)
 				if i%3 == 2 {
 					w.flush()
 				}

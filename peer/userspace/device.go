@@ -26,25 +26,25 @@ type Options struct {
 
 // Device is a WireGuard device. It starts without a key or peers; configure it through Handle.
 type Device struct {
-	o          Options
-	protocol   *protocol
-	clock      clock
-	links      []*link
-	handshakes chan handshakeMessage
-	poke       chan struct{}
-	stop       event
-	ended      chan struct{} // closed when the link is gone, or Close was called
-	endOnce    sync.Once
-	threads    sync.WaitGroup
+	opts           Options
+	protocol       *protocol
+	clock          clock
+	tunQueues      []*tunQueue
+	handshakeQueue chan handshakeMessage
+	timerRequests  chan struct{}
+	stopEvent      event
+	done           chan struct{} // closed when the link is gone, or Close was called
+	doneOnce       sync.Once
+	threads        sync.WaitGroup
 
-	listening sync.Mutex   // held while the port changes
-	using     sync.RWMutex // held for reading while sockets are used; guards sockets
+	listenMu  sync.Mutex   // held while the port changes
+	socketsMu sync.RWMutex // held for reading while sockets are used; guards sockets
 	sockets   *sockets
 }
 
 // handshakeMessage is a handshake or cookie message, whose cryptography is expensive.
 type handshakeMessage struct {
-	b    []byte
+	msg  []byte
 	from origin
 }
 
@@ -54,8 +54,8 @@ const (
 	// maxHandshakeQueue is the capacity of the handshake queue. Above an eighth of it, senders need a cookie. Kernel
 	// WireGuard uses the same limits, since hundreds of peers may initiate at once.
 	maxHandshakeQueue = 4096
-	// stepEvery is the resolution of session timers.
-	stepEvery = 250 * time.Millisecond
+	// timerInterval is the resolution of session timers.
+	timerInterval = 250 * time.Millisecond
 )
 
 // New creates the TUN interface and starts the device.
@@ -66,8 +66,8 @@ func New(opts Options) (*Device, error) {
 		return nil, err
 	}
 
-	if err = d.openLinks(); err == nil {
-		err = d.begin()
+	if err = d.openTUNQueues(); err == nil {
+		err = d.startThreads()
 	}
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -77,153 +77,153 @@ func New(opts Options) (*Device, error) {
 
 func newDevice(opts Options) (*Device, error) {
 	d := &Device{
-		o:          opts,
-		clock:      newClock(),
-		handshakes: make(chan handshakeMessage, maxHandshakeQueue),
-		poke:       make(chan struct{}, 1),
-		ended:      make(chan struct{}),
+		opts:           opts,
+		clock:          newClock(),
+		handshakeQueue: make(chan handshakeMessage, maxHandshakeQueue),
+		timerRequests:  make(chan struct{}, 1),
+		done:           make(chan struct{}),
 	}
 
-	d.protocol = newProtocol(opts.Log, time.Now, d.send, func() {
+	d.protocol = newProtocol(opts.Log, time.Now, d.sendDatagram, func() {
 		select {
-		case d.poke <- struct{}{}:
+		case d.timerRequests <- struct{}{}:
 		default:
 		}
 	})
 	d.protocol.mtu.Store(int64(opts.MTU))
 
 	var err error
-	d.stop, err = newEvent()
+	d.stopEvent, err = newEvent()
 	return d, err
 }
 
-func (d *Device) openLinks() error {
-	for range d.o.Queues {
-		l, err := openLink(d.o.Interface, d.o.Queues > 1)
+func (d *Device) openTUNQueues() error {
+	for range d.opts.Queues {
+		l, err := openTUNQueue(d.opts.Interface, d.opts.Queues > 1)
 		if err != nil {
 			return err
 		}
-		d.links = append(d.links, l)
+		d.tunQueues = append(d.tunQueues, l)
 	}
 
-	if err := setMTU(d.o.Interface, d.o.MTU); err != nil {
-		return fmt.Errorf("set the MTU of %s: %w", d.o.Interface, err)
+	if err := setMTU(d.opts.Interface, d.opts.MTU); err != nil {
+		return fmt.Errorf("set the MTU of %s: %w", d.opts.Interface, err)
 	}
 	return nil
 }
 
-// begin starts the threads.
-func (d *Device) begin() error {
+// startThreads starts the threads.
+func (d *Device) startThreads() error {
 	if err := d.listen(0, 0); err != nil {
 		return err
 	}
-	for i, l := range d.links {
-		d.threads.Go(func() { d.outbound(i, l) })
+	for i, l := range d.tunQueues {
+		d.threads.Go(func() { d.runOutbound(i, l) })
 	}
-	d.threads.Go(d.control)
+	d.threads.Go(d.runControl)
 	return nil
 }
 
 // Done returns a channel that is closed when the device stops, for example because its interface was deleted.
-func (d *Device) Done() <-chan struct{} { return d.ended }
+func (d *Device) Done() <-chan struct{} { return d.done }
 
-func (d *Device) end() { d.endOnce.Do(func() { close(d.ended) }) }
+func (d *Device) markDone() { d.doneOnce.Do(func() { close(d.done) }) }
 
 // Close stops the device and deletes its interface.
 func (d *Device) Close() error {
-	d.end()
-	d.stop.set()
+	d.markDone()
+	d.stopEvent.signal()
 	d.threads.Wait()
 
 	// The port may be changing, so Close waits for listen.
-	d.listening.Lock()
-	defer d.listening.Unlock()
-	d.using.Lock()
+	d.listenMu.Lock()
+	defer d.listenMu.Unlock()
+	d.socketsMu.Lock()
 	old := d.sockets
 	d.sockets = nil
-	d.using.Unlock()
+	d.socketsMu.Unlock()
 
 	errs := []error{old.close()}
-	for _, l := range d.links {
+	for _, l := range d.tunQueues {
 		errs = append(errs, unix.Close(l.fd))
 	}
-	d.links = nil
+	d.tunQueues = nil
 
 	d.protocol.mu.Lock()
 	defer d.protocol.mu.Unlock()
-	if err := d.protocol.setPrivate(Key{}); err != nil {
+	if err := d.protocol.setPrivateKey(Key{}); err != nil {
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, d.stop.close())...)
+	return errors.Join(append(errs, d.stopEvent.close())...)
 }
 
 func (d *Device) now() time.Duration { return d.clock.now() }
 
-// control processes handshakes and timers.
-func (d *Device) control() {
-	tick := time.NewTicker(stepEvery)
+// runControl processes handshakes and timers.
+func (d *Device) runControl() {
+	tick := time.NewTicker(timerInterval)
 	defer tick.Stop()
 
 	for {
 		select {
-		case <-d.ended:
+		case <-d.done:
 			return
-		case m := <-d.handshakes:
-			d.receive(m)
+		case m := <-d.handshakeQueue:
+			d.handleHandshake(m)
 			continue
-		case <-d.poke:
+		case <-d.timerRequests:
 		case <-tick.C:
-			d.clock.wake()
-			d.unfragment()
-			if mtu, err := mtuOf(d.o.Interface); err == nil && d.protocol.mtu.Swap(int64(mtu)) != int64(mtu) {
-				d.o.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.o.Interface)
+			d.clock.accountForSuspend()
+			d.disableFragmentation()
+			if mtu, err := mtuOf(d.opts.Interface); err == nil && d.protocol.mtu.Swap(int64(mtu)) != int64(mtu) {
+				d.opts.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.opts.Interface)
 			}
 		}
 
 		// Queued handshake messages are handled before step initiates more handshakes.
-		for range len(d.handshakes) {
-			d.receive(<-d.handshakes)
+		for range len(d.handshakeQueue) {
+			d.handleHandshake(<-d.handshakeQueue)
 		}
-		d.protocol.step(d.now())
+		d.protocol.runTimers(d.now())
 	}
 }
 
-// unfragment disables fragmentation again after an oversized packet has enabled it, so that path MTUs can be
+// disableFragmentation disables fragmentation again after an oversized packet has enabled it, so that path MTUs can be
 // measured.
-func (d *Device) unfragment() {
-	d.using.RLock()
-	defer d.using.RUnlock()
+func (d *Device) disableFragmentation() {
+	d.socketsMu.RLock()
+	defer d.socketsMu.RUnlock()
 
 	if d.sockets == nil {
 		return
 	}
 	for _, pair := range d.sockets.pairs {
 		for _, s := range pair {
-			if s != nil && s.frag.Load() {
-				if err := s.fragment(false); err != nil {
-					d.o.Log.Debug("cannot disable fragmentation", "err", err)
+			if s != nil && s.mayFragment.Load() {
+				if err := s.setFragmentation(false); err != nil {
+					d.opts.Log.Debug("cannot disable fragmentation", "err", err)
 				}
 			}
 		}
 	}
 }
 
-func (d *Device) receive(m handshakeMessage) {
-	d.protocol.receive(d.now(), m.b, m.from, len(d.handshakes) > maxHandshakeQueue/8)
+func (d *Device) handleHandshake(m handshakeMessage) {
+	d.protocol.handleMessage(d.now(), m.msg, m.from, len(d.handshakeQueue) > maxHandshakeQueue/8)
 }
 
-// send sends one datagram for the state machine, without batching, on a socket of the first queue.
-func (d *Device) send(to *endpoint, msg []byte) {
-	d.using.RLock()
-	defer d.using.RUnlock()
+// sendDatagram sends one datagram for the state machine, without batching, on a socket of the first queue.
+func (d *Device) sendDatagram(to *endpoint, msg []byte) {
+	d.socketsMu.RLock()
+	defer d.socketsMu.RUnlock()
 
 	if d.sockets == nil {
 		return
 	}
 	for _, s := range d.sockets.pairs[0] {
-		if s != nil && s.ip6 == to.ip6() {
+		if s != nil && s.ip6 == to.isIPv6() {
 			if err := s.sendOne(msg, to); err != nil {
-				d.o.Log.Debug("send", "endpoint", to.addrPort().String(), "err", err)
+				d.opts.Log.Debug("send", "endpoint", to.addrPort().String(), "err", err)
 			}
 		}
 	}

@@ -36,12 +36,12 @@ func newSite(t *testing.T, queues int) *site {
 		if err != nil {
 			t.Fatal(err)
 		}
-		dev.links = append(dev.links, &link{fd: fds[1], udp: true})
+		dev.tunQueues = append(dev.tunQueues, &tunQueue{fd: fds[1], udpOffload: true})
 		t.Cleanup(func() { unix.Close(fds[0]) })
 		// The test uses the last queue.
 		s.link = fds[0]
 	}
-	if err := dev.begin(); err != nil {
+	if err := dev.startThreads(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -67,17 +67,17 @@ func (s *site) set(lines string) {
 }
 
 // send gives the device a packet, as the kernel does.
-func (s *site) send(v virtio, packet []byte) {
+func (s *site) send(v virtioHeader, packet []byte) {
 	s.t.Helper()
 	b := make([]byte, virtioSize, virtioSize+len(packet))
-	v.put(b)
+	v.encodeTo(b)
 	if _, err := unix.Write(s.link, append(b, packet...)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
 // receive returns the next packet that the device gives to the kernel.
-func (s *site) receive() (virtio, []byte) {
+func (s *site) receive() (virtioHeader, []byte) {
 	s.t.Helper()
 	buf := make([]byte, virtioSize+65535)
 	for {
@@ -102,11 +102,11 @@ func (s *site) receive() (virtio, []byte) {
 func TestFragmentationIsTemporary(t *testing.T) {
 	s := newSite(t, 1)
 	socket := s.d.sockets.pairs[0][0]
-	if err := socket.fragment(true); err != nil {
+	if err := socket.setFragmentation(true); err != nil {
 		t.Fatal(err)
 	}
 
-	for deadline := time.Now().Add(time.Minute); socket.frag.Load(); time.Sleep(stepEvery / 10) {
+	for deadline := time.Now().Add(time.Minute); socket.mayFragment.Load(); time.Sleep(timerInterval / 10) {
 		if time.Now().After(deadline) {
 			t.Fatal("fragmentation was never turned off")
 		}
@@ -125,24 +125,24 @@ func TestDevices(t *testing.T) {
 			one, _ := publicKey(Key{1: 1})
 			two, _ := publicKey(Key{1: 2})
 			at := func(s *site) netip.AddrPort {
-				port, _ := s.d.listens()
+				port, _ := s.d.portAndMark()
 				return netip.AddrPortFrom(netip.MustParseAddr(host), uint16(port))
 			}
 			a.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nendpoint=%v\nallowed_ip=10.0.0.2/32", Key{1: 1}, two, at(b)))
 			b.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nallowed_ip=10.0.0.1/32", Key{1: 2}, one))
 
 			first := udpPacket(false, 1, []byte("hello"))
-			a.send(virtio{}, first)
+			a.send(virtioHeader{}, first)
 			if _, got := b.receive(); !bytes.Equal(got, first) {
 				t.Fatalf("received %x, want %x", got, first)
 			}
 
 			large := tcpPacket(false, 1, 1, tcpACK, bytes.Repeat([]byte("0123456789"), 3000))
-			a.send(virtio{flags: needsChecksum, kind: gsoTCP4, size: 1368, start: ipv4Header, offset: tcpSum}, large)
+			a.send(virtioHeader{flags: needsChecksum, gsoType: gsoTCP4, segmentSize: 1368, checksumStart: ipv4Header, checksumOffset: tcpChecksumAt}, large)
 			var text []byte
 			for len(text) < 30000 {
 				v, got := b.receive()
-				if len(got) > 1420 && v.kind != gsoTCP4 {
+				if len(got) > 1420 && v.gsoType != gsoTCP4 {
 					t.Fatalf("received %d bytes with the header %+v, want TCP segmentation offload above the MTU",
 						len(got), v)
 				}
@@ -164,10 +164,10 @@ func TestRekeyUnderLoad(t *testing.T) {
 	a, b := newSite(t, 1), newSite(t, 1)
 	one, _ := publicKey(Key{1: 1})
 	two, _ := publicKey(Key{1: 2})
-	port, _ := b.d.listens()
+	port, _ := b.d.portAndMark()
 	a.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nendpoint=127.0.0.1:%d\nallowed_ip=10.0.0.2/32", Key{1: 1}, two, port))
 	b.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nallowed_ip=10.0.0.1/32", Key{1: 2}, one))
-	p := a.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2")))
+	p := a.d.protocol.routes.Load().findPeer(numberOf(netip.MustParseAddr("10.0.0.2")))
 
 	seen := map[*session]bool{}
 	for n := uint64(0); len(seen) < 5; {
@@ -177,7 +177,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 			n++
 			missing[n] = true
 			// Each packet is larger than the previous one, so that none are coalesced.
-			a.send(virtio{}, udpPacket(false, uint16(n), append(binary.BigEndian.AppendUint64(nil, n), make([]byte, i)...)))
+			a.send(virtioHeader{}, udpPacket(false, uint16(n), append(binary.BigEndian.AppendUint64(nil, n), make([]byte, i)...)))
 		}
 
 		for len(missing) > 0 {
@@ -194,7 +194,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 			seen[s] = true
 			// Two minutes pass on both devices.
 			for _, d := range []*Device{a.d, b.d} {
-				d.clock.slept.Add(int64(rekeyAfterTime))
+				d.clock.suspendedNanos.Add(int64(rekeyAfterTime))
 			}
 		}
 	}
@@ -220,9 +220,9 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 	}
 
 	out := newOutbox()
-	out.add(len(out.room(100)), newEndpoint(originOf(netip.MustParseAddrPort("192.0.2.1:9"))), true)
+	out.commitDatagram(len(out.nextBuffer(100)), newEndpoint(originOf(netip.MustParseAddrPort("192.0.2.1:9"))), true)
 	sent := make(chan error, 1)
-	go func() { sent <- out.send(&socket{fd: fds[0]}) }()
+	go func() { sent <- out.sendOn(&socket{fd: fds[0]}) }()
 	select {
 	case err := <-sent:
 		if !errors.Is(err, unix.EAGAIN) {
@@ -241,10 +241,10 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	s := newSite(t, 1)
 	s.set("private_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\nallowed_ip=10.0.0.2/32")
-	p := s.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2")))
+	p := s.d.protocol.routes.Load().findPeer(numberOf(netip.MustParseAddr("10.0.0.2")))
 
 	o := newSealer(s.d, 0)
-	o.take(s.d.now(), virtio{}, udpPacket(false, 1, []byte("x")))
+	o.sendPacket(s.d.now(), virtioHeader{}, udpPacket(false, 1, []byte("x")))
 	s.d.protocol.mu.Lock()
 	defer s.d.protocol.mu.Unlock()
 	if len(p.queue.packets) != 0 || p.wantsHandshake.Load() {
@@ -254,25 +254,25 @@ func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 
 // Messages that are not valid handshakes are not queued, because anyone can send them.
 func TestInvalidHandshakesAreNotQueued(t *testing.T) {
-	d := &Device{handshakes: make(chan handshakeMessage, maxHandshakeQueue)}
+	d := &Device{handshakeQueue: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	for _, c := range []struct{ kind, size, want int }{{typeInitiation, initiationSize, 1}, {typeInitiation, initiationSize - 1, 0}, {typeInitiation, 60000, 0},
 		{typeResponse, responseSize, 1}, {typeCookie, cookieSize, 1}, {typeCookie, responseSize, 0}, {9, initiationSize, 0}} {
 		b := make([]byte, c.size)
 		b[0] = byte(c.kind)
 		d.queueHandshake(b, &from)
-		if len(d.handshakes) != c.want {
-			t.Errorf("%d of type %d with %d bytes wait", len(d.handshakes), c.kind, c.size)
+		if len(d.handshakeQueue) != c.want {
+			t.Errorf("%d of type %d with %d bytes wait", len(d.handshakeQueue), c.kind, c.size)
 		}
-		for len(d.handshakes) > 0 {
-			<-d.handshakes
+		for len(d.handshakeQueue) > 0 {
+			<-d.handshakeQueue
 		}
 	}
 }
 
 // All hosts of a large mesh may initiate at the same moment.
 func TestManySimultaneousInitiations(t *testing.T) {
-	d := &Device{handshakes: make(chan handshakeMessage, maxHandshakeQueue)}
+	d := &Device{handshakeQueue: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	b := make([]byte, initiationSize)
 	b[0] = typeInitiation
@@ -280,8 +280,8 @@ func TestManySimultaneousInitiations(t *testing.T) {
 	for range 1000 {
 		d.queueHandshake(b, &from)
 	}
-	if len(d.handshakes) != 1000 {
-		t.Errorf("%d initiations are queued, want 1000", len(d.handshakes))
+	if len(d.handshakeQueue) != 1000 {
+		t.Errorf("%d initiations are queued, want 1000", len(d.handshakeQueue))
 	}
 }
 
@@ -306,5 +306,5 @@ func publicKey(private Key) (Key, error) {
 	if err != nil {
 		return Key{}, err
 	}
-	return i.public(), nil
+	return i.publicKey(), nil
 }

@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inbound decrypts datagrams from the sockets and writes their packets to the TUN interface.
-func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
+// runInbound decrypts datagrams from the sockets and writes their packets to the TUN interface.
+func (d *Device) runInbound(pair [2]*socket, l *tunQueue, stop event) {
 	in := newInbox()
-	out := newCoalescer(l, d.o.Log)
+	out := newCoalescer(l, d.opts.Log)
 	var n nonce
 	var queue backlog
 	var now time.Duration // of the batch
@@ -22,11 +22,11 @@ func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 			return
 		}
 		if binary.LittleEndian.Uint32(msg) == typeData {
-			if queue.drops(now) {
+			if queue.claimDrop(now) {
 				return
 			}
-			if packet := d.protocol.open(now, msg, from, &n); packet != nil {
-				out.add(packet)
+			if packet := d.protocol.openData(now, msg, from, &n); packet != nil {
+				out.addPacket(packet)
 			}
 			return
 		}
@@ -40,25 +40,25 @@ func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 			open, fds = append(open, s), append(fds, s.fd)
 		}
 	}
-	poller := stop.or(fds...)
+	poller := stop.newWaiter(fds...)
 	defer poller.close()
 
 	for poller.wait() == nil {
 		long := false
 		for i, s := range open {
-			if !poller.ready(i) {
+			if !poller.isReadable(i) {
 				continue
 			}
 
 			now = d.now()
-			queued, err := in.receive(s, handle)
+			queued, err := in.receiveBatch(s, handle)
 			out.flush()
 			long = long || queued
 			if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR) {
-				d.o.Log.Debug("receive", "err", err)
+				d.opts.Log.Debug("receive", "err", err)
 			}
 		}
-		queue.sample(d.now(), long)
+		queue.recordQueue(d.now(), long)
 	}
 }
 
@@ -68,7 +68,7 @@ func (d *Device) queueHandshake(msg []byte, from *origin) {
 		return
 	}
 	select {
-	case d.handshakes <- handshakeMessage{bytes.Clone(msg), *from}:
+	case d.handshakeQueue <- handshakeMessage{bytes.Clone(msg), *from}:
 	default:
 	}
 }

@@ -13,8 +13,8 @@ func TestSimultaneousInitiation(t *testing.T) {
 
 	a.says(b, "from a")
 	b.says(a, "from b")
-	a.step(w.now)
-	b.step(w.now)
+	a.runTimers(w.now)
+	b.runTimers(w.now)
 	w.deliver()
 	if !b.heard("from a") || !a.heard("from b") {
 		t.Errorf("a received %q and b %q, want each other's packet", a.got, b.got)
@@ -37,12 +37,12 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	a.with(b, 25*time.Second)
 	a.peers[b.pub].endpoint.Store(nil)
 
-	b.step(w.now)
+	b.runTimers(w.now)
 	first := w.flight[0]
 	w.flight = nil
-	a.receive(w.now, first.b, originOf(first.from), false)
+	a.handleMessage(w.now, first.b, originOf(first.from), false)
 	a.says(b, "meanwhile")
-	a.step(w.now)
+	a.runTimers(w.now)
 	w.pass(time.Minute)
 	if w.sent[typeInitiation] != 1 || !b.heard("meanwhile") {
 		t.Errorf("messages sent by type = %v, want one initiation, and the packet delivered", w.sent)
@@ -51,7 +51,7 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	// Host b stops responding.
 	w.lost = func(d datagram) bool { return d.from == b.at }
 	a.mu.Lock()
-	a.forget(a.peers[b.pub])
+	a.resetPeer(a.peers[b.pub])
 	a.mu.Unlock()
 	a.says(b, "x")
 	w.pass(time.Second)
@@ -72,7 +72,7 @@ func TestRestartAfterHandshake(t *testing.T) {
 		w.pass(time.Second)
 
 		b.mu.Lock()
-		b.forget(b.peers[a.pub])
+		b.resetPeer(b.peers[a.pub])
 		b.mu.Unlock()
 		b.says(a, "I am back")
 		w.pass(time.Second)
@@ -90,7 +90,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
 	a.says(b, "x")
-	w.pass(renewAfter + time.Second)
+	w.pass(rekeyOnReceiveAfter + time.Second)
 
 	var late []datagram
 	w.lost = func(d datagram) bool {
@@ -105,7 +105,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	b.says(a, "late")
 	w.flight = append(w.flight, late[0])
 	// The first late packet makes host a initiate.
-	w.pass(stepEvery)
+	w.pass(timerInterval)
 	w.flight = append(w.flight, late[1])
 	w.pass(time.Minute)
 	if !a.heard("late") || w.sent[typeInitiation] != 2 {
@@ -119,7 +119,7 @@ func TestHandshakeOutlivesOldKeys(t *testing.T) {
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
 	a.says(b, "x")
-	w.pass(forgetAfter - time.Second)
+	w.pass(eraseSessionsAfter - time.Second)
 
 	w.lost = func(datagram) bool { return true }
 	a.says(b, "y")
@@ -153,7 +153,7 @@ func TestUnreachablePeerIsRetried(t *testing.T) {
 	w.pass(10 * time.Minute)
 	w.lost = nil
 	w.pass(30 * time.Second)
-	if a.peers[b.pub].handshake.IsZero() {
+	if a.peers[b.pub].lastHandshake.IsZero() {
 		t.Error("the peer was not reached after it returned")
 	}
 }
@@ -164,11 +164,11 @@ func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	a := w.host(1)
 	p := &peer{keepalive: 25 * time.Second}
 	p.endpoint.Store(newEndpoint(originOf(w.host(2).at)))
-	a.peers[p.key] = p
+	a.peers[p.publicKey] = p
 
-	a.step(w.now)
+	a.runTimers(w.now)
 	first := p.initiation
-	a.step(w.now + stepEvery)
+	a.runTimers(w.now + timerInterval)
 	if first == nil || p.initiation != first {
 		t.Errorf("first initiation = %v, want one that is not retried at the next step", first)
 	}
@@ -180,7 +180,7 @@ func TestManyHandshakes(t *testing.T) {
 	w := newTestWorld(t)
 	a := w.host(1)
 	woken := false
-	a.wake = func() { woken = true }
+	a.requestTimers = func() { woken = true }
 	const n = 250
 	for i := range n {
 		b := w.host(byte(2 + i))
@@ -190,7 +190,7 @@ func TestManyHandshakes(t *testing.T) {
 
 	for i := range n {
 		woken = false
-		a.step(w.now)
+		a.runTimers(w.now)
 		if w.sent[typeInitiation] != i+1 || !woken {
 			t.Fatalf("step %d: %d were asked, and the next step is due: %v", i, w.sent[typeInitiation], woken)
 		}
@@ -217,7 +217,7 @@ func TestTimestampsNeverGoBack(t *testing.T) {
 
 		a.skew = -time.Hour
 		a.mu.Lock()
-		a.forget(a.peers[b.pub])
+		a.resetPeer(a.peers[b.pub])
 		a.mu.Unlock()
 		w.pass(6 * time.Second)
 	}
@@ -235,8 +235,8 @@ func TestClockJumps(t *testing.T) {
 
 	a.skew = 0
 	a.mu.Lock()
-	a.stamp = time.Time{}
-	a.forget(a.peers[b.pub])
+	a.lastTimestamp = time.Time{}
+	a.resetPeer(a.peers[b.pub])
 	a.mu.Unlock()
 	a.says(b, "y")
 	w.pass(30 * time.Second)

@@ -14,29 +14,29 @@ const (
 	offloadUSO6 = 0x40
 )
 
-// link is one queue of the TUN interface. With offloads, it carries TCP and UDP packets larger than the MTU in
+// tunQueue is one queue of the TUN interface. With offloads, it carries TCP and UDP packets larger than the MTU in
 // both directions, which this package segments and coalesces.
-type link struct {
-	fd   int
-	udp  bool // UDP segmentation offload is enabled, which needs Linux 6.2
-	name string
+type tunQueue struct {
+	fd         int
+	udpOffload bool // UDP segmentation offload is enabled, which needs Linux 6.2
+	name       string
 }
 
-// openLink creates a TUN interface. If queues is set, the interface is multi-queue, and each further call adds a queue.
-func openLink(name string, queues bool) (*link, error) {
+// openTUNQueue creates a TUN interface. If queues is set, the interface is multi-queue, and each further call adds a queue.
+func openTUNQueue(name string, queues bool) (*tunQueue, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: "/dev/net/tun", Err: err}
 	}
 
-	l := &link{fd: fd}
+	l := &tunQueue{fd: fd}
 	if err := l.configure(name, queues); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
 	return l, nil
 }
 
-func (l *link) configure(name string, queues bool) error {
+func (l *tunQueue) configure(name string, queues bool) error {
 	req, err := unix.NewIfreq(name)
 	if err != nil {
 		return fmt.Errorf("name the interface: %w", err)
@@ -54,7 +54,7 @@ func (l *link) configure(name string, queues bool) error {
 
 	const tcp = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6
 	if unix.IoctlSetInt(l.fd, unix.TUNSETOFFLOAD, tcp|offloadUSO4|offloadUSO6) == nil {
-		l.udp = true
+		l.udpOffload = true
 		return nil
 	}
 	if err := unix.IoctlSetInt(l.fd, unix.TUNSETOFFLOAD, tcp); err != nil {

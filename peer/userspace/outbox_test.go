@@ -13,33 +13,33 @@ func TestOutboxHoldsTheLastMessage(t *testing.T) {
 	out := newOutbox()
 	to := &endpoint{}
 	add := func(i int) {
-		out.room(size)[0] = byte(i)
-		out.add(size, to, true)
+		out.nextBuffer(size)[0] = byte(i)
+		out.commitDatagram(size, to, true)
 	}
 
 	for i := range count {
 		add(i)
 	}
-	held := out.hold()
+	held := out.takeLastGroup()
 	if len(out.groups) != 1 || out.groups[0].count != full || held.count != count-full {
 		t.Fatalf("%v are sent, and %v is held, of which one has room for %d", out.groups, held, full)
 	}
 
 	out.reset()
-	out.resume(held)
+	out.restoreGroup(held)
 	add(count)
 	if len(out.groups) != 1 || out.groups[0].count != count-full+1 {
 		t.Fatalf("%v are sent then", out.groups)
 	}
 	for i := range out.groups[0].count {
-		if got := int(out.b[i*size]); got != full+i {
+		if got := int(out.buf[i*size]); got != full+i {
 			t.Errorf("datagram %d is number %d, want %d", i, got, full+i)
 		}
 	}
 
 	out.reset()
 	add(0)
-	if only := out.hold(); only.count != 0 || len(out.groups) != 1 {
+	if only := out.takeLastGroup(); only.count != 0 || len(out.groups) != 1 {
 		t.Errorf("the only message is held: nothing would be sent")
 	}
 }
@@ -50,12 +50,12 @@ func TestOutboxIsCompleteWithAFullMessage(t *testing.T) {
 	out := newOutbox()
 	to := &endpoint{}
 	for i := range udpmsg.MaxSegments {
-		if out.complete() {
+		if out.lastGroupFull() {
 			t.Fatalf("complete with %d datagrams", i)
 		}
-		out.add(96, to, true)
+		out.commitDatagram(96, to, true)
 	}
-	if !out.complete() || len(out.groups) != 1 {
+	if !out.lastGroupFull() || len(out.groups) != 1 {
 		t.Errorf("not complete with %v", out.groups)
 	}
 }

@@ -39,13 +39,13 @@ func TestSilentPeerResetsSourceAddress(t *testing.T) {
 
 	w.lost = func(datagram) bool { return true }
 	a.says(b, "z")
-	w.pass(silenceAfter / 2)
-	if p.endpoint.Load().lost.Load() {
+	w.pass(silenceTimeout / 2)
+	if p.endpoint.Load().ignoreSource.Load() {
 		t.Error("it is given up at once")
 	}
 
-	w.pass(silenceAfter)
-	if !p.endpoint.Load().lost.Load() {
+	w.pass(silenceTimeout)
+	if !p.endpoint.Load().ignoreSource.Load() {
 		t.Error("it is kept")
 	}
 }
@@ -59,10 +59,10 @@ func TestReceivedPacketRestoresSourceAddress(t *testing.T) {
 	w.pass(time.Second)
 
 	// The network was down briefly.
-	b.peers[a.pub].endpoint.Load().lost.Store(true)
+	b.peers[a.pub].endpoint.Load().ignoreSource.Store(true)
 	a.says(b, "y")
 	w.pass(time.Second)
-	if b.peers[a.pub].endpoint.Load().lost.Load() {
+	if b.peers[a.pub].endpoint.Load().ignoreSource.Load() {
 		t.Error("the address was never used again")
 	}
 }

@@ -8,25 +8,25 @@ import (
 )
 
 // routes is an immutable longest-prefix-match table of allowed IPs.
-type routes struct{ ip4, ip6 []start }
+type routes struct{ ip4, ip6 []rangeStart }
 
-// start is the first address of a range that is routed to one peer. The range ends before the next start.
-type start struct {
-	at   number
-	peer *peer // nil: nobody's
+// rangeStart is the first address of a range that is routed to one peer. The range ends before the next start.
+type rangeStart struct {
+	first addrNumber
+	peer  *peer // nil: nobody's
 }
 
-// number is an IP address as an integer.
-type number struct {
+// addrNumber is an IP address as an integer.
+type addrNumber struct {
 	high, low uint64
 	ip4       bool
 }
 
-func (a number) compare(b number) int {
+func (a addrNumber) compare(b addrNumber) int {
 	return cmp.Or(cmp.Compare(a.high, b.high), cmp.Compare(a.low, b.low))
 }
 
-func (a number) next() number {
+func (a addrNumber) next() addrNumber {
 	a.low++
 	if a.low == 0 {
 		a.high++
@@ -34,17 +34,17 @@ func (a number) next() number {
 	return a
 }
 
-func numberOf(a netip.Addr) number {
+func numberOf(a netip.Addr) addrNumber {
 	if a.Is4() {
 		b := a.As4()
-		return number{low: uint64(binary.BigEndian.Uint32(b[:])), ip4: true}
+		return addrNumber{low: uint64(binary.BigEndian.Uint32(b[:])), ip4: true}
 	}
 	b := a.As16()
-	return number{high: binary.BigEndian.Uint64(b[:]), low: binary.BigEndian.Uint64(b[8:])}
+	return addrNumber{high: binary.BigEndian.Uint64(b[:]), low: binary.BigEndian.Uint64(b[8:])}
 }
 
-// span returns the first and the last address of a prefix.
-func span(p netip.Prefix) (first, last number) {
+// prefixRange returns the first and the last address of a prefix.
+func prefixRange(p netip.Prefix) (first, last addrNumber) {
 	first = numberOf(p.Masked().Addr())
 	last = first
 	// From 64 host bits on, the shift gives 0 and the mask is all ones.
@@ -57,38 +57,38 @@ func span(p netip.Prefix) (first, last number) {
 }
 
 func newRoutes(of map[netip.Prefix]*peer) *routes {
-	var all [2][]entry
+	var all [2][]prefixEntry
 	for p, peer := range of {
-		first, last := span(p)
+		first, last := prefixRange(p)
 		i := 0
 		if first.ip4 {
 			i = 1
 		}
-		all[i] = append(all[i], entry{first, last, peer})
+		all[i] = append(all[i], prefixEntry{first, last, peer})
 	}
-	return &routes{ip6: flatten(all[0]), ip4: flatten(all[1])}
+	return &routes{ip6: flattenPrefixes(all[0]), ip4: flattenPrefixes(all[1])}
 }
 
-type entry struct {
-	first, last number
+type prefixEntry struct {
+	first, last addrNumber
 	peer        *peer
 }
 
-// flatten converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching prefix.
-func flatten(all []entry) []start {
-	slices.SortFunc(all, func(a, b entry) int { return cmp.Or(a.first.compare(b.first), b.last.compare(a.last)) })
+// flattenPrefixes converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching prefix.
+func flattenPrefixes(all []prefixEntry) []rangeStart {
+	slices.SortFunc(all, func(a, b prefixEntry) int { return cmp.Or(a.first.compare(b.first), b.last.compare(a.last)) })
 
-	starts := []start{{}}
-	begin := func(at number, p *peer) {
-		if last := &starts[len(starts)-1]; last.at.compare(at) == 0 {
+	starts := []rangeStart{{}}
+	begin := func(at addrNumber, p *peer) {
+		if last := &starts[len(starts)-1]; last.first.compare(at) == 0 {
 			last.peer = p
 		} else if last.peer != p {
-			starts = append(starts, start{at, p})
+			starts = append(starts, rangeStart{at, p})
 		}
 	}
 
-	var open []entry // stack of the prefixes that contain the current address, the longest last
-	closeUntil := func(at *number) {
+	var open []prefixEntry // stack of the prefixes that contain the current address, the longest last
+	closeUntil := func(at *addrNumber) {
 		for len(open) > 0 {
 			inner := open[len(open)-1]
 			if at != nil && inner.last.compare(*at) >= 0 {
@@ -98,7 +98,7 @@ func flatten(all []entry) []start {
 			open = open[:len(open)-1]
 			after := inner.last.next()
 			// The address overflows if the prefix ends at the highest IPv6 address.
-			if after.compare(number{}) == 0 {
+			if after.compare(addrNumber{}) == 0 {
 				return
 			}
 			if len(open) > 0 {
@@ -118,7 +118,7 @@ func flatten(all []entry) []start {
 	return starts
 }
 
-func (r *routes) find(addr number) *peer {
+func (r *routes) findPeer(addr addrNumber) *peer {
 	starts := r.ip6
 	if addr.ip4 {
 		starts = r.ip4
@@ -128,7 +128,7 @@ func (r *routes) find(addr number) *peer {
 	low, high := 0, len(starts)
 	for high-low > 1 {
 		middle := int(uint(low+high) / 2)
-		if starts[middle].at.compare(addr) <= 0 {
+		if starts[middle].first.compare(addr) <= 0 {
 			low = middle
 		} else {
 			high = middle
@@ -143,16 +143,16 @@ const (
 )
 
 // parsePacket returns the addresses and total length of an IP packet. ok is false if it is not IP or is truncated.
-func parsePacket(packet []byte) (source, destination number, size int, ok bool) {
+func parsePacket(packet []byte) (source, destination addrNumber, size int, ok bool) {
 	switch {
 	case len(packet) >= ipv4Header && packet[0]>>4 == 4:
-		source = number{low: uint64(binary.BigEndian.Uint32(packet[12:])), ip4: true}
-		destination = number{low: uint64(binary.BigEndian.Uint32(packet[16:])), ip4: true}
+		source = addrNumber{low: uint64(binary.BigEndian.Uint32(packet[12:])), ip4: true}
+		destination = addrNumber{low: uint64(binary.BigEndian.Uint32(packet[16:])), ip4: true}
 		size = int(binary.BigEndian.Uint16(packet[2:]))
 		ok = size >= ipv4Header
 	case len(packet) >= ipv6Header && packet[0]>>4 == 6:
-		source = number{high: binary.BigEndian.Uint64(packet[8:]), low: binary.BigEndian.Uint64(packet[16:])}
-		destination = number{high: binary.BigEndian.Uint64(packet[24:]), low: binary.BigEndian.Uint64(packet[32:])}
+		source = addrNumber{high: binary.BigEndian.Uint64(packet[8:]), low: binary.BigEndian.Uint64(packet[16:])}
+		destination = addrNumber{high: binary.BigEndian.Uint64(packet[24:]), low: binary.BigEndian.Uint64(packet[32:])}
 		size = int(binary.BigEndian.Uint16(packet[4:])) + ipv6Header
 		ok = true
 	}

@@ -35,7 +35,7 @@ func TestRoutes(t *testing.T) {
 					want, best = x, p.Bits()
 				}
 			}
-			if got := table.find(numberOf(a)); got != want {
+			if got := table.findPeer(numberOf(a)); got != want {
 				t.Fatalf("%v of %v: %p, want %p", a, of, got, want)
 			}
 		}

@@ -15,61 +15,61 @@ import (
 type sockets struct {
 	port, mark int
 	pairs      [][2]*socket
-	stop       event
+	stopEvent  event
 	threads    sync.WaitGroup
 }
 
 // listen reopens the sockets if the port or the fwmark has changed. If port is 0, the kernel chooses one.
 func (d *Device) listen(port, mark int) error {
-	d.listening.Lock()
-	defer d.listening.Unlock()
+	d.listenMu.Lock()
+	defer d.listenMu.Unlock()
 
 	select {
-	case <-d.ended:
+	case <-d.done:
 		return unix.ENODEV
 	default:
 	}
 
-	d.using.RLock()
+	d.socketsMu.RLock()
 	old := d.sockets
-	d.using.RUnlock()
+	d.socketsMu.RUnlock()
 	if old != nil && old.port == port && old.mark == mark {
 		return nil
 	}
 	// The port is released first, so that the new sockets can bind it.
 	if old != nil && old.port == port {
-		d.replace(old, nil)
+		d.replaceSockets(old, nil)
 		old = nil
 	}
 
-	socks, err := openSockets(port, mark, d.o.Queues)
+	socks, err := openSockets(port, mark, d.opts.Queues)
 	if err != nil {
 		return err
 	}
 
-	d.replace(old, socks)
+	d.replaceSockets(old, socks)
 	for i, pair := range socks.pairs {
-		socks.threads.Go(func() { d.inbound(pair, d.links[i], socks.stop) })
+		socks.threads.Go(func() { d.runInbound(pair, d.tunQueues[i], socks.stopEvent) })
 	}
 	return nil
 }
 
-// listens returns the port and the mark.
-func (d *Device) listens() (port, mark int) {
-	d.using.RLock()
-	defer d.using.RUnlock()
+// portAndMark returns the port and the mark.
+func (d *Device) portAndMark() (port, mark int) {
+	d.socketsMu.RLock()
+	defer d.socketsMu.RUnlock()
 	if d.sockets == nil {
 		return 0, 0
 	}
 	return d.sockets.port, d.sockets.mark
 }
 
-func (d *Device) replace(old, by *sockets) {
-	d.using.Lock()
+func (d *Device) replaceSockets(old, by *sockets) {
+	d.socketsMu.Lock()
 	d.sockets = by
-	d.using.Unlock()
+	d.socketsMu.Unlock()
 	if err := old.close(); err != nil {
-		d.o.Log.Debug("close sockets", "err", err)
+		d.opts.Log.Debug("close sockets", "err", err)
 	}
 }
 
@@ -91,7 +91,7 @@ func openSockets(port, mark, queues int) (*sockets, error) {
 
 func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 	socks := &sockets{port: port, mark: mark}
-	if socks.stop, err = newEvent(); err != nil {
+	if socks.stopEvent, err = newEvent(); err != nil {
 		return nil, err
 	}
 
@@ -103,7 +103,7 @@ func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 				continue
 			}
 			if err == nil && socks.port == 0 {
-				socks.port, err = pair[i].port()
+				socks.port, err = pair[i].localPort()
 			}
 			if err != nil {
 				socks.pairs = append(socks.pairs, pair)
@@ -120,10 +120,10 @@ func (s *sockets) close() error {
 		return nil
 	}
 
-	s.stop.set()
+	s.stopEvent.signal()
 	s.threads.Wait()
 
-	errs := []error{s.stop.close()}
+	errs := []error{s.stopEvent.close()}
 	for _, pair := range s.pairs {
 		for _, sock := range pair {
 			if sock != nil {
@@ -144,7 +144,7 @@ func newEvent() (event, error) {
 	return event(fd), err
 }
 
-func (e event) set() {
+func (e event) signal() {
 	one := [8]byte{1}
 	_, _ = unix.Write(int(e), one[:])
 }
@@ -153,12 +153,12 @@ func (e event) close() error { return unix.Close(int(e)) }
 
 // Non-blocking system calls are raw, because notifying Go's scheduler costs more than the call itself.
 
-func writev(fd int, vs []unix.Iovec) unix.Errno {
+func rawWritev(fd int, vs []unix.Iovec) unix.Errno {
 	_, _, errno := unix.RawSyscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(&vs[0])), uintptr(len(vs)))
 	return errno
 }
 
-func read(fd int, b []byte) (int, error) {
+func rawRead(fd int, b []byte) (int, error) {
 	n, _, errno := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)))
 	if errno != 0 {
 		return 0, errno

@@ -16,18 +16,18 @@ func randomPayload(size int) []byte {
 
 // Headers overwrite payload, even that of several segments if those are short. IDs and sequence numbers wrap.
 func TestSplitInPlace(t *testing.T) {
-	for name, hdr := range map[string]virtio{
-		"TCP over IPv4": {kind: gsoTCP4, start: ipv4Header},
-		"TCP over IPv6": {kind: gsoTCP6, start: ipv6Header},
-		"UDP over IPv4": {kind: gsoUDP, start: ipv4Header},
-		"UDP over IPv6": {kind: gsoUDP, start: ipv6Header},
+	for name, hdr := range map[string]virtioHeader{
+		"TCP over IPv4": {gsoType: gsoTCP4, checksumStart: ipv4Header},
+		"TCP over IPv6": {gsoType: gsoTCP6, checksumStart: ipv6Header},
+		"UDP over IPv4": {gsoType: gsoUDP, checksumStart: ipv4Header},
+		"UDP over IPv6": {gsoType: gsoUDP, checksumStart: ipv6Header},
 	} {
 		for _, size := range []int{1, 7, 52, 1367, 1368, 65000} {
 			t.Run(fmt.Sprintf("%s in segments of %d", name, size), func(t *testing.T) {
-				hdr.size = uint16(size)
+				hdr.segmentSize = uint16(size)
 				segment := func(index int, payload []byte) []byte {
-					ip6, id := hdr.start == ipv6Header, uint16(index-3)
-					if hdr.kind == gsoUDP {
+					ip6, id := hdr.checksumStart == ipv6Header, uint16(index-3)
+					if hdr.gsoType == gsoUDP {
 						return udpPacket(ip6, id, payload)
 					}
 					return tcpPacket(ip6, id, uint32(index*size-9), tcpACK, payload)
@@ -64,9 +64,9 @@ func TestSegmentsAwaitAHandshake(t *testing.T) {
 	}
 
 	large := udpPacket(false, 0, payload)
-	newSealer(&Device{protocol: a.protocol}, 0).take(w.now, virtio{kind: gsoUDP, start: ipv4Header, size: size}, large)
+	newSealer(&Device{protocol: a.protocol}, 0).sendPacket(w.now, virtioHeader{gsoType: gsoUDP, checksumStart: ipv4Header, segmentSize: size}, large)
 	clear(large)
-	w.pass(stepEvery)
+	w.pass(timerInterval)
 
 	if !slices.EqualFunc(b.got, want, bytes.Equal) {
 		t.Errorf("%d segments arrived, which differ from the %d that were sent", len(b.got), len(want))

@@ -14,7 +14,7 @@ import (
 func configured(t *testing.T) (*Device, net.Conn) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	d := &Device{o: Options{Log: log}, ended: make(chan struct{})}
+	d := &Device{opts: Options{Log: log}, done: make(chan struct{})}
 	d.protocol = newProtocol(log, time.Now, func(*endpoint, []byte) {}, func() {})
 	here, there := net.Pipe()
 	served := make(chan struct{})
@@ -65,7 +65,7 @@ func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 	}
 
 	stepped := make(chan struct{})
-	go func() { defer close(stepped); dev.protocol.step(startTime) }()
+	go func() { defer close(stepped); dev.protocol.runTimers(startTime) }()
 	select {
 	case <-stepped:
 	case <-time.After(10 * time.Second):

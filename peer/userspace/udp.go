@@ -20,14 +20,14 @@ const (
 	socketBuffer = 4 << 20
 	udpHeader    = 8
 
-	nameSize = unix.SizeofSockaddrInet6 // the larger one
+	sockaddrSize = unix.SizeofSockaddrInet6 // the larger one
 )
 
 // origin is a datagram's source and its local destination address. A NAT or firewall on the path would drop
 // replies from another address.
 type origin struct {
-	name  [nameSize]byte // sockaddr_in or sockaddr_in6
-	local [16]byte       // zero: not known
+	sockaddr  [sockaddrSize]byte // sockaddr_in or sockaddr_in6
+	localAddr [16]byte           // zero: not known
 }
 
 func originOf(at netip.AddrPort) (o origin) {
@@ -37,9 +37,9 @@ func originOf(at netip.AddrPort) (o origin) {
 		family, offset = unix.AF_INET6, 8
 	}
 
-	binary.NativeEndian.PutUint16(o.name[:], family)
-	binary.BigEndian.PutUint16(o.name[2:], at.Port())
-	copy(o.name[offset:], addr.AsSlice())
+	binary.NativeEndian.PutUint16(o.sockaddr[:], family)
+	binary.BigEndian.PutUint16(o.sockaddr[2:], at.Port())
+	copy(o.sockaddr[offset:], addr.AsSlice())
 
 	// The zone is the interface of a link-local address, by name or number.
 	if zone := addr.Zone(); zone != "" {
@@ -47,18 +47,18 @@ func originOf(at netip.AddrPort) (o origin) {
 		if i, named := net.InterfaceByName(zone); err != nil && named == nil {
 			n = i.Index
 		}
-		binary.NativeEndian.PutUint32(o.name[24:], uint32(n))
+		binary.NativeEndian.PutUint32(o.sockaddr[24:], uint32(n))
 	}
 	return o
 }
 
-func (o *origin) ip6() bool { return binary.NativeEndian.Uint16(o.name[:]) == unix.AF_INET6 }
+func (o *origin) isIPv6() bool { return binary.NativeEndian.Uint16(o.sockaddr[:]) == unix.AF_INET6 }
 
 func (o *origin) addrPort() netip.AddrPort {
-	port := binary.BigEndian.Uint16(o.name[2:])
-	if o.ip6() {
-		a := netip.AddrFrom16([16]byte(o.name[8:24]))
-		if n := int(binary.NativeEndian.Uint32(o.name[24:])); n != 0 {
+	port := binary.BigEndian.Uint16(o.sockaddr[2:])
+	if o.isIPv6() {
+		a := netip.AddrFrom16([16]byte(o.sockaddr[8:24]))
+		if n := int(binary.NativeEndian.Uint32(o.sockaddr[24:])); n != 0 {
 			a = a.WithZone(strconv.Itoa(n))
 			if i, err := net.InterfaceByIndex(n); err == nil {
 				a = a.WithZone(i.Name)
@@ -66,36 +66,36 @@ func (o *origin) addrPort() netip.AddrPort {
 		}
 		return netip.AddrPortFrom(a, port)
 	}
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(o.name[4:8])), port)
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(o.sockaddr[4:8])), port)
 }
 
 // endpoint is a peer's address. It is immutable, except for lost.
 type endpoint struct {
 	origin
-	source []byte      // PKTINFO control message that sets the source address; nil: the kernel chooses
-	lost   atomic.Bool // ignore source, because a send from it failed or the peer stopped answering
+	sourceControl []byte      // PKTINFO control message that sets the source address; nil: the kernel chooses
+	ignoreSource  atomic.Bool // ignore source, because a send from it failed or the peer stopped answering
 }
 
 func newEndpoint(o origin) *endpoint {
 	e := &endpoint{origin: o}
-	if o.local == [16]byte{} {
+	if o.localAddr == [16]byte{} {
 		return e
 	}
 
-	local := netip.AddrFrom16(o.local)
-	if !o.ip6() {
-		local = netip.AddrFrom4([4]byte(o.local[:4]))
+	local := netip.AddrFrom16(o.localAddr)
+	if !o.isIPv6() {
+		local = netip.AddrFrom4([4]byte(o.localAddr[:4]))
 	}
-	e.source = udpmsg.AppendSource(nil, local)
+	e.sourceControl = udpmsg.AppendSource(nil, local)
 	return e
 }
 
 // socket is a UDP socket of one IP version.
 type socket struct {
-	fd   int
-	ip6  bool
-	gso  atomic.Bool // the kernel supports UDP GSO
-	frag atomic.Bool // fragmentation is enabled
+	fd          int
+	ip6         bool
+	gso         atomic.Bool // the kernel supports UDP GSO
+	mayFragment atomic.Bool // fragmentation is enabled
 }
 
 // openSocket opens a socket; port 0 leaves the choice to the kernel. Several share a port if shared is
@@ -113,57 +113,57 @@ func openSocket(ip6 bool, port, mark int, shared bool) (*socket, error) {
 	}
 
 	s := &socket{fd: fd, ip6: ip6}
-	if err := errors.Join(s.tune(mark, shared), unix.Bind(fd, at)); err != nil {
+	if err := errors.Join(s.setOptions(mark, shared), unix.Bind(fd, at)); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
 	return s, nil
 }
 
-func (s *socket) set(level, option, value int) error {
+func (s *socket) setOption(level, option, value int) error {
 	return unix.SetsockoptInt(s.fd, level, option, value)
 }
 
-func (s *socket) tune(mark int, shared bool) error {
+func (s *socket) setOptions(mark int, shared bool) error {
 	for _, o := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
 		// The FORCE options fail without root.
-		if s.set(unix.SOL_SOCKET, o[0], socketBuffer) != nil {
-			_ = s.set(unix.SOL_SOCKET, o[1], socketBuffer)
+		if s.setOption(unix.SOL_SOCKET, o[0], socketBuffer) != nil {
+			_ = s.setOption(unix.SOL_SOCKET, o[1], socketBuffer)
 		}
 	}
 
 	_, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
 	s.gso.Store(err == nil)
 
-	_ = s.set(unix.IPPROTO_UDP, unix.UDP_GRO, 1)
+	_ = s.setOption(unix.IPPROTO_UDP, unix.UDP_GRO, 1)
 	if on, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_GRO); err != nil || on != 1 {
 		// Before Linux 5.12, GRO cannot be queried and is buggy.
-		_ = s.set(unix.IPPROTO_UDP, unix.UDP_GRO, 0)
+		_ = s.setOption(unix.IPPROTO_UDP, unix.UDP_GRO, 0)
 	}
 
-	errs := []error{s.fragment(false)}
+	errs := []error{s.setFragmentation(false)}
 	if shared {
-		errs = append(errs, s.set(unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
+		errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
 	}
 	if mark != 0 {
-		errs = append(errs, s.set(unix.SOL_SOCKET, unix.SO_MARK, mark))
+		errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_MARK, mark))
 	}
 	if s.ip6 {
 		return errors.Join(
 			append(errs,
-				s.set(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1),
-				s.set(unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1))...)
+				s.setOption(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1),
+				s.setOption(unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1))...)
 	}
-	return errors.Join(append(errs, s.set(unix.IPPROTO_IP, unix.IP_PKTINFO, 1))...)
+	return errors.Join(append(errs, s.setOption(unix.IPPROTO_IP, unix.IP_PKTINFO, 1))...)
 }
 
-// fragment enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
+// setFragmentation enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
 // measures path MTUs itself, and the kernel would reject whole batches.
-func (s *socket) fragment(may bool) error {
+func (s *socket) setFragmentation(may bool) error {
 	// The flag is set last, or a concurrent unfragment could clear it and leave the option on.
 	if may {
-		defer s.frag.Store(true)
+		defer s.mayFragment.Store(true)
 	} else {
-		s.frag.Store(false)
+		s.mayFragment.Store(false)
 	}
 
 	how := unix.IP_PMTUDISC_PROBE
@@ -172,12 +172,12 @@ func (s *socket) fragment(may bool) error {
 	}
 	if s.ip6 {
 		// The IPv6 modes have the same numbers as the IPv4 ones.
-		return s.set(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, how)
+		return s.setOption(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, how)
 	}
-	return s.set(unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, how)
+	return s.setOption(unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, how)
 }
 
-func (s *socket) port() (int, error) {
+func (s *socket) localPort() (int, error) {
 	a, err := unix.Getsockname(s.fd)
 	switch a := a.(type) {
 	case *unix.SockaddrInet4:
@@ -188,8 +188,8 @@ func (s *socket) port() (int, error) {
 	return 0, err
 }
 
-// message is struct mmsghdr.
-type message struct {
+// mmsghdr is struct mmsghdr.
+type mmsghdr struct {
 	unix.Msghdr
 	len uint32
 }
@@ -202,19 +202,19 @@ const controlSpace = 64
 func (s *socket) sendOne(b []byte, to *endpoint) error {
 	for {
 		var control []byte
-		if !to.lost.Load() {
-			control = to.source
+		if !to.ignoreSource.Load() {
+			control = to.sourceControl
 		}
 
 		err := s.sendmsg(b, to, control)
 		switch {
-		case errors.Is(err, unix.EMSGSIZE) && !s.frag.Load():
+		case errors.Is(err, unix.EMSGSIZE) && !s.mayFragment.Load():
 			// The packet exceeds the local NIC's MTU, which happens only if the operator has configured that.
-			if err := s.fragment(true); err != nil {
+			if err := s.setFragmentation(true); err != nil {
 				return err
 			}
 		case err != nil && len(control) > 0 && !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.EAGAIN):
-			to.lost.Store(true)
+			to.ignoreSource.Store(true)
 		default:
 			return err
 		}
@@ -225,8 +225,8 @@ func (s *socket) sendmsg(b []byte, to *endpoint, control []byte) error {
 	iov := unix.Iovec{Base: &b[0]}
 	iov.SetLen(len(b))
 	var m unix.Msghdr
-	m.Name, m.Iov = &to.name[0], &iov
-	m.Namelen = nameSize
+	m.Name, m.Iov = &to.sockaddr[0], &iov
+	m.Namelen = sockaddrSize
 	m.SetIovlen(1)
 	if len(control) > 0 {
 		m.Control = &control[0]
@@ -241,89 +241,89 @@ func (s *socket) sendmsg(b []byte, to *endpoint, control []byte) error {
 	return nil
 }
 
-// group is a run of datagrams to one endpoint that form one GSO message. All but the last have the same size.
-type group struct {
-	to         *endpoint
-	first, end int // in outbox.b
-	size       int // of each
-	count      int
+// gsoGroup is a run of datagrams to one endpoint that form one GSO message. All but the last have the same size.
+type gsoGroup struct {
+	to           *endpoint
+	start, end   int // in outbox.b
+	datagramSize int // of each
+	count        int
 }
 
 // outbox collects encrypted datagrams in one buffer and sends them with sendmmsg. It is used by a single thread.
 type outbox struct {
-	b        []byte
+	buf      []byte
 	used     int
-	groups   []group
-	messages [maxGroups]message
+	groups   []gsoGroup
+	messages [maxGroups]mmsghdr
 	vectors  [maxGroups]unix.Iovec
 	controls [maxGroups][controlSpace]byte
-	of       [maxGroups]int // the group of each message
+	groupOf  [maxGroups]int // the group of each message
 }
 
 const (
 	maxGroups = 64
-	// fullFor is how long to wait for room in a full send buffer before dropping the batch, in milliseconds.
-	fullFor = 100
+	// fullBufferWaitMillis is how long to wait for room in a full send buffer before dropping the batch, in milliseconds.
+	fullBufferWaitMillis = 100
 	// outboxSize exceeds the total size of the segments of a 64 KiB GSO packet.
 	outboxSize = 256 << 10
 )
 
 func newOutbox() *outbox {
-	return &outbox{b: make([]byte, outboxSize), groups: make([]group, 0, maxGroups)}
+	return &outbox{buf: make([]byte, outboxSize), groups: make([]gsoGroup, 0, maxGroups)}
 }
 
-// room returns the buffer for the next datagram, or nil if the outbox must be sent first.
-func (o *outbox) room(size int) []byte {
-	if o.used+size > len(o.b) || len(o.groups) == maxGroups {
+// nextBuffer returns the buffer for the next datagram, or nil if the outbox must be sent first.
+func (o *outbox) nextBuffer(size int) []byte {
+	if o.used+size > len(o.buf) || len(o.groups) == maxGroups {
 		return nil
 	}
-	return o.b[o.used : o.used+size : o.used+size]
+	return o.buf[o.used : o.used+size : o.used+size]
 }
 
-// add commits the datagram in that buffer.
-func (o *outbox) add(size int, to *endpoint, gso bool) {
+// commitDatagram commits the datagram in that buffer.
+func (o *outbox) commitDatagram(size int, to *endpoint, gso bool) {
 	begin := o.used
 	o.used += size
 
 	if n := len(o.groups); n > 0 && gso {
 		g := &o.groups[n-1]
 		// The group is whole if no short datagram has ended it.
-		whole := g.end-g.first == g.count*g.size
-		if g.to == to && whole && size <= g.size && g.count < udpmsg.MaxSegments &&
-			o.used-g.first <= udpmsg.MaxPayload {
+		whole := g.end-g.start == g.count*g.datagramSize
+		if g.to == to && whole && size <= g.datagramSize && g.count < udpmsg.MaxSegments &&
+			o.used-g.start <= udpmsg.MaxPayload {
 			g.end, g.count = o.used, g.count+1
 			return
 		}
 	}
 
-	o.groups = append(o.groups, group{to, begin, o.used, size, 1})
+	o.groups = append(o.groups, gsoGroup{to, begin, o.used, size, 1})
 }
 
-// complete reports whether the last message has as many datagrams as it can take.
-func (o *outbox) complete() bool {
+// lastGroupFull reports whether the last message has as many datagrams as it can take.
+func (o *outbox) lastGroupFull() bool {
 	return len(o.groups) > 0 && o.groups[len(o.groups)-1].count == udpmsg.MaxSegments
 }
 
-// send sends all datagrams of the socket's address family, and returns the last error.
-func (o *outbox) send(sock *socket) (failed error) {
+// sendOn sends all datagrams of the socket's address family, and returns the last error.
+func (o *outbox) sendOn(sock *socket) (failed error) {
 	count := 0
 	for i := range o.groups {
 		grp := &o.groups[i]
-		if grp.to.ip6() != sock.ip6 {
+		if grp.to.isIPv6() != sock.ip6 {
 			continue
 		}
 
 		msg := &o.messages[count]
 		iov := &o.vectors[count]
 		control := o.controls[count][:0]
-		*msg = message{}
-		iov.Base = &o.b[grp.first]
-		iov.SetLen(grp.end - grp.first)
-		msg.Name, msg.Namelen, msg.Iov = &grp.to.name[0], nameSize, iov
+		*msg = mmsghdr{}
+		iov.Base = &o.buf[grp.start]
+		iov.SetLen(grp.end - grp.start)
+		msg.Name, msg.Namelen, msg.Iov = &grp.to.sockaddr[0], sockaddrSize, iov
 		msg.SetIovlen(1)
 
-		if !grp.to.lost.Load() {
-			control = append(control, grp.to.source...)
+		if !grp.to.ignoreSource.Load() {
+			control = append(control, grp.to.sourceControl...)
 		}
 		if grp.count > 1 {
 			at := len(control)
@@ -331,14 +331,14 @@ func (o *outbox) send(sock *socket) (failed error) {
 			h := (*unix.Cmsghdr)(unsafe.Pointer(&control[at]))
 			h.Level, h.Type = unix.IPPROTO_UDP, unix.UDP_SEGMENT
 			h.SetLen(unix.CmsgLen(2))
-			binary.NativeEndian.PutUint16(control[at+unix.CmsgLen(0):], uint16(grp.size))
+			binary.NativeEndian.PutUint16(control[at+unix.CmsgLen(0):], uint16(grp.datagramSize))
 		}
 		if len(control) > 0 {
 			msg.Control = &control[0]
 			msg.SetControllen(len(control))
 		}
 
-		o.of[count] = i
+		o.groupOf[count] = i
 		count++
 	}
 
@@ -357,11 +357,11 @@ func (o *outbox) send(sock *socket) (failed error) {
 				return errno
 			}
 			full = true
-			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(sock.fd), Events: unix.POLLOUT}}, fullFor)
+			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(sock.fd), Events: unix.POLLOUT}}, fullBufferWaitMillis)
 			continue
 		}
 
-		if err := o.sendSingly(sock, &o.groups[o.of[sent]], errno); err != nil {
+		if err := o.sendSingly(sock, &o.groups[o.groupOf[sent]], errno); err != nil {
 			failed = err
 		}
 		sent++
@@ -370,32 +370,32 @@ func (o *outbox) send(sock *socket) (failed error) {
 }
 
 // sendSingly sends the datagrams of a message that the kernel has refused as a whole.
-func (o *outbox) sendSingly(sock *socket, g *group, refused error) (failed error) {
+func (o *outbox) sendSingly(sock *socket, g *gsoGroup, refused error) (failed error) {
 	// EIO means that the NIC lacks checksum offload.
 	if errors.Is(refused, unix.EIO) {
 		sock.gso.Store(false)
 	}
-	for at := g.first; at < g.end; at += g.size {
-		if err := sock.sendOne(o.b[at:min(at+g.size, g.end)], g.to); err != nil {
+	for at := g.start; at < g.end; at += g.datagramSize {
+		if err := sock.sendOne(o.buf[at:min(at+g.datagramSize, g.end)], g.to); err != nil {
 			failed = err
 		}
 	}
 	return failed
 }
 
-// hold removes and returns the last group, unless it is the only one. resume restores it after the others were sent, so
+// takeLastGroup removes and returns the last group, unless it is the only one. resume restores it after the others were sent, so
 // that it can keep growing: each GSO message has a fixed cost, however few datagrams it has.
-func (o *outbox) hold() (g group) {
+func (o *outbox) takeLastGroup() (g gsoGroup) {
 	if last := len(o.groups) - 1; last > 0 {
 		g, o.groups = o.groups[last], o.groups[:last]
 	}
 	return g
 }
 
-func (o *outbox) resume(g group) {
+func (o *outbox) restoreGroup(g gsoGroup) {
 	if g.count > 0 {
-		o.used = copy(o.b, o.b[g.first:g.end])
-		o.groups = append(o.groups, group{g.to, 0, o.used, g.size, g.count})
+		o.used = copy(o.buf, o.buf[g.start:g.end])
+		o.groups = append(o.groups, gsoGroup{g.to, 0, o.used, g.datagramSize, g.count})
 	}
 }
 
@@ -403,7 +403,7 @@ func (o *outbox) reset() { o.used, o.groups = 0, o.groups[:0] }
 
 // inbox receives datagrams. One thread uses it.
 type inbox struct {
-	messages [inboxSize]message
+	messages [inboxSize]mmsghdr
 	vectors  [inboxSize]unix.Iovec
 	controls [inboxSize][controlSpace]byte
 	origins  [inboxSize]origin
@@ -413,8 +413,8 @@ type inbox struct {
 // inboxSize is the number of messages per recvmmsg. With GRO, each holds many packets.
 const inboxSize = 8
 
-// longQueue is the batch size in bytes from which the queue counts as long. Small packets drain quickly.
-const longQueue = 64 << 10
+// longQueueBytes is the batch size in bytes from which the queue counts as long. Small packets drain quickly.
+const longQueueBytes = 64 << 10
 
 func newInbox() *inbox {
 	in := &inbox{}
@@ -426,14 +426,14 @@ func newInbox() *inbox {
 	return in
 }
 
-// receive reads one batch without blocking, and calls handle for each datagram, which is valid until the next
-// receive. long means that the batch was full and had at least longQueue bytes, so more is probably queued.
-func (in *inbox) receive(sock *socket, handle func(b []byte, from *origin)) (long bool, err error) {
+// receiveBatch reads one batch without blocking, and calls handle for each datagram, which is valid until the next
+// receive. long means that the batch was full and had at least longQueueBytes bytes, so more is probably queued.
+func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin)) (long bool, err error) {
 	for i := range in.messages {
 		m := &in.messages[i]
-		*m = message{}
+		*m = mmsghdr{}
 		in.origins[i] = origin{}
-		m.Name, m.Namelen = &in.origins[i].name[0], nameSize
+		m.Name, m.Namelen = &in.origins[i].sockaddr[0], sockaddrSize
 		m.Iov, m.Control = &in.vectors[i], &in.controls[i][0]
 		m.SetIovlen(1)
 		m.SetControllen(controlSpace)
@@ -460,7 +460,7 @@ func (in *inbox) receive(sock *socket, handle func(b []byte, from *origin)) (lon
 			rest = rest[k:]
 		}
 	}
-	return n == inboxSize && bytes >= longQueue, nil
+	return n == inboxSize && bytes >= longQueueBytes, nil
 }
 
 // parseControl stores a message's destination address in to, and returns its GRO segment size, which is 0 for a
@@ -476,9 +476,9 @@ func parseControl(control []byte, to *origin) (size int) {
 		data := control[unix.CmsgLen(0):n]
 		switch {
 		case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
-			copy(to.local[:4], data[4:]) // ipi_spec_dst
+			copy(to.localAddr[:4], data[4:]) // ipi_spec_dst
 		case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(data) >= unix.SizeofInet6Pktinfo:
-			copy(to.local[:], data) // ipi6_addr
+			copy(to.localAddr[:], data) // ipi6_addr
 		case h.Level == unix.IPPROTO_UDP && h.Type == unix.UDP_GRO && len(data) >= 4:
 			size = int(binary.NativeEndian.Uint32(data))
 		}

@@ -22,16 +22,16 @@ const (
 // more than the packet. So during a stream it waits in raw calls, which the scheduler does not see, and
 // otherwise in Go's poller, where an idle device causes no wakeups.
 type waiter struct {
-	fds    []unix.PollFd
-	streak int  // short waits in a row
-	parked bool // since the last stream
-	// parking is an epoll instance in Go's poller; nil if there is none. The descriptors are armed only
+	fds        []unix.PollFd
+	shortWaits int  // short waits in a row
+	wasParked  bool // since the last stream
+	// epollFile is an epoll instance in Go's poller; nil if there is none. The descriptors are armed only
 	// while the thread is parked, so a stream never wakes the poller.
-	parking *os.File
-	conn    syscall.RawConn
+	epollFile *os.File
+	epollConn syscall.RawConn
 }
 
-func (e event) or(fds ...int) *waiter {
+func (e event) newWaiter(fds ...int) *waiter {
 	w := &waiter{fds: []unix.PollFd{{Fd: int32(e), Events: unix.POLLIN}}}
 	for _, fd := range fds {
 		w.fds = append(w.fds, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
@@ -44,9 +44,9 @@ func (e event) or(fds ...int) *waiter {
 	}
 
 	err = unix.SetNonblock(epoll, true)
-	w.parking = os.NewFile(uintptr(epoll), "epoll")
+	w.epollFile = os.NewFile(uintptr(epoll), "epoll")
 	if err == nil {
-		w.conn, err = w.parking.SyscallConn()
+		w.epollConn, err = w.epollFile.SyscallConn()
 	}
 	if err != nil {
 		w.close()
@@ -55,9 +55,9 @@ func (e event) or(fds ...int) *waiter {
 }
 
 func (w *waiter) close() {
-	if w.parking != nil {
-		w.parking.Close()
-		w.parking = nil
+	if w.epollFile != nil {
+		w.epollFile.Close()
+		w.epollFile = nil
 	}
 }
 
@@ -65,11 +65,11 @@ func (w *waiter) close() {
 func (w *waiter) wait() error {
 	began := time.Now()
 	ready := false
-	for w.streak == streamAfter && !ready && time.Since(began) < streamGap && mayBlock() {
-		if w.parked {
+	for w.shortWaits == streamAfter && !ready && time.Since(began) < streamGap && mayBlock() {
+		if w.wasParked {
 			w.leavePoller()
 		}
-		ready = w.raw(streamGap / 2)
+		ready = w.pollRaw(streamGap / 2)
 		if !ready {
 			// An ordinary system call gives the scheduler its turn.
 			n, _ := unix.Poll(w.fds, 0)
@@ -77,14 +77,14 @@ func (w *waiter) wait() error {
 		}
 	}
 
-	if !ready && !w.raw(0) {
-		w.park()
-		w.parked = true
+	if !ready && !w.pollRaw(0) {
+		w.parkInPoller()
+		w.wasParked = true
 	}
 
-	w.streak = min(w.streak+1, streamAfter)
+	w.shortWaits = min(w.shortWaits+1, streamAfter)
 	if time.Since(began) >= streamGap {
-		w.streak = 0
+		w.shortWaits = 0
 	}
 
 	if w.fds[0].Revents != 0 {
@@ -96,7 +96,7 @@ func (w *waiter) wait() error {
 // leavePoller begins a stream. This thread may be the one that ran Go's poller, and the runtime's monitor thread may
 // be asleep. Raw calls wake neither, so the other direction would stay parked until the next timer.
 func (w *waiter) leavePoller() {
-	w.parked = false
+	w.wasParked = false
 	// A new goroutine wakes a thread, which then takes over the poller.
 	go func() {}()
 	// An ordinary system call wakes the monitor, which polls when all threads are busy.
@@ -106,20 +106,20 @@ func (w *waiter) leavePoller() {
 // mayBlock reports whether a goroutine may wait in a raw call, which keeps its P. An idle process has only one.
 func mayBlock() bool { return runtime.GOMAXPROCS(0) > 1 }
 
-// raw reports whether something can be read within some time. If Go's scheduler needs the thread, it
+// pollRaw reports whether something can be read within some time. If Go's scheduler needs the thread, it
 // ends the call by a signal.
-func (w *waiter) raw(most time.Duration) bool {
+func (w *waiter) pollRaw(most time.Duration) bool {
 	t := unix.NsecToTimespec(int64(most))
 	n, _, errno := unix.RawSyscall6(unix.SYS_PPOLL,
 		uintptr(unsafe.Pointer(&w.fds[0])), uintptr(len(w.fds)), uintptr(unsafe.Pointer(&t)), 0, 0, 0)
 	return errno == 0 && n > 0
 }
 
-// park waits until something can be read.
-func (w *waiter) park() {
-	if w.parking != nil && w.watch(unix.EPOLL_CTL_ADD) {
-		err := w.conn.Read(func(uintptr) bool { return w.raw(0) })
-		if w.watch(unix.EPOLL_CTL_DEL) && err == nil {
+// parkInPoller waits until something can be read.
+func (w *waiter) parkInPoller() {
+	if w.epollFile != nil && w.updateEpoll(unix.EPOLL_CTL_ADD) {
+		err := w.epollConn.Read(func(uintptr) bool { return w.pollRaw(0) })
+		if w.updateEpoll(unix.EPOLL_CTL_DEL) && err == nil {
 			return
 		}
 	}
@@ -132,10 +132,10 @@ func (w *waiter) park() {
 	}
 }
 
-// watch adds the descriptors to the epoll instance or removes them, and reports whether it could.
-func (w *waiter) watch(op int) (ok bool) {
+// updateEpoll adds the descriptors to the epoll instance or removes them, and reports whether it could.
+func (w *waiter) updateEpoll(op int) (ok bool) {
 	// If Control fails, ok stays false.
-	_ = w.conn.Control(func(epoll uintptr) {
+	_ = w.epollConn.Control(func(epoll uintptr) {
 		ok = true
 		for _, p := range w.fds {
 			ok = ok && unix.EpollCtl(int(epoll), op, int(p.Fd), &unix.EpollEvent{Events: unix.EPOLLIN}) == nil
@@ -144,5 +144,5 @@ func (w *waiter) watch(op int) (ok bool) {
 	return ok
 }
 
-// ready reports whether a descriptor, counted from 0, could be read when wait returned.
-func (w *waiter) ready(i int) bool { return w.fds[i+1].Revents != 0 }
+// isReadable reports whether a descriptor, counted from 0, could be read when wait returned.
+func (w *waiter) isReadable(i int) bool { return w.fds[i+1].Revents != 0 }

@@ -27,12 +27,12 @@ func TestWaiterWakes(t *testing.T) {
 	woken := make(chan error)
 	go func() {
 		runtime.LockOSThread()
-		w := stop.or(int(data))
+		w := stop.newWaiter(int(data))
 		defer w.close()
 		for round := 0; ; round++ {
 			if round%64 < 48 {
 				// Without a streak, the waiter parks.
-				w.streak = 0
+				w.shortWaits = 0
 			}
 			err := w.wait()
 			if err == nil {
@@ -54,13 +54,13 @@ func TestWaiterWakes(t *testing.T) {
 	}
 
 	for round := range 3000 {
-		data.set()
+		data.signal()
 		if err := next(); err != nil {
 			t.Fatalf("round %d: the wait failed: %v", round, err)
 		}
 	}
 
-	stop.set()
+	stop.signal()
 	if err := next(); !errors.Is(err, errStopped) {
 		t.Errorf("after the stop: %v", err)
 	}
@@ -78,11 +78,11 @@ func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
 	}
 	defer func() { stop.close(); data.close(); unix.Close(ticks) }()
 
-	parked, stream := stop.or(int(data)), stop.or(ticks)
+	parked, stream := stop.newWaiter(int(data)), stop.newWaiter(ticks)
 	var woken atomic.Bool
 	var waiting sync.WaitGroup
 	waiting.Go(func() { woken.Store(parked.wait() == nil) })
-	defer func() { stop.set(); waiting.Wait(); parked.close(); stream.close() }()
+	defer func() { stop.signal(); waiting.Wait(); parked.close(); stream.close() }()
 
 	schedule := unix.ItimerSpec{Value: unix.NsecToTimespec(100e6), Interval: unix.NsecToTimespec(1e6)}
 	if err := unix.TimerfdSettime(ticks, 0, &schedule, nil); err != nil {
@@ -98,12 +98,12 @@ func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
 		if err := stream.wait(); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := read(ticks, make([]byte, 8)); err != nil {
+		if _, err := rawRead(ticks, make([]byte, 8)); err != nil {
 			t.Fatal(err)
 		}
 		if tick == 2*streamAfter {
 			// The write is raw, like all calls of a stream.
-			_ = writev(int(data), wake)
+			_ = rawWritev(int(data), wake)
 		}
 	}
 }

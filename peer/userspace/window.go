@@ -5,22 +5,22 @@ const windowWords = 128
 
 // replayWindow is the anti-replay window (RFC 6479).
 type replayWindow struct {
-	last   uint64 // the highest
-	bitmap [windowWords]uint64
+	highest uint64 // the highest
+	bitmap  [windowWords]uint64
 }
 
 // accept records a packet counter. It returns false for a replay, and for a counter that is older than the window.
 func (w *replayWindow) accept(counter uint64) bool {
 	word := counter / 64
-	if counter > w.last {
-		for i := range min(word-w.last/64, windowWords) {
+	if counter > w.highest {
+		for i := range min(word-w.highest/64, windowWords) {
 			w.bitmap[(word-i)%windowWords] = 0
 		}
-		w.last = counter
+		w.highest = counter
 	}
 
 	// The window no longer records whether a counter this old was seen.
-	if w.last/64-word >= windowWords-1 {
+	if w.highest/64-word >= windowWords-1 {
 		return false
 	}
 

@@ -25,19 +25,19 @@ const (
 	blockSources = 6
 )
 
-// report is a container's IGMP report for one group.
-type report struct {
+// groupReport is a container's IGMP report for one group.
+type groupReport struct {
 	group  netip.Addr
 	member bool // false for a leave
-	// alone is set for IGMPv1 and v2, where other members that hear the report suppress their own.
-	alone bool
-	// blocked is set if the container blocked some sources, possibly its last. member is then ignored.
-	blocked bool
+	// suppressesOthers is set for IGMPv1 and v2, where other members that hear the report suppress their own.
+	suppressesOthers bool
+	// sourcesBlocked is set if the container blocked some sources, possibly its last. member is then ignored.
+	sourcesBlocked bool
 }
 
 // parseIGMP returns the group reports in a message. Source filtering is left to the container's kernel.
-func parseIGMP(msg []byte) (reports []report) {
-	add := func(group []byte, r report) {
+func parseIGMP(msg []byte) (reports []groupReport) {
+	add := func(group []byte, r groupReport) {
 		r.group = netip.AddrFrom4([4]byte(group))
 		if r.group.IsMulticast() && r.group != allSystems {
 			reports = append(reports, r)
@@ -49,9 +49,9 @@ func parseIGMP(msg []byte) (reports []report) {
 	}
 	switch msg[0] {
 	case igmpReport1, igmpReport2:
-		add(msg[4:8], report{member: true, alone: true})
+		add(msg[4:8], groupReport{member: true, suppressesOthers: true})
 	case igmpLeave:
-		add(msg[4:8], report{})
+		add(msg[4:8], groupReport{})
 	case igmpReport3:
 		records := int(binary.BigEndian.Uint16(msg[6:]))
 		for msg = msg[8:]; records > 0 && len(msg) >= 8; records-- {
@@ -64,11 +64,11 @@ func parseIGMP(msg []byte) (reports []report) {
 			switch kind := msg[0]; {
 			case kind == isExclude, kind == toExclude,
 				sources > 0 && (kind == isInclude || kind == toInclude || kind == allowSources):
-				add(msg[4:8], report{member: true})
+				add(msg[4:8], groupReport{member: true})
 			case kind == toInclude:
-				add(msg[4:8], report{})
+				add(msg[4:8], groupReport{})
 			case kind == blockSources:
-				add(msg[4:8], report{blocked: true})
+				add(msg[4:8], groupReport{sourcesBlocked: true})
 			}
 			msg = msg[size:]
 		}
@@ -78,8 +78,8 @@ func parseIGMP(msg []byte) (reports []report) {
 
 var allSystems = netip.AddrFrom4([4]byte{224, 0, 0, 1})
 
-// query returns an IGMP general query with the given maximum response time, which is at most 12.7 s.
-func query(within time.Duration) []byte {
+// generalQuery returns an IGMP general query with the given maximum response time, which is at most 12.7 s.
+func generalQuery(within time.Duration) []byte {
 	const ttl, robustness = 1, 2
 	b := []byte{
 		0x46, 0xc0, 0, 24 + 12, 0, 0, 0, 0, ttl, unix.IPPROTO_IGMP, 0, 0,

@@ -13,11 +13,11 @@ func TestLeavingASource(t *testing.T) {
 	from, group := addr("10.32.0.1"), addr("239.1.2.3")
 	for _, answers := range []bool{false, true} {
 		tb, _ := tableOf(local("a", "10.32.0.1/16"))
-		tb.due(began)
+		tb.takeDueQueries(began)
 		tb.applyReports(began, from, joins("239.1.2.3"))
 
-		tb.applyReports(began, from, []report{{group: group, blocked: true}})
-		wants(t, "queried", tb.due(began), []int{1})
+		tb.applyReports(began, from, []groupReport{{group: group, sourcesBlocked: true}})
+		wants(t, "queried", tb.takeDueQueries(began), []int{1})
 
 		if answers {
 			tb.applyReports(began.Add(maxResponseTime), from, joins("239.1.2.3"))
@@ -45,9 +45,9 @@ func TestIGMPIsRateLimited(t *testing.T) {
 func TestOneHostCannotExhaustMulticast(t *testing.T) {
 	m := New(Options{})
 	m.table, _ = tableOf(local("a", "10.32.0.1/16"))
-	m.table.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.1.0/24")}, eve: {netip.MustParsePrefix("10.32.2.0/24")}}
+	m.table.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.1.0/24")}, eve: {netip.MustParsePrefix("10.32.2.0/24")}}
 	broadcast := func(from peer.ID, src string) []int {
-		_, links := m.receive(began, from, slices.Concat([]byte{version, 16}, raw(t, "4500001c00004000 01110000"+src+"0a20ffff 1b581b5800080000")))
+		_, links := m.acceptDatagram(began, from, slices.Concat([]byte{version, 16}, raw(t, "4500001c00004000 01110000"+src+"0a20ffff 1b581b5800080000")))
 		return links
 	}
 
@@ -55,8 +55,8 @@ func TestOneHostCannotExhaustMulticast(t *testing.T) {
 
 	for size := maxDatagram; size > 0; size /= 2 {
 		b := make([]byte, size)
-		for range inBurst / maxDatagram {
-			m.receive(began, eve, b)
+		for range inBurstBytes / maxDatagram {
+			m.acceptDatagram(began, eve, b)
 		}
 	}
 	wants(t, "beyond the limit", broadcast(eve, "0a200201"), []int{})

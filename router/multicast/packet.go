@@ -12,36 +12,36 @@ import (
 
 // packet is an IPv4 packet between containers.
 type packet struct {
-	raw      []byte // the whole packet, without link-layer padding
-	src, dst netip.Addr
-	protocol byte
-	body     []byte // the payload after the IP header
-	fragment bool   // body may lack the transport header
+	raw        []byte // the whole packet, without link-layer padding
+	src, dst   netip.Addr
+	protocol   byte
+	body       []byte // the payload after the IP header
+	isFragment bool   // body may lack the transport header
 }
 
 const (
-	minHeader = 20 // of IPv4
+	minIPv4Header = 20 // of IPv4
 	// Masks for the header's fragmentation field.
 	moreFragments, fragmentOffset = 0x2000, 0x1fff
 )
 
 // parsePacket parses an IPv4 header. The result refers to b.
 func parsePacket(b []byte) (p packet, ok bool) {
-	if len(b) < minHeader || b[0]>>4 != 4 {
+	if len(b) < minIPv4Header || b[0]>>4 != 4 {
 		return p, false
 	}
 	header, total := int(b[0]&0xf)*4, int(binary.BigEndian.Uint16(b[2:]))
-	if header < minHeader || total < header || total > len(b) {
+	if header < minIPv4Header || total < header || total > len(b) {
 		return p, false
 	}
 
 	return packet{
-		raw:      b[:total],
-		body:     b[header:total],
-		protocol: b[9],
-		src:      netip.AddrFrom4([4]byte(b[12:16])),
-		dst:      netip.AddrFrom4([4]byte(b[16:20])),
-		fragment: binary.BigEndian.Uint16(b[6:])&(moreFragments|fragmentOffset) != 0,
+		raw:        b[:total],
+		body:       b[header:total],
+		protocol:   b[9],
+		src:        netip.AddrFrom4([4]byte(b[12:16])),
+		dst:        netip.AddrFrom4([4]byte(b[16:20])),
+		isFragment: binary.BigEndian.Uint16(b[6:])&(moreFragments|fragmentOffset) != 0,
 	}, true
 }
 
@@ -59,7 +59,7 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 		// A sender that forbids fragmentation may give every packet the ID 0 (RFC 6864). After one lost fragment, the
 		// receiver would then keep joining the fragments of different packets.
 		id := binary.BigEndian.Uint16(header[4:])
-		if id == 0 && !p.fragment {
+		if id == 0 && !p.isFragment {
 			id = uint16(rand.Uint32())
 		}
 
@@ -89,7 +89,7 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 // fillChecksum computes the UDP checksum, which containers offload to their veth interface.
 func (p packet) fillChecksum() {
 	const at = 6
-	if p.protocol != unix.IPPROTO_UDP || p.fragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[at:]) == 0 {
+	if p.protocol != unix.IPPROTO_UDP || p.isFragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[at:]) == 0 {
 		return
 	}
 

@@ -32,25 +32,25 @@ func summed(b []byte) []byte {
 
 func TestParseIGMP(t *testing.T) {
 	const g = "ef010203"
-	yes, no := report{addr("239.1.2.3"), true, false, false}, report{addr("239.1.2.3"), false, false, false}
-	old := report{addr("239.1.2.3"), true, true, false}
+	yes, no := groupReport{addr("239.1.2.3"), true, false, false}, groupReport{addr("239.1.2.3"), false, false, false}
+	old := groupReport{addr("239.1.2.3"), true, true, false}
 
 	for _, tc := range []struct {
 		what, message string
-		want          []report
+		want          []groupReport
 	}{
-		{"version 1", "12000000" + g, []report{old}},
-		{"version 2", "16000000" + g, []report{old}},
-		{"a leave", "17000000" + g, []report{no}},
+		{"version 1", "12000000" + g, []groupReport{old}},
+		{"version 2", "16000000" + g, []groupReport{old}},
+		{"a leave", "17000000" + g, []groupReport{no}},
 		{"a query", "11640000" + g, nil},
-		{"version 3, all sources", "2200000000000001 04000000" + g, []report{yes}},
-		{"the answer to a query", "2200000000000001 02000000" + g, []report{yes}},
-		{"no source any more", "2200000000000001 03000000" + g, []report{no}},
-		{"one source", "2200000000000001 03000001" + g + "0a200001", []report{yes}},
-		{"one source more", "2200000000000001 05000001" + g + "0a200001", []report{yes}},
-		{"one source less", "2200000000000001 06000001" + g + "0a200001", []report{{group: addr("239.1.2.3"), blocked: true}}},
-		{"auxiliary data", "2200000000000002 04010000" + g + "ffffffff 03000000" + g, []report{yes, no}},
-		{"more records than there are", "220000000000ffff 04000000" + g, []report{yes}},
+		{"version 3, all sources", "2200000000000001 04000000" + g, []groupReport{yes}},
+		{"the answer to a query", "2200000000000001 02000000" + g, []groupReport{yes}},
+		{"no source any more", "2200000000000001 03000000" + g, []groupReport{no}},
+		{"one source", "2200000000000001 03000001" + g + "0a200001", []groupReport{yes}},
+		{"one source more", "2200000000000001 05000001" + g + "0a200001", []groupReport{yes}},
+		{"one source less", "2200000000000001 06000001" + g + "0a200001", []groupReport{{group: addr("239.1.2.3"), sourcesBlocked: true}}},
+		{"auxiliary data", "2200000000000002 04010000" + g + "ffffffff 03000000" + g, []groupReport{yes, no}},
+		{"more records than there are", "220000000000ffff 04000000" + g, []groupReport{yes}},
 		{"more sources than there are", "2200000000000001 0400ffff" + g, nil},
 		{"no group of multicast", "160000000a200001", nil},
 		{"the group of all systems", "16000000e0000001", nil},
@@ -71,7 +71,7 @@ func TestParseIGMP(t *testing.T) {
 }
 
 func TestQuery(t *testing.T) {
-	p, ok := parsePacket(query(maxResponseTime))
+	p, ok := parsePacket(generalQuery(maxResponseTime))
 	if !ok || checksum(p.raw[:24]) != 0xffff || checksum(p.body) != 0xffff || len(p.body) != 12 || p.dst != allSystems || p.body[1] != 5 {
 		t.Errorf("query = %+v, want a 12-byte IGMP query to all systems, with valid checksums", p)
 	}
@@ -172,7 +172,7 @@ func TestFragmentsOfPacketsWithoutID(t *testing.T) {
 func TestFilter(t *testing.T) {
 	const unicast, broadcast, multicast = 0, 1, 2
 	const ip, arp = 0x800, 0x806
-	many := make([]netip.Addr, maxFilter+1)
+	many := make([]netip.Addr, maxFilterGroups+1)
 	for i := range many {
 		many[i] = netip.AddrFrom4([4]byte{239, 9, byte(i >> 8), byte(i)})
 	}
@@ -229,7 +229,7 @@ func TestFilter(t *testing.T) {
 
 // Arbitrary packets from containers and other hosts are parsed safely.
 func FuzzPacket(f *testing.F) {
-	f.Add(query(maxResponseTime))
+	f.Add(generalQuery(maxResponseTime))
 	f.Add(append(raw(f, "4600002800000000010200000a200001e000001694040000"), summed(raw(f, "220000000000000104000000ef010203"))...))
 	f.Add(raw(f, "4500001f000040000111aaaa0a200001ef0102031b581b58000b1234616263"))
 

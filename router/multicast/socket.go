@@ -18,20 +18,20 @@ import (
 	"weft/router/payload"
 )
 
-// ports is a packet(7) socket that captures what containers send to the bridge and writes to individual
+// bridgeSocket is a packet(7) socket that captures what containers send to the bridge and writes to individual
 // container interfaces. Captured packets have passed the firewall, so their source address is genuine.
-type ports struct {
-	file   *os.File
-	raw    syscall.RawConn
-	bound  int          // index of the bound interface, or 0
-	groups []netip.Addr // groups that the filter accepts
-	mtu    atomic.Int32 // of the bridge and of its containers
+type bridgeSocket struct {
+	file       *os.File
+	raw        syscall.RawConn
+	boundIndex int          // index of the bound interface, or 0
+	groups     []netip.Addr // groups that the filter accepts
+	mtu        atomic.Int32 // of the bridge and of its containers
 }
 
 // socketBuffer holds a quarter of a second of traffic at one container's rate limit.
 const socketBuffer = 4 << 20
 
-func openPorts() (*ports, error) {
+func openBridgeSocket() (*bridgeSocket, error) {
 	// Without a protocol it receives nothing before it is bound.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	// This error comes from systemd's RestrictAddressFamilies.
@@ -45,15 +45,15 @@ func openPorts() (*ports, error) {
 
 	// The larger buffer is best effort.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer)
-	s := &ports{file: os.NewFile(uintptr(fd), "multicast")}
+	s := &bridgeSocket{file: os.NewFile(uintptr(fd), "multicast")}
 	if s.raw, err = s.file.SyscallConn(); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
 	return s, nil
 }
 
-// control makes a system call on the socket.
-func (s *ports) control(call func(fd int) error) error {
+// withFD makes a system call on the socket.
+func (s *bridgeSocket) withFD(call func(fd int) error) error {
 	var err error
 	return errors.Join(s.raw.Control(func(fd uintptr) { err = call(int(fd)) }), err)
 }
@@ -62,20 +62,22 @@ func (s *ports) control(call func(fd int) error) error {
 // runs after the kernel's IPv4 stack, which would cost a header copy for every packet on the bridge, or 10% of
 // its throughput.
 var (
-	everything = networkOrder(unix.ETH_P_ALL)
-	ipv4       = networkOrder(unix.ETH_P_IP)
+	allProtocols = networkOrder(unix.ETH_P_ALL)
+	ipv4Protocol = networkOrder(unix.ETH_P_IP)
 )
 
 func networkOrder(n uint16) uint16 { return binary.NativeEndian.Uint16([]byte{byte(n >> 8), byte(n)}) }
 
-// index returns an interface's index.
-func (s *ports) index(link string) (index int, ok bool) { return s.ioctl(link, unix.SIOCGIFINDEX) }
+// linkIndex returns an interface's index.
+func (s *bridgeSocket) linkIndex(link string) (index int, ok bool) {
+	return s.ioctl(link, unix.SIOCGIFINDEX)
+}
 
 // ioctl reads an integer attribute of an interface (netdevice(7)).
-func (s *ports) ioctl(link string, what uint) (answer int, ok bool) {
+func (s *bridgeSocket) ioctl(link string, what uint) (answer int, ok bool) {
 	r, err := unix.NewIfreq(link)
 	if err == nil {
-		err = s.control(func(fd int) error { return unix.IoctlIfreq(fd, what, r) })
+		err = s.withFD(func(fd int) error { return unix.IoctlIfreq(fd, what, r) })
 	}
 	if err != nil {
 		return 0, false
@@ -83,14 +85,14 @@ func (s *ports) ioctl(link string, what uint) (answer int, ok bool) {
 	return int(r.Uint32()), true
 }
 
-// listen binds the socket to the bridge, which may have been recreated, and accepts IGMP and the given
+// bindAndFilter binds the socket to the bridge, which may have been recreated, and accepts IGMP and the given
 // groups. A BPF filter drops other packets without copying them.
-func (s *ports) listen(groups []netip.Addr) error {
-	if s.bound == 0 || !slices.Equal(groups, s.groups) {
-		err := s.filter(groups)
+func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
+	if s.boundIndex == 0 || !slices.Equal(groups, s.groups) {
+		err := s.attachFilter(groups)
 		// A long filter does not fit if net.core.optmem_max is smaller than usual.
 		if errors.Is(err, unix.ENOMEM) {
-			err = s.filter([]netip.Addr{payload.EveryGroup, payload.Broadcast})
+			err = s.attachFilter([]netip.Addr{payload.EveryGroup, payload.Broadcast})
 		}
 		if err != nil {
 			return fmt.Errorf("filter multicast: %w", err)
@@ -102,22 +104,22 @@ func (s *ports) listen(groups []netip.Addr) error {
 		s.mtu.Store(int32(mtu))
 	}
 
-	index, ok := s.index(host.Bridge)
-	if !ok || index == s.bound {
+	index, ok := s.linkIndex(host.Bridge)
+	if !ok || index == s.boundIndex {
 		return nil
 	}
-	if err := s.control(func(fd int) error {
+	if err := s.withFD(func(fd int) error {
 		return errors.Join(unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
-			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: everything, Ifindex: index}))
+			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}))
 	}); err != nil {
 		return fmt.Errorf("listen on %s: %w", host.Bridge, err)
 	}
-	s.bound = index
+	s.boundIndex = index
 	return nil
 }
 
-// read returns the next packet, in b.
-func (s *ports) read(b []byte) (n int, err error) {
+// readPacket returns the next packet, in b.
+func (s *bridgeSocket) readPacket(b []byte) (n int, err error) {
 	wait := s.raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), b, 0)
 		return !errors.Is(err, unix.EAGAIN)
@@ -125,10 +127,10 @@ func (s *ports) read(b []byte) (n int, err error) {
 	return n, errors.Join(wait, err)
 }
 
-// write sends a packet to the container behind an interface.
-func (s *ports) write(index int, pkt packet) error {
+// writePacket sends a packet to the container behind an interface.
+func (s *bridgeSocket) writePacket(index int, pkt packet) error {
 	to := &unix.SockaddrLinklayer{
-		Protocol: ipv4,
+		Protocol: ipv4Protocol,
 		Ifindex:  index,
 		Halen:    6,
 		Addr:     [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff},
@@ -139,7 +141,7 @@ func (s *ports) write(index int, pkt packet) error {
 		to.Addr = [8]byte{0x01, 0x00, 0x5e, g[1] & 0x7f, g[2], g[3]}
 	}
 
-	return s.control(func(fd int) error {
+	return s.withFD(func(fd int) error {
 		for f := range pkt.fragments(int(s.mtu.Load())) {
 			if err := unix.Sendto(fd, f, unix.MSG_DONTWAIT, to); err != nil {
 				return err
@@ -149,9 +151,9 @@ func (s *ports) write(index int, pkt packet) error {
 	})
 }
 
-// lost returns how many packets the kernel has dropped since the last call.
-func (s *ports) lost() (n uint64) {
-	_ = s.control(func(fd int) error {
+// takeDropCount returns how many packets the kernel has dropped since the last call.
+func (s *bridgeSocket) takeDropCount() (n uint64) {
+	_ = s.withFD(func(fd int) error {
 		stats, err := unix.GetsockoptTpacketStats(fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
 		if err == nil {
 			n = uint64(stats.Drops)
@@ -161,20 +163,20 @@ func (s *ports) lost() (n uint64) {
 	return n
 }
 
-func (s *ports) filter(groups []netip.Addr) error {
+func (s *bridgeSocket) attachFilter(groups []netip.Addr) error {
 	code, err := bpf.Assemble(filterFor(groups))
 	if err != nil {
 		return err
 	}
 	prog := unix.SockFprog{Len: uint16(len(code)), Filter: (*unix.SockFilter)(unsafe.Pointer(&code[0]))}
-	return s.control(func(fd int) error {
+	return s.withFD(func(fd int) error {
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &prog)
 	})
 }
 
-// maxFilter limits the groups in a filter. The old and the new program together must fit in
+// maxFilterGroups limits the groups in a filter. The old and the new program together must fit in
 // net.core.optmem_max, which is 20 KiB on many kernels.
-const maxFilter = 200
+const maxFilterGroups = 200
 
 func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 	const unicast, broadcast = 0, 1 // PACKET_HOST and PACKET_BROADCAST
@@ -201,7 +203,7 @@ func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 	if slices.Contains(groups, payload.Broadcast) {
 		verdict(bpf.JumpEqual, binary.BigEndian.Uint32(allSystems.AsSlice()), pass)
 	}
-	if slices.Contains(groups, payload.EveryGroup) || len(groups) > maxFilter {
+	if slices.Contains(groups, payload.EveryGroup) || len(groups) > maxFilterGroups {
 		verdict(bpf.JumpGreaterOrEqual, binary.BigEndian.Uint32(payload.EveryGroup.AsSlice()), pass)
 		groups = nil
 	}

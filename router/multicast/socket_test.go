@@ -28,7 +28,7 @@ func TestSmallSocketFilterLimit(t *testing.T) {
 				t.Log("not run:", err)
 				return
 			}
-			socket, err := openPorts()
+			socket, err := openBridgeSocket()
 			if err != nil {
 				t.Error(err)
 				return
@@ -36,14 +36,14 @@ func TestSmallSocketFilterLimit(t *testing.T) {
 
 			// The second filter briefly coexists with the first.
 			for first := range byte(2) {
-				groups := make([]netip.Addr, maxFilter)
+				groups := make([]netip.Addr, maxFilterGroups)
 				for i := range groups {
 					groups[i] = netip.AddrFrom4([4]byte{239, first, 0, byte(i)})
 				}
-				if err := socket.filter(groups); (err == nil) != whole {
-					t.Errorf("a filter for %d groups in %s bytes: %v", maxFilter, room, err)
+				if err := socket.attachFilter(groups); (err == nil) != whole {
+					t.Errorf("a filter for %d groups in %s bytes: %v", maxFilterGroups, room, err)
 				}
-				if err := socket.listen(groups); err != nil {
+				if err := socket.bindAndFilter(groups); err != nil {
 					t.Errorf("listen with a filter limit of %s bytes failed: %v", room, err)
 				}
 			}

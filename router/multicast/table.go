@@ -35,13 +35,13 @@ const (
 	withdrawDelay   = time.Minute
 	minAnnounceTime = 10 * time.Minute
 
-	// outPerSecond limits the bytes that one container sends to other hosts, counting each copy.
-	outPerSecond = 16 << 20
-	// inPerSecond and inBurst limit what all other hosts together send to this one, in bytes.
-	inPerSecond = 128 << 20
-	inBurst     = 32 << 20
-	// overhead is the approximate encapsulation overhead of a packet between hosts, in bytes.
-	overhead = 120
+	// outBytesPerSecond limits the bytes that one container sends to other hosts, counting each copy.
+	outBytesPerSecond = 16 << 20
+	// inBytesPerSecond and inBurstBytes limit what all other hosts together send to this one, in bytes.
+	inBytesPerSecond = 128 << 20
+	inBurstBytes     = 32 << 20
+	// encapOverhead is the approximate encapsulation overhead of a packet between hosts, in bytes.
+	encapOverhead = 120
 )
 
 // table tracks the group memberships of local containers and of other hosts.
@@ -50,29 +50,29 @@ type table struct {
 	byAddr     map[netip.Addr]*container
 	announced  map[payload.Membership]announcement // what this host announces
 
-	hosts map[netip.Addr][]remote // by group
-	peers map[peer.ID][]netip.Prefix
+	remoteMembers  map[netip.Addr][]remoteMember // by group
+	allowedSources map[peer.ID][]netip.Prefix
 }
 
 // container is a local container.
 type container struct {
 	host.Local
-	index     int                      // of its interface
-	groups    map[netip.Addr]time.Time // time of the last report for each group
-	nextQuery time.Time
-	limit     *rate.Limiter // of what it sends to other hosts
-	reports   *rate.Limiter // of its IGMP records
+	linkIndex   int                      // of its interface
+	groups      map[netip.Addr]time.Time // time of the last report for each group
+	nextQuery   time.Time
+	sendLimit   *rate.Limiter // of what it sends to other hosts
+	reportLimit *rate.Limiter // of its IGMP records
 }
 
 // announcement records when a group was first announced and when it last had a member.
-type announcement struct{ since, wanted time.Time }
+type announcement struct{ announcedAt, lastWanted time.Time }
 
 func (t announcement) expired(now time.Time) bool {
-	return now.Sub(t.wanted) > withdrawDelay && now.Sub(t.since) > minAnnounceTime
+	return now.Sub(t.lastWanted) > withdrawDelay && now.Sub(t.announcedAt) > minAnnounceTime
 }
 
-// remote is another host with members of a group in a subnet.
-type remote struct {
+// remoteMember is another host with members of a group in a subnet.
+type remoteMember struct {
 	id     peer.ID
 	subnet netip.Prefix
 }
@@ -94,12 +94,12 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 		}
 
 		c := was[workload.Veth]
-		if c == nil || c.index != i {
+		if c == nil || c.linkIndex != i {
 			c = &container{
-				index:   i,
-				groups:  map[netip.Addr]time.Time{},
-				limit:   rate.NewLimiter(outPerSecond, outPerSecond),
-				reports: rate.NewLimiter(reportsPerSecond, reportsPerSecond),
+				linkIndex:   i,
+				groups:      map[netip.Addr]time.Time{},
+				sendLimit:   rate.NewLimiter(outBytesPerSecond, outBytesPerSecond),
+				reportLimit: rate.NewLimiter(reportsPerSecond, reportsPerSecond),
 			}
 		}
 
@@ -114,29 +114,29 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 // setHosts sets the memberships of all hosts. On the first call it adopts this host's own announcements from
 // before the restart, so that they remain while its containers are queried.
 func (t *table) setHosts(now time.Time, self peer.ID, all map[peer.ID][]payload.Membership) (news bool) {
-	first := t.hosts == nil
-	t.hosts = map[netip.Addr][]remote{}
+	first := t.remoteMembers == nil
+	t.remoteMembers = map[netip.Addr][]remoteMember{}
 	for id, ms := range all {
 		for _, m := range ms {
 			switch {
 			case id != self:
-				t.hosts[m.Group] = append(t.hosts[m.Group], remote{id, m.Subnet})
+				t.remoteMembers[m.Group] = append(t.remoteMembers[m.Group], remoteMember{id, m.Subnet})
 			case first:
-				t.announced[m], news = announcement{wanted: now}, true
+				t.announced[m], news = announcement{lastWanted: now}, true
 			}
 		}
 	}
 	return news
 }
 
-// mayReport reports whether n more IGMP records of a container are within its limit.
-func (t *table) mayReport(now time.Time, from netip.Addr, n int) bool {
+// claimReportQuota reports whether n more IGMP records of a container are within its limit.
+func (t *table) claimReportQuota(now time.Time, from netip.Addr, n int) bool {
 	c := t.byAddr[from]
-	return c == nil || c.reports.AllowN(now, n)
+	return c == nil || c.reportLimit.AllowN(now, n)
 }
 
 // applyReports applies a container's reports, and reports whether it has joined or left a group.
-func (t *table) applyReports(now time.Time, from netip.Addr, reports []report) (news bool) {
+func (t *table) applyReports(now time.Time, from netip.Addr, reports []groupReport) (news bool) {
 	c := t.byAddr[from]
 	if c == nil {
 		return false
@@ -145,7 +145,7 @@ func (t *table) applyReports(now time.Time, from netip.Addr, reports []report) (
 	for _, rep := range reports {
 		last, was := c.groups[rep.group]
 		switch {
-		case rep.blocked:
+		case rep.sourcesBlocked:
 			// The last report is backdated, so that the membership expires after blockTimeout.
 			if soon := now.Add(blockTimeout - membershipTimeout); was && last.After(soon) {
 				c.groups[rep.group], c.nextQuery = soon, now
@@ -158,7 +158,7 @@ func (t *table) applyReports(now time.Time, from netip.Addr, reports []report) (
 
 		_, is := c.groups[rep.group]
 		news = news || was != is
-		if rep.alone {
+		if rep.suppressesOthers {
 			t.assumeMembers(now, c.subnetOf(from), rep.group)
 		}
 	}
@@ -187,12 +187,12 @@ func (c *container) subnetOf(a netip.Addr) (subnet netip.Prefix) {
 	return subnet
 }
 
-// due returns the interfaces of the containers to query now.
-func (t *table) due(now time.Time) (links []int) {
+// takeDueQueries returns the interfaces of the containers to query now.
+func (t *table) takeDueQueries(now time.Time) (links []int) {
 	for _, c := range t.containers {
 		if !c.UnicastOnly && !now.Before(c.nextQuery) {
 			c.nextQuery = now.Add(queryInterval)
-			links = append(links, c.index)
+			links = append(links, c.linkIndex)
 		}
 	}
 	return links
@@ -214,18 +214,18 @@ func (t *table) updateAnnounced(now time.Time) (news bool) {
 			return now.Sub(last) > membershipTimeout
 		})
 		for _, a := range c.Addrs {
-			news = t.want(now, a.Masked(), payload.Broadcast) || news
+			news = t.markWanted(now, a.Masked(), payload.Broadcast) || news
 			for g := range c.groups {
-				news = t.want(now, a.Masked(), g) || news
+				news = t.markWanted(now, a.Masked(), g) || news
 			}
 		}
 	}
 	return news
 }
 
-// want marks a group as wanted. Beyond maxAnnounced it requests all groups instead, until there is room
+// markWanted marks a group as wanted. Beyond maxAnnounced it requests all groups instead, until there is room
 // again.
-func (t *table) want(now time.Time, subnet netip.Prefix, group netip.Addr) (news bool) {
+func (t *table) markWanted(now time.Time, subnet netip.Prefix, group netip.Addr) (news bool) {
 	membership := payload.Membership{Subnet: subnet, Group: group}
 	if _, named := t.announced[membership]; !named && group != payload.Broadcast {
 		all := payload.Membership{Subnet: subnet, Group: payload.EveryGroup}
@@ -238,20 +238,20 @@ func (t *table) want(now time.Time, subnet netip.Prefix, group netip.Addr) (news
 
 	announced, was := t.announced[membership]
 	if !was {
-		announced.since = now
+		announced.announcedAt = now
 	}
-	announced.wanted = now
+	announced.lastWanted = now
 	t.announced[membership] = announced
 	return !was
 }
 
-// members returns the sorted hosts of each group.
-func (t *table) members(self peer.ID) map[payload.Membership][]peer.ID {
+// hostsByGroup returns the sorted hosts of each group.
+func (t *table) hostsByGroup(self peer.ID) map[payload.Membership][]peer.ID {
 	all := map[payload.Membership][]peer.ID{}
 	for m := range t.announced {
 		all[m] = append(all[m], self)
 	}
-	for g, hosts := range t.hosts {
+	for g, hosts := range t.remoteMembers {
 		for _, h := range hosts {
 			m := payload.Membership{Subnet: h.subnet, Group: g}
 			all[m] = append(all[m], h.id)
@@ -264,40 +264,40 @@ func (t *table) members(self peer.ID) map[payload.Membership][]peer.ID {
 	return all
 }
 
-// wanted returns the groups with members on other hosts. Packets for other groups need not be captured.
-func (t *table) wanted() []netip.Addr {
-	return slices.SortedFunc(maps.Keys(t.hosts), netip.Addr.Compare)
+// remoteGroups returns the groups with members on other hosts. Packets for other groups need not be captured.
+func (t *table) remoteGroups() []netip.Addr {
+	return slices.SortedFunc(maps.Keys(t.remoteMembers), netip.Addr.Compare)
 }
 
-// targets returns the hosts to forward a local container's packet to, and the sender's subnet. may is false
+// routeOutbound returns the hosts to forward a local container's packet to, and the sender's subnet. may is false
 // if the container has exceeded its rate limit.
-func (t *table) targets(now time.Time, pkt packet) (ids []peer.ID, subnet netip.Prefix, may bool) {
+func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet netip.Prefix, may bool) {
 	c := t.byAddr[pkt.src]
 	if c == nil {
 		return nil, subnet, true
 	}
 
 	subnet = c.subnetOf(pkt.src)
-	candidates := t.hosts[payload.Broadcast]
+	candidates := t.remoteMembers[payload.Broadcast]
 	if pkt.dst.IsMulticast() && pkt.dst != allSystems {
-		candidates = slices.Concat(t.hosts[pkt.dst], t.hosts[payload.EveryGroup])
+		candidates = slices.Concat(t.remoteMembers[pkt.dst], t.remoteMembers[payload.EveryGroup])
 	} else if !isBroadcast(pkt, subnet) {
 		return nil, subnet, true
 	}
 
 	// A host without an allowed address in the subnet may use that subnet for another network.
 	for _, h := range candidates {
-		if h.subnet == subnet && slices.ContainsFunc(t.peers[h.id], subnet.Overlaps) && !slices.Contains(ids, h.id) {
+		if h.subnet == subnet && slices.ContainsFunc(t.allowedSources[h.id], subnet.Overlaps) && !slices.Contains(ids, h.id) {
 			ids = append(ids, h.id)
 		}
 	}
-	return ids, subnet, c.limit.AllowN(now, len(ids)*(len(pkt.raw)+overhead))
+	return ids, subnet, c.sendLimit.AllowN(now, len(ids)*(len(pkt.raw)+encapOverhead))
 }
 
-// receivers returns the interfaces that receive another host's packet from subnet. Containers in a wider,
+// routeInbound returns the interfaces that receive another host's packet from subnet. Containers in a wider,
 // enclosing subnet do not. ok is false if that host may not use the source address.
-func (t *table) receivers(from peer.ID, subnet netip.Prefix, pkt packet) (links []int, ok bool) {
-	if !slices.ContainsFunc(t.peers[from], func(a netip.Prefix) bool { return a.Contains(pkt.src) }) {
+func (t *table) routeInbound(from peer.ID, subnet netip.Prefix, pkt packet) (links []int, ok bool) {
+	if !slices.ContainsFunc(t.allowedSources[from], func(a netip.Prefix) bool { return a.Contains(pkt.src) }) {
 		return nil, false
 	}
 
@@ -306,7 +306,7 @@ func (t *table) receivers(from peer.ID, subnet netip.Prefix, pkt packet) (links 
 		if !c.UnicastOnly && slices.ContainsFunc(c.Addrs, func(a netip.Prefix) bool {
 			return a.Masked() == subnet && (member || isBroadcast(pkt, subnet))
 		}) {
-			links = append(links, c.index)
+			links = append(links, c.linkIndex)
 		}
 	}
 	return links, true

@@ -47,8 +47,8 @@ func member(subnet, group string) payload.Membership {
 	return payload.Membership{Subnet: netip.MustParsePrefix(subnet), Group: addr(group)}
 }
 
-func joins(group string) []report  { return []report{{group: addr(group), member: true}} }
-func leaves(group string) []report { return []report{{group: addr(group)}} }
+func joins(group string) []groupReport  { return []groupReport{{group: addr(group), member: true}} }
+func leaves(group string) []groupReport { return []groupReport{{group: addr(group)}} }
 
 func (t *table) says() (out []string) {
 	for m := range t.announced {
@@ -94,15 +94,15 @@ func TestGroupsAreAnnounced(t *testing.T) {
 // With IGMPv1 or IGMPv2, one member reports for all in its subnet, including members that were never heard from.
 func TestIGMPReportSuppression(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"), local("c", "10.33.0.1/24"), local("wide", "10.40.0.1/12"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
-	tb.applyReports(began, addr("10.32.0.1"), []report{{addr("239.1.2.3"), true, true, false}})
-	got, _ := tb.receivers(bob, netip.MustParsePrefix("10.32.0.0/16"), packet{src: addr("10.32.4.1"), dst: addr("239.1.2.3")})
+	tb.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
+	tb.applyReports(began, addr("10.32.0.1"), []groupReport{{addr("239.1.2.3"), true, true, false}})
+	got, _ := tb.routeInbound(bob, netip.MustParsePrefix("10.32.0.0/16"), packet{src: addr("10.32.4.1"), dst: addr("239.1.2.3")})
 	slices.Sort(got)
 	wants(t, "members", got, []int{1, 2})
 	wants(t, "groups in other subnets", len(tb.containers["c"].groups)+len(tb.containers["wide"].groups), 0)
 
 	for i := range maxGroups {
-		tb.applyReports(began, addr("10.32.0.1"), []report{{netip.AddrFrom4([4]byte{239, 9, byte(i >> 8), byte(i)}), true, true, false}})
+		tb.applyReports(began, addr("10.32.0.1"), []groupReport{{netip.AddrFrom4([4]byte{239, 9, byte(i >> 8), byte(i)}), true, true, false}})
 	}
 	tb.applyReports(began, addr("10.32.0.2"), joins("239.1.1.1"))
 	_, heard := tb.containers["b"].groups[addr("239.1.1.1")]
@@ -116,13 +116,13 @@ func TestMembershipsExpire(t *testing.T) {
 	tb.applyReports(began, addr("10.32.0.1"), joins("239.1.2.3"))
 	tb.applyReports(began, addr("10.32.0.2"), joins("239.1.2.3"))
 
-	wants(t, "both are asked", len(tb.due(began)), 2)
-	wants(t, "not at once again", len(tb.due(began.Add(queryInterval-1))), 0)
-	wants(t, "but later", len(tb.due(began.Add(queryInterval))), 2)
+	wants(t, "both are asked", len(tb.takeDueQueries(began)), 2)
+	wants(t, "not at once again", len(tb.takeDueQueries(began.Add(queryInterval-1))), 0)
+	wants(t, "but later", len(tb.takeDueQueries(began.Add(queryInterval))), 2)
 
 	// With IGMPv2, one container reports for all.
 	half := began.Add(membershipTimeout / 2)
-	tb.applyReports(half, addr("10.32.0.1"), []report{{addr("239.1.2.3"), true, true, false}})
+	tb.applyReports(half, addr("10.32.0.1"), []groupReport{{addr("239.1.2.3"), true, true, false}})
 	tb.updateAnnounced(began.Add(membershipTimeout + 1))
 	wants(t, "b is a member while a reports", groups("b"), 1)
 	tb.applyReports(half.Add(1), addr("10.32.0.1"), joins("239.1.2.3"))
@@ -136,7 +136,7 @@ func TestMembershipsExpire(t *testing.T) {
 	is["a"] = 9
 	tb.setLocal([]host.Local{a, b}, is.index)
 	wants(t, "a after a restart", groups("a"), 0)
-	wants(t, "a is asked at once", tb.due(half), []int{9})
+	wants(t, "a is asked at once", tb.takeDueQueries(half), []int{9})
 
 	delete(is, "a")
 	tb.setLocal([]host.Local{a}, is.index)
@@ -203,8 +203,8 @@ func TestGroupChurnWritesFewEntries(t *testing.T) {
 
 func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("c", "10.33.0.1/24"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.33.0.128/25")}}
-	tb.peers[peer.ID{8}] = []netip.Prefix{netip.MustParsePrefix("10.34.0.0/22")}
+	tb.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.33.0.128/25")}}
+	tb.allowedSources[peer.ID{8}] = []netip.Prefix{netip.MustParsePrefix("10.34.0.0/22")}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
 		{8}:  {member("10.32.0.0/16", "239.1.1.1")}, // its addresses in that subnet are refused
 		here: {member("10.32.0.0/16", "239.1.1.1")},
@@ -229,16 +229,16 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 		{"10.32.0.1", "10.32.0.2", nil},
 		{"10.32.0.9", "239.1.1.1", nil}, // the source is not a container
 	} {
-		got, _, _ := tb.targets(began, packet{src: addr(tc.from), dst: addr(tc.to)})
+		got, _, _ := tb.routeOutbound(began, packet{src: addr(tc.from), dst: addr(tc.to)})
 		slices.SortFunc(got, peer.ID.Compare)
 		if !slices.Equal(got, tc.want) {
 			t.Errorf("from %s to %s: %v, want %v", tc.from, tc.to, got, tc.want)
 		}
 	}
 
-	wants(t, "what is read from the bridge", tb.wanted(), "[224.0.0.0 239.1.1.1 255.255.255.255]")
-	wants(t, "members of a group", tb.members(here)[member("10.32.0.0/16", "239.1.1.1")], []peer.ID{here, bob, {8}, {9}})
-	wants(t, "hosts that get broadcast", tb.members(here)[member("10.32.0.0/16", "255.255.255.255")], []peer.ID{bob})
+	wants(t, "what is read from the bridge", tb.remoteGroups(), "[224.0.0.0 239.1.1.1 255.255.255.255]")
+	wants(t, "members of a group", tb.hostsByGroup(here)[member("10.32.0.0/16", "239.1.1.1")], []peer.ID{here, bob, {8}, {9}})
+	wants(t, "hosts that get broadcast", tb.hostsByGroup(here)[member("10.32.0.0/16", "255.255.255.255")], []peer.ID{bob})
 	wants(t, "what the log said is kept at first", slices.Collect(maps.Keys(tb.announced)), []payload.Membership{member("10.32.0.0/16", "239.1.1.1")})
 }
 
@@ -251,14 +251,14 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 		"the end of the container": func(far *table, _ time.Time) { far.setLocal(nil, nil) },
 	} {
 		sender, _ := tableOf(near...)
-		sender.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
+		sender.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
 		far, _ := tableOf(local("b", "10.32.4.1/16"))
-		far.peers = map[peer.ID][]netip.Prefix{here: {netip.MustParsePrefix("10.32.0.0/22")}}
+		far.allowedSources = map[peer.ID][]netip.Prefix{here: {netip.MustParsePrefix("10.32.0.0/22")}}
 		packet := packet{src: addr("10.32.0.1"), dst: addr("239.1.1.1")}
 		sent := func(now time.Time) int {
 			far.updateAnnounced(now)
 			sender.setHosts(now, here, map[peer.ID][]payload.Membership{bob: slices.Collect(maps.Keys(far.announced))})
-			ids, _, _ := sender.targets(now, packet)
+			ids, _, _ := sender.routeOutbound(now, packet)
 			return len(ids)
 		}
 
@@ -271,7 +271,7 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 			far.updateAnnounced(now)
 		}
 		wants(t, what+": in the end", sent(began.Add(membershipTimeout+minAnnounceTime+withdrawDelay)), 0)
-		links, _ := far.receivers(here, netip.MustParsePrefix("10.32.0.0/16"), packet)
+		links, _ := far.routeInbound(here, netip.MustParsePrefix("10.32.0.0/16"), packet)
 		wants(t, what+": members", len(links), 0)
 	}
 }
@@ -279,29 +279,29 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 // A container that floods does not reduce the share of the others.
 func TestFloodIsLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
+	tb.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
 		bob: {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/16", "239.1.1.2")},
 		eve: {member("10.32.0.0/16", "239.1.1.1")},
 	})
 	sends := func(from, to string, n int) (passed int) {
-		p := packet{src: addr(from), dst: addr(to), raw: make([]byte, 1<<14-overhead)}
+		p := packet{src: addr(from), dst: addr(to), raw: make([]byte, 1<<14-encapOverhead)}
 		for range n {
-			if ids, _, may := tb.targets(began, p); may {
+			if ids, _, may := tb.routeOutbound(began, p); may {
 				passed += len(ids)
 			}
 		}
 		return passed
 	}
 
-	wants(t, "a floods two hosts", sends("10.32.0.1", "239.1.1.1", 5000), outPerSecond>>14)
+	wants(t, "a floods two hosts", sends("10.32.0.1", "239.1.1.1", 5000), outBytesPerSecond>>14)
 	wants(t, "b is heard", sends("10.32.0.2", "239.1.1.2", 100), 100)
 	wants(t, "a for a group that nobody wants", sends("10.32.0.1", "239.9.9.9", 100), 0)
 }
 
 func TestOnlyMembersReceive(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"), local("c", "10.33.0.1/24"), local("d", "10.32.0.3/32"), local("wide", "10.32.0.4/12"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22"), netip.MustParsePrefix("10.33.0.0/24")}}
+	tb.allowedSources = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22"), netip.MustParsePrefix("10.33.0.0/24")}}
 	for _, from := range []string{"10.32.0.1", "10.33.0.1", "10.32.0.3", "10.32.0.4"} {
 		tb.applyReports(began, addr(from), joins("239.1.1.1"))
 	}
@@ -328,7 +328,7 @@ func TestOnlyMembersReceive(t *testing.T) {
 		if tc.from == "10.33.0.7" {
 			bits = 24
 		}
-		got, may := tb.receivers(tc.by, netip.PrefixFrom(addr(tc.from), bits).Masked(), packet{src: addr(tc.from), dst: addr(tc.to)})
+		got, may := tb.routeInbound(tc.by, netip.PrefixFrom(addr(tc.from), bits).Masked(), packet{src: addr(tc.from), dst: addr(tc.to)})
 		slices.Sort(got)
 		if !slices.Equal(got, tc.want) || may != tc.may {
 			t.Errorf("from %s to %s: %v %v, want %v %v", tc.from, tc.to, got, may, tc.want, tc.may)

@@ -45,7 +45,7 @@ func TestBatchesFromTCPKeepTheirDatagrams(t *testing.T) {
 		Log:    slog.New(slog.DiscardHandler),
 	})
 	defer r.closePaths()
-	path, err := r.path(time.Now(), peer.ID{1}, true)
+	path, err := r.pathTo(time.Now(), peer.ID{1}, true)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,38 +22,38 @@ type batchStream interface {
 	Pending() bool // Receive would not wait
 }
 
-// connect dials a host over TCP and carries datagrams until the connection closes.
-func (r *Relay) connect(ctx context.Context, path *relayPath) {
-	soon, cancel := context.WithTimeout(ctx, tcpEvery)
+// dialTCP dials a host over TCP and carries datagrams until the connection closes.
+func (r *Relay) dialTCP(ctx context.Context, path *relayPath) {
+	soon, cancel := context.WithTimeout(ctx, tcpDialInterval)
 	defer cancel()
-	tcp, err := r.o.Connect(soon, path.id)
+	tcp, err := r.opts.Connect(soon, path.id)
 	if err != nil {
-		r.o.Log.Debug("cannot connect over TCP", "peer", path.id.String(), "err", err)
+		r.opts.Log.Debug("cannot connect over TCP", "peer", path.id.String(), "err", err)
 		return
 	}
 	defer context.AfterFunc(ctx, tcp.Close)()
-	r.stream(path, tcp, r.o.Self.Compare(path.id) < 0)
+	r.serveTCP(path, tcp, r.opts.Self.Compare(path.id) < 0)
 }
 
 // Serve carries the datagrams of an incoming TCP connection until it closes.
 func (r *Relay) Serve(id peer.ID, tcp Stream) {
-	if path, err := r.path(time.Now(), id, true); path != nil {
-		r.stream(path, tcp, id.Compare(r.o.Self) < 0)
+	if path, err := r.pathTo(time.Now(), id, true); path != nil {
+		r.serveTCP(path, tcp, id.Compare(r.opts.Self) < 0)
 	} else if err != nil {
-		r.o.Log.Warn("cannot serve a TCP fallback connection", "peer", id.String(), "err", err)
+		r.opts.Log.Warn("cannot serve a TCP fallback connection", "peer", id.String(), "err", err)
 	}
 }
 
-func (r *Relay) stream(path *relayPath, tcp Stream, first bool) {
+func (r *Relay) serveTCP(path *relayPath, tcp Stream, first bool) {
 	defer tcp.Close()
-	if drop := path.connect(time.Now(), tcp, first); drop == tcp {
+	if drop := path.adoptTCP(time.Now(), tcp, first); drop == tcp {
 		return
 	} else if drop != nil {
 		drop.Close()
 	}
 
-	r.o.Log.Info("connected to a peer over TCP, which is slow: UDP does not get through", "peer", path.id.String())
-	r.o.Works()
+	r.opts.Log.Info("connected to a peer over TCP, which is slow: UDP does not get through", "peer", path.id.String())
+	r.opts.Works()
 	ended := make(chan struct{})
 	var beats sync.WaitGroup
 	beats.Go(func() { sendKeepalives(tcp, ended) })
@@ -62,7 +62,7 @@ func (r *Relay) stream(path *relayPath, tcp Stream, first bool) {
 	close(ended)
 	tcp.Close()
 	beats.Wait()
-	path.disconnect(time.Now(), tcp)
+	path.clearTCP(time.Now(), tcp)
 }
 
 // receiveByTCP writes a connection's datagrams to the device until it closes. Those that arrive together form a batch.
@@ -89,7 +89,7 @@ func (r *Relay) receiveByTCP(path *relayPath, tcp Stream) {
 		case err != nil:
 			return
 		case len(datagram) == 0: // a keepalive
-		case !r.byTCP.Allow(time.Now(), path.id, len(datagram)):
+		case !r.tcpLimit.Allow(time.Now(), path.id, len(datagram)):
 			r.dropped.Add(1)
 		default:
 			// No datagram of a batch may be longer than the first, and only the last may be shorter.

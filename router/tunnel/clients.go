@@ -17,9 +17,9 @@ func (t *Tunnels) PlanClients(clients []peer.Config) {
 	t.clients = clients
 }
 
-// callFor is how long a client is called. WireGuard retries for another 90 s. Afterwards the gateway stays silent
+// clientCallTime is how long a client is called. WireGuard retries for another 90 s. Afterwards the gateway stays silent
 // towards the endpoint of a client that has left.
-const callFor = time.Minute
+const clientCallTime = time.Minute
 
 // withClients returns the hosts' configurations plus those of the clients. A planned host keeps its key, even between
 // Plan and PlanClients.
@@ -34,7 +34,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 		}
 
 		h, exists := t.statuses[client.PublicKey]
-		since := t.calling[client.PublicKey]
+		since := t.callingSince[client.PublicKey]
 		// A client that the device already has may have roamed, so its endpoint is left alone.
 		if exists {
 			client.Endpoint = netip.AddrPort{}
@@ -42,7 +42,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 			since = time.Now()
 		}
 
-		if h.LastHandshake.IsZero() && time.Since(since) < callFor {
+		if h.LastHandshake.IsZero() && time.Since(since) < clientCallTime {
 			calling[client.PublicKey] = since
 		} else {
 			client.Keepalive = 0
@@ -50,7 +50,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 		hosts = append(hosts, client)
 	}
 
-	t.calling = calling
+	t.callingSince = calling
 	return hosts
 }
 

@@ -42,8 +42,8 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 			tunnel.path.Asked(ago(tc.asked))
 		}
 
-		tt := Tunnels{statuses: map[peer.Key]peerStatus{p.Config.PublicKey: tunnel}, observed: map[peer.ID]observedJoin{p.ID: {st.Endpoint, ago(tc.joined)}}}
-		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: tc.live}, p); got != tc.want || (got && at != st.Endpoint) {
+		tt := Tunnels{statuses: map[peer.Key]peerStatus{p.Config.PublicKey: tunnel}, observedJoins: map[peer.ID]observedJoin{p.ID: {st.Endpoint, ago(tc.joined)}}}
+		if at, got := tt.udpBlocked(now, mesh.Host{ID: p.ID, Liveness: tc.live}, p); got != tc.want || (got && at != st.Endpoint) {
 			t.Errorf("%s: closed = %t at %v, want %t at %v", tc.what, got, at, tc.want, st.Endpoint)
 		}
 	}
@@ -78,8 +78,8 @@ func TestUnusedTCPFallbackCausesNoNotice(t *testing.T) {
 	fallback, _, _ := tn.Relays().Way(p.ID)
 	for at, want := range map[netip.AddrPort]int{fallback: 1, direct: 0} {
 		now := time.Now()
-		tn.observe(now, []peer.Status{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
-		if got := tn.ClosedNotices(tn.o.State()); len(got) != want {
+		tn.recordStatuses(now, []peer.Status{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
+		if got := tn.ClosedNotices(tn.opts.State()); len(got) != want {
 			t.Errorf("with a tunnel to %v, the notices are %q, want %d", at, got, want)
 		}
 	}

@@ -15,7 +15,7 @@ func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
 	for id, k := range t.keys {
 		h := t.statuses[k]
 		// Until a packet arrives, the endpoint of an adopted device may be one that the last router was only trying.
-		if at := h.path.Direct(); at.IsValid() && !h.at.IsZero() {
+		if at := h.path.Direct(); at.IsValid() && !h.lastReceived.IsZero() {
 			out[id] = at.Addr()
 		}
 	}

@@ -84,13 +84,13 @@ func DisputeNotices(disputes []Dispute) []string {
 	return out
 }
 
-// nameDisputes reports each new dispute to the mesh once. apply is held.
-func (t *Tunnels) nameDisputes(disputes []Dispute) {
+// reportNewDisputes reports each new dispute to the mesh once. applyMu is held.
+func (t *Tunnels) reportNewDisputes(disputes []Dispute) {
 	current := make(map[Dispute]bool, len(disputes))
 	for _, d := range disputes {
 		current[d] = true
 		if !t.disputes[d] {
-			t.o.Reject(d.Host, d)
+			t.opts.Reject(d.Host, d)
 		}
 	}
 	t.disputes = current

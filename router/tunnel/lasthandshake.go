@@ -13,7 +13,7 @@ func (t *Tunnels) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
 	k, known := t.keys[id]
 	t.mu.Unlock()
 
-	h, ok := t.session(k)
+	h, ok := t.cachedStatus(k)
 	return h.path.SessionAge(time.Now()), known && ok
 }
 
@@ -26,14 +26,14 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 	h := t.statuses[t.keys[id]]
 	now := time.Now()
 	handshake := h.path.LastHandshake(now)
-	if h.at.After(handshake) {
-		return walltime.Rebase(h.at, now)
+	if h.lastReceived.After(handshake) {
+		return walltime.Rebase(h.lastReceived, now)
 	}
 	return handshake
 }
 
 // renewRejected recreates the hosts and clients whose session has expired while in use, so that the device accepts
-// their handshakes even if their clock was set back. apply is held, and the device has just been read.
+// their handshakes even if their clock was set back. applyMu is held, and the device has just been read.
 func (t *Tunnels) renewRejected(now time.Time) {
 	var rejected []peer.Key
 	t.mu.Lock()
@@ -45,9 +45,9 @@ func (t *Tunnels) renewRejected(now time.Time) {
 	t.mu.Unlock()
 
 	for _, k := range rejected {
-		t.o.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer", "key", k)
+		t.opts.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer", "key", k)
 		if err := t.dev.Renew(k); err != nil {
-			t.o.Log.Warn("cannot reset a peer; retrying", "key", k, "err", err)
+			t.opts.Log.Warn("cannot reset a peer; retrying", "key", k, "err", err)
 		}
 	}
 }

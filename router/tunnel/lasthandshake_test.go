@@ -21,9 +21,9 @@ func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
 		tn, _, dev := searcher(t)
 		began := time.Now()
 		s := peer.Status{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
-		tn.observe(began, []peer.Status{s})
+		tn.recordStatuses(began, []peer.Status{s})
 		s.RxBytes = 32
-		tn.observe(began.Add(tc.heard), []peer.Status{s})
+		tn.recordStatuses(began.Add(tc.heard), []peer.Status{s})
 
 		tn.renewRejected(began.Add(tc.now))
 		if dev.renewals != tc.renewals {
@@ -35,8 +35,8 @@ func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
 func TestNewPeersHandshakeJustBeforeStep(t *testing.T) {
 	tn, _, _ := searcher(t)
 	polled := time.Now().Add(-time.Second)
-	tn.observe(polled, nil)
-	tn.observe(time.Now(), []peer.Status{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
+	tn.recordStatuses(polled, nil)
+	tn.recordStatuses(time.Now(), []peer.Status{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
 	if got := tn.PeerStatus(peer.Key{2}).LastHandshake; !got.Equal(polled) {
 		t.Errorf("the handshake was at %v, want the previous poll at %v", got, polled)
 	}
@@ -56,9 +56,9 @@ func TestResetCountersAreNoContact(t *testing.T) {
 			tn, planned, _ := searcher(t)
 			key := planned[0].Config.PublicKey
 			hourAgo := time.Now().Add(-time.Hour)
-			tn.observe(hourAgo, []peer.Status{{PublicKey: key}})
-			tn.observe(hourAgo, []peer.Status{{PublicKey: key, RxBytes: 5000}})
-			tn.observe(time.Now(), []peer.Status{{PublicKey: key, RxBytes: tc.rxBytes}})
+			tn.recordStatuses(hourAgo, []peer.Status{{PublicKey: key}})
+			tn.recordStatuses(hourAgo, []peer.Status{{PublicKey: key, RxBytes: 5000}})
+			tn.recordStatuses(time.Now(), []peer.Status{{PublicKey: key, RxBytes: tc.rxBytes}})
 
 			age, _ := tn.LastReceive(planned[0].ID)
 			if heard := age < time.Hour; heard != tc.heard {

@@ -77,13 +77,13 @@ func (w *moveWorld) pass(seconds int) {
 func (w *moveWorld) poll(now time.Time) {
 	from := places[w.at]
 	if w.at == "" {
-		w.plan.fails(now)
+		w.plan.recordFailure(now)
 	} else {
-		w.plan.works(now, from.at, from.mtu)
+		w.plan.recordWorking(now, from.at, from.mtu)
 	}
-	w.plan.advertises(now, w.record, w.release)
+	w.plan.recordAdvertised(now, w.record, w.release)
 
-	candidates, _ := w.plan.verify(now, w.record.Endpoints, func(a netip.Addr) int { return places[placeOf(a)].mtu })
+	candidates, _ := w.plan.startVerification(now, w.record.Endpoints, func(a netip.Addr) int { return places[placeOf(a)].mtu })
 	for _, to := range candidates {
 		name := placeOf(to.Addr())
 		w.verified = append(w.verified, name)
@@ -91,7 +91,7 @@ func (w *moveWorld) poll(now time.Time) {
 		if !udp && !slices.Contains(w.tcp, name) {
 			continue
 		}
-		if w.plan.attempt(now, from.at, to, udp) {
+		if w.plan.claimAttempt(now, from.at, to, udp) {
 			w.attempts = append(w.attempts, fmt.Sprint(w.second, " ", name))
 			if slices.Contains(w.carries, name) {
 				w.at = name

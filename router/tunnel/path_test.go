@@ -20,7 +20,7 @@ func TestJudgePaths(t *testing.T) {
 	}
 	var tn Tunnels
 	for _, p := range planned {
-		if got := tn.endpoint(time.Now(), p); got != at[0] {
+		if got := tn.nextEndpoint(time.Now(), p); got != at[0] {
 			t.Fatalf("a new peer is tried at %v", got)
 		}
 	}
@@ -34,8 +34,8 @@ func TestJudgePaths(t *testing.T) {
 	second := func(ask ...peer.ID) (move bool) {
 		t.Helper()
 		now = now.Add(time.Second)
-		tn.observe(now, statuses)
-		got, move := tn.judge(now, planned)
+		tn.recordStatuses(now, statuses)
+		got, move := tn.planPings(now, planned)
 		if !slices.Equal(got, ask) {
 			t.Fatalf("%v are asked, want %v", got, ask)
 		}
@@ -48,8 +48,8 @@ func TestJudgePaths(t *testing.T) {
 		second(peer.ID{1}, peer.ID{3})
 	}
 	// A peer without another endpoint continues to be pinged.
-	if !second(peer.ID{3}) || tn.endpoint(now, planned[0]) != at[1] || tn.endpoint(now, planned[2]).IsValid() {
-		t.Errorf("next are %v and %v", tn.endpoint(now, planned[0]), tn.endpoint(now, planned[2]))
+	if !second(peer.ID{3}) || tn.nextEndpoint(now, planned[0]) != at[1] || tn.nextEndpoint(now, planned[2]).IsValid() {
+		t.Errorf("next are %v and %v", tn.nextEndpoint(now, planned[0]), tn.nextEndpoint(now, planned[2]))
 	}
 
 	statuses[0].RxBytes, statuses[2].RxBytes = 200, 200

@@ -36,7 +36,7 @@ func TestIdlePathIsProbedOnEnteringAndLeavingARelay(t *testing.T) {
 			poll := func(times int) {
 				for range times {
 					status.LastHandshake = time.Now()
-					m.observe(time.Now(), m.status)
+					m.recordStatuses(time.Now(), m.status)
 					m.measurePaths(t.Context(), &m.wg, m.status)
 					m.wg.Wait()
 					time.Sleep(time.Second)

@@ -11,33 +11,33 @@ import (
 	"weft/peer"
 )
 
-// answerTime is how late the answer to a probe may be.
-const answerTime = 5 * time.Second
+// probeExpiry is how late the answer to a probe may be.
+const probeExpiry = 5 * time.Second
 
 // natTraversal holds the state of NAT traversal for hosts that are not directly reachable.
 type natTraversal struct {
-	news chan struct{} // signals that a path was found
+	pathFound chan struct{} // signals that a path was found
 
 	// The prober is there only during searches, since the kernel shows its sockets each UDP packet
 	// that the host gets. Run's goroutine has the next four.
-	prober  *peer.Prober
-	cannot  bool // the last attempt to open the prober failed, and that was logged
-	listens sync.WaitGroup
-	// returning is true while a tunnel looks for its wider path, which needs the prober too.
-	returning bool
+	prober     *peer.Prober
+	openFailed bool // the last attempt to open the prober failed, and that was logged
+	receivers  sync.WaitGroup
+	// movesNeedProber is true while a tunnel looks for its wider path, which needs the prober too.
+	movesNeedProber bool
 
 	searchDelay searchDelay
 
-	mu       sync.Mutex // guards the fields below
-	searches map[peer.Key]*peer.Search
-	asked    map[uint64]probe // by nonce
+	mu            sync.Mutex // guards the fields below
+	searches      map[peer.Key]*peer.Search
+	pendingProbes map[uint64]pendingProbe // by nonce
 }
 
-// probe is a probe that awaits its reply.
-type probe struct {
-	key peer.Key
-	at  netip.AddrPort
-	on  time.Time
+// pendingProbe is a probe that awaits its reply.
+type pendingProbe struct {
+	key      peer.Key
+	endpoint netip.AddrPort
+	sentAt   time.Time
 	// replied is closed by the reply. It is nil for the probes of a search.
 	replied chan struct{}
 }
@@ -50,12 +50,12 @@ func (r *natTraversal) endSearch(now time.Time, k peer.Key) {
 	}
 }
 
-// forget drops expired probes and the searches for unplanned peers.
-func (r *natTraversal) forget(now time.Time, planned map[peer.Key]peer.ID) {
+// pruneSearches drops expired probes and the searches for unplanned peers.
+func (r *natTraversal) pruneSearches(now time.Time, planned map[peer.Key]peer.ID) {
 	r.mu.Lock()
-	maps.DeleteFunc(r.asked, func(_ uint64, q probe) bool { return now.Sub(q.on) > answerTime })
+	maps.DeleteFunc(r.pendingProbes, func(_ uint64, q pendingProbe) bool { return now.Sub(q.sentAt) > probeExpiry })
 	maps.DeleteFunc(r.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
-	idle := len(r.searches) == 0 && !r.returning
+	idle := len(r.searches) == 0 && !r.movesNeedProber
 	r.mu.Unlock()
 
 	if idle {
@@ -63,8 +63,8 @@ func (r *natTraversal) forget(now time.Time, planned map[peer.Key]peer.ID) {
 	}
 }
 
-// restart resets the backoff of all searches.
-func (r *natTraversal) restart(now time.Time) {
+// restartSearches resets the backoff of all searches.
+func (r *natTraversal) restartSearches(now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.searches {
@@ -72,10 +72,10 @@ func (r *natTraversal) restart(now time.Time) {
 	}
 }
 
-// next returns the probes that are due, by nonce, and the endpoint selected by choose.
-func (r *natTraversal) next(
+// advanceSearch returns the probes that are due, by nonce, and the endpoint selected by choose.
+func (r *natTraversal) advanceSearch(
 	now time.Time, p Peer, seen []netip.AddrPort, choose func(*peer.Search) netip.AddrPort,
-) (map[uint64]probe, netip.AddrPort) {
+) (map[uint64]pendingProbe, netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -86,47 +86,47 @@ func (r *natTraversal) next(
 		r.searches[k] = s
 	}
 
-	due := map[uint64]probe{}
+	due := map[uint64]pendingProbe{}
 	for _, at := range s.Due(now, append(slices.Clip(p.Try), seen...)) {
-		due[rand.Uint64()] = probe{key: k, at: at, on: now}
+		due[rand.Uint64()] = pendingProbe{key: k, endpoint: at, sentAt: now}
 	}
-	maps.Copy(r.asked, due)
+	maps.Copy(r.pendingProbes, due)
 	return due, choose(s)
 }
 
-// send sends probes to a peer.
-func (t *Tunnels) send(p Peer, probes map[uint64]probe) {
-	if len(probes) == 0 || !t.listen() {
+// sendProbes sends probes to a peer.
+func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
+	if len(probes) == 0 || !t.ensureProber() {
 		return
 	}
 	for nonce, q := range probes {
-		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.o.Key)
-		if err := t.nat.prober.Send(packet, q.at); err != nil {
-			t.o.Log.Debug("cannot probe a peer", "peer", p.ID.String(), "endpoint", q.at.String(), "err", err)
+		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
+		if err := t.nat.prober.Send(packet, q.endpoint); err != nil {
+			t.opts.Log.Debug("cannot probe a peer", "peer", p.ID.String(), "endpoint", q.endpoint.String(), "err", err)
 		}
 	}
 }
 
-// listen opens the prober, and reports whether there is one.
-func (t *Tunnels) listen() bool {
+// ensureProber opens the prober, and reports whether there is one.
+func (t *Tunnels) ensureProber() bool {
 	r := &t.nat
 	if r.prober != nil {
 		return true
 	}
 
-	prober, err := t.openProber(t.o.Port)
+	prober, err := t.openProber(t.opts.Port)
 	if err != nil {
 		// The cause may pass, as a lack of descriptors does, so the next call tries again.
-		if !r.cannot {
-			t.o.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
+		if !r.openFailed {
+			t.opts.Log.Warn("NAT traversal is disabled: cannot open the probe socket", "err", err)
 		}
-		r.cannot = true
+		r.openFailed = true
 		return false
 	}
 
-	r.prober, r.cannot = prober, false
-	r.listens.Go(func() {
-		prober.Receive(func(body []byte, from netip.AddrPort) { t.probed(prober, body, from) })
+	r.prober, r.openFailed = prober, false
+	r.receivers.Go(func() {
+		prober.Receive(func(body []byte, from netip.AddrPort) { t.handleProbe(prober, body, from) })
 	})
 	return true
 }
@@ -136,12 +136,12 @@ func (r *natTraversal) closeProber() {
 	if r.prober != nil {
 		r.prober.Close()
 		r.prober = nil
-		r.listens.Wait()
+		r.receivers.Wait()
 	}
 }
 
-// probed takes what the prober has received.
-func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) {
+// handleProbe takes what the prober has received.
+func (t *Tunnels) handleProbe(prober *peer.Prober, body []byte, from netip.AddrPort) {
 	tag, ok := peer.CutProbeTag(body)
 	if !ok {
 		return
@@ -169,28 +169,28 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 		}
 		nat.mu.Unlock()
 
-		reply := peer.Probe{Answer: true, Nonce: got.Nonce}.Append(nil, p.Config.PresharedKey, t.o.Key)
+		reply := peer.Probe{Answer: true, Nonce: got.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
 		if err := prober.Send(reply, from); err != nil {
-			t.o.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
+			t.opts.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
 		}
 		return
 	}
 
-	if nat.answered(now, p.Config.PublicKey, got.Nonce) {
+	if nat.recordReply(now, p.Config.PublicKey, got.Nonce) {
 		t.Found()
 	}
 }
 
-// answered records a probe reply, and reports whether a search has expected it.
-func (r *natTraversal) answered(now time.Time, k peer.Key, nonce uint64) bool {
+// recordReply records a probe reply, and reports whether a search has expected it.
+func (r *natTraversal) recordReply(now time.Time, k peer.Key, nonce uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	sent, asked := r.asked[nonce]
+	sent, asked := r.pendingProbes[nonce]
 	if !asked || sent.key != k {
 		return false
 	}
-	delete(r.asked, nonce)
+	delete(r.pendingProbes, nonce)
 
 	if sent.replied != nil {
 		close(sent.replied)
@@ -200,12 +200,12 @@ func (r *natTraversal) answered(now time.Time, k peer.Key, nonce uint64) bool {
 	if s == nil {
 		return false
 	}
-	s.Answered(now, sent.at, now.Sub(sent.on))
+	s.Answered(now, sent.endpoint, now.Sub(sent.sentAt))
 	return true
 }
 
-// tagged indexes peers by probe tag.
-func tagged(peers []Peer) map[[8]byte]Peer {
+// indexByTag indexes peers by probe tag.
+func indexByTag(peers []Peer) map[[8]byte]Peer {
 	out := make(map[[8]byte]Peer, len(peers))
 	for _, p := range peers {
 		out[peer.ProbeTag(p.Config.PresharedKey, p.Config.PublicKey)] = p

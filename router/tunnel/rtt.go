@@ -12,16 +12,16 @@ const (
 	// minPingWait is how long a host has to answer a ping, unless it is known to be slow. It covers a sudden rise of
 	// the RTT to 2 s, as when an upload fills a queue.
 	minPingWait = 3 * time.Second
-	// rttValid is how long a ping's RTT is remembered.
-	rttValid = time.Minute
+	// rttLifetime is how long a ping's RTT is remembered.
+	rttLifetime = time.Minute
 	// maxRTT bounds the RTT from which timeouts are derived, so that a peer cannot prolong them indefinitely.
 	maxRTT = 4 * time.Second
 )
 
 // rttSample is the result of the latest answered ping.
 type rttSample struct {
-	rtt time.Duration
-	at  time.Time
+	rtt        time.Duration
+	measuredAt time.Time
 }
 
 // Ping sends the given number of pings through the tunnel to each host, concurrently, and waits for the replies. Hosts
@@ -34,13 +34,13 @@ func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 	limit := minPingWait
 	to := make([]netip.Addr, len(ids))
 	for i, id := range ids {
-		to[i] = t.control(id).Addr()
+		to[i] = t.controlPrefixOf(id).Addr()
 		limit = max(limit, t.Timeout(id, minPingWait, 2))
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	took, err := peer.RoundTrips(ctx, t.control(t.o.ID).Addr(), pings, to...)
+	took, err := peer.RoundTrips(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, to...)
 
 	out := make(map[peer.ID]peer.Trips, len(took))
 	for i, id := range ids {
@@ -64,7 +64,7 @@ func (t *Tunnels) recordRTT(id peer.ID, rtt time.Duration) {
 func (t *Tunnels) pingedRTT(id peer.ID) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if sample := t.rtts[id]; time.Since(sample.at) < rttValid {
+	if sample := t.rtts[id]; time.Since(sample.measuredAt) < rttLifetime {
 		return sample.rtt
 	}
 	return 0
@@ -73,8 +73,8 @@ func (t *Tunnels) pingedRTT(id peer.ID) time.Duration {
 // expectedRTT returns the RTT to allow for, or zero if none is known. mu must not be held.
 func (t *Tunnels) expectedRTT(id peer.ID) time.Duration {
 	rtt := t.pingedRTT(id)
-	if t.o.RTT != nil {
-		rtt = max(rtt, t.o.RTT(id))
+	if t.opts.RTT != nil {
+		rtt = max(rtt, t.opts.RTT(id))
 	}
 	return min(rtt, maxRTT)
 }
@@ -84,14 +84,14 @@ func (t *Tunnels) Timeout(id peer.ID, minimum time.Duration, roundTrips float64)
 	return max(minimum, time.Duration(roundTrips*float64(t.expectedRTT(id))))
 }
 
-// ask pings hosts in the background. That they answer shows in the device's counters. Only Run's goroutine calls it.
-func (t *Tunnels) ask(ctx context.Context, ids ...peer.ID) {
+// pingInBackground pings hosts in the background. That they answer shows in the device's counters. Only Run's goroutine calls it.
+func (t *Tunnels) pingInBackground(ctx context.Context, ids ...peer.ID) {
 	if len(ids) == 0 {
 		return
 	}
 	t.pings.Go(func() {
 		if _, err := t.Ping(ctx, 1, ids...); err != nil {
-			t.o.Log.Debug("cannot ping silent peers", "err", err)
+			t.opts.Log.Debug("cannot ping silent peers", "err", err)
 		}
 	})
 }

@@ -37,10 +37,10 @@ const (
 //
 // It is used only by the goroutine of Run.
 type searchDelay struct {
-	silent map[peer.Key]silence
-	alarms float64 // false alarms, decayed as of at
-	at     time.Time
-	begin  *rate.Limiter
+	silentPeers map[peer.Key]silence
+	falseAlarms float64 // false alarms, decayed as of at
+	decayedAt   time.Time
+	startLimit  *rate.Limiter
 }
 
 // silence is a peer that has not answered directly since some time.
@@ -50,36 +50,36 @@ type silence struct {
 	searching bool
 }
 
-// extra returns the current delay.
-func (p *searchDelay) extra(now time.Time) time.Duration {
-	p.alarms *= math.Exp2(-now.Sub(p.at).Seconds() / searchDelayHalfLife.Seconds())
-	p.at = now
-	return min(time.Duration(max(0, p.alarms-freeAlarms)*float64(searchDelayStep)), maxSearchDelay)
+// updateDelay returns the current delay.
+func (p *searchDelay) updateDelay(now time.Time) time.Duration {
+	p.falseAlarms *= math.Exp2(-now.Sub(p.decayedAt).Seconds() / searchDelayHalfLife.Seconds())
+	p.decayedAt = now
+	return min(time.Duration(max(0, p.falseAlarms-freeAlarms)*float64(searchDelayStep)), maxSearchDelay)
 }
 
-// exhausted notes that a peer is silent at an endpoint, and reports whether to look for another path.
+// claimSearch notes that a peer is silent at an endpoint, and reports whether to look for another path.
 // grace is added to the delay.
-func (p *searchDelay) exhausted(now time.Time, k peer.Key, at netip.AddrPort, grace time.Duration) bool {
-	if p.silent == nil {
-		p.silent, p.begin = map[peer.Key]silence{}, rate.NewLimiter(searchesPerSecond, searchBurst)
+func (p *searchDelay) claimSearch(now time.Time, k peer.Key, at netip.AddrPort, grace time.Duration) bool {
+	if p.silentPeers == nil {
+		p.silentPeers, p.startLimit = map[peer.Key]silence{}, rate.NewLimiter(searchesPerSecond, searchBurst)
 	}
-	s, known := p.silent[k]
+	s, known := p.silentPeers[k]
 	if !known {
 		s = silence{since: now, endpoint: at}
 	}
 
 	// A peer that has moved to a relay needs the search to come back.
 	s.searching = s.searching || at.Addr().IsLoopback()
-	if !s.searching && now.Sub(s.since) >= grace+p.extra(now) {
-		s.searching = p.begin.AllowN(now, 1)
+	if !s.searching && now.Sub(s.since) >= grace+p.updateDelay(now) {
+		s.searching = p.startLimit.AllowN(now, 1)
 	}
-	p.silent[k] = s
+	p.silentPeers[k] = s
 	return s.searching
 }
 
-// graceOf returns how long the search for one of n peers is postponed. Unless this host is overloaded, only a peer
+// searchGrace returns how long the search for one of n peers is postponed. Unless this host is overloaded, only a peer
 // that was never heard gets a grace, and only in a large mesh.
-func graceOf(n int, heard bool) time.Duration {
+func searchGrace(n int, heard bool) time.Duration {
 	if heard {
 		return overload.PathSearch.For(n).Truncate(time.Second)
 	}
@@ -87,16 +87,16 @@ func graceOf(n int, heard bool) time.Duration {
 	return grace.Truncate(time.Second)
 }
 
-// answered notes that a peer answers directly at an endpoint.
-func (p *searchDelay) answered(now time.Time, k peer.Key, at netip.AddrPort) {
-	if s, known := p.silent[k]; known && s.endpoint == at && now.Sub(s.since) < 2*maxSearchDelay {
-		p.extra(now)
-		p.alarms++
+// recordAnswer notes that a peer answers directly at an endpoint.
+func (p *searchDelay) recordAnswer(now time.Time, k peer.Key, at netip.AddrPort) {
+	if s, known := p.silentPeers[k]; known && s.endpoint == at && now.Sub(s.since) < 2*maxSearchDelay {
+		p.updateDelay(now)
+		p.falseAlarms++
 	}
-	delete(p.silent, k)
+	delete(p.silentPeers, k)
 }
 
-// forget drops the peers that are not planned.
-func (p *searchDelay) forget(planned map[peer.Key]peer.ID) {
-	maps.DeleteFunc(p.silent, func(k peer.Key, _ silence) bool { _, ok := planned[k]; return !ok })
+// forgetUnplanned drops the peers that are not planned.
+func (p *searchDelay) forgetUnplanned(planned map[peer.Key]peer.ID) {
+	maps.DeleteFunc(p.silentPeers, func(k peer.Key, _ silence) bool { _, ok := planned[k]; return !ok })
 }

@@ -15,7 +15,7 @@ var (
 
 // waits returns after how many seconds of silence the search for a peer begins.
 func waits(p *searchDelay, now time.Time, k peer.Key) (seconds int) {
-	for !p.exhausted(now.Add(time.Duration(seconds)*time.Second), k, lan, 0) {
+	for !p.claimSearch(now.Add(time.Duration(seconds)*time.Second), k, lan, 0) {
 		seconds++
 	}
 	return seconds
@@ -26,8 +26,8 @@ func TestSearchDelay(t *testing.T) {
 	alarms := func(n int, foundAt netip.AddrPort) *searchDelay {
 		p := new(searchDelay)
 		for i := range n {
-			p.exhausted(now, peer.Key{1, byte(i)}, lan, 0)
-			p.answered(now, peer.Key{1, byte(i)}, foundAt)
+			p.claimSearch(now, peer.Key{1, byte(i)}, lan, 0)
+			p.recordAnswer(now, peer.Key{1, byte(i)}, foundAt)
 		}
 		return p
 	}
@@ -49,7 +49,7 @@ func TestSearchDelay(t *testing.T) {
 		}
 	}
 
-	if !alarms(250, lan).exhausted(now, peer.Key{2}, netip.MustParseAddrPort("127.0.0.1:9"), time.Hour) {
+	if !alarms(250, lan).claimSearch(now, peer.Key{2}, netip.MustParseAddrPort("127.0.0.1:9"), time.Hour) {
 		t.Error("a relayed peer is not searched for, so it would stay relayed")
 	}
 }
@@ -60,7 +60,7 @@ func TestSearchesBeginAtALimitedRate(t *testing.T) {
 	for second := range 3 {
 		searching := 0
 		for i := range 100 {
-			if p.exhausted(now.Add(time.Duration(second)*time.Second), peer.Key{byte(i)}, lan, 0) {
+			if p.claimSearch(now.Add(time.Duration(second)*time.Second), peer.Key{byte(i)}, lan, 0) {
 				searching++
 			}
 		}
@@ -87,17 +87,17 @@ func TestPingsAfterABroadcast(t *testing.T) {
 		}
 		after = append(after, s)
 	}
-	tunnels.observe(now, before)
-	tunnels.observe(now, after)
+	tunnels.recordStatuses(now, before)
+	tunnels.recordStatuses(now, after)
 
-	if ask, _ := tunnels.judge(now, planned); len(ask) != firstPings || ask[0] != (peer.ID{37}) {
-		t.Errorf("pinged %v, want %d peers, starting with the busiest, 37", ask, firstPings)
+	if ask, _ := tunnels.planPings(now, planned); len(ask) != pingBudget || ask[0] != (peer.ID{37}) {
+		t.Errorf("pinged %v, want %d peers, starting with the busiest, 37", ask, pingBudget)
 	}
 
 	// None of the peers answers.
 	pinged := 0
 	for second := 1; second <= 7; second++ {
-		ask, _ := tunnels.judge(now.Add(time.Duration(second)*time.Second), planned)
+		ask, _ := tunnels.planPings(now.Add(time.Duration(second)*time.Second), planned)
 		pinged = len(ask)
 	}
 	if pinged != len(planned) {

@@ -14,8 +14,8 @@ func TestKeyOfAnotherHost(t *testing.T) {
 	tn := New(Options{})
 	tn.Plan([]Peer{{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{7}}}, {ID: peer.ID{5}, Config: peer.Config{PublicKey: peer.Key{8}}}}, nil)
 	now := time.Now()
-	tn.observe(now, []peer.Status{{PublicKey: peer.Key{7}}, {PublicKey: peer.Key{8}}})
-	tn.observe(now, []peer.Status{{PublicKey: peer.Key{7}, RxBytes: 9, LastHandshake: now}, {PublicKey: peer.Key{8}}})
+	tn.recordStatuses(now, []peer.Status{{PublicKey: peer.Key{7}}, {PublicKey: peer.Key{8}}})
+	tn.recordStatuses(now, []peer.Status{{PublicKey: peer.Key{7}, RxBytes: 9, LastHandshake: now}, {PublicKey: peer.Key{8}}})
 
 	for n := range byte(6) {
 		if _, ok := tn.LastReceive(peer.ID{n}); ok != (n == 2) || ok != tn.HasSession(peer.ID{n}) {

@@ -25,7 +25,7 @@ func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
 		var links []int
 		links, err = defaultLinks()
 		for _, l := range links {
-			fallback = SmallerMTU(fallback, egress{l, 0}.mtuOf(known))
+			fallback = SmallerMTU(fallback, egress{l, 0}.lookUpMTU(known))
 		}
 		if err == nil {
 			towards[netip.Addr{}] = fallback
@@ -58,7 +58,7 @@ func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
 func mtuTowards(nl *netlink.Handle, a netip.Addr, known map[egress]int) (mtu int) {
 	routes, _ := nl.RouteGet(a.AsSlice())
 	for _, r := range routes {
-		mtu = SmallerMTU(mtu, egress{r.LinkIndex, r.MTU}.mtuOf(known))
+		mtu = SmallerMTU(mtu, egress{r.LinkIndex, r.MTU}.lookUpMTU(known))
 	}
 	return mtu
 }
@@ -67,18 +67,18 @@ func mtuTowards(nl *netlink.Handle, a netip.Addr, known map[egress]int) (mtu int
 func SmallerMTU(a, b int) int { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
 // egress is an interface index and a route MTU; 0 means the interface's MTU.
-type egress struct{ link, mtu int }
+type egress struct{ linkIndex, routeMTU int }
 
-// mtuOf returns the MTU of an egress, or 0 if it does not leave the host. known caches earlier results.
-func (w egress) mtuOf(known map[egress]int) int {
+// lookUpMTU returns the MTU of an egress, or 0 if it does not leave the host. known caches earlier results.
+func (w egress) lookUpMTU(known map[egress]int) int {
 	mtu, ok := known[w]
 	if ok {
 		return mtu
 	}
 
-	if l, err := netlink.LinkByIndex(w.link); err == nil {
+	if l, err := netlink.LinkByIndex(w.linkIndex); err == nil {
 		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
-			mtu = SmallerMTU(a.MTU, w.mtu)
+			mtu = SmallerMTU(a.MTU, w.routeMTU)
 		}
 	}
 	known[w] = mtu
@@ -96,6 +96,6 @@ func RouteTo(a netip.Addr) (iface string, mtu int) {
 	if err != nil {
 		return "", 0
 	}
-	mtu = egress{routes[0].LinkIndex, routes[0].MTU}.mtuOf(map[egress]int{})
+	mtu = egress{routes[0].LinkIndex, routes[0].MTU}.lookUpMTU(map[egress]int{})
 	return l.Attrs().Name, mtu
 }

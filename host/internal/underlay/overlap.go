@@ -58,18 +58,18 @@ func Networks() ([]Network, error) {
 // Overlaps returns all networks that overlap p, nested ones too, except default routes.
 func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 	var found []Overlap
-	for _, o := range n.main {
+	for _, o := range n.mainRoutes {
 		if o.Route.Overlaps(p) {
 			found = append(found, o)
 		}
 	}
 
-	for _, q := range n.tables {
+	for _, q := range n.otherTableDsts {
 		if o, used := n.policyRoute(q, p); used {
 			found = append(found, o)
 		}
 	}
-	for _, q := range n.rules {
+	for _, q := range n.ruleDsts {
 		if o, used := n.policyRoute(q, p); used {
 			if q.Bits() > o.Route.Bits() {
 				// The rule selects only this part of the route's destinations.
@@ -84,16 +84,16 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 
 // Snapshot is what a host reaches by IPv4 without weft.
 type Snapshot struct {
-	name    func(index int) string // of an interface
-	main    []Overlap              // routes of the main table, and own addresses
-	tables  []netip.Prefix         // destinations of the routes of other tables
-	rules   []netip.Prefix         // and of policy rules
-	nextHop map[Overlap]bool       // whether all such routes lead through a router
+	linkName       func(index int) string // of an interface
+	mainRoutes     []Overlap              // routes of the main table, and own addresses
+	otherTableDsts []netip.Prefix         // destinations of the routes of other tables
+	ruleDsts       []netip.Prefix         // and of policy rules
+	nextHop        map[Overlap]bool       // whether all such routes lead through a router
 }
 
 // Read reads the host's IPv4 routes and policy rules.
 func Read() (*Snapshot, error) {
-	snapshot := &Snapshot{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
+	snapshot := &Snapshot{linkName: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
 	type route struct {
 		network    Overlap
 		hasNextHop bool
@@ -104,7 +104,7 @@ func Read() (*Snapshot, error) {
 		default:
 			return route{}, false // broadcast addresses, and what sends back to the rules
 		}
-		network := snapshot.overlap(r)
+		network := snapshot.toOverlap(r)
 		return route{network, hasNextHop(r)}, r.Protocol != rtnl.Protocol && !linkname.IsOwn(network.Dev)
 	})
 	if err != nil {
@@ -116,9 +116,9 @@ func Read() (*Snapshot, error) {
 		others, seen := snapshot.nextHop[network]
 		snapshot.nextHop[network] = (others || !seen) && r.hasNextHop
 		if network.Table == 0 {
-			snapshot.main = append(snapshot.main, network)
+			snapshot.mainRoutes = append(snapshot.mainRoutes, network)
 		} else {
-			snapshot.tables = append(snapshot.tables, network.Route)
+			snapshot.otherTableDsts = append(snapshot.otherTableDsts, network.Route)
 		}
 	}
 
@@ -130,19 +130,19 @@ func Read() (*Snapshot, error) {
 		// A rule that exempts a subnet from a VPN does not make it the VPN's, even if the VPN's rule comes first.
 		exempts := r.Table == unix.RT_TABLE_MAIN && !r.Invert
 		if r.Dst != nil && !exempts {
-			snapshot.rules = append(snapshot.rules, rtnl.PrefixOf(r.Dst))
+			snapshot.ruleDsts = append(snapshot.ruleDsts, rtnl.PrefixOf(r.Dst))
 		}
 	}
 	return snapshot, nil
 }
 
-func (n *Snapshot) overlap(r netlink.Route) Overlap {
-	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: n.name(r.LinkIndex), Table: r.Table}
+func (n *Snapshot) toOverlap(r netlink.Route) Overlap {
+	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: n.linkName(r.LinkIndex), Table: r.Table}
 	if !o.Route.IsValid() {
 		o.Route = netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	}
 	if len(r.MultiPath) > 0 {
-		o.Dev = n.name(r.MultiPath[0].LinkIndex)
+		o.Dev = n.linkName(r.MultiPath[0].LinkIndex)
 	}
 	if r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL {
 		o.Table = 0
@@ -167,7 +167,7 @@ func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 		return Overlap{}, false
 	}
 
-	o := n.overlap(used[0])
+	o := n.toOverlap(used[0])
 	return o, o.Table != 0 && !linkname.IsOwn(o.Dev)
 }
 
