@@ -25,7 +25,7 @@ func NewSocket(c *net.UDPConn) *Socket {
 	return &Socket{s}
 }
 
-// Read reads a batch into b, and returns the size of its datagrams.
+// Read reads a batch into b, and returns it with the size of its datagrams. A single datagram is a batch too.
 func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, err error) {
 	control := make([]byte, unix.CmsgSpace(4))
 	n, m, _, from, err := s.udp.ReadMsgUDPAddrPort(b, control)
@@ -40,7 +40,7 @@ func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, er
 	return b[:n], size, from, nil
 }
 
-// Write sends a batch.
+// Write sends a batch whose datagrams have size bytes each, except that the last may be shorter.
 func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 	if len(batch) <= size {
 		_, err := s.udp.WriteToUDPAddrPort(batch, to)
@@ -51,6 +51,7 @@ func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 	}
 
 	control := udpmsg.AppendSegmentSize(nil, size)
+	// The kernel limits both the number of datagrams and the bytes in one GSO message.
 	for part := range slices.Chunk(batch, size*max(1, min(udpmsg.MaxSegments, udpmsg.MaxPayload/size))) {
 		if _, _, err := s.udp.WriteMsgUDPAddrPort(part, control, to); err != nil {
 			// Datagrams of this size need fragmentation, or the NIC lacks checksum offload.
@@ -62,10 +63,11 @@ func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 	return nil
 }
 
+// writeEach sends the datagrams of a batch one by one, and continues after errors.
 func (s *Socket) writeEach(batch []byte, size int, to netip.AddrPort) error {
 	var errs []error
-	for d := range slices.Chunk(batch, size) {
-		_, err := s.udp.WriteToUDPAddrPort(d, to)
+	for datagram := range slices.Chunk(batch, size) {
+		_, err := s.udp.WriteToUDPAddrPort(datagram, to)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)

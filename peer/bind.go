@@ -30,15 +30,17 @@ func (b *bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 		return nil, 0, conn.ErrBindAlreadyOpen
 	}
 	for tries := 1; ; tries++ {
-		fns, got, err := b.openLocked(port)
+		receivers, boundPort, err := b.openLocked(port)
 		if port != 0 || !errors.Is(err, unix.EADDRINUSE) || tries == 100 {
-			return fns, got, err
+			return receivers, boundPort, err
 		}
 		// The kernel chose a port for IPv4 that is taken for IPv6.
 	}
 }
 
-func (b *bind) openLocked(port uint16) (fns []conn.ReceiveFunc, _ uint16, err error) {
+// openLocked opens a socket for each address family that the kernel has, and returns their receive functions and the
+// port. If port is 0, the IPv6 socket takes the port that the kernel has chosen for IPv4.
+func (b *bind) openLocked(port uint16) (receivers []conn.ReceiveFunc, _ uint16, err error) {
 	if b.v4, port, err = openUDP("udp4", port); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
 		return nil, 0, err
 	}
@@ -48,13 +50,15 @@ func (b *bind) openLocked(port uint16) (fns []conn.ReceiveFunc, _ uint16, err er
 
 	for _, s := range []*udpSocket{b.v4, b.v6} {
 		if s != nil {
-			fns = append(fns, s.receiveBatch)
+			receivers = append(receivers, s.receiveBatch)
 		}
 	}
-	if len(fns) == 0 {
+
+	// The kernel has neither family, so err is still EAFNOSUPPORT.
+	if len(receivers) == 0 {
 		return nil, 0, err
 	}
-	return fns, port, nil
+	return receivers, port, nil
 }
 
 func (b *bind) Close() error {
@@ -119,8 +123,8 @@ func (*bind) BatchSize() int { return conn.IdealBatchSize }
 // udpEndpoint is a peer's address and the local source address to use for it. A NAT or firewall on the path would
 // drop packets from another source.
 type udpEndpoint struct {
-	netip.AddrPort              // not IPv4 mapped into IPv6
-	udpAddr        *net.UDPAddr // the same
+	netip.AddrPort              // never an IPv4-mapped IPv6 address
+	udpAddr        *net.UDPAddr // the same address, converted once for the socket calls
 	src            netip.Addr   // invalid: the kernel chooses
 	noSrc          atomic.Bool  // set by ClearSrc: ignore src, and let the kernel choose
 }

@@ -35,7 +35,7 @@ type Status struct {
 	AllowedIPs       []netip.Prefix // sorted
 }
 
-// peerState is the actual or desired state of a peer, in the form that plan compares: its allowed IPs are sorted.
+// peerState is the actual or desired state of a peer. Its allowed IPs are sorted, so that planSteps can search them.
 type peerState struct{ Config }
 
 func (p peerState) allowsPrefix(a netip.Prefix) bool {
@@ -43,7 +43,7 @@ func (p peerState) allowsPrefix(a netip.Prefix) bool {
 	return found
 }
 
-// sortedStates sorts by key.
+// sortedStates normalizes configurations for planSteps, and sorts them by public key. It does not modify configs.
 func sortedStates(configs []Config) []peerState {
 	out := make([]peerState, len(configs))
 	for i, c := range configs {

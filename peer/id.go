@@ -13,8 +13,8 @@ import (
 // is 16 characters of lower-case base32.
 type ID [10]byte
 
-// idEncoding is RFC 4648 base32 in lower case and without padding. 10 bytes are exactly 16 characters, with no spare bits,
-// so every ID has exactly one encoding.
+// idEncoding is RFC 4648 base32 in lower case and without padding. 10 bytes are exactly 16 characters, with no spare
+// bits, so every ID has exactly one encoding.
 var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // IDOf returns the ID that belongs to an identity key.
@@ -25,7 +25,7 @@ func IDOf(pub ed25519.PublicKey) ID {
 
 // ParseID parses the text form of an ID, ignoring case.
 func ParseID(s string) (ID, error) {
-	// The length is checked first since the decoder skips line breaks.
+	// The length is checked first, because the decoder skips line breaks.
 	if len(s) != idEncoding.EncodedLen(len(ID{})) {
 		return ID{}, fmt.Errorf("parse peer ID %q: want 16 characters, have %d", truncate(s), len(s))
 	}

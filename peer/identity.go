@@ -14,7 +14,7 @@ import (
 // [Identity.KeyProof]. Printing or logging an Identity reveals only its ID.
 type Identity struct {
 	signingKey             ed25519.PrivateKey
-	wgPrivate, joinPrivate Key // private
+	wgPrivate, joinPrivate Key
 	wgPub, joinPub         Key
 	keyProof               []byte // binds the WireGuard key to this identity; see KeyProof
 	id                     ID

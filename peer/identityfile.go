@@ -45,6 +45,7 @@ func LoadIdentity(dir string) (id *Identity, created bool, err error) {
 	return createIdentity(dir, path)
 }
 
+// readIdentity reads and validates an identity file. If there is none, the error wraps fs.ErrNotExist.
 func readIdentity(path string) (*Identity, error) {
 	// Do not follow symbolic links, so that the mode checked below is the one that the operator sees.
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
@@ -69,6 +70,7 @@ func readIdentity(path string) (*Identity, error) {
 		)
 	}
 
+	// One byte beyond the limit is enough to make an oversized file fail parsing.
 	data, err := io.ReadAll(io.LimitReader(file, maxIdentitySize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read identity %s: %w", path, err)
@@ -99,6 +101,7 @@ func createIdentity(dir, path string) (*Identity, bool, error) {
 		return nil, false, fmt.Errorf("create identity: lock %s: %w", dir, err)
 	}
 
+	// Another process may have created the identity while this one waited for the lock.
 	if id, err := readIdentity(path); !errors.Is(err, fs.ErrNotExist) {
 		return id, false, err
 	}
@@ -110,13 +113,16 @@ func createIdentity(dir, path string) (*Identity, bool, error) {
 	if err := writeIdentityFile(path, id.encodeFile()); err != nil {
 		return nil, false, fmt.Errorf("create identity: %w", err)
 	}
+
+	// The new name survives a power cut only after the directory has been synced.
 	if err := dirFile.Sync(); err != nil {
 		return nil, false, fmt.Errorf("create identity: sync %s: %w", dir, err)
 	}
 	return id, true, nil
 }
 
-// writeIdentityFile overwrites any partial file that a crash has left, which was never used.
+// writeIdentityFile writes the file atomically, through a temporary one. It overwrites a temporary file that a crash
+// has left, whose keys were never used.
 func writeIdentityFile(path string, b []byte) error {
 	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -125,7 +131,7 @@ func writeIdentityFile(path string, b []byte) error {
 	return atomicfile.Commit(f, path, b)
 }
 
-// encodeFile gives the file's text (see the package comment).
+// encodeFile returns the text of the identity file. The package comment describes the format.
 func (i *Identity) encodeFile() []byte {
 	b64 := base64.StdEncoding.EncodeToString
 	b := fmt.Appendf(nil, identityFormat, b64(i.signingKey.Seed()), b64(i.wgPrivate[:]), b64(i.joinPrivate[:]))
@@ -139,8 +145,9 @@ func identityChecksum(b []byte) string {
 
 var errNewerIdentity = errors.New("it was written by a newer version of weft")
 
-// parseIdentity reads what encode wrote. Its errors never quote the text.
+// parseIdentity parses the text that encodeFile returns. Its errors never quote the text, which holds private keys.
 func parseIdentity(data []byte) (*Identity, error) {
+	// A newer format would otherwise count as corrupt, and the hint for that suggests deleting the file.
 	header, _, _ := strings.Cut(string(data), "\n")
 	if version, err := strconv.Atoi(
 		strings.TrimPrefix(header, identityHeader),
@@ -149,6 +156,7 @@ func parseIdentity(data []byte) (*Identity, error) {
 		return nil, errNewerIdentity
 	}
 
+	// The three fields are the Ed25519 seed, the WireGuard key and the join key.
 	var texts [3]string
 	_, _ = fmt.Sscanf(string(data), identityFormat, &texts[0], &texts[1], &texts[2])
 	var keys [3]Key

@@ -23,18 +23,19 @@ const (
 // [Carries]. Neither occasional packet loss nor congestion lowers the result below a correct guess. If probe keeps
 // failing, SearchMTU returns its error.
 func SearchMTU(guess, largest int, probe func(size int) (bool, error)) (int, error) {
-	// The path MTU lies between low and high.
+	// This is a binary search over multiples of mtuStep. The path MTU lies between low and high. Only the first size,
+	// the guess, gets the full number of tries.
 	low, high := min(smallestMTU, largest), largest
-	try := min(max(guess, low), high)
+	size := min(max(guess, low), high)
 	for tries := mtuTries; low < high; tries = mtuQuickTries {
-		passed, err := probeWithRetries(try, tries, probe)
+		passed, err := probeWithRetries(size, tries, probe)
 		if err != nil {
 			return 0, err
 		}
 		if passed {
-			low = try
+			low = size
 		} else {
-			high = max((try-1)/mtuStep*mtuStep, low)
+			high = max((size-1)/mtuStep*mtuStep, low)
 		}
 
 		middle := (low + high) / 2
@@ -42,7 +43,9 @@ func SearchMTU(guess, largest int, probe func(size int) (bool, error)) (int, err
 			// Usually the guess was right, so the next larger size is tried first.
 			middle = low
 		}
-		try = min((middle/mtuStep+1)*mtuStep, high)
+
+		// Round up to the next step, so that each probe is larger than low and the search advances.
+		size = min((middle/mtuStep+1)*mtuStep, high)
 	}
 	return low, nil
 }
@@ -56,17 +59,18 @@ func ConfirmTooBig(inUse int, probe func(size int) (bool, error)) (bool, error) 
 
 // probeWithRetries reports whether a probe of the given size passes. It gives up after tries losses or mtuTries errors.
 func probeWithRetries(size, tries int, probe func(size int) (bool, error)) (bool, error) {
-	for lost, failed := 0, 0; ; {
+	// A loss is evidence that the size is too large, but an error, such as congestion, shows nothing.
+	for lost, errorCount := 0, 0; ; {
 		passed, err := probe(size)
 		switch {
 		case err != nil:
-			failed++
+			errorCount++
 		case passed:
 			return true, nil
 		default:
 			lost++
 		}
-		if lost == tries || failed == mtuTries {
+		if lost == tries || errorCount == mtuTries {
 			return false, err
 		}
 	}
@@ -96,7 +100,8 @@ type PathMTU struct {
 	lastTxBytes    int64 // the device's counter at the last sample
 	sentSinceProbe int64 // bytes sent since the last probe, excluding idle samples
 
-	probing        bool // set between Due and Measured; the next four fields describe that probe
+	probing bool // set between Due and Measured
+	// These fields describe the probe in progress or, between probes, the last one.
 	deviceMTU      int
 	searchLimit    int
 	probedEndpoint netip.AddrPort
@@ -117,8 +122,9 @@ func (p *PathMTU) MTU(largest int) int {
 // Due takes a sample, about once a second, of a peer that has a session. It reports whether to probe
 // now, and with what arguments for [SearchMTU]. If so, it is not due again until Measured is called.
 func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo int, due bool) {
-	if n := status.TxBytes - p.lastTxBytes; p.hasSample && n >= mtuIdleBytes {
-		p.sentSinceProbe += n
+	// Each probe must be earned by traffic. Samples with only gossip and keepalives do not count.
+	if newBytes := status.TxBytes - p.lastTxBytes; p.hasSample && newBytes >= mtuIdleBytes {
+		p.sentSinceProbe += newBytes
 	}
 	p.hasSample, p.lastTxBytes = true, status.TxBytes
 
@@ -128,7 +134,7 @@ func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo in
 	}
 
 	if largest == p.deviceMTU && status.Endpoint == p.probedEndpoint && now.Before(p.nextRaise) {
-		// Only the MTU in use is checked.
+		// The path is unchanged, and a larger MTU is not due to be tried yet. Check only the MTU in use.
 		upTo = guess
 	}
 	p.probing, p.deviceMTU, p.searchLimit, p.probedEndpoint, p.probeStart, p.sentSinceProbe = true, largest, upTo, status.Endpoint, now, 0
@@ -138,6 +144,7 @@ func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo in
 // ProbeIfNew makes a probe due, whatever the traffic, unless the last one went to the same endpoint.
 func (p *PathMTU) ProbeIfNew(endpoint netip.AddrPort) {
 	if endpoint != p.probedEndpoint {
+		// Pretend that enough traffic has passed for Due.
 		p.sentSinceProbe = math.MaxInt32
 	}
 }
@@ -150,6 +157,7 @@ func (p *PathMTU) Measured(now time.Time, mtu int, err error) (changed bool) {
 	}
 
 	changed = p.Set(now, mtu, p.deviceMTU)
+	// A search up to the device's MTU has found nothing new, so wait longer before the next one.
 	if !changed && p.searchLimit == p.deviceMTU {
 		p.raiseBackoff = min(max(2*p.raiseBackoff, mtuRaiseMin), mtuRaiseMax)
 		p.nextRaise = now.Add(p.raiseBackoff)
@@ -160,7 +168,8 @@ func (p *PathMTU) Measured(now time.Time, mtu int, err error) (changed bool) {
 // Set records a path MTU that was found outside the schedule, and reports whether that changes MTU. largest is the MTU
 // of the device.
 func (p *PathMTU) Set(now time.Time, mtu, largest int) (changed bool) {
-	// An equal result keeps lowered: largest also follows the kernel's PMTU cache, whose entries expire.
+	// An equal result leaves loweredMTU as it is. largest also follows the kernel's PMTU cache, so it may rise again
+	// when an entry there expires, although the path has not changed.
 	if min(mtu, largest) == p.MTU(largest) {
 		return false
 	}

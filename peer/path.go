@@ -19,24 +19,25 @@ const (
 )
 
 const (
-	// maxPings is how many unanswered pings mark an endpoint as failed. They are counted rather than timed, because
-	// a suspended host sends none. Together they outlast WireGuard's 10 s passive keepalive, in case the peer
-	// ignores pings.
+	// maxPings is how many unanswered pings mark an endpoint as failed. They are counted rather than timed, because a
+	// suspended host sends none. Together they outlast WireGuard's 10 s passive keepalive, in case the peer ignores
+	// pings.
 	maxPings = 12
-	// endpointTrialTime is how long an unproven endpoint is tried. Without a session, only WireGuard's handshakes probe it,
-	// every 5 s plus up to 333 ms of jitter.
+	// endpointTrialTime is how long an unproven endpoint is tried. Without a session, only WireGuard's handshakes probe
+	// it, every 5 s plus up to 333 ms of jitter.
 	endpointTrialTime = 5 * time.Second
-	// maxIdleTime is how long a peer may have no traffic in either direction before it is pinged. A
-	// keepalive is due every 25 s, so perhaps nothing can be sent.
+	// maxIdleTime is how long a peer may have no traffic in either direction before it is pinged. A keepalive is due
+	// every 25 s, so a longer silence suggests that this host cannot send.
 	maxIdleTime = 30 * time.Second
-	// maxUnansweredBytes is how much may be sent to a peer without a reply before it is pinged: four keepalives,
-	// or one gossip datagram that expects none. A retransmission or a second packet exceeds it.
+	// maxUnansweredBytes is how much may be sent to a peer without a reply before it is pinged: four keepalives, or one
+	// gossip datagram that expects none. A retransmission or a second packet exceeds it.
 	maxUnansweredBytes = 128
 	// sessionLifetime is the age at which WireGuard drops a session's keys (REJECT_AFTER_TIME).
 	sessionLifetime = 180 * time.Second
 	// rekeyOverdue is the age by which a session in use is replaced: REKEY_AFTER_TIME, plus one keepalive interval.
 	rekeyOverdue = 150 * time.Second
-	// handshakeSlack is how much older than the previous call of See a new handshake may appear without a step of the clock.
+	// handshakeSlack is how much older than the previous call of See a new handshake may appear without a step of the
+	// clock.
 	handshakeSlack = 2 * time.Second
 )
 
@@ -44,15 +45,16 @@ const (
 // Call See with each Status, about once a second, and then act on Step. The zero Path is a peer that is not on the
 // device yet.
 type Path struct {
-	endpoint         netip.AddrPort // the peer's endpoint, as the device has it
-	lastGood         netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
-	verified         bool           // the peer has been heard at the current endpoint
-	quietSince       time.Time      // when the peer was last heard there, or when the trial of that endpoint began
-	unansweredBytes  int64          // bytes sent after that
-	lastActive       time.Time      // when something was last sent, or since
-	pingsSent        int            // pings since then
-	lastReceived     time.Time      // when the peer was last heard at any endpoint; zero: never
-	probingSince     time.Time      // when the peer was first probed after that; zero: not yet
+	endpoint netip.AddrPort // as the device has it
+	lastGood netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
+	verified bool           // the peer has been heard at endpoint
+	// when the peer was last heard there, or else when the trial of endpoint began
+	quietSince       time.Time
+	unansweredBytes  int64     // bytes sent after quietSince
+	lastActive       time.Time // when something was last sent, or quietSince if that is later
+	pingsSent        int       // probes after quietSince
+	lastReceived     time.Time // when the peer was last heard at any endpoint; zero: never
+	probingSince     time.Time // when the peer was first probed after lastReceived; zero: not yet
 	rxBytes, txBytes int64
 	wallHandshake    time.Time // the last handshake, in the wall-clock time that the device reports
 	handshakeAt      time.Time // the same moment on the monotonic clock; zero: no handshake
@@ -61,9 +63,8 @@ type Path struct {
 
 // Step decides whether to keep, probe or change the peer's endpoint.
 //
-// A working endpoint is kept as long as traffic to it is answered. If more than maxUnansweredBytes get no reply within a
-// second, the peer is pinged, and if that fails too, the next endpoint is tried. An idle peer costs only
-// keepalives.
+// A working endpoint is kept as long as traffic to it is answered. If more than maxUnansweredBytes get no reply within
+// a second, the peer is pinged, and if that fails too, the next endpoint is tried. An idle peer costs only keepalives.
 func (p Path) Step(now time.Time) Step {
 	quiet := now.Sub(p.quietSince)
 	switch {
@@ -83,6 +84,8 @@ func (p Path) Step(now time.Time) Step {
 
 // See records the device's current status of the peer.
 func (p *Path) See(now time.Time, status Status) {
+	// The device reports wall-clock time. Convert each handshake once, so that later steps of the clock do not change
+	// the age of the session.
 	if !status.LastHandshake.Equal(p.wallHandshake) {
 		p.wallHandshake = status.LastHandshake
 		p.handshakeAt = walltime.Anchor(p.wallHandshake, now)
@@ -93,18 +96,21 @@ func (p *Path) See(now time.Time, status Status) {
 	}
 	p.lastSample = now
 
-	at := unmapped(status.Endpoint)
+	endpoint := unmapped(status.Endpoint)
 	switch {
-	case status.RxBytes != p.rxBytes && p.Session(now): // without a session, the bytes are only an unfinished handshake
-		p.resetEndpoint(now, at)
+	case status.RxBytes != p.rxBytes && p.Session(now):
+		// The peer was heard, and the device has roamed to where the packet came from. Without a session, received
+		// bytes would be only an unfinished handshake, which does not show that the path works.
+		p.resetEndpoint(now, endpoint)
 		p.verified = true
-		// A relay's local port is valid only for this router.
-		if !at.Addr().IsLoopback() {
-			p.lastGood = at
+		// A loopback endpoint is a relay path's port, which disappears with the router, so it is not worth returning
+		// to.
+		if !endpoint.Addr().IsLoopback() {
+			p.lastGood = endpoint
 		}
 		p.lastReceived, p.probingSince = now, time.Time{}
-	case at != p.endpoint: // the endpoint was configured, or learned from a handshake in progress
-		p.resetEndpoint(now, at)
+	case endpoint != p.endpoint: // the endpoint was configured, or learned from a handshake in progress
+		p.resetEndpoint(now, endpoint)
 	case status.TxBytes > p.txBytes:
 		p.unansweredBytes, p.lastActive = p.unansweredBytes+status.TxBytes-p.txBytes, now
 	}
@@ -148,8 +154,9 @@ func (p Path) Unanswered(now time.Time) (time.Duration, time.Time) {
 // Doubt marks the path as unverified, after this host's addresses have changed.
 func (p *Path) Doubt(now time.Time) { p.resetEndpoint(now, p.endpoint) }
 
-func (p *Path) resetEndpoint(now time.Time, at netip.AddrPort) {
-	p.endpoint, p.verified, p.quietSince, p.lastActive, p.unansweredBytes, p.pingsSent = at, false, now, now, 0, 0
+// resetEndpoint starts over at an endpoint, as if the peer had not been heard there yet.
+func (p *Path) resetEndpoint(now time.Time, endpoint netip.AddrPort) {
+	p.endpoint, p.verified, p.quietSince, p.lastActive, p.unansweredBytes, p.pingsSent = endpoint, false, now, now, 0, 0
 }
 
 // Session reports whether the peer has valid session keys.
@@ -167,26 +174,27 @@ func (p Path) LastHandshake(now time.Time) time.Time { return walltime.Rebase(p.
 // RekeyFailed reports whether a session has expired although the peer was still using it. WireGuard rejects the
 // handshakes of a peer whose clock was set back: see [Device.Renew].
 func (p Path) RekeyFailed(now time.Time) bool {
-	expired := !p.handshakeAt.IsZero() && p.SessionAge(now) >= sessionLifetime+time.Second // the expiry prompts one more try
+	// The expiry prompts one more handshake, which gets a second.
+	expired := !p.handshakeAt.IsZero() && p.SessionAge(now) >= sessionLifetime+time.Second
 	return expired && p.lastReceived.Sub(p.handshakeAt) >= rekeyOverdue
 }
 
 // Next returns the endpoint to try after the current one, or zero if there is no other. It cycles through the
 // candidates, in order of preference, and the endpoint where the peer was last heard from.
 func (p Path) Next(candidates []netip.AddrPort) netip.AddrPort {
-	turns := make([]netip.AddrPort, 0, len(candidates)+1)
-	for _, c := range append(slices.Clip(candidates), p.lastGood) {
-		c = unmapped(c)
-		if c.IsValid() && !slices.Contains(turns, c) {
-			turns = append(turns, c)
+	rotation := make([]netip.AddrPort, 0, len(candidates)+1)
+	for _, candidate := range append(slices.Clip(candidates), p.lastGood) {
+		candidate = unmapped(candidate)
+		if candidate.IsValid() && !slices.Contains(rotation, candidate) {
+			rotation = append(rotation, candidate)
 		}
 	}
-	if len(turns) == 0 {
+	if len(rotation) == 0 {
 		return netip.AddrPort{}
 	}
 
 	// If the current endpoint is no longer a candidate, Index returns -1, which selects the first one.
-	next := turns[(slices.Index(turns, p.endpoint)+1)%len(turns)]
+	next := rotation[(slices.Index(rotation, p.endpoint)+1)%len(rotation)]
 	if next == p.endpoint {
 		return netip.AddrPort{}
 	}

@@ -46,6 +46,8 @@ func Carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	return yes, nil
 }
 
+// pingWithSize implements [Carries]: it reports whether an echo request of size bytes gets an unfragmented reply. Small
+// pings follow the large one, to tell a path that drops large packets from one that is down or congested.
 func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	// A connected raw socket receives packets only from that address.
 	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
@@ -56,15 +58,19 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	if err := configurePingSocket(conn); err != nil {
 		return false, err
 	}
+
+	// A deadline in the past interrupts the read below.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
-	// The kernel fills in the checksum.
+	// Pings of all sizes are prefixes of this request, whose nonce identifies their replies. The kernel fills in the
+	// checksum.
 	request := make([]byte, max(size, fillerPingSize)-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen]
 	rand.Read(nonce)
 
-	send := func(followers, followerSize int) error {
+	// sendRound sends the large ping, one small ping, and then the given followers.
+	sendRound := func(followers, followerSize int) error {
 		// The error is ignored, because a packet that this host's own device rejects is not answered either.
 		_, _ = conn.Write(request[:size-ip6Header])
 
@@ -76,39 +82,43 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 		}
 		return err
 	}
-	if err := send(1, smallPingSize); err != nil {
+	if err := sendRound(1, smallPingSize); err != nil {
 		return false, err
 	}
 
-	fillers := fillersFor(size)
+	fillersNeeded := fillersFor(size)
 	repeated := false
-	filled := 0
+	fillerReplies := 0
 	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
 	for {
-		n, fragment, _, _, err := conn.ReadMsgIP(reply, control)
+		n, controlLen, _, _, err := conn.ReadMsgIP(reply, control)
 		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 		switch {
-		case timedOut && filled >= fillers:
+		// The path had room for as many bytes in small packets, so the large one was probably stopped by its size.
+		case timedOut && fillerReplies >= fillersNeeded:
 			return false, nil
-		case timedOut && filled > 0:
+		case timedOut && fillerReplies > 0:
 			return false, errCongested
 		case timedOut:
 			return false, context.Cause(ctx)
 		case err != nil:
 			return false, err
 		case n < smallPingSize-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
+			// The packet answers another ping.
 		case n == size-ip6Header:
-			// A fragmented reply means that this size exceeds the MTU of the other host's tunnel.
-			return fragment == 0, nil
+			// The kernel attaches a control message only to a reply that it has reassembled. A fragmented reply means
+			// that this size exceeds the MTU of the other host's tunnel.
+			return controlLen == 0, nil
 		case n == fillerPingSize-ip6Header:
-			filled++
-			// Further replies must not extend the wait.
-			if filled <= fillers {
+			fillerReplies++
+			// Allow a moment for a large reply that was overtaken. Surplus replies must not extend the wait.
+			if fillerReplies <= fillersNeeded {
 				_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
 			}
 		case !repeated:
+			// A small ping was answered first. A full queue may have dropped the large one, so repeat it with fillers.
 			repeated = true
-			if err := send(fillers, fillerPingSize); err != nil {
+			if err := sendRound(fillersNeeded, fillerPingSize); err != nil {
 				return false, err
 			}
 		}
@@ -121,8 +131,8 @@ func fillersFor(size int) int {
 	return (size + minOverhead + each - 1) / each
 }
 
-// configurePingSocket makes the socket receive only echo replies, report whether they were fragmented, and never fragment,
-// regardless of the kernel's PMTU cache.
+// configurePingSocket makes the socket receive only echo replies, report whether they were fragmented, and never
+// fragment, regardless of the kernel's PMTU cache.
 func configurePingSocket(conn *net.IPConn) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// deviceStep is one change to the device. It affects one peer, except for drop, which removes allowed IPs from any peer.
+// deviceStep is one change to the device. It affects one peer, except for stepDrop, which removes allowed IPs from any
+// peer. A nil or zero field leaves its setting unchanged.
 type deviceStep struct {
 	verb       stepVerb
 	key        Key // add, update, remove
@@ -29,7 +30,7 @@ const (
 	stepRemove stepVerb = "remove"
 )
 
-// String is one line as an operator would read it. It does not show preshared keys.
+// String describes the step in one line, for logs and errors. It does not show preshared keys.
 func (s deviceStep) String() string {
 	var text strings.Builder
 	text.WriteString(string(s.verb))
@@ -71,27 +72,29 @@ func (s deviceStep) String() string {
 //
 // A step that fails leaves its IPs where they were; the next Set tries again.
 func planSteps(have, want []peerState) []deviceStep {
-	var steps, remove []deviceStep
-	given := map[netip.Prefix]bool{}
-	for _, w := range want {
-		h, exists := findPeer(have, w.PublicKey)
-		if s, ok := diffPeer(h, exists, w); ok {
-			steps = append(steps, s)
-			for _, p := range s.allowedIPs {
-				given[p] = true
+	var steps, removals []deviceStep
+	assigned := map[netip.Prefix]bool{}
+	for _, wanted := range want {
+		current, exists := findPeer(have, wanted.PublicKey)
+		if step, differs := diffPeer(current, exists, wanted); differs {
+			steps = append(steps, step)
+			for _, p := range step.allowedIPs {
+				assigned[p] = true
 			}
 		}
 	}
 
+	// An IP that a step above assigns to another peer leaves its old peer by that step. Dropping it too would take it
+	// from the new one.
 	var drop []netip.Prefix
-	for _, h := range have {
-		w, stays := findPeer(want, h.PublicKey)
+	for _, current := range have {
+		wanted, stays := findPeer(want, current.PublicKey)
 		if !stays {
-			remove = append(remove, deviceStep{verb: stepRemove, key: h.PublicKey})
+			removals = append(removals, deviceStep{verb: stepRemove, key: current.PublicKey})
 			continue
 		}
-		for _, p := range h.AllowedIPs {
-			if !w.allowsPrefix(p) && !given[p] {
+		for _, p := range current.AllowedIPs {
+			if !wanted.allowsPrefix(p) && !assigned[p] {
 				drop = append(drop, p)
 			}
 		}
@@ -101,16 +104,16 @@ func planSteps(have, want []peerState) []deviceStep {
 		steps = append(steps, deviceStep{verb: stepDrop, allowedIPs: drop})
 	}
 
-	return append(steps, remove...)
+	return append(steps, removals...)
 }
 
 // findPeer searches peers that are sorted by key.
-func findPeer(ps []peerState, k Key) (peerState, bool) {
-	i, found := sort.Find(len(ps), func(i int) int { return bytes.Compare(k[:], ps[i].PublicKey[:]) })
+func findPeer(peers []peerState, k Key) (peerState, bool) {
+	i, found := sort.Find(len(peers), func(i int) int { return bytes.Compare(k[:], peers[i].PublicKey[:]) })
 	if !found {
 		return peerState{}, false
 	}
-	return ps[i], true
+	return peers[i], true
 }
 
 // diffPeer returns the step that takes one peer to its desired state, or false if it is already in that state. have is
@@ -130,6 +133,8 @@ func diffPeer(have peerState, exists bool, want peerState) (deviceStep, bool) {
 	if want.Keepalive != have.Keepalive {
 		s.keepalive = new(want.Keepalive)
 	}
+
+	// Only the missing IPs are listed, because WireGuard adds them to those that the peer has.
 	for _, p := range want.AllowedIPs {
 		if !have.allowsPrefix(p) {
 			s.allowedIPs = append(s.allowedIPs, p)
@@ -140,9 +145,9 @@ func diffPeer(have peerState, exists bool, want peerState) (deviceStep, bool) {
 	return s, !exists || !same
 }
 
-// addAgainStep is a peer's configuration as the device has it, to add it again.
-func addAgainStep(h peerState) deviceStep {
-	s, _ := diffPeer(peerState{}, false, h)
+// addAgainStep returns the step that adds a removed peer again, with the configuration that it had.
+func addAgainStep(current peerState) deviceStep {
+	s, _ := diffPeer(peerState{}, false, current)
 	return s
 }
 

@@ -24,9 +24,10 @@ func ProbeTag(shared, sender Key) (tag [tagSize]byte) {
 	return tag
 }
 
-func probeMAC(shared Key, about string, text []byte) []byte {
+// probeMAC returns a truncated HMAC. The label keeps tags and MACs apart, since both use the same key.
+func probeMAC(shared Key, label string, text []byte) []byte {
 	h := hmac.New(sha256.New, shared[:])
-	h.Write([]byte(about))
+	h.Write([]byte(label))
 	h.Write(text)
 	return h.Sum(nil)[:16]
 }

@@ -47,16 +47,17 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
-	// Each request carries its send time as an offset from begun, and the reply echoes it.
-	begun := time.Now()
+	// Each request carries a nonce and its send time as an offset from start. The reply echoes both, so no state is
+	// kept for each ping.
+	start := time.Now()
 	// The kernel fills in the checksum.
 	request := make([]byte, smallPingSize-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen-8]
 	rand.Read(nonce)
-	send := func() (sent int) {
+	pingAll := func() (sent int) {
 		for _, a := range to {
-			binary.BigEndian.PutUint64(request[icmp6Header+len(nonce):], uint64(time.Since(begun)))
+			binary.BigEndian.PutUint64(request[icmp6Header+len(nonce):], uint64(time.Since(start)))
 			// A failed write means that there is no tunnel to the host.
 			if _, err := conn.WriteToIP(request, &net.IPAddr{IP: a.AsSlice()}); err == nil {
 				sent++
@@ -65,8 +66,10 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		return sent
 	}
 
-	hosts := send()
-	missing := hosts * pings
+	// The first round shows how many hosts can be pinged at all. The other rounds are sent while the replies are read.
+	// On return, the sender is canceled before it is awaited.
+	pingedHosts := pingAll()
+	missingReplies := pingedHosts * pings
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer cancel()
@@ -78,17 +81,18 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 			case <-ctx.Done():
 				return
 			case <-tick.C:
-				send()
+				pingAll()
 			}
 		}
 	})
 
 	out := map[netip.Addr]Trips{}
 	var slowest time.Duration
-	overdue := time.AfterFunc(math.MaxInt64, cancel)
-	defer overdue.Stop()
-	for reply := make([]byte, len(request)); missing > 0; {
-		n, _, _, at, err := conn.ReadMsgIP(reply, make([]byte, unix.CmsgSpace(4)))
+	// The timer stays far in the future until every host has replied once.
+	stragglerTimer := time.AfterFunc(math.MaxInt64, cancel)
+	defer stragglerTimer.Stop()
+	for reply := make([]byte, len(request)); missingReplies > 0; {
+		n, _, _, source, err := conn.ReadMsgIP(reply, make([]byte, unix.CmsgSpace(4)))
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
@@ -99,24 +103,25 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 			continue
 		}
 
-		addr, _ := netip.AddrFromSlice(at.IP)
-		trips, now := out[addr], time.Since(begun)
-		took := now - time.Duration(binary.BigEndian.Uint64(reply[icmp6Header+len(nonce):]))
+		addr, _ := netip.AddrFromSlice(source.IP)
+		trips, elapsed := out[addr], time.Since(start)
+		rtt := elapsed - time.Duration(binary.BigEndian.Uint64(reply[icmp6Header+len(nonce):]))
 		// A surplus reply, or one with an impossible send time, is forged.
-		if trips.Answered == pings || took <= 0 || took > now {
+		if trips.Answered == pings || rtt <= 0 || rtt > elapsed {
 			continue
 		}
 
 		trips.Answered++
-		if trips.Answered == 1 || took < trips.Fastest {
-			trips.Fastest = took
+		if trips.Answered == 1 || rtt < trips.Fastest {
+			trips.Fastest = rtt
 		}
 		out[addr] = trips
-		missing--
+		missingReplies--
 
-		slowest = max(slowest, took)
-		if len(out) >= hosts {
-			overdue.Reset(max(minStragglerWait, time.Duration(pings)*pingGap+2*slowest) - now)
+		slowest = max(slowest, rtt)
+		// Every host has replied, so the missing replies are probably lost. Do not wait for them until ctx ends.
+		if len(out) >= pingedHosts {
+			stragglerTimer.Reset(max(minStragglerWait, time.Duration(pings)*pingGap+2*slowest) - elapsed)
 		}
 	}
 	return out, nil

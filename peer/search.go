@@ -28,9 +28,9 @@ const (
 // does no I/O. The zero Search starts with the first call to Due.
 type Search struct {
 	fastSince, lastProbe time.Time
-	lastCandidates       []netip.AddrPort // the last candidates
-	probedEndpoints      []netip.AddrPort // by the last probes
-	peerSources          []netip.AddrPort // source addresses of the peer's probes; a symmetric NAT has a port per destination
+	lastCandidates       []netip.AddrPort // as passed to the last call of Due
+	probedEndpoints      []netip.AddrPort // the destinations of the last probes
+	peerSources          []netip.AddrPort // of the peer's probes; a symmetric NAT has a port per destination
 	replies              map[netip.AddrPort]probeReply
 	failedAt             map[netip.AddrPort]time.Time
 	switchCounts         map[netip.AddrPort]int
@@ -52,21 +52,23 @@ func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPor
 	}
 	s.lastCandidates = candidates
 
-	wait := slowProbeInterval
+	interval := slowProbeInterval
 	if now.Sub(s.fastSince) < fastSearchTime {
 		// Due is called once a second, so the interval allows for jitter.
-		wait = time.Second - 100*time.Millisecond
+		interval = time.Second - 100*time.Millisecond
 	}
-	if now.Sub(s.lastProbe) < wait {
+	if now.Sub(s.lastProbe) < interval {
 		return nil
 	}
 	s.lastProbe = now
 
+	// The sources of the peer's own probes are tried too, because they show the port that its NAT uses for this host. A
+	// loopback address is a relay path.
 	var out []netip.AddrPort
-	for _, a := range append(slices.Clip(candidates), s.peerSources...) {
-		a = unmapped(a)
-		if a.IsValid() && !a.Addr().IsLoopback() && !slices.Contains(out, a) {
-			out = append(out, a)
+	for _, endpoint := range append(slices.Clip(candidates), s.peerSources...) {
+		endpoint = unmapped(endpoint)
+		if endpoint.IsValid() && !endpoint.Addr().IsLoopback() && !slices.Contains(out, endpoint) {
+			out = append(out, endpoint)
 		}
 	}
 	s.probedEndpoints = out
@@ -115,8 +117,8 @@ func (s *Search) Ended(now time.Time) bool {
 
 // Best returns the open endpoint with the lowest RTT, or an invalid one if none is open.
 func (s *Search) Best(now time.Time) (best netip.AddrPort) {
-	for at, a := range s.replies {
-		if now.Sub(a.receivedAt) > replyLifetime {
+	for at, reply := range s.replies {
+		if now.Sub(reply.receivedAt) > replyLifetime {
 			delete(s.replies, at)
 			continue
 		}
@@ -124,30 +126,34 @@ func (s *Search) Best(now time.Time) (best netip.AddrPort) {
 			continue
 		}
 
-		b := s.replies[best]
-		winsTie := a.rtt == b.rtt && at.Compare(best) < 0
-		if !best.IsValid() || a.rtt < b.rtt || winsTie {
+		// Ties are broken by address, so that the result does not depend on the order of the map.
+		bestReply := s.replies[best]
+		winsTie := reply.rtt == bestReply.rtt && at.Compare(best) < 0
+		if !best.IsValid() || reply.rtt < bestReply.rtt || winsTie {
 			best = at
 		}
 	}
 	return best
 }
 
-// Choose returns the endpoint to use from now on. at is the current one, which is a loopback address if the peer
-// is relayed. relay is a working relay's endpoint, or invalid. lost means that the peer does not answer the
-// device, and over that its time to do so has run out.
-func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool) netip.AddrPort {
+// Choose returns the endpoint to use from now on. at is the current one, which is a loopback address if the peer is
+// relayed. relay is a working relay's endpoint, or invalid. lost means that the peer does not answer the device, and
+// trialOver that its time to do so at this endpoint has run out.
+func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, trialOver bool) netip.AddrPort {
 	relayed := at.Addr().IsLoopback()
+	// A direct path that has not failed is kept, even if another would be faster.
 	if !relayed && !lost {
 		return at
 	}
 
-	// The endpoint answers probes, but not WireGuard.
-	if _, answers := s.replies[at]; answers && over {
+	// The endpoint answers probes but not WireGuard, which a firewall may be blocking. Avoid it for a while.
+	if _, answersProbes := s.replies[at]; answersProbes && trialOver {
 		s.markFailed(now, at)
 	}
 
 	best := s.Best(now)
+	// A peer that keeps sending via the relay makes the device roam back after each switch. Count the switches to each
+	// endpoint, and give it up rather than flap forever.
 	if relayed && best.IsValid() {
 		if s.switchCounts == nil {
 			s.switchCounts = map[netip.AddrPort]int{}
@@ -159,8 +165,8 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 		}
 	}
 
-	switch _, answers := s.replies[at]; {
-	case answers && !over: // finish trying this endpoint, even if another is now faster
+	switch _, answersProbes := s.replies[at]; {
+	case answersProbes && !trialOver: // finish trying this endpoint, even if another is now faster
 		return at
 	case best.IsValid():
 		return best

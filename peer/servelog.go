@@ -13,7 +13,7 @@ import (
 // repeats the same error every 5 s, so only the first error of each format string is a warning. Lines identify
 // peers by an abbreviated public key and contain no secrets.
 func wireguardLog(log *slog.Logger) *device.Logger {
-	var known sync.Map // kinds of errors
+	var seenFormats sync.Map // the format strings of the errors logged so far
 	write := func(level slog.Level, format string, args []any) {
 		if log.Enabled(context.Background(), level) {
 			log.Log(context.Background(), level, "wireguard-go", "text", fmt.Sprintf(format, args...))
@@ -24,7 +24,7 @@ func wireguardLog(log *slog.Logger) *device.Logger {
 		Verbosef: func(format string, args ...any) { write(slog.LevelDebug, format, args) },
 		Errorf: func(format string, args ...any) {
 			level := slog.LevelWarn
-			if _, again := known.LoadOrStore(format, true); again {
+			if _, again := seenFormats.LoadOrStore(format, true); again {
 				level = slog.LevelDebug
 			}
 			write(level, format, args)

@@ -31,7 +31,7 @@ type peerSnapshot struct {
 	rxBytes, txBytes int64
 }
 
-// peerStates returns the peers for plan.
+// peerStates returns the peers without their counters, for planSteps.
 func (s *snapshot) peerStates() []peerState {
 	out := make([]peerState, len(s.peers))
 	for i, p := range s.peers {
@@ -50,7 +50,11 @@ func (s *snapshot) sortPeers() {
 
 // snapshotOf converts what wgctrl has read.
 func snapshotOf(d *wgtypes.Device) *snapshot {
-	snap := &snapshot{privateKey: Key(d.PrivateKey), listenPort: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
+	snap := &snapshot{
+		privateKey: Key(d.PrivateKey),
+		listenPort: d.ListenPort,
+		peers:      make([]peerSnapshot, len(d.Peers)),
+	}
 	for i, p := range d.Peers {
 		c := Config{
 			PublicKey:    Key(p.PublicKey),
@@ -83,6 +87,7 @@ func (c *deviceControl) readUserspace() (*snapshot, error) {
 	buf := c.readBuffer[:0]
 	// The buffer is cleared because it has held keys.
 	defer func() { clear(buf); c.readBuffer = buf }()
+	// The reply ends with an empty line. The buffer is kept between calls, so it rarely has to grow.
 	for !bytes.HasSuffix(buf, []byte("\n\n")) {
 		if len(buf) >= maxSnapshot {
 			return nil, fmt.Errorf("its state exceeds %d bytes", maxSnapshot)
@@ -105,10 +110,12 @@ func parseSnapshot(b []byte) (*snapshot, error) {
 	for line := range bytes.Lines(b) {
 		name, value, ok := bytes.Cut(bytes.TrimSuffix(line, []byte("\n")), []byte("="))
 		switch {
+		// An empty line ends the reply.
 		case !ok && len(name) == 0:
 		case !ok:
 			return nil, errors.New("its state has a line without a value")
 		case string(name) == "errno" && string(value) != "0":
+			// Implementations differ in the sign of the number.
 			n, _ := strconv.Atoi(string(value))
 			return nil, fmt.Errorf("it failed: %w", unix.Errno(max(n, -n)))
 		case snap.setField(name, value) != nil:
@@ -120,6 +127,7 @@ func parseSnapshot(b []byte) (*snapshot, error) {
 	return snap, nil
 }
 
+// setField applies one line of a device's state. A public_key line begins a peer, to which the following lines belong.
 func (s *snapshot) setField(name, value []byte) (err error) {
 	switch string(name) {
 	case "private_key":
@@ -137,8 +145,10 @@ func (s *snapshot) setField(name, value []byte) (err error) {
 	return s.peers[len(s.peers)-1].setField(name, value)
 }
 
+// setField applies one line of a peer's state, and ignores unknown names.
 func (p *peerSnapshot) setField(name, value []byte) (err error) {
-	number := func() (n int64) {
+	// A failure of parseNumber becomes the result of setField.
+	parseNumber := func() (n int64) {
 		n, err = strconv.ParseInt(string(value), 10, 64)
 		return n
 	}
@@ -156,17 +166,18 @@ func (p *peerSnapshot) setField(name, value []byte) (err error) {
 		a, err = netip.ParsePrefix(string(value))
 		p.AllowedIPs = append(p.AllowedIPs, a)
 	case "persistent_keepalive_interval":
-		p.Keepalive = time.Duration(number()) * time.Second
+		p.Keepalive = time.Duration(parseNumber()) * time.Second
 	case "rx_bytes":
-		p.rxBytes = number()
+		p.rxBytes = parseNumber()
 	case "tx_bytes":
-		p.txBytes = number()
+		p.txBytes = parseNumber()
 	case "last_handshake_time_sec":
-		if n := number(); n != 0 {
+		// Zero means that there has been no handshake.
+		if n := parseNumber(); n != 0 {
 			p.lastHandshake = time.Unix(n, 0)
 		}
 	case "last_handshake_time_nsec": // follows the seconds
-		n := number()
+		n := parseNumber()
 		if !p.lastHandshake.IsZero() {
 			p.lastHandshake = p.lastHandshake.Add(time.Duration(n))
 		}

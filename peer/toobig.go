@@ -51,16 +51,17 @@ func WatchTooBig(ctx context.Context, port int, handle func(TooBig)) error {
 	}
 
 	var readers sync.WaitGroup
-	for _, c := range conns {
-		context.AfterFunc(ctx, func() { c.Close() })
+	for _, conn := range conns {
+		// Closing the socket ends its reader. After any other read error n is 0, which parseTooBig rejects.
+		context.AfterFunc(ctx, func() { conn.Close() })
 		readers.Go(func() {
 			for b := make([]byte, maxTooBig); ; {
-				n, _, err := c.ReadFromIP(b)
+				n, _, err := conn.ReadFromIP(b)
 				if errors.Is(err, net.ErrClosed) {
 					return
 				}
-				if e, ok := parseTooBig(b[:n], port); ok {
-					handle(e)
+				if tooBig, ok := parseTooBig(b[:n], port); ok {
+					handle(tooBig)
 				}
 			}
 		})
@@ -80,35 +81,42 @@ func icmpFilter(start bpf.Instruction, kind, code uint32) []bpf.Instruction {
 	}
 }
 
-// parseTooBig reads an ICMP or ICMPv6 message, and reports whether it is a TooBig for the port.
+// parseTooBig parses an ICMP or ICMPv6 message. It reports whether that is a "fragmentation needed" or "packet too big"
+// error about a UDP datagram that was sent from port.
 func parseTooBig(msg []byte, port int) (TooBig, bool) {
 	if len(msg) < icmpHeader+ip4Header {
 		return TooBig{}, false
 	}
 
+	// After its own header, the error quotes the start of the packet that was too big. Take the MTU from the former,
+	// and the protocol and the destination from the quoted IP header.
 	var (
-		quoted      = msg[icmpHeader:]
-		header, mtu int
-		protocol    byte
-		to          netip.Addr
+		quoted           = msg[icmpHeader:]
+		ipHeaderLen, mtu int
+		protocol         byte
+		to               netip.Addr
 	)
 	switch {
 	case msg[0] == icmpUnreachable && msg[1] == icmpNeedsFrag && quoted[0]>>4 == 4:
-		header, mtu = int(quoted[0]&15)*4, int(binary.BigEndian.Uint16(msg[6:]))
+		ipHeaderLen, mtu = int(quoted[0]&15)*4, int(binary.BigEndian.Uint16(msg[6:]))
 		protocol, to = quoted[9], netip.AddrFrom4([4]byte(quoted[16:]))
 	case msg[0] == icmp6TooBig && quoted[0]>>4 == 6 && len(quoted) >= ip6Header:
-		header, mtu = ip6Header, int(min(binary.BigEndian.Uint32(msg[4:]), 1<<16))
+		ipHeaderLen, mtu = ip6Header, int(min(binary.BigEndian.Uint32(msg[4:]), 1<<16))
 		protocol, to = quoted[6], netip.AddrFrom16([16]byte(quoted[24:]))
 	}
-	if protocol != unix.IPPROTO_UDP || header < ip4Header || len(quoted) < header+4 {
+
+	// Any other message leaves protocol zero. The quote must include both UDP ports.
+	if protocol != unix.IPPROTO_UDP || ipHeaderLen < ip4Header || len(quoted) < ipHeaderLen+4 {
 		return TooBig{}, false
 	}
 
-	udp := quoted[header:]
-	inner := (mtu - header - udpHeader - dataOverhead) / mtuStep * mtuStep
-	// Routers from before RFC 1191 report an MTU of 0. Probing finds their MTU.
-	if int(binary.BigEndian.Uint16(udp)) != port || inner < smallestMTU {
+	udp := quoted[ipHeaderLen:]
+	// Subtract the tunnel's overhead, and round down because WireGuard pads packets.
+	tunnelMTU := (mtu - ipHeaderLen - udpHeader - dataOverhead) / mtuStep * mtuStep
+	// Ignore errors about other sockets, and implausibly low MTUs. Routers from before RFC 1191 report 0, and probing
+	// finds their MTU.
+	if int(binary.BigEndian.Uint16(udp)) != port || tunnelMTU < smallestMTU {
 		return TooBig{}, false
 	}
-	return TooBig{netip.AddrPortFrom(to, binary.BigEndian.Uint16(udp[2:])), inner}, true
+	return TooBig{netip.AddrPortFrom(to, binary.BigEndian.Uint16(udp[2:])), tunnelMTU}, true
 }

@@ -29,6 +29,7 @@ func checkResponsive(name string) error {
 	path := socketPath(name)
 	conn, err := net.DialTimeout("unix", path, answerTimeout)
 	switch {
+	// The socket is missing, or a process that has exited has left it behind.
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
 		return ErrGone
 	case err != nil:

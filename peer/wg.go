@@ -20,7 +20,7 @@ import (
 // device.
 var ErrGone = errors.New("the WireGuard device is gone")
 
-// deviceControl configures a kernel or userspace device by name.
+// deviceControl reads and configures a kernel or userspace device by name.
 type deviceControl struct {
 	name        string
 	client      *wgctrl.Client
@@ -66,15 +66,15 @@ func (c *deviceControl) findUserspace() (Datapath, *snapshot, error) {
 	return Userspace, s, nil
 }
 
-// tryRead runs f, which reads the device, and reports whether it has. A device that is gone is no error.
-func (c *deviceControl) tryRead(f func() error) (found bool, err error) {
+// tryRead runs read, which reads the device, and reports whether the device exists. A device that is gone is no error.
+func (c *deviceControl) tryRead(read func() error) (found bool, err error) {
 	// Inline calls have no timeout, so the device is probed first.
 	if c.inlineCalls {
 		if err := checkResponsive(c.name); err != nil && !errors.Is(err, ErrGone) {
 			return false, err
 		}
 	}
-	if err = c.callWithTimeout(f); err != nil && !errors.Is(err, ErrGone) {
+	if err = c.callWithTimeout(read); err != nil && !errors.Is(err, ErrGone) {
 		return false, fmt.Errorf("read WireGuard device %s: %w", c.name, err)
 	}
 	return err == nil, nil
@@ -85,8 +85,8 @@ func (c *deviceControl) configure(cfg wgtypes.Config) error {
 	return c.callWithTimeout(func() error { return c.client.ConfigureDevice(c.name, cfg) })
 }
 
-// callWithTimeout runs f, a single wgctrl call, with a timeout. wgctrl has none, so a stopped or deadlocked device process
-// would hang the router. A call that times out stays in its goroutine until the process resumes or dies, and no
+// callWithTimeout runs f, a single wgctrl call, with a timeout. wgctrl has none, so a stopped or deadlocked device
+// process would hang the router. A call that times out stays in its goroutine until the process resumes or dies, and no
 // other call is made until then.
 func (c *deviceControl) callWithTimeout(f func() error) error {
 	var err error
@@ -97,6 +97,7 @@ func (c *deviceControl) callWithTimeout(f func() error) error {
 			return unresponsiveError(c.name)
 		}
 
+		// The channel is buffered, so that the goroutine can exit after the caller has given up.
 		done := make(chan error, 1)
 		go func() {
 			err := f()
@@ -104,11 +105,11 @@ func (c *deviceControl) callWithTimeout(f func() error) error {
 			done <- err
 		}()
 
-		late := time.NewTimer(answerTimeout)
-		defer late.Stop()
+		timeout := time.NewTimer(answerTimeout)
+		defer timeout.Stop()
 		select {
 		case err = <-done:
-		case <-late.C:
+		case <-timeout.C:
 			return unresponsiveError(c.name)
 		}
 	}
@@ -132,36 +133,36 @@ func isGone(err error) bool {
 }
 
 // applyStep applies one step to the device.
-func (c *deviceControl) applyStep(s deviceStep) error {
-	key := wgtypes.Key(s.key)
-	switch s.verb {
+func (c *deviceControl) applyStep(step deviceStep) error {
+	key := wgtypes.Key(step.key)
+	switch step.verb {
 	case stepRemove:
 		return c.setPeer(wgtypes.PeerConfig{PublicKey: key, Remove: true})
 	case stepDrop:
-		// Older kernels and wgctrl cannot remove a single allowed IP, so a temporary peer takes the IPs and is
-		// then removed. Both happen in one call, because another peer's wider prefix may cover the same addresses,
-		// and its packets would be lost in between.
-		// Read never fails (crypto/rand, Go 1.24).
+		// Older kernels and wgctrl cannot remove a single allowed IP, so a temporary peer with a random key takes the
+		// IPs and is then removed. Both happen in one call, because another peer's wider prefix may cover the same
+		// addresses, and its packets would be lost in between. rand.Read never fails.
 		rand.Read(key[:])
 		return c.configure(
 			wgtypes.Config{
 				Peers: []wgtypes.PeerConfig{
-					{PublicKey: key, AllowedIPs: toIPNets(s.allowedIPs)},
+					{PublicKey: key, AllowedIPs: toIPNets(step.allowedIPs)},
 					{PublicKey: key, Remove: true},
 				},
 			},
 		)
 	}
 
+	// Adding and updating differ only in UpdateOnly. The allowed IPs are added to those that the peer has.
 	cfg := wgtypes.PeerConfig{
 		PublicKey:                   key,
-		UpdateOnly:                  s.verb == stepUpdate, // do not recreate a concurrently removed peer
-		PresharedKey:                (*wgtypes.Key)(s.psk),
-		PersistentKeepaliveInterval: s.keepalive,
-		AllowedIPs:                  toIPNets(s.allowedIPs),
+		UpdateOnly:                  step.verb == stepUpdate, // do not recreate a concurrently removed peer
+		PresharedKey:                (*wgtypes.Key)(step.psk),
+		PersistentKeepaliveInterval: step.keepalive,
+		AllowedIPs:                  toIPNets(step.allowedIPs),
 	}
-	if s.endpoint.IsValid() {
-		cfg.Endpoint = net.UDPAddrFromAddrPort(s.endpoint)
+	if step.endpoint.IsValid() {
+		cfg.Endpoint = net.UDPAddrFromAddrPort(step.endpoint)
 	}
 	return c.setPeer(cfg)
 }

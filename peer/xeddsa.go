@@ -25,13 +25,15 @@ func xeddsaSign(private Key, msg []byte, random [64]byte) []byte {
 		panic("peer: a scalar refused 32 bytes: " + err.Error()) // only the length can be wrong
 	}
 
+	// The variables follow the specification: a is the private scalar, and point is the public key A.
 	point := new(edwards25519.Point).ScalarBaseMult(a).Bytes()
 	if point[31]>>7 == 1 {
-		// The point -A has the other sign.
+		// The verifier assumes the sign bit 0, so sign with -a, whose public key has that sign.
 		a.Negate(a)
 		point[31] &= 0x7f
 	}
 
+	// The rest is an Ed25519 signature, R followed by r + h*a, whose nonce r also depends on the random bytes.
 	r := hashToScalar(xeddsaNonce, a.Bytes(), msg, random[:])
 	sig := new(edwards25519.Point).ScalarBaseMult(r).Bytes()
 	h := hashToScalar(sig, point, msg)
@@ -59,10 +61,13 @@ func edwardsOf(public Key) (ed25519.PublicKey, bool) {
 	y := new(field.Element).Invert(new(field.Element).Add(u, one))
 	y.Multiply(y, new(field.Element).Subtract(u, one))
 
+	// Decoding fails for a point on the twist.
 	point, err := new(edwards25519.Point).SetBytes(y.Bytes())
 	if err != nil {
 		return nil, false
 	}
+
+	// A point has a low order if multiplying it by the cofactor gives the identity.
 	if new(edwards25519.Point).MultByCofactor(point).Equal(edwards25519.NewIdentityPoint()) == 1 {
 		return nil, false
 	}

@@ -67,7 +67,7 @@ const (
 type Cache struct {
 	maxAge             time.Duration
 	entryMap, epochMap *ebpf.Map
-	epoch              uint32 // the only value in epochs; entries of other epochs are void
+	epoch              uint32 // the only value in epochMap; entries of other epochs are void
 	ingress, egress    map[Link]*ebpf.Program
 }
 
@@ -81,6 +81,7 @@ func Load(maxAge time.Duration) (_ *Cache, err error) {
 		}
 	}()
 
+	// Each CPU has its own table of flows, but all share the one epoch that Flush advances.
 	if cache.entryMap, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
 		return nil, err
 	}
@@ -88,6 +89,7 @@ func Load(maxAge time.Duration) (_ *Cache, err error) {
 		return nil, err
 	}
 
+	// The header offsets are compiled in, so each kind of interface needs its own pair of programs.
 	for _, link := range []Link{Veth, Tunnel} {
 		if cache.ingress[link], err = newProgram("weft_ingress", cache.ingressProgram(link)); err != nil {
 			return nil, err

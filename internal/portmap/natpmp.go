@@ -12,18 +12,19 @@ import (
 )
 
 const (
-	// natpmpTimeout is for one response, which gateways send immediately. Nothing interrupts the wait for it.
+	// natpmpTimeout is the wait for one response, which gateways send immediately. No context interrupts it.
 	natpmpTimeout = time.Second
 	// announcementAddr is where gateways announce a restart or a new address (RFC 6886, section 3.2.1).
 	announcementAddr = "224.0.0.1:5350"
 )
 
+// natPMP is the gatewayClient for NAT-PMP (RFC 6886).
 type natPMP struct {
 	client    *natpmp.Client
 	place     Place
 	localPort int
-	epoch     uint32    // the gateway's seconds since it last lost its mappings,
-	epochAt   time.Time // and when it reported them
+	epoch     uint32    // the gateway's seconds since it last lost its mappings
+	epochAt   time.Time // when it reported epoch
 }
 
 func connectNATPMP(_ context.Context, at Place, port int) (gatewayClient, netip.Addr, error) {
@@ -51,16 +52,17 @@ func (n natPMP) addMapping(ctx context.Context, transport string, wanted uint16)
 }
 
 func (n natPMP) deleteMapping(_ context.Context, transport string, _ uint16) error {
+	// A lifetime of zero deletes the mapping of the internal port.
 	_, err := n.client.AddPortMapping(transport, n.localPort, 0, 0)
 	return err
 }
 
 // mappingIntact detects a restart by the epoch, with the tolerance of RFC 6886, section 3.6.
 func (n natPMP) mappingIntact(_ context.Context, outside netip.AddrPort) bool {
-	least := float64(n.epoch) + time.Since(n.epochAt).Seconds()*7/8 - 2
+	minEpoch := float64(n.epoch) + time.Since(n.epochAt).Seconds()*7/8 - 2
 	r, err := n.client.GetExternalAddress()
 	return err == nil && netip.AddrFrom4(r.ExternalIPAddress) == outside.Addr() &&
-		float64(r.SecondsSinceStartOfEpoc) >= least
+		float64(r.SecondsSinceStartOfEpoc) >= minEpoch
 }
 
 // mappingTarget returns this host's present address, because a request can concern only the mappings of its sender.

@@ -64,7 +64,7 @@ type Mapper struct {
 	removed     context.Context // canceled by Remove
 	markRemoved context.CancelFunc
 
-	requestMu sync.Mutex // guards the next two
+	requestMu sync.Mutex // guards the next two fields
 	heldLease lease
 	refusedAt Place // where the last attempt failed, to log that once
 
@@ -98,6 +98,8 @@ func (m *Mapper) Run(ctx context.Context) error {
 
 	retry := wait.Backoff{First: retryFirst, Max: retryMax}
 	for ctx.Err() == nil {
+		// Try again after half of the lease's remaining time, even if this renewal has failed. Without any lease, back
+		// off instead.
 		held, renewed := m.renewLease(ctx)
 		delay := time.Until(held.expiresAt) / 2
 		if renewed {
@@ -113,13 +115,16 @@ func (m *Mapper) Run(ctx context.Context) error {
 	return nil
 }
 
-// waitForRenewal returns after d, or earlier if this host has moved or the gateway has lost the lease.
+// waitForRenewal returns after d, or earlier if this host has moved to another network or the gateway has lost the
+// lease.
 func (m *Mapper) waitForRenewal(ctx context.Context, held lease, d time.Duration) (moved bool) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 
+	// With a lease, the gateway is checked periodically and after each of its announcements. Without one, neither
+	// channel ever fires.
 	var checks <-chan time.Time
 	announced := make(chan struct{})
 	if held.external.IsValid() {
@@ -146,7 +151,8 @@ func (m *Mapper) waitForRenewal(ctx context.Context, held lease, d time.Duration
 	}
 }
 
-// forwardAnnouncements forwards the gateway's announcements until ctx is done, delaying each by minPause.
+// forwardAnnouncements signals the gateway's announcements until ctx is done. It delays each by minPause, which limits
+// the checks that forged ones can cause.
 func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient, announced chan<- struct{}) {
 	err := gateway.watchAnnouncements(ctx, func() {
 		_ = wait.Sleep(ctx, minPause)
@@ -160,7 +166,8 @@ func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient
 	}
 }
 
-// renewLease obtains or extends the lease. It returns the current lease, and whether it was just granted.
+// renewLease obtains or extends the lease, records it, and reports a new public endpoint through Options.Changed. It
+// returns the current lease, and whether it was just granted.
 func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
@@ -169,39 +176,43 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		return lease{}, false
 	}
 
-	at := m.opts.Place()
-	var got lease
+	// The file may record a lease from before a restart or a change of address. Release it if it no longer fits.
+	// Otherwise ask for the same external port, which other hosts know already.
+	place := m.opts.Place()
+	var granted lease
 	port := uint16(m.opts.Port)
-	earlier, found := m.findEarlierLease(at)
-	outdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.At != at)
+	earlier, found := m.findEarlierLease(place)
+	outdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.At != place)
 	if outdated {
-		m.releaseEarlier(earlier, at)
+		m.releaseEarlier(earlier, place)
 	} else if found {
 		port = earlier.Outside.Port()
 	}
 
-	if !m.opts.Disabled && at.Host.IsPrivate() && at.Gateway.IsValid() {
-		if m.heldLease.place == at {
+	// A host with a public address needs no mapping.
+	if !m.opts.Disabled && place.Host.IsPrivate() && place.Gateway.IsValid() {
+		if m.heldLease.place == place {
 			port = cmp.Or(m.heldLease.external.Port(), port)
 		}
 		var err error
-		if got, err = m.requestLease(ctx, at, port); err == nil {
+		if granted, err = m.requestLease(ctx, place, port); err == nil {
 			m.refusedAt = Place{}
-		} else if m.refusedAt != at && ctx.Err() == nil {
-			m.refusedAt = at
+		} else if m.refusedAt != place && ctx.Err() == nil {
+			// Most gateways never grant a mapping, so the refusal is logged once for each network.
+			m.refusedAt = place
 			m.opts.Log.Info("the gateway grants no port mapping; if hosts outside this network must reach this one, "+
 				"forward the port manually",
-				"gateway", at.Gateway, "port", m.opts.Port, "err", err)
+				"gateway", place.Gateway, "port", m.opts.Port, "err", err)
 		}
 	}
 
-	ok := got.external.IsValid()
+	ok := granted.external.IsValid()
 	// The held lease stays in use until it expires.
-	if !ok && m.heldLease.place == at && time.Now().Before(m.heldLease.expiresAt) {
+	if !ok && m.heldLease.place == place && time.Now().Before(m.heldLease.expiresAt) {
 		return m.heldLease, false
 	}
 
-	m.heldLease = got
+	m.heldLease = granted
 	// A lease that could not be renewed stays on record, because it still has to be released. That includes the time
 	// between two addresses, when the host has no gateway.
 	if ok || outdated {
@@ -209,15 +220,15 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	}
 
 	m.mu.Lock()
-	changed := m.publicEndpoint != got.external
-	m.publicEndpoint = got.external
+	changed := m.publicEndpoint != granted.external
+	m.publicEndpoint = granted.external
 	m.mu.Unlock()
 
 	if changed {
-		m.opts.Log.Info("the port mapping has changed", "gateway", at.Gateway, "endpoint", got.external)
+		m.opts.Log.Info("the port mapping has changed", "gateway", place.Gateway, "endpoint", granted.external)
 		m.opts.Changed()
 	}
-	return got, ok
+	return granted, ok
 }
 
 // Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.
@@ -226,11 +237,12 @@ func (m *Mapper) Remove() {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
 
-	at := m.opts.Place()
-	if earlier, ok := m.findEarlierLease(at); ok {
-		m.releaseEarlier(earlier, at)
+	// A lease can be released only from its own network. Elsewhere, it is just forgotten.
+	place := m.opts.Place()
+	if earlier, ok := m.findEarlierLease(place); ok {
+		m.releaseEarlier(earlier, place)
 	}
-	if m.heldLease.external.IsValid() && m.heldLease.place == at {
+	if m.heldLease.external.IsValid() && m.heldLease.place == place {
 		m.closePort(m.heldLease.gateway, m.heldLease.external.Port(), transports...)
 	}
 

@@ -18,7 +18,7 @@ type record struct {
 	At      Place
 	Port    int // of this host
 	Outside netip.AddrPort
-	Speaker int // index into Mapper.speakers
+	Speaker int // index into Mapper.protocols
 	Until   time.Time
 }
 
@@ -30,7 +30,8 @@ func (m *Mapper) saveRecord() {
 
 	var err error
 	if l := m.heldLease; l.external.IsValid() {
-		b, _ := json.Marshal(record{l.place, m.opts.Port, l.external, l.protocolIndex, l.expiresAt}) // these types always encode
+		// These types always encode.
+		b, _ := json.Marshal(record{l.place, m.opts.Port, l.external, l.protocolIndex, l.expiresAt})
 		err = atomicfile.Write(m.opts.File, ".new", b)
 	} else {
 		err = os.Remove(m.opts.File)
@@ -62,8 +63,8 @@ func (m *Mapper) loadRecord() (r record) {
 	return record{}
 }
 
-// findEarlierLease returns the recorded lease at this place's gateway that is no longer held: that of an earlier Mapper, of
-// a former address of this host, or one that has run out. m.requestMu must be held.
+// findEarlierLease returns the recorded lease at this place's gateway that is no longer held: that of an earlier
+// Mapper, of a former address of this host, or one that has run out. m.requestMu must be held.
 func (m *Mapper) findEarlierLease(at Place) (r record, ok bool) {
 	// While this Mapper holds a lease, the file describes that lease.
 	if m.heldLease.external.IsValid() && m.heldLease.place == at {
@@ -78,6 +79,7 @@ func (m *Mapper) releaseEarlier(r record, at Place) {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
 
+	// The mapping is deleted by the protocol that has created it.
 	gateway, _, err := m.protocols[r.Speaker](ctx, at, r.Port)
 	if err != nil {
 		m.opts.Log.Warn("cannot release the earlier port mapping, which will run out unless it is permanent",
@@ -90,6 +92,7 @@ func (m *Mapper) releaseEarlier(r record, at Place) {
 		return
 	}
 
+	// After the lease has expired, the gateway may have given the port to another host, whose mapping must stay.
 	host, permanent := gateway.mappingTarget(ctx, r.Outside.Port())
 	reassigned := host.IsValid() && host != r.At.Host
 	expired := !permanent && !time.Now().Before(r.Until)

@@ -56,14 +56,16 @@ func (d *DH) DH(private, public []byte) ([]byte, error) {
 	return key.ECDH(remote)
 }
 
+// parsePrivateKey returns the parsed form of a private key. A handshake has only two, so a key that is not cached yet
+// is the static one.
 func (d *DH) parsePrivateKey(private []byte) (*ecdh.PrivateKey, error) {
 	for _, key := range []*ecdh.PrivateKey{d.static, d.ephemeral} {
 		if key == nil {
 			continue
 		}
-		b := key.Bytes()
-		same := subtle.ConstantTimeCompare(b, private) == 1
-		clear(b)
+		keyBytes := key.Bytes()
+		same := subtle.ConstantTimeCompare(keyBytes, private) == 1
+		clear(keyBytes)
 		if same {
 			return key, nil
 		}

@@ -18,8 +18,8 @@ const (
 // burst detects runs of small packets. Batching them, like interrupt coalescing in a NIC, is several times cheaper
 // than sending each alone.
 type burst struct {
-	arrivals [burstPackets]time.Duration // of the last packets
-	oldest   int                         // the oldest of them
+	arrivals [burstPackets]time.Duration // a ring of the times of the last packets
+	oldest   int                         // index of the oldest of them
 }
 
 func (b *burst) recordPacket(now time.Duration) {

@@ -11,8 +11,8 @@ import (
 // sessions.
 type clock struct {
 	startedAt          time.Time
-	suspendedSinceBoot time.Duration // time suspended since boot, as last accounted for by wake
-	suspendedNanos     atomic.Int64  // time suspended since began, in nanoseconds
+	suspendedSinceBoot time.Duration // as of the last suspend that was accounted for
+	suspendedNanos     atomic.Int64  // time suspended since startedAt
 }
 
 func newClock() clock {

@@ -20,7 +20,7 @@ import (
 type Options struct {
 	Interface string // name of the TUN interface that New creates
 	MTU       int    // initial MTU; the device follows later changes to the interface's MTU
-	Queues    int    // threads each way; 0: one
+	Queues    int    // threads per direction; 0: one
 	Log       *slog.Logger
 }
 
@@ -33,7 +33,7 @@ type Device struct {
 	handshakeQueue chan handshakeMessage
 	timerRequests  chan struct{}
 	stopEvent      event
-	done           chan struct{} // closed when the link is gone, or Close was called
+	done           chan struct{} // closed when the interface is gone, or Close was called
 	doneOnce       sync.Once
 	threads        sync.WaitGroup
 
@@ -112,7 +112,7 @@ func (d *Device) openTUNQueues() error {
 	return nil
 }
 
-// startThreads starts the threads.
+// startThreads starts the device on a random port, which the first configuration replaces.
 func (d *Device) startThreads() error {
 	if err := d.listen(0, 0); err != nil {
 		return err
@@ -131,11 +131,12 @@ func (d *Device) markDone() { d.doneOnce.Do(func() { close(d.done) }) }
 
 // Close stops the device and deletes its interface.
 func (d *Device) Close() error {
+	// The threads use the descriptors directly, so they must have exited before those are closed.
 	d.markDone()
 	d.stopEvent.signal()
 	d.threads.Wait()
 
-	// The port may be changing, so Close waits for listen.
+	// The port may be changing, so Close waits for listen. Closing the sockets then stops the inbound threads.
 	d.listenMu.Lock()
 	defer d.listenMu.Unlock()
 	d.socketsMu.Lock()
@@ -144,11 +145,13 @@ func (d *Device) Close() error {
 	d.socketsMu.Unlock()
 
 	errs := []error{old.close()}
+	// The kernel deletes the interface when its last queue is closed.
 	for _, l := range d.tunQueues {
 		errs = append(errs, unix.Close(l.fd))
 	}
 	d.tunQueues = nil
 
+	// Removing the private key also discards all sessions.
 	d.protocol.mu.Lock()
 	defer d.protocol.mu.Unlock()
 	if err := d.protocol.setPrivateKey(Key{}); err != nil {
@@ -159,7 +162,8 @@ func (d *Device) Close() error {
 
 func (d *Device) now() time.Duration { return d.clock.now() }
 
-// runControl processes handshakes and timers.
+// runControl handles queued handshake messages and runs the protocol's timers, until the device stops. Their
+// cryptography is expensive, so it stays off the threads that carry packets.
 func (d *Device) runControl() {
 	tick := time.NewTicker(timerInterval)
 	defer tick.Stop()
@@ -170,17 +174,20 @@ func (d *Device) runControl() {
 			return
 		case m := <-d.handshakeQueue:
 			d.handleHandshake(m)
+			// The timers visit every peer, so they do not run after each message.
 			continue
 		case <-d.timerRequests:
 		case <-tick.C:
 			d.clock.accountForSuspend()
 			d.disableFragmentation()
+			// Others change the MTU through netlink. The protocol needs it to limit the padding of packets.
 			if mtu, err := mtuOf(d.opts.Interface); err == nil && d.protocol.mtu.Swap(int64(mtu)) != int64(mtu) {
 				d.opts.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.opts.Interface)
 			}
 		}
 
-		// Queued handshake messages are handled before step initiates more handshakes.
+		// Handle the queued messages before the timers initiate more handshakes, because they may make those
+		// unnecessary.
 		for range len(d.handshakeQueue) {
 			d.handleHandshake(<-d.handshakeQueue)
 		}

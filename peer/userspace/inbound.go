@@ -9,60 +9,68 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runInbound decrypts datagrams from the sockets and writes their packets to the TUN interface.
-func (d *Device) runInbound(pair [2]*socket, l *tunQueue, stop event) {
-	in := newInbox()
-	out := newCoalescer(l, d.opts.Log)
-	var n nonce
-	var queue backlog
-	var now time.Duration // of the batch
+// runInbound is the inbound thread of one queue. It decrypts datagrams from the queue's sockets and writes their
+// packets to the TUN interface, until stop is signaled.
+func (d *Device) runInbound(pair [2]*socket, tun *tunQueue, stop event) {
+	inbox := newInbox()
+	coalescer := newCoalescer(tun, d.opts.Log)
+	var nonceBuf nonce
+	var socketBacklog backlog
+	var now time.Duration // read once for each batch
 
-	handle := func(msg []byte, from *origin) {
+	handleDatagram := func(msg []byte, from *origin) {
+		// The first four bytes are the message type.
 		if len(msg) < 4 {
 			return
 		}
 		if binary.LittleEndian.Uint32(msg) == typeData {
-			if queue.claimDrop(now) {
+			// While the socket's queue stays long, an occasional drop makes TCP senders slow down.
+			if socketBacklog.claimDrop(now) {
 				return
 			}
-			if packet := d.protocol.openData(now, msg, from, &n); packet != nil {
-				out.addPacket(packet)
+			if packet := d.protocol.openData(now, msg, from, &nonceBuf); packet != nil {
+				coalescer.addPacket(packet)
 			}
 			return
 		}
+
+		// Any other message belongs to a handshake, which is too expensive for this thread.
 		d.queueHandshake(msg, from)
 	}
 
-	var open []*socket
+	// The IPv6 socket is nil if the kernel lacks IPv6.
+	var socks []*socket
 	var fds []int
 	for _, s := range pair {
 		if s != nil {
-			open, fds = append(open, s), append(fds, s.fd)
+			socks, fds = append(socks, s), append(fds, s.fd)
 		}
 	}
 	poller := stop.newWaiter(fds...)
 	defer poller.close()
 
 	for poller.wait() == nil {
-		long := false
-		for i, s := range open {
+		queueIsLong := false
+		for i, s := range socks {
 			if !poller.isReadable(i) {
 				continue
 			}
 
 			now = d.now()
-			queued, err := in.receiveBatch(s, handle)
-			out.flush()
-			long = long || queued
+			moreQueued, err := inbox.receiveBatch(s, handleDatagram)
+			// The decrypted packets lie in the inbox's buffers, so they must be written before the next batch is read.
+			coalescer.flush()
+			queueIsLong = queueIsLong || moreQueued
 			if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR) {
 				d.opts.Log.Debug("receive", "err", err)
 			}
 		}
-		queue.recordQueue(d.now(), long)
+		socketBacklog.recordQueue(d.now(), queueIsLong)
 	}
 }
 
-// queueHandshake queues a handshake message for control. It is unauthenticated, so one of the wrong size is dropped.
+// queueHandshake queues a handshake message for runControl. The message is not authenticated yet, so it is dropped if
+// it has the wrong size or the queue is full.
 func (d *Device) queueHandshake(msg []byte, from *origin) {
 	if size, ok := handshakeSizes[binary.LittleEndian.Uint32(msg)]; !ok || len(msg) != size {
 		return

@@ -22,42 +22,46 @@ type tunQueue struct {
 	name       string
 }
 
-// openTUNQueue creates a TUN interface. If queues is set, the interface is multi-queue, and each further call adds a queue.
-func openTUNQueue(name string, queues bool) (*tunQueue, error) {
+// openTUNQueue creates a TUN interface and returns its first queue. With multiQueue, each further call adds a queue.
+func openTUNQueue(name string, multiQueue bool) (*tunQueue, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: "/dev/net/tun", Err: err}
 	}
 
 	l := &tunQueue{fd: fd}
-	if err := l.configure(name, queues); err != nil {
+	if err := l.configure(name, multiQueue); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
 	return l, nil
 }
 
-func (l *tunQueue) configure(name string, queues bool) error {
+// configure attaches the descriptor to the named interface, which the kernel creates if necessary, and enables the
+// offloads.
+func (q *tunQueue) configure(name string, multiQueue bool) error {
 	req, err := unix.NewIfreq(name)
 	if err != nil {
 		return fmt.Errorf("name the interface: %w", err)
 	}
 
+	// IFF_VNET_HDR puts a virtio header, which describes the offloads, before each packet.
 	flags := unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR
-	if queues {
+	if multiQueue {
 		flags |= unix.IFF_MULTI_QUEUE
 	}
 	req.SetUint16(uint16(flags))
-	if err := unix.IoctlIfreq(l.fd, unix.TUNSETIFF, req); err != nil {
+	if err := unix.IoctlIfreq(q.fd, unix.TUNSETIFF, req); err != nil {
 		return fmt.Errorf("create the interface: %w", err)
 	}
-	l.name = req.Name()
+	q.name = req.Name()
 
-	const tcp = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6
-	if unix.IoctlSetInt(l.fd, unix.TUNSETOFFLOAD, tcp|offloadUSO4|offloadUSO6) == nil {
-		l.udpOffload = true
+	// A kernel without UDP segmentation offload refuses the whole request, so the second one asks only for TCP.
+	const tcpOffloads = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6
+	if unix.IoctlSetInt(q.fd, unix.TUNSETOFFLOAD, tcpOffloads|offloadUSO4|offloadUSO6) == nil {
+		q.udpOffload = true
 		return nil
 	}
-	if err := unix.IoctlSetInt(l.fd, unix.TUNSETOFFLOAD, tcp); err != nil {
+	if err := unix.IoctlSetInt(q.fd, unix.TUNSETOFFLOAD, tcpOffloads); err != nil {
 		return fmt.Errorf("set the offloads of the interface: %w", err)
 	}
 	return nil

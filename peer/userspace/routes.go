@@ -13,7 +13,7 @@ type routes struct{ ip4, ip6 []rangeStart }
 // rangeStart is the first address of a range that is routed to one peer. The range ends before the next start.
 type rangeStart struct {
 	first addrNumber
-	peer  *peer // nil: nobody's
+	peer  *peer // nil: no route
 }
 
 // addrNumber is an IP address as an integer.
@@ -56,9 +56,9 @@ func prefixRange(p netip.Prefix) (first, last addrNumber) {
 	return first, last
 }
 
-func newRoutes(of map[netip.Prefix]*peer) *routes {
+func newRoutes(allowedIPs map[netip.Prefix]*peer) *routes {
 	var all [2][]prefixEntry
-	for p, peer := range of {
+	for p, peer := range allowedIPs {
 		first, last := prefixRange(p)
 		i := 0
 		if first.ip4 {
@@ -74,12 +74,16 @@ type prefixEntry struct {
 	peer        *peer
 }
 
-// flattenPrefixes converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching prefix.
+// flattenPrefixes converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching
+// prefix.
 func flattenPrefixes(all []prefixEntry) []rangeStart {
+	// Sort by first address, and put a prefix before those that it contains.
 	slices.SortFunc(all, func(a, b prefixEntry) int { return cmp.Or(a.first.compare(b.first), b.last.compare(a.last)) })
 
+	// The table starts with an unrouted range at address 0, so that every lookup finds one.
 	starts := []rangeStart{{}}
-	begin := func(at addrNumber, p *peer) {
+	// startRange routes the addresses from at onwards to p. It replaces a range that starts at the same address.
+	startRange := func(at addrNumber, p *peer) {
 		if last := &starts[len(starts)-1]; last.first.compare(at) == 0 {
 			last.peer = p
 		} else if last.peer != p {
@@ -88,6 +92,8 @@ func flattenPrefixes(all []prefixEntry) []rangeStart {
 	}
 
 	var open []prefixEntry // stack of the prefixes that contain the current address, the longest last
+	// closeUntil ends the open prefixes that end before at, or all of them if at is nil. After each, the enclosing
+	// prefix applies again.
 	closeUntil := func(at *addrNumber) {
 		for len(open) > 0 {
 			inner := open[len(open)-1]
@@ -102,22 +108,23 @@ func flattenPrefixes(all []prefixEntry) []rangeStart {
 				return
 			}
 			if len(open) > 0 {
-				begin(after, open[len(open)-1].peer)
+				startRange(after, open[len(open)-1].peer)
 			} else {
-				begin(after, nil)
+				startRange(after, nil)
 			}
 		}
 	}
 
 	for _, e := range all {
 		closeUntil(&e.first)
-		begin(e.first, e.peer)
+		startRange(e.first, e.peer)
 		open = append(open, e)
 	}
 	closeUntil(nil)
 	return starts
 }
 
+// findPeer returns the peer with the longest allowed prefix that contains addr, or nil.
 func (r *routes) findPeer(addr addrNumber) *peer {
 	starts := r.ip6
 	if addr.ip4 {

@@ -19,7 +19,8 @@ type sockets struct {
 	threads    sync.WaitGroup
 }
 
-// listen reopens the sockets if the port or the fwmark has changed. If port is 0, the kernel chooses one.
+// listen reopens the sockets and restarts the inbound threads if the port or the fwmark has changed. If port is 0, the
+// kernel chooses one.
 func (d *Device) listen(port, mark int) error {
 	d.listenMu.Lock()
 	defer d.listenMu.Unlock()
@@ -36,7 +37,8 @@ func (d *Device) listen(port, mark int) error {
 	if old != nil && old.port == port && old.mark == mark {
 		return nil
 	}
-	// The port is released first, so that the new sockets can bind it.
+	// If only the fwmark changes, the old sockets must release the port before the new ones can bind it. Otherwise they
+	// stay open until then, so that a failure leaves the device working.
 	if old != nil && old.port == port {
 		d.replaceSockets(old, nil)
 		old = nil
@@ -54,7 +56,7 @@ func (d *Device) listen(port, mark int) error {
 	return nil
 }
 
-// portAndMark returns the port and the mark.
+// portAndMark returns the UDP port and the fwmark of the sockets, or zeros if there are none.
 func (d *Device) portAndMark() (port, mark int) {
 	d.socketsMu.RLock()
 	defer d.socketsMu.RUnlock()
@@ -64,15 +66,17 @@ func (d *Device) portAndMark() (port, mark int) {
 	return d.sockets.port, d.sockets.mark
 }
 
-func (d *Device) replaceSockets(old, by *sockets) {
+// replaceSockets makes the device send on other sockets, and then closes the old ones. Either may be nil.
+func (d *Device) replaceSockets(old, replacement *sockets) {
 	d.socketsMu.Lock()
-	d.sockets = by
+	d.sockets = replacement
 	d.socketsMu.Unlock()
 	if err := old.close(); err != nil {
 		d.opts.Log.Debug("close sockets", "err", err)
 	}
 }
 
+// openSockets opens the sockets of all queues, and retries while the port is in use.
 func openSockets(port, mark, queues int) (*sockets, error) {
 	for tries := 1; ; tries++ {
 		s, err := openSocketsAt(port, mark, queues)
@@ -89,6 +93,8 @@ func openSockets(port, mark, queues int) (*sockets, error) {
 	}
 }
 
+// openSocketsAt opens an IPv4 and an IPv6 socket for each queue, all on one port. If port is 0, the others take the
+// port that the kernel chooses for the first.
 func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 	socks := &sockets{port: port, mark: mark}
 	if socks.stopEvent, err = newEvent(); err != nil {
@@ -97,6 +103,7 @@ func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 
 	for range queues {
 		var pair [2]*socket
+		// Index 0 is IPv4, and index 1 is IPv6, which the kernel may lack.
 		for i := range pair {
 			pair[i], err = openSocket(i == 1, socks.port, mark, queues > 1)
 			if errors.Is(err, unix.EAFNOSUPPORT) && i == 1 {
@@ -106,6 +113,7 @@ func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 				socks.port, err = pair[i].localPort()
 			}
 			if err != nil {
+				// The incomplete pair is added so that it is closed with the others.
 				socks.pairs = append(socks.pairs, pair)
 				return nil, errors.Join(fmt.Errorf("open UDP port %d: %w", socks.port, err), socks.close())
 			}
@@ -115,6 +123,7 @@ func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
 	return socks, nil
 }
 
+// close stops the inbound threads, and then closes the sockets that they read. s may be nil.
 func (s *sockets) close() error {
 	if s == nil {
 		return nil

@@ -20,7 +20,7 @@ const (
 	socketBuffer = 4 << 20
 	udpHeader    = 8
 
-	sockaddrSize = unix.SizeofSockaddrInet6 // the larger one
+	sockaddrSize = unix.SizeofSockaddrInet6 // also large enough for IPv4
 )
 
 // origin is a datagram's source and its local destination address. A NAT or firewall on the path would drop
@@ -30,24 +30,27 @@ type origin struct {
 	localAddr [16]byte           // zero: not known
 }
 
+// originOf converts an endpoint into the sockaddr that the system calls take. The local address stays unknown.
 func originOf(at netip.AddrPort) (o origin) {
 	addr := at.Addr().Unmap()
-	family, offset := uint16(unix.AF_INET), 4
+	// Both kinds of sockaddr begin with the family and the port. The address follows at once for IPv4, and after the
+	// flow label for IPv6.
+	family, addrAt := uint16(unix.AF_INET), 4
 	if addr.Is6() {
-		family, offset = unix.AF_INET6, 8
+		family, addrAt = unix.AF_INET6, 8
 	}
 
 	binary.NativeEndian.PutUint16(o.sockaddr[:], family)
 	binary.BigEndian.PutUint16(o.sockaddr[2:], at.Port())
-	copy(o.sockaddr[offset:], addr.AsSlice())
+	copy(o.sockaddr[addrAt:], addr.AsSlice())
 
-	// The zone is the interface of a link-local address, by name or number.
+	// The zone is the interface of a link-local address, by name or number. Its index goes into sin6_scope_id.
 	if zone := addr.Zone(); zone != "" {
-		n, err := strconv.Atoi(zone)
-		if i, named := net.InterfaceByName(zone); err != nil && named == nil {
-			n = i.Index
+		index, err := strconv.Atoi(zone)
+		if iface, lookupErr := net.InterfaceByName(zone); err != nil && lookupErr == nil {
+			index = iface.Index
 		}
-		binary.NativeEndian.PutUint32(o.sockaddr[24:], uint32(n))
+		binary.NativeEndian.PutUint32(o.sockaddr[24:], uint32(index))
 	}
 	return o
 }
@@ -69,11 +72,11 @@ func (o *origin) addrPort() netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(o.sockaddr[4:8])), port)
 }
 
-// endpoint is a peer's address. It is immutable, except for lost.
+// endpoint is a peer's address. It is immutable, except for ignoreSource.
 type endpoint struct {
 	origin
 	sourceControl []byte      // PKTINFO control message that sets the source address; nil: the kernel chooses
-	ignoreSource  atomic.Bool // ignore source, because a send from it failed or the peer stopped answering
+	ignoreSource  atomic.Bool // a send from that address has failed, or the peer has stopped answering
 }
 
 func newEndpoint(o origin) *endpoint {
@@ -98,8 +101,8 @@ type socket struct {
 	mayFragment atomic.Bool // fragmentation is enabled
 }
 
-// openSocket opens a socket; port 0 leaves the choice to the kernel. Several share a port if shared is
-// set.
+// openSocket opens a non-blocking socket. Port 0 leaves the choice to the kernel. If shared is set, several sockets can
+// bind the port, and the kernel spreads the senders over them.
 func openSocket(ip6 bool, port, mark int, shared bool) (*socket, error) {
 	family := unix.AF_INET
 	var at unix.Sockaddr = &unix.SockaddrInet4{Port: port}
@@ -123,14 +126,16 @@ func (s *socket) setOption(level, option, value int) error {
 	return unix.SetsockoptInt(s.fd, level, option, value)
 }
 
+// setOptions prepares the socket for binding. Larger buffers, GSO and GRO are best effort, and the rest must succeed.
 func (s *socket) setOptions(mark int, shared bool) error {
-	for _, o := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
+	for _, option := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
 		// The FORCE options fail without root.
-		if s.setOption(unix.SOL_SOCKET, o[0], socketBuffer) != nil {
-			_ = s.setOption(unix.SOL_SOCKET, o[1], socketBuffer)
+		if s.setOption(unix.SOL_SOCKET, option[0], socketBuffer) != nil {
+			_ = s.setOption(unix.SOL_SOCKET, option[1], socketBuffer)
 		}
 	}
 
+	// A kernel that can report this option supports GSO.
 	_, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
 	s.gso.Store(err == nil)
 
@@ -147,6 +152,9 @@ func (s *socket) setOptions(mark int, shared bool) error {
 	if mark != 0 {
 		errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_MARK, mark))
 	}
+
+	// PKTINFO reports the local address of each datagram, from which the replies must come. IPV6_V6ONLY leaves IPv4 to
+	// the other socket on the port.
 	if s.ip6 {
 		return errors.Join(
 			append(errs,
@@ -158,23 +166,24 @@ func (s *socket) setOptions(mark int, shared bool) error {
 
 // setFragmentation enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
 // measures path MTUs itself, and the kernel would reject whole batches.
-func (s *socket) setFragmentation(may bool) error {
-	// The flag is set last, or a concurrent unfragment could clear it and leave the option on.
-	if may {
+func (s *socket) setFragmentation(allow bool) error {
+	// The flag is set after the option, and cleared before it. Otherwise a concurrent disableFragmentation could clear
+	// the flag and leave the option on for good.
+	if allow {
 		defer s.mayFragment.Store(true)
 	} else {
 		s.mayFragment.Store(false)
 	}
 
-	how := unix.IP_PMTUDISC_PROBE
-	if may {
-		how = unix.IP_PMTUDISC_OMIT
+	mode := unix.IP_PMTUDISC_PROBE
+	if allow {
+		mode = unix.IP_PMTUDISC_OMIT
 	}
 	if s.ip6 {
 		// The IPv6 modes have the same numbers as the IPv4 ones.
-		return s.setOption(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, how)
+		return s.setOption(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, mode)
 	}
-	return s.setOption(unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, how)
+	return s.setOption(unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, mode)
 }
 
 func (s *socket) localPort() (int, error) {
@@ -188,7 +197,7 @@ func (s *socket) localPort() (int, error) {
 	return 0, err
 }
 
-// mmsghdr is struct mmsghdr.
+// mmsghdr is one message of sendmmsg(2) or recvmmsg(2).
 type mmsghdr struct {
 	unix.Msghdr
 	len uint32
@@ -198,7 +207,8 @@ type mmsghdr struct {
 // UDP_SEGMENT or UDP_GRO.
 const controlSpace = 64
 
-// sendOne sends one datagram.
+// sendOne sends one datagram without batching. If the kernel refuses it, sendOne removes the likely cause and tries
+// again: it allows fragmentation, or lets the kernel choose the source address.
 func (s *socket) sendOne(b []byte, to *endpoint) error {
 	for {
 		var control []byte
@@ -214,6 +224,7 @@ func (s *socket) sendOne(b []byte, to *endpoint) error {
 				return err
 			}
 		case err != nil && len(control) > 0 && !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.EAGAIN):
+			// This host may have lost the source address.
 			to.ignoreSource.Store(true)
 		default:
 			return err
@@ -244,8 +255,8 @@ func (s *socket) sendmsg(b []byte, to *endpoint, control []byte) error {
 // gsoGroup is a run of datagrams to one endpoint that form one GSO message. All but the last have the same size.
 type gsoGroup struct {
 	to           *endpoint
-	start, end   int // in outbox.b
-	datagramSize int // of each
+	start, end   int // offsets in outbox.buf
+	datagramSize int // of each datagram but the last
 	count        int
 }
 
@@ -257,12 +268,12 @@ type outbox struct {
 	messages [maxGroups]mmsghdr
 	vectors  [maxGroups]unix.Iovec
 	controls [maxGroups][controlSpace]byte
-	groupOf  [maxGroups]int // the group of each message
+	groupOf  [maxGroups]int // for each message, the index of its group
 }
 
 const (
 	maxGroups = 64
-	// fullBufferWaitMillis is how long to wait for room in a full send buffer before dropping the batch, in milliseconds.
+	// fullBufferWaitMillis is how long to wait for room in a full send buffer before dropping the batch.
 	fullBufferWaitMillis = 100
 	// outboxSize exceeds the total size of the segments of a 64 KiB GSO packet.
 	outboxSize = 256 << 10
@@ -280,23 +291,24 @@ func (o *outbox) nextBuffer(size int) []byte {
 	return o.buf[o.used : o.used+size : o.used+size]
 }
 
-// commitDatagram commits the datagram in that buffer.
+// commitDatagram adds the datagram that was written into the result of nextBuffer. With gso, it extends the last group
+// if it can, and otherwise starts one.
 func (o *outbox) commitDatagram(size int, to *endpoint, gso bool) {
-	begin := o.used
+	offset := o.used
 	o.used += size
 
 	if n := len(o.groups); n > 0 && gso {
-		g := &o.groups[n-1]
-		// The group is whole if no short datagram has ended it.
-		whole := g.end-g.start == g.count*g.datagramSize
-		if g.to == to && whole && size <= g.datagramSize && g.count < udpmsg.MaxSegments &&
-			o.used-g.start <= udpmsg.MaxPayload {
-			g.end, g.count = o.used, g.count+1
+		last := &o.groups[n-1]
+		// Only the last datagram of a GSO message may be shorter, so a short one ends the group.
+		allFullSize := last.end-last.start == last.count*last.datagramSize
+		if last.to == to && allFullSize && size <= last.datagramSize && last.count < udpmsg.MaxSegments &&
+			o.used-last.start <= udpmsg.MaxPayload {
+			last.end, last.count = o.used, last.count+1
 			return
 		}
 	}
 
-	o.groups = append(o.groups, gsoGroup{to, begin, o.used, size, 1})
+	o.groups = append(o.groups, gsoGroup{to, offset, o.used, size, 1})
 }
 
 // lastGroupFull reports whether the last message has as many datagrams as it can take.
@@ -304,8 +316,10 @@ func (o *outbox) lastGroupFull() bool {
 	return len(o.groups) > 0 && o.groups[len(o.groups)-1].count == udpmsg.MaxSegments
 }
 
-// sendOn sends all datagrams of the socket's address family, and returns the last error.
-func (o *outbox) sendOn(sock *socket) (failed error) {
+// sendOn sends the groups whose endpoints have the socket's address family, each as one message. It continues after a
+// refused message, and returns the last error.
+func (o *outbox) sendOn(sock *socket) (lastErr error) {
+	// Build the messages in the outbox's own arrays, so that sending allocates nothing.
 	count := 0
 	for i := range o.groups {
 		grp := &o.groups[i]
@@ -322,6 +336,7 @@ func (o *outbox) sendOn(sock *socket) (failed error) {
 		msg.Name, msg.Namelen, msg.Iov = &grp.to.sockaddr[0], sockaddrSize, iov
 		msg.SetIovlen(1)
 
+		// The control messages set the source address, and make the kernel split the group into its datagrams.
 		if !grp.to.ignoreSource.Load() {
 			control = append(control, grp.to.sourceControl...)
 		}
@@ -342,49 +357,51 @@ func (o *outbox) sendOn(sock *socket) (failed error) {
 		count++
 	}
 
-	for sent, full := 0, false; sent < count; {
-		got, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG,
+	// sendmmsg may send only some of the messages. It returns an error only if the first one fails.
+	for sent, waitedForRoom := 0, false; sent < count; {
+		n, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG,
 			uintptr(sock.fd), uintptr(unsafe.Pointer(&o.messages[sent])), uintptr(count-sent), 0, 0, 0)
 		if errno == 0 {
-			sent, full = sent+int(got), false
+			sent, waitedForRoom = sent+int(n), false
 			continue
 		}
 
 		// EAGAIN means that the send buffer is full.
 		if errno == unix.EAGAIN {
 			// If it is still full after the wait, the rest is dropped, because Close and listen wait for this thread.
-			if full {
+			if waitedForRoom {
 				return errno
 			}
-			full = true
+			waitedForRoom = true
 			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(sock.fd), Events: unix.POLLOUT}}, fullBufferWaitMillis)
 			continue
 		}
 
+		// The kernel has refused this message, so send its datagrams separately and continue with the next.
 		if err := o.sendSingly(sock, &o.groups[o.groupOf[sent]], errno); err != nil {
-			failed = err
+			lastErr = err
 		}
 		sent++
 	}
-	return failed
+	return lastErr
 }
 
 // sendSingly sends the datagrams of a message that the kernel has refused as a whole.
-func (o *outbox) sendSingly(sock *socket, g *gsoGroup, refused error) (failed error) {
+func (o *outbox) sendSingly(sock *socket, g *gsoGroup, refused error) (lastErr error) {
 	// EIO means that the NIC lacks checksum offload.
 	if errors.Is(refused, unix.EIO) {
 		sock.gso.Store(false)
 	}
 	for at := g.start; at < g.end; at += g.datagramSize {
 		if err := sock.sendOne(o.buf[at:min(at+g.datagramSize, g.end)], g.to); err != nil {
-			failed = err
+			lastErr = err
 		}
 	}
-	return failed
+	return lastErr
 }
 
-// takeLastGroup removes and returns the last group, unless it is the only one. resume restores it after the others were sent, so
-// that it can keep growing: each GSO message has a fixed cost, however few datagrams it has.
+// takeLastGroup removes and returns the last group, unless it is the only one. restoreGroup puts it back after the
+// others were sent, so that it can keep growing: each GSO message has a fixed cost, however few datagrams it has.
 func (o *outbox) takeLastGroup() (g gsoGroup) {
 	if last := len(o.groups) - 1; last > 0 {
 		g, o.groups = o.groups[last], o.groups[:last]
@@ -392,6 +409,7 @@ func (o *outbox) takeLastGroup() (g gsoGroup) {
 	return g
 }
 
+// restoreGroup moves a group's datagrams to the start of the outbox, which must be empty. It ignores the zero group.
 func (o *outbox) restoreGroup(g gsoGroup) {
 	if g.count > 0 {
 		o.used = copy(o.buf, o.buf[g.start:g.end])
@@ -427,8 +445,10 @@ func newInbox() *inbox {
 }
 
 // receiveBatch reads one batch without blocking, and calls handle for each datagram, which is valid until the next
-// receive. long means that the batch was full and had at least longQueueBytes bytes, so more is probably queued.
-func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin)) (long bool, err error) {
+// call. queueIsLong means that the batch was full and had at least longQueueBytes, so more is probably queued.
+func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin)) (queueIsLong bool, err error) {
+	// The kernel overwrites the lengths in each header, so all of them are set up again. Origins are compared as a
+	// whole, and must not keep bytes of an earlier sender.
 	for i := range in.messages {
 		m := &in.messages[i]
 		*m = mmsghdr{}
@@ -445,28 +465,30 @@ func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin))
 		return false, errno
 	}
 
-	bytes := 0
+	totalBytes := 0
 	for i := range int(n) {
 		m, from := &in.messages[i], &in.origins[i]
-		size := parseControl(in.controls[i][:m.Controllen], from)
-		bytes += int(m.len)
+		segmentSize := parseControl(in.controls[i][:m.Controllen], from)
+		totalBytes += int(m.len)
 
+		// With GRO, one message holds several datagrams of segmentSize bytes, of which the last may be shorter.
 		for rest := in.buffers[i][:m.len]; len(rest) > 0; {
-			k := len(rest)
-			if size > 0 {
-				k = min(k, size)
+			length := len(rest)
+			if segmentSize > 0 {
+				length = min(length, segmentSize)
 			}
-			handle(rest[:k:k], from)
-			rest = rest[k:]
+			handle(rest[:length:length], from)
+			rest = rest[length:]
 		}
 	}
-	return n == inboxSize && bytes >= longQueueBytes, nil
+	return n == inboxSize && totalBytes >= longQueueBytes, nil
 }
 
 // parseControl stores a message's destination address in to, and returns its GRO segment size, which is 0 for a
 // single packet.
 func parseControl(control []byte, to *origin) (size int) {
 	for len(control) >= unix.SizeofCmsghdr {
+		// The headers are read in place, because this runs for every message: see cmsg(3).
 		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
 		n := int(h.Len)
 		if n < unix.SizeofCmsghdr || n > len(control) {
@@ -482,6 +504,8 @@ func parseControl(control []byte, to *origin) (size int) {
 		case h.Level == unix.IPPROTO_UDP && h.Type == unix.UDP_GRO && len(data) >= 4:
 			size = int(binary.NativeEndian.Uint32(data))
 		}
+
+		// Each control message is padded, except perhaps the last.
 		control = control[min(unix.CmsgSpace(len(data)), len(control)):]
 	}
 	return size

@@ -16,22 +16,25 @@ const (
 	streamGap   = 20 * time.Millisecond
 )
 
-// waiter waits for some descriptors, and for an event. One thread uses it, and closes it.
+// waiter waits until one of some descriptors is readable, or a stop event is signaled. One thread uses it, and closes
+// it.
 //
 // In a blocking system call, a thread is checked by Go's scheduler every 20 µs at first, which costs
 // more than the packet. So during a stream it waits in raw calls, which the scheduler does not see, and
 // otherwise in Go's poller, where an idle device causes no wakeups.
 type waiter struct {
 	fds        []unix.PollFd
-	shortWaits int  // short waits in a row
-	wasParked  bool // since the last stream
-	// epollFile is an epoll instance in Go's poller; nil if there is none. The descriptors are armed only
-	// while the thread is parked, so a stream never wakes the poller.
+	shortWaits int  // consecutive waits that were shorter than streamGap, up to streamAfter
+	wasParked  bool // the thread has been in Go's poller since the last stream
+	// epollFile is an epoll instance in Go's poller; nil if there is none. The descriptors are in it only while the
+	// thread is parked, so a stream never wakes the poller.
 	epollFile *os.File
 	epollConn syscall.RawConn
 }
 
+// newWaiter returns a waiter for the descriptors, which stops when e is signaled.
 func (e event) newWaiter(fds ...int) *waiter {
+	// The event comes first: see wait and isReadable.
 	w := &waiter{fds: []unix.PollFd{{Fd: int32(e), Events: unix.POLLIN}}}
 	for _, fd := range fds {
 		w.fds = append(w.fds, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
@@ -43,6 +46,7 @@ func (e event) newWaiter(fds ...int) *waiter {
 		return w
 	}
 
+	// Go adds a descriptor to its poller only if it is non-blocking.
 	err = unix.SetNonblock(epoll, true)
 	w.epollFile = os.NewFile(uintptr(epoll), "epoll")
 	if err == nil {
@@ -61,11 +65,13 @@ func (w *waiter) close() {
 	}
 }
 
-// wait returns when one of the descriptors can be read, with errStopped when the event is set.
+// wait blocks until one of the descriptors is readable. It returns errStopped if the stop event has been signaled.
 func (w *waiter) wait() error {
-	began := time.Now()
+	start := time.Now()
 	ready := false
-	for w.shortWaits == streamAfter && !ready && time.Since(began) < streamGap && mayBlock() {
+	// After several short waits in a row, packets are streaming. The next one is then awaited in raw system calls,
+	// which bypass Go's scheduler, for up to streamGap.
+	for w.shortWaits == streamAfter && !ready && time.Since(start) < streamGap && mayBlock() {
 		if w.wasParked {
 			w.leavePoller()
 		}
@@ -77,13 +83,14 @@ func (w *waiter) wait() error {
 		}
 	}
 
+	// Outside a stream, or after it has paused, sleep in Go's poller unless something has just arrived.
 	if !ready && !w.pollRaw(0) {
 		w.parkInPoller()
 		w.wasParked = true
 	}
 
 	w.shortWaits = min(w.shortWaits+1, streamAfter)
-	if time.Since(began) >= streamGap {
+	if time.Since(start) >= streamGap {
 		w.shortWaits = 0
 	}
 
@@ -103,19 +110,20 @@ func (w *waiter) leavePoller() {
 	_, _ = unix.Poll(w.fds, 0)
 }
 
-// mayBlock reports whether a goroutine may wait in a raw call, which keeps its P. An idle process has only one.
+// mayBlock reports whether a goroutine may wait in a raw call, which keeps its scheduler slot (Go's P). An idle process
+// has only one slot, so everything else would stall.
 func mayBlock() bool { return runtime.GOMAXPROCS(0) > 1 }
 
-// pollRaw reports whether something can be read within some time. If Go's scheduler needs the thread, it
-// ends the call by a signal.
-func (w *waiter) pollRaw(most time.Duration) bool {
-	t := unix.NsecToTimespec(int64(most))
+// pollRaw reports whether a descriptor becomes readable within the timeout. If Go's scheduler needs the thread, it
+// interrupts the call with a signal.
+func (w *waiter) pollRaw(timeout time.Duration) bool {
+	t := unix.NsecToTimespec(int64(timeout))
 	n, _, errno := unix.RawSyscall6(unix.SYS_PPOLL,
 		uintptr(unsafe.Pointer(&w.fds[0])), uintptr(len(w.fds)), uintptr(unsafe.Pointer(&t)), 0, 0, 0)
 	return errno == 0 && n > 0
 }
 
-// parkInPoller waits until something can be read.
+// parkInPoller blocks until a descriptor is readable, without holding a thread if epoll works.
 func (w *waiter) parkInPoller() {
 	if w.epollFile != nil && w.updateEpoll(unix.EPOLL_CTL_ADD) {
 		err := w.epollConn.Read(func(uintptr) bool { return w.pollRaw(0) })
@@ -124,6 +132,7 @@ func (w *waiter) parkInPoller() {
 		}
 	}
 
+	// Epoll has failed, so fall back to a blocking poll from now on. The loop retries after a signal.
 	w.close()
 	for {
 		if _, err := unix.Poll(w.fds, -1); err == nil {

@@ -5,13 +5,14 @@ const windowWords = 128
 
 // replayWindow is the anti-replay window (RFC 6479).
 type replayWindow struct {
-	highest uint64 // the highest
+	highest uint64 // the highest counter accepted
 	bitmap  [windowWords]uint64
 }
 
 // accept records a packet counter. It returns false for a replay, and for a counter that is older than the window.
 func (w *replayWindow) accept(counter uint64) bool {
 	word := counter / 64
+	// The bitmap is a ring of words. As the window advances, the words that it reuses are cleared.
 	if counter > w.highest {
 		for i := range min(word-w.highest/64, windowWords) {
 			w.bitmap[(word-i)%windowWords] = 0

@@ -35,24 +35,31 @@ type groupReport struct {
 	sourcesBlocked bool
 }
 
-// parseIGMP returns the group reports in a message. Source filtering is left to the container's kernel.
+// parseIGMP returns the joins and leaves in an IGMP message, or none if it is invalid. It treats a container that wants
+// any source of a group as a member, and leaves source filtering to the container's kernel.
 func parseIGMP(msg []byte) (reports []groupReport) {
 	add := func(group []byte, r groupReport) {
 		r.group = netip.AddrFrom4([4]byte(group))
+		// Every container receives 224.0.0.1, so that group is not tracked.
 		if r.group.IsMulticast() && r.group != allSystems {
 			reports = append(reports, r)
 		}
 	}
 
+	// The sum over an intact message, including its checksum, is all ones.
 	if len(msg) < 8 || checksum(msg) != 0xffff {
 		return nil
 	}
 	switch msg[0] {
 	case igmpReport1, igmpReport2:
+		// In IGMPv1 and v2, bytes 4 to 7 are the group.
 		add(msg[4:8], groupReport{member: true, suppressesOthers: true})
 	case igmpLeave:
 		add(msg[4:8], groupReport{})
 	case igmpReport3:
+		// An IGMPv3 report has an 8-byte header that ends with the number of records. Each record has a type, the
+		// length of its auxiliary data in words, the number of sources and the group, followed by the sources and that
+		// data.
 		records := int(binary.BigEndian.Uint16(msg[6:]))
 		for msg = msg[8:]; records > 0 && len(msg) >= 8; records-- {
 			sources := int(binary.BigEndian.Uint16(msg[2:]))
@@ -61,6 +68,7 @@ func parseIGMP(msg []byte) (reports []groupReport) {
 				break
 			}
 
+			// Excluding sources means wanting all others. Changing to an empty include list is a leave.
 			switch kind := msg[0]; {
 			case kind == isExclude, kind == toExclude,
 				sources > 0 && (kind == isInclude || kind == toInclude || kind == allowSources):
@@ -78,10 +86,12 @@ func parseIGMP(msg []byte) (reports []groupReport) {
 
 var allSystems = netip.AddrFrom4([4]byte{224, 0, 0, 1})
 
-// generalQuery returns an IGMP general query with the given maximum response time, which is at most 12.7 s.
+// generalQuery returns the IPv4 packet of an IGMPv3 general query with the given maximum response time, which is at
+// most 12.7 s.
 func generalQuery(within time.Duration) []byte {
 	const ttl, robustness = 1, 2
-	b := []byte{
+	// The IP header has 24 bytes with its option, and the query has 12.
+	packet := []byte{
 		0x46, 0xc0, 0, 24 + 12, 0, 0, 0, 0, ttl, unix.IPPROTO_IGMP, 0, 0,
 		0, 0, 0, 0, 0, 0, 0, 0, // source and destination
 		148, 4, 0, 0, // Router Alert option (RFC 2113)
@@ -89,9 +99,10 @@ func generalQuery(within time.Duration) []byte {
 		robustness, byte(queryInterval / time.Second), 0, 0,
 	}
 
-	copy(b[12:], host.Gateway.AsSlice())
-	copy(b[16:], allSystems.AsSlice())
-	binary.BigEndian.PutUint16(b[10:], ^checksum(b[:24]))
-	binary.BigEndian.PutUint16(b[26:], ^checksum(b[24:]))
-	return b
+	// Fill in both addresses, and then the checksums of the IP header and of the query.
+	copy(packet[12:], host.Gateway.AsSlice())
+	copy(packet[16:], allSystems.AsSlice())
+	binary.BigEndian.PutUint16(packet[10:], ^checksum(packet[:24]))
+	binary.BigEndian.PutUint16(packet[26:], ^checksum(packet[24:]))
+	return packet
 }

@@ -49,9 +49,10 @@ func parsePacket(b []byte) (p packet, ok bool) {
 // sending host may have a larger MTU. The DF flag is ignored, because no ICMP error would reach the sender.
 func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
+		// Fragment offsets count units of 8 bytes, so each payload but the last is a multiple of that.
 		header := p.raw[:len(p.raw)-len(p.body)]
-		size := (mtu - len(header)) &^ 7
-		if len(p.raw) <= mtu || size <= 0 {
+		maxPayload := (mtu - len(header)) &^ 7
+		if len(p.raw) <= mtu || maxPayload <= 0 {
 			yield(p.raw)
 			return
 		}
@@ -63,9 +64,10 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 			id = uint16(rand.Uint32())
 		}
 
+		// The packet may be a fragment itself. Its pieces then continue from its offset, and the last keeps its flag.
 		offset := binary.BigEndian.Uint16(header[6:]) & fragmentOffset
-		for rest := p.body; len(rest) > 0; offset += uint16(size / 8) {
-			n := min(size, len(rest))
+		for rest := p.body; len(rest) > 0; offset += uint16(maxPayload / 8) {
+			n := min(maxPayload, len(rest))
 			fragment := slices.Concat(header, rest[:n])
 			rest = rest[n:]
 
@@ -86,21 +88,22 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 	}
 }
 
-// fillChecksum computes the UDP checksum, which containers offload to their veth interface.
+// fillChecksum computes the UDP checksum, which containers offload to their veth interface. It leaves fragments alone,
+// and datagrams that have no checksum.
 func (p packet) fillChecksum() {
-	const at = 6
-	if p.protocol != unix.IPPROTO_UDP || p.isFragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[at:]) == 0 {
+	const checksumAt = 6
+	if p.protocol != unix.IPPROTO_UDP || p.isFragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[checksumAt:]) == 0 {
 		return
 	}
 
-	binary.BigEndian.PutUint16(p.body[at:], 0)
+	binary.BigEndian.PutUint16(p.body[checksumAt:], 0)
 	pseudo := binary.BigEndian.AppendUint16([]byte{0, p.protocol}, uint16(len(p.body)))
 	sum := ^checksum(p.raw[12:20], pseudo, p.body)
 	// In UDP, zero means that there is no checksum.
 	if sum == 0 {
 		sum = 0xffff
 	}
-	binary.BigEndian.PutUint16(p.body[at:], sum)
+	binary.BigEndian.PutUint16(p.body[checksumAt:], sum)
 }
 
 // checksum is the sum of RFC 1071, not inverted. All parts but the last have even lengths.

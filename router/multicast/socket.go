@@ -32,7 +32,7 @@ type bridgeSocket struct {
 const socketBuffer = 4 << 20
 
 func openBridgeSocket() (*bridgeSocket, error) {
-	// Without a protocol it receives nothing before it is bound.
+	// Without a protocol, the socket receives nothing until it is bound.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	// This error comes from systemd's RestrictAddressFamilies.
 	if errors.Is(err, unix.EAFNOSUPPORT) {
@@ -85,12 +85,12 @@ func (s *bridgeSocket) ioctl(link string, what uint) (answer int, ok bool) {
 	return int(r.Uint32()), true
 }
 
-// bindAndFilter binds the socket to the bridge, which may have been recreated, and accepts IGMP and the given
+// bindAndFilter binds the socket to the bridge, which may have been recreated, and makes it accept IGMP and the given
 // groups. A BPF filter drops other packets without copying them.
 func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
 	if s.boundIndex == 0 || !slices.Equal(groups, s.groups) {
 		err := s.attachFilter(groups)
-		// A long filter does not fit if net.core.optmem_max is smaller than usual.
+		// A long filter does not fit if net.core.optmem_max is smaller than usual. Then accept all groups.
 		if errors.Is(err, unix.ENOMEM) {
 			err = s.attachFilter([]netip.Addr{payload.EveryGroup, payload.Broadcast})
 		}
@@ -100,14 +100,18 @@ func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
 		s.groups = groups
 	}
 
+	// writePacket fragments packets to the bridge's MTU.
 	if mtu, ok := s.ioctl(host.Bridge, unix.SIOCGIFMTU); ok {
 		s.mtu.Store(int32(mtu))
 	}
 
+	// A missing bridge is no error, because a later call binds to it once it exists.
 	index, ok := s.linkIndex(host.Bridge)
 	if !ok || index == s.boundIndex {
 		return nil
 	}
+
+	// The socket must capture only what containers send, and not what the host sends on the bridge.
 	if err := s.withFD(func(fd int) error {
 		return errors.Join(unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}))
@@ -120,14 +124,14 @@ func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
 
 // readPacket returns the next packet, in b.
 func (s *bridgeSocket) readPacket(b []byte) (n int, err error) {
-	wait := s.raw.Read(func(fd uintptr) bool {
+	waitErr := s.raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), b, 0)
 		return !errors.Is(err, unix.EAGAIN)
 	})
-	return n, errors.Join(wait, err)
+	return n, errors.Join(waitErr, err)
 }
 
-// writePacket sends a packet to the container behind an interface.
+// writePacket sends a multicast or broadcast packet to the container behind an interface, in fragments if necessary.
 func (s *bridgeSocket) writePacket(index int, pkt packet) error {
 	to := &unix.SockaddrLinklayer{
 		Protocol: ipv4Protocol,
@@ -142,6 +146,7 @@ func (s *bridgeSocket) writePacket(index int, pkt packet) error {
 	}
 
 	return s.withFD(func(fd int) error {
+		// The send must not block, because one goroutine delivers to all containers.
 		for f := range pkt.fragments(int(s.mtu.Load())) {
 			if err := unix.Sendto(fd, f, unix.MSG_DONTWAIT, to); err != nil {
 				return err
@@ -178,37 +183,44 @@ func (s *bridgeSocket) attachFilter(groups []netip.Addr) error {
 // net.core.optmem_max, which is 20 KiB on many kernels.
 const maxFilterGroups = 200
 
+// filterFor returns a classic BPF program that accepts IGMP and the IPv4 packets for the given groups.
+// payload.Broadcast stands for all broadcasts, and payload.EveryGroup for all multicast.
 func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 	const unicast, broadcast = 0, 1 // PACKET_HOST and PACKET_BROADCAST
-	verdict := func(test bpf.JumpTest, value, length uint32) {
+	// returnIf ends the program if the loaded value passes the test. The result is the number of bytes to capture.
+	returnIf := func(test bpf.JumpTest, value, length uint32) {
 		code = append(code, bpf.JumpIf{Cond: test, Val: value, SkipFalse: 1}, bpf.RetConstant{Val: length})
 	}
 	const drop, pass = 0, 1 << 18
 
+	// All unicast is routed, and thus addressed to the host. It is most of the traffic, so it is dropped first.
 	code = append(code, bpf.LoadExtension{Num: bpf.ExtType})
-	verdict(bpf.JumpEqual, unicast, drop)
+	returnIf(bpf.JumpEqual, unicast, drop)
 	code = append(code, bpf.LoadExtension{Num: bpf.ExtProto})
-	verdict(bpf.JumpNotEqual, unix.ETH_P_IP, drop)
+	returnIf(bpf.JumpNotEqual, unix.ETH_P_IP, drop)
 	if slices.Contains(groups, payload.Broadcast) {
 		code = append(code, bpf.LoadExtension{Num: bpf.ExtType})
-		verdict(bpf.JumpEqual, broadcast, pass)
+		returnIf(bpf.JumpEqual, broadcast, pass)
 	}
 
 	// Offset 9 of the IPv4 header is the protocol.
 	code = append(code, bpf.LoadAbsolute{Off: 9, Size: 1})
-	verdict(bpf.JumpEqual, unix.IPPROTO_IGMP, pass)
+	returnIf(bpf.JumpEqual, unix.IPPROTO_IGMP, pass)
 
 	// Offset 16 is the destination address.
 	code = append(code, bpf.LoadAbsolute{Off: 16, Size: 4})
+	// 224.0.0.1 reaches every container, like a broadcast.
 	if slices.Contains(groups, payload.Broadcast) {
-		verdict(bpf.JumpEqual, binary.BigEndian.Uint32(allSystems.AsSlice()), pass)
+		returnIf(bpf.JumpEqual, binary.BigEndian.Uint32(allSystems.AsSlice()), pass)
 	}
+
+	// Multicast addresses begin at EveryGroup. Too long a list is replaced by this test too.
 	if slices.Contains(groups, payload.EveryGroup) || len(groups) > maxFilterGroups {
-		verdict(bpf.JumpGreaterOrEqual, binary.BigEndian.Uint32(payload.EveryGroup.AsSlice()), pass)
+		returnIf(bpf.JumpGreaterOrEqual, binary.BigEndian.Uint32(payload.EveryGroup.AsSlice()), pass)
 		groups = nil
 	}
 	for _, g := range groups {
-		verdict(bpf.JumpEqual, binary.BigEndian.Uint32(g.AsSlice()), pass)
+		returnIf(bpf.JumpEqual, binary.BigEndian.Uint32(g.AsSlice()), pass)
 	}
 	return append(code, bpf.RetConstant{Val: drop})
 }

@@ -50,7 +50,8 @@ type table struct {
 	byAddr     map[netip.Addr]*container
 	announced  map[payload.Membership]announcement // what this host announces
 
-	remoteMembers  map[netip.Addr][]remoteMember // by group
+	remoteMembers map[netip.Addr][]remoteMember // by group
+	// allowedSources has the prefixes from which each other host may send.
 	allowedSources map[peer.ID][]netip.Prefix
 }
 
@@ -84,7 +85,7 @@ func newTable() *table {
 // setLocal sets the local containers. index returns an interface's index. A recreated interface means that
 // the container has restarted, so its memberships are reset.
 func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)) {
-	was := t.containers
+	previous := t.containers
 	t.containers, t.byAddr = map[string]*container{}, map[netip.Addr]*container{}
 	for _, workload := range local {
 		i, ok := index(workload.Veth)
@@ -93,7 +94,8 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 			continue
 		}
 
-		c := was[workload.Veth]
+		// A container that keeps its interface keeps its memberships and its rate limits.
+		c := previous[workload.Veth]
 		if c == nil || c.linkIndex != i {
 			c = &container{
 				linkIndex:   i,
@@ -113,7 +115,7 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 
 // setHosts sets the memberships of all hosts. On the first call it adopts this host's own announcements from
 // before the restart, so that they remain while its containers are queried.
-func (t *table) setHosts(now time.Time, self peer.ID, all map[peer.ID][]payload.Membership) (news bool) {
+func (t *table) setHosts(now time.Time, self peer.ID, all map[peer.ID][]payload.Membership) (announcedChanged bool) {
 	first := t.remoteMembers == nil
 	t.remoteMembers = map[netip.Addr][]remoteMember{}
 	for id, ms := range all {
@@ -122,57 +124,58 @@ func (t *table) setHosts(now time.Time, self peer.ID, all map[peer.ID][]payload.
 			case id != self:
 				t.remoteMembers[m.Group] = append(t.remoteMembers[m.Group], remoteMember{id, m.Subnet})
 			case first:
-				t.announced[m], news = announcement{lastWanted: now}, true
+				t.announced[m], announcedChanged = announcement{lastWanted: now}, true
 			}
 		}
 	}
-	return news
+	return announcedChanged
 }
 
-// claimReportQuota reports whether n more IGMP records of a container are within its limit.
+// claimReportQuota takes n IGMP records from a container's rate limit, and reports whether they are within it.
 func (t *table) claimReportQuota(now time.Time, from netip.Addr, n int) bool {
 	c := t.byAddr[from]
 	return c == nil || c.reportLimit.AllowN(now, n)
 }
 
 // applyReports applies a container's reports, and reports whether it has joined or left a group.
-func (t *table) applyReports(now time.Time, from netip.Addr, reports []groupReport) (news bool) {
+func (t *table) applyReports(now time.Time, from netip.Addr, reports []groupReport) (changed bool) {
 	c := t.byAddr[from]
 	if c == nil {
 		return false
 	}
 
 	for _, rep := range reports {
-		last, was := c.groups[rep.group]
+		lastReport, wasMember := c.groups[rep.group]
 		switch {
 		case rep.sourcesBlocked:
-			// The last report is backdated, so that the membership expires after blockTimeout.
-			if soon := now.Add(blockTimeout - membershipTimeout); was && last.After(soon) {
-				c.groups[rep.group], c.nextQuery = soon, now
+			// The container has left some sources, perhaps its last. Query it now, and backdate its last report, so
+			// that the membership expires after blockTimeout unless it answers.
+			if backdated := now.Add(blockTimeout - membershipTimeout); wasMember && lastReport.After(backdated) {
+				c.groups[rep.group], c.nextQuery = backdated, now
 			}
 		case !rep.member:
 			delete(c.groups, rep.group)
-		case was || len(c.groups) < maxGroups:
+		case wasMember || len(c.groups) < maxGroups:
 			c.groups[rep.group] = now
 		}
 
-		_, is := c.groups[rep.group]
-		news = news || was != is
+		_, isMember := c.groups[rep.group]
+		changed = changed || wasMember != isMember
 		if rep.suppressesOthers {
 			t.assumeMembers(now, c.subnetOf(from), rep.group)
 		}
 	}
-	return news
+	return changed
 }
 
 // assumeMembers handles an IGMPv1 or v2 report, which suppresses those of other members: any container in the
 // subnet may be one. Half of maxGroups is reserved for a container's own reports.
 func (t *table) assumeMembers(now time.Time, subnet netip.Prefix, group netip.Addr) {
-	for _, o := range t.containers {
-		_, was := o.groups[group]
-		inSubnet := slices.ContainsFunc(o.Addrs, func(a netip.Prefix) bool { return a.Masked() == subnet })
-		if inSubnet && (was || len(o.groups) < maxGroups/2) {
-			o.groups[group] = now
+	for _, other := range t.containers {
+		_, was := other.groups[group]
+		inSubnet := slices.ContainsFunc(other.Addrs, func(a netip.Prefix) bool { return a.Masked() == subnet })
+		if inSubnet && (was || len(other.groups) < maxGroups/2) {
+			other.groups[group] = now
 		}
 	}
 }
@@ -187,7 +190,7 @@ func (c *container) subnetOf(a netip.Addr) (subnet netip.Prefix) {
 	return subnet
 }
 
-// takeDueQueries returns the interfaces of the containers to query now.
+// takeDueQueries returns the interfaces of the containers to query now, and schedules their next query.
 func (t *table) takeDueQueries(now time.Time) (links []int) {
 	for _, c := range t.containers {
 		if !c.UnicastOnly && !now.Before(c.nextQuery) {
@@ -198,11 +201,12 @@ func (t *table) takeDueQueries(now time.Time) (links []int) {
 	return links
 }
 
-// updateAnnounced expires memberships and announcements, and reports whether the announced set has changed.
-func (t *table) updateAnnounced(now time.Time) (news bool) {
+// updateAnnounced expires memberships and announcements, announces the groups that local containers are members of, and
+// reports whether the announced set has changed.
+func (t *table) updateAnnounced(now time.Time) (changed bool) {
 	// Expire first, so that the groups an expired EveryGroup covered are announced below without a gap.
 	maps.DeleteFunc(t.announced, func(_ payload.Membership, announced announcement) bool {
-		news = news || announced.expired(now)
+		changed = changed || announced.expired(now)
 		return announced.expired(now)
 	})
 
@@ -213,25 +217,29 @@ func (t *table) updateAnnounced(now time.Time) (news bool) {
 		maps.DeleteFunc(c.groups, func(_ netip.Addr, last time.Time) bool {
 			return now.Sub(last) > membershipTimeout
 		})
+
+		// IGMP does not say which address has joined, so each group is announced in all of the container's subnets.
 		for _, a := range c.Addrs {
-			news = t.markWanted(now, a.Masked(), payload.Broadcast) || news
+			changed = t.markWanted(now, a.Masked(), payload.Broadcast) || changed
 			for g := range c.groups {
-				news = t.markWanted(now, a.Masked(), g) || news
+				changed = t.markWanted(now, a.Masked(), g) || changed
 			}
 		}
 	}
-	return news
+	return changed
 }
 
-// markWanted marks a group as wanted. Beyond maxAnnounced it requests all groups instead, until there is room
-// again.
-func (t *table) markWanted(now time.Time, subnet netip.Prefix, group netip.Addr) (news bool) {
+// markWanted announces a group in a subnet, or keeps its announcement alive, and reports whether that adds one. Beyond
+// maxAnnounced it requests all of the subnet's groups instead, until there is room again.
+func (t *table) markWanted(now time.Time, subnet netip.Prefix, group netip.Addr) (isNew bool) {
 	membership := payload.Membership{Subnet: subnet, Group: group}
 	if _, named := t.announced[membership]; !named && group != payload.Broadcast {
 		all := payload.Membership{Subnet: subnet, Group: payload.EveryGroup}
 		if len(t.announced) >= maxAnnounced {
 			membership = all
 		} else if _, ok := t.announced[all]; ok {
+			// There is room again, but the request for all groups still covers this one. That request is left to
+			// expire, and the group is then announced by itself.
 			return false
 		}
 	}
@@ -269,15 +277,17 @@ func (t *table) remoteGroups() []netip.Addr {
 	return slices.SortedFunc(maps.Keys(t.remoteMembers), netip.Addr.Compare)
 }
 
-// routeOutbound returns the hosts to forward a local container's packet to, and the sender's subnet. may is false
-// if the container has exceeded its rate limit.
-func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet netip.Prefix, may bool) {
+// routeOutbound returns the hosts to forward a local container's packet to, and the sender's subnet. It charges all
+// copies to the container's rate limit, and withinLimit is false if they exceed that.
+func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet netip.Prefix, withinLimit bool) {
 	c := t.byAddr[pkt.src]
 	if c == nil {
 		return nil, subnet, true
 	}
 
 	subnet = c.subnetOf(pkt.src)
+	// A broadcast goes to all hosts with containers in the subnet. A multicast goes to those that have announced its
+	// group, or all groups.
 	candidates := t.remoteMembers[payload.Broadcast]
 	if pkt.dst.IsMulticast() && pkt.dst != allSystems {
 		candidates = slices.Concat(t.remoteMembers[pkt.dst], t.remoteMembers[payload.EveryGroup])
@@ -294,8 +304,8 @@ func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet 
 	return ids, subnet, c.sendLimit.AllowN(now, len(ids)*(len(pkt.raw)+encapOverhead))
 }
 
-// routeInbound returns the interfaces that receive another host's packet from subnet. Containers in a wider,
-// enclosing subnet do not. ok is false if that host may not use the source address.
+// routeInbound returns the interfaces of the local containers that receive another host's packet from subnet.
+// Containers in a wider, enclosing subnet do not. ok is false if that host may not use the source address.
 func (t *table) routeInbound(from peer.ID, subnet netip.Prefix, pkt packet) (links []int, ok bool) {
 	if !slices.ContainsFunc(t.allowedSources[from], func(a netip.Prefix) bool { return a.Contains(pkt.src) }) {
 		return nil, false
@@ -314,14 +324,15 @@ func (t *table) routeInbound(from peer.ID, subnet netip.Prefix, pkt packet) (lin
 
 // isBroadcast reports whether a packet is addressed to the whole subnet. That includes 224.0.0.1, which every
 // container joins without a report.
-func isBroadcast(pkt packet, in netip.Prefix) bool {
+func isBroadcast(pkt packet, subnet netip.Prefix) bool {
 	if pkt.dst == payload.Broadcast || pkt.dst == allSystems {
 		return true
 	}
 
-	last := in.Masked().Addr().As4()
-	for bit := in.Bits(); bit < 32; bit++ {
+	// The subnet's broadcast address has all host bits set. A /31 or /32 has none (RFC 3021).
+	last := subnet.Masked().Addr().As4()
+	for bit := subnet.Bits(); bit < 32; bit++ {
 		last[bit/8] |= 0x80 >> (bit % 8)
 	}
-	return in.Bits() < 31 && pkt.dst == netip.AddrFrom4(last) && in.Masked().Contains(pkt.src)
+	return subnet.Bits() < 31 && pkt.dst == netip.AddrFrom4(last) && subnet.Masked().Contains(pkt.src)
 }

@@ -24,9 +24,9 @@ type batchStream interface {
 
 // dialTCP dials a host over TCP and carries datagrams until the connection closes.
 func (r *Relay) dialTCP(ctx context.Context, path *relayPath) {
-	soon, cancel := context.WithTimeout(ctx, tcpDialInterval)
+	dialCtx, cancel := context.WithTimeout(ctx, tcpDialInterval)
 	defer cancel()
-	tcp, err := r.opts.Connect(soon, path.id)
+	tcp, err := r.opts.Connect(dialCtx, path.id)
 	if err != nil {
 		r.opts.Log.Debug("cannot connect over TCP", "peer", path.id.String(), "err", err)
 		return
@@ -44,28 +44,33 @@ func (r *Relay) Serve(id peer.ID, tcp Stream) {
 	}
 }
 
-func (r *Relay) serveTCP(path *relayPath, tcp Stream, first bool) {
+// serveTCP makes tcp the transport of a path, and passes its datagrams to the WireGuard device until it fails or is
+// closed. If both hosts have dialed at once and the other connection wins, it only closes tcp.
+func (r *Relay) serveTCP(path *relayPath, tcp Stream, dialedByLowerID bool) {
 	defer tcp.Close()
-	if drop := path.adoptTCP(time.Now(), tcp, first); drop == tcp {
+	if redundant := path.adoptTCP(time.Now(), tcp, dialedByLowerID); redundant == tcp {
 		return
-	} else if drop != nil {
-		drop.Close()
+	} else if redundant != nil {
+		redundant.Close()
 	}
 
 	r.opts.Log.Info("connected to a peer over TCP, which is slow: UDP does not get through", "peer", path.id.String())
 	r.opts.Works()
-	ended := make(chan struct{})
-	var beats sync.WaitGroup
-	beats.Go(func() { sendKeepalives(tcp, ended) })
+	done := make(chan struct{})
+	var keepalives sync.WaitGroup
+	keepalives.Go(func() { sendKeepalives(tcp, done) })
 
 	r.receiveByTCP(path, tcp)
-	close(ended)
+
+	// Close the connection before waiting, because a keepalive may be blocked in Send.
+	close(done)
 	tcp.Close()
-	beats.Wait()
+	keepalives.Wait()
 	path.clearTCP(time.Now(), tcp)
 }
 
-// receiveByTCP writes a connection's datagrams to the device until it closes. Those that arrive together form a batch.
+// receiveByTCP passes a connection's datagrams to the WireGuard device until it closes. Datagrams that arrive together
+// are collected into a batch, which takes one system call. Those beyond the host's rate limit are dropped.
 func (r *Relay) receiveByTCP(path *relayPath, tcp Stream) {
 	var batch []byte
 	size := 0 // of the batch's first datagram
@@ -117,13 +122,13 @@ func sendByTCP(tcp Stream, batch []byte, size int) error {
 	return nil
 }
 
-// sendKeepalives sends keepalives until ended is closed.
-func sendKeepalives(tcp Stream, ended <-chan struct{}) {
+// sendKeepalives keeps the other host from timing out an idle connection, until done is closed.
+func sendKeepalives(tcp Stream, done <-chan struct{}) {
 	tick := time.NewTicker(5 * time.Second)
 	defer tick.Stop()
 	for {
 		select {
-		case <-ended:
+		case <-done:
 			return
 		case <-tick.C:
 			if tcp.Send(nil) != nil {

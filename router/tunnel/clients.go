@@ -17,12 +17,13 @@ func (t *Tunnels) PlanClients(clients []peer.Config) {
 	t.clients = clients
 }
 
-// clientCallTime is how long a client is called. WireGuard retries for another 90 s. Afterwards the gateway stays silent
-// towards the endpoint of a client that has left.
+// clientCallTime is how long the device calls a new client, which means that keepalives make it initiate handshakes.
+// WireGuard retries for another 90 s. Afterwards the gateway stays silent towards the endpoint of a client that has
+// left.
 const clientCallTime = time.Minute
 
-// withClients returns the hosts' configurations plus those of the clients. A planned host keeps its key, even between
-// Plan and PlanClients.
+// withClients returns the hosts' configurations plus those of the clients, and records which clients are still being
+// called. A planned host keeps its key, even between Plan and PlanClients.
 func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -33,16 +34,18 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 			continue
 		}
 
-		h, exists := t.statuses[client.PublicKey]
+		status, onDevice := t.statuses[client.PublicKey]
 		since := t.callingSince[client.PublicKey]
 		// A client that the device already has may have roamed, so its endpoint is left alone.
-		if exists {
+		if onDevice {
 			client.Endpoint = netip.AddrPort{}
 		} else {
 			since = time.Now()
 		}
 
-		if h.LastHandshake.IsZero() && time.Since(since) < clientCallTime {
+		// A keepalive makes the device initiate handshakes. A new client gets one only until its first handshake, or
+		// for clientCallTime.
+		if status.LastHandshake.IsZero() && time.Since(since) < clientCallTime {
 			calling[client.PublicKey] = since
 		} else {
 			client.Keepalive = 0

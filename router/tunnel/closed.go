@@ -12,12 +12,13 @@ import (
 )
 
 const (
-	// blockedAfterJoin is the minimum time that a host that joined over TCP ignores probes before UDP counts as blocked.
+	// blockedAfterJoin is the minimum time that a host that joined over TCP ignores probes before UDP counts as
+	// blocked.
 	blockedAfterJoin = 4 * time.Second
 	// blockedAfterGossip applies instead if only gossip reports the host alive. Gossip takes 16 s to detect a crash.
 	blockedAfterGossip = 30 * time.Second
-	// recentJoinAge is how old such a join may be. A target without discovery is dialled about once
-	// a minute.
+	// recentJoinAge is how long a join over TCP shows that a host is alive. A target without discovery is dialled about
+	// once a minute.
 	recentJoinAge = 90 * time.Second
 )
 
@@ -32,13 +33,13 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 			continue
 		}
 
-		h, _ := st.Host(p.ID)
-		if at, closed := t.udpBlocked(now, h, p); closed {
+		host, _ := st.Host(p.ID)
+		if endpoint, blocked := t.udpBlocked(now, host, p); blocked {
 			// A loopback endpoint belongs to a relay, so the message names the host's first candidate instead.
-			if at.Addr().Unmap().IsLoopback() && len(p.Try) > 0 {
-				at = p.Try[0]
+			if endpoint.Addr().Unmap().IsLoopback() && len(p.Try) > 0 {
+				endpoint = p.Try[0]
 			}
-			out[p.ID] = "no tunnel, " + openPortsAdvice(t.opts.Port, at)
+			out[p.ID] = "no tunnel, " + openPortsAdvice(t.opts.Port, endpoint)
 		}
 	}
 	return out
@@ -46,25 +47,26 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 
 // ClosedNotices formats ClosedWays as notices, and adds the hosts whose tunnel has fallen back to TCP.
 func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
-	closed := t.ClosedWays(st)
+	reasons := t.ClosedWays(st)
 	planned := t.plannedPeers()
 	for _, p := range planned {
-		if t.usesTCPFallback(p) && len(p.Try) > 0 && closed[p.ID] == "" {
-			closed[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(t.opts.Port, p.Try[0])
+		if t.usesTCPFallback(p) && len(p.Try) > 0 && reasons[p.ID] == "" {
+			reasons[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(t.opts.Port, p.Try[0])
 		}
 	}
 
-	for id, why := range closed {
+	for id, reason := range reasons {
 		h, _ := st.Host(id)
-		out = append(out, report.Label(id.String(), h.Record.Nickname)+": "+why)
+		out = append(out, report.Label(id.String(), h.Record.Nickname)+": "+reason)
 	}
 	slices.Sort(out)
 	return out
 }
 
-// usesTCPFallback reports whether a peer has a TCP fallback connection and no working direct path. An unused connection stays
-// open for a while.
+// usesTCPFallback reports whether a peer has a TCP fallback connection and no working direct path. An unused connection
+// stays open for a while.
 func (t *Tunnels) usesTCPFallback(p Peer) bool {
+	// A relay path reports the host itself as its relay while it uses TCP.
 	if _, via, _ := t.opts.Relays.Way(p.ID); via != p.ID {
 		return false
 	}
@@ -81,33 +83,36 @@ func (t *Tunnels) answersProbes(now time.Time, p Peer) bool {
 	return asked == 0
 }
 
-// udpBlocked returns the endpoint last probed, and reports whether a host is alive but its tunnel is silent.
+// udpBlocked returns the endpoint last probed, and reports whether a host is known to be alive although its tunnel has
+// been silent for too long.
 func (t *Tunnels) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
 	// Five round trips allow for a handshake, a ping, and one loss.
-	patience := t.Timeout(p.ID, blockedAfterJoin, 5)
+	timeout := t.Timeout(p.ID, blockedAfterJoin, 5)
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	tunnel := t.statuses[p.Config.PublicKey]
-	asked, heard := tunnel.path.Unanswered(now)
+	silentFor, lastReceived := tunnel.path.Unanswered(now)
 	// In a large mesh, the other host may not have added this one yet.
-	asked -= 2 * searchGrace(len(t.planned), false)
+	silentFor -= 2 * searchGrace(len(t.planned), false)
 
-	joined := t.observedJoins[p.ID].joinedAt
+	joinedAt := t.observedJoins[p.ID].joinedAt
 	switch {
 	case !tunnel.Endpoint.IsValid(), host.Liveness == mesh.Left:
 		return netip.AddrPort{}, false
-	case joined.After(heard) && now.Sub(joined) < recentJoinAge:
-		return tunnel.Endpoint, asked >= patience
+	case joinedAt.After(lastReceived) && now.Sub(joinedAt) < recentJoinAge:
+		// The host has just joined over TCP, and the tunnel has received nothing since. That is firmer evidence than
+		// gossip, which may still report a crashed host as alive.
+		return tunnel.Endpoint, silentFor >= timeout
 	}
-	return tunnel.Endpoint, host.Liveness == mesh.Alive && asked >= blockedAfterGossip
+	return tunnel.Endpoint, host.Liveness == mesh.Alive && silentFor >= blockedAfterGossip
 }
 
-// openPortsAdvice names the ports; here is this host's own.
-func openPortsAdvice(here int, there netip.AddrPort) string {
-	ports := fmt.Sprintf("port %d here and at %v", here, there.Addr().Unmap())
-	if int(there.Port()) != here {
-		ports = fmt.Sprintf("port %d here and port %d at %v", here, there.Port(), there.Addr().Unmap())
+// openPortsAdvice returns the part of a message that names the UDP ports to open on this host and on the other.
+func openPortsAdvice(localPort int, remote netip.AddrPort) string {
+	ports := fmt.Sprintf("port %d here and at %v", localPort, remote.Addr().Unmap())
+	if int(remote.Port()) != localPort {
+		ports = fmt.Sprintf("port %d here and port %d at %v", localPort, remote.Port(), remote.Addr().Unmap())
 	}
 	return "since UDP does not get through: open UDP " + ports + ", and on any firewall in between"
 }

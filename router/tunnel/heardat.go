@@ -13,9 +13,9 @@ func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
 
 	out := make(map[peer.ID]netip.Addr, len(t.keys))
 	for id, k := range t.keys {
-		h := t.statuses[k]
+		status := t.statuses[k]
 		// Until a packet arrives, the endpoint of an adopted device may be one that the last router was only trying.
-		if at := h.path.Direct(); at.IsValid() && !h.lastReceived.IsZero() {
+		if at := status.path.Direct(); at.IsValid() && !status.lastReceived.IsZero() {
 			out[id] = at.Addr()
 		}
 	}

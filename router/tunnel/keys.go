@@ -32,7 +32,7 @@ func (d Dispute) Error() string {
 func KeyOwners(
 	hosts []mesh.Host, self peer.ID, own peer.Key, holds func(peer.Key, peer.ID) bool,
 ) (map[peer.Key]peer.ID, []Dispute) {
-	before := func(a, b *mesh.Host) bool {
+	outranks := func(a, b *mesh.Host) bool {
 		if p := a.Record.ProvesKey(); p != b.Record.ProvesKey() {
 			return p
 		}
@@ -44,10 +44,11 @@ func KeyOwners(
 		return a.ID.Compare(b.ID) < 0
 	}
 
+	// Find the best claimant of each key.
 	best := make(map[peer.Key]*mesh.Host, len(hosts))
 	for i := range hosts {
 		h := &hosts[i]
-		if b, taken := best[h.Record.WireGuard]; !taken || before(h, b) {
+		if rival, taken := best[h.Record.WireGuard]; !taken || outranks(h, rival) {
 			best[h.Record.WireGuard] = h
 		}
 	}
@@ -58,11 +59,12 @@ func KeyOwners(
 	}
 	owners[own] = self
 
+	// Every other claimant is in dispute with the owner.
 	var disputes []Dispute
 	for _, h := range hosts {
 		k := h.Record.WireGuard
-		if o := owners[k]; o != h.ID {
-			disputes = append(disputes, Dispute{Host: h.ID, Owner: o, Proven: o == self || best[k].Record.ProvesKey()})
+		if owner := owners[k]; owner != h.ID {
+			disputes = append(disputes, Dispute{Host: h.ID, Owner: owner, Proven: owner == self || best[k].Record.ProvesKey()})
 		}
 	}
 	slices.SortFunc(disputes, func(a, b Dispute) int { return a.Host.Compare(b.Host) })

@@ -23,11 +23,11 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	h := t.statuses[t.keys[id]]
+	status := t.statuses[t.keys[id]]
 	now := time.Now()
-	handshake := h.path.LastHandshake(now)
-	if h.lastReceived.After(handshake) {
-		return walltime.Rebase(h.lastReceived, now)
+	handshake := status.path.LastHandshake(now)
+	if status.lastReceived.After(handshake) {
+		return walltime.Rebase(status.lastReceived, now)
 	}
 	return handshake
 }
@@ -37,15 +37,16 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 func (t *Tunnels) renewRejected(now time.Time) {
 	var rejected []peer.Key
 	t.mu.Lock()
-	for k, h := range t.statuses {
-		if h.path.RekeyFailed(now) {
+	for k, status := range t.statuses {
+		if status.path.RekeyFailed(now) {
 			rejected = append(rejected, k)
 		}
 	}
 	t.mu.Unlock()
 
 	for _, k := range rejected {
-		t.opts.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer", "key", k)
+		t.opts.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer",
+			"key", k)
 		if err := t.dev.Renew(k); err != nil {
 			t.opts.Log.Warn("cannot reset a peer; retrying", "key", k, "err", err)
 		}

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// moveDelay is the time from the cause of a move to its first verification. A restarted router has its port
-	// mapping back by then, and advertises it again. A change of endpoint counts as the result of a failure for
-	// equally long after it.
+	// moveDelay is the time from the cause of a move to its first verification. A restarted router has its port mapping
+	// back by then, and advertises it again. For the same time after a failure, a change of endpoint counts as the
+	// result of that failure.
 	moveDelay = 10 * time.Second
 	// verifyInterval is the interval between two verifications of the wider endpoint. It keeps NAT mappings open.
 	verifyInterval = 15 * time.Second
@@ -33,7 +33,8 @@ func moveBackoff(n int) time.Duration {
 // movePlan decides when a working tunnel moves to another endpoint. There are only two reasons:
 //
 //   - A failure has moved it from a wide path to a narrow one, whose MTU is too low for IPv6. The only candidate is the
-//     endpoint that it had before.
+//
+// endpoint that it had before. A path is wide if its MTU is at least dualstack.MinMTU.
 //   - The peer has withdrawn the address in use. The candidates are the addresses that it advertises now.
 //
 // movePlan reads no clock and does no I/O. Nothing of it is stored, so a new router takes each path as it finds it.
@@ -44,30 +45,32 @@ type movePlan struct {
 	endpoint   netip.AddrPort // where the tunnel last worked directly
 	narrow     bool           // that path is too narrow for IPv6
 	failing    bool           // it does not work directly now
-	arrivedAt  time.Time      // when it arrived at that address
+	arrivedAt  time.Time      // when the tunnel came to the address of endpoint
 	lastFailed time.Time      // when it last did not work directly
-	nextVerify time.Time      // of the next verification
+	nextVerify time.Time
 
 	wideEndpoint   netip.AddrPort // the endpoint to return to; invalid: none
-	returnAttempts int            // to return there
-	lastAttempt    time.Time      // the last one
-	hadUDP         bool           // the endpoint answered over UDP before the last one
+	returnAttempts int
+	lastAttempt    time.Time
+	hadUDP         bool // wideEndpoint had answered over UDP before the last attempt
 
 	advertised   []netip.AddrPort // in the peer's last record
 	bootNonce    uint64           // that record's boot nonce; 0: none was seen
 	release      string
-	withdrawn    bool // the peer has withdrawn the address of at
-	verifyRounds int  // of verification since then
+	withdrawn    bool // the peer has withdrawn the address of endpoint
+	verifyRounds int  // since the withdrawal
 }
 
 // recordFailure records that the tunnel is silent, relayed or without a session.
 func (m *movePlan) recordFailure(now time.Time) { m.failing, m.lastFailed = true, now }
 
-// recordWorking records that the tunnel works directly at an endpoint, with the given MTU.
+// recordWorking records that the tunnel works directly at an endpoint, with the given MTU. It also updates
+// wideEndpoint, to which the tunnel returns if a failure moves it to a narrow path, one whose MTU is too low for IPv6.
 func (m *movePlan) recordWorking(now time.Time, at netip.AddrPort, mtu int) {
 	if at.Addr() != m.endpoint.Addr() {
 		afterFailure := m.failing || now.Sub(m.lastFailed) < moveDelay
-		// Without a failure, it is the peer that has chosen this path.
+		// If the tunnel has left the wide endpoint without a failure, the peer has chosen the new path. Moving back
+		// would fight that choice.
 		if m.endpoint.Addr() == m.wideEndpoint.Addr() && !afterFailure {
 			m.wideEndpoint = netip.AddrPort{}
 		}
@@ -78,38 +81,45 @@ func (m *movePlan) recordWorking(now time.Time, at netip.AddrPort, mtu int) {
 	atWide := at.Addr() == m.wideEndpoint.Addr()
 	switch {
 	case m.narrow && atWide:
+		// The wide path has become narrow itself, so there is nothing to return to.
 		m.wideEndpoint = netip.AddrPort{}
 	case m.narrow || m.withdrawn:
+		// Neither a narrow path nor a withdrawn address is worth remembering.
 	case atWide || !m.wideEndpoint.IsValid() || now.Sub(m.arrivedAt) >= settleTime:
+		// A new address replaces the remembered one only after settleTime, because its MTU may not be measured yet.
 		m.wideEndpoint = at
 	}
 
+	// The path has stayed wide for long enough, so the next return starts without a backoff.
 	if !m.narrow && now.Sub(m.arrivedAt) >= stableTime {
 		m.returnAttempts = 0
 	}
 }
 
-// recordAdvertised records the peer's current record.
+// recordAdvertised takes the peer's current record, and notices if the operator has withdrawn the address in use.
 //
 // A change of --advertise-address restarts the router. An address that disappears at any other time, such as a
 // deprecated IPv6 address, or with an upgrade, was not withdrawn by the operator and moves nothing.
 func (m *movePlan) recordAdvertised(now time.Time, rec mesh.Record, release string) {
 	// A record that is full omits its release.
 	upgraded := release != m.release && release != "" && m.release != ""
+	// The boot nonce changes whenever the peer's router restarts.
 	reconfigured := rec.BootNonce != m.bootNonce && !upgraded
-	withdraws := func(e netip.AddrPort) bool {
+	isWithdrawn := func(e netip.AddrPort) bool {
 		return reconfigured && hasAddr(m.advertised, e) && !hasAddr(rec.Endpoints, e)
 	}
 
-	if withdraws(m.wideEndpoint) {
+	if isWithdrawn(m.wideEndpoint) {
 		m.wideEndpoint = netip.AddrPort{}
 	}
 
+	// If the operator changes the addresses again while the tunnel is still at the withdrawn one, the new addresses get
+	// their own rounds of verification.
 	corrected := m.withdrawn && reconfigured && !slices.Equal(rec.Endpoints, m.advertised)
 	switch {
 	case hasAddr(rec.Endpoints, m.endpoint):
 		m.withdrawn = false
-	case withdraws(m.endpoint) || corrected:
+	case isWithdrawn(m.endpoint) || corrected:
 		m.withdrawn, m.verifyRounds, m.nextVerify = true, 0, now.Add(moveDelay+m.lag)
 	}
 
@@ -124,17 +134,20 @@ func hasAddr(endpoints []netip.AddrPort, e netip.AddrPort) bool {
 // wantsReturn reports whether the tunnel works on a narrow path, and has a wide one to return to.
 func (m *movePlan) wantsReturn() bool { return !m.failing && m.narrow && m.wideEndpoint.IsValid() }
 
-// startVerification returns the endpoints to verify now, in order of preference. usable are the peer's planned endpoints, and
-// mtuTo returns the tunnel MTU that the local route to an address allows, or 0 if there is no route outside the mesh.
+// startVerification reports whether a round of verification is due and, if so, schedules the next one and returns the
+// endpoints to verify, in order of preference. usable are the peer's planned endpoints, and mtuTo returns the tunnel
+// MTU that the local route to an address allows, or 0 if there is no route outside the mesh.
 func (m *movePlan) startVerification(
 	now time.Time, usable []netip.AddrPort, mtuTo func(netip.Addr) int,
 ) (candidates []netip.AddrPort, due bool) {
+	// Leaving an address that the peer has withdrawn takes precedence over returning to a wider path.
 	leaving := !m.failing && m.withdrawn && m.verifyRounds < maxRounds
 	switch {
 	case now.Before(m.nextVerify):
 		return nil, false
 	case !leaving && m.wantsReturn():
 		m.nextVerify = now.Add(verifyInterval)
+		// A local route that is too narrow for IPv6 makes the return pointless for now.
 		if mtuTo(m.wideEndpoint.Addr()) < dualstack.MinMTU {
 			return nil, false
 		}
@@ -143,6 +156,7 @@ func (m *movePlan) startVerification(
 		return nil, false
 	}
 
+	// The tunnel is leaving a withdrawn address. Sort the peer's new addresses by whether their routes fit IPv6.
 	var wide, narrow []netip.AddrPort
 	for _, e := range m.advertised {
 		switch mtu := mtuTo(e.Addr()); {
@@ -169,16 +183,22 @@ func (m *movePlan) startVerification(
 // roundsExhausted reports whether the tunnel stays at a withdrawn address, because the last round has begun.
 func (m *movePlan) roundsExhausted() bool { return m.withdrawn && m.verifyRounds == maxRounds }
 
-// claimAttempt reports whether to move from one endpoint to a verified one now, and if so counts the attempt. udp is true if
-// the candidate has answered over UDP. An answer over TCP alone does not show that the tunnel will work.
+// claimAttempt reports whether to move from one endpoint to a verified one now, and counts an attempt to return to the
+// wide endpoint. udp is true if the candidate has answered over UDP. An answer over TCP alone does not show that the
+// tunnel will work.
 func (m *movePlan) claimAttempt(now time.Time, from, to netip.AddrPort, udp bool) bool {
+	// The tunnel may have failed or moved during the verification.
 	if m.failing || from != m.endpoint {
 		return false
 	}
+
+	// A move away from a withdrawn address needs no backoff here, because its rounds have one.
 	if !m.wantsReturn() || to != m.wideEndpoint {
 		return m.withdrawn && slices.Contains(m.advertised, to)
 	}
 
+	// Each failed attempt interrupts traffic, so attempts back off. An endpoint that has only now begun to answer over
+	// UDP has probably been repaired, and is tried immediately.
 	repaired := udp && !m.hadUDP
 	if m.returnAttempts > 0 && !repaired && now.Sub(m.lastAttempt) < moveBackoff(m.returnAttempts) {
 		return false

@@ -11,19 +11,19 @@ import (
 	"weft/peer"
 )
 
-// probeExpiry is how late the answer to a probe may be.
+// probeExpiry is how long the reply to a probe is awaited.
 const probeExpiry = 5 * time.Second
 
 // natTraversal holds the state of NAT traversal for hosts that are not directly reachable.
 type natTraversal struct {
 	pathFound chan struct{} // signals that a path was found
 
-	// The prober is there only during searches, since the kernel shows its sockets each UDP packet
-	// that the host gets. Run's goroutine has the next four.
+	// The prober is open only while it is needed, because the kernel runs its sockets' filters on each UDP packet that
+	// the host receives. Only Run's goroutine uses these four fields.
 	prober     *peer.Prober
 	openFailed bool // the last attempt to open the prober failed, and that was logged
 	receivers  sync.WaitGroup
-	// movesNeedProber is true while a tunnel looks for its wider path, which needs the prober too.
+	// movesNeedProber is true while a tunnel wants to return to its wider path.
 	movesNeedProber bool
 
 	searchDelay searchDelay
@@ -42,56 +42,59 @@ type pendingProbe struct {
 	replied chan struct{}
 }
 
-func (r *natTraversal) endSearch(now time.Time, k peer.Key) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if s := r.searches[k]; s != nil && s.Ended(now) {
-		delete(r.searches, k)
+// endSearch drops a peer's search once its results have expired. Until then, it remembers which endpoints have failed.
+func (n *natTraversal) endSearch(now time.Time, k peer.Key) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if s := n.searches[k]; s != nil && s.Ended(now) {
+		delete(n.searches, k)
 	}
 }
 
-// pruneSearches drops expired probes and the searches for unplanned peers.
-func (r *natTraversal) pruneSearches(now time.Time, planned map[peer.Key]peer.ID) {
-	r.mu.Lock()
-	maps.DeleteFunc(r.pendingProbes, func(_ uint64, q pendingProbe) bool { return now.Sub(q.sentAt) > probeExpiry })
-	maps.DeleteFunc(r.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
-	idle := len(r.searches) == 0 && !r.movesNeedProber
-	r.mu.Unlock()
+// pruneSearches drops expired probes and the searches for unplanned peers. It closes the prober if nothing needs it.
+func (n *natTraversal) pruneSearches(now time.Time, planned map[peer.Key]peer.ID) {
+	n.mu.Lock()
+	maps.DeleteFunc(n.pendingProbes, func(_ uint64, q pendingProbe) bool { return now.Sub(q.sentAt) > probeExpiry })
+	maps.DeleteFunc(n.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
+	idle := len(n.searches) == 0 && !n.movesNeedProber
+	n.mu.Unlock()
 
 	if idle {
-		r.closeProber()
+		n.closeProber()
 	}
 }
 
 // restartSearches resets the backoff of all searches.
-func (r *natTraversal) restartSearches(now time.Time) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, s := range r.searches {
+func (n *natTraversal) restartSearches(now time.Time) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, s := range n.searches {
 		s.Restart(now)
 	}
 }
 
-// advanceSearch returns the probes that are due, by nonce, and the endpoint selected by choose.
-func (r *natTraversal) advanceSearch(
-	now time.Time, p Peer, seen []netip.AddrPort, choose func(*peer.Search) netip.AddrPort,
+// advanceSearch runs one step of the search for a direct path to a peer, and starts that search if necessary. It
+// registers and returns the probes that are due, by nonce, and returns the endpoint that choose selects. observed are
+// the peer's endpoints as relays see them. choose runs under the lock.
+func (n *natTraversal) advanceSearch(
+	now time.Time, p Peer, observed []netip.AddrPort, choose func(*peer.Search) netip.AddrPort,
 ) (map[uint64]pendingProbe, netip.AddrPort) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	n.mu.Lock()
+	defer n.mu.Unlock()
 
 	k := p.Config.PublicKey
-	s := r.searches[k]
-	if s == nil {
-		s = new(peer.Search)
-		r.searches[k] = s
+	search := n.searches[k]
+	if search == nil {
+		search = new(peer.Search)
+		n.searches[k] = search
 	}
 
 	due := map[uint64]pendingProbe{}
-	for _, at := range s.Due(now, append(slices.Clip(p.Try), seen...)) {
+	for _, at := range search.Due(now, append(slices.Clip(p.Try), observed...)) {
 		due[rand.Uint64()] = pendingProbe{key: k, endpoint: at, sentAt: now}
 	}
-	maps.Copy(r.pendingProbes, due)
-	return due, choose(s)
+	maps.Copy(n.pendingProbes, due)
+	return due, choose(search)
 }
 
 // sendProbes sends probes to a peer.
@@ -99,10 +102,11 @@ func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 	if len(probes) == 0 || !t.ensureProber() {
 		return
 	}
-	for nonce, q := range probes {
+	for nonce, probe := range probes {
 		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
-		if err := t.nat.prober.Send(packet, q.endpoint); err != nil {
-			t.opts.Log.Debug("cannot probe a peer", "peer", p.ID.String(), "endpoint", q.endpoint.String(), "err", err)
+		if err := t.nat.prober.Send(packet, probe.endpoint); err != nil {
+			t.opts.Log.Debug("cannot probe a peer",
+				"peer", p.ID.String(), "endpoint", probe.endpoint.String(), "err", err)
 		}
 	}
 }
@@ -131,17 +135,19 @@ func (t *Tunnels) ensureProber() bool {
 	return true
 }
 
-// closeProber closes the prober.
-func (r *natTraversal) closeProber() {
-	if r.prober != nil {
-		r.prober.Close()
-		r.prober = nil
-		r.receivers.Wait()
+// closeProber closes the prober, if it is open, and waits for its receiver to exit.
+func (n *natTraversal) closeProber() {
+	if n.prober != nil {
+		n.prober.Close()
+		n.prober = nil
+		n.receivers.Wait()
 	}
 }
 
-// handleProbe takes what the prober has received.
+// handleProbe handles a datagram that the prober has received: it answers a peer's probe, or records a peer's reply. It
+// ignores anything that a planned peer has not authenticated.
 func (t *Tunnels) handleProbe(prober *peer.Prober, body []byte, from netip.AddrPort) {
+	// The source address may be any NAT's, so a tag in the probe selects the peer whose preshared key verifies it.
 	tag, ok := peer.CutProbeTag(body)
 	if !ok {
 		return
@@ -155,48 +161,53 @@ func (t *Tunnels) handleProbe(prober *peer.Prober, body []byte, from netip.AddrP
 		return
 	}
 
-	got, ok := peer.ParseProbe(body, p.Config.PresharedKey)
+	probe, ok := peer.ParseProbe(body, p.Config.PresharedKey)
 	if !ok {
 		return
 	}
 
 	now := time.Now()
 	nat := &t.nat
-	if !got.Answer {
+	if !probe.Answer {
+		// The source of the peer's probe is a port that its NAT has opened towards this host, so it is worth probing
+		// too.
 		nat.mu.Lock()
 		if s := nat.searches[p.Config.PublicKey]; s != nil {
 			s.Probed(from)
 		}
 		nat.mu.Unlock()
 
-		reply := peer.Probe{Answer: true, Nonce: got.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
+		reply := peer.Probe{Answer: true, Nonce: probe.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
 		if err := prober.Send(reply, from); err != nil {
 			t.opts.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
 		}
 		return
 	}
 
-	if nat.recordReply(now, p.Config.PublicKey, got.Nonce) {
+	// A reply shows that a direct path is open. Wake Run, so that it need not wait for the next poll.
+	if nat.recordReply(now, p.Config.PublicKey, probe.Nonce) {
 		t.Found()
 	}
 }
 
-// recordReply records a probe reply, and reports whether a search has expected it.
-func (r *natTraversal) recordReply(now time.Time, k peer.Key, nonce uint64) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// recordReply records a peer's reply to the probe with this nonce. It reports whether the reply has gone to a search
+// for a direct path.
+func (n *natTraversal) recordReply(now time.Time, k peer.Key, nonce uint64) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 
-	sent, asked := r.pendingProbes[nonce]
-	if !asked || sent.key != k {
+	sent, pending := n.pendingProbes[nonce]
+	if !pending || sent.key != k {
 		return false
 	}
-	delete(r.pendingProbes, nonce)
+	delete(n.pendingProbes, nonce)
 
+	// The probe verifies a candidate for a move, which is waiting on the channel.
 	if sent.replied != nil {
 		close(sent.replied)
 		return false
 	}
-	s := r.searches[k]
+	s := n.searches[k]
 	if s == nil {
 		return false
 	}

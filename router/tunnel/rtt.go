@@ -31,20 +31,21 @@ func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 		return nil, nil
 	}
 
-	limit := minPingWait
-	to := make([]netip.Addr, len(ids))
+	// All hosts share one timeout, which must suit the slowest.
+	timeout := minPingWait
+	addrs := make([]netip.Addr, len(ids))
 	for i, id := range ids {
-		to[i] = t.controlPrefixOf(id).Addr()
-		limit = max(limit, t.Timeout(id, minPingWait, 2))
+		addrs[i] = t.controlPrefixOf(id).Addr()
+		timeout = max(timeout, t.Timeout(id, minPingWait, 2))
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	took, err := peer.RoundTrips(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, to...)
+	byAddr, err := peer.RoundTrips(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
 
-	out := make(map[peer.ID]peer.Trips, len(took))
+	out := make(map[peer.ID]peer.Trips, len(byAddr))
 	for i, id := range ids {
-		if trips, ok := took[to[i]]; ok {
+		if trips, ok := byAddr[addrs[i]]; ok {
 			out[id] = trips
 			t.recordRTT(id, trips.Fastest)
 		}
@@ -84,7 +85,8 @@ func (t *Tunnels) Timeout(id peer.ID, minimum time.Duration, roundTrips float64)
 	return max(minimum, time.Duration(roundTrips*float64(t.expectedRTT(id))))
 }
 
-// pingInBackground pings hosts in the background. That they answer shows in the device's counters. Only Run's goroutine calls it.
+// pingInBackground pings hosts without waiting. Their replies show in the device's counters. Only Run's goroutine calls
+// it.
 func (t *Tunnels) pingInBackground(ctx context.Context, ids ...peer.ID) {
 	if len(ids) == 0 {
 		return

@@ -38,7 +38,7 @@ const (
 // It is used only by the goroutine of Run.
 type searchDelay struct {
 	silentPeers map[peer.Key]silence
-	falseAlarms float64 // false alarms, decayed as of at
+	falseAlarms float64 // as of decayedAt
 	decayedAt   time.Time
 	startLimit  *rate.Limiter
 }
@@ -50,30 +50,31 @@ type silence struct {
 	searching bool
 }
 
-// updateDelay returns the current delay.
-func (p *searchDelay) updateDelay(now time.Time) time.Duration {
-	p.falseAlarms *= math.Exp2(-now.Sub(p.decayedAt).Seconds() / searchDelayHalfLife.Seconds())
-	p.decayedAt = now
-	return min(time.Duration(max(0, p.falseAlarms-freeAlarms)*float64(searchDelayStep)), maxSearchDelay)
+// updateDelay decays the count of false alarms to now, and returns the resulting delay.
+func (d *searchDelay) updateDelay(now time.Time) time.Duration {
+	d.falseAlarms *= math.Exp2(-now.Sub(d.decayedAt).Seconds() / searchDelayHalfLife.Seconds())
+	d.decayedAt = now
+	return min(time.Duration(max(0, d.falseAlarms-freeAlarms)*float64(searchDelayStep)), maxSearchDelay)
 }
 
-// claimSearch notes that a peer is silent at an endpoint, and reports whether to look for another path.
-// grace is added to the delay.
-func (p *searchDelay) claimSearch(now time.Time, k peer.Key, at netip.AddrPort, grace time.Duration) bool {
-	if p.silentPeers == nil {
-		p.silentPeers, p.startLimit = map[peer.Key]silence{}, rate.NewLimiter(searchesPerSecond, searchBurst)
+// claimSearch records that a peer is silent at an endpoint, and reports whether to look for another path to it. That
+// takes the delay plus grace, and a turn under the rate limit. The result then stays true until the peer answers
+// directly.
+func (d *searchDelay) claimSearch(now time.Time, k peer.Key, at netip.AddrPort, grace time.Duration) bool {
+	if d.silentPeers == nil {
+		d.silentPeers, d.startLimit = map[peer.Key]silence{}, rate.NewLimiter(searchesPerSecond, searchBurst)
 	}
-	s, known := p.silentPeers[k]
+	s, known := d.silentPeers[k]
 	if !known {
 		s = silence{since: now, endpoint: at}
 	}
 
 	// A peer that has moved to a relay needs the search to come back.
 	s.searching = s.searching || at.Addr().IsLoopback()
-	if !s.searching && now.Sub(s.since) >= grace+p.updateDelay(now) {
-		s.searching = p.startLimit.AllowN(now, 1)
+	if !s.searching && now.Sub(s.since) >= grace+d.updateDelay(now) {
+		s.searching = d.startLimit.AllowN(now, 1)
 	}
-	p.silentPeers[k] = s
+	d.silentPeers[k] = s
 	return s.searching
 }
 
@@ -87,16 +88,17 @@ func searchGrace(n int, heard bool) time.Duration {
 	return grace.Truncate(time.Second)
 }
 
-// recordAnswer notes that a peer answers directly at an endpoint.
-func (p *searchDelay) recordAnswer(now time.Time, k peer.Key, at netip.AddrPort) {
-	if s, known := p.silentPeers[k]; known && s.endpoint == at && now.Sub(s.since) < 2*maxSearchDelay {
-		p.updateDelay(now)
-		p.falseAlarms++
+// recordAnswer records that a peer answers directly at an endpoint. If it fell silent at that same endpoint only
+// recently, that counts as a false alarm.
+func (d *searchDelay) recordAnswer(now time.Time, k peer.Key, at netip.AddrPort) {
+	if s, known := d.silentPeers[k]; known && s.endpoint == at && now.Sub(s.since) < 2*maxSearchDelay {
+		d.updateDelay(now)
+		d.falseAlarms++
 	}
-	delete(p.silentPeers, k)
+	delete(d.silentPeers, k)
 }
 
 // forgetUnplanned drops the peers that are not planned.
-func (p *searchDelay) forgetUnplanned(planned map[peer.Key]peer.ID) {
-	maps.DeleteFunc(p.silentPeers, func(k peer.Key, _ silence) bool { _, ok := planned[k]; return !ok })
+func (d *searchDelay) forgetUnplanned(planned map[peer.Key]peer.ID) {
+	maps.DeleteFunc(d.silentPeers, func(k peer.Key, _ silence) bool { _, ok := planned[k]; return !ok })
 }

@@ -50,6 +50,8 @@ func yieldsToMesh(route netlink.Route) bool {
 		return true
 	}
 
+	// The rules are listed in the order in which the kernel tries them. Look for a rule that sends all packets to the
+	// main table, before the first rule for the route's own table.
 	// If the rules cannot be read, the route is assumed not to yield.
 	rules, _ := rtnl.ListRules(netlink.FAMILY_V4)
 	for _, rule := range rules {
@@ -77,6 +79,8 @@ func Bypasses() (addrs []netip.Addr, err error) {
 			continue
 		}
 
+		// A route through a VPN's interface often has no next hop. It is then a bypass only if the VPN also has a
+		// default route.
 		isDefaultTunnel := func(d netlink.Route) bool {
 			return d.LinkIndex == r.LinkIndex && !hasNextHop(d) && isDefaultRoute(rtnl.PrefixOf(d.Dst))
 		}
@@ -91,6 +95,8 @@ func Bypasses() (addrs []netip.Addr, err error) {
 // address already, the addresses on both sides of the range show which route it would take.
 func BypassCommand(addr netip.Addr, whole netip.Prefix) string {
 	for _, to := range []netip.Addr{addr, whole.Addr().Prev(), prefixes.Last(whole).Next()} {
+		// Copy the first route that is not weft's own and would also match addr. A next hop of another address family
+		// (Via) cannot be written this way.
 		r, found := fibRoute(netip.Addr{}, to)
 		dst := rtnl.PrefixOf(r.Dst)
 		leadsThere := dst.Bits() <= 0 || dst.Contains(addr)
@@ -108,5 +114,7 @@ func BypassCommand(addr netip.Addr, whole netip.Prefix) string {
 		}
 		return command
 	}
+
+	// No route could be copied, so the operator has to fill in the gateway.
 	return fmt.Sprintf("ip route add %v via GATEWAY", addr)
 }

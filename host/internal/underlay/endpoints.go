@@ -21,11 +21,11 @@ func Endpoints() ([]netip.Addr, error) {
 		return nil, err
 	}
 
-	var found [4][]netip.Addr // the best first
-	inside := HostLocal(links, uplinks)
+	var found [4][]netip.Addr // by rank: IPv4 and IPv6 of the uplinks, and then of other interfaces
+	hostLocal := HostLocal(links, uplinks)
 	for _, l := range links {
 		attrs := l.Attrs()
-		if attrs.Flags&net.FlagUp == 0 || attrs.Flags&net.FlagLoopback != 0 || inside[attrs.Index] {
+		if attrs.Flags&net.FlagUp == 0 || attrs.Flags&net.FlagLoopback != 0 || hostLocal[attrs.Index] {
 			continue
 		}
 		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
@@ -35,6 +35,7 @@ func Endpoints() ([]netip.Addr, error) {
 
 		for _, addr := range addrs {
 			ip := rtnl.PrefixOf(addr.IPNet).Addr()
+			// Addresses that are not usable yet, are being phased out, or rotate for privacy would soon be wrong.
 			const transient = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
 			// For IPv4, the same bit is IFA_F_SECONDARY.
 			temporary := ip.Is6() && addr.Flags&unix.IFA_F_TEMPORARY != 0
@@ -51,6 +52,7 @@ func Endpoints() ([]netip.Addr, error) {
 		}
 	}
 
+	// Several interfaces may have the same address. Keep its best rank.
 	var addrs []netip.Addr
 	for _, a := range slices.Concat(found[:]...) {
 		if !slices.Contains(addrs, a) {

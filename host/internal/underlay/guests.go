@@ -24,11 +24,12 @@ func Guests() ([]netip.Prefix, error) {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
 
-	inside := HostLocal(links, uplinks)
+	hostLocal := HostLocal(links, uplinks)
 	out := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	for _, a := range addrs {
 		p := rtnl.PrefixOf(a.IPNet)
-		if !inside[a.LinkIndex] {
+		// Other machines share this interface's network, so only the host's own address counts.
+		if !hostLocal[a.LinkIndex] {
 			p = netip.PrefixFrom(p.Addr(), p.Addr().BitLen())
 		}
 		out = append(out, p.Masked())
@@ -43,11 +44,12 @@ func HostLocal(links []netlink.Link, uplinks []int) map[int]bool {
 	for _, l := range links {
 		a := l.Attrs()
 		virtualBridge := l.Type() == "bridge" && !isNICName(a.Name)
-		guests := virtualBridge || strings.HasPrefix(a.Name, "veth")
-		onlyGuests := guests && !slices.Contains(uplinks, a.Index)
+		servesGuests := virtualBridge || strings.HasPrefix(a.Name, "veth")
+		onlyGuests := servesGuests && !slices.Contains(uplinks, a.Index)
 		local[a.Index] = linkname.IsOwn(a.Name) || onlyGuests
 	}
 
+	// A bridge with a port that may reach other machines is part of a LAN, whatever its name.
 	for _, l := range links {
 		if m := l.Attrs().MasterIndex; m != 0 && !IsGuestPort(l) {
 			local[m] = false

@@ -18,21 +18,24 @@ const defaultMTU = 1500
 // Unroutable addresses are ignored. If none is routable, it uses the MTU of the default routes' interfaces, or else
 // 1,500. towards is the caller's cache, which MTUs reads and fills; it must not be nil.
 func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
-	known := map[egress]int{}
+	egressMTUs := map[egress]int{}
+	// The cache keeps the MTU of the default routes' interfaces under the zero address. If they cannot be listed, the
+	// results are still returned, along with the error.
 	fallback, cached := towards[netip.Addr{}]
 	var err error
 	if !cached {
 		var links []int
 		links, err = defaultLinks()
 		for _, l := range links {
-			fallback = SmallerMTU(fallback, egress{l, 0}.lookUpMTU(known))
+			fallback = SmallerMTU(fallback, egress{l, 0}.lookUpMTU(egressMTUs))
 		}
 		if err == nil {
 			towards[netip.Addr{}] = fallback
 		}
 	}
 
-	// The zero handle opens a socket for each request, which costs more than the request.
+	// The zero handle opens a socket for each request, which costs more than the request. So one socket is shared if
+	// the cache is too small to cover the hosts.
 	nl := new(netlink.Handle)
 	if len(hosts) > len(towards) {
 		if shared, err := netlink.NewHandle(unix.NETLINK_ROUTE); err == nil {
@@ -45,7 +48,7 @@ func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
 	for i, addrs := range hosts {
 		for _, a := range addrs {
 			if _, cached := towards[a]; !cached {
-				towards[a] = mtuTowards(nl, a, known)
+				towards[a] = mtuTowards(nl, a, egressMTUs)
 			}
 			mtus[i] = SmallerMTU(mtus[i], towards[a])
 		}

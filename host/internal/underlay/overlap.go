@@ -64,16 +64,20 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 		}
 	}
 
-	for _, q := range n.otherTableDsts {
-		if o, used := n.policyRoute(q, p); used {
+	// A route in another table counts only if a policy rule leads there, so the kernel is asked which route it would
+	// use.
+	for _, dst := range n.otherTableDsts {
+		if o, used := n.policyRoute(dst, p); used {
 			found = append(found, o)
 		}
 	}
-	for _, q := range n.ruleDsts {
-		if o, used := n.policyRoute(q, p); used {
-			if q.Bits() > o.Route.Bits() {
+
+	// A rule's destination counts too, because the rule may send it to a default route in another table.
+	for _, dst := range n.ruleDsts {
+		if o, used := n.policyRoute(dst, p); used {
+			if dst.Bits() > o.Route.Bits() {
 				// The rule selects only this part of the route's destinations.
-				o.Route = q
+				o.Route = dst
 			}
 			found = append(found, o)
 		}
@@ -86,9 +90,9 @@ func (n *Snapshot) Overlaps(p netip.Prefix) []Overlap {
 type Snapshot struct {
 	linkName       func(index int) string // of an interface
 	mainRoutes     []Overlap              // routes of the main table, and own addresses
-	otherTableDsts []netip.Prefix         // destinations of the routes of other tables
-	ruleDsts       []netip.Prefix         // and of policy rules
-	nextHop        map[Overlap]bool       // whether all such routes lead through a router
+	otherTableDsts []netip.Prefix         // destinations of the routes in other tables
+	ruleDsts       []netip.Prefix         // destinations of policy rules
+	nextHop        map[Overlap]bool       // for each network, whether all of its routes lead through a router
 }
 
 // Read reads the host's IPv4 routes and policy rules.
@@ -102,9 +106,10 @@ func Read() (*Snapshot, error) {
 		switch r.Type {
 		case unix.RTN_UNICAST, unix.RTN_LOCAL, unix.RTN_UNREACHABLE, unix.RTN_BLACKHOLE, unix.RTN_PROHIBIT:
 		default:
-			return route{}, false // broadcast addresses, and what sends back to the rules
+			return route{}, false // broadcast addresses, and throw routes, which return to the rules
 		}
 		network := snapshot.toOverlap(r)
+		// weft's own routes, and those on its interfaces, are left out.
 		return route{network, hasNextHop(r)}, r.Protocol != rtnl.Protocol && !linkname.IsOwn(network.Dev)
 	})
 	if err != nil {
@@ -113,8 +118,9 @@ func Read() (*Snapshot, error) {
 
 	for _, r := range routes {
 		network := r.network
-		others, seen := snapshot.nextHop[network]
-		snapshot.nextHop[network] = (others || !seen) && r.hasNextHop
+		// One directly connected route puts the host into the network, whatever other routes lead there.
+		allHaveNextHop, seen := snapshot.nextHop[network]
+		snapshot.nextHop[network] = (allHaveNextHop || !seen) && r.hasNextHop
 		if network.Table == 0 {
 			snapshot.mainRoutes = append(snapshot.mainRoutes, network)
 		} else {
@@ -136,6 +142,7 @@ func Read() (*Snapshot, error) {
 	return snapshot, nil
 }
 
+// toOverlap describes a route. The local table, which has the host's own addresses, counts as the main one.
 func (n *Snapshot) toOverlap(r netlink.Route) Overlap {
 	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: n.linkName(r.LinkIndex), Table: r.Table}
 	if !o.Route.IsValid() {
@@ -157,6 +164,8 @@ func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 		return Overlap{}, false
 	}
 
+	// Two prefixes that overlap are nested, so their intersection is the longer one. One of its addresses stands for
+	// all.
 	both := p
 	if q.Bits() > p.Bits() {
 		both = q
@@ -171,8 +180,8 @@ func (n *Snapshot) policyRoute(q, p netip.Prefix) (Overlap, bool) {
 	return o, o.Table != 0 && !linkname.IsOwn(o.Dev)
 }
 
-// outermost sorts, and drops what lies in another network of the same interface and table, such as
-// this host's address in its network. A network inside p stays beside one that holds all of p.
+// outermost sorts overlaps, and drops each network that lies in another of the same interface and table, such as this
+// host's address in its LAN. A network inside p is kept even if another one contains all of p.
 func outermost(overlaps []Overlap, p netip.Prefix) []Overlap {
 	slices.SortFunc(overlaps, func(a, b Overlap) int {
 		return cmp.Or(cmp.Compare(a.Table, b.Table), cmp.Compare(a.Dev, b.Dev), a.Route.Compare(b.Route))
@@ -202,6 +211,7 @@ func OwnNetworks(covered []netip.Prefix) ([]netip.Prefix, error) {
 	for _, p := range covered {
 		for _, o := range n.Overlaps(p) {
 			switch {
+			// The network is at least as specific as weft's route for p, so that route does not override it.
 			case o.Route.Bits() >= p.Bits():
 				own = append(own, o.Route)
 			case o.Table != 0: // weft's route is more specific, but its table is consulted later

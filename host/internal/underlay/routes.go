@@ -16,18 +16,20 @@ import (
 // no gateway.
 func Gateway() (own, gateway netip.Addr) {
 	routes, err := defaultRoutes(netlink.FAMILY_V4)
-	var egress netlink.Route
+	// The kernel uses the default route with the lowest metric.
+	var best netlink.Route
 	for _, r := range routes {
-		if egress.Table == 0 || r.Priority < egress.Priority {
-			egress = r
+		if best.Table == 0 || r.Priority < best.Priority {
+			best = r
 		}
 	}
-	gateway, ok := netip.AddrFromSlice(egress.Gw)
+	gateway, ok := netip.AddrFromSlice(best.Gw)
 	if err != nil || !ok {
 		return netip.Addr{}, netip.Addr{}
 	}
 
-	to, err := netlink.RouteGet(egress.Gw)
+	// A route need not name a source address, so ask the kernel which one it would choose.
+	to, err := netlink.RouteGet(best.Gw)
 	if err != nil || len(to) == 0 {
 		return netip.Addr{}, netip.Addr{}
 	}
