@@ -149,10 +149,8 @@ var errNewerIdentity = errors.New("it was written by a newer version of weft")
 func parseIdentity(data []byte) (*Identity, error) {
 	// A newer format would otherwise count as corrupt, and the hint for that suggests deleting the file.
 	header, _, _ := strings.Cut(string(data), "\n")
-	if version, err := strconv.Atoi(
-		strings.TrimPrefix(header, identityHeader),
-	); err == nil &&
-		version > identityVersion {
+	version, err := strconv.Atoi(strings.TrimPrefix(header, identityHeader))
+	if err == nil && version > identityVersion {
 		return nil, errNewerIdentity
 	}
 

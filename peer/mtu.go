@@ -129,15 +129,23 @@ func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo in
 	p.hasSample, p.lastTxBytes = true, status.TxBytes
 
 	guess, upTo = p.MTU(largest), largest
-	if p.probing || now.Sub(p.probeStart) < mtuProbeInterval || p.sentSinceProbe < int64(mtuProbePackets*max(guess, mtuIdleBytes)) {
+	tooSoon := now.Sub(p.probeStart) < mtuProbeInterval
+	enoughTraffic := p.sentSinceProbe >= int64(mtuProbePackets*max(guess, mtuIdleBytes))
+	if p.probing || tooSoon || !enoughTraffic {
 		return 0, 0, false
 	}
 
-	if largest == p.deviceMTU && status.Endpoint == p.probedEndpoint && now.Before(p.nextRaise) {
+	samePath := largest == p.deviceMTU && status.Endpoint == p.probedEndpoint
+	if samePath && now.Before(p.nextRaise) {
 		// The path is unchanged, and a larger MTU is not due to be tried yet. Check only the MTU in use.
 		upTo = guess
 	}
-	p.probing, p.deviceMTU, p.searchLimit, p.probedEndpoint, p.probeStart, p.sentSinceProbe = true, largest, upTo, status.Endpoint, now, 0
+
+	p.probing = true
+	p.probeStart = now
+	p.probedEndpoint = status.Endpoint
+	p.deviceMTU, p.searchLimit = largest, upTo
+	p.sentSinceProbe = 0
 	return guess, upTo, true
 }
 

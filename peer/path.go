@@ -156,7 +156,9 @@ func (p *Path) Doubt(now time.Time) { p.resetEndpoint(now, p.endpoint) }
 
 // resetEndpoint starts over at an endpoint, as if the peer had not been heard there yet.
 func (p *Path) resetEndpoint(now time.Time, endpoint netip.AddrPort) {
-	p.endpoint, p.verified, p.quietSince, p.lastActive, p.unansweredBytes, p.pingsSent = endpoint, false, now, now, 0, 0
+	p.endpoint, p.verified = endpoint, false
+	p.quietSince, p.lastActive = now, now
+	p.unansweredBytes, p.pingsSent = 0, 0
 }
 
 // Session reports whether the peer has valid session keys.

@@ -14,8 +14,9 @@ type Probe struct {
 }
 
 const (
-	tagSize   = 8
-	probeSize = tagSize + 1 + 8 + 16
+	tagSize      = 8
+	probeMACSize = 16
+	probeSize    = tagSize + 1 + 8 + probeMACSize
 )
 
 // ProbeTag returns the prefix of all probes from a peer, by which the receiver selects the key.
@@ -29,7 +30,7 @@ func probeMAC(shared Key, label string, text []byte) []byte {
 	h := hmac.New(sha256.New, shared[:])
 	h.Write([]byte(label))
 	h.Write(text)
-	return h.Sum(nil)[:16]
+	return h.Sum(nil)[:probeMACSize]
 }
 
 // Append appends the probe's wire format: tag 8 | answer u8 | nonce 8 | MAC 16.
@@ -54,8 +55,11 @@ func CutProbeTag(b []byte) (tag [tagSize]byte, ok bool) {
 
 // ParseProbe parses a probe and verifies its MAC.
 func ParseProbe(b []byte, shared Key) (p Probe, ok bool) {
-	if len(b) != probeSize || b[tagSize] > 1 ||
-		!hmac.Equal(probeMAC(shared, "weft probe", b[:probeSize-16]), b[probeSize-16:]) {
+	if len(b) != probeSize || b[tagSize] > 1 {
+		return p, false
+	}
+	signed, mac := b[:probeSize-probeMACSize], b[probeSize-probeMACSize:]
+	if !hmac.Equal(probeMAC(shared, "weft probe", signed), mac) {
 		return p, false
 	}
 	return Probe{Answer: b[tagSize] == 1, Nonce: binary.BigEndian.Uint64(b[tagSize+1:])}, true

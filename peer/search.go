@@ -44,10 +44,8 @@ type probeReply struct {
 // Due returns the endpoints to probe now. candidates are the peer's advertised and observed endpoints. A new
 // candidate restarts fast probing.
 func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPort {
-	if s.fastSince.IsZero() ||
-		slices.ContainsFunc(candidates, func(a netip.AddrPort) bool {
-			return a.IsValid() && !slices.Contains(s.lastCandidates, a)
-		}) {
+	isNew := func(a netip.AddrPort) bool { return a.IsValid() && !slices.Contains(s.lastCandidates, a) }
+	if s.fastSince.IsZero() || slices.ContainsFunc(candidates, isNew) {
 		s.Restart(now)
 	}
 	s.lastCandidates = candidates

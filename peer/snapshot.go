@@ -118,8 +118,10 @@ func parseSnapshot(b []byte) (*snapshot, error) {
 			// Implementations differ in the sign of the number.
 			n, _ := strconv.Atoi(string(value))
 			return nil, fmt.Errorf("it failed: %w", unix.Errno(max(n, -n)))
-		case snap.setField(name, value) != nil:
-			return nil, fmt.Errorf("its state has an invalid %.32q", name)
+		default:
+			if err := snap.setField(name, value); err != nil {
+				return nil, fmt.Errorf("its state has an invalid %.32q", name)
+			}
 		}
 	}
 

@@ -25,6 +25,16 @@ const (
 	maxTooBig = 256
 )
 
+// Offsets of fields in the ICMP and IP headers.
+const (
+	icmpMTUAt        = 6
+	icmp6MTUAt       = 4
+	ip4ProtocolAt    = 9
+	ip4DestinationAt = 16
+	ip6NextHeaderAt  = 6
+	ip6DestinationAt = 24
+)
+
 // TooBig is an ICMP error that says that a WireGuard datagram has exceeded the path MTU. Anyone can
 // forge one: see [ConfirmTooBig].
 type TooBig struct {
@@ -91,18 +101,24 @@ func parseTooBig(msg []byte, port int) (TooBig, bool) {
 	// After its own header, the error quotes the start of the packet that was too big. Take the MTU from the former,
 	// and the protocol and the destination from the quoted IP header.
 	var (
-		quoted           = msg[icmpHeader:]
-		ipHeaderLen, mtu int
-		protocol         byte
-		to               netip.Addr
+		quoted      = msg[icmpHeader:]
+		ipHeaderLen int
+		mtu         int
+		protocol    byte
+		destination netip.Addr
 	)
+	icmpType, icmpCode, ipVersion := msg[0], msg[1], quoted[0]>>4
 	switch {
-	case msg[0] == icmpUnreachable && msg[1] == icmpNeedsFrag && quoted[0]>>4 == 4:
-		ipHeaderLen, mtu = int(quoted[0]&15)*4, int(binary.BigEndian.Uint16(msg[6:]))
-		protocol, to = quoted[9], netip.AddrFrom4([4]byte(quoted[16:]))
-	case msg[0] == icmp6TooBig && quoted[0]>>4 == 6 && len(quoted) >= ip6Header:
-		ipHeaderLen, mtu = ip6Header, int(min(binary.BigEndian.Uint32(msg[4:]), 1<<16))
-		protocol, to = quoted[6], netip.AddrFrom16([16]byte(quoted[24:]))
+	case icmpType == icmpUnreachable && icmpCode == icmpNeedsFrag && ipVersion == 4:
+		mtu = int(binary.BigEndian.Uint16(msg[icmpMTUAt:]))
+		ipHeaderLen = int(quoted[0]&15) * 4
+		protocol = quoted[ip4ProtocolAt]
+		destination = netip.AddrFrom4([4]byte(quoted[ip4DestinationAt:]))
+	case icmpType == icmp6TooBig && ipVersion == 6 && len(quoted) >= ip6Header:
+		mtu = int(min(binary.BigEndian.Uint32(msg[icmp6MTUAt:]), 1<<16))
+		ipHeaderLen = ip6Header
+		protocol = quoted[ip6NextHeaderAt]
+		destination = netip.AddrFrom16([16]byte(quoted[ip6DestinationAt:]))
 	}
 
 	// Any other message leaves protocol zero. The quote must include both UDP ports.
@@ -111,12 +127,14 @@ func parseTooBig(msg []byte, port int) (TooBig, bool) {
 	}
 
 	udp := quoted[ipHeaderLen:]
+	sourcePort, destinationPort := binary.BigEndian.Uint16(udp), binary.BigEndian.Uint16(udp[2:])
+
 	// Subtract the tunnel's overhead, and round down because WireGuard pads packets.
 	tunnelMTU := (mtu - ipHeaderLen - udpHeader - dataOverhead) / mtuStep * mtuStep
 	// Ignore errors about other sockets, and implausibly low MTUs. Routers from before RFC 1191 report 0, and probing
 	// finds their MTU.
-	if int(binary.BigEndian.Uint16(udp)) != port || tunnelMTU < smallestMTU {
+	if int(sourcePort) != port || tunnelMTU < smallestMTU {
 		return TooBig{}, false
 	}
-	return TooBig{netip.AddrPortFrom(to, binary.BigEndian.Uint16(udp[2:])), tunnelMTU}, true
+	return TooBig{netip.AddrPortFrom(destination, destinationPort), tunnelMTU}, true
 }

@@ -99,7 +99,8 @@ func (m *Mapper) requestVia(ctx context.Context, connect connectFunc, at Place, 
 		// TCP has not got the same port. Undo both mappings, and try the next port unless the gateway has failed.
 		failed := err != nil && !errors.Is(err, errTaken)
 		// A failed renewal keeps the UDP mapping, because tunnels are using it.
-		if renewal := m.heldLease.place == at && m.heldLease.external.Port() == udpPort; !failed || !renewal {
+		renewal := m.heldLease.place == at && m.heldLease.external.Port() == udpPort
+		if keepUDP := failed && renewal; !keepUDP {
 			m.closePort(gateway, udpPort, "udp")
 		}
 		if failed {

@@ -180,10 +180,7 @@ func (d *Device) runControl() {
 		case <-tick.C:
 			d.clock.accountForSuspend()
 			d.disableFragmentation()
-			// Others change the MTU through netlink. The protocol needs it to limit the padding of packets.
-			if mtu, err := mtuOf(d.opts.Interface); err == nil && d.protocol.mtu.Swap(int64(mtu)) != int64(mtu) {
-				d.opts.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.opts.Interface)
-			}
+			d.updateMTU()
 		}
 
 		// Handle the queued messages before the timers initiate more handshakes, because they may make those
@@ -192,6 +189,18 @@ func (d *Device) runControl() {
 			d.handleHandshake(<-d.handshakeQueue)
 		}
 		d.protocol.runTimers(d.now())
+	}
+}
+
+// updateMTU follows changes of the interface's MTU, which others make through netlink. The protocol needs it to limit
+// the padding of packets.
+func (d *Device) updateMTU() {
+	mtu, err := mtuOf(d.opts.Interface)
+	if err != nil {
+		return
+	}
+	if old := d.protocol.mtu.Swap(int64(mtu)); old != int64(mtu) {
+		d.opts.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.opts.Interface)
 	}
 }
 

@@ -153,14 +153,17 @@ const (
 func parsePacket(packet []byte) (source, destination addrNumber, size int, ok bool) {
 	switch {
 	case len(packet) >= ipv4Header && packet[0]>>4 == 4:
-		source = addrNumber{low: uint64(binary.BigEndian.Uint32(packet[12:])), ip4: true}
-		destination = addrNumber{low: uint64(binary.BigEndian.Uint32(packet[16:])), ip4: true}
-		size = int(binary.BigEndian.Uint16(packet[2:]))
+		addrs := packet[ip4AddrsAt:ipv4Header]
+		source = addrNumber{low: uint64(binary.BigEndian.Uint32(addrs)), ip4: true}
+		destination = addrNumber{low: uint64(binary.BigEndian.Uint32(addrs[4:])), ip4: true}
+		size = int(binary.BigEndian.Uint16(packet[ip4LengthAt:]))
 		ok = size >= ipv4Header
 	case len(packet) >= ipv6Header && packet[0]>>4 == 6:
-		source = addrNumber{high: binary.BigEndian.Uint64(packet[8:]), low: binary.BigEndian.Uint64(packet[16:])}
-		destination = addrNumber{high: binary.BigEndian.Uint64(packet[24:]), low: binary.BigEndian.Uint64(packet[32:])}
-		size = int(binary.BigEndian.Uint16(packet[4:])) + ipv6Header
+		addrs := packet[ip6AddrsAt:ipv6Header]
+		source = addrNumber{high: binary.BigEndian.Uint64(addrs), low: binary.BigEndian.Uint64(addrs[8:])}
+		destination = addrNumber{high: binary.BigEndian.Uint64(addrs[16:]), low: binary.BigEndian.Uint64(addrs[24:])}
+		// Unlike IPv4's, this length excludes the header.
+		size = int(binary.BigEndian.Uint16(packet[ip6LengthAt:])) + ipv6Header
 		ok = true
 	}
 	return source, destination, size, ok && size <= len(packet)

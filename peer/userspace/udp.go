@@ -156,12 +156,12 @@ func (s *socket) setOptions(mark int, shared bool) error {
 	// PKTINFO reports the local address of each datagram, from which the replies must come. IPV6_V6ONLY leaves IPv4 to
 	// the other socket on the port.
 	if s.ip6 {
-		return errors.Join(
-			append(errs,
-				s.setOption(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1),
-				s.setOption(unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1))...)
+		errs = append(errs, s.setOption(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1))
+		errs = append(errs, s.setOption(unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1))
+	} else {
+		errs = append(errs, s.setOption(unix.IPPROTO_IP, unix.IP_PKTINFO, 1))
 	}
-	return errors.Join(append(errs, s.setOption(unix.IPPROTO_IP, unix.IP_PKTINFO, 1))...)
+	return errors.Join(errs...)
 }
 
 // setFragmentation enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
@@ -301,8 +301,8 @@ func (o *outbox) commitDatagram(size int, to *endpoint, gso bool) {
 		last := &o.groups[n-1]
 		// Only the last datagram of a GSO message may be shorter, so a short one ends the group.
 		allFullSize := last.end-last.start == last.count*last.datagramSize
-		if last.to == to && allFullSize && size <= last.datagramSize && last.count < udpmsg.MaxSegments &&
-			o.used-last.start <= udpmsg.MaxPayload {
+		hasRoom := last.count < udpmsg.MaxSegments && o.used-last.start <= udpmsg.MaxPayload
+		if last.to == to && allFullSize && size <= last.datagramSize && hasRoom {
 			last.end, last.count = o.used, last.count+1
 			return
 		}

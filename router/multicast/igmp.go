@@ -69,14 +69,16 @@ func parseIGMP(msg []byte) (reports []groupReport) {
 			}
 
 			// Excluding sources means wanting all others. Changing to an empty include list is a leave.
-			switch kind := msg[0]; {
-			case kind == isExclude, kind == toExclude,
-				sources > 0 && (kind == isInclude || kind == toInclude || kind == allowSources):
-				add(msg[4:8], groupReport{member: true})
+			kind, group := msg[0], msg[4:8]
+			excludes := kind == isExclude || kind == toExclude
+			includes := kind == isInclude || kind == toInclude || kind == allowSources
+			switch {
+			case excludes, includes && sources > 0:
+				add(group, groupReport{member: true})
 			case kind == toInclude:
-				add(msg[4:8], groupReport{})
+				add(group, groupReport{})
 			case kind == blockSources:
-				add(msg[4:8], groupReport{sourcesBlocked: true})
+				add(group, groupReport{sourcesBlocked: true})
 			}
 			msg = msg[size:]
 		}
@@ -100,9 +102,9 @@ func generalQuery(within time.Duration) []byte {
 	}
 
 	// Fill in both addresses, and then the checksums of the IP header and of the query.
-	copy(packet[12:], host.Gateway.AsSlice())
-	copy(packet[16:], allSystems.AsSlice())
-	binary.BigEndian.PutUint16(packet[10:], ^checksum(packet[:24]))
+	copy(packet[ipSourceAt:], host.Gateway.AsSlice())
+	copy(packet[ipDestinationAt:], allSystems.AsSlice())
+	binary.BigEndian.PutUint16(packet[ipChecksumAt:], ^checksum(packet[:24]))
 	binary.BigEndian.PutUint16(packet[26:], ^checksum(packet[24:]))
 	return packet
 }

@@ -25,12 +25,23 @@ const (
 	moreFragments, fragmentOffset = 0x2000, 0x1fff
 )
 
+// Offsets of fields in the IPv4 header.
+const (
+	ipLengthAt      = 2
+	ipIDAt          = 4
+	ipFragmentAt    = 6
+	ipProtocolAt    = 9
+	ipChecksumAt    = 10
+	ipSourceAt      = 12
+	ipDestinationAt = 16
+)
+
 // parsePacket parses an IPv4 header. The result refers to b.
 func parsePacket(b []byte) (p packet, ok bool) {
 	if len(b) < minIPv4Header || b[0]>>4 != 4 {
 		return p, false
 	}
-	header, total := int(b[0]&0xf)*4, int(binary.BigEndian.Uint16(b[2:]))
+	header, total := int(b[0]&0xf)*4, int(binary.BigEndian.Uint16(b[ipLengthAt:]))
 	if header < minIPv4Header || total < header || total > len(b) {
 		return p, false
 	}
@@ -38,10 +49,10 @@ func parsePacket(b []byte) (p packet, ok bool) {
 	return packet{
 		raw:        b[:total],
 		body:       b[header:total],
-		protocol:   b[9],
-		src:        netip.AddrFrom4([4]byte(b[12:16])),
-		dst:        netip.AddrFrom4([4]byte(b[16:20])),
-		isFragment: binary.BigEndian.Uint16(b[6:])&(moreFragments|fragmentOffset) != 0,
+		protocol:   b[ipProtocolAt],
+		src:        netip.AddrFrom4([4]byte(b[ipSourceAt:])),
+		dst:        netip.AddrFrom4([4]byte(b[ipDestinationAt:])),
+		isFragment: binary.BigEndian.Uint16(b[ipFragmentAt:])&(moreFragments|fragmentOffset) != 0,
 	}, true
 }
 
@@ -59,27 +70,27 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 
 		// A sender that forbids fragmentation may give every packet the ID 0 (RFC 6864). After one lost fragment, the
 		// receiver would then keep joining the fragments of different packets.
-		id := binary.BigEndian.Uint16(header[4:])
+		id := binary.BigEndian.Uint16(header[ipIDAt:])
 		if id == 0 && !p.isFragment {
 			id = uint16(rand.Uint32())
 		}
 
 		// The packet may be a fragment itself. Its pieces then continue from its offset, and the last keeps its flag.
-		offset := binary.BigEndian.Uint16(header[6:]) & fragmentOffset
+		offset := binary.BigEndian.Uint16(header[ipFragmentAt:]) & fragmentOffset
 		for rest := p.body; len(rest) > 0; offset += uint16(maxPayload / 8) {
 			n := min(maxPayload, len(rest))
 			fragment := slices.Concat(header, rest[:n])
 			rest = rest[n:]
 
-			flags := binary.BigEndian.Uint16(header[6:]) & moreFragments
+			flags := binary.BigEndian.Uint16(header[ipFragmentAt:]) & moreFragments
 			if len(rest) > 0 {
 				flags = moreFragments
 			}
-			binary.BigEndian.PutUint16(fragment[2:], uint16(len(fragment)))
-			binary.BigEndian.PutUint16(fragment[4:], id)
-			binary.BigEndian.PutUint16(fragment[6:], flags|offset)
-			binary.BigEndian.PutUint16(fragment[10:], 0)
-			binary.BigEndian.PutUint16(fragment[10:], ^checksum(fragment[:len(header)]))
+			binary.BigEndian.PutUint16(fragment[ipLengthAt:], uint16(len(fragment)))
+			binary.BigEndian.PutUint16(fragment[ipIDAt:], id)
+			binary.BigEndian.PutUint16(fragment[ipFragmentAt:], flags|offset)
+			binary.BigEndian.PutUint16(fragment[ipChecksumAt:], 0)
+			binary.BigEndian.PutUint16(fragment[ipChecksumAt:], ^checksum(fragment[:len(header)]))
 
 			if !yield(fragment) {
 				return
@@ -92,13 +103,14 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 // and datagrams that have no checksum.
 func (p packet) fillChecksum() {
 	const checksumAt = 6
-	if p.protocol != unix.IPPROTO_UDP || p.isFragment || len(p.body) < 8 || binary.BigEndian.Uint16(p.body[checksumAt:]) == 0 {
+	wholeUDP := p.protocol == unix.IPPROTO_UDP && !p.isFragment && len(p.body) >= 8
+	if !wholeUDP || binary.BigEndian.Uint16(p.body[checksumAt:]) == 0 {
 		return
 	}
 
 	binary.BigEndian.PutUint16(p.body[checksumAt:], 0)
 	pseudo := binary.BigEndian.AppendUint16([]byte{0, p.protocol}, uint16(len(p.body)))
-	sum := ^checksum(p.raw[12:20], pseudo, p.body)
+	sum := ^checksum(p.raw[ipSourceAt:minIPv4Header], pseudo, p.body)
 	// In UDP, zero means that there is no checksum.
 	if sum == 0 {
 		sum = 0xffff

@@ -203,12 +203,11 @@ func filterFor(groups []netip.Addr) (code []bpf.Instruction) {
 		returnIf(bpf.JumpEqual, broadcast, pass)
 	}
 
-	// Offset 9 of the IPv4 header is the protocol.
-	code = append(code, bpf.LoadAbsolute{Off: 9, Size: 1})
+	// The socket has no link-layer header, so offsets count from the IP header.
+	code = append(code, bpf.LoadAbsolute{Off: ipProtocolAt, Size: 1})
 	returnIf(bpf.JumpEqual, unix.IPPROTO_IGMP, pass)
 
-	// Offset 16 is the destination address.
-	code = append(code, bpf.LoadAbsolute{Off: 16, Size: 4})
+	code = append(code, bpf.LoadAbsolute{Off: ipDestinationAt, Size: 4})
 	// 224.0.0.1 reaches every container, like a broadcast.
 	if slices.Contains(groups, payload.Broadcast) {
 		returnIf(bpf.JumpEqual, binary.BigEndian.Uint32(allSystems.AsSlice()), pass)

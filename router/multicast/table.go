@@ -220,9 +220,13 @@ func (t *table) updateAnnounced(now time.Time) (changed bool) {
 
 		// IGMP does not say which address has joined, so each group is announced in all of the container's subnets.
 		for _, a := range c.Addrs {
-			changed = t.markWanted(now, a.Masked(), payload.Broadcast) || changed
+			if isNew := t.markWanted(now, a.Masked(), payload.Broadcast); isNew {
+				changed = true
+			}
 			for g := range c.groups {
-				changed = t.markWanted(now, a.Masked(), g) || changed
+				if isNew := t.markWanted(now, a.Masked(), g); isNew {
+					changed = true
+				}
 			}
 		}
 	}
@@ -297,7 +301,8 @@ func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet 
 
 	// A host without an allowed address in the subnet may use that subnet for another network.
 	for _, h := range candidates {
-		if h.subnet == subnet && slices.ContainsFunc(t.allowedSources[h.id], subnet.Overlaps) && !slices.Contains(ids, h.id) {
+		sameNetwork := h.subnet == subnet && slices.ContainsFunc(t.allowedSources[h.id], subnet.Overlaps)
+		if sameNetwork && !slices.Contains(ids, h.id) {
 			ids = append(ids, h.id)
 		}
 	}
@@ -311,11 +316,14 @@ func (t *table) routeInbound(from peer.ID, subnet netip.Prefix, pkt packet) (lin
 		return nil, false
 	}
 
+	inSubnet := func(a netip.Prefix) bool { return a.Masked() == subnet }
 	for _, c := range t.containers {
+		if c.UnicastOnly || !slices.ContainsFunc(c.Addrs, inSubnet) {
+			continue
+		}
+
 		_, member := c.groups[pkt.dst]
-		if !c.UnicastOnly && slices.ContainsFunc(c.Addrs, func(a netip.Prefix) bool {
-			return a.Masked() == subnet && (member || isBroadcast(pkt, subnet))
-		}) {
+		if member || isBroadcast(pkt, subnet) {
 			links = append(links, c.linkIndex)
 		}
 	}

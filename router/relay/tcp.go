@@ -48,9 +48,12 @@ func (r *Relay) Serve(id peer.ID, tcp Stream) {
 // closed. If both hosts have dialed at once and the other connection wins, it only closes tcp.
 func (r *Relay) serveTCP(path *relayPath, tcp Stream, dialedByLowerID bool) {
 	defer tcp.Close()
-	if redundant := path.adoptTCP(time.Now(), tcp, dialedByLowerID); redundant == tcp {
+
+	redundant := path.adoptTCP(time.Now(), tcp, dialedByLowerID)
+	if redundant == tcp {
 		return
-	} else if redundant != nil {
+	}
+	if redundant != nil {
 		redundant.Close()
 	}
 

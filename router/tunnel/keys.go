@@ -64,7 +64,8 @@ func KeyOwners(
 	for _, h := range hosts {
 		k := h.Record.WireGuard
 		if owner := owners[k]; owner != h.ID {
-			disputes = append(disputes, Dispute{Host: h.ID, Owner: owner, Proven: owner == self || best[k].Record.ProvesKey()})
+			proven := owner == self || best[k].Record.ProvesKey()
+			disputes = append(disputes, Dispute{Host: h.ID, Owner: owner, Proven: proven})
 		}
 	}
 	slices.SortFunc(disputes, func(a, b Dispute) int { return a.Host.Compare(b.Host) })

@@ -99,9 +99,13 @@ func (n *natTraversal) advanceSearch(
 
 // sendProbes sends probes to a peer.
 func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
-	if len(probes) == 0 || !t.ensureProber() {
+	if len(probes) == 0 {
 		return
 	}
+	if open := t.ensureProber(); !open {
+		return
+	}
+
 	for nonce, probe := range probes {
 		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
 		if err := t.nat.prober.Send(packet, probe.endpoint); err != nil {

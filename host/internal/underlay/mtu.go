@@ -80,7 +80,9 @@ func (w egress) lookUpMTU(known map[egress]int) int {
 	}
 
 	if l, err := netlink.LinkByIndex(w.linkIndex); err == nil {
-		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
+		a := l.Attrs()
+		leavesHost := a.Flags&net.FlagLoopback == 0 && !linkname.IsOwn(a.Name)
+		if leavesHost && a.Flags&net.FlagUp != 0 {
 			mtu = SmallerMTU(a.MTU, w.routeMTU)
 		}
 	}

@@ -16,6 +16,10 @@ import (
 // no gateway.
 func Gateway() (own, gateway netip.Addr) {
 	routes, err := defaultRoutes(netlink.FAMILY_V4)
+	if err != nil {
+		return netip.Addr{}, netip.Addr{}
+	}
+
 	// The kernel uses the default route with the lowest metric.
 	var best netlink.Route
 	for _, r := range routes {
@@ -24,7 +28,7 @@ func Gateway() (own, gateway netip.Addr) {
 		}
 	}
 	gateway, ok := netip.AddrFromSlice(best.Gw)
-	if err != nil || !ok {
+	if !ok {
 		return netip.Addr{}, netip.Addr{}
 	}
 
