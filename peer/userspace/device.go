@@ -2,7 +2,7 @@
 // queue has one run-to-completion thread per direction, which reads a batch from the kernel, encrypts or decrypts
 // it in place and writes it back, so no packet is handed between threads.
 //
-// The protocol state machine (protocol.go) has no clock, socket or interface of its own, so tests can simulate a
+// The protocol state machine (protocol*.go) has no clock, socket or interface of its own, so tests can simulate a
 // day instantly. [Device] supplies those.
 package userspace
 

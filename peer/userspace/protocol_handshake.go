@@ -1,0 +1,198 @@
+package userspace
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math/rand/v2"
+	"time"
+
+	"weft/internal/walltime"
+)
+
+// handleMessage handles an initiation, a response or a cookie reply. busy is set if many more messages are queued.
+func (d *protocol) handleMessage(now time.Duration, msg []byte, from origin, busy bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	if d.identity == nil || len(msg) < 4 {
+		return
+	}
+
+	kind := binary.LittleEndian.Uint32(msg)
+	if kind == typeCookie {
+		d.handleCookieReply(now, msg)
+		return
+	}
+
+	// mac1 is cheap to check, and proves that the sender knows this device's public key. Others get no reply at all.
+	otherKind := kind != typeInitiation && kind != typeResponse
+	if otherKind || !d.identity.hasMAC1(msg) {
+		return
+	}
+
+	// Under load, a sender without a valid cookie gets one instead of a handshake.
+	admitted, cookieReply := d.cookieChecker.admitHandshake(now, d.identity, msg, from.addrPort(), busy)
+	switch {
+	case cookieReply != nil:
+		d.send(newEndpoint(from), cookieReply)
+	case admitted && kind == typeInitiation:
+		d.handleInitiation(now, msg, from)
+	case admitted:
+		d.handleResponse(now, msg, from)
+	}
+}
+
+// handleInitiation answers a valid initiation from a configured peer, and ignores any other. mu is held.
+func (d *protocol) handleInitiation(now time.Duration, msg []byte, from origin) {
+	in, err := d.identity.readInitiation(msg)
+	if err != nil {
+		return
+	}
+	p := d.peers[in.peerKey]
+	if p == nil {
+		return
+	}
+
+	// Each initiation must have a later timestamp than the peer's last one, so a recorded message has no effect.
+	replayed := bytes.Compare(in.timestamp[:], p.lastTimestamp[:]) <= 0
+	tooSoon := p.lastInitiation != 0 && now-p.lastInitiation < minInitiationGap
+	if replayed || tooSoon {
+		return
+	}
+
+	index := d.newIndex()
+	response, sessionKeys, err := in.buildResponse(p.presharedKey, index)
+	if err != nil {
+		d.log.Debug("cannot respond to a handshake", "err", err)
+		return
+	}
+
+	// The new session waits in next until the initiator has used it, because the response may be lost: see
+	// confirmSession.
+	p.lastTimestamp, p.lastInitiation = in.timestamp, now
+	d.dropSessions(p.next)
+	p.next = &session{peer: p, localIndex: index, remoteIndex: in.senderIndex, keys: sessionKeys, createdAt: now}
+	d.addSession(p.next)
+
+	p.rxBytes.Add(uint64(len(msg)))
+	p.timers.onReceive(now, false)
+	// The initiation is authentic, so the peer roams to its source.
+	p.endpoint.Store(newEndpoint(from))
+	d.sendHandshake(now, p, response)
+}
+
+// handleResponse completes the pending handshake that a response answers, and starts to use the new session. mu is
+// held.
+func (d *protocol) handleResponse(now time.Duration, msg []byte, from origin) {
+	if len(msg) != responseSize {
+		return
+	}
+
+	// The response's receiver index is the one that this device has put into its initiation.
+	index := binary.LittleEndian.Uint32(msg[8:])
+	for _, p := range d.peers {
+		pending := p.initiation
+		if pending == nil || pending.localIndex != index {
+			continue
+		}
+
+		sessionKeys, remoteIndex, err := readResponse(pending.state, msg)
+		// The initiation stays pending, because the genuine response may follow a forged one.
+		if err != nil {
+			return
+		}
+
+		p.endInitiation()
+		p.rxBytes.Add(uint64(len(msg)))
+		p.timers.onReceive(now, false)
+		p.endpoint.Store(newEndpoint(from))
+
+		s := &session{
+			peer:        p,
+			localIndex:  index,
+			remoteIndex: remoteIndex,
+			keys:        sessionKeys,
+			createdAt:   now,
+			initiator:   true,
+		}
+		d.addSession(s)
+		d.activateSession(now, s)
+		return
+	}
+}
+
+// handleCookieReply stores the cookie that an overloaded peer demands. The next handshake message to that peer uses it,
+// but nothing is sent early. mu is held.
+func (d *protocol) handleCookieReply(now time.Duration, msg []byte) {
+	if len(msg) != cookieSize {
+		return
+	}
+
+	// The receiver index is that of the initiation or the response that the peer has turned down.
+	index := binary.LittleEndian.Uint32(msg[4:])
+	for _, p := range d.peers {
+		forInitiation := p.initiation != nil && p.initiation.localIndex == index
+		forResponse := p.next != nil && p.next.localIndex == index
+		if forInitiation || forResponse {
+			if c, err := readCookie(msg, p.publicKey, p.lastMAC1); err == nil {
+				p.cookie, p.cookieAt = c, now
+			}
+			return
+		}
+	}
+}
+
+// sendHandshake adds the MACs to a message, and sends it. mu is held.
+func (d *protocol) sendHandshake(now time.Duration, p *peer, msg []byte) {
+	if p.cookie != nil && now-p.cookieAt >= cookieLifetime {
+		p.cookie = nil
+	}
+	msg = appendMACs(msg, p.publicKey, p.cookie)
+	p.lastMAC1 = [macSize]byte(msg[len(msg)-macsSize:])
+
+	if to := p.endpoint.Load(); to != nil {
+		p.txBytes.Add(uint64(len(msg)))
+		p.timers.onSend(now, false)
+		d.send(to, msg)
+	}
+}
+
+// sendInitiation begins a handshake, or retries one that began at firstSentAt. It reports whether it has computed an
+// initiation, which it does not for a peer without an endpoint. mu is held.
+func (d *protocol) sendInitiation(now time.Duration, p *peer, firstSentAt time.Duration) bool {
+	if p.endpoint.Load() == nil {
+		p.wantsHandshake.Store(false)
+		return false
+	}
+
+	p.endInitiation()
+	index := d.newIndex()
+	state, msg, err := d.identity.buildInitiation(p.publicKey, p.presharedKey, index, d.nextTimestamp(now))
+
+	// Jitter keeps simultaneous initiations from colliding again.
+	retryAfter := rekeyTimeout + rand.N(time.Second/3)
+	p.initiation = &initiation{
+		state:       state,
+		localIndex:  index,
+		firstSentAt: firstSentAt,
+		sentAt:      now,
+		retryAfter:  retryAfter,
+	}
+	// The peer's public key may be invalid. That attempt has cost as much CPU as any other, so it stays pending and is
+	// retried at the usual rate.
+	if err != nil {
+		d.log.Debug("cannot initiate a handshake", "err", err)
+		return true
+	}
+
+	d.sendHandshake(now, p, msg)
+	return true
+}
+
+// nextTimestamp returns the timestamp of an initiation. Peers reject one that does not exceed the last, so after the
+// wall clock is set back, timestamps advance at half speed until it has caught up. mu is held.
+func (d *protocol) nextTimestamp(now time.Duration) timestamp {
+	d.lastTimestamp = walltime.NotBefore(d.lastTimestamp.Add((now-d.lastTimestampAt)/2), d.wallClock())
+	d.lastTimestampAt = now
+	return timestampOf(d.lastTimestamp)
+}
