@@ -1,6 +1,7 @@
 package userspace
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math"
 
@@ -92,35 +93,40 @@ func (f *flow) headersMatch(packet []byte) bool {
 	first := f.firstPacket
 	if f.transportAt == ipv4Header {
 		// Compare the version and the TOS; the flags, the TTL and the protocol; and both addresses.
-		if !sameBytes(packet, first, 0, ip4LengthAt) ||
-			!sameBytes(packet, first, ip4FragmentAt, ip4ChecksumAt) ||
-			!sameBytes(packet, first, ip4AddrsAt, ipv4Header) {
+		if !same16(packet, first, 0) || !same32(packet, first, ip4FragmentAt) ||
+			[8]byte(packet[ip4AddrsAt:]) != [8]byte(first[ip4AddrsAt:]) {
 			return false
 		}
-	} else if !sameBytes(packet, first, 0, ip6LengthAt) || !sameBytes(packet, first, ip6NextHeaderAt, ipv6Header) {
-		return false
+	} else {
+		// Compare all of the IPv6 header but its length.
+		if !same32(packet, first, 0) ||
+			!bytes.Equal(packet[ip6NextHeaderAt:ipv6Header], first[ip6NextHeaderAt:ipv6Header]) {
+			return false
+		}
 	}
 
 	// Both TCP and UDP begin with the two ports.
-	const portsLen = 4
-	transport, firstTransport := packet[f.transportAt:], first[f.transportAt:]
-	if !sameBytes(transport, firstTransport, 0, portsLen) {
+	header, firstHeader := packet[f.transportAt:f.headerLen], first[f.transportAt:f.headerLen]
+	if !same32(header, firstHeader, 0) {
 		return false
 	}
 	if !f.isTCP {
-		return int(binary.BigEndian.Uint16(transport[udpLengthAt:])) == len(transport)
+		return int(binary.BigEndian.Uint16(header[udpLengthAt:])) == len(packet)-f.transportAt
 	}
 
 	// The acknowledgment number, the header length, the window, the urgent pointer and the options must be unchanged.
-	return binary.BigEndian.Uint32(transport[tcpSeqAt:]) == f.nextSeq &&
-		transport[tcpFlagsAt]&^tcpPSH == tcpACK &&
-		sameBytes(transport, firstTransport, tcpAckAt, tcpFlagsAt) &&
-		sameBytes(transport, firstTransport, tcpWindowAt, tcpChecksumAt) &&
-		sameBytes(transport, firstTransport, tcpUrgentAt, f.headerLen-f.transportAt)
+	return binary.BigEndian.Uint32(header[tcpSeqAt:]) == f.nextSeq &&
+		header[tcpFlagsAt]&^tcpPSH == tcpACK &&
+		same32(header, firstHeader, tcpAckAt) &&
+		header[tcpDataOffsetAt] == firstHeader[tcpDataOffsetAt] &&
+		same16(header, firstHeader, tcpWindowAt) &&
+		bytes.Equal(header[tcpUrgentAt:], firstHeader[tcpUrgentAt:])
 }
 
-// sameBytes reports whether a and b are equal from offset start up to end.
-func sameBytes(a, b []byte, start, end int) bool { return string(a[start:end]) == string(b[start:end]) }
+// same16 and same32 report whether a and b have the same 16 or 32 bits at a byte offset. Unlike bytes.Equal, they
+// compile to a comparison without a call.
+func same16(a, b []byte, offset int) bool { return [2]byte(a[offset:]) == [2]byte(b[offset:]) }
+func same32(a, b []byte, offset int) bool { return [4]byte(a[offset:]) == [4]byte(b[offset:]) }
 
 // finishHeaders rewrites the first packet's headers to cover all payloads, and returns the virtio header that tells the
 // kernel how to split them again.
