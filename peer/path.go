@@ -45,16 +45,15 @@ const (
 // Call See with each Status, about once a second, and then act on Step. The zero Path is a peer that is not on the
 // device yet.
 type Path struct {
-	endpoint netip.AddrPort // as the device has it
-	lastGood netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
-	verified bool           // the peer has been heard at endpoint
-	// when the peer was last heard there, or else when the trial of endpoint began
-	quietSince       time.Time
-	unansweredBytes  int64     // bytes sent after quietSince
-	lastActive       time.Time // when something was last sent, or quietSince if that is later
-	pingsSent        int       // probes after quietSince
-	lastReceived     time.Time // when the peer was last heard at any endpoint; zero: never
-	probingSince     time.Time // when the peer was first probed after lastReceived; zero: not yet
+	endpoint         netip.AddrPort // as the device has it
+	lastGood         netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
+	verified         bool           // the peer has been heard at endpoint
+	quietSince       time.Time      // when it was last heard there, or else when the trial began
+	unansweredBytes  int64          // bytes sent after quietSince
+	lastActive       time.Time      // when something was last sent, or quietSince if that is later
+	pingsSent        int            // probes after quietSince
+	lastReceived     time.Time      // when the peer was last heard at any endpoint; zero: never
+	probingSince     time.Time      // when the peer was first probed after lastReceived; zero: not yet
 	rxBytes, txBytes int64
 	wallHandshake    time.Time // the last handshake, in the wall-clock time that the device reports
 	handshakeAt      time.Time // the same moment on the monotonic clock; zero: no handshake

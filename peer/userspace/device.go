@@ -75,6 +75,7 @@ func New(opts Options) (*Device, error) {
 	return d, nil
 }
 
+// newDevice returns a device that has no TUN queues, sockets or threads yet.
 func newDevice(opts Options) (*Device, error) {
 	d := &Device{
 		opts:           opts,
@@ -84,6 +85,7 @@ func newDevice(opts Options) (*Device, error) {
 		done:           make(chan struct{}),
 	}
 
+	// The data path calls this function to request a run of the timers, so it must not block.
 	d.protocol = newProtocol(opts.Log, time.Now, d.sendDatagram, func() {
 		select {
 		case d.timerRequests <- struct{}{}:

@@ -65,9 +65,10 @@ func (d *protocol) runPeerTimers(now time.Duration, p *peer) bool {
 		}
 	}
 
+	// Finally, end or retry the pending handshake, or begin one that was requested.
 	switch pending := p.initiation; {
-	// the peer's own handshake has succeeded first
 	case pending != nil && current != nil && current.createdAt > pending.sentAt:
+		// A handshake that the peer has initiated has succeeded first.
 		p.endInitiation()
 		p.wantsHandshake.Store(false)
 	case pending != nil && now-pending.firstSentAt >= rekeyAttemptTime:

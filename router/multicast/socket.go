@@ -31,6 +31,7 @@ type bridgeSocket struct {
 // socketBuffer holds a quarter of a second of traffic at one container's rate limit.
 const socketBuffer = 4 << 20
 
+// openBridgeSocket opens the packet socket, which bindAndFilter later binds to the bridge.
 func openBridgeSocket() (*bridgeSocket, error) {
 	// Without a protocol, the socket receives nothing until it is bound.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)

@@ -89,6 +89,7 @@ func (n *natTraversal) advanceSearch(
 		n.searches[k] = search
 	}
 
+	// The reply echoes a random nonce, which identifies the probed endpoint even if it comes from another address.
 	due := map[uint64]pendingProbe{}
 	for _, at := range search.Due(now, append(slices.Clip(p.Try), observed...)) {
 		due[rand.Uint64()] = pendingProbe{key: k, endpoint: at, sentAt: now}
