@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// batch is how many packets one system call reads or writes at most.
-	batch = 32
+	// batchSize is how many packets one system call reads or writes at most.
+	batchSize = 32
 	// maxUDPQuery is the size limit of a UDP query in bytes; a longer one is truncated, and so malformed.
 	maxUDPQuery = 4096
-	// socketBuffer is the requested size of each socket buffer, in bytes. It absorbs bursts, queries during a
+	// socketBufferSize is the requested size of each socket buffer, in bytes. It absorbs bursts, queries during a
 	// router restart, and replies that wait seconds for ARP.
-	socketBuffer = 4 << 20
-	// maxFailures is how many consecutive errors are tolerated before a socket counts as failed.
-	maxFailures = 100
+	socketBufferSize = 4 << 20
+	// maxSocketErrors is how many consecutive errors are tolerated before a socket counts as failed.
+	maxSocketErrors = 100
 )
 
 // mmsghdr is struct mmsghdr of recvmmsg(2).
@@ -30,63 +30,63 @@ type mmsghdr struct {
 	n   uint32
 }
 
-// batched is the UDP fast path for one socket. It reads packets in batches, answers from the table inline
+// batchServer is the UDP fast path for one socket. It reads packets in batches, answers from the table inline
 // with preallocated buffers, and dispatches the rest to goroutines. The socket is bound to a single address,
 // which is therefore the source of its replies.
-type batched struct {
-	*packets
-	raw syscall.RawConn
+type batchServer struct {
+	*udpSlowPath
+	rawConn syscall.RawConn
 
-	in, out       [batch]mmsghdr
-	inVec, outVec [batch]unix.Iovec
-	names         [batch]unix.RawSockaddrInet6 // large enough for both families
-	buf           [batch][]byte
-	reply         [batch][]byte
+	in, out       [batchSize]mmsghdr
+	inVec, outVec [batchSize]unix.Iovec
+	sources       [batchSize]unix.RawSockaddrInet6 // large enough for both families
+	packetBufs    [batchSize][]byte
+	replyBufs     [batchSize][]byte
 	// The batch's queries for the table, the indexes of their packets, and their lookups.
-	q        [batch]query
-	from     [batch]int
-	searches [batch]search
+	queries       [batchSize]query
+	packetIndexes [batchSize]int
+	lookups       [batchSize]batchLookup
 
-	read, wrote int // of the last call
-	errno       syscall.Errno
-	receive     func(fd uintptr) bool
-	send        func(fd uintptr) bool
-	sending     []mmsghdr
+	received, sent int // of the last call
+	errno          syscall.Errno
+	receive        func(fd uintptr) bool
+	send           func(fd uintptr) bool
+	unsent         []mmsghdr
 
 	quota int // packets answered per source and batch; see fairness
 }
 
-func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
+func newBatchServer(s *Server, conn *net.UDPConn) (*batchServer, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
 
-	b := &batched{packets: newPackets(s, conn), raw: raw, quota: batch}
-	for i := range batch {
-		b.buf[i] = make([]byte, maxUDPQuery)
-		b.reply[i] = make([]byte, 0, maxUDP)
-		b.inVec[i].Base = &b.buf[i][0]
-		b.inVec[i].SetLen(len(b.buf[i]))
-		b.in[i].hdr.Name = (*byte)(unsafe.Pointer(&b.names[i]))
+	b := &batchServer{udpSlowPath: newUDPSlowPath(s, conn), rawConn: raw, quota: batchSize}
+	for i := range batchSize {
+		b.packetBufs[i] = make([]byte, maxUDPQuery)
+		b.replyBufs[i] = make([]byte, 0, maxUDP)
+		b.inVec[i].Base = &b.packetBufs[i][0]
+		b.inVec[i].SetLen(len(b.packetBufs[i]))
+		b.in[i].hdr.Name = (*byte)(unsafe.Pointer(&b.sources[i]))
 		b.in[i].hdr.Iov = &b.inVec[i]
 		b.in[i].hdr.SetIovlen(1)
 	}
 
 	b.receive = func(fd uintptr) bool {
-		for i := range batch {
+		for i := range batchSize {
 			b.in[i].hdr.Namelen = unix.SizeofSockaddrInet6
 		}
 		n, _, errno := syscall.Syscall6(unix.SYS_RECVMMSG, fd,
-			uintptr(unsafe.Pointer(&b.in)), batch, unix.MSG_DONTWAIT, 0, 0)
-		b.read, b.errno = int(n), errno
+			uintptr(unsafe.Pointer(&b.in)), batchSize, unix.MSG_DONTWAIT, 0, 0)
+		b.received, b.errno = int(n), errno
 		return errno != unix.EAGAIN
 	}
 
 	b.send = func(fd uintptr) bool {
 		n, _, errno := syscall.Syscall6(unix.SYS_SENDMMSG, fd,
-			uintptr(unsafe.Pointer(&b.sending[0])), uintptr(len(b.sending)), unix.MSG_DONTWAIT, 0, 0)
-		b.wrote, b.errno = int(n), errno
+			uintptr(unsafe.Pointer(&b.unsent[0])), uintptr(len(b.unsent)), unix.MSG_DONTWAIT, 0, 0)
+		b.sent, b.errno = int(n), errno
 		// Never block: replies to a spoofed, unreachable address could stall the socket.
 		return true
 	}
@@ -94,11 +94,11 @@ func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
 }
 
 // run answers until the socket is closed.
-func (b *batched) run(ctx context.Context) error {
+func (b *batchServer) run(ctx context.Context) error {
 	defer b.workers.Wait()
 
 	for failures := 0; ; {
-		if err := b.raw.Read(b.receive); err != nil {
+		if err := b.rawConn.Read(b.receive); err != nil {
 			return err
 		}
 		switch {
@@ -107,60 +107,60 @@ func (b *batched) run(ctx context.Context) error {
 		case b.errno != 0:
 			// ICMP errors for earlier replies are reported here too.
 			failures++
-			if failures > maxFailures {
+			if failures > maxSocketErrors {
 				return fmt.Errorf("receive: %w", b.errno)
 			}
 			continue
 		}
 
 		failures = 0
-		b.fairness()
-		b.flush(b.answer(ctx))
+		b.adjustQuota()
+		b.sendReplies(b.answerBatch(ctx))
 	}
 }
 
-// answer fills b.out with replies and returns their number.
-func (b *batched) answer(ctx context.Context) (n int) {
-	s := b.s
+// answerBatch fills b.out with replies and returns their number.
+func (b *batchServer) answerBatch(ctx context.Context) (n int) {
+	s := b.server
 	refused, asked := 0, 0
-	for i := range b.read {
-		packet := b.packet(i)
-		q := &b.q[asked]
+	for i := range b.received {
+		packet := b.packetAt(i)
+		q := &b.queries[asked]
 		switch {
-		case b.quota < batch && b.over(i):
+		case b.quota < batchSize && b.isOverQuota(i):
 			s.shed.Add(1)
 		case !q.parse(packet):
-			b.dispatch(ctx, packet, b.source(i))
-		case s.allow != nil && !s.allow(b.source(i).Addr()):
+			b.dispatch(ctx, packet, b.sourceOf(i))
+		case s.allow != nil && !s.allow(b.sourceOf(i).Addr()):
 			refused++
-			b.put(n, i, refusal(b.reply[n][:0], q))
+			b.queueReply(n, i, refusedReply(b.replyBufs[n][:0], q))
 			n++
 		default:
-			b.from[asked], b.searches[asked].name = i, q.lower
+			b.packetIndexes[asked], b.lookups[asked].name = i, q.lowerName
 			asked++
 		}
 	}
 
 	table := s.table.Load()
-	table.names.getAll(b.searches[:asked])
+	table.names.getAll(b.lookups[:asked])
 	for j := range asked {
-		i := b.from[j]
-		b.q[j].subnets = nil
-		b.q[j].confined = s.confined(b.source(i).Addr())
+		i := b.packetIndexes[j]
+		b.queries[j].subnets = nil
+		b.queries[j].confined = s.isConfined(b.sourceOf(i).Addr())
 		// Look up the client's subnets only if they can affect the answer.
-		mayNeedIPv6 := table.ipv6 != nil && b.q[j].qtype != miekg.TypeA
-		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) ||
-			mayNeedIPv6 || b.q[j].confined {
-			b.q[j].subnets = s.subnets(b.source(i).Addr())
+		mayNeedIPv6 := table.ipv6 != nil && b.queries[j].qtype != miekg.TypeA
+		if table.nonDefaultEntries > 0 || table.virtualIPs.byName != nil || isSingleLabel(b.queries[j].lowerName) ||
+			mayNeedIPv6 || b.queries[j].confined {
+			b.queries[j].subnets = s.subnetsOf(b.sourceOf(i).Addr())
 		}
 
-		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)
+		reply, _, ok := table.answerWithNode(b.replyBufs[n][:0], &b.queries[j], b.lookups[j].node, s.ttl)
 		if !ok {
-			b.dispatch(ctx, b.packet(i), b.source(i))
+			b.dispatch(ctx, b.packetAt(i), b.sourceOf(i))
 			continue
 		}
 		s.countFailure(reply)
-		b.put(n, i, reply)
+		b.queueReply(n, i, reply)
 		n++
 	}
 
@@ -173,12 +173,12 @@ func (b *batched) answer(ctx context.Context) (n int) {
 	return n
 }
 
-// packet returns the i-th packet of the batch.
-func (b *batched) packet(i int) []byte { return b.buf[i][:b.in[i].n] }
+// packetAt returns the i-th packet of the batch.
+func (b *batchServer) packetAt(i int) []byte { return b.packetBufs[i][:b.in[i].n] }
 
-// put queues the reply to packet i at position n.
-func (b *batched) put(n, i int, reply []byte) {
-	b.reply[n] = reply
+// queueReply queues the reply to packet i at position n.
+func (b *batchServer) queueReply(n, i int, reply []byte) {
+	b.replyBufs[n] = reply
 	b.outVec[n].Base = &reply[0]
 	b.outVec[n].SetLen(len(reply))
 
@@ -188,31 +188,31 @@ func (b *batched) put(n, i int, reply []byte) {
 	h.SetIovlen(1)
 }
 
-// flush sends the first n of b.out. An error for one client does not stop the others.
-func (b *batched) flush(n int) {
+// sendReplies sends the first n of b.out. An error for one client does not stop the others.
+func (b *batchServer) sendReplies(n int) {
 	for from := 0; from < n; {
-		b.sending = b.out[from:n]
-		if b.raw.Write(b.send) != nil {
+		b.unsent = b.out[from:n]
+		if b.rawConn.Write(b.send) != nil {
 			return
 		}
 
 		if b.errno == unix.EAGAIN {
-			b.s.shed.Add(uint64(n - from))
+			b.server.shed.Add(uint64(n - from))
 			return
 		}
 		// The first reply could not be sent. Skip it, unless the call was only interrupted.
 		if b.errno != 0 {
-			b.wrote = 1
+			b.sent = 1
 			if b.errno == unix.EINTR {
-				b.wrote = 0
+				b.sent = 0
 			}
 		}
-		from += b.wrote
+		from += b.sent
 	}
 }
 
-func (b *batched) source(i int) netip.AddrPort {
-	n := &b.names[i]
+func (b *batchServer) sourceOf(i int) netip.AddrPort {
+	n := &b.sources[i]
 	if n.Family == unix.AF_INET {
 		return netip.AddrPortFrom(netip.AddrFrom4((*unix.RawSockaddrInet4)(unsafe.Pointer(n)).Addr), ntohs(n.Port))
 	}
@@ -232,18 +232,18 @@ func ntohs(port uint16) uint16 {
 	return uint16(b[0])<<8 | uint16(b[1])
 }
 
-// fairness adjusts the quota. Under overload the kernel drops the packets of all clients alike. So while the
+// adjustQuota adjusts the quota. Under overload the kernel drops the packets of all clients alike. So while the
 // receive queue is more than half full, the quota is halved, which sheds the heaviest senders cheaply and
 // lets the others through. At zero, each client gets one answer per batch, and one that sent half the batch
 // gets none.
-func (b *batched) fairness() {
-	if b.read < batch && b.quota == batch {
+func (b *batchServer) adjustQuota() {
+	if b.received < batchSize && b.quota == batchSize {
 		return
 	}
 
 	var info [unix.SK_MEMINFO_VARS]uint32
 	full := false
-	_ = b.raw.Control(func(fd uintptr) {
+	_ = b.rawConn.Control(func(fd uintptr) {
 		size := uint32(unsafe.Sizeof(info))
 		_, _, errno := syscall.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
 			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
@@ -253,45 +253,45 @@ func (b *batched) fairness() {
 	if full {
 		b.quota /= 2
 	} else {
-		b.quota = min(batch, b.quota+1)
+		b.quota = min(batchSize, b.quota+1)
 	}
 }
 
-// over reports whether the source of packet i has used up its quota.
-func (b *batched) over(i int) bool {
+// isOverQuota reports whether the source of packet i has used up its quota.
+func (b *batchServer) isOverQuota(i int) bool {
 	if b.quota > 0 {
-		return b.before(i, i) >= b.quota
+		return b.countFromSource(i, i) >= b.quota
 	}
-	return b.before(i, i) > 0 || b.before(i, b.read) >= batch/2
+	return b.countFromSource(i, i) > 0 || b.countFromSource(i, b.received) >= batchSize/2
 }
 
-// before counts the packets from the source of packet i among the first n.
-func (b *batched) before(i, n int) (same int) {
+// countFromSource counts the packets from the source of packet i among the first n.
+func (b *batchServer) countFromSource(i, n int) (same int) {
 	for j := range n {
-		if b.names[j].Family == b.names[i].Family && b.sameSource(i, j) {
+		if b.sources[j].Family == b.sources[i].Family && b.sameSource(i, j) {
 			same++
 		}
 	}
 	return same
 }
 
-func (b *batched) sameSource(i, j int) bool {
-	if b.names[i].Family == unix.AF_INET {
-		x := (*unix.RawSockaddrInet4)(unsafe.Pointer(&b.names[i]))
-		y := (*unix.RawSockaddrInet4)(unsafe.Pointer(&b.names[j]))
+func (b *batchServer) sameSource(i, j int) bool {
+	if b.sources[i].Family == unix.AF_INET {
+		x := (*unix.RawSockaddrInet4)(unsafe.Pointer(&b.sources[i]))
+		y := (*unix.RawSockaddrInet4)(unsafe.Pointer(&b.sources[j]))
 		return x.Addr == y.Addr
 	}
-	return b.names[i].Addr == b.names[j].Addr
+	return b.sources[i].Addr == b.sources[j].Addr
 }
 
-// refusal writes a REFUSED reply. It is no longer than the query, so it is useless for amplification.
-func refusal(b []byte, q *query) []byte {
-	w := writer{b: b, rcode: 5, limit: maxUDP}
-	w.begin(q)
-	w.end(q)
-	w.b[2] &^= 0x04 // not authoritative
-	w.b[3] &^= 0x80
-	return w.b
+// refusedReply writes a REFUSED reply. It is no longer than the query, so it is useless for amplification.
+func refusedReply(b []byte, q *query) []byte {
+	w := replyWriter{buf: b, rcode: 5, maxSize: maxUDP}
+	w.writeQuestion(q)
+	w.finish(q)
+	w.buf[2] &^= 0x04 // not authoritative
+	w.buf[3] &^= 0x80
+	return w.buf
 }
 
 // growBuffers enlarges the socket buffers, beyond the system limit if the process is privileged.
@@ -302,16 +302,16 @@ func growBuffers(conn *net.UDPConn) {
 	}
 	_ = raw.Control(func(fd uintptr) {
 		for _, o := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
-			if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[0], socketBuffer) != nil {
-				_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[1], socketBuffer)
+			if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[0], socketBufferSize) != nil {
+				_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[1], socketBufferSize)
 			}
 		}
 	})
 }
 
-// steer makes the kernel choose among the sockets of an address by the packet's source address alone: its
+// steerBySource makes the kernel choose among the sockets of an address by the packet's source address alone: its
 // last 32 bits modulo perAddress. See SO_ATTACH_REUSEPORT_CBPF in socket(7).
-func steer(c syscall.RawConn, ipv6 bool) {
+func steerBySource(c syscall.RawConn, ipv6 bool) {
 	const networkHeader = 1<<32 - 0x100000 // SKF_NET_OFF of linux/filter.h
 	source := uint32(networkHeader + 12)
 	if ipv6 {
@@ -320,7 +320,7 @@ func steer(c syscall.RawConn, ipv6 bool) {
 
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: source},
-		{Code: unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K, K: perAddress},
+		{Code: unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K, K: socketsPerAddress},
 		{Code: unix.BPF_RET | unix.BPF_A},
 	}
 

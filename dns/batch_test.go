@@ -20,54 +20,54 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	b, err := newBatched(s, conn)
+	b, err := newBatchServer(s, conn)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	packet, _ := question("db.weft.local.", miekg.TypeA).Pack()
 	from := func(i int, last byte) {
-		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&b.names[i])) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: uint16(i), Addr: [4]byte{10, 32, 0, last}}
-		b.in[i].n = uint32(copy(b.buf[i], packet))
+		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&b.sources[i])) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: uint16(i), Addr: [4]byte{10, 32, 0, last}}
+		b.in[i].n = uint32(copy(b.packetBufs[i], packet))
 	}
-	for i := range batch {
+	for i := range batchSize {
 		from(i, 1)
 	}
 	from(5, 2)
-	from(batch-1, 3)
-	b.read = batch
+	from(batchSize-1, 3)
+	b.received = batchSize
 
-	for _, c := range []struct{ quota, answered int }{{batch, batch}, {8, 10}, {1, 3}, {0, 2}} {
+	for _, c := range []struct{ quota, answered int }{{batchSize, batchSize}, {8, 10}, {1, 3}, {0, 2}} {
 		b.quota = c.quota
 		before := s.shed.Load()
-		if n := b.answer(t.Context()); n != c.answered {
+		if n := b.answerBatch(t.Context()); n != c.answered {
 			t.Errorf("quota %d: %d answered, want %d", c.quota, n, c.answered)
 		}
-		if shed := s.shed.Load() - before; shed != uint64(batch-c.answered) {
-			t.Errorf("quota %d: counted %d queries as shed, want %d", c.quota, shed, batch-c.answered)
+		if shed := s.shed.Load() - before; shed != uint64(batchSize-c.answered) {
+			t.Errorf("quota %d: counted %d queries as shed, want %d", c.quota, shed, batchSize-c.answered)
 		}
 	}
 
 	// If many sources fill the queue together, each is answered once per batch.
-	for i := range batch {
+	for i := range batchSize {
 		from(i, byte(i%3))
 	}
 	b.quota = 0
-	if n := b.answer(t.Context()); n != 3 {
+	if n := b.answerBatch(t.Context()); n != 3 {
 		t.Errorf("answered %d queries of three sources that each sent a third of a batch, want 3", n)
 	}
 
 	// Once the queue has drained, a quota of zero is raised immediately, and an idle socket restores the full quota.
-	b.fairness()
+	b.adjustQuota()
 	if b.quota != 1 {
 		t.Errorf("quota = %d after the queue drained, want 1", b.quota)
 	}
 
-	for range batch {
-		b.fairness()
+	for range batchSize {
+		b.adjustQuota()
 	}
-	if b.quota != batch {
-		t.Errorf("quota of an idle socket = %d, want %d", b.quota, batch)
+	if b.quota != batchSize {
+		t.Errorf("quota of an idle socket = %d, want %d", b.quota, batchSize)
 	}
 }
 
@@ -79,18 +79,18 @@ func TestMixedBatch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := newBatched(s, conn)
+	b, err := newBatchServer(s, conn)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	want := map[uint16]string{}
-	for i := range batch {
+	for i := range batchSize {
 		name, from, says := "db.weft.local.", [4]byte{10, 32, 0, byte(i)}, "NOERROR aa db.weft.local. A 10.32.0.2"
 		switch i % 6 {
 		case 1: // not a query
-			b.in[i].n = uint32(copy(b.buf[i], "nothing"))
+			b.in[i].n = uint32(copy(b.packetBufs[i], "nothing"))
 			continue
 		case 2: // for an upstream server
 			name, says = "www.example.com.", ""
@@ -111,15 +111,15 @@ func TestMixedBatch(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&b.names[i])) = unix.RawSockaddrInet4{Family: unix.AF_INET, Addr: from}
-		b.in[i].n = uint32(copy(b.buf[i], packet))
+		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&b.sources[i])) = unix.RawSockaddrInet4{Family: unix.AF_INET, Addr: from}
+		b.in[i].n = uint32(copy(b.packetBufs[i], packet))
 		if says != "" {
 			want[q.Id] = says
 		}
 	}
 
-	b.read = batch
-	n := b.answer(ctx)
+	b.received = batchSize
+	n := b.answerBatch(ctx)
 	cancel()
 	conn.Close()
 	b.workers.Wait()
@@ -155,7 +155,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	}
 	defer conn.Close()
 	conn.SetReadBuffer(1) // the least that the kernel allows
-	b, err := newBatched(s, conn)
+	b, err := newBatchServer(s, conn)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,16 +169,16 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 		c.Write(make([]byte, 100))
 	}
 
-	b.read = batch
-	for quota := batch / 2; quota > 0; quota /= 2 {
-		b.fairness()
+	b.received = batchSize
+	for quota := batchSize / 2; quota > 0; quota /= 2 {
+		b.adjustQuota()
 		if b.quota != quota {
 			t.Errorf("quota %d with a full queue, want %d", b.quota, quota)
 		}
 	}
 
-	b.fairness()
-	b.fairness()
+	b.adjustQuota()
+	b.adjustQuota()
 	if b.quota != 0 {
 		t.Errorf("quota = %d with a queue that stays full, want 0", b.quota)
 	}
@@ -199,12 +199,12 @@ func TestSingleFastClientIsNotThrottled(t *testing.T) {
 	packet, _ := question("db.weft.local.", miekg.TypeA).Pack()
 	buf := make([]byte, 512)
 	for round := range 50 {
-		for range 2 * batch {
+		for range 2 * batchSize {
 			if _, err := c.Write(packet); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for i := range 2 * batch {
+		for i := range 2 * batchSize {
 			if _, err := c.Read(buf); err != nil {
 				t.Fatalf("round %d: read failed after %d answers: %v; counters %+v", round, i, err, s.Counters())
 			}
@@ -327,7 +327,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 	at := conns[0].LocalAddr().(*net.UDPAddr)
 
 	const times = 20
-	for last := byte(1); last <= 2*perAddress; last++ {
+	for last := byte(1); last <= 2*socketsPerAddress; last++ {
 		for range times {
 			c, err := net.DialUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, last)}, at)
 			if err != nil {
@@ -339,7 +339,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 			c.Close()
 		}
 
-		conn := conns[(127<<24+int(last))%perAddress]
+		conn := conns[(127<<24+int(last))%socketsPerAddress]
 		if err := conn.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
 			t.Fatal(err)
 		}

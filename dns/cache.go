@@ -14,7 +14,7 @@ const (
 	maxCached      = 10000   // replies
 	maxCachedBytes = 8 << 20 // approximate memory use
 	// Upper bounds on the TTLs of positive (RFC 8767, 4) and negative (RFC 2308, 5) replies, in seconds.
-	maxFresh, maxNegative = 86400, 3600
+	maxPositiveTTL, maxNegativeTTL = 86400, 3600
 	// maxStale is how long an expired reply is kept in case no upstream server answers (RFC 8767, 5). It is then
 	// served with staleTTL.
 	maxStale = 24 * time.Hour
@@ -25,17 +25,17 @@ const (
 
 // cacheKey holds everything that an upstream reply depends on.
 type cacheKey struct {
-	name       string // lower case
-	qtype      uint16
-	do, cd, rd bool
-	edns       bool
+	name                                         string // lower case
+	qtype                                        uint16
+	dnssecOK, checkingDisabled, recursionDesired bool
+	hasEDNS                                      bool
 }
 
-func keyOf(r *miekg.Msg) cacheKey {
+func cacheKeyOf(r *miekg.Msg) cacheKey {
 	q := r.Question[0]
-	k := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, cd: r.CheckingDisabled, rd: r.RecursionDesired}
+	k := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checkingDisabled: r.CheckingDisabled, recursionDesired: r.RecursionDesired}
 	if opt := r.IsEdns0(); opt != nil {
-		k.edns, k.do = true, opt.Do()
+		k.hasEDNS, k.dnssecOK = true, opt.Do()
 	}
 	return k
 }
@@ -44,22 +44,22 @@ func keyOf(r *miekg.Msg) cacheKey {
 // upstream server responds.
 type cache struct {
 	mu      sync.Mutex // guards the fields below
-	entries *simplelru.LRU[cacheKey, *cached]
+	entries *simplelru.LRU[cacheKey, *cacheEntry]
 	bytes   int
 }
 
-type cached struct {
-	key   cacheKey
-	reply *miekg.Msg // read-only
-	since time.Time
-	fresh time.Duration
-	size  int
-	hits  int
+type cacheEntry struct {
+	key      cacheKey
+	reply    *miekg.Msg // read-only
+	storedAt time.Time
+	ttl      time.Duration
+	size     int
+	hits     int
 }
 
 func newCache() *cache {
 	c := new(cache)
-	onEvict := func(_ cacheKey, e *cached) { c.bytes -= e.size }
+	onEvict := func(_ cacheKey, e *cacheEntry) { c.bytes -= e.size }
 	c.entries, _ = simplelru.NewLRU(maxCached, onEvict) // fails only for a size of zero
 	return c
 }
@@ -74,15 +74,15 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 	if !has {
 		return nil, false, false
 	}
-	age := now.Sub(entry.since)
-	if age < 0 || age >= entry.fresh+maxStale {
+	age := now.Sub(entry.storedAt)
+	if age < 0 || age >= entry.ttl+maxStale {
 		c.entries.Remove(key)
 		return nil, false, false
 	}
 
 	entry.hits++
-	fresh = age < entry.fresh
-	again = fresh && entry.hits >= prefetchHits && entry.fresh-age <= entry.fresh/10
+	fresh = age < entry.ttl
+	again = fresh && entry.hits >= prefetchHits && entry.ttl-age <= entry.ttl/10
 
 	m := entry.reply.Copy()
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
@@ -98,15 +98,15 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 	return m, fresh, again
 }
 
-// newCached returns the cache entry for a reply, or nil if the reply is not cacheable.
-func newCached(key cacheKey, reply *miekg.Msg, now time.Time) *cached {
-	ttl, ok := lifetime(reply)
-	size := weight(reply)
+// newCacheEntry returns the cache entry for a reply, or nil if the reply is not cacheable.
+func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
+	ttl, ok := cacheTTL(reply)
+	size := estimateSize(reply)
 	if !ok || size > maxCachedBytes/8 {
 		return nil
 	}
 
-	entry := &cached{key: key, reply: reply.Copy(), since: now, fresh: time.Duration(ttl) * time.Second, size: size}
+	entry := &cacheEntry{key: key, reply: reply.Copy(), storedAt: now, ttl: time.Duration(ttl) * time.Second, size: size}
 	if isNegative(reply) {
 		// Downstream caches use the SOA's TTL, so count down from the negative TTL (RFC 2308, 5).
 		for _, rr := range entry.reply.Ns {
@@ -119,7 +119,7 @@ func newCached(key cacheKey, reply *miekg.Msg, now time.Time) *cached {
 }
 
 // put stores a reply, replacing any previous one.
-func (c *cache) put(e *cached) {
+func (c *cache) put(e *cacheEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.entries.Remove(e.key)
@@ -136,9 +136,9 @@ func (c *cache) drop(k cacheKey) {
 	c.entries.Remove(k)
 }
 
-// weight estimates a reply's memory use in bytes. Each parsed record repeats its owner name, and an escaped
+// estimateSize estimates a reply's memory use in bytes. Each parsed record repeats its owner name, and an escaped
 // byte takes four.
-func weight(m *miekg.Msg) int {
+func estimateSize(m *miekg.Msg) int {
 	n := 500
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
 		for _, rr := range rrs {
@@ -154,15 +154,15 @@ func (c *cache) clear() {
 	c.entries.Purge()
 }
 
-// lifetime returns how many seconds a reply may be cached: its lowest TTL or, if it is negative, that of its
+// cacheTTL returns how many seconds a reply may be cached: its lowest TTL or, if it is negative, that of its
 // SOA (RFC 2308, 5). ok is false if it is not cacheable.
-func lifetime(reply *miekg.Msg) (seconds uint32, ok bool) {
+func cacheTTL(reply *miekg.Msg) (seconds uint32, ok bool) {
 	failed := reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError
 	if reply.Truncated || failed {
 		return 0, false
 	}
 
-	seconds = maxFresh
+	seconds = maxPositiveTTL
 	negative := isNegative(reply)
 	soa := false
 	for _, rrs := range [][]miekg.RR{reply.Answer, reply.Ns, reply.Extra} {
@@ -199,4 +199,4 @@ func isNegative(m *miekg.Msg) bool {
 }
 
 // negativeTTL returns how many seconds a negative answer with this SOA record may be cached.
-func negativeTTL(s *miekg.SOA) uint32 { return min(s.Hdr.Ttl, s.Minttl, maxNegative) }
+func negativeTTL(s *miekg.SOA) uint32 { return min(s.Hdr.Ttl, s.Minttl, maxNegativeTTL) }

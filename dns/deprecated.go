@@ -43,15 +43,15 @@ func (t *Table) Services(name string, most int) (out []Service) {
 		owner string
 	}
 	marked := map[container]bool{}
-	for _, e := range n.of(miekg.TypeTXT) {
-		if e.isMark() {
+	for _, e := range n.entriesOf(miekg.TypeTXT) {
+		if e.isBalanceMark() {
 			marked[container{e.host, e.owner}] = true
 		}
 	}
 
 	replicas := map[netip.Prefix][]entry{}
 	balanced := map[netip.Prefix]bool{}
-	for _, e := range n.of(miekg.TypeA) {
+	for _, e := range n.entriesOf(miekg.TypeA) {
 		if subnet, ok := t.subnetOf(&e); ok {
 			replicas[subnet] = append(replicas[subnet], e)
 			if marked[container{e.host, e.owner}] {
@@ -62,7 +62,7 @@ func (t *Table) Services(name string, most int) (out []Service) {
 
 	for _, subnet := range slices.SortedFunc(maps.Keys(balanced), netip.Prefix.Compare) {
 		s := Service{Name: name, Subnet: subnet}
-		s.Backends, s.Others = t.backends(replicas[subnet], most)
+		s.Backends, s.Others = t.splitBackends(replicas[subnet], most)
 		out = append(out, s)
 	}
 	return out
@@ -72,12 +72,12 @@ func (t *Table) Services(name string, most int) (out []Service) {
 // between hosts, so that together they use all replicas.
 var backendSeed = maphash.MakeSeed()
 
-// backends divides the A records of one subnet.
-func (t *Table) backends(entries []entry, most int) (backends, others []netip.Addr) {
+// splitBackends divides the A records of one subnet.
+func (t *Table) splitBackends(entries []entry, most int) (backends, others []netip.Addr) {
 	picks := t.pick(nil, entries, nil, len(entries))
 	if len(picks) > most {
-		slices.SortFunc(picks, func(a, b picked) int {
-			x, y := &entries[a.at], &entries[b.at]
+		slices.SortFunc(picks, func(a, b pickedEntry) int {
+			x, y := &entries[a.index], &entries[b.index]
 			return cmp.Or(
 				cmp.Compare(t.hosts.list[x.host].Rank, t.hosts.list[y.host].Rank),
 				cmp.Compare(maphash.String(backendSeed, x.data), maphash.String(backendSeed, y.data)),
@@ -87,7 +87,7 @@ func (t *Table) backends(entries []entry, most int) (backends, others []netip.Ad
 	}
 
 	for _, p := range picks {
-		backends = append(backends, entries[p.at].addr())
+		backends = append(backends, entries[p.index].addr())
 	}
 	slices.SortFunc(backends, netip.Addr.Compare)
 

@@ -13,19 +13,19 @@ import (
 // 4 s for each. Only tests change it.
 var dockerTimeout = 15 * time.Second
 
-// maxIdle is how many UDP sockets are kept for reuse.
-const maxIdle = 32
+// maxIdleSockets is how many UDP sockets are kept for reuse.
+const maxIdleSockets = 32
 
 // dockerResolver forwards queries unchanged to a container's embedded Docker resolver.
 type dockerResolver struct {
 	dial func(ctx context.Context, network string) (net.Conn, error)
 
-	mu   sync.Mutex // guards the field below
-	idle []net.Conn
+	mu        sync.Mutex // guards the field below
+	idleConns []net.Conn
 }
 
-// ask returns the reply to a query. It gives up when ctx is cancelled.
-func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
+// exchange returns the reply to a query. It gives up when ctx is cancelled.
+func (e *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 
@@ -39,8 +39,8 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 		return exchangeStream(conn, packet)
 	}
 
-	if conn := e.take(); conn != nil {
-		reply, err := e.askDatagram(ctx, conn, packet)
+	if conn := e.takeIdle(); conn != nil {
+		reply, err := e.exchangeUDP(ctx, conn, packet)
 		// After Docker restarts, conntrack still directs an old socket to the resolver's previous port.
 		if !errors.Is(err, syscall.ECONNREFUSED) {
 			return reply, err
@@ -51,20 +51,20 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 	if err != nil {
 		return nil, err
 	}
-	return e.askDatagram(ctx, conn, packet)
+	return e.exchangeUDP(ctx, conn, packet)
 }
 
-// askDatagram sends a query on an unshared socket. It keeps the socket for reuse only after receiving the
+// exchangeUDP sends a query on an unshared socket. It keeps the socket for reuse only after receiving the
 // reply, so that no late reply can arrive on it.
-func (e *dockerResolver) askDatagram(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
+func (e *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
 	stop := interruptOnCancel(ctx, conn)
-	reply := make([]byte, udpBuffer)
+	reply := make([]byte, udpBufferSize)
 	_, err := conn.Write(packet)
 	for err == nil {
 		var n int
 		if n, err = conn.Read(reply); err == nil && n >= headerLen && string(reply[:2]) == string(packet[:2]) {
 			if stop() {
-				e.keep(conn)
+				e.keepIdle(conn)
 			} else {
 				conn.Close()
 			}
@@ -77,23 +77,23 @@ func (e *dockerResolver) askDatagram(ctx context.Context, conn net.Conn, packet 
 	return nil, err
 }
 
-func (e *dockerResolver) take() net.Conn {
+func (e *dockerResolver) takeIdle() net.Conn {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	last := len(e.idle) - 1
+	last := len(e.idleConns) - 1
 	if last < 0 {
 		return nil
 	}
-	conn := e.idle[last]
-	e.idle = e.idle[:last]
+	conn := e.idleConns[last]
+	e.idleConns = e.idleConns[:last]
 	return conn
 }
 
-func (e *dockerResolver) keep(conn net.Conn) {
+func (e *dockerResolver) keepIdle(conn net.Conn) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.idle) < maxIdle {
-		e.idle = append(e.idle, conn)
+	if len(e.idleConns) < maxIdleSockets {
+		e.idleConns = append(e.idleConns, conn)
 	} else {
 		conn.Close()
 	}
@@ -101,7 +101,7 @@ func (e *dockerResolver) keep(conn net.Conn) {
 
 // close closes the idle sockets. No query may be in progress.
 func (e *dockerResolver) close() {
-	for conn := e.take(); conn != nil; conn = e.take() {
+	for conn := e.takeIdle(); conn != nil; conn = e.takeIdle() {
 		conn.Close()
 	}
 }

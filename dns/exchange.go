@@ -17,8 +17,8 @@ const (
 	// maxForged is how many mismatched replies are taken as a spoofing attempt, after which the query is
 	// retried over TCP.
 	maxForged = 32
-	// udpBuffer exceeds the advertised EDNS size, because some servers ignore that.
-	udpBuffer = 4096
+	// udpBufferSize exceeds the advertised EDNS size, because some servers ignore that.
+	udpBufferSize = 4096
 )
 
 var errForged = errors.New("too many mismatched replies")
@@ -26,8 +26,8 @@ var errForged = errors.New("too many mismatched replies")
 // dialer opens a connection to an upstream server. network is "udp" or "tcp".
 type dialer func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error)
 
-// fromHost connects by the host's own routes.
-var fromHost dialer = func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
+// dialFromHost connects by the host's own routes.
+var dialFromHost dialer = func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, network, server.String())
 }
 
@@ -78,13 +78,13 @@ func (d dialer) exchangeUDP(
 		return nil, err
 	}
 
-	buf := make([]byte, udpBuffer)
+	buf := make([]byte, udpBufferSize)
 	for range maxForged {
 		n, err := conn.Read(buf)
 		if err != nil {
 			return nil, err
 		}
-		reply, err := match(req, buf[:n])
+		reply, err := parseReplyTo(req, buf[:n])
 		// The genuine reply may still arrive.
 		if err != nil {
 			continue
@@ -111,7 +111,7 @@ func (d dialer) exchangeTCP(
 	if err != nil {
 		return nil, err
 	}
-	return match(req, reply)
+	return parseReplyTo(req, reply)
 }
 
 // exchangeStream sends one message over TCP and reads the next.
@@ -129,9 +129,9 @@ func interruptOnCancel(ctx context.Context, conn net.Conn) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 }
 
-// match parses a packet and checks that it is the reply to req (RFC 5452, 9): the same ID and, ignoring case,
+// parseReplyTo parses a packet and checks that it is the reply to req (RFC 5452, 9): the same ID and, ignoring case,
 // the same question. A truncated reply need not parse completely, and an error reply may omit the question.
-func match(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
+func parseReplyTo(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
 	reply := new(miekg.Msg)
 	err := reply.Unpack(packet)
 	if err != nil && !reply.Truncated {

@@ -8,11 +8,11 @@ import (
 // maxHosts limits the hosts in a table, whose indexes have 16 bits.
 const maxHosts = 1 << 16
 
-// hosts holds the state of the hosts that have registered records.
-type hosts struct {
-	index map[string]uint16
-	list  []hostState
-	by    *edit // may change them in place
+// hostList holds the state of the hosts that have registered records.
+type hostList struct {
+	index    map[string]uint16
+	list     []hostState
+	editedBy *editToken // may change them in place
 }
 
 type hostState struct {
@@ -34,34 +34,34 @@ type HostState struct {
 // SetHost sets a host's state, in time independent of its number of records. It does nothing if the host is
 // new and the table is at its host limit.
 func (e *Edit) SetHost(host string, s HostState) {
-	i, ok := e.host(host)
-	if !ok || e.t.hosts.list[i].HostState == s {
+	i, ok := e.ensureHost(host)
+	if !ok || e.table.hosts.list[i].HostState == s {
 		return
 	}
-	e.ownHosts().list[i].HostState = s
+	e.mutableHosts().list[i].HostState = s
 }
 
-// host returns a host's index, adding the host if necessary. ok is false at the host limit.
-func (e *Edit) host(name string) (i uint16, ok bool) {
-	if i, ok := e.t.hosts.index[name]; ok {
+// ensureHost returns a host's index, adding the host if necessary. ok is false at the host limit.
+func (e *Edit) ensureHost(name string) (i uint16, ok bool) {
+	if i, ok := e.table.hosts.index[name]; ok {
 		return i, true
 	}
-	if len(e.t.hosts.list) == maxHosts {
+	if len(e.table.hosts.list) == maxHosts {
 		return 0, false
 	}
 
-	h := e.ownHosts()
+	h := e.mutableHosts()
 	i = uint16(len(h.list))
 	h.list, h.index[name] = append(h.list, hostState{name: name}), i
 	return i, true
 }
 
-// ownHosts returns a host list that this edit may modify in place.
-func (e *Edit) ownHosts() *hosts {
-	if old := e.t.hosts; old.by != e.by {
-		e.t.hosts = &hosts{index: maps.Clone(old.index), list: slices.Clone(old.list), by: e.by}
+// mutableHosts returns a host list that this edit may modify in place.
+func (e *Edit) mutableHosts() *hostList {
+	if old := e.table.hosts; old.editedBy != e.token {
+		e.table.hosts = &hostList{index: maps.Clone(old.index), list: slices.Clone(old.list), editedBy: e.token}
 	}
-	return e.t.hosts
+	return e.table.hosts
 }
 
 // sameHidden reports whether both tables hide the same of their common hosts.

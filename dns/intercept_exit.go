@@ -22,14 +22,14 @@ type exitDialer interface {
 	DialThroughExit(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error)
 }
 
-// askThroughExit sends a query that Docker's resolver has failed to the --dns servers of an internal container, as far
+// queryThroughExit sends a query that Docker's resolver has failed to the --dns servers of an internal container, as far
 // as they are behind an exit node. It returns nil if none of them answers.
 //
 // Debian's Docker 20.10 has the first fix for CVE-2024-29018, with which it forwards no query of a container that has
 // only internal networks. Later versions forward those for --dns servers again.
-func (i *interceptor) askThroughExit(ctx context.Context, packet []byte, udp bool, asked time.Time) []byte {
-	exit, canDial := i.c.(exitDialer)
-	client := i.view().client
+func (i *interceptor) queryThroughExit(ctx context.Context, packet []byte, udp bool, asked time.Time) []byte {
+	exit, canDial := i.interception.(exitDialer)
+	client := i.currentView().client
 	if !canDial || client == nil || !client.Internal {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (i *interceptor) askThroughExit(ctx context.Context, packet []byte, udp boo
 			continue
 		}
 
-		reply, _ := finish(relay(req, upstream), req, udp) // nil if it cannot be encoded
+		reply, _ := packReply(relayedReply(req, upstream), req, udp) // nil if it cannot be encoded
 		return reply
 	}
 	return nil

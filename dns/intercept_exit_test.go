@@ -75,10 +75,10 @@ func TestQueriesThroughExit(t *testing.T) {
 	t.Run("Docker has already waited for the server", func(t *testing.T) {
 		client := &Client{Internal: true, OwnServers: true, Servers: []netip.Addr{good}}
 		in := serve(t, failing, true, client.Servers)
-		i := &interceptor{s: newServer(t, Options{}), c: in, source: describedAs(client)}
+		i := &interceptor{server: newServer(t, Options{}), interception: in, source: describedAs(client)}
 		packet, _ := question("example.org.", miekg.TypeA).Pack()
 
-		if i.askThroughExit(t.Context(), packet, true, time.Now().Add(-dockerServerTimeout)) != nil {
+		if i.queryThroughExit(t.Context(), packet, true, time.Now().Add(-dockerServerTimeout)) != nil {
 			t.Error("the server was queried again")
 		}
 	})

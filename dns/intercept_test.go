@@ -396,30 +396,30 @@ func TestInterceptStopsWithPendingQueries(t *testing.T) {
 // If Docker's upstream servers do not answer for a name, later queries for it do not wait for the full timeout.
 func TestDockerTimeoutsAreNotAwaitedRepeatedly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interceptor{silent: map[string]time.Time{}}
+		i := &interceptor{timedOutAt: map[string]time.Time{}}
 		expect := func(name string, want time.Duration) {
 			t.Helper()
-			if got := i.waitLimit([]byte(name)); got != want {
+			if got := i.neighbourTimeoutFor([]byte(name)); got != want {
 				t.Errorf("%s: %v, want %v", name, got, want)
 			}
 		}
 
-		i.remember([]byte("web"), true)
+		i.recordTimeout([]byte("web"), true)
 		expect("web", neighbourTimeoutSilent)
 		expect("db", neighbourTimeout)
 
-		time.Sleep(silentFor)
+		time.Sleep(silentNameTTL)
 		expect("web", neighbourTimeout)
 
-		i.remember([]byte("web"), true)
-		i.remember([]byte("web"), false)
+		i.recordTimeout([]byte("web"), true)
+		i.recordTimeout([]byte("web"), false)
 		expect("web", neighbourTimeout)
 
-		for n := range 3 * maxSilent {
-			i.remember(fmt.Appendf(nil, "name%d", n), true)
+		for n := range 3 * maxSilentNames {
+			i.recordTimeout(fmt.Appendf(nil, "name%d", n), true)
 		}
-		if len(i.silent) > maxSilent {
-			t.Errorf("%d unanswered names are stored, want at most %d", len(i.silent), maxSilent)
+		if len(i.timedOutAt) > maxSilentNames {
+			t.Errorf("%d unanswered names are stored, want at most %d", len(i.timedOutAt), maxSilentNames)
 		}
 	})
 }

@@ -37,8 +37,8 @@ func (t *Table) WithIPv6(prefix netip.Prefix, d DualStack) *Table {
 	return &with
 }
 
-// derived appends the AAAA records that follow from a node's A records, and reports whether there are any.
-func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) {
+// appendDerivedAAAA appends the AAAA records that follow from a node's A records, and reports whether there are any.
+func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint16) (some bool) {
 	if t.ipv6 == nil {
 		return false
 	}
@@ -55,10 +55,10 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 	}
 
 	// Select as for an A query first, so that an unhealthy dual-stack replica does not replace a healthy one.
-	entries := n.of(miekg.TypeA)
+	entries := n.entriesOf(miekg.TypeA)
 	data := t.ipv6.prefix
 	for _, p := range t.pick(q.pickBuf[:0], entries, q.subnets, len(entries)) {
-		e := &entries[p.at]
+		e := &entries[p.index]
 		if subnet, _ := t.subnetOf(e); !slices.Contains(usable, subnet) || !t.isDualStack(e) ||
 			!t.ipv6.Reaches(t.hosts.list[e.host].name) {
 			continue
@@ -66,7 +66,7 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 
 		some = true
 		copy(data[12:], e.data)
-		if !w.aaaa(owner, &data) {
+		if !w.appendAAAA(owner, &data) {
 			break
 		}
 	}
@@ -75,21 +75,21 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 
 // derivesFor reports whether a node may have derived AAAA records in the subnet of one of the client's addresses.
 func (t *Table) derivesFor(q *query, n *node, client netip.Prefix) bool {
-	return t.ipv6 != nil && t.ipv6.Local(client) && (q.tasks || !t.hasVirtualIP(n, client.Masked()))
+	return t.ipv6 != nil && t.ipv6.Local(client) && (q.viaTasks || !t.hasVirtualIP(n, client.Masked()))
 }
 
-// aaaa is record for an AAAA record. Unlike a conversion of addr to a string, it does not allocate.
-func (w *writer) aaaa(owner uint16, addr *[16]byte) (fits bool) {
+// appendAAAA is record for an AAAA record. Unlike a conversion of addr to a string, it does not allocate.
+func (w *replyWriter) appendAAAA(owner uint16, addr *[16]byte) (fits bool) {
 	const placeholder = "0123456789abcdef"
-	at := w.record(owner, miekg.TypeAAAA, placeholder)
+	at := w.appendRecord(owner, miekg.TypeAAAA, placeholder)
 	if at != 0 {
-		copy(w.b[at:], addr[:])
+		copy(w.buf[at:], addr[:])
 	}
 	return at != 0
 }
 
 func (t *Table) hasVirtualIP(n *node, subnet netip.Prefix) bool {
-	return slices.ContainsFunc(t.virtual.of[n.name], func(v virtualIP) bool { return v.subnet == subnet })
+	return slices.ContainsFunc(t.virtualIPs.byName[n.name], func(v virtualIP) bool { return v.subnet == subnet })
 }
 
 // isDualStack reports whether an A record belongs to a container that also has the IPv6 address.
@@ -117,27 +117,27 @@ func (t *Table) findDerived(q *query, labels []byte) *node {
 		addr[3-i/4] |= byte(digit) << (i % 4 * 2)
 	}
 
-	q.view.name, q.view.entries = "", q.view.entries[:0]
+	q.scratchNode.name, q.scratchNode.entries = "", q.scratchNode.entries[:0]
 	// An incomplete address is not NXDOMAIN, because there may be names below it (RFC 8020).
 	if len(labels) < 2*nibbles {
-		return &q.view
+		return &q.scratchNode
 	}
 
 	n := t.names.get([]byte(toWire(reverseOf(netip.AddrFrom4(addr)))))
 	if n == nil {
 		return nil
 	}
-	for _, ptr := range n.of(miekg.TypePTR) {
+	for _, ptr := range n.entriesOf(miekg.TypePTR) {
 		same := func(e entry) bool {
 			return e.host == ptr.host && e.owner == ptr.owner && e.data == string(addr[:]) && t.isDualStack(&e)
 		}
-		if slices.ContainsFunc(t.names.get([]byte(ptr.data)).of(miekg.TypeA), same) {
-			q.view.entries = append(q.view.entries, ptr)
+		if slices.ContainsFunc(t.names.get([]byte(ptr.data)).entriesOf(miekg.TypeA), same) {
+			q.scratchNode.entries = append(q.scratchNode.entries, ptr)
 		}
 	}
 
-	if !t.anyShown(q.view.entries) {
+	if !t.anyServed(q.scratchNode.entries) {
 		return nil
 	}
-	return &q.view
+	return &q.scratchNode
 }

@@ -48,9 +48,9 @@ func dualStackTable() *Table {
 func queryFrom(name string, qtype uint16, on ...Network) *query {
 	q := new(query)
 	c := clientOn(on...)
-	q.of(new(miekg.Msg).SetQuestion(miekg.Fqdn(name), qtype), true)
-	q.subnets, q.project, q.order = c.Addrs, c.Project, c.meshOrder()
-	q.networks, q.links = c.compile()
+	q.fromMsg(new(miekg.Msg).SetQuestion(miekg.Fqdn(name), qtype), true)
+	q.subnets, q.project, q.orderedAddrs = c.Addrs, c.Project, c.meshOrder()
+	q.networks, q.hasLinks = c.compileNetworks()
 	return q
 }
 

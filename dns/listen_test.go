@@ -174,7 +174,7 @@ func TestFailedSocketIsRebound(t *testing.T) {
 	run(t, s)
 	first := netip.MustParseAddrPort(listen(t, s))
 
-	for _, lose := range []func(*socket){func(b *socket) { closeAll(b.udp) }, func(b *socket) { b.tcp.Close() }} {
+	for _, lose := range []func(*socketGroup){func(b *socketGroup) { closeAll(b.udp) }, func(b *socketGroup) { b.tcp.Close() }} {
 		if err := s.SetListen([]netip.AddrPort{first}); err != nil {
 			t.Fatal(err)
 		}
@@ -185,6 +185,6 @@ func TestFailedSocketIsRebound(t *testing.T) {
 		b := s.sockets[first]
 		s.mu.Unlock()
 		lose(b)
-		await(t, "it is seen", b.lost.Load)
+		await(t, "it is seen", b.failed.Load)
 	}
 }

@@ -22,20 +22,20 @@ const (
 	probeInterval = time.Minute
 )
 
-// loops detects forwarding loops, such as a local dnsmasq that forwards to this server. It queries each
+// loopDetector detects forwarding loops, such as a local dnsmasq that forwards to this server. It queries each
 // upstream server for a random name. If that query arrives here, the server is skipped until it resolves a
 // probe without looping.
 //
 // A server is probed when first seen, every minute, and after a query that no server answered. An
 // inconclusive probe is repeated at the next query. Split DNS servers are probed with a name in their domain,
 // since they may forward other names elsewhere. Only servers that could reach this one are probed; see
-// [nearby].
-type loops struct {
+// [couldLoopBack].
+type loopDetector struct {
 	log *slog.Logger
 
-	mu     sync.Mutex // guards the fields below
-	probes map[string]*probe
-	known  map[probeTarget]*probed
+	mu            sync.Mutex // guards the fields below
+	pendingByName map[string]*probe
+	states        map[probeTarget]*probeState
 }
 
 // probeTarget is a server and the domain that is forwarded to it.
@@ -50,27 +50,27 @@ type probe struct {
 	looped bool // the query arrived at this server
 }
 
-// probed is the probe state of a server.
-type probed struct {
-	due      time.Time // time of the next probe
+// probeState is the probe state of a server.
+type probeState struct {
+	dueAt    time.Time // time of the next probe
 	inFlight bool
 	isLoop   bool
 }
 
-func newLoops(log *slog.Logger) *loops {
-	return &loops{log: log, probes: map[string]*probe{}, known: map[probeTarget]*probed{}}
+func newLoopDetector(log *slog.Logger) *loopDetector {
+	return &loopDetector{log: log, pendingByName: map[string]*probe{}, states: map[probeTarget]*probeState{}}
 }
 
-// without returns a domain's servers except those that loop, and the servers that are due for a probe.
-func (l *loops) without(domain string, servers []netip.AddrPort) (good []netip.AddrPort, probe []probeTarget) {
+// selectServers returns a domain's servers except those that loop, and the servers that are due for a probe.
+func (l *loopDetector) selectServers(domain string, servers []netip.AddrPort) (good []netip.AddrPort, probe []probeTarget) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	for _, s := range servers {
 		target := probeTarget{domain, s}
-		state := l.ofLocked(target)
-		if !state.inFlight && !now.Before(state.due) {
+		state := l.stateLocked(target)
+		if !state.inFlight && !now.Before(state.dueAt) {
 			state.inFlight = true
 			probe = append(probe, target)
 		}
@@ -81,41 +81,41 @@ func (l *loops) without(domain string, servers []netip.AddrPort) (good []netip.A
 	return good, probe
 }
 
-func (l *loops) ofLocked(target probeTarget) *probed {
-	p := l.known[target]
+func (l *loopDetector) stateLocked(target probeTarget) *probeState {
+	p := l.states[target]
 	if p == nil {
-		if len(l.known) > 1000 {
-			clear(l.known)
+		if len(l.states) > 1000 {
+			clear(l.states)
 		}
-		p = new(probed)
-		l.known[target] = p
+		p = new(probeState)
+		l.states[target] = p
 	}
 	return p
 }
 
-// suspect makes all servers due for a probe.
-func (l *loops) suspect() {
+// makeProbesDue makes all servers due for a probe.
+func (l *loopDetector) makeProbesDue() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.known {
-		p.due = time.Time{}
+	for _, p := range l.states {
+		p.dueAt = time.Time{}
 	}
 }
 
-// probe queries a server for a unique name and records whether it loops. dial must be the one that
+// runProbe queries a server for a unique name and records whether it loops. dial must be the one that
 // forwarded queries use.
-func (l *loops) probe(ctx context.Context, dial dialer, target probeTarget) {
+func (l *loopDetector) runProbe(ctx context.Context, dial dialer, target probeTarget) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
 	name := fmt.Sprintf("%x.%x.%s", nonce[:8], nonce[8:], strings.TrimPrefix(target.domain, "."))
 	pending := &probe{probeTarget: target}
 
 	l.mu.Lock()
-	l.probes[name] = pending
+	l.pendingByName[name] = pending
 	l.mu.Unlock()
 
 	answered, resolved := true, true
-	if nearby(target.server.Addr()) {
+	if couldLoopBack(target.server.Addr()) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		q := new(miekg.Msg).SetQuestion(name, miekg.TypeHINFO)
@@ -132,20 +132,20 @@ func (l *loops) probe(ctx context.Context, dial dialer, target probeTarget) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.probes, name)
+	delete(l.pendingByName, name)
 
-	state := l.ofLocked(target)
+	state := l.stateLocked(target)
 	stillLoops := state.isLoop && !resolved
 	state.isLoop = pending.looped || stillLoops
 	state.inFlight = false
-	state.due = time.Time{}
+	state.dueAt = time.Time{}
 	if answered || pending.looped {
-		state.due = time.Now().Add(probeInterval)
+		state.dueAt = time.Now().Add(probeInterval)
 	}
 }
 
-// nearby reports whether a server at this address could reach this one, which listens on private addresses.
-func nearby(a netip.Addr) bool {
+// couldLoopBack reports whether a server at this address could reach this one, which listens on private addresses.
+func couldLoopBack(a netip.Addr) bool {
 	return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() || sharedSpace.Contains(a) || isLocal(a)
 }
 
@@ -164,21 +164,21 @@ func isLocal(a netip.Addr) bool {
 // sharedSpace is the carrier-grade NAT range (RFC 6598), which overlay networks also use.
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// is reports whether q is one of the probes, and if so marks its server as looping.
-func (l *loops) is(q miekg.Question) bool {
+// catchProbe reports whether q is one of the probes, and if so marks its server as looping.
+func (l *loopDetector) catchProbe(q miekg.Question) bool {
 	if q.Qtype != miekg.TypeHINFO {
 		return false
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.probes[strings.ToLower(q.Name)]
+	p := l.pendingByName[strings.ToLower(q.Name)]
 	if p == nil {
 		return false
 	}
 
 	p.looped = true
-	if s := l.ofLocked(p.probeTarget); !s.isLoop {
+	if s := l.stateLocked(p.probeTarget); !s.isLoop {
 		s.isLoop = true
 		l.log.Error("skipping an upstream DNS server that forwards queries back to this one; "+
 			"choose other servers with --dns-upstream or --dns-forward",

@@ -47,12 +47,12 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 }
 
 // knownLoops returns what a server knows about its upstream servers.
-func knownLoops(s *Server) map[probeTarget]probed {
+func knownLoops(s *Server) map[probeTarget]probeState {
 	l := s.resolver.loops
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := map[probeTarget]probed{}
-	for a, p := range l.known {
+	out := map[probeTarget]probeState{}
+	for a, p := range l.states {
 		out[a] = *p
 	}
 	return out
@@ -81,7 +81,10 @@ func TestTransientForwardingLoop(t *testing.T) {
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
 		t.Fatalf("reply despite a transient loop = %v, want one answer", m)
 	}
-	await(t, "it was probed", func() bool { p := knownLoops(s)[probeTarget{".", up}]; return !p.inFlight && time.Now().Before(p.due) })
+	await(t, "it was probed", func() bool {
+		p := knownLoops(s)[probeTarget{".", up}]
+		return !p.inFlight && time.Now().Before(p.dueAt)
+	})
 
 	asksUs.Store(true)
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
@@ -95,7 +98,7 @@ func TestTransientForwardingLoop(t *testing.T) {
 	asksUs.Store(false)
 	await(t, "the probe ends", func() bool { return !knownLoops(s)[probeTarget{".", up}].inFlight })
 	s.resolver.loops.mu.Lock()
-	s.resolver.loops.known[probeTarget{".", up}].due = time.Now() // a minute later
+	s.resolver.loops.states[probeTarget{".", up}].dueAt = time.Now() // a minute later
 	s.resolver.loops.mu.Unlock()
 	n := 0
 	await(t, "it is asked again", func() bool {
@@ -140,9 +143,9 @@ func TestForwardingLoopInSplitDomain(t *testing.T) {
 // A probe without a result is repeated immediately, and an answered probe only after a delay.
 func TestLostLoopProbesAreRetried(t *testing.T) {
 	answers := serving(t, func(q *miekg.Msg) *miekg.Msg { return new(miekg.Msg).SetRcode(q, miekg.RcodeNameError) })
-	l := newLoops(slog.New(slog.DiscardHandler))
+	l := newLoopDetector(slog.New(slog.DiscardHandler))
 	due := func() bool {
-		good, probe := l.without(".", []netip.AddrPort{answers})
+		good, probe := l.selectServers(".", []netip.AddrPort{answers})
 		if len(good) != 1 {
 			t.Error("excluded a server that does not loop")
 		}
@@ -156,22 +159,22 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		want bool
 	}{{nil, true}, {nil, false}, {over, true}, {t.Context(), false}} {
 		if step.ctx != nil {
-			l.probe(step.ctx, fromHost, probeTarget{".", answers})
+			l.runProbe(step.ctx, dialFromHost, probeTarget{".", answers})
 		}
 		if got := due(); got != step.want {
 			t.Errorf("step %+v: probe due = %v, want %v", step, got, step.want)
 		}
 	}
 
-	l.suspect()
+	l.makeProbesDue()
 	if !due() {
 		t.Error("no probe is due although no server answers")
 	}
 
 	// A lost probe does not prove that a loop is gone, but an answer does.
-	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
-	l.known[probeTarget{".", answers}].isLoop = true
-	l.probe(over, fromHost, probeTarget{".", answers})
+	isLoop := func() bool { return l.states[probeTarget{".", answers}].isLoop }
+	l.states[probeTarget{".", answers}].isLoop = true
+	l.runProbe(over, dialFromHost, probeTarget{".", answers})
 	if !isLoop() {
 		t.Error("a lost probe cleared the loop verdict")
 	}
@@ -179,13 +182,13 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	fails := probeTarget{".", serving(t, func(q *miekg.Msg) *miekg.Msg {
 		return new(miekg.Msg).SetRcode(q, miekg.RcodeServerFailure)
 	})}
-	l.known[fails] = &probed{isLoop: true}
-	l.probe(t.Context(), fromHost, fails)
-	if !l.known[fails].isLoop {
+	l.states[fails] = &probeState{isLoop: true}
+	l.runProbe(t.Context(), dialFromHost, fails)
+	if !l.states[fails].isLoop {
 		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
 	}
 
-	l.probe(t.Context(), fromHost, probeTarget{".", answers})
+	l.runProbe(t.Context(), dialFromHost, probeTarget{".", answers})
 	if isLoop() {
 		t.Error("a server that answers is still marked as a loop")
 	}
@@ -199,7 +202,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		"198.51.100.1":    false,
 		"2001:db8::1":     false,
 	} {
-		if got := nearby(netip.MustParseAddr(a)); got != want {
+		if got := couldLoopBack(netip.MustParseAddr(a)); got != want {
 			t.Errorf("nearby(%s) = %v, want %v", a, got, want)
 		}
 	}
@@ -221,7 +224,7 @@ func TestLoopProbeUsesForwardDialer(t *testing.T) {
 		Upstream: []netip.AddrPort{byDefault},
 		Forward:  map[string][]netip.AddrPort{"corp.example": {byDefault}},
 		DialForward: func(ctx context.Context, network string, _ netip.AddrPort) (net.Conn, error) {
-			return fromHost(ctx, network, byRoute)
+			return dialFromHost(ctx, network, byRoute)
 		},
 	})
 

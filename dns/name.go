@@ -74,13 +74,15 @@ func ValidPattern(name, domain string) (fqdn string, err error) {
 }
 
 // ValidDomain validates a mesh domain and returns it in lower case with the trailing dot.
-func ValidDomain(domain string) (fqdn string, err error) { return valid("domain", domain, maxDomain) }
+func ValidDomain(domain string) (fqdn string, err error) {
+	return validFQDN("domain", domain, maxDomain)
+}
 
 // ValidTarget validates a CNAME or SRV target in any domain and returns it in lower case with the trailing
 // dot.
-func ValidTarget(name string) (fqdn string, err error) { return valid("target", name, maxName+1) }
+func ValidTarget(name string) (fqdn string, err error) { return validFQDN("target", name, maxName+1) }
 
-func valid(what, name string, longest int) (fqdn string, err error) {
+func validFQDN(what, name string, longest int) (fqdn string, err error) {
 	full := miekg.CanonicalName(name)
 	switch {
 	case full == ".":

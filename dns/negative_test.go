@@ -39,8 +39,8 @@ func TestNegativeAnswersFromUpstream(t *testing.T) {
 	}{
 		{"soon.", 4, 5},
 		{"nodata.", 4, 5},
-		{"a.example.", 3500, maxNegative},
-		{"b.example.", 3500, maxNegative},
+		{"a.example.", 3500, maxNegativeTTL},
+		{"b.example.", 3500, maxNegativeTTL},
 		{"there.", 86300, 86400},
 	} {
 		for _, when := range []string{"at first", "from the cache"} {

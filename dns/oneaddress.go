@@ -8,16 +8,16 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// oneAddressEach removes a container's A records from the result of [Table.visible], which may be nil, except those on
+// oneAddressEach removes a container's A records from the result of [Table.visiblePart], which may be nil, except those on
 // the first of the client's networks that leads to it. Docker answers from one network, and servers such as ZooKeeper
 // rely on that: they listen only on the first address of their own name.
 func (t *Table) oneAddressEach(q *query, view *node) *node {
-	if view == nil || len(q.order) < 2 || len(view.of(miekg.TypeA)) < 2 {
+	if view == nil || len(q.orderedAddrs) < 2 || len(view.entriesOf(miekg.TypeA)) < 2 {
 		return view
 	}
 
-	first := map[container]netip.Prefix{}
-	for _, client := range q.order {
+	first := map[containerKey]netip.Prefix{}
+	for _, client := range q.orderedAddrs {
 		// AAAA records are derived from A records, and an earlier network may have only IPv4.
 		wantsIPv6 := q.qtype == miekg.TypeAAAA
 		if wantsIPv6 && !t.derivesFor(q, view, client) {
@@ -25,7 +25,7 @@ func (t *Table) oneAddressEach(q *query, view *node) *node {
 		}
 
 		view.entries = slices.DeleteFunc(view.entries, func(e entry) bool {
-			if e.rtype != miekg.TypeA || !t.isIn(&e, client) || (wantsIPv6 && !t.isDualStack(&e)) {
+			if e.rtype != miekg.TypeA || !t.isInSubnetOf(&e, client) || (wantsIPv6 && !t.isDualStack(&e)) {
 				return false
 			}
 			c := view.containerOf(&e)

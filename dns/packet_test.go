@@ -126,9 +126,9 @@ func FuzzPacket(f *testing.F) {
 		// As a UDP packet, it goes through the library, and also through the fast path if it qualifies.
 		src := netip.MustParseAddr("127.0.0.1")
 		replies = nil
-		r, reply := s.message(packet, src)
+		r, reply := s.unpackQuery(packet, src)
 		if r != nil {
-			reply = s.reply(context.Background(), r, src, true)
+			reply = s.answerMsg(context.Background(), r, src, true)
 		}
 		if reply != nil {
 			replies = append(replies, reply)
@@ -140,9 +140,9 @@ func FuzzPacket(f *testing.F) {
 			return
 		}
 		table := s.table.Load()
-		searches := []search{{name: q.lower}}
+		searches := []batchLookup{{name: q.lowerName}}
 		table.names.getAll(searches)
-		reply, _, ok := table.answerAt(nil, &q, searches[0].node, s.ttl)
+		reply, _, ok := table.answerWithNode(nil, &q, searches[0].node, s.ttl)
 		if !ok {
 			return
 		}

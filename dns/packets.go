@@ -17,29 +17,29 @@ const (
 	maxPendingPerSource = 256
 )
 
-// packets runs the slow path of one UDP socket, with a goroutine per packet.
-type packets struct {
-	s       *Server
-	by      answerer
-	conn    *net.UDPConn
-	workers sync.WaitGroup
-	pending *limit.Conns // by address: the containers of a subnet may share a /64
+// udpSlowPath runs the slow path of one UDP socket, with a goroutine per packet.
+type udpSlowPath struct {
+	server   *Server
+	answerer answerer
+	conn     *net.UDPConn
+	workers  sync.WaitGroup
+	pending  *limit.Conns // by address: the containers of a subnet may share a /64
 }
 
-func newPackets(s *Server, conn *net.UDPConn) *packets {
-	return &packets{s: s, by: s, conn: conn, pending: limit.NewConns(maxPending, maxPendingPerSource)}
+func newUDPSlowPath(s *Server, conn *net.UDPConn) *udpSlowPath {
+	return &udpSlowPath{server: s, answerer: s, conn: conn, pending: limit.NewConns(maxPending, maxPendingPerSource)}
 }
 
 // dispatch answers a packet in a new goroutine. It drops the packet if too many are pending, in total or for
 // this client.
-func (p *packets) dispatch(ctx context.Context, packet []byte, src netip.AddrPort) {
+func (p *udpSlowPath) dispatch(ctx context.Context, packet []byte, src netip.AddrPort) {
 	from := src.Addr().Unmap()
 	if !p.pending.Acquire(from) {
-		p.s.shed.Add(1)
+		p.server.shed.Add(1)
 		return
 	}
 
-	later, reply := p.by.handle(packet, from, true)
+	later, reply := p.answerer.handlePacket(packet, from, true)
 	p.workers.Go(func() {
 		defer p.pending.Release(from)
 		if later != nil {

@@ -29,7 +29,7 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	p := newPackets(s, conn)
+	p := newUDPSlowPath(s, conn)
 
 	sent := 0
 	for i, want := range []int{256, 512, 768, 1024, 1024} {

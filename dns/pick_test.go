@@ -16,7 +16,7 @@ import (
 // The selection is correct for any entries, however few of them fit.
 func TestPick(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		table := &Table{hosts: &hosts{}, subnetted: 1, subnet: netip.PrefixFrom(netip.MustParseAddr("10.32.0.0"), 8)}
+		table := &Table{hosts: &hostList{}, nonDefaultEntries: 1, defaultSubnet: netip.PrefixFrom(netip.MustParseAddr("10.32.0.0"), 8)}
 		for range rapid.IntRange(1, 4).Draw(t, "hosts") {
 			table.hosts.list = append(table.hosts.list, hostState{HostState: HostState{
 				Rank:   rapid.Uint16Range(0, 2).Draw(t, "rank"),
@@ -26,12 +26,12 @@ func TestPick(t *testing.T) {
 		var es []entry
 		for range rapid.IntRange(2, 60).Draw(t, "entries") {
 			es = append(es, entry{
-				data:  rapid.StringMatching("[a-b]{3}[a-z]").Draw(t, "data"),
-				rtype: miekg.TypeA,
-				owner: "c",
-				bits:  rapid.SampledFrom([]uint8{0, 16, 24}).Draw(t, "subnet"),
-				host:  uint16(rapid.IntRange(0, len(table.hosts.list)-1).Draw(t, "host")),
-				down:  rapid.IntRange(0, 3).Draw(t, "down") == 0,
+				data:      rapid.StringMatching("[a-b]{3}[a-z]").Draw(t, "data"),
+				rtype:     miekg.TypeA,
+				owner:     "c",
+				prefixLen: rapid.SampledFrom([]uint8{0, 16, 24}).Draw(t, "subnet"),
+				host:      uint16(rapid.IntRange(0, len(table.hosts.list)-1).Draw(t, "host")),
+				down:      rapid.IntRange(0, 3).Draw(t, "down") == 0,
 			})
 		}
 		var client []netip.Prefix
@@ -50,7 +50,7 @@ func TestPick(t *testing.T) {
 		}
 		reached := func(e entry, by func(bits int, p netip.Prefix) bool) bool {
 			addr, _ := netip.AddrFromSlice([]byte(e.data))
-			return len(client) == 0 || slices.ContainsFunc(client, func(p netip.Prefix) bool { return p.Contains(addr) && by(int(max(e.bits, 8)), p) })
+			return len(client) == 0 || slices.ContainsFunc(client, func(p netip.Prefix) bool { return p.Contains(addr) && by(int(max(e.prefixLen, 8)), p) })
 		}
 		unless(func(e entry) bool {
 			return !reached(e, func(bits int, p netip.Prefix) bool { return bits <= p.Bits() })
@@ -74,11 +74,11 @@ func TestPick(t *testing.T) {
 			var got []int
 			left := maps.Clone(rank)
 			for _, p := range table.pick(nil, es, client, most) {
-				r, is := left[es[p.at].data]
+				r, is := left[es[p.index].data]
 				if !is {
-					t.Fatalf("picked %+v, which is a duplicate or excluded", es[p.at])
+					t.Fatalf("picked %+v, which is a duplicate or excluded", es[p.index])
 				}
-				delete(left, es[p.at].data)
+				delete(left, es[p.index].data)
 				got = append(got, r)
 			}
 			if !slices.Equal(got, want) {
@@ -91,7 +91,7 @@ func TestPick(t *testing.T) {
 // Entries of the same rank are equally likely at each position in an answer, whether or not all of them fit.
 func TestPickIsFair(t *testing.T) {
 	const n, rounds = 40, 20000
-	table := &Table{hosts: &hosts{list: []hostState{{}, {HostState: HostState{Rank: 1}}}}}
+	table := &Table{hosts: &hostList{list: []hostState{{}, {HostState: HostState{Rank: 1}}}}}
 	var es []entry
 	for i := range n {
 		es = append(es, entry{data: string(rune('A' + i)), host: uint16(i % 2)})
@@ -101,7 +101,7 @@ func TestPickIsFair(t *testing.T) {
 		var at [n][n]int // how often each entry was at each position
 		for range rounds {
 			for place, p := range table.pick(nil, es, nil, most) {
-				at[p.at][place]++
+				at[p.index][place]++
 			}
 		}
 
@@ -128,9 +128,9 @@ func TestReplyWithNoRoomIsTruncated(t *testing.T) {
 	table := testTable()
 	f := table.find([]byte("\x04many\x04weft\x05local\x00"))
 	for limit := range 3 {
-		w := writer{limit: limit}
-		if !w.all(table, &query{qtype: miekg.TypeA}, f.node, toQuestion) || !w.truncated {
-			t.Errorf("limit of %d bytes: truncated %v, %d answers; want a truncated reply", limit, w.truncated, w.an)
+		w := replyWriter{maxSize: limit}
+		if !w.appendAnswers(table, &query{qtype: miekg.TypeA}, f.node, questionPointer) || !w.truncated {
+			t.Errorf("limit of %d bytes: truncated %v, %d answers; want a truncated reply", limit, w.truncated, w.answerCount)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func tableOfService(t testing.TB, n int) *Table {
 // Clients can query the rest.
 func TestAddressesOfManyTargets(t *testing.T) {
 	s, addr := start(t, Options{})
-	for n, most := range map[int]int{20: 20, 300: maxTargets} {
+	for n, most := range map[int]int{20: 20, 300: maxSRVTargets} {
 		s.SetTable(tableOfService(t, n))
 		m := ask(t, "tcp", addr, question("_http._tcp.weft.local.", miekg.TypeSRV))
 		if m.Truncated || len(m.Answer) != n || len(m.Extra) != most {

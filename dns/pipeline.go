@@ -19,53 +19,53 @@ import (
 // limit. It is below maxPerSource, so that a burst of pipelined queries is delayed rather than failed.
 const maxPipelined = 100
 
-// writeInTurn is how long a blocked write may hold up the client's other connections before it gives up its
+// turnWriteTimeout is how long a blocked write may hold up the client's other connections before it gives up its
 // turn.
-const writeInTurn = 10 * time.Millisecond
+const turnWriteTimeout = 10 * time.Millisecond
 
-// streams serves a TCP listener until it is closed or ctx is cancelled. Connections that are not allowed or
+// serveListener serves a TCP listener until it is closed or ctx is cancelled. Connections that are not allowed or
 // exceed the limits are closed immediately.
-func (s *tcpServer) streams(ctx context.Context, l net.Listener, by answerer) error {
+func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, by answerer) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // runs before the wait
 
 	for {
-		conn, err := accept(l)
+		conn, err := acceptWithRetry(l)
 		if err != nil {
 			return err
 		}
 
-		src := source(conn.RemoteAddr())
+		src := sourceAddr(conn.RemoteAddr())
 		// Refused clients must not use up connection slots.
-		if !by.admits(src) {
+		if !by.admit(src) {
 			conn.Close()
 			continue
 		}
-		client := s.clients.join(src, s.tcp)
+		client := s.clients.addConn(src, s.limits)
 		if client == nil {
 			conn.Close()
 			continue
 		}
 
 		conns.Go(func() {
-			defer s.clients.leave(src)
+			defer s.clients.removeConn(src)
 			s.serveConn(ctx, by, conn, src, client)
 		})
 	}
 }
 
-// stream is one TCP connection. Replies are sent out of order (RFC 7766, 6.2.1.1), so a mesh name never waits
+// tcpConn is one TCP connection. Replies are sent out of order (RFC 7766, 6.2.1.1), so a mesh name never waits
 // for a forwarded query.
-type stream struct {
-	conn   net.Conn
-	limit  time.Duration // write timeout for one reply
-	client *tcpClient
-	end    func() // cancels serveConn
+type tcpConn struct {
+	conn         net.Conn
+	writeTimeout time.Duration // write timeout for one reply
+	client       *tcpClient
+	cancel       func() // cancels serveConn
 
-	mu  sync.Mutex // guards the field below, and is held while a reply is written; it is taken before the turn
-	out []byte
+	mu     sync.Mutex // guards the field below, and is held while a reply is written; it is taken before the turn
+	framed []byte
 }
 
 // serveConn answers the queries on a connection until it is idle for too long, finishes the pending ones, and
@@ -80,10 +80,10 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 	defer context.AfterFunc(ctx, func() { conn.SetReadDeadline(past) })()
 
 	r := bufio.NewReader(conn)
-	w := &stream{conn: conn, limit: s.tcp.write, client: client, end: cancel}
+	w := &tcpConn{conn: conn, writeTimeout: s.limits.writeTimeout, client: client, cancel: cancel}
 	var q query
 	var packet, reply []byte
-	for wait := s.tcp.first; ; wait = s.tcp.idle {
+	for wait := s.limits.firstQueryTimeout; ; wait = s.limits.idleTimeout {
 		conn.SetReadDeadline(time.Now().Add(wait))
 		// The new deadline may have overwritten the one that was set on cancellation.
 		if ctx.Err() != nil {
@@ -94,15 +94,15 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 			return
 		}
 
-		w.begin()
+		w.takeTurn()
 		var ok bool
 		if reply, ok = by.answerInline(reply, &q, packet, src); ok {
-			w.write(reply)
+			w.writeAndEndTurn(reply)
 			continue
 		}
 
-		later, reply := by.handle(packet, src, false)
-		w.write(reply)
+		later, reply := by.handlePacket(packet, src, false)
+		w.writeAndEndTurn(reply)
 		if later == nil {
 			continue
 		}
@@ -115,8 +115,8 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 		pending.Go(func() {
 			defer func() { <-client.pending }()
 			if reply := later(ctx); reply != nil {
-				w.begin()
-				w.write(reply)
+				w.takeTurn()
+				w.writeAndEndTurn(reply)
 			}
 		})
 	}
@@ -131,13 +131,13 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 		return b, false
 	}
 
-	q.size, q.subnets = miekg.MaxMsgSize, s.subnets(src)
-	q.confined = s.confined(src)
-	return s.known(b, q)
+	q.maxReplySize, q.subnets = miekg.MaxMsgSize, s.subnetsOf(src)
+	q.confined = s.isConfined(src)
+	return s.answerFromTable(b, q)
 }
 
-// known answers a query into b, if the table alone can.
-func (s *Server) known(b []byte, q *query) ([]byte, bool) {
+// answerFromTable answers a query into b, if the table alone can.
+func (s *Server) answerFromTable(b []byte, q *query) ([]byte, bool) {
 	b, _, ok := s.table.Load().answer(b[:0], q, s.ttl)
 	if ok {
 		s.countFailure(b)
@@ -163,34 +163,34 @@ func readMessage(r io.Reader, b []byte) ([]byte, error) {
 	return b[:n], err
 }
 
-// begin waits for the connection's turn. write releases it.
-func (w *stream) begin() {
+// takeTurn waits for the connection's turn. write releases it.
+func (w *tcpConn) takeTurn() {
 	w.mu.Lock()
 	w.client.turn.Lock()
 }
 
-// write sends a reply, if there is one. On a timeout it closes the connection, because a partial message
+// writeAndEndTurn sends a reply, if there is one. On a timeout it closes the connection, because a partial message
 // would break the framing.
-func (w *stream) write(reply []byte) {
+func (w *tcpConn) writeAndEndTurn(reply []byte) {
 	defer w.mu.Unlock()
 	if reply == nil {
 		w.client.turn.Unlock()
 		return
 	}
 
-	w.out = append(binary.BigEndian.AppendUint16(w.out[:0], uint16(len(reply))), reply...)
+	w.framed = append(binary.BigEndian.AppendUint16(w.framed[:0], uint16(len(reply))), reply...)
 	now := time.Now()
-	w.conn.SetWriteDeadline(now.Add(min(writeInTurn, w.limit)))
-	n, err := w.conn.Write(w.out)
+	w.conn.SetWriteDeadline(now.Add(min(turnWriteTimeout, w.writeTimeout)))
+	n, err := w.conn.Write(w.framed)
 	w.client.turn.Unlock()
 
 	// A slow write continues without the turn: see writeInTurn.
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		w.conn.SetWriteDeadline(now.Add(w.limit))
-		_, err = w.conn.Write(w.out[n:])
+		w.conn.SetWriteDeadline(now.Add(w.writeTimeout))
+		_, err = w.conn.Write(w.framed[n:])
 	}
 	if err != nil {
-		w.end()
+		w.cancel()
 		w.conn.Close()
 	}
 }

@@ -37,7 +37,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	s, addr := start(t, Options{})
 	one, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("127.0.0.2")
 
-	client := s.clients.join(one, s.tcp)
+	client := s.clients.addConn(one, s.limits)
 	client.turn.Lock()
 	var waiting []*miekg.Conn
 	for range 3 {
@@ -65,7 +65,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	}
 
 	client.turn.Unlock()
-	s.clients.leave(one)
+	s.clients.removeConn(one)
 	for i, c := range waiting {
 		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 			t.Errorf("waiting connection %d got %v, %v; want one answer", i, m, err)
@@ -75,7 +75,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	await(t, "all turns are given up", func() bool {
 		s.clients.mu.Lock()
 		defer s.clients.mu.Unlock()
-		return s.clients.of[one] == nil
+		return s.clients.byAddr[one] == nil
 	})
 }
 
@@ -83,7 +83,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 // later, no reply is missing.
 func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	s := newServer(t, Options{})
-	s.tcp.write = time.Minute
+	s.limits.writeTimeout = time.Minute
 	addr := listen(t, s)
 	run(t, s)
 	one := netip.MustParseAddr("127.0.0.1")

@@ -10,10 +10,10 @@ import (
 	"weft/internal/prefixes"
 )
 
-// notGlobal lists the ranges that are not globally reachable (RFC 6890 and the IANA registries), and the
+// nonGlobalRanges lists the ranges that are not globally reachable (RFC 6890 and the IANA registries), and the
 // deprecated IPv6 site-local range (RFC 3879). Only part of 192.0.0.0/24 is included, because 192.0.0.170 is
 // used for NAT64 discovery (RFC 7050).
-var notGlobal = mustPrefixes(
+var nonGlobalRanges = mustPrefixes(
 	"0.0.0.0/8", "10.0.0.0/8", sharedSpace.String(), "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12",
 	"192.0.0.0/29", "192.0.2.0/24", "192.168.0.0/16", "198.18.0.0/15", "198.51.100.0/24", "203.0.113.0/24",
 	"240.0.0.0/4",
@@ -21,9 +21,9 @@ var notGlobal = mustPrefixes(
 	"fc00::/7", "fe80::/10", "fec0::/10",
 )
 
-// embedding lists the IPv6 prefixes that are followed by an embedded IPv4 address: NAT64 (RFC 6052), 6to4
+// ipv4Embeddings lists the IPv6 prefixes that are followed by an embedded IPv4 address: NAT64 (RFC 6052), 6to4
 // (RFC 3056), and IPv4-compatible and IPv4-mapped addresses (RFC 4291, 2.5.5), which also cover :: and ::1.
-var embedding = mustPrefixes("64:ff9b::/96", "2002::/16", "::/96", "::ffff:0:0/96")
+var ipv4Embeddings = mustPrefixes("64:ff9b::/96", "2002::/16", "::/96", "::ffff:0:0/96")
 
 func mustPrefixes(text ...string) (ps []netip.Prefix) {
 	for _, s := range text {
@@ -33,14 +33,14 @@ func mustPrefixes(text ...string) (ps []netip.Prefix) {
 }
 
 // isGlobal reports whether a result of [unwrapIPv4] is globally reachable.
-func isGlobal(a netip.Addr) bool { return !prefixes.AnyContains(notGlobal, a) }
+func isGlobal(a netip.Addr) bool { return !prefixes.AnyContains(nonGlobalRanges, a) }
 
 // unwrapIPv4 returns the IPv4 address embedded in a, or a itself.
 func unwrapIPv4(a netip.Addr) netip.Addr {
 	if !a.Is6() {
 		return a
 	}
-	for _, p := range embedding {
+	for _, p := range ipv4Embeddings {
 		if p.Contains(a) {
 			b := a.As16()
 			return netip.AddrFrom4([4]byte(b[p.Bits()/8:]))

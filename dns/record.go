@@ -46,8 +46,8 @@ func (r Record) rrtype() uint16 {
 	return miekg.TypeCNAME
 }
 
-// checked returns the record in canonical form, or an error if it is not valid in the domain.
-func (r Record) checked(domain string) (Record, error) {
+// canonicalIn returns the record in canonical form, or an error if it is not valid in the domain.
+func (r Record) canonicalIn(domain string) (Record, error) {
 	name, err := ValidPattern(r.Name, domain)
 	if err != nil {
 		return r, err
@@ -77,12 +77,12 @@ func (r Record) checked(domain string) (Record, error) {
 
 // entry is a record as it is stored in a node.
 type entry struct {
-	data  string // RDATA, names in it uncompressed
-	owner string
-	rtype uint16
-	host  uint16 // index into the table's hosts
-	down  bool
-	bits  uint8 // prefix length of the address's subnet; zero for the default
+	data      string // RDATA, names in it uncompressed
+	owner     string
+	rtype     uint16
+	host      uint16 // index into the table's hosts
+	down      bool
+	prefixLen uint8 // prefix length of the address's subnet; zero for the default
 }
 
 // compare orders entries. It ignores health and subnet, which are not part of a record's identity.
@@ -101,7 +101,7 @@ func (r Record) rdata() string {
 	case miekg.TypeA, miekg.TypeAAAA:
 		return string(r.Addr.AsSlice())
 	case miekg.TypeSRV: // RFC 2782: priority, weight, port, target
-		b := binary.BigEndian.AppendUint16(make([]byte, 2, srvFixed+len(r.Target)+1), srvWeight)
+		b := binary.BigEndian.AppendUint16(make([]byte, 2, srvFixedLen+len(r.Target)+1), srvWeight)
 		b = binary.BigEndian.AppendUint16(b, r.Port)
 		return string(appendWire(b, r.Target))
 	case miekg.TypeTXT:
@@ -110,9 +110,9 @@ func (r Record) rdata() string {
 	return toWire(r.Target)
 }
 
-// record is the inverse of rdata. It returns false for the derived PTR entries.
-func (e entry) record(name string, host string) (Record, bool) {
-	rec := Record{Name: fromWire(name), Owner: e.owner, Host: host, Down: e.down, Subnet: e.bits}
+// toRecord is the inverse of rdata. It returns false for the derived PTR entries.
+func (e entry) toRecord(name string, host string) (Record, bool) {
+	rec := Record{Name: fromWire(name), Owner: e.owner, Host: host, Down: e.down, Subnet: e.prefixLen}
 	switch e.rtype {
 	case miekg.TypeA, miekg.TypeAAAA:
 		rec.Addr, _ = netip.AddrFromSlice([]byte(e.data))

@@ -16,7 +16,7 @@ func (t *Table) Registered(name string) (rs []Record) {
 	}
 
 	for _, x := range n.entries {
-		if r, ok := x.record(wire, t.hosts.list[x.host].name); ok {
+		if r, ok := x.toRecord(wire, t.hosts.list[x.host].name); ok {
 			rs = append(rs, r)
 		}
 	}
@@ -34,7 +34,7 @@ func (t *Table) SameAt(other *Table, name string) bool {
 func (t *Table) Domain() string { return t.domain }
 
 // Subnet returns the default subnet: see [Edit.SetSubnet].
-func (t *Table) Subnet() netip.Prefix { return t.subnet }
+func (t *Table) Subnet() netip.Prefix { return t.defaultSubnet }
 
 // Host returns the state of a host: see [Edit.SetHost].
 func (t *Table) Host(host string) HostState {

@@ -18,35 +18,35 @@ const (
 	systemdConf   = "/run/systemd/resolve/resolv.conf"
 	maxServers    = 6
 	maxResolvConf = 64 << 10
-	// recheck is the minimum interval between reads of the files.
-	recheck = time.Second
+	// recheckInterval is the minimum interval between reads of the files.
+	recheckInterval = time.Second
 )
 
-// upstream provides the upstream servers, either configured or from resolv.conf.
-type upstream struct {
-	fixed         []netip.AddrPort // nil: use the files
-	conf, systemd string
-	recheck       time.Duration
-	own           func() []netip.AddrPort
-	changed       func() // called when the files name other servers than before; may be nil
-	log           *slog.Logger
+// upstreamList provides the upstream servers, either configured or from resolv.conf.
+type upstreamList struct {
+	fixed                 []netip.AddrPort // nil: use the files
+	confPath, systemdPath string
+	recheckInterval       time.Duration
+	ownAddrs              func() []netip.AddrPort
+	onChange              func() // called when the files name other servers than before; may be nil
+	log                   *slog.Logger
 
-	mu     sync.Mutex // guards the fields below
-	read   time.Time
-	raw    []byte // both files, as last read
-	usable []netip.AddrPort
+	mu        sync.Mutex // guards the fields below
+	lastRead  time.Time
+	raw       []byte // both files, as last read
+	fromFiles []netip.AddrPort
 }
 
-func newUpstream(fixed []netip.AddrPort, conf string, own func() []netip.AddrPort, log *slog.Logger) *upstream {
+func newUpstreamList(fixed []netip.AddrPort, conf string, own func() []netip.AddrPort, log *slog.Logger) *upstreamList {
 	if conf == "" {
 		conf = defaultResolvConf
 	}
-	return &upstream{fixed: fixed, conf: conf, systemd: systemdConf, recheck: recheck, own: own, log: log}
+	return &upstreamList{fixed: fixed, confPath: conf, systemdPath: systemdConf, recheckInterval: recheckInterval, ownAddrs: own, log: log}
 }
 
 // servers returns the upstream servers in order, except this server itself. The files are polled rather than
 // watched, because they may be replaced by a rename, a bind mount or a network file system.
-func (u *upstream) servers() []netip.AddrPort {
+func (u *upstreamList) servers() []netip.AddrPort {
 	if u.fixed != nil {
 		return u.withoutSelf(u.fixed)
 	}
@@ -54,29 +54,29 @@ func (u *upstream) servers() []netip.AddrPort {
 
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.withoutSelf(u.usable)
+	return u.withoutSelf(u.fromFiles)
 }
 
 // refresh rereads the files if recheck has passed.
-func (u *upstream) refresh() {
+func (u *upstreamList) refresh() {
 	if u.fixed != nil {
 		return
 	}
 
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if now := time.Now(); u.read.IsZero() || now.Sub(u.read) >= u.recheck {
-		u.read = now
+	if now := time.Now(); u.lastRead.IsZero() || now.Sub(u.lastRead) >= u.recheckInterval {
+		u.lastRead = now
 		u.loadLocked()
 	}
 }
 
 // loadLocked reads the files. After a read error it keeps the previous servers.
-func (u *upstream) loadLocked() {
-	raw, err := readConf(u.conf)
+func (u *upstreamList) loadLocked() {
+	raw, err := readConf(u.confPath)
 	if err != nil {
 		if u.raw == nil {
-			u.log.Warn("cannot read the upstream DNS servers", "path", u.conf, "err", err)
+			u.log.Warn("cannot read the upstream DNS servers", "path", u.confPath, "err", err)
 			u.raw = []byte{}
 		}
 		return
@@ -86,7 +86,7 @@ func (u *upstream) loadLocked() {
 	if slices.ContainsFunc(servers, isSystemdStub) {
 		// Query the servers behind the systemd-resolved stub directly, since the stub could forward back
 		// here.
-		if more, err := readConf(u.systemd); err == nil {
+		if more, err := readConf(u.systemdPath); err == nil {
 			raw = append(append(raw, '\n'), more...)
 			servers = slices.Concat(parseResolvConf(more), slices.DeleteFunc(servers, isSystemdStub))
 		}
@@ -102,14 +102,14 @@ func (u *upstream) loadLocked() {
 		}
 	}
 
-	if u.raw == nil || !slices.Equal(usable, u.usable) {
-		u.log.Info("using upstream DNS servers", "path", u.conf, "servers", usable)
+	if u.raw == nil || !slices.Equal(usable, u.fromFiles) {
+		u.log.Info("using upstream DNS servers", "path", u.confPath, "servers", usable)
 		// The servers of another network may have other answers.
-		if u.raw != nil && u.changed != nil {
-			u.changed()
+		if u.raw != nil && u.onChange != nil {
+			u.onChange()
 		}
 	}
-	u.raw, u.usable = raw, usable
+	u.raw, u.fromFiles = raw, usable
 }
 
 // SearchDomains returns this host's search list, from the last "search" or "domain" line of resolv.conf(5).
@@ -170,7 +170,7 @@ func parseResolvConf(raw []byte) []netip.Addr {
 }
 
 // withoutSelf removes this server's own addresses, which would form a loop.
-func (u *upstream) withoutSelf(servers []netip.AddrPort) []netip.AddrPort {
-	own := u.own()
+func (u *upstreamList) withoutSelf(servers []netip.AddrPort) []netip.AddrPort {
+	own := u.ownAddrs()
 	return slices.DeleteFunc(slices.Clone(servers), func(a netip.AddrPort) bool { return slices.Contains(own, a) })
 }

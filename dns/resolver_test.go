@@ -50,13 +50,13 @@ func TestCacheLifetime(t *testing.T) {
 		{reply("x.", "x. 60 IN A 192.0.2.1", "x. 30 IN A 192.0.2.2"), 30},
 		{reply("x.", "x. 20 IN CNAME y.", "y. 30 IN A 192.0.2.2"), 20},
 		{reply("x.", "x. 0 IN A 192.0.2.1"), 0},
-		{reply("x.", "x. 4000000 IN A 192.0.2.1"), maxFresh},
+		{reply("x.", "x. 4000000 IN A 192.0.2.1"), maxPositiveTTL},
 		{reply("x.", "x. 4294967295 IN A 192.0.2.1"), 0},
 		{reply("x.example.com.", soa), 60},
 		{reply("x.example.com.", "x.example.com. 20 IN CNAME y.example.com.", soa), 20},
 		{nx, 60}, {bare, 0}, {reply("x."), 0}, {cut, 0}, {fails, 0},
 	} {
-		if got, ok := lifetime(c.m); ok != (c.want > 0) || (ok && got != c.want) {
+		if got, ok := cacheTTL(c.m); ok != (c.want > 0) || (ok && got != c.want) {
 			t.Errorf("case %d: cache lifetime = %d, %v; want %d", i, got, ok, c.want)
 		}
 	}
@@ -78,10 +78,10 @@ func TestCache(t *testing.T) {
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(0, 50).Draw(t, "seconds")) * time.Second)
 			name := rapid.SampledFrom([]string{"a.", "b.", "c."}).Draw(t, "name")
-			k := keyOf(question(name, miekg.TypeA))
+			k := cacheKeyOf(question(name, miekg.TypeA))
 			if rapid.Bool().Draw(t, "put") {
 				p := put{now, rapid.Uint32Range(1, 100).Draw(t, "ttl"), fmt.Sprintf("192.0.2.%d", rapid.IntRange(1, 200).Draw(t, "ip"))}
-				c.put(newCached(k, reply(name, fmt.Sprintf("%s %d IN A %s", name, p.ttl, p.ip)), now))
+				c.put(newCacheEntry(k, reply(name, fmt.Sprintf("%s %d IN A %s", name, p.ttl, p.ip)), now))
 				model[name] = p
 				continue
 			}
@@ -111,8 +111,8 @@ func TestCache(t *testing.T) {
 	for name, soa := range map[string]string{"low.": "3600 IN SOA ns. root. 1 2 3 4 300", "high.": "300 IN SOA ns. root. 1 2 3 4 3600"} {
 		m := reply(name, ". "+soa)
 		m.Rcode = miekg.RcodeNameError
-		k := keyOf(question(name, miekg.TypeA))
-		c.put(newCached(k, m, now))
+		k := cacheKeyOf(question(name, miekg.TypeA))
+		c.put(newCacheEntry(k, m, now))
 		m, fresh, _ := c.get(k, now.Add(299*time.Second))
 		if _, still, _ := c.get(k, now.Add(300*time.Second)); !fresh || still || m.Ns[0].Header().Ttl != 1 {
 			t.Errorf("fresh = %v after 299 s and %v after 300 s, reply %v; want true, false and the TTL 1",
@@ -123,29 +123,29 @@ func TestCache(t *testing.T) {
 	c = newCache()
 	for i := range maxCached + 100 {
 		name := fmt.Sprintf("n%d.", i)
-		c.put(newCached(keyOf(question(name, miekg.TypeA)), reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
+		c.put(newCacheEntry(cacheKeyOf(question(name, miekg.TypeA)), reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
 		// This name is used frequently, so it is not evicted.
-		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now())
+		c.get(cacheKeyOf(question("n0.", miekg.TypeA)), time.Now())
 	}
 	if c.entries.Len() > maxCached || c.bytes > maxCachedBytes {
 		t.Errorf("the cache has %d entries and %d bytes, want at most %d and %d",
 			c.entries.Len(), c.bytes, maxCached, maxCachedBytes)
 	}
-	if !c.entries.Contains(keyOf(question("n0.", miekg.TypeA))) || c.entries.Contains(keyOf(question("n1.", miekg.TypeA))) {
+	if !c.entries.Contains(cacheKeyOf(question("n0.", miekg.TypeA))) || c.entries.Contains(cacheKeyOf(question("n1.", miekg.TypeA))) {
 		t.Error("the cache did not evict the least recently used entry")
 	}
-	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now().Add(maxStale+2*time.Minute)); m != nil {
+	if m, _, _ := c.get(cacheKeyOf(question("n0.", miekg.TypeA)), time.Now().Add(maxStale+2*time.Minute)); m != nil {
 		t.Error("the cache entry never expired")
 	}
 
 	c.clear()
-	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()); m != nil || c.bytes != 0 {
+	if m, _, _ := c.get(cacheKeyOf(question("n0.", miekg.TypeA)), time.Now()); m != nil || c.bytes != 0 {
 		t.Error("the entry is still cached after the cache was cleared")
 	}
 }
 
 // kept returns the replies in a cache.
-func kept(c *cache) (es []*cached) {
+func kept(c *cache) (es []*cacheEntry) {
 	for _, k := range c.entries.Keys() {
 		e, _ := c.entries.Peek(k)
 		es = append(es, e)
@@ -223,7 +223,7 @@ func TestCachedAnswers(t *testing.T) {
 	dead.Store(true)
 	s.resolver.cache.mu.Lock()
 	for _, e := range kept(s.resolver.cache) {
-		e.since = e.since.Add(-time.Hour)
+		e.storedAt = e.storedAt.Add(-time.Hour)
 	}
 	s.resolver.cache.mu.Unlock()
 	m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA))
@@ -236,7 +236,7 @@ func TestCachedAnswers(t *testing.T) {
 
 	dead.Store(false)
 	s.resolver.mu.Lock()
-	clear(s.resolver.failed)
+	clear(s.resolver.failures)
 	s.resolver.mu.Unlock()
 	// A slow machine gets a stale answer at first.
 	await(t, "they are heard again", func() bool {
@@ -263,11 +263,11 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 	// since expires the cached failures, and gives all cached answers this age.
 	since := func(d time.Duration) {
 		s.resolver.mu.Lock()
-		clear(s.resolver.failed)
+		clear(s.resolver.failures)
 		s.resolver.mu.Unlock()
 		s.resolver.cache.mu.Lock()
 		for _, e := range kept(s.resolver.cache) {
-			e.since = time.Now().Add(-d)
+			e.storedAt = time.Now().Add(-d)
 		}
 		s.resolver.cache.mu.Unlock()
 	}
@@ -284,9 +284,9 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		n := asked.Load()
 		s.resolver.mu.Lock()
 		// Keep the failures cached, however slow this machine is.
-		for k, f := range s.resolver.failed {
+		for k, f := range s.resolver.failures {
 			f.at = time.Now().Add(time.Hour)
-			s.resolver.failed[k] = f
+			s.resolver.failures[k] = f
 		}
 		s.resolver.mu.Unlock()
 		for range 5 {
@@ -330,7 +330,7 @@ func TestHotNamesArePrefetched(t *testing.T) {
 	ask(t, "udp", addr, q)
 
 	s.resolver.cache.mu.Lock()
-	kept(s.resolver.cache)[0].since = time.Now().Add(-95 * time.Second)
+	kept(s.resolver.cache)[0].storedAt = time.Now().Add(-95 * time.Second)
 	s.resolver.cache.mu.Unlock()
 	for range prefetchHits {
 		if m := ask(t, "udp", addr, q); len(m.Answer) != 1 || (m.Answer[0].Header().Ttl > 5 && asked.Load() < 2) {
@@ -454,11 +454,11 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	}
 	await(t, "all have asked", func() bool { return s.Counters().Forwarded >= 20 })
 
-	src := client{addr: netip.MustParseAddr("10.32.0.1")}
+	src := querySource{addr: netip.MustParseAddr("10.32.0.1")}
 	s.resolver.mu.Lock()
-	s.resolver.sources[src] = maxPerSource
+	s.resolver.flightsBySource[src] = maxFlightsPerSource
 	s.resolver.mu.Unlock()
-	if _, err := s.resolver.ask(context.Background(), question("greedy.example.com.", miekg.TypeA), src); err != errBusy {
+	if _, err := s.resolver.resolve(context.Background(), question("greedy.example.com.", miekg.TypeA), src); err != errBusy {
 		t.Errorf("a query of a client at its limit returned %v, want errBusy", err)
 	}
 
@@ -482,15 +482,15 @@ func FuzzCache(f *testing.F) {
 		if len(packet) > 1 {
 			q.Id = uint16(packet[0])<<8 | uint16(packet[1])
 		}
-		m, err := match(q, packet)
+		m, err := parseReplyTo(q, packet)
 		if err != nil || len(m.Question) != 1 {
 			return
 		}
 
 		c := newCache()
 		now := time.Now()
-		k := keyOf(q)
-		e := newCached(k, m, now)
+		k := cacheKeyOf(q)
+		e := newCacheEntry(k, m, now)
 		if e == nil {
 			return
 		}
@@ -499,12 +499,12 @@ func FuzzCache(f *testing.F) {
 		if got == nil {
 			return
 		}
-		ttl, _ := lifetime(m)
+		ttl, _ := cacheTTL(m)
 		if fresh != (age%(2*86400) < ttl) {
 			t.Errorf("at the age %d s with the TTL %d s: fresh = %v, want %v", age, ttl, fresh, !fresh)
 		}
 
-		p, err := finish(relay(q, got), q, true)
+		p, err := packReply(relayedReply(q, got), q, true)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -596,7 +596,7 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 				A:   net.IPv4(192, 0, byte(j), byte(i)).To4(),
 			})
 		}
-		c.put(newCached(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, m, now))
+		c.put(newCacheEntry(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, m, now))
 	}
 
 	if c.entries.Len() < 10 {

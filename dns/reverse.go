@@ -46,11 +46,11 @@ func Reverses(domain string, p netip.Prefix) bool {
 	})
 }
 
-// pointers appends the PTR records of an address in a fixed order, since most clients use only the
+// appendPTRs appends the PTR records of an address in a fixed order, since most clients use only the
 // first: a name that only its container has, the container's canonical name, its other names, and then names
 // without a container.
-func (w *writer) pointers(t *Table, n *node, owner uint16) {
-	entries := n.of(miekg.TypePTR)
+func (w *replyWriter) appendPTRs(t *Table, n *node, owner uint16) {
+	entries := n.entriesOf(miekg.TypePTR)
 	var ordered [8]*entry
 	shown := ordered[:0]
 	for rank := range 3 {
@@ -63,7 +63,7 @@ func (w *writer) pointers(t *Table, n *node, owner uint16) {
 
 	var buf [8]string
 	names := buf[:0]
-	if own := t.ownName(shown); own != "" {
+	if own := t.uniqueName(shown); own != "" {
 		names = append(names, own)
 	}
 	for _, e := range shown {
@@ -73,17 +73,17 @@ func (w *writer) pointers(t *Table, n *node, owner uint16) {
 	}
 
 	for _, name := range names {
-		if w.record(owner, miekg.TypePTR, name) == 0 {
+		if w.appendRecord(owner, miekg.TypePTR, name) == 0 {
 			return
 		}
 	}
 }
 
-// ownName returns the first name in a container's PTR records that no other container has, or else ID.NAME. Cluster
+// uniqueName returns the first name in a container's PTR records that no other container has, or else ID.NAME. Cluster
 // software names its peers by their reverse names, and replicas on different hosts often share all of theirs.
-func (t *Table) ownName(pointers []*entry) string {
+func (t *Table) uniqueName(pointers []*entry) string {
 	for _, e := range pointers {
-		if e.owner != "" && t.onlyOf(e.data, e.owner) {
+		if e.owner != "" && t.resolvesOnlyTo(e.data, e.owner) {
 			return e.data
 		}
 	}
@@ -97,27 +97,27 @@ func (t *Table) ownName(pointers []*entry) string {
 // findReplica resolves a query for ID.NAME to the addresses of that container at NAME. Hosts announce such a name only
 // for containers that have SRV records or several names.
 func (t *Table) findReplica(q *query) (lookupResult, bool) {
-	if len(q.lower) <= 1+shortIDLen+1 || q.lower[0] != shortIDLen {
+	if len(q.lowerName) <= 1+shortIDLen+1 || q.lowerName[0] != shortIDLen {
 		return lookupResult{}, false
 	}
-	result := t.find(q.lower[1+shortIDLen:])
-	if result.node == nil || result.short {
+	result := t.find(q.lowerName[1+shortIDLen:])
+	if result.node == nil || result.isShort {
 		return lookupResult{}, false
 	}
 
-	entries := q.view.entries[:0]
+	entries := q.scratchNode.entries[:0]
 	for _, e := range result.node.entries {
-		if (e.rtype == miekg.TypeA || e.rtype == miekg.TypeAAAA) && e.owner == string(q.lower[1:1+shortIDLen]) &&
+		if (e.rtype == miekg.TypeA || e.rtype == miekg.TypeAAAA) && e.owner == string(q.lowerName[1:1+shortIDLen]) &&
 			!t.hosts.list[e.host].Hidden {
 			entries = append(entries, e)
 		}
 	}
 
 	// Without a name, the node has no virtual IP.
-	q.view.name, q.view.entries = "", entries
-	result.node = &q.view
-	if result.zone != unknownZone {
-		result.zone += 1 + shortIDLen
+	q.scratchNode.name, q.scratchNode.entries = "", entries
+	result.node = &q.scratchNode
+	if result.zoneOffset != unknownZone {
+		result.zoneOffset += 1 + shortIDLen
 	}
 	return result, len(entries) > 0
 }

@@ -13,17 +13,17 @@ import (
 var addressTypes = []uint16{miekg.TypeA, miekg.TypeAAAA, miekg.TypeHTTPS, miekg.TypeSVCB}
 
 // rewriteOrForward answers a query for a name outside the table: see Options.Rewrite. Nil means no reply.
-func (s *Server) rewriteOrForward(ctx context.Context, req *miekg.Msg, src client) *miekg.Msg {
+func (s *Server) rewriteOrForward(ctx context.Context, req *miekg.Msg, src querySource) *miekg.Msg {
 	question := req.Question[0]
 	target := ""
-	if s.rewrite != nil && slices.Contains(addressTypes, question.Qtype) {
-		target = s.rewrite(src.addr, question.Name)
+	if s.rewriteTarget != nil && slices.Contains(addressTypes, question.Qtype) {
+		target = s.rewriteTarget(src.addr, question.Name)
 	}
 	if target == "" {
 		return s.forward(ctx, req, src)
 	}
 
-	if addrs := s.table.Load().LookupReachable(s.subnets(src.addr), target); len(addrs) > 0 {
+	if addrs := s.table.Load().LookupReachable(s.subnetsOf(src.addr), target); len(addrs) > 0 {
 		return s.rewrittenReply(req, addrs)
 	}
 
@@ -59,7 +59,7 @@ func (t *Table) LookupReachable(subnets []netip.Prefix, name string) (addrs []ne
 	// The table answers an actual query, so that the result cannot differ from what the client would resolve itself.
 	q := query{subnets: subnets, confined: len(subnets) > 0}
 	m := new(miekg.Msg).SetQuestion(miekg.Fqdn(name), miekg.TypeA)
-	if !q.of(m, false) {
+	if !q.fromMsg(m, false) {
 		return nil
 	}
 	packed, _, ok := t.answer(nil, &q, 0)

@@ -8,7 +8,7 @@ import (
 )
 
 func TestPickAvoidsHostsWithoutRouter(t *testing.T) {
-	table := &Table{hosts: &hosts{list: []hostState{{}, {HostState: HostState{RouterDown: true}}}}}
+	table := &Table{hosts: &hostList{list: []hostState{{}, {HostState: HostState{RouterDown: true}}}}}
 	on := func(hosts ...uint16) (es []entry) {
 		for i, h := range hosts {
 			es = append(es, entry{data: fmt.Sprint("abc", i), rtype: miekg.TypeA, owner: "c", host: h})
@@ -16,7 +16,7 @@ func TestPickAvoidsHostsWithoutRouter(t *testing.T) {
 		return es
 	}
 
-	if ps := table.pick(nil, on(1, 0, 1), nil, 10); len(ps) != 1 || ps[0].at != 1 {
+	if ps := table.pick(nil, on(1, 0, 1), nil, 10); len(ps) != 1 || ps[0].index != 1 {
 		t.Errorf("with a replica on another host, picked %v, want only that replica", ps)
 	}
 	if ps := table.pick(nil, on(1, 1), nil, 10); len(ps) != 2 {

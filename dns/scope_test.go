@@ -233,7 +233,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 	table := NewTable("weft.local", nil, names)
 
 	for _, r := range names {
-		if table.withID([]byte(labelsOf(webID))) == nil {
+		if table.findByID([]byte(wireLabels(webID))) == nil {
 			t.Errorf("the ID was removed before its name %s", r.Name)
 		}
 		e := table.Edit()
@@ -245,7 +245,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 		table = next
 	}
 
-	if table.withID([]byte(labelsOf(webID))) != nil || table.subnetted != 0 {
+	if table.findByID([]byte(wireLabels(webID))) != nil || table.nonDefaultEntries != 0 {
 		t.Error("the ID remains after all its names were removed")
 	}
 }
@@ -357,14 +357,14 @@ func TestNeighboursAreCached(t *testing.T) {
 }
 
 func TestVerdictsExpire(t *testing.T) {
-	var vs verdicts
+	var vs verdictCache
 	name, began := []byte("db"), time.Now()
-	vs.put(name, miekg.TypeA, verdict{asked: stamp{at: began}})
+	vs.put(name, miekg.TypeA, verdict{queried: queryStamp{at: began}})
 	for _, c := range []struct {
 		age  time.Duration
 		want bool
 	}{{0, true}, {verdictTTL / 2, false}, {verdictTTL / 2, true}, {verdictTTL, false}} { // one caller refreshes it
-		if _, ok := vs.get(name, miekg.TypeA, stamp{at: began.Add(c.age)}); ok != c.want {
+		if _, ok := vs.get(name, miekg.TypeA, queryStamp{at: began.Add(c.age)}); ok != c.want {
 			t.Errorf("verdict cached after %v = %v, want %v", c.age, ok, c.want)
 		}
 	}
@@ -372,8 +372,8 @@ func TestVerdictsExpire(t *testing.T) {
 	for n := range 2 * maxVerdicts {
 		vs.put(fmt.Append(nil, n), miekg.TypeA, verdict{})
 	}
-	if len(vs.of) > maxVerdicts {
-		t.Errorf("%d verdicts are cached, want at most %d", len(vs.of), maxVerdicts)
+	if len(vs.byKey) > maxVerdicts {
+		t.Errorf("%d verdicts are cached, want at most %d", len(vs.byKey), maxVerdicts)
 	}
 }
 
@@ -386,7 +386,7 @@ func TestFirstLookupWaits(t *testing.T) {
 		go func() {
 			reply, ok := i.answerInline(nil, new(query), packet, netip.Addr{})
 			if !ok {
-				reply = i.answer(context.Background(), packet, true)
+				reply = i.answerSlow(context.Background(), packet, true)
 			}
 			m := new(miekg.Msg)
 			m.Unpack(reply)
@@ -398,17 +398,17 @@ func TestFirstLookupWaits(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		s.SetTable(NewTable("weft.local", nil, nil))
-		stuck := &interceptor{s: s, c: new(inside), source: describedAs(&Client{Starting: true})}
+		stuck := &interceptor{server: s, interception: new(inside), source: describedAs(&Client{Starting: true})}
 		began := time.Now()
 		for range 2 {
-			if got := <-lookUp(stuck); got != "NXDOMAIN" || time.Since(began) != startLimit {
+			if got := <-lookUp(stuck); got != "NXDOMAIN" || time.Since(began) != startTimeout {
 				t.Errorf("lookup by a client that never gets names = %s after %v, want NXDOMAIN after %v",
-					got, time.Since(began), startLimit)
+					got, time.Since(began), startTimeout)
 			}
 		}
 
 		d := describedAs(nil)
-		got := lookUp(&interceptor{s: s, c: new(inside), source: d})
+		got := lookUp(&interceptor{server: s, interception: new(inside), source: d})
 		d.set(&Client{Starting: true})
 		synctest.Wait()
 		s.SetTable(projects())

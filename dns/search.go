@@ -2,8 +2,8 @@ package dns
 
 import "hash/maphash"
 
-// search is one of a batch of trie lookups.
-type search struct {
+// batchLookup is one of a batch of trie lookups.
+type batchLookup struct {
 	name []byte // wire form, lower case
 	node *node  // what was found; nil: no such name
 
@@ -16,7 +16,7 @@ type search struct {
 // getAll is get for a batch of names. In a large table, each step of a lookup is a cache miss that costs as
 // much as a whole answer from a small table. So all lookups take each step together, in loops without
 // data-dependent branches, and the CPU overlaps the misses: in a batch of 32, each takes 14 ns instead of 210 ns.
-func (t *trie) getAll(searches []search) {
+func (t *trie) getAll(searches []batchLookup) {
 	for i := range searches {
 		s := &searches[i]
 		s.hash = maphash.Bytes(hashSeed, s.name)
@@ -25,22 +25,22 @@ func (t *trie) getAll(searches []search) {
 
 	for i := range searches {
 		s := &searches[i]
-		s.node = s.branch.chain(s.hash)
+		s.node = s.branch.chainFor(s.hash)
 	}
 
 	touchNodes(searches)
 	for i := range searches {
 		s := &searches[i]
-		s.node = s.node.named(s.hash, s.name)
+		s.node = s.node.findInChain(s.hash, s.name)
 	}
 }
 
 // touchNodes prefetches the nodes, and then their names and first records.
-func touchNodes(searches []search) {
+func touchNodes(searches []batchLookup) {
 	for i := range searches {
 		if s := &searches[i]; s.node != nil {
 			// These fields are in the node's first and last cache line.
-			s.touched = s.node.hash + uint64(s.node.one[0].host)
+			s.touched = s.node.hash + uint64(s.node.inlineEntry[0].host)
 		}
 	}
 

@@ -9,7 +9,7 @@ import (
 // A batched lookup gives the same results as looking up each name alone: at every depth of the trie, next to names that
 // do not exist, and regardless of earlier lookups.
 func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
-	check := func(tab *trie, ss []search) (found int) {
+	check := func(tab *trie, ss []batchLookup) (found int) {
 		t.Helper()
 		tab.getAll(ss)
 		for _, s := range ss {
@@ -28,8 +28,8 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 
 	const size = 20000
 	names := newTrie()
-	by := new(edit)
-	ss := make([]search, 32)
+	by := new(editToken)
+	ss := make([]batchLookup, 32)
 	for i := range ss {
 		ss[i].name = []byte(toWire(strconv.Itoa(i) + ".weft.local."))
 	}
@@ -72,18 +72,18 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 func TestLookupsWithHashCollisions(t *testing.T) {
 	names := newTrie()
 	name := toWire("a.weft.local.")
-	names = names.set(name, &node{}, new(edit))
+	names = names.set(name, &node{}, new(editToken))
 	first := names.get([]byte(name))
 	chain := &names.branches[first.hash%rootSize].chains[first.hash/rootSize%branchSize]
 	*chain = &node{hash: first.hash, name: toWire("b.weft.local."), next: first}
 
-	ss := []search{{name: []byte(name)}}
+	ss := []batchLookup{{name: []byte(name)}}
 	names.getAll(ss)
 	if ss[0].node != first {
 		t.Errorf("lookup behind a colliding node found %+v, want %+v", ss[0].node, first)
 	}
 
-	*chain = (*chain).without(name)
+	*chain = (*chain).chainWithout(name)
 	names.getAll(ss)
 	if ss[0].node != nil {
 		t.Errorf("lookup of a removed name found %+v, want nil", ss[0].node)

@@ -422,7 +422,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 		readers.Go(func() {
 			for range 500 {
 				m := new(miekg.Msg)
-				if err := m.Unpack(s.reply(t.Context(), question("web.weft.local.", miekg.TypeA), loopback.Addr(), true)); err != nil {
+				if err := m.Unpack(s.answerMsg(t.Context(), question("web.weft.local.", miekg.TypeA), loopback.Addr(), true)); err != nil {
 					t.Error(err)
 				}
 				if len(m.Answer) != 2 || m.Answer[0].(*miekg.A).A[1] != m.Answer[1].(*miekg.A).A[1] {
@@ -443,7 +443,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	friend := netip.MustParseAddr("127.0.0.2")
 	s := newServer(t, Options{Allow: func(src netip.Addr) bool { return src == friend }})
-	s.tcp.total = 1
+	s.limits.maxConns = 1
 	addr := listen(t, s)
 	run(t, s)
 

@@ -9,8 +9,8 @@ import (
 // srvWeight is the weight of all SRV records. With 0, HAProxy would send a server no requests.
 const srvWeight = 1
 
-// srvFixed is the length of an SRV record's priority, weight and port, which precede its target.
-const srvFixed = 6
+// srvFixedLen is the length of an SRV record's priority, weight and port, which precede its target.
+const srvFixedLen = 6
 
 // answerData returns the data with which a record is answered.
 //
@@ -25,19 +25,19 @@ func (t *Table) answerData(e *entry) string {
 }
 
 func (t *Table) srvData(e *entry) string {
-	target := e.data[srvFixed:]
+	target := e.data[srvFixedLen:]
 	name, byID := strings.CutPrefix(target[1:], e.owner)
 	if e.owner == "" || !byID || int(target[0]) != len(e.owner) {
 		return e.data
 	}
-	if !t.onlyOf(name, e.owner) {
+	if !t.resolvesOnlyTo(name, e.owner) {
 		return e.data
 	}
-	return e.data[:srvFixed] + name
+	return e.data[:srvFixedLen] + name
 }
 
-// onlyOf reports whether a name in wire form resolves to one container and nothing else.
-func (t *Table) onlyOf(name, owner string) (found bool) {
+// resolvesOnlyTo reports whether a name in wire form resolves to one container and nothing else.
+func (t *Table) resolvesOnlyTo(name, owner string) (found bool) {
 	var buf [maxName + 2]byte
 	n := t.names.get(append(buf[:0], name...))
 	if n == nil {
@@ -45,7 +45,7 @@ func (t *Table) onlyOf(name, owner string) (found bool) {
 	}
 
 	for _, rtype := range [...]uint16{miekg.TypeA, miekg.TypeAAAA} {
-		for _, a := range n.of(rtype) {
+		for _, a := range n.entriesOf(rtype) {
 			if t.hosts.list[a.host].Hidden {
 				continue
 			}

@@ -40,7 +40,7 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 
 		ask := func(n int) (ttl uint32, took time.Duration) {
 			at := time.Now()
-			m, err := r.ask(t.Context(), question(fmt.Sprintf("n%d.example.com.", n), miekg.TypeA), client{})
+			m, err := r.resolve(t.Context(), question(fmt.Sprintf("n%d.example.com.", n), miekg.TypeA), querySource{})
 			if err != nil || len(m.Answer) != 1 {
 				t.Fatalf("query = %v, %v; want one answer", m, err)
 			}
@@ -114,7 +114,7 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 		defer r.close()
 
 		ask := func(name string) uint32 {
-			m, err := r.ask(t.Context(), question(name, miekg.TypeA), client{})
+			m, err := r.resolve(t.Context(), question(name, miekg.TypeA), querySource{})
 			if err != nil || len(m.Answer) != 1 {
 				t.Fatalf("query = %v, %v; want one answer", m, err)
 			}
@@ -151,14 +151,14 @@ func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 		defer r.close()
 
 		q := question("www.example.com.", miekg.TypeA)
-		if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
+		if m, err := r.resolve(t.Context(), q, querySource{}); err != nil || len(m.Answer) != 1 {
 			t.Fatalf("query for a public address = %v, %v; want one answer", m, err)
 		}
 
 		time.Sleep(time.Hour)
 		ip = "10.0.0.1"
 		for range 5 {
-			if m, err := r.ask(t.Context(), q, client{}); !errors.Is(err, errRebind) {
+			if m, err := r.resolve(t.Context(), q, querySource{}); !errors.Is(err, errRebind) {
 				t.Errorf("query after the address became private = %v, %v; want errRebind", m, err)
 			}
 			time.Sleep(time.Second)
@@ -203,7 +203,7 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 
 				q := question("www.example.com.", miekg.TypeA)
 				for range prefetchHits {
-					if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
+					if m, err := r.resolve(t.Context(), q, querySource{}); err != nil || len(m.Answer) != 1 {
 						t.Fatalf("query = %v, %v; want one answer", m, err)
 					}
 				}
@@ -215,12 +215,12 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 				} else {
 					time.Sleep(time.Hour)
 				}
-				_, _ = r.ask(t.Context(), q, client{})
+				_, _ = r.resolve(t.Context(), q, querySource{})
 				time.Sleep(time.Minute)
 				synctest.Wait() // the upstream query has finished
 
 				says = nil
-				m, err := r.ask(t.Context(), q, client{})
+				m, err := r.resolve(t.Context(), q, querySource{})
 				if ends := err != nil; ends != c.ends {
 					t.Errorf("query with a dead upstream server = %v, %v; want failure = %v", m, err, c.ends)
 				}

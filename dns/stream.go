@@ -11,35 +11,35 @@ import (
 
 // tcpLimits and maxPipelined limit the resources that TCP clients can hold.
 type tcpLimits struct {
-	first, idle time.Duration // for the first query; between queries
-	write       time.Duration // for one reply
-	total       int           // connections
-	perSource   int           // of those, from one client
+	firstQueryTimeout, idleTimeout time.Duration // for the first query; between queries
+	writeTimeout                   time.Duration // for one reply
+	maxConns                       int           // connections
+	maxConnsPerSource              int           // of those, from one client
 }
 
 var defaultTCPLimits = tcpLimits{
-	first:     2 * time.Second,
-	idle:      10 * time.Second,
-	write:     2 * time.Second,
-	total:     512,
-	perSource: 64,
+	firstQueryTimeout: 2 * time.Second,
+	idleTimeout:       10 * time.Second,
+	writeTimeout:      2 * time.Second,
+	maxConns:          512,
+	maxConnsPerSource: 64,
 }
 
 // tcpServer holds the limits and clients of one answerer's TCP connections.
 type tcpServer struct {
-	tcp     tcpLimits
+	limits  tcpLimits
 	clients tcpClients
 }
 
 func newTCPServer() tcpServer {
-	return tcpServer{tcp: defaultTCPLimits, clients: tcpClients{of: make(map[netip.Addr]*tcpClient)}}
+	return tcpServer{limits: defaultTCPLimits, clients: tcpClients{byAddr: make(map[netip.Addr]*tcpClient)}}
 }
 
 // tcpClients tracks the clients with open connections.
 type tcpClients struct {
-	mu    sync.Mutex // guards the fields below
-	total int        // connections
-	of    map[netip.Addr]*tcpClient
+	mu         sync.Mutex // guards the fields below
+	totalConns int        // connections
+	byAddr     map[netip.Addr]*tcpClient
 }
 
 // tcpClient is one client. Its connections take turns, so that opening more of them gains no CPU time over
@@ -50,37 +50,37 @@ type tcpClient struct {
 	pending chan struct{} // semaphore of pending queries
 }
 
-// join registers a new connection. It returns nil if that would exceed a limit.
-func (c *tcpClients) join(src netip.Addr, limits tcpLimits) *tcpClient {
+// addConn registers a new connection. It returns nil if that would exceed a limit.
+func (c *tcpClients) addConn(src netip.Addr, limits tcpLimits) *tcpClient {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	client := c.of[src]
+	client := c.byAddr[src]
 	if client == nil {
 		client = &tcpClient{pending: make(chan struct{}, maxPipelined)}
 	}
-	if c.total >= limits.total || client.conns >= limits.perSource {
+	if c.totalConns >= limits.maxConns || client.conns >= limits.maxConnsPerSource {
 		return nil
 	}
 
-	c.total++
+	c.totalConns++
 	client.conns++
-	c.of[src] = client
+	c.byAddr[src] = client
 	return client
 }
 
-func (c *tcpClients) leave(src netip.Addr) {
+func (c *tcpClients) removeConn(src netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.total--
-	c.of[src].conns--
-	if c.of[src].conns == 0 {
-		delete(c.of, src)
+	c.totalConns--
+	c.byAddr[src].conns--
+	if c.byAddr[src].conns == 0 {
+		delete(c.byAddr, src)
 	}
 }
 
-// accept returns the next connection. It fails only if the listener is unusable.
-func accept(l net.Listener) (net.Conn, error) {
+// acceptWithRetry returns the next connection. It fails only if the listener is unusable.
+func acceptWithRetry(l net.Listener) (net.Conn, error) {
 	for {
 		c, err := l.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.EBADF) ||

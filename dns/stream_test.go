@@ -22,7 +22,7 @@ import (
 
 func TestTCPConnections(t *testing.T) {
 	s := newServer(t, Options{})
-	s.tcp.idle = 100 * time.Millisecond
+	s.limits.idleTimeout = 100 * time.Millisecond
 	addr := listen(t, s)
 	run(t, s)
 
@@ -51,8 +51,8 @@ func TestTCPConnections(t *testing.T) {
 func TestOneClientCannotUseAllTCPConnections(t *testing.T) {
 	s := newServer(t, Options{})
 	// Only the limit closes a connection.
-	s.tcp.first, s.tcp.idle = time.Hour, time.Hour
-	s.tcp.perSource = 2
+	s.limits.firstQueryTimeout, s.limits.idleTimeout = time.Hour, time.Hour
+	s.limits.maxConnsPerSource = 2
 	addr := listen(t, s)
 	run(t, s)
 
@@ -119,7 +119,7 @@ func TestPipeliningIsConcurrent(t *testing.T) {
 	}
 
 	var names []string
-	for i := range maxPerSource + 20 {
+	for i := range maxFlightsPerSource + 20 {
 		names = append(names, fmt.Sprintf("m%d.example.com.", i))
 	}
 	if _, err := conn.Conn.Write(framed(t, names...)); err != nil {
@@ -147,7 +147,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: time.Minute})
 	s.resolver.mu.Lock()
 	// The client has used up its share over UDP.
-	s.resolver.sources[client{addr: loopback.Addr()}] = maxPerSource
+	s.resolver.flightsBySource[querySource{addr: loopback.Addr()}] = maxFlightsPerSource
 	s.resolver.mu.Unlock()
 
 	large := func(i int) []byte {
@@ -212,7 +212,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	clients.Wait()
 	s.clients.mu.Lock()
 	defer s.clients.mu.Unlock()
-	for _, one := range s.clients.of {
+	for _, one := range s.clients.byAddr {
 		await(t, "all places are given back", func() bool { return len(one.pending) == 0 })
 	}
 }
@@ -268,7 +268,7 @@ func TestListenerSurvivesAcceptErrors(t *testing.T) {
 		{[]error{net.ErrClosed}, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			conn, err := accept(&failing{errs: c.errs})
+			conn, err := acceptWithRetry(&failing{errs: c.errs})
 			if err == nil {
 				conn.Close()
 			}
@@ -282,7 +282,7 @@ func TestListenerSurvivesAcceptErrors(t *testing.T) {
 // A client that sends queries and never reads must not prevent the server from stopping.
 func TestStalledClientDoesNotBlockShutdown(t *testing.T) {
 	s := newServer(t, Options{})
-	s.tcp.write = 50 * time.Millisecond
+	s.limits.writeTimeout = 50 * time.Millisecond
 	addr := listen(t, s)
 	stop := run(t, s)
 	c, err := net.Dial("tcp", addr)

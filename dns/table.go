@@ -15,45 +15,45 @@ import (
 // immutable and safe for concurrent use. [Table.Edit] derives a modified table at a cost independent of its
 // size.
 type Table struct {
-	domain    string              // in text
-	apex      string              // in wire form
-	second    string              // the apex of SecondDomain
-	zones     map[string]struct{} // apexes
-	ranges    []netip.Prefix
-	names     *trie        // every name that exists
-	wildcards int          // how many of them begin with "*"
-	subnetted int          // number of entries outside the default subnet
-	subnet    netip.Prefix // the default subnet
-	hosts     *hosts
-	virtual   VirtualIPs
-	ipv6      *ipv6View // nil: no records are derived
-	soa       string    // RDATA
-	ns        string    // RDATA
+	domain            string              // in text
+	apex              string              // in wire form
+	secondApex        string              // the apex of SecondDomain
+	zones             map[string]struct{} // apexes
+	ranges            []netip.Prefix
+	names             *trie        // every name that exists
+	wildcardCount     int          // how many of them begin with "*"
+	nonDefaultEntries int          // number of entries outside the default subnet
+	defaultSubnet     netip.Prefix // the default subnet
+	hosts             *hostList
+	virtualIPs        VirtualIPs
+	ipv6              *ipv6View // nil: no records are derived
+	soaData           string    // RDATA
+	nsData            string    // RDATA
 }
 
 // node is one name. It exists if it or a name below it (RFC 8020) has entries of hosts that are not
 // hidden, or if it is an apex.
 type node struct {
-	hash    uint64  // of name
-	name    string  // wire form, lower case
-	next    *node   // in a chain of the trie
-	entries []entry // sorted
-	below   *below  // nil: nothing
-	apex    bool
-	by      *edit    // may change the node in place
-	one     [1]entry // inline storage for a single entry, for cache locality
+	hash        uint64            // of name
+	name        string            // wire form, lower case
+	next        *node             // in a chain of the trie
+	entries     []entry           // sorted
+	descendants *descendantCounts // nil: nothing
+	isApex      bool
+	editedBy    *editToken // may change the node in place
+	inlineEntry [1]entry   // inline storage for a single entry, for cache locality
 }
 
-// below counts a name's descendants.
-type below struct {
-	hosts []belowHost
-	by    *edit // may change it in place
+// descendantCounts counts a name's descendants.
+type descendantCounts struct {
+	hosts    []hostDescendants
+	editedBy *editToken // may change it in place
 }
 
-// belowHost counts the descendants that have entries of one host.
-type belowHost struct {
-	host  uint16
-	names int
+// hostDescendants counts the descendants that have entries of one host.
+type hostDescendants struct {
+	host      uint16
+	nameCount int
 }
 
 // NewTable returns a table for a domain. It answers PTR queries for addresses in ranges; others are
@@ -63,16 +63,16 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 		domain: miekg.CanonicalName(domain),
 		zones:  make(map[string]struct{}),
 		names:  newTrie(),
-		hosts:  &hosts{index: map[string]uint16{}},
+		hosts:  &hostList{index: map[string]uint16{}},
 	}
 	t.apex = toWire(t.domain)
-	t.ns = toWire("ns.dns." + t.domain)
-	t.soa = string(soaData(t.ns, t.apex))
+	t.nsData = toWire("ns.dns." + t.domain)
+	t.soaData = string(soaData(t.nsData, t.apex))
 
 	t.zones[t.apex] = struct{}{}
 	if d := SecondDomain(domain); d != "" {
-		t.second = toWire(d)
-		t.zones[t.second] = struct{}{}
+		t.secondApex = toWire(d)
+		t.zones[t.secondApex] = struct{}{}
 	}
 	for _, p := range ranges {
 		if p.IsValid() {
@@ -85,7 +85,7 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 
 	e := t.Edit()
 	for z := range t.zones {
-		e.change(z, func(n *node) { n.apex = true })
+		e.updateNode(z, func(n *node) { n.isApex = true })
 		// If the zone lies within another zone, the names between their apexes must exist.
 		for up := z; ; {
 			up = up[1+up[0]:]
@@ -93,8 +93,8 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 				break
 			}
 			// The empty host is never hidden.
-			always, _ := e.host("")
-			e.change(up, func(n *node) { n.below = n.below.add(always, 1, e.by) })
+			always, _ := e.ensureHost("")
+			e.updateNode(up, func(n *node) { n.descendants = n.descendants.add(always, 1, e.token) })
 		}
 	}
 
@@ -117,19 +117,19 @@ func soaData(ns, apex string) []byte {
 // Edit is a set of changes to a table, visible only in the table that Done returns. It is not safe for
 // concurrent use.
 type Edit struct {
-	t  Table
-	by *edit
+	table Table
+	token *editToken
 }
 
 // Edit starts a set of changes to t.
-func (t *Table) Edit() *Edit { return &Edit{t: *t, by: new(edit)} }
+func (t *Table) Edit() *Edit { return &Edit{table: *t, token: new(editToken)} }
 
 // SetSubnet sets the default subnet, which applies to container records whose Subnet is zero.
-func (e *Edit) SetSubnet(p netip.Prefix) { e.t.subnet = p }
+func (e *Edit) SetSubnet(p netip.Prefix) { e.table.defaultSubnet = p }
 
 // Done returns the modified table. The Edit must not be used afterwards.
 func (e *Edit) Done() *Table {
-	t := e.t
+	t := e.table
 	*e = Edit{}
 	return &t
 }
@@ -137,7 +137,7 @@ func (e *Edit) Done() *Table {
 // Add adds a record, or updates Down and Subnet of an existing one. It changes nothing and returns an error
 // if the record is invalid or the table already has 65,536 other hosts.
 func (e *Edit) Add(rec Record) error {
-	rec, err := rec.checked(e.t.domain)
+	rec, err := rec.canonicalIn(e.table.domain)
 	if err != nil {
 		return err
 	}
@@ -145,79 +145,79 @@ func (e *Edit) Add(rec Record) error {
 	// Name and data share one allocation, because they are read together.
 	both := string(append(appendWire(nil, rec.Name), rec.rdata()...))
 	name := both[:len(rec.Name)+1]
-	host, ok := e.host(rec.Host)
+	host, ok := e.ensureHost(rec.Host)
 	if !ok {
 		return fmt.Errorf("record %q: more than %d hosts", rec.Name, maxHosts)
 	}
 
 	stored := entry{
-		data:  both[len(name):],
-		owner: rec.Owner,
-		rtype: rec.rrtype(),
-		host:  host,
-		down:  rec.Down,
-		bits:  rec.Subnet,
+		data:      both[len(name):],
+		owner:     rec.Owner,
+		rtype:     rec.rrtype(),
+		host:      host,
+		down:      rec.Down,
+		prefixLen: rec.Subnet,
 	}
-	e.put(name, stored)
+	e.addEntry(name, stored)
 	if key, byID, ok := idEntry(rec, name, stored); ok {
-		e.put(key, byID)
+		e.addEntry(key, byID)
 	}
-	if rev, ok := e.reverse(rec); ok {
-		e.put(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
+	if rev, ok := e.reverseName(rec); ok {
+		e.addEntry(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
 	}
 	return nil
 }
 
 // Remove removes a record if it exists, ignoring Down and Subnet.
 func (e *Edit) Remove(rec Record) {
-	rec, err := rec.checked(e.t.domain)
+	rec, err := rec.canonicalIn(e.table.domain)
 	if err != nil {
 		return
 	}
-	host, ok := e.t.hosts.index[rec.Host]
+	host, ok := e.table.hosts.index[rec.Host]
 	if !ok {
 		return
 	}
 
 	name := toWire(rec.Name)
 	stored := entry{data: rec.rdata(), owner: rec.Owner, rtype: rec.rrtype(), host: host}
-	e.take(name, stored)
+	e.removeEntry(name, stored)
 	if key, byID, ok := idEntry(rec, name, stored); ok {
-		e.take(key, byID)
+		e.removeEntry(key, byID)
 	}
-	if rev, ok := e.reverse(rec); ok {
-		e.take(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: host})
+	if rev, ok := e.reverseName(rec); ok {
+		e.removeEntry(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: host})
 	}
 }
 
-// reverse returns the PTR name for a record, if that is in one of the table's zones.
-func (e *Edit) reverse(r Record) (string, bool) {
-	if !r.Addr.IsValid() || r.Name[0] == '*' || e.t.byID(r) ||
-		IsOneOffName(strings.TrimSuffix(r.Name, "."+e.t.domain)) {
+// reverseName returns the PTR name for a record, if that is in one of the table's zones.
+func (e *Edit) reverseName(r Record) (string, bool) {
+	if !r.Addr.IsValid() || r.Name[0] == '*' || e.table.isIDName(r) ||
+		IsOneOffName(strings.TrimSuffix(r.Name, "."+e.table.domain)) {
 		return "", false
 	}
 	rev := toWire(reverseOf(r.Addr))
-	return rev, e.t.zoneOf([]byte(rev)) >= 0
+	return rev, e.table.zoneOf([]byte(rev)) >= 0
 }
 
-// byID reports whether a record is the ID.NAME.DOMAIN target of a container's SRV records, which gets no PTR
+// isIDName reports whether a record is the ID.NAME.DOMAIN target of a container's SRV records, which gets no PTR
 // record.
-func (t *Table) byID(r Record) bool {
+func (t *Table) isIDName(r Record) bool {
 	name, ok := strings.CutPrefix(r.Name, r.Owner+".")
 	return ok && r.Owner != "" && name != t.domain
 }
 
-// change applies update to a name's node. It creates the node if necessary and removes it if it ends up empty.
-func (e *Edit) change(name string, update func(*node)) {
-	n := e.t.names.get([]byte(name))
+// updateNode applies update to a name's node. It creates the node if necessary and removes it if it ends up empty.
+func (e *Edit) updateNode(name string, update func(*node)) {
+	n := e.table.names.get([]byte(name))
 	switch {
 	case n == nil:
-		n = &node{by: e.by}
-		n.entries = n.one[:0]
-	case n.by != e.by:
+		n = &node{editedBy: e.token}
+		n.entries = n.inlineEntry[:0]
+	case n.editedBy != e.token:
 		old := n
-		n = &node{below: old.below, apex: old.apex, by: e.by, next: old.next}
-		n.entries = n.one[:0]
+		n = &node{descendants: old.descendants, isApex: old.isApex, editedBy: e.token, next: old.next}
+		n.entries = n.inlineEntry[:0]
 		if len(old.entries) > 1 {
 			n.entries = make([]entry, 0, len(old.entries)+1)
 		}
@@ -225,92 +225,92 @@ func (e *Edit) change(name string, update func(*node)) {
 	}
 
 	update(n)
-	if len(n.entries) == 0 && n.below == nil && !n.apex {
+	if len(n.entries) == 0 && n.descendants == nil && !n.isApex {
 		n = nil
 	}
-	e.t.names = e.t.names.set(name, n, e.by)
+	e.table.names = e.table.names.set(name, n, e.token)
 }
 
-func (e *Edit) put(name string, added entry) {
+func (e *Edit) addEntry(name string, added entry) {
 	first := false
-	e.change(name, func(n *node) {
-		first = !ofHost(n.entries, added.host)
+	e.updateNode(name, func(n *node) {
+		first = !hasEntryOfHost(n.entries, added.host)
 		i, has := slices.BinarySearchFunc(n.entries, added, entry.compare)
 		if has {
-			e.t.countSubnetted(n.entries[i], -1)
+			e.table.countNonDefault(n.entries[i], -1)
 			n.entries[i] = added
 		} else {
 			n.entries = slices.Insert(n.entries, i, added)
 		}
-		e.t.countSubnetted(added, 1)
+		e.table.countNonDefault(added, 1)
 	})
 
 	if first {
-		e.count(name, added.host, 1)
+		e.countInAncestors(name, added.host, 1)
 	}
 }
 
-func (e *Edit) take(name string, removed entry) {
-	if e.t.names.get([]byte(name)) == nil {
+func (e *Edit) removeEntry(name string, removed entry) {
+	if e.table.names.get([]byte(name)) == nil {
 		return
 	}
 
 	last := false
-	e.change(name, func(n *node) {
+	e.updateNode(name, func(n *node) {
 		i, has := slices.BinarySearchFunc(n.entries, removed, entry.compare)
 		if has {
-			e.t.countSubnetted(n.entries[i], -1)
+			e.table.countNonDefault(n.entries[i], -1)
 			n.entries = slices.Delete(n.entries, i, i+1)
-			last = !ofHost(n.entries, removed.host)
+			last = !hasEntryOfHost(n.entries, removed.host)
 		}
 	})
 
 	if last {
-		e.count(name, removed.host, -1)
+		e.countInAncestors(name, removed.host, -1)
 	}
 }
 
-func (t *Table) countSubnetted(x entry, by int) {
-	if x.bits > 0 {
-		t.subnetted += by
+func (t *Table) countNonDefault(x entry, by int) {
+	if x.prefixLen > 0 {
+		t.nonDefaultEntries += by
 	}
 }
 
-// count updates the descendant counts of a name's ancestors, up to the zone apex.
-func (e *Edit) count(name string, host uint16, by int) {
-	if name[0] == idMark {
+// countInAncestors updates the descendant counts of a name's ancestors, up to the zone apex.
+func (e *Edit) countInAncestors(name string, host uint16, by int) {
+	if name[0] == idKeyPrefix {
 		return
 	}
 	if strings.HasPrefix(name, "\x01*") {
-		e.t.wildcards += by
+		e.table.wildcardCount += by
 	}
 
 	for {
-		if _, apex := e.t.zones[name]; apex {
+		if _, apex := e.table.zones[name]; apex {
 			return
 		}
 		name = name[1+name[0]:]
-		e.change(name, func(n *node) { n.below = n.below.add(host, by, e.by) })
+		e.updateNode(name, func(n *node) { n.descendants = n.descendants.add(host, by, e.token) })
 	}
 }
 
 // add adjusts one host's count, in time proportional to the number of hosts counted.
-func (b *below) add(host uint16, names int, by *edit) *below {
+func (b *descendantCounts) add(host uint16, names int, by *editToken) *descendantCounts {
 	switch {
 	case b == nil:
-		b = &below{by: by}
-	case b.by != by:
-		b = &below{hosts: append(make([]belowHost, 0, len(b.hosts)+1), b.hosts...), by: by}
+		b = &descendantCounts{editedBy: by}
+	case b.editedBy != by:
+		b = &descendantCounts{hosts: append(make([]hostDescendants, 0, len(b.hosts)+1), b.hosts...), editedBy: by}
 	}
 
-	i := slices.IndexFunc(b.hosts, func(h belowHost) bool { return h.host == host })
+	i := slices.IndexFunc(b.hosts, func(h hostDescendants) bool { return h.host == host })
 	if i < 0 {
 		i = len(b.hosts)
-		b.hosts = append(b.hosts, belowHost{host: host})
+		b.hosts = append(b.hosts, hostDescendants{host: host})
 	}
 
-	b.hosts[i].names += names
-	if b.hosts[i].names == 0 {
+	b.hosts[i].nameCount += names
+	if b.hosts[i].nameCount == 0 {
 		b.hosts = slices.Delete(b.hosts, i, i+1)
 	}
 	if len(b.hosts) == 0 {
@@ -319,7 +319,7 @@ func (b *below) add(host uint16, names int, by *edit) *below {
 	return b
 }
 
-func ofHost(es []entry, host uint16) bool {
+func hasEntryOfHost(es []entry, host uint16) bool {
 	return slices.ContainsFunc(es, func(e entry) bool { return e.host == host })
 }
 
@@ -328,7 +328,7 @@ func (t *Table) zoneOf(name []byte) int {
 	reverse := len(t.zones) > 1 && len(name) > 6 && string(name[len(name)-6:]) == "\x04arpa\x00"
 	for off := 0; off < len(name) && name[off] != 0; off += 1 + int(name[off]) {
 		rest := name[off:]
-		if string(rest) == t.apex || string(rest) == t.second {
+		if string(rest) == t.apex || string(rest) == t.secondApex {
 			return off
 		}
 		if reverse {
@@ -342,16 +342,16 @@ func (t *Table) zoneOf(name []byte) int {
 
 // exists reports whether a name currently exists.
 func (t *Table) exists(n *node) bool {
-	return n != nil && (t.anyShown(n.entries) || n.apex || t.shownBelow(n))
+	return n != nil && (t.anyServed(n.entries) || n.isApex || t.servesDescendant(n))
 }
 
-func (t *Table) shownBelow(n *node) bool {
-	return n.below != nil && slices.ContainsFunc(n.below.hosts, func(h belowHost) bool {
+func (t *Table) servesDescendant(n *node) bool {
+	return n.descendants != nil && slices.ContainsFunc(n.descendants.hosts, func(h hostDescendants) bool {
 		return !t.hosts.list[h.host].Hidden
 	})
 }
 
-func (t *Table) anyShown(es []entry) bool {
+func (t *Table) anyServed(es []entry) bool {
 	for i := range es {
 		if !t.hosts.list[es[i].host].Hidden {
 			return true
@@ -360,8 +360,8 @@ func (t *Table) anyShown(es []entry) bool {
 	return false
 }
 
-// of returns the entries of one type.
-func (n *node) of(rtype uint16) []entry {
+// entriesOf returns the entries of one type.
+func (n *node) entriesOf(rtype uint16) []entry {
 	entries := n.entries
 	from := 0
 	if len(entries) > 16 {
@@ -404,16 +404,16 @@ func (t *Table) LookupFrom(subnets []netip.Prefix, name string) []netip.Prefix {
 		if result.node == nil {
 			return nil
 		}
-		if cname, ok := t.alias(result.node, miekg.TypeA); ok {
+		if cname, ok := t.aliasToFollow(result.node, miekg.TypeA); ok {
 			at = []byte(cname)
 			continue
 		}
 
 		var addrs []netip.Prefix
 		for _, rtype := range []uint16{miekg.TypeA, miekg.TypeAAAA} {
-			entries := result.node.of(rtype)
+			entries := result.node.entriesOf(rtype)
 			for _, p := range t.pick(nil, entries, subnets, len(entries)) {
-				e := &entries[p.at]
+				e := &entries[p.index]
 				a, _ := netip.AddrFromSlice([]byte(e.data))
 				bits := a.BitLen()
 				if e.owner != "" && a.Is4() {
@@ -430,7 +430,7 @@ func (t *Table) LookupFrom(subnets []netip.Prefix, name string) []netip.Prefix {
 // Records returns the records that are not hidden, with lower-case names, sorted by name, type and data.
 func (t *Table) Records() []Record {
 	var rs []Record
-	t.names.all(func(name string, n *node) { rs = t.appendShown(rs, name, n) })
+	t.names.forEach(func(name string, n *node) { rs = t.appendServed(rs, name, n) })
 	slices.SortFunc(rs, Record.compare)
 	return rs
 }
@@ -438,17 +438,17 @@ func (t *Table) Records() []Record {
 // At is like Records for one fully qualified name.
 func (t *Table) At(name string) []Record {
 	wire := toWire(miekg.CanonicalName(name))
-	return t.appendShown(nil, wire, t.names.get([]byte(wire)))
+	return t.appendServed(nil, wire, t.names.get([]byte(wire)))
 }
 
-func (t *Table) appendShown(records []Record, name string, n *node) []Record {
-	if n == nil || name[0] == idMark {
+func (t *Table) appendServed(records []Record, name string, n *node) []Record {
+	if n == nil || name[0] == idKeyPrefix {
 		return records
 	}
 
 	for _, x := range n.entries {
 		if h := t.hosts.list[x.host]; !h.Hidden {
-			if r, ok := x.record(name, h.name); ok {
+			if r, ok := x.toRecord(name, h.name); ok {
 				records = append(records, r)
 			}
 		}
@@ -474,15 +474,15 @@ func (r Record) compare(o Record) int {
 // or unhidden.
 func (t *Table) Since(old *Table) (came, went []Record) {
 	visit := func(name string, was, is *node) {
-		before, now := old.appendShown(nil, name, was), t.appendShown(nil, name, is)
-		came, went = appendOthers(came, now, before), appendOthers(went, before, now)
+		before, now := old.appendServed(nil, name, was), t.appendServed(nil, name, is)
+		came, went = appendDifference(came, now, before), appendDifference(went, before, now)
 	}
 
 	if old.sameHidden(t) {
-		old.names.differ(t.names, visit)
+		old.names.forEachDifferent(t.names, visit)
 	} else {
-		t.names.all(func(name string, is *node) { visit(name, old.names.get([]byte(name)), is) })
-		old.names.all(func(name string, was *node) {
+		t.names.forEach(func(name string, is *node) { visit(name, old.names.get([]byte(name)), is) })
+		old.names.forEach(func(name string, was *node) {
 			if t.names.get([]byte(name)) == nil {
 				visit(name, was, nil)
 			}
@@ -494,8 +494,8 @@ func (t *Table) Since(old *Table) (came, went []Record) {
 	return came, went
 }
 
-// appendOthers appends the records of some that are not in others. Both may hold thousands.
-func appendOthers(records, some, others []Record) []Record {
+// appendDifference appends the records of some that are not in others. Both may hold thousands.
+func appendDifference(records, some, others []Record) []Record {
 	set := make(map[Record]struct{}, len(others))
 	for _, r := range others {
 		set[r] = struct{}{}

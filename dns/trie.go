@@ -9,19 +9,19 @@ import "hash/maphash"
 // lock.
 type trie struct {
 	branches [rootSize]*branch // none is nil
-	owner    *edit
+	editedBy *editToken
 }
 
 const rootSize, branchSize = 2048, 128
 
 // branch has the first node of each chain.
 type branch struct {
-	chains [branchSize]*node
-	owner  *edit // the edit that may modify the branch in place
+	chains   [branchSize]*node
+	editedBy *editToken // the edit that may modify the branch in place
 }
 
-// edit is an ownership token. An edit modifies its own branches in place, so it copies each at most once.
-type edit struct{ _ byte }
+// editToken is an ownership token. An edit modifies its own branches in place, so it copies each at most once.
+type editToken struct{ _ byte }
 
 var hashSeed = maphash.MakeSeed()
 
@@ -36,13 +36,13 @@ func newTrie() *trie {
 // get finds a name in wire form and lower case. It allocates nothing.
 func (t *trie) get(name []byte) *node {
 	h := maphash.Bytes(hashSeed, name)
-	return t.branches[h%rootSize].chain(h).named(h, name)
+	return t.branches[h%rootSize].chainFor(h).findInChain(h, name)
 }
 
-func (b *branch) chain(hash uint64) *node { return b.chains[hash/rootSize%branchSize] }
+func (b *branch) chainFor(hash uint64) *node { return b.chains[hash/rootSize%branchSize] }
 
-// named returns the node with this name in a chain, or nil.
-func (n *node) named(hash uint64, name []byte) *node {
+// findInChain returns the node with this name in a chain, or nil.
+func (n *node) findInChain(hash uint64, name []byte) *node {
 	for n != nil && (n.hash != hash || n.name != string(name)) {
 		n = n.next
 	}
@@ -50,19 +50,19 @@ func (n *node) named(hash uint64, name []byte) *node {
 }
 
 // set returns a trie that maps name to n, or lacks name if n is nil. A node belongs to one name.
-func (t *trie) set(name string, n *node, by *edit) *trie {
-	if t.owner != by {
-		t = &trie{branches: t.branches, owner: by}
+func (t *trie) set(name string, n *node, by *editToken) *trie {
+	if t.editedBy != by {
+		t = &trie{branches: t.branches, editedBy: by}
 	}
 
 	hash := maphash.String(hashSeed, name)
 	b := t.branches[hash%rootSize]
-	if b.owner != by {
-		b = &branch{chains: b.chains, owner: by}
+	if b.editedBy != by {
+		b = &branch{chains: b.chains, editedBy: by}
 		t.branches[hash%rootSize] = b
 	}
 
-	rest := b.chain(hash).without(name)
+	rest := b.chainFor(hash).chainWithout(name)
 	if n != nil {
 		n.hash, n.name, n.next = hash, name, rest
 		rest = n
@@ -71,8 +71,8 @@ func (t *trie) set(name string, n *node, by *edit) *trie {
 	return t
 }
 
-// without returns the chain without a name, copying the nodes before it.
-func (n *node) without(name string) *node {
+// chainWithout returns the chain without a name, copying the nodes before it.
+func (n *node) chainWithout(name string) *node {
 	switch {
 	case n == nil:
 		return nil
@@ -80,7 +80,7 @@ func (n *node) without(name string) *node {
 		return n.next
 	}
 
-	rest := n.next.without(name)
+	rest := n.next.chainWithout(name)
 	if rest == n.next {
 		return n
 	}
@@ -89,9 +89,9 @@ func (n *node) without(name string) *node {
 	return &to
 }
 
-// differ calls visit for every name whose node differs between the tries, passing nil for a missing node. Shared
+// forEachDifferent calls visit for every name whose node differs between the tries, passing nil for a missing node. Shared
 // branches are skipped.
-func (t *trie) differ(other *trie, visit func(name string, was, is *node)) {
+func (t *trie) forEachDifferent(other *trie, visit func(name string, was, is *node)) {
 	for i, old := range t.branches {
 		if old == other.branches[i] {
 			continue
@@ -104,12 +104,12 @@ func (t *trie) differ(other *trie, visit func(name string, was, is *node)) {
 			}
 
 			for n := is; n != nil; n = n.next {
-				if before := was.named(n.hash, []byte(n.name)); before != n {
+				if before := was.findInChain(n.hash, []byte(n.name)); before != n {
 					visit(n.name, before, n)
 				}
 			}
 			for n := was; n != nil; n = n.next {
-				if is.named(n.hash, []byte(n.name)) == nil {
+				if is.findInChain(n.hash, []byte(n.name)) == nil {
 					visit(n.name, n, nil)
 				}
 			}
@@ -117,7 +117,7 @@ func (t *trie) differ(other *trie, visit func(name string, was, is *node)) {
 	}
 }
 
-// all calls f for every name, in no order.
-func (t *trie) all(f func(name string, n *node)) {
-	newTrie().differ(t, func(name string, _, n *node) { f(name, n) })
+// forEach calls f for every name, in no order.
+func (t *trie) forEach(f func(name string, n *node)) {
+	newTrie().forEachDifferent(t, func(name string, _, n *node) { f(name, n) })
 }

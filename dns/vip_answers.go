@@ -17,15 +17,17 @@ const BalanceMark = "weft.balance"
 const AffinityMark = "weft.balance.affinity=client"
 
 const (
-	markData = "\x0c" + BalanceMark // RDATA
+	balanceMarkData = "\x0c" + BalanceMark // RDATA
 	// tasksLabel precedes a balanced name to get its replicas, as in Docker Swarm.
 	tasksLabel = "\x05tasks"
 )
 
-func (e *entry) isMark() bool { return e.rtype == miekg.TypeTXT && e.owner != "" && e.data == markData }
+func (e *entry) isBalanceMark() bool {
+	return e.rtype == miekg.TypeTXT && e.owner != "" && e.data == balanceMarkData
+}
 
-func (n *node) balanced() bool {
-	return n != nil && slices.ContainsFunc(n.of(miekg.TypeTXT), func(e entry) bool { return e.isMark() })
+func (n *node) isBalanced() bool {
+	return n != nil && slices.ContainsFunc(n.entriesOf(miekg.TypeTXT), func(e entry) bool { return e.isBalanceMark() })
 }
 
 // BalancedSince returns the balanced names, in t or in old, whose records differ between the two. old may be nil.
@@ -35,8 +37,8 @@ func (t *Table) BalancedSince(old *Table) (names []string) {
 	if old != nil {
 		from = old.names
 	}
-	from.differ(t.names, func(name string, was, is *node) {
-		if was.balanced() || is.balanced() {
+	from.forEachDifferent(t.names, func(name string, was, is *node) {
+		if was.isBalanced() || is.isBalanced() {
 			names = append(names, fromWire(name))
 		}
 	})
@@ -48,7 +50,7 @@ func (t *Table) subnetOf(e *entry) (netip.Prefix, bool) {
 	if e.owner == "" {
 		return netip.Prefix{}, false
 	}
-	if e.bits == 0 && !t.subnet.Contains(e.addr()) {
+	if e.prefixLen == 0 && !t.defaultSubnet.Contains(e.addr()) {
 		return netip.Prefix{}, false
 	}
 	p := netip.PrefixFrom(e.addr(), t.subnetBits(e)).Masked()
@@ -61,7 +63,7 @@ type VirtualIPs struct {
 	// it may forward the answer to another host. It may be nil, and is called from many goroutines.
 	Remote func(client netip.Addr) bool
 
-	of map[string][]virtualIP // by name in wire form
+	byName map[string][]virtualIP // by name in wire form
 }
 
 type virtualIP struct {
@@ -71,40 +73,40 @@ type virtualIP struct {
 
 // Add gives a fully qualified name an address in a subnet.
 func (v *VirtualIPs) Add(name string, subnet netip.Prefix, addr netip.Addr) {
-	if v.of == nil {
-		v.of = map[string][]virtualIP{}
+	if v.byName == nil {
+		v.byName = map[string][]virtualIP{}
 	}
 	wire := toWire(name)
-	v.of[wire] = append(v.of[wire], virtualIP{subnet, string(addr.AsSlice())})
+	v.byName[wire] = append(v.byName[wire], virtualIP{subnet, string(addr.AsSlice())})
 }
 
 // WithVirtualIPs returns a table that answers clients in a service's subnet with its address instead of its replicas.
 // v must not be modified afterwards.
 func (t *Table) WithVirtualIPs(v VirtualIPs) *Table {
 	with := *t
-	with.virtual = v
+	with.virtualIPs = v
 	return &with
 }
 
-// virtualFor returns the virtual IPs of a node, if the query may be answered with them.
-func (t *Table) virtualFor(q *query, n *node) []virtualIP {
-	if t.virtual.of == nil || q.qtype != miekg.TypeA || q.tasks || len(q.subnets) == 0 {
+// virtualIPsFor returns the virtual IPs of a node, if the query may be answered with them.
+func (t *Table) virtualIPsFor(q *query, n *node) []virtualIP {
+	if t.virtualIPs.byName == nil || q.qtype != miekg.TypeA || q.viaTasks || len(q.subnets) == 0 {
 		return nil
 	}
-	vips := t.virtual.of[n.name]
-	if vips != nil && t.virtual.Remote != nil && t.virtual.Remote(q.subnets[0].Addr()) {
+	vips := t.virtualIPs.byName[n.name]
+	if vips != nil && t.virtualIPs.Remote != nil && t.virtualIPs.Remote(q.subnets[0].Addr()) {
 		return nil
 	}
 	return vips
 }
 
-// balanced appends the picked A records, replacing those of each service in one of the client's subnets by its
+// appendBalanced appends the picked A records, replacing those of each service in one of the client's subnets by its
 // virtual IP.
-func (w *writer) balanced(t *Table, q *query, owner uint16, entries []entry, picks []picked, vips []virtualIP) {
+func (w *replyWriter) appendBalanced(t *Table, q *query, owner uint16, entries []entry, picks []pickedEntry, vips []virtualIP) {
 	written := make([]string, 0, 4)
 	for _, p := range picks {
-		data := entries[p.at].data
-		subnet, _ := t.subnetOf(&entries[p.at])
+		data := entries[p.index].data
+		subnet, _ := t.subnetOf(&entries[p.index])
 		i := slices.IndexFunc(vips, func(v virtualIP) bool { return v.subnet == subnet })
 		if i >= 0 && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
 			data = vips[i].data
@@ -114,7 +116,7 @@ func (w *writer) balanced(t *Table, q *query, owner uint16, entries []entry, pic
 			written = append(written, data)
 		}
 
-		if w.record(owner, miekg.TypeA, data) == 0 {
+		if w.appendRecord(owner, miekg.TypeA, data) == 0 {
 			return
 		}
 	}
@@ -128,31 +130,31 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 	return name[len(tasksLabel):], true
 }
 
-// findFirst is findFor with fallbacks: unless tasks.NAME has records of its own, it stands for a balanced NAME, and
+// findQueryName is findFor with fallbacks: unless tasks.NAME has records of its own, it stands for a balanced NAME, and
 // the reverse names of IPv6 addresses are derived.
-func (t *Table) findFirst(q *query, n *node) lookupResult {
-	q.tasks = false
-	result := t.findFor(q, n)
+func (t *Table) findQueryName(q *query, n *node) lookupResult {
+	q.viaTasks = false
+	result := t.findForClient(q, n)
 	if result.node != nil {
 		return result
 	}
 
-	if t.ipv6 != nil && result.zone > 0 && string(q.lower[result.zone:]) == t.ipv6.zone {
-		result.node = t.findDerived(q, q.lower[:result.zone])
+	if t.ipv6 != nil && result.zoneOffset > 0 && string(q.lowerName[result.zoneOffset:]) == t.ipv6.zone {
+		result.node = t.findDerived(q, q.lowerName[:result.zoneOffset])
 		return result
 	}
 
-	rest, ok := cutTasks(q.lower)
+	rest, ok := cutTasks(q.lowerName)
 	if !ok {
 		return result
 	}
-	whole := q.lower
-	q.lower, q.tasks = rest, true
-	service := t.findFor(q, t.names.get(rest))
-	q.lower = whole
+	whole := q.lowerName
+	q.lowerName, q.viaTasks = rest, true
+	service := t.findForClient(q, t.names.get(rest))
+	q.lowerName = whole
 
-	q.tasks = service.node.balanced()
-	if !q.tasks {
+	q.viaTasks = service.node.isBalanced()
+	if !q.viaTasks {
 		return result
 	}
 	return service.asTasks()
@@ -162,7 +164,7 @@ func (t *Table) findFirst(q *query, n *node) lookupResult {
 func (t *Table) findOrTasks(name []byte) (f lookupResult, tasks bool) {
 	f = t.find(name)
 	if rest, ok := cutTasks(name); ok && f.node == nil {
-		if service := t.find(rest); service.node.balanced() {
+		if service := t.find(rest); service.node.isBalanced() {
 			return service.asTasks(), true
 		}
 	}
@@ -171,8 +173,8 @@ func (t *Table) findOrTasks(name []byte) (f lookupResult, tasks bool) {
 
 // asTasks converts the result for NAME to one for tasks.NAME.
 func (f lookupResult) asTasks() lookupResult {
-	if f.zone != unknownZone && !f.short {
-		f.zone += len(tasksLabel)
+	if f.zoneOffset != unknownZone && !f.isShort {
+		f.zoneOffset += len(tasksLabel)
 	}
 	return f
 }

@@ -61,9 +61,9 @@ func TestVirtualIPAnswers(t *testing.T) {
 		{"tasks", []Network{back}, "[]"},
 	} {
 		c := clientOn(test.on...)
-		q.of(new(miekg.Msg).SetQuestion(test.name+".", miekg.TypeA), true)
+		q.fromMsg(new(miekg.Msg).SetQuestion(test.name+".", miekg.TypeA), true)
 		q.subnets = c.Addrs
-		q.networks, q.links = c.compile()
+		q.networks, q.hasLinks = c.compileNetworks()
 
 		var got []string
 		if reply, _, ok := table.answer(nil, &q, 1); ok {
@@ -84,7 +84,7 @@ func TestVirtualIPAnswers(t *testing.T) {
 	}
 
 	for name, zone := range map[string]string{"tasks.db.weft.local.": "weft.local.", "tasks.db.weft.internal.": "weft.internal."} {
-		q.of(new(miekg.Msg).SetQuestion(name, miekg.TypeAAAA), true)
+		q.fromMsg(new(miekg.Msg).SetQuestion(name, miekg.TypeAAAA), true)
 		q.subnets, q.networks = []netip.Prefix{back.Addr}, nil
 		reply, _, _ := table.answer(nil, &q, 1)
 		m := new(miekg.Msg)

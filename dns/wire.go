@@ -27,8 +27,8 @@ func fromWire(name string) string {
 	return text
 }
 
-// lower maps ASCII letters to lower case. Label lengths are at most 63, so it leaves them unchanged.
-var lower = func() (t [256]byte) {
+// lowerASCII maps ASCII letters to lower case. Label lengths are at most 63, so it leaves them unchanged.
+var lowerASCII = func() (t [256]byte) {
 	for i := range t {
 		t[i] = byte(i)
 		if 'A' <= i && i <= 'Z' {
@@ -41,10 +41,10 @@ var lower = func() (t [256]byte) {
 // appendLower appends a name in lower case.
 func appendLower(b, name []byte) []byte {
 	for _, c := range name {
-		b = append(b, lower[c])
+		b = append(b, lowerASCII[c])
 	}
 	return b
 }
 
-// oneLabel reports whether a name has a single label.
-func oneLabel(name []byte) bool { return len(name) > 2 && int(name[0])+2 == len(name) }
+// isSingleLabel reports whether a name has a single label.
+func isSingleLabel(name []byte) bool { return len(name) > 2 && int(name[0])+2 == len(name) }

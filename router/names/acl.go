@@ -14,26 +14,26 @@ import (
 // acl decides who may query the DNS server: clients with a mesh address, and this host's containers. Refusing
 // all others keeps the server from being an open resolver or a traffic reflector.
 type acl struct {
-	mesh    atomic.Pointer[[]netip.Prefix]
-	local   atomic.Pointer[[]netip.Prefix]
-	subnets atomic.Pointer[map[netip.Addr][]netip.Prefix] // a local container's subnets, by each of its addresses
-	find    func() ([]netip.Prefix, error)                // lists this host's container networks
-	again   chan struct{}                                 // capacity 1; signals that find should be called again
-	log     *slog.Logger
+	meshPrefixes  atomic.Pointer[[]netip.Prefix]
+	localNetworks atomic.Pointer[[]netip.Prefix]
+	subnetsByAddr atomic.Pointer[map[netip.Addr][]netip.Prefix] // a local container's subnets, by each of its addresses
+	listNetworks  func() ([]netip.Prefix, error)                // lists this host's container networks
+	refreshWanted chan struct{}                                 // capacity 1; signals that find should be called again
+	log           *slog.Logger
 }
 
 func newACL(find func() ([]netip.Prefix, error), log *slog.Logger) *acl {
-	return &acl{find: find, again: make(chan struct{}, 1), log: log}
+	return &acl{listNetworks: find, refreshWanted: make(chan struct{}, 1), log: log}
 }
 
 // allow is called for every query, from many goroutines.
 func (g *acl) allow(src netip.Addr) bool {
-	return within(g.mesh.Load(), src) || within(g.local.Load(), src)
+	return anyContains(g.meshPrefixes.Load(), src) || anyContains(g.localNetworks.Load(), src)
 }
 
 func (g *acl) setMesh(ps []netip.Prefix) {
 	ps = slices.Clone(ps)
-	g.mesh.Store(&ps)
+	g.meshPrefixes.Store(&ps)
 }
 
 // setContainers records the addresses and subnets of each local container.
@@ -44,13 +44,13 @@ func (g *acl) setContainers(containers [][]netip.Prefix) {
 			m[a.Addr()] = addrs
 		}
 	}
-	g.subnets.Store(&m)
+	g.subnetsByAddr.Store(&m)
 }
 
 // subnetsOf returns the mesh subnets of the local container with that address. It is called for every query,
 // from many goroutines.
 func (g *acl) subnetsOf(src netip.Addr) []netip.Prefix {
-	if m := g.subnets.Load(); m != nil {
+	if m := g.subnetsByAddr.Load(); m != nil {
 		return (*m)[src]
 	}
 	return nil
@@ -58,25 +58,25 @@ func (g *acl) subnetsOf(src netip.Addr) []netip.Prefix {
 
 // refresh reloads this host's container networks.
 func (g *acl) refresh() error {
-	found, err := g.find()
+	found, err := g.listNetworks()
 	if err == nil {
-		g.local.Store(&found)
+		g.localNetworks.Store(&found)
 	}
 	return err
 }
 
-// poke schedules a refresh. It never blocks.
-func (g *acl) poke() { wait.Signal(g.again) }
+// scheduleRefresh schedules a refresh. It never blocks.
+func (g *acl) scheduleRefresh() { wait.Signal(g.refreshWanted) }
 
-// follow refreshes after each poke until ctx is cancelled. It runs separately from reconciliation, which may
+// refreshLoop refreshes after each poke until ctx is cancelled. It runs separately from reconciliation, which may
 // finish only after a new network's first container has sent a query.
-func (g *acl) follow(ctx context.Context) error {
+func (g *acl) refreshLoop(ctx context.Context) error {
 	var retry <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-g.again:
+		case <-g.refreshWanted:
 		case <-retry:
 		}
 
@@ -88,6 +88,6 @@ func (g *acl) follow(ctx context.Context) error {
 	}
 }
 
-func within(ps *[]netip.Prefix, a netip.Addr) bool {
+func anyContains(ps *[]netip.Prefix, a netip.Addr) bool {
 	return ps != nil && slices.ContainsFunc(*ps, func(p netip.Prefix) bool { return p.Contains(a) })
 }

@@ -48,13 +48,13 @@ func TestACLFollowsLocalNetworks(t *testing.T) {
 
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
-		go func() { ended <- g.follow(ctx) }()
+		go func() { ended <- g.refreshLoop(ctx) }()
 		has(pfx("172.18.0.0/16"))
-		g.poke()
+		g.scheduleRefresh()
 		allowed("one network made, one removed", map[string]bool{"10.33.1.1": true, "172.17.0.2": false, "172.18.0.2": true})
 
 		net.Store(nil)
-		g.poke()
+		g.scheduleRefresh()
 		allowed("nobody can tell", map[string]bool{"172.17.0.2": false, "172.18.0.2": true})
 
 		has()

@@ -48,7 +48,7 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 	finds(onMesh, nil)
 
 	stored := &dns.Client{Addrs: []netip.Prefix{onMesh}, Networks: []dns.Network{{Addr: onBridge}}}
-	nk.clients.publish(map[string]*dns.Client{"db": stored})
+	nk.clients.publishDescriptions(map[string]*dns.Client{"db": stored})
 	finds(onMesh, stored)
 	// Docker may have given the bridge address to another container since.
 	finds(onBridge, nil)

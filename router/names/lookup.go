@@ -14,15 +14,15 @@ import (
 
 // Listening returns the addresses on which the DNS server should listen.
 func (nk *Names) Listening() []netip.AddrPort {
-	if nk.dns == nil || nk.o.InterceptOnly {
+	if nk.dns == nil || nk.opts.InterceptOnly {
 		return nil
 	}
-	if len(nk.o.Listen) > 0 {
-		return slices.Clone(nk.o.Listen)
+	if len(nk.opts.Listen) > 0 {
+		return slices.Clone(nk.opts.Listen)
 	}
 
-	out := []netip.AddrPort{netip.AddrPortFrom(nk.o.Gateway, 53)}
-	if bridge := nk.o.Bridge(); bridge.IsValid() {
+	out := []netip.AddrPort{netip.AddrPortFrom(nk.opts.Gateway, 53)}
+	if bridge := nk.opts.Bridge(); bridge.IsValid() {
 		out = append(out, netip.AddrPortFrom(bridge, 53))
 	}
 	return out
@@ -50,14 +50,14 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
 	table := nk.dns.Table()
 	addrs := table.LookupFrom(subnets, fqdn)
-	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.o.Domain+".") {
-		addrs = table.LookupFrom(subnets, fqdn+nk.o.Domain+".")
+	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.opts.Domain+".") {
+		addrs = table.LookupFrom(subnets, fqdn+nk.opts.Domain+".")
 	}
 
 	if len(addrs) == 0 {
 		// The name may belong to a hidden host. The report lists those too, without the domain.
-		short := strings.TrimSuffix(fqdn, "."+nk.o.Domain+".")
-		if second := dns.SecondDomain(nk.o.Domain); second != "" {
+		short := strings.TrimSuffix(fqdn, "."+nk.opts.Domain+".")
+		if second := dns.SecondDomain(nk.opts.Domain); second != "" {
 			short = strings.TrimSuffix(short, "."+second)
 		}
 		for _, e := range nk.Report().Entries {

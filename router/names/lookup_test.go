@@ -13,14 +13,14 @@ import (
 // Under each of its spellings, a name whose host is down is not reported as unknown.
 func TestLookupExplainsHiddenName(t *testing.T) {
 	a := newAnnouncer(t)
-	a.o.Hidden = func(mesh.Host) bool { return true }
+	a.opts.Hidden = func(mesh.Host) bool { return true }
 	a.run(true, payload.NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.2"), Container: "c1"})
 	a.Announce()
 
 	// The server's table stays empty, as it is for a hidden host.
-	a.o.DNS = &dns.Options{Upstream: []netip.AddrPort{}}
+	a.opts.DNS = &dns.Options{Upstream: []netip.AddrPort{}}
 	var err error
-	if a.dns, err = dns.New(*a.o.DNS); err != nil {
+	if a.dns, err = dns.New(*a.opts.DNS); err != nil {
 		t.Fatal(err)
 	}
 

@@ -9,10 +9,10 @@ import (
 
 func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {
 	urgent := false
-	nk := &Names{o: Options{Urgent: func() bool { return urgent }}}
+	nk := &Names{opts: Options{Urgent: func() bool { return urgent }}}
 	check := func(when string, hosts int, want time.Duration) {
 		t.Helper()
-		if got := nk.backoff(hosts); got != want {
+		if got := nk.overloadBackoff(hosts); got != want {
 			t.Errorf("%s: the backoff is %v, want %v", when, got, want)
 		}
 	}

@@ -27,7 +27,7 @@ func TestCanonicalNames(t *testing.T) {
 	}
 	all := []announcedName{name("c1", "shop-web-1"), name("c1", "web"), name("c1", "c1.shop-web-1"), name("c2", "shop-web-1")}
 	for i, n := range all {
-		if got := canonical(all)(n); got != (i == 0) {
+		if got := newCanonicalTest(all)(n); got != (i == 0) {
 			t.Errorf("%s of %s is canonical: %t, want only the first name", n.Name, n.Container, got)
 		}
 	}

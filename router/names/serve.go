@@ -11,11 +11,11 @@ import (
 
 // interceptions tracks the network namespaces whose DNS queries are intercepted.
 type interceptions struct {
-	changing wait.Keyed // serializes starting and stopping, per namespace
+	netNSLocks wait.Keyed // serializes starting and stopping, per namespace
 
-	mu    sync.Mutex // guards the fields below
-	of    map[string]*interception
-	ended bool
+	mu      sync.Mutex // guards the fields below
+	byNetNS map[string]*interception
+	closed  bool
 }
 
 // interception is the state of one namespace.
@@ -33,16 +33,16 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 		return func() {}, nil
 	}
 
-	id, err := nk.o.NetNSID(netns)
+	id, err := nk.opts.NetNSID(netns)
 	if err != nil {
 		return nil, err
 	}
-	unlock, _ := nk.interceptions.changing.Lock(context.Background(), id)
+	unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
 	defer unlock()
 
 	in := nk.interceptions.get(id)
 	if in == nil {
-		if in, err = nk.enter(id, netns, container); err != nil {
+		if in, err = nk.startInterception(id, netns, container); err != nil {
 			return nil, err
 		}
 	}
@@ -51,7 +51,7 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 	nk.Wake()
 
 	return sync.OnceFunc(func() {
-		unlock, _ := nk.interceptions.changing.Lock(context.Background(), id)
+		unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
 		defer unlock()
 		in.users--
 		if in.users == 0 {
@@ -61,9 +61,9 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 	}), nil
 }
 
-// enter starts serving in a namespace.
-func (nk *Names) enter(id, netns, container string) (*interception, error) {
-	sockets, err := nk.o.Intercept(netns)
+// startInterception starts serving in a namespace.
+func (nk *Names) startInterception(id, netns, container string) (*interception, error) {
+	sockets, err := nk.opts.Intercept(netns)
 	if err != nil {
 		return nil, err
 	}
@@ -78,8 +78,8 @@ func (nk *Names) enter(id, netns, container string) (*interception, error) {
 	go func() {
 		defer close(in.done)
 		defer nk.interceptions.remove(id)
-		if err := nk.dns.InterceptClient(ctx, sockets, nk.clients.source(container)); err != nil {
-			nk.o.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
+		if err := nk.dns.InterceptClient(ctx, sockets, nk.clients.sourceFor(container)); err != nil {
+			nk.opts.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
 				"container", report.ShortContainer(container), "err", err)
 		}
 	}()
@@ -89,34 +89,34 @@ func (nk *Names) enter(id, netns, container string) (*interception, error) {
 func (i *interceptions) get(id string) *interception {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.of[id]
+	return i.byNetNS[id]
 }
 
 func (i *interceptions) add(id string, in *interception) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.ended {
+	if i.closed {
 		return false
 	}
-	if i.of == nil {
-		i.of = map[string]*interception{}
+	if i.byNetNS == nil {
+		i.byNetNS = map[string]*interception{}
 	}
-	i.of[id] = in
+	i.byNetNS[id] = in
 	return true
 }
 
 func (i *interceptions) remove(id string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	delete(i.of, id)
+	delete(i.byNetNS, id)
 }
 
-// end stops all interceptions and rejects new ones.
-func (i *interceptions) end() {
+// stopAll stops all interceptions and rejects new ones.
+func (i *interceptions) stopAll() {
 	i.mu.Lock()
-	i.ended = true
+	i.closed = true
 	var left []*interception
-	for _, in := range i.of {
+	for _, in := range i.byNetNS {
 		in.stop()
 		left = append(left, in)
 	}

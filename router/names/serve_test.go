@@ -134,7 +134,7 @@ func TestServe(t *testing.T) {
 		t.Error("who had the lost one has ended the new one")
 	}
 
-	nk.interceptions.end()
+	nk.interceptions.stopAll()
 	if held.Load() {
 		t.Error("still held after the end")
 	}

@@ -75,7 +75,7 @@ func (nk *Names) changeLocked(
 		put[staticKey(k)] = b
 	}
 
-	for k := range nk.static {
+	for k := range nk.staticRecords {
 		if remove != nil && remove(k) {
 			del = append(del, staticKey(k))
 		}
@@ -84,19 +84,19 @@ func (nk *Names) changeLocked(
 		return ErrNoSuchName
 	}
 
-	if err := nk.o.File.Apply(bucketStatic, put, del); err != nil {
+	if err := nk.opts.File.Apply(bucketStatic, put, del); err != nil {
 		return err
 	}
 
 	nk.staticChanges++
 	for _, k := range add {
 		k.Container = ""
-		nk.static[k] = true
+		nk.staticRecords[k] = true
 		nk.checks.Set(checkTarget(k), checks[checkTarget(k)])
 	}
-	for k := range nk.static {
+	for k := range nk.staticRecords {
 		if remove != nil && remove(k) {
-			delete(nk.static, k)
+			delete(nk.staticRecords, k)
 			nk.checks.Set(checkTarget(k), health.Status{})
 		}
 	}
@@ -156,7 +156,7 @@ func loadStatic(
 func (nk *Names) Static(ip netip.Addr) (found []string) {
 	nk.mu.Lock()
 	defer nk.mu.Unlock()
-	for k := range nk.static {
+	for k := range nk.staticRecords {
 		if k.Addr == ip {
 			found = append(found, k.Name)
 		}

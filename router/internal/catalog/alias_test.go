@@ -32,8 +32,8 @@ func (f *fixture) serveRecords(records []dns.Record) {
 	state := State{Services: servicesOf(rep), Range: netip.MustParsePrefix("10.32.0.0/12")}
 
 	f.Catalog.mu.Lock()
-	f.o.State = func() State { return state }
-	f.o.Directory = func() directory.Directory { return names }
+	f.opts.State = func() State { return state }
+	f.opts.Directory = func() directory.Directory { return names }
 	f.Catalog.mu.Unlock()
 	f.Invalidate()
 }

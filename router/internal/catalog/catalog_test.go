@@ -269,8 +269,8 @@ func FuzzParseQuery(f *testing.F) {
 	f.Add("index=7&wait=120000ms&stale=&tag=" + url.QueryEscape("traefik.enable=true"))
 	f.Add("passing=1&wait=-1s&dc=%zz")
 	f.Fuzz(func(t *testing.T, raw string) {
-		if q, err := parseQuery(raw); err == nil && (q.wait <= 0 || q.wait > maxWait) {
-			t.Errorf("%q waits for %v", raw, q.wait)
+		if q, err := parseQuery(raw); err == nil && (q.waitTime <= 0 || q.waitTime > maxWait) {
+			t.Errorf("%q waits for %v", raw, q.waitTime)
 		}
 	})
 }

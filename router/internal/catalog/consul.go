@@ -59,13 +59,13 @@ type catalogEntry struct {
 	ServiceWeights weights
 }
 
-func (i instance) node() node { return node{cmp.Or(i.Nickname, i.Host), i.Address, datacenter} }
+func (i instance) consulNode() node { return node{cmp.Or(i.Nickname, i.Host), i.Address, datacenter} }
 
 // serviceID is unique on the instance's node.
-func (i instance) serviceID() string { return i.service + "-" + i.ID() }
+func (i instance) serviceID() string { return i.serviceName + "-" + i.ID() }
 
-// meta returns the container's ID, and each named port as port_NAME, or port_NAME_PROTO if it is not TCP.
-func (i instance) meta() map[string]string {
+// serviceMeta returns the container's ID, and each named port as port_NAME, or port_NAME_PROTO if it is not TCP.
+func (i instance) serviceMeta() map[string]string {
 	m := map[string]string{}
 	if i.Container != "" {
 		m["container"] = i.Container
@@ -82,17 +82,17 @@ func (i instance) meta() map[string]string {
 	return m
 }
 
-// check includes the address, port and tags, because a watching Traefik reloads only when the list of checks or of
+// healthCheck includes the address, port and tags, because a watching Traefik reloads only when the list of checks or of
 // services changes.
-func (i instance) check() check {
+func (i instance) healthCheck() check {
 	return check{
-		Node:        i.node().Node,
+		Node:        i.consulNode().Node,
 		CheckID:     "service:" + i.serviceID(),
 		Name:        "Container health",
 		Status:      i.status,
-		Output:      fmt.Sprintf("%v is %s", netip.AddrPortFrom(i.Address, i.port()), i.State),
+		Output:      fmt.Sprintf("%v is %s", netip.AddrPortFrom(i.Address, i.mainPort()), i.State),
 		ServiceID:   i.serviceID(),
-		ServiceName: i.service,
+		ServiceName: i.serviceName,
 		ServiceTags: i.tags,
 	}
 }
@@ -100,8 +100,8 @@ func (i instance) check() check {
 func healthEntries(instances []instance) []healthEntry {
 	out := []healthEntry{}
 	for _, i := range instances {
-		s := service{i.serviceID(), i.service, i.Address, i.port(), i.tags, i.meta(), weights{1, 1}}
-		out = append(out, healthEntry{i.node(), s, []check{i.check()}})
+		s := service{i.serviceID(), i.serviceName, i.Address, i.mainPort(), i.tags, i.serviceMeta(), weights{1, 1}}
+		out = append(out, healthEntry{i.consulNode(), s, []check{i.healthCheck()}})
 	}
 	return out
 }

@@ -49,20 +49,20 @@ type FeatureOptions struct {
 // Feature publishes this host's tags and serves the catalog. While it is disabled, it only withdraws the tags of an
 // earlier launch.
 type Feature struct {
-	o        FeatureOptions
-	tags     *replicated.Set[payload.TagPart]
+	opts     FeatureOptions
+	tagParts *replicated.Set[payload.TagPart]
 	server   *Catalog
 	listener net.Listener // nil before Listen, and while disabled
-	bound    atomic.Bool  // the port is open
+	portOpen atomic.Bool  // the port is open
 }
 
 // NewFeature returns a Feature, and registers its oplog entries. It starts nothing.
 func NewFeature(o FeatureOptions) *Feature {
-	f := &Feature{o: o}
-	f.tags = replicated.Register(o.Entries, Kind, f.localTags)
+	f := &Feature{opts: o}
+	f.tagParts = replicated.Register(o.Entries, Kind, f.localTags)
 	f.server = New(Options{
 		Node:      o.Node,
-		State:     f.state,
+		State:     f.collectState,
 		Directory: o.Directory,
 		Subnets:   o.Containers.SubnetsOf,
 		Log:       o.Log,
@@ -72,19 +72,19 @@ func NewFeature(o FeatureOptions) *Feature {
 
 // Port returns the port that the firewall opens for containers, or 0. It stays closed while another program has it.
 func (f *Feature) Port() int {
-	if f.bound.Load() {
+	if f.portOpen.Load() {
 		return Port
 	}
 	return 0
 }
 
 func (f *Feature) localTags() (parts []payload.TagPart) {
-	if !f.o.Enabled {
+	if !f.opts.Enabled {
 		return nil
 	}
 
 	// Notices reports the labels that are not published.
-	all, _ := f.o.Containers.Tags()
+	all, _ := f.opts.Containers.Tags()
 	for _, t := range all {
 		// Tags has already tried this split.
 		some, _ := t.Split()
@@ -93,10 +93,10 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 	return parts
 }
 
-// state collects the services and tags of all hosts.
-func (f *Feature) state() State {
-	st := f.o.Mesh()
-	return State{Services: servicesOf(f.o.Names()), Tags: f.allTags(st), Range: st.Founding.Range}
+// collectState collects the services and tags of all hosts.
+func (f *Feature) collectState() State {
+	st := f.opts.Mesh()
+	return State{Services: servicesOf(f.opts.Names()), Tags: f.allTags(st), Range: st.Founding.Range}
 }
 
 // wildcardMark precedes the name of a wildcard's service. No DNS name begins with it.
@@ -122,7 +122,7 @@ func serviceName(name string) string {
 
 func (f *Feature) allTags(st *mesh.State) map[string][]payload.Tags {
 	all := map[string][]payload.Tags{}
-	for id, parts := range f.tags.All(st) {
+	for id, parts := range f.tagParts.All(st) {
 		all[id.String()] = payload.JoinTags(parts)
 	}
 	return all
@@ -130,20 +130,20 @@ func (f *Feature) allTags(st *mesh.State) map[string][]payload.Tags {
 
 // Listen binds the catalog's port. The caller must call Close unless it fails.
 func (f *Feature) Listen(ctx context.Context) (err error) {
-	if !f.o.Enabled {
+	if !f.opts.Enabled {
 		return nil
 	}
 
-	addr := netip.AddrPortFrom(f.o.Addr, Port)
+	addr := netip.AddrPortFrom(f.opts.Addr, Port)
 	open := func(ctx context.Context) (net.Listener, error) {
 		l, err := listen(ctx, addr)
 		if err == nil {
-			f.bound.Store(true)
-			f.o.Poke()
+			f.portOpen.Store(true)
+			f.opts.Poke()
 		}
 		return l, err
 	}
-	f.listener, err = f.o.Listeners.Listen(ctx, "catalog", addr.String(), open)
+	f.listener, err = f.opts.Listeners.Listen(ctx, "catalog", addr.String(), open)
 	return err
 }
 
@@ -160,7 +160,7 @@ const updatePause = 100 * time.Millisecond
 // Run serves the catalog until ctx is canceled. Call it after Listen. Changed tags trigger a reconciliation, and
 // changed names do not, so it follows both.
 func (f *Feature) Run(ctx context.Context) error {
-	if !f.o.Enabled {
+	if !f.opts.Enabled {
 		return nil
 	}
 
@@ -168,7 +168,7 @@ func (f *Feature) Run(ctx context.Context) error {
 	g.Go(func() error { return f.server.Serve(ctx, f.listener) })
 
 	for ctx.Err() == nil {
-		names, reconciled := f.o.NamesChanged(), f.o.Reconciled()
+		names, reconciled := f.opts.NamesChanged(), f.opts.Reconciled()
 		f.server.Invalidate()
 		_ = wait.Sleep(ctx, updatePause)
 
@@ -183,13 +183,13 @@ func (f *Feature) Run(ctx context.Context) error {
 
 // Report returns the catalog's section of the report, or nil if it is disabled.
 func (f *Feature) Report() *report.Catalog {
-	if !f.o.Enabled {
+	if !f.opts.Enabled {
 		return nil
 	}
 
 	c := f.server.Report()
-	c.Address = netip.AddrPortFrom(f.o.Addr, Port)
-	labelled, _ := readTags(f.allTags(f.o.Mesh()))
+	c.Address = netip.AddrPortFrom(f.opts.Addr, Port)
+	labelled, _ := readTags(f.allTags(f.opts.Mesh()))
 	c.Tagged = len(labelled)
 	return c
 }
@@ -197,11 +197,11 @@ func (f *Feature) Report() *report.Catalog {
 // Notices describes the local containers whose Traefik labels are not published or cannot work. Without --catalog,
 // those labels are not weft's concern.
 func (f *Feature) Notices() []report.Notice {
-	if !f.o.Enabled {
+	if !f.opts.Enabled {
 		return nil
 	}
-	_, notices := f.o.Containers.Tags()
-	st := f.o.Mesh()
+	_, notices := f.opts.Containers.Tags()
+	st := f.opts.Mesh()
 	return append(notices, referenceNotices(st.Self.String(), f.allTags(st))...)
 }
 
@@ -220,7 +220,7 @@ func referenceNotices(host string, tags map[string][]payload.Tags) (notices []re
 				Code: report.NoticeLabelInvalid,
 				Message: fmt.Sprintf("container %s (%s): its Traefik labels refer to %.80q, which is not in the "+
 					"catalog, so the route works only if Traefik's Docker provider has it",
-					c.entry, c.id, unresolved[0]),
+					c.entryName, c.id, unresolved[0]),
 				Hint: "define it on a container that has traefik.enable=true and shares a weft network with Traefik, " +
 					"on a host launched with --catalog",
 			})

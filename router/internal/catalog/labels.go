@@ -46,15 +46,15 @@ func newLabel(o object, option, value string) label {
 	return label{o, option, strings.Join([]string{"traefik", o.proto, o.kind, o.name, option}, "."), value}
 }
 
-func (ls labels) tags() (tags []string) {
+func (ls labels) asTags() (tags []string) {
 	for _, l := range ls {
 		tags = append(tags, l.key+"="+l.value)
 	}
 	return tags
 }
 
-// objects returns the objects of one kind that the labels define, sorted by name.
-func (ls labels) objects(proto, kind string) []object {
+// objectsOf returns the objects of one kind that the labels define, sorted by name.
+func (ls labels) objectsOf(proto, kind string) []object {
 	found := map[object]bool{}
 	for _, l := range ls {
 		if l.proto == proto && l.kind == kind {
@@ -64,17 +64,17 @@ func (ls labels) objects(proto, kind string) []object {
 	return slices.SortedFunc(maps.Keys(found), func(a, b object) int { return strings.Compare(a.name, b.name) })
 }
 
-func (ls labels) has(proto, kind string) bool {
+func (ls labels) hasKind(proto, kind string) bool {
 	return slices.ContainsFunc(ls, func(l label) bool { return l.proto == proto && l.kind == kind })
 }
 
-// index returns the position of the label that sets an option of an object, or -1.
-func (ls labels) index(o object, option string) int {
+// indexOf returns the position of the label that sets an option of an object, or -1.
+func (ls labels) indexOf(o object, option string) int {
 	return slices.IndexFunc(ls, func(l label) bool { return l.object == o && l.option == option })
 }
 
-// network returns the value of traefik.docker.network.
-func (ls labels) network() string {
+// dockerNetwork returns the value of traefik.docker.network.
+func (ls labels) dockerNetwork() string {
 	for _, l := range ls {
 		if strings.EqualFold(l.key, "traefik.docker.network") {
 			return l.value
@@ -83,10 +83,10 @@ func (ls labels) network() string {
 	return ""
 }
 
-// routers returns the names of all routers.
-func (ls labels) routers() (names []string) {
+// routerNames returns the names of all routers.
+func (ls labels) routerNames() (names []string) {
 	for _, proto := range protocols {
-		for _, r := range ls.objects(proto, "routers") {
+		for _, r := range ls.objectsOf(proto, "routers") {
 			names = append(names, r.name)
 		}
 	}
@@ -95,24 +95,24 @@ func (ls labels) routers() (names []string) {
 
 // usesDefaultService reports whether routers of a protocol rely on a service that Traefik names after the container.
 func (ls labels) usesDefaultService(proto string) bool {
-	return ls.has(proto, "routers") && !ls.has(proto, "services")
+	return ls.hasKind(proto, "routers") && !ls.hasKind(proto, "services")
 }
 
-// withoutRule returns the HTTP routers that have no rule.
-func (ls labels) withoutRule() []object {
-	return slices.DeleteFunc(ls.objects("http", "routers"), func(r object) bool { return ls.index(r, "rule") >= 0 })
+// routersWithoutRule returns the HTTP routers that have no rule.
+func (ls labels) routersWithoutRule() []object {
+	return slices.DeleteFunc(ls.objectsOf("http", "routers"), func(r object) bool { return ls.indexOf(r, "rule") >= 0 })
 }
 
 // usesDefaultRule reports whether Traefik derives a rule from the container's name. It adds an HTTP router to every
 // container that has none, unless all of its labels are for TCP or UDP.
 func (ls labels) usesDefaultRule() bool {
-	if ls.has("http", "routers") {
-		return len(ls.withoutRule()) > 0
+	if ls.hasKind("http", "routers") {
+		return len(ls.routersWithoutRule()) > 0
 	}
 
-	notHTTP := ls.has("tcp", "routers") || ls.has("tcp", "services") || ls.has("udp", "routers") ||
-		ls.has("udp", "services")
-	return !notHTTP || ls.has("http", "middlewares") || ls.has("http", "services")
+	notHTTP := ls.hasKind("tcp", "routers") || ls.hasKind("tcp", "services") || ls.hasKind("udp", "routers") ||
+		ls.hasKind("udp", "services")
+	return !notHTTP || ls.hasKind("http", "middlewares") || ls.hasKind("http", "services")
 }
 
 // referringOptions match the options whose values name other objects, by the kind of those.
@@ -152,8 +152,8 @@ func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresol
 	return ls, unresolved
 }
 
-// normalize returns a name as Traefik uses it for a service: its letters and digits, with hyphens between the words.
-func normalize(name string) string {
+// normalizeName returns a name as Traefik uses it for a service: its letters and digits, with hyphens between the words.
+func normalizeName(name string) string {
 	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsNumber(r) }
 	return strings.Join(strings.FieldsFunc(name, separates), "-")
 }

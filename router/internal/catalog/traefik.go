@@ -16,26 +16,26 @@ import (
 
 // The tags that switch Traefik on and off for an instance.
 const (
-	enabled  = "traefik.enable=true"
-	disabled = "traefik.enable=false"
+	tagEnabled  = "traefik.enable=true"
+	tagDisabled = "traefik.enable=false"
 )
 
 // containerKey identifies a container in the mesh.
 type containerKey struct{ host, id string }
 
-// routed is a container that has published Traefik labels.
-type routed struct {
+// routedContainer is a container that has published Traefik labels.
+type routedContainer struct {
 	containerKey
 	origin payload.TagOrigin // zero if its host runs release 0.3.0
 	labels labels
 
-	dockerName string // its name in the Docker provider; empty if unknown
-	entry      string // the catalog entry that carries its labels
-	service    string // its default service in Traefik, which all of its replicas share
+	dockerName     string // its name in the Docker provider; empty if unknown
+	entryName      string // the catalog entry that carries its labels
+	defaultService string // its default service in Traefik, which all of its replicas share
 }
 
 // readTags returns the containers that have published labels, in a stable order, and those that are known to have none.
-func readTags(tags map[string][]payload.Tags) (all []*routed, unlabelled map[containerKey]bool) {
+func readTags(tags map[string][]payload.Tags) (all []*routedContainer, unlabelled map[containerKey]bool) {
 	unlabelled = map[containerKey]bool{}
 	for _, host := range slices.Sorted(maps.Keys(tags)) {
 		for _, t := range tags[host] {
@@ -46,12 +46,12 @@ func readTags(tags map[string][]payload.Tags) (all []*routed, unlabelled map[con
 				continue
 			}
 
-			all = append(all, &routed{
+			all = append(all, &routedContainer{
 				containerKey: key,
 				origin:       origin,
 				labels:       parseLabels(list),
-				dockerName:   normalize(origin.Name),
-				entry:        t.Service,
+				dockerName:   normalizeName(origin.Name),
+				entryName:    t.Service,
 			})
 		}
 	}
@@ -60,8 +60,8 @@ func readTags(tags map[string][]payload.Tags) (all []*routed, unlabelled map[con
 
 // nameServices sets the default service of each container. Compose says which containers are replicas. Otherwise they
 // are those with the same entry and routers, and take the first of their names.
-func nameServices(all []*routed) {
-	group := func(c *routed) string { return strings.Join(append(c.labels.routers(), c.entry), " ") }
+func nameServices(all []*routedContainer) {
+	group := func(c *routedContainer) string { return strings.Join(append(c.labels.routerNames(), c.entryName), " ") }
 	plain, composed := map[string]string{}, map[string]string{}
 	for _, c := range all {
 		first := plain
@@ -75,30 +75,30 @@ func nameServices(all []*routed) {
 	}
 
 	for _, c := range all {
-		switch g, routers := group(c), c.labels.routers(); {
+		switch g, routers := group(c), c.labels.routerNames(); {
 		case c.origin.Compose && c.dockerName != "":
-			c.service = c.dockerName
+			c.defaultService = c.dockerName
 		case c.dockerName != "" || len(routers) == 0:
-			c.service = cmp.Or(plain[g], normalize(c.entry))
+			c.defaultService = cmp.Or(plain[g], normalizeName(c.entryName))
 		default:
-			c.service = cmp.Or(plain[g], composed[g], normalize(c.entry+"-"+routers[0]))
+			c.defaultService = cmp.Or(plain[g], composed[g], normalizeName(c.entryName+"-"+routers[0]))
 		}
 	}
 }
 
 // usesName reports whether Traefik would create a service or a rule from the name of the container's entry.
-func (c *routed) usesName() bool {
+func (c *routedContainer) usesName() bool {
 	return c.labels.usesDefaultRule() || slices.ContainsFunc(protocols, c.labels.usesDefaultService)
 }
 
 // contestedNames returns the names that unrelated containers would give to a service or a rule.
-func contestedNames(all []*routed) map[string]bool {
+func contestedNames(all []*routedContainer) map[string]bool {
 	claimant := map[string]string{}
 	contested := map[string]bool{}
 	for _, c := range all {
 		var names []string
 		if c.usesName() {
-			names = append(names, normalize(c.entry), c.service)
+			names = append(names, normalizeName(c.entryName), c.defaultService)
 		}
 		for _, l := range c.labels {
 			if l.kind == "services" {
@@ -107,15 +107,15 @@ func contestedNames(all []*routed) map[string]bool {
 		}
 
 		for _, name := range names {
-			claimant[name] = cmp.Or(claimant[name], c.service)
-			contested[name] = contested[name] || claimant[name] != c.service
+			claimant[name] = cmp.Or(claimant[name], c.defaultService)
+			contested[name] = contested[name] || claimant[name] != c.defaultService
 		}
 	}
 	return contested
 }
 
 // definedObjects returns what the containers define in Traefik. Call it after nameServices.
-func definedObjects(all []*routed) map[object]bool {
+func definedObjects(all []*routedContainer) map[object]bool {
 	defined := map[object]bool{}
 	for _, c := range all {
 		for _, l := range c.labels {
@@ -124,10 +124,10 @@ func definedObjects(all []*routed) map[object]bool {
 
 		for _, proto := range protocols {
 			if c.labels.usesDefaultService(proto) {
-				defined[object{proto, "services", c.service}] = true
+				defined[object{proto, "services", c.defaultService}] = true
 			}
 		}
-		if c.labels.usesDefaultRule() && !c.labels.has("http", "routers") && !c.labels.has("http", "services") {
+		if c.labels.usesDefaultRule() && !c.labels.hasKind("http", "routers") && !c.labels.hasKind("http", "services") {
 			defined[object{"http", "services", c.dockerName}] = true
 		}
 	}
@@ -136,24 +136,24 @@ func definedObjects(all []*routed) map[object]bool {
 
 // resolveReferences rewrites the references to other objects: NAME@docker, and the default service under the name of
 // the entry, which other containers may share.
-func (c *routed) resolveReferences(defined map[object]bool) {
+func (c *routedContainer) resolveReferences(defined map[object]bool) {
 	c.labels, _ = c.labels.withoutDockerSuffix(defined)
-	short := normalize(c.entry)
+	short := normalizeName(c.entryName)
 	for i, l := range c.labels {
 		if l.kind == "routers" && l.option == "service" && strings.TrimSuffix(l.value, "@consulcatalog") == short &&
 			c.labels.usesDefaultService(l.proto) && !defined[object{l.proto, "services", short}] {
-			c.labels[i].value = c.service
+			c.labels[i].value = c.defaultService
 		}
 	}
 }
 
-// entries returns the container's tags for each catalog entry that carries them. port is that of its instances.
+// tagsByEntry returns the container's tags for each catalog entry that carries them. port is that of its instances.
 //
 // Only Traefik knows its default rule, so a container that uses one gets a second entry under its Docker name. Its
 // first entry keeps the labels too, unless that name is contested.
-func (c *routed) entries(port uint16, contested map[string]bool) map[string][]string {
-	short := normalize(c.entry)
-	out := map[string][]string{c.entry: c.withOwnService(short, !contested[short], port).tags()}
+func (c *routedContainer) tagsByEntry(port uint16, contested map[string]bool) map[string][]string {
+	short := normalizeName(c.entryName)
+	out := map[string][]string{c.entryName: c.withOwnService(short, !contested[short], port).asTags()}
 	if !c.labels.usesDefaultRule() || c.dockerName == "" || strings.EqualFold(c.dockerName, short) {
 		return out
 	}
@@ -163,7 +163,7 @@ func (c *routed) entries(port uint16, contested map[string]bool) map[string][]st
 	}
 
 	second := c.withOwnService(c.dockerName, true, port)
-	ruleless := c.labels.withoutRule()
+	ruleless := c.labels.routersWithoutRule()
 	for i, l := range second {
 		// The rule of such a router differs between the entries, so its name must differ too.
 		if slices.Contains(ruleless, l.object) {
@@ -171,16 +171,16 @@ func (c *routed) entries(port uint16, contested map[string]bool) map[string][]st
 			second[i] = newLabel(l.object, strings.SplitN(l.key, ".", 5)[4], l.value)
 		}
 	}
-	out[strings.ToLower(c.dockerName)] = second.tags()
+	out[strings.ToLower(c.dockerName)] = second.asTags()
 	return out
 }
 
 // withOwnService returns the labels with the routers pointing at c.service instead of implicit, the service that
 // Traefik would create. If keep is set, that one exists too, for configuration that refers to it.
-func (c *routed) withOwnService(implicit string, keep bool, port uint16) labels {
+func (c *routedContainer) withOwnService(implicit string, keep bool, port uint16) labels {
 	ls := slices.Clone(c.labels)
 	for _, proto := range protocols {
-		if c.service == implicit || !c.labels.usesDefaultService(proto) {
+		if c.defaultService == implicit || !c.labels.usesDefaultService(proto) {
 			continue
 		}
 
@@ -188,14 +188,14 @@ func (c *routed) withOwnService(implicit string, keep bool, port uint16) labels 
 			service := object{proto, "services", name}
 			ls = append(ls, newLabel(service, "loadbalancer.server.port", strconv.Itoa(int(port))))
 		}
-		define(c.service)
-		if keep && !strings.EqualFold(implicit, c.service) {
+		define(c.defaultService)
+		if keep && !strings.EqualFold(implicit, c.defaultService) {
 			define(implicit)
 		}
 
-		for _, router := range c.labels.objects(proto, "routers") {
-			if ls.index(router, "service") < 0 {
-				ls = append(ls, newLabel(router, "service", c.service))
+		for _, router := range c.labels.objectsOf(proto, "routers") {
+			if ls.indexOf(router, "service") < 0 {
+				ls = append(ls, newLabel(router, "service", c.defaultService))
 			}
 		}
 	}

@@ -68,8 +68,8 @@ func stateOf(containers ...container) State {
 func served(s State) (lines []string) {
 	v := newView(s, []netip.Prefix{shop})
 	short := strings.NewReplacer("traefik.", "", "http.", "", "loadbalancer.server.", "")
-	for _, name := range slices.Sorted(maps.Keys(v.listed)) {
-		for _, i := range distinct(v.instances[name]) {
+	for _, name := range slices.Sorted(maps.Keys(v.listedTags)) {
+		for _, i := range firstPerReplica(v.instancesByName[name]) {
 			lines = append(lines, short.Replace(fmt.Sprint(name, " ", i.Container, " ", i.tags)))
 		}
 	}
@@ -136,7 +136,7 @@ func TestTraefikTags(t *testing.T) {
 // Traefik skips a whole service whose tags disable it.
 func TestEnabledServiceIsNotListedAsDisabled(t *testing.T) {
 	v := newView(stateOf(plain("1", "web", "enable=true"), plain("2", "web", "-")), []netip.Prefix{shop})
-	if got := v.listed["web"]; !slices.Equal(got, []string{enabled}) {
+	if got := v.listedTags["web"]; !slices.Equal(got, []string{tagEnabled}) {
 		t.Errorf("tags of the service: %v", got)
 	}
 }
@@ -149,8 +149,8 @@ func TestContainerOnSeveralNetworks(t *testing.T) {
 	s.Services = append(s.Services, inBlog)
 
 	for name, subnets := range map[string][]netip.Prefix{"name": {blog}, "private": {shop, blog}} {
-		got := distinct(newView(s, subnets).instances[name])
-		if len(got) != 1 || !slices.Contains(got[0].tags, enabled) || !blog.Contains(got[0].Address) {
+		got := firstPerReplica(newView(s, subnets).instancesByName[name])
+		if len(got) != 1 || !slices.Contains(got[0].tags, tagEnabled) || !blog.Contains(got[0].Address) {
 			t.Errorf("from %v, %s has the instances %+v", subnets, name, got)
 		}
 	}
@@ -193,13 +193,13 @@ func TestNoRouterLosesItsMiddlewares(t *testing.T) {
 			}[random.IntN(5)])
 		}
 
-		for name, instances := range newView(stateOf(all...), []netip.Prefix{shop}).instances {
+		for name, instances := range newView(stateOf(all...), []netip.Prefix{shop}).instancesByName {
 			for _, i := range instances {
 				ls := parseLabels(i.tags)
-				protected := slices.DeleteFunc(ls.objects("http", "routers"), func(r object) bool {
-					return ls.index(r, "middlewares") < 0
+				protected := slices.DeleteFunc(ls.objectsOf("http", "routers"), func(r object) bool {
+					return ls.indexOf(r, "middlewares") < 0
 				})
-				if !slices.Contains(i.tags, disabled) && len(protected) != 2 {
+				if !slices.Contains(i.tags, tagDisabled) && len(protected) != 2 {
 					t.Fatalf("seed %d: %s has an instance with the tags %v", seed, name, i.tags)
 				}
 			}

@@ -22,36 +22,36 @@ const (
 // view is the catalog for clients in one set of subnets. It is immutable.
 type view struct {
 	subnets []netip.Prefix
-	// instances has an element for each network of a replica, by every name. The preferred network comes first.
-	instances map[string][]instance
-	listed    map[string][]string // the tags of the main services, and of those with Traefik labels
+	// instancesByName has an element for each network of a replica, by every name. The preferred network comes first.
+	instancesByName map[string][]instance
+	listedTags      map[string][]string // the tags of the main services, and of those with Traefik labels
 }
 
 // instance is a replica of one service, on one network.
 type instance struct {
 	report.Replica
-	service string
-	network string
-	subnet  netip.Prefix
-	tags    []string
-	status  string
+	serviceName string
+	network     string
+	subnet      netip.Prefix
+	tags        []string
+	status      string
 }
 
 func (i instance) key() containerKey { return containerKey{i.Host, i.ID()} }
 
 func newView(s State, subnets []netip.Prefix) *view {
-	v := &view{subnets: subnets, instances: map[string][]instance{}, listed: map[string][]string{}}
+	v := &view{subnets: subnets, instancesByName: map[string][]instance{}, listedTags: map[string][]string{}}
 	visible := visibleServices(s, subnets)
 	isWildcard := func(s report.Service) bool { return strings.HasPrefix(s.Name, wildcardMark) }
 	for _, service := range report.MainServices(slices.DeleteFunc(slices.Clone(visible), isWildcard)) {
-		v.listed[service.Name] = nil
+		v.listedTags[service.Name] = nil
 	}
 
 	labelled, unlabelled := readTags(s.Tags)
 	byContainer := map[containerKey][]instance{}
 	for _, service := range visible {
 		for _, r := range service.Replicas {
-			i := instance{Replica: r, service: service.Name, network: service.Network, subnet: service.Subnet}
+			i := instance{Replica: r, serviceName: service.Name, network: service.Network, subnet: service.Subnet}
 			// Names arrive before tags, and some hosts publish no tags. Until its host says otherwise, a container
 			// may have labels that protect it.
 			i.tags = sortedSet(r.Text)
@@ -59,16 +59,16 @@ func newView(s State, subnets []netip.Prefix) *view {
 				i.disableTraefik()
 			}
 
-			v.instances[i.service] = append(v.instances[i.service], i)
+			v.instancesByName[i.serviceName] = append(v.instancesByName[i.serviceName], i)
 			byContainer[i.key()] = append(byContainer[i.key()], i)
 		}
 	}
 	v.addLabels(labelled, byContainer)
 
-	for name, instances := range v.instances {
+	for name, instances := range v.instancesByName {
 		setStatus(instances)
-		if _, listed := v.listed[name]; listed {
-			v.listed[name] = unifyTags(instances)
+		if _, listed := v.listedTags[name]; listed {
+			v.listedTags[name] = unifyTags(instances)
 		}
 	}
 	return v
@@ -76,22 +76,22 @@ func newView(s State, subnets []netip.Prefix) *view {
 
 func (i *instance) disableTraefik() {
 	switches := func(tag string) bool { return strings.HasPrefix(strings.ToLower(tag), "traefik.enable=") }
-	i.tags = sortedSet(slices.DeleteFunc(slices.Clone(i.tags), switches), []string{disabled})
+	i.tags = sortedSet(slices.DeleteFunc(slices.Clone(i.tags), switches), []string{tagDisabled})
 }
 
 // addLabels tags the instances of the visible containers with their Traefik labels.
-func (v *view) addLabels(all []*routed, byContainer map[containerKey][]instance) {
-	places := map[*routed][]instance{}
-	all = slices.DeleteFunc(all, func(c *routed) bool {
-		places[c] = c.places(byContainer)
+func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]instance) {
+	places := map[*routedContainer][]instance{}
+	all = slices.DeleteFunc(all, func(c *routedContainer) bool {
+		places[c] = c.visibleInstances(byContainer)
 		return len(places[c]) == 0
 	})
 
 	for _, c := range all {
-		hasName := func(i instance) bool { return i.service == c.entry }
+		hasName := func(i instance) bool { return i.serviceName == c.entryName }
 		// A sidecar lacks the entry's name, and so does a container whose alias is on another network.
 		if !slices.ContainsFunc(byContainer[c.containerKey], hasName) {
-			c.entry = cmp.Or(strings.ToLower(c.dockerName), c.entry)
+			c.entryName = cmp.Or(strings.ToLower(c.dockerName), c.entryName)
 		}
 	}
 
@@ -101,21 +101,21 @@ func (v *view) addLabels(all []*routed, byContainer map[containerKey][]instance)
 
 	for _, c := range all {
 		c.resolveReferences(defined)
-		for name, tags := range c.entries(places[c][0].port(), contested) {
-			v.listed[name] = nil
-			v.instances[name] = slices.DeleteFunc(v.instances[name], func(i instance) bool {
+		for name, tags := range c.tagsByEntry(places[c][0].mainPort(), contested) {
+			v.listedTags[name] = nil
+			v.instancesByName[name] = slices.DeleteFunc(v.instancesByName[name], func(i instance) bool {
 				return i.key() == c.containerKey
 			})
 			for _, i := range places[c] {
-				i.service, i.tags = name, sortedSet(i.Text, tags)
-				v.instances[name] = append(v.instances[name], i)
+				i.serviceName, i.tags = name, sortedSet(i.Text, tags)
+				v.instancesByName[name] = append(v.instancesByName[name], i)
 			}
 		}
 	}
 }
 
-// places returns an instance for each of the container's visible addresses, with traefik.docker.network first.
-func (c *routed) places(byContainer map[containerKey][]instance) (out []instance) {
+// visibleInstances returns an instance for each of the container's visible addresses, with traefik.docker.network first.
+func (c *routedContainer) visibleInstances(byContainer map[containerKey][]instance) (out []instance) {
 	for _, i := range byContainer[containerKey{c.host, cmp.Or(c.origin.Owner, c.id)}] {
 		if slices.ContainsFunc(out, func(o instance) bool { return o.Address == i.Address }) {
 			continue
@@ -129,7 +129,7 @@ func (c *routed) places(byContainer map[containerKey][]instance) (out []instance
 			}
 		}
 
-		if i.network != "" && i.network == c.labels.network() {
+		if i.network != "" && i.network == c.labels.dockerNetwork() {
 			out = slices.Insert(out, 0, i)
 		} else {
 			out = append(out, i)
@@ -141,7 +141,7 @@ func (c *routed) places(byContainer map[containerKey][]instance) (out []instance
 // unifyTags returns the tags of a service. If some instances enable Traefik, it disables the others, which Traefik
 // would otherwise mix with them. The service is then not tagged as disabled, or Traefik would skip all of it.
 func unifyTags(instances []instance) []string {
-	enables := func(i instance) bool { return slices.Contains(i.tags, enabled) }
+	enables := func(i instance) bool { return slices.Contains(i.tags, tagEnabled) }
 	some := slices.ContainsFunc(instances, enables)
 
 	var tags [][]string
@@ -151,7 +151,7 @@ func unifyTags(instances []instance) []string {
 		}
 		tags = append(tags, i.tags)
 	}
-	return slices.DeleteFunc(sortedSet(tags...), func(tag string) bool { return some && tag == disabled })
+	return slices.DeleteFunc(sortedSet(tags...), func(tag string) bool { return some && tag == tagDisabled })
 }
 
 // sortedSet returns the union of lists. It is never nil, so that it is encoded as an array.
@@ -200,8 +200,8 @@ func setStatus(instances []instance) {
 	}
 }
 
-// distinct returns the first instance of each replica.
-func distinct(instances []instance) (out []instance) {
+// firstPerReplica returns the first instance of each replica.
+func firstPerReplica(instances []instance) (out []instance) {
 	seen := map[containerKey]bool{}
 	for _, i := range instances {
 		if !seen[i.key()] {
@@ -211,28 +211,28 @@ func distinct(instances []instance) (out []instance) {
 	return out
 }
 
-// named returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK, the
+// instancesNamed returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK, the
 // target of a CNAME record, a wildcard or tasks.NAME.
-func (v *view) named(d directory.Directory, name string) []instance {
-	instances := v.instances[strings.ToLower(name)]
+func (v *view) instancesNamed(d directory.Directory, name string) []instance {
+	instances := v.instancesByName[strings.ToLower(name)]
 	if len(instances) > 0 {
-		return distinct(instances)
+		return firstPerReplica(instances)
 	}
 
 	for _, s := range d.Find(name, v.subnets...).Services {
-		for _, i := range v.instances[serviceName(s.Canonical)] {
+		for _, i := range v.instancesByName[serviceName(s.Canonical)] {
 			if i.subnet == s.Subnet {
-				i.service = s.Name
+				i.serviceName = s.Name
 				instances = append(instances, i)
 			}
 		}
 	}
-	return distinct(instances)
+	return firstPerReplica(instances)
 }
 
-// find returns the instances of a service that match a query.
-func (v *view) find(d directory.Directory, name string, q query) []instance {
-	found := slices.DeleteFunc(v.named(d, name), func(i instance) bool {
+// findInstances returns the instances of a service that match a query.
+func (v *view) findInstances(d directory.Directory, name string, q query) []instance {
+	found := slices.DeleteFunc(v.instancesNamed(d, name), func(i instance) bool {
 		return slices.ContainsFunc(q.tags, func(tag string) bool {
 			return !slices.ContainsFunc(i.tags, func(has string) bool { return strings.EqualFold(has, tag) })
 		})
@@ -240,27 +240,27 @@ func (v *view) find(d directory.Directory, name string, q query) []instance {
 
 	// consul-template reads web.shop as the service shop with the tag web.
 	if len(found) == 0 && len(q.tags) == 1 {
-		found = v.named(d, q.tags[0]+"."+name)
+		found = v.instancesNamed(d, q.tags[0]+"."+name)
 	}
-	return slices.DeleteFunc(found, func(i instance) bool { return q.passing && i.status != passing })
+	return slices.DeleteFunc(found, func(i instance) bool { return q.onlyPassing && i.status != passing })
 }
 
-// checks returns the checks of the listed services that are in a state.
-func (v *view) checks(state string) []check {
+// checksInState returns the checks of the listed services that are in a state.
+func (v *view) checksInState(state string) []check {
 	out := []check{}
-	for _, name := range slices.Sorted(maps.Keys(v.listed)) {
-		for _, i := range distinct(v.instances[name]) {
+	for _, name := range slices.Sorted(maps.Keys(v.listedTags)) {
+		for _, i := range firstPerReplica(v.instancesByName[name]) {
 			if state == anyState || state == i.status {
-				out = append(out, i.check())
+				out = append(out, i.healthCheck())
 			}
 		}
 	}
 	return out
 }
 
-// port returns the one port that a Consul service has: the one named http, or else the lowest named TCP port, or
+// mainPort returns the one port that a Consul service has: the one named http, or else the lowest named TCP port, or
 // else the lowest exposed one. It returns 0 if there is none.
-func (i instance) port() uint16 {
+func (i instance) mainPort() uint16 {
 	rank := func(p report.Port) int {
 		return slices.Index([]bool{p.Name == "http" && p.Proto == "tcp", p.Proto == "tcp", p.Name == "", true}, true)
 	}

@@ -19,17 +19,17 @@ type Network struct {
 // Networks maps the names of the mesh's networks to their subnets and back. It is immutable, and its zero value is
 // empty. Several names may share a subnet, and a name has several subnets while its hosts disagree.
 type Networks struct {
-	all      []Network
-	names    map[netip.Prefix]string
-	subnets  map[string][]netip.Prefix // by lower-case name
-	assigned []netip.Prefix
+	all             []Network
+	nameBySubnet    map[netip.Prefix]string
+	subnetsByName   map[string][]netip.Prefix // by lower-case name
+	assignedSubnets []netip.Prefix
 }
 
 // NewNetworks indexes the networks of all hosts. It adds DefaultNetwork with the subnet usual, if that is valid.
 func NewNetworks(usual netip.Prefix, all []Network) Networks {
-	n := Networks{all: slices.Clone(all), names: map[netip.Prefix]string{}, subnets: map[string][]netip.Prefix{}}
+	n := Networks{all: slices.Clone(all), nameBySubnet: map[netip.Prefix]string{}, subnetsByName: map[string][]netip.Prefix{}}
 	if usual.IsValid() {
-		n.all, n.names[usual] = append(n.all, Network{DefaultNetwork, usual}), DefaultNetwork
+		n.all, n.nameBySubnet[usual] = append(n.all, Network{DefaultNetwork, usual}), DefaultNetwork
 	}
 
 	slices.SortFunc(n.all, func(a, b Network) int {
@@ -39,21 +39,23 @@ func NewNetworks(usual netip.Prefix, all []Network) Networks {
 
 	for _, one := range n.all {
 		lower := strings.ToLower(one.Name)
-		n.subnets[lower] = append(n.subnets[lower], one.Subnet)
-		n.names[one.Subnet] = cmp.Or(n.names[one.Subnet], one.Name)
+		n.subnetsByName[lower] = append(n.subnetsByName[lower], one.Subnet)
+		n.nameBySubnet[one.Subnet] = cmp.Or(n.nameBySubnet[one.Subnet], one.Name)
 	}
 	return n
 }
 
 // WithAssigned returns a copy that knows which subnets weft has chosen.
 func (n Networks) WithAssigned(subnets []netip.Prefix) Networks {
-	n.assigned = subnets
+	n.assignedSubnets = subnets
 	return n
 }
 
 // IsAssigned reports whether weft has chosen a subnet for its network. Such a subnet is one network only under one
 // name, whereas an explicit subnet is one network under any.
-func (n Networks) IsAssigned(subnet netip.Prefix) bool { return slices.Contains(n.assigned, subnet) }
+func (n Networks) IsAssigned(subnet netip.Prefix) bool {
+	return slices.Contains(n.assignedSubnets, subnet)
+}
 
 // HasLost reports whether a subnet no longer stands for the network that it had in an earlier index.
 func (n Networks) HasLost(earlier Networks, subnet netip.Prefix) bool {
@@ -67,7 +69,7 @@ func (n Networks) All() []Network { return n.all }
 
 // Name returns the name of a subnet, or "" if it has none. Of several names, it returns DefaultNetwork or else the
 // first in alphabetical order.
-func (n Networks) Name(subnet netip.Prefix) string { return n.names[subnet.Masked()] }
+func (n Networks) Name(subnet netip.Prefix) string { return n.nameBySubnet[subnet.Masked()] }
 
 // Subnets returns the subnets of a network, ignoring the case of its name as DNS does. The caller must not modify them.
-func (n Networks) Subnets(name string) []netip.Prefix { return n.subnets[strings.ToLower(name)] }
+func (n Networks) Subnets(name string) []netip.Prefix { return n.subnetsByName[strings.ToLower(name)] }

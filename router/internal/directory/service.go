@@ -91,14 +91,14 @@ func (n Networks) Services(entries []Entry) []Service {
 		}
 	}
 
-	return n.group(slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool {
+	return n.groupIntoServices(slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool {
 		byID := e.ID != "" && strings.HasPrefix(e.Name, e.ID+".")
 		return byID || oneOff[owner{e.Host, e.ID}] || strings.HasPrefix(e.Name, "*")
 	}))
 }
 
-// group sorts entries in place, and returns their services.
-func (n Networks) group(entries []Entry) (out []Service) {
+// groupIntoServices sorts entries in place, and returns their services.
+func (n Networks) groupIntoServices(entries []Entry) (out []Service) {
 	slices.SortFunc(entries, func(a, b Entry) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet), a.Addr.Compare(b.Addr),
 			strings.Compare(a.Host, b.Host), strings.Compare(a.ID, b.ID))

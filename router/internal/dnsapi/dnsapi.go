@@ -18,20 +18,20 @@ import (
 	"weft/router/payload"
 )
 
-func (h Handler) nameAdd(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
+func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
 	if err != nil {
 		return none, err
 	}
 	if req.Check != "" {
-		if err := h.checkable(req, ips); err != nil {
+		if err := h.validateCheck(req, ips); err != nil {
 			return none, err
 		}
 	}
 
 	if req.CNAME != "" {
-		return h.alias(ctx, req, fqdn, true)
+		return h.changeAlias(ctx, req, fqdn, true)
 	}
 
 	if req.Container == "" {
@@ -59,8 +59,8 @@ func (h Handler) nameAdd(ctx context.Context, req routerclient.NameRequest) (rou
 	return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
 }
 
-// checkable reports why this host cannot run a health check for the records of a request, if it cannot.
-func (h Handler) checkable(req routerclient.NameRequest, ips []netip.Addr) error {
+// validateCheck reports why this host cannot run a health check for the records of a request, if it cannot.
+func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) error {
 	const useDocker = "give the container a Docker health check (--health-cmd), which applies to all of its names"
 	if req.CNAME != "" {
 		return api.BadRequest("put the check on the addresses of the CNAME's target", "a CNAME cannot have a check")
@@ -83,7 +83,7 @@ func (h Handler) checkable(req routerclient.NameRequest, ips []netip.Addr) error
 	return nil
 }
 
-func (h Handler) nameRemove(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
+func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
 	if err != nil {
@@ -91,7 +91,7 @@ func (h Handler) nameRemove(ctx context.Context, req routerclient.NameRequest) (
 	}
 
 	if req.CNAME != "" {
-		return h.alias(ctx, req, fqdn, false)
+		return h.changeAlias(ctx, req, fqdn, false)
 	}
 
 	if req.Container == "" {
@@ -151,8 +151,8 @@ func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqd
 	return ips, fqdn, nil
 }
 
-// alias adds or removes a CNAME record. It belongs to no container.
-func (h Handler) alias(
+// changeAlias adds or removes a CNAME record. It belongs to no container.
+func (h Handler) changeAlias(
 	ctx context.Context, req routerclient.NameRequest, fqdn string, add bool,
 ) (routerclient.Name, error) {
 	if fqdn == "" || req.Container != "" || len(req.IPs) > 0 {

@@ -27,10 +27,10 @@ func (h Handler) Routes() []api.Route {
 	const path = "/name/{container}/{ip}"
 	return []api.Route{
 		{Method: "GET", Path: path, Read: true, Handle: h.getName},
-		{Method: "PUT", Path: path, Handle: fromPath(h.nameAdd)},
-		{Method: "DELETE", Path: path, Handle: fromPath(h.nameRemove)},
-		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.nameAdd)},
-		{Method: "POST", Path: "/dns/remove", Handle: fromBody(h.nameRemove)},
+		{Method: "PUT", Path: path, Handle: fromPath(h.addName)},
+		{Method: "DELETE", Path: path, Handle: fromPath(h.removeName)},
+		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.addName)},
+		{Method: "POST", Path: "/dns/remove", Handle: fromBody(h.removeName)},
 	}
 }
 
@@ -64,7 +64,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 
 type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
 
-func (do nameOp) answer(ctx context.Context, req routerclient.NameRequest) (any, error) {
+func (do nameOp) call(ctx context.Context, req routerclient.NameRequest) (any, error) {
 	out, err := do(ctx, req)
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func fromBody(do nameOp) api.Handler {
 		if err := q.JSON(&req); err != nil {
 			return nil, err
 		}
-		return do.answer(ctx, req)
+		return do.call(ctx, req)
 	}
 }
 
@@ -92,6 +92,6 @@ func fromPath(do nameOp) api.Handler {
 		if req.Container == noContainer {
 			req.Container = ""
 		}
-		return do.answer(ctx, req)
+		return do.call(ctx, req)
 	}
 }

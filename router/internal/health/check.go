@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	timeout        = 2 * time.Second // of one probe
+	probeTimeout   = 2 * time.Second // of one probe
 	maxCheckLen    = 256
 	maxHeaderBytes = 64 << 10
 	maxReasonLen   = 200
@@ -83,7 +83,7 @@ func (c Check) probe(ctx context.Context, t Target, within time.Duration) string
 	if err == nil {
 		defer conn.Close()
 		if c.path != "" {
-			err = c.get(ctx, conn, t.Name)
+			err = c.probeHTTP(ctx, conn, t.Name)
 		}
 	}
 	if err == nil {
@@ -100,9 +100,9 @@ func (c Check) probe(ctx context.Context, t Target, within time.Duration) string
 	return fmt.Sprintf("%.*s", maxReasonLen, err)
 }
 
-// get sends the HTTP request over conn. Like a Kubernetes probe, it accepts any status from 200 to 399. A bare
+// probeHTTP sends the HTTP request over conn. Like a Kubernetes probe, it accepts any status from 200 to 399. A bare
 // Transport follows no redirect and uses no proxy, so the check reaches only its target.
-func (c Check) get(ctx context.Context, conn net.Conn, name string) error {
+func (c Check) probeHTTP(ctx context.Context, conn net.Conn, name string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+conn.RemoteAddr().String()+c.path, nil)
 	if err != nil {
 		return err

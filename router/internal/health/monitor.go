@@ -14,33 +14,33 @@ const (
 	// probes takes MaxTargets / maxConcurrent * timeout.
 	MaxTargets    = 256
 	maxConcurrent = 64
-	interval      = 2 * time.Second
+	probeInterval = 2 * time.Second
 	maxFailures   = 3 // consecutive failures that make a target unhealthy; one success makes it healthy
 )
 
 // Status is a target's check and its verdict.
 type Status struct {
-	Check    Check
-	Healthy  bool
-	Reason   string // why the last probe failed; empty if it passed, or before the first one
-	failures int
+	Check               Check
+	Healthy             bool
+	Reason              string // why the last probe failed; empty if it passed, or before the first one
+	consecutiveFailures int
 }
 
-// after returns the status after a probe that failed for a reason, or passed if that is empty.
-func (s Status) after(reason string) Status {
+// afterProbe returns the status after a probe that failed for a reason, or passed if that is empty.
+func (s Status) afterProbe(reason string) Status {
 	if reason == "" {
 		return Status{Check: s.Check, Healthy: true}
 	}
-	s.Reason, s.failures = reason, min(s.failures+1, maxFailures)
-	s.Healthy = s.Healthy && s.failures < maxFailures
+	s.Reason, s.consecutiveFailures = reason, min(s.consecutiveFailures+1, maxFailures)
+	s.Healthy = s.Healthy && s.consecutiveFailures < maxFailures
 	return s
 }
 
 // Monitor probes targets periodically. It is safe for concurrent use.
 type Monitor struct {
-	changed func(Target, Status)
-	probe   func(Check, context.Context, Target, time.Duration) string
-	slots   chan struct{} // one for each running probe
+	onChange   func(Target, Status)
+	probe      func(Check, context.Context, Target, time.Duration) string
+	probeSlots chan struct{} // one for each running probe
 
 	mu      sync.Mutex // guards targets
 	targets map[Target]Status
@@ -50,10 +50,10 @@ type Monitor struct {
 // when a probe changes a target's verdict.
 func NewMonitor(changed func(Target, Status)) *Monitor {
 	return &Monitor{
-		changed: changed,
-		probe:   Check.probe,
-		slots:   make(chan struct{}, maxConcurrent),
-		targets: map[Target]Status{},
+		onChange:   changed,
+		probe:      Check.probe,
+		probeSlots: make(chan struct{}, maxConcurrent),
+		targets:    map[Target]Status{},
 	}
 }
 
@@ -92,15 +92,15 @@ func (m *Monitor) Try(ctx context.Context, c Check, targets []Target) (map[Targe
 	m.probeAll(ctx, initial, func(t Target, _ Check, reason string) {
 		mu.Lock()
 		defer mu.Unlock()
-		results[t] = initial[t].after(reason)
+		results[t] = initial[t].afterProbe(reason)
 	})
 	return results, ctx.Err()
 }
 
 // Run probes all targets until ctx is canceled.
 func (m *Monitor) Run(ctx context.Context) error {
-	for range wait.Poll(ctx, interval) {
-		m.probeAll(ctx, m.All(), m.record)
+	for range wait.Poll(ctx, probeInterval) {
+		m.probeAll(ctx, m.All(), m.recordResult)
 	}
 	return nil
 }
@@ -112,14 +112,14 @@ func (m *Monitor) probeAll(ctx context.Context, targets map[Target]Status, repor
 
 	for t, s := range targets {
 		select {
-		case m.slots <- struct{}{}:
+		case m.probeSlots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 
 		probes.Go(func() {
-			reason := m.probe(s.Check, ctx, t, timeout)
-			<-m.slots
+			reason := m.probe(s.Check, ctx, t, probeTimeout)
+			<-m.probeSlots
 			if ctx.Err() == nil {
 				report(t, s.Check, reason)
 			}
@@ -127,18 +127,18 @@ func (m *Monitor) probeAll(ctx context.Context, targets map[Target]Status, repor
 	}
 }
 
-// record applies the result of a probe, unless the target's check was replaced or removed meanwhile.
-func (m *Monitor) record(t Target, c Check, reason string) {
+// recordResult applies the result of a probe, unless the target's check was replaced or removed meanwhile.
+func (m *Monitor) recordResult(t Target, c Check, reason string) {
 	m.mu.Lock()
 	before := m.targets[t]
 	now := before
 	if before.Check == c {
-		now = before.after(reason)
+		now = before.afterProbe(reason)
 		m.targets[t] = now
 	}
 	m.mu.Unlock()
 
 	if now.Healthy != before.Healthy {
-		m.changed(t, now)
+		m.onChange(t, now)
 	}
 }

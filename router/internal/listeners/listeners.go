@@ -30,7 +30,7 @@ func TCP(netNS string) (all []netip.AddrPort, err error) {
 			if err != nil {
 				continue
 			}
-			all = append(all, listening(io.LimitReader(f, maxSocketTable))...)
+			all = append(all, parseListening(io.LimitReader(f, maxSocketTable))...)
 			f.Close()
 		}
 		return nil
@@ -41,9 +41,9 @@ func TCP(netNS string) (all []netip.AddrPort, err error) {
 	return slices.Compact(all), err
 }
 
-// listening parses the listening sockets in a /proc/net table (proc_net_tcp.rst). Addresses are 32-bit words in
+// parseListening parses the listening sockets in a /proc/net table (proc_net_tcp.rst). Addresses are 32-bit words in
 // host byte order, in hex.
-func listening(table io.Reader) (out []netip.AddrPort) {
+func parseListening(table io.Reader) (out []netip.AddrPort) {
 	for sc := bufio.NewScanner(table); sc.Scan(); {
 		fields := strings.Fields(sc.Text())
 		// The state 0A is TCP_LISTEN.

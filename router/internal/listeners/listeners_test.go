@@ -17,7 +17,7 @@ func TestParseListeningSockets(t *testing.T) {
    5: zz:0016 00000000:0000 0A
    6: 0100:0016 00000000:0000 0A
 `
-	if got := fmt.Sprint(listening(strings.NewReader(table))); got != "[127.0.0.1:80 10.32.0.1:8080 [::]:22 10.32.0.1:23]" {
+	if got := fmt.Sprint(parseListening(strings.NewReader(table))); got != "[127.0.0.1:80 10.32.0.1:8080 [::]:22 10.32.0.1:23]" {
 		t.Errorf("listening = %s, want [127.0.0.1:80 10.32.0.1:8080 [::]:22 10.32.0.1:23]", got)
 	}
 }

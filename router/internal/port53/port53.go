@@ -36,8 +36,8 @@ const File = "port-53-conflict"
 const (
 	// socketPort replaces port 53. It is privileged by default, and IANA assigns it to no service.
 	socketPort = 253
-	// grace is how long another program's socket must last to count as a conflict.
-	grace = 2 * time.Second
+	// gracePeriod is how long another program's socket must last to count as a conflict.
+	gracePeriod = 2 * time.Second
 )
 
 // Options are the router's settings that affect the decision.
@@ -58,16 +58,16 @@ type Decision struct {
 	// Unserved is set if the router leaves the port and cannot redirect queries. It then listens on no host address.
 	Unserved error
 
-	o        Options
+	opts     Options
 	stateErr error // why File could not be written or removed
 }
 
 // system is what a decision needs from the host.
 type system struct {
-	holder         func(port uint16) string // see otherHolder
-	perAddress     func() string            // see perAddressHolder
-	sleep          func(time.Duration)
-	checkRewriting func(socketPort uint16) error
+	holderOf         func(port uint16) string // see otherHolder
+	perAddressHolder func() string            // see perAddressHolder
+	sleep            func(time.Duration)
+	checkRewriting   func(socketPort uint16) error
 }
 
 // Decide examines the host, and updates [File]. It takes 2 s if it finds a new conflict.
@@ -76,11 +76,11 @@ func Decide(o Options) Decision {
 }
 
 func (s system) decide(o Options) Decision {
-	decision := Decision{o: o}
+	decision := Decision{opts: o}
 	path := filepath.Join(o.StateDir, File)
 	switch {
 	case o.Mode == Take:
-		decision.stateErr = forget(path)
+		decision.stateErr = forgetConflict(path)
 	case o.NoDNS || o.Explicit:
 	case o.Mode == Leave:
 		decision.Reason = "--port-53 is set to leave"
@@ -126,11 +126,11 @@ func (s system) findConflict(path string) (reason string, err error) {
 
 // newConflict describes a conflict with a running program, or returns "".
 func (s system) newConflict() string {
-	if holder := s.lastingHolder(53); holder != "" {
+	if holder := s.persistentHolder(53); holder != "" {
 		return holder + " had it at startup"
 	}
 	// Both servers work for now, so leaving the port is an improvement only if weft still gets its queries.
-	if holder := s.perAddress(); holder != "" && s.checkRedirect() == nil {
+	if holder := s.perAddressHolder(); holder != "" && s.checkRedirect() == nil {
 		return holder + " binds it on each address, and may need weft's at its next start"
 	}
 	return ""
@@ -138,7 +138,7 @@ func (s system) newConflict() string {
 
 const repairState = "make the state directory writable, then restart the router"
 
-func forget(path string) error {
+func forgetConflict(path string) error {
 	err := os.Remove(path)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -146,19 +146,19 @@ func forget(path string) error {
 	return &api.Error{Msg: "cannot forget the conflict over port 53", Err: err, Tip: repairState}
 }
 
-// lastingHolder names the program that has a port both now and after the grace period, or returns "". It does not
+// persistentHolder names the program that has a port both now and after the grace period, or returns "". It does not
 // poll, because a server that restarts in between releases the port for a moment.
-func (s system) lastingHolder(port uint16) string {
-	if s.holder(port) == "" {
+func (s system) persistentHolder(port uint16) string {
+	if s.holderOf(port) == "" {
 		return ""
 	}
-	s.sleep(grace)
-	return s.holder(port)
+	s.sleep(gracePeriod)
+	return s.holderOf(port)
 }
 
 func (s system) checkRedirect() error {
 	// A program that has the replacement port would receive the queries.
-	if holder := s.lastingHolder(socketPort); holder != "" {
+	if holder := s.persistentHolder(socketPort); holder != "" {
 		return fmt.Errorf("port %d is in use by %s", socketPort, holder)
 	}
 	return s.checkRewriting(socketPort)

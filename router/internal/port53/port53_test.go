@@ -89,7 +89,7 @@ func TestPerAddressServerCountsOnlyWithRedirect(t *testing.T) {
 		"no nft_socket":   {s: fakeHost(nil, errors.New("no nft_socket"))},
 		"port 253 in use": {s: fakeHost(map[uint16]time.Duration{socketPort: time.Hour}, nil)},
 	} {
-		tt.s.perAddress = func() string { return "named (pid 7)" }
+		tt.s.perAddressHolder = func() string { return "named (pid 7)" }
 		o := Options{Mode: Auto, StateDir: t.TempDir(), Node: tt.node}
 
 		d := tt.s.decide(o)

@@ -37,11 +37,11 @@ const bucket = "targethosts"
 // Book remembers the member behind each target across restarts, because a host does not advertise every address that
 // has led to it, such as a port forward. It is safe for concurrent use.
 type Book struct {
-	mesh  Mesh
-	token []string // the endpoints in the join token of this launch
-	file  Store
-	log   *slog.Logger
-	saved atomic.Pointer[map[string]peer.ID] // as on disk
+	mesh           Mesh
+	tokenEndpoints []string // the endpoints in the join token of this launch
+	file           Store
+	log            *slog.Logger
+	savedHosts     atomic.Pointer[map[string]peer.ID] // as on disk
 }
 
 // New loads a Book. token has the endpoints of the join token with which the router was launched, if any.
@@ -58,8 +58,8 @@ func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
 		}
 	}
 
-	b := &Book{mesh: m, token: token, file: file, log: log}
-	b.saved.Store(&saved)
+	b := &Book{mesh: m, tokenEndpoints: token, file: file, log: log}
+	b.savedHosts.Store(&saved)
 	return b, nil
 }
 
@@ -68,7 +68,7 @@ func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
 func (b *Book) List() []mesh.Target {
 	all := b.mesh.Targets()
 	st := b.mesh.State()
-	saved := *b.saved.Load()
+	saved := *b.savedHosts.Load()
 	for i, t := range all {
 		if t.Peer.IsZero() && t.State != mesh.TargetSelf && !IsOtherMesh(t.Reason) {
 			all[i].Peer = memberAt(t, st, saved[t.Addr])
@@ -81,7 +81,7 @@ func (b *Book) List() []mesh.Target {
 // before this host joined. It is false once some other router answers there.
 func (b *Book) IsStale(t mesh.Target) bool {
 	st := b.mesh.State()
-	last, belonged := (*b.saved.Load())[t.Addr]
+	last, belonged := (*b.savedHosts.Load())[t.Addr]
 	_, known := st.Host(t.Peer)
 	switch {
 	case !belonged || known || st.Founding.IsZero() || t.State == mesh.TargetSelf:
@@ -124,7 +124,7 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 	for {
 		again := next()
 		// The router already reports a failing disk.
-		if err := b.save(); err != nil {
+		if err := b.saveHosts(); err != nil {
 			b.log.Debug("cannot save the hosts of the targets", "err", err)
 		}
 
@@ -136,8 +136,8 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 	}
 }
 
-func (b *Book) save() error {
-	was := *b.saved.Load()
+func (b *Book) saveHosts() error {
+	was := *b.savedHosts.Load()
 	now := map[string]peer.ID{}
 	put := map[string][]byte{}
 	st := b.mesh.State()
@@ -146,7 +146,7 @@ func (b *Book) save() error {
 		if _, member := st.Host(t.Peer); member {
 			id, belonged = t.Peer, true
 		}
-		if belonged || slices.Contains(b.token, t.Given) {
+		if belonged || slices.Contains(b.tokenEndpoints, t.Given) {
 			now[t.Addr], put[t.Addr] = id, []byte(id.String())
 		}
 	}
@@ -158,6 +158,6 @@ func (b *Book) save() error {
 	if err := b.file.Apply(bucket, put, del); err != nil {
 		return err
 	}
-	b.saved.Store(&now)
+	b.savedHosts.Store(&now)
 	return nil
 }

@@ -86,7 +86,7 @@ func TestAttributionSurvivesRestart(t *testing.T) {
 	file := fakeStore{}
 	m := &fakeMesh{targets: []mesh.Target{forward}, hosts: []mesh.Host{member(1, "host1", mesh.Failed, "10.0.0.1:6783")}}
 	m.targets[0].Peer = peer.ID{1}
-	if err := open(t, m, file).save(); err != nil {
+	if err := open(t, m, file).saveHosts(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -97,7 +97,7 @@ func TestAttributionSurvivesRestart(t *testing.T) {
 	}
 
 	m.targets = nil
-	if err := restarted.save(); err != nil || len(file) > 0 {
+	if err := restarted.saveHosts(); err != nil || len(file) > 0 {
 		t.Errorf("a forgotten target is still stored: %v, %v", file, err)
 	}
 }
@@ -114,7 +114,7 @@ func TestStaleTargets(t *testing.T) {
 	}
 	check := func(b *Book, when string, want ...string) {
 		t.Helper()
-		if err := b.save(); err != nil {
+		if err := b.saveHosts(); err != nil {
 			t.Fatal(err)
 		}
 		var stale []string
@@ -129,7 +129,7 @@ func TestStaleTargets(t *testing.T) {
 	}
 
 	b := open(t, m, file)
-	b.token = []string{inToken}
+	b.tokenEndpoints = []string{inToken}
 	check(b, "before the join")
 
 	m.founding = mesh.Founding{Founder: peer.ID{9}, Nonce: 1}

@@ -78,19 +78,19 @@ func storeLeases(file statedb.Store, p plan) error {
 	return nil
 }
 
-// search finds addresses for the new services of one plan.
-type search struct {
-	limit int
-	inUse []netip.Prefix
-	at    map[netip.Addr]lease
-	tried map[netip.Prefix]uint32 // by subnet: so many of the lowest addresses are taken
-	idle  []lease                 // those without replicas, oldest first
+// allocator finds addresses for the new services of one plan.
+type allocator struct {
+	leaseLimit   int
+	inUse        []netip.Prefix
+	leaseAt      map[netip.Addr]lease
+	firstUntried map[netip.Prefix]uint32 // by subnet: so many of the lowest addresses are taken
+	idleLeases   []lease                 // those without replicas, oldest first
 }
 
-func newSearch(in inputs, live map[key]service) *search {
-	s := &search{limit: in.limit, inUse: in.inUse, at: map[netip.Addr]lease{}, tried: map[netip.Prefix]uint32{}}
+func newAllocator(in inputs, live map[key]service) *allocator {
+	s := &allocator{leaseLimit: in.leaseLimit, inUse: in.inUse, leaseAt: map[netip.Addr]lease{}, firstUntried: map[netip.Prefix]uint32{}}
 	went := map[key]bool{}
-	for _, k := range in.went {
+	for _, k := range in.emptied {
 		went[k] = true
 	}
 
@@ -98,13 +98,13 @@ func newSearch(in inputs, live map[key]service) *search {
 		if went[l.key] {
 			l.Used = in.now
 		}
-		s.at[l.Addr] = l
+		s.leaseAt[l.Addr] = l
 		if _, ok := live[l.key]; !ok {
-			s.idle = append(s.idle, l)
+			s.idleLeases = append(s.idleLeases, l)
 		}
 	}
 
-	slices.SortStableFunc(s.idle, func(a, b lease) int { return a.Used.Compare(b.Used) })
+	slices.SortStableFunc(s.idleLeases, func(a, b lease) int { return a.Used.Compare(b.Used) })
 	return s
 }
 
@@ -112,8 +112,8 @@ func newSearch(in inputs, live map[key]service) *search {
 // choose the same address, and a large subnet leaves its other parts to networks that may be created inside it.
 const firstBlock = 256
 
-// find returns an address for a service. If there is no room, it evicts the lease that has been idle the longest.
-func (s *search) find(k key) (netip.Addr, error) {
+// allocate returns an address for a service. If there is no room, it evicts the lease that has been idle the longest.
+func (s *allocator) allocate(k key) (netip.Addr, error) {
 	mirror := host.Mirror(k.Subnet)
 	// A container that is also in a more specific subnet routes that mirror from its other address.
 	var shadows []netip.Prefix
@@ -126,21 +126,21 @@ func (s *search) find(k key) (netip.Addr, error) {
 		return !slices.ContainsFunc(shadows, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 
-	addr, ok := s.free(k, mirror, visible)
+	addr, ok := s.findFree(k, mirror, visible)
 	switch {
-	case ok && len(s.at) < s.limit && len(s.idle) < maxIdle:
+	case ok && len(s.leaseAt) < s.leaseLimit && len(s.idleLeases) < maxIdle:
 		return addr, nil
 	case ok:
-		if !s.evict(func(netip.Addr) bool { return true }).IsValid() {
+		if !s.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
-				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.limit),
+				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
 				Tip: "remove the label weft.balance from services that do not need it",
 			}
 		}
 		return addr, nil
 	}
 
-	if addr := s.evict(func(a netip.Addr) bool { return mirror.Contains(a) && visible(a) }); addr.IsValid() {
+	if addr := s.evictIdle(func(a netip.Addr) bool { return mirror.Contains(a) && visible(a) }); addr.IsValid() {
 		return addr, nil
 	}
 	return netip.Addr{}, &api.Error{
@@ -149,8 +149,8 @@ func (s *search) find(k key) (netip.Addr, error) {
 	}
 }
 
-// free returns an unused address of a mirror: the one that the name selects, or else the lowest.
-func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool) (netip.Addr, bool) {
+// findFree returns an unused address of a mirror: the one that the name selects, or else the lowest.
+func (s *allocator) findFree(k key, mirror netip.Prefix, visible func(netip.Addr) bool) (netip.Addr, bool) {
 	first := binary.BigEndian.Uint32(mirror.Addr().AsSlice())
 	size := uint32(1) << (32 - mirror.Bits())
 	at := func(i uint32) (netip.Addr, bool) {
@@ -158,15 +158,15 @@ func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool)
 		binary.BigEndian.PutUint32(b[:], first+i)
 		a := netip.AddrFrom4(b)
 		// Some programs reject addresses that look like those of a network or its broadcast.
-		return a, b[3] != 0 && b[3] != 255 && !s.at[a].Addr.IsValid() && visible(a)
+		return a, b[3] != 0 && b[3] != 255 && !s.leaseAt[a].Addr.IsValid() && visible(a)
 	}
 
 	if a, ok := at(crc32.ChecksumIEEE([]byte(k.Name)) % min(size, firstBlock)); ok {
 		return a, true
 	}
 
-	i := s.tried[k.Subnet]
-	defer func() { s.tried[k.Subnet] = i }()
+	i := s.firstUntried[k.Subnet]
+	defer func() { s.firstUntried[k.Subnet] = i }()
 	for ; i < size; i++ {
 		if a, ok := at(i); ok {
 			return a, true
@@ -175,15 +175,15 @@ func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool)
 	return netip.Addr{}, false
 }
 
-// evict removes the lease with a suitable address that has been idle the longest. It returns that address, if any.
-func (s *search) evict(suitable func(netip.Addr) bool) netip.Addr {
-	i := slices.IndexFunc(s.idle, func(l lease) bool { return suitable(l.Addr) })
+// evictIdle removes the lease with a suitable address that has been idle the longest. It returns that address, if any.
+func (s *allocator) evictIdle(suitable func(netip.Addr) bool) netip.Addr {
+	i := slices.IndexFunc(s.idleLeases, func(l lease) bool { return suitable(l.Addr) })
 	if i < 0 {
 		return netip.Addr{}
 	}
 
-	addr := s.idle[i].Addr
-	s.idle = slices.Delete(s.idle, i, i+1)
-	delete(s.at, addr)
+	addr := s.idleLeases[i].Addr
+	s.idleLeases = slices.Delete(s.idleLeases, i, i+1)
+	delete(s.leaseAt, addr)
 	return addr
 }

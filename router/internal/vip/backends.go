@@ -14,28 +14,28 @@ import (
 // service is a balanced name on one network. The address lists are sorted.
 type service struct {
 	key
-	backends []netip.Addr // the nearest of the ready replicas
-	others   []netip.Addr // all remaining replicas
-	standby  []netip.Addr // those of others that are ready
-	failed   []netip.Addr // those of others whose host has failed or stopped
-	hosts    []string     // of the reachable replicas
-	affinity bool
+	backends      []netip.Addr // the nearest of the ready replicas
+	others        []netip.Addr // all remaining replicas
+	standby       []netip.Addr // those of others that are ready
+	onFailedHosts []netip.Addr // those of others whose host has failed or stopped
+	hosts         []string     // of the reachable replicas
+	affinity      bool
 }
 
 func (s service) equal(o service) bool {
 	return s.key == o.key && s.affinity == o.affinity &&
 		slices.Equal(s.backends, o.backends) && slices.Equal(s.others, o.others) &&
-		slices.Equal(s.standby, o.standby) && slices.Equal(s.failed, o.failed) && slices.Equal(s.hosts, o.hosts)
+		slices.Equal(s.standby, o.standby) && slices.Equal(s.onFailedHosts, o.onFailedHosts) && slices.Equal(s.hosts, o.hosts)
 }
 
-// accepts reports whether a replica may get new flows.
-func (s service) accepts(a netip.Addr) bool {
+// acceptsNewFlows reports whether a replica may get new flows.
+func (s service) acceptsNewFlows(a netip.Addr) bool {
 	return slices.Contains(s.backends, a) || slices.Contains(s.standby, a)
 }
 
-// serves reports whether a replica's open connections can continue.
-func (s service) serves(a netip.Addr) bool {
-	draining := slices.Contains(s.others, a) && !slices.Contains(s.failed, a)
+// keepsConnections reports whether a replica's open connections can continue.
+func (s service) keepsConnections(a netip.Addr) bool {
+	draining := slices.Contains(s.others, a) && !slices.Contains(s.onFailedHosts, a)
 	return slices.Contains(s.backends, a) || draining
 }
 
@@ -55,10 +55,10 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 	for _, found := range (directory.Directory{Table: t}).Balanced(name) {
 		svc := service{key: key{name, found.Subnet}}
 		ready := found.Ready()
-		near := nearestFirst(d.near(ready))
-		svc.backends = sorted(near[:min(len(near), host.MaxBackends)])
+		near := nearestFirst(d.filterNear(ready))
+		svc.backends = sortedAddrs(near[:min(len(near), host.MaxBackends)])
 		isBackend := func(a netip.Addr) bool { return slices.Contains(svc.backends, a) }
-		svc.standby = sorted(slices.DeleteFunc(nearestFirst(ready), isBackend))
+		svc.standby = sortedAddrs(slices.DeleteFunc(nearestFirst(ready), isBackend))
 
 		// After a takeover, two hosts have records with the same address.
 		reachable := map[netip.Addr]bool{}
@@ -76,13 +76,13 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 		slices.Sort(svc.hosts)
 		svc.hosts = slices.Compact(svc.hosts)
 		svc.others = slices.Compact(svc.others)
-		svc.failed = slices.DeleteFunc(slices.Clone(svc.others), func(a netip.Addr) bool { return reachable[a] })
+		svc.onFailedHosts = slices.DeleteFunc(slices.Clone(svc.others), func(a netip.Addr) bool { return reachable[a] })
 		out = append(out, svc)
 	}
 	return out
 }
 
-func sorted(addrs []netip.Addr) []netip.Addr {
+func sortedAddrs(addrs []netip.Addr) []netip.Addr {
 	return slices.SortedFunc(slices.Values(addrs), netip.Addr.Compare)
 }
 

@@ -48,20 +48,20 @@ type Options struct {
 
 // Balancer follows the services in the DNS table. It is safe for concurrent use.
 type Balancer struct {
-	o       Options
-	moved   chan struct{} // capacity 1; backends have changed
-	newHost chan struct{} // capacity 1; a replica is on a host that has not been pinged
+	opts            Options
+	backendsChanged chan struct{} // capacity 1; backends have changed
+	newHost         chan struct{} // capacity 1; a replica is on a host that has not been pinged
 
 	restarted bool // there were stored addresses, so connections may predate this router
 
-	mu    sync.Mutex           // guards the fields below
-	limit int                  // of leases
-	table *dns.Table           // of the last Update
-	live  map[string][]service // of table, by name
-	plan  plan                 // its leases are on disk
+	mu           sync.Mutex           // guards the fields below
+	leaseLimit   int                  // of leases
+	table        *dns.Table           // of the last Update
+	liveServices map[string][]service // of table, by name
+	plan         plan                 // its leases are on disk
 
-	distances distances
-	pinged    map[string]bool // the hosts of the latest measurement
+	distances   distances
+	pingedHosts map[string]bool // the hosts of the latest measurement
 }
 
 // New loads the stored addresses.
@@ -77,16 +77,16 @@ func New(o Options) (*Balancer, error) {
 	}
 
 	return &Balancer{
-		o:     o,
-		moved: make(chan struct{}, 1),
-		limit: maxLeases,
-		live:  map[string][]service{},
-		plan:  plan{leases: leases},
+		opts:            o,
+		backendsChanged: make(chan struct{}, 1),
+		leaseLimit:      maxLeases,
+		liveServices:    map[string][]service{},
+		plan:            plan{leases: leases},
 
-		restarted: len(leases) > 0,
-		newHost:   make(chan struct{}, 1),
-		distances: near,
-		pinged:    map[string]bool{},
+		restarted:   len(leases) > 0,
+		newHost:     make(chan struct{}, 1),
+		distances:   near,
+		pingedHosts: map[string]bool{},
 	}, nil
 }
 
@@ -99,83 +99,83 @@ func (b *Balancer) Update(table *dns.Table) *dns.Table {
 	names := table.BalancedSince(b.table)
 	first := b.table == nil
 	if !first && !table.SameHosts(b.table) {
-		names = slices.AppendSeq(names, maps.Keys(b.live))
+		names = slices.AppendSeq(names, maps.Keys(b.liveServices))
 	}
 	b.table = table
-	went, changed := b.readLocked(names)
+	went, changed := b.updateServicesLocked(names)
 
-	if unassigned := len(b.plan.failed); first || changed || unassigned > 0 {
-		b.planLocked(went)
-		if first || changed || len(b.plan.failed) != unassigned {
-			b.applyLocked()
+	if unassigned := len(b.plan.unassigned); first || changed || unassigned > 0 {
+		b.replanLocked(went)
+		if first || changed || len(b.plan.unassigned) != unassigned {
+			b.applyPlanLocked()
 		}
 	}
 	return table.WithVirtualIPs(b.plan.answers)
 }
 
-// readLocked updates the services of some names. It returns those that have disappeared, and whether anything has
+// updateServicesLocked updates the services of some names. It returns those that have disappeared, and whether anything has
 // changed.
-func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
+func (b *Balancer) updateServicesLocked(names []string) (went []key, changed bool) {
 	for _, name := range names {
-		was, is := b.live[name], servicesOf(b.table, name, b.distances)
+		was, is := b.liveServices[name], servicesOf(b.table, name, b.distances)
 		if slices.EqualFunc(was, is, service.equal) {
 			continue
 		}
 
 		changed = true
-		b.noteHostsLocked(is)
+		b.measureNewHostsLocked(is)
 		for _, old := range was {
 			if !slices.ContainsFunc(is, func(s service) bool { return s.key == old.key }) {
 				went = append(went, old.key)
 			}
 		}
 
-		b.live[name] = is
+		b.liveServices[name] = is
 		if len(is) == 0 {
-			delete(b.live, name)
+			delete(b.liveServices, name)
 		}
 	}
 	return went, changed
 }
 
-// planLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
-func (b *Balancer) planLocked(went []key) {
-	inUse := b.o.Subnets().WithReserved()
+// replanLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
+func (b *Balancer) replanLocked(went []key) {
+	inUse := b.opts.Subnets().WithReserved()
 	now := time.Now()
 	for _, l := range b.plan.leases {
 		now = walltime.NotBefore(l.Used, now)
 	}
 
-	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: now}
+	in := inputs{liveServices: b.liveServices, emptied: went, leases: b.plan.leases, inUse: inUse, leaseLimit: b.leaseLimit, now: now}
 	next := makePlan(in)
-	in.readOnly = storeLeases(b.o.File, next)
-	if in.readOnly != nil {
+	in.storeErr = storeLeases(b.opts.File, next)
+	if in.storeErr != nil {
 		next = makePlan(in)
 	}
 
-	for k, err := range next.failed {
-		if b.plan.failed[k] == nil {
-			b.o.Log.Warn("cannot assign a virtual IP; answering with the replicas' addresses",
+	for k, err := range next.unassigned {
+		if b.plan.unassigned[k] == nil {
+			b.opts.Log.Warn("cannot assign a virtual IP; answering with the replicas' addresses",
 				"name", b.shortName(k), "subnet", k.Subnet, "err", err)
 		}
 	}
 
-	next.answers.Remote = b.o.Remote
+	next.answers.Remote = b.opts.Remote
 	b.plan = next
 }
 
-func (b *Balancer) applyLocked() {
-	if err := b.o.Kernel.SetServices(b.plan.kernel); err != nil {
-		b.o.Poke()
+func (b *Balancer) applyPlanLocked() {
+	if err := b.opts.Kernel.SetServices(b.plan.kernelServices); err != nil {
+		b.opts.Poke()
 	}
-	if len(b.plan.kernel) > 0 {
-		wait.Signal(b.moved)
+	if len(b.plan.kernelServices) > 0 {
+		wait.Signal(b.backendsChanged)
 	}
 }
 
-// forgetDelay is how long flows stay with a former backend. Replies and handshakes that are under way can finish,
+// endFlowsDelay is how long flows stay with a former backend. Replies and handshakes that are under way can finish,
 // and a client's first TCP retransmission, after a second, finds another backend.
-const forgetDelay = 500 * time.Millisecond
+const endFlowsDelay = 500 * time.Millisecond
 
 // restartGrace is how long a restarted router resets no connection because of a hidden host. Until a host has had time
 // to answer, hidden means only that the router has not heard from it yet.
@@ -186,8 +186,8 @@ const restartGrace = 15 * time.Second
 func (b *Balancer) Run(ctx context.Context) error {
 	var measuring sync.WaitGroup
 	defer measuring.Wait()
-	if b.o.Ping != nil {
-		measuring.Go(func() { b.followDistances(ctx) })
+	if b.opts.Ping != nil {
+		measuring.Go(func() { b.measureDistances(ctx) })
 	}
 
 	var graceEnds <-chan time.Time
@@ -199,42 +199,42 @@ func (b *Balancer) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-b.moved:
+		case <-b.backendsChanged:
 		case <-graceEnds:
 			graceEnds = nil
 		}
 
-		before := b.current()
+		before := b.currentServices()
 		early := graceEnds != nil
-		if wait.Sleep(ctx, forgetDelay) != nil {
+		if wait.Sleep(ctx, endFlowsDelay) != nil {
 			return nil
 		}
 
 		// A replica may return while the kernel lists the flows, so each is judged by the current state.
 		stale := func(virtual, backend netip.Addr) bool {
-			return !before[virtual].accepts(backend) && !b.current()[virtual].accepts(backend)
+			return !before[virtual].acceptsNewFlows(backend) && !b.currentServices()[virtual].acceptsNewFlows(backend)
 		}
 		gone := func(virtual, backend netip.Addr) bool {
-			was, is := before[virtual], b.current()[virtual]
-			return !was.serves(backend) && !is.serves(backend) && (!early || !slices.Contains(is.failed, backend))
+			was, is := before[virtual], b.currentServices()[virtual]
+			return !was.keepsConnections(backend) && !is.keepsConnections(backend) && (!early || !slices.Contains(is.onFailedHosts, backend))
 		}
-		if err := b.o.Kernel.EndFlows(stale, gone); err != nil {
-			b.o.Log.Warn("cannot end the flows to former replicas", "err", err)
+		if err := b.opts.Kernel.EndFlows(stale, gone); err != nil {
+			b.opts.Log.Warn("cannot end the flows to former replicas", "err", err)
 		}
 	}
 }
 
-func (b *Balancer) current() map[netip.Addr]service {
+func (b *Balancer) currentServices() map[netip.Addr]service {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.plan.services
 }
 
-func (b *Balancer) shortName(k key) string { return strings.TrimSuffix(k.Name, "."+b.o.Domain+".") }
+func (b *Balancer) shortName(k key) string { return strings.TrimSuffix(k.Name, "."+b.opts.Domain+".") }
 
 // Report returns the virtual IPs of the services that have replicas, sorted by name and subnet.
 func (b *Balancer) Report() (out []report.VirtualIP) {
-	services := b.current()
+	services := b.currentServices()
 	byKey := func(x, y netip.Addr) int { return services[x].compare(services[y].key) }
 	for _, addr := range slices.SortedFunc(maps.Keys(services), byKey) {
 		s := services[addr]
@@ -250,8 +250,8 @@ func (b *Balancer) Notices() (out []report.Notice) {
 	defer b.mu.Unlock()
 
 	seen := map[string]bool{}
-	for _, k := range slices.SortedFunc(maps.Keys(b.plan.failed), key.compare) {
-		if err := b.plan.failed[k]; !seen[err.Error()] {
+	for _, k := range slices.SortedFunc(maps.Keys(b.plan.unassigned), key.compare) {
+		if err := b.plan.unassigned[k]; !seen[err.Error()] {
 			seen[err.Error()] = true
 			out = append(out, report.ErrorNotice(report.NoticeNoVirtualIP,
 				b.shortName(k)+" has no virtual IP and resolves to its replicas: ", err))

@@ -203,14 +203,14 @@ func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFixture(t)
-			f.limit = 3
+			f.leaseLimit = 3
 			f.start(replica, "a", "b", "c")
 			a := f.address("a")
 
 			f.stop(replica, "b")
 			f.stop(replica, "a")
 			f.restart()
-			f.limit = 3
+			f.leaseLimit = 3
 			f.start(replica, "e")
 			f.start(replica, "a")
 			if f.address("a") != a || !f.address("e").IsValid() {

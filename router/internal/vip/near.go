@@ -19,8 +19,8 @@ const (
 	// rttJitter is the largest change of an RTT that is ignored.
 	rttJitter = time.Millisecond
 	// The pause between two measurements is measureEvery, plus measurePerHost for each host.
-	measureEvery   = 2 * time.Second
-	measurePerHost = 50 * time.Millisecond
+	measureInterval = 2 * time.Second
+	measurePerHost  = 50 * time.Millisecond
 )
 
 // distances holds the RTT to each host that answers, including this one. It is immutable. If it is nil, all replicas
@@ -32,8 +32,8 @@ type distance struct {
 	recent []time.Duration // the last rttRounds measurements
 }
 
-// next returns the distances after a measurement, which omits the hosts that did not answer.
-func (d distances) next(measured map[string]time.Duration) distances {
+// afterMeasurement returns the distances after a measurement, which omits the hosts that did not answer.
+func (d distances) afterMeasurement(measured map[string]time.Duration) distances {
 	out := make(distances, len(measured))
 	for host, rtt := range measured {
 		old, known := d[host]
@@ -47,9 +47,9 @@ func (d distances) next(measured map[string]time.Duration) distances {
 	return out
 }
 
-// near implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all if none
+// filterNear implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all if none
 // of their hosts answers.
-func (d distances) near(workloads []directory.Workload) []directory.Workload {
+func (d distances) filterNear(workloads []directory.Workload) []directory.Workload {
 	var rtts []time.Duration
 	for _, w := range workloads {
 		if to, known := d[w.Host]; known {
@@ -67,19 +67,19 @@ func (d distances) near(workloads []directory.Workload) []directory.Workload {
 	})
 }
 
-// followDistances measures the RTTs to the hosts of all replicas until ctx is canceled. Gossip's RTTs would not do: in
+// measureDistances measures the RTTs to the hosts of all replicas until ctx is canceled. Gossip's RTTs would not do: in
 // a large mesh they take many minutes to follow a change.
-func (b *Balancer) followDistances(ctx context.Context) {
+func (b *Balancer) measureDistances(ctx context.Context) {
 	for {
 		hosts := b.replicaHosts()
 		var later <-chan time.Time
 		if len(hosts) > 0 {
-			measured := b.o.Ping(ctx, hosts)
+			measured := b.opts.Ping(ctx, hosts)
 			if ctx.Err() != nil {
 				return
 			}
 			b.setDistances(measured)
-			later = time.After(measureEvery + time.Duration(len(hosts))*measurePerHost)
+			later = time.After(measureInterval + time.Duration(len(hosts))*measurePerHost)
 		}
 
 		select {
@@ -96,21 +96,21 @@ func (b *Balancer) replicaHosts() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	clear(b.pinged)
-	for _, services := range b.live {
+	clear(b.pingedHosts)
+	for _, services := range b.liveServices {
 		for _, s := range services {
 			for _, host := range s.hosts {
-				b.pinged[host] = true
+				b.pingedHosts[host] = true
 			}
 		}
 	}
-	delete(b.pinged, b.o.Self)
-	return slices.Sorted(maps.Keys(b.pinged))
+	delete(b.pingedHosts, b.opts.Self)
+	return slices.Sorted(maps.Keys(b.pingedHosts))
 }
 
-// noteHostsLocked triggers a measurement if a service has replicas on a host that the last one did not cover.
-func (b *Balancer) noteHostsLocked(services []service) {
-	isNew := func(host string) bool { return host != b.o.Self && !b.pinged[host] }
+// measureNewHostsLocked triggers a measurement if a service has replicas on a host that the last one did not cover.
+func (b *Balancer) measureNewHostsLocked(services []service) {
+	isNew := func(host string) bool { return host != b.opts.Self && !b.pingedHosts[host] }
 	for _, s := range services {
 		if slices.ContainsFunc(s.hosts, isNew) {
 			wait.Signal(b.newHost)
@@ -125,14 +125,14 @@ func (b *Balancer) setDistances(measured map[string]time.Duration) {
 	defer b.mu.Unlock()
 
 	was := b.distances
-	b.distances = was.next(measured)
-	b.distances[b.o.Self] = distance{}
+	b.distances = was.afterMeasurement(measured)
+	b.distances[b.opts.Self] = distance{}
 	if maps.EqualFunc(was, b.distances, func(x, y distance) bool { return x.rtt == y.rtt }) {
 		return
 	}
 
-	if _, changed := b.readLocked(slices.Collect(maps.Keys(b.live))); changed {
-		b.planLocked(nil)
-		b.applyLocked()
+	if _, changed := b.updateServicesLocked(slices.Collect(maps.Keys(b.liveServices))); changed {
+		b.replanLocked(nil)
+		b.applyPlanLocked()
 	}
 }

@@ -67,18 +67,18 @@ func TestNearReplicas(t *testing.T) {
 		}
 		expect("with one distant site", []byte{2, 3}, 4)
 
-		setRTT("h2", time.Second, 2*measureEvery)
+		setRTT("h2", time.Second, 2*measureInterval)
 		expect("during a brief queue", []byte{2, 3}, 4)
 		setRTT("h2", time.Second, time.Minute)
 		expect("after a lasting rise", []byte{3}, 2, 4)
 
-		setRTT("h4", 2*ms, 2*measureEvery)
+		setRTT("h4", 2*ms, 2*measureInterval)
 		expect("after a fall", []byte{4}, 2, 3)
 
-		setRTT("h4", silent, 2*measureEvery)
+		setRTT("h4", silent, 2*measureInterval)
 		expect("while the nearest host is silent", []byte{3}, 2, 4)
 
-		setRTT("h4", 2*ms, 2*measureEvery)
+		setRTT("h4", 2*ms, 2*measureInterval)
 		start(1)
 		expect("with a local replica", []byte{1, 4}, 2, 3)
 

@@ -12,14 +12,14 @@ import (
 
 // inputs is everything that decides the virtual IPs.
 type inputs struct {
-	live   map[string][]service // servicesOf each balanced name in the DNS table
-	went   []key                // services that have just lost their last replica
-	leases []lease              // as stored, sorted by address
-	inUse  []netip.Prefix       // the subnets in use on any host
-	limit  int                  // of leases
-	now    time.Time
-	// readOnly is the reason why the leases cannot be changed, or nil.
-	readOnly error
+	liveServices map[string][]service // servicesOf each balanced name in the DNS table
+	emptied      []key                // services that have just lost their last replica
+	leases       []lease              // as stored, sorted by address
+	inUse        []netip.Prefix       // the subnets in use on any host
+	leaseLimit   int                  // of leases
+	now          time.Time
+	// storeErr is the reason why the leases cannot be changed, or nil.
+	storeErr error
 }
 
 // plan is the desired state of the virtual IPs. It is immutable.
@@ -29,26 +29,26 @@ type plan struct {
 	put []lease
 	del []netip.Addr
 
-	kernel   []host.Service // one for each lease, so that an address without replicas refuses connections
-	answers  dns.VirtualIPs
-	services map[netip.Addr]service // those with replicas, by virtual IP
-	failed   map[key]error          // services with replicas, but without an address
+	kernelServices []host.Service // one for each lease, so that an address without replicas refuses connections
+	answers        dns.VirtualIPs
+	services       map[netip.Addr]service // those with replicas, by virtual IP
+	unassigned     map[key]error          // services with replicas, but without an address
 }
 
 // makePlan gives each service an address, and derives the kernel's services and the DNS answers. It is pure.
 func makePlan(in inputs) plan {
 	live := map[key]service{}
-	for services := range maps.Values(in.live) {
+	for services := range maps.Values(in.liveServices) {
 		for _, s := range services {
 			live[s.key] = s
 		}
 	}
 
-	next := assign(in, live)
+	next := assignLeases(in, live)
 	next.services = make(map[netip.Addr]service, len(live))
 	for _, l := range next.leases {
 		s, ok := live[l.key]
-		next.kernel = append(next.kernel, host.Service{
+		next.kernelServices = append(next.kernelServices, host.Service{
 			Addr:     l.Addr,
 			Backends: s.backends,
 			Others:   s.others,
@@ -63,41 +63,41 @@ func makePlan(in inputs) plan {
 	return next
 }
 
-// assign returns a plan with only the leases, their changes and the failures.
-func assign(in inputs, live map[key]service) plan {
-	next := plan{leases: in.leases, failed: map[key]error{}}
+// assignLeases returns a plan with only the leases, their changes and the failures.
+func assignLeases(in inputs, live map[key]service) plan {
+	next := plan{leases: in.leases, unassigned: map[key]error{}}
 	unassigned := maps.Clone(live)
 	for _, l := range in.leases {
 		delete(unassigned, l.key)
 	}
 
-	if in.readOnly != nil {
+	if in.storeErr != nil {
 		for k := range unassigned {
-			next.failed[k] = in.readOnly
+			next.unassigned[k] = in.storeErr
 		}
 		return next
 	}
-	if len(unassigned)+len(in.went) == 0 {
+	if len(unassigned)+len(in.emptied) == 0 {
 		return next
 	}
 
-	finder := newSearch(in, live)
+	finder := newAllocator(in, live)
 	for _, k := range slices.SortedFunc(maps.Keys(unassigned), key.compare) {
-		if addr, err := finder.find(k); err != nil {
-			next.failed[k] = err
+		if addr, err := finder.allocate(k); err != nil {
+			next.unassigned[k] = err
 		} else {
-			finder.at[addr] = lease{key: k, Addr: addr, Used: in.now}
+			finder.leaseAt[addr] = lease{key: k, Addr: addr, Used: in.now}
 		}
 	}
 
-	next.leases = slices.SortedFunc(maps.Values(finder.at), lease.compare)
+	next.leases = slices.SortedFunc(maps.Values(finder.leaseAt), lease.compare)
 	for _, l := range next.leases {
 		if i, ok := slices.BinarySearchFunc(in.leases, l, lease.compare); !ok || in.leases[i] != l {
 			next.put = append(next.put, l)
 		}
 	}
 	for _, l := range in.leases {
-		if _, ok := finder.at[l.Addr]; !ok {
+		if _, ok := finder.leaseAt[l.Addr]; !ok {
 			next.del = append(next.del, l.Addr)
 		}
 	}

@@ -57,17 +57,17 @@ func (p plan) lines() (out []string) {
 	for _, a := range p.del {
 		out = append(out, fmt.Sprint("delete ", a))
 	}
-	for _, s := range p.kernel {
+	for _, s := range p.kernelServices {
 		line := fmt.Sprint(s.Addr, " to ", s.Backends, " ", s.Others)
 		if s.Affinity {
 			line += " affinity"
 		}
-		if failed := p.services[s.Addr].failed; len(failed) > 0 {
+		if failed := p.services[s.Addr].onFailedHosts; len(failed) > 0 {
 			line += fmt.Sprint(" reset ", failed)
 		}
 		out = append(out, line)
 	}
-	for k, err := range p.failed {
+	for k, err := range p.unassigned {
 		out = append(out, fmt.Sprint(k.Name, " ", err))
 	}
 	return out
@@ -106,24 +106,24 @@ func TestPlan(t *testing.T) {
 			want:     []string{"250.33.1.7 to [10.33.1.2] [10.33.1.1]"},
 		},
 		"the last replica has gone": {
-			in:   inputs{leases: []lease{api}, went: []key{api.key}},
+			in:   inputs{leases: []lease{api}, emptied: []key{api.key}},
 			want: []string{"store 250.33.1.7 api", "250.33.1.7 to [] []"},
 		},
 		"at the limit, an idle address gives way": {
 			replicas: []string{"web 10.33.2.1/30 h1"},
-			in:       inputs{leases: []lease{api}, limit: 1},
+			in:       inputs{leases: []lease{api}, leaseLimit: 1},
 			want:     []string{"store 250.33.2.1 web", "delete 250.33.1.7", "250.33.2.1 to [10.33.2.1] []"},
 		},
 		"the disk is full": {
 			replicas: []string{"api 10.33.1.1/24 h1", "web 10.33.1.2/24 h1"},
-			in:       inputs{leases: []lease{api}, readOnly: errors.New("no space")},
+			in:       inputs{leases: []lease{api}, storeErr: errors.New("no space")},
 			want:     []string{"250.33.1.7 to [10.33.1.1] []", "web.weft.local. no space"},
 		},
 	} {
 		in := test.in
-		in.live, in.now = liveOf(t, test.replicas...), time.Unix(2, 0)
-		if in.limit == 0 {
-			in.limit = maxLeases
+		in.liveServices, in.now = liveOf(t, test.replicas...), time.Unix(2, 0)
+		if in.leaseLimit == 0 {
+			in.leaseLimit = maxLeases
 		}
 
 		before := slices.Clone(in.leases)
@@ -145,15 +145,15 @@ func TestBackendsAreTheNearest(t *testing.T) {
 
 	s := liveOf(t, replicas...)["api.weft.local."][0]
 	far := netip.MustParseAddr("10.33.1.1")
-	if len(s.backends) != host.MaxBackends || !slices.Equal(s.standby, []netip.Addr{far}) || !s.accepts(far) {
+	if len(s.backends) != host.MaxBackends || !slices.Equal(s.standby, []netip.Addr{far}) || !s.acceptsNewFlows(far) {
 		t.Errorf("backends %v, standby %v", s.backends, s.standby)
 	}
 }
 
 func TestIdleLeasesAreBounded(t *testing.T) {
-	in := inputs{limit: maxLeases}
+	in := inputs{leaseLimit: maxLeases}
 	for i := range maxIdle + 20 {
-		in.live, in.now = liveOf(t, fmt.Sprint("job", i, " 10.33.0.1/22 h1")), time.Unix(int64(i), 0)
+		in.liveServices, in.now = liveOf(t, fmt.Sprint("job", i, " 10.33.0.1/22 h1")), time.Unix(int64(i), 0)
 		in.leases = makePlan(in).leases
 	}
 

@@ -60,7 +60,7 @@ type Client struct {
 // Format prints only the name, for every verb, so that the preshared key cannot reach a log.
 func (c Client) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.Name) }
 
-func (c Client) expired(now time.Time) bool { return !c.Expires.IsZero() && !now.Before(c.Expires) }
+func (c Client) hasExpired(now time.Time) bool { return !c.Expires.IsZero() && !now.Before(c.Expires) }
 
 // Addresses reserves addresses by client name. See attach.Remote.
 type Addresses interface {
@@ -85,18 +85,18 @@ type Options struct {
 
 // Registry holds this host's clients. It is safe for concurrent use.
 type Registry struct {
-	o       Options
-	started time.Time
-	// ops serializes operations by client name. An addition may wait for address space, which must not delay the
+	opts      Options
+	startedAt time.Time
+	// nameLocks serializes operations by client name. An addition may wait for address space, which must not delay the
 	// removal of another client.
-	ops wait.Keyed
+	nameLocks wait.Keyed
 
-	mu     sync.Mutex // guards adding, and writes to all and to the state file
-	adding int        // additions in progress, which need the DNS address
-	all    atomic.Pointer[map[string]Client]
+	mu          sync.Mutex // guards adding, and writes to all and to the state file
+	pendingAdds int        // additions in progress, which need the DNS address
+	clients     atomic.Pointer[map[string]Client]
 
-	plan      atomic.Pointer[Plan] // nil before the first Adopt
-	announced []payload.NameKey    // the last result of Announced
+	plan          atomic.Pointer[Plan] // nil before the first Adopt
+	lastAnnounced []payload.NameKey    // the last result of Announced
 }
 
 // New loads the stored clients.
@@ -116,29 +116,29 @@ func New(o Options) (*Registry, error) {
 		all[name] = c
 	}
 
-	r := &Registry{o: o, started: time.Now()}
-	r.all.Store(&all)
+	r := &Registry{opts: o, startedAt: time.Now()}
+	r.clients.Store(&all)
 	return r, nil
 }
 
 // Active returns the clients that have not expired, sorted by name.
 func (r *Registry) Active(now time.Time) []Client {
-	all := slices.SortedFunc(maps.Values(*r.all.Load()), func(a, b Client) int {
+	all := slices.SortedFunc(maps.Values(*r.clients.Load()), func(a, b Client) int {
 		return strings.Compare(a.Name, b.Name)
 	})
-	return slices.DeleteFunc(all, func(c Client) bool { return c.expired(now) })
+	return slices.DeleteFunc(all, func(c Client) bool { return c.hasExpired(now) })
 }
 
 // Remove deletes a client, and returns once it is disconnected. Its address is released only after that.
 func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, err error) {
-	name = r.o.Gateway().shortName(name)
-	unlock, err := r.ops.Lock(ctx, name)
+	name = r.opts.Gateway().shortName(name)
+	unlock, err := r.nameLocks.Lock(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
 
-	if _, ok := (*r.all.Load())[name]; !ok {
+	if _, ok := (*r.clients.Load())[name]; !ok {
 		return nil, &api.Error{
 			Msg:  fmt.Sprintf("this host has no client named %q", name),
 			Tip:  "`weft client ls` lists them; run both commands on the host that added the client",
@@ -147,7 +147,7 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 	}
 
 	warnings, err = r.removeLocked(context.WithoutCancel(ctx), name)
-	if refusal := r.o.Refusal(); err == nil && refusal.Stale {
+	if refusal := r.opts.Refusal(); err == nil && refusal.Stale {
 		return nil, refusal.Unenforced("client " + name + " can no longer connect; its removal from the firewall")
 	}
 	return warnings, err
@@ -156,35 +156,35 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 // removeLocked removes a client whose name is locked.
 func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []string, err error) {
 	r.mu.Lock()
-	if err = r.o.File.Apply(bucket, nil, []string{name}); err == nil {
-		all := maps.Clone(*r.all.Load())
+	if err = r.opts.File.Apply(bucket, nil, []string{name}); err == nil {
+		all := maps.Clone(*r.clients.Load())
 		delete(all, name)
-		r.all.Store(&all)
+		r.clients.Store(&all)
 	}
 	r.mu.Unlock()
 	if err != nil {
 		return nil, fmt.Errorf("remove client %s: %w", name, err)
 	}
 
-	warnings = r.o.Pass(ctx)
-	r.o.Log.Info("client removed", "name", name)
-	if err := r.release(ctx, name); err != nil {
+	warnings = r.opts.Pass(ctx)
+	r.opts.Log.Info("client removed", "name", name)
+	if err := r.releaseAddresses(ctx, name); err != nil {
 		warnings = append(warnings, "its address stays reserved for now: "+api.Describe(err))
 	}
 	return warnings, nil
 }
 
-// release frees the addresses of a locked name, and the DNS address if no client needs it any more.
-func (r *Registry) release(ctx context.Context, name string) error {
+// releaseAddresses frees the addresses of a locked name, and the DNS address if no client needs it any more.
+func (r *Registry) releaseAddresses(ctx context.Context, name string) error {
 	var err error
 	if name != dnsReservation {
-		err = r.o.Addresses.Release(ctx, name)
+		err = r.opts.Addresses.Release(ctx, name)
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.adding == 0 && len(*r.all.Load()) == 0 {
-		err = errors.Join(err, r.o.Addresses.Release(ctx, dnsReservation))
+	if r.pendingAdds == 0 && len(*r.clients.Load()) == 0 {
+		err = errors.Join(err, r.opts.Addresses.Release(ctx, dnsReservation))
 	}
 	return err
 }
@@ -196,8 +196,8 @@ func (r *Registry) Run(ctx context.Context) error {
 	var remembered time.Time
 	for range wait.Poll(ctx, time.Second) {
 		err := r.sweep(ctx, time.Now())
-		if time.Since(remembered) >= rememberEvery {
-			wrote, notStored := r.remember(time.Now())
+		if time.Since(remembered) >= rememberInterval {
+			wrote, notStored := r.storeEndpoints(time.Now())
 			err = errors.Join(err, notStored)
 			if wrote {
 				remembered = time.Now()
@@ -206,7 +206,7 @@ func (r *Registry) Run(ctx context.Context) error {
 
 		problem := api.Describe(err)
 		if problem != logged && problem != "" && ctx.Err() == nil {
-			r.o.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
+			r.opts.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
 		}
 		logged = problem
 	}
@@ -215,24 +215,24 @@ func (r *Registry) Run(ctx context.Context) error {
 
 // sweep is one round of Run. It skips the names that another operation has locked.
 func (r *Registry) sweep(ctx context.Context, now time.Time) error {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(r.o.Reserved())), maps.Keys(*r.all.Load()))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(r.opts.Reserved())), maps.Keys(*r.clients.Load()))
 	slices.Sort(names)
 
 	var errs []error
 	for _, name := range slices.Compact(names) {
-		unlock, ok := r.ops.Try(name)
+		unlock, ok := r.nameLocks.Try(name)
 		if !ok {
 			continue
 		}
 
-		switch c, stored := (*r.all.Load())[name]; {
+		switch c, stored := (*r.clients.Load())[name]; {
 		case !stored:
-			errs = append(errs, r.release(ctx, name))
-		case c.expired(now):
-			r.o.Log.Info("client expired", "name", name)
+			errs = append(errs, r.releaseAddresses(ctx, name))
+		case c.hasExpired(now):
+			r.opts.Log.Info("client expired", "name", name)
 			if _, err := r.removeLocked(ctx, name); err != nil {
 				// An expired client is not in the plan, even while it is stored.
-				r.o.Pass(ctx)
+				r.opts.Pass(ctx)
 				errs = append(errs, err)
 			}
 		}

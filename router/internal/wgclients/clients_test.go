@@ -295,7 +295,7 @@ func TestParse(t *testing.T) {
 			tt.req.PublicKey = keyOf("laptop").String()
 		}
 
-		s, err := testGateway().parse(tt.req)
+		s, err := testGateway().parseRequest(tt.req)
 		got := fmt.Sprint(s.subnets, " ", s.endpoint)
 		if err != nil {
 			got = api.Describe(err)

@@ -26,9 +26,9 @@ func (r *Registry) Report() []report.Client {
 	if p == nil {
 		return nil
 	}
-	all := p.Report(time.Now(), r.o.PeerStatus)
+	all := p.Report(time.Now(), r.opts.PeerStatus)
 	for i, c := range all {
-		all[i].Networks = networkNames(r.o.Subnets().ByName, c.Addresses)
+		all[i].Networks = networkNames(r.opts.Subnets().ByName, c.Addresses)
 	}
 	return all
 }
@@ -47,11 +47,11 @@ func (r *Registry) Announced(domain string, defaultSubnet, withheld netip.Prefix
 	p := r.plan.Load()
 	// A router that is starting has no plan yet, and must not withdraw the names.
 	if p == nil {
-		p = new(MakePlan(Inputs{Clients: r.Active(time.Now()), Reserved: r.o.Reserved()}))
+		p = new(MakePlan(Inputs{Clients: r.Active(time.Now()), Reserved: r.opts.Reserved()}))
 	}
 
 	records := p.Records(domain, defaultSubnet, withheld)
-	changed := !slices.Equal(records, r.announced)
-	r.announced = records
+	changed := !slices.Equal(records, r.lastAnnounced)
+	r.lastAnnounced = records
 	return records, changed
 }

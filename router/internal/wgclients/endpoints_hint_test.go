@@ -18,7 +18,7 @@ func TestReplaceCommandSurvivesTheShell(t *testing.T) {
 		m := newModel(t)
 		network := directory.Network{Name: name, Subnet: prefix("10.33.4.0/22")}
 		m.networks = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{network})
-		e := entry{addrs: []netip.Prefix{prefix("10.33.4.9/22")}}
+		e := plannedClient{addrs: []netip.Prefix{prefix("10.33.4.9/22")}}
 		e.Name = "guest"
 
 		_, hint, _ := strings.Cut(m.replaceHint(e), "a new file: ")

@@ -34,12 +34,12 @@ type Plan struct {
 	Hosts   []mesh.Host
 	Notices []report.Notice
 
-	entries   []entry
-	suspended map[int]entry // by the index of its notice, to which Registry.Notices adds the hint
+	clients           []plannedClient
+	suspendedByNotice map[int]plannedClient // by the index of its notice, to which Registry.Notices adds the hint
 }
 
-// entry is a client and its addresses. It has none while it is suspended.
-type entry struct {
+// plannedClient is a client and its addresses. It has none while it is suspended.
+type plannedClient struct {
 	Client
 	addrs []netip.Prefix
 }
@@ -54,11 +54,11 @@ func MakePlan(in Inputs) Plan {
 		return plan
 	}
 
-	plan.Hosts, plan.suspended = slices.Clone(in.Hosts), map[int]entry{}
+	plan.Hosts, plan.suspendedByNotice = slices.Clone(in.Hosts), map[int]plannedClient{}
 	for _, client := range in.Clients {
-		e := entry{client, in.Reserved[client.Name]}
+		e := plannedClient{client, in.Reserved[client.Name]}
 		suspend := func(why string) {
-			plan.suspended[len(plan.Notices)] = e
+			plan.suspendedByNotice[len(plan.Notices)] = e
 			e.addrs = nil
 			plan.Notices = append(plan.Notices, report.Notice{
 				Code:    report.NoticeClientSuspended,
@@ -71,14 +71,14 @@ func MakePlan(in Inputs) Plan {
 		})
 		switch {
 		case owner >= 0:
-			suspend("its key is that of the host " + label(plan.Hosts[owner]))
+			suspend("its key is that of the host " + hostLabel(plan.Hosts[owner]))
 		case len(e.addrs) == 0:
 			suspend("this host no longer owns its address, or that is now in another network")
 		default:
 			plan.refuseClaimants(client, in.Hosts)
-			plan.admit(e)
+			plan.admitClient(e)
 		}
-		plan.entries = append(plan.entries, e)
+		plan.clients = append(plan.clients, e)
 	}
 
 	if in.ServesDNS {
@@ -100,19 +100,19 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
-			label(p.Hosts[i]), client.Name),
+			hostLabel(p.Hosts[i]), client.Name),
 		Hint: fmt.Sprintf("if that host is compromised: weft evict %s, or if the key is that host's: weft client rm %s",
 			claimant, client.Name),
 	})
 	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
 }
 
-// admit adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
-func (p *Plan) admit(e entry) {
+// admitClient adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
+func (p *Plan) admitClient(e plannedClient) {
 	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
 	// A keepalive begins a handshake. The tunnels disable it afterwards.
 	if e.Seen.IsValid() {
-		c.Endpoint, c.Keepalive = e.Seen, keepalive*time.Second
+		c.Endpoint, c.Keepalive = e.Seen, keepaliveSeconds*time.Second
 	}
 	for _, a := range e.addrs {
 		c.AllowedIPs = append(c.AllowedIPs, netip.PrefixFrom(a.Addr(), 32))
@@ -122,7 +122,7 @@ func (p *Plan) admit(e entry) {
 	p.Host.Addrs = append(p.Host.Addrs, e.addrs...)
 }
 
-func label(h mesh.Host) string { return report.Label(h.ID.String(), h.Record.Nickname) }
+func hostLabel(h mesh.Host) string { return report.Label(h.ID.String(), h.Record.Nickname) }
 
 // dnsAddress returns the address at which clients query the DNS server. It is invalid if none is reserved.
 func dnsAddress(reserved map[string][]netip.Prefix) netip.Addr {
@@ -134,7 +134,7 @@ func dnsAddress(reserved map[string][]netip.Prefix) netip.Addr {
 
 // Addrs returns the addresses of each client that can connect.
 func (p Plan) Addrs() (out [][]netip.Prefix) {
-	for _, e := range p.entries {
+	for _, e := range p.clients {
 		if len(e.addrs) > 0 {
 			out = append(out, e.addrs)
 		}
@@ -145,7 +145,7 @@ func (p Plan) Addrs() (out [][]netip.Prefix) {
 // Records returns the oplog entries that announce the clients' names in a domain, and their subnets other than the
 // mesh's default one. It omits the addresses in withheld, which may be invalid.
 func (p Plan) Records(domain string, defaultSubnet, withheld netip.Prefix) (out []payload.NameKey) {
-	for _, e := range p.entries {
+	for _, e := range p.clients {
 		id := report.ClientPrefix + e.Name
 		for _, a := range e.addrs {
 			if withheld.Contains(a.Addr()) {
@@ -165,7 +165,7 @@ const sessionLifetime = 3 * time.Minute
 
 // Report describes the clients, sorted by name. status returns the device's state for a key.
 func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []report.Client) {
-	for _, e := range p.entries {
+	for _, e := range p.clients {
 		client := report.Client{
 			Name:      e.Name,
 			State:     report.ClientSuspended,

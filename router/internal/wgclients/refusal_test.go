@@ -12,7 +12,7 @@ import (
 func TestChangesWhileRulesAreRefused(t *testing.T) {
 	m := newModel(t)
 	m.add(t, "laptop")
-	m.o.Refusal = func() host.Refusal { return host.Refusal{Cause: errors.New("no memory"), Stale: true} }
+	m.opts.Refusal = func() host.Refusal { return host.Refusal{Cause: errors.New("no memory"), Stale: true} }
 
 	guest := routerclient.ClientRequest{Name: "guest", PublicKey: keyOf("guest").String()}
 	if _, err := m.Add(t.Context(), guest); !errors.Is(err, host.ErrRefused) {

@@ -15,7 +15,7 @@ func TestRewrittenEndpointGetsWarning(t *testing.T) {
 
 	for endpoint, want := range map[string]bool{"Gate.home.test": true, "vpn.home.test:6783": false, "192.0.2.7": false} {
 		t.Run(endpoint, func(t *testing.T) {
-			got, err := gateway.parse(routerclient.ClientRequest{Name: "phone", PublicKey: peer.Key{7}.String(), Endpoint: endpoint})
+			got, err := gateway.parseRequest(routerclient.ClientRequest{Name: "phone", PublicKey: peer.Key{7}.String(), Endpoint: endpoint})
 			if err != nil {
 				t.Fatal(err)
 			}
