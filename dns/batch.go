@@ -30,9 +30,9 @@ type mmsghdr struct {
 	n   uint32
 }
 
-// batchServer is the UDP fast path for one socket. It reads packets in batches, answers from the table inline
-// with preallocated buffers, and dispatches the rest to goroutines. The socket is bound to a single address,
-// which is therefore the source of its replies.
+// batchServer is the UDP fast path for one socket. It reads packets in batches, answers from the table inline with
+// preallocated buffers, and dispatches the rest to goroutines. The socket is bound to a single address, which is
+// therefore the source of its replies.
 type batchServer struct {
 	*udpSlowPath
 	rawConn syscall.RawConn
@@ -47,15 +47,16 @@ type batchServer struct {
 	packetIndexes [batchSize]int
 	lookups       [batchSize]batchLookup
 
-	received, sent int // of the last call
+	received, sent int // the number of packets in the last system call
 	errno          syscall.Errno
 	receive        func(fd uintptr) bool
 	send           func(fd uintptr) bool
 	unsent         []mmsghdr
 
-	quota int // packets answered per source and batch; see fairness
+	quota int // packets answered per source and batch; see adjustQuota
 }
 
+// newBatchServer allocates the buffers and callbacks for a socket once, so that serving a batch allocates nothing.
 func newBatchServer(s *Server, conn *net.UDPConn) (*batchServer, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -63,6 +64,7 @@ func newBatchServer(s *Server, conn *net.UDPConn) (*batchServer, error) {
 	}
 
 	b := &batchServer{udpSlowPath: newUDPSlowPath(s, conn), rawConn: raw, quota: batchSize}
+	// Point each message header for recvmmsg(2) at its own buffers for the packet and the source address.
 	for i := range batchSize {
 		b.packetBufs[i] = make([]byte, maxUDPQuery)
 		b.replyBufs[i] = make([]byte, 0, maxUDP)
@@ -73,7 +75,10 @@ func newBatchServer(s *Server, conn *net.UDPConn) (*batchServer, error) {
 		b.in[i].hdr.SetIovlen(1)
 	}
 
+	// These are the callbacks for RawConn.Read and RawConn.Write, which wait for the socket and call again if the
+	// result is false. They leave the outcome of the system call in b.
 	b.receive = func(fd uintptr) bool {
+		// The kernel overwrites Namelen with the length of each source address.
 		for i := range batchSize {
 			b.in[i].hdr.Namelen = unix.SizeofSockaddrInet6
 		}
@@ -93,7 +98,7 @@ func newBatchServer(s *Server, conn *net.UDPConn) (*batchServer, error) {
 	return b, nil
 }
 
-// run answers until the socket is closed.
+// run receives, answers and sends one batch after another, until the socket is closed or keeps failing.
 func (b *batchServer) run(ctx context.Context) error {
 	defer b.workers.Wait()
 
@@ -119,31 +124,35 @@ func (b *batchServer) run(ctx context.Context) error {
 	}
 }
 
-// answerBatch fills b.out with replies and returns their number.
-func (b *batchServer) answerBatch(ctx context.Context) (n int) {
+// answerBatch answers the received packets from the table, queues the replies in b.out, and returns their number.
+// Packets that the table cannot answer are dispatched to the slow path, which sends its own replies.
+func (b *batchServer) answerBatch(ctx context.Context) (replies int) {
 	s := b.server
-	refused, asked := 0, 0
+	// First sort out the packets, and collect the plain queries of allowed clients.
+	refused, accepted := 0, 0
 	for i := range b.received {
 		packet := b.packetAt(i)
-		q := &b.queries[asked]
+		q := &b.queries[accepted]
 		switch {
 		case b.quota < batchSize && b.isOverQuota(i):
+			// The socket is overloaded, and this source has had its share.
 			s.shed.Add(1)
 		case !q.parse(packet):
 			b.dispatch(ctx, packet, b.sourceOf(i))
 		case s.allow != nil && !s.allow(b.sourceOf(i).Addr()):
 			refused++
-			b.queueReply(n, i, refusedReply(b.replyBufs[n][:0], q))
-			n++
+			b.queueReply(replies, i, refusedReply(b.replyBufs[replies][:0], q))
+			replies++
 		default:
-			b.packetIndexes[asked], b.lookups[asked].name = i, q.lowerName
-			asked++
+			b.packetIndexes[accepted], b.lookups[accepted].name = i, q.lowerName
+			accepted++
 		}
 	}
 
+	// Then look up all their names together, which overlaps the cache misses.
 	table := s.table.Load()
-	table.names.getAll(b.lookups[:asked])
-	for j := range asked {
+	table.names.getAll(b.lookups[:accepted])
+	for j := range accepted {
 		i := b.packetIndexes[j]
 		b.queries[j].subnets = nil
 		b.queries[j].confined = s.isConfined(b.sourceOf(i).Addr())
@@ -154,37 +163,39 @@ func (b *batchServer) answerBatch(ctx context.Context) (n int) {
 			b.queries[j].subnets = s.subnetsOf(b.sourceOf(i).Addr())
 		}
 
-		reply, _, ok := table.answerWithNode(b.replyBufs[n][:0], &b.queries[j], b.lookups[j].node, s.ttl)
+		reply, _, ok := table.answerWithNode(b.replyBufs[replies][:0], &b.queries[j], b.lookups[j].node, s.ttl)
 		if !ok {
+			// The name is outside the table, or an alias for such a name.
 			b.dispatch(ctx, b.packetAt(i), b.sourceOf(i))
 			continue
 		}
 		s.countFailure(reply)
-		b.queueReply(n, i, reply)
-		n++
+		b.queueReply(replies, i, reply)
+		replies++
 	}
 
-	if n > 0 {
-		s.queries.Add(uint64(n))
+	// All sockets share the counters, so they are updated once per batch.
+	if replies > 0 {
+		s.queries.Add(uint64(replies))
 	}
 	if refused > 0 {
 		s.refused.Add(uint64(refused))
 	}
-	return n
+	return replies
 }
 
 // packetAt returns the i-th packet of the batch.
 func (b *batchServer) packetAt(i int) []byte { return b.packetBufs[i][:b.in[i].n] }
 
 // queueReply queues the reply to packet i at position n.
-func (b *batchServer) queueReply(n, i int, reply []byte) {
-	b.replyBufs[n] = reply
-	b.outVec[n].Base = &reply[0]
-	b.outVec[n].SetLen(len(reply))
+func (b *batchServer) queueReply(position, i int, reply []byte) {
+	b.replyBufs[position] = reply
+	b.outVec[position].Base = &reply[0]
+	b.outVec[position].SetLen(len(reply))
 
-	h := &b.out[n].hdr
+	h := &b.out[position].hdr
 	h.Name, h.Namelen = b.in[i].hdr.Name, b.in[i].hdr.Namelen
-	h.Iov = &b.outVec[n]
+	h.Iov = &b.outVec[position]
 	h.SetIovlen(1)
 }
 
@@ -196,6 +207,7 @@ func (b *batchServer) sendReplies(n int) {
 			return
 		}
 
+		// The send buffer is full. Drop the remaining replies, which the clients will request again.
 		if b.errno == unix.EAGAIN {
 			b.server.shed.Add(uint64(n - from))
 			return
@@ -211,12 +223,14 @@ func (b *batchServer) sendReplies(n int) {
 	}
 }
 
+// sourceOf returns the sender of packet i.
 func (b *batchServer) sourceOf(i int) netip.AddrPort {
 	n := &b.sources[i]
 	if n.Family == unix.AF_INET {
 		return netip.AddrPortFrom(netip.AddrFrom4((*unix.RawSockaddrInet4)(unsafe.Pointer(n)).Addr), ntohs(n.Port))
 	}
 
+	// A reply to a link-local address must name the interface.
 	addr := netip.AddrFrom16(n.Addr)
 	if addr.IsLinkLocalUnicast() {
 		if ifi, err := net.InterfaceByIndex(int(n.Scope_id)); err == nil {
@@ -237,6 +251,7 @@ func ntohs(port uint16) uint16 {
 // lets the others through. At zero, each client gets one answer per batch, and one that sent half the batch
 // gets none.
 func (b *batchServer) adjustQuota() {
+	// A partial batch has emptied the queue, so without an overload there is no need to query the kernel.
 	if b.received < batchSize && b.quota == batchSize {
 		return
 	}
@@ -262,6 +277,8 @@ func (b *batchServer) isOverQuota(i int) bool {
 	if b.quota > 0 {
 		return b.countFromSource(i, i) >= b.quota
 	}
+
+	// At a quota of zero, a source gets its first packet answered, unless it has sent half the batch.
 	return b.countFromSource(i, i) > 0 || b.countFromSource(i, b.received) >= batchSize/2
 }
 
@@ -300,30 +317,34 @@ func growBuffers(conn *net.UDPConn) {
 	if err != nil {
 		return
 	}
+
+	// The FORCE options need CAP_NET_ADMIN. The ordinary ones are capped at net.core.rmem_max and wmem_max.
 	_ = raw.Control(func(fd uintptr) {
-		for _, o := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
-			if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[0], socketBufferSize) != nil {
-				_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, o[1], socketBufferSize)
+		for _, option := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
+			if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, option[0], socketBufferSize) != nil {
+				_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, option[1], socketBufferSize)
 			}
 		}
 	})
 }
 
-// steerBySource makes the kernel choose among the sockets of an address by the packet's source address alone: its
-// last 32 bits modulo perAddress. See SO_ATTACH_REUSEPORT_CBPF in socket(7).
+// steerBySource makes the kernel choose among the sockets of an address by the packet's source address alone: its last
+// 32 bits modulo socketsPerAddress. See SO_ATTACH_REUSEPORT_CBPF in socket(7).
 func steerBySource(c syscall.RawConn, ipv6 bool) {
 	const networkHeader = 1<<32 - 0x100000 // SKF_NET_OFF of linux/filter.h
-	source := uint32(networkHeader + 12)
+	// The source address is at byte 12 of an IPv4 header. In IPv6 it is at byte 8, and its last word 12 bytes further.
+	sourceOffset := uint32(networkHeader + 12)
 	if ipv6 {
-		source = networkHeader + 8 + 12
+		sourceOffset = networkHeader + 8 + 12
 	}
 
 	program := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: source},
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: sourceOffset},
 		{Code: unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K, K: socketsPerAddress},
 		{Code: unix.BPF_RET | unix.BPF_A},
 	}
 
+	// If this fails, the kernel spreads the packets by its own hash, and the server still works.
 	_ = c.Control(func(fd uintptr) {
 		prog := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 		_ = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, &prog)

@@ -33,7 +33,12 @@ type cacheKey struct {
 
 func cacheKeyOf(r *miekg.Msg) cacheKey {
 	q := r.Question[0]
-	k := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checkingDisabled: r.CheckingDisabled, recursionDesired: r.RecursionDesired}
+	k := cacheKey{
+		name:             strings.ToLower(q.Name),
+		qtype:            q.Qtype,
+		checkingDisabled: r.CheckingDisabled,
+		recursionDesired: r.RecursionDesired,
+	}
 	if opt := r.IsEdns0(); opt != nil {
 		k.hasEDNS, k.dnssecOK = true, opt.Do()
 	}
@@ -48,6 +53,7 @@ type cache struct {
 	bytes   int
 }
 
+// cacheEntry is one cached reply.
 type cacheEntry struct {
 	key      cacheKey
 	reply    *miekg.Msg // read-only
@@ -64,9 +70,9 @@ func newCache() *cache {
 	return c
 }
 
-// get returns a copy of a cached reply with its remaining TTLs. fresh reports that it has not expired, and
-// again that it is popular and about to expire, so it should be prefetched.
-func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again bool) {
+// get returns a copy of a cached reply with its remaining TTLs, or nil. fresh reports that it has not expired, and
+// prefetch that it is popular and about to expire.
+func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, prefetch bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -74,6 +80,8 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 	if !has {
 		return nil, false, false
 	}
+
+	// An expired reply stays for maxStale, as a fallback for when no upstream server answers.
 	age := now.Sub(entry.storedAt)
 	if age < 0 || age >= entry.ttl+maxStale {
 		c.entries.Remove(key)
@@ -82,10 +90,11 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 
 	entry.hits++
 	fresh = age < entry.ttl
-	again = fresh && entry.hits >= prefetchHits && entry.ttl-age <= entry.ttl/10
+	prefetch = fresh && entry.hits >= prefetchHits && entry.ttl-age <= entry.ttl/10
 
-	m := entry.reply.Copy()
-	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
+	// Count the TTLs down by the time spent in the cache. An OPT record uses its TTL field for flags.
+	copied := entry.reply.Copy()
+	for _, rrs := range [][]miekg.RR{copied.Answer, copied.Ns, copied.Extra} {
 		for _, rr := range rrs {
 			if h := rr.Header(); h.Rrtype != miekg.TypeOPT {
 				h.Ttl -= min(h.Ttl, uint32(age/time.Second))
@@ -95,7 +104,7 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 			}
 		}
 	}
-	return m, fresh, again
+	return copied, fresh, prefetch
 }
 
 // newCacheEntry returns the cache entry for a reply, or nil if the reply is not cacheable.
@@ -106,7 +115,13 @@ func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
 		return nil
 	}
 
-	entry := &cacheEntry{key: key, reply: reply.Copy(), storedAt: now, ttl: time.Duration(ttl) * time.Second, size: size}
+	entry := &cacheEntry{
+		key:      key,
+		reply:    reply.Copy(),
+		storedAt: now,
+		ttl:      time.Duration(ttl) * time.Second,
+		size:     size,
+	}
 	if isNegative(reply) {
 		// Downstream caches use the SOA's TTL, so count down from the negative TTL (RFC 2308, 5).
 		for _, rr := range entry.reply.Ns {
@@ -122,6 +137,7 @@ func newCacheEntry(key cacheKey, reply *miekg.Msg, now time.Time) *cacheEntry {
 func (c *cache) put(e *cacheEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// Add would replace an entry without calling the eviction callback, which subtracts its size.
 	c.entries.Remove(e.key)
 	c.entries.Add(e.key, e)
 	for c.bytes += e.size; c.bytes > maxCachedBytes; {
@@ -154,8 +170,8 @@ func (c *cache) clear() {
 	c.entries.Purge()
 }
 
-// cacheTTL returns how many seconds a reply may be cached: its lowest TTL or, if it is negative, that of its
-// SOA (RFC 2308, 5). ok is false if it is not cacheable.
+// cacheTTL returns how many seconds a reply may be cached: its lowest TTL and, if it is negative, at most the negative
+// TTL of its SOA record (RFC 2308, 5). ok is false if it is not cacheable.
 func cacheTTL(reply *miekg.Msg) (seconds uint32, ok bool) {
 	failed := reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError
 	if reply.Truncated || failed {
@@ -164,10 +180,11 @@ func cacheTTL(reply *miekg.Msg) (seconds uint32, ok bool) {
 
 	seconds = maxPositiveTTL
 	negative := isNegative(reply)
-	soa := false
+	hasSOA := false
 	for _, rrs := range [][]miekg.RR{reply.Answer, reply.Ns, reply.Extra} {
 		for _, rr := range rrs {
 			h := rr.Header()
+			// An OPT record uses its TTL field for flags.
 			if h.Rrtype == miekg.TypeOPT {
 				continue
 			}
@@ -178,14 +195,15 @@ func cacheTTL(reply *miekg.Msg) (seconds uint32, ok bool) {
 				ttl = 0
 			}
 			if s, is := rr.(*miekg.SOA); is && negative {
-				soa = true
+				hasSOA = true
 				ttl = min(ttl, negativeTTL(s))
 			}
 			seconds = min(seconds, ttl)
 		}
 	}
 
-	return seconds, seconds > 0 && (!negative || soa)
+	// Without an SOA record, nothing says how long a negative reply is valid.
+	return seconds, seconds > 0 && (!negative || hasSOA)
 }
 
 // isNegative reports whether a reply is NXDOMAIN or NODATA.

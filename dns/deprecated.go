@@ -38,6 +38,7 @@ func (t *Table) Services(name string, most int) (out []Service) {
 		return nil
 	}
 
+	// A container requests load balancing with a TXT record at the name.
 	type container struct {
 		host  uint16
 		owner string
@@ -49,6 +50,7 @@ func (t *Table) Services(name string, most int) (out []Service) {
 		}
 	}
 
+	// One such container makes the name a service in its subnet, and all containers with the name there its replicas.
 	replicas := map[netip.Prefix][]entry{}
 	balanced := map[netip.Prefix]bool{}
 	for _, e := range n.entriesOf(miekg.TypeA) {
@@ -72,10 +74,12 @@ func (t *Table) Services(name string, most int) (out []Service) {
 // between hosts, so that together they use all replicas.
 var backendSeed = maphash.MakeSeed()
 
-// splitBackends divides the A records of one subnet.
-func (t *Table) splitBackends(entries []entry, most int) (backends, others []netip.Addr) {
+// splitBackends divides the A records of one subnet into at most maxBackends backends and the other addresses. The
+// backends are the nearest of the records that an answer would have.
+func (t *Table) splitBackends(entries []entry, maxBackends int) (backends, others []netip.Addr) {
 	picks := t.pick(nil, entries, nil, len(entries))
-	if len(picks) > most {
+	if len(picks) > maxBackends {
+		// pick shuffles equally near replicas, so a stable order must decide which of them remain.
 		slices.SortFunc(picks, func(a, b pickedEntry) int {
 			x, y := &entries[a.index], &entries[b.index]
 			return cmp.Or(
@@ -83,7 +87,7 @@ func (t *Table) splitBackends(entries []entry, most int) (backends, others []net
 				cmp.Compare(maphash.String(backendSeed, x.data), maphash.String(backendSeed, y.data)),
 			)
 		})
-		picks = picks[:most]
+		picks = picks[:maxBackends]
 	}
 
 	for _, p := range picks {

@@ -24,7 +24,8 @@ type dockerResolver struct {
 	idleConns []net.Conn
 }
 
-// exchange returns the reply to a query. It gives up when ctx is cancelled.
+// exchange sends a query in wire format to Docker's resolver, over the transport that the client has used, and returns
+// the reply. It gives up when ctx is cancelled.
 func (e *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
@@ -39,6 +40,7 @@ func (e *dockerResolver) exchange(ctx context.Context, packet []byte, udp bool) 
 		return exchangeStream(conn, packet)
 	}
 
+	// Opening a socket requires entering the container's network namespace, so UDP sockets are reused.
 	if conn := e.takeIdle(); conn != nil {
 		reply, err := e.exchangeUDP(ctx, conn, packet)
 		// After Docker restarts, conntrack still directs an old socket to the resolver's previous port.

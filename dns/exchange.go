@@ -46,12 +46,12 @@ func (d dialer) exchange(ctx context.Context, server netip.AddrPort, req *miekg.
 		return reply, err
 	}
 
-	whole, tcpErr := d.exchangeTCP(ctx, server, req, packed)
+	tcpReply, tcpErr := d.exchangeTCP(ctx, server, req, packed)
 	// If only TCP has failed, return the truncated reply.
 	if tcpErr != nil && err == nil && ctx.Err() == nil {
 		return reply, nil
 	}
-	return whole, tcpErr
+	return tcpReply, tcpErr
 }
 
 // dial returns a connection whose I/O fails when ctx is cancelled, and a function that closes it.
@@ -64,15 +64,17 @@ func (d dialer) dial(ctx context.Context, network string, server netip.AddrPort)
 	return conn, func() { stop(); conn.Close() }, nil
 }
 
+// exchangeUDP sends packed, the wire form of req, and returns the first packet that is a reply to it. After maxForged
+// other packets, it returns errForged.
 func (d dialer) exchangeUDP(
 	ctx context.Context, server netip.AddrPort, req *miekg.Msg, packed []byte,
 ) (*miekg.Msg, error) {
 	// A connected socket receives only this server's packets, and reports ICMP port unreachable.
-	conn, done, err := d.dial(ctx, "udp", server)
+	conn, closeConn, err := d.dial(ctx, "udp", server)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer closeConn()
 
 	if _, err := conn.Write(packed); err != nil {
 		return nil, err
@@ -85,7 +87,7 @@ func (d dialer) exchangeUDP(
 			return nil, err
 		}
 		reply, err := parseReplyTo(req, buf[:n])
-		// The genuine reply may still arrive.
+		// Ignore a forged or corrupt packet, because the genuine reply may still arrive.
 		if err != nil {
 			continue
 		}
@@ -101,11 +103,11 @@ func (d dialer) exchangeUDP(
 func (d dialer) exchangeTCP(
 	ctx context.Context, server netip.AddrPort, req *miekg.Msg, packed []byte,
 ) (*miekg.Msg, error) {
-	conn, done, err := d.dial(ctx, "tcp", server)
+	conn, closeConn, err := d.dial(ctx, "tcp", server)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer closeConn()
 
 	reply, err := exchangeStream(conn, packed)
 	if err != nil {
@@ -147,6 +149,7 @@ func parseReplyTo(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
 		if got.Qtype != want.Qtype || got.Qclass != want.Qclass || !strings.EqualFold(got.Name, want.Name) {
 			return nil, errors.New("reply to another question")
 		}
+	// Some servers report an error with only a header, which is accepted.
 	case len(reply.Question) == 0 && reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError:
 	default:
 		return nil, errors.New("reply without the question")
@@ -155,9 +158,9 @@ func parseReplyTo(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
 	// miekg/dns accepts the empty records of dynamic updates but packs them incorrectly. Reject replies that
 	// do not survive a round trip.
 	reply.Compress = true
-	again, err := reply.Pack()
+	repacked, err := reply.Pack()
 	if err == nil {
-		err = new(miekg.Msg).Unpack(again)
+		err = new(miekg.Msg).Unpack(repacked)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("repack reply: %w", err)

@@ -8,11 +8,11 @@ import (
 // maxHosts limits the hosts in a table, whose indexes have 16 bits.
 const maxHosts = 1 << 16
 
-// hostList holds the state of the hosts that have registered records.
+// hostList holds the state of the hosts that have registered records. Entries refer to a host by its index.
 type hostList struct {
 	index    map[string]uint16
 	list     []hostState
-	editedBy *editToken // may change them in place
+	editedBy *editToken // the edit that may change the list in place
 }
 
 type hostState struct {

@@ -22,12 +22,12 @@ type exitDialer interface {
 	DialThroughExit(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error)
 }
 
-// queryThroughExit sends a query that Docker's resolver has failed to the --dns servers of an internal container, as far
-// as they are behind an exit node. It returns nil if none of them answers.
+// queryThroughExit sends a query that Docker's resolver has failed to the --dns servers of an internal container, as
+// far as they are behind an exit node. It returns nil if none of them answers.
 //
 // Debian's Docker 20.10 has the first fix for CVE-2024-29018, with which it forwards no query of a container that has
 // only internal networks. Later versions forward those for --dns servers again.
-func (i *interceptor) queryThroughExit(ctx context.Context, packet []byte, udp bool, asked time.Time) []byte {
+func (i *interceptor) queryThroughExit(ctx context.Context, packet []byte, udp bool, queriedAt time.Time) []byte {
 	exit, canDial := i.interception.(exitDialer)
 	client := i.currentView().client
 	if !canDial || client == nil || !client.Internal {
@@ -40,7 +40,7 @@ func (i *interceptor) queryThroughExit(ctx context.Context, packet []byte, udp b
 	}
 
 	// The time counts from the query to Docker, so that the client does not wait twice for a silent server.
-	deadline := asked
+	deadline := queriedAt
 	for _, server := range client.Servers[:min(len(client.Servers), dockerMaxServers)] {
 		deadline = deadline.Add(dockerServerTimeout)
 		attempt, cancel := context.WithDeadline(ctx, deadline)

@@ -22,6 +22,7 @@ type DualStack interface {
 	Reaches(host string) bool
 }
 
+// ipv6View is what a table needs to derive the IPv6 records of containers.
 type ipv6View struct {
 	DualStack
 	prefix [16]byte
@@ -37,40 +38,43 @@ func (t *Table) WithIPv6(prefix netip.Prefix, d DualStack) *Table {
 	return &with
 }
 
-// appendDerivedAAAA appends the AAAA records that follow from a node's A records, and reports whether there are any.
-func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint16) (some bool) {
+// appendDerivedAAAA appends an AAAA record for each A record of n whose container the client can reach over IPv6, and
+// reports whether there are any. A container's IPv6 address is the mesh's /96 prefix followed by its IPv4 address.
+// owner is a compression pointer to the records' name.
+func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint16) (found bool) {
 	if t.ipv6 == nil {
 		return false
 	}
 
+	// Only the subnets count in which the client has IPv6 too, and in which the name has no virtual IP.
 	var buf [4]netip.Prefix
-	usable := buf[:0]
+	ipv6Subnets := buf[:0]
 	for _, s := range q.subnets {
 		if t.derivesFor(q, n, s) {
-			usable = append(usable, s.Masked())
+			ipv6Subnets = append(ipv6Subnets, s.Masked())
 		}
 	}
-	if len(usable) == 0 {
+	if len(ipv6Subnets) == 0 {
 		return false
 	}
 
 	// Select as for an A query first, so that an unhealthy dual-stack replica does not replace a healthy one.
 	entries := n.entriesOf(miekg.TypeA)
-	data := t.ipv6.prefix
+	ipv6Addr := t.ipv6.prefix
 	for _, p := range t.pick(q.pickBuf[:0], entries, q.subnets, len(entries)) {
 		e := &entries[p.index]
-		if subnet, _ := t.subnetOf(e); !slices.Contains(usable, subnet) || !t.isDualStack(e) ||
+		if subnet, _ := t.subnetOf(e); !slices.Contains(ipv6Subnets, subnet) || !t.isDualStack(e) ||
 			!t.ipv6.Reaches(t.hosts.list[e.host].name) {
 			continue
 		}
 
-		some = true
-		copy(data[12:], e.data)
-		if !w.appendAAAA(owner, &data) {
+		found = true
+		copy(ipv6Addr[12:], e.data)
+		if !w.appendAAAA(owner, &ipv6Addr) {
 			break
 		}
 	}
-	return some
+	return found
 }
 
 // derivesFor reports whether a node may have derived AAAA records in the subnet of one of the client's addresses.
@@ -78,7 +82,7 @@ func (t *Table) derivesFor(q *query, n *node, client netip.Prefix) bool {
 	return t.ipv6 != nil && t.ipv6.Local(client) && (q.viaTasks || !t.hasVirtualIP(n, client.Masked()))
 }
 
-// appendAAAA is record for an AAAA record. Unlike a conversion of addr to a string, it does not allocate.
+// appendAAAA is appendRecord for an AAAA record. Unlike a conversion of addr to a string, it does not allocate.
 func (w *replyWriter) appendAAAA(owner uint16, addr *[16]byte) (fits bool) {
 	const placeholder = "0123456789abcdef"
 	at := w.appendRecord(owner, miekg.TypeAAAA, placeholder)
@@ -104,9 +108,11 @@ func (t *Table) inIPv6Range(a netip.Addr) bool {
 	return t.ipv6 != nil && [12]byte(b[:]) == [12]byte(t.ipv6.prefix[:])
 }
 
-// findDerived returns the node of a reverse name in the IPv6 prefix, or nil. labels precede the zone's apex. The
-// result is stored in q.
+// findDerived returns a node with the PTR records for a reverse name in the mesh's IPv6 prefix, or nil if the name does
+// not exist. They are those of the embedded IPv4 address. labels is the part of the name before the zone's apex, in
+// wire form. The result is stored in q.
 func (t *Table) findDerived(q *query, labels []byte) *node {
+	// Each label is a length of 1 and a hex digit. Together they spell the IPv4 address, lowest nibble first.
 	const nibbles = 8
 	var addr [4]byte
 	for i := 0; i < len(labels); i += 2 {
@@ -127,11 +133,13 @@ func (t *Table) findDerived(q *query, labels []byte) *node {
 	if n == nil {
 		return nil
 	}
+
+	// Keep a PTR record only if its container is dual-stack at that address.
 	for _, ptr := range n.entriesOf(miekg.TypePTR) {
-		same := func(e entry) bool {
+		isItsDualStackAddr := func(e entry) bool {
 			return e.host == ptr.host && e.owner == ptr.owner && e.data == string(addr[:]) && t.isDualStack(&e)
 		}
-		if slices.ContainsFunc(t.names.get([]byte(ptr.data)).entriesOf(miekg.TypeA), same) {
+		if slices.ContainsFunc(t.names.get([]byte(ptr.data)).entriesOf(miekg.TypeA), isItsDualStackAddr) {
 			q.scratchNode.entries = append(q.scratchNode.entries, ptr)
 		}
 	}

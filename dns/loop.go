@@ -61,8 +61,11 @@ func newLoopDetector(log *slog.Logger) *loopDetector {
 	return &loopDetector{log: log, pendingByName: map[string]*probe{}, states: map[probeTarget]*probeState{}}
 }
 
-// selectServers returns a domain's servers except those that loop, and the servers that are due for a probe.
-func (l *loopDetector) selectServers(domain string, servers []netip.AddrPort) (good []netip.AddrPort, probe []probeTarget) {
+// selectServers returns a domain's servers except those that loop. It also returns the servers that are due for a
+// probe, and marks them as in flight, so the caller must pass each to runProbe.
+func (l *loopDetector) selectServers(
+	domain string, servers []netip.AddrPort,
+) (usable []netip.AddrPort, due []probeTarget) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,18 +75,19 @@ func (l *loopDetector) selectServers(domain string, servers []netip.AddrPort) (g
 		state := l.stateLocked(target)
 		if !state.inFlight && !now.Before(state.dueAt) {
 			state.inFlight = true
-			probe = append(probe, target)
+			due = append(due, target)
 		}
 		if !state.isLoop {
-			good = append(good, s)
+			usable = append(usable, s)
 		}
 	}
-	return good, probe
+	return usable, due
 }
 
 func (l *loopDetector) stateLocked(target probeTarget) *probeState {
 	p := l.states[target]
 	if p == nil {
+		// Servers are never removed one by one, so this bounds the map on a host that keeps changing networks.
 		if len(l.states) > 1000 {
 			clear(l.states)
 		}
@@ -102,8 +106,8 @@ func (l *loopDetector) makeProbesDue() {
 	}
 }
 
-// runProbe queries a server for a unique name and records whether it loops. dial must be the one that
-// forwarded queries use.
+// runProbe queries a server for a unique name, and records whether that query comes back to this server, which
+// catchProbe detects. dial must be the one that forwarded queries use.
 func (l *loopDetector) runProbe(ctx context.Context, dial dialer, target probeTarget) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
@@ -114,6 +118,7 @@ func (l *loopDetector) runProbe(ctx context.Context, dial dialer, target probeTa
 	l.pendingByName[name] = pending
 	l.mu.Unlock()
 
+	// A server that cannot reach this one passes without a query.
 	answered, resolved := true, true
 	if couldLoopBack(target.server.Addr()) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -138,6 +143,7 @@ func (l *loopDetector) runProbe(ctx context.Context, dial dialer, target probeTa
 	stillLoops := state.isLoop && !resolved
 	state.isLoop = pending.looped || stillLoops
 	state.inFlight = false
+	// A probe that has neither been answered nor come back proves nothing, so the server stays due for another.
 	state.dueAt = time.Time{}
 	if answered || pending.looped {
 		state.dueAt = time.Now().Add(probeInterval)

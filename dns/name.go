@@ -48,6 +48,7 @@ func ValidName(name, domain string) (fqdn string, err error) {
 		return "", fmt.Errorf("name %q: outside the domain; names must end in .%s",
 			name, strings.TrimSuffix(domain, "."))
 	default:
+		// The name is a single label.
 		full += domain
 	}
 
@@ -82,22 +83,25 @@ func ValidDomain(domain string) (fqdn string, err error) {
 // dot.
 func ValidTarget(name string) (fqdn string, err error) { return validFQDN("target", name, maxName+1) }
 
-func validFQDN(what, name string, longest int) (fqdn string, err error) {
+// validFQDN returns a name in canonical form, if it has valid labels and at most maxLen characters. kind says in an
+// error what the name is for.
+func validFQDN(kind, name string, maxLen int) (fqdn string, err error) {
 	full := miekg.CanonicalName(name)
 	switch {
 	case full == ".":
 		err = errors.New("empty")
-	case len(full) > longest:
-		err = fmt.Errorf("longer than %d characters", longest)
+	case len(full) > maxLen:
+		err = fmt.Errorf("longer than %d characters", maxLen)
 	default:
 		err = checkLabels(full)
 	}
 	if err != nil {
-		return "", fmt.Errorf("%s %q: %w", what, name, err)
+		return "", fmt.Errorf("%s %q: %w", kind, name, err)
 	}
 	return full, nil
 }
 
+// checkLabels checks the length and the characters of a fully qualified name in lower case.
 func checkLabels(full string) error {
 	host := strings.TrimSuffix(full, ".")
 	if len(host) > maxName {

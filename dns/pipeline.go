@@ -16,7 +16,7 @@ import (
 )
 
 // maxPipelined limits one client's pending queries across all its TCP connections; reading pauses at the
-// limit. It is below maxPerSource, so that a burst of pipelined queries is delayed rather than failed.
+// limit. It is below maxFlightsPerSource, so that a burst of pipelined queries is delayed rather than failed.
 const maxPipelined = 100
 
 // turnWriteTimeout is how long a blocked write may hold up the client's other connections before it gives up its
@@ -25,7 +25,7 @@ const turnWriteTimeout = 10 * time.Millisecond
 
 // serveListener serves a TCP listener until it is closed or ctx is cancelled. Connections that are not allowed or
 // exceed the limits are closed immediately.
-func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, by answerer) error {
+func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, handler answerer) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -39,7 +39,7 @@ func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, by answer
 
 		src := sourceAddr(conn.RemoteAddr())
 		// Refused clients must not use up connection slots.
-		if !by.admit(src) {
+		if !handler.admit(src) {
 			conn.Close()
 			continue
 		}
@@ -51,7 +51,7 @@ func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, by answer
 
 		conns.Go(func() {
 			defer s.clients.removeConn(src)
-			s.serveConn(ctx, by, conn, src, client)
+			s.serveConn(ctx, handler, conn, src, client)
 		})
 	}
 }
@@ -68,23 +68,24 @@ type tcpConn struct {
 	framed []byte
 }
 
-// serveConn answers the queries on a connection until it is idle for too long, finishes the pending ones, and
-// closes it.
-func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, src netip.Addr, client *tcpClient) {
+// serveConn answers the queries on a connection until it is idle for too long, finishes the pending ones, and closes
+// it. Queries that the table can answer are handled inline, and the others concurrently.
+func (s *tcpServer) serveConn(ctx context.Context, handler answerer, conn net.Conn, src netip.Addr, client *tcpClient) {
 	defer conn.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var pending sync.WaitGroup
 	defer pending.Wait()
 	past := time.Unix(1, 0)
+	// Cancellation interrupts a blocked read, by moving its deadline into the past.
 	defer context.AfterFunc(ctx, func() { conn.SetReadDeadline(past) })()
 
 	r := bufio.NewReader(conn)
 	w := &tcpConn{conn: conn, writeTimeout: s.limits.writeTimeout, client: client, cancel: cancel}
 	var q query
 	var packet, reply []byte
-	for wait := s.limits.firstQueryTimeout; ; wait = s.limits.idleTimeout {
-		conn.SetReadDeadline(time.Now().Add(wait))
+	for readTimeout := s.limits.firstQueryTimeout; ; readTimeout = s.limits.idleTimeout {
+		conn.SetReadDeadline(time.Now().Add(readTimeout))
 		// The new deadline may have overwritten the one that was set on cancellation.
 		if ctx.Err() != nil {
 			return
@@ -94,19 +95,23 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 			return
 		}
 
+		// A client's connections take turns, so that opening more of them gains no CPU time. Each takeTurn is paired
+		// with a writeAndEndTurn.
 		w.takeTurn()
 		var ok bool
-		if reply, ok = by.answerInline(reply, &q, packet, src); ok {
+		if reply, ok = handler.answerInline(reply, &q, packet, src); ok {
 			w.writeAndEndTurn(reply)
 			continue
 		}
 
-		later, reply := by.handlePacket(packet, src, false)
+		// The result is an error reply, a function that computes the reply, or neither. A nil reply only ends the turn.
+		computeReply, reply := handler.handlePacket(packet, src, false)
 		w.writeAndEndTurn(reply)
-		if later == nil {
+		if computeReply == nil {
 			continue
 		}
 
+		// While the client has too many pending queries, stop reading from it.
 		select {
 		case client.pending <- struct{}{}:
 		case <-ctx.Done():
@@ -114,7 +119,7 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 		}
 		pending.Go(func() {
 			defer func() { <-client.pending }()
-			if reply := later(ctx); reply != nil {
+			if reply := computeReply(ctx); reply != nil {
 				w.takeTurn()
 				w.writeAndEndTurn(reply)
 			}
@@ -163,14 +168,14 @@ func readMessage(r io.Reader, b []byte) ([]byte, error) {
 	return b[:n], err
 }
 
-// takeTurn waits for the connection's turn. write releases it.
+// takeTurn waits for the connection's turn among those of its client. writeAndEndTurn must follow.
 func (w *tcpConn) takeTurn() {
 	w.mu.Lock()
 	w.client.turn.Lock()
 }
 
-// writeAndEndTurn sends a reply, if there is one. On a timeout it closes the connection, because a partial message
-// would break the framing.
+// writeAndEndTurn sends a reply, if there is one, and releases the locks of takeTurn. If the write fails or times out,
+// it closes the connection, because a partial message would break the framing.
 func (w *tcpConn) writeAndEndTurn(reply []byte) {
 	defer w.mu.Unlock()
 	if reply == nil {
@@ -178,13 +183,14 @@ func (w *tcpConn) writeAndEndTurn(reply []byte) {
 		return
 	}
 
+	// Over TCP, a message is preceded by its length.
 	w.framed = append(binary.BigEndian.AppendUint16(w.framed[:0], uint16(len(reply))), reply...)
 	now := time.Now()
 	w.conn.SetWriteDeadline(now.Add(min(turnWriteTimeout, w.writeTimeout)))
 	n, err := w.conn.Write(w.framed)
 	w.client.turn.Unlock()
 
-	// A slow write continues without the turn: see writeInTurn.
+	// A client that is slow to read must not hold up its other connections, so the rest is written without the turn.
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		w.conn.SetWriteDeadline(now.Add(w.writeTimeout))
 		_, err = w.conn.Write(w.framed[n:])

@@ -67,6 +67,7 @@ func PerAddressHolders(port uint16) []string {
 // 127.0.0.1, and those on specific addresses outside loopback.
 func perAddressSockets(table io.Reader, port uint16) (loopback, others []string) {
 	for local, inode := range unconnectedSockets(table, port) {
+		// The table prints an address as a 32-bit word in host byte order.
 		hex, _, _ := strings.Cut(local, ":")
 		word, err := strconv.ParseUint(hex, 16, 32)
 		addr, _ := netip.AddrFromSlice(binary.NativeEndian.AppendUint32(nil, uint32(word)))
@@ -89,13 +90,13 @@ func findSocket(table io.Reader, a netip.AddrPort) string {
 
 // findSockets is like findSocket, but returns all such sockets. With anyAddr, only the port must match.
 func findSockets(table io.Reader, a netip.AddrPort, anyAddr bool) (inodes []string) {
-	var taken []string
+	var conflicting []string
 	for _, addr := range []netip.Addr{a.Addr(), netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
-		taken = append(taken, procAddr(addr, a.Port()))
+		conflicting = append(conflicting, procAddr(addr, a.Port()))
 	}
 
 	for local, inode := range unconnectedSockets(table, a.Port()) {
-		if anyAddr || slices.Contains(taken, local) {
+		if anyAddr || slices.Contains(conflicting, local) {
 			inodes = append(inodes, inode)
 		}
 	}
@@ -109,6 +110,7 @@ func unconnectedSockets(table io.Reader, port uint16) iter.Seq2[string, string] 
 		for sc := bufio.NewScanner(table); sc.Scan(); {
 			// sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
 			fields := strings.Fields(sc.Text())
+			// A socket without a remote port is unconnected or listening.
 			matches := len(fields) > 9 && strings.HasSuffix(fields[1], suffix) && strings.HasSuffix(fields[2], ":0000")
 			if matches && !yield(fields[1], fields[9]) {
 				return
@@ -128,17 +130,18 @@ func procAddr(a netip.Addr, port uint16) string {
 }
 
 // processesOf names the processes that have any of these sockets open.
-func processesOf(inodes ...string) (who []string) {
+func processesOf(inodes ...string) (processes []string) {
 	fds, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, fd := range fds {
 		// The descriptor may have been closed by now.
-		to, _ := os.Readlink(fd)
-		inode, isSocket := strings.CutPrefix(to, "socket:[")
+		target, _ := os.Readlink(fd)
+		// The link of a socket reads "socket:[INODE]", and its path is /proc/PID/fd/N.
+		inode, isSocket := strings.CutPrefix(target, "socket:[")
 		if isSocket && slices.Contains(inodes, strings.TrimSuffix(inode, "]")) {
-			who = append(who, processName(strings.Split(fd, "/")[2]))
+			processes = append(processes, processName(strings.Split(fd, "/")[2]))
 		}
 	}
-	return slices.Compact(who)
+	return slices.Compact(processes)
 }
 
 func processName(pid string) string {

@@ -49,23 +49,24 @@ func unwrapIPv4(a netip.Addr) netip.Addr {
 	return a
 }
 
-// hasAddress reports whether is holds for an address in a reply, hints of HTTPS and SVCB records
-// included.
-func hasAddress(reply *miekg.Msg, is func(netip.Addr) bool) bool {
-	anyOf := func(ips ...net.IP) bool {
+// hasAddress reports whether any address in a reply's answer or additional section satisfies matches. That includes the
+// hints of HTTPS and SVCB records, to which browsers connect too. An IPv6 address that embeds an IPv4 address is tested
+// as the latter.
+func hasAddress(reply *miekg.Msg, matches func(netip.Addr) bool) bool {
+	anyMatches := func(ips ...net.IP) bool {
 		return slices.ContainsFunc(ips, func(ip net.IP) bool {
 			a, ok := netip.AddrFromSlice(ip)
-			return ok && is(unwrapIPv4(a))
+			return ok && matches(unwrapIPv4(a))
 		})
 	}
 
-	service := func(s *miekg.SVCB) bool {
+	hintMatches := func(s *miekg.SVCB) bool {
 		return slices.ContainsFunc(s.Value, func(v miekg.SVCBKeyValue) bool {
 			switch v := v.(type) {
 			case *miekg.SVCBIPv4Hint:
-				return anyOf(v.Hint...)
+				return anyMatches(v.Hint...)
 			case *miekg.SVCBIPv6Hint:
-				return anyOf(v.Hint...)
+				return anyMatches(v.Hint...)
 			}
 			return false
 		})
@@ -74,13 +75,13 @@ func hasAddress(reply *miekg.Msg, is func(netip.Addr) bool) bool {
 	return slices.ContainsFunc(slices.Concat(reply.Answer, reply.Extra), func(rr miekg.RR) bool {
 		switch rr := rr.(type) {
 		case *miekg.A:
-			return anyOf(rr.A)
+			return anyMatches(rr.A)
 		case *miekg.AAAA:
-			return anyOf(rr.AAAA)
+			return anyMatches(rr.AAAA)
 		case *miekg.SVCB:
-			return service(rr)
+			return hintMatches(rr)
 		case *miekg.HTTPS:
-			return service(&rr.SVCB)
+			return hintMatches(&rr.SVCB)
 		}
 		return false
 	})

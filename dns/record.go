@@ -54,13 +54,14 @@ func (r Record) canonicalIn(domain string) (Record, error) {
 	}
 	r.Name, r.Addr = name, r.Addr.Unmap().WithZone("")
 
-	set := 0
-	for _, is := range []bool{r.Addr.IsValid(), r.Text != "", r.Target != "" || r.Port != 0} {
-		if is {
-			set++
+	// The fields that are set determine the type. A port belongs with a target, in an SRV record.
+	kinds := 0
+	for _, isSet := range []bool{r.Addr.IsValid(), r.Text != "", r.Target != "" || r.Port != 0} {
+		if isSet {
+			kinds++
 		}
 	}
-	if set != 1 {
+	if kinds != 1 {
 		return r, fmt.Errorf("record %q: must have exactly one of an address, a text or a target", r.Name)
 	}
 	if len(r.Text) > 255 {
@@ -95,7 +96,7 @@ func (e entry) compare(o entry) int {
 	)
 }
 
-// rdata writes a checked record's data.
+// rdata returns the RDATA of a record in canonical form.
 func (r Record) rdata() string {
 	switch r.rrtype() {
 	case miekg.TypeA, miekg.TypeAAAA:

@@ -41,7 +41,14 @@ func newUpstreamList(fixed []netip.AddrPort, conf string, own func() []netip.Add
 	if conf == "" {
 		conf = defaultResolvConf
 	}
-	return &upstreamList{fixed: fixed, confPath: conf, systemdPath: systemdConf, recheckInterval: recheckInterval, ownAddrs: own, log: log}
+	return &upstreamList{
+		fixed:           fixed,
+		confPath:        conf,
+		systemdPath:     systemdConf,
+		recheckInterval: recheckInterval,
+		ownAddrs:        own,
+		log:             log,
+	}
 }
 
 // servers returns the upstream servers in order, except this server itself. The files are polled rather than
@@ -57,7 +64,7 @@ func (u *upstreamList) servers() []netip.AddrPort {
 	return u.withoutSelf(u.fromFiles)
 }
 
-// refresh rereads the files if recheck has passed.
+// refresh rereads the files if recheckInterval has passed.
 func (u *upstreamList) refresh() {
 	if u.fixed != nil {
 		return
@@ -71,10 +78,12 @@ func (u *upstreamList) refresh() {
 	}
 }
 
-// loadLocked reads the files. After a read error it keeps the previous servers.
+// loadLocked reads the upstream servers from resolv.conf, and calls onChange if they differ from before. After a read
+// error it keeps the previous servers.
 func (u *upstreamList) loadLocked() {
 	raw, err := readConf(u.confPath)
 	if err != nil {
+		// u.raw is nil only at the first attempt, so the warning is not repeated every second.
 		if u.raw == nil {
 			u.log.Warn("cannot read the upstream DNS servers", "path", u.confPath, "err", err)
 			u.raw = []byte{}
@@ -86,9 +95,9 @@ func (u *upstreamList) loadLocked() {
 	if slices.ContainsFunc(servers, isSystemdStub) {
 		// Query the servers behind the systemd-resolved stub directly, since the stub could forward back
 		// here.
-		if more, err := readConf(u.systemdPath); err == nil {
-			raw = append(append(raw, '\n'), more...)
-			servers = slices.Concat(parseResolvConf(more), slices.DeleteFunc(servers, isSystemdStub))
+		if systemdRaw, err := readConf(u.systemdPath); err == nil {
+			raw = append(append(raw, '\n'), systemdRaw...)
+			servers = slices.Concat(parseResolvConf(systemdRaw), slices.DeleteFunc(servers, isSystemdStub))
 		}
 	}
 	if u.raw != nil && bytes.Equal(raw, u.raw) {
@@ -102,6 +111,7 @@ func (u *upstreamList) loadLocked() {
 		}
 	}
 
+	// The files may have changed without naming other servers.
 	if u.raw == nil || !slices.Equal(usable, u.fromFiles) {
 		u.log.Info("using upstream DNS servers", "path", u.confPath, "servers", usable)
 		// The servers of another network may have other answers.

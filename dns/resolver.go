@@ -20,8 +20,8 @@ const (
 	// staleDelaySilent applies while the servers are not responding at all.
 	staleDelay       = 1800 * time.Millisecond
 	staleDelaySilent = 200 * time.Millisecond
-	// failureTTL is how long a resolution failure is cached (RFC 9520, 3.2). For staleFor after a failure, the
-	// stale reply is served immediately while the query is retried (RFC 8767, 5).
+	// failureTTL is how long a resolution failure is cached (RFC 9520, 3.2). For failureRecheckTime after a failure,
+	// the stale reply is served immediately while the query is retried (RFC 8767, 5).
 	failureTTL         = time.Second
 	failureRecheckTime = 30 * time.Second
 	maxCachedFailures  = 1000
@@ -34,8 +34,8 @@ var errRebind = errors.New("private address in a public answer")
 // waits for itself and times out.
 type resolver struct {
 	forwarders []*zoneForwarder // longest domain first; the last is "."
-	// refreshServers checks whether the servers have changed, and may call forget. It is called for every query,
-	// unless it is nil.
+	// refreshServers checks whether the servers have changed, and may call discardAnswers. It is called for every
+	// query, unless it is nil.
 	refreshServers func()
 	isRefusedAddr  func(netip.Addr) bool // addresses rejected in answers from "."; may be nil
 	cache          *cache
@@ -58,6 +58,7 @@ type querySource struct {
 	tcp  bool
 }
 
+// zoneForwarder is the forwarder for one domain and its subdomains.
 type zoneForwarder struct {
 	domain string // lower case, with the trailing dot
 	*forwarder
@@ -67,7 +68,7 @@ type zoneForwarder struct {
 	unresponsive bool      // a query sent since then has gone unanswered
 }
 
-// flight is an upstream query in progress.
+// A flight is an upstream query in progress, which all clients with the same question share.
 type flight struct {
 	zone      *zoneForwarder
 	startedAt time.Time
@@ -82,14 +83,17 @@ type failedFlight struct {
 	at time.Time
 }
 
-func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log *slog.Logger) *resolver {
+// newResolver returns a resolver that uses these forwarders, one of which must be for ".". If isRefusedAddr is not nil,
+// it rejects that forwarder's answers if they contain such an address.
+func newResolver(forwarders []*zoneForwarder, isRefusedAddr func(netip.Addr) bool, log *slog.Logger) *resolver {
+	// With the longest domain first, the first match for a name is the most specific.
 	slices.SortStableFunc(forwarders, func(a, b *zoneForwarder) int {
 		return miekg.CountLabel(b.domain) - miekg.CountLabel(a.domain)
 	})
 
 	r := &resolver{
 		forwarders:      forwarders,
-		isRefusedAddr:   refused,
+		isRefusedAddr:   isRefusedAddr,
 		cache:           newCache(),
 		loops:           newLoopDetector(log),
 		flights:         map[cacheKey]*flight{},
@@ -97,14 +101,16 @@ func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log
 		failures:        map[cacheKey]failedFlight{},
 	}
 
+	// Wrap each forwarder's list of servers, so that it omits those that forward back to this server. Listing them also
+	// starts the loop probes that are due.
 	for _, z := range forwarders {
-		servers := z.listServers
+		listAll := z.listServers
 		z.listServers = func() []netip.AddrPort {
-			good, probe := r.loops.selectServers(z.domain, servers())
-			for _, s := range probe {
-				r.spawn(func() { r.loops.runProbe(r.flightCtx, z.dial, s) })
+			usable, due := r.loops.selectServers(z.domain, listAll())
+			for _, target := range due {
+				r.spawn(func() { r.loops.runProbe(r.flightCtx, z.dial, target) })
 			}
-			return good
+			return usable
 		}
 	}
 
@@ -131,8 +137,8 @@ func (r *resolver) spawn(f func()) {
 	}
 }
 
-// discardAnswers discards all cached and pending upstream answers, because new servers may answer differently. It also resets
-// what is known about the servers, such as which one is preferred.
+// discardAnswers discards all cached and pending upstream answers, because new servers may answer differently. It also
+// resets what is known about the servers, such as which one is preferred.
 func (r *resolver) discardAnswers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,7 +151,8 @@ func (r *resolver) discardAnswers() {
 	}
 }
 
-// resolve resolves a query. The caller owns the reply.
+// resolve answers a query from the cache or through upstream servers. If those fail or are slow, it falls back to an
+// expired answer (RFC 8767). The caller owns the reply.
 func (r *resolver) resolve(ctx context.Context, req *miekg.Msg, src querySource) (*miekg.Msg, error) {
 	// Check the servers first, because cached answers may be from another network.
 	if r.refreshServers != nil {
@@ -153,41 +160,44 @@ func (r *resolver) resolve(ctx context.Context, req *miekg.Msg, src querySource)
 	}
 
 	key := cacheKeyOf(req)
-	kept, fresh, prefetch := r.cache.get(key, time.Now())
+	cachedReply, fresh, prefetch := r.cache.get(key, time.Now())
 	if fresh {
 		if prefetch {
 			// If the prefetch fails, the next hit retries it.
 			_, _ = r.startFlight(key, req, querySource{})
 		}
-		return kept, nil
+		return cachedReply, nil
 	}
 
+	// From here on, cachedReply is either expired or nil.
 	f, err := r.startFlight(key, req, src)
 	if err != nil {
-		if kept != nil {
-			return kept, nil
+		if cachedReply != nil {
+			return cachedReply, nil
 		}
 		return nil, err
 	}
 
-	var late <-chan time.Time
-	if kept != nil && !f.isFinished() {
+	// A client that can be given an expired answer waits only briefly. Without one, it waits until the query ends.
+	var staleTimeout <-chan time.Time
+	if cachedReply != nil && !f.isFinished() {
 		t := time.NewTimer(r.staleDelayFor(key, f))
 		defer t.Stop()
-		late = t.C
+		staleTimeout = t.C
 	}
 	select {
 	case <-f.done:
-	case <-late:
+	case <-staleTimeout:
 		r.markUnresponsive(f)
 		// The flight continues, and updates the cache.
-		return kept, nil
+		return cachedReply, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 
-	if kept != nil && f.hasFailed() && !errors.Is(f.err, errRebind) {
-		return kept, nil
+	// An answer that rebinding protection has rejected is not an outage, so the expired one must not replace it.
+	if cachedReply != nil && f.hasFailed() && !errors.Is(f.err, errRebind) {
+		return cachedReply, nil
 	}
 	if f.err != nil {
 		return nil, f.err
@@ -199,6 +209,7 @@ func (r *resolver) resolve(ctx context.Context, req *miekg.Msg, src querySource)
 func (r *resolver) staleDelayFor(key cacheKey, f *flight) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The last attempt for this name has failed recently, so this one probably will too.
 	if last, is := r.failures[key]; is && time.Since(last.at) < failureRecheckTime && !errors.Is(last.err, errRebind) {
 		return 0
 	}
@@ -210,7 +221,8 @@ func (r *resolver) staleDelayFor(key cacheKey, f *flight) time.Duration {
 	return wait - time.Since(f.startedAt)
 }
 
-// markUnresponsive records that a client gave up waiting for a flight.
+// markUnresponsive records that a client gave up waiting for a flight. That counts against the servers only if they
+// have answered nothing since it began, because one name may just be slow.
 func (r *resolver) markUnresponsive(f *flight) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -244,8 +256,8 @@ func (f *flight) wasNotSent() bool {
 	return errors.Is(f.err, errBusy) || errors.Is(f.err, errNoUpstream)
 }
 
-// startFlight returns the flight for a query: one in progress, one that has just failed, or a new one charged
-// to src.
+// startFlight returns the upstream query for a question: one in progress, one that has just failed, or a new one, which
+// counts against the limit of src. The caller waits for its done channel.
 func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*flight, error) {
 	now := time.Now()
 	r.mu.Lock()
@@ -258,11 +270,13 @@ func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*
 	case r.closed:
 		return nil, context.Canceled
 	case f.flight != nil && now.Before(f.at.Add(failureTTL)):
+		// A failure is cached briefly, so that clients that retry do not flood the servers.
 		return f.flight, nil
 	case r.flightsBySource[src] >= maxFlightsPerSource:
 		return nil, errBusy
 	}
 
+	// The forwarders are sorted by longest domain, and the last matches every name.
 	zone := r.forwarders[slices.IndexFunc(r.forwarders, func(z *zoneForwarder) bool {
 		return miekg.IsSubDomain(z.domain, key.name)
 	})]
@@ -270,12 +284,13 @@ func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*
 	r.flights[key] = f
 	r.flightsBySource[src]++
 
+	// The flight may outlive the caller, so it needs its own copy of the query.
 	req = req.Copy()
 	r.wg.Go(func() {
-		var keep *cacheEntry
+		var entry *cacheEntry
 		f.reply, f.err = r.queryUpstream(zone, req)
 		if f.err == nil {
-			keep = newCacheEntry(key, f.reply, time.Now())
+			entry = newCacheEntry(key, f.reply, time.Now())
 		}
 
 		r.mu.Lock()
@@ -283,13 +298,14 @@ func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*
 		if r.flightsBySource[src] == 0 {
 			delete(r.flightsBySource, src)
 		}
-		// A flight that forget has discarded leaves no result.
+		// If the servers have changed meanwhile, discardAnswers has dropped this flight, and its result must not be
+		// cached.
 		if r.flights[key] == f {
 			delete(r.flights, key)
 			r.recordOutcomeLocked(key, f)
 			switch {
-			case keep != nil:
-				r.cache.put(keep)
+			case entry != nil:
+				r.cache.put(entry)
 			case f.wasAnswered() && (f.reply == nil || !f.reply.Truncated):
 				// An uncacheable answer supersedes the cached one.
 				r.cache.drop(key)
@@ -302,8 +318,10 @@ func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*
 	return f, nil
 }
 
+// queryUpstream sends a query to a zone's servers, and applies rebinding protection to the reply.
 func (r *resolver) queryUpstream(zone *zoneForwarder, req *miekg.Msg) (*miekg.Msg, error) {
 	reply, err := zone.queryServers(r.flightCtx, req)
+	// The servers of split DNS are exempt, because their domains usually have private addresses.
 	if err == nil && r.isRefusedAddr != nil && zone.domain == "." && hasAddress(reply, r.isRefusedAddr) {
 		return nil, errRebind
 	}
@@ -316,16 +334,19 @@ func (r *resolver) queryUpstream(zone *zoneForwarder, req *miekg.Msg) (*miekg.Ms
 	return reply, err
 }
 
-// recordOutcomeLocked records the outcome of a flight.
+// recordOutcomeLocked records, for a finished flight, whether its zone's servers respond and whether its question has
+// failed. Both decide how long later clients wait before they get an expired answer.
 func (r *resolver) recordOutcomeLocked(key cacheKey, f *flight) {
 	zone := f.zone
 	switch {
 	case f.wasAnswered():
 		zone.lastAnswered, zone.unresponsive = time.Now(), false
 	case f.err != nil && !f.wasNotSent() && zone.lastAnswered.Before(f.startedAt):
+		// No other query has been answered since this one began, so it is not just this name.
 		zone.unresponsive = true
 	}
 
+	// A failure is cached, unless no server was queried or the resolver is closing.
 	if !f.hasFailed() || r.closed || f.wasNotSent() {
 		delete(r.failures, key)
 		return
@@ -334,10 +355,10 @@ func (r *resolver) recordOutcomeLocked(key cacheKey, f *flight) {
 	if len(r.failures) >= maxCachedFailures {
 		clear(r.failures)
 	}
-	short := &flight{zone: zone, done: f.done, err: f.err}
+	stripped := &flight{zone: zone, done: f.done, err: f.err}
 	// Drop the records, which may be large.
 	if f.reply != nil {
-		short.reply = &miekg.Msg{MsgHdr: f.reply.MsgHdr, Question: f.reply.Question}
+		stripped.reply = &miekg.Msg{MsgHdr: f.reply.MsgHdr, Question: f.reply.Question}
 	}
-	r.failures[key] = failedFlight{short, time.Now()}
+	r.failures[key] = failedFlight{stripped, time.Now()}
 }

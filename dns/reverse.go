@@ -16,24 +16,26 @@ func reverseOf(a netip.Addr) string {
 // reverseZones returns the reverse zones that exactly cover a prefix, at most 256. Zones end at octet or
 // nibble boundaries, so 10.32.0.0/12 needs the 16 zones 32.10.in-addr.arpa to 47.10.in-addr.arpa.
 func reverseZones(p netip.Prefix) []string {
-	width := 4 // of a label, in bits
+	bitsPerLabel := 4 // of a label, in bits
 	if p.Addr().Is4() {
-		width = 8
+		bitsPerLabel = 8
 	}
-	labels := max(1, (p.Bits()+width-1)/width)
-	zones := make([]string, 1<<(labels*width-p.Bits()))
+
+	// Round the prefix length up to whole labels. Each value of the added bits is one zone.
+	labels := max(1, (p.Bits()+bitsPerLabel-1)/bitsPerLabel)
+	zones := make([]string, 1<<(labels*bitsPerLabel-p.Bits()))
 
 	octets := p.Masked().Addr().AsSlice()
-	// A nibble may be the upper half of an octet.
-	last, shift := (labels*width-1)/8, labels*width%8
+	// The added bits are in the octet last. If the zones end in the middle of it, they are in its upper nibble.
+	last, shift := (labels*bitsPerLabel-1)/8, labels*bitsPerLabel%8
 	first := octets[last]
 	for i := range zones {
 		octets[last] = first | byte(i<<shift)
 		a, _ := netip.AddrFromSlice(octets)
 		name := reverseOf(a)
 		// The suffix, in-addr.arpa or ip6.arpa, has two more labels.
-		at, _ := miekg.PrevLabel(name, labels+2)
-		zones[i] = name[at:]
+		start, _ := miekg.PrevLabel(name, labels+2)
+		zones[i] = name[start:]
 	}
 	return zones
 }
@@ -46,27 +48,28 @@ func Reverses(domain string, p netip.Prefix) bool {
 	})
 }
 
-// appendPTRs appends the PTR records of an address in a fixed order, since most clients use only the
-// first: a name that only its container has, the container's canonical name, its other names, and then names
-// without a container.
+// appendPTRs appends the PTR records of a reverse name's node in a fixed order, since most clients use only the first:
+// a name that only its container has, the container's canonical name, its other names, and then names without a
+// container. owner is a compression pointer to the reverse name.
 func (w *replyWriter) appendPTRs(t *Table, n *node, owner uint16) {
 	entries := n.entriesOf(miekg.TypePTR)
-	var ordered [8]*entry
-	shown := ordered[:0]
+	// Order the entries by pointerRank, which is 0, 1 or 2. The arrays keep the usual case free of allocations.
+	var entryBuf [8]*entry
+	served := entryBuf[:0]
 	for rank := range 3 {
 		for i := range entries {
 			if e := &entries[i]; !t.hosts.list[e.host].Hidden && t.pointerRank(e) == rank {
-				shown = append(shown, e)
+				served = append(served, e)
 			}
 		}
 	}
 
-	var buf [8]string
-	names := buf[:0]
-	if own := t.uniqueName(shown); own != "" {
-		names = append(names, own)
+	var nameBuf [8]string
+	names := nameBuf[:0]
+	if unique := t.uniqueName(served); unique != "" {
+		names = append(names, unique)
 	}
-	for _, e := range shown {
+	for _, e := range served {
 		if !slices.Contains(names, e.data) {
 			names = append(names, e.data)
 		}
@@ -79,8 +82,9 @@ func (w *replyWriter) appendPTRs(t *Table, n *node, owner uint16) {
 	}
 }
 
-// uniqueName returns the first name in a container's PTR records that no other container has, or else ID.NAME. Cluster
-// software names its peers by their reverse names, and replicas on different hosts often share all of theirs.
+// uniqueName returns the first name in a container's PTR records that no other container has, or else ID.NAME, or "" if
+// that cannot be formed. Cluster software names its peers by their reverse names, and replicas on different hosts often
+// share all of theirs.
 func (t *Table) uniqueName(pointers []*entry) string {
 	for _, e := range pointers {
 		if e.owner != "" && t.resolvesOnlyTo(e.data, e.owner) {
@@ -94,12 +98,16 @@ func (t *Table) uniqueName(pointers []*entry) string {
 	return string([]byte{shortIDLen}) + pointers[0].owner + pointers[0].data
 }
 
-// findReplica resolves a query for ID.NAME to the addresses of that container at NAME. Hosts announce such a name only
-// for containers that have SRV records or several names.
+// findReplica resolves a query for ID.NAME, where ID is a container's short ID, to the addresses that this container
+// has at NAME. It reports whether there are any. The table has records at such a name only for containers that have SRV
+// records or several names, but a reverse lookup may return it for any.
 func (t *Table) findReplica(q *query) (lookupResult, bool) {
+	// The name is in wire form, so its first byte is the length of the first label.
 	if len(q.lowerName) <= 1+shortIDLen+1 || q.lowerName[0] != shortIDLen {
 		return lookupResult{}, false
 	}
+
+	// NAME must be a full name in the table's zones.
 	result := t.find(q.lowerName[1+shortIDLen:])
 	if result.node == nil || result.isShort {
 		return lookupResult{}, false
@@ -116,6 +124,7 @@ func (t *Table) findReplica(q *query) (lookupResult, bool) {
 	// Without a name, the node has no virtual IP.
 	q.scratchNode.name, q.scratchNode.entries = "", entries
 	result.node = &q.scratchNode
+	// The offset was computed for NAME, without the label of the ID.
 	if result.zoneOffset != unknownZone {
 		result.zoneOffset += 1 + shortIDLen
 	}

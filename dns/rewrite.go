@@ -12,7 +12,8 @@ import (
 // records of the other types.
 var addressTypes = []uint16{miekg.TypeA, miekg.TypeAAAA, miekg.TypeHTTPS, miekg.TypeSVCB}
 
-// rewriteOrForward answers a query for a name outside the table: see Options.Rewrite. Nil means no reply.
+// rewriteOrForward answers a query for a name outside the table. If Options.Rewrite maps the name to a mesh name that
+// the client can reach, the client gets that name's addresses. Otherwise the query is forwarded. Nil means no reply.
 func (s *Server) rewriteOrForward(ctx context.Context, req *miekg.Msg, src querySource) *miekg.Msg {
 	question := req.Question[0]
 	target := ""

@@ -16,36 +16,36 @@ type batchLookup struct {
 // getAll is get for a batch of names. In a large table, each step of a lookup is a cache miss that costs as
 // much as a whole answer from a small table. So all lookups take each step together, in loops without
 // data-dependent branches, and the CPU overlaps the misses: in a batch of 32, each takes 14 ns instead of 210 ns.
-func (t *trie) getAll(searches []batchLookup) {
-	for i := range searches {
-		s := &searches[i]
+func (t *trie) getAll(lookups []batchLookup) {
+	for i := range lookups {
+		s := &lookups[i]
 		s.hash = maphash.Bytes(hashSeed, s.name)
 		s.branch = t.branches[s.hash%rootSize]
 	}
 
-	for i := range searches {
-		s := &searches[i]
+	for i := range lookups {
+		s := &lookups[i]
 		s.node = s.branch.chainFor(s.hash)
 	}
 
-	touchNodes(searches)
-	for i := range searches {
-		s := &searches[i]
+	touchNodes(lookups)
+	for i := range lookups {
+		s := &lookups[i]
 		s.node = s.node.findInChain(s.hash, s.name)
 	}
 }
 
 // touchNodes prefetches the nodes, and then their names and first records.
-func touchNodes(searches []batchLookup) {
-	for i := range searches {
-		if s := &searches[i]; s.node != nil {
+func touchNodes(lookups []batchLookup) {
+	for i := range lookups {
+		if s := &lookups[i]; s.node != nil {
 			// These fields are in the node's first and last cache line.
 			s.touched = s.node.hash + uint64(s.node.inlineEntry[0].host)
 		}
 	}
 
-	for i := range searches {
-		if s := &searches[i]; s.node != nil {
+	for i := range lookups {
+		if s := &lookups[i]; s.node != nil {
 			s.touched = uint64(s.node.name[0])
 			if es := s.node.entries; len(es) > 0 {
 				s.touched += uint64(es[0].data[0])

@@ -24,8 +24,10 @@ func (t *Table) answerData(e *entry) string {
 	return t.srvData(e)
 }
 
+// srvData shortens the target of an SRV record from ID.NAME to NAME, if only its container has NAME.
 func (t *Table) srvData(e *entry) string {
 	target := e.data[srvFixedLen:]
+	// The target is in wire form, so its first byte is the length of the first label.
 	name, byID := strings.CutPrefix(target[1:], e.owner)
 	if e.owner == "" || !byID || int(target[0]) != len(e.owner) {
 		return e.data

@@ -70,7 +70,7 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 			}
 		}
 
-		// A name that is queried after more than staleFor waits briefly for upstream again.
+		// A name that is queried after more than failureRecheckTime waits briefly for upstream again.
 		if _, took := ask(1); took != staleDelaySilent {
 			t.Errorf("after two minutes, a query took %v, want %v", took, staleDelaySilent)
 		}

@@ -21,8 +21,8 @@ type Table struct {
 	zones             map[string]struct{} // apexes
 	ranges            []netip.Prefix
 	names             *trie        // every name that exists
-	wildcardCount     int          // how many of them begin with "*"
-	nonDefaultEntries int          // number of entries outside the default subnet
+	wildcardCount     int          // names that begin with "*", counted once for each host
+	nonDefaultEntries int          // the number of entries outside the default subnet
 	defaultSubnet     netip.Prefix // the default subnet
 	hosts             *hostList
 	virtualIPs        VirtualIPs
@@ -31,23 +31,24 @@ type Table struct {
 	nsData            string    // RDATA
 }
 
-// node is one name. It exists if it or a name below it (RFC 8020) has entries of hosts that are not
-// hidden, or if it is an apex.
+// node is one name, with its records as entries. It exists if it or a name below it (RFC 8020) has entries of hosts
+// that are not hidden, or if it is an apex.
 type node struct {
 	hash        uint64            // of name
 	name        string            // wire form, lower case
 	next        *node             // in a chain of the trie
 	entries     []entry           // sorted
-	descendants *descendantCounts // nil: nothing
+	descendants *descendantCounts // nil if there are none
 	isApex      bool
-	editedBy    *editToken // may change the node in place
+	editedBy    *editToken // the edit that may change the node in place
 	inlineEntry [1]entry   // inline storage for a single entry, for cache locality
 }
 
-// descendantCounts counts a name's descendants.
+// descendantCounts counts the names below a node, for each host. Hiding a host can then remove its names, and the
+// ancestors that only they kept in existence, without a change to any node.
 type descendantCounts struct {
 	hosts    []hostDescendants
-	editedBy *editToken // may change it in place
+	editedBy *editToken // the edit that may change it in place
 }
 
 // hostDescendants counts the descendants that have entries of one host.
@@ -69,6 +70,7 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 	t.nsData = toWire("ns.dns." + t.domain)
 	t.soaData = string(soaData(t.nsData, t.apex))
 
+	// The table is authoritative for the domain, its mirror, and the reverse zones of the ranges.
 	t.zones[t.apex] = struct{}{}
 	if d := SecondDomain(domain); d != "" {
 		t.secondApex = toWire(d)
@@ -83,18 +85,20 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 		}
 	}
 
+	// Each zone's apex exists even without records.
 	e := t.Edit()
-	for z := range t.zones {
-		e.updateNode(z, func(n *node) { n.isApex = true })
+	for apex := range t.zones {
+		e.updateNode(apex, func(n *node) { n.isApex = true })
 		// If the zone lies within another zone, the names between their apexes must exist.
-		for up := z; ; {
-			up = up[1+up[0]:]
-			if len(up) < 2 || t.zoneOf([]byte(up)) < 0 {
+		for parent := apex; ; {
+			// Drop the first label. In wire form, that begins with its length.
+			parent = parent[1+parent[0]:]
+			if len(parent) < 2 || t.zoneOf([]byte(parent)) < 0 {
 				break
 			}
-			// The empty host is never hidden.
-			always, _ := e.ensureHost("")
-			e.updateNode(up, func(n *node) { n.descendants = n.descendants.add(always, 1, e.token) })
+			// The empty host is never hidden, so a descendant of that host keeps the name in existence.
+			emptyHost, _ := e.ensureHost("")
+			e.updateNode(parent, func(n *node) { n.descendants = n.descendants.add(emptyHost, 1, e.token) })
 		}
 	}
 
@@ -143,15 +147,15 @@ func (e *Edit) Add(rec Record) error {
 	}
 
 	// Name and data share one allocation, because they are read together.
-	both := string(append(appendWire(nil, rec.Name), rec.rdata()...))
-	name := both[:len(rec.Name)+1]
+	nameAndData := string(append(appendWire(nil, rec.Name), rec.rdata()...))
+	name := nameAndData[:len(rec.Name)+1]
 	host, ok := e.ensureHost(rec.Host)
 	if !ok {
 		return fmt.Errorf("record %q: more than %d hosts", rec.Name, maxHosts)
 	}
 
 	stored := entry{
-		data:      both[len(name):],
+		data:      nameAndData[len(name):],
 		owner:     rec.Owner,
 		rtype:     rec.rrtype(),
 		host:      host,
@@ -159,6 +163,8 @@ func (e *Edit) Add(rec Record) error {
 		prefixLen: rec.Subnet,
 	}
 	e.addEntry(name, stored)
+	// Two further entries are derived from an address: one that finds the container by its short ID, and the PTR
+	// record.
 	if key, byID, ok := idEntry(rec, name, stored); ok {
 		e.addEntry(key, byID)
 	}
@@ -182,6 +188,7 @@ func (e *Edit) Remove(rec Record) {
 	name := toWire(rec.Name)
 	stored := entry{data: rec.rdata(), owner: rec.Owner, rtype: rec.rrtype(), host: host}
 	e.removeEntry(name, stored)
+	// Remove the entries that Add has derived from the record, too.
 	if key, byID, ok := idEntry(rec, name, stored); ok {
 		e.removeEntry(key, byID)
 	}
@@ -215,6 +222,7 @@ func (e *Edit) updateNode(name string, update func(*node)) {
 		n = &node{editedBy: e.token}
 		n.entries = n.inlineEntry[:0]
 	case n.editedBy != e.token:
+		// The node belongs to an earlier table, which may still be serving queries, so this edit needs its own copy.
 		old := n
 		n = &node{descendants: old.descendants, isApex: old.isApex, editedBy: e.token, next: old.next}
 		n.entries = n.inlineEntry[:0]
@@ -231,10 +239,11 @@ func (e *Edit) updateNode(name string, update func(*node)) {
 	e.table.names = e.table.names.set(name, n, e.token)
 }
 
+// addEntry adds an entry to a name, or replaces an equal one.
 func (e *Edit) addEntry(name string, added entry) {
-	first := false
+	firstOfHost := false
 	e.updateNode(name, func(n *node) {
-		first = !hasEntryOfHost(n.entries, added.host)
+		firstOfHost = !hasEntryOfHost(n.entries, added.host)
 		i, has := slices.BinarySearchFunc(n.entries, added, entry.compare)
 		if has {
 			e.table.countNonDefault(n.entries[i], -1)
@@ -245,44 +254,47 @@ func (e *Edit) addEntry(name string, added entry) {
 		e.table.countNonDefault(added, 1)
 	})
 
-	if first {
+	if firstOfHost {
 		e.countInAncestors(name, added.host, 1)
 	}
 }
 
+// removeEntry removes an entry from a name, if it is there.
 func (e *Edit) removeEntry(name string, removed entry) {
 	if e.table.names.get([]byte(name)) == nil {
 		return
 	}
 
-	last := false
+	lastOfHost := false
 	e.updateNode(name, func(n *node) {
 		i, has := slices.BinarySearchFunc(n.entries, removed, entry.compare)
 		if has {
 			e.table.countNonDefault(n.entries[i], -1)
 			n.entries = slices.Delete(n.entries, i, i+1)
-			last = !hasEntryOfHost(n.entries, removed.host)
+			lastOfHost = !hasEntryOfHost(n.entries, removed.host)
 		}
 	})
 
-	if last {
+	if lastOfHost {
 		e.countInAncestors(name, removed.host, -1)
 	}
 }
 
-func (t *Table) countNonDefault(x entry, by int) {
-	if x.prefixLen > 0 {
-		t.nonDefaultEntries += by
+func (t *Table) countNonDefault(e entry, delta int) {
+	if e.prefixLen > 0 {
+		t.nonDefaultEntries += delta
 	}
 }
 
-// countInAncestors updates the descendant counts of a name's ancestors, up to the zone apex.
-func (e *Edit) countInAncestors(name string, host uint16, by int) {
+// countInAncestors records that a name has gained its first entry of a host (delta 1) or lost its last (delta -1). It
+// updates the descendant counts of the name's ancestors, up to the zone's apex.
+func (e *Edit) countInAncestors(name string, host uint16, delta int) {
+	// The index by short ID is in no zone.
 	if name[0] == idKeyPrefix {
 		return
 	}
 	if strings.HasPrefix(name, "\x01*") {
-		e.table.wildcardCount += by
+		e.table.wildcardCount += delta
 	}
 
 	for {
@@ -290,17 +302,18 @@ func (e *Edit) countInAncestors(name string, host uint16, by int) {
 			return
 		}
 		name = name[1+name[0]:]
-		e.updateNode(name, func(n *node) { n.descendants = n.descendants.add(host, by, e.token) })
+		e.updateNode(name, func(n *node) { n.descendants = n.descendants.add(host, delta, e.token) })
 	}
 }
 
-// add adjusts one host's count, in time proportional to the number of hosts counted.
-func (b *descendantCounts) add(host uint16, names int, by *editToken) *descendantCounts {
+// add adjusts one host's count by delta, in time proportional to the number of hosts counted. It returns the counts to
+// use from now on: a copy unless they belong to this edit already, or nil if none is left. b may be nil.
+func (b *descendantCounts) add(host uint16, delta int, token *editToken) *descendantCounts {
 	switch {
 	case b == nil:
-		b = &descendantCounts{editedBy: by}
-	case b.editedBy != by:
-		b = &descendantCounts{hosts: append(make([]hostDescendants, 0, len(b.hosts)+1), b.hosts...), editedBy: by}
+		b = &descendantCounts{editedBy: token}
+	case b.editedBy != token:
+		b = &descendantCounts{hosts: append(make([]hostDescendants, 0, len(b.hosts)+1), b.hosts...), editedBy: token}
 	}
 
 	i := slices.IndexFunc(b.hosts, func(h hostDescendants) bool { return h.host == host })
@@ -309,7 +322,7 @@ func (b *descendantCounts) add(host uint16, names int, by *editToken) *descendan
 		b.hosts = append(b.hosts, hostDescendants{host: host})
 	}
 
-	b.hosts[i].nameCount += names
+	b.hosts[i].nameCount += delta
 	if b.hosts[i].nameCount == 0 {
 		b.hosts = slices.Delete(b.hosts, i, i+1)
 	}
@@ -325,13 +338,14 @@ func hasEntryOfHost(es []entry, host uint16) bool {
 
 // zoneOf returns the offset of the closest enclosing zone's apex in a lower-case wire-form name, or -1.
 func (t *Table) zoneOf(name []byte) int {
-	reverse := len(t.zones) > 1 && len(name) > 6 && string(name[len(name)-6:]) == "\x04arpa\x00"
+	// Only names under "arpa" need the map of reverse zones. The others are compared with just the two domains.
+	mayBeReverse := len(t.zones) > 1 && len(name) > 6 && string(name[len(name)-6:]) == "\x04arpa\x00"
 	for off := 0; off < len(name) && name[off] != 0; off += 1 + int(name[off]) {
 		rest := name[off:]
 		if string(rest) == t.apex || string(rest) == t.secondApex {
 			return off
 		}
-		if reverse {
+		if mayBeReverse {
 			if _, ok := t.zones[string(rest)]; ok {
 				return off
 			}
@@ -364,6 +378,7 @@ func (t *Table) anyServed(es []entry) bool {
 func (n *node) entriesOf(rtype uint16) []entry {
 	entries := n.entries
 	from := 0
+	// The entries are sorted by type. Most nodes have so few that a linear scan is faster than a binary search.
 	if len(entries) > 16 {
 		from, _ = slices.BinarySearchFunc(entries, rtype, func(e entry, t uint16) int {
 			return cmp.Compare(e.rtype, t)
@@ -398,14 +413,15 @@ func (t *Table) LookupFrom(subnets []netip.Prefix, name string) []netip.Prefix {
 		return nil
 	}
 
-	at := wire[:n]
+	// Follow CNAME records. A chain that is too long, or a loop, has no addresses.
+	current := wire[:n]
 	for range maxAliases {
-		result, _ := t.findOrTasks(at)
+		result, _ := t.findOrTasks(current)
 		if result.node == nil {
 			return nil
 		}
 		if cname, ok := t.aliasToFollow(result.node, miekg.TypeA); ok {
-			at = []byte(cname)
+			current = []byte(cname)
 			continue
 		}
 
@@ -472,12 +488,13 @@ func (r Record) compare(o Record) int {
 // Since returns the sorted records added and removed since old, a table that t was derived from. A change of
 // Down appears in both. The cost is proportional to the changes, or to the whole table if a host was hidden
 // or unhidden.
-func (t *Table) Since(old *Table) (came, went []Record) {
-	visit := func(name string, was, is *node) {
-		before, now := old.appendServed(nil, name, was), t.appendServed(nil, name, is)
-		came, went = appendDifference(came, now, before), appendDifference(went, before, now)
+func (t *Table) Since(old *Table) (added, removed []Record) {
+	visit := func(name string, oldNode, newNode *node) {
+		before, now := old.appendServed(nil, name, oldNode), t.appendServed(nil, name, newNode)
+		added, removed = appendDifference(added, now, before), appendDifference(removed, before, now)
 	}
 
+	// Hiding a host changes which records are served without changing any node, so then all names must be compared.
 	if old.sameHidden(t) {
 		old.names.forEachDifferent(t.names, visit)
 	} else {
@@ -489,9 +506,9 @@ func (t *Table) Since(old *Table) (came, went []Record) {
 		})
 	}
 
-	slices.SortFunc(came, Record.compare)
-	slices.SortFunc(went, Record.compare)
-	return came, went
+	slices.SortFunc(added, Record.compare)
+	slices.SortFunc(removed, Record.compare)
+	return added, removed
 }
 
 // appendDifference appends the records of some that are not in others. Both may hold thousands.

@@ -20,7 +20,8 @@ type branch struct {
 	editedBy *editToken // the edit that may modify the branch in place
 }
 
-// editToken is an ownership token. An edit modifies its own branches in place, so it copies each at most once.
+// editToken identifies one [Edit]. Each shared structure notes the edit that has created it, which may modify it in
+// place and so copies it at most once. The field gives each token its own address.
 type editToken struct{ _ byte }
 
 var hashSeed = maphash.MakeSeed()
@@ -50,18 +51,20 @@ func (n *node) findInChain(hash uint64, name []byte) *node {
 }
 
 // set returns a trie that maps name to n, or lacks name if n is nil. A node belongs to one name.
-func (t *trie) set(name string, n *node, by *editToken) *trie {
-	if t.editedBy != by {
-		t = &trie{branches: t.branches, editedBy: by}
+func (t *trie) set(name string, n *node, token *editToken) *trie {
+	// Copy the root and the branch, unless this edit has done so already. Earlier tables still use the originals.
+	if t.editedBy != token {
+		t = &trie{branches: t.branches, editedBy: token}
 	}
 
 	hash := maphash.String(hashSeed, name)
 	b := t.branches[hash%rootSize]
-	if b.editedBy != by {
-		b = &branch{chains: b.chains, editedBy: by}
+	if b.editedBy != token {
+		b = &branch{chains: b.chains, editedBy: token}
 		t.branches[hash%rootSize] = b
 	}
 
+	// Remove the name's old node from its chain, and put the new one in front.
 	rest := b.chainFor(hash).chainWithout(name)
 	if n != nil {
 		n.hash, n.name, n.next = hash, name, rest
@@ -84,32 +87,33 @@ func (n *node) chainWithout(name string) *node {
 	if rest == n.next {
 		return n
 	}
-	to := *n
-	to.next = rest
-	return &to
+	copied := *n
+	copied.next = rest
+	return &copied
 }
 
-// forEachDifferent calls visit for every name whose node differs between the tries, passing nil for a missing node. Shared
-// branches are skipped.
-func (t *trie) forEachDifferent(other *trie, visit func(name string, was, is *node)) {
+// forEachDifferent calls visit for every name whose node differs between t and other, passing nil for a missing node.
+// Branches and chains that the tries share are skipped, so the cost follows the number of changes.
+func (t *trie) forEachDifferent(other *trie, visit func(name string, before, after *node)) {
 	for i, old := range t.branches {
 		if old == other.branches[i] {
 			continue
 		}
 
-		for k, was := range old.chains {
-			is := other.branches[i].chains[k]
-			if was == is {
+		for k, oldChain := range old.chains {
+			newChain := other.branches[i].chains[k]
+			if oldChain == newChain {
 				continue
 			}
 
-			for n := is; n != nil; n = n.next {
-				if before := was.findInChain(n.hash, []byte(n.name)); before != n {
+			// Report the names that are new or have another node, and then those that have disappeared.
+			for n := newChain; n != nil; n = n.next {
+				if before := oldChain.findInChain(n.hash, []byte(n.name)); before != n {
 					visit(n.name, before, n)
 				}
 			}
-			for n := was; n != nil; n = n.next {
-				if is.findInChain(n.hash, []byte(n.name)) == nil {
+			for n := oldChain; n != nil; n = n.next {
+				if newChain.findInChain(n.hash, []byte(n.name)) == nil {
 					visit(n.name, n, nil)
 				}
 			}

@@ -45,7 +45,8 @@ func (t *Table) BalancedSince(old *Table) (names []string) {
 	return names
 }
 
-// subnetOf returns the subnet of an A record, if it is that of a container with neighbours.
+// subnetOf returns the subnet of an A record, if that is known and belongs to a container that can share it with
+// others.
 func (t *Table) subnetOf(e *entry) (netip.Prefix, bool) {
 	if e.owner == "" {
 		return netip.Prefix{}, false
@@ -101,14 +102,17 @@ func (t *Table) virtualIPsFor(q *query, n *node) []virtualIP {
 }
 
 // appendBalanced appends the picked A records, replacing those of each service in one of the client's subnets by its
-// virtual IP.
-func (w *replyWriter) appendBalanced(t *Table, q *query, owner uint16, entries []entry, picks []pickedEntry, vips []virtualIP) {
+// virtual IP. owner is a compression pointer to their name.
+func (w *replyWriter) appendBalanced(
+	t *Table, q *query, owner uint16, entries []entry, picks []pickedEntry, vips []virtualIP,
+) {
 	written := make([]string, 0, 4)
 	for _, p := range picks {
 		data := entries[p.index].data
 		subnet, _ := t.subnetOf(&entries[p.index])
 		i := slices.IndexFunc(vips, func(v virtualIP) bool { return v.subnet == subnet })
 		if i >= 0 && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
+			// All replicas of a service give the same virtual IP, which is written once.
 			data = vips[i].data
 			if slices.Contains(written, data) {
 				continue
@@ -130,8 +134,9 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 	return name[len(tasksLabel):], true
 }
 
-// findQueryName is findFor with fallbacks: unless tasks.NAME has records of its own, it stands for a balanced NAME, and
-// the reverse names of IPv6 addresses are derived.
+// findQueryName looks up the name of a query for its client. n is the name's node in the trie, or nil. If the name has
+// no records, two kinds of names are computed: the reverse names of containers' IPv6 addresses, and tasks.NAME, which
+// stands for the replicas of a load-balanced NAME. q.viaTasks reports the latter.
 func (t *Table) findQueryName(q *query, n *node) lookupResult {
 	q.viaTasks = false
 	result := t.findForClient(q, n)
@@ -148,10 +153,12 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 	if !ok {
 		return result
 	}
-	whole := q.lowerName
+
+	// findForClient reads the name from q, so put NAME there for the moment.
+	fullName := q.lowerName
 	q.lowerName, q.viaTasks = rest, true
 	service := t.findForClient(q, t.names.get(rest))
-	q.lowerName = whole
+	q.lowerName = fullName
 
 	q.viaTasks = service.node.isBalanced()
 	if !q.viaTasks {
@@ -160,7 +167,7 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 	return service.asTasks()
 }
 
-// findOrTasks is find with the fallback of findFirst. It reports whether that was used.
+// findOrTasks is find with the fallback of findQueryName. It reports whether that was used.
 func (t *Table) findOrTasks(name []byte) (f lookupResult, tasks bool) {
 	f = t.find(name)
 	if rest, ok := cutTasks(name); ok && f.node == nil {

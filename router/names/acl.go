@@ -18,7 +18,7 @@ type acl struct {
 	localNetworks atomic.Pointer[[]netip.Prefix]
 	subnetsByAddr atomic.Pointer[map[netip.Addr][]netip.Prefix] // a local container's subnets, by each of its addresses
 	listNetworks  func() ([]netip.Prefix, error)                // lists this host's container networks
-	refreshWanted chan struct{}                                 // capacity 1; signals that find should be called again
+	refreshWanted chan struct{}                                 // capacity 1; requests another listNetworks
 	log           *slog.Logger
 }
 
@@ -68,8 +68,8 @@ func (g *acl) refresh() error {
 // scheduleRefresh schedules a refresh. It never blocks.
 func (g *acl) scheduleRefresh() { wait.Signal(g.refreshWanted) }
 
-// refreshLoop refreshes after each poke until ctx is cancelled. It runs separately from reconciliation, which may
-// finish only after a new network's first container has sent a query.
+// refreshLoop refreshes after each scheduleRefresh until ctx is cancelled. It runs separately from reconciliation,
+// which may finish only after a new network's first container has sent a query.
 func (g *acl) refreshLoop(ctx context.Context) error {
 	var retry <-chan time.Time
 	for {

@@ -22,10 +22,10 @@ import (
 func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 	var drafts []mesh.Draft
 	var errs []error
-	add := func(o payload.Op, ks []payload.NameKey) {
-		slices.SortFunc(ks, payload.NameKey.Compare)
-		for _, k := range ks {
-			b, err := payload.EncodeName(o, k)
+	add := func(op payload.Op, keys []payload.NameKey) {
+		slices.SortFunc(keys, payload.NameKey.Compare)
+		for _, k := range keys {
+			b, err := payload.EncodeName(op, k)
 			if err != nil {
 				errs = append(errs, err)
 				continue
@@ -34,11 +34,12 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 		}
 	}
 
+	// A new record replaces an old one if both have the same name and type.
 	type place struct {
 		name string
 		kind payload.NameType
 	}
-	at := func(k payload.NameKey) place {
+	placeOf := func(k payload.NameKey) place {
 		// A CNAME can replace an address.
 		if k.Type == payload.TypeCNAME {
 			k.Type = payload.TypeAddr
@@ -46,51 +47,54 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 		return place{k.Name, k.Type}
 	}
 
+	// Index the announced records, to decide below which withdrawals must wait for them.
 	replaced := map[place]bool{}
-	tenant := map[netip.Addr]string{}
+	newOwner := map[netip.Addr]string{}
 	// A static record that gains or loses a health check is one entry of the DNS table under two keys, so
 	// withdrawing the old key last would remove it.
-	static := map[payload.NameKey]bool{}
+	announcedStatic := map[payload.NameKey]bool{}
 	for _, k := range announced {
-		replaced[at(k)] = true
+		replaced[placeOf(k)] = true
 		if k.Type == payload.TypeAddr && k.Owner() == "" {
-			static[payload.NameKey{Name: k.Name, Addr: k.Addr}] = true
+			announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr}] = true
 		}
 		if k.Addr.IsValid() {
-			tenant[k.Addr] = k.Container
+			newOwner[k.Addr] = k.Container
 		}
 	}
 
 	stopped, announced := partition(announced, payload.NameKey.IsStopped)
-	started, withdrawn := partition(withdrawn, payload.NameKey.IsStopped)
-	marks, names := partition(announced, isMetadata)
-	gone, withdrawn := partition(withdrawn, isMetadata)
-	var first, last []payload.NameKey
+	unstopped, withdrawn := partition(withdrawn, payload.NameKey.IsStopped)
+	metadata, names := partition(announced, isMetadata)
+	oldMetadata, withdrawn := partition(withdrawn, isMetadata)
+	// A withdrawal waits if a new record replaces it, unless another container takes over its address, or the new
+	// record is the same static one.
+	var deleteEarly, deleteLate []payload.NameKey
 	for _, k := range withdrawn {
-		rekeyed := static[payload.NameKey{Name: k.Name, Addr: k.Addr, Container: k.Owner()}]
-		if by, moved := tenant[k.Addr]; !rekeyed && replaced[at(k)] && (!moved || by == k.Container) {
-			last = append(last, k)
+		rekeyed := announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr, Container: k.Owner()}]
+		if owner, addrAnnounced := newOwner[k.Addr]; !rekeyed && replaced[placeOf(k)] && (!addrAnnounced || owner == k.Container) {
+			deleteLate = append(deleteLate, k)
 		} else {
-			first = append(first, k)
+			deleteEarly = append(deleteEarly, k)
 		}
 	}
 
-	add(payload.Set, marks)
-	add(payload.Delete, first)
+	add(payload.Set, metadata)
+	add(payload.Delete, deleteEarly)
 	add(payload.Set, names)
-	add(payload.Delete, last)
-	add(payload.Delete, gone)
+	add(payload.Delete, deleteLate)
+	add(payload.Delete, oldMetadata)
 	add(payload.Set, stopped)
-	add(payload.Delete, started)
+	add(payload.Delete, unstopped)
 	return drafts, errors.Join(errs...)
 }
 
 func isMetadata(k payload.NameKey) bool { return k.IsMark() || isProjectRecord(k) }
 
 // partition splits ks into the keys that satisfy which and the rest.
-func partition(ks []payload.NameKey, which func(payload.NameKey) bool) (yes, no []payload.NameKey) {
+func partition(ks []payload.NameKey, matches func(payload.NameKey) bool) (yes, no []payload.NameKey) {
 	for _, k := range ks {
-		if which(k) {
+		if matches(k) {
 			yes = append(yes, k)
 		} else {
 			no = append(no, k)

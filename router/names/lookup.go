@@ -50,6 +50,7 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
 	table := nk.dns.Table()
 	addrs := table.LookupFrom(subnets, fqdn)
+	// A name with dots, such as api.dev, may also be given without the domain.
 	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.opts.Domain+".") {
 		addrs = table.LookupFrom(subnets, fqdn+nk.opts.Domain+".")
 	}
@@ -102,24 +103,27 @@ type nameRecord struct {
 // Watch streams the records that this host serves, and then their changes. For a slow reader, changes are
 // coalesced into one event rather than queued.
 func (nk *Names) Watch(ctx context.Context, write func(any) error) error {
-	var synced *dns.Table
+	var lastSent *dns.Table
 	for {
+		// Take the channel before the table, so that a change in between is not missed.
 		changed := nk.zone.changed.Next()
 		table := nk.zone.table.Load()
 
 		event := nameEvent{Type: "snapshot"}
-		if synced == nil {
+		if lastSent == nil {
 			event.Added = nameRecords(table.Records())
 		} else {
-			came, went := table.Since(synced)
-			event = nameEvent{Type: "change", Added: nameRecords(came), Removed: nameRecords(went)}
+			added, removed := table.Since(lastSent)
+			event = nameEvent{Type: "change", Added: nameRecords(added), Removed: nameRecords(removed)}
 		}
-		if synced == nil || len(event.Added)+len(event.Removed) > 0 {
+
+		// The snapshot is sent even if it is empty. A new table, however, need not differ in any served record.
+		if lastSent == nil || len(event.Added)+len(event.Removed) > 0 {
 			if err := write(event); err != nil {
 				return err
 			}
 		}
-		synced = table
+		lastSent = table
 
 		select {
 		case <-changed:

@@ -20,7 +20,7 @@ type interceptions struct {
 
 // interception is the state of one namespace.
 type interception struct {
-	users int // Serve calls not yet stopped; guarded by interceptions.changing
+	users int // Serve calls not yet stopped; guarded by interceptions.netNSLocks
 	stop  context.CancelFunc
 	done  chan struct{} // closed when serving has ended
 }
@@ -33,6 +33,7 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 		return func() {}, nil
 	}
 
+	// Different paths can name one namespace, which must be intercepted only once.
 	id, err := nk.opts.NetNSID(netns)
 	if err != nil {
 		return nil, err
@@ -40,28 +41,29 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 	unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
 	defer unlock()
 
-	in := nk.interceptions.get(id)
-	if in == nil {
-		if in, err = nk.startInterception(id, netns, container); err != nil {
+	active := nk.interceptions.get(id)
+	if active == nil {
+		if active, err = nk.startInterception(id, netns, container); err != nil {
 			return nil, err
 		}
 	}
-	in.users++
+	active.users++
 	// The container's queries wait until its description is published.
 	nk.Wake()
 
 	return sync.OnceFunc(func() {
 		unlock, _ := nk.interceptions.netNSLocks.Lock(context.Background(), id)
 		defer unlock()
-		in.users--
-		if in.users == 0 {
-			in.stop()
-			<-in.done
+		active.users--
+		if active.users == 0 {
+			active.stop()
+			<-active.done
 		}
 	}), nil
 }
 
-// startInterception starts serving in a namespace.
+// startInterception redirects the DNS queries of a network namespace, and serves them in a new goroutine. id identifies
+// the namespace, and netns is its path. The caller holds the lock for id.
 func (nk *Names) startInterception(id, netns, container string) (*interception, error) {
 	sockets, err := nk.opts.Intercept(netns)
 	if err != nil {
@@ -69,21 +71,22 @@ func (nk *Names) startInterception(id, netns, container string) (*interception, 
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	in := &interception{stop: cancel, done: make(chan struct{})}
-	if !nk.interceptions.add(id, in) {
+	active := &interception{stop: cancel, done: make(chan struct{})}
+	// The registration fails once Run has stopped all interceptions, because nothing would stop this one.
+	if !nk.interceptions.add(id, active) {
 		cancel()
 		return nil, errors.Join(errors.New("intercept DNS queries: the router is shutting down"), sockets.Close())
 	}
 
 	go func() {
-		defer close(in.done)
+		defer close(active.done)
 		defer nk.interceptions.remove(id)
 		if err := nk.dns.InterceptClient(ctx, sockets, nk.clients.sourceFor(container)); err != nil {
 			nk.opts.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
 				"container", report.ShortContainer(container), "err", err)
 		}
 	}()
-	return in, nil
+	return active, nil
 }
 
 func (i *interceptions) get(id string) *interception {
@@ -115,14 +118,15 @@ func (i *interceptions) remove(id string) {
 func (i *interceptions) stopAll() {
 	i.mu.Lock()
 	i.closed = true
-	var left []*interception
+	var stopping []*interception
 	for _, in := range i.byNetNS {
 		in.stop()
-		left = append(left, in)
+		stopping = append(stopping, in)
 	}
 	i.mu.Unlock()
 
-	for _, in := range left {
+	// Each goroutine takes the lock to remove itself, so wait without holding it.
+	for _, in := range stopping {
 		<-in.done
 	}
 }

@@ -27,16 +27,17 @@ func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
 		out = append(out, fmt.Sprintf("%s has addresses, which take precedence over the alias", fqdn))
 	}
 
-	for at, steps := target, 0; steps < 8; steps++ {
-		if at == fqdn {
+	// Follow the CNAME records from the target, to see whether they lead back to the new name.
+	for name, steps := target, 0; steps < 8; steps++ {
+		if name == fqdn {
 			return append(out, fmt.Sprintf("%s forms a CNAME loop via %s, so queries for it fail", fqdn, target))
 		}
-		records := table.At(at)
+		records := table.At(name)
 		i := slices.IndexFunc(records, func(o dns.Record) bool { return o.Type() == "CNAME" })
 		if i < 0 {
 			break
 		}
-		at = records[i].Target
+		name = records[i].Target
 	}
 	return out
 }
@@ -49,7 +50,8 @@ func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool
 	return nk.changeLocked(add, nil, remove)
 }
 
-// changeLocked is Change with the health checks of the added records.
+// changeLocked adds static records and deletes those that match remove, which may be nil. checks has the health checks
+// of the added records. The state file is written first, so an error changes nothing.
 func (nk *Names) changeLocked(
 	add []payload.NameKey,
 	checks map[health.Target]health.Status,
@@ -58,6 +60,7 @@ func (nk *Names) changeLocked(
 	put := map[string][]byte{}
 	var del []string
 	for _, k := range add {
+		// Refuse a record that could not be published in the oplog.
 		if _, err := payload.EncodeName(payload.Set, k); err != nil {
 			return err
 		}
@@ -92,6 +95,7 @@ func (nk *Names) changeLocked(
 	for _, k := range add {
 		k.Container = ""
 		nk.staticRecords[k] = true
+		// For a record without a check, the status is zero, which removes an earlier check.
 		nk.checks.Set(checkTarget(k), checks[checkTarget(k)])
 	}
 	for k := range nk.staticRecords {
@@ -145,6 +149,8 @@ func loadStatic(
 			if err != nil {
 				return nil, fmt.Errorf("read name %q from the state file: %w", k, err)
 			}
+
+			// The verdict is not stored here: resumeChecks takes it from the oplog.
 			checks.Set(health.Target{Name: n.FQDN, Addr: n.Addr}, health.Status{Check: c})
 		}
 		all[payload.NameKey{Name: n.FQDN, Addr: n.Addr, Type: n.Type, Port: n.Port, Data: n.Data}] = true

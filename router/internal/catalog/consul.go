@@ -82,8 +82,8 @@ func (i instance) serviceMeta() map[string]string {
 	return m
 }
 
-// healthCheck includes the address, port and tags, because a watching Traefik reloads only when the list of checks or of
-// services changes.
+// healthCheck returns the Consul check of an instance. It includes the address, port and tags, because a watching
+// Traefik reloads only when the list of checks or of services changes.
 func (i instance) healthCheck() check {
 	return check{
 		Node:        i.consulNode().Node,

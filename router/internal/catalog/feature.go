@@ -57,15 +57,15 @@ type Feature struct {
 }
 
 // NewFeature returns a Feature, and registers its oplog entries. It starts nothing.
-func NewFeature(o FeatureOptions) *Feature {
-	f := &Feature{opts: o}
-	f.tagParts = replicated.Register(o.Entries, Kind, f.localTags)
+func NewFeature(opts FeatureOptions) *Feature {
+	f := &Feature{opts: opts}
+	f.tagParts = replicated.Register(opts.Entries, Kind, f.localTags)
 	f.server = New(Options{
-		Node:      o.Node,
+		Node:      opts.Node,
 		State:     f.collectState,
-		Directory: o.Directory,
-		Subnets:   o.Containers.SubnetsOf,
-		Log:       o.Log,
+		Directory: opts.Directory,
+		Subnets:   opts.Containers.SubnetsOf,
+		Log:       opts.Log,
 	})
 	return f
 }
@@ -135,6 +135,8 @@ func (f *Feature) Listen(ctx context.Context) (err error) {
 	}
 
 	addr := netip.AddrPortFrom(f.opts.Addr, Port)
+	// If another program has the port, open may be retried later. The firewall must not admit containers to that
+	// program, so it is opened only after a success.
 	open := func(ctx context.Context) (net.Listener, error) {
 		l, err := listen(ctx, addr)
 		if err == nil {
@@ -168,6 +170,7 @@ func (f *Feature) Run(ctx context.Context) error {
 	g.Go(func() error { return f.server.Serve(ctx, f.listener) })
 
 	for ctx.Err() == nil {
+		// Take the channels first, so that a change during the pause is not missed.
 		names, reconciled := f.opts.NamesChanged(), f.opts.Reconciled()
 		f.server.Invalidate()
 		_ = wait.Sleep(ctx, updatePause)
@@ -205,7 +208,8 @@ func (f *Feature) Notices() []report.Notice {
 	return append(notices, referenceNotices(st.Self.String(), f.allTags(st))...)
 }
 
-// referenceNotices names the containers of one host that refer to a NAME@docker which no container defines.
+// referenceNotices returns a notice for each container of one host whose Traefik labels refer to an object NAME@docker,
+// such as a middleware, that no container in the catalog defines. tags has the labels of all hosts.
 func referenceNotices(host string, tags map[string][]payload.Tags) (notices []report.Notice) {
 	all, _ := readTags(tags)
 	nameServices(all)

@@ -32,6 +32,7 @@ func parseLabels(tags []string) (all labels) {
 	for _, tag := range tags {
 		var l label
 		l.key, l.value, _ = strings.Cut(tag, "=")
+		// The key of an object's label is traefik.PROTO.KIND.NAME.OPTION, and the option may contain further dots.
 		if parts := strings.SplitN(l.key, ".", 5); len(parts) == 5 {
 			l.object = object{strings.ToLower(parts[1]), strings.ToLower(parts[2]), parts[3]}
 			l.option = strings.ToLower(parts[4])
@@ -123,8 +124,9 @@ var referringOptions = map[string]*regexp.Regexp{
 	"routers":           regexp.MustCompile(`^parentrefs(\[\d+\])?$`),
 }
 
-// withoutDockerSuffix replaces each reference NAME@docker with NAME if the catalog defines that object. The others
-// stay, because Traefik may also run its Docker provider, and are returned.
+// withoutDockerSuffix returns a copy of the labels in which each reference NAME@docker is replaced by NAME, if the
+// catalog defines that object. The suffix names Traefik's Docker provider, in which objects from the catalog do not
+// exist. The other references stay, because Traefik may also run that provider, and are returned as unresolved.
 func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresolved []string) {
 	ls = slices.Clone(ls)
 	for i, l := range ls {
@@ -132,6 +134,7 @@ func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresol
 			continue
 		}
 
+		// The label's option determines the kind of object that it refers to, and its value may list several.
 		for kind, option := range referringOptions {
 			if !option.MatchString(l.option) {
 				continue
@@ -139,10 +142,10 @@ func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresol
 
 			names := strings.Split(l.value, ",")
 			for j, reference := range names {
-				name, ofDocker := strings.CutSuffix(strings.TrimSpace(reference), "@docker")
-				if ofDocker && defined[object{l.proto, kind, name}] {
+				name, hasSuffix := strings.CutSuffix(strings.TrimSpace(reference), "@docker")
+				if hasSuffix && defined[object{l.proto, kind, name}] {
 					names[j] = name
-				} else if ofDocker {
+				} else if hasSuffix {
 					unresolved = append(unresolved, name+"@docker")
 				}
 			}
@@ -152,7 +155,8 @@ func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresol
 	return ls, unresolved
 }
 
-// normalizeName returns a name as Traefik uses it for a service: its letters and digits, with hyphens between the words.
+// normalizeName returns a name as Traefik uses it for a service: its letters and digits, with hyphens between the
+// words.
 func normalizeName(name string) string {
 	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsNumber(r) }
 	return strings.Join(strings.FieldsFunc(name, separates), "-")

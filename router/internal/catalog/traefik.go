@@ -34,12 +34,14 @@ type routedContainer struct {
 	defaultService string // its default service in Traefik, which all of its replicas share
 }
 
-// readTags returns the containers that have published labels, in a stable order, and those that are known to have none.
+// readTags parses the tags that each host has published. It returns the containers that have Traefik labels, in a
+// stable order, and those that are known to have none.
 func readTags(tags map[string][]payload.Tags) (all []*routedContainer, unlabelled map[containerKey]bool) {
 	unlabelled = map[containerKey]bool{}
 	for _, host := range slices.Sorted(maps.Keys(tags)) {
 		for _, t := range tags[host] {
 			key := containerKey{host, t.Container}
+			// Besides the labels, the list has tags that describe the container itself.
 			origin, list := payload.CutOrigin(t.List)
 			if len(list) == 0 {
 				unlabelled[key] = true
@@ -58,30 +60,35 @@ func readTags(tags map[string][]payload.Tags) (all []*routedContainer, unlabelle
 	return all, unlabelled
 }
 
-// nameServices sets the default service of each container. Compose says which containers are replicas. Otherwise they
-// are those with the same entry and routers, and take the first of their names.
+// nameServices sets the default service of each container: the Traefik service that its routers use unless the labels
+// define one. Replicas must share it, and unrelated containers must not. Compose says which containers are replicas.
+// Otherwise they are those with the same catalog entry and routers, and take the first of their names.
 func nameServices(all []*routedContainer) {
-	group := func(c *routedContainer) string { return strings.Join(append(c.labels.routerNames(), c.entryName), " ") }
-	plain, composed := map[string]string{}, map[string]string{}
+	// Find the alphabetically first Docker name in each group, separately for Compose and other containers.
+	groupOf := func(c *routedContainer) string { return strings.Join(append(c.labels.routerNames(), c.entryName), " ") }
+	firstPlain, firstComposed := map[string]string{}, map[string]string{}
 	for _, c := range all {
-		first := plain
+		first := firstPlain
 		if c.origin.Compose {
-			first = composed
+			first = firstComposed
 		}
 		if c.dockerName != "" {
-			g := group(c)
+			g := groupOf(c)
 			first[g] = min(cmp.Or(first[g], c.dockerName), c.dockerName)
 		}
 	}
 
 	for _, c := range all {
-		switch g, routers := group(c), c.labels.routerNames(); {
+		switch g, routers := groupOf(c), c.labels.routerNames(); {
 		case c.origin.Compose && c.dockerName != "":
+			// All replicas of a Compose service have the same Docker name.
 			c.defaultService = c.dockerName
 		case c.dockerName != "" || len(routers) == 0:
-			c.defaultService = cmp.Or(plain[g], normalizeName(c.entryName))
+			c.defaultService = cmp.Or(firstPlain[g], normalizeName(c.entryName))
 		default:
-			c.defaultService = cmp.Or(plain[g], composed[g], normalizeName(c.entryName+"-"+routers[0]))
+			// Its host runs a release that publishes no Docker name. Join the replicas on other hosts, or else make up
+			// a name.
+			c.defaultService = cmp.Or(firstPlain[g], firstComposed[g], normalizeName(c.entryName+"-"+routers[0]))
 		}
 	}
 }
@@ -91,11 +98,13 @@ func (c *routedContainer) usesName() bool {
 	return c.labels.usesDefaultRule() || slices.ContainsFunc(protocols, c.labels.usesDefaultService)
 }
 
-// contestedNames returns the names that unrelated containers would give to a service or a rule.
+// contestedNames returns the names that unrelated containers would give to a Traefik service or a default rule. Traefik
+// would balance between such containers, as between the web of two Compose projects. Call it after nameServices.
 func contestedNames(all []*routedContainer) map[string]bool {
-	claimant := map[string]string{}
+	firstClaimant := map[string]string{}
 	contested := map[string]bool{}
 	for _, c := range all {
+		// A container claims the names that Traefik derives from it, and those of the services that its labels define.
 		var names []string
 		if c.usesName() {
 			names = append(names, normalizeName(c.entryName), c.defaultService)
@@ -106,9 +115,10 @@ func contestedNames(all []*routedContainer) map[string]bool {
 			}
 		}
 
+		// Replicas have the same default service, so a claimant with another one is unrelated.
 		for _, name := range names {
-			claimant[name] = cmp.Or(claimant[name], c.defaultService)
-			contested[name] = contested[name] || claimant[name] != c.defaultService
+			firstClaimant[name] = cmp.Or(firstClaimant[name], c.defaultService)
+			contested[name] = contested[name] || firstClaimant[name] != c.defaultService
 		}
 	}
 	return contested
@@ -127,6 +137,9 @@ func definedObjects(all []*routedContainer) map[object]bool {
 				defined[object{proto, "services", c.defaultService}] = true
 			}
 		}
+
+		// Without HTTP routers and services in the labels, Traefik creates both, and names the service after the
+		// container.
 		if c.labels.usesDefaultRule() && !c.labels.hasKind("http", "routers") && !c.labels.hasKind("http", "services") {
 			defined[object{"http", "services", c.dockerName}] = true
 		}
@@ -138,58 +151,64 @@ func definedObjects(all []*routedContainer) map[object]bool {
 // the entry, which other containers may share.
 func (c *routedContainer) resolveReferences(defined map[object]bool) {
 	c.labels, _ = c.labels.withoutDockerSuffix(defined)
-	short := normalizeName(c.entryName)
+	entryService := normalizeName(c.entryName)
 	for i, l := range c.labels {
-		if l.kind == "routers" && l.option == "service" && strings.TrimSuffix(l.value, "@consulcatalog") == short &&
-			c.labels.usesDefaultService(l.proto) && !defined[object{l.proto, "services", short}] {
+		if l.kind == "routers" && l.option == "service" && strings.TrimSuffix(l.value, "@consulcatalog") == entryService &&
+			c.labels.usesDefaultService(l.proto) && !defined[object{l.proto, "services", entryService}] {
 			c.labels[i].value = c.defaultService
 		}
 	}
 }
 
-// tagsByEntry returns the container's tags for each catalog entry that carries them. port is that of its instances.
+// tagsByEntry returns the container's Traefik labels as tags, for each catalog entry that carries them. port is that of
+// its instances, and contested is the result of contestedNames.
 //
-// Only Traefik knows its default rule, so a container that uses one gets a second entry under its Docker name. Its
-// first entry keeps the labels too, unless that name is contested.
+// Traefik derives a default rule from the entry's name (web), but its Docker provider would use the Docker name
+// (web-shop). Only Traefik knows the rule's template, so a container that uses it gets a second entry under its Docker
+// name. Its first entry keeps the labels too, unless that name is contested.
 func (c *routedContainer) tagsByEntry(port uint16, contested map[string]bool) map[string][]string {
-	short := normalizeName(c.entryName)
-	out := map[string][]string{c.entryName: c.withOwnService(short, !contested[short], port).asTags()}
-	if !c.labels.usesDefaultRule() || c.dockerName == "" || strings.EqualFold(c.dockerName, short) {
+	entryService := normalizeName(c.entryName)
+	out := map[string][]string{c.entryName: c.withOwnService(entryService, !contested[entryService], port).asTags()}
+	if !c.labels.usesDefaultRule() || c.dockerName == "" || strings.EqualFold(c.dockerName, entryService) {
 		return out
 	}
 
-	if contested[short] {
+	// Another project uses the first name too, so only the second entry gets the labels.
+	if contested[entryService] {
 		clear(out)
 	}
 
-	second := c.withOwnService(c.dockerName, true, port)
+	secondLabels := c.withOwnService(c.dockerName, true, port)
 	ruleless := c.labels.routersWithoutRule()
-	for i, l := range second {
-		// The rule of such a router differs between the entries, so its name must differ too.
+	for i, l := range secondLabels {
+		// The default rule of such a router differs between the entries, and Traefik drops a router with two
+		// definitions. So it gets another name here. The fifth part of its key is the option, in its original case.
 		if slices.Contains(ruleless, l.object) {
 			l.name += "-" + c.dockerName
-			second[i] = newLabel(l.object, strings.SplitN(l.key, ".", 5)[4], l.value)
+			secondLabels[i] = newLabel(l.object, strings.SplitN(l.key, ".", 5)[4], l.value)
 		}
 	}
-	out[strings.ToLower(c.dockerName)] = second.asTags()
+	out[strings.ToLower(c.dockerName)] = secondLabels.asTags()
 	return out
 }
 
-// withOwnService returns the labels with the routers pointing at c.service instead of implicit, the service that
-// Traefik would create. If keep is set, that one exists too, for configuration that refers to it.
-func (c *routedContainer) withOwnService(implicit string, keep bool, port uint16) labels {
+// withOwnService returns the labels, extended so that routers without a service use c.defaultService. Traefik would
+// otherwise create a service with the name implicit, which unrelated containers may share. If keepImplicit is set, that
+// one is defined too, for configuration that refers to it.
+func (c *routedContainer) withOwnService(implicit string, keepImplicit bool, port uint16) labels {
 	ls := slices.Clone(c.labels)
 	for _, proto := range protocols {
 		if c.defaultService == implicit || !c.labels.usesDefaultService(proto) {
 			continue
 		}
 
+		// A service exists in Traefik once one of its options is set.
 		define := func(name string) {
 			service := object{proto, "services", name}
 			ls = append(ls, newLabel(service, "loadbalancer.server.port", strconv.Itoa(int(port))))
 		}
 		define(c.defaultService)
-		if keep && !strings.EqualFold(implicit, c.defaultService) {
+		if keepImplicit && !strings.EqualFold(implicit, c.defaultService) {
 			define(implicit)
 		}
 

@@ -39,9 +39,12 @@ type instance struct {
 
 func (i instance) key() containerKey { return containerKey{i.Host, i.ID()} }
 
+// newView builds the catalog that clients in these subnets see: the instances of each name, with tags and health.
 func newView(s State, subnets []netip.Prefix) *view {
 	v := &view{subnets: subnets, instancesByName: map[string][]instance{}, listedTags: map[string][]string{}}
 	visible := visibleServices(s, subnets)
+	// A container has several names, but only the main services are listed. The other names can still be queried. The
+	// tags of the listed ones are filled in at the end.
 	isWildcard := func(s report.Service) bool { return strings.HasPrefix(s.Name, wildcardMark) }
 	for _, service := range report.MainServices(slices.DeleteFunc(slices.Clone(visible), isWildcard)) {
 		v.listedTags[service.Name] = nil
@@ -51,16 +54,16 @@ func newView(s State, subnets []netip.Prefix) *view {
 	byContainer := map[containerKey][]instance{}
 	for _, service := range visible {
 		for _, r := range service.Replicas {
-			i := instance{Replica: r, serviceName: service.Name, network: service.Network, subnet: service.Subnet}
-			// Names arrive before tags, and some hosts publish no tags. Until its host says otherwise, a container
-			// may have labels that protect it.
-			i.tags = sortedSet(r.Text)
-			if r.Container != "" && !unlabelled[i.key()] {
-				i.disableTraefik()
+			inst := instance{Replica: r, serviceName: service.Name, network: service.Network, subnet: service.Subnet}
+			// Names arrive before tags, and some hosts publish no tags. Until its host says otherwise, a container may
+			// have labels that protect it, such as a password, so Traefik must not route to it by default.
+			inst.tags = sortedSet(r.Text)
+			if r.Container != "" && !unlabelled[inst.key()] {
+				inst.disableTraefik()
 			}
 
-			v.instancesByName[i.serviceName] = append(v.instancesByName[i.serviceName], i)
-			byContainer[i.key()] = append(byContainer[i.key()], i)
+			v.instancesByName[inst.serviceName] = append(v.instancesByName[inst.serviceName], inst)
+			byContainer[inst.key()] = append(byContainer[inst.key()], inst)
 		}
 	}
 	v.addLabels(labelled, byContainer)
@@ -79,12 +82,14 @@ func (i *instance) disableTraefik() {
 	i.tags = sortedSet(slices.DeleteFunc(slices.Clone(i.tags), switches), []string{tagDisabled})
 }
 
-// addLabels tags the instances of the visible containers with their Traefik labels.
+// addLabels tags the instances of the visible containers with their Traefik labels, and lists the catalog entries that
+// carry them. all has the labelled containers of the whole mesh, and byContainer the instances in this view.
 func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]instance) {
-	places := map[*routedContainer][]instance{}
+	// Containers that these clients cannot see must not affect the names of the others.
+	instancesOf := map[*routedContainer][]instance{}
 	all = slices.DeleteFunc(all, func(c *routedContainer) bool {
-		places[c] = c.visibleInstances(byContainer)
-		return len(places[c]) == 0
+		instancesOf[c] = c.visibleInstances(byContainer)
+		return len(instancesOf[c]) == 0
 	})
 
 	for _, c := range all {
@@ -95,18 +100,20 @@ func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]
 		}
 	}
 
+	// These three depend on all containers together, so they precede the translation of each one's labels.
 	nameServices(all)
 	defined := definedObjects(all)
 	contested := contestedNames(all)
 
 	for _, c := range all {
 		c.resolveReferences(defined)
-		for name, tags := range c.tagsByEntry(places[c][0].mainPort(), contested) {
+		for name, tags := range c.tagsByEntry(instancesOf[c][0].mainPort(), contested) {
+			// List the entry, and replace the container's instances there with ones that have the tags.
 			v.listedTags[name] = nil
 			v.instancesByName[name] = slices.DeleteFunc(v.instancesByName[name], func(i instance) bool {
 				return i.key() == c.containerKey
 			})
-			for _, i := range places[c] {
+			for _, i := range instancesOf[c] {
 				i.serviceName, i.tags = name, sortedSet(i.Text, tags)
 				v.instancesByName[name] = append(v.instancesByName[name], i)
 			}
@@ -114,14 +121,18 @@ func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]
 	}
 }
 
-// visibleInstances returns an instance for each of the container's visible addresses, with traefik.docker.network first.
+// visibleInstances returns an instance for each of the container's addresses in a view, with the network of the label
+// traefik.docker.network first. A sidecar, which shares another container's network namespace, gets that container's
+// addresses.
 func (c *routedContainer) visibleInstances(byContainer map[containerKey][]instance) (out []instance) {
 	for _, i := range byContainer[containerKey{c.host, cmp.Or(c.origin.Owner, c.id)}] {
+		// byContainer has an address once for each of its names.
 		if slices.ContainsFunc(out, func(o instance) bool { return o.Address == i.Address }) {
 			continue
 		}
 
-		// A sidecar has its own health, and is published only while it is healthy.
+		// A sidecar has its own ports and health. It is published only while it is healthy, so the other container's
+		// health does not apply.
 		if c.origin.Owner != "" {
 			i.Container, i.Text, i.Ports = c.id, nil, []report.Port{{Number: c.origin.Port}}
 			if i.State == report.ReplicaUnhealthy {
@@ -142,16 +153,16 @@ func (c *routedContainer) visibleInstances(byContainer map[containerKey][]instan
 // would otherwise mix with them. The service is then not tagged as disabled, or Traefik would skip all of it.
 func unifyTags(instances []instance) []string {
 	enables := func(i instance) bool { return slices.Contains(i.tags, tagEnabled) }
-	some := slices.ContainsFunc(instances, enables)
+	anyEnabled := slices.ContainsFunc(instances, enables)
 
 	var tags [][]string
 	for n, i := range instances {
-		if some && !enables(i) {
+		if anyEnabled && !enables(i) {
 			instances[n].disableTraefik()
 		}
 		tags = append(tags, i.tags)
 	}
-	return slices.DeleteFunc(sortedSet(tags...), func(tag string) bool { return some && tag == tagDisabled })
+	return slices.DeleteFunc(sortedSet(tags...), func(tag string) bool { return anyEnabled && tag == tagDisabled })
 }
 
 // sortedSet returns the union of lists. It is never nil, so that it is encoded as an array.
@@ -211,8 +222,8 @@ func firstPerReplica(instances []instance) (out []instance) {
 	return out
 }
 
-// instancesNamed returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK, the
-// target of a CNAME record, a wildcard or tasks.NAME.
+// instancesNamed returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK,
+// the target of a CNAME record, a wildcard or tasks.NAME.
 func (v *view) instancesNamed(d directory.Directory, name string) []instance {
 	instances := v.instancesByName[strings.ToLower(name)]
 	if len(instances) > 0 {
@@ -230,7 +241,7 @@ func (v *view) instancesNamed(d directory.Directory, name string) []instance {
 	return firstPerReplica(instances)
 }
 
-// findInstances returns the instances of a service that match a query.
+// findInstances returns the instances of a service that have all tags of a query, and are passing if it demands that.
 func (v *view) findInstances(d directory.Directory, name string, q query) []instance {
 	found := slices.DeleteFunc(v.instancesNamed(d, name), func(i instance) bool {
 		return slices.ContainsFunc(q.tags, func(tag string) bool {
@@ -261,6 +272,7 @@ func (v *view) checksInState(state string) []check {
 // mainPort returns the one port that a Consul service has: the one named http, or else the lowest named TCP port, or
 // else the lowest exposed one. It returns 0 if there is none.
 func (i instance) mainPort() uint16 {
+	// A port's rank is the position of the first condition that it meets.
 	rank := func(p report.Port) int {
 		return slices.Index([]bool{p.Name == "http" && p.Proto == "tcp", p.Proto == "tcp", p.Name == "", true}, true)
 	}

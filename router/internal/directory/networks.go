@@ -25,11 +25,15 @@ type Networks struct {
 	assignedSubnets []netip.Prefix
 }
 
-// NewNetworks indexes the networks of all hosts. It adds DefaultNetwork with the subnet usual, if that is valid.
-func NewNetworks(usual netip.Prefix, all []Network) Networks {
-	n := Networks{all: slices.Clone(all), nameBySubnet: map[netip.Prefix]string{}, subnetsByName: map[string][]netip.Prefix{}}
-	if usual.IsValid() {
-		n.all, n.nameBySubnet[usual] = append(n.all, Network{DefaultNetwork, usual}), DefaultNetwork
+// NewNetworks indexes the networks of all hosts. It adds DefaultNetwork with defaultSubnet, if that is valid.
+func NewNetworks(defaultSubnet netip.Prefix, all []Network) Networks {
+	n := Networks{
+		all:           slices.Clone(all),
+		nameBySubnet:  map[netip.Prefix]string{},
+		subnetsByName: map[string][]netip.Prefix{},
+	}
+	if defaultSubnet.IsValid() {
+		n.all, n.nameBySubnet[defaultSubnet] = append(n.all, Network{DefaultNetwork, defaultSubnet}), DefaultNetwork
 	}
 
 	slices.SortFunc(n.all, func(a, b Network) int {
@@ -40,6 +44,7 @@ func NewNetworks(usual netip.Prefix, all []Network) Networks {
 	for _, one := range n.all {
 		lower := strings.ToLower(one.Name)
 		n.subnetsByName[lower] = append(n.subnetsByName[lower], one.Subnet)
+		// A subnet keeps the first name that it gets: DefaultNetwork, or else the first in alphabetical order.
 		n.nameBySubnet[one.Subnet] = cmp.Or(n.nameBySubnet[one.Subnet], one.Name)
 	}
 	return n

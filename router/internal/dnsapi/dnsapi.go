@@ -18,6 +18,8 @@ import (
 	"weft/router/payload"
 )
 
+// addName implements `weft dns-add`. It adds a CNAME record, static address records, or a name of a container. Pass
+// then publishes the change, and its warnings go into the response.
 func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
@@ -34,24 +36,26 @@ func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (rou
 		return h.changeAlias(ctx, req, fqdn, true)
 	}
 
+	// Addresses without a container become static records, which may have a health check.
 	if req.Container == "" {
 		if fqdn == "" || len(ips) == 0 {
 			return none, api.BadRequest("weft dns-add 10.32.0.9 -h db.weft.local",
 				"a name without a container requires addresses and -h")
 		}
 
-		var failing []string
+		var checkWarnings []string
 		if req.Check == "" {
 			err = h.Names.Change(addrKeys(ips, fqdn), nil)
 		} else {
-			failing, err = h.Names.AddChecked(ctx, addrKeys(ips, fqdn), req.Check)
+			checkWarnings, err = h.Names.AddChecked(ctx, addrKeys(ips, fqdn), req.Check)
 		}
 		if err != nil {
 			return none, err
 		}
-		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: append(failing, h.Pass(ctx)...)}, nil
+		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: append(checkWarnings, h.Pass(ctx)...)}, nil
 	}
 
+	// For a container, the name and the addresses are optional, and the result has those that were used.
 	fqdn, ips, err = h.Containers.AddName(ctx, req.Container, fqdn, ips)
 	if err != nil {
 		return none, err
@@ -59,7 +63,7 @@ func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (rou
 	return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
 }
 
-// validateCheck reports why this host cannot run a health check for the records of a request, if it cannot.
+// validateCheck returns an error if this host cannot run a health check for the records of a request.
 func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) error {
 	const useDocker = "give the container a Docker health check (--health-cmd), which applies to all of its names"
 	if req.CNAME != "" {
@@ -83,6 +87,8 @@ func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) e
 	return nil
 }
 
+// removeName implements `weft dns-remove`. It removes a CNAME record, static address records, or names of a container.
+// Pass then publishes the change, and its warnings go into the response.
 func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
@@ -100,28 +106,30 @@ func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (
 				"specify the addresses or the container whose names to remove")
 		}
 
-		var gone []netip.Addr
+		// Without a name, all static names of the addresses are removed. The predicate also collects the addresses for
+		// the response, and may see one several times.
+		var removed []netip.Addr
 		err := h.Names.Change(nil, func(k payload.NameKey) bool {
 			hit := k.Type == payload.TypeAddr && (fqdn == "" || k.Name == fqdn) && slices.Contains(ips, k.Addr)
 			if hit {
-				gone = append(gone, k.Addr)
+				removed = append(removed, k.Addr)
 			}
 			return hit
 		})
 		if err != nil {
 			return none, err
 		}
-		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
+		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.Pass(ctx)}, nil
 	}
 
-	gone, err := h.Containers.RemoveName(ctx, req.Container, fqdn, ips)
-	if err == nil && len(gone) == 0 {
+	removed, err := h.Containers.RemoveName(ctx, req.Container, fqdn, ips)
+	if err == nil && len(removed) == 0 {
 		err = names.ErrNoSuchName
 	}
 	if err != nil {
 		return none, err
 	}
-	return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
+	return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.Pass(ctx)}, nil
 }
 
 // uniqueAddrs sorts addresses and removes duplicates.
@@ -130,6 +138,7 @@ func uniqueAddrs(addrs []netip.Addr) []netip.Addr {
 	return slices.Compact(addrs)
 }
 
+// parseNames validates the addresses and the name of a request. Either may be absent.
 func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqdn string, err error) {
 	for _, s := range req.IPs {
 		ip, err := netip.ParseAddr(s)
@@ -151,7 +160,7 @@ func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqd
 	return ips, fqdn, nil
 }
 
-// changeAlias adds or removes a CNAME record. It belongs to no container.
+// changeAlias adds or removes the CNAME record from fqdn to req.CNAME. Such a record belongs to no container.
 func (h Handler) changeAlias(
 	ctx context.Context, req routerclient.NameRequest, fqdn string, add bool,
 ) (routerclient.Name, error) {
@@ -160,6 +169,7 @@ func (h Handler) changeAlias(
 			"a CNAME requires -h, and takes neither addresses nor a container")
 	}
 
+	// A target with a single label is in the mesh domain.
 	target := req.CNAME
 	if !strings.Contains(strings.TrimSuffix(target, "."), ".") {
 		target = strings.TrimSuffix(target, ".") + "." + h.Domain
@@ -176,6 +186,8 @@ func (h Handler) changeAlias(
 		}
 	}
 
+	// A target in weft.internal is stored in the mesh domain, but earlier releases stored it as it was typed. A removal
+	// matches both forms.
 	typed := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
 	key := typed
 	key.Data = h.storedTarget(fqdn, target, add)
@@ -188,11 +200,11 @@ func (h Handler) changeAlias(
 		return routerclient.Name{}, err
 	}
 
-	warn := h.Pass(ctx)
+	warnings := h.Pass(ctx)
 	if add {
-		warn = append(warn, h.Names.AliasWarnings(fqdn, key.Data)...)
+		warnings = append(warnings, h.Names.AliasWarnings(fqdn, key.Data)...)
 	}
-	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warn}, nil
+	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warnings}, nil
 }
 
 // storedTarget returns a CNAME target in the form in which it is stored. A target in weft.internal moves to the mesh

@@ -37,23 +37,24 @@ func (h Handler) Routes() []api.Route {
 // noContainer is the path placeholder for a name that belongs to no container, as in Weave Net.
 const noContainer = "-"
 
-// getName returns the names that are registered on this host for an address.
+// getName returns the names that are registered on this host for an address, one per line: those of the container in
+// the path, or else the static ones. The parameter fqdn limits the result to one name.
 func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	ips, fqdn, err := h.parseNames(routerclient.NameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
 	if err != nil {
 		return nil, err
 	}
 
-	key := ""
+	containerKey := ""
 	if c := q.Path("container"); c != noContainer {
-		if key, err = h.Containers.KeyOf(ctx, c); err != nil {
+		if containerKey, err = h.Containers.KeyOf(ctx, c); err != nil {
 			return nil, err
 		}
 	}
 
 	found := h.Names.Static(ips[0])
-	if key != "" {
-		found = h.Containers.NamesOf(key, ips[0])
+	if containerKey != "" {
+		found = h.Containers.NamesOf(containerKey, ips[0])
 	}
 	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
 	if len(found) == 0 {
@@ -62,6 +63,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	return strings.Join(found, "\n") + "\n", nil
 }
 
+// nameOp adds or removes names. fromBody and fromPath adapt it to the two styles of routes.
 type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
 
 func (do nameOp) call(ctx context.Context, req routerclient.NameRequest) (any, error) {

@@ -48,6 +48,7 @@ func Parse(text string) (Check, error) {
 		return c, nil
 	}
 
+	// The path goes into the request line as it is, so it must be printable ASCII without spaces or a fragment.
 	c.path = "/" + path
 	needsEscape := func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }
 	if _, err := url.ParseRequestURI(c.path); err != nil || strings.ContainsFunc(path, needsEscape) {
@@ -74,14 +75,15 @@ type Target struct {
 }
 
 // probe runs the check once. It returns the reason for a failure, or "".
-func (c Check) probe(ctx context.Context, t Target, within time.Duration) string {
-	ctx, cancel := context.WithTimeout(ctx, within)
+func (c Check) probe(ctx context.Context, t Target, timeout time.Duration) string {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	to := netip.AddrPortFrom(t.Addr, c.port).String()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", to)
 	if err == nil {
 		defer conn.Close()
+		// A TCP check has no path, and has passed once the connection is accepted.
 		if c.path != "" {
 			err = c.probeHTTP(ctx, conn, t.Name)
 		}
@@ -91,7 +93,7 @@ func (c Check) probe(ctx context.Context, t Target, within time.Duration) string
 	}
 
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-		return fmt.Sprint("no response within ", within)
+		return fmt.Sprint("no response within ", timeout)
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok {
 		err = e.Err // without the addresses
@@ -107,11 +109,15 @@ func (c Check) probeHTTP(ctx context.Context, conn net.Conn, name string) error 
 	if err != nil {
 		return err
 	}
+
+	// A server with virtual hosts needs the record's name. A wildcard is no valid host name, so the address is sent
+	// instead.
 	if !strings.HasPrefix(name, "*") {
 		req.Host = net.JoinHostPort(strings.TrimSuffix(name, "."), strconv.Itoa(int(c.port)))
 	}
 	req.Header.Set("User-Agent", "weft-health-check")
 
+	// The transport gets the connection that is already open, instead of dialing.
 	transport := &http.Transport{
 		DialContext:            func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		DisableKeepAlives:      true,

@@ -111,6 +111,7 @@ func (m *Monitor) probeAll(ctx context.Context, targets map[Target]Status, repor
 	defer probes.Wait()
 
 	for t, s := range targets {
+		// All callers share the slots, which bounds the number of open connections.
 		select {
 		case m.probeSlots <- struct{}{}:
 		case <-ctx.Done():
@@ -131,14 +132,14 @@ func (m *Monitor) probeAll(ctx context.Context, targets map[Target]Status, repor
 func (m *Monitor) recordResult(t Target, c Check, reason string) {
 	m.mu.Lock()
 	before := m.targets[t]
-	now := before
+	after := before
 	if before.Check == c {
-		now = before.afterProbe(reason)
-		m.targets[t] = now
+		after = before.afterProbe(reason)
+		m.targets[t] = after
 	}
 	m.mu.Unlock()
 
-	if now.Healthy != before.Healthy {
-		m.onChange(t, now)
+	if after.Healthy != before.Healthy {
+		m.onChange(t, after)
 	}
 }

@@ -25,6 +25,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 func TCP(netNS string) (all []netip.AddrPort, err error) {
 	err = host.RunInside(netNS, func() error {
 		for _, table := range []string{"tcp", "tcp6"} {
+			// Only this thread is in the namespace, so /proc/self would show the host's sockets.
 			f, err := os.Open("/proc/thread-self/net/" + table)
 			// A kernel without IPv6 has no tcp6 table.
 			if err != nil {
@@ -51,6 +52,7 @@ func parseListening(table io.Reader) (out []netip.AddrPort) {
 			continue
 		}
 
+		// The local address reads like 0100007F:0035. It has one word for IPv4, and four for IPv6.
 		hex, port, _ := strings.Cut(fields[1], ":")
 		p, err := strconv.ParseUint(port, 16, 16)
 		isAddress := len(hex) == 8 || len(hex) == 32
@@ -58,13 +60,13 @@ func parseListening(table io.Reader) (out []netip.AddrPort) {
 			continue
 		}
 
-		var b []byte
+		var addrBytes []byte
 		for ; hex != "" && err == nil; hex = hex[8:] {
 			var word uint64
 			word, err = strconv.ParseUint(hex[:8], 16, 32)
-			b = binary.NativeEndian.AppendUint32(b, uint32(word))
+			addrBytes = binary.NativeEndian.AppendUint32(addrBytes, uint32(word))
 		}
-		if a, ok := netip.AddrFromSlice(b); ok && err == nil {
+		if a, ok := netip.AddrFromSlice(addrBytes); ok && err == nil {
 			out = append(out, netip.AddrPortFrom(a.Unmap(), uint16(p)))
 		}
 	}

@@ -71,26 +71,31 @@ type system struct {
 }
 
 // Decide examines the host, and updates [File]. It takes 2 s if it finds a new conflict.
-func Decide(o Options) Decision {
-	return system{otherHolder, perAddressHolder, time.Sleep, host.CheckDNSRewriting}.decide(o)
+func Decide(opts Options) Decision {
+	return system{otherHolder, perAddressHolder, time.Sleep, host.CheckDNSRewriting}.decide(opts)
 }
 
-func (s system) decide(o Options) Decision {
-	decision := Decision{opts: o}
-	path := filepath.Join(o.StateDir, File)
+// decide determines whether the DNS server leaves port 53 to another server and, if so, whether it can still get its
+// own queries through a replacement port.
+func (s system) decide(opts Options) Decision {
+	decision := Decision{opts: opts}
+	path := filepath.Join(opts.StateDir, File)
+	// First find a reason to leave the port: the setting Leave or, with Auto outside node mode, a conflict with another
+	// program. Without DNS, or with explicit listen addresses, there is nothing to decide.
 	switch {
-	case o.Mode == Take:
+	case opts.Mode == Take:
 		decision.stateErr = forgetConflict(path)
-	case o.NoDNS || o.Explicit:
-	case o.Mode == Leave:
+	case opts.NoDNS || opts.Explicit:
+	case opts.Mode == Leave:
 		decision.Reason = "--port-53 is set to leave"
-	case !o.Node:
+	case !opts.Node:
 		decision.Reason, decision.stateErr = s.findConflict(path)
 	}
 	if decision.Reason == "" {
 		return decision
 	}
 
+	// The DNS server then binds socketPort, to which the firewall must redirect the queries for its address.
 	if err := s.checkRedirect(); err != nil {
 		decision.Unserved = &api.Error{
 			Msg: "only Docker containers on weft networks resolve mesh names, because weft leaves port 53 to other " +
@@ -156,6 +161,7 @@ func (s system) persistentHolder(port uint16) string {
 	return s.holderOf(port)
 }
 
+// checkRedirect returns an error if queries cannot be redirected from port 53 to socketPort.
 func (s system) checkRedirect() error {
 	// A program that has the replacement port would receive the queries.
 	if holder := s.persistentHolder(socketPort); holder != "" {

@@ -58,6 +58,8 @@ func parseRule(item string) (pattern, target string, err error) {
 	if strings.Contains(target, ".") {
 		return "", "", fmt.Errorf("%q is not a short name: use a container's name or alias, without dots", target)
 	}
+
+	// An empty target exempts the name from a wildcard's rule.
 	if _, err := dns.ValidTarget(target); err != nil && target != "" {
 		return "", "", err
 	}
@@ -70,6 +72,7 @@ func normalize(name string) string { return strings.ToLower(strings.TrimSuffix(n
 func (r Rules) Target(name string) string {
 	name = normalize(name)
 	target, found := r[name]
+	// Without an exact rule, try the wildcard of each parent domain, longest first.
 	for !found && strings.Contains(name, ".") {
 		_, name, _ = strings.Cut(name, ".")
 		target, found = r["*."+name]
@@ -80,6 +83,7 @@ func (r Rules) Target(name string) string {
 // Notices reports the targets that no client can resolve. clients has the addresses of each client. Without any, a
 // target counts as resolvable if it is on some network.
 func (r Rules) Notices(names *dns.Table, clients [][]netip.Prefix) []report.Notice {
+	// A client without addresses stands for one that is on all networks.
 	if len(clients) == 0 {
 		clients = [][]netip.Prefix{nil}
 	}

@@ -81,7 +81,7 @@ func (b *Book) List() []mesh.Target {
 // before this host joined. It is false once some other router answers there.
 func (b *Book) IsStale(t mesh.Target) bool {
 	st := b.mesh.State()
-	last, belonged := (*b.savedHosts.Load())[t.Addr]
+	lastHost, belonged := (*b.savedHosts.Load())[t.Addr]
 	_, known := st.Host(t.Peer)
 	switch {
 	case !belonged || known || st.Founding.IsZero() || t.State == mesh.TargetSelf:
@@ -89,7 +89,7 @@ func (b *Book) IsStale(t mesh.Target) bool {
 	case t.Peer.IsZero():
 		return !IsOtherMesh(t.Reason)
 	}
-	return t.Peer == last
+	return t.Peer == lastHost
 }
 
 // IsOtherMesh reports whether a weft router has answered that is not a member, whoever had the address before.
@@ -101,9 +101,9 @@ func IsOtherMesh(r mesh.Reason) bool {
 	return false
 }
 
-// memberAt returns the member that advertises a target's address or has its name, or else last. A live one is
-// preferred, because a replacement often has the address and the name of a dead host.
-func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
+// memberAt returns the member that advertises a target's address or has its name, or else lastHost, which the target
+// has led to before. A live one is preferred, because a replacement often has the address and the name of a dead host.
+func memberAt(t mesh.Target, st *mesh.State, lastHost peer.ID) (found peer.ID) {
 	name, _, _ := net.SplitHostPort(t.Addr)
 	for _, h := range st.Hosts {
 		byName := !t.Resolved.IsValid() && h.Record.Nickname == name
@@ -112,7 +112,8 @@ func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
 		case h.Self:
 		case matches && h.Liveness == mesh.Alive:
 			return h.ID
-		case h.ID == last, matches && found.IsZero():
+		case h.ID == lastHost, matches && found.IsZero():
+			// Among the rest, the host that the target has led to wins over the first that matches.
 			found = h.ID
 		}
 	}
@@ -122,7 +123,7 @@ func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
 // Run saves the attributions whenever a channel from next is closed, until ctx is canceled.
 func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 	for {
-		again := next()
+		changed := next()
 		// The router already reports a failing disk.
 		if err := b.saveHosts(); err != nil {
 			b.log.Debug("cannot save the hosts of the targets", "err", err)
@@ -131,33 +132,37 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-again:
+		case <-changed:
 		}
 	}
 }
 
+// saveHosts stores which member each current target belongs to, and deletes the targets that have been removed.
 func (b *Book) saveHosts() error {
-	was := *b.savedHosts.Load()
-	now := map[string]peer.ID{}
+	previous := *b.savedHosts.Load()
+	current := map[string]peer.ID{}
 	put := map[string][]byte{}
 	st := b.mesh.State()
 	for _, t := range b.List() {
-		id, belonged := was[t.Addr]
+		// A target keeps its stored host after the mesh has forgotten that host, which is how IsStale recognizes it.
+		id, belonged := previous[t.Addr]
 		if _, member := st.Host(t.Peer); member {
 			id, belonged = t.Peer, true
 		}
+
+		// An endpoint in the join token has belonged to some member, even if this host never learns which.
 		if belonged || slices.Contains(b.tokenEndpoints, t.Given) {
-			now[t.Addr], put[t.Addr] = id, []byte(id.String())
+			current[t.Addr], put[t.Addr] = id, []byte(id.String())
 		}
 	}
-	if maps.Equal(was, now) {
+	if maps.Equal(previous, current) {
 		return nil
 	}
 
-	del := slices.DeleteFunc(slices.Collect(maps.Keys(was)), func(addr string) bool { return put[addr] != nil })
+	del := slices.DeleteFunc(slices.Collect(maps.Keys(previous)), func(addr string) bool { return put[addr] != nil })
 	if err := b.file.Apply(bucket, put, del); err != nil {
 		return err
 	}
-	b.savedHosts.Store(&now)
+	b.savedHosts.Store(&current)
 	return nil
 }

@@ -80,22 +80,31 @@ func storeLeases(file statedb.Store, p plan) error {
 
 // allocator finds addresses for the new services of one plan.
 type allocator struct {
-	leaseLimit   int
-	inUse        []netip.Prefix
-	leaseAt      map[netip.Addr]lease
-	firstUntried map[netip.Prefix]uint32 // by subnet: so many of the lowest addresses are taken
-	idleLeases   []lease                 // those without replicas, oldest first
+	leaseLimit int
+	inUse      []netip.Prefix
+	leaseAt    map[netip.Addr]lease
+	// by subnet: the offset in its mirror at which the last scan has stopped
+	firstUntried map[netip.Prefix]uint32
+	idleLeases   []lease // those without replicas, oldest first
 }
 
+// newAllocator indexes the stored leases. live has the services that have replicas, and the leases of all others are
+// idle.
 func newAllocator(in inputs, live map[key]service) *allocator {
-	s := &allocator{leaseLimit: in.leaseLimit, inUse: in.inUse, leaseAt: map[netip.Addr]lease{}, firstUntried: map[netip.Prefix]uint32{}}
-	went := map[key]bool{}
+	s := &allocator{
+		leaseLimit:   in.leaseLimit,
+		inUse:        in.inUse,
+		leaseAt:      map[netip.Addr]lease{},
+		firstUntried: map[netip.Prefix]uint32{},
+	}
+	emptied := map[key]bool{}
 	for _, k := range in.emptied {
-		went[k] = true
+		emptied[k] = true
 	}
 
 	for _, l := range in.leases {
-		if went[l.key] {
+		// A lease is idle from the moment its service loses its last replica.
+		if emptied[l.key] {
 			l.Used = in.now
 		}
 		s.leaseAt[l.Addr] = l
@@ -112,25 +121,29 @@ func newAllocator(in inputs, live map[key]service) *allocator {
 // choose the same address, and a large subnet leaves its other parts to networks that may be created inside it.
 const firstBlock = 256
 
-// allocate returns an address for a service. If there is no room, it evicts the lease that has been idle the longest.
+// allocate returns a virtual IP for a service, from the mirror of its subnet, which is the same prefix within
+// host.VirtualRange. If there is no room, or too many leases have no replicas, it evicts the lease that has been idle
+// the longest. The caller records the new lease.
 func (s *allocator) allocate(k key) (netip.Addr, error) {
 	mirror := host.Mirror(k.Subnet)
-	// A container that is also in a more specific subnet routes that mirror from its other address.
-	var shadows []netip.Prefix
+	// A container that is also in a more specific subnet routes that subnet's mirror from its other address, which the
+	// replicas would not accept. So such nested mirrors are avoided.
+	var nestedMirrors []netip.Prefix
 	for _, p := range s.inUse {
 		if m := host.Mirror(p); m.Bits() > mirror.Bits() && m.Overlaps(mirror) {
-			shadows = append(shadows, m)
+			nestedMirrors = append(nestedMirrors, m)
 		}
 	}
-	visible := func(a netip.Addr) bool {
-		return !slices.ContainsFunc(shadows, func(p netip.Prefix) bool { return p.Contains(a) })
+	usable := func(a netip.Addr) bool {
+		return !slices.ContainsFunc(nestedMirrors, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 
-	addr, ok := s.findFree(k, mirror, visible)
+	addr, ok := s.findFree(k, mirror, usable)
 	switch {
 	case ok && len(s.leaseAt) < s.leaseLimit && len(s.idleLeases) < maxIdle:
 		return addr, nil
 	case ok:
+		// The address is free, but the host has too many leases, so any idle one must make room.
 		if !s.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
 				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
@@ -140,7 +153,8 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 		return addr, nil
 	}
 
-	if addr := s.evictIdle(func(a netip.Addr) bool { return mirror.Contains(a) && visible(a) }); addr.IsValid() {
+	// The mirror is full, so take over the address of an idle lease in it.
+	if addr := s.evictIdle(func(a netip.Addr) bool { return mirror.Contains(a) && usable(a) }); addr.IsValid() {
 		return addr, nil
 	}
 	return netip.Addr{}, &api.Error{
@@ -149,26 +163,29 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 	}
 }
 
-// findFree returns an unused address of a mirror: the one that the name selects, or else the lowest.
-func (s *allocator) findFree(k key, mirror netip.Prefix, visible func(netip.Addr) bool) (netip.Addr, bool) {
+// findFree returns an unused address of a subnet's mirror for which usable holds: the one that the name's hash selects,
+// or else the lowest.
+func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr) bool) (netip.Addr, bool) {
 	first := binary.BigEndian.Uint32(mirror.Addr().AsSlice())
 	size := uint32(1) << (32 - mirror.Bits())
-	at := func(i uint32) (netip.Addr, bool) {
+	candidate := func(i uint32) (netip.Addr, bool) {
 		var b [4]byte
 		binary.BigEndian.PutUint32(b[:], first+i)
 		a := netip.AddrFrom4(b)
 		// Some programs reject addresses that look like those of a network or its broadcast.
-		return a, b[3] != 0 && b[3] != 255 && !s.leaseAt[a].Addr.IsValid() && visible(a)
+		return a, b[3] != 0 && b[3] != 255 && !s.leaseAt[a].Addr.IsValid() && usable(a)
 	}
 
-	if a, ok := at(crc32.ChecksumIEEE([]byte(k.Name)) % min(size, firstBlock)); ok {
+	// With the hash, a service tends to get the same address on every host.
+	if a, ok := candidate(crc32.ChecksumIEEE([]byte(k.Name)) % min(size, firstBlock)); ok {
 		return a, true
 	}
 
+	// Continue where the last scan of this subnet has stopped, so that many new services do not take quadratic time.
 	i := s.firstUntried[k.Subnet]
 	defer func() { s.firstUntried[k.Subnet] = i }()
 	for ; i < size; i++ {
-		if a, ok := at(i); ok {
+		if a, ok := candidate(i); ok {
 			return a, true
 		}
 	}

@@ -25,7 +25,8 @@ type service struct {
 func (s service) equal(o service) bool {
 	return s.key == o.key && s.affinity == o.affinity &&
 		slices.Equal(s.backends, o.backends) && slices.Equal(s.others, o.others) &&
-		slices.Equal(s.standby, o.standby) && slices.Equal(s.onFailedHosts, o.onFailedHosts) && slices.Equal(s.hosts, o.hosts)
+		slices.Equal(s.standby, o.standby) && slices.Equal(s.onFailedHosts, o.onFailedHosts) &&
+		slices.Equal(s.hosts, o.hosts)
 }
 
 // acceptsNewFlows reports whether a replica may get new flows.
@@ -42,13 +43,16 @@ func (s service) keepsConnections(a netip.Addr) bool {
 // servicesOf returns the services of a fully qualified name that ask for a virtual IP, sorted by subnet.
 //
 // A replica is ready if it is healthy or, while none is, reachable. The backends are the ready replicas, nearest first,
-// up to host.MaxBackends. With --balance near, distances.near first drops the distant ones. Otherwise d is nil.
+// up to host.MaxBackends. With --balance near, d has the RTTs by which the distant ones are dropped first. Otherwise d
+// is nil.
 func servicesOf(t *dns.Table, name string, d distances) (out []service) {
+	// A replica requests with a TXT record that each client stay on one backend. One request applies to its whole
+	// service.
 	type owner struct{ host, id string }
-	sticky := map[owner]bool{}
+	wantsAffinity := map[owner]bool{}
 	for _, r := range t.Registered(name) {
 		if r.Text == dns.AffinityMark {
-			sticky[owner{r.Host, r.Owner}] = true
+			wantsAffinity[owner{r.Host, r.Owner}] = true
 		}
 	}
 
@@ -58,12 +62,13 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 		near := nearestFirst(d.filterNear(ready))
 		svc.backends = sortedAddrs(near[:min(len(near), host.MaxBackends)])
 		isBackend := func(a netip.Addr) bool { return slices.Contains(svc.backends, a) }
+		// The ready replicas that did not become backends stand by.
 		svc.standby = sortedAddrs(slices.DeleteFunc(nearestFirst(ready), isBackend))
 
-		// After a takeover, two hosts have records with the same address.
+		// After a takeover, two hosts have records with the same address, which is reachable if either host is.
 		reachable := map[netip.Addr]bool{}
 		for _, w := range found.Workloads {
-			svc.affinity = svc.affinity || sticky[owner{w.Host, w.ID}]
+			svc.affinity = svc.affinity || wantsAffinity[owner{w.Host, w.ID}]
 			reachable[w.Addr] = reachable[w.Addr] || w.State != directory.Unreachable
 			if w.State != directory.Unreachable {
 				svc.hosts = append(svc.hosts, w.Host)
@@ -75,6 +80,7 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 
 		slices.Sort(svc.hosts)
 		svc.hosts = slices.Compact(svc.hosts)
+		// The workloads are sorted by address, so duplicates are adjacent.
 		svc.others = slices.Compact(svc.others)
 		svc.onFailedHosts = slices.DeleteFunc(slices.Clone(svc.others), func(a netip.Addr) bool { return reachable[a] })
 		out = append(out, svc)

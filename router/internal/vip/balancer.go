@@ -65,19 +65,20 @@ type Balancer struct {
 }
 
 // New loads the stored addresses.
-func New(o Options) (*Balancer, error) {
-	leases, err := loadLeases(o.File)
+func New(opts Options) (*Balancer, error) {
+	leases, err := loadLeases(opts.File)
 	if err != nil {
 		return nil, err
 	}
 
+	// With --balance near, only this host has a known distance until the first measurement.
 	var near distances
-	if o.Ping != nil {
-		near = distances{o.Self: {}}
+	if opts.Ping != nil {
+		near = distances{opts.Self: {}}
 	}
 
 	return &Balancer{
-		opts:            o,
+		opts:            opts,
 		backendsChanged: make(chan struct{}, 1),
 		leaseLimit:      maxLeases,
 		liveServices:    map[string][]service{},
@@ -96,63 +97,79 @@ func (b *Balancer) Update(table *dns.Table) *dns.Table {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	// Look only at the names whose records have changed, unless a host's state or rank has, which can affect any
+	// service.
 	names := table.BalancedSince(b.table)
 	first := b.table == nil
 	if !first && !table.SameHosts(b.table) {
 		names = slices.AppendSeq(names, maps.Keys(b.liveServices))
 	}
 	b.table = table
-	went, changed := b.updateServicesLocked(names)
+	emptied, changed := b.updateServicesLocked(names)
 
-	if unassigned := len(b.plan.unassigned); first || changed || unassigned > 0 {
-		b.replanLocked(went)
-		if first || changed || len(b.plan.unassigned) != unassigned {
+	// Services without an address are retried with every table. That alone changes the kernel only if one succeeds.
+	if wasUnassigned := len(b.plan.unassigned); first || changed || wasUnassigned > 0 {
+		b.replanLocked(emptied)
+		if first || changed || len(b.plan.unassigned) != wasUnassigned {
 			b.applyPlanLocked()
 		}
 	}
 	return table.WithVirtualIPs(b.plan.answers)
 }
 
-// updateServicesLocked updates the services of some names. It returns those that have disappeared, and whether anything has
-// changed.
-func (b *Balancer) updateServicesLocked(names []string) (went []key, changed bool) {
+// updateServicesLocked reads the services of some names from the current table. It returns those that have lost their
+// last replica, and whether anything has changed.
+func (b *Balancer) updateServicesLocked(names []string) (emptied []key, changed bool) {
 	for _, name := range names {
-		was, is := b.liveServices[name], servicesOf(b.table, name, b.distances)
-		if slices.EqualFunc(was, is, service.equal) {
+		before, after := b.liveServices[name], servicesOf(b.table, name, b.distances)
+		if slices.EqualFunc(before, after, service.equal) {
 			continue
 		}
 
 		changed = true
-		b.measureNewHostsLocked(is)
-		for _, old := range was {
-			if !slices.ContainsFunc(is, func(s service) bool { return s.key == old.key }) {
-				went = append(went, old.key)
+		b.measureNewHostsLocked(after)
+		// A name has one service for each subnet, and may have disappeared from only some of them.
+		for _, old := range before {
+			if !slices.ContainsFunc(after, func(s service) bool { return s.key == old.key }) {
+				emptied = append(emptied, old.key)
 			}
 		}
 
-		b.liveServices[name] = is
-		if len(is) == 0 {
+		b.liveServices[name] = after
+		if len(after) == 0 {
 			delete(b.liveServices, name)
 		}
 	}
-	return went, changed
+	return emptied, changed
 }
 
-// replanLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
-func (b *Balancer) replanLocked(went []key) {
+// replanLocked replaces the plan, and stores its leases. emptied has the services that have just lost their last
+// replica.
+func (b *Balancer) replanLocked(emptied []key) {
 	inUse := b.opts.Subnets().WithReserved()
+	// The times of the leases decide which is evicted first, so they must stay in order if the clock has gone back.
 	now := time.Now()
 	for _, l := range b.plan.leases {
 		now = walltime.NotBefore(l.Used, now)
 	}
 
-	in := inputs{liveServices: b.liveServices, emptied: went, leases: b.plan.leases, inUse: inUse, leaseLimit: b.leaseLimit, now: now}
+	in := inputs{
+		liveServices: b.liveServices,
+		emptied:      emptied,
+		leases:       b.plan.leases,
+		inUse:        inUse,
+		leaseLimit:   b.leaseLimit,
+		now:          now,
+	}
 	next := makePlan(in)
 	in.storeErr = storeLeases(b.opts.File, next)
+	// An address that is not on disk could go to another service after a restart. So plan again with the stored leases
+	// only.
 	if in.storeErr != nil {
 		next = makePlan(in)
 	}
 
+	// Warn once for each service, and not at every retry.
 	for k, err := range next.unassigned {
 		if b.plan.unassigned[k] == nil {
 			b.opts.Log.Warn("cannot assign a virtual IP; answering with the replicas' addresses",
@@ -165,6 +182,7 @@ func (b *Balancer) replanLocked(went []key) {
 }
 
 func (b *Balancer) applyPlanLocked() {
+	// The reconciliation retries the change, and reports the error.
 	if err := b.opts.Kernel.SetServices(b.plan.kernelServices); err != nil {
 		b.opts.Poke()
 	}
@@ -190,6 +208,7 @@ func (b *Balancer) Run(ctx context.Context) error {
 		measuring.Go(func() { b.measureDistances(ctx) })
 	}
 
+	// After a restart, all flows are checked once more when the grace period ends.
 	var graceEnds <-chan time.Time
 	if b.restarted {
 		graceEnds = time.After(restartGrace)
@@ -205,20 +224,23 @@ func (b *Balancer) Run(ctx context.Context) error {
 		}
 
 		before := b.currentServices()
-		early := graceEnds != nil
+		inGrace := graceEnds != nil
+		// Give handshakes and replies that are under way time to finish.
 		if wait.Sleep(ctx, endFlowsDelay) != nil {
 			return nil
 		}
 
-		// A replica may return while the kernel lists the flows, so each is judged by the current state.
-		stale := func(virtual, backend netip.Addr) bool {
+		// A flow is ended only if its backend was out both before the delay and now. A replica may return while the
+		// kernel lists the flows, so the current state is read for each.
+		getsNoNewFlows := func(virtual, backend netip.Addr) bool {
 			return !before[virtual].acceptsNewFlows(backend) && !b.currentServices()[virtual].acceptsNewFlows(backend)
 		}
-		gone := func(virtual, backend netip.Addr) bool {
-			was, is := before[virtual], b.currentServices()[virtual]
-			return !was.keepsConnections(backend) && !is.keepsConnections(backend) && (!early || !slices.Contains(is.onFailedHosts, backend))
+		isGone := func(virtual, backend netip.Addr) bool {
+			was, now := before[virtual], b.currentServices()[virtual]
+			// Just after a restart, a host may seem to have failed only because it has not answered yet.
+			return !was.keepsConnections(backend) && !now.keepsConnections(backend) && (!inGrace || !slices.Contains(now.onFailedHosts, backend))
 		}
-		if err := b.opts.Kernel.EndFlows(stale, gone); err != nil {
+		if err := b.opts.Kernel.EndFlows(getsNoNewFlows, isGone); err != nil {
 			b.opts.Log.Warn("cannot end the flows to former replicas", "err", err)
 		}
 	}

@@ -18,7 +18,7 @@ const (
 	rttRounds = 3
 	// rttJitter is the largest change of an RTT that is ignored.
 	rttJitter = time.Millisecond
-	// The pause between two measurements is measureEvery, plus measurePerHost for each host.
+	// The pause between two measurements is measureInterval, plus measurePerHost for each host.
 	measureInterval = 2 * time.Second
 	measurePerHost  = 50 * time.Millisecond
 )
@@ -38,6 +38,8 @@ func (d distances) afterMeasurement(measured map[string]time.Duration) distances
 	for host, rtt := range measured {
 		old, known := d[host]
 		recent := append(slices.Clone(old.recent[max(0, len(old.recent)-rttRounds+1):]), rtt)
+		// The lowest recent measurement counts, and a change within the jitter is ignored, so that backends do not
+		// flap.
 		rtt = slices.Min(recent)
 		if known && (rtt-old.rtt).Abs() <= rttJitter {
 			rtt = old.rtt
@@ -47,8 +49,8 @@ func (d distances) afterMeasurement(measured map[string]time.Duration) distances
 	return out
 }
 
-// filterNear implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all if none
-// of their hosts answers.
+// filterNear implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all
+// if none of their hosts answers.
 func (d distances) filterNear(workloads []directory.Workload) []directory.Workload {
 	var rtts []time.Duration
 	for _, w := range workloads {
@@ -72,26 +74,28 @@ func (d distances) filterNear(workloads []directory.Workload) []directory.Worklo
 func (b *Balancer) measureDistances(ctx context.Context) {
 	for {
 		hosts := b.replicaHosts()
-		var later <-chan time.Time
+		// Without replicas on other hosts, there is no timer, and only a new host ends the wait.
+		var nextRound <-chan time.Time
 		if len(hosts) > 0 {
 			measured := b.opts.Ping(ctx, hosts)
 			if ctx.Err() != nil {
 				return
 			}
 			b.setDistances(measured)
-			later = time.After(measureInterval + time.Duration(len(hosts))*measurePerHost)
+			nextRound = time.After(measureInterval + time.Duration(len(hosts))*measurePerHost)
 		}
 
 		select {
 		case <-ctx.Done():
 			return
-		case <-later:
+		case <-nextRound:
 		case <-b.newHost:
 		}
 	}
 }
 
-// replicaHosts returns the other hosts that have reachable replicas.
+// replicaHosts returns the other hosts that have reachable replicas, and records them as covered by the next
+// measurement.
 func (b *Balancer) replicaHosts() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -124,10 +128,10 @@ func (b *Balancer) setDistances(measured map[string]time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	was := b.distances
-	b.distances = was.afterMeasurement(measured)
+	before := b.distances
+	b.distances = before.afterMeasurement(measured)
 	b.distances[b.opts.Self] = distance{}
-	if maps.EqualFunc(was, b.distances, func(x, y distance) bool { return x.rtt == y.rtt }) {
+	if maps.EqualFunc(before, b.distances, func(x, y distance) bool { return x.rtt == y.rtt }) {
 		return
 	}
 

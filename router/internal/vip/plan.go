@@ -47,6 +47,8 @@ func makePlan(in inputs) plan {
 	next := assignLeases(in, live)
 	next.services = make(map[netip.Addr]service, len(live))
 	for _, l := range next.leases {
+		// A lease without replicas is programmed too, with no backends, so that connections to it are refused instead
+		// of hanging. DNS does not answer with it.
 		s, ok := live[l.key]
 		next.kernelServices = append(next.kernelServices, host.Service{
 			Addr:     l.Addr,
@@ -63,7 +65,8 @@ func makePlan(in inputs) plan {
 	return next
 }
 
-// assignLeases returns a plan with only the leases, their changes and the failures.
+// assignLeases gives a lease to each service in live that lacks one. It returns a plan with only the leases, the
+// changes to store, and the services that remain without an address.
 func assignLeases(in inputs, live map[key]service) plan {
 	next := plan{leases: in.leases, unassigned: map[key]error{}}
 	unassigned := maps.Clone(live)
@@ -71,33 +74,37 @@ func assignLeases(in inputs, live map[key]service) plan {
 		delete(unassigned, l.key)
 	}
 
+	// A new address must be stored before it is used, so none can be assigned now.
 	if in.storeErr != nil {
 		for k := range unassigned {
 			next.unassigned[k] = in.storeErr
 		}
 		return next
 	}
+
+	// A service that has lost its last replica keeps its lease, but the lease's time must be updated.
 	if len(unassigned)+len(in.emptied) == 0 {
 		return next
 	}
 
-	finder := newAllocator(in, live)
+	alloc := newAllocator(in, live)
 	for _, k := range slices.SortedFunc(maps.Keys(unassigned), key.compare) {
-		if addr, err := finder.allocate(k); err != nil {
+		if addr, err := alloc.allocate(k); err != nil {
 			next.unassigned[k] = err
 		} else {
-			finder.leaseAt[addr] = lease{key: k, Addr: addr, Used: in.now}
+			alloc.leaseAt[addr] = lease{key: k, Addr: addr, Used: in.now}
 		}
 	}
 
-	next.leases = slices.SortedFunc(maps.Values(finder.leaseAt), lease.compare)
+	// Compare with the stored leases. The allocator has added some, and may have evicted or updated others.
+	next.leases = slices.SortedFunc(maps.Values(alloc.leaseAt), lease.compare)
 	for _, l := range next.leases {
 		if i, ok := slices.BinarySearchFunc(in.leases, l, lease.compare); !ok || in.leases[i] != l {
 			next.put = append(next.put, l)
 		}
 	}
 	for _, l := range in.leases {
-		if _, ok := finder.leaseAt[l.Addr]; !ok {
+		if _, ok := alloc.leaseAt[l.Addr]; !ok {
 			next.del = append(next.del, l.Addr)
 		}
 	}

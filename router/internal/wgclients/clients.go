@@ -100,8 +100,8 @@ type Registry struct {
 }
 
 // New loads the stored clients.
-func New(o Options) (*Registry, error) {
-	all, err := statedb.LoadJSON[Client](o.File, bucket, func(name string, err error) error {
+func New(opts Options) (*Registry, error) {
+	all, err := statedb.LoadJSON[Client](opts.File, bucket, func(name string, err error) error {
 		return &api.Error{
 			Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
 			Err: err,
@@ -111,12 +111,14 @@ func New(o Options) (*Registry, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The name is the key in the bucket, and not part of the JSON.
 	for name, c := range all {
 		c.Name = name
 		all[name] = c
 	}
 
-	r := &Registry{opts: o, startedAt: time.Now()}
+	r := &Registry{opts: opts, startedAt: time.Now()}
 	r.clients.Store(&all)
 	return r, nil
 }
@@ -147,13 +149,15 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 	}
 
 	warnings, err = r.removeLocked(context.WithoutCancel(ctx), name)
+	// The peer is gone from the device, but the kernel has refused the new firewall rules.
 	if refusal := r.opts.Refusal(); err == nil && refusal.Stale {
 		return nil, refusal.Unenforced("client " + name + " can no longer connect; its removal from the firewall")
 	}
 	return warnings, err
 }
 
-// removeLocked removes a client whose name is locked.
+// removeLocked deletes a client from the state file, disconnects it, and releases its addresses. The caller holds the
+// lock for its name.
 func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []string, err error) {
 	r.mu.Lock()
 	if err = r.opts.File.Apply(bucket, nil, []string{name}); err == nil {
@@ -166,9 +170,11 @@ func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []st
 		return nil, fmt.Errorf("remove client %s: %w", name, err)
 	}
 
+	// Reconcile first, so that no container can get an address that the client still uses.
 	warnings = r.opts.Pass(ctx)
 	r.opts.Log.Info("client removed", "name", name)
 	if err := r.releaseAddresses(ctx, name); err != nil {
+		// Run retries the release.
 		warnings = append(warnings, "its address stays reserved for now: "+api.Describe(err))
 	}
 	return warnings, nil
@@ -193,17 +199,19 @@ func (r *Registry) releaseAddresses(ctx context.Context, name string) error {
 // because expiry follows the wall clock, which timers do not.
 func (r *Registry) Run(ctx context.Context) error {
 	logged := ""
-	var remembered time.Time
+	var lastStored time.Time
 	for range wait.Poll(ctx, time.Second) {
 		err := r.sweep(ctx, time.Now())
-		if time.Since(remembered) >= rememberInterval {
-			wrote, notStored := r.storeEndpoints(time.Now())
-			err = errors.Join(err, notStored)
+		// The interval counts from the last write, so that a change after a quiet time is stored at once.
+		if time.Since(lastStored) >= rememberInterval {
+			wrote, storeErr := r.storeEndpoints(time.Now())
+			err = errors.Join(err, storeErr)
 			if wrote {
-				remembered = time.Now()
+				lastStored = time.Now()
 			}
 		}
 
+		// Log a lasting problem once, and not every second.
 		problem := api.Describe(err)
 		if problem != logged && problem != "" && ctx.Err() == nil {
 			r.opts.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
@@ -213,7 +221,8 @@ func (r *Registry) Run(ctx context.Context) error {
 	return nil
 }
 
-// sweep is one round of Run. It skips the names that another operation has locked.
+// sweep removes the clients that have expired, and releases the addresses that belong to no stored client, as after a
+// crash. It skips the names that another operation has locked, such as a client that is being added.
 func (r *Registry) sweep(ctx context.Context, now time.Time) error {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(r.opts.Reserved())), maps.Keys(*r.clients.Load()))
 	slices.Sort(names)
@@ -231,7 +240,8 @@ func (r *Registry) sweep(ctx context.Context, now time.Time) error {
 		case c.hasExpired(now):
 			r.opts.Log.Info("client expired", "name", name)
 			if _, err := r.removeLocked(ctx, name); err != nil {
-				// An expired client is not in the plan, even while it is stored.
+				// An expired client is not in the plan even while it is stored, so a reconciliation still disconnects
+				// it.
 				r.opts.Pass(ctx)
 				errs = append(errs, err)
 			}

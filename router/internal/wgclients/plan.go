@@ -38,7 +38,8 @@ type Plan struct {
 	suspendedByNotice map[int]plannedClient // by the index of its notice, to which Registry.Notices adds the hint
 }
 
-// plannedClient is a client and its addresses. It has none while it is suspended.
+// plannedClient is a client and its addresses. It has none while it is suspended, which means that it is stored but
+// cannot connect.
 type plannedClient struct {
 	Client
 	addrs []netip.Prefix
@@ -57,12 +58,13 @@ func MakePlan(in Inputs) Plan {
 	plan.Hosts, plan.suspendedByNotice = slices.Clone(in.Hosts), map[int]plannedClient{}
 	for _, client := range in.Clients {
 		e := plannedClient{client, in.Reserved[client.Name]}
-		suspend := func(why string) {
+		// A suspended client gets no peer and no addresses, only a notice.
+		suspend := func(reason string) {
 			plan.suspendedByNotice[len(plan.Notices)] = e
 			e.addrs = nil
 			plan.Notices = append(plan.Notices, report.Notice{
 				Code:    report.NoticeClientSuspended,
-				Message: fmt.Sprintf("client %s cannot connect, because %s", client.Name, why),
+				Message: fmt.Sprintf("client %s cannot connect, because %s", client.Name, reason),
 			})
 		}
 
@@ -90,12 +92,14 @@ func MakePlan(in Inputs) Plan {
 // refuseClaimants removes the hosts that name a client's key. It adds one notice, unless all are evicted.
 func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 	claims := func(h mesh.Host) bool { return h.Record.WireGuard == client.PublicKey }
+	// An evicted host needs no notice, because the operator has already dealt with it.
 	p.Hosts = slices.DeleteFunc(p.Hosts, func(h mesh.Host) bool { return claims(h) && h.Liveness == mesh.Evicted })
 	i := slices.IndexFunc(p.Hosts, claims)
 	if i < 0 {
 		return
 	}
 
+	// The hint must name the host in a form that commands resolve to it, because hosts may share a nickname.
 	claimant := (&mesh.State{Hosts: all}).Arguments()(p.Hosts[i].ID)
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
@@ -110,7 +114,8 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 // admitClient adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
 func (p *Plan) admitClient(e plannedClient) {
 	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
-	// A keepalive begins a handshake. The tunnels disable it afterwards.
+	// With a known endpoint, a keepalive makes the gateway begin the handshake, as it must after the device was
+	// recreated. The tunnels disable the keepalive afterwards.
 	if e.Seen.IsValid() {
 		c.Endpoint, c.Keepalive = e.Seen, keepaliveSeconds*time.Second
 	}
@@ -174,6 +179,8 @@ func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []re
 			Created:   e.Created,
 			Expires:   e.Expires,
 		}
+
+		// A client without addresses is suspended, and has no peer in the device.
 		if len(e.addrs) > 0 {
 			s := status(e.PublicKey)
 			client.State, client.RxBytes, client.TxBytes = report.ClientOffline, s.RxBytes, s.TxBytes
