@@ -154,16 +154,18 @@ func (b *batchServer) answerBatch(ctx context.Context) (replies int) {
 	table.names.getAll(b.lookups[:accepted])
 	for j := range accepted {
 		i := b.packetIndexes[j]
-		b.queries[j].subnets = nil
-		b.queries[j].confined = s.isConfined(b.sourceOf(i).Addr())
+		q := &b.queries[j]
+		q.subnets = nil
+		q.confined = s.isConfined(b.sourceOf(i).Addr())
+
 		// Look up the client's subnets only if they can affect the answer.
-		mayNeedIPv6 := table.ipv6 != nil && b.queries[j].qtype != miekg.TypeA
-		if table.nonDefaultEntries > 0 || table.virtualIPs.byName != nil || isSingleLabel(b.queries[j].lowerName) ||
-			mayNeedIPv6 || b.queries[j].confined {
-			b.queries[j].subnets = s.subnetsOf(b.sourceOf(i).Addr())
+		tableNeedsSubnets := table.nonDefaultEntries > 0 || table.virtualIPs.byName != nil
+		mayNeedIPv6 := table.ipv6 != nil && q.qtype != miekg.TypeA
+		if tableNeedsSubnets || isSingleLabel(q.lowerName) || mayNeedIPv6 || q.confined {
+			q.subnets = s.subnetsOf(b.sourceOf(i).Addr())
 		}
 
-		reply, _, ok := table.answerWithNode(b.replyBufs[replies][:0], &b.queries[j], b.lookups[j].node, s.ttl)
+		reply, _, ok := table.answerWithNode(b.replyBufs[replies][:0], q, b.lookups[j].node, s.ttl)
 		if !ok {
 			// The name is outside the table, or an alias for such a name.
 			b.dispatch(ctx, b.packetAt(i), b.sourceOf(i))
@@ -212,14 +214,13 @@ func (b *batchServer) sendReplies(n int) {
 			b.server.shed.Add(uint64(n - from))
 			return
 		}
-		// The first reply could not be sent. Skip it, unless the call was only interrupted.
-		if b.errno != 0 {
-			b.sent = 1
-			if b.errno == unix.EINTR {
-				b.sent = 0
-			}
+
+		// An error means that the first reply could not be sent. Skip it, unless the call was only interrupted.
+		if b.errno == 0 {
+			from += b.sent
+		} else if b.errno != unix.EINTR {
+			from++
 		}
-		from += b.sent
 	}
 }
 
@@ -303,11 +304,11 @@ func (b *batchServer) sameSource(i, j int) bool {
 
 // refusedReply writes a REFUSED reply. It is no longer than the query, so it is useless for amplification.
 func refusedReply(b []byte, q *query) []byte {
-	w := replyWriter{buf: b, rcode: 5, maxSize: maxUDP}
+	w := replyWriter{buf: b, rcode: miekg.RcodeRefused, maxSize: maxUDP}
 	w.writeQuestion(q)
 	w.finish(q)
-	w.buf[2] &^= 0x04 // not authoritative
-	w.buf[3] &^= 0x80
+	w.buf[2] &^= flagAuthoritative
+	w.buf[3] &^= flagRecursionAvailable
 	return w.buf
 }
 

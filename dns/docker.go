@@ -64,14 +64,20 @@ func (e *dockerResolver) exchangeUDP(ctx context.Context, conn net.Conn, packet 
 	_, err := conn.Write(packet)
 	for err == nil {
 		var n int
-		if n, err = conn.Read(reply); err == nil && n >= headerLen && string(reply[:2]) == string(packet[:2]) {
-			if stop() {
-				e.keepIdle(conn)
-			} else {
-				conn.Close()
-			}
-			return reply[:n], nil
+		n, err = conn.Read(reply)
+		// The reply has the query's ID, in its first two bytes.
+		isReply := err == nil && n >= headerLen && string(reply[:2]) == string(packet[:2])
+		if !isReply {
+			continue
 		}
+
+		// If ctx has just been cancelled, the socket gets a deadline in the past, and cannot be reused.
+		if usable := stop(); usable {
+			e.keepIdle(conn)
+		} else {
+			conn.Close()
+		}
+		return reply[:n], nil
 	}
 
 	stop()

@@ -70,8 +70,7 @@ func (t *Table) sameHidden(o *Table) bool {
 		return true
 	}
 	for i, h := range o.hosts.list {
-		hidden := i < len(t.hosts.list) && t.hosts.list[i].Hidden
-		if hidden != h.Hidden && i < len(t.hosts.list) {
+		if i < len(t.hosts.list) && t.hosts.list[i].Hidden != h.Hidden {
 			return false
 		}
 	}

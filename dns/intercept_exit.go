@@ -57,5 +57,5 @@ func (i *interceptor) queryThroughExit(ctx context.Context, packet []byte, udp b
 }
 
 func isServerFailure(reply []byte) bool {
-	return len(reply) >= headerLen && reply[3]&0xf == miekg.RcodeServerFailure
+	return len(reply) >= headerLen && reply[3]&rcodeMask == miekg.RcodeServerFailure
 }

@@ -63,8 +63,9 @@ func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint1
 	ipv6Addr := t.ipv6.prefix
 	for _, p := range t.pick(q.pickBuf[:0], entries, q.subnets, len(entries)) {
 		e := &entries[p.index]
-		if subnet, _ := t.subnetOf(e); !slices.Contains(ipv6Subnets, subnet) || !t.isDualStack(e) ||
-			!t.ipv6.Reaches(t.hosts.list[e.host].name) {
+		subnet, _ := t.subnetOf(e)
+		sharesIPv6 := slices.Contains(ipv6Subnets, subnet) && t.isDualStack(e)
+		if !sharesIPv6 || !t.ipv6.Reaches(t.hosts.list[e.host].name) {
 			continue
 		}
 

@@ -286,36 +286,42 @@ func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src querySource) (*
 
 	// The flight may outlive the caller, so it needs its own copy of the query.
 	req = req.Copy()
-	r.wg.Go(func() {
-		var entry *cacheEntry
-		f.reply, f.err = r.queryUpstream(zone, req)
-		if f.err == nil {
-			entry = newCacheEntry(key, f.reply, time.Now())
-		}
-
-		r.mu.Lock()
-		r.flightsBySource[src]--
-		if r.flightsBySource[src] == 0 {
-			delete(r.flightsBySource, src)
-		}
-		// If the servers have changed meanwhile, discardAnswers has dropped this flight, and its result must not be
-		// cached.
-		if r.flights[key] == f {
-			delete(r.flights, key)
-			r.recordOutcomeLocked(key, f)
-			switch {
-			case entry != nil:
-				r.cache.put(entry)
-			case f.wasAnswered() && (f.reply == nil || !f.reply.Truncated):
-				// An uncacheable answer supersedes the cached one.
-				r.cache.drop(key)
-			}
-		}
-		r.mu.Unlock()
-
-		close(f.done)
-	})
+	r.wg.Go(func() { r.runFlight(f, key, req, src) })
 	return f, nil
+}
+
+// runFlight performs the upstream query of a flight, updates the cache, and then wakes the clients that wait for it.
+func (r *resolver) runFlight(f *flight, key cacheKey, req *miekg.Msg, src querySource) {
+	defer close(f.done)
+
+	// Building the entry copies the reply, so do that before taking the lock.
+	var entry *cacheEntry
+	f.reply, f.err = r.queryUpstream(f.zone, req)
+	if f.err == nil {
+		entry = newCacheEntry(key, f.reply, time.Now())
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.flightsBySource[src]--
+	if r.flightsBySource[src] == 0 {
+		delete(r.flightsBySource, src)
+	}
+
+	// If the servers have changed meanwhile, discardAnswers has dropped this flight, and its result must not be cached.
+	if r.flights[key] != f {
+		return
+	}
+
+	delete(r.flights, key)
+	r.recordOutcomeLocked(key, f)
+	switch {
+	case entry != nil:
+		r.cache.put(entry)
+	case f.wasAnswered() && (f.reply == nil || !f.reply.Truncated):
+		// An uncacheable answer supersedes the cached one.
+		r.cache.drop(key)
+	}
 }
 
 // queryUpstream sends a query to a zone's servers, and applies rebinding protection to the reply.

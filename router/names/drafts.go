@@ -72,7 +72,9 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 	var deleteEarly, deleteLate []payload.NameKey
 	for _, k := range withdrawn {
 		rekeyed := announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr, Container: k.Owner()}]
-		if owner, addrAnnounced := newOwner[k.Addr]; !rekeyed && replaced[placeOf(k)] && (!addrAnnounced || owner == k.Container) {
+		owner, addrAnnounced := newOwner[k.Addr]
+		takenOver := addrAnnounced && owner != k.Container
+		if replaced[placeOf(k)] && !takenOver && !rekeyed {
 			deleteLate = append(deleteLate, k)
 		} else {
 			deleteEarly = append(deleteEarly, k)

@@ -153,8 +153,13 @@ func (c *routedContainer) resolveReferences(defined map[object]bool) {
 	c.labels, _ = c.labels.withoutDockerSuffix(defined)
 	entryService := normalizeName(c.entryName)
 	for i, l := range c.labels {
-		if l.kind == "routers" && l.option == "service" && strings.TrimSuffix(l.value, "@consulcatalog") == entryService &&
-			c.labels.usesDefaultService(l.proto) && !defined[object{l.proto, "services", entryService}] {
+		if l.kind != "routers" || l.option != "service" {
+			continue
+		}
+
+		// The entry's name means the default service only if nothing defines a service with that name.
+		namesEntry := strings.TrimSuffix(l.value, "@consulcatalog") == entryService
+		if namesEntry && c.labels.usesDefaultService(l.proto) && !defined[object{l.proto, "services", entryService}] {
 			c.labels[i].value = c.defaultService
 		}
 	}

@@ -238,7 +238,8 @@ func (b *Balancer) Run(ctx context.Context) error {
 		isGone := func(virtual, backend netip.Addr) bool {
 			was, now := before[virtual], b.currentServices()[virtual]
 			// Just after a restart, a host may seem to have failed only because it has not answered yet.
-			return !was.keepsConnections(backend) && !now.keepsConnections(backend) && (!inGrace || !slices.Contains(now.onFailedHosts, backend))
+			spared := inGrace && slices.Contains(now.onFailedHosts, backend)
+			return !was.keepsConnections(backend) && !now.keepsConnections(backend) && !spared
 		}
 		if err := b.opts.Kernel.EndFlows(getsNoNewFlows, isGone); err != nil {
 			b.opts.Log.Warn("cannot end the flows to former replicas", "err", err)
