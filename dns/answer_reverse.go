@@ -64,6 +64,7 @@ func (w *replyWriter) appendPTRs(t *Table, n *node, owner uint16) {
 		}
 	}
 
+	// The data of a PTR entry is its name. Several entries may have the same one, which is listed once.
 	var nameBuf [8]string
 	names := nameBuf[:0]
 	if unique := t.uniqueName(served); unique != "" {

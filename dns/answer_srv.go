@@ -38,7 +38,8 @@ func (t *Table) srvData(e *entry) string {
 	return e.data[:srvFixedLen] + name
 }
 
-// resolvesOnlyTo reports whether a name in wire form resolves to one container and nothing else.
+// resolvesOnlyTo reports whether a name in wire form has served addresses, all of which belong to the container with
+// the ID owner.
 func (t *Table) resolvesOnlyTo(name, owner string) (found bool) {
 	var buf [maxName + 2]byte
 	n := t.names.get(append(buf[:0], name...))

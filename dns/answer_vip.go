@@ -144,6 +144,7 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 		return result
 	}
 
+	// The name is below the reverse zone of the mesh's IPv6 prefix.
 	if t.ipv6 != nil && result.zoneOffset > 0 && string(q.lowerName[result.zoneOffset:]) == t.ipv6.zone {
 		result.node = t.findDerived(q, q.lowerName[:result.zoneOffset])
 		return result
@@ -160,6 +161,7 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 	service := t.findForClient(q, t.names.get(rest))
 	q.lowerName = fullName
 
+	// For a NAME that is not load-balanced, tasks.NAME does not exist.
 	q.viaTasks = service.node.isBalanced()
 	if !q.viaTasks {
 		return result

@@ -172,6 +172,7 @@ var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 // catchProbe reports whether q is one of the probes, and if so marks its server as looping.
 func (l *loopDetector) catchProbe(q miekg.Question) bool {
+	// All probes have this rare type, so ordinary queries take no lock.
 	if q.Qtype != miekg.TypeHINFO {
 		return false
 	}
@@ -183,6 +184,7 @@ func (l *loopDetector) catchProbe(q miekg.Question) bool {
 		return false
 	}
 
+	// Skip the server from now on, without waiting for the probe to end. The error is logged once per loop.
 	p.looped = true
 	if s := l.stateLocked(p.probeTarget); !s.isLoop {
 		s.isLoop = true

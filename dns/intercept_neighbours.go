@@ -128,6 +128,7 @@ func (i *interceptor) cacheNeighbourReply(q *query, reply []byte, queried queryS
 		return
 	}
 
+	// A reply without records is cached too: the neighbour then has no address of this type.
 	learned := verdict{isNeighbour: true, queried: queried}
 	for _, rr := range m.Answer {
 		var data []byte

@@ -73,6 +73,7 @@ func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) e
 		return api.BadRequest(useDocker, "--check is for addresses without a container")
 	}
 
+	// The probes start from the host's own network namespace, so each address must be reachable from there.
 	inMesh := h.InMesh()
 	for _, ip := range ips {
 		if slices.ContainsFunc(inMesh, func(p netip.Prefix) bool { return p.Contains(ip) }) {

@@ -45,6 +45,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 
+	// The path has a placeholder instead of a container for static names.
 	containerKey := ""
 	if c := q.Path("container"); c != noContainer {
 		if containerKey, err = h.Containers.KeyOf(ctx, c); err != nil {

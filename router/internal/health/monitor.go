@@ -87,6 +87,7 @@ func (m *Monitor) Try(ctx context.Context, c Check, targets []Target) (map[Targe
 		}
 	}
 
+	// The probes report their results concurrently.
 	var mu sync.Mutex
 	results := map[Target]Status{}
 	m.probeAll(ctx, initial, func(t Target, _ Check, reason string) {

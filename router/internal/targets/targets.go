@@ -70,6 +70,7 @@ func (b *Book) List() []mesh.Target {
 	st := b.mesh.State()
 	saved := *b.savedHosts.Load()
 	for i, t := range all {
+		// A target at which this host or a router of another mesh has answered belongs to no other member.
 		if t.Peer.IsZero() && t.State != mesh.TargetSelf && !IsOtherMesh(t.Reason) {
 			all[i].Peer = memberAt(t, st, saved[t.Addr])
 		}
@@ -84,6 +85,7 @@ func (b *Book) IsStale(t mesh.Target) bool {
 	lastHost, belonged := (*b.savedHosts.Load())[t.Addr]
 	_, known := st.Host(t.Peer)
 	switch {
+	// The target has never led to a member, its host is still known, this host has no mesh yet, or it is this host.
 	case !belonged || known || st.Founding.IsZero() || t.State == mesh.TargetSelf:
 		return false
 	case t.Peer.IsZero():

@@ -68,6 +68,7 @@ func MakePlan(in Inputs) Plan {
 			})
 		}
 
+		// Check whether a host has proved that it holds the private half of this key.
 		owner := slices.IndexFunc(plan.Hosts, func(h mesh.Host) bool {
 			return h.Record.WireGuard == client.PublicKey && h.Record.ProvesKey()
 		})
