@@ -41,11 +41,11 @@ func TestOnlyAStoppedDockerIsLeftAlone(t *testing.T) {
 		{"stopped", shownUnits("active", "inactive", 5), 0, errStopped},
 		{"killed after the stop timeout", shownUnits("active", "failed", 5), noProcess, errStopped},
 	} {
-		a := activation{pidFile: filepath.Join(t.TempDir(), "docker.pid"), units: func() string { return c.units }}
+		a := activation{pidFile: filepath.Join(t.TempDir(), "docker.pid"), queryUnits: func() string { return c.units }}
 		if c.pid != 0 {
 			writePID(t, a.pidFile, c.pid)
 		}
-		if err := a.check(); !errors.Is(err, c.want) {
+		if err := a.checkDialable(); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, err, c.want)
 		}
 	}
@@ -57,7 +57,7 @@ func TestClientDoesNotConnectToAStoppedDocker(t *testing.T) {
 	var units atomic.Value
 	units.Store(shownUnits("active", "inactive", 5))
 	c.activation.pidFile = filepath.Join(t.TempDir(), "docker.pid")
-	c.activation.units = func() string { return units.Load().(string) }
+	c.activation.queryUnits = func() string { return units.Load().(string) }
 
 	if _, err := c.List(t.Context()); !errors.Is(err, ErrUnavailable) || !errors.Is(err, errStopped) {
 		t.Errorf("List = %v, want ErrUnavailable and errStopped", err)
@@ -95,11 +95,11 @@ func TestStartIsNoticedByThePIDFile(t *testing.T) {
 	a := activation{pidFile: filepath.Join(t.TempDir(), "docker.pid")}
 	writePID(t, a.pidFile, os.Getppid())
 	synctest.Test(t, func(t *testing.T) {
-		const stoppedFor = startRecheck / 2
+		const stoppedFor = startRecheckInterval / 2
 		time.AfterFunc(stoppedFor, func() { writePID(t, a.pidFile, os.Getpid()) })
 		began := time.Now()
-		a.awaitStart(context.Background(), a.daemon())
-		if d := time.Since(began); d < stoppedFor || d > stoppedFor+startPoll {
+		a.awaitStart(context.Background(), a.daemonPID())
+		if d := time.Since(began); d < stoppedFor || d > stoppedFor+startPollInterval {
 			t.Errorf("returned after %v of virtual time", d)
 		}
 	})

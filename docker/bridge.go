@@ -18,7 +18,7 @@ import (
 // between creating the bridge and its next restart.
 func (c *Client) BridgeAddr(ctx context.Context) (netip.Addr, error) {
 	var got netip.Addr
-	err := c.do(ctx, func(api *engine) error {
+	err := c.callAPI(ctx, func(api *engine) error {
 		resp, err := api.NetworkInspect(ctx, "bridge", client.NetworkInspectOptions{})
 		if err != nil || resp.Network.Driver != "bridge" {
 			return err

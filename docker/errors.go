@@ -17,20 +17,20 @@ var (
 	ErrNotFound = errors.New("no such container")
 
 	// ErrAmbiguous means that an ID prefix matches several containers. It also matches ErrNotFound.
-	ErrAmbiguous error = ambiguous{}
+	ErrAmbiguous error = ambiguousError{}
 
 	// ErrUnavailable means that Docker is unreachable or closed the connection. It is returned together with the
 	// cause.
 	ErrUnavailable = errors.New("docker engine is not available")
 )
 
-type ambiguous struct{}
+type ambiguousError struct{}
 
-func (ambiguous) Error() string        { return "the ID prefix matches several containers" }
-func (ambiguous) Is(target error) bool { return target == ErrNotFound }
+func (ambiguousError) Error() string        { return "the ID prefix matches several containers" }
+func (ambiguousError) Is(target error) bool { return target == ErrNotFound }
 
-// translate maps the library's errors to those of this package.
-func translate(ctx context.Context, err error) error {
+// translateError maps the library's errors to those of this package.
+func translateError(ctx context.Context, err error) error {
 	switch {
 	case err == nil, ctx.Err() != nil: // check ctx, because a dial timeout is a DeadlineExceeded too
 		return err

@@ -27,7 +27,7 @@ const (
 // API does not report them, so it creates, inspects and removes a config-only network, which has no interface, subnet
 // or rules. Calls must not overlap. Errors: ErrUnavailable.
 func (c *Client) BridgeDefaults(ctx context.Context) (options map[string]string, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		ping, err := api.Ping(ctx, client.PingOptions{})
 		// Docker 24 added the setting.
 		if err != nil || versions.LessThan(ping.APIVersion, "1.43") {
@@ -77,7 +77,7 @@ type GatewayBridge struct {
 
 // GatewayBridge inspects docker_gwbridge. Errors: ErrUnavailable.
 func (c *Client) GatewayBridge(ctx context.Context) (b GatewayBridge, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		r, err := api.NetworkInspect(ctx, gatewayBridge, client.NetworkInspectOptions{})
 		n := r.Network
 		b = GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network, n.Containers}
@@ -102,7 +102,7 @@ func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) err
 	}
 	maps.Copy(opts.Options, old.Options)
 
-	err := c.do(ctx, func(api *engine) error {
+	err := c.callAPI(ctx, func(api *engine) error {
 		if old.ID != "" {
 			n := old.network
 			opts.IPAM, opts.Labels = &n.IPAM, n.Labels
@@ -147,7 +147,7 @@ func (c *Client) GatewayUsers(
 		return slices.ContainsFunc(networks, func(n DriverNetwork) bool { return n.ID == e.NetworkID })
 	}
 
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		users = nil
 		running, err := api.ContainerList(ctx, client.ContainerListOptions{})
 		for _, s := range running.Items {

@@ -17,7 +17,7 @@ func (c *Client) Labels(ctx context.Context, id string) (map[string]string, erro
 // NameAndLabels is Labels, and also returns the container's name.
 func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, labels map[string]string, err error) {
 	var listed client.ContainerListResult
-	err = c.do(ctx, func(api *engine) (err error) {
+	err = c.callAPI(ctx, func(api *engine) (err error) {
 		filters := make(client.Filters).Add("id", id)
 		listed, err = api.ContainerList(ctx, client.ContainerListOptions{All: true, Filters: filters})
 		return err

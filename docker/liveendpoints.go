@@ -24,7 +24,7 @@ type LiveEndpoint struct {
 // LiveEndpoints lists the IPv4 endpoints of all running containers. Errors: ErrUnavailable.
 func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err error) {
 	var list client.ContainerListResult
-	err = c.do(ctx, func(api *engine) (err error) {
+	err = c.callAPI(ctx, func(api *engine) (err error) {
 		list, err = api.ContainerList(ctx, client.ContainerListOptions{})
 		return err
 	})

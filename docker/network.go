@@ -21,7 +21,7 @@ import (
 // MakeNetwork creates a network with driver as its network and IPAM driver, unless any network has that name.
 // It reports whether it created one. Errors: ErrUnavailable.
 func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet netip.Prefix) (made bool, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		_, err := api.NetworkInspect(ctx, name, client.NetworkInspectOptions{})
 		return err
 	})
@@ -30,7 +30,7 @@ func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet ne
 	}
 
 	if errors.Is(err, ErrNotFound) {
-		err = c.do(ctx, func(api *engine) error {
+		err = c.callAPI(ctx, func(api *engine) error {
 			_, err := api.NetworkCreate(ctx, name, client.NetworkCreateOptions{
 				Driver: driver,
 				IPAM:   &network.IPAM{Driver: driver, Config: []network.IPAMConfig{{Subnet: subnet}}},
@@ -51,14 +51,14 @@ func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet ne
 // RemoveNetwork removes a network with the given name or ID and driver, unless a running or stopped container uses it.
 // It does nothing if there is no such network. Errors: ErrUnavailable.
 func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (removed bool, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		n, err := api.NetworkInspect(ctx, name, client.NetworkInspectOptions{})
 		if err != nil || n.Network.Driver != driver {
 			return err
 		}
 
 		all, err := api.ContainerList(ctx, client.ContainerListOptions{All: true})
-		isUser := func(s container.Summary) bool { return uses(s, n.Network.ID) }
+		isUser := func(s container.Summary) bool { return usesNetwork(s, n.Network.ID) }
 		if err != nil || slices.ContainsFunc(all.Items, isUser) {
 			return err
 		}
@@ -73,9 +73,9 @@ func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (remove
 	return removed, nil
 }
 
-// uses reports whether a container refers to a network by its ID. Until its first start, its endpoints have only a
+// usesNetwork reports whether a container refers to a network by its ID. Until its first start, its endpoints have only a
 // name, and an ID that the user gave is only in its network mode.
-func uses(s container.Summary, networkID string) bool {
+func usesNetwork(s container.Summary, networkID string) bool {
 	if mode := s.HostConfig.NetworkMode; mode != "" && strings.HasPrefix(networkID, mode) {
 		return true
 	}
@@ -113,7 +113,7 @@ func (c *Client) Networks(ctx context.Context, driver string) (found []DriverNet
 
 // NetworkConfigs is Networks with each network's settings. An empty driver selects all networks.
 func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []NetworkConfig, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		filters := make(client.Filters)
 		if driver != "" {
 			filters.Add("driver", driver)
@@ -148,7 +148,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 // EndpointSubnet returns the IPv4 subnet that the containers on a network have their addresses in. It
 // is invalid if the network has no container or no longer exists. Errors: ErrUnavailable.
 func (c *Client) EndpointSubnet(ctx context.Context, id string) (subnet netip.Prefix, err error) {
-	err = c.do(ctx, func(api *engine) error {
+	err = c.callAPI(ctx, func(api *engine) error {
 		n, err := api.NetworkInspect(ctx, id, client.NetworkInspectOptions{})
 		for _, e := range n.Network.Containers {
 			subnet = cmp.Or(subnet, e.IPv4Address.Masked())
@@ -165,7 +165,7 @@ func (c *Client) EndpointSubnet(ctx context.Context, id string) (subnet netip.Pr
 // overlaps a route of the host. Before Docker 28 it requests other pools forever. It reports false if
 // Docker does not answer.
 func (c *Client) AcceptsRoutedPool(ctx context.Context) (accepts bool) {
-	err := c.do(ctx, func(api *engine) error {
+	err := c.callAPI(ctx, func(api *engine) error {
 		ping, err := api.Ping(ctx, client.PingOptions{})
 		accepts = versions.GreaterThanOrEqualTo(ping.APIVersion, "1.48")
 		return err
@@ -176,7 +176,7 @@ func (c *Client) AcceptsRoutedPool(ctx context.Context) (accepts bool) {
 // Connect connects a container to a network, with a static address if addr is valid. Errors: ErrNotFound,
 // ErrUnavailable.
 func (c *Client) Connect(ctx context.Context, container, name string, addr netip.Addr) error {
-	err := c.do(ctx, func(api *engine) error {
+	err := c.callAPI(ctx, func(api *engine) error {
 		o := client.NetworkConnectOptions{Container: container, EndpointConfig: &network.EndpointSettings{}}
 		if addr.IsValid() {
 			o.EndpointConfig.IPAMConfig = &network.EndpointIPAMConfig{IPv4Address: addr}

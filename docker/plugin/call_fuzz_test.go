@@ -20,7 +20,7 @@ func FuzzCall(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, path, body string) {
 		s := &Server{Backend: &fakeBackend{t: t}, Log: slog.New(slog.DiscardHandler)}
-		if _, ok := s.calls()[path]; !ok {
+		if _, ok := s.callHandlers()[path]; !ok {
 			return
 		}
 		w := httptest.NewRecorder()

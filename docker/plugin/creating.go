@@ -7,43 +7,43 @@ import (
 	"time"
 )
 
-// creating tracks the pools of networks between RequestPool and CreateNetwork. In that interval
+// pendingPools tracks the pools of networks between RequestPool and CreateNetwork. In that interval
 // Docker requests the network's auxiliary addresses, with the same call as for a container's.
 // CreateNetwork does not repeat the pool's range.
-type creating struct {
-	mu    sync.Mutex                 // guards pools
-	pools map[netip.Prefix]requested // by subnet
+type pendingPools struct {
+	mu       sync.Mutex                     // guards bySubnet
+	bySubnet map[netip.Prefix]requestedPool // by subnet
 }
 
-type requested struct {
+type requestedPool struct {
 	Pool
-	at time.Time
+	requestedAt time.Time
 }
 
-func (c *creating) begin(pool Pool) {
+func (c *pendingPools) add(pool Pool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pools == nil {
-		c.pools = map[netip.Prefix]requested{}
+	if c.bySubnet == nil {
+		c.bySubnet = map[netip.Prefix]requestedPool{}
 	}
-	maps.DeleteFunc(c.pools, func(_ netip.Prefix, r requested) bool { return time.Since(r.at) > callLimit })
-	c.pools[pool.Subnet] = requested{pool, time.Now()}
+	maps.DeleteFunc(c.bySubnet, func(_ netip.Prefix, r requestedPool) bool { return time.Since(r.requestedAt) > callTimeout })
+	c.bySubnet[pool.Subnet] = requestedPool{pool, time.Now()}
 }
 
-// end returns the pool that was requested for a subnet, or the zero Pool.
-func (c *creating) end(subnet netip.Prefix) Pool {
+// take returns the pool that was requested for a subnet, or the zero Pool.
+func (c *pendingPools) take(subnet netip.Prefix) Pool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := c.pools[subnet]
-	delete(c.pools, subnet)
+	r := c.bySubnet[subnet]
+	delete(c.bySubnet, subnet)
 	return r.Pool
 }
 
 // has reports whether a network with that subnet is being created. An entry expires in case Docker
 // crashes in between.
-func (c *creating) has(subnet netip.Prefix) bool {
+func (c *pendingPools) has(subnet netip.Prefix) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r, ok := c.pools[subnet]
-	return ok && time.Since(r.at) <= callLimit
+	r, ok := c.bySubnet[subnet]
+	return ok && time.Since(r.requestedAt) <= callTimeout
 }

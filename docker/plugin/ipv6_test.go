@@ -126,7 +126,7 @@ func TestConcurrentEndpointsGetTheirOwnIPv6Address(t *testing.T) {
 			})
 		}
 		endpoints.Wait()
-		if took := time.Since(began); took != pairingLimit+9*time.Millisecond {
+		if took := time.Since(began); took != pairingTimeout+9*time.Millisecond {
 			t.Errorf("took %v of virtual time", took)
 		}
 	})

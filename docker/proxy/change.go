@@ -15,9 +15,9 @@ type Endpoint struct {
 	Addr    netip.Addr // static address; invalid for any
 }
 
-// request holds the relevant fields of a container create request. Docker decodes it in the same way: field
+// createRequest holds the relevant fields of a container create request. Docker decodes it in the same way: field
 // names are case-insensitive, and null means absent.
-type request struct {
+type createRequest struct {
 	Hostname   string
 	Domainname string
 	Env        []string
@@ -34,54 +34,54 @@ type request struct {
 // cidrNone is the WEFT_CIDR value that keeps a container off the mesh.
 const cidrNone = "none"
 
-// changed is a create request after the proxy has rewritten it.
-type changed struct {
-	body    []byte
-	further []Endpoint // networks to connect the container to once it exists
-	warning error      // for the client
+// rewrittenCreate is a create request after the proxy has rewritten it.
+type rewrittenCreate struct {
+	body           []byte
+	extraEndpoints []Endpoint // networks to connect the container to once it exists
+	warning        error      // for the client
 }
 
-// change rewrites a create request so that the container, whose name may be empty, is on the mesh.
+// rewriteCreate rewrites a create request so that the container, whose name may be empty, is on the mesh.
 // networks maps the value of its WEFT_CIDR to endpoints; the first one goes into the request. A
 // request for another network than Docker's default one is returned unchanged.
-func change(
+func rewriteCreate(
 	body []byte, name string, opts Options, networks func(cidrs string) ([]Endpoint, error),
-) (changed, error) {
-	var req request
+) (rewrittenCreate, error) {
+	var req createRequest
 	// After an error, req has the fields that could be decoded.
 	unread := json.Unmarshal(body, &req)
-	cidrs, set := req.cidrs()
+	cidrs, set := req.requestedCIDRs()
 	optedOut := cidrs == cidrNone || (opts.NoDefaultIPAlloc && !set)
 	switch {
 	case req.HostConfig.NetworkMode == "none" && cidrs != "" && cidrs != cidrNone:
-		return changed{}, errors.New("WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
+		return rewrittenCreate{}, errors.New("WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
 			"omit one of them")
 	case !req.wantsDefault(), unread == nil && optedOut:
-		return changed{body: body}, nil
+		return rewrittenCreate{body: body}, nil
 	case unread != nil:
-		return changed{}, invalidRequest(unread)
+		return rewrittenCreate{}, invalidRequest(unread)
 	}
 
 	endpoints, err := networks(cidrs)
 	if err != nil {
-		return changed{}, err
+		return rewrittenCreate{}, err
 	}
-	all, err := req.join(body, endpoints[0])
+	all, err := req.withEndpoint(body, endpoints[0])
 	if err != nil {
-		return changed{}, invalidRequest(err)
+		return rewrittenCreate{}, invalidRequest(err)
 	}
 
 	warning := req.setNames(&all, name, opts)
-	return changed{encode(all), endpoints[1:], warning}, nil
+	return rewrittenCreate{encode(all), endpoints[1:], warning}, nil
 }
 
 func invalidRequest(err error) error {
 	return fmt.Errorf("cannot connect the container to the mesh, because the request is invalid or ambiguous: %w", err)
 }
 
-// cidrs returns the container's WEFT_CIDR or WEAVE_CIDR, and whether one is set, even if it is empty.
+// requestedCIDRs returns the container's WEFT_CIDR or WEAVE_CIDR, and whether one is set, even if it is empty.
 // Docker takes a name without "=" as unset.
-func (q *request) cidrs() (cidrs string, set bool) {
+func (q *createRequest) requestedCIDRs() (cidrs string, set bool) {
 	var weft, weave string
 	for _, e := range q.Env {
 		switch name, value, assigned := strings.Cut(e, "="); name {
@@ -94,22 +94,22 @@ func (q *request) cidrs() (cidrs string, set bool) {
 	return cmp.Or(weft, weave), set
 }
 
-// isDefault reports whether network names Docker's default network.
-func isDefault(network string) bool {
+// isDefaultNetwork reports whether network names Docker's default network.
+func isDefaultNetwork(network string) bool {
 	return network == "" || network == "default" || network == "bridge"
 }
 
-func (q *request) wantsDefault() bool {
+func (q *createRequest) wantsDefault() bool {
 	for name := range q.NetworkingConfig.EndpointsConfig {
-		if !isDefault(name) {
+		if !isDefaultNetwork(name) {
 			return false
 		}
 	}
-	return isDefault(q.HostConfig.NetworkMode)
+	return isDefaultNetwork(q.HostConfig.NetworkMode)
 }
 
-// join rewrites the request to use an endpoint, keeping its settings for the default network.
-func (q *request) join(body []byte, endpoint Endpoint) (object, error) {
+// withEndpoint rewrites the request to use an endpoint, keeping its settings for the default network.
+func (q *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, error) {
 	all, err := parseObject(body)
 	host, hostErr := parseObject(all.get("HostConfig"))
 	networking, networkingErr := parseObject(all.get("NetworkingConfig"))

@@ -67,8 +67,8 @@ func TestRewriteCreateRequest(t *testing.T) {
 		{"a network in the settings alone", `{"HostConfig":{"NetworkMode":"default"},"NetworkingConfig":{"EndpointsConfig":{"shop":{}}}}`, same},
 		{"left alone, though partly in a form of later engines", `{"Env":{"A":"B"},"HostConfig":{"NetworkMode":"shop"}}`, same},
 	} {
-		out, err := change([]byte(c.body), "web", named, networks)
-		got, further := out.body, out.further
+		out, err := rewriteCreate([]byte(c.body), "web", named, networks)
+		got, further := out.body, out.extraEndpoints
 		if c.want == same {
 			c.want = c.body
 		}
@@ -92,15 +92,15 @@ func TestInvalidCreateRequestsAreRejected(t *testing.T) {
 		`{"Env":["WEFT_CIDR=bad"]}`:                                             "bad it is",
 		`{"Env":["WEFT_CIDR=net:default"],"HostConfig":{"NetworkMode":"none"}}`: "omit one of them",
 	} {
-		if got, err := change([]byte(body), "", Options{}, networks); err == nil || !strings.Contains(err.Error(), want) {
+		if got, err := rewriteCreate([]byte(body), "", Options{}, networks); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("change(%s) = %v, want the error %q; body:\n%s", body, err, want, got.body)
 		}
 	}
 }
 
 func TestAdditionalNetworks(t *testing.T) {
-	out, err := change([]byte(`{"Env":["WEFT_CIDR=one  10.32.3.7 two"]}`), "", Options{}, networks)
-	got, further := out.body, out.further
+	out, err := rewriteCreate([]byte(`{"Env":["WEFT_CIDR=one  10.32.3.7 two"]}`), "", Options{}, networks)
+	got, further := out.body, out.extraEndpoints
 	if want := []Endpoint{{"fixed", netip.MustParseAddr("10.32.3.7")}, {Network: "two"}}; err != nil || !strings.Contains(string(got), `"NetworkMode":"one"`) || !reflect.DeepEqual(further, want) {
 		t.Errorf("change: error %v, additional networks %v; want %v, and NetworkMode one in\n%s",
 			err, further, want, got)
@@ -115,7 +115,7 @@ func TestNoDefaultIPAlloc(t *testing.T) {
 		`{"Env":["WEAVE_CIDR="]}`:     true,
 		`{"Env":["WEFT_CIDR=one"]}`:   true,
 	} {
-		got, err := change([]byte(body), "web", Options{NoDefaultIPAlloc: true}, networks)
+		got, err := rewriteCreate([]byte(body), "web", Options{NoDefaultIPAlloc: true}, networks)
 		if err != nil || (string(got.body) != body) != onMesh {
 			t.Errorf("change(%s): error %v, want changed = %v; body:\n%s", body, err, onMesh, got.body)
 		}
@@ -135,7 +135,7 @@ func FuzzChange(f *testing.F) {
 		}
 
 		before, err := read(body)
-		out, refused := change(body, "web", named, networks)
+		out, refused := rewriteCreate(body, "web", named, networks)
 		got := out.body
 		if err != nil || refused != nil || bytes.Equal(got, body) {
 			return
@@ -146,7 +146,7 @@ func FuzzChange(f *testing.F) {
 			t.Fatalf("change(%s) = %s, which does not parse: %v", body, got, err)
 		}
 		mode := string(after.HostConfig.NetworkMode)
-		if isDefault(mode) || len(after.NetworkingConfig.EndpointsConfig) != 1 || after.NetworkingConfig.EndpointsConfig[mode] == nil {
+		if isDefaultNetwork(mode) || len(after.NetworkingConfig.EndpointsConfig) != 1 || after.NetworkingConfig.EndpointsConfig[mode] == nil {
 			t.Errorf("change(%s) = %s, want exactly one endpoint, on the network of NetworkMode", body, got)
 		}
 

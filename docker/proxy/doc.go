@@ -2,7 +2,7 @@
 // scripts written for Weave Net expect.
 //
 // A [Proxy] rewrites the request that creates a container, replacing Docker's default network with
-// one of weft's (see [change]), and optionally the response to an inspect. Everything else is
+// one of weft's (see [rewriteCreate]), and optionally the response to an inspect. Everything else is
 // forwarded unchanged, including raw streams. A [Backend] chooses the networks.
 //
 // Unknown JSON fields are preserved, because every Docker release adds some. Ambiguous requests are

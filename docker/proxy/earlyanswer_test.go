@@ -60,7 +60,7 @@ func TestEarlyAnswer(t *testing.T) {
 		}()
 
 		s := serve(t, http.NotFound, func(p *Proxy) {
-			p.o.Dial = func(ctx context.Context) (net.Conn, error) {
+			p.opts.Dial = func(ctx context.Context) (net.Conn, error) {
 				c, err := dialer(path)(ctx)
 				ready := make(chan struct{})
 				return lateReader{c, ready, sync.OnceFunc(func() { close(ready) })}, err

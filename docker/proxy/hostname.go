@@ -16,9 +16,9 @@ var (
 	derivedHostname = regexp.MustCompile(`^\w([\w-]*\w)?(\.\w([\w-]*\w)?)*$`)
 )
 
-// hostname derives the hostname of a container from its name and labels. An empty result leaves the
+// deriveHostname derives the hostname of a container from its name and labels. An empty result leaves the
 // choice to Docker; the error then explains why a name that the user asked for cannot be used.
-func (o Options) hostname(name string, labels map[string]json.RawMessage) (string, error) {
+func (o Options) deriveHostname(name string, labels map[string]json.RawMessage) (string, error) {
 	derived := name
 	if o.HostnameFromLabel != "" {
 		var value string
@@ -47,7 +47,7 @@ func (o Options) hostname(name string, labels map[string]json.RawMessage) (strin
 }
 
 // setNames gives the container its hostname and weft's labels. The warning is for the client.
-func (q *request) setNames(all *object, name string, opts Options) (warning error) {
+func (q *createRequest) setNames(all *object, name string, opts Options) (warning error) {
 	label := func(key, value string) {
 		if q.Labels == nil {
 			q.Labels = map[string]json.RawMessage{}
@@ -64,7 +64,7 @@ func (q *request) setNames(all *object, name string, opts Options) (warning erro
 		return nil
 	}
 
-	hostname, warning := opts.hostname(name, q.Labels)
+	hostname, warning := opts.deriveHostname(name, q.Labels)
 	if hostname == "" {
 		return warning
 	}

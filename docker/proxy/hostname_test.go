@@ -37,8 +37,8 @@ func TestHostname(t *testing.T) {
 		{o: derived, name: "aws-127-db", body: `"Hostname":"mine"`, want: "mine"},
 		{o: withoutDNS, name: "aws-127-db", label: "quiet"},
 	} {
-		out, err := change([]byte("{"+c.body+"}"), c.name, c.o, networks)
-		var got request
+		out, err := rewriteCreate([]byte("{"+c.body+"}"), c.name, c.o, networks)
+		var got createRequest
 		if err != nil || json.Unmarshal(out.body, &got) != nil {
 			t.Fatalf("%s %s: change returned %v, want valid JSON:\n%s", c.name, c.body, err, out.body)
 		}

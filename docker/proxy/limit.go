@@ -17,30 +17,30 @@ import (
 // limits bound what the clients of one listener can hold. Streams, such as `docker logs -f`, have no
 // time limit.
 type limits struct {
-	conns     int           // open connections
-	perClient int           // open connections of one IPv4 address or IPv6 /64
-	handshake time.Duration // for the TLS handshake, and for the headers of a request
-	idle      time.Duration // between two requests
+	maxConns         int           // open connections
+	maxPerClient     int           // open connections of one IPv4 address or IPv6 /64
+	handshakeTimeout time.Duration // for the TLS handshake, and for the headers of a request
+	idleTimeout      time.Duration // between two requests
 }
 
 var defaultLimits = limits{
-	conns:     2048,
-	perClient: 512,
-	handshake: 10 * time.Second,
-	idle:      2 * time.Minute,
+	maxConns:         2048,
+	maxPerClient:     512,
+	handshakeTimeout: 10 * time.Second,
+	idleTimeout:      2 * time.Minute,
 }
 
 // connections counts the open connections of a listener, and closes those beyond its limits.
 type connections struct {
-	counts *limit.Conns
-	log    *slog.Logger
-	logged rate.Sometimes
+	counts   *limit.Conns
+	log      *slog.Logger
+	logLimit rate.Sometimes
 
 	mu   sync.Mutex // guards open
-	open map[net.Conn]admitted
+	open map[net.Conn]admittedConn
 }
 
-type admitted struct {
+type admittedConn struct {
 	release  func()
 	hijacked bool
 }
@@ -49,39 +49,39 @@ type admitted struct {
 // the total applies to them.
 func newConnections(l limits, on net.Addr, log *slog.Logger) *connections {
 	if _, tcp := on.(*net.TCPAddr); !tcp {
-		l.perClient = l.conns
+		l.maxPerClient = l.maxConns
 	}
 	return &connections{
-		counts: limit.NewConns(l.conns, l.perClient),
-		log:    log,
-		logged: rate.Sometimes{Interval: time.Minute},
-		open:   map[net.Conn]admitted{},
+		counts:   limit.NewConns(l.maxConns, l.maxPerClient),
+		log:      log,
+		logLimit: rate.Sometimes{Interval: time.Minute},
+		open:     map[net.Conn]admittedConn{},
 	}
 }
 
-// track is the server's ConnState hook.
-func (cs *connections) track(conn net.Conn, state http.ConnState) {
+// trackState is the server's ConnState hook.
+func (cs *connections) trackState(conn net.Conn, state http.ConnState) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 
 	switch a, ok := cs.open[conn]; {
 	case state == http.StateNew:
 		if release, err := cs.counts.Admit(conn.RemoteAddr()); err != nil {
-			cs.refuse(conn, err)
+			cs.rejectConn(conn, err)
 		} else {
-			cs.open[conn] = admitted{release: release}
+			cs.open[conn] = admittedConn{release: release}
 		}
 	case ok && state == http.StateHijacked:
-		cs.open[conn] = admitted{release: a.release, hijacked: true}
+		cs.open[conn] = admittedConn{release: a.release, hijacked: true}
 	case ok && state == http.StateClosed:
 		a.release()
 		delete(cs.open, conn)
 	}
 }
 
-// handled is called after each request. The server does not report the end of a hijacked connection,
+// releaseHijacked is called after each request. The server does not report the end of a hijacked connection,
 // which lasts as long as its handler.
-func (cs *connections) handled(conn net.Conn) {
+func (cs *connections) releaseHijacked(conn net.Conn) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	if a := cs.open[conn]; a.hijacked {
@@ -90,10 +90,10 @@ func (cs *connections) handled(conn net.Conn) {
 	}
 }
 
-// refuse closes a new connection without blocking. A TLS client gets no explanation, which would
+// rejectConn closes a new connection without blocking. A TLS client gets no explanation, which would
 // cost a handshake.
-func (cs *connections) refuse(conn net.Conn, why error) {
-	cs.logged.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", why) })
+func (cs *connections) rejectConn(conn net.Conn, why error) {
+	cs.logLimit.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", why) })
 	if _, encrypted := conn.(*tls.Conn); !encrypted {
 		body := encode(map[string]string{"message": "weft's Docker API proxy is busy: " + why.Error()})
 		fmt.Fprintf(conn, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"+

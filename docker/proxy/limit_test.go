@@ -26,16 +26,16 @@ func (c *client) Close() error {
 }
 
 func TestConnectionAccounting(t *testing.T) {
-	cs := newConnections(limits{conns: 3, perClient: 2}, &net.TCPAddr{}, slog.New(slog.DiscardHandler))
+	cs := newConnections(limits{maxConns: 3, maxPerClient: 2}, &net.TCPAddr{}, slog.New(slog.DiscardHandler))
 	open := func(ip string, admitted bool) *client {
 		t.Helper()
 		c := &client{ip: ip}
-		cs.track(c, http.StateNew)
+		cs.trackState(c, http.StateNew)
 		if c.closed == admitted {
 			t.Fatalf("connection from %s: closed = %v, want %v", ip, c.closed, !admitted)
 		}
 		if c.closed {
-			cs.track(c, http.StateClosed)
+			cs.trackState(c, http.StateClosed)
 		}
 		return c
 	}
@@ -44,12 +44,12 @@ func TestConnectionAccounting(t *testing.T) {
 	open("192.0.2.1", false)
 	open("192.0.2.2", true)
 
-	cs.handled(plain)
-	cs.track(stream, http.StateHijacked)
+	cs.releaseHijacked(plain)
+	cs.trackState(stream, http.StateHijacked)
 	open("192.0.2.3", false)
 
-	cs.track(plain, http.StateClosed)
-	cs.handled(stream)
+	cs.trackState(plain, http.StateClosed)
+	cs.releaseHijacked(stream)
 	open("192.0.2.1", true)
 	open("192.0.2.1", true)
 	open("192.0.2.3", false)
@@ -66,10 +66,10 @@ func TestWhatCountsAsOneClient(t *testing.T) {
 		"two /64s":                 {&net.TCPAddr{}, "2001:db8::1", "2001:db8:0:1::1", false},
 		"a UNIX socket":            {&net.UnixAddr{}, "", "", false},
 	} {
-		cs := newConnections(limits{conns: 2, perClient: 1}, test.listener, slog.New(slog.DiscardHandler))
+		cs := newConnections(limits{maxConns: 2, maxPerClient: 1}, test.listener, slog.New(slog.DiscardHandler))
 		first, second := &client{ip: test.first}, &client{ip: test.second}
-		cs.track(first, http.StateNew)
-		cs.track(second, http.StateNew)
+		cs.trackState(first, http.StateNew)
+		cs.trackState(second, http.StateNew)
 		if first.closed || second.closed != test.same {
 			t.Errorf("%s: refused the first: %v, the second: %v", name, first.closed, second.closed)
 		}
@@ -77,7 +77,7 @@ func TestWhatCountsAsOneClient(t *testing.T) {
 }
 
 func TestTooManyConnections(t *testing.T) {
-	s := serve(t, echoUppercase, func(p *Proxy) { p.limits.conns = 1 })
+	s := serve(t, echoUppercase, func(p *Proxy) { p.limits.maxConns = 1 })
 	_, stream := s.post(t, "/containers/x/attach", "")
 	defer stream.Body.Close()
 	_, res := s.post(t, "/containers/x/attach", "")
@@ -89,8 +89,8 @@ func TestTooManyConnections(t *testing.T) {
 
 func TestSilentClientsAreClosed(t *testing.T) {
 	for request, shorten := range map[string]func(*Proxy){
-		"GET /_ping HTTP/1.1\r\n":                     func(p *Proxy) { p.limits.handshake, p.limits.idle = time.Millisecond, time.Hour },
-		"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n": func(p *Proxy) { p.limits.handshake, p.limits.idle = time.Hour, time.Millisecond },
+		"GET /_ping HTTP/1.1\r\n":                     func(p *Proxy) { p.limits.handshakeTimeout, p.limits.idleTimeout = time.Millisecond, time.Hour },
+		"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n": func(p *Proxy) { p.limits.handshakeTimeout, p.limits.idleTimeout = time.Hour, time.Millisecond },
 	} {
 		c, err := net.Dial("unix", serve(t, func(http.ResponseWriter, *http.Request) {}, shorten).socket)
 		if err != nil {

@@ -55,13 +55,13 @@ func parseObject(text json.RawMessage) (obj object, err error) {
 	return obj, err
 }
 
-func (o object) find(name string) int {
+func (o object) indexOf(name string) int {
 	return slices.IndexFunc(o, func(f field) bool { return strings.EqualFold(f.name, name) })
 }
 
 // get returns the value of a field, or nil.
 func (o object) get(name string) json.RawMessage {
-	if i := o.find(name); i >= 0 {
+	if i := o.indexOf(name); i >= 0 {
 		return o[i].value
 	}
 	return nil
@@ -69,7 +69,7 @@ func (o object) get(name string) json.RawMessage {
 
 // set replaces or adds a field. The value must be encodable as JSON.
 func (o *object) set(name string, value any) {
-	if i := o.find(name); i >= 0 {
+	if i := o.indexOf(name); i >= 0 {
 		(*o)[i].value = encode(value)
 	} else {
 		*o = append(*o, field{name, encode(value)})

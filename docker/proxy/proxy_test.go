@@ -310,7 +310,7 @@ func TestCreate(t *testing.T) {
 		{"/containers/create", `{"Env":["WEFT_CIDR=a b full"]}`, `"NetworkMode":"a"`, 502, `no room in full`, []string{"connect c1 b", "remove c1"}},
 		{"/containers/create", `{"Image":"nosuch","Env":["WEFT_CIDR=a b"]}`, `nosuch`, 404, `No such image`, nil},
 		{"/containers/create", `{"Env":["WEFT_CIDR=bad"]}`, ``, 400, `{"message":"bad it is"}`, nil},
-		{"/containers/create", `{"Cmd":["` + strings.Repeat("x", maxCreate) + `"]}`, ``, 400, `too large`, nil},
+		{"/containers/create", `{"Cmd":["` + strings.Repeat("x", maxCreateBytes) + `"]}`, ``, 400, `too large`, nil},
 		{"/containers/x/update", `{"a" : 1}`, `{"a" : 1}`, 201, `"c1"`, nil},
 	} {
 		got, s.backend.did, s.backend.refuse = "", nil, "full"

@@ -46,10 +46,10 @@ func (p *Proxy) editResponse(
 
 // finishCreate connects a new container to its further networks, since Docker before 25 accepts only
 // one at creation, and adds the proxy's warning to Docker's.
-func (p *Proxy) finishCreate(ctx context.Context, c changed, id string, body *object) error {
-	for _, e := range c.further {
-		if err := p.o.Backend.Connect(ctx, id, e); err != nil {
-			return errors.Join(err, p.o.Backend.Remove(context.WithoutCancel(ctx), id))
+func (p *Proxy) finishCreate(ctx context.Context, c rewrittenCreate, id string, body *object) error {
+	for _, e := range c.extraEndpoints {
+		if err := p.opts.Backend.Connect(ctx, id, e); err != nil {
+			return errors.Join(err, p.opts.Backend.Remove(context.WithoutCancel(ctx), id))
 		}
 	}
 
@@ -67,7 +67,7 @@ var inspectPath = regexp.MustCompile(`^(/v[0-9.]+)?/containers/.+/json$`)
 // rewriteInspect reports a container's mesh interface in the fields that describe Docker's default
 // bridge. Docker 29 omits these fields, so they are added.
 func (p *Proxy) rewriteInspect(id string, body *object) error {
-	addr, mac := p.o.Interface(id)
+	addr, mac := p.opts.Interface(id)
 	if !addr.IsValid() {
 		return nil
 	}
@@ -80,8 +80,8 @@ func (p *Proxy) rewriteInspect(id string, body *object) error {
 	settings.set("IPAddress", addr.Addr())
 	settings.set("IPPrefixLen", addr.Bits())
 	settings.set("MacAddress", mac)
-	if p.o.IPv6 != nil {
-		if addr := p.o.IPv6(id); addr.IsValid() {
+	if p.opts.IPv6 != nil {
+		if addr := p.opts.IPv6(id); addr.IsValid() {
 			settings.set("GlobalIPv6Address", addr.Addr())
 			settings.set("GlobalIPv6PrefixLen", addr.Bits())
 		}

@@ -31,7 +31,7 @@ func TestRewriteInspect(t *testing.T) {
 		fmt.Fprintf(w, `{"Id":%q,"NetworkSettings":{"IPAddress":"172.17.0.2","Ports":{}}}`, id)
 	}
 	s := serve(t, engine, func(p *Proxy) {
-		p.o.Interface = func(id string) (netip.Prefix, string) {
+		p.opts.Interface = func(id string) (netip.Prefix, string) {
 			if id != "web" {
 				return netip.Prefix{}, ""
 			}
@@ -61,7 +61,7 @@ func TestCreateWarns(t *testing.T) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprint(w, `{"Id":"c1","Warnings":["no swap"]}`)
-	}, func(p *Proxy) { p.o.HostnameFromLabel = "role" })
+	}, func(p *Proxy) { p.opts.HostnameFromLabel = "role" })
 	got := s.text(t, "POST", "/containers/create", `{"Labels":{"role":"a b"}}`)
 	if !strings.Contains(got, `"Warnings":["no swap","weft did not set the hostname`) {
 		t.Errorf("response = %s, want weft's warning after Docker's", got)

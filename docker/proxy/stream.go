@@ -12,9 +12,9 @@ import (
 // without upgrade headers.
 var streamPath = regexp.MustCompile(`^(/v[0-9.]+)?/(containers/.+/attach|exec/[^/]+/start)$`)
 
-// attach forwards such a request that has no upgrade headers. Docker answers it with a plain 200, so
+// forwardRawStream forwards such a request that has no upgrade headers. Docker answers it with a plain 200, so
 // an HTTP proxy would never forward the client's input.
-func (p *Proxy) attach(ctx context.Context, w http.ResponseWriter, r *http.Request) {
+func (p *Proxy) forwardRawStream(ctx context.Context, w http.ResponseWriter, r *http.Request) {
 	out := r.Clone(ctx)
 	// If Docker refuses the request, it must close the connection: the client's next request would
 	// otherwise bypass the proxy.
@@ -25,13 +25,13 @@ func (p *Proxy) attach(ctx context.Context, w http.ResponseWriter, r *http.Reque
 	p.tunnel(ctx, w, out.Write)
 }
 
-// preface begins an HTTP/2 connection (RFC 9113, section 3.4). The server has read it as a request.
-const preface = "PRI * HTTP/2.0\r\n\r\n"
+// http2Preface begins an HTTP/2 connection (RFC 9113, section 3.4). The server has read it as a request.
+const http2Preface = "PRI * HTTP/2.0\r\n\r\n"
 
-// http2 forwards an HTTP/2 connection. BuildKit clients use it for gRPC, which creates no containers.
-func (p *Proxy) http2(ctx context.Context, w http.ResponseWriter) {
+// forwardHTTP2 forwards an HTTP/2 connection. BuildKit clients use it for gRPC, which creates no containers.
+func (p *Proxy) forwardHTTP2(ctx context.Context, w http.ResponseWriter) {
 	p.tunnel(ctx, w, func(engine io.Writer) error {
-		_, err := io.WriteString(engine, preface)
+		_, err := io.WriteString(engine, http2Preface)
 		return err
 	})
 }
@@ -39,20 +39,20 @@ func (p *Proxy) http2(ctx context.Context, w http.ResponseWriter) {
 // tunnel connects to Docker, lets begin send what was already read from the client, and then copies
 // bytes in both directions until Docker closes the connection or ctx is canceled.
 func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(engine io.Writer) error) {
-	engine, err := p.dial(ctx)
+	engine, err := p.dialDocker(ctx)
 	if err != nil {
-		p.refuse(w, http.StatusBadGateway, err)
+		p.sendError(w, http.StatusBadGateway, err)
 		return
 	}
 	defer engine.Close()
 	if err := begin(engine); err != nil {
-		p.refuse(w, http.StatusBadGateway, err)
+		p.sendError(w, http.StatusBadGateway, err)
 		return
 	}
 
 	client, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
-		p.refuse(w, http.StatusBadGateway, err)
+		p.sendError(w, http.StatusBadGateway, err)
 		return
 	}
 	closeBoth := func() {

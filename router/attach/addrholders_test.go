@@ -30,7 +30,7 @@ func TestOnlyAPodsAttachmentHoldsItsUID(t *testing.T) {
 			spec, _ := h.workloadSpec(tc.key, tc.req)
 			a := &attachment{Key: tc.key, Name: spec.Name}
 			a.addAddr(pfx("10.32.0.9/12"), true)
-			a.applySpec(spec, h.o.Domain)
+			a.applySpec(spec, h.opts.Domain)
 			h.stored(a)
 
 			h.restart(func() {})

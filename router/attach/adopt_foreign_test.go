@@ -70,14 +70,14 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	h.start()
 	mend()
 	h.space.ConfirmAlone()
-	if h.store.txData.unadopted == nil {
+	if h.store.txData.adoptErr == nil {
 		t.Fatal("the containers were adopted although the state file is not writable")
 	}
 
 	if _, err := h.Detach(t.Context(), c1, nil); err != nil {
 		t.Fatal(err)
 	}
-	h.adopt()
+	h.adoptRunning()
 	h.look()
 	h.says("c2[10.32.0.2/12]")
 	if al, err := h.allocate("other", "10.32.0.0/12"); err != nil || al.Addr == pfx("10.32.0.1/12") {
@@ -107,7 +107,7 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			h.start()
 			mend()
 			h.space.ConfirmAlone()
-			if h.store.txData.unadopted == nil {
+			if h.store.txData.adoptErr == nil {
 				t.Fatal("the containers were adopted although the state file is not writable")
 			}
 

@@ -36,7 +36,7 @@ func TestAdoptionPrefersKernelState(t *testing.T) {
 			stored[k] = &attachment{Key: k, Addrs: as}
 		}
 
-		changed := adopted(stored, tc.real)
+		changed := planAdoption(stored, tc.real)
 		slices.SortFunc(changed, func(a, b *attachment) int { return strings.Compare(a.Key, b.Key) })
 		got := ""
 		for _, x := range changed {

@@ -56,6 +56,6 @@ func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, erro
 	if err != nil {
 		return nil, err
 	}
-	cs.o.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
+	cs.opts.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
 	return routerclient.Addresses(out), nil
 }

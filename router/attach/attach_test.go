@@ -49,7 +49,7 @@ func TestRollbackKeepsAddressesInUse(t *testing.T) {
 func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	h, al := withAddress(t)
 	stillHas := func(got []ipam.Allocation) error {
-		return h.store.withErr(func(tx *storeTx) error { return h.stillHas(tx, "c", got) })
+		return h.store.withErr(func(tx *storeTx) error { return h.checkStillAllocated(tx, "c", got) })
 	}
 	if err := stillHas([]ipam.Allocation{al}); err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := stillHas(nil); err == nil || !strings.Contains(err.Error(), "is being reset") {
-		t.Errorf("stillHas during a reset = %v, want \"is being reset\"", err)
+		t.Errorf("checkStillAllocated during a reset = %v, want \"is being reset\"", err)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestNoReattachWhileStateMayBeStale(t *testing.T) {
 	// The peer may have declared this host dead.
 	h := joined(t, "host2")
 	doubt := h.space.Withholds()
-	if err := h.wire(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
+	if err := h.wireAndStore(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
 		t.Errorf("with possibly stale state (%v), the container was connected: %v", doubt, err)
 	}
 }
@@ -103,7 +103,7 @@ func TestAttachWritesItsRecordOnce(t *testing.T) {
 	if n := writes(attach); n != 0 {
 		t.Errorf("repeating the request caused %d state writes, want 0", n)
 	}
-	if n := writes(func() error { h.watcher.inspect(t.Context(), c1); return nil }); n != 0 {
+	if n := writes(func() error { h.watcher.inspectNow(t.Context(), c1); return nil }); n != 0 {
 		t.Errorf("a Docker event without a change caused %d state writes, want 0", n)
 	}
 	h.says("c1[10.32.0.1/12]")
@@ -138,7 +138,7 @@ func TestDockerCallsDriverDuringAttach(t *testing.T) {
 		done <- err
 	}()
 	until(t, "the engine is asked", func() bool {
-		unlock, ok := h.ops.Try(c1)
+		unlock, ok := h.keyLocks.Try(c1)
 		if ok {
 			unlock()
 		}
@@ -147,7 +147,7 @@ func TestDockerCallsDriverDuringAttach(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	unlock, err := h.Networks().lock(ctx, c1)
+	unlock, err := h.Networks().lockForDriver(ctx, c1)
 	if err != nil {
 		t.Fatalf("Docker's call waits for the request to Docker: %v", err)
 	}

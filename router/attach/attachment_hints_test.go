@@ -23,7 +23,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		"stopped, on a network": {attachment{Key: "c1", Name: "web", Networks: onShop}, ""},
 		"with --ip": {
 			attachment{Key: "c1", Name: "web", Networks: onShop, Docker: shop, Claimed: static},
-			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIP,
+			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIPNote,
 		},
 		"with --ip and driver options": {
 			attachment{
@@ -35,7 +35,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			},
 			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db " +
 				"--driver-opt 'com.docker.network.endpoint.ifname=mesh0' " +
-				`--driver-opt '"com.docker.network.endpoint.sysctls=a=1,b=2"' shop web` + anotherIP,
+				`--driver-opt '"com.docker.network.endpoint.sysctls=a=1,b=2"' shop web` + anotherIPNote,
 		},
 		"attached and stopped": {
 			attachment{Key: "c1", Name: "web", Default: web, Names: []attachedName{{FQDN: web, Addr: addr}}},
@@ -43,7 +43,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		},
 		"attached with a static IP": {
 			attachment{Key: "c1", Name: "web", Claimed: static, running: true},
-			"weft detach ip:10.33.0.9/24 web && weft attach --without-dns ip:10.33.0.9/24 web" + anotherIP,
+			"weft detach ip:10.33.0.9/24 web && weft attach --without-dns ip:10.33.0.9/24 web" + anotherIPNote,
 		},
 		"attached with a name that is no hostname": {
 			attachment{Key: "c1", Name: "web-", pendingNames: pendingNames{AwaitsName: true}, running: true},
@@ -67,7 +67,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		"the node itself":  {attachment{Key: NodeKey}, ""},
 	} {
 		tc.a.Addrs = []netip.Prefix{lost}
-		if got := tc.a.recovery(lost, "weft.local", "/run/weft"); got != tc.want {
+		if got := tc.a.recoveryHint(lost, "weft.local", "/run/weft"); got != tc.want {
 			t.Errorf("%s:\n got %s\nwant %s", name, got, tc.want)
 		}
 	}

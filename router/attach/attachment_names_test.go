@@ -42,7 +42,7 @@ func TestRenameToAndFromInvalidHostname(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: tc.names[0]})
-			a := attachedTo(nil, spec, Request{WithoutDNS: tc.withoutDNS}, twoAllocations, spec.defaultName(domain), domain)
+			a := buildAttachment(nil, spec, Request{WithoutDNS: tc.withoutDNS}, twoAllocations, spec.defaultName(domain), domain)
 
 			for _, name := range tc.names[1:] {
 				// The router may restart before each rename.
@@ -63,10 +63,10 @@ func TestRenameToAndFromInvalidHostname(t *testing.T) {
 
 func TestLateNameOfHostCoversAllItsNetworks(t *testing.T) {
 	spec := Spec{Key: ownPrefix + "expose"}
-	a := attachedTo(nil, spec, Request{}, twoAllocations, "", domain)
+	a := buildAttachment(nil, spec, Request{}, twoAllocations, "", domain)
 
 	spec.Name = "server"
-	a = attachedTo(a, spec, Request{}, twoAllocations[:1], spec.defaultName(domain), domain)
+	a = buildAttachment(a, spec, Request{}, twoAllocations[:1], spec.defaultName(domain), domain)
 	wantNameEverywhere(t, a, "server")
 }
 
@@ -82,7 +82,7 @@ func TestRepeatedAliasesCountOnce(t *testing.T) {
 		Networks: []docker.Network{{ID: "a", Names: shared}, {ID: "b", Names: slices.Concat(shared, []string{"admin", "excess"})}},
 	}
 
-	got := a.aliases(ctr, domain)
+	got := a.networkAliases(ctr, domain)
 	if !slices.Contains(got, "admin.weft.local.") {
 		t.Errorf("the last alias within the limit is missing from %v", got)
 	}

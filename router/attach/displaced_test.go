@@ -29,7 +29,7 @@ func stoppedWithName(t *testing.T, twoNetworks bool) (h *testHost, key string) {
 func (h *testHost) joins(key, network, ip string) {
 	h.t.Helper()
 	e := endpoint{Network: network, ID: fmt.Sprint(key, network, ip), Addr: netip.MustParseAddr(ip)}
-	if h.store.owner(e.Addr) == nil {
+	if h.store.ownerOf(e.Addr) == nil {
 		ctx, cancel := context.WithTimeout(h.t.Context(), 20*time.Second)
 		defer cancel()
 		if _, err := h.Networks().Obtain(ctx, wholeRange, netip.Prefix{}, e.Addr, ""); err != nil {
@@ -39,7 +39,7 @@ func (h *testHost) joins(key, network, ip string) {
 	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
-	if _, err := h.Networks().take(key, e, "/gone", "gone", Access{}); err != nil {
+	if _, err := h.Networks().takeAddress(key, e, "/gone", "gone", Access{}); err != nil {
 		h.t.Fatal(err)
 	}
 	h.Networks().deleteEndpoint(e.ID)
@@ -157,7 +157,7 @@ func TestRemovedNamesStayRemoved(t *testing.T) {
 				t.Fatal(err)
 			}
 			if lostAnother {
-				h.keepListed(h.store.get(oldApp.id), byOtherContainer)
+				h.saveDisplacedCopy(h.store.get(oldApp.id), byOtherContainer)
 			}
 			h.inherits(true, true, newApp)
 			h.joins(oldApp.id, "weft", "10.32.1.2")

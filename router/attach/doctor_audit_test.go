@@ -54,7 +54,7 @@ func TestCompareWithDocker(t *testing.T) {
 		}
 		listed := docker.ListedContainer{ID: "id", Name: "web", Running: tc.running, Endpoints: tc.endpoints}
 
-		found := compare(docker.Inventory{Networks: networks, Containers: []docker.ListedContainer{listed}}, attached, interfaces)
+		found := findMismatches(docker.Inventory{Networks: networks, Containers: []docker.ListedContainer{listed}}, attached, interfaces)
 		got := agree
 		if len(found.Mismatches) > 0 {
 			got = found.Mismatches[0].Kind
@@ -64,14 +64,14 @@ func TestCompareWithDocker(t *testing.T) {
 		}
 	}
 
-	if found := compare(docker.Inventory{Networks: networks[1:]}, nil, nil); found.Missing != "weft" || found.TakenBy != "" {
+	if found := findMismatches(docker.Inventory{Networks: networks[1:]}, nil, nil); found.Missing != "weft" || found.TakenBy != "" {
 		t.Errorf("audit without the default network = %+v, want weft missing and not taken", found)
 	}
 }
 
 func TestOnlyPersistentDifferencesCount(t *testing.T) {
 	stays, goes, comes := doctor.Mismatch{Container: "a"}, doctor.Mismatch{Container: "b"}, doctor.Mismatch{Container: "c"}
-	got := persistent(
+	got := keepPersistent(
 		doctor.Networks{Mismatches: []doctor.Mismatch{stays, goes}},
 		doctor.Networks{Mismatches: []doctor.Mismatch{stays, comes}, Missing: "weft", Egress: doctor.Egress{NoNAT: true}})
 	if want := (doctor.Networks{Mismatches: []doctor.Mismatch{stays}}); !reflect.DeepEqual(got, want) {
@@ -122,7 +122,7 @@ func TestProbeTargets(t *testing.T) {
 
 	// The default subnet contains every other network's, but does not reach it.
 	wide := &attachment{Addrs: []netip.Prefix{pfx("10.40.0.1/12")}}
-	if got := wide.probeTargets(peers, []netip.Prefix{pfx("10.32.0.0/22")}); len(got) != 1 || !got[0].spare {
+	if got := wide.probeTargets(peers, []netip.Prefix{pfx("10.32.0.0/22")}); len(got) != 1 || !got[0].isStandIn {
 		t.Errorf("containers of another network are probed: %v", got)
 	}
 }
@@ -133,7 +133,7 @@ func TestCompareListsRestartingContainersOfTheMesh(t *testing.T) {
 		{ID: "2", Name: "stopped"},
 		{ID: "3", Name: "outside", Restarting: true},
 	}}
-	got := compare(inv, map[string]*attachment{"1": {}, "2": {}}, nil).Restarting
+	got := findMismatches(inv, map[string]*attachment{"1": {}, "2": {}}, nil).Restarting
 	if want := []string{"loop"}; !reflect.DeepEqual(got, want) {
 		t.Errorf("Restarting = %q, want %q", got, want)
 	}

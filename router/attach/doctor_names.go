@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// lookupLimit bounds one DNS query, and the read of a container's resolv.conf.
-	lookupLimit = 2 * time.Second
+	// lookupTimeout bounds one DNS query, and the read of a container's resolv.conf.
+	lookupTimeout = 2 * time.Second
 	// maxResolvConf is the size limit of a container's resolv.conf.
 	maxResolvConf = 64 << 10
 )
@@ -33,7 +33,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 func (cs Examiner) testNames(
 	ctx context.Context, a *attachment, self docker.Container, peers []Peer, result *doctor.Container,
 ) {
-	result.NoNames = cs.o.Server == nil
+	result.NoNames = cs.opts.Server == nil
 	if result.NoNames {
 		return
 	}
@@ -52,10 +52,10 @@ func (cs Examiner) testNames(
 	resolver := stubResolver{
 		netNS:   a.NetNS,
 		servers: servers,
-		plausible: func(server, answer netip.Addr) bool {
+		isPlausible: func(server, answer netip.Addr) bool {
 			// Docker answers some names with a bridge address. Other servers may answer every name.
 			inSubnet := slices.ContainsFunc(a.Addrs, func(p netip.Prefix) bool { return p.Contains(answer) })
-			return server == dockerResolver || inSubnet || cs.o.Space.Range().Contains(answer) ||
+			return server == dockerResolver || inSubnet || cs.opts.Space.Range().Contains(answer) ||
 				host.VirtualRange.Contains(answer)
 		},
 	}
@@ -73,7 +73,7 @@ func (cs Examiner) testNames(
 // Resolve returns what DNS answers for a short name in the local container that has a mesh address. It returns nothing
 // if there is no answer, or if the container is not on several Docker networks, so that there is no choice to make.
 func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) []netip.Addr {
-	a := cs.named(client.String())
+	a := cs.findByNameOrAddr(client.String())
 	if a == nil || !a.running || len(a.Docker.Networks) < 2 {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) 
 // namespace has no such file, so weft's own server is tested.
 func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {
 	if !a.isDocker() {
-		own := cs.o.Server()
+		own := cs.opts.Server()
 		gateway := netip.AddrPortFrom(host.Gateway, 53)
 		if len(own) == 0 || slices.Contains(own, gateway) || own[0].Addr().IsUnspecified() {
 			return []netip.AddrPort{gateway}, nil
@@ -99,7 +99,7 @@ func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 		pid, _ = strconv.Atoi(strings.TrimSuffix(strings.TrimPrefix(a.NetNS, "/proc/"), "/ns/net"))
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	conf, err := host.ReadContainerFile(ctx, pid, "/etc/resolv.conf", maxResolvConf)
 	// Without the file, C libraries query localhost.
@@ -117,9 +117,9 @@ func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 // stubResolver resolves names in a network namespace as glibc does: it tries the servers in order, and
 // the first positive or negative answer is final.
 type stubResolver struct {
-	netNS     string
-	servers   []netip.AddrPort
-	plausible func(server, answer netip.Addr) bool
+	netNS       string
+	servers     []netip.AddrPort
+	isPlausible func(server, answer netip.Addr) bool
 }
 
 // resolve looks up result.FQDN, and sets the result's Server, Stalls and Lookup.
@@ -144,7 +144,7 @@ func (r stubResolver) resolve(ctx context.Context, result *doctor.Container) {
 		switch {
 		case len(addrs) == 0:
 			failures = append(failures, fmt.Sprintf("its DNS server %s cannot resolve %s", result.Server, name))
-		case !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.plausible(server.Addr(), a) }):
+		case !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isPlausible(server.Addr(), a) }):
 			failures = append(failures, fmt.Sprintf("its DNS server %s resolves %s to %v, outside the mesh",
 				result.Server, name, addrs[0]))
 		default:
@@ -156,7 +156,7 @@ func (r stubResolver) resolve(ctx context.Context, result *doctor.Container) {
 }
 
 func (r stubResolver) query(ctx context.Context, server netip.AddrPort, fqdn string) ([]netip.Addr, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
 	var conn net.Conn

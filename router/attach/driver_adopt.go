@@ -8,7 +8,7 @@ import (
 )
 
 // adoptEndpoints records the endpoints on weft networks that Docker lists for a running container, if the attachment
-// has their addresses. After a restore or the loss of the state file, adopt recovers only those addresses, and Docker
+// has their addresses. After a restore or the loss of the state file, adoptRunning recovers only those addresses, and Docker
 // calls the driver again only when the container stops. The container must be locked.
 func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 	a := n.store.get(ctr.ID)
@@ -51,6 +51,6 @@ func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 	if err := n.store.putCopy(updated); err != nil {
 		return err
 	}
-	n.cs.o.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
+	n.cs.opts.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
 	return nil
 }

@@ -32,7 +32,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 		h.Restore()
 
 		for range 3 {
-			if _, ok := n.lend(t.Context(), wholeRange, endpoints.Request{}); !ok {
+			if _, ok := n.lendKeptAddr(t.Context(), wholeRange, endpoints.Request{}); !ok {
 				t.Fatal("a stopped container's address is not returned")
 			}
 		}
@@ -40,7 +40,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 			if err := n.CreateEndpoint(t.Context(), "weft", key(i), addr(i+1), ""); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := n.take(key(i), n.pendingEndpoint(key(i)), "", "new", Access{}); err != nil {
+			if _, err := n.takeAddress(key(i), n.pendingEndpoint(key(i)), "", "new", Access{}); err != nil {
 				t.Fatalf("order %v: container %d could not take its address: %v", order, i, err)
 			}
 			h.allocatorAgrees()
@@ -74,7 +74,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 			err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: id, ID: id, Addr: addr, Interface: name, Sysctls: sysctls})
 		}
 		if err == nil {
-			_, err = n.take(engineID, n.pendingEndpoint(id), ownNetNS, nsid, Access{})
+			_, err = n.takeAddress(engineID, n.pendingEndpoint(id), ownNetNS, nsid, Access{})
 		}
 		return err
 	}
@@ -86,7 +86,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	if err := join("b", "10.32.2.0/24", 1350, "mesh0", arp); err != nil {
 		t.Fatal(err)
 	}
-	if p := h.port(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
+	if p := h.desiredPort(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
 		t.Errorf("port = %+v, want the name mesh0, the MTU 1300 and the ARP sysctl", p)
 	}
 
@@ -156,13 +156,13 @@ func TestLeaveEndsRepeatedJoin(t *testing.T) {
 	n := joined(t).Networks()
 	defer n.close()
 	endpointOnWeft(t, n)
-	var joins []*joining
+	var joins []*backgroundJoin
 	for range 2 {
 		if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns", Root: t.TempDir()}); err != nil {
 			t.Fatal(err)
 		}
 		n.mu.Lock()
-		joins = append(joins, n.joining["e"])
+		joins = append(joins, n.backgroundJoins["e"])
 		n.mu.Unlock()
 	}
 
@@ -187,7 +187,7 @@ func TestFailedJoinExpires(t *testing.T) {
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
 		t.Fatal("accepted a join although Docker's processes are not visible")
 	}
-	n.expire(time.Now().Add(2 * endpoints.Limit))
+	n.expireLeases(time.Now().Add(2 * endpoints.CallTimeout))
 	if got := h.given(); got != 0 {
 		t.Errorf("%d addresses remain allocated although Docker never deleted the endpoint, want 0", got)
 	}

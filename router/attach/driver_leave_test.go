@@ -25,16 +25,16 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	}
 	h.Restore()
 
-	h.watcher.inspect(t.Context(), both)
+	h.watcher.inspectNow(t.Context(), both)
 	h.says("c1[10.32.7.1/24] c2[10.32.0.2/12]")
 
 	for _, key := range []string{both, one} {
 		h.engine.pids[key] = h.process()
-		h.watcher.inspect(t.Context(), key)
+		h.watcher.inspectNow(t.Context(), key)
 	}
 	h.says("c1[10.32.7.1/24]")
 	h.really("c1[10.32.7.1/24]")
-	if got, err := h.o.Host.AttachedAddrs(one); err != nil || len(got) > 0 {
+	if got, err := h.opts.Host.AttachedAddrs(one); err != nil || len(got) > 0 {
 		t.Errorf("the disconnected c2 has the addresses %v, %v; want none", got, err)
 	}
 	if a := h.store.txData.attached[both]; len(a.Networks) != 1 || a.Networks[0].ID != "e3" || a.NSID == "" {
@@ -64,9 +64,9 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 	}
 	join := func(e endpoint) {
 		t.Helper()
-		a, err := h.Networks().take(c, e, netns, nsid, Access{})
+		a, err := h.Networks().takeAddress(c, e, netns, nsid, Access{})
 		if err == nil {
-			err = h.wire(a)
+			err = h.wireAndStore(a)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -89,9 +89,9 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 func TestAddressOnRecreatedNetworkIsJoined(t *testing.T) {
 	addr := pfx("10.32.7.7/12")
 	a := &attachment{Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "old", ID: "e1", Addr: addr.Addr()}}}
-	a.begin()
-	a.enter(endpoint{Network: "new", ID: "e2", Addr: addr.Addr()})
-	if got := a.joined(); len(got) != 1 {
+	a.markStarting()
+	a.addEndpoint(endpoint{Network: "new", ID: "e2", Addr: addr.Addr()})
+	if got := a.joinedAddrs(); len(got) != 1 {
 		t.Errorf("joined() = %v, want %v", got, addr)
 	}
 }
@@ -118,9 +118,9 @@ func TestContainerStartFails(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a, err := n.take(key, endpoint{Network: "weft", ID: id, Addr: addr.Addr()}, pidNetNS(pid), nsid, Access{})
+		a, err := n.takeAddress(key, endpoint{Network: "weft", ID: id, Addr: addr.Addr()}, pidNetNS(pid), nsid, Access{})
 		if err == nil {
-			err = h.wire(a)
+			err = h.wireAndStore(a)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -136,7 +136,7 @@ func TestContainerStartFails(t *testing.T) {
 	}
 
 	end := starts("e2")
-	h.watcher.inspect(t.Context(), key)
+	h.watcher.inspectNow(t.Context(), key)
 	if n.HasExited("e2") || n.HasExited("unknown") {
 		t.Error("a running container, or an unknown one, counts as exited")
 	}
@@ -160,7 +160,7 @@ func TestContainerStartFails(t *testing.T) {
 	end()
 
 	starts("e4")
-	h.watcher.inspect(t.Context(), key)
+	h.watcher.inspectNow(t.Context(), key)
 	h.says("c1[10.32.0.1/12]")
 	// The running container leaves by `docker network disconnect`.
 	leaves("e4")

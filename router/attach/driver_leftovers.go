@@ -16,12 +16,12 @@ func (n *Networks) watchLeftovers(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.synced:
+		case <-n.syncDone:
 		case <-time.After(sweepInterval):
 		}
 
 		if err := n.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
-			n.cs.o.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
+			n.cs.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
 		}
 	}
 }
@@ -38,14 +38,14 @@ func (n *Networks) releaseLeftovers(ctx context.Context) error {
 	// A missing record proves nothing, because the state file may have been lost.
 	listCtx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	listed, err := n.cs.o.Docker.NetworkConfigs(listCtx, "")
+	listed, err := n.cs.opts.Docker.NetworkConfigs(listCtx, "")
 	// A working Docker lists at least its predefined networks.
 	if len(listed) == 0 {
 		return err
 	}
 
 	for _, l := range leftovers {
-		exists := slices.ContainsFunc(listed, func(c docker.NetworkConfig) bool { return c.ID == l.network })
+		exists := slices.ContainsFunc(listed, func(c docker.NetworkConfig) bool { return c.ID == l.networkID })
 		if exists || ctx.Err() != nil {
 			continue
 		}
@@ -57,12 +57,12 @@ func (n *Networks) releaseLeftovers(ctx context.Context) error {
 }
 
 // leftover is a stopped container's endpoint on a network that this host does not know, or knows as removed.
-type leftover struct{ container, network string }
+type leftover struct{ containerID, networkID string }
 
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
 // in use. A prune of the network "weft" therefore frees no static IP.
 func (n *Networks) findLeftovers() (found []leftover) {
-	usual := n.cs.o.Space.DefaultSubnet()
+	usual := n.cs.opts.Space.DefaultSubnet()
 	if !usual.IsValid() || !n.EngineAnswers() {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (n *Networks) findLeftovers() (found []leftover) {
 	for _, a := range n.store.all() {
 		for _, e := range a.Networks {
 			record, known := networks[e.Network]
-			removed := !known || !record.live()
+			removed := !known || !record.isLive()
 			inDefault := usual.Contains(e.Addr) && slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, usual.Bits()))
 			if removed && !inDefault && !a.running {
 				found = append(found, leftover{a.Key, e.Network})
@@ -83,15 +83,15 @@ func (n *Networks) findLeftovers() (found []leftover) {
 
 // releaseLeftover takes a container off a removed network, unless it is busy or has started since it was found.
 func (n *Networks) releaseLeftover(l leftover) error {
-	unlock, ok := n.cs.ops.Try(l.container)
+	unlock, ok := n.cs.keyLocks.Try(l.containerID)
 	if !ok {
 		return nil
 	}
 	defer unlock()
 
-	a := n.store.get(l.container)
-	if a == nil || sameNamespace(a) {
+	a := n.store.get(l.containerID)
+	if a == nil || isNamespaceAlive(a) {
 		return nil
 	}
-	return n.remain(a, func(e endpoint) bool { return e.Network != l.network })
+	return n.retainEndpoints(a, func(e endpoint) bool { return e.Network != l.networkID })
 }

@@ -12,7 +12,7 @@ func onNetworks(name string, addrs map[string]string) *attachment {
 	a := &attachment{Key: dockerID(name), Name: name}
 	for network, addr := range addrs {
 		a.addAddr(pfx(addr), false)
-		a.enter(endpoint{Network: network, Addr: pfx(addr).Addr()})
+		a.addEndpoint(endpoint{Network: network, Addr: pfx(addr).Addr()})
 	}
 	return a
 }
@@ -81,7 +81,7 @@ func TestLeftoverStartsWithItsRules(t *testing.T) {
 		err = n.CreateEndpoint(t.Context(), "new", "e1", addr, "")
 	}
 	if err == nil {
-		a, err = n.take(a.Key, n.pendingEndpoint("e1"), ownNetNS, "", Access{})
+		a, err = n.takeAddress(a.Key, n.pendingEndpoint("e1"), ownNetNS, "", Access{})
 	}
 	if err != nil || a.Access != rules {
 		t.Errorf("the container starts as %+v, %v; want the rules %+v", a, err, rules)

@@ -21,7 +21,7 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 		"another mesh": {},
 	} {
 		h := joined(t)
-		if err := h.Networks().change(func(all map[string]networkRecord) error { all["id"] = shop; return nil }); err != nil {
+		if err := h.Networks().editNetworks(func(all map[string]networkRecord) error { all["id"] = shop; return nil }); err != nil {
 			t.Fatal(err)
 		}
 		if err := h.Networks().Trim(); err != nil {
@@ -37,7 +37,7 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 				}
 			}
 		})
-		if !h.rejoiner.fresh {
+		if !h.rejoiner.stateIsNew {
 			t.Errorf("%s: the router does not look for disconnected containers", name)
 		}
 
@@ -64,7 +64,7 @@ func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
 	h := joined(t)
 	key := dockerID("c1")
 	static := netip.MustParseAddr("10.32.0.1")
-	err := h.Networks().change(func(all map[string]networkRecord) error {
+	err := h.Networks().editNetworks(func(all map[string]networkRecord) error {
 		all["id"] = networkRecord{Name: "weft", Subnet: wholeRange}
 		return nil
 	})

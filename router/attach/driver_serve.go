@@ -4,25 +4,25 @@ import "sync"
 
 // servedContainers are the containers for which Options.Serve was called.
 type servedContainers struct {
-	mu sync.Mutex // guards at; held during the calls, so that there is one for a container
-	at map[string]servedAt
+	mu    sync.Mutex // guards byKey; held during the calls, so that there is one for a container
+	byKey map[string]servedNamespace
 }
 
-type servedAt struct {
+type servedNamespace struct {
 	nsid string
 	stop func()
 }
 
-// serve calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those that
+// updateDNSServing calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those that
 // no longer do.
-func (n *Networks) serve() {
+func (n *Networks) updateDNSServing() {
 	cs := n.cs
-	if cs.o.Serve == nil {
+	if cs.opts.Serve == nil {
 		return
 	}
 
-	cs.served.mu.Lock()
-	defer cs.served.mu.Unlock()
+	cs.servedDNS.mu.Lock()
+	defer cs.servedDNS.mu.Unlock()
 
 	all := n.store.all()
 	wanted := map[string]*attachment{}
@@ -32,38 +32,38 @@ func (n *Networks) serve() {
 		}
 	}
 
-	for key, s := range cs.served.at {
+	for key, s := range cs.servedDNS.byKey {
 		if a := wanted[key]; a == nil || a.NSID != s.nsid {
 			s.stop()
-			delete(cs.served.at, key)
+			delete(cs.servedDNS.byKey, key)
 		}
 	}
 
 	for key, a := range wanted {
-		if _, ok := cs.served.at[key]; ok || !sameNamespace(a) {
+		if _, ok := cs.servedDNS.byKey[key]; ok || !isNamespaceAlive(a) {
 			continue
 		}
 
-		stop, err := cs.o.Serve(a.NetNS, key)
+		stop, err := cs.opts.Serve(a.NetNS, key)
 		// The next reconciliation retries.
 		if err != nil {
-			cs.o.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
+			cs.opts.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
 			continue
 		}
-		if cs.served.at == nil {
-			cs.served.at = map[string]servedAt{}
+		if cs.servedDNS.byKey == nil {
+			cs.servedDNS.byKey = map[string]servedNamespace{}
 		}
-		cs.served.at[key] = servedAt{a.NSID, stop}
+		cs.servedDNS.byKey[key] = servedNamespace{a.NSID, stop}
 	}
 }
 
 // stopServing stops serving all containers when the router shuts down.
 func (n *Networks) stopServing() {
-	s := &n.cs.served
+	s := &n.cs.servedDNS
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, at := range s.at {
+	for _, at := range s.byKey {
 		at.stop()
 	}
-	clear(s.at)
+	clear(s.byKey)
 }

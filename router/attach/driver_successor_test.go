@@ -114,7 +114,7 @@ func newUpdatingHost(t *testing.T, part netip.Prefix, static netip.Addr) *updati
 	t.Cleanup(server.CloseClientConnections)
 
 	h.store.with(func(tx *storeTx) {
-		tx.connected = true
+		tx.dockerUp = true
 		tx.networks["weft"] = networkRecord{Subnet: wholeRange, Range: part}
 	})
 	h.old = h.request("app", static)
@@ -139,7 +139,7 @@ func (h *updatingHost) ran(c listedContainer, addr netip.Addr, static bool) {
 	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
-	if _, err := h.Networks().take(c.id, e, "/gone", "gone", Access{}); err != nil {
+	if _, err := h.Networks().takeAddress(c.id, e, "/gone", "gone", Access{}); err != nil {
 		h.t.Fatal(err)
 	}
 	h.inspected(c, true, static)
@@ -149,7 +149,7 @@ func (h *updatingHost) ran(c listedContainer, addr netip.Addr, static bool) {
 
 func (h *updatingHost) inspected(c listedContainer, running, static bool) {
 	h.store.with(func(tx *storeTx) {
-		tx.noteInspected(docker.Container{
+		tx.recordInspection(docker.Container{
 			ID:       c.id,
 			Name:     c.name,
 			Running:  running,
@@ -169,7 +169,7 @@ func (h *updatingHost) release(addr netip.Addr) {
 func (h *updatingHost) remove(c listedContainer) {
 	h.t.Helper()
 	if err := h.store.withErr(func(tx *storeTx) error {
-		return h.shrink(tx, tx.attached[c.id], &attachment{Key: c.id})
+		return h.putAndRelease(tx, tx.attached[c.id], &attachment{Key: c.id})
 	}); err != nil {
 		h.t.Fatal(err)
 	}
@@ -272,7 +272,7 @@ func TestSuccessorInheritsNoStaticAddress(t *testing.T) {
 func TestSuccessorOfUninspectedContainer(t *testing.T) {
 	for _, static := range []netip.Addr{{}, netip.MustParseAddr("10.32.1.9")} {
 		h := newUpdatingHost(t, netip.Prefix{}, static)
-		h.store.mark(h.store.get(oldApp.id), func(a *attachment) { a.inspected, a.staticOn = false, nil })
+		h.store.editInMemory(h.store.get(oldApp.id), func(a *attachment) { a.inspected, a.staticOn = false, nil })
 		h.remove(oldApp)
 		h.inherits(!static.IsValid(), true, newApp)
 	}
@@ -309,7 +309,7 @@ func TestReleasedAddressesAreBounded(t *testing.T) {
 		addr = addr.Next()
 		was := &attachment{Networks: []endpoints.Endpoint{{Addr: addr}}}
 		was.ranAs.name = addr.String()
-		tx.noteReleased(was, netip.PrefixFrom(addr, wholeRange.Bits()))
+		tx.recordRelease(was, netip.PrefixFrom(addr, wholeRange.Bits()))
 	}
 	if names := tx.predecessors(wholeRange); len(names) != maxReleased || names["10.32.0.1"] {
 		t.Errorf("%d names are remembered, want the latest %d", len(names), maxReleased)

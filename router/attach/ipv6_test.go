@@ -48,8 +48,8 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 	add("netns:/shop", "10.40.1.4/24", endpoint{})
 	add("cni:pod:eth0", "10.40.9.1/24", endpoint{})
 	add(ownPrefix+"expose", "10.32.0.2/12", endpoint{})
-	add(heldPrefix+remotePrefix+"laptop", "10.40.1.5/24", endpoint{})
-	add(heldPrefix+endpointPrefix+rand.Text(), "10.40.1.6/24", endpoint{})
+	add(reservationPrefix+wgClientPrefix+"laptop", "10.40.1.5/24", endpoint{})
+	add(reservationPrefix+endpointPrefix+rand.Text(), "10.40.1.6/24", endpoint{})
 
 	const shop = "{10.40.1.0/24 false} {10.40.1.2/24 true} {10.40.1.3/24 true} {10.40.1.5/24 true} {10.40.3.0/24 false}"
 	for _, test := range []struct {
@@ -62,7 +62,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 	} {
 		cs := &Containers{
 			store: s,
-			o: Options{
+			opts: Options{
 				Space: defaultSubnetOnly{},
 				IPv6: IPv6Options{
 					Prefix:  prefix("fd00::/96"),

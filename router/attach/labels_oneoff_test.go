@@ -33,7 +33,7 @@ func TestOneOffContainers(t *testing.T) {
 		}), "weft.local")
 
 		var got []string
-		a.each("weft.local", func(n attachedName) {
+		a.emitNames("weft.local", func(n attachedName) {
 			if n.Addr.IsValid() {
 				got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")])
 			}
@@ -76,7 +76,7 @@ func TestOneOffIsNoReplicaByHostname(t *testing.T) {
 		a.applySpec(spec, "weft.local")
 
 		var got []string
-		a.each("weft.local", func(n attachedName) { got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")]) })
+		a.emitNames("weft.local", func(n attachedName) { got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")]) })
 		slices.Sort(got)
 		if !slices.Equal(got, tc.want) {
 			t.Errorf("hostname %s with aliases %v has the names %v, want %v", tc.hostname, tc.aliases, got, tc.want)

@@ -18,7 +18,7 @@ func shortName(fqdn, domain string) string { return strings.TrimSuffix(fqdn, "."
 // foundAt returns only the names under which a container's records are found.
 func foundAt(a *attachment) string {
 	var out []string
-	a.resolvable("weft.local", func(netip.Addr) bool { return false }, func(k payload.NameKey) {
+	a.emitResolvable("weft.local", func(netip.Addr) bool { return false }, func(k payload.NameKey) {
 		kind := map[payload.NameType]string{payload.TypeSRV: ":SRV", payload.TypeTXT: ":TXT"}[k.Type]
 		out = append(out, shortName(k.Name, "weft.local")+kind)
 	})
@@ -62,8 +62,8 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	c := docker.Container{ID: "c", Name: "web", Unhealthy: true, Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}}
 	to := dockerSpec(c)
 	got := []ipam.Allocation{{Container: c.ID, Addr: pfx("10.32.0.1/12")}}
-	named := attachedTo(nil, to, Request{}, got, "web.weft.local.", "weft.local")
-	later := attachedTo(nil, to, Request{WithoutDNS: true}, got, "web.weft.local.", "weft.local")
+	named := buildAttachment(nil, to, Request{}, got, "web.weft.local.", "weft.local")
+	later := buildAttachment(nil, to, Request{WithoutDNS: true}, got, "web.weft.local.", "weft.local")
 	if got := foundAt(later); got != "" || later.Default != "" {
 		t.Errorf("a container without a name has the records %s, want none", got)
 	}
@@ -82,7 +82,7 @@ func TestServiceRecordsAreStored(t *testing.T) {
 	for _, ports := range [][]docker.Port{{{Number: 80, Proto: "tcp"}}, {{Number: 80, Proto: "udp"}, {Number: 81, Proto: "tcp"}}, nil} {
 		a := &attachment{Key: "c", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
 		a.applySpec(dockerSpec(docker.Container{ID: "c", Exposed: ports}), "weft.local")
-		if err := h.store.updateNames(a); err != nil {
+		if err := h.store.putIfChanged(a); err != nil {
 			t.Fatal(err)
 		}
 		stored, err := loadAttachments(h.file.Load)

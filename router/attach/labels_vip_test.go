@@ -56,7 +56,7 @@ func TestAffinityLabel(t *testing.T) {
 		a.applySpec(Spec{Key: a.Key, Labels: test.labels}, domain)
 		marked := false
 		warnings := a.Labels.Warnings
-		a.each(domain, func(n attachedName) { marked = marked || n.Data == dns.AffinityMark })
+		a.emitNames(domain, func(n attachedName) { marked = marked || n.Data == dns.AffinityMark })
 		if marked != test.marked || len(warnings) != min(1, len(test.warning)) ||
 			!strings.Contains(fmt.Sprint(warnings), test.warning) {
 			t.Errorf("labels %q: affinity %t, warnings %q; want %t, %q",

@@ -62,15 +62,15 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 			break
 		}
 	}
-	if !sameNamespace(a) {
+	if !isNamespaceAlive(a) {
 		t.Errorf("the process was considered dead; threads %v", threads)
 	}
 
 	other := *a
-	if other.NSID, err = host.NetNSID("/proc/self/ns/net"); err != nil || sameNamespace(&other) {
+	if other.NSID, err = host.NetNSID("/proc/self/ns/net"); err != nil || isNamespaceAlive(&other) {
 		t.Errorf("a different namespace was accepted as the same (%v)", err)
 	}
 
 	in.Close()
-	until(t, "its end is seen", func() bool { return !sameNamespace(a) })
+	until(t, "its end is seen", func() bool { return !isNamespaceAlive(a) })
 }

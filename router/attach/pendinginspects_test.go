@@ -40,7 +40,7 @@ func TestPreemptedInspectionStaysOpen(t *testing.T) {
 	server.Start()
 	defer server.Close()
 
-	_, err = inspectToEnd(ctx, h.o.Docker, engineID)
+	_, err = inspectToEnd(ctx, h.opts.Docker, engineID)
 	close(returned)
 	if !errors.Is(err, errPreempted) {
 		t.Fatalf("the inspection returned %v, want errPreempted", err)

@@ -20,7 +20,7 @@ func TestProjectIsAnnounced(t *testing.T) {
 		a.Networks = nil
 
 		got := false
-		a.announced(domain, wholeRange, Foreign{}, func(k payload.NameKey) {
+		a.emitAnnounced(domain, wholeRange, Foreign{}, func(k payload.NameKey) {
 			got = got || (k.Name == engineID[:12]+"._project.weft.local." && k.Data == dns.ProjectMark+project)
 			if _, err := payload.EncodeName(payload.Set, k); err != nil {
 				t.Error(err)
@@ -61,7 +61,7 @@ func TestClientAt(t *testing.T) {
 	a := &attachment{Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
 
 	for _, kind := range []docker.Kind{docker.Died, docker.Removed, docker.Lost} {
-		h.watcher.local.set(c, a)
+		h.watcher.localContainers.set(c, a)
 		if got := h.ClientAt(addr.Addr()); got == nil || got.Project != "shop" || !slices.Equal(got.Addrs, a.Addrs) {
 			t.Fatalf("got %+v, want the container of the project shop", got)
 		}
@@ -94,7 +94,7 @@ func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
 	}
 
 	for connected, want := range map[bool][]string{false: {"db", "db-1", "web", "web-1"}, true: nil} {
-		cs.store.txData.connected = connected
+		cs.store.txData.dockerUp = connected
 		got := slices.Sorted(slices.Values(cs.Clients()["web"].Networks[0].Siblings))
 		if !slices.Equal(got, want) {
 			t.Errorf("connected to Docker = %v: got %q, want %q", connected, got, want)

@@ -32,7 +32,7 @@ func (cs *Containers) AllocateIP(ctx context.Context, q *api.Request) (any, erro
 		}
 		arg = ipam.AddrArg{Kind: ipam.ArgNet, Prefix: p.Masked()}
 	}
-	return line(cs.reservations.reserve(ctx, q.Path("id"), arg))
+	return prefixLine(cs.reservations.reserve(ctx, q.Path("id"), arg))
 }
 
 // ClaimIP reserves a specific address for an ID: PUT /ip/{id}/{ip}/{plen}.
@@ -41,11 +41,11 @@ func (cs *Containers) ClaimIP(ctx context.Context, q *api.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	return line(cs.reservations.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
+	return prefixLine(cs.reservations.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
 }
 
-// line formats the response to a reservation request.
-func line(p netip.Prefix, err error) (any, error) {
+// prefixLine formats the response to a reservation request.
+func prefixLine(p netip.Prefix, err error) (any, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 
 	var lines strings.Builder
 	cs.store.with(func(tx *storeTx) {
-		for _, key := range []string{heldPrefix + q.Path("id"), q.Path("id")} {
+		for _, key := range []string{reservationPrefix + q.Path("id"), q.Path("id")} {
 			a := tx.attached[key]
 			if a == nil {
 				continue

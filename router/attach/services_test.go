@@ -13,7 +13,7 @@ import (
 // served returns the records of a container's services.
 func served(c docker.Container) (out []attachedName) {
 	ads, _ := advertisements(dockerSpec(c), "weft.local")
-	services(ads, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
+	emitServices(ads, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
 	slices.SortFunc(out, func(a, b attachedName) int { return a.key("").Compare(b.key("")) })
 	return out
 }

@@ -16,8 +16,8 @@ type sideTable struct {
 	bucket string
 	file   *statefile.File
 
-	mu  sync.Mutex // guards all, and writes to the bucket
-	all map[string]*attachment
+	mu    sync.Mutex // guards byKey, and writes to the bucket
+	byKey map[string]*attachment
 }
 
 // load reads a bucket of the state file. It ignores what it cannot decode, because no address depends on that.
@@ -27,13 +27,13 @@ func (s *sideTable) load(file *statefile.File, bucket string) error {
 		return err
 	}
 
-	s.file, s.bucket, s.all = file, bucket, map[string]*attachment{}
+	s.file, s.bucket, s.byKey = file, bucket, map[string]*attachment{}
 	for key, b := range stored {
-		a := &attachment{transient: transient{stored: b}}
+		a := &attachment{transient: transient{storedJSON: b}}
 		if json.Unmarshal(b, a) != nil || a.Key != key {
-			a = &attachment{Key: key, transient: transient{stored: b}}
+			a = &attachment{Key: key, transient: transient{storedJSON: b}}
 		}
-		s.all[key] = a
+		s.byKey[key] = a
 	}
 	return nil
 }
@@ -41,14 +41,14 @@ func (s *sideTable) load(file *statefile.File, bucket string) error {
 func (s *sideTable) list() []*attachment {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.all))
+	return slices.Collect(maps.Values(s.byKey))
 }
 
 // get returns an attachment, or nil.
 func (s *sideTable) get(key string) *attachment {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.all[key]
+	return s.byKey[key]
 }
 
 // set stores an attachment, or removes it if a is nil.
@@ -56,25 +56,25 @@ func (s *sideTable) set(key string, a *attachment) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	had := s.all[key]
+	had := s.byKey[key]
 	if a == nil {
 		if had == nil {
 			return nil
 		}
 		if err = s.file.Apply(s.bucket, nil, []string{key}); err == nil {
-			delete(s.all, key)
+			delete(s.byKey, key)
 		}
 		return err
 	}
 
-	if a.stored, err = json.Marshal(a); err != nil {
+	if a.storedJSON, err = json.Marshal(a); err != nil {
 		return fmt.Errorf("encode attachment %s: %w", shortKey(key), err)
 	}
-	if had != nil && bytes.Equal(had.stored, a.stored) {
+	if had != nil && bytes.Equal(had.storedJSON, a.storedJSON) {
 		return nil
 	}
-	if err = s.file.Apply(s.bucket, map[string][]byte{key: a.stored}, nil); err == nil {
-		s.all[key] = a
+	if err = s.file.Apply(s.bucket, map[string][]byte{key: a.storedJSON}, nil); err == nil {
+		s.byKey[key] = a
 	}
 	return err
 }

@@ -75,7 +75,7 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 		h := joined(t)
 		path := aFile(t)
 		key := "netns:" + path
-		unlock, err := h.ops.Lock(t.Context(), key)
+		unlock, err := h.keyLocks.Lock(t.Context(), key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -101,11 +101,11 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 
 func TestSameTarget(t *testing.T) {
 	web := Spec{Key: "1", Name: "web", NSID: "4:7"}
-	if err := web.same(Spec{Key: "1", Name: "shop", NSID: "4:7"}); err != nil {
+	if err := web.checkSameRun(Spec{Key: "1", Name: "shop", NSID: "4:7"}); err != nil {
 		t.Errorf("same with only a new name = %v, want nil", err)
 	}
 	for _, other := range []Spec{{Key: "2", Name: "web", NSID: "4:7"}, {Key: "1", Name: "web", NSID: "4:8"}, {Key: "1", Name: "web"}} {
-		if e, ok := errors.AsType[*api.Error](web.same(other)); !ok || e.Code != http.StatusConflict || !strings.HasPrefix(e.Msg, "web ") {
+		if e, ok := errors.AsType[*api.Error](web.checkSameRun(other)); !ok || e.Code != http.StatusConflict || !strings.HasPrefix(e.Msg, "web ") {
 			t.Errorf("same(%+v) = %v, want status 409 that names web", other, e)
 		}
 	}

@@ -19,11 +19,11 @@ func FuzzStateFile(f *testing.F) {
 		}
 		if as, err := loadAttachments(load); err == nil {
 			a := as["c"].clone()
-			a.rename("new.weft.local.")
+			a.renameDefault("new.weft.local.")
 			whole := netip.MustParsePrefix("10.32.0.0/12")
 			ipam.NewAllocator(ipam.Owner{1}, whole, whole).Restore(a.allocations())
 			a.running = true
-			a.each("weft.local", func(attachedName) {})
+			a.emitNames("weft.local", func(attachedName) {})
 		}
 		if a, err := loadBridge(load); err == nil && !a.IsValid() && len(data) > 0 {
 			t.Errorf("loadBridge accepted %q as the invalid address %v", data, a)

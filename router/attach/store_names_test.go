@@ -27,7 +27,7 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 	h.Announced(wholeRange, wholeRange, taken, false)
 	wantKept("after the takeover", 0)
 
-	err := h.Networks().change(func(all map[string]networkRecord) error {
+	err := h.Networks().editNetworks(func(all map[string]networkRecord) error {
 		all["shop"] = networkRecord{Name: "shop", Subnet: pfx("10.33.0.0/24")}
 		return nil
 	})

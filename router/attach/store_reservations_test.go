@@ -14,7 +14,7 @@ import (
 // filesAgree checks that the files match the stored state.
 func (h *testHost) filesAgree() {
 	h.t.Helper()
-	onDisk, err := h.store.txData.files.read()
+	onDisk, err := h.store.txData.reservationFiles.readAll()
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h.space.ConfirmAlone()
 
 	// A router was killed after writing the file and before writing the state.
-	if err := h.store.txData.files.write(heldPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
+	if err := h.store.txData.reservationFiles.write(reservationPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
 		t.Fatal(err)
 	}
 	h.restart(func() {})

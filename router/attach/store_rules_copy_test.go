@@ -20,10 +20,10 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	h.store.txData.kept.path = filepath.Join(h.stateFile(), "below a file")
+	h.store.txData.keptRules.path = filepath.Join(h.stateFile(), "below a file")
 
-	h.adopt()
-	if err := h.store.txData.unadopted; err != nil {
+	h.adoptRunning()
+	if err := h.store.txData.adoptErr; err != nil {
 		t.Fatalf("allocation is blocked: %v", err)
 	}
 	if err := h.store.update(db, func(a *attachment) { a.Name = "renamed" }); err != nil {
@@ -35,7 +35,7 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 
 	poll := func() {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 3*namespacePoll)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*namespacePollInterval)
 			defer cancel()
 			h.watcher.watchNamespaces(ctx)
 		})
@@ -46,7 +46,7 @@ func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {
 		t.Errorf("without the copy, the notices are %v", got)
 	}
 
-	h.store.txData.kept.path = path
+	h.store.txData.keptRules.path = path
 	poll()
 	if got := h.LabelNotices(); len(got) > 0 {
 		t.Errorf("after the retry, the notices are %v", got)

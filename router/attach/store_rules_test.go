@@ -32,7 +32,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 	}
 	h.Restore()
 	for range keys {
-		h.Networks().lend(t.Context(), wholeRange, endpoints.Request{})
+		h.Networks().lendKeptAddr(t.Context(), wholeRange, endpoints.Request{})
 	}
 
 	for i, key := range keys {
@@ -40,7 +40,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 		if a := h.store.get(key); a != nil {
 			joins = a.Access
 		}
-		a, err := h.Networks().take(key, endpoint{Network: "weft", ID: key, Addr: addr(i + 1)}, "", "new", joins)
+		a, err := h.Networks().takeAddress(key, endpoint{Network: "weft", ID: key, Addr: addr(i + 1)}, "", "new", joins)
 		if err != nil || a.Access != rules[i] || h.store.get(key).Access != rules[i] {
 			t.Errorf("container %d joined as %+v, %v; want the rules %+v", i, a, err, rules[i])
 		}
@@ -90,7 +90,7 @@ func TestRemovalForgetsRules(t *testing.T) {
 		if !exists {
 			delete(h.engine.pids, key)
 		}
-		h.watcher.inspect(t.Context(), key)
+		h.watcher.inspectNow(t.Context(), key)
 		if _, err := os.Stat(filepath.Join(h.stateDir, KeptRulesFile)); errors.Is(err, fs.ErrNotExist) == exists {
 			t.Errorf("container exists = %v, but Stat of the kept rules = %v; want the file only while it exists",
 				exists, err)
@@ -137,7 +137,7 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 
 func TestKeptRulesLimit(t *testing.T) {
 	h := joined(t)
-	k := h.store.txData.kept
+	k := h.store.txData.keptRules
 	k.byID = map[string]keptRule{}
 	for i := range maxKeptRules {
 		k.byID[fmt.Sprint(i)] = keptRule{Access: onlyAPI, Since: time.Unix(int64(i), 0)}
@@ -145,7 +145,7 @@ func TestKeptRulesLimit(t *testing.T) {
 	k.byID["attached"] = keptRule{Access: onlyAPI}
 	present := map[string]*attachment{"attached": {Key: "attached", Access: onlyAPI}}
 
-	if err := k.keep(present, &attachment{Key: "new", Access: onlyAPI}); err != nil {
+	if err := k.keepDetached(present, &attachment{Key: "new", Access: onlyAPI}); err != nil {
 		t.Fatal(err)
 	}
 	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules+1 || k.byID["new"].Access != onlyAPI {
@@ -247,7 +247,7 @@ func TestRulesOfAnEarlierReleaseAreCompleted(t *testing.T) {
 		}
 	})
 
-	h.adopt()
+	h.adoptRunning()
 	h.wantRules("after the upgrade", map[string]Access{"a": onlyAPI, "b": onlyAPI})
 
 	h.reload(h.loseState)
@@ -260,7 +260,7 @@ func TestUnwrittenRulesDoNotApply(t *testing.T) {
 	for name, breaks := range map[string]func(*testHost) (mend func()){
 		"state file": (*testHost).broken,
 		"rules file": func(h *testHost) func() {
-			h.store.txData.kept.path = filepath.Join(h.stateFile(), "below a file")
+			h.store.txData.keptRules.path = filepath.Join(h.stateFile(), "below a file")
 			return func() {}
 		},
 	} {

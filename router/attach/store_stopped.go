@@ -14,8 +14,8 @@ const maxStoppedRecords = 256
 // stoppedRecords returns the records of stopped Docker containers. Each container gets all of its records or none.
 func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, others Foreign) (records []payload.NameKey) {
 	for _, a := range tx.stoppedByRank(displaced) {
-		omitted := func(n attachedName) bool { return others.has(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
-		names := slices.DeleteFunc(a.serviceNames(domain), omitted)
+		omitted := func(n attachedName) bool { return others.contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
+		names := slices.DeleteFunc(a.namesWhileStopped(domain), omitted)
 		// Such a container never fits, and must not hide the others.
 		if len(names) > maxStoppedRecords {
 			continue
@@ -58,7 +58,7 @@ func (tx *storeTx) stoppedByRank(displaced []*attachment) (stopped []*attachment
 func (tx *storeTx) hasLostNetwork(a *attachment, addr netip.Addr) bool {
 	return slices.ContainsFunc(a.Networks, func(e endpoint) bool {
 		w := tx.networks[e.Network]
-		exists := w.live() && w.Subnet.Contains(addr)
+		exists := w.isLive() && w.Subnet.Contains(addr)
 		return e.Addr == addr && !exists
 	})
 }

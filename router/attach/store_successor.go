@@ -14,16 +14,16 @@ import (
 // releasedAddr is an address that a container has released, and that no other workload has had since. It reserves
 // nothing: once the hold has ended, any container may get the address.
 type releasedAddr struct {
-	addr netip.Prefix
-	by   containerName
+	addr       netip.Prefix
+	releasedBy containerName
 }
 
-// maxReleased limits storeTx.released. The oldest address is forgotten first.
+// maxReleased limits storeTx.releasedAddrs. The oldest address is forgotten first.
 const maxReleased = 1024
 
-// noteInspected records what a container's successor depends on. Renaming a stopped container changes nothing, because
+// recordInspection records what a container's successor depends on. Renaming a stopped container changes nothing, because
 // some tools do that to make room for its successor.
-func (tx *storeTx) noteInspected(c docker.Container) {
+func (tx *storeTx) recordInspection(c docker.Container) {
 	a := tx.attached[c.ID]
 	if a == nil {
 		return
@@ -31,7 +31,7 @@ func (tx *storeTx) noteInspected(c docker.Container) {
 
 	name := a.ranAs
 	if c.Running || name.name == "" {
-		name = nameOf(c.Name, c.Labels)
+		name = containerNameOf(c.Name, c.Labels)
 	}
 	var staticOn []string
 	for _, n := range c.Networks {
@@ -41,7 +41,7 @@ func (tx *storeTx) noteInspected(c docker.Container) {
 	}
 
 	if !a.inspected || name != a.ranAs || !slices.Equal(staticOn, a.staticOn) {
-		tx.mark(a, func(a *attachment) { a.inspected, a.ranAs, a.staticOn = true, name, staticOn })
+		tx.editInMemory(a, func(a *attachment) { a.inspected, a.ranAs, a.staticOn = true, name, staticOn })
 	}
 }
 
@@ -58,22 +58,22 @@ func isHeritable(a *attachment, addr netip.Addr) bool {
 	return !slices.Contains(a.Claimed, addr)
 }
 
-// noteReleased records that a container has lost an address.
-func (tx *storeTx) noteReleased(was *attachment, addr netip.Prefix) {
+// recordRelease records that a container has lost an address.
+func (tx *storeTx) recordRelease(was *attachment, addr netip.Prefix) {
 	if !isHeritable(was, addr.Addr()) {
 		return
 	}
-	tx.released = append(tx.released, releasedAddr{addr, was.ranAs})
-	if len(tx.released) > maxReleased {
-		tx.released = slices.Delete(tx.released, 0, 1)
+	tx.releasedAddrs = append(tx.releasedAddrs, releasedAddr{addr, was.ranAs})
+	if len(tx.releasedAddrs) > maxReleased {
+		tx.releasedAddrs = slices.Delete(tx.releasedAddrs, 0, 1)
 	}
 }
 
-// noteReused forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that a
+// forgetReleases forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that a
 // successor gets the address even if its first start fails.
-func (tx *storeTx) noteReused(a *attachment) {
+func (tx *storeTx) forgetReleases(a *attachment) {
 	if !isDockerReservation(a.Key) {
-		tx.released = slices.DeleteFunc(tx.released, func(r releasedAddr) bool {
+		tx.releasedAddrs = slices.DeleteFunc(tx.releasedAddrs, func(r releasedAddr) bool {
 			return hasAddr(a.Addrs, r.addr.Addr())
 		})
 	}

@@ -21,7 +21,7 @@ const minSubnetBits = 8
 
 // obtainChecked claims or allocates an address, unless its subnet fails checkSubnet.
 func obtainChecked(ctx context.Context, cs *Containers, key string, arg ipam.AddrArg) (ipam.Allocation, bool, error) {
-	space := cs.o.Space
+	space := cs.opts.Space
 	if err := cs.store.checkSubnet(cmp.Or(arg.Prefix, space.DefaultSubnet()), space.Range()); err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -87,8 +87,8 @@ func unusableNotices(cs *Containers) (out []report.Notice) {
 		out = append(out, report.Notice{
 			Code: report.NoticeAddressLost,
 			Message: fmt.Sprintf("the address %v of %s is disconnected, because its subnet %v",
-				alloc.Addr, a.holder(), host.CheckRoute(alloc.Addr.Masked())),
-			Hint: unusableHint(&cs.o, a, alloc.Addr),
+				alloc.Addr, a.holderName(), host.CheckRoute(alloc.Addr.Masked())),
+			Hint: unusableHint(&cs.opts, a, alloc.Addr),
 		})
 	}
 	return out
@@ -101,7 +101,7 @@ func unusableHint(o *Options, a *attachment, p netip.Prefix) string {
 		return fmt.Sprintf("remove the setting that requested it, as in: weft hide ip:%v", p)
 	case a.isReservation():
 		alloc := ipam.Allocation{Container: a.Key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())}
-		return a.relocation(networks.Misplaced{Address: networks.Address{Allocation: alloc}}, o.Domain, o.RunDir)
+		return a.relocationHint(networks.Misplaced{Address: networks.Address{Allocation: alloc}}, o.Domain, o.RunDir)
 	}
-	return fmt.Sprintf("weft detach ip:%v %s", p, a.argument())
+	return fmt.Sprintf("weft detach ip:%v %s", p, a.commandArg())
 }

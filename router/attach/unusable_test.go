@@ -9,7 +9,7 @@ import (
 
 func TestOversizedSubnets(t *testing.T) {
 	h := joined(t)
-	h.stored(&attachment{Key: heldPrefix + "old", Addrs: []netip.Prefix{pfx("20.0.0.1/7"), pfx("192.168.1.1/2")}})
+	h.stored(&attachment{Key: reservationPrefix + "old", Addrs: []netip.Prefix{pfx("20.0.0.1/7"), pfx("192.168.1.1/2")}})
 
 	for addr, accepted := range map[string]bool{
 		"10.32.1.5/2":   false,

@@ -32,7 +32,7 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	for _, mtu := range []int{1400, 1300, 1350} {
 		links := Links{MTU: mtu}
 		// The lock stands for an operation in progress.
-		unlock, _ := h.ops.Try(c1)
+		unlock, _ := h.keyLocks.Try(c1)
 		for range 2 {
 			if errs := h.Wire(links); len(errs) > 0 {
 				t.Error(errs)
@@ -61,12 +61,12 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 	bridge := netip.MustParseAddr("172.17.0.1")
 	var cs Containers
-	cs.links.Store(&Links{Servers: []netip.Addr{host.Gateway, bridge}})
+	cs.linkSettings.Store(&Links{Servers: []netip.Addr{host.Gateway, bridge}})
 	for _, c := range []struct {
 		servers []netip.Addr
 		want    int
 	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.Gateway}, 1}, {[]netip.Addr{}, 0}} {
-		if got := cs.port(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
+		if got := cs.desiredPort(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
 			t.Errorf("with the DNS servers %v, the port has %v, want %d of them", c.servers, got, c.want)
 		}
 	}
@@ -92,7 +92,7 @@ func TestRemoveExitRoutes(t *testing.T) {
 			}
 			h.stored(&a)
 			exit := []host.PortRoute{{Prefix: host.Internet, Source: addr.Addr()}}
-			if _, err := h.o.Host.Attach(host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.Addrs, Routes: exit}); err != nil {
+			if _, err := h.opts.Host.Attach(host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.Addrs, Routes: exit}); err != nil {
 				t.Fatal(err)
 			}
 

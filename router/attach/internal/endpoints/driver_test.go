@@ -101,13 +101,13 @@ func (d *driver) take(container string, ep Endpoint) error {
 		d.lists[from] = slices.DeleteFunc(d.lists[from], func(o Endpoint) bool { return o.Addr == ep.Addr })
 	}
 	if !d.alive[container] {
-		Begin(d.lists[container])
+		LeaveAll(d.lists[container])
 		d.alive[container] = true
 	}
 	list, unused := Enter(d.lists[container], ep)
 	d.lists[container] = list
 	d.owners[ep.Addr] = container
-	d.ledger.Taken(ep.ID)
+	d.ledger.MarkJoined(ep.ID)
 	if unused.IsValid() {
 		d.giveUp(unused)
 	}
@@ -165,7 +165,7 @@ func (d *driver) unreserve(addr netip.Addr) {
 
 // wait lets every overdue lease expire.
 func (d *driver) wait() {
-	d.now = d.now.Add(2 * Limit)
+	d.now = d.now.Add(2 * CallTimeout)
 	for _, addr := range d.ledger.Expire(d.now) {
 		d.unreserve(addr)
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Limit is how long Docker may take between two calls for one endpoint. After that the next call counts as lost.
-const Limit = 2 * time.Minute
+// CallTimeout is how long Docker may take between two calls for one endpoint. After that the next call counts as lost.
+const CallTimeout = 2 * time.Minute
 
 // phase is how far Docker has got with a lease.
 type phase int
@@ -24,14 +24,16 @@ const (
 
 // lease is Docker's hold on an address, from RequestAddress to ReleaseAddress.
 type lease struct {
-	Endpoint // only its address before CreateEndpoint
-	phase    phase
-	since    time.Time // when it entered the phase
-	offered  string    // the container whose interface Docker is moving
+	Endpoint   // only its address before CreateEndpoint
+	phase      phase
+	phaseStart time.Time // when it entered the phase
+	offeredTo  string    // the container whose interface Docker is moving
 }
 
-// pending reports whether the address is on its way to a container.
-func (s *lease) pending() bool { return s.phase == granted || s.phase == created || s.phase == joining }
+// isPending reports whether the address is on its way to a container.
+func (s *lease) isPending() bool {
+	return s.phase == granted || s.phase == created || s.phase == joining
+}
 
 // Ledger tracks the addresses that Docker holds. The zero value is empty. It is not stored: after a restart, call
 // [Ledger.Recover] for each reserved address, and [Ledger.Create] and [Ledger.Join] for each unfinished join.
@@ -39,46 +41,46 @@ func (s *lease) pending() bool { return s.phase == granted || s.phase == created
 // While [Ledger.Pending] holds for an address, the caller must keep it allocated, if necessary in a reservation. It
 // must free such a reservation when [Ledger.Release] or [Ledger.Expire] says so.
 type Ledger struct {
-	leases   []*lease     // oldest first
-	released []netip.Addr // the latest releases, newest last
+	leases         []*lease     // oldest first
+	recentReleases []netip.Addr // the latest releases, newest last
 }
 
-// maxReleased limits Ledger.released, which only breaks ties.
+// maxReleased limits Ledger.recentReleases, which only breaks ties.
 const maxReleased = 1024
 
 // ErrContended means that Docker has given an address to two endpoints, which is possible if the router has restarted
 // between two requests.
 var ErrContended = errors.New("another endpoint has the address")
 
-func (l *Ledger) find(is func(*lease) bool) *lease {
+func (l *Ledger) findLease(is func(*lease) bool) *lease {
 	if i := slices.IndexFunc(l.leases, is); i >= 0 {
 		return l.leases[i]
 	}
 	return nil
 }
 
-// at returns the oldest lease on addr in the first of the phases that has one, or nil.
-func (l *Ledger) at(addr netip.Addr, phases ...phase) *lease {
+// leaseOn returns the oldest lease on addr in the first of the phases that has one, or nil.
+func (l *Ledger) leaseOn(addr netip.Addr, phases ...phase) *lease {
 	for _, p := range phases {
-		if s := l.find(func(s *lease) bool { return s.Addr == addr && s.phase == p }); s != nil {
+		if s := l.findLease(func(s *lease) bool { return s.Addr == addr && s.phase == p }); s != nil {
 			return s
 		}
 	}
 	return nil
 }
 
-// withID returns the lease of an endpoint, or nil.
-func (l *Ledger) withID(id string) *lease {
-	return l.find(func(s *lease) bool { return id != "" && s.ID == id })
+// leaseOf returns the lease of an endpoint, or nil.
+func (l *Ledger) leaseOf(id string) *lease {
+	return l.findLease(func(s *lease) bool { return id != "" && s.ID == id })
 }
 
-func (l *Ledger) add(addr netip.Addr, p phase, now time.Time) *lease {
-	s := &lease{Endpoint: Endpoint{Addr: addr}, phase: p, since: now}
+func (l *Ledger) addLease(addr netip.Addr, p phase, now time.Time) *lease {
+	s := &lease{Endpoint: Endpoint{Addr: addr}, phase: p, phaseStart: now}
 	l.leases = append(l.leases, s)
 	return s
 }
 
-func (l *Ledger) remove(s *lease) {
+func (l *Ledger) removeLease(s *lease) {
 	l.leases = slices.DeleteFunc(l.leases, func(other *lease) bool { return other == s })
 }
 
@@ -87,28 +89,28 @@ func (l *Ledger) Len() int { return len(l.leases) }
 
 // Pending reports whether Docker has obtained addr for a container that does not have it yet.
 func (l *Ledger) Pending(addr netip.Addr) bool {
-	return l.find(func(s *lease) bool { return s.Addr == addr && s.pending() }) != nil
+	return l.findLease(func(s *lease) bool { return s.Addr == addr && s.isPending() }) != nil
 }
 
 // Grant records that Docker is about to get an address. It is idempotent.
 func (l *Ledger) Grant(addr netip.Addr, now time.Time) {
-	s := l.at(addr, granted, orphaned)
+	s := l.leaseOn(addr, granted, orphaned)
 	if s == nil {
-		s = l.add(addr, granted, now)
+		s = l.addLease(addr, granted, now)
 	}
 	s.phase = granted
-	s.since = now
+	s.phaseStart = now
 }
 
 // Recover records an address that an earlier router reserved for Docker.
-func (l *Ledger) Recover(addr netip.Addr, now time.Time) { l.add(addr, orphaned, now) }
+func (l *Ledger) Recover(addr netip.Addr, now time.Time) { l.addLease(addr, orphaned, now) }
 
 // Available returns the kept addresses that a request can get now. It modifies kept.
 func (l *Ledger) Available(r Request, kept []Kept) []Kept {
 	guessing := r.Name == "" && !r.Wanted.IsValid()
 	return slices.DeleteFunc(kept, func(k Kept) bool {
 		// Docker releases a container's addresses before it starts it again.
-		exiting := l.at(k.Addr, joined, deleted) != nil
+		exiting := l.leaseOn(k.Addr, joined, deleted) != nil
 		return l.Pending(k.Addr) || (guessing && exiting)
 	})
 }
@@ -125,7 +127,7 @@ func (l *Ledger) Lend(r Request, matched []Kept, now time.Time) (netip.Addr, boo
 		if k.Static {
 			return -2
 		}
-		return slices.Index(l.released, k.Addr)
+		return slices.Index(l.recentReleases, k.Addr)
 	}
 	best := slices.MaxFunc(matched, func(a, b Kept) int { return rank(a) - rank(b) })
 	l.Grant(best.Addr, now)
@@ -135,27 +137,27 @@ func (l *Ledger) Lend(r Request, matched []Kept, now time.Time) (netip.Addr, boo
 // Create binds a granted address to an endpoint. It is idempotent, and accepts an address that an earlier router has
 // granted. Errors: ErrContended.
 func (l *Ledger) Create(ep Endpoint, now time.Time) error {
-	s := l.withID(ep.ID)
+	s := l.leaseOf(ep.ID)
 	if s == nil {
-		s = l.at(ep.Addr, granted, orphaned)
-	} else if stale := l.at(ep.Addr, granted); stale != nil && !s.pending() {
+		s = l.leaseOn(ep.Addr, granted, orphaned)
+	} else if stale := l.leaseOn(ep.Addr, granted); stale != nil && !s.isPending() {
 		// weft has obtained the address again, to repeat the endpoint's calls itself.
-		l.remove(stale)
+		l.removeLease(stale)
 	}
 	if s == nil {
-		if l.at(ep.Addr, created, joining, joined) != nil {
+		if l.leaseOn(ep.Addr, created, joining, joined) != nil {
 			return ErrContended
 		}
-		s = l.add(ep.Addr, created, now)
+		s = l.addLease(ep.Addr, created, now)
 	}
 
-	*s = lease{Endpoint: ep, phase: created, since: now}
+	*s = lease{Endpoint: ep, phase: created, phaseStart: now}
 	return nil
 }
 
 // Endpoint returns an endpoint that was created and has not joined yet, or the zero value.
 func (l *Ledger) Endpoint(id string) Endpoint {
-	if s := l.withID(id); s != nil && s.pending() {
+	if s := l.leaseOf(id); s != nil && s.isPending() {
 		return s.Endpoint
 	}
 	return Endpoint{}
@@ -163,7 +165,7 @@ func (l *Ledger) Endpoint(id string) Endpoint {
 
 // Join begins to connect an endpoint, and returns it. The lease no longer expires. Join may be repeated.
 func (l *Ledger) Join(id string) (Endpoint, bool) {
-	s := l.withID(id)
+	s := l.leaseOf(id)
 	if s == nil || s.phase == deleted {
 		return Endpoint{}, false
 	}
@@ -175,30 +177,30 @@ func (l *Ledger) Join(id string) (Endpoint, bool) {
 
 // GiveUp ends a join that has failed, so that the lease expires if Docker never deletes the endpoint.
 func (l *Ledger) GiveUp(id string, now time.Time) {
-	if s := l.withID(id); s != nil && s.phase == joining {
+	if s := l.leaseOf(id); s != nil && s.phase == joining {
 		s.phase = created
-		s.since = now
+		s.phaseStart = now
 	}
 }
 
-// Taken records that the endpoint's container has the address.
-func (l *Ledger) Taken(id string) {
-	if s := l.withID(id); s != nil && s.pending() {
+// MarkJoined records that the endpoint's container has the address.
+func (l *Ledger) MarkJoined(id string) {
+	if s := l.leaseOf(id); s != nil && s.isPending() {
 		s.phase = joined
 	}
 }
 
 // Offer records the container into which Docker is moving the endpoint's interface. An empty container ends the move.
 func (l *Ledger) Offer(id, container string) {
-	if s := l.withID(id); s != nil {
-		s.offered = container
+	if s := l.leaseOf(id); s != nil {
+		s.offeredTo = container
 	}
 }
 
 // Offered returns the container of the latest Offer.
 func (l *Ledger) Offered(id string) (container string) {
-	if s := l.withID(id); s != nil {
-		return s.offered
+	if s := l.leaseOf(id); s != nil {
+		return s.offeredTo
 	}
 	return ""
 }
@@ -206,32 +208,32 @@ func (l *Ledger) Offered(id string) (container string) {
 // Delete records that Docker has deleted an endpoint, and will release its address. stored is that address according to
 // the caller's state, if it has the endpoint. Delete is idempotent.
 func (l *Ledger) Delete(id string, stored netip.Addr, now time.Time) {
-	s := l.withID(id)
+	s := l.leaseOf(id)
 	// The endpoint joined under an earlier router.
 	if s == nil && stored.IsValid() {
-		s = l.add(stored, deleted, now)
+		s = l.addLease(stored, deleted, now)
 		s.ID = id
 	}
 	if s != nil {
-		*s = lease{Endpoint: s.Endpoint, phase: deleted, since: now}
+		*s = lease{Endpoint: s.Endpoint, phase: deleted, phaseStart: now}
 	}
 }
 
 // Abandon forgets an endpoint that has not joined, and for which Docker will make no call.
 func (l *Ledger) Abandon(id string) {
-	if s := l.withID(id); s != nil && s.pending() {
-		l.remove(s)
+	if s := l.leaseOf(id); s != nil && s.isPending() {
+		l.removeLease(s)
 	}
 }
 
 // Release ends the lease of a deleted endpoint, or else one for which Docker has created none. unused reports that a
 // reservation of the address must be freed.
 func (l *Ledger) Release(addr netip.Addr) (unused bool) {
-	l.remove(l.at(addr, deleted, granted, orphaned))
-	l.released = slices.DeleteFunc(l.released, func(a netip.Addr) bool { return a == addr })
-	l.released = append(l.released, addr)
-	if len(l.released) > maxReleased {
-		l.released = slices.Delete(l.released, 0, 1)
+	l.removeLease(l.leaseOn(addr, deleted, granted, orphaned))
+	l.recentReleases = slices.DeleteFunc(l.recentReleases, func(a netip.Addr) bool { return a == addr })
+	l.recentReleases = append(l.recentReleases, addr)
+	if len(l.recentReleases) > maxReleased {
+		l.recentReleases = slices.Delete(l.recentReleases, 0, 1)
 	}
 	return !l.Pending(addr)
 }
@@ -242,7 +244,7 @@ func (l *Ledger) DockerLost() {
 	l.leases = slices.DeleteFunc(l.leases, func(s *lease) bool { return s.phase == joined })
 	for _, s := range l.leases {
 		if s.phase == granted || s.phase == deleted {
-			*s = lease{Endpoint: Endpoint{Addr: s.Addr}, phase: orphaned, since: s.since}
+			*s = lease{Endpoint: Endpoint{Addr: s.Addr}, phase: orphaned, phaseStart: s.phaseStart}
 		}
 	}
 }
@@ -251,7 +253,7 @@ func (l *Ledger) DockerLost() {
 // freed.
 func (l *Ledger) Expire(now time.Time) (unused []netip.Addr) {
 	l.leases = slices.DeleteFunc(l.leases, func(s *lease) bool {
-		overdue := s.phase != joining && s.phase != joined && now.Sub(s.since) > Limit
+		overdue := s.phase != joining && s.phase != joined && now.Sub(s.phaseStart) > CallTimeout
 		if overdue {
 			unused = append(unused, s.Addr)
 		}

@@ -15,13 +15,13 @@ func TestJoinExpiresOnlyAfterFailure(t *testing.T) {
 	}
 
 	l.Join(e.ID)
-	now = now.Add(2 * Limit)
+	now = now.Add(2 * CallTimeout)
 	if got := l.Expire(now); len(got) > 0 {
 		t.Errorf("%v expired during the join", got)
 	}
 
 	l.GiveUp(e.ID, now)
-	if got := l.Expire(now.Add(2 * Limit)); !slices.Equal(got, statics[:1]) {
+	if got := l.Expire(now.Add(2 * CallTimeout)); !slices.Equal(got, statics[:1]) {
 		t.Errorf("%v expired after the failure, want %v", got, e.Addr)
 	}
 }
