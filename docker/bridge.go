@@ -17,24 +17,26 @@ import (
 // It prefers the interface's address to the gateway that Docker reports, because Docker 20.10 reports none
 // between creating the bridge and its next restart.
 func (c *Client) BridgeAddr(ctx context.Context) (netip.Addr, error) {
-	var got netip.Addr
+	var addr netip.Addr
 	err := c.callAPI(ctx, func(api *engine) error {
 		resp, err := api.NetworkInspect(ctx, "bridge", client.NetworkInspectOptions{})
 		if err != nil || resp.Network.Driver != "bridge" {
 			return err
 		}
 
+		// The option holds the name of the bridge's interface, normally docker0.
 		link := resp.Network.Options["com.docker.network.bridge.name"]
 		for _, conf := range resp.Network.IPAM.Config {
-			got = linkAddr(link, conf.Subnet)
-			if got.IsValid() {
+			addr = linkAddr(link, conf.Subnet)
+			if addr.IsValid() {
 				return nil
 			}
 		}
 
+		// The interface is not visible or has no such address, so fall back to what Docker reports.
 		for _, conf := range resp.Network.IPAM.Config {
 			if conf.Gateway.Is4() {
-				got = conf.Gateway
+				addr = conf.Gateway
 				return nil
 			}
 		}
@@ -47,7 +49,7 @@ func (c *Client) BridgeAddr(ctx context.Context) (netip.Addr, error) {
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("inspect network bridge: %w", err)
 	}
-	return got, nil
+	return addr, nil
 }
 
 // linkAddr returns the IPv4 address in subnet of the named interface.

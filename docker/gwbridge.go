@@ -40,14 +40,15 @@ func (c *Client) BridgeDefaults(ctx context.Context) (options map[string]string,
 		}
 
 		// An interrupted call may have left its network behind.
-		left, err := api.NetworkInspect(ctx, defaultsProbe, client.NetworkInspectOptions{})
-		if err == nil && left.Network.ConfigOnly {
-			err = remove(left.Network.ID)
+		leftover, err := api.NetworkInspect(ctx, defaultsProbe, client.NetworkInspectOptions{})
+		if err == nil && leftover.Network.ConfigOnly {
+			err = remove(leftover.Network.ID)
 		}
 		if err != nil && !errdefs.IsNotFound(err) {
 			return err
 		}
 
+		// Docker adds its defaults to the options of the new network.
 		configOnly := client.NetworkCreateOptions{Driver: "bridge", ConfigOnly: true}
 		probe, err := api.NetworkCreate(ctx, defaultsProbe, configOnly)
 		if err != nil {
@@ -103,6 +104,7 @@ func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) err
 	maps.Copy(opts.Options, old.Options)
 
 	err := c.callAPI(ctx, func(api *engine) error {
+		// Both networks have the same name, interface and subnets, so the old one must be removed first.
 		if old.ID != "" {
 			n := old.network
 			opts.IPAM, opts.Labels = &n.IPAM, n.Labels
@@ -148,10 +150,12 @@ func (c *Client) GatewayUsers(
 	}
 
 	err = c.callAPI(ctx, func(api *engine) error {
+		// callAPI may run this function twice.
 		users = nil
 		running, err := api.ContainerList(ctx, client.ContainerListOptions{})
 		for _, s := range running.Items {
 			listed := listedContainer(s)
+			// Docker's list omits docker_gwbridge from a container's networks, so membership comes from the bridge.
 			if !slices.Contains(bridge.Members, s.ID) || !slices.ContainsFunc(listed.Endpoints, usesDriver) {
 				continue
 			}
@@ -161,6 +165,8 @@ func (c *Client) GatewayUsers(
 				Addr:      bridge.endpoints[s.ID].IPv4Address.Addr(),
 				Published: publishedPorts(s),
 			}
+
+			// Only an inspection shows whether the user has chosen the address of a published port.
 			if len(user.Published) > 0 {
 				r, err := api.ContainerInspect(ctx, s.ID, client.ContainerInspectOptions{})
 				if err != nil && !errdefs.IsNotFound(err) {
@@ -180,6 +186,7 @@ func (c *Client) GatewayUsers(
 	return users, nil
 }
 
+// publishedPorts returns GatewayUser.Published.
 func publishedPorts(s container.Summary) (out []string) {
 	for _, p := range s.Ports {
 		if p.PublicPort != 0 {
@@ -190,6 +197,7 @@ func publishedPorts(s container.Summary) (out []string) {
 	return slices.Compact(out)
 }
 
+// defaultedPorts returns GatewayUser.Defaulted.
 func defaultedPorts(in container.InspectResponse) (out []string) {
 	if in.NetworkSettings == nil || in.HostConfig == nil {
 		return nil
@@ -197,9 +205,12 @@ func defaultedPorts(in container.InspectResponse) (out []string) {
 
 	for port, bindings := range in.NetworkSettings.Ports {
 		for _, b := range bindings {
-			chosen := slices.ContainsFunc(in.HostConfig.PortBindings[port], func(asked network.PortBinding) bool {
-				anyPort := asked.HostPort == "" || asked.HostPort == "0" || strings.Contains(asked.HostPort, "-")
-				return asked.HostIP == b.HostIP && (anyPort || asked.HostPort == b.HostPort)
+			// NetworkSettings has the bindings in effect, and HostConfig those that -p has requested. A request without
+			// a host port, or with a range, lets Docker pick the port.
+			chosen := slices.ContainsFunc(in.HostConfig.PortBindings[port], func(requested network.PortBinding) bool {
+				anyPort := requested.HostPort == "" || requested.HostPort == "0" ||
+					strings.Contains(requested.HostPort, "-")
+				return requested.HostIP == b.HostIP && (anyPort || requested.HostPort == b.HostPort)
 			})
 			if !chosen && b.HostIP.IsValid() {
 				out = append(out, net.JoinHostPort(b.HostIP.String(), b.HostPort)+"/"+string(port.Proto()))

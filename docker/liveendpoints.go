@@ -36,6 +36,7 @@ func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err err
 		listed := listedContainer(s)
 		for _, e := range listed.Endpoints {
 			if listed.Running && e.Addr.IsValid() {
+				// ListedContainer omits the endpoint's ID, prefix length and MAC address.
 				settings := s.NetworkSettings.Networks[e.Network]
 				all = append(all, LiveEndpoint{
 					ID:        settings.EndpointID,

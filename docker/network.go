@@ -21,6 +21,7 @@ import (
 // MakeNetwork creates a network with driver as its network and IPAM driver, unless any network has that name.
 // It reports whether it created one. Errors: ErrUnavailable.
 func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet netip.Prefix) (made bool, err error) {
+	// Look the name up first, because older Docker releases accept a second network with the same name.
 	err = c.callAPI(ctx, func(api *engine) error {
 		_, err := api.NetworkInspect(ctx, name, client.NetworkInspectOptions{})
 		return err
@@ -57,6 +58,8 @@ func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (remove
 			return err
 		}
 
+		// Docker itself refuses the removal only for running containers. A stopped one could not start again without
+		// its network.
 		all, err := api.ContainerList(ctx, client.ContainerListOptions{All: true})
 		isUser := func(s container.Summary) bool { return usesNetwork(s, n.Network.ID) }
 		if err != nil || slices.ContainsFunc(all.Items, isUser) {
@@ -73,8 +76,8 @@ func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (remove
 	return removed, nil
 }
 
-// usesNetwork reports whether a container refers to a network by its ID. Until its first start, its endpoints have only a
-// name, and an ID that the user gave is only in its network mode.
+// usesNetwork reports whether a container refers to a network by its ID. Until its first start, its endpoints have only
+// a name, and an ID that the user gave is only in its network mode.
 func usesNetwork(s container.Summary, networkID string) bool {
 	if mode := s.HostConfig.NetworkMode; mode != "" && strings.HasPrefix(networkID, mode) {
 		return true
@@ -129,6 +132,8 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 				Project:       n.Labels[projectLabel],
 				Created:       n.Created,
 			}
+
+			// A dual-stack network has one IPAM entry for each address family.
 			for _, conf := range n.IPAM.Config {
 				if conf.Subnet.Addr().Is4() {
 					config.Subnet, config.Gateway, config.Range = conf.Subnet, conf.Gateway, conf.IPRange.Masked()

@@ -20,13 +20,16 @@ type requestedPool struct {
 	requestedAt time.Time
 }
 
+// add records a pool that Docker has requested, and drops the expired ones.
 func (c *pendingPools) add(pool Pool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.bySubnet == nil {
 		c.bySubnet = map[netip.Prefix]requestedPool{}
 	}
-	maps.DeleteFunc(c.bySubnet, func(_ netip.Prefix, r requestedPool) bool { return time.Since(r.requestedAt) > callTimeout })
+	maps.DeleteFunc(c.bySubnet, func(_ netip.Prefix, r requestedPool) bool {
+		return time.Since(r.requestedAt) > callTimeout
+	})
 	c.bySubnet[pool.Subnet] = requestedPool{pool, time.Now()}
 }
 

@@ -14,8 +14,8 @@
 //  2. In router/attach, add it to networkRecord (store_networks.go), and set it in Networks.AddNetwork. Docker does not
 //     repeat CreateNetwork, so the record goes to the state file and to its copy, NetworksFile. Older records lack the
 //     field, so its zero value must mean the earlier behavior.
-//  3. Set it in Networks.applyNetworkList too, which rebuilds records from Docker's list of networks, as after a lost state file.
-//     docker.NetworkConfig has all `-o` options, and needs a new field for any other.
+//  3. Set it in Networks.applyNetworkList too, which rebuilds records from Docker's list of networks, as after a lost
+//     state file. docker.NetworkConfig has all `-o` options, and needs a new field for any other.
 //  4. If it affects an interface, copy it to the endpoint in newEndpoint (driver_join.go), and apply it in wire.go.
 //
 // Each host has its own Docker network, so an option stays local unless package router/internal/networks announces it.
@@ -31,7 +31,8 @@
 //     Package router/internal/networks reserves an assigned subnet for the name once no host has the network.
 //   - The host keeps its address space in the subnet, and other hosts keep their networks of that name.
 //
-// If the router is down at the time, Networks.applyNetworkList retires the record when Docker's list no longer has the network.
+// If the router is down at the time, Networks.applyNetworkList retires the record when Docker's list no longer has the
+// network.
 //
 // # Constraints
 //

@@ -23,17 +23,17 @@ func (p Pool) String() string {
 
 // parsePool parses a pool ID.
 func parsePool(id string) (Pool, error) {
-	subnet, part, _ := strings.Cut(id, ",")
+	subnet, ipRange, _ := strings.Cut(id, ",")
 	if subnet == "" {
 		return Pool{}, errors.New("the request has no pool ID")
 	}
-	return newPool(subnet, part)
+	return newPool(subnet, ipRange)
 }
 
 // newPool parses the --subnet and --ip-range of `docker network create`. Both may be empty.
-func newPool(subnet, part string) (pool Pool, err error) {
+func newPool(subnet, ipRange string) (pool Pool, err error) {
 	if subnet == "" {
-		if part != "" {
+		if ipRange != "" {
 			return pool, errors.New("--ip-range requires --subnet")
 		}
 		return pool, nil
@@ -42,11 +42,11 @@ func newPool(subnet, part string) (pool Pool, err error) {
 	if pool.Subnet, err = parseSubnet(subnet); err != nil {
 		return Pool{}, fmt.Errorf("--subnet: %w", err)
 	}
-	if part == "" {
+	if ipRange == "" {
 		return pool, nil
 	}
 
-	if pool.Range, err = parseSubnet(part); err != nil {
+	if pool.Range, err = parseSubnet(ipRange); err != nil {
 		return Pool{}, fmt.Errorf("--ip-range: %w", err)
 	}
 	if pool.Range.Bits() < pool.Subnet.Bits() || !pool.Subnet.Contains(pool.Range.Addr()) {

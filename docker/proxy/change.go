@@ -49,30 +49,33 @@ func rewriteCreate(
 ) (rewrittenCreate, error) {
 	var req createRequest
 	// After an error, req has the fields that could be decoded.
-	unread := json.Unmarshal(body, &req)
-	cidrs, set := req.requestedCIDRs()
-	optedOut := cidrs == cidrNone || (opts.NoDefaultIPAlloc && !set)
+	decodeErr := json.Unmarshal(body, &req)
+	cidrs, cidrsSet := req.requestedCIDRs()
+	optedOut := cidrs == cidrNone || (opts.NoDefaultIPAlloc && !cidrsSet)
+	// A request for another network is forwarded even if it is malformed, and Docker judges it. An opt-out counts only
+	// if the whole request could be read.
 	switch {
 	case req.HostConfig.NetworkMode == "none" && cidrs != "" && cidrs != cidrNone:
-		return rewrittenCreate{}, errors.New("WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
-			"omit one of them")
-	case !req.wantsDefault(), unread == nil && optedOut:
+		return rewrittenCreate{}, errors.New(
+			"WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
+				"omit one of them")
+	case !req.wantsDefault(), decodeErr == nil && optedOut:
 		return rewrittenCreate{body: body}, nil
-	case unread != nil:
-		return rewrittenCreate{}, invalidRequest(unread)
+	case decodeErr != nil:
+		return rewrittenCreate{}, invalidRequest(decodeErr)
 	}
 
 	endpoints, err := networks(cidrs)
 	if err != nil {
 		return rewrittenCreate{}, err
 	}
-	all, err := req.withEndpoint(body, endpoints[0])
+	rewritten, err := req.withEndpoint(body, endpoints[0])
 	if err != nil {
 		return rewrittenCreate{}, invalidRequest(err)
 	}
 
-	warning := req.setNames(&all, name, opts)
-	return rewrittenCreate{encode(all), endpoints[1:], warning}, nil
+	warning := req.setNames(&rewritten, name, opts)
+	return rewrittenCreate{encode(rewritten), endpoints[1:], warning}, nil
 }
 
 func invalidRequest(err error) error {
@@ -109,10 +112,12 @@ func (q *createRequest) wantsDefault() bool {
 }
 
 // withEndpoint rewrites the request to use an endpoint, keeping its settings for the default network.
-func (q *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, error) {
-	all, err := parseObject(body)
-	host, hostErr := parseObject(all.get("HostConfig"))
-	networking, networkingErr := parseObject(all.get("NetworkingConfig"))
+func (req *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, error) {
+	// Descend to the settings of the default network. A missing level yields an empty object, and errors are reported
+	// together below.
+	root, err := parseObject(body)
+	host, hostErr := parseObject(root.get("HostConfig"))
+	networking, networkingErr := parseObject(root.get("NetworkingConfig"))
 	endpoints, endpointsErr := parseObject(networking.get("EndpointsConfig"))
 	if len(endpoints) > 1 {
 		endpointsErr = errors.New("it has settings for several default networks")
@@ -128,16 +133,17 @@ func (q *createRequest) withEndpoint(body []byte, endpoint Endpoint) (object, er
 	}
 
 	// Docker reads HostConfig.Links only for the default network.
-	if len(q.HostConfig.Links) > 0 {
-		settings.set("Links", q.HostConfig.Links)
+	if len(req.HostConfig.Links) > 0 {
+		settings.set("Links", req.HostConfig.Links)
 	}
 	if endpoint.Addr.IsValid() {
 		settings.set("IPAMConfig", map[string]string{"IPv4Address": endpoint.Addr.String()})
 	}
 
+	// Reassemble the request from the inside out, because set stores a copy.
 	host.set("NetworkMode", endpoint.Network)
 	networking.set("EndpointsConfig", map[string]object{endpoint.Network: settings})
-	all.set("HostConfig", host)
-	all.set("NetworkingConfig", networking)
-	return all, nil
+	root.set("HostConfig", host)
+	root.set("NetworkingConfig", networking)
+	return root, nil
 }

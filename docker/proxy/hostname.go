@@ -29,9 +29,13 @@ func (o Options) deriveHostname(name string, labels map[string]json.RawMessage) 
 	if o.HostnameMatch != nil && derived != "" {
 		derived = o.HostnameMatch.ReplaceAllString(derived, o.HostnameReplacement)
 	}
+
+	// The caller sets the domain separately.
 	derived = strings.TrimSuffix(derived, "."+o.Domain)
 
 	fits := len(derived)+1+len(o.Domain) <= maxHostname
+	// If the options have left the container's name unchanged, the user has asked for nothing, so an unsuitable name is
+	// no error.
 	switch {
 	case derived == name && fits && hostLabel.MatchString(name):
 		return name, nil
@@ -47,33 +51,36 @@ func (o Options) deriveHostname(name string, labels map[string]json.RawMessage) 
 }
 
 // setNames gives the container its hostname and weft's labels. The warning is for the client.
-func (q *createRequest) setNames(all *object, name string, opts Options) (warning error) {
-	label := func(key, value string) {
-		if q.Labels == nil {
-			q.Labels = map[string]json.RawMessage{}
+func (req *createRequest) setNames(root *object, name string, opts Options) (warning error) {
+	setLabel := func(key, value string) {
+		if req.Labels == nil {
+			req.Labels = map[string]json.RawMessage{}
 		}
-		q.Labels[key] = encode(value)
-		all.set("Labels", q.Labels)
+		req.Labels[key] = encode(value)
+		root.set("Labels", req.Labels)
 	}
 
 	if opts.WithoutDNSLabel != "" {
-		label(opts.WithoutDNSLabel, "true")
-		return nil
-	}
-	if opts.Domain == "" || q.Hostname != "" || q.Domainname != "" || q.HostConfig.UTSMode == "host" {
+		setLabel(opts.WithoutDNSLabel, "true")
 		return nil
 	}
 
-	hostname, warning := opts.deriveHostname(name, q.Labels)
+	// Keep a hostname that the user has chosen. A container in the host's UTS namespace cannot have its own.
+	if opts.Domain == "" || req.Hostname != "" || req.Domainname != "" || req.HostConfig.UTSMode == "host" {
+		return nil
+	}
+
+	hostname, warning := opts.deriveHostname(name, req.Labels)
 	if hostname == "" {
 		return warning
 	}
 
-	all.set("Hostname", hostname)
-	all.set("Domainname", opts.Domain)
-	// A derived hostname does not follow `docker rename`.
+	root.set("Hostname", hostname)
+	root.set("Domainname", opts.Domain)
+	// The label tells weft that the hostname only mirrors the container's name, so that the DNS name follows `docker
+	// rename`. A hostname that the options have derived does not follow it.
 	if hostname == name {
-		label(opts.HostnameLabel, hostname+"."+opts.Domain)
+		setLabel(opts.HostnameLabel, hostname+"."+opts.Domain)
 	}
 	return nil
 }

@@ -72,6 +72,7 @@ func (cs *connections) trackState(conn net.Conn, state http.ConnState) {
 			cs.open[conn] = admittedConn{release: release}
 		}
 	case ok && state == http.StateHijacked:
+		// The server forgets a hijacked connection, so releaseHijacked has to release it.
 		cs.open[conn] = admittedConn{release: a.release, hijacked: true}
 	case ok && state == http.StateClosed:
 		a.release()
@@ -92,10 +93,10 @@ func (cs *connections) releaseHijacked(conn net.Conn) {
 
 // rejectConn closes a new connection without blocking. A TLS client gets no explanation, which would
 // cost a handshake.
-func (cs *connections) rejectConn(conn net.Conn, why error) {
-	cs.logLimit.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", why) })
+func (cs *connections) rejectConn(conn net.Conn, reason error) {
+	cs.logLimit.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", reason) })
 	if _, encrypted := conn.(*tls.Conn); !encrypted {
-		body := encode(map[string]string{"message": "weft's Docker API proxy is busy: " + why.Error()})
+		body := encode(map[string]string{"message": "weft's Docker API proxy is busy: " + reason.Error()})
 		fmt.Fprintf(conn, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"+
 			"Content-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
 	}

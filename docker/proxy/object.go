@@ -26,7 +26,7 @@ func parseObject(text json.RawMessage) (obj object, err error) {
 	}
 
 	decoder := json.NewDecoder(bytes.NewReader(text))
-	if begin, err := decoder.Token(); err != nil || begin != json.Delim('{') {
+	if opening, err := decoder.Token(); err != nil || opening != json.Delim('{') {
 		return nil, errors.Join(err, errors.New("expected a JSON object"))
 	}
 
@@ -51,6 +51,7 @@ func parseObject(text json.RawMessage) (obj object, err error) {
 		obj = append(obj, f)
 	}
 
+	// Consume the closing brace, so that a truncated object is an error.
 	_, err = decoder.Token()
 	return obj, err
 }

@@ -17,6 +17,7 @@ import (
 func (p *Proxy) editResponse(
 	w http.ResponseWriter, r *http.Request, status int, edit func(id string, body *object) error,
 ) {
+	// Copy the reverse proxy, because the hook is for this request only.
 	proxy := p.passthrough
 	proxy.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != status {
@@ -35,6 +36,7 @@ func (p *Proxy) editResponse(
 			return err
 		}
 
+		// The body has changed, so replace its length and any chunked encoding.
 		text = append(encode(body), '\n')
 		res.Body, res.ContentLength, res.TransferEncoding = io.NopCloser(bytes.NewReader(text)), int64(len(text)), nil
 		res.Header.Set("Content-Length", strconv.Itoa(len(text)))
@@ -46,18 +48,19 @@ func (p *Proxy) editResponse(
 
 // finishCreate connects a new container to its further networks, since Docker before 25 accepts only
 // one at creation, and adds the proxy's warning to Docker's.
-func (p *Proxy) finishCreate(ctx context.Context, c rewrittenCreate, id string, body *object) error {
-	for _, e := range c.extraEndpoints {
+func (p *Proxy) finishCreate(ctx context.Context, rewritten rewrittenCreate, id string, body *object) error {
+	for _, e := range rewritten.extraEndpoints {
 		if err := p.opts.Backend.Connect(ctx, id, e); err != nil {
+			// The client gets an error and no ID, so it could not remove the container itself.
 			return errors.Join(err, p.opts.Backend.Remove(context.WithoutCancel(ctx), id))
 		}
 	}
 
-	if c.warning != nil {
+	if rewritten.warning != nil {
 		var warnings []string
 		// The field may be missing.
 		_ = json.Unmarshal(body.get("Warnings"), &warnings)
-		body.set("Warnings", append(warnings, c.warning.Error()))
+		body.set("Warnings", append(warnings, rewritten.warning.Error()))
 	}
 	return nil
 }
@@ -68,6 +71,7 @@ var inspectPath = regexp.MustCompile(`^(/v[0-9.]+)?/containers/.+/json$`)
 // bridge. Docker 29 omits these fields, so they are added.
 func (p *Proxy) rewriteInspect(id string, body *object) error {
 	addr, mac := p.opts.Interface(id)
+	// A container that is not on the mesh keeps Docker's values.
 	if !addr.IsValid() {
 		return nil
 	}

@@ -36,20 +36,21 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, w http.ResponseWriter) {
 	})
 }
 
-// tunnel connects to Docker, lets begin send what was already read from the client, and then copies
-// bytes in both directions until Docker closes the connection or ctx is canceled.
-func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(engine io.Writer) error) {
+// tunnel connects to Docker, lets sendFirst send what was already read from the client, and then copies bytes in both
+// directions until Docker closes the connection or ctx is canceled.
+func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, sendFirst func(engine io.Writer) error) {
 	engine, err := p.dialDocker(ctx)
 	if err != nil {
 		p.sendError(w, http.StatusBadGateway, err)
 		return
 	}
 	defer engine.Close()
-	if err := begin(engine); err != nil {
+	if err := sendFirst(engine); err != nil {
 		p.sendError(w, http.StatusBadGateway, err)
 		return
 	}
 
+	// From here on, the connection is no longer HTTP. buffered may already hold some of the client's input.
 	client, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		p.sendError(w, http.StatusBadGateway, err)
@@ -61,9 +62,9 @@ func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(en
 	}
 	defer context.AfterFunc(ctx, closeBoth)()
 
-	sent := make(chan struct{})
+	inputDone := make(chan struct{})
 	go func() {
-		defer close(sent)
+		defer close(inputDone)
 		// An error ends the input, as EOF does.
 		_, _ = io.Copy(engine, buffered.Reader)
 		closeWrite(engine)
@@ -71,8 +72,9 @@ func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(en
 
 	// A raw stream has no means to report an error.
 	_, _ = io.Copy(client, engine)
+	// Docker has finished. Closing the client's connection also ends the goroutine above.
 	closeBoth()
-	<-sent
+	<-inputDone
 }
 
 // closeWrite signals the end of the input and leaves the other direction open, if c can do that.

@@ -61,12 +61,14 @@ func (cs Examiner) testNames(
 	}
 	resolver.resolve(ctx, result)
 
+	// If the container's own name resolves, try a remote one too.
 	if result.Lookup == "" && result.Stalls == "" && len(peers) > 0 && peers[0].Remote && peers[0].FQDN != "" {
 		// Docker's own resolver cannot know the name of a container on another host.
 		result.FQDN = peers[0].FQDN
 		resolver.resolve(ctx, result)
 	}
 
+	// On a weft network, a container's resolv.conf names Docker's resolver first, unless something has rewritten it.
 	result.Rewritten = len(a.Networks) > 0 && servers[0].Addr() != dockerResolver
 }
 
@@ -86,14 +88,16 @@ func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) 
 // namespace has no such file, so weft's own server is tested.
 func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {
 	if !a.isDocker() {
-		own := cs.opts.Server()
+		weftServers := cs.opts.Server()
+		// Prefer the gateway address, unless the server listens only on specific other addresses.
 		gateway := netip.AddrPortFrom(host.Gateway, 53)
-		if len(own) == 0 || slices.Contains(own, gateway) || own[0].Addr().IsUnspecified() {
+		if len(weftServers) == 0 || slices.Contains(weftServers, gateway) || weftServers[0].Addr().IsUnspecified() {
 			return []netip.AddrPort{gateway}, nil
 		}
-		return own[:1], nil
+		return weftServers[:1], nil
 	}
 
+	// Without an inspection, take the PID from the stored namespace path.
 	pid := self.PID
 	if pid == 0 {
 		pid, _ = strconv.Atoi(strings.TrimSuffix(strings.TrimPrefix(a.NetNS, "/proc/"), "/ns/net"))
@@ -129,6 +133,7 @@ func (r stubResolver) resolve(ctx context.Context, result *doctor.Container) {
 	for _, server := range r.servers {
 		addrs, err := r.query(ctx, server, result.FQDN)
 		if err != nil {
+			// A timeout is reported even if a later server answers, because it delays every lookup.
 			if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
 				result.Stalls = server.Addr().String()
 			}
@@ -150,6 +155,8 @@ func (r stubResolver) resolve(ctx context.Context, result *doctor.Container) {
 		default:
 			return
 		}
+
+		// A wrong answer is final too, so the remaining servers are not tried.
 		break
 	}
 	result.Lookup = strings.Join(failures, ", and ")

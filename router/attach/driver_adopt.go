@@ -8,8 +8,8 @@ import (
 )
 
 // adoptEndpoints records the endpoints on weft networks that Docker lists for a running container, if the attachment
-// has their addresses. After a restore or the loss of the state file, adoptRunning recovers only those addresses, and Docker
-// calls the driver again only when the container stops. The container must be locked.
+// has their addresses. After a restore or the loss of the state file, adoptRunning recovers only those addresses, and
+// Docker calls the driver again only when the container stops. The container must be locked.
 func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 	a := n.store.get(ctr.ID)
 	if a == nil {
@@ -20,6 +20,7 @@ func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 	for _, listed := range ctr.Networks {
 		addr := listed.Addr.Addr()
 		record := n.store.network(listed.ID)
+		// Skip an endpoint that is already known or is joining now, and one that is not on a weft network.
 		recorded := slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.ID == listed.Endpoint })
 		joining := n.pendingEndpoint(listed.Endpoint).ID != ""
 		if recorded || joining || listed.Endpoint == "" || record.Name == "" || !hasAddr(a.Addrs, addr) {
@@ -40,6 +41,8 @@ func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 		if updated == nil {
 			updated = a.clone()
 		}
+
+		// The endpoint replaces whatever the state file had for its network or its address.
 		stale := func(old endpoint) bool { return old.Network == listed.ID || old.Addr == addr }
 		updated.Networks = append(slices.DeleteFunc(updated.Networks, stale), newEndpoint(ep, record))
 		updated.addAddr(a.prefixOf(addr), listed.Static)

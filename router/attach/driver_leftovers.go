@@ -44,6 +44,7 @@ func (n *Networks) releaseLeftovers(ctx context.Context) error {
 		return err
 	}
 
+	// Release an address only if Docker confirms that its network is gone.
 	for _, l := range leftovers {
 		exists := slices.ContainsFunc(listed, func(c docker.NetworkConfig) bool { return c.ID == l.networkID })
 		if exists || ctx.Err() != nil {
@@ -62,8 +63,8 @@ type leftover struct{ containerID, networkID string }
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
 // in use. A prune of the network "weft" therefore frees no static IP.
 func (n *Networks) findLeftovers() (found []leftover) {
-	usual := n.cs.opts.Space.DefaultSubnet()
-	if !usual.IsValid() || !n.EngineAnswers() {
+	defaultSubnet := n.cs.opts.Space.DefaultSubnet()
+	if !defaultSubnet.IsValid() || !n.EngineAnswers() {
 		return nil
 	}
 
@@ -72,7 +73,9 @@ func (n *Networks) findLeftovers() (found []leftover) {
 		for _, e := range a.Networks {
 			record, known := networks[e.Network]
 			removed := !known || !record.isLive()
-			inDefault := usual.Contains(e.Addr) && slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, usual.Bits()))
+			// The prefix length tells an address of the default subnet from one of a narrower subnet inside it.
+			inDefault := defaultSubnet.Contains(e.Addr) &&
+				slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, defaultSubnet.Bits()))
 			if removed && !inDefault && !a.running {
 				found = append(found, leftover{a.Key, e.Network})
 			}

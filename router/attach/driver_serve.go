@@ -13,8 +13,8 @@ type servedNamespace struct {
 	stop func()
 }
 
-// updateDNSServing calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those that
-// no longer do.
+// updateDNSServing calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those
+// that no longer do.
 func (n *Networks) updateDNSServing() {
 	cs := n.cs
 	if cs.opts.Serve == nil {
@@ -32,6 +32,7 @@ func (n *Networks) updateDNSServing() {
 		}
 	}
 
+	// Stop serving the containers that have left, and those that have restarted in a new namespace.
 	for key, s := range cs.servedDNS.byKey {
 		if a := wanted[key]; a == nil || a.NSID != s.nsid {
 			s.stop()
@@ -39,6 +40,7 @@ func (n *Networks) updateDNSServing() {
 		}
 	}
 
+	// Start serving the others, unless they have just exited.
 	for key, a := range wanted {
 		if _, ok := cs.servedDNS.byKey[key]; ok || !isNamespaceAlive(a) {
 			continue

@@ -65,6 +65,7 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 
 	var lines strings.Builder
 	cs.store.with(func(tx *storeTx) {
+		// The ID may be that of a reservation, or the key of an attached container.
 		for _, key := range []string{reservationPrefix + q.Path("id"), q.Path("id")} {
 			a := tx.attached[key]
 			if a == nil {
@@ -86,6 +87,7 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 // FreeIP releases one or all addresses of an ID: DELETE /ip/{id}[/{ip}[/{plen}]].
 func (cs *Containers) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 	var ip netip.Addr
+	// The prefix length is validated, but selects nothing. Without an address, ip stays invalid, which means all.
 	switch s := q.Path("ip"); {
 	case q.Path("plen") != "":
 		p, err := pathPrefix(q)

@@ -30,6 +30,7 @@ func (s *sideTable) load(file *statefile.File, bucket string) error {
 	s.file, s.bucket, s.byKey = file, bucket, map[string]*attachment{}
 	for key, b := range stored {
 		a := &attachment{transient: transient{storedJSON: b}}
+		// Keep the key of a corrupt entry, so that it can still be replaced or removed.
 		if json.Unmarshal(b, a) != nil || a.Key != key {
 			a = &attachment{Key: key, transient: transient{storedJSON: b}}
 		}
@@ -56,9 +57,9 @@ func (s *sideTable) set(key string, a *attachment) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	had := s.byKey[key]
+	previous := s.byKey[key]
 	if a == nil {
-		if had == nil {
+		if previous == nil {
 			return nil
 		}
 		if err = s.file.Apply(s.bucket, nil, []string{key}); err == nil {
@@ -70,7 +71,9 @@ func (s *sideTable) set(key string, a *attachment) (err error) {
 	if a.storedJSON, err = json.Marshal(a); err != nil {
 		return fmt.Errorf("encode attachment %s: %w", shortKey(key), err)
 	}
-	if had != nil && bytes.Equal(had.storedJSON, a.storedJSON) {
+
+	// Most inspections change nothing, and need no write.
+	if previous != nil && bytes.Equal(previous.storedJSON, a.storedJSON) {
 		return nil
 	}
 	if err = s.file.Apply(s.bucket, map[string][]byte{key: a.storedJSON}, nil); err == nil {

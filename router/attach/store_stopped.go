@@ -12,9 +12,9 @@ import (
 const maxStoppedRecords = 256
 
 // stoppedRecords returns the records of stopped Docker containers. Each container gets all of its records or none.
-func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, others Foreign) (records []payload.NameKey) {
+func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, foreign Foreign) (records []payload.NameKey) {
 	for _, a := range tx.stoppedByRank(displaced) {
-		omitted := func(n attachedName) bool { return others.contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
+		omitted := func(n attachedName) bool { return foreign.contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
 		names := slices.DeleteFunc(a.namesWhileStopped(domain), omitted)
 		// Such a container never fits, and must not hide the others.
 		if len(names) > maxStoppedRecords {
@@ -37,7 +37,8 @@ func (tx *storeTx) stoppedByRank(displaced []*attachment) (stopped []*attachment
 	hasCopy := map[string]bool{}
 	for _, a := range displaced {
 		hasCopy[a.Key] = true
-		if now := tx.attached[a.Key]; now == nil || !now.running {
+		// A container that runs again keeps its copy until the next inspection.
+		if current := tx.attached[a.Key]; current == nil || !current.running {
 			stopped = append(stopped, a)
 		}
 	}
@@ -57,8 +58,8 @@ func (tx *storeTx) stoppedByRank(displaced []*attachment) (stopped []*attachment
 // belong to another network by now.
 func (tx *storeTx) hasLostNetwork(a *attachment, addr netip.Addr) bool {
 	return slices.ContainsFunc(a.Networks, func(e endpoint) bool {
-		w := tx.networks[e.Network]
-		exists := w.isLive() && w.Subnet.Contains(addr)
+		record := tx.networks[e.Network]
+		exists := record.isLive() && record.Subnet.Contains(addr)
 		return e.Addr == addr && !exists
 	})
 }

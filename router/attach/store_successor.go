@@ -21,8 +21,8 @@ type releasedAddr struct {
 // maxReleased limits storeTx.releasedAddrs. The oldest address is forgotten first.
 const maxReleased = 1024
 
-// recordInspection records what a container's successor depends on. Renaming a stopped container changes nothing, because
-// some tools do that to make room for its successor.
+// recordInspection records what a container's successor depends on. Renaming a stopped container changes nothing,
+// because some tools do that to make room for its successor.
 func (tx *storeTx) recordInspection(c docker.Container) {
 	a := tx.attached[c.ID]
 	if a == nil {
@@ -40,6 +40,7 @@ func (tx *storeTx) recordInspection(c docker.Container) {
 		}
 	}
 
+	// Replacing an attachment invalidates the caches that refer to it, so do that only after a change.
 	if !a.inspected || name != a.ranAs || !slices.Equal(staticOn, a.staticOn) {
 		tx.editInMemory(a, func(a *attachment) { a.inspected, a.ranAs, a.staticOn = true, name, staticOn })
 	}
@@ -69,8 +70,8 @@ func (tx *storeTx) recordRelease(was *attachment, addr netip.Prefix) {
 	}
 }
 
-// forgetReleases forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that a
-// successor gets the address even if its first start fails.
+// forgetReleases forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that
+// a successor gets the address even if its first start fails.
 func (tx *storeTx) forgetReleases(a *attachment) {
 	if !isDockerReservation(a.Key) {
 		tx.releasedAddrs = slices.DeleteFunc(tx.releasedAddrs, func(r releasedAddr) bool {

@@ -28,9 +28,9 @@ func obtainChecked(ctx context.Context, cs *Containers, key string, arg ipam.Add
 	return space.Obtain(ctx, key, arg)
 }
 
-// checkSubnet returns an error if workloads must not get addresses in the subnet of p. whole is the mesh's range. An
-// invalid p, such as a default subnet that is not known yet, and an IPv6 one are left to the allocator.
-func (s *store) checkSubnet(p, whole netip.Prefix) error {
+// checkSubnet returns an error if workloads must not get addresses in the subnet of p. An invalid p, such as a default
+// subnet that is not known yet, and an IPv6 one are left to the allocator.
+func (s *store) checkSubnet(p, meshRange netip.Prefix) error {
 	if !p.Addr().Is4() {
 		return nil
 	}
@@ -40,7 +40,9 @@ func (s *store) checkSubnet(p, whole netip.Prefix) error {
 	if err := host.CheckRoute(subnet); err != nil {
 		return api.BadRequest(tip, "cannot use %v: the subnet %v %v", p, subnet, err)
 	}
-	if p.Bits() < minSubnetBits && !prefixes.Contains(whole, subnet) && !s.usesSubnet(subnet) {
+
+	// A subnet that this host already uses stays usable, however large it is.
+	if p.Bits() < minSubnetBits && !prefixes.Contains(meshRange, subnet) && !s.usesSubnet(subnet) {
 		return api.BadRequest(tip, "cannot use %v: a subnet larger than /%d must be inside the mesh's range",
 			p, minSubnetBits)
 	}
@@ -49,8 +51,8 @@ func (s *store) checkSubnet(p, whole netip.Prefix) error {
 
 // usesSubnet reports whether a Docker network or an attachment of this host has that subnet.
 func (s *store) usesSubnet(subnet netip.Prefix) bool {
-	for _, w := range s.allNetworks() {
-		if w.Subnet == subnet {
+	for _, record := range s.allNetworks() {
+		if record.Subnet == subnet {
 			return true
 		}
 	}

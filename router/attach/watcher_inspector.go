@@ -22,6 +22,8 @@ func (l *inspector) schedule(key string, inspect func()) {
 	if l.repeatDue == nil {
 		l.repeatDue, l.slots = map[string]bool{}, make(chan struct{}, maxInspections)
 	}
+
+	// The call in progress may already have read the container's state, so it must run once more.
 	if _, running := l.repeatDue[key]; running {
 		l.repeatDue[key] = true
 		return

@@ -107,6 +107,7 @@ func (l *Ledger) Recover(addr netip.Addr, now time.Time) { l.addLease(addr, orph
 
 // Available returns the kept addresses that a request can get now. It modifies kept.
 func (l *Ledger) Available(r Request, kept []Kept) []Kept {
+	// Without a name or an address, the request could be for any container.
 	guessing := r.Name == "" && !r.Wanted.IsValid()
 	return slices.DeleteFunc(kept, func(k Kept) bool {
 		// Docker releases a container's addresses before it starts it again.
@@ -123,6 +124,7 @@ func (l *Ledger) Lend(r Request, matched []Kept, now time.Time) (netip.Addr, boo
 		return netip.Addr{}, false
 	}
 
+	// Index returns -1 for an address that is not among the recent releases, so static addresses rank below those too.
 	rank := func(k Kept) int {
 		if k.Static {
 			return -2
@@ -144,6 +146,8 @@ func (l *Ledger) Create(ep Endpoint, now time.Time) error {
 		// weft has obtained the address again, to repeat the endpoint's calls itself.
 		l.removeLease(stale)
 	}
+
+	// The ledger has no grant, because an earlier router made it, or the lease has expired.
 	if s == nil {
 		if l.leaseOn(ep.Addr, created, joining, joined) != nil {
 			return ErrContended
@@ -253,11 +257,14 @@ func (l *Ledger) DockerLost() {
 // freed.
 func (l *Ledger) Expire(now time.Time) (unused []netip.Addr) {
 	l.leases = slices.DeleteFunc(l.leases, func(s *lease) bool {
+		// A join in progress is ended by the caller. After it, Docker owes no call until the container leaves.
 		overdue := s.phase != joining && s.phase != joined && now.Sub(s.phaseStart) > CallTimeout
 		if overdue {
 			unused = append(unused, s.Addr)
 		}
 		return overdue
 	})
+
+	// Another lease may still need the same address.
 	return slices.DeleteFunc(unused, l.Pending)
 }
