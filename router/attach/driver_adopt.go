@@ -20,10 +20,12 @@ func (n *Networks) adoptEndpoints(ctr docker.Container) error {
 	for _, listed := range ctr.Networks {
 		addr := listed.Addr.Addr()
 		record := n.store.network(listed.ID)
-		// Skip an endpoint that is already known or is joining now, and one that is not on a weft network.
+		// Only the networks of weft's driver have a record.
+		onWeft := listed.Endpoint != "" && record.Name != ""
 		recorded := slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.ID == listed.Endpoint })
 		joining := n.pendingEndpoint(listed.Endpoint).ID != ""
-		if recorded || joining || listed.Endpoint == "" || record.Name == "" || !hasAddr(a.Addrs, addr) {
+		isMissing := onWeft && !recorded && !joining
+		if !isMissing || !hasAddr(a.Addrs, addr) {
 			continue
 		}
 
