@@ -91,12 +91,15 @@ func (q *query) parse(packet []byte) bool {
 	// The additional record must be an OPT record of version 0 that fills the rest of the packet. It has the root name,
 	// the type, the client's UDP size, the extended RCODE, the version, the flags and the length of its options.
 	opt := packet[off:]
-	if len(opt) < optLen {
+	if len(opt) < optLen || opt[0] != 0 || binary.BigEndian.Uint16(opt[1:]) != miekg.TypeOPT {
 		return false
 	}
-	isVersion0OPT := opt[0] == 0 && binary.BigEndian.Uint16(opt[1:]) == miekg.TypeOPT && opt[5]|opt[6] == 0
+	extendedRcode, version := opt[5], opt[6]
+	if extendedRcode|version != 0 {
+		return false
+	}
 	optionsLen := int(binary.BigEndian.Uint16(opt[9:]))
-	if !isVersion0OPT || len(opt) != optLen+optionsLen || !optionsAreFramed(opt[optLen:]) {
+	if len(opt) != optLen+optionsLen || !optionsAreFramed(opt[optLen:]) {
 		return false
 	}
 
