@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/mesh/secret"
 	"weft/router"
 )
 
@@ -27,5 +28,26 @@ func TestAmbiguousPasswords(t *testing.T) {
 		if err != nil || sent.Password != o.Password || !strings.Contains(said.String(), want) {
 			t.Errorf("%q is %q in the foreground and %q in the background (%v); said was %s", text, o.Password, sent.Password, err, &said)
 		}
+	}
+}
+
+// Some letters have another length in lower case, which must not shift the start of the token.
+func TestTokenAfterText(t *testing.T) {
+	token := secret.Token{Secret: secret.New()}.Encode()
+	for name, text := range map[string]string{
+		"command":               "weft launch " + token,
+		"upper case":            "WEFT LAUNCH " + strings.ToUpper(token),
+		"shorter in lower case": "# İzmir ve İstanbul\n" + token,
+		"longer in lower case":  "# Ⱥ\n" + token,
+	} {
+		t.Run(name, func(t *testing.T) {
+			var opts router.Options
+			if err := new(app).useToken(text, new(peerArgs), &opts); err != nil {
+				t.Fatal(err)
+			}
+			if !strings.EqualFold(opts.Token, token) {
+				t.Errorf("the token is %q", opts.Token)
+			}
+		})
 	}
 }
