@@ -2,9 +2,11 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
+	"weft/internal/routerclient"
 	"weft/router"
 )
 
@@ -18,10 +20,17 @@ weft has set aside, as reported by weft status and the log. FILE is kept, and so
 the previous state file, under another name. The router must be stopped.`,
 		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7; weft launch --resume",
 		Args:    args(1, 1, "one file"),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.needRoot("restore"); err != nil {
 				return err
 			}
+			// Restore itself refuses to work beside a router that has this run directory.
+			if !fileExists(routerclient.Socket(a.runDir)) {
+				if err := a.checkStateUnused(cmd.Context(), filepath.Dir(args[0])); err != nil {
+					return err
+				}
+			}
+
 			whole, err := router.Restore(a.runDir, args[0])
 			if err != nil {
 				return err

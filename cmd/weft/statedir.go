@@ -2,7 +2,15 @@ package main
 
 import (
 	"context"
+	"errors"
+	"os"
 	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"weft/internal/wait"
+	"weft/router/statefile"
 )
 
 // checkStateDir fails if the user has named a state directory other than that of the running router.
@@ -17,6 +25,32 @@ func (a *app) checkStateDir(ctx context.Context, stateDir string) error {
 	}
 	return fail("to act on that router, omit --state-dir and WEFT_STATE_DIR",
 		"the running router uses the state directory %s, not %s", running.StateDir, stateDir)
+}
+
+// checkStateUnused fails if a router has the state file open. Call it after finding no router in the run directory:
+// with a wrong --run-dir, the lock on that file is what still reveals one.
+func (a *app) checkStateUnused(ctx context.Context, stateDir string) error {
+	file, err := os.Open(filepath.Join(stateDir, statefile.Name))
+	if err != nil {
+		// A missing or unreadable state file must not prevent a cleanup.
+		return nil
+	}
+	defer file.Close()
+
+	// A router that was just killed may release this lock a moment after its socket.
+	lockCtx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for range wait.Poll(lockCtx, lockPoll) {
+		if err := unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB); !errors.Is(err, unix.EWOULDBLOCK) {
+			return nil
+		}
+	}
+
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return fail("give the --run-dir that the router was launched with; if that was deleted, end the router's process",
+		"no router listens in %s, but another process has %s open", a.runDir, file.Name())
 }
 
 // sameDir reports whether dir is the router's directory, which may have been deleted.
