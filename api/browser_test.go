@@ -11,7 +11,7 @@ import (
 
 // Other websites must not embed a response, and names in the web UI must not load or run anything.
 func TestBrowserProtections(t *testing.T) {
-	_, reads := handlers(routes(), newMetrics(nil), slog.New(slog.DiscardHandler))
+	_, reads := newHandlers(routes(), newMetrics(nil), slog.New(slog.DiscardHandler))
 
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/both", nil))
@@ -32,7 +32,7 @@ func TestBrowserProtections(t *testing.T) {
 func TestOnlyGETIsReadOnly(t *testing.T) {
 	change := func(context.Context, *Request) (any, error) { return nil, nil }
 	marked := []Route{{Method: "POST", Path: "/change", Read: true, Handle: change}}
-	_, reads := handlers(marked, newMetrics(nil), slog.New(slog.DiscardHandler))
+	_, reads := newHandlers(marked, newMetrics(nil), slog.New(slog.DiscardHandler))
 
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "http://localhost/change", nil))

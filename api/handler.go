@@ -27,8 +27,8 @@ type errorBody struct {
 	Code  ErrorCode `json:"code,omitempty"`
 }
 
-// serve runs one handler, writes its result, and returns the HTTP status.
-func serve(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) int {
+// serveHandler runs one handler, writes its result, and returns the HTTP status.
+func serveHandler(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) int {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Content-Security-Policy", contentPolicy)
@@ -37,13 +37,13 @@ func serve(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) 
 	body, err := readBody(w, r)
 	var result any
 	if err == nil {
-		result, err = call(h, &Request{r: r, body: body}, log)
+		result, err = callHandler(h, &Request{httpRequest: r, body: body}, log)
 	}
 	if stream, ok := result.(Stream); ok && err == nil {
 		return serveStream(stream, w, r)
 	}
 
-	code, contentType, out := encode(result, err)
+	code, contentType, out := encodeResult(result, err)
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	if contentType != "" {
 		w.Header().Set("Content-Type", contentType)
@@ -79,21 +79,21 @@ func serveStream(stream Stream, w http.ResponseWriter, r *http.Request) int {
 	return http.StatusOK
 }
 
-// call runs the handler and converts a panic into an error, so that a bug in one route cannot take down DNS and
+// callHandler runs the handler and converts a panic into an error, so that a bug in one route cannot take down DNS and
 // IPAM.
-func call(h Handler, r *Request, log *slog.Logger) (result any, err error) {
+func callHandler(h Handler, r *Request, log *slog.Logger) (result any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			log.Error("operation panicked", "method", r.r.Method, "path", r.r.URL.Path,
+			log.Error("operation panicked", "method", r.httpRequest.Method, "path", r.httpRequest.URL.Path,
 				"err", fmt.Sprint(p), "stack", string(debug.Stack()))
 			result, err = nil, &Error{
 				Tip: "this is a bug in weft; the router's log has the details",
-				Err: fmt.Errorf("%s %s: internal error", r.r.Method, r.r.URL.Path),
+				Err: fmt.Errorf("%s %s: internal error", r.httpRequest.Method, r.httpRequest.URL.Path),
 			}
 		}
 	}()
 
-	return h(r.r.Context(), r)
+	return h(r.httpRequest.Context(), r)
 }
 
 // errStopping is the response to a request that was canceled by the router's shutdown.
@@ -104,8 +104,8 @@ var errStopping = &Error{
 	Reason: CodeStopping,
 }
 
-// encode converts a handler's result into a response.
-func encode(result any, err error) (code int, contentType string, body []byte) {
+// encodeResult converts a handler's result into a response.
+func encodeResult(result any, err error) (code int, contentType string, body []byte) {
 	// If the client canceled the request, it does not read the response, so only a shutdown needs one.
 	if errors.Is(err, context.Canceled) {
 		err = errStopping

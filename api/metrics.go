@@ -19,38 +19,38 @@ type Sample struct {
 
 // metrics is a server's private Prometheus registry.
 type metrics struct {
-	registry *prometheus.Registry
-	requests *prometheus.CounterVec
+	registry     *prometheus.Registry
+	requestCount *prometheus.CounterVec
 }
 
 // newMetrics registers the process metrics and, unless it is nil, samples, which is called at each scrape.
 func newMetrics(samples func() []Sample) *metrics {
 	m := &metrics{
 		registry: prometheus.NewRegistry(),
-		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+		requestCount: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "weft_api_requests_total",
 			Help: "Requests answered, by operation and HTTP status.",
 		}, []string{"operation", "code"}),
 	}
 
-	m.registry.MustRegister(m.requests, collectors.NewGoCollector(),
+	m.registry.MustRegister(m.requestCount, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	if samples != nil {
-		m.registry.MustRegister(sampler(samples))
+		m.registry.MustRegister(sampleCollector(samples))
 	}
 	return m
 }
 
-func (m *metrics) handler() http.Handler {
+func (m *metrics) scrapeHandler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
 }
 
-// sampler is an unchecked collector, because its metrics are only known at scrape time.
-type sampler func() []Sample
+// sampleCollector is an unchecked collector, because its metrics are only known at scrape time.
+type sampleCollector func() []Sample
 
-func (sampler) Describe(chan<- *prometheus.Desc) {}
+func (sampleCollector) Describe(chan<- *prometheus.Desc) {}
 
-func (s sampler) Collect(out chan<- prometheus.Metric) {
+func (s sampleCollector) Collect(out chan<- prometheus.Metric) {
 	for _, sample := range s() {
 		kind := prometheus.GaugeValue
 		if sample.Counter {

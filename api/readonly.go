@@ -19,29 +19,29 @@ const maxAddressFile = 128
 // addressFile returns the path of the file that holds the address of the read-only routes while they are served.
 func addressFile(socket string) string { return filepath.Join(filepath.Dir(socket), "http-addr") }
 
-// announceReads tells all local users that l serves the read-only routes.
-func (s *Server) announceReads(l net.Listener) {
-	path := addressFile(s.o.Socket)
+// writeAddressFile tells all local users that l serves the read-only routes.
+func (s *Server) writeAddressFile(l net.Listener) {
+	path := addressFile(s.opts.Socket)
 	err := os.WriteFile(path, []byte(l.Addr().String()+"\n"), 0o644)
 	if err == nil {
 		// The file must be readable whatever the umask is.
 		err = os.Chmod(path, 0o644)
 	}
 	if err != nil {
-		s.o.Log.Warn("cannot publish the read-only address, so weft status needs root", "err", err)
+		s.opts.Log.Warn("cannot publish the read-only address, so weft status needs root", "err", err)
 	}
 }
 
-// withdrawReads removes the address file, which may be that of a router that crashed. Only the owner of the socket may
+// removeAddressFile removes the address file, which may be that of a router that crashed. Only the owner of the socket may
 // call it.
-func (s *Server) withdrawReads() {
-	if err := os.Remove(addressFile(s.o.Socket)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.o.Log.Warn("cannot withdraw the read-only address", "err", err)
+func (s *Server) removeAddressFile() {
+	if err := os.Remove(addressFile(s.opts.Socket)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.opts.Log.Warn("cannot withdraw the read-only address", "err", err)
 	}
 }
 
-// readsAddress returns the loopback address that the router has announced, if any.
-func readsAddress(socket string) (addr string, ok bool) {
+// readAddressFile returns the loopback address that the router has announced, if any.
+func readAddressFile(socket string) (addr string, ok bool) {
 	f, err := os.Open(addressFile(socket))
 	if err != nil {
 		return "", false
@@ -62,7 +62,7 @@ func (c *Client) Read(ctx context.Context, path string, out any) error {
 		return err
 	}
 
-	addr, ok := readsAddress(c.socket)
+	addr, ok := readAddressFile(c.address)
 	if !ok {
 		return &Error{
 			Tip: "other users need the router's --http-addr, which is disabled or unavailable",

@@ -15,7 +15,7 @@ import (
 // deniedClient is the client of a user who may not open the socket. File modes would not stop root.
 func deniedClient(socket string) *Client {
 	c := NewClient(socket)
-	c.http.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) {
+	c.httpClient.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) {
 		return nil, syscall.EACCES
 	}
 	return c
@@ -39,7 +39,7 @@ func TestReadWithoutTheSocket(t *testing.T) {
 		}
 	})
 
-	if addr, ok := readsAddress(socket); ok {
+	if addr, ok := readAddressFile(socket); ok {
 		t.Errorf("%s is still announced after the server has stopped", addr)
 	}
 }
@@ -72,7 +72,7 @@ func TestAddressFileNamesOnlyLoopback(t *testing.T) {
 		if err := os.WriteFile(addressFile(socket), []byte(content), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if _, got := readsAddress(socket); got != want {
+		if _, got := readAddressFile(socket); got != want {
 			t.Errorf("%q is accepted = %t, want %t", content, got, want)
 		}
 	}

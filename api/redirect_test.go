@@ -17,7 +17,7 @@ func TestChangesAreNotRedirected(t *testing.T) {
 		{Method: "DELETE", Path: "/peer/{id}", Handle: none},
 		{Method: "GET", Path: "/status", Read: true, Handle: none},
 	}
-	all, _ := handlers(routes, newMetrics(nil), slog.New(slog.DiscardHandler))
+	all, _ := newHandlers(routes, newMetrics(nil), slog.New(slog.DiscardHandler))
 
 	for request, want := range map[string]int{
 		"DELETE /peer/.":       http.StatusNotFound,

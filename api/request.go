@@ -15,18 +15,18 @@ const MaxBody = 1 << 20
 
 // Request is an HTTP request as passed to a [Handler].
 type Request struct {
-	r    *http.Request
-	body []byte
+	httpRequest *http.Request
+	body        []byte
 }
 
 // Path returns the value of a {wildcard} of the route's path, unescaped.
-func (r *Request) Path(name string) string { return r.r.PathValue(name) }
+func (r *Request) Path(name string) string { return r.httpRequest.PathValue(name) }
 
 // Query returns the first value of a query parameter, or "".
-func (r *Request) Query(name string) string { return r.r.URL.Query().Get(name) }
+func (r *Request) Query(name string) string { return r.httpRequest.URL.Query().Get(name) }
 
 // QueryAll returns all values of a query parameter, in order.
-func (r *Request) QueryAll(name string) []string { return r.r.URL.Query()[name] }
+func (r *Request) QueryAll(name string) []string { return r.httpRequest.URL.Query()[name] }
 
 // JSON decodes the request body into into. It rejects an empty body, trailing data and unknown fields, so that a
 // misspelled option is not silently ignored. Its errors have status 400.
@@ -51,7 +51,7 @@ func (r *Request) JSON(into any) error {
 
 // WantsJSON reports whether the caller's Accept header names application/json.
 func (r *Request) WantsJSON() bool {
-	return strings.Contains(strings.Join(r.r.Header.Values("Accept"), ","), "application/json")
+	return strings.Contains(strings.Join(r.httpRequest.Header.Values("Accept"), ","), "application/json")
 }
 
 // readBody reads the entire body before the handler runs. net/http detects a disconnect only after the body has

@@ -34,7 +34,7 @@ func FuzzRequest(f *testing.F) {
 		}
 		return r.Query("fqdn"), nil
 	}
-	all, reads := handlers([]Route{
+	all, reads := newHandlers([]Route{
 		{"POST", "/connect", false, op},
 		{"PUT", "/name/{container}/{ip}", false, read},
 		{"GET", "/name/{container}/{ip}", true, read},

@@ -336,7 +336,7 @@ func TestProfilesRequireTheSocket(t *testing.T) {
 		t.Errorf("goroutine profile over the socket = %.80q, %v; want a profile", text, err)
 	}
 
-	_, reads := handlers(nil, newMetrics(nil), nil)
+	_, reads := newHandlers(nil, newMetrics(nil), nil)
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/debug/pprof/goroutine?debug=1", nil))
 	if w.Code != http.StatusNotFound {

@@ -132,7 +132,7 @@ func TestProcessWait(t *testing.T) {
 	defer self.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if self.fd < 0 {
+	if self.pidfd < 0 {
 		t.Fatal("this process was not found")
 	}
 	if err := self.Wait(ctx); !errors.Is(err, context.Canceled) {

@@ -42,7 +42,7 @@ func TestStalledBodyIsClosed(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for listener, h := range map[string]http.Handler{"metrics": s.metrics.handler(), "read-only": s.reads, "socket": s.all} {
+	for listener, h := range map[string]http.Handler{"metrics": s.metrics.scrapeHandler(), "read-only": s.readOnlyHandler, "socket": s.socketHandler} {
 		for _, line := range []string{"GET /metrics", "GET /empty", "POST /unknown", "OPTIONS *"} {
 			for _, body := range []string{"Content-Length: 9", "Transfer-Encoding: chunked"} {
 				if _, err := readUntilClosed(t, s, h, line+" HTTP/1.1\r\nHost: localhost\r\n"+body+"\r\n\r\n"); err != nil {
@@ -62,7 +62,7 @@ func TestOperationOutlastsReadTimeout(t *testing.T) {
 	}
 
 	for _, rest := range []string{"\r\n", "Content-Length: 2\r\n\r\n{}", "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"} {
-		got, err := readUntilClosed(t, s, s.all, "POST /block HTTP/1.1\r\nHost: localhost\r\n"+rest)
+		got, err := readUntilClosed(t, s, s.socketHandler, "POST /block HTTP/1.1\r\nHost: localhost\r\n"+rest)
 		if !strings.Contains(got, "finished") {
 			t.Errorf("%q: got %q and the error %v", rest, got, err)
 		}

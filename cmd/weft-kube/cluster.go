@@ -33,9 +33,9 @@ const (
 // cluster implements [kube.Cluster] with client-go's REST client. It declares the few fields that it uses, because
 // the generated clientset would double the size of the image.
 type cluster struct {
-	client                 *rest.RESTClient
-	streams                *rest.RESTClient // without a timeout, for watches
-	namespace, pod, podUID string
+	client                     *rest.RESTClient
+	streamClient               *rest.RESTClient // without a timeout, for watches
+	namespace, podName, podUID string
 }
 
 func newCluster() (*cluster, error) {
@@ -67,8 +67,8 @@ func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, e
 	return &cluster{client, streams, getenv("POD_NAMESPACE"), getenv("POD_NAME"), getenv("POD_UID")}, nil
 }
 
-// call sends a request, with in as its body and the response decoded into out, unless they are nil.
-func call(ctx context.Context, what string, req *rest.Request, in, out any) error {
+// callAPI sends a request, with in as its body and the response decoded into out, unless they are nil.
+func callAPI(ctx context.Context, what string, req *rest.Request, in, out any) error {
 	if in != nil {
 		body, err := json.Marshal(in)
 		if err != nil {
@@ -95,9 +95,9 @@ func call(ctx context.Context, what string, req *rest.Request, in, out any) erro
 	return nil
 }
 
-// get implements [kube.Getter].
-func (c *cluster) get(ctx context.Context, path string, query url.Values) (io.ReadCloser, error) {
-	req := c.streams.Get().AbsPath(path)
+// openStream implements [kube.Getter].
+func (c *cluster) openStream(ctx context.Context, path string, query url.Values) (io.ReadCloser, error) {
+	req := c.streamClient.Get().AbsPath(path)
 	for name := range query {
 		req = req.Param(name, query.Get(name))
 	}
@@ -124,7 +124,7 @@ type nodeObject struct {
 	}
 }
 
-func (o nodeObject) node() kube.Node {
+func (o nodeObject) toNode() kube.Node {
 	node := kube.Node{Name: o.Metadata.Name, Created: o.Metadata.CreationTimestamp.Time}
 	for _, c := range o.Status.Conditions {
 		if c.Type == "Ready" {
@@ -145,13 +145,13 @@ func (o nodeObject) node() kube.Node {
 
 func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
 	var list struct{ Items []nodeObject }
-	if err := call(ctx, "list Nodes", c.client.Get().Resource("nodes"), nil, &list); err != nil {
+	if err := callAPI(ctx, "list Nodes", c.client.Get().Resource("nodes"), nil, &list); err != nil {
 		return nil, err
 	}
 
 	nodes := make([]kube.Node, len(list.Items))
 	for i, o := range list.Items {
-		nodes[i] = o.node()
+		nodes[i] = o.toNode()
 	}
 	return nodes, nil
 }
@@ -162,7 +162,7 @@ func (c *cluster) Secret(ctx context.Context) (kube.Secret, error) {
 		Data     map[string][]byte
 	}
 	req := c.client.Get().Namespace(c.namespace).Resource("secrets").Name(secretName)
-	if err := call(ctx, "read the Secret", req, nil, &object); err != nil {
+	if err := callAPI(ctx, "read the Secret", req, nil, &object); err != nil {
 		return kube.Secret{}, err
 	}
 
@@ -199,13 +199,13 @@ func (c *cluster) SetSecret(ctx context.Context, secret kube.Secret) error {
 
 	patch := map[string]any{"metadata": map[string]string{"resourceVersion": secret.Version}, "data": data}
 	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("secrets").Name(secretName)
-	return call(ctx, "update the Secret", req, patch, nil)
+	return callAPI(ctx, "update the Secret", req, patch, nil)
 }
 
 func (c *cluster) Roster(ctx context.Context) (kube.Roster, error) {
 	var object struct{ Data map[string]string }
 	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	if err := call(ctx, "read the ConfigMap", req, nil, &object); err != nil {
+	if err := callAPI(ctx, "read the ConfigMap", req, nil, &object); err != nil {
 		return nil, err
 	}
 
@@ -226,7 +226,7 @@ func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 	}
 
 	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return call(ctx, "update the ConfigMap", req, map[string]any{"data": data}, nil)
+	return callAPI(ctx, "update the ConfigMap", req, map[string]any{"data": data}, nil)
 }
 
 // policyAnnotation marks the roster of an installation that enforces network policies by default.
@@ -235,14 +235,14 @@ const policyAnnotation = "weft/network-policy"
 func (c *cluster) EnforcesPolicy(ctx context.Context) (bool, error) {
 	var object struct{ Metadata metav1.ObjectMeta }
 	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	err := call(ctx, "read the ConfigMap", req, nil, &object)
+	err := callAPI(ctx, "read the ConfigMap", req, nil, &object)
 	return object.Metadata.Annotations[policyAnnotation] == "enforce", err
 }
 
 func (c *cluster) SetEnforcesPolicy(ctx context.Context) error {
 	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{policyAnnotation: "enforce"}}}
 	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return call(ctx, "update the ConfigMap", req, patch, nil)
+	return callAPI(ctx, "update the ConfigMap", req, patch, nil)
 }
 
 func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
@@ -252,7 +252,7 @@ func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 		}
 	}
 	req := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
-	if err := call(ctx, "list ServiceCIDRs", req, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
+	if err := callAPI(ctx, "list ServiceCIDRs", req, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
 		return nil, err
 	}
 
@@ -266,12 +266,12 @@ func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 func (c *cluster) Warn(ctx context.Context, reason, message string) error {
 	now := metav1.Now()
 	event := map[string]any{
-		"metadata": map[string]string{"generateName": c.pod + "."},
+		"metadata": map[string]string{"generateName": c.podName + "."},
 		"involvedObject": map[string]string{
 			"apiVersion": "v1",
 			"kind":       "Pod",
 			"namespace":  c.namespace,
-			"name":       c.pod,
+			"name":       c.podName,
 			"uid":        c.podUID,
 		},
 		"type":           "Warning",
@@ -284,5 +284,5 @@ func (c *cluster) Warn(ctx context.Context, reason, message string) error {
 	}
 
 	req := c.client.Post().Namespace(c.namespace).Resource("events").SetHeader("Content-Type", "application/json")
-	return call(ctx, "record an Event", req, event, nil)
+	return callAPI(ctx, "record an Event", req, event, nil)
 }

@@ -74,23 +74,23 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	opts.Cluster, opts.Get = c, c.get
+	opts.Cluster, opts.Get = c, c.openStream
 
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("locate the weft executable: %w", err)
 	}
 	super := &supervisor{
-		weft:     filepath.Join(filepath.Dir(self), "weft"),
-		stateDir: cmp.Or(os.Getenv("WEFT_STATE_DIR"), defaultStateDir),
-		runDir:   opts.RunDir,
-		binDir:   os.Getenv("WEFT_CNI_BIN_DIR"),
-		confDir:  os.Getenv("WEFT_CNI_CONF_DIR"),
-		prepared: make(chan struct{}),
+		weftPath:      filepath.Join(filepath.Dir(self), "weft"),
+		stateDir:      cmp.Or(os.Getenv("WEFT_STATE_DIR"), defaultStateDir),
+		runDir:        opts.RunDir,
+		binDir:        os.Getenv("WEFT_CNI_BIN_DIR"),
+		confDir:       os.Getenv("WEFT_CNI_CONF_DIR"),
+		firstPrepared: make(chan struct{}),
 	}
 
 	opts.Router = routerclient.New(opts.RunDir)
-	opts.InstallCNI, opts.ExamineCNI, opts.ProxyConfig = super.installCNI, super.examineCNI, proxyConfig
+	opts.InstallCNI, opts.ExamineCNI, opts.ProxyConfig = super.installCNI, super.examineCNI, fetchProxyConfig
 	opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
 	opts.Reporter = kube.NewReporter(opts.Node, opts.Cluster, opts.Log)
 
@@ -99,7 +99,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	go func() {
-		<-super.prepared
+		<-super.firstPrepared
 		enforcer.Run(ctx)
 	}()
 
@@ -107,7 +107,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("serve the readiness probe: %w", err)
 	}
-	server := serveProbe(listener, probe(&super.agent), opts.Log)
+	server := serveProbe(listener, readinessHandler(&super.agent), opts.Log)
 	defer server.Close()
 
 	return super.run(ctx, opts)
@@ -172,7 +172,7 @@ func readOptions(getenv func(string) string) (kube.Options, error) {
 	return opts, nil
 }
 
-func probe(agent *atomic.Pointer[kube.Agent]) http.HandlerFunc {
+func readinessHandler(agent *atomic.Pointer[kube.Agent]) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if a := agent.Load(); a == nil || !a.Ready() {
 			http.Error(w, "not ready: see the pod's log", http.StatusServiceUnavailable)

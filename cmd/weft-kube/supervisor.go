@@ -22,11 +22,11 @@ const restartDelay = time.Second
 // supervisor runs the router as a child process. The userspace WireGuard device dies with the container, so a crashed
 // router is restarted here and not by the kubelet.
 type supervisor struct {
-	weft            string // path of the executable
+	weftPath        string // path of the executable
 	stateDir        string
 	runDir          string
 	binDir, confDir string                     // for the CNI plugin; empty: the runtime's
-	prepared        chan struct{}              // closed when the first launch has its token
+	firstPrepared   chan struct{}              // closed when the first launch has its token
 	agent           atomic.Pointer[kube.Agent] // of the running router; nil between launches
 }
 
@@ -40,7 +40,7 @@ func (s *supervisor) run(ctx context.Context, opts kube.Options) error {
 			joined = true
 			return install(ctx)
 		}
-		err := s.launch(ctx, kube.New(opts))
+		err := s.launchOnce(ctx, kube.New(opts))
 		if ctx.Err() != nil || !joined {
 			return err
 		}
@@ -52,8 +52,8 @@ func (s *supervisor) run(ctx context.Context, opts kube.Options) error {
 	}
 }
 
-// launch runs the router once, with its agent, and returns why it exited.
-func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
+// launchOnce runs the router once, with its agent, and returns why it exited.
+func (s *supervisor) launchOnce(ctx context.Context, agent *kube.Agent) error {
 	_, err := os.Stat(filepath.Join(s.stateDir, "token"))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -64,14 +64,14 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	}
 
 	select {
-	case <-s.prepared:
+	case <-s.firstPrepared:
 	default:
-		close(s.prepared)
+		close(s.firstPrepared)
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	router := s.command(ctx, "launch", "--foreground", "--node")
+	router := s.weftCommand(ctx, "launch", "--foreground", "--node")
 	if token != "" {
 		router.Args = append(router.Args, "--token-file", "-")
 		router.Stdin = strings.NewReader(token)
@@ -95,9 +95,9 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	return context.Cause(ctx)
 }
 
-// command prepares a weft command that writes to the pod's log, and gets SIGTERM when ctx is done.
-func (s *supervisor) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, s.weft, args...)
+// weftCommand prepares a weft command that writes to the pod's log, and gets SIGTERM when ctx is done.
+func (s *supervisor) weftCommand(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, s.weftPath, args...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 20 * time.Second

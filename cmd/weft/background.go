@@ -18,11 +18,11 @@ import (
 // launchFD is the background router's end of the socket pair for the launch handshake.
 const launchFD = 3
 
-// giveUpTimeout is how long a router may take to exit after its launch was interrupted.
-const giveUpTimeout = 15 * time.Second
+// abortTimeout is how long a router may take to exit after its launch was interrupted.
+const abortTimeout = 15 * time.Second
 
-// background starts the router in a new process and session, and returns once it is ready.
-func (a *app) background(ctx context.Context, config settings.Config) (greeting []string, err error) {
+// startInBackground starts the router in a new process and session, and returns once it is ready.
+func (a *app) startInBackground(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	log, err := openLog(config.Options.RunDir)
 	if err != nil {
 		return nil, err
@@ -59,13 +59,13 @@ func (a *app) background(ctx context.Context, config settings.Config) (greeting 
 	}
 
 	defer a.printIfSlow("weft: waiting for the router, which logs to " + log.Name() + "\n")()
-	greeting, err = handOver(ctx, ours, config)
+	greeting, err = handOverConfig(ctx, ours, config)
 	if err == nil {
 		return greeting, child.Process.Release()
 	}
 
 	if errors.Is(err, ctx.Err()) {
-		return nil, errors.Join(err, reap(child))
+		return nil, errors.Join(err, reapAborted(child))
 	}
 
 	status := child.Wait()
@@ -79,9 +79,9 @@ func (a *app) background(ctx context.Context, config settings.Config) (greeting 
 	return nil, fail("see the log: "+log.Name(), "%w", errRouterExited)
 }
 
-// reap waits for the router of an aborted launch to exit, and kills it after giveUpTimeout.
-func reap(child *exec.Cmd) error {
-	kill := time.AfterFunc(giveUpTimeout, func() { child.Process.Kill() })
+// reapAborted waits for the router of an aborted launch to exit, and kills it after abortTimeout.
+func reapAborted(child *exec.Cmd) error {
+	kill := time.AfterFunc(abortTimeout, func() { child.Process.Kill() })
 	defer kill.Stop()
 	err := child.Wait()
 	if s, ok := errors.AsType[*exec.ExitError](err); ok && s.Exited() {
@@ -90,8 +90,8 @@ func reap(child *exec.Cmd) error {
 	return err
 }
 
-// maxLog is the size in bytes above which a launch rotates the log.
-const maxLog = 1 << 20
+// maxLogSize is the size in bytes above which a launch rotates the log.
+const maxLogSize = 1 << 20
 
 // openLog opens RUN-DIR/router.log, which only root may read.
 func openLog(runDir string) (*os.File, error) {
@@ -100,7 +100,7 @@ func openLog(runDir string) (*os.File, error) {
 	}
 
 	path := filepath.Join(runDir, "router.log")
-	if info, err := os.Lstat(path); err == nil && info.Size() > maxLog {
+	if info, err := os.Lstat(path); err == nil && info.Size() > maxLogSize {
 		if err := os.Rename(path, path+".old"); err != nil {
 			return nil, fmt.Errorf("rotate the log: %w", err)
 		}
@@ -118,8 +118,8 @@ func openLog(runDir string) (*os.File, error) {
 
 var errAbandoned = errors.New("weft launch exited before this router was ready")
 
-// child runs the router's side of a background launch.
-func (a *app) child(ctx context.Context) error {
+// serveBackgroundLaunch runs the router's side of a background launch.
+func (a *app) serveBackgroundLaunch(ctx context.Context) error {
 	conn := os.NewFile(launchFD, "launch")
 	if info, err := conn.Stat(); err != nil || info.Mode().Type() != os.ModeSocket {
 		return fail(

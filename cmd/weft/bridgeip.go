@@ -20,7 +20,7 @@ func newDockerBridgeIPCmd(a *app) *cobra.Command {
 weft's DNS server answers there too. New scripts should use weft dns-args, whose
 address is the same on every host. This command needs Docker, but no router.`,
 		Example: "  docker run --dns $(weft docker-bridge-ip) -d --name web nginx",
-		Args:    args(0, 0, "no arguments"),
+		Args:    argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := settings.CheckDockerAPI(engine); err != nil {
 				return err
@@ -50,5 +50,5 @@ address is the same on every host. This command needs Docker, but no router.`,
 	}
 
 	cmd.Flags().StringVar(&engine, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }

@@ -30,7 +30,7 @@ func TestOnlyFullTunnelsHaveAnIPv6Address(t *testing.T) {
 			var config routerclient.ClientConfig
 			config.Addresses, config.AllowedIPs = parse(c.addresses), parse(c.allowedIPs)
 
-			got := regexp.MustCompile(`(?m)^Address = .*`).FindString(wgQuick(config, ""))
+			got := regexp.MustCompile(`(?m)^Address = .*`).FindString(wgQuickConfig(config, ""))
 			if want := "Address = " + c.want; got != want {
 				t.Errorf("the file has %q, want %q", got, want)
 			}

@@ -26,8 +26,8 @@ Permanently:      weft completion zsh > "${fpath[1]}/_weft"
 Completion must be enabled: autoload -U compinit; compinit`,
 }
 
-// describeCompletion adds cobra's completion command, with help and errors in the style of the other commands.
-func describeCompletion(root *cobra.Command) {
+// addCompletionCmd adds cobra's completion command, with help and errors in the style of the other commands.
+func addCompletionCmd(root *cobra.Command) {
 	root.InitDefaultCompletionCmd()
 	completion, _, err := root.Find([]string{"completion"})
 	if err != nil {
@@ -40,7 +40,7 @@ func describeCompletion(root *cobra.Command) {
 		c.Use = c.Name()
 		c.Short = "Print the completion script for " + c.Name()
 		c.Long = fmt.Sprintf("Prints the completion script for %s.\n\n%s", c.Name(), completionSetup[c.Name()])
-		c.Args = args(0, 0, "no arguments")
+		c.Args = argCount(0, 0, "no arguments")
 		c.DisableFlagsInUseLine = true
 		if f := c.Flag("no-descriptions"); f != nil {
 			f.Usage = "omit the descriptions of commands and flags"

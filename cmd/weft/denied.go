@@ -18,8 +18,8 @@ Access rules apply on the target's host, so run this command there. To see why a
 connection is denied, run 'weft doctor SOURCE TARGET:PORT'.`,
 		Example: `  weft denied
   weft denied --json`,
-		Args: args(0, 0, "no arguments"),
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), routerclient.Denied) },
+		Args: argCount(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.printListing(cmd.Context(), routerclient.Denied) },
 	}
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }

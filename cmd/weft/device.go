@@ -19,7 +19,7 @@ func newDeviceCmd(a *app) *cobra.Command {
 		Use:    "device --interface name",
 		Short:  "Run a userspace tunnel device (started by the router)",
 		Hidden: true,
-		Args:   args(0, 0, "no arguments"),
+		Args:   argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if opts.Interface == "" {
 				return usageHint(

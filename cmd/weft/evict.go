@@ -32,7 +32,7 @@ weft reset --force on it and join with a new token.
 is evicted itself, such as a stolen one.
 weft status prints the command when it is needed.`,
 		Example: "  weft evict host3",
-		Args:    args(1, -1, "the hosts to evict"),
+		Args:    argCount(1, -1, "the hosts to evict"),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			switch {
 			case undo && force:
@@ -40,17 +40,17 @@ weft status prints the command when it is needed.`,
 			case undo:
 				return a.undoEviction(cmd.Context(), names)
 			}
-			return a.evict(cmd.Context(), names, force)
+			return a.evictHosts(cmd.Context(), names, force)
 		},
 	}
 
 	cmd.Flags().BoolVar(&force, "force", false, "take over their addresses without a majority")
 	cmd.Flags().BoolVar(&undo, "undo", false, "readmit hosts whose eviction was issued by an evicted host")
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
-// evict evicts all hosts before taking over any addresses, because one takeover may depend on another.
-func (a *app) evict(ctx context.Context, names []string, force bool) error {
+// evictHosts evicts all hosts before taking over any addresses, because one takeover may depend on another.
+func (a *app) evictHosts(ctx context.Context, names []string, force bool) error {
 	var evicted []evictedHost
 	var ids []string
 	var errs []error
@@ -65,7 +65,7 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", eviction.Peer)
 		}
-		a.listOfflineHosts(eviction.Away)
+		a.printOfflineHosts(eviction.Away)
 		for _, member := range eviction.Open {
 			fmt.Fprintf(a.stderr, "weft: warning: the router of %s is down or rejects the new secret: "+
 				"that host may keep exchanging packets with %s; run `weft doctor` there\n", member, name)
@@ -73,10 +73,10 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 	}
 
 	if len(evicted) > 0 && !a.asJSON {
-		a.listJoins(evicted[len(evicted)-1].Joined)
+		a.printRecentJoins(evicted[len(evicted)-1].Joined)
 	}
 
-	for i, taken := range a.rmpeers(ctx, ids, force) {
+	for i, taken := range a.removePeers(ctx, ids, force) {
 		switch evicted[i].IPs = taken.IPs; {
 		case taken.err != nil:
 			fmt.Fprintf(
@@ -96,25 +96,25 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 	return errors.Join(errs...)
 }
 
-// joinsShown is how many recent joins are printed without --json.
-const joinsShown = 20
+// maxJoinsShown is how many recent joins are printed without --json.
+const maxJoinsShown = 20
 
-// listJoins prints the members that joined recently.
-func (a *app) listJoins(joins []routerclient.Join) {
+// printRecentJoins prints the members that joined recently.
+func (a *app) printRecentJoins(joins []routerclient.Join) {
 	if len(joins) == 0 {
 		return
 	}
 
 	fmt.Fprintln(a.stdout, "These hosts joined in the last 30 days and remain members. "+
 		"Evict any that you do not recognize:")
-	for _, j := range joins[:min(len(joins), joinsShown)] {
+	for _, j := range joins[:min(len(joins), maxJoinsShown)] {
 		when := "never seen here"
 		if !j.At.IsZero() {
 			when = j.At.Format(time.RFC3339)
 		}
 		fmt.Fprintf(a.stdout, "  %-20s  %s\n", when, report.Label(j.Peer, j.Nickname))
 	}
-	if more := len(joins) - joinsShown; more > 0 {
+	if more := len(joins) - maxJoinsShown; more > 0 {
 		fmt.Fprintf(a.stdout, "  and %d more: repeat the command with --json to list all\n", more)
 	}
 }

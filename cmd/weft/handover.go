@@ -27,16 +27,16 @@ func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch
 // errUnitSkipped means that the unit's conditions kept it from starting.
 var errUnitSkipped = errors.New("the unit lacks ConditionPathExists=|/run/weft/launch.sock")
 
-// start starts a router that outlives this process: under systemd if possible, otherwise in the background.
-func (a *app) start(ctx context.Context, config settings.Config) (greeting []string, err error) {
+// startRouter starts a router that outlives this process: under systemd if possible, otherwise in the background.
+func (a *app) startRouter(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	service, installed := findUnit(ctx)
 	if !installed {
-		return a.background(ctx, config)
+		return a.startInBackground(ctx, config)
 	}
 
-	why := service.cannotSupervise("/proc/self/exe", config.Options, a.layers.File)
+	why := service.whyCannotSupervise("/proc/self/exe", config.Options, a.layers.File)
 	if why == "" {
-		greeting, err = a.supervised(ctx, config)
+		greeting, err = a.startInUnit(ctx, config)
 		if err == nil && service.disabled {
 			fmt.Fprintln(a.stderr, "weft: warning: the router will not start at boot, because its unit is disabled; "+
 				"run: systemctl enable weft")
@@ -47,21 +47,21 @@ func (a *app) start(ctx context.Context, config settings.Config) (greeting []str
 		why = err.Error()
 	}
 
-	if greeting, err = a.background(ctx, config); err == nil {
+	if greeting, err = a.startInBackground(ctx, config); err == nil {
 		fmt.Fprintln(a.stderr, "weft: warning: systemd will not restart this router after a crash: "+why)
 	}
 	return greeting, err
 }
 
-// supervised starts the unit, sends it the configuration, and returns once its router is ready.
-func (a *app) supervised(ctx context.Context, config settings.Config) (greeting []string, err error) {
+// startInUnit starts the unit, sends it the configuration, and returns once its router is ready.
+func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	unlock, err := lockLaunch(config.Options.RunDir)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
 
-	if running, err := a.stayingRouter(ctx); err != nil {
+	if running, err := a.alreadyRunningError(ctx); err != nil {
 		return nil, err
 	} else if running != nil {
 		// Another launch was faster.
@@ -78,7 +78,7 @@ func (a *app) supervised(ctx context.Context, config settings.Config) (greeting 
 	}
 
 	for _, kv := range os.Environ() {
-		if strings.HasPrefix(kv, "DOCKER_") || strings.HasPrefix(kv, origDockerHost+"=") {
+		if strings.HasPrefix(kv, "DOCKER_") || strings.HasPrefix(kv, origDockerHostVariable+"=") {
 			config.Env = append(config.Env, kv)
 		}
 	}
@@ -86,7 +86,7 @@ func (a *app) supervised(ctx context.Context, config settings.Config) (greeting 
 	defer a.printIfSlow("weft: waiting for the router: `weft logs` shows what it is doing\n")()
 	conn, started, err := acceptUnit(ctx, listener)
 	if err == nil {
-		greeting, err = handOver(ctx, conn, config)
+		greeting, err = handOverConfig(ctx, conn, config)
 	}
 	if err == nil {
 		err = <-started
@@ -166,6 +166,6 @@ func (a *app) serveHandover(ctx context.Context, startedBy startCommand) (waitin
 		return true, errAbandoned
 	}
 
-	forgetSecrets()
+	unsetSecretEnv()
 	return true, a.newServer(startedBy).serveLaunch(ctx, conn)
 }

@@ -32,8 +32,8 @@ type launchResult struct {
 
 var errRouterExited = errors.New("the router exited during startup")
 
-// handOver is the launch's side of the handshake. It closes conn.
-func handOver(ctx context.Context, conn io.ReadWriteCloser, config settings.Config) (greeting []string, err error) {
+// handOverConfig is the launch's side of the handshake. It closes conn.
+func handOverConfig(ctx context.Context, conn io.ReadWriteCloser, config settings.Config) (greeting []string, err error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
@@ -88,7 +88,7 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 
 	log := s.newLogger(config)
 	served := false
-	err := s.serve(ctx, config, log, func(greeting []string) error {
+	err := s.serveWithRetries(ctx, config, log, func(greeting []string) error {
 		served = true
 		if err := json.NewEncoder(conn).Encode(launchResult{Ready: true, Greeting: greeting}); err != nil {
 			return errAbandoned

@@ -19,8 +19,8 @@ func inImage() bool {
 	return err == nil && exe == "/weft"
 }
 
-// waitGone blocks until nothing listens on the API socket.
-func (a *app) waitGone(ctx context.Context) error {
+// waitSocketGone blocks until nothing listens on the API socket.
+func (a *app) waitSocketGone(ctx context.Context) error {
 	for range wait.Poll(ctx, 50*time.Millisecond) {
 		p, err := a.client().Process(ctx)
 		if errors.Is(err, api.ErrNotRunning) {

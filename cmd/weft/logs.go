@@ -40,7 +40,7 @@ container. If no router is running, it prints the log of the last one.`,
 		Example: `  weft logs --tail 50
   weft logs --since 10m --follow
   weft logs --since "2026-12-24 08:00"`,
-		Args: args(0, 0, "no arguments"),
+		Args: argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if flags.since, err = parseSince(since, time.Now()); err != nil {
 				return usageHint(cmd, "for example --since 10m, or --since \"2026-12-24 08:00\"", "--since: %w", err)
@@ -53,7 +53,7 @@ container. If no router is running, it prints the log of the last one.`,
 			if err != nil {
 				return err
 			}
-			err = log.print(cmd.Context(), flags, a.stdout)
+			err = log.printTo(cmd.Context(), flags, a.stdout)
 			// Ctrl-C is the normal way to end --follow.
 			if cmd.Context().Err() != nil && flags.follow {
 				return nil
@@ -65,7 +65,7 @@ container. If no router is running, it prints the log of the last one.`,
 	cmd.Flags().BoolVarP(&flags.follow, "follow", "f", false, "keep printing new log lines")
 	cmd.Flags().StringVar(&since, "since", "", "print only lines since a timestamp, or a duration ago (such as 10m)")
 	cmd.Flags().IntVarP(&flags.tail, "tail", "n", -1, "number of lines to print from the end, or -1 for all")
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }
 
 // parseSince parses a duration before now, or a timestamp in the local time zone.
@@ -86,20 +86,20 @@ func parseSince(s string, now time.Time) (time.Time, error) {
 
 // logSource locates a router's log. Exactly one field is set.
 type logSource struct {
-	file      string
-	journal   bool   // of the unit weft
-	container string // ID in Docker
+	file        string
+	inJournal   bool   // of the unit weft
+	containerID string // ID in Docker
 }
 
-// containerID extracts a Docker container's ID from its mountinfo, where /etc/hosts is a bind mount.
-var containerID = regexp.MustCompile(`/containers/([0-9a-f]{64})/hosts /etc/hosts `)
+// containerIDInMounts extracts a Docker container's ID from its mountinfo, where /etc/hosts is a bind mount.
+var containerIDInMounts = regexp.MustCompile(`/containers/([0-9a-f]{64})/hosts /etc/hosts `)
 
 // findLog locates the log of the running router, or of the last one.
 func (a *app) findLog(ctx context.Context) (logSource, error) {
 	file := filepath.Join(a.runDir, "router.log")
 	process, err := a.client().Process(ctx)
 	if errors.Is(err, api.ErrNotRunning) {
-		return lastLog(ctx, file)
+		return findLastLog(ctx, file)
 	}
 	if err != nil {
 		return logSource{}, err
@@ -117,24 +117,24 @@ func (a *app) findLog(ctx context.Context) (logSource, error) {
 
 	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", process.PID))
 	info, err := os.Stat(stderr)
-	switch id := containerID.FindSubmatch(mounts); {
+	switch id := containerIDInMounts.FindSubmatch(mounts); {
 	case to == file:
 		return logSource{file: file}, nil
 	case err == nil && info.Mode().IsRegular():
 		return logSource{file: stderr}, nil
 	case id != nil && !inImage():
-		return logSource{container: string(id[1])}, nil
+		return logSource{containerID: string(id[1])}, nil
 	case inImage(), process.PID == 0:
 		return logSource{}, fail("on the host: docker logs weft", "the router logs to its Docker container")
 	case strings.HasPrefix(to, "socket:"):
-		return logSource{journal: true}, nil
+		return logSource{inJournal: true}, nil
 	}
 	return logSource{}, fail("read it there, or launch without --foreground to log to a file",
 		"the router runs in the foreground and writes its log to %s", to)
 }
 
-// lastLog locates the log of a router that has exited: the log file or the journal, whichever is newer.
-func lastLog(ctx context.Context, file string) (logSource, error) {
+// findLastLog locates the log of a router that has exited: the log file or the journal, whichever is newer.
+func findLastLog(ctx context.Context, file string) (logSource, error) {
 	info, err := os.Stat(file)
 	if errors.Is(err, os.ErrPermission) {
 		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
@@ -146,7 +146,7 @@ func lastLog(ctx context.Context, file string) (logSource, error) {
 	seconds, jerr := strconv.ParseFloat(at, 64)
 	switch {
 	case jerr == nil && (err != nil || time.UnixMicro(int64(seconds*1e6)).After(info.ModTime())):
-		return logSource{journal: true}, nil
+		return logSource{inJournal: true}, nil
 	case err != nil:
 		return logSource{}, fail("weft launch --resume; on a new host, omit --resume",
 			"there is no log: no router has run here since the host booted")
@@ -154,16 +154,16 @@ func lastLog(ctx context.Context, file string) (logSource, error) {
 	return logSource{file: file}, nil
 }
 
-// print writes the log without control characters, because it may contain text from other hosts.
-func (l logSource) print(ctx context.Context, flags logFlags, to io.Writer) error {
+// printTo writes the log without control characters, because it may contain text from other hosts.
+func (l logSource) printTo(ctx context.Context, flags logFlags, to io.Writer) error {
 	if l.file != "" {
-		return printFile(ctx, l.file, flags, to)
+		return printLogFile(ctx, l.file, flags, to)
 	}
 
 	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
 	tail := "--lines"
 	since := "@" + strconv.FormatInt(flags.since.Unix(), 10)
-	if l.container != "" {
+	if l.containerID != "" {
 		program, args, tail, since = "docker", []string{"logs"}, "--tail", flags.since.Format(time.RFC3339)
 	}
 
@@ -172,18 +172,18 @@ func (l logSource) print(ctx context.Context, flags logFlags, to io.Writer) erro
 	}
 	if flags.tail >= 0 {
 		args = append(args, tail, strconv.Itoa(flags.tail))
-	} else if flags.follow && l.journal {
+	} else if flags.follow && l.inJournal {
 		args = append(args, "--no-tail")
 	}
 	if !flags.since.IsZero() {
 		args = append(args, "--since", since)
 	}
-	if l.container != "" {
-		args = append(args, l.container)
+	if l.containerID != "" {
+		args = append(args, l.containerID)
 	}
 
-	w := &lineWriter{line: func(s string) error {
-		if l.journal {
+	w := &lineWriter{onLine: func(s string) error {
+		if l.inJournal {
 			s = fromJournal(s)
 		}
 		_, err := fmt.Fprintln(to, s)
@@ -200,34 +200,34 @@ func (l logSource) print(ctx context.Context, flags logFlags, to io.Writer) erro
 
 // lineWriter calls line for each complete line written to it, with terminal control characters removed.
 type lineWriter struct {
-	partial []byte
-	line    func(string) error
+	partialLine []byte
+	onLine      func(string) error
 }
 
 func (w *lineWriter) Write(b []byte) (int, error) {
 	n := len(b)
 	for {
 		line, rest, whole := bytes.Cut(b, []byte("\n"))
-		w.partial = append(w.partial, line...)
+		w.partialLine = append(w.partialLine, line...)
 		if !whole {
 			return n, nil
 		}
-		if err := w.line(report.OneLine(string(w.partial))); err != nil {
+		if err := w.onLine(report.OneLine(string(w.partialLine))); err != nil {
 			return 0, err
 		}
-		w.partial, b = w.partial[:0], rest
+		w.partialLine, b = w.partialLine[:0], rest
 	}
 }
 
 // logTime matches the timestamp at the start of a slog line, in text or JSON format.
 var logTime = regexp.MustCompile(`^(?:time=|\{"time":")([^" ]+)`)
 
-// followEvery is the polling interval of --follow.
-const followEvery = 200 * time.Millisecond
+// followInterval is the polling interval of --follow.
+const followInterval = 200 * time.Millisecond
 
-// printFile prints a log file. A line without a timestamp, such as a fatal error, inherits that of the previous
+// printLogFile prints a log file. A line without a timestamp, such as a fatal error, inherits that of the previous
 // line.
-func printFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
+func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrPermission) {
 		return fail("sudo weft logs", "only root can read the router's log")
@@ -241,7 +241,7 @@ func printFile(ctx context.Context, path string, flags logFlags, to io.Writer) e
 	var last []string // buffer for --tail
 	wanted := flags.since.IsZero()
 	atEnd := flags.tail < 0
-	w := &lineWriter{line: func(line string) error {
+	w := &lineWriter{onLine: func(line string) error {
 		if m := logTime.FindStringSubmatch(line); m != nil && !wanted {
 			t, err := time.Parse(time.RFC3339, m[1])
 			wanted = err == nil && !t.Before(flags.since)
@@ -261,7 +261,7 @@ func printFile(ctx context.Context, path string, flags logFlags, to io.Writer) e
 		return nil
 	}}
 
-	tick := time.NewTicker(followEvery)
+	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
 	for {
 		if _, err := io.Copy(w, file); err != nil {

@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 			a.checkDatapath = fakeCheckDatapath
 			a.stopOffline = fakeStopOffline
 			a.resetOffline = fakeResetOffline
-			a.stopped = fakeStopped
+			a.inspectStopped = fakeStopped
 			os.Exit(a.run(untilSignal(), os.Args[1:]))
 		},
 		"weft-dying": endOnceAsked,

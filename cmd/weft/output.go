@@ -14,7 +14,7 @@ import (
 	"weft/internal/textinput"
 )
 
-func (a *app) jsonFlag(cmd *cobra.Command) *cobra.Command {
+func (a *app) addJSONFlag(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&a.asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -41,8 +41,8 @@ func (a *app) printJSON(v any) error {
 	return err
 }
 
-// warn prints the warnings in an API response.
-func (a *app) warn(warnings []string) {
+// printWarnings prints the warnings in an API response.
+func (a *app) printWarnings(warnings []string) {
 	for _, w := range warnings {
 		for _, l := range textinput.Lines(w) {
 			fmt.Fprintln(a.stderr, "weft: warning:", l)
@@ -66,8 +66,8 @@ func withoutNulls(raw []byte) []byte {
 	})
 }
 
-// print writes a listing, as text or JSON. It works without root.
-func (a *app) print(ctx context.Context, listing routerclient.Listing) error {
+// printListing writes a listing, as text or JSON. It works without root.
+func (a *app) printListing(ctx context.Context, listing routerclient.Listing) error {
 	if a.asJSON {
 		raw, err := a.client().ListJSON(ctx, listing)
 		if err != nil {

@@ -141,18 +141,18 @@ own mesh and joins that of a peer with the same password.`,
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			if err := a.sameMesh(cmd.Context(), peers); err != nil {
+			if err := a.checkSameMesh(cmd.Context(), peers); err != nil {
 				return peers.withoutLoggedToken(err)
 			}
 
 			defer a.printIfSlow("weft: waiting for an answer\n")()
-			err = a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: peers.targets(), Replace: replace})
+			err = a.connectTargets(cmd.Context(), routerclient.TargetsRequest{Targets: peers.nonNilTargets(), Replace: replace})
 			return peers.withoutLoggedToken(err)
 		},
 	}
 
 	cmd.Flags().BoolVar(&replace, "replace", false, "replace all existing targets")
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }
 
 func newForgetCmd(a *app) *cobra.Command {
@@ -162,23 +162,23 @@ func newForgetCmd(a *app) *cobra.Command {
 		Long: `Removes targets, which stops connection attempts to them. An established tunnel
 stays up for as long as the peer is a member of the mesh.`,
 		Example: "  weft forget 192.168.48.13",
-		Args:    args(1, -1, "one or more peers"),
+		Args:    argCount(1, -1, "one or more peers"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			peers, err := parsePeers(args)
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			return peers.withoutLoggedToken(a.client().Forget(cmd.Context(), peers.targets()))
+			return peers.withoutLoggedToken(a.client().Forget(cmd.Context(), peers.nonNilTargets()))
 		},
 	}
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }
 
-// targets never returns nil, which would be encoded as JSON null.
-func (p peerArgs) targets() []string { return append([]string{}, p.Targets...) }
+// nonNilTargets never returns nil, which would be encoded as JSON null.
+func (p peerArgs) nonNilTargets() []string { return append([]string{}, p.Targets...) }
 
-// sameMesh rejects a token of another mesh, whose hosts would refuse the connection.
-func (a *app) sameMesh(ctx context.Context, peers peerArgs) error {
+// checkSameMesh rejects a token of another mesh, whose hosts would refuse the connection.
+func (a *app) checkSameMesh(ctx context.Context, peers peerArgs) error {
 	if len(peers.Tokens) == 0 {
 		return nil
 	}

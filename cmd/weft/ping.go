@@ -23,7 +23,7 @@ type pingSummary struct {
 	Max    float64 `json:"max,omitempty"`
 }
 
-var errPinged = errors.New("all pings were sent")
+var errCountReached = errors.New("all pings were sent")
 
 func newPingCmd(a *app) *cobra.Command {
 	var count uint32
@@ -35,20 +35,20 @@ the round-trip time and whether the path is direct or relayed. Specify a host by
 nickname or peer ID. For a container, the host that runs it is pinged.`,
 		Example: `  weft ping host2
   weft ping -c 3 web`,
-		Args: args(1, 1, "one host or container"),
+		Args: argCount(1, 1, "one host or container"),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			ping := pinger{app: a}
 			ctx := cmd.Context()
 			err := a.client().Ping(ctx, names[0], func(line routerclient.Response[routerclient.PingLine]) error {
-				if err := ping.line(line); err != nil {
+				if err := ping.printLine(line); err != nil {
 					return err
 				}
 				if count > 0 && ping.sent == int(count) {
-					return errPinged
+					return errCountReached
 				}
 				return nil
 			})
-			if ping.sent == 0 && !errors.Is(err, errPinged) {
+			if ping.sent == 0 && !errors.Is(err, errCountReached) {
 				return err
 			}
 
@@ -58,7 +58,7 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 			if len(ping.rtts) == 0 {
 				return fail("weft status connections shows why", "%s has not answered", names[0])
 			}
-			if errors.Is(err, errPinged) || ctx.Err() != nil {
+			if errors.Is(err, errCountReached) || ctx.Err() != nil {
 				return nil
 			}
 			return err
@@ -66,18 +66,18 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 	}
 
 	cmd.Flags().Uint32VarP(&count, "count", "c", 0, "stop after this many pings (default unlimited)")
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
 // pinger prints probe results as they arrive.
 type pinger struct {
 	*app
-	sent int
-	rtts []float64 // in milliseconds, one per reply
-	path string    // of the last ping
+	sent     int
+	rtts     []float64 // in milliseconds, one per reply
+	lastPath string    // of the last ping
 }
 
-func (p *pinger) line(line routerclient.Response[routerclient.PingLine]) error {
+func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) error {
 	result := line.Value
 	if result.Seq > 0 {
 		p.sent++
@@ -98,12 +98,12 @@ func (p *pinger) line(line routerclient.Response[routerclient.PingLine]) error {
 			result.Container, report.OneLine(report.Label(result.Peer, result.Nickname)))
 	case result.Seq == 0:
 		return nil
-	case result.Path == "direct" && p.path != "" && p.path != "direct":
+	case result.Path == "direct" && p.lastPath != "" && p.lastPath != "direct":
 		text = "the path is direct now\n"
 	}
 
 	if result.Seq > 0 {
-		p.path = cmp.Or(result.Path, p.path)
+		p.lastPath = cmp.Or(result.Path, p.lastPath)
 		text += fmt.Sprintf(
 			"seq=%d %s %s\n",
 			result.Seq,

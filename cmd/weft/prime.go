@@ -20,13 +20,13 @@ cases, such as after its state file was restored from a backup. If no host is
 reachable and you are certain that the local state is current, --alone confirms
 it. If the state is stale, addresses may be allocated twice.`,
 		Example: "  weft launch host1 && weft prime && weft attach web",
-		Args:    args(0, 0, "no arguments"),
+		Args:    argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.blocking(cmd.Context(), func(ctx context.Context) error {
+			return a.callWithProgress(cmd.Context(), func(ctx context.Context) error {
 				return a.client().Prime(ctx, alone)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&alone, "alone", false, "trust the local state without synchronizing with another host")
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }

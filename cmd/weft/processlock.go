@@ -22,11 +22,11 @@ import (
 //
 // flock does not reveal who holds a lock, so a router also takes a POSIX read lock on the file, which does.
 
-// lockPoll is the interval between attempts to get the process lock or to reach a router that holds it.
-const lockPoll = 50 * time.Millisecond
+// lockPollInterval is the interval between attempts to get the process lock or to reach a router that holds it.
+const lockPollInterval = 50 * time.Millisecond
 
-// errLocked means that another process holds the process lock.
-var errLocked = errors.New("another weft process is using the run directory")
+// errRunDirLocked means that another process holds the process lock.
+var errRunDirLocked = errors.New("another weft process is using the run directory")
 
 // lockProcess takes the process lock without waiting. how is unix.LOCK_SH or unix.LOCK_EX.
 func lockProcess(runDir string, how int) (unlock func(), err error) {
@@ -55,7 +55,7 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 	}
 	if !take(how) {
 		file.Close()
-		return nil, errLocked
+		return nil, errRunDirLocked
 	}
 
 	return func() {
@@ -74,20 +74,20 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 // lockAsRouter takes the process lock for a router. It waits for a stop or reset that is in progress.
 func lockAsRouter(ctx context.Context, runDir string) (unlock func(), err error) {
 	for deadline := time.Now().Add(exitTimeout); ; {
-		if unlock, err = lockProcess(runDir, unix.LOCK_SH); !errors.Is(err, errLocked) {
+		if unlock, err = lockProcess(runDir, unix.LOCK_SH); !errors.Is(err, errRunDirLocked) {
 			return unlock, err
 		}
 		if time.Now().After(deadline) {
 			return nil, fail("launch again when it has finished", "weft stop or weft reset is still running")
 		}
-		if err := wait.Sleep(ctx, lockPoll); err != nil {
+		if err := wait.Sleep(ctx, lockPollInterval); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// lockingRouter returns the process of a router that holds the process lock, or nil if there is none.
-func lockingRouter(runDir string) (*api.Process, error) {
+// findLockingRouter returns the process of a router that holds the process lock, or nil if there is none.
+func findLockingRouter(runDir string) (*api.Process, error) {
 	file, err := os.OpenFile(filepath.Join(runDir, router.ProcessLockFile), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil

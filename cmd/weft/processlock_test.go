@@ -27,7 +27,7 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 		}
 		cleanups := 0
 		stop := func() error {
-			return a.shutdown(t.Context(), "stop", false, "", func(router.Options) error {
+			return a.stopOrReset(t.Context(), "stop", false, "", func(router.Options) error {
 				cleanups++
 				launch, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
@@ -38,7 +38,7 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 			})
 		}
 
-		if err := stop(); !errors.Is(err, errLocked) || cleanups != 0 {
+		if err := stop(); !errors.Is(err, errRunDirLocked) || cleanups != 0 {
 			t.Errorf("while the router lives: %v, and %d cleanups", err, cleanups)
 		}
 
@@ -78,7 +78,7 @@ func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		cleaned := false
-		err := a.shutdown(t.Context(), "stop", false, "", func(router.Options) error { cleaned = true; return nil })
+		err := a.stopOrReset(t.Context(), "stop", false, "", func(router.Options) error { cleaned = true; return nil })
 		if err != nil || !cleaned || !strings.Contains(stderr.String(), "so it was killed") {
 			t.Errorf("%v; cleaned up: %v; output: %s", err, cleaned, &stderr)
 		}
@@ -97,7 +97,7 @@ func TestLastHolderRemovesTheProcessLock(t *testing.T) {
 	}
 
 	unlocks[0]()
-	if _, err := lockProcess(dir, unix.LOCK_EX); !errors.Is(err, errLocked) {
+	if _, err := lockProcess(dir, unix.LOCK_EX); !errors.Is(err, errRunDirLocked) {
 		t.Errorf("a failed second launch has released the first router's lock: %v", err)
 	}
 

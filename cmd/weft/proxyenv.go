@@ -19,8 +19,8 @@ import (
 
 // The variables that `weft env` sets. As in Weave Net, ORIG_DOCKER_HOST saves the previous DOCKER_HOST.
 const (
-	dockerHost     = "DOCKER_HOST"
-	origDockerHost = "ORIG_DOCKER_HOST"
+	dockerHostVariable     = "DOCKER_HOST"
+	origDockerHostVariable = "ORIG_DOCKER_HOST"
 )
 
 func newEnvCmd(a *app) *cobra.Command {
@@ -34,22 +34,22 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 		Example: `  eval $(weft env)
   docker run -d --name web nginx
   eval $(weft env --restore)`,
-		Args: args(0, 0, "no arguments"),
+		Args: argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			host, err := a.proxyHost()
 			if err != nil {
 				return err
 			}
 
-			before := os.Getenv(dockerHost)
+			before := os.Getenv(dockerHostVariable)
 			inUse := before == host
 			if inUse {
-				before = os.Getenv(origDockerHost)
+				before = os.Getenv(origDockerHostVariable)
 			}
 
 			switch {
 			case !restore:
-				if err := reachable(cmd.Context(), host); err != nil {
+				if err := checkProxyReachable(cmd.Context(), host); err != nil {
 					return err
 				}
 				return a.printDockerEnv(host, before)
@@ -61,7 +61,7 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 	}
 
 	cmd.Flags().BoolVar(&restore, "restore", false, "print commands that restore the previous DOCKER_HOST")
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
 func newConfigCmd(a *app) *cobra.Command {
@@ -69,11 +69,11 @@ func newConfigCmd(a *app) *cobra.Command {
 		Use:     "config [--json]",
 		Short:   "Print the docker flag that selects weft's Docker API proxy",
 		Example: "  docker $(weft config) run -d --name web nginx",
-		Args:    args(0, 0, "no arguments"),
+		Args:    argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			host, err := a.proxyHost()
 			if err == nil {
-				err = reachable(cmd.Context(), host)
+				err = checkProxyReachable(cmd.Context(), host)
 			}
 			if err != nil {
 				return err
@@ -85,7 +85,7 @@ func newConfigCmd(a *app) *cobra.Command {
 			return a.printWords([]string{"-H=" + host})
 		},
 	}
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
 // proxyHost returns the address of the Docker API proxy, in the format of DOCKER_HOST.
@@ -94,8 +94,8 @@ func (a *app) proxyHost() (string, error) {
 	return "unix://" + path, err
 }
 
-// reachable returns an error if the current user cannot connect to the proxy at host.
-func reachable(ctx context.Context, host string) error {
+// checkProxyReachable returns an error if the current user cannot connect to the proxy at host.
+func checkProxyReachable(ctx context.Context, host string) error {
 	path := strings.TrimPrefix(host, "unix://")
 	c, err := new(net.Dialer).DialContext(ctx, "unix", path)
 	switch {
@@ -114,11 +114,11 @@ func reachable(ctx context.Context, host string) error {
 // printDockerEnv prints the commands that set the variables. Empty means unset.
 func (a *app) printDockerEnv(host, before string) error {
 	if a.asJSON {
-		return a.printJSON(map[string]string{dockerHost: host, origDockerHost: before})
+		return a.printJSON(map[string]string{dockerHostVariable: host, origDockerHostVariable: before})
 	}
 
 	var set, unset []string
-	for _, v := range [][2]string{{dockerHost, host}, {origDockerHost, before}} {
+	for _, v := range [][2]string{{dockerHostVariable, host}, {origDockerHostVariable, before}} {
 		if v[1] == "" {
 			unset = append(unset, v[0])
 		} else {

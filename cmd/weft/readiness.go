@@ -13,7 +13,7 @@ const launchGrace = 3 * time.Second
 //
 // Readiness precedes the join, because Docker starts after the unit, and the launch waits for Docker. A service manager
 // may restart a ready unit immediately, which must not undo the launch. So the shutdown is postponed in between.
-func finishLaunch(ctx context.Context, d daemon, stop *shutdown, started func() error) error {
+func finishLaunch(ctx context.Context, d daemon, stop *shutdownRelay, started func() error) error {
 	select {
 	case <-d.Ready():
 	case <-ctx.Done():
@@ -43,32 +43,32 @@ func finishLaunch(ctx context.Context, d daemon, stop *shutdown, started func() 
 	return started()
 }
 
-// shutdown forwards a request to stop, such as a signal, to the context of a router and its API.
-type shutdown struct {
-	now       context.CancelFunc                   // cancels that context, even while requests are postponed
-	onRequest func(f func()) (unwatch func() bool) // like [context.AfterFunc]
-	detach    func() bool                          // stops the forwarding; nil if it cannot be postponed
+// shutdownRelay forwards a request to stop, such as a signal, to the context of a router and its API.
+type shutdownRelay struct {
+	cancelNow      context.CancelFunc                   // cancels that context, even while requests are postponed
+	onRequest      func(f func()) (unwatch func() bool) // like [context.AfterFunc]
+	stopForwarding func() bool                          // stops the forwarding; nil if it cannot be postponed
 }
 
 // withShutdown returns a context that is canceled with request. If mayPostpone is set, postpone can delay that.
-func withShutdown(request context.Context, mayPostpone bool) (ctx context.Context, s *shutdown) {
-	s = &shutdown{onRequest: func(f func()) func() bool { return context.AfterFunc(request, f) }}
+func withShutdown(request context.Context, mayPostpone bool) (ctx context.Context, s *shutdownRelay) {
+	s = &shutdownRelay{onRequest: func(f func()) func() bool { return context.AfterFunc(request, f) }}
 
 	// Forwarding is asynchronous, so an earlier request must cancel the context directly.
 	if !mayPostpone || request.Err() != nil {
-		ctx, s.now = context.WithCancel(request)
+		ctx, s.cancelNow = context.WithCancel(request)
 		return ctx, s
 	}
 
-	ctx, s.now = context.WithCancel(context.WithoutCancel(request))
-	s.detach = s.onRequest(s.now)
+	ctx, s.cancelNow = context.WithCancel(context.WithoutCancel(request))
+	s.stopForwarding = s.onRequest(s.cancelNow)
 	return ctx, s
 }
 
 // postpone holds back a later request until resume is called. It works only once.
-func (s *shutdown) postpone() (resume func()) {
-	if s.detach == nil || !s.detach() {
+func (s *shutdownRelay) postpone() (resume func()) {
+	if s.stopForwarding == nil || !s.stopForwarding() {
 		return func() {}
 	}
-	return func() { s.onRequest(s.now) }
+	return func() { s.onRequest(s.cancelNow) }
 }

@@ -59,7 +59,7 @@ func TestSignalDuringLaunch(t *testing.T) {
 			signal, cancel := context.WithTimeout(t.Context(), c.signal)
 			defer cancel()
 			ctx, stop := withShutdown(signal, c.byManager)
-			defer stop.now()
+			defer stop.cancelNow()
 
 			kept := false
 			err := finishLaunch(ctx, c.target, stop, func() error {

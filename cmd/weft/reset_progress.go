@@ -20,7 +20,7 @@ func (a *app) requestReset(ctx context.Context, force bool, progressed func()) (
 
 	wg.Go(func() {
 		last := 0
-		for range wait.Ticks(ctx, noteAfter) {
+		for range wait.Ticks(ctx, progressDelay) {
 			// If the router fails, the reset reports that.
 			r, _ := client.Report(ctx)
 			if r.IPAM == nil || r.IPAM.RangesToHandOver == 0 || r.IPAM.RangesToHandOver == last {

@@ -45,7 +45,7 @@ func TestResetPrintsProgress(t *testing.T) {
 	a := newApp()
 	a.runDir, a.stderr = dir, &stderr
 	steps := 0
-	err := a.request(ctx, "reset", false, func() {
+	err := a.requestShutdown(ctx, "reset", false, func() {
 		steps++
 		if steps == 2 {
 			complete()

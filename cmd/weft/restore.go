@@ -19,7 +19,7 @@ in the state directory. FILE is either the state file itself or a corrupt one th
 weft has set aside, as reported by weft status and the log. FILE is kept, and so is
 the previous state file, under another name. The router must be stopped.`,
 		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7; weft launch --resume",
-		Args:    args(1, 1, "one file"),
+		Args:    argCount(1, 1, "one file"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.needRoot("restore"); err != nil {
 				return err
@@ -45,5 +45,5 @@ weft: no new addresses are allocated until another host is reached; if there is 
 			return nil
 		},
 	}
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }

@@ -25,9 +25,9 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// recordLaunch returns the function that saves the flags once the launch has succeeded, and warns about those that
+// prepareSavingFlags returns the function that saves the flags once the launch has succeeded, and warns about those that
 // are lost. Call it before the router starts.
-func (a *app) recordLaunch(cmd *cobra.Command, config settings.Config, foreground bool) (launched func()) {
+func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, foreground bool) (launched func()) {
 	dir := config.Options.StateDir
 	// The error is ignored, because a launch without --resume replaces a corrupt file.
 	before, _ := settings.Resumed(dir, a.layers.File)
@@ -78,7 +78,7 @@ func (a *app) recordLaunch(cmd *cobra.Command, config settings.Config, foregroun
 func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (dropped []settings.Setting) {
 	now := given
 	if running, err := a.runningSettings(ctx); err == nil {
-		now = running.applied()
+		now = running.appliedValues()
 	}
 
 	for _, s := range before.List(before.Differences(now)) {
@@ -90,8 +90,8 @@ func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (
 	return dropped
 }
 
-// tolerated returns the settings that need not work for a launch to succeed; see [router.Options.Tolerate].
-func (a *app) tolerated(config settings.Config, foreground bool) []string {
+// toleratedSettings returns the settings that need not work for a launch to succeed; see [router.Options.Tolerate].
+func (a *app) toleratedSettings(config settings.Config, foreground bool) []string {
 	dir := config.Options.StateDir
 	switch {
 	case config.Options.Resume && foreground: // as at boot, when nobody reads an error

@@ -10,8 +10,8 @@ import (
 	"weft/router/space"
 )
 
-// rmdead lists the hosts that have been failed for olderThan, and removes them.
-func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) error {
+// removeDeadPeers lists the hosts that have been failed for olderThan, and removes them.
+func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, force bool) error {
 	if olderThan < space.MinAbsence {
 		olderThan = space.MinAbsence
 		fmt.Fprintf(a.stderr, "weft: warning: using --older-than %v, "+
@@ -42,7 +42,7 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 	}
 
 	const note = "weft: waiting for the takeovers, which are decided one at a time\n"
-	done := followTakeovers(ctx, a.client(), a.stderr, note)
+	done := watchTakeovers(ctx, a.client(), a.stderr, note)
 	result, err := a.client().RemoveDeadPeers(ctx, olderThan, force)
 	done()
 

@@ -13,10 +13,10 @@ func newRouterCmd(a *app) *cobra.Command {
 		Use:    "router",
 		Short:  "Run a router in the background (started by weft launch)",
 		Hidden: true,
-		Args:   args(0, 0, "no arguments"),
+		Args:   argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			signal.Ignore(syscall.SIGHUP)
-			return a.child(cmd.Context())
+			return a.serveBackgroundLaunch(cmd.Context())
 		},
 	}
 }

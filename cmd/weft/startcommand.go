@@ -13,23 +13,23 @@ import (
 // command, so weft set must not change what the command decides: the next restart would undo it.
 type startCommand struct {
 	ignoresSaved bool            // it lacks --resume
-	own          settings.Values // its own, without the saved flags
+	ownSettings  settings.Values // its own, without the saved flags
 }
 
 func (a *app) newStartCommand(cmd *cobra.Command, resume bool) startCommand {
-	return startCommand{ignoresSaved: !resume, own: a.layers.Given(cmd.Flags(), false)}
+	return startCommand{ignoresSaved: !resume, ownSettings: a.layers.Given(cmd.Flags(), false)}
 }
 
-// permits returns an error, with the place to make the change instead, if the command fixes one of its settings.
-func (s startCommand) permits(change settings.Change) error {
+// checkChange returns an error, with the place to make the change instead, if the command fixes one of its settings.
+func (s startCommand) checkChange(change settings.Change) error {
 	for _, name := range change.Names() {
-		if s.own[name].Source == settings.SourceCommandLine {
+		if s.ownSettings[name].Source == settings.SourceCommandLine {
 			return fail("change the flag in the unit, container or script that starts the router",
 				"--%s is fixed by the router's command line", name)
 		}
 	}
 	for _, name := range change.Names() {
-		if s.ignoresSaved || s.own[name].Source == settings.SourceEnvironment {
+		if s.ignoresSaved || s.ownSettings[name].Source == settings.SourceEnvironment {
 			return fail(environmentHint(change), "--%s is fixed by the router's environment", name)
 		}
 	}

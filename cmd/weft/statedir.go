@@ -40,7 +40,7 @@ func (a *app) checkStateUnused(ctx context.Context, stateDir string) error {
 	// A router that was just killed may release this lock a moment after its socket.
 	lockCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	for range wait.Poll(lockCtx, lockPoll) {
+	for range wait.Poll(lockCtx, lockPollInterval) {
 		if err := unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB); !errors.Is(err, unix.EWOULDBLOCK) {
 			return nil
 		}

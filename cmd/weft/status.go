@@ -51,19 +51,19 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if web {
-				return a.printPage(cmd.Context())
+				return a.printWebURL(cmd.Context())
 			}
-			return a.print(cmd.Context(), routerclient.Status(strings.Join(args, "")))
+			return a.printListing(cmd.Context(), routerclient.Status(strings.Join(args, "")))
 		},
 	}
 
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
 	settings.YieldVariable(cmd.Flag("web"), settings.Arguments)
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
-// printPage prints the URL of the web UI.
-func (a *app) printPage(ctx context.Context) error {
+// printWebURL prints the URL of the web UI.
+func (a *app) printWebURL(ctx context.Context) error {
 	r, err := a.client().ReportForDisplay(ctx)
 	if err != nil {
 		return err
@@ -90,11 +90,11 @@ func newReportCmd(a *app) *cobra.Command {
   weft report -f '{{.Router.ID}}'
   weft report -f '{{range .Router.Peers}}{{.Nickname}} {{.State}}{{"\n"}}{{end}}'
   weft report -f '{{json .DNS.Entries}}'`,
-		Args: args(0, 0, "no arguments"),
+		Args: argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if format == "" || a.asJSON {
 				a.asJSON = true
-				return a.print(cmd.Context(), routerclient.FullReport)
+				return a.printListing(cmd.Context(), routerclient.FullReport)
 			}
 
 			t, err := template.New("report").Funcs(template.FuncMap{"json": toJSON}).Parse(format)
@@ -115,9 +115,9 @@ func newReportCmd(a *app) *cobra.Command {
 	}
 
 	cmd.Flags().StringVarP(&format, "format", "f", "", "format the output with a Go template")
-	a.jsonFlag(cmd)
+	a.addJSONFlag(cmd)
 	settings.YieldVariable(cmd.Flag("json"), "format")
-	return a.socketFlags(cmd)
+	return a.addRunDirFlag(cmd)
 }
 
 func newPsCmd(a *app) *cobra.Command {
@@ -143,13 +143,13 @@ are listed only if they have a DNS name.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if all {
-				return a.print(cmd.Context(), routerclient.AllAttached)
+				return a.printListing(cmd.Context(), routerclient.AllAttached)
 			}
-			return a.print(cmd.Context(), routerclient.Attached(args))
+			return a.printListing(cmd.Context(), routerclient.Attached(args))
 		},
 	}
 
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "list the containers of all hosts")
 	settings.YieldVariable(cmd.Flag("all"), settings.Arguments)
-	return a.socketFlags(a.jsonFlag(cmd))
+	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }

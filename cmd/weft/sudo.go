@@ -17,14 +17,14 @@ import (
 // tokenStart matches a join token in a variable, even a corrupt one, but no host name such as my-weft1-host.
 var tokenStart = regexp.MustCompile(`(?i)(^|[^\w./-])` + tokenPrefix)
 
-const needsRoot = "weft %s needs root privileges to configure this host"
+const needsRootFormat = "weft %s needs root privileges to configure this host"
 
 // needRoot returns an error unless the process runs as root.
 func (a *app) needRoot(command string) error {
 	if a.euid() == 0 {
 		return nil
 	}
-	return fail(a.sudoHint(command), needsRoot, command)
+	return fail(a.sudoHint(command), needsRootFormat, command)
 }
 
 // needRootToLaunch is needRoot for a launch. Its hint moves the secret in use to stdin.
@@ -51,22 +51,22 @@ func (a *app) needRootToLaunch(source secretSource, peers peerArgs, peersTyped b
 		return a.needRoot("launch")
 	}
 
-	hint := step + ", and run it with sudo" + a.preserveFlag() + "; sudo would log a secret in an argument or variable"
-	return fail(hint, needsRoot, "launch")
+	hint := step + ", and run it with sudo" + a.sudoPreserveFlag() + "; sudo would log a secret in an argument or variable"
+	return fail(hint, needsRootFormat, "launch")
 }
 
 // sudoHint says how to repeat this command as root.
 func (a *app) sudoHint(command string) string {
-	preserve := a.preserveFlag()
+	preserve := a.sudoPreserveFlag()
 	if a.hasArgs || preserve != "" {
 		return "run the same command with sudo" + preserve
 	}
 	return "sudo weft " + command
 }
 
-// preserveFlag returns a space and the flag with which sudo keeps the settings in the environment, or "" if there are
+// sudoPreserveFlag returns a space and the flag with which sudo keeps the settings in the environment, or "" if there are
 // none. It omits secrets, and unknown variables, which may be misspelled secrets.
-func (a *app) preserveFlag() string {
+func (a *app) sudoPreserveFlag() string {
 	known := knownVariables(a.root)
 	var names []string
 	for _, variable := range os.Environ() {

@@ -21,9 +21,9 @@ func notifyReady() error {
 	return err
 }
 
-// takeOver terminates a manually launched router, so that the service manager can run its own. Tunnels and
+// terminateManualRouter terminates a manually launched router, so that the service manager can run its own. Tunnels and
 // containers are unaffected. Without a service manager, it does nothing.
-func (a *app) takeOver(ctx context.Context) error {
+func (a *app) terminateManualRouter(ctx context.Context) error {
 	if os.Getenv(notifyVariable) == "" {
 		return nil
 	}

@@ -24,9 +24,9 @@ func toJSON(v any) (string, error) {
 }
 
 var (
-	templatePlace = regexp.MustCompile(`^template: report:[0-9:]+ (executing "report" at )?`)
-	noField       = regexp.MustCompile(`^<(.*)>: can't evaluate field (\w+) in type (\S+)$`)
-	nilPart       = regexp.MustCompile(`nil pointer evaluating \*report\.(\w+)\.`)
+	templateErrorPrefix = regexp.MustCompile(`^template: report:[0-9:]+ (executing "report" at )?`)
+	noFieldError        = regexp.MustCompile(`^<(.*)>: can't evaluate field (\w+) in type (\S+)$`)
+	nilSectionError     = regexp.MustCompile(`nil pointer evaluating \*report\.(\w+)\.`)
 )
 
 // parseTemplateError returns the usage error for a template with invalid syntax.
@@ -35,14 +35,14 @@ func parseTemplateError(cmd *cobra.Command, err error) error {
 		cmd,
 		"for example: weft report -f '{{.Router.ID}}'",
 		"-f: %s",
-		templatePlace.ReplaceAllString(err.Error(), ""),
+		templateErrorPrefix.ReplaceAllString(err.Error(), ""),
 	)
 }
 
 // execTemplateError returns the error for a template that does not match the report's structure.
 func execTemplateError(cmd *cobra.Command, err error) error {
-	text := templatePlace.ReplaceAllString(err.Error(), "")
-	if m := noField.FindStringSubmatch(text); m != nil {
+	text := templateErrorPrefix.ReplaceAllString(err.Error(), "")
+	if m := noFieldError.FindStringSubmatch(text); m != nil {
 		path, field, in := m[1], m[2], m[3]
 		if strings.HasPrefix(in, "[]") {
 			list := strings.TrimSuffix(path, "."+field)
@@ -60,7 +60,7 @@ func execTemplateError(cmd *cobra.Command, err error) error {
 		return usageHint(cmd, hint, "-f: the report has no field %s", path)
 	}
 
-	if m := nilPart.FindStringSubmatch(text); m != nil {
+	if m := nilSectionError.FindStringSubmatch(text); m != nil {
 		return fail("{{with ."+m[1]+"}}…{{end}} skips a missing section",
 			"-f: the report has no %s section, because that feature is disabled", m[1])
 	}

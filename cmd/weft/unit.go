@@ -88,8 +88,8 @@ func parseUnit(out string) (unit, bool) {
 	return u, props["LoadState"] == "loaded" && len(u.argv) > 0
 }
 
-// usesDir reports whether the unit's router has dir as its run-dir or state-dir.
-func usesDir(file settings.File, flag, dir string) bool {
+// unitUsesDir reports whether the unit's router has dir as its run-dir or state-dir.
+func unitUsesDir(file settings.File, flag, dir string) bool {
 	want, set := file.Value(flag)
 	if !set {
 		want = map[string]string{"run-dir": router.DefaultRunDir, "state-dir": router.DefaultStateDir}[flag]
@@ -97,16 +97,16 @@ func usesDir(file settings.File, flag, dir string) bool {
 	return filepath.Clean(dir) == want || sameFile(dir, want)
 }
 
-// cannotSupervise returns why the unit could not run and restart a router with these options, or "".
-func (u unit) cannotSupervise(program string, opts router.Options, file settings.File) string {
+// whyCannotSupervise returns why the unit could not run and restart a router with these options, or "".
+func (u unit) whyCannotSupervise(program string, opts router.Options, file settings.File) string {
 	switch {
 	case !sameFile(u.argv[0], program):
 		return fmt.Sprintf("%s runs another program, %s", u.file, u.argv[0])
 	case !u.notifies || !slices.Contains(u.argv, "--foreground") || !slices.Contains(u.argv, "--resume"):
 		return u.file + " is not of Type=notify with weft launch --foreground --resume"
-	case !usesDir(file, "run-dir", opts.RunDir):
+	case !unitUsesDir(file, "run-dir", opts.RunDir):
 		return "--run-dir differs from WEFT_RUN_DIR in " + settings.FilePath
-	case !usesDir(file, "state-dir", opts.StateDir):
+	case !unitUsesDir(file, "state-dir", opts.StateDir):
 		return "--state-dir differs from WEFT_STATE_DIR in " + settings.FilePath
 	}
 	return ""
@@ -122,10 +122,10 @@ func stopUnit(ctx context.Context) error {
 	return nil
 }
 
-// endRestarts keeps systemd from restarting a router that the operator has stopped. The states exclude
+// stopUnitRestarts keeps systemd from restarting a router that the operator has stopped. The states exclude
 // a unit that is itself running this command, as ExecStartPre or ExecStop.
-func (a *app) endRestarts(ctx context.Context) error {
-	if !usesDir(a.layers.File, "run-dir", a.runDir) {
+func (a *app) stopUnitRestarts(ctx context.Context) error {
+	if !unitUsesDir(a.layers.File, "run-dir", a.runDir) {
 		return nil
 	}
 
@@ -140,7 +140,7 @@ func (a *app) endRestarts(ctx context.Context) error {
 // dockerPending reports whether systemd accepts connections for a Docker that is not running yet. The
 // unit is ordered before Docker, so Docker cannot answer until the router is ready.
 func dockerPending(ctx context.Context, opts router.Options) bool {
-	defaultDocker := opts.DockerAPI == "" && slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHost))
+	defaultDocker := opts.DockerAPI == "" && slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHostVariable))
 	if os.Getenv(notifyVariable) == "" || !defaultDocker {
 		return false
 	}

@@ -27,9 +27,9 @@ func TestCannotSupervise(t *testing.T) {
 	} {
 		u, ok := parseUnit(strings.ReplaceAll(shown, c.old, c.replacement))
 		s := settings.File{Vars: map[string]textinput.Assignment{"WEFT_STATE_DIR": {Value: c.inFile}}}
-		got := u.cannotSupervise("/proc/self/exe", router.Options{RunDir: router.DefaultRunDir, StateDir: c.stateDir}, s)
+		got := u.whyCannotSupervise("/proc/self/exe", router.Options{RunDir: router.DefaultRunDir, StateDir: c.stateDir}, s)
 		if !ok || !strings.Contains(got, c.want) || (c.want == "" && got != "") {
-			t.Errorf("%+v: cannotSupervise = %q, want %q", c, got, c.want)
+			t.Errorf("%+v: whyCannotSupervise = %q, want %q", c, got, c.want)
 		}
 	}
 }

@@ -7,18 +7,18 @@ import (
 )
 
 const (
-	noteAfter = 2 * time.Second // delay before the first progress message
-	noteEvery = 5 * time.Second // interval between checks for a new reason
+	progressDelay    = 2 * time.Second // delay before the first progress message
+	progressInterval = 5 * time.Second // interval between checks for a new reason
 )
 
-// blocking runs a request that may have to wait for address space, and reports the reason on stderr. It prints
+// callWithProgress runs a request that may have to wait for address space, and reports the reason on stderr. It prints
 // nothing after it returns.
-func (a *app) blocking(ctx context.Context, call func(context.Context) error) error {
+func (a *app) callWithProgress(ctx context.Context, call func(context.Context) error) error {
 	done := make(chan error, 1)
 	// This goroutine returns when ctx is canceled.
 	go func() { done <- call(ctx) }()
 
-	poll := time.NewTimer(noteAfter)
+	poll := time.NewTimer(progressDelay)
 	defer poll.Stop()
 	printed := ""
 	for {
@@ -26,7 +26,7 @@ func (a *app) blocking(ctx context.Context, call func(context.Context) error) er
 		case err := <-done:
 			return err
 		case <-poll.C:
-			why := a.reason(ctx)
+			why := a.describeWait(ctx)
 			select {
 			case err := <-done: // it finished while the reason was being fetched
 				return err
@@ -37,14 +37,14 @@ func (a *app) blocking(ctx context.Context, call func(context.Context) error) er
 				fmt.Fprint(a.stderr, why)
 				printed = why
 			}
-			poll.Reset(noteEvery)
+			poll.Reset(progressInterval)
 		}
 	}
 }
 
-// reason describes what the router is waiting for, one item per line.
-func (a *app) reason(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, noteAfter)
+// describeWait describes what the router is waiting for, one item per line.
+func (a *app) describeWait(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, progressDelay)
 	defer cancel()
 	status, err := a.client().Report(ctx)
 	if err != nil {
@@ -69,10 +69,10 @@ func (a *app) reason(ctx context.Context) string {
 	return out
 }
 
-// printIfSlow prints text unless stop is called within noteAfter. stop waits for a print in progress.
+// printIfSlow prints text unless stop is called within progressDelay. stop waits for a print in progress.
 func (a *app) printIfSlow(text string) (stop func()) {
 	printed := make(chan struct{})
-	t := time.AfterFunc(noteAfter, func() {
+	t := time.AfterFunc(progressDelay, func() {
 		defer close(printed)
 		fmt.Fprint(a.stderr, text)
 	})

@@ -52,10 +52,10 @@ func callRaw[T any](ctx context.Context, c Client, method, path string, in any) 
 	if err != nil || len(raw) == 0 {
 		return Response[T]{}, err
 	}
-	return decode[T](raw)
+	return decodeResponse[T](raw)
 }
 
-func decode[T any](raw json.RawMessage) (Response[T], error) {
+func decodeResponse[T any](raw json.RawMessage) (Response[T], error) {
 	out := Response[T]{Raw: raw}
 	if err := json.Unmarshal(raw, &out.Value); err != nil {
 		return out, fmt.Errorf("read response: %w", err)

@@ -53,7 +53,7 @@ type PingLine struct {
 // Ping pings a host, or the host of a container, and calls f for each line until f fails or ctx is done.
 func (c Client) Ping(ctx context.Context, name string, f func(Response[PingLine]) error) error {
 	return c.api.Lines(ctx, "/ping/"+url.PathEscape(name), func(raw json.RawMessage) error {
-		line, err := decode[PingLine](raw)
+		line, err := decodeResponse[PingLine](raw)
 		if err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ func (c Workloads) Attach(ctx context.Context, key string, req workload.Request)
 	if req.NSID, err = host.NetNSID(req.NetNS); err != nil || !host.IsNetNS(req.NetNS) {
 		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, Code: workload.StatusNamespace}
 	}
-	err = c.call(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
+	err = c.callWithTimeout(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
 	return a, err
 }
 
@@ -45,13 +45,13 @@ func (c Workloads) Check(ctx context.Context, key, netNS string) (a workload.Att
 	if err != nil {
 		return a, &api.Error{Err: err, Code: workload.StatusNamespace}
 	}
-	err = c.call(ctx, callTimeout, "GET", workloadPath(key)+"?nsid="+url.QueryEscape(id), nil, &a)
+	err = c.callWithTimeout(ctx, callTimeout, "GET", workloadPath(key)+"?nsid="+url.QueryEscape(id), nil, &a)
 	return a, err
 }
 
 // Detach removes the interface of a workload. It is idempotent, and needs neither the namespace nor a router.
 func (c Workloads) Detach(ctx context.Context, key string) error {
-	refused := c.call(ctx, callTimeout, "DELETE", workloadPath(key), nil, nil)
+	refused := c.callWithTimeout(ctx, callTimeout, "DELETE", workloadPath(key), nil, nil)
 	if refused == nil {
 		return nil
 	}
@@ -65,13 +65,13 @@ func (c Workloads) Detach(ctx context.Context, key string) error {
 
 // List returns the workloads of this host.
 func (c Workloads) List(ctx context.Context) (l workload.List, err error) {
-	err = c.call(ctx, callTimeout, "GET", "/workloads", nil, &l)
+	err = c.callWithTimeout(ctx, callTimeout, "GET", "/workloads", nil, &l)
 	return l, err
 }
 
 func workloadPath(key string) string { return "/workloads/" + url.PathEscape(key) }
 
-func (c Workloads) call(ctx context.Context, limit time.Duration, method, path string, in, out any) error {
+func (c Workloads) callWithTimeout(ctx context.Context, limit time.Duration, method, path string, in, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := c.api.Do(ctx, method, path, in, out)

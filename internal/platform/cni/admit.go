@@ -10,8 +10,8 @@ import (
 	"weft/internal/workload"
 )
 
-// admit waits until an attached pod's network policies are applied, and otherwise detaches it.
-func (c *config) admit(ctx context.Context, args *skel.CmdArgs) error {
+// admitPod waits until an attached pod's network policies are applied, and otherwise detaches it.
+func (c *config) admitPod(ctx context.Context, args *skel.CmdArgs) error {
 	var pod workload.Pod
 	fields := map[string]*string{
 		"K8S_POD_NAMESPACE": &pod.Namespace,
@@ -28,7 +28,7 @@ func (c *config) admit(ctx context.Context, args *skel.CmdArgs) error {
 	}
 
 	if err := workload.Admit(ctx, c.runDir(), pod); err != nil {
-		return errors.Join(err, c.client().Detach(ctx, keyOf(args)))
+		return errors.Join(err, c.routerClient().Detach(ctx, workloadKey(args)))
 	}
 	return nil
 }

@@ -9,12 +9,12 @@ import (
 
 const portmapEntry = `{"type": "portmap", "capabilities": {"portMappings": true}}`
 
-// chain makes own weft's entry in the list, and adds or removes portmap. Other plugins stay, in their order and with
+// chainPlugins makes own weft's entry in the list, and adds or removes portmap. Other plugins stay, in their order and with
 // their settings. The list then offers only the versions that all of them support.
-func (in Installation) chain(ctx context.Context, list *storedList, own json.RawMessage) (warnings []string) {
+func (in Installation) chainPlugins(ctx context.Context, list *storedList, own json.RawMessage) (warnings []string) {
 	list.Version, list.Versions, list.Name = "1.0.0", offeredVersions, Type
-	at := max(0, slices.IndexFunc(list.Plugins, isOwn))
-	list.Plugins = slices.Insert(slices.DeleteFunc(list.Plugins, isOwn), at, own)
+	at := max(0, slices.IndexFunc(list.Plugins, isWeftEntry))
+	list.Plugins = slices.Insert(slices.DeleteFunc(list.Plugins, isWeftEntry), at, own)
 	if !slices.ContainsFunc(list.Plugins, isPortmap) {
 		list.Plugins = slices.Insert(list.Plugins, at+1, json.RawMessage(portmapEntry))
 	}
@@ -23,12 +23,12 @@ func (in Installation) chain(ctx context.Context, list *storedList, own json.Raw
 	for _, plugin := range list.Plugins {
 		problem := ""
 		switch {
-		case isOwn(plugin):
+		case isWeftEntry(plugin):
 		case isPortmap(plugin) && in.NoPortmap:
 			continue
 		default:
 			problem = list.limitVersions(ctx,
-				findPlugin(append([]string{in.BinDir}, in.OtherBinDirs...), typeOf(plugin)))
+				findPlugin(append([]string{in.BinDir}, in.OtherBinDirs...), pluginType(plugin)))
 		}
 
 		if problem != "" && isPortmap(plugin) {
@@ -46,7 +46,7 @@ func (in Installation) chain(ctx context.Context, list *storedList, own json.Raw
 	return warnings
 }
 
-func isPortmap(plugin json.RawMessage) bool { return typeOf(plugin) == "portmap" }
+func isPortmap(plugin json.RawMessage) bool { return pluginType(plugin) == "portmap" }
 
 // findPlugin returns the path of a plugin. If no directory has it, that is the path in the first one.
 func findPlugin(dirs []string, name string) string {

@@ -57,7 +57,7 @@ func TestConfigErrorCodes(t *testing.T) {
 			t.Errorf("%s: %v (code %d), want code %d", text, err, codeOf(err), want)
 		}
 	}
-	if _, err := parseConfig([]byte("{}" + strings.Repeat(" ", maxConfig))); codeOf(err) != types.ErrInvalidNetworkConfig {
+	if _, err := parseConfig([]byte("{}" + strings.Repeat(" ", maxConfigSize))); codeOf(err) != types.ErrInvalidNetworkConfig {
 		t.Errorf("parseConfig of an oversized configuration = %v, want ErrInvalidNetworkConfig", err)
 	}
 }
@@ -71,10 +71,10 @@ func FuzzConfig(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text, args string) {
 		c, err := parseConfig([]byte(text))
 		if err == nil {
-			_, err = c.request("/run/netns/a", args)
+			_, err = c.buildRequest("/run/netns/a", args)
 		}
 		if err == nil {
-			_, err = c.previous()
+			_, err = c.previousResult()
 		}
 		if err != nil && codeOf(err) == 0 {
 			t.Errorf("%v has no code", err)
@@ -95,12 +95,12 @@ func TestRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if req, err := conf.request("", c.args); err != nil || fmt.Sprint(req.Name, " ", req.IPs) != c.want {
+		if req, err := conf.buildRequest("", c.args); err != nil || fmt.Sprint(req.Name, " ", req.IPs) != c.want {
 			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
 
-	if _, err := new(config).request("", "IP"); codeOf(err) != types.ErrInvalidEnvironmentVariables {
+	if _, err := new(config).buildRequest("", "IP"); codeOf(err) != types.ErrInvalidEnvironmentVariables {
 		t.Errorf("malformed CNI_ARGS: %v", err)
 	}
 }
@@ -112,7 +112,7 @@ func TestRequestMarksNamesThatOnlyLookLikePods(t *testing.T) {
 		"K8S_POD_NAME=web.shop":                   true,
 		"K8S_POD_NAME=web.shop;K8S_POD_UID=1":     true,
 	} {
-		if req, err := new(config).request("", args); err != nil || req.Name != "web.shop" || req.NoPod != want {
+		if req, err := new(config).buildRequest("", args); err != nil || req.Name != "web.shop" || req.NoPod != want {
 			t.Errorf("%s: request = %+v (%v), want the name web.shop and NoPod = %t", args, req, err, want)
 		}
 	}
@@ -124,12 +124,12 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	result, err := c.previous()
+	result, err := c.previousResult()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	extend(result, &skel.CmdArgs{ContainerID: "c", IfName: "eth0", Netns: "/ns"}, workload.Attachment{
+	addAttachment(result, &skel.CmdArgs{ContainerID: "c", IfName: "eth0", Netns: "/ns"}, workload.Attachment{
 		Addresses:    []netip.Prefix{netip.MustParsePrefix("10.32.0.5/12")},
 		Gateway:      netip.MustParseAddr("169.254.53.1"),
 		DefaultRoute: true,

@@ -41,11 +41,11 @@ type config struct {
 }
 
 var errTooLarge = types.NewError(types.ErrInvalidNetworkConfig,
-	fmt.Sprintf("the configuration is larger than %d bytes", maxConfig), "")
+	fmt.Sprintf("the configuration is larger than %d bytes", maxConfigSize), "")
 
 // parseConfig parses and validates a network configuration.
 func parseConfig(data []byte) (_ *config, err error) {
-	if len(data) > maxConfig {
+	if len(data) > maxConfigSize {
 		return nil, errTooLarge
 	}
 
@@ -53,7 +53,7 @@ func parseConfig(data []byte) (_ *config, err error) {
 	conf := new(config)
 	for _, into := range []any{&fields, conf} {
 		if err := json.Unmarshal(data, into); err != nil {
-			return nil, undecodable(err)
+			return nil, undecodableError(err)
 		}
 	}
 
@@ -64,12 +64,12 @@ func parseConfig(data []byte) (_ *config, err error) {
 		return nil, err
 	}
 	if conf.RunDir != "" && !filepath.IsAbs(conf.RunDir) {
-		return nil, invalid("runDir %q is not an absolute path", conf.RunDir)
+		return nil, invalidConfigError("runDir %q is not an absolute path", conf.RunDir)
 	}
 	if conf.Subnet != "" {
 		p, err := netip.ParsePrefix(conf.Subnet)
 		if err != nil || p != p.Masked() || host.CheckAddr(p) != nil {
-			return nil, invalid("subnet %q is not an IPv4 network such as 10.32.1.0/24", conf.Subnet)
+			return nil, invalidConfigError("subnet %q is not an IPv4 network such as 10.32.1.0/24", conf.Subnet)
 		}
 		conf.subnets = []netip.Prefix{p}
 	}
@@ -86,10 +86,10 @@ func parseConfig(data []byte) (_ *config, err error) {
 	return conf, nil
 }
 
-func invalid(format string, args ...any) error {
+func invalidConfigError(format string, args ...any) error {
 	return types.NewError(types.ErrInvalidNetworkConfig, fmt.Sprintf(format, args...), "")
 }
 
-func undecodable(err error) error {
+func undecodableError(err error) error {
 	return types.NewError(types.ErrDecodingFailure, "cannot decode the configuration", err.Error())
 }

@@ -59,11 +59,11 @@ func readList(path string) (list storedList, err error) {
 // them.
 func (l storedList) checkEntries(data []byte) error {
 	rule := []byte(`"weft.allow`)
-	afterOwn := l.Plugins[slices.IndexFunc(l.Plugins, isOwn)+1:]
+	afterOwn := l.Plugins[slices.IndexFunc(l.Plugins, isWeftEntry)+1:]
 	switch {
 	case len(l.Plugins) == 0:
 		return errors.New(`the list "plugins" is missing or empty`)
-	case slices.ContainsFunc(afterOwn, isOwn):
+	case slices.ContainsFunc(afterOwn, isWeftEntry):
 		return errors.New(`more than one plugin has the type "weft"`)
 	case bytes.Count(data, rule) > bytes.Count(l.ownEntry(), rule):
 		return errors.New(`weft.allow has no effect outside the plugin of type "weft"`)
@@ -73,32 +73,32 @@ func (l storedList) checkEntries(data []byte) error {
 
 // ownEntry returns weft's entry in the list, or else bareEntry.
 func (l storedList) ownEntry() json.RawMessage {
-	if i := slices.IndexFunc(l.Plugins, isOwn); i >= 0 {
+	if i := slices.IndexFunc(l.Plugins, isWeftEntry); i >= 0 {
 		return l.Plugins[i]
 	}
 	return json.RawMessage(bareEntry)
 }
 
-// subnet returns the subnet of weft's entry as it is written, or "".
-func (l storedList) subnet() string {
+// ownSubnet returns the subnet of weft's entry as it is written, or "".
+func (l storedList) ownSubnet() string {
 	var own struct{ Subnet string }
 	// parseConfig reports a subnet of the wrong type.
 	_ = json.Unmarshal(l.ownEntry(), &own)
 	return own.Subnet
 }
 
-func typeOf(plugin json.RawMessage) string {
+func pluginType(plugin json.RawMessage) string {
 	var e struct{ Type string }
 	// An error leaves the type empty, which names no executable.
 	_ = json.Unmarshal(plugin, &e)
 	return e.Type
 }
 
-func isOwn(plugin json.RawMessage) bool { return typeOf(plugin) == Type }
+func isWeftEntry(plugin json.RawMessage) bool { return pluginType(plugin) == Type }
 
 func usesWeft(path string) bool {
 	l, err := readList(path)
-	return err != nil || slices.ContainsFunc(l.Plugins, isOwn)
+	return err != nil || slices.ContainsFunc(l.Plugins, isWeftEntry)
 }
 
 // readFile reads a configuration. Anything but a regular file counts as missing.
@@ -107,7 +107,7 @@ func readFile(path string) ([]byte, error) {
 	if err != nil || !info.Mode().IsRegular() {
 		return nil, os.ErrNotExist
 	}
-	if info.Size() > maxConfig {
+	if info.Size() > maxConfigSize {
 		return nil, errTooLarge
 	}
 	return os.ReadFile(path)
@@ -134,14 +134,14 @@ func confFiles(dir string) (paths []string) {
 // podConfFiles is like confFiles, but returns only weft's configurations if the first file delegates to weft.
 func podConfFiles(dir string) []string {
 	files := confFiles(dir)
-	if len(files) == 0 || !delegates(files[0]) {
+	if len(files) == 0 || !delegatesToWeft(files[0]) {
 		return files
 	}
 	return slices.DeleteFunc(files, func(path string) bool { return !usesWeft(path) })
 }
 
-// delegates reports whether a configuration is that of Multus, and either names or embeds weft's configuration.
-func delegates(path string) bool {
+// delegatesToWeft reports whether a configuration is that of Multus, and either names or embeds weft's configuration.
+func delegatesToWeft(path string) bool {
 	// An unreadable file does not delegate.
 	data, _ := readFile(path)
 	namesWeft := bytes.Contains(data, []byte(confFile)) || bytes.Contains(data, []byte(`"`+Type+`"`))

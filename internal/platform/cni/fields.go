@@ -45,15 +45,15 @@ func checkFields(path string, object []byte) error {
 		key, _ := token.(string)
 		var value json.RawMessage
 		if err := decoder.Decode(&value); err != nil {
-			return undecodable(err)
+			return undecodableError(err)
 		}
 
 		if seen[key] {
-			return invalid("the field %.80q is set twice", path+key)
+			return invalidConfigError("the field %.80q is set twice", path+key)
 		}
 		seen[key] = true
 
-		if hint := refusal(path, key, string(value)); hint != "" {
+		if hint := refusalHint(path, key, string(value)); hint != "" {
 			return types.NewError(types.ErrUnsupportedField, fmt.Sprintf("unsupported field %.80q", path+key), hint)
 		}
 		if inner := path + key + "."; knownFields[inner] != nil || inner == "args." {
@@ -65,8 +65,8 @@ func checkFields(path string, object []byte) error {
 	return nil
 }
 
-// refusal returns what to do about a field that the plugin does not obey, or "" if the field is acceptable.
-func refusal(path, key, value string) string {
+// refusalHint returns what to do about a field that the plugin does not obey, or "" if the field is acceptable.
+func refusalHint(path, key, value string) string {
 	switch {
 	case slices.Contains(knownFields[path], key):
 	case path == "args.": // each key is the namespace of one program

@@ -10,16 +10,16 @@ import (
 	"weft/internal/textinput"
 )
 
-// maxConfig limits the size of a configuration, in bytes. For GC it lists all attachments of the host.
-const maxConfig = 4 << 20
+// maxConfigSize limits the size of a configuration, in bytes. For GC it lists all attachments of the host.
+const maxConfigSize = 4 << 20
 
 // readConfig reads a configuration, and removes a byte-order mark.
 func readConfig(r io.Reader) ([]byte, *types.Error) {
-	data, err := io.ReadAll(io.LimitReader(r, maxConfig+1))
+	data, err := io.ReadAll(io.LimitReader(r, maxConfigSize+1))
 	if err != nil {
 		return nil, types.NewError(types.ErrIOFailure, "cannot read the configuration", err.Error())
 	}
-	if len(data) > maxConfig {
+	if len(data) > maxConfigSize {
 		return nil, errTooLarge
 	}
 
@@ -30,9 +30,9 @@ func readConfig(r io.Reader) ([]byte, *types.Error) {
 	return data, nil
 }
 
-// forDel reduces any input to a valid configuration with the same run directory. A runtime calls DEL after ADD has
+// minimalDelConfig reduces any input to a valid configuration with the same run directory. A runtime calls DEL after ADD has
 // rejected a configuration, and retries until it succeeds.
-func forDel(data []byte) []byte {
+func minimalDelConfig(data []byte) []byte {
 	var c struct {
 		Version string `json:"cniVersion"`
 		Name    string `json:"name"`
@@ -40,7 +40,7 @@ func forDel(data []byte) []byte {
 	}
 	// Despite an error, this sets the fields that have the right type.
 	_ = json.Unmarshal(data, &c)
-	c.Version, c.Name = versions[len(versions)-1], Type
+	c.Version, c.Name = supportedVersions[len(supportedVersions)-1], Type
 	data, _ = json.Marshal(c) // strings always encode
 	return data
 }
@@ -54,7 +54,7 @@ func replaceStdin(command string) *types.Error {
 
 	data, failure := readConfig(os.Stdin)
 	if command == "DEL" {
-		data = forDel(data)
+		data = minimalDelConfig(data)
 	} else if failure != nil {
 		return failure
 	}

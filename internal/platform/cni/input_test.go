@@ -16,9 +16,9 @@ func TestReadConfig(t *testing.T) {
 		}
 	}
 
-	r := strings.NewReader(strings.Repeat(" ", 2*maxConfig))
+	r := strings.NewReader(strings.Repeat(" ", 2*maxConfigSize))
 	_, err := readConfig(r)
-	if read, _ := r.Seek(0, io.SeekCurrent); err != errTooLarge || read > maxConfig+1 {
+	if read, _ := r.Seek(0, io.SeekCurrent); err != errTooLarge || read > maxConfigSize+1 {
 		t.Errorf("read %d bytes of an oversized configuration: %v", read, err)
 	}
 }
@@ -28,7 +28,7 @@ func TestDelAcceptsAnyConfig(t *testing.T) {
 		`{"cniVersion":"0.1.0","name":7,"runDir":"/run/other"}`: "/run/other",
 		`{"runDir":`: "/run/weft",
 	} {
-		c, err := parseConfig(forDel([]byte(text)))
+		c, err := parseConfig(minimalDelConfig([]byte(text)))
 		if err != nil || c.runDir() != want || c.CNIVersion != "1.1.0" || c.Name == "" {
 			t.Errorf("configuration for DEL of %s = %+v, %v; want version 1.1.0, a name and the run directory %s",
 				text, c, err, want)
@@ -55,13 +55,13 @@ func TestRequestLabels(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if req, err := conf.request("", c.args); err != nil || fmt.Sprint(req.Labels, req.Aliases) != c.want {
+		if req, err := conf.buildRequest("", c.args); err != nil || fmt.Sprint(req.Labels, req.Aliases) != c.want {
 			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
 
 	for _, args := range []string{"weft.allow=a;weft.allow=b", "weft.allow=a:1;b:2"} {
-		if _, err := new(config).request("", args); codeOf(err) != types.ErrInvalidEnvironmentVariables {
+		if _, err := new(config).buildRequest("", args); codeOf(err) != types.ErrInvalidEnvironmentVariables {
 			t.Errorf("request with %s = %v, want ErrInvalidEnvironmentVariables", args, err)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"weft/internal/workload"
 )
 
-// request builds the router's request from the configuration and CNI_ARGS, whose other keys belong to other plugins.
-func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
+// buildRequest builds the router's request from the configuration and CNI_ARGS, whose other keys belong to other plugins.
+func (c *config) buildRequest(netNS, cniArgs string) (workload.Request, error) {
 	req := workload.Request{Network: c.Name, NetNS: netNS, Subnets: c.subnets}
 	args, err := parseArgs(cniArgs)
 	if err != nil {
@@ -37,14 +37,14 @@ func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
 	case args["IP"] != "":
 		req.IPs = strings.Split(args["IP"], ",")
 	}
-	if req.Aliases, err = c.aliases(); err != nil {
+	if req.Aliases, err = c.parseAliases(); err != nil {
 		return req, err
 	}
 
 	listed := map[string]string{}
 	for _, l := range c.Args.CNI.Labels {
 		if _, twice := listed[l.Key]; twice && workload.IsLabel(l.Key) {
-			return req, invalid("args.cni.labels has %s twice", workload.ShowKey(l.Key))
+			return req, invalidConfigError("args.cni.labels has %s twice", workload.ShowKey(l.Key))
 		}
 		listed[l.Key] = l.Value
 	}
@@ -73,8 +73,8 @@ func parseArgs(cniArgs string) (map[string]string, error) {
 	return args, nil
 }
 
-// aliases returns the aliases capability. The CNI conventions define a list, and Podman 4 passes one per network.
-func (c *config) aliases() (list []string, err error) {
+// parseAliases returns the aliases capability. The CNI conventions define a list, and Podman 4 passes one per network.
+func (c *config) parseAliases() (list []string, err error) {
 	var byNetwork map[string][]string
 	switch raw := c.RuntimeConfig.Aliases; {
 	case raw == nil, json.Unmarshal(raw, &list) == nil:

@@ -32,14 +32,14 @@ const statusGrace = time.Minute
 // since boot, which a step of the wall clock does not change.
 const outageFile = "cni-outage"
 
-func status(ctx context.Context, args *skel.CmdArgs) error {
+func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 	conf, err := parseConfig(args.StdinData)
 	if err != nil {
 		return err
 	}
 
 	marker := filepath.Join(conf.runDir(), outageFile)
-	list, err := conf.client().List(ctx)
+	list, err := conf.routerClient().List(ctx)
 	if err == nil && list.Waiting == "" {
 		// If the marker stays, the next outage is reported without delay.
 		_ = os.Remove(marker)

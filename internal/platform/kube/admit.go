@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	admitRetry = 50 * time.Millisecond
+	firstAdmitRetry = 50 * time.Millisecond
 	// confirmTimeout is how long an admission waits for the API server, before it relies on the last known policies.
 	confirmTimeout = 3 * time.Second
 )
 
-var errBehind = errors.New("the latest policies of the pod's namespace have not arrived yet")
+var errPoliciesBehind = errors.New("the latest policies of the pod's namespace have not arrived yet")
 
 // Admit returns once the policies of a pod that the router has just attached are applied. The CNI plugin waits for
 // that, so a pod is never open, and its first connection is already judged by its own policies.
@@ -27,12 +27,12 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, workload.AdmitTimeout)
 	defer cancel()
 
-	retry := wait.Backoff{First: admitRetry, Max: time.Second}
+	retry := wait.Backoff{First: firstAdmitRetry, Max: time.Second}
 	for e.state.Load() != disabled {
-		err := e.knows(ctx, pod)
+		err := e.checkMirrorsCurrent(ctx, pod)
 		if err == nil {
-			_, err = e.update(ctx)
-			if refused, ok := errors.AsType[refusedPolicy](err); ok && !refused.selects(pod) {
+			_, err = e.compileAndApply(ctx)
+			if refused, ok := errors.AsType[refusedPolicy](err); ok && !refused.selectsPod(pod) {
 				return nil
 			}
 			return err
@@ -54,12 +54,12 @@ type refusedPolicy struct {
 
 func (r refusedPolicy) Unwrap() error { return r.error }
 
-func (r refusedPolicy) selects(pod workload.Pod) bool {
+func (r refusedPolicy) selectsPod(pod workload.Pod) bool {
 	return !r.unselected[netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()]
 }
 
-// knows returns an error unless the mirrors have the pod and the current policies of its namespace.
-func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
+// checkMirrorsCurrent returns an error unless the mirrors have the pod and the current policies of its namespace.
+func (e *Enforcer) checkMirrorsCurrent(ctx context.Context, pod workload.Pod) error {
 	if e.state.Load() == undecided {
 		return errors.New("the API server has not been reached since weft's pod started")
 	}
@@ -70,16 +70,16 @@ func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
 
 	key := netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()
 	p := e.pods.lookup(key)
-	listed := p != nil && p.Node == e.o.Node && (pod.UID == "" || p.UID == pod.UID)
+	listed := p != nil && p.Node == e.opts.Node && (pod.UID == "" || p.UID == pod.UID)
 	if !listed {
-		return cmp.Or(e.pods.failure(), fmt.Errorf("the API server does not list the pod %s on this node", key))
+		return cmp.Or(e.pods.lastFailure(), fmt.Errorf("the API server does not list the pod %s on this node", key))
 	}
 
 	// The watch of policies may lag behind that of pods, and miss a policy that was created just before the pod.
 	confirm, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	path := "/apis/networking.k8s.io/v1/namespaces/" + url.PathEscape(pod.Namespace) + "/networkpolicies"
-	current, _, err := list[netpol.Policy](confirm, e.o.Get, path)
+	current, _, err := list[netpol.Policy](confirm, e.opts.Get, path)
 	// The kubelet can restart a known pod during an outage.
 	if err != nil && ctx.Err() == nil {
 		return nil
@@ -90,12 +90,12 @@ func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
 			continue
 		}
 		if c := current[policy.Key()]; c == nil || c.ResourceVersion != policy.ResourceVersion {
-			return errBehind
+			return errPoliciesBehind
 		}
 		delete(current, policy.Key())
 	}
 	if len(current) > 0 {
-		return errBehind
+		return errPoliciesBehind
 	}
 	return err
 }

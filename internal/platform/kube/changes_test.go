@@ -33,7 +33,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 		w.create("networkpolicies", allowWeb)
 		events, send := io.Pipe()
 		compiles, applies := &w.listings, &w.loads // each compilation asks the router for its pods
-		o := newAgent(t, "n1", w.fakeCluster, new(fakeRouter)).o
+		o := newAgent(t, "n1", w.fakeCluster, new(fakeRouter)).opts
 		o.Policy, o.RunDir = "enforce", w.dir
 		o.Get = func(ctx context.Context, path string, q url.Values) (io.ReadCloser, error) {
 			if q.Has("watch") && strings.HasSuffix(path, "/pods") {
@@ -44,7 +44,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 		o.Router = w
 		go NewEnforcer(o).Run(t.Context())
 		defer send.Close()
-		time.Sleep(time.Minute + resyncPolicies/2)
+		time.Sleep(time.Minute + policyResyncInterval/2)
 
 		for _, c := range []struct {
 			what, event, pod string
@@ -69,7 +69,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 		// Ignored events do not postpone the periodic update.
 		for i := range 100 {
 			fmt.Fprintf(send, `{"type":"ADDED","object":{"metadata":{%s}}`, remotePod("c", "batch", podAddr(10+i)))
-			time.Sleep(resyncPolicies / 80)
+			time.Sleep(policyResyncInterval / 80)
 		}
 		if n := compiles.Load(); n != 1 {
 			t.Errorf("%d compilations during 100 irrelevant events, want only the periodic one", n)
@@ -90,7 +90,7 @@ func TestRelist(t *testing.T) {
 
 		for node := range 100 {
 			var asked []string
-			m := &mirror[netpol.Pod, *netpol.Pod]{cached: true, objects: objects, version: []string{"9", "11"}[node%2]}
+			m := &mirror[netpol.Pod, *netpol.Pod]{listFromCache: true, objects: objects, resourceVersion: []string{"9", "11"}[node%2]}
 			m.get = func(_ context.Context, _ string, q url.Values) (io.ReadCloser, error) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -164,7 +164,7 @@ func BenchmarkPodEvent(b *testing.B) {
 			const updates = 5
 			began := time.Now()
 			for range updates {
-				if _, err := enforcer.update(b.Context()); err != nil {
+				if _, err := enforcer.compileAndApply(b.Context()); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -175,7 +175,7 @@ func BenchmarkPodEvent(b *testing.B) {
 			n := 0
 			for b.Loop() {
 				body, n = bodies[n%2], n+1
-				if _, err := enforcer.pods.watch(b.Context(), "1", enforcer.changes.add); err != nil || len(enforcer.changes.pods) != 1 || enforcer.outdated() {
+				if _, err := enforcer.pods.watchChanges(b.Context(), "1", enforcer.pending.add); err != nil || len(enforcer.pending.pods) != 1 || enforcer.drainChanges() {
 					b.Fatal("the event was not ignored: ", err)
 				}
 			}

@@ -17,12 +17,12 @@ import (
 func TestUnreachableAPIServerIsOneFinding(t *testing.T) {
 	bubbleTest(t, "outage", func(t *testing.T) {
 		c := newFakeCluster(1, 0)
-		r := newAgent(t, "n1", c, new(fakeRouter)).o.Reporter
+		r := newAgent(t, "n1", c, new(fakeRouter)).opts.Reporter
 		if found := r.Examine(t.Context()); len(found) > 0 {
 			t.Errorf("a healthy node finds %+v", found)
 		}
 
-		r.set(t.Context(), "PolicyProblem", doctor.Result{Text: "changes are not applied"})
+		r.setProblems(t.Context(), "PolicyProblem", doctor.Result{Text: "changes are not applied"})
 		c.down = true
 		found := r.Examine(t.Context())
 		if len(found) != 1 || found[0].OK || !strings.Contains(found[0].Text, "cannot reach the Kubernetes API server") {

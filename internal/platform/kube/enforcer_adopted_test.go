@@ -52,8 +52,8 @@ func TestAdoptedPodStaysIsolated(t *testing.T) {
 			e, stop := w.start(t, "")
 			stop()
 
-			e.o.Router = listingRouter{w, report.Attachment{Container: tc.container, Addresses: []netip.Prefix{dbAddr}}}
-			if _, err := e.update(t.Context()); err != nil {
+			e.opts.Router = listingRouter{w, report.Attachment{Container: tc.container, Addresses: []netip.Prefix{dbAddr}}}
+			if _, err := e.compileAndApply(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			if got := w.isolated(); got != tc.isolated {

@@ -11,8 +11,8 @@ import (
 	"weft/router/report"
 )
 
-// targetNodes is how many nodes a router is pointed at. It learns of the others through the mesh.
-const targetNodes = 4
+// maxTargetNodes is how many nodes a router is pointed at. It learns of the others through the mesh.
+const maxTargetNodes = 4
 
 // chooseTargets returns the addresses of a few other nodes that are in the mesh. Active nodes come first, and among
 // them the oldest, so that all nodes choose the same ones.
@@ -31,7 +31,7 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 	})
 
 	var targets []string
-	for _, n := range members[:min(len(members), targetNodes)] {
+	for _, n := range members[:min(len(members), maxTargetNodes)] {
 		for _, addr := range n.Addrs {
 			targets = append(targets, netip.AddrPortFrom(addr, port).String())
 		}
@@ -39,13 +39,13 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 	return targets
 }
 
-// findPeers updates the router's targets from the Node list, and leaves alone those that an operator added. Listing
+// updateTargets updates the router's targets from the Node list, and leaves alone those that an operator added. Listing
 // Nodes is expensive, so it does that only if the router reaches no other node, or a target may be outdated.
-func (a *Agent) findPeers(ctx context.Context, status report.Report, roster Roster) error {
+func (a *Agent) updateTargets(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
 	others, reached := false, false
 	for node, ids := range roster {
-		if node != a.o.Node && len(ids) > 0 {
+		if node != a.opts.Node && len(ids) > 0 {
 			others = true
 			reached = reached || slices.ContainsFunc(ids, func(id string) bool { return alive[id] })
 		}
@@ -54,23 +54,23 @@ func (a *Agent) findPeers(ctx context.Context, status report.Report, roster Rost
 	failing := slices.ContainsFunc(status.Router.Targets, func(t report.Target) bool {
 		return t.State != report.StateEstablished
 	})
-	outdated := failing && !maps.EqualFunc(roster, a.roster, slices.Equal)
+	outdated := failing && !maps.EqualFunc(roster, a.targetsRoster, slices.Equal)
 	if isolated := others && !reached; !isolated && !outdated {
 		return nil
 	}
 
-	nodes, err := a.o.Cluster.Nodes(ctx)
+	nodes, err := a.opts.Cluster.Nodes(ctx)
 	if err != nil {
 		return err
 	}
-	targets := chooseTargets(a.o.Node, a.o.Port, roster, nodes)
-	if err := changeTargets(ctx, a.o.Router.Connect, without(targets, a.targets)); err != nil {
+	targets := chooseTargets(a.opts.Node, a.opts.Port, roster, nodes)
+	if err := changeTargets(ctx, a.opts.Router.Connect, without(targets, a.targets)); err != nil {
 		return err
 	}
 
 	obsolete := without(a.targets, targets)
-	a.targets, a.roster = targets, roster
-	return changeTargets(ctx, a.o.Router.Forget, obsolete)
+	a.targets, a.targetsRoster = targets, roster
+	return changeTargets(ctx, a.opts.Router.Forget, obsolete)
 }
 
 func changeTargets(ctx context.Context, change func(context.Context, []string) error, targets []string) error {

@@ -12,8 +12,8 @@ import (
 	"weft/router/doctor"
 )
 
-// repeatWarning is shorter than the hour for which Kubernetes keeps an Event.
-const repeatWarning = 30 * time.Minute
+// warningRepeatInterval is shorter than the hour for which Kubernetes keeps an Event.
+const warningRepeatInterval = 30 * time.Minute
 
 // Reporter reports the problems that need an operator: in the log, as Events, and to `weft doctor`. It is safe for
 // concurrent use.
@@ -22,19 +22,19 @@ type Reporter struct {
 	cluster Cluster
 	log     *slog.Logger
 
-	mu      sync.Mutex                 // guards the fields below
-	warned  map[string]time.Time       // by message
-	current map[string][]doctor.Result // by reason
+	mu               sync.Mutex                 // guards the fields below
+	warnedAt         map[string]time.Time       // by message
+	problemsByReason map[string][]doctor.Result // by reason
 }
 
 // NewReporter returns a reporter for a node.
 func NewReporter(node string, cluster Cluster, log *slog.Logger) *Reporter {
 	return &Reporter{
-		node:    node,
-		cluster: cluster,
-		log:     log,
-		warned:  map[string]time.Time{},
-		current: map[string][]doctor.Result{},
+		node:             node,
+		cluster:          cluster,
+		log:              log,
+		warnedAt:         map[string]time.Time{},
+		problemsByReason: map[string][]doctor.Result{},
 	}
 }
 
@@ -66,7 +66,7 @@ func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
 	// An overlap can be the cause, because it routes the API server's address into the mesh.
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append(slices.Clone(r.current["RangeOverlap"]), problem)
+	return append(slices.Clone(r.problemsByReason["RangeOverlap"]), problem)
 }
 
 // Problems returns the problems that were last found.
@@ -74,35 +74,35 @@ func (r *Reporter) Problems() []doctor.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	all := []doctor.Result{}
-	for _, reason := range slices.Sorted(maps.Keys(r.current)) {
-		all = append(all, r.current[reason]...)
+	for _, reason := range slices.Sorted(maps.Keys(r.problemsByReason)) {
+		all = append(all, r.problemsByReason[reason]...)
 	}
 	return all
 }
 
-// set replaces the problems of one reason, and warns of them.
-func (r *Reporter) set(ctx context.Context, reason string, problems ...doctor.Result) {
+// setProblems replaces the problems of one reason, and warns of them.
+func (r *Reporter) setProblems(ctx context.Context, reason string, problems ...doctor.Result) {
 	for i := range problems {
 		problems[i].Host, problems[i].Check = r.node, "kubernetes"
 	}
 
 	r.mu.Lock()
-	r.current[reason] = problems
+	r.problemsByReason[reason] = problems
 	r.mu.Unlock()
 
 	for _, p := range problems {
-		r.warn(ctx, reason, describe(p))
+		r.warn(ctx, reason, describeProblem(p))
 	}
 }
 
-func describe(p doctor.Result) string { return p.Text + "; try: " + p.Try }
+func describeProblem(p doctor.Result) string { return p.Text + "; try: " + p.Try }
 
 // warn logs a message and records it as an Event, unless it has done so recently. It reports whether the Event
 // exists.
 func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 	r.mu.Lock()
-	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= repeatWarning })
-	_, recent := r.warned[message]
+	maps.DeleteFunc(r.warnedAt, func(_ string, at time.Time) bool { return time.Since(at) >= warningRepeatInterval })
+	_, recent := r.warnedAt[message]
 	r.mu.Unlock()
 
 	if recent || ctx.Err() != nil {
@@ -116,6 +116,6 @@ func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.warned[message] = time.Now()
+	r.warnedAt[message] = time.Now()
 	return true
 }

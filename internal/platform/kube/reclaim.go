@@ -63,10 +63,10 @@ func nodesAhead(self string, roster Roster, alive map[string]bool) (names []stri
 	return names
 }
 
-// reclaim takes over the addresses of former nodes that the router has missed for long enough, and drops those that
+// reclaimFormerNodes takes over the addresses of former nodes that the router has missed for long enough, and drops those that
 // have left the mesh from the roster. The running Node with the lowest peer ID does that. If two believe that they
 // have it, the voters still decide on one takeover.
-func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster) error {
+func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
 	if !anyMissing(roster, alive) {
 		a.deferredAt = time.Now()
@@ -79,7 +79,7 @@ func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster
 	if time.Since(a.deferredAt) < time.Duration(len(ahead))*deferPerNode {
 		return nil
 	}
-	nodes, err := a.o.Cluster.Nodes(ctx)
+	nodes, err := a.opts.Cluster.Nodes(ctx)
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster
 		return nil
 	}
 
-	dead, err := a.o.Router.DeadPeers(ctx, reclaimAfter)
+	dead, err := a.opts.Router.DeadPeers(ctx, reclaimAfter)
 	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
@@ -112,7 +112,7 @@ func (a *Agent) reclaim(ctx context.Context, status report.Report, roster Roster
 	if len(patch) == 0 {
 		return nil
 	}
-	return a.o.Cluster.PatchRoster(ctx, patch)
+	return a.opts.Cluster.PatchRoster(ctx, patch)
 }
 
 // hasLeft reports whether a host owns no addresses and needs no takeover.
@@ -139,13 +139,13 @@ func (a *Agent) takeOver(ctx context.Context, status report.Report, node formerN
 		return
 	}
 
-	removed, err := a.o.Router.RemovePeer(ctx, node.id, false)
+	removed, err := a.opts.Router.RemovePeer(ctx, node.id, false)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && !errors.Is(err, api.ErrNotRunning) {
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s yet: %v; %s", problem, refusal, refusal.Hint()))
 	} else if err != nil {
 		a.logOnce(ctx, fmt.Errorf("remove node %s: %w", node.name, err))
 	} else {
-		a.o.Log.Info("reclaimed the addresses of a former node",
+		a.opts.Log.Info("reclaimed the addresses of a former node",
 			"node", node.name, "peer", node.id, "addresses", removed.IPs)
 	}
 }

@@ -153,7 +153,7 @@ func TestReclaimWaitsForVoters(t *testing.T) {
 			router.addPeer("c", "alive")
 			router.addPeer("x", "failed")
 			agent := newAgent(t, "n1", cluster, router)
-			agent.o.Router = youngRouter{fakeRouter: router, started: time.Now(), noticed: time.Now().Add(lag)}
+			agent.opts.Router = youngRouter{fakeRouter: router, started: time.Now(), noticed: time.Now().Add(lag)}
 
 			if err := runFor(t, agent, 2*time.Minute); err != nil {
 				t.Fatal(err)

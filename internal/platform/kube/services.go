@@ -50,7 +50,7 @@ func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (work
 	for key, s := range services {
 		if port, ok := s.portAt(q); ok {
 			found.Name = key
-			found.Backends, err = s.backends(ctx, get, port, q.To.Addr().Is6())
+			found.Backends, err = s.readyBackends(ctx, get, port, q.To.Addr().Is6())
 			return found, err
 		}
 		// The destination may be the Service's address with a port that the Service does not have.
@@ -83,8 +83,8 @@ func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
 	return servicePort{}, false
 }
 
-// backends returns the ready endpoints of a port in one address family.
-func (s *serviceObject) backends(
+// readyBackends returns the ready endpoints of a port in one address family.
+func (s *serviceObject) readyBackends(
 	ctx context.Context, get Getter, port servicePort, ipv6 bool,
 ) (found []netip.AddrPort, err error) {
 	path := "/apis/discovery.k8s.io/v1/namespaces/" + url.PathEscape(s.Namespace) + "/endpointslices"

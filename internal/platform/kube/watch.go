@@ -24,9 +24,9 @@ type Getter func(ctx context.Context, path string, query url.Values) (io.ReadClo
 const (
 	pageSize    = "500"
 	pageTimeout = time.Minute
-	// watchTime is how long the API server keeps a watch open, on average. The client waits for watchGrace longer.
-	watchTime  = 5 * time.Minute
-	watchGrace = time.Minute
+	// watchDuration is how long the API server keeps a watch open, on average. The client waits for watchGrace longer.
+	watchDuration = 5 * time.Minute
+	watchGrace    = time.Minute
 	// An outage makes all nodes list again. Each waits for a random part of relistPerObject for each object, up to
 	// maxRelistDelay, so a small cluster loses no time, and a new pod is admitted before workload.AdmitTimeout.
 	relistPerObject = time.Millisecond
@@ -43,14 +43,14 @@ type object[T any] interface {
 
 // mirror is a copy of all objects of one kind. It keeps its content while the API server is unreachable.
 type mirror[T any, P object[T]] struct {
-	path   string
-	get    Getter
-	cached bool // list from the API server's cache, which spares etcd
+	path          string
+	get           Getter
+	listFromCache bool // list from the API server's cache, which spares etcd
 
-	mu      sync.Mutex    // guards the fields below
-	objects map[string]*T // by key; nil before the first list. The objects are immutable.
-	version string        // of the last change to objects
-	err     error         // of the last request
+	mu              sync.Mutex    // guards the fields below
+	objects         map[string]*T // by key; nil before the first list. The objects are immutable.
+	resourceVersion string        // of the last change to objects
+	lastErr         error         // of the last request
 }
 
 // snapshot returns the objects. It fails only if they have never been listed.
@@ -58,7 +58,7 @@ func (m *mirror[T, P]) snapshot() ([]*T, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.objects == nil {
-		return nil, cmp.Or(m.err, errLoading)
+		return nil, cmp.Or(m.lastErr, errLoading)
 	}
 	return slices.Collect(maps.Values(m.objects)), nil
 }
@@ -69,17 +69,17 @@ func (m *mirror[T, P]) lookup(key string) *T {
 	return m.objects[key]
 }
 
-// failure returns why the copy may be outdated.
-func (m *mirror[T, P]) failure() error {
+// lastFailure returns why the copy may be outdated.
+func (m *mirror[T, P]) lastFailure() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.err
+	return m.lastErr
 }
 
 func (m *mirror[T, P]) setFailure(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.err = err
+	m.lastErr = err
 }
 
 // run lists and watches until ctx is done, and calls changed after each change. before is nil for a new object, after
@@ -96,12 +96,12 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) 
 			}
 		}
 		if err == nil {
-			version, err = m.watch(ctx, version, changed)
+			version, err = m.watchChanges(ctx, version, changed)
 		}
 		m.setFailure(err)
 
 		if time.Since(began) > syncInterval {
-			retry = wait.Backoff{First: admitRetry, Max: maxJoinRetry}
+			retry = wait.Backoff{First: firstAdmitRetry, Max: maxJoinRetry}
 		}
 		if wait.Sleep(ctx, jitter(retry.Next())) != nil {
 			return
@@ -116,7 +116,7 @@ func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
 func (m *mirror[T, P]) relist(ctx context.Context) (string, error) {
 	m.mu.Lock()
 	spread := min(time.Duration(len(m.objects))*relistPerObject, maxRelistDelay)
-	known := m.version
+	known := m.resourceVersion
 	m.mu.Unlock()
 
 	if err := wait.Sleep(ctx, rand.N(spread+1)); err != nil {
@@ -124,25 +124,27 @@ func (m *mirror[T, P]) relist(ctx context.Context) (string, error) {
 	}
 
 	query := url.Values{}
-	if m.cached {
+	if m.listFromCache {
 		query.Set("resourceVersion", "0")
 	}
 	objects, version, err := listWith[T, P](ctx, m.get, m.path, query)
 	// A lagging cache must not undo changes.
-	if err == nil && m.cached && older(version, known) {
+	if err == nil && m.listFromCache && isOlderVersion(version, known) {
 		objects, version, err = list[T, P](ctx, m.get, m.path)
 	}
 
 	if err == nil {
 		m.mu.Lock()
-		m.objects, m.version, m.err = objects, version, nil
+		m.objects, m.resourceVersion, m.lastErr = objects, version, nil
 		m.mu.Unlock()
 	}
 	return version, err
 }
 
-// older compares resource versions, which are decimal numbers.
-func older(a, b string) bool { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) < 0 }
+// isOlderVersion compares resource versions, which are decimal numbers.
+func isOlderVersion(a, b string) bool {
+	return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) < 0
+}
 
 // page is one part of a list.
 type page[T any] struct {
@@ -230,10 +232,10 @@ func listWith[T any, P object[T]](
 	}
 }
 
-// watch applies the changes after a resource version until the stream ends. It returns the version reached, or "" if
+// watchChanges applies the changes after a resource version until the stream ends. It returns the version reached, or "" if
 // the objects must be listed again.
-func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(before, after *T)) (string, error) {
-	open := jitter(watchTime)
+func (m *mirror[T, P]) watchChanges(ctx context.Context, version string, changed func(before, after *T)) (string, error) {
+	open := jitter(watchDuration)
 	ctx, cancel := context.WithTimeout(ctx, open+watchGrace)
 	defer cancel()
 
@@ -274,7 +276,7 @@ func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(b
 
 		m.mu.Lock()
 		before := m.objects[meta.Key()]
-		m.objects[meta.Key()], m.version = after, version
+		m.objects[meta.Key()], m.resourceVersion = after, version
 		if event.Type == "DELETED" {
 			delete(m.objects, meta.Key())
 			after = nil

@@ -21,8 +21,8 @@ import (
 // convergenceTimeout is how long a change may take to reach every host.
 const convergenceTimeout = 10 * time.Second
 
-// await polls until missing returns "", or convergenceTimeout has passed.
-func (d *demo) await(ctx context.Context, missing func(context.Context) string) error {
+// awaitConvergence polls until missing returns "", or convergenceTimeout has passed.
+func (d *demo) awaitConvergence(ctx context.Context, missing func(context.Context) string) error {
 	limited, cancel := context.WithTimeout(ctx, convergenceTimeout)
 	defer cancel()
 
@@ -42,10 +42,10 @@ func (d *demo) await(ctx context.Context, missing func(context.Context) string) 
 
 // awaitNames waits until every name has replicated to every host.
 func (d *demo) awaitNames(ctx context.Context) error {
-	return d.await(ctx, func(ctx context.Context) string {
+	return d.awaitConvergence(ctx, func(ctx context.Context) string {
 		for _, host := range d.hosts {
 			for _, w := range d.workloads {
-				out, _, err := host.RunContext(ctx, d.self, "dns-lookup", w.name)
+				out, _, err := host.RunContext(ctx, d.executable, "dns-lookup", w.name)
 				if err != nil || strings.TrimSpace(out) != w.addr {
 					return fmt.Sprintf("%s does not resolve %s to %s", host.Name(), w.name, w.addr)
 				}
@@ -57,9 +57,9 @@ func (d *demo) awaitNames(ctx context.Context) error {
 
 // awaitTunnels waits until all pairs of hosts have a tunnel.
 func (d *demo) awaitTunnels(ctx context.Context) error {
-	return d.await(ctx, func(ctx context.Context) string {
+	return d.awaitConvergence(ctx, func(ctx context.Context) string {
 		for _, host := range d.hosts {
-			out, _, err := host.RunContext(ctx, d.self, "report")
+			out, _, err := host.RunContext(ctx, d.executable, "report")
 			if err != nil {
 				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
 			}
@@ -96,7 +96,7 @@ func (d *demo) checkCaptures(context.Context) error {
 				name, summary.Lost)
 		}
 
-		found, err := capture.Contains([]byte(marker))
+		found, err := capture.Contains([]byte(pageMarker))
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func (d *demo) checkCaptures(context.Context) error {
 			parts = append(parts, fmt.Sprintf("%d %v", total[class], class))
 		}
 	}
-	d.step(
+	d.printStep(
 		"captured %d bytes (frames: %s); no other traffic, and no unencrypted page",
 		bytes,
 		strings.Join(parts, ", "),
@@ -128,13 +128,13 @@ func (d *demo) checkCaptures(context.Context) error {
 	return nil
 }
 
-// watchedWriter interrupts the demo when a write fails.
-type watchedWriter struct {
+// interruptingWriter interrupts the demo when a write fails.
+type interruptingWriter struct {
 	io.Writer
 	interrupt context.CancelFunc
 }
 
-func (w *watchedWriter) Write(b []byte) (int, error) {
+func (w *interruptingWriter) Write(b []byte) (int, error) {
 	n, err := w.Writer.Write(b)
 	if err != nil {
 		w.interrupt()

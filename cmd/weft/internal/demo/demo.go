@@ -33,9 +33,9 @@ var layout = []struct {
 const (
 	domain = "weft.local"
 	port   = "80"
-	// marker is part of every page that a workload serves. Finding it in a packet capture would prove that
+	// pageMarker is part of every page that a workload serves. Finding it in a packet capture would prove that
 	// traffic was sent unencrypted.
-	marker = "weft-demo-page-that-must-not-be-seen-on-the-wire"
+	pageMarker = "weft-demo-page-that-must-not-be-seen-on-the-wire"
 )
 
 // Run builds the mesh, checks it and reports each step to out. It then removes the mesh, unless keep is set and all
@@ -48,7 +48,7 @@ func Run(ctx context.Context, out io.Writer, keep bool) error {
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	d := &demo{out: &watchedWriter{out, cancel}, self: self, keep: keep, began: time.Now()}
+	d := &demo{out: &interruptingWriter{out, cancel}, executable: self, keep: keep, startedAt: time.Now()}
 	return d.run(ctx)
 }
 
@@ -66,10 +66,10 @@ func DescribeKept() string {
 
 // demo is one run of the demo. Its hosts run the current executable.
 type demo struct {
-	out   io.Writer
-	self  string
-	keep  bool
-	began time.Time
+	out        io.Writer
+	executable string
+	keep       bool
+	startedAt  time.Time
 
 	lab       *netlab.Lab
 	hosts     []*netlab.Host
@@ -84,8 +84,8 @@ type workload struct {
 	addr string
 }
 
-func (d *demo) step(format string, args ...any) {
-	fmt.Fprintf(d.out, "[%4.1fs] %s\n", time.Since(d.began).Seconds(), fmt.Sprintf(format, args...))
+func (d *demo) printStep(format string, args ...any) {
+	fmt.Fprintf(d.out, "[%4.1fs] %s\n", time.Since(d.startedAt).Seconds(), fmt.Sprintf(format, args...))
 }
 
 func (d *demo) run(ctx context.Context) (err error) {
@@ -105,12 +105,12 @@ func (d *demo) run(ctx context.Context) (err error) {
 			d.printLogs()
 		}
 		err = errors.Join(err, d.lab.Close())
-		d.step("taken down: all namespaces, interfaces and processes were removed")
+		d.printStep("taken down: all namespaces, interfaces and processes were removed")
 	}()
 
 	steps := []func(context.Context) error{
 		d.createHosts,
-		d.launch,
+		d.launchRouters,
 		d.startWorkloads,
 		d.awaitNames,
 		d.fetchAll,
@@ -136,9 +136,9 @@ func (d *demo) run(ctx context.Context) (err error) {
 	}
 	kept = true
 
-	d.step("the demo is still running. Enter %s with:\n    %s\n"+
+	d.printStep("the demo is still running. Enter %s with:\n    %s\n"+
 		"  Then try `%s status` or `%s status dns`. Remove the demo with:\n    %s demo --end %s",
-		d.hosts[0].Name(), d.hosts[0].Enter(), d.self, d.self, d.self, id)
+		d.hosts[0].Name(), d.hosts[0].Enter(), d.executable, d.executable, d.executable, id)
 	// After an interrupt, the user has not seen how to remove the demo.
 	if ctx.Err() != nil {
 		return errors.Join(ctx.Err(), netlab.End(id))
@@ -155,22 +155,22 @@ func (d *demo) createHosts(context.Context) error {
 		}
 		d.hosts, names = append(d.hosts, host), append(names, host.Name()+" "+host.Addr().String())
 
-		c, err := host.Capture(netlab.CaptureOptions{Markers: [][]byte{[]byte(marker)}})
+		c, err := host.Capture(netlab.CaptureOptions{Markers: [][]byte{[]byte(pageMarker)}})
 		if err != nil {
 			return err
 		}
 		d.captures = append(d.captures, c)
 	}
 
-	d.step("three hosts on one network: %s", strings.Join(names, ", "))
+	d.printStep("three hosts on one network: %s", strings.Join(names, ", "))
 	return nil
 }
 
-// launch creates the mesh on the first host, and joins the others with its token.
-func (d *demo) launch(ctx context.Context) error {
+// launchRouters creates the mesh on the first host, and joins the others with its token.
+func (d *demo) launchRouters(ctx context.Context) error {
 	var token string
 	for i, host := range d.hosts {
-		args := []string{d.self, "launch"}
+		args := []string{d.executable, "launch"}
 		if i > 0 {
 			// Use a file, because every user can read a process's arguments.
 			if err := host.WriteFile("/run/token", []byte(token), 0o600); err != nil {
@@ -183,15 +183,15 @@ func (d *demo) launch(ctx context.Context) error {
 		}
 
 		if i == 0 {
-			out, _, err := host.RunContext(ctx, d.self, "token")
+			out, _, err := host.RunContext(ctx, d.executable, "token")
 			if err != nil {
 				return fmt.Errorf("read the token on %s: %w", host.Name(), err)
 			}
 			token = out
-			d.step("%s: `weft launch` created the mesh, and `weft token` printed its join token", host.Name())
+			d.printStep("%s: `weft launch` created the mesh, and `weft token` printed its join token", host.Name())
 			continue
 		}
-		d.step("%s: `weft launch --token-file … %s` joined", host.Name(), d.hosts[0].Addr())
+		d.printStep("%s: `weft launch --token-file … %s` joined", host.Name(), d.hosts[0].Addr())
 	}
 	return nil
 }
@@ -208,24 +208,24 @@ func (d *demo) startWorkloads(ctx context.Context) error {
 			if err := server.SetResolvConf(resolvConf); err != nil {
 				return err
 			}
-			if _, err := server.Start("respond-"+name, d.self, "demo-respond", host.Name(), name); err != nil {
+			if _, err := server.Start("respond-"+name, d.executable, "demo-respond", host.Name(), name); err != nil {
 				return err
 			}
 
 			container := "netns:" + server.NetNSPath()
-			out, _, err := host.RunContext(ctx, d.self, "attach", container)
+			out, _, err := host.RunContext(ctx, d.executable, "attach", container)
 			if err != nil {
 				return fmt.Errorf("attach %s: %w", name, err)
 			}
 			addr := strings.TrimSpace(out)
 
 			fqdn := name + "." + domain
-			if _, _, err := host.RunContext(ctx, d.self, "dns-add", addr, container, "-h", fqdn); err != nil {
+			if _, _, err := host.RunContext(ctx, d.executable, "dns-add", addr, container, "-h", fqdn); err != nil {
 				return fmt.Errorf("add the DNS name of %s: %w", name, err)
 			}
 
 			d.workloads = append(d.workloads, &workload{Workload: server, host: host, name: name, addr: addr})
-			d.step("%s: web server %-5s has the address %s and the name %s", host.Name(), name, addr, fqdn)
+			d.printStep("%s: web server %-5s has the address %s and the name %s", host.Name(), name, addr, fqdn)
 		}
 	}
 	return nil
@@ -235,7 +235,7 @@ func (d *demo) startWorkloads(ctx context.Context) error {
 func (d *demo) fetchAll(ctx context.Context) error {
 	pages := 0
 	for _, w := range d.workloads {
-		args := []string{d.self, "demo-fetch"}
+		args := []string{d.executable, "demo-fetch"}
 		for _, other := range d.workloads {
 			if other.host != w.host {
 				args = append(args, "http://"+net.JoinHostPort(other.name+"."+domain, port)+"/")
@@ -249,7 +249,7 @@ func (d *demo) fetchAll(ctx context.Context) error {
 		pages += len(textinput.Lines(out))
 		if w == d.workloads[0] {
 			for _, l := range textinput.Lines(out) {
-				d.step("%s on %s fetched %s", w.name, w.host.Name(), l)
+				d.printStep("%s on %s fetched %s", w.name, w.host.Name(), l)
 			}
 		}
 	}
@@ -257,13 +257,13 @@ func (d *demo) fetchAll(ctx context.Context) error {
 	if want := len(d.workloads) * (len(d.workloads) - 2); pages != want {
 		return fmt.Errorf("fetched %d pages, expected %d", pages, want)
 	}
-	d.step("the other five did the same: %d pages across hosts, all fetched by DNS name", pages)
+	d.printStep("the other five did the same: %d pages across hosts, all fetched by DNS name", pages)
 	return nil
 }
 
 // drawMesh prints a diagram of the mesh and the IPAM status.
 func (d *demo) drawMesh(ctx context.Context) error {
-	out, _, err := d.hosts[0].RunContext(ctx, d.self, "status", "ipam")
+	out, _, err := d.hosts[0].RunContext(ctx, d.executable, "status", "ipam")
 	if err != nil {
 		return err
 	}
@@ -295,7 +295,7 @@ func (d *demo) drawMesh(ctx context.Context) error {
 	fmt.Fprintln(&art, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")
 	fmt.Fprintln(&art, strings.Repeat(" ", middle+width-14)+"WireGuard tunnels (full mesh)")
 
-	d.step("the mesh:\n\n%s\n  address ranges per host (`weft status ipam` on %s):\n    %s\n",
+	d.printStep("the mesh:\n\n%s\n  address ranges per host (`weft status ipam` on %s):\n    %s\n",
 		art.String(), d.hosts[0].Name(), strings.Join(textinput.Lines(out), "\n    "))
 	return nil
 }

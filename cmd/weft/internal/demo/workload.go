@@ -21,7 +21,7 @@ func Respond(ctx context.Context, host, name string) error {
 
 	page := fmt.Sprintf("%s on %s says hello\n", name, host)
 	respond := func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprint(w, page, strings.Repeat(marker+"\n", 20))
+		fmt.Fprint(w, page, strings.Repeat(pageMarker+"\n", 20))
 	}
 	s := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: http.HandlerFunc(respond)}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
@@ -62,7 +62,7 @@ func Fetch(ctx context.Context, out io.Writer, url string) error {
 		return fmt.Errorf("read page: %w", err)
 	}
 	first, _, _ := strings.Cut(string(body), "\n")
-	if res.StatusCode != http.StatusOK || !strings.Contains(string(body), marker) {
+	if res.StatusCode != http.StatusOK || !strings.Contains(string(body), pageMarker) {
 		return fmt.Errorf("fetch %s: %s: unexpected page content", url, res.Status)
 	}
 

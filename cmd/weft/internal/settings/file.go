@@ -27,8 +27,8 @@ var PathFlags = append([]string{"password-file", "token-file", "tlscacert", "tls
 
 // File is the content of the settings file.
 type File struct {
-	Vars    map[string]textinput.Assignment // the last assignment of each name
-	ignored []int                           // lines that are not assignments
+	Vars         map[string]textinput.Assignment // the last assignment of each name
+	ignoredLines []int                           // lines that are not assignments
 }
 
 // ReadFile reads the settings file, which is optional.
@@ -61,7 +61,7 @@ func ReadFile() (File, error) {
 // Value returns the file's value for a flag.
 func (s File) Value(flag string) (string, bool) {
 	a, set := s.Vars[EnvName(flag)]
-	value, set := flagValue(flag, a.Value, set)
+	value, set := normalizeVariable(flag, a.Value, set)
 	if set && slices.Contains(PathFlags, flag) && value != "-" {
 		value = filepath.Join("/", value)
 	}
@@ -83,7 +83,7 @@ func (s File) Export() error {
 // Warnings lists the lines that have no effect. It quotes no values, which may be secrets. known lists the
 // variables that some command reads.
 func (s File) Warnings(known []string) (warnings []string) {
-	for _, line := range s.ignored {
+	for _, line := range s.ignoredLines {
 		warnings = append(warnings, fmt.Sprintf("%s: line %d is ignored: it is not NAME=VALUE", FilePath, line))
 	}
 

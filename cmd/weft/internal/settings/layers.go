@@ -31,7 +31,7 @@ func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
 		value, set := os.LookupEnv(EnvName(f.Name))
-		value, set = flagValue(f.Name, value, set)
+		value, set = normalizeVariable(f.Name, value, set)
 		if !set || f.Changed || !HasVariable(f) || IsLinkVariable(EnvName(f.Name), value) {
 			return
 		}
@@ -83,7 +83,7 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	l.FromSaved = map[string]bool{}
 	for name, values := range saved {
 		flag := flags.Lookup(name)
-		overrides := l.FromFile[name] && saved.overrides(name, l.File)
+		overrides := l.FromFile[name] && saved.overridesFile(name, l.File)
 		if settingFlags()[name] == nil {
 			continue // saved by another release
 		}
@@ -110,7 +110,7 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 	saved := Saved{}
 	flags.Visit(func(f *pflag.Flag) {
 		if settingFlags()[f.Name] != nil && !l.FromFile[f.Name] {
-			saved.put(f, l.File)
+			saved.putFlag(f, l.File)
 		}
 	})
 	return saved.Write(stateDir)

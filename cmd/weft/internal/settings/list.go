@@ -11,18 +11,18 @@ import (
 	"weft/internal/textinput"
 )
 
-// list replaces pflag's StringSlice, which silently drops every line but the first, as from "$(cat FILE)".
-type list struct {
-	items *[]string
-	given bool // items no longer holds the default
+// listValue replaces pflag's StringSlice, which silently drops every line but the first, as from "$(cat FILE)".
+type listValue struct {
+	items           *[]string
+	replacedDefault bool // items no longer holds the default
 }
 
 // NewList returns the value of a repeatable flag, whose default is the content of items. Commas and line breaks
 // separate items, blank items are dropped, and CSV quotes protect a comma.
-func NewList(items *[]string) pflag.Value { return &list{items: items} }
+func NewList(items *[]string) pflag.Value { return &listValue{items: items} }
 
 // Set adds the items in text. The first call replaces the default.
-func (l *list) Set(text string) error {
+func (l *listValue) Set(text string) error {
 	text, err := textinput.Decode([]byte(text))
 	if err != nil {
 		return err
@@ -32,31 +32,31 @@ func (l *list) Set(text string) error {
 		return err
 	}
 
-	if l.given {
+	if l.replacedDefault {
 		items = slices.Concat(*l.items, items)
 	}
 	return l.Replace(items)
 }
 
 // Replace sets all items. The result is never nil, so an empty list differs from a flag that was not given.
-func (l *list) Replace(items []string) error {
-	*l.items, l.given = slices.DeleteFunc(append([]string{}, items...), IsBlank), true
+func (l *listValue) Replace(items []string) error {
+	*l.items, l.replacedDefault = slices.DeleteFunc(append([]string{}, items...), IsBlank), true
 	return nil
 }
 
 // Append and GetSlice complete [pflag.SliceValue].
-func (l *list) Append(item string) error { return l.Replace(append(*l.items, item)) }
-func (l *list) GetSlice() []string       { return *l.items }
+func (l *listValue) Append(item string) error { return l.Replace(append(*l.items, item)) }
+func (l *listValue) GetSlice() []string       { return *l.items }
 
 // String returns the items as Set takes them.
-func (l *list) String() string {
+func (l *listValue) String() string {
 	var text strings.Builder
 	_ = csv.NewWriter(&text).WriteAll([][]string{*l.items}) // a Builder cannot fail
 	return strings.TrimSuffix(text.String(), "\n")
 }
 
 // Type is that of pflag's list, by which the help and the shell completion recognize a repeatable flag.
-func (*list) Type() string { return "stringSlice" }
+func (*listValue) Type() string { return "stringSlice" }
 
 // IsBlank reports whether text is empty or only whitespace.
 func IsBlank(text string) bool { return strings.TrimSpace(text) == "" }

@@ -57,9 +57,9 @@ func (s Saved) Write(stateDir string) error {
 	return nil
 }
 
-// put saves a flag, so that it overrides the present entry of the settings file.
-func (s Saved) put(f *pflag.Flag, file File) {
-	s.remove(f.Name)
+// putFlag saves a flag, so that it overrides the present entry of the settings file.
+func (s Saved) putFlag(f *pflag.Flag, file File) {
+	s.removeFlag(f.Name)
 	if value, set := file.Value(f.Name); set {
 		s[overridesKey] = append(s[overridesKey], f.Name+"="+value)
 	}
@@ -70,13 +70,13 @@ func (s Saved) put(f *pflag.Flag, file File) {
 	}
 }
 
-func (s Saved) remove(name string) {
+func (s Saved) removeFlag(name string) {
 	delete(s, name)
-	s.forgetEntry(name)
+	s.forgetOverride(name)
 }
 
-// forgetEntry removes the record of the entry that a flag overrode, and reports whether there was one.
-func (s Saved) forgetEntry(name string) bool {
+// forgetOverride removes the record of the entry that a flag overrode, and reports whether there was one.
+func (s Saved) forgetOverride(name string) bool {
 	before := s[overridesKey]
 	after := slices.DeleteFunc(before, func(o string) bool { return strings.HasPrefix(o, name+"=") })
 	s[overridesKey] = after
@@ -98,13 +98,13 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
-		if !isSaved || saved.overrides(name, file) {
+		if !isSaved || saved.overridesFile(name, file) {
 			continue
 		}
 		if inFile {
-			saved.remove(name)
+			saved.removeFlag(name)
 			replaced = append(replaced, name)
-		} else if saved.forgetEntry(name) {
+		} else if saved.forgetOverride(name) {
 			kept = append(kept, name)
 		}
 	}
@@ -115,8 +115,8 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	return replaced, kept, saved.Write(stateDir)
 }
 
-// overrides reports whether a flag was saved while the settings file had its present entry.
-func (s Saved) overrides(name string, file File) bool {
+// overridesFile reports whether a flag was saved while the settings file had its present entry.
+func (s Saved) overridesFile(name string, file File) bool {
 	value, set := file.Value(name)
 	return set && slices.Contains(s[overridesKey], name+"="+value)
 }

@@ -104,8 +104,8 @@ func FlagsOf(list []Setting) string {
 	return strings.Join(words, " ")
 }
 
-// parse returns the flags of a launch with these settings.
-func (v Values) parse() (*pflag.FlagSet, *Flags, error) {
+// parseAsFlags returns the flags of a launch with these settings.
+func (v Values) parseAsFlags() (*pflag.FlagSet, *Flags, error) {
 	flags, f := Blank()
 	for name, s := range v {
 		if err := setFlag(flags, name, s.Value); err != nil {

@@ -47,12 +47,12 @@ type selection struct {
 }
 
 type compiler struct {
-	namespaces map[string]*Namespace
-	endpoints  map[string][]endpoint // by namespace
-	selections map[string]*selection // by name
-	compiled   map[*Rule][]host.PolicyRule
-	problems   map[string]bool
-	out        *host.Policy
+	namespaces           map[string]*Namespace
+	endpointsByNamespace map[string][]endpoint // by namespace
+	selections           map[string]*selection // by name
+	ruleCache            map[*Rule][]host.PolicyRule
+	problems             map[string]bool
+	out                  *host.Policy
 }
 
 // Compile returns the rules for the pods of in.Node. problems describes the parts of policies that allow nothing
@@ -62,12 +62,12 @@ type compiler struct {
 // policy of its namespace isolates it, and none allows it anything.
 func Compile(in Input) (out *host.Policy, problems []string) {
 	c := &compiler{
-		namespaces: map[string]*Namespace{},
-		endpoints:  map[string][]endpoint{},
-		selections: map[string]*selection{},
-		compiled:   map[*Rule][]host.PolicyRule{},
-		problems:   map[string]bool{},
-		out:        &host.Policy{Filters: map[string]host.PolicyFilter{}, Groups: map[string]host.PolicyGroup{}},
+		namespaces:           map[string]*Namespace{},
+		endpointsByNamespace: map[string][]endpoint{},
+		selections:           map[string]*selection{},
+		ruleCache:            map[*Rule][]host.PolicyRule{},
+		problems:             map[string]bool{},
+		out:                  &host.Policy{Filters: map[string]host.PolicyFilter{}, Groups: map[string]host.PolicyGroup{}},
 	}
 	for _, n := range in.Namespaces {
 		c.namespaces[n.Name] = n
@@ -80,14 +80,14 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 	}
 
 	in.Pods = withoutBorrowedUIDs(in.Pods)
-	for _, e := range c.index(in) {
+	for _, e := range c.indexEndpoints(in) {
 		selecting := slices.DeleteFunc(slices.Clone(policies[e.Namespace]), func(p *Policy) bool {
-			return e.known() && !p.Spec.PodSelector.matcher()(e.Labels)
+			return e.isListed() && !p.Spec.PodSelector.matcher()(e.Labels)
 		})
 		pod := host.PolicyPod{
 			Addr:    e.addr,
-			Ingress: c.filter(e.Pod, selecting, false),
-			Egress:  c.filter(e.Pod, selecting, true),
+			Ingress: c.compileFilter(e.Pod, selecting, false),
+			Egress:  c.compileFilter(e.Pod, selecting, true),
 		}
 		if pod.Ingress != "" || pod.Egress != "" {
 			c.out.Pods = append(c.out.Pods, pod)
@@ -96,8 +96,8 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 	return c.out, slices.Sorted(maps.Keys(c.problems))
 }
 
-// known reports whether the cluster lists the pod.
-func (p *Pod) known() bool { return p.Node != "" }
+// isListed reports whether the cluster lists the pod.
+func (p *Pod) isListed() bool { return p.Node != "" }
 
 // NewerThan reports whether p was created after o. Their UIDs break a tie.
 func (p *Pod) NewerThan(o *Pod) bool {
@@ -118,7 +118,7 @@ func withoutBorrowedUIDs(pods []*Pod) []*Pod {
 	}
 
 	for _, p := range pods {
-		if other := owners[p.UID]; other != nil && p.precedes(other) {
+		if other := owners[p.UID]; other != nil && p.hasBetterClaim(other) {
 			owners[p.UID] = p
 		}
 	}
@@ -133,17 +133,17 @@ func withoutBorrowedUIDs(pods []*Pod) []*Pod {
 	return pods
 }
 
-// precedes reports whether p has a better claim than o to the UID that both have.
-func (p *Pod) precedes(o *Pod) bool {
+// hasBetterClaim reports whether p has a better claim than o to the UID that both have.
+func (p *Pod) hasBetterClaim(o *Pod) bool {
 	if p.Mirror != o.Mirror {
 		return o.Mirror
 	}
 	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.Key(), o.Key())) < 0
 }
 
-// index gives each address to one pod, and returns the local ones in the order of their addresses. The object of a
+// indexEndpoints gives each address to one pod, and returns the local ones in the order of their addresses. The object of a
 // dead node's pod keeps an address that has been reclaimed, so of two remote pods the newer one has it.
-func (c *compiler) index(in Input) (local []endpoint) {
+func (c *compiler) indexEndpoints(in Input) (local []endpoint) {
 	owners := make(map[netip.Addr]*Pod, len(in.Pods))
 	here := map[string]*Pod{}
 	for _, p := range in.Pods {
@@ -168,13 +168,13 @@ func (c *compiler) index(in Input) (local []endpoint) {
 	}
 
 	for a, p := range owners {
-		if p.known() {
-			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{p, a})
+		if p.isListed() {
+			c.endpointsByNamespace[p.Namespace] = append(c.endpointsByNamespace[p.Namespace], endpoint{p, a})
 		}
 	}
 	for _, p := range in.Pods {
-		if p.known() && !p.Detached && p.UID != "" && owners[p.Addr] != p {
-			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{Pod: p})
+		if p.isListed() && !p.Detached && p.UID != "" && owners[p.Addr] != p {
+			c.endpointsByNamespace[p.Namespace] = append(c.endpointsByNamespace[p.Namespace], endpoint{Pod: p})
 		}
 	}
 
@@ -182,13 +182,13 @@ func (c *compiler) index(in Input) (local []endpoint) {
 	return local
 }
 
-// filter returns the name of a pod's filter for one direction, or "" if everything is allowed.
-func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
+// compileFilter returns the name of a pod's filter for one direction, or "" if everything is allowed.
+func (c *compiler) compileFilter(pod *Pod, selecting []*Policy, egress bool) string {
 	filter := host.PolicyFilter{Egress: egress}
 	for _, p := range selecting {
-		if rules, applies := p.rules(egress); applies {
+		if rules, applies := p.rulesFor(egress); applies {
 			filter.Policies = append(filter.Policies, p.Key())
-			if pod.known() && slices.ContainsFunc(rules, Rule.allowsAll) {
+			if pod.isListed() && slices.ContainsFunc(rules, Rule.allowsAll) {
 				return ""
 			}
 		}
@@ -197,15 +197,15 @@ func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
 		return ""
 	}
 
-	name := nameOf(egress, filter.Policies, pod.known(), pod.Ports)
+	name := hashName(egress, filter.Policies, pod.isListed(), pod.Ports)
 	if _, done := c.out.Filters[name]; done {
 		return name
 	}
 
 	for _, p := range selecting {
-		if rules, applies := p.rules(egress); applies && pod.known() {
+		if rules, applies := p.rulesFor(egress); applies && pod.isListed() {
 			for i := range rules {
-				for _, r := range c.rules(p, &rules[i], pod, egress) {
+				for _, r := range c.compileRule(p, &rules[i], pod, egress) {
 					r.By = p.Key()
 					filter.Rules = append(filter.Rules, r)
 				}
@@ -226,19 +226,19 @@ func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
 
 func (r Rule) allowsAll() bool { return len(r.From)+len(r.To)+len(r.Ports) == 0 }
 
-// protocols holds IP protocol numbers.
-var protocols = map[string]uint8{"": 6, "TCP": 6, "UDP": 17, "SCTP": 132}
+// protocolNumbers holds IP protocol numbers.
+var protocolNumbers = map[string]uint8{"": 6, "TCP": 6, "UDP": 17, "SCTP": 132}
 
-// rules compiles a rule of a policy for a pod that it selects.
-func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
-	if out, done := c.compiled[rule]; done {
+// compileRule compiles a rule of a policy for a pod that it selects.
+func (c *compiler) compileRule(policy *Policy, rule *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
+	if out, done := c.ruleCache[rule]; done {
 		return out
 	}
 
-	peers := c.selection(policy, slices.Concat(rule.From, rule.To))
+	peers := c.evaluatePeers(policy, slices.Concat(rule.From, rule.To))
 	sameForAll := true
 	allow := func(proto uint8, first, last uint16) {
-		for _, group := range c.groups(peers) {
+		for _, group := range c.addGroups(peers) {
 			out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: first, LastPort: last})
 		}
 	}
@@ -247,7 +247,7 @@ func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out
 		allow(0, 0, 0)
 	}
 	for _, port := range rule.Ports {
-		proto := protocols[port.Protocol]
+		proto := protocolNumbers[port.Protocol]
 		number, _ := port.Port.(float64)
 		name, named := port.Port.(string)
 		switch {
@@ -258,7 +258,7 @@ func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out
 		case !named:
 			allow(proto, uint16(number), max(uint16(number), port.EndPort))
 		case egress:
-			out = append(out, c.namedEgress(peers, proto, name)...)
+			out = append(out, c.compileNamedEgress(peers, proto, name)...)
 		default:
 			sameForAll = false
 			for _, number := range pod.portsNamed(proto, name) {
@@ -268,7 +268,7 @@ func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out
 	}
 
 	if sameForAll {
-		c.compiled[rule] = out
+		c.ruleCache[rule] = out
 	}
 	return out
 }
@@ -276,16 +276,16 @@ func (c *compiler) rules(policy *Policy, rule *Rule, pod *Pod, egress bool) (out
 // portsNamed returns the numbers of a named port. Each container can have its own.
 func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 	for _, port := range p.Ports {
-		if port.Name == name && protocols[port.Protocol] == proto {
+		if port.Name == name && protocolNumbers[port.Protocol] == proto {
 			numbers = append(numbers, port.ContainerPort)
 		}
 	}
 	return numbers
 }
 
-// namedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those are the
+// compileNamedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those are the
 // pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
-func (c *compiler) namedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
+func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
 	byNumber := map[uint16][]endpoint{}
 	add := func(e endpoint) {
 		for _, number := range e.portsNamed(proto, name) {
@@ -297,7 +297,7 @@ func (c *compiler) namedEgress(selected *selection, proto uint8, name string) (o
 		add(e)
 	}
 	if selected.name == "" || len(selected.ranges) > 0 {
-		for _, all := range c.endpoints {
+		for _, all := range c.endpointsByNamespace {
 			for _, e := range all {
 				within := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
 				if selected.name == "" || slices.ContainsFunc(selected.ranges, within) {
@@ -308,15 +308,15 @@ func (c *compiler) namedEgress(selected *selection, proto uint8, name string) (o
 	}
 
 	for number, pods := range byNumber {
-		group := nameOf(selected.name, proto, name, number)
+		group := hashName(selected.name, proto, name, number)
 		c.out.Groups[group] = groupOf(pods)
 		out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: number, LastPort: number})
 	}
 	return out
 }
 
-// selection evaluates the peers of a rule. Without peers, the selection has no name and stands for all addresses.
-func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
+// evaluatePeers evaluates the peers of a rule. Without peers, the selection has no name and stands for all addresses.
+func (c *compiler) evaluatePeers(policy *Policy, peers []Peer) *selection {
 	if len(peers) == 0 {
 		return new(selection)
 	}
@@ -325,7 +325,7 @@ func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
 	if slices.ContainsFunc(peers, func(e Peer) bool { return e.PodSelector != nil && e.NamespaceSelector == nil }) {
 		scope = policy.Namespace
 	}
-	selected := &selection{name: nameOf(scope, peers)}
+	selected := &selection{name: hashName(scope, peers)}
 	if done := c.selections[selected.name]; done != nil {
 		return done
 	}
@@ -333,7 +333,7 @@ func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
 	var spans []span
 	for _, peer := range peers {
 		if peer.IPBlock != nil {
-			more, err := peer.IPBlock.spans()
+			more, err := peer.IPBlock.allowedSpans()
 			spans = append(spans, more...)
 			if err != nil {
 				c.problems[fmt.Sprintf("%s: ipBlock: %v", policy.Key(), err)] = true
@@ -342,7 +342,7 @@ func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
 		selected.pods = append(selected.pods, c.selectPods(policy.Namespace, peer)...)
 	}
 
-	selected.ranges = union(spans)
+	selected.ranges = mergeSpans(spans)
 	c.selections[selected.name] = selected
 	return selected
 }
@@ -351,7 +351,7 @@ func (c *compiler) selection(policy *Policy, peers []Peer) *selection {
 func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
 	addFrom := func(namespace string) {
-		for _, e := range c.endpoints[namespace] {
+		for _, e := range c.endpointsByNamespace[namespace] {
 			if podMatches(e.Labels) {
 				pods = append(pods, e)
 			}
@@ -371,9 +371,9 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 	return pods
 }
 
-// groups adds the groups of a selection to the result, and returns their names. Ranges are named after their content
+// addGroups adds the groups of a selection to the result, and returns their names. Ranges are named after their content
 // and so never edited, because the kernel is slow to delete intervals.
-func (c *compiler) groups(selected *selection) (names []string) {
+func (c *compiler) addGroups(selected *selection) (names []string) {
 	if selected.name == "" {
 		return []string{""}
 	}
@@ -385,7 +385,7 @@ func (c *compiler) groups(selected *selection) (names []string) {
 		names = append(names, selected.name)
 	}
 	if len(selected.ranges) > 0 {
-		name := nameOf(selected.ranges)
+		name := hashName(selected.ranges)
 		c.out.Groups[name], names = host.PolicyGroup{Ranges: selected.ranges}, append(names, name)
 	}
 	return names
@@ -408,9 +408,9 @@ func groupOf(pods []endpoint) host.PolicyGroup {
 	return host.PolicyGroup{Addrs: slices.Compact(addrs), Pods: slices.Compact(uids)}
 }
 
-// nameOf returns a name that identifies its arguments. Tenants choose those, so it is long enough to resist a search
+// hashName returns a name that identifies its arguments. Tenants choose those, so it is long enough to resist a search
 // for collisions.
-func nameOf(parts ...any) string {
+func hashName(parts ...any) string {
 	text, _ := json.Marshal(parts) // they are plain data
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:16])

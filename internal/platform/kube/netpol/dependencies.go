@@ -11,16 +11,16 @@ import (
 // Dependencies tells which changes of pods can alter a result of [Compile]. It is immutable, and holds until a
 // namespace or a policy changes, or a change of a pod affects it.
 type Dependencies struct {
-	node      string
-	hasPolicy bool
-	selectors []func(*Pod) bool // of the peers in the policies that isolate the node's pods
-	// addrs are those that the result names, and those that several pods have: a pod can hide an older one.
-	addrs map[netip.Addr]bool
+	node       string
+	hasPolicy  bool
+	podFilters []func(*Pod) bool // of the peers in the policies that isolate the node's pods
+	// relevantAddrs are those that the result names, and those that several pods have: a pod can hide an older one.
+	relevantAddrs map[netip.Addr]bool
 }
 
 // NewDependencies describes out, which is the result of compiling in.
 func NewDependencies(in Input, out *host.Policy) *Dependencies {
-	deps := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, addrs: map[netip.Addr]bool{}}
+	deps := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, relevantAddrs: map[netip.Addr]bool{}}
 	applied := map[string]bool{}
 	namespaces := map[string]*Namespace{}
 	for _, f := range out.Filters {
@@ -45,28 +45,28 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 			deps.addNamedPorts(r)
 		}
 	}
-	if len(deps.selectors) == 0 {
+	if len(deps.podFilters) == 0 {
 		return deps
 	}
 
 	for _, g := range out.Groups {
 		for _, a := range g.Addrs {
-			deps.addrs[a] = true
+			deps.relevantAddrs[a] = true
 		}
 	}
 
 	mirrored := map[string]bool{} // UIDs that another pod may take from a selected mirror, or give up
 	seen := make(map[netip.Addr]bool, len(in.Pods))
 	for _, p := range in.Pods {
-		if p.Mirror && deps.includes(p) {
+		if p.Mirror && deps.dependsOn(p) {
 			mirrored[p.UID] = true
 		}
 		if seen[p.Addr] {
-			deps.addrs[p.Addr] = true
+			deps.relevantAddrs[p.Addr] = true
 		}
 		seen[p.Addr] = p.Addr.IsValid()
 	}
-	deps.selectors = append(deps.selectors, func(p *Pod) bool { return mirrored[p.UID] })
+	deps.podFilters = append(deps.podFilters, func(p *Pod) bool { return mirrored[p.UID] })
 	return deps
 }
 
@@ -75,12 +75,12 @@ func (d *Dependencies) addPeer(own string, peer Peer, namespaces map[string]*Nam
 	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
 	switch {
 	case peer.NamespaceSelector != nil:
-		d.selectors = append(d.selectors, func(p *Pod) bool {
+		d.podFilters = append(d.podFilters, func(p *Pod) bool {
 			n := namespaces[p.Namespace]
 			return n != nil && namespaceMatches(n.Labels) && podMatches(p.Labels)
 		})
 	case peer.PodSelector != nil:
-		d.selectors = append(d.selectors, func(p *Pod) bool { return p.Namespace == own && podMatches(p.Labels) })
+		d.podFilters = append(d.podFilters, func(p *Pod) bool { return p.Namespace == own && podMatches(p.Labels) })
 	}
 }
 
@@ -91,8 +91,8 @@ func (d *Dependencies) addNamedPorts(r Rule) {
 	}
 	for _, port := range r.Ports {
 		if name, named := port.Port.(string); named {
-			d.selectors = append(d.selectors, func(p *Pod) bool {
-				return len(p.portsNamed(protocols[port.Protocol], name)) > 0
+			d.podFilters = append(d.podFilters, func(p *Pod) bool {
+				return len(p.portsNamed(protocolNumbers[port.Protocol], name)) > 0
 			})
 		}
 	}
@@ -108,12 +108,12 @@ func (d *Dependencies) Affects(before, after *Pod) bool {
 	if before != nil && after != nil && before.sameToPolicies(after) {
 		return false
 	}
-	return d.includes(before) || d.includes(after)
+	return d.dependsOn(before) || d.dependsOn(after)
 }
 
-func (d *Dependencies) includes(p *Pod) bool {
+func (d *Dependencies) dependsOn(p *Pod) bool {
 	return p != nil &&
-		(d.addrs[p.Addr] || slices.ContainsFunc(d.selectors, func(selects func(*Pod) bool) bool { return selects(p) }))
+		(d.relevantAddrs[p.Addr] || slices.ContainsFunc(d.podFilters, func(selects func(*Pod) bool) bool { return selects(p) }))
 }
 
 // sameToPolicies reports whether two versions of a pod differ only in what policies ignore, such as readiness.

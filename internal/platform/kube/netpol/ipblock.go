@@ -26,8 +26,8 @@ func parseSpan(cidr string) (span, error) {
 
 func byStart(a, b span) int { return a[0].Compare(b[0]) }
 
-// spans returns the addresses of a block.
-func (b *IPBlock) spans() (out []span, err error) {
+// allowedSpans returns the addresses of a block.
+func (b *IPBlock) allowedSpans() (out []span, err error) {
 	rest, err := parseSpan(b.CIDR)
 	if err != nil {
 		return nil, err
@@ -56,8 +56,8 @@ func (b *IPBlock) spans() (out []span, err error) {
 	return append(out, rest), nil
 }
 
-// union returns sorted, disjoint ranges that cover the spans.
-func union(spans []span) (ranges []span) {
+// mergeSpans returns sorted, disjoint ranges that cover the spans.
+func mergeSpans(spans []span) (ranges []span) {
 	slices.SortFunc(spans, byStart)
 	for _, s := range spans {
 		n := len(ranges) - 1

@@ -13,7 +13,7 @@ func TestBlocksOfBothFamilies(t *testing.T) {
 		{"0.0.0.0/0", []string{"::/0", "0.0.0.0/1"}},
 		{"::/128", nil},
 	} {
-		more, err := b.spans()
+		more, err := b.allowedSpans()
 		spans = append(spans, more...)
 		if err != nil {
 			t.Fatal(err)
@@ -22,7 +22,7 @@ func TestBlocksOfBothFamilies(t *testing.T) {
 
 	const ones = ":ffff:ffff:ffff:ffff:ffff"
 	want := "[[128.0.0.0 255.255.255.255] [:: ::] [2000:: 2001:db8:7fff" + ones + "] [2001:db9:: 7fff:ffff:ffff" + ones + "]]"
-	if got := fmt.Sprint(union(spans)); got != want {
+	if got := fmt.Sprint(mergeSpans(spans)); got != want {
 		t.Errorf("got %s\nwant %s", got, want)
 	}
 }

@@ -174,8 +174,8 @@ func (r Requirement) matches(labels map[string]string) bool {
 	return false
 }
 
-// rules returns the rules of one direction, and whether the policy applies to it. The API server fills in PolicyTypes.
-func (p *Policy) rules(egress bool) (rules []Rule, applies bool) {
+// rulesFor returns the rules of one direction, and whether the policy applies to it. The API server fills in PolicyTypes.
+func (p *Policy) rulesFor(egress bool) (rules []Rule, applies bool) {
 	if egress {
 		return p.Spec.Egress, slices.Contains(p.Spec.PolicyTypes, "Egress")
 	}
