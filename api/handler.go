@@ -29,6 +29,7 @@ type errorBody struct {
 
 // serveHandler runs one handler, writes its result, and returns the HTTP status.
 func serveHandler(h Handler, w http.ResponseWriter, r *http.Request, log *slog.Logger) int {
+	// A browser can reach the loopback address, so keep other websites from embedding or reinterpreting responses.
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Content-Security-Policy", contentPolicy)
@@ -44,6 +45,7 @@ func serveHandler(h Handler, w http.ResponseWriter, r *http.Request, log *slog.L
 	}
 
 	code, contentType, out := encodeResult(result, err)
+	// The server has no WriteTimeout, because handlers may block for long. So the deadline starts here.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	if contentType != "" {
 		w.Header().Set("Content-Type", contentType)
@@ -56,25 +58,26 @@ func serveHandler(h Handler, w http.ResponseWriter, r *http.Request, log *slog.L
 // serveStream sends a stream as newline-delimited JSON, or as server-sent events if the client accepts them. A
 // client that stops reading for writeTimeout is disconnected.
 func serveStream(stream Stream, w http.ResponseWriter, r *http.Request) int {
-	rc := http.NewResponseController(w)
-	contentType, before, after := "application/x-ndjson", "", "\n"
+	controller := http.NewResponseController(w)
+	contentType, linePrefix, lineSuffix := "application/x-ndjson", "", "\n"
 	if strings.Contains(r.Header.Get("Accept"), "text/event-stream") {
-		contentType, before, after = "text/event-stream", "data: ", "\n\n"
+		contentType, linePrefix, lineSuffix = "text/event-stream", "data: ", "\n\n"
 	}
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 
+	// The status has been sent, so the stream's error cannot be reported.
 	_ = stream(r.Context(), func(v any) error {
 		line, err := json.Marshal(v)
 		if err != nil {
 			return fmt.Errorf("encode line: %w", err)
 		}
 
-		_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout))
-		if _, err := w.Write(slices.Concat([]byte(before), line, []byte(after))); err != nil {
+		_ = controller.SetWriteDeadline(time.Now().Add(writeTimeout))
+		if _, err := w.Write(slices.Concat([]byte(linePrefix), line, []byte(lineSuffix))); err != nil {
 			return err
 		}
-		return rc.Flush()
+		return controller.Flush()
 	})
 	return http.StatusOK
 }
@@ -104,9 +107,10 @@ var errStopping = &Error{
 	Reason: CodeStopping,
 }
 
-// encodeResult converts a handler's result into a response.
+// encodeResult converts a handler's result or error into a response, by the rules of [Handler].
 func encodeResult(result any, err error) (code int, contentType string, body []byte) {
-	// If the client canceled the request, it does not read the response, so only a shutdown needs one.
+	// Either the client or the router's shutdown has canceled the request. A client that has done so reads no response,
+	// so the response can assume a shutdown.
 	if errors.Is(err, context.Canceled) {
 		err = errStopping
 	}
@@ -137,6 +141,7 @@ func encodeResult(result any, err error) (code int, contentType string, body []b
 		code = http.StatusServiceUnavailable
 	}
 	if code < http.StatusBadRequest || code > 599 {
+		// An error must have an error status, or the client could take it for success.
 		code = http.StatusInternalServerError
 	}
 

@@ -19,6 +19,7 @@ func Hints(err error) []string {
 			}
 		}
 
+		// errors.As would stop at the first match, so descend into wrapped and joined errors here.
 		switch u := err.(type) {
 		case interface{ Unwrap() error }:
 			if inner := u.Unwrap(); inner != nil {

@@ -32,8 +32,8 @@ func (s *Server) writeAddressFile(l net.Listener) {
 	}
 }
 
-// removeAddressFile removes the address file, which may be that of a router that crashed. Only the owner of the socket may
-// call it.
+// removeAddressFile removes the address file, which may be that of a router that crashed. Only the owner of the socket
+// may call it.
 func (s *Server) removeAddressFile() {
 	if err := os.Remove(addressFile(s.opts.Socket)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.opts.Log.Warn("cannot withdraw the read-only address", "err", err)

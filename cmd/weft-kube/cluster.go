@@ -46,6 +46,7 @@ func newCluster() (*cluster, error) {
 	return newClusterFor(config, os.Getenv)
 }
 
+// newClusterFor creates the clients for the API server in config. getenv supplies the identity of this pod.
 func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, error) {
 	core := schema.GroupVersion{Version: "v1"}
 	scheme := runtime.NewScheme()
@@ -58,6 +59,7 @@ func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, e
 	// The rate limit is raised, because each new pod waits for a request.
 	config.QPS, config.Burst = 50, 100
 
+	// The client for watches is created before the timeout is set, because that would cut off their streams.
 	streams, streamsErr := rest.RESTClientFor(config)
 	config.Timeout = 15 * time.Second
 	client, err := rest.RESTClientFor(config)
@@ -67,7 +69,8 @@ func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, e
 	return &cluster{client, streams, getenv("POD_NAMESPACE"), getenv("POD_NAME"), getenv("POD_UID")}, nil
 }
 
-// callAPI sends a request, with in as its body and the response decoded into out, unless they are nil.
+// callAPI sends a request, with in as its body and the response decoded into out, unless they are nil. what names the
+// operation in errors.
 func callAPI(ctx context.Context, what string, req *rest.Request, in, out any) error {
 	if in != nil {
 		body, err := json.Marshal(in)
@@ -84,6 +87,8 @@ func callAPI(ctx context.Context, what string, req *rest.Request, in, out any) e
 		err = json.Unmarshal(body, out)
 	}
 
+	// Package kube does not link client-go, so translate the errors that it must recognize. A missing object has the
+	// same remedy as a missing permission: applying the manifest again.
 	switch {
 	case apierrors.IsConflict(err):
 		return kube.ErrConflict
@@ -110,7 +115,7 @@ func (c *cluster) openStream(ctx context.Context, path string, query url.Values)
 		apierrors.HasStatusCause(err, metav1.CauseTypeResourceVersionTooLarge): // after a restore of etcd
 		err = fmt.Errorf("%w: %w", kube.ErrGone, err)
 	case isURL:
-		// The URL would make each repetition a new message.
+		// Drop the URL, whose query varies, so that a repeated failure yields the same message and is reported once.
 		err = failed.Err
 	}
 	return body, err
@@ -128,10 +133,13 @@ func (o nodeObject) toNode() kube.Node {
 	node := kube.Node{Name: o.Metadata.Name, Created: o.Metadata.CreationTimestamp.Time}
 	for _, c := range o.Status.Conditions {
 		if c.Type == "Ready" {
+			// A node without a network is not Ready, but its kubelet reports. Only Unknown means that it has fallen
+			// silent.
 			node.Active = c.Status != "Unknown" && o.Metadata.Labels["kubernetes.io/os"] == "linux"
 		}
 	}
 
+	// Take the first address of each kind, with the internal one first.
 	for _, kind := range []string{"InternalIP", "ExternalIP"} {
 		for _, a := range o.Status.Addresses {
 			if addr, err := netip.ParseAddr(a.Address); err == nil && a.Type == kind {
@@ -156,6 +164,8 @@ func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
 	return nodes, nil
 }
 
+// Secret implements [kube.Cluster]. It fails if the user has evidently tried to supply a token but has not succeeded,
+// because a Secret without a token lets a node create a new mesh.
 func (c *cluster) Secret(ctx context.Context) (kube.Secret, error) {
 	var object struct {
 		Metadata metav1.ObjectMeta
@@ -174,14 +184,14 @@ func (c *cluster) Secret(ctx context.Context) (kube.Secret, error) {
 		}
 	}
 
-	token, set := object.Data["token"]
+	token, hasToken := object.Data["token"]
 	secret := kube.Secret{
 		Token:   strings.TrimSpace(string(token)),
 		Creator: string(object.Data["creator"]),
 		Version: object.Metadata.ResourceVersion,
 	}
 	// A failed `weft token | kubectl create secret` must not lead to a separate mesh either.
-	if set && secret.Token == "" {
+	if hasToken && secret.Token == "" {
 		return secret, fmt.Errorf("the key token in the Secret %s is empty: fill it, or remove it to create a mesh",
 			secretName)
 	}
@@ -197,6 +207,7 @@ func (c *cluster) SetSecret(ctx context.Context, secret kube.Secret) error {
 		data["creator"] = []byte(secret.Creator)
 	}
 
+	// With the resource version in the patch, the API server refuses it if another node has changed the Secret.
 	patch := map[string]any{"metadata": map[string]string{"resourceVersion": secret.Version}, "data": data}
 	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("secrets").Name(secretName)
 	return callAPI(ctx, "update the Secret", req, patch, nil)
@@ -219,6 +230,7 @@ func (c *cluster) Roster(ctx context.Context) (kube.Roster, error) {
 func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 	data := map[string]any{}
 	for node, ids := range entries {
+		// In a merge patch, null deletes the key.
 		data[node] = nil
 		if ids != nil {
 			data[node] = strings.Join(ids, " ")
@@ -252,6 +264,7 @@ func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 		}
 	}
 	req := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
+	// callAPI also returns ErrForbidden for a cluster without this API, which then has no known ranges.
 	if err := callAPI(ctx, "list ServiceCIDRs", req, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
 		return nil, err
 	}
@@ -263,6 +276,7 @@ func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 	return ranges, nil
 }
 
+// Warn implements [kube.Cluster]. The Event refers to this pod, so `kubectl describe pod` shows it.
 func (c *cluster) Warn(ctx context.Context, reason, message string) error {
 	now := metav1.Now()
 	event := map[string]any{

@@ -65,17 +65,19 @@ func main() {
 	}
 }
 
+// run connects package kube to the cluster and to the local router, and supervises that router until ctx is done.
 func run(ctx context.Context) error {
 	opts, err := readOptions(os.Getenv)
 	if err != nil {
 		return err
 	}
-	c, err := newCluster()
+	kubeAPI, err := newCluster()
 	if err != nil {
 		return err
 	}
-	opts.Cluster, opts.Get = c, c.openStream
+	opts.Cluster, opts.Get = kubeAPI, kubeAPI.openStream
 
+	// The image has weft beside this executable.
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("locate the weft executable: %w", err)
@@ -94,11 +96,14 @@ func run(ctx context.Context) error {
 	opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
 	opts.Reporter = kube.NewReporter(opts.Node, opts.Cluster, opts.Log)
 
+	// The socket must exist before the router does. Without it, the CNI plugin would start pods without waiting for
+	// their network policies.
 	enforcer := kube.NewEnforcer(opts)
 	if err := serveSocket(ctx, opts, enforcer); err != nil {
 		return err
 	}
 	go func() {
+		// Preparing the first launch decides whether this is a new installation, which enforces policies by default.
 		<-super.firstPrepared
 		enforcer.Run(ctx)
 	}()
@@ -150,6 +155,8 @@ func readOptions(getenv func(string) string) (kube.Options, error) {
 	if opts.Node == "" {
 		return opts, errors.New("NODE_NAME is not set: weft-kube runs only in weft's DaemonSet, see docs/kubernetes.md")
 	}
+
+	// The Secret is the only source of the mesh's secret and peers, so that all nodes end up in one mesh.
 	for _, name := range []string{
 		"WEFT_PEERS", "WEFT_PASSWORD", "WEFT_PASSWORD_FILE", "WEFT_TOKEN", "WEFT_TOKEN_FILE",
 	} {
@@ -160,6 +167,7 @@ func readOptions(getenv func(string) string) (kube.Options, error) {
 		}
 	}
 
+	// The router reads these two variables itself. The agent needs them to address other nodes and to check the range.
 	port, err := strconv.ParseUint(cmp.Or(getenv("WEFT_PORT"), defaultPort), 10, 16)
 	if err != nil {
 		return opts, fmt.Errorf("WEFT_PORT: %w", err)

@@ -35,6 +35,8 @@ type supervisor struct {
 func (s *supervisor) run(ctx context.Context, opts kube.Options) error {
 	install := opts.InstallCNI
 	for {
+		// The agent installs the CNI plugin only once the router is in the mesh, so that call marks a launch as
+		// successful.
 		joined := false
 		opts.InstallCNI = func(ctx context.Context) (string, error) {
 			joined = true
@@ -52,8 +54,9 @@ func (s *supervisor) run(ctx context.Context, opts kube.Options) error {
 	}
 }
 
-// launchOnce runs the router once, with its agent, and returns why it exited.
+// launchOnce runs the router once, together with its agent, and returns why it exited.
 func (s *supervisor) launchOnce(ctx context.Context, agent *kube.Agent) error {
+	// A stored token means that an earlier launch has given this node a mesh, which it can resume.
 	_, err := os.Stat(filepath.Join(s.stateDir, "token"))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -63,6 +66,7 @@ func (s *supervisor) launchOnce(ctx context.Context, agent *kube.Agent) error {
 		return err
 	}
 
+	// The first launch lets the enforcer start.
 	select {
 	case <-s.firstPrepared:
 	default:
@@ -73,6 +77,7 @@ func (s *supervisor) launchOnce(ctx context.Context, agent *kube.Agent) error {
 	defer cancel(nil)
 	router := s.weftCommand(ctx, "launch", "--foreground", "--node")
 	if token != "" {
+		// The token goes through stdin, because every user can read a process's arguments.
 		router.Args = append(router.Args, "--token-file", "-")
 		router.Stdin = strings.NewReader(token)
 	}
@@ -83,6 +88,7 @@ func (s *supervisor) launchOnce(ctx context.Context, agent *kube.Agent) error {
 	s.agent.Store(agent)
 	defer s.agent.Store(nil)
 
+	// Whichever of the router and the agent ends first cancels ctx with its reason, and thereby stops the other.
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)

@@ -21,7 +21,7 @@ const launchFD = 3
 // abortTimeout is how long a router may take to exit after its launch was interrupted.
 const abortTimeout = 15 * time.Second
 
-// startInBackground starts the router in a new process and session, and returns once it is ready.
+// startInBackground starts the router in a new process and session, and returns its launch message once it is ready.
 func (a *app) startInBackground(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	log, err := openLog(config.Options.RunDir)
 	if err != nil {
@@ -34,13 +34,15 @@ func (a *app) startInBackground(ctx context.Context, config settings.Config) (gr
 		return nil, fmt.Errorf("locate the weft executable: %w", err)
 	}
 
+	// The configuration holds the mesh secret, so it travels over a socket pair, not in arguments or variables.
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("create socket pair: %w", err)
 	}
-	ours, theirs := os.NewFile(uintptr(fds[0]), "launch"), os.NewFile(uintptr(fds[1]), "router")
-	defer ours.Close()
+	launchEnd, routerEnd := os.NewFile(uintptr(fds[0]), "launch"), os.NewFile(uintptr(fds[1]), "router")
+	defer launchEnd.Close()
 
+	// ExtraFiles begins at descriptor 3. The new session detaches the router from this terminal.
 	child := &exec.Cmd{
 		Path:        exe,
 		Args:        []string{os.Args[0], "router"},
@@ -48,33 +50,35 @@ func (a *app) startInBackground(ctx context.Context, config settings.Config) (gr
 		Dir:         "/",
 		Stdout:      log,
 		Stderr:      log,
-		ExtraFiles:  []*os.File{launchFD - 3: theirs},
+		ExtraFiles:  []*os.File{launchFD - 3: routerEnd},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	err = child.Start()
-	// Without this copy of the router's end, reads fail when the router exits.
-	theirs.Close()
+	// Close our copy of the router's end. Otherwise, reads would block instead of failing when the router exits.
+	routerEnd.Close()
 	if err != nil {
 		return nil, fmt.Errorf("start the router: %w", err)
 	}
 
 	defer a.printIfSlow("weft: waiting for the router, which logs to " + log.Name() + "\n")()
-	greeting, err = handOverConfig(ctx, ours, config)
+	greeting, err = handOverConfig(ctx, launchEnd, config)
 	if err == nil {
 		return greeting, child.Process.Release()
 	}
 
+	// The launch was interrupted. The router sees the socket close, and rolls back.
 	if errors.Is(err, ctx.Err()) {
 		return nil, errors.Join(err, reapAborted(child))
 	}
 
-	status := child.Wait()
+	// The router has failed. Wait for it, so that it has cleaned up when this command returns.
+	exitErr := child.Wait()
 	// Any other error is the router's own report of why it failed.
 	if !errors.Is(err, errRouterExited) {
 		return nil, err
 	}
-	if status != nil {
-		return nil, fail("see the log: "+log.Name(), "%w: %w", errRouterExited, status)
+	if exitErr != nil {
+		return nil, fail("see the log: "+log.Name(), "%w: %w", errRouterExited, exitErr)
 	}
 	return nil, fail("see the log: "+log.Name(), "%w", errRouterExited)
 }
@@ -93,7 +97,7 @@ func reapAborted(child *exec.Cmd) error {
 // maxLogSize is the size in bytes above which a launch rotates the log.
 const maxLogSize = 1 << 20
 
-// openLog opens RUN-DIR/router.log, which only root may read.
+// openLog opens RUN-DIR/router.log, which only root may read, for appending. It first rotates a log above maxLogSize.
 func openLog(runDir string) (*os.File, error) {
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
@@ -110,6 +114,8 @@ func openLog(runDir string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
+
+	// The mode of OpenFile applies only to a new file.
 	if err := f.Chmod(0o600); err != nil {
 		return nil, errors.Join(fmt.Errorf("open log: %w", err), f.Close())
 	}

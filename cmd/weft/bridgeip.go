@@ -12,7 +12,7 @@ import (
 )
 
 func newDockerBridgeIPCmd(a *app) *cobra.Command {
-	var engine string
+	var dockerAPI string
 	cmd := &cobra.Command{
 		Use:   "docker-bridge-ip [--json]",
 		Short: "Print the address of Docker's default bridge",
@@ -22,12 +22,14 @@ address is the same on every host. This command needs Docker, but no router.`,
 		Example: "  docker run --dns $(weft docker-bridge-ip) -d --name web nginx",
 		Args:    argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := settings.CheckDockerAPI(engine); err != nil {
+			if err := settings.CheckDockerAPI(dockerAPI); err != nil {
 				return err
 			}
 
-			saved, _ := a.layers.File.Value("docker-api")
-			client, err := docker.New(docker.Options{Host: cmp.Or(engine, saved)})
+			// This command takes only the directories from the settings file automatically, so look up the address
+			// there.
+			inFile, _ := a.layers.File.Value("docker-api")
+			client, err := docker.New(docker.Options{Host: cmp.Or(dockerAPI, inFile)})
 			if err != nil {
 				return err
 			}
@@ -49,6 +51,6 @@ address is the same on every host. This command needs Docker, but no router.`,
 		},
 	}
 
-	cmd.Flags().StringVar(&engine, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
+	cmd.Flags().StringVar(&dockerAPI, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
 	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }

@@ -34,19 +34,22 @@ func addCompletionCmd(root *cobra.Command) {
 		return
 	}
 
+	// cobra has added one subcommand for each shell.
 	var shells []string
-	for _, c := range completion.Commands() {
-		shells = append(shells, c.Name())
-		c.Use = c.Name()
-		c.Short = "Print the completion script for " + c.Name()
-		c.Long = fmt.Sprintf("Prints the completion script for %s.\n\n%s", c.Name(), completionSetup[c.Name()])
-		c.Args = argCount(0, 0, "no arguments")
-		c.DisableFlagsInUseLine = true
-		if f := c.Flag("no-descriptions"); f != nil {
+	for _, shellCmd := range completion.Commands() {
+		shells = append(shells, shellCmd.Name())
+		shellCmd.Use = shellCmd.Name()
+		shellCmd.Short = "Print the completion script for " + shellCmd.Name()
+		shellCmd.Long = fmt.Sprintf("Prints the completion script for %s.\n\n%s",
+			shellCmd.Name(), completionSetup[shellCmd.Name()])
+		shellCmd.Args = argCount(0, 0, "no arguments")
+		shellCmd.DisableFlagsInUseLine = true
+		if f := shellCmd.Flag("no-descriptions"); f != nil {
 			f.Usage = "omit the descriptions of commands and flags"
 		}
 	}
 
+	// The usage text presents those subcommands as shells.
 	completion.SetUsageTemplate(strings.NewReplacer(
 		"\n  {{.CommandPath}} COMMAND", "",
 		"Available Commands:", "Shells:",
@@ -55,10 +58,10 @@ func addCompletionCmd(root *cobra.Command) {
 	).Replace(root.UsageTemplate()))
 
 	slices.Sort(shells)
-	list := strings.Join(shells, ", ")
+	shellList := strings.Join(shells, ", ")
 	completion.Use = "completion SHELL"
 	completion.Short = "Print a shell completion script"
-	completion.Long = "Prints the completion script for one of these shells: " + list + "."
+	completion.Long = "Prints the completion script for one of these shells: " + shellList + "."
 	completion.Example = "  source <(weft completion bash)"
 	completion.DisableFlagsInUseLine = true
 
@@ -67,11 +70,11 @@ func addCompletionCmd(root *cobra.Command) {
 	completion.RunE = func(cmd *cobra.Command, args []string) error {
 		hint := "source <(weft completion bash)"
 		if len(args) == 0 {
-			return usageHint(cmd, hint, "a shell is required: the supported shells are %s", list)
+			return usageHint(cmd, hint, "a shell is required: the supported shells are %s", shellList)
 		}
-		if meant := typo.Hint(args[0], shells); meant != "" {
-			hint = meant
+		if suggestion := typo.Hint(args[0], shells); suggestion != "" {
+			hint = suggestion
 		}
-		return usageHint(cmd, hint, "no completion for %q: the supported shells are %s", args[0], list)
+		return usageHint(cmd, hint, "no completion for %q: the supported shells are %s", args[0], shellList)
 	}
 }

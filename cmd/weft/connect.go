@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// restartTimeout is how long a router may take to restart when it switches to another mesh.
+	// restartTimeout is how long a command keeps retrying while the router starts or restarts, as it does to switch to
+	// another mesh.
 	restartTimeout      = time.Minute
 	restartPollInterval = 100 * time.Millisecond
 )
@@ -25,8 +26,10 @@ func (a *app) connectTargets(ctx context.Context, req routerclient.TargetsReques
 			a.printWarnings(out.Warnings)
 			return nil
 		case deadline.IsZero() && err != nil:
+			// Errors are expected only during a restart, while the socket is closed.
 			return err
 		case deadline.IsZero():
+			// This is the first response that announces a restart.
 			deadline = time.Now().Add(restartTimeout)
 		case time.Now().After(deadline):
 			return fmt.Errorf(

@@ -49,7 +49,8 @@ weft status prints the command when it is needed.`,
 	return a.addRunDirFlag(a.addJSONFlag(cmd))
 }
 
-// evictHosts evicts all hosts before taking over any addresses, because one takeover may depend on another.
+// evictHosts revokes the membership of the named hosts, and then takes over their addresses. It evicts all hosts before
+// the first takeover, because one takeover may depend on another.
 func (a *app) evictHosts(ctx context.Context, names []string, force bool) error {
 	var evicted []evictedHost
 	var ids []string
@@ -65,6 +66,8 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", eviction.Peer)
 		}
+
+		// Some members have not received the new secret. Those in Open also still have a tunnel to the evicted host.
 		a.printOfflineHosts(eviction.Away)
 		for _, member := range eviction.Open {
 			fmt.Fprintf(a.stderr, "weft: warning: the router of %s is down or rejects the new secret: "+
@@ -72,21 +75,23 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 		}
 	}
 
+	// Each response lists the recent joiners that are still members, so the last one is the most accurate.
 	if len(evicted) > 0 && !a.asJSON {
 		a.printRecentJoins(evicted[len(evicted)-1].Joined)
 	}
 
-	for i, taken := range a.removePeers(ctx, ids, force) {
-		switch evicted[i].IPs = taken.IPs; {
-		case taken.err != nil:
+	// A failed takeover is only a warning, because the eviction itself has succeeded.
+	for i, takeover := range a.removePeers(ctx, ids, force) {
+		switch evicted[i].IPs = takeover.IPs; {
+		case takeover.err != nil:
 			fmt.Fprintf(
 				a.stderr,
 				"weft: warning: %s keeps its addresses for now: %s\n",
 				ids[i],
-				api.Describe(taken.err),
+				api.Describe(takeover.err),
 			)
 		case !a.asJSON:
-			fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", taken.IPs, ids[i])
+			fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", takeover.IPs, ids[i])
 		}
 	}
 
@@ -119,6 +124,7 @@ func (a *app) printRecentJoins(joins []routerclient.Join) {
 	}
 }
 
+// undoEviction readmits the named hosts on this host. It continues after an error, and returns all errors.
 func (a *app) undoEviction(ctx context.Context, names []string) error {
 	var readmitted []evictedHost
 	var errs []error

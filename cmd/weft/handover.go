@@ -27,33 +27,37 @@ func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch
 // errUnitSkipped means that the unit's conditions kept it from starting.
 var errUnitSkipped = errors.New("the unit lacks ConditionPathExists=|/run/weft/launch.sock")
 
-// startRouter starts a router that outlives this process: under systemd if possible, otherwise in the background.
+// startRouter starts a router that outlives this process: under systemd if possible, otherwise in the background. It
+// returns the router's launch message.
 func (a *app) startRouter(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	service, installed := findUnit(ctx)
 	if !installed {
 		return a.startInBackground(ctx, config)
 	}
 
-	why := service.whyCannotSupervise("/proc/self/exe", config.Options, a.layers.File)
-	if why == "" {
+	unsupervisedReason := service.whyCannotSupervise("/proc/self/exe", config.Options, a.layers.File)
+	if unsupervisedReason == "" {
 		greeting, err = a.startInUnit(ctx, config)
 		if err == nil && service.disabled {
 			fmt.Fprintln(a.stderr, "weft: warning: the router will not start at boot, because its unit is disabled; "+
 				"run: systemctl enable weft")
 		}
+
+		// Only a unit that systemd has skipped leads to the fallback. Any other result is final.
 		if !errors.Is(err, errUnitSkipped) {
 			return greeting, err
 		}
-		why = err.Error()
+		unsupervisedReason = err.Error()
 	}
 
+	// The unit cannot run this router, so start it without supervision, and say why.
 	if greeting, err = a.startInBackground(ctx, config); err == nil {
-		fmt.Fprintln(a.stderr, "weft: warning: systemd will not restart this router after a crash: "+why)
+		fmt.Fprintln(a.stderr, "weft: warning: systemd will not restart this router after a crash: "+unsupervisedReason)
 	}
 	return greeting, err
 }
 
-// startInUnit starts the unit, sends it the configuration, and returns once its router is ready.
+// startInUnit starts the systemd unit, sends it the configuration, and returns once its router is ready.
 func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	unlock, err := lockLaunch(config.Options.RunDir)
 	if err != nil {
@@ -64,19 +68,21 @@ func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting
 	if running, err := a.alreadyRunningError(ctx); err != nil {
 		return nil, err
 	} else if running != nil {
-		// Another launch was faster.
+		// Another launch has started a router since the caller's check.
 		return nil, running
 	}
-	// The unit may be failing and retrying, or still exiting.
+	// Starting the unit has no effect while it is failing and retrying, or still exiting, so stop it first.
 	if err := stopUnit(ctx); err != nil {
 		return nil, err
 	}
 
+	// The unit's process looks for this socket, and fetches its configuration from it.
 	listener, err := api.ListenUnix(ctx, handoverSocket(config.Options.RunDir))
 	if err != nil {
 		return nil, err
 	}
 
+	// The unit does not inherit our environment, so pass on the variables that locate Docker.
 	for _, kv := range os.Environ() {
 		if strings.HasPrefix(kv, "DOCKER_") || strings.HasPrefix(kv, origDockerHostVariable+"=") {
 			config.Env = append(config.Env, kv)
@@ -84,12 +90,12 @@ func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting
 	}
 
 	defer a.printIfSlow("weft: waiting for the router: `weft logs` shows what it is doing\n")()
-	conn, started, err := acceptUnit(ctx, listener)
+	conn, startResult, err := acceptUnit(ctx, listener)
 	if err == nil {
 		greeting, err = handOverConfig(ctx, conn, config)
 	}
 	if err == nil {
-		err = <-started
+		err = <-startResult
 	}
 	// The unit is stopped so that systemd does not retry a launch that failed.
 	if err != nil {
@@ -98,7 +104,7 @@ func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting
 	return greeting, nil
 }
 
-// lockLaunch excludes other launches from the handover socket.
+// lockLaunch excludes other launches from the handover socket. It fails instead of waiting for them.
 func lockLaunch(runDir string) (unlock func(), err error) {
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
@@ -109,6 +115,8 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The previous holder may have removed the file after we opened it, and a lock on a removed file excludes nothing.
 	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil ||
 		!sameFile(path, fmt.Sprintf("/proc/self/fd/%d", f.Fd())) {
 		f.Close()
@@ -121,23 +129,26 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 	}, nil
 }
 
-// acceptUnit starts the unit, returns the connection that its process makes to l, and closes l. started
+// acceptUnit starts the unit, returns the connection that its process makes to listener, and closes listener. started
 // receives the result of systemd's start job.
-func acceptUnit(ctx context.Context, l net.Listener) (conn net.Conn, started <-chan error, err error) {
-	defer l.Close()
+func acceptUnit(ctx context.Context, listener net.Listener) (conn net.Conn, started <-chan error, err error) {
+	defer listener.Close()
 
 	job := make(chan error, 1)
 	go func() {
 		// Dependencies are ignored because the caller may itself be a boot script that they wait for.
 		_, err := systemctl(ctx, "start", "--job-mode=ignore-dependencies", unitName)
 		job <- err
-		// The delay leaves time to accept a connection that is queued.
-		time.AfterFunc(time.Second, func() { l.Close() })
+		// Closing the listener ends Accept if the unit never connects. The delay leaves time to accept a connection
+		// that is already queued.
+		time.AfterFunc(time.Second, func() { listener.Close() })
 	}()
 
-	if conn, err = l.Accept(); err == nil {
+	if conn, err = listener.Accept(); err == nil {
 		return conn, job, nil
 	}
+
+	// The start job has ended without a connection. If the job succeeded, the unit's conditions were not met.
 	switch err := <-job; {
 	case ctx.Err() != nil:
 		return nil, nil, ctx.Err()
@@ -147,8 +158,10 @@ func acceptUnit(ctx context.Context, l net.Listener) (conn net.Conn, started <-c
 	return nil, nil, errUnitSkipped
 }
 
-// serveHandover is the unit's side: if a launch is waiting, it runs the router for that launch.
+// serveHandover is the unit's side of a launch: if `weft launch` is waiting on the handover socket, it runs the router
+// with that launch's configuration. Otherwise waiting is false, and the caller resumes the last launch.
 func (a *app) serveHandover(ctx context.Context, startedBy startCommand) (waiting bool, err error) {
+	// Without this variable, no service manager has started this process.
 	if os.Getenv(notifyVariable) == "" {
 		return false, nil
 	}

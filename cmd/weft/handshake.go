@@ -23,6 +23,7 @@ import (
 // The router keeps running only after it has read the confirmation. If the launch is interrupted or killed, the
 // socket closes without one and the router rolls back, so that no partial launch remains.
 
+// launchResult is the router's answer to a launch: Ready with the launch message in Greeting, or an Error with Hints.
 type launchResult struct {
 	Ready    bool
 	Greeting []string
@@ -32,9 +33,13 @@ type launchResult struct {
 
 var errRouterExited = errors.New("the router exited during startup")
 
-// handOverConfig is the launch's side of the handshake. It closes conn.
-func handOverConfig(ctx context.Context, conn io.ReadWriteCloser, config settings.Config) (greeting []string, err error) {
+// handOverConfig is the launch's side of the handshake. It sends config to the router's process, waits for the result,
+// and confirms a successful start, without which the router would roll back. It closes conn.
+func handOverConfig(
+	ctx context.Context, conn io.ReadWriteCloser, config settings.Config,
+) (greeting []string, err error) {
 	defer conn.Close()
+	// Closing the connection is what interrupts a blocked read.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
 	var result launchResult
@@ -42,6 +47,7 @@ func handOverConfig(ctx context.Context, conn io.ReadWriteCloser, config setting
 		err = json.NewDecoder(conn).Decode(&result)
 	}
 	if err == nil && result.Ready && ctx.Err() == nil {
+		// This value is the confirmation.
 		if err = json.NewEncoder(conn).Encode(true); err == nil {
 			return result.Greeting, nil
 		}
@@ -51,13 +57,14 @@ func handOverConfig(ctx context.Context, conn io.ReadWriteCloser, config setting
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
+		// The connection has broken, so the router has exited without reporting why.
 		return nil, fail("`weft logs` shows why", "%w", errRouterExited)
 	}
 	return nil, &failure{err: errors.New(result.Error), hints: result.Hints}
 }
 
-// serveLaunch is the router's side of the handshake. It runs the router, and closes conn once the launch has
-// confirmed or exited.
+// serveLaunch is the router's side of the handshake. It reads the configuration from conn, runs the router, and reports
+// the result of its start. It closes conn once the launch has confirmed that result, or has exited.
 func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
 	decoder := json.NewDecoder(conn)
 	var config settings.Config
@@ -74,12 +81,12 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	confirmed := make(chan error, 1)
-	// This goroutine returns on confirmation, or when the launch exits.
+	// Wait for the confirmation while the router starts. If the launch exits without sending one, cancel the router.
 	go func() {
 		defer conn.Close()
-		var stay bool
+		var keepRunning bool
 		var err error
-		if decoder.Decode(&stay) != nil || !stay {
+		if decoder.Decode(&keepRunning) != nil || !keepRunning {
 			err = errAbandoned
 			cancel(err)
 		}
@@ -87,9 +94,10 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 	}()
 
 	log := s.newLogger(config)
-	served := false
+	reportedReady := false
+	// The callback runs once the router is ready. An error from it makes the router roll back.
 	err := s.serveWithRetries(ctx, config, log, func(greeting []string) error {
-		served = true
+		reportedReady = true
 		if err := json.NewEncoder(conn).Encode(launchResult{Ready: true, Greeting: greeting}); err != nil {
 			return errAbandoned
 		}
@@ -97,8 +105,8 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 		return <-confirmed
 	})
 
-	if err != nil && !served {
-		// run also writes the error to the log.
+	if err != nil && !reportedReady {
+		// The launch prints this error. If it has exited, the caller still writes the error to the log.
 		_ = json.NewEncoder(conn).Encode(launchResult{Error: err.Error(), Hints: api.Hints(err)})
 	}
 	return err

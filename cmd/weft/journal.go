@@ -32,6 +32,7 @@ type journalWriter struct {
 	midLine bool       // the last write did not end in a newline
 }
 
+// Write implements [io.Writer]. A line may arrive in several writes, and then gets its prefix only once.
 func (j *journalWriter) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -42,6 +43,8 @@ func (j *journalWriter) Write(p []byte) (int, error) {
 			if strings.HasPrefix(line, "time=") {
 				_, line, _ = strings.Cut(line, " ")
 			}
+
+			// journald takes a leading <N> for the line's priority.
 			fmt.Fprintf(&out, "<%d>", priorityOf(line))
 		}
 		out.WriteString(line)
@@ -57,6 +60,7 @@ func (j *journalWriter) Write(p []byte) (int, error) {
 // priorityOf returns the priority of a log line without a leading timestamp, or of a message of the CLI.
 func priorityOf(line string) journal.Priority {
 	if strings.HasPrefix(line, `{"time":`) {
+		// Rewrite a JSON line so that it starts like one in text format.
 		_, level, _ := strings.Cut(line, `"level":"`)
 		line = "level=" + level
 	}

@@ -94,43 +94,48 @@ type logSource struct {
 // containerIDInMounts extracts a Docker container's ID from its mountinfo, where /etc/hosts is a bind mount.
 var containerIDInMounts = regexp.MustCompile(`/containers/([0-9a-f]{64})/hosts /etc/hosts `)
 
-// findLog locates the log of the running router, or of the last one.
+// findLog locates the log of the running router, which is wherever its stderr leads, or else that of the last router.
 func (a *app) findLog(ctx context.Context) (logSource, error) {
-	file := filepath.Join(a.runDir, "router.log")
+	defaultFile := filepath.Join(a.runDir, "router.log")
 	process, err := a.client().Process(ctx)
 	if errors.Is(err, api.ErrNotRunning) {
-		return findLastLog(ctx, file)
+		return findLastLog(ctx, defaultFile)
 	}
 	if err != nil {
 		return logSource{}, err
 	}
 	defer process.Close()
 
-	stderr := fmt.Sprintf("/proc/%d/fd/2", process.PID)
-	to, err := os.Readlink(stderr)
+	stderrLink := fmt.Sprintf("/proc/%d/fd/2", process.PID)
+	stderrTarget, err := os.Readlink(stderrLink)
 	if errors.Is(err, os.ErrPermission) {
 		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
 	}
+
+	// PID 0 means that the router is not visible from here, which the switch below handles.
 	if process.PID > 0 && err != nil {
 		return logSource{}, fmt.Errorf("find the router's log: %w", err)
 	}
 
+	// The mounts reveal whether the router runs in a Docker container.
 	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", process.PID))
-	info, err := os.Stat(stderr)
+	info, err := os.Stat(stderrLink)
 	switch id := containerIDInMounts.FindSubmatch(mounts); {
-	case to == file:
-		return logSource{file: file}, nil
+	case stderrTarget == defaultFile:
+		return logSource{file: defaultFile}, nil
 	case err == nil && info.Mode().IsRegular():
-		return logSource{file: stderr}, nil
+		// The output was redirected to another file, which we can read through /proc.
+		return logSource{file: stderrLink}, nil
 	case id != nil && !inImage():
 		return logSource{containerID: string(id[1])}, nil
 	case inImage(), process.PID == 0:
 		return logSource{}, fail("on the host: docker logs weft", "the router logs to its Docker container")
-	case strings.HasPrefix(to, "socket:"):
+	case strings.HasPrefix(stderrTarget, "socket:"):
+		// systemd connects a service's stderr to the journal with a socket.
 		return logSource{inJournal: true}, nil
 	}
 	return logSource{}, fail("read it there, or launch without --foreground to log to a file",
-		"the router runs in the foreground and writes its log to %s", to)
+		"the router runs in the foreground and writes its log to %s", stderrTarget)
 }
 
 // findLastLog locates the log of a router that has exited: the log file or the journal, whichever is newer.
@@ -140,12 +145,13 @@ func findLastLog(ctx context.Context, file string) (logSource, error) {
 		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
 	}
 
-	last := []string{"--unit", "weft", "--quiet", "--no-pager", "--lines", "1", "--output", "short-unix"}
-	out, _ := exec.CommandContext(ctx, "journalctl", last...).Output()
-	at, _, _ := strings.Cut(string(out), " ")
-	seconds, jerr := strconv.ParseFloat(at, 64)
+	// Read the time of the unit's last journal entry. Without journalctl or an entry, parsing it fails.
+	lastEntryArgs := []string{"--unit", "weft", "--quiet", "--no-pager", "--lines", "1", "--output", "short-unix"}
+	out, _ := exec.CommandContext(ctx, "journalctl", lastEntryArgs...).Output()
+	timestamp, _, _ := strings.Cut(string(out), " ")
+	seconds, journalErr := strconv.ParseFloat(timestamp, 64)
 	switch {
-	case jerr == nil && (err != nil || time.UnixMicro(int64(seconds*1e6)).After(info.ModTime())):
+	case journalErr == nil && (err != nil || time.UnixMicro(int64(seconds*1e6)).After(info.ModTime())):
 		return logSource{inJournal: true}, nil
 	case err != nil:
 		return logSource{}, fail("weft launch --resume; on a new host, omit --resume",
@@ -154,10 +160,11 @@ func findLastLog(ctx context.Context, file string) (logSource, error) {
 	return logSource{file: file}, nil
 }
 
-// printTo writes the log without control characters, because it may contain text from other hosts.
-func (l logSource) printTo(ctx context.Context, flags logFlags, to io.Writer) error {
+// printTo writes the log without control characters, because it may contain text from other hosts. A log that is not a
+// file is read with journalctl or `docker logs`.
+func (l logSource) printTo(ctx context.Context, flags logFlags, out io.Writer) error {
 	if l.file != "" {
-		return printLogFile(ctx, l.file, flags, to)
+		return printLogFile(ctx, l.file, flags, out)
 	}
 
 	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
@@ -173,6 +180,7 @@ func (l logSource) printTo(ctx context.Context, flags logFlags, to io.Writer) er
 	if flags.tail >= 0 {
 		args = append(args, tail, strconv.Itoa(flags.tail))
 	} else if flags.follow && l.inJournal {
+		// With --follow, journalctl would otherwise show only the last lines.
 		args = append(args, "--no-tail")
 	}
 	if !flags.since.IsZero() {
@@ -182,11 +190,12 @@ func (l logSource) printTo(ctx context.Context, flags logFlags, to io.Writer) er
 		args = append(args, l.containerID)
 	}
 
+	// Both output streams are the log, because `docker logs` replays the router's stderr on its own.
 	w := &lineWriter{onLine: func(s string) error {
 		if l.inJournal {
 			s = fromJournal(s)
 		}
-		_, err := fmt.Fprintln(to, s)
+		_, err := fmt.Fprintln(out, s)
 		return err
 	}}
 
@@ -198,7 +207,7 @@ func (l logSource) printTo(ctx context.Context, flags logFlags, to io.Writer) er
 	return nil
 }
 
-// lineWriter calls line for each complete line written to it, with terminal control characters removed.
+// lineWriter calls onLine for each complete line written to it, with terminal control characters removed.
 type lineWriter struct {
 	partialLine []byte
 	onLine      func(string) error
@@ -225,8 +234,8 @@ var logTime = regexp.MustCompile(`^(?:time=|\{"time":")([^" ]+)`)
 // followInterval is the polling interval of --follow.
 const followInterval = 200 * time.Millisecond
 
-// printLogFile prints a log file. A line without a timestamp, such as a fatal error, inherits that of the previous
-// line.
+// printLogFile prints the part of a log file that flags select. With --since, that is everything from the first line
+// whose timestamp is recent enough, including later lines without one, such as a fatal error.
 func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrPermission) {
@@ -235,27 +244,30 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 	if err != nil {
 		return err
 	}
+
+	// The closure closes the current file, which changes when the log is rotated.
 	defer func() { file.Close() }()
 
 	out := bufio.NewWriter(to)
-	var last []string // buffer for --tail
-	wanted := flags.since.IsZero()
-	atEnd := flags.tail < 0
+	var tailLines []string // buffer for --tail
+	sinceReached := flags.since.IsZero()
+	printNow := flags.tail < 0
 	w := &lineWriter{onLine: func(line string) error {
-		if m := logTime.FindStringSubmatch(line); m != nil && !wanted {
+		if m := logTime.FindStringSubmatch(line); m != nil && !sinceReached {
 			t, err := time.Parse(time.RFC3339, m[1])
-			wanted = err == nil && !t.Before(flags.since)
+			sinceReached = err == nil && !t.Before(flags.since)
 		}
 
+		// With --tail, only the last lines are kept until the first pass has reached the end of the file.
 		switch {
-		case !wanted:
-		case atEnd:
+		case !sinceReached:
+		case printNow:
 			_, err := fmt.Fprintln(out, line)
 			return err
 		default:
-			last = append(last, line)
-			if len(last) > flags.tail {
-				last = last[1:]
+			tailLines = append(tailLines, line)
+			if len(tailLines) > flags.tail {
+				tailLines = tailLines[1:]
 			}
 		}
 		return nil
@@ -264,13 +276,14 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
 	for {
+		// Each pass reads up to the present end of the file. After the first, new lines are printed as they come.
 		if _, err := io.Copy(w, file); err != nil {
 			return err
 		}
-		for _, s := range last {
+		for _, s := range tailLines {
 			fmt.Fprintln(out, s)
 		}
-		last, atEnd = nil, true
+		tailLines, printNow = nil, true
 		if err := out.Flush(); err != nil || !flags.follow {
 			return err
 		}

@@ -58,6 +58,7 @@ func manPage(root *cobra.Command) string {
 	page.WriteString(".SH SYNOPSIS\n.B weft\n.I COMMAND\n[arguments]\n.SH DESCRIPTION\n")
 	page.WriteString(manText(root.Long) + manExample(root.Example) + manOptions)
 
+	// Each group of `weft --help` becomes a section, with a subsection for each command.
 	for _, group := range root.Groups() {
 		fmt.Fprintf(&page, ".SH %s\n", strings.ToUpper(roff(strings.TrimSuffix(group.Title, ":"))))
 		if note := root.Annotations[group.ID]; note != "" {
@@ -74,6 +75,7 @@ func manPage(root *cobra.Command) string {
 	return page.String() + manPageEnd
 }
 
+// manCommand renders one command: its synopsis, description, flags and examples.
 func manCommand(cmd *cobra.Command) string {
 	text := cmd.Long
 	if text == "" {
@@ -82,6 +84,7 @@ func manCommand(cmd *cobra.Command) string {
 
 	var flags strings.Builder
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		// The shared flags are documented once, in manOptions.
 		if f.Hidden || slices.Contains([]string{"help", "json", "run-dir"}, f.Name) {
 			return
 		}
@@ -91,6 +94,8 @@ func manCommand(cmd *cobra.Command) string {
 		if f.Shorthand != "" {
 			short = "-" + f.Shorthand + ", "
 		}
+
+		// As in --help, a zero value is not shown as a default.
 		if !slices.Contains([]string{"", "false", "0", "0s", "[]"}, f.DefValue) {
 			usage += " (default " + f.DefValue + ")"
 		}
@@ -127,5 +132,6 @@ func manVerbatim(text string) string {
 // roff escapes text for roff. Hyphens become minus signs, so that commands can be copied.
 func roff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(text)
+	// A line that starts with a dot or an apostrophe would be a roff request, unless \& precedes it.
 	return strings.NewReplacer("\n.", "\n\\&.", "\n'", "\n\\&'").Replace(text)
 }

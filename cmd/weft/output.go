@@ -29,6 +29,8 @@ func (a *app) printJSON(v any) error {
 		}
 		raw = b
 	}
+
+	// A response without a body prints nothing.
 	if len(raw) == 0 {
 		return nil
 	}
@@ -50,6 +52,7 @@ func (a *app) printWarnings(warnings []string) {
 	}
 }
 
+// stringOrNull also matches whole JSON strings, so that the word null within a string is not replaced.
 var stringOrNull = regexp.MustCompile(`"(\\.|[^"\\])*"|null`)
 
 // withoutNulls replaces every nested null with [], for tools such as jq '.[]'. In weft's output, null is always an

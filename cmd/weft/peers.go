@@ -27,10 +27,11 @@ type peerArgs struct {
 
 const tokenPrefix = "weft1-"
 
-// parsePeers parses peer arguments.
+// parsePeers parses the peer arguments of launch, connect and forget, and drops duplicate targets.
 func parsePeers(args []string) (peerArgs, error) {
 	var peers peerArgs
 	for _, arg := range args {
+		// Remove the quotes and whitespace that come with pasted text.
 		arg = textinput.Value(arg)
 		if len(arg) >= len(tokenPrefix) && strings.EqualFold(arg[:len(tokenPrefix)], tokenPrefix) {
 			if err := peers.addToken(arg); err != nil {
@@ -56,6 +57,7 @@ func (p *peerArgs) addTarget(t string) {
 	}
 }
 
+// addToken records a join token, and adds its endpoints to the targets. All tokens must be of one mesh.
 func (p *peerArgs) addToken(text string) error {
 	token, err := secret.ParseToken(text)
 	if err != nil {
@@ -84,6 +86,7 @@ func checkTarget(target string) error {
 		return nil
 	}
 
+	// Otherwise, a colon must separate a port.
 	host := target
 	if strings.Contains(target, ":") {
 		h, port, err := net.SplitHostPort(target)
@@ -99,6 +102,8 @@ func checkTarget(target string) error {
 	if isAddr(host) {
 		return nil
 	}
+
+	// A DNS name has at most 253 bytes.
 	if host == "" || len(host) > 253 || strings.ContainsFunc(host, notInHostname) {
 		return fmt.Errorf("peer %q is neither host[:port] nor a join token", target)
 	}

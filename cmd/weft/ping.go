@@ -23,6 +23,7 @@ type pingSummary struct {
 	Max    float64 `json:"max,omitempty"`
 }
 
+// errCountReached ends the stream of results after --count pings.
 var errCountReached = errors.New("all pings were sent")
 
 func newPingCmd(a *app) *cobra.Command {
@@ -39,6 +40,7 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 		RunE: func(cmd *cobra.Command, names []string) error {
 			ping := pinger{app: a}
 			ctx := cmd.Context()
+			// The router streams results until the callback returns an error, or the command is interrupted.
 			err := a.client().Ping(ctx, names[0], func(line routerclient.Response[routerclient.PingLine]) error {
 				if err := ping.printLine(line); err != nil {
 					return err
@@ -48,6 +50,8 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 				}
 				return nil
 			})
+
+			// If no ping was sent, as for an unknown host, there is nothing to summarize.
 			if ping.sent == 0 && !errors.Is(err, errCountReached) {
 				return err
 			}
@@ -58,6 +62,8 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 			if len(ping.rtts) == 0 {
 				return fail("weft status connections shows why", "%s has not answered", names[0])
 			}
+
+			// Reaching --count and pressing Ctrl-C are both normal ends.
 			if errors.Is(err, errCountReached) || ctx.Err() != nil {
 				return nil
 			}
@@ -77,6 +83,8 @@ type pinger struct {
 	lastPath string    // of the last ping
 }
 
+// printLine counts and prints one line of the router's response. The first line, whose Seq is 0, names the host that is
+// pinged. Each later line is the result of one ping, with Ms 0 if it got no reply.
 func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) error {
 	result := line.Value
 	if result.Seq > 0 {
@@ -91,6 +99,7 @@ func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) er
 		return err
 	}
 
+	// Announce the host of a container, and a change from an indirect path to a direct one.
 	text := ""
 	switch {
 	case result.Container != "":
@@ -144,6 +153,7 @@ func (p *pinger) printSummary() error {
 	}
 
 	if p.asJSON {
+		// The summary takes one line, like the results before it.
 		b, err := json.Marshal(summary)
 		if err == nil {
 			_, err = fmt.Fprintf(p.stdout, "%s\n", b)

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// maxPortRange is the number of ports in a range. Each port has its own socket and firewall rules.
+// maxPortRange is the maximum number of ports in a range. Each port has its own socket and firewall rules.
 const maxPortRange = 256
 
 // publishedPorts matches [ADDRESS:]PORTS[:NAME:PORTS][/PROTOCOL]. Its groups keep their separators.
@@ -17,6 +17,7 @@ var publishedPorts = regexp.MustCompile(`^([0-9.]+:|\[.+\]:)?([0-9-]+)(?:(:[^:]+
 // releases accept. The other values are left for the router to validate.
 func expandPortRanges(values []string) (expanded []string, err error) {
 	for _, value := range values {
+		// The groups are: 1 the address, 2 the host's ports, 3 the name, 4 the backend's ports, 5 the protocol.
 		fields := publishedPorts.FindStringSubmatch(value)
 		if fields == nil || !strings.Contains(fields[2]+fields[4], "-") {
 			expanded = append(expanded, value)
@@ -25,7 +26,7 @@ func expandPortRanges(values []string) (expanded []string, err error) {
 		address, name, protocol := fields[1], fields[3], fields[5]
 
 		hostPorts, err := parsePortRange(fields[2])
-		backendPorts := make([]string, len(hostPorts)) // weft hide needs none
+		backendPorts := make([]string, len(hostPorts)) // weft hide takes no backend, so these stay empty
 		if err == nil && name != "" {
 			backendPorts, err = parsePortRange(fields[4])
 		}
@@ -37,6 +38,7 @@ func expandPortRanges(values []string) (expanded []string, err error) {
 				value, len(hostPorts), len(backendPorts))
 		}
 
+		// The address, the name and the protocol still have their separators.
 		for i, port := range hostPorts {
 			expanded = append(expanded, address+port+name+backendPorts[i]+protocol)
 		}

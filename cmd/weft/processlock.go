@@ -28,10 +28,11 @@ const lockPollInterval = 50 * time.Millisecond
 // errRunDirLocked means that another process holds the process lock.
 var errRunDirLocked = errors.New("another weft process is using the run directory")
 
-// lockProcess takes the process lock without waiting. how is unix.LOCK_SH or unix.LOCK_EX.
+// lockProcess takes the process lock without waiting, and returns errRunDirLocked if another process is in the way. how
+// is unix.LOCK_SH for a router, or unix.LOCK_EX for a command that works while there is none.
 func lockProcess(runDir string, how int) (unlock func(), err error) {
 	_, err = os.Stat(runDir)
-	created := err != nil
+	createdDir := err != nil
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
@@ -43,27 +44,29 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 	}
 
 	// The path is checked too, because a lock on a removed file excludes nothing.
-	take := func(how int) bool {
+	tryLock := func(how int) bool {
 		return unix.Flock(int(file.Fd()), how|unix.LOCK_NB) == nil &&
 			sameFile(path, fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
 	}
 	if how == unix.LOCK_SH {
+		// A router also takes a POSIX lock, through which findLockingRouter learns its PID.
 		if err := unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); err != nil {
 			file.Close()
 			return nil, fmt.Errorf("lock the run directory: %w", err)
 		}
 	}
-	if !take(how) {
+	if !tryLock(how) {
 		file.Close()
 		return nil, errRunDirLocked
 	}
 
 	return func() {
-		// Only the last holder can get the lock exclusively.
-		if take(unix.LOCK_EX) {
+		// The last holder removes the file. Only the last holder can get the lock exclusively.
+		if tryLock(unix.LOCK_EX) {
 			os.Remove(path)
-			if created && how == unix.LOCK_EX {
-				// This fails unless the directory is empty.
+			if createdDir && how == unix.LOCK_EX {
+				// A command that has created the run directory only for this lock removes it again. That fails unless
+				// the directory is empty.
 				os.Remove(runDir)
 			}
 		}
@@ -97,19 +100,20 @@ func findLockingRouter(runDir string) (*api.Process, error) {
 	}
 	defer file.Close()
 
-	holder := func() (pid int, held bool) {
+	// F_GETLK reports the process whose POSIX lock would block a write lock, without taking one.
+	lockHolder := func() (pid int, held bool) {
 		lock := unix.Flock_t{Type: unix.F_WRLCK}
 		held = unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
 		return int(lock.Pid), held
 	}
-	pid, held := holder()
+	pid, held := lockHolder()
 	if !held {
 		return nil, nil
 	}
 
 	process, err := api.OpenProcess(pid)
-	// If the holder has exited meanwhile, its PID may have been reused.
-	if again, held := holder(); err == nil && (!held || again != pid) {
+	// If the holder has exited meanwhile, its PID may have been reused, so check that it still holds the lock.
+	if currentPID, held := lockHolder(); err == nil && (!held || currentPID != pid) {
 		return nil, process.Close()
 	}
 	return process, err

@@ -41,10 +41,11 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 				return err
 			}
 
-			before := os.Getenv(dockerHostVariable)
-			inUse := before == host
+			// If the proxy is already selected, the value to restore is the one that an earlier `weft env` has saved.
+			original := os.Getenv(dockerHostVariable)
+			inUse := original == host
 			if inUse {
-				before = os.Getenv(origDockerHostVariable)
+				original = os.Getenv(origDockerHostVariable)
 			}
 
 			switch {
@@ -52,10 +53,12 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 				if err := checkProxyReachable(cmd.Context(), host); err != nil {
 					return err
 				}
-				return a.printDockerEnv(host, before)
+				return a.printDockerEnv(host, original)
 			case inUse:
-				return a.printDockerEnv(before, "")
+				return a.printDockerEnv(original, "")
 			}
+
+			// With --restore, there is nothing to print unless the proxy is selected.
 			return nil
 		},
 	}
@@ -111,14 +114,15 @@ func checkProxyReachable(ctx context.Context, host string) error {
 	return fmt.Errorf("connect to the Docker API proxy: %w", err)
 }
 
-// printDockerEnv prints the commands that set the variables. Empty means unset.
-func (a *app) printDockerEnv(host, before string) error {
+// printDockerEnv prints the shell commands that set DOCKER_HOST to host, and ORIG_DOCKER_HOST to original. An empty
+// value unsets its variable.
+func (a *app) printDockerEnv(host, original string) error {
 	if a.asJSON {
-		return a.printJSON(map[string]string{dockerHostVariable: host, origDockerHostVariable: before})
+		return a.printJSON(map[string]string{dockerHostVariable: host, origDockerHostVariable: original})
 	}
 
 	var set, unset []string
-	for _, v := range [][2]string{{dockerHostVariable, host}, {origDockerHostVariable, before}} {
+	for _, v := range [][2]string{{dockerHostVariable, host}, {origDockerHostVariable, original}} {
 		if v[1] == "" {
 			unset = append(unset, v[0])
 		} else {

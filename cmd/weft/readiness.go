@@ -9,7 +9,8 @@ import (
 // wrong secret or a clone in that time.
 const launchGrace = 3 * time.Second
 
-// finishLaunch reports readiness, waits for the join, and calls started. ctx comes from withShutdown.
+// finishLaunch reports readiness to systemd, waits until the router has joined its mesh, and calls started. ctx and
+// stop come from withShutdown.
 //
 // Readiness precedes the join, because Docker starts after the unit, and the launch waits for Docker. A service manager
 // may restart a ready unit immediately, which must not undo the launch. So the shutdown is postponed in between.
@@ -28,12 +29,13 @@ func finishLaunch(ctx context.Context, d daemon, stop *shutdownRelay, started fu
 		return err
 	}
 
-	// A stop must stay quick, even if no target responds or Docker hangs.
-	joining, giveUp := context.WithCancel(ctx)
-	defer giveUp()
-	unwatch := stop.onRequest(func() { time.AfterFunc(launchGrace, giveUp) })
+	// A stop must stay quick, even if no target responds or Docker hangs. So after a request to stop, the join gets
+	// only launchGrace longer.
+	joinCtx, cancelJoin := context.WithCancel(ctx)
+	defer cancelJoin()
+	unwatch := stop.onRequest(func() { time.AfterFunc(launchGrace, cancelJoin) })
 	defer unwatch()
-	if err := d.WaitJoined(joining); err != nil {
+	if err := d.WaitJoined(joinCtx); err != nil {
 		return err
 	}
 
@@ -43,7 +45,8 @@ func finishLaunch(ctx context.Context, d daemon, stop *shutdownRelay, started fu
 	return started()
 }
 
-// shutdownRelay forwards a request to stop, such as a signal, to the context of a router and its API.
+// shutdownRelay forwards a request to stop, such as a signal, to the context of a router and its API. It can hold the
+// request back for a while.
 type shutdownRelay struct {
 	cancelNow      context.CancelFunc                   // cancels that context, even while requests are postponed
 	onRequest      func(f func()) (unwatch func() bool) // like [context.AfterFunc]

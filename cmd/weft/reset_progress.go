@@ -18,17 +18,18 @@ func (a *app) requestReset(ctx context.Context, force bool, progressed func()) (
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	// The reset is a single request, so its progress is polled from the router's report.
 	wg.Go(func() {
-		last := 0
+		lastCount := 0
 		for range wait.Ticks(ctx, progressDelay) {
-			// If the router fails, the reset reports that.
-			r, _ := client.Report(ctx)
-			if r.IPAM == nil || r.IPAM.RangesToHandOver == 0 || r.IPAM.RangesToHandOver == last {
+			// The error is ignored, because the reset request itself reports a router that fails.
+			status, _ := client.Report(ctx)
+			if status.IPAM == nil || status.IPAM.RangesToHandOver == 0 || status.IPAM.RangesToHandOver == lastCount {
 				continue
 			}
 
-			last = r.IPAM.RangesToHandOver
-			fmt.Fprintf(a.stderr, "weft: handing over this host's address space: %d ranges left\n", last)
+			lastCount = status.IPAM.RangesToHandOver
+			fmt.Fprintf(a.stderr, "weft: handing over this host's address space: %d ranges left\n", lastCount)
 			progressed()
 		}
 	})

@@ -16,6 +16,7 @@ import (
 
 // launchedBefore reports whether a launch has succeeded with this state directory.
 func launchedBefore(stateDir string) bool {
+	// Release 0.1.0 saved no flags, so its launches show only in the state.
 	hasState := fileExists(filepath.Join(stateDir, "token")) && fileExists(filepath.Join(stateDir, statefile.Name))
 	return fileExists(settings.SavedPath(stateDir)) || hasState
 }
@@ -25,21 +26,24 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// prepareSavingFlags returns the function that saves the flags once the launch has succeeded, and warns about those that
-// are lost. Call it before the router starts.
-func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, foreground bool) (launched func()) {
-	dir := config.Options.StateDir
+// prepareSavingFlags returns the function to call once the launch has succeeded. That function saves the launch's
+// flags, and warns about flags that will be lost. Call prepareSavingFlags before the router starts, because it reads
+// what the previous launch has left.
+func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, foreground bool) (saveFlags func()) {
+	stateDir := config.Options.StateDir
 	// The error is ignored, because a launch without --resume replaces a corrupt file.
-	before, _ := settings.Resumed(dir, a.layers.File)
-	known := launchedBefore(dir)
-	hasFile := fileExists(settings.SavedPath(dir))
+	before, _ := settings.Resumed(stateDir, a.layers.File)
+	wasLaunched := launchedBefore(stateDir)
+	hasSavedFlags := fileExists(settings.SavedPath(stateDir))
 
-	// The unit launches a host that has a settings file with --resume, for which releases up to 0.4.0 saved nothing.
-	if config.Options.Resume && known && !hasFile && len(a.layers.File.Vars) == 0 {
+	// A host that has been launched but has no saved flags comes from release 0.1.0, unless it has a settings file. The
+	// unit launches such a host with --resume, for which releases up to 0.4.0 saved nothing.
+	if config.Options.Resume && wasLaunched && !hasSavedFlags && len(a.layers.File.Vars) == 0 {
 		fmt.Fprintln(a.stderr, "weft: warning: the flags of the last launch are not known, "+
 			"because release 0.1.0 did not save them: restore them with `weft set`")
 	}
 
+	// warn names the settings, and adds the `weft set` command for those that it can change.
 	warn := func(lost []settings.Setting, problem, remedy string) {
 		if len(lost) == 0 {
 			return
@@ -56,17 +60,19 @@ func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, for
 		var err error
 		switch {
 		case !config.Options.Resume:
-			err = a.layers.Save(cmd.Flags(), dir)
+			err = a.layers.Save(cmd.Flags(), stateDir)
 			dropped := a.droppedFlags(cmd.Context(), before, config.Settings)
 			warn(dropped, "this launch dropped saved flags", "to restore them")
-		case !known:
-			err = settings.Saved{}.Write(dir)
+		case !wasLaunched:
+			// A first launch with --resume saves an empty set, so that the host is not later taken for one from 0.1.0.
+			err = settings.Saved{}.Write(stateDir)
 		}
 		if config.Options.Resume {
 			unsaved := func(name string) bool { return config.Settings[name].Source == settings.SourceCommandLine }
-			typed := slices.DeleteFunc(before.Differences(config.Settings),
+			onlyTyped := slices.DeleteFunc(before.Differences(config.Settings),
 				func(name string) bool { return !unsaved(name) })
-			warn(config.Settings.List(typed), "flags given with --resume are not saved", "to keep them after a restart")
+			warn(config.Settings.List(onlyTyped),
+				"flags given with --resume are not saved", "to keep them after a restart")
 		}
 		if err != nil {
 			fmt.Fprintln(a.stderr, "weft: warning:", err)
@@ -97,10 +103,12 @@ func (a *app) toleratedSettings(config settings.Config, foreground bool) []strin
 	case config.Options.Resume && foreground: // as at boot, when nobody reads an error
 		return settings.Names()
 	case !config.Options.Resume && !foreground, !launchedBefore(dir):
+		// An ordinary launch must prove all of its settings, and so must the first launch of a host.
 		return nil
 	}
 
-	// A container's supervisor repeats its launch without --resume.
+	// What remains is a manual --resume, or a container's supervisor, which repeats its launch without --resume. Only
+	// the settings that have changed since the last launch must work.
 	before, err := settings.Resumed(dir, a.layers.File)
 	if err != nil {
 		return nil

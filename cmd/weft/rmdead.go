@@ -10,7 +10,8 @@ import (
 	"weft/router/space"
 )
 
-// removeDeadPeers lists the hosts that have been failed for olderThan, and removes them.
+// removeDeadPeers implements `weft rmpeer --dead`: it lists the hosts that have been failed for olderThan, and removes
+// them.
 func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, force bool) error {
 	if olderThan < space.MinAbsence {
 		olderThan = space.MinAbsence
@@ -41,10 +42,11 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 			"if one of these is running or returns, its addresses are allocated twice")
 	}
 
+	// The router selects the hosts again, and removes all of them in one request.
 	const note = "weft: waiting for the takeovers, which are decided one at a time\n"
-	done := watchTakeovers(ctx, a.client(), a.stderr, note)
+	stopWatching := watchTakeovers(ctx, a.client(), a.stderr, note)
 	result, err := a.client().RemoveDeadPeers(ctx, olderThan, force)
-	done()
+	stopWatching()
 
 	switch {
 	case err != nil:
@@ -56,6 +58,8 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 			fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", r.IPs, r.Peer)
 		}
 	}
+
+	// The router may have removed only some of the hosts. The response then says why the others remain.
 	if result.Error != "" {
 		return fail(result.Hint, "%s", result.Error)
 	}

@@ -12,8 +12,9 @@ import (
 // startCommand describes the command that runs a router in the foreground. Whatever supervises the router repeats that
 // command, so weft set must not change what the command decides: the next restart would undo it.
 type startCommand struct {
-	ignoresSaved bool            // it lacks --resume
-	ownSettings  settings.Values // its own, without the saved flags
+	ignoresSaved bool // it lacks --resume
+	// the settings from its flags, variables and settings file, without the saved flags
+	ownSettings settings.Values
 }
 
 func (a *app) newStartCommand(cmd *cobra.Command, resume bool) startCommand {
@@ -38,15 +39,17 @@ func (s startCommand) checkChange(change settings.Change) error {
 
 // environmentHint explains how to make a change in the environment of the router that runs in this process.
 func environmentHint(change settings.Change) string {
-	var set, unset, kubectl []string
+	var set, unset, kubectlUnset []string
 	for _, name := range change.Names() {
 		if value, ok := change.Set[name]; ok {
 			set = append(set, settings.EnvName(name)+"="+settings.ShellValue(value))
 		} else {
-			unset, kubectl = append(unset, settings.EnvName(name)), append(kubectl, settings.EnvName(name)+"-")
+			// kubectl removes a variable whose name ends in a dash.
+			unset, kubectlUnset = append(unset, settings.EnvName(name)), append(kubectlUnset, settings.EnvName(name)+"-")
 		}
 	}
 
+	// edits describes the changes in words. option precedes each assignment, as -e does for docker run.
 	edits := func(option string) string {
 		var parts []string
 		if len(set) > 0 {
@@ -61,7 +64,7 @@ func environmentHint(change settings.Change) string {
 	// POD_NAMESPACE is set by packaging/kubernetes.yaml.
 	switch namespace := os.Getenv("POD_NAMESPACE"); {
 	case namespace != "":
-		return "kubectl -n " + namespace + " set env daemonset/weft " + strings.Join(append(set, kubectl...), " ")
+		return "kubectl -n " + namespace + " set env daemonset/weft " + strings.Join(append(set, kubectlUnset...), " ")
 	case inImage():
 		return "recreate the router's container " + edits("-e ") + "; keep its volumes, which hold the host's identity"
 	}

@@ -92,6 +92,7 @@ func newReportCmd(a *app) *cobra.Command {
   weft report -f '{{json .DNS.Entries}}'`,
 		Args: argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			// Without a template, the report is always JSON.
 			if format == "" || a.asJSON {
 				a.asJSON = true
 				return a.printListing(cmd.Context(), routerclient.FullReport)
@@ -106,6 +107,7 @@ func newReportCmd(a *app) *cobra.Command {
 				return err
 			}
 
+			// Render into a buffer, so that a template that fails halfway prints nothing.
 			var out strings.Builder
 			if err := t.Execute(&out, r); err != nil {
 				return execTemplateError(cmd, err)

@@ -27,12 +27,15 @@ func (a *app) needRoot(command string) error {
 	return fail(a.sudoHint(command), needsRootFormat, command)
 }
 
-// needRootToLaunch is needRoot for a launch. Its hint moves the secret in use to stdin.
+// needRootToLaunch is needRoot for a launch. sudo logs its arguments and the variables that it preserves, so if the
+// secret is in one of those, the hint explains how to pass it on stdin instead. peersTyped reports whether the peers
+// are arguments, as opposed to WEFT_PEERS.
 func (a *app) needRootToLaunch(source secretSource, peers peerArgs, peersTyped bool) error {
 	if a.euid() == 0 {
 		return nil
 	}
 
+	// A secret in a file, or one that will be prompted for, is safe with sudo.
 	isFile := strings.HasSuffix(source.flag, "-file") || a.layers.FromFile[source.flag]
 	isLiteral := source.flag != "" && source.value != "-" && !isFile
 
@@ -51,7 +54,8 @@ func (a *app) needRootToLaunch(source secretSource, peers peerArgs, peersTyped b
 		return a.needRoot("launch")
 	}
 
-	hint := step + ", and run it with sudo" + a.sudoPreserveFlag() + "; sudo would log a secret in an argument or variable"
+	hint := step + ", and run it with sudo" + a.sudoPreserveFlag() +
+		"; sudo would log a secret in an argument or variable"
 	return fail(hint, needsRootFormat, "launch")
 }
 
@@ -64,8 +68,8 @@ func (a *app) sudoHint(command string) string {
 	return "sudo weft " + command
 }
 
-// sudoPreserveFlag returns a space and the flag with which sudo keeps the settings in the environment, or "" if there are
-// none. It omits secrets, and unknown variables, which may be misspelled secrets.
+// sudoPreserveFlag returns a space and the flag with which sudo keeps the settings in the environment, or "" if there
+// are none. It omits secrets, and unknown variables, which may be misspelled secrets.
 func (a *app) sudoPreserveFlag() string {
 	known := knownVariables(a.root)
 	var names []string

@@ -39,27 +39,31 @@ func parseTemplateError(cmd *cobra.Command, err error) error {
 	)
 }
 
-// execTemplateError returns the error for a template that does not match the report's structure.
+// execTemplateError rewords the error of text/template for a template that does not match the report's structure, and
+// adds a hint.
 func execTemplateError(cmd *cobra.Command, err error) error {
 	text := templateErrorPrefix.ReplaceAllString(err.Error(), "")
 	if m := noFieldError.FindStringSubmatch(text); m != nil {
-		path, field, in := m[1], m[2], m[3]
-		if strings.HasPrefix(in, "[]") {
+		path, field, typeName := m[1], m[2], m[3]
+		if strings.HasPrefix(typeName, "[]") {
+			// The template has applied a field to a list instead of to its elements.
 			list := strings.TrimSuffix(path, "."+field)
 			return usageHint(cmd, "{{range "+list+"}}{{."+field+"}} {{end}} iterates over it", "-f: %s is a list", list)
 		}
 
-		fields := fieldsOf(reflect.TypeFor[report.Report](), strings.TrimPrefix(in, "*"))
+		// The field does not exist, so list those that do, and suggest a similar one.
+		fields := fieldsOf(reflect.TypeFor[report.Report](), strings.TrimPrefix(typeName, "*"))
 		hint := "weft report shows all fields"
 		if len(fields) > 0 {
 			hint = "the available fields are " + strings.Join(fields, ", ")
 		}
-		if meant := typo.Hint(field, fields); meant != "" {
-			hint = meant + "\n" + hint
+		if suggestion := typo.Hint(field, fields); suggestion != "" {
+			hint = suggestion + "\n" + hint
 		}
 		return usageHint(cmd, hint, "-f: the report has no field %s", path)
 	}
 
+	// The report has a nil section for a feature that is disabled.
 	if m := nilSectionError.FindStringSubmatch(text); m != nil {
 		return fail("{{with ."+m[1]+"}}…{{end}} skips a missing section",
 			"-f: the report has no %s section, because that feature is disabled", m[1])
@@ -67,11 +71,14 @@ func execTemplateError(cmd *cobra.Command, err error) error {
 	return fail("weft report shows all fields", "-f: %w", errors.New(text))
 }
 
-// fieldsOf finds the named struct type within t, and lists its fields.
+// fieldsOf searches t and the types of its fields for the struct type with the given name, such as "report.Router", and
+// lists that type's fields. It returns nil if there is no such type.
 func fieldsOf(t reflect.Type, name string) []string {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
+
+	// Types of other packages, such as time.Time, are not searched.
 	if t.Kind() != reflect.Struct || t.PkgPath() != reflect.TypeFor[report.Report]().PkgPath() {
 		return nil
 	}

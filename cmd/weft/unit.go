@@ -76,6 +76,7 @@ func parseUnit(out string) (unit, bool) {
 		props[name] = value
 	}
 
+	// ExecStart looks like "{ path=/usr/bin/weft ; argv[]=/usr/bin/weft launch … ; ignore_errors=no ; … }".
 	_, argv, _ := strings.Cut(props["ExecStart"], "argv[]=")
 	argv, _, _ = strings.Cut(argv, " ; ")
 	u := unit{
@@ -122,9 +123,10 @@ func stopUnit(ctx context.Context) error {
 	return nil
 }
 
-// stopUnitRestarts keeps systemd from restarting a router that the operator has stopped. The states exclude
-// a unit that is itself running this command, as ExecStartPre or ExecStop.
+// stopUnitRestarts keeps systemd from restarting a router that the operator has stopped. The listed states exclude a
+// unit that is itself running this command, as ExecStartPre or ExecStop.
 func (a *app) stopUnitRestarts(ctx context.Context) error {
+	// With another run directory, the command is not about the unit's router.
 	if !unitUsesDir(a.layers.File, "run-dir", a.runDir) {
 		return nil
 	}
@@ -140,7 +142,8 @@ func (a *app) stopUnitRestarts(ctx context.Context) error {
 // dockerPending reports whether systemd accepts connections for a Docker that is not running yet. The
 // unit is ordered before Docker, so Docker cannot answer until the router is ready.
 func dockerPending(ctx context.Context, opts router.Options) bool {
-	defaultDocker := opts.DockerAPI == "" && slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHostVariable))
+	defaultDocker := opts.DockerAPI == "" &&
+		slices.Contains([]string{"", docker.DefaultHost}, os.Getenv(dockerHostVariable))
 	if os.Getenv(notifyVariable) == "" || !defaultDocker {
 		return false
 	}

@@ -11,8 +11,8 @@ const (
 	progressInterval = 5 * time.Second // interval between checks for a new reason
 )
 
-// callWithProgress runs a request that may have to wait for address space, and reports the reason on stderr. It prints
-// nothing after it returns.
+// callWithProgress runs a request that may have to wait, as for address space. If it is slow, the reason is printed on
+// stderr, and again whenever it changes. Nothing is printed after callWithProgress has returned.
 func (a *app) callWithProgress(ctx context.Context, call func(context.Context) error) error {
 	done := make(chan error, 1)
 	// This goroutine returns when ctx is canceled.
@@ -26,23 +26,23 @@ func (a *app) callWithProgress(ctx context.Context, call func(context.Context) e
 		case err := <-done:
 			return err
 		case <-poll.C:
-			why := a.describeWait(ctx)
+			reason := a.describeWait(ctx)
 			select {
 			case err := <-done: // it finished while the reason was being fetched
 				return err
 			default:
 			}
 
-			if why != printed {
-				fmt.Fprint(a.stderr, why)
-				printed = why
+			if reason != printed {
+				fmt.Fprint(a.stderr, reason)
+				printed = reason
 			}
 			poll.Reset(progressInterval)
 		}
 	}
 }
 
-// describeWait describes what the router is waiting for, one item per line.
+// describeWait asks the router what it is waiting for, and returns that with one item per line.
 func (a *app) describeWait(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, progressDelay)
 	defer cancel()

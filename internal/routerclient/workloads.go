@@ -51,14 +51,15 @@ func (c Workloads) Check(ctx context.Context, key, netNS string) (a workload.Att
 
 // Detach removes the interface of a workload. It is idempotent, and needs neither the namespace nor a router.
 func (c Workloads) Detach(ctx context.Context, key string) error {
-	refused := c.callWithTimeout(ctx, callTimeout, "DELETE", workloadPath(key), nil, nil)
-	if refused == nil {
+	routerErr := c.callWithTimeout(ctx, callTimeout, "DELETE", workloadPath(key), nil, nil)
+	if routerErr == nil {
 		return nil
 	}
 
-	// The router releases the addresses when it finds the interface gone.
+	// The router is down or has failed, so delete the interface directly. The router releases the addresses when it
+	// finds the interface gone.
 	if err := host.New(slog.New(slog.DiscardHandler)).Detach(host.Port{Key: key}); err != nil {
-		return errors.Join(refused, err)
+		return errors.Join(routerErr, err)
 	}
 	return nil
 }
@@ -71,25 +72,27 @@ func (c Workloads) List(ctx context.Context) (l workload.List, err error) {
 
 func workloadPath(key string) string { return "/workloads/" + url.PathEscape(key) }
 
-func (c Workloads) callWithTimeout(ctx context.Context, limit time.Duration, method, path string, in, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// callWithTimeout sends a request, and turns the failures that a retry may cure into errors with the status 503.
+func (c Workloads) callWithTimeout(ctx context.Context, timeout time.Duration, method, path string, in, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := c.api.Do(ctx, method, path, in, out)
 
-	later := func(msg, tip string) error {
+	retryLater := func(msg, tip string) error {
 		return &api.Error{Msg: msg, Tip: tip, Code: http.StatusServiceUnavailable}
 	}
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, api.ErrNotRunning):
-		return later("the weft router is not running", "weft launch --resume; on a new host, omit --resume")
+		return retryLater("the weft router is not running", "weft launch --resume; on a new host, omit --resume")
 	case errors.Is(err, api.ErrHungUp):
-		return later("the weft router exited during the request", "weft logs")
+		return retryLater("the weft router exited during the request", "weft logs")
 	case errors.Is(err, context.DeadlineExceeded):
-		return later("the weft router did not respond within "+limit.String()+", or has no free address", "weft doctor")
+		return retryLater("the weft router did not respond within "+timeout.String()+", or has no free address",
+			"weft doctor")
 	case api.CodeOf(err) == api.CodeUnknownOperation:
-		return later("the running weft router is older than this plugin", "restart the router")
+		return retryLater("the running weft router is older than this plugin", "restart the router")
 	}
 	return err
 }

@@ -36,10 +36,12 @@ type Pod struct {
 // before that. It returns immediately on a host without weft-kube.
 func Admit(ctx context.Context, runDir string, pod Pod) error {
 	socket := filepath.Join(runDir, KubeSocket)
+	// weft-kube leaves its socket behind when it exits, so pods do not skip this wait while it is down.
 	if _, err := os.Lstat(socket); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 
+	// Wait longer than weft-kube does, so that its own explanation arrives instead of a timeout.
 	ctx, cancel := context.WithTimeout(ctx, AdmitTimeout+10*time.Second)
 	defer cancel()
 	err := api.NewClient(socket).Do(ctx, "POST", "/admit", pod, nil)

@@ -10,8 +10,9 @@ import (
 	"weft/internal/workload"
 )
 
-// admitPod waits until an attached pod's network policies are applied, and otherwise detaches it.
+// admitPod waits until the network policies of an attached pod are applied. If that fails, it detaches the pod.
 func (c *config) admitPod(ctx context.Context, args *skel.CmdArgs) error {
+	// The kubelet's runtime identifies the pod in CNI_ARGS, which has the form KEY=VALUE;KEY=VALUE.
 	var pod workload.Pod
 	fields := map[string]*string{
 		"K8S_POD_NAMESPACE": &pod.Namespace,
@@ -24,6 +25,7 @@ func (c *config) admitPod(ctx context.Context, args *skel.CmdArgs) error {
 		}
 	}
 	if pod.Namespace == "" || pod.Name == "" {
+		// This is not a Kubernetes pod, so it has no policies.
 		return nil
 	}
 

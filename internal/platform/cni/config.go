@@ -49,6 +49,7 @@ func parseConfig(data []byte) (_ *config, err error) {
 		return nil, errTooLarge
 	}
 
+	// Decode twice: labels are top-level fields with arbitrary names, which the struct cannot hold.
 	var fields map[string]json.RawMessage
 	conf := new(config)
 	for _, into := range []any{&fields, conf} {
@@ -74,7 +75,7 @@ func parseConfig(data []byte) (_ *config, err error) {
 		conf.subnets = []netip.Prefix{p}
 	}
 
-	// The library's conversions dereference the elements of these lists.
+	// The CNI library's conversions dereference the elements of these lists, and would panic on null.
 	for field, value := range conf.RawPrevResult {
 		if list, ok := value.([]any); ok && slices.Contains(list, nil) {
 			return nil, types.NewError(types.ErrDecodingFailure, "cannot decode prevResult", field+" contains null")

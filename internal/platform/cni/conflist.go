@@ -30,8 +30,8 @@ type storedList struct {
 // files that it cannot read or that do not mention weft.
 func readList(path string) (list storedList, err error) {
 	data, err := readFile(path)
-	installed := filepath.Base(path) == confFile
-	foreign := !installed && !bytes.Contains(data, []byte(`"`+Type+`"`))
+	isOwnFile := filepath.Base(path) == confFile
+	foreign := !isOwnFile && !bytes.Contains(data, []byte(`"`+Type+`"`))
 	if foreign || errors.Is(err, os.ErrNotExist) {
 		return list, nil
 	}
@@ -39,6 +39,7 @@ func readList(path string) (list storedList, err error) {
 		return list, err
 	}
 
+	// Windows editors write a byte-order mark or UTF-16, for which the JSON decoder's error would be cryptic.
 	if bytes.HasPrefix(data, []byte("\ufeff")) || bytes.ContainsRune(data, 0) {
 		return list, errors.New("invalid JSON: runtimes need UTF-8 without a byte-order mark")
 	}
@@ -46,17 +47,18 @@ func readList(path string) (list storedList, err error) {
 		return list, fmt.Errorf("invalid JSON: %w", err)
 	}
 
+	// A .conf or .json file holds a single plugin, not a list.
 	if filepath.Ext(path) != ".conflist" {
 		list.Plugins = []json.RawMessage{data}
 	}
-	if installed {
+	if isOwnFile {
 		return list, list.checkEntries(data)
 	}
 	return list, nil
 }
 
-// checkEntries finds the typos that leave data valid JSON, but put weft's settings where an installation would drop
-// them.
+// checkEntries finds the typos that leave the file valid JSON, but put weft's settings where an installation would drop
+// them. data is the text of the whole file.
 func (l storedList) checkEntries(data []byte) error {
 	rule := []byte(`"weft.allow`)
 	afterOwn := l.Plugins[slices.IndexFunc(l.Plugins, isWeftEntry)+1:]

@@ -33,6 +33,7 @@ var knownFields = map[string][]string{
 // checkFields returns an error for the first field of an object that the plugin would not obey. path is the object's
 // name followed by a dot, or "" for the configuration, which must be valid JSON.
 func checkFields(path string, object []byte) error {
+	// Walk the tokens, because decoding into a map would hide a field that is set twice.
 	decoder := json.NewDecoder(bytes.NewReader(object))
 	// Anything but an object is null here, because decoding has rejected the other types.
 	if open, _ := decoder.Token(); open != json.Delim('{') {
@@ -56,6 +57,8 @@ func checkFields(path string, object []byte) error {
 		if hint := refusalHint(path, key, string(value)); hint != "" {
 			return types.NewError(types.ErrUnsupportedField, fmt.Sprintf("unsupported field %.80q", path+key), hint)
 		}
+
+		// Descend into the objects whose fields are known, and into args, which contains args.cni.
 		if inner := path + key + "."; knownFields[inner] != nil || inner == "args." {
 			if err := checkFields(inner, value); err != nil {
 				return err
@@ -65,11 +68,13 @@ func checkFields(path string, object []byte) error {
 	return nil
 }
 
-// refusalHint returns what to do about a field that the plugin does not obey, or "" if the field is acceptable.
+// refusalHint returns what to do about a field that the plugin does not obey, or "" if the field is acceptable. path is
+// the enclosing object, as for checkFields, and value is the field's JSON text. An empty case accepts the field.
 func refusalHint(path, key, value string) string {
 	switch {
 	case slices.Contains(knownFields[path], key):
 	case path == "args.": // each key is the namespace of one program
+		// Other programs' keys are fine. Refuse only a key that looks like a misplaced setting of weft.
 		if key != "cni" && (slices.Contains([]string{"cni", "ips", "labels", Type}, strings.ToLower(key)) ||
 			workload.IsLabel(key) || workload.CheckLabel(key) != nil) {
 			return "weft reads args.cni.ips, args.cni.mac and args.cni.labels"
@@ -82,6 +87,7 @@ func refusalHint(path, key, value string) string {
 		return "weft has the capabilities " + strings.Join(capabilities, ", ") + ": declare others on a chained plugin"
 	case path != "":
 		return "the supported fields there are " + strings.Join(knownFields[path], ", ")
+	// What remains is a top-level field.
 	case workload.CheckLabel(key) != nil:
 		return workload.CheckLabel(key).Error()
 	case !strings.Contains(key, "."): // otherwise it is a label, or belongs to another program

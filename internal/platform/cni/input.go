@@ -30,8 +30,8 @@ func readConfig(r io.Reader) ([]byte, *types.Error) {
 	return data, nil
 }
 
-// minimalDelConfig reduces any input to a valid configuration with the same run directory. A runtime calls DEL after ADD has
-// rejected a configuration, and retries until it succeeds.
+// minimalDelConfig reduces any input to a valid configuration with the same run directory. A runtime calls DEL after
+// ADD has rejected a configuration, and retries until it succeeds.
 func minimalDelConfig(data []byte) []byte {
 	var c struct {
 		Version string `json:"cniVersion"`
@@ -54,11 +54,13 @@ func replaceStdin(command string) *types.Error {
 
 	data, failure := readConfig(os.Stdin)
 	if command == "DEL" {
+		// DEL must succeed with any input, even one that could not be read.
 		data = minimalDelConfig(data)
 	} else if failure != nil {
 		return failure
 	}
 
+	// A pipe holds less than the largest configuration, so a goroutine fills it.
 	r, w, err := os.Pipe()
 	if err != nil {
 		return types.NewError(types.ErrIOFailure, "cannot read the configuration", err.Error())

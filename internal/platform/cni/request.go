@@ -11,7 +11,8 @@ import (
 	"weft/internal/workload"
 )
 
-// buildRequest builds the router's request from the configuration and CNI_ARGS, whose other keys belong to other plugins.
+// buildRequest builds the router's request from the configuration and CNI_ARGS, whose other keys belong to other
+// plugins.
 func (c *config) buildRequest(netNS, cniArgs string) (workload.Request, error) {
 	req := workload.Request{Network: c.Name, NetNS: netNS, Subnets: c.subnets}
 	args, err := parseArgs(cniArgs)
@@ -19,7 +20,8 @@ func (c *config) buildRequest(netNS, cniArgs string) (workload.Request, error) {
 		return req, err
 	}
 
-	// Podman 4 passes its container's name, without a namespace.
+	// A pod is named POD.NAMESPACE. Podman 4 passes its container's name without a namespace, and a dot in that name
+	// must not make the router take it for a pod.
 	req.Name = args["K8S_POD_NAME"]
 	if ns := args["K8S_POD_NAMESPACE"]; ns != "" && req.Name != "" {
 		req.Name += "." + ns
@@ -28,6 +30,8 @@ func (c *config) buildRequest(netNS, cniArgs string) (workload.Request, error) {
 	}
 	req.UID = args["K8S_POD_UID"]
 
+	// A static MAC or IP can come from three places. In descending order of precedence, they are the capabilities in
+	// runtimeConfig, args.cni, and CNI_ARGS.
 	req.MAC = cmp.Or(c.RuntimeConfig.MAC, c.Args.CNI.MAC, args["MAC"])
 	switch {
 	case len(c.RuntimeConfig.IPs) > 0:
@@ -41,19 +45,23 @@ func (c *config) buildRequest(netNS, cniArgs string) (workload.Request, error) {
 		return req, err
 	}
 
-	listed := map[string]string{}
+	argLabels := map[string]string{}
 	for _, l := range c.Args.CNI.Labels {
-		if _, twice := listed[l.Key]; twice && workload.IsLabel(l.Key) {
+		if _, twice := argLabels[l.Key]; twice && workload.IsLabel(l.Key) {
 			return req, invalidConfigError("args.cni.labels has %s twice", workload.ShowKey(l.Key))
 		}
-		listed[l.Key] = l.Value
+		argLabels[l.Key] = l.Value
 	}
-	for _, labels := range []map[string]string{c.labels, args, listed, c.RuntimeConfig.Annotations} {
+
+	// Later sources override earlier ones, so a pod's annotations have the last word.
+	for _, labels := range []map[string]string{c.labels, args, argLabels, c.RuntimeConfig.Annotations} {
 		req.AddLabels(labels)
 	}
 	return req, nil
 }
 
+// parseArgs parses CNI_ARGS, which has the form KEY=VALUE;KEY=VALUE. It refuses a repeated label, because one of its
+// values would be lost silently.
 func parseArgs(cniArgs string) (map[string]string, error) {
 	args := map[string]string{}
 	for pair := range strings.SplitSeq(cniArgs, ";") {

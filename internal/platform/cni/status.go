@@ -32,6 +32,8 @@ const statusGrace = time.Minute
 // since boot, which a step of the wall clock does not change.
 const outageFile = "cni-outage"
 
+// cmdStatus implements STATUS, which reports whether ADD can succeed. It hides an outage of the router for statusGrace,
+// because an error makes a Kubernetes node NotReady.
 func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 	conf, err := parseConfig(args.StdinData)
 	if err != nil {
@@ -41,7 +43,7 @@ func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 	marker := filepath.Join(conf.runDir(), outageFile)
 	list, err := conf.routerClient().List(ctx)
 	if err == nil && list.Waiting == "" {
-		// If the marker stays, the next outage is reported without delay.
+		// The outage, if any, is over. If the marker cannot be removed, the next outage is reported without delay.
 		_ = os.Remove(marker)
 		return nil
 	}
@@ -50,12 +52,13 @@ func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 	}
 
 	code := uint(errNotAvailable)
-	// Without the bridge, no router has run since boot.
+	// Without the bridge, no router has run since boot, so this is no restart and gets no grace period.
 	if hasInterface(host.Bridge) {
 		if outageAge(marker) < statusGrace {
 			return nil
 		}
 		if !hasInterface(host.Tunnel) {
+			// Without the tunnel device, running containers cannot reach other hosts either.
 			code = errLimitedConnectivity
 		}
 	}
@@ -72,8 +75,8 @@ func outageAge(marker string) time.Duration {
 
 	// An unreadable marker is replaced.
 	text, _ := os.ReadFile(marker)
-	if began, err := strconv.ParseInt(string(text), 10, 32); err == nil && began <= seconds {
-		return time.Duration(seconds-began) * time.Second
+	if startedAt, err := strconv.ParseInt(string(text), 10, 32); err == nil && startedAt <= seconds {
+		return time.Duration(seconds-startedAt) * time.Second
 	}
 
 	if os.WriteFile(marker, fmt.Append(nil, seconds), 0o600) != nil {

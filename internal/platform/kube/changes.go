@@ -10,8 +10,8 @@ import (
 // maxChanges limits the changes of pods that are kept. More of them count as a change of everything.
 const maxChanges = 4096
 
-// pendingChanges collects what has happened since the enforcer last looked. It judges them only then, because a compilation
-// that is under way changes which of them matter.
+// pendingChanges collects the changes of the cluster that the enforcer has not yet considered. They are judged only
+// when they are drained, because a compilation that is under way changes which of them matter.
 type pendingChanges struct {
 	mu                sync.Mutex // guards the fields below
 	everythingChanged bool
@@ -30,7 +30,8 @@ func (c *pendingChanges) add(before, after *netpol.Pod) {
 	}
 }
 
-// drainAndCheck forgets the changes, and reports whether they can alter the rules that d describes. If d is nil, all can.
+// drainAndCheck forgets the changes, and reports whether they can alter the rules that d describes. If d is nil, all
+// can.
 func (c *pendingChanges) drainAndCheck(d *netpol.Dependencies) bool {
 	c.mu.Lock()
 	all, pods := c.everythingChanged, c.pods

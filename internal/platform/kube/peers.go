@@ -30,6 +30,7 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 		return 1
 	})
 
+	// Each chosen node contributes its internal and its external address.
 	var targets []string
 	for _, n := range members[:min(len(members), maxTargetNodes)] {
 		for _, addr := range n.Addrs {
@@ -43,19 +44,21 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 // Nodes is expensive, so it does that only if the router reaches no other node, or a target may be outdated.
 func (a *Agent) updateTargets(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
-	others, reached := false, false
+	// Find out whether the roster has other members, and whether the router of any of them is alive.
+	hasOthers, reachesOther := false, false
 	for node, ids := range roster {
 		if node != a.opts.Node && len(ids) > 0 {
-			others = true
-			reached = reached || slices.ContainsFunc(ids, func(id string) bool { return alive[id] })
+			hasOthers = true
+			reachesOther = reachesOther || slices.ContainsFunc(ids, func(id string) bool { return alive[id] })
 		}
 	}
 
+	// A target that fails after the roster has changed may be a node that was deleted or replaced.
 	failing := slices.ContainsFunc(status.Router.Targets, func(t report.Target) bool {
 		return t.State != report.StateEstablished
 	})
 	outdated := failing && !maps.EqualFunc(roster, a.targetsRoster, slices.Equal)
-	if isolated := others && !reached; !isolated && !outdated {
+	if isolated := hasOthers && !reachesOther; !isolated && !outdated {
 		return nil
 	}
 
@@ -63,6 +66,8 @@ func (a *Agent) updateTargets(ctx context.Context, status report.Report, roster 
 	if err != nil {
 		return err
 	}
+
+	// Add the new targets before forgetting the old ones.
 	targets := chooseTargets(a.opts.Node, a.opts.Port, roster, nodes)
 	if err := changeTargets(ctx, a.opts.Router.Connect, without(targets, a.targets)); err != nil {
 		return err

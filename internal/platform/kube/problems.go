@@ -12,7 +12,8 @@ import (
 	"weft/router/doctor"
 )
 
-// warningRepeatInterval is shorter than the hour for which Kubernetes keeps an Event.
+// warningRepeatInterval is how often a lasting problem is recorded again. It is shorter than the hour for which
+// Kubernetes keeps an Event.
 const warningRepeatInterval = 30 * time.Minute
 
 // Reporter reports the problems that need an operator: in the log, as Events, and to `weft doctor`. It is safe for
@@ -46,6 +47,7 @@ const probeTimeout = 4 * time.Second
 func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	// Reading the roster tests both the connection and the pod's permissions.
 	_, err := r.cluster.Roster(ctx)
 	if err == nil {
 		return r.Problems()
@@ -108,6 +110,8 @@ func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 	if recent || ctx.Err() != nil {
 		return recent
 	}
+
+	// After a failure, the message is not marked as sent, so the next call tries again.
 	if err := r.cluster.Warn(ctx, reason, message); err != nil {
 		r.log.Error(message, "reason", reason, "err", err)
 		return false

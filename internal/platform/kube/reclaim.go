@@ -27,6 +27,8 @@ type formerNode struct{ name, id string }
 func formerNodes(roster Roster, nodes []Node, alive map[string]bool) []formerNode {
 	var former []formerNode
 	for _, name := range slices.Sorted(maps.Keys(roster)) {
+		// A node runs one identity at a time. If one of its identities is alive, the others are from before a
+		// reinstallation.
 		replaced := slices.ContainsFunc(roster[name], func(id string) bool { return alive[id] })
 		for _, id := range roster[name] {
 			if !alive[id] && (replaced || !hasNode(nodes, name)) {
@@ -35,7 +37,7 @@ func formerNodes(roster Roster, nodes []Node, alive map[string]bool) []formerNod
 		}
 	}
 
-	// A renamed node has its identity under both names.
+	// A renamed node has its identity under both names, and is not gone while a Node with the other name exists.
 	return slices.DeleteFunc(former, func(f formerNode) bool {
 		return slices.ContainsFunc(nodes, func(n Node) bool {
 			return n.Name != f.name && slices.Contains(roster[n.Name], f.id)
@@ -63,9 +65,9 @@ func nodesAhead(self string, roster Roster, alive map[string]bool) (names []stri
 	return names
 }
 
-// reclaimFormerNodes takes over the addresses of former nodes that the router has missed for long enough, and drops those that
-// have left the mesh from the roster. The running Node with the lowest peer ID does that. If two believe that they
-// have it, the voters still decide on one takeover.
+// reclaimFormerNodes takes over the addresses of deleted or reinstalled nodes that have been unreachable for long
+// enough, and drops those that have left the mesh from the roster. The running Node with the lowest peer ID does that.
+// If two believe that they have it, the voters still decide on one takeover.
 func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
 	if !anyMissing(roster, alive) {
@@ -73,8 +75,9 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return nil
 	}
 
-	// A host can stay in the mesh after its Node was deleted, and then runs no agent. Listing Nodes is expensive, so an
-	// agent checks for that less often the more nodes are ahead of it.
+	// Normally a node with a lower ID does the work. But a host can stay in the mesh after its Node was deleted, and
+	// then runs no agent. Listing Nodes is expensive, so an agent checks for that less often the more nodes are ahead
+	// of it.
 	ahead := nodesAhead(status.Router.ID, roster, alive)
 	if time.Since(a.deferredAt) < time.Duration(len(ahead))*deferPerNode {
 		return nil
@@ -93,6 +96,7 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
 
+	// An identity is first taken over, and leaves the roster in a later round, once it owns no addresses.
 	patch := Roster{}
 	for _, node := range formerNodes(roster, nodes, alive) {
 		switch {
@@ -104,6 +108,8 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 			}
 			patch[node.name] = without(patch[node.name], []string{node.id})
 			if len(patch[node.name]) == 0 {
+				// A nil entry deletes the node from the roster, whereas an empty one would mean that it waits for a
+				// mesh.
 				patch[node.name] = nil
 			}
 		}
@@ -128,6 +134,7 @@ func hasLeft(status report.Report, id string) bool {
 func (a *Agent) takeOver(ctx context.Context, status report.Report, node formerNode) {
 	problem := fmt.Sprintf("node %s is gone, but its addresses cannot be reclaimed", node.name)
 	if voters := len(status.IPAM.Electors); status.IPAM.ReachableElectors <= voters/2 {
+		// Without a majority, only the operator can decide. Name the host as `weft rmpeer` accepts it.
 		argument := node.id
 		if i := slices.IndexFunc(status.Router.Peers, func(p report.Peer) bool { return p.ID == node.id }); i >= 0 {
 			argument = status.Router.Peers[i].Argument()
@@ -140,6 +147,7 @@ func (a *Agent) takeOver(ctx context.Context, status report.Report, node formerN
 	}
 
 	removed, err := a.opts.Router.RemovePeer(ctx, node.id, false)
+	// A refusal by the router becomes an Event. A failure to reach the router is only logged.
 	if refusal, ok := errors.AsType[*api.Error](err); ok && !errors.Is(err, api.ErrNotRunning) {
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s yet: %v; %s", problem, refusal, refusal.Hint()))
 	} else if err != nil {

@@ -61,7 +61,8 @@ func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (work
 	return found, nil
 }
 
-// portAt returns the port of the Service to which a destination leads.
+// portAt returns the port of the Service to which kube-proxy translates a destination: a service port on one of the
+// Service's addresses, or a NodePort on this node.
 func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
 	addrs := slices.Concat(s.Spec.ClusterIPs, s.Spec.ExternalIPs)
 	for _, balancer := range s.Status.LoadBalancer.Ingress {
@@ -90,6 +91,7 @@ func (s *serviceObject) readyBackends(
 	path := "/apis/discovery.k8s.io/v1/namespaces/" + url.PathEscape(s.Namespace) + "/endpointslices"
 	all, _, err := list[endpointSlice](ctx, get, path)
 	for _, slice := range all {
+		// A slice belongs to its Service by a label, and its ports correspond to the Service's by name.
 		i := slices.IndexFunc(slice.Ports, func(p servicePort) bool { return p.Name == port.Name })
 		if i < 0 || slice.Labels["kubernetes.io/service-name"] != s.Name {
 			continue

@@ -27,8 +27,9 @@ const (
 	// watchDuration is how long the API server keeps a watch open, on average. The client waits for watchGrace longer.
 	watchDuration = 5 * time.Minute
 	watchGrace    = time.Minute
-	// An outage makes all nodes list again. Each waits for a random part of relistPerObject for each object, up to
-	// maxRelistDelay, so a small cluster loses no time, and a new pod is admitted before workload.AdmitTimeout.
+	// After an outage, all nodes list again. To spread that load, each first waits for a random time of up to
+	// relistPerObject per object, but at most maxRelistDelay. So a small cluster loses no time, and a new pod is
+	// admitted before workload.AdmitTimeout.
 	relistPerObject = time.Millisecond
 	maxRelistDelay  = 10 * time.Second
 )
@@ -82,13 +83,14 @@ func (m *mirror[T, P]) setFailure(err error) {
 	m.lastErr = err
 }
 
-// run lists and watches until ctx is done, and calls changed after each change. before is nil for a new object, after
-// for a deleted one, and both are after a list.
+// run keeps the mirror current until ctx is done, and calls changed after each change. before is nil for a new object,
+// and after is nil for a deleted one. Both are nil after a list, which may have changed anything.
 func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) {
+	// This is the resource version to watch from. While it is empty, the objects must be listed first.
 	version := ""
 	retry := wait.Backoff{First: firstRetry, Max: maxJoinRetry}
 	for {
-		began := time.Now()
+		startedAt := time.Now()
 		var err error
 		if version == "" {
 			if version, err = m.relist(ctx); err == nil {
@@ -100,7 +102,8 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) 
 		}
 		m.setFailure(err)
 
-		if time.Since(began) > syncInterval {
+		// A watch that has lasted for a while has probably ended normally, so renew it almost immediately.
+		if time.Since(startedAt) > syncInterval {
 			retry = wait.Backoff{First: firstAdmitRetry, Max: maxJoinRetry}
 		}
 		if wait.Sleep(ctx, jitter(retry.Next())) != nil {
@@ -116,20 +119,22 @@ func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
 func (m *mirror[T, P]) relist(ctx context.Context) (string, error) {
 	m.mu.Lock()
 	spread := min(time.Duration(len(m.objects))*relistPerObject, maxRelistDelay)
-	known := m.resourceVersion
+	knownVersion := m.resourceVersion
 	m.mu.Unlock()
 
+	// After an outage, all nodes list at the same time, so spread their requests according to the size of the list.
 	if err := wait.Sleep(ctx, rand.N(spread+1)); err != nil {
 		return "", err
 	}
 
 	query := url.Values{}
+	// This version lets the API server answer from its cache, which spares etcd.
 	if m.listFromCache {
 		query.Set("resourceVersion", "0")
 	}
 	objects, version, err := listWith[T, P](ctx, m.get, m.path, query)
-	// A lagging cache must not undo changes.
-	if err == nil && m.listFromCache && isOlderVersion(version, known) {
+	// A lagging cache must not undo changes that the mirror has already seen, so fall back to a consistent list.
+	if err == nil && m.listFromCache && isOlderVersion(version, knownVersion) {
 		objects, version, err = list[T, P](ctx, m.get, m.path)
 	}
 
@@ -152,8 +157,10 @@ type page[T any] struct {
 	Items    []T
 }
 
-// decode reads one item at a time. A list from the cache has no pages, and would not fit into memory as JSON.
+// decode reads a list response one item at a time. A list from the API server's cache has no pages, and would not fit
+// into memory as JSON.
 func (p *page[T]) decode(decoder *json.Decoder) error {
+	// Skip the opening brace, and then read the fields in whatever order they come.
 	_, err := decoder.Token()
 	for err == nil && decoder.More() {
 		var key json.Token
@@ -176,6 +183,7 @@ func (p *page[T]) decode(decoder *json.Decoder) error {
 }
 
 func (p *page[T]) decodeItems(decoder *json.Decoder) error {
+	// A nil token is JSON null, which stands for an empty list.
 	if start, err := decoder.Token(); err != nil || start == nil {
 		return err
 	}
@@ -228,24 +236,31 @@ func listWith[T any, P object[T]](
 		if p.Metadata.Continue == "" {
 			return objects, p.Metadata.ResourceVersion, nil
 		}
+
+		// The continue token implies the resource version, which must not be repeated.
 		query = url.Values{"limit": {pageSize}, "continue": {p.Metadata.Continue}}
 	}
 }
 
-// watchChanges applies the changes after a resource version until the stream ends. It returns the version reached, or "" if
-// the objects must be listed again.
-func (m *mirror[T, P]) watchChanges(ctx context.Context, version string, changed func(before, after *T)) (string, error) {
-	open := jitter(watchDuration)
-	ctx, cancel := context.WithTimeout(ctx, open+watchGrace)
+// watchChanges applies the changes after a resource version until the stream ends. It returns the version reached, or
+// "" if the objects must be listed again.
+func (m *mirror[T, P]) watchChanges(
+	ctx context.Context, version string, changed func(before, after *T),
+) (string, error) {
+	// The API server ends the watch after a random time, so that nodes do not reconnect together. The client's longer
+	// timeout detects a dead connection.
+	duration := jitter(watchDuration)
+	ctx, cancel := context.WithTimeout(ctx, duration+watchGrace)
 	defer cancel()
 
 	body, err := m.get(ctx, m.path, url.Values{
 		"watch":               {"true"},
 		"resourceVersion":     {version},
 		"allowWatchBookmarks": {"true"},
-		"timeoutSeconds":      {fmt.Sprint(int(open.Seconds()))},
+		"timeoutSeconds":      {fmt.Sprint(int(duration.Seconds()))},
 	})
 	if errors.Is(err, ErrGone) {
+		// The version is too old to watch from.
 		return "", nil
 	}
 	if err != nil {
@@ -260,16 +275,18 @@ func (m *mirror[T, P]) watchChanges(ctx context.Context, version string, changed
 			Object json.RawMessage
 		}
 		if err := events.Decode(&event); err != nil {
-			// The next request shows whether the API server has failed.
+			// The stream has ended, normally or not. The next request shows whether the API server has failed.
 			return version, nil
 		}
 		after := new(T)
+		// After an error or an undecodable object, a change may be missing, so list again.
 		if event.Type == "ERROR" || json.Unmarshal(event.Object, after) != nil {
 			return "", nil
 		}
 
 		meta := P(after).Metadata()
 		version = meta.ResourceVersion
+		// A bookmark only advances the version.
 		if event.Type == "BOOKMARK" {
 			continue
 		}

@@ -21,23 +21,24 @@ import (
 // convergenceTimeout is how long a change may take to reach every host.
 const convergenceTimeout = 10 * time.Second
 
-// awaitConvergence polls until missing returns "", or convergenceTimeout has passed.
+// awaitConvergence polls until missing returns "", or convergenceTimeout has passed. missing describes what has not
+// happened yet.
 func (d *demo) awaitConvergence(ctx context.Context, missing func(context.Context) string) error {
-	limited, cancel := context.WithTimeout(ctx, convergenceTimeout)
+	pollCtx, cancel := context.WithTimeout(ctx, convergenceTimeout)
 	defer cancel()
 
-	last := ""
-	for range wait.Poll(limited, 100*time.Millisecond) {
-		m := missing(limited)
-		if m == "" {
+	lastMissing := ""
+	for range wait.Poll(pollCtx, 100*time.Millisecond) {
+		nowMissing := missing(pollCtx)
+		if nowMissing == "" {
 			return nil
 		}
 		// The result of a poll that timed out is ignored, unless it is the only one.
-		if limited.Err() == nil || last == "" {
-			last = m
+		if pollCtx.Err() == nil || lastMissing == "" {
+			lastMissing = nowMissing
 		}
 	}
-	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", convergenceTimeout, last))
+	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", convergenceTimeout, lastMissing))
 }
 
 // awaitNames waits until every name has replicated to every host.
@@ -68,6 +69,7 @@ func (d *demo) awaitTunnels(ctx context.Context) error {
 				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
 			}
 
+			// This host must report an established connection to each of the others.
 			for _, other := range d.hosts {
 				if other != host && !slices.ContainsFunc(r.Router.Connections, func(c report.Connection) bool {
 					return c.Nickname == other.Name() && c.State == report.StateEstablished
@@ -83,7 +85,7 @@ func (d *demo) awaitTunnels(ctx context.Context) error {
 // checkCaptures summarizes the captured traffic, and fails if any of it was unencrypted.
 func (d *demo) checkCaptures(context.Context) error {
 	total := map[netlab.Class]int{}
-	var others []string
+	var unclassified []string
 	var bytes int64
 	for i, capture := range d.captures {
 		name := d.hosts[i].Name()
@@ -91,11 +93,14 @@ func (d *demo) checkCaptures(context.Context) error {
 		if summary.Err != nil {
 			return fmt.Errorf("capture on %s: %w", name, summary.Err)
 		}
+
+		// A frame that the capture has missed could have been an unencrypted one.
 		if summary.Lost > 0 {
 			return fmt.Errorf("capture on %s: %d frames were dropped, so the result is inconclusive",
 				name, summary.Lost)
 		}
 
+		// Every page contains the marker, so it shows on the wire if a page has bypassed the tunnel.
 		found, err := capture.Contains([]byte(pageMarker))
 		if err != nil {
 			return err
@@ -107,11 +112,11 @@ func (d *demo) checkCaptures(context.Context) error {
 		for class, n := range summary.Frames {
 			total[class] += n
 		}
-		others = append(others, summary.Other...)
+		unclassified = append(unclassified, summary.Other...)
 		bytes += summary.Bytes
 	}
-	if len(others) > 0 {
-		return fmt.Errorf("unexpected frames on the wire: %s", strings.Join(others, "; "))
+	if len(unclassified) > 0 {
+		return fmt.Errorf("unexpected frames on the wire: %s", strings.Join(unclassified, "; "))
 	}
 
 	var parts []string

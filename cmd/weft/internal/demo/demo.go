@@ -84,11 +84,14 @@ type workload struct {
 	addr string
 }
 
+// printStep prints a line of progress, with the time since the demo started.
 func (d *demo) printStep(format string, args ...any) {
 	fmt.Fprintf(d.out, "[%4.1fs] %s\n", time.Since(d.startedAt).Seconds(), fmt.Sprintf(format, args...))
 }
 
+// run performs the steps of the demo in a new lab, which it removes afterwards unless the demo is to be kept.
 func (d *demo) run(ctx context.Context) (err error) {
+	// Remove what a crashed demo has left.
 	if err := netlab.Sweep(); err != nil {
 		return err
 	}
@@ -101,6 +104,8 @@ func (d *demo) run(ctx context.Context) (err error) {
 		if kept {
 			return
 		}
+
+		// The logs explain a failure, but not an interrupt.
 		if err != nil && ctx.Err() == nil {
 			d.printLogs()
 		}
@@ -146,6 +151,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 	return nil
 }
 
+// createHosts creates the hosts, and starts a packet capture on each before any router runs.
 func (d *demo) createHosts(context.Context) error {
 	var names []string
 	for _, h := range layout {
@@ -196,6 +202,8 @@ func (d *demo) launchRouters(ctx context.Context) error {
 	return nil
 }
 
+// startWorkloads starts each web server in a network namespace of its own, attaches it to the mesh, and gives it a DNS
+// name.
 func (d *demo) startWorkloads(ctx context.Context) error {
 	for i, spec := range layout {
 		host := d.hosts[i]
@@ -212,6 +220,7 @@ func (d *demo) startWorkloads(ctx context.Context) error {
 				return err
 			}
 
+			// `weft attach` prints the address. A bare namespace has no name, so dns-add supplies one.
 			container := "netns:" + server.NetNSPath()
 			out, _, err := host.RunContext(ctx, d.executable, "attach", container)
 			if err != nil {
@@ -246,6 +255,7 @@ func (d *demo) fetchAll(ctx context.Context) error {
 			return fmt.Errorf("%s on %s: %w", w.name, w.host.Name(), err)
 		}
 
+		// demo-fetch prints one line for each page. Only those of the first workload are shown.
 		pages += len(textinput.Lines(out))
 		if w == d.workloads[0] {
 			for _, l := range textinput.Lines(out) {
@@ -254,6 +264,7 @@ func (d *demo) fetchAll(ctx context.Context) error {
 		}
 	}
 
+	// Each workload fetches from all but the two on its own host.
 	if want := len(d.workloads) * (len(d.workloads) - 2); pages != want {
 		return fmt.Errorf("fetched %d pages, expected %d", pages, want)
 	}
@@ -268,6 +279,7 @@ func (d *demo) drawMesh(ctx context.Context) error {
 		return err
 	}
 
+	// Each host is a box in a column of this width. row renders one line across all boxes.
 	const width = 26
 	row := func(cell func(i int) string) string {
 		var b strings.Builder
@@ -282,6 +294,7 @@ func (d *demo) drawMesh(ctx context.Context) error {
 	fmt.Fprintln(&art, edge)
 	fmt.Fprintln(&art, row(func(i int) string { return d.hosts[i].Name() }))
 	fmt.Fprintln(&art, row(func(i int) string { return d.hosts[i].Addr().String() }))
+	// Each host has two workloads, and d.workloads lists them in the order of the hosts.
 	for k := range 2 {
 		fmt.Fprintln(&art, row(func(i int) string {
 			w := d.workloads[2*i+k]
@@ -290,6 +303,7 @@ func (d *demo) drawMesh(ctx context.Context) error {
 	}
 	fmt.Fprintln(&art, edge)
 
+	// A line from the middle of each box joins the bar that stands for the tunnels.
 	const middle = width / 2
 	fmt.Fprintln(&art, strings.Repeat(" ", middle)+strings.Repeat("|"+strings.Repeat(" ", width-1), len(d.hosts)-1)+"|")
 	fmt.Fprintln(&art, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")

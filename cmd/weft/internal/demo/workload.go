@@ -41,7 +41,8 @@ func meshClient() *http.Client {
 	return &http.Client{Transport: &http.Transport{DialContext: dialer.DialContext}}
 }
 
-// Fetch fetches a page from a workload by its DNS name.
+// Fetch fetches a page from a workload by its DNS name, checks that it is the demo's page, and prints one line about it
+// to out.
 func Fetch(ctx context.Context, out io.Writer, url string) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -50,7 +51,7 @@ func Fetch(ctx context.Context, out io.Writer, url string) error {
 		return fmt.Errorf("parse URL: %w", err)
 	}
 
-	begin := time.Now()
+	startedAt := time.Now()
 	res, err := meshClient().Do(req)
 	if err != nil {
 		return fmt.Errorf("fetch: %w", err)
@@ -61,12 +62,12 @@ func Fetch(ctx context.Context, out io.Writer, url string) error {
 	if err != nil {
 		return fmt.Errorf("read page: %w", err)
 	}
-	first, _, _ := strings.Cut(string(body), "\n")
+	firstLine, _, _ := strings.Cut(string(body), "\n")
 	if res.StatusCode != http.StatusOK || !strings.Contains(string(body), pageMarker) {
 		return fmt.Errorf("fetch %s: %s: unexpected page content", url, res.Status)
 	}
 
-	ms := float64(time.Since(begin).Microseconds()) / 1000
-	_, err = fmt.Fprintf(out, "%s and got %q (%d bytes, %.1f ms)\n", url, first, len(body), ms)
+	ms := float64(time.Since(startedAt).Microseconds()) / 1000
+	_, err = fmt.Fprintf(out, "%s and got %q (%d bytes, %.1f ms)\n", url, firstLine, len(body), ms)
 	return err
 }

@@ -42,20 +42,22 @@ func ReadFile() (File, error) {
 	}
 	defer f.Close()
 
+	// Read one byte more than the limit, so that EnvFile can reject a file that is too large.
 	b, err := io.ReadAll(io.LimitReader(f, textinput.MaxEnvFile+1))
 	if err != nil {
 		return File{}, err
 	}
-	all, ignored, err := textinput.EnvFile(b)
+	assignments, ignored, err := textinput.EnvFile(b)
 	if err != nil {
 		return File{}, fmt.Errorf("%s: %w", FilePath, err)
 	}
 
-	s := File{map[string]textinput.Assignment{}, ignored}
-	for _, a := range all {
-		s.Vars[a.Name] = a
+	file := File{map[string]textinput.Assignment{}, ignored}
+	// As in a shell, the last assignment of a name wins.
+	for _, a := range assignments {
+		file.Vars[a.Name] = a
 	}
-	return s, nil
+	return file, nil
 }
 
 // Value returns the file's value for a flag.
@@ -88,11 +90,14 @@ func (s File) Warnings(known []string) (warnings []string) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(s.Vars)) {
+		// Guess which variable was meant, in case the name is in lower case or has Weave Net's prefix.
 		meant := strings.Replace(strings.ToUpper(name), "WEAVE_", "WEFT_", 1)
 		// The name may lack the prefix, as PEERS from Weave Net's unit does.
 		if slices.Contains(known, "WEFT_"+meant) {
 			meant = "WEFT_" + meant
 		}
+
+		// Other variables, such as DOCKER_HOST, are exported to the router, so they do have an effect.
 		if !strings.HasPrefix(meant, "WEFT_") || slices.Contains(known, name) {
 			continue
 		}

@@ -21,7 +21,9 @@ type Layers struct {
 // ApplyEnv sets the flags that are still unset from the environment.
 func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 	l.FromEnv = map[string]bool{}
-	typed := func(rival string) bool {
+	// A variable may yield to a rival on the command line, which is another flag or the positional arguments. A flag
+	// that this function has set is Changed too, but does not count.
+	isOnCommandLine := func(rival string) bool {
 		if rival == Arguments {
 			return flags.NArg() > 0
 		}
@@ -32,10 +34,11 @@ func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 	flags.VisitAll(func(f *pflag.Flag) {
 		value, set := os.LookupEnv(EnvName(f.Name))
 		value, set = normalizeVariable(f.Name, value, set)
+		// Skip a flag that is on the command line, and a variable that Docker or Kubernetes has injected.
 		if !set || f.Changed || !HasVariable(f) || IsLinkVariable(EnvName(f.Name), value) {
 			return
 		}
-		if slices.ContainsFunc(f.Annotations[yieldsTo], typed) {
+		if slices.ContainsFunc(f.Annotations[yieldsTo], isOnCommandLine) {
 			return
 		}
 
@@ -69,10 +72,11 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 	return errors.Join(errs...)
 }
 
-// ApplySaved restores the saved flags, except those that are set for this launch.
+// ApplySaved restores the flags that the last launch or `weft set` has saved. The command line and the environment take
+// precedence. So does the settings file, unless the flag was saved to override the file's present entry.
 func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	saved, err := ReadSaved(stateDir)
-	// The launch itself reports that it needs root.
+	// The error is ignored, because the launch itself reports that it needs root.
 	if errors.Is(err, fs.ErrPermission) {
 		return nil
 	}
@@ -83,14 +87,15 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	l.FromSaved = map[string]bool{}
 	for name, values := range saved {
 		flag := flags.Lookup(name)
-		overrides := l.FromFile[name] && saved.overridesFile(name, l.File)
+		overridesFile := l.FromFile[name] && saved.overridesFile(name, l.File)
 		if settingFlags()[name] == nil {
-			continue // saved by another release
+			continue // saved by another release, or not a flag at all
 		}
-		if flag.Changed && !overrides {
+		if flag.Changed && !overridesFile {
 			continue // set for this launch
 		}
 
+		// Set would append to a list that the settings file has filled, so a list is replaced instead.
 		if list, ok := flag.Value.(pflag.SliceValue); ok {
 			err = list.Replace(values)
 			flag.Changed = true
@@ -116,8 +121,8 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 	return saved.Write(stateDir)
 }
 
-// Given returns the settings of a launch command. saved tells whether the router's next start will find those
-// from the command line and the environment among the saved flags.
+// Given returns the settings that a launch has from any source but the defaults, each with its source. saved tells
+// whether the router's next start will find those from the command line and the environment among the saved flags.
 func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 	given := Values{}
 	for name := range settingFlags() {
@@ -126,6 +131,7 @@ func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 			continue
 		}
 
+		// A saved flag that overrides the settings file is marked in both FromFile and FromSaved, and counts as saved.
 		source := SourceCommandLine
 		switch {
 		case l.FromFile[name] && !l.FromSaved[name]:

@@ -27,6 +27,8 @@ func (l *listValue) Set(text string) error {
 	if err != nil {
 		return err
 	}
+
+	// Join the lines into one CSV record. Empty text has no record, which is reported as io.EOF.
 	items, err := csv.NewReader(strings.NewReader(strings.Join(textinput.Lines(text), ","))).Read()
 	if err != nil && err != io.EOF {
 		return err

@@ -98,6 +98,7 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
+		// Nothing has changed for a flag that still overrides the entry that it was saved against.
 		if !isSaved || saved.overridesFile(name, file) {
 			continue
 		}
@@ -109,6 +110,7 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 		}
 	}
 
+	// Most launches change nothing, and then do not write the file.
 	if len(replaced) == 0 && len(kept) == 0 {
 		return nil, nil, nil
 	}

@@ -14,6 +14,7 @@ func Hint(typed string, names []string) string {
 		all.AddCommand(&cobra.Command{Use: n, Run: func(*cobra.Command, []string) {}})
 	}
 
+	// Try the smaller edit distance first. A word of one or two letters would be close to too many names.
 	for distance := 1; len(typed) > 2 && distance <= 2; distance++ {
 		all.SuggestionsMinimumDistance = distance
 		if near := all.SuggestionsFor(typed); len(near) > 0 {

@@ -33,13 +33,13 @@ type Input struct {
 	Local map[string][]netip.Addr
 }
 
-// endpoint is an address of a pod. It is invalid for a pod whose address only the router can know.
+// endpoint is a pod with one of its addresses. addr is invalid for a pod whose address only the router can know.
 type endpoint struct {
 	*Pod
 	addr netip.Addr
 }
 
-// selection is what the peers of a rule select.
+// selection is what the peers of a rule select: pods, and address ranges. An empty name stands for all addresses.
 type selection struct {
 	name   string
 	pods   []endpoint
@@ -67,12 +67,16 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 		selections:           map[string]*selection{},
 		ruleCache:            map[*Rule][]host.PolicyRule{},
 		problems:             map[string]bool{},
-		out:                  &host.Policy{Filters: map[string]host.PolicyFilter{}, Groups: map[string]host.PolicyGroup{}},
+		out: &host.Policy{
+			Filters: map[string]host.PolicyFilter{},
+			Groups:  map[string]host.PolicyGroup{},
+		},
 	}
 	for _, n := range in.Namespaces {
 		c.namespaces[n.Name] = n
 	}
 
+	// Sort the policies of each namespace, so that the result does not depend on the order of the input.
 	policies := map[string][]*Policy{}
 	byName := func(a, b *Policy) int { return cmp.Compare(a.Name, b.Name) }
 	for _, p := range slices.SortedFunc(slices.Values(in.Policies), byName) {
@@ -80,14 +84,16 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 	}
 
 	in.Pods = withoutBorrowedUIDs(in.Pods)
-	for _, e := range c.indexEndpoints(in) {
-		selecting := slices.DeleteFunc(slices.Clone(policies[e.Namespace]), func(p *Policy) bool {
-			return e.isListed() && !p.Spec.PodSelector.matcher()(e.Labels)
+	// Each local address gets at most one filter for each direction, from the policies that select its pod. A pod that
+	// the cluster does not list is selected by all policies of its namespace.
+	for _, local := range c.indexEndpoints(in) {
+		selecting := slices.DeleteFunc(slices.Clone(policies[local.Namespace]), func(p *Policy) bool {
+			return local.isListed() && !p.Spec.PodSelector.matcher()(local.Labels)
 		})
 		pod := host.PolicyPod{
-			Addr:    e.addr,
-			Ingress: c.compileFilter(e.Pod, selecting, false),
-			Egress:  c.compileFilter(e.Pod, selecting, true),
+			Addr:    local.addr,
+			Ingress: c.compileFilter(local.Pod, selecting, false),
+			Egress:  c.compileFilter(local.Pod, selecting, true),
 		}
 		if pod.Ingress != "" || pod.Egress != "" {
 			c.out.Pods = append(c.out.Pods, pod)
@@ -104,9 +110,11 @@ func (p *Pod) NewerThan(o *Pod) bool {
 	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.UID, o.UID)) > 0
 }
 
-// withoutBorrowedUIDs clears the UID of each mirror pod that names an ordinary pod or an older mirror. Otherwise its
-// labels would apply to that pod's addresses.
+// withoutBorrowedUIDs returns pods with the UID cleared in each mirror pod that claims the UID of an ordinary pod or of
+// an older mirror. A mirror pod, which represents a static pod, takes its UID from an annotation that any creator of a
+// Pod can write. Its labels would otherwise apply to the other pod's addresses.
 func withoutBorrowedUIDs(pods []*Pod) []*Pod {
+	// Collect the UIDs that mirrors claim, and then find the rightful owner of each.
 	owners := map[string]*Pod{}
 	for _, p := range pods {
 		if p.Mirror {
@@ -123,6 +131,7 @@ func withoutBorrowedUIDs(pods []*Pod) []*Pod {
 		}
 	}
 
+	// The pods are shared with the caller, so change copies.
 	pods = slices.Clone(pods)
 	for i, p := range pods {
 		if p.Mirror && owners[p.UID] != p {
@@ -141,23 +150,27 @@ func (p *Pod) hasBetterClaim(o *Pod) bool {
 	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.Key(), o.Key())) < 0
 }
 
-// indexEndpoints gives each address to one pod, and returns the local ones in the order of their addresses. The object of a
-// dead node's pod keeps an address that has been reclaimed, so of two remote pods the newer one has it.
+// indexEndpoints decides which pod has each address, and fills in the endpoints by namespace, among which rules select
+// their peers. It returns the endpoints of this node's pods in the order of their addresses.
 func (c *compiler) indexEndpoints(in Input) (local []endpoint) {
 	owners := make(map[netip.Addr]*Pod, len(in.Pods))
-	here := map[string]*Pod{}
+	localPods := map[string]*Pod{}
+	// Remote pods have the address in their status. The object of a dead node's pod keeps an address that has been
+	// reclaimed, so of two remote pods the newer one has it.
 	for _, p := range in.Pods {
 		switch other := owners[p.Addr]; {
 		case p.Node == in.Node:
-			here[p.Key()] = p
+			localPods[p.Key()] = p
 		case !p.Addr.IsValid():
 		case other == nil || p.NewerThan(other):
 			owners[p.Addr] = p
 		}
 	}
 
+	// The router knows the addresses of local pods, and overrules any status. A pod that the cluster does not list gets
+	// a placeholder without labels.
 	for key, addrs := range in.Local {
-		p := here[key]
+		p := localPods[key]
 		if p == nil {
 			p = new(Pod)
 			p.Namespace, p.Name, _ = strings.Cut(key, "/")
@@ -172,6 +185,9 @@ func (c *compiler) indexEndpoints(in Input) (local []endpoint) {
 			c.endpointsByNamespace[p.Namespace] = append(c.endpointsByNamespace[p.Namespace], endpoint{p, a})
 		}
 	}
+
+	// A pod that has lost the address in its status to another, or has none there yet, is indexed by its UID alone,
+	// which the router resolves to addresses.
 	for _, p := range in.Pods {
 		if p.isListed() && !p.Detached && p.UID != "" && owners[p.Addr] != p {
 			c.endpointsByNamespace[p.Namespace] = append(c.endpointsByNamespace[p.Namespace], endpoint{Pod: p})
@@ -182,7 +198,8 @@ func (c *compiler) indexEndpoints(in Input) (local []endpoint) {
 	return local
 }
 
-// compileFilter returns the name of a pod's filter for one direction, or "" if everything is allowed.
+// compileFilter adds a pod's filter for one direction to the result, and returns its name. selecting are the policies
+// that select the pod. It returns "" if everything is allowed, because no policy isolates the pod or one allows all.
 func (c *compiler) compileFilter(pod *Pod, selecting []*Policy, egress bool) string {
 	filter := host.PolicyFilter{Egress: egress}
 	for _, p := range selecting {
@@ -197,11 +214,13 @@ func (c *compiler) compileFilter(pod *Pod, selecting []*Policy, egress bool) str
 		return ""
 	}
 
+	// The name covers everything that the rules depend on, so pods that agree in it share one filter.
 	name := hashName(egress, filter.Policies, pod.isListed(), pod.Ports)
 	if _, done := c.out.Filters[name]; done {
 		return name
 	}
 
+	// An unlisted pod gets no rules, so its filter denies everything.
 	for _, p := range selecting {
 		if rules, applies := p.rulesFor(egress); applies && pod.isListed() {
 			for i := range rules {
@@ -217,7 +236,7 @@ func (c *compiler) compileFilter(pod *Pod, selecting []*Policy, egress bool) str
 		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.FirstPort, b.FirstPort),
 			cmp.Compare(a.LastPort, b.LastPort), cmp.Compare(a.Peers, b.Peers))
 	}
-	// The sort is stable, so that of equal rules, the first policy's remains.
+	// Drop duplicate rules. The sort is stable, so that of equal rules, the first policy's remains.
 	slices.SortStableFunc(filter.Rules, compare)
 	filter.Rules = slices.CompactFunc(filter.Rules, func(a, b host.PolicyRule) bool { return compare(a, b) == 0 })
 	c.out.Filters[name] = filter
@@ -229,13 +248,15 @@ func (r Rule) allowsAll() bool { return len(r.From)+len(r.To)+len(r.Ports) == 0 
 // protocolNumbers holds IP protocol numbers.
 var protocolNumbers = map[string]uint8{"": 6, "TCP": 6, "UDP": 17, "SCTP": 132}
 
-// compileRule compiles a rule of a policy for a pod that it selects.
+// compileRule compiles one rule of a policy, for a pod that the policy selects, to a firewall rule for each combination
+// of a port and a group of peers.
 func (c *compiler) compileRule(policy *Policy, rule *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
 	if out, done := c.ruleCache[rule]; done {
 		return out
 	}
 
 	peers := c.evaluatePeers(policy, slices.Concat(rule.From, rule.To))
+	// The result is cached for other pods, unless it depends on the named ports of this one.
 	sameForAll := true
 	allow := func(proto uint8, first, last uint16) {
 		for _, group := range c.addGroups(peers) {
@@ -244,10 +265,12 @@ func (c *compiler) compileRule(policy *Policy, rule *Rule, pod *Pod, egress bool
 	}
 
 	if len(rule.Ports) == 0 {
+		// Protocol 0 stands for all protocols and ports.
 		allow(0, 0, 0)
 	}
 	for _, port := range rule.Ports {
 		proto := protocolNumbers[port.Protocol]
+		// In JSON, a port is a number, a name, or absent for all ports of the protocol.
 		number, _ := port.Port.(float64)
 		name, named := port.Port.(string)
 		switch {
@@ -258,6 +281,7 @@ func (c *compiler) compileRule(policy *Policy, rule *Rule, pod *Pod, egress bool
 		case !named:
 			allow(proto, uint16(number), max(uint16(number), port.EndPort))
 		case egress:
+			// A port's name refers to the destination. For egress, that is the peers, and for ingress this pod.
 			out = append(out, c.compileNamedEgress(peers, proto, name)...)
 		default:
 			sameForAll = false
@@ -283,8 +307,8 @@ func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 	return numbers
 }
 
-// compileNamedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those are the
-// pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
+// compileNamedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those
+// are the pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
 func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
 	byNumber := map[uint16][]endpoint{}
 	add := func(e endpoint) {
@@ -296,17 +320,20 @@ func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name str
 	for _, e := range selected.pods {
 		add(e)
 	}
+
+	// A rule without peers selects all pods, and an ipBlock those whose address it contains.
 	if selected.name == "" || len(selected.ranges) > 0 {
 		for _, all := range c.endpointsByNamespace {
 			for _, e := range all {
-				within := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
-				if selected.name == "" || slices.ContainsFunc(selected.ranges, within) {
+				containsPod := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
+				if selected.name == "" || slices.ContainsFunc(selected.ranges, containsPod) {
 					add(e)
 				}
 			}
 		}
 	}
 
+	// Each number is allowed only to the pods that give it this name.
 	for number, pods := range byNumber {
 		group := hashName(selected.name, proto, name, number)
 		c.out.Groups[group] = groupOf(pods)
@@ -315,19 +342,22 @@ func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name str
 	return out
 }
 
-// evaluatePeers evaluates the peers of a rule. Without peers, the selection has no name and stands for all addresses.
+// evaluatePeers returns the pods and address ranges that the peers of a rule select. Without peers, the selection has
+// no name and stands for all addresses.
 func (c *compiler) evaluatePeers(policy *Policy, peers []Peer) *selection {
 	if len(peers) == 0 {
 		return new(selection)
 	}
 
+	// Equal peers share one selection across policies. But a pod selector without a namespace selector means the
+	// policy's own namespace, which must then be part of the name.
 	scope := ""
 	if slices.ContainsFunc(peers, func(e Peer) bool { return e.PodSelector != nil && e.NamespaceSelector == nil }) {
 		scope = policy.Namespace
 	}
 	selected := &selection{name: hashName(scope, peers)}
-	if done := c.selections[selected.name]; done != nil {
-		return done
+	if cached := c.selections[selected.name]; cached != nil {
+		return cached
 	}
 
 	var spans []span
@@ -347,8 +377,8 @@ func (c *compiler) evaluatePeers(policy *Policy, peers []Peer) *selection {
 	return selected
 }
 
-// selectPods returns the pods that a peer of a policy in the namespace own selects.
-func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
+// selectPods returns the pods that a peer of a policy in ownNamespace selects.
+func (c *compiler) selectPods(ownNamespace string, peer Peer) (pods []endpoint) {
 	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
 	addFrom := func(namespace string) {
 		for _, e := range c.endpointsByNamespace[namespace] {
@@ -358,6 +388,7 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 		}
 	}
 
+	// A nil pod selector matches every pod of the selected namespaces. A peer with neither selector selects no pods.
 	switch {
 	case peer.NamespaceSelector != nil:
 		for name, n := range c.namespaces {
@@ -366,7 +397,7 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 			}
 		}
 	case peer.PodSelector != nil:
-		addFrom(own)
+		addFrom(ownNamespace)
 	}
 	return pods
 }
@@ -375,6 +406,7 @@ func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
 // and so never edited, because the kernel is slow to delete intervals.
 func (c *compiler) addGroups(selected *selection) (names []string) {
 	if selected.name == "" {
+		// The empty group name stands for all addresses.
 		return []string{""}
 	}
 
@@ -391,6 +423,7 @@ func (c *compiler) addGroups(selected *selection) (names []string) {
 	return names
 }
 
+// groupOf returns the group of the endpoints' addresses, and of their pods' UIDs, which the router resolves itself.
 func groupOf(pods []endpoint) host.PolicyGroup {
 	var addrs []netip.Addr
 	var uids []string

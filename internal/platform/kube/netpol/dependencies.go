@@ -18,7 +18,7 @@ type Dependencies struct {
 	relevantAddrs map[netip.Addr]bool
 }
 
-// NewDependencies describes out, which is the result of compiling in.
+// NewDependencies determines which pods matter to out, which is the result of compiling in.
 func NewDependencies(in Input, out *host.Policy) *Dependencies {
 	deps := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, relevantAddrs: map[netip.Addr]bool{}}
 	applied := map[string]bool{}
@@ -32,6 +32,7 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 		namespaces[n.Name] = n
 	}
 
+	// Only the policies that isolate a local pod have produced rules. The pods that their peers select matter.
 	for _, p := range in.Policies {
 		if !applied[p.Key()] {
 			continue
@@ -46,15 +47,18 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 		}
 	}
 	if len(deps.podFilters) == 0 {
+		// No rule refers to pods, so no remote pod can change the result.
 		return deps
 	}
 
+	// A pod that takes over an address in a group changes the result, even if no selector matches it.
 	for _, g := range out.Groups {
 		for _, a := range g.Addrs {
 			deps.relevantAddrs[a] = true
 		}
 	}
 
+	// Pods also compete for UIDs and for addresses, and a change of the loser or the winner can reverse the outcome.
 	mirrored := map[string]bool{} // UIDs that another pod may take from a selected mirror, or give up
 	seen := make(map[netip.Addr]bool, len(in.Pods))
 	for _, p := range in.Pods {
@@ -70,8 +74,8 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 	return deps
 }
 
-// addPeer adds the pods that a peer of a policy in the namespace own selects.
-func (d *Dependencies) addPeer(own string, peer Peer, namespaces map[string]*Namespace) {
+// addPeer adds the pods that a peer of a policy in ownNamespace selects.
+func (d *Dependencies) addPeer(ownNamespace string, peer Peer, namespaces map[string]*Namespace) {
 	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
 	switch {
 	case peer.NamespaceSelector != nil:
@@ -80,7 +84,9 @@ func (d *Dependencies) addPeer(own string, peer Peer, namespaces map[string]*Nam
 			return n != nil && namespaceMatches(n.Labels) && podMatches(p.Labels)
 		})
 	case peer.PodSelector != nil:
-		d.podFilters = append(d.podFilters, func(p *Pod) bool { return p.Namespace == own && podMatches(p.Labels) })
+		d.podFilters = append(d.podFilters, func(p *Pod) bool {
+			return p.Namespace == ownNamespace && podMatches(p.Labels)
+		})
 	}
 }
 

@@ -16,6 +16,7 @@ func parseSpan(cidr string) (span, error) {
 		return span{}, fmt.Errorf("%q is not a prefix such as 192.0.2.0/24", cidr)
 	}
 
+	// The last address has all host bits set.
 	b := p.Addr().AsSlice()
 	for bit := p.Bits(); bit < 8*len(b); bit++ {
 		b[bit/8] |= 0x80 >> (bit % 8)
@@ -26,7 +27,7 @@ func parseSpan(cidr string) (span, error) {
 
 func byStart(a, b span) int { return a[0].Compare(b[0]) }
 
-// allowedSpans returns the addresses of a block.
+// allowedSpans returns the addresses of the block's prefix without its exceptions, as sorted, disjoint spans.
 func (b *IPBlock) allowedSpans() (out []span, err error) {
 	rest, err := parseSpan(b.CIDR)
 	if err != nil {
@@ -41,6 +42,8 @@ func (b *IPBlock) allowedSpans() (out []span, err error) {
 	}
 	slices.SortFunc(holes, byStart)
 
+	// rest is the part of the prefix after the holes so far. Each hole that overlaps it emits what lies before the
+	// hole, and moves the start of rest past the hole.
 	for _, hole := range holes {
 		if hole[1].Less(rest[0]) || rest[1].Less(hole[0]) {
 			continue
@@ -60,6 +63,7 @@ func (b *IPBlock) allowedSpans() (out []span, err error) {
 func mergeSpans(spans []span) (ranges []span) {
 	slices.SortFunc(spans, byStart)
 	for _, s := range spans {
+		// A span that overlaps or touches the last range extends it.
 		n := len(ranges) - 1
 		afterGap := n >= 0 && ranges[n][1].Less(s[0]) && ranges[n][1].Next() != s[0]
 		if n < 0 || afterGap {

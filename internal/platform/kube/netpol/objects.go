@@ -78,12 +78,14 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	*p = Pod{Meta: raw.Metadata.Meta, Node: raw.Spec.NodeName, Mirror: raw.Metadata.Annotations.Mirror != ""}
 	p.UID = cmp.Or(raw.Metadata.Annotations.Mirror, p.UID)
 
+	// An init container that always restarts is a sidecar, whose ports count. Policies need only the ports with names.
 	sidecars := slices.DeleteFunc(raw.Spec.InitContainers,
 		func(c container) bool { return c.RestartPolicy != "Always" })
 	for _, c := range append(raw.Spec.Containers, sidecars...) {
 		p.Ports = append(p.Ports, slices.DeleteFunc(c.Ports, func(port NamedPort) bool { return port.Name == "" })...)
 	}
 
+	// The address in the status of such a pod is the node's, or may already belong to another pod.
 	if raw.Spec.HostNetwork || raw.Status.Phase == "Succeeded" || raw.Status.Phase == "Failed" {
 		p.Detached = true
 		return nil
@@ -174,7 +176,8 @@ func (r Requirement) matches(labels map[string]string) bool {
 	return false
 }
 
-// rulesFor returns the rules of one direction, and whether the policy applies to it. The API server fills in PolicyTypes.
+// rulesFor returns the rules of one direction, and whether the policy applies to it. The API server fills in
+// PolicyTypes.
 func (p *Policy) rulesFor(egress bool) (rules []Rule, applies bool) {
 	if egress {
 		return p.Spec.Egress, slices.Contains(p.Spec.PolicyTypes, "Egress")
