@@ -107,6 +107,18 @@ var errStopping = &Error{
 	Reason: CodeStopping,
 }
 
+// statusError is an error that chooses its HTTP status.
+type statusError interface {
+	error
+	Status() int
+}
+
+// hintError is an error with advice on resolving it.
+type hintError interface {
+	error
+	Hint() string
+}
+
 // encodeResult converts a handler's result or error into a response, by the rules of [Handler].
 func encodeResult(result any, err error) (code int, contentType string, body []byte) {
 	// Either the client or the router's shutdown has canceled the request. A client that has done so reads no response,
@@ -131,10 +143,7 @@ func encodeResult(result any, err error) (code int, contentType string, body []b
 	}
 
 	code = http.StatusInternalServerError
-	switch s, ok := errors.AsType[interface {
-		error
-		Status() int
-	}](err); {
+	switch s, ok := errors.AsType[statusError](err); {
 	case ok:
 		code = s.Status()
 	case errors.Is(err, context.DeadlineExceeded):
@@ -146,10 +155,7 @@ func encodeResult(result any, err error) (code int, contentType string, body []b
 	}
 
 	resp := errorBody{Error: err.Error(), Code: CodeOf(err)}
-	if h, ok := errors.AsType[interface {
-		error
-		Hint() string
-	}](err); ok {
+	if h, ok := errors.AsType[hintError](err); ok {
 		resp.Hint = h.Hint()
 	}
 	body, _ = json.Marshal(resp) // only strings: cannot fail

@@ -61,7 +61,8 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 			errs = append(errs, err)
 			continue
 		}
-		evicted, ids = append(evicted, newEvictedHost(eviction)), append(ids, eviction.Peer)
+		evicted = append(evicted, newEvictedHost(eviction))
+		ids = append(ids, eviction.Peer)
 
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", eviction.Peer)
@@ -82,7 +83,8 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 
 	// A failed takeover is only a warning, because the eviction itself has succeeded.
 	for i, takeover := range a.removePeers(ctx, ids, force) {
-		switch evicted[i].IPs = takeover.IPs; {
+		evicted[i].IPs = takeover.IPs
+		switch {
 		case takeover.err != nil:
 			fmt.Fprintf(
 				a.stderr,

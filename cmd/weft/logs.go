@@ -150,8 +150,10 @@ func findLastLog(ctx context.Context, file string) (logSource, error) {
 	out, _ := exec.CommandContext(ctx, "journalctl", lastEntryArgs...).Output()
 	timestamp, _, _ := strings.Cut(string(out), " ")
 	seconds, journalErr := strconv.ParseFloat(timestamp, 64)
+	lastEntry := time.UnixMicro(int64(seconds * 1e6))
+
 	switch {
-	case journalErr == nil && (err != nil || time.UnixMicro(int64(seconds*1e6)).After(info.ModTime())):
+	case journalErr == nil && (err != nil || lastEntry.After(info.ModTime())):
 		return logSource{inJournal: true}, nil
 	case err != nil:
 		return logSource{}, fail("weft launch --resume; on a new host, omit --resume",
@@ -167,30 +169,9 @@ func (l logSource) printTo(ctx context.Context, flags logFlags, out io.Writer) e
 		return printLogFile(ctx, l.file, flags, out)
 	}
 
-	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
-	tail := "--lines"
-	since := "@" + strconv.FormatInt(flags.since.Unix(), 10)
-	if l.containerID != "" {
-		program, args, tail, since = "docker", []string{"logs"}, "--tail", flags.since.Format(time.RFC3339)
-	}
+	program, args := l.readCommand(flags)
 
-	if flags.follow {
-		args = append(args, "--follow")
-	}
-	if flags.tail >= 0 {
-		args = append(args, tail, strconv.Itoa(flags.tail))
-	} else if flags.follow && l.inJournal {
-		// With --follow, journalctl would otherwise show only the last lines.
-		args = append(args, "--no-tail")
-	}
-	if !flags.since.IsZero() {
-		args = append(args, "--since", since)
-	}
-	if l.containerID != "" {
-		args = append(args, l.containerID)
-	}
-
-	// Both output streams are the log, because `docker logs` replays the router's stderr on its own.
+	// Both output streams are the log, because `docker logs` replays the router's stderr on stderr.
 	w := &lineWriter{onLine: func(s string) error {
 		if l.inJournal {
 			s = fromJournal(s)
@@ -205,6 +186,35 @@ func (l logSource) printTo(ctx context.Context, flags logFlags, out io.Writer) e
 		return fail(program+" "+shell.Join(args), "read the router's log with %s: %w", program, err)
 	}
 	return nil
+}
+
+// readCommand returns the command that prints the selected part of a log in Docker or in the journal.
+func (l logSource) readCommand(flags logFlags) (program string, args []string) {
+	var tailFlag, since string
+	if l.containerID != "" {
+		program, args = "docker", []string{"logs"}
+		tailFlag, since = "--tail", flags.since.Format(time.RFC3339)
+	} else {
+		program, args = "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
+		tailFlag, since = "--lines", "@"+strconv.FormatInt(flags.since.Unix(), 10)
+	}
+
+	if flags.follow {
+		args = append(args, "--follow")
+	}
+	if flags.tail >= 0 {
+		args = append(args, tailFlag, strconv.Itoa(flags.tail))
+	} else if flags.follow && l.inJournal {
+		// With --follow, journalctl would otherwise show only the last lines.
+		args = append(args, "--no-tail")
+	}
+	if !flags.since.IsZero() {
+		args = append(args, "--since", since)
+	}
+	if l.containerID != "" {
+		args = append(args, l.containerID)
+	}
+	return program, args
 }
 
 // lineWriter calls onLine for each complete line written to it, with terminal control characters removed.

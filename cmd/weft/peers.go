@@ -63,12 +63,11 @@ func (p *peerArgs) addToken(text string) error {
 	if err != nil {
 		return err
 	}
-	if id := token.Mesh; len(p.Tokens) > 0 && id != p.Mesh {
-		return fmt.Errorf("the join tokens belong to two meshes, %v and %v", p.Mesh, id)
-	} else {
-		p.Mesh = id
+	if len(p.Tokens) > 0 && token.Mesh != p.Mesh {
+		return fmt.Errorf("the join tokens belong to two meshes, %v and %v", p.Mesh, token.Mesh)
 	}
 
+	p.Mesh = token.Mesh
 	p.Tokens = append(p.Tokens, text)
 	for _, e := range token.Endpoints {
 		p.addTarget(e)
@@ -151,7 +150,8 @@ own mesh and joins that of a peer with the same password.`,
 			}
 
 			defer a.printIfSlow("weft: waiting for an answer\n")()
-			err = a.connectTargets(cmd.Context(), routerclient.TargetsRequest{Targets: peers.nonNilTargets(), Replace: replace})
+			req := routerclient.TargetsRequest{Targets: peers.nonNilTargets(), Replace: replace}
+			err = a.connectTargets(cmd.Context(), req)
 			return peers.withoutLoggedToken(err)
 		},
 	}

@@ -17,18 +17,21 @@ var publishedPorts = regexp.MustCompile(`^([0-9.]+:|\[.+\]:)?([0-9-]+)(?:(:[^:]+
 // releases accept. The other values are left for the router to validate.
 func expandPortRanges(values []string) (expanded []string, err error) {
 	for _, value := range values {
-		// The groups are: 1 the address, 2 the host's ports, 3 the name, 4 the backend's ports, 5 the protocol.
 		fields := publishedPorts.FindStringSubmatch(value)
-		if fields == nil || !strings.Contains(fields[2]+fields[4], "-") {
+		if fields == nil {
 			expanded = append(expanded, value)
 			continue
 		}
-		address, name, protocol := fields[1], fields[3], fields[5]
+		address, hostRange, name, backendRange, protocol := fields[1], fields[2], fields[3], fields[4], fields[5]
+		if !strings.Contains(hostRange+backendRange, "-") {
+			expanded = append(expanded, value)
+			continue
+		}
 
-		hostPorts, err := parsePortRange(fields[2])
+		hostPorts, err := parsePortRange(hostRange)
 		backendPorts := make([]string, len(hostPorts)) // weft hide takes no backend, so these stay empty
 		if err == nil && name != "" {
-			backendPorts, err = parsePortRange(fields[4])
+			backendPorts, err = parsePortRange(backendRange)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("--publish %s: %w", value, err)

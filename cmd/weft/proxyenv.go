@@ -122,11 +122,11 @@ func (a *app) printDockerEnv(host, original string) error {
 	}
 
 	var set, unset []string
-	for _, v := range [][2]string{{dockerHostVariable, host}, {origDockerHostVariable, original}} {
-		if v[1] == "" {
-			unset = append(unset, v[0])
+	for _, v := range []struct{ name, value string }{{dockerHostVariable, host}, {origDockerHostVariable, original}} {
+		if v.value == "" {
+			unset = append(unset, v.name)
 		} else {
-			set = append(set, v[0]+"="+shell.Quote(v[1]))
+			set = append(set, v.name+"="+shell.Quote(v.value))
 		}
 	}
 

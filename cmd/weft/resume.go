@@ -68,9 +68,8 @@ func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, for
 			err = settings.Saved{}.Write(stateDir)
 		}
 		if config.Options.Resume {
-			unsaved := func(name string) bool { return config.Settings[name].Source == settings.SourceCommandLine }
-			onlyTyped := slices.DeleteFunc(before.Differences(config.Settings),
-				func(name string) bool { return !unsaved(name) })
+			notTyped := func(name string) bool { return config.Settings[name].Source != settings.SourceCommandLine }
+			onlyTyped := slices.DeleteFunc(before.Differences(config.Settings), notTyped)
 			warn(config.Settings.List(onlyTyped),
 				"flags given with --resume are not saved", "to keep them after a restart")
 		}

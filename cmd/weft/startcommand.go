@@ -44,8 +44,9 @@ func environmentHint(change settings.Change) string {
 		if value, ok := change.Set[name]; ok {
 			set = append(set, settings.EnvName(name)+"="+settings.ShellValue(value))
 		} else {
+			unset = append(unset, settings.EnvName(name))
 			// kubectl removes a variable whose name ends in a dash.
-			unset, kubectlUnset = append(unset, settings.EnvName(name)), append(kubectlUnset, settings.EnvName(name)+"-")
+			kubectlUnset = append(kubectlUnset, settings.EnvName(name)+"-")
 		}
 	}
 

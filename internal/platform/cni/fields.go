@@ -75,8 +75,9 @@ func refusalHint(path, key, value string) string {
 	case slices.Contains(knownFields[path], key):
 	case path == "args.": // each key is the namespace of one program
 		// Other programs' keys are fine. Refuse only a key that looks like a misplaced setting of weft.
-		if key != "cni" && (slices.Contains([]string{"cni", "ips", "labels", Type}, strings.ToLower(key)) ||
-			workload.IsLabel(key) || workload.CheckLabel(key) != nil) {
+		resemblesField := slices.Contains([]string{"cni", "ips", "labels", Type}, strings.ToLower(key))
+		resemblesLabel := workload.IsLabel(key) || workload.CheckLabel(key) != nil
+		if key != "cni" && (resemblesField || resemblesLabel) {
 			return "weft reads args.cni.ips, args.cni.mac and args.cni.labels"
 		}
 	case path == "ipam." && key == "type" && value == `""`: // the library's empty value

@@ -58,7 +58,8 @@ func (a *Agent) updateTargets(ctx context.Context, status report.Report, roster 
 		return t.State != report.StateEstablished
 	})
 	outdated := failing && !maps.EqualFunc(roster, a.targetsRoster, slices.Equal)
-	if isolated := hasOthers && !reachesOther; !isolated && !outdated {
+	isolated := hasOthers && !reachesOther
+	if !isolated && !outdated {
 		return nil
 	}
 

@@ -76,8 +76,7 @@ func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
 	for _, p := range s.Spec.Ports {
 		isServicePort := hasAddr && p.Port == q.To.Port()
 		isNodePort := q.Local && p.NodePort == q.To.Port()
-		if cmp.Or(p.Protocol, "TCP") == q.Protocol &&
-			(isServicePort || isNodePort) {
+		if cmp.Or(p.Protocol, "TCP") == q.Protocol && (isServicePort || isNodePort) {
 			return p, true
 		}
 	}

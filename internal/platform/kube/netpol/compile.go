@@ -43,7 +43,7 @@ type endpoint struct {
 type selection struct {
 	name   string
 	pods   []endpoint
-	ranges [][2]netip.Addr
+	ranges []span
 }
 
 type compiler struct {
@@ -176,7 +176,8 @@ func (c *compiler) indexEndpoints(in Input) (local []endpoint) {
 			p.Namespace, p.Name, _ = strings.Cut(key, "/")
 		}
 		for _, a := range addrs {
-			owners[a], local = p, append(local, endpoint{p, a})
+			owners[a] = p
+			local = append(local, endpoint{p, a})
 		}
 	}
 
@@ -325,7 +326,7 @@ func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name str
 	if selected.name == "" || len(selected.ranges) > 0 {
 		for _, all := range c.endpointsByNamespace {
 			for _, e := range all {
-				containsPod := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
+				containsPod := func(r span) bool { return !e.addr.Less(r[spanFirst]) && !r[spanLast].Less(e.addr) }
 				if selected.name == "" || slices.ContainsFunc(selected.ranges, containsPod) {
 					add(e)
 				}
@@ -418,7 +419,8 @@ func (c *compiler) addGroups(selected *selection) (names []string) {
 	}
 	if len(selected.ranges) > 0 {
 		name := hashName(selected.ranges)
-		c.out.Groups[name], names = host.PolicyGroup{Ranges: selected.ranges}, append(names, name)
+		c.out.Groups[name] = host.PolicyGroup{Ranges: selected.ranges}
+		names = append(names, name)
 	}
 	return names
 }

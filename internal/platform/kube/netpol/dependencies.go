@@ -118,8 +118,8 @@ func (d *Dependencies) Affects(before, after *Pod) bool {
 }
 
 func (d *Dependencies) dependsOn(p *Pod) bool {
-	return p != nil &&
-		(d.relevantAddrs[p.Addr] || slices.ContainsFunc(d.podFilters, func(selects func(*Pod) bool) bool { return selects(p) }))
+	matches := func(filter func(*Pod) bool) bool { return filter(p) }
+	return p != nil && (d.relevantAddrs[p.Addr] || slices.ContainsFunc(d.podFilters, matches))
 }
 
 // sameToPolicies reports whether two versions of a pod differ only in what policies ignore, such as readiness.

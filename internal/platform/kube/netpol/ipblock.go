@@ -9,6 +9,9 @@ import (
 // span is the first and the last address of a range. Both are of one family, and IPv4 sorts before IPv6.
 type span = [2]netip.Addr
 
+// The indexes of a span.
+const spanFirst, spanLast = 0, 1
+
 // parseSpan returns the addresses of a prefix.
 func parseSpan(cidr string) (span, error) {
 	p, err := netip.ParsePrefix(cidr)
@@ -25,7 +28,7 @@ func parseSpan(cidr string) (span, error) {
 	return span{p.Masked().Addr(), last}, nil
 }
 
-func byStart(a, b span) int { return a[0].Compare(b[0]) }
+func byStart(a, b span) int { return a[spanFirst].Compare(b[spanFirst]) }
 
 // allowedSpans returns the addresses of the block's prefix without its exceptions, as sorted, disjoint spans.
 func (b *IPBlock) allowedSpans() (out []span, err error) {
@@ -45,16 +48,16 @@ func (b *IPBlock) allowedSpans() (out []span, err error) {
 	// rest is the part of the prefix after the holes so far. Each hole that overlaps it emits what lies before the
 	// hole, and moves the start of rest past the hole.
 	for _, hole := range holes {
-		if hole[1].Less(rest[0]) || rest[1].Less(hole[0]) {
+		if hole[spanLast].Less(rest[spanFirst]) || rest[spanLast].Less(hole[spanFirst]) {
 			continue
 		}
-		if rest[0].Less(hole[0]) {
-			out = append(out, span{rest[0], hole[0].Prev()})
+		if rest[spanFirst].Less(hole[spanFirst]) {
+			out = append(out, span{rest[spanFirst], hole[spanFirst].Prev()})
 		}
-		if !hole[1].Less(rest[1]) {
+		if !hole[spanLast].Less(rest[spanLast]) {
 			return out, nil
 		}
-		rest[0] = hole[1].Next()
+		rest[spanFirst] = hole[spanLast].Next()
 	}
 	return append(out, rest), nil
 }
@@ -65,11 +68,11 @@ func mergeSpans(spans []span) (ranges []span) {
 	for _, s := range spans {
 		// A span that overlaps or touches the last range extends it.
 		n := len(ranges) - 1
-		afterGap := n >= 0 && ranges[n][1].Less(s[0]) && ranges[n][1].Next() != s[0]
+		afterGap := n >= 0 && ranges[n][spanLast].Less(s[spanFirst]) && ranges[n][spanLast].Next() != s[spanFirst]
 		if n < 0 || afterGap {
 			ranges = append(ranges, s)
-		} else if ranges[n][1].Less(s[1]) {
-			ranges[n][1] = s[1]
+		} else if ranges[n][spanLast].Less(s[spanLast]) {
+			ranges[n][spanLast] = s[spanLast]
 		}
 	}
 	return ranges
