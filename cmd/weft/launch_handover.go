@@ -20,7 +20,7 @@ import (
 // Where the systemd unit is installed, `weft launch` has systemd start the router, so that it is
 // supervised from the beginning. The launch listens on RUN-DIR/launch.sock, which is as private as the
 // API socket, and starts the unit. The unit's process finds that socket, and the two then perform the
-// handshake of handshake.go over it. A unit that finds no socket resumes the last launch.
+// handshake of launch_handshake.go over it. A unit that finds no socket resumes the last launch.
 
 func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch.sock") }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // A launch hands its configuration to the router's process over a socket, whether it has started that process itself
-// (background.go) or through systemd (handover.go):
+// (launch_background.go) or through systemd (launch_handover.go):
 //
 //	launch → router   settings.Config
 //	router → launch   launchResult
