@@ -148,7 +148,7 @@ func TestOddArgumentsNeverWidenACommand(t *testing.T) {
 			line := slices.Concat(words, strings.Fields(neededFlags[flag]))
 			_, isList := f.Value.(pflag.SliceValue)
 			isList = isList && f.Value.Type() != "stringArray"
-			mayBeEmpty := settings.Exists(f.Name) || slices.Contains(meansNone, flag)
+			mayBeEmpty := settings.IsSetting(f.Name) || slices.Contains(meansNone, flag)
 
 			t.Run(flag, func(t *testing.T) {
 				for _, value := range oddValues {

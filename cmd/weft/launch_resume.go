@@ -32,7 +32,7 @@ func fileExists(path string) bool {
 func (a *app) prepareSavingFlags(cmd *cobra.Command, config settings.Config, foreground bool) (saveFlags func()) {
 	stateDir := config.Options.StateDir
 	// The error is ignored, because a launch without --resume replaces a corrupt file.
-	before, _ := settings.Resumed(stateDir, a.layers.File)
+	before, _ := settings.ResumedValues(stateDir, a.layers.File)
 	wasLaunched := launchedBefore(stateDir)
 	hasSavedFlags := fileExists(settings.SavedPath(stateDir))
 
@@ -108,7 +108,7 @@ func (a *app) toleratedSettings(config settings.Config, foreground bool) []strin
 
 	// What remains is a manual --resume, or a container's supervisor, which repeats its launch without --resume. Only
 	// the settings that have changed since the last launch must work.
-	before, err := settings.Resumed(dir, a.layers.File)
+	before, err := settings.ResumedValues(dir, a.layers.File)
 	if err != nil {
 		return nil
 	}

@@ -18,7 +18,7 @@ type startCommand struct {
 }
 
 func (a *app) newStartCommand(cmd *cobra.Command, resume bool) startCommand {
-	return startCommand{ignoresSaved: !resume, ownSettings: a.layers.Given(cmd.Flags(), false)}
+	return startCommand{ignoresSaved: !resume, ownSettings: a.layers.GivenValues(cmd.Flags(), false)}
 }
 
 // checkChange returns an error, with the place to make the change instead, if the command fixes one of its settings.

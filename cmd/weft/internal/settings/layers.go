@@ -121,9 +121,9 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 	return saved.Write(stateDir)
 }
 
-// Given returns the settings that a launch has from any source but the defaults, each with its source. saved tells
-// whether the router's next start will find those from the command line and the environment among the saved flags.
-func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
+// GivenValues returns the settings that a launch has from any source but the defaults, each with its source. saved
+// tells whether the router's next start will find those from the command line and the environment among the saved flags.
+func (l *Layers) GivenValues(flags *pflag.FlagSet, saved bool) Values {
 	given := Values{}
 	for name := range settingFlags() {
 		flag := flags.Lookup(name)
@@ -146,15 +146,15 @@ func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
 	return given
 }
 
-// Resumed returns the settings that `weft launch --resume` would use without flags and variables.
-func Resumed(stateDir string, file File) (Values, error) {
+// ResumedValues returns the settings that `weft launch --resume` would use without flags and variables.
+func ResumedValues(stateDir string, file File) (Values, error) {
 	boot := &Layers{File: file}
-	flags, _ := Blank()
+	flags, _ := BlankFlags()
 	if err := boot.ApplyFile(flags, true); err != nil {
 		return nil, err
 	}
 	if err := boot.ApplySaved(flags, stateDir); err != nil {
 		return nil, err
 	}
-	return boot.Given(flags, false), nil
+	return boot.GivenValues(flags, false), nil
 }

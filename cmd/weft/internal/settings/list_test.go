@@ -45,7 +45,7 @@ func TestListsOfEarlierReleasesResume(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	values, err := Resumed(dir, File{})
+	values, err := ResumedValues(dir, File{})
 	if err != nil {
 		t.Fatal(err)
 	}

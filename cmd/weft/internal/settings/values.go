@@ -106,7 +106,7 @@ func FlagsOf(list []Setting) string {
 
 // parseAsFlags returns the flags of a launch with these settings.
 func (v Values) parseAsFlags() (*pflag.FlagSet, *Flags, error) {
-	flags, f := Blank()
+	flags, f := BlankFlags()
 	for name, s := range v {
 		if err := setFlag(flags, name, s.Value); err != nil {
 			return nil, nil, fmt.Errorf("--%s: %w", name, err)
@@ -129,8 +129,8 @@ func Inherited(in router.Inherited) Values {
 	return v
 }
 
-// Shown returns the value for a table. A default that the router computes is described as in the flag's help.
-func (s Setting) Shown() string {
+// DisplayValue returns the value for a table. A default that the router computes is described as in the flag's help.
+func (s Setting) DisplayValue() string {
 	if f := settingFlags()[s.Name]; f != nil && s.Source == SourceDefault {
 		if _, described, ok := strings.Cut(f.Usage, " (default "); ok {
 			return "(" + described
