@@ -145,6 +145,8 @@ own mesh and joins that of a peer with the same password.`,
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
+
+			// A token serves only as a list of addresses here. Its secret is not sent to the router.
 			if err := a.checkSameMesh(cmd.Context(), peers); err != nil {
 				return peers.withoutLoggedToken(err)
 			}

@@ -53,6 +53,8 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 			if web {
 				return a.printWebURL(cmd.Context())
 			}
+
+			// There is at most one argument. Without one, the empty name selects the overview.
 			return a.printListing(cmd.Context(), routerclient.Status(strings.Join(args, "")))
 		},
 	}
