@@ -122,7 +122,8 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 }
 
 // GivenValues returns the settings that a launch has from any source but the defaults, each with its source. saved
-// tells whether the router's next start will find those from the command line and the environment among the saved flags.
+// tells whether the router's next start will find those from the command line and the environment among the saved
+// flags.
 func (l *Layers) GivenValues(flags *pflag.FlagSet, saved bool) Values {
 	given := Values{}
 	for name := range settingFlags() {
