@@ -81,14 +81,16 @@ func (p Path) Step(now time.Time) Step {
 	return Stay
 }
 
-// See records the device's current status of the peer.
+// See records a sample of the peer from the device. By comparing it with the previous sample, it learns when the
+// session began, whether the peer has been heard, and how much has been sent without a reply.
 func (p *Path) See(now time.Time, status Status) {
-	// The device reports wall-clock time. Convert each handshake once, so that later steps of the clock do not change
-	// the age of the session.
+	// The device reports wall-clock time. Anchor each new handshake to the monotonic clock once, so that later steps of
+	// the wall clock do not change the age of the session.
 	if !status.LastHandshake.Equal(p.wallHandshake) {
 		p.wallHandshake = status.LastHandshake
 		p.handshakeAt = walltime.Anchor(p.wallHandshake, now)
-		// If a new handshake seems older than the previous call, the clock was stepped forward just after it.
+		// A new handshake has happened since the previous sample. If it seems clearly older, the wall clock was stepped
+		// forward just after it.
 		if !p.wallHandshake.IsZero() && p.handshakeAt.Before(p.lastSample.Add(-handshakeSlack)) {
 			p.handshakeAt = p.lastSample
 		}
@@ -110,7 +112,7 @@ func (p *Path) See(now time.Time, status Status) {
 		p.lastReceived, p.probingSince = now, time.Time{}
 	case endpoint != p.endpoint: // the endpoint was configured, or learned from a handshake in progress
 		p.resetEndpoint(now, endpoint)
-	case status.TxBytes > p.txBytes:
+	case status.TxBytes > p.txBytes: // something was sent and nothing heard; Step calls for a ping if this adds up
 		p.unansweredBytes, p.lastActive = p.unansweredBytes+status.TxBytes-p.txBytes, now
 	}
 	p.rxBytes, p.txBytes = status.RxBytes, status.TxBytes

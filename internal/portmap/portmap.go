@@ -168,6 +168,9 @@ func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient
 
 // renewLease obtains or extends the lease, records it, and reports a new public endpoint through Options.Changed. It
 // returns the current lease, and whether it was just granted.
+//
+// It deals with up to three leases: an earlier one that only the file records, the one that this Mapper holds, and the
+// one that the gateway grants now. Each belongs to a place, which is this host's private address and its gateway.
 func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
@@ -180,22 +183,23 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	// Otherwise ask for the same external port, which other hosts know already.
 	place := m.opts.Place()
 	var granted lease
-	port := uint16(m.opts.Port)
+	externalPort := uint16(m.opts.Port)
 	earlier, found := m.findEarlierLease(place)
 	outdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.At != place)
 	if outdated {
 		m.releaseEarlier(earlier, place)
 	} else if found {
-		port = earlier.Outside.Port()
+		externalPort = earlier.Outside.Port()
 	}
 
 	// A host with a public address needs no mapping.
 	if !m.opts.Disabled && place.Host.IsPrivate() && place.Gateway.IsValid() {
+		// A renewal asks for the external port of the held lease.
 		if m.heldLease.place == place {
-			port = cmp.Or(m.heldLease.external.Port(), port)
+			externalPort = cmp.Or(m.heldLease.external.Port(), externalPort)
 		}
 		var err error
-		if granted, err = m.requestLease(ctx, place, port); err == nil {
+		if granted, err = m.requestLease(ctx, place, externalPort); err == nil {
 			m.refusedAt = Place{}
 		} else if m.refusedAt != place && ctx.Err() == nil {
 			// Most gateways never grant a mapping, so the refusal is logged once for each network.
@@ -206,16 +210,16 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		}
 	}
 
-	ok := granted.external.IsValid()
-	// The held lease stays in use until it expires.
-	if !ok && m.heldLease.place == place && time.Now().Before(m.heldLease.expiresAt) {
+	isGranted := granted.external.IsValid()
+	// If the renewal has failed, the held lease stays in use until it expires.
+	if !isGranted && m.heldLease.place == place && time.Now().Before(m.heldLease.expiresAt) {
 		return m.heldLease, false
 	}
 
 	m.heldLease = granted
 	// A lease that could not be renewed stays on record, because it still has to be released. That includes the time
 	// between two addresses, when the host has no gateway.
-	if ok || outdated {
+	if isGranted || outdated {
 		m.saveRecord()
 	}
 
@@ -228,7 +232,7 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		m.opts.Log.Info("the port mapping has changed", "gateway", place.Gateway, "endpoint", granted.external)
 		m.opts.Changed()
 	}
-	return granted, ok
+	return granted, isGranted
 }
 
 // Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.

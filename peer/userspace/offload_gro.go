@@ -45,8 +45,8 @@ func (f *flow) startWith(packet []byte, coalesceUDP bool) bool {
 	case protocol == unix.IPPROTO_TCP && len(transport) >= tcpHeader:
 		tcpLen := tcpHeaderLen(transport)
 		f.isTCP, f.headerLen = true, f.transportAt+tcpLen
-		// A segment with any flag besides ACK is delivered by itself.
 		hasPayload := tcpLen >= tcpHeader && tcpLen < len(transport)
+		// A segment with any flag besides ACK cannot begin a longer flow.
 		f.closed = !hasPayload || transport[tcpFlagsAt] != tcpACK
 	case protocol == unix.IPPROTO_UDP && coalesceUDP && len(transport) > udpHeader:
 		// Coalescing overwrites the UDP length, so it must be the true one.

@@ -69,7 +69,8 @@ func (o *outbox) commitDatagram(size int, to *endpoint, gso bool) {
 	o.groups = append(o.groups, gsoGroup{to, offset, o.used, size, 1})
 }
 
-// lastGroupFull reports whether the last message has as many datagrams as it can take.
+// lastGroupFull reports whether the last group has reached the kernel's limit on the number of datagrams in a GSO
+// message. It does not check the limit on bytes.
 func (o *outbox) lastGroupFull() bool {
 	return len(o.groups) > 0 && o.groups[len(o.groups)-1].count == udpmsg.MaxSegments
 }

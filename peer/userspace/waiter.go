@@ -69,9 +69,11 @@ func (w *waiter) close() {
 func (w *waiter) wait() error {
 	start := time.Now()
 	ready := false
-	// After several short waits in a row, packets are streaming. The next one is then awaited in raw system calls,
-	// which bypass Go's scheduler, for up to streamGap.
+	// After streamAfter short waits in a row, packets are streaming. The next one is then awaited in raw system calls,
+	// which bypass Go's scheduler, for up to streamGap. A raw call keeps its scheduler slot, so mayBlock rules that out
+	// if the process has only one.
 	for w.shortWaits == streamAfter && !ready && time.Since(start) < streamGap && mayBlock() {
+		// This thread may have been running Go's poller, which another must now take over.
 		if w.wasParked {
 			w.leavePoller()
 		}
@@ -89,11 +91,13 @@ func (w *waiter) wait() error {
 		w.wasParked = true
 	}
 
+	// Count this wait towards a stream. A long one ends the stream.
 	w.shortWaits = min(w.shortWaits+1, streamAfter)
 	if time.Since(start) >= streamGap {
 		w.shortWaits = 0
 	}
 
+	// The first descriptor is the stop event.
 	if w.fds[0].Revents != 0 {
 		return errStopped
 	}

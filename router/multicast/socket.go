@@ -123,7 +123,7 @@ func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
 	return nil
 }
 
-// readPacket returns the next packet, in b.
+// readPacket waits for the next packet, reads it into b, and returns its length.
 func (s *bridgeSocket) readPacket(b []byte) (n int, err error) {
 	waitErr := s.raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), b, 0)

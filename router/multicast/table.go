@@ -201,8 +201,8 @@ func (t *table) takeDueQueries(now time.Time) (links []int) {
 	return links
 }
 
-// updateAnnounced expires memberships and announcements, announces the groups that local containers are members of, and
-// reports whether the announced set has changed.
+// updateAnnounced expires memberships and announcements, and announces the groups that local containers are members of,
+// and their subnets' broadcasts. It reports whether the announced set has changed.
 func (t *table) updateAnnounced(now time.Time) (changed bool) {
 	// Expire first, so that the groups an expired EveryGroup covered are announced below without a gap.
 	maps.DeleteFunc(t.announced, func(_ payload.Membership, announced announcement) bool {

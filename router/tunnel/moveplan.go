@@ -33,8 +33,7 @@ func moveBackoff(n int) time.Duration {
 // movePlan decides when a working tunnel moves to another endpoint. There are only two reasons:
 //
 //   - A failure has moved it from a wide path to a narrow one, whose MTU is too low for IPv6. The only candidate is the
-//
-// endpoint that it had before. A path is wide if its MTU is at least dualstack.MinMTU.
+//     endpoint that it had before. A path is wide if its MTU is at least dualstack.MinMTU.
 //   - The peer has withdrawn the address in use. The candidates are the addresses that it advertises now.
 //
 // movePlan reads no clock and does no I/O. Nothing of it is stored, so a new router takes each path as it finds it.
@@ -135,12 +134,16 @@ func hasAddr(endpoints []netip.AddrPort, e netip.AddrPort) bool {
 func (m *movePlan) wantsReturn() bool { return !m.failing && m.narrow && m.wideEndpoint.IsValid() }
 
 // startVerification reports whether a round of verification is due and, if so, schedules the next one and returns the
-// endpoints to verify, in order of preference. usable are the peer's planned endpoints, and mtuTo returns the tunnel
-// MTU that the local route to an address allows, or 0 if there is no route outside the mesh.
+// endpoints to verify, in order of preference. A round has one of two aims: to leave an address that the peer has
+// withdrawn, or to return from a narrow path, whose MTU is too low for IPv6, to the wide one that was in use before.
+//
+// usable are the peer's planned endpoints, and routeMTU returns the tunnel MTU that the local route to an address
+// allows, or 0 if there is no route outside the mesh.
 func (m *movePlan) startVerification(
-	now time.Time, usable []netip.AddrPort, mtuTo func(netip.Addr) int,
+	now time.Time, usable []netip.AddrPort, routeMTU func(netip.Addr) int,
 ) (candidates []netip.AddrPort, due bool) {
-	// Leaving an address that the peer has withdrawn takes precedence over returning to a wider path.
+	// Leaving takes precedence over returning. Neither applies while the tunnel is failing, because the search for any
+	// working path handles that.
 	leaving := !m.failing && m.withdrawn && m.verifyRounds < maxRounds
 	switch {
 	case now.Before(m.nextVerify):
@@ -148,7 +151,7 @@ func (m *movePlan) startVerification(
 	case !leaving && m.wantsReturn():
 		m.nextVerify = now.Add(verifyInterval)
 		// A local route that is too narrow for IPv6 makes the return pointless for now.
-		if mtuTo(m.wideEndpoint.Addr()) < dualstack.MinMTU {
+		if routeMTU(m.wideEndpoint.Addr()) < dualstack.MinMTU {
 			return nil, false
 		}
 		return []netip.AddrPort{m.wideEndpoint}, true
@@ -159,7 +162,7 @@ func (m *movePlan) startVerification(
 	// The tunnel is leaving a withdrawn address. Sort the peer's new addresses by whether their routes fit IPv6.
 	var wide, narrow []netip.AddrPort
 	for _, e := range m.advertised {
-		switch mtu := mtuTo(e.Addr()); {
+		switch mtu := routeMTU(e.Addr()); {
 		case mtu == 0 || !slices.Contains(usable, e):
 		case mtu < dualstack.MinMTU:
 			narrow = append(narrow, e)

@@ -98,7 +98,8 @@ func (n *natTraversal) advanceSearch(
 	return due, choose(search)
 }
 
-// sendProbes sends probes to a peer.
+// sendProbes sends each probe, authenticated with the peer's preshared key, to its endpoint. The map's keys are the
+// nonces. It sends nothing if the prober cannot be opened.
 func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 	if len(probes) == 0 {
 		return
@@ -220,7 +221,7 @@ func (n *natTraversal) recordReply(now time.Time, k peer.Key, nonce uint64) bool
 	return true
 }
 
-// indexByTag indexes peers by probe tag.
+// indexByTag maps the tag with which each peer's probes begin to that peer, so that handleProbe can select the key.
 func indexByTag(peers []Peer) map[[8]byte]Peer {
 	out := make(map[[8]byte]Peer, len(peers))
 	for _, p := range peers {

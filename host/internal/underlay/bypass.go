@@ -91,16 +91,17 @@ func Bypasses() (addrs []netip.Addr, err error) {
 	return addrs, err
 }
 
-// BypassCommand returns the command that adds a bypass for an address in the range whole. If the mesh has captured the
-// address already, the addresses on both sides of the range show which route it would take.
-func BypassCommand(addr netip.Addr, whole netip.Prefix) string {
-	for _, to := range []netip.Addr{addr, whole.Addr().Prev(), prefixes.Last(whole).Next()} {
+// BypassCommand returns the "ip route add" command for a bypass: a route to addr alone, which keeps it outside the mesh
+// although it lies in meshRange. The bypass copies the route that addr would take without weft. If weft's route covers
+// addr already, the addresses just before and after the range show which route that is.
+func BypassCommand(addr netip.Addr, meshRange netip.Prefix) string {
+	for _, to := range []netip.Addr{addr, meshRange.Addr().Prev(), prefixes.Last(meshRange).Next()} {
 		// Copy the first route that is not weft's own and would also match addr. A next hop of another address family
 		// (Via) cannot be written this way.
 		r, found := fibRoute(netip.Addr{}, to)
 		dst := rtnl.PrefixOf(r.Dst)
-		leadsThere := dst.Bits() <= 0 || dst.Contains(addr)
-		if !found || !leadsThere || r.Protocol == rtnl.Protocol || r.Via != nil {
+		matchesAddr := dst.Bits() <= 0 || dst.Contains(addr)
+		if !found || !matchesAddr || r.Protocol == rtnl.Protocol || r.Via != nil {
 			continue
 		}
 

@@ -95,7 +95,8 @@ type Snapshot struct {
 	nextHop        map[Overlap]bool       // for each network, whether all of its routes lead through a router
 }
 
-// Read reads the host's IPv4 routes and policy rules.
+// Read reads the host's IPv4 routes and policy rules, without weft's own routes, into a Snapshot that tells which of
+// the host's networks overlap a range.
 func Read() (*Snapshot, error) {
 	snapshot := &Snapshot{linkName: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
 	type route struct {
@@ -108,6 +109,9 @@ func Read() (*Snapshot, error) {
 		default:
 			return route{}, false // broadcast addresses, and throw routes, which return to the rules
 		}
+
+		// An Overlap is just the route's destination, interface and table. Table 0 stands for the main and the local
+		// one.
 		network := snapshot.toOverlap(r)
 		// weft's own routes, and those on its interfaces, are left out.
 		return route{network, hasNextHop(r)}, r.Protocol != rtnl.Protocol && !linkname.IsOwn(network.Dev)
@@ -118,9 +122,12 @@ func Read() (*Snapshot, error) {
 
 	for _, r := range routes {
 		network := r.network
-		// One directly connected route puts the host into the network, whatever other routes lead there.
+		// nextHop records whether a network is reached only through routers. One directly connected route puts the host
+		// into the network, whatever other routes lead there.
 		allHaveNextHop, seen := snapshot.nextHop[network]
 		snapshot.nextHop[network] = (allHaveNextHop || !seen) && r.hasNextHop
+		// A route in another table applies only if a policy rule leads there, which Overlaps asks the kernel later. So
+		// only its destination is kept.
 		if network.Table == 0 {
 			snapshot.mainRoutes = append(snapshot.mainRoutes, network)
 		} else {
@@ -133,7 +140,8 @@ func Read() (*Snapshot, error) {
 		return nil, err
 	}
 	for _, r := range rules {
-		// A rule that exempts a subnet from a VPN does not make it the VPN's, even if the VPN's rule comes first.
+		// Keep the destinations that rules send elsewhere. A rule that looks up the main table exempts its subnet from
+		// a VPN, and does not make it the VPN's, even if the VPN's rule comes first.
 		exempts := r.Table == unix.RT_TABLE_MAIN && !r.Invert
 		if r.Dst != nil && !exempts {
 			snapshot.ruleDsts = append(snapshot.ruleDsts, rtnl.PrefixOf(r.Dst))

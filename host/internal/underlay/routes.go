@@ -20,7 +20,7 @@ func Gateway() (own, gateway netip.Addr) {
 		return netip.Addr{}, netip.Addr{}
 	}
 
-	// The kernel uses the default route with the lowest metric.
+	// The kernel uses the default route with the lowest metric. best.Table is 0 until the first one has been seen.
 	var best netlink.Route
 	for _, r := range routes {
 		if best.Table == 0 || r.Priority < best.Priority {
