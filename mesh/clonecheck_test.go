@@ -86,3 +86,35 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 		})
 	}
 }
+
+// A host that was refused as a clone stops reporting that once a member accepts it, even if the member dials.
+func TestInboundJoinEndsCloneRefusal(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		bs := w.meet(2)
+		a, original := bs[0], bs[1]
+		advance(time.Second)
+
+		clone := w.boxAs("clone", original.id, w.secret)
+		clone.host.RemoveAddr(clone.control())
+		original.host.AddAddr(original.control())
+		clone.disk = original.disk.copy()
+		clone.launch(func(o *Options) { o.Discovery, o.Targets = false, []string{a.target()} })
+		w.within(2*time.Second, "the refusal", func() bool { return clone.mesh.State().Copied != "" })
+		// Without a target, the clone never dials again.
+		if err := clone.mesh.Forget([]string{a.target()}); err != nil {
+			t.Fatal(err)
+		}
+
+		original.kill()
+		original.host.RemoveAddr(original.control())
+		clone.host.AddAddr(clone.control())
+		if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
+			t.Fatal(err)
+		}
+		w.within(time.Minute, "the join", func() bool { return a.mesh.Targets()[0].State == TargetEstablished })
+
+		if text := clone.mesh.State().Copied; text != "" {
+			t.Errorf("the only instance is still reported as a clone: %s", text)
+		}
+	})
+}

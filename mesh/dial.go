@@ -41,9 +41,8 @@ type dialler struct {
 	gossip   *gossip
 	redial   chan struct{} // wakes run
 
-	targets     map[string]*target
-	soughtAt    time.Time // when seek last decided to fetch a peer's member list
-	cloneNotice string    // see State.Copied
+	targets  map[string]*target
+	soughtAt time.Time // when seek last decided to fetch a peer's member list
 }
 
 // run dials targets, and known hosts missing from gossip, until ctx is cancelled. This heals partitions:
@@ -364,7 +363,7 @@ func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 	return peer.ID{}, false
 }
 
-// noteClone remembers that this host was refused as a clone, until a join succeeds.
+// noteClone remembers that this host was refused as a clone, until a join succeeds in either direction.
 func (d *dialler) noteClone(err error) {
 	text := ""
 	switch {
@@ -376,8 +375,8 @@ func (d *dialler) noteClone(err error) {
 	}
 
 	d.mu.Lock()
-	changed := d.cloneNotice != text
-	d.cloneNotice = text
+	changed := d.members.cloneNotice != text
+	d.members.cloneNotice = text
 	d.unlock(changed)
 }
 

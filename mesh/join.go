@@ -90,6 +90,12 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.s.RemoteAddr())
 	j.outbox.forward(news)
 	j.notice("in "+l.s.RemoteAddr().Addr().String(), "")
+
+	// The client has accepted this instance, so it does not take it for a clone. This host may never dial again.
+	j.mu.Lock()
+	wasRefused := j.members.cloneNotice != ""
+	j.members.cloneNotice = ""
+	j.unlock(wasRefused)
 	return l.write(msgReady, Refusal{}.encode())
 }
 
