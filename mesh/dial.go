@@ -124,10 +124,12 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 				continue
 			}
 			t.lost(now)
+			changed = true
 		} else if h != nil && h.live == Alive && t.err != nil &&
 			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
 			// The host is alive again, so no dial is needed.
 			t.recordAttempt(t.peer, nil, now)
+			changed = true
 			continue
 		}
 
