@@ -51,9 +51,9 @@ func isShellWord(name string) bool {
 	})
 }
 
-// argumentsLocked names hosts for a command, as [State.Arguments] does.
-func (m *members) argumentsLocked(ids ...peer.ID) string {
-	st := State{Hosts: []Host{{ID: m.id, Record: Record{Nickname: m.o.Nickname}}}}
+// commandArgsLocked names hosts for a command, as [State.Arguments] does.
+func (m *members) commandArgsLocked(ids ...peer.ID) string {
+	st := State{Hosts: []Host{{ID: m.id, Record: Record{Nickname: m.opts.Nickname}}}}
 	for id, h := range m.hosts {
 		// Liveness is left out, because the host that runs the command may not consider this one evicted.
 		st.Hosts = append(st.Hosts, Host{ID: id, Record: h.rec})

@@ -14,35 +14,35 @@ import (
 // that they name exactly this group and are in no mesh. A host is in one group only, and names no host
 // outside it, so no other host can get its agreement under either rule.
 
-// askGroupBody is the body of a callFounder request for a groupVote. Release 0.2.0 ignores it.
-var askGroupBody = []byte{1}
+// groupVoteRequest is the body of a callFounder request for a groupVote. Release 0.2.0 ignores it.
+var groupVoteRequest = []byte{1}
 
 // groupVote is a host's statement about its group.
 type groupVote struct {
-	group [sha256.Size]byte // over the sorted IDs; zero: not all are there, or the host is its own first
-	able  bool              // it could create the mesh: it is no observer, and the range suits it
+	groupHash [sha256.Size]byte // over the sorted IDs; zero: not all are there, or the host is its own first
+	canFound  bool              // it could create the mesh: it is no observer, and the range suits it
 }
 
 // encode is group 32 | able u8.
 func (s groupVote) encode() []byte {
-	if s.able {
-		return append(s.group[:], 1)
+	if s.canFound {
+		return append(s.groupHash[:], 1)
 	}
-	return append(s.group[:], 0)
+	return append(s.groupHash[:], 0)
 }
 
-// checkAble decides once per start, so that all hosts of a group get the same answer.
-func (bs *bootstrapper) checkAble() {
-	if len(bs.o.Named) > 0 && bs.o.Found != nil && !bs.members.isFounded() {
-		_, err := bs.o.Found()
-		bs.able = err == nil
+// checkCanFound decides once per start, so that all hosts of a group get the same answer.
+func (bs *bootstrapper) checkCanFound() {
+	if len(bs.opts.Named) > 0 && bs.opts.Found != nil && !bs.members.isFounded() {
+		_, err := bs.opts.Found()
+		bs.canFound = err == nil
 	}
 }
 
-// groupLocked returns the sorted IDs of this host and those that it names. It is nil while any target
+// groupIDsLocked returns the sorted IDs of this host and those that it names. It is nil while any target
 // has not answered, since that may be in a mesh, and if this host is its own first.
-func (bs *bootstrapper) groupLocked() []peer.ID {
-	named := bs.namedLocked()
+func (bs *bootstrapper) groupIDsLocked() []peer.ID {
+	named := bs.namedHostsLocked()
 	if len(named) == 0 || named[0].id == bs.id || !bs.members.founding.IsZero() || bs.leaving {
 		return nil
 	}
@@ -61,22 +61,22 @@ func (bs *bootstrapper) groupLocked() []peer.ID {
 }
 
 func (bs *bootstrapper) groupVoteLocked() groupVote {
-	s := groupVote{able: bs.able}
-	if ids := bs.groupLocked(); ids != nil {
+	s := groupVote{canFound: bs.canFound}
+	if ids := bs.groupIDsLocked(); ids != nil {
 		h := sha256.New()
 		for _, id := range ids {
 			h.Write(id[:])
 		}
-		h.Sum(s.group[:0])
+		h.Sum(s.groupHash[:0])
 	}
 	return s
 }
 
-// askGroup reports whether this host is to create the mesh for its group. If no host of the group is
+// pollGroup reports whether this host is to create the mesh for its group. If no host of the group is
 // able to, the lowest tries anyway, which reports why it cannot.
-func (bs *bootstrapper) askGroup(ctx context.Context) bool {
+func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	bs.mu.Lock()
-	ids := bs.groupLocked()
+	ids := bs.groupIDsLocked()
 	own := bs.groupVoteLocked()
 	bs.mu.Unlock()
 	if ids == nil {
@@ -87,7 +87,7 @@ func (bs *bootstrapper) askGroup(ctx context.Context) bool {
 	ask := func(i int) {
 		if ids[i] == bs.id {
 			votes[i] = own
-		} else if b, err := bs.ask(ctx, ids[i], askGroupBody); err == nil && len(b) == sha256.Size+1 {
+		} else if b, err := bs.queryFounder(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
 			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}
@@ -96,7 +96,7 @@ func (bs *bootstrapper) askGroup(ctx context.Context) bool {
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
 	for ; ids[next] != bs.id; next++ {
 		ask(next)
-		if votes[next].able || votes[next].group != own.group {
+		if votes[next].canFound || votes[next].groupHash != own.groupHash {
 			return false
 		}
 	}
@@ -106,13 +106,13 @@ func (bs *bootstrapper) askGroup(ctx context.Context) bool {
 		wg.Go(func() { ask(i) })
 	}
 	wg.Wait()
-	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.group != own.group }) {
+	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.groupHash != own.groupHash }) {
 		return false
 	}
 
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.able }))]
+	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canFound }))]
 	// A session may have brought a Founding meanwhile.
 	return elected == bs.id && bs.groupVoteLocked() == own
 }

@@ -31,8 +31,8 @@ type calls struct {
 	*shared
 	members  *members
 	sessions *sessions
-	own      map[string]func(*link, []byte) ([]byte, error) // built-in RPCs
-	sent     atomic.Uint64                                  // the sequence number of the last quick call
+	builtins map[string]func(*link, []byte) ([]byte, error) // built-in RPCs
+	lastSeq  atomic.Uint64                                  // the sequence number of the last quick call
 }
 
 // Call invokes another host's Handler through the tunnel and returns the reply. Handler errors are returned
@@ -50,19 +50,19 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 		defer cancel()
 	}
 	if to == m.id {
-		return m.o.Handle(ctx, m.id, method, body)
+		return m.opts.Handle(ctx, m.id, method, body)
 	}
 
 	m.mu.Lock()
-	h, name := m.members.hosts[to], m.members.nameLocked(to)
+	h, name := m.members.hosts[to], m.members.displayNameLocked(to)
 	m.mu.Unlock()
 	if h == nil {
 		return nil, fmt.Errorf("call %v: unknown host", to)
 	}
 
-	out, err := m.calls.quick(ctx, to, encodeCall(method, body))
+	out, err := m.calls.tryQuickCall(ctx, to, encodeCall(method, body))
 	if errors.Is(err, session.ErrDeclined) {
-		out, err = m.calls.call(ctx, to, method, body)
+		out, err = m.calls.callInSession(ctx, to, method, body)
 	}
 
 	var callErr *CallError
@@ -80,9 +80,9 @@ func encodeCall(method string, body []byte) []byte {
 	return append(append([]byte{uint8(len(method))}, method...), body...)
 }
 
-// call makes a call in an ordinary session, whose hellos also exchange the hosts' records and Foundings.
-func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
-	l, err := c.sessions.open(ctx, purposeCall, to, c.members.inside(to))
+// callInSession makes a call in an ordinary session, whose hellos also exchange the hosts' records and Foundings.
+func (c *calls) callInSession(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
+	l, err := c.sessions.openLink(ctx, purposeCall, to, c.members.tunnelJoinAddr(to))
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte
 	if err := l.write(msgCall, encodeCall(method, body)); err != nil {
 		return nil, err
 	}
-	return readReply(ctx, l.s)
+	return readReply(ctx, l.sess)
 }
 
 // readReply waits for the reply to a call. The caller closes the session when ctx ends.
@@ -110,30 +110,30 @@ func readReply(ctx context.Context, s *session.Session) ([]byte, error) {
 		return nil, wire.ErrShort
 	}
 	if b[0] != 0 {
-		return nil, &CallError{line(string(b[1:]))}
+		return nil, &CallError{printableLine(string(b[1:]))}
 	}
 	return b[1:], nil
 }
 
-// serve handles the call of an ordinary session.
-func (c *calls) serve(ctx context.Context, l *link) error {
+// serveSession handles the call of an ordinary session.
+func (c *calls) serveSession(ctx context.Context, l *link) error {
 	_, b, err := l.read(session.MaxMsg, msgCall)
 	if err != nil {
 		return err
 	}
-	return c.answer(ctx, l, b)
+	return c.runHandler(ctx, l, b)
 }
 
-// answer runs a call's handler and sends the reply. The handler's context is cancelled when the caller disconnects.
-func (c *calls) answer(ctx context.Context, l *link, call []byte) (err error) {
+// runHandler runs a call's handler and sends the reply. The handler's context is cancelled when the caller disconnects.
+func (c *calls) runHandler(ctx context.Context, l *link, call []byte) (err error) {
 	request := wire.Reader{Rest: call}
 	method := string(request.Take(int(request.U8())))
 	if request.Err != nil || method == "" || len(method) > maxMethod {
-		c.count.add("call_malformed")
+		c.counters.add("call_malformed")
 		return fmt.Errorf("parse call: %w", wire.ErrShort)
 	}
 
-	_ = l.s.SetDeadline(time.Time{})
+	_ = l.sess.SetDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -141,21 +141,21 @@ func (c *calls) answer(ctx context.Context, l *link, call []byte) (err error) {
 	defer cancel()
 	// The caller sends nothing more, so this read returns when it disconnects.
 	wg.Go(func() {
-		_, _ = l.s.ReadMsg(0)
+		_, _ = l.sess.ReadMsg(0)
 		cancel()
 	})
 
 	var out []byte
-	if answer := c.own[method]; answer != nil {
+	if answer := c.builtins[method]; answer != nil {
 		out, err = answer(l, request.Rest)
 	} else {
-		out, err = c.o.Handle(ctx, l.id, method, request.Rest)
+		out, err = c.opts.Handle(ctx, l.id, method, request.Rest)
 	}
-	c.count.add("calls_served")
+	c.counters.add("calls_served")
 
 	reply := append([]byte{0}, out...)
 	if err != nil {
-		reply = append([]byte{1}, line(err.Error())...)
+		reply = append([]byte{1}, printableLine(err.Error())...)
 	} else if len(out) > maxBody {
 		reply = append([]byte{1}, "the reply is too large"...)
 	}

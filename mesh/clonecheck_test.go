@@ -48,7 +48,7 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 									return
 								}
 								go func() {
-									if l, err := m.sessions.open(ctx, purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort)); err == nil {
+									if l, err := m.sessions.openLink(ctx, purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort)); err == nil {
 										l.close()
 									}
 								}()

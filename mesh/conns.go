@@ -10,28 +10,28 @@ import (
 	"weft/peer"
 )
 
-// conns tracks connections and pending dials so that they can be aborted while their users wait for a reply.
-type conns struct {
+// connTracker tracks connections and pending dials so that they can be aborted while their users wait for a reply.
+type connTracker struct {
 	mu   sync.Mutex // guards open
-	open map[*conn]bool
+	open map[*trackedConn]bool
 }
 
-type conn struct {
+type trackedConn struct {
 	net.Conn          // nil: still dialling
-	name       string // given to dial
+	dialName   string // given to dial
 	cancelDial func()
 	cancelled  bool // cancelDial was called; the dial may have succeeded just before
-	of         *conns
-	host       peer.ID // the remote host; zero: not known yet
+	tracker    *connTracker
+	peerID     peer.ID // the remote host; zero: not known yet
 }
 
-func newConns() *conns { return &conns{open: make(map[*conn]bool)} }
+func newConnTracker() *connTracker { return &connTracker{open: make(map[*trackedConn]bool)} }
 
-func (o *conns) dial(ctx context.Context, by Network, to netip.AddrPort, name string) (*conn, error) {
+func (o *connTracker) dial(ctx context.Context, by Network, to netip.AddrPort, name string) (*trackedConn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	tracked := &conn{name: name, cancelDial: cancel, of: o}
+	tracked := &trackedConn{dialName: name, cancelDial: cancel, tracker: o}
 	o.mu.Lock()
 	o.open[tracked] = true
 	o.mu.Unlock()
@@ -52,32 +52,32 @@ func (o *conns) dial(ctx context.Context, by Network, to netip.AddrPort, name st
 	return tracked, nil
 }
 
-// accepted adds a connection that another host has opened.
-func (o *conns) accepted(made net.Conn) *conn {
-	c := &conn{Conn: made, of: o}
+// trackAccepted adds a connection that another host has opened.
+func (o *connTracker) trackAccepted(made net.Conn) *trackedConn {
+	c := &trackedConn{Conn: made, tracker: o}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.open[c] = true
 	return c
 }
 
-// setHost notes which host is at the other end.
-func (c *conn) setHost(id peer.ID) {
-	c.of.mu.Lock()
-	defer c.of.mu.Unlock()
-	c.host = id
+// setPeer notes which host is at the other end.
+func (c *trackedConn) setPeer(id peer.ID) {
+	c.tracker.mu.Lock()
+	defer c.tracker.mu.Unlock()
+	c.peerID = id
 }
 
 // Close may be called more than once.
-func (c *conn) Close() error {
-	c.of.mu.Lock()
-	delete(c.of.open, c)
-	c.of.mu.Unlock()
+func (c *trackedConn) Close() error {
+	c.tracker.mu.Lock()
+	delete(c.tracker.open, c)
+	c.tracker.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// end closes the connections and cancels the dials that match which.
-func (o *conns) end(which func(*conn) bool) {
+// closeMatching closes the connections and cancels the dials that match which.
+func (o *connTracker) closeMatching(which func(*trackedConn) bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
@@ -93,9 +93,9 @@ func (o *conns) end(which func(*conn) bool) {
 	}
 }
 
-// moved closes connections from an address that this host has lost, and cancels dials that may use one. They
+// closeFromLostAddrs closes connections from an address that this host has lost, and cancels dials that may use one. They
 // would stall without an error and block syncs with the same peer. Gaining an address closes nothing.
-func (o *conns) moved(before, now []netip.AddrPort) {
+func (o *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
 	lost := make(map[netip.Addr]bool)
 	for _, e := range before {
 		lost[e.Addr()] = true
@@ -105,6 +105,6 @@ func (o *conns) moved(before, now []netip.AddrPort) {
 	}
 
 	if len(lost) > 0 {
-		o.end(func(c *conn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
+		o.closeMatching(func(c *trackedConn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
 	}
 }

@@ -33,7 +33,7 @@ func TestAddressLossCancelsDials(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, _ *world) {
-				o := newConns()
+				o := newConnTracker()
 				ctx := t.Context()
 				ended := false
 				go func() {
@@ -42,7 +42,7 @@ func TestAddressLossCancelsDials(t *testing.T) {
 				}()
 				synctest.Wait()
 
-				o.moved(tc.before, tc.now)
+				o.closeFromLostAddrs(tc.before, tc.now)
 				synctest.Wait()
 				if ended != tc.ends {
 					t.Errorf("dial cancelled: %v, want %v", ended, tc.ends)

@@ -33,12 +33,12 @@ var (
 func (d *delegate) NodeMeta(int) []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.writer.raw
+	return d.writer.rawRecord
 }
 
 // NotifyMsg counts and discards memberlist's user messages, which gossipcheck.go should have refused. This package
 // sends its own datagrams (broadcast.go).
-func (d *delegate) NotifyMsg([]byte) { d.count.add("gossip_foreign") }
+func (d *delegate) NotifyMsg([]byte) { d.counters.add("gossip_foreign") }
 
 // GetBroadcasts gives memberlist nothing to send.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
@@ -54,36 +54,36 @@ func (d *delegate) MergeRemoteState([]byte, bool) {}
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	rec, err := d.members.verifyRecord(n.Meta)
 	if err != nil {
-		d.count.add("node_rejected_record")
+		d.counters.add("node_rejected_record")
 		return err
 	}
 	if rec.ProtoMin > session.ProtoMax || rec.ProtoMax < session.ProtoMin {
-		d.count.add("node_rejected_version")
+		d.counters.add("node_rejected_version")
 		return fmt.Errorf("node %s supports protocol versions %d to %d, this host %d to %d",
 			n.Name, rec.ProtoMin, rec.ProtoMax, session.ProtoMin, session.ProtoMax)
 	}
 
 	id := rec.ID()
 	addr, _ := netip.AddrFromSlice(n.Addr)
-	if rec.Name() != n.Name || addr != d.controlAddr(id) || int(n.Port) != d.o.GossipPort {
-		d.count.add("node_rejected_name")
+	if rec.Name() != n.Name || addr != d.controlAddr(id) || int(n.Port) != d.opts.GossipPort {
+		d.counters.add("node_rejected_name")
 		return fmt.Errorf("record of %v does not match node %s at %v", id, n.Name, n.Addr)
 	}
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if id == d.id {
-		if rec.BootNonce != d.nonce {
+		if rec.BootNonce != d.bootNonce {
 			return fmt.Errorf("node %s is a previous instance of this host", n.Name)
 		}
 		return nil
 	}
 
-	if !d.members.belongsLocked(rec) {
-		d.count.add("node_rejected_secret")
+	if !d.members.isMemberLocked(rec) {
+		d.counters.add("node_rejected_secret")
 		return fmt.Errorf("host %v does not belong to the mesh", id)
 	}
-	if h := d.members.hosts[id]; h != nil && fresher(h.rec, rec) {
+	if h := d.members.hosts[id]; h != nil && isNewer(h.rec, rec) {
 		switch {
 		case h.left:
 			return fmt.Errorf("host %v has left", id)
@@ -92,12 +92,12 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		}
 	}
 	// memberlist would store each excess node until a probe of it fails.
-	if _, there := d.members.nodes[n.Name]; !there && len(d.members.nodes) >= oplog.MaxAuthors {
-		d.count.add("node_rejected_crowd")
+	if _, there := d.members.gossipNodes[n.Name]; !there && len(d.members.gossipNodes) >= oplog.MaxAuthors {
+		d.counters.add("node_rejected_crowd")
 		return fmt.Errorf("host %v exceeds the gossip member limit", id)
 	}
 
-	if d.members.noteRecordLocked(rec, n.Meta, false) {
+	if d.members.storeRecordLocked(rec, n.Meta, false) {
 		d.members.stateChanged = true
 	}
 	if d.members.hosts[id] == nil {
@@ -107,12 +107,12 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 }
 
 // NotifyJoin notes that a node is alive in gossip.
-func (d *delegate) NotifyJoin(n *memberlist.Node) { d.note(n) }
+func (d *delegate) NotifyJoin(n *memberlist.Node) { d.recordNode(n) }
 
 // NotifyUpdate notes a node's new meta, which NotifyAlive has checked.
-func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.note(n) }
+func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.recordNode(n) }
 
-func (d *delegate) note(n *memberlist.Node) {
+func (d *delegate) recordNode(n *memberlist.Node) {
 	id, nonce, ok := parseName(n.Name)
 	if !ok || id == d.id {
 		return
@@ -120,9 +120,9 @@ func (d *delegate) note(n *memberlist.Node) {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.members.nodes[n.Name] = node{id, nonce}
+	d.members.gossipNodes[n.Name] = node{id, nonce}
 	if h := d.members.hosts[id]; h != nil {
-		h.met = true
+		h.seenInGossip = true
 	}
 	wait.Signal(d.members.checkLiveness)
 }
@@ -132,7 +132,7 @@ func (d *delegate) note(n *memberlist.Node) {
 func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	delete(d.members.nodes, n.Name)
+	delete(d.members.gossipNodes, n.Name)
 	d.members.lastDeath = time.Now()
 	wait.Signal(d.members.checkLiveness)
 }
@@ -152,8 +152,8 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 	if h := d.members.hosts[id]; h != nil {
 		h.latestRTT = rtt
 		h.slowSince = time.Time{}
-		h.pings++
-		switch h.pings {
+		h.pingCount++
+		switch h.pingCount {
 		case 1:
 			// Discard the first sample, which may include the WireGuard handshake.
 			return
@@ -167,8 +167,8 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 // smoothRTTLocked averages the RTT as TCP does (RFC 6298).
 func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
 	h.rtt += (rtt - h.rtt) / 8
-	if change := (h.rtt - h.shown).Abs(); change > h.shown/8 {
-		h.shown = h.rtt
+	if change := (h.rtt - h.publishedRTT).Abs(); change > h.publishedRTT/8 {
+		h.publishedRTT = h.rtt
 		// The next liveness tick publishes the change.
 		m.stateChanged = true
 	}

@@ -38,7 +38,7 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 			x.mesh.mu.Lock()
 			x.mesh.logs.expireDepartedLocked(time.Now())
 			x.mesh.logs.expireDepartedLocked(time.Now().Add(departKeep))
-			x.mesh.publishLocked()
+			x.mesh.invalidateStateLocked()
 			x.mesh.mu.Unlock()
 		}
 		if gone := len(x.mesh.State().Logs[b.id.ID()]) == 0; gone != removed {

@@ -176,4 +176,4 @@ func Server(ctx context.Context, conn net.Conn, id *peer.Identity, s Secret) (*S
 }
 
 // SetFounding creates the mesh and persists f before returning. It fails if this host is in another mesh.
-func (m *Mesh) SetFounding(f Founding) error { return m.bootstrapper.set(f) }
+func (m *Mesh) SetFounding(f Founding) error { return m.bootstrapper.setFounding(f) }

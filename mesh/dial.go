@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	// dialers limits concurrent dials of known hosts. It is high enough that dead hosts do not delay the
+	// maxHostDials limits concurrent dials of known hosts. It is high enough that dead hosts do not delay the
 	// rest.
-	dialers = 320
+	maxHostDials = 320
 	// how often one random host that is not in gossip is dialled through the tunnel
 	redialTick = time.Second
 	// how often each host that is not in gossip is dialled at its join port
-	redialEvery = 5 * time.Second
-	// insideTry limits one attempt through a tunnel that may be dead, such as a gossip join.
-	insideTry = 4 * time.Second
+	redialInterval = 5 * time.Second
+	// tunnelTryTimeout limits one attempt through a tunnel that may be dead, such as a gossip join.
+	tunnelTryTimeout = 4 * time.Second
 
-	// seekAfter is how long a host with a new record may be missing from gossip before seek fetches a member list.
-	seekAfter = 3 * time.Second
-	seekEvery = 15 * time.Second // how often seek fetches one if Discovery is off and a host is missing
+	// listFetchAfter is how long a host with a new record may be missing from gossip before seek fetches a member list.
+	listFetchAfter    = 3 * time.Second
+	listFetchInterval = 15 * time.Second // how often seek fetches one if Discovery is off and a host is missing
 )
 
 // dialler dials targets, and hosts that are not in gossip.
@@ -39,10 +39,10 @@ type dialler struct {
 	schedule *schedule
 	joins    *joins
 	gossip   *gossip
-	redial   chan struct{} // wakes run
+	wake     chan struct{} // wakes run
 
-	targets  map[string]*target
-	soughtAt time.Time // when seek last decided to fetch a peer's member list
+	targets       map[string]*target
+	listFetchedAt time.Time // when seek last decided to fetch a peer's member list
 }
 
 // run dials targets, and known hosts missing from gossip, until ctx is cancelled. This heals partitions:
@@ -68,18 +68,18 @@ func (d *dialler) run(ctx context.Context) {
 			return true
 		}
 	}
-	// The extra slots are for seek, which starts about one join a second, each lasting up to insideTry.
+	// The extra slots are for seek, which starts about one join a second, each lasting up to tunnelTryTimeout.
 	start := slots(maxTargets + 8)
-	// pickLost finds one host per second.
+	// pickLostHost finds one host per second.
 	startInside := slots(maxJoins)
-	startHost := slots(dialers)
+	startHost := slots(maxHostDials)
 
 	for {
 		d.dialTargets(ctx, start)
 		d.dialHosts(ctx, startHost)
-		if id, ok := d.seek(time.Now()); ok {
+		if id, ok := d.pickListSource(time.Now()); ok {
 			start(func() {
-				ctx, cancel := d.members.withTimeout(ctx, insideTry, id)
+				ctx, cancel := d.members.withTimeout(ctx, tunnelTryTimeout, id)
 				defer cancel()
 				_ = d.gossip.join(ctx, id)
 			})
@@ -88,16 +88,16 @@ func (d *dialler) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.redial:
+		case <-d.wake:
 			continue
 		case <-tick.C:
 		}
 
-		d.joins.sessions.window.tick()
-		d.members.noteHeard(time.Now())
-		d.members.withhold(time.Now())
-		if id, ok := d.pickLost(); ok {
-			startInside(func() { d.rejoin(ctx, id, d.members.inside(id)) })
+		d.joins.sessions.dialWindow.startInterval()
+		d.members.recordHeardAddrs(time.Now())
+		d.members.updateWithheld(time.Now())
+		if id, ok := d.pickLostHost(); ok {
+			startInside(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
 		}
 	}
 }
@@ -107,25 +107,25 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 	now := time.Now()
 	changed := false
 	d.mu.Lock()
-	defer func() { d.unlock(changed) }()
+	defer func() { d.unlockAndNotify(changed) }()
 	if d.leaving {
 		return
 	}
 
 	for _, t := range d.targets {
-		if t.busy {
+		if t.dialling {
 			continue
 		}
 
 		changed = d.presumeSelfLocked(t) || changed
 		h := d.members.hosts[t.peer]
 		if t.state == TargetEstablished {
-			if h != nil && h.live == Alive {
+			if h != nil && h.liveness == Alive {
 				continue
 			}
-			t.lost(now)
+			t.markLost(now)
 			changed = true
-		} else if h != nil && h.live == Alive && t.err != nil &&
+		} else if h != nil && h.liveness == Alive && t.err != nil &&
 			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
 			// The host is alive again, so no dial is needed.
 			t.recordAttempt(t.peer, nil, now)
@@ -133,12 +133,12 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 			continue
 		}
 
-		if now.Before(t.next) {
+		if now.Before(t.nextDial) {
 			continue
 		}
-		t.busy = true
+		t.dialling = true
 		if !start(func() { d.tryTarget(ctx, t) }) {
-			t.busy = false
+			t.dialling = false
 			return
 		}
 	}
@@ -147,11 +147,11 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
 	own := 0
-	resolved, err := resolve(ctx, d.o.Network, t.addr)
+	resolved, err := resolve(ctx, d.opts.Network, t.addr)
 
 	d.mu.Lock()
 	t.resolved = resolved
-	addrs := d.dialableLocked(t, time.Now())
+	addrs := d.takeDialableLocked(t, time.Now())
 	// If all addresses are withheld, the last result stands.
 	if len(addrs) == 0 && len(resolved) > 0 {
 		err = t.err
@@ -165,7 +165,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 			d.mu.Unlock()
 		}, addrs...)
 		if err != nil {
-			own = d.ownAddresses(resolved)
+			own = d.countOwnAddresses(resolved)
 		}
 		if own == len(resolved) && reasonOf(err) == Unreachable {
 			err = &Refusal{Code: RefusedSelf}
@@ -174,7 +174,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	if ctx.Err() != nil {
 		return
 	}
-	d.noteClone(err)
+	d.recordCloneRefusal(err)
 
 	d.mu.Lock()
 	// Refusing an evicted host is what the operator asked for, so it gets no notice.
@@ -186,10 +186,10 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 
 	old := t.err
 	t.recordAttempt(id, err, time.Now())
-	t.match = d.matchLocked(t, own)
+	t.selfMatch = d.classifySelfLocked(t, own)
 	d.presumeSelfLocked(t)
 
-	gone, first := t.gone, t.err != nil && (old == nil || old.Error() != err.Error())
+	gone, first := t.removed, t.err != nil && (old == nil || old.Error() != err.Error())
 	var text string
 	if t.err != nil && !evicted {
 		switch reasonOf(err) {
@@ -197,17 +197,17 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 			text = fmt.Sprintf("target %s: %v", t.addr, err)
 		}
 	}
-	details := []any{"target", t.addr, "err", err, "next", t.next}
+	details := []any{"target", t.addr, "err", err, "next", t.nextDial}
 	if id := d.memberAtLocked(t); !id.IsZero() {
 		details = append(details, "peer", id.String())
 	}
-	d.unlock(true)
+	d.unlockAndNotify(true)
 
 	if first {
 		d.log.Warn("cannot connect to a peer", details...)
 	}
 	if !gone {
-		d.noticeRefusal("out "+t.addr, text, err)
+		d.reportJoinFailure("out "+t.addr, text, err)
 	}
 }
 
@@ -217,7 +217,7 @@ func (d *dialler) memberAtLocked(t *target) peer.ID {
 		return t.peer
 	}
 	for id, h := range d.members.hosts {
-		if slices.Contains(h.rec.Endpoints, t.first()) {
+		if slices.Contains(h.rec.Endpoints, t.firstAddr()) {
 			return id
 		}
 	}
@@ -231,13 +231,13 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	for _, id := range d.dueLocked(now) {
-		if !d.joins.sessions.window.take() {
+	for _, id := range d.dueHostsLocked(now) {
+		if !d.joins.sessions.dialWindow.takeDial() {
 			return
 		}
 
 		h := d.members.hosts[id]
-		addrs := h.withheld.take(d.members.addressesLocked(h), now)
+		addrs := h.withheld.takeDialable(d.members.dialAddrsLocked(h), now)
 		dial := func() {
 			d.rejoin(ctx, id, addrs...)
 			d.mu.Lock()
@@ -251,7 +251,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 			return
 		}
 
-		h.nextDial = now.Add(redialEvery + dialDelay(len(d.members.nodes)) + d.members.delayLocked(overload.Redial))
+		h.nextDial = now.Add(redialInterval + dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial))
 		if h.left && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
 			// needed because it cannot find hosts that have moved, or that were down when it started. If this
@@ -261,13 +261,13 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	}
 }
 
-// dueLocked returns the hosts to dial now, in random order, stopped ones last.
-func (d *dialler) dueLocked(now time.Time) []peer.ID {
+// dueHostsLocked returns the hosts to dial now, in random order, stopped ones last.
+func (d *dialler) dueHostsLocked(now time.Time) []peer.ID {
 	var ids, stopped []peer.ID
 	for id, h := range d.members.hosts {
 		nowhere := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
 		switch {
-		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || nowhere || !d.wantedLocked(id, h):
+		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || nowhere || !d.shouldDialLocked(id, h):
 		case h.left:
 			stopped = append(stopped, id)
 		default:
@@ -277,81 +277,81 @@ func (d *dialler) dueLocked(now time.Time) []peer.ID {
 	return append(ids, stopped...)
 }
 
-// wantedLocked reports whether to dial a host: it is missing from gossip and has not departed. Hosts that are
+// shouldDialLocked reports whether to dial a host: it is missing from gossip and has not departed. Hosts that are
 // alive only by tunnel activity are dialled too, since only their replies show that the tunnel still works.
-func (d *dialler) wantedLocked(id peer.ID, h *host) bool {
-	mayReturn := h.live != Evicted || d.members.awaitsUpgradeLocked(h.rec)
-	return !d.leaving && !h.gossip && mayReturn && !(h.left && d.logs.replica.HasDeparted(id)) &&
-		!d.o.IsRemoved(id) && d.dialsLocked(id)
+func (d *dialler) shouldDialLocked(id peer.ID, h *host) bool {
+	mayReturn := h.liveness != Evicted || d.members.awaitsUpgradeLocked(h.rec)
+	return !d.leaving && !h.inGossip && mayReturn && !(h.left && d.logs.replica.HasDeparted(id)) &&
+		!d.opts.IsRemoved(id) && d.mayDialLocked(id)
 }
 
-// dialsLocked reports whether this host dials the given host automatically.
-func (d *dialler) dialsLocked(id peer.ID) bool {
+// mayDialLocked reports whether this host dials the given host automatically.
+func (d *dialler) mayDialLocked(id peer.ID) bool {
 	for _, t := range d.targets {
 		if t.peer == id {
 			return true
 		}
 	}
-	return d.o.Discovery
+	return d.opts.Discovery
 }
 
-// pickLost picks a random host that is missing from gossip, to redial through its tunnel.
-func (d *dialler) pickLost() (peer.ID, bool) {
+// pickLostHost picks a random host that is missing from gossip, to redial through its tunnel.
+func (d *dialler) pickLostHost() (peer.ID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	// The whole mesh makes about smallMesh such attempts per second.
-	if d.joins.sessions.window.busy() || rand.N(max(1, len(d.members.nodes))) >= smallMesh ||
-		rand.N(redialTick+d.members.delayLocked(overload.Redial)) >= redialTick {
+	if d.joins.sessions.dialWindow.isBusy() || rand.N(max(1, len(d.members.gossipNodes))) >= smallMesh ||
+		rand.N(redialTick+d.members.overloadDelayLocked(overload.Redial)) >= redialTick {
 		return peer.ID{}, false
 	}
 
 	// Map iteration supplies the random order.
 	for id, h := range d.members.hosts {
-		if d.wantedLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.isSyncing(id) {
+		if d.shouldDialLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.isSyncing(id) {
 			return id, true
 		}
 	}
 	return peer.ID{}, false
 }
 
-// noteSender is called when a host sends its root, which shows that it has this host in its gossip. If the
+// recordRootSender is called when a host sends its root, which shows that it has this host in its gossip. If the
 // reverse is not true, this host joins it, so that the link does not stay one-sided.
-func (d *dialler) noteSender(id peer.ID) {
+func (d *dialler) recordRootSender(id peer.ID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if h := d.members.hosts[id]; h != nil && !h.gossip && !h.left {
+	if h := d.members.hosts[id]; h != nil && !h.inGossip && !h.left {
 		h.knowsUs = true
-		wait.Signal(d.redial)
+		wait.Signal(d.wake)
 	}
 }
 
-// seek picks a host whose gossip to rejoin in order to discover members: one that sent a datagram but is
+// pickListSource picks a host whose gossip to rejoin in order to discover members: one that sent a datagram but is
 // missing from gossip here, or any live host. Gossip announces a new host only a few times and periodic
 // push/pull is disabled, so a host that misses the announcement would otherwise know it only by its oplog.
-func (d *dialler) seek(now time.Time) (peer.ID, bool) {
+func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	d.mu.Lock()
 	want := false
-	backoff := d.members.delayLocked(overload.Seek)
+	backoff := d.members.overloadDelayLocked(overload.Seek)
 	for id, h := range d.members.hosts {
 		switch {
-		case h.gossip || h.left:
+		case h.inGossip || h.left:
 			continue
-		case h.knowsUs && now.Sub(d.soughtAt) >= redialTick+backoff && !d.leaving:
-			h.knowsUs, d.soughtAt = false, now
+		case h.knowsUs && now.Sub(d.listFetchedAt) >= redialTick+backoff && !d.leaving:
+			h.knowsUs, d.listFetchedAt = false, now
 			d.mu.Unlock()
 			return id, true
 		}
-		overdue := !h.recordSince.IsZero() && now.Sub(h.recordSince) >= seekAfter+backoff
-		periodic := !d.o.Discovery && now.Sub(d.soughtAt) >= seekEvery
+		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+backoff
+		periodic := !d.opts.Discovery && now.Sub(d.listFetchedAt) >= listFetchInterval
 		want = want || overdue ||
 			periodic
 	}
 
 	if want {
-		d.soughtAt = now
+		d.listFetchedAt = now
 		for _, h := range d.members.hosts {
-			h.recordSince = time.Time{}
+			h.newRecordAt = time.Time{}
 		}
 	}
 	d.mu.Unlock()
@@ -359,14 +359,14 @@ func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 	if !want {
 		return peer.ID{}, false
 	}
-	for _, id := range d.members.live(1) {
+	for _, id := range d.members.randomLiveHosts(1) {
 		return id, true
 	}
 	return peer.ID{}, false
 }
 
-// noteClone remembers that this host was refused as a clone, until a join succeeds in either direction.
-func (d *dialler) noteClone(err error) {
+// recordCloneRefusal remembers that this host was refused as a clone, until a join succeeds in either direction.
+func (d *dialler) recordCloneRefusal(err error) {
 	text := ""
 	switch {
 	case err == nil:
@@ -379,40 +379,40 @@ func (d *dialler) noteClone(err error) {
 	d.mu.Lock()
 	changed := d.members.cloneNotice != text
 	d.members.cloneNotice = text
-	d.unlock(changed)
+	d.unlockAndNotify(changed)
 }
 
 // rejoin reconnects to a known host. Failures are routine, so only refusals that need an operator raise a notice.
 func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPort) {
 	_, err := d.joins.join(ctx, id, nil, addrs...)
-	d.noteClone(err)
+	d.recordCloneRefusal(err)
 	if err == nil || ctx.Err() != nil {
 		return
 	}
 
-	d.count.add("redial_failed")
+	d.counters.add("redial_failed")
 	d.log.Debug("redial", "peer", id, "err", err)
 
 	r, refused := errors.AsType[*Refusal](err)
 	if refused && (r.Code == RefusedClone || r.Code == RefusedFounding || r.Code == RefusedEvicted) {
 		d.mu.Lock()
-		name := d.members.nameLocked(id)
+		name := d.members.displayNameLocked(id)
 		d.mu.Unlock()
-		d.noticeRefusal("host "+id.String(), fmt.Sprintf("host %s: %v", name, err), err)
+		d.reportJoinFailure("host "+id.String(), fmt.Sprintf("host %s: %v", name, err), err)
 	}
 }
 
-// noticeRefusal is shared.notice for a failed join. It tells a member's refusal of this host from other failures.
-func (d *dialler) noticeRefusal(cause, text string, err error) {
+// reportJoinFailure is shared.setNotice for a failed join. It tells a member's refusal of this host from other failures.
+func (d *dialler) reportJoinFailure(cause, text string, err error) {
 	r, refused := errors.AsType[*Refusal](err)
 	_, here := errors.AsType[*localRefusal](err)
 	excluded := refused && !here && (r.Code == RefusedEvicted || r.Code == RefusedClone)
 
 	if text == "" || !excluded {
-		d.notice(cause, text)
+		d.setNotice(cause, text)
 	} else {
 		d.mu.Lock()
-		d.unlock(d.notices.put(cause, Notice{Code: NoticeRefusedByMember, Message: text}, time.Now()))
+		d.unlockAndNotify(d.notices.put(cause, Notice{Code: NoticeRefusedByMember, Message: text}, time.Now()))
 	}
 	d.tieToEviction(cause, err)
 }

@@ -21,7 +21,7 @@ func TestUnexpectedResponderIsJoined(t *testing.T) {
 		for range 20 {
 			a.addRecord(newIdentity(t), 1, netip.AddrPortFrom(b.addr, DefaultPort))
 		}
-		took := w.within(redialEvery-2*time.Second, "two hosts", func() bool { return a.sees(b) == Alive && b.sees(a) == Alive })
+		took := w.within(redialInterval-2*time.Second, "two hosts", func() bool { return a.sees(b) == Alive && b.sees(a) == Alive })
 		t.Logf("met after %v", took)
 	})
 }
@@ -29,7 +29,7 @@ func TestUnexpectedResponderIsJoined(t *testing.T) {
 // Stopped hosts are dialled last, so any number of them does not delay the dials to lost hosts.
 func TestStoppedHostsAreDialledLast(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	m.o.Discovery = true
+	m.opts.Discovery = true
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	ids := map[string]peer.ID{}
@@ -39,14 +39,14 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 		m.members.hosts[id], ids[name] = &h, id
 	}
 
-	if due := m.dialler.dueLocked(time.Now()); len(due) != 3 || due[0] != ids["lost"] {
+	if due := m.dialler.dueHostsLocked(time.Now()); len(due) != 3 || due[0] != ids["lost"] {
 		t.Errorf("due hosts: %v of %v", due, ids)
 	}
 
 	m.mu.Unlock()
 	var picked []peer.ID
 	for range 400 {
-		id, _ := m.dialler.pickLost()
+		id, _ := m.dialler.pickLostHost()
 		picked = append(picked, id)
 	}
 	m.mu.Lock()

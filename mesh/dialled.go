@@ -24,27 +24,27 @@ type dialledAddr struct {
 
 var forwardedValue = []byte{1}
 
-// noteDialled stores the address that the client of a session has dialled. It is kept on disk, because the client
+// recordDialledAddr stores the address that the client of a session has dialled. It is kept on disk, because the client
 // need not dial again after a quick restart.
-func (m *members) noteDialled(l *link, at netip.AddrPort) {
-	if l.inside || checkEndpoint(at, m.mesh) != nil {
+func (m *members) recordDialledAddr(l *link, at netip.AddrPort) {
+	if l.viaTunnel || checkEndpoint(at, m.meshID) != nil {
 		return
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	addr := dialledAddr{at: at, forwarded: at != l.s.LocalAddr()}
-	if slices.Contains(m.dialled, addr) {
+	addr := dialledAddr{at: at, forwarded: at != l.sess.LocalAddr()}
+	if slices.Contains(m.dialledAddrs, addr) {
 		return
 	}
 
-	m.dialled = slices.DeleteFunc(m.dialled, func(a dialledAddr) bool { return a.at == at })
-	if len(m.dialled) >= maxDialled {
-		m.disk.put(bucketMesh, dialledKey(m.dialled[0].at), nil, true)
-		m.dialled = m.dialled[1:]
+	m.dialledAddrs = slices.DeleteFunc(m.dialledAddrs, func(a dialledAddr) bool { return a.at == at })
+	if len(m.dialledAddrs) >= maxDialled {
+		m.disk.put(bucketMesh, dialledKey(m.dialledAddrs[0].at), nil, true)
+		m.dialledAddrs = m.dialledAddrs[1:]
 	}
 
-	m.dialled = append(m.dialled, addr)
+	m.dialledAddrs = append(m.dialledAddrs, addr)
 	value := []byte{0}
 	if addr.forwarded {
 		value = forwardedValue
@@ -52,7 +52,7 @@ func (m *members) noteDialled(l *link, at netip.AddrPort) {
 	m.disk.put(bucketMesh, dialledKey(at), value, true)
 }
 
-// loadDialledLocked decodes the output of noteDialled.
+// loadDialledLocked decodes the output of recordDialledAddr.
 func (m *members) loadDialledLocked(meta map[string][]byte) {
 	for key, value := range meta {
 		text, ok := strings.CutPrefix(key, keyDialled)
@@ -60,7 +60,7 @@ func (m *members) loadDialledLocked(meta map[string][]byte) {
 			continue
 		}
 		if at, err := netip.ParseAddrPort(text); err == nil {
-			m.dialled = append(m.dialled, dialledAddr{at: at, forwarded: bytes.Equal(value, forwardedValue)})
+			m.dialledAddrs = append(m.dialledAddrs, dialledAddr{at: at, forwarded: bytes.Equal(value, forwardedValue)})
 		}
 	}
 }
@@ -72,7 +72,7 @@ func dialledKey(at netip.AddrPort) string { return keyDialled + at.String() }
 func (m *members) wasDialledLocked(addrs []netip.AddrPort) bool {
 	complete := make(map[bool]bool) // by Is4
 	for _, at := range addrs {
-		dialled := slices.ContainsFunc(m.dialled, func(a dialledAddr) bool { return a.at == at })
+		dialled := slices.ContainsFunc(m.dialledAddrs, func(a dialledAddr) bool { return a.at == at })
 		soFar, seen := complete[at.Addr().Is4()]
 		complete[at.Addr().Is4()] = dialled && (soFar || !seen)
 	}
@@ -86,7 +86,7 @@ func (d *dialler) presumeSelfLocked(t *target) bool {
 	if !unanswered || !d.members.wasDialledLocked(t.resolved) {
 		return false
 	}
-	t.state, t.err, t.match = TargetSelf, nil, matchPresumed
+	t.state, t.err, t.selfMatch = TargetSelf, nil, matchPresumed
 	return true
 }
 
@@ -99,16 +99,16 @@ const (
 	matchPresumed                   // only other hosts have reached it there
 )
 
-// matchLocked classifies a target after an attempt. own is the result of ownAddresses.
+// classifySelfLocked classifies a target after an attempt. own is the result of countOwnAddresses.
 //
 // A pass-through load balancer changes no address: each backend accepts the shared one as local, but does not advertise
 // it. A host's own name may resolve to unadvertised addresses too, so one advertised address is enough.
-func (d *dialler) matchLocked(t *target, own int) selfMatch {
+func (d *dialler) classifySelfLocked(t *target, own int) selfMatch {
 	if own == 0 {
 		return matchForwarded
 	}
 	isForwarded := func(a dialledAddr) bool { return a.forwarded && slices.Contains(t.resolved, a.at) }
-	if own < len(t.resolved) && slices.ContainsFunc(d.members.dialled, isForwarded) {
+	if own < len(t.resolved) && slices.ContainsFunc(d.members.dialledAddrs, isForwarded) {
 		return matchForwarded
 	}
 	return matchOwn

@@ -25,18 +25,18 @@ const (
 // dialWindow limits the dials that start per redialTick. It doubles while no host accepts a connection,
 // so that dead hosts do not hide a live one for long. Only the dialler's goroutine calls tick and take.
 type dialWindow struct {
-	open      atomic.Int32 // outgoing connections for joins
-	connected atomic.Bool  // one was opened since the last tick
+	openJoins    atomic.Int32 // outgoing connections for joins
+	anyConnected atomic.Bool  // one was opened since the last tick
 
-	extra int // the window beyond minWindow
-	used  int
+	extraDials int // the window beyond minWindow
+	usedDials  int
 }
 
-// count counts an outgoing connection for a join until the returned connection is closed.
-func (w *dialWindow) count(c net.Conn) net.Conn {
-	w.connected.Store(true)
-	w.open.Add(1)
-	return &countedConn{c, sync.OnceFunc(func() { w.open.Add(-1) })}
+// trackConn counts an outgoing connection for a join until the returned connection is closed.
+func (w *dialWindow) trackConn(c net.Conn) net.Conn {
+	w.anyConnected.Store(true)
+	w.openJoins.Add(1)
+	return &countedConn{c, sync.OnceFunc(func() { w.openJoins.Add(-1) })}
 }
 
 type countedConn struct {
@@ -49,25 +49,25 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// tick begins a new interval.
-func (w *dialWindow) tick() {
-	if w.connected.Swap(false) {
-		w.extra = 0
-	} else if w.used == minWindow+w.extra {
-		w.extra = min(2*w.used, dialers) - minWindow
+// startInterval begins a new interval.
+func (w *dialWindow) startInterval() {
+	if w.anyConnected.Swap(false) {
+		w.extraDials = 0
+	} else if w.usedDials == minWindow+w.extraDials {
+		w.extraDials = min(2*w.usedDials, maxHostDials) - minWindow
 	}
-	w.used = 0
+	w.usedDials = 0
 }
 
-// busy reports whether enough joins are in progress. The slower they are, the fewer start.
-func (w *dialWindow) busy() bool { return w.open.Load() >= minWindow }
+// isBusy reports whether enough joins are in progress. The slower they are, the fewer start.
+func (w *dialWindow) isBusy() bool { return w.openJoins.Load() >= minWindow }
 
-// take reports whether another dial may start now.
-func (w *dialWindow) take() bool {
-	if w.used == minWindow+w.extra || w.busy() {
+// takeDial reports whether another dial may start now.
+func (w *dialWindow) takeDial() bool {
+	if w.usedDials == minWindow+w.extraDials || w.isBusy() {
 		return false
 	}
-	w.used++
+	w.usedDials++
 	return true
 }
 

@@ -9,10 +9,10 @@ import (
 func TestDialWindow(t *testing.T) {
 	var w dialWindow
 	dials := func() (n int) {
-		for w.take() {
+		for w.takeDial() {
 			n++
 		}
-		w.tick()
+		w.startInterval()
 		return n
 	}
 
@@ -20,20 +20,20 @@ func TestDialWindow(t *testing.T) {
 	for range 10 {
 		got = append(got, dials())
 	}
-	if want := []int{2, 4, 8, 16, 32, 64, 128, 256, dialers, dialers}; !slices.Equal(got, want) {
+	if want := []int{2, 4, 8, 16, 32, 64, 128, 256, maxHostDials, maxHostDials}; !slices.Equal(got, want) {
 		t.Errorf("while no host accepts: %v dials per tick, want %v", got, want)
 	}
 
 	a, b := net.Pipe()
-	a, b = w.count(a), w.count(b)
+	a, b = w.trackConn(a), w.trackConn(b)
 	if n := dials(); n != 0 {
 		t.Errorf("%d dials during two joins", n)
 	}
 
 	a.Close()
 	a.Close()
-	if n := dials(); n != minWindow || w.open.Load() != 1 {
-		t.Errorf("after a host has accepted: %d dials, %d open", n, w.open.Load())
+	if n := dials(); n != minWindow || w.openJoins.Load() != 1 {
+		t.Errorf("after a host has accepted: %d dials, %d open", n, w.openJoins.Load())
 	}
 	b.Close()
 }
@@ -41,12 +41,12 @@ func TestDialWindow(t *testing.T) {
 func TestOnlyNamesAreRepeatedInALargeMesh(t *testing.T) {
 	grant, name := Entry{Kind: KindGrant}, Entry{Kind: KindName}
 	var o outbox
-	if len(o.urgent([]Entry{grant})) != 1 {
+	if len(o.worthRepeating([]Entry{grant})) != 1 {
 		t.Error("a small mesh does not repeat a grant")
 	}
 
-	o.large.Store(true)
-	if len(o.urgent([]Entry{grant})) != 0 || len(o.urgent([]Entry{grant, name})) != 2 {
+	o.largeMesh.Store(true)
+	if len(o.worthRepeating([]Entry{grant})) != 0 || len(o.worthRepeating([]Entry{grant, name})) != 2 {
 		t.Error("a large mesh must repeat a name with the entries before it, and nothing else")
 	}
 }

@@ -21,8 +21,8 @@ const (
 // diskQueue writes data received from peers to disk asynchronously.
 type diskQueue struct {
 	*shared
-	flush   chan struct{} // wakes run
-	writing sync.Mutex    // held during a write; locked before mu
+	wake    chan struct{} // wakes run
+	flushMu sync.Mutex    // held during a write; locked before mu
 
 	mu    sync.Mutex // guards dirty; shadows shared.mu
 	dirty map[diskKey]dirtyValue
@@ -31,8 +31,8 @@ type diskQueue struct {
 type diskKey struct{ bucket, key string }
 
 type dirtyValue struct {
-	raw   []byte // nil: delete the key
-	there bool   // the key may exist on disk
+	raw         []byte // nil: delete the key
+	maybeOnDisk bool   // the key may exist on disk
 }
 
 // put queues a write, or a deletion if value is nil. there means that the key may exist on disk, so that a
@@ -43,18 +43,18 @@ func (q *diskQueue) put(bucket, key string, value []byte, there bool) {
 
 	k := diskKey{bucket, key}
 	if old, ok := q.dirty[k]; ok {
-		there = old.there
+		there = old.maybeOnDisk
 	}
 	if value == nil && !there {
 		delete(q.dirty, k)
 		return
 	}
 	q.dirty[k] = dirtyValue{value, there}
-	wait.Signal(q.flush)
+	wait.Signal(q.wake)
 }
 
-// forget cancels the queued writes whose values are already in stored, the bucket's content on disk.
-func (q *diskQueue) forget(bucket string, stored map[string][]byte) {
+// dropStored cancels the queued writes whose values are already in stored, the bucket's content on disk.
+func (q *diskQueue) dropStored(bucket string, stored map[string][]byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for key, raw := range stored {
@@ -68,38 +68,38 @@ func (q *diskQueue) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			q.write()
+			q.flush()
 			return
-		case <-q.flush:
+		case <-q.wake:
 		}
 
 		for pause := flushDelay; ; pause = diskPause {
 			_ = wait.Sleep(ctx, pause)
 			// A failed write can wait for a retry: the data is still in memory, and peers have copies.
-			if q.write() || ctx.Err() != nil {
+			if q.flush() || ctx.Err() != nil {
 				break
 			}
 		}
 	}
 }
 
-// writeIfMany flushes immediately if more than dirtyMax values are queued.
-func (q *diskQueue) writeIfMany() {
-	if q.waiting() > dirtyMax {
-		q.write()
+// flushIfLong flushes immediately if more than dirtyMax values are queued.
+func (q *diskQueue) flushIfLong() {
+	if q.queueLen() > dirtyMax {
+		q.flush()
 	}
 }
 
-func (q *diskQueue) waiting() int {
+func (q *diskQueue) queueLen() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.dirty)
 }
 
-// write flushes all queued changes and reports whether it succeeded. Failed changes stay queued.
-func (q *diskQueue) write() (ok bool) {
-	q.writing.Lock()
-	defer q.writing.Unlock()
+// flush flushes all queued changes and reports whether it succeeded. Failed changes stay queued.
+func (q *diskQueue) flush() (ok bool) {
+	q.flushMu.Lock()
+	defer q.flushMu.Unlock()
 
 	q.mu.Lock()
 	dirty := q.dirty
@@ -123,22 +123,22 @@ func (q *diskQueue) write() (ok bool) {
 			continue
 		}
 
-		store := q.o.Store
+		store := q.opts.Store
 		if bucket == bucketKeyring {
-			store = q.o.KeyringStore
+			store = q.opts.KeyringStore
 		}
 		if err := store.Apply(bucket, put, del); err != nil {
 			ok = false
-			q.count.add("store_failed")
+			q.counters.add("store_failed")
 			q.log.Error("cannot write mesh state", "bucket", bucket, "err", err)
-			q.retry(bucket, dirty)
+			q.requeue(bucket, dirty)
 		}
 	}
 	return ok
 }
 
-// retry requeues changes that could not be written, without overwriting newer ones.
-func (q *diskQueue) retry(bucket string, dirty map[diskKey]dirtyValue) {
+// requeue requeues changes that could not be written, without overwriting newer ones.
+func (q *diskQueue) requeue(bucket string, dirty map[diskKey]dirtyValue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -147,7 +147,7 @@ func (q *diskQueue) retry(bucket string, dirty map[diskKey]dirtyValue) {
 			continue
 		}
 		if newer, again := q.dirty[k]; again {
-			v = dirtyValue{newer.raw, newer.there || v.there}
+			v = dirtyValue{newer.raw, newer.maybeOnDisk || v.maybeOnDisk}
 		}
 		q.dirty[k] = v
 	}

@@ -14,8 +14,8 @@ import (
 func TestDiskQueueIsBounded(t *testing.T) {
 	noRace(t)
 	m := quietMesh(t, secret.New())
-	store := m.o.Store.(*disk)
-	author := newLogAuthor(t, m.o.Secret)
+	store := m.opts.Store.(*disk)
+	author := newLogAuthor(t, m.opts.Secret)
 	const names = 50
 
 	for e := range 40 {
@@ -28,20 +28,20 @@ func TestDiskQueueIsBounded(t *testing.T) {
 		if _, err := m.logs.merge(es, author.id.ID(), nil); err != nil {
 			t.Fatal(err)
 		}
-		m.disk.write()
+		m.disk.flush()
 
 		// Hosts also join and are forgotten.
 		for range 3 {
-			raw, err := SignRecord(newIdentity(t), m.o.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
+			raw, err := SignRecord(newIdentity(t), m.opts.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
-			rec, err := VerifyRecord(raw, m.o.Secret)
+			rec, err := VerifyRecord(raw, m.opts.Secret)
 			if err != nil {
 				t.Fatal(err)
 			}
 			m.mu.Lock()
-			m.members.noteRecordLocked(rec, raw, false)
+			m.members.storeRecordLocked(rec, raw, false)
 			m.members.forgetHostsLocked(rec.ID())
 			m.mu.Unlock()
 		}
@@ -51,7 +51,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 	}
 
 	store.refuse(nil)
-	if !m.disk.write() || m.Stats().DiskQueue != 0 {
+	if !m.disk.flush() || m.Stats().DiskQueue != 0 {
 		t.Error("the queue is not empty after the disk has recovered")
 	}
 	held := m.logs.replica.Log(author.id.ID())
@@ -87,30 +87,30 @@ func (d *busyDisk) Apply(bucket string, put map[string][]byte, del []string) err
 // A key is on disk, a write of its new value fails, and the key is then deleted. The deletion reaches the disk.
 func TestDeleteAfterFailedWrite(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	store := &busyDisk{disk: m.o.Store.(*disk)}
-	m.o.Store = store
-	author := newLogAuthor(t, m.o.Secret)
+	store := &busyDisk{disk: m.opts.Store.(*disk)}
+	m.opts.Store = store
+	author := newLogAuthor(t, m.opts.Secret)
 	entry := author.epoch(t, 10, 1, 0)[0]
 	wait := func(raw []byte, there bool) {
 		m.disk.put(bucketLog, entry.Key(), raw, there)
 	}
 
 	wait(entry.Raw(), false)
-	if !m.disk.write() {
+	if !m.disk.flush() {
 		t.Fatal("the first write failed")
 	}
 
 	wait(nil, true)
 	store.refuse(errors.New("no space left"))
 	store.beside = func() { wait(entry.Raw(), false) }
-	if m.disk.write() {
+	if m.disk.flush() {
 		t.Fatal("a write to a failing disk succeeded")
 	}
 
 	store.refuse(nil)
 	store.beside = nil
 	wait(nil, false)
-	m.disk.write()
+	m.disk.flush()
 	if _, there := store.buckets[bucketLog][entry.Key()]; there {
 		t.Error("the deleted key is still on disk, and would reappear after a restart")
 	}

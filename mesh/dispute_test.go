@@ -47,7 +47,7 @@ func TestReadEvictor(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				cites := readEvictor(&link{s: s}, refusal)
+				cites := readEvictor(&link{sess: s}, refusal)
 				for _, id := range []peer.ID{typed, inText} {
 					if got := cites(id); got != (id == tc.want) {
 						t.Errorf("cites(%v) = %v, want evictor %v", id, got, tc.want)

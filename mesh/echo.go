@@ -29,7 +29,7 @@ func (g *gossip) sendEcho(name string) {
 	g.mu.Unlock()
 
 	if answers {
-		request := binary.BigEndian.AppendUint64([]byte{gossipMagic, gossipEcho}, uint64(time.Since(g.started)))
+		request := binary.BigEndian.AppendUint64([]byte{gossipMagic, gossipEcho}, uint64(time.Since(g.startedAt)))
 		g.sendTo([]peer.ID{id}, request)
 	}
 }
@@ -39,10 +39,10 @@ func (g *gossip) answerEcho(to peer.ID, body []byte) {
 	g.sendTo([]peer.ID{to}, append([]byte{gossipMagic, gossipEchoReply}, body[:echoLen]...))
 }
 
-// noteEchoReply takes a measurement from an echo. A fast one is left to memberlist, so a host that alters the body
+// handleEchoReply takes a measurement from an echo. A fast one is left to memberlist, so a host that alters the body
 // cannot appear to be near.
-func (g *gossip) noteEchoReply(from peer.ID, body []byte) {
-	sent := g.started.Add(time.Duration(binary.BigEndian.Uint64(body)))
+func (g *gossip) handleEchoReply(from peer.ID, body []byte) {
+	sent := g.startedAt.Add(time.Duration(binary.BigEndian.Uint64(body)))
 	rtt := time.Since(sent)
 
 	g.mu.Lock()

@@ -13,7 +13,7 @@ const extEphemeral uint8 = 17
 
 // Ephemeral returns how long the host may be absent before it is removed, or 0 if it is not ephemeral.
 func (r Record) Ephemeral() time.Duration {
-	if b, _ := r.ext(extEphemeral); len(b) == 4 {
+	if b, _ := r.findExtension(extEphemeral); len(b) == 4 {
 		return time.Duration(binary.BigEndian.Uint32(b)) * time.Second
 	}
 	return 0

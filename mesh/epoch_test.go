@@ -47,7 +47,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 		if !slices.Equal(said, []string{"kept", "in the open epoch", "in the open epoch", "in another", "in another"}) {
 			t.Errorf("after %d names, the oplog contains %q", names, said)
 		}
-		if m.writer.appendedSince != nil || m.writer.basesAsked != 0 {
+		if m.writer.appendedSince != nil || m.writer.runningBaseCalls != 0 {
 			t.Error("appended entries are still being collected")
 		}
 	}
@@ -60,7 +60,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	noRace(t)
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
-	m.o.Obsolete = func() func([]byte) bool {
+	m.opts.Obsolete = func() func([]byte) bool {
 		return func(p []byte) bool { return strings.HasPrefix(string(p), "old") }
 	}
 	fill := func(what string) (err error) {
@@ -113,7 +113,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	}
 
 	before := m.logs.own.Epoch()
-	m.o.OnChange = func() { t.Error("a change was reported, on which the caller would repeat the failed Append") }
+	m.opts.OnChange = func() { t.Error("a change was reported, on which the caller would repeat the failed Append") }
 	overflow(votes(2))
 	if m.logs.own.Epoch() != before {
 		t.Error("opened an epoch that frees no space")
@@ -124,8 +124,8 @@ func TestFullLogIsCompacted(t *testing.T) {
 func TestFailedEpochPublishesNoEndpoints(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
-	m.o.Endpoints = func() []netip.AddrPort { return []netip.AddrPort{at} }
-	d := m.o.Store.(*disk)
+	m.opts.Endpoints = func() []netip.AddrPort { return []netip.AddrPort{at} }
+	d := m.opts.Store.(*disk)
 
 	d.refuse(errors.New("no space left"))
 	if err := m.writer.openEpoch(); err == nil {

@@ -7,15 +7,15 @@ import (
 	"weft/mesh/oplog"
 )
 
-// admitRoom refuses the join of a host for which this host has no room. It would otherwise get a tunnel and seem to
+// checkRoom refuses the join of a host for which this host has no room. It would otherwise get a tunnel and seem to
 // be a member, although its oplog is dropped.
-func (ss *sessions) admitRoom(l *link) *Refusal {
+func (ss *sessions) checkRoom(l *link) *Refusal {
 	ss.mu.Lock()
 	if l.purpose != purposeJoin || ss.members.hasRoom(l.id) {
 		ss.mu.Unlock()
 		return nil
 	}
-	ss.unlock(ss.noticeFullLocked())
+	ss.unlockAndNotify(ss.noticeFullLocked())
 	text := fmt.Sprintf("the mesh is full: it counts %d hosts, including dead ones and former voters", oplog.MaxAuthors)
 	return &Refusal{RefusedFull, text}
 }

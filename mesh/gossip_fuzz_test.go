@@ -29,7 +29,7 @@ func FuzzGossip(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m.memberRate = newRateLimit(datagramBurst, datagramsPerSecond)
-		m.gossip.receive(m.controlAddr(author.id.ID()), b)
+		m.gossip.enqueueDatagram(m.controlAddr(author.id.ID()), b)
 		select {
 		case l := <-m.gossip.inbox:
 			m.handleDatagram(l)

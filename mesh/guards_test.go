@@ -18,7 +18,7 @@ func TestRogueCannotPresentAnotherRecord(t *testing.T) {
 		bs := w.meet(2)
 		a, victim := bs[0], bs[1]
 		r := newRogue(t, w, a)
-		l, err := r.mesh.sessions.dial(t.Context(), purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
+		l, err := r.mesh.sessions.dialSession(t.Context(), purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,7 +40,7 @@ func TestRogueCannotPresentAnotherRecord(t *testing.T) {
 func (b *box) node() *memberlist.Node {
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
-	raw := b.mesh.writer.raw
+	raw := b.mesh.writer.rawRecord
 	rec, _ := ParseRecord(raw) // its own
 	return &memberlist.Node{Name: rec.Name(), Addr: b.control().AsSlice(), Port: DefaultGossipPort, Meta: raw}
 }
@@ -77,14 +77,14 @@ func TestKeyringIsOnlyForMembers(t *testing.T) {
 		advance(time.Second)
 		caller, _ := a.mesh.State().Host(b.id.ID())
 		admitted := &link{id: caller.ID, rec: caller.Record}
-		if _, err := a.mesh.keyrings.answer(admitted, nil); err != nil {
+		if _, err := a.mesh.keyrings.serveKeyringCall(admitted, nil); err != nil {
 			t.Fatal(err)
 		}
 
 		if err := a.mesh.ReplaceSecret(t.Context(), b.id.ID()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := a.mesh.keyrings.answer(admitted, nil); err == nil {
+		if _, err := a.mesh.keyrings.serveKeyringCall(admitted, nil); err == nil {
 			t.Error("an evicted host receives the keyring")
 		}
 	})
@@ -95,7 +95,7 @@ func TestProvisionalKeyringIsNotShared(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	caller := newIdentity(t)
 	m.members.keyring = secret.Keyring{}.Replace([]peer.ID{caller.ID()}, nil)
-	if _, err := m.keyrings.answer(&link{rec: Record{Identity: caller.Public()}}, nil); err == nil {
+	if _, err := m.keyrings.serveKeyringCall(&link{rec: Record{Identity: caller.Public()}}, nil); err == nil {
 		t.Error("the keyring was shared")
 	}
 }
@@ -103,10 +103,10 @@ func TestProvisionalKeyringIsNotShared(t *testing.T) {
 func TestUnauthenticatedConnectionsHaveALimit(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	from := netip.MustParseAddr("198.18.0.0")
-	for i := range m.o.ConnLimit + 1 {
+	for i := range m.opts.ConnLimit + 1 {
 		from = from.Next()
-		if free, _ := m.server.acquireSlot(from); (free != nil) != (i < m.o.ConnLimit) {
-			t.Fatalf("connection %d has a place: %v; the limit is %d", i+1, free != nil, m.o.ConnLimit)
+		if free, _ := m.server.acquireSlot(from); (free != nil) != (i < m.opts.ConnLimit) {
+			t.Fatalf("connection %d has a place: %v; the limit is %d", i+1, free != nil, m.opts.ConnLimit)
 		}
 	}
 }

@@ -12,38 +12,38 @@ import (
 // store the IP address at which they last heard its tunnel, and dial that too. The address is never passed on: only
 // a host itself says where it is.
 
-// heardEvery limits how often the stored address of one host changes.
-const heardEvery = 10 * time.Second
+// heardUpdateInterval limits how often the stored address of one host changes.
+const heardUpdateInterval = 10 * time.Second
 
 // lastHeard is where a host's direct tunnel was last heard. It outlasts failures and relayed paths. It has no port,
 // since a NAT may change that at any time.
 type lastHeard struct {
-	addr    netip.Addr // zero: never
-	changed time.Time  // zero: not since this router started
+	addr      netip.Addr // zero: never
+	changedAt time.Time  // zero: not since this router started
 }
 
-// noteHeard stores the addresses of Options.HeardAt.
-func (m *members) noteHeard(now time.Time) {
-	heard := m.o.HeardAt()
+// recordHeardAddrs stores the addresses of Options.HeardAt.
+func (m *members) recordHeardAddrs(now time.Time) {
+	heard := m.opts.HeardAt()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, addr := range heard {
 		h := m.hosts[id]
-		if h == nil || h.heard.addr == addr || now.Sub(h.heard.changed) < heardEvery || !m.isDialable(addr) {
+		if h == nil || h.heard.addr == addr || now.Sub(h.heard.changedAt) < heardUpdateInterval || !m.isDialable(addr) {
 			continue
 		}
 
 		m.disk.put(bucketMesh, heardKey(id), addr.AsSlice(), h.heard.addr.IsValid())
 		h.heard = lastHeard{addr, now}
-		m.publishLocked()
+		m.invalidateStateLocked()
 		if !h.rec.Advertises(addr) {
-			m.o.OnAddresses()
+			m.opts.OnAddresses()
 		}
 	}
 }
 
-// loadHeardLocked decodes the output of noteHeard.
+// loadHeardLocked decodes the output of recordHeardAddrs.
 func (m *members) loadHeardLocked(meta map[string][]byte) {
 	for id, h := range m.hosts {
 		if addr, _ := netip.AddrFromSlice(meta[heardKey(id)]); m.isDialable(addr) {
@@ -56,7 +56,7 @@ func heardKey(id peer.ID) string { return keyHeard + id.String() }
 
 // isDialable reports whether a record could have an address.
 func (m *members) isDialable(addr netip.Addr) bool {
-	return checkEndpoint(netip.AddrPortFrom(addr, DefaultPort), m.mesh) == nil
+	return checkEndpoint(netip.AddrPortFrom(addr, DefaultPort), m.meshID) == nil
 }
 
 // lastHeardLocked returns Host.LastHeard.
@@ -64,12 +64,12 @@ func (m *members) lastHeardLocked(h *host) netip.AddrPort {
 	if !h.heard.addr.IsValid() {
 		return netip.AddrPort{}
 	}
-	return netip.AddrPortFrom(h.heard.addr, h.rec.joinPort(m.o.Port))
+	return netip.AddrPortFrom(h.heard.addr, h.rec.joinPort(m.opts.Port))
 }
 
-// addressesLocked returns where a host may accept joins, best first. The TCP port has the same number as the
+// dialAddrsLocked returns where a host may accept joins, best first. The TCP port has the same number as the
 // WireGuard port.
-func (m *members) addressesLocked(h *host) []netip.AddrPort {
+func (m *members) dialAddrsLocked(h *host) []netip.AddrPort {
 	addrs := slices.Clone(h.rec.Endpoints)
 	if at := m.lastHeardLocked(h); at.IsValid() && !slices.Contains(addrs, at) {
 		addrs = append(addrs, at)

@@ -136,7 +136,7 @@ func (e *Refusal) Error() string {
 // encode returns version u8 = 1 | code u16 | text. The text is reduced to one printable line of at most 500 bytes.
 func (e Refusal) encode() []byte {
 	b := binary.BigEndian.AppendUint16([]byte{helloVersion}, uint16(e.Code))
-	return append(b, line(e.Text)...)
+	return append(b, printableLine(e.Text)...)
 }
 
 // parseRefusal decodes the output of encode. It replaces characters that a terminal cannot show.
@@ -155,12 +155,12 @@ func parseRefusal(b []byte) (Refusal, error) {
 	}
 
 	// In a notice, "; try: " introduces a command to run. A remote host must not be able to supply one.
-	e.Text = strings.ReplaceAll(line(string(r.Rest)), "; try: ", "; try ")
+	e.Text = strings.ReplaceAll(printableLine(string(r.Rest)), "; try: ", "; try ")
 	return e, nil
 }
 
-// line turns any text into one printable line of at most 500 bytes.
-func line(s string) string { return printable(s, maxRefusalText, ' ', '?') }
+// printableLine turns any text into one printable line of at most 500 bytes.
+func printableLine(s string) string { return printable(s, maxRefusalText, ' ', '?') }
 
 // printable replaces whitespace in s with space and unprintable characters with other. It truncates the result to most
 // bytes.

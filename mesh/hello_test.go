@@ -78,7 +78,7 @@ func TestRefusalRoundTrip(t *testing.T) {
 
 		// A malicious peer may send control characters unescaped.
 		raw := append([]byte{1, 0, 1}, in.Text[:min(len(in.Text), maxRefusalText)]...)
-		if got, err := parseRefusal(raw); err != nil || line(got.Text) != got.Text {
+		if got, err := parseRefusal(raw); err != nil || printableLine(got.Text) != got.Text {
 			t.Errorf("%q is shown as %q, %v", in.Text, got.Text, err)
 		}
 	}

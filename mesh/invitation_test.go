@@ -85,12 +85,12 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 // An invitation expires by the wall clock, even if the machine was suspended in the meantime.
 func TestInvitationExpiresByWallClock(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	invites := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
-	made, err := invites.make(time.Now(), time.Hour, 0)
+	invites := invitations{shared: s, members: &members{}, byID: make(map[session.Invitation]*invitation)}
+	made, err := invites.create(time.Now(), time.Hour, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if at := invites.all[session.InvitationOf(made.Invitation)].Expires; at != at.Round(0) {
+	if at := invites.byID[session.InvitationOf(made.Invitation)].Expires; at != at.Round(0) {
 		t.Errorf("the expiry time has a monotonic clock reading: %v", at)
 	}
 }
@@ -99,27 +99,27 @@ func TestInvitationExpiresByWallClock(t *testing.T) {
 // retry.
 func TestUsedInvitationsDoNotCount(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	invites := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
+	invites := invitations{shared: s, members: &members{}, byID: make(map[session.Invitation]*invitation)}
 	now := time.Now()
 	guest := newIdentity(t).JoinPublic()
 	var last session.Invitation
 	for i := range maxUsedUp + maxInvitations + 10 {
-		made, err := invites.make(now.Add(time.Duration(i)), time.Hour, 1)
+		made, err := invites.create(now.Add(time.Duration(i)), time.Hour, 1)
 		if err != nil {
 			t.Fatalf("create invitation %d: %v", i, err)
 		}
 		if i < maxUsedUp+10 {
 			last = session.InvitationOf(made.Invitation)
-			if err := invites.use(last, guest, now); err != nil {
+			if err := invites.recordUse(last, guest, now); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 
-	if _, err := invites.make(now, time.Hour, 1); err == nil || len(invites.all) != maxUsedUp+maxInvitations {
-		t.Errorf("%d invitations are kept, and one more gives %v", len(invites.all), err)
+	if _, err := invites.create(now, time.Hour, 1); err == nil || len(invites.byID) != maxUsedUp+maxInvitations {
+		t.Errorf("%d invitations are kept, and one more gives %v", len(invites.byID), err)
 	}
-	if err := invites.use(last, guest, now); err != nil {
+	if err := invites.recordUse(last, guest, now); err != nil {
 		t.Errorf("the same guest cannot retry its invitation: %v", err)
 	}
 }

@@ -38,7 +38,7 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 
 	soon, done := j.members.withTimeout(ctx, opening, want)
 	defer done()
-	l, err := j.sessions.open(soon, purposeJoin, want, addrs...)
+	l, err := j.sessions.openLink(soon, purposeJoin, want, addrs...)
 	if err != nil {
 		return peer.ID{}, err
 	}
@@ -50,8 +50,8 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 
 	// request calls connect only after the server has added this host to its WireGuard device. The server therefore
 	// does not drop the first handshake, which this side initiates.
-	connect := func() error { return j.connect(ctx, l, l.s.RemoteAddr(), true) }
-	news, err := j.exchanges.request(ctx, l, joinTimeout, connect)
+	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), true) }
+	news, err := j.exchanges.runClientSync(ctx, l, joinTimeout, connect)
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
@@ -62,16 +62,16 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
 
-	j.count.add("joins")
-	j.log.Info("joined", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.s.RemoteAddr())
+	j.counters.add("joins")
+	j.log.Info("joined", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	j.outbox.forward(news)
 	return l.id, nil
 }
 
 // serve is the server's part of join.
 func (j *joins) serve(ctx context.Context, l *link) error {
-	syncTurn := j.exchanges.schedule.turn(l, false)
-	news, err := j.exchanges.exchange(ctx, l, syncTurn)
+	syncTurn := j.exchanges.schedule.newTurn(l, false)
+	news, err := j.exchanges.syncLogs(ctx, l, syncTurn)
 	// The rest of the join needs no bandwidth.
 	syncTurn.end()
 	if err != nil {
@@ -80,42 +80,42 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 
 	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
 	// a NAT translates it.
-	seen := netip.AddrPortFrom(l.s.RemoteAddr().Addr(), l.rec.joinPort(j.o.Port))
-	if err := j.connect(ctx, l, seen, false); err != nil {
+	seen := netip.AddrPortFrom(l.sess.RemoteAddr().Addr(), l.rec.joinPort(j.opts.Port))
+	if err := j.connectTunnel(ctx, l, seen, false); err != nil {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
 		return err
 	}
 
-	j.count.add("joins_served")
-	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.s.RemoteAddr())
+	j.counters.add("joins_served")
+	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	j.outbox.forward(news)
-	j.notice("in "+l.s.RemoteAddr().Addr().String(), "")
+	j.setNotice("in "+l.sess.RemoteAddr().Addr().String(), "")
 
 	// The client has accepted this instance, so it does not take it for a clone. This host may never dial again.
 	j.mu.Lock()
 	wasRefused := j.members.cloneNotice != ""
 	j.members.cloneNotice = ""
-	j.unlock(wasRefused)
+	j.unlockAndNotify(wasRefused)
 	return l.write(msgReady, Refusal{}.encode())
 }
 
-// connect asks the router for the tunnel.
-func (j *joins) connect(ctx context.Context, l *link, observed netip.AddrPort, begin bool) error {
+// connectTunnel asks the router for the tunnel.
+func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrPort, begin bool) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	if l.inside {
+	if l.viaTunnel {
 		observed = netip.AddrPort{}
 	}
 
 	j.mu.Lock()
 	rec := l.rec
 	// A newer record may have arrived since the hello.
-	if h := j.members.hosts[l.id]; h != nil && fresher(h.rec, rec) {
+	if h := j.members.hosts[l.id]; h != nil && isNewer(h.rec, rec) {
 		rec = h.rec
 	}
 	j.mu.Unlock()
 
-	if err := j.o.Tunnel.Connect(ctx, rec, observed, begin); err != nil {
+	if err := j.opts.Tunnel.Connect(ctx, rec, observed, begin); err != nil {
 		return fmt.Errorf("create the tunnel: %w", err)
 	}
 	return nil

@@ -222,7 +222,7 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 // Hosts that accept connections but never respond, such as a suspended router, do not delay a join with a
 // responsive host.
 func TestUnresponsiveHostsDoNotDelayJoins(t *testing.T) {
-	for _, n := range []int{20, 100, dialers + 20} {
+	for _, n := range []int{20, 100, maxHostDials + 20} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				a, b := w.box("host1"), w.box("host2")
@@ -263,7 +263,7 @@ func TestDialSkipsWrongResponders(t *testing.T) {
 			a.knows(x, first)
 			all = append(all, x)
 		}
-		took := w.within(redialEvery+2*time.Second, "all of them", func() bool { return oneMesh(all...) })
+		took := w.within(redialInterval+2*time.Second, "all of them", func() bool { return oneMesh(all...) })
 		t.Logf("met after %v", took)
 		if c := a.mesh.Counters(); c["joins"]+c["joins_served"]-joins > 2*uint64(len(all)) {
 			t.Errorf("joined the wrong hosts: %v", c)
@@ -331,7 +331,7 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		served := func() uint64 { return b.mesh.Counters()["joins_served"] }
 		w.within(10*time.Second, "a join without a tunnel", func() bool { return served() > 0 })
 		advance(time.Second)
-		if now, waiting := a.mesh.exchanges.schedule.count(); now+waiting > 0 {
+		if now, waiting := a.mesh.exchanges.schedule.countTurns(); now+waiting > 0 {
 			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
 
@@ -342,7 +342,7 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		}
 
 		w.net.SetGate(w.gate)
-		w.within(redialEvery+2*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
+		w.within(redialInterval+2*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
 	})
 }
 
@@ -364,11 +364,11 @@ func TestUnresponsiveGossipPort(t *testing.T) {
 		t.Cleanup(func() { _ = ln.Close() })
 		w.within(5*time.Second, "gossip", func() bool { return a.mesh.gossip.list.Load() != nil })
 
-		ctx, cancel := context.WithTimeout(t.Context(), insideTry)
+		ctx, cancel := context.WithTimeout(t.Context(), tunnelTryTimeout)
 		defer cancel()
 		start := time.Now()
-		if err := a.mesh.gossip.join(ctx, silent.id.ID()); err == nil || time.Since(start) > insideTry+100*time.Millisecond {
-			t.Errorf("an attempt limited to %v returned after %v: %v", insideTry, time.Since(start), err)
+		if err := a.mesh.gossip.join(ctx, silent.id.ID()); err == nil || time.Since(start) > tunnelTryTimeout+100*time.Millisecond {
+			t.Errorf("an attempt limited to %v returned after %v: %v", tunnelTryTimeout, time.Since(start), err)
 		}
 
 		over := make(chan error, 1)
@@ -501,13 +501,13 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					mover.host.AddAddr(mover.addr)
 					// The new epoch puts the new address into the record, whichever code reads it first.
 					if strings.Contains(who, "epoch") {
-						wait.Signal(mover.mesh.logs.rotate)
+						wait.Signal(mover.mesh.logs.epochRequests)
 						synctest.Wait()
 					}
 					mover.mesh.Refresh()
 
 					mover.append("moved")
-					if _, err := mover.mesh.writer.write([]Draft{{Kind: KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
+					if _, err := mover.mesh.writer.appendEntries([]Draft{{Kind: KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
 						t.Fatal(err)
 					}
 					other := a
@@ -549,7 +549,7 @@ func TestCloneChecksAreRateLimited(t *testing.T) {
 				t.Fatal(err)
 			}
 			go func() {
-				if l, err := m.sessions.open(t.Context(), purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort)); err == nil {
+				if l, err := m.sessions.openLink(t.Context(), purposeJoin, a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort)); err == nil {
 					l.close()
 				}
 			}()

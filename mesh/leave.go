@@ -29,12 +29,12 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		return nil
 	}
 
-	ids := m.members.live(leavePush)
+	ids := m.members.randomLiveHosts(leavePush)
 	nearest := maxRTT
 	for _, id := range ids {
 		nearest = min(nearest, m.RTT(id))
 	}
-	ctx, cancel := context.WithTimeout(ctx, scale(leaveTimeout, nearest))
+	ctx, cancel := context.WithTimeout(ctx, scaleTimeout(leaveTimeout, nearest))
 	defer cancel()
 
 	var wg sync.WaitGroup
@@ -43,8 +43,8 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		wg.Go(func() { errs[i] = m.exchanges.syncWith(ctx, id) })
 	}
 	wg.Go(func() {
-		m.gossip.stopping.Lock()
-		defer m.gossip.stopping.Unlock()
+		m.gossip.stopMu.Lock()
+		defer m.gossip.stopMu.Unlock()
 		if len(ids) > 0 && m.gossip.list.Load() != nil {
 			_ = ml.Leave(leaveTimeout / 3)
 		}

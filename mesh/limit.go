@@ -9,10 +9,10 @@ import (
 	"weft/internal/limit"
 )
 
-// sourceOf returns the key under which an address is rate-limited. On the underlay, that is the IPv4 address or the
+// rateLimitKey returns the key under which an address is rate-limited. On the underlay, that is the IPv4 address or the
 // IPv6 /64, since one machine can have a whole /64 (RFC 7421, and RFC 4193 for unique local addresses). Inside the
 // tunnels, it is the full address, whose last 80 bits identify the host.
-func sourceOf(a netip.Addr, inside bool) netip.Addr {
+func rateLimitKey(a netip.Addr, inside bool) netip.Addr {
 	if inside {
 		return a
 	}
@@ -27,11 +27,11 @@ const (
 	datagramsPerSecond = 500
 	maxSources         = 4096
 
-	challengeBurst      = 30 // checks whether a previous instance still runs
-	challengesPerSecond = 1
+	cloneCheckBurst      = 30 // checks whether a previous instance still runs
+	cloneChecksPerSecond = 1
 )
 
-// rateLimit is a token bucket per source; see sourceOf.
+// rateLimit is a token bucket per source; see rateLimitKey.
 type rateLimit struct {
 	burst, rate float64
 
@@ -40,8 +40,8 @@ type rateLimit struct {
 }
 
 type tokenBucket struct {
-	tokens float64
-	at     time.Time
+	tokens    float64
+	updatedAt time.Time
 }
 
 func newRateLimit(burst, rate float64) *rateLimit {
@@ -66,13 +66,13 @@ func (s *rateLimit) spend(source netip.Addr, n float64, always bool, now time.Ti
 	bucket, ok := s.sources[source]
 	if !ok {
 		if len(s.sources) >= maxSources {
-			s.forgetLocked(now)
+			s.evictSourcesLocked(now)
 		}
-		bucket = tokenBucket{tokens: s.burst, at: now}
+		bucket = tokenBucket{tokens: s.burst, updatedAt: now}
 	}
 
-	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.at).Seconds()*s.rate)
-	bucket.at = now
+	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.updatedAt).Seconds()*s.rate)
+	bucket.updatedAt = now
 	allowed := bucket.tokens >= n
 	if allowed || always {
 		bucket.tokens = max(bucket.tokens-n, -s.burst)
@@ -81,10 +81,10 @@ func (s *rateLimit) spend(source netip.Addr, n float64, always bool, now time.Ti
 	return allowed
 }
 
-// forgetLocked evicts the sources whose buckets have refilled, and then arbitrary ones if too many remain.
-func (s *rateLimit) forgetLocked(now time.Time) {
+// evictSourcesLocked evicts the sources whose buckets have refilled, and then arbitrary ones if too many remain.
+func (s *rateLimit) evictSourcesLocked(now time.Time) {
 	maps.DeleteFunc(s.sources, func(_ netip.Addr, b tokenBucket) bool {
-		return b.tokens+now.Sub(b.at).Seconds()*s.rate >= s.burst
+		return b.tokens+now.Sub(b.updatedAt).Seconds()*s.rate >= s.burst
 	})
 
 	for src := range s.sources {

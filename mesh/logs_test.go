@@ -11,7 +11,7 @@ import (
 // in the meantime do not discard it.
 func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	author, other := newLogAuthor(t, m.o.Secret), newLogAuthor(t, m.o.Secret)
+	author, other := newLogAuthor(t, m.opts.Secret), newLogAuthor(t, m.opts.Secret)
 	older := author.past(t, 10, []string{"a"}, []string{"b"})
 	tell := func(ps []Entry) {
 		t.Helper()
@@ -29,7 +29,7 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 		tell([]Entry{p})
 		_ = beside.Receive([]Entry{p})
 	}
-	m.logs.settle(beside, nil)
+	m.logs.settleSync(beside, nil)
 	tell(older[2:])
 	if es := m.State().Logs[author.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
 		t.Errorf("the effective oplog has %d entries of epoch %d", len(es), es[0].Epoch)
@@ -42,7 +42,7 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	for _, p := range older {
 		_ = itself.Receive([]Entry{p})
 	}
-	m.logs.settle(itself, nil)
+	m.logs.settleSync(itself, nil)
 	if now := m.Stats().LogBytes; now >= held {
 		t.Error("an older epoch that adds nothing is kept")
 	}
@@ -51,17 +51,17 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 // An older epoch that takes effect again is written to disk again.
 func TestOlderEpochIsStored(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	author := newLogAuthor(t, m.o.Secret)
+	author := newLogAuthor(t, m.opts.Secret)
 	for _, ps := range [][]Entry{author.past(t, 20, []string{"a"}, nil), author.past(t, 10, []string{"a"}, []string{"b"})} {
 		var es []Entry
 		es = append(es, ps...)
 		if _, err := m.logs.merge(es, author.id.ID(), oplog.NewRequest(nil, nil)); err != nil {
 			t.Fatal(err)
 		}
-		m.disk.write()
+		m.disk.flush()
 	}
 
-	again, err := New(m.o)
+	again, err := New(m.opts)
 	if err != nil {
 		t.Fatal(err)
 	}

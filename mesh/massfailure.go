@@ -17,16 +17,16 @@ const (
 	maxRollCall    = 256 // hosts pinged at a time
 	rollCallPings  = 3
 	rollCallPause  = 3 * time.Second
-	// rollCallFor ends a roll call after the last failure that gossip has confirmed. Hosts that are still silent
+	// rollCallTimeout ends a roll call after the last failure that gossip has confirmed. Hosts that are still silent
 	// then are unreachable only from here.
-	rollCallFor = 30 * time.Second
+	rollCallTimeout = 30 * time.Second
 )
 
 // massFailureDetector is the state of a roll call, in which this host pings all others. shared.mu guards it.
 type massFailureDetector struct {
-	running bool
-	due     bool            // a host has failed since startRollCall last ran
-	silent  map[string]bool // by node name
+	running     bool
+	hostFailed  bool            // a host has failed since startRollCall last ran
+	silentNodes map[string]bool // by node name
 }
 
 // startRollCall starts a roll call if a mass failure is likely. It does not wait.
@@ -38,12 +38,12 @@ func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	due := v.massFailure.due
-	v.massFailure.due = false
+	due := v.massFailure.hostFailed
+	v.massFailure.hostFailed = false
 	// On an overloaded host, replies are late rather than lost, and more pings would make that worse.
-	if due && likely && !v.massFailure.running && v.members.delayLocked(overload.Reply) <= suspectPatience {
+	if due && likely && !v.massFailure.running && v.members.overloadDelayLocked(overload.Reply) <= suspectTimeout {
 		v.massFailure.running = true
-		v.count.add("roll_calls")
+		v.counters.add("roll_calls")
 		wg.Go(func() { v.runRollCall(ctx) })
 	}
 }
@@ -54,14 +54,14 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 		silent := v.silentNodes()
 
 		v.mu.Lock()
-		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallFor {
+		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallTimeout {
 			silent = nil
 		}
-		v.massFailure.silent = silent
+		v.massFailure.silentNodes = silent
 		v.mu.Unlock()
 
 		wait.Signal(v.members.checkLiveness)
-		_ = wait.Sleep(ctx, rollCallPause+v.members.delay(overload.Failure))
+		_ = wait.Sleep(ctx, rollCallPause+v.members.overloadDelay(overload.Failure))
 		if silent == nil {
 			break
 		}
@@ -75,8 +75,8 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 // silentNodes pings the nodes in gossip whose tunnels are idle, and returns those that do not answer.
 func (v *livenessWatch) silentNodes() map[string]bool {
 	v.mu.Lock()
-	all := make([]suspect, 0, len(v.members.nodes))
-	for name, n := range v.members.nodes {
+	all := make([]suspect, 0, len(v.members.gossipNodes))
+	for name, n := range v.members.gossipNodes {
 		all = append(all, suspect{n.id, name})
 	}
 	v.mu.Unlock()
@@ -89,8 +89,8 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 	for _, h := range all[:min(len(all), maxRollCall)] {
 		wg.Go(func() {
 			for range rollCallPings {
-				age, ok := v.o.Tunnel.LastReceive(h.id)
-				heard := ok && age < grace
+				age, ok := v.opts.Tunnel.LastReceive(h.id)
+				heard := ok && age < tunnelGrace
 				if heard || v.gossip.ping(h.id, h.name) {
 					return
 				}

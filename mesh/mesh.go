@@ -48,7 +48,7 @@ func New(o Options) (*Mesh, error) {
 	}
 
 	m := assemble(newShared(o))
-	if err := m.load(); err != nil {
+	if err := m.loadState(); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 
@@ -56,7 +56,7 @@ func New(o Options) (*Mesh, error) {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 	var err error
-	m.bootstrapper.named, err = m.dialler.parseTargets(o.Named)
+	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(o.Named)
 	if err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
@@ -78,47 +78,47 @@ func newSignal() chan struct{} { return make(chan struct{}, 1) }
 // assembleState creates the components that hold membership and the oplogs.
 func (m *Mesh) assembleState() {
 	s := m.shared
-	m.disk = &diskQueue{shared: s, flush: newSignal(), dirty: make(map[diskKey]dirtyValue)}
+	m.disk = &diskQueue{shared: s, wake: newSignal(), dirty: make(map[diskKey]dirtyValue)}
 	m.members = &members{
 		shared:          s,
 		disk:            m.disk,
-		founding:        s.o.Founding,
+		founding:        s.opts.Founding,
 		foundingLearned: newSignal(),
 		checkLiveness:   newSignal(),
 		newSecret:       newSignal(),
 		hosts:           make(map[peer.ID]*host),
-		nodes:           make(map[string]node),
+		gossipNodes:     make(map[string]node),
 	}
 
 	replica := oplog.New(s.id)
 	m.logs = &logs{
-		shared:  s,
-		members: m.members,
-		disk:    m.disk,
-		replica: replica,
-		own:     oplog.NewOwnLog(replica),
-		rotate:  newSignal(),
+		shared:        s,
+		members:       m.members,
+		disk:          m.disk,
+		replica:       replica,
+		own:           oplog.NewOwnLog(replica),
+		epochRequests: newSignal(),
 	}
 	m.members.addLog = m.logs.addHostLocked
 	m.members.hasRoom = m.logs.replica.HasRoom
 	m.members.hasDeparted = m.logs.replica.HasDeparted
 
-	m.outbox = &outbox{count: &s.count, poked: newSignal()}
+	m.outbox = &outbox{counters: &s.counters, wake: newSignal()}
 	initial := Record{
-		Identity:  s.o.Identity.Public(),
-		WireGuard: s.o.Identity.WireGuardPublic(),
-		Join:      s.o.Identity.JoinPublic(),
-		BootNonce: s.nonce,
-		Nickname:  s.o.Nickname,
+		Identity:  s.opts.Identity.Public(),
+		WireGuard: s.opts.Identity.WireGuardPublic(),
+		Join:      s.opts.Identity.JoinPublic(),
+		BootNonce: s.bootNonce,
+		Nickname:  s.opts.Nickname,
 	}
 	m.writer = &writer{
-		shared:   s,
-		members:  m.members,
-		own:      m.logs.own,
-		outbox:   m.outbox,
-		rotate:   m.logs.rotate,
-		announce: newSignal(),
-		rec:      initial, // State shows this unsigned record until the first epoch is opened
+		shared:         s,
+		members:        m.members,
+		own:            m.logs.own,
+		outbox:         m.outbox,
+		epochRequests:  m.logs.epochRequests,
+		recordRequests: newSignal(),
+		rec:            initial, // State shows this unsigned record until the first epoch is opened
 	}
 }
 
@@ -126,15 +126,15 @@ func (m *Mesh) assembleState() {
 func (m *Mesh) assembleGossip() {
 	s := m.shared
 	m.gossip = &gossip{
-		shared:     s,
-		members:    m.members,
-		writer:     m.writer,
-		outbox:     m.outbox,
-		onDatagram: m.handleDatagram,
-		started:    time.Now(),
-		inbox:      make(chan datagram, inboxLen),
-		inboxShare: limit.NewConns(inboxLen, inboxLen/8),
-		rate:       newRateLimit(datagramBurst, datagramsPerSecond),
+		shared:         s,
+		members:        m.members,
+		writer:         m.writer,
+		outbox:         m.outbox,
+		onDatagram:     m.handleDatagram,
+		startedAt:      time.Now(),
+		inbox:          make(chan datagram, inboxLen),
+		inboxShare:     limit.NewConns(inboxLen, inboxLen/8),
+		memberlistRate: newRateLimit(datagramBurst, datagramsPerSecond),
 	}
 
 	m.liveness = &livenessWatch{
@@ -142,7 +142,7 @@ func (m *Mesh) assembleGossip() {
 		members:      m.members,
 		logs:         m.logs,
 		gossip:       m.gossip,
-		redial:       newSignal(),
+		wakeDialler:  newSignal(),
 		suspectSlots: make(chan struct{}, maxSuspects),
 	}
 }
@@ -151,23 +151,23 @@ func (m *Mesh) assembleGossip() {
 func (m *Mesh) assembleSessions() {
 	s := m.shared
 	m.sessions = &sessions{
-		shared:        s,
-		members:       m.members,
-		writer:        m.writer,
-		disk:          m.disk,
-		conns:         newConns(),
-		challengeRate: newRateLimit(challengeBurst, challengesPerSecond),
+		shared:         s,
+		members:        m.members,
+		writer:         m.writer,
+		disk:           m.disk,
+		conns:          newConnTracker(),
+		cloneCheckRate: newRateLimit(cloneCheckBurst, cloneChecksPerSecond),
 	}
 	m.exchanges = &exchanges{
-		shared:    s,
-		members:   m.members,
-		logs:      m.logs,
-		disk:      m.disk,
-		gossip:    m.gossip,
-		sessions:  m.sessions,
-		schedule:  newSchedule(s.id),
-		differs:   make(chan difference, 16),
-		notBefore: make(map[peer.ID]time.Time),
+		shared:       s,
+		members:      m.members,
+		logs:         m.logs,
+		disk:         m.disk,
+		gossip:       m.gossip,
+		sessions:     m.sessions,
+		schedule:     newSchedule(s.id),
+		mismatches:   make(chan rootMismatch, 16),
+		nextRepairAt: make(map[peer.ID]time.Time),
 	}
 
 	m.joins = &joins{
@@ -185,50 +185,50 @@ func (m *Mesh) assembleSessions() {
 		schedule: m.exchanges.schedule,
 		joins:    m.joins,
 		gossip:   m.gossip,
-		redial:   m.liveness.redial,
+		wake:     m.liveness.wakeDialler,
 		targets:  make(map[string]*target),
 	}
 
 	m.calls = &calls{shared: s, members: m.members, sessions: m.sessions}
 	m.bootstrapper = &bootstrapper{
-		shared:  s,
-		members: m.members,
-		dialler: m.dialler,
-		calls:   m.calls,
-		rotate:  m.logs.rotate,
+		shared:        s,
+		members:       m.members,
+		dialler:       m.dialler,
+		calls:         m.calls,
+		epochRequests: m.logs.epochRequests,
 	}
 	m.keyrings = &keyrings{
-		shared:    s,
-		members:   m.members,
-		disk:      m.disk,
-		sessions:  m.sessions,
-		exchanges: m.exchanges,
-		calls:     m.calls,
-		announce:  m.writer.announce,
+		shared:         s,
+		members:        m.members,
+		disk:           m.disk,
+		sessions:       m.sessions,
+		exchanges:      m.exchanges,
+		calls:          m.calls,
+		recordRequests: m.writer.recordRequests,
 	}
-	m.calls.own = map[string]func(*link, []byte) ([]byte, error){
-		callFounder: m.bootstrapper.answer,
-		callKeyring: m.keyrings.answer,
+	m.calls.builtins = map[string]func(*link, []byte) ([]byte, error){
+		callFounder: m.bootstrapper.serveFounderCall,
+		callKeyring: m.keyrings.serveKeyringCall,
 	}
 
-	m.invitations = &invitations{shared: s, members: m.members, all: make(map[session.Invitation]*invitation)}
+	m.invitations = &invitations{shared: s, members: m.members, byID: make(map[session.Invitation]*invitation)}
 	m.server = newServer(m)
 }
 
 // State returns the current snapshot, building it on demand.
 func (m *Mesh) State() *State {
-	if s := m.state.Load(); s != nil {
+	if s := m.cachedState.Load(); s != nil {
 		return s
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s := m.state.Load(); s != nil {
+	if s := m.cachedState.Load(); s != nil {
 		return s
 	}
 
 	s := m.snapshotLocked()
-	m.state.Store(s)
+	m.cachedState.Store(s)
 	return s
 }
 
@@ -267,8 +267,8 @@ func Forget(s Store) error {
 // Refresh signals that the endpoints may have changed or that peers should be dialled now, for example
 // because an interface came up. It does not block.
 func (m *Mesh) Refresh() {
-	wait.Signal(m.writer.announce)
-	wait.Signal(m.dialler.redial)
+	wait.Signal(m.writer.recordRequests)
+	wait.Signal(m.dialler.wake)
 }
 
 // Ready returns a channel that is closed once the ports are open.
@@ -287,7 +287,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer wg.Wait()
 	defer cancel()
 
-	m.bootstrapper.checkAble()
+	m.bootstrapper.checkCanFound()
 	listeners, err := m.server.listen(ctx)
 	if err != nil {
 		return fmt.Errorf("run mesh: %w", err)
@@ -305,7 +305,9 @@ func (m *Mesh) Run(ctx context.Context) error {
 	for _, task := range []func(context.Context){
 		m.gossip.readInbox, m.gossip.sendLoop, m.liveness.run, m.dialler.run,
 		m.exchanges.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,
-		func(ctx context.Context) { m.writer.run(ctx, m.sessions.conns.moved, m.gossip.advertiseRecord) },
+		func(ctx context.Context) {
+			m.writer.run(ctx, m.sessions.conns.closeFromLostAddrs, m.gossip.advertiseRecord)
+		},
 	} {
 		wg.Go(func() { task(ctx) })
 	}

@@ -29,13 +29,13 @@ func TestLiveness(t *testing.T) {
 		want Liveness
 	}{
 		{"known from disk", evidence{}, Unseen},
-		{"known from disk, with tunnel traffic", evidence{received: true}, Unseen},
-		{"in gossip", evidence{nodes: 1, met: true}, Alive},
-		{"previous instance dead, new one alive", evidence{nodes: 1, met: true, received: true, silent: time.Hour}, Alive},
-		{"dead in gossip, traffic a moment ago", evidence{met: true, received: true, silent: grace - 1}, Alive},
-		{"dead in gossip, silent", evidence{met: true, received: true, silent: grace}, Failed},
-		{"dead in gossip, never any traffic", evidence{met: true}, Failed},
-		{"stopped, gossip is late", evidence{left: true, nodes: 1, met: true}, Left},
+		{"known from disk, with tunnel traffic", evidence{tunnelHeard: true}, Unseen},
+		{"in gossip", evidence{liveInstances: 1, seenInGossip: true}, Alive},
+		{"previous instance dead, new one alive", evidence{liveInstances: 1, seenInGossip: true, tunnelHeard: true, tunnelSilence: time.Hour}, Alive},
+		{"dead in gossip, traffic a moment ago", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace - 1}, Alive},
+		{"dead in gossip, silent", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace}, Failed},
+		{"dead in gossip, never any traffic", evidence{seenInGossip: true}, Failed},
+		{"stopped, gossip is late", evidence{left: true, liveInstances: 1, seenInGossip: true}, Left},
 		{"stopped before this start", evidence{left: true}, Left},
 	} {
 		if got := tc.s.liveness(); got != tc.want {
@@ -74,7 +74,7 @@ func TestBackoff(t *testing.T) {
 	var last time.Duration
 	for i := range 12 {
 		tg.recordAttempt(peer.ID{}, io.EOF, now)
-		wait := tg.next.Sub(now)
+		wait := tg.nextDial.Sub(now)
 		if full := min(backoffMin<<i, backoffMax); wait > backoffMax || wait < full*3/4 {
 			t.Errorf("try %d waits %v, want about %v", i, wait, full)
 		}
@@ -85,21 +85,21 @@ func TestBackoff(t *testing.T) {
 	}
 
 	tg.recordAttempt(peer.ID{1}, nil, now)
-	tg.lost(now)
-	if tg.state != TargetFailed || !tg.next.Equal(now) {
+	tg.markLost(now)
+	if tg.state != TargetFailed || !tg.nextDial.Equal(now) {
 		t.Errorf("target after a loss = %+v, want failed and due immediately", tg)
 	}
 
 	tg.recordAttempt(peer.ID{}, io.EOF, now)
-	if tg.state != TargetFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
+	if tg.state != TargetFailed || tg.peer != (peer.ID{1}) || tg.nextDial.Sub(now) > 2*backoffMin {
 		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
 
 	// A target that was reached before is retried as often as any known host.
 	for range 12 {
 		tg.recordAttempt(peer.ID{}, io.EOF, now)
-		if tg.next.Sub(now) > redialEvery {
-			t.Errorf("a previously reached target waits %v", tg.next.Sub(now))
+		if tg.nextDial.Sub(now) > redialInterval {
+			t.Errorf("a previously reached target waits %v", tg.nextDial.Sub(now))
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestRateLimit(t *testing.T) {
 	now := time.Now()
 	allowed := func(a string, n int) (k int) {
 		for range n {
-			if limiter.allow(sourceOf(netip.MustParseAddr(a), false), now) {
+			if limiter.allow(rateLimitKey(netip.MustParseAddr(a), false), now) {
 				k++
 			}
 		}
@@ -172,7 +172,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 
 func TestAppendIsAtomicAndDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	store := m.o.Store.(*disk)
+	store := m.opts.Store.(*disk)
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")}); err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("append to a full disk: %v", err)
 	}
-	if err := m.bootstrapper.set(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
+	if err := m.bootstrapper.setFounding(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
 		t.Errorf("bootstrap on a full disk: %v", err)
 	}
 
@@ -206,7 +206,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	}
 
 	// After a restart on the same disk, all entries are present, in a higher epoch.
-	o := m.o
+	o := m.opts
 	again, err := New(o)
 	if err != nil {
 		t.Fatal(err)
@@ -251,7 +251,7 @@ func TestLogIsBounded(t *testing.T) {
 		}
 	}
 	select {
-	case <-m.logs.rotate:
+	case <-m.logs.epochRequests:
 	default:
 		t.Fatal("no new epoch is requested")
 	}
@@ -317,7 +317,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			t.Errorf("the host record does not fit: %v", err)
 		}
 
-		again, err := New(m.o)
+		again, err := New(m.opts)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -345,7 +345,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			t.Fatalf("a name over the limit: %v", err)
 		}
 		select {
-		case <-again.logs.rotate:
+		case <-again.logs.epochRequests:
 		default:
 			t.Fatal("no new epoch is requested")
 		}
@@ -369,11 +369,11 @@ func TestRestartWithFullLog(t *testing.T) {
 func TestSetFounding(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	f := Founding{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
-	if err := errors.Join(m.bootstrapper.set(f), m.bootstrapper.set(f)); err != nil || m.State().Founding != f {
+	if err := errors.Join(m.bootstrapper.setFounding(f), m.bootstrapper.setFounding(f)); err != nil || m.State().Founding != f {
 		t.Errorf("setting the same founding twice returned %v, want it stored", err)
 	}
 	f.Nonce = 2
-	if err := m.bootstrapper.set(f); err == nil {
+	if err := m.bootstrapper.setFounding(f); err == nil {
 		t.Error("a host can be in two meshes")
 	}
 }
@@ -550,7 +550,7 @@ func TestHostNetwork(t *testing.T) {
 // injectTwinEpoch sends a host a higher epoch of its own oplog.
 func injectTwinEpoch(t *testing.T, m *Mesh) {
 	t.Helper()
-	if _, err := m.logs.merge(logAuthor{m.o.Identity, m.o.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), peer.ID{1}, nil); err != nil {
+	if _, err := m.logs.merge(logAuthor{m.opts.Identity, m.opts.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), peer.ID{1}, nil); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -567,7 +567,7 @@ func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 		}
 		epoch := a.mesh.logs.own.Epoch()
 		injectTwinEpoch(t, a.mesh)
-		wait.Signal(a.mesh.logs.rotate)
+		wait.Signal(a.mesh.logs.epochRequests)
 		advance(time.Second)
 
 		a.addr = netip.MustParseAddr("192.168.48.99")
@@ -590,7 +590,7 @@ func TestLocalDatagramsAreDropped(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	here := m.controlAddr(m.id)
 	for range 10_000 {
-		if m.gossip.dispatch(here, []byte{gossipMagic, gossipDirect, 0}) || m.gossip.dispatch(here, []byte{1, 2, 3}) {
+		if m.gossip.dispatchDatagram(here, []byte{gossipMagic, gossipDirect, 0}) || m.gossip.dispatchDatagram(here, []byte{1, 2, 3}) {
 			t.Fatal("a local datagram was passed to memberlist")
 		}
 	}
@@ -610,18 +610,18 @@ func TestReconfirmOwnLog(t *testing.T) {
 			}
 		}
 
-		m.logs.confirmOwn(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, nil)
 		heard(true, "after a peer's sync")
 
 		m.ReconfirmOwnLog()
 		heard(false, "after ReconfirmOwnLog")
-		m.logs.confirmOwn(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, nil)
 		heard(false, "after a message that was in flight")
 
 		advance(oplog.ReconfirmDelay)
-		m.logs.confirmOwn(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
+		m.logs.confirmOwnLog(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
 		heard(false, "after a sync by a peer that does not know this host")
-		m.logs.confirmOwn(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, nil)
 		heard(true, "after another sync")
 	})
 }

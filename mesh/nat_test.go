@@ -243,7 +243,7 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 func TestWasDialled(t *testing.T) {
 	at := netip.MustParseAddrPort
 	v4, v6 := at("203.0.113.1:6783"), at("[2001:db8::1]:6783")
-	m := &members{dialled: []dialledAddr{{at: v4}}}
+	m := &members{dialledAddrs: []dialledAddr{{at: v4}}}
 	for name, tc := range map[string]struct {
 		addrs []netip.AddrPort
 		want  bool
@@ -298,7 +298,7 @@ func TestLastHeardAddressSurvivesReboot(t *testing.T) {
 		advance(time.Minute)
 		vm.host.Up()
 		vm.launch(using(vm.reaching()))
-		w.within(2*redialEvery, "one mesh again", func() bool { return oneMesh(vm, home) })
+		w.within(2*redialInterval, "one mesh again", func() bool { return oneMesh(vm, home) })
 	})
 }
 
@@ -353,7 +353,7 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 
 				first.host.Up()
 				first.launch(using(first.reaching()))
-				w.within(2*redialEvery, "the returning host", func() bool { return oneMesh(first, b) && !withheld() })
+				w.within(2*redialInterval, "the returning host", func() bool { return oneMesh(first, b) && !withheld() })
 			})
 		})
 	}
@@ -379,6 +379,6 @@ func TestReinstalledHostBehindNATFindsItsMesh(t *testing.T) {
 		fresh.addr = old.addr
 		fresh.host.AddAddr(old.addr)
 		fresh.named([]*box{fresh})
-		w.within(listenFirst, "the old mesh", func() bool { _, same := founding(b, fresh); return same })
+		w.within(soloFounderWait, "the old mesh", func() bool { _, same := founding(b, fresh); return same })
 	})
 }

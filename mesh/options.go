@@ -105,7 +105,7 @@ type Options struct {
 	IsRemoved func(peer.ID) bool
 
 	// Obsolete returns a predicate for grants in this host's oplog that the next epoch may drop. It is called
-	// with only writer.writing held, and may call State. If it is nil or returns nil, no grant is obsolete.
+	// with only writer.writeMu held, and may call State. If it is nil or returns nil, no grant is obsolete.
 	Obsolete func() func(payload []byte) bool
 
 	// OnChange, if not nil, is called after State changes, with no lock held. It must not block.

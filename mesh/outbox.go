@@ -19,18 +19,18 @@ const (
 
 // Local entries are retransmitted after these delays. Otherwise, with 50 hosts and 5% loss, most entries
 // would miss some host and require a sync.
-var repeats = []time.Duration{25 * time.Millisecond, 150 * time.Millisecond}
+var repeatDelays = []time.Duration{25 * time.Millisecond, 150 * time.Millisecond}
 
 // outbox queues the entries to broadcast. This host's own entries take priority over forwarded ones.
 type outbox struct {
-	count *counters
-	poked chan struct{}
-	large atomic.Bool // more than smallMesh hosts were alive at the last send
+	counters  *counters
+	wake      chan struct{}
+	largeMesh atomic.Bool // more than smallMesh hosts were alive at the last send
 
-	mu    sync.Mutex // guards the fields below
-	own   []Entry
-	relay []Entry
-	again []repeat // sorted by due
+	mu          sync.Mutex // guards the fields below
+	own         []Entry
+	relay       []Entry
+	repeatQueue []repeat // sorted by due
 }
 
 type repeat struct {
@@ -39,18 +39,18 @@ type repeat struct {
 	nth     int // index into repeats
 }
 
-// put appends entries to a queue, and returns how many it dropped because the queue was full.
-func (o *outbox) put(lane *[]Entry, entries []Entry) (dropped int) {
+// enqueue appends entries to a queue, and returns how many it dropped because the queue was full.
+func (o *outbox) enqueue(lane *[]Entry, entries []Entry) (dropped int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n := min(len(entries), max(0, maxQueued-len(*lane)))
 	*lane = append(*lane, entries[:n]...)
-	wait.Signal(o.poked)
+	wait.Signal(o.wake)
 	return len(entries) - n
 }
 
-// next returns what to send now, and how long to wait before the next call; 0: until poked.
-func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
+// takeBatch returns what to send now, and how long to wait before the next call; 0: until poked.
+func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
@@ -65,15 +65,15 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 
 	own = cut(&o.own)
 	if len(own) > 0 {
-		o.repeatLocked(o.urgent(own), 0, now)
+		o.scheduleRepeatLocked(o.worthRepeating(own), 0, now)
 	}
 
-	for room > 0 && len(o.again) > 0 && !o.again[0].due.After(now) {
-		r := o.again[0]
-		o.again = slices.Delete(o.again, 0, 1)
+	for room > 0 && len(o.repeatQueue) > 0 && !o.repeatQueue[0].due.After(now) {
+		r := o.repeatQueue[0]
+		o.repeatQueue = slices.Delete(o.repeatQueue, 0, 1)
 		own = append(own, r.entries...)
 		room -= len(r.entries)
-		o.repeatLocked(r.entries, r.nth+1, now)
+		o.scheduleRepeatLocked(r.entries, r.nth+1, now)
 	}
 
 	room = max(0, room)
@@ -82,32 +82,32 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 	switch {
 	case len(o.own)+len(o.relay) > 0:
 		wait = flushPause
-	case len(o.again) > 0:
-		wait = max(time.Millisecond, o.again[0].due.Sub(now))
+	case len(o.repeatQueue) > 0:
+		wait = max(time.Millisecond, o.repeatQueue[0].due.Sub(now))
 	}
 	return own, relay, wait
 }
 
-// urgent returns the entries that are worth repeating. In a large mesh these are only names: the others
+// worthRepeating returns the entries that are worth repeating. In a large mesh these are only names: the others
 // come in bursts while hosts join, and can wait for an exchange if they are lost.
-func (o *outbox) urgent(entries []Entry) []Entry {
-	if !o.large.Load() || slices.ContainsFunc(entries, func(e Entry) bool { return e.Kind == KindName }) {
+func (o *outbox) worthRepeating(entries []Entry) []Entry {
+	if !o.largeMesh.Load() || slices.ContainsFunc(entries, func(e Entry) bool { return e.Kind == KindName }) {
 		return entries
 	}
 	return nil
 }
 
-func (o *outbox) repeatLocked(entries []Entry, nth int, now time.Time) {
-	if len(entries) == 0 || nth >= len(repeats) || len(o.again)*flushMax >= maxQueued {
+func (o *outbox) scheduleRepeatLocked(entries []Entry, nth int, now time.Time) {
+	if len(entries) == 0 || nth >= len(repeatDelays) || len(o.repeatQueue)*flushMax >= maxQueued {
 		return
 	}
-	r := repeat{entries: entries, due: now.Add(repeats[nth]), nth: nth}
-	i, _ := slices.BinarySearchFunc(o.again, r.due, func(x repeat, t time.Time) int { return x.due.Compare(t) })
-	o.again = slices.Insert(o.again, i, r)
+	r := repeat{entries: entries, due: now.Add(repeatDelays[nth]), nth: nth}
+	i, _ := slices.BinarySearchFunc(o.repeatQueue, r.due, func(x repeat, t time.Time) int { return x.due.Compare(t) })
+	o.repeatQueue = slices.Insert(o.repeatQueue, i, r)
 }
 
-// waiting is how many entries are in each queue.
-func (o *outbox) waiting() (own, relay int) {
+// queueLens is how many entries are in each queue.
+func (o *outbox) queueLens() (own, relay int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.own), len(o.relay)
@@ -116,10 +116,10 @@ func (o *outbox) waiting() (own, relay int) {
 // broadcast sends this host's own new entries to all live hosts. Some may get lost; exchanges
 // repair that.
 func (o *outbox) broadcast(entries []Entry) {
-	o.count.addN("gossip_left_to_digests", o.put(&o.own, entries))
+	o.counters.addN("gossip_left_to_digests", o.enqueue(&o.own, entries))
 }
 
 // forward forwards entries of others.
 func (o *outbox) forward(entries []Entry) {
-	o.count.addN("gossip_left_to_digests", o.put(&o.relay, entries))
+	o.counters.addN("gossip_left_to_digests", o.enqueue(&o.relay, entries))
 }

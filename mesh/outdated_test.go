@@ -68,10 +68,10 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	}
 
 	founding := Founding{Founder: m.id, Nonce: LastingNonce(1)}
-	if err := m.bootstrapper.set(founding); err != nil {
+	if err := m.bootstrapper.setFounding(founding); err != nil {
 		t.Fatal(err)
 	}
-	d := m.o.Store.(*disk)
+	d := m.opts.Store.(*disk)
 	d.fail = errors.New("no space left")
 	if m.RequireCheckpoints() == nil {
 		t.Error("a failed write is not reported")
@@ -85,7 +85,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 		t.Error("an earlier release can open the state")
 	}
 
-	again, err := New(m.o)
+	again, err := New(m.opts)
 	if err != nil {
 		t.Fatal(err)
 	}

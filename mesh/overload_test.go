@@ -81,9 +81,9 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 func TestUrgentAntiEntropyIgnoresOverload(t *testing.T) {
 	overloadtest.Saturate(t)
 	for _, urgent := range []bool{false, true} {
-		s := &shared{o: Options{Urgent: func() bool { return urgent }}}
+		s := &shared{opts: Options{Urgent: func() bool { return urgent }}}
 		x := exchanges{shared: s, members: &members{shared: s, hosts: map[peer.ID]*host{{1}: nil}}}
-		if d := x.delay(overload.AntiEntropy); (d == 0) != urgent {
+		if d := x.overloadDelay(overload.AntiEntropy); (d == 0) != urgent {
 			t.Errorf("urgent %v: the delay is %v", urgent, d)
 		}
 	}

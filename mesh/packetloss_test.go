@@ -186,7 +186,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 			w.net.CutOneWay(b.host, a.host)
 			w.within(time.Minute, "a silent tunnel", func() bool {
 				silent, _ := a.LastReceive(b.id.ID())
-				return silent > grace+time.Second
+				return silent > tunnelGrace+time.Second
 			})
 			if a.sees(b) != Alive {
 				t.Fatalf("host2 is %v, although the others vouch for it", a.sees(b))
@@ -197,7 +197,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 			gone, answered := false, false
 			for ms := range 5000 {
 				advance(time.Millisecond)
-				gone = gone || len(a.mesh.members.live(directMax)) < 3
+				gone = gone || len(a.mesh.members.randomLiveHosts(directMax)) < 3
 				silent, _ := a.LastReceive(b.id.ID())
 				// The reply must arrive before host2 can refute the rumour through gossip.
 				answered = answered || (silent < time.Second && ms < 100)

@@ -22,45 +22,45 @@ import (
 // seqLen is the size of a quick call's sequence number.
 const seqLen = 8
 
-// quick makes a quick call. It returns session.ErrDeclined if the call needs an ordinary session.
-func (c *calls) quick(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
-	rec, founding, ok := c.member(to)
+// tryQuickCall makes a quick call. It returns session.ErrDeclined if the call needs an ordinary session.
+func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
+	rec, founding, ok := c.lookUpMember(to)
 	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
 		return nil, session.ErrDeclined
 	}
 
-	conn, rtt, err := c.sessions.connect(ctx, to, c.members.inside(to))
+	conn, rtt, err := c.sessions.dialTCP(ctx, to, c.members.tunnelJoinAddr(to))
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 
 	// From here on, an eviction closes the connection.
-	conn.setHost(to)
-	if c.sessions.admitSecret(&link{rec: rec}) != nil {
+	conn.setPeer(to)
+	if c.sessions.checkMembership(&link{rec: rec}) != nil {
 		return nil, session.ErrDeclined
 	}
 
-	server := session.Known{Key: rec.Join, Context: quickContext(c.nonce, rec.BootNonce, founding)}
-	request := append(binary.BigEndian.AppendUint64(nil, c.sent.Add(1)), call...)
+	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, founding)}
+	request := append(binary.BigEndian.AppendUint64(nil, c.lastSeq.Add(1)), call...)
 	began := time.Now()
-	s, err := c.sessions.dialer(rtt).Request(ctx, conn, server, request)
+	s, err := c.sessions.handshakeDialer(rtt).Request(ctx, conn, server, request)
 	if err != nil {
 		return nil, err
 	}
-	c.members.noteRTT(to, min(rtt, time.Since(began)))
+	c.members.recordRTT(to, min(rtt, time.Since(began)))
 
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	return readReply(ctx, s)
 }
 
-// member returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh, and
+// lookUpMember returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh, and
 // this host knows which mesh that is.
-func (c *calls) member(id peer.ID) (rec Record, founding []byte, ok bool) {
+func (c *calls) lookUpMember(id peer.ID) (rec Record, founding []byte, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h := c.members.hosts[id]
-	if h == nil || !c.members.belongsLocked(h.rec) || c.members.founding.IsZero() {
+	if h == nil || !c.members.isMemberLocked(h.rec) || c.members.founding.IsZero() {
 		return Record{}, nil, false
 	}
 	founding, err := c.members.founding.MarshalBinary()
@@ -77,34 +77,34 @@ func quickContext(client, server uint64, founding []byte) []byte {
 // quickCall is the server's state of a connection that may bring a quick call.
 type quickCall struct {
 	calls *calls
-	conn  *conn
+	conn  *trackedConn
 	from  netip.Addr
 
-	rec      Record // of the caller
-	admitted bool
-	call     []byte
+	callerRecord Record // of the caller
+	admitted     bool
+	call         []byte
 }
 
-// caller returns the member from whose tunnel the connection comes.
-func (q *quickCall) caller() (session.Known, bool) {
+// knownCaller returns the member from whose tunnel the connection comes.
+func (q *quickCall) knownCaller() (session.Known, bool) {
 	id := idOfControlAddr(q.from)
 	if q.from != q.calls.controlAddr(id) {
 		return session.Known{}, false
 	}
 
-	rec, founding, ok := q.calls.member(id)
-	q.rec = rec
+	rec, founding, ok := q.calls.lookUpMember(id)
+	q.callerRecord = rec
 	return session.Known{
 		Key:     rec.Join,
-		Context: quickContext(rec.BootNonce, q.calls.nonce, founding),
-		Admit:   func(request []byte) bool { return q.admit(request) && !q.abandoned() },
+		Context: quickContext(rec.BootNonce, q.calls.bootNonce, founding),
+		Admit:   func(request []byte) bool { return q.admit(request) && !q.isAbandoned() },
 	}, ok
 }
 
-// abandoned reports whether the caller has already closed the connection. The kernel queues requests while this
+// isAbandoned reports whether the caller has already closed the connection. The kernel queues requests while this
 // process is stopped or overloaded, and their callers may have turned to another host long ago. A caller sends nothing
 // after its request, so the read can only time out or find the end. The handshake resets the deadline.
-func (q *quickCall) abandoned() bool {
+func (q *quickCall) isAbandoned() bool {
 	// With a deadline in the past, Read would not look at the connection.
 	_ = q.conn.SetReadDeadline(time.Now().Add(time.Millisecond))
 	_, err := q.conn.Read(make([]byte, 1))
@@ -117,18 +117,18 @@ func (q *quickCall) admit(request []byte) bool {
 		return false
 	}
 
-	id := q.rec.ID()
+	id := q.callerRecord.ID()
 	// From here on, an eviction closes the connection.
-	q.conn.setHost(id)
+	q.conn.setPeer(id)
 
 	q.calls.mu.Lock()
 	defer q.calls.mu.Unlock()
 	h := q.calls.members.hosts[id]
-	if h == nil || h.rec.BootNonce != q.rec.BootNonce || !q.calls.members.belongsLocked(h.rec) {
+	if h == nil || h.rec.BootNonce != q.callerRecord.BootNonce || !q.calls.members.isMemberLocked(h.rec) {
 		return false
 	}
 
-	q.admitted = h.quickCalls.accept(q.rec.BootNonce, binary.BigEndian.Uint64(request))
+	q.admitted = h.quickCalls.accept(q.callerRecord.BootNonce, binary.BigEndian.Uint64(request))
 	q.call = request[seqLen:]
 	return q.admitted
 }
@@ -136,18 +136,18 @@ func (q *quickCall) admit(request []byte) bool {
 // serve answers the admitted call.
 func (q *quickCall) serve(ctx context.Context, s *session.Session) {
 	l := &link{
-		s:       s,
-		conn:    q.conn,
-		id:      q.rec.ID(),
-		rec:     q.rec,
-		purpose: purposeCall,
-		inside:  true,
-		rtt:     q.calls.members.latestRTT(q.rec.ID()),
-		stop:    context.AfterFunc(ctx, func() { _ = s.Close() }),
+		sess:      s,
+		conn:      q.conn,
+		id:        q.callerRecord.ID(),
+		rec:       q.callerRecord,
+		purpose:   purposeCall,
+		viaTunnel: true,
+		rtt:       q.calls.members.latestRTT(q.callerRecord.ID()),
+		unbind:    context.AfterFunc(ctx, func() { _ = s.Close() }),
 	}
 	defer l.close()
 
-	if err := q.calls.answer(ctx, l, q.call); err != nil && ctx.Err() == nil {
+	if err := q.calls.runHandler(ctx, l, q.call); err != nil && ctx.Err() == nil {
 		q.calls.log.Debug("session ended", "purpose", l.purpose.String(), "peer", l.id, "err", err)
 	}
 }

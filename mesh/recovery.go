@@ -9,9 +9,9 @@ import (
 	"weft/peer"
 )
 
-// recoverLocked stores an entry of this host's own log that another host has sent, and reports
+// recoverOwnEntryLocked stores an entry of this host's own log that another host has sent, and reports
 // whether it is new.
-func (l *logs) recoverLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (news bool) {
+func (l *logs) recoverOwnEntryLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (news bool) {
 	was := l.own.Overtaken()
 	news = l.own.Receive(p, from, req)
 	if !was && l.own.Overtaken() {
@@ -22,18 +22,18 @@ func (l *logs) recoverLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (
 	return news
 }
 
-// checkOwnLocked asks for a new epoch if this host's log lacks something.
-func (l *logs) checkOwnLocked() {
+// requestEpochIfNeededLocked asks for a new epoch if this host's log lacks something.
+func (l *logs) requestEpochIfNeededLocked() {
 	if l.own.NeedsEpoch(time.Now()) {
-		wait.Signal(l.rotate)
+		wait.Signal(l.epochRequests)
 	}
 }
 
-// checkOwn re-evaluates the recovery state of this host's oplog, after a sync or when PartialPatience has elapsed.
-func (l *logs) checkOwn() {
+// recheckOwnLog re-evaluates the recovery state of this host's oplog, after a sync or when PartialPatience has elapsed.
+func (l *logs) recheckOwnLog() {
 	l.mu.Lock()
-	l.checkOwnLocked()
-	l.unlock(true)
+	l.requestEpochIfNeededLocked()
+	l.unlockAndNotify(true)
 }
 
 // endExchange is called at the end of each exchange, also after an error.
@@ -42,23 +42,23 @@ func (l *logs) endExchange(req *oplog.Request) {
 	some := l.own.EndExchange(req)
 	l.mu.Unlock()
 	if some {
-		l.checkOwn()
+		l.recheckOwnLog()
 	}
 }
 
-// confirmOwn notes that another host has sent all that it has; see Recovery.Confirm.
-func (l *logs) confirmOwn(from peer.ID, theirs []oplog.Mark) {
+// confirmOwnLog notes that another host has sent all that it has; see Recovery.Confirm.
+func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Mark) {
 	now := time.Now()
 	l.mu.Lock()
 	was := l.own.State(now)
 	needed := l.own.NeedsEpoch(now)
 	if l.own.Confirm(from, theirs, now) {
-		time.AfterFunc(oplog.PartialPatience, l.checkOwn)
+		time.AfterFunc(oplog.PartialPatience, l.recheckOwnLog)
 	}
 	if !needed {
-		l.checkOwnLocked()
+		l.requestEpochIfNeededLocked()
 	}
-	l.unlock(l.own.State(now) != was)
+	l.unlockAndNotify(l.own.State(now) != was)
 }
 
 // ReconfirmOwnLog clears State.OwnLogConfirmed until a peer has again sent everything it holds of this host's
@@ -66,7 +66,7 @@ func (l *logs) confirmOwn(from peer.ID, theirs []oplog.Mark) {
 func (m *Mesh) ReconfirmOwnLog() {
 	m.mu.Lock()
 	m.logs.own.Reconfirm(time.Now())
-	m.publishLocked()
+	m.invalidateStateLocked()
 	m.mu.Unlock()
 }
 

@@ -36,7 +36,7 @@ func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
 // markOf returns the digest of a peer that holds these entries of the host's oplog.
 func markOf(t *testing.T, m *Mesh, es []Entry) []oplog.Mark {
 	t.Helper()
-	return replicaOf(t, m.o.Secret, es...).Digest()
+	return replicaOf(t, m.opts.Secret, es...).Digest()
 }
 
 // A host receives its own oplog in several messages. If it opens an epoch after the first message, its oplog is
@@ -50,7 +50,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			for i := range 400 {
 				grants = append(grants, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
 			}
-			old := logAuthor{m.o.Identity, s}.write(t, 5, 2, grants...)
+			old := logAuthor{m.opts.Identity, s}.write(t, 5, 2, grants...)
 			from := newIdentity(t).ID()
 
 			told(t, m, from, old[:100])
@@ -59,12 +59,12 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			}
 
 			if when == "while it is written" {
-				m.o.Store = hooked{m.o.Store, func() { told(t, m, from, old[100:]) }}
+				m.opts.Store = hooked{m.opts.Store, func() { told(t, m, from, old[100:]) }}
 			}
 			if err := m.writer.openEpoch(); err != nil {
 				t.Fatal(err)
 			}
-			m.logs.confirmOwn(from, markOf(t, m, old))
+			m.logs.confirmOwnLog(from, markOf(t, m, old))
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed by a peer that has sent only part of the oplog")
 			}
@@ -73,7 +73,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 				told(t, m, from, old[100:])
 			}
 			// The sync has finished.
-			m.logs.confirmOwn(from, markOf(t, m, old))
+			m.logs.confirmOwnLog(from, markOf(t, m, old))
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed before the recovered entries are in the oplog")
 			}
@@ -145,12 +145,12 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 // The author merges all earlier epochs that it receives.
 func TestAllFormerEpochsRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	from := newIdentity(t).ID()
 	one, two := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
 
 	told(t, m, from, slices.Concat(one, two))
-	m.logs.confirmOwn(from, markOf(t, m, slices.Concat(one, two)))
+	m.logs.confirmOwnLog(from, markOf(t, m, slices.Concat(one, two)))
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed before the recovered entries are in the oplog")
 	}
@@ -175,21 +175,21 @@ func TestAllFormerEpochsRecovered(t *testing.T) {
 // A peer that has only part of an epoch cannot confirm this host's oplog, even if both have the same root hash.
 func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	old := s.past(t, 5<<32, []string{"a", "b", "c"}, nil)
 	from := newIdentity(t).ID()
 
-	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
+	m.logs.confirmOwnLog(from, markOf(t, m, old[:2]))
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with a partial epoch")
 	}
-	m.logs.confirmOwn(from, nil)
+	m.logs.confirmOwnLog(from, nil)
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by that peer because the root hashes match")
 	}
 
 	told(t, m, newIdentity(t).ID(), old)
-	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
+	m.logs.confirmOwnLog(from, markOf(t, m, old[:2]))
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -202,7 +202,7 @@ func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 // that epoch with a later one.
 func TestPartialEpochRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	from, other := newIdentity(t).ID(), newIdentity(t).ID()
 	heard := func(want bool, when string) {
 		t.Helper()
@@ -211,18 +211,18 @@ func TestPartialEpochRecovered(t *testing.T) {
 		}
 	}
 
-	m.logs.confirmOwn(other, nil)
+	m.logs.confirmOwnLog(other, nil)
 	heard(true, "after a peer's sync")
 
 	old := s.past(t, 5, []string{"a", "b", "c"}, nil)
 	told(t, m, from, old[:2])
 	heard(false, "after a partial epoch")
-	m.logs.confirmOwn(other, nil)
+	m.logs.confirmOwnLog(other, nil)
 	heard(false, "after a sync by a peer without that epoch")
 
-	m.logs.confirmOwn(from, nil)
+	m.logs.confirmOwnLog(from, nil)
 	select {
-	case <-m.logs.rotate:
+	case <-m.logs.epochRequests:
 	default:
 		t.Error("the received entries are not recovered")
 	}
@@ -231,7 +231,7 @@ func TestPartialEpochRecovered(t *testing.T) {
 		t.Fatal(err)
 	}
 	heard(false, "the part is in the log")
-	m.logs.confirmOwn(from, nil)
+	m.logs.confirmOwnLog(from, nil)
 	heard(true, "once the sender has the same oplog")
 	if gs := grantsIn(m); !slices.Equal(gs, []string{"a"}) {
 		t.Errorf("the log has the grants %q", gs)
@@ -242,18 +242,18 @@ func TestPartialEpochRecovered(t *testing.T) {
 // them when the sync finishes.
 func TestNoNewEpochDuringSync(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	from := newIdentity(t).ID()
 	asksFor := func() bool {
 		select {
-		case <-m.logs.rotate:
+		case <-m.logs.epochRequests:
 			return true
 		default:
 			return false
 		}
 	}
 
-	m.logs.confirmOwn(from, nil)
+	m.logs.confirmOwnLog(from, nil)
 	exchange := oplog.NewRequest(nil, nil)
 	for _, p := range s.past(t, 5, nil, []string{"a", "b"}) {
 		if _, err := m.logs.merge([]Entry{p}, from, exchange); err != nil {
@@ -295,7 +295,7 @@ func TestConflictingOwnEntriesAreAllRecovered(t *testing.T) {
 // Recovered entries count in Stats as long as they are kept.
 func TestRecoveryIsCounted(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	if n := m.Stats().PastBytes; n != 0 {
 		t.Errorf("%d bytes before any recovery", n)
 	}
@@ -325,12 +325,12 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 
 	other := slices.Clone(before)
 	other[0].Sum[0]++
-	m.logs.confirmOwn(peer.ID{1}, other)
+	m.logs.confirmOwnLog(peer.ID{1}, other)
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with different entries at the same sequence numbers")
 	}
 
-	m.logs.confirmOwn(peer.ID{1}, before)
+	m.logs.confirmOwnLog(peer.ID{1}, before)
 	if !m.State().OwnLogConfirmed {
 		t.Error("not confirmed by a peer that has no further entries")
 	}
@@ -340,7 +340,7 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
-	s := logAuthor{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	told(t, m, peer.ID{1}, s.write(t, 5, 2, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: KindGrant, Payload: []byte("a grant")}))
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)

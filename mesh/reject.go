@@ -32,11 +32,11 @@ var errFlood = errors.New("member exceeded its datagram rate limit")
 const (
 	maxRejectionKeys     = 1024 // pairs of member and reason; the least recently used is dropped
 	rejectionLogInterval = time.Minute
-	penalty              = 20 // tokens that rejectSent charges to the sender's rate limit; a datagram costs 1
+	rejectionPenalty     = 20 // tokens that rejectAndPenalize charges to the sender's rate limit; a datagram costs 1
 
-	// All members share one rate limit for logged rejections: a burst of lineBurst, then one per lineEvery.
-	lineBurst = 20
-	lineEvery = 6 * time.Second
+	// All members share one rate limit for logged rejections: a burst of logLineBurst, then one per logLineInterval.
+	logLineBurst    = 20
+	logLineInterval = 6 * time.Second
 )
 
 // Rejection counts the data rejected from one member for one reason.
@@ -48,17 +48,17 @@ type Rejection struct {
 
 // rejections counts rejections and rate-limits the log messages about them.
 type rejections struct {
-	lines *rateLimit // limits log messages, across all members
+	logRate *rateLimit // limits log messages, across all members
 
 	mu       sync.Mutex // guards the fields below
-	all      map[rejectionKey]*rejectionCount
+	byKey    map[rejectionKey]*rejectionCount
 	unlogged uint64 // rejections since the last line
 }
 
 func newRejections() *rejections {
 	return &rejections{
-		lines: newRateLimit(lineBurst, 1/lineEvery.Seconds()),
-		all:   make(map[rejectionKey]*rejectionCount),
+		logRate: newRateLimit(logLineBurst, 1/logLineInterval.Seconds()),
+		byKey:   make(map[rejectionKey]*rejectionCount),
 	}
 }
 
@@ -68,9 +68,9 @@ type rejectionKey struct {
 }
 
 type rejectionCount struct {
-	count  uint64
-	last   time.Time
-	logged time.Time
+	count    uint64
+	lastAt   time.Time
+	loggedAt time.Time
 }
 
 // add counts a rejection, and reports whether to log it. unlogged is the number of messages suppressed since the last
@@ -79,34 +79,34 @@ func (r *rejections) add(key rejectionKey, now time.Time) (count, unlogged uint6
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	tally := r.all[key]
+	tally := r.byKey[key]
 	if tally == nil {
 		// Drop the least recently used key.
-		if len(r.all) >= maxRejectionKeys {
-			byAge := func(a, b rejectionKey) int { return r.all[a].last.Compare(r.all[b].last) }
-			delete(r.all, slices.MinFunc(slices.Collect(maps.Keys(r.all)), byAge))
+		if len(r.byKey) >= maxRejectionKeys {
+			byAge := func(a, b rejectionKey) int { return r.byKey[a].lastAt.Compare(r.byKey[b].lastAt) }
+			delete(r.byKey, slices.MinFunc(slices.Collect(maps.Keys(r.byKey)), byAge))
 		}
 		tally = &rejectionCount{}
-		r.all[key] = tally
+		r.byKey[key] = tally
 	}
 
 	tally.count++
-	tally.last = now
-	if now.Sub(tally.logged) < rejectionLogInterval || !r.lines.allow(netip.IPv6Unspecified(), now) {
+	tally.lastAt = now
+	if now.Sub(tally.loggedAt) < rejectionLogInterval || !r.logRate.allow(netip.IPv6Unspecified(), now) {
 		r.unlogged++
 		return tally.count, 0, false
 	}
-	tally.logged, unlogged, r.unlogged = now, r.unlogged, 0
+	tally.loggedAt, unlogged, r.unlogged = now, r.unlogged, 0
 	return tally.count, unlogged, true
 }
 
 // Rejections returns the rejections since New, sorted by member and reason. At most 1,024 are kept.
 func (m *Mesh) Rejections() []Rejection {
-	m.rejected.mu.Lock()
-	defer m.rejected.mu.Unlock()
+	m.rejections.mu.Lock()
+	defer m.rejections.mu.Unlock()
 
-	out := make([]Rejection, 0, len(m.rejected.all))
-	for key, tally := range m.rejected.all {
+	out := make([]Rejection, 0, len(m.rejections.byKey))
+	for key, tally := range m.rejections.byKey {
 		out = append(out, Rejection{Peer: key.peer, Reason: key.reason, Count: tally.count})
 	}
 	slices.SortFunc(out, func(a, b Rejection) int {
@@ -118,7 +118,7 @@ func (m *Mesh) Rejections() []Rejection {
 // reject counts something that a member sent or wrote, and logs it at most once a minute per member
 // and reason. The caller may hold any lock but that of the rejections.
 func (s *shared) reject(who peer.ID, reason string, err error) {
-	if n, unlogged, log := s.rejected.add(rejectionKey{who, reason}, time.Now()); log {
+	if n, unlogged, log := s.rejections.add(rejectionKey{who, reason}, time.Now()); log {
 		s.log.Warn("rejected",
 			"peer", who, "reason", reason, "count", n, "unlogged", unlogged, "err", err)
 	}
@@ -127,11 +127,11 @@ func (s *shared) reject(who peer.ID, reason string, err error) {
 // RejectKey is called by the router when a host's record names another host's WireGuard key.
 func (m *Mesh) RejectKey(who peer.ID, err error) { m.reject(who, reasonKey, err) }
 
-// rejectSent is reject for a sender authenticated by its session or address, and also charges the sender's
+// rejectAndPenalize is reject for a sender authenticated by its session or address, and also charges the sender's
 // rate limit. An entry's author must not be charged this way, since others can replay its entries.
-func (s *shared) rejectSent(from peer.ID, reason string, err error) {
+func (s *shared) rejectAndPenalize(from peer.ID, reason string, err error) {
 	s.reject(from, reason, err)
-	s.memberRate.charge(s.controlAddr(from), penalty, time.Now())
+	s.memberRate.charge(s.controlAddr(from), rejectionPenalty, time.Now())
 }
 
 // rejectEntry attributes a rejected entry: to its author if it is validly signed, and to its sender (zero:
@@ -140,7 +140,7 @@ func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
 	switch {
 	case errors.Is(err, oplog.ErrUnknownAuthor):
 		// This is normal: gossip can deliver an entry before its epoch header.
-		s.count.add("entry_before_its_begin")
+		s.counters.add("entry_before_its_begin")
 	case errors.Is(err, oplog.ErrQuota):
 		s.reject(entry.Author, reasonQuota, err)
 	case errors.Is(err, oplog.ErrFork):
@@ -150,7 +150,7 @@ func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
 	case errors.Is(err, oplog.ErrFull), errors.Is(err, oplog.ErrTooManyHosts):
 		s.reject(from, reasonFull, err)
 	default:
-		s.rejectSent(from, reasonInvalid, err)
+		s.rejectAndPenalize(from, reasonInvalid, err)
 	}
 
 	if from == entry.Author {

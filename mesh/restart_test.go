@@ -69,7 +69,7 @@ func TestCloneRefused(t *testing.T) {
 						t.Errorf("a healthy host is reported as a clone: %s", text)
 					}
 				}
-				if h, _ := a.mesh.State().Host(b.id.ID()); h.Liveness != Alive || h.Record.BootNonce != b.mesh.nonce || len(b.names(a)) != 1 {
+				if h, _ := a.mesh.State().Host(b.id.ID()); h.Liveness != Alive || h.Record.BootNonce != b.mesh.bootNonce || len(b.names(a)) != 1 {
 					t.Errorf("the original is affected: %v\n%s", h, w.dump())
 				}
 			})
@@ -159,7 +159,7 @@ func TestAllHostsStopSimultaneously(t *testing.T) {
 		// A departed host does not return, so it is not dialled.
 		for _, b := range bs {
 			b.mesh.mu.Lock()
-			if h := b.mesh.members.hosts[gone.id.ID()]; h != nil && b.mesh.dialler.wantedLocked(gone.id.ID(), h) {
+			if h := b.mesh.members.hosts[gone.id.ID()]; h != nil && b.mesh.dialler.shouldDialLocked(gone.id.ID(), h) {
 				t.Errorf("%s dials a departed host", b.name)
 			}
 			b.mesh.mu.Unlock()
@@ -204,7 +204,7 @@ func TestCrashAndStop(t *testing.T) {
 		b.crash()
 		took := w.within(16*time.Second, "failed", func() bool { return a.sees(b) == Failed && c.sees(b) == Failed })
 		t.Logf("crash known after %v", took)
-		if took < grace {
+		if took < tunnelGrace {
 			t.Errorf("failed after %v, within the grace period", took)
 		}
 
@@ -435,7 +435,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 			if forked {
 				w.cut(bs[:1], bs[1:])
 			}
-			a.mesh.gossip.receive(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
+			a.mesh.gossip.enqueueDatagram(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
 			if forked {
 				if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte(mended)}); err != nil {
 					t.Fatal(err)
@@ -478,7 +478,7 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 	}
 	var lost []Entry
 	for i := range uint64(2) {
-		e, err := oplog.SignEntry(m.o.Identity, m.mesh, Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
+		e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
 		if err != nil {
 			t.Fatal(err)
 		}

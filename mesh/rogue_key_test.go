@@ -52,8 +52,8 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 			if err := (&delegate{b.mesh.shared, b.mesh.members, b.mesh.writer}).NotifyAlive(n); err == nil {
 				t.Errorf("gossip accepts record %d", i)
 			}
-			r.mesh.writer.raw = lie
-			if l, err := r.mesh.sessions.open(t.Context(), purposeJoin, b.id.ID(), netip.AddrPortFrom(b.addr, DefaultPort)); err == nil {
+			r.mesh.writer.rawRecord = lie
+			if l, err := r.mesh.sessions.openLink(t.Context(), purposeJoin, b.id.ID(), netip.AddrPortFrom(b.addr, DefaultPort)); err == nil {
 				l.close()
 				t.Errorf("a session accepts record %d", i)
 			}

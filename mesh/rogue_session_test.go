@@ -17,7 +17,7 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 		r := newRogue(t, w, a)
 		w.within(20*time.Second, "three hosts", func() bool { return oneMesh(append(bs, r.box)...) })
 		try := func(p purpose, at netip.Addr) RefusalCode {
-			l, err := r.mesh.sessions.open(t.Context(), p, a.id.ID(), netip.AddrPortFrom(at, DefaultPort))
+			l, err := r.mesh.sessions.openLink(t.Context(), p, a.id.ID(), netip.AddrPortFrom(at, DefaultPort))
 			if err == nil {
 				l.close()
 				return Accepted
@@ -42,8 +42,8 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 			}
 		}
 
-		for range datagramBurst / penalty * 2 {
-			a.mesh.rejectSent(r.id.ID(), reasonInvalid, wire.ErrShort)
+		for range datagramBurst / rejectionPenalty * 2 {
+			a.mesh.rejectAndPenalize(r.id.ID(), reasonInvalid, wire.ErrShort)
 		}
 		for _, at := range []netip.Addr{a.control(), a.addr} {
 			if got := try(purposeJoin, at); got != RefusedBusy {
@@ -84,7 +84,7 @@ func TestRogueCannotUseFakeIdentitiesInTunnel(t *testing.T) {
 			if err := m.writer.openEpoch(); err != nil {
 				t.Fatal(err)
 			}
-			if l, err := m.sessions.open(t.Context(), p, a.id.ID(), netip.AddrPortFrom(a.control(), DefaultPort)); err == nil {
+			if l, err := m.sessions.openLink(t.Context(), p, a.id.ID(), netip.AddrPortFrom(a.control(), DefaultPort)); err == nil {
 				t.Errorf("a %v in another's tunnel is served", p)
 				l.close()
 			}

@@ -320,7 +320,7 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()
-	l, err := r.mesh.sessions.open(ctx, purposeSync, to.id.ID(), netip.AddrPortFrom(to.control(), DefaultPort))
+	l, err := r.mesh.sessions.openLink(ctx, purposeSync, to.id.ID(), netip.AddrPortFrom(to.control(), DefaultPort))
 	if err != nil {
 		return err
 	}

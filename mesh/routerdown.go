@@ -27,26 +27,26 @@ type absence struct {
 	down  bool // it has lasted too long
 }
 
-// absentRouter reports whether a host with that liveness answers only through its tunnel.
-func (s evidence) absentRouter(live Liveness) bool {
-	heardRecently := live == Unseen && s.received && s.silent < unseenSilence
-	return s.nodes == 0 && (live == Alive || heardRecently)
+// isRouterAbsent reports whether a host with that liveness answers only through its tunnel.
+func (s evidence) isRouterAbsent(live Liveness) bool {
+	heardRecently := live == Unseen && s.tunnelHeard && s.tunnelSilence < unseenSilence
+	return s.liveInstances == 0 && (live == Alive || heardRecently)
 }
 
 // needsPing reports whether to ping an unseen host, uptime after this router's start. If only its router is down,
 // its tunnel may be idle, and nothing but replies then tells it from a failed host. Redials are too rare for that.
 func (s evidence) needsPing(uptime time.Duration) bool {
 	silent := uptime
-	if s.received {
+	if s.tunnelHeard {
 		// No router pinged the host before this router started.
-		silent = min(silent, s.silent)
+		silent = min(silent, s.tunnelSilence)
 	}
 	return s.liveness() == Unseen && uptime >= unseenPingAfter && silent >= livenessTick && silent < unseenSilence
 }
 
-// next returns the absences of the given hosts now, and whether any host's verdict has changed. absent has
+// updated returns the absences of the given hosts now, and whether any host's verdict has changed. absent has
 // how long each may be absent.
-func (a absences) next(absent map[peer.ID]time.Duration, now time.Time) (next absences, changed bool) {
+func (a absences) updated(absent map[peer.ID]time.Duration, now time.Time) (next absences, changed bool) {
 	next = absences{}
 	for id, limit := range absent {
 		x, known := a[id]

@@ -110,7 +110,7 @@ func TestDistantRouterHasTimeToRejoin(t *testing.T) {
 		w.within(time.Minute, "lost by gossip", func() bool {
 			a.mesh.mu.Lock()
 			defer a.mesh.mu.Unlock()
-			return len(a.mesh.members.nodes) == 0
+			return len(a.mesh.members.gossipNodes) == 0
 		})
 		advance(35 * time.Second)
 		if down() {

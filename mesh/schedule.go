@@ -27,53 +27,53 @@ const (
 type schedule struct {
 	self peer.ID
 
-	mu      sync.Mutex        // guards the fields below, and those of pools and turns
-	own     map[peer.ID]*turn // started by this host
-	serving map[peer.ID]*turn // started by others
-	waiting int
-	ended   chan struct{} // closed and replaced when a slot is released
+	mu            sync.Mutex        // guards the fields below, and those of pools and turns
+	startedHere   map[peer.ID]*turn // started by this host
+	startedByPeer map[peer.ID]*turn // started by others
+	waiting       int
+	slotFreed     chan struct{} // closed and replaced when a slot is released
 
-	joins, syncs, inside, outside pool
+	joinSlots, syncSlots, tunnelSlots, underlaySlots slotPool
 }
 
-// pool limits the number of concurrent syncs of one kind.
-type pool struct{ max, inUse int }
+// slotPool limits the number of concurrent syncs of one kind.
+type slotPool struct{ max, inUse int }
 
 // turn is one exchange with a host, running or waiting.
 type turn struct {
-	schedule *schedule
-	link     *link
-	mine     bool // started by this host
-	answered bool // the other side has sent its root
-	pool     *pool
-	running  map[peer.ID]*turn // schedule.own or schedule.serving
+	schedule      *schedule
+	link          *link
+	isClient      bool // started by this host
+	answered      bool // the other side has sent its root
+	pool          *slotPool
+	runningByPeer map[peer.ID]*turn // schedule.startedHere or schedule.startedByPeer
 }
 
 func newSchedule(self peer.ID) *schedule {
 	return &schedule{
-		self:    self,
-		own:     make(map[peer.ID]*turn),
-		serving: make(map[peer.ID]*turn),
-		ended:   make(chan struct{}),
-		joins: pool{
+		self:          self,
+		startedHere:   make(map[peer.ID]*turn),
+		startedByPeer: make(map[peer.ID]*turn),
+		slotFreed:     make(chan struct{}),
+		joinSlots: slotPool{
 			max: maxJoins,
 		},
-		syncs:   pool{max: math.MaxInt},
-		inside:  pool{max: maxServed},
-		outside: pool{max: maxServed},
+		syncSlots:     slotPool{max: math.MaxInt},
+		tunnelSlots:   slotPool{max: maxServed},
+		underlaySlots: slotPool{max: maxServed},
 	}
 }
 
-// turn makes the turn of an exchange. mine means that this host started it.
-func (s *schedule) turn(l *link, mine bool) *turn {
-	t := &turn{schedule: s, link: l, mine: mine, pool: &s.outside, running: s.serving}
+// newTurn makes the turn of an exchange. mine means that this host started it.
+func (s *schedule) newTurn(l *link, mine bool) *turn {
+	t := &turn{schedule: s, link: l, isClient: mine, pool: &s.underlaySlots, runningByPeer: s.startedByPeer}
 	switch {
 	case mine && l.purpose == purposeJoin:
-		t.pool, t.running = &s.joins, s.own
+		t.pool, t.runningByPeer = &s.joinSlots, s.startedHere
 	case mine:
-		t.pool, t.running = &s.syncs, s.own
-	case l.inside:
-		t.pool = &s.inside
+		t.pool, t.runningByPeer = &s.syncSlots, s.startedHere
+	case l.viaTunnel:
+		t.pool = &s.tunnelSlots
 	}
 	return t
 }
@@ -82,14 +82,14 @@ func (s *schedule) turn(l *link, mine bool) *turn {
 func (s *schedule) isSyncing(id peer.ID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.own[id] != nil || s.serving[id] != nil
+	return s.startedHere[id] != nil || s.startedByPeer[id] != nil
 }
 
-// count is how many exchanges run, and how many wait.
-func (s *schedule) count() (now, waiting int) {
+// countTurns is how many exchanges run, and how many wait.
+func (s *schedule) countTurns() (now, waiting int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.own) + len(s.serving), s.waiting
+	return len(s.startedHere) + len(s.startedByPeer), s.waiting
 }
 
 // begin waits for a slot and reports whether it got one. If so, the caller must call end.
@@ -98,7 +98,7 @@ func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
 	sched.mu.Lock()
 	defer sched.mu.Unlock()
 
-	if t.endStaleLocked() {
+	if t.abortStaleLocked() {
 		// Leave the aborted syncs time to end.
 		wait = max(wait, staleAfter)
 	}
@@ -110,53 +110,53 @@ func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
 
 	sched.waiting++
 	defer func() { sched.waiting-- }()
-	for !t.mayLocked() {
-		ended := sched.ended
+	for !t.mayBeginLocked() {
+		ended := sched.slotFreed
 		sched.mu.Unlock()
 		select {
 		case <-ended:
 		case <-ctx.Done():
 		}
 		sched.mu.Lock()
-		if ctx.Err() != nil && !t.mayLocked() {
+		if ctx.Err() != nil && !t.mayBeginLocked() {
 			return false
 		}
 	}
 
 	t.pool.inUse++
-	t.running[t.link.id] = t
-	t.link.noteProgress(nil)
+	t.runningByPeer[t.link.id] = t
+	t.link.recordProgress(nil)
 	return true
 }
 
-// endStaleLocked aborts syncs that the peer has abandoned, as shown by its starting a new one: those it
+// abortStaleLocked aborts syncs that the peer has abandoned, as shown by its starting a new one: those it
 // started earlier, and those this host started that are stalled or involve its previous instance. It reports
 // whether there were any.
-func (t *turn) endStaleLocked() (some bool) {
-	if t.mine {
+func (t *turn) abortStaleLocked() (some bool) {
+	if t.isClient {
 		return false
 	}
-	for _, o := range []*turn{t.schedule.serving[t.link.id], t.schedule.own[t.link.id]} {
-		if o != nil && (!o.mine || o.link.rec.BootNonce != t.link.rec.BootNonce || o.link.stalled()) {
-			_ = o.link.s.Close()
+	for _, o := range []*turn{t.schedule.startedByPeer[t.link.id], t.schedule.startedHere[t.link.id]} {
+		if o != nil && (!o.isClient || o.link.rec.BootNonce != t.link.rec.BootNonce || o.link.isStalled()) {
+			_ = o.link.sess.Close()
 			some = true
 		}
 	}
 	return some
 }
 
-// mayLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
+// mayBeginLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
 // sync simultaneously, the one started by the host with the lower ID proceeds.
-func (t *turn) mayLocked() bool {
+func (t *turn) mayBeginLocked() bool {
 	sched := t.schedule
-	if sched.serving[t.link.id] != nil || t.pool.inUse >= t.pool.max {
+	if sched.startedByPeer[t.link.id] != nil || t.pool.inUse >= t.pool.max {
 		return false
 	}
-	o := sched.own[t.link.id]
+	o := sched.startedHere[t.link.id]
 	if o == nil {
 		return true
 	}
-	return !t.mine && !o.answered && t.link.id.Compare(sched.self) < 0
+	return !t.isClient && !o.answered && t.link.id.Compare(sched.self) < 0
 }
 
 // end releases the slot. It does nothing for a turn that has not begun.
@@ -164,24 +164,24 @@ func (t *turn) end() {
 	sched := t.schedule
 	sched.mu.Lock()
 	defer sched.mu.Unlock()
-	if t.running[t.link.id] == t {
-		delete(t.running, t.link.id)
+	if t.runningByPeer[t.link.id] == t {
+		delete(t.runningByPeer, t.link.id)
 		t.pool.inUse--
-		close(sched.ended)
-		sched.ended = make(chan struct{})
+		close(sched.slotFreed)
+		sched.slotFreed = make(chan struct{})
 	}
 }
 
-// noteAnswered notes that the other side has sent its root.
-func (t *turn) noteAnswered() {
+// markAnswered notes that the other side has sent its root.
+func (t *turn) markAnswered() {
 	t.schedule.mu.Lock()
 	defer t.schedule.mu.Unlock()
 	t.answered = true
 }
 
-// wait returns how long the server lets a client wait for a slot. A plain sync, unlike a join, does not wait if another
+// serverWait returns how long the server lets a client wait for a slot. A plain sync, unlike a join, does not wait if another
 // sync with that client is running.
-func (t *turn) wait() time.Duration {
+func (t *turn) serverWait() time.Duration {
 	switch {
 	case t.link.purpose != purposeSync:
 		return turnWait

@@ -110,11 +110,11 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	}
 
 	for id, x := range m.members.hosts {
-		if id != h.id.ID() || !bytes.Equal(x.raw, h.raw) {
-			t.Errorf("%v is a host now, with the record %x", id, x.raw)
+		if id != h.id.ID() || !bytes.Equal(x.rawRecord, h.raw) {
+			t.Errorf("%v is a host now, with the record %x", id, x.rawRecord)
 		}
 	}
-	b := m.o.Tunnel.(*box)
+	b := m.opts.Tunnel.(*box)
 	for to := range b.peers {
 		if to != b.controlOf(h.id.ID()) {
 			t.Errorf("there is a tunnel to %v", to)
@@ -276,7 +276,7 @@ func FuzzServe(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, p uint8, proper, outside bool, b []byte) {
 		m := member.target(t)
-		m.o.Handle = func(_ context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) { return body, nil }
+		m.opts.Handle = func(_ context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) { return body, nil }
 		from := netip.AddrPortFrom(m.controlAddr(member.id.ID()), 4711)
 		if outside {
 			from = wireClientAt
@@ -284,7 +284,7 @@ func FuzzServe(f *testing.F) {
 		a, z := net.Pipe()
 		served := make(chan struct{})
 		go func() {
-			m.server.handle(t.Context(), tunnelled{z, from})
+			m.server.serveConn(t.Context(), tunnelled{z, from})
 			close(served)
 		}()
 		s, err := session.Client(t.Context(), a, member.id, member.secret)
@@ -323,7 +323,7 @@ func FuzzDial(f *testing.F) {
 		m := member.target(t)
 		at := netip.AddrPortFrom(m.controlAddr(member.id.ID()), DefaultPort)
 		a, z := net.Pipe()
-		m.o.Network = dialsTo{conn: tunnelled{z, at}}
+		m.opts.Network = dialsTo{conn: tunnelled{z, at}}
 		msgs := decodeFuzzMsgs(b)
 		if proper {
 			msgs = append([][]byte{member.hello(t, 0), Refusal{}.encode()}, msgs...)
@@ -365,7 +365,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 			return fmt.Errorf("a join with %v, which has no gossip: %w", id, err)
 		}
 	case purposeSync:
-		if err := m.exchanges.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && ready(b[1:]) == nil }) {
+		if err := m.exchanges.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && verdictError(b[1:]) == nil }) {
 			return errors.New("the sync succeeded without the peer's confirmation")
 		}
 	case purposeCall:
@@ -374,7 +374,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 			return fmt.Errorf("the call returned %q, which the peer never sent", out)
 		}
 	default:
-		nonce, err := m.sessions.probe(t.Context(), at, rec)
+		nonce, err := m.sessions.probeInstance(t.Context(), at, rec)
 		if err == nil && nonce != rec.BootNonce {
 			return fmt.Errorf("the probe returned the wrong boot nonce %x", nonce)
 		}

@@ -24,25 +24,25 @@ type sessions struct {
 	members *members
 	writer  *writer
 	disk    *diskQueue
-	conns   *conns
+	conns   *connTracker
 	// of checks whether a previous instance still runs, per source that causes them
-	challengeRate *rateLimit
-	window        dialWindow
+	cloneCheckRate *rateLimit
+	dialWindow     dialWindow
 }
 
 // link is a session after the hellos and verdicts: both sides are identified and have accepted each other.
 type link struct {
-	s            *session.Session
-	conn         *conn // below s
-	id           peer.ID
-	rec          Record
-	raw          []byte // rec as signed
-	purpose      purpose
-	inside       bool                      // through the tunnel
-	rtt          time.Duration             // as measured by the handshake
-	sent         int                       // bytes written since the last read, which may still be in flight
-	lastProgress atomic.Pointer[time.Time] // when a message was last sent or received; nil: never
-	stop         func() bool
+	sess          *session.Session
+	conn          *trackedConn // below s
+	id            peer.ID
+	rec           Record
+	rawRecord     []byte // rec as signed
+	purpose       purpose
+	viaTunnel     bool                      // through the tunnel
+	rtt           time.Duration             // as measured by the handshake
+	bytesInFlight int                       // bytes written since the last read, which may still be in flight
+	lastProgress  atomic.Pointer[time.Time] // when a message was last sent or received; nil: never
+	unbind        func() bool
 }
 
 const (
@@ -50,8 +50,8 @@ const (
 	linkTimeout = 10 * time.Second
 	// minSpeed is the minimum throughput of a sync, in bytes per second.
 	minSpeed = 4 << 10
-	// dialTimeout is below redialEvery, so that a host that drops packets is redialled as often as one that refuses.
-	dialTimeout = redialEvery - redialTick
+	// dialTimeout is below redialInterval, so that a host that drops packets is redialled as often as one that refuses.
+	dialTimeout = redialInterval - redialTick
 	// handshakeTimeout limits each side's handshake.
 	handshakeTimeout = 5 * time.Second
 )
@@ -59,54 +59,56 @@ const (
 // extFounder is an extension of the hello: the founder's nickname, for the text of a refusal.
 const extFounder uint8 = 1
 
-// source returns the key under which the link's remote address is rate-limited.
-func (l *link) source() netip.Addr { return sourceOf(l.s.RemoteAddr().Addr(), l.inside) }
+// rateLimitKey returns the key under which the link's remote address is rate-limited.
+func (l *link) rateLimitKey() netip.Addr {
+	return rateLimitKey(l.sess.RemoteAddr().Addr(), l.viaTunnel)
+}
 
 func (l *link) close() {
-	l.stop()
-	_ = l.s.Close()
+	l.unbind()
+	_ = l.sess.Close()
 }
 
 // bindTo makes the link close when ctx is cancelled, and detaches it from its previous context.
 func (l *link) bindTo(ctx context.Context) {
-	l.stop()
-	l.stop = context.AfterFunc(ctx, func() { _ = l.s.Close() })
+	l.unbind()
+	l.unbind = context.AfterFunc(ctx, func() { _ = l.sess.Close() })
 }
 
 func (l *link) write(t msgType, b []byte) error {
-	l.sent += len(b)
+	l.bytesInFlight += len(b)
 	l.extendDeadline(linkTimeout)
-	err := l.s.WriteMsg(append([]byte{byte(t)}, b...))
-	l.noteProgress(err)
+	err := l.sess.WriteMsg(append([]byte{byte(t)}, b...))
+	l.recordProgress(err)
 	return err
 }
 
 // read returns the next message, which must have one of the wanted types.
 func (l *link) read(limit int, want ...msgType) (t msgType, b []byte, err error) {
 	l.extendDeadline(linkTimeout)
-	t, b, err = readMsg(l.s, limit, want...)
-	l.sent = 0
-	l.noteProgress(err)
+	t, b, err = readMsg(l.sess, limit, want...)
+	l.bytesInFlight = 0
+	l.recordProgress(err)
 	return t, b, err
 }
 
-func (l *link) noteProgress(err error) {
+func (l *link) recordProgress(err error) {
 	if err == nil {
 		l.lastProgress.Store(new(time.Now()))
 	}
 }
 
-// idle is the time since the last progress.
-func (l *link) idle() time.Duration {
+// idleTime is the time since the last progress.
+func (l *link) idleTime() time.Duration {
 	return time.Since(*cmp.Or(l.lastProgress.Load(), &time.Time{}))
 }
 
-// stalled reports whether the other side may have abandoned an exchange.
-func (l *link) stalled() bool { return l.idle() >= staleAfter+2*min(l.rtt, maxRTT) }
+// isStalled reports whether the other side may have abandoned an exchange.
+func (l *link) isStalled() bool { return l.idleTime() >= staleAfter+2*min(l.rtt, maxRTT) }
 
 // extendDeadline sets the deadline to d from now, and later if the link is slow or much was sent.
 func (l *link) extendDeadline(d time.Duration) {
-	_ = l.s.SetDeadline(time.Now().Add(scale(d, l.rtt) + time.Duration(l.sent)*time.Second/minSpeed))
+	_ = l.sess.SetDeadline(time.Now().Add(scaleTimeout(d, l.rtt) + time.Duration(l.bytesInFlight)*time.Second/minSpeed))
 }
 
 func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, error) {
@@ -125,11 +127,11 @@ func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, e
 	return 0, nil, fmt.Errorf("read message: unexpected type in %d bytes", len(b))
 }
 
-// open dials the addresses, authenticates, and exchanges hellos and verdicts. It starts the next attempt when
+// openLink dials the addresses, authenticates, and exchanges hellos and verdicts. It starts the next attempt when
 // one fails or after a short delay, and returns the first link that succeeds, or else the most useful error.
 // A different host may answer at an address, since sites can share private ranges. want is the expected host,
 // or zero for any host but this one.
-func (ss *sessions) open(ctx context.Context, kind purpose, want peer.ID, addrs ...netip.AddrPort) (*link, error) {
+func (ss *sessions) openLink(ctx context.Context, kind purpose, want peer.ID, addrs ...netip.AddrPort) (*link, error) {
 	if len(addrs) == 0 {
 		return nil, errors.New("dial: no known address")
 	}
@@ -153,7 +155,7 @@ func (ss *sessions) open(ctx context.Context, kind purpose, want peer.ID, addrs 
 			if i := started; i < len(addrs) {
 				started++
 				go func() {
-					l, err := ss.openOne(tries, kind, want, addrs[i])
+					l, err := ss.openLinkAt(tries, kind, want, addrs[i])
 					results <- result{i, l, err}
 				}()
 				next.Reset(250 * time.Millisecond)
@@ -178,11 +180,11 @@ func (ss *sessions) open(ctx context.Context, kind purpose, want peer.ID, addrs 
 		}
 	}
 
-	return nil, slices.MinFunc(errs, func(a, b error) int { return cmp.Compare(severity(a), severity(b)) })
+	return nil, slices.MinFunc(errs, func(a, b error) int { return cmp.Compare(errorRank(a), errorRank(b)) })
 }
 
-func (ss *sessions) openOne(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
-	l, err := ss.dial(ctx, kind, want, addr)
+func (ss *sessions) openLinkAt(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
+	l, err := ss.dialSession(ctx, kind, want, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -199,13 +201,13 @@ func (ss *sessions) openOne(ctx context.Context, kind purpose, want peer.ID, add
 	return l, nil
 }
 
-// connect opens a TCP connection, and returns its RTT. want is the expected host, or zero.
-func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPort) (*conn, time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, scale(dialTimeout, ss.members.latestRTT(want)))
+// dialTCP opens a TCP connection, and returns its RTT. want is the expected host, or zero.
+func (ss *sessions) dialTCP(ctx context.Context, want peer.ID, addr netip.AddrPort) (*trackedConn, time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, scaleTimeout(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
 
 	began := time.Now()
-	conn, err := ss.conns.dial(ctx, ss.o.Network, addr, "")
+	conn, err := ss.conns.dial(ctx, ss.opts.Network, addr, "")
 	// A context from withTimeout reports its expiry only as the cause.
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
 		err = context.DeadlineExceeded
@@ -215,24 +217,24 @@ func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPo
 	}
 
 	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(began))
-	ss.members.noteConnect(want, rtt)
+	ss.members.recordConnectRTT(want, rtt)
 	return conn, rtt, nil
 }
 
-// dial opens an encrypted session with any host at an address that has the secret.
-func (ss *sessions) dial(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
-	conn, rtt, err := ss.connect(ctx, want, addr)
+// dialSession opens an encrypted session with any host at an address that has the secret.
+func (ss *sessions) dialSession(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
+	conn, rtt, err := ss.dialTCP(ctx, want, addr)
 	if err != nil {
 		return nil, err
 	}
 
 	var counted net.Conn = conn
 	if kind == purposeJoin {
-		counted = ss.window.count(conn)
+		counted = ss.dialWindow.trackConn(conn)
 	}
 
 	began := time.Now()
-	s, err := ss.dialer(rtt).Client(ctx, counted)
+	s, err := ss.handshakeDialer(rtt).Client(ctx, counted)
 	if err != nil {
 		return nil, err
 	}
@@ -240,12 +242,12 @@ func (ss *sessions) dial(ctx context.Context, kind purpose, want peer.ID, addr n
 	// Either measurement may include a retransmission.
 	rtt = min(rtt, time.Since(began)/2)
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
-	return &link{s: s, conn: conn, purpose: kind, rtt: rtt, stop: stop}, nil
+	return &link{sess: s, conn: conn, purpose: kind, rtt: rtt, unbind: stop}, nil
 }
 
-// dialer returns the client side of the handshakes for a path with the given RTT.
-func (ss *sessions) dialer(rtt time.Duration) session.Dialer {
-	return session.Dialer{Identity: ss.o.Identity, Secret: ss.o.Secret, Timeout: scale(handshakeTimeout, rtt)}
+// handshakeDialer returns the client side of the handshakes for a path with the given RTT.
+func (ss *sessions) handshakeDialer(rtt time.Duration) session.Dialer {
+	return session.Dialer{Identity: ss.opts.Identity, Secret: ss.opts.Secret, Timeout: scaleTimeout(handshakeTimeout, rtt)}
 }
 
 // otherHostError means that another host than the wanted one has answered.
@@ -256,9 +258,9 @@ type otherHostError struct {
 
 func (e *otherHostError) Error() string { return fmt.Sprintf("found host %v at %v", e.met, e.at) }
 
-// severity ranks errors, most useful first. The least useful is that an address is this host's own, which is
+// errorRank ranks errors, most useful first. The least useful is that an address is this host's own, which is
 // normal for a name that resolves to all hosts.
-func severity(err error) int {
+func errorRank(err error) int {
 	switch r := (*Refusal)(nil); {
 	case errors.As(err, &r) && r.Code == RefusedSelf:
 		return 2

@@ -45,7 +45,7 @@ func (s *sim) lie() {
 		if s.rng.IntN(2) == 0 {
 			how[1] = gossipDirect
 		}
-		at.mesh.gossip.receive(attacker.control(), oplog.AppendEntries(how, e))
+		at.mesh.gossip.enqueueDatagram(attacker.control(), oplog.AppendEntries(how, e))
 	}
 }
 

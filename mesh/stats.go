@@ -20,21 +20,21 @@ type Stats struct {
 
 // Stats returns the current resource usage, in time linear in the number of hosts and entries.
 func (m *Mesh) Stats() Stats {
-	own, relay := m.outbox.waiting()
+	own, relay := m.outbox.queueLens()
 	stats := Stats{
-		DiskQueue: m.disk.waiting(),
+		DiskQueue: m.disk.queueLen(),
 		Inbox:     len(m.gossip.inbox),
 		Outbox:    own,
 		Relay:     relay,
-		Guests:    m.server.outside.Open(),
-		Locals:    m.server.inside.Open(),
+		Guests:    m.server.underlayConns.Open(),
+		Locals:    m.server.tunnelConns.Open(),
 	}
-	stats.Exchanges, stats.Turns = m.exchanges.schedule.count()
+	stats.Exchanges, stats.Turns = m.exchanges.schedule.countTurns()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, h := range m.members.hosts {
-		if !h.met && !m.o.IsRequired(id) {
+		if !h.seenInGossip && !m.opts.IsRequired(id) {
 			stats.Strangers++
 		}
 	}

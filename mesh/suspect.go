@@ -14,14 +14,16 @@ import (
 // tunnel proves little, since many pairs of hosts exchange no traffic. So before marking a host failed, this
 // host pings it several times through the tunnel. Any reply counts, as seen by LastReceive.
 const (
-	suspectPings     = 8
-	suspectPingEvery = 200 * time.Millisecond
-	suspectPatience  = suspectPings * suspectPingEvery
-	maxSuspects      = 64 // concurrently pinged hosts; further suspects are judged by tunnel activity alone
+	suspectPings        = 8
+	suspectPingInterval = 200 * time.Millisecond
+	suspectTimeout      = suspectPings * suspectPingInterval
+	maxSuspects         = 64 // concurrently pinged hosts; further suspects are judged by tunnel activity alone
 )
 
-// slowReplies returns how much longer than suspectPatience to wait for the replies of a distant host.
-func slowReplies(rtt time.Duration) time.Duration { return max(0, 2*min(rtt, maxRTT)-suspectPatience) }
+// extraReplyTime returns how much longer than suspectTimeout to wait for the replies of a distant host.
+func extraReplyTime(rtt time.Duration) time.Duration {
+	return max(0, 2*min(rtt, maxRTT)-suspectTimeout)
+}
 
 // suspect is a host that gossip calls dead but that still counts as alive.
 type suspect struct {
@@ -40,10 +42,10 @@ func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, 
 	pings.Go(func() {
 		defer func() { <-v.suspectSlots }()
 
-		n, every := suspectPings, suspectPingEvery
+		n, every := suspectPings, suspectPingInterval
 		// On an overloaded host, replies are late rather than lost.
-		if v.members.delay(overload.Reply) > suspectPatience {
-			n, every = 2, v.members.delay(overload.SuspectPing)
+		if v.members.overloadDelay(overload.Reply) > suspectTimeout {
+			n, every = 2, v.members.overloadDelay(overload.SuspectPing)
 		}
 
 		for range n {

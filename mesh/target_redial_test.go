@@ -57,7 +57,7 @@ func TestLostHostIsRedialledThroughTunnel(t *testing.T) {
 
 		before := dials.of(b.control())
 		advance(time.Minute)
-		// A single dial may take as long as insideTry.
+		// A single dial may take as long as tunnelTryTimeout.
 		if n := dials.of(b.control()) - before; n < 10 || n > 65 {
 			t.Errorf("dialled %d times in a minute", n)
 		}

@@ -16,8 +16,10 @@ const (
 	maxRTT = 3 * time.Second
 )
 
-// scale returns the timeout for a path with the given RTT. least is the timeout on a LAN.
-func scale(least, rtt time.Duration) time.Duration { return least + timeoutTrips*min(rtt, maxRTT) }
+// scaleTimeout returns the timeout for a path with the given RTT. least is the timeout on a LAN.
+func scaleTimeout(least, rtt time.Duration) time.Duration {
+	return least + timeoutTrips*min(rtt, maxRTT)
+}
 
 // RTT returns the latest round-trip time measured to the slowest of some hosts, up to 3 s, or 0 if there is none.
 // Unlike Host.RTT, it is not smoothed and is known as soon as a session has been opened, so it suits timeouts.
@@ -25,7 +27,7 @@ func (m *Mesh) RTT(hosts ...peer.ID) time.Duration { return m.members.latestRTT(
 
 // Timeout returns how long to wait for some hosts: least, which suffices on a LAN, plus eight times their RTT.
 func (m *Mesh) Timeout(least time.Duration, hosts ...peer.ID) time.Duration {
-	return scale(least, m.RTT(hosts...))
+	return scaleTimeout(least, m.RTT(hosts...))
 }
 
 // InboundTimeout is like Timeout, for hosts that are not known yet and must connect to this one. It uses the highest
@@ -38,7 +40,7 @@ func (m *members) inboundTimeout(least time.Duration) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// The extra time is truncated, because callers poll, and would otherwise miss a tick on a LAN.
-	return least + scale(0, m.inboundRTT).Truncate(time.Second)
+	return least + scaleTimeout(0, m.inboundRTT).Truncate(time.Second)
 }
 
 // WithTimeout returns a context that ends after Timeout. The timeout grows if the hosts prove slower in the meantime,
@@ -71,7 +73,7 @@ func (m *members) withTimeout(
 			case <-timer.C:
 			}
 
-			left := scale(least, m.latestRTT(hosts...)) - time.Since(began)
+			left := scaleTimeout(least, m.latestRTT(hosts...)) - time.Since(began)
 			if left <= 0 {
 				cancel(context.DeadlineExceeded)
 				return
@@ -93,8 +95,8 @@ func (m *members) latestRTT(hosts ...peer.ID) (slowest time.Duration) {
 	return min(slowest, maxRTT)
 }
 
-// noteRTT records a measurement for timeouts.
-func (m *members) noteRTT(id peer.ID, rtt time.Duration) {
+// recordRTT records a measurement for timeouts.
+func (m *members) recordRTT(id peer.ID, rtt time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if h := m.hosts[id]; h != nil {
@@ -102,9 +104,9 @@ func (m *members) noteRTT(id peer.ID, rtt time.Duration) {
 	}
 }
 
-// noteConnect records the RTT of a new TCP connection. That can only raise the host's RTT, because
+// recordConnectRTT records the RTT of a new TCP connection. That can only raise the host's RTT, because
 // another host may have answered.
-func (m *members) noteConnect(id peer.ID, rtt time.Duration) {
+func (m *members) recordConnectRTT(id peer.ID, rtt time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if h := m.hosts[id]; h != nil {
@@ -124,8 +126,8 @@ func tcpRTT(c net.Conn) time.Duration {
 	return 0
 }
 
-// noteAccepted records the RTT of an accepted connection for Mesh.InboundTimeout.
-func (m *members) noteAccepted(rtt time.Duration) {
+// recordInboundRTT records the RTT of an accepted connection for Mesh.InboundTimeout.
+func (m *members) recordInboundRTT(rtt time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.inboundRTT = max(m.inboundRTT, rtt)

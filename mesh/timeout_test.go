@@ -106,7 +106,7 @@ func TestRetransmittedSYNDoesNotRaiseTheRTT(t *testing.T) {
 
 		w.net.Cut(a.host, b.host)
 		time.AfterFunc(2*time.Second, func() { w.net.Heal(a.host, b.host) })
-		conn, _, err := b.mesh.sessions.connect(t.Context(), a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
+		conn, _, err := b.mesh.sessions.dialTCP(t.Context(), a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 			for _, x := range []*box{a, b} {
 				x.mesh.mu.Lock()
 				x.mesh.logs.expireDepartedLocked(now)
-				x.mesh.publishLocked()
+				x.mesh.invalidateStateLocked()
 				x.mesh.mu.Unlock()
 			}
 		}
@@ -54,7 +54,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 
 		rests := true
 		for _, x := range []*box{a, b} {
-			x.mesh.o.IsRequired = func(id peer.ID) bool { return rests && id == c.id.ID() }
+			x.mesh.opts.IsRequired = func(id peer.ID) bool { return rests && id == c.id.ID() }
 		}
 		look(learnt.Add(departKeep + time.Minute))
 		if gone(a) || gone(b) {
@@ -91,7 +91,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 func TestRefusedForTooManyHosts(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.mu.Lock()
-	left := newLogAuthor(t, m.o.Secret)
+	left := newLogAuthor(t, m.opts.Secret)
 	if err := m.logs.replica.AddHost(left.id.Public(), &oplog.Change{}); err != nil {
 		t.Fatal(err)
 	}
@@ -101,12 +101,12 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 		}
 	}
 	m.mu.Unlock()
-	s := newLogAuthor(t, m.o.Secret)
-	raw, err := SignRecord(s.id, m.o.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
+	s := newLogAuthor(t, m.opts.Secret)
+	raw, err := SignRecord(s.id, m.opts.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	rec, err := VerifyRecord(raw, m.o.Secret)
+	rec, err := VerifyRecord(raw, m.opts.Secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,11 +114,11 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 		return slices.ContainsFunc(m.State().Notices, func(n string) bool { return strings.Contains(n, "cannot add another host") })
 	}
 
-	l := &link{conn: &conn{of: newConns()}, purpose: purposeJoin, id: rec.ID(), rec: rec, raw: raw}
-	if r := m.sessions.admitRoom(l); r == nil || reasonOf(r) != MeshFull {
+	l := &link{conn: &trackedConn{tracker: newConnTracker()}, purpose: purposeJoin, id: rec.ID(), rec: rec, rawRecord: raw}
+	if r := m.sessions.checkRoom(l); r == nil || reasonOf(r) != MeshFull {
 		t.Errorf("the join is answered with %v, want a refusal", r)
 	}
-	if r := m.sessions.admitRoom(&link{purpose: purposeJoin, id: left.id.ID()}); r != nil {
+	if r := m.sessions.checkRoom(&link{purpose: purposeJoin, id: left.id.ID()}); r != nil {
 		t.Errorf("a known host is refused: %v", r)
 	}
 	if !told() {
@@ -127,15 +127,15 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 
 	m.mu.Lock()
 	m.notices.clear("crowded")
-	hold(t, m.logs.replica, m.o.Secret, left.write(t, 1, 1, Draft{Kind: KindDepart}))
+	hold(t, m.logs.replica, m.opts.Secret, left.write(t, 1, 1, Draft{Kind: KindDepart}))
 	m.logs.expireDepartedLocked(time.Now())
 	m.logs.expireDepartedLocked(time.Now().Add(departKeep))
-	m.publishLocked()
+	m.invalidateStateLocked()
 	m.mu.Unlock()
-	if r := m.sessions.admitRoom(l); r != nil {
+	if r := m.sessions.checkRoom(l); r != nil {
 		t.Fatalf("the join is refused although there is a tombstone: %v", r)
 	}
-	if err := m.sessions.accept(l, hello{}); err != nil {
+	if err := m.sessions.acceptPeer(l, hello{}); err != nil {
 		t.Fatal(err)
 	}
 	if told() || !m.logs.replica.Knows(rec.ID()) {

@@ -24,7 +24,7 @@ func TestGossipOnAlternatePort(t *testing.T) {
 			t.Errorf("advertised %v port %d, %v; want the control address and the default port", ip, port, err)
 		}
 
-		if err := tr.send([]byte("to a former start"), tr.self); err != nil {
+		if err := tr.send([]byte("to a former start"), tr.advertisedAddr); err != nil {
 			t.Error(err)
 		}
 		_ = swarm.SetReadDeadline(time.Now().Add(time.Second))

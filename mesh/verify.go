@@ -13,7 +13,7 @@ import (
 func (m *Mesh) VerifyEndpoint(ctx context.Context, id peer.ID, at netip.AddrPort) error {
 	h, known := m.State().Host(id)
 	m.mu.Lock()
-	dials := known && m.dialler.dialsLocked(id)
+	dials := known && m.dialler.mayDialLocked(id)
 	m.mu.Unlock()
 	if !dials {
 		return fmt.Errorf("verify %v: this host does not dial %v", at, id)
@@ -21,7 +21,7 @@ func (m *Mesh) VerifyEndpoint(ctx context.Context, id peer.ID, at netip.AddrPort
 
 	ctx, cancel := m.WithTimeout(ctx, probeTimeout, id)
 	defer cancel()
-	nonce, err := m.sessions.probe(ctx, at, h.Record)
+	nonce, err := m.sessions.probeInstance(ctx, at, h.Record)
 	if err == nil && nonce != h.Record.BootNonce {
 		return fmt.Errorf("verify %v: another instance of %v answers there", at, id)
 	}

@@ -89,7 +89,7 @@ func TestUnknownDatagramsAreIgnored(t *testing.T) {
 	from := m.controlAddr(newIdentity(t).ID())
 	const n = datagramBurst / 2
 	for range n {
-		m.gossip.receive(from, []byte{gossipMagic, gossipEchoReply + 1, 1, 2, 3})
+		m.gossip.enqueueDatagram(from, []byte{gossipMagic, gossipEchoReply + 1, 1, 2, 3})
 	}
 	if got := m.Rejections(); len(got) > 0 || len(m.gossip.inbox) > 0 {
 		t.Errorf("rejected %v, %d in the inbox", got, len(m.gossip.inbox))

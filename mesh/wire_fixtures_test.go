@@ -83,8 +83,8 @@ func updateWire(t *testing.T) {
 	r := replicaOf(t, meshSecret, first, second)
 	root := r.Root()
 	fixtures["digest"], fixtures["root"] = oplog.AppendDigest(nil, r.Digest()), root[:]
-	fixtures["datagram"] = pack([]Entry{first, second}, gossipDirect)[0]
-	fixtures["datagram-relay"] = pack([]Entry{first}, gossipRelay)[0]
+	fixtures["datagram"] = packEntries([]Entry{first, second}, gossipDirect)[0]
+	fixtures["datagram-relay"] = packEntries([]Entry{first}, gossipRelay)[0]
 	fixtures["datagram-root"] = rootDatagram(root)
 	writeWire(t, wireFile, fixtures)
 }
@@ -111,8 +111,8 @@ func TestWireV1Gossip(t *testing.T) {
 
 	for _, name := range []string{"datagram", "datagram-relay"} {
 		host := quietMesh(t, meshSecret)
-		host.gossip.receive(host.controlAddr(author), fixtures[name])
-		host.gossip.receive(host.controlAddr(author), fixtures["datagram-root"])
+		host.gossip.enqueueDatagram(host.controlAddr(author), fixtures[name])
+		host.gossip.enqueueDatagram(host.controlAddr(author), fixtures["datagram-root"])
 		if len(host.gossip.inbox) != 2 {
 			t.Fatalf("%s: %d datagrams were accepted: %v", name, len(host.gossip.inbox), host.Rejections())
 		}

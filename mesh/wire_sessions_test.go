@@ -109,7 +109,7 @@ var wireScenes = []wireScene{
 		client:  [3]int{3, 4, 0},
 		begin: func(m *Mesh, server peer.ID) error {
 			h, _ := m.State().Host(server)
-			nonce, err := m.sessions.probe(context.Background(), wireServerAt, h.Record)
+			nonce, err := m.sessions.probeInstance(context.Background(), wireServerAt, h.Record)
 			if err != nil || nonce != h.Record.BootNonce {
 				return fmt.Errorf("the probe returned the boot nonce %x, %w", nonce, err)
 			}
@@ -190,14 +190,14 @@ func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who str
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.nonce, h.writer.rec, h.writer.raw = rec.BootNonce, rec, fixtures["record-"+who]
+	h.bootNonce, h.writer.rec, h.writer.rawRecord = rec.BootNonce, rec, fixtures["record-"+who]
 	if who == "server" || scene.founded {
 		if h.members.founding, err = ParseFounding(fixtures["founding"]); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	h.o.Handle = func(_ context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
+	h.opts.Handle = func(_ context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 		if method == "fail" {
 			return nil, errors.New("no such thing")
 		}
@@ -259,7 +259,7 @@ func TestWireV1Sessions(t *testing.T) {
 			h := wireHost(t, fixtures, scene, "server")
 			_, _, to, end := wireEnds(scene, h, serverID.ID(), clientID.ID())
 			var wg sync.WaitGroup
-			wg.Go(func() { h.server.handle(t.Context(), end) })
+			wg.Go(func() { h.server.serveConn(t.Context(), end) })
 			s, err := session.Client(t.Context(), to, clientID, wireSecret(t))
 			if err == nil {
 				err = play(s, words, "client")
@@ -276,7 +276,7 @@ func TestWireV1Sessions(t *testing.T) {
 			wireLeakless(t)
 			h := wireHost(t, fixtures, scene, "client")
 			end, to, _, _ := wireEnds(scene, h, serverID.ID(), clientID.ID())
-			h.o.Network = dialsTo{conn: end}
+			h.opts.Network = dialsTo{conn: end}
 			played := make(chan error, 1)
 			go func() {
 				s, err := session.Server(context.Background(), to, serverID, wireSecret(t), nil)
@@ -405,7 +405,7 @@ func recordScene(t *testing.T, fixtures map[string][]byte, scene wireScene, serv
 	t.Helper()
 	server, client := wireHost(t, fixtures, scene, "server"), wireHost(t, fixtures, scene, "client")
 	a, ab, ba, b := wireEnds(scene, server, serverID.ID(), clientID.ID())
-	client.o.Network = dialsTo{conn: a}
+	client.opts.Network = dialsTo{conn: a}
 	var mu sync.Mutex // guards words
 	pass := func(from, to *session.Session, by string) {
 		for {
@@ -422,7 +422,7 @@ func recordScene(t *testing.T, fixtures map[string][]byte, scene wireScene, serv
 	}
 
 	var wg sync.WaitGroup
-	wg.Go(func() { server.server.handle(t.Context(), b) })
+	wg.Go(func() { server.server.serveConn(t.Context(), b) })
 	wg.Go(func() {
 		toClient, cerr := session.Server(context.Background(), ab, serverID, wireSecret(t), nil)
 		toServer, serr := session.Client(context.Background(), ba, clientID, wireSecret(t))

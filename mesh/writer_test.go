@@ -54,9 +54,9 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.mesh.mu.Lock()
-		raw := c.mesh.writer.raw
+		raw := c.mesh.writer.rawRecord
 		c.mesh.mu.Unlock()
-		if rec, err := ParseRecord(raw); err != nil || !rec.left() {
+		if rec, err := ParseRecord(raw); err != nil || !rec.announcesStop() {
 			t.Errorf("an epoch opened while leaving: %+v, %v", rec, err)
 		}
 	})
@@ -65,7 +65,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 // written sends a host an entry that was signed elsewhere with the host's own identity.
 func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	t.Helper()
-	e, err := oplog.SignEntry(m.o.Identity, m.mesh, Entry{Epoch: epoch, Seq: seq, Kind: KindGrant, Payload: []byte(payload)})
+	e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: epoch, Seq: seq, Kind: KindGrant, Payload: []byte(payload)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 // A disk that cannot store a new epoch is not mistaken for a clone of the machine.
 func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	d := m.o.Store.(*disk)
+	d := m.opts.Store.(*disk)
 	injectNextEntry(t, m)
 
 	full := errors.New("no space left")
@@ -208,7 +208,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	}
 
 	select {
-	case <-m.logs.rotate:
+	case <-m.logs.epochRequests:
 	default:
 		t.Error("no new epoch is requested")
 	}

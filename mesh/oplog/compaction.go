@@ -11,20 +11,20 @@ import (
 // hosts own address space through these grants, so an author must not withdraw one by omitting it. coveredBy does not
 // check that a compacted grant is obsolete: those hosts keep copies, and decide that themselves.
 func (ep *epoch) coveredBy(later *epoch) bool {
-	return later.hasGrants(ep.entries[ep.compactedCount(later.compacted()):])
+	return later.hasGrants(ep.entries[ep.compactedCount(later.compactedEpochs()):])
 }
 
 // hasGrants reports whether the epoch has all grants that are among the entries.
 func (ep *epoch) hasGrants(entries []Entry) bool {
 	for _, e := range entries {
-		if e.Kind == KindGrant && !ep.grants[grantSum(e)] {
+		if e.Kind == KindGrant && !ep.grantSums[grantSum(e)] {
 			return false
 		}
 	}
 	return true
 }
 
-// grantSum returns the hash of a grant's payload, which is its key in epoch.grants.
+// grantSum returns the hash of a grant's payload, which is its key in epoch.grantSums.
 func grantSum(e Entry) uint64 { return maphash.Bytes(grantSeed, e.Payload) }
 
 var grantSeed = maphash.MakeSeed()
@@ -49,18 +49,18 @@ const (
 func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
 	for _, m := range marks {
 		switch {
-		case m.number != ep.number || ep.fork != nil:
+		case m.number != ep.number || ep.forkProof != nil:
 		case m.count > uint64(len(ep.entries)): // this host has too few entries to check the mark's sum
 			n = len(ep.entries)
-		case chain(ep.entries[:m.count]) == m.sum:
+		case hashChain(ep.entries[:m.count]) == m.sum:
 			n = max(n, int(m.count))
 		}
 	}
 	return n
 }
 
-// chain returns the SHA-256 hash chain over the entries, truncated to 8 bytes.
-func chain(entries []Entry) [8]byte {
+// hashChain returns the SHA-256 hash chain over the entries, truncated to 8 bytes.
+func hashChain(entries []Entry) [8]byte {
 	var sum [32]byte
 	for _, e := range entries {
 		sum = sha256.Sum256(append(sum[:], e.raw...))
@@ -68,10 +68,10 @@ func chain(entries []Entry) [8]byte {
 	return [8]byte(sum[:8])
 }
 
-// compacted returns the epochs that this epoch lists as compacted. Only KindCompacted entries within the snapshot
+// compactedEpochs returns the epochs that this epoch lists as compacted. Only KindCompacted entries within the snapshot
 // count, so that the list cannot change while the epoch is in effect.
-func (ep *epoch) compacted() (marks []compactedEpoch) {
-	for _, e := range ep.entries[:min(int(ep.snapshot), len(ep.entries))] {
+func (ep *epoch) compactedEpochs() (marks []compactedEpoch) {
+	for _, e := range ep.entries[:min(int(ep.snapshotLen), len(ep.entries))] {
 		if e.Kind != KindCompacted || len(e.Payload)%compactedLen != 0 {
 			continue
 		}
@@ -105,9 +105,9 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compact removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends KindCompacted
+// compactGrants removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends KindCompacted
 // entries that list the replaced epochs.
-func compact(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
+func compactGrants(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
 	compacted := false
 	for _, d := range all {
 		switch {

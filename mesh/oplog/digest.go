@@ -36,10 +36,10 @@ func (r *Replica) Digest() []Mark {
 		f := r.feeds[id]
 		m := Mark{Author: id}
 		switch {
-		case f.effective != nil && f.effective.fork != nil:
+		case f.effective != nil && f.effective.forkProof != nil:
 			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
 		case f.effective != nil:
-			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), [8]byte(f.effective.sum[:8])
+			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), [8]byte(f.effective.chainSum[:8])
 		case f.tombstone != nil:
 			m.Epoch, m.Seq = f.tombstone.Epoch, f.tombstone.Seq
 		}
@@ -58,10 +58,10 @@ func (r *Replica) Digest() []Mark {
 // Hosts may have different entries of it, so their sums could not agree.
 var forkedSum = [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// counts reports whether an author's log is part of the root.
-func (f *feed) counts() bool {
-	return f.tombstone == nil && f.detachedTombstone == nil && f.effective != nil && f.effective.departed == nil &&
-		f.effective.fork == nil
+// countsInRoot reports whether an author's log is part of the root.
+func (f *feed) countsInRoot() bool {
+	return f.tombstone == nil && f.detachedTombstone == nil && f.effective != nil && f.effective.departure == nil &&
+		f.effective.forkProof == nil
 }
 
 // Root returns the SHA-256 of the digest, excluding departed hosts and forked oplogs. Hosts with equal roots
@@ -74,7 +74,7 @@ func (r *Replica) Root() [32]byte {
 	hash := sha256.New()
 	var buf []byte
 	for _, m := range r.Digest() {
-		if f := r.feeds[m.Author]; !f.counts() {
+		if f := r.feeds[m.Author]; !f.countsInRoot() {
 			continue
 		}
 
@@ -86,7 +86,7 @@ func (r *Replica) Root() [32]byte {
 		// author must learn that it is blocked.
 		for _, ep := range r.feeds[m.Author].blockedEpochs() {
 			buf = binary.BigEndian.AppendUint64(buf, ep.number)
-			buf = append(buf, ep.sum[:8]...)
+			buf = append(buf, ep.chainSum[:8]...)
 		}
 		hash.Write(buf)
 	}
@@ -150,28 +150,28 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 
 	ids := r.IDs()
 	slices.SortStableFunc(ids, func(a, b peer.ID) int {
-		return cmp.Compare(r.feeds[a].departedFirst(), r.feeds[b].departedFirst())
+		return cmp.Compare(r.feeds[a].sendRank(), r.feeds[b].sendRank())
 	})
 
 	var behind [][]Entry
 	for _, id := range ids {
 		m, known := have[id]
-		first, last := r.feeds[id].missing(m, known, id == to)
+		first, last := r.feeds[id].missingEntries(m, known, id == to)
 		logs, behind = append(logs, first...), append(behind, last...)
 	}
 	return append(logs, behind...)
 }
 
-// missing returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that its
+// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that its
 // digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
 // last, because the peer must merge the effective epoch before them.
-func (f *feed) missing(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
+func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
 	for _, ep := range f.blockedEpochs() {
 		switch {
 		case mark.Pending != ep.number && mark.Epoch != ep.number:
-			last = append(last, ep.all())
+			last = append(last, ep.sharedEntries())
 		case mark.Pending == ep.number && mark.PendingCount < uint64(len(ep.entries)):
-			last = append(last, ep.all()[mark.PendingCount:])
+			last = append(last, ep.sharedEntries()[mark.PendingCount:])
 		}
 	}
 
@@ -198,14 +198,14 @@ func (f *feed) missing(mark Mark, known, isAuthor bool) (first, last [][]Entry) 
 	from := uint64(0)
 	n := uint64(len(cur.entries))
 	same := mark.Epoch == cur.number
-	knowsDeparture := cur.departed != nil && mark.Seq >= cur.departed.Seq
+	knowsDeparture := cur.departure != nil && mark.Seq >= cur.departure.Seq
 	switch {
 	case same && (mark.Sum == forkedSum || knowsDeparture):
 		// The peer knows of the fork or the departure, or has deleted the oplog.
 		return first, last
-	case same && cur.fork != nil:
-		return append(first, []Entry{cur.entries[cur.fork.Seq-1], *cur.fork}), last
-	case same && (mark.Seq != n || mark.Sum == [8]byte(cur.sum[:8])):
+	case same && cur.forkProof != nil:
+		return append(first, []Entry{cur.entries[cur.forkProof.Seq-1], *cur.forkProof}), last
+	case same && (mark.Seq != n || mark.Sum == [8]byte(cur.chainSum[:8])):
 		from = mark.Seq
 	case mark.Epoch > cur.number && !isAuthor && !f.isBlocked(mark.Epoch):
 		// The peer has a later epoch. It needs this one only if it is the author, or if the later one is blocked.
@@ -215,10 +215,10 @@ func (f *feed) missing(mark Mark, known, isAuthor bool) (first, last [][]Entry) 
 	}
 
 	if from < n {
-		first = append(first, cur.all()[from:])
+		first = append(first, cur.sharedEntries()[from:])
 	}
-	if cur.fork != nil {
-		first = append(first, []Entry{*cur.fork})
+	if cur.forkProof != nil {
+		first = append(first, []Entry{*cur.forkProof})
 	}
 	return first, last
 }

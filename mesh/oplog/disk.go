@@ -31,14 +31,14 @@ type Write struct {
 
 // Writes returns the storage updates for a change.
 func (r *Replica) Writes(change *Change) (ws []Write) {
-	for key, there := range change.touched {
-		ws = append(ws, Write{key, r.stored(key), there})
+	for key, there := range change.touchedKeys {
+		ws = append(ws, Write{key, r.storedValue(key), there})
 	}
 	return ws
 }
 
-// stored returns the value that the disk should hold for a key, or nil if the key should not exist.
-func (r *Replica) stored(key string) []byte {
+// storedValue returns the value that the disk should hold for a key, or nil if the key should not exist.
+func (r *Replica) storedValue(key string) []byte {
 	in := wire.Reader{Rest: []byte(key)}
 	f := r.feeds[peer.ID(in.Take(len(peer.ID{})))]
 	switch {
@@ -55,7 +55,7 @@ func (r *Replica) stored(key string) []byte {
 	if t := f.tombstone; t != nil && t.Epoch == number && t.Seq == seq {
 		return t.raw
 	}
-	if ep := f.find(number); ep != nil && ep != f.superseded && seq <= uint64(len(ep.entries)) {
+	if ep := f.findEpoch(number); ep != nil && ep != f.superseded && seq <= uint64(len(ep.entries)) {
 		return ep.entries[seq-1].raw
 	}
 	return nil
@@ -88,16 +88,16 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 
 	for _, e := range entries {
 		if e.Kind == KindDepart && !begun[epoch{e.Author, e.Epoch}] {
-			r.restore(e, &feed{tombstone: &e})
+			r.restoreTombstone(e, &feed{tombstone: &e})
 		}
 	}
 	for _, e := range detached {
-		r.restore(e, &feed{detachedTombstone: &e})
+		r.restoreTombstone(e, &feed{detachedTombstone: &e})
 	}
 	return entries, corrupt
 }
 
-func (r *Replica) restore(e Entry, f *feed) {
+func (r *Replica) restoreTombstone(e Entry, f *feed) {
 	if r.feeds[e.Author] == nil {
 		r.feeds[e.Author] = f
 		r.addBytes(f, len(e.raw))

@@ -7,26 +7,26 @@ import (
 
 // epoch holds the entries received so far of one epoch of an oplog.
 type epoch struct {
-	number   uint64
-	snapshot uint32  // number of entries in the snapshot; 0 until the header arrives
-	entries  []Entry // sequence numbers 1 to n; append-only, so that prefixes can be shared
-	bytes    int
-	sum      [32]byte // SHA-256 chain over entries
-	// grants holds the hashes of the grants in entries. It keeps the comparison with an old epoch cheap, because any
+	number      uint64
+	snapshotLen uint32  // number of entries in the snapshot; 0 until the header arrives
+	entries     []Entry // sequence numbers 1 to n; append-only, so that prefixes can be shared
+	bytes       int
+	chainSum    [32]byte // SHA-256 chain over entries
+	// grantSums holds the hashes of the grants in entries. It keeps the comparison with an old epoch cheap, because any
 	// member can replay old epochs.
-	grants        map[uint64]bool
+	grantSums     map[uint64]bool
 	afterGap      map[uint64]Entry // by sequence number
 	afterGapBytes int              // bytes of those
-	touched       uint64           // feed.tick when the last entry arrived
+	lastUsedTick  uint64           // feed.tick when the last entry arrived
 	// blocked means that the epoch lacks grants of a lower one. A new grant clears it, which forces another check.
-	blocked  bool
-	departed *Entry // the author's departure, if it is among entries
-	// fork proves a fork: the author signed it, but entries has a different entry with the same sequence number.
-	fork *Entry
+	blocked   bool
+	departure *Entry // the author's departure, if it is among entries
+	// forkProof proves a fork: the author signed it, but entries has a different entry with the same sequence number.
+	forkProof *Entry
 }
 
 func newEpoch(number uint64) *epoch {
-	return &epoch{number: number, grants: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
+	return &epoch{number: number, grantSums: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
 }
 
 func (ep *epoch) add(proven Proven, change *Change) error {
@@ -34,8 +34,8 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 	switch {
 	case proven.Seq <= n:
 		if !bytes.Equal(ep.entries[proven.Seq-1].raw, proven.raw) {
-			if ep.fork == nil {
-				ep.fork = &proven.Entry
+			if ep.forkProof == nil {
+				ep.forkProof = &proven.Entry
 			}
 			return ErrFork
 		}
@@ -52,9 +52,9 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 	}
 
 	if proven.header != nil {
-		ep.snapshot = proven.header.Snapshot
+		ep.snapshotLen = proven.header.Snapshot
 	}
-	ep.append(proven.Entry, change)
+	ep.appendInOrder(proven.Entry, change)
 
 	// The entry may have closed a gap.
 	for {
@@ -64,41 +64,41 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 		}
 		delete(ep.afterGap, e.Seq)
 		ep.afterGapBytes -= len(e.raw)
-		ep.append(e, change)
+		ep.appendInOrder(e, change)
 	}
 }
 
-func (ep *epoch) append(e Entry, change *Change) {
+func (ep *epoch) appendInOrder(e Entry, change *Change) {
 	ep.entries = append(ep.entries, e)
 	ep.bytes += len(e.raw)
-	ep.sum = sha256.Sum256(append(ep.sum[:], e.raw...))
+	ep.chainSum = sha256.Sum256(append(ep.chainSum[:], e.raw...))
 
 	switch e.Kind {
 	case KindGrant:
 		ep.blocked = false
-		ep.grants[grantSum(e)] = true
+		ep.grantSums[grantSum(e)] = true
 	case KindDepart:
-		ep.departed = &e
+		ep.departure = &e
 	}
-	change.add(e)
+	change.addNew(e)
 }
 
-// all returns the entries up to the first gap. The caller may retain the slice but must not modify it.
-func (ep *epoch) all() []Entry { return ep.entries[:len(ep.entries):len(ep.entries)] }
+// sharedEntries returns the entries up to the first gap. The caller may retain the slice but must not modify it.
+func (ep *epoch) sharedEntries() []Entry { return ep.entries[:len(ep.entries):len(ep.entries)] }
 
-// has reports whether an entry is in the epoch; ep may be nil.
-func (ep *epoch) has(e Entry) bool {
+// hasEntry reports whether an entry is in the epoch; ep may be nil.
+func (ep *epoch) hasEntry(e Entry) bool {
 	return ep != nil && e.Seq <= uint64(len(ep.entries)) && bytes.Equal(ep.entries[e.Seq-1].raw, e.raw)
 }
 
 // missedDeparture returns the author's departure if this epoch does not have one.
 func (ep *epoch) missedDeparture(departure *Entry) *Entry {
-	if ep.departed != nil {
+	if ep.departure != nil {
 		return nil
 	}
 	return departure
 }
 
-func (ep *epoch) complete() bool {
-	return ep.snapshot > 0 && uint32(len(ep.entries)) >= ep.snapshot
+func (ep *epoch) isComplete() bool {
+	return ep.snapshotLen > 0 && uint32(len(ep.entries)) >= ep.snapshotLen
 }

@@ -60,7 +60,7 @@ func newIdentity(t testing.TB) *peer.Identity {
 func dropCovered(r *Replica) {
 	all := NewRequest(nil, nil)
 	for _, id := range r.IDs() {
-		all.received[id] = position{}
+		all.lastReceived[id] = position{}
 	}
 	r.DropCovered(all)
 }

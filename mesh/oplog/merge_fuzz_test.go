@@ -139,7 +139,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 		}
 
 		for _, f := range r.feeds {
-			d := f.departure()
+			d := f.effectiveDeparture()
 			if d == nil {
 				d = f.detachedTombstone
 			}
@@ -169,7 +169,7 @@ func harmless(err error) error {
 // after returns the digest of the authors whose oplogs are complete after that many passes.
 func (p *mergePool) after(r *Replica, passes int) (ms []Mark) {
 	for _, m := range r.Digest() {
-		if p.passes[m.Author] <= passes && r.feeds[m.Author].counts() {
+		if p.passes[m.Author] <= passes && r.feeds[m.Author].countsInRoot() {
 			ms = append(ms, m)
 		}
 	}
@@ -261,7 +261,7 @@ func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 
 	// Keep the departures after a gap, as SettleDepartures does.
 	for _, e := range es {
-		if ep := to.feeds[e.Author].find(e.Epoch); ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw) {
+		if ep := to.feeds[e.Author].findEpoch(e.Epoch); ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw) {
 			to.addDetached(e, &Change{})
 		}
 	}

@@ -27,18 +27,18 @@ func opened(t *testing.T) (*OwnLog, logAuthor) {
 // snapshot can list them.
 func TestSnapshotListsCompactedEpochs(t *testing.T) {
 	own, _ := opened(t)
-	cur := own.current()
+	cur := own.effectiveEpoch()
 	for i := range maxCompacted + 100 {
 		payload := slices.Concat(binary.BigEndian.AppendUint64(nil, uint64(10+i)), make([]byte, 16))
 		cur.entries = append(cur.entries, Entry{Kind: KindCompacted, Payload: payload})
 	}
-	if n := len(cur.compacted()); n != 0 {
+	if n := len(cur.compactedEpochs()); n != 0 {
 		t.Errorf("%d compacted epochs were accepted after the snapshot", n)
 	}
 
-	cur.snapshot = uint32(len(cur.entries))
-	own.open(7).entries = make([]Entry, 1)
-	marks := own.compacting()
+	cur.snapshotLen = uint32(len(cur.entries))
+	own.trackEpoch(7).entries = make([]Entry, 1)
+	marks := own.compactableEpochs()
 	if n := len(marks); n != maxCompacted+2 || marks[0].number != 7 || marks[n-1].number != cur.number || marks[1].number != 110 {
 		t.Errorf("%d marks from %d, %d to %d", n, marks[0].number, marks[1].number, marks[n-1].number)
 	}
@@ -63,11 +63,11 @@ func TestRecoveryIsBounded(t *testing.T) {
 			own.Receive(p, author.id.ID(), in)
 		}
 	}
-	if n := len(own.epochs); n != maxRecovered || !own.Overtaken() {
+	if n := len(own.recovered); n != maxRecovered || !own.Overtaken() {
 		t.Errorf("%d epochs; the open one among them: %v", n, own.Overtaken())
 	}
 	size := 0
-	for _, e := range own.epochs {
+	for _, e := range own.recovered {
 		size += e.size()
 	}
 	if own.Bytes() != size || size == 0 {

@@ -250,8 +250,8 @@ func FuzzCompacted(f *testing.F) {
 	f.Add(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), math.MaxUint64), uint8(0))
 
 	f.Fuzz(func(t *testing.T, payload []byte, n uint8) {
-		later := &epoch{number: 11, snapshot: 2, entries: []Entry{{Kind: KindEpochHeader}, {Kind: KindCompacted, Payload: payload}}}
-		marks := later.compacted()
+		later := &epoch{number: 11, snapshotLen: 2, entries: []Entry{{Kind: KindEpochHeader}, {Kind: KindCompacted, Payload: payload}}}
+		marks := later.compactedEpochs()
 		if (len(payload)%compactedLen == 0 && len(marks) != len(payload)/compactedLen) || (len(payload)%compactedLen != 0 && marks != nil) {
 			t.Fatalf("%d marks of %d bytes", len(marks), len(payload))
 		}
@@ -355,7 +355,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	for _, p := range full {
 		es = append(es, p.Entry)
 	}
-	sum := chain(es)
+	sum := hashChain(es)
 	taken := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), uint64(len(es)))
 	taken = append(taken, sum[:]...)
 	short := author.write(t, 30, 4, Draft{KindGrant, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindGrant, []byte("new")})
@@ -434,9 +434,9 @@ func TestGrantLookupCostIsConstant(t *testing.T) {
 		}
 	}
 
-	c := own.copy()
-	c.grants[1] = true
-	if own.grants[1] {
+	c := own.clone()
+	c.grantSums[1] = true
+	if own.grantSums[1] {
 		t.Error("a copy writes to the same set")
 	}
 }

@@ -48,10 +48,10 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 }
 
 // isMerged reports whether the epoch is complete and a new epoch has all its entries.
-func (e *recoveredEpoch) isMerged() bool { return !e.hasNews() && !e.isPartial() }
+func (e *recoveredEpoch) isMerged() bool { return !e.hasUnmerged() && !e.isPartial() }
 
-// hasNews reports whether the epoch has entries that have not been merged into a new epoch.
-func (e *recoveredEpoch) hasNews() bool { return e.version != e.mergedVersion }
+// hasUnmerged reports whether the epoch has entries that have not been merged into a new epoch.
+func (e *recoveredEpoch) hasUnmerged() bool { return e.version != e.mergedVersion }
 
 // isRedundant reports whether the epoch is complete and adds nothing to this host's oplog. Any former member can
 // replay such an epoch.
@@ -59,17 +59,17 @@ func (e *recoveredEpoch) isRedundant(own *epoch) bool {
 	return own != nil && e.number < own.number && !e.isPartial() && e.coveredBy(own)
 }
 
-func (e *recoveredEpoch) isPartial() bool { return !e.complete() || len(e.afterGap) > 0 }
+func (e *recoveredEpoch) isPartial() bool { return !e.isComplete() || len(e.afterGap) > 0 }
 
-// departs reports whether the epoch records this host's permanent departure from the mesh.
-func (e *recoveredEpoch) departs() bool {
+// hasDeparture reports whether the epoch records this host's permanent departure from the mesh.
+func (e *recoveredEpoch) hasDeparture() bool {
 	leaves := func(o Entry) bool { return o.Kind == KindDepart }
-	return e.departed != nil || slices.ContainsFunc(e.duplicates, leaves) ||
+	return e.departure != nil || slices.ContainsFunc(e.duplicates, leaves) ||
 		slices.ContainsFunc(slices.Collect(maps.Values(e.afterGap)), leaves)
 }
 
-// all returns every entry, including duplicates and those after a gap.
-func (e *recoveredEpoch) all() []Entry {
+// allEntries returns every entry, including duplicates and those after a gap.
+func (e *recoveredEpoch) allEntries() []Entry {
 	entries := slices.Concat(e.entries, e.duplicates)
 	for _, seq := range slices.Sorted(maps.Keys(e.afterGap)) {
 		entries = append(entries, e.afterGap[seq])
@@ -78,7 +78,7 @@ func (e *recoveredEpoch) all() []Entry {
 }
 
 func (e *recoveredEpoch) coveredBy(later *epoch) bool {
-	return (later.departed != nil || !e.departs()) && e.epoch.coveredBy(later) && later.hasGrants(e.duplicates) &&
+	return (later.departure != nil || !e.hasDeparture()) && e.epoch.coveredBy(later) && later.hasGrants(e.duplicates) &&
 		later.hasGrants(slices.Collect(maps.Values(e.afterGap)))
 }
 
@@ -90,15 +90,15 @@ func (e *recoveredEpoch) size() (n int) {
 	return n + e.bytes + e.afterGapBytes
 }
 
-// copy returns a copy of the epoch that shares the entries' data.
-func (ep *epoch) copy() epoch {
+// clone returns a copy of the epoch that shares the entries' data.
+func (ep *epoch) clone() epoch {
 	c := *ep
-	c.entries, c.grants, c.afterGap, c.afterGapBytes = ep.all(), maps.Clone(ep.grants), make(map[uint64]Entry), 0
+	c.entries, c.grantSums, c.afterGap, c.afterGapBytes = ep.sharedEntries(), maps.Clone(ep.grantSums), make(map[uint64]Entry), 0
 	return c
 }
 
 // holdsUpTo reports whether the epoch has the first seq entries. If sum is not nil, their hash chain must match it.
 func (ep *epoch) holdsUpTo(seq uint64, sum *[8]byte) bool {
-	return ep.complete() && ep.fork == nil && seq <= uint64(len(ep.entries)) &&
-		(sum == nil || chain(ep.entries[:seq]) == *sum)
+	return ep.isComplete() && ep.forkProof == nil && seq <= uint64(len(ep.entries)) &&
+		(sum == nil || hashChain(ep.entries[:seq]) == *sum)
 }

@@ -13,19 +13,19 @@ import (
 //
 // Epochs are retained afterwards, so that the rest of a partial epoch and repeated entries are recognized.
 type Recovery struct {
-	logs      *Replica
-	number    uint64                     // the epoch opened since startup; 0: none yet
-	epochs    map[uint64]*recoveredEpoch // by number; at most maxRecovered
-	tick      uint64                     // counts received entries, including repeated ones
-	exchanges map[uint64]int             // by epoch, the running syncs that have delivered new entries
+	replica         *Replica
+	openNumber      uint64                     // the epoch opened since startup; 0: none yet
+	recovered       map[uint64]*recoveredEpoch // by number; at most maxRecovered
+	tick            uint64                     // counts received entries, including repeated ones
+	deliveringSyncs map[uint64]int             // by epoch, the running syncs that have delivered new entries
 
 	partialPeers map[peer.ID]bool // peers that hold a partial epoch that this host lacks
 	mergePartial bool             // the next epoch must incorporate the partial epochs
 	confirmedAt  time.Time        // when a peer had sent everything it holds; zero: not yet
 	confirmFrom  time.Time        // messages received before this time may be stale
 
-	times int       // the number of epochs opened to recover entries
-	last  time.Time // when the last of them was opened
+	recoveryCount  int       // the number of epochs opened to recover entries
+	lastRecoveryAt time.Time // when the last of them was opened
 }
 
 const (
@@ -57,9 +57,9 @@ func (r *Recovery) State(now time.Time) RecoveryState {
 	waited := !r.confirmedAt.IsZero() && now.Sub(r.confirmedAt) >= PartialPatience
 	partial, higher := r.hasPartial()
 	switch lacks := r.Lacks(); {
-	case lacks && (len(r.exchanges) == 0 || len(r.epochs) >= maxRecovered || waited):
+	case lacks && (len(r.deliveringSyncs) == 0 || len(r.recovered) >= maxRecovered || waited):
 		return Lacking
-	case lacks, higher, !waited && (partial || len(r.exchanges) > 0):
+	case lacks, higher, !waited && (partial || len(r.deliveringSyncs) > 0):
 		return Receiving
 	case r.confirmedAt.IsZero():
 		return Unconfirmed
@@ -78,13 +78,13 @@ func (r *Recovery) Lacks() bool {
 		return true
 	}
 
-	own := r.current()
-	for n, e := range r.epochs {
+	own := r.effectiveEpoch()
+	for n, e := range r.recovered {
 		switch {
-		case !e.hasNews():
-		case e.complete() && (n >= r.number || own == nil || !e.coveredBy(own)):
+		case !e.hasUnmerged():
+		case e.isComplete() && (n >= r.openNumber || own == nil || !e.coveredBy(own)):
 			return true
-		case own != nil && own.departed == nil && e.departs():
+		case own != nil && own.departure == nil && e.hasDeparture():
 			return true
 		}
 	}
@@ -93,11 +93,11 @@ func (r *Recovery) Lacks() bool {
 
 // Overtaken reports whether peers hold more entries of the open epoch than this host. New entries would reuse their
 // sequence numbers.
-func (r *Recovery) Overtaken() bool { return r.number != 0 && r.epochs[r.number] != nil }
+func (r *Recovery) Overtaken() bool { return r.openNumber != 0 && r.recovered[r.openNumber] != nil }
 
-// current returns the effective epoch of this host's oplog, or nil.
-func (r *Recovery) current() *epoch {
-	if f := r.logs.feeds[r.logs.self]; f != nil {
+// effectiveEpoch returns the effective epoch of this host's oplog, or nil.
+func (r *Recovery) effectiveEpoch() *epoch {
+	if f := r.replica.feeds[r.replica.self]; f != nil {
 		return f.effective
 	}
 	return nil
@@ -109,15 +109,15 @@ func (r *Recovery) current() *epoch {
 // The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
 // restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
 func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool) {
-	oldGossip := proven.Epoch < r.number && req == nil
+	oldGossip := proven.Epoch < r.openNumber && req == nil
 	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
 	if oldGossip || oversized {
 		return false
 	}
 
-	e := r.epochs[proven.Epoch]
+	e := r.recovered[proven.Epoch]
 	if e == nil {
-		e = r.open(proven.Epoch)
+		e = r.trackEpoch(proven.Epoch)
 		if e == nil {
 			return false
 		}
@@ -129,9 +129,9 @@ func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool
 		return false
 	}
 
-	if req != nil && !req.recovered[proven.Epoch] {
-		req.recovered[proven.Epoch] = true
-		r.exchanges[proven.Epoch]++
+	if req != nil && !req.recoveredEpochs[proven.Epoch] {
+		req.recoveredEpochs[proven.Epoch] = true
+		r.deliveringSyncs[proven.Epoch]++
 	}
 	return true
 }
@@ -139,26 +139,26 @@ func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool
 // EndExchange must be called after every sync, even a failed one. It reports whether the sync delivered
 // entries of this host's oplog.
 func (r *Recovery) EndExchange(req *Request) (some bool) {
-	some = len(req.recovered) > 0
-	for n := range req.recovered {
-		r.exchanges[n]--
-		if r.exchanges[n] == 0 {
-			delete(r.exchanges, n)
+	some = len(req.recoveredEpochs) > 0
+	for n := range req.recoveredEpochs {
+		r.deliveringSyncs[n]--
+		if r.deliveringSyncs[n] == 0 {
+			delete(r.deliveringSyncs, n)
 		}
 	}
-	clear(req.recovered)
+	clear(req.recoveredEpochs)
 	return some
 }
 
-// open starts to track an epoch, or returns nil if there is no room. The current epoch starts with the local
+// trackEpoch starts to track an epoch, or returns nil if there is no room. The current epoch starts with the local
 // entries. At the limit, open evicts the longest-idle epoch that adds nothing to the current one, or else the lowest
 // partial epoch, whose entries peers will resend. It never evicts a complete epoch that is still to be merged.
-func (r *Recovery) open(number uint64) *recoveredEpoch {
-	own := r.current()
-	if len(r.epochs) >= maxRecovered {
+func (r *Recovery) trackEpoch(number uint64) *recoveredEpoch {
+	own := r.effectiveEpoch()
+	if len(r.recovered) >= maxRecovered {
 		var victim *recoveredEpoch
 		spare := false // the victim adds nothing
-		for n, e := range r.epochs {
+		for n, e := range r.recovered {
 			adds := !e.isMerged() && !e.isRedundant(own)
 			isOwn := own != nil && n == own.number
 			needed := adds && !e.isPartial()
@@ -175,22 +175,22 @@ func (r *Recovery) open(number uint64) *recoveredEpoch {
 		if victim == nil {
 			return nil
 		}
-		delete(r.epochs, victim.number)
+		delete(r.recovered, victim.number)
 	}
 
 	e := &recoveredEpoch{epoch: *newEpoch(number), sources: make(map[peer.ID]bool)}
 	if own != nil && own.number == number {
-		e.epoch = own.copy()
+		e.epoch = own.clone()
 	}
-	r.epochs[number] = e
+	r.recovered[number] = e
 	return e
 }
 
 // hasPartial reports whether any epoch is partial, and whether a partial epoch is higher than the open one.
 func (r *Recovery) hasPartial() (some, higher bool) {
-	for n, e := range r.epochs {
+	for n, e := range r.recovered {
 		if e.isPartial() {
-			some, higher = true, higher || n > r.number
+			some, higher = true, higher || n > r.openNumber
 		}
 	}
 	return some, higher
@@ -198,7 +198,7 @@ func (r *Recovery) hasPartial() (some, higher bool) {
 
 // Bytes returns the total size of the entries held.
 func (r *Recovery) Bytes() (n int) {
-	for _, e := range r.epochs {
+	for _, e := range r.recovered {
 		n += e.size()
 	}
 	return n
@@ -231,7 +231,7 @@ func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 		return !r.partialPeers[from]
 	}
 
-	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.logs.self })
+	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.replica.self })
 	if i < 0 {
 		return false
 	}
@@ -252,10 +252,10 @@ func (r *Recovery) holdsUpTo(number, seq uint64, sum *[8]byte) bool {
 	if number == 0 {
 		return true
 	}
-	if e := r.epochs[number]; e != nil {
+	if e := r.recovered[number]; e != nil {
 		return e.holdsUpTo(seq, sum)
 	}
-	own := r.current()
+	own := r.effectiveEpoch()
 	return own != nil && own.number == number && own.holdsUpTo(seq, sum)
 }
 
@@ -263,17 +263,17 @@ func (r *Recovery) holdsUpTo(number, seq uint64, sum *[8]byte) bool {
 // lost that epoch and will not send the rest. The entries received so far are first merged into this host's oplog,
 // and then dropped. Epochs that a running sync is still delivering are kept.
 func (r *Recovery) dropPartial(from peer.ID) {
-	own := r.current()
-	for n, e := range r.epochs {
+	own := r.effectiveEpoch()
+	for n, e := range r.recovered {
 		switch {
-		case n == r.number || !e.isPartial() || !e.sources[from] || r.exchanges[n] > 0:
-		case own == nil, e.hasNews() && !e.coveredBy(own):
+		case n == r.openNumber || !e.isPartial() || !e.sources[from] || r.deliveringSyncs[n] > 0:
+		case own == nil, e.hasUnmerged() && !e.coveredBy(own):
 			r.mergePartial = true
-		case e.complete():
+		case e.isComplete():
 			clear(e.afterGap)
 			e.afterGapBytes = 0
 		default:
-			delete(r.epochs, n)
+			delete(r.recovered, n)
 		}
 	}
 }
@@ -288,8 +288,8 @@ const (
 // Pause returns how long to wait before opening an epoch to recover entries. Epochs opened for other reasons
 // never wait. again reports that recovery keeps recurring.
 func (r *Recovery) Pause(now time.Time) (wait time.Duration, again bool) {
-	if !r.Lacks() || r.times < FreeRecoveries {
+	if !r.Lacks() || r.recoveryCount < FreeRecoveries {
 		return 0, false
 	}
-	return max(0, r.last.Add(RecoveryPause<<min(r.times-FreeRecoveries, 5)).Sub(now)), true
+	return max(0, r.lastRecoveryAt.Add(RecoveryPause<<min(r.recoveryCount-FreeRecoveries, 5)).Sub(now)), true
 }

@@ -17,10 +17,10 @@ var ErrUnwanted = errors.New("sync sent too many unrequested entries")
 // as requested even if another sync delivered them first.
 type Request struct {
 	// marks is this host's digest, without the oplogs whose content differs on the other side.
-	marks     map[peer.ID]Mark
-	received  map[peer.ID]position
-	unwanted  int
-	recovered map[uint64]bool // the epochs of this host's own oplog for which the sync has delivered entries
+	marks           map[peer.ID]Mark
+	lastReceived    map[peer.ID]position
+	unwantedCount   int
+	recoveredEpochs map[uint64]bool // the epochs of this host's own oplog for which the sync has delivered entries
 }
 
 type position struct{ epoch, seq uint64 }
@@ -28,9 +28,9 @@ type position struct{ epoch, seq uint64 }
 // NewRequest returns the request implied by sending digest ours to a peer that sent theirs.
 func NewRequest(ours, theirs []Mark) *Request {
 	req := &Request{
-		marks:     make(map[peer.ID]Mark, len(ours)),
-		received:  make(map[peer.ID]position),
-		recovered: make(map[uint64]bool),
+		marks:           make(map[peer.ID]Mark, len(ours)),
+		lastReceived:    make(map[peer.ID]position),
+		recoveredEpochs: make(map[uint64]bool),
 	}
 	for _, mark := range ours {
 		req.marks[mark.Author] = mark
@@ -48,23 +48,23 @@ func NewRequest(ours, theirs []Mark) *Request {
 // Receive records received entries. It returns ErrUnwanted if too many were not requested.
 func (a *Request) Receive(entries []Entry) error {
 	for _, e := range entries {
-		if !a.wants(e) {
-			a.unwanted++
+		if !a.recordArrival(e) {
+			a.unwantedCount++
 		}
 	}
-	if a.unwanted > maxUnwanted {
+	if a.unwantedCount > maxUnwanted {
 		return ErrUnwanted
 	}
 	return nil
 }
 
-// wants reports whether an entry was requested and has not arrived before.
-func (a *Request) wants(e Entry) bool {
-	last, again := a.received[e.Author]
-	if !again && len(a.received) >= 2*MaxAuthors {
+// recordArrival reports whether an entry was requested and has not arrived before.
+func (a *Request) recordArrival(e Entry) bool {
+	last, again := a.lastReceived[e.Author]
+	if !again && len(a.lastReceived) >= 2*MaxAuthors {
 		return false
 	}
-	a.received[e.Author] = position{e.Epoch, e.Seq}
+	a.lastReceived[e.Author] = position{e.Epoch, e.Seq}
 
 	mark, known := a.marks[e.Author]
 	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)

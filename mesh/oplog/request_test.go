@@ -28,7 +28,7 @@ func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 		{forked, 20, 2, false},
 		{peer.ID{3}, 1, 1, true}, // not known before
 	} {
-		if got := req.wants(Entry{Author: tc.author, Epoch: tc.epoch, Seq: tc.seq}); got != tc.want {
+		if got := req.recordArrival(Entry{Author: tc.author, Epoch: tc.epoch, Seq: tc.seq}); got != tc.want {
 			t.Errorf("case %d: wants = %v, want %v", i, got, tc.want)
 		}
 	}

@@ -19,14 +19,14 @@ func (e *WeakPasswordError) Hint() string {
 }
 
 const (
-	minPassword = 12 // characters
-	minDigits   = 16 // characters when all are digits
-	minDistinct = 6  // different characters
-	minEffect   = 8  // characters that remain after collapsing common words, repetitions and sequences
+	minPassword        = 12 // characters
+	minDigits          = 16 // characters when all are digits
+	minDistinct        = 6  // different characters
+	minEffectiveLength = 8  // characters that remain after collapsing common words, repetitions and sequences
 )
 
-// common are words that a guesser tries first.
-var common = []string{
+// commonWords are words that a guesser tries first.
+var commonWords = []string{
 	"password",
 	"passwort",
 	"changeme",
@@ -79,17 +79,17 @@ func weakness(password string) string {
 	}
 
 	s := strings.ToLower(password)
-	for _, w := range common {
+	for _, w := range commonWords {
 		s = strings.ReplaceAll(s, w, "\x00") // a word counts as one character
 	}
-	if effective(period(s)) < minEffect {
+	if effectiveLength(repeatingUnit(s)) < minEffectiveLength {
 		return "it is made of common words, repetitions or sequences"
 	}
 	return ""
 }
 
-// period returns the shortest unit that s is a repetition of.
-func period(s string) string {
+// repeatingUnit returns the shortest unit that s is a repetition of.
+func repeatingUnit(s string) string {
 	for n := 1; n <= len(s)/2; n++ {
 		if len(s)%n == 0 && strings.Repeat(s[:n], len(s)/n) == s {
 			return s[:n]
@@ -98,8 +98,8 @@ func period(s string) string {
 	return s
 }
 
-// effective returns the length of s, counting a run such as "aaa", "1234" or "fedc" as two characters.
-func effective(s string) int {
+// effectiveLength returns the length of s, counting a run such as "aaa", "1234" or "fedc" as two characters.
+func effectiveLength(s string) int {
 	rs := []rune(s)
 	n := 0
 	for i := 0; i < len(rs); {

@@ -24,14 +24,14 @@ func (k Keyring) WithToken(self peer.ID, token Keyring, members []peer.ID) Keyri
 	if k.IsProvisional(self) {
 		k.Current = Secret{}
 	}
-	k.Former = withSecrets(k.Former, token.Current, k.Current)
+	k.Former = appendFormer(k.Former, token.Current, k.Current)
 	k.Number, k.Current = token.Number, token.Current
 	return k.With(members...).Without(self)
 }
 
 // Includes reports whether o's current secret is the current or a former secret of k.
 func (k Keyring) Includes(o Keyring) bool {
-	return o.Number == 0 || k.Current.Equal(o.Current) || k.knows(o.Current)
+	return o.Number == 0 || k.Current.Equal(o.Current) || k.hasFormer(o.Current)
 }
 
 // IsFormerProof reports whether a host's proof for secret number was made with a replaced secret.
@@ -53,19 +53,19 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 // rejected are the evictions of o whose authors are not trusted here. While there are any, secrets and
 // members of o are not taken, because this host would share them with hosts that o has evicted.
 func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, rejected []Eviction) {
-	tooFarAhead := o.Number > k.Number && o.Number-k.Number > maxAhead
-	if o.Number == 0 || tooFarAhead || o.upholds(self) {
+	tooFarAhead := o.Number > k.Number && o.Number-k.Number > maxNumberJump
+	if o.Number == 0 || tooFarAhead || o.upholdsEviction(self) {
 		return k, nil
 	}
 
 	k, o = k.withEvictions(), o.withEvictions()
-	accepted, rejected := k.judge(o)
-	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.reflects(e, o) })
+	accepted, rejected := k.judgeEvictions(o)
+	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, o) })
 	merged := k.withEvictions(accepted...)
-	merged.dispute(k, o, learned)
+	merged.markDisputed(k, o, learned)
 	// Members that the evicting side has never seen may be the evicted host under another identity.
 	if learned {
-		merged.Members = o.listed(merged.Members)
+		merged.Members = o.keepKnown(merged.Members)
 	}
 
 	behind := !o.Includes(k) && o.Number <= k.Number
@@ -74,7 +74,7 @@ func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, re
 	case len(rejected) > 0 && learned:
 		merged = merged.Replace(append(merged.Members, self), nil)
 	case len(rejected) == 0:
-		merged = merged.settle(o, learned, provisional, passive).With(self)
+		merged = merged.chooseSecret(o, learned, provisional, passive).With(self)
 	}
 
 	// An oversized keyring could not be loaded again.
@@ -87,45 +87,45 @@ func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, re
 	return merged, rejected
 }
 
-// judge divides the undisputed evictions of o that k lacks into those that count and those that do not.
+// judgeEvictions divides the undisputed evictions of o that k lacks into those that count and those that do not.
 // An unknown author counts only if o has all evictions of k: otherwise an evicted host may have invented it.
-func (k Keyring) judge(o Keyring) (accepted, rejected []Eviction) {
-	informed := o.reflectsAll(k)
+func (k Keyring) judgeEvictions(o Keyring) (accepted, rejected []Eviction) {
+	informed := o.accountsForAll(k)
 	for _, e := range o.Evictions {
 		by := e.By()
-		redundant := !e.signed() && k.upholds(e.Host)
+		redundant := !e.isSigned() && k.upholdsEviction(e.Host)
 		switch {
 		case e.Disputed || slices.Contains(k.EvictionsOf(e.Host), e) || redundant:
 		case !k.HasEvicted(by) && (informed || k.IsMember(by)):
 			accepted = append(accepted, e)
-		case !k.reflects(e, o):
+		case !k.accountsFor(e, o):
 			rejected = append(rejected, e)
 		}
 	}
 	return accepted, rejected
 }
 
-// dispute marks the evictions that o lacks, and whose authors o has shown to be excluded. k is before,
+// markDisputed marks the evictions that o lacks, and whose authors o has shown to be excluded. k is before,
 // plus the evictions accepted from o.
-func (k *Keyring) dispute(before, o Keyring, learned bool) {
+func (k *Keyring) markDisputed(before, o Keyring, learned bool) {
 	for i, e := range k.Evictions {
 		by := e.By()
 		evictedByBoth := o.HasEvicted(by) && k.HasEvicted(by)
-		unlisted := learned && !o.lists(by)
+		unlisted := learned && !o.isOrWasMember(by)
 		excluded := evictedByBoth || unlisted
-		if excluded && !o.reflects(e, before) {
+		if excluded && !o.accountsFor(e, before) {
 			k.Evictions[i].Disputed = true
 		}
 	}
 }
 
-// settle chooses the secret and the members. k already has all evictions of o.
-func (k Keyring) settle(o Keyring, learned, provisional, passive bool) Keyring {
+// chooseSecret chooses the secret and the members. k already has all evictions of o.
+func (k Keyring) chooseSecret(o Keyring, learned, provisional, passive bool) Keyring {
 	// If o is safe, no evicted host knows its secret or has chosen its members.
-	safe := o.reflectsAll(k)
+	safe := o.accountsForAll(k)
 	same := k.Current.Equal(o.Current)
 	follows := o.Includes(k)
-	stale := k.knows(o.Current)
+	stale := k.hasFormer(o.Current)
 	winsTie := o.Number == k.Number && bytes.Compare(o.Current.Bytes(), k.Current.Bytes()) > 0
 	ahead := o.Number > k.Number || winsTie
 
@@ -136,7 +136,7 @@ func (k Keyring) settle(o Keyring, learned, provisional, passive bool) Keyring {
 	succeeds := follows && ahead
 	if safe && (provisional || succeeds) {
 		// Hosts that joined here with a replaced secret do not belong to the mesh.
-		k.Members = o.listed(k.Members)
+		k.Members = o.keepKnown(k.Members)
 	}
 	if safe && (ahead || !stale) {
 		k = k.With(o.Members...).withEvictions()
@@ -146,45 +146,45 @@ func (k Keyring) settle(o Keyring, learned, provisional, passive bool) Keyring {
 	yields := ahead && (follows || passive)
 	switch {
 	case safe && (same || adopts):
-		k.Former = withSecrets(o.Former, o.Current, append(slices.Clone(k.Former), k.Current)...)
+		k.Former = appendFormer(o.Former, o.Current, append(slices.Clone(k.Former), k.Current)...)
 		k.Number, k.Current = max(k.Number, o.Number), o.Current
 	case learned || provisional || yields:
 		k = k.Replace(k.Members, nil, o)
 	case !ahead: // o adopts this secret once it finds its own among the former ones
-		k.Former = withSecrets(k.Former, k.Current, append(slices.Clone(o.Former), o.Current)...)
+		k.Former = appendFormer(k.Former, k.Current, append(slices.Clone(o.Former), o.Current)...)
 	}
 	return k
 }
 
-// lists reports whether a host is or was a member.
-func (k Keyring) lists(id peer.ID) bool { return k.IsMember(id) || k.HasEvicted(id) }
+// isOrWasMember reports whether a host is or was a member.
+func (k Keyring) isOrWasMember(id peer.ID) bool { return k.IsMember(id) || k.HasEvicted(id) }
 
-// listed returns those of ids that k lists.
-func (k Keyring) listed(ids []peer.ID) []peer.ID {
-	return slices.DeleteFunc(slices.Clone(ids), func(id peer.ID) bool { return !k.lists(id) })
+// keepKnown returns those of ids that k lists.
+func (k Keyring) keepKnown(ids []peer.ID) []peer.ID {
+	return slices.DeleteFunc(slices.Clone(ids), func(id peer.ID) bool { return !k.isOrWasMember(id) })
 }
 
-// upholds reports whether a host has an undisputed eviction.
-func (k Keyring) upholds(id peer.ID) bool { return k.HasEvicted(id) && !k.IsDisputed(id) }
+// upholdsEviction reports whether a host has an undisputed eviction.
+func (k Keyring) upholdsEviction(id peer.ID) bool { return k.HasEvicted(id) && !k.IsDisputed(id) }
 
-// reflects reports whether k already accounts for e, an eviction in keyring from. Naming the host is
+// accountsFor reports whether k already accounts for e, an eviction in keyring from. Naming the host is
 // not enough, since an evicted host can name itself: k needs the signature, or a secret made after it.
-func (k Keyring) reflects(e Eviction, from Keyring) bool {
+func (k Keyring) accountsFor(e Eviction, from Keyring) bool {
 	if slices.Contains(k.EvictionsOf(e.Host), e) {
 		return true
 	}
-	return k.upholds(e.Host) && (!e.signed() || k.Includes(from))
+	return k.upholdsEviction(e.Host) && (!e.isSigned() || k.Includes(from))
 }
 
-func (k Keyring) reflectsAll(o Keyring) bool {
-	return !slices.ContainsFunc(o.Evictions, func(e Eviction) bool { return !e.Disputed && !k.reflects(e, o) })
+func (k Keyring) accountsForAll(o Keyring) bool {
+	return !slices.ContainsFunc(o.Evictions, func(e Eviction) bool { return !e.Disputed && !k.accountsFor(e, o) })
 }
 
 // maxFormer is the number of replaced secrets that a keyring remembers.
 const maxFormer = 4096
 
-// withSecrets appends more to a copy of former, without duplicates and without current.
-func withSecrets(former []Secret, current Secret, more ...Secret) (out []Secret) {
+// appendFormer appends more to a copy of former, without duplicates and without current.
+func appendFormer(former []Secret, current Secret, more ...Secret) (out []Secret) {
 	seen := make(map[string]bool)
 	for _, s := range slices.Concat(former, more) {
 		if s.IsZero() || s.Equal(current) || seen[string(s.Bytes())] {

@@ -34,7 +34,7 @@ const (
 
 const (
 	tokenPrefix       = "weft1-"
-	tokenSum          = 4  // length of the trailing checksum, a truncated SHA-256
+	tokenChecksumLen  = 4  // length of the trailing checksum, a truncated SHA-256
 	maxTokenEndpoints = 16 // more would not help
 	maxTokenText      = 8192
 )
@@ -79,7 +79,7 @@ func (t Token) Encode() string {
 	}
 
 	sum := sha256.Sum256(b)
-	return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
+	return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenChecksumLen]...))
 }
 
 // ParseToken decodes the output of Encode. It ignores case and line breaks added by a terminal or mail
@@ -92,18 +92,18 @@ func ParseToken(text string) (Token, error) {
 	text = strings.ToLower(strings.Join(strings.Fields(text), ""))
 	body, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
-		if newerToken(text) {
+		if isNewerToken(text) {
 			return Token{}, errors.New("join token is from a newer weft: upgrade this host")
 		}
 		return Token{}, errNoToken
 	}
 
 	b, err := idEncoding.DecodeString(body)
-	if err != nil || len(b) < tokenSum || idEncoding.EncodeToString(b) != body {
+	if err != nil || len(b) < tokenChecksumLen || idEncoding.EncodeToString(b) != body {
 		return Token{}, errCorruptToken
 	}
-	b, sum := b[:len(b)-tokenSum], b[len(b)-tokenSum:]
-	if want := sha256.Sum256(b); !bytes.Equal(sum, want[:tokenSum]) {
+	b, sum := b[:len(b)-tokenChecksumLen], b[len(b)-tokenChecksumLen:]
+	if want := sha256.Sum256(b); !bytes.Equal(sum, want[:tokenChecksumLen]) {
 		return Token{}, errCorruptToken
 	}
 
@@ -148,8 +148,8 @@ func ParseToken(text string) (Token, error) {
 	return token, nil
 }
 
-// newerToken reports whether text begins like the token of a later release, such as "weft2-".
-func newerToken(text string) bool {
+// isNewerToken reports whether text begins like the token of a later release, such as "weft2-".
+func isNewerToken(text string) bool {
 	rest, ok := strings.CutPrefix(text, "weft")
 	n, _, dash := strings.Cut(rest, "-")
 	return ok && dash && n != "" && n[0] != '0' && strings.Trim(n, "0123456789") == ""

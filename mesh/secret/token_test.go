@@ -75,9 +75,9 @@ func TestParseTokenErrors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b = f(b[:len(b)-tokenSum])
+		b = f(b[:len(b)-tokenChecksumLen])
 		sum := sha256.Sum256(b)
-		return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
+		return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenChecksumLen]...))
 	}
 
 	for _, tt := range []struct{ name, in, want string }{
@@ -128,12 +128,12 @@ func FuzzTokenBody(f *testing.F) {
 	for _, t := range []Token{{Secret: s, Endpoints: eps}, {Secret: s, Number: 1, Current: s}, {Mesh: s.MeshID(), Invitation: s, Endpoints: eps}} {
 		text, _ := strings.CutPrefix(t.Encode(), tokenPrefix)
 		b, _ := idEncoding.DecodeString(text)
-		f.Add(b[:len(b)-tokenSum])
+		f.Add(b[:len(b)-tokenChecksumLen])
 	}
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		sum := sha256.Sum256(b)
-		text := tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
+		text := tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenChecksumLen]...))
 		if tok, err := ParseToken(text); err == nil && tok.Encode() != text {
 			t.Errorf("%q encodes to another token", text)
 		}

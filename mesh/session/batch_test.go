@@ -12,13 +12,13 @@ func scripted(in []byte) (*Session, *wireScript) {
 	suite := noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s)
 	state := func() *noise.CipherState { return noise.UnsafeNewCipherState(suite, [32]byte{1}, 0) }
 	conn := newWireScript(in)
-	return &Session{conn: conn, in: state(), out: state()}, conn
+	return &Session{conn: conn, recvCipher: state(), sendCipher: state()}, conn
 }
 
 func TestBatchesKeepTheWireFormat(t *testing.T) {
 	var msgs [][]byte
 	singly, want := scripted(nil)
-	for i, n := range []int{0, 1453, 1453, framePlain - msgHeader, 3 * framePlain, 1} {
+	for i, n := range []int{0, 1453, 1453, maxFramePlain - msgHeaderLen, 3 * maxFramePlain, 1} {
 		msgs = append(msgs, bytes.Repeat([]byte{byte(i)}, n))
 		if err := singly.WriteMsg(msgs[i]); err != nil {
 			t.Fatal(err)
@@ -31,7 +31,7 @@ func TestBatchesKeepTheWireFormat(t *testing.T) {
 }
 
 func TestPartialMessageIsNotPending(t *testing.T) {
-	for _, c := range []struct{ size, missing int }{{1453, 0}, {1453, 1}, {framePlain, 1}} {
+	for _, c := range []struct{ size, missing int }{{1453, 0}, {1453, 1}, {maxFramePlain, 1}} {
 		sender, sent := scripted(nil)
 		if err := sender.WriteMsgs(nil, make([]byte, c.size)); err != nil {
 			t.Fatal(err)

@@ -55,7 +55,7 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 			theirs, _, _ := fake.readPreamble(b)
 			buf := make([]byte, 200)
 			io.ReadFull(b, buf[:message1Len])
-			hs, _ := fake.noise(false, theirs)
+			hs, _ := fake.newNoiseState(false, theirs)
 			hs.ReadMessage(nil, buf[:message1Len])
 			msg, _, _, _ := hs.WriteMessage(fake.preamble(), nil)
 			b.Write(msg)
@@ -160,7 +160,7 @@ func TestVersionNegotiation(t *testing.T) {
 			"pipe": func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() },
 		} {
 			hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), wireSecret(t))
-			hc.lo, hc.hi, hs.lo, hs.hi = tt.client[0], tt.client[1], tt.server[0], tt.server[1]
+			hc.minProto, hc.maxProto, hs.minProto, hs.maxProto = tt.client[0], tt.client[1], tt.server[0], tt.server[1]
 			a, b := conns(t)
 
 			client, cerr, server, serr := wireHandshake(t, a, b, hc, hs)
@@ -191,7 +191,7 @@ func TestVersionNegotiation(t *testing.T) {
 func TestDowngradeIsDetected(t *testing.T) {
 	for _, dir := range []string{"to server", "to client"} {
 		hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), wireSecret(t))
-		hc.hi, hs.hi = 2, 2
+		hc.maxProto, hs.maxProto = 2, 2
 		a, b := net.Pipe()
 		var ca, cb net.Conn = a, b
 		lower := &lowerVersion{}
@@ -225,17 +225,17 @@ func (l *lowerVersion) Read(b []byte) (int, error) {
 
 func TestHandshakeDeadline(t *testing.T) {
 	wireLeakless(t)
-	for side, run := range map[string]func(*handshaker, net.Conn) (*Session, error){"client": (*handshaker).client, "server": (*handshaker).server} {
+	for side, run := range map[string]func(*handshaker, net.Conn) (*Session, error){"client": (*handshaker).runClient, "server": (*handshaker).runServer} {
 		for _, says := range []string{"", "we", "weft\x01\x01", "weft\x01\x01 and then a few bytes"} {
 			a, b := net.Pipe()
 			go io.Copy(io.Discard, b)
 			go io.WriteString(b, says)
 			h := newHandshaker(wireIdentity(t), wireSecret(t))
-			if h.limit != 5*time.Second {
+			if h.timeout != 5*time.Second {
 				t.Error("the limit is not 5 s")
 			}
 
-			h.limit = 20 * time.Millisecond
+			h.timeout = 20 * time.Millisecond
 			_, err := handshake(t.Context(), a, h, run)
 			if !errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(err.Error(), "no answer within 20ms") || errors.Is(err, ErrWrongSecret) {
 				t.Errorf("%s, after %q: error = %v, want a timeout after 20ms and not ErrWrongSecret", side, says, err)
@@ -249,10 +249,10 @@ func TestHandshakeDeadline(t *testing.T) {
 func TestTimeoutAfterProofIsNotWrongSecret(t *testing.T) {
 	a, b := net.Pipe()
 	hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), secret.New())
-	hc.limit = 100 * time.Millisecond
+	hc.timeout = 100 * time.Millisecond
 	// Unlike handshake, server does not close the connection.
-	go hs.server(b)
-	_, err := handshake(t.Context(), a, hc, (*handshaker).client)
+	go hs.runServer(b)
+	_, err := handshake(t.Context(), a, hc, (*handshaker).runClient)
 	if !errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, ErrWrongSecret) {
 		t.Errorf("handshake = %v, want a timeout and not ErrWrongSecret", err)
 	}
@@ -322,13 +322,13 @@ func FuzzServer(f *testing.F) {
 	f.Add([]byte("weft\x01\x01" + strings.Repeat("a", 112)))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Add([]byte("weft\x02\x09" + strings.Repeat("a", 48)))
-	fuzzHandshake(f, (*handshaker).server)
+	fuzzHandshake(f, (*handshaker).runServer)
 }
 
 func FuzzClient(f *testing.F) {
 	f.Add([]byte("weft\x01\x01" + strings.Repeat("a", 120)))
 	f.Add([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
-	fuzzHandshake(f, (*handshaker).client)
+	fuzzHandshake(f, (*handshaker).runClient)
 }
 
 func fuzzHandshake(f *testing.F, side func(*handshaker, net.Conn) (*Session, error)) {

@@ -71,22 +71,22 @@ type Responder struct {
 // Accept is like Server, but also accepts a handshake with a request.
 func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) {
 	h := newHandshaker(r.Identity, r.Secret)
-	h.invited = r.Invited
+	h.invitationKey = r.Invited
 	h.caller = r.Caller
-	h.limit = cmp.Or(r.Timeout, h.limit)
-	return handshake(ctx, conn, h, (*handshaker).server)
+	h.timeout = cmp.Or(r.Timeout, h.timeout)
+	return handshake(ctx, conn, h, (*handshaker).runServer)
 }
 
 func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*Session, error) {
 	if len(request) > MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", len(request), ErrTooBig)
 	}
-	hs, err := h.knownNoise(true, server)
+	hs, err := h.newRequestNoiseState(true, server)
 	if err != nil {
 		return nil, err
 	}
 
-	h.lo, h.hi = protoRequest, protoRequest
+	h.minProto, h.maxProto = protoRequest, protoRequest
 	head := binary.BigEndian.AppendUint16(h.preamble(), uint16(message1Len+len(request)))
 	msg, _, _, err := hs.WriteMessage(head, request)
 	if err != nil {
@@ -106,20 +106,20 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 
 	msg = make([]byte, message1Len)
 	if _, err := io.ReadFull(conn, msg); err != nil {
-		return nil, fmt.Errorf("read answer: %w", cut(err))
+		return nil, fmt.Errorf("read answer: %w", explainClosed(err))
 	}
 	_, out, in, err := hs.ReadMessage(nil, msg)
 	if err != nil {
 		return nil, fmt.Errorf("%w: its answer does not decrypt", ErrNotWeft)
 	}
-	return &Session{conn: conn, remote: server.Key, proto: ProtoMin, in: in, out: out}, nil
+	return &Session{conn: conn, remoteKey: server.Key, proto: ProtoMin, recvCipher: in, sendCipher: out}, nil
 }
 
 // receiveRequest is the server side, after the client's preamble.
 func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(conn, length[:]); err != nil {
-		return nil, fmt.Errorf("read request: %w", cut(err))
+		return nil, fmt.Errorf("read request: %w", explainClosed(err))
 	}
 	n := int(binary.BigEndian.Uint16(length[:]))
 	if n > message1Len+MaxRequest {
@@ -128,7 +128,7 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 
 	msg := make([]byte, n)
 	if _, err := io.ReadFull(conn, msg); err != nil {
-		return nil, fmt.Errorf("read request: %w", cut(err))
+		return nil, fmt.Errorf("read request: %w", explainClosed(err))
 	}
 
 	hs, ok := h.admitRequest(msg)
@@ -137,7 +137,7 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 		return nil, ErrDeclined
 	}
 
-	h.lo, h.hi = protoRequest, protoRequest
+	h.minProto, h.maxProto = protoRequest, protoRequest
 	msg, in, out, err := hs.WriteMessage(h.preamble(), nil)
 	if err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	if _, err := conn.Write(msg); err != nil {
 		return nil, err
 	}
-	return &Session{conn: conn, remote: peer.Key(hs.PeerStatic()), proto: ProtoMin, in: in, out: out}, nil
+	return &Session{conn: conn, remoteKey: peer.Key(hs.PeerStatic()), proto: ProtoMin, recvCipher: in, sendCipher: out}, nil
 }
 
 // admitRequest authenticates message 1, and passes its request to Known.Admit.
@@ -158,7 +158,7 @@ func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
 		return nil, false
 	}
 
-	hs, err := h.knownNoise(false, client)
+	hs, err := h.newRequestNoiseState(false, client)
 	if err != nil {
 		return nil, false
 	}
@@ -166,7 +166,7 @@ func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
 	return hs, err == nil && client.Admit(request)
 }
 
-func (h *handshaker) knownNoise(initiator bool, other Known) (*noise.HandshakeState, error) {
+func (h *handshaker) newRequestNoiseState(initiator bool, other Known) (*noise.HandshakeState, error) {
 	psk := h.secret.JoinKey(0)
 	return noise.NewHandshakeState(noise.Config{
 		CipherSuite:           noise.NewCipherSuite(x25519.New(nil), noise.CipherChaChaPoly, noise.HashBLAKE2s),
@@ -176,7 +176,7 @@ func (h *handshaker) knownNoise(initiator bool, other Known) (*noise.HandshakeSt
 		Prologue:              append([]byte(requestPrologue), other.Context...),
 		PresharedKey:          psk[:],
 		PresharedKeyPlacement: 0,
-		StaticKeypair:         h.static,
+		StaticKeypair:         h.staticKey,
 		PeerStatic:            other.Key[:],
 	})
 }

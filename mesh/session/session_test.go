@@ -42,9 +42,9 @@ func wireHandshake(t testing.TB, a, b net.Conn, c, s *handshaker) (client *Sessi
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		server, serr = handshake(t.Context(), b, s, (*handshaker).server)
+		server, serr = handshake(t.Context(), b, s, (*handshaker).runServer)
 	}()
-	client, cerr = handshake(t.Context(), a, c, (*handshaker).client)
+	client, cerr = handshake(t.Context(), a, c, (*handshaker).runClient)
 	<-done
 	return client, cerr, server, serr
 }
@@ -99,8 +99,8 @@ func TestSessionMessages(t *testing.T) {
 		t.Errorf("client sees the server at %v", got)
 	}
 
-	sizes := []int{0, 1, framePlain - msgHeader - 1, framePlain - msgHeader, framePlain - msgHeader + 1,
-		2*framePlain - msgHeader, 2*framePlain - msgHeader + 1, 100_000, MaxMsg}
+	sizes := []int{0, 1, maxFramePlain - msgHeaderLen - 1, maxFramePlain - msgHeaderLen, maxFramePlain - msgHeaderLen + 1,
+		2*maxFramePlain - msgHeaderLen, 2*maxFramePlain - msgHeaderLen + 1, 100_000, MaxMsg}
 	for _, dir := range []struct{ from, to *Session }{{client, server}, {server, client}} {
 		errc := make(chan error, 1)
 		go func() {
@@ -245,8 +245,8 @@ func TestSessionNonceExhausted(t *testing.T) {
 	a, b := net.Pipe()
 	tap := newWireTap(a, whole)
 	client, server := wirePair(t, tap, b)
-	client.out.SetNonce(noise.MaxNonce)
-	server.in.SetNonce(noise.MaxNonce)
+	client.sendCipher.SetNonce(noise.MaxNonce)
+	server.recvCipher.SetNonce(noise.MaxNonce)
 	go func() { io.Copy(io.Discard, a) }()
 	got := make(chan error, 1)
 	go func() {
@@ -278,7 +278,7 @@ func TestSessionNonceExhausted(t *testing.T) {
 	if _, err := server.ReadMsg(100); !errors.Is(err, noise.ErrMaxNonce) {
 		t.Errorf("frame after the last nonce: %v", err)
 	}
-	if n := client.out.Nonce(); n != math.MaxUint64 {
+	if n := client.sendCipher.Nonce(); n != math.MaxUint64 {
 		t.Errorf("the nonce wrapped around to %d", n)
 	}
 }
@@ -305,7 +305,7 @@ func TestSessionDeadlineIsFinal(t *testing.T) {
 func TestSessionPrintsNoKey(t *testing.T) {
 	a, b := net.Pipe()
 	client, server := wirePair(t, a, b)
-	k := client.out.UnsafeKey()
+	k := client.sendCipher.UnsafeKey()
 	var out strings.Builder
 	for _, v := range []any{client, struct{ s *Session }{client}, server, struct{ s *Session }{server}} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%d", "%t"} {
@@ -335,13 +335,13 @@ func FuzzSessionFrames(f *testing.F) {
 		if raw {
 			w.out.Write(b)
 		} else {
-			out := &Session{conn: w, out: noise.UnsafeNewCipherState(suite, [32]byte{1}, 0)}
-			n := min(int(cut), len(b), framePlain)
+			out := &Session{conn: w, sendCipher: noise.UnsafeNewCipherState(suite, [32]byte{1}, 0)}
+			n := min(int(cut), len(b), maxFramePlain)
 			out.writeFrameLocked(b[:n])
-			out.writeFrameLocked(b[n:min(len(b), n+framePlain)])
+			out.writeFrameLocked(b[n:min(len(b), n+maxFramePlain)])
 		}
 
-		s := &Session{conn: &wireTap{r: &w.out}, in: noise.UnsafeNewCipherState(suite, [32]byte{1}, 0), remote: peer.Key{}}
+		s := &Session{conn: &wireTap{r: &w.out}, recvCipher: noise.UnsafeNewCipherState(suite, [32]byte{1}, 0), remoteKey: peer.Key{}}
 		for range len(b) + 2 {
 			msg, err := s.ReadMsg(1000)
 			if err != nil {

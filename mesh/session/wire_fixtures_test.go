@@ -20,12 +20,12 @@ func wireHandshakers(t *testing.T) (c, s *handshaker) {
 			t.Fatal(err)
 		}
 		return &handshaker{
-			static: static,
-			secret: wireSecret(t),
-			lo:     1,
-			hi:     1,
-			limit:  handshakeTimeout,
-			rand:   bytes.NewReader(bytes.Repeat([]byte{seed + 1}, 32)),
+			staticKey: static,
+			secret:    wireSecret(t),
+			minProto:  1,
+			maxProto:  1,
+			timeout:   handshakeTimeout,
+			rand:      bytes.NewReader(bytes.Repeat([]byte{seed + 1}, 32)),
 		}
 	}
 	return side(10), side(20)
@@ -67,10 +67,10 @@ func TestWireV1Session(t *testing.T) {
 		reads, writes []string
 		remote        []byte
 	}{
-		{"client", hc, func(h *handshaker, c *wireScript) (*Session, error) { return h.client(c) },
-			fixtures["session-server"], fixtures["session-client"], wireToClient, wireToServer, hs.static.Public},
-		{"server", hs, func(h *handshaker, c *wireScript) (*Session, error) { return h.server(c) },
-			fixtures["session-client"], fixtures["session-server"], wireToServer, wireToClient, hc.static.Public},
+		{"client", hc, func(h *handshaker, c *wireScript) (*Session, error) { return h.runClient(c) },
+			fixtures["session-server"], fixtures["session-client"], wireToClient, wireToServer, hs.staticKey.Public},
+		{"server", hs, func(h *handshaker, c *wireScript) (*Session, error) { return h.runServer(c) },
+			fixtures["session-client"], fixtures["session-server"], wireToServer, wireToClient, hc.staticKey.Public},
 	} {
 		conn := newWireScript(tt.hears)
 		sess, err := tt.side(tt.h, conn)

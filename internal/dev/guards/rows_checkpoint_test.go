@@ -20,9 +20,9 @@ var checkpointGroups = []group{
 		{"before-compaction", "Obsolete", "sp.checkpoint.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
 	}},
 	{"outdated", "mesh", []row{
-		{"refused", "belongsLocked", "m.isOutdatedLocked(rec)", "false", "TestOutdatedHostStaysOut"},
+		{"refused", "isMemberLocked", "m.isOutdatedLocked(rec)", "false", "TestOutdatedHostStaysOut"},
 		{"after-restart", "loadFounding", "m.members.needsCheckpoints = true", skip, "TestOutdatedHostStaysOut"},
 		{"state-format", "RequireCheckpoints", "founding[0] = upgradedFounding", skip, "TestRequireCheckpointsIsDurable"},
-		{"on-disk", "RequireCheckpoints", "m.disk.write()", "true", "TestRequireCheckpointsIsDurable"},
+		{"on-disk", "RequireCheckpoints", "m.disk.flush()", "true", "TestRequireCheckpointsIsDurable"},
 	}},
 }
