@@ -10,26 +10,27 @@ import (
 // Arguments returns a function that names a host in the command of a hint. That is its nickname if commands resolve
 // it to this host, and else its peer ID. An evicted host yields its nickname to a member.
 func (s *State) Arguments() func(peer.ID) string {
+	// Nicknames need not be unique, so count the hosts that have each one.
 	isID := make(map[string]bool, len(s.Hosts))
-	members := make(map[string]int, len(s.Hosts)) // by nickname
-	all := make(map[string]int, len(s.Hosts))     // the same, with the evicted hosts
+	memberCount := make(map[string]int, len(s.Hosts)) // by nickname
+	hostCount := make(map[string]int, len(s.Hosts))   // the same, with the evicted hosts
 	for _, h := range s.Hosts {
 		isID[h.ID.String()] = true
-		all[h.Record.Nickname]++
+		hostCount[h.Record.Nickname]++
 		if h.Liveness != Evicted {
-			members[h.Record.Nickname]++
+			memberCount[h.Record.Nickname]++
 		}
 	}
 
 	nicknames := make(map[peer.ID]string, len(s.Hosts))
 	for _, h := range s.Hosts {
 		name := h.Record.Nickname
-		users := members[name]
+		namesakes := memberCount[name]
 		if h.Liveness == Evicted {
-			users = all[name]
+			namesakes = hostCount[name]
 		}
 		// A peer ID takes precedence over an equal nickname.
-		unique := users == 1 && !isID[name]
+		unique := namesakes == 1 && !isID[name]
 		if unique && isShellWord(name) {
 			nicknames[h.ID] = name
 		}

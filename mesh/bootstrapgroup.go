@@ -17,9 +17,9 @@ import (
 // groupVoteRequest is the body of a callFounder request for a groupVote. Release 0.2.0 ignores it.
 var groupVoteRequest = []byte{1}
 
-// groupVote is a host's statement about its group.
+// groupVote is a host's statement about its group, which consists of itself and the hosts that it names.
 type groupVote struct {
-	groupHash [sha256.Size]byte // over the sorted IDs; zero: not all are there, or the host is its own first
+	groupHash [sha256.Size]byte // over the sorted IDs; zero if groupIDsLocked returns nil
 	canFound  bool              // it could create the mesh: it is no observer, and the range suits it
 }
 
@@ -31,7 +31,8 @@ func (s groupVote) encode() []byte {
 	return append(s.groupHash[:], 0)
 }
 
-// checkCanFound decides once per start, so that all hosts of a group get the same answer.
+// checkCanFound decides once per start whether this host could create the mesh, so that all hosts of a group get the
+// same answer.
 func (bs *bootstrapper) checkCanFound() {
 	if len(bs.opts.Named) > 0 && bs.opts.Found != nil && !bs.members.isFounded() {
 		_, err := bs.opts.Found()
@@ -83,8 +84,9 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 		return false
 	}
 
+	// A host that does not answer keeps the zero vote, which matches no group.
 	votes := make([]groupVote, len(ids))
-	ask := func(i int) {
+	fetchVote := func(i int) {
 		if ids[i] == bs.id {
 			votes[i] = own
 		} else if b, err := bs.queryFounder(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
@@ -92,18 +94,19 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 		}
 	}
 
-	next := 0
+	selfIndex := 0
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
-	for ; ids[next] != bs.id; next++ {
-		ask(next)
-		if votes[next].canFound || votes[next].groupHash != own.groupHash {
+	for ; ids[selfIndex] != bs.id; selfIndex++ {
+		fetchVote(selfIndex)
+		if votes[selfIndex].canFound || votes[selfIndex].groupHash != own.groupHash {
 			return false
 		}
 	}
 
+	// No host with a lower ID can create the mesh. This host and the remaining ones must now all name the same group.
 	var wg sync.WaitGroup
-	for i := next; i < len(ids); i++ {
-		wg.Go(func() { ask(i) })
+	for i := selfIndex; i < len(ids); i++ {
+		wg.Go(func() { fetchVote(i) })
 	}
 	wg.Wait()
 	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.groupHash != own.groupHash }) {
@@ -112,6 +115,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
+	// The founder is the lowest ID that can create the mesh, or else the lowest of all.
 	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canFound }))]
 	// A session may have brought a Founding meanwhile.
 	return elected == bs.id && bs.groupVoteLocked() == own

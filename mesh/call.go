@@ -60,19 +60,22 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 		return nil, fmt.Errorf("call %v: unknown host", to)
 	}
 
-	out, err := m.calls.tryQuickCall(ctx, to, encodeCall(method, body))
+	// A quick call travels in the handshake, which saves three round trips. If it is declined, the handler has not run,
+	// so it is safe to repeat the call in an ordinary session.
+	reply, err := m.calls.tryQuickCall(ctx, to, encodeCall(method, body))
 	if errors.Is(err, session.ErrDeclined) {
-		out, err = m.calls.callInSession(ctx, to, method, body)
+		reply, err = m.calls.callInSession(ctx, to, method, body)
 	}
 
 	var callErr *CallError
 	if err != nil && !errors.As(err, &callErr) {
+		// Cancellation closes the connection, and the resulting I/O error would hide the reason.
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		return nil, fmt.Errorf("call %s of %s: %w", method, name, err)
 	}
-	return out, err
+	return reply, err
 }
 
 // encodeCall returns the body of a msgCall.
@@ -106,6 +109,7 @@ func readReply(ctx context.Context, s *session.Session) ([]byte, error) {
 		return nil, err
 	}
 
+	// The first byte is 0 before a result, and 1 before the text of an error.
 	if len(b) == 0 {
 		return nil, wire.ErrShort
 	}
@@ -126,6 +130,7 @@ func (c *calls) serveSession(ctx context.Context, l *link) error {
 
 // runHandler runs a call's handler and sends the reply. The handler's context is cancelled when the caller disconnects.
 func (c *calls) runHandler(ctx context.Context, l *link, call []byte) (err error) {
+	// A call is the method's length in one byte, the method and the body.
 	request := wire.Reader{Rest: call}
 	method := string(request.Take(int(request.U8())))
 	if request.Err != nil || method == "" || len(method) > maxMethod {
@@ -133,8 +138,10 @@ func (c *calls) runHandler(ctx context.Context, l *link, call []byte) (err error
 		return fmt.Errorf("parse call: %w", wire.ErrShort)
 	}
 
+	// The handler may take as long as the caller waits, so remove the deadline.
 	_ = l.sess.SetDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(ctx)
+	// The deferred calls run in reverse: closing the link ends the read below, for which wg then waits.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer l.close()
@@ -145,18 +152,19 @@ func (c *calls) runHandler(ctx context.Context, l *link, call []byte) (err error
 		cancel()
 	})
 
-	var out []byte
-	if answer := c.builtins[method]; answer != nil {
-		out, err = answer(l, request.Rest)
+	var result []byte
+	if builtin := c.builtins[method]; builtin != nil {
+		result, err = builtin(l, request.Rest)
 	} else {
-		out, err = c.opts.Handle(ctx, l.id, method, request.Rest)
+		result, err = c.opts.Handle(ctx, l.id, method, request.Rest)
 	}
 	c.counters.add("calls_served")
 
-	reply := append([]byte{0}, out...)
+	// The first byte is 0 before a result, and 1 before the text of an error.
+	reply := append([]byte{0}, result...)
 	if err != nil {
 		reply = append([]byte{1}, printableLine(err.Error())...)
-	} else if len(out) > maxBody {
+	} else if len(result) > maxBody {
 		reply = append([]byte{1}, "the reply is too large"...)
 	}
 	return l.write(msgReply, reply)

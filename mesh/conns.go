@@ -16,6 +16,7 @@ type connTracker struct {
 	open map[*trackedConn]bool
 }
 
+// trackedConn is a connection, or a dial in progress, that its connTracker can abort.
 type trackedConn struct {
 	net.Conn          // nil: still dialling
 	dialName   string // given to dial
@@ -27,41 +28,44 @@ type trackedConn struct {
 
 func newConnTracker() *connTracker { return &connTracker{open: make(map[*trackedConn]bool)} }
 
-func (o *connTracker) dial(ctx context.Context, by Network, to netip.AddrPort, name string) (*trackedConn, error) {
+// dial connects to an address. name lets closeMatching find the connection, and may be empty.
+func (ct *connTracker) dial(ctx context.Context, network Network, to netip.AddrPort, name string) (*trackedConn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	tracked := &trackedConn{dialName: name, cancelDial: cancel, tracker: o}
-	o.mu.Lock()
-	o.open[tracked] = true
-	o.mu.Unlock()
+	// Register the dial before it starts, so that closeMatching can cancel it.
+	tracked := &trackedConn{dialName: name, cancelDial: cancel, tracker: ct}
+	ct.mu.Lock()
+	ct.open[tracked] = true
+	ct.mu.Unlock()
 
-	made, err := by.Dial(ctx, to)
+	raw, err := network.Dial(ctx, to)
 
-	o.mu.Lock()
-	defer o.mu.Unlock()
+	ct.mu.Lock()
+	defer ct.mu.Unlock()
+	// closeMatching may have come just after the dial succeeded, when cancelling had no effect any more.
 	if err == nil && tracked.cancelled {
-		_ = made.Close()
+		_ = raw.Close()
 		err = context.Canceled
 	}
 	if err != nil {
-		delete(o.open, tracked)
+		delete(ct.open, tracked)
 		return nil, err
 	}
-	tracked.Conn = made
+	tracked.Conn = raw
 	return tracked, nil
 }
 
 // trackAccepted adds a connection that another host has opened.
-func (o *connTracker) trackAccepted(made net.Conn) *trackedConn {
-	c := &trackedConn{Conn: made, tracker: o}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.open[c] = true
+func (ct *connTracker) trackAccepted(raw net.Conn) *trackedConn {
+	c := &trackedConn{Conn: raw, tracker: ct}
+	ct.mu.Lock()
+	defer ct.mu.Unlock()
+	ct.open[c] = true
 	return c
 }
 
-// setPeer notes which host is at the other end.
+// setPeer records which host is at the other end, so that its eviction closes the connection.
 func (c *trackedConn) setPeer(id peer.ID) {
 	c.tracker.mu.Lock()
 	defer c.tracker.mu.Unlock()
@@ -76,14 +80,14 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// closeMatching closes the connections and cancels the dials that match which.
-func (o *connTracker) closeMatching(which func(*trackedConn) bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
+// closeMatching closes the connections and cancels the dials for which matches returns true.
+func (ct *connTracker) closeMatching(matches func(*trackedConn) bool) {
+	ct.mu.Lock()
+	defer ct.mu.Unlock()
 
-	for c := range o.open {
+	for c := range ct.open {
 		switch {
-		case !which(c):
+		case !matches(c):
 		case c.Conn == nil:
 			c.cancelled = true
 			c.cancelDial()
@@ -95,7 +99,7 @@ func (o *connTracker) closeMatching(which func(*trackedConn) bool) {
 
 // closeFromLostAddrs closes connections from an address that this host has lost, and cancels dials that may use one. They
 // would stall without an error and block syncs with the same peer. Gaining an address closes nothing.
-func (o *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
+func (ct *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
 	lost := make(map[netip.Addr]bool)
 	for _, e := range before {
 		lost[e.Addr()] = true
@@ -105,6 +109,6 @@ func (o *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
 	}
 
 	if len(lost) > 0 {
-		o.closeMatching(func(c *trackedConn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
+		ct.closeMatching(func(c *trackedConn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
 	}
 }

@@ -63,6 +63,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 			n.Name, rec.ProtoMin, rec.ProtoMax, session.ProtoMin, session.ProtoMax)
 	}
 
+	// memberlist sends its probes to the advertised address, so a record must not appear under another name or address.
 	id := rec.ID()
 	addr, _ := netip.AddrFromSlice(n.Addr)
 	if rec.Name() != n.Name || addr != d.controlAddr(id) || int(n.Port) != d.opts.GossipPort {
@@ -72,6 +73,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	// After a restart, peers still gossip about this host's previous instance, which has another boot nonce.
 	if id == d.id {
 		if rec.BootNonce != d.bootNonce {
 			return fmt.Errorf("node %s is a previous instance of this host", n.Name)
@@ -83,6 +85,9 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		d.counters.add("node_rejected_secret")
 		return fmt.Errorf("host %v does not belong to the mesh", id)
 	}
+
+	// Gossip may repeat an old record. That must not revive a host that has stopped since, or an instance that a
+	// restart has replaced.
 	if h := d.members.hosts[id]; h != nil && isNewer(h.rec, rec) {
 		switch {
 		case h.left:
@@ -92,14 +97,17 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		}
 	}
 	// memberlist would store each excess node until a probe of it fails.
-	if _, there := d.members.gossipNodes[n.Name]; !there && len(d.members.gossipNodes) >= oplog.MaxAuthors {
+	if _, known := d.members.gossipNodes[n.Name]; !known && len(d.members.gossipNodes) >= oplog.MaxAuthors {
 		d.counters.add("node_rejected_crowd")
 		return fmt.Errorf("host %v exceeds the gossip member limit", id)
 	}
 
+	// This runs under memberlist's lock, so it leaves publishing the change to the next liveness update.
 	if d.members.storeRecordLocked(rec, n.Meta, false) {
 		d.members.stateChanged = true
 	}
+
+	// storeRecordLocked adds no host if there is no room for its oplog.
 	if d.members.hosts[id] == nil {
 		return fmt.Errorf("host %v exceeds the host limit", id)
 	}
@@ -112,6 +120,7 @@ func (d *delegate) NotifyJoin(n *memberlist.Node) { d.recordNode(n) }
 // NotifyUpdate notes a node's new meta, which NotifyAlive has checked.
 func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.recordNode(n) }
 
+// recordNode adds another host's node to those that are alive in gossip.
 func (d *delegate) recordNode(n *memberlist.Node) {
 	id, nonce, ok := parseName(n.Name)
 	if !ok || id == d.id {
@@ -140,7 +149,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 // AckPayload is empty.
 func (d *delegate) AckPayload() []byte { return nil }
 
-// NotifyPingComplete notes the measured RTT.
+// NotifyPingComplete records the RTT of a successful probe: as measured for timeouts, and smoothed for Host.RTT.
 func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ []byte) {
 	id, _, ok := parseName(n.Name)
 	if !ok || rtt <= 0 {
@@ -151,6 +160,7 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil {
 		h.latestRTT = rtt
+		// memberlist reports only fast replies, so the path is no longer slow.
 		h.slowSince = time.Time{}
 		h.pingCount++
 		switch h.pingCount {
@@ -158,13 +168,15 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 			// Discard the first sample, which may include the WireGuard handshake.
 			return
 		case 2:
+			// The average starts here, instead of creeping up from zero.
 			h.rtt = rtt
 		}
 		d.members.smoothRTTLocked(h, rtt)
 	}
 }
 
-// smoothRTTLocked averages the RTT as TCP does (RFC 6298).
+// smoothRTTLocked averages the RTT as TCP does (RFC 6298). A new State is due only if the average has moved by more
+// than an eighth.
 func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
 	h.rtt += (rtt - h.rtt) / 8
 	if change := (h.rtt - h.publishedRTT).Abs(); change > h.publishedRTT/8 {

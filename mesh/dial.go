@@ -16,19 +16,20 @@ import (
 )
 
 const (
-	// maxHostDials limits concurrent dials of known hosts. It is high enough that dead hosts do not delay the
-	// rest.
+	// maxHostDials limits concurrent dials of known hosts. It is high enough that dead hosts do not delay the rest.
 	maxHostDials = 320
-	// how often one random host that is not in gossip is dialled through the tunnel
+	// redialTick is how often one random host that is not in gossip is dialled through the tunnel.
 	redialTick = time.Second
-	// how often each host that is not in gossip is dialled at its join port
+	// redialInterval is how often each host that is not in gossip is dialled at its join port.
 	redialInterval = 5 * time.Second
 	// tunnelTryTimeout limits one attempt through a tunnel that may be dead, such as a gossip join.
 	tunnelTryTimeout = 4 * time.Second
 
-	// listFetchAfter is how long a host with a new record may be missing from gossip before seek fetches a member list.
-	listFetchAfter    = 3 * time.Second
-	listFetchInterval = 15 * time.Second // how often seek fetches one if Discovery is off and a host is missing
+	// listFetchAfter is how long a host with a new record may be missing from gossip before this host fetches a peer's
+	// member list.
+	listFetchAfter = 3 * time.Second
+	// how often it fetches one if Discovery is off and a host is missing
+	listFetchInterval = 15 * time.Second
 )
 
 // dialler dials targets, and hosts that are not in gossip.
@@ -53,7 +54,9 @@ func (d *dialler) run(ctx context.Context) {
 	tick := time.NewTicker(redialTick)
 	defer tick.Stop()
 
-	slots := func(n int) func(work func()) bool {
+	// A starter runs work in a goroutine, unless n of them are already running, and reports whether it did. Each kind
+	// of dial has its own, so that slow dials of one kind cannot hold up the others.
+	newStarter := func(n int) func(work func()) bool {
 		busy := make(chan struct{}, n)
 		return func(work func()) bool {
 			select {
@@ -68,17 +71,18 @@ func (d *dialler) run(ctx context.Context) {
 			return true
 		}
 	}
-	// The extra slots are for seek, which starts about one join a second, each lasting up to tunnelTryTimeout.
-	start := slots(maxTargets + 8)
+	// The extra slots are for fetching member lists, about one a second, each lasting up to tunnelTryTimeout.
+	startTarget := newStarter(maxTargets + 8)
 	// pickLostHost finds one host per second.
-	startInside := slots(maxJoins)
-	startHost := slots(maxHostDials)
+	startViaTunnel := newStarter(maxJoins)
+	startHost := newStarter(maxHostDials)
 
 	for {
-		d.dialTargets(ctx, start)
+		d.dialTargets(ctx, startTarget)
 		d.dialHosts(ctx, startHost)
+		// Joining a peer's gossip fetches its member list.
 		if id, ok := d.pickListSource(time.Now()); ok {
-			start(func() {
+			startTarget(func() {
 				ctx, cancel := d.members.withTimeout(ctx, tunnelTryTimeout, id)
 				defer cancel()
 				_ = d.gossip.join(ctx, id)
@@ -93,16 +97,18 @@ func (d *dialler) run(ctx context.Context) {
 		case <-tick.C:
 		}
 
+		// The rest runs only on the tick, however often the loop is woken.
 		d.joins.sessions.dialWindow.startInterval()
 		d.members.recordHeardAddrs(time.Now())
 		d.members.updateWithheld(time.Now())
 		if id, ok := d.pickLostHost(); ok {
-			startInside(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
+			startViaTunnel(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
 		}
 	}
 }
 
-// dialTargets dials the targets that are due.
+// dialTargets dials the targets that are due. start runs a dial in the background, and returns false if too many are
+// running.
 func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 	now := time.Now()
 	changed := false
@@ -118,6 +124,7 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		}
 
 		changed = d.presumeSelfLocked(t) || changed
+		// An established target is not dialled while the host that answered there is alive.
 		h := d.members.hosts[t.peer]
 		if t.state == TargetEstablished {
 			if h != nil && h.liveness == Alive {
@@ -144,9 +151,10 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 	}
 }
 
+// tryTarget resolves a target, joins the host there, and records and reports the result.
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
-	own := 0
+	ownAddrs := 0
 	resolved, err := resolve(ctx, d.opts.Network, t.addr)
 
 	d.mu.Lock()
@@ -159,15 +167,19 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	d.mu.Unlock()
 
 	if err == nil {
+		// The callback records the peer as soon as it has answered, because the rest of a join can be slow.
 		id, err = d.joins.join(ctx, peer.ID{}, func(id peer.ID) {
 			d.mu.Lock()
 			t.peer = id
 			d.mu.Unlock()
 		}, addrs...)
 		if err != nil {
-			own = d.countOwnAddresses(resolved)
+			ownAddrs = d.countOwnAddresses(resolved)
 		}
-		if own == len(resolved) && reasonOf(err) == Unreachable {
+
+		// Nothing may answer at one of this host's own addresses, as at a public one behind NAT. If the target has no
+		// others, it is this host.
+		if ownAddrs == len(resolved) && reasonOf(err) == Unreachable {
 			err = &Refusal{Code: RefusedSelf}
 		}
 	}
@@ -184,17 +196,18 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 		id = refusal.peer
 	}
 
-	old := t.err
+	previousErr := t.err
 	t.recordAttempt(id, err, time.Now())
-	t.selfMatch = d.classifySelfLocked(t, own)
+	t.selfMatch = d.classifySelfLocked(t, ownAddrs)
 	d.presumeSelfLocked(t)
 
-	gone, first := t.removed, t.err != nil && (old == nil || old.Error() != err.Error())
-	var text string
+	removed, isNewError := t.removed, t.err != nil && (previousErr == nil || previousErr.Error() != err.Error())
+	var noticeText string
 	if t.err != nil && !evicted {
+		// These failures need an operator. After any other result, the empty text clears the target's notice.
 		switch reasonOf(err) {
 		case Clone, OtherMesh, OtherRange, OtherProto, WrongSecret:
-			text = fmt.Sprintf("target %s: %v", t.addr, err)
+			noticeText = fmt.Sprintf("target %s: %v", t.addr, err)
 		}
 	}
 	details := []any{"target", t.addr, "err", err, "next", t.nextDial}
@@ -203,11 +216,12 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	}
 	d.unlockAndNotify(true)
 
-	if first {
+	// The target is retried for as long as it exists, so the same error is logged only once in a row.
+	if isNewError {
 		d.log.Warn("cannot connect to a peer", details...)
 	}
-	if !gone {
-		d.reportJoinFailure("out "+t.addr, text, err)
+	if !removed {
+		d.reportJoinFailure("out "+t.addr, noticeText, err)
 	}
 }
 
@@ -232,6 +246,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	defer d.mu.Unlock()
 
 	for _, id := range d.dueHostsLocked(now) {
+		// A join costs work in proportion to the size of the mesh, so only a few start per tick.
 		if !d.joins.sessions.dialWindow.takeDial() {
 			return
 		}
@@ -251,6 +266,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 			return
 		}
 
+		// The delay grows with the mesh and with this host's load, so that the hosts do not all dial at once.
 		h.nextDial = now.Add(redialInterval + dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial))
 		if h.left && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
@@ -265,9 +281,9 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 func (d *dialler) dueHostsLocked(now time.Time) []peer.ID {
 	var ids, stopped []peer.ID
 	for id, h := range d.members.hosts {
-		nowhere := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
+		noAddress := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
 		switch {
-		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || nowhere || !d.shouldDialLocked(id, h):
+		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || noAddress || !d.shouldDialLocked(id, h):
 		case h.left:
 			stopped = append(stopped, id)
 		default:
@@ -295,7 +311,8 @@ func (d *dialler) mayDialLocked(id peer.ID) bool {
 	return d.opts.Discovery
 }
 
-// pickLostHost picks a random host that is missing from gossip, to redial through its tunnel.
+// pickLostHost picks a random host that is missing from gossip, to redial through its tunnel. It picks none while
+// enough joins are running, and skips ticks at random in a large mesh or on an overloaded host.
 func (d *dialler) pickLostHost() (peer.ID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -326,29 +343,34 @@ func (d *dialler) recordRootSender(id peer.ID) {
 	}
 }
 
-// pickListSource picks a host whose gossip to rejoin in order to discover members: one that sent a datagram but is
-// missing from gossip here, or any live host. Gossip announces a new host only a few times and periodic
-// push/pull is disabled, so a host that misses the announcement would otherwise know it only by its oplog.
+// pickListSource picks a host whose gossip to rejoin in order to fetch its member list, if one is needed. Gossip
+// announces a new host only a few times and periodic push/pull is disabled, so a host that misses the announcement
+// would otherwise know it only by its oplog.
 func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	d.mu.Lock()
-	want := false
+	needsList := false
 	backoff := d.members.overloadDelayLocked(overload.Seek)
 	for id, h := range d.members.hosts {
 		switch {
 		case h.inGossip || h.left:
 			continue
 		case h.knowsUs && now.Sub(d.listFetchedAt) >= redialTick+backoff && !d.leaving:
+			// The host is missing from gossip here, but has sent a datagram, so it is up and the best source.
 			h.knowsUs, d.listFetchedAt = false, now
 			d.mu.Unlock()
 			return id, true
 		}
+
+		// Otherwise any live host will do. Without Discovery, missing hosts are not dialled, so the list is also
+		// fetched periodically.
 		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+backoff
 		periodic := !d.opts.Discovery && now.Sub(d.listFetchedAt) >= listFetchInterval
-		want = want || overdue ||
+		needsList = needsList || overdue ||
 			periodic
 	}
 
-	if want {
+	// One list covers all missing hosts.
+	if needsList {
 		d.listFetchedAt = now
 		for _, h := range d.members.hosts {
 			h.newRecordAt = time.Time{}
@@ -356,7 +378,7 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	}
 	d.mu.Unlock()
 
-	if !want {
+	if !needsList {
 		return peer.ID{}, false
 	}
 	for _, id := range d.members.randomLiveHosts(1) {
@@ -402,11 +424,13 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 	}
 }
 
-// reportJoinFailure is shared.setNotice for a failed join. It tells a member's refusal of this host from other failures.
+// reportJoinFailure sets the notice for a failed join, or clears it if text is empty. If a member has refused this host
+// as evicted or cloned, the notice gets its own code, from which the router concludes that the other hosts are not at
+// fault.
 func (d *dialler) reportJoinFailure(cause, text string, err error) {
 	r, refused := errors.AsType[*Refusal](err)
-	_, here := errors.AsType[*localRefusal](err)
-	excluded := refused && !here && (r.Code == RefusedEvicted || r.Code == RefusedClone)
+	_, isLocal := errors.AsType[*localRefusal](err)
+	excluded := refused && !isLocal && (r.Code == RefusedEvicted || r.Code == RefusedClone)
 
 	if text == "" || !excluded {
 		d.setNotice(cause, text)

@@ -27,6 +27,7 @@ var forwardedValue = []byte{1}
 // recordDialledAddr stores the address that the client of a session has dialled. It is kept on disk, because the client
 // need not dial again after a quick restart.
 func (m *members) recordDialledAddr(l *link, at netip.AddrPort) {
+	// An address in the tunnel, or one that a record could not have, says nothing about how other hosts reach this one.
 	if l.viaTunnel || checkEndpoint(at, m.meshID) != nil {
 		return
 	}
@@ -38,6 +39,7 @@ func (m *members) recordDialledAddr(l *link, at netip.AddrPort) {
 		return
 	}
 
+	// The address may be listed with the other flag. If the list is still full without it, the oldest address goes.
 	m.dialledAddrs = slices.DeleteFunc(m.dialledAddrs, func(a dialledAddr) bool { return a.at == at })
 	if len(m.dialledAddrs) >= maxDialled {
 		m.disk.put(bucketMesh, dialledKey(m.dialledAddrs[0].at), nil, true)
@@ -70,13 +72,13 @@ func dialledKey(at netip.AddrPort) string { return keyDialled + at.String() }
 // wasDialledLocked reports whether sessions have reached this host at all of a name's addresses of one family. One
 // address is not enough, since a name may list several hosts. One family is, since a client uses the first that works.
 func (m *members) wasDialledLocked(addrs []netip.AddrPort) bool {
-	complete := make(map[bool]bool) // by Is4
+	allDialled := make(map[bool]bool) // by Is4
 	for _, at := range addrs {
 		dialled := slices.ContainsFunc(m.dialledAddrs, func(a dialledAddr) bool { return a.at == at })
-		soFar, seen := complete[at.Addr().Is4()]
-		complete[at.Addr().Is4()] = dialled && (soFar || !seen)
+		soFar, seen := allDialled[at.Addr().Is4()]
+		allDialled[at.Addr().Is4()] = dialled && (soFar || !seen)
 	}
-	return complete[true] || complete[false]
+	return allDialled[true] || allDialled[false]
 }
 
 // presumeSelfLocked marks a target as this host if it has never answered and a member has reached this host there. It
@@ -99,16 +101,17 @@ const (
 	matchPresumed                   // only other hosts have reached it there
 )
 
-// classifySelfLocked classifies a target after an attempt. own is the result of countOwnAddresses.
+// classifySelfLocked decides, after an attempt, how certain it is that a target leads only to this host. ownAddrs is
+// the result of countOwnAddresses.
 //
 // A pass-through load balancer changes no address: each backend accepts the shared one as local, but does not advertise
 // it. A host's own name may resolve to unadvertised addresses too, so one advertised address is enough.
-func (d *dialler) classifySelfLocked(t *target, own int) selfMatch {
-	if own == 0 {
+func (d *dialler) classifySelfLocked(t *target, ownAddrs int) selfMatch {
+	if ownAddrs == 0 {
 		return matchForwarded
 	}
 	isForwarded := func(a dialledAddr) bool { return a.forwarded && slices.Contains(t.resolved, a.at) }
-	if own < len(t.resolved) && slices.ContainsFunc(d.members.dialledAddrs, isForwarded) {
+	if ownAddrs < len(t.resolved) && slices.ContainsFunc(d.members.dialledAddrs, isForwarded) {
 		return matchForwarded
 	}
 	return matchOwn

@@ -35,21 +35,22 @@ type dirtyValue struct {
 	maybeOnDisk bool   // the key may exist on disk
 }
 
-// put queues a write, or a deletion if value is nil. there means that the key may exist on disk, so that a
-// key added and deleted while the disk is failing leaves nothing to write.
-func (q *diskQueue) put(bucket, key string, value []byte, there bool) {
+// put queues a write, or a deletion if value is nil. maybeOnDisk means that the key may exist on disk, so that a key
+// added and deleted while the disk is failing leaves nothing to write.
+func (q *diskQueue) put(bucket, key string, value []byte, maybeOnDisk bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	k := diskKey{bucket, key}
+	// A queued change has not reached the disk, so what was known when it was queued still holds.
 	if old, ok := q.dirty[k]; ok {
-		there = old.maybeOnDisk
+		maybeOnDisk = old.maybeOnDisk
 	}
-	if value == nil && !there {
+	if value == nil && !maybeOnDisk {
 		delete(q.dirty, k)
 		return
 	}
-	q.dirty[k] = dirtyValue{value, there}
+	q.dirty[k] = dirtyValue{value, maybeOnDisk}
 	wait.Signal(q.wake)
 }
 
@@ -64,6 +65,7 @@ func (q *diskQueue) dropStored(bucket string, stored map[string][]byte) {
 	}
 }
 
+// run writes queued changes shortly after they arrive, and once more when ctx is cancelled.
 func (q *diskQueue) run(ctx context.Context) {
 	for {
 		select {
@@ -101,12 +103,14 @@ func (q *diskQueue) flush() (ok bool) {
 	q.flushMu.Lock()
 	defer q.flushMu.Unlock()
 
+	// Take the whole queue, so that put does not wait for the disk.
 	q.mu.Lock()
 	dirty := q.dirty
 	q.dirty = make(map[diskKey]dirtyValue)
 	q.mu.Unlock()
 
 	ok = true
+	// A Store changes one bucket at a time.
 	for _, bucket := range []string{bucketKeyring, bucketLog, bucketMesh} {
 		put := make(map[string][]byte)
 		del := []string(nil)

@@ -25,10 +25,10 @@ func (g *gossip) sendEcho(name string) {
 
 	g.mu.Lock()
 	h := g.members.hosts[id]
-	answers := h != nil && h.rec.Has(FeatureQuickCalls)
+	supportsEcho := h != nil && h.rec.Has(FeatureQuickCalls)
 	g.mu.Unlock()
 
-	if answers {
+	if supportsEcho {
 		request := binary.BigEndian.AppendUint64([]byte{gossipMagic, gossipEcho}, uint64(time.Since(g.startedAt)))
 		g.sendTo([]peer.ID{id}, request)
 	}
@@ -42,6 +42,7 @@ func (g *gossip) answerEcho(to peer.ID, body []byte) {
 // handleEchoReply takes a measurement from an echo. A fast one is left to memberlist, so a host that alters the body
 // cannot appear to be near.
 func (g *gossip) handleEchoReply(from peer.ID, body []byte) {
+	// The body is the time at which this host sent the request.
 	sent := g.startedAt.Add(time.Duration(binary.BigEndian.Uint64(body)))
 	rtt := time.Since(sent)
 

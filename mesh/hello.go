@@ -79,10 +79,12 @@ func parseHello(b []byte) (hello, error) {
 	}
 
 	r := wire.Reader{Rest: b}
+	// After a short read, v is zero, and End reports the truncation instead.
 	if v := r.U8(); r.Err == nil && v != helloVersion {
 		return hello{}, fmt.Errorf("parse hello: unsupported format version %d", v)
 	}
 
+	// The reader's errors are sticky, so all fields are read before End checks for one.
 	h := hello{Proto: r.U8(), Purpose: purpose(r.U8()), ProbeNonce: r.U64(), Observed: r.AddrPort()}
 	h.Record = append([]byte{}, r.Take(int(r.U16()))...)
 	h.Founding = append([]byte{}, r.Take(int(r.U16()))...)
@@ -164,7 +166,8 @@ func printableLine(s string) string { return printable(s, maxRefusalText, ' ', '
 
 // printable replaces whitespace in s with space and unprintable characters with other. It truncates the result to most
 // bytes.
-func printable(s string, most int, space, other rune) string {
+func printable(s string, maxBytes int, space, other rune) string {
+	// Cutting the input first limits the work, since a character has at most four bytes.
 	s = strings.Map(func(r rune) rune {
 		switch {
 		case unicode.IsSpace(r):
@@ -173,6 +176,7 @@ func printable(s string, most int, space, other rune) string {
 			return other
 		}
 		return r
-	}, s[:min(len(s), 4*most)])
-	return strings.ToValidUTF8(s[:min(len(s), most)], "")
+	}, s[:min(len(s), 4*maxBytes)])
+	// The cut may have split a character.
+	return strings.ToValidUTF8(s[:min(len(s), maxBytes)], "")
 }

@@ -22,41 +22,43 @@ type joins struct {
 	outbox    *outbox
 }
 
-// join connects to the host at one of the addresses, syncs oplogs, creates the tunnel and joins gossip
-// through it. want is the expected host, or zero for any. met, if not nil, is called with the host's ID
-// before the tunnel is created, which can be slow. The ID is returned even on error, if known.
-func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs ...netip.AddrPort) (peer.ID, error) {
+// join connects to the host at one of the addresses, syncs oplogs, creates the tunnel and joins gossip through it. want
+// is the expected host, or zero for any. onAnswer, if not nil, is called with the host's ID before the tunnel is
+// created, which can be slow. The ID is returned even on error, if known.
+func (j *joins) join(ctx context.Context, want peer.ID, onAnswer func(peer.ID), addrs ...netip.AddrPort) (peer.ID, error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 
-	opening := syncTimeout
-	gossip := joinTimeout
+	openTimeout := syncTimeout
+	gossipTimeout := joinTimeout
 	// A known host is redialled soon, so use short timeouts.
 	if !want.IsZero() {
-		opening, gossip = dialTimeout, dialTimeout
+		openTimeout, gossipTimeout = dialTimeout, dialTimeout
 	}
 
-	soon, done := j.members.withTimeout(ctx, opening, want)
-	defer done()
-	l, err := j.sessions.openLink(soon, purposeJoin, want, addrs...)
+	dialCtx, cancelDial := j.members.withTimeout(ctx, openTimeout, want)
+	defer cancelDial()
+	l, err := j.sessions.openLink(dialCtx, purposeJoin, want, addrs...)
 	if err != nil {
 		return peer.ID{}, err
 	}
+
+	// The link must outlive dialCtx.
 	l.bindTo(ctx)
 	defer l.close()
-	if met != nil {
-		met(l.id)
+	if onAnswer != nil {
+		onAnswer(l.id)
 	}
 
-	// request calls connect only after the server has added this host to its WireGuard device. The server therefore
-	// does not drop the first handshake, which this side initiates.
+	// runClientSync calls connect only after the server has added this host to its WireGuard device. The server
+	// therefore does not drop the first handshake, which this side initiates.
 	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), true) }
-	news, err := j.exchanges.runClientSync(ctx, l, joinTimeout, connect)
+	newEntries, err := j.exchanges.runClientSync(ctx, l, joinTimeout, connect)
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
 
-	ctx, cancel = j.members.withTimeout(ctx, gossip, l.id)
+	ctx, cancel = j.members.withTimeout(ctx, gossipTimeout, l.id)
 	defer cancel()
 	if err := j.gossip.join(ctx, l.id); err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
@@ -64,14 +66,15 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 
 	j.counters.add("joins")
 	j.log.Info("joined", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
-	j.outbox.forward(news)
+	// The other members may not have what this peer has brought, such as its own oplog.
+	j.outbox.forward(newEntries)
 	return l.id, nil
 }
 
 // serve is the server's part of join.
 func (j *joins) serve(ctx context.Context, l *link) error {
 	syncTurn := j.exchanges.schedule.newTurn(l, false)
-	news, err := j.exchanges.syncLogs(ctx, l, syncTurn)
+	newEntries, err := j.exchanges.syncLogs(ctx, l, syncTurn)
 	// The rest of the join needs no bandwidth.
 	syncTurn.end()
 	if err != nil {
@@ -80,15 +83,16 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 
 	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
 	// a NAT translates it.
-	seen := netip.AddrPortFrom(l.sess.RemoteAddr().Addr(), l.rec.joinPort(j.opts.Port))
-	if err := j.connectTunnel(ctx, l, seen, false); err != nil {
+	observed := netip.AddrPortFrom(l.sess.RemoteAddr().Addr(), l.rec.joinPort(j.opts.Port))
+	if err := j.connectTunnel(ctx, l, observed, false); err != nil {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
 		return err
 	}
 
 	j.counters.add("joins_served")
 	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
-	j.outbox.forward(news)
+	j.outbox.forward(newEntries)
+	// An earlier attempt from this address may have been refused, and that notice is now obsolete.
 	j.setNotice("in "+l.sess.RemoteAddr().Addr().String(), "")
 
 	// The client has accepted this instance, so it does not take it for a clone. This host may never dial again.
@@ -99,10 +103,12 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	return l.write(msgReady, Refusal{}.encode())
 }
 
-// connectTunnel asks the router for the tunnel.
-func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrPort, begin bool) error {
+// connectTunnel has the router create the tunnel to the link's host. observed is that host's WireGuard endpoint as seen
+// from here, and initiate makes this side start the handshake.
+func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrPort, initiate bool) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
+	// A session through the tunnel comes from a control address, which is no endpoint.
 	if l.viaTunnel {
 		observed = netip.AddrPort{}
 	}
@@ -115,7 +121,7 @@ func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrP
 	}
 	j.mu.Unlock()
 
-	if err := j.opts.Tunnel.Connect(ctx, rec, observed, begin); err != nil {
+	if err := j.opts.Tunnel.Connect(ctx, rec, observed, initiate); err != nil {
 		return fmt.Errorf("create the tunnel: %w", err)
 	}
 	return nil

@@ -20,6 +20,7 @@ func (m *Mesh) Leave(ctx context.Context) error {
 	m.mu.Lock()
 	m.leaving = true
 	m.mu.Unlock()
+	// With leaving set, the rewritten record announces the stop.
 	if err := m.writer.changeRecord(func(*Record) {}); err != nil {
 		return fmt.Errorf("announce shutdown: %w", err)
 	}
@@ -29,6 +30,8 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		return nil
 	}
 
+	// Gossip may lose the record, so also deliver it in syncs. One confirmation counts as success, so the nearest host
+	// sets the timeout.
 	ids := m.members.randomLiveHosts(leavePush)
 	nearest := maxRTT
 	for _, id := range ids {
@@ -43,6 +46,7 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		wg.Go(func() { errs[i] = m.exchanges.syncWith(ctx, id) })
 	}
 	wg.Go(func() {
+		// memberlist panics if it leaves after its shutdown, so check under the lock that it still runs.
 		m.gossip.stopMu.Lock()
 		defer m.gossip.stopMu.Unlock()
 		if len(ids) > 0 && m.gossip.list.Load() != nil {

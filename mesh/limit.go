@@ -54,7 +54,8 @@ func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 
 // charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
 func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, true, now) }
 
-func (s *rateLimit) spend(source netip.Addr, n float64, always bool, now time.Time) bool {
+// spend reports whether a source has n tokens, and takes them if it does or if mayOverdraw is set.
+func (s *rateLimit) spend(source netip.Addr, n float64, mayOverdraw bool, now time.Time) bool {
 	// A pipe in a test has no IP address.
 	if !source.IsValid() {
 		return true
@@ -71,10 +72,11 @@ func (s *rateLimit) spend(source netip.Addr, n float64, always bool, now time.Ti
 		bucket = tokenBucket{tokens: s.burst, updatedAt: now}
 	}
 
+	// Refill the bucket for the time since it was last used.
 	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.updatedAt).Seconds()*s.rate)
 	bucket.updatedAt = now
 	allowed := bucket.tokens >= n
-	if allowed || always {
+	if allowed || mayOverdraw {
 		bucket.tokens = max(bucket.tokens-n, -s.burst)
 	}
 	s.sources[source] = bucket

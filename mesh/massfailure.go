@@ -48,19 +48,21 @@ func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// runRollCall keeps the set of silent nodes up to date for as long as gossip is behind.
+// runRollCall pings all hosts repeatedly, and keeps the set of silent nodes up to date for as long as gossip is behind.
 func (v *livenessWatch) runRollCall(ctx context.Context) {
-	for least := minMassFailure; ctx.Err() == nil; least = 1 {
+	// It takes several silent hosts to assume a mass failure. After that, the roll call continues until none is left.
+	for minSilent := minMassFailure; ctx.Err() == nil; minSilent = 1 {
 		silent := v.silentNodes()
 
 		v.mu.Lock()
-		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallTimeout {
+		if len(silent) < minSilent || time.Since(v.members.lastDeath) > rollCallTimeout {
 			silent = nil
 		}
 		v.massFailure.silentNodes = silent
 		v.mu.Unlock()
 
 		wait.Signal(v.members.checkLiveness)
+		// Pause after the last round too, which spaces out the roll calls.
 		_ = wait.Sleep(ctx, rollCallPause+v.members.overloadDelay(overload.Failure))
 		if silent == nil {
 			break
@@ -89,6 +91,8 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 	for _, h := range all[:min(len(all), maxRollCall)] {
 		wg.Go(func() {
 			for range rollCallPings {
+				// A recent packet in the tunnel is as good as a reply, and also catches a reply that came too late for
+				// its ping.
 				age, ok := v.opts.Tunnel.LastReceive(h.id)
 				heard := ok && age < tunnelGrace
 				if heard || v.gossip.ping(h.id, h.name) {

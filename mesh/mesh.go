@@ -42,21 +42,21 @@ type Mesh struct {
 
 // New validates the options and loads the stored state, including this host's previous oplog, which State
 // then reflects. It opens no sockets and starts no goroutines.
-func New(o Options) (*Mesh, error) {
-	if err := o.check(); err != nil {
+func New(opts Options) (*Mesh, error) {
+	if err := opts.check(); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 
-	m := assemble(newShared(o))
+	m := assemble(newShared(opts))
 	if err := m.loadState(); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 
-	if err := m.dialler.setTargets(o.Targets, true); err != nil {
+	if err := m.dialler.setTargets(opts.Targets, true); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 	var err error
-	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(o.Named)
+	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(opts.Named)
 	if err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
@@ -72,7 +72,7 @@ func assemble(s *shared) *Mesh {
 	return m
 }
 
-// newSignal returns a channel for poke.
+// newSignal returns a channel for wait.Signal, which holds one pending wake-up.
 func newSignal() chan struct{} { return make(chan struct{}, 1) }
 
 // assembleState creates the components that hold membership and the oplogs.
@@ -99,11 +99,14 @@ func (m *Mesh) assembleState() {
 		own:           oplog.NewOwnLog(replica),
 		epochRequests: newSignal(),
 	}
+
+	// members cannot refer to logs, which depends on it, so it gets the functions that it needs.
 	m.members.addLog = m.logs.addHostLocked
 	m.members.hasRoom = m.logs.replica.HasRoom
 	m.members.hasDeparted = m.logs.replica.HasDeparted
 
 	m.outbox = &outbox{counters: &s.counters, wake: newSignal()}
+	// The writer adds the remaining fields when it opens an epoch.
 	initial := Record{
 		Identity:  s.opts.Identity.Public(),
 		WireGuard: s.opts.Identity.WireGuardPublic(),
@@ -185,8 +188,9 @@ func (m *Mesh) assembleSessions() {
 		schedule: m.exchanges.schedule,
 		joins:    m.joins,
 		gossip:   m.gossip,
-		wake:     m.liveness.wakeDialler,
-		targets:  make(map[string]*target),
+		// The failure detector wakes the dialler when it loses a host.
+		wake:    m.liveness.wakeDialler,
+		targets: make(map[string]*target),
 	}
 
 	m.calls = &calls{shared: s, members: m.members, sessions: m.sessions}
@@ -206,6 +210,8 @@ func (m *Mesh) assembleSessions() {
 		calls:          m.calls,
 		recordRequests: m.writer.recordRequests,
 	}
+
+	// The mesh answers these RPCs itself, and passes all others to Options.Handle.
 	m.calls.builtins = map[string]func(*link, []byte) ([]byte, error){
 		callFounder: m.bootstrapper.serveFounderCall,
 		callKeyring: m.keyrings.serveKeyringCall,
@@ -223,6 +229,7 @@ func (m *Mesh) State() *State {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// Another caller may have built it while this one waited for the lock.
 	if s := m.cachedState.Load(); s != nil {
 		return s
 	}
@@ -278,6 +285,7 @@ func (m *Mesh) Ready() <-chan struct{} { return m.ready }
 // not announce the shutdown: see Leave. An error means that startup failed, for example because a port is in
 // use.
 func (m *Mesh) Run(ctx context.Context) error {
+	// Each start opens a new epoch of this host's oplog. That also signs the record, which sessions and gossip need.
 	if err := m.writer.openEpoch(); err != nil {
 		return fmt.Errorf("run mesh: %w", err)
 	}
@@ -287,6 +295,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer wg.Wait()
 	defer cancel()
 
+	// This precedes the listeners, because it writes without the lock what calls will read.
 	m.bootstrapper.checkCanFound()
 	listeners, err := m.server.listen(ctx)
 	if err != nil {

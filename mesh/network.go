@@ -30,6 +30,7 @@ func (hostNetwork) ListenPacket(ctx context.Context, addr netip.AddrPort) (net.P
 	lc := net.ListenConfig{Control: controlSocket(addr.Addr())}
 	pc, err := lc.ListenPacket(ctx, "udp", addr.String())
 	if u, ok := pc.(*net.UDPConn); ok && err == nil {
+		// Some systems refuse a large buffer, so halve the size until one is accepted.
 		for size := gossipBuffer; size >= 64<<10 && u.SetReadBuffer(size) != nil; size /= 2 {
 		}
 	}

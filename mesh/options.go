@@ -170,8 +170,8 @@ type Network interface {
 // check sets the defaults, and reports all errors at once.
 func (o *Options) check() error {
 	var errs []error
-	missing := func(is bool, what string) {
-		if is {
+	missing := func(isMissing bool, what string) {
+		if isMissing {
 			errs = append(errs, errors.New(what+" is missing"))
 		}
 	}
@@ -200,6 +200,7 @@ func (o *Options) check() error {
 		o.Network = hostNetwork{}
 	}
 
+	// Fill in the optional callbacks, so that no caller needs to check for nil.
 	if o.Device == nil {
 		o.Device = func() uint64 { return 0 }
 	}

@@ -33,6 +33,7 @@ type outbox struct {
 	repeatQueue []repeat // sorted by due
 }
 
+// repeat is a scheduled retransmission of this host's own entries.
 type repeat struct {
 	entries []Entry
 	due     time.Time
@@ -40,30 +41,33 @@ type repeat struct {
 }
 
 // enqueue appends entries to a queue, and returns how many it dropped because the queue was full.
-func (o *outbox) enqueue(lane *[]Entry, entries []Entry) (dropped int) {
+func (o *outbox) enqueue(queue *[]Entry, entries []Entry) (dropped int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	n := min(len(entries), max(0, maxQueued-len(*lane)))
-	*lane = append(*lane, entries[:n]...)
+	n := min(len(entries), max(0, maxQueued-len(*queue)))
+	*queue = append(*queue, entries[:n]...)
 	wait.Signal(o.wake)
 	return len(entries) - n
 }
 
-// takeBatch returns what to send now, and how long to wait before the next call; 0: until poked.
+// takeBatch removes and returns about flushMax entries to send now, and how long to wait before the next call. A wait
+// of zero means until new entries arrive.
 func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	room := flushMax
-	cut := func(lane *[]Entry) []Entry {
-		n := min(room, len(*lane))
+	take := func(queue *[]Entry) []Entry {
+		n := min(room, len(*queue))
 		room -= n
-		out := slices.Clone((*lane)[:n])
-		*lane = slices.Delete(*lane, 0, n)
+		out := slices.Clone((*queue)[:n])
+		*queue = slices.Delete(*queue, 0, n)
 		return out
 	}
 
-	own = cut(&o.own)
+	// The batch is filled by priority: new entries of this host, its retransmissions that are due, and then the entries
+	// of other hosts.
+	own = take(&o.own)
 	if len(own) > 0 {
 		o.scheduleRepeatLocked(o.worthRepeating(own), 0, now)
 	}
@@ -76,8 +80,9 @@ func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duratio
 		o.scheduleRepeatLocked(r.entries, r.nth+1, now)
 	}
 
+	// A retransmission is not split, so it may have overfilled the batch.
 	room = max(0, room)
-	relay = cut(&o.relay)
+	relay = take(&o.relay)
 
 	switch {
 	case len(o.own)+len(o.relay) > 0:
@@ -97,6 +102,7 @@ func (o *outbox) worthRepeating(entries []Entry) []Entry {
 	return nil
 }
 
+// scheduleRepeatLocked schedules the nth retransmission of entries, unless there is none or too many are queued.
 func (o *outbox) scheduleRepeatLocked(entries []Entry, nth int, now time.Time) {
 	if len(entries) == 0 || nth >= len(repeatDelays) || len(o.repeatQueue)*flushMax >= maxQueued {
 		return

@@ -22,7 +22,8 @@ import (
 // seqLen is the size of a quick call's sequence number.
 const seqLen = 8
 
-// tryQuickCall makes a quick call. It returns session.ErrDeclined if the call needs an ordinary session.
+// tryQuickCall makes a call inside the session handshake. It returns session.ErrDeclined if the call needs an ordinary
+// session, in which case the handler has not run.
 func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
 	rec, founding, ok := c.lookUpMember(to)
 	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
@@ -41,14 +42,16 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 		return nil, session.ErrDeclined
 	}
 
+	// The handshake succeeds only if the server has the same boot nonces and Founding. The sequence number lets it
+	// refuse a replay.
 	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, founding)}
 	request := append(binary.BigEndian.AppendUint64(nil, c.lastSeq.Add(1)), call...)
-	began := time.Now()
+	sentAt := time.Now()
 	s, err := c.sessions.handshakeDialer(rtt).Request(ctx, conn, server, request)
 	if err != nil {
 		return nil, err
 	}
-	c.members.recordRTT(to, min(rtt, time.Since(began)))
+	c.members.recordRTT(to, min(rtt, time.Since(sentAt)))
 
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	return readReply(ctx, s)
@@ -123,6 +126,7 @@ func (q *quickCall) admit(request []byte) bool {
 
 	q.calls.mu.Lock()
 	defer q.calls.mu.Unlock()
+	// The caller may have restarted or been evicted since knownCaller looked it up.
 	h := q.calls.members.hosts[id]
 	if h == nil || h.rec.BootNonce != q.callerRecord.BootNonce || !q.calls.members.isMemberLocked(h.rec) {
 		return false
@@ -164,11 +168,14 @@ func (w *replayWindow) accept(nonce, seq uint64) bool {
 	if nonce != w.nonce {
 		*w = replayWindow{nonce: nonce}
 	}
+
+	// Slide the window forward.
 	if seq > w.highest {
 		w.seen <<= seq - w.highest
 		w.highest = seq
 	}
 
+	// For a number behind the window, the shift yields zero.
 	bit := uint64(1) << (w.highest - seq)
 	fresh := bit != 0 && w.seen&bit == 0
 	w.seen |= bit

@@ -11,15 +11,15 @@ import (
 
 // recoverOwnEntryLocked stores an entry of this host's own log that another host has sent, and reports
 // whether it is new.
-func (l *logs) recoverOwnEntryLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (news bool) {
-	was := l.own.Overtaken()
-	news = l.own.Receive(p, from, req)
-	if !was && l.own.Overtaken() {
+func (l *logs) recoverOwnEntryLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (isNew bool) {
+	wasOvertaken := l.own.Overtaken()
+	isNew = l.own.Receive(p, from, req)
+	if !wasOvertaken && l.own.Overtaken() {
 		l.notices.set("back", "peers hold oplog entries that this host wrote but no longer has: "+
 			"was the machine restored from a backup or snapshot? "+
 			"The entries are recovered automatically", time.Now())
 	}
-	return news
+	return isNew
 }
 
 // requestEpochIfNeededLocked asks for a new epoch if this host's log lacks something.
@@ -39,26 +39,28 @@ func (l *logs) recheckOwnLog() {
 // endExchange is called at the end of each exchange, also after an error.
 func (l *logs) endExchange(req *oplog.Request) {
 	l.mu.Lock()
-	some := l.own.EndExchange(req)
+	deliveredOwn := l.own.EndExchange(req)
 	l.mu.Unlock()
-	if some {
+	if deliveredOwn {
 		l.recheckOwnLog()
 	}
 }
 
-// confirmOwnLog notes that another host has sent all that it has; see Recovery.Confirm.
+// confirmOwnLog records that a peer has sent all that it has; see Recovery.Confirm. theirs is its digest, or nil if the
+// roots are equal.
 func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Mark) {
 	now := time.Now()
 	l.mu.Lock()
-	was := l.own.State(now)
-	needed := l.own.NeedsEpoch(now)
+	before := l.own.State(now)
+	alreadyNeeded := l.own.NeedsEpoch(now)
 	if l.own.Confirm(from, theirs, now) {
+		// The wait for partial epochs starts now, and nothing else would notice its end.
 		time.AfterFunc(oplog.PartialPatience, l.recheckOwnLog)
 	}
-	if !needed {
+	if !alreadyNeeded {
 		l.requestEpochIfNeededLocked()
 	}
-	l.unlockAndNotify(l.own.State(now) != was)
+	l.unlockAndNotify(l.own.State(now) != before)
 }
 
 // ReconfirmOwnLog clears State.OwnLogConfirmed until a peer has again sent everything it holds of this host's
@@ -76,7 +78,7 @@ func (m *Mesh) Sync(ctx context.Context, id peer.ID) error { return m.exchanges.
 
 // noticeDepartureLocked raises a notice if this host has left the mesh permanently but runs with older state,
 // in which case peers ignore its entries.
-func (l *logs) noticeDepartureLocked(now time.Time) (news bool) {
+func (l *logs) noticeDepartureLocked(now time.Time) (changed bool) {
 	return l.own.HasDeparted() && l.notices.put("departed", Notice{
 		Message: "this host, or a copy of its machine, was reset and has left the mesh permanently; " +
 			"its state predates the reset, so peers ignore its updates",

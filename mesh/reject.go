@@ -92,6 +92,7 @@ func (r *rejections) add(key rejectionKey, now time.Time) (count, unlogged uint6
 
 	tally.count++
 	tally.lastAt = now
+	// Each key is logged at most once per interval. All keys also share one token bucket, under a fixed address.
 	if now.Sub(tally.loggedAt) < rejectionLogInterval || !r.logRate.allow(netip.IPv6Unspecified(), now) {
 		r.unlogged++
 		return tally.count, 0, false
@@ -153,6 +154,7 @@ func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
 		s.rejectAndPenalize(from, reasonInvalid, err)
 	}
 
+	// An author is charged only if it has sent the entry itself, because others can replay its entries.
 	if from == entry.Author {
 		s.memberRate.charge(s.controlAddr(from), 1, time.Now())
 	}

@@ -16,7 +16,7 @@ const (
 	maxJoins  = 32 // concurrent outbound joins that are syncing oplogs or creating a tunnel
 	maxServed = 8  // exchanges served through the tunnel, and as many on the underlay
 	turnWait  = linkTimeout / 2
-	// after this time and two round trips without progress, the other side may have ended an exchange unnoticed
+	// After staleAfter and two round trips without progress, the other side may have ended an exchange unnoticed.
 	staleAfter = time.Second
 	syncWait   = 2 * time.Second // replaces turnWait for a plain sync, whose client can try another host
 	// exchangeTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
@@ -39,7 +39,7 @@ type schedule struct {
 // slotPool limits the number of concurrent syncs of one kind.
 type slotPool struct{ max, inUse int }
 
-// turn is one exchange with a host, running or waiting.
+// turn is the claim of one exchange to a slot in the schedule. It is running from begin to end.
 type turn struct {
 	schedule      *schedule
 	link          *link
@@ -64,13 +64,13 @@ func newSchedule(self peer.ID) *schedule {
 	}
 }
 
-// newTurn makes the turn of an exchange. mine means that this host started it.
-func (s *schedule) newTurn(l *link, mine bool) *turn {
-	t := &turn{schedule: s, link: l, isClient: mine, pool: &s.underlaySlots, runningByPeer: s.startedByPeer}
+// newTurn returns the turn for an exchange over l, which has not begun. isClient means that this host started it.
+func (s *schedule) newTurn(l *link, isClient bool) *turn {
+	t := &turn{schedule: s, link: l, isClient: isClient, pool: &s.underlaySlots, runningByPeer: s.startedByPeer}
 	switch {
-	case mine && l.purpose == purposeJoin:
+	case isClient && l.purpose == purposeJoin:
 		t.pool, t.runningByPeer = &s.joinSlots, s.startedHere
-	case mine:
+	case isClient:
 		t.pool, t.runningByPeer = &s.syncSlots, s.startedHere
 	case l.viaTunnel:
 		t.pool = &s.tunnelSlots
@@ -92,29 +92,33 @@ func (s *schedule) countTurns() (now, waiting int) {
 	return len(s.startedHere) + len(s.startedByPeer), s.waiting
 }
 
-// begin waits for a slot and reports whether it got one. If so, the caller must call end.
-func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
+// begin waits for a slot and reports whether it got one. If so, the caller must call end. maxWait is the limit on a
+// LAN, and zero means not to wait.
+func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 	sched := t.schedule
 	sched.mu.Lock()
 	defer sched.mu.Unlock()
 
 	if t.abortStaleLocked() {
 		// Leave the aborted syncs time to end.
-		wait = max(wait, staleAfter)
+		maxWait = max(maxWait, staleAfter)
 	}
-	if wait > 0 {
-		wait += exchangeTrips * min(t.link.rtt, maxRTT)
+
+	// The sync that holds the slot takes longer on a slow path.
+	if maxWait > 0 {
+		maxWait += exchangeTrips * min(t.link.rtt, maxRTT)
 	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 
 	sched.waiting++
 	defer func() { sched.waiting-- }()
+	// This works like a condition variable with a timeout: end closes the channel whenever it frees a slot.
 	for !t.mayBeginLocked() {
-		ended := sched.slotFreed
+		slotFreed := sched.slotFreed
 		sched.mu.Unlock()
 		select {
-		case <-ended:
+		case <-slotFreed:
 		case <-ctx.Done():
 		}
 		sched.mu.Lock()
@@ -125,6 +129,7 @@ func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
 
 	t.pool.inUse++
 	t.runningByPeer[t.link.id] = t
+	// The wait must not count as a stall of the link.
 	t.link.recordProgress(nil)
 	return true
 }
@@ -132,17 +137,17 @@ func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
 // abortStaleLocked aborts syncs that the peer has abandoned, as shown by its starting a new one: those it
 // started earlier, and those this host started that are stalled or involve its previous instance. It reports
 // whether there were any.
-func (t *turn) abortStaleLocked() (some bool) {
+func (t *turn) abortStaleLocked() (aborted bool) {
 	if t.isClient {
 		return false
 	}
-	for _, o := range []*turn{t.schedule.startedByPeer[t.link.id], t.schedule.startedHere[t.link.id]} {
-		if o != nil && (!o.isClient || o.link.rec.BootNonce != t.link.rec.BootNonce || o.link.isStalled()) {
-			_ = o.link.sess.Close()
-			some = true
+	for _, other := range []*turn{t.schedule.startedByPeer[t.link.id], t.schedule.startedHere[t.link.id]} {
+		if other != nil && (!other.isClient || other.link.rec.BootNonce != t.link.rec.BootNonce || other.link.isStalled()) {
+			_ = other.link.sess.Close()
+			aborted = true
 		}
 	}
-	return some
+	return aborted
 }
 
 // mayBeginLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
@@ -152,11 +157,11 @@ func (t *turn) mayBeginLocked() bool {
 	if sched.startedByPeer[t.link.id] != nil || t.pool.inUse >= t.pool.max {
 		return false
 	}
-	o := sched.startedHere[t.link.id]
-	if o == nil {
+	ours := sched.startedHere[t.link.id]
+	if ours == nil {
 		return true
 	}
-	return !t.isClient && !o.answered && t.link.id.Compare(sched.self) < 0
+	return !t.isClient && !ours.answered && t.link.id.Compare(sched.self) < 0
 }
 
 // end releases the slot. It does nothing for a turn that has not begun.

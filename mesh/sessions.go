@@ -25,15 +25,16 @@ type sessions struct {
 	writer  *writer
 	disk    *diskQueue
 	conns   *connTracker
-	// of checks whether a previous instance still runs, per source that causes them
+	// cloneCheckRate limits the probes for a host's previous instance, per source that causes them.
 	cloneCheckRate *rateLimit
 	dialWindow     dialWindow
 }
 
-// link is a session after the hellos and verdicts: both sides are identified and have accepted each other.
+// link is a session together with what its hellos say about the peer. Once the verdicts have been exchanged, both sides
+// are identified and have accepted each other.
 type link struct {
 	sess          *session.Session
-	conn          *trackedConn // below s
+	conn          *trackedConn // the connection that sess uses
 	id            peer.ID
 	rec           Record
 	rawRecord     []byte // rec as signed
@@ -136,7 +137,7 @@ func (ss *sessions) openLink(ctx context.Context, kind purpose, want peer.ID, ad
 		return nil, errors.New("dial: no known address")
 	}
 
-	tries, cancel := context.WithCancel(ctx)
+	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
 		i   int
@@ -144,34 +145,37 @@ func (ss *sessions) openLink(ctx context.Context, kind purpose, want peer.ID, ad
 		err error
 	}
 	results := make(chan result, len(addrs))
-	next := time.NewTimer(0)
-	defer next.Stop()
+	nextAttempt := time.NewTimer(0)
+	defer nextAttempt.Stop()
 	errs := make([]error, len(addrs))
 	started := 0
 
-	for ended := 0; ended < len(addrs); {
+	for finished := 0; finished < len(addrs); {
 		select {
-		case <-next.C:
+		case <-nextAttempt.C:
+			// The attempts overlap, as in Happy Eyeballs (RFC 8305), so that a dead address delays the next by only 250
+			// ms.
 			if i := started; i < len(addrs) {
 				started++
 				go func() {
-					l, err := ss.openLinkAt(tries, kind, want, addrs[i])
+					l, err := ss.openLinkAt(attemptsCtx, kind, want, addrs[i])
 					results <- result{i, l, err}
 				}()
-				next.Reset(250 * time.Millisecond)
+				nextAttempt.Reset(250 * time.Millisecond)
 			}
 		case attempt := <-results:
-			ended++
+			finished++
 			errs[attempt.i] = attempt.err
 			if attempt.err != nil {
-				next.Reset(0)
+				nextAttempt.Reset(0)
 				continue
 			}
 
-			// The link outlives the attempts.
+			// The link must outlive attemptsCtx. The other attempts are cancelled and awaited, and closed if they have
+			// succeeded too.
 			attempt.l.bindTo(ctx)
 			cancel()
-			for range started - ended {
+			for range started - finished {
 				if late := <-results; late.err == nil {
 					late.l.close()
 				}
@@ -183,6 +187,7 @@ func (ss *sessions) openLink(ctx context.Context, kind purpose, want peer.ID, ad
 	return nil, slices.MinFunc(errs, func(a, b error) int { return cmp.Compare(errorRank(a), errorRank(b)) })
 }
 
+// openLinkAt is one attempt of openLink.
 func (ss *sessions) openLinkAt(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
 	l, err := ss.dialSession(ctx, kind, want, addr)
 	if err != nil {
@@ -206,7 +211,7 @@ func (ss *sessions) dialTCP(ctx context.Context, want peer.ID, addr netip.AddrPo
 	ctx, cancel := context.WithTimeout(ctx, scaleTimeout(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
 
-	began := time.Now()
+	dialStart := time.Now()
 	conn, err := ss.conns.dial(ctx, ss.opts.Network, addr, "")
 	// A context from withTimeout reports its expiry only as the cause.
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
@@ -216,7 +221,7 @@ func (ss *sessions) dialTCP(ctx context.Context, want peer.ID, addr netip.AddrPo
 		return nil, 0, dialError(err)
 	}
 
-	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(began))
+	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(dialStart))
 	ss.members.recordConnectRTT(want, rtt)
 	return conn, rtt, nil
 }
@@ -229,18 +234,19 @@ func (ss *sessions) dialSession(ctx context.Context, kind purpose, want peer.ID,
 	}
 
 	var counted net.Conn = conn
+	// The dialler starts no further joins while enough are connected.
 	if kind == purposeJoin {
 		counted = ss.dialWindow.trackConn(conn)
 	}
 
-	began := time.Now()
+	handshakeStart := time.Now()
 	s, err := ss.handshakeDialer(rtt).Client(ctx, counted)
 	if err != nil {
 		return nil, err
 	}
 
-	// Either measurement may include a retransmission.
-	rtt = min(rtt, time.Since(began)/2)
+	// The handshake takes two round trips. Either measurement may include a retransmission, so the lower one counts.
+	rtt = min(rtt, time.Since(handshakeStart)/2)
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	return &link{sess: s, conn: conn, purpose: kind, rtt: rtt, unbind: stop}, nil
 }
@@ -281,7 +287,7 @@ func dialError(err error) error {
 	return err
 }
 
-// reasonOf classifies an error.
+// reasonOf classifies the error of a join for Target.Reason.
 func reasonOf(err error) Reason {
 	if err == nil {
 		return NoReason
@@ -297,6 +303,7 @@ func reasonOf(err error) Reason {
 		case RefusedFounding:
 			return OtherMesh
 		case RefusedEvicted:
+			// The code also covers a host whose secret is out of date.
 			return WrongSecret
 		case RefusedRange:
 			return OtherRange
@@ -306,6 +313,7 @@ func reasonOf(err error) Reason {
 		return OtherReason
 	}
 
+	// Without a refusal, look for a failure of the handshake or of the network.
 	var opErr *net.OpError
 	var dnsErr *net.DNSError
 	switch {

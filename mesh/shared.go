@@ -34,16 +34,16 @@ type shared struct {
 	leaving     bool // this host has announced its stop
 }
 
-func newShared(o Options) *shared {
+func newShared(opts Options) *shared {
 	var n [8]byte
 	// Read never fails: crypto/rand terminates the program instead.
 	rand.Read(n[:])
 	return &shared{
-		opts:       o,
-		id:         o.Identity.ID(),
-		meshID:     o.Secret.MeshID(),
+		opts:       opts,
+		id:         opts.Identity.ID(),
+		meshID:     opts.Secret.MeshID(),
 		bootNonce:  binary.BigEndian.Uint64(n[:]),
-		log:        o.Log,
+		log:        opts.Log,
 		rejections: newRejections(),
 		memberRate: newRateLimit(datagramBurst, datagramsPerSecond),
 		notices:    make(notices),
@@ -77,8 +77,8 @@ func (s *shared) isLeaving() bool {
 	return s.leaving
 }
 
-// invalidateStateLocked makes the next call of State take a new snapshot. The caller calls OnChange after
-// it has released mu.
+// invalidateStateLocked makes the next call of State take a new snapshot. It does not call OnChange, which must run
+// without mu.
 func (s *shared) invalidateStateLocked() { s.cachedState.Store(nil) }
 
 // unlockAndNotify releases mu. If something has changed, the next call of State takes a new snapshot, and
@@ -94,13 +94,13 @@ func (s *shared) unlockAndNotify(changed bool) {
 }
 
 // setNotice sets the operator's notice for a cause, or clears it if text is empty. It reports whether anything changed.
-func (s *shared) setNotice(cause, text string) (news bool) {
+func (s *shared) setNotice(cause, text string) (changed bool) {
 	s.mu.Lock()
 	if text == "" {
-		news = s.notices.clear(cause)
+		changed = s.notices.clear(cause)
 	} else {
-		news = s.notices.set(cause, text, time.Now())
+		changed = s.notices.set(cause, text, time.Now())
 	}
-	s.unlockAndNotify(news)
-	return news
+	s.unlockAndNotify(changed)
+	return changed
 }

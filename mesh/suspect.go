@@ -31,7 +31,7 @@ type suspect struct {
 	name string // of its node in gossip
 }
 
-// pingSuspect starts to ping a host. It does not wait.
+// pingSuspect starts to ping a host, unless maxSuspects are already being pinged. It does not wait.
 func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
 	select {
 	case v.suspectSlots <- struct{}{}:
@@ -42,18 +42,21 @@ func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, 
 	pings.Go(func() {
 		defer func() { <-v.suspectSlots }()
 
-		n, every := suspectPings, suspectPingInterval
+		count, interval := suspectPings, suspectPingInterval
 		// On an overloaded host, replies are late rather than lost.
 		if v.members.overloadDelay(overload.Reply) > suspectTimeout {
-			n, every = 2, v.members.overloadDelay(overload.SuspectPing)
+			count, interval = 2, v.members.overloadDelay(overload.SuspectPing)
 		}
 
-		for range n {
+		for range count {
+			// The result is ignored, because a reply shows up as activity of the tunnel, even if it is late.
 			pings.Go(func() { v.gossip.ping(suspected.id, suspected.name) })
-			if wait.Sleep(ctx, every) != nil {
+			if wait.Sleep(ctx, interval) != nil {
 				return
 			}
 		}
+
+		// The verdict is due now.
 		wait.Signal(v.members.checkLiveness)
 	})
 }

@@ -16,9 +16,9 @@ const (
 	maxRTT = 3 * time.Second
 )
 
-// scaleTimeout returns the timeout for a path with the given RTT. least is the timeout on a LAN.
-func scaleTimeout(least, rtt time.Duration) time.Duration {
-	return least + timeoutTrips*min(rtt, maxRTT)
+// scaleTimeout returns the timeout for a path with the given RTT.
+func scaleTimeout(lanTimeout, rtt time.Duration) time.Duration {
+	return lanTimeout + timeoutTrips*min(rtt, maxRTT)
 }
 
 // RTT returns the latest round-trip time measured to the slowest of some hosts, up to 3 s, or 0 if there is none.
@@ -54,17 +54,18 @@ func (m *Mesh) WithTimeout(
 	return m.members.withTimeout(ctx, least, hosts...)
 }
 
+// withTimeout returns a context that ends after lanTimeout plus some round trips to the slowest of the hosts.
 func (m *members) withTimeout(
 	ctx context.Context,
-	least time.Duration,
+	lanTimeout time.Duration,
 	hosts ...peer.ID,
 ) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	began := time.Now()
+	startedAt := time.Now()
 
 	// The goroutine ends with ctx.
 	go func() {
-		timer := time.NewTimer(least)
+		timer := time.NewTimer(lanTimeout)
 		defer timer.Stop()
 		for {
 			select {
@@ -73,12 +74,13 @@ func (m *members) withTimeout(
 			case <-timer.C:
 			}
 
-			left := scaleTimeout(least, m.latestRTT(hosts...)) - time.Since(began)
-			if left <= 0 {
+			// The RTT may have been measured or have grown since the timer was set.
+			remaining := scaleTimeout(lanTimeout, m.latestRTT(hosts...)) - time.Since(startedAt)
+			if remaining <= 0 {
 				cancel(context.DeadlineExceeded)
 				return
 			}
-			timer.Reset(left)
+			timer.Reset(remaining)
 		}
 	}()
 	return ctx, func() { cancel(nil) }

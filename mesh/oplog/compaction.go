@@ -49,6 +49,7 @@ const (
 func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
 	for _, m := range marks {
 		switch {
+		// The mark is for another epoch, or cannot be trusted to mean this side of a fork.
 		case m.number != ep.number || ep.forkProof != nil:
 		case m.count > uint64(len(ep.entries)): // this host has too few entries to check the mark's sum
 			n = len(ep.entries)
@@ -75,6 +76,8 @@ func (ep *epoch) compactedEpochs() (marks []compactedEpoch) {
 		if e.Kind != KindCompacted || len(e.Payload)%compactedLen != 0 {
 			continue
 		}
+
+		// Each item is number u64 | count u64 | sum 8.
 		for p := e.Payload; len(p) > 0; p = p[compactedLen:] {
 			marks = append(
 				marks,
@@ -111,6 +114,7 @@ func compactGrants(all []Draft, replaced []compactedEpoch, obsolete func([]byte)
 	compacted := false
 	for _, d := range all {
 		switch {
+		// The old list is dropped, because replaced takes its place.
 		case d.Kind == KindCompacted:
 			compacted = true
 		case d.Kind == KindGrant && obsolete != nil && obsolete(d.Payload):
@@ -120,6 +124,7 @@ func compactGrants(all []Draft, replaced []compactedEpoch, obsolete func([]byte)
 		}
 	}
 
+	// Peers would block an epoch that lacks grants, unless it lists the epochs that had them.
 	if compacted {
 		for part := range slices.Chunk(replaced, maxPayload/compactedLen) {
 			var payload []byte

@@ -41,6 +41,7 @@ func (r *Replica) Digest() []Mark {
 		case f.effective != nil:
 			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), [8]byte(f.effective.chainSum[:8])
 		case f.tombstone != nil:
+			// The oplog was deleted. The position of its departure tells peers not to send it again.
 			m.Epoch, m.Seq = f.tombstone.Epoch, f.tombstone.Seq
 		}
 		if n := len(f.pending); n > 0 {
@@ -153,19 +154,22 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 		return cmp.Compare(r.feeds[a].sendRank(), r.feeds[b].sendRank())
 	})
 
-	var behind [][]Entry
+	// deferred has the entries that the peer can merge only after the effective epochs.
+	var deferred [][]Entry
 	for _, id := range ids {
 		m, known := have[id]
 		first, last := r.feeds[id].missingEntries(m, known, id == to)
-		logs, behind = append(logs, first...), append(behind, last...)
+		logs, deferred = append(logs, first...), append(deferred, last...)
 	}
-	return append(logs, behind...)
+	return append(logs, deferred...)
 }
 
 // missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that its
 // digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
 // last, because the peer must merge the effective epoch before them.
 func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
+	// A blocked epoch lacks grants of a lower one. Send all of it if the peer's mark does not name it, and otherwise
+	// the rest.
 	for _, ep := range f.blockedEpochs() {
 		switch {
 		case mark.Pending != ep.number && mark.Epoch != ep.number:
@@ -175,6 +179,7 @@ func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]
 		}
 	}
 
+	// Only the departure is left here. It matters to a peer that still has the oplog, and to its author.
 	if tomb := f.tombstone; tomb != nil {
 		behind := mark.Epoch < tomb.Epoch || (mark.Epoch == tomb.Epoch && mark.Seq < tomb.Seq)
 		if known && (isAuthor || behind) {
@@ -191,34 +196,39 @@ func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]
 		last = append(last, []Entry{*d})
 	}
 
-	cur := f.effective
-	if cur == nil {
+	effective := f.effective
+	if effective == nil {
 		return first, last
 	}
+
+	// from is the number of entries that the peer already has. If no case matches, it gets the whole epoch.
 	from := uint64(0)
-	n := uint64(len(cur.entries))
-	same := mark.Epoch == cur.number
-	knowsDeparture := cur.departure != nil && mark.Seq >= cur.departure.Seq
+	length := uint64(len(effective.entries))
+	sameEpoch := mark.Epoch == effective.number
+	knowsDeparture := effective.departure != nil && mark.Seq >= effective.departure.Seq
 	switch {
-	case same && (mark.Sum == forkedSum || knowsDeparture):
+	case sameEpoch && (mark.Sum == forkedSum || knowsDeparture):
 		// The peer knows of the fork or the departure, or has deleted the oplog.
 		return first, last
-	case same && cur.forkProof != nil:
-		return append(first, []Entry{cur.entries[cur.forkProof.Seq-1], *cur.forkProof}), last
-	case same && (mark.Seq != n || mark.Sum == [8]byte(cur.chainSum[:8])):
+	case sameEpoch && effective.forkProof != nil:
+		// Two signed entries with one sequence number prove the fork to the peer.
+		return append(first, []Entry{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}), last
+	case sameEpoch && (mark.Seq != length || mark.Sum == [8]byte(effective.chainSum[:8])):
+		// At equal length, different sums suggest a fork, and then the whole epoch is sent.
 		from = mark.Seq
-	case mark.Epoch > cur.number && !isAuthor && !f.isBlocked(mark.Epoch):
+	case mark.Epoch > effective.number && !isAuthor && !f.isBlocked(mark.Epoch):
 		// The peer has a later epoch. It needs this one only if it is the author, or if the later one is blocked.
 		return first, last
-	case mark.Epoch < cur.number && mark.Pending == cur.number:
+	case mark.Epoch < effective.number && mark.Pending == effective.number:
+		// The peer has begun to receive this epoch.
 		from = mark.PendingCount
 	}
 
-	if from < n {
-		first = append(first, cur.sharedEntries()[from:])
+	if from < length {
+		first = append(first, effective.sharedEntries()[from:])
 	}
-	if cur.forkProof != nil {
-		first = append(first, []Entry{*cur.forkProof})
+	if effective.forkProof != nil {
+		first = append(first, []Entry{*effective.forkProof})
 	}
 	return first, last
 }

@@ -31,8 +31,8 @@ type Write struct {
 
 // Writes returns the storage updates for a change.
 func (r *Replica) Writes(change *Change) (ws []Write) {
-	for key, there := range change.touchedKeys {
-		ws = append(ws, Write{key, r.storedValue(key), there})
+	for key, wasStored := range change.touchedKeys {
+		ws = append(ws, Write{key, r.storedValue(key), wasStored})
 	}
 	return ws
 }
@@ -51,6 +51,7 @@ func (r *Replica) storedValue(key string) []byte {
 		return f.detachedTombstone.raw
 	}
 
+	// Any other key continues with the epoch and the sequence number. A superseded epoch is not stored.
 	number, seq := in.U64(), in.U64()
 	if t := f.tombstone; t != nil && t.Epoch == number && t.Seq == seq {
 		return t.raw
@@ -70,7 +71,8 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 		author peer.ID
 		number uint64
 	}
-	begun := make(map[epoch]bool)
+	hasHeader := make(map[epoch]bool)
+	// The keys sort by author, epoch and sequence number.
 	for _, k := range slices.Sorted(maps.Keys(stored)) {
 		e, err := ParseEntry(stored[k])
 		switch {
@@ -79,15 +81,16 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 		case k != detachedKey(e.Author):
 			entries = append(entries, e)
 			if e.Kind == KindEpochHeader {
-				begun[epoch{e.Author, e.Epoch}] = true
+				hasHeader[epoch{e.Author, e.Epoch}] = true
 			}
 		case e.Author != r.self:
 			detached = append(detached, e)
 		}
 	}
 
+	// Merge could not verify a departure without its epoch's header, which has the author's key.
 	for _, e := range entries {
-		if e.Kind == KindDepart && !begun[epoch{e.Author, e.Epoch}] {
+		if e.Kind == KindDepart && !hasHeader[epoch{e.Author, e.Epoch}] {
 			r.restoreTombstone(e, &feed{tombstone: &e})
 		}
 	}

@@ -5,7 +5,8 @@ import (
 	"crypto/sha256"
 )
 
-// epoch holds the entries received so far of one epoch of an oplog.
+// epoch holds the entries received so far of one epoch of an oplog. An epoch is a run of entries, numbered from 1, that
+// starts with a snapshot of its author's state and replaces the earlier epochs.
 type epoch struct {
 	number      uint64
 	snapshotLen uint32  // number of entries in the snapshot; 0 until the header arrives
@@ -29,10 +30,13 @@ func newEpoch(number uint64) *epoch {
 	return &epoch{number: number, grantSums: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
 }
 
+// add stores a verified entry, and records in change the entries that become contiguous. An entry after a gap is
+// buffered until the gap closes.
 func (ep *epoch) add(proven Proven, change *Change) error {
 	n := uint64(len(ep.entries))
 	switch {
 	case proven.Seq <= n:
+		// The sequence number is taken. A different entry there proves that the author has forked its oplog.
 		if !bytes.Equal(ep.entries[proven.Seq-1].raw, proven.raw) {
 			if ep.forkProof == nil {
 				ep.forkProof = &proven.Entry
@@ -43,6 +47,7 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 	case proven.Seq > maxLogEntries || ep.bytes+len(proven.raw) > maxLogBytes:
 		return ErrQuota
 	case proven.Seq > n+1:
+		// If the buffer is full, the entry is dropped, and a later sync delivers it again.
 		if len(ep.afterGap) >= maxAfterGap {
 			return nil
 		}
@@ -51,6 +56,7 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 		return nil
 	}
 
+	// Only the first entry has a header.
 	if proven.header != nil {
 		ep.snapshotLen = proven.header.Snapshot
 	}
@@ -91,7 +97,7 @@ func (ep *epoch) hasEntry(e Entry) bool {
 	return ep != nil && e.Seq <= uint64(len(ep.entries)) && bytes.Equal(ep.entries[e.Seq-1].raw, e.raw)
 }
 
-// missedDeparture returns the author's departure if this epoch does not have one.
+// missedDeparture returns the given departure, or nil if this epoch has one of its own.
 func (ep *epoch) missedDeparture(departure *Entry) *Entry {
 	if ep.departure != nil {
 		return nil
@@ -99,6 +105,7 @@ func (ep *epoch) missedDeparture(departure *Entry) *Entry {
 	return departure
 }
 
+// isComplete reports whether the whole snapshot has arrived.
 func (ep *epoch) isComplete() bool {
 	return ep.snapshotLen > 0 && uint32(len(ep.entries)) >= ep.snapshotLen
 }

@@ -88,9 +88,12 @@ func VerifyEpochHeader(e Entry, s secret.Secret) (EpochHeader, error) {
 		return EpochHeader{}, err
 	}
 
+	// The header has the key that it is signed with. Verify checks that the key hashes to the author's ID.
 	if err := e.Verify(header.Identity, s.MeshID()); err != nil {
 		return EpochHeader{}, err
 	}
+
+	// Anybody can create an identity, so the author must also prove that it has the secret.
 	want := s.Admission(e.SecretEpoch, header.Identity)
 	if !hmac.Equal(want[:], header.Admission[:]) {
 		return EpochHeader{}, fmt.Errorf("verify epoch header of %v: admission proof does not match the mesh secret",

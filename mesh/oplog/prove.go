@@ -31,6 +31,7 @@ func Prove(
 			break
 		}
 
+		// An epoch header carries its author's public key, which verifies the entries that follow.
 		if entry.Kind == KindEpochHeader {
 			header, err := VerifyEpochHeader(entry, s)
 			if err != nil {

@@ -24,22 +24,25 @@ type recoveredEpoch struct {
 const maxRecoverySources = 64
 
 // receive adds an entry from a peer, and reports whether it is new.
-func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
+func (e *recoveredEpoch) receive(p Proven, from peer.ID) (isNew bool) {
 	if len(e.sources) < maxRecoverySources {
 		e.sources[from] = true
 	}
 
-	n := len(e.entries)
-	waiting := e.afterGapBytes
+	countBefore := len(e.entries)
+	bufferedBefore := e.afterGapBytes
 	err := e.add(p, &Change{})
 	switch {
 	case errors.Is(err, ErrFork):
+		// This host has used the sequence number twice, as after a restore from a snapshot. Both entries may be grants,
+		// so both are kept.
 		same := func(o Entry) bool { return bytes.Equal(o.raw, p.raw) }
 		if len(e.duplicates) >= maxLogEntries || slices.ContainsFunc(e.duplicates, same) {
 			return false
 		}
 		e.duplicates = append(e.duplicates, p.Entry)
-	case err != nil, len(e.entries) == n && e.afterGapBytes == waiting:
+	case err != nil, len(e.entries) == countBefore && e.afterGapBytes == bufferedBefore:
+		// The entry was refused, or has changed nothing.
 		return false
 	}
 

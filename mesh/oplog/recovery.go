@@ -52,14 +52,16 @@ const (
 	Confirmed                        // this host has everything that a peer holds
 )
 
-// State returns the current recovery state.
+// State returns how complete this host's copy of its own oplog is.
 func (r *Recovery) State(now time.Time) RecoveryState {
-	waited := !r.confirmedAt.IsZero() && now.Sub(r.confirmedAt) >= PartialPatience
+	waitIsOver := !r.confirmedAt.IsZero() && now.Sub(r.confirmedAt) >= PartialPatience
 	partial, higher := r.hasPartial()
 	switch lacks := r.Lacks(); {
-	case lacks && (len(r.deliveringSyncs) == 0 || len(r.recovered) >= maxRecovered || waited):
+	case lacks && (len(r.deliveringSyncs) == 0 || len(r.recovered) >= maxRecovered || waitIsOver):
+		// A new epoch waits for the running syncs, so that it takes in all that they bring, unless room or time has run
+		// out.
 		return Lacking
-	case lacks, higher, !waited && (partial || len(r.deliveringSyncs) > 0):
+	case lacks, higher, !waitIsOver && (partial || len(r.deliveringSyncs) > 0):
 		return Receiving
 	case r.confirmedAt.IsZero():
 		return Unconfirmed
@@ -83,6 +85,7 @@ func (r *Recovery) Lacks() bool {
 		switch {
 		case !e.hasUnmerged():
 		case e.isComplete() && (n >= r.openNumber || own == nil || !e.coveredBy(own)):
+			// Peers would prefer this epoch to the open one, or would block the open one for lack of its grants.
 			return true
 		case own != nil && own.departure == nil && e.hasDeparture():
 			return true
@@ -108,7 +111,8 @@ func (r *Recovery) effectiveEpoch() *epoch {
 //
 // The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
 // restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
-func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool) {
+func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (isNew bool) {
+	// Gossip repeats entries of earlier epochs, which is no sign of a loss. Peers would refuse an oversized snapshot.
 	oldGossip := proven.Epoch < r.openNumber && req == nil
 	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
 	if oldGossip || oversized {
@@ -129,6 +133,7 @@ func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool
 		return false
 	}
 
+	// Count the sync once for each epoch. State waits for it until EndExchange.
 	if req != nil && !req.recoveredEpochs[proven.Epoch] {
 		req.recoveredEpochs[proven.Epoch] = true
 		r.deliveringSyncs[proven.Epoch]++
@@ -157,18 +162,20 @@ func (r *Recovery) trackEpoch(number uint64) *recoveredEpoch {
 	own := r.effectiveEpoch()
 	if len(r.recovered) >= maxRecovered {
 		var victim *recoveredEpoch
-		spare := false // the victim adds nothing
+		victimIsSpare := false // the victim adds nothing
 		for n, e := range r.recovered {
-			adds := !e.isMerged() && !e.isRedundant(own)
+			addsEntries := !e.isMerged() && !e.isRedundant(own)
 			isOwn := own != nil && n == own.number
-			needed := adds && !e.isPartial()
+			needed := addsEntries && !e.isPartial()
 			switch {
 			case isOwn || needed:
+			// An epoch that adds nothing is preferred to one that does. Among the former, the longest idle goes, and
+			// among the latter the lowest.
 			case victim == nil,
-				!adds && !spare,
-				!adds && e.lastTick < victim.lastTick,
-				adds && !spare && n < victim.number:
-				victim, spare = e, !adds
+				!addsEntries && !victimIsSpare,
+				!addsEntries && e.lastTick < victim.lastTick,
+				addsEntries && !victimIsSpare && n < victim.number:
+				victim, victimIsSpare = e, !addsEntries
 			}
 		}
 
@@ -225,6 +232,8 @@ func (r *Recovery) Reconfirm(now time.Time) {
 	r.confirmedAt, r.confirmFrom = time.Time{}, now.Add(ReconfirmDelay)
 }
 
+// hasAllOf reports whether this host has everything that a peer's digest shows of this host's own oplog. It also
+// records whether that peer holds a pending epoch that this host lacks.
 func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 	// The root hashes were equal, but they omit partial epochs.
 	if theirs == nil {
@@ -232,6 +241,7 @@ func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 	}
 
 	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.replica.self })
+	// A peer that does not know this host confirms nothing.
 	if i < 0 {
 		return false
 	}
@@ -270,6 +280,7 @@ func (r *Recovery) dropPartial(from peer.ID) {
 		case own == nil, e.hasUnmerged() && !e.coveredBy(own):
 			r.mergePartial = true
 		case e.isComplete():
+			// The snapshot is complete, so only the entries after the gap are dropped.
 			clear(e.afterGap)
 			e.afterGapBytes = 0
 		default:

@@ -58,10 +58,11 @@ func (a *Request) Receive(entries []Entry) error {
 	return nil
 }
 
-// recordArrival reports whether an entry was requested and has not arrived before.
+// recordArrival records an entry, and reports whether it was requested and has not arrived before.
 func (a *Request) recordArrival(e Entry) bool {
-	last, again := a.lastReceived[e.Author]
-	if !again && len(a.lastReceived) >= 2*MaxAuthors {
+	last, seen := a.lastReceived[e.Author]
+	// The limit keeps invented authors from growing the map.
+	if !seen && len(a.lastReceived) >= 2*MaxAuthors {
 		return false
 	}
 	a.lastReceived[e.Author] = position{e.Epoch, e.Seq}
@@ -69,7 +70,9 @@ func (a *Request) recordArrival(e Entry) bool {
 	mark, known := a.marks[e.Author]
 	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)
 	switch {
-	case again && (e.Epoch != last.epoch || e.Seq <= last.seq): // an author has only a few epochs
+	case seen && (e.Epoch != last.epoch || e.Seq <= last.seq):
+		// Entries must come in order. The first one of a further epoch counts as unwanted, but an author has only a few
+		// epochs.
 		return false
 	case known && upToMark:
 		return false

@@ -78,6 +78,7 @@ func weakness(password string) string {
 		return fmt.Sprintf("it has only %d different characters", len(distinct))
 	}
 
+	// Estimate the length that a guesser faces, for whom common words, repetitions and runs add little.
 	s := strings.ToLower(password)
 	for _, w := range commonWords {
 		s = strings.ReplaceAll(s, w, "\x00") // a word counts as one character
@@ -103,13 +104,14 @@ func effectiveLength(s string) int {
 	rs := []rune(s)
 	n := 0
 	for i := 0; i < len(rs); {
-		j := i
-		for j+1 < len(rs) && abs(rs[j+1]-rs[j]) <= 1 && rs[j+1]-rs[j] == rs[i+1]-rs[i] {
-			j++
+		// Extend the run while each character differs from the one before by the same step of -1, 0 or 1.
+		last := i
+		for last+1 < len(rs) && abs(rs[last+1]-rs[last]) <= 1 && rs[last+1]-rs[last] == rs[i+1]-rs[i] {
+			last++
 		}
-		// Test whether rs[i:j+1] is a run of three or more.
-		if j-i >= 2 {
-			n, i = n+2, j+1
+		// A run needs at least three characters.
+		if last-i >= 2 {
+			n, i = n+2, last+1
 		} else {
 			n, i = n+1, i+1
 		}

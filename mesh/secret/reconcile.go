@@ -44,37 +44,43 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 	return false
 }
 
-// Reconcile returns the keyring of host self after another member has shown its keyring o. passive
-// means that the other host never resolves concurrent secrets itself, as in release 0.2.0.
+// Reconcile returns the keyring of host self after another member has shown its keyring theirs. passive means that the
+// other host never resolves concurrent secrets itself, as in release 0.2.0.
 //
 // Evictions only accumulate, and the resulting secret is one that no evicted host has seen: the higher
 // ranking of the two if its keyring had all the evictions, and a new one otherwise.
 //
-// rejected are the evictions of o whose authors are not trusted here. While there are any, secrets and
-// members of o are not taken, because this host would share them with hosts that o has evicted.
-func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, rejected []Eviction) {
-	tooFarAhead := o.Number > k.Number && o.Number-k.Number > maxNumberJump
-	if o.Number == 0 || tooFarAhead || o.upholdsEviction(self) {
+// rejected are their evictions whose authors are not trusted here. While there are any, their secrets and members are
+// not taken, because this host would share them with hosts that they have evicted.
+func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyring, rejected []Eviction) {
+	// Ignore a keyring that was never rotated, has an implausible number, or evicts this host.
+	tooFarAhead := theirs.Number > k.Number && theirs.Number-k.Number > maxNumberJump
+	if theirs.Number == 0 || tooFarAhead || theirs.upholdsEviction(self) {
 		return k, nil
 	}
 
-	k, o = k.withEvictions(), o.withEvictions()
-	accepted, rejected := k.judgeEvictions(o)
-	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, o) })
+	// First merge the evictions. learned means that an accepted one is news to k, so the evicted host may know k's
+	// secret.
+	k, theirs = k.withEvictions(), theirs.withEvictions()
+	accepted, rejected := k.judgeEvictions(theirs)
+	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, theirs) })
 	merged := k.withEvictions(accepted...)
-	merged.markDisputed(k, o, learned)
+	merged.markDisputed(k, theirs, learned)
 	// Members that the evicting side has never seen may be the evicted host under another identity.
 	if learned {
-		merged.Members = o.keepKnown(merged.Members)
+		merged.Members = theirs.keepKnown(merged.Members)
 	}
 
-	behind := !o.Includes(k) && o.Number <= k.Number
+	// Then choose the secret.
+	behind := !theirs.Includes(k) && theirs.Number <= k.Number
 	switch provisional := k.IsProvisional(self); {
+	// A secret from a token is kept until a member shows a keyring that is neither older nor in conflict.
 	case provisional && (len(rejected) > 0 || behind):
+	// The secret must change, but theirs cannot be taken, so this host creates one.
 	case len(rejected) > 0 && learned:
 		merged = merged.Replace(append(merged.Members, self), nil)
 	case len(rejected) == 0:
-		merged = merged.chooseSecret(o, learned, provisional, passive).With(self)
+		merged = merged.chooseSecret(theirs, learned, provisional, passive).With(self)
 	}
 
 	// An oversized keyring could not be loaded again.
@@ -87,71 +93,76 @@ func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, re
 	return merged, rejected
 }
 
-// judgeEvictions divides the undisputed evictions of o that k lacks into those that count and those that do not.
-// An unknown author counts only if o has all evictions of k: otherwise an evicted host may have invented it.
-func (k Keyring) judgeEvictions(o Keyring) (accepted, rejected []Eviction) {
-	informed := o.accountsForAll(k)
-	for _, e := range o.Evictions {
+// judgeEvictions divides the undisputed evictions of theirs that k lacks into those that count and those that do not.
+// An unknown author counts only if theirs has all evictions of k: otherwise an evicted host may have invented it.
+func (k Keyring) judgeEvictions(theirs Keyring) (accepted, rejected []Eviction) {
+	informed := theirs.accountsForAll(k)
+	for _, e := range theirs.Evictions {
 		by := e.By()
 		redundant := !e.isSigned() && k.upholdsEviction(e.Host)
 		switch {
 		case e.Disputed || slices.Contains(k.EvictionsOf(e.Host), e) || redundant:
 		case !k.HasEvicted(by) && (informed || k.IsMember(by)):
 			accepted = append(accepted, e)
-		case !k.accountsFor(e, o):
+		case !k.accountsFor(e, theirs):
 			rejected = append(rejected, e)
 		}
 	}
 	return accepted, rejected
 }
 
-// markDisputed marks the evictions that o lacks, and whose authors o has shown to be excluded. k is before,
-// plus the evictions accepted from o.
-func (k *Keyring) markDisputed(before, o Keyring, learned bool) {
+// markDisputed marks the evictions that theirs lacks, and whose authors it has shown to be excluded. k is before, plus
+// the evictions accepted from theirs.
+func (k *Keyring) markDisputed(before, theirs Keyring, learned bool) {
 	for i, e := range k.Evictions {
 		by := e.By()
-		evictedByBoth := o.HasEvicted(by) && k.HasEvicted(by)
-		unlisted := learned && !o.isOrWasMember(by)
+		evictedByBoth := theirs.HasEvicted(by) && k.HasEvicted(by)
+		unlisted := learned && !theirs.isOrWasMember(by)
 		excluded := evictedByBoth || unlisted
-		if excluded && !o.accountsFor(e, before) {
+		if excluded && !theirs.accountsFor(e, before) {
 			k.Evictions[i].Disputed = true
 		}
 	}
 }
 
-// chooseSecret chooses the secret and the members. k already has all evictions of o.
-func (k Keyring) chooseSecret(o Keyring, learned, provisional, passive bool) Keyring {
-	// If o is safe, no evicted host knows its secret or has chosen its members.
-	safe := o.accountsForAll(k)
-	same := k.Current.Equal(o.Current)
-	follows := o.Includes(k)
-	stale := k.hasFormer(o.Current)
-	winsTie := o.Number == k.Number && bytes.Compare(o.Current.Bytes(), k.Current.Bytes()) > 0
-	ahead := o.Number > k.Number || winsTie
+// chooseSecret chooses the secret and the members after k has taken all evictions of theirs. learned means that one of
+// those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a token, and
+// passive that the other host never resolves concurrent secrets itself.
+func (k Keyring) chooseSecret(theirs Keyring, learned, provisional, passive bool) Keyring {
+	// If their keyring is safe, no evicted host knows its secret or has chosen its members.
+	safe := theirs.accountsForAll(k)
+	same := k.Current.Equal(theirs.Current)
+	includesOurs := theirs.Includes(k)
+	replacedHere := k.hasFormer(theirs.Current)
+	// Both hosts must rank concurrent secrets alike, so the bytes decide between equal numbers.
+	winsTie := theirs.Number == k.Number && bytes.Compare(theirs.Current.Bytes(), k.Current.Bytes()) > 0
+	ahead := theirs.Number > k.Number || winsTie
 
 	// The mesh has moved on without the token's secret, which stays unshared.
-	if provisional && !follows {
+	if provisional && !includesOurs {
 		k.Current = Secret{}
 	}
-	succeeds := follows && ahead
+	succeeds := includesOurs && ahead
 	if safe && (provisional || succeeds) {
 		// Hosts that joined here with a replaced secret do not belong to the mesh.
-		k.Members = o.keepKnown(k.Members)
+		k.Members = theirs.keepKnown(k.Members)
 	}
-	if safe && (ahead || !stale) {
-		k = k.With(o.Members...).withEvictions()
+	if safe && (ahead || !replacedHere) {
+		k = k.With(theirs.Members...).withEvictions()
 	}
 
-	adopts := ahead && (follows || learned || provisional)
-	yields := ahead && (follows || passive)
+	adopts := ahead && (includesOurs || learned || provisional)
+	yields := ahead && (includesOurs || passive)
 	switch {
 	case safe && (same || adopts):
-		k.Former = appendFormer(o.Former, o.Current, append(slices.Clone(k.Former), k.Current)...)
-		k.Number, k.Current = max(k.Number, o.Number), o.Current
+		// Take their secret.
+		k.Former = appendFormer(theirs.Former, theirs.Current, append(slices.Clone(k.Former), k.Current)...)
+		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
 	case learned || provisional || yields:
-		k = k.Replace(k.Members, nil, o)
-	case !ahead: // o adopts this secret once it finds its own among the former ones
-		k.Former = appendFormer(k.Former, k.Current, append(slices.Clone(o.Former), o.Current)...)
+		// Their secret cannot be taken, and this one cannot stay, so create one that replaces both.
+		k = k.Replace(k.Members, nil, theirs)
+	case !ahead: // they adopt this secret once they find their own among the former ones
+		k.Former = appendFormer(k.Former, k.Current, append(slices.Clone(theirs.Former), theirs.Current)...)
 	}
 	return k
 }

@@ -50,6 +50,7 @@ var (
 // rotated, and version 3 is an invitation. Endpoints that are not host[:port], and any after the 16th, are
 // omitted. Without a secret, it returns "".
 func (t Token) Encode() string {
+	// An invitation has its own key in place of the secret, so the mesh ID cannot be derived from it.
 	version, key, id := tokenFirst, t.Secret, t.Secret.MeshID()
 	switch {
 	case t.Secret.IsZero() && t.Invitation.IsZero():
@@ -98,6 +99,7 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errNoToken
 	}
 
+	// Encoding again catches a changed last character, whose unused bits the decoder ignores.
 	b, err := idEncoding.DecodeString(body)
 	if err != nil || len(b) < tokenChecksumLen || idEncoding.EncodeToString(b) != body {
 		return Token{}, errCorruptToken
@@ -107,6 +109,7 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errCorruptToken
 	}
 
+	// Token.Encode describes the layout. Every version starts with a key, which is the secret or the invitation.
 	in := wire.Reader{Rest: b}
 	version := in.U8()
 	if version > tokenInvitation {
@@ -119,28 +122,30 @@ func ParseToken(text string) (Token, error) {
 	case tokenInvitation:
 		token.Secret, token.Invitation = Secret{}, key
 	case tokenReplaced:
-		var wrong error
+		var currentErr error
 		token.Number = in.U32()
-		token.Current, wrong = readSecret(&in)
-		err = errors.Join(err, wrong)
+		token.Current, currentErr = readSecret(&in)
+		err = errors.Join(err, currentErr)
 	}
 
 	if version == 0 || err != nil {
 		return Token{}, errCorruptToken
 	}
+
+	// The mesh ID derives from the secret, so the two must agree. An invitation has no secret to check it with.
 	wrongMesh := version != tokenInvitation && token.Mesh != key.MeshID()
 	unnumbered := version == tokenReplaced && token.Number == 0
 	if wrongMesh || unnumbered {
 		return Token{}, errCorruptToken
 	}
 
-	n := int(in.U8())
-	for range n {
-		e := string(in.Take(int(in.U8())))
-		if in.Err != nil || n > maxTokenEndpoints || !validTarget(e) {
+	count := int(in.U8())
+	for range count {
+		endpoint := string(in.Take(int(in.U8())))
+		if in.Err != nil || count > maxTokenEndpoints || !validTarget(endpoint) {
 			return Token{}, errCorruptToken
 		}
-		token.Endpoints = append(token.Endpoints, e)
+		token.Endpoints = append(token.Endpoints, endpoint)
 	}
 	if in.End() != nil {
 		return Token{}, errCorruptToken

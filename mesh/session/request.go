@@ -77,6 +77,7 @@ func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) 
 	return handshake(ctx, conn, h, (*handshaker).runServer)
 }
 
+// sendRequest is the client side of the two-message handshake that carries a request.
 func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*Session, error) {
 	if len(request) > MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", len(request), ErrTooBig)
@@ -86,6 +87,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 		return nil, err
 	}
 
+	// Message 1 has the encrypted request, so its length precedes it.
 	h.minProto, h.maxProto = protoRequest, protoRequest
 	head := binary.BigEndian.AppendUint16(h.preamble(), uint16(message1Len+len(request)))
 	msg, _, _, err := hs.WriteMessage(head, request)
@@ -96,6 +98,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 		return nil, err
 	}
 
+	// A server that declines, or does not know this handshake, answers with its ordinary versions.
 	_, _, err = h.readPreamble(conn)
 	if errors.Is(err, ErrVersion) {
 		return nil, ErrDeclined
@@ -104,6 +107,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 		return nil, err
 	}
 
+	// Message 2 is as long as a message 1 without a request.
 	msg = make([]byte, message1Len)
 	if _, err := io.ReadFull(conn, msg); err != nil {
 		return nil, fmt.Errorf("read answer: %w", explainClosed(err))
@@ -132,11 +136,13 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	}
 
 	hs, ok := h.admitRequest(msg)
+	// The ordinary preamble tells the client that the request was declined.
 	if !ok {
 		_, _ = conn.Write(h.preamble())
 		return nil, ErrDeclined
 	}
 
+	// Message 2 completes the handshake, and tells the client that the request was admitted.
 	h.minProto, h.maxProto = protoRequest, protoRequest
 	msg, in, out, err := hs.WriteMessage(h.preamble(), nil)
 	if err != nil {

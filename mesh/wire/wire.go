@@ -25,7 +25,8 @@ func (r *Reader) Take(n int) []byte {
 		r.Err = ErrShort
 	}
 	if r.Err != nil {
-		// The allocation is small: n is a constant or at most 64 KiB.
+		// Callers convert the result to arrays, so it must have the full length. They must limit an n that comes from
+		// the input.
 		return make([]byte, n)
 	}
 	b := r.Rest[:n:n]
