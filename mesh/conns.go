@@ -29,7 +29,12 @@ type trackedConn struct {
 func newConnTracker() *connTracker { return &connTracker{open: make(map[*trackedConn]bool)} }
 
 // dial connects to an address. name lets closeMatching find the connection, and may be empty.
-func (ct *connTracker) dial(ctx context.Context, network Network, to netip.AddrPort, name string) (*trackedConn, error) {
+func (ct *connTracker) dial(
+	ctx context.Context,
+	network Network,
+	to netip.AddrPort,
+	name string,
+) (*trackedConn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -109,6 +114,8 @@ func (ct *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
 	}
 
 	if len(lost) > 0 {
-		ct.closeMatching(func(c *trackedConn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
+		ct.closeMatching(func(c *trackedConn) bool {
+			return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()]
+		})
 	}
 }

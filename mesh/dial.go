@@ -122,18 +122,18 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		if t.dialling {
 			continue
 		}
-
 		changed = d.presumeSelfLocked(t) || changed
-		// An established target is not dialled while the host that answered there is alive.
+
+		// Once a target is established, its state follows the liveness of the host that answered there.
 		h := d.members.hosts[t.peer]
-		if t.state == TargetEstablished {
-			if h != nil && h.liveness == Alive {
-				continue
-			}
+		alive := h != nil && h.liveness == Alive
+		switch {
+		case t.state == TargetEstablished && alive:
+			continue
+		case t.state == TargetEstablished:
 			t.markLost(now)
 			changed = true
-		} else if h != nil && h.liveness == Alive && t.err != nil &&
-			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
+		case t.state == TargetFailed && alive && reasonOf(t.err) == Unreachable:
 			// The host is alive again, so no dial is needed.
 			t.recordAttempt(t.peer, nil, now)
 			changed = true
@@ -151,43 +151,50 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 	}
 }
 
-// tryTarget resolves a target, joins the host there, and records and reports the result.
+// tryTarget resolves a target, joins the host there, and records the result.
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
-	var id peer.ID
-	ownAddrs := 0
 	resolved, err := resolve(ctx, d.opts.Network, t.addr)
 
 	d.mu.Lock()
 	t.resolved = resolved
 	addrs := d.takeDialableLocked(t, time.Now())
-	// If all addresses are withheld, the last result stands.
+	// Private addresses of a host that is down are dialled only rarely. If that leaves none, the last result stands.
 	if len(addrs) == 0 && len(resolved) > 0 {
 		err = t.err
 	}
 	d.mu.Unlock()
 
+	var id peer.ID
+	ownAddrs := 0
 	if err == nil {
-		// The callback records the peer as soon as it has answered, because the rest of a join can be slow.
-		id, err = d.joins.join(ctx, peer.ID{}, func(id peer.ID) {
+		// Record the peer as soon as it has answered, because the rest of a join can be slow.
+		recordPeer := func(id peer.ID) {
 			d.mu.Lock()
 			t.peer = id
 			d.mu.Unlock()
-		}, addrs...)
+		}
+		id, err = d.joins.join(ctx, peer.ID{}, recordPeer, addrs...)
 		if err != nil {
 			ownAddrs = d.countOwnAddresses(resolved)
 		}
 
-		// Nothing may answer at one of this host's own addresses, as at a public one behind NAT. If the target has no
-		// others, it is this host.
+		// This host may be unable to reach one of its own addresses, such as a public one behind NAT. A target that
+		// has no others is still this host.
 		if ownAddrs == len(resolved) && reasonOf(err) == Unreachable {
 			err = &Refusal{Code: RefusedSelf}
 		}
 	}
+
 	if ctx.Err() != nil {
 		return
 	}
 	d.recordCloneRefusal(err)
+	d.finishAttempt(t, id, ownAddrs, err)
+}
 
+// finishAttempt records the result of dialling a target, and reports a failure to the operator. id is the host that
+// answered, or zero, and ownAddrs is how many of the target's addresses are this host's own.
+func (d *dialler) finishAttempt(t *target, id peer.ID, ownAddrs int, err error) {
 	d.mu.Lock()
 	// Refusing an evicted host is what the operator asked for, so it gets no notice.
 	refusal, refused := errors.AsType[*evictionError](err)
@@ -196,27 +203,30 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 		id = refusal.peer
 	}
 
+	// Either step may conclude that the target is this host, which clears t.err.
 	previousErr := t.err
 	t.recordAttempt(id, err, time.Now())
 	t.selfMatch = d.classifySelfLocked(t, ownAddrs)
 	d.presumeSelfLocked(t)
 
-	removed, isNewError := t.removed, t.err != nil && (previousErr == nil || previousErr.Error() != err.Error())
+	// These failures need an operator. After any other result, the empty text clears the target's notice.
 	var noticeText string
 	if t.err != nil && !evicted {
-		// These failures need an operator. After any other result, the empty text clears the target's notice.
 		switch reasonOf(err) {
 		case Clone, OtherMesh, OtherRange, OtherProto, WrongSecret:
 			noticeText = fmt.Sprintf("target %s: %v", t.addr, err)
 		}
 	}
+
+	// The target is retried for as long as it exists, so the same error is logged only once in a row.
+	isNewError := t.err != nil && (previousErr == nil || previousErr.Error() != err.Error())
 	details := []any{"target", t.addr, "err", err, "next", t.nextDial}
 	if id := d.memberAtLocked(t); !id.IsZero() {
 		details = append(details, "peer", id.String())
 	}
+	removed := t.removed
 	d.unlockAndNotify(true)
 
-	// The target is retried for as long as it exists, so the same error is logged only once in a row.
 	if isNewError {
 		d.log.Warn("cannot connect to a peer", details...)
 	}
@@ -267,7 +277,8 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 		}
 
 		// The delay grows with the mesh and with this host's load, so that the hosts do not all dial at once.
-		h.nextDial = now.Add(redialInterval + dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial))
+		delay := dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial)
+		h.nextDial = now.Add(redialInterval + delay)
 		if h.left && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
 			// needed because it cannot find hosts that have moved, or that were down when it started. If this
@@ -281,9 +292,10 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 func (d *dialler) dueHostsLocked(now time.Time) []peer.ID {
 	var ids, stopped []peer.ID
 	for id, h := range d.members.hosts {
-		noAddress := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
+		hasAddress := len(h.rec.Endpoints) > 0 || h.heard.addr.IsValid()
+		connecting := h.dialling || d.schedule.isSyncing(id)
 		switch {
-		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || noAddress || !d.shouldDialLocked(id, h):
+		case connecting, now.Before(h.nextDial), !hasAddress, !d.shouldDialLocked(id, h):
 		case h.left:
 			stopped = append(stopped, id)
 		default:
@@ -293,12 +305,15 @@ func (d *dialler) dueHostsLocked(now time.Time) []peer.ID {
 	return append(ids, stopped...)
 }
 
-// shouldDialLocked reports whether to dial a host: it is missing from gossip and has not departed. Hosts that are
-// alive only by tunnel activity are dialled too, since only their replies show that the tunnel still works.
+// shouldDialLocked reports whether to dial a host: it is missing from gossip and may come back. Hosts that are alive
+// only by tunnel activity are dialled too, since only their replies show that the tunnel still works.
 func (d *dialler) shouldDialLocked(id peer.ID, h *host) bool {
-	mayReturn := h.liveness != Evicted || d.members.awaitsUpgradeLocked(h.rec)
-	return !d.leaving && !h.inGossip && mayReturn && !(h.left && d.logs.replica.HasDeparted(id)) &&
-		!d.opts.IsRemoved(id) && d.mayDialLocked(id)
+	if d.leaving || h.inGossip {
+		return false
+	}
+	shutOut := h.liveness == Evicted && !d.members.awaitsUpgradeLocked(h.rec)
+	departed := h.left && d.logs.replica.HasDeparted(id)
+	return !shutOut && !departed && !d.opts.IsRemoved(id) && d.mayDialLocked(id)
 }
 
 // mayDialLocked reports whether this host dials the given host automatically.
@@ -311,21 +326,25 @@ func (d *dialler) mayDialLocked(id peer.ID) bool {
 	return d.opts.Discovery
 }
 
-// pickLostHost picks a random host that is missing from gossip, to redial through its tunnel. It picks none while
-// enough joins are running, and skips ticks at random in a large mesh or on an overloaded host.
+// pickLostHost picks a random host that is missing from gossip, to redial through its tunnel. It is called once per
+// redialTick, and picks none while enough joins are running.
 func (d *dialler) pickLostHost() (peer.ID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	// The whole mesh makes about smallMesh such attempts per second.
-	if d.joins.sessions.dialWindow.isBusy() || rand.N(max(1, len(d.members.gossipNodes))) >= smallMesh ||
-		rand.N(redialTick+d.members.overloadDelayLocked(overload.Redial)) >= redialTick {
+	// Ticks are skipped at random: so that the whole mesh makes about smallMesh such attempts per second, and so that
+	// an overloaded host makes fewer.
+	skipForSize := rand.N(max(1, len(d.members.gossipNodes))) >= smallMesh
+	skipForLoad := rand.N(redialTick+d.members.overloadDelayLocked(overload.Redial)) >= redialTick
+	if d.joins.sessions.dialWindow.isBusy() || skipForSize || skipForLoad {
 		return peer.ID{}, false
 	}
 
 	// Map iteration supplies the random order.
 	for id, h := range d.members.hosts {
-		if d.shouldDialLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.isSyncing(id) {
+		// A stop that is known only from disk may be long over.
+		stopped := h.left && !h.fromDisk
+		if !stopped && d.shouldDialLocked(id, h) && !d.schedule.isSyncing(id) {
 			return id, true
 		}
 	}
@@ -365,8 +384,7 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 		// fetched periodically.
 		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+backoff
 		periodic := !d.opts.Discovery && now.Sub(d.listFetchedAt) >= listFetchInterval
-		needsList = needsList || overdue ||
-			periodic
+		needsList = needsList || overdue || periodic
 	}
 
 	// One list covers all missing hosts.
@@ -381,8 +399,8 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	if !needsList {
 		return peer.ID{}, false
 	}
-	for _, id := range d.members.randomLiveHosts(1) {
-		return id, true
+	if ids := d.members.randomLiveHosts(1); len(ids) > 0 {
+		return ids[0], true
 	}
 	return peer.ID{}, false
 }

@@ -116,3 +116,16 @@ func (d *dialler) classifySelfLocked(t *target, ownAddrs int) selfMatch {
 	}
 	return matchOwn
 }
+
+// countOwnAddresses counts the addresses that this host advertises or has on loopback. They are its own, even if no
+// session succeeded there. Two cases are usual: Debian resolves the host's name to 127.0.1.1, where nothing listens
+// if the router is bound to one address; and an address in front of a NAT often cannot be dialled from behind it.
+func (d *dialler) countOwnAddresses(addrs []netip.AddrPort) (n int) {
+	own := d.ownEndpoints()
+	for _, a := range addrs {
+		if (a.Addr().IsLoopback() && int(a.Port()) == d.opts.Port) || slices.Contains(own, a) {
+			n++
+		}
+	}
+	return n
+}

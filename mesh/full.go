@@ -15,7 +15,9 @@ func (ss *sessions) checkRoom(l *link) *Refusal {
 		ss.mu.Unlock()
 		return nil
 	}
-	ss.unlockAndNotify(ss.noticeFullLocked())
+	changed := ss.noticeFullLocked()
+	ss.unlockAndNotify(changed)
+
 	text := fmt.Sprintf("the mesh is full: it counts %d hosts, including dead ones and former voters", oplog.MaxAuthors)
 	return &Refusal{RefusedFull, text}
 }

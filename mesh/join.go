@@ -25,7 +25,12 @@ type joins struct {
 // join connects to the host at one of the addresses, syncs oplogs, creates the tunnel and joins gossip through it. want
 // is the expected host, or zero for any. onAnswer, if not nil, is called with the host's ID before the tunnel is
 // created, which can be slow. The ID is returned even on error, if known.
-func (j *joins) join(ctx context.Context, want peer.ID, onAnswer func(peer.ID), addrs ...netip.AddrPort) (peer.ID, error) {
+func (j *joins) join(
+	ctx context.Context,
+	want peer.ID,
+	onAnswer func(peer.ID),
+	addrs ...netip.AddrPort,
+) (peer.ID, error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 

@@ -51,6 +51,9 @@ func newRateLimit(burst, rate float64) *rateLimit {
 // allow takes one token, and reports whether there was one.
 func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 1, false, now) }
 
+// hasCredit reports whether a source has not overdrawn its bucket. It takes no token.
+func (s *rateLimit) hasCredit(a netip.Addr, now time.Time) bool { return s.spend(a, 0, false, now) }
+
 // charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
 func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, true, now) }
 

@@ -55,9 +55,7 @@ func newSchedule(self peer.ID) *schedule {
 		startedHere:   make(map[peer.ID]*turn),
 		startedByPeer: make(map[peer.ID]*turn),
 		slotFreed:     make(chan struct{}),
-		joinSlots: slotPool{
-			max: maxJoins,
-		},
+		joinSlots:     slotPool{max: maxJoins},
 		syncSlots:     slotPool{max: math.MaxInt},
 		tunnelSlots:   slotPool{max: maxServed},
 		underlaySlots: slotPool{max: maxServed},
@@ -134,15 +132,19 @@ func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 	return true
 }
 
-// abortStaleLocked aborts syncs that the peer has abandoned, as shown by its starting a new one: those it
-// started earlier, and those this host started that are stalled or involve its previous instance. It reports
-// whether there were any.
+// abortStaleLocked aborts syncs that the peer has abandoned, as shown by its starting a new one: those it started
+// earlier, and those this host started that are stalled or involve its previous instance. It reports whether there
+// were any.
 func (t *turn) abortStaleLocked() (aborted bool) {
 	if t.isClient {
 		return false
 	}
 	for _, other := range []*turn{t.schedule.startedByPeer[t.link.id], t.schedule.startedHere[t.link.id]} {
-		if other != nil && (!other.isClient || other.link.rec.BootNonce != t.link.rec.BootNonce || other.link.isStalled()) {
+		if other == nil {
+			continue
+		}
+		peerRestarted := other.link.rec.BootNonce != t.link.rec.BootNonce
+		if !other.isClient || peerRestarted || other.link.isStalled() {
 			_ = other.link.sess.Close()
 			aborted = true
 		}

@@ -207,7 +207,11 @@ func (ss *sessions) openLinkAt(ctx context.Context, kind purpose, want peer.ID, 
 }
 
 // dialTCP opens a TCP connection, and returns its RTT. want is the expected host, or zero.
-func (ss *sessions) dialTCP(ctx context.Context, want peer.ID, addr netip.AddrPort) (*trackedConn, time.Duration, error) {
+func (ss *sessions) dialTCP(
+	ctx context.Context,
+	want peer.ID,
+	addr netip.AddrPort,
+) (*trackedConn, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, scaleTimeout(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
 
@@ -253,7 +257,11 @@ func (ss *sessions) dialSession(ctx context.Context, kind purpose, want peer.ID,
 
 // handshakeDialer returns the client side of the handshakes for a path with the given RTT.
 func (ss *sessions) handshakeDialer(rtt time.Duration) session.Dialer {
-	return session.Dialer{Identity: ss.opts.Identity, Secret: ss.opts.Secret, Timeout: scaleTimeout(handshakeTimeout, rtt)}
+	return session.Dialer{
+		Identity: ss.opts.Identity,
+		Secret:   ss.opts.Secret,
+		Timeout:  scaleTimeout(handshakeTimeout, rtt),
+	}
 }
 
 // otherHostError means that another host than the wanted one has answered.

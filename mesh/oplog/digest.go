@@ -39,7 +39,8 @@ func (r *Replica) Digest() []Mark {
 		case f.effective != nil && f.effective.forkProof != nil:
 			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
 		case f.effective != nil:
-			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), [8]byte(f.effective.chainSum[:8])
+			m.Epoch, m.Seq = f.effective.number, uint64(len(f.effective.entries))
+			m.Sum = [8]byte(f.effective.chainSum[:8])
 		case f.tombstone != nil:
 			// The oplog was deleted. The position of its departure tells peers not to send it again.
 			m.Epoch, m.Seq = f.tombstone.Epoch, f.tombstone.Seq

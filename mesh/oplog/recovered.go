@@ -96,7 +96,8 @@ func (e *recoveredEpoch) size() (n int) {
 // clone returns a copy of the epoch that shares the entries' data.
 func (ep *epoch) clone() epoch {
 	c := *ep
-	c.entries, c.grantSums, c.afterGap, c.afterGapBytes = ep.sharedEntries(), maps.Clone(ep.grantSums), make(map[uint64]Entry), 0
+	c.entries, c.grantSums = ep.sharedEntries(), maps.Clone(ep.grantSums)
+	c.afterGap, c.afterGapBytes = make(map[uint64]Entry), 0
 	return c
 }
 

@@ -55,13 +55,16 @@ const (
 // State returns how complete this host's copy of its own oplog is.
 func (r *Recovery) State(now time.Time) RecoveryState {
 	waitIsOver := !r.confirmedAt.IsZero() && now.Sub(r.confirmedAt) >= PartialPatience
-	partial, higher := r.hasPartial()
+	syncing := len(r.deliveringSyncs) > 0
+	noRoom := len(r.recovered) >= maxRecovered
+	partial, higherPartial := r.hasPartial()
+	expectsMore := higherPartial || (!waitIsOver && (partial || syncing))
+
 	switch lacks := r.Lacks(); {
-	case lacks && (len(r.deliveringSyncs) == 0 || len(r.recovered) >= maxRecovered || waitIsOver):
-		// A new epoch waits for the running syncs, so that it takes in all that they bring, unless room or time has run
-		// out.
+	// A new epoch waits for the running syncs, so that it takes in all that they bring, unless room or time has run out.
+	case lacks && (!syncing || noRoom || waitIsOver):
 		return Lacking
-	case lacks, higher, !waitIsOver && (partial || len(r.deliveringSyncs) > 0):
+	case lacks || expectsMore:
 		return Receiving
 	case r.confirmedAt.IsZero():
 		return Unconfirmed

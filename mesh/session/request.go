@@ -151,7 +151,13 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	if _, err := conn.Write(msg); err != nil {
 		return nil, err
 	}
-	return &Session{conn: conn, remoteKey: peer.Key(hs.PeerStatic()), proto: ProtoMin, recvCipher: in, sendCipher: out}, nil
+	return &Session{
+		conn:       conn,
+		remoteKey:  peer.Key(hs.PeerStatic()),
+		proto:      ProtoMin,
+		recvCipher: in,
+		sendCipher: out,
+	}, nil
 }
 
 // admitRequest authenticates message 1, and passes its request to Known.Admit.
