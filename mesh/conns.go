@@ -102,8 +102,8 @@ func (ct *connTracker) closeMatching(matches func(*trackedConn) bool) {
 	}
 }
 
-// closeFromLostAddrs closes connections from an address that this host has lost, and cancels dials that may use one. They
-// would stall without an error and block syncs with the same peer. Gaining an address closes nothing.
+// closeFromLostAddrs closes connections from an address that this host has lost, and cancels dials that may use one.
+// They would stall without an error and block syncs with the same peer. Gaining an address closes nothing.
 func (ct *connTracker) closeFromLostAddrs(before, now []netip.AddrPort) {
 	lost := make(map[netip.Addr]bool)
 	for _, e := range before {

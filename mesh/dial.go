@@ -43,7 +43,7 @@ type dialler struct {
 	wake     chan struct{} // wakes run
 
 	targets       map[string]*target
-	listFetchedAt time.Time // when seek last decided to fetch a peer's member list
+	listFetchedAt time.Time // when pickListSource last decided to fetch a peer's member list
 }
 
 // run dials targets, and known hosts missing from gossip, until ctx is cancelled. This heals partitions:

@@ -23,7 +23,7 @@ const (
 )
 
 // dialWindow limits the dials that start per redialTick. It doubles while no host accepts a connection,
-// so that dead hosts do not hide a live one for long. Only the dialler's goroutine calls tick and take.
+// so that dead hosts do not hide a live one for long. Only the dialler's goroutine calls startInterval and takeDial.
 type dialWindow struct {
 	openJoins    atomic.Int32 // outgoing connections for joins
 	anyConnected atomic.Bool  // one was opened since the last tick
@@ -49,7 +49,7 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// startInterval begins a new interval.
+// startInterval resets the window if a host has accepted a connection, and otherwise doubles it if it was used up.
 func (w *dialWindow) startInterval() {
 	if w.anyConnected.Swap(false) {
 		w.extraDials = 0
@@ -62,7 +62,7 @@ func (w *dialWindow) startInterval() {
 // isBusy reports whether enough joins are in progress. The slower they are, the fewer start.
 func (w *dialWindow) isBusy() bool { return w.openJoins.Load() >= minWindow }
 
-// takeDial reports whether another dial may start now.
+// takeDial counts a dial against the window, and reports whether it may start now.
 func (w *dialWindow) takeDial() bool {
 	if w.usedDials == minWindow+w.extraDials || w.isBusy() {
 		return false

@@ -98,7 +98,7 @@ func (q *diskQueue) queueLen() int {
 	return len(q.dirty)
 }
 
-// flush flushes all queued changes and reports whether it succeeded. Failed changes stay queued.
+// flush writes all queued changes and reports whether it succeeded. Failed changes stay queued.
 func (q *diskQueue) flush() (ok bool) {
 	q.flushMu.Lock()
 	defer q.flushMu.Unlock()
@@ -127,6 +127,7 @@ func (q *diskQueue) flush() (ok bool) {
 			continue
 		}
 
+		// The keyring may have a store of its own, so that it survives the loss of the state file.
 		store := q.opts.Store
 		if bucket == bucketKeyring {
 			store = q.opts.KeyringStore
@@ -141,7 +142,7 @@ func (q *diskQueue) flush() (ok bool) {
 	return ok
 }
 
-// requeue requeues changes that could not be written, without overwriting newer ones.
+// requeue restores the changes that could not be written, without overwriting newer ones.
 func (q *diskQueue) requeue(bucket string, dirty map[diskKey]dirtyValue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -37,6 +37,7 @@ func (m *members) recordHeardAddrs(now time.Time) {
 		m.disk.put(bucketMesh, heardKey(id), addr.AsSlice(), h.heard.addr.IsValid())
 		h.heard = lastHeard{addr, now}
 		m.invalidateStateLocked()
+		// An advertised address is no news to the router.
 		if !h.rec.Advertises(addr) {
 			m.opts.OnAddresses()
 		}

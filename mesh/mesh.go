@@ -55,6 +55,8 @@ func New(opts Options) (*Mesh, error) {
 	if err := m.dialler.setTargets(opts.Targets, true); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
+
+	// The launch peer list must be normalized like the targets, because its entries are looked up among them.
 	var err error
 	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(opts.Named)
 	if err != nil {
@@ -129,13 +131,14 @@ func (m *Mesh) assembleState() {
 func (m *Mesh) assembleGossip() {
 	s := m.shared
 	m.gossip = &gossip{
-		shared:         s,
-		members:        m.members,
-		writer:         m.writer,
-		outbox:         m.outbox,
-		onDatagram:     m.handleDatagram,
-		startedAt:      time.Now(),
-		inbox:          make(chan datagram, inboxLen),
+		shared:     s,
+		members:    m.members,
+		writer:     m.writer,
+		outbox:     m.outbox,
+		onDatagram: m.handleDatagram,
+		startedAt:  time.Now(),
+		inbox:      make(chan datagram, inboxLen),
+		// One member may fill an eighth of the inbox.
 		inboxShare:     limit.NewConns(inboxLen, inboxLen/8),
 		memberlistRate: newRateLimit(datagramBurst, datagramsPerSecond),
 	}
@@ -262,6 +265,7 @@ func Forget(s Store) error {
 	if err == nil {
 		err = s.Apply(bucketMesh, nil, keys)
 	}
+	// The keyring has a second copy in a bucket of its own.
 	if err == nil {
 		err = s.Apply(bucketKeyring, nil, []string{keyKeyring})
 	}
@@ -311,6 +315,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer m.gossip.stop()
 	close(m.ready)
 
+	// Each task returns at the latest when ctx is cancelled, and the deferred Wait waits for that.
 	for _, task := range []func(context.Context){
 		m.gossip.readInbox, m.gossip.sendLoop, m.liveness.run, m.dialler.run,
 		m.exchanges.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,

@@ -37,7 +37,7 @@ type outbox struct {
 type repeat struct {
 	entries []Entry
 	due     time.Time
-	nth     int // index into repeats
+	nth     int // index into repeatDelays
 }
 
 // enqueue appends entries to a queue, and returns how many it dropped because the queue was full.
@@ -93,8 +93,8 @@ func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duratio
 	return own, relay, wait
 }
 
-// worthRepeating returns the entries that are worth repeating. In a large mesh these are only names: the others
-// come in bursts while hosts join, and can wait for an exchange if they are lost.
+// worthRepeating returns the batch if it should be retransmitted, or else nil. In a large mesh, that needs a name
+// among the entries: other kinds come in bursts while hosts join, and can wait for a sync if they are lost.
 func (o *outbox) worthRepeating(entries []Entry) []Entry {
 	if !o.largeMesh.Load() || slices.ContainsFunc(entries, func(e Entry) bool { return e.Kind == KindName }) {
 		return entries

@@ -57,8 +57,8 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 	return readReply(ctx, s)
 }
 
-// lookUpMember returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh, and
-// this host knows which mesh that is.
+// lookUpMember returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh,
+// and this host knows which mesh that is.
 func (c *calls) lookUpMember(id peer.ID) (rec Record, founding []byte, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,6 +17,7 @@ func resolve(ctx context.Context, by Network, addr string) ([]netip.AddrPort, er
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	addrs, err := by.Resolve(ctx, host)
+	// The resolver's own message repeats the name and adds the DNS server's address.
 	if e, ok := errors.AsType[*net.DNSError](err); ok {
 		return nil, &nameError{e}
 	}

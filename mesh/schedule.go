@@ -152,8 +152,8 @@ func (t *turn) abortStaleLocked() (aborted bool) {
 	return aborted
 }
 
-// mayBeginLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
-// sync simultaneously, the one started by the host with the lower ID proceeds.
+// mayBeginLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts
+// start a sync simultaneously, the one started by the host with the lower ID proceeds.
 func (t *turn) mayBeginLocked() bool {
 	sched := t.schedule
 	if sched.startedByPeer[t.link.id] != nil || t.pool.inUse >= t.pool.max {
@@ -179,15 +179,15 @@ func (t *turn) end() {
 	}
 }
 
-// markAnswered notes that the other side has sent its root.
+// markAnswered records that the peer has sent its root, after which this sync no longer yields to a simultaneous one.
 func (t *turn) markAnswered() {
 	t.schedule.mu.Lock()
 	defer t.schedule.mu.Unlock()
 	t.answered = true
 }
 
-// serverWait returns how long the server lets a client wait for a slot. A plain sync, unlike a join, does not wait if another
-// sync with that client is running.
+// serverWait returns how long the server lets a client wait for a slot. A plain sync, unlike a join, does not wait if
+// another sync with that client is running.
 func (t *turn) serverWait() time.Duration {
 	switch {
 	case t.link.purpose != purposeSync:

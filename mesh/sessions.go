@@ -39,11 +39,11 @@ type link struct {
 	rec           Record
 	rawRecord     []byte // rec as signed
 	purpose       purpose
-	viaTunnel     bool                      // through the tunnel
+	viaTunnel     bool                      // the peer is at its control address
 	rtt           time.Duration             // as measured by the handshake
-	bytesInFlight int                       // bytes written since the last read, which may still be in flight
+	bytesInFlight int                       // written since the last read
 	lastProgress  atomic.Pointer[time.Time] // when a message was last sent or received; nil: never
-	unbind        func() bool
+	unbind        func() bool               // keeps the context from closing the link; see bindTo
 }
 
 const (
@@ -225,6 +225,7 @@ func (ss *sessions) dialTCP(
 		return nil, 0, dialError(err)
 	}
 
+	// The kernel's measurement excludes retransmissions. The duration of the dial is the fallback.
 	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(dialStart))
 	ss.members.recordConnectRTT(want, rtt)
 	return conn, rtt, nil

@@ -20,6 +20,7 @@ type Stats struct {
 
 // Stats returns the current resource usage, in time linear in the number of hosts and entries.
 func (m *Mesh) Stats() Stats {
+	// The queues and limits have locks of their own.
 	own, relay := m.outbox.queueLens()
 	stats := Stats{
 		DiskQueue: m.disk.queueLen(),

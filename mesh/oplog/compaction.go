@@ -108,8 +108,8 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compactGrants removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends KindCompacted
-// entries that list the replaced epochs.
+// compactGrants removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends
+// KindCompacted entries that list the replaced epochs.
 func compactGrants(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
 	compacted := false
 	for _, d := range all {

@@ -49,6 +49,7 @@ func (r *Replica) Digest() []Mark {
 			m.Pending, m.PendingCount = f.pending[n-1].number, uint64(len(f.pending[n-1].entries))
 		}
 
+		// A host that is known only by its record has no entries to report.
 		if m.Epoch != 0 || m.Pending != 0 {
 			marks = append(marks, m)
 		}
@@ -128,6 +129,8 @@ func ParseDigest(b []byte) ([]Mark, error) {
 			Pending:      in.U64(),
 			PendingCount: in.U64(),
 		}
+
+		// isArriving finds an author by binary search.
 		if n := len(marks); n > 0 && marks[n-1].Author.Compare(m.Author) >= 0 {
 			return nil, fmt.Errorf("parse digest: %v is out of order", m.Author)
 		}
@@ -165,8 +168,8 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	return append(logs, deferred...)
 }
 
-// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that its
-// digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
+// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that
+// its digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
 // last, because the peer must merge the effective epoch before them.
 func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
 	// A blocked epoch lacks grants of a lower one. Send all of it if the peer's mark does not name it, and otherwise

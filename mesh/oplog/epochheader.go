@@ -59,6 +59,7 @@ func ParseEpochHeader(b []byte) (EpochHeader, error) {
 		return EpochHeader{}, fmt.Errorf("parse epoch header: %d bytes, more than %d", len(b), maxPayload)
 	}
 
+	// The reader's errors are sticky, so all fields are read before End checks for one.
 	r := wire.Reader{Rest: b}
 	header := EpochHeader{
 		Identity:  append(ed25519.PublicKey{}, r.Take(ed25519.PublicKeySize)...),
@@ -67,6 +68,7 @@ func ParseEpochHeader(b []byte) (EpochHeader, error) {
 		Snapshot:  r.U32(),
 	}
 	header.Ext = r.TLVs(len(r.Rest))
+	// The header counts as an entry of its snapshot, so the length is at least 1.
 	if r.Err == nil && header.Snapshot == 0 {
 		r.Fail("empty snapshot")
 	}

@@ -43,6 +43,7 @@ func Prove(
 			continue
 		}
 
+		// Any other entry needs a key that was known, or came in an earlier header.
 		key, ok := keys[entry.Author]
 		if !ok {
 			proceed = reject(entry, ErrUnknownAuthor)

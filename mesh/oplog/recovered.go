@@ -53,7 +53,7 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (isNew bool) {
 // isMerged reports whether the epoch is complete and a new epoch has all its entries.
 func (e *recoveredEpoch) isMerged() bool { return !e.hasUnmerged() && !e.isPartial() }
 
-// hasUnmerged reports whether the epoch has entries that have not been merged into a new epoch.
+// hasUnmerged reports whether entries have arrived that no new epoch of this host has taken in yet.
 func (e *recoveredEpoch) hasUnmerged() bool { return e.version != e.mergedVersion }
 
 // isRedundant reports whether the epoch is complete and adds nothing to this host's oplog. Any former member can

@@ -61,7 +61,7 @@ func (r *Recovery) State(now time.Time) RecoveryState {
 	expectsMore := higherPartial || (!waitIsOver && (partial || syncing))
 
 	switch lacks := r.Lacks(); {
-	// A new epoch waits for the running syncs, so that it takes in all that they bring, unless room or time has run out.
+	// A new epoch waits for the running syncs, to take in all that they bring, unless room or time has run out.
 	case lacks && (!syncing || noRoom || waitIsOver):
 		return Lacking
 	case lacks || expectsMore:

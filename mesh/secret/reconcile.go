@@ -167,10 +167,9 @@ func (k Keyring) chooseSecret(theirs Keyring, learned, provisional, passive bool
 	return k
 }
 
-// isOrWasMember reports whether a host is or was a member.
 func (k Keyring) isOrWasMember(id peer.ID) bool { return k.IsMember(id) || k.HasEvicted(id) }
 
-// keepKnown returns those of ids that k lists.
+// keepKnown returns those of ids that are members of k, or evicted from it.
 func (k Keyring) keepKnown(ids []peer.ID) []peer.ID {
 	return slices.DeleteFunc(slices.Clone(ids), func(id peer.ID) bool { return !k.isOrWasMember(id) })
 }

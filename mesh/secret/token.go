@@ -79,6 +79,7 @@ func (t Token) Encode() string {
 		b = append(b, e...)
 	}
 
+	// The checksum catches a token that was copied incompletely.
 	sum := sha256.Sum256(b)
 	return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenChecksumLen]...))
 }
@@ -105,6 +106,7 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errCorruptToken
 	}
 	b, sum := b[:len(b)-tokenChecksumLen], b[len(b)-tokenChecksumLen:]
+	// The checksum catches a token that was copied incompletely.
 	if want := sha256.Sum256(b); !bytes.Equal(sum, want[:tokenChecksumLen]) {
 		return Token{}, errCorruptToken
 	}
@@ -139,6 +141,7 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errCorruptToken
 	}
 
+	// The endpoints follow, each after its length.
 	count := int(in.U8())
 	for range count {
 		endpoint := string(in.Take(int(in.U8())))

@@ -121,6 +121,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 
 // receiveRequest is the server side, after the client's preamble.
 func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
+	// Message 1 contains the request, so its length precedes it. The sender is not authenticated yet, hence the limit.
 	var length [2]byte
 	if _, err := io.ReadFull(conn, length[:]); err != nil {
 		return nil, fmt.Errorf("read request: %w", explainClosed(err))
