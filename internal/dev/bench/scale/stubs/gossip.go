@@ -14,7 +14,7 @@ import (
 	"weft/mesh/oplog"
 )
 
-// The mesh's own datagrams, and the values that decide how many of them a host gets; see mesh/broadcast.go and
+// The mesh's own datagrams, and the values that decide how many of them a host gets; see mesh/gossip_broadcast.go and
 // mesh/exchange.go.
 const (
 	magic      = 0x77

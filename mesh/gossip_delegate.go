@@ -37,7 +37,7 @@ func (d *delegate) NodeMeta(int) []byte {
 }
 
 // NotifyMsg counts and discards memberlist's user messages, which gossipcheck.go should have refused. This package
-// sends its own datagrams (broadcast.go).
+// sends its own datagrams (gossip_broadcast.go).
 func (d *delegate) NotifyMsg([]byte) { d.counters.add("gossip_foreign") }
 
 // GetBroadcasts gives memberlist nothing to send.

@@ -24,7 +24,7 @@ const (
 	gossipRelay  byte = 2 // entries to forward if they are new
 	gossipRoot   byte = 3 // SHA-256 of the sender's digest, 32 bytes
 
-	gossipEcho      byte = 4 // see echo.go
+	gossipEcho      byte = 4 // see gossip_echo.go
 	gossipEchoReply byte = 5
 )
 
