@@ -164,14 +164,16 @@ func (t *legacyTable) namesWeft(r legacyRule) bool {
 
 // hasNoCondition reports whether a rule applies to every packet. It may have a comment.
 func (t *legacyTable) hasNoCondition(r legacyRule) bool {
-	if slices.Max(t.conditions(r.head)[:entryInverse+1]) != 0 {
-		return false
-	}
-	if len(r.matches) < targetSize {
+	return slices.Max(t.conditions(r.head)[:entryInverse+1]) == 0 && isEmptyOrComment(r.matches)
+}
+
+// isEmptyOrComment reports whether the match extensions of a rule are at most a comment, which matches every packet.
+func isEmptyOrComment(matches []byte) bool {
+	if len(matches) < targetSize {
 		return true
 	}
-	_, name := standardTarget(r.matches)
-	return name == "comment" && int(binary.NativeEndian.Uint16(r.matches)) == len(r.matches)
+	_, name := standardTarget(matches)
+	return name == "comment" && int(binary.NativeEndian.Uint16(matches)) == len(matches)
 }
 
 // applies evaluates the conditions of a rule.

@@ -1,0 +1,67 @@
+package host
+
+import (
+	"errors"
+	"strings"
+	"testing"
+)
+
+// iptables stores a comment as a match extension, and configuration tools such as Puppet put one on every rule.
+const withComment = " -m comment --comment managed"
+
+func TestCommentIsNoCondition(t *testing.T) {
+	t.Parallel()
+	newNode := func(t *testing.T, setup string) *testHost {
+		h := newTestHost(t)
+		h.c.Node.Enabled = true
+		h.sh(setup)
+		return h
+	}
+
+	t.Run("a node accepts before the final drop", func(t *testing.T) {
+		t.Parallel()
+		h := newNode(t, "iptables -A FORWARD -j DROP"+withComment)
+		h.set()
+		before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j DROP")
+		if !strings.Contains(before, "-i weft ") {
+			t.Errorf("no rule for the bridge precedes the drop:\n%s", before)
+		}
+	})
+
+	t.Run("a final drop closes the UDP port", func(t *testing.T) {
+		t.Parallel()
+		h := newTestHost(t)
+		h.sh("iptables -A INPUT -j DROP" + withComment)
+		h.in(func() {
+			if found := must(h.h.ClosingUDP(6783)); len(found) != 1 {
+				t.Errorf("ClosingUDP = %v, want the chain INPUT", found)
+			}
+		})
+	})
+
+	t.Run("accept rules of iptables-legacy open a node", func(t *testing.T) {
+		t.Parallel()
+		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+withComment)
+		if err := h.trySet(); err != nil {
+			t.Errorf("Set = %v, want no obstacle", err)
+		}
+	})
+
+	t.Run("exceptions to a final drop of iptables-legacy count", func(t *testing.T) {
+		t.Parallel()
+		h := newNode(t, `iptables-legacy -N MESH; iptables-legacy -A MESH -i weft+ -j ACCEPT
+			iptables-legacy -A FORWARD -j MESH; iptables-legacy -A FORWARD -j DROP`+withComment)
+		if err := h.trySet(); err != nil {
+			t.Errorf("Set = %v, want no obstacle", err)
+		}
+	})
+
+	t.Run("another match beside the comment is a condition", func(t *testing.T) {
+		t.Parallel()
+		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+
+			withComment+" -m conntrack --ctstate ESTABLISHED")
+		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
+			t.Errorf("Set = %v, want ErrBlocked", err)
+		}
+	})
+}
