@@ -60,8 +60,8 @@ func (g Grant) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
 }
 
-// sources yields the prefixes that make up the grant's source range.
-func (g Grant) sources(yield func(netip.Prefix) bool) {
+// sourcePrefixes yields the prefixes that make up the grant's source range.
+func (g Grant) sourcePrefixes(yield func(netip.Prefix) bool) {
 	number := func(a netip.Addr) uint64 {
 		b := a.As4()
 		return uint64(binary.BigEndian.Uint32(b[:]))
@@ -80,8 +80,8 @@ func (g Grant) sources(yield func(netip.Prefix) bool) {
 
 // rangeSet describes the interval set for the sources of one prefix length.
 type rangeSet struct {
-	bits   int
-	packed bool
+	prefixLen int
+	packed    bool
 }
 
 // rangeSets returns the interval sets that the grants need. They determine the rules.
@@ -89,7 +89,7 @@ func (a Access) rangeSets() (out []rangeSet) {
 	var sizes [33]int
 	for _, g := range a.Grants {
 		if !g.isExact() {
-			for p := range g.sources {
+			for p := range g.sourcePrefixes {
 				sizes[p.Bits()]++
 			}
 		}
@@ -105,12 +105,12 @@ func (a Access) rangeSets() (out []rangeSet) {
 
 func (r rangeSet) name() string {
 	if r.packed {
-		return fmt.Sprintf("%s-%d", setAllowedPacked, r.bits)
+		return fmt.Sprintf("%s-%d", setAllowedPacked, r.prefixLen)
 	}
-	return fmt.Sprintf("%s-%d", setAllowedRanges, r.bits)
+	return fmt.Sprintf("%s-%d", setAllowedRanges, r.prefixLen)
 }
 
-func (r rangeSet) empty() nft.Set {
+func (r rangeSet) emptySet() nft.Set {
 	if r.packed {
 		s := nft.NewSet(r.name(), true, nftables.TypeIP6Addr)
 		s.Packed = flowKey
@@ -119,31 +119,31 @@ func (r rangeSet) empty() nft.Set {
 	return nft.NewSet(r.name(), true, flowKey...)
 }
 
-// element returns the element that allows a grant's ports to one prefix.
-func (r rangeSet) element(g Grant, source netip.Prefix) nft.Element {
+// elementFor returns the element that allows a grant's ports to one prefix.
+func (r rangeSet) elementFor(g Grant, source netip.Prefix) nft.Element {
 	first, last := bounds(source)
 	if !r.packed {
-		low, high := g.keys(first, last)
+		low, high := g.keyRange(first, last)
 		return nft.Element{{Key: low, KeyEnd: high}}
 	}
 
-	low, high := g.keys(first, first)
+	low, high := g.keyRange(first, first)
 	// The end is exclusive, and the last byte is padding.
 	high[len(high)-1] = 1
 	return nft.Element{{Key: low}, {Key: high, IntervalEnd: true}}
 }
 
-// match looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
-func (r rangeSet) match() nft.Match {
+// matchFlow looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
+func (r rangeSet) matchFlow() nft.Match {
 	m := flowIn(r.name())
 	// For ranges of "meta l4proto", nft 1.0.6 loads a conversion that recent kernels refuse.
 	m.Exprs[2] = nft.Network(nft.Protocol, 1, unix.NFT_REG32_02)
-	if r.packed && r.bits < 32 {
+	if r.packed && r.prefixLen < 32 {
 		m.Exprs = slices.Insert(m.Exprs, 1, expr.Any(&expr.Bitwise{
 			SourceRegister: nft.Reg1,
 			DestRegister:   nft.Reg1,
 			Len:            4,
-			Mask:           net.CIDRMask(r.bits, 32),
+			Mask:           net.CIDRMask(r.prefixLen, 32),
 			Xor:            make([]byte, 4),
 		}))
 	}
@@ -177,21 +177,21 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 // The source comes first in each key, because the kernel narrows an interval lookup field by field, and many grants
 // share a destination.
 type grantSets struct {
-	grants []Grant
-	kinds  []rangeSet
-	sets   []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of kinds
+	grants    []Grant
+	rangeSets []rangeSet
+	sets      []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of kinds
 }
 
-// updated returns the sets of a's grants. old may be nil.
-func (old *grantSets) updated(a Access) *grantSets {
+// updatedFor returns the sets of a's grants. old may be nil.
+func (old *grantSets) updatedFor(a Access) *grantSets {
 	if old != nil && slices.Equal(old.grants, a.Grants) {
 		return old
 	}
 
-	next := &grantSets{grants: slices.Clone(a.Grants), kinds: a.rangeSets()}
+	next := &grantSets{grants: slices.Clone(a.Grants), rangeSets: a.rangeSets()}
 	gone := []Grant(nil)
 	more := next.grants
-	if old != nil && slices.Equal(old.kinds, next.kinds) {
+	if old != nil && slices.Equal(old.rangeSets, next.rangeSets) {
 		gone, more = trimCommon(old.grants, next.grants)
 		for _, was := range old.sets {
 			was.Elements = maps.Clone(was.Elements)
@@ -200,8 +200,8 @@ func (old *grantSets) updated(a Access) *grantSets {
 	} else {
 		next.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
 			nft.NewSet(setAllowedPorts, false, flowKey...)}
-		for _, r := range next.kinds {
-			next.sets = append(next.sets, r.empty())
+		for _, r := range next.rangeSets {
+			next.sets = append(next.sets, r.emptySet())
 		}
 	}
 
@@ -215,7 +215,7 @@ func (s *grantSets) sameRules(o *grantSets) bool {
 	if s == nil || o == nil {
 		return s == o
 	}
-	return slices.Equal(s.kinds, o.kinds)
+	return slices.Equal(s.rangeSets, o.rangeSets)
 }
 
 // eachElement calls do with each element of some grants, and the set that it belongs in.
@@ -223,14 +223,14 @@ func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Elemen
 	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
 	for _, g := range grants {
 		if !g.isExact() {
-			for p := range g.sources {
-				i := slices.IndexFunc(s.kinds, func(r rangeSet) bool { return r.bits == p.Bits() })
-				do(ranges[i], s.kinds[i].element(g, p))
+			for p := range g.sourcePrefixes {
+				i := slices.IndexFunc(s.rangeSets, func(r rangeSet) bool { return r.prefixLen == p.Bits() })
+				do(ranges[i], s.rangeSets[i].elementFor(g, p))
 			}
 			continue
 		}
 
-		key, _ := g.keys(g.FirstSource.AsSlice(), nil)
+		key, _ := g.keyRange(g.FirstSource.AsSlice(), nil)
 		if g.Proto == 0 {
 			do(hosts, nft.Element{{Key: key[:8]}})
 		} else {
@@ -257,13 +257,13 @@ func (a Access) allowGranted() []nft.Rule {
 		nft.NewRule("", nft.PairIn(nft.Saddr, nft.Daddr, setAllowedHosts), nft.Accept),
 	}
 	for _, r := range a.rangeSets() {
-		rules = append(rules, nft.NewRule("", r.match(), nft.Accept))
+		rules = append(rules, nft.NewRule("", r.matchFlow(), nft.Accept))
 	}
 	return rules
 }
 
-// keys returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
-func (g Grant) keys(firstSource, lastSource []byte) (low, high []byte) {
+// keyRange returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
+func (g Grant) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	key := func(source []byte, proto uint8, port uint16) []byte {
 		return slices.Concat(source, g.To.AsSlice(), []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
 	}
@@ -285,7 +285,7 @@ func grantsIn(name string, have nft.KernelSet) (grants []Grant) {
 	case name == setAllowedPorts:
 		want = nft.NewSet(name, false, flowKey...)
 	case strings.HasPrefix(name, setAllowedRanges), packed && err == nil && length >= 0 && length <= 32:
-		want = rangeSet{packed: packed}.empty()
+		want = rangeSet{packed: packed}.emptySet()
 	default:
 		return nil
 	}

@@ -19,7 +19,7 @@ link set q$i master weft"; done | ip -batch -`, i+1, i+73))
 	h.attach(last, "last", "10.32.0.1/12")
 	h.in(func() {
 		_, err := h.h.Attach(h.port(refused, "refused", "10.32.0.2/12"))
-		if !errors.Is(err, errFull) {
+		if !errors.Is(err, errBridgeFull) {
 			t.Errorf("Attach to a full bridge: %v", err)
 		}
 	})

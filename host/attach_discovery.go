@@ -31,7 +31,7 @@ func (p Port) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
 
 	for _, group := range discoveryGroups {
 		// With this metric, a route that the container adds for the group takes precedence.
-		routes = append(routes, route{dst: group, dev: dev, link: true, metric: defaultRouteMetric})
+		routes = append(routes, route{dst: group, dev: dev, linkScope: true, metric: defaultRouteMetric})
 	}
 	return routes, nil
 }

@@ -47,7 +47,7 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	if _, inner, err := findPair(ns, p.Key); inner != nil || err != nil {
 		return "", err
 	}
-	if err := checkName(ns, p); err != nil {
+	if err := checkAttachable(ns, p); err != nil {
 		return "", err
 	}
 
@@ -90,27 +90,27 @@ func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
 	if err := h.sysctls.set(outer.Attrs().Name, "ipv6/conf/LINK/disable_ipv6 1"); err != nil {
 		return err
 	}
-	return setPort(outer, bridge, p.mac())
+	return addToBridge(outer, bridge, p.mac())
 }
 
-// claimName gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
+// renameInner gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
 // versions that ignore the driver's choice generate a name, and keep looking the interface up by that
 // name, so it stays as an alternative name.
-func claimName(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
+func renameInner(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
 	given := inner.Attrs().Name
-	if given == p.name() {
+	if given == p.innerName() {
 		return inner, nil
 	}
 
 	err := ns.NL.LinkSetDown(inner)
 	if err == nil {
-		err = ns.NL.LinkSetName(inner, p.name())
+		err = ns.NL.LinkSetName(inner, p.innerName())
 	}
 	if err == nil {
 		err = ns.NL.LinkAddAltName(inner, given)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("rename interface %s to %s: %w", given, p.name(), err)
+		return nil, fmt.Errorf("rename interface %s to %s: %w", given, p.innerName(), err)
 	}
 	return ns.NL.LinkByIndex(inner.Attrs().Index)
 }
@@ -119,7 +119,7 @@ func claimName(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, err
 // cable is unplugged. Attached and ContainerAddrs do not count its addresses until Attach connects it.
 // The container must not be connected already.
 func (h *Host) Park(p Port) error {
-	if err := validAddrs(p.Addrs); err != nil {
+	if err := validateAddrs(p.Addrs); err != nil {
 		return err
 	}
 
@@ -135,7 +135,7 @@ func (h *Host) Park(p Port) error {
 }
 
 func (h *Host) parkLocked(ns *netns.Sandbox, p Port) error {
-	_, inner, err := h.pair(ns, p)
+	_, inner, err := h.ensurePair(ns, p)
 	if err != nil {
 		return err
 	}

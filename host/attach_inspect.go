@@ -54,7 +54,7 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (inside Inside, err e
 
 	inside.Name, inside.Up = inner.Attrs().Name, inner.Attrs().Flags&net.FlagUp != 0
 	inside.MAC = inner.Attrs().HardwareAddr
-	if inside.Addrs, err = addrsOf(outer.Attrs()); err != nil {
+	if inside.Addrs, err = innerAddrs(outer.Attrs()); err != nil {
 		return inside, err
 	}
 

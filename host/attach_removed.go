@@ -14,16 +14,16 @@ import (
 
 // removedAddrs are the addresses that a container added to its mesh interface and Attach removed.
 type removedAddrs struct {
-	index int // of the host's end of the veth pair: a restarted container has a new one
-	addrs []netip.Prefix
+	vethIndex int // of the host's end of the veth pair: a restarted container has a new one
+	addrs     []netip.Prefix
 }
 
 // maxRemoved limits how many removed addresses are remembered, and logged, per container.
 const maxRemoved = 8
 
-// noteRemovedLocked records the addresses that configureContainer is about to remove and that weft did not
+// recordRemovedAddrsLocked records the addresses that configureContainer is about to remove and that weft did not
 // add. weft's own have the noprefixroute flag.
-func (h *Host) noteRemovedLocked(ns *netns.Sandbox, outer, inner netlink.Link, p Port) {
+func (h *Host) recordRemovedAddrsLocked(ns *netns.Sandbox, outer, inner netlink.Link, p Port) {
 	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(inner, netlink.FAMILY_V4) })
 	if err != nil {
 		return // configureContainer reports it
@@ -32,9 +32,9 @@ func (h *Host) noteRemovedLocked(ns *netns.Sandbox, outer, inner netlink.Link, p
 	assigned := func(a netip.Prefix) bool {
 		return slices.ContainsFunc(p.Addrs, func(w netip.Prefix) bool { return w.Addr() == a.Addr() })
 	}
-	record, known := h.cache.removed[p.Key]
-	if record.index != outer.Attrs().Index {
-		record = removedAddrs{index: outer.Attrs().Index}
+	record, known := h.cache.removedAddrs[p.Key]
+	if record.vethIndex != outer.Attrs().Index {
+		record = removedAddrs{vethIndex: outer.Attrs().Index}
 	}
 	record.addrs = slices.DeleteFunc(record.addrs, assigned)
 
@@ -50,24 +50,24 @@ func (h *Host) noteRemovedLocked(ns *netns.Sandbox, outer, inner netlink.Link, p
 	}
 
 	if len(record.addrs) == 0 {
-		delete(h.cache.removed, p.Key)
+		delete(h.cache.removedAddrs, p.Key)
 		return
 	}
 
-	if h.cache.removed == nil {
-		h.cache.removed = map[string]removedAddrs{}
+	if h.cache.removedAddrs == nil {
+		h.cache.removedAddrs = map[string]removedAddrs{}
 	}
 	// Each new record is an occasion to forget the containers that are gone.
 	if !known {
-		maps.DeleteFunc(h.cache.removed, func(key string, r removedAddrs) bool { return !r.current(key) })
+		maps.DeleteFunc(h.cache.removedAddrs, func(key string, r removedAddrs) bool { return !r.isCurrent(key) })
 	}
-	h.cache.removed[p.Key] = record
+	h.cache.removedAddrs[p.Key] = record
 }
 
-// current reports whether the container still has the interface that the record is about.
-func (r removedAddrs) current(key string) bool {
+// isCurrent reports whether the container still has the interface that the record is about.
+func (r removedAddrs) isCurrent(key string) bool {
 	l, _ := rtnl.FindLink(rtnl.Host, VethName(key))
-	return l != nil && l.Attrs().Index == r.index
+	return l != nil && l.Attrs().Index == r.vethIndex
 }
 
 // RemovedAddrs returns the addresses that a container added to its mesh interface and that Attach has
@@ -75,7 +75,7 @@ func (r removedAddrs) current(key string) bool {
 func (h *Host) RemovedAddrs(key string) []netip.Prefix {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if r, ok := h.cache.removed[key]; ok && r.current(key) {
+	if r, ok := h.cache.removedAddrs[key]; ok && r.isCurrent(key) {
 		return slices.Clone(r.addrs)
 	}
 	return nil

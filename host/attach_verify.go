@@ -42,8 +42,8 @@ func (h *Host) Verify(p Port) error {
 	}
 	in, out := inner.Attrs(), outer.Attrs()
 	switch {
-	case in.Name != p.name():
-		return fmt.Errorf("interface %s was renamed to %s", p.name(), in.Name)
+	case in.Name != p.innerName():
+		return fmt.Errorf("interface %s was renamed to %s", p.innerName(), in.Name)
 	case in.Flags&out.Flags&net.FlagUp == 0:
 		return fmt.Errorf("interface %s is down", in.Name)
 	case bridge == nil || out.MasterIndex != bridge.Attrs().Index:
@@ -52,7 +52,7 @@ func (h *Host) Verify(p Port) error {
 		return fmt.Errorf("interface %s has the MAC address %v instead of %v", in.Name, in.HardwareAddr, p.mac())
 	}
 
-	addrs, err := addrsOf(out)
+	addrs, err := innerAddrs(out)
 	if err != nil {
 		return err
 	}

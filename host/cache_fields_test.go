@@ -57,7 +57,7 @@ func TestDifferComparesEveryFieldOfLocal(t *testing.T) {
 	eachFieldChanged(t, base, map[string]string{
 		"NetNS": "no set, route or neighbour entry depends on it",
 	}, func(l Local) bool {
-		before, after, _ := differ([]Local{base}, []Local{l})
+		before, after, _ := diffLocals([]Local{base}, []Local{l})
 		return len(before.Local)+len(after.Local) > 0
 	})
 }

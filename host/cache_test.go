@@ -31,7 +31,7 @@ func newWatchedHost(t *testing.T) *watchedHost {
 	t.Helper()
 	h := &watchedHost{testHost: newTestHost(t)}
 	h.tunnel()
-	h.firewall = h.h.firewallChanges()
+	h.firewall = h.h.newFirewallEventHandler()
 
 	var errs [3]error
 	h.in(func() {
@@ -49,7 +49,7 @@ func newWatchedHost(t *testing.T) *watchedHost {
 
 // processEvents processes the queued events, and reports whether Watch would have poked the router.
 func (h *watchedHost) processEvents() (poked bool) {
-	for s, matters := range map[*nl.NetlinkSocket]func(syscall.NetlinkMessage) bool{h.routes: h.h.networkChanged, h.rules: h.firewall} {
+	for s, matters := range map[*nl.NetlinkSocket]func(syscall.NetlinkMessage) bool{h.routes: h.h.handleNetworkEvent, h.rules: h.firewall} {
 		for hasEvents(s) {
 			batch, _, err := s.Receive()
 			if err != nil { // an overflow
@@ -124,7 +124,7 @@ func TestOverflowDiscardsQueuedEvents(t *testing.T) {
 	defer context.AfterFunc(ctx, h.routes.Close)()
 	defer time.AfterFunc(patience, cancel).Stop()
 	reported := false
-	err := receive(ctx, h.routes, func(syscall.NetlinkMessage) bool { return false }, func() {}, func() {
+	err := receiveEvents(ctx, h.routes, func(syscall.NetlinkMessage) bool { return false }, func() {}, func() {
 		reported = true
 		if hasEvents(h.routes) {
 			t.Error("the loss is reported while older events are queued")
@@ -141,7 +141,7 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	h.cache.ports = map[string]Port{}
 	want := map[string]Port{}
-	for i := range 3*recheckPorts - 1 {
+	for i := range 3*portsPerRecheck - 1 {
 		want[VethName(fmt.Sprint(i))] = Port{}
 	}
 
@@ -159,10 +159,10 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 		if len(looked) != len(want) {
 			t.Errorf("round %d: looked at %d interfaces of %d", round, len(looked), len(want))
 		}
-		delete(want, slices.Sorted(maps.Keys(want))[round*recheckPorts])
+		delete(want, slices.Sorted(maps.Keys(want))[round*portsPerRecheck])
 	}
 
-	for _, few := range []int{0, 1, recheckPorts} {
+	for _, few := range []int{0, 1, portsPerRecheck} {
 		h.cache.ports = map[string]Port{}
 		for i := range few {
 			h.cache.ports[VethName(fmt.Sprint(i))] = Port{}

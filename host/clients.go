@@ -60,7 +60,7 @@ func (c *Config) withClients(table nft.Table, free []dnsListener) nft.Table {
 
 	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
 	// containers, but nothing filters a client before this host does.
-	first["mesh-to-host"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
+	first["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
 				nft.Daddr, setClientNets), nft.Drop)}
@@ -145,11 +145,11 @@ func (c *Config) withClientRoutes(routes []route, tunnelUp bool) []route {
 	}
 
 	addrs := c.Clients.addrs()
-	routes = slices.DeleteFunc(routes, func(r route) bool { return r.silent && slices.Contains(addrs, r.dst.Addr()) })
+	routes = slices.DeleteFunc(routes, func(r route) bool { return r.blackhole && slices.Contains(addrs, r.dst.Addr()) })
 	_, mtu := c.tunnelMTU()
 	for _, a := range addrs {
 		routes = append(routes,
-			route{dst: netip.PrefixFrom(a, 32), dev: Tunnel, link: true, mtu: mtu, table: localTable})
+			route{dst: netip.PrefixFrom(a, 32), dev: Tunnel, linkScope: true, mtu: mtu, table: localTable})
 	}
 	return routes
 }
@@ -161,9 +161,9 @@ func servesClients(routes []route) bool {
 	})
 }
 
-// clientRule returns the policy rule that routes clients' packets to other hosts. In the main table, an exposure or
+// clientIPRule returns the policy rule that routes clients' packets to other hosts. In the main table, an exposure or
 // an overlapping network of the host would capture them.
-func clientRule() netlink.Rule {
+func clientIPRule() netlink.Rule {
 	r := *netlink.NewRule()
 	r.Family, r.Priority, r.Protocol = netlink.FAMILY_V4, rulePriority+1, routeProtocol
 	r.Table, r.IifName = meshTable, Tunnel

@@ -5,9 +5,9 @@ package host
 func (h *Host) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.fast.turnOff("not loaded")
+	h.fastPath.turnOff("not loaded")
 	// A late Set must leave the programs to the next Host.
-	h.fast.removed = true
+	h.fastPath.filtersRemoved = true
 	h.sysctls.close()
 	clear(h.sysctls)
 }

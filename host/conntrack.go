@@ -19,12 +19,12 @@ func (c connection) reversed() connection { return connection{c.server, c.client
 
 func (c connection) isValid() bool { return c.client.IsValid() && c.server.IsValid() }
 
-// idleTimeout is the kernel's default for nf_conntrack_tcp_timeout_established.
-const idleTimeout = 5 * 24 * time.Hour
+// establishedTimeout is the kernel's default for nf_conntrack_tcp_timeout_established.
+const establishedTimeout = 5 * 24 * time.Hour
 
-// track creates a conntrack entry without NAT, unless either direction has one. state is one of nl.TCP_CONNTRACK_*.
+// createEntry creates a conntrack entry without NAT, unless either direction has one. state is one of nl.TCP_CONNTRACK_*.
 // netlink.ConntrackCreate cannot set the flags that this needs.
-func (c connection) track(state uint8, timeout time.Duration) error {
+func (c connection) createEntry(state uint8, timeout time.Duration) error {
 	// From linux/netfilter/nf_conntrack_common.h and nf_conntrack_tcp.h.
 	const seenReply, assured, confirmed = 1 << 1, 1 << 2, 1 << 3
 	const closeInit, beLiberal = 1 << 2, 1 << 3
@@ -44,8 +44,8 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 
 	family := uint8(nl.GetIPFamily(c.client.Addr().AsSlice()))
 	req := conntrackRequest(family, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
-	req.AddData(c.tuple(nl.CTA_TUPLE_ORIG))
-	req.AddData(c.reversed().tuple(nl.CTA_TUPLE_REPLY))
+	req.AddData(c.tupleAttr(nl.CTA_TUPLE_ORIG))
+	req.AddData(c.reversed().tupleAttr(nl.CTA_TUPLE_REPLY))
 	req.AddData(nl.NewRtAttr(nl.CTA_STATUS, nl.BEUint32Attr(seenReply|assured|confirmed)))
 	req.AddData(nl.NewRtAttr(nl.CTA_TIMEOUT, nl.BEUint32Attr(uint32(timeout/time.Second))))
 	req.AddData(info)
@@ -55,7 +55,7 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 	return nil
 }
 
-func (c connection) tuple(kind int) *nl.RtAttr {
+func (c connection) tupleAttr(kind int) *nl.RtAttr {
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
 
 	ip := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)

@@ -21,18 +21,18 @@ import (
 // newlyGuarded returns the containers that c guards for the first time and that may have connections, each with only
 // those addresses. mu is held.
 func (h *Host) newlyGuarded(c Config) (out []Local) {
-	unchanged := h.enforced != nil && slices.Equal(h.enforced.Access.Guarded, c.Access.Guarded)
+	unchanged := h.enforcedConfig != nil && slices.Equal(h.enforcedConfig.Access.Guarded, c.Access.Guarded)
 	if !c.Access.inUse() || unchanged {
 		return nil
 	}
 
 	var fresh []netip.Addr
-	if h.enforced == nil {
-		fresh = without(c.Access.Guarded, guardedInKernel())
+	if h.enforcedConfig == nil {
+		fresh = addrsWithout(c.Access.Guarded, guardedInKernel())
 	} else {
-		fresh = slices.DeleteFunc(without(c.Access.Guarded, h.enforced.Access.Guarded), func(a netip.Addr) bool {
+		fresh = slices.DeleteFunc(addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded), func(a netip.Addr) bool {
 			// An address that was not local before is only just being attached.
-			return !hasLocal(h.enforced.Local, a)
+			return !hasLocal(h.enforcedConfig.Local, a)
 		})
 	}
 
@@ -81,7 +81,7 @@ func (h *Host) adoptConnections(containers []Local) {
 	}
 
 	for c := range open {
-		if err := c.track(nl.TCP_CONNTRACK_ESTABLISHED, idleTimeout); err != nil {
+		if err := c.createEntry(nl.TCP_CONNTRACK_ESTABLISHED, establishedTimeout); err != nil {
 			errs = append(errs, err)
 			break
 		}
@@ -124,7 +124,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 		}
 
 		c := connection{netip.AddrPortFrom(own, id.SourcePort), netip.AddrPortFrom(peer, id.DestinationPort)}
-		if !isClient(s, listening[id.SourcePort]) {
+		if !isClientSocket(s, listening[id.SourcePort]) {
 			c = c.reversed()
 		}
 		open[c] = true
@@ -140,10 +140,10 @@ func carriesData(s *netlink.InetDiagTCPInfoResp) bool {
 	return false
 }
 
-// isClient reports whether a socket was connected rather than accepted. Its port does not tell: a server may have
+// isClientSocket reports whether a socket was connected rather than accepted. Its port does not tell: a server may have
 // closed its listener, and a client may connect from a port on which it listens. But Linux counts the SYN among the
 // acknowledged bytes only at the client, so the sequence numbers used exceed the data sent by one.
-func isClient(s *netlink.InetDiagTCPInfoResp, portListens bool) bool {
+func isClientSocket(s *netlink.InetDiagTCPInfoResp, portListens bool) bool {
 	info, state := s.TCPInfo, s.InetDiagMsg.State
 	used := info.Bytes_acked + uint64(s.InetDiagMsg.WQueue) - uint64(info.Notsent_bytes)
 	if (state == netlink.TCP_FIN_WAIT1 || state == netlink.TCP_FIN_WAIT2) && info.Notsent_bytes == 0 {

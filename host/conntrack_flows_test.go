@@ -61,7 +61,7 @@ func TestDeleteFlowsAtFindsEveryPosition(t *testing.T) {
 			return
 		}
 		err = deleteFlows(unix.AF_INET, func(f flow) bool {
-			left = append(left, f.final.server.Port())
+			left = append(left, f.translated.server.Port())
 			return false
 		})
 	})
@@ -126,7 +126,7 @@ func flowMessage(original, final connection) []byte {
 	tcp := info.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_PROTOINFO_TCP, nil)
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_STATE, []byte{nl.TCP_CONNTRACK_ESTABLISHED})
 	return slices.Concat(make([]byte, nl.SizeofNfgenmsg), info.Serialize(),
-		original.tuple(nl.CTA_TUPLE_ORIG).Serialize(), final.reversed().tuple(nl.CTA_TUPLE_REPLY).Serialize())
+		original.tupleAttr(nl.CTA_TUPLE_ORIG).Serialize(), final.reversed().tupleAttr(nl.CTA_TUPLE_REPLY).Serialize())
 }
 
 func connectionBetween(client, server string) connection {
@@ -135,12 +135,12 @@ func connectionBetween(client, server string) connection {
 
 func TestParseFlow(t *testing.T) {
 	want := flow{
-		original: connectionBetween("10.32.0.1:40000", "198.18.0.1:80"),
-		final:    connectionBetween("10.32.0.1:40001", "10.32.0.2:8080"),
-		protocol: unix.IPPROTO_TCP,
-		tcpState: nl.TCP_CONNTRACK_ESTABLISHED,
+		original:   connectionBetween("10.32.0.1:40000", "198.18.0.1:80"),
+		translated: connectionBetween("10.32.0.1:40001", "10.32.0.2:8080"),
+		protocol:   unix.IPPROTO_TCP,
+		tcpState:   nl.TCP_CONNTRACK_ESTABLISHED,
 	}
-	message := flowMessage(want.original, want.final)
+	message := flowMessage(want.original, want.translated)
 	if got, ok := parseFlow(message); !ok || got != want {
 		t.Errorf("parseFlow = %+v, %t; want %+v", got, ok, want)
 	}
@@ -161,7 +161,7 @@ func FuzzParseFlow(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, message []byte) {
 		got, ok := parseFlow(message)
-		if ok && (!got.original.client.IsValid() || !got.final.server.IsValid()) {
+		if ok && (!got.original.client.IsValid() || !got.translated.server.IsValid()) {
 			t.Errorf("accepted %+v", got)
 		}
 	})

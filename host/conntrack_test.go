@@ -80,7 +80,7 @@ func TestHalfClosedConnectionsDoNotExpire(t *testing.T) {
 
 			dialled, _ := tcpPair(t, client, server, to)
 			dialled.CloseWrite()
-			if got := h.halfClosedTimeout(); got < idleTimeout/2 {
+			if got := h.halfClosedTimeout(); got < establishedTimeout/2 {
 				t.Errorf("the connection expires in %v", got)
 			}
 			if got := h.run("sysctl", "-n", "net.netfilter.nf_conntrack_tcp_timeout_close_wait"); got != "60\n" {
@@ -102,7 +102,7 @@ func TestHalfClosedConnectionsOfExposedHostDoNotExpire(t *testing.T) {
 
 	dialled, _ := tcpPair(t, h.space, server, "10.32.0.2")
 	dialled.CloseWrite()
-	if got := (&space{t, file}).halfClosedTimeout(); got < idleTimeout/2 {
+	if got := (&space{t, file}).halfClosedTimeout(); got < establishedTimeout/2 {
 		t.Errorf("the connection expires in %v", got)
 	}
 }

@@ -110,11 +110,11 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	// The incremental path, which Set takes while Watch runs.
 	was := h.c
 	h.h.cache.config = &was
-	h.in(func() { h.h.cache.rules, _ = nft.Generation() })
+	h.in(func() { h.h.cache.nftGeneration, _ = nft.Generation() })
 	h.c.Tracked = addresses("10.32.0.2")
 	h.in(func() {
-		if done, err := h.h.setLocal(h.c); !done || err != nil {
-			t.Errorf("setLocal = %t, %v; want an incremental update", done, err)
+		if done, err := h.h.setIncrementally(h.c); !done || err != nil {
+			t.Errorf("setIncrementally = %t, %v; want an incremental update", done, err)
 		}
 	})
 	a.reaches("10.32.0.2:7")

@@ -147,7 +147,7 @@ func TestUDPSenderFollowsNewExposure(t *testing.T) {
 	kept := false
 	err = n.sandbox.Run(func() error {
 		return deleteFlows(0, func(f flow) bool {
-			kept = kept || f.final.server.String() == "10.32.8.2:9"
+			kept = kept || f.translated.server.String() == "10.32.8.2:9"
 			return false
 		})
 	})

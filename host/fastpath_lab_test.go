@@ -89,7 +89,7 @@ func (l *flowLab) startRouter() {
 	if l.maxAge > 0 {
 		flows := must(flowcache.Load(l.maxAge))
 		l.t.Cleanup(func() { flows.Close() })
-		l.h.fast.flows, l.h.fast.failed = flows, map[string]error{}
+		l.h.fastPath.flows, l.h.fastPath.attachErrors = flows, map[string]error{}
 	}
 
 	l.set()

@@ -56,7 +56,7 @@ func TestDropReasonsAreDocumented(t *testing.T) {
 	c.CatalogPort = 8500
 	c.Clients = Clients{Addrs: parsePrefixes("10.32.0.9/12"), DNS: netip.MustParseAddr("10.32.0.10")}
 	route := []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: parsePrefixes("10.32.0.0/12")}}
-	c.Routes, c.exits = Routes{Accepted: route, Exported: route}, exits{all: []string{"lan"}, opened: []string{"lan"}}
+	c.Routes, c.exits = Routes{Accepted: route, Exported: route}, exits{names: []string{"lan"}, opened: []string{"lan"}}
 
 	for _, node := range []bool{false, true} {
 		c.Node = Node{Enabled: node, Addr: netip.MustParsePrefix("10.32.1.1/12")}

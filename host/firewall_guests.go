@@ -52,11 +52,11 @@ func otherBridges() (names []string, err error) {
 
 // guestBridgeSets returns the set that acceptBridgedGuests needs, if any.
 func (c *Config) guestBridgeSets() []nft.Set {
-	if len(c.bridges) == 0 {
+	if len(c.otherBridges) == 0 {
 		return nil
 	}
 	set := nft.NewSet(setBridges, false, nftables.TypeIFName, nftables.TypeIFName)
-	for _, name := range c.bridges {
+	for _, name := range c.otherBridges {
 		set.Put(nftables.SetElement{Key: slices.Concat(nft.IfName(name), nft.IfName(name))})
 	}
 	return []nft.Set{set}
@@ -65,7 +65,7 @@ func (c *Config) guestBridgeSets() []nft.Set {
 // acceptBridgedGuests returns the rule that accepts a packet that leaves by the bridge on which it has arrived. It
 // excepts the mesh addresses of local containers, because a container accepts those on any of its interfaces.
 func (c *Config) acceptBridgedGuests() []nft.Rule {
-	if len(c.bridges) == 0 {
+	if len(c.otherBridges) == 0 {
 		return nil
 	}
 

@@ -19,7 +19,7 @@ func (h *Host) CheckKernel() error {
 	// A transaction would only time out on a kernel without nftables.
 	_, err := nft.Generation()
 	if nft.IsUnsupported(err) {
-		return lacksModule("nf_tables", "CONFIG_NF_TABLES")
+		return missingModuleError("nf_tables", "CONFIG_NF_TABLES")
 	}
 
 	if err == nil {
@@ -66,7 +66,7 @@ func checkTables(tables []nft.Table) error {
 	for _, t := range tables {
 		_, err := t.Write(socket.Conn(), nft.KernelTable{})
 		if nft.IsUnsupported(err) {
-			return lacks(t, t.FirstUnsupported(socket), err)
+			return explainUnsupported(t, t.FirstUnsupported(socket), err)
 		}
 		if err != nil {
 			return fmt.Errorf("write table %s: %w", t.Name(), err)
@@ -89,8 +89,8 @@ func (unsupportedError) Unwrap() error { return errors.ErrUnsupported }
 
 const useOtherKernel = "use a kernel with the options that docs/install-advanced.md lists"
 
-// lacks explains why the kernel has rejected a part of t with err.
-func lacks(t nft.Table, part nft.Part, err error) error {
+// explainUnsupported explains why the kernel has rejected a part of t with err.
+func explainUnsupported(t nft.Table, part nft.Part, err error) error {
 	switch {
 	case part.Family && t.Family == nftables.TableFamilyBridge:
 		return unsupportedError{"lacks the bridge family of nftables (CONFIG_NF_TABLES_BRIDGE)", useOtherKernel}
@@ -107,23 +107,23 @@ func lacks(t nft.Table, part nft.Part, err error) error {
 	case nil:
 		return unsupportedError{fmt.Sprintf("rejects table %s: %v", t.Name(), err), useOtherKernel}
 	case *expr.Ct, *expr.Notrack:
-		return lacksModule("nft_ct", "CONFIG_NFT_CT")
+		return missingModuleError("nft_ct", "CONFIG_NFT_CT")
 	case *expr.Reject:
-		return lacksModule("nft_reject_inet", "CONFIG_NFT_REJECT_INET")
+		return missingModuleError("nft_reject_inet", "CONFIG_NFT_REJECT_INET")
 	case *expr.Socket:
-		return lacksModule("nft_socket", "CONFIG_NFT_SOCKET")
+		return missingModuleError("nft_socket", "CONFIG_NFT_SOCKET")
 	case *expr.Meta:
 		// A kernel that builds this module uses it for every key.
 		if t.Family == nftables.TableFamilyBridge {
-			return lacksModule("nft_meta_bridge", "CONFIG_NFT_BRIDGE_META")
+			return missingModuleError("nft_meta_bridge", "CONFIG_NFT_BRIDGE_META")
 		}
 	case *expr.Counter: // a module before Linux 5.17
-		return lacksModule("nft_counter", "CONFIG_NFT_COUNTER")
+		return missingModuleError("nft_counter", "CONFIG_NFT_COUNTER")
 	}
 	return unsupportedError{fmt.Sprintf("rejects %T in table %s: %v", part.Expr, t.Name(), err), useOtherKernel}
 }
 
-func lacksModule(module, option string) error {
+func missingModuleError(module, option string) error {
 	return unsupportedError{
 		fmt.Sprintf("lacks the module %s (%s), which weft's firewall needs", module, option),
 		"load it with 'modprobe " + module + "' (in a container: on its host). If that fails, reboot if the kernel " +

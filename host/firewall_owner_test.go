@@ -210,9 +210,9 @@ func TestRepairsAreLogged(t *testing.T) {
 	tables := strings.Count(l.run("nft", "list", "tables"), "\n")
 	// The next change is incremental, as it is while Watch runs.
 	l.in(func() {
-		was := *l.h.applied
+		was := *l.h.lastConfig
 		l.h.cache.config = &was
-		l.h.cache.rules, _ = nft.Generation()
+		l.h.cache.nftGeneration, _ = nft.Generation()
 	})
 	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 81))
 

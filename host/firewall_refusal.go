@@ -34,9 +34,9 @@ type Refusal struct {
 	// Cause is set.
 	Admitted []Local
 
-	invalid bool     // the Config has failed validation
-	policy  bool     // the tables of the Policy have earlier rules, or none
-	waiting []string // the veths of Config.Local that are not in Admitted
+	invalidConfig bool     // the Config has failed validation
+	policyStale   bool     // the tables of the Policy have earlier rules, or none
+	withheldVeths []string // the veths of Config.Local that are not in Admitted
 }
 
 // Refusal returns what the last Set could not put in force. It does not block.
@@ -49,7 +49,7 @@ func (h *Host) Refusal() Refusal {
 
 // Reason says whether the kernel or weft itself has rejected the rules. It matches [ErrRefused].
 func (r Refusal) Reason() error {
-	if r.invalid {
+	if r.invalidConfig {
 		return invalidRulesError{}
 	}
 	return ErrRefused
@@ -66,7 +66,7 @@ func (r Refusal) Holds(key string) bool {
 	if r.Stale {
 		return !slices.ContainsFunc(r.Admitted, func(l Local) bool { return l.Veth == veth })
 	}
-	return slices.Contains(r.waiting, veth)
+	return slices.Contains(r.withheldVeths, veth)
 }
 
 // Undone returns the error for an addition that the caller has undone. outcome is a sentence such as "web was not
@@ -104,11 +104,11 @@ func (e refusedError) Hint() string {
 // Status returns the HTTP status of an unavailable service.
 func (refusedError) Status() int { return 503 }
 
-// admittedOf returns the containers of local, and those of their addresses, that have been admitted without
+// stillAdmitted returns the containers of local, and those of their addresses, that have been admitted without
 // interruption since the kernel last accepted the main tables. mu is held.
-func (h *Host) admittedOf(local []Local) (admitted []Local) {
+func (h *Host) stillAdmitted(local []Local) (admitted []Local) {
 	before := map[string]Local{}
-	for _, l := range h.admittedBefore(local) {
+	for _, l := range h.lastAdmitted(local) {
 		before[l.Veth] = l
 	}
 
@@ -123,14 +123,14 @@ func (h *Host) admittedOf(local []Local) (admitted []Local) {
 	return admitted
 }
 
-// admittedBefore returns the containers that the last Set has admitted. For a new process, they are those of local that
+// lastAdmitted returns the containers that the last Set has admitted. For a new process, they are those of local that
 // its predecessor has left connected.
-func (h *Host) admittedBefore(local []Local) []Local {
+func (h *Host) lastAdmitted(local []Local) []Local {
 	if r := h.Refusal(); r.Cause != nil {
 		return r.Admitted
 	}
-	if h.enforced != nil {
-		return h.enforced.Local
+	if h.enforcedConfig != nil {
+		return h.enforcedConfig.Local
 	}
 	return slices.DeleteFunc(slices.Clone(local), func(l Local) bool {
 		link, _ := rtnl.FindLink(rtnl.Host, l.Veth) // nil after an error
@@ -156,18 +156,18 @@ func vethsWithout(all, some []Local) (veths []string) {
 	return veths
 }
 
-// withhold publishes a Refusal, and disconnects what it does not admit. mu is held.
-func (h *Host) withhold(c Config, refusal Refusal) error {
+// applyRefusal publishes a Refusal, and disconnects what it does not admit. mu is held.
+func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	if refusal.Cause == nil {
 		h.refusal.Store(nil)
 		return nil
 	}
 
-	refusal.waiting = vethsWithout(c.Local, refusal.Admitted)
+	refusal.withheldVeths = vethsWithout(c.Local, refusal.Admitted)
 	h.refusal.Store(&refusal)
 
 	var errs []error
-	for _, veth := range refusal.waiting {
+	for _, veth := range refusal.withheldVeths {
 		delete(h.cache.ports, veth)
 		errs = append(errs, setDown(veth))
 	}

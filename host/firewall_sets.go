@@ -15,16 +15,16 @@ import (
 // must match exactly, and the other end must be in the subnet.
 func (c *Config) localSet() nft.Set {
 	s := nft.NewSet(setLocal, true, nftables.TypeIPAddr, nftables.TypeIPAddr)
-	for a, p := range c.subnets() {
+	for a, p := range c.localSubnets() {
 		first, last := bounds(p)
 		s.Put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), first), KeyEnd: slices.Concat(a.AsSlice(), last)})
 	}
 	return s
 }
 
-// subnets are those of the containers' addresses. The kernel refuses overlapping intervals, so of an
+// localSubnets are those of the containers' addresses. The kernel refuses overlapping intervals, so of an
 // address that is there twice the wider subnet counts.
-func (c *Config) subnets() map[netip.Addr]netip.Prefix {
+func (c *Config) localSubnets() map[netip.Addr]netip.Prefix {
 	widest := map[netip.Addr]netip.Prefix{}
 	for _, l := range c.Local {
 		for _, a := range l.Addrs {
@@ -64,9 +64,9 @@ func (c *Config) senderSet() nft.Set {
 func (c *Config) subnetMap() nft.Set {
 	s := nft.NewSet(mapSubnets, false, nftables.TypeIPAddr)
 	s.Data = nftables.TypeMark
-	for a, p := range c.subnets() {
+	for a, p := range c.localSubnets() {
 		if !p.IsSingleIP() {
-			s.Put(nftables.SetElement{Key: a.AsSlice(), Val: markOf(p)})
+			s.Put(nftables.SetElement{Key: a.AsSlice(), Val: subnetMark(p)})
 		}
 	}
 	return s
@@ -79,16 +79,16 @@ func (c *Config) portNetSet() nft.Set {
 	for _, l := range c.Local {
 		for _, a := range l.Addrs {
 			if !a.IsSingleIP() && !l.UnicastOnly {
-				s.Put(nftables.SetElement{Key: slices.Concat(nft.IfName(l.Veth), markOf(a))})
+				s.Put(nftables.SetElement{Key: slices.Concat(nft.IfName(l.Veth), subnetMark(a))})
 			}
 		}
 	}
 	return s
 }
 
-// markOf returns a unique mark for a subnet: the first address of its upper half. A /32 has none, and no multicast
+// subnetMark returns a unique mark for a subnet: the first address of its upper half. A /32 has none, and no multicast
 // receivers either.
-func markOf(subnet netip.Prefix) []byte {
+func subnetMark(subnet netip.Prefix) []byte {
 	first := binary.BigEndian.Uint32(subnet.Masked().Addr().AsSlice())
 	return binary.NativeEndian.AppendUint32(nil, first|1<<31>>subnet.Bits())
 }

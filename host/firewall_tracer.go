@@ -20,38 +20,38 @@ var ErrBlocked = errors.New("container packets are dropped")
 // Tracer finds the firewalls of other programs that drop mesh traffic and that weft cannot open itself. It shares no
 // lock with Set, so a large ruleset delays no change. It is safe for concurrent use.
 type Tracer struct {
-	log     *slog.Logger
-	traffic atomic.Pointer[foreign.Mesh] // nil before the first Set
-	wake    chan struct{}
-	blocked atomic.Pointer[error] // the finding of the last trace
+	log         *slog.Logger
+	traffic     atomic.Pointer[foreign.Mesh] // nil before the first Set
+	wake        chan struct{}
+	lastFinding atomic.Pointer[error] // the finding of the last trace
 
 	mu sync.Mutex // one trace at a time, so that the last finding is the newest
 }
 
 func newTracer(log *slog.Logger) *Tracer {
 	t := &Tracer{log: log, wake: make(chan struct{}, 1)}
-	t.blocked.Store(new(error))
+	t.lastFinding.Store(new(error))
 	return t
 }
 
 // Tracer returns the tracer of the traffic that Set has configured.
 func (h *Host) Tracer() *Tracer { return h.tracer }
 
-// follow sets the traffic to trace, and requests a trace.
-func (t *Tracer) follow(traffic foreign.Mesh) {
+// setTraffic sets the traffic to trace, and requests a trace.
+func (t *Tracer) setTraffic(traffic foreign.Mesh) {
 	t.traffic.Store(&traffic)
-	t.request()
+	t.requestTrace()
 }
 
-// rulesChanged requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who has
+// retraceIfBlocked requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who has
 // just opened a chain expects the report to end.
-func (t *Tracer) rulesChanged() {
+func (t *Tracer) retraceIfBlocked() {
 	if t.Blocked() != nil {
-		t.request()
+		t.requestTrace()
 	}
 }
 
-func (t *Tracer) request() {
+func (t *Tracer) requestTrace() {
 	select {
 	case t.wake <- struct{}{}:
 	default:
@@ -100,16 +100,16 @@ func (t *Tracer) Trace() error {
 	}
 
 	found, err := foreign.MeshObstacles(*traffic)
-	blocked := blockedBy(found)
-	t.blocked.Store(&blocked)
+	blocked := blockedError(found)
+	t.lastFinding.Store(&blocked)
 	return errors.Join(err, blocked)
 }
 
 // Blocked returns nil unless the last trace has found a drop. The error then matches [ErrBlocked], names the chains,
 // and has a hint with the command that opens them.
-func (t *Tracer) Blocked() error { return *t.blocked.Load() }
+func (t *Tracer) Blocked() error { return *t.lastFinding.Load() }
 
-func blockedBy(found []foreign.Obstacle) error {
+func blockedError(found []foreign.Obstacle) error {
 	if len(found) == 0 {
 		return nil
 	}
@@ -120,15 +120,15 @@ func blockedBy(found []foreign.Obstacle) error {
 	return &hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(found...)}
 }
 
-// traffic describes what other firewalls must admit.
-func (c *Config) traffic() foreign.Mesh {
+// meshTraffic describes what other firewalls must admit.
+func (c *Config) meshTraffic() foreign.Mesh {
 	ipv4 := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	if len(c.Covered) > 0 {
 		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	}
 
 	return foreign.Mesh{
-		Node:       c.Node.Enabled || len(c.exits.all) > 0,
+		Node:       c.Node.Enabled || len(c.exits.names) > 0,
 		IPv4:       ipv4,
 		IPv6:       c.IPv6.Prefix(),
 		Control:    c.ControlPrefix,
@@ -136,7 +136,7 @@ func (c *Config) traffic() foreign.Mesh {
 		Tracked:    c.tracksAll(),
 
 		Routes:         prefixesOf(c.Routes.Exported),
-		Exits:          c.exits.all,
+		Exits:          c.exits.names,
 		ExemptsReplies: c.exemptsReplies(),
 	}
 }

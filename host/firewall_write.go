@@ -28,7 +28,7 @@ func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal
 
 	covered = c
 	if err := h.writeFilters(policyTables(c.Policy, c.IPv6)); err != nil {
-		refusal.policy, covered.Local = true, h.withoutUnfilteredPods(c)
+		refusal.policyStale, covered.Local = true, h.withoutUnfilteredPods(c)
 		refuse(err, "changes to network policies are not enforced, and new pods that a policy selects do not start")
 	}
 
@@ -42,9 +42,9 @@ func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal
 	}
 
 	if failed == nil {
-		refusal.Admitted, h.enforced = covered.Local, new(covered)
-		if !refusal.policy {
-			h.policy = c.Policy
+		refusal.Admitted, h.enforcedConfig = covered.Local, new(covered)
+		if !refusal.policyStale {
+			h.writtenPolicy = c.Policy
 		}
 		return covered, refusal, errors.Join(effects...)
 	}
@@ -56,22 +56,22 @@ func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal
 
 // refuseInvalid treats a Config that has failed validation like one whose main tables the kernel refuses. h.mu is held.
 func refuseInvalid(h *Host, c Config, cause error) error {
-	defer h.fast.flush()
+	defer h.fastPath.flush()
 	// Only a full Set ends a refusal.
 	h.cache.config = nil
-	r := Refusal{Cause: cause, invalid: true}
+	r := Refusal{Cause: cause, invalidConfig: true}
 	effect, err := markStale(h, &r, c, true)
 	refused := refusedError{fmt.Sprintf("%v, so %s", r.Reason(), effect), cause, keepsRetrying}
-	return errors.Join(refused, err, h.withhold(c, r))
+	return errors.Join(refused, err, h.applyRefusal(c, r))
 }
 
 // markStale records in r that the main tables of c are not applied, and describes the effect. With mayLower, it also
 // checks whether the host has any firewall. h.mu is held.
 func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err error) {
 	before := h.Refusal()
-	r.Stale, r.Admitted, r.Routes = true, h.admittedOf(c.Local), before.Routes
-	if h.enforced != nil {
-		r.Routes = routesWithout(c.Routes, h.enforced.Routes)
+	r.Stale, r.Admitted, r.Routes = true, h.stillAdmitted(c.Local), before.Routes
+	if h.enforcedConfig != nil {
+		r.Routes = routesWithout(c.Routes, h.enforcedConfig.Routes)
 	}
 
 	r.Lowered = before.Lowered
@@ -109,12 +109,12 @@ func lacksMainRules() (bool, error) {
 // withoutUnfilteredPods returns the containers that the main tables may admit while the kernel refuses c.Policy. That
 // excludes the new pods that it selects, and running ones whose earlier rules another program has deleted.
 func (h *Host) withoutUnfilteredPods(c Config) []Local {
-	fresh := vethsWithout(c.Local, h.admittedOf(c.Local))
+	fresh := vethsWithout(c.Local, h.stillAdmitted(c.Local))
 	table := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}
 	// A failed read disconnects nothing.
 	deleted, _ := table.LacksChains()
 	return slices.DeleteFunc(slices.Clone(c.Local), func(l Local) bool {
-		lostRules := deleted && h.policy.selects(l)
+		lostRules := deleted && h.writtenPolicy.selects(l)
 		return c.Policy.selects(l) && (lostRules || slices.Contains(fresh, l.Veth))
 	})
 }
@@ -131,8 +131,8 @@ func (p *Policy) selects(l Local) bool {
 // kernel lacks. Exported and accepted routes need different modules, so it first leaves out only one kind.
 func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok bool) {
 	var enforced Routes
-	if h.enforced != nil {
-		enforced = h.enforced.Routes
+	if h.enforcedConfig != nil {
+		enforced = h.enforcedConfig.Routes
 	}
 	all := c.Routes
 	accepted, exported := commonRoutes(all.Accepted, enforced.Accepted), commonRoutes(all.Exported, enforced.Exported)
@@ -151,7 +151,7 @@ func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok 
 	for _, routes := range candidates {
 		c.Routes = routes
 		var err error
-		c.exits, err = h.exitsToConfine(routes.Exported)
+		c.exits, err = h.reconcileExits(routes.Exported)
 		if err == nil {
 			err = h.writeFilters(c.mainTables(free))
 		}

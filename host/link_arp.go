@@ -6,15 +6,15 @@ import (
 	"weft/host/internal/nft"
 )
 
-// answerARP makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and the one
+// answerARPSysctl makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and the one
 // for "all", which hardening profiles set to 2. That would ignore every container, because none is in the subnet of
 // Gateway. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
-const answerARP = "ipv4/conf/LINK/arp_ignore 3"
+const answerARPSysctl = "ipv4/conf/LINK/arp_ignore 3"
 
-// restoreARPEvery is short enough to lose no packet: a container sends three ARP requests, a second apart.
-const restoreARPEvery = time.Second
+// restoreARPInterval is short enough to lose no packet: a container sends three ARP requests, a second apart.
+const restoreARPInterval = time.Second
 
-// restoreARP sets answerARP again if another program has overwritten it, which causes no netlink event. udev does that
+// restoreARP sets answerARPSysctl again if another program has overwritten it, which causes no netlink event. udev does that
 // to a new bridge, just after Set, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
 func (h *Host) restoreARP() {
 	h.mu.Lock()
@@ -25,7 +25,7 @@ func (h *Host) restoreARP() {
 		return
 	}
 
-	if err := h.sysctls.set(Bridge, answerARP); err != nil {
+	if err := h.sysctls.set(Bridge, answerARPSysctl); err != nil {
 		// The next Set retries, and reports the error.
 		h.cache.config = nil
 	}

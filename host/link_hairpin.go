@@ -13,21 +13,21 @@ import (
 
 // hairpins sets the hairpin mode of the bridge's ports: see Config.hairpinPorts. Host.mu guards it.
 type hairpins struct {
-	wanted map[string]bool // ports that need hairpin mode; nil before the first Set
+	wantedPorts map[string]bool // ports that need hairpin mode; nil before the first Set
 }
 
-// change updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that
+// changeFrom updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that
 // do not exist yet.
-func (p *hairpins) change(have map[string]bool, c Config) error {
-	p.wanted = c.hairpinPorts()
+func (p *hairpins) changeFrom(have map[string]bool, c Config) error {
+	p.wantedPorts = c.hairpinPorts()
 
 	var errs []error
 	for name := range have {
-		if !p.wanted[name] {
+		if !p.wantedPorts[name] {
 			errs = append(errs, setHairpin(name, false))
 		}
 	}
-	for name := range p.wanted {
+	for name := range p.wantedPorts {
 		if !have[name] {
 			errs = append(errs, setHairpin(name, true))
 		}
@@ -37,7 +37,7 @@ func (p *hairpins) change(have map[string]bool, c Config) error {
 
 // set is change with the modes that the kernel reports.
 func (p *hairpins) set(c Config) error {
-	if p.wanted != nil && len(p.wanted) == 0 && !c.mayTranslate() {
+	if p.wantedPorts != nil && len(p.wantedPorts) == 0 && !c.mayTranslate() {
 		return nil // unused before and after
 	}
 
@@ -60,12 +60,12 @@ func (p *hairpins) set(c Config) error {
 			have[a.Name] = true
 		}
 	}
-	return p.change(have, c)
+	return p.changeFrom(have, c)
 }
 
-// restore enables hairpin mode on a port that has just been added to the bridge, if Set has asked for it.
-func (p *hairpins) restore(name string) error {
-	if !p.wanted[name] {
+// enableIfWanted enables hairpin mode on a port that has just been added to the bridge, if Set has asked for it.
+func (p *hairpins) enableIfWanted(name string) error {
+	if !p.wantedPorts[name] {
 		return nil
 	}
 	return setHairpin(name, true)

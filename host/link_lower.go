@@ -22,7 +22,7 @@ func (h *Host) Lower() error {
 }
 
 func (h *Host) lowerLocked() error {
-	defer h.fast.flush()
+	defer h.fastPath.flush()
 	h.cache.config = nil
 
 	names := []string{Bridge, Tunnel}
@@ -35,7 +35,7 @@ func (h *Host) lowerLocked() error {
 		errs = append(errs, setDown(name))
 		errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
 	}
-	return errors.Join(append(errs, h.forwarding.close(nil))...)
+	return errors.Join(append(errs, h.forwarding.disableExcept(nil))...)
 }
 
 // setDown succeeds if the interface does not exist.

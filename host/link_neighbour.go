@@ -23,7 +23,7 @@ func (c *Config) neighbours() map[netip.Addr]string {
 	want := map[netip.Addr]string{}
 	for _, l := range c.Local {
 		addrs := l.Addrs
-		if c.linkRange().IsValid() {
+		if c.linkIPv6Range().IsValid() {
 			addrs = slices.Concat(addrs, l.IPv6)
 		}
 		for _, a := range addrs {

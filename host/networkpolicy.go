@@ -69,7 +69,7 @@ func (p *Policy) Validate() error {
 	rules, addrs := 0, 0
 	for name, g := range p.Groups {
 		addrs += len(g.Addrs) + 2*len(g.Ranges)
-		if !policyName().MatchString(name) || !g.valid() {
+		if !policyName().MatchString(name) || !g.isValid() {
 			return fmt.Errorf("the group %q is malformed", name)
 		}
 	}
@@ -107,7 +107,7 @@ func (p *Policy) Validate() error {
 	return nil
 }
 
-func (g PolicyGroup) valid() bool {
+func (g PolicyGroup) isValid() bool {
 	var previous netip.Addr
 	for _, a := range g.Addrs {
 		if !a.Is4() || !previous.Less(a) || len(g.Ranges) > 0 {

@@ -152,12 +152,12 @@ func TestEveryWrittenRuleIsRecognized(t *testing.T) {
 			docker := netip.MustParseAddrPort("172.17.0.1:53")
 			c := h.c
 			c.DNS = append(c.DNS, docker)
-			c.Node.Enabled, c.CatalogPort, c.exits.all = node, 8500, []string{"eth0"}
+			c.Node.Enabled, c.CatalogPort, c.exits.names = node, 8500, []string{"eth0"}
 			c.Exposure = Exposure{Masquerade: true, DNS: true}
 			c.Clients.Addrs = slices.Grow(c.Clients.Addrs, 1)[:1]
 
 			h.in(func() {
-				want := c.accepts(c.dnsListeners(map[netip.Addr]string{docker.Addr(): "docker0"}))
+				want := c.acceptRules(c.dnsListeners(map[netip.Addr]string{docker.Addr(): "docker0"}))
 				if err := writeAccepts(h.h.log, want, node); err != nil {
 					t.Error(err)
 				}

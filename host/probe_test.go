@@ -135,7 +135,7 @@ func TestLostEventsKeepFindings(t *testing.T) {
 	if !slices.Equal(removed, parsePrefixes("10.32.0.8/12")) {
 		t.Errorf("the removed addresses are %v, want 10.32.0.8/12", removed)
 	}
-	if own := h.h.cache.own; !slices.Contains(own, netip.MustParsePrefix("10.40.0.0/24")) {
+	if own := h.h.cache.ownNetworks; !slices.Contains(own, netip.MustParsePrefix("10.40.0.0/24")) {
 		t.Errorf("the host's own networks are %v, want 10.40.0.0/24", own)
 	}
 }

@@ -20,16 +20,16 @@ const (
 	meshTable  = 88 // routes to the mesh and unreachable routes, for containers only
 
 	// rulePriority and the next one are after the local table (0) and before the rules of VPNs: Tailscale uses 5210,
-	// and wg-quick 32764 if it starts first. See aheadOfOthers for one that starts later.
+	// and wg-quick 32764 if it starts first. See moveAheadOfOthers for one that starts later.
 	rulePriority = 87
 	// minRulePriority leaves room before weft's rules. Rules that the kernel has to put at 0 end up in reverse order.
 	minRulePriority = 10
 )
 
-// inTables assigns each route to its table, and copies most to the main table so that the host's own traffic to
+// assignTables assigns each route to its table, and copies most to the main table so that the host's own traffic to
 // the mesh cannot leave unencrypted by the default route. It does not copy routes within the host's other
 // networks, because a container may have the address of the host's gateway.
-func inTables(routes []route, own []netip.Prefix) []route {
+func assignTables(routes []route, own []netip.Prefix) []route {
 	var out []route
 	for _, r := range routes {
 		if !slices.ContainsFunc(own, func(p netip.Prefix) bool {
@@ -44,23 +44,23 @@ func inTables(routes []route, own []netip.Prefix) []route {
 
 func (r route) inOwnTable() route {
 	r.table = meshTable
-	if r.dev == Bridge || r.silent || r.dst.Addr().Is6() {
+	if r.dev == Bridge || r.blackhole || r.dst.Addr().Is6() {
 		r.table = localTable
 	}
 	return r
 }
 
-// narrowed adds routes for paths with a lower MTU. They apply only to containers: in the main table they would
+// withNarrowRoutes adds routes for paths with a lower MTU. They apply only to containers: in the main table they would
 // override an overlapping network of the host. A node sends to other hosts too, so it has them there as well,
 // unless it has such a network.
-func (c *Config) narrowed(routes []route) []route {
-	if c.Node.Enabled && len(c.own) == 0 {
-		routes = c.narrowedIn(0, routes)
+func (c *Config) withNarrowRoutes(routes []route) []route {
+	if c.Node.Enabled && len(c.ownNetworks) == 0 {
+		routes = c.withNarrowRoutesIn(0, routes)
 	}
-	return c.narrowedIn(meshTable, routes)
+	return c.withNarrowRoutesIn(meshTable, routes)
 }
 
-func (c *Config) narrowedIn(table int, routes []route) []route {
+func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
 	at := make(map[netip.Prefix]int, len(routes))
 	for i, r := range routes {
 		if r.table == table && r.dev == Tunnel && r.dst.Addr().Is4() {
@@ -69,7 +69,7 @@ func (c *Config) narrowedIn(table int, routes []route) []route {
 	}
 
 	for _, n := range c.Narrow {
-		r := route{dst: n.Prefix, dev: Tunnel, link: true, mtu: n.MTU, table: table}
+		r := route{dst: n.Prefix, dev: Tunnel, linkScope: true, mtu: n.MTU, table: table}
 		if i, ok := at[n.Prefix]; ok {
 			routes[i] = r
 		} else if len(at) > 0 { // the tunnel is up
@@ -79,8 +79,8 @@ func (c *Config) narrowedIn(table int, routes []route) []route {
 	return routes
 }
 
-// policyRules returns the desired ip rules. servers are the DNS server's addresses.
-func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
+// ipRules returns the desired ip rules. servers are the DNS server's addresses.
+func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 	local := *netlink.NewRule()
 	local.Family, local.Priority = netlink.FAMILY_V4, rulePriority
 	local.Table, local.Protocol = localTable, routeProtocol
@@ -90,7 +90,7 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 	fromBridge.IifName, fromTunnel.IifName = Bridge, Tunnel
 	mesh.Priority, mesh.Table, mesh.IifName = rulePriority+1, meshTable, Bridge
 	rules := []netlink.Rule{control, fromBridge, fromTunnel, mesh}
-	rules = slices.Concat(rules, h.resetPolicy(local), h.errorPolicy(local))
+	rules = slices.Concat(rules, h.ipRulesForResets(local), h.ipRulesForMark(local))
 
 	answers := []netip.Addr{Gateway}
 	for _, s := range servers {
@@ -105,10 +105,10 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 	return rules
 }
 
-// aheadOfOthers moves the rules in want before those of other programs, as far as minRulePriority allows. The kernel
+// moveAheadOfOthers moves the rules in want before those of other programs, as far as minRulePriority allows. The kernel
 // puts a rule without a priority, such as wg-quick's, before the first existing one, and thus before weft's. Overtaking
 // takes nothing from the other program, because weft's tables have only the mesh's prefixes and accepted routes.
-func aheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
+func moveAheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
 	const priorities = 2   // that weft uses
 	shift := map[int]int{} // by family
 	for _, r := range have {
@@ -122,8 +122,8 @@ func aheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
 	return want
 }
 
-// setPolicy reconciles the rules that carry weft's protocol number with want.
-func setPolicy(have, want []netlink.Rule) error {
+// setIPRules reconciles the rules that carry weft's protocol number with want.
+func setIPRules(have, want []netlink.Rule) error {
 	have = slices.DeleteFunc(slices.Clone(have), func(r netlink.Rule) bool { return r.Protocol != routeProtocol })
 	has := func(rs []netlink.Rule, a netlink.Rule) bool {
 		return slices.ContainsFunc(rs, func(b netlink.Rule) bool {
@@ -163,7 +163,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 		return err
 	}
 
-	h.oneTable = len(rules) == 0
+	h.onlyMainTable = len(rules) == 0
 	plan := planRoutes(have, h.supportedRoutes(want))
 	firstDelete := slices.IndexFunc(plan, func(c routeChange) bool { return c.verb == "delete" })
 	if firstDelete < 0 {
@@ -173,15 +173,15 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 	errs := []error{applyRoutes(rtnl.Host, plan[:firstDelete])}
 	if scope == allRoutes {
 		var wantRules []netlink.Rule
-		if !h.oneTable && len(want) > 0 {
-			wantRules = h.policyRules(servers)
+		if !h.onlyMainTable && len(want) > 0 {
+			wantRules = h.ipRules(servers)
 			// An exposed host needs the rule too, or the exposure would capture packets for absent containers.
 			if servesClients(want) || h.isExposed() {
-				wantRules = append(wantRules, clientRule())
+				wantRules = append(wantRules, clientIPRule())
 			}
 		}
 		errs = append(errs,
-			setPolicy(rules, aheadOfOthers(wantRules, rules)),
+			setIPRules(rules, moveAheadOfOthers(wantRules, rules)),
 			applyRoutes(rtnl.Host, plan[firstDelete:]))
 	}
 	return errors.Join(errs...)
@@ -189,15 +189,15 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 
 // supportedRoutes leaves out routes for tables that the kernel does not have.
 func (h *Host) supportedRoutes(routes []route) []route {
-	if h.oneTable {
+	if h.onlyMainTable {
 		routes = slices.DeleteFunc(routes, func(r route) bool { return r.table != 0 })
 	}
 	return routes
 }
 
-// leaveToContainers removes our routes to the mesh from the main table, and keeps them for
+// withdrawMainRoutes removes our routes to the mesh from the main table, and keeps them for
 // containers. An older release may have had them in the main table only.
-func (h *Host) leaveToContainers() error {
+func (h *Host) withdrawMainRoutes() error {
 	have, err := listRoutes(rtnl.Host)
 	if err != nil || len(have) == 0 {
 		return err

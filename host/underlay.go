@@ -25,10 +25,10 @@ func (h *Host) Guests() ([]netip.Prefix, error) { return underlay.Guests() }
 func (h *Host) UnderlayMTUs(hosts [][]netip.Addr) ([]int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.cache.underlay == nil || h.cache.watch == nil {
-		h.cache.underlay = map[netip.Addr]int{}
+	if h.cache.underlayMTUs == nil || h.cache.watchHandle == nil {
+		h.cache.underlayMTUs = map[netip.Addr]int{}
 	}
-	return underlay.MTUs(hosts, h.cache.underlay)
+	return underlay.MTUs(hosts, h.cache.underlayMTUs)
 }
 
 // TunnelOverhead is WireGuard's overhead over IPv6 (40 + 8 + 32 bytes). An MTU that allows for it holds for both

@@ -83,7 +83,7 @@ func pinChain() nft.Chain {
 // prunePins removes the pins whose backend is no longer healthy or whose client is gone. It reports whether that took
 // a transaction.
 func (h *Host) prunePins(c Config) (changed bool, err error) {
-	if !c.balancing.usesAffinity() || len(c.balancing.tracked()) == 0 {
+	if !c.balancing.usesAffinity() || len(c.balancing.replicaAddrs()) == 0 {
 		return false, nil
 	}
 
@@ -96,16 +96,16 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 		}
 	}
 
-	local := c.subnets()
+	local := c.localSubnets()
 	return h.keepPins(func(client, virtual, backend netip.Addr) bool {
 		return local[client].IsValid() && healthy[[2]netip.Addr{virtual, backend}]
 	})
 }
 
-// unpin removes the pins whose client or backend has released its address. prunePins misses those if the next holder
+// removeReleasedPins removes the pins whose client or backend has released its address. prunePins misses those if the next holder
 // has already taken the same role.
-func (h *Host) unpin(released func(netip.Addr) bool) error {
-	if c := h.applied; c == nil || !c.balancing.usesAffinity() || len(c.balancing.tracked()) == 0 {
+func (h *Host) removeReleasedPins(released func(netip.Addr) bool) error {
+	if c := h.lastConfig; c == nil || !c.balancing.usesAffinity() || len(c.balancing.replicaAddrs()) == 0 {
 		return nil
 	}
 	_, err := h.keepPins(func(client, _, backend netip.Addr) bool { return !released(client) && !released(backend) })

@@ -24,7 +24,7 @@ import (
 func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error {
 	var broken []connection
 	err := deleteFlows(unix.AF_INET, func(f flow) bool {
-		virtual, backend := f.original.server.Addr(), f.final.server.Addr()
+		virtual, backend := f.original.server.Addr(), f.translated.server.Addr()
 		switch {
 		case !VirtualRange.Contains(virtual):
 			return false
@@ -79,7 +79,7 @@ func resetClients(conns []connection) error {
 
 		ack := probe.Segment{From: c.server, To: c.client, Flags: nft.FlagACK}
 		// No window contains both sequence numbers.
-		err := errors.Join(c.track(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
+		err := errors.Join(c.createEntry(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
 			bridge.Send(mac, ack, 0), bridge.Send(mac, ack, 1<<31))
 		if first == nil && err != nil {
 			first = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)

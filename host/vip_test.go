@@ -100,11 +100,11 @@ func (h *testHost) serve(backends, others []netip.Addr) {
 func (h *testHost) setService(s Service) {
 	h.t.Helper()
 	h.in(func() {
-		restarted := h.h.applied == nil
+		restarted := h.h.lastConfig == nil
 		if !restarted {
-			was := *h.h.applied
+			was := *h.h.lastConfig
 			was.balancing, h.h.cache.config = h.h.balancing, &was // as while Watch runs
-			h.h.cache.rules, _ = nft.Generation()
+			h.h.cache.nftGeneration, _ = nft.Generation()
 		}
 		if err := h.h.SetServices([]Service{s}); err != nil {
 			h.t.Error(err)

@@ -170,17 +170,17 @@ func TestNetlinkEventFilter(t *testing.T) {
 	}
 	rule := uint16(unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWRULE)
 	for name, want := range map[string]bool{"weft": true, "filter": true, "firewalld": true, "nat": false, "": false} {
-		if got := ofFirewall(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: rule}, Data: table(name)}); got != want {
+		if got := isRelevantFirewallEvent(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: rule}, Data: table(name)}); got != want {
 			t.Errorf("rule of table %q: %t", name, got)
 		}
 	}
-	if ofFirewall(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN}}) {
+	if isRelevantFirewallEvent(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN}}) {
 		t.Error("a new-generation event counts as a firewall change")
 	}
 
 	cached := make([]byte, unix.SizeofRtMsg)
 	cached[4] = unix.RT_TABLE_LOCAL
-	if ofNetwork(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWROUTE}, Data: cached}) {
+	if isRelevantNetworkEvent(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWROUTE}, Data: cached}) {
 		t.Error("a route of table local matters")
 	}
 
@@ -201,8 +201,8 @@ func TestNetlinkEventFilter(t *testing.T) {
 		{"docker0", "bridge", false}, {"br-0123456789ab", "bridge", false}, {"vethabc", "veth", false},
 		{"br-port", "vxlan", true}, {"vethport", "", true}, // these may be ports of a bridge
 	} {
-		if got := ofNetwork(link(c.name, c.kind)); got != c.want {
-			t.Errorf("ofNetwork(%s of kind %q) = %t, want %t", c.name, c.kind, got, c.want)
+		if got := isRelevantNetworkEvent(link(c.name, c.kind)); got != c.want {
+			t.Errorf("isRelevantNetworkEvent(%s of kind %q) = %t, want %t", c.name, c.kind, got, c.want)
 		}
 	}
 }
@@ -218,10 +218,10 @@ func FuzzEvents(f *testing.F) {
 			return // the kernel writes the attributes, and the library parses them
 		}
 		m := syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: kind}, Data: data}
-		ofNetwork(m)
-		ofFirewall(m)
-		if s := firstString(data); strings.Contains(s, "\x00") {
-			t.Errorf("firstString = %q, want no NUL byte", s)
+		isRelevantNetworkEvent(m)
+		isRelevantFirewallEvent(m)
+		if s := tableNameOf(data); strings.Contains(s, "\x00") {
+			t.Errorf("tableNameOf = %q, want no NUL byte", s)
 		}
 	})
 }
@@ -282,7 +282,7 @@ func TestAddressEventsThatMatter(t *testing.T) {
 			t.Fatalf("%s: %v", c.name, err)
 		}
 		h.in(func() {
-			if got := slices.ContainsFunc(batch, ofAddresses); got != c.want {
+			if got := slices.ContainsFunc(batch, isRelevantAddressEvent); got != c.want {
 				t.Errorf("%s: the event matters = %t, want %t", c.name, got, c.want)
 			}
 		})

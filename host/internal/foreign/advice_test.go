@@ -15,9 +15,11 @@ const dropInput = "table inet filter {\n\tchain input {\n\t\ttype filter hook in
 // The advised command must open the firewall now, and again when only its files are loaded.
 func TestAdviceSurvivesAReboot(t *testing.T) {
 	testenv.NeedRoot(t)
-	nftables := func(c config) Obstacle { return c.nftObstacle("inet filter", "input", `iifname "weft*"`, dnsMatch) }
-	iptables := func(program string) func(config) Obstacle {
-		return func(c config) Obstacle { return c.iptablesObstacle(program, "INPUT", "-i eth9", "-i weft+") }
+	nftables := func(c configFiles) Obstacle {
+		return c.nftObstacle("inet filter", "input", `iifname "weft*"`, dnsMatch)
+	}
+	iptables := func(program string) func(configFiles) Obstacle {
+		return func(c configFiles) Obstacle { return c.iptablesObstacle(program, "INPUT", "-i eth9", "-i weft+") }
 	}
 	const rules = "*filter\n:INPUT DROP [0:0]\n-A INPUT -j DROP\nCOMMIT\n"
 	const nftLoad, nftOpen = "nft -f /etc/nftables.conf", `nft list ruleset | grep -q 'iifname "weft\*" accept'`
@@ -25,7 +27,7 @@ func TestAdviceSurvivesAReboot(t *testing.T) {
 
 	for name, test := range map[string]struct {
 		files      map[string]string
-		advise     func(config) Obstacle
+		advise     func(configFiles) Obstacle
 		load, open string
 	}{
 		"nftables.conf": {map[string]string{"nftables.conf": "flush ruleset\n" + dropInput + "\n"}, nftables, nftLoad, nftOpen},
@@ -51,7 +53,7 @@ func TestAdviceSurvivesAReboot(t *testing.T) {
 				}
 			}
 
-			o := test.advise(config{os.DirFS(root)})
+			o := test.advise(configFiles{os.DirFS(root)})
 			if !o.Saves {
 				t.Fatalf("the rules are not saved: %s", o.Command)
 			}
@@ -70,8 +72,8 @@ func TestAdviceSurvivesAReboot(t *testing.T) {
 
 func TestAdviceWithoutAConfigurationSaysSo(t *testing.T) {
 	for _, o := range []Obstacle{
-		config{}.nftObstacle("inet filter", "input", "a"),
-		config{os.DirFS(t.TempDir())}.iptablesObstacle("iptables", "INPUT", "-i a"),
+		configFiles{}.nftObstacle("inet filter", "input", "a"),
+		configFiles{os.DirFS(t.TempDir())}.iptablesObstacle("iptables", "INPUT", "-i a"),
 	} {
 		if got := Advice(o); strings.Contains(got, "/etc") || !strings.Contains(got, " # add this to the firewall") {
 			t.Error(got)

@@ -23,8 +23,8 @@ func firewalldExitObstacles(m Mesh) ([]Obstacle, error) {
 		p := m.routePacket(internet, exit)
 		// Only untranslated connections are traced, because firewalld accepts all translated ones.
 		p.keepsDest = true
-		if table.tracer(p).droppedIn("filter_FORWARD", false) == "" {
-			return nil, table.err
+		if table.tracerFor(p).droppedIn("filter_FORWARD", false) == "" {
+			return nil, table.readErr
 		}
 	}
 
@@ -33,5 +33,5 @@ func firewalldExitObstacles(m Mesh) ([]Obstacle, error) {
 		What:    "firewalld",
 		Command: "firewall-cmd --get-active-zones",
 		Manual:  "the exit node needs a policy that forwards from the zone of " + linkname.Tunnel + " to the uplink's",
-	}}, table.err
+	}}, table.readErr
 }

@@ -25,7 +25,7 @@ func TestLegacyVerdict(t *testing.T) {
 		l := &legacyTable{}
 		for i, e := range entries {
 			if i == len(entries)-1 {
-				l.underflow[hookForward] = uint32(len(l.blob))
+				l.policyAt[hookForward] = uint32(len(l.blob))
 			}
 			l.blob = append(l.blob, e...)
 		}
@@ -44,7 +44,7 @@ func TestLegacyVerdict(t *testing.T) {
 		"cut off":                 {&legacyTable{blob: legacyEntry("", dropIt)[:90]}, false},
 		"an entry without an end": {&legacyTable{blob: make([]byte, 200)}, false},
 	} {
-		if got := test.table.drops(hookForward, "weft", "weftwg"); got != test.want {
+		if got := test.table.dropsBetween(hookForward, "weft", "weftwg"); got != test.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
@@ -54,13 +54,13 @@ func FuzzLegacyTable(f *testing.F) {
 	f.Add(append(legacyEntry("weft", -1), legacyEntry("", -2)...), uint32(0), uint32(152))
 	f.Fuzz(func(t *testing.T, blob []byte, entry, underflow uint32) {
 		l := &legacyTable{blob: blob}
-		l.entry[hookForward], l.underflow[hookForward] = entry, underflow
-		l.drops(hookForward, "weft", "weftwg")
-		l.drops(hookForward, "weft", "")
+		l.firstRuleAt[hookForward], l.policyAt[hookForward] = entry, underflow
+		l.dropsBetween(hookForward, "weft", "weftwg")
+		l.dropsBetween(hookForward, "weft", "")
 		m := Mesh{IPv4: netip.MustParsePrefix("10.32.0.0/12"), IPv6: netip.MustParsePrefix("fd00::/96")}
-		l.trace(m)
-		l.obstacles(m)
+		l.tracedObstacles(m)
+		l.builtinObstacles(m)
 		l.ipv6 = true
-		l.trace(m)
+		l.tracedObstacles(m)
 	})
 }

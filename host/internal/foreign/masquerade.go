@@ -31,7 +31,7 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 		for _, r := range c.Rules {
 			d := decodeRule(r)
 			mayTranslate := d.action == actionSNAT || (d.undecoded && d.action == actionUnknown)
-			if mayTranslate && d.matchesSource(source) && !linkname.IsDockerBridge(d.out) {
+			if mayTranslate && d.matchesSource(source) && !linkname.IsDockerBridge(d.outName) {
 				return true, nil
 			}
 		}
@@ -67,7 +67,7 @@ func (t *legacyTable) mayMasquerade(source netip.Addr) bool {
 			return true // unknown format
 		}
 
-		_, name := standardTarget(e[target:next])
+		_, name := parseTarget(e[target:next])
 		link, _, _ := strings.Cut(string(e[outgoing:outgoing+16]), "\x00")
 		inSubnet := addr&binary.BigEndian.Uint32(e[sourceMask:]) == binary.BigEndian.Uint32(e)
 		leaves := e[entryInverse]&invertOutgoing != 0 || !linkname.IsDockerBridge(link)

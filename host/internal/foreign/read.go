@@ -16,8 +16,8 @@ import (
 // The library fails a whole chain for one expression that it cannot decode, such as `ct original`. So this file lists
 // the rules itself, and has the library decode each expression separately.
 
-// opaque stands for an expression that weft does not interpret.
-type opaque struct {
+// opaqueExpr stands for an expression that weft does not interpret.
+type opaqueExpr struct {
 	expr.Notrack      // only makes it an expr.Any
 	undecoded    bool // decoding has failed, so it may also be a verdict
 }
@@ -97,7 +97,7 @@ func parseRule(family nftables.TableFamily, message []byte) *nftables.Rule {
 		r.Handle = binary.BigEndian.Uint64(handle)
 	}
 	if errors.Join(err, listErr) != nil {
-		r.Exprs = append(r.Exprs, &opaque{undecoded: true})
+		r.Exprs = append(r.Exprs, &opaqueExpr{undecoded: true})
 	}
 	return r
 }
@@ -106,18 +106,18 @@ func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 	defer func() {
 		// The library trusts the lengths of attributes, so it may panic.
 		if recover() != nil {
-			e = &opaque{undecoded: true}
+			e = &opaqueExpr{undecoded: true}
 		}
 	}()
 
 	attributes, err := attributesOf(element)
 	if err != nil {
-		return &opaque{undecoded: true}
+		return &opaqueExpr{undecoded: true}
 	}
 	data := attributes[unix.NFTA_EXPR_DATA]
 	e = newExpr(unix.ByteSliceToString(attributes[unix.NFTA_EXPR_NAME]))
 	if e == nil {
-		return &opaque{}
+		return &opaqueExpr{}
 	}
 
 	err = expr.Unmarshal(byte(family), data, e)
@@ -126,7 +126,7 @@ func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 		err = expr.Unmarshal(byte(family), data, e)
 	}
 	if err != nil {
-		return &opaque{undecoded: true}
+		return &opaqueExpr{undecoded: true}
 	}
 	return e
 }

@@ -32,7 +32,7 @@ func ruleMessage(t testing.TB, exprs ...expr.Any) []byte {
 
 func TestTruncatedRuleIsUnknown(t *testing.T) {
 	message := ruleMessage(t, slices.Concat(nft.Iif("eth0").Exprs, nft.Accept.Exprs)...)
-	if d := decodeRule(parseRule(nftables.TableFamilyIPv4, message)); d.in != "eth0" || d.action != actionAccept {
+	if d := decodeRule(parseRule(nftables.TableFamilyIPv4, message)); d.inName != "eth0" || d.action != actionAccept {
 		t.Errorf("the whole rule is %+v", d)
 	}
 	if d := decodeRule(parseRule(nftables.TableFamilyIPv4, message[:len(message)-8])); d.action != actionUnknown {
@@ -74,8 +74,8 @@ func TestNamedAddressSetsAreNeverRead(t *testing.T) {
 			return nil, unix.ENOENT
 		}))
 
-		p := packet{in: "weft", source: netip.MustParsePrefix("10.32.0.0/12"), proto: unix.IPPROTO_TCP, port: 9}
-		p.evaluate(rule, newNFTTable(conn, &nftables.Table{Name: "site"}))
+		p := packet{inName: "weft", source: netip.MustParsePrefix("10.32.0.0/12"), proto: unix.IPPROTO_TCP, port: 9}
+		p.evaluateRule(rule, newNFTTable(conn, &nftables.Table{Name: "site"}))
 		if read != test.read {
 			t.Errorf("%s: read = %t", test.what, read)
 		}

@@ -36,7 +36,7 @@ func StatefulChain() (string, error) {
 	}
 
 	legacy, err := legacyFilter()
-	if legacy != nil && !(legacy.accepts(hookInput) && legacy.accepts(hookOutput)) {
+	if legacy != nil && !(legacy.acceptsEverything(hookInput) && legacy.acceptsEverything(hookOutput)) {
 		return "of iptables-legacy", err
 	}
 	return "", err
@@ -46,7 +46,7 @@ func StatefulChain() (string, error) {
 // that cannot be decoded.
 func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 	// The verdicts of such a chain cannot depend on whether a packet is tracked.
-	if beforeConntrack(c) {
+	if runsBeforeConntrack(c) {
 		return false
 	}
 
@@ -64,9 +64,9 @@ func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
 }
 
-// beforeConntrack reports whether a chain sees packets before conntrack does (NF_IP_PRI_CONNTRACK
+// runsBeforeConntrack reports whether a chain sees packets before conntrack does (NF_IP_PRI_CONNTRACK
 // of linux/netfilter_ipv4.h, at two hooks). Docker's drops from release 28 on are in such chains.
-func beforeConntrack(c *nftables.Chain) bool {
+func runsBeforeConntrack(c *nftables.Chain) bool {
 	first := *c.Hooknum == *nftables.ChainHookPrerouting || *c.Hooknum == *nftables.ChainHookOutput
 	return first && c.Priority != nil && *c.Priority < -200
 }

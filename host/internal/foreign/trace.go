@@ -12,20 +12,20 @@ import (
 
 // packet stands for a class of mesh traffic.
 type packet struct {
-	in, out      string       // interface names; out is empty for a packet to this host, and in for one from it
-	source, dest netip.Prefix // the addresses can be any of these
-	proto        uint8        // 0: unknown, like the port
-	port         uint16       // destination port
-	untracked    bool         // it bypasses conntrack; otherwise it does that or opens a connection
-	isNew        bool         // it is certain to open a tracked connection
-	keepsDest    bool         // no DNAT applies to it
+	inName, outName string       // interface names; out is empty for a packet to this host, and in for one from it
+	source, dest    netip.Prefix // the addresses can be any of these
+	proto           uint8        // 0: unknown, like the port
+	port            uint16       // destination port
+	untracked       bool         // it bypasses conntrack; otherwise it does that or opens a connection
+	isNew           bool         // it is certain to open a tracked connection
+	keepsDest       bool         // no DNAT applies to it
 }
 
 // anyService is the discard port, for which no firewall has a rule.
 const anyService = 9
 
-func (p packet) isForwarded() bool { return p.in != "" && p.out != "" }
-func (p packet) isOutgoing() bool  { return p.in == "" }
+func (p packet) isForwarded() bool { return p.inName != "" && p.outName != "" }
+func (p packet) isOutgoing() bool  { return p.inName == "" }
 func (p packet) isIPv6() bool      { return p.source.Addr().Is6() }
 
 // Mesh describes the traffic that other firewalls must admit.
@@ -41,15 +41,15 @@ type Mesh struct {
 	ExemptsReplies bool           // weft's own rules exempt their replies from DOCKER-USER of iptables-nft
 }
 
-// packets returns the traffic that the mesh depends on.
-func (m Mesh) packets() []packet {
+// requiredPackets returns the traffic that the mesh depends on.
+func (m Mesh) requiredPackets() []packet {
 	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
 	server := netip.MustParsePrefix(dnsAddress + "/32")
-	all := []packet{{in: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
+	all := []packet{{inName: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
 	if m.Control.IsValid() {
 		all = append(all,
-			packet{in: tunnel, source: m.Control, dest: m.Control, proto: unix.IPPROTO_TCP, port: m.GossipPort})
-		all = append(all, packet{out: tunnel, source: m.Control, dest: m.Control})
+			packet{inName: tunnel, source: m.Control, dest: m.Control, proto: unix.IPPROTO_TCP, port: m.GossipPort})
+		all = append(all, packet{outName: tunnel, source: m.Control, dest: m.Control})
 	}
 
 	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
@@ -58,8 +58,8 @@ func (m Mesh) packets() []packet {
 		}
 		for _, path := range [][2]string{{bridge, tunnel}, {tunnel, bridge}, {bridge, bridge}} {
 			all = append(all, packet{
-				in:        path[0],
-				out:       path[1],
+				inName:    path[0],
+				outName:   path[1],
 				source:    addrs,
 				dest:      addrs,
 				proto:     unix.IPPROTO_TCP,
@@ -80,7 +80,7 @@ const (
 	always
 )
 
-func certain(holds bool) certainty {
+func certaintyOf(holds bool) certainty {
 	if holds {
 		return always
 	}
@@ -94,44 +94,46 @@ func (c certainty) invertedIf(inverted bool) certainty {
 	return c
 }
 
-// field is a value of which only the bits in known are known. The zero field is entirely unknown.
-type field struct{ value, known []byte }
+// partialValue is a value of which only the bits in known are known. The zero field is entirely unknown.
+type partialValue struct{ value, knownBits []byte }
 
-func exactly(value ...byte) field { return field{value, slices.Repeat([]byte{0xff}, len(value))} }
+func knownBytes(value ...byte) partialValue {
+	return partialValue{value, slices.Repeat([]byte{0xff}, len(value))}
+}
 
-func addressIn(p netip.Prefix) field {
-	f := field{value: p.Addr().AsSlice(), known: make([]byte, p.Addr().BitLen()/8)}
+func addressIn(p netip.Prefix) partialValue {
+	f := partialValue{value: p.Addr().AsSlice(), knownBits: make([]byte, p.Addr().BitLen()/8)}
 	for bit := range max(p.Bits(), 0) {
-		f.known[bit/8] |= 0x80 >> (bit % 8)
+		f.knownBits[bit/8] |= 0x80 >> (bit % 8)
 	}
 	return f
 }
 
 // masked returns the field with the bits outside mask cleared.
-func (f field) masked(mask []byte) field {
+func (f partialValue) masked(mask []byte) partialValue {
 	if len(mask) > len(f.value) {
-		return field{}
+		return partialValue{}
 	}
-	out := field{make([]byte, len(mask)), make([]byte, len(mask))}
+	out := partialValue{make([]byte, len(mask)), make([]byte, len(mask))}
 	for i, m := range mask {
 		out.value[i] = f.value[i] & m
-		out.known[i] = f.known[i] | ^m
+		out.knownBits[i] = f.knownBits[i] | ^m
 	}
 	return out
 }
 
 // startsWith compares the first bytes of the field.
-func (f field) startsWith(value []byte) certainty {
+func (f partialValue) startsWith(value []byte) certainty {
 	if len(value) > len(f.value) {
 		return maybe
 	}
 
 	result := always
 	for i, b := range value {
-		if (b^f.value[i])&f.known[i] != 0 {
+		if (b^f.value[i])&f.knownBits[i] != 0 {
 			return never
 		}
-		if f.known[i] != 0xff {
+		if f.knownBits[i] != 0xff {
 			result = maybe
 		}
 	}
@@ -148,7 +150,7 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 		const isNew, isUntracked = 1 << 3, 1 << 8 // linux/netfilter/xt_conntrack.h
 		onlyState := c.MatchFlags&^uint16(xt.ConntrackStateAlias) == uint16(xt.ConntrackState)
 		if p.isNew && onlyState {
-			return certain(c.StateMask&isNew != 0).invertedIf(c.InvertFlags != 0)
+			return certaintyOf(c.StateMask&isNew != 0).invertedIf(c.InvertFlags != 0)
 		}
 
 		hasState := c.MatchFlags&uint16(xt.ConntrackState) != 0 && c.InvertFlags == 0
@@ -182,9 +184,9 @@ const (
 
 // step is a rule, evaluated for one packet.
 type step struct {
-	applies certainty
-	effect  effect
-	chain   string // the target of a jump or goto
+	applies     certainty
+	effect      effect
+	targetChain string // the target of a jump or goto
 
 	presumed      bool // it may apply, and usualEffect assumes so unless the packet would then be refused
 	unconditional bool // it applies to every packet
@@ -198,14 +200,14 @@ const (
 
 // tracer follows one packet through the chains of a table.
 type tracer struct {
-	steps func(chain string) []step
-	taken int
+	stepsOf    func(chain string) []step
+	stepsTaken int
 }
 
 // droppedIn returns the chain that is certain to drop the packet, or "". policyDrops is whether the base chain drops
 // what no rule has decided.
 func (t *tracer) droppedIn(base string, policyDrops bool) string {
-	result, where := t.follow(base, 0)
+	result, where := t.followChain(base, 0)
 	if result == returns && policyDrops {
 		return base
 	}
@@ -214,9 +216,9 @@ func (t *tracer) droppedIn(base string, policyDrops bool) string {
 
 // usualEffect returns what a chain does with the packet if only the rules apply that are certain or presumed to.
 func (t *tracer) usualEffect(chain string, depth int) effect {
-	for _, s := range t.steps(chain) {
-		t.taken++
-		if depth > maxTraceDepth || t.taken > maxTraceSteps {
+	for _, s := range t.stepsOf(chain) {
+		t.stepsTaken++
+		if depth > maxTraceDepth || t.stepsTaken > maxTraceSteps {
 			return passes
 		}
 		applies := s.applies == always || s.presumed
@@ -226,7 +228,7 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 
 		result := s.effect
 		if s.effect == jumps || s.effect == goesTo {
-			result = t.usualEffect(s.chain, depth+1)
+			result = t.usualEffect(s.targetChain, depth+1)
 		}
 		if s.presumed && result == refuses {
 			continue
@@ -238,9 +240,9 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 	return returns
 }
 
-// admits reports whether the rules of a base chain accept each of these packets, of which there must be one. For a
+// acceptsAll reports whether the rules of a base chain accept each of these packets, of which there must be one. For a
 // forwarded packet, they must do so whatever its protocol.
-func admits(base string, packets []packet, tracerOf func(packet) *tracer) bool {
+func acceptsAll(base string, packets []packet, tracerOf func(packet) *tracer) bool {
 	for _, p := range packets {
 		if p.isForwarded() {
 			p.proto = 0
@@ -252,17 +254,17 @@ func admits(base string, packets []packet, tracerOf func(packet) *tracer) bool {
 	return len(packets) > 0
 }
 
-// follow returns passes if a chain may accept the packet, refuses and the deciding chain if it must drop it, and
+// followChain returns passes if a chain may accept the packet, refuses and the deciding chain if it must drop it, and
 // otherwise returns.
-func (t *tracer) follow(chain string, depth int) (effect, string) {
+func (t *tracer) followChain(chain string, depth int) (effect, string) {
 	if depth > maxTraceDepth {
 		return passes, ""
 	}
 
 	mayReturn := false
-	for _, s := range t.steps(chain) {
-		t.taken++
-		if t.taken > maxTraceSteps {
+	for _, s := range t.stepsOf(chain) {
+		t.stepsTaken++
+		if t.stepsTaken > maxTraceSteps {
 			return passes, ""
 		}
 		if s.applies == never || s.effect == continues {
@@ -271,7 +273,7 @@ func (t *tracer) follow(chain string, depth int) (effect, string) {
 
 		result, where := s.effect, chain
 		if s.effect == jumps || s.effect == goesTo {
-			result, where = t.follow(s.chain, depth+1)
+			result, where = t.followChain(s.targetChain, depth+1)
 		}
 		switch {
 		case result == passes:

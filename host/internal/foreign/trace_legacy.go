@@ -16,19 +16,19 @@ import (
 type legacyRule struct {
 	head, matches []byte // the fixed part, and the match extensions
 	effect        effect
-	chain         string // the target of a jump or goto
+	targetChain   string // the target of a jump or goto
 }
 
-// tracers returns a function that creates the tracer of a packet.
-func (t *legacyTable) tracers() func(packet) *tracer {
-	chains := t.chains()
+// tracerFactory returns a function that creates the tracer of a packet.
+func (t *legacyTable) tracerFactory() func(packet) *tracer {
+	chains := t.splitChains()
 	return func(p packet) *tracer {
-		return &tracer{steps: func(chain string) (steps []step) {
+		return &tracer{stepsOf: func(chain string) (steps []step) {
 			for _, r := range chains[chain] {
 				steps = append(steps, step{
-					applies:       t.applies(r, p),
+					applies:       t.evaluateConditions(r, p),
 					effect:        r.effect,
-					chain:         r.chain,
+					targetChain:   r.targetChain,
 					unconditional: t.hasNoCondition(r),
 				})
 			}
@@ -42,14 +42,14 @@ var legacyHooks = map[int]string{hookInput: "INPUT", hookForward: "FORWARD"}
 
 // packetsThrough returns the mesh's packets that a built-in chain filters.
 func (t *legacyTable) packetsThrough(hook int, m Mesh) []packet {
-	return slices.DeleteFunc(m.packets(), func(p packet) bool {
+	return slices.DeleteFunc(m.requiredPackets(), func(p packet) bool {
 		return p.isOutgoing() || p.isIPv6() != t.ipv6 || p.isForwarded() != (hook == hookForward)
 	})
 }
 
-// trace returns the chains that are certain to drop one of the mesh's packets.
-func (t *legacyTable) trace(m Mesh) (out []Obstacle) {
-	tracerOf := t.tracers()
+// tracedObstacles returns the chains that are certain to drop one of the mesh's packets.
+func (t *legacyTable) tracedObstacles(m Mesh) (out []Obstacle) {
+	tracerOf := t.tracerFactory()
 	for _, hook := range []int{hookInput, hookForward} {
 		for _, p := range t.packetsThrough(hook, m) {
 			if chain := tracerOf(p).droppedIn(legacyHooks[hook], t.policyDrops(hook)); chain != "" {
@@ -60,48 +60,48 @@ func (t *legacyTable) trace(m Mesh) (out []Obstacle) {
 	return out
 }
 
-// admits reports whether the rules of a built-in chain accept the mesh's packets.
-func (t *legacyTable) admits(hook int, m Mesh) bool {
-	return admits(legacyHooks[hook], t.packetsThrough(hook, m), t.tracers())
+// admitsMesh reports whether the rules of a built-in chain accept the mesh's packets.
+func (t *legacyTable) admitsMesh(hook int, m Mesh) bool {
+	return acceptsAll(legacyHooks[hook], t.packetsThrough(hook, m), t.tracerFactory())
 }
 
 func (t *legacyTable) policyDrops(hook int) bool {
-	return slices.ContainsFunc(t.entries(), func(e rawEntry) bool {
-		verdict, name := standardTarget(e.target)
-		return e.at == t.underflow[hook] && name == "" && verdict == -unixNFDrop-1
+	return slices.ContainsFunc(t.parseEntries(), func(e rawEntry) bool {
+		verdict, name := parseTarget(e.target)
+		return e.offset == t.policyAt[hook] && name == "" && verdict == -unixNFDrop-1
 	})
 }
 
-// chains splits the table into chains, without their policies. A user's chain follows an entry whose target is called
+// splitChains splits the table into chains, without their policies. A user's chain follows an entry whose target is called
 // ERROR and holds its name. A jump is the offset of the next entry.
-func (t *legacyTable) chains() map[string][]legacyRule {
+func (t *legacyTable) splitChains() map[string][]legacyRule {
 	const verdictReturn = -5
 
 	names := map[uint32]string{}
 	for hook, name := range map[int]string{hookInput: "INPUT", hookOutput: "OUTPUT"} {
-		if t.entry[hook] != t.entry[hookForward] {
-			names[t.entry[hook]] = name
+		if t.firstRuleAt[hook] != t.firstRuleAt[hookForward] {
+			names[t.firstRuleAt[hook]] = name
 		}
 	}
-	names[t.entry[hookForward]] = "FORWARD"
-	entries := t.entries()
+	names[t.firstRuleAt[hookForward]] = "FORWARD"
+	entries := t.parseEntries()
 	for _, e := range entries {
-		if _, name := standardTarget(e.target); name == "ERROR" {
-			names[e.next], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
+		if _, name := parseTarget(e.target); name == "ERROR" {
+			names[e.nextOffset], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
 		}
 	}
 
 	chains := map[string][]legacyRule{}
 	current := ""
 	for _, entry := range entries {
-		if name, ok := names[entry.at]; ok {
+		if name, ok := names[entry.offset]; ok {
 			current = name
 		}
 
 		rule := legacyRule{head: entry.head, matches: entry.matches}
-		switch verdict, name := standardTarget(entry.target); {
-		case name == "ERROR", entry.at == t.underflow[hookInput] && current == "INPUT",
-			entry.at == t.underflow[hookForward]:
+		switch verdict, name := parseTarget(entry.target); {
+		case name == "ERROR", entry.offset == t.policyAt[hookInput] && current == "INPUT",
+			entry.offset == t.policyAt[hookForward]:
 			continue
 		case name != "":
 			rule.effect = targetEffect(name)
@@ -111,11 +111,11 @@ func (t *legacyTable) chains() map[string][]legacyRule {
 			rule.effect = returns
 		case verdict < 0:
 			rule.effect = passes
-		case uint32(verdict) == entry.next: // a rule without a target
+		case uint32(verdict) == entry.nextOffset: // a rule without a target
 		case t.isGoto(entry.head):
-			rule.effect, rule.chain = goesTo, names[uint32(verdict)]
+			rule.effect, rule.targetChain = goesTo, names[uint32(verdict)]
 		default:
-			rule.effect, rule.chain = jumps, names[uint32(verdict)]
+			rule.effect, rule.targetChain = jumps, names[uint32(verdict)]
 		}
 		chains[current] = append(chains[current], rule)
 	}
@@ -124,12 +124,12 @@ func (t *legacyTable) chains() map[string][]legacyRule {
 
 // rawEntry is an entry with its offset, and that of the next one.
 type rawEntry struct {
-	at, next              uint32
+	offset, nextOffset    uint32
 	head, matches, target []byte
 }
 
-// entries returns the entries up to the first malformed one.
-func (t *legacyTable) entries() (all []rawEntry) {
+// parseEntries returns the entries up to the first malformed one.
+func (t *legacyTable) parseEntries() (all []rawEntry) {
 	size, targetAt := entrySize, entryTarget
 	if t.ipv6 {
 		size, targetAt = entrySize6, entryTarget6
@@ -158,13 +158,13 @@ func (t *legacyTable) isGoto(head []byte) bool {
 // namesWeft reports whether a rule requires one of weft's interfaces as the incoming one.
 func (t *legacyTable) namesWeft(r legacyRule) bool {
 	const invertIn = 0x01
-	c := t.conditions(r.head)
+	c := t.ipv4Head(r.head)
 	return strings.HasPrefix(string(c[entryIn:]), linkname.Prefix) && c[entryInverse]&invertIn == 0
 }
 
 // hasNoCondition reports whether a rule applies to every packet. It may have a comment.
 func (t *legacyTable) hasNoCondition(r legacyRule) bool {
-	return slices.Max(t.conditions(r.head)[:entryInverse+1]) == 0 && isEmptyOrComment(r.matches)
+	return slices.Max(t.ipv4Head(r.head)[:entryInverse+1]) == 0 && isEmptyOrComment(r.matches)
 }
 
 // isEmptyOrComment reports whether the match extensions of a rule are at most a comment, which matches every packet.
@@ -172,12 +172,12 @@ func isEmptyOrComment(matches []byte) bool {
 	if len(matches) < targetSize {
 		return true
 	}
-	_, name := standardTarget(matches)
+	_, name := parseTarget(matches)
 	return name == "comment" && int(binary.NativeEndian.Uint16(matches)) == len(matches)
 }
 
-// applies evaluates the conditions of a rule.
-func (t *legacyTable) applies(rule legacyRule, p packet) certainty {
+// evaluateConditions evaluates the conditions of a rule.
+func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
 	width, inverse, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
 	if t.ipv6 {
@@ -191,15 +191,15 @@ func (t *legacyTable) applies(rule legacyRule, p packet) certainty {
 		p.proto = 0
 	}
 
-	compare := func(f field, pair []byte, i, n int, invert byte) certainty {
+	compare := func(f partialValue, pair []byte, i, n int, invert byte) certainty {
 		value, mask := pair[i*n:][:n], pair[(i+2)*n:][:n]
-		return f.masked(mask).startsWith(exactly(value...).masked(mask).value).invertedIf(inverse&invert != 0)
+		return f.masked(mask).startsWith(knownBytes(value...).masked(mask).value).invertedIf(inverse&invert != 0)
 	}
 	result := min(
 		compare(addressIn(p.source), addrs, 0, width, invertSource),
 		compare(addressIn(p.dest), addrs, 1, width, invertDest),
-		compare(exactly(nft.IfName(p.in)...), links, 0, unix.IFNAMSIZ, invertIn),
-		compare(exactly(nft.IfName(p.out)...), links, 1, unix.IFNAMSIZ, invertOut),
+		compare(knownBytes(nft.IfName(p.inName)...), links, 0, unix.IFNAMSIZ, invertIn),
+		compare(knownBytes(nft.IfName(p.outName)...), links, 1, unix.IFNAMSIZ, invertOut),
 	)
 
 	switch proto := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:]); {
@@ -207,7 +207,7 @@ func (t *legacyTable) applies(rule legacyRule, p packet) certainty {
 	case p.proto == 0:
 		result = min(result, maybe)
 	default:
-		result = min(result, certain(proto == uint16(p.proto)).invertedIf(inverse&invertProto != 0))
+		result = min(result, certaintyOf(proto == uint16(p.proto)).invertedIf(inverse&invertProto != 0))
 	}
 	if !t.ipv6 && rule.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
 		result = min(result, maybe)
@@ -219,7 +219,7 @@ func (t *legacyTable) applies(rule legacyRule, p packet) certainty {
 		if length < targetSize || length > len(m) {
 			return maybe
 		}
-		_, name := standardTarget(m[:length])
+		_, name := parseTarget(m[:length])
 		revision := uint32(m[targetSize-1])
 		// A malformed match counts as unknown.
 		info, _ := xt.Unmarshal(name, family, revision, m[targetSize:length])

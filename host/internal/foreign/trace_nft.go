@@ -18,78 +18,78 @@ import (
 
 // nftTable reads the chains and sets of a table on demand, each once.
 type nftTable struct {
-	conn   *nftables.Conn
-	table  *nftables.Table
-	chains map[string][]*nftables.Rule
-	sets   map[string][]nftables.SetElement
-	links  map[string]field // the indexes of interfaces
-	err    error            // of all reads
+	conn          *nftables.Conn
+	table         *nftables.Table
+	rulesByChain  map[string][]*nftables.Rule
+	elementsBySet map[string][]nftables.SetElement
+	linkIndexes   map[string]partialValue // the indexes of interfaces
+	readErr       error                   // of all reads
 }
 
 func newNFTTable(conn *nftables.Conn, table *nftables.Table) *nftTable {
 	return &nftTable{
-		conn:   conn,
-		table:  table,
-		chains: map[string][]*nftables.Rule{},
-		sets:   map[string][]nftables.SetElement{},
-		links:  map[string]field{},
+		conn:          conn,
+		table:         table,
+		rulesByChain:  map[string][]*nftables.Rule{},
+		elementsBySet: map[string][]nftables.SetElement{},
+		linkIndexes:   map[string]partialValue{},
 	}
 }
 
-func (t *nftTable) rules(chain string) []*nftables.Rule {
-	rules, ok := t.chains[chain]
+func (t *nftTable) rulesOf(chain string) []*nftables.Rule {
+	rules, ok := t.rulesByChain[chain]
 	if ok {
 		return rules
 	}
 
 	rules, err := readRules(t.table, chain)
 	if err != nil {
-		t.err = errors.Join(t.err, err)
+		t.readErr = errors.Join(t.readErr, err)
 		// A chain that cannot be read may accept the packet.
 		rules = []*nftables.Rule{{Exprs: nft.Accept.Exprs}}
 	}
-	t.chains[chain] = rules
+	t.rulesByChain[chain] = rules
 	return rules
 }
 
-// elements returns the elements of a set, or nil.
-func (t *nftTable) elements(set string) []nftables.SetElement {
-	elements, ok := t.sets[set]
+// elementsOf returns the elements of a set, or nil.
+func (t *nftTable) elementsOf(set string) []nftables.SetElement {
+	elements, ok := t.elementsBySet[set]
 	if ok {
 		return elements
 	}
 
 	// A reload may have removed the set. Without elements, its rule counts as one that may apply.
 	elements, _ = t.conn.GetSetElements(&nftables.Set{Table: t.table, Name: set})
-	t.sets[set] = elements
+	t.elementsBySet[set] = elements
 	return elements
 }
 
 // linkIndex returns the index of an interface, which is unknown unless it exists.
-func (t *nftTable) linkIndex(name string) field {
-	index, ok := t.links[name]
+func (t *nftTable) linkIndex(name string) partialValue {
+	index, ok := t.linkIndexes[name]
 	if ok || name == "" {
 		return index
 	}
 
 	if link, err := netlink.LinkByName(name); err == nil {
-		index = exactly(binary.NativeEndian.AppendUint32(nil, uint32(link.Attrs().Index))...)
+		index = knownBytes(binary.NativeEndian.AppendUint32(nil, uint32(link.Attrs().Index))...)
 	}
-	t.links[name] = index
+	t.linkIndexes[name] = index
 	return index
 }
 
-func (t *nftTable) tracer(p packet) *tracer {
-	return &tracer{steps: func(chain string) (steps []step) {
-		for _, r := range t.rules(chain) {
-			steps = append(steps, p.evaluate(r, t))
+func (t *nftTable) tracerFor(p packet) *tracer {
+	return &tracer{stepsOf: func(chain string) (steps []step) {
+		for _, r := range t.rulesOf(chain) {
+			steps = append(steps, p.evaluateRule(r, t))
 		}
 		return steps
 	}}
 }
 
-// traceNFT returns the chains of nftables and iptables-nft that are certain to drop one of the mesh's packets.
-func traceNFT(m Mesh) (out []Obstacle, err error) {
+// nftTracedObstacles returns the chains of nftables and iptables-nft that are certain to drop one of the mesh's packets.
+func nftTracedObstacles(m Mesh) (out []Obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := conn.ListChains()
 	if err != nil {
@@ -101,18 +101,18 @@ func traceNFT(m Mesh) (out []Obstacle, err error) {
 		// In iptables-nft, weft's own rules override the policy.
 		policyDrops := base.Policy != nil && *base.Policy == nftables.ChainPolicyDrop && !IsIptables(base)
 		for _, p := range m.packetsThrough(base) {
-			if chain := table.tracer(p).droppedIn(base.Name, policyDrops); chain != "" {
+			if chain := table.tracerFor(p).droppedIn(base.Name, policyDrops); chain != "" {
 				out = append(out, tracedObstacle(base, chain, p, m.Node))
 			}
 		}
-		err = errors.Join(err, table.err)
+		err = errors.Join(err, table.readErr)
 	}
 	return out, err
 }
 
 // packetsThrough returns the packets that another program's base chain filters.
 func (m Mesh) packetsThrough(c *nftables.Chain) []packet {
-	return slices.DeleteFunc(m.packets(), func(p packet) bool { return !p.traverses(c) })
+	return slices.DeleteFunc(m.requiredPackets(), func(p packet) bool { return !p.traverses(c) })
 }
 
 // traverses reports whether another program's base chain filters the packet.
@@ -133,7 +133,7 @@ func (p packet) traverses(c *nftables.Chain) bool {
 	case *nftables.ChainHookPrerouting:
 		return !p.isOutgoing()
 	case *nftables.ChainHookInput:
-		return p.out == ""
+		return p.outName == ""
 	case *nftables.ChainHookForward:
 		return p.isForwarded()
 	case *nftables.ChainHookOutput:
@@ -160,33 +160,33 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	return obstacleOf(&c, node)
 }
 
-// evaluate applies a rule of a table to the packet.
-func (p packet) evaluate(rule *nftables.Rule, t *nftTable) step {
+// evaluateRule applies a rule of a table to the packet.
+func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
 	// A rule for some of weft's ports is a deliberate filter.
-	if strings.HasPrefix(decodeRule(rule).in, linkname.Prefix) {
+	if strings.HasPrefix(decodeRule(rule).inName, linkname.Prefix) {
 		p.proto = 0
 	}
 
-	var loaded field
+	var loaded partialValue
 	unreadSet := false
 	for i, e := range rule.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log:
 		case *expr.Meta, *expr.Payload, *expr.Ct:
-			loaded = p.load(e, t)
+			loaded = p.loadField(e, t)
 		case *expr.Bitwise:
 			loaded = loaded.masked(x.Mask)
-			if exactly(x.Xor...).startsWith(make([]byte, len(x.Xor))) != always {
-				loaded = field{}
+			if knownBytes(x.Xor...).startsWith(make([]byte, len(x.Xor))) != always {
+				loaded = partialValue{}
 			}
 		case *expr.Cmp:
 			result.applies = min(result.applies, loaded.compare(x.Op, x.Data))
-			loaded = field{}
+			loaded = partialValue{}
 		case *expr.Range:
 			within := min(loaded.atLeast(x.FromData), loaded.atMost(x.ToData))
 			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
-			loaded = field{}
+			loaded = partialValue{}
 		case *expr.Lookup:
 			found := maybe
 			var element nftables.SetElement
@@ -195,17 +195,17 @@ func (p packet) evaluate(rule *nftables.Rule, t *nftTable) step {
 				// For now, the other conditions decide.
 				found = always.invertedIf(x.Invert)
 			} else if result.applies != never && loaded.value != nil {
-				found, element = loaded.in(t.elements(x.SetName))
+				found, element = loaded.lookUp(t.elementsOf(x.SetName))
 			}
 			result.applies = min(result.applies, found.invertedIf(x.Invert))
 			if isVerdictMap(x) {
-				result.effect, result.chain = mappedEffect(element.Val)
+				result.effect, result.targetChain = mappedEffect(element.Val)
 			}
-			loaded = field{}
+			loaded = partialValue{}
 		case *expr.Match:
 			result.applies = min(result.applies, p.meetsExtension(x.Name, x.Info))
 		case *expr.Verdict:
-			result.effect, result.chain = verdictEffect(x.Kind), x.Chain
+			result.effect, result.targetChain = verdictEffect(x.Kind), x.Chain
 		case *expr.Target:
 			result.effect = targetEffect(x.Name)
 		case *expr.Reject:
@@ -214,8 +214,8 @@ func (p packet) evaluate(rule *nftables.Rule, t *nftTable) step {
 			result.effect = passes
 		default:
 			result.applies = min(result.applies, maybe)
-			loaded = field{}
-			if o, ok := e.(*opaque); ok && o.undecoded {
+			loaded = partialValue{}
+			if o, ok := e.(*opaqueExpr); ok && o.undecoded {
 				// The packet may pass, unless a verdict follows.
 				result.effect = passes
 			}
@@ -228,37 +228,37 @@ func (p packet) evaluate(rule *nftables.Rule, t *nftTable) step {
 	return result
 }
 
-// load returns what an expression loads from the packet.
-func (p packet) load(e expr.Any, t *nftTable) field {
+// loadField returns what an expression loads from the packet.
+func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 	switch x := e.(type) {
 	case *expr.Meta:
 		switch {
 		case x.Key == expr.MetaKeyIIFNAME:
-			return exactly(nft.IfName(p.in)...)
+			return knownBytes(nft.IfName(p.inName)...)
 		case x.Key == expr.MetaKeyOIFNAME:
-			return exactly(nft.IfName(p.out)...)
+			return knownBytes(nft.IfName(p.outName)...)
 		case x.Key == expr.MetaKeyIIF:
-			return t.linkIndex(p.in)
+			return t.linkIndex(p.inName)
 		case x.Key == expr.MetaKeyOIF:
-			return t.linkIndex(p.out)
+			return t.linkIndex(p.outName)
 		case x.Key == expr.MetaKeyL4PROTO && p.proto != 0:
-			return exactly(p.proto)
+			return knownBytes(p.proto)
 		case x.Key == expr.MetaKeyNFPROTO && p.isIPv6():
-			return exactly(unix.NFPROTO_IPV6)
+			return knownBytes(unix.NFPROTO_IPV6)
 		case x.Key == expr.MetaKeyNFPROTO:
-			return exactly(unix.NFPROTO_IPV4)
+			return knownBytes(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
 		if x.Key == expr.CtKeySTATUS && p.keepsDest {
 			const statusDNAT = 1 << 5 // linux/netfilter/nf_conntrack_common.h
-			return field{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
+			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
 		}
 		if x.Key == expr.CtKeySTATE && p.untracked {
-			return exactly(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
+			return knownBytes(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
 		}
 		if x.Key == expr.CtKeySTATE {
 			known := ^(expr.CtStateBitNEW | expr.CtStateBitUNTRACKED)
-			return field{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, known)}
+			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, known)}
 		}
 	case *expr.Payload:
 		source, dest := uint32(nft.Saddr), uint32(nft.Daddr)
@@ -271,12 +271,12 @@ func (p packet) load(e expr.Any, t *nftTable) field {
 		case network && x.Offset == dest:
 			return addressIn(p.dest)
 		case p.proto != 0 && isProtocol(x) && !p.isIPv6():
-			return exactly(p.proto)
+			return knownBytes(p.proto)
 		case p.proto != 0 && isDestPort(x):
-			return exactly(binary.BigEndian.AppendUint16(nil, p.port)...)
+			return knownBytes(binary.BigEndian.AppendUint16(nil, p.port)...)
 		}
 	}
-	return field{}
+	return partialValue{}
 }
 
 func verdictEffect(kind expr.VerdictKind) effect {

@@ -31,7 +31,7 @@ func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
 			if x.Key != expr.CtKeySTATE {
 				return true
 			}
-		case *opaque:
+		case *opaqueExpr:
 			return true
 		}
 	}
@@ -53,16 +53,16 @@ func mappedEffect(value []byte) (e effect, chain string) {
 }
 
 // bounds returns the lowest and the highest value that the field can have.
-func (f field) bounds() (low, high []byte) {
+func (f partialValue) bounds() (low, high []byte) {
 	for i, b := range f.value {
-		low = append(low, b&f.known[i])
-		high = append(high, b|^f.known[i])
+		low = append(low, b&f.knownBits[i])
+		high = append(high, b|^f.knownBits[i])
 	}
 	return low, high
 }
 
 // atLeast compares the field with a value of the same length.
-func (f field) atLeast(value []byte) certainty {
+func (f partialValue) atLeast(value []byte) certainty {
 	low, high := f.bounds()
 	switch {
 	case len(value) != len(low):
@@ -76,7 +76,7 @@ func (f field) atLeast(value []byte) certainty {
 }
 
 // atMost compares the field with a value of the same length.
-func (f field) atMost(value []byte) certainty {
+func (f partialValue) atMost(value []byte) certainty {
 	low, high := f.bounds()
 	switch {
 	case len(value) != len(low):
@@ -90,7 +90,7 @@ func (f field) atMost(value []byte) certainty {
 }
 
 // compare evaluates a comparison of nftables.
-func (f field) compare(op expr.CmpOp, value []byte) certainty {
+func (f partialValue) compare(op expr.CmpOp, value []byte) certainty {
 	switch op {
 	case expr.CmpOpEq, expr.CmpOpNeq:
 		return f.startsWith(value).invertedIf(op == expr.CmpOpNeq)
@@ -102,16 +102,16 @@ func (f field) compare(op expr.CmpOp, value []byte) certainty {
 	return maybe
 }
 
-// in looks the field up in a set, and returns the element too if it is certain. The answer is maybe for a
+// lookUp looks the field up in a set, and returns the element too if it is certain. The answer is maybe for a
 // concatenation, whose keys are longer than the field, and for a single other element, which may start an interval
 // without an end.
-func (f field) in(elements []nftables.SetElement) (certainty, nftables.SetElement) {
+func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	otherLength := func(e nftables.SetElement) bool { return len(e.Key) != len(f.value) }
 	if slices.ContainsFunc(elements, otherLength) {
 		return maybe, nftables.SetElement{}
 	}
 	if slices.ContainsFunc(elements, func(e nftables.SetElement) bool { return e.IntervalEnd }) {
-		return f.inIntervals(elements)
+		return f.lookUpInterval(elements)
 	}
 
 	result := never
@@ -127,8 +127,8 @@ func (f field) in(elements []nftables.SetElement) (certainty, nftables.SetElemen
 	return result, nftables.SetElement{}
 }
 
-// inIntervals is in for a set whose elements are the first key of each interval, and the first key after it.
-func (f field) inIntervals(elements []nftables.SetElement) (certainty, nftables.SetElement) {
+// lookUpInterval is in for a set whose elements are the first key of each interval, and the first key after it.
+func (f partialValue) lookUpInterval(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	nearest := nftables.SetElement{IntervalEnd: true}
 	for _, e := range elements {
 		switch f.atLeast(e.Key) {
@@ -142,5 +142,5 @@ func (f field) inIntervals(elements []nftables.SetElement) (certainty, nftables.
 			}
 		}
 	}
-	return certain(!nearest.IntervalEnd), nearest
+	return certaintyOf(!nearest.IntervalEnd), nearest
 }

@@ -21,13 +21,13 @@ func (d *DNS) Set(log *slog.Logger, servers []netip.AddrPort) error {
 		for _, s := range servers {
 			rules = append(rules, silenceRules(s.Addr(), int(s.Port()), int(s.Port()))...)
 		}
-		writeRawChain(conn, []nft.Rule{renewal}, rules)
+		queueRawChain(conn, []nft.Rule{renewal}, rules)
 	}
-	return d.set(servers, &Lease{leaseScope: dnsScope, log: log, write: write})
+	return d.replaceLease(servers, &Lease{leaseScope: dnsScope, log: log, queueRules: write})
 }
 
 // Remove deletes the rules, even if a previous router wrote them.
-func (d *DNS) Remove() error { return d.remove(dnsScope) }
+func (d *DNS) Remove() error { return d.removeRules(dnsScope) }
 
 // leaseTable holds the leased rules, in a container's network namespace or in the host's. It has no owner: on the host
 // it has no effect while the router runs, and release 0.3.0 could not write to a persistent table.
@@ -35,9 +35,9 @@ var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.Tab
 
 var dnsScope = leaseScope{"DNS rules", leaseTable, expr.MetaKeyPROTOCOL, nftables.TypeEtherType}
 
-// writeRawChain queues the chain that sees locally sent packets before conntrack does. An existing
+// queueRawChain queues the chain that sees locally sent packets before conntrack does. An existing
 // chain is refilled rather than recreated: unregistering a hook takes milliseconds per container.
-func writeRawChain(conn *nftables.Conn, rules ...[]nft.Rule) {
+func queueRawChain(conn *nftables.Conn, rules ...[]nft.Rule) {
 	c := nft.Chain{Name: "raw", Hook: nftables.ChainHookOutput, Priority: beforeRaw, Rules: slices.Concat(rules...)}
 	conn.AddChain(c.Kernel(leaseTable))
 	c.Fill(conn, leaseTable)
@@ -52,18 +52,18 @@ func silenceRules(server netip.Addr, udp, tcp int) []nft.Rule {
 		quotedPort      = 8 + 20 + 2 // after the ICMP header, the quoted IP header and the source port
 	)
 	return []nft.Rule{
-		nft.NewRule("", leased(nft.Saddr, server),
+		nft.NewRule("", leasedAddr(nft.Saddr, server),
 			nft.TransportIs(0, []byte{nft.ICMPUnreachable}, "icmp"),
 			nft.TransportIs(1, []byte{portUnreachable}, "icmp"),
 			nft.TransportIs(quotedPort, nft.PortBytes(udp), "icmp"), discard),
-		nft.NewRule("", leased(nft.Saddr, server), nft.Sport("tcp", tcp),
-			refusal(), discard),
+		nft.NewRule("", leasedAddr(nft.Saddr, server), nft.Sport("tcp", tcp),
+			isConnectionRefused(), discard),
 	}
 }
 
-// leased matches a server's address while the lease lasts. It omits the check for IPv4, which nft(8)
+// leasedAddr matches a server's address while the lease lasts. It omits the check for IPv4, which nft(8)
 // cannot list in an IPv4 table.
-func leased(offset uint32, server netip.Addr) nft.Match {
+func leasedAddr(offset uint32, server netip.Addr) nft.Match {
 	return nft.Match{Exprs: []expr.Any{
 		nft.Network(offset, 4, nft.Reg1), nft.Equal(server.AsSlice()...),
 		nft.Meta(expr.MetaKeyPROTOCOL, nft.Reg1), nft.Lookup(leaseSet),

@@ -25,9 +25,9 @@ type hold[Listener comparable] struct {
 	lease     *Lease
 }
 
-// set replaces the current lease by one that has the rules for the given listeners, unless those have not changed. It
+// replaceLease replaces the current lease by one that has the rules for the given listeners, unless those have not changed. It
 // provides the socket and the timeout of the new lease.
-func (h *hold[Listener]) set(listeners []Listener, lease *Lease) (err error) {
+func (h *hold[Listener]) replaceLease(listeners []Listener, lease *Lease) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -39,13 +39,13 @@ func (h *hold[Listener]) set(listeners []Listener, lease *Lease) (err error) {
 	}
 
 	lease.timeout = Timeout
-	if lease.socket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
+	if lease.renewalSocket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
 		if err = lease.start(); err != nil {
-			lease.socket.Close()
+			lease.renewalSocket.Close()
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("install the %s for restarts: %w", lease.what, err)
+		return fmt.Errorf("install the %s for restarts: %w", lease.description, err)
 	}
 
 	h.listeners, h.lease = listeners, lease
@@ -59,12 +59,12 @@ func (h *hold[Listener]) Suspend() error {
 	return h.endLocked(true)
 }
 
-// remove deletes the rules of a scope, even if a previous router wrote them.
-func (h *hold[Listener]) remove(scope leaseScope) error {
+// removeRules deletes the rules of a scope, even if a previous router wrote them.
+func (h *hold[Listener]) removeRules(scope leaseScope) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lease == nil {
-		return scope.delete(nft.NewConn())
+		return scope.deleteTable(nft.NewConn())
 	}
 	return h.endLocked(false)
 }
@@ -75,5 +75,5 @@ func (h *hold[Listener]) endLocked(keep bool) error {
 		return nil
 	}
 	h.listeners, h.lease = nil, nil
-	return errors.Join(l.End(keep), l.socket.Close())
+	return errors.Join(l.End(keep), l.renewalSocket.Close())
 }

@@ -40,11 +40,11 @@ type Redirect struct {
 // the error matches unix.EOPNOTSUPP.
 func (r Redirect) Start(s *netns.Sandbox) (*Lease, error) {
 	rules := &interceptRules{
-		udp:     r.UDP.LocalAddr().(*net.UDPAddr).Port,
-		tcp:     r.TCP.Addr().(*net.TCPAddr).Port,
+		udpPort: r.UDP.LocalAddr().(*net.UDPAddr).Port,
+		tcpPort: r.TCP.Addr().(*net.TCPAddr).Port,
 		noZones: r.NoZones,
 	}
-	lease := &Lease{leaseScope: dnsScope, log: r.Log, socket: r.UDP, timeout: r.Timeout, write: rules.write}
+	lease := &Lease{leaseScope: dnsScope, log: r.Log, renewalSocket: r.UDP, timeout: r.Timeout, queueRules: rules.queueRules}
 	if err := lease.start(nftables.WithNetNSFd(s.FD())); err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (r Redirect) Start(s *netns.Sandbox) (*Lease, error) {
 
 // RemoveRedirect deletes the rules that a router has left in a container, if there are any.
 func RemoveRedirect(s *netns.Sandbox) error {
-	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(s.FD())))
+	return dnsScope.deleteTable(nft.NewConn(nftables.WithNetNSFd(s.FD())))
 }
 
 // interceptRules redirect queries for Docker's resolver to the router's ports while the lease lasts.
@@ -63,11 +63,11 @@ func RemoveRedirect(s *netns.Sandbox) error {
 // numbered after the port: a flow starts afresh whenever the port changes or the lease starts or ends.
 // Stateless port rewriting is no alternative, since recent kernels refuse it in user namespaces.
 type interceptRules struct {
-	udp, tcp int
-	noZones  bool // the kernel lacks CONFIG_NF_CONNTRACK_ZONES
+	udpPort, tcpPort int
+	noZones          bool // the kernel lacks CONFIG_NF_CONNTRACK_ZONES
 }
 
-func (r *interceptRules) write(conn *nftables.Conn, renewal nft.Rule) {
+func (r *interceptRules) queueRules(conn *nftables.Conn, renewal nft.Rule) {
 	// Earlier releases leave this table behind when they crash on Linux before 5.12.
 	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-dns"}))
 
@@ -78,19 +78,19 @@ func (r *interceptRules) write(conn *nftables.Conn, renewal nft.Rule) {
 	for _, to := range []struct {
 		proto string
 		port  int
-	}{{"udp", r.udp}, {"tcp", r.tcp}} {
-		redirected := leased(nft.Daddr, server)
+	}{{"udp", r.udpPort}, {"tcp", r.tcpPort}} {
+		redirected := leasedAddr(nft.Daddr, server)
 		if !r.noZones {
 			zones = append(zones,
-				nft.NewRule("", leased(nft.Daddr, server), nft.Dport(to.proto, port), setZone(to.port)),
-				nft.NewRule("", leased(nft.Saddr, server), nft.Sport(to.proto, to.port), setZone(to.port)))
+				nft.NewRule("", leasedAddr(nft.Daddr, server), nft.Dport(to.proto, port), setZone(to.port)),
+				nft.NewRule("", leasedAddr(nft.Saddr, server), nft.Sport(to.proto, to.port), setZone(to.port)))
 			// NAT matches the zone rather than the lease, which may have changed since the zone was set.
 			redirected = inZone(to.port)
 		}
 		nat = append(nat, nft.NewRule("", toServer, redirected, nft.Dport(to.proto, port), toPort(to.port)))
 	}
 
-	writeRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udp, r.tcp), zones)
+	queueRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udpPort, r.tcpPort), zones)
 	c := conn.AddChain(&nftables.Chain{
 		Table:    leaseTable,
 		Name:     "output",

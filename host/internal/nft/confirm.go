@@ -2,43 +2,43 @@ package nft
 
 import "slices"
 
-// confirm returns the result of a transaction that changed t from have to want and ended with err. If its replies were
+// confirmWrite returns the result of a transaction that changed t from have to want and ended with err. If its replies were
 // lost, only the table shows whether the kernel has committed it.
-func (t Table) confirm(err error, want, have KernelTable) error {
+func (t Table) confirmWrite(err error, want, have KernelTable) error {
 	if !repliesLost(err) {
 		return err
 	}
 	now, unreadable := t.Read(NewConn())
-	if unreadable == nil && now.shows(want, have) {
+	if unreadable == nil && now.reflectsChange(want, have) {
 		return nil
 	}
 	return err
 }
 
-// shows reports whether k has everything in want, and nothing that is only in have. Both may be parts of a table.
-func (k KernelTable) shows(want, have KernelTable) bool {
+// reflectsChange reports whether k has everything in want, and nothing that is only in have. Both may be parts of a table.
+func (k KernelTable) reflectsChange(want, have KernelTable) bool {
 	for name, wanted := range want.Chains {
 		c, exists := k.Chains[name]
-		if !exists || c.base != wanted.base || !slices.Equal(c.rules, wanted.rules) {
+		if !exists || c.hookSpec != wanted.hookSpec || !slices.Equal(c.ruleKeys, wanted.ruleKeys) {
 			return false
 		}
 	}
 
 	for name, wanted := range want.Sets {
 		s := k.Sets[name]
-		if s.Def != wanted.Def || len(missing(wanted.Elements, s.Elements)) > 0 {
+		if s.Def != wanted.Def || len(elementsNotIn(wanted.Elements, s.Elements)) > 0 {
 			return false
 		}
-		if remains(have.Sets[name].Elements, wanted.Elements, s.Elements) {
+		if hasLeftover(have.Sets[name].Elements, wanted.Elements, s.Elements) {
 			return false
 		}
 	}
 
-	return !remains(have.Chains, want.Chains, k.Chains) && !remains(have.Sets, want.Sets, k.Sets)
+	return !hasLeftover(have.Chains, want.Chains, k.Chains) && !hasLeftover(have.Sets, want.Sets, k.Sets)
 }
 
-// remains reports whether now has a key that is in have but not in want.
-func remains[V any](have, want, now map[string]V) bool {
+// hasLeftover reports whether now has a key that is in have but not in want.
+func hasLeftover[V any](have, want, now map[string]V) bool {
 	for key := range have {
 		_, wanted := want[key]
 		_, exists := now[key]

@@ -58,8 +58,8 @@ func (w *Writer) Generation() (uint32, error) {
 
 // Generation is like the function. Unlike a transaction, it fails immediately on a kernel without nftables.
 func (s *Socket) Generation() (uint32, error) {
-	s.begin()
-	answer, err := s.netlink.Execute(netlink.Message{
+	s.prepareRequest()
+	answer, err := s.netlinkConn.Execute(netlink.Message{
 		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETGEN, Flags: netlink.Request},
 		Data:   new(nl.Nfgenmsg).Serialize(),
 	})

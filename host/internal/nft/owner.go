@@ -45,7 +45,7 @@ func (w *Writer) Own() error {
 	o := &owner{socket}
 
 	probe := Table{Family: nftables.TableFamilyINet, Suffix: "check"}
-	err = o.transact(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
+	err = o.sendTableRequests(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
 	// The kernel returns these errors for flags that it does not know.
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
 		err = errors.ErrUnsupported
@@ -55,7 +55,7 @@ func (w *Writer) Own() error {
 	}
 
 	w.owner = o
-	clear(w.written)
+	clear(w.writtenDigests)
 	return nil
 }
 
@@ -77,9 +77,9 @@ func (w *Writer) Conn() *nftables.Conn {
 	return w.owner.Conn()
 }
 
-// claim creates an empty table, or adopts one whose owner has exited. It is idempotent.
-func (o *owner) claim(t Table) error {
-	err := o.transact(t.ID(), unix.NFT_MSG_NEWTABLE)
+// claimTable creates an empty table, or adopts one whose owner has exited. It is idempotent.
+func (o *owner) claimTable(t Table) error {
+	err := o.sendTableRequests(t.ID(), unix.NFT_MSG_NEWTABLE)
 	switch {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return errNotPersistent
@@ -106,42 +106,42 @@ func (w *Writer) replaceOwned(t Table) error {
 		return err
 	}
 
-	if err := w.delete(t.ID()); err != nil {
+	if err := w.deleteTable(t.ID()); err != nil {
 		return err
 	}
 	if err := w.fillOwned(t); err != nil {
 		return err
 	}
 
-	return w.delete(standIn.ID())
+	return w.deleteTable(standIn.ID())
 }
 
 // fillOwned claims and writes a table. The sets come first, because the kernel may activate new rules before the
 // elements that are added with them.
 func (w *Writer) fillOwned(t Table) error {
 	have, err := t.Read(NewConn())
-	if err == nil && t.Kernel().misfits(have) {
-		have, err = KernelTable{}, w.delete(t.ID())
+	if err == nil && t.Kernel().requiresDeleting(have) {
+		have, err = KernelTable{}, w.deleteTable(t.ID())
 	}
 	if err == nil {
-		err = w.owner.claim(t)
+		err = w.owner.claimTable(t)
 	}
 
 	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
 		sets := t
 		sets.Chains = nil
-		_, err = w.update(sets, sets.Kernel(), have)
+		_, err = w.updateOwned(sets, sets.Kernel(), have)
 		have = sets.Kernel()
 	}
 
 	if err == nil {
-		_, err = w.update(t, t.Kernel(), have)
+		_, err = w.updateOwned(t, t.Kernel(), have)
 	}
 	return err
 }
 
-// transact sends requests about a table in one transaction.
-func (o *owner) transact(t *nftables.Table, requests ...netlink.HeaderType) error {
+// sendTableRequests sends requests about a table in one transaction.
+func (o *owner) sendTableRequests(t *nftables.Table, requests ...netlink.HeaderType) error {
 	attrs, err := netlink.MarshalAttributes([]netlink.Attribute{
 		{Type: unix.NFTA_TABLE_NAME, Data: []byte(t.Name + "\x00")},
 		{Type: unix.NFTA_TABLE_FLAGS, Data: binary.BigEndian.AppendUint32(nil, flagOwner|flagPersist)},
@@ -160,12 +160,12 @@ func (o *owner) transact(t *nftables.Table, requests ...netlink.HeaderType) erro
 			message(unix.NFNL_SUBSYS_NFTABLES<<8|r, append([]byte{byte(t.Family), unix.NFNETLINK_V0, 0, 0}, attrs...)))
 	}
 
-	o.begin()
-	if _, err := o.netlink.SendMessages(append(batch, message(unix.NFNL_MSG_BATCH_END, subsystem))); err != nil {
+	o.prepareRequest()
+	if _, err := o.netlinkConn.SendMessages(append(batch, message(unix.NFNL_MSG_BATCH_END, subsystem))); err != nil {
 		return err
 	}
 
 	// The kernel has processed the batch by now. No acknowledgements were requested, so it replies only with errors.
-	rejected, err := o.drain()
+	rejected, err := o.drainReplies()
 	return errors.Join(rejected, err)
 }

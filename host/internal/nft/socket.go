@@ -59,15 +59,15 @@ func setLimits(c *netlink.Conn) error {
 // Socket is an nftables socket that stays open between requests, even after a timeout. It is not safe for concurrent
 // use.
 type Socket struct {
-	conn    *nftables.Conn
-	netlink *netlink.Conn // of conn
+	conn        *nftables.Conn
+	netlinkConn *netlink.Conn // of conn
 }
 
 // Open opens a Socket, by default in the calling thread's network namespace.
 func Open(options ...nftables.ConnOption) (*Socket, error) {
 	s := new(Socket)
 	keep := func(c *netlink.Conn) error {
-		s.netlink = c
+		s.netlinkConn = c
 		return nil
 	}
 	options = append(slices.Clip(options), nftables.AsLasting(), nftables.WithSockOptions(Prepare, keep))
@@ -83,21 +83,21 @@ func (s *Socket) Close() error { return s.conn.CloseLasting() }
 
 // Conn returns a client for one transaction or one series of reads, whose deadline starts now.
 func (s *Socket) Conn() *nftables.Conn {
-	s.begin()
+	s.prepareRequest()
 	return s.conn
 }
 
-// begin renews the deadline, applies sysctls that have been raised since the last request, and discards the replies
+// prepareRequest renews the deadline, applies sysctls that have been raised since the last request, and discards the replies
 // that the library has left unread after an error.
-func (s *Socket) begin() {
+func (s *Socket) prepareRequest() {
 	// Both fail only if the socket is closed, which the request then reports.
-	_ = setLimits(s.netlink)
-	_, _ = s.drain()
+	_ = setLimits(s.netlinkConn)
+	_, _ = s.drainReplies()
 }
 
-// drain discards the queued replies without blocking, and returns the first error among them.
-func (s *Socket) drain() (rejected, err error) {
-	raw, err := s.netlink.SyscallConn()
+// drainReplies discards the queued replies without blocking, and returns the first error among them.
+func (s *Socket) drainReplies() (rejected, err error) {
+	raw, err := s.netlinkConn.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func Flush(conn *nftables.Conn) error {
 	}
 
 	var distinct []error
-	for _, e := range leaves(err) {
+	for _, e := range flattenErrors(err) {
 		seen := slices.ContainsFunc(distinct, func(d error) bool { return d.Error() == e.Error() })
 		followsError := len(distinct) > 0 && errors.Is(e, os.ErrDeadlineExceeded)
 		if !seen && !followsError {
@@ -138,8 +138,8 @@ func Flush(conn *nftables.Conn) error {
 	return errors.Join(distinct...)
 }
 
-// leaves returns the errors that have been joined in err, in order.
-func leaves(err error) []error {
+// flattenErrors returns the errors that have been joined in err, in order.
+func flattenErrors(err error) []error {
 	var joined interface{ Unwrap() []error }
 	if !errors.As(err, &joined) {
 		if err == nil {
@@ -150,7 +150,7 @@ func leaves(err error) []error {
 
 	var all []error
 	for _, e := range joined.Unwrap() {
-		all = append(all, leaves(e)...)
+		all = append(all, flattenErrors(e)...)
 	}
 	return all
 }

@@ -73,7 +73,7 @@ func TestUnansweredRequestTimesOut(t *testing.T) {
 	usual := requestTimeout
 	override(t, &requestTimeout, time.Millisecond)
 	s.Conn()
-	if _, err := s.netlink.Receive(); !errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := s.netlinkConn.Receive(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("waiting for a reply that never comes returns %v", err)
 	}
 
@@ -137,7 +137,7 @@ func TestTableDecidesAfterTimeout(t *testing.T) {
 		"chain not deleted":   {written, onlySets, false},
 		"table not deleted":   {written, Table{}, false},
 	} {
-		err := written.confirm(os.ErrDeadlineExceeded, c.want.Kernel(), c.have.Kernel())
+		err := written.confirmWrite(os.ErrDeadlineExceeded, c.want.Kernel(), c.have.Kernel())
 		if (err == nil) != c.committed {
 			t.Errorf("%s: the result is %v", name, err)
 		}
@@ -166,7 +166,7 @@ func TestSmallBuffers(t *testing.T) {
 			t.Errorf("a transaction that does not fit returns %v", err)
 		}
 		now, err := fits.Read(NewConn())
-		if err != nil || !now.shows(fits.Kernel(), tooLarge.Kernel()) {
+		if err != nil || !now.reflectsChange(fits.Kernel(), tooLarge.Kernel()) {
 			t.Errorf("a part of that transaction was written (%v)", err)
 		}
 

@@ -12,26 +12,26 @@ import (
 
 // Writer writes weft's tables, and remembers how it has left them. It is not safe for concurrent use.
 type Writer struct {
-	log     *slog.Logger
-	existed func(Table) bool
-	owner   *owner            // nil: other programs can change the tables
-	written map[string]digest // by name
+	log            *slog.Logger
+	existedBefore  func(Table) bool
+	owner          *owner            // nil: other programs can change the tables
+	writtenDigests map[string]digest // by name
 }
 
 // NewWriter returns a Writer. existed reports whether an earlier process must have written a table, so that its
 // absence is logged as a repair.
 func NewWriter(log *slog.Logger, existed func(Table) bool) *Writer {
-	return &Writer{log: log, existed: existed, written: map[string]digest{}}
+	return &Writer{log: log, existedBefore: existed, writtenDigests: map[string]digest{}}
 }
 
 // Forget notes that the caller changes a table through Conn.
-func (w *Writer) Forget(t Table) { delete(w.written, t.Name()) }
+func (w *Writer) Forget(t Table) { delete(w.writtenDigests, t.Name()) }
 
 // Reconcile reconciles a whole table, and logs if another program has changed it.
 func (w *Writer) Reconcile(t Table) error {
 	want := t.Kernel()
 	wanted := t.digest(want)
-	written, known := w.written[t.Name()]
+	written, known := w.writtenDigests[t.Name()]
 
 	unchanged := map[string]KernelSet{}
 	// No other program can have changed a table that this process owns.
@@ -53,14 +53,14 @@ func (w *Writer) Reconcile(t Table) error {
 	tampered := known && !maps.Equal(t.digest(have), written)
 	// The table may have been deleted while no router ran.
 	if !known && have.isEmpty() {
-		tampered = w.existed(t)
+		tampered = w.existedBefore(t)
 	}
 
-	changed, err := w.apply(t, want, have, true)
+	changed, err := w.writeTable(t, want, have, true)
 	if err != nil {
 		return err
 	}
-	w.written[t.Name()] = wanted
+	w.writtenDigests[t.Name()] = wanted
 	if tampered && changed {
 		w.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
 			"table", t.Name(), "deleted", have.isEmpty())
@@ -71,33 +71,33 @@ func (w *Writer) Reconcile(t Table) error {
 // Change changes a table, or some of its sets, from have to t without reading the kernel.
 func (w *Writer) Change(t Table, have KernelTable) (changed bool, err error) {
 	want := t.Kernel()
-	changed, err = w.apply(t, want, have, have.isEmpty())
-	if written, known := w.written[t.Name()]; known && changed {
-		written.change(t.digest(have), t.digest(want))
+	changed, err = w.writeTable(t, want, have, have.isEmpty())
+	if written, known := w.writtenDigests[t.Name()]; known && changed {
+		written.applyChange(t.digest(have), t.digest(want))
 	}
 	return changed, err
 }
 
-// apply writes a table. unclaimed means that it may not exist or have this process as its owner.
-func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed bool, err error) {
+// writeTable writes a table. unclaimed means that it may not exist or have this process as its owner.
+func (w *Writer) writeTable(t Table, want, have KernelTable, unclaimed bool) (changed bool, err error) {
 	if w.owner != nil && unclaimed && !want.isEmpty() {
-		err = w.owner.claim(t)
+		err = w.owner.claimTable(t)
 	}
 
 	switch {
 	case w.owner == nil || want.isEmpty():
 		changed, err = t.Write(w.Conn(), have)
-		err = t.confirm(err, want, have)
-	case errors.Is(err, errNotPersistent), err == nil && want.misfits(have):
+		err = t.confirmWrite(err, want, have)
+	case errors.Is(err, errNotPersistent), err == nil && want.requiresDeleting(have):
 		changed, err = true, w.replaceOwned(t)
 	case err == nil:
-		changed, err = w.update(t, want, have)
+		changed, err = w.updateOwned(t, want, have)
 	}
 
 	if err != nil {
 		// The next Set must read the table.
 		if w.owner != nil {
-			delete(w.written, t.Name())
+			delete(w.writtenDigests, t.Name())
 		}
 		return false, writeError{fmt.Errorf("write table %s: %w", t.Name(), err)}
 	}
@@ -107,15 +107,15 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 	return changed, nil
 }
 
-// update changes an owned table from have to want.
-func (w *Writer) update(t Table, want, have KernelTable) (changed bool, err error) {
-	changed, err = t.update(w.Conn(), want, have)
-	return changed, t.confirm(err, want, have)
+// updateOwned changes an owned table from have to want.
+func (w *Writer) updateOwned(t Table, want, have KernelTable) (changed bool, err error) {
+	changed, err = t.writeDiff(w.Conn(), want, have)
+	return changed, t.confirmWrite(err, want, have)
 }
 
 // DeleteAll deletes weft's tables.
 func (w *Writer) DeleteAll() error {
-	clear(w.written)
+	clear(w.writtenDigests)
 	return w.deleteMatching(func(string) bool { return true })
 }
 
@@ -129,14 +129,14 @@ func (w *Writer) deleteMatching(match func(name string) bool) error {
 	var errs []error
 	for _, t := range tables {
 		if IsOwnTable(t) && match(t.Name) {
-			errs = append(errs, w.delete(t))
+			errs = append(errs, w.deleteTable(t))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// delete succeeds if the table does not exist.
-func (w *Writer) delete(t *nftables.Table) error {
+// deleteTable succeeds if the table does not exist.
+func (w *Writer) deleteTable(t *nftables.Table) error {
 	conn := w.Conn()
 	conn.DelTable(t)
 	err := Flush(conn)

@@ -52,7 +52,7 @@ func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outco
 	}
 
 	var sent, replied bool
-	err = tap.read(time.Now().Add(tapDrain), func(s Segment) bool {
+	err = tap.readSegments(time.Now().Add(tapDrainTimeout), func(s Segment) bool {
 		sent, replied = sent || s.To == to, replied || s.From == to
 		return sent && replied
 	})
@@ -68,11 +68,11 @@ func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outco
 }
 
 const (
-	// tapDrain is how long segments that are already queued on a tap are read.
-	tapDrain = 100 * time.Millisecond
-	// Inbound sends a SYN up to inboundTries times, and waits inboundWait after each.
-	inboundTries = 3
-	inboundWait  = 400 * time.Millisecond
+	// tapDrainTimeout is how long segments that are already queued on a tap are read.
+	tapDrainTimeout = 100 * time.Millisecond
+	// Inbound sends a SYN up to inboundTries times, and waits inboundReplyTimeout after each.
+	inboundTries        = 3
+	inboundReplyTimeout = 400 * time.Millisecond
 )
 
 // Inbound tests which of a container's TCP ports accept connections from a mesh address. It
@@ -102,7 +102,7 @@ func Inbound(
 		}
 
 		var resetErr error
-		readErr := tap.read(time.Now().Add(inboundWait), func(s Segment) bool {
+		readErr := tap.readSegments(time.Now().Add(inboundReplyTimeout), func(s Segment) bool {
 			if s.To != source || !slices.Contains(pending, s.From) {
 				return false
 			}
