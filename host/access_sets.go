@@ -60,21 +60,22 @@ func (g Grant) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
 }
 
-// sourcePrefixes yields the prefixes that make up the grant's source range.
+// sourcePrefixes yields the CIDR prefixes that make up the grant's source range.
 func (g Grant) sourcePrefixes(yield func(netip.Prefix) bool) {
 	number := func(a netip.Addr) uint64 {
 		b := a.As4()
 		return uint64(binary.BigEndian.Uint32(b[:]))
 	}
 
-	for at, end := number(g.FirstSource), number(g.LastSource)+1; at < end; {
-		hostBits := min(bits.TrailingZeros64(at), bits.Len64(end-at)-1)
+	for next, end := number(g.FirstSource), number(g.LastSource)+1; next < end; {
+		// Take the largest prefix that can start at this address and does not pass the end of the range.
+		hostBits := min(bits.TrailingZeros64(next), bits.Len64(end-next)-1)
 		var b [4]byte
-		binary.BigEndian.PutUint32(b[:], uint32(at))
+		binary.BigEndian.PutUint32(b[:], uint32(next))
 		if !yield(netip.PrefixFrom(netip.AddrFrom4(b), 32-hostBits)) {
 			return
 		}
-		at += 1 << hostBits
+		next += 1 << hostBits
 	}
 }
 
@@ -84,8 +85,9 @@ type rangeSet struct {
 	packed    bool
 }
 
-// rangeSets returns the interval sets that the grants need. They determine the rules.
+// rangeSets returns the interval sets that the grants need, longest prefix first. Each takes one firewall rule.
 func (a Access) rangeSets() (out []rangeSet) {
+	// sizes counts the elements by the prefix length of their source.
 	var sizes [33]int
 	for _, g := range a.Grants {
 		if !g.isExact() {
@@ -119,7 +121,7 @@ func (r rangeSet) emptySet() nft.Set {
 	return nft.NewSet(r.name(), true, flowKey...)
 }
 
-// elementFor returns the element that allows a grant's ports to one prefix.
+// elementFor returns the element that allows one source prefix to reach the grant's ports.
 func (r rangeSet) elementFor(g Grant, source netip.Prefix) nft.Element {
 	first, last := bounds(source)
 	if !r.packed {
@@ -127,13 +129,15 @@ func (r rangeSet) elementFor(g Grant, source netip.Prefix) nft.Element {
 		return nft.Element{{Key: low, KeyEnd: high}}
 	}
 
+	// The rule of a packed set masks the source, so the prefix's first address stands for all of them.
 	low, high := g.keyRange(first, first)
 	// The end is exclusive, and the last byte is padding.
 	high[len(high)-1] = 1
 	return nft.Element{{Key: low}, {Key: high, IntervalEnd: true}}
 }
 
-// matchFlow looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
+// matchFlow looks a packet up in the set. A packed key can have a range only in its last fields, so the source is
+// masked to the set's prefix length.
 func (r rangeSet) matchFlow() nft.Match {
 	m := flowIn(r.name())
 	// For ranges of "meta l4proto", nft 1.0.6 loads a conversion that recent kernels refuse.
@@ -160,6 +164,7 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 		return nil
 	}
 
+	// The source is the first field of each key. Widen its range to all IPv6 addresses.
 	twin := s.sets[i].Twin(r)
 	derived := twin.Elements
 	twin.Elements = make(map[string]nft.Element, len(derived))
@@ -171,33 +176,35 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 	return []nft.Set{twin}
 }
 
-// grantSets holds the sets of some grants. Building large ones is slow, so each is derived from its predecessor. It is
-// immutable.
+// grantSets holds the nftables sets of some grants. Building large ones is slow, so each grantSets is derived from its
+// predecessor. It is immutable.
 //
 // The source comes first in each key, because the kernel narrows an interval lookup field by field, and many grants
 // share a destination.
 type grantSets struct {
 	grants    []Grant
 	rangeSets []rangeSet
-	sets      []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of kinds
+	sets      []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of rangeSets
 }
 
-// updatedFor returns the sets of a's grants. old may be nil.
+// updatedFor returns the sets of a's grants, and reuses as much of old as it can. old may be nil.
 func (old *grantSets) updatedFor(a Access) *grantSets {
 	if old != nil && slices.Equal(old.grants, a.Grants) {
 		return old
 	}
 
 	next := &grantSets{grants: slices.Clone(a.Grants), rangeSets: a.rangeSets()}
-	gone := []Grant(nil)
-	more := next.grants
+	removed := []Grant(nil)
+	added := next.grants
 	if old != nil && slices.Equal(old.rangeSets, next.rangeSets) {
-		gone, more = trimCommon(old.grants, next.grants)
-		for _, was := range old.sets {
-			was.Elements = maps.Clone(was.Elements)
-			next.sets = append(next.sets, was)
+		// The same sets are needed as before, so copy them, and apply only the grants that differ.
+		removed, added = trimCommon(old.grants, next.grants)
+		for _, set := range old.sets {
+			set.Elements = maps.Clone(set.Elements)
+			next.sets = append(next.sets, set)
 		}
 	} else {
+		// Other sets are needed, so start with empty ones, and add every grant.
 		next.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
 			nft.NewSet(setAllowedPorts, false, flowKey...)}
 		for _, r := range next.rangeSets {
@@ -205,8 +212,8 @@ func (old *grantSets) updatedFor(a Access) *grantSets {
 		}
 	}
 
-	next.eachElement(gone, func(in nft.Set, e nft.Element) { delete(in.Elements, nft.KeyOf(e)) })
-	next.eachElement(more, func(in nft.Set, e nft.Element) { in.Put(e...) })
+	next.eachElement(removed, func(in nft.Set, e nft.Element) { delete(in.Elements, nft.KeyOf(e)) })
+	next.eachElement(added, func(in nft.Set, e nft.Element) { in.Put(e...) })
 	return next
 }
 
@@ -222,6 +229,8 @@ func (s *grantSets) sameRules(o *grantSets) bool {
 func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Element)) {
 	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
 	for _, g := range grants {
+		// A grant with a range of sources or ports needs an element for each prefix of its sources, in the interval set
+		// for that prefix length.
 		if !g.isExact() {
 			for p := range g.sourcePrefixes {
 				i := slices.IndexFunc(s.rangeSets, func(r rangeSet) bool { return r.prefixLen == p.Bits() })
@@ -230,6 +239,7 @@ func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Elemen
 			continue
 		}
 
+		// Any other grant is one element of a hash set. If it allows all protocols, its key has only the two addresses.
 		key, _ := g.keyRange(g.FirstSource.AsSlice(), nil)
 		if g.Proto == 0 {
 			do(hosts, nft.Element{{Key: key[:8]}})
@@ -273,35 +283,41 @@ func (g Grant) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	return key(firstSource, g.Proto, g.FirstPort), key(lastSource, g.Proto, g.LastPort)
 }
 
-// grantsIn is the inverse of grantSets for one set. It also reads the single interval set of release 0.3.0, and
-// returns nothing for a set of any other name or type.
+// grantsIn decodes the grants in one set that was read from the kernel, and so is the inverse of grantSets. It also
+// reads the single interval set of release 0.3.0, and returns nothing for a set of any other name or type.
 func grantsIn(name string, have nft.KernelSet) (grants []Grant) {
-	var want nft.Set
+	// The name says which key type the set must have. That of a packed set ends with the prefix length of its sources.
+	var expected nft.Set
 	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
-	length, err := strconv.Atoi(suffix)
+	prefixLen, err := strconv.Atoi(suffix)
 	switch {
 	case name == setAllowedHosts:
-		want = nft.NewSet(name, false, flowKey[:2]...)
+		expected = nft.NewSet(name, false, flowKey[:2]...)
 	case name == setAllowedPorts:
-		want = nft.NewSet(name, false, flowKey...)
-	case strings.HasPrefix(name, setAllowedRanges), packed && err == nil && length >= 0 && length <= 32:
-		want = rangeSet{packed: packed}.emptySet()
+		expected = nft.NewSet(name, false, flowKey...)
+	case strings.HasPrefix(name, setAllowedRanges), packed && err == nil && prefixLen >= 0 && prefixLen <= 32:
+		expected = rangeSet{packed: packed}.emptySet()
 	default:
 		return nil
 	}
-	if have.Def != nft.DefOf(want.Kernel(nil)) {
+	if have.Def != nft.DefOf(expected.Kernel(nil)) {
 		return nil
 	}
 
 	for _, e := range have.Elements {
+		// A range is either two parts, for its start and its end, or one part with a KeyEnd. A single key is its own
+		// end.
 		low, high := e[0].Key, e[len(e)-1].Key
 		if len(e[0].KeyEnd) > 0 {
 			high = e[0].KeyEnd
 		}
 
+		// A key has the source, the destination, the protocol and the port, in 4 bytes each. The keys of
+		// setAllowedHosts end after the destination.
 		g := Grant{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
+		// A packed key has only the first address of its source prefix.
 		if packed {
-			_, last := bounds(netip.PrefixFrom(g.FirstSource, length))
+			_, last := bounds(netip.PrefixFrom(g.FirstSource, prefixLen))
 			g.LastSource = addrOf(last)
 		}
 		if len(low) > 8 && low[8] != 0 {

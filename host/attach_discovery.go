@@ -43,7 +43,8 @@ func lanInterface(ns *netns.Sandbox) (string, error) {
 		return "", fmt.Errorf("list routes: %w", err)
 	}
 
-	// The kernel lists the lowest metric first.
+	// Find the default route that is in use: the kernel lists the lowest metric first. One without an interface is
+	// unreachable, or has several next hops.
 	i := slices.IndexFunc(routes, func(r netlink.Route) bool { return rtnl.PrefixOf(r.Dst).Bits() <= 0 })
 	if i < 0 || routes[i].LinkIndex == 0 {
 		return "", nil

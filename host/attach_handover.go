@@ -44,6 +44,7 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	}
 	defer ns.Close()
 
+	// A container that joins a second weft network already has its interface.
 	if _, inner, err := findPair(ns, p.Key); inner != nil || err != nil {
 		return "", err
 	}
@@ -51,6 +52,7 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 		return "", err
 	}
 
+	// Docker refuses to configure an address that overlaps one of the container's routes, other than a default route.
 	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return "", fmt.Errorf("list routes in %s: %w", p.NetNS, err)
@@ -62,6 +64,8 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 		return "", nil
 	}
 
+	// Create the pair with both ends on the host. A half-prepared one is deleted again, because Docker never learns of
+	// it.
 	veth := VethName(p.Key)
 	delete(h.cache.ports, veth)
 	name = offeredName()
@@ -93,24 +97,25 @@ func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
 	return addToBridge(outer, bridge, p.mac())
 }
 
-// renameInner gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
-// versions that ignore the driver's choice generate a name, and keep looking the interface up by that
-// name, so it stays as an alternative name.
+// renameInner gives an interface that Docker has moved into the sandbox the name that p asks for. Docker versions that
+// ignore the driver's choice generate a name, and keep looking the interface up by that name, so it stays as an
+// alternative name.
 func renameInner(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
-	given := inner.Attrs().Name
-	if given == p.innerName() {
+	dockerName := inner.Attrs().Name
+	if dockerName == p.innerName() {
 		return inner, nil
 	}
 
+	// Older kernels rename only an interface that is down. configureContainer brings it up again.
 	err := ns.NL.LinkSetDown(inner)
 	if err == nil {
 		err = ns.NL.LinkSetName(inner, p.innerName())
 	}
 	if err == nil {
-		err = ns.NL.LinkAddAltName(inner, given)
+		err = ns.NL.LinkAddAltName(inner, dockerName)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("rename interface %s to %s: %w", given, p.innerName(), err)
+		return nil, fmt.Errorf("rename interface %s to %s: %w", dockerName, p.innerName(), err)
 	}
 	return ns.NL.LinkByIndex(inner.Attrs().Index)
 }

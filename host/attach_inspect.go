@@ -24,7 +24,7 @@ type Inside struct {
 
 // Inspect reads the mesh interface of a container's network namespace, and checks that the given
 // destinations are routed through it. The interface is the peer of the host's veth, whatever its name.
-func (h *Host) Inspect(netNS, key string, to []netip.Addr) (inside Inside, err error) {
+func (h *Host) Inspect(netNS, key string, destinations []netip.Addr) (inside Inside, err error) {
 	ns, err := netns.Open(netNS)
 	if err != nil {
 		return inside, err
@@ -40,6 +40,7 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (inside Inside, err e
 		return inside, fmt.Errorf("list interfaces: %w", err)
 	}
 
+	// Find the container's end of the pair, and keep all names to report where a stray route leads.
 	var inner netlink.Link
 	names := map[int]string{}
 	for _, l := range links {
@@ -58,13 +59,14 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (inside Inside, err e
 		return inside, err
 	}
 
-	for _, a := range to {
+	// Another network of the container, or a VPN in it, may have captured a destination in the mesh.
+	for _, a := range destinations {
 		routes, err := ns.NL.RouteGet(a.AsSlice())
 		if err != nil || len(routes) == 0 {
 			continue // ProbeOutbound reports a missing route
 		}
-		if by := routes[0].LinkIndex; by != inner.Attrs().Index {
-			inside.Astray, inside.By = a, names[by]
+		if linkIndex := routes[0].LinkIndex; linkIndex != inner.Attrs().Index {
+			inside.Astray, inside.By = a, names[linkIndex]
 			break
 		}
 	}

@@ -21,8 +21,8 @@ type removedAddrs struct {
 // maxRemoved limits how many removed addresses are remembered, and logged, per container.
 const maxRemoved = 8
 
-// recordRemovedAddrsLocked records the addresses that configureContainer is about to remove and that weft did not
-// add. weft's own have the noprefixroute flag.
+// recordRemovedAddrsLocked logs and records, for [Host.RemovedAddrs], the addresses that configureContainer is about to
+// remove and that weft did not add. weft's own have the noprefixroute flag.
 func (h *Host) recordRemovedAddrsLocked(ns *netns.Sandbox, outer, inner netlink.Link, p Port) {
 	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(inner, netlink.FAMILY_V4) })
 	if err != nil {
@@ -32,12 +32,16 @@ func (h *Host) recordRemovedAddrsLocked(ns *netns.Sandbox, outer, inner netlink.
 	assigned := func(a netip.Prefix) bool {
 		return slices.ContainsFunc(p.Addrs, func(w netip.Prefix) bool { return w.Addr() == a.Addr() })
 	}
+
+	// A record starts afresh if the container has a new veth pair, and drops the addresses that have been assigned
+	// since.
 	record, known := h.cache.removedAddrs[p.Key]
 	if record.vethIndex != outer.Attrs().Index {
 		record = removedAddrs{vethIndex: outer.Attrs().Index}
 	}
 	record.addrs = slices.DeleteFunc(record.addrs, assigned)
 
+	// A program may keep adding its address again, so each one is logged only once.
 	for _, a := range have {
 		addr := rtnl.PrefixOf(a.IPNet)
 		if a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr) || slices.Contains(record.addrs, addr) ||

@@ -40,25 +40,27 @@ func (h *Host) Verify(p Port) error {
 	if err != nil {
 		return err
 	}
-	in, out := inner.Attrs(), outer.Attrs()
+	innerAttrs, outerAttrs := inner.Attrs(), outer.Attrs()
 	switch {
-	case in.Name != p.innerName():
-		return fmt.Errorf("interface %s was renamed to %s", p.innerName(), in.Name)
-	case in.Flags&out.Flags&net.FlagUp == 0:
-		return fmt.Errorf("interface %s is down", in.Name)
-	case bridge == nil || out.MasterIndex != bridge.Attrs().Index:
-		return fmt.Errorf("interface %s is not connected to the bridge %s", in.Name, Bridge)
-	case !slices.Equal(in.HardwareAddr, p.mac()):
-		return fmt.Errorf("interface %s has the MAC address %v instead of %v", in.Name, in.HardwareAddr, p.mac())
+	case innerAttrs.Name != p.innerName():
+		return fmt.Errorf("interface %s was renamed to %s", p.innerName(), innerAttrs.Name)
+	case innerAttrs.Flags&outerAttrs.Flags&net.FlagUp == 0:
+		return fmt.Errorf("interface %s is down", innerAttrs.Name)
+	case bridge == nil || outerAttrs.MasterIndex != bridge.Attrs().Index:
+		return fmt.Errorf("interface %s is not connected to the bridge %s", innerAttrs.Name, Bridge)
+	case !slices.Equal(innerAttrs.HardwareAddr, p.mac()):
+		return fmt.Errorf("interface %s has the MAC address %v instead of %v",
+			innerAttrs.Name, innerAttrs.HardwareAddr, p.mac())
 	}
 
-	addrs, err := innerAddrs(out)
+	// Additional addresses and routes are no error: only missing ones are.
+	addrs, err := innerAddrs(outerAttrs)
 	if err != nil {
 		return err
 	}
 	for _, a := range p.Addrs {
 		if !slices.Contains(addrs, a) {
-			return fmt.Errorf("interface %s lacks the address %v", in.Name, a)
+			return fmt.Errorf("interface %s lacks the address %v", innerAttrs.Name, a)
 		}
 	}
 	if err := verifyContainerIPv6(ns, inner, p); err != nil {
@@ -69,11 +71,12 @@ func (h *Host) Verify(p Port) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range p.routes(in.Name, nil) {
-		// Releases before 0.9.0 add only the routes that carry traffic.
+	for _, r := range p.routes(innerAttrs.Name, nil) {
+		// The on-link route to the subnet carries no traffic. It is optional, because releases before 0.9.0 did not add
+		// it.
 		carriesTraffic := r.metric != unreachableMetric
 		if carriesTraffic && !slices.Contains(routes, r) {
-			return fmt.Errorf("interface %s lacks the route to %v", in.Name, r.dst)
+			return fmt.Errorf("interface %s lacks the route to %v", innerAttrs.Name, r.dst)
 		}
 	}
 	return nil

@@ -36,39 +36,47 @@ func (cs Clients) addrs() (out []netip.Addr) {
 	return out
 }
 
-// withClients adds the clients' sets and rules to table inet. free is as for inetTable.
-func (c *Config) withClients(table nft.Table, free []dnsListener) nft.Table {
+// withClients returns table, which is weft's inet table, with the sets and rules for the WireGuard clients added. A
+// client may exchange packets with the containers and clients in its subnets, and query the DNS server. The DNS traffic
+// of the listeners in untracked bypasses conntrack.
+func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table {
 	if len(c.Clients.Addrs) == 0 {
 		return table
 	}
 
-	nets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
-	nets.Name = setClientNets
-	table.Sets = append(table.Sets, nft.AddrSet(setClients, c.Clients.addrs()), nets)
+	// This set has the same form as that of the local containers: pairs of an address and its subnet.
+	clientSubnets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
+	clientSubnets.Name = setClientNets
+	table.Sets = append(table.Sets, nft.AddrSet(setClients, c.Clients.addrs()), clientSubnets)
 
+	// prepend has the rules to insert at the start of existing chains, which would otherwise reject a client's address
+	// because no container has it. Clients and other hosts both arrive through the tunnel.
 	toClient := []nft.Match{nft.Oif(Tunnel), nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)}
 	server := dnsListener{Bridge, netip.AddrPortFrom(Gateway, dnsPort)}
-	first := c.Clients.dnsRules(slices.Contains(free, server))
-	first["from-container"] = []nft.Rule{
+	prepend := c.Clients.dnsRules(slices.Contains(untracked, server))
+	prepend["from-container"] = []nft.Rule{
 		nft.NewRule("to a client",
 			append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setLocal), nft.Accept)...),
 	}
-	first["from-tunnel"] = []nft.Rule{
+	prepend["from-tunnel"] = []nft.Rule{
 		nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.GoTo("from-client")),
 		nft.NewRule("to a client", append(slices.Clip(toClient), nft.Accept)...),
 	}
 
-	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
-	// containers, but nothing filters a client before this host does.
-	first["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
+	// A node admits its whole subnet to its own address, and that subnet contains the other subnets. Other hosts keep
+	// their containers within their subnets, but nothing filters a client before this host does.
+	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
 				nft.Daddr, setClientNets), nft.Drop)}
 	})
 
 	for i, ch := range table.Chains {
-		table.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+		table.Chains[i].Rules = slices.Concat(prepend[ch.Name], ch.Rules)
 	}
+
+	// A client's packet may go to a local container, another client or another host, if the destination is in one of
+	// the client's subnets. A local receiver must also have the client in its own subnet.
 	table.Chains = append(table.Chains, nft.Chain{
 		Name: "from-client",
 		Rules: []nft.Rule{
@@ -89,8 +97,8 @@ func pairNotIn(first, second uint32, set string) nft.Match {
 	return m
 }
 
-// dnsRules returns, by chain, the rules that let clients query the DNS server. Its address is rewritten statelessly,
-// outside conntrack, so that it works whether or not queries are tracked.
+// dnsRules returns, by chain, the rules that let clients query the DNS server at cs.DNS. That address is rewritten to
+// Gateway statelessly, outside conntrack, so that it works whether or not queries are tracked.
 func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 	rules := map[string][]nft.Rule{}
 	if !cs.DNS.IsValid() {
@@ -105,6 +113,7 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, Gateway), nft.Oif(Tunnel),
 			nft.AddrIn(nft.Daddr, setClients)}
 
+		// The rules follow a query on its way in, and its reply on the way out, where the rewrite is undone last.
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, Gateway))
 		if untracked {
 			add("prerouting", query, nft.AddrIs(nft.Daddr, Gateway), nft.NoTrack)
@@ -145,7 +154,9 @@ func (c *Config) withClientRoutes(routes []route, tunnelUp bool) []route {
 	}
 
 	addrs := c.Clients.addrs()
-	routes = slices.DeleteFunc(routes, func(r route) bool { return r.blackhole && slices.Contains(addrs, r.dst.Addr()) })
+	routes = slices.DeleteFunc(routes, func(r route) bool {
+		return r.blackhole && slices.Contains(addrs, r.dst.Addr())
+	})
 	_, mtu := c.tunnelMTU()
 	for _, a := range addrs {
 		routes = append(routes,

@@ -22,8 +22,8 @@ func (c connection) isValid() bool { return c.client.IsValid() && c.server.IsVal
 // establishedTimeout is the kernel's default for nf_conntrack_tcp_timeout_established.
 const establishedTimeout = 5 * 24 * time.Hour
 
-// createEntry creates a conntrack entry without NAT, unless either direction has one. state is one of nl.TCP_CONNTRACK_*.
-// netlink.ConntrackCreate cannot set the flags that this needs.
+// createEntry creates a conntrack entry without NAT for a TCP connection, unless either direction has one. state is one
+// of nl.TCP_CONNTRACK_*. netlink.ConntrackCreate cannot set the flags that this needs.
 func (c connection) createEntry(state uint8, timeout time.Duration) error {
 	// From linux/netfilter/nf_conntrack_common.h and nf_conntrack_tcp.h.
 	const seenReply, assured, confirmed = 1 << 1, 1 << 2, 1 << 3
@@ -42,6 +42,7 @@ func (c connection) createEntry(state uint8, timeout time.Duration) error {
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
 
+	// The entry is marked as having seen a reply and as assured, like that of a connection after its handshake.
 	family := uint8(nl.GetIPFamily(c.client.Addr().AsSlice()))
 	req := conntrackRequest(family, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
 	req.AddData(c.tupleAttr(nl.CTA_TUPLE_ORIG))
@@ -55,6 +56,7 @@ func (c connection) createEntry(state uint8, timeout time.Duration) error {
 	return nil
 }
 
+// tupleAttr encodes the addresses and TCP ports as the netlink attribute CTA_TUPLE_ORIG or CTA_TUPLE_REPLY.
 func (c connection) tupleAttr(kind int) *nl.RtAttr {
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
 

@@ -18,34 +18,37 @@ import (
 // Conntrack takes whichever end of an untracked connection sends next for its client. Access rules depend on that
 // direction, so a container's open TCP connections get their entries from its sockets when it is first guarded.
 
-// newlyGuarded returns the containers that c guards for the first time and that may have connections, each with only
-// those addresses. mu is held.
-func (h *Host) newlyGuarded(c Config) (out []Local) {
+// newlyGuarded returns the containers that c puts under access rules for the first time and that may have open
+// connections. Each has only its newly guarded addresses, and their IPv6 twins. mu is held.
+func (h *Host) newlyGuarded(c Config) (containers []Local) {
 	unchanged := h.enforcedConfig != nil && slices.Equal(h.enforcedConfig.Access.Guarded, c.Access.Guarded)
 	if !c.Access.inUse() || unchanged {
 		return nil
 	}
 
-	var fresh []netip.Addr
+	var newAddrs []netip.Addr
 	if h.enforcedConfig == nil {
-		fresh = addrsWithout(c.Access.Guarded, guardedInKernel())
+		// This process has enforced nothing yet, but the rules of an earlier router may still be in the kernel.
+		newAddrs = addrsWithout(c.Access.Guarded, guardedInKernel())
 	} else {
-		fresh = slices.DeleteFunc(addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded), func(a netip.Addr) bool {
-			// An address that was not local before is only just being attached.
+		newAddrs = slices.DeleteFunc(addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded), func(a netip.Addr) bool {
+			// An address that was not local before is only just being attached, so it has no connections.
 			return !hasLocal(h.enforcedConfig.Local, a)
 		})
 	}
 
 	for _, l := range c.Local {
 		l.Addrs = slices.DeleteFunc(slices.Clone(l.Addrs), func(p netip.Prefix) bool {
-			return !slices.Contains(fresh, p.Addr())
+			return !slices.Contains(newAddrs, p.Addr())
 		})
+
+		// Without the path of its namespace, a container's sockets cannot be listed.
 		if len(l.Addrs) > 0 && l.NetNS != "" {
 			l.Addrs = append(l.Addrs, c.IPv6.Subnets(l.Addrs)...)
-			out = append(out, l)
+			containers = append(containers, l)
 		}
 	}
-	return out
+	return containers
 }
 
 // guardedInKernel returns the addresses that an earlier process has guarded.
@@ -63,6 +66,7 @@ func guardedInKernel() (out []netip.Addr) {
 // opened. It only logs errors, because they must not keep the rules from being applied.
 func (h *Host) adoptConnections(containers []Local) {
 	var errs []error
+	// The containers' own sockets show which end has opened each connection.
 	open := map[connection]bool{}
 	for _, l := range containers {
 		if err := RunInside(l.NetNS, func() error { return listConnections(l.Addrs, open) }); !isGone(err) {
@@ -70,6 +74,7 @@ func (h *Host) adoptConnections(containers []Local) {
 		}
 	}
 
+	// Delete the entries that conntrack has picked up in mid-stream with client and server swapped.
 	families := map[int]bool{}
 	for c := range open {
 		families[nl.GetIPFamily(c.client.Addr().AsSlice())] = true
@@ -80,6 +85,7 @@ func (h *Host) adoptConnections(containers []Local) {
 		}))
 	}
 
+	// Create the entries that are missing. Existing ones in the right direction stay as they are.
 	for c := range open {
 		if err := c.createEntry(nl.TCP_CONNTRACK_ESTABLISHED, establishedTimeout); err != nil {
 			errs = append(errs, err)
@@ -108,6 +114,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 		sockets = append(sockets, list...)
 	}
 
+	// The listening ports help to tell a server's socket from a client's if its counters do not.
 	listening := map[uint16]bool{}
 	for _, s := range sockets {
 		if s.InetDiagMsg.State == netlink.TCP_LISTEN {
@@ -115,6 +122,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 		}
 	}
 
+	// Keep the open connections to other addresses in the mesh, with the client first.
 	for _, s := range sockets {
 		id := s.InetDiagMsg.ID
 		own, peer := addrOf(id.Source).Unmap(), addrOf(id.Destination).Unmap()
@@ -132,6 +140,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 	return nil
 }
 
+// carriesData reports whether a socket's handshake is complete, and at least one direction is still open.
 func carriesData(s *netlink.InetDiagTCPInfoResp) bool {
 	switch s.InetDiagMsg.State {
 	case netlink.TCP_ESTABLISHED, netlink.TCP_CLOSE_WAIT, netlink.TCP_FIN_WAIT1, netlink.TCP_FIN_WAIT2:

@@ -40,6 +40,7 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 		}
 
 		for _, r := range rules {
+			// In weft's tables, a rule with a counter drops or rejects, and its comment gives the reason.
 			reason, _ := userdata.GetString(r.UserData, userdata.TypeComment)
 			if c.Table.Family != nftables.TableFamilyINet && reason != spoofedSource {
 				continue

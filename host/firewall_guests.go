@@ -18,7 +18,7 @@ import (
 // With br_netfilter, the forward chain also sees the frames that other bridges switch between their ports. Virtual
 // machines there may use addresses of the mesh's range, although the host has no route to them.
 
-// setBridges holds the name of each of otherBridges twice, because nftables cannot compare two fields with each other.
+// setBridges holds the name of each other bridge twice, because nftables cannot compare two fields with each other.
 const setBridges = "bridges"
 
 // otherBridges returns the sorted names of the bridges that are neither weft's nor Docker's.

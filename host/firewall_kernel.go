@@ -49,7 +49,8 @@ func baseConfig() Config {
 	}
 }
 
-// checkTables writes tables in a scratch network namespace.
+// checkTables writes tables in a scratch network namespace, which is destroyed afterwards. If the kernel lacks a
+// feature for one of them, the error is an unsupportedError that names it.
 func checkTables(tables []nft.Table) error {
 	scratch, err := NewNamespace()
 	if err != nil {
@@ -66,6 +67,7 @@ func checkTables(tables []nft.Table) error {
 	for _, t := range tables {
 		_, err := t.Write(socket.Conn(), nft.KernelTable{})
 		if nft.IsUnsupported(err) {
+			// The kernel does not say what it lacks, so the table is written again piece by piece.
 			return explainUnsupported(t, t.FirstUnsupported(socket), err)
 		}
 		if err != nil {
@@ -89,7 +91,8 @@ func (unsupportedError) Unwrap() error { return errors.ErrUnsupported }
 
 const useOtherKernel = "use a kernel with the options that docs/install-advanced.md lists"
 
-// explainUnsupported explains why the kernel has rejected a part of t with err.
+// explainUnsupported returns an error that names the kernel feature or module which a rejected part of t needs. err is
+// the kernel's own error.
 func explainUnsupported(t nft.Table, part nft.Part, err error) error {
 	switch {
 	case part.Family && t.Family == nftables.TableFamilyBridge:
@@ -103,6 +106,7 @@ func explainUnsupported(t nft.Table, part nft.Part, err error) error {
 		}
 	}
 
+	// Some kinds of expression are in modules of their own. For any other, only the kernel's error can be reported.
 	switch part.Expr.(type) {
 	case nil:
 		return unsupportedError{fmt.Sprintf("rejects table %s: %v", t.Name(), err), useOtherKernel}
@@ -161,6 +165,7 @@ func ForbidsRewrites() bool {
 		return false
 	}
 
+	// One transaction creates a table with a rewriting rule and deletes it again, so nothing remains either way.
 	conn := socket.Conn()
 	table := conn.AddTable(nft.Table{Family: nftables.TableFamilyINet, Suffix: "check"}.ID())
 	chain := nft.Chain{Name: "check", Rules: []nft.Rule{nft.NewRule("", nft.SetDport("udp", dnsPort))}}

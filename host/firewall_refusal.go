@@ -156,7 +156,8 @@ func vethsWithout(all, some []Local) (veths []string) {
 	return veths
 }
 
-// applyRefusal publishes a Refusal, and disconnects what it does not admit. mu is held.
+// applyRefusal publishes the Refusal of a Set of c, and disconnects the containers that it does not admit. A Refusal
+// without a cause ends the previous one. mu is held.
 func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	if refusal.Cause == nil {
 		h.refusal.Store(nil)
@@ -166,6 +167,7 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	refusal.withheldVeths = vethsWithout(c.Local, refusal.Admitted)
 	h.refusal.Store(&refusal)
 
+	// Evicting a port from the cache makes the caller attach it again once the rules are in the kernel.
 	var errs []error
 	for _, veth := range refusal.withheldVeths {
 		delete(h.cache.ports, veth)
@@ -175,7 +177,9 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	switch {
 	case refusal.Lowered:
 		errs = append(errs, h.lowerLocked())
-	case refusal.Stale: // the bridge would flood the packets for a container that has left to all others
+	case refusal.Stale:
+		// Set stops early with stale rules, but the neighbour entries of departed containers must go. The bridge would
+		// flood the packets for such a container to all others.
 		c.Local = refusal.Admitted
 		errs = append(errs, setNeighbours(c))
 	}

@@ -22,8 +22,8 @@ func (c *Config) localSet() nft.Set {
 	return s
 }
 
-// localSubnets are those of the containers' addresses. The kernel refuses overlapping intervals, so of an
-// address that is there twice the wider subnet counts.
+// localSubnets returns the subnet of each local container's address. If an address occurs twice, the wider subnet
+// counts, because the kernel refuses overlapping intervals.
 func (c *Config) localSubnets() map[netip.Addr]netip.Prefix {
 	widest := map[netip.Addr]netip.Prefix{}
 	for _, l := range c.Local {
@@ -36,7 +36,7 @@ func (c *Config) localSubnets() map[netip.Addr]netip.Prefix {
 	return widest
 }
 
-// prefixSet holds prefixes.
+// prefixSet returns an interval set with the prefixes. It omits nested ones, because intervals must not overlap.
 func prefixSet(name string, ps []netip.Prefix) nft.Set {
 	s := nft.NewSet(name, true, nftables.TypeIPAddr)
 	for _, p := range prefixes.Outermost(ps) {
@@ -72,8 +72,8 @@ func (c *Config) subnetMap() nft.Set {
 	return s
 }
 
-// portNetSet holds the marks of the subnets of each port's container. A range of addresses would have
-// the narrower subnets in it, too.
+// portNetSet pairs each port with the marks of its container's subnets, for delivering multicast. A range of addresses
+// would not do, because it would include the subnets that are nested in it.
 func (c *Config) portNetSet() nft.Set {
 	s := nft.NewSet(setPortNet, false, nftables.TypeIFName, nftables.TypeMark)
 	for _, l := range c.Local {
@@ -86,8 +86,8 @@ func (c *Config) portNetSet() nft.Set {
 	return s
 }
 
-// subnetMark returns a unique mark for a subnet: the first address of its upper half. A /32 has none, and no multicast
-// receivers either.
+// subnetMark returns a packet mark that is unique to a subnet: the first address of its upper half, which also encodes
+// the prefix length. A /32 has none, and no multicast receivers either.
 func subnetMark(subnet netip.Prefix) []byte {
 	first := binary.BigEndian.Uint32(subnet.Masked().Addr().AsSlice())
 	return binary.NativeEndian.AppendUint32(nil, first|1<<31>>subnet.Bits())

@@ -23,7 +23,7 @@ type Tracer struct {
 	log         *slog.Logger
 	traffic     atomic.Pointer[foreign.Mesh] // nil before the first Set
 	wake        chan struct{}
-	lastFinding atomic.Pointer[error] // the finding of the last trace
+	lastFinding atomic.Pointer[error] // the result of Blocked
 
 	mu sync.Mutex // one trace at a time, so that the last finding is the newest
 }
@@ -43,8 +43,8 @@ func (t *Tracer) setTraffic(traffic foreign.Mesh) {
 	t.requestTrace()
 }
 
-// retraceIfBlocked requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who has
-// just opened a chain expects the report to end.
+// retraceIfBlocked requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who
+// has just opened a chain expects the report to end.
 func (t *Tracer) retraceIfBlocked() {
 	if t.Blocked() != nil {
 		t.requestTrace()
@@ -62,7 +62,7 @@ func (t *Tracer) requestTrace() {
 // calls changed when the host becomes blocked or unblocked, and returns nil when ctx is done.
 func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 	var wasBlocked bool
-	var logged string
+	var lastLogged string
 	for {
 		select {
 		case <-ctx.Done():
@@ -76,8 +76,9 @@ func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 			changed(blocked)
 		}
 
+		// The same finding is logged only once, however often it is traced.
 		switch {
-		case fmt.Sprint(err) == logged:
+		case fmt.Sprint(err) == lastLogged:
 		case blocked:
 			t.log.Warn("another firewall drops mesh traffic", "err", err)
 		case err != nil:
@@ -85,7 +86,7 @@ func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 		case wasBlocked:
 			t.log.Info("no other firewall drops mesh traffic any more")
 		}
-		wasBlocked, logged = blocked, fmt.Sprint(err)
+		wasBlocked, lastLogged = blocked, fmt.Sprint(err)
 	}
 }
 
@@ -122,12 +123,14 @@ func blockedError(found []foreign.Obstacle) error {
 
 // meshTraffic describes what other firewalls must admit.
 func (c *Config) meshTraffic() foreign.Mesh {
+	// The widest covered prefix stands for the containers' addresses.
 	ipv4 := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	if len(c.Covered) > 0 {
 		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	}
 
 	return foreign.Mesh{
+		// Like a node, a gateway forwards between weft's interfaces and others.
 		Node:       c.Node.Enabled || len(c.exits.names) > 0,
 		IPv4:       ipv4,
 		IPv6:       c.IPv6.Prefix(),

@@ -15,33 +15,37 @@ import (
 // fails if it races with another program's `nft flush ruleset`, and the next one repairs that.
 const writeAttempts = 3
 
-// setFilters writes the tables that restrict traffic, and returns the part of c that they cover. Unless Refusal.Stale
-// is set, the caller may connect that part. Queries to the listeners in free bypass conntrack. mu is held.
-//
-// Policies come first, so that a pod is filtered before the main tables admit it.
-func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal Refusal, err error) {
+// setFilters writes the tables that restrict traffic, and returns the part of c that they cover. refusal describes the
+// rest. Unless refusal.Stale is set, the caller may connect the covered part. The DNS traffic of the listeners in
+// untracked bypasses conntrack. mu is held.
+func (h *Host) setFilters(c Config, untracked []dnsListener) (covered Config, refusal Refusal, err error) {
+	// Each failure adds to the cause of the refusal, and yields an error that tells the operator its effect.
 	var effects []error
-	refuse := func(cause error, effect string) {
+	recordRefusal := func(cause error, effect string) {
 		refusal.Cause = errors.Join(refusal.Cause, cause)
 		effects = append(effects, refusedError{fmt.Sprintf("%v, so %s", ErrRefused, effect), cause, keepsRetrying})
 	}
 
+	// Policies come first, so that a pod is filtered before the main tables admit it. If they fail, the pods that
+	// depend on them are left out.
 	covered = c
 	if err := h.writeFilters(policyTables(c.Policy, c.IPv6)); err != nil {
 		refusal.policyStale, covered.Local = true, h.withoutUnfilteredPods(c)
-		refuse(err, "changes to network policies are not enforced, and new pods that a policy selects do not start")
+		recordRefusal(err,
+			"changes to network policies are not enforced, and new pods that a policy selects do not start")
 	}
 
-	failed := h.writeFilters(covered.mainTables(free))
-	if nft.IsRefused(failed) {
-		if fewer, ok := h.writeFewerRoutes(covered, free); ok {
+	mainErr := h.writeFilters(covered.mainTables(untracked))
+	// New routes may need a module that the kernel lacks, which must not keep the other rules out.
+	if nft.IsRefused(mainErr) {
+		if fewer, ok := h.writeFewerRoutes(covered, untracked); ok {
 			refusal.Routes = routesWithout(c.Routes, fewer.Routes)
-			refuse(failed, fmt.Sprintf("the routes %v are left out", refusal.Routes))
-			covered, failed = fewer, nil
+			recordRefusal(mainErr, fmt.Sprintf("the routes %v are left out", refusal.Routes))
+			covered, mainErr = fewer, nil
 		}
 	}
 
-	if failed == nil {
+	if mainErr == nil {
 		refusal.Admitted, h.enforcedConfig = covered.Local, new(covered)
 		if !refusal.policyStale {
 			h.writtenPolicy = c.Policy
@@ -49,8 +53,9 @@ func (h *Host) setFilters(c Config, free []dnsListener) (covered Config, refusal
 		return covered, refusal, errors.Join(effects...)
 	}
 
-	effect, err := markStale(h, &refusal, covered, nft.IsRefused(failed))
-	refuse(failed, effect)
+	// The main tables still have earlier rules, or none.
+	effect, err := markStale(h, &refusal, covered, nft.IsRefused(mainErr))
+	recordRefusal(mainErr, effect)
 	return covered, refusal, errors.Join(append(effects, err)...)
 }
 
@@ -65,8 +70,9 @@ func refuseInvalid(h *Host, c Config, cause error) error {
 	return errors.Join(refused, err, h.applyRefusal(c, r))
 }
 
-// markStale records in r that the main tables of c are not applied, and describes the effect. With mayLower, it also
-// checks whether the host has any firewall. h.mu is held.
+// markStale records in r that the main tables of c are not in the kernel, and what the earlier rules still cover. It
+// returns the effect, as the end of a sentence. With mayLower, it also checks whether the host has any firewall, and
+// sets r.Lowered if not. h.mu is held.
 func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err error) {
 	before := h.Refusal()
 	r.Stale, r.Admitted, r.Routes = true, h.stillAdmitted(c.Local), before.Routes
@@ -74,6 +80,7 @@ func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err
 		r.Routes = routesWithout(c.Routes, h.enforcedConfig.Routes)
 	}
 
+	// A lowered host stays so until the kernel accepts the rules.
 	r.Lowered = before.Lowered
 	if mayLower && !r.Lowered {
 		r.Lowered, err = lacksMainRules()
@@ -109,13 +116,13 @@ func lacksMainRules() (bool, error) {
 // withoutUnfilteredPods returns the containers that the main tables may admit while the kernel refuses c.Policy. That
 // excludes the new pods that it selects, and running ones whose earlier rules another program has deleted.
 func (h *Host) withoutUnfilteredPods(c Config) []Local {
-	fresh := vethsWithout(c.Local, h.stillAdmitted(c.Local))
+	newVeths := vethsWithout(c.Local, h.stillAdmitted(c.Local))
 	table := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}
 	// A failed read disconnects nothing.
 	deleted, _ := table.LacksChains()
 	return slices.DeleteFunc(slices.Clone(c.Local), func(l Local) bool {
 		lostRules := deleted && h.writtenPolicy.selects(l)
-		return c.Policy.selects(l) && (lostRules || slices.Contains(fresh, l.Veth))
+		return c.Policy.selects(l) && (lostRules || slices.Contains(newVeths, l.Veth))
 	})
 }
 
@@ -127,25 +134,27 @@ func (p *Policy) selects(l Local) bool {
 	})
 }
 
-// writeFewerRoutes writes the main tables without the routes that are not applied yet, because those may need what the
-// kernel lacks. Exported and accepted routes need different modules, so it first leaves out only one kind.
-func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok bool) {
+// writeFewerRoutes retries the main tables of c, which the kernel has refused, without the routes that are not enforced
+// yet, because those may need a module that the kernel lacks. It returns the Config that it has written, if ok.
+func (h *Host) writeFewerRoutes(c Config, untracked []dnsListener) (fewer Config, ok bool) {
 	var enforced Routes
 	if h.enforcedConfig != nil {
 		enforced = h.enforcedConfig.Routes
 	}
 	all := c.Routes
-	accepted, exported := commonRoutes(all.Accepted, enforced.Accepted), commonRoutes(all.Exported, enforced.Exported)
+	oldAccepted, oldExported := commonRoutes(all.Accepted, enforced.Accepted), commonRoutes(all.Exported, enforced.Exported)
 
+	// Exported and accepted routes need different modules, so leave out the new ones of each kind in turn, and only
+	// then those of both.
 	var candidates []Routes
-	if len(exported) < len(all.Exported) {
-		candidates = append(candidates, Routes{Accepted: all.Accepted, Exported: exported})
+	if len(oldExported) < len(all.Exported) {
+		candidates = append(candidates, Routes{Accepted: all.Accepted, Exported: oldExported})
 	}
-	if len(accepted) < len(all.Accepted) {
-		candidates = append(candidates, Routes{Accepted: accepted, Exported: all.Exported})
+	if len(oldAccepted) < len(all.Accepted) {
+		candidates = append(candidates, Routes{Accepted: oldAccepted, Exported: all.Exported})
 	}
 	if len(candidates) == 2 {
-		candidates = append(candidates, Routes{Accepted: accepted, Exported: exported})
+		candidates = append(candidates, Routes{Accepted: oldAccepted, Exported: oldExported})
 	}
 
 	for _, routes := range candidates {
@@ -153,8 +162,10 @@ func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok 
 		var err error
 		c.exits, err = h.reconcileExits(routes.Exported)
 		if err == nil {
-			err = h.writeFilters(c.mainTables(free))
+			err = h.writeFilters(c.mainTables(untracked))
 		}
+
+		// Only another refusal is a reason to try the next candidate.
 		if !nft.IsRefused(err) {
 			return c, err == nil
 		}

@@ -29,33 +29,39 @@ func (c *Config) ipv6Senders() []nft.Set {
 // excludes router advertisements and redirects, which need a link-local source, and neighbour discovery, which
 // permanent neighbour entries replace.
 func (c *Config) acceptIPv6Senders() []nft.Rule {
+	// WithTwins returns the IPv4 rule first, which bridgeTable already has.
 	return nft.WithTwins(c.IPv6,
 		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.UnicastFrame(), nft.SenderIn("ip", setSenders), nft.Accept))[1:]
 }
 
-// withIPv6 makes table inet dual-stack. Rules that are added afterwards, such as those of WireGuard clients, stay IPv4.
+// withIPv6 returns table, which is weft's inet table, with the IPv6 twins of its rules and sets, and with the few rules
+// that only IPv6 needs. Rules that are added afterwards, such as those of WireGuard clients, stay IPv4.
 func (c *Config) withIPv6(table nft.Table) nft.Table {
 	if !c.IPv6.IsValid() {
 		return table
 	}
 
-	first := map[string][]nft.Rule{"output": {c.dropForgedIPv6()}}
+	// prepend has the rules to insert at the start of existing chains.
+	prepend := map[string][]nft.Rule{"output": {c.dropForgedIPv6()}}
 	if c.Node.Enabled {
-		// In IPv6, what is outside the mesh includes the control addresses, to which node mode does not apply.
-		control := nft.Addr6In(nft.Daddr6, c.ControlPrefix)
-		first["mesh-to-host"] = []nft.Rule{
-			nft.NewRule("no other service of the host", nft.Iif(Bridge), control, nft.Drop),
+		// A node lets its containers reach whatever is outside the mesh's /96. That would include the control
+		// addresses, which must be neither reachable nor masqueraded.
+		toControl := nft.Addr6In(nft.Daddr6, c.ControlPrefix)
+		prepend["mesh-to-host"] = []nft.Rule{
+			nft.NewRule("no other service of the host", nft.Iif(Bridge), toControl, nft.Drop),
 		}
-		first["node-nat"] = []nft.Rule{nft.NewRule("", control, nft.Accept)}
-		first["node-ingress"] = []nft.Rule{
+		prepend["node-nat"] = []nft.Rule{nft.NewRule("", toControl, nft.Accept)}
+		prepend["node-ingress"] = []nft.Rule{
 			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
-			nft.NewRule(toMesh, control, nft.Drop),
+			nft.NewRule(toMesh, toControl, nft.Drop),
 		}
+
+		// The twin of a node's output rule may refer to this set, although clients have no IPv6 addresses.
 		table.Sets = append(table.Sets, nft.AddrSet(setClients, nil).Twin(c.IPv6))
 	}
 
 	for i, ch := range table.Chains {
-		table.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+		table.Chains[i].Rules = slices.Concat(prepend[ch.Name], ch.Rules)
 	}
 	return table.DualStack(c.IPv6)
 }

@@ -6,16 +6,16 @@ import (
 	"weft/host/internal/nft"
 )
 
-// answerARPSysctl makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and the one
-// for "all", which hardening profiles set to 2. That would ignore every container, because none is in the subnet of
-// Gateway. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
+// answerARPSysctl makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and
+// the one for "all", which hardening profiles set to 2. That would ignore every container, because none is in the
+// subnet of Gateway. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
 const answerARPSysctl = "ipv4/conf/LINK/arp_ignore 3"
 
 // restoreARPInterval is short enough to lose no packet: a container sends three ARP requests, a second apart.
 const restoreARPInterval = time.Second
 
-// restoreARP sets answerARPSysctl again if another program has overwritten it, which causes no netlink event. udev does that
-// to a new bridge, just after Set, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
+// restoreARP sets answerARPSysctl again if another program has overwritten it, which causes no netlink event. udev does
+// that to a new bridge, just after Set, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
 func (h *Host) restoreARP() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

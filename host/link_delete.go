@@ -25,8 +25,9 @@ func deleteVeth(name string) error {
 	return nil
 }
 
-// unregisterLink requests the deletion of an interface, and returns at the first reply. That is the echo, which
-// precedes the barrier, or on kernels that send none, the acknowledgement.
+// unregisterLink requests the deletion of an interface, and returns at the kernel's first reply. That is the echo of
+// the request, which comes before the slow wait for an RCU barrier. Kernels that send no echo reply only with the final
+// acknowledgement.
 func unregisterLink(index int) error {
 	socket, err := nl.Subscribe(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -41,7 +42,8 @@ func unregisterLink(index int) error {
 	sent := make(chan error, 1)
 	received := make(chan struct{})
 	defer close(received)
-	// Send runs in the background, because the kernel does all the work within the system call.
+	// Send runs in the background, because the kernel does all the work within that system call. The goroutine closes
+	// the socket once the reply has been read, or immediately after an error, which ends Receive.
 	go func() {
 		defer socket.Close()
 		err := socket.Send(req)
@@ -55,6 +57,8 @@ func unregisterLink(index int) error {
 	if err != nil {
 		return errors.Join(<-sent, err)
 	}
+
+	// An error message starts with the negated errno, which is 0 in an acknowledgement.
 	for _, m := range replies {
 		if m.Header.Type == unix.NLMSG_ERROR && len(m.Data) >= 4 {
 			if code := int32(binary.NativeEndian.Uint32(m.Data)); code != 0 {

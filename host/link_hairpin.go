@@ -11,13 +11,14 @@ import (
 	"weft/host/internal/rtnl"
 )
 
-// hairpins sets the hairpin mode of the bridge's ports: see Config.hairpinPorts. Host.mu guards it.
+// hairpins sets the hairpin mode of the bridge's ports, which lets a frame leave by the port on which it arrived. A
+// container that reaches itself through NAT needs that: see Config.hairpinPorts. Host.mu guards it.
 type hairpins struct {
 	wantedPorts map[string]bool // ports that need hairpin mode; nil before the first Set
 }
 
-// changeFrom updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that
-// do not exist yet.
+// changeFrom updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that do not
+// exist yet.
 func (p *hairpins) changeFrom(have map[string]bool, c Config) error {
 	p.wantedPorts = c.hairpinPorts()
 
@@ -35,12 +36,13 @@ func (p *hairpins) changeFrom(have map[string]bool, c Config) error {
 	return errors.Join(errs...)
 }
 
-// set is change with the modes that the kernel reports.
+// set reads the hairpin modes of the containers' ports from the kernel, and makes them match c.
 func (p *hairpins) set(c Config) error {
 	if p.wantedPorts != nil && len(p.wantedPorts) == 0 && !c.mayTranslate() {
-		return nil // unused before and after
+		return nil // no port had the mode, and none needs it now
 	}
 
+	// A dump of the family AF_BRIDGE lists all bridge ports with their settings, in one request.
 	messages, err := rtnl.Dump(func() ([][]byte, error) {
 		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
 		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))

@@ -35,7 +35,7 @@ func (c *Config) neighbours() map[netip.Addr]string {
 	return want
 }
 
-// setNeighbours makes the bridge's permanent entries match.
+// setNeighbours makes the bridge's permanent neighbour entries match the addresses of the local containers.
 func setNeighbours(c Config) error {
 	bridge, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if bridge == nil || err != nil {
@@ -48,16 +48,16 @@ func setNeighbours(c Config) error {
 		return err
 	}
 
-	before := map[netip.Addr]string{}
+	permanent := map[netip.Addr]string{}
 	for _, n := range have {
 		a, _ := netip.AddrFromSlice(n.IP)
 		a = a.Unmap()
 		if n.State&netlink.NUD_PERMANENT == 0 {
-			continue // replaced, if it is wanted
+			continue // a learned entry is overwritten if its address is wanted, and otherwise expires
 		}
-		before[a] = n.HardwareAddr.String()
+		permanent[a] = n.HardwareAddr.String()
 	}
-	return changeNeighbours(bridge, before, want)
+	return changeNeighbours(bridge, permanent, want)
 }
 
 // dropUnresolvedNeighbours discards the packets that wait on the bridge for a MAC address. Stale rules may have
@@ -87,7 +87,7 @@ func listNeighbours(bridge netlink.Link) ([]netlink.Neigh, error) {
 	return all, nil
 }
 
-// changeNeighbours writes the difference.
+// changeNeighbours changes the bridge's permanent entries from before to after, which map addresses to MACs.
 func changeNeighbours(bridge netlink.Link, before, after map[netip.Addr]string) error {
 	var errs []error
 	for a := range before {

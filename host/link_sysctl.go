@@ -31,8 +31,8 @@ func (s sysctls) close() {
 	}
 }
 
-// set gives each "path value" of one interface that value, if it has another; IPv6's are skipped
-// when the kernel has no IPv6.
+// set applies settings such as "ipv4/conf/LINK/forwarding 1", in which LINK stands for the interface's name. It writes
+// only the values that differ, and skips IPv6 settings that the kernel does not have.
 func (s sysctls) set(link string, settings ...string) error {
 	var errs []error
 	for _, setting := range settings {

@@ -66,16 +66,17 @@ var policyName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompil
 
 // Validate returns an error if p is inconsistent or too large. A Config must have only a valid Policy.
 func (p *Policy) Validate() error {
-	rules, addrs := 0, 0
+	// Names become part of the names of nftables sets and chains. A range takes two set elements.
+	ruleCount, addrCount := 0, 0
 	for name, g := range p.Groups {
-		addrs += len(g.Addrs) + 2*len(g.Ranges)
+		addrCount += len(g.Addrs) + 2*len(g.Ranges)
 		if !policyName().MatchString(name) || !g.isValid() {
 			return fmt.Errorf("the group %q is malformed", name)
 		}
 	}
 
 	for name, f := range p.Filters {
-		rules += len(f.Rules)
+		ruleCount += len(f.Rules)
 		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, func(r PolicyRule) bool {
 			_, known := p.Groups[r.Peers]
 			unknownPeers := !known && r.Peers != ""
@@ -85,7 +86,8 @@ func (p *Policy) Validate() error {
 		}
 	}
 
-	fits := func(name string, egress bool) bool {
+	// A pod's filter must exist and be of the right direction, unless the pod has none.
+	isValidFilter := func(name string, egress bool) bool {
 		f, known := p.Filters[name]
 		matches := known && f.Egress == egress
 		return name == "" || matches
@@ -95,18 +97,19 @@ func (p *Policy) Validate() error {
 		if !pod.Addr.Is4() || unsorted {
 			return errors.New("the pods' addresses are not sorted IPv4 addresses")
 		}
-		if !fits(pod.Ingress, false) || !fits(pod.Egress, true) {
+		if !isValidFilter(pod.Ingress, false) || !isValidFilter(pod.Egress, true) {
 			return fmt.Errorf("a filter of the pod %v is missing", pod.Addr)
 		}
 	}
 
-	if rules > maxPolicyRules || addrs > maxPolicyAddrs {
+	if ruleCount > maxPolicyRules || addrCount > maxPolicyAddrs {
 		return fmt.Errorf("this node's pods need %d rules with %d addresses, but the limits are %d and %d: "+
-			"merge policies, or narrow their selectors", rules, addrs, maxPolicyRules, maxPolicyAddrs)
+			"merge policies, or narrow their selectors", ruleCount, addrCount, maxPolicyRules, maxPolicyAddrs)
 	}
 	return nil
 }
 
+// isValid reports whether the group has either addresses or ranges, in ascending order and without overlaps.
 func (g PolicyGroup) isValid() bool {
 	var previous netip.Addr
 	for _, a := range g.Addrs {
@@ -155,6 +158,7 @@ type PolicyDecision struct {
 func (p *Policy) Decide(
 	from, to netip.Addr, ipv6 dualstack.Range, proto uint8, port uint16,
 ) (egress, ingress PolicyDecision) {
+	// The first matching rule allows the connection. A pod may always reach itself.
 	decide := func(filter string, peer netip.Addr) PolicyDecision {
 		if filter == "" || from == to {
 			return PolicyDecision{}
@@ -171,6 +175,7 @@ func (p *Policy) Decide(
 		return PolicyDecision{Filter: f, Denied: true}
 	}
 
+	// Pods are listed by their IPv4 addresses.
 	source, _ := ipv6.IPv4(from)
 	target, _ := ipv6.IPv4(to)
 	return decide(p.Pod(source).Egress, to), decide(p.Pod(target).Ingress, from)

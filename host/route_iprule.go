@@ -29,10 +29,10 @@ const (
 // assignTables assigns each route to its table, and copies most to the main table so that the host's own traffic to
 // the mesh cannot leave unencrypted by the default route. It does not copy routes within the host's other
 // networks, because a container may have the address of the host's gateway.
-func assignTables(routes []route, own []netip.Prefix) []route {
+func assignTables(routes []route, ownNetworks []netip.Prefix) []route {
 	var out []route
 	for _, r := range routes {
-		if !slices.ContainsFunc(own, func(p netip.Prefix) bool {
+		if !slices.ContainsFunc(ownNetworks, func(p netip.Prefix) bool {
 			return p.Bits() <= r.dst.Bits() && p.Contains(r.dst.Addr())
 		}) {
 			out = append(out, r)
@@ -42,6 +42,7 @@ func assignTables(routes []route, own []netip.Prefix) []route {
 	return out
 }
 
+// inOwnTable returns r in localTable or meshTable, whichever it belongs in.
 func (r route) inOwnTable() route {
 	r.table = meshTable
 	if r.dev == Bridge || r.blackhole || r.dst.Addr().Is6() {
@@ -50,9 +51,9 @@ func (r route) inOwnTable() route {
 	return r
 }
 
-// withNarrowRoutes adds routes for paths with a lower MTU. They apply only to containers: in the main table they would
-// override an overlapping network of the host. A node sends to other hosts too, so it has them there as well,
-// unless it has such a network.
+// withNarrowRoutes adds the routes for paths with a lower MTU. They apply only to containers, because in the main table
+// they would override an overlapping network of the host. A node sends to other hosts itself, so it has them in the
+// main table too, unless it has such a network.
 func (c *Config) withNarrowRoutes(routes []route) []route {
 	if c.Node.Enabled && len(c.ownNetworks) == 0 {
 		routes = c.withNarrowRoutesIn(0, routes)
@@ -60,57 +61,64 @@ func (c *Config) withNarrowRoutes(routes []route) []route {
 	return c.withNarrowRoutesIn(meshTable, routes)
 }
 
+// withNarrowRoutesIn adds the routes of c.Narrow to one table, each in place of a tunnel route with the same prefix.
 func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
-	at := make(map[netip.Prefix]int, len(routes))
+	tunnelRouteIndex := make(map[netip.Prefix]int, len(routes))
 	for i, r := range routes {
 		if r.table == table && r.dev == Tunnel && r.dst.Addr().Is4() {
-			at[r.dst] = i
+			tunnelRouteIndex[r.dst] = i
 		}
 	}
 
 	for _, n := range c.Narrow {
 		r := route{dst: n.Prefix, dev: Tunnel, linkScope: true, mtu: n.MTU, table: table}
-		if i, ok := at[n.Prefix]; ok {
+		if i, ok := tunnelRouteIndex[n.Prefix]; ok {
 			routes[i] = r
-		} else if len(at) > 0 { // the tunnel is up
+		} else if len(tunnelRouteIndex) > 0 { // the tunnel is up
 			routes = append(routes, r)
 		}
 	}
 	return routes
 }
 
-// ipRules returns the desired ip rules. servers are the DNS server's addresses.
+// ipRules returns the desired policy routing rules. servers are the DNS server's addresses.
 func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
+	// local is the template for all rules. By itself, it would select the table of local containers for all IPv4.
 	local := *netlink.NewRule()
 	local.Family, local.Priority = netlink.FAMILY_V4, rulePriority
 	local.Table, local.Protocol = localTable, routeProtocol
 
-	control, fromBridge, fromTunnel, mesh := local, local, local, local
-	control.Family = netlink.FAMILY_V6
+	// All IPv6 traffic, and IPv4 from the bridge or the tunnel, tries that table first. Packets from containers then
+	// try the table with the routes to other hosts.
+	ipv6, fromBridge, fromTunnel, mesh := local, local, local, local
+	ipv6.Family = netlink.FAMILY_V6
 	fromBridge.IifName, fromTunnel.IifName = Bridge, Tunnel
 	mesh.Priority, mesh.Table, mesh.IifName = rulePriority+1, meshTable, Bridge
-	rules := []netlink.Rule{control, fromBridge, fromTunnel, mesh}
+	rules := []netlink.Rule{ipv6, fromBridge, fromTunnel, mesh}
 	rules = slices.Concat(rules, h.ipRulesForResets(local), h.ipRulesForMark(local))
 
-	answers := []netip.Addr{Gateway}
+	// The host's own replies to containers need the table too, and are recognized by their source address.
+	replySources := []netip.Addr{Gateway}
 	for _, s := range servers {
-		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(answers, a) {
-			answers = append(answers, a)
+		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(replySources, a) {
+			replySources = append(replySources, a)
 		}
 	}
-	for _, a := range answers {
+	for _, a := range replySources {
 		local.Src = rtnl.IPNet(netip.PrefixFrom(a, 32))
 		rules = append(rules, local)
 	}
 	return rules
 }
 
-// moveAheadOfOthers moves the rules in want before those of other programs, as far as minRulePriority allows. The kernel
-// puts a rule without a priority, such as wg-quick's, before the first existing one, and thus before weft's. Overtaking
-// takes nothing from the other program, because weft's tables have only the mesh's prefixes and accepted routes.
+// moveAheadOfOthers moves the rules in want before those of other programs, as far as minRulePriority allows. The
+// kernel puts a rule without a priority, such as wg-quick's, before the first existing one, and thus before weft's.
+// Overtaking takes nothing from the other program, because weft's tables have only the mesh's prefixes and accepted
+// routes.
 func moveAheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
-	const priorities = 2   // that weft uses
+	const priorities = 2   // how many consecutive ones weft uses
 	shift := map[int]int{} // by family
+	// Find the shift, zero or negative, that puts weft's rules before the first other rule that leaves enough room.
 	for _, r := range have {
 		if r.Protocol != routeProtocol && r.Table != unix.RT_TABLE_LOCAL && r.Priority-priorities >= minRulePriority {
 			shift[r.Family] = min(shift[r.Family], r.Priority-priorities-rulePriority)
@@ -122,19 +130,21 @@ func moveAheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
 	return want
 }
 
-// setIPRules reconciles the rules that carry weft's protocol number with want.
+// setIPRules makes weft's policy routing rules match want. have lists all rules of the host; weft's are those with its
+// protocol number.
 func setIPRules(have, want []netlink.Rule) error {
 	have = slices.DeleteFunc(slices.Clone(have), func(r netlink.Rule) bool { return r.Protocol != routeProtocol })
-	has := func(rs []netlink.Rule, a netlink.Rule) bool {
+	contains := func(rs []netlink.Rule, a netlink.Rule) bool {
 		return slices.ContainsFunc(rs, func(b netlink.Rule) bool {
 			return a.Family == b.Family && a.Priority == b.Priority && a.Table == b.Table && a.IifName == b.IifName &&
 				rtnl.PrefixOf(a.Src) == rtnl.PrefixOf(b.Src)
 		})
 	}
 
+	// Add before deleting, so that no packet misses its table while a rule changes its priority.
 	var errs []error
 	for _, r := range want {
-		if !has(have, r) {
+		if !contains(have, r) {
 			if err := netlink.RuleAdd(&r); err != nil {
 				errs = append(errs, fmt.Errorf("add policy rule %d for table %d: %w", r.Priority, r.Table, err))
 			}
@@ -142,7 +152,7 @@ func setIPRules(have, want []netlink.Rule) error {
 	}
 
 	for _, r := range have {
-		if !has(want, r) {
+		if !contains(want, r) {
 			if err := netlink.RuleDel(&r); err != nil && !errors.Is(err, unix.ENOENT) {
 				errs = append(errs, fmt.Errorf("delete policy rule %d for table %d: %w", r.Priority, r.Table, err))
 			}
@@ -163,6 +173,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 		return err
 	}
 
+	// A kernel with policy routing has default rules, so the list is not empty there.
 	h.onlyMainTable = len(rules) == 0
 	plan := planRoutes(have, h.supportedRoutes(want))
 	firstDelete := slices.IndexFunc(plan, func(c routeChange) bool { return c.verb == "delete" })
@@ -172,6 +183,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 
 	errs := []error{applyRoutes(rtnl.Host, plan[:firstDelete])}
 	if scope == allRoutes {
+		// Without any route, as for Remove, no rule is wanted either.
 		var wantRules []netlink.Rule
 		if !h.onlyMainTable && len(want) > 0 {
 			wantRules = h.ipRules(servers)
@@ -195,8 +207,8 @@ func (h *Host) supportedRoutes(routes []route) []route {
 	return routes
 }
 
-// withdrawMainRoutes removes our routes to the mesh from the main table, and keeps them for
-// containers. An older release may have had them in the main table only.
+// withdrawMainRoutes removes weft's IPv4 routes to the mesh from the main table, and keeps them in the containers'
+// tables. The routes to local containers stay.
 func (h *Host) withdrawMainRoutes() error {
 	have, err := listRoutes(rtnl.Host)
 	if err != nil || len(have) == 0 {
@@ -208,6 +220,8 @@ func (h *Host) withdrawMainRoutes() error {
 		if r.table != 0 || r.dev == Bridge || r.dst.Addr().Is6() {
 			want = append(want, r)
 		}
+
+		// An older release may have had its routes in the main table only.
 		if own := r.inOwnTable(); r.table == 0 && !slices.Contains(have, own) {
 			want = append(want, own)
 		}

@@ -15,8 +15,8 @@ func (h *Host) Endpoints() ([]netip.Addr, error) { return underlay.Endpoints() }
 // no gateway.
 func (h *Host) Gateway() (own, gateway netip.Addr) { return underlay.Gateway() }
 
-// Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
-// host's own addresses. Any other source is external. Watch calls poke when the result may have changed.
+// Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the host's
+// own addresses. Any other source is external. Watch reports when the result may have changed.
 func (h *Host) Guests() ([]netip.Prefix, error) { return underlay.Guests() }
 
 // UnderlayMTUs returns, for each host given by its addresses, the lowest MTU of the interfaces and routes towards

@@ -44,7 +44,8 @@ func pinMap() nft.Set {
 	return s
 }
 
-// pinChain translates to the client's pinned backend. It returns if there is no backend, or no room for the pin.
+// pinChain returns the chain that translates a connection to the backend to which its client is pinned, and first pins
+// a new client to a random one. The chain returns if there is no backend, or no room for the pin.
 func pinChain() nft.Chain {
 	toPinned := nft.NewRule("", nft.Match{
 		Needs: []string{"ip"},
@@ -59,7 +60,8 @@ func pinChain() nft.Chain {
 	// The backend passes through the packet's priority, which forwarding overwrites anyway, because nft 1.0.6 crashes
 	// when it lists a rule that stores the result of a lookup directly.
 	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
-	// As in the chain pick. Only the first addition has an effect, so concurrent first connections agree.
+	// Without a pin, pick a backend as the chain pick does, and store it. Only the first addition has an effect, so
+	// concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {
 		rules = append(rules, nft.NewRule("", randomBackend(n), nft.Match{Exprs: []expr.Any{
 			setPriority,
@@ -75,6 +77,7 @@ func pinChain() nft.Chain {
 		}}))
 	}
 
+	// Look up the pin again, now that it exists.
 	resetPriority := nft.Match{Exprs: []expr.Any{&expr.Immediate{Register: nft.Reg1, Data: make([]byte, 4)},
 		setPriority}}
 	return nft.Chain{Name: "pin", Rules: append(rules, nft.NewRule("", resetPriority), toPinned)}
@@ -102,8 +105,8 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 	})
 }
 
-// removeReleasedPins removes the pins whose client or backend has released its address. prunePins misses those if the next holder
-// has already taken the same role.
+// removeReleasedPins removes the pins whose client or backend has released its address. prunePins misses those if the
+// next holder has already taken the same role.
 func (h *Host) removeReleasedPins(released func(netip.Addr) bool) error {
 	if c := h.lastConfig; c == nil || !c.balancing.usesAffinity() || len(c.balancing.replicaAddrs()) == 0 {
 		return nil
@@ -112,8 +115,9 @@ func (h *Host) removeReleasedPins(released func(netip.Addr) bool) error {
 	return err
 }
 
-// keepPins removes all other pins.
+// keepPins removes the pins for which keep is false. It reports whether that took a transaction.
 func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (changed bool, err error) {
+	// The pins are read from the kernel, whose rules create them. have gets all of them, and want those that stay.
 	have, want := emptyServiceTable, emptyServiceTable
 	have.Sets, want.Sets = []nft.Set{pinMap()}, []nft.Set{pinMap()}
 	pins, err := nft.NewConn().GetSetElements(pinMap().Kernel(have.ID()))
@@ -122,6 +126,7 @@ func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (ch
 	}
 
 	for _, e := range pins {
+		// The key consists of the client and the virtual IP, and the value is the backend.
 		e = nftables.SetElement{Key: e.Key, Val: e.Val}
 		have.Sets[0].Put(e)
 		if keep(addrOf(e.Key[:4]), addrOf(e.Key[4:]), addrOf(e.Val)) {

@@ -22,7 +22,7 @@ import (
 // pick another backend with their next packet. Open TCP connections whose backend is gone are reset. It may be called
 // concurrently with any method.
 func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error {
-	var broken []connection
+	var toReset []connection
 	err := deleteFlows(unix.AF_INET, func(f flow) bool {
 		virtual, backend := f.original.server.Addr(), f.translated.server.Addr()
 		switch {
@@ -31,12 +31,12 @@ func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) erro
 		case f.protocol == unix.IPPROTO_UDP || f.tcpState == nl.TCP_CONNTRACK_SYN_SENT:
 			return stale(virtual, backend)
 		case f.isOpen() && gone(virtual, backend):
-			broken = append(broken, f.original)
+			toReset = append(toReset, f.original)
 			return true
 		}
 		return false
 	})
-	return errors.Join(err, resetClients(broken))
+	return errors.Join(err, resetClients(toReset))
 }
 
 // closedTimeout is the kernel's default for nf_conntrack_tcp_timeout_close.
@@ -52,6 +52,7 @@ func resetClients(conns []connection) error {
 		return nil
 	}
 
+	// The segments are sent through a packet socket on the bridge, so they need each client's MAC.
 	bridge, err := probe.OpenTap(Bridge, 0)
 	if err != nil {
 		return err
@@ -69,7 +70,7 @@ func resetClients(conns []connection) error {
 		macs[addrOf(n.IP).Unmap()] = n.HardwareAddr
 	}
 
-	var first error
+	var firstErr error
 	for _, c := range conns {
 		mac := macs[c.client.Addr()]
 		// Without a neighbour entry, the client is gone too.
@@ -78,14 +79,15 @@ func resetClients(conns []connection) error {
 		}
 
 		ack := probe.Segment{From: c.server, To: c.client, Flags: nft.FlagACK}
-		// No window contains both sequence numbers.
+		// Send two acknowledgements in the server's name. No window contains both sequence numbers, so the client
+		// answers at least one.
 		err := errors.Join(c.createEntry(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
 			bridge.Send(mac, ack, 0), bridge.Send(mac, ack, 1<<31))
-		if first == nil && err != nil {
-			first = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)
+		if firstErr == nil && err != nil {
+			firstErr = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)
 		}
 	}
-	return first
+	return firstErr
 }
 
 // invalidSegmentChains keep a segment outside the window from ending a connection through a virtual IP. Its receiver
@@ -95,6 +97,7 @@ func resetClients(conns []connection) error {
 func invalidSegmentChains() []nft.Chain {
 	const comment = "invalid TCP segment"
 	return []nft.Chain{
+		// This chain follows conntrack, and sends the invalid packets of containers to the next one.
 		{
 			Name:     "segments",
 			Hook:     nftables.ChainHookPrerouting,
@@ -106,11 +109,14 @@ func invalidSegmentChains() []nft.Chain {
 		{
 			Name: "invalid",
 			Rules: []nft.Rule{
-				// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
+				// The first rule drops a client's segment. A FIN passes, because it is also invalid if its connection
+				// has no entry, and then the client needs the reset.
 				nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(nft.FlagFIN, 0), nft.Drop),
-				// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
+				// The second drops the client's reset for a reply that has kept the replica's address. An abort would
+				// also have ACK set.
 				nft.NewRule(comment, nft.TCPFlags(nft.FlagRST|nft.FlagACK, nft.FlagRST), nft.Drop),
-				// From a replica that has connected to itself. A node would answer it.
+				// The third drops the reply of a replica that has connected to itself. A node would answer it with a
+				// reset.
 				nft.NewRule(comment, nft.AddrIs(nft.Daddr, Gateway), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
 					nft.L4Proto("tcp"), nft.Drop),
 			},

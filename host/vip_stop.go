@@ -22,14 +22,18 @@ func (h *Host) keepLocalReplicas() error {
 		return nil
 	}
 
+	// A new process knows no services, so it recovers them from the map of backends.
 	if h.balancing == nil {
 		h.balancing = newBalancing(servicesOf(backends))
 	}
+
+	// setSelf has the address of each local replica twice.
 	local := map[netip.Addr]bool{}
 	for _, e := range have.Sets[setSelf].Elements {
 		local[addrOf(e[0].Key[:4])] = true
 	}
 
+	// New connections get only local backends, and clients that are pinned to another host lose their pin.
 	want := emptyServiceTable
 	want.Sets = []nft.Set{backendMap(h.balancing.onlyLocal(local))}
 	_, err = h.tables.Change(want, nft.KernelTable{Sets: map[string]nft.KernelSet{mapBackends: backends}})
@@ -41,15 +45,15 @@ func (h *Host) keepLocalReplicas() error {
 	return errors.Join(err, h.EndFlows(remote, remote))
 }
 
-// servicesOf is the inverse of backendMap.
+// servicesOf is the inverse of backendMap, whose keys have an index in 4 bytes and then the virtual IP.
 func servicesOf(backends nft.KernelSet) (out []Service) {
-	of := map[netip.Addr][]netip.Addr{}
+	backendsOf := map[netip.Addr][]netip.Addr{}
 	for _, e := range backends.Elements {
 		virtual := addrOf(e[0].Key[4:])
-		of[virtual] = append(of[virtual], addrOf(e[0].Val))
+		backendsOf[virtual] = append(backendsOf[virtual], addrOf(e[0].Val))
 	}
-	for _, virtual := range slices.SortedFunc(maps.Keys(of), netip.Addr.Compare) {
-		out = append(out, Service{Addr: virtual, Backends: of[virtual]})
+	for _, virtual := range slices.SortedFunc(maps.Keys(backendsOf), netip.Addr.Compare) {
+		out = append(out, Service{Addr: virtual, Backends: backendsOf[virtual]})
 	}
 	return out
 }

@@ -16,6 +16,7 @@ import (
 // DockerHasIPv6NAT reports whether Docker may translate IPv6 addresses, with either of its firewall backends. Any nat
 // table of ip6tables-legacy counts, so false is certain.
 func DockerHasIPv6NAT() (bool, error) {
+	// With iptables-nft, Docker has a chain in the table nat. Its nftables backend has a table of its own.
 	chains, err := nft.NewConn().ListChainsOfTableFamily(nftables.TableFamilyIPv6)
 	if err != nil {
 		return false, fmt.Errorf("list chains: %w", err)

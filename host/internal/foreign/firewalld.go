@@ -18,6 +18,7 @@ func firewalldExitObstacles(m Mesh) ([]Obstacle, error) {
 		return nil, nil
 	}
 
+	// There is no obstacle if any of the exits may be open.
 	table := newNFTTable(nft.NewConn(), &nftables.Table{Family: nftables.TableFamilyINet, Name: "firewalld"})
 	for _, exit := range m.Exits {
 		p := m.routePacket(internet, exit)

@@ -45,7 +45,8 @@ func EntersDockerUser(r *nftables.Rule) bool {
 // LeavesMesh reports whether a rule matches packets from one of weft's interfaces to a named one that is not weft's.
 func LeavesMesh(exprs []expr.Any) bool {
 	d := decodeRule(&nftables.Rule{Exprs: exprs})
-	return strings.HasPrefix(d.inName, linkname.Prefix) && d.outName != "" && !strings.HasPrefix(d.outName, linkname.Prefix)
+	return strings.HasPrefix(d.inName, linkname.Prefix) &&
+		d.outName != "" && !strings.HasPrefix(d.outName, linkname.Prefix)
 }
 
 // MayDrop reports whether a rule drops or rejects some packets, or leaves that to another chain or program.

@@ -44,17 +44,19 @@ var ownForms = regexp.MustCompile(`^(` + strings.Join([]string{
 // interfaceOption matches the interface in a description.
 var interfaceOption = regexp.MustCompile(`( -[io]) \S+`)
 
-// OwnRules returns a function that reports whether one of a chain's rules is weft's.
+// OwnRules returns a function that reports whether one of a chain's rules is weft's. Such a rule has reservedComment,
+// or AcceptComment and one of the forms in ownForms.
 func OwnRules(chain nft.ListedChain) func(*nftables.Rule) bool {
 	own := map[*nftables.Rule]bool{}
 	candidates := map[*nftables.Rule]string{}
-	exists := map[string]bool{}
+	hasCandidate := map[string]bool{}
+	// First describe all the candidates, because the decision about one can depend on another.
 	for _, r := range chain.Rules {
 		comments := commentsOf(r)
 		own[r] = slices.Contains(comments, reservedComment)
 		if slices.Contains(comments, AcceptComment) && !own[r] {
 			candidates[r] = describeRule(chain.Name, r)
-			exists[candidates[r]] = true
+			hasCandidate[candidates[r]] = true
 		}
 	}
 
@@ -62,7 +64,7 @@ func OwnRules(chain nft.ListedChain) func(*nftables.Rule) bool {
 		// The rule for a DNS listener on another interface looks like any rule that opens a port. But weft always
 		// writes a copy of it for its bridge.
 		onBridge := interfaceOption.ReplaceAllString(text, "$1 "+linkname.Bridge)
-		isListener := strings.Contains(text, "port ") && exists[onBridge] && ownForms.MatchString(onBridge)
+		isListener := strings.Contains(text, "port ") && hasCandidate[onBridge] && ownForms.MatchString(onBridge)
 		own[r] = isListener || ownForms.MatchString(text)
 	}
 	return func(r *nftables.Rule) bool { return own[r] }
@@ -82,6 +84,7 @@ func commentsOf(r *nftables.Rule) (comments []string) {
 // describeRule spells a rule much as `iptables -S` does, with a question mark for anything that weft never writes.
 // iptables-restore reorders the conditions and encodes some of them differently, which does not change the result.
 func describeRule(chain string, r *nftables.Rule) string {
+	// A native condition is a load followed by a comparison, whereas a match extension is a single expression.
 	options := map[string]string{}
 	var loaded expr.Any
 	for _, e := range r.Exprs {
@@ -108,6 +111,7 @@ func describeRule(chain string, r *nftables.Rule) string {
 		options[option] = value
 	}
 
+	// The options are written in a fixed order.
 	text := chain
 	for _, option := range []string{"-s", "-d", "-i", "-o", "-p", "--sport", "--dport", "?", "-j"} {
 		if value, ok := options[option]; ok {
@@ -117,7 +121,8 @@ func describeRule(chain string, r *nftables.Rule) string {
 	return text
 }
 
-// describeComparison returns the option of iptables that compares a field with data.
+// describeComparison returns the option of iptables, and its value, for a comparison of a loaded field with data. The
+// option is "?" for a field that weft's rules never compare.
 func describeComparison(field expr.Any, data []byte) (option, value string) {
 	if isProtocol(field) {
 		names := map[byte]string{unix.IPPROTO_ICMP: "icmp", unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp"}
@@ -127,6 +132,7 @@ func describeComparison(field expr.Any, data []byte) (option, value string) {
 	switch f := field.(type) {
 	case *expr.Meta:
 		option = map[expr.MetaKey]string{expr.MetaKeyIIFNAME: "-i", expr.MetaKeyOIFNAME: "-o"}[f.Key]
+		// A name without a NUL matches as a prefix, which iptables writes with a plus sign.
 		name, _, exact := strings.Cut(string(data), "\x00")
 		value = name
 		if !exact {
@@ -145,8 +151,10 @@ func describeComparison(field expr.Any, data []byte) (option, value string) {
 	return cmp.Or(option, "?"), value
 }
 
-// describePorts returns the option for a match extension that requires one port and nothing else.
+// describePorts returns the option of iptables for a TCP or UDP match extension that requires one port and nothing
+// else. For any other extension, the option is "?".
 func describePorts(info xt.InfoAny) (option, value string) {
+	// from and to are the ranges of source and destination ports. They stay zero if the match has another condition.
 	var from, to [2]uint16
 	switch x := info.(type) {
 	case *xt.Udp:

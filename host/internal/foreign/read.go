@@ -55,6 +55,7 @@ func readRules(table *nftables.Table, chain string) (rules []*nftables.Rule, err
 	return rules, nil
 }
 
+// dumpRules returns the netlink messages that describe a chain's rules, one for each.
 func dumpRules(table *nftables.Table, chain string) ([]netlink.Message, error) {
 	names := netlink.NewAttributeEncoder()
 	names.String(unix.NFTA_RULE_TABLE, table.Name)
@@ -73,6 +74,7 @@ func dumpRules(table *nftables.Table, chain string) ([]netlink.Message, error) {
 		return nil, err
 	}
 
+	// The attributes follow a struct nfgenmsg, which has the table's family.
 	return conn.Execute(netlink.Message{
 		Header: netlink.Header{
 			Type:  unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE,
@@ -102,6 +104,8 @@ func parseRule(family nftables.TableFamily, message []byte) *nftables.Rule {
 	return r
 }
 
+// parseExpr decodes one element of a rule's list of expressions. It returns an opaqueExpr for one that is of an unknown
+// kind or malformed.
 func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 	defer func() {
 		// The library trusts the lengths of attributes, so it may panic.
@@ -121,6 +125,7 @@ func parseExpr(family nftables.TableFamily, element []byte) (e expr.Any) {
 	}
 
 	err = expr.Unmarshal(byte(family), data, e)
+	// The kernel has no separate expression for a verdict: it is an immediate value for the verdict register.
 	if i, ok := e.(*expr.Immediate); ok && err == nil && i.Register == unix.NFT_REG_VERDICT {
 		e = &expr.Verdict{}
 		err = expr.Unmarshal(byte(family), data, e)

@@ -17,8 +17,9 @@ var dnsHooks = []nftables.ChainHook{
 	*nftables.ChainHookPostrouting,
 }
 
-// StatefulChain names a chain at one of dnsHooks that may drop untracked packets, or returns "".
+// StatefulChain names another program's chain that may drop DNS packets if they bypass conntrack, or returns "".
 func StatefulChain() (string, error) {
+	// NAT chains are left out, because untracked packets never traverse them.
 	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		f := c.Table.Family
 		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
@@ -35,6 +36,7 @@ func StatefulChain() (string, error) {
 		}
 	}
 
+	// The rules of iptables-legacy are not evaluated: any rule or drop policy counts.
 	legacy, err := legacyFilter()
 	if legacy != nil && !(legacy.acceptsEverything(hookInput) && legacy.acceptsEverything(hookOutput)) {
 		return "of iptables-legacy", err

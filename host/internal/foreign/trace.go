@@ -10,9 +10,11 @@ import (
 	"weft/host/internal/linkname"
 )
 
-// packet stands for a class of mesh traffic.
+// packet is a sample that stands for a class of mesh traffic. Tracing it through a firewall's rules shows whether they
+// drop that class.
 type packet struct {
-	inName, outName string       // interface names; out is empty for a packet to this host, and in for one from it
+	// the interfaces; outName is empty for a packet to this host, and inName for one from it
+	inName, outName string
 	source, dest    netip.Prefix // the addresses can be any of these
 	proto           uint8        // 0: unknown, like the port
 	port            uint16       // destination port
@@ -41,9 +43,10 @@ type Mesh struct {
 	ExemptsReplies bool           // weft's own rules exempt their replies from DOCKER-USER of iptables-nft
 }
 
-// requiredPackets returns the traffic that the mesh depends on.
+// requiredPackets returns a sample of each kind of traffic that the mesh depends on.
 func (m Mesh) requiredPackets() []packet {
 	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
+	// Containers query the DNS server, and hosts talk to each other at their control addresses.
 	server := netip.MustParsePrefix(dnsAddress + "/32")
 	all := []packet{{inName: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
 	if m.Control.IsValid() {
@@ -52,6 +55,7 @@ func (m Mesh) requiredPackets() []packet {
 		all = append(all, packet{outName: tunnel, source: m.Control, dest: m.Control})
 	}
 
+	// Containers reach each other on this host and through the tunnel, in each address family.
 	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
 		if !addrs.IsValid() {
 			continue
@@ -94,7 +98,8 @@ func (c certainty) invertedIf(inverted bool) certainty {
 	return c
 }
 
-// partialValue is a value of which only the bits in known are known. The zero field is entirely unknown.
+// partialValue is the value of a packet's field, of which only the bits in knownBits are known. The zero partialValue
+// is entirely unknown.
 type partialValue struct{ value, knownBits []byte }
 
 func knownBytes(value ...byte) partialValue {
@@ -140,7 +145,8 @@ func (f partialValue) startsWith(value []byte) certainty {
 	return result
 }
 
-// meetsExtension evaluates a match extension of iptables.
+// meetsExtension reports how certain the packet is to meet a match extension of iptables. It understands comments,
+// conntrack states and destination ports; any other condition may hold.
 func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 	if name == "comment" {
 		return always
@@ -148,21 +154,24 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 
 	if c, ok := info.(*xt.ConntrackMtinfo3); ok {
 		const isNew, isUntracked = 1 << 3, 1 << 8 // linux/netfilter/xt_conntrack.h
+		// If the packet is known to be new, a condition on the state alone can be decided.
 		onlyState := c.MatchFlags&^uint16(xt.ConntrackStateAlias) == uint16(xt.ConntrackState)
 		if p.isNew && onlyState {
 			return certaintyOf(c.StateMask&isNew != 0).invertedIf(c.InvertFlags != 0)
 		}
 
+		// Otherwise the packet is untracked, or may be new. It cannot meet a condition that asks only for other states.
 		hasState := c.MatchFlags&uint16(xt.ConntrackState) != 0 && c.InvertFlags == 0
-		states := uint16(isNew | isUntracked)
+		possibleStates := uint16(isNew | isUntracked)
 		if p.untracked {
-			states = isUntracked
+			possibleStates = isUntracked
 		}
-		if hasState && c.StateMask&states == 0 {
+		if hasState && c.StateMask&possibleStates == 0 {
 			return never
 		}
 	}
 
+	// The packet's port is known only if its protocol is.
 	ranges := extensionPorts(name, info)
 	if p.proto != 0 && len(ranges) > 0 && !inRanges(ranges, p.port) {
 		return never
@@ -182,13 +191,14 @@ const (
 	goesTo
 )
 
-// step is a rule, evaluated for one packet.
+// step is a rule, evaluated for one packet: whether it applies, and what it then does.
 type step struct {
 	applies     certainty
 	effect      effect
 	targetChain string // the target of a jump or goto
 
-	presumed      bool // it may apply, and usualEffect assumes so unless the packet would then be refused
+	// it depends on a set that is not read, so usualEffect assumes that it applies unless it refuses
+	presumed      bool
 	unconditional bool // it applies to every packet
 }
 
@@ -214,7 +224,8 @@ func (t *tracer) droppedIn(base string, policyDrops bool) string {
 	return where
 }
 
-// usualEffect returns what a chain does with the packet if only the rules apply that are certain or presumed to.
+// usualEffect returns what a chain does with the packet if only those rules apply that are certain or presumed to:
+// passes, refuses or returns. depth is the number of jumps that have led to the chain.
 func (t *tracer) usualEffect(chain string, depth int) effect {
 	for _, s := range t.stepsOf(chain) {
 		t.stepsTaken++
@@ -230,9 +241,13 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 		if s.effect == jumps || s.effect == goesTo {
 			result = t.usualEffect(s.targetChain, depth+1)
 		}
+
+		// A set of addresses that is not read is presumed to contain the packet if it admits, but not if it blocks.
 		if s.presumed && result == refuses {
 			continue
 		}
+
+		// After a jump that returns, the next rule follows. After a goto, this chain returns too.
 		if result != returns || s.effect != jumps {
 			return result
 		}
@@ -240,8 +255,8 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 	return returns
 }
 
-// acceptsAll reports whether the rules of a base chain accept each of these packets, of which there must be one. For a
-// forwarded packet, they must do so whatever its protocol.
+// acceptsAll reports whether the rules of a base chain accept each of these packets. It is false if there are none. A
+// forwarded packet must be accepted whatever its protocol.
 func acceptsAll(base string, packets []packet, tracerOf func(packet) *tracer) bool {
 	for _, p := range packets {
 		if p.isForwarded() {
@@ -254,13 +269,15 @@ func acceptsAll(base string, packets []packet, tracerOf func(packet) *tracer) bo
 	return len(packets) > 0
 }
 
-// followChain returns passes if a chain may accept the packet, refuses and the deciding chain if it must drop it, and
-// otherwise returns.
+// followChain returns the best outcome for the packet that a chain allows: passes if any rule may accept it, refuses if
+// it must be dropped, and otherwise returns. With refuses, it also returns the name of the dropping chain. depth is the
+// number of jumps that have led to the chain.
 func (t *tracer) followChain(chain string, depth int) (effect, string) {
 	if depth > maxTraceDepth {
 		return passes, ""
 	}
 
+	// mayReturn is set once a rule that may apply would leave the chain. A later drop is then no longer certain.
 	mayReturn := false
 	for _, s := range t.stepsOf(chain) {
 		t.stepsTaken++
@@ -271,18 +288,19 @@ func (t *tracer) followChain(chain string, depth int) (effect, string) {
 			continue
 		}
 
-		result, where := s.effect, chain
+		result, decidedIn := s.effect, chain
 		if s.effect == jumps || s.effect == goesTo {
-			result, where = t.followChain(s.targetChain, depth+1)
+			result, decidedIn = t.followChain(s.targetChain, depth+1)
 		}
 		switch {
 		case result == passes:
 			return passes, ""
-		case result == returns && s.effect == jumps: // continue with the next rule
+		// the called chain has not decided, so the next rule follows
+		case result == returns && s.effect == jumps:
 		case s.applies == maybe:
 			mayReturn = mayReturn || result == returns
 		case result == refuses && !mayReturn:
-			return refuses, where
+			return refuses, decidedIn
 		default:
 			return returns, ""
 		}

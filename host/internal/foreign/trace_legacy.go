@@ -72,29 +72,32 @@ func (t *legacyTable) policyDrops(hook int) bool {
 	})
 }
 
-// splitChains splits the table into chains, without their policies. A user's chain follows an entry whose target is called
-// ERROR and holds its name. A jump is the offset of the next entry.
+// splitChains splits the table into its chains, by name. INPUT and FORWARD are returned without their policies.
 func (t *legacyTable) splitChains() map[string][]legacyRule {
 	const verdictReturn = -5
 
-	names := map[uint32]string{}
+	// First find the offset at which each chain starts. The built-in ones start at their hooks. A user's chain follows
+	// an entry whose target is called ERROR, and which holds its name.
+	chainAt := map[uint32]string{}
 	for hook, name := range map[int]string{hookInput: "INPUT", hookOutput: "OUTPUT"} {
 		if t.firstRuleAt[hook] != t.firstRuleAt[hookForward] {
-			names[t.firstRuleAt[hook]] = name
+			chainAt[t.firstRuleAt[hook]] = name
 		}
 	}
-	names[t.firstRuleAt[hookForward]] = "FORWARD"
+	chainAt[t.firstRuleAt[hookForward]] = "FORWARD"
 	entries := t.parseEntries()
 	for _, e := range entries {
 		if _, name := parseTarget(e.target); name == "ERROR" {
-			names[e.nextOffset], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
+			chainAt[e.nextOffset], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
 		}
 	}
 
+	// Then assign each entry to the chain that has started last. A verdict that is not negative is the offset to jump
+	// to.
 	chains := map[string][]legacyRule{}
 	current := ""
 	for _, entry := range entries {
-		if name, ok := names[entry.offset]; ok {
+		if name, ok := chainAt[entry.offset]; ok {
 			current = name
 		}
 
@@ -102,6 +105,7 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 		switch verdict, name := parseTarget(entry.target); {
 		case name == "ERROR", entry.offset == t.policyAt[hookInput] && current == "INPUT",
 			entry.offset == t.policyAt[hookForward]:
+			// This entry only names a chain, or is a policy.
 			continue
 		case name != "":
 			rule.effect = targetEffect(name)
@@ -111,11 +115,11 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			rule.effect = returns
 		case verdict < 0:
 			rule.effect = passes
-		case uint32(verdict) == entry.nextOffset: // a rule without a target
+		case uint32(verdict) == entry.nextOffset: // a rule without a target continues with the next one
 		case t.isGoto(entry.head):
-			rule.effect, rule.targetChain = goesTo, names[uint32(verdict)]
+			rule.effect, rule.targetChain = goesTo, chainAt[uint32(verdict)]
 		default:
-			rule.effect, rule.targetChain = jumps, names[uint32(verdict)]
+			rule.effect, rule.targetChain = jumps, chainAt[uint32(verdict)]
 		}
 		chains[current] = append(chains[current], rule)
 	}
@@ -137,6 +141,8 @@ func (t *legacyTable) parseEntries() (all []rawEntry) {
 
 	for at := 0; at+size <= len(t.blob); {
 		e := t.blob[at:]
+		// An entry states where its target starts, and its own length. The match extensions lie between the fixed part
+		// and the target.
 		target := int(binary.NativeEndian.Uint16(e[targetAt:]))
 		length := int(binary.NativeEndian.Uint16(e[targetAt+2:]))
 		if target < size || target+targetSize > length || length > len(e) {
@@ -176,44 +182,48 @@ func isEmptyOrComment(matches []byte) bool {
 	return name == "comment" && int(binary.NativeEndian.Uint16(matches)) == len(matches)
 }
 
-// evaluateConditions evaluates the conditions of a rule.
+// evaluateConditions reports how certain the packet is to meet all conditions of a rule.
 func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
-	width, inverse, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
+	addrLen, invertFlags, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
 	if t.ipv6 {
-		width, inverse, family = 16, rule.head[entryInverse6], unix.NFPROTO_IPV6
+		addrLen, invertFlags, family = 16, rule.head[entryInverse6], unix.NFPROTO_IPV6
 	}
 
 	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
-	addrs, links := rule.head[:4*width], rule.head[4*width:]
-	// A rule for some of weft's ports is a deliberate filter.
+	addrs, links := rule.head[:4*addrLen], rule.head[4*addrLen:]
+	// A rule for some ports of weft's interfaces is a deliberate filter. With an unknown protocol, the packet may match
+	// it.
 	if t.namesWeft(rule) {
 		p.proto = 0
 	}
 
-	compare := func(f partialValue, pair []byte, i, n int, invert byte) certainty {
-		value, mask := pair[i*n:][:n], pair[(i+2)*n:][:n]
-		return f.masked(mask).startsWith(knownBytes(value...).masked(mask).value).invertedIf(inverse&invert != 0)
+	// compare evaluates the first or second (i) of two conditions. fields has their two values and then their two
+	// masks, of n bytes each.
+	compare := func(f partialValue, fields []byte, i, n int, invert byte) certainty {
+		value, mask := fields[i*n:][:n], fields[(i+2)*n:][:n]
+		return f.masked(mask).startsWith(knownBytes(value...).masked(mask).value).invertedIf(invertFlags&invert != 0)
 	}
 	result := min(
-		compare(addressIn(p.source), addrs, 0, width, invertSource),
-		compare(addressIn(p.dest), addrs, 1, width, invertDest),
+		compare(addressIn(p.source), addrs, 0, addrLen, invertSource),
+		compare(addressIn(p.dest), addrs, 1, addrLen, invertDest),
 		compare(knownBytes(nft.IfName(p.inName)...), links, 0, unix.IFNAMSIZ, invertIn),
 		compare(knownBytes(nft.IfName(p.outName)...), links, 1, unix.IFNAMSIZ, invertOut),
 	)
 
+	// The protocol 0 stands for any in a rule, and for an unknown one in the packet.
 	switch proto := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:]); {
 	case proto == 0:
 	case p.proto == 0:
 		result = min(result, maybe)
 	default:
-		result = min(result, certaintyOf(proto == uint16(p.proto)).invertedIf(inverse&invertProto != 0))
+		result = min(result, certaintyOf(proto == uint16(p.proto)).invertedIf(invertFlags&invertProto != 0))
 	}
 	if !t.ipv6 && rule.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
 		result = min(result, maybe)
 	}
 
-	// A match has the same header as a target.
+	// Each match extension has the same header as a target: its length, its name, and in the last byte its revision.
 	for m := rule.matches; len(m) >= targetSize; {
 		length := int(binary.NativeEndian.Uint16(m))
 		if length < targetSize || length > len(m) {

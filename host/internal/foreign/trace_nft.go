@@ -88,7 +88,8 @@ func (t *nftTable) tracerFor(p packet) *tracer {
 	}}
 }
 
-// nftTracedObstacles returns the chains of nftables and iptables-nft that are certain to drop one of the mesh's packets.
+// nftTracedObstacles returns the chains of nftables and iptables-nft that are certain to drop one of the mesh's
+// packets.
 func nftTracedObstacles(m Mesh) (out []Obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := conn.ListChains()
@@ -129,6 +130,7 @@ func (p packet) traverses(c *nftables.Chain) bool {
 		return false
 	}
 
+	// A packet to this host has no outgoing interface. The postrouting hook is not traced.
 	switch *c.Hooknum {
 	case *nftables.ChainHookPrerouting:
 		return !p.isOutgoing()
@@ -160,14 +162,17 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	return obstacleOf(&c, node)
 }
 
-// evaluateRule applies a rule of a table to the packet.
+// evaluateRule works out how certain a rule of table t is to apply to the packet, and what it then does.
 func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
-	// A rule for some of weft's ports is a deliberate filter.
+	// A rule for some ports of weft's interfaces is a deliberate filter. With an unknown protocol, the packet may match
+	// it.
 	if strings.HasPrefix(decodeRule(rule).inName, linkname.Prefix) {
 		p.proto = 0
 	}
 
+	// Interpret the expressions as the kernel would, but on a register whose bits may be unknown. Each condition can
+	// only lower the certainty.
 	var loaded partialValue
 	unreadSet := false
 	for i, e := range rule.Exprs {
@@ -177,6 +182,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			loaded = p.loadField(e, t)
 		case *expr.Bitwise:
 			loaded = loaded.masked(x.Mask)
+			// Only a plain mask is understood. After an XOR, the value counts as unknown.
 			if knownBytes(x.Xor...).startsWith(make([]byte, len(x.Xor))) != always {
 				loaded = partialValue{}
 			}
@@ -192,7 +198,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			var element nftables.SetElement
 			if isNamedAddressSet(x, rule.Exprs[:i]) {
 				unreadSet = true
-				// For now, the other conditions decide.
+				// The set is not read, so assume that it has the key, and let the other conditions decide for now.
 				found = always.invertedIf(x.Invert)
 			} else if result.applies != never && loaded.value != nil {
 				found, element = loaded.lookUp(t.elementsOf(x.SetName))
@@ -213,6 +219,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 		case *expr.Queue:
 			result.effect = passes
 		default:
+			// An unknown expression may be a condition.
 			result.applies = min(result.applies, maybe)
 			loaded = partialValue{}
 			if o, ok := e.(*opaqueExpr); ok && o.undecoded {
@@ -222,13 +229,15 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 		}
 	}
 
+	// A rule that depends only on an unread set is not certain to apply, but presumed to.
 	if unreadSet && result.applies == always {
 		result.applies, result.presumed = maybe, true
 	}
 	return result
 }
 
-// loadField returns what an expression loads from the packet.
+// loadField returns what an expression loads from the packet, as far as that is known. t provides the indexes of
+// interfaces.
 func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 	switch x := e.(type) {
 	case *expr.Meta:
@@ -249,6 +258,7 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			return knownBytes(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
+		// Of the status, only the DNAT bit can be known to be clear.
 		if x.Key == expr.CtKeySTATUS && p.keepsDest {
 			const statusDNAT = 1 << 5 // linux/netfilter/nf_conntrack_common.h
 			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
@@ -257,6 +267,7 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			return knownBytes(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
 		}
 		if x.Key == expr.CtKeySTATE {
+			// The packet is either new or untracked, so all other bits of the state are clear.
 			known := ^(expr.CtStateBitNEW | expr.CtStateBitUNTRACKED)
 			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, known)}
 		}
@@ -265,6 +276,8 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 		if p.isIPv6() {
 			source, dest = nft.Saddr6, nft.Daddr6
 		}
+
+		// The port is known only if the protocol is. The IPv6 header may name an extension header instead of that.
 		switch network := x.Base == expr.PayloadBaseNetworkHeader; {
 		case network && x.Offset == source:
 			return addressIn(p.source)

@@ -13,17 +13,20 @@ import (
 // isNamedAddressSet reports whether a lookup uses a named set whose keys may include an address. weft never reads such
 // a set, which can have a million elements. before are the expressions that precede the lookup in its rule.
 func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
+	// These are the names of anonymous sets, which are written in the rule itself.
 	if strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map") {
 		return false
 	}
 
+	// The key consists of what has been loaded since the previous condition, so walk back to that.
 	for _, e := range slices.Backward(before) {
 		switch x := e.(type) {
 		case *expr.Cmp, *expr.Range:
-			return false // the previous condition
+			return false // this ends the previous condition
 		case *expr.Lookup:
-			return x.IsDestRegSet // likewise, unless it maps to a part of this key
+			return x.IsDestRegSet // so does this, unless it maps to a part of the key
 		case *expr.Payload:
+			// Ports, the protocol and the conntrack state are no addresses. Other header or conntrack fields may be.
 			if x.Base != expr.PayloadBaseTransportHeader && !isProtocol(x) {
 				return true
 			}
@@ -102,10 +105,9 @@ func (f partialValue) compare(op expr.CmpOp, value []byte) certainty {
 	return maybe
 }
 
-// lookUp looks the field up in a set, and returns the element too if it is certain. The answer is maybe for a
-// concatenation, whose keys are longer than the field, and for a single other element, which may start an interval
-// without an end.
+// lookUp reports how certain the value is to be in a set, and also returns the element if it is certain.
 func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftables.SetElement) {
+	// The keys of a concatenation are longer than the value, whose other fields are unknown.
 	otherLength := func(e nftables.SetElement) bool { return len(e.Key) != len(f.value) }
 	if slices.ContainsFunc(elements, otherLength) {
 		return maybe, nftables.SetElement{}
@@ -114,6 +116,7 @@ func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftable
 		return f.lookUpInterval(elements)
 	}
 
+	// A single element may start an interval that has no end, and a set without elements may have failed to be read.
 	result := never
 	if len(elements) < 2 {
 		result = maybe
@@ -127,7 +130,8 @@ func (f partialValue) lookUp(elements []nftables.SetElement) (certainty, nftable
 	return result, nftables.SetElement{}
 }
 
-// lookUpInterval is in for a set whose elements are the first key of each interval, and the first key after it.
+// lookUpInterval is lookUp for a set whose elements are the first key of each interval, and the first key after it. The
+// nearest element at or below the value decides.
 func (f partialValue) lookUpInterval(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	nearest := nftables.SetElement{IntervalEnd: true}
 	for _, e := range elements {

@@ -46,7 +46,7 @@ func queueRawChain(conn *nftables.Conn, rules ...[]nft.Rule) {
 // silenceRules drop the errors with which the kernel refuses queries to a leased server whose sockets
 // are closed. A client then retries after its timeout, instead of failing or asking another server.
 // Resets of established connections, whose sequence number is not 0, pass: those clients reconnect.
-func silenceRules(server netip.Addr, udp, tcp int) []nft.Rule {
+func silenceRules(server netip.Addr, udpPort, tcpPort int) []nft.Rule {
 	const (
 		portUnreachable = 3
 		quotedPort      = 8 + 20 + 2 // after the ICMP header, the quoted IP header and the source port
@@ -55,8 +55,8 @@ func silenceRules(server netip.Addr, udp, tcp int) []nft.Rule {
 		nft.NewRule("", leasedAddr(nft.Saddr, server),
 			nft.TransportIs(0, []byte{nft.ICMPUnreachable}, "icmp"),
 			nft.TransportIs(1, []byte{portUnreachable}, "icmp"),
-			nft.TransportIs(quotedPort, nft.PortBytes(udp), "icmp"), discard),
-		nft.NewRule("", leasedAddr(nft.Saddr, server), nft.Sport("tcp", tcp),
+			nft.TransportIs(quotedPort, nft.PortBytes(udpPort), "icmp"), discard),
+		nft.NewRule("", leasedAddr(nft.Saddr, server), nft.Sport("tcp", tcpPort),
 			isConnectionRefused(), discard),
 	}
 }

@@ -25,8 +25,9 @@ type hold[Listener comparable] struct {
 	lease     *Lease
 }
 
-// replaceLease replaces the current lease by one that has the rules for the given listeners, unless those have not changed. It
-// provides the socket and the timeout of the new lease.
+// replaceLease starts lease, which has the rules for the given listeners, in place of the current one. It does nothing
+// if the listeners have not changed. Without listeners, it deletes the current rules and starts nothing. It provides
+// the socket and the timeout of the new lease.
 func (h *hold[Listener]) replaceLease(listeners []Listener, lease *Lease) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -34,10 +35,13 @@ func (h *hold[Listener]) replaceLease(listeners []Listener, lease *Lease) (err e
 	if slices.Equal(listeners, h.listeners) {
 		return nil
 	}
+
+	// If a new lease follows, the old rules stay until it replaces them, so that there is no gap.
 	if err := h.endLocked(len(listeners) > 0); err != nil || len(listeners) == 0 {
 		return err
 	}
 
+	// The lease renews itself by sending datagrams to this socket.
 	lease.timeout = Timeout
 	if lease.renewalSocket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
 		if err = lease.start(); err != nil {
@@ -69,11 +73,11 @@ func (h *hold[Listener]) removeRules(scope leaseScope) error {
 	return h.endLocked(false)
 }
 
-func (h *hold[Listener]) endLocked(keep bool) error {
+func (h *hold[Listener]) endLocked(keepRules bool) error {
 	l := h.lease
 	if l == nil {
 		return nil
 	}
 	h.listeners, h.lease = nil, nil
-	return errors.Join(l.End(keep), l.renewalSocket.Close())
+	return errors.Join(l.End(keepRules), l.renewalSocket.Close())
 }

@@ -31,7 +31,7 @@ const (
 
 // leaseScope is the table of a lease, and the packet property that is the key of its one element.
 type leaseScope struct {
-	description string // for log messages
+	description string // of the rules, for messages
 	table       *nftables.Table
 	key         expr.MetaKey
 	keyType     nftables.SetDatatype
@@ -46,16 +46,16 @@ func (s leaseScope) tableName() string { return nft.FamilyNames[s.table.Family] 
 // nftables transaction, and reveals a deleted table, because the datagram is then not dropped.
 type Lease struct {
 	leaseScope
-	extraSets     []nftables.Set // further ones, which the rules fill
+	extraSets     []nftables.Set // dynamic sets that the rules fill, besides leaseSet
 	log           *slog.Logger
 	renewalSocket *net.UDPConn // on loopback; sends the renewals to itself
 	timeout       time.Duration
-	// queueRules queues the rules. renewal must come first in a filter chain at the output hook.
+	// queueRules queues the rules on conn. renewal must come first in a filter chain at the output hook.
 	queueRules func(conn *nftables.Conn, renewal nft.Rule)
 
 	mu sync.Mutex // guards the fields below
-	// nftSocket stays open, because closing it right after a transaction waits for an RCU grace period.
-	// Nil once the lease has ended.
+	// nftSocket stays open, because closing it right after a transaction waits for an RCU grace period. It is nil once
+	// the lease has ended.
 	nftSocket      *nft.Socket
 	renewalTimer   *time.Timer
 	renewalFailing bool // the last renewal failed, and that was logged
@@ -81,6 +81,8 @@ func untilRenewal() time.Duration {
 	return renewalInterval - time.Duration(time.Now().UnixNano())%renewalInterval
 }
 
+// installLocked writes the table, its sets and its rules in one transaction, and then renews the lease, without which
+// the rules have no effect.
 func (l *Lease) installLocked() error {
 	conn := l.nftSocket.Conn()
 	conn.AddTable(l.table)
@@ -101,6 +103,8 @@ func (l *Lease) installLocked() error {
 	return err
 }
 
+// renewalRule returns the rule that consumes a renewal datagram: it restarts the timeout of the lease's element, and
+// drops the datagram.
 func (l *Lease) renewalRule() nft.Rule {
 	update := nft.Match{Exprs: []expr.Any{nft.Meta(l.key, nft.Reg1),
 		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
@@ -111,6 +115,7 @@ func (l *Lease) renewalAddr() *net.UDPAddr { return l.renewalSocket.LocalAddr().
 
 // sendRenewal sends one renewal, and reports whether the rule was there to receive it.
 func (l *Lease) sendRenewal() (received bool, err error) {
+	// A control message marks only this datagram, because the socket may also serve DNS clients.
 	header := unix.Cmsghdr{Level: unix.SOL_SOCKET, Type: unix.SO_MARK}
 	header.SetLen(unix.CmsgLen(4))
 	mark, err := binary.Append(nil, binary.NativeEndian, header)
@@ -131,10 +136,12 @@ func (l *Lease) renewOrRepair() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// The timer may have fired just before End stopped it.
 	if l.nftSocket == nil {
 		return
 	}
 
+	// A datagram that no rule has dropped shows that the rules are gone.
 	received, err := l.sendRenewal()
 	if err == nil && !received {
 		if err = l.installLocked(); err == nil {
@@ -142,6 +149,7 @@ func (l *Lease) renewOrRepair() {
 		}
 	}
 
+	// Only the first of a series of failures is logged.
 	if err != nil && !l.renewalFailing {
 		l.log.Warn("cannot renew the lease of the "+l.description+"; retrying", "err", err)
 	}
@@ -149,9 +157,9 @@ func (l *Lease) renewOrRepair() {
 	l.renewalTimer.Reset(untilRenewal())
 }
 
-// End stops the renewals. With keep, the rules stay active for one more timeout; without it, they are
-// deleted. It is idempotent, and does not close the socket.
-func (l *Lease) End(keep bool) (err error) {
+// End stops the renewals. With keepRules, the rules stay active for one more timeout; without it, they are deleted. It
+// is idempotent, and does not close the renewal socket.
+func (l *Lease) End(keepRules bool) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -162,7 +170,7 @@ func (l *Lease) End(keep bool) (err error) {
 
 	l.nftSocket = nil
 	l.renewalTimer.Stop()
-	if keep {
+	if keepRules {
 		_, err = l.sendRenewal()
 	} else {
 		err = l.deleteTable(conn.Conn())

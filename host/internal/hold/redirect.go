@@ -44,7 +44,13 @@ func (r Redirect) Start(s *netns.Sandbox) (*Lease, error) {
 		tcpPort: r.TCP.Addr().(*net.TCPAddr).Port,
 		noZones: r.NoZones,
 	}
-	lease := &Lease{leaseScope: dnsScope, log: r.Log, renewalSocket: r.UDP, timeout: r.Timeout, queueRules: rules.queueRules}
+	lease := &Lease{
+		leaseScope:    dnsScope,
+		log:           r.Log,
+		renewalSocket: r.UDP,
+		timeout:       r.Timeout,
+		queueRules:    rules.queueRules,
+	}
 	if err := lease.start(nftables.WithNetNSFd(s.FD())); err != nil {
 		return nil, err
 	}
@@ -67,38 +73,42 @@ type interceptRules struct {
 	noZones          bool // the kernel lacks CONFIG_NF_CONNTRACK_ZONES
 }
 
+// queueRules queues the container's two chains. The first assigns queries and replies to their conntrack zone, and the
+// second redirects the queries to the router's ports. renewal is the lease's own rule.
 func (r *interceptRules) queueRules(conn *nftables.Conn, renewal nft.Rule) {
-	// Earlier releases leave this table behind when they crash on Linux before 5.12.
+	// Earlier releases leave this table behind when they crash on Linux before 5.12. Adding it first keeps the deletion
+	// from failing if it does not exist.
 	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-dns"}))
 
 	server, port := DockerResolver.Addr(), int(DockerResolver.Port())
 	toServer := nft.Match{Exprs: []expr.Any{nft.Network(nft.Daddr, 4, nft.Reg1), nft.Equal(server.AsSlice()...)}}
-	own := nft.NewRule("", fromRouter, nft.Accept)
-	zones, nat := []nft.Rule{own}, []nft.Rule{own}
+	// The router's own queries must reach Docker's resolver.
+	skipRouter := nft.NewRule("", fromRouter, nft.Accept)
+	zoneRules, natRules := []nft.Rule{skipRouter}, []nft.Rule{skipRouter}
 	for _, to := range []struct {
 		proto string
 		port  int
 	}{{"udp", r.udpPort}, {"tcp", r.tcpPort}} {
-		redirected := leasedAddr(nft.Daddr, server)
+		isRedirected := leasedAddr(nft.Daddr, server)
 		if !r.noZones {
-			zones = append(zones,
+			zoneRules = append(zoneRules,
 				nft.NewRule("", leasedAddr(nft.Daddr, server), nft.Dport(to.proto, port), setZone(to.port)),
 				nft.NewRule("", leasedAddr(nft.Saddr, server), nft.Sport(to.proto, to.port), setZone(to.port)))
 			// NAT matches the zone rather than the lease, which may have changed since the zone was set.
-			redirected = inZone(to.port)
+			isRedirected = inZone(to.port)
 		}
-		nat = append(nat, nft.NewRule("", toServer, redirected, nft.Dport(to.proto, port), toPort(to.port)))
+		natRules = append(natRules, nft.NewRule("", toServer, isRedirected, nft.Dport(to.proto, port), toPort(to.port)))
 	}
 
-	queueRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udpPort, r.tcpPort), zones)
-	c := conn.AddChain(&nftables.Chain{
+	queueRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udpPort, r.tcpPort), zoneRules)
+	natChain := conn.AddChain(&nftables.Chain{
 		Table:    leaseTable,
 		Name:     "output",
 		Type:     nftables.ChainTypeNAT,
 		Hooknum:  nftables.ChainHookOutput,
 		Priority: nftables.ChainPriorityRef(beforeDocker),
 	})
-	nft.Chain{Name: c.Name, Rules: nat}.Fill(conn, leaseTable)
+	nft.Chain{Name: natChain.Name, Rules: natRules}.Fill(conn, leaseTable)
 }
 
 func zoneBytes(zone int) []byte { return binary.NativeEndian.AppendUint16(nil, uint16(zone)) }

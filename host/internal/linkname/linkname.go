@@ -21,8 +21,8 @@ func IsOwn(name string) bool {
 	return strings.HasPrefix(name, Prefix) || strings.HasPrefix(name, VethPrefix)
 }
 
-// IsDockerBridge reports whether a name is one that Docker gives, with 12 digits of the network's
-// ID.
+// IsDockerBridge reports whether a name is one that Docker gives to a bridge: that of its two default ones, or "br-"
+// and the first 12 digits of a network's ID.
 func IsDockerBridge(name string) bool {
 	id, ok := strings.CutPrefix(name, "br-")
 	userDefined := ok && len(id) == 12 && strings.Trim(id, "0123456789abcdef") == ""

@@ -2,20 +2,21 @@ package nft
 
 import "slices"
 
-// confirmWrite returns the result of a transaction that changed t from have to want and ended with err. If its replies were
-// lost, only the table shows whether the kernel has committed it.
+// confirmWrite returns the result of a transaction that was to change t from have to want, and ended with err. If its
+// replies were lost, only the table itself shows whether the kernel has committed it.
 func (t Table) confirmWrite(err error, want, have KernelTable) error {
 	if !repliesLost(err) {
 		return err
 	}
-	now, unreadable := t.Read(NewConn())
-	if unreadable == nil && now.reflectsChange(want, have) {
+	current, readErr := t.Read(NewConn())
+	if readErr == nil && current.reflectsChange(want, have) {
 		return nil
 	}
 	return err
 }
 
-// reflectsChange reports whether k has everything in want, and nothing that is only in have. Both may be parts of a table.
+// reflectsChange reports whether k shows a completed change from have to want: it has everything in want, and nothing
+// that is only in have. Both may be parts of a table, so k may have more.
 func (k KernelTable) reflectsChange(want, have KernelTable) bool {
 	for name, wanted := range want.Chains {
 		c, exists := k.Chains[name]
@@ -24,6 +25,7 @@ func (k KernelTable) reflectsChange(want, have KernelTable) bool {
 		}
 	}
 
+	// Each set must have gained its new elements and lost the deleted ones.
 	for name, wanted := range want.Sets {
 		s := k.Sets[name]
 		if s.Def != wanted.Def || len(elementsNotIn(wanted.Elements, s.Elements)) > 0 {

@@ -47,8 +47,9 @@ func Generation() (uint32, error) {
 	return s.Generation()
 }
 
-// Generation is like the function, but uses the owner's socket if there is one. Closing any netfilter socket after a
-// transaction that deleted something waits for an RCU grace period, and blocks other programs' transactions meanwhile.
+// Generation is like the function [Generation], but uses the owner's socket if there is one. Closing any netfilter
+// socket after a transaction that deleted something waits for an RCU grace period, and blocks other programs'
+// transactions meanwhile.
 func (w *Writer) Generation() (uint32, error) {
 	if w.owner == nil {
 		return Generation()
@@ -56,7 +57,7 @@ func (w *Writer) Generation() (uint32, error) {
 	return w.owner.Generation()
 }
 
-// Generation is like the function. Unlike a transaction, it fails immediately on a kernel without nftables.
+// Generation returns the ruleset's generation. Unlike a transaction, it fails immediately on a kernel without nftables.
 func (s *Socket) Generation() (uint32, error) {
 	s.prepareRequest()
 	answer, err := s.netlinkConn.Execute(netlink.Message{
@@ -75,7 +76,8 @@ func (s *Socket) Generation() (uint32, error) {
 	return 0, errors.New("read the nftables generation: malformed reply")
 }
 
-// GenerationOf reads NFTA_GEN_ID, the first attribute after a header of 4 bytes.
+// GenerationOf decodes the generation in an NFT_MSG_NEWGEN message: NFTA_GEN_ID, the first attribute after a header of
+// 4 bytes.
 func GenerationOf(data []byte) (uint32, bool) {
 	if len(data) < 12 || binary.NativeEndian.Uint16(data[6:]) != unix.NFTA_GEN_ID {
 		return 0, false

@@ -27,8 +27,8 @@ func (e ownedError) Unwrap() error { return e.cause }
 // Hint returns the suggested remedy.
 func (ownedError) Hint() string { return "stop the other weft router on this host" }
 
-// owner is a netlink socket that owns persistent tables. The nftables library cannot set table flags, so owner sends
-// those requests itself.
+// owner is a netlink socket that owns tables: while it is open, the kernel lets no other socket change them. The
+// nftables library cannot set table flags, so owner sends those requests itself.
 type owner struct{ *Socket }
 
 // Own makes this process the owner of the tables that w writes from now on. The error matches
@@ -44,6 +44,7 @@ func (w *Writer) Own() error {
 	}
 	o := &owner{socket}
 
+	// Test for support by creating and deleting a table in one transaction.
 	probe := Table{Family: nftables.TableFamilyINet, Suffix: "check"}
 	err = o.sendTableRequests(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
 	// The kernel returns these errors for flags that it does not know.
@@ -54,6 +55,7 @@ func (w *Writer) Own() error {
 		return errors.Join(fmt.Errorf("create a persistent nftables table: %w", err), o.Close())
 	}
 
+	// Tables that were written without an owner must be read and claimed by the next Reconcile.
 	w.owner = o
 	clear(w.writtenDigests)
 	return nil
@@ -89,7 +91,7 @@ func (o *owner) claimTable(t Table) error {
 	return err
 }
 
-// standInSuffix ends the name of a table that filters while another is being replaced.
+// standInSuffix ends the name of a stand-in: a copy of a table that filters while the original is being replaced.
 const standInSuffix = "-next"
 
 // DeleteStandIns deletes the copies that a process left behind when it died while replacing a table.
@@ -116,9 +118,10 @@ func (w *Writer) replaceOwned(t Table) error {
 	return w.deleteTable(standIn.ID())
 }
 
-// fillOwned claims and writes a table. The sets come first, because the kernel may activate new rules before the
-// elements that are added with them.
+// fillOwned makes this process the owner of t, and writes its contents. The table may exist already, such as a stand-in
+// that an earlier process has left.
 func (w *Writer) fillOwned(t Table) error {
+	// A chain's hook and a set's type cannot be changed, so a table in which they differ is deleted first.
 	have, err := t.Read(NewConn())
 	if err == nil && t.Kernel().requiresDeleting(have) {
 		have, err = KernelTable{}, w.deleteTable(t.ID())
@@ -127,11 +130,13 @@ func (w *Writer) fillOwned(t Table) error {
 		err = w.owner.claimTable(t)
 	}
 
+	// In a new table, the sets get a transaction of their own, because the kernel may activate new rules before the
+	// elements that are added with them.
 	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
-		sets := t
-		sets.Chains = nil
-		_, err = w.updateOwned(sets, sets.Kernel(), have)
-		have = sets.Kernel()
+		onlySets := t
+		onlySets.Chains = nil
+		_, err = w.updateOwned(onlySets, onlySets.Kernel(), have)
+		have = onlySets.Kernel()
 	}
 
 	if err == nil {
@@ -140,7 +145,7 @@ func (w *Writer) fillOwned(t Table) error {
 	return err
 }
 
-// sendTableRequests sends requests about a table in one transaction.
+// sendTableRequests sends requests such as NFT_MSG_NEWTABLE for an owned, persistent table, in one transaction.
 func (o *owner) sendTableRequests(t *nftables.Table, requests ...netlink.HeaderType) error {
 	attrs, err := netlink.MarshalAttributes([]netlink.Attribute{
 		{Type: unix.NFTA_TABLE_NAME, Data: []byte(t.Name + "\x00")},
@@ -150,10 +155,12 @@ func (o *owner) sendTableRequests(t *nftables.Table, requests ...netlink.HeaderT
 		return err
 	}
 
+	// A transaction is a batch of messages between a begin and an end message. Each starts with a struct nfgenmsg: the
+	// family, the version, and two bytes that name the subsystem in the begin and end messages.
 	message := func(kind netlink.HeaderType, data []byte) netlink.Message {
 		return netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: data}
 	}
-	subsystem := []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, unix.NFNL_SUBSYS_NFTABLES} // struct nfgenmsg
+	subsystem := []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, unix.NFNL_SUBSYS_NFTABLES}
 	batch := []netlink.Message{message(unix.NFNL_MSG_BATCH_BEGIN, subsystem)}
 	for _, r := range requests {
 		batch = append(batch,

@@ -32,22 +32,22 @@ func NewConn(options ...nftables.ConnOption) *nftables.Conn {
 }
 
 // Prepare sets a new socket's deadline and grows its buffers.
-//
-// For each datagram of a dump, the kernel walks a set from its start. It makes them as large as the largest buffer
-// that the socket has received into, up to 32 KiB, and the library's buffer has only 4 KiB.
 func Prepare(c *netlink.Conn) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
 
+	// For each datagram of a dump, the kernel walks a set from its start, so large datagrams are much faster. It makes
+	// them as large as the largest buffer that the socket has received into, up to 32 KiB, and the library's buffer has
+	// only 4 KiB. So receive one acknowledgement into a larger buffer.
 	noop := netlink.Message{Header: netlink.Header{Type: netlink.Noop, Flags: netlink.Request | netlink.Acknowledge}}
 	if _, err := c.Send(noop); err != nil {
 		return err
 	}
 	ack := make([]byte, 32<<10)
-	control := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
-	return errors.Join(err, control, setLimits(c))
+	controlErr := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
+	return errors.Join(err, controlErr, setLimits(c))
 }
 
 // setLimits starts the deadline and sets the sizes of the buffers.
@@ -66,11 +66,11 @@ type Socket struct {
 // Open opens a Socket, by default in the calling thread's network namespace.
 func Open(options ...nftables.ConnOption) (*Socket, error) {
 	s := new(Socket)
-	keep := func(c *netlink.Conn) error {
+	saveNetlinkConn := func(c *netlink.Conn) error {
 		s.netlinkConn = c
 		return nil
 	}
-	options = append(slices.Clip(options), nftables.AsLasting(), nftables.WithSockOptions(Prepare, keep))
+	options = append(slices.Clip(options), nftables.AsLasting(), nftables.WithSockOptions(Prepare, saveNetlinkConn))
 	var err error
 	if s.conn, err = nftables.New(options...); err != nil {
 		return nil, fmt.Errorf("open nftables: %w", err)
@@ -87,23 +87,27 @@ func (s *Socket) Conn() *nftables.Conn {
 	return s.conn
 }
 
-// prepareRequest renews the deadline, applies sysctls that have been raised since the last request, and discards the replies
-// that the library has left unread after an error.
+// prepareRequest renews the deadline, applies sysctls that have been raised since the last request, and discards the
+// replies that the library has left unread after an error.
 func (s *Socket) prepareRequest() {
 	// Both fail only if the socket is closed, which the request then reports.
 	_ = setLimits(s.netlinkConn)
 	_, _ = s.drainReplies()
 }
 
-// drainReplies discards the queued replies without blocking, and returns the first error among them.
+// drainReplies discards the queued replies without blocking. rejected is the first error that the kernel has reported
+// in them, and err a failure to read them.
 func (s *Socket) drainReplies() (rejected, err error) {
 	raw, err := s.netlinkConn.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
 
-	var reply [unix.SizeofNlMsghdr + 4]byte // up to the code of an error message
-	control := raw.Control(func(fd uintptr) {
+	// Only the start of each datagram is read: its header, and in an error message the negated errno, which is 0 for an
+	// acknowledgement.
+	var reply [unix.SizeofNlMsghdr + 4]byte
+	controlErr := raw.Control(func(fd uintptr) {
+		// ENOBUFS only says that some replies were lost. EAGAIN ends the loop once the queue is empty.
 		for err == nil || err == unix.ENOBUFS || err == unix.EINTR {
 			var n int
 			n, _, err = unix.Recvfrom(int(fd), reply[:], unix.MSG_DONTWAIT)
@@ -116,7 +120,7 @@ func (s *Socket) drainReplies() (rejected, err error) {
 	if err == unix.EAGAIN {
 		err = nil
 	}
-	return rejected, errors.Join(err, control)
+	return rejected, errors.Join(err, controlErr)
 }
 
 // Flush commits the transaction that conn has queued. The library returns an error for each message that has failed

@@ -15,7 +15,7 @@ type Writer struct {
 	log            *slog.Logger
 	existedBefore  func(Table) bool
 	owner          *owner            // nil: other programs can change the tables
-	writtenDigests map[string]digest // by name
+	writtenDigests map[string]digest // of the tables as they were last written, by name
 }
 
 // NewWriter returns a Writer. existed reports whether an earlier process must have written a table, so that its
@@ -24,33 +24,36 @@ func NewWriter(log *slog.Logger, existed func(Table) bool) *Writer {
 	return &Writer{log: log, existedBefore: existed, writtenDigests: map[string]digest{}}
 }
 
-// Forget notes that the caller changes a table through Conn.
+// Forget must be called before a table is changed through Conn, so that the next Reconcile reads it again.
 func (w *Writer) Forget(t Table) { delete(w.writtenDigests, t.Name()) }
 
-// Reconcile reconciles a whole table, and logs if another program has changed it.
+// Reconcile makes a whole table in the kernel match t, and logs if another program has changed it since the last write.
 func (w *Writer) Reconcile(t Table) error {
 	want := t.Kernel()
-	wanted := t.digest(want)
-	written, known := w.writtenDigests[t.Name()]
+	wantDigest := t.digest(want)
+	lastDigest, known := w.writtenDigests[t.Name()]
 
-	unchanged := map[string]KernelSet{}
-	// No other program can have changed a table that this process owns.
+	unchangedSets := map[string]KernelSet{}
+	// No other program can have changed a table that this process owns. So there is nothing to do if it is as last
+	// written, and otherwise the unchanged sets need not be read.
 	if known && w.owner != nil && !want.isEmpty() {
-		if maps.Equal(written, wanted) {
+		if maps.Equal(lastDigest, wantDigest) {
 			return nil
 		}
 		for name, s := range want.Sets {
-			if written[name] == wanted[name] {
-				unchanged[name] = s
+			if lastDigest[name] == wantDigest[name] {
+				unchangedSets[name] = s
 			}
 		}
 	}
 
-	have, err := t.readExcept(NewConn(), unchanged)
+	have, err := t.readExcept(NewConn(), unchangedSets)
 	if err != nil {
 		return fmt.Errorf("read table %s: %w", t.Name(), err)
 	}
-	tampered := known && !maps.Equal(t.digest(have), written)
+
+	// The table has been tampered with if it differs from what this process has last written.
+	tampered := known && !maps.Equal(t.digest(have), lastDigest)
 	// The table may have been deleted while no router ran.
 	if !known && have.isEmpty() {
 		tampered = w.existedBefore(t)
@@ -60,7 +63,7 @@ func (w *Writer) Reconcile(t Table) error {
 	if err != nil {
 		return err
 	}
-	w.writtenDigests[t.Name()] = wanted
+	w.writtenDigests[t.Name()] = wantDigest
 	if tampered && changed {
 		w.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
 			"table", t.Name(), "deleted", have.isEmpty())
@@ -78,24 +81,27 @@ func (w *Writer) Change(t Table, have KernelTable) (changed bool, err error) {
 	return changed, err
 }
 
-// writeTable writes a table. unclaimed means that it may not exist or have this process as its owner.
-func (w *Writer) writeTable(t Table, want, have KernelTable, unclaimed bool) (changed bool, err error) {
-	if w.owner != nil && unclaimed && !want.isEmpty() {
+// writeTable changes a table from have to want, which is t.Kernel(). needsClaim means that the table may not exist yet,
+// or may not have this process as its owner.
+func (w *Writer) writeTable(t Table, want, have KernelTable, needsClaim bool) (changed bool, err error) {
+	if w.owner != nil && needsClaim && !want.isEmpty() {
 		err = w.owner.claimTable(t)
 	}
 
 	switch {
 	case w.owner == nil || want.isEmpty():
+		// Without an owner, or to delete the table, one ordinary transaction does everything.
 		changed, err = t.Write(w.Conn(), have)
 		err = t.confirmWrite(err, want, have)
 	case errors.Is(err, errNotPersistent), err == nil && want.requiresDeleting(have):
+		// The table cannot get an owner, or cannot be changed in place, so it is recreated.
 		changed, err = true, w.replaceOwned(t)
 	case err == nil:
 		changed, err = w.updateOwned(t, want, have)
 	}
 
 	if err != nil {
-		// The next Set must read the table.
+		// What an owned table now contains is unknown, so the next Reconcile must read it.
 		if w.owner != nil {
 			delete(w.writtenDigests, t.Name())
 		}
@@ -135,13 +141,14 @@ func (w *Writer) deleteMatching(match func(name string) bool) error {
 	return errors.Join(errs...)
 }
 
-// deleteTable succeeds if the table does not exist.
+// deleteTable deletes a table. It succeeds if the table does not exist.
 func (w *Writer) deleteTable(t *nftables.Table) error {
 	conn := w.Conn()
 	conn.DelTable(t)
 	err := Flush(conn)
+	// Without the kernel's replies, only a read shows whether the table is gone.
 	if repliesLost(err) {
-		if _, read := NewConn().ListTableOfFamily(t.Name, t.Family); errors.Is(read, unix.ENOENT) {
+		if _, readErr := NewConn().ListTableOfFamily(t.Name, t.Family); errors.Is(readErr, unix.ENOENT) {
 			return nil
 		}
 	}

@@ -39,27 +39,31 @@ func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outco
 	}
 	defer tap.Close()
 
-	var failure error
+	// A failed connection is a result of the probe. err is for a failure to enter the namespace.
+	var dialErr error
 	err = netns.RunInside(netNS, func() error {
 		var conn net.Conn
-		if conn, failure = new(net.Dialer).DialContext(ctx, "tcp4", to.String()); failure == nil {
+		if conn, dialErr = new(net.Dialer).DialContext(ctx, "tcp4", to.String()); dialErr == nil {
 			conn.Close()
 		}
 		return nil
 	})
-	if err != nil || failure == nil {
+	if err != nil || dialErr == nil {
 		return Answered, err
 	}
 
+	// The tap has queued the handshake's segments meanwhile. They show how far the attempt got.
 	var sent, replied bool
 	err = tap.readSegments(time.Now().Add(tapDrainTimeout), func(s Segment) bool {
 		sent, replied = sent || s.To == to, replied || s.From == to
 		return sent && replied
 	})
+
+	// A refusal comes from the destination only if the SYN has left the container.
 	switch {
 	case !sent:
 		return NotSent, err
-	case errors.Is(failure, syscall.ECONNREFUSED):
+	case errors.Is(dialErr, syscall.ECONNREFUSED):
 		return Answered, err
 	case replied:
 		return ReplyDropped, err
@@ -81,7 +85,7 @@ const (
 func Inbound(
 	ctx context.Context, veth string, mac net.HardwareAddr, from netip.Addr, to []netip.AddrPort,
 ) (map[netip.AddrPort]Outcome, error) {
-	// Above Linux's ephemeral ports, so that it matches no connection of the real owner of the address.
+	// The port is above Linux's ephemeral ports, so that it matches no connection of the real owner of the address.
 	source := netip.AddrPortFrom(from, uint16(61000+rand.IntN(4000)))
 	tap, err := OpenTap(veth, source.Port())
 	if err != nil {
@@ -90,15 +94,16 @@ func Inbound(
 	defer tap.Close()
 
 	outcomes := map[netip.AddrPort]Outcome{}
-	for _, at := range to {
-		outcomes[at] = Unanswered
+	for _, target := range to {
+		outcomes[target] = Unanswered
 	}
 
+	// Each round sends a SYN to every port that has not answered yet, and then collects the replies.
 	seq := rand.Uint32()
 	pending := slices.Clone(to)
 	for try := 0; try < inboundTries && len(pending) > 0; try++ {
-		for _, at := range pending {
-			err = errors.Join(err, tap.Send(mac, Segment{source, at, nft.FlagSYN}, seq))
+		for _, target := range pending {
+			err = errors.Join(err, tap.Send(mac, Segment{source, target, nft.FlagSYN}, seq))
 		}
 
 		var resetErr error
@@ -107,6 +112,7 @@ func Inbound(
 				return false
 			}
 
+			// The tap sees only SYNs and resets. A SYN-ACK means that the port is open, and is answered with a reset.
 			outcomes[s.From] = Refused
 			if s.Flags&nft.FlagSYN != 0 {
 				outcomes[s.From] = Answered

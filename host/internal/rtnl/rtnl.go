@@ -19,7 +19,7 @@ const Protocol = 87
 // handle also work in container namespaces.
 var Host = new(netlink.Handle)
 
-// Dump repeats a netlink dump if a change interrupted it.
+// Dump runs a netlink dump, and repeats it if a concurrent change has interrupted it, up to ten times in all.
 func Dump[T any](f func() ([]T, error)) ([]T, error) {
 	for range 9 {
 		if list, err := f(); !errors.Is(err, netlink.ErrDumpInterrupted) {
@@ -41,12 +41,12 @@ func FindLink(nl *netlink.Handle, name string) (netlink.Link, error) {
 	return l, nil
 }
 
-// LinkNames returns a function that looks an interface up when it is first asked for: routes lead
-// to few of them.
+// LinkNames returns a function that maps an interface's index to its name, or to "?" if it is gone. It looks each up
+// only when first needed, because routes lead to few of the interfaces.
 func LinkNames(nl *netlink.Handle) func(index int) string {
-	names := map[int]string{0: ""} // none
+	names := map[int]string{0: ""} // the index of a route without an interface
 	return func(index int) string {
-		if _, asked := names[index]; !asked {
+		if _, cached := names[index]; !cached {
 			names[index] = "?"
 			if l, err := nl.LinkByIndex(index); err == nil {
 				names[index] = l.Attrs().Name
@@ -78,8 +78,8 @@ func SetMTU(nl *netlink.Handle, l netlink.Link, mtu int) error {
 	return nil
 }
 
-// ListRules reads the policy rules of these families. No rules without an error mean that the
-// kernel has none for one of them.
+// ListRules reads the policy routing rules of these families. It returns no rules and no error if the kernel lacks
+// policy routing for one of them.
 func ListRules(families ...int) ([]netlink.Rule, error) {
 	var all []netlink.Rule
 	for _, family := range families {
