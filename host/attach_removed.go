@@ -44,8 +44,8 @@ func (h *Host) recordRemovedAddrsLocked(ns *netns.Sandbox, outer, inner netlink.
 	// A program may keep adding its address again, so each one is logged only once.
 	for _, a := range have {
 		addr := rtnl.PrefixOf(a.IPNet)
-		if a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr) || slices.Contains(record.addrs, addr) ||
-			len(record.addrs) == maxRemoved {
+		fromWeft := a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr)
+		if fromWeft || slices.Contains(record.addrs, addr) || len(record.addrs) == maxRemoved {
 			continue
 		}
 		h.log.Warn("removing an address that weft did not assign; use `weft attach` to add it",

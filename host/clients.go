@@ -71,9 +71,7 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 				nft.Daddr, setClientNets), nft.Drop)}
 	})
 
-	for i, ch := range table.Chains {
-		table.Chains[i].Rules = slices.Concat(prepend[ch.Name], ch.Rules)
-	}
+	prependRules(table.Chains, prepend)
 
 	// A client's packet may go to a local container, another client or another host, if the destination is in one of
 	// the client's subnets. A local receiver must also have the client in its own subnet.

@@ -31,7 +31,8 @@ func (h *Host) newlyGuarded(c Config) (containers []Local) {
 		// This process has enforced nothing yet, but the rules of an earlier router may still be in the kernel.
 		newAddrs = addrsWithout(c.Access.Guarded, guardedInKernel())
 	} else {
-		newAddrs = slices.DeleteFunc(addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded), func(a netip.Addr) bool {
+		newAddrs = addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded)
+		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool {
 			// An address that was not local before is only just being attached, so it has no connections.
 			return !hasLocal(h.enforcedConfig.Local, a)
 		})

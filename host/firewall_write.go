@@ -142,7 +142,8 @@ func (h *Host) writeFewerRoutes(c Config, untracked []dnsListener) (fewer Config
 		enforced = h.enforcedConfig.Routes
 	}
 	all := c.Routes
-	oldAccepted, oldExported := commonRoutes(all.Accepted, enforced.Accepted), commonRoutes(all.Exported, enforced.Exported)
+	oldAccepted := commonRoutes(all.Accepted, enforced.Accepted)
+	oldExported := commonRoutes(all.Exported, enforced.Exported)
 
 	// Exported and accepted routes need different modules, so leave out the new ones of each kind in turn, and only
 	// then those of both.

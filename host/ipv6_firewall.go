@@ -60,9 +60,7 @@ func (c *Config) withIPv6(table nft.Table) nft.Table {
 		table.Sets = append(table.Sets, nft.AddrSet(setClients, nil).Twin(c.IPv6))
 	}
 
-	for i, ch := range table.Chains {
-		table.Chains[i].Rules = slices.Concat(prepend[ch.Name], ch.Rules)
-	}
+	prependRules(table.Chains, prepend)
 	return table.DualStack(c.IPv6)
 }
 

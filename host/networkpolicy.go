@@ -75,13 +75,14 @@ func (p *Policy) Validate() error {
 		}
 	}
 
+	isMalformed := func(r PolicyRule) bool {
+		_, known := p.Groups[r.Peers]
+		unknownPeers := !known && r.Peers != ""
+		return unknownPeers || r.FirstPort > r.LastPort
+	}
 	for name, f := range p.Filters {
 		ruleCount += len(f.Rules)
-		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, func(r PolicyRule) bool {
-			_, known := p.Groups[r.Peers]
-			unknownPeers := !known && r.Peers != ""
-			return unknownPeers || r.FirstPort > r.LastPort
-		}) {
+		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, isMalformed) {
 			return fmt.Errorf("the filter %q is malformed", name)
 		}
 	}
@@ -120,11 +121,12 @@ func (g PolicyGroup) isValid() bool {
 	}
 
 	for _, r := range g.Ranges {
-		if r[0].BitLen() != r[1].BitLen() || r[0].Zone()+r[1].Zone() != "" ||
-			!previous.Less(r[0]) || r[1].Less(r[0]) {
+		first, last := r[0], r[1]
+		wellFormed := first.BitLen() == last.BitLen() && first.Zone()+last.Zone() == "" && !last.Less(first)
+		if !wellFormed || !previous.Less(first) {
 			return false
 		}
-		previous = r[1]
+		previous = last
 	}
 	return true
 }
@@ -167,8 +169,8 @@ func (p *Policy) Decide(
 		f := p.Filters[filter]
 		for _, r := range f.Rules {
 			inRange := r.Proto == proto && r.FirstPort <= port && port <= r.LastPort
-			if (r.Proto == 0 || inRange) &&
-				(r.Peers == "" || p.Groups[r.Peers].contains(peer, ipv6)) {
+			matchesPort := r.Proto == 0 || inRange
+			if matchesPort && (r.Peers == "" || p.Groups[r.Peers].contains(peer, ipv6)) {
 				return PolicyDecision{Filter: f, By: r.By}
 			}
 		}

@@ -32,9 +32,8 @@ const (
 func assignTables(routes []route, ownNetworks []netip.Prefix) []route {
 	var out []route
 	for _, r := range routes {
-		if !slices.ContainsFunc(ownNetworks, func(p netip.Prefix) bool {
-			return p.Bits() <= r.dst.Bits() && p.Contains(r.dst.Addr())
-		}) {
+		containsRoute := func(p netip.Prefix) bool { return p.Bits() <= r.dst.Bits() && p.Contains(r.dst.Addr()) }
+		if !slices.ContainsFunc(ownNetworks, containsRoute) {
 			out = append(out, r)
 		}
 		out = append(out, r.inOwnTable())

@@ -21,10 +21,11 @@ func DockerHasIPv6NAT() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("list chains: %w", err)
 	}
-	if slices.ContainsFunc(chains, func(c *nftables.Chain) bool {
+	isDockers := func(c *nftables.Chain) bool {
 		isIptables := c.Table.Name == "nat" && c.Name == "DOCKER"
 		return isIptables || c.Table.Name == "docker-bridges"
-	}) {
+	}
+	if slices.ContainsFunc(chains, isDockers) {
 		return true, nil
 	}
 

@@ -22,8 +22,7 @@ import (
 func MayMasquerade(source netip.Addr) (bool, error) {
 	// Jumps are not followed. Instead, every chain without a hook counts as one that a NAT chain may lead to.
 	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
-		ipv4 := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet
-		return ipv4 && !nft.IsOwnTable(c.Table) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
+		return isOthersIPv4Table(c.Table) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
 	})
 	if err != nil {
 		return false, err

@@ -43,6 +43,12 @@ func ReadChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []n
 	return out, nil
 }
 
+// isOthersIPv4Table reports whether a table belongs to another program, and is of a family that handles routed IPv4.
+func isOthersIPv4Table(t *nftables.Table) bool {
+	isIPv4 := t.Family == nftables.TableFamilyIPv4 || t.Family == nftables.TableFamilyINet
+	return isIPv4 && !nft.IsOwnTable(t)
+}
+
 // readRules returns the handles and expressions of a chain's rules.
 func readRules(table *nftables.Table, chain string) (rules []*nftables.Rule, err error) {
 	messages, err := dumpRules(table, chain)

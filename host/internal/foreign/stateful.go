@@ -21,11 +21,8 @@ var dnsHooks = []nftables.ChainHook{
 func StatefulChain() (string, error) {
 	// NAT chains are left out, because untracked packets never traverse them.
 	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
-		f := c.Table.Family
-		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
-			!nft.IsOwnTable(c.Table) && c.Type != nftables.ChainTypeNAT &&
-			c.Hooknum != nil &&
-			slices.Contains(dnsHooks, *c.Hooknum)
+		atDNSHook := c.Hooknum != nil && slices.Contains(dnsHooks, *c.Hooknum)
+		return atDNSHook && c.Type != nftables.ChainTypeNAT && isOthersIPv4Table(c.Table)
 	})
 	if err != nil {
 		return "", fmt.Errorf("look for other firewalls: %w", err)

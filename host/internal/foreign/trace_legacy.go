@@ -68,14 +68,12 @@ func (t *legacyTable) admitsMesh(hook int, m Mesh) bool {
 func (t *legacyTable) policyDrops(hook int) bool {
 	return slices.ContainsFunc(t.parseEntries(), func(e rawEntry) bool {
 		verdict, name := parseTarget(e.target)
-		return e.offset == t.policyAt[hook] && name == "" && verdict == -unixNFDrop-1
+		return e.offset == t.policyAt[hook] && name == "" && verdict == verdictDrop
 	})
 }
 
 // splitChains splits the table into its chains, by name. INPUT and FORWARD are returned without their policies.
 func (t *legacyTable) splitChains() map[string][]legacyRule {
-	const verdictReturn = -5
-
 	// First find the offset at which each chain starts. The built-in ones start at their hooks. A user's chain follows
 	// an entry whose target is called ERROR, and which holds its name.
 	chainAt := map[uint32]string{}
@@ -109,7 +107,7 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			continue
 		case name != "":
 			rule.effect = targetEffect(name)
-		case verdict == -unixNFDrop-1:
+		case verdict == verdictDrop:
 			rule.effect = refuses
 		case verdict == verdictReturn:
 			rule.effect = returns

@@ -26,6 +26,5 @@ func IsOwn(name string) bool {
 func IsDockerBridge(name string) bool {
 	id, ok := strings.CutPrefix(name, "br-")
 	userDefined := ok && len(id) == 12 && strings.Trim(id, "0123456789abcdef") == ""
-	return name == "docker0" || name == "docker_gwbridge" ||
-		userDefined
+	return name == "docker0" || name == "docker_gwbridge" || userDefined
 }
