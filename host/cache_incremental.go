@@ -1,0 +1,163 @@
+package host
+
+import (
+	"errors"
+	"net/netip"
+	"reflect"
+	"slices"
+
+	"weft/host/internal/rtnl"
+	"weft/internal/bools"
+)
+
+// setIncrementally applies c without reading the kernel if it differs from the cached Config only in its containers,
+// their access rules, the policy, the tracked addresses and the backends of services. Otherwise done is false, and the
+// caller must do a full Set. That is also so if a table cannot be written, because only a full Set knows what may be
+// connected then.
+func (h *Host) setIncrementally(c Config) (done bool, err error) {
+	if h.cache.config == nil {
+		return false, nil
+	}
+
+	previous := *h.cache.config
+	before, after, disjoint := diffConfigs(previous, c)
+	if !disjoint || !canChangeIncrementally(previous, c) {
+		return false, nil
+	}
+
+	// Most calls change nothing. after.Access is set only if the access rules differ.
+	sameAddrs := len(before.Local)+len(after.Local)+len(before.Tracked)+len(after.Tracked) == 0 &&
+		slices.Equal(before.Kept, after.Kept)
+	sameFeatures := previous.balancing == c.balancing && previous.Policy == c.Policy && !after.Access.inUse()
+	if sameAddrs && sameFeatures {
+		return true, nil
+	}
+
+	generation, err := h.tables.Generation()
+	// A newer generation means that another program has changed the ruleset, and Watch has not seen that yet.
+	if err != nil || generation != h.cache.nftGeneration {
+		return false, nil
+	}
+
+	// The cache stays invalid unless every step succeeds.
+	h.cache.config = nil
+	policyWrites, err := h.changePolicy(previous.Policy, c.Policy, c.IPv6)
+	if err != nil {
+		return false, nil
+	}
+	setWrites, err := h.changeContainerSets(before, after)
+	if err != nil {
+		return false, nil
+	}
+	// Services come after the sets, so that their backends are already tracked.
+	serviceWrites, err := h.changeServices(previous, c)
+	if err != nil {
+		return false, nil
+	}
+
+	// The firewall now covers the containers, so their routes, neighbour entries and hairpin modes can follow.
+	bridge, err := rtnl.FindLink(rtnl.Host, Bridge)
+	if bridge == nil || err != nil {
+		return false, nil
+	}
+	routesOf := func(part Config) []route {
+		return h.supportedRoutes(c.withoutExposed(assignTables(part.localRoutes(), h.cache.ownNetworks)))
+	}
+	if err := errors.Join(
+		applyRoutes(rtnl.Host, planRoutes(routesOf(before), routesOf(after))),
+		changeNeighbours(bridge, before.neighbours(), after.neighbours()),
+		h.hairpins.changeFrom(h.hairpins.wantedPorts, c),
+	); err != nil {
+		return true, err
+	}
+
+	// If the generation has advanced by more than these transactions, another program has written meanwhile.
+	if latest, err := h.tables.Generation(); err == nil && latest == generation+policyWrites+setWrites+serviceWrites {
+		h.cacheConfig(c, latest)
+	}
+	return true, nil
+}
+
+// diffConfigs reduces two Configs to the containers, tracked addresses and access rules in which they differ, so that
+// the cost of a change does not grow with what stays. disjoint is as for diffLocals.
+func diffConfigs(previous, next Config) (before, after Config, disjoint bool) {
+	before, after, disjoint = diffLocals(previous.Local, next.Local)
+	before.Kept, after.Kept = previous.Kept, next.Kept
+
+	// Both sides need these to derive their IPv6 elements and routes.
+	before.IPv6, after.IPv6 = next.IPv6, next.IPv6
+	before.MTU, after.MTU = next.MTU, next.MTU
+
+	oldTracked, newTracked := previous.trackedAddrs(), next.trackedAddrs()
+	if previous.tracksSome() && !slices.Equal(oldTracked, newTracked) {
+		before.Tracked, after.Tracked = addrsWithout(oldTracked, newTracked), addrsWithout(newTracked, oldTracked)
+	}
+	if !previous.Access.equal(next.Access) {
+		before.Access, after.Access = previous.Access, next.Access
+		before.grantSets, after.grantSets = previous.grantSets, next.grantSets
+	}
+	return before, after, disjoint
+}
+
+// canChangeIncrementally reports whether two Configs differ only in the fields that setIncrementally applies, and
+// need the same rules in the main and service tables.
+func canChangeIncrementally(previous, next Config) bool {
+	// A feature's rules come and go with its first and last use, and some depend on the kinds of sets that it needs.
+	sameFeatures := previous.tracksSome() == next.tracksSome() && previous.Access.inUse() == next.Access.inUse()
+	sameRules := previous.grantSets.sameRules(next.grantSets) && previous.balancing.sameRules(next.balancing)
+	if !sameFeatures || !sameRules {
+		return false
+	}
+
+	// Equalize the fields that may differ, and compare the rest. A field that is added to Config is then covered too.
+	previous.Local, previous.Kept, previous.Tracked = next.Local, next.Kept, next.Tracked
+	previous.Access, previous.grantSets = next.Access, next.grantSets
+	previous.Policy, previous.balancing = next.Policy, next.balancing
+	return reflect.DeepEqual(previous, next)
+}
+
+// changeContainerSets updates the elements of the firewall's sets, and returns the number of transactions.
+func (h *Host) changeContainerSets(before, after Config) (transactions uint32, err error) {
+	was := before.containerSetTables()
+	for i, t := range after.containerSetTables() {
+		changed, err := h.tables.Change(t, was[i].Kernel())
+		if err != nil {
+			return 0, err
+		}
+		transactions += uint32(bools.Int(changed))
+	}
+	return transactions, nil
+}
+
+// diffLocals compares two lists of containers. before.Local and after.Local get the old and the new state of those that
+// were added, removed or changed. disjoint reports whether none of them shares an address with an unchanged container,
+// whose routes and set elements an incremental update would otherwise delete.
+func diffLocals(oldLocals, newLocals []Local) (before, after Config, disjoint bool) {
+	unmatched := make(map[string]Local, len(oldLocals))
+	for _, l := range oldLocals {
+		unmatched[l.Veth] = l
+	}
+
+	var unchanged []Local
+	for _, l := range newLocals {
+		previous, ok := unmatched[l.Veth]
+		if ok && slices.Equal(previous.Addrs, l.Addrs) && previous.MAC == l.MAC &&
+			previous.UnicastOnly == l.UnicastOnly && slices.Equal(previous.IPv6, l.IPv6) {
+			unchanged = append(unchanged, l)
+			delete(unmatched, l.Veth)
+		} else {
+			after.Local = append(after.Local, l)
+		}
+	}
+
+	// What is left over has been removed or changed.
+	for _, l := range unmatched {
+		before.Local = append(before.Local, l)
+	}
+
+	macByChangedAddr := (&Config{Local: slices.Concat(before.Local, after.Local)}).neighbours()
+	return before, after, !slices.ContainsFunc(unchanged, func(l Local) bool {
+		return slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return macByChangedAddr[a.Addr()] != "" })
+	})
+}
+
