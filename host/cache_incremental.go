@@ -160,4 +160,3 @@ func diffLocals(oldLocals, newLocals []Local) (before, after Config, disjoint bo
 		return slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return macByChangedAddr[a.Addr()] != "" })
 	})
 }
-
