@@ -88,7 +88,8 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 		ipv4, _ := h.cache.config.IPv6.IPv4(dst)
 		isContainerRoute := msg.Protocol == routeProtocol && int(msg.Dst_len) == dst.BitLen() && ipv4.Is4()
 		isWanted := hasLocal(h.cache.config.Local, dst) || slices.Contains(h.cache.config.Kept, ipv4)
-		return !isContainerRoute || isWanted != (m.Header.Type == unix.RTM_NEWROUTE), false
+		wasAdded := m.Header.Type == unix.RTM_NEWROUTE
+		return !isContainerRoute || isWanted != wasAdded, false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
 		l, err := netlink.LinkDeserialize(nil, m.Data)
 		if err != nil {

@@ -141,8 +141,8 @@ func diffLocals(oldLocals, newLocals []Local) (before, after Config, disjoint bo
 	var unchanged []Local
 	for _, l := range newLocals {
 		previous, ok := unmatched[l.Veth]
-		if ok && slices.Equal(previous.Addrs, l.Addrs) && previous.MAC == l.MAC &&
-			previous.UnicastOnly == l.UnicastOnly && slices.Equal(previous.IPv6, l.IPv6) {
+		sameAddrs := slices.Equal(previous.Addrs, l.Addrs) && slices.Equal(previous.IPv6, l.IPv6)
+		if ok && sameAddrs && previous.MAC == l.MAC && previous.UnicastOnly == l.UnicastOnly {
 			unchanged = append(unchanged, l)
 			delete(unmatched, l.Veth)
 		} else {
@@ -156,7 +156,7 @@ func diffLocals(oldLocals, newLocals []Local) (before, after Config, disjoint bo
 	}
 
 	macByChangedAddr := (&Config{Local: slices.Concat(before.Local, after.Local)}).neighbours()
-	return before, after, !slices.ContainsFunc(unchanged, func(l Local) bool {
-		return slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return macByChangedAddr[a.Addr()] != "" })
-	})
+	isChangedAddr := func(a netip.Prefix) bool { return macByChangedAddr[a.Addr()] != "" }
+	sharesAddr := func(l Local) bool { return slices.ContainsFunc(l.Addrs, isChangedAddr) }
+	return before, after, !slices.ContainsFunc(unchanged, sharesAddr)
 }

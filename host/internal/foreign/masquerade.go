@@ -75,7 +75,8 @@ func (t *legacyTable) mayMasquerade(source netip.Addr) bool {
 		link, _, _ := strings.Cut(string(e[outgoing:outgoing+16]), "\x00")
 		inSubnet := addr&binary.BigEndian.Uint32(e[sourceMask:]) == binary.BigEndian.Uint32(e)
 		mayLeaveHost := e[entryInverse]&invertOutgoing != 0 || !linkname.IsDockerBridge(link)
-		if isSourceNAT(name) && mayLeaveHost && inSubnet == (e[entryInverse]&invertSource == 0) {
+		matchesSource := inSubnet == (e[entryInverse]&invertSource == 0)
+		if isSourceNAT(name) && mayLeaveHost && matchesSource {
 			return true
 		}
 		e = e[next:]

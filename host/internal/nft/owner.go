@@ -121,27 +121,34 @@ func (w *Writer) replaceOwned(t Table) error {
 // fillOwned makes this process the owner of t, and writes its contents. The table may exist already, such as a stand-in
 // that an earlier process has left.
 func (w *Writer) fillOwned(t Table) error {
-	// A chain's hook and a set's type cannot be changed, so a table in which they differ is deleted first.
 	have, err := t.Read(NewConn())
-	if err == nil && t.Kernel().requiresDeleting(have) {
-		have, err = KernelTable{}, w.deleteTable(t.ID())
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = w.owner.claimTable(t)
+
+	// A chain's hook and a set's type cannot be changed, so a table in which they differ is deleted first.
+	if t.Kernel().requiresDeleting(have) {
+		if err := w.deleteTable(t.ID()); err != nil {
+			return err
+		}
+		have = KernelTable{}
+	}
+	if err := w.owner.claimTable(t); err != nil {
+		return err
 	}
 
 	// In a new table, the sets get a transaction of their own, because the kernel may activate new rules before the
 	// elements that are added with them.
-	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
+	if len(have.Chains) == 0 && len(t.Sets) > 0 {
 		onlySets := t
 		onlySets.Chains = nil
-		_, err = w.updateOwned(onlySets, onlySets.Kernel(), have)
+		if _, err := w.updateOwned(onlySets, onlySets.Kernel(), have); err != nil {
+			return err
+		}
 		have = onlySets.Kernel()
 	}
 
-	if err == nil {
-		_, err = w.updateOwned(t, t.Kernel(), have)
-	}
+	_, err = w.updateOwned(t, t.Kernel(), have)
 	return err
 }
 
