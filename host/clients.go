@@ -67,8 +67,8 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	// their containers within their subnets, but nothing filters a client before this host does.
 	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
-			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
-				nft.Daddr, setClientNets), nft.Drop)}
+			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients),
+			pairNotIn(nft.Saddr, nft.Daddr, setClientNets), nft.Drop)}
 	})
 
 	prependRules(table.Chains, prepend)

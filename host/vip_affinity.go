@@ -47,6 +47,7 @@ func pinMap() nft.Set {
 // pinChain returns the chain that translates a connection to the backend to which its client is pinned, and first pins
 // a new client to a random one. The chain returns if there is no backend, or no room for the pin.
 func pinChain() nft.Chain {
+	// mapPins maps a client and a virtual IP to a backend.
 	toPinned := nft.NewRule("", nft.Match{
 		Needs: []string{"ip"},
 		Exprs: []expr.Any{
@@ -57,9 +58,10 @@ func pinChain() nft.Chain {
 	}, toBackend)
 	rules := []nft.Rule{toPinned}
 
-	// The backend passes through the packet's priority, which forwarding overwrites anyway, because nft 1.0.6 crashes
-	// when it lists a rule that stores the result of a lookup directly.
+	// nft 1.0.6 crashes when it lists a rule that stores the result of a lookup directly. So the chosen backend is
+	// parked in the packet's priority, which forwarding overwrites anyway, and is loaded from there.
 	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
+
 	// Without a pin, pick a backend as the chain pick does, and store it. Only the first addition has an effect, so
 	// concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {
@@ -77,7 +79,7 @@ func pinChain() nft.Chain {
 		}}))
 	}
 
-	// Look up the pin again, now that it exists.
+	// Clear the priority, and look up the pin again, now that it exists.
 	resetPriority := nft.Match{Exprs: []expr.Any{&expr.Immediate{Register: nft.Reg1, Data: make([]byte, 4)},
 		setPriority}}
 	return nft.Chain{Name: "pin", Rules: append(rules, nft.NewRule("", resetPriority), toPinned)}

@@ -295,8 +295,8 @@ func (t *tracer) followChain(chain string, depth int) (effect, string) {
 		switch {
 		case result == passes:
 			return passes, ""
-		// the called chain has not decided, so the next rule follows
 		case result == returns && s.effect == jumps:
+			// The called chain has not decided, so the next rule follows.
 		case s.applies == maybe:
 			mayReturn = mayReturn || result == returns
 		case result == refuses && !mayReturn:

@@ -190,8 +190,8 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 
 	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
 	addrs, links := rule.head[:4*addrLen], rule.head[4*addrLen:]
-	// A rule for some ports of weft's interfaces is a deliberate filter. With an unknown protocol, the packet may match
-	// it.
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Forgetting the
+	// packet's protocol and port makes it a possible match for such a rule, so that a later drop is not certain.
 	if t.namesWeft(rule) {
 		p.proto = 0
 	}

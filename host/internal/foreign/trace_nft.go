@@ -165,8 +165,8 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 // evaluateRule works out how certain a rule of table t is to apply to the packet, and what it then does.
 func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
-	// A rule for some ports of weft's interfaces is a deliberate filter. With an unknown protocol, the packet may match
-	// it.
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Forgetting the
+	// packet's protocol and port makes it a possible match for such a rule, so that a later drop is not certain.
 	if strings.HasPrefix(decodeRule(rule).inName, linkname.Prefix) {
 		p.proto = 0
 	}
@@ -198,7 +198,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			var element nftables.SetElement
 			if isNamedAddressSet(x, rule.Exprs[:i]) {
 				unreadSet = true
-				// The set is not read, so assume that it has the key, and let the other conditions decide for now.
+				// The set is not read, so let the condition hold for now. The two inversions cancel out.
 				found = always.invertedIf(x.Invert)
 			} else if result.applies != never && loaded.value != nil {
 				found, element = loaded.lookUp(t.elementsOf(x.SetName))
