@@ -144,7 +144,8 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 		return result
 	}
 
-	// The name is below the reverse zone of the mesh's IPv6 prefix.
+	// A reverse name in the mesh's IPv6 prefix has the PTR records of the IPv4 address that is embedded in it.
+	// zoneOffset is where the name's zone begins, so the labels before it spell that address.
 	if t.ipv6 != nil && result.zoneOffset > 0 && string(q.lowerName[result.zoneOffset:]) == t.ipv6.zone {
 		result.node = t.findDerived(q, q.lowerName[:result.zoneOffset])
 		return result
@@ -155,13 +156,14 @@ func (t *Table) findQueryName(q *query, n *node) lookupResult {
 		return result
 	}
 
-	// findForClient reads the name from q, so put NAME there for the moment.
+	// Look up NAME in place of tasks.NAME. findForClient reads the name from q, so put NAME there for the moment.
 	fullName := q.lowerName
 	q.lowerName, q.viaTasks = rest, true
 	service := t.findForClient(q, t.names.get(rest))
 	q.lowerName = fullName
 
-	// For a NAME that is not load-balanced, tasks.NAME does not exist.
+	// For a NAME that is not load-balanced, tasks.NAME does not exist. Otherwise it gets NAME's node, and q.viaTasks
+	// stays set, so that the answer has the replicas' addresses instead of the virtual IP.
 	q.viaTasks = service.node.isBalanced()
 	if !q.viaTasks {
 		return result

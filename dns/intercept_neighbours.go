@@ -178,11 +178,13 @@ func hasAddressIn(reply []byte, networks []netip.Prefix) bool {
 
 // queryNeighbours checks whether a name belongs to a neighbour, which is a container on one of the client's other
 // Docker networks. If so, it returns the reply of Docker's resolver, and otherwise nil. An address outside those
-// networks does not count, because some upstream servers have one for every name. The outcome is cached as a verdict.
+// networks does not count, because some upstream servers have one for every name. The outcome, called a verdict, is
+// cached, so that the next queries for the name need not wait for Docker.
 func (i *interceptor) queryNeighbours(ctx context.Context, packet []byte, q *query, udp bool) []byte {
+	// Stamp the verdict before the query, so that it is void if a container starts or stops meanwhile.
 	queried := i.stampNow()
 	// Docker answers for a neighbour at once. Other names go to upstream servers, which may be down, so the wait is
-	// short.
+	// short. It is shorter still if recordTimeout, below, has recently seen this name time out.
 	queryCtx, cancel := context.WithTimeout(ctx, i.neighbourTimeoutFor(q.lowerName))
 	defer cancel()
 

@@ -174,8 +174,10 @@ func (w *tcpConn) takeTurn() {
 	w.client.turn.Lock()
 }
 
-// writeAndEndTurn sends a reply, if there is one, and releases the locks of takeTurn. If the write fails or times out,
-// it closes the connection, because a partial message would break the framing.
+// writeAndEndTurn sends a reply, if there is one, and releases the two locks that takeTurn has taken: w.mu, which keeps
+// the replies on this connection from interleaving, and the turn, which lets only one of a client's connections work at
+// a time. If the write fails or exceeds w.writeTimeout, it closes the connection, because a partial message would break
+// the framing.
 func (w *tcpConn) writeAndEndTurn(reply []byte) {
 	defer w.mu.Unlock()
 	if reply == nil {

@@ -125,7 +125,8 @@ func (b *batchServer) run(ctx context.Context) error {
 }
 
 // answerBatch answers the received packets from the table, queues the replies in b.out, and returns their number.
-// Packets that the table cannot answer are dispatched to the slow path, which sends its own replies.
+// Packets that the table cannot answer are dispatched to the slow path, which sends its own replies. Under overload,
+// the packets of a source that exceeds its quota are dropped.
 func (b *batchServer) answerBatch(ctx context.Context) (replies int) {
 	s := b.server
 	// First sort out the packets, and collect the plain queries of allowed clients.
@@ -189,7 +190,7 @@ func (b *batchServer) answerBatch(ctx context.Context) (replies int) {
 // packetAt returns the i-th packet of the batch.
 func (b *batchServer) packetAt(i int) []byte { return b.packetBufs[i][:b.in[i].n] }
 
-// queueReply queues the reply to packet i at position n.
+// queueReply queues the reply to packet i at a position of b.out.
 func (b *batchServer) queueReply(position, i int, reply []byte) {
 	b.replyBufs[position] = reply
 	b.outVec[position].Base = &reply[0]

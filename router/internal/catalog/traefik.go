@@ -62,9 +62,11 @@ func readTags(tags map[string][]payload.Tags) (all []*routedContainer, unlabelle
 
 // nameServices sets the default service of each container: the Traefik service that its routers use unless the labels
 // define one. Replicas must share it, and unrelated containers must not. Compose says which containers are replicas.
-// Otherwise they are those with the same catalog entry and routers, and take the first of their names.
+// Otherwise they are those with the same catalog entry and routers, and take the first of their Docker names. A Docker
+// name is what Traefik's Docker provider would call the container: its own name, or SERVICE-PROJECT for Compose.
 func nameServices(all []*routedContainer) {
-	// Find the alphabetically first Docker name in each group, separately for Compose and other containers.
+	// A group is the containers with the same routers and catalog entry. Find the alphabetically first Docker name in
+	// each, separately for Compose and other containers.
 	groupOf := func(c *routedContainer) string { return strings.Join(append(c.labels.routerNames(), c.entryName), " ") }
 	firstPlain, firstComposed := map[string]string{}, map[string]string{}
 	for _, c := range all {
@@ -84,6 +86,8 @@ func nameServices(all []*routedContainer) {
 			// All replicas of a Compose service have the same Docker name.
 			c.defaultService = c.dockerName
 		case c.dockerName != "" || len(routers) == 0:
+			// Plain containers have different names, so the group's first stands for all. A group without one uses the
+			// name of its entry.
 			c.defaultService = cmp.Or(firstPlain[g], normalizeName(c.entryName))
 		default:
 			// Its host runs a release that publishes no Docker name. Join the replicas on other hosts, or else make up

@@ -94,7 +94,9 @@ func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]
 
 	for _, c := range all {
 		hasName := func(i instance) bool { return i.serviceName == c.entryName }
-		// A sidecar lacks the entry's name, and so does a container whose alias is on another network.
+		// The labels go on the catalog entry entryName, normally a DNS name that the replicas share. Use the Docker
+		// name if the container lacks that name in this view: it is a sidecar in another container's network namespace,
+		// or its alias is on another network.
 		if !slices.ContainsFunc(byContainer[c.containerKey], hasName) {
 			c.entryName = cmp.Or(strings.ToLower(c.dockerName), c.entryName)
 		}
@@ -108,7 +110,8 @@ func (v *view) addLabels(all []*routedContainer, byContainer map[containerKey][]
 	for _, c := range all {
 		c.resolveReferences(defined)
 		for name, tags := range c.tagsByEntry(instancesOf[c][0].mainPort(), contested) {
-			// List the entry, and replace the container's instances there with ones that have the tags.
+			// List the entry, whose tags newView fills in later. Replace the container's instances there with ones
+			// whose tags are their TXT records and the labels.
 			v.listedTags[name] = nil
 			v.instancesByName[name] = slices.DeleteFunc(v.instancesByName[name], func(i instance) bool {
 				return i.key() == c.containerKey

@@ -143,7 +143,8 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 	case ok && len(s.leaseAt) < s.leaseLimit && len(s.idleLeases) < maxIdle:
 		return addr, nil
 	case ok:
-		// The address is free, but the host has too many leases, so any idle one must make room.
+		// The address is free, but the host has too many leases, or too many idle ones, so the oldest idle lease of any
+		// subnet must make room.
 		if !s.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
 				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
@@ -164,7 +165,7 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 }
 
 // findFree returns an unused address of a subnet's mirror for which usable holds: the one that the name's hash selects,
-// or else the lowest.
+// or else the next in an ascending scan.
 func (s *allocator) findFree(k key, mirror netip.Prefix, usable func(netip.Addr) bool) (netip.Addr, bool) {
 	first := binary.BigEndian.Uint32(mirror.Addr().AsSlice())
 	size := uint32(1) << (32 - mirror.Bits())

@@ -16,7 +16,7 @@ type inputs struct {
 	emptied      []key                // services that have just lost their last replica
 	leases       []lease              // as stored, sorted by address
 	inUse        []netip.Prefix       // the subnets in use on any host
-	leaseLimit   int                  // of leases
+	leaseLimit   int                  // how many leases the host may have
 	now          time.Time
 	// storeErr is the reason why the leases cannot be changed, or nil.
 	storeErr error
