@@ -97,7 +97,7 @@ func (q *createRequest) requestedCIDRs() (cidrs string, set bool) {
 	return cmp.Or(weft, weave), set
 }
 
-// isDefaultNetwork reports whether network names Docker's default network.
+// isDefaultNetwork reports whether network is one of the three spellings of Docker's default bridge.
 func isDefaultNetwork(network string) bool {
 	return network == "" || network == "default" || network == "bridge"
 }

@@ -47,13 +47,13 @@ func (o Own) Reattach(ctx context.Context, key, netns string) (had bool, err err
 	}
 
 	// The addresses and names stay the same. Only the namespace is new.
-	b := a.clone()
-	b.NetNS = netns
-	if b.NSID, err = host.NetNSID(netns); err != nil {
+	updated := a.clone()
+	updated.NetNS = netns
+	if updated.NSID, err = host.NetNSID(netns); err != nil {
 		return true, err
 	}
 	defer o.Containers.opts.Poke()
-	return true, o.Containers.wireAndStore(b)
+	return true, o.Containers.wireAndStore(updated)
 }
 
 // Reclaim marks the attachment for key as running if netns is still its namespace, and reports whether it is. It
@@ -64,9 +64,9 @@ func (o Own) Reclaim(key, netns string) bool {
 		return false
 	}
 
-	b := a.clone()
-	b.NetNS = netns
-	if !isNamespaceAlive(b) || o.Containers.checkWithheld(b) != nil {
+	candidate := a.clone()
+	candidate.NetNS = netns
+	if !isNamespaceAlive(candidate) || o.Containers.checkWithheld(candidate) != nil {
 		return false
 	}
 

@@ -61,8 +61,9 @@ func (req Request) onlyRules() bool {
 	return req.Labels == nil && !req.WithoutDNS && !req.RewriteHosts && len(req.AddHosts) == 0 && !req.NoMulticastRoute
 }
 
-// checkLabels validates the labels for a bare namespace. It moves their rules to Allow, since both are set by the
-// same command.
+// checkLabels validates the labels of `weft attach --label`, which only a bare namespace (netns:/path or pid:N)
+// accepts. In the request that it returns, the rules of a weft.allow label have moved to Allow, because they come from
+// the same command as --allow, and must be kept in the same way.
 func (req Request) checkLabels() (Request, error) {
 	if req.Labels == nil {
 		return req, nil
@@ -73,7 +74,8 @@ func (req Request) checkLabels() (Request, error) {
 			"--label is for netns:/path and pid:N, and %s is neither", req.Container)
 	}
 
-	// Labels yield oplog records, which include the namespace's path. Check that such a record fits.
+	// Labels produce DNS records in the oplog, each of which includes the namespace's path. Encode one with an
+	// arbitrary address, to check that the path fits.
 	sample := payload.NameKey{Addr: host.Gateway, Container: req.Container}
 	if _, err := payload.EncodeName(payload.Set, sample); err != nil {
 		return req, api.BadRequest("use a shorter path", "a namespace with so long a path cannot have labels")
@@ -89,9 +91,9 @@ func (req Request) checkLabels() (Request, error) {
 		}
 	}
 
-	// --allow takes precedence over the label.
-	if x := (Access{}).withLabels(req.Container, req.Labels); x.Restricted() {
-		req.Allow, req.Labels = cmp.Or(req.Allow, &x.Rules), maps.Clone(req.Labels)
+	// Turn the weft.allow label into Allow, unless --allow is given too, which takes precedence.
+	if fromLabel := (Access{}).withLabels(req.Container, req.Labels); fromLabel.Restricted() {
+		req.Allow, req.Labels = cmp.Or(req.Allow, &fromLabel.Rules), maps.Clone(req.Labels)
 		maps.DeleteFunc(req.Labels, func(key, _ string) bool { return workload.IsAllowLabel(key) })
 	}
 	return req, nil

@@ -9,24 +9,30 @@ import (
 // While the kernel refuses a filter table, package host leaves new interfaces unplugged: see host.Refusal. A caller
 // that can take an error gets one. Any other container stays attached but disconnected, and Wire connects it later.
 
-// applyAttached reconciles after a locked container's attachment has changed. If the kernel refuses the rules for its
-// new addresses, it restores before, which may be nil, and the rules that were kept for the workload.
+// applyAttached completes an attach by running a reconciliation, which writes the container's firewall rules and
+// routes. If the kernel refuses the rules, it returns an error, and undoes an attach that has connected new addresses.
+// before is the container's earlier attachment or nil, and kept the access rules that were saved for it until then. The
+// container must be locked.
 func (cs *Containers) applyAttached(
 	ctx context.Context, spec Spec, req Request, before *attachment, kept keptRule,
 ) (warnings []string, err error) {
 	a := cs.store.get(spec.Key)
 	reconcile := cs.opts.Pass
-	// Only a full reconciliation announces a named network.
+	// A CNI or Podman runtime is waiting, so skip the work that only other hosts see. The exception is a network whose
+	// subnet weft assigns by name, because only a full reconciliation announces it.
 	if a != nil && a.isWorkload() && !a.Workload.Named {
 		reconcile = cs.reconcileLocal
 	}
 
+	// A refusal describes the rules that the kernel has rejected. It holds a container if that must stay disconnected
+	// for lack of its rules, and it is stale if a whole table still has earlier rules or none.
 	wasHeld := cs.opts.Host.Refusal().Holds(spec.Key)
 	warnings = reconcile(ctx)
 	refusal := cs.opts.Host.Refusal()
 
 	gainedAddrs := before == nil || !before.running || (a != nil && len(a.Addrs) > len(before.Addrs))
 	switch {
+	// Other containers have taken its last address meanwhile.
 	case a == nil:
 	// The container's rules are in the kernel.
 	case !refusal.Stale && !refusal.Holds(spec.Key):
@@ -40,11 +46,12 @@ func (cs *Containers) applyAttached(
 		if before == nil {
 			err = errors.Join(err, cs.store.restoreRules(a.identity(), kept))
 		}
-		// The kernel may have refused only this container's rules.
+		// Reconcile again: if this container's rules were the cause, the kernel accepts the others now.
 		reconcile(context.WithoutCancel(ctx))
 	// A change to the rules stays stored, and applies once the kernel accepts it.
 	case a.Access != before.Access || req.Allow != nil:
 		err = refusal.Unenforced("the change to the access rules of " + spec.displayName())
+	// The request has added no address and set no rules, but the container still lacks its connection.
 	case refusal.Holds(spec.Key):
 		err = refusal.Undone(spec.displayName() + " stays disconnected")
 	}
