@@ -44,7 +44,7 @@ func (cs *Containers) applyAttached(
 	case gainedAddrs:
 		err = errors.Join(refusal.Undone(spec.displayName()+" was not attached"), cs.undoAttach(spec, before))
 		if before == nil {
-			err = errors.Join(err, cs.store.restoreRules(a.identity(), kept))
+			err = errors.Join(err, cs.store.restoreRules(spec, kept))
 		}
 		// Reconcile again: if this container's rules were the cause, the kernel accepts the others now.
 		reconcile(context.WithoutCancel(ctx))
