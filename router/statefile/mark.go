@@ -245,8 +245,8 @@ func (f *File) settle(change func()) {
 	f.Touch()
 }
 
-// Touch records that this host is awake, and writes the mark if the state is up to date. If the write fails, the
-// next start treats the state as possibly stale, which is safe, and Close returns the error.
+// Touch records that this host is awake, and writes the mark if the state is up to date. If the write fails, Close
+// returns the error. Unless a later write succeeds, the next start treats the state as possibly stale, which is safe.
 func (f *File) Touch() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -270,6 +270,15 @@ func (f *File) Touch() {
 	if err != nil {
 		f.err = fmt.Errorf("write mark: %w", err)
 		_ = os.Remove(f.mark)
+		// The next Touch must create a new mark, rather than write to the removed file.
+		f.closeMarkLocked()
+	}
+}
+
+func (f *File) closeMarkLocked() {
+	if f.f != nil {
+		_ = f.f.Close()
+		f.f = nil
 	}
 }
 
@@ -299,10 +308,7 @@ func (f *File) Slept() bool {
 		return true
 	}
 
-	if f.f != nil {
-		_ = f.f.Close()
-		f.f = nil
-	}
+	f.closeMarkLocked()
 	if err := os.Remove(f.mark); err != nil && !os.IsNotExist(err) {
 		f.err = fmt.Errorf("remove mark: %w", err)
 	}
@@ -315,10 +321,7 @@ func (f *File) sleptLocked() bool { return f.Clock()-f.awake > MaxPause }
 func (f *File) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.f != nil {
-		_ = f.f.Close()
-		f.f = nil
-	}
+	f.closeMarkLocked()
 	err := f.err
 	// No mark is written from now on.
 	f.adopted, f.waited, f.err = false, false, nil

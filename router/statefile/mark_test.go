@@ -211,3 +211,26 @@ func TestContradictionOutlastsASleep(t *testing.T) {
 	d.write(path, old)
 	wantDoubt(t, "the same copy", d.open(), "older copy")
 }
+
+// A full run directory must not cost the mark for the rest of the router's life.
+func TestMarkReturnsAfterFailedWrite(t *testing.T) {
+	d := newDirs(t)
+	f := d.open()
+	f.Confirm()
+	f.Adopt()
+
+	// The next write of the mark fails, because its file is closed.
+	if err := f.f.Close(); err != nil {
+		t.Fatal(err)
+	}
+	change(t, f, "1")
+	if _, err := os.Stat(d.mark()); !os.IsNotExist(err) {
+		t.Fatalf("the outdated mark was not removed: %v", err)
+	}
+
+	change(t, f, "2")
+	if err := f.Close(); err == nil {
+		t.Error("Close does not report the failed write")
+	}
+	wantDoubt(t, "after a later write", d.open(), "")
+}
