@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"weft/internal/shell"
 )
 
 // The command in the hint restores a file that was set aside. If the file was intact after all, it is restored
@@ -107,6 +109,25 @@ func TestRestore(t *testing.T) {
 			}
 			if still, err := os.ReadFile(file); err != nil || !bytes.Equal(still, b) {
 				t.Errorf("the file is another: %v", err)
+			}
+		})
+	}
+}
+
+func TestRestoreTipInAnyDirectory(t *testing.T) {
+	for name, dir := range map[string]string{"plain": "weft", "brackets": "weft[1]", "backslash": `we\ft`} {
+		t.Run(name, func(t *testing.T) {
+			dir := filepath.Join(t.TempDir(), dir)
+			if err := os.Mkdir(dir, 0o700); err != nil {
+				t.Fatal(err)
+			}
+			corrupt := filepath.Join(dir, Name+".damaged-1")
+			if err := os.WriteFile(corrupt, nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			if got, want := RestoreTip(dir), "weft restore "+shell.Quote(corrupt); got != want {
+				t.Errorf("got %q, want %q", got, want)
 			}
 		})
 	}
