@@ -3,6 +3,7 @@ package integration
 import (
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -32,14 +33,18 @@ func TestHintForStalledReset(t *testing.T) {
 
 	do(t, voter, "stop")
 	stall := regexp.MustCompile(`(?s)with (\d+) ranges left.*still a member.*\(unreachable: host3\).*repeat .weft reset`)
-	stalls := func() (left string) {
+	stalls := func() (left int) {
 		t.Helper()
 		_, stderr, err := donor.Run(weft, "reset")
 		found := stall.FindStringSubmatch(stderr)
 		if err == nil || found == nil || strings.Contains(stderr, "not running") {
 			t.Fatalf("the reset returned %v:\n%s", err, stderr)
 		}
-		return found[1]
+		left, err = strconv.Atoi(found[1])
+		if err != nil {
+			t.Fatal(err)
+		}
+		return left
 	}
 
 	left := stalls()
@@ -49,8 +54,10 @@ func TestHintForStalledReset(t *testing.T) {
 		}
 		return nil
 	})
-	if now := stalls(); now != left {
-		t.Errorf("the repeated reset has sent a batch: %s ranges were left, and now %s are", left, now)
+	// The router that the reset starts may first refill its reserve, which changes the number by a few.
+	const batch = 256
+	if now := stalls(); now < left-batch/2 {
+		t.Errorf("the repeated reset has sent a batch: %d ranges were left, and now %d are", left, now)
 	}
 
 	do(t, voter, "launch", "--resume")
