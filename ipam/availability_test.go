@@ -155,7 +155,7 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 					s := rapid.SampledFrom(m.networks).Draw(t, "network")
 					subnet := w.subnetOf(s)
 					a := rapid.SampledFrom(addrs(subnet)).Draw(t, "address")
-					if m.al.usage(s, nil).Owned > 0 {
+					if m.al.usageIn(s, nil).Owned > 0 {
 						// The claim may fail, because the address is in use or its owner is unreachable.
 						_ = w.claim(m, netip.PrefixFrom(a, subnet.Bits()))
 					}
@@ -193,9 +193,9 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 	survivors := slices.DeleteFunc(slices.Clone(w.members), func(m *member) bool { return m == lost })
 	var unassigned float64
 	for _, m := range survivors {
-		unassigned += m.al.usage(w.whole, w.networks).free()
+		unassigned += m.al.usageIn(w.whole, w.networks).freeCount()
 	}
-	if unassigned < countOf(w.whole)/32 {
+	if unassigned < addrCount(w.whole)/32 {
 		w.failed("without %s, only %v addresses are left for new networks", letter(lost.id), unassigned)
 	}
 
@@ -289,7 +289,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 	}
 
 	for n := 1; n <= MaxKeepers; n++ {
-		if has := ring.sums(subnet)[host(n)]; has < ring.lowWater(subnet) {
+		if has := ring.addrsByOwner(subnet)[host(n)]; has < ring.lowWater(subnet) {
 			t.Errorf("keeper %d has %v addresses left", n, has)
 		}
 	}

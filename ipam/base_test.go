@@ -96,7 +96,7 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 			if by == ballot.By {
 				v.Intent = v.Value
 			}
-			facts = append(append(facts, Fact{By: by, Kind: FactVote, Vote: v}), chunks(by, d, wire)...)
+			facts = append(append(facts, Fact{By: by, Kind: FactVote, Vote: v}), splitIntoChunks(by, d, wire)...)
 		}
 		if l := NewLedger(host(3), host(1), w.whole, facts); l.Base() != nil || show(l.Ring()) != ring {
 			t.Errorf("%s: the ring is\n%s", name, show(l.Ring()))
@@ -133,7 +133,7 @@ func TestBaseInChunks(t *testing.T) {
 
 	wire := base.encode(4)
 	d := Digest(sha256.Sum256(wire))
-	fs := chunks(host(1), d, wire)
+	fs := splitIntoChunks(host(1), d, wire)
 	for _, f := range fs {
 		p, err := f.AppendBinary(nil)
 		if err != nil || len(p) > 800 {
@@ -142,7 +142,7 @@ func TestBaseInChunks(t *testing.T) {
 	}
 
 	slices.Reverse(fs)
-	k := keptBase{host(1), d}
+	k := baseCopyKey{host(1), d}
 	wrong := fs[1].Chunk
 	wrong.Bytes = []byte("made up")
 	copies := baseCopies{{host(9), d}: {fs[0].Chunk, wrong}}
@@ -150,12 +150,12 @@ func TestBaseInChunks(t *testing.T) {
 	for _, f := range fs[1:] {
 		copies[k] = append(copies[k], f.Chunk, f.Chunk)
 	}
-	if copies.find(base.Instance, value) != nil {
+	if copies.assembleBase(base.Instance, value) != nil {
 		t.Error("a base with a missing chunk was found")
 	}
 
 	copies[k] = append(copies[k], fs[0].Chunk)
-	if got := copies.find(base.Instance, value); got == nil || !slices.Equal(got.Parts, base.Parts) {
+	if got := copies.assembleBase(base.Instance, value); got == nil || !slices.Equal(got.Parts, base.Parts) {
 		t.Error("the reassembled base differs")
 	}
 }
@@ -165,7 +165,7 @@ func FuzzBase(f *testing.F) {
 	f.Add(b.encode(4))
 	b.Parts[0].Prefix = pfx("fd00::/64")
 	f.Add(b.encode(6))
-	b.checkpoint = true
+	b.isCheckpoint = true
 	f.Add(b.encode(6))
 
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -175,7 +175,7 @@ func FuzzBase(f *testing.F) {
 		}
 
 		familyAt := 5 + 1 + 10*len(b.Electors) + 4 + 24*len(b.Takeovers)
-		if b.checkpoint {
+		if b.isCheckpoint {
 			familyAt += 4 // the horizon
 		}
 		if out := b.encode(in[familyAt]); !bytes.Equal(out, in) {
@@ -256,7 +256,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	w.baseAt = 0
 
 	l := w.ledger(host(3))
-	s := l.steps[l.base.Instance]
+	s := l.instances[l.base.Instance]
 	votes := func(f Fact) bool {
 		return f.Kind == FactVote && f.Vote.Instance == l.base.Instance && f.Vote.Accepted == s.ballot
 	}
@@ -319,7 +319,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 		say(1)
 		l := w.ledger(host(1))
 		at := l.Instance()
-		v := l.open.latest[host(1)]
+		v := l.openElection.latestVote[host(1)]
 		if v.Value.Op != OpBase {
 			t.Fatal("no base was proposed")
 		}
@@ -329,7 +329,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 			b := &Base{Instance: at, Electors: l.Electors(), Parts: []Part{{Prefix: w.whole, Owner: host(1), Version: 9}}}
 			wire := b.encode(4)
 			d := Digest(sha256.Sum256(wire))
-			w.facts = append(w.facts, chunks(host(1), d, wire)...)
+			w.facts = append(w.facts, splitIntoChunks(host(1), d, wire)...)
 			for i, f := range w.facts {
 				if f.Kind == FactVote && f.By == host(1) && f.Vote.Value.Op == OpBase {
 					w.facts[i].Vote.Value.Digest = d
@@ -377,8 +377,8 @@ func TestBaseAfterDeletedBase(t *testing.T) {
 	w.dead[host(1)], w.baseAt = true, 1
 	w.converge()
 	l := w.ledger(host(3))
-	if first == nil || l.Base() == nil || l.Base().Instance == first.Instance || l.endorser <= first.Instance {
-		t.Fatalf("bases %v and %v, endorser %d", first, l.Base(), l.endorser)
+	if first == nil || l.Base() == nil || l.Base().Instance == first.Instance || l.endorsingInstance <= first.Instance {
+		t.Fatalf("bases %v and %v, endorser %d", first, l.Base(), l.endorsingInstance)
 	}
 
 	ring := show(l.Ring())
@@ -457,11 +457,11 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 
 	// The votes of the instance before the base go missing.
 	last := l.Base().Instance - 1
-	consensus := l.steps[last].voters
+	consensus := l.instances[last].voters
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactBase || (f.Kind == FactVote && f.Vote.Instance == last)
 	})
-	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Electors(), consensus) || len(l.steps) != int(last) {
+	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Electors(), consensus) || len(l.instances) != int(last) {
 		t.Errorf("instance %d, voters %v; want %d, %v", l.Instance(), l.Electors(), last, consensus)
 	}
 }

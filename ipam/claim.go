@@ -11,8 +11,8 @@ import (
 // claims. Another container's address is rejected with *InUseError, but one that is only on hold can be claimed.
 // Claim is idempotent; isNew is also true if the container had the address with a different prefix length.
 func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocation, isNew bool, err error) {
-	i, taken := al.find(addr.Addr())
-	if err := al.checkClaim(container, addr, i, taken); err != nil {
+	i, taken := al.findEntry(addr.Addr())
+	if err := al.checkClaimable(container, addr, i, taken); err != nil {
 		return Allocation{}, false, fmt.Errorf("claim address %v: %w", addr, err)
 	}
 	if taken && al.entries[i].heldUntil.IsZero() && al.entries[i].Addr == addr {
@@ -20,15 +20,15 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 	}
 
 	alloc = Allocation{Container: container, Addr: addr, Claimed: true}
-	al.put(i, taken, alloc)
+	al.putEntry(i, taken, alloc)
 	return alloc, true, nil
 }
 
-func (al *Allocator) checkClaim(container string, addr netip.Prefix, i int, taken bool) error {
+func (al *Allocator) checkClaimable(container string, addr netip.Prefix, i int, taken bool) error {
 	if container == "" {
 		return errNoContainer
 	}
-	if err := checkClaim(addr); err != nil {
+	if err := checkStaticIP(addr); err != nil {
 		return err
 	}
 
@@ -36,14 +36,14 @@ func (al *Allocator) checkClaim(container string, addr netip.Prefix, i int, take
 		if by := al.entries[i].Container; by != container {
 			return &InUseError{addr.Addr(), by}
 		}
-		if al.stray(al.entries[i]) {
+		if al.isStray(al.entries[i]) {
 			return &NotOwnedError{addr.Addr(), al.ring.Owner(addr.Addr())}
 		}
 		// The container already has the address.
 		return nil
 	}
 
-	if !al.whole.IsValid() || !al.whole.Contains(addr.Addr()) {
+	if !al.wholeRange.IsValid() || !al.wholeRange.Contains(addr.Addr()) {
 		return nil
 	}
 	if al.suspended {

@@ -34,41 +34,41 @@ func Donate(
 	}
 	subnet = subnet.Masked()
 
-	d := donation{subnet: subnet, used: used, theirs: ring.Owned(to), limit: ring.grantLimit(to, subnet, inUse)}
+	d := donation{subnet: subnet, isUsed: used, requesterBlocks: ring.Owned(to), maxAddrs: ring.grantLimit(to, subnet, inUse)}
 	var owned, left float64
 	for _, p := range ring.Owned(from) {
 		if q, ok := intersect(p, subnet); ok {
-			owned += countOf(q)
+			owned += addrCount(q)
 		}
 	}
-	for q := range room(ring.Owned(from), subnet, inUse) {
-		left += countOf(q)
+	for q := range availableBlocks(ring.Owned(from), subnet, inUse) {
+		left += addrCount(q)
 	}
 
-	d.collect(ring.Owned(from), inUse, 1)
+	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
 	if !subnet.IsSingleIP() {
 		// The bound is three quarters, because half of what is left would mostly be many small blocks.
-		left = min(d.limit, owned/2, left*3/4)
+		left = min(d.maxAddrs, owned/2, left*3/4)
 	}
-	return d.grants(ring, from, to, left)
+	return d.takeGrants(ring, from, to, left)
 }
 
-// grants takes up to left addresses from the best free blocks.
-func (d *donation) grants(ring *Ring, from, to Owner, left float64) (out []Grant) {
-	for len(d.free) > 0 && len(out) < maxDonation && left >= 1 {
-		slices.SortFunc(d.free, block.compare)
-		b := d.free[0].prefix
-		d.free = d.free[1:]
-		if n := countOf(b); n <= left {
+// takeGrants takes up to left addresses from the best free blocks.
+func (d *donation) takeGrants(ring *Ring, from, to Owner, left float64) (out []Grant) {
+	for len(d.freeBlocks) > 0 && len(out) < maxDonation && left >= 1 {
+		slices.SortFunc(d.freeBlocks, freeBlock.compare)
+		b := d.freeBlocks[0].prefix
+		d.freeBlocks = d.freeBlocks[1:]
+		if n := addrCount(b); n <= left {
 			left -= n
-			out = append(out, Grant{Prefix: b, From: from, To: to, Version: after(ring.version(b))})
+			out = append(out, Grant{Prefix: b, From: from, To: to, Version: nextVersion(ring.highestVersionIn(b))})
 			continue
 		}
 
 		// The block is larger than what is left, so it has at least two addresses.
 		low, high := halves(b)
-		d.add(low)
-		d.add(high)
+		d.addFreeBlock(low)
+		d.addFreeBlock(high)
 	}
 	return out
 }
@@ -77,13 +77,13 @@ func (d *donation) grants(ring *Ring, from, to Owner, left float64) (out []Grant
 // container may have it. A donor grants at most half of its space, so a host that needs this address must request
 // it explicitly.
 func (r *Ring) Single(o Owner, subnet netip.Prefix, inUse ...netip.Prefix) (one netip.Prefix, ok bool) {
-	for q := range room(r.Owned(o), subnet.Masked(), inUse) {
+	for q := range availableBlocks(r.Owned(o), subnet.Masked(), inUse) {
 		if ok || !q.IsSingleIP() {
 			return netip.Prefix{}, false
 		}
 		one, ok = q, true
 	}
-	return one, ok && !reserved(one.Addr(), subnet)
+	return one, ok && !isReservedAddr(one.Addr(), subnet)
 }
 
 // HandOver grants everything that from owns to one host, for a reset. No address may still be in use. Adjacent
@@ -94,72 +94,72 @@ func HandOver(ring *Ring, from, to Owner) []Grant {
 	}
 	var out []Grant
 	for _, p := range ring.Owned(from) {
-		out = append(out, Grant{Prefix: p, From: from, To: to, Version: after(ring.version(p))})
+		out = append(out, Grant{Prefix: p, From: from, To: to, Version: nextVersion(ring.highestVersionIn(p))})
 	}
 	return out
 }
 
 type donation struct {
-	subnet netip.Prefix
-	used   func(netip.Prefix) bool
-	theirs []netip.Prefix // the requester's blocks
-	limit  float64        // the most addresses to grant
-	free   []block
+	subnet          netip.Prefix
+	isUsed          func(netip.Prefix) bool
+	requesterBlocks []netip.Prefix // the requester's blocks
+	maxAddrs        float64        // the most addresses to grant
+	freeBlocks      []freeBlock
 }
 
-// collect finds the free blocks of at least the smallest size among those owned, outside more specific subnets in
+// collectFreeBlocks finds the free blocks of at least the smallest size among those owned, outside more specific subnets in
 // use. It resorts to the ends of the subnet only if there are no others.
-func (d *donation) collect(owned, inUse []netip.Prefix, smallest float64) {
-	for _, avoided := range [][]netip.Prefix{ends(d.subnet, inUse), nil} {
-		for q := range room(owned, d.subnet, inUse) {
+func (d *donation) collectFreeBlocks(owned, inUse []netip.Prefix, smallest float64) {
+	for _, avoided := range [][]netip.Prefix{subnetEnds(d.subnet, inUse), nil} {
+		for q := range availableBlocks(owned, d.subnet, inUse) {
 			eachWithout(q, avoided, func(p netip.Prefix) bool {
-				d.addFree(p)
+				d.addUnusedParts(p)
 				return true
 			})
 		}
 
-		d.free = slices.DeleteFunc(d.free, func(b block) bool { return countOf(b.prefix) < smallest })
-		if len(d.free) > 0 {
+		d.freeBlocks = slices.DeleteFunc(d.freeBlocks, func(b freeBlock) bool { return addrCount(b.prefix) < smallest })
+		if len(d.freeBlocks) > 0 {
 			return
 		}
 	}
 }
 
-// addFree adds the largest free blocks of p. The work is in proportion to the addresses in use, not
+// addUnusedParts adds the largest free blocks of p. The work is in proportion to the addresses in use, not
 // to the size of p.
-func (d *donation) addFree(p netip.Prefix) {
+func (d *donation) addUnusedParts(p netip.Prefix) {
 	switch {
-	case !d.used(p):
-		d.add(p)
+	case !d.isUsed(p):
+		d.addFreeBlock(p)
 	case !p.IsSingleIP():
 		low, high := halves(p)
-		d.addFree(low)
-		d.addFree(high)
+		d.addUnusedParts(low)
+		d.addUnusedParts(high)
 	}
 }
 
-// add adds a free block, unless it consists of a single reserved address.
-func (d *donation) add(p netip.Prefix) {
-	if p.IsSingleIP() && reserved(p.Addr(), d.subnet) {
+// addFreeBlock adds a free block, unless it consists of a single reserved address.
+func (d *donation) addFreeBlock(p netip.Prefix) {
+	if p.IsSingleIP() && isReservedAddr(p.Addr(), d.subnet) {
 		return
 	}
 
 	both := netip.PrefixFrom(p.Addr(), max(p.Bits()-1, 0)).Masked()
-	merges := slices.ContainsFunc(d.theirs,
+	merges := slices.ContainsFunc(d.requesterBlocks,
 		func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(both) })
-	d.free = append(d.free, block{p, min(countOf(p), d.limit), merges})
+	d.freeBlocks = append(d.freeBlocks, freeBlock{p, min(addrCount(p), d.maxAddrs), merges})
 }
 
-type block struct {
-	prefix netip.Prefix
-	yield  float64 // how much of the grant it can supply
-	merges bool    // it is adjacent to one of the requester's blocks
+type freeBlock struct {
+	prefix           netip.Prefix
+	yield            float64 // how much of the grant it can supply
+	adjoinsRequester bool    // it is adjacent to one of the requester's blocks
 }
 
 // compare orders blocks: highest yield first, then those that merge, then highest.
-func (b block) compare(o block) int {
-	if b.yield == o.yield && b.merges != o.merges {
-		if b.merges {
+func (b freeBlock) compare(o freeBlock) int {
+	if b.yield == o.yield && b.adjoinsRequester != o.adjoinsRequester {
+		if b.adjoinsRequester {
 			return -1
 		}
 		return 1

@@ -55,13 +55,13 @@ type RangeError struct{ Subnet, Range netip.Prefix }
 
 func (e *RangeError) Error() string {
 	return fmt.Sprintf("subnet %v is not within the range %v; "+
-		"an address outside the range can only be claimed, as in ip:%v", e.Subnet, e.Range, example(e.Subnet))
+		"an address outside the range can only be claimed, as in ip:%v", e.Subnet, e.Range, exampleAddr(e.Subnet))
 }
 
-// example returns an address of a subnet with the subnet's length, for error texts.
-func example(subnet netip.Prefix) netip.Prefix {
+// exampleAddr returns an address of a subnet with the subnet's length, for error texts.
+func exampleAddr(subnet netip.Prefix) netip.Prefix {
 	a := subnet.Masked().Addr()
-	if reserved(a, subnet) {
+	if isReservedAddr(a, subnet) {
 		a = a.Next()
 	}
 	return netip.PrefixFrom(a, subnet.Bits())

@@ -171,8 +171,8 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	env := w.env(host(1))
-	if l.hasConfirmed(host(5), ts[1]) || !l.idle(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
-		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.hasConfirmed(host(5), ts[1]), l.idle(env, host(5)), l.Unheard(ts[0], env))
+	if l.hasConfirmed(host(5), ts[1]) || !l.shouldDropVoter(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
+		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.hasConfirmed(host(5), ts[1]), l.shouldDropVoter(env, host(5)), l.Unheard(ts[0], env))
 	}
 
 	w.dead[host(3)] = false
@@ -463,7 +463,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 	for _, far := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.dead[host(3)] = true
-		at := w.ledger(host(1)).Instance() + ahead
+		at := w.ledger(host(1)).Instance() + maxForceLead
 		if far {
 			at++
 		}

@@ -25,8 +25,8 @@ const takeoverStep = 1 << 13
 // dead host may have made.
 func (g Grant) Takeover() bool { return g.Version > 0 && g.Version%takeoverStep == 0 }
 
-// after is the version of a grant that follows one of version v.
-func after(v uint32) uint32 {
+// nextVersion is the version of a grant that follows one of version v.
+func nextVersion(v uint32) uint32 {
 	v++
 	// Multiples of takeoverStep are reserved for takeovers.
 	if v%takeoverStep == 0 {
@@ -79,7 +79,7 @@ func (g Grant) AppendBinary(b []byte) ([]byte, error) {
 		return b, fmt.Errorf("encode grant: %w", err)
 	}
 
-	b = append(b, grantForm, family(g.Prefix.Addr()), byte(g.Prefix.Bits()))
+	b = append(b, grantForm, addrFamily(g.Prefix.Addr()), byte(g.Prefix.Bits()))
 	b = append(b, g.Prefix.Addr().AsSlice()...)
 	b = append(b, g.From[:]...)
 	b = append(b, g.To[:]...)
@@ -89,13 +89,13 @@ func (g Grant) AppendBinary(b []byte) ([]byte, error) {
 // ParseGrant parses the wire form. The result is well formed and aligned; the ring determines whether it is valid
 // in its chain.
 func ParseGrant(wire []byte) (Grant, error) {
-	in := factReader{b: wire}
-	form, size, bits := in.u8(), in.addrSize(), in.u8()
-	addr, _ := netip.AddrFromSlice(in.take(size))
+	in := factReader{rest: wire}
+	form, size, bits := in.u8(), in.readAddrSize(), in.u8()
+	addr, _ := netip.AddrFromSlice(in.readBytes(size))
 	grant := Grant{
 		Prefix:  netip.PrefixFrom(addr, int(bits)),
-		From:    Owner(in.take(10)),
-		To:      Owner(in.take(10)),
+		From:    Owner(in.readBytes(10)),
+		To:      Owner(in.readBytes(10)),
 		Version: in.u32(),
 	}
 
@@ -103,7 +103,7 @@ func ParseGrant(wire []byte) (Grant, error) {
 	switch {
 	case form != grantForm:
 		err = fmt.Errorf("form %d is unknown (this is form %d)", form, grantForm)
-	case in.bad || len(in.b) > 0:
+	case in.malformed || len(in.rest) > 0:
 		err = fmt.Errorf("%d bytes are not its length", len(wire))
 	}
 	if err != nil {

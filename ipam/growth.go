@@ -18,10 +18,10 @@ const (
 // as many as it has there already. It is a power of two, so that a grant can be a single prefix.
 func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) float64 {
 	inRange, _ := intersect(subnet, r.Whole())
-	first := min(max(countOf(inRange)/firstGrantShare, minFirstGrant), maxFirstGrant)
+	first := min(max(addrCount(inRange)/firstGrantShare, minFirstGrant), maxFirstGrant)
 	var has float64
-	for q := range room(r.Owned(to), subnet, inUse) {
-		has += countOf(q)
+	for q := range availableBlocks(r.Owned(to), subnet, inUse) {
+		has += addrCount(q)
 	}
 	return floorPowerOfTwo(max(first, has))
 }
@@ -29,7 +29,7 @@ func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) f
 // AmpleFirst reorders donors so that those which can easily spare a full grant for self come first.
 // The others would split their own small blocks.
 func (r *Ring) AmpleFirst(donors []Owner, self Owner, subnet netip.Prefix, inUse ...netip.Prefix) []Owner {
-	sums := r.sums(subnet)
+	sums := r.addrsByOwner(subnet)
 	enough := 4 * r.grantLimit(self, subnet, inUse)
 
 	var ample, others []Owner
@@ -53,14 +53,14 @@ type Usage struct {
 // Low reports whether at least half of the space is used.
 func (u Usage) Low() bool { return u.Used >= u.Owned/2 }
 
-func (u Usage) free() float64 { return float64(u.Owned - u.Used) }
+func (u Usage) freeCount() float64 { return float64(u.Owned - u.Used) }
 
 // Usage returns the usage of the default subnet, followed by that of every other subnet in which the
 // allocator has chosen an address for a container.
 func (al *Allocator) Usage() (out []Usage) {
 	inUse := al.InUse()
 	for _, subnet := range al.activeSubnets() {
-		out = append(out, al.usage(subnet, inUse))
+		out = append(out, al.usageIn(subnet, inUse))
 	}
 	return out
 }
@@ -77,27 +77,27 @@ func (al *Allocator) activeSubnets() []netip.Prefix {
 	return subnets
 }
 
-func (al *Allocator) usage(subnet netip.Prefix, inUse []netip.Prefix) Usage {
+func (al *Allocator) usageIn(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 	u := Usage{Subnet: subnet}
 	var owned float64
-	for q := range room(al.owned, subnet, inUse) {
-		owned += countOf(q)
-		first, _ := al.find(q.Addr())
-		end, last := al.find(prefixes.Last(q))
+	for q := range availableBlocks(al.usableBlocks, subnet, inUse) {
+		owned += addrCount(q)
+		first, _ := al.findEntry(q.Addr())
+		end, last := al.findEntry(prefixes.Last(q))
 		if last {
 			end++
 		}
 		u.Used += uint64(end - first)
 	}
 
-	u.Owned = saturated(owned)
+	u.Owned = saturatingUint64(owned)
 	return u
 }
 
 // Fraction returns which fraction of the range's addresses in a subnet belongs to matching owners.
 func (r *Ring) Fraction(subnet netip.Prefix, match func(Owner) bool) float64 {
 	var matched, all float64
-	for o, n := range r.sums(subnet) {
+	for o, n := range r.addrsByOwner(subnet) {
 		all += n
 		if match(o) {
 			matched += n

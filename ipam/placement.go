@@ -14,10 +14,10 @@ const (
 	minSizeWithEnds = 256 // smaller subnets cannot spare their ends
 )
 
-// ends returns the first and last 16 addresses of subnet, and of the subnets in use that contain it.
-func ends(subnet netip.Prefix, inUse []netip.Prefix) (out []netip.Prefix) {
+// subnetEnds returns the first and last 16 addresses of subnet, and of the subnets in use that contain it.
+func subnetEnds(subnet netip.Prefix, inUse []netip.Prefix) (out []netip.Prefix) {
 	for _, p := range append([]netip.Prefix{subnet}, inUse...) {
-		if prefixes.Contains(p, subnet) && countOf(p) >= minSizeWithEnds {
+		if prefixes.Contains(p, subnet) && addrCount(p) >= minSizeWithEnds {
 			bits := p.Addr().BitLen() - endBits
 			out = append(out, netip.PrefixFrom(p.Addr(), bits), netip.PrefixFrom(prefixes.Last(p), bits).Masked())
 		}
@@ -33,10 +33,10 @@ type Pool struct{ Subnet, Range netip.Prefix }
 // different ranges.
 func (al *Allocator) SetPools(pools []Pool) { al.pools = pools }
 
-// ranges returns the ranges of a subnet's pools, as far as they are in the mesh's range.
-func (al *Allocator) ranges(subnet netip.Prefix) (out []netip.Prefix) {
+// poolRanges returns the ranges of a subnet's pools, as far as they are in the mesh's range.
+func (al *Allocator) poolRanges(subnet netip.Prefix) (out []netip.Prefix) {
 	for _, p := range al.pools {
-		if p.Subnet == subnet && isNarrower(p.Range, subnet) && prefixes.Contains(al.whole, p.Range) {
+		if p.Subnet == subnet && isNarrower(p.Range, subnet) && prefixes.Contains(al.wholeRange, p.Range) {
 			out = append(out, p.Range)
 		}
 	}
@@ -46,14 +46,14 @@ func (al *Allocator) ranges(subnet netip.Prefix) (out []netip.Prefix) {
 // confinedTo returns the ranges from which grants for a subnet come, or nil for all of it. No pool confines the
 // default subnet or the mesh's range, on which other networks depend.
 func (al *Allocator) confinedTo(subnet netip.Prefix) []netip.Prefix {
-	if subnet == al.whole || subnet == al.defaultSubnet {
+	if subnet == al.wholeRange || subnet == al.defaultSubnet {
 		return nil
 	}
-	return al.ranges(subnet)
+	return al.poolRanges(subnet)
 }
 
-// isRange reports whether p is the range of a pool.
-func (al *Allocator) isRange(p netip.Prefix) bool {
+// isPoolRange reports whether p is the range of a pool.
+func (al *Allocator) isPoolRange(p netip.Prefix) bool {
 	return slices.ContainsFunc(al.pools, func(o Pool) bool { return o.Range == p && o.Subnet != p })
 }
 

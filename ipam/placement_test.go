@@ -52,7 +52,7 @@ func TestModelLeavesRoomForStaticIPs(t *testing.T) {
 			}
 			w.settle()
 		}
-		if first.al.usage(pool.Range, nil).free() == 0 {
+		if first.al.usageIn(pool.Range, nil).freeCount() == 0 {
 			t.Fatalf("the owner has kept nothing of %v:\n%s", pool.Range, show(first.led.Ring()))
 		}
 
@@ -91,7 +91,7 @@ func TestSupplyPrefersThePool(t *testing.T) {
 	// A host whose network has no range is not limited to another host's.
 	for w.give(first, old, pool.Subnet, true) {
 	}
-	if n := old.al.usage(pool.Subnet, nil).Owned; n < 250 {
+	if n := old.al.usageIn(pool.Subnet, nil).Owned; n < 250 {
 		t.Errorf("a host obtains only %d addresses of %v", n, pool.Subnet)
 	}
 }

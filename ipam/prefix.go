@@ -47,10 +47,10 @@ func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
 	}
 }
 
-// reserved reports whether containers may not use the address a of subnet: the first (the IPv4 network address, or
+// isReservedAddr reports whether containers may not use the address a of subnet: the first (the IPv4 network address, or
 // the IPv6 subnet-router anycast address of RFC 4291, section 2.6.1) and the IPv4 broadcast address. Subnets of
 // one or two addresses have neither (RFC 3021, RFC 6164).
-func reserved(a netip.Addr, subnet netip.Prefix) bool {
+func isReservedAddr(a netip.Addr, subnet netip.Prefix) bool {
 	if subnet.Bits() >= a.BitLen()-1 {
 		return false
 	}
@@ -58,19 +58,19 @@ func reserved(a netip.Addr, subnet netip.Prefix) bool {
 	return a == subnet.Masked().Addr() || isBroadcast
 }
 
-// countOf is how many addresses a prefix has. The numbers of large IPv6 ranges are rounded.
-func countOf(p netip.Prefix) float64 { return math.Ldexp(1, p.Addr().BitLen()-p.Bits()) }
+// addrCount is how many addresses a prefix has. The numbers of large IPv6 ranges are rounded.
+func addrCount(p netip.Prefix) float64 { return math.Ldexp(1, p.Addr().BitLen()-p.Bits()) }
 
-// saturated converts a count to an integer, saturating at math.MaxUint64.
-func saturated(count float64) uint64 {
+// saturatingUint64 converts a count to an integer, saturating at math.MaxUint64.
+func saturatingUint64(count float64) uint64 {
 	if count >= 1<<64 {
 		return math.MaxUint64
 	}
 	return uint64(count)
 }
 
-// merge joins neighbours of sorted, disjoint prefixes.
-func merge(ps []netip.Prefix) []netip.Prefix {
+// mergeAdjacent joins neighbours of sorted, disjoint prefixes.
+func mergeAdjacent(ps []netip.Prefix) []netip.Prefix {
 	var out []netip.Prefix
 	for i := 0; i < len(ps); i++ {
 		first, last := ps[i].Addr(), prefixes.Last(ps[i])

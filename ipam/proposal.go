@@ -15,55 +15,55 @@ func (l *Ledger) HasNewWish(env Env) bool {
 	return v.Op != 0 && round == 0
 }
 
-// subject is what a proposal is about, without the details that change from one ballot to the next.
-type subject struct {
-	op   Op
-	dead Owner // of OpTake
+// proposalSubject is what a proposal is about, without the details that change from one ballot to the next.
+type proposalSubject struct {
+	op       Op
+	deadHost Owner // of OpTake
 }
 
-func (v Value) subject() subject {
+func (v Value) subject() proposalSubject {
 	if v.Op == OpTake {
-		return subject{v.Op, v.Hosts[0]}
+		return proposalSubject{v.Op, v.Hosts[0]}
 	}
-	return subject{op: v.Op}
+	return proposalSubject{op: v.Op}
 }
 
 // nextProposal returns the value for this host's next ballot, and the round in which it last proposed that subject in
 // the undecided instance, or 0. The proposal that has waited longest for a ballot goes first, so that one that the
 // other voters reject starves no other.
 func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
-	proposed := map[subject]uint32{}
-	for _, v := range l.open.all[l.self] {
+	proposed := map[proposalSubject]uint32{}
+	for _, v := range l.openElection.votesBy[l.self] {
 		s := v.Intent.subject()
 		proposed[s] = max(proposed[s], v.Promised.Round)
 	}
 
-	for _, v := range l.proposals(env) {
+	for _, v := range l.wantedValues(env) {
 		last := proposed[v.subject()]
-		if (next.Op == 0 || last < round) && l.agree(env, l.self, v) {
+		if (next.Op == 0 || last < round) && l.agreesWith(env, l.self, v) {
 			next, round = v, last
 		}
 	}
 	return next, round
 }
 
-// proposals returns the values that this host wants decided, most urgent first.
-func (l *Ledger) proposals(env Env) (all []Value) {
+// wantedValues returns the values that this host wants decided, most urgent first.
+func (l *Ledger) wantedValues(env Env) (all []Value) {
 	if !l.isVoter(l.self) {
 		return nil
 	}
 	if env.Leaving {
-		return l.resignation(env)
+		return l.resignationProposals(env)
 	}
 
 	if env.Take.Op == OpTake {
 		all = append(all, env.Take)
 	}
-	if !l.begun() && l.named && l.self == l.founder && len(env.Seeds) == l.first {
+	if !l.pastSeeding() && l.seedsNamed && l.self == l.founder && len(env.Seeds) == l.seedCount {
 		return append(all, Value{Op: OpSeed, Hosts: env.Seeds})
 	}
-	if l.leads(env) {
-		all = slices.Concat(all, l.voterChanges(env), l.upkeep(env))
+	if l.isLeader(env) {
+		all = slices.Concat(all, l.voterChanges(env), l.upkeepProposals(env))
 	}
 	for _, h := range env.Expired {
 		all = append(all, Value{Op: OpTake, Hosts: []Owner{h, l.self}})
@@ -73,8 +73,8 @@ func (l *Ledger) proposals(env Env) (all []Value) {
 
 func (l *Ledger) isVoter(h Owner) bool { return slices.Contains(l.voters, h) }
 
-// resignation returns the next step by which a leaving host stops voting. A sole voter needs a successor first.
-func (l *Ledger) resignation(env Env) []Value {
+// resignationProposals returns the next step by which a leaving host stops voting. A sole voter needs a successor first.
+func (l *Ledger) resignationProposals(env Env) []Value {
 	switch {
 	case len(l.voters) > 1:
 		return []Value{{Op: OpDrop, Hosts: []Owner{l.self}}}
@@ -84,18 +84,18 @@ func (l *Ledger) resignation(env Env) []Value {
 	return nil
 }
 
-// leads reports whether this host is the first of a reachable quorum. Only that voter proposes mesh-wide changes, so
+// isLeader reports whether this host is the first of a reachable quorum. Only that voter proposes mesh-wide changes, so
 // that proposers do not preempt each other.
-func (l *Ledger) leads(env Env) bool {
+func (l *Ledger) isLeader(env Env) bool {
 	reachable := slices.DeleteFunc(slices.Clone(l.voters), func(h Owner) bool { return !env.Alive(h) || env.Gone(h) })
-	return len(reachable) >= l.open.quorum() && reachable[0] == l.self
+	return len(reachable) >= l.openElection.quorum() && reachable[0] == l.self
 }
 
 // voterChanges returns the proposals that drop and add voters, and that seed the ring once there are enough.
 func (l *Ledger) voterChanges(env Env) (changes []Value) {
 	var gone, ready []Owner
 	for _, h := range l.voters {
-		if l.idle(env, h) {
+		if l.shouldDropVoter(env, h) {
 			gone = append(gone, h)
 		} else if env.Alive(h) {
 			ready = append(ready, h)
@@ -108,15 +108,15 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 	// Before seeding, all candidates become voters together once there are enough, so that a majority can continue
 	// if any of them fails.
 	enough := func(n int) bool {
-		majority := n > l.first/2
-		return n >= l.first || (majority && env.Wanted)
+		majority := n > l.seedCount/2
+		return n >= l.seedCount || (majority && env.Wanted)
 	}
 	add := l.newVoters(env)
-	canBegin := !l.named && enough(len(ready)+len(add))
+	canBegin := !l.seedsNamed && enough(len(ready)+len(add))
 	switch {
-	case len(add) > 0 && (l.begun() || canBegin):
+	case len(add) > 0 && (l.pastSeeding() || canBegin):
 		changes = append(changes, Value{Op: OpAdd, Hosts: add})
-	case !l.begun() && !l.named && len(ready) > l.first/2 && enough(len(ready)):
+	case !l.pastSeeding() && !l.seedsNamed && len(ready) > l.seedCount/2 && enough(len(ready)):
 		changes = append(changes, Value{Op: OpSeed, Hosts: ready})
 	}
 	return changes
@@ -125,15 +125,15 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 // newVoters returns the hosts that should become voters now, sorted.
 func (l *Ledger) newVoters(env Env) []Owner {
 	limit := MaxElectors
-	if !l.begun() {
-		limit = l.first
+	if !l.pastSeeding() {
+		limit = l.seedCount
 	}
 
 	var add, onProbation []Owner
 	for _, h := range env.Hosts {
 		switch {
 		case !l.Stands(h) || l.isVoter(h) || !env.Alive(h) || len(l.voters)+len(add) >= limit:
-		case !l.begun():
+		case !l.pastSeeding():
 			add = append(add, h)
 		case !l.Owns(h):
 		case env.OnProbation != nil && env.OnProbation(h):
@@ -154,8 +154,8 @@ func (l *Ledger) newVoters(env Env) []Owner {
 	return add
 }
 
-// upkeep returns the proposals that take over evicted hosts again, and that compact the ledger.
-func (l *Ledger) upkeep(env Env) (due []Value) {
+// upkeepProposals returns the proposals that take over evicted hosts again, and that compact the ledger.
+func (l *Ledger) upkeepProposals(env Env) (due []Value) {
 	for _, h := range env.Evicted {
 		if l.isRegranted(h) {
 			due = append(due, Value{Op: OpTake, Hosts: []Owner{h, l.self}})
@@ -165,7 +165,7 @@ func (l *Ledger) upkeep(env Env) (due []Value) {
 	// The first checkpoint does not wait for a gain, because a mesh that needs it may get no more facts.
 	firstCheckpoint := env.Remember > 0 && !l.HasCheckpoint()
 	if env.BaseAt > 0 || firstCheckpoint {
-		if p := l.candidate(env); p.wire != nil && (p.gain >= env.BaseAt || firstCheckpoint) {
+		if p := l.dueCandidate(env); p.wire != nil && (p.newlyCovered >= env.BaseAt || firstCheckpoint) {
 			due = append(due, Value{Op: OpBase, Hosts: l.voters, Digest: p.digest})
 		}
 	}
@@ -176,5 +176,5 @@ func (l *Ledger) upkeep(env Env) (due []Value) {
 // member that had not learned of the eviction.
 func (l *Ledger) isRegranted(h Owner) bool {
 	t, before := l.LastTakeover(h)
-	return before && !l.Pending(t) && l.newest[h] > t.version()
+	return before && !l.Pending(t) && l.newestVersion[h] > t.version()
 }

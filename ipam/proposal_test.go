@@ -80,7 +80,7 @@ func TestNewHostConfirmsAtOnce(t *testing.T) {
 	l := NewLedger(host(3), host(1), pfx("10.0.0.0/24"), facts)
 	for _, unmet := range []bool{false, true} {
 		e := Env{Dead: nobody, Unmet: func(Owner) bool { return unmet }}
-		if confirms := len(l.confirmations(e)) > 0; confirms != unmet {
+		if confirms := len(l.dueConfirmations(e)) > 0; confirms != unmet {
 			t.Errorf("unmet: %v, confirms: %v", unmet, confirms)
 		}
 	}

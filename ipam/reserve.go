@@ -17,7 +17,7 @@ const MaxKeepers = 3
 // quarter.
 func (r *Ring) reserveSize(subnet netip.Prefix) float64 {
 	inRange, _ := intersect(subnet, r.Whole())
-	n := countOf(inRange)
+	n := addrCount(inRange)
 	return max(n/16, min(n/8, 128), minFirstGrant)
 }
 
@@ -30,7 +30,7 @@ func (r *Ring) lowWater(subnet netip.Prefix) float64 { return r.reserveSize(subn
 // its keeper one of the largest owners, so hosts that join later do not displace it. It also remains a keeper while
 // it is unreachable; otherwise each outage would strand another reserve.
 func (r *Ring) Keepers(willing, reachable func(Owner) bool) (keepers []Owner) {
-	sums := r.sums(r.Whole())
+	sums := r.addrsByOwner(r.Whole())
 	mark := r.lowWater(r.Whole())
 	for _, o := range r.Donors(Owner{}, r.Whole()) {
 		if willing(o) && (reachable(o) || sums[o] >= mark) {
@@ -68,7 +68,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	add := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {
 			// An auxiliary address is in use as a subnet of its own, in which nothing is allocated.
-			if prefixes.Contains(al.whole, p) && countOf(p) >= minFirstGrant {
+			if prefixes.Contains(al.wholeRange, p) && addrCount(p) >= minFirstGrant {
 				out = append(out, Stock{p, purpose})
 			}
 		}
@@ -76,8 +76,8 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 
 	if keeper {
 		var reserves []netip.Prefix
-		for _, p := range prefixes.Sorted(append(al.excluded(), al.whole)) {
-			reserves = append(reserves, al.ranges(p)...)
+		for _, p := range prefixes.Sorted(append(al.reserveExclusions(), al.wholeRange)) {
+			reserves = append(reserves, al.poolRanges(p)...)
 			if al.confinedTo(p) == nil {
 				reserves = append(reserves, p)
 			}
@@ -88,7 +88,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	active := al.activeSubnets()
 	// An address from a pool is claimed, to give it the length of its subnet, so activeSubnets omits the pool.
 	for _, p := range networks {
-		if al.isRange(p) && al.Used(p) && !slices.Contains(active, p) {
+		if al.isPoolRange(p) && al.Used(p) && !slices.Contains(active, p) {
 			active = append(active, p)
 		}
 	}
@@ -101,27 +101,27 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	return out
 }
 
-// excluded returns the subnets that do not count towards the reserve of a wider one. The default subnet is among
+// reserveExclusions returns the subnets that do not count towards the reserve of a wider one. The default subnet is among
 // them even without containers, because no network is assigned a subnet inside it.
-func (al *Allocator) excluded() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
+func (al *Allocator) reserveExclusions() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
 
 // Lacks reports whether this host should request space for a stock.
 func (al *Allocator) Lacks(s Stock) bool {
 	if s.Purpose == ForReserve {
-		return al.usage(s.Subnet, al.excluded()).free() < al.ring.lowWater(s.Subnet)
+		return al.usageIn(s.Subnet, al.reserveExclusions()).freeCount() < al.ring.lowWater(s.Subnet)
 	}
-	u := al.usage(s.Subnet, al.InUse())
+	u := al.usageIn(s.Subnet, al.InUse())
 	if s.Purpose == ForNetwork {
 		return u.Owned == 0
 	}
-	return u.Low() && u.free() < al.ring.lowWater(s.Subnet)
+	return u.Low() && u.freeCount() < al.ring.lowWater(s.Subnet)
 }
 
 // Suppliers returns the hosts that own enough of a subnet to supply a stock, largest first. In a subnet that is
 // divided among many hosts there are none, so no requests are sent. First grants leave the MaxKeepers largest owners
 // a keeper's minimum, or a network on many hosts would use up the reserves before it has a container.
 func (al *Allocator) Suppliers(s Stock) []Owner {
-	sums := al.ring.sums(s.Subnet)
+	sums := al.ring.addrsByOwner(s.Subnet)
 	enough := float64(minFirstGrant)
 	if s.Purpose == ForReserve {
 		enough = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
@@ -160,7 +160,7 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 
 	// The keeper does not know the pools, so it measures its reserve by the whole subnet and would drain them.
 	for _, p := range ranges {
-		if l.own.sums(p)[to] >= l.own.lowWater(p) {
+		if l.usableRing.addrsByOwner(p)[to] >= l.usableRing.lowWater(p) {
 			continue
 		}
 		if gs := l.reserveIn(to, al, p); len(gs) > 0 {
@@ -172,16 +172,16 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 
 // reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
 func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
-	ring, excluded := l.own, al.excluded()
+	ring, excluded := l.usableRing, al.reserveExclusions()
 	smallest := ring.smallestReserveBlock(subnet)
-	surplus := min(al.usage(subnet, excluded).free()-ring.lowWater(subnet), ring.reserveSize(subnet))
+	surplus := min(al.usageIn(subnet, excluded).freeCount()-ring.lowWater(subnet), ring.reserveSize(subnet))
 	if surplus < smallest {
 		return nil
 	}
 
-	d := donation{subnet: subnet, used: al.Used, theirs: ring.Owned(to), limit: floorPowerOfTwo(surplus)}
-	d.collect(ring.Owned(l.self), excluded, smallest)
-	return l.lift(d.grants(ring, l.self, to, d.limit))
+	d := donation{subnet: subnet, isUsed: al.Used, requesterBlocks: ring.Owned(to), maxAddrs: floorPowerOfTwo(surplus)}
+	d.collectFreeBlocks(ring.Owned(l.self), excluded, smallest)
+	return l.liftVersions(d.takeGrants(ring, l.self, to, d.maxAddrs))
 }
 
 func floorPowerOfTwo(n float64) float64 {

@@ -157,8 +157,8 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 
 	log = append(log, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2, Accepted: b2, Value: y}})
 	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
-	if y := lb.steps[at].value; y.Op != 0 && !y.equal(la.steps[at].value) {
-		t.Errorf("A decided %v, but B decided %v in the same instance", la.steps[at].value, y)
+	if y := lb.instances[at].value; y.Op != 0 && !y.equal(la.instances[at].value) {
+		t.Errorf("A decided %v, but B decided %v in the same instance", la.instances[at].value, y)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	vb := NewLedger(b, a, w.whole, slices.Concat(base, log)).Next(env(b))
 	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
 	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
-	if la.steps[at].value.Op != 0 && lb.steps[at].value.Op != 0 && !la.steps[at].value.equal(lb.steps[at].value) {
+	if la.instances[at].value.Op != 0 && lb.instances[at].value.Op != 0 && !la.instances[at].value.equal(lb.instances[at].value) {
 		t.Errorf("two decisions of one instance")
 	}
 }

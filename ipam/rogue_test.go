@@ -60,7 +60,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		}
 		next(1)
 		next(1)
-		mine := w.ledger(host(1)).open.latest[host(1)].Promised
+		mine := w.ledger(host(1)).openElection.latestVote[host(1)].Promised
 		if (mine.By == rogue) == outbid {
 			t.Fatalf("A has promised %v, want the rogue's ballot unless it is outbid", mine)
 		}
@@ -73,7 +73,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		next(1)
 		next(1)
 		l = w.ledger(host(1))
-		if v := l.open.latest[host(1)]; v.Value.Op == OpDrop || len(l.Electors()) != 3 {
+		if v := l.openElection.latestVote[host(1)]; v.Value.Op == OpDrop || len(l.Electors()) != 3 {
 			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Electors(), v)
 		}
 
@@ -127,7 +127,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	w.converge()
 	w.dead[rogue] = false
 	l := w.ledger(host(1))
-	s := l.steps[at]
+	s := l.instances[at]
 	if s.value.Op != OpAdd || l.Instance() != at+1 {
 		t.Fatalf("step = %+v, want a decision to add a voter", s)
 	}
@@ -136,8 +136,8 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	v := Value{Op: OpTake, Hosts: []Owner{host(1), rogue}}
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: s.ballot, Accepted: s.ballot, Value: v}})
 	l = w.ledger(host(1))
-	if !l.steps[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
-		t.Errorf("the decided value %+v became %+v; takeovers %v", s.value, l.steps[at].value, l.Takeovers())
+	if !l.instances[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
+		t.Errorf("the decided value %+v became %+v; takeovers %v", s.value, l.instances[at].value, l.Takeovers())
 	}
 
 	w.converge()
@@ -174,7 +174,7 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 	wire := made.encode(4)
 	d := Digest(sha256.Sum256(wire))
 	value = Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: d}
-	w.facts = append(append(w.facts, chunks(rogue, d, wire)...), Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: ballot, Intent: value, Accepted: ballot, Value: value}})
+	w.facts = append(append(w.facts, splitIntoChunks(rogue, d, wire)...), Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: ballot, Intent: value, Accepted: ballot, Value: value}})
 	for i := 1; i <= 4; i++ {
 		if got := show(w.ledger(host(i)).Ring()); got != ring {
 			t.Errorf("host %d has the ring\n%s\nwant\n%s", i, got, ring)
@@ -227,7 +227,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	d := Digest(sha256.Sum256(wire))
 	v := Value{Op: OpBase, Hosts: es, Digest: d}
 	ba := Ballot{1, host(3)}
-	w.facts = append(append(w.facts, chunks(host(3), d, wire)...), Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: v, Accepted: ba, Value: v}})
+	w.facts = append(append(w.facts, splitIntoChunks(host(3), d, wire)...), Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: v, Accepted: ba, Value: v}})
 
 	w.dead[host(2)] = true
 	w.take = map[Owner]Value{host(1): {Op: OpTake, Hosts: []Owner{host(2), host(1)}}}
@@ -270,8 +270,8 @@ func TestRogueCannotFlipConflict(t *testing.T) {
 		}
 		wire := b.encode(4)
 		d := Digest(sha256.Sum256(wire))
-		w.facts = append(w.facts, chunks(host(3), d, wire)...)
-		if got := w.ledger(host(1)).plausible(Value{Op: OpBase, Hosts: b.Electors, Digest: d}); got != (taker == host(4)) {
+		w.facts = append(w.facts, splitIntoChunks(host(3), d, wire)...)
+		if got := w.ledger(host(1)).isPlausibleBase(Value{Op: OpBase, Hosts: b.Electors, Digest: d}); got != (taker == host(4)) {
 			t.Errorf("a base with the owner %s is plausible: %v", letter(taker), got)
 		}
 	}
@@ -323,8 +323,8 @@ func TestRogueRepeatsVotes(t *testing.T) {
 		consensus []Owner
 		endorsed  int
 	}{"no elector": {[]Owner{host(1), host(2)}, 0}, "an elector": {[]Owner{host(1), host(2), rogue}, 0}, "the only one": {[]Owner{rogue}, often}} {
-		all := baseJumps(votes)
-		endorse(all, tc.consensus)
+		all := findBaseJumps(votes)
+		markEndorsed(all, tc.consensus)
 		endorsed := 0
 		for _, l := range all {
 			if l.endorsed {
@@ -361,7 +361,7 @@ func TestVoteRoundJumpIsLimited(t *testing.T) {
 		{map[Owner][]Vote{a: at(1), b: at(2 * maxJump), stranger: at(maxJump)}, c, []int{1, 0, 0}},
 	} {
 		e := newElection(1, []Owner{a, b, c}, tc.votes, tc.self)
-		if n := []int{len(e.all[a]), len(e.all[b]), len(e.all[c])}; !slices.Equal(n, tc.want) || len(e.all[stranger]) > 0 {
+		if n := []int{len(e.votesBy[a]), len(e.votesBy[b]), len(e.votesBy[c])}; !slices.Equal(n, tc.want) || len(e.votesBy[stranger]) > 0 {
 			t.Errorf("%v: %v count, want %v", tc.votes, n, tc.want)
 		}
 	}

@@ -17,8 +17,8 @@ type Share struct {
 // Shares returns each owner's share of the range, sorted by owner.
 func (r *Ring) Shares() []Share {
 	var out []Share
-	for o, n := range r.sums(r.Whole()) {
-		out = append(out, Share{Owner: o, Addresses: saturated(n), Fraction: n / countOf(r.whole)})
+	for o, n := range r.addrsByOwner(r.Whole()) {
+		out = append(out, Share{Owner: o, Addresses: saturatingUint64(n), Fraction: n / addrCount(r.wholeRange)})
 	}
 	slices.SortFunc(out, func(a, b Share) int { return a.Owner.Compare(b.Owner) })
 	return out
@@ -26,7 +26,7 @@ func (r *Ring) Shares() []Share {
 
 // Donors returns the hosts other than self that own space in subnet, largest share first, with ties ordered by ID.
 func (r *Ring) Donors(self Owner, subnet netip.Prefix) []Owner {
-	sums := r.sums(subnet)
+	sums := r.addrsByOwner(subnet)
 	var out []Owner
 	for o := range sums {
 		if o != self {
@@ -41,7 +41,7 @@ func (r *Ring) Donors(self Owner, subnet netip.Prefix) []Owner {
 // load. draw must return uniform numbers in [0, 1). See Efraimidis and Spirakis, "Weighted random sampling with a
 // reservoir", 2006.
 func (r *Ring) Asked(self Owner, subnet netip.Prefix, draw func() float64) []Owner {
-	sums := r.sums(subnet)
+	sums := r.addrsByOwner(subnet)
 	out := r.Donors(self, subnet)
 	keys := make(map[Owner]float64, len(out))
 	for _, o := range out {
@@ -55,16 +55,16 @@ func (r *Ring) Asked(self Owner, subnet netip.Prefix, draw func() float64) []Own
 // them. Their grants even out the shares, so such requests terminate; hosts with equal shares would exchange free
 // space indefinitely.
 func (r *Ring) Spares(owners []Owner, self Owner, subnet netip.Prefix) []Owner {
-	sums := r.sums(subnet)
+	sums := r.addrsByOwner(subnet)
 	return slices.DeleteFunc(slices.Clone(owners), func(o Owner) bool { return sums[o] <= 2*sums[self] })
 }
 
-// sums counts the addresses per owner within a prefix.
-func (r *Ring) sums(in netip.Prefix) map[Owner]float64 {
+// addrsByOwner counts the addresses per owner within a prefix.
+func (r *Ring) addrsByOwner(in netip.Prefix) map[Owner]float64 {
 	sums := make(map[Owner]float64)
 	for _, p := range r.Parts() {
 		if q, ok := intersect(p.Prefix, in); ok {
-			sums[p.Owner] += countOf(q)
+			sums[p.Owner] += addrCount(q)
 		}
 	}
 	return sums

@@ -8,9 +8,9 @@ import (
 	"weft/internal/prefixes"
 )
 
-// room yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside any
+// availableBlocks yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside any
 // more specific subnet in use. A container with such an address could reach both subnets.
-func room(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.Seq[netip.Prefix] {
+func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.Seq[netip.Prefix] {
 	var narrower []netip.Prefix
 	for _, p := range inUse {
 		if isNarrower(p, subnet) && (len(narrower) == 0 || narrower[len(narrower)-1] != p) {
@@ -51,11 +51,11 @@ func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) 
 }
 
 // SetInUse sets the subnets in use in the mesh. Those of local containers may be omitted.
-func (al *Allocator) SetInUse(subnets []netip.Prefix) { al.inUse = subnets }
+func (al *Allocator) SetInUse(subnets []netip.Prefix) { al.subnetsInUse = subnets }
 
 // InUse returns the subnets known to be in use, possibly with duplicates.
 func (al *Allocator) InUse() []netip.Prefix {
-	out := slices.Clone(al.inUse)
+	out := slices.Clone(al.subnetsInUse)
 	for _, e := range al.entries {
 		if p := e.Addr.Masked(); e.heldUntil.IsZero() && (len(out) == 0 || out[len(out)-1] != p) {
 			out = append(out, p)

@@ -115,7 +115,7 @@ func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 		if proposed {
 			// A accepts, which no other host learns.
 			say(1)
-			if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
+			if v := w.ledger(host(1)).openElection.latestVote[host(1)]; v.Value.Op != OpTake {
 				t.Fatalf("A has not proposed: %+v", v)
 			}
 		}
@@ -191,7 +191,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		say(1)
 		say(2)
 		say(1)
-		if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
+		if v := w.ledger(host(1)).openElection.latestVote[host(1)]; v.Value.Op != OpTake {
 			t.Fatal("the takeover was not proposed")
 		}
 
@@ -561,7 +561,7 @@ func TestOutdatedProposalIsDropped(t *testing.T) {
 
 	w.gone[host(4)] = true
 	say(1)
-	if v := w.ledger(host(1)).open.latest[host(1)]; v.Intent.Op != OpAdd || v.Value.Op != 0 {
+	if v := w.ledger(host(1)).openElection.latestVote[host(1)]; v.Intent.Op != OpAdd || v.Value.Op != 0 {
 		t.Errorf("a departed host is proposed as a voter: %+v", v)
 	}
 }

@@ -50,8 +50,8 @@ type Vote struct {
 	Value    Value // what was accepted; none while Accepted is zero
 }
 
-// after reports whether v is a later vote than o of the same voter in the same instance.
-func (v Vote) after(o Vote) bool {
+// isLaterThan reports whether v is a later vote than o of the same voter in the same instance.
+func (v Vote) isLaterThan(o Vote) bool {
 	// Only a faulty voter's votes need the last two comparisons.
 	return cmp.Or(v.Promised.compare(o.Promised), v.Accepted.compare(o.Accepted),
 		v.Value.compare(o.Value), v.Intent.compare(o.Intent)) > 0
@@ -60,11 +60,11 @@ func (v Vote) after(o Vote) bool {
 // election is one instance of single-decree Paxos (Lamport, Paxos Made Simple, 2001), as one host
 // sees it.
 type election struct {
-	instance uint32
-	voters   []Owner
-	latest   map[Owner]Vote   // each voter's latest vote
-	all      map[Owner][]Vote // each voter's known votes
-	tooHigh  map[Owner][]Vote // votes beyond maxJump, which count only towards the outcome
+	instance   uint32
+	voters     []Owner
+	latestVote map[Owner]Vote   // each voter's latest vote
+	votesBy    map[Owner][]Vote // each voter's known votes
+	farAhead   map[Owner][]Vote // votes beyond maxJump, which count only towards the outcome
 }
 
 func (e *election) quorum() int { return len(e.voters)/2 + 1 }
@@ -91,7 +91,7 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 	count := map[acceptance]int{}
 	last := map[acceptance]Owner{} // the last voter that was counted for it
 	for _, by := range e.voters {
-		for _, vote := range slices.Concat(e.all[by], e.tooHigh[by]) {
+		for _, vote := range slices.Concat(e.votesBy[by], e.farAhead[by]) {
 			if vote.Accepted == (Ballot{}) {
 				continue
 			}
@@ -127,11 +127,11 @@ const maxJump = 1 << 12
 // from truncated oplogs.
 func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self Owner) election {
 	e := election{
-		instance: instance,
-		voters:   voters,
-		latest:   map[Owner]Vote{},
-		all:      map[Owner][]Vote{},
-		tooHigh:  map[Owner][]Vote{},
+		instance:   instance,
+		voters:     voters,
+		latestVote: map[Owner]Vote{},
+		votesBy:    map[Owner][]Vote{},
+		farAhead:   map[Owner][]Vote{},
 	}
 
 	highest := uint32(0)
@@ -160,12 +160,12 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 			first[v.Accepted] = v.Value
 
 			if v.Promised.Round > highest {
-				e.tooHigh[by] = append(e.tooHigh[by], v)
+				e.farAhead[by] = append(e.farAhead[by], v)
 				continue
 			}
-			e.all[by] = append(e.all[by], v)
-			if v.after(e.latest[by]) {
-				e.latest[by] = v
+			e.votesBy[by] = append(e.votesBy[by], v)
+			if v.isLaterThan(e.latestVote[by]) {
+				e.latestVote[by] = v
 			}
 		}
 	}
@@ -174,24 +174,24 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 
 // votePolicy is this host's local policy on values, beyond the Paxos rules.
 type votePolicy struct {
-	// agree reports whether this host wants v decided, as proposed by by. It is checked before promising, before
+	// agreesWith reports whether this host wants v decided, as proposed by by. It is checked before promising, before
 	// proposing (days may have passed since the promises) and before accepting, because the proposal may differ
 	// from the intent and a dead host may have returned. Only a value that may already be decided is accepted
 	// without agreement; otherwise one absent host could block all decisions. Declining to accept is always safe.
-	agree func(by Owner, v Value) bool
-	// plausible reports whether a value may be accepted without agreement. It is false if the value appears forged.
-	plausible func(Value) bool
-	// reachable reports whether a host is reachable, and so may still answer a ballot.
-	reachable func(Owner) bool
+	agreesWith func(by Owner, v Value) bool
+	// isPlausible reports whether a value may be accepted without agreement. It is false if the value appears forged.
+	isPlausible func(Value) bool
+	// isReachable reports whether a host is reachable, and so may still answer a ballot.
+	isReachable func(Owner) bool
 }
 
 // maxUnanswered is how many consecutive ballots a reachable host may leave unanswered. After that, a value that may
 // already be decided is accepted without waiting for its answer.
 const maxUnanswered = 8
 
-// step returns the next vote of self, if there is one. desired is the value that self wants decided, if any. If start
+// nextVote returns the next vote of self, if there is one. desired is the value that self wants decided, if any. If start
 // is set, it may open a ballot for that value, higher than all ballots in progress.
-func (e *election) step(self Owner, desired Value, start bool, policy votePolicy) (Vote, bool) {
+func (e *election) nextVote(self Owner, desired Value, start bool, policy votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
 	}
@@ -200,13 +200,15 @@ func (e *election) step(self Owner, desired Value, start bool, policy votePolicy
 	}
 
 	// A value that may already be decided is accepted without agreement once no replies are awaited.
-	canComplete := func(ballot Ballot, v Value) bool { return !e.awaits(self, ballot, policy) && policy.plausible(v) }
-	mine := e.latest[self]
+	canComplete := func(ballot Ballot, v Value) bool {
+		return !e.awaitsPromises(self, ballot, policy) && policy.isPlausible(v)
+	}
+	mine := e.latestVote[self]
 	mine.Instance = e.instance
 
 	// Accept the highest proposal that no promise forbids.
 	for _, by := range e.voters {
-		v := e.latest[by]
+		v := e.latestVote[by]
 		proposed := by != self && v.Accepted.By == by && mine.Accepted.less(v.Accepted) &&
 			!v.Accepted.less(mine.Promised)
 		if !proposed {
@@ -214,7 +216,7 @@ func (e *election) step(self Owner, desired Value, start bool, policy votePolicy
 		}
 
 		completes := func() bool { return e.mustPropose(by, v) && canComplete(v.Accepted, v.Value) }
-		if policy.agree(by, v.Value) || completes() {
+		if policy.agreesWith(by, v.Value) || completes() {
 			mine.Promised, mine.Intent = v.Accepted, Value{}
 			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
@@ -222,19 +224,19 @@ func (e *election) step(self Owner, desired Value, start bool, policy votePolicy
 
 	// Promise the highest ballot.
 	for _, by := range e.voters {
-		if v := e.latest[by]; by != self && v.Promised.By == by && mine.Promised.less(v.Promised) &&
-			policy.agree(by, v.Intent) {
+		if v := e.latestVote[by]; by != self && v.Promised.By == by && mine.Promised.less(v.Promised) &&
+			policy.agreesWith(by, v.Intent) {
 			mine.Promised, mine.Intent = v.Promised, Value{}
 		}
 	}
 
 	// Propose, once a majority has promised.
 	if mine.Promised.By == self && mine.Accepted != mine.Promised {
-		canChoose, highestValue := e.promised(self, mine)
-		wanted := policy.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
+		canChoose, highestValue := e.evaluatePromises(self, mine)
+		wanted := policy.agreesWith(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
 		completes := func() bool { return !canChoose && canComplete(mine.Promised, highestValue) }
 		switch {
-		case highestValue.Op != 0 && (policy.agree(self, highestValue) || completes()):
+		case highestValue.Op != 0 && (policy.agreesWith(self, highestValue) || completes()):
 			mine.Accepted, mine.Value = mine.Promised, highestValue
 		case canChoose && wanted:
 			mine.Accepted, mine.Value = mine.Promised, mine.Intent
@@ -242,9 +244,9 @@ func (e *election) step(self Owner, desired Value, start bool, policy votePolicy
 	}
 
 	// Start a higher ballot only if none of the steps above has changed the vote.
-	if start && desired.Op != 0 && !mine.after(e.latest[self]) && policy.agree(self, desired) {
+	if start && desired.Op != 0 && !mine.isLaterThan(e.latestVote[self]) && policy.agreesWith(self, desired) {
 		round := uint32(0)
-		for _, v := range e.latest {
+		for _, v := range e.latestVote {
 			round = max(round, v.Promised.Round)
 		}
 		mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
@@ -259,21 +261,21 @@ func (e *election) step(self Owner, desired Value, start bool, policy votePolicy
 		}
 	}
 
-	return mine, mine.after(e.latest[self])
+	return mine, mine.isLaterThan(e.latestVote[self])
 }
 
-// promised evaluates the promises for self's ballot, of which mine is its own. canChoose reports whether self may
+// evaluatePromises evaluates the promises for self's ballot, of which mine is its own. canChoose reports whether self may
 // propose any value. highestValue is the value that was accepted at the highest ballot, if any. Without a quorum of
 // promises, self may propose nothing.
 //
 // highestValue may be ignored if it cannot have been decided, even if all voters that have not promised have accepted
 // it. Once a value is decided, all higher ballots are for that value, and its acceptors accept no other value. Nor can
 // a different value have been decided at a lower ballot, or highestValue would not have been proposed.
-func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue Value) {
+func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, highestValue Value) {
 	var promises []Vote
 	var highest Ballot
 	for _, by := range e.voters {
-		vote := e.latest[by]
+		vote := e.latestVote[by]
 		if by == self {
 			vote = mine
 		}
@@ -283,7 +285,7 @@ func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue
 
 		// An earlier acceptance counts even if the voter now omits it.
 		if by != self {
-			for _, x := range e.all[by] {
+			for _, x := range e.votesBy[by] {
 				if vote.Accepted.less(x.Accepted) {
 					vote.Accepted, vote.Value = x.Accepted, x.Value
 				}
@@ -309,13 +311,13 @@ func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue
 	return highestValue.Op == 0 || possibleAcceptors < e.quorum(), highestValue
 }
 
-// awaits reports whether to wait for more promises from reachable hosts, which may show that a value was not
+// awaitsPromises reports whether to wait for more promises from reachable hosts, which may show that a value was not
 // decided. It stops waiting for a host that has ignored many ballots that self has promised. It counts ballots
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
-func (e *election) awaits(self Owner, ballot Ballot, policy votePolicy) bool {
+func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) bool {
 	var ballots []Ballot
-	for _, v := range e.all[self] {
+	for _, v := range e.votesBy[self] {
 		ballots = append(ballots, v.Promised)
 	}
 	slices.SortFunc(ballots, Ballot.compare)
@@ -328,8 +330,8 @@ func (e *election) awaits(self Owner, ballot Ballot, policy votePolicy) bool {
 	}
 
 	return slices.ContainsFunc(e.voters, func(h Owner) bool {
-		last := e.latest[h].Promised
-		return h != self && policy.reachable(h) && last.less(ballot) && !last.less(since)
+		last := e.latestVote[h].Promised
+		return h != self && policy.isReachable(h) && last.less(ballot) && !last.less(since)
 	})
 }
 
@@ -338,12 +340,12 @@ func (e *election) awaits(self Owner, ballot Ballot, policy votePolicy) bool {
 func (e *election) mustPropose(by Owner, v Vote) bool {
 	before := Vote{Instance: v.Instance, Promised: v.Accepted}
 	// The proposal is an acceptance too, so it is left out.
-	for _, x := range e.all[by] {
+	for _, x := range e.votesBy[by] {
 		if x.Accepted != v.Accepted && before.Accepted.less(x.Accepted) {
 			before.Accepted, before.Value = x.Accepted, x.Value
 		}
 	}
 
-	canChoose, highestValue := e.promised(by, before)
+	canChoose, highestValue := e.evaluatePromises(by, before)
 	return !canChoose && highestValue.Op != 0 && highestValue.equal(v.Value)
 }

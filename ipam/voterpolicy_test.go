@@ -12,7 +12,7 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
 	env := Env{Hosts: []Owner{a, b, c}, Alive: func(Owner) bool { return true }, Gone: func(o Owner) bool { return o == c }, Dead: func(o Owner) bool { return o == c }}
 
-	if !l.agree(env, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
+	if !l.agreesWith(env, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
 		t.Error("it does not agree to add a candidate")
 	}
 	for what, v := range map[string]Value{
@@ -21,17 +21,17 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 		"a seed by too few":           {Op: OpSeed, Hosts: []Owner{a}},
 		"a seed by who is no elector": {Op: OpSeed, Hosts: []Owner{a, b}},
 	} {
-		if l.agree(env, b, v) {
+		if l.agreesWith(env, b, v) {
 			t.Errorf("the voter agreed to %s, want a refusal", what)
 		}
 	}
 
 	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
 	env.Gone = func(Owner) bool { return false }
-	if !begun.agree(env, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
+	if !begun.agreesWith(env, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
 		t.Error("it does not agree to a takeover from a dead host")
 	}
-	if begun.agree(env, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
+	if begun.agreesWith(env, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
 		t.Error("it agrees to a takeover by an unknown host")
 	}
 }

@@ -16,10 +16,10 @@ func (d *DB) Watch(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-d.uncertain:
+	case <-d.failedCh:
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		return d.lost
+		return d.fatalErr
 	}
 }
 
@@ -51,9 +51,9 @@ func (d *DB) commitLocked(change func() error) error {
 		return nil // the change is durable now
 	}
 
-	d.lost = fmt.Errorf("%w: %w; %w", ErrUncertain, failed, err)
-	close(d.uncertain)
-	return d.lost
+	d.fatalErr = fmt.Errorf("%w: %w; %w", ErrUncertain, failed, err)
+	close(d.failedCh)
+	return d.fatalErr
 }
 
 // rewriteMeta writes both meta pages, one of which is current, back to disk unchanged. After a failed sync, Linux
@@ -63,14 +63,14 @@ func (d *DB) commitLocked(change func() error) error {
 // Open calls it too, because the previous process may have exited after such a failure. Otherwise bbolt could overwrite
 // pages that the older meta page on disk still refers to.
 func (d *DB) rewriteMeta() error {
-	pages := make([]byte, 2*d.b.Info().PageSize)
-	if _, err := d.f.ReadAt(pages, 0); err != nil {
+	pages := make([]byte, 2*d.bolt.Info().PageSize)
+	if _, err := d.file.ReadAt(pages, 0); err != nil {
 		return fmt.Errorf("read the number of the last change: %w", err)
 	}
-	if _, err := d.f.WriteAt(pages, 0); err != nil {
+	if _, err := d.file.WriteAt(pages, 0); err != nil {
 		return fmt.Errorf("write the last change again: %w", err)
 	}
-	if err := d.f.Sync(); err != nil {
+	if err := d.file.Sync(); err != nil {
 		return fmt.Errorf("sync the last change: %w", err)
 	}
 	return nil

@@ -13,14 +13,14 @@ import (
 func Copy(from, to string) (whole bool, err error) {
 	all := map[string]map[string][]byte{}
 	whole = verify(from) == nil
-	err = read(from, false, func(f *os.File, size int64, tx *bbolt.Tx) error {
-		tree, err := newPages(f, size, tx)
+	err = viewReadOnly(from, false, func(f *os.File, size int64, tx *bbolt.Tx) error {
+		tree, err := newPageChecker(f, size, tx)
 		if err != nil {
 			return err
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-			if tree.bucket(b) == nil && string(name) != sumBucket {
-				all[string(name)] = readable(b)
+			if tree.checkBucket(b) == nil && string(name) != sumBucket {
+				all[string(name)] = readableEntries(b)
 			}
 			return nil
 		})
@@ -45,8 +45,8 @@ func Copy(from, to string) (whole bool, err error) {
 	return whole, db.Close()
 }
 
-// readable returns a bucket's contents up to the first entry that makes bbolt panic.
-func readable(b *bbolt.Bucket) map[string][]byte {
+// readableEntries returns a bucket's contents up to the first entry that makes bbolt panic.
+func readableEntries(b *bbolt.Bucket) map[string][]byte {
 	kv := map[string][]byte{}
 	defer func() { _ = recover() }()
 	_ = b.ForEach(func(k, v []byte) error {

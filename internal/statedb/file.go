@@ -22,4 +22,4 @@ func WriteFile(path string, b []byte) error {
 }
 
 // Dir returns the directory of an open database.
-func (d *DB) Dir() string { return filepath.Dir(d.b.Path()) }
+func (d *DB) Dir() string { return filepath.Dir(d.bolt.Path()) }

@@ -11,68 +11,68 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// pages validates the page tree of each bucket. bbolt trusts page headers, so a corrupt one can make it loop forever
+// pageChecker validates the page tree of each bucket. bbolt trusts page headers, so a corrupt one can make it loop forever
 // or free four billion pages. Its own Check trusts them too, and runs in a goroutine whose faults crash the process.
-type pages struct {
-	f    io.ReaderAt
-	tx   *bbolt.Tx
-	size int64
-	used []bool // indexed by page ID
+type pageChecker struct {
+	file     io.ReaderAt
+	tx       *bbolt.Tx
+	pageSize int64
+	used     []bool // indexed by page ID
 }
 
-// newPages validates the tree of the root bucket.
-func newPages(f *os.File, size int64, tx *bbolt.Tx) (*pages, error) {
+// newPageChecker validates the tree of the root bucket.
+func newPageChecker(f *os.File, size int64, tx *bbolt.Tx) (*pageChecker, error) {
 	fi, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	p := &pages{f: f, tx: tx, size: size, used: make([]bool, min(tx.Size(), fi.Size())/size)}
+	p := &pageChecker{file: f, tx: tx, pageSize: size, used: make([]bool, min(tx.Size(), fi.Size())/size)}
 	p.used[0], p.used[1] = true, true // the meta pages
-	return p, p.bucket(tx.Cursor().Bucket())
+	return p, p.checkBucket(tx.Cursor().Bucket())
 }
 
-// bucket validates a bucket's tree. Call it before reading from the bucket.
-func (p *pages) bucket(b *bbolt.Bucket) error {
+// checkBucket validates a bucket's tree. Call it before reading from the bucket.
+func (p *pageChecker) checkBucket(b *bbolt.Bucket) error {
 	// An inline bucket is stored in its parent's page.
 	if b.Root() == 0 {
 		return nil
 	}
-	return p.tree(uint64(b.Root()))
+	return p.checkTree(uint64(b.Root()))
 }
 
-// tree validates a page and its descendants. A branch element has 16 bytes, of which the last 8 are the ID of a
+// checkTree validates a page and its descendants. A branch element has 16 bytes, of which the last 8 are the ID of a
 // child page.
-func (p *pages) tree(id uint64) error {
+func (p *pageChecker) checkTree(id uint64) error {
 	const branch = 1
-	flags, elements, err := p.claim(id)
+	flags, elements, err := p.claimPage(id)
 	if err != nil || flags != branch {
 		return err
 	}
 
 	children := make([]byte, 16*int(elements))
-	if _, err := p.f.ReadAt(children, int64(id)*p.size+pageHead); err != nil {
+	if _, err := p.file.ReadAt(children, int64(id)*p.pageSize+pageHeaderSize); err != nil {
 		return err
 	}
 	for e := range slices.Chunk(children, 16) {
-		if err := p.tree(binary.NativeEndian.Uint64(e[8:])); err != nil {
+		if err := p.checkTree(binary.NativeEndian.Uint64(e[8:])); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// pageHead is the size of a page header. It holds, in native byte order, the page ID (8 bytes), the flags and
+// pageHeaderSize is the size of a page header. It holds, in native byte order, the page ID (8 bytes), the flags and
 // element count (2 bytes each), and the number of overflow pages (4 bytes).
-const pageHead = 16
+const pageHeaderSize = 16
 
-// claim marks a page and its overflow pages as used. It fails if they are out of bounds or already used.
-func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
+// claimPage marks a page and its overflow pages as used. It fails if they are out of bounds or already used.
+func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 	if id >= uint64(len(p.used)) {
 		return 0, 0, fmt.Errorf("page %d is past the end of the file", id)
 	}
 
-	head := make([]byte, pageHead)
-	if _, err := p.f.ReadAt(head, int64(id)*p.size); err != nil {
+	head := make([]byte, pageHeaderSize)
+	if _, err := p.file.ReadAt(head, int64(id)*p.pageSize); err != nil {
 		return 0, 0, err
 	}
 	if is := binary.NativeEndian.Uint64(head); is != id {
@@ -91,14 +91,14 @@ func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
 	return binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:]), nil
 }
 
-// freeList validates the free pages and the pages that list them. The latest meta page points to that list; see
+// checkFreeList validates the free pages and the pages that list them. The latest meta page points to that list; see
 // metas for its layout.
-func (p *pages) freeList() error {
+func (p *pageChecker) checkFreeList() error {
 	at := make([]byte, 8)
-	if _, err := p.f.ReadAt(at, int64(p.tx.ID()%2)*p.size+pageHead+32); err != nil {
+	if _, err := p.file.ReadAt(at, int64(p.tx.ID()%2)*p.pageSize+pageHeaderSize+32); err != nil {
 		return err
 	}
-	if _, _, err := p.claim(binary.NativeEndian.Uint64(at)); err != nil {
+	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(at)); err != nil {
 		return err
 	}
 

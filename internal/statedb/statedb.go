@@ -20,14 +20,14 @@ import (
 
 // DB is an open state file.
 type DB struct {
-	b *bbolt.DB
-	f *os.File // that of b
+	bolt *bbolt.DB
+	file *os.File // that of b
 
 	mayLack bool // see MayLack
 
-	mu        sync.Mutex    // one change at a time; guards the field below
-	lost      error         // why the file was given up
-	uncertain chan struct{} // closed when it was
+	mu       sync.Mutex    // one change at a time; guards the field below
+	fatalErr error         // why the file was given up
+	failedCh chan struct{} // closed when it was
 }
 
 // ErrLocked means that another process has the state file open.
@@ -83,7 +83,7 @@ func syncDir(dir string) error {
 // written is empty.
 func (d *DB) Load(bucket string) (map[string][]byte, error) {
 	all := map[string][]byte{}
-	err := d.b.View(func(tx *bbolt.Tx) error {
+	err := d.bolt.View(func(tx *bbolt.Tx) error {
 		b := tx.Bucket([]byte(bucket))
 		if b == nil {
 			return nil
@@ -108,9 +108,9 @@ func (d *DB) Apply(bucket string, put map[string][]byte, del []string) error {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	err := d.lost
+	err := d.fatalErr
 	if err == nil {
-		err = d.commitLocked(func() error { return d.update(bucket, put, del) })
+		err = d.commitLocked(func() error { return d.updateBucket(bucket, put, del) })
 	}
 	if err != nil {
 		return fmt.Errorf("write state bucket %s: %w", bucket, err)
@@ -118,8 +118,8 @@ func (d *DB) Apply(bucket string, put map[string][]byte, del []string) error {
 	return nil
 }
 
-func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
-	return d.b.Update(func(tx *bbolt.Tx) error {
+func (d *DB) updateBucket(bucket string, put map[string][]byte, del []string) error {
+	return d.bolt.Update(func(tx *bbolt.Tx) error {
 		b, err := tx.CreateBucketIfNotExists([]byte(bucket))
 		if err != nil {
 			return err
@@ -131,7 +131,7 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 
 		for _, k := range del {
 			if old := b.Get([]byte(k)); old != nil {
-				sum ^= hash(k, old)
+				sum ^= hashEntry(k, old)
 			}
 			if err := b.Delete([]byte(k)); err != nil {
 				return err
@@ -142,9 +142,9 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 		for _, k := range slices.Sorted(maps.Keys(put)) {
 			v := put[k]
 			if old := b.Get([]byte(k)); old != nil {
-				sum ^= hash(k, old)
+				sum ^= hashEntry(k, old)
 			}
-			sum ^= hash(k, v)
+			sum ^= hashEntry(k, v)
 			if err := b.Put([]byte(k), v); err != nil {
 				return err
 			}
@@ -157,7 +157,7 @@ func (d *DB) update(bucket string, put map[string][]byte, del []string) error {
 // Sequence returns the number of the last transaction. It increases with every Apply and is stored in the file, so
 // a restored backup has its old number.
 func (d *DB) Sequence() (n uint64, err error) {
-	err = d.b.View(func(tx *bbolt.Tx) error { n = uint64(tx.ID()); return nil })
+	err = d.bolt.View(func(tx *bbolt.Tx) error { n = uint64(tx.ID()); return nil })
 	if err != nil {
 		return 0, fmt.Errorf("read the number of the last change: %w", err)
 	}
@@ -165,4 +165,4 @@ func (d *DB) Sequence() (n uint64, err error) {
 }
 
 // Close releases the file and its lock.
-func (d *DB) Close() error { return d.b.Close() }
+func (d *DB) Close() error { return d.bolt.Close() }

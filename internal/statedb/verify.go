@@ -21,10 +21,10 @@ import (
 const sumBucket = "sum"
 
 // corruptError means that a state file is corrupt.
-type corruptError struct{ why error }
+type corruptError struct{ cause error }
 
-func (e *corruptError) Error() string { return e.why.Error() }
-func (e *corruptError) Unwrap() error { return e.why }
+func (e *corruptError) Error() string { return e.cause.Error() }
+func (e *corruptError) Unwrap() error { return e.cause }
 
 // IsDamaged reports whether Open failed because the file is corrupt.
 func IsDamaged(err error) bool {
@@ -32,8 +32,8 @@ func IsDamaged(err error) bool {
 	return errors.As(err, &d)
 }
 
-// opened translates bbolt's errors.
-func opened(path string, err error) error {
+// wrapOpenError translates bbolt's errors.
+func wrapOpenError(path string, err error) error {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return ErrLocked
 	}
@@ -44,11 +44,11 @@ func opened(path string, err error) error {
 // may be lost, but the rest of the file is intact.
 var errOneMeta = errors.New("one of the meta pages is damaged")
 
-// metas verifies both meta pages, because bbolt silently falls back to the other if one is corrupt. After the
+// verifyMetaPages verifies both meta pages, because bbolt silently falls back to the other if one is corrupt. After the
 // 16-byte page header, a meta page holds, in native byte order: the magic number, version, page size and flags (4
 // bytes each); the root bucket, its sequence, the freelist page, the page count and the transaction ID (8 bytes
 // each); and an FNV-1a hash of those fields.
-func metas(f io.ReaderAt, size int64) error {
+func verifyMetaPages(f io.ReaderAt, size int64) error {
 	const head, sum = 16, 56
 	page := make([]byte, head+sum+8)
 	for at := range int64(2) {
@@ -73,20 +73,20 @@ func verify(path string) error {
 		return nil
 	}
 
-	return read(path, true, func(file *os.File, size int64, tx *bbolt.Tx) error {
+	return viewReadOnly(path, true, func(file *os.File, size int64, tx *bbolt.Tx) error {
 		// Detect I/O errors now: through the memory map they would be faults, which look like corruption.
 		if _, err := io.Copy(io.Discard, file); err != nil {
 			return err
 		}
 
-		tree, err := newPages(file, size, tx)
+		tree, err := newPageChecker(file, size, tx)
 		if err != nil {
 			return err
 		}
 		if there := int64(len(tree.used)) * size; there < tx.Size() {
 			return fmt.Errorf("the file is truncated to %d of %d bytes", there, tx.Size())
 		}
-		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return tree.bucket(b) }); err != nil {
+		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return tree.checkBucket(b) }); err != nil {
 			return err
 		}
 
@@ -114,16 +114,16 @@ func verify(path string) error {
 			return errors.New("a bucket is missing")
 		}
 
-		if err := tree.freeList(); err != nil {
+		if err := tree.checkFreeList(); err != nil {
 			return err
 		}
-		return metas(file, size)
+		return verifyMetaPages(file, size)
 	})
 }
 
-// read opens the file at path read-only and calls look with the page size. Panics and errors count as corruption,
+// viewReadOnly opens the file at path read-only and calls look with the page size. Panics and errors count as corruption,
 // except errOneMeta and I/O errors. The freelist is loaded only if free is set.
-func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
+func viewReadOnly(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
 	// Reading the memory map of a truncated file faults, and corrupt data can make bbolt panic.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -149,7 +149,7 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	refused := func(err error) bool { _, ok := errors.AsType[*os.PathError](err); return ok }
 	switch {
 	case errors.Is(err, berrors.ErrTimeout), refused(err):
-		return opened(path, err)
+		return wrapOpenError(path, err)
 	case err != nil:
 		return &corruptError{fmt.Errorf("open state file %s: %w", path, err)}
 	}
@@ -164,14 +164,14 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 	case err == nil, errors.Is(err, errOneMeta):
 		return err
 	case refused(err):
-		return opened(path, err)
+		return wrapOpenError(path, err)
 	}
 	return &corruptError{fmt.Errorf("read state file %s: %w", path, err)}
 }
 
 func sumOf(b *bbolt.Bucket) (sum uint64, err error) {
 	err = b.ForEach(func(k, v []byte) error {
-		sum ^= hash(string(k), v)
+		sum ^= hashEntry(string(k), v)
 		return nil
 	})
 	return sum, err
@@ -194,7 +194,7 @@ func putSum(tx *bbolt.Tx, bucket string, sum uint64) error {
 	return s.Put([]byte(bucket), binary.BigEndian.AppendUint64(nil, sum))
 }
 
-func hash(k string, v []byte) uint64 {
+func hashEntry(k string, v []byte) uint64 {
 	h := sha256.New()
 	h.Write(binary.BigEndian.AppendUint32(nil, uint32(len(k))))
 	h.Write([]byte(k))
@@ -213,20 +213,20 @@ func openWritable(path string) (d *DB, err error) {
 		}
 	}()
 
-	d = &DB{uncertain: make(chan struct{})}
-	d.b, err = bbolt.Open(
+	d = &DB{failedCh: make(chan struct{})}
+	d.bolt, err = bbolt.Open(
 		path,
 		0o600,
 		&bbolt.Options{
 			Timeout: time.Second,
 			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
-				d.f, err = os.OpenFile(name, flag, mode)
-				return d.f, err
+				d.file, err = os.OpenFile(name, flag, mode)
+				return d.file, err
 			},
 		},
 	)
 	if err != nil {
-		return nil, opened(path, err)
+		return nil, wrapOpenError(path, err)
 	}
 	return d, nil
 }

@@ -33,29 +33,29 @@ type Claim struct {
 // Cache remembers verified facts by their entry's bytes, so that unchanged entries need no signature check.
 // The zero value is ready to use, and it is safe for concurrent use.
 type Cache struct {
-	mu sync.Mutex // guards m
-	m  map[string]Source
+	mu      sync.Mutex // guards m
+	byEntry map[string]Source
 }
 
-// begin returns the cached facts, which are read-only.
-func (c *Cache) begin() map[string]Source {
+// snapshot returns the cached facts, which are read-only.
+func (c *Cache) snapshot() map[string]Source {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.m
+	return c.byEntry
 }
 
-// end replaces the cache with the facts that were used.
-func (c *Cache) end(used map[string]Source) {
+// replace replaces the cache with the facts that were used.
+func (c *Cache) replace(used map[string]Source) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.m = used
+	c.byEntry = used
 }
 
 // Fold reads the effective entries of every oplog. The result depends only on st; cache only saves time.
 // Entries of newer versions are skipped, and invalid ones are counted in Bad.
 func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 	folded := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
-	known := cache.begin()
+	known := cache.snapshot()
 	used := make(map[string]Source, len(known))
 	folded.Facts, folded.Source = slices.Grow(folded.Facts, len(known)), slices.Grow(folded.Source, len(known))
 
@@ -111,7 +111,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 		}
 	}
 
-	cache.end(used)
+	cache.replace(used)
 	return folded
 }
 
@@ -125,16 +125,16 @@ func FoldsAlike(a, b *mesh.State) bool {
 		// An oplog grows in place, and its entries never change.
 		shared := len(x) > 0 && &x[0] == &y[0]
 		for i := 0; i < len(x) && !shared; i++ {
-			if (folds(x[i]) || folds(y[i])) && !bytes.Equal(x[i].Raw(), y[i].Raw()) {
+			if (isFolded(x[i]) || isFolded(y[i])) && !bytes.Equal(x[i].Raw(), y[i].Raw()) {
 				return false
 			}
 		}
-		return !slices.ContainsFunc(y[len(x):], folds)
+		return !slices.ContainsFunc(y[len(x):], isFolded)
 	})
 }
 
-// folds reports whether Fold reads an entry.
-func folds(e mesh.Entry) bool {
+// isFolded reports whether Fold reads an entry.
+func isFolded(e mesh.Entry) bool {
 	return e.Kind == mesh.KindGrant || e.Kind == mesh.KindClaim || e.Kind == mesh.KindDepart
 }
 

@@ -34,11 +34,11 @@ func (h Holder) Compare(o Holder) int {
 	return cmp.Or(h.Addr.Compare(o.Addr), bytes.Compare(h.ID[:], o.ID[:]), cmp.Compare(h.Pod, o.Pod))
 }
 
-func (h Holder) valid() bool { return h.Addr.Is4() && len(h.Pod) <= MaxPodUID }
+func (h Holder) isValid() bool { return h.Addr.Is4() && len(h.Pod) <= MaxPodUID }
 
 // EncodeHolder returns the payload that sets or deletes a holder.
 func EncodeHolder(op Op, h Holder) ([]byte, error) {
-	if !h.valid() {
+	if !h.isValid() {
 		return nil, fmt.Errorf("encode the holder of %v: %w", h.Addr, ErrMalformed)
 	}
 	b := append(appendAddr([]byte{version, byte(op)}, h.Addr), h.ID[:]...)
@@ -56,7 +56,7 @@ func ParseHolder(b []byte) (Op, Holder, error) {
 	if h.Addr, b, err = cutAddr(b); err != nil || len(b) < len(h.ID) {
 		return 0, Holder{}, ErrMalformed
 	}
-	if h.Pod, b, err = cutString(b[copy(h.ID[:], b):]); err != nil || len(b) > 0 || !h.valid() {
+	if h.Pod, b, err = cutString(b[copy(h.ID[:], b):]); err != nil || len(b) > 0 || !h.isValid() {
 		return 0, Holder{}, ErrMalformed
 	}
 	return op, h, nil

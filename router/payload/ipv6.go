@@ -16,26 +16,26 @@ type DualStack struct {
 
 // Compare orders values by prefix.
 func (d DualStack) Compare(o DualStack) int {
-	return cmp.Or(d.Prefix.Compare(o.Prefix), cmp.Compare(d.flags(), o.flags()))
+	return cmp.Or(d.Prefix.Compare(o.Prefix), cmp.Compare(d.flagsByte(), o.flagsByte()))
 }
 
-func (d DualStack) flags() byte {
+func (d DualStack) flagsByte() byte {
 	if d.Except {
 		return 1
 	}
 	return 0
 }
 
-func (d DualStack) valid() bool {
+func (d DualStack) isValid() bool {
 	return d.Prefix.IsValid() && d.Prefix.Addr().Is4() && (d.Except || d.Prefix == d.Prefix.Masked())
 }
 
 // EncodeDualStack returns the payload that sets or deletes a value.
 func EncodeDualStack(op Op, d DualStack) ([]byte, error) {
-	if !d.valid() {
+	if !d.isValid() {
 		return nil, fmt.Errorf("encode the dual-stack subnet %v: %w", d.Prefix, ErrMalformed)
 	}
-	return append([]byte{version, byte(op), d.flags()}, EncodePrefix(d.Prefix)...), nil
+	return append([]byte{version, byte(op), d.flagsByte()}, EncodePrefix(d.Prefix)...), nil
 }
 
 // ParseDualStack parses the payload of a value.
@@ -54,7 +54,7 @@ func ParseDualStack(b []byte) (Op, DualStack, error) {
 	}
 
 	d := DualStack{netip.PrefixFrom(addr, int(rest[0])), b[0] == 1}
-	if !d.valid() {
+	if !d.isValid() {
 		return 0, DualStack{}, ErrMalformed
 	}
 	return op, d, nil

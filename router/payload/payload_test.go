@@ -129,8 +129,8 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 
 	delete(st.Logs, liar.ID.ID())
 	Fold(st, meshSecret.MeshID(), cache)
-	if len(cache.m) != 1 {
-		t.Errorf("the cache keeps %d grants of 1", len(cache.m))
+	if len(cache.byEntry) != 1 {
+		t.Errorf("the cache keeps %d grants of 1", len(cache.byEntry))
 	}
 }
 

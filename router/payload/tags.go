@@ -57,7 +57,7 @@ func (p TagPart) String() string {
 	return fmt.Sprintf("part %d of %d of the tags of container %s", p.Index+1, p.Count, p.Container)
 }
 
-func (p TagPart) valid() bool {
+func (p TagPart) isValid() bool {
 	return p.Container != "" && len(p.Container) <= 255 && p.Index < p.Count && p.Count <= maxTagParts &&
 		p.Data != "" && len(p.Data) <= tagPartBytes
 }
@@ -139,7 +139,7 @@ func parseTags(b []byte) (t Tags, ok bool) {
 
 // EncodeTagPart returns the payload that sets or deletes a part.
 func EncodeTagPart(op Op, p TagPart) ([]byte, error) {
-	if !p.valid() {
+	if !p.isValid() {
 		return nil, fmt.Errorf("encode %v: %w", p, ErrMalformed)
 	}
 	b := append([]byte{version, byte(op), byte(len(p.Container))}, p.Container...)
@@ -159,7 +159,7 @@ func ParseTagPart(b []byte) (Op, TagPart, error) {
 		return 0, TagPart{}, ErrMalformed
 	}
 	p := TagPart{container, [8]byte(b), b[8], b[9], string(b[10:])}
-	if !p.valid() {
+	if !p.isValid() {
 		return 0, TagPart{}, ErrMalformed
 	}
 	return op, p, nil

@@ -26,11 +26,13 @@ func isAbsence(d statefile.Doubt) bool {
 	return d == statefile.Rebooted || d == statefile.Away || d == statefile.Asleep
 }
 
-// blocks reports whether a doubt stops allocations from this host's own space.
-func (f *freshness) blocks(d statefile.Doubt) bool { return f.obstacle(d) != blockage{} }
+// blocksAllocation reports whether a doubt stops allocations from this host's own space.
+func (f *freshness) blocksAllocation(d statefile.Doubt) bool {
+	return f.allocationBlockage(d) != blockage{}
+}
 
-// obstacle explains why a doubt stops allocations from this host's own space. It is zero if they may proceed.
-func (f *freshness) obstacle(doubt statefile.Doubt) blockage {
+// allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed.
+func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	if doubt == "" {
 		return blockage{}
 	}
@@ -44,9 +46,9 @@ func (f *freshness) obstacle(doubt statefile.Doubt) blockage {
 			"this host has lost its state file, or has not joined its mesh yet",
 			"make another host of the mesh reachable; if all are gone for good, start over: weft reset --force",
 		}
-	case f.missingGrant():
+	case f.lacksLastGrant():
 		return blockage{
-			"it lacks the last grant, to " + show(st, f.lastGrant.To),
+			"it lacks the last grant, to " + hostLabel(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
 		}
 	case !isAbsence(doubt):
@@ -56,57 +58,57 @@ func (f *freshness) obstacle(doubt statefile.Doubt) blockage {
 	}
 
 	// A peer whose router is down still accepts packets, under its rules for an address's former holder.
-	if i := slices.IndexFunc(st.Hosts, f.hears); i >= 0 {
+	if i := slices.IndexFunc(st.Hosts, f.seemsUp); i >= 0 {
 		return blockage{
-			show(st, ipam.Owner(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
+			hostLabel(st, ipam.Owner(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
 			"check that weft is running on that host; or, " + primeAloneHint,
 		}
 	}
 
-	_, since := f.o.File.Doubt()
+	_, since := f.opts.File.Doubt()
 	// A sole member keeps waiting, because look confirms its state when the wait is over.
 	sole := f.isSoleMember()
 	switch {
-	case f.o.Ephemeral && !sole:
+	case f.opts.Ephemeral && !sole:
 		return blockage{"it is ephemeral, so its peers may have removed it", reachPeerHint}
-	case sole || time.Since(since) < meshTimeout(f.mesh, holdBack):
-		return blockage{why: fmt.Sprintf("it waits about %v, in case a peer with newer state connects", holdBack)}
+	case sole || time.Since(since) < meshTimeout(f.mesh, peerWait):
+		return blockage{reason: fmt.Sprintf("it waits about %v, in case a peer with newer state connects", peerWait)}
 	}
 	return blockage{}
 }
 
-// hears reports whether another host is alive, or has recently sent a packet through its tunnel.
-func (f *freshness) hears(h mesh.Host) bool {
+// seemsUp reports whether another host is alive, or has recently sent a packet through its tunnel.
+func (f *freshness) seemsUp(h mesh.Host) bool {
 	switch {
 	case h.Self:
 		return false
 	case h.Liveness == mesh.Alive:
 		return true
-	case f.o.LastReceive == nil:
+	case f.opts.LastReceive == nil:
 		return false
 	}
-	age, received := f.o.LastReceive(h.ID)
-	return received && age < holdBack
+	age, received := f.opts.LastReceive(h.ID)
+	return received && age < peerWait
 }
 
 // isSoleMember reports whether this host is the only current member of the mesh, according to its own state.
 func (f *freshness) isSoleMember() bool {
-	ring, err := f.ring()
-	if err != nil || f.damaged() != "" {
+	ring, err := f.currentRing()
+	if err != nil || f.corruptionMessage() != "" {
 		return false
 	}
-	if slices.ContainsFunc(ring.recipients(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted }) {
+	if slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted }) {
 		return false
 	}
 
 	// This holds even before the ring is seeded, which needs a confirmed state.
-	if ring.State.Founding.Founder == f.o.ID && onlySelf(f.o.Targets, f.mesh.Targets()) {
+	if ring.State.Founding.Founder == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
 		return true
 	}
 
 	// An incomplete state may list no members either, so the ring has to agree.
 	ownership := ring.Ledger.Ring()
-	for _, owner := range ownership.Donors(ipam.Owner(f.o.ID), ownership.Whole()) {
+	for _, owner := range ownership.Donors(ipam.Owner(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {
 			return false
 		}

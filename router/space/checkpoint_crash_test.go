@@ -225,7 +225,7 @@ func TestBackupFromBeforeCheckpoint(t *testing.T) {
 		for _, b := range worn.hosts {
 			largest := slices.MinFunc(b.view().Ledger.Usable(), func(p, q netip.Prefix) int { return p.Bits() - q.Bits() })
 			addr := netip.PrefixFrom(largest.Addr().Next().Next(), wholeRange.Bits())
-			if _, _, err := late.claim(t.Context(), b.name, addr); err != nil {
+			if _, _, err := late.claimStaticIP(t.Context(), b.name, addr); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -275,7 +275,7 @@ func TestFormatPrecedesCheckpoint(t *testing.T) {
 		if !h.within(time.Minute, worker.hasCheckpoint) {
 			t.Fatalf("no checkpoint: %s", h.stats(voter))
 		}
-		copies, _ := worker.view().lacks()
+		copies, _ := worker.view().missingBaseProofs()
 		if err := worker.appendEntries(copies); err != nil {
 			t.Fatal(err)
 		}

@@ -18,22 +18,22 @@ import (
 // before. Obtain blocks while ownership of the range is unknown or no host has a free address, until ctx is done.
 func (sp *Space) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
 	if arg.Kind == ipam.ArgIP {
-		return sp.claim(ctx, key, arg.Prefix)
+		return sp.claimStaticIP(ctx, key, arg.Prefix)
 	}
 	return sp.allocate(ctx, key, arg.Prefix)
 }
 
-// claim assigns a static IP to a container. It waits until the range is known and, for an address in the range,
+// claimStaticIP assigns a static IP to a container. It waits until the range is known and, for an address in the range,
 // until the ring is seeded and this host may allocate. If another host owns the address, claim requests it
 // from that host.
-func (sp *Space) claim(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
-	if err := sp.o.Check(addr); err != nil {
+func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+	if err := sp.opts.Check(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
 
 	var begun time.Time // when the owner was first asked
 	single := func() netip.Prefix { return netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()) }
-	return sp.await(ctx, single, func() (ipam.Allocation, bool, error) {
+	return sp.awaitAddress(ctx, single, func() (ipam.Allocation, bool, error) {
 		al, isNew, err := sp.tryClaim(key, addr)
 		var foreign *ipam.NotOwnedError
 		if !errors.As(err, &foreign) || foreign.Owner.IsZero() {
@@ -41,7 +41,7 @@ func (sp *Space) claim(ctx context.Context, key string, addr netip.Prefix) (ipam
 		}
 
 		owner := foreign.Owner
-		requestErr := sp.askOwner(ctx, peer.ID(owner), addr.Addr())
+		requestErr := sp.requestFromOwner(ctx, peer.ID(owner), addr.Addr())
 		// The grant may have arrived through the owner's oplog before the reply.
 		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &foreign) || foreign.Owner.IsZero() {
 			return al, isNew, err
@@ -49,7 +49,7 @@ func (sp *Space) claim(ctx context.Context, key string, addr netip.Prefix) (ipam
 
 		switch {
 		case ctx.Err() != nil:
-			pending := fmt.Errorf("%s has not granted %v", show(sp.mesh.State(), foreign.Owner), addr.Addr())
+			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), foreign.Owner), addr.Addr())
 			err = sp.explainTimeout(context.Cause(ctx), single(), pending)
 		case foreign.Owner != owner: // the owner has changed
 			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
@@ -57,35 +57,35 @@ func (sp *Space) claim(ctx context.Context, key string, addr netip.Prefix) (ipam
 			if begun.IsZero() {
 				begun = time.Now()
 			}
-			err = sp.notGiven(foreign, addr, requestErr, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
+			err = sp.explainNotGranted(foreign, addr, requestErr, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
 		}
 		return ipam.Allocation{}, false, err
 	})
 }
 
-// askOwner requests a single address from its owner. A request that is queued for long counts as waiting.
-func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
-	slow := time.AfterFunc(roundTimeout, func() { sp.waitsForSpace(1, 0) })
+// requestFromOwner requests a single address from its owner. A request that is queued for long counts as waiting.
+func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
+	slow := time.AfterFunc(roundTimeout, func() { sp.adjustWaiters(1, 0) })
 	defer func() {
 		if !slow.Stop() {
-			sp.waitsForSpace(-1, 0)
+			sp.adjustWaiters(-1, 0)
 		}
 	}()
 
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
-		return sp.requests.call(ctx, id, want{netip.PrefixFrom(addr, addr.BitLen()), true})
+		return sp.requests.requestFrom(ctx, id, spaceRequest{netip.PrefixFrom(addr, addr.BitLen()), true})
 	}
-	_, _, err := sp.requests.send(ctx, owner, func() bool { return true }, call)
+	_, _, err := sp.requests.sendInTurn(ctx, owner, func() bool { return true }, call)
 	if err == nil && !sent {
-		return errNotAsked
+		return errOwnerUnreachable
 	}
 	return err
 }
 
-// errNotAsked means that the owner of an address was unreachable when the request had its turn.
-var errNotAsked = errors.New("the owner is unreachable")
+// errOwnerUnreachable means that the owner of an address was unreachable when the request had its turn.
+var errOwnerUnreachable = errors.New("the owner is unreachable")
 
 // errMoving is the reply to a request for a single address that this host has granted away, or has not accepted
 // yet. That is common while the keepers take their reserves in a new subnet. Earlier releases retry only this text.
@@ -99,16 +99,16 @@ var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it",
 // host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
-// notGiven explains why another host's address cannot be claimed. requestErr is the result of the request.
+// explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request.
 // With early, the claim keeps waiting unless the owner has refused.
-func (sp *Space) notGiven(foreign *ipam.NotOwnedError, addr netip.Prefix, requestErr error, early bool) error {
+func (sp *Space) explainNotGranted(foreign *ipam.NotOwnedError, addr netip.Prefix, requestErr error, early bool) error {
 	if requestErr != nil && (ipam.Waits(requestErr) || errors.Is(requestErr, errResetting)) {
 		return requestErr
 	}
 
 	owner, _ := sp.mesh.State().Host(peer.ID(foreign.Owner))
-	reachable := !errors.Is(requestErr, errNotAsked)
-	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, show(sp.mesh.State(), foreign.Owner))
+	reachable := !errors.Is(requestErr, errOwnerUnreachable)
+	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, hostLabel(sp.mesh.State(), foreign.Owner))
 	tip := "let weft choose: net:" + addr.Masked().String()
 	switch {
 	case requestErr != nil && early:
@@ -150,7 +150,7 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 		return ipam.Allocation{}, false, err
 	}
 
-	if err := sp.o.Overlaps(addr); err != nil {
+	if err := sp.opts.Overlaps(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
 
@@ -172,7 +172,7 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 			Code: http.StatusConflict,
 			Tip:  "`weft containers` shows which container uses each address",
 		}
-	case errors.As(err, &foreign) && foreign.Owner == ipam.Owner(sp.o.ID):
+	case errors.As(err, &foreign) && foreign.Owner == ipam.Owner(sp.opts.ID):
 		return al, false, &api.Error{
 			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
 				"its previous owner may not know of the takeover", foreign.Addr),

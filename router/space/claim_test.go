@@ -61,7 +61,7 @@ func TestClaimWaits(t *testing.T) {
 		waits("a range that is not shared out", within)
 
 		sp.sleep(statefile.MaxPause + time.Second)
-		sp.share(sp.o.ID)
+		sp.share(sp.opts.ID)
 		waits("a state that is not proven", within)
 
 		sp.ConfirmAlone()
@@ -93,7 +93,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 				t.Errorf("%s: the claim does not wait for the owner: %v", addr, err)
 			}
 			if away {
-				time.Sleep(ownerTimeout + askEvery)
+				time.Sleep(ownerTimeout + requestInterval)
 				ended, err = done()
 			}
 			if !ended || err == nil {
@@ -109,13 +109,13 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			}
 		}
 
-		sp.requests.may, sp.requests.call = sp.mayAsk, sp.askOne
+		sp.requests.mayRequestFrom, sp.requests.requestFrom = sp.mayRequestFrom, sp.requestOrdinary
 		refused("10.32.0.11/12", "address 10.32.0.11 belongs to "+peer.ID{9}.String(), "is unreachable", "net:10.32.0.0/12")
 
 		away = false
 		var asked []string
-		sp.requests.may = func(peer.ID) (bool, error) { return true, nil }
-		sp.requests.call = func(_ context.Context, id peer.ID, w want) (bool, error) {
+		sp.requests.mayRequestFrom = func(peer.ID) (bool, error) { return true, nil }
+		sp.requests.requestFrom = func(_ context.Context, id peer.ID, w spaceRequest) (bool, error) {
 			subnet := w.subnet
 			asked = append(asked, id.String()+" "+subnet.String())
 			switch subnet.Addr().String() {
@@ -125,7 +125,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 				return false, errRingLogFull
 			}
 			ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.Owner{9}),
-				{Prefix: subnet, From: ipam.Owner{9}, To: ipam.Owner(sp.o.ID), Version: 2}})
+				{Prefix: subnet, From: ipam.Owner{9}, To: ipam.Owner(sp.opts.ID), Version: 2}})
 			sp.mu.Lock()
 			sp.alloc.SetRing(ring)
 			sp.mu.Unlock()
@@ -166,15 +166,15 @@ func TestClaimAsksAgain(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				_, sp := newPair(t)
 				turns := 0
-				sp.requests.may = func(peer.ID) (bool, error) {
+				sp.requests.mayRequestFrom = func(peer.ID) (bool, error) {
 					turns++
 					return failure != nil || turns > 1, nil
 				}
-				sp.requests.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+				sp.requests.requestFrom = func(ctx context.Context, id peer.ID, w spaceRequest) (bool, error) {
 					if turns == 1 {
 						return false, failure
 					}
-					return sp.askOne(ctx, id, w)
+					return sp.requestOrdinary(ctx, id, w)
 				}
 
 				if err := claim(t.Context(), sp, "10.32.0.9/12"); err != nil {
@@ -188,7 +188,7 @@ func TestClaimAsksAgain(t *testing.T) {
 // A host can be asked for an address of its share before it has learned that the ring is seeded.
 func TestUnseededOwnerDoesNotRefuse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if _, err := joined(t).give(peer.ID{9}, pfx("10.32.0.9/32")); !errors.Is(err, errMoving) {
+		if _, err := joined(t).grantSpace(peer.ID{9}, pfx("10.32.0.9/32")); !errors.Is(err, errMoving) {
 			t.Errorf("the reply is %v, want errMoving", err)
 		}
 	})

@@ -47,7 +47,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 			for _, err := range sp.Propose() {
 				t.Fatal(err)
 			}
-			sp.proposer.next = time.Time{}
+			sp.proposer.nextBallotAt = time.Time{}
 		}
 	}
 	owned := func() string {
@@ -166,11 +166,11 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	want := fmt.Sprint(ring.Ledger.Ring().Parts(), ring.Ledger.Electors())
 	// Only the last grant and its acceptance need copies.
-	if ps := ring.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 {
+	if ps := ring.ownershipProofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 {
 		t.Errorf("the proof of the base needs %d copies", len(ps))
 	}
 
-	copies, ok := ring.lacks()
+	copies, ok := ring.missingBaseProofs()
 	// At least two votes and the base are missing.
 	if !ok || len(copies) < 3 {
 		t.Fatalf("lacks returned %d copies, %v; want at least 3", len(copies), ok)
@@ -179,7 +179,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		write(c, d.Payload, nil)
 	}
 	ring = ringOf(c.ID.ID(), logs)
-	if missing, ok := ring.lacks(); !ok || len(missing) > 0 {
+	if missing, ok := ring.missingBaseProofs(); !ok || len(missing) > 0 {
 		t.Errorf("lacks returned %d copies, %v after they were written; want none", len(missing), ok)
 	}
 
@@ -203,7 +203,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	delete(hosts, a.ID.ID())
 	delete(logs, c.ID.ID())
 	ring = ringOf(b.ID.ID(), logs)
-	if _, ok := ring.lacks(); ok {
+	if _, ok := ring.missingBaseProofs(); ok {
 		t.Error("a vote can be copied without its signer's key")
 	}
 }
@@ -221,7 +221,7 @@ func TestRunningHostCompacts(t *testing.T) {
 				for _, err := range sp.Propose() {
 					t.Fatal(err)
 				}
-				sp.proposer.next = time.Time{}
+				sp.proposer.nextBallotAt = time.Time{}
 				synctest.Wait()
 			}
 		}

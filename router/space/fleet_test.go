@@ -144,7 +144,7 @@ func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 		m.allocates(t, wholeRange, 0, 128)
 		m.allocates(t, network, 0, 8)
 		f.until("both grants have doubled", func() bool {
-			return slices.Equal(m.usage(), []ipam.Usage{
+			return slices.Equal(m.subnetUsage(), []ipam.Usage{
 				{Subnet: wholeRange, Owned: 512, Used: 128},
 				{Subnet: network, Owned: 32, Used: 8},
 			})
@@ -196,7 +196,7 @@ func TestHintNamesStoppedOwner(t *testing.T) {
 		}
 		f.first.kill()
 		f.until("status warns", func() bool { return m.notice(report.NoticeSpaceAtRisk) != "" })
-		if n := m.notice(report.NoticeSpaceAtRisk); !strings.HasSuffix(n, "weft rmpeer --force "+f.first.o.ID.String()) {
+		if n := m.notice(report.NoticeSpaceAtRisk); !strings.HasSuffix(n, "weft rmpeer --force "+f.first.opts.ID.String()) {
 			t.Errorf("the notice %q does not end with weft rmpeer --force for the owner", n)
 		}
 	})
@@ -211,7 +211,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 
 		for range 3 {
 			worker := f.join(0)
-			time.Sleep(2 * standAfter)
+			time.Sleep(2 * candidacyDelay)
 			worker.kill()
 		}
 		if n := f.first.voters(); n != 3 {
@@ -230,7 +230,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		remover := f.join(time.Hour)
 		time.Sleep(deadAfter + 10*time.Second)
 		out, err := remover.RemoveDead(t.Context(), time.Minute, false)
-		if err != nil || out.Error != "" || len(out.Removed) != 4 || out.Removed[0].Peer != third.o.ID.String() || out.Removed[3].IPs != 256 {
+		if err != nil || out.Error != "" || len(out.Removed) != 4 || out.Removed[0].Peer != third.opts.ID.String() || out.Removed[3].IPs != 256 {
 			t.Fatalf("RemoveDead = %+v, %s; want four hosts removed", out, api.Describe(err))
 		}
 		f.until("the warning ends", func() bool { return second.notice(report.NoticeQuorumAtRisk) == "" })
@@ -252,19 +252,19 @@ func TestEphemeralHostsExpire(t *testing.T) {
 		quick, slow := f.join(time.Minute), f.join(3*time.Minute)
 		slow.allocates(t, wholeRange, 0, 1)
 		time.Sleep(2 * time.Minute)
-		if n := f.first.voters(); n != 1 || f.first.IsRemoved(quick.o.ID) {
+		if n := f.first.voters(); n != 1 || f.first.IsRemoved(quick.opts.ID) {
 			t.Fatalf("%d voters, or a reachable host was removed", n)
 		}
 
 		quick.kill()
 		slow.kill()
-		f.until("the first expires", func() bool { return f.first.IsRemoved(quick.o.ID) })
-		if n := f.first.notice(report.NoticeTakeoverPending); n != "" || f.first.IsRemoved(slow.o.ID) {
+		f.until("the first expires", func() bool { return f.first.IsRemoved(quick.opts.ID) })
+		if n := f.first.notice(report.NoticeTakeoverPending); n != "" || f.first.IsRemoved(slow.opts.ID) {
 			t.Errorf("the second was removed early, or status warns: %s", n)
 		}
 
 		f.until("all space is back", func() bool { return len(f.first.Report().Owners) == 1 })
-		if may, ok := f.first.Removed(f.first.mesh.State().Hosts)[slow.o.ID]; !ok || may.Rejoining {
+		if may, ok := f.first.Removed(f.first.mesh.State().Hosts)[slow.opts.ID]; !ok || may.Rejoining {
 			t.Errorf("the expired host is removed: %v, %+v; want it removed and not rejoining", ok, may)
 		}
 	})
@@ -273,12 +273,12 @@ func TestEphemeralHostsExpire(t *testing.T) {
 // A host that has just joined may be known from the oplog before gossip has met it.
 func TestUnseenHostIsNotAbsentSinceTheStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := presence{began: time.Now()}
-		p.note(&mesh.State{})
+		p := presence{startedAt: time.Now()}
+		p.recordLiveness(&mesh.State{})
 		time.Sleep(time.Hour)
 		h := mesh.Host{ID: peer.ID{1}}
-		p.note(&mesh.State{Hosts: []mesh.Host{h}})
-		if got := p.absence(h); got != 0 {
+		p.recordLiveness(&mesh.State{Hosts: []mesh.Host{h}})
+		if got := p.downFor(h); got != 0 {
 			t.Errorf("a newly seen host is absent for %v, want 0", got)
 		}
 	})
@@ -291,7 +291,7 @@ func TestJoiningHostAbstains(t *testing.T) {
 		sp.join(t)
 		b := sp.setView(nil, ipam.Owner{9}, wholeRange, nil)
 		early := sp.env(b).Observer
-		time.Sleep(standAfter)
+		time.Sleep(candidacyDelay)
 		if late := sp.env(b).Observer; !early || late {
 			t.Errorf("abstains at first: %v, later: %v", early, late)
 		}
@@ -300,12 +300,12 @@ func TestJoiningHostAbstains(t *testing.T) {
 
 func TestRemovalsLeaveRoomInTheOplog(t *testing.T) {
 	sp := joined(t)
-	sp.presence.began = time.Now().Add(-2 * time.Hour)
+	sp.presence.startedAt = time.Now().Add(-2 * time.Hour)
 	hosts := []mesh.Host{}
 	for i := range 1000 {
 		hosts = append(hosts, mesh.Host{ID: peer.ID{byte(i >> 8), byte(i), 1}, Liveness: mesh.Failed})
 	}
-	self := ipam.Owner(sp.o.ID)
+	self := ipam.Owner(sp.opts.ID)
 	sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
 
 	if n := (&member{testSpace: sp}).notice(report.NoticeDeadHosts); !strings.HasPrefix(n, "1000 hosts") {

@@ -36,7 +36,7 @@ func fragmented(t *testing.T, hosts, blocks int) (*cluster, *node) {
 
 			first.grant(t, grants)
 			if !h.within(15*time.Minute, func() bool {
-				return len(to.view().Ledger.Waiting()) == 0 && to.view().longest < urgentLog &&
+				return len(to.view().Ledger.Waiting()) == 0 && to.view().longestLog < urgentLog &&
 					(len(grants) == 0 || to.view().Ledger.Ring().Owner(grants[len(grants)-1].Prefix.Addr()) == to.owner())
 			}) {
 				t.Fatal("cannot fragment the range: ", h.stats(to))
@@ -70,7 +70,7 @@ func (b *node) freeze(yes bool) {
 	b.mu.Lock()
 	b.resetting = yes
 	b.mu.Unlock()
-	b.o.Poke()
+	b.opts.Poke()
 }
 
 // resetAtOnce does what `weft reset` does up to release 0.9.0, and leaves the recipient frozen with all grants waiting.
@@ -136,7 +136,7 @@ func (h *cluster) works(hosts ...*node) {
 		passes := 0
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && passes < 50; passes++ {
 			select {
-			case <-b.o.Passes.Next():
+			case <-b.opts.Passes.Next():
 			case <-time.After(time.Until(end)):
 			}
 		}

@@ -36,10 +36,10 @@ func (e fullError) Error() string {
 
 func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 
-// exhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
+// explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
 // It ends the wait if no address can become available before the caller gives up. Container runtimes give up within
 // less than a hold, so they cannot get an address that is released while they wait.
-func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
+func (sp *Space) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
 	deadline, limited := ctx.Deadline()
 	suffices := func(wait time.Duration) bool { return !limited || wait+retryAllowance < time.Until(deadline) }
 	if suffices(ipam.Hold) {
@@ -68,17 +68,17 @@ func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
 // meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
 // addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
 func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all payload.Occupancy, known bool) {
-	ring, err := sp.ringNow()
+	ring, err := sp.currentOwnership()
 	if err != nil {
 		return all, false
 	}
-	if all, err = sp.occupancy(subnet); err != nil {
+	if all, err = sp.ownOccupancy(subnet); err != nil {
 		return all, false
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
-	for _, owner := range ring.Donors(ipam.Owner(sp.o.ID), subnet) {
+	for _, owner := range ring.Donors(ipam.Owner(sp.opts.ID), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
 			return all, false
 		}
@@ -102,15 +102,15 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 
 var errNotFull = errors.New("this host has a free address in the subnet")
 
-// occupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
-func (sp *Space) occupancy(subnet netip.Prefix) (payload.Occupancy, error) {
+// ownOccupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
+func (sp *Space) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
-	if err := sp.mayGiveLocked(); err != nil {
+	if err := sp.checkMayGrantLocked(); err != nil {
 		return payload.Occupancy{}, err
 	}
-	ring, err := sp.spaceNowLocked()
+	ring, err := sp.syncAllocatorLocked()
 	if err != nil {
 		return payload.Occupancy{}, err
 	}

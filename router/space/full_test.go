@@ -51,12 +51,12 @@ func TestReplacementInFullSubnet(t *testing.T) {
 func TestRefusalDoesNotProveAFullSubnet(t *testing.T) {
 	for name, prepare := range map[string]func(owner, m *member){
 		"the owner has free addresses": func(_, m *member) {
-			m.requests.call = func(context.Context, peer.ID, want) (bool, error) { return false, nil }
+			m.requests.requestFrom = func(context.Context, peer.ID, spaceRequest) (bool, error) { return false, nil }
 		},
 		"the owner is not ready": func(owner, _ *member) {
 			owner.mu.Lock()
 			defer owner.mu.Unlock()
-			owner.unadopted = errors.New("Docker has not responded yet")
+			owner.adoptionErr = errors.New("Docker has not responded yet")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -25,10 +25,10 @@ func TestStocksWithoutSupplierAreNotSearchedAtEachTick(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		var g grower
-		allocs := testing.AllocsPerRun(5, func() { keeper.grow(t.Context(), b, &g) })
-		if len(g.low) < len(subnets) || allocs >= float64(len(subnets)) {
-			t.Errorf("a tick with %d low stocks allocates %v times", len(g.low), allocs)
+		var g refillState
+		allocs := testing.AllocsPerRun(5, func() { keeper.refillStocks(t.Context(), b, &g) })
+		if len(g.lowStocks) < len(subnets) || allocs >= float64(len(subnets)) {
+			t.Errorf("a tick with %d low stocks allocates %v times", len(g.lowStocks), allocs)
 		}
 	})
 }

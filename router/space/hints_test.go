@@ -174,12 +174,12 @@ func TestHintsForResetDuringTakeover(t *testing.T) {
 				f := newFleet(t)
 				voters := f.voters(3)
 				newOwner, workers := voters[1], []*member{f.join(0), f.join(0)}
-				time.Sleep(2 * standAfter)
+				time.Sleep(2 * candidacyDelay)
 				workers[0].kill()
 				workers[1].kill()
 				time.Sleep(2 * deadAfter)
 
-				if _, err := newOwner.RemovePeer(t.Context(), workers[0].o.ID.String(), false); err == nil {
+				if _, err := newOwner.RemovePeer(t.Context(), workers[0].opts.ID.String(), false); err == nil {
 					t.Fatal("the takeover does not wait for the other dead host")
 				}
 				_, err := newOwner.BeginReset(t.Context(), false)
@@ -216,10 +216,10 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 		time.Sleep(time.Hour + deadAfter)
 
 		const room = 2*(entriesToDecide+entriesToCarryOut) - 1
-		filler := make([]mesh.Draft, fullToRemove-room-f.first.ring.Load().longest)
+		filler := make([]mesh.Draft, maxLogToRemove-room-f.first.cachedRing.Load().longestLog)
 		// Confirmations of unknown takeovers take room, but have no effect.
 		for i := range filler {
-			p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.first.o.ID), Kind: ipam.FactTook, Count: uint32(100 + i)})
+			p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.first.opts.ID), Kind: ipam.FactTook, Count: uint32(100 + i)})
 			if err != nil {
 				t.Fatal(err)
 			}

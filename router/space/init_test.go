@@ -19,11 +19,11 @@ func TestParseInit(t *testing.T) {
 	for in, want := range map[string]Init{
 		"":            {},
 		"consensus":   {},
-		"consensus=3": {first: 3},
+		"consensus=3": {seedCount: 3},
 		"observer":    {Observer: true},
-		"seed=a,b":    {first: 2, seeds: []string{"a", "b"}},
+		"seed=a,b":    {seedCount: 2, seedNames: []string{"a", "b"}},
 	} {
-		if got, err := ParseInit(in); err != nil || got.first != want.first || got.Observer != want.Observer || len(got.seeds) != len(want.seeds) {
+		if got, err := ParseInit(in); err != nil || got.seedCount != want.seedCount || got.Observer != want.Observer || len(got.seedNames) != len(want.seedNames) {
 			t.Errorf("ParseInit(%q) = %+v, %v; want %+v", in, got, err, want)
 		}
 	}
@@ -53,7 +53,7 @@ func TestSeedHosts(t *testing.T) {
 		{[]string{"host1", id(3), id(4)}, []ipam.Owner{{1}, {3}, {4}}, nil},
 		{[]string{"host1", id(1)}, []ipam.Owner{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: correct the list with weft set --ipalloc-init"}},
 	} {
-		known, missing := Init{seeds: tc.seeds}.owners(st)
+		known, missing := Init{seedNames: tc.seeds}.resolveSeeds(st)
 		if !slices.Equal(known, tc.known) || !slices.Equal(missing, tc.missing) {
 			t.Errorf("owners of %v = %v, missing %q; want %v and %q", tc.seeds, known, missing, tc.known, tc.missing)
 		}
@@ -76,7 +76,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 	}
 
 	status(" - name them: weft set --ipalloc-init seed=HOST,…")
-	sp.o.Init.seeds = []string{"host1", "host2"}
+	sp.opts.Init.seedNames = []string{"host1", "host2"}
 	status(": host1, host2")
 
 	b, err := sp.currentRing()
@@ -85,7 +85,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 	}
 	st := *b.State
 	st.Self = peer.ID{1}
-	if s := (ringNeeds{}).status(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+show(&st, ipam.Owner(host.id.ID())) {
+	if s := (statusInputs{}).ipamState(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+hostLabel(&st, ipam.Owner(host.id.ID())) {
 		t.Errorf("another host's status: %q", s)
 	}
 }
@@ -94,12 +94,12 @@ func TestStatusWithoutSeedList(t *testing.T) {
 func TestUnansweredBallotsBackOff(t *testing.T) {
 	n := 0
 	for at := time.Duration(0); at < 24*time.Hour; n++ {
-		at += ballotWait(n)
+		at += ballotBackoff(n)
 	}
 	if n > 40 {
 		t.Errorf("%d ballots in a day", n)
 	}
-	if w := ballotWait(0); w > 2*time.Second {
+	if w := ballotBackoff(0); w > 2*time.Second {
 		t.Errorf("the first ballot is retried after %v", w)
 	}
 }
@@ -121,7 +121,7 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	if wanted() {
 		t.Error("a host counts as waiting before any request")
 	}
-	if ids, err := sp.donors(want{wholeRange, true}); err != nil || !slices.Equal(ids, []peer.ID{host.id.ID()}) {
+	if ids, err := sp.orderDonors(spaceRequest{wholeRange, true}); err != nil || !slices.Equal(ids, []peer.ID{host.id.ID()}) {
 		t.Errorf("the donors are %v (%v)", ids, err)
 	}
 
@@ -146,12 +146,12 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		if err := second.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
 			t.Fatal(err)
 		}
-		second.waitsForSpace(0, 1)
+		second.adjustWaiters(0, 1)
 		time.Sleep(30 * time.Second)
 		second.Restore(nil)
 		second.ConfirmAlone()
 
-		second.requests.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+		second.requests.requestFrom = func(ctx context.Context, id peer.ID, w spaceRequest) (bool, error) {
 			for range 60 {
 				for _, sp := range []*testSpace{first, second} {
 					sp.Propose()
@@ -159,15 +159,15 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 			}
-			got, err := second.askOne(context.WithoutCancel(ctx), id, w)
+			got, err := second.requestOrdinary(context.WithoutCancel(ctx), id, w)
 			if err != nil {
 				t.Errorf("the request failed: %v", err)
 			}
 			return got, err
 		}
-		second.askFirst(t.Context())
+		second.requestFirstGrant(t.Context())
 
-		ring, err := first.ringNow()
+		ring, err := first.currentOwnership()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -40,12 +40,12 @@ func recoversFromStalePeer(t *testing.T, record func(ipam.Grant) ipam.Grant) (f 
 
 	stale.kill()
 	before := donor.LastGrant()
-	if _, err := donor.give(recipient.o.ID, pfx("10.32.5.0/28")); err != nil || donor.LastGrant() == before {
+	if _, err := donor.grantSpace(recipient.opts.ID, pfx("10.32.5.0/28")); err != nil || donor.LastGrant() == before {
 		t.Fatalf("no grant was recorded: %v", err)
 	}
 	f.until("the recipient has the grant", func() bool {
-		ring, err := recipient.ringNow()
-		return err == nil && ring.Owner(donor.LastGrant().Prefix.Addr()) == ipam.Owner(recipient.o.ID)
+		ring, err := recipient.currentOwnership()
+		return err == nil && ring.Owner(donor.LastGrant().Prefix.Addr()) == ipam.Owner(recipient.opts.ID)
 	})
 
 	recipient.kill()
@@ -70,14 +70,14 @@ func TestRecoveryWaitsForTheLastGrant(t *testing.T) {
 			t.Fatalf("an allocation in the granted space: %v, want it to wait", err)
 		}
 		for _, text := range []string{donor.notice(report.NoticeStateStale), donor.Report().Status} {
-			if !strings.Contains(text, recipient.o.ID.String()) {
+			if !strings.Contains(text, recipient.opts.ID.String()) {
 				t.Errorf("status does not name the recipient: %q", text)
 			}
 		}
 
 		f.resume(recipient, donor)
 		f.until("the donor continues", func() bool { return !donor.InDoubt() })
-		if ring, err := donor.ringNow(); err != nil || ring.Owner(g.Prefix.Addr()) != g.To || donor.LastGrant() != g {
+		if ring, err := donor.currentOwnership(); err != nil || ring.Owner(g.Prefix.Addr()) != g.To || donor.LastGrant() != g {
 			t.Errorf("the donor has continued without its grant %v: %v", g, err)
 		}
 	})
@@ -120,13 +120,13 @@ func TestRemovalEndsTheWaitForAGrant(t *testing.T) {
 		t.Fatal("the host does not wait")
 	}
 
-	self := ipam.Owner(sp.o.ID)
+	self := ipam.Owner(sp.opts.ID)
 	takeover := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{f.lastGrant.To, self}}
 	sp.setView(sp.mesh.State().Hosts, self, wholeRange, []ipam.Fact{
 		{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)},
 		{By: self, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: 1, Value: takeover}},
 	})
-	if sp.fresh.missingGrant() {
+	if sp.freshness.lacksLastGrant() {
 		t.Error("the host waits for a recipient that was removed")
 	}
 }

@@ -53,11 +53,11 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		checkHandoverPromise(t, sp, peer.ID{3}.String())
 
 		// One handover has arrived, and the other has not.
-		delete(sp.promised, peer.ID{3})
+		delete(sp.handoverPromises, peer.ID{3})
 		checkHandoverPromise(t, sp, peer.ID{2}.String())
 
 		// The other handover never arrives.
-		time.Sleep(promiseFor)
+		time.Sleep(promiseDuration)
 		checkHandoverPromise(t, sp, "")
 		if err := ready(peer.ID{2}); !errors.Is(err, errResetting) {
 			t.Errorf("a host that is being reset is ready: %v", err)
@@ -72,7 +72,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		}
 
 		forced := newJoiningHost(t)
-		if err := forced.promise(peer.ID{2}); err != nil {
+		if err := forced.promiseToAccept(peer.ID{2}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := forced.BeginReset(t.Context(), true); err != nil {
@@ -87,31 +87,31 @@ func TestHandoverPromiseExpires(t *testing.T) {
 		sp := newJoiningHost(t)
 		begin := time.Now()
 		held := time.Duration(0)
-		for ; time.Since(begin) < 3*promiseAgain; time.Sleep(time.Second) {
-			err := sp.promise(peer.ID{2})
-			if first := time.Since(begin) < promiseFor; first && err != nil {
+		for ; time.Since(begin) < 3*promiseCooldown; time.Sleep(time.Second) {
+			err := sp.promiseToAccept(peer.ID{2})
+			if first := time.Since(begin) < promiseDuration; first && err != nil {
 				t.Fatalf("an immediate repeated request: %v", err)
 			}
 			sp.mu.Lock()
-			if sp.promised.kept(time.Now()) != nil {
+			if sp.handoverPromises.checkNonePending(time.Now()) != nil {
 				held += time.Second
 			}
 			sp.mu.Unlock()
 		}
-		if held > 3*2*promiseFor {
-			t.Errorf("the promises have blocked this host for %v of %v", held, 3*promiseAgain)
+		if held > 3*2*promiseDuration {
+			t.Errorf("the promises have blocked this host for %v of %v", held, 3*promiseCooldown)
 		}
 
-		time.Sleep(promiseFor)
+		time.Sleep(promiseDuration)
 		checkHandoverPromise(t, sp, "")
 
 		// On this host, no reset is requested between the promises.
 		sp = newJoiningHost(t)
 		for range 2 {
-			if err := sp.promise(peer.ID{2}); err != nil {
+			if err := sp.promiseToAccept(peer.ID{2}); err != nil {
 				t.Errorf("a repeated request a minute later: %v", err)
 			}
-			time.Sleep(promiseAgain)
+			time.Sleep(promiseCooldown)
 		}
 	})
 }
@@ -155,7 +155,7 @@ func TestLastHostResetsAfterRmpeer(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		dead.kill()
 		time.Sleep(2 * time.Minute)
-		if _, err := f.first.RemovePeer(t.Context(), dead.o.ID.String(), true); err != nil {
+		if _, err := f.first.RemovePeer(t.Context(), dead.opts.ID.String(), true); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
@@ -175,7 +175,7 @@ func TestResetWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		other := mesh.Host{ID: peer.ID{2}, Liveness: mesh.Unseen}
-		self := ipam.Owner(sp.o.ID)
+		self := ipam.Owner(sp.opts.ID)
 		facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
 		knows := func() { sp.setView([]mesh.Host{other}, self, wholeRange, facts) }
 		knows()

@@ -19,7 +19,7 @@ func restartedBesideUnseenHost(t *testing.T) (sp *testSpace, other *mesh.Host) {
 	sp.seed(t)
 	sp.grants(t, peer.ID{2}, "10.33.0.0/16")
 
-	st := sp.ring.Load().State
+	st := sp.cachedRing.Load().State
 	st.Hosts = append(st.Hosts, mesh.Host{ID: peer.ID{2}, Record: mesh.Record{Nickname: "host2"}})
 	slices.SortFunc(st.Hosts, func(a, b mesh.Host) int { return a.ID.Compare(b.ID) })
 	sp.deadHosts(t)
@@ -39,10 +39,10 @@ func (sp *testSpace) deadHosts(t *testing.T) int {
 // checkDead checks the verdicts by which a host is removed by the operator, by a vote, and automatically.
 func (sp *testSpace) checkDead(t *testing.T, h *mesh.Host, want bool) {
 	t.Helper()
-	if got := sp.env(sp.ring.Load()).Dead(ipam.Owner(h.ID)); got != want {
+	if got := sp.env(sp.cachedRing.Load()).Dead(ipam.Owner(h.ID)); got != want {
 		t.Errorf("dead for a vote: %t, want %t", got, want)
 	}
-	if got := sp.presence.absence(*h) >= deadAfter; got != want {
+	if got := sp.presence.downFor(*h) >= deadAfter; got != want {
 		t.Errorf("absent for long enough to expire: %t, want %t", got, want)
 	}
 	if got := sp.deadHosts(t) == 1; got != want {

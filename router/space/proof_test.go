@@ -16,7 +16,7 @@ import (
 
 // viewOf returns a host's view of the ring in a state.
 func viewOf(st *mesh.State, s secret.Secret) *ringView {
-	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), mesh: s.MeshID()}
+	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), meshID: s.MeshID()}
 	b.Ledger = ipam.NewLedger(ipam.Owner(st.Self), ipam.Owner(st.Founding.Founder), st.Founding.Range, b.Folded.Facts)
 	return b
 }
@@ -47,7 +47,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 		t.Helper()
 		e := from.Grant(t, ipam.Grant{Prefix: p, From: ipam.Owner(from.ID.ID()), To: ipam.Owner(to.ID.ID()), Version: version})
 		logs[from.ID.ID()] = append(logs[from.ID.ID()], e)
-		g := payload.Gift{Grants: []mesh.Entry{e}, Proofs: ringOf(from).proofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
+		g := payload.Gift{Grants: []mesh.Entry{e}, Proofs: ringOf(from).ownershipProofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
 		got, err := payload.ParseGift(g.Encode())
 		if err != nil || len(got.Grants) != 1 || len(got.Proofs) != len(g.Proofs) {
 			t.Fatalf("the grant was decoded as %d grants and %d proofs: %v", len(got.Grants), len(got.Proofs), err)
@@ -56,14 +56,14 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	take := func(to, from *oplogtest.Signer, g payload.Gift) {
 		t.Helper()
-		ds, err := ringOf(to).acceptance(from.ID.Public(), g, peer.ID{})
+		ds, err := ringOf(to).acceptanceDrafts(from.ID.Public(), g, peer.ID{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, x := range ds {
 			logs[to.ID.ID()] = append(logs[to.ID.ID()], to.Entry(t, x.Kind, x.Payload))
 		}
-		if again, err := ringOf(to).acceptance(from.ID.Public(), g, peer.ID{}); err != nil || len(again) != 0 {
+		if again, err := ringOf(to).acceptanceDrafts(from.ID.Public(), g, peer.ID{}); err != nil || len(again) != 0 {
 			t.Errorf("accepting again writes %d entries, %v", len(again), err)
 		}
 	}
@@ -85,11 +85,11 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 
 	// A host can neither accept on behalf of another nor forge a link of the chain.
-	if _, err := ringOf(d).acceptance(b.ID.Public(), gift, peer.ID{}); err == nil {
+	if _, err := ringOf(d).acceptanceDrafts(b.ID.Public(), gift, peer.ID{}); err == nil {
 		t.Error("d has accepted a grant to c")
 	}
 	forged := payload.Gift{Grants: gift.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.Owner(d.ID.ID()))))}}
-	if _, err := ringOf(c).acceptance(b.ID.Public(), forged, peer.ID{}); err == nil {
+	if _, err := ringOf(c).acceptanceDrafts(b.ID.Public(), forged, peer.ID{}); err == nil {
 		t.Error("a forged copy was kept")
 	}
 
@@ -100,24 +100,24 @@ func TestProofOutlivesDonors(t *testing.T) {
 	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.Owner(d.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 9})
 	junk := gift
 	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
-	if _, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errMissingEntry) {
+	if _, err := ringOf(d).acceptanceDrafts(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errMissingEntry) {
 		t.Errorf("a proof that is in no oplog: %v", err)
 	}
 
 	logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
-	want, err := ringOf(d).acceptance(c.ID.Public(), gift, peer.ID{})
+	want, err := ringOf(d).acceptanceDrafts(c.ID.Public(), gift, peer.ID{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(d.ID.Public(), elsewhere))
-	if got, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); err != nil || len(got) != len(want) {
+	if got, err := ringOf(d).acceptanceDrafts(c.ID.Public(), junk, peer.ID{}); err != nil || len(got) != len(want) {
 		t.Errorf("with unrelated proofs, %d entries instead of %d: %v", len(got), len(want), err)
 	}
 
-	for len(logs[d.ID.ID()]) < fullToTake {
+	for len(logs[d.ID.ID()]) < maxLogToAccept {
 		logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
 	}
-	if _, err := ringOf(d).acceptance(c.ID.Public(), gift, peer.ID{}); !errors.Is(err, errRingLogFull) {
+	if _, err := ringOf(d).acceptanceDrafts(c.ID.Public(), gift, peer.ID{}); !errors.Is(err, errRingLogFull) {
 		t.Errorf("an oplog that is half full: %v", err)
 	}
 }
@@ -176,7 +176,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 
 	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
-		return b.inheritedFacts(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
+		return b.departedFactCopies(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
 	}
 	if ds := inherited(b); len(ds) > 0 {
 		t.Errorf("%d copies from the oplog of a current member", len(ds))

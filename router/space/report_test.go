@@ -44,12 +44,12 @@ func TestIPAMStatus(t *testing.T) {
 		sp := f.start()
 		sp.seed(t)
 		sp.grants(t, peer.ID{9}, tc.given)
-		sp.o.Init.Observer = tc.observer
+		sp.opts.Init.Observer = tc.observer
 		if tc.waiting {
-			sp.waitsForSpace(1, 0)
+			sp.adjustWaiters(1, 0)
 		}
 		if tc.priming {
-			sp.waitsForSpace(0, 1)
+			sp.adjustWaiters(0, 1)
 		}
 		st := *sp.mesh.State()
 		st.Hosts = append(slices.Clone(st.Hosts), mesh.Host{ID: peer.ID{9}, Liveness: mesh.Failed}, mesh.Host{ID: peer.ID{8}, Liveness: mesh.Failed})
@@ -63,7 +63,7 @@ func TestIPAMStatus(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := sp.reportOf(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, nil).Status; got != tc.want {
+		if got := sp.buildReport(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, nil).Status; got != tc.want {
 			t.Errorf("%s: %q, want %q", tc.what, got, tc.want)
 		}
 	}
@@ -73,7 +73,7 @@ func TestIPAMStatus(t *testing.T) {
 func TestStatusWithoutARange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newJoiningHost(t)
-		sp.o.Off = true
+		sp.opts.Off = true
 		status := func(when, want string) {
 			t.Helper()
 			if s := sp.Report().Status; s != want {
@@ -91,7 +91,7 @@ func TestStatusWithoutARange(t *testing.T) {
 		status("when a claim waits", "awaiting the bootstrap host")
 
 		sp.join(t)
-		sp.share(sp.o.ID)
+		sp.share(sp.opts.ID)
 		if ended, err := claimed(); !ended || err != nil {
 			t.Errorf("the claim: ended %v, %v", ended, err)
 		}
@@ -115,7 +115,7 @@ func TestDonorsAreWeighted(t *testing.T) {
 	first := map[peer.ID]int{}
 	const n = 4000
 	for range n {
-		ids, err := sp.donors(want{wholeRange, true})
+		ids, err := sp.orderDonors(spaceRequest{wholeRange, true})
 		if err != nil || len(ids) != 2 || slices.Contains(ids, host.id.ID()) {
 			t.Fatalf("the donors are %v (%v)", ids, err)
 		}
@@ -127,7 +127,7 @@ func TestDonorsAreWeighted(t *testing.T) {
 	}
 
 	for subnet, whom := range map[string][]peer.ID{"10.44.7.0/24": {much}, "10.45.0.0/16": {little}, "10.32.0.0/24": nil} {
-		if ids, err := sp.donors(want{pfx(subnet), true}); err != nil || !slices.Equal(ids, whom) {
+		if ids, err := sp.orderDonors(spaceRequest{pfx(subnet), true}); err != nil || !slices.Equal(ids, whom) {
 			t.Errorf("asked for space in %s are %v (%v), want %v", subnet, ids, err, whom)
 		}
 	}
@@ -145,7 +145,7 @@ func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 			sp.grants(t, to, p)
 		}
 	}
-	ring, err := sp.ringNow()
+	ring, err := sp.currentOwnership()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,25 +163,25 @@ func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 		{two, "10.45.0.16/32", "10.45.0.16/32", "10.45.0.16/32"},
 	} {
 		for needed, want := range map[bool]string{true: tc.needed, false: tc.idle} {
-			if got := wantIn(tc.subnet, needed).of(tc.id, ring, nil); got != pfx(want) {
+			if got := wantIn(tc.subnet, needed).prefixFor(tc.id, ring, nil); got != pfx(want) {
 				t.Errorf("%v is asked for space in %s, needed %v, by asking for %v, want %s", tc.id, tc.subnet, needed, got, want)
 			}
 		}
 	}
 
 	// The other address is reserved for a subnet's containers.
-	if got := wantIn("10.32.0.0/12", true).of(one, ring, []netip.Prefix{pfx("10.46.0.0/24")}); got != pfx("10.45.0.9/32") {
+	if got := wantIn("10.32.0.0/12", true).prefixFor(one, ring, []netip.Prefix{pfx("10.46.0.0/24")}); got != pfx("10.45.0.9/32") {
 		t.Errorf("one address is left, but %v is requested", got)
 	}
 }
 
-func wantIn(subnet string, needed bool) want { return want{pfx(subnet), needed} }
+func wantIn(subnet string, needed bool) spaceRequest { return spaceRequest{pfx(subnet), needed} }
 
 // A forced takeover is permanent, so it is not a notice. Status does not advise removing the host again until it has
 // returned and confirmed.
 func TestForcedTakeoverInStatus(t *testing.T) {
 	sp := newBootstrapHost(t).start()
-	self := ipam.Owner(sp.o.ID)
+	self := ipam.Owner(sp.opts.ID)
 	dead := peer.ID{9}
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: dead, Liveness: mesh.Failed})
 	sortHosts(hosts)
@@ -199,11 +199,11 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 	}
 
 	facts = append(facts, check("at first", "", 0).Ledger.Force(ipam.Owner(dead)))
-	b := check("then", sp.o.ID.String()+"(host)", 1)
+	b := check("then", sp.opts.ID.String()+"(host)", 1)
 
 	// With these facts, this host owns the dead host's space.
 	facts = append(facts, b.Ledger.Next(sp.env(b))...)
-	check("in force", sp.o.ID.String()+"(host)", 1)
+	check("in force", sp.opts.ID.String()+"(host)", 1)
 	if n := sp.Notices(nil); len(n) > 0 {
 		t.Errorf("notices = %q, want none", n)
 	}
@@ -245,7 +245,7 @@ func TestDefaultSubnetNotice(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			sp := joined(t)
-			sp.o.DefaultSubnet = tc.option
+			sp.opts.DefaultSubnet = tc.option
 
 			notices := report.Router{NoticeDetails: sp.NoticeDetails(strings.Clone)}
 			if got := notices.HasNotice(report.NoticeDefaultSubnet); got != tc.want {

@@ -36,13 +36,13 @@ func newDonors(n int, after time.Duration) *donors {
 	d.withTimeout = func(ctx context.Context, least time.Duration, _ ...peer.ID) (context.Context, context.CancelFunc) {
 		return context.WithTimeout(ctx, least)
 	}
-	d.order = func(want) ([]peer.ID, error) { return d.hosts, nil }
-	d.may = func(id peer.ID) (bool, error) {
+	d.orderDonors = func(spaceRequest) ([]peer.ID, error) { return d.hosts, nil }
+	d.mayRequestFrom = func(id peer.ID) (bool, error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		return !d.dead[id], d.no
 	}
-	d.call = func(ctx context.Context, id peer.ID, _ want) (bool, error) {
+	d.requestFrom = func(ctx context.Context, id peer.ID, _ spaceRequest) (bool, error) {
 		d.mu.Lock()
 		d.asked = append(d.asked, id)
 		d.busy++
@@ -75,10 +75,10 @@ func newDonors(n int, after time.Duration) *donors {
 func (d *donors) many(ctx context.Context, subnets ...netip.Prefix) (got int) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	seen := d.given.Load()
+	seen := d.grantCount.Load()
 	for _, s := range subnets {
 		wg.Go(func() {
-			if ok, _ := d.ask(ctx, want{subnet: s}, seen); ok {
+			if ok, _ := d.obtainSpace(ctx, spaceRequest{subnet: s}, seen); ok {
 				mu.Lock()
 				got++
 				mu.Unlock()
@@ -102,7 +102,7 @@ func TestConcurrentRequestsShareGrant(t *testing.T) {
 
 		d.hosts = nil
 		// A grant that arrived since the caller last looked counts, or it would request too much.
-		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil || d.gives[peer.ID{3}] != 8 {
+		if got, err := d.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0); !got || err != nil || d.gives[peer.ID{3}] != 8 {
 			t.Errorf("after the grant: %v, %v, %d grants", got, err, 9-d.gives[peer.ID{3}])
 		}
 	})
@@ -123,7 +123,7 @@ func TestRequestRound(t *testing.T) {
 		d.dead[peer.ID{1}] = true
 
 		start := time.Now()
-		got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0)
+		got, err := d.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0)
 		if took := time.Since(start); got || !errors.Is(err, context.DeadlineExceeded) || took != roundTimeout {
 			t.Errorf("no donor responds: %v, %v after %v", got, err, took)
 		}
@@ -140,13 +140,13 @@ func TestRequestRound(t *testing.T) {
 				d.dead[id] = id != peer.ID{9}
 			}
 		})
-		_, _ = d.ask(t.Context(), want{subnet: wholeRange}, 0)
+		_, _ = d.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0)
 		if want := []peer.ID{{2}, {9}}; !slices.Equal(d.asked, want) {
 			t.Errorf("asked %v, want %v", d.asked, want)
 		}
 
 		d.asked, d.no = nil, errResetting
-		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); got || !errors.Is(err, errResetting) || len(d.asked) > 0 {
+		if got, err := d.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0); got || !errors.Is(err, errResetting) || len(d.asked) > 0 {
 			t.Errorf("a host that may accept no space: %v, %v, asked %v", got, err, d.asked)
 		}
 	})
@@ -162,12 +162,12 @@ func TestCanceledRoundIsRestarted(t *testing.T) {
 
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if got, err := d.ask(first, want{subnet: wholeRange}, 0); got || !errors.Is(err, context.Canceled) {
+			if got, err := d.obtainSpace(first, spaceRequest{subnet: wholeRange}, 0); got || !errors.Is(err, context.Canceled) {
 				t.Errorf("the canceled caller: %v, %v", got, err)
 			}
 		})
 		synctest.Wait()
-		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil {
+		if got, err := d.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0); !got || err != nil {
 			t.Errorf("the waiting caller: %v, %v", got, err)
 		}
 		wg.Wait()
@@ -179,12 +179,12 @@ func TestResetPausesRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, 1500*time.Millisecond)
 		sp := newJoiningHost(t)
-		sp.requests.order, sp.requests.call = d.order, d.call
-		sp.requests.may = func(peer.ID) (bool, error) { return true, sp.mayTake() }
+		sp.requests.orderDonors, sp.requests.requestFrom = d.orderDonors, d.requestFrom
+		sp.requests.mayRequestFrom = func(peer.ID) (bool, error) { return true, sp.checkMayAccept() }
 
 		ended := make(chan error)
 		go func() {
-			_, err := sp.requests.ask(t.Context(), want{subnet: wholeRange}, 0)
+			_, err := sp.requests.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0)
 			ended <- err
 		}()
 		synctest.Wait()
@@ -203,7 +203,7 @@ func TestResetPausesRequests(t *testing.T) {
 		defer cancel()
 		(&Reset{sp.Space}).Cancel()
 		go func() {
-			_, err := sp.requests.ask(t.Context(), want{subnet: wholeRange}, 0)
+			_, err := sp.requests.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0)
 			ended <- err
 		}()
 		synctest.Wait()

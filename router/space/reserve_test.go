@@ -17,7 +17,7 @@ import (
 )
 
 // owned returns a host's blocks in the newest ring.
-func (m *member) owned() []netip.Prefix { return m.ring.Load().Ledger.Usable() }
+func (m *member) owned() []netip.Prefix { return m.cachedRing.Load().Ledger.Usable() }
 
 // announce tells the hosts that subnets are in use.
 func announce(hosts []*member, subnets ...netip.Prefix) {
@@ -111,11 +111,11 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 			t.Errorf("%d requests in an idle mesh", n)
 		}
 
-		if _, err := hosts[4].RemovePeer(t.Context(), hosts[2].o.ID.String(), true); err != nil {
+		if _, err := hosts[4].RemovePeer(t.Context(), hosts[2].opts.ID.String(), true); err != nil {
 			t.Fatal(err)
 		}
-		f.until("the new owner is a keeper", func() bool { return f.first.ring.Load().isKeeper(hosts[4].o.ID) })
-		if _, err := f.first.giveReserve(hosts[5].o.ID, wholeRange); !errors.Is(err, errNotKeeper) {
+		f.until("the new owner is a keeper", func() bool { return f.first.cachedRing.Load().isKeeper(hosts[4].opts.ID) })
+		if _, err := f.first.grantReserve(hosts[5].opts.ID, wholeRange); !errors.Is(err, errNotKeeper) {
 			t.Errorf("a fourth host requests a reserve: %v", err)
 		}
 	})
@@ -129,7 +129,7 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		f.until("both vote", func() bool { return m.voters() == 2 })
 		f.first.kill()
 		time.Sleep(deadAfter)
-		owner, command := f.first.o.ID.String()+"(host)", "weft rmpeer --force "+f.first.o.ID.String()
+		owner, command := f.first.opts.ID.String()+"(host)", "weft rmpeer --force "+f.first.opts.ID.String()
 		explains := func(what, text string) {
 			if !strings.Contains(text, owner) || !strings.HasSuffix(text, command) {
 				t.Errorf("%s is %q, want it to name the owner and end with the command", what, text)
@@ -153,10 +153,10 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 			t.Errorf("the allocation returned %v, want context.DeadlineExceeded", err)
 		}
 
-		_, _, err = m.claim(t.Context(), "c", pfx("10.33.0.7/24"))
+		_, _, err = m.claimStaticIP(t.Context(), "c", pfx("10.33.0.7/24"))
 		explains("static IP", api.Describe(err))
 
-		if _, err := m.RemovePeer(t.Context(), f.first.o.ID.String(), true); err != nil {
+		if _, err := m.RemovePeer(t.Context(), f.first.opts.ID.String(), true); err != nil {
 			t.Fatal(err)
 		}
 		m.allocates(t, subnet, 0, 1)
@@ -167,9 +167,9 @@ func TestResponds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
 		m := f.join(0)
-		before := m.Responds(f.first.o.ID)
+		before := m.Responds(f.first.opts.ID)
 		f.first.kill()
-		if after := m.Responds(f.first.o.ID); !before || after {
+		if after := m.Responds(f.first.opts.ID); !before || after {
 			t.Errorf("responds while running: %v; just after its death: %v", before, after)
 		}
 	})
@@ -181,9 +181,9 @@ func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 		f := newFleet(t)
 		m := f.join(0)
 		addr := pfx("10.47.254.9/32")
-		_, asked := m.askOne(t.Context(), f.first.o.ID, want{addr, true})
-		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.o.ID)}
-		if err := m.notGiven(foreign, addr, asked, true); !ipam.Waits(err) {
+		_, asked := m.requestOrdinary(t.Context(), f.first.opts.ID, spaceRequest{addr, true})
+		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.opts.ID)}
+		if err := m.explainNotGranted(foreign, addr, asked, true); !ipam.Waits(err) {
 			t.Errorf("the claim fails instead of waiting for the new owner: %v", err)
 		}
 	})
@@ -201,7 +201,7 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 		for code, advised := range map[mesh.NoticeCode]bool{mesh.NoticeJoinFailed: true, mesh.NoticeRefusedByMember: false} {
 			b, state := *current, *current.State
 			state.NoticeDetails, b.State = []mesh.Notice{{Code: code}}, &state
-			if hint := b.reclaimHint([]ipam.Owner{ipam.Owner(f.first.o.ID)}, false); strings.Contains(hint, "rmpeer") != advised {
+			if hint := b.reclaimHint([]ipam.Owner{ipam.Owner(f.first.opts.ID)}, false); strings.Contains(hint, "rmpeer") != advised {
 				t.Errorf("with the notice %s: %s", code, hint)
 			}
 		}

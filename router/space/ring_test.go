@@ -81,7 +81,7 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	sp.presence.began = time.Now().Add(-2 * deadAfter)
+	sp.presence.startedAt = time.Now().Add(-2 * deadAfter)
 	sp.seed(t)
 	dead := oplogtest.New(t, host.secret)
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(host.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
@@ -89,7 +89,7 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	outdated := host.forceTakeover(sp, ipam.Owner(dead.ID.ID()))
 	e := sp.env(outdated)
 
-	answer, err := sp.give(peer.ID{9}, wholeRange)
+	answer, err := sp.grantSpace(peer.ID{9}, wholeRange)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -127,7 +127,7 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 		h.off(server)
 		h.net.SetGate(nil)
 		h.start(server, false)
-		time.Sleep(promiseAgain)
+		time.Sleep(promiseCooldown)
 		h.check()
 
 		if err := h.reset(server); err != nil {
@@ -160,7 +160,7 @@ func TestScheduleReturnedHostKeepsGrantOfDeadDonor(t *testing.T) {
 		if !h.within(time.Minute, func() bool { return !donor.view().removed[ipam.Owner(worker.id.ID())] }) {
 			t.Fatal("the worker does not return")
 		}
-		if _, err := donor.give(worker.id.ID(), wholeRange); err != nil {
+		if _, err := donor.grantSpace(worker.id.ID(), wholeRange); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second)
@@ -197,11 +197,11 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 				gone := h.worker()
 				h.vanish(gone)
 				h.isolate(home)
-				ballot := ipam.Ballot{Round: 1, By: ipam.Owner(server.o.ID)}
+				ballot := ipam.Ballot{Round: 1, By: ipam.Owner(server.opts.ID)}
 				take := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{ipam.Owner(gone.id.ID()), ballot.By}}
 				vote := ipam.Vote{Instance: server.view().Ledger.Instance(), Promised: ballot, Accepted: ballot, Value: take}
 				says := func(b *node) {
-					p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(b.o.ID), Kind: ipam.FactVote, Vote: vote})
+					p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(b.opts.ID), Kind: ipam.FactVote, Vote: vote})
 					if err == nil {
 						_, err = b.mesh.Append(mesh.Draft{Kind: mesh.KindGrant, Payload: p})
 					}

@@ -52,7 +52,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 		t.Fatal("want exactly one stray address")
 	}
 	notices := sp.Notices(func(container string) string { return "web-" + container })
-	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + show(ring.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
+	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + hostLabel(ring.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
 		t.Errorf("%q is not in %q", want, notices)
 	}
 }
@@ -66,8 +66,8 @@ func TestStrayOfEvictedOwner(t *testing.T) {
 		}
 		grant, err := payload.EncodeGrant(ipam.Grant{
 			Prefix:  pfx("10.40.0.0/13"),
-			From:    ipam.Owner(first.o.ID),
-			To:      ipam.Owner(second.o.ID),
+			From:    ipam.Owner(first.opts.ID),
+			To:      ipam.Owner(second.opts.ID),
 			Version: 2,
 		})
 		first.appendFact(t, grant, err)
@@ -83,7 +83,7 @@ func TestStrayOfEvictedOwner(t *testing.T) {
 		}
 		advises("detach and attach it again")
 
-		if err := first.mesh.ReplaceSecret(t.Context(), second.o.ID); err != nil {
+		if err := first.mesh.ReplaceSecret(t.Context(), second.opts.ID); err != nil {
 			t.Fatal(err)
 		}
 		advises("only once all remaining hosts are reachable: weft rmpeer ")

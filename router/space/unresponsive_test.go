@@ -14,7 +14,7 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		refusal := func(addr string) (asked bool, text string) {
-			asked, err := second.requests.may(first.o.ID)
+			asked, err := second.requests.mayRequestFrom(first.opts.ID)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -28,7 +28,7 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 			t.Errorf("a reachable host gets no request: %s", text)
 		}
 
-		second.o.Silent = func(id peer.ID) bool { return id == first.o.ID }
+		second.opts.Silent = func(id peer.ID) bool { return id == first.opts.ID }
 		if asked, text := refusal("10.32.0.9/12"); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
 			t.Errorf("a silent host: asked %v, %s", asked, text)
 		}

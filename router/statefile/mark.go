@@ -32,8 +32,8 @@ const (
 // MayLack is the Doubt for a state file with a corrupt page.
 const MayLack Doubt = "a page of the state file was damaged, and its last change may be missing"
 
-// contradicts reports whether d is evidence that the state is stale.
-func (d Doubt) contradicts() bool {
+// isContradiction reports whether d is evidence that the state is stale.
+func (d Doubt) isContradiction() bool {
 	return d != "" && d != New && d != Rebooted && d != Away && d != Asleep
 }
 
@@ -60,18 +60,18 @@ type File struct {
 	Damaged string               // message about a corrupt file that was set aside, or ""
 	Clock   func() time.Duration // time since boot, including suspend
 
-	mark, name, boot string
+	markPath, randomName, bootID string
 
-	mu      sync.Mutex // guards the fields below
-	doubt   Doubt
-	since   time.Time     // when doubt began
-	stored  bool          // the file has keyDoubt
-	adopted bool          // see Adopt
-	awake   time.Duration // what Clock was when this host was last known to be awake
-	f       *os.File      // the mark
-	err     error         // of writing the mark
-	waited  bool          // see RecordWait
-	stopped bool          // see ForgetWait
+	mu           sync.Mutex // guards the fields below
+	doubt        Doubt
+	doubtSince   time.Time     // when doubt began
+	doubtStored  bool          // the file has keyDoubt
+	adopted      bool          // see Adopt
+	awakeAt      time.Duration // what Clock was when this host was last known to be awake
+	markFile     *os.File      // the mark
+	deferredErr  error         // of writing the mark
+	waitRecorded bool          // see RecordWait
+	stopped      bool          // see ForgetWait
 }
 
 // Open opens the state file and compares it with the mark. A contradiction is stored in the file for the next
@@ -83,27 +83,27 @@ func Open(stateDir, runDir string) (*File, error) {
 	}
 
 	f := &File{
-		DB:      db,
-		Damaged: damaged,
-		Clock:   sinceBoot,
-		mark:    filepath.Join(runDir, MarkName),
-		boot:    bootID(),
-		awake:   sinceBoot(),
-		since:   time.Now(),
+		DB:         db,
+		Damaged:    damaged,
+		Clock:      sinceBoot,
+		markPath:   filepath.Join(runDir, MarkName),
+		bootID:     bootID(),
+		awakeAt:    sinceBoot(),
+		doubtSince: time.Now(),
 	}
-	if err := f.compare(); err != nil {
+	if err := f.determineDoubt(); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return f, nil
 }
 
-// compare determines at startup whether the state may be stale.
-func (f *File) compare() error {
+// determineDoubt determines at startup whether the state may be stale.
+func (f *File) determineDoubt() error {
 	kept, err := f.Load(bucket)
 	if err != nil {
 		return err
 	}
-	f.name = string(kept[keyName])
+	f.randomName = string(kept[keyName])
 
 	waited, err := f.takeWait()
 	if err != nil {
@@ -112,41 +112,41 @@ func (f *File) compare() error {
 
 	f.doubt = Doubt(kept[keyDoubt])
 	if f.doubt != "" {
-		f.stored = true
+		f.doubtStored = true
 		return nil
 	}
 
-	if f.name == "" {
-		f.doubt, f.name = New, rand.Text()[:16]
-		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.name)}, nil); err != nil {
+	if f.randomName == "" {
+		f.doubt, f.randomName = New, rand.Text()[:16]
+		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.randomName)}, nil); err != nil {
 			return Unwritten(err)
 		}
 	} else {
-		f.doubt = f.readMark(f.mark)
+		f.doubt = f.doubtFromMark(f.markPath)
 		if f.MayLack() {
 			f.doubt = MayLack
 		}
 	}
 
-	if f.doubt.contradicts() {
-		f.stored = true
+	if f.doubt.isContradiction() {
+		f.doubtStored = true
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyDoubt: []byte(f.doubt)}, nil))
 	}
 
 	f.adopted = f.doubt == "" || f.doubt == Away
 	if waited && f.doubt == Rebooted {
-		f.since = time.Time{}
+		f.doubtSince = time.Time{}
 	}
 
 	// The state may change before a new mark is written: the old one must not count then.
-	if err := os.Remove(f.mark); err != nil && !os.IsNotExist(err) {
+	if err := os.Remove(f.markPath); err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("remove mark: %w", err)
 	}
 	return nil
 }
 
-// readMark returns the doubt that follows from a file in the format of the mark.
-func (f *File) readMark(path string) Doubt {
+// doubtFromMark returns the doubt that follows from a file in the format of the mark.
+func (f *File) doubtFromMark(path string) Doubt {
 	b, err := os.ReadFile(path)
 	switch {
 	case os.IsNotExist(err):
@@ -157,10 +157,10 @@ func (f *File) readMark(path string) Doubt {
 
 	fields := strings.Fields(string(b))
 	switch {
-	case len(fields) != 4 || fields[3] != f.boot:
+	case len(fields) != 4 || fields[3] != f.bootID:
 		// The router was killed before it wrote the mark, or the directory outlives reboots.
 		return Rebooted
-	case fields[0] != f.name:
+	case fields[0] != f.randomName:
 		return "the mark in the run directory belongs to another state file"
 	}
 
@@ -211,15 +211,15 @@ func (f *File) Apply(bucket string, put map[string][]byte, del []string) error {
 func (f *File) Doubt() (Doubt, time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.doubt, f.since
+	return f.doubt, f.doubtSince
 }
 
 // Confirm marks the state as up to date, as of the last clock check. Slept still reports a later suspend.
-func (f *File) Confirm() { f.settle(func() { f.doubt = "" }) }
+func (f *File) Confirm() { f.updateAndSettle(func() { f.doubt = "" }) }
 
 // Adopt records that the state includes the addresses of all running containers. No mark is written before then,
 // because the next start would trust the state and remove the missing addresses from their containers.
-func (f *File) Adopt() { f.settle(func() { f.adopted = true }) }
+func (f *File) Adopt() { f.updateAndSettle(func() { f.adopted = true }) }
 
 // IsAdopted reports whether the state has all addresses of running containers.
 func (f *File) IsAdopted() bool {
@@ -228,16 +228,16 @@ func (f *File) IsAdopted() bool {
 	return f.adopted
 }
 
-// settle applies change, and deletes a stored contradiction if that resolves it.
-func (f *File) settle(change func()) {
+// updateAndSettle applies change, and deletes a stored contradiction if that resolves it.
+func (f *File) updateAndSettle(change func()) {
 	f.mu.Lock()
 	change()
-	if f.stored && f.doubt == "" && f.adopted {
+	if f.doubtStored && f.doubt == "" && f.adopted {
 		if err := f.DB.Apply(bucket, nil, []string{keyDoubt}); err != nil {
 			// The flag persists until the next start.
-			f.err = fmt.Errorf("clear the stale-state flag: %w", err)
+			f.deferredErr = fmt.Errorf("clear the stale-state flag: %w", err)
 		} else {
-			f.stored = false
+			f.doubtStored = false
 		}
 	}
 	f.mu.Unlock()
@@ -254,37 +254,37 @@ func (f *File) Touch() {
 	if f.sleptLocked() {
 		return
 	}
-	f.awake = f.Clock()
+	f.awakeAt = f.Clock()
 	f.touchWaitLocked()
 	if f.doubt != "" || !f.adopted {
 		return
 	}
 
 	seq, err := f.Sequence()
-	if err == nil && f.f == nil {
-		f.f, err = os.OpenFile(f.mark, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err == nil && f.markFile == nil {
+		f.markFile, err = os.OpenFile(f.markPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	}
 	if err == nil {
-		_, err = f.f.WriteAt(f.markLocked(seq), 0)
+		_, err = f.markFile.WriteAt(f.formatMarkLocked(seq), 0)
 	}
 	if err != nil {
-		f.err = fmt.Errorf("write mark: %w", err)
-		_ = os.Remove(f.mark)
+		f.deferredErr = fmt.Errorf("write mark: %w", err)
+		_ = os.Remove(f.markPath)
 		// The next Touch must create a new mark, rather than write to the removed file.
 		f.closeMarkLocked()
 	}
 }
 
 func (f *File) closeMarkLocked() {
-	if f.f != nil {
-		_ = f.f.Close()
-		f.f = nil
+	if f.markFile != nil {
+		_ = f.markFile.Close()
+		f.markFile = nil
 	}
 }
 
-// markLocked returns the content of the mark.
-func (f *File) markLocked(seq uint64) []byte {
-	return fmt.Appendf(nil, "%s %020d %020d %s\n", f.name, seq, int64(f.awake/time.Second), f.boot)
+// formatMarkLocked returns the content of the mark.
+func (f *File) formatMarkLocked(seq uint64) []byte {
+	return fmt.Appendf(nil, "%s %020d %020d %s\n", f.randomName, seq, int64(f.awakeAt/time.Second), f.bootID)
 }
 
 // Slept reports whether this host has been paused for longer than MaxPause since it was last known to be awake.
@@ -297,7 +297,7 @@ func (f *File) Slept() bool {
 		return false
 	}
 
-	f.awake, f.since = f.Clock(), time.Now()
+	f.awakeAt, f.doubtSince = f.Clock(), time.Now()
 	f.dropWaitLocked()
 	proven := f.doubt == "" && f.adopted
 	if f.doubt == "" {
@@ -309,21 +309,21 @@ func (f *File) Slept() bool {
 	}
 
 	f.closeMarkLocked()
-	if err := os.Remove(f.mark); err != nil && !os.IsNotExist(err) {
-		f.err = fmt.Errorf("remove mark: %w", err)
+	if err := os.Remove(f.markPath); err != nil && !os.IsNotExist(err) {
+		f.deferredErr = fmt.Errorf("remove mark: %w", err)
 	}
 	return true
 }
 
-func (f *File) sleptLocked() bool { return f.Clock()-f.awake > MaxPause }
+func (f *File) sleptLocked() bool { return f.Clock()-f.awakeAt > MaxPause }
 
 // Close closes the file. The mark stays for the next start.
 func (f *File) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closeMarkLocked()
-	err := f.err
+	err := f.deferredErr
 	// No mark is written from now on.
-	f.adopted, f.waited, f.err = false, false, nil
+	f.adopted, f.waitRecorded, f.deferredErr = false, false, nil
 	return errors.Join(err, f.DB.Close())
 }

@@ -220,7 +220,7 @@ func TestMarkReturnsAfterFailedWrite(t *testing.T) {
 	f.Adopt()
 
 	// The next write of the mark fails, because its file is closed.
-	if err := f.f.Close(); err != nil {
+	if err := f.markFile.Close(); err != nil {
 		t.Fatal(err)
 	}
 	change(t, f, "1")

@@ -16,9 +16,9 @@ const waitedSuffix = ".waited"
 func (f *File) RecordWait() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	merelyAbsent := f.doubt != "" && f.doubt != New && !f.stored
-	if merelyAbsent && !f.waited && !f.stopped {
-		f.waited = true
+	merelyAbsent := f.doubt != "" && f.doubt != New && !f.doubtStored
+	if merelyAbsent && !f.waitRecorded && !f.stopped {
+		f.waitRecorded = true
 		f.touchWaitLocked()
 	}
 }
@@ -34,13 +34,13 @@ func (f *File) ForgetWait() {
 
 // takeWait reports whether the last router has recorded a wait that still counts, and removes the record.
 func (f *File) takeWait() (waited bool, err error) {
-	waited = f.readMark(f.mark+waitedSuffix) == ""
+	waited = f.doubtFromMark(f.markPath+waitedSuffix) == ""
 	return waited, f.removeWait()
 }
 
 // touchWaitLocked keeps the record current. If that fails, the next router waits again, and Close returns the error.
 func (f *File) touchWaitLocked() {
-	if !f.waited {
+	if !f.waitRecorded {
 		return
 	}
 	if f.doubt == "" {
@@ -50,23 +50,23 @@ func (f *File) touchWaitLocked() {
 
 	seq, err := f.Sequence()
 	if err == nil {
-		err = os.WriteFile(f.mark+waitedSuffix, f.markLocked(seq), 0o600)
+		err = os.WriteFile(f.markPath+waitedSuffix, f.formatMarkLocked(seq), 0o600)
 	}
 	if err != nil {
-		f.err = fmt.Errorf("record the wait for a peer: %w", err)
+		f.deferredErr = fmt.Errorf("record the wait for a peer: %w", err)
 		_ = f.removeWait()
 	}
 }
 
 func (f *File) dropWaitLocked() {
-	f.waited = false
+	f.waitRecorded = false
 	if err := f.removeWait(); err != nil {
-		f.err = err
+		f.deferredErr = err
 	}
 }
 
 func (f *File) removeWait() error {
-	if err := os.Remove(f.mark + waitedSuffix); err != nil && !os.IsNotExist(err) {
+	if err := os.Remove(f.markPath + waitedSuffix); err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("remove the record of the wait for a peer: %w", err)
 	}
 	return nil

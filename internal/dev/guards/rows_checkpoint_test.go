@@ -3,21 +3,21 @@ package guards
 // Checkpoints, and the exclusion of the releases that cannot read them.
 var checkpointGroups = []group{
 	{"checkpoints", "ipam", []row{
-		{"majority", "baseJumps", "j.acceptedByMost(j.voters)", "true", "TestCheckpointAtDifferentBallots"},
+		{"majority", "findBaseJumps", "j.acceptedByMajority(j.voters)", "true", "TestCheckpointAtDifferentBallots"},
 		{"latest", "latestCheckpoint", "cmp.Compare(b.instance, a.instance)", "cmp.Compare(a.instance, b.instance)",
 			"TestLatestCheckpointCounts"},
-		{"only-lasting", "findBase", "c.lasting", "true", "TestEarlierMeshIgnoresCheckpoint"},
-		{"no-base-after-unread", "candidate", "l.unread", "false", "TestNoBaseFollowsUnreadCheckpoint"},
+		{"only-lasting", "findBase", "c.checkpointsAllowed", "true", "TestEarlierMeshIgnoresCheckpoint"},
+		{"no-base-after-unread", "dueCandidate", "l.checkpointUnread", "false", "TestNoBaseFollowsUnreadCheckpoint"},
 		{"force-before-horizon", "addForced", "c.base.horizon", "uint32(0)", "TestForceBeforeHorizonIsVoid"},
 		{"known-host", "asCheckpoint", "known[t.From]", "false", "TestCheckpointKeepsTakeoverOfKnownHost"},
-		{"member-has-not-lapsed", "Lapsed", "l.seen[h] < l.base.horizon", "true", "TestGrantBeforeHorizonIsVoid"},
-		{"new-host-has-not-lapsed", "Lapsed", "l.dispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
+		{"member-has-not-lapsed", "Lapsed", "l.lastConfirmed[h] < l.base.horizon", "true", "TestGrantBeforeHorizonIsVoid"},
+		{"new-host-has-not-lapsed", "Lapsed", "l.isDispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
 	}},
 	{"rollback", "router/space", []row{
 		{"only-lasting", "mesh.IsLasting", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
 		{"before-vote", "prepareVotes", "slices.ContainsFunc(…", "false", "TestFormatPrecedesCheckpoint"},
-		{"before-forgetting", "Propose", "sp.followCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
-		{"before-compaction", "Obsolete", "sp.checkpoint.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
+		{"before-forgetting", "Propose", "sp.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
+		{"before-compaction", "Obsolete", "sp.checkpointInstance.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
 	}},
 	{"outdated", "mesh", []row{
 		{"refused", "isMemberLocked", "m.isOutdatedLocked(rec)", "false", "TestOutdatedHostStaysOut"},

@@ -13,61 +13,61 @@ import (
 	"weft/internal/wait"
 )
 
-// flows is the queue of addresses whose flows are still to be ended. Listing the conntrack table takes milliseconds,
+// flowQueue is the queue of addresses whose flows are still to be ended. Listing the conntrack table takes milliseconds,
 // so that happens soon after a release, and a container's start waits for it only if it reuses the address before then.
-type flows struct {
-	wake   chan struct{} // capacity 1
-	ending sync.Mutex    // held while the kernel ends flows; guards lastErr
+type flowQueue struct {
+	wake     chan struct{} // capacity 1
+	endingMu sync.Mutex    // held while the kernel ends flows; guards lastErr
 
 	lastErr string
 
-	// mu guards the fields below. Registry.held and Registry.local change only while it is held.
-	mu      sync.Mutex
-	learned []netip.Addr // released by other hosts; the firewall may still admit their holders
-	due     batch
-	current batch // what the kernel is ending
-	urgent  bool  // a new local holder has an address of due or current
+	// mu guards the fields below. Registry.holderOf and Registry.localHolders change only while it is held.
+	mu             sync.Mutex
+	remoteReleased []netip.Addr // released by other hosts; the firewall may still admit their holders
+	due            addrBatch
+	inProgress     addrBatch // what the kernel is ending
+	mustEndNow     bool      // a new local holder has an address of due or current
 }
 
-// batch is a set of addresses whose flows are to be ended.
-type batch struct {
+// addrBatch is a set of addresses whose flows are to be ended.
+type addrBatch struct {
 	local, remote map[netip.Addr]bool // by the host that released them
 	// gained are parts of the range whose history is unknown: this host's at startup, and then each new one. They
 	// count except for the addresses in use.
 	gained []netip.Prefix
 }
 
-func (b batch) isEmpty() bool { return len(b.local)+len(b.remote)+len(b.gained) == 0 }
+func (b addrBatch) isEmpty() bool { return len(b.local)+len(b.remote)+len(b.gained) == 0 }
 
-func (b batch) has(a netip.Addr) bool {
+func (b addrBatch) contains(a netip.Addr) bool {
 	return b.local[a] || b.remote[a] || prefixes.AnyContains(b.gained, a)
 }
 
-// only returns the address of a batch that has exactly one, and otherwise the zero value.
-func (b batch) only() netip.Addr {
+// soleAddr returns the address of a batch that has exactly one, and otherwise the zero value.
+func (b addrBatch) soleAddr() netip.Addr {
 	if len(b.gained) > 0 || len(b.local)+len(b.remote) != 1 {
 		return netip.Addr{}
 	}
 	return slices.AppendSeq(slices.Collect(maps.Keys(b.local)), maps.Keys(b.remote))[0]
 }
 
-func add(set *map[netip.Addr]bool, a netip.Addr) {
+func addToSet(set *map[netip.Addr]bool, a netip.Addr) {
 	if *set == nil {
 		*set = map[netip.Addr]bool{}
 	}
 	(*set)[a] = true
 }
 
-func (f *flows) releaseLocked(a netip.Addr, local bool) {
+func (f *flowQueue) queueReleasedLocked(a netip.Addr, local bool) {
 	if local {
-		add(&f.due.local, a)
+		addToSet(&f.due.local, a)
 	} else {
-		f.learned = append(f.learned, a)
+		f.remoteReleased = append(f.remoteReleased, a)
 	}
 }
 
-// gainLocked notes a change of this host's part of the range.
-func (f *flows) gainLocked(was, is []netip.Prefix) {
+// queueGainedLocked notes a change of this host's part of the range.
+func (f *flowQueue) queueGainedLocked(was, is []netip.Prefix) {
 	for _, p := range is {
 		if !slices.ContainsFunc(was, func(old netip.Prefix) bool { return prefixes.Contains(old, p) }) {
 			f.due.gained = append(f.due.gained, p)
@@ -75,22 +75,22 @@ func (f *flows) gainLocked(was, is []netip.Prefix) {
 	}
 }
 
-// reuseLocked notes that an address has a new local holder, which the firewall does not admit yet.
-func (f *flows) reuseLocked(a netip.Addr) {
-	learned := slices.Contains(f.learned, a)
-	if f.due.has(a) || f.current.has(a) || learned {
-		add(&f.due.local, a)
+// markReusedLocked notes that an address has a new local holder, which the firewall does not admit yet.
+func (f *flowQueue) markReusedLocked(a netip.Addr) {
+	learned := slices.Contains(f.remoteReleased, a)
+	if f.due.contains(a) || f.inProgress.contains(a) || learned {
+		addToSet(&f.due.local, a)
 		delete(f.due.remote, a)
-		f.learned = slices.DeleteFunc(f.learned, func(b netip.Addr) bool { return a == b })
-		f.urgent = true
+		f.remoteReleased = slices.DeleteFunc(f.remoteReleased, func(b netip.Addr) bool { return a == b })
+		f.mustEndNow = true
 	}
 }
 
 // BeforeFirewall returns once no new local holder can inherit a flow. Call it between Update and changing the firewall.
 func (r *Registry) BeforeFirewall() {
 	r.flows.mu.Lock()
-	urgent := r.flows.urgent
-	r.flows.urgent = false
+	urgent := r.flows.mustEndNow
+	r.flows.mustEndNow = false
 	r.flows.mu.Unlock()
 
 	if urgent {
@@ -104,12 +104,12 @@ func (r *Registry) AfterFirewall() {
 	queue.mu.Lock()
 	defer queue.mu.Unlock()
 
-	if len(queue.learned) > 0 && r.o.Kernel.TracksOtherHosts() {
-		for _, a := range queue.learned {
-			add(&queue.due.remote, a)
+	if len(queue.remoteReleased) > 0 && r.opts.Kernel.TracksOtherHosts() {
+		for _, a := range queue.remoteReleased {
+			addToSet(&queue.due.remote, a)
 		}
 	}
-	queue.learned = nil
+	queue.remoteReleased = nil
 
 	if !queue.due.isEmpty() {
 		wait.Signal(queue.wake)
@@ -141,42 +141,42 @@ func (r *Registry) Run(ctx context.Context) error {
 // endFlows ends the flows that are due. It does not retry, because by then they may be those of the next holder.
 func (r *Registry) endFlows() {
 	queue := &r.flows
-	queue.ending.Lock()
-	defer queue.ending.Unlock()
+	queue.endingMu.Lock()
+	defer queue.endingMu.Unlock()
 
 	queue.mu.Lock()
 	due := queue.due
-	queue.due, queue.current = batch{}, due
-	inUse := r.local
+	queue.due, queue.inProgress = addrBatch{}, due
+	inUse := r.localHolders
 	queue.mu.Unlock()
 
 	if due.isEmpty() {
 		return
 	}
 
-	err := r.o.Kernel.EndReleasedFlows(host.Released{
+	err := r.opts.Kernel.EndReleasedFlows(host.Released{
 		Has: func(a netip.Addr) bool {
 			_, used := inUse[a]
 			gainedFree := !used && prefixes.AnyContains(due.gained, a)
 			return due.local[a] || due.remote[a] || gainedFree
 		},
-		Only: due.only(),
+		Only: due.soleAddr(),
 		Reused: func(a netip.Addr) bool {
 			queue.mu.Lock()
 			defer queue.mu.Unlock()
-			now, held := r.held[a]
+			now, held := r.holderOf[a]
 			// A local holder is admitted only after its flows have ended.
-			return held && now.host != r.o.Self
+			return held && now.host != r.opts.Self
 		},
-		IPv6: r.o.IPv6,
+		IPv6: r.opts.IPv6,
 	})
 
 	queue.mu.Lock()
-	queue.current = batch{}
+	queue.inProgress = addrBatch{}
 	queue.mu.Unlock()
 
 	if err != nil && err.Error() != queue.lastErr {
 		queue.lastErr = err.Error()
-		r.o.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)
+		r.opts.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)
 	}
 }

@@ -58,8 +58,8 @@ type Inputs struct {
 	Claims map[netip.Addr]peer.ID // the owners of addresses outside the range
 }
 
-// owner returns the host that may use an address, or the zero ID.
-func (in Inputs) owner(a netip.Addr) peer.ID {
+// ownerOf returns the host that may use an address, or the zero ID.
+func (in Inputs) ownerOf(a netip.Addr) peer.ID {
 	if in.Ring.Whole().Contains(a) {
 		return peer.ID(in.Ring.Owner(a))
 	}
@@ -68,17 +68,17 @@ func (in Inputs) owner(a netip.Addr) peer.ID {
 
 // Registry follows the holders on all hosts.
 type Registry struct {
-	o     Options
-	in    Inputs
-	logs  map[peer.ID]*hostLog
-	local map[netip.Addr]payload.Holder
-	held  map[netip.Addr]record // the last holder that counted, on any host
-	// unowned are the records whose author was not known to own the address when they were read. Its grant may follow.
-	unowned map[recordKey]bool
+	opts         Options
+	inputs       Inputs
+	hostLogs     map[peer.ID]*hostLog
+	localHolders map[netip.Addr]payload.Holder
+	holderOf     map[netip.Addr]record // the last holder that counted, on any host
+	// unownedRecords are the records whose author was not known to own the address when they were read. Its grant may follow.
+	unownedRecords map[recordKey]bool
 
-	version  int // increases when anything changes that Resolve depends on
-	resolved resolution
-	flows    flows
+	version        int // increases when anything changes that Resolve depends on
+	lastResolution resolution
+	flows          flowQueue
 }
 
 // hostLog is what has been read of another host's oplog.
@@ -102,11 +102,11 @@ type recordKey struct {
 func New(entries *replicated.Registry, o Options) *Registry {
 	replicated.Register(entries, kind, o.Local)
 	return &Registry{
-		o:       o,
-		logs:    map[peer.ID]*hostLog{},
-		held:    map[netip.Addr]record{},
-		unowned: map[recordKey]bool{},
-		flows:   flows{wake: make(chan struct{}, 1)},
+		opts:           o,
+		hostLogs:       map[peer.ID]*hostLog{},
+		holderOf:       map[netip.Addr]record{},
+		unownedRecords: map[recordKey]bool{},
+		flows:          flowQueue{wake: make(chan struct{}, 1)},
 	}
 }
 
@@ -116,74 +116,74 @@ func (r *Registry) Update(in Inputs) {
 	r.flows.mu.Lock()
 	defer r.flows.mu.Unlock()
 
-	old := r.in
-	r.in = in
+	old := r.inputs
+	r.inputs = in
 	if in.Ring != old.Ring {
-		r.followRingLocked(old.Ring)
+		r.applyRingChangeLocked(old.Ring)
 	}
-	r.followLocalLocked()
+	r.readLocalLocked()
 	if in.State != old.State {
 		r.readLogsLocked()
 	}
 
-	for k := range r.unowned {
-		h, listed := r.logs[k.host].holder(k.addr)
-		if _, here := r.local[k.addr]; listed && (here || in.owner(k.addr) != k.host) {
+	for k := range r.unownedRecords {
+		h, listed := r.hostLogs[k.host].lookUpHolder(k.addr)
+		if _, here := r.localHolders[k.addr]; listed && (here || in.ownerOf(k.addr) != k.host) {
 			continue
 		}
 
-		delete(r.unowned, k)
+		delete(r.unownedRecords, k)
 		if listed {
-			r.holdLocked(record{k.host, h})
+			r.setHolderLocked(record{k.host, h})
 		}
 	}
 }
 
-func (l *hostLog) holder(a netip.Addr) (h payload.Holder, listed bool) {
+func (l *hostLog) lookUpHolder(a netip.Addr) (h payload.Holder, listed bool) {
 	if l != nil {
 		h, listed = l.holders[a]
 	}
 	return h, listed
 }
 
-// followRingLocked ends the holders whose addresses another host has taken over.
-func (r *Registry) followRingLocked(old *ipam.Ring) {
+// applyRingChangeLocked ends the holders whose addresses another host has taken over.
+func (r *Registry) applyRingChangeLocked(old *ipam.Ring) {
 	r.version++
-	for a, was := range r.held {
-		if was.host != r.o.Self && r.ownedByAnother(a, was.host) {
+	for a, was := range r.holderOf {
+		if was.host != r.opts.Self && r.ownedByAnother(a, was.host) {
 			r.releaseLocked(a)
-			r.unowned[recordKey{was.host, a}] = true
+			r.unownedRecords[recordKey{was.host, a}] = true
 		}
 	}
 
-	self := ipam.Owner(r.o.Self)
-	r.flows.gainLocked(old.Owned(self), r.in.Ring.Owned(self))
+	self := ipam.Owner(r.opts.Self)
+	r.flows.queueGainedLocked(old.Owned(self), r.inputs.Ring.Owned(self))
 }
 
 func (r *Registry) ownedByAnother(a netip.Addr, than peer.ID) bool {
-	owner := r.in.owner(a)
+	owner := r.inputs.ownerOf(a)
 	return owner != peer.ID{} && owner != than
 }
 
-// followLocalLocked reads this host's holders from their source, because its oplog may lag.
-func (r *Registry) followLocalLocked() {
-	was := r.local
-	r.local = make(map[netip.Addr]payload.Holder, len(was))
-	for _, h := range r.o.Local() {
-		if r.ownedByAnother(h.Addr, r.o.Self) {
+// readLocalLocked reads this host's holders from their source, because its oplog may lag.
+func (r *Registry) readLocalLocked() {
+	was := r.localHolders
+	r.localHolders = make(map[netip.Addr]payload.Holder, len(was))
+	for _, h := range r.opts.Local() {
+		if r.ownedByAnother(h.Addr, r.opts.Self) {
 			continue
 		}
 
-		r.local[h.Addr] = h
+		r.localHolders[h.Addr] = h
 		old, had := was[h.Addr]
-		r.holdLocked(record{r.o.Self, h})
+		r.setHolderLocked(record{r.opts.Self, h})
 		if was != nil && (!had || old.ID != h.ID) {
-			r.flows.reuseLocked(h.Addr)
+			r.flows.markReusedLocked(h.Addr)
 		}
 	}
 
 	for a := range was {
-		if _, still := r.local[a]; !still {
+		if _, still := r.localHolders[a]; !still {
 			r.releaseLocked(a)
 		}
 	}
@@ -191,26 +191,26 @@ func (r *Registry) followLocalLocked() {
 
 // readLogsLocked reads the new entries of the other hosts. The records that a downgraded host has left do not count.
 func (r *Registry) readLogsLocked() {
-	st := r.in.State
-	for id := range r.logs {
+	st := r.inputs.State
+	for id := range r.hostLogs {
 		if h, _ := st.Host(id); st.Logs[id] == nil || !h.Record.Has(mesh.FeatureHolders) {
-			delete(r.logs, id)
+			delete(r.hostLogs, id)
 			r.version++
 		}
 	}
 
 	for _, h := range st.Hosts {
-		if h.ID != r.o.Self && h.Record.Has(mesh.FeatureHolders) && st.Logs[h.ID] != nil {
+		if h.ID != r.opts.Self && h.Record.Has(mesh.FeatureHolders) && st.Logs[h.ID] != nil {
 			r.readLogLocked(h.ID, st.Logs[h.ID])
 		}
 	}
 }
 
 func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
-	known := r.logs[id]
+	known := r.hostLogs[id]
 	if known == nil {
 		known = new(hostLog)
-		r.logs[id] = known
+		r.hostLogs[id] = known
 	}
 
 	entries, restarted := known.cursor.Advance(log)
@@ -227,7 +227,7 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 		switch op, h, err := kind.Parse(e.Payload); {
 		case err != nil: // a newer version, or malformed and already reported
 		case op == payload.Set:
-			known.holders[h.Addr], r.unowned[recordKey{id, h.Addr}] = h, true
+			known.holders[h.Addr], r.unownedRecords[recordKey{id, h.Addr}] = h, true
 			r.version++
 		case known.holders[h.Addr] == h:
 			delete(known.holders, h.Addr)
@@ -238,15 +238,15 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 
 	// Only the final result counts, because an oplog may be read again from its start.
 	for _, h := range deleted {
-		if _, again := known.holders[h.Addr]; !again && r.held[h.Addr] == (record{id, h}) {
+		if _, again := known.holders[h.Addr]; !again && r.holderOf[h.Addr] == (record{id, h}) {
 			r.releaseLocked(h.Addr)
 		}
 	}
 }
 
-// holdLocked records the holder of an address, which ends any other.
-func (r *Registry) holdLocked(now record) {
-	was, had := r.held[now.Addr]
+// setHolderLocked records the holder of an address, which ends any other.
+func (r *Registry) setHolderLocked(now record) {
+	was, had := r.holderOf[now.Addr]
 	if was == now {
 		return
 	}
@@ -254,12 +254,12 @@ func (r *Registry) holdLocked(now record) {
 	if had && was.ID != now.ID {
 		r.releaseLocked(now.Addr)
 	}
-	r.held[now.Addr] = now
+	r.holderOf[now.Addr] = now
 	r.version++
 }
 
 func (r *Registry) releaseLocked(a netip.Addr) {
-	r.flows.releaseLocked(a, r.held[a].host == r.o.Self)
-	delete(r.held, a)
+	r.flows.queueReleasedLocked(a, r.holderOf[a].host == r.opts.Self)
+	delete(r.holderOf, a)
 	r.version++
 }

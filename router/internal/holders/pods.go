@@ -12,8 +12,8 @@ import (
 
 // resolution is the last call of Resolve.
 type resolution struct {
-	from, to *host.Policy
-	version  int
+	input, output *host.Policy
+	version       int
 }
 
 // Resolve returns policy with the addresses that its groups' pods have now. policy may be nil. The result is the same
@@ -22,37 +22,37 @@ type resolution struct {
 // weft-kube compiles the addresses in the Pods' status, which is late for a new pod, and stale while the API server is
 // unreachable. One of those remains only where the mesh does not know better.
 func (r *Registry) Resolve(policy *host.Policy) *host.Policy {
-	last := r.resolved
+	last := r.lastResolution
 	if policy == nil || len(policy.Groups) == 0 {
 		return policy
 	}
-	if last.from == policy && last.version == r.version {
-		return last.to
+	if last.input == policy && last.version == r.version {
+		return last.output
 	}
 
-	pods := r.podAddrs()
+	pods := r.recordsByPod()
 	out := *policy
 	out.Groups = maps.Clone(policy.Groups)
-	same := last.from == policy
+	same := last.input == policy
 	for name, g := range policy.Groups {
 		if len(g.Pods) > 0 {
-			g.Addrs = r.members(g, pods)
+			g.Addrs = r.groupAddrs(g, pods)
 			out.Groups[name] = g
-			same = same && slices.Equal(g.Addrs, last.to.Groups[name].Addrs)
+			same = same && slices.Equal(g.Addrs, last.output.Groups[name].Addrs)
 		}
 	}
 
-	r.resolved = (resolution{policy, &out, r.version})
+	r.lastResolution = (resolution{policy, &out, r.version})
 	if same {
-		r.resolved.to = last.to
+		r.lastResolution.output = last.output
 	}
-	return r.resolved.to
+	return r.lastResolution.output
 }
 
-// podAddrs returns the records of each pod, by UID.
-func (r *Registry) podAddrs() map[string][]record {
+// recordsByPod returns the records of each pod, by UID.
+func (r *Registry) recordsByPod() map[string][]record {
 	pods := map[string][]record{}
-	for _, h := range r.held {
+	for _, h := range r.holderOf {
 		if h.Pod != "" && h.Pod != payload.UnknownPod && r.isListed(h) {
 			pods[h.Pod] = append(pods[h.Pod], h)
 		}
@@ -62,12 +62,12 @@ func (r *Registry) podAddrs() map[string][]record {
 
 // isListed reports whether a record is still in its author's oplog.
 func (r *Registry) isListed(h record) bool {
-	now, _ := r.logs[h.host].holder(h.Addr)
-	return h.host == r.o.Self || now == h.Holder
+	now, _ := r.hostLogs[h.host].lookUpHolder(h.Addr)
+	return h.host == r.opts.Self || now == h.Holder
 }
 
-// members returns the sorted addresses of a group's pods.
-func (r *Registry) members(g host.PolicyGroup, pods map[string][]record) (addrs []netip.Addr) {
+// groupAddrs returns the sorted addresses of a group's pods.
+func (r *Registry) groupAddrs(g host.PolicyGroup, pods map[string][]record) (addrs []netip.Addr) {
 	for _, a := range g.Addrs {
 		if r.trustsStatus(a) {
 			addrs = append(addrs, a)
@@ -91,14 +91,14 @@ func (r *Registry) members(g host.PolicyGroup, pods map[string][]record) (addrs 
 
 // trustsStatus reports whether the mesh cannot tell which pod has an address.
 func (r *Registry) trustsStatus(a netip.Addr) bool {
-	if h, held := r.held[a]; held && r.isListed(h) {
+	if h, held := r.holderOf[a]; held && r.isListed(h) {
 		return h.Pod == payload.UnknownPod
 	}
-	return !r.publishes(r.in.owner(a))
+	return !r.publishesHolders(r.inputs.ownerOf(a))
 }
 
-// publishes reports whether a host's holders are known. A node has at least one, for its own address.
-func (r *Registry) publishes(id peer.ID) bool {
-	hasHolders := r.logs[id] != nil && len(r.logs[id].holders) > 0
-	return id == r.o.Self || hasHolders
+// publishesHolders reports whether a host's holders are known. A node has at least one, for its own address.
+func (r *Registry) publishesHolders(id peer.ID) bool {
+	hasHolders := r.hostLogs[id] != nil && len(r.hostLogs[id].holders) > 0
+	return id == r.opts.Self || hasHolders
 }

@@ -40,7 +40,7 @@ func UseInvitation(ctx context.Context, o Options) (string, error) {
 	}
 	if !stored.IsZero() {
 		if stored.MeshID() != token.Mesh {
-			return o.Token, otherMesh(stored.MeshID(), token.Mesh)
+			return o.Token, otherMeshError(stored.MeshID(), token.Mesh)
 		}
 		return refreshToken(ctx, o, token)
 	}
@@ -101,7 +101,7 @@ func refreshToken(ctx context.Context, o Options, token secret.Token) (string, e
 	return o.Token, nil
 }
 
-func otherMesh(here, given secret.MeshID) error {
+func otherMeshError(here, given secret.MeshID) error {
 	return &api.Error{
 		Msg: fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
 		Tip: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +

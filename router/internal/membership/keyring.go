@@ -18,8 +18,8 @@ const KeyringFile = "keyring"
 // keyringStore is the mesh.Options.KeyringStore: a file beside state.db, so that evictions survive when
 // that is lost or restored. It contains the mesh ID, then the store's only value.
 type keyringStore struct {
-	dir  string
-	mesh secret.MeshID
+	dir    string
+	meshID secret.MeshID
 }
 
 // OpenKeyring returns the store. A host without a token file starts afresh, but keeps the evictions
@@ -44,7 +44,7 @@ func (f keyringStore) Load(string) (map[string][]byte, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the keyring: %w", err)
 	}
-	if value, ok := bytes.CutPrefix(b, f.mesh[:]); ok {
+	if value, ok := bytes.CutPrefix(b, f.meshID[:]); ok {
 		return map[string][]byte{KeyringFile: value}, nil
 	}
 	return nil, nil
@@ -52,5 +52,5 @@ func (f keyringStore) Load(string) (map[string][]byte, error) {
 
 // Apply replaces the file. The mesh never deletes the value.
 func (f keyringStore) Apply(_ string, put map[string][]byte, _ []string) error {
-	return statedb.WriteFile(filepath.Join(f.dir, KeyringFile), append(f.mesh[:], put[KeyringFile]...))
+	return statedb.WriteFile(filepath.Join(f.dir, KeyringFile), append(f.meshID[:], put[KeyringFile]...))
 }

@@ -27,9 +27,9 @@ const (
 	maxRecoveryFile = 1 << 20
 )
 
-// recovery is the content of RecoveryFile. The file exists only while the host knows another member. It holds no
+// recoveryData is the content of RecoveryFile. The file exists only while the host knows another member. It holds no
 // secret, and peers are authenticated as in any join.
-type recovery struct {
+type recoveryData struct {
 	Mesh    string   `json:"mesh"`
 	Targets []string `json:"targets,omitempty"` // the host's own join targets
 	Peers   []string `json:"peers"`             // address:port of recently seen members
@@ -39,22 +39,22 @@ type recovery struct {
 }
 
 // readRecovery returns the recovery data for a mesh. It has no peers if the file is missing or there is an error.
-func readRecovery(dir string, id secret.MeshID) (recovery, error) {
+func readRecovery(dir string, id secret.MeshID) (recoveryData, error) {
 	file, err := os.Open(filepath.Join(dir, RecoveryFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return recovery{}, nil
+		return recoveryData{}, nil
 	}
 	if err != nil {
-		return recovery{}, err
+		return recoveryData{}, err
 	}
 	defer file.Close()
 
-	var rec recovery
+	var rec recoveryData
 	if err := json.NewDecoder(io.LimitReader(file, maxRecoveryFile)).Decode(&rec); err != nil {
-		return recovery{}, fmt.Errorf("%s is corrupt: %w", file.Name(), err)
+		return recoveryData{}, fmt.Errorf("%s is corrupt: %w", file.Name(), err)
 	}
 	if rec.Mesh != id.String() {
-		return recovery{}, fmt.Errorf("%s is not for this mesh", file.Name())
+		return recoveryData{}, fmt.Errorf("%s is not for this mesh", file.Name())
 	}
 
 	rec.Peers = slices.DeleteFunc(rec.Peers, func(peer string) bool {
@@ -62,7 +62,7 @@ func readRecovery(dir string, id secret.MeshID) (recovery, error) {
 		return err != nil || at.Port() == 0
 	})
 	if len(rec.Peers) == 0 {
-		return recovery{}, fmt.Errorf("%s lists no valid address", file.Name())
+		return recoveryData{}, fmt.Errorf("%s lists no valid address", file.Name())
 	}
 	return rec, nil
 }
@@ -75,7 +75,7 @@ func removeRecovery(dir string) error {
 }
 
 // recoverFrom completes the membership of a host that has lost its state file.
-func (m *Membership) recoverFrom(rec recovery, o Options) {
+func (m *Membership) recoverFrom(rec recoveryData, o Options) {
 	if m.Init == "" {
 		m.Init = rec.Init
 	}
@@ -100,7 +100,7 @@ func (m *Membership) recoverFrom(rec recovery, o Options) {
 
 // RecoveryContent returns what RecoveryFile should hold, or nil if none of the other members has an address.
 func (m Membership) RecoveryContent(members []mesh.Host, targets []string, last ipam.Grant) []byte {
-	rec := recovery{
+	rec := recoveryData{
 		Mesh:      m.Secret.MeshID().String(),
 		Targets:   targets,
 		Peers:     recentPeers(members),

@@ -53,7 +53,7 @@ func (m Membership) Commit(dir string, db Store) error {
 	if err != nil {
 		return err
 	}
-	chosen, err := json.Marshal(m.chosen)
+	chosen, err := json.Marshal(m.chosenTargets)
 	if err != nil {
 		return err
 	}

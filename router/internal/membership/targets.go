@@ -39,7 +39,7 @@ func (m *Membership) limitTargets(o Options, chosen []string) {
 			"targets", lost, "limit", maxTargets)
 	}
 
-	m.chosen = slices.DeleteFunc(slices.Clone(m.Targets), func(t string) bool { return !isChosen(t) })
+	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), func(t string) bool { return !isChosen(t) })
 }
 
 // dropTargets removes targets from the end, where the oldest are, until only limit remain or all are to be kept.

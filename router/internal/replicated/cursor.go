@@ -8,21 +8,21 @@ import (
 
 // Cursor remembers how far one host's oplog has been read. The zero value is at the start.
 type Cursor struct {
-	read int // number of entries
-	last mesh.Entry
+	readCount int // number of entries
+	lastEntry mesh.Entry
 }
 
 // Advance moves to the end of log and returns the entries not read before. On the first call, and when log
 // does not continue what was read (as in a new epoch), it returns all of log and reports restarted: the
 // caller must then discard what it derived from earlier entries.
 func (c *Cursor) Advance(log []mesh.Entry) (entries []mesh.Entry, restarted bool) {
-	restarted = c.read == 0 || c.read > len(log) || !sameEntry(c.last, log[c.read-1])
+	restarted = c.readCount == 0 || c.readCount > len(log) || !sameEntry(c.lastEntry, log[c.readCount-1])
 	if restarted {
 		*c = Cursor{}
 	}
-	entries = log[c.read:]
+	entries = log[c.readCount:]
 	if len(entries) > 0 {
-		c.read, c.last = len(log), log[len(log)-1]
+		c.readCount, c.lastEntry = len(log), log[len(log)-1]
 	}
 	return entries, restarted
 }
@@ -33,9 +33,11 @@ func sameEntry(a, b mesh.Entry) bool {
 
 // Position identifies a point in an oplog. It is comparable.
 type Position struct {
-	read       int
+	readCount  int
 	epoch, seq uint64
 }
 
 // Position returns how far the oplog has been read.
-func (c *Cursor) Position() Position { return Position{c.read, c.last.Epoch, c.last.Seq} }
+func (c *Cursor) Position() Position {
+	return Position{c.readCount, c.lastEntry.Epoch, c.lastEntry.Seq}
+}

@@ -67,22 +67,22 @@ type Log interface {
 
 // Registry holds the registered kinds. The zero value is empty and ready to use.
 type Registry struct {
-	publishing sync.Mutex // each Publish must see what the previous one appended
-	sets       []anySet
+	publishMu sync.Mutex // each Publish must see what the previous one appended
+	sets      []anySet
 }
 
 // anySet is a Set of any value type.
 type anySet interface {
 	publish(Log) error
-	base() []mesh.Draft
-	count() int
-	check(mesh.Kind, []byte) error
+	snapshotDrafts() []mesh.Draft
+	desiredCount() int
+	checkEntry(mesh.Kind, []byte) error
 }
 
 // Register adds a kind. desired returns the values that this host should publish. Call Register before
 // any method of r.
 func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[T] {
-	s := &Set[T]{kind: kind, desired: desired}
+	s := &Set[T]{kind: kind, desiredValues: desired}
 	r.sets = append(r.sets, s)
 	return s
 }
@@ -90,8 +90,8 @@ func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[
 // Publish brings this host's oplog up to date, in the order of registration. An error in one kind does not
 // stop the others, and the next call retries.
 func (r *Registry) Publish(log Log) error {
-	r.publishing.Lock()
-	defer r.publishing.Unlock()
+	r.publishMu.Lock()
+	defer r.publishMu.Unlock()
 
 	var errs []error
 	for _, s := range r.sets {
@@ -104,7 +104,7 @@ func (r *Registry) Publish(log Log) error {
 // and calls no feature, so the mesh may call it at any time.
 func (r *Registry) Base() (drafts []mesh.Draft) {
 	for _, s := range r.sets {
-		drafts = append(drafts, s.base()...)
+		drafts = append(drafts, s.snapshotDrafts()...)
 	}
 	return drafts
 }
@@ -112,7 +112,7 @@ func (r *Registry) Base() (drafts []mesh.Draft) {
 // Len returns the number of values that were desired at the last Publish. It takes no lock.
 func (r *Registry) Len() (n int) {
 	for _, s := range r.sets {
-		n += s.count()
+		n += s.desiredCount()
 	}
 	return n
 }
@@ -120,7 +120,7 @@ func (r *Registry) Len() (n int) {
 // Check returns the error from parsing an entry of a registered kind, and nil for any other kind.
 func (r *Registry) Check(kind mesh.Kind, body []byte) error {
 	for _, s := range r.sets {
-		if err := s.check(kind, body); err != nil {
+		if err := s.checkEntry(kind, body); err != nil {
 			return err
 		}
 	}
@@ -129,14 +129,14 @@ func (r *Registry) Check(kind mesh.Kind, body []byte) error {
 
 // Set follows the values of one kind on all hosts. It is safe for concurrent use.
 type Set[T comparable] struct {
-	kind    Kind[T]
-	desired func() []T
-	latest  atomic.Pointer[map[T]bool] // the last result of desired
+	kind          Kind[T]
+	desiredValues func() []T
+	lastDesired   atomic.Pointer[map[T]bool] // the last result of desired
 
-	mu    sync.Mutex // guards the fields below
-	hosts map[peer.ID]*hostValues[T]
-	state *mesh.State     // of the last call of All
-	all   map[peer.ID][]T // its result
+	mu          sync.Mutex // guards the fields below
+	byHost      map[peer.ID]*hostValues[T]
+	cachedState *mesh.State     // of the last call of All
+	cachedAll   map[peer.ID][]T // its result
 }
 
 // hostValues is the state that one host's oplog describes.
@@ -152,35 +152,35 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if st == s.state {
-		return s.all
+	if st == s.cachedState {
+		return s.cachedAll
 	}
 
-	s.state, s.all = st, make(map[peer.ID][]T, len(s.all))
+	s.cachedState, s.cachedAll = st, make(map[peer.ID][]T, len(s.cachedAll))
 	for id, log := range st.Logs {
 		if h := s.readLocked(id, log); len(h.values) > 0 {
 			if h.sorted == nil {
 				h.sorted = slices.Clip(slices.SortedFunc(maps.Keys(h.values), s.kind.Compare))
 			}
-			s.all[id] = h.sorted
+			s.cachedAll[id] = h.sorted
 		}
 	}
 
-	if len(s.hosts) > len(st.Logs) {
-		maps.DeleteFunc(s.hosts, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
+	if len(s.byHost) > len(st.Logs) {
+		maps.DeleteFunc(s.byHost, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
 	}
-	return s.all
+	return s.cachedAll
 }
 
 // readLocked applies the new entries of a host's oplog and returns its values.
 func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
-	if s.hosts == nil {
-		s.hosts = map[peer.ID]*hostValues[T]{}
+	if s.byHost == nil {
+		s.byHost = map[peer.ID]*hostValues[T]{}
 	}
-	host := s.hosts[id]
+	host := s.byHost[id]
 	if host == nil {
 		host = new(hostValues[T])
-		s.hosts[id] = host
+		s.byHost[id] = host
 	}
 
 	entries, restarted := host.cursor.Advance(log)
@@ -205,10 +205,10 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
 
 func (s *Set[T]) publish(log Log) error {
 	desired := map[T]bool{}
-	for _, v := range s.desired() {
+	for _, v := range s.desiredValues() {
 		desired[v] = true
 	}
-	s.latest.Store(&desired)
+	s.lastDesired.Store(&desired)
 
 	st := log.State()
 	s.mu.Lock()
@@ -225,8 +225,8 @@ func (s *Set[T]) publish(log Log) error {
 	return nil
 }
 
-func (s *Set[T]) base() []mesh.Draft {
-	desired := s.latest.Load()
+func (s *Set[T]) snapshotDrafts() []mesh.Draft {
+	desired := s.lastDesired.Load()
 	if desired == nil {
 		return nil
 	}
@@ -234,14 +234,14 @@ func (s *Set[T]) base() []mesh.Draft {
 	return drafts
 }
 
-func (s *Set[T]) count() int {
-	if desired := s.latest.Load(); desired != nil {
+func (s *Set[T]) desiredCount() int {
+	if desired := s.lastDesired.Load(); desired != nil {
 		return len(*desired)
 	}
 	return 0
 }
 
-func (s *Set[T]) check(kind mesh.Kind, body []byte) error {
+func (s *Set[T]) checkEntry(kind mesh.Kind, body []byte) error {
 	if kind != s.kind.ID {
 		return nil
 	}

@@ -121,7 +121,7 @@ func TestAll(t *testing.T) {
 
 		parsed = 0
 		got := set.All(st)
-		if !maps.EqualFunc(got, want, slices.Equal) || parsed != step.parsed || len(set.hosts) != len(want) {
+		if !maps.EqualFunc(got, want, slices.Equal) || parsed != step.parsed || len(set.byHost) != len(want) {
 			t.Errorf("%s: got %v after parsing %d entries, want %v after %d", step.what, got, parsed, want, step.parsed)
 		}
 	}
