@@ -15,6 +15,8 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 	if err := al.checkClaimable(container, addr, i, taken); err != nil {
 		return Allocation{}, false, fmt.Errorf("claim address %v: %w", addr, err)
 	}
+
+	// The container has exactly this address and length already.
 	if taken && al.entries[i].heldUntil.IsZero() && al.entries[i].Addr == addr {
 		return al.entries[i].Allocation, false, nil
 	}
@@ -24,7 +26,8 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 	return alloc, true, nil
 }
 
-func (al *Allocator) checkClaimable(container string, addr netip.Prefix, i int, taken bool) error {
+// checkClaimable returns why a container cannot claim addr, or nil. index and taken are the results of findEntry.
+func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index int, taken bool) error {
 	if container == "" {
 		return errNoContainer
 	}
@@ -32,17 +35,19 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, i int, 
 		return err
 	}
 
-	if taken && al.entries[i].heldUntil.IsZero() {
-		if by := al.entries[i].Container; by != container {
+	// An address in use can be claimed again only by its own container, and only while this host owns it.
+	if taken && al.entries[index].heldUntil.IsZero() {
+		if by := al.entries[index].Container; by != container {
 			return &InUseError{addr.Addr(), by}
 		}
-		if al.isStray(al.entries[i]) {
+		if al.isStray(al.entries[index]) {
 			return &NotOwnedError{addr.Addr(), al.ring.Owner(addr.Addr())}
 		}
 		// The container already has the address.
 		return nil
 	}
 
+	// No host owns an address outside the range, so the ring has no say.
 	if !al.wholeRange.IsValid() || !al.wholeRange.Contains(addr.Addr()) {
 		return nil
 	}

@@ -34,26 +34,27 @@ func Donate(
 	}
 	subnet = subnet.Masked()
 
+	// Count what the donor owns in the subnet, and how much of that lies outside more specific subnets in use.
 	d := donation{subnet: subnet, isUsed: used, requesterBlocks: ring.Owned(to), maxAddrs: ring.grantLimit(to, subnet, inUse)}
-	var owned, left float64
+	var owned, budget float64
 	for _, p := range ring.Owned(from) {
 		if q, ok := intersect(p, subnet); ok {
 			owned += addrCount(q)
 		}
 	}
 	for q := range availableBlocks(ring.Owned(from), subnet, inUse) {
-		left += addrCount(q)
+		budget += addrCount(q)
 	}
 
 	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
 	if !subnet.IsSingleIP() {
 		// The bound is three quarters, because half of what is left would mostly be many small blocks.
-		left = min(d.maxAddrs, owned/2, left*3/4)
+		budget = min(d.maxAddrs, owned/2, budget*3/4)
 	}
-	return d.takeGrants(ring, from, to, left)
+	return d.takeGrants(ring, from, to, budget)
 }
 
-// takeGrants takes up to left addresses from the best free blocks.
+// takeGrants grants up to left addresses from the best free blocks, in at most maxDonation grants.
 func (d *donation) takeGrants(ring *Ring, from, to Owner, left float64) (out []Grant) {
 	for len(d.freeBlocks) > 0 && len(out) < maxDonation && left >= 1 {
 		slices.SortFunc(d.freeBlocks, freeBlock.compare)
@@ -65,7 +66,8 @@ func (d *donation) takeGrants(ring *Ring, from, to Owner, left float64) (out []G
 			continue
 		}
 
-		// The block is larger than what is left, so it has at least two addresses.
+		// The block is larger than what is left, so it has at least two addresses. Its halves compete with the other
+		// blocks.
 		low, high := halves(b)
 		d.addFreeBlock(low)
 		d.addFreeBlock(high)
@@ -99,6 +101,7 @@ func HandOver(ring *Ring, from, to Owner) []Grant {
 	return out
 }
 
+// donation is the choice of the blocks for one request.
 type donation struct {
 	subnet          netip.Prefix
 	isUsed          func(netip.Prefix) bool
@@ -107,8 +110,8 @@ type donation struct {
 	freeBlocks      []freeBlock
 }
 
-// collectFreeBlocks finds the free blocks of at least the smallest size among those owned, outside more specific subnets in
-// use. It resorts to the ends of the subnet only if there are no others.
+// collectFreeBlocks finds the unused parts of owned that have at least smallest addresses, outside more specific
+// subnets in use. It resorts to the ends of the subnet only if there are no others.
 func (d *donation) collectFreeBlocks(owned, inUse []netip.Prefix, smallest float64) {
 	for _, avoided := range [][]netip.Prefix{subnetEnds(d.subnet, inUse), nil} {
 		for q := range availableBlocks(owned, d.subnet, inUse) {
@@ -144,12 +147,14 @@ func (d *donation) addFreeBlock(p netip.Prefix) {
 		return
 	}
 
-	both := netip.PrefixFrom(p.Addr(), max(p.Bits()-1, 0)).Masked()
+	// The block merges with one of the requester's if that covers its other half within the next larger prefix.
+	parent := netip.PrefixFrom(p.Addr(), max(p.Bits()-1, 0)).Masked()
 	merges := slices.ContainsFunc(d.requesterBlocks,
-		func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(both) })
+		func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(parent) })
 	d.freeBlocks = append(d.freeBlocks, freeBlock{p, min(addrCount(p), d.maxAddrs), merges})
 }
 
+// freeBlock is an aligned block without used addresses, and so a candidate for a grant.
 type freeBlock struct {
 	prefix           netip.Prefix
 	yield            float64 // how much of the grant it can supply

@@ -7,22 +7,24 @@ import (
 	"weft/internal/prefixes"
 )
 
-// chainTrie is a binary trie of the chain states of an aligned block: either all its addresses share one state, or
-// each half has its own. Grants are aligned too, so each applies to whole blocks. Halves that reach the same state
-// are merged.
+// chainTrie is a binary trie of the chain heads of an aligned block: either all its addresses share one head, or each
+// half has its own. Grants are aligned too, so each applies to whole blocks. Halves that reach the same head are
+// merged.
 type chainTrie struct {
 	chainHead
-	halves *[2]chainTrie // nil: all addresses are in that state
+	halves *[2]chainTrie // nil: all addresses have the same head
 }
 
-// chainHead is the head of an address's chain of grants. The zero state precedes the seed.
+// chainHead is the last grant in an address's chain. The zero value precedes the seed.
 type chainHead struct {
 	version     uint32
 	owner, from Owner
 }
 
-// afterGrant returns the state after a grant, and the competing recipient that won over the grant's, if any.
+// afterGrant returns the head after g, which is unchanged unless g continues the chain. If the same donor has granted
+// the same version to another host, winner is that host.
 func (s chainHead) afterGrant(g Grant) (next chainHead, winner Owner) {
+	// A takeover continues the chain whoever the owner is, because the dead host's last grants may be void.
 	takesOver := g.Takeover() && s.version > 0
 	switch {
 	case s.version < g.Version && (s.owner == g.From || takesOver):
@@ -34,55 +36,58 @@ func (s chainHead) afterGrant(g Grant) (next chainHead, winner Owner) {
 }
 
 // applyGrant applies g to the block at the prefix at. Grants must be ordered by version and then by recipient, so that
-// all hosts agree on the first one that continues a chain. It returns the competing recipient that won over g's,
-// if any, and whether g advanced any address.
-func (sp *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner Owner, stepped bool) {
+// all hosts agree on the first one that continues a chain. It returns the competing recipient that won over g's, if
+// any, and whether g advanced any address.
+func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner Owner, advanced bool) {
 	if !at.Overlaps(g.Prefix) {
 		return winner, false
 	}
 
-	if sp.halves == nil {
-		next, winner := sp.afterGrant(g)
-		if next == sp.chainHead || prefixes.Contains(g.Prefix, at) {
-			stepped = next != sp.chainHead
-			sp.chainHead = next
-			return winner, stepped
+	// A uniform block is split only if the grant changes a part of it, but not all.
+	if t.halves == nil {
+		next, winner := t.afterGrant(g)
+		if next == t.chainHead || prefixes.Contains(g.Prefix, at) {
+			advanced = next != t.chainHead
+			t.chainHead = next
+			return winner, advanced
 		}
-		sp.halves = &[2]chainTrie{{chainHead: sp.chainHead}, {chainHead: sp.chainHead}}
+		t.halves = &[2]chainTrie{{chainHead: t.chainHead}, {chainHead: t.chainHead}}
 	}
 
 	low, high := halves(at)
-	winner, stepped = sp.halves[0].applyGrant(g, low)
-	other, steppedHigh := sp.halves[1].applyGrant(g, high)
-	if !other.IsZero() {
-		winner = other
+	winner, advanced = t.halves[0].applyGrant(g, low)
+	highWinner, advancedHigh := t.halves[1].applyGrant(g, high)
+	if !highWinner.IsZero() {
+		winner = highWinner
 	}
 
-	if h := sp.halves; h[0].halves == nil && h[0] == h[1] {
-		*sp = h[0]
+	// Merge the halves again if they have become uniform and equal.
+	if h := t.halves; h[0].halves == nil && h[0] == h[1] {
+		*t = h[0]
 	}
-	return winner, stepped || steppedHigh
+	return winner, advanced || advancedHigh
 }
 
-// appendParts appends what is owned of the block.
-func (sp *chainTrie) appendParts(out []Part, at netip.Prefix) []Part {
-	if sp.halves == nil {
-		if !sp.owner.IsZero() {
-			out = append(out, Part{Prefix: at, Owner: sp.owner, Version: sp.version})
+// appendParts appends the owned parts of the block at the prefix at, in order.
+func (t *chainTrie) appendParts(out []Part, at netip.Prefix) []Part {
+	if t.halves == nil {
+		if !t.owner.IsZero() {
+			out = append(out, Part{Prefix: at, Owner: t.owner, Version: t.version})
 		}
 		return out
 	}
 
 	low, high := halves(at)
 	n := len(out)
-	out = sp.halves[1].appendParts(sp.halves[0].appendParts(out, low), high)
+	out = t.halves[1].appendParts(t.halves[0].appendParts(out, low), high)
+	// Halves that differ only in their donor are separate in the trie, but form one part.
 	if len(out) == n+2 && out[n].Prefix == low && out[n+1] == (Part{high, out[n].Owner, out[n].Version}) {
 		out[n].Prefix, out = at, out[:n+1]
 	}
 	return out
 }
 
-// compareForApply is the order that apply requires.
+// compareForApply is the order that applyGrant requires.
 func compareForApply(a, b Grant) int {
 	return cmp.Or(cmp.Compare(a.Version, b.Version),
 		a.To.Compare(b.To), a.From.Compare(b.From), a.Prefix.Compare(b.Prefix))

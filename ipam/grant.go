@@ -25,7 +25,7 @@ const takeoverStep = 1 << 13
 // dead host may have made.
 func (g Grant) Takeover() bool { return g.Version > 0 && g.Version%takeoverStep == 0 }
 
-// nextVersion is the version of a grant that follows one of version v.
+// nextVersion returns the version of a grant that follows one of version v.
 func nextVersion(v uint32) uint32 {
 	v++
 	// Multiples of takeoverStep are reserved for takeovers.
@@ -48,6 +48,7 @@ func (g Grant) String() string {
 	return fmt.Sprintf("%v v%d from %v to %v", g.Prefix, g.Version, g.From, g.To)
 }
 
+// check returns an error if g is malformed. Whether its donor owns the addresses is up to the ring.
 func (g Grant) check() error {
 	switch {
 	case !g.Prefix.IsValid():
@@ -99,6 +100,7 @@ func ParseGrant(wire []byte) (Grant, error) {
 		Version: in.u32(),
 	}
 
+	// An unknown form or a wrong length makes the fields meaningless, so those errors take precedence.
 	err := grant.check()
 	switch {
 	case form != grantForm:
@@ -114,28 +116,32 @@ func ParseGrant(wire []byte) (Grant, error) {
 
 // seedGrants divides whole between hosts in 16 blocks, or more if needed. The first hosts get any remainder.
 func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
-	bits, blocks := 4, 16
+	// Choose a power of two that gives each host at least two blocks, as far as the range has that many addresses.
+	extraBits, blocks := 4, 16
 	for blocks < 2*len(hosts) {
-		bits, blocks = bits+1, blocks*2
+		extraBits, blocks = extraBits+1, blocks*2
 	}
-	for whole.Bits()+bits > whole.Addr().BitLen() {
-		bits, blocks = bits-1, blocks/2
+	for whole.Bits()+extraBits > whole.Addr().BitLen() {
+		extraBits, blocks = extraBits-1, blocks/2
 	}
 
+	// Each host gets a run of consecutive blocks, granted as the fewest prefixes.
 	var grants []Grant
 	next := whole.Masked().Addr()
 	for i, host := range hosts {
-		n := blocks / len(hosts)
+		share := blocks / len(hosts)
 		if i < blocks%len(hosts) {
-			n++
+			share++
 		}
-		if n == 0 {
+
+		// A tiny range has fewer addresses than hosts.
+		if share == 0 {
 			break
 		}
 
 		first, last := next, netip.Addr{}
-		for range n {
-			last = prefixes.Last(netip.PrefixFrom(next, whole.Bits()+bits))
+		for range share {
+			last = prefixes.Last(netip.PrefixFrom(next, whole.Bits()+extraBits))
 			next = last.Next()
 		}
 		for _, p := range appendCIDRs(nil, first, last) {

@@ -77,14 +77,16 @@ func (al *Allocator) activeSubnets() []netip.Prefix {
 	return subnets
 }
 
+// usageIn counts this host's addresses in a subnet, outside the more specific ones among inUse.
 func (al *Allocator) usageIn(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 	u := Usage{Subnet: subnet}
 	var owned float64
 	for q := range availableBlocks(al.usableBlocks, subnet, inUse) {
 		owned += addrCount(q)
+		// The entries are sorted, so those of a block lie between the indexes of its first and last address.
 		first, _ := al.findEntry(q.Addr())
-		end, last := al.findEntry(prefixes.Last(q))
-		if last {
+		end, lastTaken := al.findEntry(prefixes.Last(q))
+		if lastTaken {
 			end++
 		}
 		u.Used += uint64(end - first)

@@ -29,6 +29,7 @@ func intersect(p, q netip.Prefix) (netip.Prefix, bool) {
 // appendCIDRs appends the fewest aligned prefixes that make up the addresses from first to last.
 func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
 	for {
+		// Widen the prefix for as long as it still begins at first and does not extend past last.
 		best := netip.PrefixFrom(first, first.BitLen())
 		for n := first.BitLen() - 1; n >= 0; n-- {
 			p := netip.PrefixFrom(first, n)
@@ -47,9 +48,9 @@ func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
 	}
 }
 
-// isReservedAddr reports whether containers may not use the address a of subnet: the first (the IPv4 network address, or
-// the IPv6 subnet-router anycast address of RFC 4291, section 2.6.1) and the IPv4 broadcast address. Subnets of
-// one or two addresses have neither (RFC 3021, RFC 6164).
+// isReservedAddr reports whether containers may not use the address a of subnet: the first (the IPv4 network address,
+// or the IPv6 subnet-router anycast address of RFC 4291, section 2.6.1) and the IPv4 broadcast address. Subnets of one
+// or two addresses have neither (RFC 3021, RFC 6164).
 func isReservedAddr(a netip.Addr, subnet netip.Prefix) bool {
 	if subnet.Bits() >= a.BitLen()-1 {
 		return false
@@ -69,7 +70,7 @@ func saturatingUint64(count float64) uint64 {
 	return uint64(count)
 }
 
-// mergeAdjacent joins neighbours of sorted, disjoint prefixes.
+// mergeAdjacent returns the fewest aligned prefixes with the same addresses as ps, which must be sorted and disjoint.
 func mergeAdjacent(ps []netip.Prefix) []netip.Prefix {
 	var out []netip.Prefix
 	for i := 0; i < len(ps); i++ {

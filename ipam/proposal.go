@@ -32,14 +32,14 @@ func (v Value) subject() proposalSubject {
 // the undecided instance, or 0. The proposal that has waited longest for a ballot goes first, so that one that the
 // other voters reject starves no other.
 func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
-	proposed := map[proposalSubject]uint32{}
+	lastRound := map[proposalSubject]uint32{}
 	for _, v := range l.openElection.votesBy[l.self] {
 		s := v.Intent.subject()
-		proposed[s] = max(proposed[s], v.Promised.Round)
+		lastRound[s] = max(lastRound[s], v.Promised.Round)
 	}
 
 	for _, v := range l.wantedValues(env) {
-		last := proposed[v.subject()]
+		last := lastRound[v.subject()]
 		if (next.Op == 0 || last < round) && l.agreesWith(env, l.self, v) {
 			next, round = v, last
 		}
@@ -47,7 +47,7 @@ func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
 	return next, round
 }
 
-// wantedValues returns the values that this host wants decided, most urgent first.
+// wantedValues returns the values that this host wants decided, most urgent first. Only voters propose.
 func (l *Ledger) wantedValues(env Env) (all []Value) {
 	if !l.isVoter(l.self) {
 		return nil
@@ -56,15 +56,20 @@ func (l *Ledger) wantedValues(env Env) (all []Value) {
 		return l.resignationProposals(env)
 	}
 
+	// An operator is waiting for this takeover.
 	if env.Take.Op == OpTake {
 		all = append(all, env.Take)
 	}
+
+	// The bootstrap host proposes the seed hosts that it has named, once it knows them all.
 	if !l.pastSeeding() && l.seedsNamed && l.self == l.founder && len(env.Seeds) == l.seedCount {
 		return append(all, Value{Op: OpSeed, Hosts: env.Seeds})
 	}
 	if l.isLeader(env) {
 		all = slices.Concat(all, l.voterChanges(env), l.upkeepProposals(env))
 	}
+
+	// Any voter may remove an expired ephemeral host, and becomes the new owner of its space.
 	for _, h := range env.Expired {
 		all = append(all, Value{Op: OpTake, Hosts: []Owner{h, l.self}})
 	}
@@ -73,7 +78,8 @@ func (l *Ledger) wantedValues(env Env) (all []Value) {
 
 func (l *Ledger) isVoter(h Owner) bool { return slices.Contains(l.voters, h) }
 
-// resignationProposals returns the next step by which a leaving host stops voting. A sole voter needs a successor first.
+// resignationProposals returns the next step by which a leaving host stops voting. A sole voter needs a successor
+// first.
 func (l *Ledger) resignationProposals(env Env) []Value {
 	switch {
 	case len(l.voters) > 1:
@@ -93,37 +99,42 @@ func (l *Ledger) isLeader(env Env) bool {
 
 // voterChanges returns the proposals that drop and add voters, and that seed the ring once there are enough.
 func (l *Ledger) voterChanges(env Env) (changes []Value) {
-	var gone, ready []Owner
+	var toDrop, reachable []Owner
 	for _, h := range l.voters {
 		if l.shouldDropVoter(env, h) {
-			gone = append(gone, h)
+			toDrop = append(toDrop, h)
 		} else if env.Alive(h) {
-			ready = append(ready, h)
+			reachable = append(reachable, h)
 		}
 	}
-	if len(gone) > 0 && len(gone) < len(l.voters) {
-		changes = append(changes, Value{Op: OpDrop, Hosts: gone})
+
+	// Never propose to drop all voters.
+	if len(toDrop) > 0 && len(toDrop) < len(l.voters) {
+		changes = append(changes, Value{Op: OpDrop, Hosts: toDrop})
 	}
 
 	// Before seeding, all candidates become voters together once there are enough, so that a majority can continue
 	// if any of them fails.
+	// A majority of the configured number is enough if a caller is already waiting for an address.
 	enough := func(n int) bool {
 		majority := n > l.seedCount/2
 		return n >= l.seedCount || (majority && env.Wanted)
 	}
-	add := l.newVoters(env)
-	canBegin := !l.seedsNamed && enough(len(ready)+len(add))
+	toAdd := l.newVoters(env)
+	canSeed := !l.seedsNamed && enough(len(reachable)+len(toAdd))
+	// The candidates are added first. The seeding follows in a later instance, when they are voters.
 	switch {
-	case len(add) > 0 && (l.pastSeeding() || canBegin):
-		changes = append(changes, Value{Op: OpAdd, Hosts: add})
-	case !l.pastSeeding() && !l.seedsNamed && len(ready) > l.seedCount/2 && enough(len(ready)):
-		changes = append(changes, Value{Op: OpSeed, Hosts: ready})
+	case len(toAdd) > 0 && (l.pastSeeding() || canSeed):
+		changes = append(changes, Value{Op: OpAdd, Hosts: toAdd})
+	case !l.pastSeeding() && !l.seedsNamed && len(reachable) > l.seedCount/2 && enough(len(reachable)):
+		changes = append(changes, Value{Op: OpSeed, Hosts: reachable})
 	}
 	return changes
 }
 
 // newVoters returns the hosts that should become voters now, sorted.
 func (l *Ledger) newVoters(env Env) []Owner {
+	// Before the seeding, the voters are the future seed hosts, so their configured number is the limit.
 	limit := MaxElectors
 	if !l.pastSeeding() {
 		limit = l.seedCount
@@ -132,9 +143,11 @@ func (l *Ledger) newVoters(env Env) []Owner {
 	var add, onProbation []Owner
 	for _, h := range env.Hosts {
 		switch {
+		// A candidate offers to vote and is reachable, and a seat must be free.
 		case !l.Stands(h) || l.isVoter(h) || !env.Alive(h) || len(l.voters)+len(add) >= limit:
 		case !l.pastSeeding():
 			add = append(add, h)
+		// After the seeding, it must also own space and have passed its probation.
 		case !l.Owns(h):
 		case env.OnProbation != nil && env.OnProbation(h):
 			onProbation = append(onProbation, h)
@@ -143,9 +156,11 @@ func (l *Ledger) newVoters(env Env) []Owner {
 		}
 	}
 
-	// One more voter does not raise the quorum of an even number, so it needs no probation. Otherwise a quick
-	// replacement of all hosts would end with two voters, one of them dead. A pair has no seat to refill: a
-	// visitor's vote would let either host outvote the other, and neither could leave while the visitor is away.
+	// Going from an even number of voters to an odd one does not raise the quorum, so one candidate may skip its
+	// probation. Otherwise a quick replacement of all hosts would end with two voters, one of them dead.
+	//
+	// A mesh of two hosts has no seat to refill. There, a visitor's vote would let either host outvote the other, and
+	// neither could leave while the visitor is away.
 	if len(add) == 0 && len(onProbation) > 0 && len(l.voters)%2 == 0 && !env.Pair {
 		return onProbation[:1]
 	}
@@ -162,11 +177,12 @@ func (l *Ledger) upkeepProposals(env Env) (due []Value) {
 		}
 	}
 
-	// The first checkpoint does not wait for a gain, because a mesh that needs it may get no more facts.
+	// A base is normally due once it covers enough new facts. The first checkpoint does not wait for that, because a
+	// mesh that needs it may get no more facts.
 	firstCheckpoint := env.Remember > 0 && !l.HasCheckpoint()
 	if env.BaseAt > 0 || firstCheckpoint {
-		if p := l.dueCandidate(env); p.wire != nil && (p.newlyCovered >= env.BaseAt || firstCheckpoint) {
-			due = append(due, Value{Op: OpBase, Hosts: l.voters, Digest: p.digest})
+		if candidate := l.dueCandidate(env); candidate.wire != nil && (candidate.newlyCovered >= env.BaseAt || firstCheckpoint) {
+			due = append(due, Value{Op: OpBase, Hosts: l.voters, Digest: candidate.digest})
 		}
 	}
 	return due
@@ -175,6 +191,6 @@ func (l *Ledger) upkeepProposals(env Env) (due []Value) {
 // isRegranted reports whether a host has received space since it was taken over. An evicted host can, from a
 // member that had not learned of the eviction.
 func (l *Ledger) isRegranted(h Owner) bool {
-	t, before := l.LastTakeover(h)
-	return before && !l.Pending(t) && l.newestVersion[h] > t.version()
+	t, takenOver := l.LastTakeover(h)
+	return takenOver && !l.Pending(t) && l.newestVersion[h] > t.version()
 }

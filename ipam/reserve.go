@@ -74,6 +74,8 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		}
 	}
 
+	// A keeper holds a reserve in the range and in each subnet in use. Where a subnet has pools, it holds one in each
+	// pool, and none in the subnet itself if its grants are confined to them.
 	if keeper {
 		var reserves []netip.Prefix
 		for _, p := range prefixes.Sorted(append(al.reserveExclusions(), al.wholeRange)) {
@@ -85,6 +87,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		add(ForReserve, reserves)
 	}
 
+	// The host asks ahead of need wherever it allocates.
 	active := al.activeSubnets()
 	// An address from a pool is claimed, to give it the length of its subnet, so activeSubnets omits the pool.
 	for _, p := range networks {
@@ -96,13 +99,14 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		out = append(out, Stock{p, ForGrowth})
 	}
 
+	// In its other networks, it only needs a first grant.
 	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
 	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
 	return out
 }
 
-// reserveExclusions returns the subnets that do not count towards the reserve of a wider one. The default subnet is among
-// them even without containers, because no network is assigned a subnet inside it.
+// reserveExclusions returns the subnets that do not count towards the reserve of a wider one. The default subnet is
+// among them even without containers, because no network is assigned a subnet inside it.
 func (al *Allocator) reserveExclusions() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
 
 // Lacks reports whether this host should request space for a stock.
@@ -121,22 +125,24 @@ func (al *Allocator) Lacks(s Stock) bool {
 // divided among many hosts there are none, so no requests are sent. First grants leave the MaxKeepers largest owners
 // a keeper's minimum, or a network on many hosts would use up the reserves before it has a container.
 func (al *Allocator) Suppliers(s Stock) []Owner {
-	sums := al.ring.addrsByOwner(s.Subnet)
-	enough := float64(minFirstGrant)
+	addrs := al.ring.addrsByOwner(s.Subnet)
+	minOwned := float64(minFirstGrant)
 	if s.Purpose == ForReserve {
-		enough = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
+		// A donor of reserves keeps its own minimum, and grants no block below the smallest size.
+		minOwned = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
 	}
 
 	owners := al.ring.Donors(Owner{}, s.Subnet)
 	var spared []Owner
+	// The largest owners supply a first grant only if they stay above a keeper's minimum afterwards.
 	if s.Purpose == ForNetwork {
 		plenty := al.ring.lowWater(s.Subnet) + al.ring.grantLimit(al.self, s.Subnet, nil)
 		spared = slices.DeleteFunc(slices.Clone(owners[:min(len(owners), MaxKeepers)]),
-			func(o Owner) bool { return sums[o] >= plenty })
+			func(o Owner) bool { return addrs[o] >= plenty })
 	}
 
 	return slices.DeleteFunc(owners,
-		func(o Owner) bool { return o == al.self || sums[o] < enough || slices.Contains(spared, o) })
+		func(o Owner) bool { return o == al.self || addrs[o] < minOwned || slices.Contains(spared, o) })
 }
 
 // smallestReserveBlock keeps a crowded subnet from being passed on address by address, each with its own route.
@@ -174,6 +180,7 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
 	ring, excluded := l.usableRing, al.reserveExclusions()
 	smallest := ring.smallestReserveBlock(subnet)
+	// Grant only what this host can spare above a keeper's minimum, and at most one reserve.
 	surplus := min(al.usageIn(subnet, excluded).freeCount()-ring.lowWater(subnet), ring.reserveSize(subnet))
 	if surplus < smallest {
 		return nil
@@ -184,6 +191,7 @@ func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant
 	return l.liftVersions(d.takeGrants(ring, l.self, to, d.maxAddrs))
 }
 
+// floorPowerOfTwo rounds a positive number down to a power of two.
 func floorPowerOfTwo(n float64) float64 {
 	_, exp := math.Frexp(n)
 	return math.Ldexp(1, exp-1)

@@ -45,6 +45,7 @@ func (r *Ring) Asked(self Owner, subnet netip.Prefix, draw func() float64) []Own
 	out := r.Donors(self, subnet)
 	keys := make(map[Owner]float64, len(out))
 	for _, o := range out {
+		// An exponential variate divided by the weight tends to be smaller for a larger share.
 		keys[o] = -math.Log1p(-draw()) / sums[o]
 	}
 	slices.SortStableFunc(out, func(a, b Owner) int { return cmp.Compare(keys[a], keys[b]) })

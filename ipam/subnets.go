@@ -8,8 +8,8 @@ import (
 	"weft/internal/prefixes"
 )
 
-// availableBlocks yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside any
-// more specific subnet in use. A container with such an address could reach both subnets.
+// availableBlocks yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside
+// any more specific subnet in use. A container with such an address could reach both subnets.
 func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.Seq[netip.Prefix] {
 	var narrower []netip.Prefix
 	for _, p := range inUse {
@@ -30,8 +30,8 @@ func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Pr
 // isNarrower reports whether p is a part of subnet, and not all of it.
 func isNarrower(p, subnet netip.Prefix) bool { return p != subnet && prefixes.Contains(subnet, p) }
 
-// eachWithout yields the fewest aligned blocks that make up p without what is taken, and reports
-// whether more are wanted.
+// eachWithout yields the fewest aligned blocks that make up p without the prefixes in taken. It returns false as soon
+// as yield does.
 func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) bool) bool {
 	var inside []netip.Prefix
 	for _, t := range taken {
@@ -46,6 +46,8 @@ func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) 
 	if len(inside) == 0 {
 		return yield(p)
 	}
+
+	// Halve the block until each piece is either wholly taken or wholly free.
 	low, high := halves(p)
 	return eachWithout(low, inside, yield) && eachWithout(high, inside, yield)
 }
@@ -57,6 +59,7 @@ func (al *Allocator) SetInUse(subnets []netip.Prefix) { al.subnetsInUse = subnet
 func (al *Allocator) InUse() []netip.Prefix {
 	out := slices.Clone(al.subnetsInUse)
 	for _, e := range al.entries {
+		// Neighboring entries mostly share a subnet, so this drops most duplicates cheaply.
 		if p := e.Addr.Masked(); e.heldUntil.IsZero() && (len(out) == 0 || out[len(out)-1] != p) {
 			out = append(out, p)
 		}

@@ -87,33 +87,35 @@ func (v Vote) acceptance() acceptance {
 // outcome returns the value that a majority has accepted at one ballot, and that ballot. A malicious voter's
 // acceptance of a different value at the same ballot does not count towards it. If such a voter proposes several
 // values at its own ballot and each gets a majority, all hosts choose the same one.
-func (e *election) outcome() (decided Value, first Ballot, ok bool) {
-	count := map[acceptance]int{}
-	last := map[acceptance]Owner{} // the last voter that was counted for it
+func (e *election) outcome() (decided Value, winningBallot Ballot, ok bool) {
+	acceptors := map[acceptance]int{}
+	lastCounted := map[acceptance]Owner{} // the last voter that was counted for it
 	for _, by := range e.voters {
 		for _, vote := range slices.Concat(e.votesBy[by], e.farAhead[by]) {
 			if vote.Accepted == (Ballot{}) {
 				continue
 			}
 
-			a := vote.acceptance()
-			if count[a] > 0 && last[a] == by {
+			key := vote.acceptance()
+			// A voter repeats its acceptance in later votes, and must count only once.
+			if acceptors[key] > 0 && lastCounted[key] == by {
 				continue
 			}
-			last[a] = by
-			count[a]++
-			if count[a] < e.quorum() {
+			lastCounted[key] = by
+			acceptors[key]++
+			if acceptors[key] < e.quorum() {
 				continue
 			}
 
-			// If several ballots reach a quorum, they are all for the same value.
-			winsTie := vote.Accepted == first && vote.Value.compare(decided) < 0
-			if !ok || vote.Accepted.less(first) || winsTie {
-				decided, first, ok = vote.Value, vote.Accepted, true
+			// With honest voters, all ballots that reach a quorum are for the same value. Choose the lowest ballot, and
+			// then the lowest value, so that all hosts agree in any case.
+			winsTie := vote.Accepted == winningBallot && vote.Value.compare(decided) < 0
+			if !ok || vote.Accepted.less(winningBallot) || winsTie {
+				decided, winningBallot, ok = vote.Value, vote.Accepted, true
 			}
 		}
 	}
-	return decided, first, ok
+	return decided, winningBallot, ok
 }
 
 // maxJump is how many rounds a vote may be ahead of all other valid votes. Honest voters raise the round by one. A
@@ -134,32 +136,34 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 		farAhead:   map[Owner][]Vote{},
 	}
 
-	highest := uint32(0)
+	// Find the highest round that can be reached from this host's own, in steps of at most maxJump.
+	highestRound := uint32(0)
 	var rounds []uint32
 	for _, by := range voters {
 		for _, v := range votes[by] {
 			rounds = append(rounds, v.Promised.Round)
 			if by == self {
-				highest = max(highest, v.Promised.Round)
+				highestRound = max(highestRound, v.Promised.Round)
 			}
 		}
 	}
 	slices.Sort(rounds)
 	for _, r := range rounds {
-		if uint64(r) <= uint64(highest)+maxJump {
-			highest = max(highest, r)
+		if uint64(r) <= uint64(highestRound)+maxJump {
+			highestRound = max(highestRound, r)
 		}
 	}
 
 	for _, by := range voters {
-		first := map[Ballot]Value{} // the voter's first accepted value at each ballot, in oplog order
+		firstValue := map[Ballot]Value{} // the voter's first accepted value at each ballot, in oplog order
 		for _, v := range votes[by] {
-			if w, known := first[v.Accepted]; known && !w.equal(v.Value) {
+			// Ignore a vote that contradicts what the same voter has accepted at that ballot.
+			if w, known := firstValue[v.Accepted]; known && !w.equal(v.Value) {
 				continue
 			}
-			first[v.Accepted] = v.Value
+			firstValue[v.Accepted] = v.Value
 
-			if v.Promised.Round > highest {
+			if v.Promised.Round > highestRound {
 				e.farAhead[by] = append(e.farAhead[by], v)
 				continue
 			}
@@ -189,8 +193,9 @@ type votePolicy struct {
 // already be decided is accepted without waiting for its answer.
 const maxUnanswered = 8
 
-// nextVote returns the next vote of self, if there is one. desired is the value that self wants decided, if any. If start
-// is set, it may open a ballot for that value, higher than all ballots in progress.
+// nextVote performs the Paxos steps that the known votes allow, as acceptor and as proposer. It returns the resulting
+// vote of self, and whether that is new. desired is the value that self wants decided, if any. If start is set, it may
+// open a ballot for that value, higher than all ballots in progress.
 func (e *election) nextVote(self Owner, desired Value, start bool, policy votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
@@ -206,7 +211,8 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 	mine := e.latestVote[self]
 	mine.Instance = e.instance
 
-	// Accept the highest proposal that no promise forbids.
+	// Accept the highest proposal that no promise forbids (phase 2b). A proposal is a voter's acceptance at its own
+	// ballot.
 	for _, by := range e.voters {
 		v := e.latestVote[by]
 		proposed := by != self && v.Accepted.By == by && mine.Accepted.less(v.Accepted) &&
@@ -215,6 +221,7 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 			continue
 		}
 
+		// This host accepts a value that it disagrees with only if the proposer had no choice.
 		completes := func() bool { return e.mustPropose(by, v) && canComplete(v.Accepted, v.Value) }
 		if policy.agreesWith(by, v.Value) || completes() {
 			mine.Promised, mine.Intent = v.Accepted, Value{}
@@ -222,7 +229,7 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		}
 	}
 
-	// Promise the highest ballot.
+	// Promise the highest ballot whose intent this host agrees with (phase 1b).
 	for _, by := range e.voters {
 		if v := e.latestVote[by]; by != self && v.Promised.By == by && mine.Promised.less(v.Promised) &&
 			policy.agreesWith(by, v.Intent) {
@@ -230,7 +237,8 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		}
 	}
 
-	// Propose, once a majority has promised.
+	// Propose at this host's own ballot, once a majority has promised (phase 2a). A value that a voter has accepted
+	// earlier comes before this host's intent, which needs the freedom to choose.
 	if mine.Promised.By == self && mine.Accepted != mine.Promised {
 		canChoose, highestValue := e.evaluatePromises(self, mine)
 		wanted := policy.agreesWith(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
@@ -243,7 +251,7 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		}
 	}
 
-	// Start a higher ballot only if none of the steps above has changed the vote.
+	// Start a higher ballot (phase 1a), but only if none of the steps above has changed the vote.
 	if start && desired.Op != 0 && !mine.isLaterThan(e.latestVote[self]) && policy.agreesWith(self, desired) {
 		round := uint32(0)
 		for _, v := range e.latestVote {
@@ -251,7 +259,8 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		}
 		mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
 
-		// A sole voter needs no other promise, so it proposes immediately.
+		// A sole voter needs no other promise, so it proposes immediately. It must repeat a value that it has accepted
+		// before.
 		if e.quorum() == 1 {
 			value := desired
 			if mine.Accepted != (Ballot{}) {
@@ -264,8 +273,8 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 	return mine, mine.isLaterThan(e.latestVote[self])
 }
 
-// evaluatePromises evaluates the promises for self's ballot, of which mine is its own. canChoose reports whether self may
-// propose any value. highestValue is the value that was accepted at the highest ballot, if any. Without a quorum of
+// evaluatePromises examines the promises for the ballot of self, whose own vote is mine. canChoose reports whether self
+// may propose any value. highestValue is the value that was accepted at the highest ballot, if any. Without a quorum of
 // promises, self may propose nothing.
 //
 // highestValue may be ignored if it cannot have been decided, even if all voters that have not promised have accepted
@@ -285,9 +294,9 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 
 		// An earlier acceptance counts even if the voter now omits it.
 		if by != self {
-			for _, x := range e.votesBy[by] {
-				if vote.Accepted.less(x.Accepted) {
-					vote.Accepted, vote.Value = x.Accepted, x.Value
+			for _, earlier := range e.votesBy[by] {
+				if vote.Accepted.less(earlier.Accepted) {
+					vote.Accepted, vote.Value = earlier.Accepted, earlier.Value
 				}
 			}
 		}
@@ -302,6 +311,7 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 		return false, Value{}
 	}
 
+	// Count the voters that may have accepted highestValue: those that report it, and all that have not promised.
 	possibleAcceptors := len(e.voters) - len(promises)
 	for _, v := range promises {
 		if highestValue.Op != 0 && v.Value.equal(highestValue) {
@@ -316,6 +326,7 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
 func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) bool {
+	// List the distinct ballots that self has promised, in order.
 	var ballots []Ballot
 	for _, v := range e.votesBy[self] {
 		ballots = append(ballots, v.Promised)
@@ -338,14 +349,14 @@ func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) 
 // mustPropose reports whether by had no choice but to propose the value that v accepts, as far as
 // the votes known here show.
 func (e *election) mustPropose(by Owner, v Vote) bool {
-	before := Vote{Instance: v.Instance, Promised: v.Accepted}
-	// The proposal is an acceptance too, so it is left out.
-	for _, x := range e.votesBy[by] {
-		if x.Accepted != v.Accepted && before.Accepted.less(x.Accepted) {
-			before.Accepted, before.Value = x.Accepted, x.Value
+	beforeProposal := Vote{Instance: v.Instance, Promised: v.Accepted}
+	// Reconstruct the proposer's vote just before it proposed. The proposal is an acceptance too, so it is left out.
+	for _, earlier := range e.votesBy[by] {
+		if earlier.Accepted != v.Accepted && beforeProposal.Accepted.less(earlier.Accepted) {
+			beforeProposal.Accepted, beforeProposal.Value = earlier.Accepted, earlier.Value
 		}
 	}
 
-	canChoose, highestValue := e.evaluatePromises(by, before)
+	canChoose, highestValue := e.evaluatePromises(by, beforeProposal)
 	return !canChoose && highestValue.Op != 0 && highestValue.equal(v.Value)
 }

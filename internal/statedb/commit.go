@@ -33,17 +33,18 @@ func (d *DB) commitLocked(change func() error) error {
 		return err
 	}
 
-	failed := change()
-	if failed == nil {
+	commitErr := change()
+	if commitErr == nil {
 		return nil
 	}
 
 	// If the sequence number is unchanged, the transaction had no effect.
 	after, err := d.Sequence()
 	if err == nil && after == before {
-		return failed
+		return commitErr
 	}
 
+	// The transaction is visible, but may not be on disk. Writing its meta page again settles that.
 	if err == nil {
 		err = d.rewriteMeta()
 	}
@@ -51,7 +52,8 @@ func (d *DB) commitLocked(change func() error) error {
 		return nil // the change is durable now
 	}
 
-	d.fatalErr = fmt.Errorf("%w: %w; %w", ErrUncertain, failed, err)
+	// The file may now be ahead of the caller's state, so no further write is allowed.
+	d.fatalErr = fmt.Errorf("%w: %w; %w", ErrUncertain, commitErr, err)
 	close(d.failedCh)
 	return d.fatalErr
 }

@@ -11,7 +11,9 @@ import (
 // Copy creates a state file at to from the readable contents of from, which is not modified. whole reports whether
 // all data was recovered intact. Corrupt values are reflected only in whole, so consumers must validate them.
 func Copy(from, to string) (whole bool, err error) {
-	all := map[string]map[string][]byte{}
+	// Read everything into memory first. A bucket with a corrupt page tree is skipped, and the checksums are not
+	// copied, because Apply computes new ones.
+	buckets := map[string]map[string][]byte{}
 	whole = verify(from) == nil
 	err = viewReadOnly(from, false, func(f *os.File, size int64, tx *bbolt.Tx) error {
 		tree, err := newPageChecker(f, size, tx)
@@ -20,7 +22,7 @@ func Copy(from, to string) (whole bool, err error) {
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if tree.checkBucket(b) == nil && string(name) != sumBucket {
-				all[string(name)] = readableEntries(b)
+				buckets[string(name)] = readableEntries(b)
 			}
 			return nil
 		})
@@ -29,6 +31,7 @@ func Copy(from, to string) (whole bool, err error) {
 		return false, err
 	}
 
+	// An interrupted copy may have left a file behind.
 	if err := os.Remove(to); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return false, fmt.Errorf("copy state file: %w", err)
 	}
@@ -37,7 +40,7 @@ func Copy(from, to string) (whole bool, err error) {
 		return false, err
 	}
 
-	for name, kv := range all {
+	for name, kv := range buckets {
 		if err := db.Apply(name, kv, nil); err != nil {
 			return false, errors.Join(err, db.Close())
 		}

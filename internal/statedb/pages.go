@@ -11,8 +11,9 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// pageChecker validates the page tree of each bucket. bbolt trusts page headers, so a corrupt one can make it loop forever
-// or free four billion pages. Its own Check trusts them too, and runs in a goroutine whose faults crash the process.
+// pageChecker validates the page tree of each bucket. bbolt trusts page headers, so a corrupt one can make it loop
+// forever or free four billion pages. Its own Check trusts them too, and runs in a goroutine whose faults crash the
+// process.
 type pageChecker struct {
 	file     io.ReaderAt
 	tx       *bbolt.Tx
@@ -21,12 +22,12 @@ type pageChecker struct {
 }
 
 // newPageChecker validates the tree of the root bucket.
-func newPageChecker(f *os.File, size int64, tx *bbolt.Tx) (*pageChecker, error) {
+func newPageChecker(f *os.File, pageSize int64, tx *bbolt.Tx) (*pageChecker, error) {
 	fi, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	p := &pageChecker{file: f, tx: tx, pageSize: size, used: make([]bool, min(tx.Size(), fi.Size())/size)}
+	p := &pageChecker{file: f, tx: tx, pageSize: pageSize, used: make([]bool, min(tx.Size(), fi.Size())/pageSize)}
 	p.used[0], p.used[1] = true, true // the meta pages
 	return p, p.checkBucket(tx.Cursor().Bucket())
 }
@@ -45,6 +46,7 @@ func (p *pageChecker) checkBucket(b *bbolt.Bucket) error {
 func (p *pageChecker) checkTree(id uint64) error {
 	const branch = 1
 	flags, elements, err := p.claimPage(id)
+	// A leaf page has no children.
 	if err != nil || flags != branch {
 		return err
 	}
@@ -75,10 +77,11 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 	if _, err := p.file.ReadAt(head, int64(id)*p.pageSize); err != nil {
 		return 0, 0, err
 	}
-	if is := binary.NativeEndian.Uint64(head); is != id {
-		return 0, 0, fmt.Errorf("page %d says that it is page %d", id, is)
+	if storedID := binary.NativeEndian.Uint64(head); storedID != id {
+		return 0, 0, fmt.Errorf("page %d says that it is page %d", id, storedID)
 	}
 
+	// A page that is referenced twice reveals a cycle or an overlap, so this also bounds the recursion of checkTree.
 	for i := id; i <= id+uint64(binary.NativeEndian.Uint32(head[12:])); i++ {
 		if i >= uint64(len(p.used)) {
 			return 0, 0, fmt.Errorf("page %d extends past the end of the file", id)
@@ -91,17 +94,19 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 	return binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:]), nil
 }
 
-// checkFreeList validates the free pages and the pages that list them. The latest meta page points to that list; see
-// metas for its layout.
+// checkFreeList validates the free pages and the pages that list them. Call it after checkBucket for all buckets. The
+// latest meta page points to that list; see verifyMetaPages for its layout.
 func (p *pageChecker) checkFreeList() error {
-	at := make([]byte, 8)
-	if _, err := p.file.ReadAt(at, int64(p.tx.ID()%2)*p.pageSize+pageHeaderSize+32); err != nil {
+	// Transactions alternate between the two meta pages, so the transaction ID selects the latest one.
+	listPage := make([]byte, 8)
+	if _, err := p.file.ReadAt(listPage, int64(p.tx.ID()%2)*p.pageSize+pageHeaderSize+32); err != nil {
 		return err
 	}
-	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(at)); err != nil {
+	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(listPage)); err != nil {
 		return err
 	}
 
+	// No free page may be in use, and the list must have no entries beyond the pages of the file.
 	free := 0
 	for i, used := range p.used {
 		page, err := p.tx.Page(i)

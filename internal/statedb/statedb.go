@@ -21,13 +21,13 @@ import (
 // DB is an open state file.
 type DB struct {
 	bolt *bbolt.DB
-	file *os.File // that of b
+	file *os.File // the file that bolt has open
 
 	mayLack bool // see MayLack
 
 	mu       sync.Mutex    // one change at a time; guards the field below
-	fatalErr error         // why the file was given up
-	failedCh chan struct{} // closed when it was
+	fatalErr error         // why no further write is allowed; see ErrUncertain
+	failedCh chan struct{} // closed when fatalErr is set
 }
 
 // ErrLocked means that another process has the state file open.
@@ -36,22 +36,25 @@ var ErrLocked = errors.New("state file is in use by another process")
 // Open opens the state file at path, creating it with mode 0600 if needed. It returns ErrLocked if it cannot get
 // the lock within one second.
 func Open(path string) (*DB, error) {
+	// A file that was restored from a backup may be readable by other users.
 	if fi, err := os.Stat(path); err == nil && fi.Mode().Perm()&0o077 != 0 {
 		if err := os.Chmod(path, 0o600); err != nil {
 			return nil, fmt.Errorf("restrict state file: %w", err)
 		}
 	}
 
-	found := verify(path)
-	if found != nil && !errors.Is(found, errOneMeta) {
-		return nil, found
+	// Verify the file before bbolt may write to it. With one corrupt meta page, it is still usable; see MayLack.
+	verifyErr := verify(path)
+	if verifyErr != nil && !errors.Is(verifyErr, errOneMeta) {
+		return nil, verifyErr
 	}
 
 	d, err := openWritable(path)
 	if err != nil {
 		return nil, err
 	}
-	d.mayLack = found != nil
+	d.mayLack = verifyErr != nil
+	// The previous process may have exited after a failed sync.
 	if err := d.rewriteMeta(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
@@ -118,12 +121,15 @@ func (d *DB) Apply(bucket string, put map[string][]byte, del []string) error {
 	return nil
 }
 
+// updateBucket runs the transaction of Apply, in which it also updates the bucket's checksum.
 func (d *DB) updateBucket(bucket string, put map[string][]byte, del []string) error {
 	return d.bolt.Update(func(tx *bbolt.Tx) error {
 		b, err := tx.CreateBucketIfNotExists([]byte(bucket))
 		if err != nil {
 			return err
 		}
+
+		// The checksum is the XOR of the entries' hashes, so XOR also takes an old entry out of it.
 		sum, err := getSum(tx, bucket, b)
 		if err != nil {
 			return err

@@ -32,7 +32,7 @@ func IsDamaged(err error) bool {
 	return errors.As(err, &d)
 }
 
-// wrapOpenError translates bbolt's errors.
+// wrapOpenError translates an error of bbolt.Open. bbolt reports a file that another process has locked as a timeout.
 func wrapOpenError(path string, err error) error {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return ErrLocked
@@ -48,16 +48,16 @@ var errOneMeta = errors.New("one of the meta pages is damaged")
 // 16-byte page header, a meta page holds, in native byte order: the magic number, version, page size and flags (4
 // bytes each); the root bucket, its sequence, the freelist page, the page count and the transaction ID (8 bytes
 // each); and an FNV-1a hash of those fields.
-func verifyMetaPages(f io.ReaderAt, size int64) error {
-	const head, sum = 16, 56
-	page := make([]byte, head+sum+8)
-	for at := range int64(2) {
-		if _, err := f.ReadAt(page, at*size); err != nil {
+func verifyMetaPages(f io.ReaderAt, pageSize int64) error {
+	const headerSize, fieldsSize = 16, 56
+	page := make([]byte, headerSize+fieldsSize+8)
+	for pageID := range int64(2) {
+		if _, err := f.ReadAt(page, pageID*pageSize); err != nil {
 			return err
 		}
 		h := fnv.New64a()
-		h.Write(page[head : head+sum])
-		if h.Sum64() != binary.NativeEndian.Uint64(page[head+sum:]) {
+		h.Write(page[headerSize : headerSize+fieldsSize])
+		if h.Sum64() != binary.NativeEndian.Uint64(page[headerSize+fieldsSize:]) {
 			return errOneMeta
 		}
 	}
@@ -73,23 +73,25 @@ func verify(path string) error {
 		return nil
 	}
 
-	return viewReadOnly(path, true, func(file *os.File, size int64, tx *bbolt.Tx) error {
+	return viewReadOnly(path, true, func(file *os.File, pageSize int64, tx *bbolt.Tx) error {
 		// Detect I/O errors now: through the memory map they would be faults, which look like corruption.
 		if _, err := io.Copy(io.Discard, file); err != nil {
 			return err
 		}
 
-		tree, err := newPageChecker(file, size, tx)
+		// Check the structure of all pages before bbolt reads any bucket through them.
+		checker, err := newPageChecker(file, pageSize, tx)
 		if err != nil {
 			return err
 		}
-		if there := int64(len(tree.used)) * size; there < tx.Size() {
-			return fmt.Errorf("the file is truncated to %d of %d bytes", there, tx.Size())
+		if fileSize := int64(len(checker.used)) * pageSize; fileSize < tx.Size() {
+			return fmt.Errorf("the file is truncated to %d of %d bytes", fileSize, tx.Size())
 		}
-		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return tree.checkBucket(b) }); err != nil {
+		if err := tx.ForEach(func(_ []byte, b *bbolt.Bucket) error { return checker.checkBucket(b) }); err != nil {
 			return err
 		}
 
+		// Compare each bucket with its checksum, and count both, because a checksum without a bucket reveals a loss.
 		buckets, sums := 0, 0
 		err = tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) == sumBucket {
@@ -108,22 +110,24 @@ func verify(path string) error {
 			return err
 		}
 
-		// The first transaction creates a checksum.
+		// A new file has transaction ID 1, and every later transaction stores a checksum.
 		lostAll := sums == 0 && tx.ID() > 1
 		if buckets != sums || lostAll {
 			return errors.New("a bucket is missing")
 		}
 
-		if err := tree.checkFreeList(); err != nil {
+		if err := checker.checkFreeList(); err != nil {
 			return err
 		}
-		return verifyMetaPages(file, size)
+
+		// This comes last, because errOneMeta promises that everything else is intact.
+		return verifyMetaPages(file, pageSize)
 	})
 }
 
-// viewReadOnly opens the file at path read-only and calls look with the page size. Panics and errors count as corruption,
-// except errOneMeta and I/O errors. The freelist is loaded only if free is set.
-func viewReadOnly(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
+// viewReadOnly opens the file at path read-only, and calls view in a transaction, with the page size. Panics and errors
+// count as corruption, except errOneMeta, a lock that another process holds, and I/O errors.
+func viewReadOnly(path string, loadFreelist bool, view func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
 	// Reading the memory map of a truncated file faults, and corrupt data can make bbolt panic.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -132,6 +136,7 @@ func viewReadOnly(path string, free bool, look func(f *os.File, size int64, tx *
 		}
 	}()
 
+	// bbolt does not expose its file, so the OpenFile hook captures it.
 	var file *os.File
 	db, err := bbolt.Open(
 		path,
@@ -139,22 +144,22 @@ func viewReadOnly(path string, free bool, look func(f *os.File, size int64, tx *
 		&bbolt.Options{
 			Timeout:         time.Second,
 			ReadOnly:        true,
-			PreLoadFreelist: free,
+			PreLoadFreelist: loadFreelist,
 			OpenFile: func(name string, flag int, mode os.FileMode) (_ *os.File, err error) {
 				file, err = os.OpenFile(name, flag, mode)
 				return file, err
 			},
 		},
 	)
-	refused := func(err error) bool { _, ok := errors.AsType[*os.PathError](err); return ok }
+	isIOError := func(err error) bool { _, ok := errors.AsType[*os.PathError](err); return ok }
 	switch {
-	case errors.Is(err, berrors.ErrTimeout), refused(err):
+	case errors.Is(err, berrors.ErrTimeout), isIOError(err):
 		return wrapOpenError(path, err)
 	case err != nil:
 		return &corruptError{fmt.Errorf("open state file %s: %w", path, err)}
 	}
 
-	err = db.View(func(tx *bbolt.Tx) error { return look(file, int64(db.Info().PageSize), tx) })
+	err = db.View(func(tx *bbolt.Tx) error { return view(file, int64(db.Info().PageSize), tx) })
 	// After a panic the file stays open and mapped, but it is then moved aside.
 	if cerr := db.Close(); cerr != nil && err == nil {
 		return fmt.Errorf("close state file: %w", cerr)
@@ -163,7 +168,7 @@ func viewReadOnly(path string, free bool, look func(f *os.File, size int64, tx *
 	switch {
 	case err == nil, errors.Is(err, errOneMeta):
 		return err
-	case refused(err):
+	case isIOError(err):
 		return wrapOpenError(path, err)
 	}
 	return &corruptError{fmt.Errorf("read state file %s: %w", path, err)}
@@ -177,6 +182,7 @@ func sumOf(b *bbolt.Bucket) (sum uint64, err error) {
 	return sum, err
 }
 
+// getSum returns a bucket's stored checksum. It computes one if there is none, as for a new bucket.
 func getSum(tx *bbolt.Tx, bucket string, b *bbolt.Bucket) (uint64, error) {
 	if s := tx.Bucket([]byte(sumBucket)); s != nil {
 		if v := s.Get([]byte(bucket)); len(v) == 8 {
@@ -194,6 +200,8 @@ func putSum(tx *bbolt.Tx, bucket string, sum uint64) error {
 	return s.Put([]byte(bucket), binary.BigEndian.AppendUint64(nil, sum))
 }
 
+// hashEntry returns an entry's share of the checksum. It includes the key's length, so that the boundary between key
+// and value counts.
 func hashEntry(k string, v []byte) uint64 {
 	h := sha256.New()
 	h.Write(binary.BigEndian.AppendUint32(nil, uint32(len(k))))
@@ -213,6 +221,7 @@ func openWritable(path string) (d *DB, err error) {
 		}
 	}()
 
+	// bbolt does not expose its file, which rewriteMeta needs, so the OpenFile hook captures it.
 	d = &DB{failedCh: make(chan struct{})}
 	d.bolt, err = bbolt.Open(
 		path,

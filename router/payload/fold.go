@@ -33,7 +33,7 @@ type Claim struct {
 // Cache remembers verified facts by their entry's bytes, so that unchanged entries need no signature check.
 // The zero value is ready to use, and it is safe for concurrent use.
 type Cache struct {
-	mu      sync.Mutex // guards m
+	mu      sync.Mutex // guards byEntry
 	byEntry map[string]Source
 }
 
@@ -55,15 +55,18 @@ func (c *Cache) replace(used map[string]Source) {
 // Entries of newer versions are skipped, and invalid ones are counted in Bad.
 func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 	folded := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
+	// Only the facts that this call uses stay in the cache, so it does not grow with compacted entries.
 	known := cache.snapshot()
 	used := make(map[string]Source, len(known))
 	folded.Facts, folded.Source = slices.Grow(folded.Facts, len(known)), slices.Grow(folded.Source, len(known))
 
+	// The order of the oplogs is fixed, so that equal states yield equal results.
 	for _, author := range slices.SortedFunc(maps.Keys(st.Logs), peer.ID.Compare) {
 		claims := map[netip.Prefix]bool{}
 		for _, entry := range st.Logs[author] {
 			switch entry.Kind {
 			case mesh.KindGrant:
+				// Parsing a copy verifies a signature, which is too slow to repeat at every change.
 				raw := string(entry.Raw())
 				source, ok := known[raw]
 				if !ok {
@@ -78,13 +81,14 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 				used[raw] = source
 
 				g := source.Fact.Grant
-				// Only the bootstrap host's seed is valid.
+				// A grant of version 1 is a seed. Only the bootstrap host's, of the whole range, is valid.
 				if g.Version == 1 && (g.To != ipam.Owner(st.Founding.Founder) || g.Prefix != st.Founding.Range) {
 					folded.Bad++
 					continue
 				}
 				folded.Facts, folded.Source = append(folded.Facts, source.Fact), append(folded.Source, source)
 			case mesh.KindClaim:
+				// Claims are set and deleted, so the last entry for an address decides.
 				op, p, err := ParseClaim(entry.Payload)
 				switch {
 				case err == ErrNewer:
@@ -100,6 +104,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 			}
 		}
 
+		// A host that was reset claims nothing any more, but its IPAM facts still count.
 		if folded.Gone[author] {
 			continue
 		}
@@ -115,21 +120,23 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 	return folded
 }
 
-// FoldsAlike reports whether Fold is certain to return the same for both states. It is much cheaper.
+// FoldsAlike reports whether Fold is certain to return the same for b as for the earlier state a. It is much cheaper.
 func FoldsAlike(a, b *mesh.State) bool {
-	return a.Founding == b.Founding && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, func(x, y []mesh.Entry) bool {
-		if len(x) > len(y) {
+	return a.Founding == b.Founding && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, func(before, after []mesh.Entry) bool {
+		if len(before) > len(after) {
 			return false
 		}
 
-		// An oplog grows in place, and its entries never change.
-		shared := len(x) > 0 && &x[0] == &y[0]
-		for i := 0; i < len(x) && !shared; i++ {
-			if (isFolded(x[i]) || isFolded(y[i])) && !bytes.Equal(x[i].Raw(), y[i].Raw()) {
+		// An oplog grows in place, and its entries never change. So slices with the same array need no comparison.
+		shared := len(before) > 0 && &before[0] == &after[0]
+		for i := 0; i < len(before) && !shared; i++ {
+			if (isFolded(before[i]) || isFolded(after[i])) && !bytes.Equal(before[i].Raw(), after[i].Raw()) {
 				return false
 			}
 		}
-		return !slices.ContainsFunc(y[len(x):], isFolded)
+
+		// The entries that were added must all be of kinds that Fold ignores.
+		return !slices.ContainsFunc(after[len(before):], isFolded)
 	})
 }
 

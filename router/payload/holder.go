@@ -56,6 +56,8 @@ func ParseHolder(b []byte) (Op, Holder, error) {
 	if h.Addr, b, err = cutAddr(b); err != nil || len(b) < len(h.ID) {
 		return 0, Holder{}, ErrMalformed
 	}
+
+	// copy fills the ID, and its result skips those bytes.
 	if h.Pod, b, err = cutString(b[copy(h.ID[:], b):]); err != nil || len(b) > 0 || !h.isValid() {
 		return 0, Holder{}, ErrMalformed
 	}

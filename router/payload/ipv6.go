@@ -45,9 +45,12 @@ func ParseDualStack(b []byte) (Op, DualStack, error) {
 		return 0, DualStack{}, err
 	}
 
+	// The flags byte comes first, and only its bit 0 is defined.
 	if len(b) == 0 || b[0] > 1 {
 		return 0, DualStack{}, ErrMalformed
 	}
+
+	// The address is followed by the prefix length, and nothing else.
 	addr, rest, err := cutAddr(b[1:])
 	if err != nil || len(rest) != 1 {
 		return 0, DualStack{}, ErrMalformed

@@ -32,6 +32,7 @@ func (k NameKey) Membership() (m Membership, err error) {
 	}
 
 	isGroup := m.Group.Is4() && (m.Group.IsMulticast() || m.Group == Broadcast)
+	// Only the canonical text is valid, so that one membership cannot be announced as several records.
 	if err != nil || m.Name().Data != k.Data || m.Subnet != m.Subnet.Masked() || !isGroup {
 		return Membership{}, ErrMalformed
 	}

@@ -48,11 +48,13 @@ func ParseNetwork(b []byte) (Op, Network, error) {
 		return 0, Network{}, err
 	}
 
+	// The flags byte comes first, and only its bit 0 is defined.
 	if len(b) == 0 || b[0] > 1 {
 		return 0, Network{}, ErrMalformed
 	}
 	n := Network{Assigned: b[0] == 1}
 
+	// The subnet's address and prefix length follow, and then the name.
 	addr, b, err := cutAddr(b[1:])
 	if err != nil || len(b) == 0 {
 		return 0, Network{}, ErrMalformed

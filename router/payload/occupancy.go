@@ -25,6 +25,7 @@ func (o Occupancy) Encode() []byte {
 
 // ParseOccupancy is the inverse of [Occupancy.Encode].
 func ParseOccupancy(b []byte) (Occupancy, error) {
+	// The version and Owned take five bytes, after which the reply ends unless an address is on hold.
 	if len(b) < 5 || b[0] != version {
 		return Occupancy{}, ErrMalformed
 	}

@@ -32,6 +32,8 @@ func ParsePool(b []byte) (Op, Pool, error) {
 	if err != nil || len(b) != 2 {
 		return 0, Pool{}, ErrMalformed
 	}
+
+	// The range's prefix length comes first, and then that of the subnet, which shares its address.
 	p := Pool{Subnet: netip.PrefixFrom(addr, int(b[1])).Masked(), Range: netip.PrefixFrom(addr, int(b[0]))}
 	if !validPool(p) {
 		return 0, Pool{}, ErrMalformed

@@ -25,6 +25,7 @@ func (r Route) Compare(o Route) int {
 // Valid reports whether r can be announced. Other hosts quote its network in commands, so it must be safe in a shell.
 func (r Route) Valid() bool {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-/"
+	// Trim leaves nothing exactly if every character is safe.
 	return r.Prefix.IsValid() && r.Prefix == r.Prefix.Masked() && !r.Prefix.Addr().Is4In6() &&
 		len(r.Network) <= MaxNetworkName && strings.Trim(r.Network, safe) == ""
 }

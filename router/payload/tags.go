@@ -101,6 +101,7 @@ func tagDigest(data []byte) [8]byte {
 // JoinTags returns the tags for which all parts are present. parts must be sorted.
 func JoinTags(parts []TagPart) (out []Tags) {
 	for i, first := range parts {
+		// Try each first part together with the parts that follow it.
 		if first.Index != 0 || i+int(first.Count) > len(parts) {
 			continue
 		}
@@ -109,6 +110,8 @@ func JoinTags(parts []TagPart) (out []Tags) {
 		for _, p := range parts[i : i+int(first.Count)] {
 			data = append(data, p.Data...)
 		}
+
+		// The digest differs if a part is missing, or belongs to another version of the tags.
 		if tagDigest(data) != first.Digest {
 			continue
 		}
@@ -121,6 +124,7 @@ func JoinTags(parts []TagPart) (out []Tags) {
 	return out
 }
 
+// parseTags parses the joined data of a container's parts; see TagPart.
 func parseTags(b []byte) (t Tags, ok bool) {
 	var err error
 	if t.Service, b, err = cutString(b); err != nil {
@@ -154,6 +158,7 @@ func ParseTagPart(b []byte) (Op, TagPart, error) {
 		return 0, TagPart{}, err
 	}
 
+	// The digest (8 bytes), the index and the count follow the container, and the data takes the rest.
 	container, b, err := cutString(b)
 	if err != nil || len(b) < 10 {
 		return 0, TagPart{}, ErrMalformed

@@ -31,12 +31,14 @@ func (f *freshness) blocksAllocation(d statefile.Doubt) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed.
+// allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed,
+// which they do if this host was merely not running, and no peer has appeared within peerWait.
 func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	if doubt == "" {
 		return blockage{}
 	}
 
+	// In these cases, there is evidence that the state is wrong or incomplete, so waiting alone never helps.
 	st := f.mesh.State()
 	switch {
 	case st.Copied != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):
@@ -66,7 +68,8 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	}
 
 	_, since := f.opts.File.Doubt()
-	// A sole member keeps waiting, because look confirms its state when the wait is over.
+	// No peer seems to be up. A sole member keeps waiting even after peerWait, until confirmIfProven confirms its
+	// state.
 	sole := f.isSoleMember()
 	switch {
 	case f.opts.Ephemeral && !sole:
@@ -91,7 +94,8 @@ func (f *freshness) seemsUp(h mesh.Host) bool {
 	return received && age < peerWait
 }
 
-// isSoleMember reports whether this host is the only current member of the mesh, according to its own state.
+// isSoleMember reports whether this host is the only current member of the mesh, according to its own state. A state
+// that replaces a corrupt file proves nothing.
 func (f *freshness) isSoleMember() bool {
 	ring, err := f.currentRing()
 	if err != nil || f.corruptionMessage() != "" {
@@ -101,12 +105,14 @@ func (f *freshness) isSoleMember() bool {
 		return false
 	}
 
-	// This holds even before the ring is seeded, which needs a confirmed state.
+	// A bootstrap host that was given no host to join is alone. The ring is not consulted, because it may not be seeded
+	// yet: that needs a confirmed state.
 	if ring.State.Founding.Founder == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
 		return true
 	}
 
-	// An incomplete state may list no members either, so the ring has to agree.
+	// An incomplete state may list no members either. So every other owner in the ring must be a known host, and this
+	// host must have space.
 	ownership := ring.Ledger.Ring()
 	for _, owner := range ownership.Donors(ipam.Owner(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {

@@ -31,40 +31,43 @@ func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefi
 		return ipam.Allocation{}, false, err
 	}
 
-	var begun time.Time // when the owner was first asked
-	single := func() netip.Prefix { return netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()) }
-	return sp.awaitAddress(ctx, single, func() (ipam.Allocation, bool, error) {
+	var firstAskedAt time.Time // when the owner was first asked
+	addrOnly := func() netip.Prefix { return netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()) }
+	return sp.awaitAddress(ctx, addrOnly, func() (ipam.Allocation, bool, error) {
+		// Try locally first. Only an address that another host owns needs a request.
 		al, isNew, err := sp.tryClaim(key, addr)
-		var foreign *ipam.NotOwnedError
-		if !errors.As(err, &foreign) || foreign.Owner.IsZero() {
+		var notOwned *ipam.NotOwnedError
+		if !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
 			return al, isNew, err
 		}
 
-		owner := foreign.Owner
+		owner := notOwned.Owner
 		requestErr := sp.requestFromOwner(ctx, peer.ID(owner), addr.Addr())
 		// The grant may have arrived through the owner's oplog before the reply.
-		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &foreign) || foreign.Owner.IsZero() {
+		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
 			return al, isNew, err
 		}
 
+		// The address still belongs to another host. An error that wraps ipam.ErrNotReady makes awaitAddress try again.
 		switch {
 		case ctx.Err() != nil:
-			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), foreign.Owner), addr.Addr())
-			err = sp.explainTimeout(context.Cause(ctx), single(), pending)
-		case foreign.Owner != owner: // the owner has changed
+			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), notOwned.Owner), addr.Addr())
+			err = sp.explainTimeout(context.Cause(ctx), addrOnly(), pending)
+		case notOwned.Owner != owner: // the owner has changed
 			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
 		default:
-			if begun.IsZero() {
-				begun = time.Now()
+			if firstAskedAt.IsZero() {
+				firstAskedAt = time.Now()
 			}
-			err = sp.explainNotGranted(foreign, addr, requestErr, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
+			err = sp.explainNotGranted(notOwned, addr, requestErr, time.Since(firstAskedAt) < meshTimeout(sp.mesh, ownerTimeout))
 		}
 		return ipam.Allocation{}, false, err
 	})
 }
 
-// requestFromOwner requests a single address from its owner. A request that is queued for long counts as waiting.
+// requestFromOwner requests a single address from its owner. A nil error does not mean that it was granted.
 func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
+	// The request may queue behind others. If it takes long, status shows it as waiting for an address.
 	slow := time.AfterFunc(roundTimeout, func() { sp.adjustWaiters(1, 0) })
 	defer func() {
 		if !slow.Stop() {
@@ -72,6 +75,7 @@ func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip
 		}
 	}()
 
+	// sendInTurn skips an unreachable host without an error, so record whether the call was made.
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
@@ -99,19 +103,20 @@ var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it",
 // host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
-// explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request.
-// With early, the claim keeps waiting unless the owner has refused.
-func (sp *Space) explainNotGranted(foreign *ipam.NotOwnedError, addr netip.Prefix, requestErr error, early bool) error {
+// explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request. If
+// that has failed and mayWait is set, the error makes the claim keep waiting.
+func (sp *Space) explainNotGranted(notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool) error {
+	// This host could not accept space, so the owner is not at fault.
 	if requestErr != nil && (ipam.Waits(requestErr) || errors.Is(requestErr, errResetting)) {
 		return requestErr
 	}
 
-	owner, _ := sp.mesh.State().Host(peer.ID(foreign.Owner))
+	owner, _ := sp.mesh.State().Host(peer.ID(notOwned.Owner))
 	reachable := !errors.Is(requestErr, errOwnerUnreachable)
-	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, hostLabel(sp.mesh.State(), foreign.Owner))
+	msg := fmt.Sprintf("address %v belongs to %s", notOwned.Addr, hostLabel(sp.mesh.State(), notOwned.Owner))
 	tip := "let weft choose: net:" + addr.Masked().String()
 	switch {
-	case requestErr != nil && early:
+	case requestErr != nil && mayWait:
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case requestErr != nil && reachable:
 		return &api.Error{
@@ -127,11 +132,12 @@ func (sp *Space) explainNotGranted(foreign *ipam.NotOwnedError, addr netip.Prefi
 		}
 	case !reachable:
 		if ring, err := sp.currentRing(); err == nil {
-			tip += "; or " + ring.reclaimHint([]ipam.Owner{foreign.Owner}, sp.InDoubt())
+			tip += "; or " + ring.reclaimHint([]ipam.Owner{notOwned.Owner}, sp.InDoubt())
 		}
 		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: http.StatusConflict}
 	}
 
+	// The owner has answered, but with no grant.
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
 			"or the host has just started", msg, ipam.Hold),
@@ -140,12 +146,14 @@ func (sp *Space) explainNotGranted(foreign *ipam.NotOwnedError, addr netip.Prefi
 	}
 }
 
-// tryClaim claims an address that this host may use now.
+// tryClaim claims an address if this host may use it now, without waiting. It gives permanent errors an HTTP status and
+// a hint, and returns the others as they are.
 func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	sp.mu.Lock()
 	_, err := sp.allocatorLocked()
 	sp.mu.Unlock()
-	// There is no allocator while the range is unknown, for example.
+	// Report first that there is no allocator, as while the range is unknown. mu is released for the check of the
+	// host's own networks, so the allocator is fetched again afterwards.
 	if err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -163,24 +171,25 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 	}
 
 	al, isNew, err := alloc.Claim(key, addr)
-	var taken *ipam.InUseError
-	var foreign *ipam.NotOwnedError
+	var inUse *ipam.InUseError
+	var notOwned *ipam.NotOwnedError
 	switch {
-	case errors.As(err, &taken):
+	case errors.As(err, &inUse):
 		return al, false, &api.Error{
 			Err:  err,
 			Code: http.StatusConflict,
 			Tip:  "`weft containers` shows which container uses each address",
 		}
-	case errors.As(err, &foreign) && foreign.Owner == ipam.Owner(sp.opts.ID):
+	case errors.As(err, &notOwned) && notOwned.Owner == ipam.Owner(sp.opts.ID):
+		// The ring assigns the address to this host, but the ledger does not let it use the address.
 		return al, false, &api.Error{
 			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
-				"its previous owner may not know of the takeover", foreign.Addr),
+				"its previous owner may not know of the takeover", notOwned.Addr),
 			Tip: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
 				addr.Masked().String(),
 			Code: http.StatusConflict,
 		}
-	case errors.As(err, &foreign) && !foreign.Owner.IsZero():
+	case errors.As(err, &notOwned) && !notOwned.Owner.IsZero():
 		// The caller requests the address from its owner.
 		return al, false, err
 	case err != nil && !ipam.Waits(err):

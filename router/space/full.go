@@ -36,18 +36,20 @@ func (e fullError) Error() string {
 
 func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 
-// explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
-// It ends the wait if no address can become available before the caller gives up. Container runtimes give up within
-// less than a hold, so they cannot get an address that is released while they wait.
+// explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted
+// space. It ends the wait if no address can become available before the caller gives up. Container runtimes give up
+// within less than a hold, so they cannot get an address that is released while they wait.
 func (sp *Space) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
-	deadline, limited := ctx.Deadline()
-	suffices := func(wait time.Duration) bool { return !limited || wait+retryAllowance < time.Until(deadline) }
-	if suffices(ipam.Hold) {
+	deadline, hasDeadline := ctx.Deadline()
+	canWaitFor := func(wait time.Duration) bool { return !hasDeadline || wait+retryAllowance < time.Until(deadline) }
+	// Any hold ends in time for this caller, so it keeps waiting.
+	if canWaitFor(ipam.Hold) {
 		return fullError{subnet}
 	}
 
+	// The caller also keeps waiting if the owners' answers are incomplete, or if a current hold ends in time.
 	switch all, known := sp.meshOccupancy(ctx, subnet); {
-	case !known, all.Held.IsValid() && suffices(all.For):
+	case !known, all.Held.IsValid() && canWaitFor(all.For):
 		return fullError{subnet}
 	case all.Held.IsValid():
 		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
@@ -67,37 +69,38 @@ func (sp *Space) explainExhausted(ctx context.Context, subnet netip.Prefix) erro
 
 // meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
 // addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
-func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all payload.Occupancy, known bool) {
+func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, known bool) {
 	ring, err := sp.currentOwnership()
 	if err != nil {
-		return all, false
+		return total, false
 	}
-	if all, err = sp.ownOccupancy(subnet); err != nil {
-		return all, false
+	if total, err = sp.ownOccupancy(subnet); err != nil {
+		return total, false
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
 	for _, owner := range ring.Donors(ipam.Owner(sp.opts.ID), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
-			return all, false
+			return total, false
 		}
 		reply, err := sp.mesh.Call(ctx, peer.ID(owner), methodOccupancy, payload.EncodePrefix(subnet))
 		if err != nil {
-			return all, false
+			return total, false
 		}
 		theirs, err := payload.ParseOccupancy(reply)
 		if err != nil {
-			return all, false
+			return total, false
 		}
 
-		all.Owned += theirs.Owned
-		if theirs.Held.IsValid() && (!all.Held.IsValid() || theirs.For < all.For) {
-			all.Held, all.For = theirs.Held, theirs.For
+		// Add up the addresses, and keep the hold that ends first.
+		total.Owned += theirs.Owned
+		if theirs.Held.IsValid() && (!total.Held.IsValid() || theirs.For < total.For) {
+			total.Held, total.For = theirs.Held, theirs.For
 		}
 	}
 
-	return all, uint64(all.Owned) == prefixes.CountIn(subnet, ring.Whole())
+	return total, uint64(total.Owned) == prefixes.CountIn(subnet, ring.Whole())
 }
 
 var errNotFull = errors.New("this host has a free address in the subnet")

@@ -23,11 +23,11 @@ const (
 // gatherSpace keeps this host supplied with addresses, so that it can still allocate when other hosts are
 // unreachable. It requests a first grant whenever the host has no space, and more ahead of use.
 func (sp *Space) gatherSpace(ctx context.Context) {
-	var g refillState
+	var state refillState
 	for {
 		pause := requestInterval
 		if ring, err := sp.currentRing(); hasSpace(ring, err) {
-			sp.refillStocks(ctx, ring, &g)
+			sp.refillStocks(ctx, ring, &state)
 			pause = growInterval(len(ring.State.Hosts))
 		} else {
 			sp.requestFirstGrant(ctx)
@@ -44,38 +44,42 @@ func growInterval(hosts int) time.Duration { return requestInterval + overload.G
 // noSpace is a subnet outside any usable range, so a request for it is granted nothing.
 var noSpace = netip.MustParsePrefix("255.255.255.254/31")
 
-// requestFirstGrant requests a first grant in the default subnet. Before the ring is seeded, the request only tells the voters
-// that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would grant
-// half of its share.
+// requestFirstGrant requests a first grant in the default subnet. Before the ring is seeded, the request only tells the
+// voters that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would
+// grant half of its share.
 func (sp *Space) requestFirstGrant(ctx context.Context) {
-	seen := sp.requests.grantCount.Load()
+	grantsBefore := sp.requests.grantCount.Load()
 	sp.mu.Lock()
-	need := sp.demand
+	demand := sp.demand
 	sp.mu.Unlock()
 
 	ring, err := sp.currentRing()
 	if err != nil || hasSpace(ring, nil) {
 		return
 	}
-	tooEarly := !ring.Ledger.Ring().Seeded() && !need.isOverdue(time.Now())
+
+	// Before the seeding, the request would hurry the voters, so it is sent only once a caller has waited for
+	// seedDelay.
+	tooEarly := !ring.Ledger.Ring().Seeded() && !demand.isOverdue(time.Now())
 	if tooEarly || sp.checkMayAccept() != nil {
 		return
 	}
 
-	w := spaceRequest{sp.DefaultSubnet(), need.primeCalls > 0}
+	// The request is urgent only if `weft prime` is waiting. Allocations make their own requests.
+	req := spaceRequest{sp.DefaultSubnet(), demand.primeCalls > 0}
 	if !ring.Ledger.Ring().Seeded() {
-		w.subnet = noSpace
+		req.subnet = noSpace
 	}
-	if _, err := sp.requests.obtainSpace(ctx, w, seen); err != nil && ctx.Err() == nil {
+	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
 		sp.opts.Log.Debug("cannot obtain address space", "err", err)
 	}
 }
 
-// refillState is the state of grow between calls.
+// refillState is what refillStocks keeps between calls.
 type refillState struct {
-	view       *ringView // from which keeper was computed
+	view       *ringView // from which isKeeper was computed
 	isKeeper   bool
-	lastInputs stockInputs // from which low was computed
+	lastInputs stockInputs // from which lowStocks was computed
 	lowStocks  []lowStock
 	backoffs   map[ipam.Stock]refillBackoff
 }
@@ -106,28 +110,29 @@ type refillBackoff struct {
 }
 
 // refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
-func (sp *Space) refillStocks(ctx context.Context, ring *ringView, g *refillState) {
-	if g.view != ring {
-		g.view, g.isKeeper = ring, ring.isKeeper(sp.opts.ID)
+func (sp *Space) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
+	if state.view != ring {
+		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)
 	}
-	sp.updateLowStocks(g)
+	sp.updateLowStocks(state)
 
-	retries := map[ipam.Stock]refillBackoff{}
+	// The map is rebuilt, so that a stock loses its backoff once it is no longer low.
+	backoffs := map[ipam.Stock]refillBackoff{}
 	reachable := func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
-	for _, s := range g.lowStocks {
+	for _, stock := range state.lowStocks {
 		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
-		r, supplied := g.backoffs[s.Stock], s.Purpose == ipam.ForGrowth || slices.ContainsFunc(s.suppliers, reachable)
-		if supplied && !time.Now().Before(r.notBefore) && sp.checkMayAccept() == nil && ctx.Err() == nil && sp.refillStock(ctx, s.Stock) {
-			r.delay = min(max(2*r.delay, requestInterval), maxRefillBackoff)
-			r.notBefore = time.Now().Add(r.delay)
+		backoff, hasSupplier := state.backoffs[stock.Stock], stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
+		if hasSupplier && !time.Now().Before(backoff.notBefore) && sp.checkMayAccept() == nil && ctx.Err() == nil && sp.refillStock(ctx, stock.Stock) {
+			backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
+			backoff.notBefore = time.Now().Add(backoff.delay)
 		}
-		retries[s.Stock] = r
+		backoffs[stock.Stock] = backoff
 	}
-	g.backoffs = retries
+	state.backoffs = backoffs
 }
 
-// updateLowStocks updates g.low.
-func (sp *Space) updateLowStocks(g *refillState) {
+// updateLowStocks lists the stocks that lack addresses in state.lowStocks.
+func (sp *Space) updateLowStocks(state *refillState) {
 	var networks []netip.Prefix
 	if sp.opts.Networks != nil {
 		networks = sp.opts.Networks()
@@ -141,42 +146,46 @@ func (sp *Space) updateLowStocks(g *refillState) {
 		return
 	}
 
-	in := stockInputs{
+	// Measuring the stocks scans the ring, so skip it if nothing that they depend on has changed.
+	inputs := stockInputs{
 		ledger:    ring.Ledger,
-		stocks:    sp.alloc.Stocks(g.isKeeper, networks),
+		stocks:    sp.alloc.Stocks(state.isKeeper, networks),
 		inUse:     sp.alloc.InUse(),
 		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()),
 	}
-	if in.equal(g.lastInputs) {
+	if inputs.equal(state.lastInputs) {
 		return
 	}
 
-	g.lastInputs, g.lowStocks = in, nil
-	for _, s := range in.stocks {
+	state.lastInputs, state.lowStocks = inputs, nil
+	for _, s := range inputs.stocks {
 		if sp.alloc.Lacks(s) {
-			g.lowStocks = append(g.lowStocks, lowStock{s, sp.alloc.Suppliers(s)})
+			state.lowStocks = append(state.lowStocks, lowStock{s, sp.alloc.Suppliers(s)})
 		}
 	}
 }
 
-// refillStock requests space while a stock lacks it, and reports whether the donors have refused.
+// refillStock requests space until a stock is no longer low, for at most maxGrantAttempts grants. It reports whether an
+// attempt has brought nothing, in which case the caller backs off.
 func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused bool) {
 	for range maxGrantAttempts {
-		var got bool
+		var granted bool
 		var err error
-		seen := sp.requests.grantCount.Load()
+		grantsBefore := sp.requests.grantCount.Load()
 		asked := true
 		switch {
+		// Only large owners supply a reserve or a network's first grant, whereas any donor supplies growth.
 		case stock.Purpose != ipam.ForGrowth:
-			got, asked, err = sp.requestFromSuppliers(ctx, stock)
-		case sp.isStockLow(stock): // a reserve may have supplied it
-			got, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, seen)
+			granted, asked, err = sp.requestFromSuppliers(ctx, stock)
+		case sp.isStockLow(stock): // a reserve may have supplied it meanwhile
+			granted, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
 		}
 		if err != nil && ctx.Err() == nil {
 			sp.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
 		}
 
-		if !got {
+		// Finding no reachable supplier is no refusal.
+		if !granted {
 			return asked
 		}
 		if !sp.isStockLow(stock) {

@@ -18,8 +18,8 @@ const (
 	roundTimeout   = 10 * time.Second // for a whole round of requests
 )
 
-// spaceRequest is a request for space in a subnet. needed means that a container is waiting, in which case a donor grants
-// even its last free address.
+// spaceRequest is a request for space in a subnet. urgent means that a caller is waiting, in which case even small
+// owners are asked, down to their last address.
 type spaceRequest struct {
 	subnet netip.Prefix
 	urgent bool
@@ -39,11 +39,11 @@ type requester struct {
 	mu         sync.Mutex // guards the fields below
 	rounds     map[spaceRequest]*round
 	pauseCount int           // number of resets that block new requests
-	turnSlot   chan struct{} // serializes requests; see turn
+	turnSlot   chan struct{} // has capacity 1, and serializes requests; see awaitTurn
 }
 
-// round is a sequence of requests that several callers may wait for. got, err and canceled are valid once done is
-// closed.
+// round is a sequence of requests, one donor after another, that several callers may wait for. The other fields are
+// valid once done is closed.
 type round struct {
 	done     chan struct{}
 	granted  bool
@@ -51,124 +51,131 @@ type round struct {
 	canceled bool // the caller that started the round was canceled
 }
 
-// obtainSpace reports whether another host has granted space, in this round or since the caller last looked for a free
-// address. seen is the value of given at that time.
-func (a *requester) obtainSpace(ctx context.Context, w spaceRequest, seen uint64) (bool, error) {
+// obtainSpace requests space from one donor after another. It reports whether a host has granted any, in this round or
+// since the caller last looked for a free address. grantsBefore is the value of grantCount at that time.
+func (r *requester) obtainSpace(ctx context.Context, req spaceRequest, grantsBefore uint64) (bool, error) {
 	for {
-		if a.grantCount.Load() != seen {
+		if r.grantCount.Load() != grantsBefore {
 			return true, nil
 		}
 
-		a.mu.Lock()
-		if running := a.rounds[w]; running != nil {
-			a.mu.Unlock()
+		// Join a round that is already running for the same request.
+		r.mu.Lock()
+		if running := r.rounds[req]; running != nil {
+			r.mu.Unlock()
 			select {
 			case <-running.done:
 			case <-ctx.Done():
 				return false, ctx.Err()
 			}
+
+			// Its failure says nothing if its own caller has merely given up, so start another.
 			if running.canceled {
 				continue
 			}
 			return running.granted, running.err
 		}
 
+		// Otherwise run a round, and share its result with the callers that arrive meanwhile.
 		own := &round{done: make(chan struct{})}
-		if a.rounds == nil {
-			a.rounds = map[spaceRequest]*round{}
+		if r.rounds == nil {
+			r.rounds = map[spaceRequest]*round{}
 		}
-		a.rounds[w] = own
-		a.mu.Unlock()
+		r.rounds[req] = own
+		r.mu.Unlock()
 
-		own.granted, own.err = a.runRound(ctx, w, seen)
+		own.granted, own.err = r.runRound(ctx, req, grantsBefore)
 		own.canceled = !own.granted && ctx.Err() != nil
 
-		a.mu.Lock()
-		delete(a.rounds, w)
-		a.mu.Unlock()
+		r.mu.Lock()
+		delete(r.rounds, req)
+		r.mu.Unlock()
 		close(own.done)
 		return own.granted, own.err
 	}
 }
 
-// runRound tries the donors for a want.
-func (a *requester) runRound(ctx context.Context, w spaceRequest, seen uint64) (bool, error) {
-	ids, err := a.orderDonors(w)
+// runRound tries the donors for a request, until any request has yielded space.
+func (r *requester) runRound(ctx context.Context, req spaceRequest, grantsBefore uint64) (bool, error) {
+	ids, err := r.orderDonors(req)
 	if err != nil {
 		return false, err
 	}
-	return a.tryEach(ctx, ids, func() bool { return a.grantCount.Load() == seen }, a.callFor(w))
+	return r.tryEach(ctx, ids, func() bool { return r.grantCount.Load() == grantsBefore }, r.callFor(req))
 }
 
 // rpc requests space from one host, and reports whether it has granted any.
 type rpc func(ctx context.Context, id peer.ID) (got bool, err error)
 
-func (a *requester) callFor(w spaceRequest) rpc {
-	return func(ctx context.Context, id peer.ID) (bool, error) { return a.requestFrom(ctx, id, w) }
+func (r *requester) callFor(req spaceRequest) rpc {
+	return func(ctx context.Context, id peer.ID) (bool, error) { return r.requestFrom(ctx, id, req) }
 }
 
 // tryEach tries hosts in order until one grants space or it is no longer wanted, for at most roundTimeout.
-func (a *requester) tryEach(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
-	ctx, cancel := a.withTimeout(ctx, roundTimeout, ids...)
+func (r *requester) tryEach(ctx context.Context, ids []peer.ID, stillWanted func() bool, call rpc) (bool, error) {
+	ctx, cancel := r.withTimeout(ctx, roundTimeout, ids...)
 	defer cancel()
 
 	var errs []error
 	for _, id := range ids {
-		got, end, err := a.sendInTurn(ctx, id, wanted, call)
+		got, endRound, err := r.sendInTurn(ctx, id, stillWanted, call)
 		if got {
 			return true, nil
 		}
 		errs = append(errs, err)
-		if end || ctx.Err() != nil {
+		if endRound || ctx.Err() != nil {
 			break
 		}
 	}
 	return false, errors.Join(errs...)
 }
 
-// sendInTurn sends a request to one host, if it is still wanted when its turn comes. end reports that the round should
-// stop.
-func (a *requester) sendInTurn(ctx context.Context, id peer.ID, wanted func() bool, call rpc) (got, end bool, err error) {
-	unlock, err := a.awaitTurn(ctx)
+// sendInTurn sends a request to one host, if it is still wanted when its turn comes. got reports that the host has
+// granted space, or that none is wanted any more. endRound reports that no further host should be tried.
+func (r *requester) sendInTurn(ctx context.Context, id peer.ID, stillWanted func() bool, call rpc) (got, endRound bool, err error) {
+	unlock, err := r.awaitTurn(ctx)
 	if err != nil {
 		return false, true, err
 	}
 	defer unlock()
 
-	a.mu.Lock()
-	paused := a.pauseCount > 0
-	a.mu.Unlock()
+	r.mu.Lock()
+	paused := r.pauseCount > 0
+	r.mu.Unlock()
 
-	if !wanted() {
+	// Another request may have brought the space while this one was queued.
+	if !stillWanted() {
 		return true, true, nil
 	}
 	if paused {
 		return false, true, errResetting
 	}
-	if there, err := a.mayRequestFrom(id); !there || err != nil {
+
+	// An unreachable host is merely skipped, whereas an error means that this host can accept no space at all.
+	if reachable, err := r.mayRequestFrom(id); !reachable || err != nil {
 		return false, err != nil, err
 	}
 
-	ctx, cancel := a.withTimeout(ctx, requestTimeout, id)
+	ctx, cancel := r.withTimeout(ctx, requestTimeout, id)
 	defer cancel()
 	if got, err = call(ctx, id); err != nil {
 		return false, false, fmt.Errorf("request address space from %v: %w", id, err)
 	}
 	if got {
-		a.grantCount.Add(1)
+		r.grantCount.Add(1)
 	}
 	return got, false, nil
 }
 
 // awaitTurn waits until this request may start. Requests start in FIFO order, and a round queues again before each
 // host.
-func (a *requester) awaitTurn(ctx context.Context) (end func(), err error) {
-	a.mu.Lock()
-	if a.turnSlot == nil {
-		a.turnSlot = make(chan struct{}, 1)
+func (r *requester) awaitTurn(ctx context.Context) (end func(), err error) {
+	r.mu.Lock()
+	if r.turnSlot == nil {
+		r.turnSlot = make(chan struct{}, 1)
 	}
-	q := a.turnSlot
-	a.mu.Unlock()
+	q := r.turnSlot
+	r.mu.Unlock()
 
 	select {
 	case q <- struct{}{}:
@@ -179,17 +186,18 @@ func (a *requester) awaitTurn(ctx context.Context) (end func(), err error) {
 }
 
 // pause waits for the request in progress, and blocks new ones until resume is called.
-func (a *requester) pause(ctx context.Context) (resume func(), err error) {
-	a.mu.Lock()
-	a.pauseCount++
-	a.mu.Unlock()
+func (r *requester) pause(ctx context.Context) (resume func(), err error) {
+	r.mu.Lock()
+	r.pauseCount++
+	r.mu.Unlock()
 	resume = func() {
-		a.mu.Lock()
-		a.pauseCount--
-		a.mu.Unlock()
+		r.mu.Lock()
+		r.pauseCount--
+		r.mu.Unlock()
 	}
 
-	unlock, err := a.awaitTurn(ctx)
+	// Getting a turn proves that the request in progress has ended.
+	unlock, err := r.awaitTurn(ctx)
 	if err != nil {
 		resume()
 		return nil, err

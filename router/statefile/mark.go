@@ -65,11 +65,11 @@ type File struct {
 	mu           sync.Mutex // guards the fields below
 	doubt        Doubt
 	doubtSince   time.Time     // when doubt began
-	doubtStored  bool          // the file has keyDoubt
+	doubtStored  bool          // the state file has keyDoubt
 	adopted      bool          // see Adopt
 	awakeAt      time.Duration // what Clock was when this host was last known to be awake
 	markFile     *os.File      // the mark
-	deferredErr  error         // of writing the mark
+	deferredErr  error         // the last failure to update the mark, the wait or keyDoubt; Close returns it
 	waitRecorded bool          // see RecordWait
 	stopped      bool          // see ForgetWait
 }
@@ -97,25 +97,28 @@ func Open(stateDir, runDir string) (*File, error) {
 	return f, nil
 }
 
-// determineDoubt determines at startup whether the state may be stale.
+// determineDoubt decides at startup whether the state may be stale, by comparing the state file with the mark that the
+// last router left in the run directory.
 func (f *File) determineDoubt() error {
-	kept, err := f.Load(bucket)
+	stored, err := f.Load(bucket)
 	if err != nil {
 		return err
 	}
-	f.randomName = string(kept[keyName])
+	f.randomName = string(stored[keyName])
 
 	waited, err := f.takeWait()
 	if err != nil {
 		return err
 	}
 
-	f.doubt = Doubt(kept[keyDoubt])
+	// A contradiction that an earlier start has found remains until it is resolved.
+	f.doubt = Doubt(stored[keyDoubt])
 	if f.doubt != "" {
 		f.doubtStored = true
 		return nil
 	}
 
+	// A new state file gets a random name, by which a mark identifies it.
 	if f.randomName == "" {
 		f.doubt, f.randomName = New, rand.Text()[:16]
 		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.randomName)}, nil); err != nil {
@@ -128,12 +131,15 @@ func (f *File) determineDoubt() error {
 		}
 	}
 
+	// Store evidence of a stale state, because a reboot would remove the mark that revealed it.
 	if f.doubt.isContradiction() {
 		f.doubtStored = true
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyDoubt: []byte(f.doubt)}, nil))
 	}
 
+	// A mark from this boot is written only after Adopt, so the state has the addresses of the running containers.
 	f.adopted = f.doubt == "" || f.doubt == Away
+	// The last router has already waited for a peer, so this one need not.
 	if waited && f.doubt == Rebooted {
 		f.doubtSince = time.Time{}
 	}
@@ -155,6 +161,7 @@ func (f *File) doubtFromMark(path string) Doubt {
 		return Doubt(err.Error())
 	}
 
+	// The fields are the state file's name, its sequence number, the seconds since boot, and the boot ID.
 	fields := strings.Fields(string(b))
 	switch {
 	case len(fields) != 4 || fields[3] != f.bootID:
@@ -164,13 +171,13 @@ func (f *File) doubtFromMark(path string) Doubt {
 		return "the mark in the run directory belongs to another state file"
 	}
 
-	seq, err1 := strconv.ParseUint(fields[1], 10, 64)
-	at, err2 := strconv.ParseInt(fields[2], 10, 64)
-	now, err3 := f.Sequence()
-	switch age := f.Clock() - time.Duration(at)*time.Second; {
+	markedSeq, err1 := strconv.ParseUint(fields[1], 10, 64)
+	markedAt, err2 := strconv.ParseInt(fields[2], 10, 64)
+	fileSeq, err3 := f.Sequence()
+	switch age := f.Clock() - time.Duration(markedAt)*time.Second; {
 	case err1 != nil || err2 != nil || err3 != nil:
 		return "the mark in the run directory cannot be read"
-	case now < seq:
+	case fileSeq < markedSeq:
 		return "the state file is an older copy: it lacks changes that were made to it"
 	case age < 0 || age > MaxPause:
 		return Away
@@ -251,15 +258,18 @@ func (f *File) Touch() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	// After a suspend, leave awakeAt as it is, so that Slept still detects it.
 	if f.sleptLocked() {
 		return
 	}
 	f.awakeAt = f.Clock()
 	f.touchWaitLocked()
+	// The mark vouches for the state, so it is written only if that is confirmed and complete.
 	if f.doubt != "" || !f.adopted {
 		return
 	}
 
+	// The file stays open. The mark has a fixed width, so each write replaces all of it.
 	seq, err := f.Sequence()
 	if err == nil && f.markFile == nil {
 		f.markFile, err = os.OpenFile(f.markPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -297,14 +307,16 @@ func (f *File) Slept() bool {
 		return false
 	}
 
+	// The wait for a peer starts again.
 	f.awakeAt, f.doubtSince = f.Clock(), time.Now()
 	f.dropWaitLocked()
-	proven := f.doubt == "" && f.adopted
+	ownsMark := f.doubt == "" && f.adopted
 	if f.doubt == "" {
 		f.doubt = Asleep
 	}
-	// Any mark contradicts an old copy of the state file, so it stays.
-	if !proven {
+	// Unless the state was confirmed and adopted, the mark is not this router's. It may be the evidence against an old
+	// copy of the state file, so it stays.
+	if !ownsMark {
 		return true
 	}
 

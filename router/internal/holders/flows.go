@@ -13,8 +13,9 @@ import (
 	"weft/internal/wait"
 )
 
-// flowQueue is the queue of addresses whose flows are still to be ended. Listing the conntrack table takes milliseconds,
-// so that happens soon after a release, and a container's start waits for it only if it reuses the address before then.
+// flowQueue is the queue of addresses whose flows are still to be ended. Listing the conntrack table takes
+// milliseconds, so that happens soon after a release, and a container's start waits for it only if it reuses the
+// address before then.
 type flowQueue struct {
 	wake     chan struct{} // capacity 1
 	endingMu sync.Mutex    // held while the kernel ends flows; guards lastErr
@@ -26,7 +27,7 @@ type flowQueue struct {
 	remoteReleased []netip.Addr // released by other hosts; the firewall may still admit their holders
 	due            addrBatch
 	inProgress     addrBatch // what the kernel is ending
-	mustEndNow     bool      // a new local holder has an address of due or current
+	mustEndNow     bool      // a new local holder has an address whose flows have not ended yet
 }
 
 // addrBatch is a set of addresses whose flows are to be ended.
@@ -58,6 +59,7 @@ func addToSet(set *map[netip.Addr]bool, a netip.Addr) {
 	(*set)[a] = true
 }
 
+// queueReleasedLocked queues an address that has lost its holder. One of another host waits for AfterFirewall.
 func (f *flowQueue) queueReleasedLocked(a netip.Addr, local bool) {
 	if local {
 		addToSet(&f.due.local, a)
@@ -66,7 +68,7 @@ func (f *flowQueue) queueReleasedLocked(a netip.Addr, local bool) {
 	}
 }
 
-// queueGainedLocked notes a change of this host's part of the range.
+// queueGainedLocked queues the blocks that this host's part of the range has gained.
 func (f *flowQueue) queueGainedLocked(was, is []netip.Prefix) {
 	for _, p := range is {
 		if !slices.ContainsFunc(was, func(old netip.Prefix) bool { return prefixes.Contains(old, p) }) {
@@ -75,10 +77,11 @@ func (f *flowQueue) queueGainedLocked(was, is []netip.Prefix) {
 	}
 }
 
-// markReusedLocked notes that an address has a new local holder, which the firewall does not admit yet.
+// markReusedLocked records that an address has a new local holder, which the firewall does not admit yet. If its former
+// flows are still to be ended, BeforeFirewall does that.
 func (f *flowQueue) markReusedLocked(a netip.Addr) {
-	learned := slices.Contains(f.remoteReleased, a)
-	if f.due.contains(a) || f.inProgress.contains(a) || learned {
+	releasedRemotely := slices.Contains(f.remoteReleased, a)
+	if f.due.contains(a) || f.inProgress.contains(a) || releasedRemotely {
 		addToSet(&f.due.local, a)
 		delete(f.due.remote, a)
 		f.remoteReleased = slices.DeleteFunc(f.remoteReleased, func(b netip.Addr) bool { return a == b })
@@ -104,6 +107,7 @@ func (r *Registry) AfterFirewall() {
 	queue.mu.Lock()
 	defer queue.mu.Unlock()
 
+	// Addresses of other hosts matter only if this host's conntrack may have flows for them.
 	if len(queue.remoteReleased) > 0 && r.opts.Kernel.TracksOtherHosts() {
 		for _, a := range queue.remoteReleased {
 			addToSet(&queue.due.remote, a)
@@ -144,6 +148,7 @@ func (r *Registry) endFlows() {
 	queue.endingMu.Lock()
 	defer queue.endingMu.Unlock()
 
+	// Take the whole queue, but keep it visible, so that markReusedLocked notices a reuse while the kernel is at work.
 	queue.mu.Lock()
 	due := queue.due
 	queue.due, queue.inProgress = addrBatch{}, due
@@ -156,6 +161,7 @@ func (r *Registry) endFlows() {
 
 	err := r.opts.Kernel.EndReleasedFlows(host.Released{
 		Has: func(a netip.Addr) bool {
+			// In a gained block, the addresses of local workloads keep their flows.
 			_, used := inUse[a]
 			gainedFree := !used && prefixes.AnyContains(due.gained, a)
 			return due.local[a] || due.remote[a] || gainedFree
@@ -164,9 +170,10 @@ func (r *Registry) endFlows() {
 		Reused: func(a netip.Addr) bool {
 			queue.mu.Lock()
 			defer queue.mu.Unlock()
-			now, held := r.holderOf[a]
-			// A local holder is admitted only after its flows have ended.
-			return held && now.host != r.opts.Self
+			holder, held := r.holderOf[a]
+			// Only a new holder on another host can have flows already. A local one is admitted only after the old
+			// flows have ended.
+			return held && holder.host != r.opts.Self
 		},
 		IPv6: r.opts.IPv6,
 	})
@@ -175,6 +182,7 @@ func (r *Registry) endFlows() {
 	queue.inProgress = addrBatch{}
 	queue.mu.Unlock()
 
+	// Log an error only if it differs from the last one.
 	if err != nil && err.Error() != queue.lastErr {
 		queue.lastErr = err.Error()
 		r.opts.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)

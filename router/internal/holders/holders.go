@@ -73,7 +73,8 @@ type Registry struct {
 	hostLogs     map[peer.ID]*hostLog
 	localHolders map[netip.Addr]payload.Holder
 	holderOf     map[netip.Addr]record // the last holder that counted, on any host
-	// unownedRecords are the records whose author was not known to own the address when they were read. Its grant may follow.
+	// unownedRecords are the records whose author was not known to own the address when they were read. Its grant may
+	// follow.
 	unownedRecords map[recordKey]bool
 
 	version        int // increases when anything changes that Resolve depends on
@@ -87,6 +88,7 @@ type hostLog struct {
 	holders map[netip.Addr]payload.Holder
 }
 
+// record is a holder, and the host that has announced it.
 type record struct {
 	host peer.ID
 	payload.Holder
@@ -126,6 +128,8 @@ func (r *Registry) Update(in Inputs) {
 		r.readLogsLocked()
 	}
 
+	// Another host's record takes effect once that host owns the address, and no local workload has it. A record that
+	// has left the oplog is dropped.
 	for k := range r.unownedRecords {
 		h, listed := r.hostLogs[k.host].lookUpHolder(k.addr)
 		if _, here := r.localHolders[k.addr]; listed && (here || in.ownerOf(k.addr) != k.host) {
@@ -146,12 +150,14 @@ func (l *hostLog) lookUpHolder(a netip.Addr) (h payload.Holder, listed bool) {
 	return h, listed
 }
 
-// applyRingChangeLocked ends the holders whose addresses another host has taken over.
+// applyRingChangeLocked ends the holders whose addresses another host has taken over, and queues the space that this
+// host has gained.
 func (r *Registry) applyRingChangeLocked(old *ipam.Ring) {
 	r.version++
 	for a, was := range r.holderOf {
 		if was.host != r.opts.Self && r.ownedByAnother(a, was.host) {
 			r.releaseLocked(a)
+			// The record counts again if its author regains the address.
 			r.unownedRecords[recordKey{was.host, a}] = true
 		}
 	}
@@ -167,22 +173,25 @@ func (r *Registry) ownedByAnother(a netip.Addr, than peer.ID) bool {
 
 // readLocalLocked reads this host's holders from their source, because its oplog may lag.
 func (r *Registry) readLocalLocked() {
-	was := r.localHolders
-	r.localHolders = make(map[netip.Addr]payload.Holder, len(was))
+	previous := r.localHolders
+	r.localHolders = make(map[netip.Addr]payload.Holder, len(previous))
 	for _, h := range r.opts.Local() {
+		// A workload whose address was taken over by another host does not hold it.
 		if r.ownedByAnother(h.Addr, r.opts.Self) {
 			continue
 		}
 
 		r.localHolders[h.Addr] = h
-		old, had := was[h.Addr]
+		old, had := previous[h.Addr]
 		r.setHolderLocked(record{r.opts.Self, h})
-		if was != nil && (!had || old.ID != h.ID) {
+		// At the first call, the workloads are not new: they have run while the router was down.
+		if previous != nil && (!had || old.ID != h.ID) {
 			r.flows.markReusedLocked(h.Addr)
 		}
 	}
 
-	for a := range was {
+	// The remaining addresses have lost their local holders.
+	for a := range previous {
 		if _, still := r.localHolders[a]; !still {
 			r.releaseLocked(a)
 		}
@@ -206,6 +215,8 @@ func (r *Registry) readLogsLocked() {
 	}
 }
 
+// readLogLocked applies the new entries of another host's oplog. New records are only queued, for Update to check that
+// their author owns the address.
 func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 	known := r.hostLogs[id]
 	if known == nil {
@@ -213,6 +224,7 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 		r.hostLogs[id] = known
 	}
 
+	// A new epoch replaces the oplog. That releases nothing, because a record that is merely missing is no evidence.
 	entries, restarted := known.cursor.Advance(log)
 	if restarted {
 		known.holders = map[netip.Addr]payload.Holder{}
@@ -229,6 +241,7 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 		case op == payload.Set:
 			known.holders[h.Addr], r.unownedRecords[recordKey{id, h.Addr}] = h, true
 			r.version++
+		// This is a deletion, which counts only for the address's current record.
 		case known.holders[h.Addr] == h:
 			delete(known.holders, h.Addr)
 			deleted = append(deleted, h)
@@ -238,26 +251,27 @@ func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
 
 	// Only the final result counts, because an oplog may be read again from its start.
 	for _, h := range deleted {
-		if _, again := known.holders[h.Addr]; !again && r.holderOf[h.Addr] == (record{id, h}) {
+		if _, setAgain := known.holders[h.Addr]; !setAgain && r.holderOf[h.Addr] == (record{id, h}) {
 			r.releaseLocked(h.Addr)
 		}
 	}
 }
 
-// setHolderLocked records the holder of an address, which ends any other.
-func (r *Registry) setHolderLocked(now record) {
-	was, had := r.holderOf[now.Addr]
-	if was == now {
+// setHolderLocked records the holder of an address. If another workload had it, the flows of that one are ended.
+func (r *Registry) setHolderLocked(current record) {
+	previous, had := r.holderOf[current.Addr]
+	if previous == current {
 		return
 	}
 
-	if had && was.ID != now.ID {
-		r.releaseLocked(now.Addr)
+	if had && previous.ID != current.ID {
+		r.releaseLocked(current.Addr)
 	}
-	r.holderOf[now.Addr] = now
+	r.holderOf[current.Addr] = current
 	r.version++
 }
 
+// releaseLocked forgets the holder of an address, and queues the end of its flows.
 func (r *Registry) releaseLocked(a netip.Addr) {
 	r.flows.queueReleasedLocked(a, r.holderOf[a].host == r.opts.Self)
 	delete(r.holderOf, a)

@@ -30,20 +30,22 @@ func (r *Registry) Resolve(policy *host.Policy) *host.Policy {
 		return last.output
 	}
 
+	// Replace the addresses of each group that lists pods, in a copy of the policy.
 	pods := r.recordsByPod()
 	out := *policy
 	out.Groups = maps.Clone(policy.Groups)
-	same := last.input == policy
+	unchanged := last.input == policy
 	for name, g := range policy.Groups {
 		if len(g.Pods) > 0 {
 			g.Addrs = r.groupAddrs(g, pods)
 			out.Groups[name] = g
-			same = same && slices.Equal(g.Addrs, last.output.Groups[name].Addrs)
+			unchanged = unchanged && slices.Equal(g.Addrs, last.output.Groups[name].Addrs)
 		}
 	}
 
+	// If no address has changed, keep the earlier pointer, by which the caller can tell that.
 	r.lastResolution = (resolution{policy, &out, r.version})
-	if same {
+	if unchanged {
 		r.lastResolution.output = last.output
 	}
 	return r.lastResolution.output
@@ -67,19 +69,21 @@ func (r *Registry) isListed(h record) bool {
 }
 
 // groupAddrs returns the sorted addresses of a group's pods.
-func (r *Registry) groupAddrs(g host.PolicyGroup, pods map[string][]record) (addrs []netip.Addr) {
-	for _, a := range g.Addrs {
+func (r *Registry) groupAddrs(group host.PolicyGroup, pods map[string][]record) (addrs []netip.Addr) {
+	// Keep an address from the Pods' status only if the mesh does not know who holds it.
+	for _, a := range group.Addrs {
 		if r.trustsStatus(a) {
 			addrs = append(addrs, a)
 		}
 	}
 
-	for _, uid := range g.Pods {
+	// Add the addresses that the group's pods hold according to the mesh.
+	for _, uid := range group.Pods {
 		records := pods[uid]
 		// Any member can read a UID in the oplog. If two hosts claim it, the Pod's status decides.
 		disputed := slices.ContainsFunc(records, func(h record) bool { return h.host != records[0].host })
 		for _, h := range records {
-			if !disputed || slices.Contains(g.Addrs, h.Addr) {
+			if !disputed || slices.Contains(group.Addrs, h.Addr) {
 				addrs = append(addrs, h.Addr)
 			}
 		}

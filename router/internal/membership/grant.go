@@ -30,6 +30,7 @@ func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.G
 		return ipam.Grant{}
 	}
 
+	// A missing file, or one without a grant, is normal and needs no warning.
 	rec, err := readRecovery(dir, m.Secret.MeshID())
 	var to peer.ID
 	if err == nil && rec.LastGrant != (recordedGrant{}) {

@@ -27,34 +27,35 @@ import (
 //
 // If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
 // may still contain an expired invitation.
-func UseInvitation(ctx context.Context, o Options) (string, error) {
-	token, err := secret.ParseToken(strings.TrimSpace(o.Token))
+func UseInvitation(ctx context.Context, opts Options) (string, error) {
+	token, err := secret.ParseToken(strings.TrimSpace(opts.Token))
 	if err != nil || token.Invitation.IsZero() {
-		return o.Token, nil // Resolve reports the error
+		return opts.Token, nil // Resolve reports the error
 	}
-	token.Endpoints = uniqueTargets(append(withPort(o.Named, o.Port), token.Endpoints...))
+	token.Endpoints = uniqueTargets(append(withPort(opts.Named, opts.Port), token.Endpoints...))
 
-	stored, err := readToken(o.StateDir)
+	// A host that already has a secret may only refresh it, and never changes meshes by an invitation.
+	stored, err := readToken(opts.StateDir)
 	if err != nil {
-		return o.Token, err
+		return opts.Token, err
 	}
 	if !stored.IsZero() {
 		if stored.MeshID() != token.Mesh {
-			return o.Token, otherMeshError(stored.MeshID(), token.Mesh)
+			return opts.Token, otherMeshError(stored.MeshID(), token.Mesh)
 		}
-		return refreshToken(ctx, o, token)
+		return refreshToken(ctx, opts, token)
 	}
 
 	// The host's permanent identity is created when it joins. This temporary one lasts until the next boot, so that
 	// retrying a failed launch counts as a single use.
-	id, _, err := peer.LoadIdentity(o.RunDir)
+	id, _, err := peer.LoadIdentity(opts.RunDir)
 	if err != nil {
-		return o.Token, err
+		return opts.Token, err
 	}
-	if o.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
-		return o.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: http.StatusConflict}
+	if opts.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
+		return opts.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: http.StatusConflict}
 	}
-	return o.Token, nil
+	return opts.Token, nil
 }
 
 // withPort adds the port to the hosts that have none. A port of 0 adds nothing.
@@ -76,6 +77,7 @@ func invitationTip(endpoints []string, err error) string {
 		return err != nil || !prefixes.IsPrivate(at.Addr())
 	}
 
+	// Suggest a public address only if the host did not answer, and all addresses that were tried are private.
 	_, answered := errors.AsType[*mesh.CallError](err)
 	if answered || len(endpoints) == 0 || slices.ContainsFunc(endpoints, mayBePublic) {
 		return tip + "`weft token` there prints a token that any host accepts"
@@ -89,16 +91,16 @@ const refreshTimeout = 3 * time.Second
 
 // refreshToken redeems an invitation for a host whose stored secret may have been replaced. It uses the
 // host's own identity, so that the inviting host recognises a member and counts no use.
-func refreshToken(ctx context.Context, o Options, token secret.Token) (string, error) {
-	id, _, err := peer.LoadIdentity(o.StateDir)
+func refreshToken(ctx context.Context, opts Options, token secret.Token) (string, error) {
+	id, _, err := peer.LoadIdentity(opts.StateDir)
 	if err != nil {
-		return o.Token, err
+		return opts.Token, err
 	}
-	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshTimeout); err != nil {
-		cmp.Or(o.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
+	if opts.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshTimeout); err != nil {
+		cmp.Or(opts.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}
-	return o.Token, nil
+	return opts.Token, nil
 }
 
 func otherMeshError(here, given secret.MeshID) error {

@@ -31,6 +31,7 @@ func (m Membership) OpenKeyring(dir string) (Store, error) {
 		return f, err
 	}
 
+	// The keyring is left over from an earlier launch. Keep it only for its evictions.
 	keyring, err := secret.ParseSignedKeyring(saved[KeyringFile])
 	if err == nil && len(keyring.Evicted) > 0 && !m.Founded {
 		return f, nil

@@ -57,6 +57,7 @@ func readRecovery(dir string, id secret.MeshID) (recoveryData, error) {
 		return recoveryData{}, fmt.Errorf("%s is not for this mesh", file.Name())
 	}
 
+	// Invalid addresses are skipped, because one good one is enough.
 	rec.Peers = slices.DeleteFunc(rec.Peers, func(peer string) bool {
 		at, err := netip.ParseAddrPort(peer)
 		return err != nil || at.Port() == 0
@@ -75,21 +76,23 @@ func removeRecovery(dir string) error {
 }
 
 // recoverFrom completes the membership of a host that has lost its state file.
-func (m *Membership) recoverFrom(rec recoveryData, o Options) {
+func (m *Membership) recoverFrom(rec recoveryData, opts Options) {
 	if m.Init == "" {
 		m.Init = rec.Init
 	}
 
 	// If the operator has chosen the peers, the recovery file adds none.
-	if len(m.Targets) > 0 && !o.Resume {
+	if len(m.Targets) > 0 && !opts.Resume {
 		return
 	}
 	m.Targets = uniqueTargets(slices.Concat(m.Targets, rec.Targets))
-	if o.NoDiscovery && len(m.Targets) > 0 {
+	// Without discovery, the host dials only its own targets, unless it has none.
+	if opts.NoDiscovery && len(m.Targets) > 0 {
 		return
 	}
 
-	own := withPort(slices.Concat(rec.Targets, o.Targets), cmp.Or(o.Port, mesh.DefaultPort))
+	// Borrow the recent peers that are not targets anyway. The router drops them again after the recovery.
+	own := withPort(slices.Concat(rec.Targets, opts.Targets), cmp.Or(opts.Port, mesh.DefaultPort))
 	for _, peer := range rec.Peers {
 		if !slices.Contains(own, peer) {
 			m.Borrowed = append(m.Borrowed, peer)
@@ -135,6 +138,7 @@ func recentPeers(members []mesh.Host) (peers []string) {
 		}
 	}
 
+	// A host may have two addresses, so the limit counts hosts.
 	listed := 0
 	for _, h := range append(alive, away...) {
 		addrs := recoveryAddrs(h)

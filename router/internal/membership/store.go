@@ -45,6 +45,7 @@ func (m Membership) Commit(dir string, db Store) error {
 		put[keyFounding] = b
 	}
 
+	// The list of targets is written even if it is empty, because its absence shows a lost or corrupt state file.
 	targets, err := json.Marshal(m.Targets)
 	if err != nil {
 		return err
@@ -59,6 +60,7 @@ func (m Membership) Commit(dir string, db Store) error {
 	}
 	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = targets, named, chosen, []byte(m.Init)
 
+	// A host that has not joined yet must not keep the parameters that a failed launch has left.
 	var del []string
 	if m.Founding.IsZero() {
 		del = []string{keyFounding}

@@ -20,22 +20,26 @@ const (
 
 // limitTargets drops targets that have accumulated, because each launch with Options.Resume may bring a new token.
 // Those of earlier tokens go first, and those that the operator has named go last. Options.Named always stay.
-func (m *Membership) limitTargets(o Options, chosen []string) {
-	port := cmp.Or(o.Port, mesh.DefaultPort)
-	chosen = withPort(slices.Concat(chosen, o.Named), port)
+func (m *Membership) limitTargets(opts Options, chosen []string) {
+	// Targets are compared with their ports, because the same host may be written with or without one.
+	port := cmp.Or(opts.Port, mesh.DefaultPort)
+	chosen = withPort(slices.Concat(chosen, opts.Named), port)
 	for _, t := range m.Targets {
-		// A token's endpoints have a port. Releases up to 0.9.0 recorded no other sign of a target's origin.
+		// A token's endpoints have a port, so a target without one came from the operator. Releases up to 0.9.0
+		// recorded no other sign of a target's origin.
 		if _, _, err := net.SplitHostPort(t); err != nil {
 			chosen = append(chosen, withPort([]string{t}, port)...)
 		}
 	}
 	isChosen := func(t string) bool { return slices.Contains(chosen, withPort([]string{t}, port)[0]) }
 
-	current := slices.Concat(o.Targets, m.InToken, m.Borrowed)
+	// Drop the targets of earlier tokens first, then the others that the operator has not named, and last the named
+	// ones of earlier launches.
+	current := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
 	m.dropTargets(maxWithOldTokens, func(t string) bool { return isChosen(t) || slices.Contains(current, t) })
 	m.dropTargets(maxTargets, isChosen)
-	if lost := m.dropTargets(maxTargets, func(t string) bool { return slices.Contains(o.Named, t) }); len(lost) > 0 {
-		cmp.Or(o.Log, slog.Default()).Warn("forgetting stored targets, because there are too many",
+	if lost := m.dropTargets(maxTargets, func(t string) bool { return slices.Contains(opts.Named, t) }); len(lost) > 0 {
+		cmp.Or(opts.Log, slog.Default()).Warn("forgetting stored targets, because there are too many",
 			"targets", lost, "limit", maxTargets)
 	}
 

@@ -24,6 +24,7 @@ func RemoveToken(dir string) error {
 	return nil
 }
 
+// readToken returns the secret in the token file, or the zero value if there is no such file.
 func readToken(dir string) (secret.Secret, error) {
 	path := filepath.Join(dir, TokenFile)
 	b, err := os.ReadFile(path)
@@ -38,7 +39,7 @@ func readToken(dir string) (secret.Secret, error) {
 	if err != nil {
 		return secret.Secret{}, fmt.Errorf("read token %s: %w", path, err)
 	}
-	// An operator may have written the file.
+	// An operator may have written the file, so surrounding white space and quotes are tolerated.
 	t, err := secret.ParseToken(textinput.Value(text))
 	if err != nil {
 		return secret.Secret{}, &api.Error{
@@ -50,6 +51,7 @@ func readToken(dir string) (secret.Secret, error) {
 	return t.Secret, nil
 }
 
+// writeToken stores the secret in the token file, unless that has it already.
 func writeToken(dir string, s secret.Secret) error {
 	old, err := readToken(dir)
 	if err == nil && !old.IsZero() && string(old.Bytes()) == string(s.Bytes()) {

@@ -40,7 +40,8 @@ type Kind[T comparable] struct {
 func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
 	var drafts []mesh.Draft
 	var errs []error
-	add := func(op payload.Op, from, except map[T]bool) {
+	// appendMissing adds an entry for each value of from that is not in except.
+	appendMissing := func(op payload.Op, from, except map[T]bool) {
 		for _, v := range slices.SortedFunc(maps.Keys(from), k.Compare) {
 			if except[v] {
 				continue
@@ -54,8 +55,8 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
 		}
 	}
 
-	add(payload.Delete, published, desired)
-	add(payload.Set, desired, published)
+	appendMissing(payload.Delete, published, desired)
+	appendMissing(payload.Set, desired, published)
 	return drafts, errors.Join(errs...)
 }
 
@@ -131,7 +132,7 @@ func (r *Registry) Check(kind mesh.Kind, body []byte) error {
 type Set[T comparable] struct {
 	kind          Kind[T]
 	desiredValues func() []T
-	lastDesired   atomic.Pointer[map[T]bool] // the last result of desired
+	lastDesired   atomic.Pointer[map[T]bool] // the last result of desiredValues
 
 	mu          sync.Mutex // guards the fields below
 	byHost      map[peer.ID]*hostValues[T]
@@ -152,6 +153,7 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// States are immutable, so the same pointer yields the same result.
 	if st == s.cachedState {
 		return s.cachedAll
 	}
@@ -159,6 +161,7 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 	s.cachedState, s.cachedAll = st, make(map[peer.ID][]T, len(s.cachedAll))
 	for id, log := range st.Logs {
 		if h := s.readLocked(id, log); len(h.values) > 0 {
+			// Sort a host's values again only if they have changed.
 			if h.sorted == nil {
 				h.sorted = slices.Clip(slices.SortedFunc(maps.Keys(h.values), s.kind.Compare))
 			}
@@ -166,6 +169,7 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 		}
 	}
 
+	// Drop what was read of the oplogs that are gone.
 	if len(s.byHost) > len(st.Logs) {
 		maps.DeleteFunc(s.byHost, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
 	}
@@ -183,6 +187,7 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
 		s.byHost[id] = host
 	}
 
+	// A new epoch replaces the whole oplog, and so all values read from it.
 	entries, restarted := host.cursor.Advance(log)
 	if restarted {
 		host.values, host.sorted = map[T]bool{}, nil
@@ -203,6 +208,7 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
 	return host
 }
 
+// publish appends the entries that turn this host's published values into the desired ones.
 func (s *Set[T]) publish(log Log) error {
 	desired := map[T]bool{}
 	for _, v := range s.desiredValues() {
@@ -210,11 +216,13 @@ func (s *Set[T]) publish(log Log) error {
 	}
 	s.lastDesired.Store(&desired)
 
+	// This host's own oplog is the record of what is published, so the next call repeats a failed append.
 	st := log.State()
 	s.mu.Lock()
 	drafts, err := s.kind.Drafts(s.readLocked(st.Self, st.Logs[st.Self]).values, desired)
 	s.mu.Unlock()
 
+	// A value that cannot be encoded does not hold up the others.
 	if len(drafts) > 0 {
 		_, appendErr := log.Append(drafts...)
 		err = errors.Join(err, appendErr)
