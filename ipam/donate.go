@@ -34,24 +34,32 @@ func Donate(
 	}
 	subnet = subnet.Masked()
 
+	d := donation{
+		subnet:          subnet,
+		isUsed:          used,
+		requesterBlocks: ring.Owned(to),
+		maxAddrs:        ring.grantLimit(to, subnet, inUse),
+	}
+	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
+
 	// Count what the donor owns in the subnet, and how much of that lies outside more specific subnets in use.
-	d := donation{subnet: subnet, isUsed: used, requesterBlocks: ring.Owned(to), maxAddrs: ring.grantLimit(to, subnet, inUse)}
-	var owned, budget float64
+	var owned, available float64
 	for _, p := range ring.Owned(from) {
 		if q, ok := intersect(p, subnet); ok {
 			owned += addrCount(q)
 		}
 	}
 	for q := range availableBlocks(ring.Owned(from), subnet, inUse) {
-		budget += addrCount(q)
+		available += addrCount(q)
 	}
 
-	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
-	if !subnet.IsSingleIP() {
-		// The bound is three quarters, because half of what is left would mostly be many small blocks.
-		budget = min(d.maxAddrs, owned/2, budget*3/4)
+	if subnet.IsSingleIP() {
+		return d.takeGrants(ring, from, to, available)
 	}
-	return d.takeGrants(ring, from, to, budget)
+
+	// Grant at most half of what the donor owns. Of what is available, the bound is three quarters, because half of
+	// it would mostly be many small blocks.
+	return d.takeGrants(ring, from, to, min(d.maxAddrs, owned/2, available*3/4))
 }
 
 // takeGrants grants up to left addresses from the best free blocks, in at most maxDonation grants.

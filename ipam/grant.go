@@ -95,8 +95,8 @@ func ParseGrant(wire []byte) (Grant, error) {
 	addr, _ := netip.AddrFromSlice(in.readBytes(size))
 	grant := Grant{
 		Prefix:  netip.PrefixFrom(addr, int(bits)),
-		From:    Owner(in.readBytes(10)),
-		To:      Owner(in.readBytes(10)),
+		From:    in.readOwner(),
+		To:      in.readOwner(),
 		Version: in.u32(),
 	}
 

@@ -114,8 +114,8 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 	}
 
 	// Before seeding, all candidates become voters together once there are enough, so that a majority can continue
-	// if any of them fails.
-	// A majority of the configured number is enough if a caller is already waiting for an address.
+	// if any of them fails. A majority of the configured number is enough if a caller is already waiting for an
+	// address.
 	enough := func(n int) bool {
 		majority := n > l.seedCount/2
 		return n >= l.seedCount || (majority && env.Wanted)
@@ -181,7 +181,8 @@ func (l *Ledger) upkeepProposals(env Env) (due []Value) {
 	// mesh that needs it may get no more facts.
 	firstCheckpoint := env.Remember > 0 && !l.HasCheckpoint()
 	if env.BaseAt > 0 || firstCheckpoint {
-		if candidate := l.dueCandidate(env); candidate.wire != nil && (candidate.newlyCovered >= env.BaseAt || firstCheckpoint) {
+		candidate := l.dueCandidate(env)
+		if candidate.wire != nil && (candidate.newlyCovered >= env.BaseAt || firstCheckpoint) {
 			due = append(due, Value{Op: OpBase, Hosts: l.voters, Digest: candidate.digest})
 		}
 	}

@@ -215,9 +215,9 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 	// ballot.
 	for _, by := range e.voters {
 		v := e.latestVote[by]
-		proposed := by != self && v.Accepted.By == by && mine.Accepted.less(v.Accepted) &&
-			!v.Accepted.less(mine.Promised)
-		if !proposed {
+		isProposal := by != self && v.Accepted.By == by
+		acceptable := mine.Accepted.less(v.Accepted) && !v.Accepted.less(mine.Promised)
+		if !isProposal || !acceptable {
 			continue
 		}
 
@@ -231,8 +231,9 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 
 	// Promise the highest ballot whose intent this host agrees with (phase 1b).
 	for _, by := range e.voters {
-		if v := e.latestVote[by]; by != self && v.Promised.By == by && mine.Promised.less(v.Promised) &&
-			policy.agreesWith(by, v.Intent) {
+		v := e.latestVote[by]
+		isPrepare := by != self && v.Promised.By == by
+		if isPrepare && mine.Promised.less(v.Promised) && policy.agreesWith(by, v.Intent) {
 			mine.Promised, mine.Intent = v.Promised, Value{}
 		}
 	}
@@ -241,7 +242,8 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 	// earlier comes before this host's intent, which needs the freedom to choose.
 	if mine.Promised.By == self && mine.Accepted != mine.Promised {
 		canChoose, highestValue := e.evaluatePromises(self, mine)
-		wanted := policy.agreesWith(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
+		withdrawn := mine.Intent.Op == OpTake && !mine.Intent.equal(desired)
+		wanted := policy.agreesWith(self, mine.Intent) && !withdrawn
 		completes := func() bool { return !canChoose && canComplete(mine.Promised, highestValue) }
 		switch {
 		case highestValue.Op != 0 && (policy.agreesWith(self, highestValue) || completes()):

@@ -77,12 +77,15 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 	if _, err := p.file.ReadAt(head, int64(id)*p.pageSize); err != nil {
 		return 0, 0, err
 	}
-	if storedID := binary.NativeEndian.Uint64(head); storedID != id {
+	storedID := binary.NativeEndian.Uint64(head)
+	flags, elements = binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:])
+	overflowPages := uint64(binary.NativeEndian.Uint32(head[12:]))
+	if storedID != id {
 		return 0, 0, fmt.Errorf("page %d says that it is page %d", id, storedID)
 	}
 
 	// A page that is referenced twice reveals a cycle or an overlap, so this also bounds the recursion of checkTree.
-	for i := id; i <= id+uint64(binary.NativeEndian.Uint32(head[12:])); i++ {
+	for i := id; i <= id+overflowPages; i++ {
 		if i >= uint64(len(p.used)) {
 			return 0, 0, fmt.Errorf("page %d extends past the end of the file", id)
 		}
@@ -91,15 +94,16 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 		}
 		p.used[i] = true
 	}
-	return binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:]), nil
+	return flags, elements, nil
 }
 
 // checkFreeList validates the free pages and the pages that list them. Call it after checkBucket for all buckets. The
 // latest meta page points to that list; see verifyMetaPages for its layout.
 func (p *pageChecker) checkFreeList() error {
 	// Transactions alternate between the two meta pages, so the transaction ID selects the latest one.
+	const freelistOffset = pageHeaderSize + 32
 	listPage := make([]byte, 8)
-	if _, err := p.file.ReadAt(listPage, int64(p.tx.ID()%2)*p.pageSize+pageHeaderSize+32); err != nil {
+	if _, err := p.file.ReadAt(listPage, int64(p.tx.ID()%2)*p.pageSize+freelistOffset); err != nil {
 		return err
 	}
 	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(listPage)); err != nil {

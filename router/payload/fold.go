@@ -122,22 +122,25 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 
 // FoldsAlike reports whether Fold is certain to return the same for b as for the earlier state a. It is much cheaper.
 func FoldsAlike(a, b *mesh.State) bool {
-	return a.Founding == b.Founding && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, func(before, after []mesh.Entry) bool {
-		if len(before) > len(after) {
+	return a.Founding == b.Founding && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, logFoldsAlike)
+}
+
+// logFoldsAlike is FoldsAlike for two versions of one oplog.
+func logFoldsAlike(before, after []mesh.Entry) bool {
+	if len(before) > len(after) {
+		return false
+	}
+
+	// An oplog grows in place, and its entries never change. So slices with the same array need no comparison.
+	shared := len(before) > 0 && &before[0] == &after[0]
+	for i := 0; i < len(before) && !shared; i++ {
+		if (isFolded(before[i]) || isFolded(after[i])) && !bytes.Equal(before[i].Raw(), after[i].Raw()) {
 			return false
 		}
+	}
 
-		// An oplog grows in place, and its entries never change. So slices with the same array need no comparison.
-		shared := len(before) > 0 && &before[0] == &after[0]
-		for i := 0; i < len(before) && !shared; i++ {
-			if (isFolded(before[i]) || isFolded(after[i])) && !bytes.Equal(before[i].Raw(), after[i].Raw()) {
-				return false
-			}
-		}
-
-		// The entries that were added must all be of kinds that Fold ignores.
-		return !slices.ContainsFunc(after[len(before):], isFolded)
-	})
+	// The entries that were added must all be of kinds that Fold ignores.
+	return !slices.ContainsFunc(after[len(before):], isFolded)
 }
 
 // isFolded reports whether Fold reads an entry.

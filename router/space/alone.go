@@ -32,13 +32,13 @@ func (f *freshness) blocksAllocation(d statefile.Doubt) bool {
 }
 
 // allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed,
-// which they do if this host was merely not running, and no peer has appeared within peerWait.
+// which they normally do if this host was merely not running, and no peer has appeared within peerWait.
 func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	if doubt == "" {
 		return blockage{}
 	}
 
-	// In these cases, there is evidence that the state is wrong or incomplete, so waiting alone never helps.
+	// In these cases, more is in doubt than what happened while this host was away, so it must not allocate alone.
 	st := f.mesh.State()
 	switch {
 	case st.Copied != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):

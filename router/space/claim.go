@@ -59,7 +59,8 @@ func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefi
 			if firstAskedAt.IsZero() {
 				firstAskedAt = time.Now()
 			}
-			err = sp.explainNotGranted(notOwned, addr, requestErr, time.Since(firstAskedAt) < meshTimeout(sp.mesh, ownerTimeout))
+			mayWait := time.Since(firstAskedAt) < meshTimeout(sp.mesh, ownerTimeout)
+			err = sp.explainNotGranted(notOwned, addr, requestErr, mayWait)
 		}
 		return ipam.Allocation{}, false, err
 	})
@@ -105,7 +106,9 @@ const ownerTimeout = 10 * time.Second
 
 // explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request. If
 // that has failed and mayWait is set, the error makes the claim keep waiting.
-func (sp *Space) explainNotGranted(notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool) error {
+func (sp *Space) explainNotGranted(
+	notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool,
+) error {
 	// This host could not accept space, so the owner is not at fault.
 	if requestErr != nil && (ipam.Waits(requestErr) || errors.Is(requestErr, errResetting)) {
 		return requestErr

@@ -65,8 +65,8 @@ func (sp *Space) requestFirstGrant(ctx context.Context) {
 		return
 	}
 
-	// The request is urgent only if `weft prime` is waiting. Allocations make their own requests.
-	req := spaceRequest{sp.DefaultSubnet(), demand.primeCalls > 0}
+	// The request is urgent only if a call of Prime is waiting. Allocations make their own requests.
+	req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: demand.primeCalls > 0}
 	if !ring.Ledger.Ring().Seeded() {
 		req.subnet = noSpace
 	}
@@ -120,11 +120,16 @@ func (sp *Space) refillStocks(ctx context.Context, ring *ringView, state *refill
 	backoffs := map[ipam.Stock]refillBackoff{}
 	reachable := func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
 	for _, stock := range state.lowStocks {
+		backoff := state.backoffs[stock.Stock]
+
 		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
-		backoff, hasSupplier := state.backoffs[stock.Stock], stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
-		if hasSupplier && !time.Now().Before(backoff.notBefore) && sp.checkMayAccept() == nil && ctx.Err() == nil && sp.refillStock(ctx, stock.Stock) {
-			backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
-			backoff.notBefore = time.Now().Add(backoff.delay)
+		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
+		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
+		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
+			if refused := sp.refillStock(ctx, stock.Stock); refused {
+				backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
+				backoff.notBefore = time.Now().Add(backoff.delay)
+			}
 		}
 		backoffs[stock.Stock] = backoff
 	}
@@ -173,8 +178,9 @@ func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused boo
 		var err error
 		grantsBefore := sp.requests.grantCount.Load()
 		asked := true
+
+		// A reserve or a network's first grant comes from the stock's suppliers, and growth by an ordinary request.
 		switch {
-		// Only large owners supply a reserve or a network's first grant, whereas any donor supplies growth.
 		case stock.Purpose != ipam.ForGrowth:
 			granted, asked, err = sp.requestFromSuppliers(ctx, stock)
 		case sp.isStockLow(stock): // a reserve may have supplied it meanwhile

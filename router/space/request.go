@@ -28,9 +28,12 @@ type spaceRequest struct {
 // requester requests address space from other hosts. It makes one RPC at a time, to avoid receiving more space than
 // needed. Callers that want the same space share one round of requests.
 type requester struct {
-	orderDonors    func(w spaceRequest) ([]peer.ID, error) // the hosts to try, in order
-	mayRequestFrom func(id peer.ID) (bool, error)          // whether a host is reachable; an error forbids all requests for now
-	requestFrom    func(ctx context.Context, id peer.ID, w spaceRequest) (got bool, err error)
+	// orderDonors returns the hosts to try, in order.
+	orderDonors func(req spaceRequest) ([]peer.ID, error)
+	// mayRequestFrom reports whether a host is reachable. An error forbids all requests for now.
+	mayRequestFrom func(id peer.ID) (bool, error)
+	// requestFrom sends one request, and reports whether it has brought space.
+	requestFrom func(ctx context.Context, id peer.ID, req spaceRequest) (got bool, err error)
 	// withTimeout is mesh.Mesh.WithTimeout.
 	withTimeout func(ctx context.Context, least time.Duration, hosts ...peer.ID) (context.Context, context.CancelFunc)
 
@@ -132,7 +135,9 @@ func (r *requester) tryEach(ctx context.Context, ids []peer.ID, stillWanted func
 
 // sendInTurn sends a request to one host, if it is still wanted when its turn comes. got reports that the host has
 // granted space, or that none is wanted any more. endRound reports that no further host should be tried.
-func (r *requester) sendInTurn(ctx context.Context, id peer.ID, stillWanted func() bool, call rpc) (got, endRound bool, err error) {
+func (r *requester) sendInTurn(
+	ctx context.Context, id peer.ID, stillWanted func() bool, call rpc,
+) (got, endRound bool, err error) {
 	unlock, err := r.awaitTurn(ctx)
 	if err != nil {
 		return false, true, err

@@ -132,7 +132,9 @@ func (r *Registry) Update(in Inputs) {
 	// has left the oplog is dropped.
 	for k := range r.unownedRecords {
 		h, listed := r.hostLogs[k.host].lookUpHolder(k.addr)
-		if _, here := r.localHolders[k.addr]; listed && (here || in.ownerOf(k.addr) != k.host) {
+		_, heldHere := r.localHolders[k.addr]
+		mustWait := heldHere || in.ownerOf(k.addr) != k.host
+		if listed && mustWait {
 			continue
 		}
 
