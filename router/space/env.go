@@ -1,0 +1,99 @@
+package space
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// envLocked returns the inputs to the ledger other than facts: membership, liveness, and what this host wants decided.
+// The result is a snapshot, and may be used after mu is released. mu is held.
+func (sp *Space) envLocked(ring *ringView) ipam.Env {
+	now := time.Now()
+	alive, probation := map[ipam.Owner]bool{}, map[ipam.Owner]bool{}
+	env := ipam.Env{Observer: sp.abstainsLocked(ring.Ledger), Leaving: sp.leaving, Recipient: ipam.Owner(sp.recipient)}
+
+	// Leave out the hosts that vanished while joining, or every takeover would wait for them. They may not be forgotten
+	// yet, because they keep trying to join.
+	halfJoined := sp.presence.halfJoinedHosts(ring)
+	for _, h := range ring.State.Hosts {
+		id := ipam.Owner(h.ID)
+		alive[id] = h.Self || h.Liveness == mesh.Alive
+		probation[id] = sp.onProbationLocked(h.ID)
+		if !ring.Folded.Gone[h.ID] && !slices.Contains(halfJoined, h.ID) {
+			env.Hosts = append(env.Hosts, id)
+		}
+	}
+	env.Alive = func(o ipam.Owner) bool { return alive[o] }
+	env.OnProbation = func(o ipam.Owner) bool { return probation[o] }
+	env.Gone = func(o ipam.Owner) bool { return ring.Folded.Gone[peer.ID(o)] }
+	dead := sp.deadSetLocked(ring, now)
+	env.Dead = func(o ipam.Owner) bool { return dead[o] }
+
+	// The host that has been reachable longest is the first candidate for a voter's seat.
+	slices.SortStableFunc(env.Hosts, sp.presence.compareSeniority)
+	env.Unmet = sp.unmetLocked(ring)
+	env.Pair = len(ring.Ledger.Electors()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+	for _, id := range sp.mesh.Keyring().Evicted {
+		// An evicted host that has received space again is taken over automatically. The delay gives the operator time
+		// to act first.
+		if now.Sub(sp.presence.lastSeen(id)) >= takeoverTimeout {
+			env.Evicted = append(env.Evicted, ipam.Owner(id))
+		}
+	}
+
+	// A waiting peer repeats its request every requestInterval, so an older request no longer counts.
+	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	if sp.opts.Init.seedNames != nil && ring.State.Founding.Founder == ring.State.Self {
+		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
+	}
+
+	if ring.usesCheckpoints() {
+		env.Remember = sp.checkpointPolicy.remember
+		env.Hosts = ring.withoutBareRecords(env)
+	}
+
+	// A base is proposed only once an oplog is long or a checkpoint is due.
+	if ring.longestLog > longLog || (ring.worn && env.Remember > 0) {
+		env.BaseAt = ring.factsForNextBase()
+	}
+
+	env.Take = sp.proposer.nextTakeover(ring.State.Self,
+		func(o ipam.Owner) bool { return env.Dead(o) && ring.Ledger.Mortal(o) })
+	env.Expired = sp.autoRemovalsLocked(ring)
+	return env
+}
+
+// deadSetLocked returns which hosts count as dead: those that have left, were evicted, or have been down for deadAfter.
+// mu is held.
+func (sp *Space) deadSetLocked(ring *ringView, now time.Time) map[ipam.Owner]bool {
+	longUnseen := func(id peer.ID) bool { return now.Sub(sp.presence.lastSeen(id)) >= deadAfter }
+
+	// The ledger also names hosts that are no longer members, and so are never up.
+	dead := map[ipam.Owner]bool{}
+	for _, o := range ring.Ledger.Hosts() {
+		dead[o] = ring.Folded.Gone[peer.ID(o)] || longUnseen(peer.ID(o))
+	}
+
+	// For a host with a record, its liveness counts too.
+	for _, h := range ring.State.Hosts {
+		longDown := !h.Self && !isUp(h) && longUnseen(h.ID)
+		dead[ipam.Owner(h.ID)] = ring.Folded.Gone[h.ID] || h.Liveness == mesh.Evicted || longDown
+	}
+	return dead
+}
+
+// unmetLocked returns ipam.Env.Unmet, which is nil unless this host has just joined. A host that has restarted waits as
+// usual, because takeovers did wait for it. mu is held.
+func (sp *Space) unmetLocked(ring *ringView) func(ipam.Owner) bool {
+	// By then, the hosts that it learned of on joining count as dead.
+	if !sp.opts.Fresh || time.Since(sp.presence.startedAt) >= 2*deadAfter {
+		return nil
+	}
+	met := maps.Clone(sp.presence.lastUpAt)
+	return func(o ipam.Owner) bool { return met[peer.ID(o)].IsZero() && !ring.reachable(o) }
+}
