@@ -33,6 +33,7 @@ func EncodeNetwork(op Op, n Network) ([]byte, error) {
 		return nil, fmt.Errorf("encode network %.64q with subnet %v: %w", n.Name, n.Subnet, ErrMalformed)
 	}
 
+	// The third byte holds the flags.
 	b := []byte{version, byte(op), 0}
 	if n.Assigned {
 		b[2] = 1

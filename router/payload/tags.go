@@ -79,11 +79,14 @@ func (t Tags) Split() ([]TagPart, error) {
 	for _, tag := range t.List {
 		data = append(binary.BigEndian.AppendUint16(data, uint16(len(tag))), tag...)
 	}
+
+	// Size ignores the tags of the origin, so the whole data is checked as well.
 	if t.Size() > MaxTagBytes || len(t.Service) > 255 || len(t.Container) > 255 ||
 		len(data) > maxTagParts*tagPartBytes {
 		return nil, fmt.Errorf("encode %v: too long", t)
 	}
 
+	// Every part carries the digest of the whole data, so that parts of two versions are never joined.
 	chunks := slices.Collect(slices.Chunk(data, tagPartBytes))
 	digest := tagDigest(data)
 	parts := make([]TagPart, len(chunks))
