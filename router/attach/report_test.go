@@ -26,6 +26,7 @@ func TestReportSelectsContainers(t *testing.T) {
 	}{
 		{"prefix of a Docker ID", "abab", []string{dockerKey}},
 		{"prefix of a Podman ID", "cdcd", []string{podmanKey}},
+		{"Podman key without the interface", strings.TrimSuffix(podmanKey, ":eth0"), []string{podmanKey}},
 		{"path that begins another", "netns:/run/netns/blue", []string{"netns:/run/netns/blue"}},
 		{"PID that begins another", "pid:123", nil},
 		{"name that begins a key", "weft", []string{dockerKey}},
