@@ -73,12 +73,14 @@ func (bs *bootstrapper) groupVoteLocked() groupVote {
 	return s
 }
 
-// pollGroup reports whether this host is to create the mesh for its group. If no host of the group is
-// able to, the lowest tries anyway, which reports why it cannot.
+// pollGroup reports whether this host is to create the mesh for its group: hosts that were each launched with all the
+// others as peers. Each host's vote has a hash of the group as it sees it, and says whether it could create the mesh.
+// If all hashes agree, the lowest ID that is able to is elected. If no host is able to, the lowest tries anyway, which
+// reports why it cannot.
 func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	bs.mu.Lock()
 	ids := bs.groupIDsLocked()
-	own := bs.groupVoteLocked()
+	ownVote := bs.groupVoteLocked()
 	bs.mu.Unlock()
 	if ids == nil {
 		return false
@@ -88,7 +90,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	votes := make([]groupVote, len(ids))
 	fetchVote := func(i int) {
 		if ids[i] == bs.id {
-			votes[i] = own
+			votes[i] = ownVote
 		} else if b, err := bs.queryFounder(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
 			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
@@ -98,7 +100,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
 	for ; ids[selfIndex] != bs.id; selfIndex++ {
 		fetchVote(selfIndex)
-		if votes[selfIndex].canFound || votes[selfIndex].groupHash != own.groupHash {
+		if votes[selfIndex].canFound || votes[selfIndex].groupHash != ownVote.groupHash {
 			return false
 		}
 	}
@@ -109,7 +111,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 		wg.Go(func() { fetchVote(i) })
 	}
 	wg.Wait()
-	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.groupHash != own.groupHash }) {
+	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.groupHash != ownVote.groupHash }) {
 		return false
 	}
 
@@ -117,6 +119,6 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	defer bs.mu.Unlock()
 	// The founder is the lowest ID that can create the mesh, or else the lowest of all.
 	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canFound }))]
-	// A session may have brought a Founding meanwhile.
-	return elected == bs.id && bs.groupVoteLocked() == own
+	// This host's own vote may have changed during the poll, for example because it has joined a mesh.
+	return elected == bs.id && bs.groupVoteLocked() == ownVote
 }

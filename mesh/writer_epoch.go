@@ -56,9 +56,12 @@ func (w *writer) currentEpoch() uint64 {
 	return w.own.Epoch()
 }
 
-// writeEpoch signs, stores and broadcasts a new epoch. The caller holds writeMu. isFullState means that drafts is this
-// host's whole state, and meanwhile has the entries that were appended since. Otherwise the old epoch's entries are
-// carried over. Without endpoints, the record keeps those that it has.
+// writeEpoch signs, stores and broadcasts a new epoch of this host's oplog, which replaces the old one. The caller
+// holds writeMu.
+//
+// If isFullState is set, drafts has this host's current names, claims and other optional entries, and only the other
+// kinds, such as grants, are carried over from the old epoch. Otherwise all its entries are. meanwhile has the entries
+// that were appended while drafts was built. Without endpoints, the host record keeps those that it has.
 func (w *writer) writeEpoch(
 	drafts []Draft,
 	isFullState bool,
@@ -74,12 +77,15 @@ func (w *writer) writeEpoch(
 	w.mu.Lock()
 	next := w.own.Next(w.epochsOpened)
 	rec := w.rec
-	onlyForRoom := w.wantsRoom && isFullState && !w.own.Lacks()
+	// reportFull sets wantsRoom. Lacks is another reason for an epoch: peers have sent back entries that this host had
+	// lost.
+	onlyToFreeRoom := w.wantsRoom && isFullState && !w.own.Lacks()
 	w.mu.Unlock()
 
+	// Grants that have become obsolete are dropped, and optional entries that do not fit are omitted.
 	snapshot, omitted := next.Snapshot(drafts, isFullState, w.opts.Obsolete())
 	// An epoch that was requested only because the oplog is full is skipped if it would hold the same entries.
-	if onlyForRoom && !next.FreesRoom(snapshot) {
+	if onlyToFreeRoom && !next.FreesRoom(snapshot) {
 		w.mu.Lock()
 		w.wantsRoom = false
 		w.mu.Unlock()
@@ -104,14 +110,14 @@ func (w *writer) writeEpoch(
 		return err
 	}
 
-	// Write the counter first: if only the entries reached the disk, the next start would reuse the number. The counter
-	// is the upper half of the epoch's number.
-	boots := map[string][]byte{keyBoots: binary.BigEndian.AppendUint64(nil, next.Number>>32)}
-	if err := w.opts.Store.Apply(bucketMesh, boots, nil); err != nil {
+	// Store the count of opened epochs, which is the upper half of the epoch's number. It goes first, so that it is
+	// never behind the stored entries, and later epochs get higher numbers even if those entries are lost.
+	epochCount := map[string][]byte{keyBoots: binary.BigEndian.AppendUint64(nil, next.Number>>32)}
+	if err := w.opts.Store.Apply(bucketMesh, epochCount, nil); err != nil {
 		return err
 	}
 
-	// One atomic write replaces the old epoch with the new one.
+	// One atomic write replaces the entries of the old epoch, next.Former, with the new ones.
 	var del []string
 	for _, e := range next.Former {
 		del = append(del, e.Key())

@@ -45,16 +45,16 @@ const (
 	maxCompacted = 1024
 )
 
-// compactedCount is how many entries of this epoch the marks cover.
-func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
-	for _, m := range marks {
+// compactedCount returns how many leading entries of this epoch a later epoch's list of compacted epochs covers.
+func (ep *epoch) compactedCount(listed []compactedEpoch) (n int) {
+	for _, item := range listed {
 		switch {
-		// The mark is for another epoch, or cannot be trusted to mean this side of a fork.
-		case m.number != ep.number || ep.forkProof != nil:
-		case m.count > uint64(len(ep.entries)): // this host has too few entries to check the mark's sum
+		// The item is for another epoch, or cannot be trusted to mean this side of a fork.
+		case item.number != ep.number || ep.forkProof != nil:
+		case item.count > uint64(len(ep.entries)): // this host has too few entries to check the item's sum
 			n = len(ep.entries)
-		case hashChain(ep.entries[:m.count]) == m.sum:
-			n = max(n, int(m.count))
+		case hashChain(ep.entries[:item.count]) == item.sum:
+			n = max(n, int(item.count))
 		}
 	}
 	return n
@@ -71,7 +71,7 @@ func hashChain(entries []Entry) [8]byte {
 
 // compactedEpochs returns the epochs that this epoch lists as compacted. Only KindCompacted entries within the snapshot
 // count, so that the list cannot change while the epoch is in effect.
-func (ep *epoch) compactedEpochs() (marks []compactedEpoch) {
+func (ep *epoch) compactedEpochs() (listed []compactedEpoch) {
 	for _, e := range ep.entries[:min(int(ep.snapshotLen), len(ep.entries))] {
 		if e.Kind != KindCompacted || len(e.Payload)%compactedLen != 0 {
 			continue
@@ -79,13 +79,13 @@ func (ep *epoch) compactedEpochs() (marks []compactedEpoch) {
 
 		// Each item is number u64 | count u64 | sum 8.
 		for p := e.Payload; len(p) > 0; p = p[compactedLen:] {
-			marks = append(
-				marks,
+			listed = append(
+				listed,
 				compactedEpoch{binary.BigEndian.Uint64(p), binary.BigEndian.Uint64(p[8:]), [8]byte(p[16:24])},
 			)
 		}
 	}
-	return marks
+	return listed
 }
 
 // isBlocked reports whether the given epoch is pending because it lacks grants of a lower one.

@@ -145,8 +145,9 @@ func ParseDigest(b []byte) ([]Mark, error) {
 // The peer then holds two signed entries with the same sequence number, which proves a fork; a digest alone
 // proves nothing.
 //
-// Departed authors come first. Roots exclude them, so if the sync is interrupted after them, the roots still
-// differ and another sync follows. A host is always sent its own departure, since it may be unaware of it.
+// Departed authors come first. Roots exclude them, so if the sync is interrupted after them, the roots still differ and
+// another sync follows. A host whose digest lists its own oplog is sent its tombstone even if it is not behind, since
+// it may be unaware of its departure.
 func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	have := make(map[peer.ID]Mark, len(theirs))
 	for _, m := range theirs {

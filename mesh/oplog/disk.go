@@ -62,9 +62,12 @@ func (r *Replica) storedValue(key string) []byte {
 	return nil
 }
 
-// Restore loads the data produced by Writes into an empty Replica. It adds tombstones directly, as they were
-// verified before being written: departures with nothing else left of their epoch, and detached ones. It
-// returns the entries in order, for Merge, and an error for each corrupt one.
+// Restore loads the data produced by Writes into an empty Replica. It returns the entries in order, for Merge, and an
+// error for each corrupt one.
+//
+// A tombstone is the departure entry of a host that has left for good, stored without the rest of its epoch. Either the
+// oplog was deleted, or the tombstone is detached: kept under its own key, beside an oplog that lacks it. Restore adds
+// both kinds directly, as they were verified before being written.
 func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []error) {
 	var detached []Entry
 	type epoch struct {
@@ -83,12 +86,13 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 			if e.Kind == KindEpochHeader {
 				hasHeader[epoch{e.Author, e.Epoch}] = true
 			}
+		// This host's own departure counts only as part of its oplog, never as a detached tombstone.
 		case e.Author != r.self:
 			detached = append(detached, e)
 		}
 	}
 
-	// Merge could not verify a departure without its epoch's header, which has the author's key.
+	// Merge cannot place a departure whose epoch has no header, and may lack the author's key to verify it.
 	for _, e := range entries {
 		if e.Kind == KindDepart && !hasHeader[epoch{e.Author, e.Epoch}] {
 			r.restoreTombstone(e, &feed{tombstone: &e})

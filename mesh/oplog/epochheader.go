@@ -40,17 +40,17 @@ func NewEpochHeader(
 	}
 }
 
-// MarshalBinary encodes g as identity 32 | admission 16 | boot nonce 8 | snapshot 4 | extensions {type u8,
-// length u8, value}… to the end.
-func (g EpochHeader) MarshalBinary() ([]byte, error) {
-	if len(g.Identity) != ed25519.PublicKeySize || g.Snapshot == 0 {
+// MarshalBinary encodes h as identity 32 | admission 16 | boot nonce 8 | snapshot 4 | extensions {type u8, length u8,
+// value}… to the end.
+func (h EpochHeader) MarshalBinary() ([]byte, error) {
+	if len(h.Identity) != ed25519.PublicKeySize || h.Snapshot == 0 {
 		return nil, errors.New("encode epoch header: no identity, or an empty snapshot")
 	}
-	b := append([]byte{}, g.Identity...)
-	b = append(b, g.Admission[:]...)
-	b = binary.BigEndian.AppendUint64(b, g.BootNonce)
-	b = binary.BigEndian.AppendUint32(b, g.Snapshot)
-	return wire.AppendTLVs(b, g.Ext)
+	b := append([]byte{}, h.Identity...)
+	b = append(b, h.Admission[:]...)
+	b = binary.BigEndian.AppendUint64(b, h.BootNonce)
+	b = binary.BigEndian.AppendUint32(b, h.Snapshot)
+	return wire.AppendTLVs(b, h.Ext)
 }
 
 // ParseEpochHeader decodes the output of MarshalBinary.

@@ -146,8 +146,8 @@ func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (isNew boo
 
 // EndExchange must be called after every sync, even a failed one. It reports whether the sync delivered
 // entries of this host's oplog.
-func (r *Recovery) EndExchange(req *Request) (some bool) {
-	some = len(req.recoveredEpochs) > 0
+func (r *Recovery) EndExchange(req *Request) (delivered bool) {
+	delivered = len(req.recoveredEpochs) > 0
 	for n := range req.recoveredEpochs {
 		r.deliveringSyncs[n]--
 		if r.deliveringSyncs[n] == 0 {
@@ -155,7 +155,7 @@ func (r *Recovery) EndExchange(req *Request) (some bool) {
 		}
 	}
 	clear(req.recoveredEpochs)
-	return some
+	return delivered
 }
 
 // trackEpoch starts to track an epoch, or returns nil if there is no room. The current epoch starts with the local
@@ -214,10 +214,10 @@ func (r *Recovery) Bytes() (n int) {
 	return n
 }
 
-// Confirm records that a peer has sent everything it holds. theirs is its digest, or nil if the roots are
-// equal. The local oplog is confirmed if it has everything the peer holds of it. A peer that does not know
-// this host, or that has part of an epoch missing here, confirms nothing. Confirm reports whether the oplog
-// was previously unconfirmed.
+// Confirm records that a peer has sent everything it holds. theirs is its digest, or nil if the roots are equal. The
+// local oplog is confirmed if it has everything the peer holds of it. A peer that does not know this host, or that has
+// part of an epoch missing here, confirms nothing. first reports whether this call has changed the oplog from
+// unconfirmed to confirmed.
 func (r *Recovery) Confirm(from peer.ID, theirs []Mark, now time.Time) (first bool) {
 	if !r.hasAllOf(from, theirs) {
 		return false
@@ -279,7 +279,9 @@ func (r *Recovery) dropPartial(from peer.ID) {
 	own := r.effectiveEpoch()
 	for n, e := range r.recovered {
 		switch {
+		// The epoch is the open one, has no gaps, did not come from this peer, or may still be completed.
 		case n == r.openNumber || !e.isPartial() || !e.sources[from] || r.deliveringSyncs[n] > 0:
+		// It may have something that this host's oplog lacks, so the next epoch must take it in first.
 		case own == nil, e.hasUnmerged() && !e.coveredBy(own):
 			r.mergePartial = true
 		case e.isComplete():

@@ -46,28 +46,28 @@ func NewRequest(ours, theirs []Mark) *Request {
 }
 
 // Receive records received entries. It returns ErrUnwanted if too many were not requested.
-func (a *Request) Receive(entries []Entry) error {
+func (req *Request) Receive(entries []Entry) error {
 	for _, e := range entries {
-		if !a.recordArrival(e) {
-			a.unwantedCount++
+		if !req.recordArrival(e) {
+			req.unwantedCount++
 		}
 	}
-	if a.unwantedCount > maxUnwanted {
+	if req.unwantedCount > maxUnwanted {
 		return ErrUnwanted
 	}
 	return nil
 }
 
 // recordArrival records an entry, and reports whether it was requested and has not arrived before.
-func (a *Request) recordArrival(e Entry) bool {
-	last, seen := a.lastReceived[e.Author]
+func (req *Request) recordArrival(e Entry) bool {
+	last, seen := req.lastReceived[e.Author]
 	// The limit keeps invented authors from growing the map.
-	if !seen && len(a.lastReceived) >= 2*MaxAuthors {
+	if !seen && len(req.lastReceived) >= 2*MaxAuthors {
 		return false
 	}
-	a.lastReceived[e.Author] = position{e.Epoch, e.Seq}
+	req.lastReceived[e.Author] = position{e.Epoch, e.Seq}
 
-	mark, known := a.marks[e.Author]
+	mark, known := req.marks[e.Author]
 	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)
 	switch {
 	case seen && (e.Epoch != last.epoch || e.Seq <= last.seq):

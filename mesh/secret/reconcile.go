@@ -44,11 +44,12 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 	return false
 }
 
-// Reconcile returns the keyring of host self after another member has shown its keyring theirs. passive means that the
-// other host never resolves concurrent secrets itself, as in release 0.2.0.
+// Reconcile returns the keyring of host self after another member has shown its keyring theirs. The two may have
+// diverged, as when both sides of a partition rotate the secret or evict a host. passive means that the other host
+// never resolves concurrent secrets itself, as in release 0.2.0.
 //
-// Evictions only accumulate, and the resulting secret is one that no evicted host has seen: the higher
-// ranking of the two if its keyring had all the evictions, and a new one otherwise.
+// Evictions only accumulate, and the resulting secret is one that no evicted host has seen: the higher ranking of the
+// two if its keyring had all the evictions, and a new one otherwise.
 //
 // rejected are their evictions whose authors are not trusted here. While there are any, their secrets and members are
 // not taken, because this host would share them with hosts that they have evicted.
@@ -59,31 +60,33 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 		return k, nil
 	}
 
-	// First merge the evictions. learned means that an accepted one is news to k, so the evicted host may know k's
-	// secret.
+	// First merge the evictions. withEvictions without arguments only fills in those that an old format omits.
 	k, theirs = k.withEvictions(), theirs.withEvictions()
 	accepted, rejected := k.judgeEvictions(theirs)
-	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, theirs) })
+	// If an accepted eviction is news to k, the evicted host may know k's secret, which therefore cannot stay.
+	hasNewEviction := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, theirs) })
 	merged := k.withEvictions(accepted...)
-	merged.markDisputed(k, theirs, learned)
-	// Members that the evicting side has never seen may be the evicted host under another identity.
-	if learned {
+	// An eviction stops spreading if theirs lacks it, and shows that its author had been excluded.
+	merged.markDisputed(k, theirs, hasNewEviction)
+	// Keep only the members that theirs lists. The others may be the evicted host under another identity.
+	if hasNewEviction {
 		merged.Members = theirs.keepKnown(merged.Members)
 	}
 
-	// Then choose the secret.
-	behind := !theirs.Includes(k) && theirs.Number <= k.Number
+	// Then choose the secret. Theirs is behind if it has never had k's secret, and has not been rotated more often.
+	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
 	switch provisional := k.IsProvisional(self); {
-	// A secret from a token is kept until a member shows a keyring that is neither older nor in conflict.
-	case provisional && (len(rejected) > 0 || behind):
+	// This host has its secret only from a join token, and keeps it until a member shows a keyring that is neither
+	// behind nor in conflict.
+	case provisional && (len(rejected) > 0 || theirsIsBehind):
 	// The secret must change, but theirs cannot be taken, so this host creates one.
-	case len(rejected) > 0 && learned:
+	case len(rejected) > 0 && hasNewEviction:
 		merged = merged.Replace(append(merged.Members, self), nil)
 	case len(rejected) == 0:
-		merged = merged.chooseSecret(theirs, learned, provisional, passive).With(self)
+		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
 	}
 
-	// An oversized keyring could not be loaded again.
+	// An oversized keyring could not be loaded again, so k stays, and the evictions of further hosts count as rejected.
 	if len(merged.Evictions) > MaxEvictions || len(merged.Encode()) > maxKeyring {
 		return k, slices.Concat(
 			rejected,
@@ -111,13 +114,14 @@ func (k Keyring) judgeEvictions(theirs Keyring) (accepted, rejected []Eviction) 
 	return accepted, rejected
 }
 
-// markDisputed marks the evictions that theirs lacks, and whose authors it has shown to be excluded. k is before, plus
-// the evictions accepted from theirs.
-func (k *Keyring) markDisputed(before, theirs Keyring, learned bool) {
+// markDisputed marks an eviction as disputed if theirs lacks it and its author is excluded: both keyrings have evicted
+// the author, or theirs has brought a new eviction and does not list the author at all. before is k without the
+// evictions accepted from theirs.
+func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 	for i, e := range k.Evictions {
 		by := e.By()
 		evictedByBoth := theirs.HasEvicted(by) && k.HasEvicted(by)
-		unlisted := learned && !theirs.isOrWasMember(by)
+		unlisted := hasNewEviction && !theirs.isOrWasMember(by)
 		excluded := evictedByBoth || unlisted
 		if excluded && !theirs.accountsFor(e, before) {
 			k.Evictions[i].Disputed = true
@@ -125,10 +129,10 @@ func (k *Keyring) markDisputed(before, theirs Keyring, learned bool) {
 	}
 }
 
-// chooseSecret chooses the secret and the members after k has taken all evictions of theirs. learned means that one of
-// those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a token, and
-// passive that the other host never resolves concurrent secrets itself.
-func (k Keyring) chooseSecret(theirs Keyring, learned, provisional, passive bool) Keyring {
+// chooseSecret chooses the secret and the members after k has taken all evictions of theirs. hasNewEviction means that
+// one of those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a
+// token, and passive that the other host never resolves concurrent secrets itself.
+func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passive bool) Keyring {
 	// If their keyring is safe, no evicted host knows its secret or has chosen its members.
 	safe := theirs.accountsForAll(k)
 	same := k.Current.Equal(theirs.Current)
@@ -151,14 +155,14 @@ func (k Keyring) chooseSecret(theirs Keyring, learned, provisional, passive bool
 		k = k.With(theirs.Members...).withEvictions()
 	}
 
-	adopts := ahead && (includesOurs || learned || provisional)
+	adopts := ahead && (includesOurs || hasNewEviction || provisional)
 	yields := ahead && (includesOurs || passive)
 	switch {
 	case safe && (same || adopts):
 		// Take their secret.
 		k.Former = appendFormer(theirs.Former, theirs.Current, append(slices.Clone(k.Former), k.Current)...)
 		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
-	case learned || provisional || yields:
+	case hasNewEviction || provisional || yields:
 		// Their secret cannot be taken, and this one cannot stay, so create one that replaces both.
 		k = k.Replace(k.Members, nil, theirs)
 	case !ahead: // they adopt this secret once they find their own among the former ones
