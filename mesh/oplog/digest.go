@@ -162,19 +162,19 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	// deferred has the entries that the peer can merge only after the effective epochs.
 	var deferred [][]Entry
 	for _, id := range ids {
-		m, known := have[id]
-		first, last := r.feeds[id].missingEntries(m, known, id == to)
+		m, inDigest := have[id]
+		first, last := r.feeds[id].missingEntries(m, inDigest, id == to)
 		logs, deferred = append(logs, first...), append(deferred, last...)
 	}
 	return append(logs, deferred...)
 }
 
-// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that
-// its digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
-// last, because the peer must merge the effective epoch before them.
-func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
-	// A blocked epoch lacks grants of a lower one. Send all of it if the peer's mark does not name it, and otherwise
-	// the rest.
+// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, inDigest means
+// that its digest had one, and isAuthor that the peer wrote the oplog. last has what the peer can merge only after
+// first, which has the effective epoch.
+func (f *feed) missingEntries(mark Mark, inDigest, isAuthor bool) (first, last [][]Entry) {
+	// A blocked epoch is complete, but not in effect because it lacks grants of a lower one. A peer whose mark does not
+	// name it gets all of it, and a peer that has it pending gets the rest.
 	for _, ep := range f.blockedEpochs() {
 		switch {
 		case mark.Pending != ep.number && mark.Epoch != ep.number:
@@ -184,56 +184,66 @@ func (f *feed) missingEntries(mark Mark, known, isAuthor bool) (first, last [][]
 		}
 	}
 
-	// Only the departure is left here. It matters to a peer that still has the oplog, and to its author.
+	// The author has departed, and its effective epoch was deleted here. A peer that lists the oplog gets the departure
+	// if its copy ends earlier, or if it is the author.
 	if tomb := f.tombstone; tomb != nil {
 		behind := mark.Epoch < tomb.Epoch || (mark.Epoch == tomb.Epoch && mark.Seq < tomb.Seq)
-		if known && (isAuthor || behind) {
+		if inDigest && (isAuthor || behind) {
 			first = append(first, []Entry{*tomb})
 		}
 		return first, last
 	}
 
-	if d := f.detachedTombstone; known && d != nil {
+	// The author has departed, but the effective epoch lacks that entry, so it is sent separately.
+	if d := f.detachedTombstone; inDigest && d != nil {
 		// The peer already knows of the departure.
 		if mark.Epoch == d.Epoch && mark.Seq >= d.Seq {
-			return first, last
+			return nil, last
 		}
 		last = append(last, []Entry{*d})
 	}
+	return f.missingEffectiveEntries(mark, isAuthor), last
+}
 
+// missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, including the proof of a fork: the
+// author has signed two entries with one sequence number. mark describes the peer's copy, and isAuthor means that the
+// peer wrote the oplog.
+func (f *feed) missingEffectiveEntries(mark Mark, isAuthor bool) (missing [][]Entry) {
 	effective := f.effective
 	if effective == nil {
-		return first, last
+		return nil
 	}
 
-	// from is the number of entries that the peer already has. If no case matches, it gets the whole epoch.
-	from := uint64(0)
 	length := uint64(len(effective.entries))
 	sameEpoch := mark.Epoch == effective.number
 	knowsDeparture := effective.departure != nil && mark.Seq >= effective.departure.Seq
+	// Different sums at equal length suggest a fork, which the peer can verify only by comparing all entries.
+	mayBeForked := mark.Seq == length && mark.Sum != [8]byte(effective.chainSum[:8])
+
+	// from is the number of entries that the peer already has. If no case matches, it gets the whole epoch.
+	from := uint64(0)
 	switch {
 	case sameEpoch && (mark.Sum == forkedSum || knowsDeparture):
 		// The peer knows of the fork or the departure, or has deleted the oplog.
-		return first, last
+		return nil
 	case sameEpoch && effective.forkProof != nil:
-		// Two signed entries with one sequence number prove the fork to the peer.
-		return append(first, []Entry{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}), last
-	case sameEpoch && (mark.Seq != length || mark.Sum == [8]byte(effective.chainSum[:8])):
-		// At equal length, different sums suggest a fork, and then the whole epoch is sent.
+		// The two conflicting entries are all that the peer needs to see the fork.
+		return [][]Entry{{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}}
+	case sameEpoch && !mayBeForked:
 		from = mark.Seq
 	case mark.Epoch > effective.number && !isAuthor && !f.isBlocked(mark.Epoch):
-		// The peer has a later epoch. It needs this one only if it is the author, or if the later one is blocked.
-		return first, last
+		// The peer has a later epoch. It needs this one only if it is the author, or if the later one lacks its grants.
+		return nil
 	case mark.Epoch < effective.number && mark.Pending == effective.number:
 		// The peer has begun to receive this epoch.
 		from = mark.PendingCount
 	}
 
 	if from < length {
-		first = append(first, effective.sharedEntries()[from:])
+		missing = append(missing, effective.sharedEntries()[from:])
 	}
 	if effective.forkProof != nil {
-		first = append(first, []Entry{*effective.forkProof})
+		missing = append(missing, []Entry{*effective.forkProof})
 	}
-	return first, last
+	return missing
 }

@@ -1,6 +1,7 @@
 package oplog
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -158,30 +159,11 @@ func (r *Recovery) EndExchange(req *Request) (delivered bool) {
 	return delivered
 }
 
-// trackEpoch starts to track an epoch, or returns nil if there is no room. The current epoch starts with the local
-// entries. At the limit, open evicts the longest-idle epoch that adds nothing to the current one, or else the lowest
-// partial epoch, whose entries peers will resend. It never evicts a complete epoch that is still to be merged.
+// trackEpoch adds an epoch of this host's oplog to r.recovered, where the entries that peers send of it are collected.
+// At the limit, it evicts another epoch, or returns nil if none can go.
 func (r *Recovery) trackEpoch(number uint64) *recoveredEpoch {
-	own := r.effectiveEpoch()
 	if len(r.recovered) >= maxRecovered {
-		var victim *recoveredEpoch
-		victimIsSpare := false // the victim adds nothing
-		for n, e := range r.recovered {
-			addsEntries := !e.isMerged() && !e.isRedundant(own)
-			isOwn := own != nil && n == own.number
-			needed := addsEntries && !e.isPartial()
-			switch {
-			case isOwn || needed:
-			// An epoch that adds nothing is preferred to one that does. Among the former, the longest idle goes, and
-			// among the latter the lowest.
-			case victim == nil,
-				!addsEntries && !victimIsSpare,
-				!addsEntries && e.lastTick < victim.lastTick,
-				addsEntries && !victimIsSpare && n < victim.number:
-				victim, victimIsSpare = e, !addsEntries
-			}
-		}
-
+		victim := r.pickEpochToEvict()
 		if victim == nil {
 			return nil
 		}
@@ -189,11 +171,35 @@ func (r *Recovery) trackEpoch(number uint64) *recoveredEpoch {
 	}
 
 	e := &recoveredEpoch{epoch: *newEpoch(number), sources: make(map[peer.ID]bool)}
-	if own != nil && own.number == number {
+	// The effective epoch starts with the local entries, so that only further or different ones count as new.
+	if own := r.effectiveEpoch(); own != nil && own.number == number {
 		e.epoch = own.clone()
 	}
 	r.recovered[number] = e
 	return e
+}
+
+// pickEpochToEvict returns the recovered epoch that is missed least, or nil. It never picks this host's effective
+// epoch, or one that has arrived without gaps and has entries that a new epoch must still take in.
+func (r *Recovery) pickEpochToEvict() *recoveredEpoch {
+	own := r.effectiveEpoch()
+	var idlestSpare, lowestPartial *recoveredEpoch
+	for number, e := range r.recovered {
+		switch {
+		case own != nil && number == own.number:
+		case e.isMerged() || e.isRedundant(own):
+			// The epoch adds nothing to this host's oplog, so it is the first choice.
+			if idlestSpare == nil || e.lastTick < idlestSpare.lastTick {
+				idlestSpare = e
+			}
+		case e.isPartial():
+			// Peers will send these entries again.
+			if lowestPartial == nil || number < lowestPartial.number {
+				lowestPartial = e
+			}
+		}
+	}
+	return cmp.Or(idlestSpare, lowestPartial)
 }
 
 // hasPartial reports whether any epoch is partial, and whether a partial epoch is higher than the open one.
