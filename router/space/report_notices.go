@@ -61,11 +61,16 @@ func (sp *Space) setupNotices(ring *ringView) (out []report.Notice) {
 				"`weft set --reset ipalloc-default-subnet`; workloads keep their subnet until you reconnect them")
 	}
 	if d := sp.freshness.corruptionMessage(); d != "" {
-		// The hint relaunches the router even if nothing is readable.
-		add(report.NoticeStateCorrupt,
-			d+": this host recovers its ranges from its peers, and its containers keep their addresses; "+
-				statefile.NotOnPeers+"; a restore recovers whatever is still readable in the file, if anything",
-			"weft stop && "+statefile.RestoreTip(sp.opts.StateDir)+"; weft launch --resume")
+		message := d + ": this host recovers its ranges from its peers, and its containers keep their addresses; " +
+			statefile.NotOnPeers
+		hint := ""
+		// There is nothing to restore once the operator has deleted the file that was set aside.
+		if restore := statefile.RestoreTip(sp.opts.StateDir); restore != "" {
+			message += "; a restore recovers whatever is still readable in the file, if anything"
+			// The hint relaunches the router even if nothing is readable.
+			hint = "weft stop && " + restore + "; weft launch --resume"
+		}
+		add(report.NoticeStateCorrupt, message, hint)
 	}
 	return out
 }

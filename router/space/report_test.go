@@ -2,6 +2,8 @@ package space
 
 import (
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/report"
+	"weft/router/statefile"
 )
 
 // The IPAM line of `weft status`, once the ring is seeded.
@@ -253,4 +256,45 @@ func TestDefaultSubnetNotice(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The notice of a corrupt state file advises a restore only while there is a file to restore.
+func TestCorruptStateHint(t *testing.T) {
+	h := newBootstrapHost(t)
+	path := filepath.Join(h.stateDir, statefile.Name)
+	if err := os.WriteFile(path, []byte("garbage"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	sp := h.start()
+
+	hint := func(t *testing.T) string {
+		t.Helper()
+		for _, n := range sp.NoticeDetails(nil) {
+			if n.Code == report.NoticeStateCorrupt {
+				return n.Hint
+			}
+		}
+		t.Fatal("there is no notice of the corrupt file")
+		return ""
+	}
+
+	t.Run("set aside", func(t *testing.T) {
+		if got := hint(t); !strings.HasPrefix(got, "weft stop && weft restore ") {
+			t.Errorf("the hint is %q, want a restore", got)
+		}
+	})
+
+	t.Run("deleted", func(t *testing.T) {
+		aside, err := filepath.Glob(path + ".damaged-*")
+		if err != nil || len(aside) != 1 {
+			t.Fatalf("set aside: %v, %v", aside, err)
+		}
+		if err := os.Remove(aside[0]); err != nil {
+			t.Fatal(err)
+		}
+
+		if got := hint(t); got != "" {
+			t.Errorf("the hint is %q, want none", got)
+		}
+	})
 }
