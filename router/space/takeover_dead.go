@@ -175,14 +175,14 @@ func (sp *Space) RemoveDead(ctx context.Context, olderThan time.Duration, force 
 }
 
 // decideRemoval has the takeover of one dead host decided, without waiting until it is completed. The
-// result is nil if the host has come back or was removed meanwhile.
+// result is nil if the host has come back, or was removed or forgotten meanwhile.
 func (sp *Space) decideRemoval(ctx context.Context, id peer.ID, force bool) (*removal, error) {
 	ring, err := sp.currentRing()
 	if err != nil {
 		return nil, err
 	}
-	h, _ := ring.State.Host(id)
-	if isUp(h) || ring.removed[ipam.Owner(id)] {
+	h, known := ring.State.Host(id)
+	if !known || isUp(h) || ring.removed[ipam.Owner(id)] {
 		return nil, nil
 	}
 
