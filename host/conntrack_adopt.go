@@ -63,8 +63,9 @@ func guardedInKernel() (out []netip.Addr) {
 	return out
 }
 
-// adoptConnections gives the containers' mesh connections conntrack entries in the direction in which they were
-// opened. It only logs errors, because they must not keep the rules from being applied.
+// adoptConnections gives the containers' mesh connections conntrack entries in the direction in which they were opened,
+// by which access rules tell requests from replies. It only logs errors, because they must not keep the rules from
+// being applied.
 func (h *Host) adoptConnections(containers []Local) {
 	var errs []error
 	// The containers' own sockets show which end has opened each connection.

@@ -93,7 +93,7 @@ func subnetMark(subnet netip.Prefix) []byte {
 	return binary.NativeEndian.AppendUint32(nil, first|1<<31>>subnet.Bits())
 }
 
-// bounds are the first and the last address of an IPv4 prefix.
+// bounds returns the first and the last address of an IPv4 prefix.
 func bounds(p netip.Prefix) (first, last []byte) {
 	return p.Masked().Addr().AsSlice(), prefixes.Last(p).AsSlice()
 }

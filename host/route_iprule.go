@@ -80,21 +80,24 @@ func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
 	return routes
 }
 
-// ipRules returns the desired policy routing rules. servers are the DNS server's addresses.
+// ipRules returns the desired policy routing rules, which make mesh traffic use weft's two routing tables before the
+// main one. servers are the DNS server's addresses.
 func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
-	// local is the template for all rules. By itself, it would select the table of local containers for all IPv4.
-	local := *netlink.NewRule()
-	local.Family, local.Priority = netlink.FAMILY_V4, rulePriority
-	local.Table, local.Protocol = localTable, routeProtocol
+	// The other rules are copies of this one, which by itself would send all IPv4 to the table of local containers.
+	toLocalTable := *netlink.NewRule()
+	toLocalTable.Family, toLocalTable.Priority = netlink.FAMILY_V4, rulePriority
+	toLocalTable.Table, toLocalTable.Protocol = localTable, routeProtocol
 
 	// All IPv6 traffic, and IPv4 from the bridge or the tunnel, tries that table first. Packets from containers then
 	// try the table with the routes to other hosts.
-	ipv6, fromBridge, fromTunnel, mesh := local, local, local, local
+	ipv6, fromBridge, fromTunnel, toMeshTable := toLocalTable, toLocalTable, toLocalTable, toLocalTable
 	ipv6.Family = netlink.FAMILY_V6
 	fromBridge.IifName, fromTunnel.IifName = Bridge, Tunnel
-	mesh.Priority, mesh.Table, mesh.IifName = rulePriority+1, meshTable, Bridge
-	rules := []netlink.Rule{ipv6, fromBridge, fromTunnel, mesh}
-	rules = slices.Concat(rules, h.ipRulesForResets(local), h.ipRulesForMark(local))
+	toMeshTable.Priority, toMeshTable.Table, toMeshTable.IifName = rulePriority+1, meshTable, Bridge
+	rules := []netlink.Rule{ipv6, fromBridge, fromTunnel, toMeshTable}
+	// Two kinds of packet need a rule whatever their interface: the resets for a virtual IP without backends, and
+	// those that the firewall of a gateway or an exposed host has marked.
+	rules = slices.Concat(rules, h.ipRulesForResets(toLocalTable), h.ipRulesForMark(toLocalTable))
 
 	// The host's own replies to containers need the table too, and are recognized by their source address.
 	replySources := []netip.Addr{Gateway}
@@ -104,8 +107,8 @@ func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 		}
 	}
 	for _, a := range replySources {
-		local.Src = rtnl.IPNet(netip.PrefixFrom(a, 32))
-		rules = append(rules, local)
+		toLocalTable.Src = rtnl.IPNet(netip.PrefixFrom(a, 32))
+		rules = append(rules, toLocalTable)
 	}
 	return rules
 }

@@ -10,9 +10,10 @@ import (
 	"weft/host/internal/nft"
 )
 
-// keepLocalReplicas restricts the virtual IPs to the replicas on this host, and ends the flows to all others. It
-// works from the kernel's table, because Stop may run in a process that has never called Set. mu is held.
+// keepLocalReplicas restricts the virtual IPs to the replicas on this host, because Stop deletes the tunnel to the
+// others. It works from the kernel's table, because Stop may run in a process that has never called Set. mu is held.
 func (h *Host) keepLocalReplicas() error {
+	// emptyServiceTable only names the table. Without the map of backends, no virtual IP has a replica.
 	have, err := emptyServiceTable.Read(nft.NewConn())
 	if err != nil {
 		return fmt.Errorf("read table %s: %w", emptyServiceTable.Name(), err)
@@ -27,22 +28,23 @@ func (h *Host) keepLocalReplicas() error {
 		h.balancing = newBalancing(servicesOf(backends))
 	}
 
-	// setSelf has the address of each local replica twice.
-	local := map[netip.Addr]bool{}
-	for _, e := range have.Sets[setSelf].Elements {
-		local[addrOf(e[0].Key[:4])] = true
+	// Find the local replicas. Each key of setSelf is the IPv4 address of one, repeated as source and destination.
+	isLocal := map[netip.Addr]bool{}
+	for _, element := range have.Sets[setSelf].Elements {
+		isLocal[addrOf(element[0].Key[:4])] = true
 	}
 
-	// New connections get only local backends, and clients that are pinned to another host lose their pin.
+	// New connections get only local backends. A client that affinity has pinned to a remote one loses its pin.
 	want := emptyServiceTable
-	want.Sets = []nft.Set{backendMap(h.balancing.onlyLocal(local))}
+	want.Sets = []nft.Set{backendMap(h.balancing.onlyLocal(isLocal))}
 	_, err = h.tables.Change(want, nft.KernelTable{Sets: map[string]nft.KernelSet{mapBackends: backends}})
 	if _, ok := have.Sets[mapPins]; ok && err == nil {
-		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return local[backend] })
+		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return isLocal[backend] })
 	}
 
-	remote := func(_, backend netip.Addr) bool { return !local[backend] }
-	return errors.Join(err, h.EndFlows(remote, remote))
+	// The same test selects the UDP flows and connection attempts that pick again, and the open connections to reset.
+	hasRemoteBackend := func(_, backend netip.Addr) bool { return !isLocal[backend] }
+	return errors.Join(err, h.EndFlows(hasRemoteBackend, hasRemoteBackend))
 }
 
 // servicesOf is the inverse of backendMap, whose keys have an index in 4 bytes and then the virtual IP.

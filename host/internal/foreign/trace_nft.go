@@ -162,7 +162,8 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	return obstacleOf(&c, node)
 }
 
-// evaluateRule works out how certain a rule of table t is to apply to the packet, and what it then does.
+// evaluateRule works out how certain a rule of table t is to apply to the packet (never, maybe or always), and what it
+// then does.
 func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
 	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Forgetting the
@@ -174,7 +175,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	// Interpret the expressions as the kernel would, but on a register whose bits may be unknown. Each condition can
 	// only lower the certainty.
 	var loaded partialValue
-	unreadSet := false
+	usesUnreadSet := false
 	for i, e := range rule.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log:
@@ -194,11 +195,14 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
 			loaded = partialValue{}
 		case *expr.Lookup:
+			// A named set of addresses may be huge, so it is never read. Any other set is read if that can decide the
+			// rule.
 			found := maybe
 			var element nftables.SetElement
 			if isNamedAddressSet(x, rule.Exprs[:i]) {
-				unreadSet = true
-				// The set is not read, so let the condition hold for now. The two inversions cancel out.
+				usesUnreadSet = true
+				// Let the condition hold for now: this inversion cancels out the one below. The end of the function
+				// accounts for the doubt.
 				found = always.invertedIf(x.Invert)
 			} else if result.applies != never && loaded.value != nil {
 				found, element = loaded.lookUp(t.elementsOf(x.SetName))
@@ -223,14 +227,16 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			result.applies = min(result.applies, maybe)
 			loaded = partialValue{}
 			if o, ok := e.(*opaqueExpr); ok && o.undecoded {
-				// The packet may pass, unless a verdict follows.
+				// An expression that could not be decoded may have been a verdict that accepts. A later verdict
+				// overrides this.
 				result.effect = passes
 			}
 		}
 	}
 
-	// A rule that depends only on an unread set is not certain to apply, but presumed to.
-	if unreadSet && result.applies == always {
+	// If only the unread set can keep the rule from applying, it is not certain to apply. It is marked as presumed, so
+	// that an allow list still counts as admitting the mesh.
+	if usesUnreadSet && result.applies == always {
 		result.applies, result.presumed = maybe, true
 	}
 	return result

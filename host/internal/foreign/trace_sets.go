@@ -26,7 +26,8 @@ func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
 		case *expr.Lookup:
 			return x.IsDestRegSet // so does this, unless it maps to a part of the key
 		case *expr.Payload:
-			// Ports, the protocol and the conntrack state are no addresses. Other header or conntrack fields may be.
+			// The transport header, the protocol and the conntrack state hold no address of the packet. Any other
+			// header or conntrack field may.
 			if x.Base != expr.PayloadBaseTransportHeader && !isProtocol(x) {
 				return true
 			}

@@ -85,7 +85,8 @@ const (
 func Inbound(
 	ctx context.Context, veth string, mac net.HardwareAddr, from netip.Addr, to []netip.AddrPort,
 ) (map[netip.AddrPort]Outcome, error) {
-	// The port is above Linux's ephemeral ports, so that it matches no connection of the real owner of the address.
+	// The port is above Linux's default range of ephemeral ports, so that it is unlikely to match a connection of the
+	// real owner of the address.
 	source := netip.AddrPortFrom(from, uint16(61000+rand.IntN(4000)))
 	tap, err := OpenTap(veth, source.Port())
 	if err != nil {
