@@ -38,3 +38,17 @@ func TestKernelWithoutIPv6(t *testing.T) {
 		t.Errorf("no control address once IPv6 is there:\n%s", got)
 	}
 }
+
+// An interface loses its IPv6 sysctls below an MTU of 1,280, which must not pass for a kernel without IPv6.
+func TestLoweredTunnelMTUIsRepaired(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.set()
+
+	h.sh("ip link set weftwg mtu 1200")
+	h.set()
+	if got := h.run("ip", "-6", "addr", "show", "weftwg"); !strings.Contains(got, testControl.String()) {
+		t.Errorf("the control address is not restored:\n%s", got)
+	}
+}
