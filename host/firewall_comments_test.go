@@ -28,6 +28,18 @@ func TestCommentIsNoCondition(t *testing.T) {
 		}
 	})
 
+	t.Run("a node accepts only after drops with a condition, and jumps", func(t *testing.T) {
+		t.Parallel()
+		h := newNode(t, "iptables -N POLICY; iptables -A FORWARD -j POLICY"+withComment+
+			"; iptables -A FORWARD -m conntrack --ctstate INVALID -j DROP"+withComment+
+			"; iptables -A FORWARD -d 192.0.2.9 -j REJECT"+withComment+
+			"; iptables -A FORWARD -j DROP"+withComment)
+		h.set()
+		if before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j REJECT"); strings.Contains(before, "weft") {
+			t.Errorf("a rule of weft precedes one that has a condition:\n%s", before)
+		}
+	})
+
 	t.Run("a final drop closes the UDP port", func(t *testing.T) {
 		t.Parallel()
 		h := newTestHost(t)
