@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/routerclient"
 	"weft/router"
 )
 
@@ -24,11 +23,13 @@ the previous state file, under another name. The router must be stopped.`,
 			if err := a.needRoot("restore"); err != nil {
 				return err
 			}
-			// Restore itself refuses to work beside a router that has this run directory.
-			if !fileExists(routerclient.Socket(a.runDir)) {
-				if err := a.checkStateUnused(cmd.Context(), filepath.Dir(args[0])); err != nil {
-					return err
-				}
+
+			// Restore itself refuses to work beside a router that listens in this run directory. The socket's file
+			// alone does not prove that there is one, because a crashed router leaves it behind.
+			if process, err := a.client().Process(cmd.Context()); err == nil {
+				process.Close()
+			} else if err := a.checkStateUnused(cmd.Context(), filepath.Dir(args[0])); err != nil {
+				return err
 			}
 
 			whole, err := router.Restore(a.runDir, args[0])

@@ -27,8 +27,9 @@ func (a *app) checkStateDir(ctx context.Context, stateDir string) error {
 		"the running router uses the state directory %s, not %s", running.StateDir, stateDir)
 }
 
-// checkStateUnused fails if a router has the state file open. Call it after finding no router in the run directory:
-// with a wrong --run-dir, the lock on that file is what still reveals one.
+// checkStateUnused fails if another process holds the state file's exclusive lock, as a router does. Call it after
+// finding no router in the run directory: with a wrong --run-dir, that lock is what still reveals one. A program that
+// only reads the file, such as a backup, does not count.
 func (a *app) checkStateUnused(ctx context.Context, stateDir string) error {
 	file, err := os.Open(filepath.Join(stateDir, statefile.Name))
 	if err != nil {
@@ -49,8 +50,9 @@ func (a *app) checkStateUnused(ctx context.Context, stateDir string) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return fail("give the --run-dir that the router was launched with; if that was deleted, end the router's process",
-		"no router listens in %s, but another process has %s open", a.runDir, file.Name())
+	return fail("give the --run-dir that the router was launched with; if that was deleted, end the router's process\n"+
+		"if the router is starting or exiting, or another program is using the file, try again later",
+		"no router listens in %s, but another process has locked %s", a.runDir, file.Name())
 }
 
 // sameDir reports whether dir is the router's directory, which may have been deleted.

@@ -2,12 +2,14 @@ package main
 
 import (
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"weft/internal/routerclient"
 	"weft/internal/statedb"
 	"weft/router"
 	"weft/router/statefile"
@@ -67,5 +69,38 @@ func TestWrongRunDirLeavesTheRouterAlone(t *testing.T) {
 				t.Errorf("after the router has exited, the exit status is %d: %s", status, output)
 			}
 		})
+	}
+}
+
+// A crashed router leaves its socket behind, which must not pass for a router that Restore would notice.
+func TestRestoreWithStaleSocketInWrongRunDir(t *testing.T) {
+	stateDir, runDir := t.TempDir(), t.TempDir()
+	if err := os.WriteFile(filepath.Join(stateDir, "identity"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	backupPath := filepath.Join(stateDir, statefile.Name+".copy")
+	backup, err := statedb.Open(backupPath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	backup.Close()
+	routerState, err := statedb.Open(filepath.Join(stateDir, statefile.Name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer routerState.Close()
+
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: routerclient.Socket(runDir)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	listener.SetUnlinkOnClose(false)
+	listener.Close()
+
+	var stderr strings.Builder
+	a := &app{stdout: io.Discard, stderr: &stderr, euid: func() int { return 0 }}
+	synctest.Test(t, func(t *testing.T) { a.run(t.Context(), []string{"restore", backupPath, "--run-dir", runDir}) })
+	if !strings.Contains(stderr.String(), "no router listens in") {
+		t.Errorf("the restore was not refused: %s", &stderr)
 	}
 }
