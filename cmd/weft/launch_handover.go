@@ -71,7 +71,8 @@ func (a *app) startInUnit(ctx context.Context, config settings.Config) (greeting
 		// Another launch has started a router since the caller's check.
 		return nil, running
 	}
-	// Starting the unit has no effect while it is failing and retrying, or still exiting, so stop it first.
+	// The unit may be failing and retrying, or still exiting. Stop it first, so that the start below begins a new
+	// process.
 	if err := stopUnit(ctx); err != nil {
 		return nil, err
 	}

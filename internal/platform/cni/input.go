@@ -10,7 +10,7 @@ import (
 	"weft/internal/textinput"
 )
 
-// maxConfigSize limits the size of a configuration, in bytes. For GC it lists all attachments of the host.
+// maxConfigSize limits the size of a configuration, in bytes. For GC, one lists all valid attachments of its network.
 const maxConfigSize = 4 << 20
 
 // readConfig reads a configuration, and removes a byte-order mark.

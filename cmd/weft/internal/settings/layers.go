@@ -121,10 +121,11 @@ func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 	return saved.Write(stateDir)
 }
 
-// GivenValues returns the settings that a launch has from any source but the defaults, each with its source. saved
-// tells whether the router's next start will find those from the command line and the environment among the saved
-// flags.
-func (l *Layers) GivenValues(flags *pflag.FlagSet, saved bool) Values {
+// GivenValues returns the settings that a launch has from any source but the defaults, each with its source. The
+// sources are the command line, the environment, the settings file, and the saved flags, which a launch or `weft set`
+// stores for `weft launch --resume`. savesFlags tells whether the router's next start will find this launch's command
+// line and environment among the saved flags, which then count as their source.
+func (l *Layers) GivenValues(flags *pflag.FlagSet, savesFlags bool) Values {
 	given := Values{}
 	for name := range settingFlags() {
 		flag := flags.Lookup(name)
@@ -137,7 +138,7 @@ func (l *Layers) GivenValues(flags *pflag.FlagSet, saved bool) Values {
 		switch {
 		case l.FromFile[name] && !l.FromSaved[name]:
 			source = SourceFile
-		case saved || l.FromSaved[name]:
+		case savesFlags || l.FromSaved[name]:
 			source = SourceSaved
 		case l.FromEnv[name]:
 			source = SourceEnvironment

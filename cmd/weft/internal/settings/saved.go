@@ -86,9 +86,13 @@ func (s Saved) forgetOverride(name string) bool {
 	return len(after) < len(before)
 }
 
-// EndOverrides updates the saved flags after edits of the settings file, so that nothing returns when an edit is
-// undone. It deletes the flags that an added or changed entry has replaced. A flag whose entry was deleted is kept,
-// because the default may expose more than either value did, but it no longer overrides that entry.
+// EndOverrides updates the saved flags after edits of the settings file. A saved flag overrides only the entry that the
+// file had when the flag was saved, and an edit of that entry must end the override for good. Otherwise, undoing the
+// edit would bring the flag back.
+//
+// replaced lists the flags that it has deleted, because their entry was added or changed. kept lists those whose entry
+// was deleted. They stay saved, because the default may expose more than either value did, but they no longer override
+// that entry.
 func EndOverrides(stateDir string, file File) (replaced, kept []string, err error) {
 	saved, err := ReadSaved(stateDir)
 	if err != nil {

@@ -308,8 +308,9 @@ func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 	return numbers
 }
 
-// compileNamedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those
-// are the pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
+// compileNamedEgress compiles an egress rule whose port is a name, such as "http". Each destination pod may give that
+// name another number, so it returns one rule for each number. For an ipBlock, the destinations are the pods whose
+// addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
 func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
 	byNumber := map[uint16][]endpoint{}
 	add := func(e endpoint) {
@@ -318,11 +319,13 @@ func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name str
 		}
 	}
 
+	// These are the pods that the rule's pod and namespace selectors have matched.
 	for _, e := range selected.pods {
 		add(e)
 	}
 
-	// A rule without peers selects all pods, and an ipBlock those whose address it contains.
+	// A selection without a name comes from a rule without peers, which selects all pods. The ranges come from
+	// ipBlocks, which select the pods whose address they contain.
 	if selected.name == "" || len(selected.ranges) > 0 {
 		for _, all := range c.endpointsByNamespace {
 			for _, e := range all {
