@@ -35,7 +35,8 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 		return err
 	}
 
-	// An address in use can be claimed again only by its own container, and only while this host owns it.
+	// An address in use, as opposed to one on hold after its release, can be claimed again only by its own container,
+	// and not if this host has since lost that part of the range.
 	if taken && al.entries[index].heldUntil.IsZero() {
 		if by := al.entries[index].Container; by != container {
 			return &InUseError{addr.Addr(), by}

@@ -17,17 +17,20 @@ type candidateBase struct {
 	newlyCovered int // how many facts it would cover that no base does
 }
 
-// computeCandidateBase returns a snapshot of the current ownership, for the voters to decide on. Hosts with the same
-// state compute the same one. The result is zero while no snapshot can be taken.
+// computeCandidateBase returns the base that this host would propose: a snapshot of the current ownership, which
+// replaces the facts behind it once the voters have decided on its digest. Hosts with the same state compute the same
+// one. The result is zero while no snapshot can be taken.
 func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
-	// A base replaces the facts behind it, so it must wait until orphaned space is reclaimed and all decided takeovers
-	// are complete.
+	// The range must have been divided between its first owners. The snapshot must also wait until all decided
+	// takeovers of dead hosts are complete, and the space that they missed (l.orphaned) is reclaimed: both need the old
+	// facts.
 	if !l.pastSeeding() || !l.ring.Seeded() || len(l.orphaned) > 0 || !l.predecessorsComplete(len(l.takeovers.all)) {
 		return candidate
 	}
 
 	base := &Base{Instance: l.openElection.instance, Electors: slices.Clone(l.voters)}
-	// Keep only the last takeover of each host that is not pending.
+	// For each dead host, keep only the last takeover that is not pending. Every block of addresses has a version that
+	// rises with each transfer, and a takeover claims those of the dead host's blocks that are below its own version.
 	lastVersion := map[Owner]uint32{}
 	for _, t := range slices.Backward(l.takeovers.all) {
 		if lastVersion[t.From] == 0 && !l.Pending(t) {
@@ -36,7 +39,8 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 	}
 	slices.Reverse(base.Takeovers)
 
-	// A grant that is not accepted yet may still become void, so its addresses stay with the donor.
+	// Apply the accepted grants to the previous base. A grant that is not accepted yet may still become void, so its
+	// addresses stay with the donor.
 	ring, _ := newRing(l.wholeRange, l.base.Parts, l.acceptedGrants())
 	base.Parts = ring.parts
 	// A part that is older than its owner's takeover still waits for its new owner, and so does the base.
@@ -44,6 +48,7 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 		return candidate
 	}
 
+	// The voters compare the digest of the encoded snapshot with that of their own.
 	candidate.base, candidate.wire = base, base.encode(addrFamily(l.wholeRange.Addr()))
 	candidate.digest, candidate.newlyCovered = digestOf(candidate.wire), l.countNewlyCovered(base)
 	return candidate

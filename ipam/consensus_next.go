@@ -110,7 +110,8 @@ func (l *Ledger) nextVote(env Env) (Vote, bool) {
 		isReachable: env.Alive,
 	}
 
-	// Drop the intent of this host's current ballot if it is no longer wanted, for example after `weft rmpeer` gave up.
+	// Pass on the intent of this host's current ballot only if it is still wanted. Without it, the election does not
+	// propose a takeover that was withdrawn, for example after `weft rmpeer` gave up.
 	intent := l.openElection.latestVote[l.self].Intent
 	if intent.Op != 0 && !slices.ContainsFunc(l.wantedValues(env), intent.equal) {
 		intent = Value{}
@@ -133,21 +134,25 @@ func (l *Ledger) agreesWith(env Env, by Owner, value Value) bool {
 
 	switch value.Op {
 	case OpSeed:
-		// Only the bootstrap host knows the seed hosts that it has named. Otherwise they must be voters, and a majority
-		// of the configured number.
+		// Divide the range between its first owners, which happens only once. If the bootstrap host names them, only it
+		// can tell that the list is right. Otherwise they must be voters, and a majority of the configured number.
 		if l.seedsNamed {
 			return by == l.founder && !l.pastSeeding()
 		}
 		return l.seedCount > 0 && !l.pastSeeding() && len(value.Hosts) > l.seedCount/2 && every(l.isVoter)
-	case OpAdd: // an unknown host would count towards a quorum that is never reached
+	case OpAdd:
+		// A new voter must have offered to vote. An unknown host would count towards a quorum that is never reached.
 		return every(func(h Owner) bool { return known(h) && l.Stands(h) })
 	case OpDrop:
-		// A voter may always resign.
+		// A voter may always resign. Any other must have left, be leaving, or have been taken over by force.
 		return every(func(h Owner) bool { return h == by || l.shouldDropVoter(env, h) })
-	case OpBase: // it must match this host's own state exactly
+	case OpBase:
+		// The snapshot that is to replace the earlier facts must be exactly the one that this host computes.
 		candidate := l.dueCandidate(env)
 		return candidate.wire != nil && value.Digest == candidate.digest && slices.Equal(value.Hosts, l.voters)
 	case OpTake:
+		// Give a dead host's space to a member. This host must itself consider it dead, and Mortal rules out a repeated
+		// takeover that would change nothing.
 		dead, newOwner := value.Hosts[0], value.Hosts[1]
 		return dead != l.self && env.Dead(dead) && known(newOwner) && l.ring.Seeded() && l.Mortal(dead)
 	}

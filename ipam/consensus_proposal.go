@@ -108,7 +108,7 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 		}
 	}
 
-	// Never propose to drop all voters.
+	// If all voters were dropped, the vote would fall back to the bootstrap host, which may be gone.
 	if len(toDrop) > 0 && len(toDrop) < len(l.voters) {
 		changes = append(changes, Value{Op: OpDrop, Hosts: toDrop})
 	}

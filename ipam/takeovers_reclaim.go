@@ -106,6 +106,9 @@ func (l *Ledger) orphanedParts() []Part {
 		}
 		return -1
 	}
+
+	// A loss is settled once its takeover needs no further action, so what is left over was missed, and is not just
+	// late.
 	isSettledLoss := func(h Owner, version uint32) bool {
 		i := takeoverOf(h, version)
 		return i >= 0 && l.isSettled(i)
@@ -131,29 +134,30 @@ func (l *Ledger) orphanedParts() []Part {
 	}
 
 	slices.SortFunc(betweenDead, func(a, b Grant) int { return a.Prefix.Compare(b.Prefix) })
-	var out []Part
-	// Find what the taken-over hosts would still hold without their unaccepted grants. After a forced takeover, all of
-	// that is orphaned. After a decided one, only what came from another dead host is.
+	var orphaned []Part
+	// Compute who would own what if the hosts of settled takeovers had never made their unaccepted grants (the second
+	// argument), and look at the parts that are then still theirs (the first). After a forced takeover, all of that is
+	// orphaned. After a decided one, only what came from another dead host is.
 	for _, p := range l.partsHeldBy(isSettledLoss, func(g Grant) bool { return isSettledLoss(g.From, g.Version) }) {
 		if isForcedLoss(p.Owner, p.Version) {
-			out = append(out, p)
+			orphaned = append(orphaned, p)
 			continue
 		}
 
 		for _, g := range betweenDead {
 			// A part can consist of several grants.
-			both, meet := intersect(p.Prefix, g.Prefix)
-			if !meet || g.To != p.Owner || g.Version != p.Version {
+			overlap, overlaps := intersect(p.Prefix, g.Prefix)
+			if !overlaps || g.To != p.Owner || g.Version != p.Version {
 				continue
 			}
 
 			// Overlapping grants must not yield the same addresses twice.
-			if n := len(out); n == 0 || !prefixes.Contains(out[n-1].Prefix, both) {
-				out = append(out, Part{Prefix: both, Owner: p.Owner, Version: p.Version})
+			if n := len(orphaned); n == 0 || !prefixes.Contains(orphaned[n-1].Prefix, overlap) {
+				orphaned = append(orphaned, Part{Prefix: overlap, Owner: p.Owner, Version: p.Version})
 			}
 		}
 	}
-	return out
+	return orphaned
 }
 
 // orphanGrants returns the grants by which this host reclaims orphaned parts. Only the last new owner may do so, once

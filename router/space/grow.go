@@ -151,7 +151,8 @@ func (sp *Space) updateLowStocks(state *refillState) {
 		return
 	}
 
-	// Measuring the stocks scans the ring, so skip it if nothing that they depend on has changed.
+	// Measuring the stocks scans the ring, so skip it while the ledger, the stocks, the subnets in use and the number
+	// of taken addresses stay the same.
 	inputs := stockInputs{
 		ledger:    ring.Ledger,
 		stocks:    sp.alloc.Stocks(state.isKeeper, networks),
@@ -171,7 +172,7 @@ func (sp *Space) updateLowStocks(state *refillState) {
 }
 
 // refillStock requests space until a stock is no longer low, for at most maxGrantAttempts grants. It reports whether an
-// attempt has brought nothing, in which case the caller backs off.
+// attempt has brought nothing, in which case the caller backs off. Finding no reachable supplier does not count.
 func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused bool) {
 	for range maxGrantAttempts {
 		var granted bool
@@ -190,7 +191,6 @@ func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused boo
 			sp.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
 		}
 
-		// Finding no reachable supplier is no refusal.
 		if !granted {
 			return asked
 		}

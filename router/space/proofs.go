@@ -76,10 +76,13 @@ func (v *ringView) payloadsIn(id peer.ID) map[string]bool {
 	return payloads
 }
 
-// acceptanceDrafts validates the grants that a donor has sent, and returns the entries that accept them and store their
-// proofs. key is the donor's identity key. leaver is the donor if it is leaving the mesh, or zero; see ownershipProofs.
-func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.ID) ([]mesh.Draft, error) {
-	if len(key) != ed25519.PublicKeySize {
+// acceptanceDrafts validates the grants of address space that a donor has sent, and returns the oplog entries that
+// accept them and store their proofs. A proof is a copy of an earlier signed entry, which shows how the donor got the
+// space even after that entry's oplog is deleted.
+//
+// donorKey is the donor's identity key. leaver is the donor if it is leaving the mesh, or zero; see ownershipProofs.
+func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver peer.ID) ([]mesh.Draft, error) {
+	if len(donorKey) != ed25519.PublicKeySize {
 		return nil, errors.New("the donor's identity key is unknown")
 	}
 
@@ -97,7 +100,7 @@ func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.
 	// host.
 	var prefixes []netip.Prefix
 	for _, e := range offer.Grants {
-		p := payload.EncodeCarried(key, e)
+		p := payload.EncodeCarried(donorKey, e)
 		grant, err := payload.ParseGrant(v.State.Self, p, v.meshID)
 		if err != nil {
 			return nil, err
@@ -105,6 +108,8 @@ func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.
 		if !v.Ledger.MayAccept(grant) {
 			return nil, fmt.Errorf("%v granted %v, which it no longer owns", e.Author, grant.Prefix)
 		}
+
+		// In is the subnet in which this host has requested space, if any.
 		if offer.In.IsValid() && (grant.Prefix.Bits() < offer.In.Bits() || !offer.In.Contains(grant.Prefix.Addr())) {
 			return nil, fmt.Errorf("%v granted %v, but the request was for space in %v",
 				e.Author, grant.Prefix, offer.In)
@@ -115,9 +120,9 @@ func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.
 
 	// Entries are permanent, so store only the proofs that this host would have selected itself. Any other proof is
 	// ignored if its entry is known here, and otherwise shows that this host is behind.
-	received := map[string]bool{}
+	knownEntries := map[string]bool{}
 	for _, s := range v.Folded.Source {
-		received[string(s.Entry.Raw())] = true
+		knownEntries[string(s.Entry.Raw())] = true
 	}
 	needed := map[string]bool{}
 	for _, p := range v.ownershipProofs(prefixes, v.State.Self, leaver) {
@@ -125,6 +130,7 @@ func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.
 	}
 
 	for _, p := range offer.Proofs {
+		// The first byte of a payload is its form, and a proof must have the form of a copy.
 		if len(p) < 1 || p[0] != payload.GrantKept {
 			return nil, payload.ErrMalformed
 		}
@@ -134,7 +140,7 @@ func (v *ringView) acceptanceDrafts(key []byte, offer payload.Gift, leaver peer.
 			return nil, err
 		case needed[string(p)]:
 			add(p)
-		case !received[string(s.Entry.Raw())]:
+		case !knownEntries[string(s.Entry.Raw())]:
 			return nil, errMissingEntry
 		}
 	}

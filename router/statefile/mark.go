@@ -252,8 +252,11 @@ func (f *File) updateAndSettle(change func()) {
 	f.Touch()
 }
 
-// Touch records that this host is awake, and writes the mark if the state is up to date. If the write fails, Close
-// returns the error. Unless a later write succeeds, the next start treats the state as possibly stale, which is safe.
+// Touch records that this host is awake, and writes the mark if the state is up to date. The mark is a file in the run
+// directory, by which the next router can tell that the state file is current and the pause was short.
+//
+// If the write fails, Close returns the error. Unless a later write succeeds, the next start treats the state as
+// possibly stale, which is safe.
 func (f *File) Touch() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -263,8 +266,10 @@ func (f *File) Touch() {
 		return
 	}
 	f.awakeAt = f.Clock()
+	// If this router has already waited for a peer to confirm its state, keep the record of that wait current too.
 	f.touchWaitLocked()
-	// The mark vouches for the state, so it is written only if that is confirmed and complete.
+	// The mark vouches for the state, so it is written only if there is no reason to think that stale, and it includes
+	// the addresses of all running containers.
 	if f.doubt != "" || !f.adopted {
 		return
 	}

@@ -73,8 +73,8 @@ type Registry struct {
 	hostLogs     map[peer.ID]*hostLog
 	localHolders map[netip.Addr]payload.Holder
 	holderOf     map[netip.Addr]record // the last holder that counted, on any host
-	// unownedRecords are the records whose author was not known to own the address when they were read. Its grant may
-	// follow.
+	// unownedRecords are other hosts' records that have not taken effect yet. Each waits until its author is known to
+	// own the address, because the grant may arrive later, and until no local workload has that address.
 	unownedRecords map[recordKey]bool
 
 	version        int // increases when anything changes that Resolve depends on

@@ -22,19 +22,19 @@ import (
 	"weft/router/report"
 )
 
-// UseInvitation redeems an invitation in Options.Token, and returns the token to launch with. It tries Options.Named
-// as well as the invitation's own addresses. Any other token is returned as it is.
-//
-// If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
-// may still contain an expired invitation.
+// UseInvitation exchanges an invitation in Options.Token for the mesh's token, by calling the inviting host, and
+// returns the token to launch with. It tries the hosts that the operator has named as well as the invitation's own
+// addresses. Any other token is returned as it is.
 func UseInvitation(ctx context.Context, opts Options) (string, error) {
 	token, err := secret.ParseToken(strings.TrimSpace(opts.Token))
 	if err != nil || token.Invitation.IsZero() {
-		return opts.Token, nil // Resolve reports the error
+		return opts.Token, nil // Resolve reports a token that cannot be parsed
 	}
 	token.Endpoints = uniqueTargets(append(withPort(opts.Named, opts.Port), token.Endpoints...))
 
-	// A host that already has a secret may only refresh it, and never changes meshes by an invitation.
+	// A host that already has a secret may only refresh it, and never changes meshes by an invitation. Its launch
+	// command may still contain an expired invitation, so after a refusal, refreshToken lets it start with the stored
+	// secret.
 	stored, err := readToken(opts.StateDir)
 	if err != nil {
 		return opts.Token, err
@@ -46,8 +46,8 @@ func UseInvitation(ctx context.Context, opts Options) (string, error) {
 		return refreshToken(ctx, opts, token)
 	}
 
-	// The host's permanent identity is created when it joins. This temporary one lasts until the next boot, so that
-	// retrying a failed launch counts as a single use.
+	// The host's permanent identity is created when it joins. This temporary one is in the run directory and so lasts
+	// until the next boot, so that retrying a failed launch counts as a single use of the invitation.
 	id, _, err := peer.LoadIdentity(opts.RunDir)
 	if err != nil {
 		return opts.Token, err
