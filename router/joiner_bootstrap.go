@@ -50,8 +50,9 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 }
 
 // describeBootstrapWait returns the status lines for a host that was launched with a peer list, while no mesh exists:
-// which host will create it, what that host is waiting for, and what to do if that never happens. It returns nil if no
-// peers are listed or the mesh is known. hasPassword is true if the secret is derived from a password.
+// which host will create it, what that host is waiting for, and what to do if that never happens. prospect is the
+// progress of that bootstrap, and is zero if no peers are listed or the mesh is known. hasPassword is true if the
+// secret is derived from a password.
 func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 	if prospect.Hosts == 0 {
 		return nil
@@ -67,8 +68,11 @@ func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 	// list. The cases name the first obstacle. Without one, no advice is needed.
 	majority := fmt.Sprintf("%d of the %d listed hosts", prospect.Majority(), prospect.Hosts)
 	switch {
+	// The first host has not responded to this one.
 	case !prospect.Met:
 		text += ", but has not been reached yet"
+	// Forwarded means that this host is the first, but is listed under an address that is not its own, such as a NAT
+	// gateway's. Other hosts behind that address may take themselves for the first too.
 	case prospect.Forwarded && prospect.Hosts == 1:
 		text += ", but its address may lead to other hosts too, so list at least one more"
 	// Astray lists the hosts that are reachable, but do not wait for the first one.
@@ -89,6 +93,8 @@ func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 	if prospect.Forwarded && prospect.Hosts > 1 {
 		text += "; its address is forwarded and may lead to other hosts too, so it needs more than half of the others"
 	}
+
+	// Others means that this host is missing from its own peer list.
 	if prospect.Others {
 		text += "; if instead each host lists all the others, one of them creates it once all are running"
 	}

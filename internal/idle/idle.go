@@ -37,7 +37,8 @@ func Run(ctx context.Context, procs int) {
 	defer tick.Stop()
 	defer configureRuntime(procs, busySlack)
 
-	// The process starts out as idle: on one thread, and with timers that the kernel may delay to coalesce them.
+	// The process starts out as idle: with a GOMAXPROCS of 1, and with timers that the kernel may delay to coalesce
+	// them.
 	usage := loadMeter{sampledAt: time.Now(), cpuTime: cpuTime()}
 	configureRuntime(1, idleSlack)
 	for busy := false; ; {

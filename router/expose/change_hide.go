@@ -29,6 +29,7 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 	defer unlock()
 
 	before := e.currentSettings()
+	// `weft hide --dns` only ends the host's resolution of mesh names.
 	if req.DNS {
 		return out, e.hideDNS(ctx, before, req)
 	}
@@ -41,6 +42,9 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 		if err != nil {
 			return out, err
 		}
+
+		// The host stays exposed with its other addresses. Of the failures to apply that, only the host's own concern
+		// this request.
 		if len(e.opts.Containers.Addrs(keyHost)) > 0 {
 			err := e.applySettings(ctx, before).errorFor(settings{Host: before.Host})
 			return out, errors.Join(err, e.checkRemovalEnforced())
@@ -52,7 +56,9 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 		return out, err
 	}
 
-	// Collect the namespaces that disappear, and their addresses for the response, before they are detached.
+	// The host, each import and the published ports as a whole have a network namespace each. Collect those that
+	// disappear, and their addresses for the response, before they are detached. The publishing namespace's addresses
+	// are internal.
 	remaining := next.namespaceNames()
 	droppedNamespaces := []forwardSpec(nil)
 	for key := range before.namespaceNames() {
@@ -72,8 +78,10 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 	slices.SortFunc(out.Addresses, netip.Addr.Compare)
 
 	failed := e.applySettings(ctx, next)
-	// The firewall holds published ports for the router's restarts, and the reconciliation releases the closed ones.
+	// The firewall holds connections to published ports while the router restarts. Pass runs a reconciliation, which
+	// ends that for the closed ports.
 	out.Warnings = e.opts.Pass(ctx)
+	// The request fails if a namespace could not be dropped, or if the kernel has refused the new firewall rules.
 	for _, spec := range droppedNamespaces {
 		err = errors.Join(err, failed[spec])
 	}

@@ -155,7 +155,8 @@ func (e *Exposer) parseAndCheckPublication(text, proxyVersion string) (port publ
 		return port, nil
 	}
 
-	// A relative name stays as it was typed, so here it is only validated.
+	// A relative name has a dot but not the domain, and may be NAME.NETWORK. It stays as it was typed, so here it is
+	// only validated.
 	port.Relative = e.mayBeRelative(port.Name)
 	if port.Relative {
 		_, err = e.shortName(port.Name + "." + e.opts.Domain)

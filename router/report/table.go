@@ -66,7 +66,6 @@ func (f *form) writeLine(key, format string, args ...any) {
 	fmt.Fprintf(f, "%15s: %s\n", key, OneLine(fmt.Sprintf(format, args...)))
 }
 
-// writeIfSet writes a line unless the value is empty.
 func (f *form) writeIfSet(key, value string) {
 	if value != "" {
 		f.writeLine(key, "%s", value)

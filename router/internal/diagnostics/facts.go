@@ -18,7 +18,8 @@ import (
 	"weft/router/doctor"
 )
 
-// gatherFacts gathers the facts about this host. It runs a reconciliation, whose errors are among them.
+// gatherFacts collects what package doctor needs to examine this host. It first reconciles, and traces whether the
+// firewalls of other programs block the mesh's traffic. The errors of both are among the facts.
 func (s *Service) gatherFacts(ctx context.Context) doctor.Facts {
 	facts := doctor.Facts{
 		Errors: findingsOf(errors.Join(s.opts.Reconcile(ctx), s.opts.Host.Tracer().Trace())),
@@ -36,7 +37,11 @@ func (s *Service) gatherFacts(ctx context.Context) doctor.Facts {
 	if facts.Engine.Error == "" && s.opts.Plugin {
 		facts.Networks = s.opts.Containers.Audit(ctx)
 	}
+
+	// These are the addresses that containers have added to their mesh interfaces, and that weft has removed again.
 	facts.Removed = s.opts.Containers.Removed()
+	// Look for the faults that cause no error in a reconciliation: peers whose packets arrive but that answer no ping,
+	// a full conntrack table, interfaces with a low MTU, and routes or networks that overlap.
 	facts.OneWay = s.oneWayPeers(ctx, facts.Report.Router.Peers)
 	facts.Conntrack = conntrackUsage()
 	facts.NarrowInterfaces = narrowInterfaces(facts.Report.Router.Connections)

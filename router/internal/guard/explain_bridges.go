@@ -13,8 +13,9 @@ import (
 // bridgesTimeout limits the requests to Docker for one verdict, so that they end within ExplainTimeout.
 const bridgesTimeout = 2 * time.Second
 
-// judgeBridges adds Options.BridgeHint to the verdict of each local source, if none of the sources shares a subnet with
-// the target. The two ends may then be meant to meet on a Compose network that is still a Docker bridge.
+// judgeBridges adds Options.BridgeHint to the verdict of each local source, if none of those has the target in its
+// subnet. The two ends may then be meant to meet on a Compose network that is still a Docker bridge. It does nothing
+// for a query that is marked as Outside.
 func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) {
 	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
 	if g.opts.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {

@@ -33,10 +33,12 @@ func sourceAddr(netNS string, to netip.Addr) (from netip.Addr, err error) {
 	return from, err
 }
 
-// judgeExits completes the verdict for a target outside the mesh. It follows each source's connection to this host, and
-// on a node, also looks for a Kubernetes Service at the target.
+// judgeExits completes this host's verdict on connections to a target outside the mesh, by setting each source's Exit:
+// the outcome that doctor reports for it. The Exit stays zero if a Kubernetes Service or the source's egress policies
+// decide the outcome. Both occur only on a node, which is a host in node mode.
 func (g *Guard) judgeExits(ctx context.Context, p *plan, cfg host.Config, q query, v *verdict) {
-	// atNode lists the indexes of the sources whose connections reach the node's own network stack.
+	// atNode lists the indexes of the sources whose connections reach the node's own network stack: the node itself,
+	// and the workloads for which exitOf finds no earlier outcome.
 	var atNode []int
 	for i, source := range q.Sources {
 		if !v.isNode(source) {
@@ -50,10 +52,11 @@ func (g *Guard) judgeExits(ctx context.Context, p *plan, cfg host.Config, q quer
 		return
 	}
 
-	// The node may translate the target to a Service's endpoints. An endpoint itself is not translated again.
-	local, err := g.opts.HostLocal()
-	localIndex := slices.IndexFunc(local, func(l netip.Prefix) bool { return l.Contains(q.Target) })
-	isNodeAddr := q.Target == host.Gateway || slices.Contains(local, netip.PrefixFrom(q.Target, q.Target.BitLen()))
+	// The node may translate the target to a Service's endpoints. q.Backend marks a target that is such an endpoint
+	// already, and is not translated again.
+	hostNets, err := g.opts.HostLocal()
+	localIndex := slices.IndexFunc(hostNets, func(l netip.Prefix) bool { return l.Contains(q.Target) })
+	isNodeAddr := q.Target == host.Gateway || slices.Contains(hostNets, netip.PrefixFrom(q.Target, q.Target.BitLen()))
 	if err == nil && !q.Backend {
 		ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
 		defer cancel()
@@ -62,7 +65,7 @@ func (g *Guard) judgeExits(ctx context.Context, p *plan, cfg host.Config, q quer
 		v.Service, err = g.opts.Service(ctx, workload.ServiceQuery{To: to, Protocol: name, Local: isNodeAddr})
 	}
 
-	// A source whose Exit stays zero is judged by the caller: at the Service's endpoints, or by its egress policies.
+	// The caller judges the sources whose Exit stays zero: at the Service's endpoints, or by their egress policies.
 	for _, i := range atNode {
 		switch exit := &v.Sources[i].Exit; {
 		case err != nil:
@@ -71,7 +74,7 @@ func (g *Guard) judgeExits(ctx context.Context, p *plan, cfg host.Config, q quer
 		case isNodeAddr:
 			*exit = ownNode
 		case localIndex >= 0 && !v.isNode(q.Sources[i]):
-			*exit = uncheckable(fmt.Sprintf("that address is on a local bridge of the node (%v)", local[localIndex]))
+			*exit = uncheckable(fmt.Sprintf("that address is on a local bridge of the node (%v)", hostNets[localIndex]))
 		}
 	}
 }

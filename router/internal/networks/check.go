@@ -158,10 +158,11 @@ type refusals struct {
 	blocked map[blockedSubnet][]peer.ID
 }
 
-// computeRefusals returns the refused subnets for every other host. That includes former members, which may keep a
-// tunnel.
+// computeRefusals returns, for every other host, the subnets in which this host refuses its packets and names, because
+// that host may use them for another network. That includes former members, which may keep a tunnel. v says which
+// network this host uses each subnet for.
 func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
-	// A host that has announced nothing is refused in every assigned subnet that this host uses.
+	// A host about which nothing is known is refused in every subnet that weft has assigned and this host uses.
 	noNetworks := func(netip.Prefix) []payload.Network { return nil }
 	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(noNetworks, true)}
 	if len(v.usedNetworks) == 0 {
@@ -169,29 +170,32 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	}
 
 	st := t.opts.State()
-	stale := t.opts.Stale()
+	stateIsStale := t.opts.Stale()
 	networks, uses := t.networkSet.All(st), t.useSet.All(st)
-	var checking []peer.ID
+	var checkingPeers []peer.ID
 	for _, h := range st.Hosts {
 		switch {
 		case h.Self:
 			result.byHost[h.ID] = nil
-		// what this host knows of the others may be as old as a backup, so they count as unknown
-		case stale:
+		// This host's state may be as old as a backup, so the other hosts get no entry, and count as unknown.
+		case stateIsStale:
 		default:
-			// A peer's uses of a subnet override its Docker networks there. Older releases announce no uses.
-			checks := t.opts.Checks(h)
+			// A peer announces its Docker networks, and where those would mislead, the networks that it really uses a
+			// subnet for. Only releases that check network names announce such uses. Those peers must confirm this
+			// host's name for an assigned subnet, while older ones are refused only if they contradict it.
+			checksNames := t.opts.Checks(h)
 			peerNetworks := in.indexBySubnet(networks[h.ID])
-			if checks {
+			if checksNames {
 				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
-				checking = append(checking, h.ID)
+				checkingPeers = append(checkingPeers, h.ID)
 			}
 			networksIn := func(p netip.Prefix) []payload.Network { return peerNetworks[p] }
-			result.byHost[h.ID] = v.refusedSubnets(networksIn, checks)
+			result.byHost[h.ID] = v.refusedSubnets(networksIn, checksNames)
 		}
 	}
 
-	// A refusal of a subnet would also cut off the networks that are nested in it: see nested.go.
+	// A user may have created a network inside an assigned subnet, and refusing the outer one would cut it off too. So
+	// such nested subnets are exempted where that is safe, and the others are recorded as blocked: see nested.go.
 	if !v.hasNested(t.opts.InUse()) {
 		return result
 	}
@@ -204,7 +208,7 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	}
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
-	for _, id := range checking {
+	for _, id := range checkingPeers {
 		var blocked []blockedSubnet
 		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
 		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)
@@ -271,7 +275,8 @@ func (t *Tracker) Retained() (out []Retained) {
 	announced := t.networkSet.All(st)
 	for id, subnets := range t.opts.Retained() {
 		for _, subnet := range subnets {
-			// These never keep a subnet from being assigned.
+			// Only the subnets of networks inside the range are listed. That omits the range itself, and auxiliary
+			// addresses, each of which is announced as a subnet of its own.
 			if subnet == whole || subnet.IsSingleIP() || !prefixes.Contains(whole, subnet) {
 				continue
 			}

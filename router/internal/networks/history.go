@@ -79,8 +79,9 @@ type observation struct {
 	now             time.Time
 }
 
-// afterObserving returns the next history. Networks that exist are recorded. A removed one stays while this host has an
-// address in it, or else as a reserved or spare subnet, as far as the limits allow. It does not modify h.
+// afterObserving returns the next history, without modifying h. Networks that exist are recorded. A removed one stays
+// while this host has an address in it. Otherwise, as far as the limits allow, its subnet is first reserved, so that
+// the network gets it back when it is created again, and later spare, which offers it to any new network.
 func (h history) afterObserving(seen observation) history {
 	out := history{}
 	subnetsByName, namesBySubnet := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
@@ -88,6 +89,8 @@ func (h history) afterObserving(seen observation) history {
 		subnetsByName[n.Name] = append(subnetsByName[n.Name], n.Subnet)
 		namesBySubnet[n.Subnet] = append(namesBySubnet[n.Subnet], n.Name)
 	}
+
+	// A network is superseded if its name now has another subnet, or its subnet another name.
 	isSuperseded := func(k networkKey) bool {
 		return slices.ContainsFunc(subnetsByName[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
 			slices.ContainsFunc(namesBySubnet[k.Subnet], func(name string) bool { return name != k.Name })
@@ -132,19 +135,21 @@ func (h history) afterObserving(seen observation) history {
 	}
 
 	// The most recently removed networks keep their reservations. Older ones become spare, as long as there are few of
-	// those and they leave enough room to the default network.
+	// those and they leave enough room to the default network, which gets no address in either kind.
 	slices.SortFunc(removed, out.newestFirst)
 	quota := QuotaOf(seen.Range)
 	spareCount := 0
-	room := size(seen.Range) - size(seen.Range)/defaultShare - countWithin(seen.narrowSubnetsInUse(), seen.Range)
+	// This is how many addresses the removed networks may occupy: the range, less the default network's minimum share
+	// and the subnets in use.
+	addrsLeft := size(seen.Range) - size(seen.Range)/defaultShare - countWithin(seen.narrowSubnetsInUse(), seen.Range)
 	for _, k := range removed {
 		if !slices.Contains(seen.InUse, k.Subnet) {
-			room -= size(k.Subnet)
+			addrsLeft -= size(k.Subnet)
 		}
 		switch r := out[k]; {
 		case !r.Spare && quota.Take(k.Subnet):
 			// The subnet stays reserved, and Take has deducted it from the quota.
-		case spareCount == maxSpare || room < 0:
+		case spareCount == maxSpare || addrsLeft < 0:
 			delete(out, k)
 		default:
 			r.Spare, r.Superseded = true, true

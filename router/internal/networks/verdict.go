@@ -102,7 +102,7 @@ func (o subnetOrigins) indexBySubnet(networks ...[]payload.Network) bySubnet {
 	return b
 }
 
-// verdictInput is the input of newVerdict. Its networks come from subnetOrigins.index.
+// verdictInput is the input of newVerdict. Its networks come from subnetOrigins.indexBySubnet.
 type verdictInput struct {
 	subnetOrigins
 	local       bySubnet // this host's Docker networks
@@ -178,10 +178,12 @@ func isInside(a Address, subnet netip.Prefix) bool {
 // excludes reports whether n conflicts with the network that this host has selected for its subnet.
 func (v verdict) excludes(n payload.Network) bool { return conflicts(n, v.networkBySubnet[n.Subnet]) }
 
-// recordedNetworks returns the network that each address was allocated for, according to the last verdict. A new
-// address belongs to the network that its subnet had then. The exception is an address whose holder already has one in
-// the subnet. It replaces that address and inherits its network, because another network may have taken the subnet
-// while the request waited for address space.
+// recordedNetworks returns the network that each local address was allocated for. Subnets are reused, so an address's
+// subnet alone does not tell. The source is the last verdict, which is the previous result of this computation.
+//
+// A known address keeps its network, and a new one belongs to the network that its subnet had then. The exception is a
+// new address whose holder, such as a container, already has one in the subnet. It replaces that address and inherits
+// its network, because another network may have taken the subnet while the request waited for address space.
 func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	type holderSubnet struct {
 		holder string
@@ -199,8 +201,10 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	byAddr := map[netip.Prefix]payload.Network{}
 	for _, a := range in.addresses {
 		subnet := a.Addr.Masked()
-		replaced := byHolder[holderSubnet{a.Container, subnet}]
-		n := cmp.Or(in.lastVerdict.networkByAddr[a.Addr], replaced, in.lastVerdict.networkBySubnet[subnet])
+		ofReplacedAddr := byHolder[holderSubnet{a.Container, subnet}]
+		n := cmp.Or(in.lastVerdict.networkByAddr[a.Addr], ofReplacedAddr, in.lastVerdict.networkBySubnet[subnet])
+		// Networks conflict only in subnets that weft could have assigned. An address that Docker has requested needs
+		// no record, because its endpoint names the network.
 		if in.isAssignable(n.Subnet) && !a.OnDocker {
 			byAddr[a.Addr] = n
 		}

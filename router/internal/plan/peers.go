@@ -18,8 +18,8 @@ import (
 const keepalive = 25 * time.Second
 
 // planPeers returns the WireGuard peers, and the hosts that get none because another host has their key. A peer's
-// allowed IPs are its control address and its ranges in the ring, without the subnets that it may use for another
-// network, and the addresses outside the mesh's range that claimOwners assigns to it.
+// allowed IPs are its control address, the addresses outside the mesh's range that claimOwners assigns to it, and its
+// ranges in the ring. Those ranges omit the subnets that it may use for another network.
 func planPeers(
 	in Inputs, claimOwners map[netip.Addr]peer.ID, controlPrefix netip.Prefix,
 ) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
