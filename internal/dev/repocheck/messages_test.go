@@ -30,3 +30,22 @@ func TestDocReferencesInCodeExist(t *testing.T) {
 		}
 	}
 }
+
+// Earlier releases print links to headings that have been renamed since. Such releases still run in mixed meshes, so
+// each page keeps the old name as an HTML anchor.
+func TestAnchorsOfEarlierReleasesExist(t *testing.T) {
+	files := repository(t)
+	for _, printed := range []struct{ releases, page, anchor string }{
+		{"0.2.0", "docs/addresses.md", "networks-that-have-the-same-addresses"},
+		{"0.2.0", "docs/operations.md", "a-mesh-that-has-had-many-hosts"},
+		{"0.2.0", "docs/paths.md", "what-helps"},
+		{"0.3.0 to 0.5.0", "docs/operations.md", "oplog-compaction"},
+	} {
+		t.Run(printed.anchor, func(t *testing.T) {
+			tag := `<a id="` + printed.anchor + `"></a>`
+			if !strings.Contains(files[printed.page], tag) {
+				t.Errorf("%s lacks %s, to which weft %s links", printed.page, tag, printed.releases)
+			}
+		})
+	}
+}
