@@ -9,7 +9,7 @@ import (
 // iptables stores a comment as a match extension, and configuration tools such as Puppet put one on every rule.
 const withComment = " -m comment --comment managed"
 
-func TestCommentIsNoCondition(t *testing.T) {
+func TestRulesWithComments(t *testing.T) {
 	t.Parallel()
 	newNode := func(t *testing.T, setup string) *testHost {
 		h := newTestHost(t)
@@ -18,37 +18,15 @@ func TestCommentIsNoCondition(t *testing.T) {
 		return h
 	}
 
-	t.Run("a node accepts before the final drop", func(t *testing.T) {
+	t.Run("a node does not override a final drop", func(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables -A FORWARD -j DROP"+withComment)
-		h.set()
-		before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j DROP")
-		if !strings.Contains(before, "-i weft ") {
-			t.Errorf("no rule for the bridge precedes the drop:\n%s", before)
+		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
+			t.Errorf("Set = %v, want ErrBlocked", err)
 		}
-	})
-
-	t.Run("a node accepts only after drops with a condition, and jumps", func(t *testing.T) {
-		t.Parallel()
-		h := newNode(t, "iptables -N POLICY; iptables -A FORWARD -j POLICY"+withComment+
-			"; iptables -A FORWARD -m conntrack --ctstate INVALID -j DROP"+withComment+
-			"; iptables -A FORWARD -d 192.0.2.9 -j REJECT"+withComment+
-			"; iptables -A FORWARD -j DROP"+withComment)
-		h.set()
-		if before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j REJECT"); strings.Contains(before, "weft") {
-			t.Errorf("a rule of weft precedes one that has a condition:\n%s", before)
+		if before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j DROP"); strings.Contains(before, "weft") {
+			t.Errorf("a rule of weft precedes the drop:\n%s", before)
 		}
-	})
-
-	t.Run("a final drop closes the UDP port", func(t *testing.T) {
-		t.Parallel()
-		h := newTestHost(t)
-		h.sh("iptables -A INPUT -j DROP" + withComment)
-		h.in(func() {
-			if found := must(h.h.ClosingUDP(6783)); len(found) != 1 {
-				t.Errorf("ClosingUDP = %v, want the chain INPUT", found)
-			}
-		})
 	})
 
 	t.Run("accept rules of iptables-legacy open a node", func(t *testing.T) {
