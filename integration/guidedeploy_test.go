@@ -101,8 +101,18 @@ image crashing 'exit 1'
 image unhealthy 'rm /www/index.html; httpd -f -h /www'
 docker rm $base`
 
-// TestGuideDeploy follows the guide with Debian's nginx. Under traffic, it deploys two versions and three broken
-// images.
+// startNginxContainer runs Debian's nginx on the project's network, and publishes it on port 8001. It takes the
+// proxy_pass directive.
+const startNginxContainer = `mkdir -p image/{etc,var/lib/nginx}; cd image
+cp --parents -L /usr/sbin/nginx $(ldd /usr/sbin/nginx | grep -o '/[^ ]*') /etc/passwd /etc/group .
+echo 'daemon off; user root; pid /nginx.pid; events {}
+	http { access_log off; server { listen 80; location / { %s; } } }' >config
+tar -c . | docker import - proxy
+docker network create -d weft --ipam-driver weft shop_default
+docker run -d --network shop_default -p 127.0.0.1:8001:80 proxy /usr/sbin/nginx -e stderr -c /config`
+
+// TestGuideDeploy follows the guide with Debian's nginx, both on the host and in a container that resolves the service
+// only once. Under traffic through both, it deploys two versions and three broken images.
 func TestGuideDeploy(t *testing.T) {
 	testenv.Long(t)
 	hs := installedHosts(t, debianlab.Debian13Full, 2)
@@ -123,12 +133,24 @@ func TestGuideDeploy(t *testing.T) {
 	replay("Start the service", server, "/root/shop/compose.yaml")
 	on(t, server, "cp -r shop staging; cd staging; sed -i s/web:1/web:3/ compose.yaml; docker compose up -d --wait")
 	replay("Put a proxy in front", proxy, "/etc/nginx/conf.d/shop.conf")
-	on(t, proxy, `systemd-run --unit client --property RuntimeMaxSec=1200 sh -c \
-		'while sleep 0.1; do curl -fsS -m 10 http://127.0.0.1:8000; done >/root/replies 2>&1'`)
-	runSteps(t, proxy, "soon grep 'version 1' replies")
+	proxyPass := quoted(t, section(t, deployPage, "Start the service"), "`(proxy_pass .*?)`")
+	on(t, proxy, fmt.Sprintf(startNginxContainer, proxyPass))
+	runSteps(t, proxy, "soon fetches 'version 1' 127.0.0.1:8001")
+
+	// Each proxy has a client, which records the replies in a file with the proxy's name.
+	ports := map[string]int{"host-nginx": 8000, "container-nginx": 8001}
+	for name, port := range ports {
+		on(t, proxy, fmt.Sprintf(`systemd-run --unit %[1]s-client --property RuntimeMaxSec=1200 sh -c \
+			'while sleep 0.1; do curl -fsS -m 10 http://127.0.0.1:%[2]d; done >/root/%[1]s 2>&1'`, name, port))
+		runSteps(t, proxy, "soon grep 'version 1' "+name)
+	}
 
 	replay("Deploy a new version", server, "/root/shop/deploy.sh")
-	runSteps(t, proxy, "not grep 'version 3' replies")
+	runSteps(t, proxy, "not grep 'version 3' host-nginx container-nginx")
+	if out, _, err := proxy.Run("curl", "-fsS", "-m", "10", "http://127.0.0.1:8001"); err != nil {
+		t.Fatalf("nginx in a container has lost the service after the deployment: %v%s", err, out)
+	}
+
 	useImage := func(tag string) string { return "cd shop; sed -i 's|/web:.*|/web:" + tag + "|' compose.yaml\n" }
 	runSteps(t, server, useImage("3")+"sh deploy.sh web")
 
@@ -143,9 +165,12 @@ func TestGuideDeploy(t *testing.T) {
 	// After an interrupted deployment, the script must not take both containers for old ones.
 	runSteps(t, server, useImage("3")+"docker compose up -d --no-recreate --scale web=2 --wait\n"+failsCleanly)
 
-	t.Log("replies:\n" + on(t, proxy, "systemctl stop client; sort replies | uniq -c"))
-	if got := on(t, proxy, "sort -u replies"); got != "version 1\nversion 2\nversion 3" {
-		t.Errorf("want only replies from the three versions, got:\n%s", got)
+	for name := range ports {
+		on(t, proxy, "systemctl stop "+name+"-client")
+		t.Logf("replies through %s:\n%s", name, on(t, proxy, "sort "+name+" | uniq -c"))
+		if got := on(t, proxy, "sort -u "+name); got != "version 1\nversion 2\nversion 3" {
+			t.Errorf("%s: want only replies from the three versions, got:\n%s", name, got)
+		}
 	}
 
 	// Compose reports a container without a health check as healthy. It can get requests before the script rejects it.
