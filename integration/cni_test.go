@@ -166,9 +166,18 @@ func TestCNI(t *testing.T) {
 	other := attachWorkload(t, hs[1], "other")
 
 	added := call.expect(t, h, "ADD", 0)
-	if in := added.Interfaces[1]; in.Name != "eth0" || in.Sandbox != call.netns || len(added.Routes) != 1 ||
-		!strings.Contains(cniOutput(t, web, "ip", "addr", "show", "eth0"), in.Mac) {
-		t.Errorf("ADD returned %s, want eth0 with its namespace and MAC address, and one route", added.raw)
+	in := added.Interfaces[1]
+	if in.Name != "eth0" {
+		t.Errorf("the interface of ADD = %q, want \"eth0\"", in.Name)
+	}
+	if in.Sandbox != call.netns {
+		t.Errorf("the namespace of ADD = %v, want %v", in.Sandbox, call.netns)
+	}
+	if len(added.Routes) != 1 {
+		t.Errorf("the routes of ADD = %+v, want one", added.Routes)
+	}
+	if link := cniOutput(t, web, "ip", "addr", "show", "eth0"); !strings.Contains(link, in.Mac) {
+		t.Errorf("ADD returned the MAC address %s, but the interface is:\n%s", in.Mac, link)
 	}
 	resolves(t, hs[1], 20*time.Second, "web.default.weft.local", added.addr())
 	resolves(t, h, 20*time.Second, "other.weft.local", other.addr)
@@ -287,10 +296,21 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 		r := versioned.expect(t, h, "ADD", 0)
 		link := cniOutput(t, pod, "ip", "addr", "show", "net1")
 		static := r.IPs[0].Address == "10.32.7.77/24" && strings.Contains(link, "02:00:00:00:00:77")
-		if r.Version != version || (r.IPs[0].Version == "4") != (version == "0.4.0") || static == (version == "0.4.0") ||
-			!strings.HasPrefix(r.addr(), "10.32.7.") || !strings.Contains(link, r.IPs[0].Address) {
-			t.Errorf("ADD returned %s, want the format of version %s and the interface's address:\n%s",
-				r.raw, version, link)
+		if r.Version != version {
+			t.Errorf("the version of ADD's result = %v, want %v", r.Version, version)
+		}
+		if (r.IPs[0].Version == "4") != (version == "0.4.0") {
+			t.Errorf("ADD of version %s returned %s, want the IP version 4 only in 0.4.0", version, r.raw)
+		}
+		if static == (version == "0.4.0") {
+			t.Errorf("version %s: static IP and MAC address = %v, want %v:\n%s\n%s",
+				version, static, !static, r.raw, link)
+		}
+		if !strings.HasPrefix(r.addr(), "10.32.7.") {
+			t.Errorf("ADD of version %s returned %s, want an address in 10.32.7.0/24", version, r.addr())
+		}
+		if !strings.Contains(link, r.IPs[0].Address) {
+			t.Errorf("ADD of version %s returned %s, but the interface is:\n%s", version, r.IPs[0].Address, link)
 		}
 
 		versioned = versioned.with("prevResult", r.raw)

@@ -48,8 +48,17 @@ func allAnswered(t *testing.T, out string, least int) {
 		sent, _ = strconv.Atoi(m[1])
 	}
 
-	if answered != len(seen) || sent-answered > inFlight || answered < max(100, least) || strings.Contains(out, "Unreachable") {
-		t.Errorf("%d pings were sent and %d answered, with no gap up to number %d: %s", sent, len(seen), answered, tail(out, 400))
+	if answered != len(seen) {
+		t.Errorf("%d pings were answered, but with a gap after number %d: %s", len(seen), answered, tail(out, 400))
+	}
+	if sent-answered > inFlight {
+		t.Errorf("%d pings were sent and %d answered, want at most %d in flight", sent, answered, inFlight)
+	}
+	if want := max(100, least); answered < want {
+		t.Errorf("%d pings were answered without a gap, want at least %d", answered, want)
+	}
+	if strings.Contains(out, "Unreachable") {
+		t.Errorf("ping reported an unreachable destination: %s", tail(out, 400))
 	}
 }
 

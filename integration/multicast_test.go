@@ -219,9 +219,16 @@ printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nMDNS=yes\n' >$dir/$(cat /sy
 	b.tells(t, group, "from the next router", near)
 	for _, h := range []*netlab.Host{ada, bob} {
 		r, err := reportOf(h)
-		if err != nil || r.count("multicast_sent") == 0 || r.count("multicast_received") == 0 || r.count("multicast_refused") > 0 {
-			t.Errorf("the counters of %s are %+v, %v; want multicast sent and received, and none refused",
-				h.Name(), r.Router.Counters, err)
+		if err != nil {
+			t.Errorf("the report of %s: %v", h.Name(), err)
+		}
+		for _, counter := range []string{"multicast_sent", "multicast_received"} {
+			if r.count(counter) == 0 {
+				t.Errorf("%s of %s = 0, want more", counter, h.Name())
+			}
+		}
+		if refused := r.count("multicast_refused"); refused > 0 {
+			t.Errorf("multicast_refused of %s = %v, want 0", h.Name(), refused)
 		}
 	}
 }

@@ -235,9 +235,18 @@ func (l *clientLab) reaches(t *testing.T) {
 func (l *clientLab) isListed(t *testing.T) {
 	eventually(t, 20*time.Second, "the traffic is counted", func() error {
 		all := listClients(t, l.gateway)
-		if len(all) != 1 || all[0].State != "connected" || !strings.HasPrefix(all[0].Endpoint, l.nat+":") ||
-			all[0].LastHandshake.IsZero() || min(all[0].RxBytes, all[0].TxBytes) < 200_000 {
-			return fmt.Errorf("%+v", all)
+		if len(all) != 1 {
+			return fmt.Errorf("clients = %+v, want one", all)
+		}
+		switch client := all[0]; {
+		case client.State != "connected":
+			return fmt.Errorf("state = %q, want connected", client.State)
+		case !strings.HasPrefix(client.Endpoint, l.nat+":"):
+			return fmt.Errorf("endpoint = %q, want a port of %s", client.Endpoint, l.nat)
+		case client.LastHandshake.IsZero():
+			return errors.New("the client has no handshake")
+		case min(client.RxBytes, client.TxBytes) < 200_000:
+			return fmt.Errorf("%d bytes received and %d sent, want at least 200,000 each", client.RxBytes, client.TxBytes)
 		}
 		return nil
 	})
