@@ -137,3 +137,21 @@ groups:
           description: >-
             New hosts and networks may get no addresses. weft status ipam on that host names the owners.
             Restart them, or remove them if they are gone for good: weft rmpeer HOST
+
+  # Copy this rule for each service that must run, and replace db and weft with the service and network labels of its
+  # weft_service_healthy_replicas. Until you change or delete the rule, it fires in any mesh that has no such service.
+  - name: services
+    rules:
+      - alert: WeftServiceDown
+        # max_over_time bridges the short runs of a crash loop.
+        # The second line covers a host that Prometheus reaches, but other hosts do not.
+        expr: >-
+          max_over_time(absent(weft_service_healthy_replicas{service="db",network="weft"})[2m:15s])
+          or max by (service, network) (weft_service_down{service="db",network="weft"})
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} has no healthy, reachable replica on the network {{ $labels.network }}"
+          description: >-
+            Run weft services --all on any host to see where it ran. If you have no such service, change the names
+            in this rule.

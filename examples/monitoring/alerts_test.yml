@@ -5,6 +5,8 @@ tests:
   - name: host3 has died, and host1 does not reach host4
     interval: 1m
     input_series:
+      # Every test has a healthy db, or else WeftServiceDown would fire in it.
+      - &db { series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}', values: "1x90" }
       - { series: 'up{job="weft", instance="host1"}', values: "1x20" }
       - { series: 'up{job="weft", instance="host3"}', values: "1x4 0x15" }
       - { series: 'weft_peer_up{instance="host1", peer="b", name="host2"}', values: "1x20" }
@@ -28,6 +30,7 @@ tests:
   - name: one of two paths becomes slow; a path that is always slow does not alert
     interval: 1m
     input_series:
+      - *db
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="b", name="host2"}', values: "0.01x60 0.09x20" }
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="c", name="host3"}', values: "0.2x80" }
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="d", name="host4"}', values: "0.001x60 0.01x20" }
@@ -39,6 +42,7 @@ tests:
   - name: figures that stand for trouble on a host
     interval: 1m
     input_series:
+      - *db
       - { series: 'weft_notices{instance="host1"}', values: "2x60" }
       - { series: 'weft_notices{instance="host2"}', values: "0x60" }
       - { series: 'weft_peer_packet_loss_ratio{instance="host1", peer="b", name="host2"}', values: "0 0.2x60" }
@@ -61,6 +65,7 @@ tests:
   - name: the first event counts, and old ones do not
     interval: 1m
     input_series:
+      - *db
       - { series: 'up{job="weft", instance="host1"}', values: "1x60" }
       - { series: 'up{job="weft", instance="host9"}', values: "_x20 1x40" } # asked for the first time
       - { series: 'weft_mesh_events_total{instance="host9", event="store_failed"}', values: "_x20 1x40" }
@@ -81,6 +86,7 @@ tests:
   - name: the mesh has 100 addresses, of which 95 are in use
     interval: 1m
     input_series:
+      - *db
       - { series: 'weft_ipam_owned_ips{instance="host1", peer="a", name="host1"}', values: "50x90" }
       - { series: 'weft_ipam_owned_ips{instance="host1", peer="b", name="host2"}', values: "50x90" }
       - { series: 'weft_ipam_owned_ips{instance="host2", peer="a", name="host1"}', values: "50x90" }
@@ -97,6 +103,7 @@ tests:
   - name: host1 misses a voter that owns most of the range; host2 and host3 have no such problem
     interval: 1m
     input_series:
+      - *db
       - { series: 'weft_ipam_voters{instance="host1"}', values: "3x20" }
       - { series: 'weft_ipam_reachable_voters{instance="host1"}', values: "2x20" }
       - { series: 'weft_ipam_voters{instance="host2"}', values: "5x20" }
@@ -114,3 +121,29 @@ tests:
         exp_samples:
           - { labels: '{alertname="WeftQuorumAtRisk", instance="host1"}', value: 1 }
           - { labels: '{alertname="WeftReachableSpaceLow", instance="host1"}', value: 1 }
+
+  - name: db stops for ten minutes, while a db on another network keeps running
+    interval: 1m
+    input_series:
+      - series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}'
+        values: "1x9 stale _x9 1x10"
+      - { series: 'weft_service_healthy_replicas{instance="host1", service="db", network="staging"}', values: "1x30" }
+    promql_expr_test:
+      - eval_time: 12m
+        expr: ALERTS{alertstate="firing"}
+      - eval_time: 15m
+        expr: count by (alertname, service, network) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="WeftServiceDown", service="db", network="weft"}', value: 1 }]
+      - eval_time: 25m
+        expr: ALERTS
+
+  - name: db is healthy, but other hosts cannot reach its host
+    interval: 1m
+    input_series:
+      - *db
+      - series: 'weft_service_down{instance="host2", name="host1", service="db", network="weft", state="unreachable"}'
+        values: "_x10 1x10"
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname, service, network) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="WeftServiceDown", service="db", network="weft"}', value: 1 }]
