@@ -139,19 +139,19 @@ groups:
             Restart them, or remove them if they are gone for good: weft rmpeer HOST
 
   # Copy this rule for each service that must run, and replace db and weft with the service and network labels of its
-  # weft_service_healthy_replicas. Until you change or delete the rule, it fires in any mesh that has no such service.
+  # weft_service_healthy_replicas. The rule is silent for a service that Prometheus has never seen.
   - name: services
     rules:
       - alert: WeftServiceDown
         # max_over_time bridges the short runs of a crash loop.
-        # The second line covers a host that Prometheus reaches, but other hosts do not.
+        # The second line keeps the rule silent in a mesh without this service.
+        # The third covers a host that Prometheus reaches, but other hosts do not.
         expr: >-
           max_over_time(absent(weft_service_healthy_replicas{service="db",network="weft"})[2m:15s])
+          and on (service, network) last_over_time(weft_service_healthy_replicas{service="db",network="weft"}[30d])
           or max by (service, network) (weft_service_down{service="db",network="weft"})
         for: 3m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.service }} has no healthy, reachable replica on the network {{ $labels.network }}"
-          description: >-
-            Run weft services --all on any host to see where it ran. If you have no such service, change the names
-            in this rule.
+          description: Run weft services --all on any host to see where it ran.

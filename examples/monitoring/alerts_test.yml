@@ -5,8 +5,6 @@ tests:
   - name: host3 has died, and host1 does not reach host4
     interval: 1m
     input_series:
-      # Every test has a healthy db, or else WeftServiceDown would fire in it.
-      - &db { series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}', values: "1x90" }
       - { series: 'up{job="weft", instance="host1"}', values: "1x20" }
       - { series: 'up{job="weft", instance="host3"}', values: "1x4 0x15" }
       - { series: 'weft_peer_up{instance="host1", peer="b", name="host2"}', values: "1x20" }
@@ -30,7 +28,6 @@ tests:
   - name: one of two paths becomes slow; a path that is always slow does not alert
     interval: 1m
     input_series:
-      - *db
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="b", name="host2"}', values: "0.01x60 0.09x20" }
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="c", name="host3"}', values: "0.2x80" }
       - { series: 'weft_peer_round_trip_seconds{instance="host1", peer="d", name="host4"}', values: "0.001x60 0.01x20" }
@@ -42,7 +39,6 @@ tests:
   - name: figures that stand for trouble on a host
     interval: 1m
     input_series:
-      - *db
       - { series: 'weft_notices{instance="host1"}', values: "2x60" }
       - { series: 'weft_notices{instance="host2"}', values: "0x60" }
       - { series: 'weft_peer_packet_loss_ratio{instance="host1", peer="b", name="host2"}', values: "0 0.2x60" }
@@ -65,7 +61,6 @@ tests:
   - name: the first event counts, and old ones do not
     interval: 1m
     input_series:
-      - *db
       - { series: 'up{job="weft", instance="host1"}', values: "1x60" }
       - { series: 'up{job="weft", instance="host9"}', values: "_x20 1x40" } # asked for the first time
       - { series: 'weft_mesh_events_total{instance="host9", event="store_failed"}', values: "_x20 1x40" }
@@ -86,7 +81,6 @@ tests:
   - name: the mesh has 100 addresses, of which 95 are in use
     interval: 1m
     input_series:
-      - *db
       - { series: 'weft_ipam_owned_ips{instance="host1", peer="a", name="host1"}', values: "50x90" }
       - { series: 'weft_ipam_owned_ips{instance="host1", peer="b", name="host2"}', values: "50x90" }
       - { series: 'weft_ipam_owned_ips{instance="host2", peer="a", name="host1"}', values: "50x90" }
@@ -103,7 +97,6 @@ tests:
   - name: host1 misses a voter that owns most of the range; host2 and host3 have no such problem
     interval: 1m
     input_series:
-      - *db
       - { series: 'weft_ipam_voters{instance="host1"}', values: "3x20" }
       - { series: 'weft_ipam_reachable_voters{instance="host1"}', values: "2x20" }
       - { series: 'weft_ipam_voters{instance="host2"}', values: "5x20" }
@@ -140,7 +133,7 @@ tests:
   - name: db is healthy, but other hosts cannot reach its host
     interval: 1m
     input_series:
-      - *db
+      - { series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}', values: "1x90" }
       - series: 'weft_service_down{instance="host2", name="host1", service="db", network="weft", state="unreachable"}'
         values: "_x10 1x10"
     promql_expr_test:
