@@ -120,8 +120,21 @@ func TestErrors(t *testing.T) {
 	} {
 		err := client.Do(t.Context(), test.method, test.path, test.in, nil)
 		e, ok := errors.AsType[*Error](err)
-		if !ok || e.Status() != test.code || !strings.Contains(e.Error(), test.want) || !strings.Contains(e.Hint(), test.hint) || (test.hint == "" && e.Hint() != "") {
-			t.Errorf("%s %s: %v (%+v), want %d %q hint %q", test.method, test.path, err, e, test.code, test.want, test.hint)
+		if !ok {
+			t.Errorf("%s %s = %v, want an *Error", test.method, test.path, err)
+			continue
+		}
+		if got := e.Status(); got != test.code {
+			t.Errorf("%s %s: status = %v, want %v", test.method, test.path, got, test.code)
+		}
+		if !strings.Contains(e.Error(), test.want) {
+			t.Errorf("%s %s: error = %q, want it to contain %q", test.method, test.path, e.Error(), test.want)
+		}
+		if !strings.Contains(e.Hint(), test.hint) {
+			t.Errorf("%s %s: hint = %q, want it to contain %q", test.method, test.path, e.Hint(), test.hint)
+		}
+		if test.hint == "" && e.Hint() != "" {
+			t.Errorf("%s %s: hint = %q, want none", test.method, test.path, e.Hint())
 		}
 	}
 }

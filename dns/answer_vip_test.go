@@ -88,8 +88,16 @@ func TestVirtualIPAnswers(t *testing.T) {
 		q.subnets, q.networks = []netip.Prefix{back.Addr}, nil
 		reply, _, _ := table.answer(nil, &q, 1)
 		m := new(miekg.Msg)
-		if err := m.Unpack(reply); err != nil || m.Rcode != 0 || len(m.Ns) != 1 || m.Ns[0].Header().Name != zone {
-			t.Errorf("AAAA of %s = %v, %v; want NOERROR with the SOA of %s", name, m, err, zone)
+		if err := m.Unpack(reply); err != nil {
+			t.Fatalf("AAAA of %s: Unpack: %v", name, err)
+		}
+		if m.Rcode != miekg.RcodeSuccess {
+			t.Errorf("AAAA of %s: Rcode = %v, want %v", name, m.Rcode, miekg.RcodeSuccess)
+		}
+		if len(m.Ns) != 1 {
+			t.Errorf("AAAA of %s: authority records = %+v, want one", name, m.Ns)
+		} else if got := m.Ns[0].Header().Name; got != zone {
+			t.Errorf("AAAA of %s: the name of the SOA = %v, want %v", name, got, zone)
 		}
 	}
 

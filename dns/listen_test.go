@@ -115,8 +115,19 @@ func TestPortInUseIsReported(t *testing.T) {
 				t.Errorf("listening on %v, want only %v", got, other.Addr())
 			}
 			var le *ListenError
-			if !errors.As(err, &le) || le.Addr != taken || le.Network != network || !errors.Is(err, syscall.EADDRINUSE) || !errors.Is(err, syscall.EADDRNOTAVAIL) {
-				t.Fatalf("SetListen = %v, want a ListenError for %v, EADDRINUSE and EADDRNOTAVAIL", err, taken)
+			if !errors.As(err, &le) {
+				t.Fatalf("SetListen = %v, want a ListenError", err)
+			}
+			if le.Addr != taken {
+				t.Fatalf("Addr = %v, want %v", le.Addr, taken)
+			}
+			if le.Network != network {
+				t.Fatalf("Network = %v, want %v", le.Network, network)
+			}
+			for _, want := range []error{syscall.EADDRINUSE, syscall.EADDRNOTAVAIL} {
+				if !errors.Is(err, want) {
+					t.Fatalf("SetListen = %v, want it to wrap %q", err, want)
+				}
 			}
 			if !strings.Contains(le.Error(), taken.String()) || !strings.Contains(le.Hint(), "--dns-listen-address") || strings.Contains(le.Error(), "\n") {
 				t.Errorf("error %q, hint %q; want one line with the address, and a hint with --dns-listen-address",

@@ -499,8 +499,17 @@ func TestLargeAndShortPackets(t *testing.T) {
 			}
 		}
 		m, err := (&miekg.Conn{Conn: conn, UDPSize: 65535}).ReadMsg()
-		if err != nil || m.Id != q.Id || m.Rcode != rcode || (len(m.Answer) == 1) != (rcode == miekg.RcodeSuccess) {
-			t.Errorf("a query of %d bytes got %v, %v; want %s", size, m, err, miekg.RcodeToString[rcode])
+		if err != nil {
+			t.Fatalf("a query of %d bytes: ReadMsg: %v", size, err)
+		}
+		if m.Id != q.Id {
+			t.Errorf("a query of %d bytes: ID = %v, want %v", size, m.Id, q.Id)
+		}
+		if m.Rcode != rcode {
+			t.Errorf("a query of %d bytes: Rcode = %v, want %v", size, m.Rcode, rcode)
+		}
+		if (len(m.Answer) == 1) != (rcode == miekg.RcodeSuccess) {
+			t.Errorf("a query of %d bytes: answers = %v, want one if and only if it succeeds", size, m.Answer)
 		}
 	}
 }

@@ -141,8 +141,18 @@ func TestMixedBatch(t *testing.T) {
 		}
 	}
 
-	if c := s.Counters(); c.Refused != 5 || c.Malformed != 6 || c.Forwarded != 5 || c.Queries != uint64(len(want))+c.Forwarded {
-		t.Errorf("counters = %+v, want 5 refused, 6 malformed, 5 forwarded, and %d other queries", c, len(want))
+	counters := s.Counters()
+	if counters.Refused != 5 {
+		t.Errorf("Refused = %v, want 5", counters.Refused)
+	}
+	if counters.Malformed != 6 {
+		t.Errorf("Malformed = %v, want 6", counters.Malformed)
+	}
+	if counters.Forwarded != 5 {
+		t.Errorf("Forwarded = %v, want 5", counters.Forwarded)
+	}
+	if total := uint64(len(want)) + counters.Forwarded; counters.Queries != total {
+		t.Errorf("Queries = %d, want %d", counters.Queries, total)
 	}
 }
 

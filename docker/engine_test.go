@@ -239,7 +239,9 @@ func (e *fakeEngine) serveList(w http.ResponseWriter, r *http.Request) {
 	defer e.mu.Unlock()
 	list := []any{}
 	for _, c := range e.containers {
-		if (c.Running || c.Restarting || r.URL.Query().Get("all") == "1") && (filters["id"] == nil || filters["id"][c.ID]) {
+		stateMatches := c.Running || c.Restarting || r.URL.Query().Get("all") == "1"
+		idMatches := filters["id"] == nil || filters["id"][c.ID]
+		if stateMatches && idMatches {
 			list = append(list, map[string]any{"Id": c.ID, "Names": []string{"/other/" + c.Name, "/" + c.Name}})
 		}
 	}

@@ -121,8 +121,26 @@ func realInspect(t *testing.T, c *Client, id string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.ID != id || got.Name != "web" || got.Hostname != "a" || got.Domainname != "weft.local" || !got.Running || got.Labels["role"] != "web" || got.HostNetwork() {
-		t.Errorf("Inspect = %+v, want the running web with its hostname, domain and label", got)
+	if got.ID != id {
+		t.Errorf("ID = %v, want %v", got.ID, id)
+	}
+	if got.Name != "web" {
+		t.Errorf("Name = %q, want \"web\"", got.Name)
+	}
+	if got.Hostname != "a" {
+		t.Errorf("Hostname = %q, want \"a\"", got.Hostname)
+	}
+	if got.Domainname != "weft.local" {
+		t.Errorf("Domainname = %q, want \"weft.local\"", got.Domainname)
+	}
+	if !got.Running {
+		t.Error("Running = false, want true")
+	}
+	if got.Labels["role"] != "web" {
+		t.Errorf("the label role = %q, want \"web\"", got.Labels["role"])
+	}
+	if got.HostNetwork() {
+		t.Error("HostNetwork() = true, want false")
 	}
 	mine, _ := os.Readlink("/proc/self/ns/net")
 	if its, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", got.PID)); err != nil || its == mine {
@@ -146,8 +164,17 @@ func realInspect(t *testing.T, c *Client, id string) {
 func realTarget(t *testing.T, c *Client) {
 	for name, want := range map[string]string{"web": "web", "shared": "web", "chain": "web", "none": "none", "onhost": "onhost"} {
 		got, err := c.Target(t.Context(), name)
-		if err != nil || got.Name != want || got.HostNetwork() != (want == "onhost") || !got.Running {
-			t.Errorf("Target(%s) = %+v, %v; want the running %s", name, got, err, want)
+		if err != nil {
+			t.Fatalf("%s: Target: %v", name, err)
+		}
+		if got.Name != want {
+			t.Errorf("%s: Name = %v, want %v", name, got.Name, want)
+		}
+		if onHost := want == "onhost"; got.HostNetwork() != onHost {
+			t.Errorf("%s: HostNetwork() = %v, want %v", name, got.HostNetwork(), onHost)
+		}
+		if !got.Running {
+			t.Errorf("%s: Running = false, want true", name)
 		}
 	}
 }

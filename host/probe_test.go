@@ -85,8 +85,17 @@ func TestProbeInbound(t *testing.T) {
 			t.Errorf("Inspect = %+v, %v; want the interface mesh0", in, err)
 		}
 		got, err := h.h.ProbeInbound(t.Context(), "a", in.MAC, netip.MustParseAddr("10.32.0.2"), []netip.AddrPort{at(80), at(81), at(82)})
-		if err != nil || got[at(80)] != Answered || got[at(81)] != Unanswered || got[at(82)] != Refused {
-			t.Errorf("ProbeInbound = %v, %v; want port 80 answered, 81 unanswered and 82 refused", got, err)
+		if err != nil {
+			t.Errorf("ProbeInbound: %v", err)
+		}
+		if actual := got[at(80)]; actual != Answered {
+			t.Errorf("port 80 = %v, want %v", actual, Answered)
+		}
+		if actual := got[at(81)]; actual != Unanswered {
+			t.Errorf("port 81 = %v, want %v", actual, Unanswered)
+		}
+		if actual := got[at(82)]; actual != Refused {
+			t.Errorf("port 82 = %v, want %v", actual, Refused)
 		}
 	})
 

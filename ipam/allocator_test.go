@@ -78,9 +78,17 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 			if errors.Is(err, ErrNoSpace) {
 				break
 			}
-			if err != nil || !isNew || a.Addr.Masked() != pfx(tc.subnet) || i > 99 {
-				t.Fatalf("ring %s: Allocate = %v, new: %v, %v; want a new address in the subnet",
-					tc.ring, a, isNew, err)
+			if err != nil {
+				t.Fatalf("ring %s: Allocate: %v", tc.ring, err)
+			}
+			if !isNew {
+				t.Fatalf("ring %s: Allocate returned the existing %v, want a new address", tc.ring, a)
+			}
+			if a.Addr.Masked() != pfx(tc.subnet) {
+				t.Fatalf("ring %s: Allocate = %v, want an address in %s", tc.ring, a.Addr, tc.subnet)
+			}
+			if i > 99 {
+				t.Fatalf("ring %s: the subnet is not full after 100 addresses", tc.ring)
 			}
 			got = append(got, a.Addr.Addr().String())
 		}

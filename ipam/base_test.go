@@ -377,8 +377,17 @@ func TestBaseAfterDeletedBase(t *testing.T) {
 	w.dead[host(1)], w.baseAt = true, 1
 	w.converge()
 	l := w.ledger(host(3))
-	if first == nil || l.Base() == nil || l.Base().Instance == first.Instance || l.endorsingInstance <= first.Instance {
-		t.Fatalf("bases %v and %v, endorser %d", first, l.Base(), l.endorsingInstance)
+	if first == nil {
+		t.Fatal("there was no first base")
+	}
+	if l.Base() == nil {
+		t.Fatal("there is no second base")
+	}
+	if l.Base().Instance == first.Instance {
+		t.Fatalf("the base is still that of instance %d", first.Instance)
+	}
+	if l.endorsingInstance <= first.Instance {
+		t.Fatalf("endorsing instance = %d, want one after %d", l.endorsingInstance, first.Instance)
 	}
 
 	ring := show(l.Ring())

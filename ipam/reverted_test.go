@@ -41,8 +41,18 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	w.facts = append(w.facts, late...)
 	w.want("after", w.usable(host(4), host(6)), "D[10.0.0.64/27] F[10.0.0.96/27] ")
 	l := w.ledger(host(4))
-	if got := l.Overruled(); len(got) != 1 || got[0].From != host(6) || got[0].To != host(4) || got[0].Forced {
-		t.Errorf("D reports the overruled takeovers %v", got)
+	overruled := l.Overruled()
+	if len(overruled) != 1 {
+		t.Fatalf("the overruled takeovers of D = %+v, want one", overruled)
+	}
+	if want := host(6); overruled[0].From != want {
+		t.Errorf("From = %v, want %v", overruled[0].From, want)
+	}
+	if want := host(4); overruled[0].To != want {
+		t.Errorf("To = %v, want %v", overruled[0].To, want)
+	}
+	if overruled[0].Forced {
+		t.Error("Forced = true, want false")
 	}
 	for _, h := range []Owner{host(1), host(6)} {
 		if got := w.ledger(h).Overruled(); len(got) > 0 {

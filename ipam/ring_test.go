@@ -213,8 +213,23 @@ func TestRingOwnerAndOwned(t *testing.T) {
 
 func TestNoRing(t *testing.T) {
 	var r *Ring
-	if r.Seeded() || r.Parts() != nil || r.Shares() != nil || r.Owned(host(1)) != nil || !r.Owner(netip.MustParseAddr("10.0.0.1")).IsZero() || r.Whole().IsValid() {
-		t.Error("a nil ring has owners")
+	if r.Seeded() {
+		t.Error("a nil ring is seeded")
+	}
+	if got := r.Parts(); got != nil {
+		t.Errorf("Parts() = %v, want nil", got)
+	}
+	if got := r.Shares(); got != nil {
+		t.Errorf("Shares() = %v, want nil", got)
+	}
+	if got := r.Owned(host(1)); got != nil {
+		t.Errorf("Owned() = %v, want nil", got)
+	}
+	if got := r.Owner(netip.MustParseAddr("10.0.0.1")); !got.IsZero() {
+		t.Errorf("Owner() = %v, want none", got)
+	}
+	if got := r.Whole(); got.IsValid() {
+		t.Errorf("Whole() = %v, want none", got)
 	}
 	if Donate(r, host(1), host(2), none, netip.Prefix{}) != nil || HandOver(r, host(1), host(2)) != nil || r.Donors(host(1), pfx("10.0.0.0/8")) != nil {
 		t.Error("a nil ring grants space")

@@ -30,8 +30,18 @@ func TestThreeHostsJoin(t *testing.T) {
 		if f := c.mesh.State().Founding; f.Founder != a.id.ID() {
 			t.Errorf("host3 learnt founding %v", f)
 		}
-		if ts := c.mesh.Targets(); len(ts) != 1 || ts[0].State != TargetEstablished || ts[0].Peer != b.id.ID() || ts[0].Err != "" {
-			t.Errorf("targets of host3: %+v", ts)
+		targets := c.mesh.Targets()
+		if len(targets) != 1 {
+			t.Fatalf("the targets of host3 = %+v, want one", targets)
+		}
+		if targets[0].State != TargetEstablished {
+			t.Errorf("the target's state = %v, want %v", targets[0].State, TargetEstablished)
+		}
+		if want := b.id.ID(); targets[0].Peer != want {
+			t.Errorf("the target's peer = %v, want %v", targets[0].Peer, want)
+		}
+		if targets[0].Err != "" {
+			t.Errorf("the target's error = %q, want \"\"", targets[0].Err)
 		}
 
 		a.append("web")

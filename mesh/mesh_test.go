@@ -478,9 +478,14 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 		b.join(a)
 		w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		n := a.mesh.Counters()
-		if n["join_refused_rate"] == 0 || n["join_failed"] == 0 || n["join_failed"] > joinBurst+5 || len(a.mesh.State().Notices) != 0 {
-			t.Errorf("counters %v, notices %q; want rate-limited and a few failed joins, and no notice",
-				n, a.mesh.State().Notices)
+		if n["join_refused_rate"] == 0 {
+			t.Errorf("no join was refused by the rate limit: %v", n)
+		}
+		if failed := n["join_failed"]; failed == 0 || failed > joinBurst+5 {
+			t.Errorf("join_failed = %d, want 1 to %d", failed, joinBurst+5)
+		}
+		if notices := a.mesh.State().Notices; len(notices) != 0 {
+			t.Errorf("notices = %q, want none", notices)
 		}
 	})
 }

@@ -123,8 +123,18 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		a.listing(a.reaching(b, c), list...)
 		b.listing(b.reaching(a, c), list...)
 		advance(30 * time.Second)
-		if p := a.mesh.State().Prospect; meshes(a, b) != 0 || !p.Self || !p.Forwarded || p.Soon() {
-			t.Fatalf("with one of the two others: prospect = %+v, want the first host to wait\n%s", p, w.dump())
+		if n := meshes(a, b); n != 0 {
+			t.Fatalf("with one of the two others: %d meshes, want the first host to wait\n%s", n, w.dump())
+		}
+		prospect := a.mesh.State().Prospect
+		if !prospect.Self {
+			t.Fatalf("with one of the two others: Self = false, want true\n%s", w.dump())
+		}
+		if !prospect.Forwarded {
+			t.Fatalf("with one of the two others: Forwarded = false, want true\n%s", w.dump())
+		}
+		if prospect.Soon() {
+			t.Fatalf("with one of the two others: Soon() = true, want false\n%s", w.dump())
 		}
 
 		// Cut the path, so that the host can know its entry only from its disk.

@@ -52,8 +52,12 @@ func TestNamesOverTheAPI(t *testing.T) {
 		var got string
 		err := client.Do(t.Context(), "GET", "/name/"+step.path, nil, &got)
 		e, _ := errors.AsType[*api.Error](err)
-		if (step.code == 0 && (err != nil || got != step.want)) || (step.code != 0 && (e == nil || e.Code != step.code)) {
-			t.Errorf("GET /name/%s = %q, %v; want %q or status %d", step.path, got, err, step.want, step.code)
+		if step.code != 0 {
+			if e == nil || e.Code != step.code {
+				t.Errorf("GET /name/%s = %q, %v; want status %d", step.path, got, err, step.code)
+			}
+		} else if err != nil || got != step.want {
+			t.Errorf("GET /name/%s = %q, %v; want %q", step.path, got, err, step.want)
 		}
 	}
 }

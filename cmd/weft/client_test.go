@@ -132,8 +132,19 @@ PersistentKeepalive = 25
 	}
 
 	config, in := add("--public-key", gatewayKey, "--network", "shop,weft", "--expires", "8h", "--endpoint", "vpn")
-	if strings.Contains(config, "\nPrivateKey") || in.PublicKey != gatewayKey ||
-		len(in.Networks) != 2 || in.Expires != "8h0m0s" || in.Endpoint != "vpn" {
-		t.Errorf("request = %+v, want the flags' values, and no private key in the configuration:\n%s", in, config)
+	if strings.Contains(config, "\nPrivateKey") {
+		t.Errorf("the configuration has a private key despite --public-key:\n%s", config)
+	}
+	if in.PublicKey != gatewayKey {
+		t.Errorf("PublicKey = %v, want %v", in.PublicKey, gatewayKey)
+	}
+	if len(in.Networks) != 2 {
+		t.Errorf("Networks = %+v, want 2", in.Networks)
+	}
+	if in.Expires != "8h0m0s" {
+		t.Errorf("Expires = %q, want \"8h0m0s\"", in.Expires)
+	}
+	if in.Endpoint != "vpn" {
+		t.Errorf("Endpoint = %q, want \"vpn\"", in.Endpoint)
 	}
 }

@@ -61,9 +61,17 @@ func TestRmpeer(t *testing.T) {
 			stderr = *bytes.NewBufferString(rest)
 		}
 		said := strings.Join(strings.Fields(out.String()), "")
-		if code != c.code || said != strings.Join(strings.Fields(c.out), "") || !strings.Contains(stderr.String(), c.stderr) || (c.stderr == "" && stderr.Len() > 0) {
-			t.Errorf("rmpeer %s: exit status %d, stdout %q, stderr %q; want %d, %q, %q",
-				c.args, code, &out, &stderr, c.code, c.out, c.stderr)
+		if code != c.code {
+			t.Errorf("rmpeer %s: exit status = %v, want %v", c.args, code, c.code)
+		}
+		if said != strings.Join(strings.Fields(c.out), "") {
+			t.Errorf("rmpeer %s: stdout = %q, want %q", c.args, &out, c.out)
+		}
+		if !strings.Contains(stderr.String(), c.stderr) {
+			t.Errorf("rmpeer %s: stderr = %q, want it to contain %q", c.args, stderr.String(), c.stderr)
+		}
+		if c.stderr == "" && stderr.Len() > 0 {
+			t.Errorf("rmpeer %s: stderr = %q, want none", c.args, &stderr)
 		}
 
 		var got []string

@@ -317,8 +317,23 @@ func TestCreate(t *testing.T) {
 		a := s.do(t, "POST", c.path, strings.NewReader(c.body))
 		b, err := io.ReadAll(a.Body)
 		a.Body.Close()
-		if answer := string(b); err != nil || a.StatusCode != c.code || !strings.Contains(answer, c.answer) || !strings.Contains(got, c.sent) || (c.sent == "" && got != "") || !slices.Equal(s.backend.did, c.did) {
-			t.Errorf("%s %.100s: %d %s\nthe engine got %.300s\nthen %v", c.path, c.body, a.StatusCode, answer, got, s.backend.did)
+		if err != nil {
+			t.Fatalf("%s %.100s: reading the answer: %v", c.path, c.body, err)
+		}
+		if a.StatusCode != c.code {
+			t.Errorf("%s %.100s: status = %v, want %v", c.path, c.body, a.StatusCode, c.code)
+		}
+		if !strings.Contains(string(b), c.answer) {
+			t.Errorf("%s %.100s: answer = %q, want it to contain %q", c.path, c.body, string(b), c.answer)
+		}
+		if !strings.Contains(got, c.sent) {
+			t.Errorf("%s %.100s: the engine got %.300s, want it to contain %s", c.path, c.body, got, c.sent)
+		}
+		if c.sent == "" && got != "" {
+			t.Errorf("%s %.100s: the engine got %.300s, want nothing", c.path, c.body, got)
+		}
+		if !slices.Equal(s.backend.did, c.did) {
+			t.Errorf("%s %.100s: calls to the backend = %v, want %v", c.path, c.body, s.backend.did, c.did)
 		}
 	}
 }

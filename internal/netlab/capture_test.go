@@ -55,8 +55,23 @@ func TestCaptureClassifies(t *testing.T) {
 
 	sum := capture.Stop()
 	t.Logf("%+v", sum)
-	if sum.Frames[WireGuard] != 2 || sum.Frames[Join] != 2 || sum.Frames[Other] != 2 || sum.Frames[ARP] < 2 || sum.Frames[ICMP] < 2 || sum.Frames[ICMPv6] != 0 {
-		t.Errorf("frames by class: %v", sum.Frames)
+	if sum.Frames[WireGuard] != 2 {
+		t.Errorf("WireGuard frames = %v, want 2", sum.Frames[WireGuard])
+	}
+	if sum.Frames[Join] != 2 {
+		t.Errorf("join frames = %v, want 2", sum.Frames[Join])
+	}
+	if sum.Frames[Other] != 2 {
+		t.Errorf("other frames = %v, want 2", sum.Frames[Other])
+	}
+	if sum.Frames[ARP] < 2 {
+		t.Errorf("ARP frames = %d, want at least 2", sum.Frames[ARP])
+	}
+	if sum.Frames[ICMP] < 2 {
+		t.Errorf("ICMP frames = %d, want at least 2", sum.Frames[ICMP])
+	}
+	if sum.Frames[ICMPv6] != 0 {
+		t.Errorf("ICMPv6 frames = %v, want 0", sum.Frames[ICMPv6])
 	}
 	if len(sum.Other) != 2 || !strings.Contains(sum.Other[0], "> 192.168.48.12:6783") || !strings.Contains(sum.Other[1], "> 192.168.48.12:53") {
 		t.Errorf("other frames = %q, want one to port 6783 and one to port 53", sum.Other)

@@ -24,8 +24,17 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 		if r.Forget(id, old[:1], now, &Change{}) {
 			t.Fatal("an oplog is forgotten that has changed since it was judged")
 		}
-		if !r.Forget(id, r.Log(id), now, &Change{}) || r.Knows(id) || r.bytes != 0 || r.Root() != newReplica().Root() {
-			t.Fatalf("the oplog is not forgotten: %d bytes held", r.bytes)
+		if !r.Forget(id, r.Log(id), now, &Change{}) {
+			t.Fatal("Forget refused an unchanged oplog")
+		}
+		if r.Knows(id) {
+			t.Fatal("the forgotten author is still known")
+		}
+		if r.bytes != 0 {
+			t.Fatalf("bytes held = %v, want 0", r.bytes)
+		}
+		if r.Root() != newReplica().Root() {
+			t.Fatal("the forgotten oplog still counts in the root")
 		}
 		return r
 	}

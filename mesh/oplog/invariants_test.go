@@ -32,9 +32,21 @@ func checkReplica(t fataler, r *Replica, from int) {
 			for _, e := range ep.afterGap {
 				waiting += len(e.raw)
 			}
-			if n != ep.bytes || waiting != ep.afterGapBytes || n > maxLogBytes || len(ep.entries) > maxLogEntries || len(ep.afterGap) > maxAfterGap {
-				t.Fatalf("epoch %d of %v: %d entries of %d bytes, counted as %d; %d after a gap, of %d bytes, counted as %d",
-					ep.number, id, len(ep.entries), n, ep.bytes, len(ep.afterGap), waiting, ep.afterGapBytes)
+			if n != ep.bytes {
+				t.Fatalf("epoch %d of %v: %d bytes are counted as %d", ep.number, id, n, ep.bytes)
+			}
+			if waiting != ep.afterGapBytes {
+				t.Fatalf("epoch %d of %v: %d bytes after a gap are counted as %d", ep.number, id, waiting, ep.afterGapBytes)
+			}
+			if n > maxLogBytes {
+				t.Fatalf("epoch %d of %v: %d bytes, want at most %d", ep.number, id, n, maxLogBytes)
+			}
+			if len(ep.entries) > maxLogEntries {
+				t.Fatalf("epoch %d of %v: %d entries, want at most %d", ep.number, id, len(ep.entries), maxLogEntries)
+			}
+			if len(ep.afterGap) > maxAfterGap {
+				t.Fatalf("epoch %d of %v: %d entries after a gap, want at most %d",
+					ep.number, id, len(ep.afterGap), maxAfterGap)
 			}
 			held += n + waiting
 		}

@@ -39,8 +39,17 @@ func TestSnapshotListsCompactedEpochs(t *testing.T) {
 	cur.snapshotLen = uint32(len(cur.entries))
 	own.trackEpoch(7).entries = make([]Entry, 1)
 	marks := own.compactableEpochs()
-	if n := len(marks); n != maxCompacted+2 || marks[0].number != 7 || marks[n-1].number != cur.number || marks[1].number != 110 {
-		t.Errorf("%d marks from %d, %d to %d", n, marks[0].number, marks[1].number, marks[n-1].number)
+	if len(marks) != maxCompacted+2 {
+		t.Fatalf("len(marks) = %v, want %v", len(marks), maxCompacted+2)
+	}
+	if marks[0].number != 7 {
+		t.Errorf("the first epoch = %v, want 7", marks[0].number)
+	}
+	if marks[1].number != 110 {
+		t.Errorf("the second epoch = %v, want 110", marks[1].number)
+	}
+	if last := marks[len(marks)-1]; last.number != cur.number {
+		t.Errorf("the last epoch = %d, want %d", last.number, cur.number)
 	}
 }
 

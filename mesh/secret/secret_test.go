@@ -87,8 +87,14 @@ func TestSecretNeverPrints(t *testing.T) {
 		fmt.GoStringer
 		encoding.TextMarshaler
 	}{s, tok} {
-		if b, err := v.MarshalText(); v.String() != hidden || v.GoString() != hidden || string(b) != hidden || err != nil {
-			t.Errorf("%T prints as %q, %q, %q; want %q", v, v.String(), v.GoString(), b, hidden)
+		if got := v.String(); got != hidden {
+			t.Errorf("%T: String() = %v, want %v", v, got, hidden)
+		}
+		if got := v.GoString(); got != hidden {
+			t.Errorf("%T: GoString() = %v, want %v", v, got, hidden)
+		}
+		if b, err := v.MarshalText(); err != nil || string(b) != hidden {
+			t.Errorf("%T: MarshalText() = %q, %v; want %q", v, b, err, hidden)
 		}
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x"} {
 			if got := fmt.Sprintf(verb, v); got != hidden {

@@ -59,9 +59,26 @@ func TestRotatedAndInvitationTokensRoundTrip(t *testing.T) {
 		{Mesh: s.MeshID(), Invitation: k.Current, Endpoints: eps},
 	} {
 		got, err := ParseToken(want.Encode())
-		if err != nil || got.Mesh != want.Mesh || got.Number != want.Number || !reflect.DeepEqual(got.Endpoints, eps) ||
-			!got.Secret.Equal(want.Secret) || !got.Current.Equal(want.Current) || !got.Invitation.Equal(want.Invitation) {
-			t.Errorf("number %d round-tripped to number %d of %v, %v", want.Number, got.Number, got.Mesh, err)
+		if err != nil {
+			t.Fatalf("token with the number %d: ParseToken: %v", want.Number, err)
+		}
+		if got.Mesh != want.Mesh {
+			t.Errorf("token with the number %d: Mesh = %v, want %v", want.Number, got.Mesh, want.Mesh)
+		}
+		if got.Number != want.Number {
+			t.Errorf("token with the number %d: Number = %v, want %v", want.Number, got.Number, want.Number)
+		}
+		if !reflect.DeepEqual(got.Endpoints, eps) {
+			t.Errorf("token with the number %d: Endpoints = %q, want %q", want.Number, got.Endpoints, eps)
+		}
+		if !got.Secret.Equal(want.Secret) {
+			t.Errorf("token with the number %d: Secret has changed", want.Number)
+		}
+		if !got.Current.Equal(want.Current) {
+			t.Errorf("token with the number %d: Current has changed", want.Number)
+		}
+		if !got.Invitation.Equal(want.Invitation) {
+			t.Errorf("token with the number %d: Invitation has changed", want.Number)
 		}
 	}
 }

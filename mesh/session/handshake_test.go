@@ -165,10 +165,15 @@ func TestVersionNegotiation(t *testing.T) {
 
 			client, cerr, server, serr := wireHandshake(t, a, b, hc, hs)
 			if tt.proto != 0 {
-				if cerr != nil || serr != nil || client.Proto() != tt.proto || server.Proto() != tt.proto {
-					t.Errorf("%s, %v: client error %v, server error %v; want both to agree on version %d",
-						name, tt, cerr, serr, tt.proto)
+				if cerr != nil || serr != nil {
+					t.Errorf("%s, %v: client error %v, server error %v; want none", name, tt, cerr, serr)
 					continue
+				}
+				if got := client.Proto(); got != tt.proto {
+					t.Errorf("%s, %v: the client's version = %v, want %v", name, tt, got, tt.proto)
+				}
+				if got := server.Proto(); got != tt.proto {
+					t.Errorf("%s, %v: the server's version = %v, want %v", name, tt, got, tt.proto)
 				}
 				client.Close()
 				server.Close()

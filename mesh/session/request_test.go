@@ -62,8 +62,16 @@ func TestRequest(t *testing.T) {
 		a, b := net.Pipe()
 		tap := newWireTap(a, whole)
 		reply, err := x.run(t, tap, b, request)
-		if err != nil || string(reply) != "reply" || len(x.admitted) != 1 || x.admitted[0] != request {
-			t.Errorf("a request of %d bytes was admitted %d times, and got %q, %v", len(request), len(x.admitted), reply, err)
+		if err != nil {
+			t.Errorf("a request of %d bytes: the exchange failed: %v", len(request), err)
+		}
+		if string(reply) != "reply" {
+			t.Errorf("a request of %d bytes: got %q, want \"reply\"", len(request), reply)
+		}
+		if len(x.admitted) != 1 {
+			t.Errorf("a request of %d bytes: admitted %d times, want once", len(request), len(x.admitted))
+		} else if x.admitted[0] != request {
+			t.Errorf("a request of %d bytes: admitted as %.40q, want %.40q", len(request), x.admitted[0], request)
 		}
 		if bytes.Contains(tap.out.Bytes(), []byte(request)) {
 			t.Error("the request was sent unencrypted")

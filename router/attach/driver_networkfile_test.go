@@ -104,8 +104,17 @@ func FuzzParseNetworks(f *testing.F) {
 			return
 		}
 		for id, w := range s.Networks {
-			if _, err := json.Marshal(w); err != nil || id == "" || w.Subnet.Addr().Is6() || w.Subnet != w.Subnet.Masked() {
-				t.Errorf("accepted the network %q: %+v, %v", id, w, err)
+			if _, err := json.Marshal(w); err != nil {
+				t.Errorf("accepted the network %q, which cannot be written: %v", id, err)
+			}
+			if id == "" {
+				t.Errorf("accepted a network without an ID: %+v", w)
+			}
+			if w.Subnet.Addr().Is6() {
+				t.Errorf("accepted the network %q with the IPv6 subnet %v", id, w.Subnet)
+			}
+			if w.Subnet != w.Subnet.Masked() {
+				t.Errorf("accepted the network %q with host bits in its subnet %v", id, w.Subnet)
 			}
 		}
 		for addr, e := range s.Static {

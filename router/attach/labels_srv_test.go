@@ -69,9 +69,18 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	}
 
 	later.addName(attachedName{FQDN: "web.weft.local.", Addr: got[0].Addr.Addr()})
-	if a, b := foundAt(named), foundAt(later); a != b || !strings.Contains(a, "web:SRV") || !named.Unhealthy || !later.Unhealthy {
-		t.Errorf("named at the attach: %s, unhealthy %v; named later: %s, %v; want the same SRV records, unhealthy",
-			a, named.Unhealthy, b, later.Unhealthy)
+	records := foundAt(named)
+	if want := "web:SRV"; !strings.Contains(records, want) {
+		t.Errorf("the records if named at the attach = %q, want it to contain %q", records, want)
+	}
+	if got := foundAt(later); got != records {
+		t.Errorf("the records if named later = %v, want %v", got, records)
+	}
+	if !named.Unhealthy {
+		t.Error("the container that was named at the attach is healthy, want unhealthy")
+	}
+	if !later.Unhealthy {
+		t.Error("the container that was named later is healthy, want unhealthy")
 	}
 }
 
@@ -86,8 +95,17 @@ func TestServiceRecordsAreStored(t *testing.T) {
 			t.Fatal(err)
 		}
 		stored, err := loadAttachments(h.file.Load)
-		if err != nil || stored["c"] == nil || !slices.Equal(stored["c"].Offers, a.Offers) || len(a.Offers) != len(ports) {
-			t.Errorf("ports %v: stored %+v, %v; want one record for each port", ports, stored["c"], err)
+		if err != nil {
+			t.Fatalf("ports %v: loadAttachments: %v", ports, err)
+		}
+		if stored["c"] == nil {
+			t.Fatalf("ports %v: the attachment is not stored", ports)
+		}
+		if !slices.Equal(stored["c"].Offers, a.Offers) {
+			t.Errorf("ports %v: stored records = %v, want %v", ports, stored["c"].Offers, a.Offers)
+		}
+		if len(a.Offers) != len(ports) {
+			t.Errorf("ports %v: records = %+v, want %d", ports, a.Offers, len(ports))
 		}
 	}
 }
@@ -100,9 +118,13 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}
 	ads, _ := advertisements(dockerSpec(c), "weft.local")
-	has := func(o advertisement) bool { return slices.Contains(ads, o) }
-	if len(ads) != maxAdvertisements || !has(advertisement{Service: "_rtp._udp", Port: 20000}) || !has(advertisement{Text: "owner=ops"}) || !has(advertisement{Port: 49152}) {
-		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(ads), ads[:3], maxAdvertisements)
+	if len(ads) != maxAdvertisements {
+		t.Errorf("len(ads) = %v, want %v", len(ads), maxAdvertisements)
+	}
+	for _, want := range []advertisement{{Service: "_rtp._udp", Port: 20000}, {Text: "owner=ops"}, {Port: 49152}} {
+		if !slices.Contains(ads, want) {
+			t.Errorf("the labelled record %+v is missing", want)
+		}
 	}
 }
 

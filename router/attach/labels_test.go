@@ -26,9 +26,17 @@ func TestTraefikLabels(t *testing.T) {
 		{labels{"traefik.enable": "true", "traefik.a": strings.Repeat("secret", 3000)}, nil, "use at most 16384"},
 	} {
 		tags, problem := traefikTags(tc.labels)
-		if !slices.Equal(tags, tc.tags) || !strings.Contains(problem, tc.problem) || (problem == "") != (tc.problem == "") ||
-			strings.Contains(problem, "secret") {
-			t.Errorf("traefikTags(%.80v) = %.80v, %q; want %.80v, %q", tc.labels, tags, problem, tc.tags, tc.problem)
+		if !slices.Equal(tags, tc.tags) {
+			t.Errorf("traefikTags(%.80v): tags = %.80v, want %.80v", tc.labels, tags, tc.tags)
+		}
+		if !strings.Contains(problem, tc.problem) {
+			t.Errorf("traefikTags(%.80v): problem = %q, want it to contain %q", tc.labels, problem, tc.problem)
+		}
+		if tc.problem == "" && problem != "" {
+			t.Errorf("traefikTags(%.80v): problem = %q, want none", tc.labels, problem)
+		}
+		if strings.Contains(problem, "secret") {
+			t.Errorf("traefikTags(%.80v): the problem reveals a label's value: %.80q", tc.labels, problem)
 		}
 	}
 }
@@ -67,9 +75,16 @@ func TestHostTagLimit(t *testing.T) {
 	}
 
 	tags, notices := cs.Tags()
-	if len(tags) != fit || tags[0].Service != "c1" || len(notices) != 1 ||
-		!strings.HasPrefix(notices[0].Message, fmt.Sprintf("container c%d: ", fit+1)) {
-		t.Errorf("Tags() = %v, %v; want the first %d containers, and a notice for the next", tags, notices, fit)
+	if len(tags) != fit {
+		t.Errorf("tags = %+v, want %d", tags, fit)
+	} else if tags[0].Service != "c1" {
+		t.Errorf("the first service = %q, want \"c1\"", tags[0].Service)
+	}
+	if len(notices) != 1 {
+		t.Fatalf("notices = %+v, want one", notices)
+	}
+	if want := fmt.Sprintf("container c%d: ", fit+1); !strings.HasPrefix(notices[0].Message, want) {
+		t.Errorf("notice = %q, want it to begin with %q", notices[0].Message, want)
 	}
 }
 

@@ -21,9 +21,23 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	reports := func(when string, want bool) {
 		t.Helper()
 		got := driver.Problems()
-		if (!want && len(got) > 0) || (want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
-			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "")) {
-			t.Errorf("%s: notices = %+v, want the failed allocation with a hint", when, got)
+		if !want {
+			if len(got) != 0 {
+				t.Errorf("%s: notices = %+v, want none", when, got)
+			}
+			return
+		}
+		if len(got) != 1 {
+			t.Fatalf("%s: notices = %+v, want one", when, got)
+		}
+		if got[0].Code != report.NoticeRuntimeCallFailed {
+			t.Errorf("%s: Code = %v, want %v", when, got[0].Code, report.NoticeRuntimeCallFailed)
+		}
+		if lead := "failed to allocate an address for Docker at "; !strings.HasPrefix(got[0].Message, lead) {
+			t.Errorf("%s: Message = %q, want it to begin with %q", when, got[0].Message, lead)
+		}
+		if got[0].Hint == "" {
+			t.Errorf("%s: the notice has no hint", when)
 		}
 	}
 

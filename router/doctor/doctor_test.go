@@ -137,9 +137,20 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 			if tt.host != "" {
 				host = tt.host
 			}
-			if len(wrong) != 1 || wrong[0].Host != host || wrong[0].Check != tt.check || !strings.Contains(wrong[0].Text, tt.text) || !strings.Contains(wrong[0].Try, tt.says) {
-				t.Errorf("want one problem on %s from the check %s, with %q and the hint %q; got\n%s",
-					host, tt.check, tt.text, tt.says, Render(wrong))
+			if len(wrong) != 1 {
+				t.Fatalf("want one problem from the check %s; got\n%s", tt.check, Render(wrong))
+			}
+			if wrong[0].Host != host {
+				t.Errorf("Host = %v, want %v", wrong[0].Host, host)
+			}
+			if wrong[0].Check != tt.check {
+				t.Errorf("Check = %v, want %v", wrong[0].Check, tt.check)
+			}
+			if !strings.Contains(wrong[0].Text, tt.text) {
+				t.Errorf("Text = %q, want it to contain %q", wrong[0].Text, tt.text)
+			}
+			if !strings.Contains(wrong[0].Try, tt.says) {
+				t.Errorf("Try = %q, want it to contain %q", wrong[0].Try, tt.says)
 			}
 		})
 	}

@@ -72,8 +72,23 @@ func TestParseIGMP(t *testing.T) {
 
 func TestQuery(t *testing.T) {
 	p, ok := parsePacket(generalQuery(maxResponseTime))
-	if !ok || checksum(p.raw[:24]) != 0xffff || checksum(p.body) != 0xffff || len(p.body) != 12 || p.dst != allSystems || p.body[1] != 5 {
-		t.Errorf("query = %+v, want a 12-byte IGMP query to all systems, with valid checksums", p)
+	if !ok {
+		t.Fatal("the query does not parse")
+	}
+	if got := checksum(p.raw[:24]); got != 0xffff {
+		t.Errorf("the sum of the IP header = %v, want 0xffff", got)
+	}
+	if got := checksum(p.body); got != 0xffff {
+		t.Errorf("the sum of the IGMP message = %v, want 0xffff", got)
+	}
+	if p.dst != allSystems {
+		t.Errorf("destination = %v, want %v", p.dst, allSystems)
+	}
+	if len(p.body) != 12 {
+		t.Fatalf("len(p.body) = %v, want 12", len(p.body))
+	}
+	if p.body[1] != 5 {
+		t.Errorf("maximum response code = %v, want 5", p.body[1])
 	}
 }
 
@@ -112,9 +127,20 @@ func TestFragments(t *testing.T) {
 	join := func(p packet, mtu int) (body []byte, pieces int) {
 		for f := range p.fragments(mtu) {
 			q, ok := parsePacket(f)
-			if !ok || len(f) > mtu || (checksum(f[:20]) != 0xffff && pieces > 0) || q.dst != p.dst || q.raw[5] != 7 {
-				t.Fatalf("fragment with the header %x is invalid, exceeds the MTU, or has another destination or ID",
-					f[:20])
+			if !ok {
+				t.Fatalf("fragment %d: the header %x does not parse", pieces, f[:20])
+			}
+			if len(f) > mtu {
+				t.Fatalf("fragment %d: %d bytes, want at most %d", pieces, len(f), mtu)
+			}
+			if pieces > 0 && checksum(f[:20]) != 0xffff {
+				t.Fatalf("fragment %d: the header %x has a wrong checksum", pieces, f[:20])
+			}
+			if q.dst != p.dst {
+				t.Fatalf("fragment %d: destination = %v, want %v", pieces, q.dst, p.dst)
+			}
+			if q.raw[5] != 7 {
+				t.Fatalf("fragment %d: ID = %v, want 7", pieces, q.raw[5])
 			}
 			at := int(q.raw[6]&0x1f)<<8 | int(q.raw[7])
 			if at*8 != len(body) || (q.raw[6]&0x20 != 0) != (at*8+len(q.body) < 3000) {

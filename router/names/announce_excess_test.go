@@ -186,9 +186,17 @@ func TestSnapshotOrder(t *testing.T) {
 	_, second, _ := payload.ParseName(base[1].Payload)
 	_, port, _ := payload.ParseName(base[len(base)-2].Payload)
 	_, last, _ := payload.ParseName(base[len(base)-1].Payload)
-	if base[0].Kind != mesh.KindClaim || !second.IsMark() || port.Port != 1 || !isProjectRecord(last) {
-		t.Errorf("got kind %d, then %v, and last %v and %v; want a claim, a mark, the unlabelled port and the project",
-			base[0].Kind, second, port, last)
+	if base[0].Kind != mesh.KindClaim {
+		t.Errorf("the first entry's kind = %v, want %v", base[0].Kind, mesh.KindClaim)
+	}
+	if !second.IsMark() {
+		t.Errorf("the second entry = %v, want a mark", second)
+	}
+	if port.Port != 1 {
+		t.Errorf("the last entry but one = %v, want the unlabelled port 1", port)
+	}
+	if !isProjectRecord(last) {
+		t.Errorf("the last entry = %v, want the project", last)
 	}
 }
 

@@ -140,7 +140,8 @@ func (b *node) isCompacted() bool { return countRingEntries(b.mesh.State()) < lo
 func (m *wornMesh) isPastStep() bool {
 	m.check()
 	return !slices.ContainsFunc(m.live, func(b *node) bool {
-		return b.InDoubt() || !b.hasCheckpoint() || m.canRollBack(b) || !b.isCompacted() || b.knows(m.first)
+		settled := !b.InDoubt() && b.hasCheckpoint() && !m.canRollBack(b)
+		return !settled || !b.isCompacted() || b.knows(m.first)
 	})
 }
 

@@ -230,8 +230,20 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		remover := f.join(time.Hour)
 		time.Sleep(deadAfter + 10*time.Second)
 		out, err := remover.RemoveDead(t.Context(), time.Minute, false)
-		if err != nil || out.Error != "" || len(out.Removed) != 4 || out.Removed[0].Peer != third.opts.ID.String() || out.Removed[3].IPs != 256 {
-			t.Fatalf("RemoveDead = %+v, %s; want four hosts removed", out, api.Describe(err))
+		if err != nil {
+			t.Fatalf("RemoveDead: %s", api.Describe(err))
+		}
+		if out.Error != "" {
+			t.Fatalf("Error = %q, want \"\"", out.Error)
+		}
+		if len(out.Removed) != 4 {
+			t.Fatalf("removed hosts = %+v, want 4", out.Removed)
+		}
+		if want := third.opts.ID.String(); out.Removed[0].Peer != want {
+			t.Fatalf("the first removed host = %v, want %v", out.Removed[0].Peer, want)
+		}
+		if out.Removed[3].IPs != 256 {
+			t.Fatalf("the addresses of the last removed host = %v, want 256", out.Removed[3].IPs)
 		}
 		f.until("the warning ends", func() bool { return second.notice(report.NoticeQuorumAtRisk) == "" })
 

@@ -23,8 +23,18 @@ func TestParseInit(t *testing.T) {
 		"observer":    {Observer: true},
 		"seed=a,b":    {seedCount: 2, seedNames: []string{"a", "b"}},
 	} {
-		if got, err := ParseInit(in); err != nil || got.seedCount != want.seedCount || got.Observer != want.Observer || len(got.seedNames) != len(want.seedNames) {
-			t.Errorf("ParseInit(%q) = %+v, %v; want %+v", in, got, err, want)
+		got, err := ParseInit(in)
+		if err != nil {
+			t.Errorf("ParseInit(%q): unexpected error: %v", in, err)
+		}
+		if got.seedCount != want.seedCount {
+			t.Errorf("ParseInit(%q): seedCount = %v, want %v", in, got.seedCount, want.seedCount)
+		}
+		if got.Observer != want.Observer {
+			t.Errorf("ParseInit(%q): Observer = %v, want %v", in, got.Observer, want.Observer)
+		}
+		if len(got.seedNames) != len(want.seedNames) {
+			t.Errorf("ParseInit(%q): seedNames = %+v, want %d", in, got.seedNames, len(want.seedNames))
 		}
 	}
 

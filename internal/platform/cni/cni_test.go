@@ -135,10 +135,17 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 		DefaultRoute: true,
 	})
 	routes, _ := json.Marshal(result.Routes)
-	if len(result.IPs) != 2 || result.Interfaces[*result.IPs[0].Interface].Name != "lo" || result.Interfaces[*result.IPs[1].Interface].Name != "eth0" ||
-		string(routes) != `[{"dst":"10.32.0.0/12","gw":"169.254.53.1"},{"dst":"0.0.0.0/0","gw":"169.254.53.1"}]` {
-		t.Errorf("result = %+v with the routes %s, want addresses on lo and eth0, and the mesh and default routes",
-			result, routes)
+	if len(result.IPs) != 2 {
+		t.Fatalf("addresses = %+v, want 2", result.IPs)
+	}
+	for i, want := range []string{"lo", "eth0"} {
+		if got := result.Interfaces[*result.IPs[i].Interface].Name; got != want {
+			t.Errorf("address %d is on %s, want %s", i, got, want)
+		}
+	}
+	const wantRoutes = `[{"dst":"10.32.0.0/12","gw":"169.254.53.1"},{"dst":"0.0.0.0/0","gw":"169.254.53.1"}]`
+	if string(routes) != wantRoutes {
+		t.Errorf("routes = %s, want %s", routes, wantRoutes)
 	}
 }
 

@@ -29,9 +29,17 @@ func TestDelAcceptsAnyConfig(t *testing.T) {
 		`{"runDir":`: "/run/weft",
 	} {
 		c, err := parseConfig(minimalDelConfig([]byte(text)))
-		if err != nil || c.runDir() != want || c.CNIVersion != "1.1.0" || c.Name == "" {
-			t.Errorf("configuration for DEL of %s = %+v, %v; want version 1.1.0, a name and the run directory %s",
-				text, c, err, want)
+		if err != nil {
+			t.Fatalf("DEL of %s: parseConfig: %v", text, err)
+		}
+		if got := c.runDir(); got != want {
+			t.Errorf("DEL of %s: run directory = %v, want %v", text, got, want)
+		}
+		if c.CNIVersion != "1.1.0" {
+			t.Errorf("DEL of %s: version = %q, want \"1.1.0\"", text, c.CNIVersion)
+		}
+		if c.Name == "" {
+			t.Errorf("DEL of %s: the configuration has no name", text)
 		}
 	}
 }

@@ -67,8 +67,19 @@ func TestPingable(t *testing.T) {
 	} {
 		got, err := resolvePingTarget(rep, names, name)
 		e, _ := errors.AsType[*api.Error](err)
-		if got.Peer != want.host || (want.code == 0 && err != nil) || (want.code != 0 && (e == nil || e.Code != want.code || e.Tip == "")) {
-			t.Errorf("%q: %+v, %v", name, got, err)
+		if got.Peer != want.host {
+			t.Errorf("%q: Peer = %v, want %v", name, got.Peer, want.host)
+		}
+		if want.code == 0 {
+			if err != nil {
+				t.Errorf("%q: resolvePingTarget: %v", name, err)
+			}
+			continue
+		}
+		if e == nil || e.Code != want.code {
+			t.Errorf("%q: error = %v, want status %d", name, err, want.code)
+		} else if e.Tip == "" {
+			t.Errorf("%q: the error %q has no hint", name, err)
 		}
 	}
 }

@@ -109,8 +109,17 @@ func TestNetworkOfProxy(t *testing.T) {
 
 		got, err := NewProxy(nw, ProxyOptions{}).ensureSubnetNetwork(t.Context(), netip.MustParsePrefix(tt.subnet))
 		_, conflict := errors.AsType[*otherNetworkError](err)
-		if conflict != tt.conflict || (err == nil && got != tt.want) || (err != nil && !conflict) || strings.Join(engine.made, " ") != tt.made {
-			t.Errorf("%s: %q, %v, made %v; want %q, made %q", tt.what, got, err, engine.made, tt.want, tt.made)
+		if conflict != tt.conflict {
+			t.Errorf("%s: error = %v, want a conflict: %v", tt.what, err, tt.conflict)
+		}
+		if err != nil && !conflict {
+			t.Errorf("%s: unexpected error: %v", tt.what, err)
+		}
+		if err == nil && got != tt.want {
+			t.Errorf("%s: network = %q, want %q", tt.what, got, tt.want)
+		}
+		if made := strings.Join(engine.made, " "); made != tt.made {
+			t.Errorf("%s: made %q, want %q", tt.what, made, tt.made)
 		}
 		server.Close()
 	}

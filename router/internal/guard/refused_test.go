@@ -37,8 +37,17 @@ func TestExplainRefusedSubnet(t *testing.T) {
 
 		for _, ends := range [][2]netip.Addr{{local, remote}, {remote, local}} {
 			got, err := w.explain(t.Context(), ends[0].String(), ends[1].String()+":80")
-			if err != nil || len(got) != 1 || got[0].OK != (refuser == "") || !strings.Contains(got[0].Text, want) {
-				t.Errorf("refused by %q, %v: got %+v, %v; want %q", refuser, ends, got, err, want)
+			if err != nil {
+				t.Fatalf("refused by %q, %v: explain: %v", refuser, ends, err)
+			}
+			if len(got) != 1 {
+				t.Fatalf("refused by %q, %v: results = %+v, want one", refuser, ends, got)
+			}
+			if wantOK := refuser == ""; got[0].OK != wantOK {
+				t.Errorf("refused by %q, %v: OK = %v, want %v", refuser, ends, got[0].OK, wantOK)
+			}
+			if !strings.Contains(got[0].Text, want) {
+				t.Errorf("refused by %q, %v: Text = %q, want it to contain %q", refuser, ends, got[0].Text, want)
 			}
 		}
 	}

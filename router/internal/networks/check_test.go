@@ -221,8 +221,17 @@ func TestRestoredClientStaysDisconnected(t *testing.T) {
 		for range 2 {
 			gateway.restart()
 			got := gateway.Misplaced()
-			if len(got) != 1 || got[0].Holder != "client:laptop" || got[0].For != "blog" || got[0].Rival.Name != "shop" {
-				t.Fatalf("%s: the misplaced addresses are %+v", format, got)
+			if len(got) != 1 {
+				t.Fatalf("%s: misplaced addresses = %+v, want one", format, got)
+			}
+			if got[0].Holder != "client:laptop" {
+				t.Fatalf("%s: Holder = %q, want \"client:laptop\"", format, got[0].Holder)
+			}
+			if got[0].For != "blog" {
+				t.Fatalf("%s: For = %q, want \"blog\"", format, got[0].For)
+			}
+			if got[0].Rival.Name != "shop" {
+				t.Fatalf("%s: Rival = %q, want \"shop\"", format, got[0].Rival.Name)
 			}
 		}
 

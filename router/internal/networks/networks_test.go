@@ -131,8 +131,18 @@ func TestConflicts(t *testing.T) {
 		{explicit("a", "10.33.0.0/24"), explicit("b", "10.33.0.0/24"), "the networks a, b share the subnet 10.33.0.0/24 and are not isolated", false},
 	} {
 		got := Registry{one: {tt.here}, two: {tt.there}}.Conflicts(one, whole, func(id peer.ID) string { return fmt.Sprint("host", id[0]) })
-		if (tt.want == "" && len(got) > 0) || (tt.want != "" && (len(got) != 1 || got[0].Text != tt.want || (got[0].Hint != "") != tt.problem)) {
-			t.Errorf("%v beside %v: %+v", tt.here, tt.there, got)
+		if tt.want == "" {
+			if len(got) != 0 {
+				t.Errorf("%v beside %v: conflicts = %+v, want none", tt.here, tt.there, got)
+			}
+			continue
+		}
+		if len(got) != 1 {
+			t.Errorf("%v beside %v: conflicts = %+v, want one", tt.here, tt.there, got)
+		} else if got[0].Text != tt.want {
+			t.Errorf("%v beside %v: Text = %v, want %v", tt.here, tt.there, got[0].Text, tt.want)
+		} else if (got[0].Hint != "") != tt.problem {
+			t.Errorf("%v beside %v: Hint = %q, want a hint: %v", tt.here, tt.there, got[0].Hint, tt.problem)
 		}
 	}
 }

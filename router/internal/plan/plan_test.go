@@ -99,8 +99,17 @@ func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 	})
 
 	want := []host.Narrow{{Prefix: pfx("10.40.0.0/13"), MTU: 1328}, {Prefix: pfx("172.30.5.2/32"), MTU: 1328}}
-	if !slices.Equal(p.Host.Narrow, want) || p.Peers[0].MTU != 1328 || p.Peers[1].MTU != 8920 || p.Host.MTU != 8920 {
-		t.Errorf("narrow %v, want %v; peers %+v", p.Host.Narrow, want, p.Peers)
+	if !slices.Equal(p.Host.Narrow, want) {
+		t.Errorf("Narrow = %v, want %v", p.Host.Narrow, want)
+	}
+	if p.Peers[0].MTU != 1328 {
+		t.Errorf("the first peer's MTU = %v, want 1328", p.Peers[0].MTU)
+	}
+	if p.Peers[1].MTU != 8920 {
+		t.Errorf("the second peer's MTU = %v, want 8920", p.Peers[1].MTU)
+	}
+	if p.Host.MTU != 8920 {
+		t.Errorf("the host's MTU = %v, want 8920", p.Host.MTU)
 	}
 }
 

@@ -64,8 +64,16 @@ func TestLeavesPortWithoutRedirect(t *testing.T) {
 		"port 253 is in use by dnsmasq": fakeHost(map[uint16]time.Duration{socketPort: time.Hour}, nil),
 	} {
 		d := s.decide(Options{Mode: Leave})
-		if d.Reason == "" || d.SocketPort != 0 || d.Unserved == nil || !strings.Contains(d.Problem().Error(), cause) {
-			t.Errorf("%s: got %+v", cause, d)
+		if d.Reason == "" {
+			t.Errorf("%s: the decision has no reason", cause)
+		}
+		if d.SocketPort != 0 {
+			t.Errorf("%s: SocketPort = %v, want 0", cause, d.SocketPort)
+		}
+		if d.Unserved == nil {
+			t.Errorf("%s: Unserved = nil, want the cause", cause)
+		} else if !strings.Contains(d.Problem().Error(), cause) {
+			t.Errorf("%s: problem = %q, want it to contain %q", cause, d.Problem().Error(), cause)
 		}
 	}
 }

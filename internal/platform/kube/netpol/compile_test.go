@@ -84,8 +84,8 @@ func (in Input) sideAllows(conn connection, direction string) bool {
 
 	isolated := false
 	for _, p := range in.Policies {
-		if subject == nil || p.Namespace != subject.Namespace || !selects(&p.Spec.PodSelector, subject.Labels) ||
-			!slices.Contains(p.Spec.PolicyTypes, direction) {
+		applies := subject != nil && p.Namespace == subject.Namespace && selects(&p.Spec.PodSelector, subject.Labels)
+		if !applies || !slices.Contains(p.Spec.PolicyTypes, direction) {
 			continue
 		}
 		isolated = true
