@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -63,37 +64,62 @@ func routes() []Route {
 func TestResults(t *testing.T) {
 	_, socket := start(t, Options{Routes: routes()})
 	client := NewClient(socket)
-	ctx := t.Context()
 
-	var text string
-	if err := client.Do(ctx, "GET", "/both?a=x%20y", nil, &text); err != nil || text != "text x y" {
-		t.Errorf("text result = %q, %v; want \"text x y\"", text, err)
-	}
-
-	var both struct {
-		A string
-		B []string
-	}
-	if err := client.Do(ctx, "GET", "/both?a=1&b=2&b=3", nil, &both); err != nil || both.A != "1" || strings.Join(both.B, " ") != "2 3" {
-		t.Errorf("JSON result = %+v, %v; want A=1 and B=[2 3]", both, err)
-	}
-
-	if err := client.Do(ctx, "GET", "/name/netns:%2Frun%2Fnetns%2Fa/10.32.0.1", nil, &text); err != nil || text != "netns:/run/netns/a 10.32.0.1" {
-		t.Errorf("path parameters = %q, %v; want them unescaped", text, err)
-	}
-	if err := client.Do(ctx, "GET", "/empty", nil, &text); err != nil || text != "" {
-		t.Errorf("empty text result = %q, %v; want an empty string", text, err)
+	for _, tt := range []struct{ name, path, want string }{
+		{"text", "/both?a=x%20y", "text x y"},
+		{"escaped path parameters", "/name/netns:%2Frun%2Fnetns%2Fa/10.32.0.1", "netns:/run/netns/a 10.32.0.1"},
+		{"empty text", "/empty", ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			got := "an earlier result"
+			if err := client.Do(t.Context(), "GET", tt.path, nil, &got); err != nil {
+				t.Fatalf("Do: %v", err)
+			}
+			if got != tt.want {
+				t.Errorf("result = %q, want %q", got, tt.want)
+			}
+		})
 	}
 
-	var got body
-	if err := client.Do(ctx, "POST", "/connect", body{Targets: []string{"a"}, Replace: true}, &got); err != nil || !got.Replace || len(got.Targets) != 1 {
-		t.Errorf("echoed body = %+v, %v; want Replace and one target", got, err)
-	}
+	t.Run("JSON", func(t *testing.T) {
+		var got struct {
+			A string
+			B []string
+		}
+		if err := client.Do(t.Context(), "GET", "/both?a=1&b=2&b=3", nil, &got); err != nil {
+			t.Fatalf("Do: %v", err)
+		}
+		if got.A != "1" {
+			t.Errorf("A = %q, want \"1\"", got.A)
+		}
+		if want := []string{"2", "3"}; !slices.Equal(got.B, want) {
+			t.Errorf("B = %v, want %v", got.B, want)
+		}
+	})
 
-	var raw json.RawMessage
-	if err := client.Do(ctx, "POST", "/nothing", nil, &raw); err != nil || len(raw) != 0 {
-		t.Errorf("result of a route without content = %q, %v; want none", raw, err)
-	}
+	t.Run("echoed body", func(t *testing.T) {
+		sent := body{Targets: []string{"a"}, Replace: true}
+		var got body
+		if err := client.Do(t.Context(), "POST", "/connect", sent, &got); err != nil {
+			t.Fatalf("Do: %v", err)
+		}
+		if !got.Replace {
+			t.Error("Replace = false, want true")
+		}
+		if !slices.Equal(got.Targets, sent.Targets) {
+			t.Errorf("Targets = %v, want %v", got.Targets, sent.Targets)
+		}
+	})
+
+	t.Run("no content", func(t *testing.T) {
+		var raw json.RawMessage
+		if err := client.Do(t.Context(), "POST", "/nothing", nil, &raw); err != nil {
+			t.Fatalf("Do: %v", err)
+		}
+		if len(raw) != 0 {
+			t.Errorf("result = %q, want none", raw)
+		}
+	})
 }
 
 func TestErrors(t *testing.T) {

@@ -25,8 +25,14 @@ func TestSetListenReplacesListeners(t *testing.T) {
 		t.Fatal(err)
 	}
 	both := s.Listening()
-	if len(both) != 2 || both[0].Addr() != one.Addr() || both[1].Addr() != two.Addr() {
-		t.Fatalf("listening on %v, want %v and %v", both, one.Addr(), two.Addr())
+	if len(both) != 2 {
+		t.Fatalf("listeners = %+v, want 2", both)
+	}
+	if got, want := both[0].Addr(), one.Addr(); got != want {
+		t.Fatalf("the first listener = %v, want %v", got, want)
+	}
+	if got, want := both[1].Addr(), two.Addr(); got != want {
+		t.Fatalf("the second listener = %v, want %v", got, want)
 	}
 
 	// An open connection stays open, because listeners that are already bound are left alone.
@@ -35,28 +41,41 @@ func TestSetListenReplacesListeners(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := s.SetListen([]netip.AddrPort{two, one}); err != nil || !slices.Equal(s.Listening(), both) {
-		t.Fatalf("repeated SetListen = %v, listening on %v; want %v", err, s.Listening(), both)
-	}
-	if err := s.SetListen([]netip.AddrPort{one}); err != nil || !slices.Equal(s.Listening(), both[:1]) {
-		t.Fatalf("SetListen without the second address = %v, listening on %v; want %v", err, s.Listening(), both[:1])
-	}
-	conn.SetDeadline(time.Now().Add(30 * time.Second))
-	if err := conn.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
-		t.Fatal(err)
-	}
-	if m, err := conn.ReadMsg(); err != nil || len(m.Answer) != 1 {
-		t.Errorf("a query on the existing connection got %v, %v; want one answer", m, err)
-	}
 
-	// The second listener's port is free again, for both UDP and TCP.
-	if err := s.SetListen([]netip.AddrPort{one, both[1]}); err != nil || !slices.Equal(s.Listening(), both) {
-		t.Errorf("SetListen after removing the address = %v, listening on %v; want it bound again", err, s.Listening())
+	setListen := func(t *testing.T, addrs, want []netip.AddrPort) {
+		t.Helper()
+		if err := s.SetListen(addrs); err != nil {
+			t.Fatalf("SetListen(%v): %v", addrs, err)
+		}
+		if got := s.Listening(); !slices.Equal(got, want) {
+			t.Fatalf("listening on %v, want %v", got, want)
+		}
 	}
-
-	if err := s.SetListen(nil); err != nil || len(s.Listening()) != 0 {
-		t.Errorf("SetListen(nil) = %v, listening on %v; want no listener", err, s.Listening())
-	}
+	t.Run("same addresses in another order", func(t *testing.T) {
+		setListen(t, []netip.AddrPort{two, one}, both)
+	})
+	t.Run("second address removed", func(t *testing.T) {
+		setListen(t, []netip.AddrPort{one}, both[:1])
+	})
+	t.Run("existing connection", func(t *testing.T) {
+		conn.SetDeadline(time.Now().Add(30 * time.Second))
+		if err := conn.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
+			t.Fatal(err)
+		}
+		reply, err := conn.ReadMsg()
+		if err != nil {
+			t.Fatalf("ReadMsg: %v", err)
+		}
+		if len(reply.Answer) != 1 {
+			t.Errorf("answers = %+v, want one", reply.Answer)
+		}
+	})
+	t.Run("removed port is free for UDP and TCP", func(t *testing.T) {
+		setListen(t, []netip.AddrPort{one, both[1]}, both)
+	})
+	t.Run("no addresses", func(t *testing.T) {
+		setListen(t, nil, nil)
+	})
 }
 
 // A listener that is being removed may occupy the address of one that is being added.

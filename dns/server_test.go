@@ -322,32 +322,69 @@ func TestUnsupportedMessages(t *testing.T) {
 
 func TestEDNS(t *testing.T) {
 	_, addr := start(t, Options{})
-	if m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)); m.IsEdns0() != nil {
-		t.Errorf("the reply to a query without EDNS has EDNS: %v", m)
-	}
 
-	q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, true)
-	q.IsEdns0().Option = []miekg.EDNS0{
-		&miekg.EDNS0_COOKIE{Code: miekg.EDNS0COOKIE, Cookie: "0123456789abcdef"},
-		&miekg.EDNS0_LOCAL{Code: 65001, Data: []byte("unknown")},
-	}
-	m := ask(t, "udp", addr, q)
-	opt := m.IsEdns0()
-	if opt == nil || opt.UDPSize() != maxUDP || !opt.Do() || opt.Version() != 0 || len(opt.Option) != 0 || len(m.Answer) != 1 {
-		t.Errorf("reply = %v, want one answer, and EDNS version 0 with DO, the size %d and no options", m, maxUDP)
-	}
+	t.Run("no EDNS", func(t *testing.T) {
+		if m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)); m.IsEdns0() != nil {
+			t.Errorf("the reply to a query without EDNS has EDNS: %v", m)
+		}
+	})
 
-	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
-	q.IsEdns0().SetVersion(3)
-	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeBadVers || m.IsEdns0() == nil || m.IsEdns0().Version() != 0 || len(m.Answer) != 0 {
-		t.Errorf("reply for EDNS version 3 = %v, want BADVERS with version 0 and no answer", m)
-	}
+	t.Run("unknown options", func(t *testing.T) {
+		q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, true)
+		q.IsEdns0().Option = []miekg.EDNS0{
+			&miekg.EDNS0_COOKIE{Code: miekg.EDNS0COOKIE, Cookie: "0123456789abcdef"},
+			&miekg.EDNS0_LOCAL{Code: 65001, Data: []byte("unknown")},
+		}
+		reply := ask(t, "udp", addr, q)
+		if len(reply.Answer) != 1 {
+			t.Errorf("answers = %+v, want one", reply.Answer)
+		}
 
-	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
-	q.SetEdns0(512, false)
-	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
-		t.Errorf("reply to a query with two OPT records = %v, want FORMERR", m)
-	}
+		opt := reply.IsEdns0()
+		if opt == nil {
+			t.Fatalf("the reply has no EDNS: %v", reply)
+		}
+		if got := opt.UDPSize(); got != maxUDP {
+			t.Errorf("UDP size = %v, want %v", got, maxUDP)
+		}
+		if !opt.Do() {
+			t.Error("the reply has DO clear")
+		}
+		if got := opt.Version(); got != 0 {
+			t.Errorf("EDNS version = %v, want 0", got)
+		}
+		if len(opt.Option) != 0 {
+			t.Errorf("options = %+v, want none", opt.Option)
+		}
+	})
+
+	t.Run("unknown version", func(t *testing.T) {
+		q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
+		q.IsEdns0().SetVersion(3)
+		reply := ask(t, "udp", addr, q)
+		if reply.Rcode != miekg.RcodeBadVers {
+			t.Errorf("Rcode = %v, want %v", reply.Rcode, miekg.RcodeBadVers)
+		}
+		if len(reply.Answer) != 0 {
+			t.Errorf("answers = %+v, want none", reply.Answer)
+		}
+
+		opt := reply.IsEdns0()
+		if opt == nil {
+			t.Fatalf("the reply has no EDNS: %v", reply)
+		}
+		if got := opt.Version(); got != 0 {
+			t.Errorf("EDNS version = %v, want 0", got)
+		}
+	})
+
+	t.Run("two OPT records", func(t *testing.T) {
+		q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
+		q.SetEdns0(512, false)
+		if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
+			t.Errorf("reply to a query with two OPT records = %v, want FORMERR", m)
+		}
+	})
 }
 
 func TestTruncation(t *testing.T) {
@@ -356,30 +393,52 @@ func TestTruncation(t *testing.T) {
 		size uint16 // 0: no EDNS
 		max  int
 	}{{0, 512}, {100, 512}, {900, 900}, {4096, maxUDP}} {
-		q := question("many.weft.local.", miekg.TypeA)
-		if c.size != 0 {
-			q.SetEdns0(c.size, false)
-		}
-		m := ask(t, "udp", addr, q)
-		packed, err := m.Pack()
-		if err != nil {
-			t.Fatal(err)
-		}
-		m.Compress = true
-		if n := m.Len(); !m.Truncated || n > c.max || n < c.max-16 {
-			t.Errorf("size %d: truncated %v, %d bytes, want up to %d (%d uncompressed)", c.size, m.Truncated, n, c.max, len(packed))
-		}
+		t.Run(fmt.Sprintf("UDP size %d", c.size), func(t *testing.T) {
+			q := question("many.weft.local.", miekg.TypeA)
+			if c.size != 0 {
+				q.SetEdns0(c.size, false)
+			}
+			m := ask(t, "udp", addr, q)
+			packed, err := m.Pack()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !m.Truncated {
+				t.Error("the reply is not truncated")
+			}
+
+			m.Compress = true
+			if n := m.Len(); n > c.max || n < c.max-16 {
+				t.Errorf("%d bytes (%d uncompressed), want %d to %d", n, len(packed), c.max-16, c.max)
+			}
+		})
 	}
 
-	srv := ask(t, "udp", addr, question("_http._tcp.web.weft.local.", miekg.TypeSRV))
-	if len(srv.Answer) != 1 || srv.Answer[0].(*miekg.SRV).Port != 8080 || len(srv.Extra) != 2 || srv.Extra[0].Header().Name != "web.weft.local." {
-		t.Errorf("SRV reply = %v, want port 8080 and both addresses of the target", srv)
-	}
+	t.Run("SRV with additional records", func(t *testing.T) {
+		srv := ask(t, "udp", addr, question("_http._tcp.web.weft.local.", miekg.TypeSRV))
+		if len(srv.Answer) != 1 {
+			t.Fatalf("answers = %+v, want one", srv.Answer)
+		}
+		if got := srv.Answer[0].(*miekg.SRV).Port; got != 8080 {
+			t.Errorf("port = %v, want 8080", got)
+		}
+		if len(srv.Extra) != 2 {
+			t.Fatalf("additional records = %+v, want 2", srv.Extra)
+		}
+		if got := srv.Extra[0].Header().Name; got != "web.weft.local." {
+			t.Errorf("the additional record's name = %q, want \"web.weft.local.\"", got)
+		}
+	})
 
-	m := ask(t, "tcp", addr, question("many.weft.local.", miekg.TypeA))
-	if m.Truncated || len(m.Answer) != 200 {
-		t.Errorf("over TCP: truncated %v, %d answers; want all 200", m.Truncated, len(m.Answer))
-	}
+	t.Run("TCP", func(t *testing.T) {
+		m := ask(t, "tcp", addr, question("many.weft.local.", miekg.TypeA))
+		if m.Truncated {
+			t.Error("the reply is truncated")
+		}
+		if len(m.Answer) != 200 {
+			t.Errorf("len(m.Answer) = %v, want 200", len(m.Answer))
+		}
+	})
 }
 
 func TestShuffledWithinRank(t *testing.T) {

@@ -267,24 +267,52 @@ func TestAttachRejectsInvalidRequests(t *testing.T) {
 }
 
 func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
-	a, b := VethName("a"), VethName("b")
-	if a == b || len(a) != 13 || !isVethName(a) || a != VethName("a") {
-		t.Errorf("veth names = %s and %s, want distinct, stable and valid names of 13 bytes", a, b)
-	}
-	if got := containerMAC("vwe0123456789").String(); got != "0a:01:23:45:67:89" {
-		t.Errorf("containerMAC = %s, want 0a:01:23:45:67:89", got)
-	}
-	for _, no := range []string{"vwe", "vwe012345678", "vwe01234567zz", "veth0123456789", "vwe01234567890"} {
-		if isVethName(no) {
-			t.Errorf("%s is no name of ours", no)
+	t.Run("veth name", func(t *testing.T) {
+		name := VethName("a")
+		if name == VethName("b") {
+			t.Errorf("two keys have the name %s", name)
 		}
-	}
+		if len(name) != 13 {
+			t.Errorf("%s has %d bytes, want 13", name, len(name))
+		}
+		if !isVethName(name) {
+			t.Errorf("isVethName(%s) = false, want true", name)
+		}
+		if got := VethName("a"); got != name {
+			t.Errorf("the same key's next name = %v, want %v", got, name)
+		}
+	})
 
-	id, err := NetNSID("/proc/self/ns/net")
-	if again, _ := NetNSID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); err != nil || id != again || id == "" {
-		t.Errorf("NetNSID = %q and %q, %v; want the same ID by both paths", id, again, err)
-	}
-	if _, err := NetNSID("/nowhere"); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("NetNSID of nothing: %v", err)
-	}
+	t.Run("MAC address", func(t *testing.T) {
+		if got := containerMAC("vwe0123456789").String(); got != "0a:01:23:45:67:89" {
+			t.Errorf("containerMAC = %s, want 0a:01:23:45:67:89", got)
+		}
+	})
+
+	t.Run("other names", func(t *testing.T) {
+		for _, no := range []string{"vwe", "vwe012345678", "vwe01234567zz", "veth0123456789", "vwe01234567890"} {
+			if isVethName(no) {
+				t.Errorf("%s is no name of ours", no)
+			}
+		}
+	})
+
+	t.Run("namespace by two paths", func(t *testing.T) {
+		id, err := NetNSID("/proc/self/ns/net")
+		if err != nil {
+			t.Fatalf("NetNSID: %v", err)
+		}
+		if id == "" {
+			t.Error("the ID is empty")
+		}
+		if byPID, _ := NetNSID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); byPID != id {
+			t.Errorf("the ID by PID = %q, want %q", byPID, id)
+		}
+	})
+
+	t.Run("missing namespace", func(t *testing.T) {
+		if _, err := NetNSID("/nowhere"); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("NetNSID = %v, want os.ErrNotExist", err)
+		}
+	})
 }

@@ -100,108 +100,155 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 
 func TestAllocateErrors(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/12 v1 - A")
-	var re *RangeError
-	if _, _, err := al.Allocate("c", pfx("192.168.0.0/24")); !errors.As(err, &re) || !strings.Contains(err.Error(), "ip:192.168.0.1/24") {
-		t.Error(err)
-	}
-	if _, _, err := al.Allocate("c", pfx("10.0.0.0/8")); !errors.As(err, &re) {
-		t.Error(err)
-	}
-	if _, _, err := al.Allocate("c", pfx("fd00::/64")); !errors.As(err, &re) {
-		t.Error(err)
-	}
-	if _, _, err := al.Allocate("c", pfx("10.32.0.0/31")); err == nil {
-		t.Error("allocated in a subnet of two addresses")
-	}
-	if _, _, err := al.Allocate("", netip.Prefix{}); err == nil {
-		t.Error("an address was allocated without a container")
-	}
 
-	al.SetRing(nil)
-	if _, _, err := al.Allocate("c", netip.Prefix{}); !errors.Is(err, ErrNotReady) {
-		t.Error(err)
-	}
-	if _, _, err := al.Claim("c", pfx("10.32.0.5/12")); !errors.Is(err, ErrNotReady) {
-		t.Error(err)
-	}
+	t.Run("subnet outside the range", func(t *testing.T) {
+		for _, subnet := range []string{"192.168.0.0/24", "10.0.0.0/8", "fd00::/64"} {
+			_, _, err := al.Allocate("c", pfx(subnet))
+			if _, ok := errors.AsType[*RangeError](err); !ok {
+				t.Errorf("Allocate in %s = %v, want a RangeError", subnet, err)
+			}
+		}
+	})
 
-	al = NewAllocator(host(1), netip.Prefix{}, netip.Prefix{})
-	if _, _, err := al.Allocate("c", netip.Prefix{}); err == nil || !strings.Contains(err.Error(), "no address range") {
-		t.Error(err)
-	}
-	if _, _, err := al.Claim("c", pfx("10.32.0.5/12")); err != nil {
-		t.Error("without a range, a claim was refused:", err)
-	}
+	t.Run("error suggests a static IP", func(t *testing.T) {
+		_, _, err := al.Allocate("c", pfx("192.168.0.0/24"))
+		if want := "ip:192.168.0.1/24"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Allocate = %v, want an error that contains %q", err, want)
+		}
+	})
+
+	t.Run("tiny subnet", func(t *testing.T) {
+		if _, _, err := al.Allocate("c", pfx("10.32.0.0/31")); err == nil {
+			t.Error("allocated in a subnet of two addresses")
+		}
+	})
+
+	t.Run("no container", func(t *testing.T) {
+		if _, _, err := al.Allocate("", netip.Prefix{}); err == nil {
+			t.Error("an address was allocated without a container")
+		}
+	})
+
+	t.Run("no ring", func(t *testing.T) {
+		al.SetRing(nil)
+		if _, _, err := al.Allocate("c", netip.Prefix{}); !errors.Is(err, ErrNotReady) {
+			t.Errorf("Allocate = %v, want ErrNotReady", err)
+		}
+		if _, _, err := al.Claim("c", pfx("10.32.0.5/12")); !errors.Is(err, ErrNotReady) {
+			t.Errorf("Claim = %v, want ErrNotReady", err)
+		}
+	})
+
+	t.Run("no range", func(t *testing.T) {
+		al := NewAllocator(host(1), netip.Prefix{}, netip.Prefix{})
+		_, _, err := al.Allocate("c", netip.Prefix{})
+		if want := "no address range"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Allocate = %v, want an error that contains %q", err, want)
+		}
+		if _, _, err := al.Claim("c", pfx("10.32.0.5/12")); err != nil {
+			t.Errorf("Claim = %v, want nil", err)
+		}
+	})
 }
 
 func TestClaim(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/12 v1 - A\n10.40.0.0/13 v2 A B")
-	claim := func(c, addr string) (bool, error) {
-		a, isNew, err := al.Claim(c, pfx(addr))
-		if err == nil && (a.Addr != pfx(addr) || a.Container != c) {
-			t.Errorf("%s claimed %s and got %v", c, addr, a)
+	mustClaim := func(t *testing.T, container, addr string, wantNew bool) {
+		t.Helper()
+		got, isNew, err := al.Claim(container, pfx(addr))
+		if err != nil {
+			t.Fatalf("%s claims %s: unexpected error: %v", container, addr, err)
 		}
-		return isNew, err
-	}
-
-	for _, addr := range []string{"10.32.0.5/12", "192.168.77.7/24", "fd00::1/64"} {
-		if isNew, err := claim("c", addr); !isNew || err != nil {
-			t.Errorf("claim of %s: new: %v, %v; want a new allocation", addr, isNew, err)
+		if want := pfx(addr); got.Addr != want {
+			t.Errorf("%s claims %s: Addr = %v, want %v", container, addr, got.Addr, want)
 		}
-		if isNew, err := claim("c", addr); isNew || err != nil {
-			t.Errorf("repeated claim of %s: new: %v, %v; want the existing allocation", addr, isNew, err)
+		if got.Container != container {
+			t.Errorf("%s claims %s: Container = %v, want %v", container, addr, got.Container, container)
 		}
-		var used *InUseError
-		if _, err := claim("d", addr); !errors.As(err, &used) || used.By != "c" {
-			t.Error("claim by another container:", addr, err)
+		if isNew != wantNew {
+			t.Errorf("%s claims %s: new = %v, want %v", container, addr, isNew, wantNew)
 		}
 	}
 
-	if isNew, err := claim("c", "10.32.0.5/24"); !isNew || err != nil || len(al.Lookup("c")) != 3 {
-		t.Error("claim with another prefix length:", isNew, err, al.Lookup("c"))
-	}
-	if isNew, err := claim("c", "10.32.0.5/12"); !isNew || err != nil {
-		t.Error("claim with the original prefix length:", isNew, err)
-	}
+	t.Run("repeated and contested", func(t *testing.T) {
+		for _, addr := range []string{"10.32.0.5/12", "192.168.77.7/24", "fd00::1/64"} {
+			mustClaim(t, "c", addr, true)
+			mustClaim(t, "c", addr, false)
 
-	var not *NotOwnedError
-	if _, err := claim("c", "10.40.0.5/12"); !errors.As(err, &not) || not.Owner != host(2) {
-		t.Error("claim of another host's address:", err)
-	}
-	for _, addr := range []string{"127.0.0.1/8", "224.0.0.1/24", "169.254.1.1/16", "10.32.0.0/12", "10.47.255.255/12", "fe80::1/64", "0.0.0.0/0"} {
-		if _, err := claim("c", addr); err == nil {
-			t.Errorf("the claim of %s succeeded, want an error", addr)
+			_, _, err := al.Claim("d", pfx(addr))
+			used, ok := errors.AsType[*InUseError](err)
+			if !ok {
+				t.Fatalf("d claims %s: %v, want an InUseError", addr, err)
+			}
+			if used.By != "c" {
+				t.Errorf("%s is in use by %s, want c", addr, used.By)
+			}
 		}
-	}
-	if _, _, err := al.Claim("c", netip.Prefix{}); err == nil {
-		t.Error("an empty claim succeeded")
-	}
-	if _, err := claim("", "10.32.0.9/12"); err == nil {
-		t.Error("a claim without a container succeeded")
-	}
+	})
+
+	t.Run("another prefix length", func(t *testing.T) {
+		mustClaim(t, "c", "10.32.0.5/24", true)
+		if got := al.Lookup("c"); len(got) != 3 {
+			t.Errorf("c has %v, want three addresses", got)
+		}
+		mustClaim(t, "c", "10.32.0.5/12", true)
+	})
+
+	t.Run("another host's address", func(t *testing.T) {
+		_, _, err := al.Claim("c", pfx("10.40.0.5/12"))
+		notOwned, ok := errors.AsType[*NotOwnedError](err)
+		if !ok {
+			t.Fatalf("Claim = %v, want a NotOwnedError", err)
+		}
+		if want := host(2); notOwned.Owner != want {
+			t.Errorf("Owner = %v, want %v", notOwned.Owner, want)
+		}
+	})
+
+	t.Run("invalid claims", func(t *testing.T) {
+		for _, addr := range []string{"127.0.0.1/8", "224.0.0.1/24", "169.254.1.1/16", "10.32.0.0/12", "10.47.255.255/12", "fe80::1/64", "0.0.0.0/0"} {
+			if _, _, err := al.Claim("c", pfx(addr)); err == nil {
+				t.Errorf("the claim of %s succeeded, want an error", addr)
+			}
+		}
+		if _, _, err := al.Claim("c", netip.Prefix{}); err == nil {
+			t.Error("an empty claim succeeded")
+		}
+		if _, _, err := al.Claim("", pfx("10.32.0.9/12")); err == nil {
+			t.Error("a claim without a container succeeded")
+		}
+	})
 
 	// Allocation skips static IPs. A static IP in the requested subnet counts as the container's address there.
-	if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
-		t.Errorf("e got %v, want 10.32.0.1/12", got)
-	}
-	if _, err := claim("f", "10.32.0.2/12"); err != nil {
-		t.Error(err)
-	}
-	if got := mustAllocate(t, al, "g", ""); got != pfx("10.32.0.3/12") {
-		t.Errorf("g got %v, want 10.32.0.3/12, after the static IP", got)
-	}
-	if got := mustAllocate(t, al, "f", ""); got != pfx("10.32.0.2/12") {
-		t.Errorf("f got %v, want its static IP 10.32.0.2/12", got)
-	}
+	t.Run("allocation beside a static IP", func(t *testing.T) {
+		if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
+			t.Errorf("e got %v, want 10.32.0.1/12", got)
+		}
+		mustClaim(t, "f", "10.32.0.2/12", true)
+		if got := mustAllocate(t, al, "g", ""); got != pfx("10.32.0.3/12") {
+			t.Errorf("g got %v, want 10.32.0.3/12, after the static IP", got)
+		}
+		if got := mustAllocate(t, al, "f", ""); got != pfx("10.32.0.2/12") {
+			t.Errorf("f got %v, want its static IP 10.32.0.2/12", got)
+		}
+	})
 
 	// A container keeps its address even if the owner changes.
-	al.SetRing(nil)
-	if isNew, err := claim("f", "10.32.0.2/12"); isNew || err != nil {
-		t.Errorf("repeated claim without a ring: new: %v, %v; want the existing allocation", isNew, err)
-	}
-	if a, isNew, err := al.Allocate("f", netip.Prefix{}); isNew || err != nil || a.Addr != pfx("10.32.0.2/12") {
-		t.Errorf("Allocate without a ring = %v, new: %v, %v; want the existing 10.32.0.2/12", a, isNew, err)
-	}
+	t.Run("no ring", func(t *testing.T) {
+		al.SetRing(nil)
+		mustClaim(t, "f", "10.32.0.2/12", false)
+
+		got, isNew, err := al.Allocate("f", netip.Prefix{})
+		if err != nil {
+			t.Fatalf("Allocate: %v", err)
+		}
+		if isNew {
+			t.Error("Allocate made a new allocation, want the existing one")
+		}
+		if want := pfx("10.32.0.2/12"); got.Addr != want {
+			t.Errorf("Addr = %v, want %v", got.Addr, want)
+		}
+	})
 }
 
 func TestHold(t *testing.T) {
@@ -209,57 +256,91 @@ func TestHold(t *testing.T) {
 	addr := mustAllocate(t, al, "c", "")
 	al.Claim("c", pfx("192.168.0.1/24"))
 
-	if _, ok := al.Free(start, "d", addr.Addr()); ok {
-		t.Error("d freed c's address")
-	}
-	if got := al.FreeAll(start, "c"); len(got) != 2 || len(al.All()) != 0 || al.Lookup("c") != nil {
-		t.Errorf("FreeAll freed %v and left %v, want two freed and none left", got, al.All())
-	}
-	if _, ok := al.Free(start, "c", addr.Addr()); ok {
-		t.Error("Free succeeded for an address that was already freed")
-	}
-	if held := al.Held(); !slices.Equal(held, []netip.Addr{addr.Addr()}) {
-		t.Errorf("held addresses = %v, want %v", held, addr.Addr())
-	}
-	if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) || al.Used(pfx("192.168.0.0/24")) {
-		t.Error("the hold must apply only to addresses in the range")
-	}
+	t.Run("only the holder frees, and only once", func(t *testing.T) {
+		if _, ok := al.Free(start, "d", addr.Addr()); ok {
+			t.Error("d freed c's address")
+		}
+		if freed := al.FreeAll(start, "c"); len(freed) != 2 {
+			t.Errorf("FreeAll = %v, want two addresses", freed)
+		}
+		if left := al.All(); len(left) != 0 {
+			t.Errorf("All = %v, want none", left)
+		}
+		if got := al.Lookup("c"); got != nil {
+			t.Errorf("al.Lookup(\"c\") = %v, want nil", got)
+		}
+		if _, ok := al.Free(start, "c", addr.Addr()); ok {
+			t.Error("Free succeeded for an address that was already freed")
+		}
+	})
 
-	if got := mustAllocate(t, al, "d", ""); got == addr {
-		t.Error("a held address was given to another container")
-	}
-	if got, isNew, _ := al.Allocate("c", netip.Prefix{}); got.Addr != addr || !isNew {
-		t.Error("the same container did not get its held address back", got)
-	}
+	t.Run("only addresses in the range are held", func(t *testing.T) {
+		if held := al.Held(); !slices.Equal(held, []netip.Addr{addr.Addr()}) {
+			t.Errorf("held addresses = %v, want %v", held, addr.Addr())
+		}
+		if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
+			t.Errorf("the held %v is not in use", addr)
+		}
+		if al.Used(pfx("192.168.0.0/24")) {
+			t.Error("the freed address outside the range is still in use")
+		}
+	})
 
-	al.Free(start, "c", addr.Addr())
-	al.Expire(start.Add(Hold - 1))
-	if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
-		t.Error("the hold ended early")
-	}
-	al.Expire(start.Add(Hold))
-	if al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
-		t.Error("the hold did not end")
-	}
+	t.Run("held address returns to its container", func(t *testing.T) {
+		if got := mustAllocate(t, al, "d", ""); got == addr {
+			t.Error("a held address was given to another container")
+		}
+		got, isNew, _ := al.Allocate("c", netip.Prefix{})
+		if got.Addr != addr {
+			t.Errorf("the address of c = %v, want %v", got.Addr, addr)
+		}
+		if !isNew {
+			t.Error("the allocation is not new")
+		}
+	})
 
-	b := mustAllocate(t, al, "e", "")
-	al.Free(start, "e", b.Addr())
-	if got, isNew, err := al.Claim("f", b); err != nil || !isNew || got.Container != "f" {
-		t.Error("a held address could not be claimed", got, isNew, err)
-	}
-	al.Expire(start.Add(time.Hour))
-	if len(al.Lookup("f")) != 1 {
-		t.Error("a claimed address was still on hold")
-	}
+	t.Run("hold ends", func(t *testing.T) {
+		al.Free(start, "c", addr.Addr())
+		al.Expire(start.Add(Hold - 1))
+		if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
+			t.Error("the hold ended early")
+		}
+		al.Expire(start.Add(Hold))
+		if al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
+			t.Error("the hold did not end")
+		}
+	})
+
+	t.Run("claim ends the hold", func(t *testing.T) {
+		b := mustAllocate(t, al, "e", "")
+		al.Free(start, "e", b.Addr())
+		got, isNew, err := al.Claim("f", b)
+		if err != nil {
+			t.Fatalf("Claim of a held address: %v", err)
+		}
+		if !isNew {
+			t.Error("the allocation is not new")
+		}
+		if got.Container != "f" {
+			t.Errorf("Container = %q, want \"f\"", got.Container)
+		}
+
+		al.Expire(start.Add(time.Hour))
+		if len(al.Lookup("f")) != 1 {
+			t.Error("a claimed address was still on hold")
+		}
+	})
 
 	// An address on hold is not returned to its container once it has been granted to another host.
-	c := mustAllocate(t, al, "g", "")
-	al.Free(start, "g", c.Addr())
-	r, _ := NewRing(pfx("10.0.0.0/29"), grants(t, "10.0.0.0/29 v1 - B"))
-	al.SetRing(r)
-	if _, _, err := al.Allocate("g", netip.Prefix{}); !errors.Is(err, ErrNoSpace) {
-		t.Error(err)
-	}
+	t.Run("held address was granted away", func(t *testing.T) {
+		c := mustAllocate(t, al, "g", "")
+		al.Free(start, "g", c.Addr())
+		r, _ := NewRing(pfx("10.0.0.0/29"), grants(t, "10.0.0.0/29 v1 - B"))
+		al.SetRing(r)
+		if _, _, err := al.Allocate("g", netip.Prefix{}); !errors.Is(err, ErrNoSpace) {
+			t.Errorf("Allocate = %v, want ErrNoSpace", err)
+		}
+	})
 }
 
 // A replacement allocator keeps the holds of its predecessor, with the same expiry.

@@ -11,31 +11,62 @@ func TestStray(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	ring, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))
 	al := NewAllocator(host(1), whole, netip.Prefix{})
-	if errs := al.Restore([]Allocation{{Container: "c", Addr: pfx("10.0.0.5/24")}, {Container: "d", Addr: pfx("192.0.2.1/24"), Claimed: true}, {Container: "e", Addr: pfx("10.0.0.200/24")}}); errs != nil {
+	stored := []Allocation{
+		{Container: "c", Addr: pfx("10.0.0.5/24")},
+		{Container: "d", Addr: pfx("192.0.2.1/24"), Claimed: true},
+		{Container: "e", Addr: pfx("10.0.0.200/24")},
+	}
+	if errs := al.Restore(stored); errs != nil {
 		t.Fatal(errs)
 	}
-	if len(al.Stray()) != 0 {
-		t.Error("an address is stray before the ring is known")
-	}
+
+	t.Run("before the ring is known", func(t *testing.T) {
+		if got := al.Stray(); len(got) != 0 {
+			t.Errorf("Stray = %v, want none", got)
+		}
+	})
 
 	al.SetSpace(ring, ring.Owned(host(1)))
-	if s := al.Stray(); len(s) != 1 || s[0].Container != "c" {
-		t.Errorf("Stray = %v, want only the address of c", s)
-	}
-	var foreign *NotOwnedError
-	if _, _, err := al.Claim("c", pfx("10.0.0.5/24")); !errors.As(err, &foreign) || foreign.Owner != host(2) {
-		t.Errorf("the old address is claimed again: %v", err)
-	}
-	a, isNew, err := al.Allocate("c", netip.Prefix{})
-	if err != nil || !isNew || a.Addr != pfx("10.0.0.128/24") {
-		t.Errorf("it got %v, new: %v, %v", a, isNew, err)
-	}
+	t.Run("address in another host's space", func(t *testing.T) {
+		stray := al.Stray()
+		if len(stray) != 1 {
+			t.Fatalf("Stray = %+v, want one", stray)
+		}
+		if stray[0].Container != "c" {
+			t.Errorf("Container = %q, want \"c\"", stray[0].Container)
+		}
+	})
 
-	// The ring shows the rest as this host's, but it is not usable.
-	al.SetSpace(ring, nil)
-	if s := al.Stray(); len(s) != 3 {
-		t.Errorf("Stray = %v, want three addresses", s)
-	}
+	t.Run("stray address cannot be claimed again", func(t *testing.T) {
+		_, _, err := al.Claim("c", pfx("10.0.0.5/24"))
+		notOwned, ok := errors.AsType[*NotOwnedError](err)
+		if !ok {
+			t.Fatalf("Claim = %v, want a NotOwnedError", err)
+		}
+		if want := host(2); notOwned.Owner != want {
+			t.Errorf("Owner = %v, want %v", notOwned.Owner, want)
+		}
+	})
+
+	t.Run("container gets a new address", func(t *testing.T) {
+		got, isNew, err := al.Allocate("c", netip.Prefix{})
+		if err != nil {
+			t.Fatalf("Allocate: %v", err)
+		}
+		if !isNew {
+			t.Error("the allocation is not new")
+		}
+		if want := pfx("10.0.0.128/24"); got.Addr != want {
+			t.Errorf("Addr = %v, want %v", got.Addr, want)
+		}
+	})
+
+	t.Run("own space is not usable", func(t *testing.T) {
+		al.SetSpace(ring, nil)
+		if s := al.Stray(); len(s) != 3 {
+			t.Errorf("Stray = %v, want three addresses", s)
+		}
+	})
 }
 
 // Containers keep their addresses while allocation is suspended.

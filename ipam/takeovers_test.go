@@ -1,6 +1,7 @@
 package ipam
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -400,24 +401,36 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 func TestTakeoversWithDifferentViews(t *testing.T) {
 	for i := range 16 {
 		knows, taken, giverFirst, back := i&1+1, i&2 > 0, i&4 > 0, i&8 > 0
-		w, late := grantFromDeadHost(t, knows, taken, giverFirst)
-		w.dead[host(4)], w.dead[host(5)] = !back, !back
-		w.facts = append(w.facts, late...)
-		w.converge()
+		name := fmt.Sprintf("knows=%d,accepted=%v,donorFirst=%v,back=%v", knows, taken, giverFirst, back)
+		t.Run(name, func(t *testing.T) {
+			w, late := grantFromDeadHost(t, knows, taken, giverFirst)
+			w.dead[host(4)], w.dead[host(5)] = !back, !back
+			w.facts = append(w.facts, late...)
+			w.converge()
 
-		users := ""
-		for _, h := range w.hosts {
-			if slices.ContainsFunc(w.ledger(h).Usable(), func(p netip.Prefix) bool { return p.Overlaps(pfx("10.0.0.96/27")) }) {
-				users += letter(h)
+			users := ""
+			for _, h := range w.hosts {
+				if slices.ContainsFunc(w.ledger(h).Usable(), func(p netip.Prefix) bool { return p.Overlaps(pfx("10.0.0.96/27")) }) {
+					users += letter(h)
+				}
 			}
-		}
-		l := w.ledger(host(1))
-		if (users != "A" && users != "B") || users != letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.96"))) || len(l.Conflicts()) > 0 {
-			t.Errorf("new owner %d knows the grant (accepted: %v), donor first %v, back %v: the grant is used by %q\n%s", knows, taken, giverFirst, back, users, show(l.Ring()))
-		}
-		if !back && (l.Mortal(host(4)) || l.Mortal(host(5))) {
-			t.Errorf("new owner %d knows the grant (accepted: %v), donor first %v: a host without space can be taken over", knows, taken, giverFirst)
-		}
+			l := w.ledger(host(1))
+			if users != "A" && users != "B" {
+				t.Errorf("the grant is used by %q, want either A or B\n%s", users, show(l.Ring()))
+			}
+			if owner := letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.96"))); users != owner {
+				t.Errorf("the grant is used by %q, but owned by %s\n%s", users, owner, show(l.Ring()))
+			}
+			if got := l.Conflicts(); len(got) > 0 {
+				t.Errorf("conflicts = %v, want none", got)
+			}
+
+			for _, dead := range []Owner{host(4), host(5)} {
+				if !back && l.Mortal(dead) {
+					t.Errorf("%s has no space, but can be taken over", letter(dead))
+				}
+			}
+		})
 	}
 }
 

@@ -33,38 +33,69 @@ func TestOutboxOrderAndRetransmission(t *testing.T) {
 	queue.enqueue(&queue.relay, numbered(t, KindName, 100, 100+flushMax))
 	queue.enqueue(&queue.own, numbered(t, KindName, 1, 3))
 
-	own, relay, wait := queue.takeBatch(now)
-	if !slices.Equal(numbers(own), []uint64{1, 2, 3}) || len(relay) != flushMax-3 || wait != flushPause {
-		t.Errorf("sent %v and %d forwarded entries, next flush after %v", numbers(own), len(relay), wait)
-	}
-
-	own, relay, wait = queue.takeBatch(now)
-	if len(own) != 0 || len(relay) != 4 || wait != repeatDelays[0] {
-		t.Errorf("then sent %v and %d forwarded entries, next flush after %v", numbers(own), len(relay), wait)
-	}
-
-	for i, at := range repeatDelays {
-		now = now.Add(at)
-		own, _, wait = queue.takeBatch(now)
-		if !slices.Equal(numbers(own), []uint64{1, 2, 3}) || (wait == 0) != (i == len(repeatDelays)-1) {
-			t.Errorf("retransmission %d: %v, next flush after %v", i, numbers(own), wait)
+	t.Run("own entries go first", func(t *testing.T) {
+		own, relay, wait := queue.takeBatch(now)
+		if got, want := numbers(own), []uint64{1, 2, 3}; !slices.Equal(got, want) {
+			t.Errorf("own entries = %v, want %v", got, want)
 		}
-	}
+		if len(relay) != flushMax-3 {
+			t.Errorf("len(relay) = %v, want %v", len(relay), flushMax-3)
+		}
+		if wait != flushPause {
+			t.Errorf("wait = %v, want %v", wait, flushPause)
+		}
+	})
 
-	own, relay, wait = queue.takeBatch(now.Add(time.Hour))
-	if len(own)+len(relay) != 0 || wait != 0 {
-		t.Errorf("the outbox never drains: %v, %v, %v", own, relay, wait)
-	}
+	t.Run("remaining forwarded entries", func(t *testing.T) {
+		own, relay, wait := queue.takeBatch(now)
+		if len(own) != 0 {
+			t.Errorf("own entries = %v, want none", numbers(own))
+		}
+		if len(relay) != 4 {
+			t.Errorf("len(relay) = %v, want 4", len(relay))
+		}
+		if wait != repeatDelays[0] {
+			t.Errorf("wait = %v, want %v", wait, repeatDelays[0])
+		}
+	})
 
-	if dropped := queue.enqueue(&queue.own, numbered(t, KindName, 1, maxQueued+10)); dropped != 10 {
-		t.Errorf("%d entries were dropped", dropped)
-	}
-	if n, _ := queue.queueLens(); n != maxQueued {
-		t.Errorf("%d entries are queued", n)
-	}
-	if dropped := queue.enqueue(&queue.relay, numbered(t, KindName, 1, 1)); dropped != 0 {
-		t.Error("own entries displace forwarded ones")
-	}
+	t.Run("retransmissions", func(t *testing.T) {
+		for i, at := range repeatDelays {
+			now = now.Add(at)
+			own, _, wait := queue.takeBatch(now)
+			if got, want := numbers(own), []uint64{1, 2, 3}; !slices.Equal(got, want) {
+				t.Errorf("retransmission %d: own entries = %v, want %v", i, got, want)
+			}
+			if last := i == len(repeatDelays)-1; (wait == 0) != last {
+				t.Errorf("retransmission %d: wait = %v, want 0 if and only if it is the last", i, wait)
+			}
+		}
+	})
+
+	t.Run("drained", func(t *testing.T) {
+		own, relay, wait := queue.takeBatch(now.Add(time.Hour))
+		if len(own) != 0 {
+			t.Errorf("own entries = %+v, want none", own)
+		}
+		if len(relay) != 0 {
+			t.Errorf("forwarded entries = %+v, want none", relay)
+		}
+		if wait != 0 {
+			t.Errorf("wait = %v, want 0", wait)
+		}
+	})
+
+	t.Run("overflow", func(t *testing.T) {
+		if dropped := queue.enqueue(&queue.own, numbered(t, KindName, 1, maxQueued+10)); dropped != 10 {
+			t.Errorf("%d entries were dropped, want 10", dropped)
+		}
+		if n, _ := queue.queueLens(); n != maxQueued {
+			t.Errorf("%d entries are queued, want %d", n, maxQueued)
+		}
+		if dropped := queue.enqueue(&queue.relay, numbered(t, KindName, 1, 1)); dropped != 0 {
+			t.Error("own entries displace forwarded ones")
+		}
+	})
 }
 
 func TestPackRespectsDatagramSize(t *testing.T) {

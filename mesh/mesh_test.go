@@ -142,23 +142,39 @@ func TestRateLimit(t *testing.T) {
 func TestNotices(t *testing.T) {
 	n := make(notices)
 	now := time.Now()
-	if !n.set("a", "one", now) || n.set("a", "one", now.Add(time.Minute)) || !n.set("b", "two", now.Add(time.Second)) {
-		t.Error("set misreports whether a notice changed")
-	}
-	if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
-		t.Errorf("texts = %q, want one and two", got)
-	}
 
-	if !n.expire(now.Add(noticeAge+30*time.Second)) || len(n) != 1 {
-		t.Errorf("notices after expiry = %v, want only the refreshed one", n)
-	}
+	t.Run("set reports changes", func(t *testing.T) {
+		if !n.set("a", "one", now) {
+			t.Error("set = false for the first notice, want true")
+		}
+		if n.set("a", "one", now.Add(time.Minute)) {
+			t.Error("set = true for a repeated notice, want false")
+		}
+		if !n.set("b", "two", now.Add(time.Second)) {
+			t.Error("set = false for another notice, want true")
+		}
+		if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
+			t.Errorf("texts = %q, want one and two", got)
+		}
+	})
 
-	for i := range 3 * maxNotices {
-		n.set(string(rune('c'+i)), "x", now.Add(time.Duration(i)))
-	}
-	if len(n) != maxNotices {
-		t.Errorf("kept %d notices, want %d", len(n), maxNotices)
-	}
+	t.Run("refreshed notice outlives the other", func(t *testing.T) {
+		if !n.expire(now.Add(noticeAge + 30*time.Second)) {
+			t.Error("expire = false, want true")
+		}
+		if len(n) != 1 {
+			t.Errorf("notices = %+v, want one", n)
+		}
+	})
+
+	t.Run("limit", func(t *testing.T) {
+		for i := range 3 * maxNotices {
+			n.set(string(rune('c'+i)), "x", now.Add(time.Duration(i)))
+		}
+		if len(n) != maxNotices {
+			t.Errorf("kept %d notices, want %d", len(n), maxNotices)
+		}
+	})
 }
 
 func TestInvalidOptionsAreRejected(t *testing.T) {

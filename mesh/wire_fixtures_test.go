@@ -101,31 +101,67 @@ func TestWireV1Gossip(t *testing.T) {
 	author := es[0].Author
 
 	r := replicaOf(t, meshSecret, es...)
-	if root := r.Root(); !bytes.Equal(root[:], fixtures["root"]) || !bytes.Equal(rootDatagram(root), fixtures["datagram-root"]) {
-		t.Errorf("root is %x, was %x", root, fixtures["root"])
-	}
-	if ms, err := oplog.ParseDigest(fixtures["digest"]); err != nil || len(ms) != 1 || ms[0].Author != author || ms[0].Epoch != 7 || ms[0].Seq != 2 ||
-		!bytes.Equal(oplog.AppendDigest(nil, r.Digest()), fixtures["digest"]) || len(r.Missing(ms, author)) != 0 {
-		t.Errorf("the digest fixture parses to %+v, %v; want epoch 7 and sequence number 2", ms, err)
-	}
+
+	t.Run("root", func(t *testing.T) {
+		root := r.Root()
+		if !bytes.Equal(root[:], fixtures["root"]) {
+			t.Errorf("root = %x, want %x", root, fixtures["root"])
+		}
+		if got := rootDatagram(root); !bytes.Equal(got, fixtures["datagram-root"]) {
+			t.Errorf("datagram = %x, want %x", got, fixtures["datagram-root"])
+		}
+	})
+
+	t.Run("digest", func(t *testing.T) {
+		digest, err := oplog.ParseDigest(fixtures["digest"])
+		if err != nil {
+			t.Fatalf("ParseDigest: %v", err)
+		}
+		if len(digest) != 1 {
+			t.Fatalf("digest = %+v, want one", digest)
+		}
+		if digest[0].Author != author {
+			t.Errorf("Author = %v, want %v", digest[0].Author, author)
+		}
+		if digest[0].Epoch != 7 {
+			t.Errorf("Epoch = %v, want 7", digest[0].Epoch)
+		}
+		if digest[0].Seq != 2 {
+			t.Errorf("Seq = %v, want 2", digest[0].Seq)
+		}
+		if got := oplog.AppendDigest(nil, r.Digest()); !bytes.Equal(got, fixtures["digest"]) {
+			t.Errorf("AppendDigest = %x, want %x", got, fixtures["digest"])
+		}
+		if got := r.Missing(digest, author); len(got) != 0 {
+			t.Errorf("Missing = %v, want none", got)
+		}
+	})
 
 	for _, name := range []string{"datagram", "datagram-relay"} {
-		host := quietMesh(t, meshSecret)
-		host.gossip.enqueueDatagram(host.controlAddr(author), fixtures[name])
-		host.gossip.enqueueDatagram(host.controlAddr(author), fixtures["datagram-root"])
-		if len(host.gossip.inbox) != 2 {
-			t.Fatalf("%s: %d datagrams were accepted: %v", name, len(host.gossip.inbox), host.Rejections())
-		}
-		host.handleDatagram(<-host.gossip.inbox)
-		if got := len(host.logs.replica.Log(author)); got == 0 && name == "datagram" {
-			t.Errorf("%s: no entry was accepted: %v", name, host.Rejections())
-		}
-		if !host.logs.replica.Knows(author) {
-			t.Errorf("%s: its author is not known", name)
-		}
-		if l := <-host.gossip.inbox; l.kind != gossipRoot || !bytes.Equal(l.body, fixtures["root"]) {
-			t.Errorf("root datagram = %+v, want the fixture's root", l)
-		}
+		t.Run(name, func(t *testing.T) {
+			host := quietMesh(t, meshSecret)
+			host.gossip.enqueueDatagram(host.controlAddr(author), fixtures[name])
+			host.gossip.enqueueDatagram(host.controlAddr(author), fixtures["datagram-root"])
+			if len(host.gossip.inbox) != 2 {
+				t.Fatalf("%d datagrams were accepted, want 2: %v", len(host.gossip.inbox), host.Rejections())
+			}
+
+			host.handleDatagram(<-host.gossip.inbox)
+			if name == "datagram" && len(host.logs.replica.Log(author)) == 0 {
+				t.Errorf("no entry was accepted: %v", host.Rejections())
+			}
+			if !host.logs.replica.Knows(author) {
+				t.Error("the author is not known")
+			}
+
+			second := <-host.gossip.inbox
+			if second.kind != gossipRoot {
+				t.Errorf("the second datagram's kind = %v, want %v", second.kind, gossipRoot)
+			}
+			if !bytes.Equal(second.body, fixtures["root"]) {
+				t.Errorf("the second datagram's body = %x, want %x", second.body, fixtures["root"])
+			}
+		})
 	}
 }
 
@@ -136,56 +172,141 @@ func TestWireV1(t *testing.T) {
 	fixtures := readWire(t, wireFile)
 	meshSecret := wireSecret(t)
 
-	tok, err := secret.ParseToken(string(fixtures["token"]))
-	if err != nil || !tok.Secret.Equal(meshSecret) || !slices.Equal(tok.Endpoints, []string{"192.0.2.1:6783", "host2"}) || tok.Encode() != string(fixtures["token"]) {
-		t.Errorf("the token fixture has the endpoints %q, %v; want two, and an unchanged encoding", tok.Endpoints, err)
-	}
-	if f, err := ParseFounding(fixtures["founding"]); err != nil || f != wireFounding() {
-		t.Errorf("ParseFounding = %v, %v; want %v", f, err, wireFounding())
-	}
+	t.Run("token", func(t *testing.T) {
+		tok, err := secret.ParseToken(string(fixtures["token"]))
+		if err != nil {
+			t.Fatalf("ParseToken: %v", err)
+		}
+		if !tok.Secret.Equal(meshSecret) {
+			t.Error("the token has another secret")
+		}
+		if want := []string{"192.0.2.1:6783", "host2"}; !slices.Equal(tok.Endpoints, want) {
+			t.Errorf("Endpoints = %v, want %v", tok.Endpoints, want)
+		}
+		if got, want := tok.Encode(), string(fixtures["token"]); got != want {
+			t.Errorf("Encode() = %v, want %v", got, want)
+		}
+	})
+
+	t.Run("founding", func(t *testing.T) {
+		got, err := ParseFounding(fixtures["founding"])
+		if err != nil {
+			t.Fatalf("ParseFounding: %v", err)
+		}
+		if want := wireFounding(); got != want {
+			t.Errorf("founding = %v, want %v", got, want)
+		}
+	})
 
 	rec, err := VerifyRecord(fixtures["record"], meshSecret)
-	want := wireRecord()
-	want.Identity, want.WireGuard, want.Join, want.Admission = rec.Identity, rec.WireGuard, rec.Join, rec.Admission
-	if err != nil || !reflect.DeepEqual(rec, want) {
-		t.Errorf("VerifyRecord = %+v, %v; want %+v", rec, err, want)
-	}
-	if b, err := rec.encode(); err != nil || !bytes.HasPrefix(fixtures["record"], b) {
-		t.Errorf("record is written as %x, %v", b, err)
+	if err != nil {
+		t.Fatalf("VerifyRecord: %v", err)
 	}
 
-	h, err := parseHello(fixtures["hello"])
-	wantHello := hello{
-		Proto:      1,
-		Purpose:    purposeProbe,
-		ProbeNonce: 0x1122334455667788,
-		Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
-		Record:     fixtures["record"],
-		Founding:   fixtures["founding"],
-		Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
-	}
-	if err != nil || !reflect.DeepEqual(h, wantHello) {
-		t.Errorf("parseHello = %+v, %v; want %+v", h, err, wantHello)
-	}
-	if b, err := h.encode(); err != nil || !bytes.Equal(b, fixtures["hello"]) {
-		t.Errorf("hello is written as %x, %v", b, err)
-	}
-	if e, err := parseRefusal(fixtures["refusal"]); err != nil || e != (Refusal{RefusedClone, "the same identity runs elsewhere"}) {
-		t.Errorf("parseRefusal = %+v, %v; want RefusedClone with its text", e, err)
-	}
+	t.Run("record", func(t *testing.T) {
+		want := wireRecord()
+		want.Identity, want.WireGuard, want.Join, want.Admission = rec.Identity, rec.WireGuard, rec.Join, rec.Admission
+		if !reflect.DeepEqual(rec, want) {
+			t.Errorf("record = %+v, want %+v", rec, want)
+		}
+
+		b, err := rec.encode()
+		if err != nil {
+			t.Fatalf("encode: %v", err)
+		}
+		if !bytes.HasPrefix(fixtures["record"], b) {
+			t.Errorf("encode = %x, want a prefix of %x", b, fixtures["record"])
+		}
+	})
+
+	t.Run("hello", func(t *testing.T) {
+		h, err := parseHello(fixtures["hello"])
+		if err != nil {
+			t.Fatalf("parseHello: %v", err)
+		}
+		wantHello := hello{
+			Proto:      1,
+			Purpose:    purposeProbe,
+			ProbeNonce: 0x1122334455667788,
+			Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
+			Record:     fixtures["record"],
+			Founding:   fixtures["founding"],
+			Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
+		}
+		if !reflect.DeepEqual(h, wantHello) {
+			t.Errorf("hello = %+v, want %+v", h, wantHello)
+		}
+
+		b, err := h.encode()
+		if err != nil {
+			t.Fatalf("encode: %v", err)
+		}
+		if !bytes.Equal(b, fixtures["hello"]) {
+			t.Errorf("encode = %x, want %x", b, fixtures["hello"])
+		}
+	})
+
+	t.Run("refusal", func(t *testing.T) {
+		got, err := parseRefusal(fixtures["refusal"])
+		if err != nil {
+			t.Fatalf("parseRefusal: %v", err)
+		}
+		if want := (Refusal{RefusedClone, "the same identity runs elsewhere"}); got != want {
+			t.Errorf("refusal = %+v, want %+v", got, want)
+		}
+	})
 
 	es, err := oplog.SplitEntries(fixtures["entries"])
-	if err != nil || len(es) != 2 {
-		t.Fatalf("SplitEntries returned %d entries, %v; want 2", len(es), err)
+	if err != nil {
+		t.Fatalf("SplitEntries: %v", err)
+	}
+	if len(es) != 2 {
+		t.Fatalf("len(es) = %v, want 2", len(es))
 	}
 	begin, err := oplog.VerifyEpochHeader(es[0], meshSecret)
-	if err != nil || begin.BootNonce != 0xfedcba9876543210 || begin.Snapshot != 2 || es[0].Epoch != 7 || es[0].Seq != 1 {
-		t.Errorf("VerifyEpochHeader = %+v, %v; want the fixture's nonce, snapshot and epoch", begin, err)
+	if err != nil {
+		t.Fatalf("VerifyEpochHeader: %v", err)
 	}
-	if err := es[1].Verify(begin.Identity, meshSecret.MeshID()); err != nil || es[1].Kind != 999 || es[1].Seq != 2 || string(es[1].Payload) != "of a later release" ||
-		es[1].Author != rec.ID() || !bytes.Equal(oplog.AppendEntries(nil, es...), fixtures["entries"]) {
-		t.Errorf("the second entry = %+v, %v; want the fixture's unknown kind, unchanged", es[1], err)
-	}
+
+	t.Run("epoch header", func(t *testing.T) {
+		if want := uint64(0xfedcba9876543210); begin.BootNonce != want {
+			t.Errorf("BootNonce = %v, want %v", begin.BootNonce, want)
+		}
+		if begin.Snapshot != 2 {
+			t.Errorf("Snapshot = %v, want 2", begin.Snapshot)
+		}
+		if es[0].Epoch != 7 {
+			t.Errorf("Epoch = %v, want 7", es[0].Epoch)
+		}
+		if es[0].Seq != 1 {
+			t.Errorf("Seq = %v, want 1", es[0].Seq)
+		}
+	})
+
+	t.Run("entry of an unknown kind", func(t *testing.T) {
+		entry := es[1]
+		if err := entry.Verify(begin.Identity, meshSecret.MeshID()); err != nil {
+			t.Errorf("Verify: %v", err)
+		}
+		if entry.Kind != 999 {
+			t.Errorf("Kind = %v, want 999", entry.Kind)
+		}
+		if entry.Seq != 2 {
+			t.Errorf("Seq = %v, want 2", entry.Seq)
+		}
+		if got := string(entry.Payload); got != "of a later release" {
+			t.Errorf("Payload = %q, want \"of a later release\"", got)
+		}
+		if want := rec.ID(); entry.Author != want {
+			t.Errorf("Author = %v, want %v", entry.Author, want)
+		}
+	})
+
+	t.Run("entries are written unchanged", func(t *testing.T) {
+		if got := oplog.AppendEntries(nil, es...); !bytes.Equal(got, fixtures["entries"]) {
+			t.Errorf("AppendEntries = %x, want %x", got, fixtures["entries"])
+		}
+	})
 }
 
 func wireEntry(t testing.TB, id *peer.Identity, e Entry) Entry {

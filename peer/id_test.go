@@ -12,30 +12,66 @@ import (
 func TestIDText(t *testing.T) {
 	pub := ed25519.NewKeyFromSeed(make([]byte, 32)).Public().(ed25519.PublicKey)
 	id := IDOf(pub)
-	// Computed by another program: base32(sha256(3b6a27bc…da29)[:10]).
-	if got, want := id.String(), "copdsqhgjnkjc4ra"; got != want {
-		t.Errorf("ID %s, want %s", got, want)
-	}
 
-	for _, s := range []string{id.String(), strings.ToUpper(id.String())} {
-		if back, err := ParseID(s); err != nil || back != id {
-			t.Errorf("ParseID(%q) = %v, %v; want %v", s, back, err, id)
+	t.Run("String", func(t *testing.T) {
+		// Computed by another program: base32(sha256(3b6a27bc…da29)[:10]).
+		if got, want := id.String(), "copdsqhgjnkjc4ra"; got != want {
+			t.Errorf("ID %s, want %s", got, want)
 		}
-	}
+	})
 
-	type doc struct{ Peer ID }
-	b, err := json.Marshal(doc{id})
-	if err != nil || string(b) != `{"Peer":"`+id.String()+`"}` {
-		t.Errorf("Marshal = %s, %v; want the ID %v as a string", b, err, id)
-	}
-	var back doc
-	if err := json.Unmarshal(b, &back); err != nil || back.Peer != id {
-		t.Errorf("Unmarshal = %v, %v; want %v", back, err, id)
-	}
+	t.Run("ParseID", func(t *testing.T) {
+		for _, s := range []string{id.String(), strings.ToUpper(id.String())} {
+			back, err := ParseID(s)
+			if err != nil {
+				t.Fatalf("ParseID(%q): %v", s, err)
+			}
+			if back != id {
+				t.Errorf("ParseID(%q) = %v, want %v", s, back, id)
+			}
+		}
+	})
 
-	if id.IsZero() || !(ID{}).IsZero() || id.Compare(id) != 0 || id.Compare(ID{}) != 1 || (ID{}).Compare(id) != -1 {
-		t.Error("IsZero or Compare is wrong")
-	}
+	t.Run("JSON", func(t *testing.T) {
+		type doc struct{ Peer ID }
+		b, err := json.Marshal(doc{id})
+		if err != nil {
+			t.Fatalf("Marshal: %v", err)
+		}
+		if want := `{"Peer":"` + id.String() + `"}`; string(b) != want {
+			t.Errorf("Marshal = %s, want %s", b, want)
+		}
+
+		var back doc
+		if err := json.Unmarshal(b, &back); err != nil {
+			t.Fatalf("Unmarshal: %v", err)
+		}
+		if back.Peer != id {
+			t.Errorf("Peer = %v, want %v", back.Peer, id)
+		}
+	})
+
+	var zero ID
+	t.Run("IsZero", func(t *testing.T) {
+		if id.IsZero() {
+			t.Error("a real ID is zero")
+		}
+		if !zero.IsZero() {
+			t.Error("the zero ID is not zero")
+		}
+	})
+
+	t.Run("Compare", func(t *testing.T) {
+		if got := id.Compare(id); got != 0 {
+			t.Errorf("id.Compare(id) = %v, want 0", got)
+		}
+		if got := id.Compare(zero); got != 1 {
+			t.Errorf("id.Compare(zero) = %v, want 1", got)
+		}
+		if got := zero.Compare(id); got != -1 {
+			t.Errorf("zero.Compare(id) = %v, want -1", got)
+		}
+	})
 }
 
 func TestParseIDRejectsInvalidInput(t *testing.T) {

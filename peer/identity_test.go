@@ -19,32 +19,67 @@ import (
 func TestIdentityFile(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "state")
 	a, created, err := LoadIdentity(dir)
-	if err != nil || !created {
-		t.Fatalf("first LoadIdentity: created %v, error %v; want a new identity", created, err)
+	if err != nil {
+		t.Fatalf("first LoadIdentity: %v", err)
 	}
-
+	if !created {
+		t.Fatal("the first LoadIdentity created no identity")
+	}
 	b, created, err := LoadIdentity(dir)
-	if err != nil || created {
-		t.Fatalf("second LoadIdentity: created %v, error %v; want the stored identity", created, err)
-	}
-	if a.ID() != b.ID() || a.WireGuardPrivate() != b.WireGuardPrivate() || a.JoinPrivate() != b.JoinPrivate() {
-		t.Error("the second load returned another identity")
-	}
-	if a.ID() != IDOf(a.Public()) || !ed25519.Verify(b.Public(), []byte("m"), a.Sign([]byte("m"))) {
-		t.Error("the ID or the signature does not match the public key")
-	}
-	if a.WireGuardPublic() != a.WireGuardPrivate().publicKey() || a.JoinPublic() != a.JoinPrivate().publicKey() || a.WireGuardPublic() == a.JoinPublic() {
-		t.Error("the X25519 private and public keys do not match")
+	if err != nil {
+		t.Fatalf("second LoadIdentity: %v", err)
 	}
 
-	for path, want := range map[string]os.FileMode{dir: 0o700, filepath.Join(dir, "identity"): 0o600} {
-		if st, err := os.Stat(path); err != nil || st.Mode().Perm() != want {
-			t.Errorf("%s: mode %v, want %v (%v)", path, st.Mode().Perm(), want, err)
+	t.Run("second load returns the stored identity", func(t *testing.T) {
+		if created {
+			t.Error("the second LoadIdentity created an identity")
 		}
-	}
-	if names := list(t, dir); len(names) != 1 {
-		t.Errorf("the directory has %v, want one file", names)
-	}
+		if got, want := b.ID(), a.ID(); got != want {
+			t.Errorf("ID = %v, want %v", got, want)
+		}
+		if a.WireGuardPrivate() != b.WireGuardPrivate() {
+			t.Error("the WireGuard key has changed")
+		}
+		if a.JoinPrivate() != b.JoinPrivate() {
+			t.Error("the join key has changed")
+		}
+	})
+
+	t.Run("signing key", func(t *testing.T) {
+		if got, want := a.ID(), IDOf(a.Public()); got != want {
+			t.Errorf("ID = %v, want %v", got, want)
+		}
+		if !ed25519.Verify(b.Public(), []byte("m"), a.Sign([]byte("m"))) {
+			t.Error("the signature does not match the public key")
+		}
+	})
+
+	t.Run("X25519 keys", func(t *testing.T) {
+		if got, want := a.WireGuardPublic(), a.WireGuardPrivate().publicKey(); got != want {
+			t.Errorf("the public WireGuard key = %v, want %v", got, want)
+		}
+		if got, want := a.JoinPublic(), a.JoinPrivate().publicKey(); got != want {
+			t.Errorf("the public join key = %v, want %v", got, want)
+		}
+		if a.WireGuardPublic() == a.JoinPublic() {
+			t.Error("the WireGuard key is also the join key")
+		}
+	})
+
+	t.Run("files", func(t *testing.T) {
+		for path, want := range map[string]os.FileMode{dir: 0o700, filepath.Join(dir, "identity"): 0o600} {
+			st, err := os.Stat(path)
+			if err != nil {
+				t.Fatalf("Stat: %v", err)
+			}
+			if got := st.Mode().Perm(); got != want {
+				t.Errorf("%s has the mode %v, want %v", path, got, want)
+			}
+		}
+		if names := list(t, dir); len(names) != 1 {
+			t.Errorf("the directory has %v, want one file", names)
+		}
+	})
 }
 
 // The test leaves the files as a crash before the rename would.
@@ -145,27 +180,33 @@ func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 }
 
 func TestIdentityIsNotARegularFile(t *testing.T) {
-	dir := t.TempDir()
-	target := filepath.Join(t.TempDir(), "elsewhere")
-	if err := os.WriteFile(target, mustIdentity(t).encodeFile(), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	path := filepath.Join(dir, "identity")
+	t.Run("symbolic link", func(t *testing.T) {
+		dir := t.TempDir()
+		target := filepath.Join(t.TempDir(), "elsewhere")
+		if err := os.WriteFile(target, mustIdentity(t).encodeFile(), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Symlink(target, filepath.Join(dir, "identity")); err != nil {
+			t.Fatal(err)
+		}
 
-	if err := os.Symlink(target, path); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := LoadIdentity(dir); err == nil || !strings.Contains(err.Error(), "symbolic link") {
-		t.Errorf("LoadIdentity = %v, want an error that names the symbolic link", err)
-	}
+		_, _, err := LoadIdentity(dir)
+		if want := "symbolic link"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("LoadIdentity = %v, want an error that contains %q", err, want)
+		}
+	})
 
-	os.Remove(path)
-	if err := os.Mkdir(path, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := LoadIdentity(dir); err == nil || !strings.Contains(err.Error(), "is a directory") {
-		t.Errorf("LoadIdentity = %v, want \"is a directory\"", err)
-	}
+	t.Run("directory", func(t *testing.T) {
+		dir := t.TempDir()
+		if err := os.Mkdir(filepath.Join(dir, "identity"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+
+		_, _, err := LoadIdentity(dir)
+		if want := "is a directory"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("LoadIdentity = %v, want an error that contains %q", err, want)
+		}
+	})
 }
 
 // The test prints an identity, and values that contain one, in every format.

@@ -64,25 +64,45 @@ func TestProber(t *testing.T) {
 
 func TestProbe(t *testing.T) {
 	shared, a := Key{1}, Key{2}
-	for _, p := range []Probe{{Nonce: 7}, {Answer: true, Nonce: 1 << 63}} {
+	for name, p := range map[string]Probe{"request": {Nonce: 7}, "answer": {Answer: true, Nonce: 1 << 63}} {
 		b := p.Append(nil, shared, a)
-		if tag, ok := CutProbeTag(b); !ok || tag != ProbeTag(shared, a) || tag == ProbeTag(shared, Key{3}) {
-			t.Errorf("CutProbeTag = %x, %v; want the tag of this key and no other", tag, ok)
-		}
-		if got, ok := ParseProbe(b, shared); !ok || got != p {
-			t.Errorf("%+v was decoded as %+v, %v", p, got, ok)
-		}
-		if _, ok := ParseProbe(b, Key{4}); ok {
-			t.Error("accepted a probe with the wrong key")
-		}
 
-		for i := range b {
-			c := append([]byte(nil), b...)
-			c[i] ^= 1
-			if _, ok := ParseProbe(c, shared); ok {
-				t.Errorf("accepted a probe with byte %d changed", i)
+		t.Run(name+" has its key's tag", func(t *testing.T) {
+			tag, ok := CutProbeTag(b)
+			if !ok {
+				t.Fatal("CutProbeTag found no tag")
 			}
-		}
+			if want := ProbeTag(shared, a); tag != want {
+				t.Errorf("tag = %v, want %v", tag, want)
+			}
+			if tag == ProbeTag(shared, Key{3}) {
+				t.Errorf("another key has the same tag %x", tag)
+			}
+		})
+
+		t.Run(name+" round trip", func(t *testing.T) {
+			got, ok := ParseProbe(b, shared)
+			if !ok {
+				t.Fatal("ParseProbe refused the probe")
+			}
+			if got != p {
+				t.Errorf("ParseProbe = %+v, want %+v", got, p)
+			}
+		})
+
+		t.Run(name+" is authenticated", func(t *testing.T) {
+			if _, ok := ParseProbe(b, Key{4}); ok {
+				t.Error("accepted a probe with the wrong key")
+			}
+
+			for i := range b {
+				c := append([]byte(nil), b...)
+				c[i] ^= 1
+				if _, ok := ParseProbe(c, shared); ok {
+					t.Errorf("accepted a probe with byte %d changed", i)
+				}
+			}
+		})
 	}
 }
 

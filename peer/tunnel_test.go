@@ -69,20 +69,42 @@ func TestTunnel(t *testing.T) {
 	}
 
 	st, err := a.status(da)
-	if err != nil || len(st) != 1 {
-		t.Fatalf("Status = %v, %v; want one peer", st, err)
+	if err != nil {
+		t.Fatalf("Status: %v", err)
+	}
+	if len(st) != 1 {
+		t.Fatalf("peers = %+v, want one", st)
 	}
 	status := st[0]
-	if status.PublicKey != b.id.WireGuardPublic() || status.Endpoint != netip.AddrPortFrom(b.addr, 6783) || time.Since(status.LastHandshake) > time.Minute ||
-		status.RxBytes < 92 || status.TxBytes < 148 || !slices.Equal(status.AllowedIPs, b.peerOf().AllowedIPs) {
-		t.Errorf("peer status = %+v, want b's key, endpoint and allowed IPs, a recent handshake and its bytes", status)
-	}
+
+	t.Run("status", func(t *testing.T) {
+		if want := b.id.WireGuardPublic(); status.PublicKey != want {
+			t.Errorf("PublicKey = %v, want %v", status.PublicKey, want)
+		}
+		if want := netip.AddrPortFrom(b.addr, 6783); status.Endpoint != want {
+			t.Errorf("Endpoint = %v, want %v", status.Endpoint, want)
+		}
+		if age := time.Since(status.LastHandshake); age > time.Minute {
+			t.Errorf("the last handshake was %v ago, want at most a minute", age)
+		}
+		if status.RxBytes < 92 {
+			t.Errorf("RxBytes = %d, want at least 92", status.RxBytes)
+		}
+		if status.TxBytes < 148 {
+			t.Errorf("TxBytes = %d, want at least 148", status.TxBytes)
+		}
+		if want := b.peerOf().AllowedIPs; !slices.Equal(status.AllowedIPs, want) {
+			t.Errorf("AllowedIPs = %v, want %v", status.AllowedIPs, want)
+		}
+	})
 
 	if wg, err := exec.LookPath("wg"); err == nil {
 		a.must("wg show", func() error {
 			out, err := exec.Command(wg, "show", "weftwg").CombinedOutput()
-			if !bytes.Contains(out, []byte("peer: "+status.PublicKey.String())) || !bytes.Contains(out, []byte("listening port: 6783")) {
-				t.Errorf("want the peer and port 6783 in the output of wg show:\n%s", out)
+			for _, want := range []string{"peer: " + status.PublicKey.String(), "listening port: 6783"} {
+				if !bytes.Contains(out, []byte(want)) {
+					t.Errorf("want %q in the output of wg show:\n%s", want, out)
+				}
 			}
 			return err
 		})
@@ -93,9 +115,11 @@ func TestTunnel(t *testing.T) {
 	eventually(t, "a new handshake after Renew", func() bool { return handshake(t, a, da, status.PublicKey).After(old) })
 	noLoss(t, load(t, a, b))
 
-	if err := a.do(func() error { return da.Renew(Key{9}) }); err == nil {
-		t.Error("an unknown peer was renewed")
-	}
+	t.Run("renewing an unknown peer", func(t *testing.T) {
+		if err := a.do(func() error { return da.Renew(Key{9}) }); err == nil {
+			t.Error("an unknown peer was renewed")
+		}
+	})
 }
 
 // A router restart does not affect traffic.

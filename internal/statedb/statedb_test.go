@@ -28,25 +28,42 @@ func TestChangesSurviveReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	got, err := db.Load("a")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(got) != 2 || string(got["y"]) != "2" || string(got["z"]) != "3" {
-		t.Fatalf("Load after reopening = %q, want y=2 and z=3", got)
-	}
 
-	if got, err := db.Load("never written"); err != nil || len(got) != 0 {
-		t.Fatalf("Load of an unknown bucket = %v, %v; want it empty", got, err)
-	}
+	t.Run("changed bucket", func(t *testing.T) {
+		got, err := db.Load("a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(got) != 2 {
+			t.Errorf("Load = %q, want two keys", got)
+		}
+		if actual := string(got["y"]); actual != "2" {
+			t.Errorf("y = %q, want \"2\"", actual)
+		}
+		if actual := string(got["z"]); actual != "3" {
+			t.Errorf("z = %q, want \"3\"", actual)
+		}
+	})
 
-	fi, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if fi.Mode().Perm() != 0o600 {
-		t.Fatalf("file mode = %v, want 0600", fi.Mode())
-	}
+	t.Run("unknown bucket", func(t *testing.T) {
+		got, err := db.Load("never written")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(got) != 0 {
+			t.Errorf("Load = %q, want no keys", got)
+		}
+	})
+
+	t.Run("file mode", func(t *testing.T) {
+		fi, err := os.Stat(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if fi.Mode().Perm() != 0o600 {
+			t.Fatalf("file mode = %v, want 0600", fi.Mode())
+		}
+	})
 }
 
 func TestSecondOpenIsRefused(t *testing.T) {

@@ -34,44 +34,70 @@ func wireEntry(t testing.TB, id *peer.Identity, e Entry) Entry {
 func TestEntryRoundTrip(t *testing.T) {
 	id := newIdentity(t)
 	mesh := wireSecret(t).MeshID()
-	for _, in := range []Entry{
-		{Epoch: 1, Seq: 1, Kind: KindEpochHeader, Payload: []byte("anything")},
-		{Epoch: 5, Seq: 2, SecretEpoch: 9, Kind: KindName, Payload: []byte("a name")},
-		{Epoch: 1 << 63, Seq: 1 << 62, Kind: 60000},
-		{Epoch: 5, Seq: 3, Kind: KindGrant, Payload: make([]byte, maxPayload)},
+	for name, in := range map[string]Entry{
+		"epoch header":    {Epoch: 1, Seq: 1, Kind: KindEpochHeader, Payload: []byte("anything")},
+		"secret epoch":    {Epoch: 5, Seq: 2, SecretEpoch: 9, Kind: KindName, Payload: []byte("a name")},
+		"large numbers":   {Epoch: 1 << 63, Seq: 1 << 62, Kind: 60000},
+		"largest payload": {Epoch: 5, Seq: 3, Kind: KindGrant, Payload: make([]byte, maxPayload)},
 	} {
-		e := wireEntry(t, id, in)
-		if e.Author != id.ID() || len(e.Raw()) > MaxEntry {
-			t.Errorf("entry has the author %v and %d bytes, want %v and at most %d",
-				e.Author, len(e.Raw()), id.ID(), MaxEntry)
-		}
+		t.Run(name, func(t *testing.T) {
+			e := wireEntry(t, id, in)
+			if want := id.ID(); e.Author != want {
+				t.Errorf("the author before parsing = %v, want %v", e.Author, want)
+			}
+			if n := len(e.Raw()); n > MaxEntry {
+				t.Errorf("the entry has %d bytes, want at most %d", n, MaxEntry)
+			}
 
-		b := bytes.Clone(e.Raw())
-		got, err := ParseEntry(b)
-		// ParseEntry must have copied its input.
-		clear(b)
-		if err != nil || !bytes.Equal(got.Raw(), e.Raw()) || got.Kind != in.Kind || !bytes.Equal(got.Payload, in.Payload) ||
-			got.Epoch != in.Epoch || got.Seq != in.Seq || got.SecretEpoch != in.SecretEpoch || got.Author != id.ID() {
-			t.Errorf("%+v round-tripped to %+v, %v", in, got, err)
-		}
+			b := bytes.Clone(e.Raw())
+			got, err := ParseEntry(b)
+			if err != nil {
+				t.Fatalf("ParseEntry: %v", err)
+			}
+			// ParseEntry must have copied its input.
+			clear(b)
+			if !bytes.Equal(got.Raw(), e.Raw()) {
+				t.Errorf("Raw() = %x, want %x", got.Raw(), e.Raw())
+			}
+			if !bytes.Equal(got.Payload, in.Payload) {
+				t.Errorf("Payload = %q, want %q", got.Payload, in.Payload)
+			}
+			if got.Kind != in.Kind {
+				t.Errorf("Kind = %v, want %v", got.Kind, in.Kind)
+			}
+			if got.Epoch != in.Epoch {
+				t.Errorf("Epoch = %v, want %v", got.Epoch, in.Epoch)
+			}
+			if got.Seq != in.Seq {
+				t.Errorf("Seq = %v, want %v", got.Seq, in.Seq)
+			}
+			if got.SecretEpoch != in.SecretEpoch {
+				t.Errorf("SecretEpoch = %v, want %v", got.SecretEpoch, in.SecretEpoch)
+			}
+			if want := id.ID(); got.Author != want {
+				t.Errorf("Author = %v, want %v", got.Author, want)
+			}
 
-		if err := got.Verify(id.Public(), mesh); err != nil {
-			t.Error(err)
-		}
-		if err := got.Verify(id.Public(), secret.New().MeshID()); err == nil {
-			t.Error("entry of another mesh verified")
-		}
-		if err := got.Verify(newIdentity(t).Public(), mesh); err == nil {
-			t.Error("entry verified with another's key")
-		}
-		if err := got.Verify(nil, mesh); err == nil {
-			t.Error("entry verified with no key")
-		}
+			if err := got.Verify(id.Public(), mesh); err != nil {
+				t.Errorf("Verify: %v", err)
+			}
+			if err := got.Verify(id.Public(), secret.New().MeshID()); err == nil {
+				t.Error("entry of another mesh verified")
+			}
+			if err := got.Verify(newIdentity(t).Public(), mesh); err == nil {
+				t.Error("entry verified with another's key")
+			}
+			if err := got.Verify(nil, mesh); err == nil {
+				t.Error("entry verified with no key")
+			}
+		})
 	}
 
-	if err := (Entry{}).Verify(id.Public(), mesh); err == nil {
-		t.Error("empty entry verified")
-	}
+	t.Run("empty entry", func(t *testing.T) {
+		if err := (Entry{}).Verify(id.Public(), mesh); err == nil {
+			t.Error("empty entry verified")
+		}
+	})
 }
 
 func TestCorruptEntryIsRejected(t *testing.T) {
@@ -113,20 +139,45 @@ func TestEntryStream(t *testing.T) {
 		wireEntry(t, id, Entry{Epoch: 5, Seq: 3, Kind: 999}),
 	}
 	b := AppendEntries(nil, es...)
-	got, err := SplitEntries(b)
-	if err != nil || len(got) != 2 || !bytes.Equal(got[1].Raw(), es[1].Raw()) {
-		t.Errorf("stream round-tripped to %d entries, %v", len(got), err)
-	}
 
-	if got, err := SplitEntries(nil); err != nil || got != nil {
-		t.Errorf("SplitEntries(nil) = %v, %v; want nil", got, err)
-	}
-	if got, err := SplitEntries(b[:len(b)-1]); err == nil || len(got) != 1 {
-		t.Errorf("truncated stream: %d entries, %v", len(got), err)
-	}
-	if _, err := SplitEntries(make([]byte, session.MaxMsg+1)); err == nil {
-		t.Error("an oversized stream was accepted")
-	}
+	t.Run("round trip", func(t *testing.T) {
+		got, err := SplitEntries(b)
+		if err != nil {
+			t.Fatalf("SplitEntries: %v", err)
+		}
+		if len(got) != 2 {
+			t.Fatalf("len(got) = %v, want 2", len(got))
+		}
+		if !bytes.Equal(got[1].Raw(), es[1].Raw()) {
+			t.Errorf("the second entry = %x, want %x", got[1].Raw(), es[1].Raw())
+		}
+	})
+
+	t.Run("empty", func(t *testing.T) {
+		got, err := SplitEntries(nil)
+		if err != nil {
+			t.Fatalf("SplitEntries: %v", err)
+		}
+		if got != nil {
+			t.Errorf("entries = %v, want nil", got)
+		}
+	})
+
+	t.Run("truncated", func(t *testing.T) {
+		got, err := SplitEntries(b[:len(b)-1])
+		if err == nil {
+			t.Error("a truncated stream was accepted")
+		}
+		if len(got) != 1 {
+			t.Errorf("entries = %+v, want one", got)
+		}
+	})
+
+	t.Run("oversized", func(t *testing.T) {
+		if _, err := SplitEntries(make([]byte, session.MaxMsg+1)); err == nil {
+			t.Error("an oversized stream was accepted")
+		}
+	})
 }
 
 func TestEpochHeader(t *testing.T) {

@@ -172,26 +172,55 @@ func TestDerivedKeysDiffer(t *testing.T) {
 
 func TestSecretZero(t *testing.T) {
 	var s Secret
-	if !s.IsZero() || s.Bytes() != nil || !s.Equal(Secret{}) || s.Equal(wireSecret(t)) || wireSecret(t).Equal(s) {
-		t.Error("the zero secret is not zero")
-	}
-	if one, other := s.JoinKey(0), s.JoinKey(0); one == other {
-		t.Error("the zero secret yields a predictable key")
-	}
-	if got := fmt.Sprintf("%v %#v", s, s); got != hidden+" "+hidden {
-		t.Errorf("the zero secret prints as %q, want %q twice", got, hidden)
-	}
-	if _, err := FromBytes(make([]byte, 32)); err == nil {
-		t.Error("32 zero bytes were accepted as a secret")
-	}
 
-	b := wireSecret(t).Bytes()
-	s, _ = FromBytes(b)
-	b[0]++
-	s.Bytes()[1]++
-	if !s.Equal(wireSecret(t)) {
-		t.Error("the secret shares its bytes")
-	}
+	t.Run("is zero", func(t *testing.T) {
+		if !s.IsZero() {
+			t.Error("IsZero() = false, want true")
+		}
+		if got := s.Bytes(); got != nil {
+			t.Errorf("Bytes() = %v, want nil", got)
+		}
+	})
+
+	t.Run("equals only itself", func(t *testing.T) {
+		if !s.Equal(Secret{}) {
+			t.Error("two zero secrets differ")
+		}
+		if s.Equal(wireSecret(t)) {
+			t.Error("the zero secret equals a real one")
+		}
+		if wireSecret(t).Equal(s) {
+			t.Error("a real secret equals the zero one")
+		}
+	})
+
+	t.Run("derived key", func(t *testing.T) {
+		if one, other := s.JoinKey(0), s.JoinKey(0); one == other {
+			t.Error("the zero secret yields a predictable key")
+		}
+	})
+
+	t.Run("printing", func(t *testing.T) {
+		if got := fmt.Sprintf("%v %#v", s, s); got != hidden+" "+hidden {
+			t.Errorf("the zero secret prints as %q, want %q twice", got, hidden)
+		}
+	})
+
+	t.Run("zero bytes", func(t *testing.T) {
+		if _, err := FromBytes(make([]byte, 32)); err == nil {
+			t.Error("32 zero bytes were accepted as a secret")
+		}
+	})
+
+	t.Run("bytes are copied", func(t *testing.T) {
+		b := wireSecret(t).Bytes()
+		s, _ := FromBytes(b)
+		b[0]++
+		s.Bytes()[1]++
+		if !s.Equal(wireSecret(t)) {
+			t.Error("the secret shares its bytes")
+		}
+	})
 }
 
 // Every release must derive these same keys. They were checked against another implementation of HKDF (Python's

@@ -86,23 +86,36 @@ func TestOneOffIsNoReplicaByHostname(t *testing.T) {
 
 // Rules that release 0.3.0 has stored stay literal until they are replaced.
 func TestStoredRulesKeepTheirMeaning(t *testing.T) {
-	reload := func(x Access) (y Access) {
-		b, err := json.Marshal(x)
-		if err != nil || json.Unmarshal(b, &y) != nil {
-			t.Fatalf("cannot store %+v: %v", x, err)
-		}
-		return y
-	}
 	var old Access
 	if err := json.Unmarshal([]byte(`{"From":"label","Rules":"api.shop:80"}`), &old); err != nil {
 		t.Fatal(err)
 	}
-
 	labels := map[string]string{LabelAllow: "api.shop:80"}
-	if got := reload(old.withLabels(dockerID("c1"), labels)); !got.Literal || got.Rules != "api.shop:80" {
-		t.Errorf("reloaded old rules = %+v, want the literal api.shop:80", got)
-	}
-	if got := reload(Access{}.withLabels(dockerID("c2"), labels)); got.Literal || got.Rules != "api.shop:80" {
-		t.Errorf("reloaded new rules = %+v, want api.shop:80, not literal", got)
+
+	for _, tt := range []struct {
+		name        string
+		access      Access
+		wantLiteral bool
+	}{
+		{"old rules", old.withLabels(dockerID("c1"), labels), true},
+		{"new rules", Access{}.withLabels(dockerID("c2"), labels), false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			stored, err := json.Marshal(tt.access)
+			if err != nil {
+				t.Fatalf("Marshal: %v", err)
+			}
+			var got Access
+			if err := json.Unmarshal(stored, &got); err != nil {
+				t.Fatalf("Unmarshal: %v", err)
+			}
+
+			if got.Literal != tt.wantLiteral {
+				t.Errorf("Literal = %v, want %v", got.Literal, tt.wantLiteral)
+			}
+			if got.Rules != "api.shop:80" {
+				t.Errorf("Rules = %q, want \"api.shop:80\"", got.Rules)
+			}
+		})
 	}
 }

@@ -166,28 +166,52 @@ func TestFactEncodings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, stand), meshSecret.MeshID()); err != nil || src.Fact.Kind != ipam.FactStand || src.Fact.By != self {
-		t.Errorf("ParseFact = %+v, %v; want a FactStand by its author", src.Fact, err)
-	}
+
+	t.Run("own fact", func(t *testing.T) {
+		src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, stand), meshSecret.MeshID())
+		if err != nil {
+			t.Fatalf("ParseFact: %v", err)
+		}
+		if src.Fact.Kind != ipam.FactStand {
+			t.Errorf("Kind = %v, want %v", src.Fact.Kind, ipam.FactStand)
+		}
+		if src.Fact.By != self {
+			t.Errorf("By = %v, want %v", src.Fact.By, self)
+		}
+	})
 
 	// Grants have their own encoding. In this one, a grant could arrive without a proof.
-	g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
-	b, err := EncodeFact(g)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, b), meshSecret.MeshID()); err == nil {
-		t.Error("a grant was accepted without its giver's entry")
-	}
+	t.Run("grant encoded as a fact", func(t *testing.T) {
+		g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
+		b, err := EncodeFact(g)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, b), meshSecret.MeshID()); err == nil {
+			t.Error("a grant was accepted without its giver's entry")
+		}
+	})
 
 	kept := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, stand))
-	if src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, meshSecret.MeshID()); err != nil || src.Fact.By != self || src.Key == nil {
-		t.Errorf("ParseFact of a kept copy = %+v, %v; want the original author and its key", src, err)
-	}
-	twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, kept))
-	if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
-		t.Error("a copy of a copy was taken")
-	}
+	t.Run("kept copy", func(t *testing.T) {
+		src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, meshSecret.MeshID())
+		if err != nil {
+			t.Fatalf("ParseFact: %v", err)
+		}
+		if src.Fact.By != self {
+			t.Errorf("By = %v, want %v", src.Fact.By, self)
+		}
+		if src.Key == nil {
+			t.Error("the copy lacks its author's key")
+		}
+	})
+
+	t.Run("copy of a copy", func(t *testing.T) {
+		twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, kept))
+		if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
+			t.Error("a copy of a copy was taken")
+		}
+	})
 }
 
 func FuzzParseName(f *testing.F) {

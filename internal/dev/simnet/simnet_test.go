@@ -303,16 +303,28 @@ func TestCrashIsSilent(t *testing.T) {
 }
 
 func TestDatagrams(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		got, _, sent := exchange(t, 1, Link{}, nil)
-		if len(got) != 400 || sent != (Traffic{Datagrams: 400, DatagramBytes: 800}) {
-			t.Errorf("%d of 400 arrive, counted %+v", len(got), sent)
-		}
+	run := func(name string, f func(t *testing.T)) {
+		t.Run(name, func(t *testing.T) { bubble(t, f) })
+	}
 
+	run("perfect link", func(t *testing.T) {
+		got, _, sent := exchange(t, 1, Link{}, nil)
+		if len(got) != 400 {
+			t.Errorf("%d datagrams arrive, want 400", len(got))
+		}
+		if want := (Traffic{Datagrams: 400, DatagramBytes: 800}); sent != want {
+			t.Errorf("counted %+v, want %+v", sent, want)
+		}
+	})
+
+	run("loss", func(t *testing.T) {
 		lossy := Link{Loss: 0.2}
-		got, _, sent = exchange(t, 1, lossy, nil)
-		if len(got) < 280 || len(got) > 360 || sent.Packets() != 400 {
-			t.Errorf("%d of 400 arrive at 20 %% loss, counted %+v", len(got), sent)
+		got, _, sent := exchange(t, 1, lossy, nil)
+		if len(got) < 280 || len(got) > 360 {
+			t.Errorf("%d datagrams arrive, want 280 to 360", len(got))
+		}
+		if got := sent.Packets(); got != 400 {
+			t.Errorf("packets counted = %v, want 400", got)
 		}
 		if again, _, _ := exchange(t, 1, lossy, nil); !slices.Equal(again, got) {
 			t.Error("the same seed loses others")
@@ -320,23 +332,37 @@ func TestDatagrams(t *testing.T) {
 		if other, _, _ := exchange(t, 2, lossy, nil); slices.Equal(other, got) {
 			t.Error("another seed loses the same")
 		}
+	})
 
+	run("cut", func(t *testing.T) {
 		if got, _, _ := exchange(t, 1, Link{Cut: true}, nil); len(got) != 0 {
 			t.Errorf("%d arrive through a cut", len(got))
 		}
+	})
 
-		got, _, _ = exchange(t, 1, Link{Dup: 0.1}, nil)
-		once := slices.Compact(slices.Sorted(slices.Values(got)))
-		if len(got) < 420 || len(got) > 460 || len(once) != 400 {
-			t.Errorf("%d datagrams arrive, %d different ones, of 400 with 10 %% repeated", len(got), len(once))
+	run("duplicates", func(t *testing.T) {
+		got, _, _ := exchange(t, 1, Link{Dup: 0.1}, nil)
+		if len(got) < 420 || len(got) > 460 {
+			t.Errorf("%d datagrams arrive, want 420 to 460", len(got))
 		}
-
-		got, _, _ = exchange(t, 1, Link{Jitter: 10 * time.Millisecond}, nil)
-		if len(got) != 400 || slices.IsSorted(got) {
-			t.Errorf("%d arrive, in order %v", len(got), slices.IsSorted(got))
+		distinct := slices.Compact(slices.Sorted(slices.Values(got)))
+		if len(distinct) != 400 {
+			t.Errorf("len(distinct) = %v, want 400", len(distinct))
 		}
+	})
 
-		got, _, _ = exchange(t, 1, Link{Delay: 10 * time.Millisecond}, nil)
+	run("jitter", func(t *testing.T) {
+		got, _, _ := exchange(t, 1, Link{Jitter: 10 * time.Millisecond}, nil)
+		if len(got) != 400 {
+			t.Errorf("%d datagrams arrive, want 400", len(got))
+		}
+		if slices.IsSorted(got) {
+			t.Error("the datagrams arrive in order, want some reordered")
+		}
+	})
+
+	run("delay", func(t *testing.T) {
+		got, _, _ := exchange(t, 1, Link{Delay: 10 * time.Millisecond}, nil)
 		if !slices.IsSorted(got) {
 			t.Error("reordered without jitter")
 		}

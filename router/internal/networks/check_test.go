@@ -58,37 +58,74 @@ func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
 	gateway := m.join()
 	gateway.holders[contested] = []string{"client:laptop"}
 	shop, bystander := m.join(), m.join()
-	if !blog.refuses(shop) {
-		t.Error("a host that has announced nothing is accepted, as it would be at the end of a partition")
-	}
+
+	t.Run("before the announcement", func(t *testing.T) {
+		if !blog.refuses(shop) {
+			t.Error("a host that has announced nothing is accepted, as it would be at the end of a partition")
+		}
+	})
 
 	shop.has("shop", true)
 	gateway.restart()
-	for _, h := range []*testHost{blog, blog2, gateway} {
-		if !h.refuses(shop) || !shop.refuses(h) {
-			t.Errorf("host %d and shop's host do not both refuse each other", h.id[0])
-		}
-		if h.refuses(blog) || blog.refuses(h) || len(h.Misplaced()) > 0 {
-			t.Errorf("host %d is cut off from its own network", h.id[0])
-		}
-	}
 
-	for h, want := range map[*testHost]string{blog: "blog", gateway: "blog", shop: "shop"} {
-		text := "the networks blog, shop share the subnet 10.32.4.0/22, so this host connects only " + want + " in it"
-		if got := h.Conflicts(); len(got) != 1 || got[0].Text != text || got[0].Hint == "" {
-			t.Errorf("host %d reports %v", h.id[0], got)
+	t.Run("only the other network is refused", func(t *testing.T) {
+		for _, h := range []*testHost{blog, blog2, gateway} {
+			if !h.refuses(shop) {
+				t.Errorf("host %d accepts shop's host", h.id[0])
+			}
+			if !shop.refuses(h) {
+				t.Errorf("shop's host accepts host %d", h.id[0])
+			}
+			if h.refuses(blog) {
+				t.Errorf("host %d refuses blog's host", h.id[0])
+			}
+			if blog.refuses(h) {
+				t.Errorf("blog's host refuses host %d", h.id[0])
+			}
+			if got := h.Misplaced(); len(got) > 0 {
+				t.Errorf("host %d has the misplaced addresses %v", h.id[0], got)
+			}
 		}
-		if got := h.Snapshot().ByName.All(); len(got) != 1 || got[0].Name != want {
-			t.Errorf("host %d resolves the networks %v", h.id[0], got)
-		}
-	}
+	})
 
-	if len(bystander.Conflicts())+len(bystander.Refused(shop.id)) > 0 {
-		t.Errorf("a host without the subnet reports %v", bystander.Conflicts())
-	}
-	if p, err := shop.Assign("blog"); err == nil {
-		t.Errorf("one host has both networks in %v", p)
-	}
+	t.Run("each host reports and resolves its own network", func(t *testing.T) {
+		for h, want := range map[*testHost]string{blog: "blog", gateway: "blog", shop: "shop"} {
+			text := "the networks blog, shop share the subnet 10.32.4.0/22, so this host connects only " + want + " in it"
+			conflicts := h.Conflicts()
+			if len(conflicts) != 1 {
+				t.Fatalf("host %d: conflicts = %+v, want one", h.id[0], conflicts)
+			}
+			if conflicts[0].Text != text {
+				t.Errorf("host %d: Text = %v, want %v", h.id[0], conflicts[0].Text, text)
+			}
+			if conflicts[0].Hint == "" {
+				t.Errorf("host %d: the conflict has no hint", h.id[0])
+			}
+
+			resolved := h.Snapshot().ByName.All()
+			if len(resolved) != 1 {
+				t.Fatalf("host %d: networks = %+v, want one", h.id[0], resolved)
+			}
+			if resolved[0].Name != want {
+				t.Errorf("host %d: network = %v, want %v", h.id[0], resolved[0].Name, want)
+			}
+		}
+	})
+
+	t.Run("host without the subnet", func(t *testing.T) {
+		if got := bystander.Conflicts(); len(got) > 0 {
+			t.Errorf("conflicts = %v, want none", got)
+		}
+		if got := bystander.Refused(shop.id); len(got) > 0 {
+			t.Errorf("refused subnets = %v, want none", got)
+		}
+	})
+
+	t.Run("one host cannot have both networks", func(t *testing.T) {
+		if p, err := shop.Assign("blog"); err == nil {
+			t.Errorf("one host has both networks in %v", p)
+		}
+	})
 }
 
 func TestWhoIsRefused(t *testing.T) {

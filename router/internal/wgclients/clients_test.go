@@ -149,25 +149,63 @@ func (m *model) holds(t *testing.T, stored, reserved string) {
 func TestAddAndRemove(t *testing.T) {
 	m := newModel(t)
 	laptop, guest := m.add(t, "laptop"), m.add(t, "guest", "shop")
-	got := fmt.Sprint(laptop.Addresses, laptop.AllowedIPs, laptop.DNS, guest.Addresses, guest.AllowedIPs, guest.DNS)
-	if want := "[10.32.0.1/12] [10.32.0.0/12] 10.32.0.2 [10.33.4.3/22] [10.33.4.0/22 10.32.0.2/32] 10.32.0.2"; got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
-	if laptop.PresharedKey == guest.PresharedKey || laptop.Domain != "weft.internal" {
-		t.Errorf("%+v and %+v", laptop, guest)
-	}
+
+	t.Run("addresses", func(t *testing.T) {
+		if got := fmt.Sprint(laptop.Addresses); got != "[10.32.0.1/12]" {
+			t.Errorf("the laptop's addresses = %q, want \"[10.32.0.1/12]\"", got)
+		}
+		if got := fmt.Sprint(laptop.AllowedIPs); got != "[10.32.0.0/12]" {
+			t.Errorf("the laptop's allowed IPs = %q, want \"[10.32.0.0/12]\"", got)
+		}
+		if got := fmt.Sprint(guest.Addresses); got != "[10.33.4.3/22]" {
+			t.Errorf("the guest's addresses = %q, want \"[10.33.4.3/22]\"", got)
+		}
+		if got := fmt.Sprint(guest.AllowedIPs); got != "[10.33.4.0/22 10.32.0.2/32]" {
+			t.Errorf("the guest's allowed IPs = %q, want \"[10.33.4.0/22 10.32.0.2/32]\"", got)
+		}
+	})
+
+	t.Run("DNS", func(t *testing.T) {
+		if got := fmt.Sprint(laptop.DNS); got != "10.32.0.2" {
+			t.Errorf("the laptop's server = %q, want \"10.32.0.2\"", got)
+		}
+		if got := fmt.Sprint(guest.DNS); got != "10.32.0.2" {
+			t.Errorf("the guest's server = %q, want \"10.32.0.2\"", got)
+		}
+		if laptop.Domain != "weft.internal" {
+			t.Errorf("the laptop's domain = %q, want \"weft.internal\"", laptop.Domain)
+		}
+	})
+
+	t.Run("preshared keys differ", func(t *testing.T) {
+		if laptop.PresharedKey == guest.PresharedKey {
+			t.Error("both clients have the same preshared key")
+		}
+	})
 
 	m.restart(t)
-	if c := m.Active(time.Now())[1]; c.PublicKey != keyOf("laptop") || c.PresharedKey.String() != laptop.PresharedKey {
-		t.Error("the keys have changed in a restart")
-	}
-
-	for _, step := range [][3]string{{"Laptop.weft.internal.", "guest", ".dns guest"}, {"guest", "", ""}} {
-		if warnings, err := m.Remove(t.Context(), step[0]); err != nil || warnings != nil {
-			t.Fatal(warnings, err)
+	t.Run("keys survive a restart", func(t *testing.T) {
+		c := m.Active(time.Now())[1]
+		if want := keyOf("laptop"); c.PublicKey != want {
+			t.Errorf("PublicKey = %v, want %v", c.PublicKey, want)
 		}
-		m.holds(t, step[1], step[2])
-	}
+		if got := c.PresharedKey.String(); got != laptop.PresharedKey {
+			t.Errorf("PresharedKey = %v, want %v", got, laptop.PresharedKey)
+		}
+	})
+
+	t.Run("removal", func(t *testing.T) {
+		for _, step := range [][3]string{{"Laptop.weft.internal.", "guest", ".dns guest"}, {"guest", "", ""}} {
+			warnings, err := m.Remove(t.Context(), step[0])
+			if err != nil {
+				t.Fatalf("Remove(%s): %v", step[0], err)
+			}
+			if warnings != nil {
+				t.Fatalf("Remove(%s) warns %v, want no warning", step[0], warnings)
+			}
+			m.holds(t, step[1], step[2])
+		}
+	})
 }
 
 func TestFailedAddLeavesNothing(t *testing.T) {

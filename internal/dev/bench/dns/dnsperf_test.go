@@ -46,32 +46,50 @@ func TestReadDnsperf(t *testing.T) {
 
 // A client that exited early, or whose queries were all answered, did not flood the server.
 func TestGreedyClientMustSaturateServer(t *testing.T) {
-	g, err := startGreedy(exec.Command("sh", "-c", "echo no server; exit 1"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	<-g.ended
-	if _, err := g.stop(); err == nil || !strings.Contains(err.Error(), "ended early") || !strings.Contains(err.Error(), "no server") {
-		t.Error(err)
-	}
+	t.Run("client ends early", func(t *testing.T) {
+		g, err := startGreedy(exec.Command("sh", "-c", "echo no server; exit 1"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		<-g.ended
+		_, err = g.stop()
+		if want := "ended early"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("stop = %v, want an error that contains %q", err, want)
+		}
+		if want := "no server"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("stop = %v, want an error that contains %q", err, want)
+		}
+	})
 
-	// cat prints nothing when it is interrupted.
-	if g, err = startGreedy(exec.Command("cat")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := g.stop(); err == nil {
-		t.Error("a client that says nothing has flooded")
-	}
+	t.Run("client says nothing", func(t *testing.T) {
+		// cat prints nothing when it is interrupted.
+		g, err := startGreedy(exec.Command("cat"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := g.stop(); err == nil {
+			t.Error("a client that says nothing has flooded")
+		}
+	})
 
 	p, err := readDnsperf(said)
-	if err != nil || p.floods() != nil {
-		t.Error(err, p.floods())
+	if err != nil {
+		t.Fatalf("readDnsperf: %v", err)
 	}
 
-	p.lost = 0
-	if err := p.floods(); err == nil || !strings.Contains(err.Error(), "22701 questions a second") {
-		t.Error(err)
-	}
+	t.Run("queries are lost", func(t *testing.T) {
+		if err := p.floods(); err != nil {
+			t.Errorf("floods = %v, want nil", err)
+		}
+	})
+
+	t.Run("no query is lost", func(t *testing.T) {
+		p.lost = 0
+		err := p.floods()
+		if want := "22701 questions a second"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("floods = %v, want an error that contains %q", err, want)
+		}
+	})
 }
 
 func TestIsAnswer(t *testing.T) {
