@@ -16,6 +16,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestSetListenReplacesListeners(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)

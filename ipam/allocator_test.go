@@ -151,6 +151,7 @@ func TestAllocateErrors(t *testing.T) {
 	})
 }
 
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestClaim(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/12 v1 - A\n10.40.0.0/13 v2 A B")
 	mustClaim := func(t *testing.T, container, addr string, wantNew bool) {
@@ -251,6 +252,7 @@ func TestClaim(t *testing.T) {
 	})
 }
 
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestHold(t *testing.T) {
 	al := newAllocator(t, "10.0.0.0/29 v1 - A")
 	addr := mustAllocate(t, al, "c", "")

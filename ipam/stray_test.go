@@ -7,6 +7,7 @@ import (
 )
 
 // A container whose address now belongs to another host gets a new one, and cannot claim the old one.
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestStray(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	ring, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))

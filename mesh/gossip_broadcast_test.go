@@ -27,6 +27,7 @@ func numbers(es []Entry) (out []uint64) {
 }
 
 // A host's own entries are sent before forwarded ones and are retransmitted twice. Batches are limited in size.
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestOutboxOrderAndRetransmission(t *testing.T) {
 	queue := outbox{wake: make(chan struct{}, 1)}
 	now := time.Now()

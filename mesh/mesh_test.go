@@ -137,6 +137,7 @@ func TestRateLimit(t *testing.T) {
 	}
 }
 
+// The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestNotices(t *testing.T) {
 	n := make(notices)
 	now := time.Now()
