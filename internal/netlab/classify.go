@@ -136,9 +136,11 @@ func classifyTransport(proto byte, segment []byte, src, dst netip.Addr) (Class, 
 // isWireGuard knows the messages of the WireGuard paper (section 5.4) by type
 // and size. Several data messages may come as one packet not yet cut.
 func isWireGuard(b []byte) bool {
-	if len(b) < 4 || b[1] != 0 || b[2] != 0 || b[3] != 0 {
+	// Three reserved bytes follow the type.
+	if len(b) < 4 || [3]byte(b[1:]) != [3]byte{} {
 		return false
 	}
+
 	switch b[0] {
 	case 1: // handshake initiation
 		return len(b) == 148

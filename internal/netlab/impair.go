@@ -25,8 +25,13 @@ type Impairment struct {
 }
 
 func (i Impairment) check() error {
-	if i.Loss < 0 || i.Loss > 1 || i.Delay < 0 || i.Jitter < 0 || i.MTU < 0 || i.Rate < 0 || i.Queue < 0 {
-		return fmt.Errorf("impairment %+v: want a loss from 0 to 1 and nothing negative", i)
+	switch {
+	case i.Loss < 0 || i.Loss > 1:
+		return fmt.Errorf("impairment %+v: the loss must be from 0 to 1", i)
+	case min(i.Delay, i.Jitter, i.Queue) < 0:
+		return fmt.Errorf("impairment %+v: a duration is negative", i)
+	case i.MTU < 0 || i.Rate < 0:
+		return fmt.Errorf("impairment %+v: the MTU or the rate is negative", i)
 	}
 	return nil
 }

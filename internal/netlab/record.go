@@ -163,7 +163,10 @@ func parseRecord(b []byte, id string, r *record) error {
 	if err := json.Unmarshal(b, r); err != nil {
 		return err
 	}
-	if r.ID != id || len(id) != idLen || filepath.Base(r.Dir) != dirPrefix+id || !filepath.IsAbs(r.Dir) {
+
+	hasLabID := r.ID == id && len(id) == idLen
+	hasLabDir := filepath.IsAbs(r.Dir) && filepath.Base(r.Dir) == dirPrefix+id
+	if !hasLabID || !hasLabDir {
 		return fmt.Errorf("not a lab's record")
 	}
 	return nil

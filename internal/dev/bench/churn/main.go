@@ -44,7 +44,7 @@ func main() {
 	flag.BoolVar(&opts.limits, "limits", true, "fail if a cost grows by more than a tenth")
 	flag.Parse()
 
-	if opts.networks < 1 || opts.workloads < 2 || opts.samples < 1 || opts.restarts < 1 {
+	if min(opts.networks, opts.samples, opts.restarts) < 1 || opts.workloads < 2 {
 		fmt.Fprintln(os.Stderr, "benchchurn: -networks, -samples and -restarts must be at least 1, and -workloads 2")
 		os.Exit(2)
 	}
