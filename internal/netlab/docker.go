@@ -216,7 +216,6 @@ func (h *Host) engineRunsLocked() bool {
 // endEngine kills what is left of the engine and its containers.
 func (h *Host) endEngine() error {
 	cgroup := h.lab.record.mark(h.name).cgroup
-	thaw(cgroup)
 	return endMarked(mark{env: h.engineMark(), cgroup: cgroup}, 0)
 }
 

@@ -13,9 +13,7 @@ import (
 // handshakes and forwarding packets. The host can be used again immediately. Unlike after a reboot,
 // /run, the other links and the host's underlay configuration remain.
 func (h *Host) Kill() error {
-	m := h.lab.record.mark(h.name)
-	thaw(m.cgroup)
-	err := endMarked(m, 0)
+	err := endMarked(h.lab.record.mark(h.name), 0)
 	// The devices are deleted last, because a running router would recreate its device.
 	if err == nil {
 		err = h.space.do(deleteWireGuardLinks)

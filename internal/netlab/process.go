@@ -168,7 +168,14 @@ func (p process) signal(sig unix.Signal) error {
 
 // endMarked ends everything that m means; see endProcesses.
 func endMarked(m mark, grace time.Duration) error {
-	return endProcesses(func() ([]process, error) { return running(m) }, grace)
+	return endProcesses(func() ([]process, error) {
+		// Thawing once is not enough. runc freezes a container while it signals the container's processes, and if
+		// runc is killed at that moment, the container stays frozen.
+		if m.cgroup != "" {
+			thaw(m.cgroup)
+		}
+		return running(m)
+	}, grace)
 }
 
 // endProcesses ends what find finds until it finds nothing: by SIGTERM, and by

@@ -68,7 +68,6 @@ func (r record) orphaned() (bool, error) {
 // end kills the lab's processes and removes its resources outside its namespaces. It removes the record last, so
 // that the next Sweep retries after a failure.
 func (r record) end(grace time.Duration) error {
-	thaw(r.cgroup())
 	if err := endMarked(r.mark(""), grace); err != nil {
 		return fmt.Errorf("end lab %s: %w", r.ID, err)
 	}
