@@ -37,6 +37,8 @@ func TestGuideNetworkingOff(t *testing.T) {
 	passes(t, host2, egress)
 	passes(t, host2, "docker exec client wget -qO- http://web")
 	passes(t, host2, "weft doctor")
+
+	// As the page warns, the container without a restart policy stays down. The host's settings survive.
 	answers(t, host2, "^client$", "docker", "ps", "--format", "{{.Names}}")
 	answers(t, host2, "^1380$", "docker", "exec", "client", "cat", "/sys/class/net/ethwe/mtu")
 }
