@@ -102,7 +102,7 @@ func callHandler(h Handler, r *Request, log *slog.Logger) (result any, err error
 // errStopping is the response to a request that was canceled by the router's shutdown.
 var errStopping = &Error{
 	Msg:    "the router is stopping",
-	Tip:    "retry the command after `weft launch --resume`",
+	Tip:    "retry the command after `weft start`",
 	Code:   http.StatusServiceUnavailable,
 	Reason: CodeStopping,
 }

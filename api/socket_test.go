@@ -88,8 +88,8 @@ func TestSocketPathRefused(t *testing.T) {
 func TestClientWithoutRouter(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "weft.sock")
 	err := NewClient(socket).Do(t.Context(), "GET", "/report", nil, nil)
-	if e, ok := errors.AsType[*Error](err); !errors.Is(err, ErrNotRunning) || !ok || !strings.Contains(e.Hint(), "weft launch") {
-		t.Errorf("request without a socket = %v, want ErrNotRunning with the hint weft launch", err)
+	if e, ok := errors.AsType[*Error](err); !errors.Is(err, ErrNotRunning) || !ok || !strings.Contains(e.Hint(), "weft start") {
+		t.Errorf("request without a socket = %v, want ErrNotRunning with the hint weft start", err)
 	}
 
 	l, lerr := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})

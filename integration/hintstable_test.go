@@ -52,7 +52,15 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 	const keptFlags = "weft status | grep saved-name"
 	followHints(t, h,
 		hintCase{
+			name:    "nothing to start",
+			check:   "weft start",
+			problem: "has not been launched",
+			start:   "weft launch",
+			fixed:   "weft stop && weft start",
+		},
+		hintCase{
 			name:    "nothing to resume",
+			setup:   "weft reset",
 			check:   "weft launch --resume",
 			problem: "no mesh to resume",
 			start:   "weft launch",
@@ -67,7 +75,7 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			setup:   "weft set --nickname saved-name && weft stop",
 			check:   "weft status",
 			problem: "router is not running",
-			start:   "weft launch",
+			start:   "weft start",
 			fixed:   keptFlags,
 		},
 		hintCase{
@@ -75,7 +83,7 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			setup:   "weft stop && rm /run/weft/router.log*",
 			check:   "weft logs",
 			problem: "there is no log",
-			start:   "weft launch",
+			start:   "weft start",
 			fixed:   "weft logs && " + keptFlags,
 		},
 		hintCase{
@@ -83,7 +91,7 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			setup:   "weft stop",
 			check:   "weft restore " + stateFile,
 			problem: "restored",
-			start:   "weft launch",
+			start:   "weft start",
 			fixed:   keptFlags,
 		},
 		hintCase{
@@ -143,7 +151,7 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			setup:   "weft stop",
 			check:   "weft router",
 			problem: "internal command",
-			start:   "hint: weft launch",
+			start:   "hint: weft start",
 			fill:    []string{"hint: ", ""},
 			fixed:   "weft status",
 		},
@@ -349,7 +357,7 @@ func TestHintsForWorkloads(t *testing.T) {
 		t.Fatal(err)
 	}
 	do(t, h, "stop")
-	runHint(t, h, commandIn(string(podCall(pod).run(t, h, "ADD").raw), "weft launch"))
+	runHint(t, h, commandIn(string(podCall(pod).run(t, h, "ADD").raw), "weft start"))
 	podCall(pod).expect(t, h, "ADD", 0)
 
 	hintFor(t, h, "weft doctor", "node mode is off", "despite access rules")

@@ -16,6 +16,6 @@ func (r *Router) watchDisk(ctx context.Context) error {
 	return &api.Error{
 		Msg: "the router is exiting because of a disk failure; its tunnels stay up",
 		Err: err,
-		Tip: "check the kernel log (`dmesg`); after repairing the disk: weft launch --resume",
+		Tip: "check the kernel log (`dmesg`); after repairing the disk: weft start",
 	}
 }

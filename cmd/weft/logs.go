@@ -156,7 +156,7 @@ func findLastLog(ctx context.Context, file string) (logSource, error) {
 	case journalErr == nil && (err != nil || lastEntry.After(info.ModTime())):
 		return logSource{inJournal: true}, nil
 	case err != nil:
-		return logSource{}, fail("weft launch --resume; on a new host, omit --resume",
+		return logSource{}, fail("weft start; on a new host, use weft launch",
 			"there is no log: no router has run here since the host booted")
 	}
 	return logSource{file: file}, nil

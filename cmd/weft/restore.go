@@ -17,7 +17,7 @@ func newRestoreCmd(a *app) *cobra.Command {
 in the state directory. FILE is either the state file itself or a corrupt one that
 weft has set aside, as reported by weft status and the log. FILE is kept, and so is
 the previous state file, under another name. The router must be stopped.`,
-		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7; weft launch --resume",
+		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7; weft start",
 		Args:    argCount(1, 1, "one file"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.needRoot("restore"); err != nil {
@@ -38,10 +38,10 @@ the previous state file, under another name. The router must be stopped.`,
 			}
 
 			if whole {
-				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft launch --resume")
+				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft start")
 				return nil
 			}
-			fmt.Fprintln(a.stderr, `weft: the state was partially restored; next, run: weft launch --resume
+			fmt.Fprintln(a.stderr, `weft: the state was partially restored; next, run: weft start
 weft: no new addresses are allocated until another host is reached; if there is none, run: weft prime --alone`)
 			return nil
 		},

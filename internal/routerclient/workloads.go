@@ -85,7 +85,7 @@ func (c Workloads) callWithTimeout(ctx context.Context, timeout time.Duration, m
 	case err == nil:
 		return nil
 	case errors.Is(err, api.ErrNotRunning):
-		return retryLater("the weft router is not running", "weft launch --resume; on a new host, omit --resume")
+		return retryLater("the weft router is not running", "weft start; on a new host, use weft launch")
 	case errors.Is(err, api.ErrHungUp):
 		return retryLater("the weft router exited during the request", "weft logs")
 	case errors.Is(err, context.DeadlineExceeded):

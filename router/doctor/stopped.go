@@ -67,8 +67,7 @@ func ExamineStopped(s Stopped) []Result {
 
 // explainRouter says why no router responds, and how to start one.
 func (s Stopped) explainRouter() Result {
-	// --resume reuses the previous flags.
-	launch := "weft launch --resume"
+	launch := "weft start"
 	if s.Unit {
 		launch = "systemctl start weft"
 	}

@@ -10,6 +10,8 @@ says 'run: weft launch' dpkg --install weft.deb
 systemctl is-enabled weft
 systemctl start weft
 [ "$(state)" = dead ]
+says 'has not been launched' not weft start
+[ "$(state)" = dead ]
 
 # A launch that fails reports why, and is not retried.
 occupy_port
@@ -35,6 +37,17 @@ restarted() { [ "$(process)" != "$old" ] && [ "$(state)" = running ]; }
 soon restarted
 says keeper weft status
 says trial.local weft status
+
+# weft start undoes weft stop: the router has its settings, and is supervised again. Repeating it changes nothing.
+weft stop
+weft start
+old=$(process)
+[ "$(state)" = running ]
+[ "$(cat /run/weft/weft.lock)" = "$old" ]
+says keeper weft status
+says trial.local weft status
+weft start
+[ "$(process)" = "$old" ]
 
 # A masked unit is left alone, by the launch and by the package.
 weft stop
