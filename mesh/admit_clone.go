@@ -20,7 +20,7 @@ func (ss *sessions) checkClone(ctx context.Context, rec Record, from netip.Addr)
 	h := ss.members.hosts[id]
 	// There is nothing to check if the host is unknown or has announced its stop, or if this boot nonce is on record or
 	// has passed the check before.
-	if h == nil || h.rec.BootNonce == rec.BootNonce || h.restartNonce == rec.BootNonce || h.left {
+	if h == nil || h.rec.BootNonce == rec.BootNonce || h.restartNonce == rec.BootNonce || h.stopped {
 		ss.mu.Unlock()
 		return nil
 	}

@@ -109,10 +109,10 @@ func TestLogIsBounded(t *testing.T) {
 		t.Error(err)
 	}
 
-	m.SetBase(func() []Draft {
+	m.SetFullState(func() []Draft {
 		var ds []Draft
 		for i := range MaxSnapshot {
-			ds = append(ds, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
+			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 		}
 		return ds
 	})
@@ -121,15 +121,15 @@ func TestLogIsBounded(t *testing.T) {
 	}
 }
 
-// If Append accepts entries, the next start can open an epoch with them. Base entries that exceed the limit are
-// omitted, and a notice reports that.
+// If Append accepts entries, the next start can open an epoch with them. Entries of the full state that exceed the
+// limit are omitted, and a notice reports that.
 func TestRestartWithFullLog(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
-	for _, kind := range []Kind{KindName, KindGrant} {
+	for _, kind := range []Kind{KindName, KindIPAM} {
 		m := quietMesh(t, secret.New())
 		var ds []Draft
-		m.SetBase(func() []Draft { return ds })
+		m.SetFullState(func() []Draft { return ds })
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
@@ -143,12 +143,12 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			ds = append(ds, d)
 		}
-		if (kind == KindName && len(ds) != maxLiveEntries-reserved) || (kind == KindGrant && len(ds) != maxLiveEntries) {
+		if (kind == KindName && len(ds) != maxLiveEntries-reserved) || (kind == KindIPAM && len(ds) != maxLiveEntries) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 
 		if kind == KindName {
-			if _, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("a grant still fits")}); err != nil {
+			if _, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant still fits")}); err != nil {
 				t.Error(err)
 			}
 			// The router learns of more containers in the meantime.
@@ -164,17 +164,17 @@ func TestRestartWithFullLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again.SetBase(func() []Draft { return ds })
+		again.SetFullState(func() []Draft { return ds })
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatalf("full of kind %d: %v", kind, err)
 		}
 		log, ns := again.State().Logs[m.id], again.State().Notices
 		switch {
-		case kind == KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != KindGrant):
+		case kind == KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != KindIPAM):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
 		case kind == KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
 			t.Errorf("notices = %q, want one about 11 names", ns)
-		case kind == KindGrant && (len(log) != 2+maxLiveEntries || len(ns) != 0):
+		case kind == KindIPAM && (len(log) != 2+maxLiveEntries || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
 
@@ -197,7 +197,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		// No epoch is opened unless that frees space.
-		if kind == KindGrant {
+		if kind == KindIPAM {
 			if now := again.State().Logs[m.id]; now[0].Epoch != log[0].Epoch {
 				t.Error("opened an epoch that frees no space")
 			}

@@ -24,7 +24,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 
 		grants := func(x *box) (out []string) {
 			for _, e := range x.mesh.State().Logs[b.id.ID()] {
-				if e.Kind == KindGrant {
+				if e.Kind == KindIPAM {
 					out = append(out, string(e.Payload))
 				}
 			}
@@ -46,7 +46,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		write := func(payloads ...string) {
 			t.Helper()
 			for _, p := range payloads {
-				if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte(p)}); err != nil {
+				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(p)}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -110,7 +110,7 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		launch()
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(bs...) })
 
-		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("old")}, Draft{Kind: KindGrant, Payload: []byte("kept")}); err != nil {
+		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("old")}, Draft{Kind: KindIPAM, Payload: []byte("kept")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written", func() bool { return oneMesh(bs...) })
@@ -121,7 +121,7 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		})
 
 		disk := b.disk.copy()
-		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("given since")}); err != nil {
+		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("given since")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written, too", func() bool { return oneMesh(bs...) })

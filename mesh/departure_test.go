@@ -64,7 +64,7 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 				w.log = slog.New(slog.DiscardHandler)
 				bs := w.meet(3)
 				a, b := bs[0], bs[2]
-				if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("old")}); err != nil {
+				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("old")}); err != nil {
 					t.Fatal(err)
 				}
 				w.within(20*time.Second, "replication", func() bool { return oneMesh(bs...) })
@@ -147,7 +147,7 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, other) })
 		s := newLogAuthor(t, w.secret)
 		id := s.id.ID()
-		before := s.write(t, 10, 2, Draft{Kind: KindGrant, Payload: []byte("a")}, Draft{Kind: KindDepart})
+		before := s.write(t, 10, 2, Draft{Kind: KindIPAM, Payload: []byte("a")}, Draft{Kind: KindDepart})
 		later := s.past(t, 20, []string{"a"}, []string{"b"})
 		deals := func(ps []Entry) {
 			t.Helper()

@@ -64,6 +64,11 @@ const KindBegin = oplog.KindEpochHeader
 // Deprecated: Use [oplog.KindCompacted].
 const KindTaken = oplog.KindCompacted
 
+// KindGrant is the name that releases up to 0.14.0 used for [KindIPAM].
+//
+// Deprecated: Use [KindIPAM].
+const KindGrant = oplog.KindIPAM
+
 // ErrNotWeft is the name that release 0.1.0 used for [session.ErrNotWeft].
 //
 // Deprecated: Use [session.ErrNotWeft].
@@ -177,3 +182,8 @@ func Server(ctx context.Context, conn net.Conn, id *peer.Identity, s Secret) (*S
 
 // SetFounding creates the mesh and persists f before returning. It fails if this host is in another mesh.
 func (m *Mesh) SetFounding(f Founding) error { return m.bootstrapper.setFounding(f) }
+
+// SetBase is the name that releases up to 0.14.0 used for [Mesh.SetFullState].
+//
+// Deprecated: Use [Mesh.SetFullState].
+func (m *Mesh) SetBase(f func() []Draft) { m.SetFullState(f) }

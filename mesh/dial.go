@@ -137,7 +137,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 		// The delay grows with the mesh and with this host's load, so that the hosts do not all dial at once.
 		delay := dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial)
 		h.nextDial = now.Add(redialInterval + delay)
-		if h.left && !h.fromDisk {
+		if h.stopped && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
 			// needed because it cannot find hosts that have moved, or that were down when it started. If this
 			// host was down itself, the stop may be long over, and the usual interval applies.
@@ -154,7 +154,7 @@ func (d *dialler) dueHostsLocked(now time.Time) []peer.ID {
 		connecting := h.dialling || d.schedule.isSyncing(id)
 		switch {
 		case connecting, now.Before(h.nextDial), !hasAddress, !d.shouldDialLocked(id, h):
-		case h.left:
+		case h.stopped:
 			stopped = append(stopped, id)
 		default:
 			ids = append(ids, id)
@@ -170,7 +170,7 @@ func (d *dialler) shouldDialLocked(id peer.ID, h *host) bool {
 		return false
 	}
 	shutOut := h.liveness == Evicted && !d.members.awaitsUpgradeLocked(h.rec)
-	departed := h.left && d.logs.replica.HasDeparted(id)
+	departed := h.stopped && d.logs.replica.HasDeparted(id)
 	return !shutOut && !departed && !d.opts.IsRemoved(id) && d.mayDialLocked(id)
 }
 
@@ -201,7 +201,7 @@ func (d *dialler) pickLostHost() (peer.ID, bool) {
 	// Map iteration supplies the random order.
 	for id, h := range d.members.hosts {
 		// A stop that is known only from disk may be long over.
-		stopped := h.left && !h.fromDisk
+		stopped := h.stopped && !h.fromDisk
 		if !stopped && d.shouldDialLocked(id, h) && !d.schedule.isSyncing(id) {
 			return id, true
 		}
@@ -214,7 +214,7 @@ func (d *dialler) pickLostHost() (peer.ID, bool) {
 func (d *dialler) recordRootSender(id peer.ID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if h := d.members.hosts[id]; h != nil && !h.inGossip && !h.left {
+	if h := d.members.hosts[id]; h != nil && !h.inGossip && !h.stopped {
 		h.knowsUs = true
 		wait.Signal(d.wake)
 	}
@@ -229,7 +229,7 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	backoff := d.members.overloadDelayLocked(overload.Seek)
 	for id, h := range d.members.hosts {
 		switch {
-		case h.inGossip || h.left:
+		case h.inGossip || h.stopped:
 			continue
 		case h.knowsUs && now.Sub(d.listFetchedAt) >= redialTick+backoff && !d.leaving:
 			// The host is missing from gossip here, but has sent a datagram, so it is up and the best source.

@@ -33,7 +33,7 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	ids := map[string]peer.ID{}
-	for name, h := range map[string]host{"lost": {}, "stopped": {left: true}, "stopped before the start": {left: true, fromDisk: true}} {
+	for name, h := range map[string]host{"lost": {}, "stopped": {stopped: true}, "stopped before the start": {stopped: true, fromDisk: true}} {
 		id := newIdentity(t).ID()
 		h.rec.Endpoints = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783")}
 		m.members.hosts[id], ids[name] = &h, id

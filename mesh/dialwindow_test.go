@@ -39,7 +39,7 @@ func TestDialWindow(t *testing.T) {
 }
 
 func TestOnlyNamesAreRepeatedInALargeMesh(t *testing.T) {
-	grant, name := Entry{Kind: KindGrant}, Entry{Kind: KindName}
+	grant, name := Entry{Kind: KindIPAM}, Entry{Kind: KindName}
 	var o outbox
 	if len(o.worthRepeating([]Entry{grant})) != 1 {
 		t.Error("a small mesh does not repeat a grant")

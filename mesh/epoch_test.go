@@ -13,8 +13,8 @@ import (
 	"weft/mesh/secret"
 )
 
-// Entries that are appended while the base is being computed are not lost, even if appending them opens an epoch.
-// Entries that the base no longer contains do not reappear.
+// Entries that are appended while the full state is being computed are not lost, even if appending them opens an epoch.
+// Entries that the full state no longer contains do not reappear.
 func TestAppendWhileBaseIsComputed(t *testing.T) {
 	// The open epoch has either fewer or more entries than the next one will have.
 	for _, names := range []int{1, 40} {
@@ -24,7 +24,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		m.SetBase(func() []Draft {
+		m.SetFullState(func() []Draft {
 			for _, what := range []string{"in the open epoch", "in another"} {
 				if _, err := m.Append(Draft{Kind: KindName, Payload: []byte(what)}, Draft{Kind: KindClaim, Payload: []byte(what)}); err != nil {
 					t.Error(err)
@@ -47,7 +47,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 		if !slices.Equal(said, []string{"kept", "in the open epoch", "in the open epoch", "in another", "in another"}) {
 			t.Errorf("after %d names, the oplog contains %q", names, said)
 		}
-		if m.writer.appendedSince != nil || m.writer.runningBaseCalls != 0 {
+		if m.writer.appendedSince != nil || m.writer.runningStateCalls != 0 {
 			t.Error("appended entries are still being collected")
 		}
 	}
@@ -59,21 +59,21 @@ func TestFullLogIsCompacted(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
 	m := quietMesh(t, secret.New())
-	m.SetBase(func() []Draft { return nil })
+	m.SetFullState(func() []Draft { return nil })
 	m.opts.Obsolete = func() func([]byte) bool {
 		return func(p []byte) bool { return strings.HasPrefix(string(p), "old") }
 	}
 	fill := func(what string) (err error) {
 		var ds []Draft
 		for i := range maxLiveEntries - 2 {
-			ds = append(ds, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "%s %d", what, i)})
+			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "%s %d", what, i)})
 		}
 		_, err = m.Append(ds...)
 		return err
 	}
 	votes := func(round int) (ds []Draft) {
 		for i := range 3 {
-			ds = append(ds, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
+			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
 		}
 		return ds
 	}
@@ -104,7 +104,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := 0; m.logs.own.HasRoom(votes(2)); i++ {
-		if _, err := m.Append(Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "new %d", i)}); err != nil {
+		if _, err := m.Append(Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "new %d", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -90,7 +90,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	// restart has replaced.
 	if h := d.members.hosts[id]; h != nil && isNewer(h.rec, rec) {
 		switch {
-		case h.left:
+		case h.stopped:
 			return fmt.Errorf("host %v has left", id)
 		case h.rec.BootNonce != rec.BootNonce && h.restartNonce != rec.BootNonce:
 			return fmt.Errorf("node %s is a previous instance of its host", n.Name)

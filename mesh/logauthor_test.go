@@ -74,7 +74,7 @@ func (s logAuthor) past(t testing.TB, number uint64, snapshot, behind []string) 
 	t.Helper()
 	var ds []Draft
 	for _, g := range slices.Concat(snapshot, behind) {
-		ds = append(ds, Draft{Kind: KindGrant, Payload: []byte(g)})
+		ds = append(ds, Draft{Kind: KindIPAM, Payload: []byte(g)})
 	}
 	return s.write(t, number, 1+len(snapshot), ds...)
 }

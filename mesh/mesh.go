@@ -242,13 +242,13 @@ func (m *Mesh) State() *State {
 	return s
 }
 
-// SetBase sets the function that returns this host's full state, for the snapshot that opens an epoch. f
-// omits host records, and grants are kept even if f omits them. Run may call f at any time, with no lock
-// held; entries appended during the call are not lost. Call SetBase before Run.
-func (m *Mesh) SetBase(f func() []Draft) {
+// SetFullState sets the function that returns this host's full state, for the snapshot that opens an epoch. f
+// omits host records, and facts are kept even if f omits them. Run may call f at any time, with no lock
+// held; entries appended during the call are not lost. Call SetFullState before Run.
+func (m *Mesh) SetFullState(f func() []Draft) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.writer.base = f
+	m.writer.fullState = f
 }
 
 // Forget removes the Founding, the secret and the invitations from a store, for a host that is not a member of that

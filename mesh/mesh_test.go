@@ -33,8 +33,8 @@ func TestLiveness(t *testing.T) {
 		{"dead in gossip, traffic a moment ago", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace - 1}, Alive},
 		{"dead in gossip, silent", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace}, Failed},
 		{"dead in gossip, never any traffic", evidence{seenInGossip: true}, Failed},
-		{"stopped, gossip is late", evidence{left: true, liveInstances: 1, seenInGossip: true}, Left},
-		{"stopped before this start", evidence{left: true}, Left},
+		{"stopped, gossip is late", evidence{stopped: true, liveInstances: 1, seenInGossip: true}, Left},
+		{"stopped before this start", evidence{stopped: true}, Left},
 	} {
 		if got := tc.s.liveness(); got != tc.want {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)

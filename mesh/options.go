@@ -104,8 +104,8 @@ type Options struct {
 	// must not call the Mesh, nor block. nil: no host is.
 	IsRemoved func(peer.ID) bool
 
-	// Obsolete returns a predicate for grants in this host's oplog that the next epoch may drop. It is called
-	// with only writer.writeMu held, and may call State. If it is nil or returns nil, no grant is obsolete.
+	// Obsolete returns a predicate for facts in this host's oplog that the next epoch may drop. It is called
+	// with only writer.writeMu held, and may call State. If it is nil or returns nil, no fact is obsolete.
 	Obsolete func() func(payload []byte) bool
 
 	// OnChange, if not nil, is called after State changes, with no lock held. It must not block.

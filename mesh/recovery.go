@@ -76,7 +76,7 @@ func (m *Mesh) ReconfirmOwnLog() {
 // held. State.OwnLogConfirmed is false until any recovered entries of its own are in its oplog.
 func (m *Mesh) Sync(ctx context.Context, id peer.ID) error { return m.exchanges.syncWith(ctx, id) }
 
-// noticeDepartureLocked raises a notice if this host has left the mesh permanently but runs with older state,
+// noticeDepartureLocked raises a notice if this host was reset but runs with older state,
 // in which case peers ignore its entries.
 func (l *logs) noticeDepartureLocked(now time.Time) (changed bool) {
 	return l.own.HasDeparted() && l.notices.put("departed", Notice{

@@ -16,7 +16,7 @@ import (
 // grantsIn returns the grants in the host's own oplog.
 func grantsIn(m *Mesh) (out []string) {
 	for _, e := range m.State().Logs[m.id] {
-		if e.Kind == KindGrant {
+		if e.Kind == KindIPAM {
 			out = append(out, string(e.Payload))
 		}
 	}
@@ -48,7 +48,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			m := quietMesh(t, s)
 			var grants []Draft
 			for i := range 400 {
-				grants = append(grants, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
+				grants = append(grants, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 			}
 			old := logAuthor{m.opts.Identity, s}.write(t, 5, 2, grants...)
 			from := newIdentity(t).ID()
@@ -116,7 +116,7 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(bs...) })
 		const n = 400
 		for i := range n {
-			if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "%d %0300d", i, i)}); err != nil {
+			if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "%d %0300d", i, i)}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -276,7 +276,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 // If two entries have the same sequence number, both are recovered, because this host signed both.
 func TestConflictingOwnEntriesAreAllRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	es, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("x")}, Draft{Kind: KindGrant, Payload: []byte("y")}, Draft{Kind: KindGrant, Payload: []byte("z")})
+	es, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("x")}, Draft{Kind: KindIPAM, Payload: []byte("y")}, Draft{Kind: KindIPAM, Payload: []byte("z")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -339,15 +339,15 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 // Recovered entries are merged only once, so names that were withdrawn since then do not reappear.
 func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	m.SetBase(func() []Draft { return nil })
+	m.SetFullState(func() []Draft { return nil })
 	s := logAuthor{m.opts.Identity, m.opts.Secret}
-	told(t, m, peer.ID{1}, s.write(t, 5, 2, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: KindGrant, Payload: []byte("a grant")}))
+	told(t, m, peer.ID{1}, s.write(t, 5, 2, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: KindIPAM, Payload: []byte("a grant")}))
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
 
 	injectNextEntry(t, m)
-	// This opens an epoch without a base.
+	// This opens an epoch without the full state.
 	if _, err := m.Append(Draft{Kind: KindClaim, Payload: []byte("a claim")}); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ const (
 	reasonQuota      = "quota"      // over an author's quota
 	reasonFork       = "fork"       // its author has signed two entries with the same number
 	reasonPayload    = "payload"    // validly signed, but the payload is invalid or not allowed for its author
-	reasonWithdrawal = "withdrawal" // a new epoch lacks grants of an older one
+	reasonWithdrawal = "withdrawal" // a new epoch lacks facts of an older one
 	reasonFull       = "full"       // no room here
 	reasonFlood      = "flood"      // over a member's rate
 	reasonKey        = "key"        // a record names another host's WireGuard key

@@ -87,7 +87,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 		c.join(a)
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		b.append("web")
-		b.base = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("web")}} }
+		b.fullState = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("web")}} }
 
 		for range 3 {
 			b.kill()
@@ -344,7 +344,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: Kind(77), Payload: []byte("of a later release")}); err != nil {
+		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: Kind(77), Payload: []byte("of a later release")}); err != nil {
 			t.Fatal(err)
 		}
 		for range 3 {
@@ -356,7 +356,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		b.crash()
 		b.host.Up()
 		b.disk = newDisk()
-		b.base = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("a new name")}} }
+		b.fullState = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("a new name")}} }
 		b.join(a)
 		w.within(10*time.Second, "two hosts again", func() bool { return oneMesh(a, b) })
 		w.within(5*time.Second, "recovery", func() bool {
@@ -364,7 +364,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 			for _, e := range a.mesh.State().Logs[b.id.ID()] {
 				kinds = append(kinds, e.Kind)
 			}
-			return slices.Equal(kinds, []Kind{KindEpochHeader, KindHost, KindGrant, Kind(77), KindName}) &&
+			return slices.Equal(kinds, []Kind{KindEpochHeader, KindHost, KindIPAM, Kind(77), KindName}) &&
 				slices.Equal(a.names(b), []string{"a new name"}) && oneMesh(a, b)
 		})
 		if h, _ := a.mesh.State().Host(b.id.ID()); h.Record.Epoch != b.mesh.logs.own.Epoch() {
@@ -381,7 +381,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}); err != nil {
+		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(time.Second, "both have it", func() bool { return oneMesh(a, b) })
@@ -390,7 +390,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.host.Up()
 		w.cut([]*box{a}, []*box{b})
 		b.disk = newDisk()
-		b.base = func() []Draft { return nil }
+		b.fullState = func() []Draft { return nil }
 		for range 4 {
 			b.join(a)
 			advance(time.Second)
@@ -400,7 +400,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.join(a)
 		w.heal([]*box{a}, []*box{b})
 		had := func(x *box) bool {
-			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindGrant })
+			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindIPAM })
 		}
 		w.within(15*time.Second, "recovery", func() bool { return had(a) && had(b) && oneMesh(a, b) })
 		if n := append(a.names(b), b.names(b)...); len(n) > 0 {
@@ -424,7 +424,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 			was := fmt.Sprint("granted before, forked: ", forked)
 			b.mesh.mu.Lock()
 			log := b.mesh.logs.replica.Log(b.id.ID())
-			lost, err := oplog.SignEntry(b.id, w.secret.MeshID(), Entry{Epoch: log[0].Epoch, Seq: uint64(len(log) + 1), Kind: KindGrant, Payload: []byte(was)})
+			lost, err := oplog.SignEntry(b.id, w.secret.MeshID(), Entry{Epoch: log[0].Epoch, Seq: uint64(len(log) + 1), Kind: KindIPAM, Payload: []byte(was)})
 			b.mesh.mu.Unlock()
 			if err != nil {
 				t.Fatal(err)
@@ -437,13 +437,13 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 			}
 			a.mesh.gossip.enqueueDatagram(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
 			if forked {
-				if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte(mended)}); err != nil {
+				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(mended)}); err != nil {
 					t.Fatal(err)
 				}
 				w.heal(bs[:1], bs[1:])
 			} else {
 				w.within(10*time.Second, "recovery", func() bool { return has(b, was) })
-				es, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte(mended)})
+				es, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(mended)})
 				if err != nil || es[0].Epoch == lost.Epoch {
 					t.Fatalf("the host continues to write in its old epoch: %v", err)
 				}
@@ -478,7 +478,7 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 	}
 	var lost []Entry
 	for i := range uint64(2) {
-		e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
+		e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 		if err != nil {
 			t.Fatal(err)
 		}

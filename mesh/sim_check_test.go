@@ -51,7 +51,7 @@ func (s *sim) check() {
 			if err := entry.Verify(author.Public(), s.secret.MeshID()); err != nil {
 				s.fail("%s holds a forged entry: %v", h.name, err)
 			}
-			if (entry.Kind == KindName || entry.Kind == KindGrant) && (!s.wrote[string(entry.Payload)] || !strings.HasPrefix(strings.Trim(string(entry.Payload), "+-"), name+"/")) {
+			if (entry.Kind == KindName || entry.Kind == KindIPAM) && (!s.wrote[string(entry.Payload)] || !strings.HasPrefix(strings.Trim(string(entry.Payload), "+-"), name+"/")) {
 				s.fail("%s holds %q in the log of %s, which has not written it", h.name, entry.Payload, name)
 			}
 		}
@@ -92,7 +92,7 @@ func (s *sim) grantsHeld(down bool) map[string]bool {
 			es = h.disk.entries()
 		}
 		for _, e := range es {
-			if e.Kind == KindGrant {
+			if e.Kind == KindIPAM {
 				held[string(e.Payload)] = true
 			}
 		}
@@ -197,7 +197,7 @@ func (s *sim) differ() string {
 			if g.lost || !g.by.up || !held[p] {
 				continue
 			}
-			if !slices.ContainsFunc(st.Logs[g.by.id.ID()], func(e Entry) bool { return e.Kind == KindGrant && string(e.Payload) == p }) {
+			if !slices.ContainsFunc(st.Logs[g.by.id.ID()], func(e Entry) bool { return e.Kind == KindIPAM && string(e.Payload) == p }) {
 				return fmt.Sprintf("%s lacks the grant %s", a.name, p)
 			}
 		}
@@ -323,7 +323,7 @@ func (a *actor) knows(b *actor, stopped bool) bool {
 	defer a.mesh.mu.Unlock()
 	h := a.mesh.members.hosts[b.id.ID()]
 	return h != nil && slices.Contains(h.rec.Endpoints, netip.AddrPortFrom(b.addr, DefaultPort)) &&
-		(!h.left || ((stopped || h.fromDisk) && !a.mesh.logs.replica.HasDeparted(b.id.ID())))
+		(!h.stopped || ((stopped || h.fromDisk) && !a.mesh.logs.replica.HasDeparted(b.id.ID())))
 }
 
 // refuse makes every write fail with err. If err is nil, writes succeed again.

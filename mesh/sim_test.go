@@ -163,7 +163,7 @@ func (s *sim) add() *actor {
 	if s.quiet != nil {
 		a.log = s.quiet
 	}
-	a.base = func() []Draft {
+	a.fullState = func() []Draft {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		var ds []Draft
@@ -260,7 +260,7 @@ func (s *sim) write() {
 		kind, payload := KindName, "+"+id
 		switch {
 		case s.rng.IntN(3) == 0:
-			kind, payload = KindGrant, id
+			kind, payload = KindIPAM, id
 		case s.rng.IntN(3) == 0 && len(a.names) > 0:
 			id = slices.Min(keys(a.names))
 			payload = "-" + id
@@ -278,7 +278,7 @@ func (s *sim) write() {
 		s.fail("%s appends: %v", a.name, err)
 	}
 	for _, d := range ds {
-		if d.Kind == KindGrant {
+		if d.Kind == KindIPAM {
 			s.grants[string(d.Payload)] = &given{by: a}
 		}
 	}

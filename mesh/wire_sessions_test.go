@@ -375,7 +375,7 @@ func updateSessions(t *testing.T) {
 			t.Fatal(err)
 		}
 		var log []byte
-		for j, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: record}, {Kind: KindGrant, Payload: []byte("a grant of the " + who)},
+		for j, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: record}, {Kind: KindIPAM, Payload: []byte("a grant of the " + who)},
 			{Kind: KindName, Payload: []byte("a name")}, {Kind: 999, Payload: []byte("of a later release")}}[:wireLogs[i]] {
 			log = oplog.AppendEntries(log, wireEntry(t, id, Entry{Epoch: number, Seq: uint64(j + 1), Kind: d.Kind, Payload: d.Payload}))
 		}
@@ -454,7 +454,7 @@ func TestWireV1Numbers(t *testing.T) {
 		{"messages: root digest entries done ready call reply", []int{int(msgRoot), int(msgDigest), int(msgEntries), int(msgDone), int(msgReady), int(msgCall), int(msgReply)}},
 		{"datagrams: magic direct relay root", []int{int(gossipMagic), int(gossipDirect), int(gossipRelay), int(gossipRoot)}},
 		{"datagrams: echo echo-reply", []int{int(gossipEcho), int(gossipEchoReply)}},
-		{"entries: begin host grant name claim depart taken", []int{int(KindEpochHeader), int(KindHost), int(KindGrant), int(KindName), int(KindClaim), int(KindDepart), int(KindCompacted)}},
+		{"entries: begin host grant name claim depart taken", []int{int(KindEpochHeader), int(KindHost), int(KindIPAM), int(KindName), int(KindClaim), int(KindDepart), int(KindCompacted)}},
 		{"verdicts: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedFounding), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
 		{"extensions of a record: left join-port device", []int{int(extLeft), int(extJoinPort), int(extDevice)}},
 		{"extensions of a hello: founder", []int{int(extFounder)}},

@@ -74,10 +74,10 @@ type box struct {
 	peers  map[netip.Addr]bool // control addresses with a tunnel
 	log    *slog.Logger
 
-	mesh   *Mesh
-	cancel context.CancelFunc
-	done   chan error
-	base   func() []Draft
+	mesh      *Mesh
+	cancel    context.CancelFunc
+	done      chan error
+	fullState func() []Draft
 }
 
 func newWorld(t *testing.T) *world {
@@ -220,7 +220,7 @@ func (b *box) launch(edit ...func(*Options)) {
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
-	m.SetBase(b.base)
+	m.SetFullState(b.fullState)
 	b.w.mu.Lock()
 	b.device = true
 	b.w.mu.Unlock()

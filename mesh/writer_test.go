@@ -19,7 +19,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		a, b, c := bs[0], bs[1], bs[2]
-		b.mesh.SetBase(func() []Draft { return nil })
+		b.mesh.SetFullState(func() []Draft { return nil })
 		length := func() (n, snapshot int) {
 			b.mesh.mu.Lock()
 			defer b.mesh.mu.Unlock()
@@ -65,7 +65,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 // written sends a host an entry that was signed elsewhere with the host's own identity.
 func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	t.Helper()
-	e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: epoch, Seq: seq, Kind: KindGrant, Payload: []byte(payload)})
+	e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: epoch, Seq: seq, Kind: KindIPAM, Payload: []byte(payload)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 	for _, order := range [][]uint64{{1, 2}, {2, 1}} {
 		m := quietMesh(t, secret.New())
-		es, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("since")})
+		es, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("since")})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,12 +161,12 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 		for _, n := range order {
 			written(t, m, es[0].Epoch, es[0].Seq-1+n, fmt.Sprint("before ", n))
 		}
-		if _, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("then")}); err != nil {
+		if _, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("then")}); err != nil {
 			t.Fatal(err)
 		}
 		var grants []string
 		for _, e := range m.State().Logs[m.id] {
-			if e.Kind == KindGrant && e.Epoch > es[0].Epoch {
+			if e.Kind == KindIPAM && e.Epoch > es[0].Epoch {
 				grants = append(grants, string(e.Payload))
 			}
 		}
@@ -181,7 +181,7 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 func TestWithdrawFromAFullLog(t *testing.T) {
 	testenv.Slow(t)
 	m := quietMesh(t, secret.New())
-	m.SetBase(func() []Draft { return nil })
+	m.SetFullState(func() []Draft { return nil })
 	var names, back []Draft
 	for i := range maxLiveEntries - reserved {
 		names = append(names, Draft{Kind: KindName, Payload: fmt.Appendf(nil, "+name%d", i)})
@@ -203,7 +203,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) {
 		t.Errorf("more than an epoch holds: %v", err)
 	}
-	if _, err := m.Withdraw(Draft{Kind: KindGrant, Payload: []byte("grant")}); err == nil {
+	if _, err := m.Withdraw(Draft{Kind: KindIPAM, Payload: []byte("grant")}); err == nil {
 		t.Error("a grant is withdrawn")
 	}
 

@@ -15,7 +15,7 @@ import (
 func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 	var err error
 	switch kind {
-	case mesh.KindGrant:
+	case mesh.KindIPAM:
 		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
 	case mesh.KindName:
 		var op payload.Op

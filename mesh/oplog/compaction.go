@@ -7,27 +7,27 @@ import (
 	"slices"
 )
 
-// coveredBy reports whether every grant of this epoch is either repeated in later or listed there as compacted. Other
-// hosts own address space through these grants, so an author must not withdraw one by omitting it. coveredBy does not
-// check that a compacted grant is obsolete: those hosts keep copies, and decide that themselves.
+// coveredBy reports whether every fact of this epoch is either repeated in later or listed there as compacted. Other
+// hosts own address space through these facts, so an author must not withdraw one by omitting it. coveredBy does not
+// check that a compacted fact is obsolete: those hosts keep copies, and decide that themselves.
 func (ep *epoch) coveredBy(later *epoch) bool {
-	return later.hasGrants(ep.entries[ep.compactedCount(later.compactedEpochs()):])
+	return later.hasFacts(ep.entries[ep.compactedCount(later.compactedEpochs()):])
 }
 
-// hasGrants reports whether the epoch has all grants that are among the entries.
-func (ep *epoch) hasGrants(entries []Entry) bool {
+// hasFacts reports whether the epoch has all facts that are among the entries.
+func (ep *epoch) hasFacts(entries []Entry) bool {
 	for _, e := range entries {
-		if e.Kind == KindGrant && !ep.grantSums[grantSum(e)] {
+		if e.Kind == KindIPAM && !ep.factSums[factSum(e)] {
 			return false
 		}
 	}
 	return true
 }
 
-// grantSum returns the hash of a grant's payload, which is its key in epoch.grantSums.
-func grantSum(e Entry) uint64 { return maphash.Bytes(grantSeed, e.Payload) }
+// factSum returns the hash of a fact's payload, which is its key in epoch.factSums.
+func factSum(e Entry) uint64 { return maphash.Bytes(factSeed, e.Payload) }
 
-var grantSeed = maphash.MakeSeed()
+var factSeed = maphash.MakeSeed()
 
 // compactedEpoch identifies the leading entries of an epoch that its author has compacted. It does not cover later
 // entries, which peers may have received from a clone of the author.
@@ -40,7 +40,7 @@ type compactedEpoch struct {
 const (
 	compactedLen = 8 + 8 + 8
 	// maxCompacted limits how many compacted epochs a snapshot carries over, which is enough for months. A peer that
-	// still holds an older epoch considers its grants missing and sends it back to the author, whose next epoch lists
+	// still holds an older epoch considers its facts missing and sends it back to the author, whose next epoch lists
 	// it again.
 	maxCompacted = 1024
 )
@@ -88,7 +88,7 @@ func (ep *epoch) compactedEpochs() (listed []compactedEpoch) {
 	return listed
 }
 
-// isBlocked reports whether the given epoch is pending because it lacks grants of a lower one.
+// isBlocked reports whether the given epoch is pending because it lacks facts of a lower one.
 func (f *feed) isBlocked(number uint64) bool {
 	for _, ep := range f.pending {
 		if ep.number == number {
@@ -98,7 +98,7 @@ func (f *feed) isBlocked(number uint64) bool {
 	return false
 }
 
-// blockedEpochs are the pending epochs that lack grants of a lower one.
+// blockedEpochs are the pending epochs that lack facts of a lower one.
 func (f *feed) blockedEpochs() (out []*epoch) {
 	for _, ep := range f.pending {
 		if ep.blocked {
@@ -108,23 +108,23 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compactGrants removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends
+// compactFacts removes obsolete facts from a snapshot. If it removes any, or an earlier epoch did, it appends
 // KindCompacted entries that list the replaced epochs.
-func compactGrants(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
+func compactFacts(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
 	compacted := false
 	for _, d := range all {
 		switch {
 		// The old list is dropped, because replaced takes its place.
 		case d.Kind == KindCompacted:
 			compacted = true
-		case d.Kind == KindGrant && obsolete != nil && obsolete(d.Payload):
+		case d.Kind == KindIPAM && obsolete != nil && obsolete(d.Payload):
 			compacted = true
 		default:
 			out = append(out, d)
 		}
 	}
 
-	// Peers would block an epoch that lacks grants, unless it lists the epochs that had them.
+	// Peers would block an epoch that lacks facts, unless it lists the epochs that had them.
 	if compacted {
 		for part := range slices.Chunk(replaced, maxPayload/compactedLen) {
 			var payload []byte

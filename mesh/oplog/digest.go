@@ -85,7 +85,7 @@ func (r *Replica) Root() [32]byte {
 		buf = binary.BigEndian.AppendUint64(buf, m.Epoch)
 		buf = binary.BigEndian.AppendUint64(buf, m.Seq)
 		buf = append(buf, m.Sum[:]...)
-		// A blocked epoch counts, too: it may have grants that the effective one lacks, and its
+		// A blocked epoch counts, too: it may have facts that the effective one lacks, and its
 		// author must learn that it is blocked.
 		for _, ep := range r.feeds[m.Author].blockedEpochs() {
 			buf = binary.BigEndian.AppendUint64(buf, ep.number)
@@ -173,7 +173,7 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 // that its digest had one, and isAuthor that the peer wrote the oplog. last has what the peer can merge only after
 // first, which has the effective epoch.
 func (f *feed) missingEntries(mark Mark, inDigest, isAuthor bool) (first, last [][]Entry) {
-	// A blocked epoch is complete, but not in effect because it lacks grants of a lower one. A peer whose mark does not
+	// A blocked epoch is complete, but not in effect because it lacks facts of a lower one. A peer whose mark does not
 	// name it gets all of it, and a peer that has it pending gets the rest.
 	for _, ep := range f.blockedEpochs() {
 		switch {
@@ -232,7 +232,7 @@ func (f *feed) missingEffectiveEntries(mark Mark, isAuthor bool) (missing [][]En
 	case sameEpoch && !mayBeForked:
 		from = mark.Seq
 	case mark.Epoch > effective.number && !isAuthor && !f.isBlocked(mark.Epoch):
-		// The peer has a later epoch. It needs this one only if it is the author, or if the later one lacks its grants.
+		// The peer has a later epoch. It needs this one only if it is the author, or if the later one lacks its facts.
 		return nil
 	case mark.Epoch < effective.number && mark.Pending == effective.number:
 		// The peer has begun to receive this epoch.

@@ -65,7 +65,7 @@ func (r *Replica) storedValue(key string) []byte {
 // Restore loads the data produced by Writes into an empty Replica. It returns the entries in order, for Merge, and an
 // error for each corrupt one.
 //
-// A tombstone is the departure entry of a host that has left for good, stored without the rest of its epoch. Either the
+// A tombstone is the departure entry of a host that was reset, stored without the rest of its epoch. Either the
 // oplog was deleted, or the tombstone is detached: kept under its own key, beside an oplog that lacks it. Restore adds
 // both kinds directly, as they were verified before being written.
 func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []error) {

@@ -38,7 +38,7 @@ func TestEntryRoundTrip(t *testing.T) {
 		"epoch header":    {Epoch: 1, Seq: 1, Kind: KindEpochHeader, Payload: []byte("anything")},
 		"secret epoch":    {Epoch: 5, Seq: 2, SecretEpoch: 9, Kind: KindName, Payload: []byte("a name")},
 		"large numbers":   {Epoch: 1 << 63, Seq: 1 << 62, Kind: 60000},
-		"largest payload": {Epoch: 5, Seq: 3, Kind: KindGrant, Payload: make([]byte, maxPayload)},
+		"largest payload": {Epoch: 5, Seq: 3, Kind: KindIPAM, Payload: make([]byte, maxPayload)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := wireEntry(t, id, in)

@@ -13,13 +13,13 @@ type epoch struct {
 	entries     []Entry // sequence numbers 1 to n; append-only, so that prefixes can be shared
 	bytes       int
 	chainSum    [32]byte // SHA-256 chain over entries
-	// grantSums holds the hashes of the grants in entries. It keeps the comparison with an old epoch cheap, because any
+	// factSums holds the hashes of the facts in entries. It keeps the comparison with an old epoch cheap, because any
 	// member can replay old epochs.
-	grantSums     map[uint64]bool
+	factSums      map[uint64]bool
 	afterGap      map[uint64]Entry // by sequence number
 	afterGapBytes int              // bytes of those
 	lastUsedTick  uint64           // feed.tick when the last entry arrived
-	// blocked means that the epoch lacks grants of a lower one. A new grant clears it, which forces another check.
+	// blocked means that the epoch lacks facts of a lower one. A new fact clears it, which forces another check.
 	blocked   bool
 	departure *Entry // the author's departure, if it is among entries
 	// forkProof proves a fork: the author signed it, but entries has a different entry with the same sequence number.
@@ -27,7 +27,7 @@ type epoch struct {
 }
 
 func newEpoch(number uint64) *epoch {
-	return &epoch{number: number, grantSums: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
+	return &epoch{number: number, factSums: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
 }
 
 // add stores a verified entry, and records in change the entries that become contiguous. An entry after a gap is
@@ -80,9 +80,9 @@ func (ep *epoch) appendInOrder(e Entry, change *Change) {
 	ep.chainSum = sha256.Sum256(append(ep.chainSum[:], e.raw...))
 
 	switch e.Kind {
-	case KindGrant:
+	case KindIPAM:
 		ep.blocked = false
-		ep.grantSums[grantSum(e)] = true
+		ep.factSums[factSum(e)] = true
 	case KindDepart:
 		ep.departure = &e
 	}

@@ -43,7 +43,7 @@ func newMergePool(f *testing.F) *mergePool {
 		}
 		return ds
 	}
-	grant := func(s string) Draft { return Draft{KindGrant, []byte(s)} }
+	grant := func(s string) Draft { return Draft{KindIPAM, []byte(s)} }
 
 	// These authors lose g2 in their third epoch, and have the maximum of pending epochs.
 	for range 2 {

@@ -61,7 +61,7 @@ func TestRecoveryIsBounded(t *testing.T) {
 
 	own, author := opened(t)
 	in := NewRequest(nil, nil)
-	e, err := SignEntry(author.id, author.secret.MeshID(), Entry{Epoch: own.Epoch(), Seq: 2, Kind: KindGrant, Payload: []byte("of a copy")})
+	e, err := SignEntry(author.id, author.secret.MeshID(), Entry{Epoch: own.Epoch(), Seq: 2, Kind: KindIPAM, Payload: []byte("of a copy")})
 	if err != nil {
 		t.Fatal(err)
 	}

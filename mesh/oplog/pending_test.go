@@ -22,7 +22,7 @@ func (s logAuthor) past(t fataler, number uint64, snapshot, behind []string) []P
 	t.Helper()
 	var ds []Draft
 	for _, g := range slices.Concat(snapshot, behind) {
-		ds = append(ds, Draft{KindGrant, []byte(g)})
+		ds = append(ds, Draft{KindIPAM, []byte(g)})
 	}
 	return s.write(t, number, 1+len(snapshot), ds...)
 }
@@ -258,7 +258,7 @@ func FuzzCompacted(f *testing.F) {
 
 		ep := &epoch{number: 10}
 		for i := range int(n) {
-			ep.entries = append(ep.entries, Entry{Kind: KindGrant, raw: []byte{byte(i)}})
+			ep.entries = append(ep.entries, Entry{Kind: KindIPAM, raw: []byte{byte(i)}})
 		}
 		if c := ep.compactedCount(marks); c < 0 || c > len(ep.entries) {
 			t.Fatalf("%d of %d are covered", c, len(ep.entries))
@@ -269,7 +269,7 @@ func FuzzCompacted(f *testing.F) {
 // grantsOf returns an author's effective grants.
 func grantsOf(r *Replica, id peer.ID) (out []string) {
 	for _, e := range r.Log(id) {
-		if e.Kind == KindGrant {
+		if e.Kind == KindIPAM {
 			out = append(out, string(e.Payload))
 		}
 	}
@@ -358,7 +358,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	sum := hashChain(es)
 	taken := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), uint64(len(es)))
 	taken = append(taken, sum[:]...)
-	short := author.write(t, 30, 4, Draft{KindGrant, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindGrant, []byte("new")})
+	short := author.write(t, 30, 4, Draft{KindIPAM, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindIPAM, []byte("new")})
 	copied := author.past(t, 20, []string{"old", "kept"}, nil)
 
 	rs := []*Replica{newReplica(), newReplica(), newReplica()}
@@ -386,7 +386,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 		}
 	}
 
-	behind := author.entry(t, 30, len(short)+1, Draft{KindGrant, []byte("newer")})
+	behind := author.entry(t, 30, len(short)+1, Draft{KindIPAM, []byte("newer")})
 	mergeRequested(rs[0], []Proven{behind})
 	if gs := grantsOf(rs[0], id); !slices.Contains(gs, "newer") {
 		t.Errorf("a grant appended to a pending epoch is not effective: %q", gs)
@@ -397,7 +397,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 func TestLogHasGrantsOfBlockedEpochs(t *testing.T) {
 	s := newLogAuthor(t, secret.New())
 	r := newReplica()
-	mergeRequested(r, s.past(t, 10, []string{"a", "b"}, nil), s.write(t, 20, 1, Draft{KindName, []byte("a name")}, Draft{KindGrant, []byte("b")}, Draft{KindGrant, []byte("c")}))
+	mergeRequested(r, s.past(t, 10, []string{"a", "b"}, nil), s.write(t, 20, 1, Draft{KindName, []byte("a name")}, Draft{KindIPAM, []byte("b")}, Draft{KindIPAM, []byte("c")}))
 	var said []string
 	for _, e := range r.Log(s.id.ID())[1:] {
 		said = append(said, string(e.Payload))
@@ -435,8 +435,8 @@ func TestGrantLookupCostIsConstant(t *testing.T) {
 	}
 
 	c := own.clone()
-	c.grantSums[1] = true
-	if own.grantSums[1] {
+	c.factSums[1] = true
+	if own.factSums[1] {
 		t.Error("a copy writes to the same set")
 	}
 }

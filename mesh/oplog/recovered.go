@@ -34,7 +34,7 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (isNew bool) {
 	err := e.add(p, &Change{})
 	switch {
 	case errors.Is(err, ErrFork):
-		// This host has used the sequence number twice, as after a restore from a snapshot. Both entries may be grants,
+		// This host has used the sequence number twice, as after a restore from a snapshot. Both entries may be facts,
 		// so both are kept.
 		same := func(o Entry) bool { return bytes.Equal(o.raw, p.raw) }
 		if len(e.duplicates) >= maxLogEntries || slices.ContainsFunc(e.duplicates, same) {
@@ -81,8 +81,8 @@ func (e *recoveredEpoch) allEntries() []Entry {
 }
 
 func (e *recoveredEpoch) coveredBy(later *epoch) bool {
-	return (later.departure != nil || !e.hasDeparture()) && e.epoch.coveredBy(later) && later.hasGrants(e.duplicates) &&
-		later.hasGrants(slices.Collect(maps.Values(e.afterGap)))
+	return (later.departure != nil || !e.hasDeparture()) && e.epoch.coveredBy(later) && later.hasFacts(e.duplicates) &&
+		later.hasFacts(slices.Collect(maps.Values(e.afterGap)))
 }
 
 // size returns the total size of the entries in bytes.
@@ -96,7 +96,7 @@ func (e *recoveredEpoch) size() (n int) {
 // clone returns a copy of the epoch that shares the entries' data.
 func (ep *epoch) clone() epoch {
 	c := *ep
-	c.entries, c.grantSums = ep.sharedEntries(), maps.Clone(ep.grantSums)
+	c.entries, c.factSums = ep.sharedEntries(), maps.Clone(ep.factSums)
 	c.afterGap, c.afterGapBytes = make(map[uint64]Entry), 0
 	return c
 }

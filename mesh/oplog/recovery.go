@@ -77,7 +77,7 @@ func (r *Recovery) State(now time.Time) RecoveryState {
 func (r *Recovery) NeedsEpoch(now time.Time) bool { return r.mergePartial || r.State(now) == Lacking }
 
 // Lacks reports whether peers have sent something that this host's oplog must incorporate: a complete epoch
-// that is higher or has grants missing here, or this host's departure. The departure counts even from a
+// that is higher or has facts missing here, or this host's departure. The departure counts even from a
 // partial epoch, since a peer that holds only the tombstone cannot send more.
 func (r *Recovery) Lacks() bool {
 	if r.Overtaken() {
@@ -89,7 +89,7 @@ func (r *Recovery) Lacks() bool {
 		switch {
 		case !e.hasUnmerged():
 		case e.isComplete() && (n >= r.openNumber || own == nil || !e.coveredBy(own)):
-			// Peers would prefer this epoch to the open one, or would block the open one for lack of its grants.
+			// Peers would prefer this epoch to the open one, or would block the open one for lack of its facts.
 			return true
 		case own != nil && own.departure == nil && e.hasDeparture():
 			return true

@@ -375,7 +375,7 @@ func TestForkShowsInDigest(t *testing.T) {
 func TestSnapshot(t *testing.T) {
 	entry := func(k Kind, p string) Entry { return Entry{Kind: k, Payload: []byte(p)} }
 	draft := func(k Kind, p string) Draft { return Draft{k, []byte(p)} }
-	old := []Entry{entry(KindEpochHeader, "b"), entry(KindHost, "h"), entry(KindGrant, "g1"), entry(KindName, "+web"), entry(KindName, "-web"), entry(KindName, "+web"), entry(99, "x"), entry(KindClaim, "c")}
+	old := []Entry{entry(KindEpochHeader, "b"), entry(KindHost, "h"), entry(KindIPAM, "g1"), entry(KindName, "+web"), entry(KindName, "-web"), entry(KindName, "+web"), entry(99, "x"), entry(KindClaim, "c")}
 	show := func(ds []Draft) (s []string) {
 		for _, d := range ds {
 			s = append(s, fmt.Sprintf("%d:%s", d.Kind, d.Payload))
@@ -384,16 +384,16 @@ func TestSnapshot(t *testing.T) {
 	}
 
 	for _, c := range []struct {
-		name  string
-		base  []Draft
-		based bool
-		want  []string
+		name   string
+		state  []Draft
+		isFull bool
+		want   []string
 	}{
-		{"without a base, everything is kept", nil, false, []string{"3:g1", "4:-web", "4:+web", "99:x", "5:c"}},
-		{"an empty base keeps grants and unknown kinds", nil, true, []string{"3:g1", "99:x"}},
-		{"a base", []Draft{draft(KindName, "+db"), draft(KindGrant, "g1"), draft(KindGrant, "g2"), draft(KindHost, "not mine")}, true, []string{"99:x", "4:+db", "3:g1", "3:g2"}},
+		{"without the full state, everything is kept", nil, false, []string{"3:g1", "4:-web", "4:+web", "99:x", "5:c"}},
+		{"an empty state keeps grants and unknown kinds", nil, true, []string{"3:g1", "99:x"}},
+		{"a full state", []Draft{draft(KindName, "+db"), draft(KindIPAM, "g1"), draft(KindIPAM, "g2"), draft(KindHost, "not mine")}, true, []string{"99:x", "4:+db", "3:g1", "3:g2"}},
 	} {
-		if got := show(makeSnapshot(c.base, c.based, old)); !slices.Equal(got, c.want) {
+		if got := show(makeSnapshot(c.state, c.isFull, old)); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // maxUnwanted is how many unrequested entries a sync may deliver. Some are normal: those of an oplog that may contain
-// grants that this host lacks, and those of this host's own oplog.
+// facts that this host lacks, and those of this host's own oplog.
 const maxUnwanted = 2 * maxLogEntries
 
 // ErrUnwanted aborts a sync that sends too many entries that are already known.

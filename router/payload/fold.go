@@ -65,7 +65,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 		claims := map[netip.Prefix]bool{}
 		for _, entry := range st.Logs[author] {
 			switch entry.Kind {
-			case mesh.KindGrant:
+			case mesh.KindIPAM:
 				// Parsing a copy verifies a signature, which is too slow to repeat at every change.
 				raw := string(entry.Raw())
 				source, ok := known[raw]
@@ -145,7 +145,7 @@ func logFoldsAlike(before, after []mesh.Entry) bool {
 
 // isFolded reports whether Fold reads an entry.
 func isFolded(e mesh.Entry) bool {
-	return e.Kind == mesh.KindGrant || e.Kind == mesh.KindClaim || e.Kind == mesh.KindDepart
+	return e.Kind == mesh.KindIPAM || e.Kind == mesh.KindClaim || e.Kind == mesh.KindDepart
 }
 
 // OwnClaims returns the addresses that this host's oplog claims.

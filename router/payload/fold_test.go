@@ -15,10 +15,10 @@ func TestFoldsAlike(t *testing.T) {
 		}
 		return st
 	}
-	before := state(mesh.KindEpochHeader, mesh.KindGrant)
+	before := state(mesh.KindEpochHeader, mesh.KindIPAM)
 
-	for kind, want := range map[mesh.Kind]bool{mesh.KindName: true, mesh.KindHost: true, mesh.KindGrant: false, mesh.KindClaim: false, mesh.KindDepart: false} {
-		if got := FoldsAlike(before, state(mesh.KindEpochHeader, mesh.KindGrant, kind)); got != want {
+	for kind, want := range map[mesh.Kind]bool{mesh.KindName: true, mesh.KindHost: true, mesh.KindIPAM: false, mesh.KindClaim: false, mesh.KindDepart: false} {
+		if got := FoldsAlike(before, state(mesh.KindEpochHeader, mesh.KindIPAM, kind)); got != want {
 			t.Errorf("after an entry of kind %d: %v", kind, got)
 		}
 	}

@@ -84,7 +84,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 		{"a proof that the taker signed", b.ID.ID(), carried(b.ID.Public(), forged), false},
 		{"a proof with the wrong key", b.ID.ID(), carried(c.ID.Public(), good), false},
 		{"another's proof", c.ID.ID(), carried(a.ID.Public(), good), false},
-		{"a proof in a proof", b.ID.ID(), carried(b.ID.Public(), b.Entry(t, mesh.KindGrant, carried(a.ID.Public(), good))), false},
+		{"a proof in a proof", b.ID.ID(), carried(b.ID.Public(), b.Entry(t, mesh.KindIPAM, carried(a.ID.Public(), good))), false},
 		{"a seed to oneself", c.ID.ID(), c.Grant(t, ipam.Seed(netip.MustParsePrefix("10.32.0.0/12"), C)).Payload, true},
 		{"a seed to another", c.ID.ID(), c.Grant(t, ipam.Seed(netip.MustParsePrefix("10.32.0.0/12"), A)).Payload, false},
 		{"nothing", a.ID.ID(), nil, false},
@@ -168,7 +168,7 @@ func TestFactEncodings(t *testing.T) {
 	}
 
 	t.Run("own fact", func(t *testing.T) {
-		src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, stand), meshSecret.MeshID())
+		src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindIPAM, stand), meshSecret.MeshID())
 		if err != nil {
 			t.Fatalf("ParseFact: %v", err)
 		}
@@ -187,12 +187,12 @@ func TestFactEncodings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindGrant, b), meshSecret.MeshID()); err == nil {
+		if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindIPAM, b), meshSecret.MeshID()); err == nil {
 			t.Error("a grant was accepted without its giver's entry")
 		}
 	})
 
-	kept := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, stand))
+	kept := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindIPAM, stand))
 	t.Run("kept copy", func(t *testing.T) {
 		src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, meshSecret.MeshID())
 		if err != nil {
@@ -207,7 +207,7 @@ func TestFactEncodings(t *testing.T) {
 	})
 
 	t.Run("copy of a copy", func(t *testing.T) {
-		twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindGrant, kept))
+		twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindIPAM, kept))
 		if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
 			t.Error("a copy of a copy was taken")
 		}
@@ -270,7 +270,7 @@ func FuzzParseFact(f *testing.F) {
 	a := oplogtest.New(f, meshSecret)
 	stand, _ := EncodeFact(ipam.Fact{By: ipam.Owner(a.ID.ID()), Kind: ipam.FactStand, Count: 1})
 	f.Add(stand)
-	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindGrant, stand)))
+	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindIPAM, stand)))
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		src, err := ParseFact(peer.ID{9}, mesh.Entry{Author: peer.ID{9}, Payload: b}, meshSecret.MeshID())
@@ -282,7 +282,7 @@ func FuzzParseFact(f *testing.F) {
 
 func FuzzParseGift(f *testing.F) {
 	a := oplogtest.New(f, secret.New())
-	f.Add(Gift{Grants: []mesh.Entry{a.Entry(f, mesh.KindGrant, []byte("x"))}, Proofs: [][]byte{{1, 2}}}.Encode())
+	f.Add(Gift{Grants: []mesh.Entry{a.Entry(f, mesh.KindIPAM, []byte("x"))}, Proofs: [][]byte{{1, 2}}}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if g, err := ParseGift(b); err == nil && string(g.Encode()) != string(b) {
 			t.Errorf("%x came back different", b)

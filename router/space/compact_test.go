@@ -113,7 +113,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, mesh.KindGrant, body))
+		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, mesh.KindIPAM, body))
 	}
 	talk := func(baseAt int, who ...*oplogtest.Signer) {
 		t.Helper()

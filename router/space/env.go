@@ -24,13 +24,13 @@ func (sp *Space) envLocked(ring *ringView) ipam.Env {
 		id := ipam.Owner(h.ID)
 		alive[id] = h.Self || h.Liveness == mesh.Alive
 		probation[id] = sp.onProbationLocked(h.ID)
-		if !ring.Folded.Gone[h.ID] && !slices.Contains(halfJoined, h.ID) {
+		if !ring.wasReset(h.ID) && !slices.Contains(halfJoined, h.ID) {
 			env.Hosts = append(env.Hosts, id)
 		}
 	}
 	env.Alive = func(o ipam.Owner) bool { return alive[o] }
 	env.OnProbation = func(o ipam.Owner) bool { return probation[o] }
-	env.Gone = func(o ipam.Owner) bool { return ring.Folded.Gone[peer.ID(o)] }
+	env.Gone = func(o ipam.Owner) bool { return ring.wasReset(peer.ID(o)) }
 	dead := sp.deadSetLocked(ring, now)
 	env.Dead = func(o ipam.Owner) bool { return dead[o] }
 
@@ -68,21 +68,21 @@ func (sp *Space) envLocked(ring *ringView) ipam.Env {
 	return env
 }
 
-// deadSetLocked returns which hosts count as dead: those that have left, were evicted, or have been down for deadAfter.
-// mu is held.
+// deadSetLocked returns which hosts count as dead: those that were reset or evicted, or have been down for deadAfter. A
+// host that was only stopped is down, and not dead before that time. mu is held.
 func (sp *Space) deadSetLocked(ring *ringView, now time.Time) map[ipam.Owner]bool {
 	longUnseen := func(id peer.ID) bool { return now.Sub(sp.presence.lastSeen(id)) >= deadAfter }
 
 	// The ledger also names hosts that are no longer members, and so are never up.
 	dead := map[ipam.Owner]bool{}
 	for _, o := range ring.Ledger.Hosts() {
-		dead[o] = ring.Folded.Gone[peer.ID(o)] || longUnseen(peer.ID(o))
+		dead[o] = ring.wasReset(peer.ID(o)) || longUnseen(peer.ID(o))
 	}
 
 	// For a host with a record, its liveness counts too.
 	for _, h := range ring.State.Hosts {
 		longDown := !h.Self && !isUp(h) && longUnseen(h.ID)
-		dead[ipam.Owner(h.ID)] = ring.Folded.Gone[h.ID] || h.Liveness == mesh.Evicted || longDown
+		dead[ipam.Owner(h.ID)] = ring.wasReset(h.ID) || h.Liveness == mesh.Evicted || longDown
 	}
 	return dead
 }

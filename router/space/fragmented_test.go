@@ -58,7 +58,7 @@ func (b *node) grant(t *testing.T, grants []ipam.Grant) {
 	var ds []mesh.Draft
 	for _, g := range grants {
 		p, _ := payload.EncodeGrant(g)
-		ds = append(ds, mesh.Draft{Kind: mesh.KindGrant, Payload: p})
+		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
 		t.Fatal(err)
@@ -178,7 +178,7 @@ func (b *node) fill(t *testing.T, entries int) {
 	var ds []mesh.Draft
 	for i := countRingEntries(b.mesh.State()); i < entries; i++ {
 		p, _ := payload.EncodeFact(ipam.Fact{By: b.owner(), Kind: ipam.FactTook, Count: uint32(100 + i)})
-		ds = append(ds, mesh.Draft{Kind: mesh.KindGrant, Payload: p})
+		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
 		t.Fatal(err)

@@ -44,9 +44,9 @@ func (f *freshness) lacksLastGrant() bool {
 
 	to := peer.ID(g.To)
 	h, _ := ring.State.Host(to)
-	// A recipient that has left no longer uses the space. Of a forgotten host, only the tombstone is left, which sets
+	// A recipient that was reset no longer uses the space. Of a forgotten host, only the tombstone is left, which sets
 	// Departed.
-	departed := h.Departed || ring.Folded.Gone[to]
+	departed := h.Departed || ring.wasReset(to)
 	removed := departed || ring.removed[g.To] || slices.Contains(f.mesh.Keyring().Evicted, to)
 	return !removed && !ring.hasOwnGrant(g)
 }
@@ -67,7 +67,7 @@ func (f *freshness) settleLastGrant() {
 
 	// The facts of one oplog are in order, so the last match is the latest grant.
 	for _, s := range ring.Folded.Source {
-		if s.Keeper == f.opts.ID && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.From == ipam.Owner(f.opts.ID) {
+		if s.StoredBy() == f.opts.ID && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.From == ipam.Owner(f.opts.ID) {
 			f.lastGrant = s.Fact.Grant
 		}
 	}
@@ -77,7 +77,7 @@ func (f *freshness) settleLastGrant() {
 // recipient's copy does not count, because it proves nothing about earlier grants.
 func (v *ringView) hasOwnGrant(g ipam.Grant) bool {
 	written := func(s payload.Source) bool {
-		return s.Keeper == v.State.Self && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g
+		return s.StoredBy() == v.State.Self && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g
 	}
 	return slices.ContainsFunc(v.Folded.Source, written) ||
 		v.Ledger.Obsolete(ipam.Fact{By: g.From, Kind: ipam.FactGrant, Grant: g})

@@ -223,7 +223,7 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			filler[i] = mesh.Draft{Kind: mesh.KindGrant, Payload: p}
+			filler[i] = mesh.Draft{Kind: mesh.KindIPAM, Payload: p}
 		}
 		if _, err := f.first.mesh.Append(filler...); err != nil {
 			t.Fatal(err)

@@ -147,7 +147,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		write(x, mesh.KindGrant, p)
+		write(x, mesh.KindIPAM, p)
 	}
 	decide := func(instance uint32, v ipam.Value, by ...*oplogtest.Signer) {
 		t.Helper()

@@ -127,7 +127,7 @@ func (sp *Space) appendNext(ring *ringView, env ipam.Env) (errs []error) {
 				continue
 			}
 		}
-		drafts = append(drafts, mesh.Draft{Kind: mesh.KindGrant, Payload: body})
+		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
 	}
 
 	if err := sp.appendEntries(drafts); err != nil {

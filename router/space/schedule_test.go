@@ -203,7 +203,7 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 				says := func(b *node) {
 					p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(b.opts.ID), Kind: ipam.FactVote, Vote: vote})
 					if err == nil {
-						_, err = b.mesh.Append(mesh.Draft{Kind: mesh.KindGrant, Payload: p})
+						_, err = b.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
 					}
 					if err != nil {
 						t.Fatal(err)

@@ -99,7 +99,7 @@ func (w *Writer) read(raw []byte) {
 		w.self.seq = max(w.self.seq, e.Seq)
 	}
 
-	if e.Kind == mesh.KindGrant {
+	if e.Kind == mesh.KindIPAM {
 		s, err := payload.ParseFact(e.Author, e, w.secret.MeshID())
 		w.note(err)
 		w.instance = max(w.instance, s.Fact.Vote.Instance)
@@ -130,7 +130,7 @@ func (w *Writer) append(a *author, kind mesh.Kind, body []byte) mesh.Entry {
 
 func (w *Writer) say(a *author, f ipam.Fact) {
 	f.By = a.owner()
-	w.append(a, mesh.KindGrant, w.must(payload.EncodeFact(f)))
+	w.append(a, mesh.KindIPAM, w.must(payload.EncodeFact(f)))
 }
 
 // newHost begins the oplog of a host. It has no endpoints, so no router dials it.
@@ -232,8 +232,8 @@ func (w *Writer) RemovedWorkers(past *Workers, n int) {
 		past.count++
 		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 33, byte(block), 0}), 24)
 		given := ipam.Grant{Prefix: prefix, From: self, To: worker.owner(), Version: max(past.versions[block], 1) + 1}
-		grant := w.append(w.self, mesh.KindGrant, w.must(payload.EncodeGrant(given)))
-		w.append(worker, mesh.KindGrant, payload.EncodeCarried(w.self.Public(), grant))
+		grant := w.append(w.self, mesh.KindIPAM, w.must(payload.EncodeGrant(given)))
+		w.append(worker, mesh.KindIPAM, payload.EncodeCarried(w.self.Public(), grant))
 
 		w.instance++
 		takeover := 2*w.instance + 1

@@ -53,5 +53,5 @@ func (s *Signer) Grant(t testing.TB, g ipam.Grant) mesh.Entry {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s.Entry(t, mesh.KindGrant, b)
+	return s.Entry(t, mesh.KindIPAM, b)
 }

@@ -66,7 +66,7 @@ func nodesAhead(self string, roster Roster, alive map[string]bool) (names []stri
 }
 
 // reclaimFormerNodes takes over the addresses of deleted or reinstalled nodes that have been unreachable for long
-// enough, and drops those that have left the mesh from the roster. The running Node with the lowest peer ID does that.
+// enough, and drops former members from the roster. The running Node with the lowest peer ID does that.
 // If two believe that they have it, the voters still decide on one takeover.
 func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)

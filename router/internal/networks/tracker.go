@@ -32,7 +32,7 @@ type Options struct {
 	Log   *slog.Logger
 	State func() *mesh.State
 	// Members returns the other hosts that may still run containers. While the router is starting, it also returns
-	// those that have left, and known is false.
+	// former members, and known is false.
 	Members func() (hosts []mesh.Host, known bool)
 	// InUse returns Snapshot.InUse, which travels among the DNS records. It must take no lock.
 	InUse func() []netip.Prefix

@@ -101,9 +101,9 @@ func (r *Registry) Publish(log Log) error {
 	return errors.Join(errs...)
 }
 
-// Base returns the snapshot entries for the values that were desired at the last Publish. It takes no lock
+// FullState returns the snapshot entries for the values that were desired at the last Publish. It takes no lock
 // and calls no feature, so the mesh may call it at any time.
-func (r *Registry) Base() (drafts []mesh.Draft) {
+func (r *Registry) FullState() (drafts []mesh.Draft) {
 	for _, s := range r.sets {
 		drafts = append(drafts, s.snapshotDrafts()...)
 	}

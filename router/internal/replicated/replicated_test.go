@@ -70,22 +70,22 @@ func TestPublish(t *testing.T) {
 	log := new(fakeLog)
 
 	for _, step := range []struct {
-		desired, appended, base string
-		appendErr, want         error
+		desired, appended, state string
+		appendErr, want          error
 	}{
-		{desired: "b,a", appended: "+a +b", base: "+a +b"},
-		{desired: "a,b", base: "+a +b"},
-		{desired: "c,a", base: "+a +c", appendErr: mesh.ErrLogFull, want: mesh.ErrLogFull},
-		{desired: "c,a", appended: "-b +c", base: "+a +c"},
-		{desired: ",d", appended: "-a -c +d", base: "+d", want: payload.ErrMalformed},
+		{desired: "b,a", appended: "+a +b", state: "+a +b"},
+		{desired: "a,b", state: "+a +b"},
+		{desired: "c,a", state: "+a +c", appendErr: mesh.ErrLogFull, want: mesh.ErrLogFull},
+		{desired: "c,a", appended: "-b +c", state: "+a +c"},
+		{desired: ",d", appended: "-a -c +d", state: "+d", want: payload.ErrMalformed},
 	} {
 		desired, log.err = strings.Split(step.desired, ","), step.appendErr
 		before := len(log.written)
 		err := registry.Publish(log)
 		appended := strings.Join(log.written[before:], " ")
-		base := strings.Join(texts(registry.Base()), " ")
-		if !errors.Is(err, step.want) || appended != step.appended || base != step.base {
-			t.Errorf("%+v: appended %q, base %q, error %v", step, appended, base, err)
+		state := strings.Join(texts(registry.FullState()), " ")
+		if !errors.Is(err, step.want) || appended != step.appended || state != step.state {
+			t.Errorf("%+v: appended %q, state %q, error %v", step, appended, state, err)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 		l.grants = []ipam.Grant{{Prefix: whole, To: ipam.Owner(id), Version: 1}}
 		l.authors[i].last = whole.Addr()
 		seed, err := payload.EncodeGrant(l.grants[0])
-		return []oplog.Draft{{Kind: oplog.KindGrant, Payload: seed}}, err
+		return []oplog.Draft{{Kind: oplog.KindIPAM, Payload: seed}}, err
 	}
 
 	var gift payload.Gift
@@ -136,10 +136,10 @@ func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 	}
 
 	l.authors[i].last = l.grants[len(l.grants)-len(gift.Grants)].Prefix.Addr()
-	drafts = []oplog.Draft{{Kind: oplog.KindGrant, Payload: gift.Proofs[0]}}
+	drafts = []oplog.Draft{{Kind: oplog.KindIPAM, Payload: gift.Proofs[0]}}
 	for _, e := range gift.Grants {
 		carried := payload.EncodeCarried(l.f.members[0].identity.Public(), e)
-		drafts = append(drafts, oplog.Draft{Kind: oplog.KindGrant, Payload: carried})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: carried})
 	}
 	return drafts, nil
 }
@@ -166,7 +166,7 @@ func (l *oplogs) grantLocked(grants []ipam.Grant) (gift payload.Gift, err error)
 		if err != nil {
 			return gift, err
 		}
-		drafts = append(drafts, oplog.Draft{Kind: oplog.KindGrant, Payload: b})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: b})
 	}
 
 	l.grants = append(l.grants, grants...)
