@@ -22,6 +22,10 @@ func TestTraefikLabels(t *testing.T) {
 		{labels{"traefik.enable": "false", "traefik.a": "secret"}, nil, ""},
 		{labels{"traefik.enable": "True", "traefik.a": "b=c", "other": "x"},
 			[]string{"traefik.a=b=c", "traefik.enable=true"}, ""},
+		{labels{"traefik.enable": "true", "Traefik.http.routers.A.Middlewares": "auth", "Traefik.http.routers.A.rule": "x"},
+			[]string{"traefik.enable=true", "traefik.http.routers.A.Middlewares=auth"}, ""},
+		{labels{"traefik.enable": "true", "Traefik.a.middlewares": "stray", "traefik.a.middlewares": "auth"},
+			[]string{"traefik.a.middlewares=auth", "traefik.enable=true"}, ""},
 		{labels{"traefik.enable": "yes"}, nil, "use true or false"},
 		{labels{"traefik.enable": "true", "traefik.a": strings.Repeat("secret", 3000)}, nil, "use at most 16384"},
 	} {

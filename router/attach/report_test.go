@@ -18,6 +18,8 @@ func TestReportSelectsContainers(t *testing.T) {
 		&attachment{Key: "netns:/run/netns/blue2", Addrs: []netip.Prefix{pfx("10.32.0.4/12")}},
 		&attachment{Key: "pid:1234", Addrs: []netip.Prefix{pfx("10.32.0.5/12")}},
 		&attachment{Key: ownPrefix + "expose", Addrs: []netip.Prefix{pfx("10.32.0.6/12")}},
+		&attachment{Key: ownPrefix + "import:db", Addrs: []netip.Prefix{pfx("10.32.0.7/12")}},
+		&attachment{Key: "held:vm1", Addrs: []netip.Prefix{pfx("10.32.0.8/12")}},
 	)
 
 	for _, c := range []struct {
@@ -30,6 +32,9 @@ func TestReportSelectsContainers(t *testing.T) {
 		{"path that begins another", "netns:/run/netns/blue", []string{"netns:/run/netns/blue"}},
 		{"PID that begins another", "pid:123", nil},
 		{"name that begins a key", "weft", []string{dockerKey}},
+		{"kind of key", "held:", []string{"held:vm1"}},
+		{"kind of two parts", "weft:import", []string{ownPrefix + "import:db"}},
+		{"half of a part", "weft:imp", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var got []string
