@@ -208,6 +208,24 @@ func TestAddAndRemove(t *testing.T) {
 	})
 }
 
+// A portal builds the client's file from the reply, and a full tunnel without an IPv6 address leaks IPv6.
+func TestFullTunnelGetsPlaceholderIPv6(t *testing.T) {
+	m := newModel(t)
+	if got := m.add(t, "laptop").PlaceholderIPv6; got.IsValid() {
+		t.Errorf("a client without an exit node gets %v, want no IPv6 address", got)
+	}
+
+	gateway := testGateway()
+	gateway.Routes = func([]netip.Prefix, netip.Addr) ([]netip.Prefix, []string) {
+		return []netip.Prefix{prefix("0.0.0.0/0"), prefix("::/0")}, nil
+	}
+	m.opts.Gateway = func() Gateway { return gateway }
+	phone := m.add(t, "phone")
+	if got, want := fmt.Sprint(phone.Addresses, phone.PlaceholderIPv6), "[10.32.0.3/12] 2002:a20:3::1/128"; got != want {
+		t.Errorf("addresses and placeholder = %s, want %s", got, want)
+	}
+}
+
 func TestFailedAddLeavesNothing(t *testing.T) {
 	for name, breaks := range map[string]func(*model){
 		"a subnet is full": func(m *model) { m.full = prefix("10.33.4.0/22") },
