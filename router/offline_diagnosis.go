@@ -15,6 +15,7 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/host"
+	"weft/internal/advice"
 	"weft/router/doctor"
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/membership"
@@ -145,7 +146,7 @@ func CheckDatapath(opts Options) error {
 	}
 
 	if err := probeTUN(); err != nil {
-		return api.BadRequest("load it with 'modprobe tun', or keep the present --datapath",
+		return api.BadRequest("keep the present --datapath, or load TUN with 'modprobe tun'"+advice.TUNInContainer,
 			"userspace WireGuard needs TUN: %v", err)
 	}
 	return nil
@@ -160,8 +161,9 @@ func deviceProblem(h *host.Host) string {
 		return err.Error()
 	}
 
+	// A container may lack the device although the kernel has the driver.
 	if err := probeTUN(); err != nil {
-		return "this kernel supports neither WireGuard nor TUN: " + err.Error()
+		return "this kernel has no WireGuard, and the TUN device is unavailable: " + err.Error()
 	}
 	return ""
 }

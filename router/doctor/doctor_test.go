@@ -206,6 +206,7 @@ func TestStopped(t *testing.T) {
 		{Stopped{Taken: []Taken{{Flag: "port", At: "TCP port 6783", Holder: "nginx (pid 9)"}}}, "port", "in use by nginx (pid 9)", "--port"},
 		{Stopped{Kernel: "Linux 4.19 is too old"}, "kernel", "Linux 4.19", "Linux 5.6"},
 		{Stopped{Device: "no TUN"}, "tunnel", "no TUN", "modprobe wireguard"},
+		{Stopped{Device: "no TUN"}, "tunnel", "no TUN", "in an LXC container, its host must provide the device"},
 	} {
 		tt.s.Host, tt.s.Disk = "host1", disk
 		rs := ExamineStopped(tt.s)

@@ -3,6 +3,8 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+
+	"weft/internal/advice"
 )
 
 // Stopped describes a host whose router is not responding.
@@ -59,7 +61,7 @@ func ExamineStopped(s Stopped) []Result {
 	if s.Device != "" {
 		out = append(out,
 			bad("tunnel", "cannot create a WireGuard device: "+s.Device,
-				"modprobe wireguard, or modprobe tun; in a container: --device /dev/net/tun"))
+				"modprobe wireguard, or modprobe tun"+advice.TUNInContainer))
 	}
 
 	return At(s.Host, append(out, s.Disk.check()))
