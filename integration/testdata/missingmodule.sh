@@ -90,6 +90,13 @@ succeeds "pings stranger $web" FAILED
 is_up weft && is_up weftwg || fail "a link is still down"
 ! pings stranger "$db" || fail "a stranger reaches db after the recovery"
 
+echo "== without nft_compat, only a chain that drops is a problem"
+without nft-expr-match
+nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy accept; }'
+! weft doctor 2>&1 | grep 'accept rules' || fail "doctor reports a chain that accepts everything"
+nft 'add chain ip filter FORWARD { policy drop; }'
+follow 'weft doctor' 'write accept rules' 'modprobe -a [a-z_ ]+' 'weft doctor; nft list chain ip filter FORWARD | grep weft'
+
 echo "== a resume continues if the kernel check cannot run"
 end_router
 nft flush ruleset # with its chains in place, a resume needs no check
