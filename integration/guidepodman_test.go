@@ -64,7 +64,7 @@ func TestGuidePodmanCompose(t *testing.T) {
 	}
 
 	// The databases move to the Docker host.
-	elsewhere := quoted(t, page, "`(deploy: .*?)`")
+	elsewhere := quoted(t, page, "`(scale: 0, .*?)`")
 	ipam := quoted(t, page, "`(networks: .*?)`")
 	for _, project := range projects {
 		project.run(t, podman, "down")
