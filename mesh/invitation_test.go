@@ -1,6 +1,9 @@
 package mesh
 
 import (
+	"context"
+	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -174,6 +177,64 @@ func TestInvitationEndsWithItsMesh(t *testing.T) {
 		_, err = Redeem(t.Context(), guest.host, guest.id, invitation)
 		if err == nil || !strings.Contains(err.Error(), "does not know the invitation") {
 			t.Errorf("redeeming the old mesh's invitation returned %v, want it unknown", err)
+		}
+	})
+}
+
+// newInviter returns a host that has founded a mesh, and an invitation to it.
+func newInviter(t *testing.T, w *world) (*box, secret.Token) {
+	a := w.box("host1")
+	a.found(func(o *Options) { o.Token = secret.Token{Secret: a.secret}.Encode })
+	advance(time.Second)
+
+	invitation, err := a.mesh.Invite(time.Hour, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a, invitation
+}
+
+// An invitee closes its other connections as soon as one has brought the token.
+func TestInviteeThatHangsUpIsNotRefused(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, invitation := newInviter(t, w)
+		invitations := a.mesh.invitations
+
+		client, server := net.Pipe()
+		defer server.Close()
+		guest := newIdentity(t)
+		go session.Guest(t.Context(), client, guest, invitation.Invitation)
+		s, err := session.Server(t.Context(), server, a.id, a.secret, invitations.keyOf)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+
+		client.Close()
+		if err := invitations.serve(s, session.InvitationOf(invitation.Invitation)); err != nil {
+			t.Errorf("a valid invitation is reported as refused: %v", err)
+		}
+	})
+}
+
+// fixedAnswer is a network on which every name has the same addresses.
+type fixedAnswer struct {
+	Network
+	addrs []netip.Addr
+}
+
+func (f fixedAnswer) Resolve(context.Context, string) ([]netip.Addr, error) { return f.addrs, nil }
+
+func TestInvitationTriesEveryAddressOfName(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, invitation := newInviter(t, w)
+		b, silent := w.box("host2"), w.box("host3")
+		w.cut([]*box{b}, []*box{silent})
+
+		invitation.Endpoints = []string{"hub.example"}
+		network := fixedAnswer{b.host, []netip.Addr{silent.addr, a.addr}}
+		if _, err := Redeem(t.Context(), network, b.id, invitation); err != nil {
+			t.Errorf("the first address drops packets, and the second is not used: %v", err)
 		}
 	})
 }
