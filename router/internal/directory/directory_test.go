@@ -118,6 +118,29 @@ func TestFindAndSources(t *testing.T) {
 	}
 }
 
+// Connections follow DNS to another host's alias during an outage, but access rules admit no new source.
+func TestAliasOfUnreachableHost(t *testing.T) {
+	alias := func(target, host string) dns.Record {
+		return dns.Record{Name: "db." + domain, Target: target + "." + domain, Host: host}
+	}
+	address := container("db", "10.33.0.1")
+	address.Host = "stopped"
+
+	for name, old := range map[string]dns.Record{"alias": alias("pg1", "stopped"), "address": address} {
+		t.Run(name, func(t *testing.T) {
+			records := []dns.Record{container("pg1", "10.33.0.1"), container("pg2", "10.33.0.2"), old, alias("pg2", "host1")}
+			dir := newDirectory(records, map[string]dns.HostState{"stopped": {Hidden: true}})
+
+			if got, want := describe(dir.Find("db").Services), "db.Shop_default 10.33.0.2"; got != want {
+				t.Errorf("Find = %q, want %q", got, want)
+			}
+			if got, want := describe(dir.Sources("db").Services), "db.Shop_default 10.33.0.1"; got != want {
+				t.Errorf("Sources = %q, want %q", got, want)
+			}
+		})
+	}
+}
+
 func TestOneOffContainersAreNoServices(t *testing.T) {
 	entry := func(name, id, addr string) Entry {
 		return Entry{name, Workload{Host: "host1", ID: id, Addr: netip.MustParseAddr(addr), Subnet: shop}}
@@ -148,10 +171,27 @@ func TestAgreesWithDNS(t *testing.T) {
 			r.Host, r.Down = fmt.Sprint("host", random.IntN(3)), random.IntN(3) == 0
 			records = append(records, r)
 		}
+
+		// Each host may give the name db a target of its own, or an address.
+		for i := range 3 {
+			host, target := fmt.Sprint("host", i), fmt.Sprint("pg", i)
+			server := container(target, fmt.Sprint("10.33.0.10", i))
+			server.Host = "host9"
+			own := container("db", fmt.Sprint("10.33.0.20", i))
+			own.Host = host
+			alias := dns.Record{Name: "db." + domain, Target: target + "." + domain, Host: host}
+			records = append(records, server, []dns.Record{own, alias, alias, alias}[random.IntN(4)])
+		}
 		d := newDirectory(records, hosts)
 
+		// An alias that only unreachable hosts have is still followed, although DNS omits it.
+		names := []string{"web", "www", "mirrored"}
+		if !hosts["host0"].Hidden || !hosts["host1"].Hidden || !hosts["host2"].Hidden {
+			names = append(names, "db")
+		}
+
 		for _, n := range networks.All() {
-			for _, name := range []string{"web", "www", "mirrored"} {
+			for _, name := range names {
 				var want, got []netip.Addr
 				for _, p := range d.Table.LookupFrom([]netip.Prefix{n.Subnet}, name) {
 					if p.Masked() == n.Subnet {
