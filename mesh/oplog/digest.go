@@ -207,43 +207,53 @@ func (f *feed) missingEntries(mark Mark, inDigest, isAuthor bool) (first, last [
 
 // missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, including the proof of a fork: the
 // author has signed two entries with one sequence number. mark describes the peer's copy, and isAuthor means that the
-// peer wrote the oplog.
-func (f *feed) missingEffectiveEntries(mark Mark, isAuthor bool) (missing [][]Entry) {
+// peer wrote the oplog. The first case that applies decides:
+//
+//	the peer's copy                                      it is sent
+//	has this epoch, and knows of its fork or departure   nothing
+//	has this epoch, which is forked here                 the two conflicting entries
+//	has as many entries of it, but another sum           all entries, with which it can verify a fork
+//	has this epoch                                       the entries after its last one
+//	has a later epoch, which is its own or blocked here  all entries, since that epoch may lack their facts
+//	has a later epoch                                    nothing
+//	has begun to receive this epoch                      the rest
+//	has an earlier epoch, or none                        all entries
+func (f *feed) missingEffectiveEntries(mark Mark, isAuthor bool) [][]Entry {
 	effective := f.effective
 	if effective == nil {
 		return nil
 	}
 
-	length := uint64(len(effective.entries))
-	sameEpoch := mark.Epoch == effective.number
+	sameEpoch, laterEpoch := mark.Epoch == effective.number, mark.Epoch > effective.number
 	knowsDeparture := effective.departure != nil && mark.Seq >= effective.departure.Seq
-	// Different sums at equal length suggest a fork, which the peer can verify only by comparing all entries.
-	mayBeForked := mark.Seq == length && mark.Sum != [8]byte(effective.chainSum[:8])
+	mayBeForked := mark.Seq == uint64(len(effective.entries)) && mark.Sum != [8]byte(effective.chainSum[:8])
 
-	// from is the number of entries that the peer already has. If no case matches, it gets the whole epoch.
-	from := uint64(0)
 	switch {
 	case sameEpoch && (mark.Sum == forkedSum || knowsDeparture):
-		// The peer knows of the fork or the departure, or has deleted the oplog.
 		return nil
 	case sameEpoch && effective.forkProof != nil:
-		// The two conflicting entries are all that the peer needs to see the fork.
 		return [][]Entry{{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}}
-	case sameEpoch && !mayBeForked:
-		from = mark.Seq
-	case mark.Epoch > effective.number && !isAuthor && !f.isBlocked(mark.Epoch):
-		// The peer has a later epoch. It needs this one only if it is the author, or if the later one lacks its facts.
+	case sameEpoch && mayBeForked:
+		return effective.entriesAfter(0)
+	case sameEpoch:
+		return effective.entriesAfter(mark.Seq)
+	case laterEpoch && (isAuthor || f.isBlocked(mark.Epoch)):
+		return effective.entriesAfter(0)
+	case laterEpoch:
 		return nil
-	case mark.Epoch < effective.number && mark.Pending == effective.number:
-		// The peer has begun to receive this epoch.
-		from = mark.PendingCount
+	case mark.Pending == effective.number:
+		return effective.entriesAfter(mark.PendingCount)
 	}
+	return effective.entriesAfter(0)
+}
 
-	if from < length {
-		missing = append(missing, effective.sharedEntries()[from:])
+// entriesAfter returns the entries after the first n, followed by the proof of a fork if there is one.
+func (ep *epoch) entriesAfter(n uint64) (batches [][]Entry) {
+	if n < uint64(len(ep.entries)) {
+		batches = append(batches, ep.sharedEntries()[n:])
 	}
-	if effective.forkProof != nil {
-		missing = append(missing, []Entry{*effective.forkProof})
+	if ep.forkProof != nil {
+		batches = append(batches, []Entry{*ep.forkProof})
 	}
-	return missing
+	return batches
 }

@@ -48,52 +48,57 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 // diverged, as when both sides of a partition rotate the secret or evict a host. passive means that the other host
 // never resolves concurrent secrets itself, as in release 0.2.0.
 //
-// Evictions only accumulate, and the resulting secret is one that no evicted host has seen: the higher ranking of the
-// two if its keyring had all the evictions, and a new one otherwise.
+// It first merges the evictions. rejected are those of theirs whose authors are not trusted here. While there are any,
+// their secrets and members are not taken, because this host would share them with hosts that they have evicted. The
+// first case that applies decides:
 //
-// rejected are their evictions whose authors are not trusted here. While there are any, their secrets and members are
-// not taken, because this host would share them with hosts that they have evicted.
+//	their keyring                                          result
+//	was never rotated, is implausible or evicts this host  it is ignored
+//	is behind this host's token, or conflicts with it      the token's secret stays provisional
+//	has no rejected eviction                               see chooseSecret
+//	has rejected evictions, and a new one that counts      a new secret, because the evicted host may know this one
+//	has rejected evictions                                 this secret stays
 func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyring, rejected []Eviction) {
-	// Ignore a keyring that was never rotated, has an implausible number, or evicts this host.
 	tooFarAhead := theirs.Number > k.Number && theirs.Number-k.Number > maxNumberJump
 	if theirs.Number == 0 || tooFarAhead || theirs.upholdsEviction(self) {
 		return k, nil
 	}
 
-	// First merge the evictions. withEvictions without arguments only fills in those that an old format omits.
+	// Without arguments, withEvictions only fills in the evictions that an old format omits.
 	k, theirs = k.withEvictions(), theirs.withEvictions()
 	accepted, rejected := k.judgeEvictions(theirs)
-	// If an accepted eviction is news to k, the evicted host may know k's secret, which therefore cannot stay.
-	hasNewEviction := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, theirs) })
-	merged := k.withEvictions(accepted...)
-	// An eviction stops spreading if theirs lacks it, and shows that its author had been excluded.
-	merged.markDisputed(k, theirs, hasNewEviction)
-	// Keep only the members that theirs lists. The others may be the evicted host under another identity.
-	if hasNewEviction {
-		merged.Members = theirs.keepKnown(merged.Members)
-	}
+	merged, hasNewEviction := k.mergeEvictions(theirs, accepted)
 
-	// Then choose the secret. Theirs is behind if it has never had k's secret, and has not been rotated more often.
+	provisional := k.IsProvisional(self)
 	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
-	switch provisional := k.IsProvisional(self); {
-	// This host has its secret only from a join token, and keeps it until a member shows a keyring that is neither
-	// behind nor in conflict.
-	case provisional && (len(rejected) > 0 || theirsIsBehind):
-	// The secret must change, but theirs cannot be taken, so this host creates one.
-	case len(rejected) > 0 && hasNewEviction:
-		merged = merged.Replace(append(merged.Members, self), nil)
+	switch {
+	case provisional && (theirsIsBehind || len(rejected) > 0):
 	case len(rejected) == 0:
 		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
+	case hasNewEviction:
+		merged = merged.Replace(append(merged.Members, self), nil)
 	}
 
 	// An oversized keyring could not be loaded again, so k stays, and the evictions of further hosts count as rejected.
 	if len(merged.Evictions) > MaxEvictions || len(merged.Encode()) > maxKeyring {
-		return k, slices.Concat(
-			rejected,
-			slices.DeleteFunc(accepted, func(e Eviction) bool { return k.HasEvicted(e.Host) }),
-		)
+		unapplied := slices.DeleteFunc(accepted, func(e Eviction) bool { return k.HasEvicted(e.Host) })
+		return k, slices.Concat(rejected, unapplied)
 	}
 	return merged, rejected
+}
+
+// mergeEvictions returns k with the evictions that it has accepted from theirs. hasNewEviction means that k did not
+// account for one of them, so that the evicted host may know k's secret.
+func (k Keyring) mergeEvictions(theirs Keyring, accepted []Eviction) (merged Keyring, hasNewEviction bool) {
+	hasNewEviction = slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.accountsFor(e, theirs) })
+	merged = k.withEvictions(accepted...)
+	merged.markDisputed(k, theirs, hasNewEviction)
+
+	// A member that theirs does not list may be the evicted host under another identity.
+	if hasNewEviction {
+		merged.Members = theirs.keepKnown(merged.Members)
+	}
+	return merged, hasNewEviction
 }
 
 // judgeEvictions divides the undisputed evictions of theirs that k lacks into those that count and those that do not.
@@ -132,44 +137,70 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 // chooseSecret chooses the secret and the members after k has taken all evictions of theirs. hasNewEviction means that
 // one of those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a
 // token, and passive that the other host never resolves concurrent secrets itself.
+//
+// Their keyring is safe if it has all evictions of k, because then no evicted host knows its secret or has chosen its
+// members. k's secret is obsolete if an evicted host may know it, if it is provisional, or if theirs is its successor.
+// The first case that applies decides:
+//
+//	their secret        k's secret  result
+//	safe, and the same              it stays
+//	safe, and higher    obsolete    theirs is taken
+//	any                 obsolete    a new secret replaces both
+//	higher, passive                 a new secret replaces both
+//	lower                           k's stays, and lists theirs as a former one, which makes it their successor
+//	higher                          k's stays, until the other host has done the same from its side
 func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passive bool) Keyring {
-	// If their keyring is safe, no evicted host knows its secret or has chosen its members.
 	safe := theirs.accountsForAll(k)
 	same := k.Current.Equal(theirs.Current)
-	includesOurs := theirs.Includes(k)
-	replacedHere := k.hasFormer(theirs.Current)
-	// Both hosts must rank concurrent secrets alike, so the bytes decide between equal numbers.
-	winsTie := theirs.Number == k.Number && bytes.Compare(theirs.Current.Bytes(), k.Current.Bytes()) > 0
-	ahead := theirs.Number > k.Number || winsTie
+	higher := theirs.outranks(k)
+	obsolete := hasNewEviction || provisional || theirs.succeeds(k)
 
-	// The mesh has moved on without the token's secret, which stays unshared.
-	if provisional && !includesOurs {
+	if safe {
+		k = k.mergeMembers(theirs, provisional)
+	}
+
+	// The mesh has moved on without the token's secret, which must not be shared among the former ones.
+	if provisional && !theirs.Includes(k) {
 		k.Current = Secret{}
 	}
-	succeeds := includesOurs && ahead
-	if safe && (provisional || succeeds) {
-		// Hosts that joined here with a replaced secret do not belong to the mesh.
-		k.Members = theirs.keepKnown(k.Members)
-	}
-	if safe && (ahead || !replacedHere) {
-		k = k.With(theirs.Members...).withEvictions()
-	}
 
-	adopts := ahead && (includesOurs || hasNewEviction || provisional)
-	yields := ahead && (includesOurs || passive)
 	switch {
-	case safe && (same || adopts):
-		// Take their secret.
+	case safe && (same || (higher && obsolete)):
 		k.Former = appendFormer(theirs.Former, theirs.Current, append(slices.Clone(k.Former), k.Current)...)
 		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
-	case hasNewEviction || provisional || yields:
-		// Their secret cannot be taken, and this one cannot stay, so create one that replaces both.
+	case obsolete || (higher && passive):
 		k = k.Replace(k.Members, nil, theirs)
-	case !ahead: // they adopt this secret once they find their own among the former ones
+	case !higher:
 		k.Former = appendFormer(k.Former, k.Current, append(slices.Clone(theirs.Former), theirs.Current)...)
 	}
 	return k
 }
+
+// mergeMembers takes the members of a keyring that has all evictions of k. A host that was admitted with a replaced
+// secret does not belong to the mesh, so the list of a successor prevails. Any other two lists are united.
+func (k Keyring) mergeMembers(theirs Keyring, provisional bool) Keyring {
+	if provisional || theirs.succeeds(k) {
+		k.Members = theirs.keepKnown(k.Members)
+	}
+
+	replacedHere := k.hasFormer(theirs.Current) && !theirs.outranks(k)
+	if replacedHere {
+		return k
+	}
+	return k.With(theirs.Members...).withEvictions()
+}
+
+// outranks reports whether k's secret is higher than o's. All hosts must rank concurrent secrets alike, so the bytes
+// decide between equal numbers.
+func (k Keyring) outranks(o Keyring) bool {
+	if k.Number != o.Number {
+		return k.Number > o.Number
+	}
+	return bytes.Compare(k.Current.Bytes(), o.Current.Bytes()) > 0
+}
+
+// succeeds reports whether k's secret is the successor of o's: it is higher, and has replaced it.
+func (k Keyring) succeeds(o Keyring) bool { return k.outranks(o) && k.Includes(o) }
 
 func (k Keyring) isOrWasMember(id peer.ID) bool { return k.IsMember(id) || k.HasEvicted(id) }
 
