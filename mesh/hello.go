@@ -164,8 +164,8 @@ func parseRefusal(b []byte) (Refusal, error) {
 // printableLine turns any text into one printable line of at most 500 bytes.
 func printableLine(s string) string { return printable(s, maxRefusalText, ' ', '?') }
 
-// printable replaces whitespace in s with space and unprintable characters with other. It truncates the result to most
-// bytes.
+// printable replaces whitespace in s with space and unprintable characters with other. It truncates the result to
+// maxBytes.
 func printable(s string, maxBytes int, space, other rune) string {
 	// Cutting the input first limits the work, since a character has at most four bytes.
 	s = strings.Map(func(r rune) rune {

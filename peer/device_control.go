@@ -53,7 +53,7 @@ func (c *deviceControl) findDevice() (Datapath, *snapshot, error) {
 	return Userspace, snapshotOf(d), nil
 }
 
-// findUserspace is like find for a device that is known not to be the kernel's.
+// findUserspace is like findDevice for a device that is known not to be the kernel's.
 func (c *deviceControl) findUserspace() (Datapath, *snapshot, error) {
 	var s *snapshot
 	found, err := c.tryRead(func() (err error) {

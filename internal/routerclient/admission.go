@@ -19,7 +19,7 @@ func (c Client) Token(ctx context.Context) (Token, error) {
 type Invitation struct {
 	Token   string `json:"token,omitempty"`
 	Expires string `json:"expires"` // a duration such as "24h"; in the response, the expiry time
-	Uses    int    `json:"uses"`    // the usage limit; 0: unlimited
+	Uses    int    `json:"uses"`    // the usage limit; 0: 1,000, which is the maximum
 }
 
 // Invite creates an invitation that only this host accepts.

@@ -88,8 +88,9 @@ func (s *socket) setOptions(mark int, shared bool) error {
 	return errors.Join(errs...)
 }
 
-// setFragmentation enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
-// measures path MTUs itself, and the kernel would reject whole batches.
+// setFragmentation enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache, by which
+// the kernel would reject whole batches. The router measures the path MTU to other hosts itself, but not to WireGuard
+// clients.
 func (s *socket) setFragmentation(allow bool) error {
 	// The flag is set after the option, and cleared before it. Otherwise a concurrent disableFragmentation could clear
 	// the flag and leave the option on for good.
