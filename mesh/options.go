@@ -54,8 +54,8 @@ type Options struct {
 	OnAddresses func()
 
 	// Device returns a number that changes when the tunnel device is recreated, which tells peers that their
-	// WireGuard sessions are dead. It is called like Endpoints, and when an epoch is opened. If it is nil or
-	// returns 0, nothing is advertised.
+	// WireGuard sessions are dead. It is called like Endpoints, and also during each write of the host record, so it
+	// must not call the Mesh. If it is nil or returns 0, nothing is advertised.
 	Device func() uint64
 
 	// Release is the version of weft that this host advertises, cut to 32 bytes. Empty: none.

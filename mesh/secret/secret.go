@@ -1,6 +1,3 @@
-// Package secret implements the credentials that admit a host to a mesh: the mesh secret, passwords, join
-// tokens, derived keys, and the keyring that records rotations and evictions. Secrets and tokens are redacted
-// when printed.
 package secret
 
 import (

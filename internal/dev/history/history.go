@@ -221,7 +221,7 @@ type Workers struct {
 
 // RemovedWorkers adds n ephemeral hosts. Each joins, accepts a block of addresses, and is removed.
 func (w *Writer) RemovedWorkers(past *Workers, n int) {
-	ephemeral := wire.TLV{Type: 17, Value: []byte{0, 0, 0, 60}} // see `go doc ./mesh`
+	ephemeral := wire.TLV{Type: 17, Value: []byte{0, 0, 0, 60}} // see docs/wire.md
 	// A removed host without this feature keeps its subnets, and so is not forgotten.
 	features := wire.TLV{Type: 16, Value: binary.LittleEndian.AppendUint16(nil, uint16(mesh.FeatureNameCheck))}
 	self := w.self.owner()

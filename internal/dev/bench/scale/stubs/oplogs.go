@@ -19,7 +19,7 @@ import (
 	"weft/router/payload"
 )
 
-// newRecord returns the host record of a router with default settings. See `go doc ./mesh` for the extensions.
+// newRecord returns the host record of a router with default settings. See docs/wire.md for the extensions.
 func newRecord(nickname string, addr netip.Addr) mesh.Record {
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureReserves | mesh.FeatureIPv6 |
 		mesh.FeatureRoutes | mesh.FeatureHolders
