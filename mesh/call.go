@@ -119,7 +119,6 @@ func readReply(ctx context.Context, s *session.Session) ([]byte, error) {
 	return b[1:], nil
 }
 
-// serveSession handles the call of an ordinary session.
 func (c *calls) serveSession(ctx context.Context, l *link) error {
 	_, b, err := l.read(session.MaxMsg, msgCall)
 	if err != nil {

@@ -169,7 +169,6 @@ func (w *replayWindow) accept(nonce, seq uint64) bool {
 		*w = replayWindow{nonce: nonce}
 	}
 
-	// Slide the window forward.
 	if seq > w.highest {
 		w.seen <<= seq - w.highest
 		w.highest = seq

@@ -68,7 +68,6 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 				lastRoot, rootChangedAt = root, time.Now()
 			}
 
-			// A root that has not changed for a while is sent less often.
 			if time.Since(rootChangedAt) < rootIdleAfter || rand.N(idleRootTicks) == 0 {
 				x.gossip.sendTo(x.members.randomLiveHosts(1), rootDatagram(root))
 			}

@@ -194,7 +194,6 @@ func (g *gossip) enqueueDatagram(from netip.Addr, msg []byte) {
 
 // idOfControlAddr returns the host ID that is embedded in a control address; see peer.ControlAddr.
 func idOfControlAddr(a netip.Addr) peer.ID {
-	// The ID fills the last 10 bytes.
 	b := a.As16()
 	return peer.ID(b[6:])
 }

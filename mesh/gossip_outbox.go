@@ -112,7 +112,6 @@ func (o *outbox) scheduleRepeatLocked(entries []Entry, nth int, now time.Time) {
 	o.repeatQueue = slices.Insert(o.repeatQueue, i, r)
 }
 
-// queueLens is how many entries are in each queue.
 func (o *outbox) queueLens() (own, relay int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

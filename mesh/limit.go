@@ -75,7 +75,6 @@ func (s *rateLimit) spend(source netip.Addr, n float64, mayOverdraw bool, now ti
 		bucket = tokenBucket{tokens: s.burst, updatedAt: now}
 	}
 
-	// Refill the bucket for the time since it was last used.
 	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.updatedAt).Seconds()*s.rate)
 	bucket.updatedAt = now
 	allowed := bucket.tokens >= n

@@ -315,7 +315,6 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer m.gossip.stop()
 	close(m.ready)
 
-	// Each task returns at the latest when ctx is cancelled, and the deferred Wait waits for that.
 	for _, task := range []func(context.Context){
 		m.gossip.readInbox, m.gossip.sendLoop, m.liveness.run, m.dialler.run,
 		m.exchanges.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,

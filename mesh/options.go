@@ -170,7 +170,6 @@ type Network interface {
 // check sets the defaults, and reports all errors at once.
 func (o *Options) check() error {
 	var errs []error
-	// These options have no default.
 	missing := func(isMissing bool, what string) {
 		if isMissing {
 			errs = append(errs, errors.New(what+" is missing"))

@@ -85,7 +85,6 @@ func (q *diskQueue) run(ctx context.Context) {
 	}
 }
 
-// flushIfLong flushes immediately if more than dirtyMax values are queued.
 func (q *diskQueue) flushIfLong() {
 	if q.queueLen() > dirtyMax {
 		q.flush()

@@ -22,7 +22,6 @@ func (l *logs) recoverOwnEntryLocked(p oplog.Proven, from peer.ID, req *oplog.Re
 	return isNew
 }
 
-// requestEpochIfNeededLocked asks for a new epoch if this host's log lacks something.
 func (l *logs) requestEpochIfNeededLocked() {
 	if l.own.NeedsEpoch(time.Now()) {
 		wait.Signal(l.epochRequests)

@@ -60,7 +60,6 @@ const (
 // extFounder is an extension of the hello: the founder's nickname, for the text of a refusal.
 const extFounder uint8 = 1
 
-// rateLimitKey returns the key under which the link's remote address is rate-limited.
 func (l *link) rateLimitKey() netip.Addr {
 	return rateLimitKey(l.sess.RemoteAddr().Addr(), l.viaTunnel)
 }
@@ -99,7 +98,6 @@ func (l *link) recordProgress(err error) {
 	}
 }
 
-// idleTime is the time since the last progress.
 func (l *link) idleTime() time.Duration {
 	return time.Since(*cmp.Or(l.lastProgress.Load(), &time.Time{}))
 }
@@ -322,7 +320,6 @@ func reasonOf(err error) Reason {
 		return OtherReason
 	}
 
-	// Without a refusal, look for a failure of the handshake or of the network.
 	var opErr *net.OpError
 	var dnsErr *net.DNSError
 	switch {

@@ -16,7 +16,6 @@ const (
 	maxRTT = 3 * time.Second
 )
 
-// scaleTimeout returns the timeout for a path with the given RTT.
 func scaleTimeout(lanTimeout, rtt time.Duration) time.Duration {
 	return lanTimeout + timeoutTrips*min(rtt, maxRTT)
 }

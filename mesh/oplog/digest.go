@@ -61,7 +61,6 @@ func (r *Replica) Digest() []Mark {
 // Hosts may have different entries of it, so their sums could not agree.
 var forkedSum = [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// countsInRoot reports whether an author's log is part of the root.
 func (f *feed) countsInRoot() bool {
 	return f.tombstone == nil && f.detachedTombstone == nil && f.effective != nil && f.effective.departure == nil &&
 		f.effective.forkProof == nil

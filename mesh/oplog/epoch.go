@@ -56,7 +56,6 @@ func (ep *epoch) add(proven Proven, change *Change) error {
 		return nil
 	}
 
-	// Only the first entry has a header.
 	if proven.header != nil {
 		ep.snapshotLen = proven.header.Snapshot
 	}
@@ -97,7 +96,6 @@ func (ep *epoch) hasEntry(e Entry) bool {
 	return ep != nil && e.Seq <= uint64(len(ep.entries)) && bytes.Equal(ep.entries[e.Seq-1].raw, e.raw)
 }
 
-// missedDeparture returns the given departure, or nil if this epoch has one of its own.
 func (ep *epoch) missedDeparture(departure *Entry) *Entry {
 	if ep.departure != nil {
 		return nil

@@ -42,7 +42,6 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (isNew bool) {
 		}
 		e.duplicates = append(e.duplicates, p.Entry)
 	case err != nil, len(e.entries) == countBefore && e.afterGapBytes == bufferedBefore:
-		// The entry was refused, or has changed nothing.
 		return false
 	}
 

@@ -102,7 +102,6 @@ func (r *Recovery) Lacks() bool {
 // sequence numbers.
 func (r *Recovery) Overtaken() bool { return r.openNumber != 0 && r.recovered[r.openNumber] != nil }
 
-// effectiveEpoch returns the effective epoch of this host's oplog, or nil.
 func (r *Recovery) effectiveEpoch() *epoch {
 	if f := r.replica.feeds[r.replica.self]; f != nil {
 		return f.effective
@@ -250,7 +249,6 @@ func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 	}
 
 	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.replica.self })
-	// A peer that does not know this host confirms nothing.
 	if i < 0 {
 		return false
 	}

@@ -109,7 +109,6 @@ func effectiveLength(s string) int {
 		for last+1 < len(rs) && abs(rs[last+1]-rs[last]) <= 1 && rs[last+1]-rs[last] == rs[i+1]-rs[i] {
 			last++
 		}
-		// A run needs at least three characters.
 		if last-i >= 2 {
 			n, i = n+2, last+1
 		} else {

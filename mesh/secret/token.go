@@ -141,7 +141,6 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errCorruptToken
 	}
 
-	// The endpoints follow, each after its length.
 	count := int(in.U8())
 	for range count {
 		endpoint := string(in.Take(int(in.U8())))

@@ -77,7 +77,6 @@ func invitationTip(endpoints []string, err error) string {
 		return err != nil || !prefixes.IsPrivate(at.Addr())
 	}
 
-	// Suggest a public address only if the host did not answer, and all addresses that were tried are private.
 	_, answered := errors.AsType[*mesh.CallError](err)
 	if answered || len(endpoints) == 0 || slices.ContainsFunc(endpoints, mayBePublic) {
 		return tip + "`weft token` there prints a token that any host accepts"

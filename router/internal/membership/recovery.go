@@ -86,7 +86,6 @@ func (m *Membership) recoverFrom(rec recoveryData, opts Options) {
 		return
 	}
 	m.Targets = uniqueTargets(slices.Concat(m.Targets, rec.Targets))
-	// Without discovery, the host dials only its own targets, unless it has none.
 	if opts.NoDiscovery && len(m.Targets) > 0 {
 		return
 	}

@@ -51,7 +51,6 @@ func readToken(dir string) (secret.Secret, error) {
 	return t.Secret, nil
 }
 
-// writeToken stores the secret in the token file, unless that has it already.
 func writeToken(dir string, s secret.Secret) error {
 	old, err := readToken(dir)
 	if err == nil && !old.IsZero() && string(old.Bytes()) == string(s.Bytes()) {
