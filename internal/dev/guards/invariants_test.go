@@ -32,6 +32,7 @@ var invariants = map[int]invariant{
 	},
 	4: { // changes of ownership
 		rows: []string{"ring/donor-is-author", "ring/donor-is-owner", "ring/takeover-version", "ring/takeover-majority",
+			"ring/takeover-confirmed", "ring/takeover-in-order",
 			"checkpoints/majority", "checkpoints/latest", "checkpoints/only-lasting", "checkpoints/no-base-after-unread",
 			"checkpoints/force-before-horizon", "rollback/before-vote", "rollback/before-compaction", "outdated/refused"},
 		noRow: "No check keeps the addresses of a failed host: the ring is computed without regard to liveness.",
