@@ -27,6 +27,8 @@ type testMesh struct {
 	hosts []*testHost
 	owned map[peer.ID][]netip.Prefix // at first, the first host owns the range
 	mixed bool                       // with a release that does not ask the arbiter
+
+	partitioned bool // no host reaches another, or has its oplog
 }
 
 type testHost struct {
@@ -90,6 +92,13 @@ func (h *testHost) inUse() []netip.Prefix {
 	return prefixes.Sorted(all)
 }
 
+func (h *testHost) knownInUse() []netip.Prefix {
+	if h.m.partitioned {
+		return h.inUse()
+	}
+	return h.m.space().InUse
+}
+
 func (h *testHost) restart() {
 	h.entries, h.started = new(replicated.Registry), false
 	var err error
@@ -106,7 +115,7 @@ func (h *testHost) restart() {
 		Stale:        func() bool { return h.stale },
 		Retained:     h.m.retained,
 		Space:        h.m.space,
-		InUse:        func() []netip.Prefix { return h.m.space().InUse },
+		InUse:        h.knownInUse,
 		InUseOn:      func(id peer.ID) []netip.Prefix { return h.m.hosts[id[0]-1].inUse() },
 		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
 		Owned:        func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
@@ -121,9 +130,13 @@ func (h *testHost) restart() {
 }
 
 func (h *testHost) members() (out []mesh.Host, known bool) {
+	liveness := mesh.Alive
+	if h.m.partitioned {
+		liveness = mesh.Failed
+	}
 	for _, o := range h.m.hosts {
 		if o != h && h.started && !o.removed {
-			out = append(out, mesh.Host{ID: o.id, Liveness: mesh.Alive})
+			out = append(out, mesh.Host{ID: o.id, Liveness: liveness})
 		}
 	}
 	return out, h.started
@@ -131,6 +144,9 @@ func (h *testHost) members() (out []mesh.Host, known bool) {
 
 func (h *testHost) State() *mesh.State {
 	st := &mesh.State{Self: h.id, Logs: h.m.logs}
+	if h.m.partitioned {
+		st.Logs = map[peer.ID][]mesh.Entry{h.id: h.m.logs[h.id]}
+	}
 	for _, o := range h.m.hosts {
 		st.Hosts = append(st.Hosts, mesh.Host{ID: o.id, Self: o == h})
 	}
