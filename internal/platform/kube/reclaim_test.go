@@ -11,6 +11,7 @@ import (
 
 	"weft/api"
 	"weft/internal/routerclient"
+	"weft/router/space"
 )
 
 // The agent runs on n1 as peer b. The Nodes are n1 to n3, so n9 has been deleted. Peers c and d are alive.
@@ -166,5 +167,12 @@ func TestReclaimWaitsForVoters(t *testing.T) {
 				t.Errorf("the events are %q, want none", cluster.events)
 			}
 		})
+	}
+}
+
+// The other voters can notice a failure later than this router: memberlist takes up to 13 s without a confirmation.
+func TestReclaimWaitsForVoters(t *testing.T) {
+	if least := space.MinAbsence + 13*time.Second; reclaimAfter < least {
+		t.Errorf("reclaimAfter = %v, but the voters may refuse a removal for %v", reclaimAfter, least)
 	}
 }
