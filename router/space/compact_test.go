@@ -173,14 +173,14 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	copies, ok := ring.missingBaseProofs()
 	// At least two votes and the base are missing.
 	if !ok || len(copies) < 3 {
-		t.Fatalf("lacks returned %d copies, %v; want at least 3", len(copies), ok)
+		t.Fatalf("missingBaseProofs returned %d copies, %v; want at least 3", len(copies), ok)
 	}
 	for _, d := range copies {
 		write(c, d.Payload, nil)
 	}
 	ring = ringOf(c.ID.ID(), logs)
 	if missing, ok := ring.missingBaseProofs(); !ok || len(missing) > 0 {
-		t.Errorf("lacks returned %d copies, %v after they were written; want none", len(missing), ok)
+		t.Errorf("missingBaseProofs returned %d copies, %v after they were written; want none", len(missing), ok)
 	}
 
 	kept := slices.DeleteFunc(slices.Clone(logs[c.ID.ID()]), func(e mesh.Entry) bool {
@@ -246,4 +246,83 @@ func TestRunningHostCompacts(t *testing.T) {
 			t.Errorf("after the pause: %d entries, in a new epoch: %v", n, epoch() != shorter)
 		}
 	})
+}
+
+// The cases are the rows in the comment of compactOplog, and their boundaries.
+func TestWhenOplogIsCompacted(t *testing.T) {
+	const (
+		own       = iota // the vote that proves the base is in this host's oplog
+		elsewhere        // it must be copied
+		unsigned         // it cannot be copied
+	)
+
+	host := newBootstrapHost(t)
+	sp := host.start()
+	sp.seed(t)
+	withoutBase, _ := sp.currentRing()
+	env := sp.env(withoutBase)
+	env.Start, env.BaseAt = true, 1
+	if errs := sp.appendNext(withoutBase, env); len(errs) > 0 {
+		t.Fatal(errs)
+	}
+	withBase, _ := sp.currentRing()
+	base := withBase.Ledger.Base().Instance
+
+	isVote := func(s payload.Source) bool { return s.Fact.Kind == ipam.FactVote }
+	seed, vote := withBase.Folded.Source[0], withBase.Folded.Source[slices.IndexFunc(withBase.Folded.Source, isVote)]
+	voteCopy, err := payload.ParseFact(peer.ID{9}, mesh.Entry{Payload: payload.EncodeKept(host.id.Public(), vote.Entry)}, sp.opts.MeshID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	voteWithoutKey := voteCopy
+	voteWithoutKey.Key = []byte{}
+	votes := map[int]payload.Source{own: vote, elsewhere: voteCopy, unsigned: voteWithoutKey}
+
+	for name, tc := range map[string]struct {
+		noBase            bool
+		entries, obsolete int
+		proof             int
+		since             time.Duration // the last compaction; 0: there was none
+		sameBase          bool          // that compaction was for the current base
+		wantCopies        int
+		wantEpoch         bool
+	}{
+		"no base":                  {noBase: true, entries: urgentLog, obsolete: maxBatch},
+		"short oplog":              {entries: longLog, obsolete: minObsolete},
+		"little to drop":           {entries: longLog + 1, obsolete: minObsolete - 1},
+		"the proof is missing":     {entries: baseRoom + minObsolete - 1, obsolete: minObsolete, proof: elsewhere, wantCopies: 1},
+		"the proof does not fit":   {entries: baseRoom + minObsolete, obsolete: minObsolete, proof: elsewhere},
+		"the proof has no key":     {entries: longLog + 1, obsolete: minObsolete, proof: unsigned},
+		"first compaction":         {entries: longLog + 1, obsolete: minObsolete, wantEpoch: true},
+		"large, with its proof":    {entries: baseRoom + 2*minObsolete, obsolete: minObsolete, wantEpoch: true},
+		"after the interval":       {entries: longLog + 1, obsolete: minObsolete, since: compactInterval, sameBase: true, wantEpoch: true},
+		"urgent":                   {entries: urgentLog, obsolete: maxBatch, since: time.Second, wantEpoch: true},
+		"too short to be urgent":   {entries: urgentLog - 1, obsolete: maxBatch, since: time.Second},
+		"urgent, but gains little": {entries: urgentLog, obsolete: maxBatch - 1, since: time.Second},
+		"urgent again":             {entries: urgentLog, obsolete: maxBatch, since: time.Second, sameBase: true},
+	} {
+		ring, state := *withBase, *withBase.State
+		if tc.noBase {
+			ring.Ledger = withoutBase.Ledger
+		}
+		padding := slices.Repeat([]mesh.Entry{{Kind: mesh.KindIPAM}}, tc.entries-countRingEntries(&state))
+		state.Logs = map[peer.ID][]mesh.Entry{state.Self: slices.Concat(state.Logs[state.Self], padding)}
+		ring.State = &state
+		ring.Folded.Source = append(slices.Repeat([]payload.Source{seed}, tc.obsolete), votes[tc.proof])
+
+		sp.compactedAt, sp.compactedBase = time.Time{}, 0
+		if tc.since > 0 {
+			sp.compactedAt = time.Now().Add(-tc.since)
+		}
+		if tc.sameBase {
+			sp.compactedBase = base
+		}
+		before := sp.compactedAt
+
+		copies := sp.compactOplog(&ring)
+		opened := !sp.compactedAt.Equal(before) && sp.compactedBase == base
+		if len(copies) != tc.wantCopies || opened != tc.wantEpoch {
+			t.Errorf("%s: %d copies, new epoch %v; want %d, %v", name, len(copies), opened, tc.wantCopies, tc.wantEpoch)
+		}
+	}
 }
