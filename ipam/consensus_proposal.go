@@ -113,23 +113,43 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 		changes = append(changes, Value{Op: OpDrop, Hosts: toDrop})
 	}
 
-	// Before seeding, all candidates become voters together once there are enough, so that a majority can continue
-	// if any of them fails. A majority of the configured number is enough if a caller is already waiting for an
-	// address.
-	enough := func(n int) bool {
-		majority := n > l.seedCount/2
-		return n >= l.seedCount || (majority && env.Wanted)
-	}
-	toAdd := l.newVoters(env)
-	canSeed := !l.seedsNamed && enough(len(reachable)+len(toAdd))
-	// The candidates are added first. The seeding follows in a later instance, when they are voters.
-	switch {
-	case len(toAdd) > 0 && (l.pastSeeding() || canSeed):
-		changes = append(changes, Value{Op: OpAdd, Hosts: toAdd})
-	case !l.pastSeeding() && !l.seedsNamed && len(reachable) > l.seedCount/2 && enough(len(reachable)):
-		changes = append(changes, Value{Op: OpSeed, Hosts: reachable})
+	if next := l.nextEnlargement(env, reachable); next.Op != 0 {
+		changes = append(changes, next)
 	}
 	return changes
+}
+
+// nextEnlargement returns the proposal that adds voters or seeds the ring, or zero. reachable are the reachable voters
+// that stay. The first row that applies decides:
+//
+//	the seeding is past                        add the candidates, if there are any
+//	the bootstrap host names the seed hosts    nothing; see wantedValues
+//	voters and candidates are too few          nothing
+//	there are candidates                       add them all, so that a majority can continue if one fails
+//	otherwise                                  seed the ring
+//
+// Too few means fewer than the configured number or, if a caller is waiting for an address, no majority of it.
+func (l *Ledger) nextEnlargement(env Env, reachable []Owner) Value {
+	candidates := l.newVoters(env)
+	var add Value
+	if len(candidates) > 0 {
+		add = Value{Op: OpAdd, Hosts: candidates}
+	}
+
+	needed := l.seedCount
+	if env.Wanted {
+		needed = l.seedCount/2 + 1
+	}
+
+	switch {
+	case l.pastSeeding():
+		return add
+	case l.seedsNamed, len(reachable)+len(candidates) < needed:
+		return Value{}
+	case len(candidates) > 0:
+		return add
+	}
+	return Value{Op: OpSeed, Hosts: reachable}
 }
 
 // newVoters returns the hosts that should become voters now, sorted.

@@ -204,15 +204,28 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		return Vote{}, false
 	}
 
-	// A value that may already be decided is accepted without agreement once no replies are awaited.
-	canComplete := func(ballot Ballot, v Value) bool {
-		return !e.awaitsPromises(self, ballot, policy) && policy.isPlausible(v)
-	}
-	mine := e.latestVote[self]
+	last := e.latestVote[self]
+	mine := last
 	mine.Instance = e.instance
 
-	// Accept the highest proposal that no promise forbids (phase 2b). A proposal is a voter's acceptance at its own
-	// ballot.
+	// Each step builds on the vote that the one before it returns.
+	mine = e.acceptProposals(self, mine, policy)
+	mine = e.promiseBallots(self, mine, policy)
+	mine = e.propose(self, mine, desired, policy)
+	if mine.isLaterThan(last) {
+		return mine, true
+	}
+
+	// A new ballot preempts those in progress, so it starts only if they need nothing from this host.
+	if start && desired.Op != 0 && policy.agreesWith(self, desired) {
+		mine = e.startBallot(self, mine, desired)
+	}
+	return mine, mine.isLaterThan(last)
+}
+
+// acceptProposals accepts the highest proposal that no promise forbids (phase 2b). A proposal is a voter's acceptance
+// at its own ballot.
+func (e *election) acceptProposals(self Owner, mine Vote, policy votePolicy) Vote {
 	for _, by := range e.voters {
 		v := e.latestVote[by]
 		isProposal := by != self && v.Accepted.By == by
@@ -222,14 +235,17 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 		}
 
 		// This host accepts a value that it disagrees with only if the proposer had no choice.
-		completes := func() bool { return e.mustPropose(by, v) && canComplete(v.Accepted, v.Value) }
+		completes := func() bool { return e.mustPropose(by, v) && e.mayComplete(self, v.Accepted, v.Value, policy) }
 		if policy.agreesWith(by, v.Value) || completes() {
 			mine.Promised, mine.Intent = v.Accepted, Value{}
 			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
 	}
+	return mine
+}
 
-	// Promise the highest ballot whose intent this host agrees with (phase 1b).
+// promiseBallots promises the highest ballot whose intent this host agrees with (phase 1b).
+func (e *election) promiseBallots(self Owner, mine Vote, policy votePolicy) Vote {
 	for _, by := range e.voters {
 		v := e.latestVote[by]
 		isPrepare := by != self && v.Promised.By == by
@@ -237,42 +253,51 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 			mine.Promised, mine.Intent = v.Promised, Value{}
 		}
 	}
+	return mine
+}
 
-	// Propose at this host's own ballot, once a majority has promised (phase 2a). A value that a voter has accepted
-	// earlier comes before this host's intent, which needs the freedom to choose.
-	if mine.Promised.By == self && mine.Accepted != mine.Promised {
-		canChoose, highestValue := e.evaluatePromises(self, mine)
-		withdrawn := mine.Intent.Op == OpTake && !mine.Intent.equal(desired)
-		wanted := policy.agreesWith(self, mine.Intent) && !withdrawn
-		completes := func() bool { return !canChoose && canComplete(mine.Promised, highestValue) }
-		switch {
-		case highestValue.Op != 0 && (policy.agreesWith(self, highestValue) || completes()):
-			mine.Accepted, mine.Value = mine.Promised, highestValue
-		case canChoose && wanted:
-			mine.Accepted, mine.Value = mine.Promised, mine.Intent
-		}
+// propose proposes at this host's own ballot, once a majority has promised (phase 2a). A value that a voter has
+// accepted earlier comes before this host's intent, which needs the freedom to choose.
+func (e *election) propose(self Owner, mine Vote, desired Value, policy votePolicy) Vote {
+	if mine.Promised.By != self || mine.Accepted == mine.Promised {
+		return mine
 	}
 
-	// Start a higher ballot (phase 1a), but only if none of the steps above has changed the vote.
-	if start && desired.Op != 0 && !mine.isLaterThan(e.latestVote[self]) && policy.agreesWith(self, desired) {
-		round := uint32(0)
-		for _, v := range e.latestVote {
-			round = max(round, v.Promised.Round)
-		}
-		mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
-
-		// A sole voter needs no other promise, so it proposes immediately. It must repeat a value that it has accepted
-		// before.
-		if e.quorum() == 1 {
-			value := desired
-			if mine.Accepted != (Ballot{}) {
-				value = mine.Value
-			}
-			mine.Accepted, mine.Value = mine.Promised, value
-		}
+	canChoose, highestValue := e.evaluatePromises(self, mine)
+	withdrawn := mine.Intent.Op == OpTake && !mine.Intent.equal(desired)
+	wanted := policy.agreesWith(self, mine.Intent) && !withdrawn
+	completes := func() bool { return !canChoose && e.mayComplete(self, mine.Promised, highestValue, policy) }
+	switch {
+	case highestValue.Op != 0 && (policy.agreesWith(self, highestValue) || completes()):
+		mine.Accepted, mine.Value = mine.Promised, highestValue
+	case canChoose && wanted:
+		mine.Accepted, mine.Value = mine.Promised, mine.Intent
 	}
+	return mine
+}
 
-	return mine, mine.isLaterThan(e.latestVote[self])
+// startBallot starts a ballot for desired that is higher than all those in progress (phase 1a).
+func (e *election) startBallot(self Owner, mine Vote, desired Value) Vote {
+	round := uint32(0)
+	for _, v := range e.latestVote {
+		round = max(round, v.Promised.Round)
+	}
+	mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
+
+	// A sole voter needs no other promise, so it proposes immediately. It must repeat a value that it has accepted
+	// before.
+	if e.quorum() == 1 {
+		if mine.Accepted == (Ballot{}) {
+			mine.Value = desired
+		}
+		mine.Accepted = mine.Promised
+	}
+	return mine
+}
+
+// mayComplete reports whether a value that may already be decided can be accepted without agreement.
+func (e *election) mayComplete(self Owner, ballot Ballot, v Value, policy votePolicy) bool {
+	return !e.awaitsPromises(self, ballot, policy) && policy.isPlausible(v)
 }
 
 // evaluatePromises examines the promises for the ballot of self, whose own vote is mine. canChoose reports whether self

@@ -97,67 +97,80 @@ func (l *Ledger) takeoverGrants(t Takeover, parts []Part) []Grant {
 // A grant from a live host to a dead one is neither: the new owner knew that it was granted onward, and this host
 // will learn of that.
 func (l *Ledger) orphanedParts() []Part {
-	// takeoverOf returns the index of the takeover that cost a host what it held at a version, or -1.
-	takeoverOf := func(h Owner, version uint32) int {
-		for _, i := range l.takeovers.byDeadHost[h] {
-			if version < l.takeovers.all[i].version() {
-				return i
-			}
-		}
-		return -1
-	}
-
-	// A loss is settled once its takeover needs no further action, so what is left over was missed, and is not just
-	// late.
-	isSettledLoss := func(h Owner, version uint32) bool {
-		i := takeoverOf(h, version)
-		return i >= 0 && l.isSettled(i)
-	}
-	isForcedLoss := func(h Owner, version uint32) bool {
-		i := takeoverOf(h, version)
-		return i >= 0 && l.takeovers.all[i].Forced
-	}
-
 	// Most ledgers have neither case, so look for signs of them before computing another ring.
-	leftByForce := slices.ContainsFunc(l.ring.parts, func(p Part) bool { return isForcedLoss(p.Owner, p.Version) })
-	var betweenDead []Grant
-	for _, g := range slices.Concat(l.validGrants, l.voidGrants) {
-		if isForcedLoss(g.From, g.Version) && !l.hasAcceptFact[g] {
-			leftByForce = true
-		}
-		if isSettledLoss(g.From, g.Version) && isSettledLoss(g.To, g.Version) {
-			betweenDead = append(betweenDead, g)
-		}
-	}
-	if len(betweenDead) == 0 && !leftByForce {
+	betweenDead := l.grantsBetweenDead()
+	if len(betweenDead) == 0 && !l.forceMayHaveMissedSpace() {
 		return nil
 	}
 
-	slices.SortFunc(betweenDead, func(a, b Grant) int { return a.Prefix.Compare(b.Prefix) })
+	// These parts would still belong to the hosts of settled takeovers, had they never made their unaccepted grants.
+	isVoid := func(g Grant) bool { return l.isSettledLoss(g.From, g.Version) }
 	var orphaned []Part
-	// Compute who would own what if the hosts of settled takeovers had never made their unaccepted grants (the second
-	// argument), and look at the parts that are then still theirs (the first). After a forced takeover, all of that is
-	// orphaned. After a decided one, only what came from another dead host is.
-	for _, p := range l.partsHeldBy(isSettledLoss, func(g Grant) bool { return isSettledLoss(g.From, g.Version) }) {
-		if isForcedLoss(p.Owner, p.Version) {
+	for _, p := range l.partsHeldBy(l.isSettledLoss, isVoid) {
+		if l.isForcedLoss(p.Owner, p.Version) {
 			orphaned = append(orphaned, p)
-			continue
-		}
-
-		for _, g := range betweenDead {
-			// A part can consist of several grants.
-			overlap, overlaps := intersect(p.Prefix, g.Prefix)
-			if !overlaps || g.To != p.Owner || g.Version != p.Version {
-				continue
-			}
-
-			// Overlapping grants must not yield the same addresses twice.
-			if n := len(orphaned); n == 0 || !prefixes.Contains(orphaned[n-1].Prefix, overlap) {
-				orphaned = append(orphaned, Part{Prefix: overlap, Owner: p.Owner, Version: p.Version})
-			}
+		} else {
+			orphaned = appendGrantedPieces(orphaned, p, betweenDead)
 		}
 	}
 	return orphaned
+}
+
+// takeoverOfHolding returns the index of the takeover that cost a host what it held at a version, or -1.
+func (ts *takeovers) takeoverOfHolding(h Owner, version uint32) int {
+	for _, i := range ts.byDeadHost[h] {
+		if version < ts.all[i].version() {
+			return i
+		}
+	}
+	return -1
+}
+
+// isSettledLoss reports whether a host has lost what it held at a version, by a takeover that needs no further action.
+// What remains of that space was missed, and is not just late.
+func (ts *takeovers) isSettledLoss(h Owner, version uint32) bool {
+	i := ts.takeoverOfHolding(h, version)
+	return i >= 0 && ts.isSettled(i)
+}
+
+// isForcedLoss reports whether a host has lost what it held at a version by a forced takeover.
+func (ts *takeovers) isForcedLoss(h Owner, version uint32) bool {
+	i := ts.takeoverOfHolding(h, version)
+	return i >= 0 && ts.all[i].Forced
+}
+
+// grantsBetweenDead returns the grants whose donor and recipient both have settled takeovers, sorted by prefix.
+func (l *Ledger) grantsBetweenDead() []Grant {
+	grants := slices.DeleteFunc(slices.Concat(l.validGrants, l.voidGrants), func(g Grant) bool {
+		return !l.isSettledLoss(g.From, g.Version) || !l.isSettledLoss(g.To, g.Version)
+	})
+	slices.SortFunc(grants, func(a, b Grant) int { return a.Prefix.Compare(b.Prefix) })
+	return grants
+}
+
+// forceMayHaveMissedSpace reports whether a host that was taken over by force still owns a part from before, or has
+// made a grant that was never accepted.
+func (l *Ledger) forceMayHaveMissedSpace() bool {
+	isStillOwned := func(p Part) bool { return l.isForcedLoss(p.Owner, p.Version) }
+	isUnaccepted := func(g Grant) bool { return l.isForcedLoss(g.From, g.Version) && !l.hasAcceptFact[g] }
+	return slices.ContainsFunc(l.ring.parts, isStillOwned) ||
+		slices.ContainsFunc(l.validGrants, isUnaccepted) || slices.ContainsFunc(l.voidGrants, isUnaccepted)
+}
+
+// appendGrantedPieces appends the pieces of a part that its owner got by one of the sorted grants.
+func appendGrantedPieces(pieces []Part, p Part, grants []Grant) []Part {
+	for _, g := range grants {
+		overlap, overlaps := intersect(p.Prefix, g.Prefix)
+		if !overlaps || g.To != p.Owner || g.Version != p.Version {
+			continue
+		}
+
+		// Overlapping grants must not yield the same addresses twice.
+		if n := len(pieces); n == 0 || !prefixes.Contains(pieces[n-1].Prefix, overlap) {
+			pieces = append(pieces, Part{Prefix: overlap, Owner: p.Owner, Version: p.Version})
+		}
+	}
+	return pieces
 }
 
 // orphanGrants returns the grants by which this host reclaims orphaned parts. Only the last new owner may do so, once
