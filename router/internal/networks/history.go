@@ -83,24 +83,13 @@ type observation struct {
 // while this host has an address in it. Otherwise, as far as the limits allow, its subnet is first reserved, so that
 // the network gets it back when it is created again, and later spare, which offers it to any new network.
 func (h history) afterObserving(seen observation) history {
+	live := indexNetworks(seen.live)
 	out := history{}
-	subnetsByName, namesBySubnet := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
-	for _, n := range seen.live {
-		subnetsByName[n.Name] = append(subnetsByName[n.Name], n.Subnet)
-		namesBySubnet[n.Subnet] = append(namesBySubnet[n.Subnet], n.Name)
-	}
-
-	// A network is superseded if its name now has another subnet, or its subnet another name.
-	isSuperseded := func(k networkKey) bool {
-		return slices.ContainsFunc(subnetsByName[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
-			slices.ContainsFunc(namesBySubnet[k.Subnet], func(name string) bool { return name != k.Name })
-	}
-
 	// The default subnet belongs to no single network, and so is not recorded.
 	for _, n := range seen.live {
 		if n.Subnet != seen.Default && n.Subnet.Addr().Is4() && n.Valid() {
 			k := networkKey{n.Name, n.Subnet}
-			out[k] = historyRecord{Assigned: n.Assigned || out[k].Assigned, Superseded: isSuperseded(k)}
+			out[k] = historyRecord{Assigned: n.Assigned || out[k].Assigned, Superseded: live.supersedes(k)}
 		}
 	}
 
@@ -109,54 +98,94 @@ func (h history) afterObserving(seen observation) history {
 		seen.now = walltime.NotBefore(r.Removed, seen.now)
 	}
 
-	// Each network that no longer exists is forgotten, unless one of the cases below keeps it.
-	var removed []networkKey
-	for k, rec := range h {
-		if _, live := out[k]; live {
+	var unused []networkKey
+	for k, last := range h {
+		if _, exists := out[k]; exists {
+			continue
+		}
+		rec, keep := seen.recordOfRemoved(k, last, live)
+		if !keep {
 			continue
 		}
 
-		rec.Superseded = rec.Superseded || isSuperseded(k)
-		switch {
-		case rec.Spare:
-			// A spare subnet stays spare until something uses it again.
-			if len(namesBySubnet[k.Subnet])+len(seen.holdersBySubnet[k.Subnet]) == 0 && !seen.overlapsOther(k.Subnet) {
-				out[k], removed = rec, append(removed, k)
-			}
-		case len(seen.holdersBySubnet[k.Subnet]) > 0:
-			// A local address keeps the network alive.
-			rec.Removed = time.Time{}
-			out[k] = rec
-		case rec.Assigned && !rec.Superseded && !seen.overlapsOther(k.Subnet):
-			// An assigned subnet is reserved for its name, from the time when the network was first missed.
-			rec.Removed = cmp.Or(rec.Removed, seen.now)
-			out[k], removed = rec, append(removed, k)
+		out[k] = rec
+		if len(seen.holdersBySubnet[k.Subnet]) == 0 {
+			unused = append(unused, k)
 		}
 	}
 
-	// The most recently removed networks keep their reservations. Older ones become spare, as long as there are few of
-	// those and they leave enough room to the default network, which gets no address in either kind.
-	slices.SortFunc(removed, out.newestFirst)
-	quota := QuotaOf(seen.Range)
+	out.limitUnused(unused, seen.Space)
+	return out
+}
+
+// networkIndex holds the subnets of each name, and the names of each subnet.
+type networkIndex struct {
+	subnets map[string][]netip.Prefix
+	names   map[netip.Prefix][]string
+}
+
+func indexNetworks(all []payload.Network) networkIndex {
+	x := networkIndex{map[string][]netip.Prefix{}, map[netip.Prefix][]string{}}
+	for _, n := range all {
+		x.subnets[n.Name] = append(x.subnets[n.Name], n.Subnet)
+		x.names[n.Subnet] = append(x.names[n.Subnet], n.Name)
+	}
+	return x
+}
+
+// supersedes reports whether a network's name has another subnet, or its subnet another name.
+func (x networkIndex) supersedes(k networkKey) bool {
+	return slices.ContainsFunc(x.subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
+		slices.ContainsFunc(x.names[k.Subnet], func(name string) bool { return name != k.Name })
+}
+
+// recordOfRemoved returns the next record of a network that no longer exists, and whether to keep it. The first row
+// that applies decides:
+//
+//	its subnet is spare                                       it stays so until something uses it again
+//	this host has an address in it                            it does not count as removed
+//	it is explicit, superseded, or overlaps another subnet    it is forgotten
+//	otherwise                                                 its subnet is reserved, since it was first missed
+func (seen observation) recordOfRemoved(k networkKey, rec historyRecord, live networkIndex) (historyRecord, bool) {
+	rec.Superseded = rec.Superseded || live.supersedes(k)
+	isHeld := len(seen.holdersBySubnet[k.Subnet]) > 0
+	switch {
+	case rec.Spare:
+		return rec, len(live.names[k.Subnet]) == 0 && !isHeld && !seen.overlapsOther(k.Subnet)
+	case isHeld:
+		rec.Removed = time.Time{}
+	case !rec.Assigned, rec.Superseded, seen.overlapsOther(k.Subnet):
+		return rec, false
+	default:
+		rec.Removed = cmp.Or(rec.Removed, seen.now)
+	}
+	return rec, true
+}
+
+// limitUnused applies the limits to the reserved and spare subnets in h, whose keys it sorts. The most recently removed
+// networks keep their reservations. Older ones become spare, as long as there are few of those and they leave enough
+// room to the default network, which gets no address in either kind. The others are deleted.
+func (h history) limitUnused(unused []networkKey, space Space) {
+	slices.SortFunc(unused, h.newestFirst)
+	quota := QuotaOf(space.Range)
 	spareCount := 0
-	// This is how many addresses the removed networks may occupy: the range, less the default network's minimum share
-	// and the subnets in use.
-	addrsLeft := size(seen.Range) - size(seen.Range)/defaultShare - countWithin(seen.narrowSubnetsInUse(), seen.Range)
-	for _, k := range removed {
-		if !slices.Contains(seen.InUse, k.Subnet) {
+	defaultMinimum := size(space.Range) / defaultShare
+	addrsLeft := size(space.Range) - defaultMinimum - countWithin(space.narrowSubnetsInUse(), space.Range)
+
+	for _, k := range unused {
+		if !slices.Contains(space.InUse, k.Subnet) {
 			addrsLeft -= size(k.Subnet)
 		}
-		switch r := out[k]; {
+		switch r := h[k]; {
 		case !r.Spare && quota.Take(k.Subnet):
 			// The subnet stays reserved, and Take has deducted it from the quota.
 		case spareCount == maxSpare || addrsLeft < 0:
-			delete(out, k)
+			delete(h, k)
 		default:
 			r.Spare, r.Superseded = true, true
-			out[k], spareCount = r, spareCount+1
+			h[k], spareCount = r, spareCount+1
 		}
 	}
-	return out
 }
 
 // newestFirst orders removed networks.
