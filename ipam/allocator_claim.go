@@ -16,7 +16,6 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 		return Allocation{}, false, fmt.Errorf("claim address %v: %w", addr, err)
 	}
 
-	// The container has exactly this address and length already.
 	if taken && al.entries[i].heldUntil.IsZero() && al.entries[i].Addr == addr {
 		return al.entries[i].Allocation, false, nil
 	}

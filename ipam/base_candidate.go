@@ -48,7 +48,6 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 		return candidate
 	}
 
-	// The voters compare the digest of the encoded snapshot with that of their own.
 	candidate.base, candidate.wire = base, base.encode(addrFamily(l.wholeRange.Addr()))
 	candidate.digest, candidate.newlyCovered = digestOf(candidate.wire), l.countNewlyCovered(base)
 	return candidate
@@ -124,7 +123,6 @@ func (l *Ledger) isPlausibleBase(v Value) bool {
 			return false
 		}
 
-		// Each part must lie within what its owner has held at that version.
 		granted := heldAt[Part{Owner: part.Owner, Version: part.Version}]
 		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return prefixes.Contains(o, part.Prefix) }) {
 			return false

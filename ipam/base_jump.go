@@ -19,7 +19,6 @@ type baseJump struct {
 // votes, by instance and voter.
 func findBaseJumps(votes map[uint32]map[Owner][]Vote) (all []baseJump) {
 	for instance, byVoter := range votes {
-		// Group the votes for a base by ballot and value, and collect the hosts that cast them.
 		jumps := map[acceptance]*baseJump{}
 		for voter, cast := range byVoter {
 			for _, v := range cast {

@@ -353,7 +353,6 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
 func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) bool {
-	// List the distinct ballots that self has promised, in order.
 	var ballots []Ballot
 	for _, v := range e.votesBy[self] {
 		ballots = append(ballots, v.Promised)

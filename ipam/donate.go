@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// maxDonation limits the blocks of one donation. Each block is a log entry and an allowed IP, and
+// maxDonation limits the blocks of one donation. Each block is an oplog entry and an allowed IP, and
 // the small ones at the end of a long list are hardly worth it.
 const maxDonation = 8
 
@@ -21,7 +21,7 @@ const maxDonation = 8
 // address are not granted, nor is space in a more specific subnet that is in use. The result is nil if
 // there is nothing to grant.
 //
-// The caller writes the grants to its log, and sets the ring that contains them, before it
+// The caller writes the grants to its oplog, and sets the ring that contains them, before it
 // allocates again.
 func Donate(
 	ring *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
@@ -42,7 +42,6 @@ func Donate(
 	}
 	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
 
-	// Count what the donor owns in the subnet, and how much of that lies outside more specific subnets in use.
 	var owned, available float64
 	for _, p := range ring.Owned(from) {
 		if q, ok := intersect(p, subnet); ok {

@@ -87,7 +87,6 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		add(ForReserve, reserves)
 	}
 
-	// The host asks ahead of need wherever it allocates.
 	active := al.activeSubnets()
 	// An address from a pool is claimed, to give it the length of its subnet, so activeSubnets omits the pool.
 	for _, p := range networks {
@@ -180,7 +179,6 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
 	ring, excluded := l.usableRing, al.reserveExclusions()
 	smallest := ring.smallestReserveBlock(subnet)
-	// Grant only what this host can spare above a keeper's minimum, and at most one reserve.
 	surplus := min(al.usageIn(subnet, excluded).freeCount()-ring.lowWater(subnet), ring.reserveSize(subnet))
 	if surplus < smallest {
 		return nil

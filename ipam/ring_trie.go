@@ -61,7 +61,6 @@ func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner Owner, advanced
 		winner = highWinner
 	}
 
-	// Merge the halves again if they have become uniform and equal.
 	if h := t.halves; h[0].halves == nil && h[0] == h[1] {
 		*t = h[0]
 	}

@@ -81,7 +81,6 @@ func (sp *Space) awaitAddress(
 			reason = err
 		}
 
-		// The call counts as waiting only from its first failed attempt.
 		if ipam.Waits(err) && stopTracking == nil {
 			stopTracking = sp.trackWait(subnet())
 		}

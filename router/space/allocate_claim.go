@@ -24,8 +24,8 @@ func (sp *Space) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (al i
 }
 
 // claimStaticIP assigns a static IP to a container. It waits until the range is known and, for an address in the range,
-// until the ring is seeded and this host may allocate. If another host owns the address, claim requests it
-// from that host.
+// until the ring is seeded and this host may allocate. If another host owns the address, it requests the
+// address from that host.
 func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	if err := sp.opts.Check(addr); err != nil {
 		return ipam.Allocation{}, false, err

@@ -93,7 +93,6 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total 
 			return total, false
 		}
 
-		// Add up the addresses, and keep the hold that ends first.
 		total.Owned += theirs.Owned
 		if theirs.Held.IsValid() && (!total.Held.IsValid() || theirs.For < total.For) {
 			total.Held, total.For = theirs.Held, theirs.For

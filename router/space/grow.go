@@ -180,7 +180,6 @@ func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused boo
 		grantsBefore := sp.requests.grantCount.Load()
 		asked := true
 
-		// A reserve or a network's first grant comes from the stock's suppliers, and growth by an ordinary request.
 		switch {
 		case stock.Purpose != ipam.ForGrowth:
 			granted, asked, err = sp.requestFromSuppliers(ctx, stock)

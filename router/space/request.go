@@ -62,7 +62,6 @@ func (r *requester) obtainSpace(ctx context.Context, req spaceRequest, grantsBef
 			return true, nil
 		}
 
-		// Join a round that is already running for the same request.
 		r.mu.Lock()
 		if running := r.rounds[req]; running != nil {
 			r.mu.Unlock()

@@ -190,7 +190,6 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 		subnet netip.Prefix
 	}
 
-	// First find the network of each holder's existing addresses, which a replacement inherits.
 	byHolder := map[holderSubnet]payload.Network{}
 	for _, a := range in.addresses {
 		if n, known := in.lastVerdict.networkByAddr[a.Addr]; known {
