@@ -9,7 +9,9 @@ import (
 	"weft/internal/prefixes"
 )
 
-// Grant transfers the addresses of Prefix from one owner to another. A grant is never withdrawn, only superseded.
+// Grant transfers the addresses of Prefix from one owner to another. A grant is never withdrawn, only superseded. It
+// may be larger or smaller than its predecessors, and versions may have gaps, so one grant can merge adjacent blocks
+// with different histories.
 type Grant struct {
 	Prefix  netip.Prefix // aligned: no host bits set
 	From    Owner        // the donor; zero in a seed
@@ -70,7 +72,8 @@ func (g Grant) check() error {
 	return nil
 }
 
-// grantForm is the version of the wire form, the first byte. The form is in the package comment.
+// grantForm is the version of the wire form, its first byte. Big endian: form 1 | address family 1, 4 or 6 |
+// prefix length 1 | address 4 or 16, without host bits | from 10, zero for a seed | to 10 | version 4.
 const grantForm = 1
 
 // AppendBinary appends the wire form of g, 31 bytes for IPv4 and 43 for IPv6. It fails for a grant

@@ -10,7 +10,7 @@ import (
 	"weft/internal/prefixes"
 )
 
-// chain follows one address's chain of grants, as the package comment specifies.
+// chain follows one address's chain of grants, as the comments of the package and of Grant specify.
 func chain(a netip.Addr, gs []Grant) (owner Owner, version uint32) {
 	for v := uint32(1); v <= 4; v++ {
 		var next Owner

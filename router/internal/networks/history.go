@@ -20,6 +20,12 @@ const (
 )
 
 // maxSpare limits the subnets that a host remembers for reuse, after they have dropped out of the quota.
+//
+// Hosts never return their grants and reserves, so each subnet that was ever used adds about nine allowed IPs on every
+// host, and one more for each host beyond three that had its network. With reuse, the mesh uses at most maxReserved
+// subnets more than were ever in use at the same time. The exceptions are each distinct --subnet, the unused subnets
+// taken while the arbiter does not answer, and spare subnets that fail isReusable, as happens once about 30 hosts have
+// had grants in one.
 const maxSpare = 256
 
 // defaultShare says that spare subnets leave one address in this many to the default network.
