@@ -128,7 +128,8 @@ var errAbandoned = errors.New("weft launch exited before this router was ready")
 func (a *app) serveBackgroundLaunch(ctx context.Context) error {
 	conn := os.NewFile(launchFD, "launch")
 	if info, err := conn.Stat(); err != nil || info.Mode().Type() != os.ModeSocket {
-		return fail("weft start; on a new host, use weft launch", "weft router is an internal command that weft launch runs")
+		return fail("weft start; on a new host, use weft launch",
+			"weft router is an internal command that weft launch runs")
 	}
 
 	// The device process outlives the router, and must not keep the socket open.
