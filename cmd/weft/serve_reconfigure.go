@@ -269,7 +269,8 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 	// The caller polls GET /settings for the outcome under this ID.
 	r.config, r.trial = fallback, &settingsTrial{nextConfig, newTunnel, save}
 	r.lastChange = changeStatus{ID: rand.Text(), Pending: true}
-	result.Restart, result.Warnings = r.lastChange.ID, settings.Interruptions(before, after, newTunnel)
+	result.Restart = r.lastChange.ID
+	result.Warnings = append(settings.ReplacedLists(before, after), settings.Interruptions(before, after, newTunnel)...)
 	run.requestExit()
 	return result, nil
 }
