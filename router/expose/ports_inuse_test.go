@@ -1,0 +1,18 @@
+package expose
+
+import (
+	"strings"
+	"syscall"
+	"testing"
+
+	"weft/api"
+)
+
+func TestBusyDNSPortMentionsResolved(t *testing.T) {
+	for listen, want := range map[string]bool{":53": true, ":5353": false} {
+		text := api.Describe(explainListen(forwardSpec{listen: listen, udp: true}, syscall.EADDRINUSE))
+		if strings.Contains(text, "systemd-resolved") != want {
+			t.Errorf("%s: the error is %q", listen, text)
+		}
+	}
+}
