@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"weft/internal/prefixes"
@@ -128,4 +129,12 @@ func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 		}
 	}
 	return foundPrivate
+}
+
+// reachesNoTarget reports whether this host has not joined, and has targets of which none has answered as a router.
+func reachesNoTarget(targets []mesh.Target, st *mesh.State) bool {
+	answered := func(t mesh.Target) bool {
+		return !t.Peer.IsZero() || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
+	}
+	return st.Founding.IsZero() && len(targets) > 0 && !slices.ContainsFunc(targets, answered)
 }

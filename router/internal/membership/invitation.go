@@ -77,12 +77,18 @@ func invitationTip(endpoints []string, err error) string {
 		return err != nil || !prefixes.IsPrivate(at.Addr())
 	}
 
+	const useToken = "`weft token` there prints a token that any host accepts"
+	const addPublic = report.OpenPublicPort + ", and repeat this launch with its PUBLIC-ADDRESS as a further argument"
+
+	// A public address can help only if the host did not answer.
 	_, answered := errors.AsType[*mesh.CallError](err)
-	if answered || len(endpoints) == 0 || slices.ContainsFunc(endpoints, mayBePublic) {
-		return tip + "`weft token` there prints a token that any host accepts"
+	switch {
+	case answered || len(endpoints) == 0:
+		return tip + useToken
+	case slices.ContainsFunc(endpoints, mayBePublic):
+		return tip + useToken + "; " + addPublic
 	}
-	return tip + report.PrivateAddresses + ", so " + report.OpenPublicPort +
-		", and repeat this launch with its PUBLIC-ADDRESS as a further argument"
+	return tip + report.PrivateAddresses + ", so " + addPublic
 }
 
 // refreshTimeout is how long an invitation may delay the launch of a host that already has a secret.

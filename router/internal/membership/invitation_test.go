@@ -26,7 +26,9 @@ func TestInvitationAddresses(t *testing.T) {
 		{"203.0.113.1:6783 10.0.0.4:6783", silent, false},
 		{"host1:6783 10.0.0.4:6783", silent, false},
 	} {
-		if tip := invitationTip(strings.Fields(c.endpoints), c.err); strings.Contains(tip, report.PrivateAddresses) != c.private {
+		tip := invitationTip(strings.Fields(c.endpoints), c.err)
+		advisesPublic := strings.Contains(tip, "PUBLIC-ADDRESS")
+		if strings.Contains(tip, report.PrivateAddresses) != c.private || advisesPublic != errors.Is(c.err, silent) {
 			t.Errorf("%s, %T: the hint is %q", c.endpoints, c.err, tip)
 		}
 	}
