@@ -3,17 +3,12 @@ package doctor
 import (
 	"slices"
 	"strings"
-
-	"weft/router/report"
 )
 
 // hasAbsentPeers reports whether a member that has not been removed is absent. It does not look at the connections,
 // because a rebooted host has none until it has reached a member.
 func (f Facts) hasAbsentPeers() bool {
-	return slices.ContainsFunc(f.Report.Router.Peers, func(p report.Peer) bool {
-		absent := p.State == report.PeerFailed || p.State == report.PeerUnseen || p.State == report.PeerLeft
-		return p.TakenBy == "" && absent
-	})
+	return slices.ContainsFunc(f.Report.Router.Members(), isAbsent)
 }
 
 // adviseConnectFirst amends the hints that remove absent hosts or continue without them. Those hosts may be running

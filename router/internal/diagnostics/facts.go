@@ -110,8 +110,8 @@ func (s *Service) dockerFacts(ctx context.Context) doctor.Engine {
 	return engine
 }
 
-// DiskOf reports the free space of a directory and whether it is writable. If dir does not exist, its nearest
-// existing ancestor is tested.
+// DiskOf reports the free space of a directory, and whether it is writable and in RAM. If dir does not exist, its
+// nearest existing ancestor is tested.
 func DiskOf(dir string) doctor.Disk {
 	disk := doctor.Disk{Dir: dir}
 	for {
@@ -124,6 +124,7 @@ func DiskOf(dir string) doctor.Disk {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(dir, &stat); err == nil {
 		disk.Free = stat.Bavail * uint64(stat.Bsize)
+		disk.InRAM = stat.Type == unix.TMPFS_MAGIC
 	}
 
 	// Write a block, because creating an empty file may succeed on a full disk.

@@ -3,6 +3,7 @@ package diagnostics
 import (
 	"io"
 	"os"
+	"path/filepath"
 	"regexp"
 
 	"weft/router/doctor"
@@ -11,6 +12,8 @@ import (
 const (
 	// savedRulesetFile is what nftables.service loads at boot.
 	savedRulesetFile = "/etc/nftables.conf"
+	// enabledRulesetUnit is the link that exists while that service is enabled, whichever target wants it.
+	enabledRulesetUnit = "/etc/systemd/system/*.wants/nftables.service"
 	// maxSavedRuleset is how many of its bytes are examined.
 	maxSavedRuleset = 16 << 20
 
@@ -29,23 +32,16 @@ const (
 func (s *Service) examineHost(facts doctor.Facts) []doctor.Result {
 	// The root of PID 1 is the host's, even for a router in a container.
 	saved := savedRulesetFindings("/proc/1/root" + savedRulesetFile)
+	saved = append(saved, flushFindings("/proc/1/root")...)
 	return append(doctor.Examine(facts), doctor.At(s.opts.Nickname, saved)...)
 }
 
 // savedRulesetFindings warns if a saved ruleset has a table of weft that may keep the whole file from loading. That is
 // only a note, because it depends on the versions of nft and the kernel at the next boot.
 func savedRulesetFindings(path string) []doctor.Result {
-	// Most hosts have no such file.
-	file, err := os.Open(path)
-	if err != nil {
-		return nil
-	}
-	defer file.Close()
-	ruleset, _ := io.ReadAll(io.LimitReader(file, maxSavedRuleset))
-
 	// The lines inside a table are indented or empty.
 	unloadableTable := regexp.MustCompile(`(?m)` + savedTableStart + `(\n(\t.*)?)*(` + unloadableRule + `)`)
-	if !unloadableTable.Match(ruleset) {
+	if !unloadableTable.Match(readRuleset(path)) {
 		return nil
 	}
 	return []doctor.Result{{
@@ -56,4 +52,32 @@ func savedRulesetFindings(path string) []doctor.Result {
 			"firewall. weft needs no saved rules: the command deletes its tables from the file, and keeps a backup",
 		Try: "sed -E -i.bak --follow-symlinks '/" + savedTableStart + "/,/^}/d' " + savedRulesetFile,
 	}}
+}
+
+// flushFindings mentions a saved ruleset that flushes all tables at each reload. Debian's default file does that, so it
+// counts only if the service is enabled. root is the host's root directory.
+func flushFindings(root string) []doctor.Result {
+	links, _ := filepath.Glob(root + enabledRulesetUnit)
+	flush := regexp.MustCompile(`(?m)^\s*flush ruleset\s*$`)
+	if len(links) == 0 || !flush.Match(readRuleset(root+savedRulesetFile)) {
+		return nil
+	}
+	return []doctor.Result{{
+		Check: "firewall",
+		OK:    true,
+		Text:  savedRulesetFile + " has `flush ruleset`, so reloading nftables.service can remove weft's tables",
+		Try:   "reset only your own tables there: see docs/firewall.md#reloading-and-saving-the-ruleset",
+	}}
+}
+
+// readRuleset returns the start of a saved ruleset, or nothing if there is no such file, as on most hosts.
+func readRuleset(path string) []byte {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer file.Close()
+
+	ruleset, _ := io.ReadAll(io.LimitReader(file, maxSavedRuleset))
+	return ruleset
 }

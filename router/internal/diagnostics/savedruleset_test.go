@@ -1,6 +1,7 @@
 package diagnostics
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -69,5 +70,32 @@ func TestSavedRulesetHintKeepsOtherTables(t *testing.T) {
 	}
 	if string(got) != first+last {
 		t.Errorf("after %s the file has:\n%s\nwant:\n%s", hint, got, first+last)
+	}
+}
+
+func TestFlushWarning(t *testing.T) {
+	for name, c := range map[string]struct {
+		ruleset, unit string
+		want          int
+	}{
+		"enabled":   {"#!/usr/sbin/nft -f\n\nflush ruleset\n", "nftables.service", 1},
+		"disabled":  {"flush ruleset\n", "other.service", 0},
+		"a comment": {"# flush ruleset\n", "nftables.service", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			wants := filepath.Join(root, "etc/systemd/system/sysinit.target.wants")
+			err := errors.Join(
+				os.MkdirAll(wants, 0o700),
+				os.Symlink("/nowhere", filepath.Join(wants, c.unit)),
+				os.WriteFile(root+savedRulesetFile, []byte(c.ruleset), 0o600))
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			if got := flushFindings(root); len(got) != c.want {
+				t.Errorf("the findings are %+v, want %d", got, c.want)
+			}
+		})
 	}
 }
