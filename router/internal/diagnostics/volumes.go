@@ -8,6 +8,7 @@ import (
 
 	"weft/dns"
 	"weft/docker"
+	"weft/internal/advice"
 	"weft/router/doctor"
 	"weft/router/internal/abridge"
 	"weft/router/internal/compose"
@@ -63,6 +64,6 @@ func splitVolume(name string, c docker.Container, remote []report.Replica, t *dn
 		Text: fmt.Sprintf("%s keeps %s in a volume on this host, but its service %s also runs on %s, and hosts do not "+
 			"share volumes", c.Name, abridge.List(c.Volumes, 5, " and "), name, abridge.List(hosts, 5, " and ")),
 		Try: "unless these are replicas, find the host that has your data, and set `scale: 0` for the service on the " +
-			"others, which removes their containers: see docs/containers.md#split-a-project-between-hosts",
+			"others, as docs/containers.md#split-a-project-between-hosts describes" + advice.ContainerLoss,
 	}, len(hosts) > 0
 }
