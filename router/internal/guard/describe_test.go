@@ -16,6 +16,8 @@ func TestDescribe(t *testing.T) {
 	w.run("db", "10.32.0.2/12", attach.AccessLabel, "API:5432, 192.0.2.0/24")
 	w.run("typo", "10.32.0.3/12", attach.AccessLabel, "api:5432,api:http")
 	w.run("pod", "10.32.0.4/12", attach.AccessOpen, "")
+	w.run("audited", "10.32.0.6/12", attach.AccessOpen, "")
+	w.in.Local[4].Access.Audit = true
 	w.opts.Host = func() host.Config {
 		return host.Config{Policy: &host.Policy{
 			Pods:    []host.PolicyPod{{Addr: addr("10.32.0.4"), Ingress: "in", Egress: "out"}},
@@ -29,6 +31,7 @@ func TestDescribe(t *testing.T) {
 		{"db", "10.32.0.2/12", "api:5432 192.0.2.0/24"},
 		{"typo", "10.32.0.3/12", "(closed)"},
 		{"pod", "10.32.0.4/12", "policy(x/a) policy(x/b)"},
+		{"audited", "10.32.0.6/12", "(open, audited)"},
 		{"stopped", "10.32.0.5/12", ""},
 	} {
 		all := []report.Attachment{{Container: c.key, Addresses: []netip.Prefix{prefix(c.addr)}}}
