@@ -297,7 +297,7 @@ func TestRepeatedLaunchAfterRemoval(t *testing.T) {
 	do(t, hs[2], "stop")
 	eventually(t, 30*time.Second, "the log names the host that cannot be dialed", func() error {
 		log := do(t, hs[0], "logs")
-		if !regexp.MustCompile(`cannot connect to a peer.* nickname=host3`).MatchString(log) {
+		if !regexp.MustCompile(`level=INFO msg="cannot connect to a peer.* nickname=host3`).MatchString(log) {
 			return errText(log)
 		}
 		return nil
