@@ -103,9 +103,26 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 	}
 }
 
-func TestMalformedWithoutDNSIsReported(t *testing.T) {
-	for value, want := range map[string]int{"true": 0, "false": 0, "maybe": 1} {
-		l := readLabels(Spec{Labels: map[string]string{LabelWithoutDNS: value}}, nil, "weft.local")
+// The label weft.audit applies only to a container that is open anyway.
+func TestAuditOpensNothing(t *testing.T) {
+	const key = "netns:/run/netns/db"
+	for _, from := range []AccessOrigin{"", AccessOpen, AccessLabel, AccessFlag, AccessLost, AccessReset} {
+		before := Access{From: from}
+		after := before.withLabels(key, map[string]string{"weft.audit": "true"})
+		if after.From != from || after.Audit == before.Restricted() {
+			t.Errorf("%+v becomes %+v", before, after)
+		}
+
+		after = after.withLabels(key, map[string]string{"weft.audit": "true", "weft.allow": "api"})
+		if !after.Restricted() || after.Audit {
+			t.Errorf("with weft.allow, %+v becomes %+v", before, after)
+		}
+	}
+}
+
+func TestMalformedSwitchIsReported(t *testing.T) {
+	for value, want := range map[string]int{"true": 0, "false": 0, "maybe": 2} {
+		l := readLabels(Spec{Labels: map[string]string{LabelWithoutDNS: value, "weft.audit": value}}, nil, "weft.local")
 		if len(l.Warnings) != want {
 			t.Errorf("label value %s: warnings = %q, want %d", value, l.Warnings, want)
 		}
