@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -61,6 +62,8 @@ func TestManualDoctor(t *testing.T) {
 
 	const access = "docs/access.md"
 	replay(t, hs, access, "Access rules")
+	replay(t, hs, access, "Find out who connects")
+	on(t, hs[1], "docker rm -f files")
 	replay(t, hs, access, "Check a connection")
 	replay(t, hs, access, "List denied connections")
 	replay(t, hs, access, "Change the rules of an attached workload")
@@ -82,6 +85,31 @@ func TestManualDoctor(t *testing.T) {
 	replay(t, hs, page, "Floating addresses")
 	on(t, hs[0], "weft client add laptop")
 	replay(t, hs, page, "A WireGuard client does not connect")
+	t.Run("recipes", func(t *testing.T) { testTrafficRecipes(t, hs) })
+}
+
+// testTrafficRecipes runs the recipes of docs/troubleshooting.md while api on host1 keeps fetching a page from db.
+func testTrafficRecipes(t *testing.T, hs []guideHost) {
+	netlab.Require(t, "iftop", "tcpdump", "nsenter")
+	on(t, hs[0], "docker exec -d api timeout 300 sh -c 'while true; do wget -qO /dev/null http://db; sleep 0.1; done'")
+	api := on(t, hs[0], "weft dns-lookup api")
+
+	recipes := section(t, "docs/troubleshooting.md", "Find and capture a container's traffic")
+	steps := transcript(recipes)
+	wanted := []string{api, "api", "Welcome to nginx", "Welcome to nginx"}
+	if len(steps) != len(wanted) {
+		t.Fatalf("the section has %d commands, want %d", len(steps), len(wanted))
+	}
+	for i, step := range steps {
+		command := strings.ReplaceAll(step.command, "10.32.0.1", api)
+		eventually(t, time.Minute, command, func() error {
+			out, stderr, err := hs[step.host].Run("timeout", "20", "bash", "-ec", command)
+			if err != nil || !strings.Contains(out, wanted[i]) {
+				return fmt.Errorf("want %q: %v\n%s%s", wanted[i], err, out, stderr)
+			}
+			return nil
+		})
+	}
 }
 
 // TestGuideManageHosts replays docs/operations.md until one of three hosts is left.

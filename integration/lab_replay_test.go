@@ -57,7 +57,7 @@ var varyingValues = regexp.MustCompile(strings.Join([]string{
 	`\b[a-z2-7]{16}\b(\(host\d\))?`, // a peer ID, which also decides the order of a list
 	`\d+\.\d+\.\d+\.\d+`,
 	`\d+\.\d+\.\d+\S*|API [\d.]+`,
-	`\d{4}-\S+Z`,
+	`\d{4}-\S+Z|\d{4}-\d\d-\d\d \d\d:\d\d \S+`,
 	`[\d.]+ms\b|\w+ ago\b|\bnow\b`,
 	`[\d.]+ ([MGT]iB|IPs)`,
 }, "|"))
