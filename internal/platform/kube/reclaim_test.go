@@ -171,7 +171,7 @@ func TestReclaimWaitsForVoters(t *testing.T) {
 }
 
 // The other voters can notice a failure later than this router: memberlist takes up to 13 s without a confirmation.
-func TestReclaimWaitsForVoters(t *testing.T) {
+func TestReclaimAfterExceedsMinAbsence(t *testing.T) {
 	if least := space.MinAbsence + 13*time.Second; reclaimAfter < least {
 		t.Errorf("reclaimAfter = %v, but the voters may refuse a removal for %v", reclaimAfter, least)
 	}
