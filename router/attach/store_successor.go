@@ -3,6 +3,7 @@ package attach
 import (
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/docker"
 )
@@ -16,6 +17,7 @@ import (
 type releasedAddr struct {
 	addr       netip.Prefix
 	releasedBy containerName
+	at         time.Time
 }
 
 // maxReleased limits storeTx.releasedAddrs. The oldest address is forgotten first.
@@ -64,10 +66,22 @@ func (tx *storeTx) recordRelease(was *attachment, addr netip.Prefix) {
 	if !isHeritable(was, addr.Addr()) {
 		return
 	}
-	tx.releasedAddrs = append(tx.releasedAddrs, releasedAddr{addr, was.ranAs})
+	tx.releasedAddrs = append(tx.releasedAddrs, releasedAddr{addr, was.ranAs, time.Now()})
 	if len(tx.releasedAddrs) > maxReleased {
 		tx.releasedAddrs = slices.Delete(tx.releasedAddrs, 0, 1)
 	}
+}
+
+// lastRelease returns the most recent release of an address.
+func (s *store) lastRelease(addr netip.Addr) (last releasedAddr, found bool) {
+	s.with(func(tx *storeTx) {
+		for _, r := range tx.releasedAddrs {
+			if r.addr.Addr() == addr {
+				last, found = r, true
+			}
+		}
+	})
+	return last, found
 }
 
 // forgetReleases forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that
