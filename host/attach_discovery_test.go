@@ -47,3 +47,27 @@ func TestDiscoveryFollowsDefaultRouteOnLAN(t *testing.T) {
 		})
 	}
 }
+
+func TestContainerRoutesMulticastItself(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	a.sh("ip link add lan up type veth peer name other; ip link set other up")
+
+	for _, step := range [][2]string{
+		// Earlier releases gave their route no metric.
+		{"ip route flush 224.0.0.0/4; ip route add 224.0.0.0/4 dev ethwe proto 87", "ethwe"},
+		{"ip route add 224.0.0.0/4 dev lan", "lan"},
+		{"ip route del 224.0.0.0/4 dev lan", "ethwe"},
+	} {
+		a.sh(step[0])
+		var err error
+		h.in(func() { _, err = h.h.Attach(h.port(a, "a", "10.32.0.1/12", "10.40.2.1/24")) })
+		if err != nil {
+			t.Fatalf("after %s: %v", step[0], err)
+		}
+		if got := a.run("ip", "route", "get", "224.2.2.3"); !strings.Contains(got, "dev "+step[1]) {
+			t.Errorf("after %s: got %s, want %s", step[0], got, step[1])
+		}
+	}
+}
