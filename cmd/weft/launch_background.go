@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -81,6 +82,21 @@ func (a *app) startInBackground(ctx context.Context, config settings.Config) (gr
 		return nil, fail("see the log: "+log.Name(), "%w: %w", errRouterExited, exitErr)
 	}
 	return nil, fail("see the log: "+log.Name(), "%w", errRouterExited)
+}
+
+// withholdInheritedFiles keeps the files that this process has inherited from the processes that it starts. Those
+// outlive the launch, and would hold a lock or a pipe of its caller for as long as they run.
+func withholdInheritedFiles() error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		return fmt.Errorf("list open files: %w", err)
+	}
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil && fd > unix.Stderr {
+			unix.CloseOnExec(fd)
+		}
+	}
+	return nil
 }
 
 // reapAborted waits for the router of an aborted launch to exit, and kills it after abortTimeout.

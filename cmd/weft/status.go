@@ -94,6 +94,10 @@ func newReportCmd(a *app) *cobra.Command {
   weft report -f '{{json .DNS.Entries}}'`,
 		Args: argCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if format != "" && a.asJSON {
+				a.printWarnings([]string{"--format has no effect with --json"})
+			}
+
 			// Without a template, the report is always JSON.
 			if format == "" || a.asJSON {
 				a.asJSON = true
