@@ -32,7 +32,11 @@ func TestPortMapping(t *testing.T) {
 			// A stateful firewall like ufw's, which drops the response to a multicast search.
 			sh(t, home, `nft 'add table ip fw; add chain ip fw in { type filter hook input priority 0; }
 add rule ip fw in udp sport 1900 ct state new drop'`)
+
+			// The router starts before the DHCP lease.
+			sh(t, home, "ip addr flush dev eth0")
 			do(t, home, "launch", "--log-level", "debug")
+			sh(t, home, "ip addr add 10.99.1.2/24 dev eth0; ip route add default via 10.99.1.1")
 			opened := func(h *netlab.Host, endpoint string) {
 				t.Helper()
 				took := eventually(t, 20*time.Second, "the gateway forwards a port to "+h.Name(), func() error {

@@ -97,19 +97,25 @@ func (m *Mapper) Run(ctx context.Context) error {
 	defer context.AfterFunc(m.removed, cancel)()
 
 	retry := wait.Backoff{First: retryFirst, Max: retryMax}
+	// A DHCP client sets the default route shortly after the address, whereas only the address causes a call of Moved.
+	awaitGateway := wait.Backoff{First: minPause, Max: retryMax}
 	for ctx.Err() == nil {
 		// Try again after half of the lease's remaining time, even if this renewal has failed. Without any lease, back
 		// off instead.
 		held, renewed := m.renewLease(ctx)
 		delay := time.Until(held.expiresAt) / 2
-		if renewed {
+		switch {
+		case renewed:
 			retry.Reset()
-		} else if !held.external.IsValid() {
+		case !held.place.Gateway.IsValid():
+			delay = awaitGateway.Next()
+		case !held.external.IsValid():
 			delay = retry.Next()
 		}
 
 		if moved := m.waitForRenewal(ctx, held, max(delay, minPause)); moved {
 			retry.Reset()
+			awaitGateway.Reset()
 		}
 	}
 	return nil
@@ -167,7 +173,7 @@ func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient
 }
 
 // renewLease obtains or extends the lease, records it, and reports a new public endpoint through Options.Changed. It
-// returns the current lease, and whether it was just granted.
+// returns the current lease, and whether it was just granted. Without a lease, the result has only its place.
 //
 // It deals with up to three leases: an earlier one that only the file records, the one that this Mapper holds, and the
 // one that the gateway grants now. Each belongs to a place, which is this host's private address and its gateway.
@@ -232,6 +238,7 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		m.opts.Log.Info("the port mapping has changed", "gateway", place.Gateway, "endpoint", granted.external)
 		m.opts.Changed()
 	}
+	granted.place = place
 	return granted, isGranted
 }
 

@@ -243,6 +243,25 @@ func TestMappingIsDroppedOnAnotherNetwork(t *testing.T) {
 	})
 }
 
+// A DHCP client sets the address, which causes the call of Moved, before the default route.
+func TestMappingFollowsLateGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		gw := &fakeGateway{address: "203.0.113.1"}
+		m := run(t, gw)
+		m.at = Place{}
+		m.Moved()
+		time.Sleep(24 * time.Hour)
+
+		m.Moved()
+		synctest.Wait()
+		m.requestMu.Lock()
+		m.at = home
+		m.requestMu.Unlock()
+		time.Sleep(minPause)
+		m.check(t, gw, "203.0.113.1:6783", "tcp6783 udp6783")
+	})
+}
+
 func TestShortLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gw := &fakeGateway{address: "203.0.113.1", lease: 40 * time.Second}
