@@ -1,6 +1,7 @@
 package cni
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"path/filepath"
@@ -14,7 +15,7 @@ const portmapEntry = `{"type": "portmap", "capabilities": {"portMappings": true}
 func (in Installation) chainPlugins(
 	ctx context.Context, list *storedList, weftEntry json.RawMessage,
 ) (warnings []string) {
-	list.Version, list.Versions, list.Name = "1.0.0", offeredVersions, Type
+	list.Version, list.Versions, list.Name = "1.0.0", offeredVersions, cmp.Or(list.Name, Type)
 	// The new entry takes the place of the old one, or comes first. A missing portmap goes directly after it.
 	weftIndex := max(0, slices.IndexFunc(list.Plugins, isWeftEntry))
 	list.Plugins = slices.Insert(slices.DeleteFunc(list.Plugins, isWeftEntry), weftIndex, weftEntry)

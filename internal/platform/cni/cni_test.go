@@ -151,7 +151,7 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 
 func write(t *testing.T, path, text string) {
 	t.Helper()
-	if err := replaceFile(path, []byte(text), 0o755); err != nil {
+	if err := replaceFile(path, []byte(text), permissions{0o755, -1, -1}); err != nil {
 		t.Fatal(err)
 	}
 }
