@@ -22,6 +22,8 @@ func TestAliasWarnings(t *testing.T) {
 		{"www", "web", ""}, {"www", "nobody", ""}, {"www", "a", ""},
 		{"web", "a", "has addresses"},
 		{"c", "a", "forms a CNAME loop via a.weft.local."},
+		{"a", "b", ""},
+		{"a", "web", "weft dns-remove --cname b.weft.local. -h a.weft.local."},
 		{"other", "x", ""}, // a ring of others
 	} {
 		got := strings.Join(n.AliasWarnings(c.from+".weft.local.", c.to+".weft.local."), "; ")

@@ -9,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/internal/shell"
 	"weft/router/internal/health"
 	"weft/router/payload"
 )
@@ -25,6 +26,15 @@ func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
 	table := nk.zone.table.Load()
 	if slices.ContainsFunc(table.At(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
 		out = append(out, fmt.Sprintf("%s has addresses, which take precedence over the alias", fqdn))
+	}
+
+	// The records of unreachable hosts count too, because they apply again when their host returns.
+	for _, other := range table.Registered(fqdn) {
+		if other.Type() == "CNAME" && other.Target != target {
+			out = append(out, fmt.Sprintf("%s also has the target %s, and DNS answers with only one of them: "+
+				"on the host that added that target, run `weft dns-remove --cname %s -h %s`",
+				fqdn, other.Target, shell.Quote(other.Target), shell.Quote(fqdn)))
+		}
 	}
 
 	// Follow the CNAME records from the target, to see whether they lead back to the new name.

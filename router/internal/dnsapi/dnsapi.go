@@ -204,8 +204,25 @@ func (h Handler) changeAlias(
 	warnings := h.Pass(ctx)
 	if add {
 		warnings = append(warnings, h.Names.AliasWarnings(fqdn, key.Data)...)
+		warnings = append(warnings, externalTargetWarnings(req.CNAME, h.Domain, h.Directory())...)
 	}
 	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warnings}, nil
+}
+
+// externalTargetWarnings warns of a CNAME target that looks like NAME.NETWORK or another mesh name without its domain.
+// Other commands accept those forms, but a target with dots is fully qualified.
+func externalTargetWarnings(target, domain string, names directory.Directory) []string {
+	if directory.IsLiteral(target, domain) {
+		return nil
+	}
+
+	// Unlike Find, Sources ignores wildcards, which could match any external name.
+	_, network, _ := strings.Cut(strings.ToLower(target), ".")
+	if len(names.Networks.Subnets(network)) == 0 && len(names.Sources(target).Services) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the target %s is taken for a name outside the mesh: "+
+		"a target in the mesh must be a single label or end in .%s, and cannot name a network", target, domain)}
 }
 
 // storedTarget returns a CNAME target in the form in which it is stored. A target in weft.internal moves to the mesh

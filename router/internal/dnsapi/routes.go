@@ -10,6 +10,7 @@ import (
 	"weft/api"
 	"weft/internal/routerclient"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/names"
 )
 
@@ -18,6 +19,7 @@ type Handler struct {
 	Domain     string // the mesh's DNS domain
 	Names      *names.Names
 	Containers *attach.Containers
+	Directory  func() directory.Directory
 	InMesh     func() []netip.Prefix          // the ranges that are routed into the mesh
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 }
