@@ -10,7 +10,7 @@ import (
 )
 
 // Remote reserves addresses for WireGuard clients, which have no interface on this host. It implements
-// clients.Addresses.
+// wgclients.Addresses.
 type Remote struct{ Containers *Containers }
 
 // Reserve returns a client's address in a subnet, and allocates one if necessary.

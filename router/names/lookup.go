@@ -28,7 +28,8 @@ func (nk *Names) Listening() []netip.AddrPort {
 	return out
 }
 
-// Lookup resolves a name as this host's DNS server would.
+// Lookup returns the addresses of a name in this host's table. Unlike the DNS server, it returns a service's replicas
+// instead of its virtual IP, and follows no CNAME record out of the mesh.
 func (nk *Names) Lookup(name string) (addrs []netip.Addr, err error) {
 	found, err := nk.LookupFrom(nil, name)
 	for _, p := range found {
