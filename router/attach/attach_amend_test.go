@@ -131,3 +131,34 @@ func TestLabelsOfBareNamespace(t *testing.T) {
 		}
 	}
 }
+
+// The cases are the warnings about rules and labels that finishAttach adds, in the life of one namespace.
+func TestWarningsOfAnAttach(t *testing.T) {
+	h := newRealHost(t)
+	key := fmt.Sprint("pid:", h.process())
+	for _, tc := range []struct {
+		name        string
+		detachFirst bool
+		req         Request
+		want        string // a part of the only warning; empty: there is none
+	}{
+		{name: "first rules", req: Request{Allow: new("api,web")}},
+		{name: "rules not mentioned"},
+		{name: "fewer rules", req: Request{Allow: new("api")}, want: "has dropped these: web"},
+		{name: "inherited rules", detachFirst: true, want: "keeps its earlier access rules"},
+		{name: "no rules", req: Request{RemoveAllow: true}, want: "now has no access rules"},
+		{name: "invalid label", req: Request{Labels: map[string]string{labelBalance: "true"}}, want: "invalid name"},
+	} {
+		if tc.detachFirst {
+			if err := h.store.drop(key); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		tc.req.Container, tc.req.Addrs = key, []string{"10.32.9.9/24"}
+		out, err := h.Attach(t.Context(), tc.req)
+		if err != nil || len(out.Warnings) != min(1, len(tc.want)) || !strings.Contains(fmt.Sprint(out.Warnings), tc.want) {
+			t.Errorf("%s: Attach = %+v, %v; want the warning %q", tc.name, out, err, tc.want)
+		}
+	}
+}
