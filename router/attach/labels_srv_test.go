@@ -117,7 +117,7 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}
-	ads, _ := advertisements(dockerSpec(c), "weft.local")
+	ads := advertisements(dockerSpec(c), "weft.local")
 	if len(ads) != maxAdvertisements {
 		t.Errorf("len(ads) = %v, want %v", len(ads), maxAdvertisements)
 	}
@@ -140,7 +140,7 @@ func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 			c.Exposed = append(c.Exposed, docker.Port{Number: uint16(1000 + i), Proto: "tcp"})
 		}
 
-		ads, _ := advertisements(dockerSpec(c), "weft.local")
+		ads := advertisements(dockerSpec(c), "weft.local")
 		for _, o := range ads {
 			got[o.rank()]++
 		}

@@ -29,7 +29,7 @@ func TestBalanceLabel(t *testing.T) {
 	} {
 		spec := Spec{Labels: map[string]string{labelBalance: test.value}}
 		names, _ := balancedNames(spec.Labels, "weft.local")
-		_, warnings := advertisements(spec, "weft.local")
+		warnings := labelWarnings(spec, "weft.local")
 		got := strings.ReplaceAll(strings.Join(names, " "), ".weft.local.", "")
 		if (got != test.names && len(names) != maxBalanced) ||
 			len(warnings) != min(1, len(test.warning)) || !strings.Contains(fmt.Sprint(warnings), test.warning) {

@@ -12,7 +12,7 @@ import (
 
 // served returns the records of a container's services.
 func served(c docker.Container) (out []attachedName) {
-	ads, _ := advertisements(dockerSpec(c), "weft.local")
+	ads := advertisements(dockerSpec(c), "weft.local")
 	emitServices(ads, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
 	slices.SortFunc(out, func(a, b attachedName) int { return a.key("").Compare(b.key("")) })
 	return out
@@ -55,7 +55,7 @@ func TestServices(t *testing.T) {
 		if got != tc.want {
 			t.Errorf("%v:\n got %s\nwant %s", tc.labels, got, tc.want)
 		}
-		if _, warnings := advertisements(dockerSpec(ctr), "weft.local"); len(warnings) != tc.warnings {
+		if warnings := labelWarnings(dockerSpec(ctr), "weft.local"); len(warnings) != tc.warnings {
 			t.Errorf("labels %v: warnings = %q, want %d", tc.labels, warnings, tc.warnings)
 		}
 	}

@@ -31,6 +31,7 @@ func TestDNSWarnings(t *testing.T) {
 		{"no host name", "nameserver 169.254.53.1\n", "", nil, nil, []string{"has no DNS name"}, false},
 		{"a label without effect", "nameserver 169.254.53.1\n", "web.weft.local.", map[string]string{"weft.service": "http"}, nil, []string{"weft.service"}, false},
 		{"a port that is none", "nameserver 169.254.53.1\n", "web.weft.local.", map[string]string{"weft.service": "http", "weft.port": "$PORT"}, nil, []string{`weft.port has the invalid port "$PORT"`}, false},
+		{"a switch that is none", "nameserver 169.254.53.1\n", "web.weft.local.", map[string]string{"weft.audit": "yes"}, nil, []string{"weft.audit is ignored"}, false},
 		{"a label that is none", "nameserver 169.254.53.1\n", "web.weft.local.", map[string]string{"weft.servce": "http"}, nil, []string{"unknown label weft.servce"}, false},
 	} {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
