@@ -23,7 +23,6 @@ func (cs *Containers) Routes() []api.Route {
 	}
 }
 
-// postAttach handles POST /attach.
 func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, error) {
 	var req routerclient.AttachRequest
 	if err := q.JSON(&req); err != nil {

@@ -61,7 +61,6 @@ func (cs Examiner) testNames(
 	}
 	resolver.resolve(ctx, result)
 
-	// If the container's own name resolves, try a remote one too.
 	if result.Lookup == "" && result.Stalls == "" && len(peers) > 0 && peers[0].Remote && peers[0].FQDN != "" {
 		// Docker's own resolver cannot know the name of a container on another host.
 		result.FQDN = peers[0].FQDN

@@ -40,7 +40,6 @@ func (n *Networks) updateDNSServing() {
 		}
 	}
 
-	// Start serving the others, unless they have just exited.
 	for key, a := range wanted {
 		if _, ok := cs.servedDNS.byKey[key]; ok || !isNamespaceAlive(a) {
 			continue

@@ -44,7 +44,6 @@ func (cs *Containers) ClaimIP(ctx context.Context, q *api.Request) (any, error) 
 	return prefixLine(cs.reservations.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
 }
 
-// prefixLine formats the response to a reservation request.
 func prefixLine(p netip.Prefix, err error) (any, error) {
 	if err != nil {
 		return nil, err

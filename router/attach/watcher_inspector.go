@@ -39,7 +39,6 @@ func (l *inspector) schedule(key string, inspect func()) {
 	})
 }
 
-// takeRepeat reports whether the container must be inspected again.
 func (l *inspector) takeRepeat(key string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
