@@ -42,11 +42,14 @@
 // # Invariants
 //
 //  1. An evicted host is refused even with the current secret ([Keyring.Admits]).
-//  2. A merge never removes an eviction. Only [Keyring.Undo] does, on one host, and not if the eviction is final.
+//  2. A merge never removes an eviction. Only [Keyring.Undo] does, on one host, and not if the eviction is final, which
+//     means signed, undisputed, and by an author that is not evicted.
 //  3. A merge takes a secret only from a keyring that has all of this host's undisputed evictions. A new eviction ends
 //     this host's secret, unless that is provisional, or is also the other keyring's (Keyring.chooseSecret).
-//  4. An eviction is not accepted from an author that is evicted here (Keyring.judgeEvictions). So if two hosts evict
-//     each other, their followers keep separate secrets, and package mesh asks the operator to decide.
+//  4. An eviction is not accepted from an author that is evicted here (Keyring.judgeEvictions). Nor is it from an
+//     unknown author, if its keyring lacks one of this host's evictions. A keyring with such a rejected eviction gives
+//     this host neither its secret nor its members, although its other evictions count. So if two hosts evict each
+//     other, their followers keep separate secrets, and package mesh asks the operator to decide.
 //  5. A [Secret] or a Token never prints its value. Only Bytes and the Encode methods reveal it.
 //
 // # What the caller must do

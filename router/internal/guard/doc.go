@@ -40,9 +40,12 @@
 //  1. A container whose rules are malformed or too many gets no grant, and one whose rules are unknown gets none for a
 //     new source (makePlan, plan.collectGrants). [Target.ClosedBecause] gives the reason.
 //  2. A container's name admits its address only while its host owns that address, so the names of a dead host grant
-//     nothing to the next owner (sourceResolver.acceptsRecord). A static name may admit any IPv4 address.
-//  3. A restart revokes no access because of outdated names. Until the first sync with a peer, a target keeps the
-//     inherited grants for addresses on other hosts instead of following their names, unless its container or its
+//     nothing to the next owner (sourceResolver.acceptsRecord). A static name may admit any IPv4 address, and inherited
+//     grants are not checked against the owner either.
+//  3. A restart revokes no access because of outdated names, provided that the firewall still guards the target and can
+//     be read. Otherwise, as after a reboot, the stored names apply. Until the first sync with a peer, a target keeps
+//     the inherited grants for addresses on other hosts instead of following their names, unless its container or its
 //     rules change (plan.compileTarget).
-//  4. A container that needs too many grants does not close those that need fewer (plan.collectGrants).
+//  4. A host has at most 65,536 grants. Beyond that, the targets that need the most get none, so that they do not close
+//     those that need fewer (plan.collectGrants).
 package guard
