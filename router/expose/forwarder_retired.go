@@ -1,0 +1,105 @@
+package expose
+
+import (
+	"log/slog"
+	"slices"
+
+	"weft/host"
+	"weft/router/report"
+)
+
+// maxRetired limits the retired forwarders, of which each restart of the router can leave one.
+const maxRetired = 8
+
+// adopt takes charge of the forwarders of earlier routers. keep gets each of their ports with the descriptor of its
+// namespace. It returns that namespace, or nil if the port's connections must be closed.
+func (c *forwarderClient) adopt(keep func(forwardSpec, int) *host.Namespace) {
+	if c.runDir == "" {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	// A forwarder that is missing here loses its namespaces, and then closes its connections by itself.
+	var err error
+	if c.retired, err = dialRetired(c.runDir, c.log); err != nil {
+		c.log.Warn("cannot keep all connections of forwarded ports", "err", err)
+	}
+
+	for _, link := range c.retired {
+		_, listed, err := link.call(message{Op: opList})
+		for _, port := range listed {
+			if kept := c.adoptPortLocked(port, keep); !kept {
+				c.log.Info("closing the connections of a port that cannot be resumed", "port", port.id.Listen)
+				link.drop(port.id)
+			}
+			closeAll(port.fds)
+		}
+		// The forwarder may have ports that are no longer wanted.
+		if err != nil && link.conn != nil {
+			link.abandon(err)
+		}
+	}
+	c.checkRetiredLocked()
+}
+
+func (c *forwarderClient) adoptPortLocked(listed listedPort, keep func(forwardSpec, int) *host.Namespace) (kept bool) {
+	if len(listed.fds) == 0 {
+		return false
+	}
+	spec := listed.id.spec()
+	ns := keep(spec, listed.fds[0])
+	if ns == nil {
+		return false
+	}
+
+	// Several forwarders may have connections of one port.
+	if c.ports[spec] == nil {
+		c.ports[spec] = &openPort{ns: ns}
+	}
+	if port := c.ports[spec]; port.socket == 0 && len(listed.fds) > 1 {
+		port.socket, _ = holdSocket(listed.fds[1]) // without it, the port is opened again
+	}
+	return true
+}
+
+// checkRetired counts the connections of the retired forwarders, forgets those that have exited, and ends the oldest
+// if there are too many.
+func (c *forwarderClient) checkRetired() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checkRetiredLocked()
+}
+
+func (c *forwarderClient) checkRetiredLocked() {
+	var status []report.RetiredForwarder
+	for _, link := range slices.Backward(c.retired) {
+		// A forwarder without connections is about to exit.
+		reply, _, err := link.call(message{Op: opPing})
+		if err != nil || reply.Connections == 0 {
+			continue
+		}
+
+		if len(status) == maxRetired {
+			c.log.Warn("too many retired forwarders: closing the connections of the oldest",
+				"pid", link.pid, "count", reply.Connections)
+			link.terminate()
+			continue
+		}
+		status = append(status,
+			report.RetiredForwarder{PID: link.pid, Version: reply.Version, Connections: reply.Connections})
+	}
+
+	c.retired = slices.DeleteFunc(c.retired, func(link *forwarderLink) bool { return link.conn == nil })
+	c.retiredStatus.Store(&status)
+}
+
+// StopForwarders closes the connections of published and imported ports that earlier routers have left open. No
+// router may be running.
+func StopForwarders(runDir string, log *slog.Logger) error {
+	links, err := dialRetired(runDir, log)
+	for _, link := range links {
+		link.terminate()
+	}
+	return err
+}
