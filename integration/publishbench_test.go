@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"testing"
 	"text/tabwriter"
@@ -23,14 +24,37 @@ type publisher struct {
 	name string
 	at   netip.AddrPort
 	pid  int // of the proxy; 0 if the kernel forwards the packets
+	// router is the PID of weft's router if the proxy is a forwarder. Its CPU time counts too.
+	router int
 }
 
-// publishLab has a client on the LAN of the hosts that publish ports. Each backend is on its publisher's host.
+// cpuTime returns what the publisher's processes have used. That omits the tunnel device.
+func (p publisher) cpuTime(t *testing.T) time.Duration {
+	pids := slices.DeleteFunc([]int{p.pid, p.router}, func(pid int) bool { return pid == 0 })
+	used, err := measure.CPUTime(pids...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return used
+}
+
+// With WEFT_TIMING=1, the benchmark enforces these limits.
+const (
+	maxIdleForwarderMiB  = 9.5 // of anonymous memory: 10 MB
+	minRateOfLastRelease = 0.95
+)
+
+// publishLab has a client on the LAN of the hosts that publish ports.
 type publishLab struct {
 	client *netlab.Host
 
 	dnat, dockerProxy, haproxy    publisher
 	weft, restricted, lastRelease publisher
+	remote, remoteLastRelease     publisher // only these have their backend on another host
+}
+
+func (l *publishLab) all() []publisher {
+	return []publisher{l.dnat, l.dockerProxy, l.haproxy, l.weft, l.restricted, l.lastRelease, l.remote, l.remoteLastRelease}
 }
 
 var newConnections = tcpload.Load{Connections: 16, ReplySize: 100}
@@ -50,7 +74,7 @@ func TestPublishBench(t *testing.T) {
 	})
 
 	t.Run("rates", func(t *testing.T) {
-		all := []publisher{l.dnat, l.dockerProxy, l.haproxy, l.weft, l.restricted, l.lastRelease}
+		all := l.all()
 		l.compareRates(t, "requests/s", tcpload.Load{Connections: 16, ReplySize: 100, Reuse: true}, all, rounds)
 		l.compareRates(t, "connections/s", newConnections, all, rounds)
 		l.compareRates(t, "200 kB replies/s", tcpload.Load{Connections: 4, ReplySize: 200_000}, all, rounds)
@@ -84,11 +108,38 @@ func newPublishLab(t *testing.T) *publishLab {
 		withNetwork(t, []*netlab.Host{h})
 		startLoadServer(t, h, append(flags, "--network", "weft")...)
 		do(t, h, "expose", "--publish", "8080:server:80")
-		return publisher{name, netip.AddrPortFrom(h.Addr(), 8080), routerPID(t, h)}
+		p := publisher{name: name, at: netip.AddrPortFrom(h.Addr(), 8080), pid: routerPID(t, h)}
+		// Each forwarder has a socket that is named after it. 0.14.0 has none.
+		if sockets := sh(t, h, "find /run/weft -name 'port-*.sock'"); sockets != "" {
+			p.router = p.pid
+			if _, err := fmt.Sscanf(sockets, "/run/weft/port-%d.sock", &p.pid); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return p
 	}
 	l.weft = publishWithWeft("weft", current)
 	l.restricted = publishWithWeft("weft, access rules", restricted, "--label", "weft.allow=published:80")
 	l.lastRelease = publishWithWeft("weft "+latest, old)
+
+	// A second host of the same release joins each mesh, and has the backend of a second port.
+	homes := newHosts(t, lab, netlab.HostOptions{}, "home", "released-home")
+	install(t, released(t, latest), homes[1])
+	publishRemote := func(p publisher, front, home *netlab.Host) publisher {
+		join(t, home, do(t, front, "token"), front.Addr().String())
+		backend := attachWorkload(t, home, "far")
+		serveLoad(t, func(listen func() error) {
+			if err := backend.Do(listen); err != nil {
+				t.Fatal(err)
+			}
+		})
+		do(t, front, "expose", "--publish", "8081:far:80")
+		p.name += ", remote"
+		p.at = netip.AddrPortFrom(front.Addr(), 8081)
+		return p
+	}
+	l.remote = publishRemote(l.weft, current, homes[0])
+	l.remoteLastRelease = publishRemote(l.lastRelease, old, homes[1])
 
 	// Without this setting, the client and the other proxies would run out of source ports. weft does not need it.
 	sh(t, l.client, "sysctl -qw net.ipv4.tcp_tw_reuse=1")
@@ -107,7 +158,7 @@ func newPublishLab(t *testing.T) *publishLab {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return publisher{name, netip.AddrPortFrom(plain.Addr(), port), process.Pid()}
+		return publisher{name: name, at: netip.AddrPortFrom(plain.Addr(), port), pid: process.Pid()}
 	}
 	l.dockerProxy = startProxy("docker-proxy", 8081, "docker-proxy",
 		"-host-ip", "0.0.0.0", "-host-port", "8081", "-container-ip", backend, "-container-port", "80")
@@ -119,7 +170,7 @@ func newPublishLab(t *testing.T) *publishLab {
 	}
 	l.haproxy = startProxy("HAProxy", 8082, haproxyBinary, "-db", "-f", "/run/haproxy.cfg")
 
-	for _, p := range []publisher{l.dnat, l.dockerProxy, l.haproxy, l.weft, l.restricted, l.lastRelease} {
+	for _, p := range l.all() {
 		eventually(t, time.Minute, p.name+" forwards", func() error {
 			conn, err := l.connect(p)
 			if err == nil {
@@ -136,9 +187,13 @@ func startLoadServer(t *testing.T, h *netlab.Host, flags ...string) {
 	t.Helper()
 	args := append([]string{"run", "-d", "--name", "server", "--stop-timeout", "0"}, flags...)
 	docker(t, h, append(args, "busybox", "sleep", "1d")...)
+	serveLoad(t, func(listen func() error) { (&container{host: h, name: "server"}).inside(t, listen) })
+}
 
+// serveLoad serves port 80 from this process, in the namespace in which inside calls its argument.
+func serveLoad(t *testing.T, inside func(listen func() error)) {
 	var server *tcpload.Server
-	(&container{host: h, name: "server"}).inside(t, func() (err error) {
+	inside(func() (err error) {
 		server, err = tcpload.Listen(80)
 		return err
 	})
@@ -189,6 +244,17 @@ func (l *publishLab) reportIdleMemory(t *testing.T, p publisher) {
 			t.Fatal(err)
 		}
 		fmt.Printf("  %d: %.1f", open, mib)
+		if p.router != 0 && open == 0 && mib > maxIdleForwarderMiB && testenv.ChecksTiming() {
+			t.Errorf("the idle forwarder uses %.1f MiB", mib)
+		}
+	}
+
+	if p.router != 0 {
+		mib, err := measure.Anonymous.MiB(p.router)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Printf("  (the forwarder; its router has %.1f)", mib)
 	}
 	fmt.Println()
 }
@@ -216,20 +282,37 @@ func rateOf(r tcpload.Result, load tcpload.Load) float64 {
 // compareRates prints a table of short rounds in rotating order. Each ratio compares rates of the same round.
 func (l *publishLab) compareRates(t *testing.T, unit string, load tcpload.Load, all []publisher, rounds int) {
 	rates, failures := map[publisher][]float64{}, map[publisher]int64{}
+	costs := map[publisher][]float64{} // microseconds of CPU time for each reply, or for each MB of a stream
 	for round := range rounds {
 		for i := range all {
 			p := all[(round+i)%len(all)]
+			before := p.cpuTime(t)
 			result := l.run(t, p, load, 200*time.Millisecond)
-			rates[p] = append(rates[p], rateOf(result, load))
+			used := p.cpuTime(t) - before
+
+			rate := rateOf(result, load)
+			rates[p] = append(rates[p], rate)
+			costs[p] = append(costs[p], float64(used.Microseconds())/(rate*result.Took.Seconds()))
 			failures[p] += result.Failures
 		}
 	}
 
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	defer table.Flush()
-	fmt.Fprintf(table, "\n\t%s\tto docker-proxy\tto HAProxy\tfailed\n", unit)
+	fmt.Fprintf(table, "\n\t%s\tto docker-proxy\tto HAProxy\tto the last release\tproxy's CPU µs each\tfailed\n", unit)
 	for _, p := range all {
-		fmt.Fprintf(table, "%s\t%s\t%.2f\t%.2f\t%d\n", p.name, measure.SpreadOf(rates[p]).Format(0),
-			middleRatio(rates[p], rates[l.dockerProxy]), middleRatio(rates[p], rates[l.haproxy]), failures[p])
+		last := l.lastRelease
+		if p == l.remote || p == l.remoteLastRelease {
+			last = l.remoteLastRelease
+		}
+		toLast := middleRatio(rates[p], rates[last])
+		fmt.Fprintf(table, "%s\t%s\t%.2f\t%.2f\t%.2f\t%.0f\t%d\n", p.name, measure.SpreadOf(rates[p]).Format(0),
+			middleRatio(rates[p], rates[l.dockerProxy]), middleRatio(rates[p], rates[l.haproxy]), toLast,
+			middle(costs[p]), failures[p])
+
+		isLimited := p == l.weft || p == l.remote
+		if isLimited && toLast < minRateOfLastRelease && testenv.ChecksTiming() {
+			t.Errorf("%s has %.2f times the %s of the last release", p.name, toLast, unit)
+		}
 	}
 }
