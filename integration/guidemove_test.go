@@ -52,7 +52,10 @@ func moveService(t *testing.T, options netlab.HostOptions, compose string) {
 		h.save(t, "compose.yaml", quoted(t, page, firstBlock))
 	}
 
-	move, cleanUp, _ := strings.Cut(page, "## Remove the old copy")
+	start, rest, _ := strings.Cut(page, "## Assign the services to hosts")
+	move, cleanUp, _ := strings.Cut(rest, "## Remove the old copy")
+	follow(t, hs, transcript(start))
+	saveOverrides(t, hs, move)
 	follow(t, hs, transcript(move))
 
 	old := hs[0]
@@ -129,6 +132,7 @@ func TestSplitProjectFailover(t *testing.T) {
 	// It takes a few seconds until the host is listed as unreachable.
 	answers(t, survivor, "host1 +unreachable", "sh", "-c", failover[0].command)
 	replayStep(t, survivor, failover[0])
+	saveOverrides(t, hs, section(t, "docs/failover.md", "Start the project on another host"))
 	follow(t, hs, failover[1:])
 	runsServices(t, survivor, "db", "web")
 	answers(t, survivor, "^12 apples$", fetch...)

@@ -40,6 +40,7 @@ func TestGuideSwarm(t *testing.T) {
 	for _, h := range hs {
 		h.save(t, "compose.yaml", quoted(t, page, "(?s)```yaml\n(.*?)```"))
 	}
+	saveOverrides(t, hs, page)
 	follow(t, hs, transcript(page))
 	for _, h := range hs {
 		const networks = "docker ps --filter label=com.docker.compose.project --format '{{.Networks}}'"

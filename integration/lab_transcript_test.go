@@ -113,3 +113,20 @@ func stableParts(output string) []string {
 	}
 	return parts
 }
+
+// overrideFile matches the contents of a host's override file, whose first line names the host.
+var overrideFile = regexp.MustCompile("(?s)```yaml\n(# on host(\\d)\n.*?)```")
+
+// saveOverrides saves each override file in a text from the docs as compose.override.yaml on its host.
+func saveOverrides(t *testing.T, hs []guideHost, text string) {
+	t.Helper()
+	files := overrideFile.FindAllStringSubmatch(text, -1)
+	if len(files) == 0 {
+		t.Fatalf("there is no override file in:\n%s", text)
+	}
+
+	for _, m := range files {
+		content, host := m[1], m[2][0]-'1'
+		hs[host].save(t, "compose.override.yaml", content)
+	}
+}
