@@ -24,22 +24,22 @@ func suggests(t *testing.T, h *netlab.Host, name, rules string) {
 	})
 }
 
-// TestAudit audits a CNI workload that has one port for each way to reach it, and then applies the suggested label.
+// TestAudit audits a workload that has one port for each way to reach it, and then applies the suggested label.
 func TestAudit(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	allowIPv6Forwarding(t, hs...)
-	launchMesh(t, hs, "--ipv6")
+	do(t, hs[0], "launch", "--ipv6")
+	join(t, hs[1], do(t, hs[0], "token"), "--ipv6")
 	waitPeers(t, hs...)
 	near, far, stranger := attachWorkload(t, hs[0], "near"), attachWorkload(t, hs[1], "far"), attachWorkload(t, hs[1], "stranger")
 	stranger.servesPorts(t, 80)
 
 	db := newPod(t, hs[0], "db")
 	db.servesPorts(t, 80, 81, 82, 83, 84, 85)
-	call := podCall(db.Workload).with("weft.balance", "store")
-	call.args += ";weft.audit=true"
-	db.addr = call.expect(t, hs[0], "ADD", 0).addr()
+	attach := []string{"attach", "netns:" + db.NetNSPath(), "--label", "weft.balance=store", "--label", "weft.audit=true"}
+	db.addr = do(t, hs[0], attach...)
 	resolves(t, hs[1], 20*time.Second, "tasks.store.weft.local", db.addr)
 	do(t, hs[1], "expose", "--publish", "127.0.0.1:8080:store:85/udp")
 
@@ -75,14 +75,20 @@ func TestAudit(t *testing.T) {
 	says(t, hs[0], 10*time.Second, []string{"containers"}, "(open, audited)")
 
 	// The label weft.audit is still there, and opens nothing.
-	call.expect(t, hs[0], "DEL", 0)
-	db.addr = call.with("weft.allow", rules).expect(t, hs[0], "ADD", 0).addr()
-	resolves(t, hs[1], 20*time.Second, "tasks.store.weft.local", db.addr)
+	do(t, hs[0], append(attach, "--label", "weft.allow="+rules)...)
 	works("with the label", denied(stranger, db.addr+":80"), denied(near, db.addr+":81"))
 	if out := do(t, hs[0], "denied"); strings.Contains(out, "is open") {
 		t.Errorf("a workload with rules is still audited:\n%s", out)
 	}
 	says(t, hs[0], 10*time.Second, []string{"logs"}, "rules="+rules)
+
+	t.Log("a CNI workload")
+	pod := newPod(t, hs[0], "pod")
+	pod.servesPorts(t, 80)
+	call := podCall(pod.Workload)
+	call.args += ";weft.audit=true"
+	holds(t, "audited", allowed(far, call.expect(t, hs[0], "ADD", 0).addr()+":80"))
+	suggests(t, hs[0], "pod.default", "far:80")
 }
 
 // echoes sends a datagram from the current namespace, and waits for an answer.

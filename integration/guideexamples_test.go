@@ -88,20 +88,21 @@ func TestManualDoctor(t *testing.T) {
 	t.Run("recipes", func(t *testing.T) { testTrafficRecipes(t, hs) })
 }
 
-// testTrafficRecipes runs the recipes of docs/troubleshooting.md while api on host1 keeps fetching a page from db.
+// testTrafficRecipes runs the recipes of docs/troubleshooting.md while a container keeps fetching a page from another host.
 func testTrafficRecipes(t *testing.T, hs []guideHost) {
 	netlab.Require(t, "iftop", "tcpdump", "nsenter")
-	on(t, hs[0], "docker exec -d api timeout 300 sh -c 'while true; do wget -qO /dev/null http://db; sleep 0.1; done'")
-	api := on(t, hs[0], "weft dns-lookup api")
+	on(t, hs[1], "docker run -d --network weft --name files nginx")
+	on(t, hs[0], "docker run -d --network weft --name worker busybox sh -c 'while sleep 0.1; do wget -qO- http://files; done'")
+	worker := inspect(t, hs[0].Host, "worker").ipv4
 
 	recipes := section(t, "docs/troubleshooting.md", "Find and capture a container's traffic")
 	steps := transcript(recipes)
-	wanted := []string{api, "api", "Welcome to nginx", "Welcome to nginx"}
+	wanted := []string{worker, "worker", "Welcome to nginx", "Welcome to nginx"}
 	if len(steps) != len(wanted) {
 		t.Fatalf("the section has %d commands, want %d", len(steps), len(wanted))
 	}
 	for i, step := range steps {
-		command := strings.ReplaceAll(step.command, "10.32.0.1", api)
+		command := strings.ReplaceAll(step.command, "10.32.0.1", worker)
 		eventually(t, time.Minute, command, func() error {
 			out, stderr, err := hs[step.host].Run("timeout", "20", "bash", "-ec", command)
 			if err != nil || !strings.Contains(out, wanted[i]) {

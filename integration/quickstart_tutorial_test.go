@@ -76,7 +76,10 @@ func warnsOnlyOfOutages(t *testing.T, hs []*debianlab.Host, compose, since strin
 	for _, h := range hs[1:] {
 		on(t, h, "docker kill canary")
 	}
-	warnings := "journalctl --sync; journalctl -q -u weft -p warning -o cat --since " + since
+
+	// systemd itself warns at a restart, because the tunnel device and the forwarder outlive the router.
+	warnings := "journalctl --sync; journalctl -q -u weft -p warning -o cat --since " + since +
+		" | sed '/Found left-over process/d; /usually indicates unclean termination/d'"
 	for _, h := range hs[1:] {
 		passes(t, h, warnings+" | grep canary")
 		if got := on(t, h, warnings); !strings.HasPrefix(got, `level=WARN msg="service has no healthy replica"`) ||
