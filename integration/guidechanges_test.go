@@ -8,8 +8,8 @@ import (
 	"weft/internal/dev/testenv"
 )
 
-// TestGuideEnlargeNetwork fills a network, and follows docs/containers.md to a larger subnet. It also checks what that
-// page says about --gateway.
+// TestGuideEnlargeNetwork fills a network, and follows docs/reference/docker.md to a larger subnet. It also checks
+// what that page says about --gateway.
 func TestGuideEnlargeNetwork(t *testing.T) {
 	testenv.Long(t)
 	hs := networkHosts(t, newLab(t), "host1", "host2")

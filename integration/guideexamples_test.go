@@ -44,10 +44,10 @@ func TestManualContainers(t *testing.T) {
 	replay(t, hs, "docs/install.md", "Change a setting")
 
 	const page = "docs/containers.md"
-	replay(t, hs, page, "Connect containers")
+	replay(t, hs, page, "Run a container")
 	replay(t, hs, page, "Docker networks")
-	replay(t, hs, page, "The second interface")
-	replay(t, hs, page, "Attach a container manually")
+	replay(t, hs, "docs/reference/docker.md", "The second interface")
+	replay(t, hs, "docs/reference/docker.md", "Attach a container manually")
 
 	removeContainers()
 	replay(t, hs, "docs/load-balancing.md", "Load balancing")

@@ -120,6 +120,7 @@ func TestSplitProjectFailover(t *testing.T) {
 	}
 	fetch := append([]string{"docker-compose", "exec", "-T", "web"}, httpGet("db")...)
 
+	saveOverrides(t, hs, section(t, "docs/containers.md", "Split a project between hosts"))
 	follow(t, hs, steps("docs/containers.md", "Split a project between hosts"))
 	on(t, survivor, "docker-compose run --rm -T web true")
 	runsServices(t, dead, "db")
