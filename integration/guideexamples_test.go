@@ -145,7 +145,7 @@ func TestGuideJoinHosts(t *testing.T) {
 	replay(t, hs, "docs/troubleshooting.md", "A host does not join")
 	on(t, hs[2], "weft reset --force")
 
-	guide := section(t, "docs/install.md", "Join with a password")
+	guide := section(t, "docs/install-advanced.md", "Join with a password")
 	follow(t, hs, transcript(strings.ReplaceAll(guide, "/etc/weft.password", "password")))
 	replay(t, hs, "docs/operations.md", "Autoscaling and ephemeral hosts")
 	says(t, hs[0].Host, time.Minute, []string{"hosts"}, "host2", "host3")
