@@ -206,7 +206,7 @@ func observe(all []deployed) (facts []string, err error) {
 }
 
 // Compose projects on weft networks across two hosts resolve and reach exactly what they do on Docker
-// bridges on one host. docs/names.md lists the intended differences, which these setups avoid.
+// bridges on one host. docs/reference/dns.md lists the intended differences, which these setups avoid.
 func TestSameAsDockerBridge(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "dig")
 	lab := newLab(t)

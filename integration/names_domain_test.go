@@ -7,8 +7,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// The steps in docs/names.md move all kinds of names to a new domain, even for a user who reads them only after the
-// warning of `weft set`.
+// The steps in docs/reference/dns.md move all kinds of names to a new domain, even for a user who reads them only
+// after the warning of `weft set`.
 func TestChangeOfDomain(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
