@@ -10,7 +10,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestGuideExitBehindProxy follows the Compose example of docs/routes.md, and then the hints for its likely mistakes.
+// TestGuideExitBehindProxy follows the Compose example of docs/exit-node.md, and then the hints for its likely mistakes.
 // BusyBox stands in for the three services.
 func TestGuideExitBehindProxy(t *testing.T) {
 	testenv.Long(t)
@@ -36,7 +36,7 @@ func TestGuideExitBehindProxy(t *testing.T) {
 	}
 
 	// Only the DNS server differs from the page.
-	example := section(t, "docs/routes.md", "Published ports and the exit")
+	example := section(t, "docs/exit-node.md", "Published ports and the exit")
 	example = strings.ReplaceAll(example, quoted(t, example, `dns: \[(.*?)\]`), strangerAddr)
 	home.save(t, "compose.yaml", quoted(t, example, firstBlock))
 	follow(t, hs, transcript(example))
