@@ -68,7 +68,7 @@ func TestManualDoctor(t *testing.T) {
 	replay(t, hs, access, "List denied connections")
 	replay(t, hs, access, "Change the rules of an attached workload")
 
-	const page = "docs/troubleshooting.md"
+	const page, reference = "docs/troubleshooting.md", "docs/reference/troubleshooting.md"
 	on(t, hs[0], `docker run -d --network weft --name web my-api
 		nft add table inet filter
 		nft add chain inet filter forward '{ type filter hook forward priority 0; policy drop; }'`)
@@ -79,23 +79,23 @@ func TestManualDoctor(t *testing.T) {
 	on(t, hs[0], "nft delete table inet filter")
 
 	on(t, hs[1], "docker run -d --network weft --name deaf --sysctl net.ipv4.icmp_echo_ignore_all=1 my-api")
-	replay(t, hs, page, "Probes are not answered")
+	replay(t, hs, reference, "Probes are not answered")
 	on(t, hs[1], "docker rm -f deaf")
 	replay(t, hs, page, "A container cannot reach the internet")
-	replay(t, hs, page, "Floating addresses")
+	replay(t, hs, reference, "Floating addresses")
 	on(t, hs[0], "weft client add laptop")
 	replay(t, hs, page, "A WireGuard client does not connect")
 	t.Run("recipes", func(t *testing.T) { testTrafficRecipes(t, hs) })
 }
 
-// testTrafficRecipes runs the recipes of docs/troubleshooting.md while a container keeps fetching a page from another host.
+// testTrafficRecipes runs the manual's recipes while a container keeps fetching a page from another host.
 func testTrafficRecipes(t *testing.T, hs []guideHost) {
 	netlab.Require(t, "iftop", "tcpdump", "nsenter")
 	on(t, hs[1], "docker run -d --network weft --name files nginx")
 	on(t, hs[0], "docker run -d --network weft --name worker busybox sh -c 'while sleep 0.1; do wget -qO- http://files; done'")
 	worker := inspect(t, hs[0].Host, "worker").ipv4
 
-	recipes := section(t, "docs/troubleshooting.md", "Find and capture a container's traffic")
+	recipes := section(t, "docs/reference/troubleshooting.md", "Find and capture a container's traffic")
 	steps := transcript(recipes)
 	wanted := []string{worker, "worker", "Welcome to nginx", "Welcome to nginx"}
 	if len(steps) != len(wanted) {

@@ -8,11 +8,11 @@ import (
 	"weft/internal/dev/testenv"
 )
 
-// TestGuideNetworkingOff follows the advice of docs/troubleshooting.md for containers that have lost their egress
+// TestGuideNetworkingOff follows the manual's advice for containers that have lost their egress
 // because NetworkManager's networking was turned off and on.
 func TestGuideNetworkingOff(t *testing.T) {
 	testenv.Long(t)
-	advice := section(t, "docs/troubleshooting.md", "A container cannot reach the internet")
+	advice := section(t, "docs/reference/troubleshooting.md", "No internet access after `nmcli networking off`")
 	hs := debianHosts(t, debianlab.Debian13Full, 2)
 	host1, host2 := hs[0], hs[1]
 	on(t, host2, enableNetworkManager)
