@@ -61,11 +61,11 @@ func TestManualDoctor(t *testing.T) {
 	launchMesh(t, []*netlab.Host{hs[0].Host, hs[1].Host})
 
 	const access = "docs/access.md"
-	replay(t, hs, access, "Access rules")
 	replay(t, hs, access, "Find out who connects")
+	replay(t, hs, access, "Paste the label")
+	replay(t, hs, access, "List denied connections")
 	on(t, hs[1], "docker rm -f files")
 	replay(t, hs, access, "Check a connection")
-	replay(t, hs, access, "List denied connections")
 	replay(t, hs, access, "Change the rules of an attached workload")
 
 	const page, reference = "docs/troubleshooting.md", "docs/reference/troubleshooting.md"
