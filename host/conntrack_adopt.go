@@ -15,27 +15,35 @@ import (
 	"weft/host/internal/rtnl"
 )
 
-// Conntrack takes whichever end of an untracked connection sends next for its client. Access rules depend on that
-// direction, so a container's open TCP connections get their entries from its sockets when it is first guarded.
+// Conntrack takes whichever end of an untracked connection sends next for its client. Access rules and audits depend on
+// that direction, so a container's open TCP connections get their entries from its sockets when it is first guarded or
+// audited.
 
-// newlyGuarded returns the containers that c puts under access rules for the first time and that may have open
-// connections. Each has only its newly guarded addresses, and their IPv6 twins. mu is held.
-func (h *Host) newlyGuarded(c Config) (containers []Local) {
-	unchanged := h.enforcedConfig != nil && slices.Equal(h.enforcedConfig.Access.Guarded, c.Access.Guarded)
-	if !c.Access.inUse() || unchanged {
+// containersToAdopt returns the containers that c guards or audits for the first time and that may have open
+// connections. Each has only those addresses, and their IPv6 twins. mu is held.
+func (h *Host) containersToAdopt(c Config) (containers []Local) {
+	if !c.Access.inUse() && !c.Access.audits() {
 		return nil
 	}
 
-	var newAddrs []netip.Addr
-	if h.enforcedConfig == nil {
-		// This process has enforced nothing yet, but the rules of an earlier router may still be in the kernel.
-		newAddrs = addrsWithout(c.Access.Guarded, guardedInKernel())
+	var before Access
+	if h.enforcedConfig != nil {
+		before = h.enforcedConfig.Access
 	} else {
-		newAddrs = addrsWithout(c.Access.Guarded, h.enforcedConfig.Access.Guarded)
-		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool {
-			// An address that was not local before is only just being attached, so it has no connections.
-			return !hasLocal(h.enforcedConfig.Local, a)
-		})
+		// This process has enforced nothing yet, but the rules of an earlier router may still be in the kernel.
+		before = Access{Guarded: addrsInKernel(setGuarded), Audited: addrsInKernel(setAudited)}
+	}
+	if slices.Equal(before.Guarded, c.Access.Guarded) && slices.Equal(before.Audited, c.Access.Audited) {
+		return nil
+	}
+
+	// The lists are compared separately, so that an earlier audit does not exempt a container's first rules from this.
+	newAddrs := slices.Concat(
+		addrsWithout(c.Access.Guarded, before.Guarded),
+		addrsWithout(c.Access.Audited, before.Audited))
+	if h.enforcedConfig != nil {
+		// An address that was not local before is only just being attached, so it has no connections.
+		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool { return !hasLocal(h.enforcedConfig.Local, a) })
 	}
 
 	for _, l := range c.Local {
@@ -52,9 +60,9 @@ func (h *Host) newlyGuarded(c Config) (containers []Local) {
 	return containers
 }
 
-// guardedInKernel returns the addresses that an earlier process has guarded.
-func guardedInKernel() (out []netip.Addr) {
-	s := nft.AddrSet(setGuarded, nil).Kernel(nft.Table{Family: nftables.TableFamilyINet}.ID())
+// addrsInKernel returns the addresses that an earlier process has left in a set of the main table.
+func addrsInKernel(set string) (out []netip.Addr) {
+	s := nft.AddrSet(set, nil).Kernel(nft.Table{Family: nftables.TableFamilyINet}.ID())
 	// The error is ignored, because the set exists only while it is in use.
 	elements, _ := nft.NewConn().GetSetElements(s)
 	for _, e := range elements {
