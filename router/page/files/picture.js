@@ -29,8 +29,9 @@ export class Picture {
     const places = placed(hosts, size, roomy);
     const byName = new Map(hosts.map((h) => [h.hostName, h.host]));
     const from = places.get(hosts.find((h) => h.way === "self").host);
-    const taken = [];
-    for (const h of [...hosts].sort((a, b) => weight(b) - weight(a))) {
+    const ranked = [...hosts].sort((a, b) => weight(b) - weight(a));
+    const labels = fitLabels(ranked, places, size, roomy);
+    for (const h of ranked) {
       const parts = this.parts(h.host);
       const at = places.get(h.host);
       const classes = [h.way, isFound(h) ? "" : "faded", h.host === selected ? "selected" : "", h.host === pointed ? "pointed" : ""].join(" ");
@@ -39,7 +40,7 @@ export class Picture {
       set(parts.dot, { cx: at.x, cy: at.y, r: h.here ? 9 : h.way === "self" || !crowd ? 6 : 3.5, class: classes });
       const layer = h.way === "direct" ? this.dots : this.marks;
       if (parts.dot.parentNode !== layer) layer.append(parts.dot);
-      this.label(parts, h, at, classes, size, taken, roomy);
+      this.label(parts, labels.get(h.host), classes);
     }
     this.between(links, places);
     for (const [id, parts] of this.shown) {
@@ -75,21 +76,9 @@ export class Picture {
     }
   }
 
-  // label draws a host's name beside its dot, unless it would overlap a more important label.
-  label(parts, h, at, classes, size, taken, roomy) {
-    const anchor = Math.abs(at.side) < 0.2 ? "middle" : at.side > 0 ? "start" : "end";
-    const x = at.x + { middle: 0, start: 11, end: -11 }[anchor];
-    const room = { middle: 180, start: size.width - x, end: x }[anchor];
-    const most = Math.min(30, Math.floor((room - 4) / letterWidth));
-    const texts = roomy ? [h.hostName, h.figures, h.services] : [h.hostName];
-    const lines = texts.filter(Boolean).map((text) => (text.length > most ? text.slice(0, most - 1) + "…" : text));
-    const wide = 4 + letterWidth * Math.max(...lines.map((line) => line.length));
-    const tall = lines.length * lineHeight;
-    const left = x - { middle: wide / 2, start: 0, end: wide }[anchor];
-    const top = anchor !== "middle" ? at.y - tall / 2 : at.up ? at.y - tall - 8 : at.y + 10;
-    const free = !taken.some((t) => t.left < left + wide && left < t.right && t.top < top + tall && top < t.bottom);
-    if (free) taken.push({ left, right: left + wide, top, bottom: top + tall });
-    set(parts.label, { class: classes, "text-anchor": anchor, visibility: free ? "visible" : "hidden" });
+  // label draws a label from fitLabels. Without one, it draws nothing.
+  label(parts, { lines = [], anchor = "middle", x, top } = {}, classes) {
+    set(parts.label, { class: classes, "text-anchor": anchor });
     while (parts.label.children.length > lines.length) parts.label.lastChild.remove();
     lines.forEach((line, i) => {
       const span = parts.label.children[i] ?? add(parts.label, "tspan");
@@ -110,6 +99,38 @@ export class Picture {
   }
 }
 
+// fitLabels returns the labels that fit without overlapping, by peer ID. The hosts are sorted by importance. All names
+// are placed before any details, so that one host's details never hide another's name.
+function fitLabels(hosts, places, size, roomy) {
+  const labels = new Map();
+  const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+  for (let count = 1; count <= (roomy ? 3 : 1); count++) {
+    for (const h of hosts) {
+      const texts = [h.hostName, h.figures, h.services].slice(0, count).filter(Boolean);
+      const label = labelAt(places.get(h.host), texts, size);
+      const free = [...labels].every(([id, other]) => id === h.host || !overlap(label, other));
+      if (free) labels.set(h.host, label);
+    }
+  }
+  return labels;
+}
+
+// labelAt returns a label beside a dot. Its lines extend away from the centre, where this host's label is.
+function labelAt(at, texts, size) {
+  const anchor = Math.abs(at.side) < 0.2 ? "middle" : at.side > 0 ? "start" : "end";
+  const x = at.x + { middle: 0, start: 11, end: -11 }[anchor];
+  const room = { middle: 180, start: size.width - x, end: x }[anchor];
+  const most = Math.min(30, Math.floor((room - 4) / letterWidth));
+  const lines = texts.map((text) => (text.length > most ? text.slice(0, most - 1) + "…" : text));
+
+  const wide = 4 + letterWidth * Math.max(...lines.map((line) => line.length));
+  const tall = lines.length * lineHeight;
+  const left = x - { middle: wide / 2, start: 0, end: wide }[anchor];
+  const gap = anchor === "middle" ? 10 : -lineHeight / 2; // between the dot's centre and the nearest line
+  const top = at.up ? at.y - gap - tall : at.y + gap;
+  return { lines, anchor, x, left, right: left + wide, top, bottom: top + tall };
+}
+
 // placed positions the hosts: this one in the centre, the others in order on an ellipse.
 function placed(hosts, { width, height }, roomy) {
   const middle = { x: width / 2, y: height / 2, side: 0, up: false };
@@ -119,7 +140,8 @@ function placed(hosts, { width, height }, roomy) {
   others.forEach((h, i) => {
     const angle = (2 * Math.PI * (i + 0.5)) / others.length - Math.PI / 2;
     const [side, down] = [Math.cos(angle), Math.sin(angle)];
-    places.set(h.host, { x: middle.x + side * (width / 2 - margin.x), y: middle.y + down * (height / 2 - margin.y), side, up: down < 0 });
+    const up = down < 0.01; // also if it is level with this host, whose label is below its dot
+    places.set(h.host, { x: middle.x + side * (width / 2 - margin.x), y: middle.y + down * (height / 2 - margin.y), side, up });
   });
   places.middle = middle;
   return places;
