@@ -28,7 +28,7 @@ func lockDownTutorial(t *testing.T, hs []*debianlab.Host, compose, project strin
 	// works uses each replica of web from stock, and the published port. A replica answers once it has reached stock.
 	works := func() {
 		passes(t, hs[0], `set -- $(weft dns-lookup web); test $# = 2
-			for replica; do `+compose+` exec -T stock wget -T 2 -qO- http://$replica | grep apples; done
+			for replica; do `+compose+` exec -T stock timeout 2 wget -qO- http://$replica | grep apples; done
 			curl -m 2 -s http://127.0.0.1:8080 | grep apples`)
 	}
 
@@ -49,7 +49,7 @@ func lockDownTutorial(t *testing.T, hs []*debianlab.Host, compose, project strin
 	deploy(labels)
 	works()
 	on(t, hs[0], `for target in stock web; do
-			if docker run --rm --network shop_default busybox wget -T 1 -qO- http://$target; then false; fi
+			if docker run --rm --network shop_default busybox sh -c "timeout 1 wget -qO- http://$target; exit \$?"; then false; fi
 		done`)
 }
 
