@@ -1,6 +1,10 @@
 package attach
 
-import "sync"
+import (
+	"context"
+	"errors"
+	"sync"
+)
 
 // servedContainers are the containers for which Options.Serve was called.
 type servedContainers struct {
@@ -46,6 +50,10 @@ func (n *Networks) updateDNSServing() {
 		}
 
 		stop, err := cs.opts.Serve(a.NetNS, key)
+		// The router is stopping, and the next one serves the container.
+		if errors.Is(err, context.Canceled) {
+			continue
+		}
 		// The next reconciliation retries.
 		if err != nil {
 			cs.opts.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)

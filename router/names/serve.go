@@ -3,6 +3,7 @@ package names
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 
 	"weft/internal/wait"
@@ -75,7 +76,8 @@ func (nk *Names) startInterception(id, netns, container string) (*interception, 
 	// The registration fails once Run has stopped all interceptions, because nothing would stop this one.
 	if !nk.interceptions.add(id, active) {
 		cancel()
-		return nil, errors.Join(errors.New("intercept DNS queries: the router is shutting down"), sockets.Close())
+		err := fmt.Errorf("intercept DNS queries: the router is shutting down: %w", context.Canceled)
+		return nil, errors.Join(err, sockets.Close())
 	}
 
 	go func() {
