@@ -79,8 +79,12 @@ func TestBridgeWithNetworkName(t *testing.T) {
 	for _, name := range []string{"app", "proxy"} {
 		finds(t, h, []string{name}, "host2", "networks", "not connected to the weft network kamal of host1", "docker network rm")
 	}
-	if out := healthy(t, h) + do(t, h, "status"); strings.Contains(out, "kamal") {
-		t.Errorf("status or plain doctor reports the bridge:\n%s", out)
+	// The bridge may be a deliberate copy, so it must fail no monitor.
+	if out := healthy(t, h); !strings.Contains(out, "??  bridges    kamal is a Docker bridge here") {
+		t.Errorf("plain doctor has no line for information about the bridge:\n%s", out)
+	}
+	if out := do(t, h, "status"); strings.Contains(out, "kamal") {
+		t.Errorf("status reports the bridge:\n%s", out)
 	}
 
 	followHint(t, h, "weft doctor app", "is on the bridge kamal", "docker network disconnect")
