@@ -57,7 +57,10 @@ func TestManualContainers(t *testing.T) {
 
 // TestManualDoctor replays the examples of access rules, and then causes the faults of the troubleshooting guide.
 func TestManualDoctor(t *testing.T) {
+	// A test host keeps its state in RAM, which doctor would report. The manual's host has a disk.
+	stateDir := t.TempDir()
 	hs := exampleHosts(t, "host1", "host2")
+	on(t, hs[0], "chmod 700 "+stateDir+"; mkdir -p /var/lib/weft; mount --bind "+stateDir+" /var/lib/weft")
 	launchMesh(t, []*netlab.Host{hs[0].Host, hs[1].Host})
 
 	const access = "docs/access.md"
