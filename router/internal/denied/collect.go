@@ -119,7 +119,7 @@ func (r *Recorder) collectLocked(names func() report.Report, now time.Time) (ful
 	auditedFlows := 0
 	for _, flow := range recorded {
 		named := r.flows[keyOf(flow)]
-		if flow.Packets < named.packets { // the kernel has started anew
+		if flow.Packets < named.packets { // the kernel has reset its counter
 			named = namedFlow{}
 		}
 		// Only a flow's latest row expires with it.
