@@ -56,6 +56,8 @@ func TestExitNode(t *testing.T) {
 		t.Errorf("a new container is seen as %q", got)
 	}
 	seenAs(t, home, exitTarget, home.Addr().String())
+	says(t, home, 30*time.Second, []string{"doctor", "--json", "smtp", exitTarget + ":53"},
+		"uses the route 0.0.0.0/0 via rented")
 
 	hintFor(t, home, "weft doctor", "container smtp has an exit node, but cannot resolve", "--dns")
 	sh(t, home, "docker network connect bridge smtp")

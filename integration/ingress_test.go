@@ -69,6 +69,7 @@ func TestIngress(t *testing.T) {
 		}
 	}
 	balanced("its start", replicas...)
+	doubtsNothing(t, hs[0])
 	for _, l := range loads {
 		l.forbidFailures()
 	}

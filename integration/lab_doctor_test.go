@@ -69,5 +69,23 @@ func healthy(t *testing.T, h *netlab.Host, args ...string) (text string) {
 	return text
 }
 
+// doubtsNothing checks that doctor gives no advice on the hosts' projects, not even in a line for information.
+func doubtsNothing(t *testing.T, hs ...*netlab.Host) {
+	t.Helper()
+	for _, h := range hs {
+		var d diagnosis
+		out, stderr, _ := h.Run(weft, "doctor", "--json") // the test's final check judges the problems
+		if err := json.Unmarshal([]byte(out), &d); err != nil || len(d) == 0 {
+			t.Fatalf("%s: weft doctor: %v\n%s%s", h.Name(), err, out, stderr)
+		}
+
+		for _, r := range d {
+			if r.Check == "volumes" || r.Check == "bridges" || r.Check == "identity" {
+				t.Errorf("%s: doctor has a doubt: %s", h.Name(), r.Text)
+			}
+		}
+	}
+}
+
 // unwrapped joins the lines that doctor has wrapped.
 func unwrapped(out string) string { return regexp.MustCompile(`\n {17}`).ReplaceAllString(out, " ") }
