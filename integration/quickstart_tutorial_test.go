@@ -77,9 +77,8 @@ func warnsOnlyOfOutages(t *testing.T, hs []*debianlab.Host, compose, since strin
 		on(t, h, "docker kill canary")
 	}
 
-	// systemd itself warns at a restart, because the tunnel device and the forwarder outlive the router.
-	warnings := "journalctl --sync; journalctl -q -u weft -p warning -o cat --since " + since +
-		" | sed '/Found left-over process/d; /usually indicates unclean termination/d'"
+	// With -u, the journal would include systemd's warnings that the tunnel device and the forwarder outlive the router.
+	warnings := "journalctl --sync; journalctl -q -t weft -p warning -o cat --since " + since
 	for _, h := range hs[1:] {
 		passes(t, h, warnings+" | grep canary")
 		if got := on(t, h, warnings); !strings.HasPrefix(got, `level=WARN msg="service has no healthy replica"`) ||
