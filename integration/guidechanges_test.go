@@ -41,11 +41,11 @@ func TestGuideEnlargeNetwork(t *testing.T) {
 	}
 }
 
-// TestGuideRenameHost follows docs/install.md.
+// TestGuideRenameHost follows docs/operations.md.
 func TestGuideRenameHost(t *testing.T) {
 	testenv.Long(t)
 	hs := networkHosts(t, newLab(t), "host1", "host2")
-	command := quoted(t, section(t, "docs/install.md", "Change a setting"), "`weft (set --nickname) NAME`")
+	command := quoted(t, section(t, "docs/operations.md", "Rename a host"), "`weft (set --nickname) NAME`")
 
 	do(t, hs[1], append(strings.Fields(command), "attic")...)
 	if out := says(t, hs[0], 30*time.Second, []string{"hosts"}, "attic"); strings.Contains(out, "host2") {
