@@ -173,7 +173,10 @@ func TestHintsInVM(t *testing.T) {
 	t.Parallel()
 
 	err := kernellab.Run(t.Context(), kernellab.Guest{
-		Programs: []string{"/lib/systemd/systemd", "systemctl", "dash", "nft", "containerd", engine + "/dockerd", engine + "/runc"},
+		Programs: []string{
+			"/lib/systemd/systemd", "systemctl", "dash", "nft",
+			netlab.DebianDockerDir + "/containerd", engine + "/dockerd", engine + "/runc",
+		},
 		Files: map[string]string{
 			"/bin/sh":                          "/bin/dash",
 			"/lib/systemd":                     "/lib/systemd",

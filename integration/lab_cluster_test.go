@@ -53,7 +53,7 @@ func (c *cluster) withIPv6(ipv4, ipv6 string) string {
 // newCluster starts two nodes, and loads the images weft:latest and tools:1.
 func newCluster(t *testing.T, opts clusterOptions) *cluster {
 	t.Helper()
-	netlab.Require(t, "root", "docker", "go", "openssl", "iptables", "nft", "dig", "/usr/bin/containerd")
+	netlab.Require(t, "root", "docker", "go", "openssl", "iptables", "nft", "dig", "containerd")
 
 	c := &cluster{bin: condaBin(t, "kubernetes"), clusterOptions: opts}
 	c.lab = newLab(t)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Unpacks the Docker daemons of Debian's suites for the tests, each once, into /var/cache/weft-test/docker/SUITE. It
-# uses the mirror that apt is configured with, and installs nothing. The daemons run with this machine's containerd.
+# uses the mirror that apt is configured with, and installs nothing. The daemons run with the containerd of deps.sh.
 #
 # The testing suite keeps changing, so its daemon may be a later release, or may no longer run here. The tests use
 # whichever release it has, and skip it if there is none.

@@ -14,6 +14,7 @@
 //	WEFT_SEEDS=N          sets the number of seeds
 //	RAPID_SEED=N          sets the seed of the property tests, which is 1 in CI; 0 picks a random one
 //	WEFT_DOCKER=SUITE     runs integration tests on the Docker of Debian's bookworm, trixie or forky
+//	WEFT_DOCKER=debian    runs them on the Docker of this machine's release of Debian, as `make test` does
 //	WEFT_FAST_PATH=false  disables the fast path in integration tests
 //	CI=true               fails a test that lacks a prerequisite, instead of skipping it
 package testenv
