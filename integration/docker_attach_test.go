@@ -36,7 +36,7 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 			t.Errorf("repeated weft attach %s printed %q, want no warning", name, stderr)
 		}
 		for _, at := range []string{to.addr, to.fqdn()} {
-			if out, err := c.exec("ping", "-c", "1", "-W", "8", at); err != nil {
+			if out, err := c.exec("ping", "-c", "1", "-W", stretchedSeconds(8), at); err != nil {
 				t.Errorf("%s pings %s: %v\n%s", name, at, err, out)
 			}
 		}
@@ -90,7 +90,7 @@ func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 	// Attaching the container makes the mesh reachable.
 	loner.addr = do(t, h, "attach", "loner")
 	for _, to := range []*container{local, remote} {
-		if out, err := loner.exec("ping", "-c", "1", "-W", "2", to.addr); err != nil {
+		if out, err := loner.exec("ping", "-c", "1", "-W", stretchedSeconds(2), to.addr); err != nil {
 			t.Errorf("loner, attached, pings %s: %v\n%s", to.name, err, out)
 		}
 	}
@@ -127,7 +127,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 
 	quiet := startContainer(t, h, "quiet")
 	quiet.addr = do(t, h, "attach", "--without-dns", "--rewrite-hosts", "--add-host", "db:10.32.3.7", "--no-multicast-route", "quiet")
-	if out := exec(quiet, "ping", "-c", "1", "-W", "2", remote.addr); lossOf(out) != "0" {
+	if out := exec(quiet, "ping", "-c", "1", "-W", stretchedSeconds(2), remote.addr); lossOf(out) != "0" {
 		t.Errorf("quiet pings %s:\n%s", remote.name, out)
 	}
 	if out := exec(quiet, "ip", "route"); strings.Contains(out, "224.") || !strings.Contains(out, "ethwe") {

@@ -32,7 +32,7 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 			if from == to {
 				continue
 			}
-			if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", "8", to.addr); err != nil {
+			if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", stretchedSeconds(8), to.addr); err != nil {
 				t.Errorf("%s pings %s: %v\n%s\n%s", from.Name(), to.Name(), err, out, tunnels(from.host, to.host))
 			}
 		}
@@ -49,12 +49,12 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 	for _, from := range []*workload{workloads[0], attachWorkload(t, hs[1], "beside")} {
 		from.eventuallyPings(t, old.addr, 1)
 		do(t, hs[1], "detach", old.container)
-		if _, stderr, err := from.Run("busybox", "nc", "-w", "5", nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
+		if _, stderr, err := from.Run("busybox", "nc", "-w", stretchedSeconds(5), nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
 			t.Errorf("%s connects to an unallocated address: %v\n%s", from.Name(), err, stderr)
 		}
 
 		do(t, hs[1], "attach", "ip:"+old.addr+"/12", next.container)
-		if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", "1", old.addr); err != nil {
+		if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", stretchedSeconds(1), old.addr); err != nil {
 			t.Errorf("%s pings the container that reuses the address: %v\n%s", from.Name(), err, out)
 		}
 		next, old = old, next

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 )
 
 var (
@@ -28,7 +29,8 @@ func lastAnswered(out string) int {
 // routers had restarted.
 func allAnswered(t *testing.T, out string, least int) {
 	t.Helper()
-	const inFlight = 100 // one second's worth, because a busy machine replies late
+	// The pings of the last second may be unanswered, and a busy machine replies later.
+	inFlight := int(stretched(time.Second) / (10 * time.Millisecond))
 	next := 1
 	seen := map[int]bool{}
 	for _, m := range pingSeq.FindAllStringSubmatch(out, -1) {

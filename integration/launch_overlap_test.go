@@ -33,7 +33,7 @@ func TestOverlap(t *testing.T) {
 	private := func(when string) {
 		t.Helper()
 		for from, to := range map[*netlab.Host]string{overlapping: "10.40.0.3", neighbour: "10.40.0.2"} {
-			if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", "2", to); err != nil {
+			if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", stretchedSeconds(2), to); err != nil {
 				t.Errorf("%s: %s does not reach %s\n%s", when, from.Name(), to, out)
 			}
 		}

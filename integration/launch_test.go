@@ -112,7 +112,7 @@ func TestMTUFollowsUnderlay(t *testing.T) {
 	}
 
 	// A packet of exactly the MTU gets through.
-	if out, _, err := b.Run("busybox", "ping", "-c", "1", "-W", "2", "-s", "1292", a.addr); err != nil {
+	if out, _, err := b.Run("busybox", "ping", "-c", "1", "-W", stretchedSeconds(2), "-s", "1292", a.addr); err != nil {
 		t.Errorf("a packet of 1,320 bytes does not get through: %v\n%s", err, out)
 	}
 

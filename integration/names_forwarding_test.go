@@ -104,7 +104,7 @@ func TestDNSFlags(t *testing.T) {
 
 	ask := func(h *netlab.Host, args ...string) string {
 		t.Helper()
-		out, stderr, err := h.Run(append([]string{"dig", "+time=5", "+tries=1", "@169.254.53.1"}, args...)...)
+		out, stderr, err := h.Run(append([]string{"dig", "+time=" + stretchedSeconds(5), "+tries=1", "@169.254.53.1"}, args...)...)
 		if err != nil {
 			t.Fatalf("dig %v: %v\n%s%s", args, err, out, stderr)
 		}

@@ -85,7 +85,7 @@ func TestSystemdResolved(t *testing.T) {
 	// By default, systemd-resolved does not forward queries for .local.
 	stop := startResolved(t, hs[0], "DNS=169.254.53.1\n")
 	for name, want := range map[string]string{"a.weft.internal": a.addr, "a.weft.local": ""} {
-		out, stderr, err := hs[0].Run("dig", "+short", "+time=3", "+tries=2", "@127.0.0.53", name)
+		out, stderr, err := hs[0].Run("dig", "+short", "+time="+stretchedSeconds(3), "+tries=2", "@127.0.0.53", name)
 		if err != nil || strings.TrimSpace(out) != want {
 			t.Errorf("dig %s through systemd-resolved: %v\n%s%s, want %q", name, err, out, stderr, want)
 		}
@@ -94,12 +94,12 @@ func TestSystemdResolved(t *testing.T) {
 	stop()
 	startResolved(t, hs[0], "DNS=169.254.53.1\nDomains=~weft.local ~32.10.in-addr.arpa\n")
 	for question, want := range map[string]string{"a.weft.local": a.addr, "-x " + a.addr: "a.weft.local."} {
-		out, stderr, err := hs[0].Run(append([]string{"dig", "+short", "+time=3", "+tries=2", "@127.0.0.53"}, strings.Fields(question)...)...)
+		out, stderr, err := hs[0].Run(append([]string{"dig", "+short", "+time=" + stretchedSeconds(3), "+tries=2", "@127.0.0.53"}, strings.Fields(question)...)...)
 		if err != nil || strings.TrimSpace(out) != want {
 			t.Errorf("dig %s through systemd-resolved: %v\n%s%s, want %s", question, err, out, stderr, want)
 		}
 	}
-	if out, _, _ := hs[0].Run("dig", "+time=3", "+tries=1", "@127.0.0.53", "nobody.weft.local"); !strings.Contains(out, "NXDOMAIN") {
+	if out, _, _ := hs[0].Run("dig", "+time="+stretchedSeconds(3), "+tries=1", "@127.0.0.53", "nobody.weft.local"); !strings.Contains(out, "NXDOMAIN") {
 		t.Errorf("an unknown name through systemd-resolved:\n%s", out)
 	}
 

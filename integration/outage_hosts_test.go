@@ -197,7 +197,7 @@ func TestContainersAreUnreachableFromOutside(t *testing.T) {
 			t.Fatal(stderr)
 		}
 	}
-	if out, _, err := hs[2].Run("busybox", "ping", "-c", "1", "-W", "8", beyond); err != nil {
+	if out, _, err := hs[2].Run("busybox", "ping", "-c", "1", "-W", stretchedSeconds(8), beyond); err != nil {
 		t.Fatalf("the host does not forward for its LAN: %v\n%s", err, out)
 	}
 

@@ -127,7 +127,7 @@ func searchFor(t *testing.T, from doer, subnet netip.Prefix, id string) (stop fu
 		defer conn.Close()
 		// A write waits for the connection.
 		conn.SetWriteDeadline(time.Now().Add(silenceWait))
-		conn.SetReadDeadline(time.Now().Add(answerWait))
+		conn.SetReadDeadline(time.Now().Add(stretched(answerWait)))
 		if got, _ := getBody(conn, "/"); got == id {
 			found.Store(true)
 		}

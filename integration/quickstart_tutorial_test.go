@@ -28,8 +28,8 @@ func lockDownTutorial(t *testing.T, hs []*debianlab.Host, compose, project strin
 	// works uses each replica of web from stock, and the published port. A replica answers once it has reached stock.
 	works := func() {
 		passes(t, hs[0], `set -- $(weft dns-lookup web); test $# = 2
-			for replica; do `+compose+` exec -T stock timeout 2 wget -qO- http://$replica | grep apples; done
-			curl -m 2 -s http://127.0.0.1:8080 | grep apples`)
+			for replica; do `+compose+` exec -T stock timeout `+stretchedSeconds(2)+` wget -qO- http://$replica | grep apples; done
+			curl -m `+stretchedSeconds(2)+` -s http://127.0.0.1:8080 | grep apples`)
 	}
 
 	deploy(map[string]string{"stock": "weft.audit=true", "web": "weft.audit=true"})

@@ -54,7 +54,7 @@ func TestStateFiles(t *testing.T) {
 		if again := do(t, h, "attach", w1.container); again == w1.addr {
 			t.Errorf("%s was allocated twice", again)
 		}
-		if out, _, err := a.Run("busybox", "ping", "-c", "2", "-W", "2", w1.addr); err != nil {
+		if out, _, err := a.Run("busybox", "ping", "-c", "2", "-W", stretchedSeconds(2), w1.addr); err != nil {
 			t.Errorf("the workload that holds the address is unreachable:\n%s", out)
 		}
 	})

@@ -53,7 +53,7 @@ func TestContainerReturnsAfterTakeover(t *testing.T) {
 		// The address belongs to the rival, which runs no server.
 		for _, w := range []*workload{probe, other} {
 			w.eventuallyPings(t, web.addr, 2)
-			if out, stderr, err := w.Run("busybox", "nc", "-w", "5", web.addr, "80"); err == nil || !strings.Contains(stderr, "refused") {
+			if out, stderr, err := w.Run("busybox", "nc", "-w", stretchedSeconds(5), web.addr, "80"); err == nil || !strings.Contains(stderr, "refused") {
 				t.Errorf("after docker %s, the wrong container answers at %s: %v\n%s%s", how, web.addr, err, out, stderr)
 			}
 		}

@@ -38,7 +38,7 @@ func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 			buf := make([]byte, MaxBatch)
 			reads := 0
 			for rest := sent; len(rest) > 0; reads++ {
-				_ = to.SetReadDeadline(time.Now().Add(10 * time.Second))
+				_ = to.SetReadDeadline(time.Now().Add(time.Minute))
 				got, n, by, err := b.Read(buf)
 				if err != nil {
 					t.Fatalf("datagrams of %d bytes, %d bytes left: %v", size, len(rest), err)

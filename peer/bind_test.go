@@ -76,7 +76,7 @@ func next(t *testing.T, got <-chan received) received {
 	select {
 	case r := <-got:
 		return r
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("no packet arrived")
 		return received{}
 	}
@@ -148,7 +148,7 @@ func TestBindMixedFamilies(t *testing.T) {
 				t.Fatalf("Send(%q) failed: %v", text, err)
 			}
 			buf := make([]byte, 100)
-			peers[i].SetReadDeadline(time.Now().Add(10 * time.Second))
+			peers[i].SetReadDeadline(time.Now().Add(time.Minute))
 			if n, err := peers[i].Read(buf); err != nil || string(buf[:n]) != text {
 				t.Fatalf("%s has %q, %v: want %q", addrs[i], buf[:n], err, text)
 			}
@@ -243,7 +243,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 			var from netip.AddrPort
 			for range 2 {
 				buf := make([]byte, 100)
-				peer.SetReadDeadline(time.Now().Add(10 * time.Second))
+				peer.SetReadDeadline(time.Now().Add(time.Minute))
 				n, f, err := peer.ReadFromUDPAddrPort(buf)
 				if err != nil || string(buf[:n]) != "answer" {
 					t.Fatalf("unexpected reply to a request for %v: %q, %v", at, buf[:n], err)

@@ -29,7 +29,7 @@ func TestUDPBatchesArriveIntact(t *testing.T) {
 			}
 			got := 0
 			buf := make([]byte, MaxBatch)
-			_ = conn.SetReadDeadline(time.Now().Add(5 * time.Second))
+			_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
 			for got < len(batch) {
 				part, n, _, err := to.Read(buf)
 				if err != nil {

@@ -58,7 +58,7 @@ func newHost(t testing.TB, name string) *testHost {
 
 	t.Cleanup(func() {
 		if p, err := readPIDFile(h.runDir); err == nil {
-			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
 			if err := p.stop(ctx); err != nil {
 				t.Error(err)

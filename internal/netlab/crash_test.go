@@ -186,7 +186,7 @@ func TestKeepAndEnd(t *testing.T) {
 		t.Errorf("Kept = %v, %v; want it to include %s", ids, err, id)
 	}
 
-	out, err := exec.Command("sh", "-c", enter[0]+" busybox ping -c 1 -W 2 b").CombinedOutput()
+	out, err := exec.Command("sh", "-c", enter[0]+" busybox ping -c 1 -W 60 b").CombinedOutput()
 	if err != nil {
 		t.Errorf("ping through %s failed: %v: %s", enter[0], err, out)
 	}

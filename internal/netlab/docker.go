@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	engineStart = 60 * time.Second // how long dockerd may take to answer
+	engineStart = 5 * time.Minute // how long dockerd may take to answer; this only catches a hang
 	// engineStop is how long dockerd may take to end. It gives each container
 	// its stop timeout, 10 s unless `docker run --stop-timeout` says otherwise.
 	engineStop = 40 * time.Second

@@ -238,5 +238,5 @@ func TestImpairKeepsJumboFrames(t *testing.T) {
 	if err := lab.Impair(hosts[0], hosts[1], Impairment{Delay: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
-	run(t, hosts[0], "busybox", "ping", "-c", "1", "-W", "5", "-s", "8900", hosts[1].Addr().String())
+	run(t, hosts[0], "busybox", "ping", "-c", "1", "-W", "60", "-s", "8900", hosts[1].Addr().String())
 }

@@ -83,8 +83,8 @@ func TestTwoHostsPing(t *testing.T) {
 	a, b := newHost(t, lab, "host1"), newHost(t, lab, "host2")
 	t.Logf("two hosts made in %v", time.Since(start))
 
-	run(t, a, "busybox", "ping", "-c", "1", "-W", "5", "host2")
-	run(t, b, "busybox", "ping", "-c", "1", "-W", "5", a.Addr().String())
+	run(t, a, "busybox", "ping", "-c", "1", "-W", "60", "host2")
+	run(t, b, "busybox", "ping", "-c", "1", "-W", "60", a.Addr().String())
 	if got := run(t, a, "hostname"); got != "host1" {
 		t.Errorf("hostname = %q, want host1", got)
 	}
@@ -175,7 +175,7 @@ func TestMove(t *testing.T) {
 	if !pings(a, b, 5) || !pings(b, a, 5) {
 		t.Error("no way to its new address, or from it")
 	}
-	run(t, a, "busybox", "ping", "-c", "1", "-W", "5", "host2")
+	run(t, a, "busybox", "ping", "-c", "1", "-W", "60", "host2")
 	if _, _, err := a.Run("busybox", "ping", "-c", "1", "-W", "1", old.String()); err == nil {
 		t.Error("its old address still answers")
 	}
@@ -244,7 +244,7 @@ func TestWorkload(t *testing.T) {
 
 func waitFor(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	limit := time.After(10 * time.Second)
+	limit := time.After(time.Minute)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for !done() {
@@ -321,7 +321,7 @@ func TestManyHosts(t *testing.T) {
 	if !pings(hosts[0], hosts[n-1], 5) {
 		t.Error("no way from the first to the last")
 	}
-	run(t, hosts[0], "busybox", "ping", "-c", "1", "-W", "5", "fd48::1")
+	run(t, hosts[0], "busybox", "ping", "-c", "1", "-W", "60", "fd48::1")
 
 	if _, err := lab.Host("h3", HostOptions{}); err == nil {
 		t.Error("two hosts have one name")

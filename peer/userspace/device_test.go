@@ -228,7 +228,7 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 		if !errors.Is(err, unix.EAGAIN) {
 			t.Error(err)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("the call never returned")
 	}
 

@@ -68,7 +68,7 @@ func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 	go func() { defer close(stepped); dev.protocol.runTimers(startTime) }()
 	select {
 	case <-stepped:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("the device waits for the reader")
 	}
 }

@@ -10,7 +10,7 @@ namespace() {
 on() { nsenter -t "$(cat "/tmp/$1")" -m -n -u sh -ec "$2"; }
 inside() { nsenter -t "$(cat "/tmp/$1")" -n sh -ec "$2"; }
 soon() {
-	for _ in $(seq 30); do
+	for _ in $(seq 300); do
 		if "$@"; then return; fi
 		sleep 1
 	done

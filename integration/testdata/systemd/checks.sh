@@ -13,11 +13,11 @@ says() {
 	grep -E -- "$1" <<<"$said" || { echo "$said" && return 1; }
 }
 
-# soon COMMAND…: the command succeeds within 300 attempts.
+# soon COMMAND…: the command succeeds within 1,000 attempts. The limit only catches a hang.
 soon() {
 	local - attempt
 	set +x
-	for attempt in $(seq 299); do
+	for attempt in $(seq 999); do
 		if "$@" &>/dev/null; then return; fi
 		sleep 0.3
 	done

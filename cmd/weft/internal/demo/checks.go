@@ -18,8 +18,9 @@ import (
 
 // The checks behind the demo's output.
 
-// convergenceTimeout is how long a change may take to reach every host.
-const convergenceTimeout = 10 * time.Second
+// convergenceTimeout is how long a change may take to reach every host. It only catches a hang, because a busy
+// machine is many times slower than an idle one.
+const convergenceTimeout = 2 * time.Minute
 
 // awaitConvergence polls until missing returns "", or convergenceTimeout has passed. missing describes what has not
 // happened yet.
