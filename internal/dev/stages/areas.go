@@ -1,0 +1,106 @@
+package stages
+
+import "strings"
+
+// These are lists of stages.
+const (
+	// anyProduct are the stages that every change to the product needs.
+	anyProduct = "guards hints quick-start variants fuzz-long fresh-trixie "
+	kernels    = "kernel-hosts kernel-nat kernel-access kernel-features "
+	dockers    = "docker-oldest docker-releases docker-load "
+	// wholeBinary is for the code that connects the features.
+	wholeBinary = anyProduct + kernels + "docker-oldest docker-load failures orchestrators arm bench-smoke firewall projects"
+
+	addresses  = anyProduct + "failures orchestrators docker-load projects"
+	tunnels    = anyProduct + "failures arm kernel-hosts kernel-nat bench-smoke"
+	containers = anyProduct + dockers + "failures orchestrators kernel-hosts kernel-access projects"
+	names      = anyProduct + "failures orchestrators docker-oldest kernel-features bench-smoke projects"
+	outside    = anyProduct + "failures docker-oldest kernel-features bench-smoke projects"
+	access     = anyProduct + "failures orchestrators kernel-access firewall projects"
+	platforms  = anyProduct + "orchestrators kernel-features"
+	reports    = anyProduct + "failures docker-oldest"
+	packages   = "hints quick-start variants orchestrators arm"
+)
+
+// areas lists the stages that a change needs, by the beginning of its path. The longest match applies, and a path
+// without one needs every stage. The stages that have Packages are not listed here.
+var areas = map[string]string{
+	"api/":      wholeBinary,
+	"cmd/weft/": wholeBinary,
+	"mesh/":     wholeBinary,
+	"router/":   wholeBinary,
+	"host/":     wholeBinary + " docker-releases",
+
+	"ipam/":             addresses,
+	"internal/statedb/": addresses,
+	"router/space/":     addresses,
+	"router/statefile/": addresses,
+
+	"peer/":             tunnels,
+	"internal/portmap/": tunnels,
+	"router/relay/":     tunnels,
+	"router/tunnel/":    tunnels,
+
+	"docker/":                      containers,
+	"internal/workload/":           containers,
+	"router/attach/":               containers,
+	"router/internal/compose/":     containers,
+	"router/internal/dockersetup/": containers,
+	"router/internal/networks/":    containers,
+
+	"dns/":                       names,
+	"router/internal/catalog/":   names,
+	"router/internal/directory/": names,
+	"router/internal/vip/":       names,
+	"router/names/":              names,
+
+	"router/expose/":             outside,
+	"router/internal/routes/":    outside,
+	"router/internal/wgclients/": outside,
+	"router/multicast/":          outside,
+
+	"router/internal/access/":  access,
+	"router/internal/denied/":  access,
+	"router/internal/explain/": access,
+	"router/internal/guard/":   access,
+
+	"cmd/weft-kube/":     platforms,
+	"internal/platform/": platforms,
+
+	"router/doctor/":           reports,
+	"router/internal/history/": reports,
+	"router/page/":             reports,
+	"router/report/":           reports,
+
+	"Dockerfile":         packages,
+	"packaging/":         packages,
+	"scripts/image.sh":   packages,
+	"scripts/install.sh": packages,
+	"scripts/package":    packages,
+
+	"examples/":    wholeBinary,
+	"integration/": wholeBinary + " docker-releases",
+
+	"internal/dev/bench/":       "bench-smoke",
+	"scripts/bench.mk":          "bench-smoke",
+	"internal/dev/guards/":      "guards",
+	"internal/dev/setfirewall/": "firewall",
+
+	// CI checks these.
+	".ci/":                    "",
+	".golangci.yml":           "",
+	"internal/dev/repocheck/": "",
+	"internal/dev/stages/":    "",
+	"internal/dev/verify/":    "",
+}
+
+// areaOf returns the names of the stages that a changed path needs, and whether it lies in any area.
+func areaOf(path string) (stages []string, placed bool) {
+	longest := ""
+	for prefix := range areas {
+		if strings.HasPrefix(path, prefix) && len(prefix) > len(longest) {
+			longest = prefix
+		}
+	}
+	return strings.Fields(areas[longest]), longest != ""
+}
