@@ -64,6 +64,8 @@ func TestBroadMasqueradeSparesMesh(t *testing.T) {
 
 // Access rules, audits and timeouts work on a kernel that refuses the NAT chain. The test repeats itself in a VM, each
 // time with one more of the modules removed.
+//
+//weft:stage firewall
 func TestKernelWithoutNAT(t *testing.T) {
 	if kernellab.Inside() {
 		checkHostWithoutNAT(t)

@@ -11,6 +11,8 @@ import (
 
 // Rules apply to connections through a virtual IP, from the replica's host and from another, and accept the name of
 // a WireGuard client.
+//
+//weft:stage any-docker kernel-access
 func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 	netlab.Require(t, "root", "docker", "bash", "dig", "mount", "wg", "wg-quick")
 	lab := newLab(t)

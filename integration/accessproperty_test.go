@@ -96,6 +96,8 @@ func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) 
 
 // TestAccessProperty compares random rules with real connections, in both families, among five workloads on two hosts,
 // and with the verdicts of `weft doctor`. WEFT_SEED and WEFT_SIZE choose other and longer runs.
+//
+//weft:stage kernel-access
 func TestAccessProperty(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	seed, rounds := testenv.Seeds(t, 1)[0], testenv.Size(t, 10)

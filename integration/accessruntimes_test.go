@@ -70,6 +70,8 @@ func TestWorkloadLabels(t *testing.T) {
 
 // TestAllowBelongsToTheContainer follows the rules of `weft attach --allow` through the operations that end a Docker
 // container's attachment.
+//
+//weft:stage any-docker
 func TestAllowBelongsToTheContainer(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)

@@ -14,6 +14,8 @@ import (
 
 // TestAdoptsContainers deletes or corrupts a host's state file while a container keeps running. The router must adopt
 // the addresses that the container actually has.
+//
+//weft:stage any-docker
 func TestAdoptsContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
@@ -129,6 +131,8 @@ func TestAdoptsContainers(t *testing.T) {
 // TestStaleStateWhileDockerIsUnresponsive restores a stale backup of the state file. Since the backup, one address
 // has moved to another container and one container has gained a second address. Docker responds only after the router
 // has started. Containers must keep their actual addresses, and no address may be allocated twice.
+//
+//weft:stage any-docker
 func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)

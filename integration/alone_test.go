@@ -92,6 +92,8 @@ func TestNetworkCreatedAlone(t *testing.T) {
 
 // An unconfirmed host waits while its peer's tunnel is up without a router, and continues when that peer is off. It
 // then removes the peer, and needs no confirmation after the next start.
+//
+//weft:stage any-docker
 func TestUnconfirmedBesideCrashedRouter(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)

@@ -12,6 +12,8 @@ import (
 )
 
 // TestARM runs the binaries of the ARM packages on Debian's ARM kernels, under emulation.
+//
+//weft:stage arm
 func TestARM(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "make", "dpkg-deb", "qemu-system-arm", "qemu-system-aarch64", "qemu-arm")
@@ -61,6 +63,8 @@ func TestARM(t *testing.T) {
 }
 
 // TestARMImages checks, on each Docker release, that the label of an image from `make image` matches its binaries.
+//
+//weft:stage arm
 func TestARMImages(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "make", "go", "current-docker", "containerd")

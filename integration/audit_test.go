@@ -25,6 +25,8 @@ func suggests(t *testing.T, h *netlab.Host, name, rules string) {
 }
 
 // TestAudit audits a workload that has one port for each way to reach it, and then applies the suggested label.
+//
+//weft:stage kernel-access
 func TestAudit(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)

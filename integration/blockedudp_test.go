@@ -52,12 +52,14 @@ func TestBlockedUDPIsReported(t *testing.T) {
 }
 
 // Streams cross a tunnel over TCP in both directions when its other end runs the last release, also on a slow link.
+//
+//weft:stage failures
 func TestBlockedUDPWithLastRelease(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "nft", "git", "go")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "current", "released")
-	install(t, released(t, releases[len(releases)-1]), hs[1])
+	install(t, released(t, latestRelease), hs[1])
 	blockUDP(t, hs[1])
 	a, b := connectPair(t, hs, "tcp")
 

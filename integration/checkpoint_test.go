@@ -22,6 +22,8 @@ const (
 )
 
 // TestCheckpointAtQuarter has a single host pass a quarter of the limit of removals.
+//
+//weft:stage checkpoints
 func TestCheckpointAtQuarter(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "busybox", "dig")
@@ -53,6 +55,8 @@ func TestCheckpointAtQuarter(t *testing.T) {
 
 // TestFirstCheckpoint wears a new mesh while two of its three voters run release 0.10.0. It makes its first
 // checkpoint at the last upgrade, shuts that release out, and forgets its first host.
+//
+//weft:stage checkpoints
 func TestFirstCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "git", "go", "busybox", "dig")
@@ -130,6 +134,8 @@ func TestFirstCheckpoint(t *testing.T) {
 }
 
 // TestNoCheckpointInEarlierMesh gives a mesh of release 0.10.0 the same history. It can still be rolled back.
+//
+//weft:stage checkpoints
 func TestNoCheckpointInEarlierMesh(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "git", "go", "busybox", "dig")

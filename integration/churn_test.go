@@ -18,6 +18,8 @@ const quarantineWait = 75 * time.Second
 
 // TestContainerChurnLeaksNothing starts and stops many containers, a few at a time, and checks that neither the host
 // nor the router leaks anything. WEFT_SIZE sets their number: 30 by default, and 300 in `make test-long`.
+//
+//weft:stage docker-load any-docker
 func TestContainerChurnLeaksNothing(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	many := testenv.Size(t, 30)

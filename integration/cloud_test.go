@@ -119,6 +119,8 @@ func TestBootstrapBehindOneToOneNAT(t *testing.T) {
 
 // TestRebootsBehindNATs builds a mesh from random kinds of NAT, removes the host that all have joined through, and
 // reboots random sets of hosts. One host is always behind 1:1 NAT, so all must reconnect without a command.
+//
+//weft:stage failures
 func TestRebootsBehindNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	for _, seed := range testenv.Seeds(t, 1) {

@@ -148,6 +148,8 @@ func referencePlugins(t *testing.T) string {
 }
 
 // TestCNI covers the plugin's commands on a mesh of two hosts.
+//
+//weft:stage kernel-features
 func TestCNI(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)

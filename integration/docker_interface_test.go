@@ -63,6 +63,8 @@ func TestInterface(t *testing.T) {
 
 // No container runs without its interface, even if Docker does not identify the container that it starts, and mounts
 // the namespaces where weft cannot see them.
+//
+//weft:stage any-docker
 func TestInterfaceAfterDockerRestart(t *testing.T) {
 	netlab.Require(t, "root", "docker", "old-docker")
 	t.Parallel()

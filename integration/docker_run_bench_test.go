@@ -13,6 +13,8 @@ import (
 
 // TestRunBench compares the time that Docker takes to start and remove containers on weft networks with that on
 // user-defined bridges and on unencrypted Swarm overlays of the same host.
+//
+//weft:stage any-docker
 func TestRunBench(t *testing.T) {
 	testenv.Bench(t, "bench-docker")
 	rounds := testenv.Size(t, 20)
@@ -72,6 +74,8 @@ func TestRunBench(t *testing.T) {
 }
 
 // TestReleaseRunBench compares this build with the latest release. Each has its own mesh of two hosts.
+//
+//weft:stage any-docker
 func TestReleaseRunBench(t *testing.T) {
 	testenv.Bench(t, "bench-docker")
 	rounds := testenv.Size(t, 24)

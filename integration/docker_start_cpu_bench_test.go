@@ -14,6 +14,8 @@ import (
 
 // TestStartCPUBench measures the router's CPU time for the life of a container that has Compose's labels, first on a
 // quiet host and then beside 250 idle processes for each round: 5,000 by default.
+//
+//weft:stage any-docker
 func TestStartCPUBench(t *testing.T) {
 	testenv.Bench(t, "bench-docker")
 	rounds := testenv.Size(t, 20)

@@ -10,6 +10,8 @@ import (
 )
 
 // Doctor names the address that DOCKER-USER sees, and a binding that docker_gwbridge has kept.
+//
+//weft:stage any-docker
 func TestDoctorExplainsPublishedPorts(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")

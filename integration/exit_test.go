@@ -24,6 +24,7 @@ func newExitTarget(t *testing.T, lab *netlab.Lab, hs ...*netlab.Host) *netlab.Ho
 	return server
 }
 
+//weft:stage any-docker
 func TestExitNode(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "nft", "wg")
 	lab := newLab(t)
@@ -76,6 +77,8 @@ func TestExitNode(t *testing.T) {
 }
 
 // Debian 12's security updates of Docker forward no DNS query of a container that has only internal networks.
+//
+//weft:stage failures any-docker
 func TestExitResolvesNamesOnDebianDocker(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "old-docker", "busybox", "dnsmasq")
@@ -106,6 +109,7 @@ func TestExitResolvesNamesOnDebianDocker(t *testing.T) {
 	answers(t, home, "mx.example.org", "docker", "exec", "smtp", "nslookup", "-type=mx", "example.org.")
 }
 
+//weft:stage hints any-docker
 func TestHintsForExitNodes(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")

@@ -8,6 +8,8 @@ import (
 )
 
 // TestHintForFirewalldOnExit checks that an exit node reports firewalld's drops, and that its hint opens the exit.
+//
+//weft:stage hints
 func TestHintForFirewalldOnExit(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "dbus-daemon", firewalldDir+"/usr/sbin/firewalld")

@@ -42,6 +42,8 @@ chroot . /bin/sh -ec "
 tar --numeric-owner -c . | docker import - example/postfix`
 
 // TestGuideMail follows the mail example of docs/home-server.md with Debian's Postfix behind a symmetric NAT.
+//
+//weft:stage quick-start any-docker
 func TestGuideMail(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "docker", "dig", "dnsmasq", "ldd", postfixDir+"/usr/sbin/postfix")

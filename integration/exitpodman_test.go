@@ -10,6 +10,8 @@ import (
 )
 
 // TestPodmanThroughExit checks that Podman's containers use an exit node, and that doctor reports what bypasses it.
+//
+//weft:stage failures
 func TestPodmanThroughExit(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "busybox", "dig", "dnsmasq")

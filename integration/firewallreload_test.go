@@ -12,6 +12,8 @@ import (
 )
 
 // TestFirewallReload takes access rules through an upgrade, flushes of the ruleset, a crash, a downgrade and a reset.
+//
+//weft:stage kernel-access
 func TestFirewallReload(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "nft")
 	old := released(t, release030)

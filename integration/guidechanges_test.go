@@ -10,6 +10,8 @@ import (
 
 // TestGuideEnlargeNetwork fills a network, and follows docs/reference/docker.md to a larger subnet. It also checks
 // what that page says about --gateway.
+//
+//weft:stage quick-start
 func TestGuideEnlargeNetwork(t *testing.T) {
 	testenv.Long(t)
 	hs := networkHosts(t, newLab(t), "host1", "host2")
@@ -42,6 +44,8 @@ func TestGuideEnlargeNetwork(t *testing.T) {
 }
 
 // TestGuideRenameHost follows docs/operations.md.
+//
+//weft:stage quick-start
 func TestGuideRenameHost(t *testing.T) {
 	testenv.Long(t)
 	hs := networkHosts(t, newLab(t), "host1", "host2")

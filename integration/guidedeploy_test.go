@@ -65,6 +65,8 @@ func ansibleHosts(t *testing.T, root string) (hs []*debianlab.Host, play func(pl
 }
 
 // TestGuidePlaybook runs the playbook on hosts that the playbook of 0.12.0 has set up with two flags.
+//
+//weft:stage quick-start
 func TestGuidePlaybook(t *testing.T) {
 	testenv.Long(t)
 	hs, play := ansibleHosts(t, debianlab.Debian12)
@@ -113,6 +115,8 @@ docker run -d --network shop_default -p 127.0.0.1:8001:80 proxy /usr/sbin/nginx 
 
 // TestGuideDeploy follows the guide with Debian's nginx, both on the host and in a container that resolves the service
 // only once. Under traffic through both, it deploys two versions and three broken images.
+//
+//weft:stage quick-start
 func TestGuideDeploy(t *testing.T) {
 	testenv.Long(t)
 	hs := installedHosts(t, debianlab.Debian13Full, 2)

@@ -10,6 +10,8 @@ import (
 
 // TestGuideOwnDomain follows both ways in docs/clients.md and its reference to reach a proxy under a public name. The
 // phone has a full tunnel through the proxy's host, and verifies nginx's certificate.
+//
+//weft:stage quick-start any-docker
 func TestGuideOwnDomain(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "docker", "curl", "dig", "dnsmasq", "ldd", "mount", "nginx", "openssl", "wg", "wg-quick")

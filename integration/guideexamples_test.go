@@ -117,6 +117,8 @@ func testTrafficRecipes(t *testing.T, hs []guideHost) {
 }
 
 // TestGuideManageHosts replays docs/operations.md until one of three hosts is left.
+//
+//weft:stage quick-start
 func TestGuideManageHosts(t *testing.T) {
 	testenv.Long(t)
 	hs := exampleHosts(t, "host1", "host2", "host3")
@@ -137,6 +139,8 @@ func TestGuideManageHosts(t *testing.T) {
 }
 
 // TestGuideJoinHosts replays a join that waits, a join with a password, and the join of an ephemeral host.
+//
+//weft:stage quick-start
 func TestGuideJoinHosts(t *testing.T) {
 	testenv.Long(t)
 	hs := exampleHosts(t, "host1", "host2", "host3")

@@ -12,6 +12,8 @@ import (
 
 // TestGuideExitBehindProxy follows the Compose example of docs/exit-node.md, and then the hints for its likely mistakes.
 // BusyBox stands in for the three services.
+//
+//weft:stage quick-start any-docker
 func TestGuideExitBehindProxy(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "docker", "busybox", "dig", "dnsmasq")

@@ -14,6 +14,8 @@ const caddyBinary = "/var/cache/weft-test/caddy/usr/bin/caddy" // see scripts/de
 const localCertificates = "{\n\tlocal_certs\n\tskip_install_trust\n}\n"
 
 // TestGuideHomeServer follows docs/home-server.md with Caddy and a symmetric NAT, and then turns each host off.
+//
+//weft:stage quick-start any-docker
 func TestGuideHomeServer(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "nft", "curl", "ldd", caddyBinary)

@@ -22,6 +22,8 @@ fi
 exec su postgres -c 'exec postgres -h 0.0.0.0'`
 
 // TestGuideMoveService follows docs/move-service.md with PostgreSQL, on each Compose release that the manual names.
+//
+//weft:stage quick-start
 func TestGuideMoveService(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -103,6 +105,8 @@ networks:
 
 // TestSplitProjectFailover splits a project as docs/containers.md describes, and follows docs/failover.md when the
 // database's host dies.
+//
+//weft:stage any-docker
 func TestSplitProjectFailover(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)

@@ -10,6 +10,8 @@ import (
 
 // TestGuideNetworkingOff follows the manual's advice for containers that have lost their egress
 // because NetworkManager's networking was turned off and on.
+//
+//weft:stage quick-start
 func TestGuideNetworkingOff(t *testing.T) {
 	testenv.Long(t)
 	advice := section(t, "docs/reference/troubleshooting.md", "No internet access after `nmcli networking off`")

@@ -11,6 +11,8 @@ import (
 )
 
 // TestNomadGuide takes its commands, its networks and its job from docs/nomad.md, and runs that job on each network.
+//
+//weft:stage orchestrators any-docker
 func TestNomadGuide(t *testing.T) {
 	testenv.Long(t)
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")

@@ -9,6 +9,8 @@ import (
 )
 
 // TestGuidePhone follows the example of a full tunnel in docs/clients.md. wg-quick stands in for the phone's app.
+//
+//weft:stage quick-start any-docker
 func TestGuidePhone(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "docker", "dig", "dnsmasq", "mount", "wg", "wg-quick")

@@ -19,6 +19,8 @@ done`
 
 // TestGuidePodmanCompose runs the Compose example of docs/podman.md with both programs that the page names.
 // host1 uses Podman, and host2 uses Docker.
+//
+//weft:stage quick-start
 func TestGuidePodmanCompose(t *testing.T) {
 	testenv.Long(t)
 	hs := installedHosts(t, debianlab.Debian13Podman, 2)

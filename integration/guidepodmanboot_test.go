@@ -53,6 +53,8 @@ pids_limit = 0
 
 // Podman's containers return after a reboot, even if the router is slow to start. A named network keeps its
 // subnet, and a played pod keeps its rules.
+//
+//weft:stage quick-start
 func TestGuidePodmanBoot(t *testing.T) {
 	testenv.Long(t)
 	h := installedHosts(t, debianlab.Debian13Podman, 1)[0]

@@ -20,6 +20,8 @@ const stackService = `
       placement: {constraints: [node.hostname == %s]}`
 
 // TestGuideSwarm follows docs/swarm.md, starting from a stack on a real overlay network.
+//
+//weft:stage quick-start any-docker
 func TestGuideSwarm(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker")

@@ -27,6 +27,7 @@ func TestHintsForOccupiedResources(t *testing.T) {
 	runHint(t, h, stop+" && "+second)
 }
 
+//weft:stage hints
 func TestHintForFullBridge(t *testing.T) {
 	testenv.Long(t)
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
@@ -130,6 +131,7 @@ func startFirewalld(t *testing.T, h *netlab.Host) {
 const withFirewalld = "export PATH=" + firewalldDir + "/usr/bin:" + firewalldDir + "/usr/sbin:$PATH " +
 	"PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=" + firewalldDir + "/usr/lib/python3/dist-packages; "
 
+//weft:stage hints
 func TestHintsForFirewalld(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "busybox", "dbus-daemon", firewalldDir+"/usr/sbin/firewalld")
@@ -163,6 +165,8 @@ func TestHintsForFirewalld(t *testing.T) {
 }
 
 // TestHintsInVM runs the hints that change the kernel or call systemd: see testdata/hints.
+//
+//weft:stage hints
 func TestHintsInVM(t *testing.T) {
 	testenv.Long(t)
 	if runtime.GOARCH != "amd64" {

@@ -10,6 +10,8 @@ import (
 )
 
 // A cluster joins a mesh whose range contains its Services, and one kube-proxy has the wrong pod range in its file.
+//
+//weft:stage hints
 func TestHintsForKubernetesRanges(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{

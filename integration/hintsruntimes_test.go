@@ -42,6 +42,7 @@ func reachesByName(t *testing.T, w *workload, name string) {
 	eventually(t, time.Minute, w.Name()+" reaches "+name, func() error { return w.ping(name, 1) })
 }
 
+//weft:stage hints any-docker
 func TestHintForStoppedContainerAfterTakeover(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")
@@ -121,6 +122,8 @@ func serveUnix(t *testing.T, h *netlab.Host, path string, handler http.HandlerFu
 }
 
 // Docker drops an endpoint, and neither its calls to the driver nor its event reach the router.
+//
+//weft:stage hints any-docker
 func TestHintForDroppedEndpoint(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")
@@ -163,6 +166,7 @@ func TestHintForDroppedEndpoint(t *testing.T) {
 	healthy(t, h, "web")
 }
 
+//weft:stage hints
 func TestHintForPodman(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "busybox")
@@ -187,6 +191,7 @@ func TestHintForPodman(t *testing.T) {
 	reachesByName(t, client, "web")
 }
 
+//weft:stage hints any-docker
 func TestHintForNomad(t *testing.T) {
 	testenv.Long(t)
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")
@@ -233,6 +238,8 @@ func TestHintForNomad(t *testing.T) {
 }
 
 // A node loses its addresses and is later deleted. Then the Secret gets the token of another mesh.
+//
+//weft:stage hints
 func TestHintsForKubernetes(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})

@@ -10,6 +10,8 @@ import (
 )
 
 // A user joins a second host and spreads a project over both, with the usual mistakes. No message fails doctor.
+//
+//weft:stage hints
 func TestHintsForSplittingAProject(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "current-docker")

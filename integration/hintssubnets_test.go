@@ -11,6 +11,8 @@ import (
 
 // Two Compose projects keep their networks through a reset, with subnets of the earlier range. The hint moves each
 // project into the new range with its anonymous volume.
+//
+//weft:stage hints
 func TestHintForProjectOutsideRange(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "current-docker")
@@ -44,6 +46,8 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 }
 
 // A prune removes the networks of stopped containers, after which `docker start` alone fails.
+//
+//weft:stage hints
 func TestHintsAfterNetworkPrune(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "current-docker")
@@ -71,6 +75,8 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 }
 
 // A Podman host is removed, and returns when another network has the subnet of its named network.
+//
+//weft:stage hints
 func TestHintForPodmanNetworkThatLostSubnet(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "current-docker")

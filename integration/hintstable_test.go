@@ -373,6 +373,7 @@ func TestHintsForWorkloads(t *testing.T) {
 // lostDocker leaves a router whose --docker-api does not exist. A running router refuses that change.
 const lostDocker = "weft stop && weft set --docker-api unix:///run/none && weft launch --resume"
 
+//weft:stage any-docker
 func TestHintsForDockerContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "curl")
 	h := catalogHosts(t, newLab(t), "host1")[0]

@@ -27,6 +27,8 @@ const ingressDir = "/run/ingress/"
 
 // The ingress example works as documented. Traefik serves every request while all replicas are replaced and all
 // routers restart, and Prometheus follows the replicas.
+//
+//weft:stage any-docker
 func TestIngress(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	bin := condaBin(t, "traefik")

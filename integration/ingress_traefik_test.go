@@ -31,6 +31,8 @@ networks: {weft: {external: true}}
 
 // Traefik routes the same containers alike through its Docker provider on their host, and through the catalog on
 // another.
+//
+//weft:stage any-docker
 func TestTraefikProviders(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	bin := condaBin(t, "traefik")

@@ -93,6 +93,8 @@ func (c inspected) startedDualStack(t *testing.T, prefix netip.Prefix) {
 }
 
 // Dual-stack networks work between the current Docker release and an old one, in a mesh with a host that has no IPv6.
+//
+//weft:stage kernel-features
 func TestIPv6(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "dig", "nsenter", nginxBinary)
 	oldDocker := !testenv.InVM() // the VM has only the current release

@@ -30,6 +30,8 @@ func (w *workload) overIPv6(prefix netip.Prefix) *workload {
 }
 
 // IPv6 follows the path MTU, directly and through a relay, and DNS withholds it while the MTU is too low.
+//
+//weft:stage kernel-features
 func TestIPv6Paths(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)

@@ -16,6 +16,8 @@ const kubernetesGuide = "docs/kubernetes.md"
 
 // TestKubernetesScaleDown follows the guide's steps for a cluster whose nodes do not vote. It deletes three of four
 // nodes at once, and then adds and deletes one while the voters are down. Its addresses return with the last voter.
+//
+//weft:stage orchestrators
 func TestKubernetesScaleDown(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})

@@ -33,6 +33,8 @@ spec:
 `
 
 // TestKubernetesDualStack tries the paths to and from pods over IPv6.
+//
+//weft:stage orchestrators
 func TestKubernetesDualStack(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables", dualStack: true})

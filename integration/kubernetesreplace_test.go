@@ -12,6 +12,8 @@ import (
 
 // TestKubernetesNodeReplacement replaces the worker node of a cluster whose nodes vote, twice: the new node joins, and
 // then the old one is powered off and deleted. It then makes the nodes observers, as the guide describes.
+//
+//weft:stage orchestrators
 func TestKubernetesNodeReplacement(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
@@ -47,6 +49,8 @@ func TestKubernetesNodeReplacement(t *testing.T) {
 
 // TestKubernetesOutlivesItsNodes replaces all three nodes of a cluster that has no other mesh host, one at a time
 // as the guide describes. The node that has created the mesh goes first.
+//
+//weft:stage orchestrators
 func TestKubernetesOutlivesItsNodes(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables", managed: true})

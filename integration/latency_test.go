@@ -126,6 +126,8 @@ func TestRelayWithShortestPath(t *testing.T) {
 }
 
 // With --balance near, new connections follow the latency, whereas open ones and pinned clients stay.
+//
+//weft:stage any-docker
 func TestVirtualIPNearReplicas(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "nsenter")
 	lab := newLab(t)

@@ -10,6 +10,8 @@ import (
 )
 
 // A stopped container loses its address with its network, but not its access rules. Others then fill the network.
+//
+//weft:stage any-docker
 func TestLeftovers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]

@@ -58,6 +58,8 @@ func TestEphemeralHost(t *testing.T) {
 
 // In TestWorkersVanish, WEFT_SIZE hosts join in turn, allocate an address and are powered off. Every second one is
 // ephemeral. All their address space is reclaimed without --force. `make test-long` runs it with 50 workers.
+//
+//weft:stage failures
 func TestWorkersVanish(t *testing.T) {
 	testenv.Long(t)
 	workers := testenv.Size(t, 50)

@@ -11,6 +11,8 @@ import (
 
 // A token lists two workers. One is forgotten, and the other is evicted but keeps running. Doctor passes on the members
 // that joined with the token before and after the forgetting, even once they have restarted.
+//
+//weft:stage failures
 func TestTokenListsFormerHosts(t *testing.T) {
 	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "early", "late", "worker", "stolen")

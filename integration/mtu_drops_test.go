@@ -12,6 +12,8 @@ import (
 )
 
 // TestPathMTUDrops lowers the MTU of a hop between two hosts, first with ICMP errors and then without.
+//
+//weft:stage kernel-hosts
 func TestPathMTUDrops(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "hop")

@@ -15,6 +15,8 @@ import (
 
 // TestPathMTUBlackHole connects two hosts whose NICs have an MTU of 1,500 through a hop with an MTU of 1,400 that drops
 // larger packets silently, like a third-party tunnel that blocks ICMP.
+//
+//weft:stage kernel-hosts
 func TestPathMTUBlackHole(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -55,6 +57,8 @@ func TestPathMTUBlackHole(t *testing.T) {
 }
 
 // TestJumboFrames connects two hosts with an MTU of 9,000 and a third with an MTU of 1,500.
+//
+//weft:stage kernel-hosts
 func TestJumboFrames(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{MTU: 9000}, "jumbo1", "jumbo2")

@@ -99,6 +99,8 @@ func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 
 // TestMulticast checks that multicast and broadcast reach the subscribers in the sender's subnet on other hosts. They
 // must not reach other subnets, hosts without group members, or hosts of an earlier release.
+//
+//weft:stage kernel-features
 func TestMulticast(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "tcpdump", systemdResolved+"/lib/systemd/systemd-resolved")
 	lab := newLab(t)

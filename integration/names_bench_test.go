@@ -15,6 +15,8 @@ import (
 // TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge and on a
 // Swarm overlay, and with weft with and without a bridge. External names come from a DNS server on another host.
 // The order of the setups rotates from round to round.
+//
+//weft:stage any-docker
 func TestContainerDNSBench(t *testing.T) {
 	testenv.Bench(t, "bench-dns")
 	rounds := testenv.Size(t, 5)

@@ -22,6 +22,8 @@ const dockerResolver = "127.0.0.11:53"
 
 // While routers restart, a mesh name is answered correctly or not at all. Without a router, Docker's
 // resolver takes over: when the lease expires, or immediately after `weft stop`.
+//
+//weft:stage any-docker
 func TestDNSOutage(t *testing.T) {
 	netlab.Require(t, "root", "docker", "old-docker", "dig")
 	lab := newLab(t)

@@ -71,6 +71,8 @@ func bindsPort53(t *testing.T, h *netlab.Host, want bool) {
 }
 
 // dnsmasq has port 53 before weft is launched.
+//
+//weft:stage kernel-features
 func TestPort53AfterDnsmasq(t *testing.T) {
 	netlab.Require(t, "root", "bash", "dig", "dnsmasq", "mount", "nft", "nsenter", "ping", "ss", "wg", "wg-quick")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "laptop")
@@ -138,6 +140,8 @@ func resolvesWithoutChecksum(t *testing.T, h *netlab.Host, server string) {
 }
 
 // weft has port 53 before dnsmasq is installed.
+//
+//weft:stage kernel-features
 func TestPort53BeforeDnsmasq(t *testing.T) {
 	netlab.Require(t, "root", "dig", "dnsmasq", "nft", "ss")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
@@ -178,6 +182,8 @@ func TestPort53OnNode(t *testing.T) {
 }
 
 // A container publishes port 53. It answers the same clients with weft as it has on Docker's bridge alone.
+//
+//weft:stage any-docker
 func TestPort53Published(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "dnsmasq", "nft", "nsenter", "ss")
 	t.Parallel()
@@ -246,6 +252,8 @@ func testPort53Published(t *testing.T, h *netlab.Host, network string) {
 }
 
 // weft leaves port 53 even if it cannot redirect queries, here because its other port is in use too.
+//
+//weft:stage any-docker
 func TestPort53WithoutRedirect(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "dnsmasq", "nsenter", "ss")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")

@@ -12,6 +12,8 @@ import (
 
 // A host behind a NAT gateway opens a port with NAT-PMP or UPnP. Other hosts can then join with its token from
 // anywhere, even from behind a symmetric NAT.
+//
+//weft:stage kernel-nat
 func TestPortMapping(t *testing.T) {
 	netlab.Require(t, "root", "nft", "miniupnpd")
 	for protocol, settings := range map[string]string{"NAT-PMP": "enable_natpmp=yes\nenable_upnp=no", "UPnP": "enable_natpmp=no\nenable_upnp=yes"} {

@@ -99,6 +99,8 @@ func TestBridgeOptionsAndGatewayOverlap(t *testing.T) {
 }
 
 // A firewall such as CrowdSec drops everything from one peer. The verdict about a router takes over 30 s.
+//
+//weft:stage failures
 func TestBannedPeer(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "nft")

@@ -21,6 +21,8 @@ func doctorReports(t *testing.T, h *netlab.Host, text string) {
 }
 
 // A network's name identifies it on all hosts, with a current and an old Docker.
+//
+//weft:stage any-docker
 func TestNetworksByName(t *testing.T) {
 	netlab.Require(t, "root", "docker", "old-docker")
 	lab := newLab(t)

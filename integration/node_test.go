@@ -16,6 +16,8 @@ import (
 
 // A node reaches workloads on all hosts and routes their egress, with or without its router. A host without the
 // flag does neither, and neither does a former node.
+//
+//weft:stage kernel-hosts
 func TestNodeMode(t *testing.T) {
 	netlab.Require(t, "root", "iptables", "nft")
 	lab := newLab(t)

@@ -94,6 +94,8 @@ job "%[1]s" {
 `
 
 // Nomad runs allocations on the mesh through the CNI plugin, and its health checks reach them.
+//
+//weft:stage orchestrators any-docker
 func TestNomad(t *testing.T) {
 	testenv.Long(t)
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")

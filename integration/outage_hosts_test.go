@@ -12,7 +12,7 @@ import (
 // TestHostFailures adds, stops, starts, kills and partitions the hosts of a mesh. Addresses and names must not
 // change.
 //
-//weft:stage core
+//weft:stage core kernel-hosts
 func TestHostFailures(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)

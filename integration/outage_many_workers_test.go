@@ -12,6 +12,8 @@ import (
 
 // TestWorkersFailAtOnce powers off WEFT_SIZE hosts together. The two survivors hide their names, and keep each
 // other's. `make test-long` runs it with 50. With WEFT_TIMING set, it must take at most 30 s.
+//
+//weft:stage timing
 func TestWorkersFailAtOnce(t *testing.T) {
 	testenv.Long(t)
 	workers := testenv.Size(t, 50)

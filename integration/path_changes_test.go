@@ -189,6 +189,8 @@ func (w *workload) hasLink(t *testing.T, mtu, ipv6 int) {
 }
 
 // A failure moves the tunnel to a link like that of another VPN. It returns when the LAN has been repaired.
+//
+//weft:stage kernel-hosts
 func TestNarrowPathIsLeft(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
@@ -246,6 +248,8 @@ func TestNarrowPathIsLeft(t *testing.T) {
 }
 
 // A tunnel leaves the address that weft set --advertise-address has withdrawn.
+//
+//weft:stage kernel-hosts
 func TestWithdrawnAddressIsLeft(t *testing.T) {
 	t.Parallel()
 	set := func(t *testing.T, hs []*netlab.Host, i int) { do(t, hs[i], "set", "--advertise-address", lanAddrs[i]) }

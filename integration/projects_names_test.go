@@ -12,11 +12,14 @@ import (
 )
 
 // A short name means the project's own container, at its address on the network from which Docker would answer.
+//
+//weft:stage any-docker
 func TestShortNames(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	testShortNames(t, networkHosts(t, newLab(t), "host1")[0])
 }
 
+//weft:stage failures
 func TestShortNamesOnOldDocker(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "old-docker")

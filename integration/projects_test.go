@@ -56,6 +56,8 @@ func publishedPort(project string) string {
 // returns after a reset, a removal and a restore. One host reboots with a damaged state file.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
+//
+//weft:stage projects
 func TestProjects(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "nft", "wg", "wg-quick")
 	rounds := testenv.Size(t, 1)

@@ -11,6 +11,8 @@ import (
 )
 
 // TestQuickStartInVM runs the quick start with host2 on Debian's own kernel, with udev and AppArmor.
+//
+//weft:stage quick-start
 func TestQuickStartInVM(t *testing.T) {
 	testenv.Long(t)
 	hs := hostAndVM(t, debianlab.Debian13Full)
@@ -35,6 +37,8 @@ net.ipv4.tcp_timestamps = 0
 `
 
 // TestQuickStartHardened runs the quick start under a hardening profile, with host2 on Debian 12's kernel and udev.
+//
+//weft:stage quick-start
 func TestQuickStartHardened(t *testing.T) {
 	testenv.Long(t)
 	hs := hostAndVM(t, debianlab.Debian12VM)
@@ -111,6 +115,8 @@ var adviceLine = regexp.MustCompile(`(?m)(?:^\s*|: )((?:firewall-cmd --|ufw allo
 
 // TestQuickStartBeside runs the quick start beside other software that manages the network. It opens the ports as
 // docs/firewall.md says and follows the advice of `weft launch`, which must last through a reload and a reboot.
+//
+//weft:stage quick-start
 func TestQuickStartBeside(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()

@@ -13,6 +13,8 @@ import (
 
 // A restored state file lacks a newer network, whose containers Docker then fails to start at boot. weft starts none of
 // them, but names those with a restart policy. Their rules are those from after the backup.
+//
+//weft:stage any-docker
 func TestContainersDownAfterRestore(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
@@ -58,6 +60,8 @@ tar -C /var/lib -xzf /run/backup --skip-old-files`)
 }
 
 // After a reboot with a damaged state file, Docker's containers return with their static addresses and their rules.
+//
+//weft:stage any-docker
 func TestStaticAddressesAfterDamagedState(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "nft")
 	lab := newLab(t)

@@ -518,6 +518,8 @@ func TestRefusedFeatures(t *testing.T) {
 }
 
 // TestRefusedDockerStart checks that containers start disconnected, and are connected once the kernel accepts their rules.
+//
+//weft:stage any-docker
 func TestRefusedDockerStart(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	l := newRefusalLab(t, netlab.HostOptions{Docker: true})

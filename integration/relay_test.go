@@ -15,6 +15,8 @@ import (
 
 // A relay forwards packets from members, but not from a host that spoofs a member's address. Even root on the relay
 // cannot read the relayed traffic.
+//
+//weft:stage kernel-nat
 func TestRelayCannotReadTraffic(t *testing.T) {
 	netlab.Require(t, "root", "tcpdump")
 	lab := newLab(t)
@@ -121,6 +123,8 @@ func tells(t *testing.T, from, to *workload, text string) {
 
 // Two hosts under continuous traffic switch from a relay to a direct path and stay on it. Packets that are still in
 // flight through the relay do not switch them back.
+//
+//weft:stage kernel-nat
 func TestLeaveRelayUnderTraffic(t *testing.T) {
 	netlab.Require(t, "root")
 	lab := newLab(t)

@@ -9,6 +9,8 @@ import (
 
 // A host is reset while two Compose projects run. Followed in their order, its hints remove everything, and
 // the driver answers whenever Docker needs it.
+//
+//weft:stage any-docker
 func TestResetHintsWithRunningContainers(t *testing.T) {
 	netlab.Require(t, "docker", "docker-compose", "busybox")
 	host := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")[0]

@@ -14,6 +14,8 @@ import (
 
 // A reset whose handover stalls keeps the host a member, and a later reset completes it. Here it stalls because a
 // voter is off, so that no oplog can be compacted once the host has given up its own vote.
+//
+//weft:stage hints
 func TestHintForStalledReset(t *testing.T) {
 	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "host3")

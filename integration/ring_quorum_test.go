@@ -14,6 +14,8 @@ import (
 
 // TestTwoDeadHosts kills two hosts together. Either may have granted space to the other, so each takeover waits for
 // the other. Once rmpeer names both, in any order, all their space is reclaimed.
+//
+//weft:stage failures
 func TestTwoDeadHosts(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "busybox", "dig")

@@ -123,6 +123,8 @@ type routeLab struct {
 }
 
 // TestRoutes reaches a LAN behind two gateways. It needs no Docker, so that it also runs on kernel WireGuard.
+//
+//weft:stage kernel-features
 func TestRoutes(t *testing.T) {
 	netlab.Require(t, "root", "bash", "busybox", "dig", "mount", "nft", "ping", "wg", "wg-quick")
 	old := released(t, "0.3.0")
@@ -371,6 +373,8 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 
 // TestRoutesWithDocker checks that a routed prefix never follows a container's default route, which here would reach
 // the LAN machine too.
+//
+//weft:stage any-docker
 func TestRoutesWithDocker(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)

@@ -47,6 +47,8 @@ func reservesAddresses(t *testing.T, h *netlab.Host, subnet netip.Prefix, n int)
 }
 
 // The first host dies while a worker is partitioned from both other hosts. Containers still start everywhere.
+//
+//weft:stage any-docker
 func TestFailover(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)

@@ -9,6 +9,8 @@ import (
 )
 
 // A replica is left out of a shared name while it starts or stops, across restarts of Docker and the router.
+//
+//weft:stage any-docker
 func TestReplicaReadiness(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true, DockerFlags: []string{"--live-restore"}}, "host1")

@@ -117,6 +117,8 @@ func TestUnprivilegedSystemContainer(t *testing.T) {
 }
 
 // The sysctls cap the socket buffers in a user namespace, and a launch writes all workloads in one transaction.
+//
+//weft:stage failures
 func TestManyWorkloadsInSystemContainer(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "busybox", "ip", "nft", "nsenter", "unshare")

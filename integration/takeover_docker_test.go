@@ -11,6 +11,8 @@ import (
 // In TestContainerReturnsAfterTakeover, a Docker host is removed as dead, and its container's address is reallocated.
 // When the host returns and Docker restarts the container, the status reports the conflict with a hint, and no
 // traffic reaches the wrong container. Reattaching the container gives it a new address.
+//
+//weft:stage any-docker
 func TestContainerReturnsAfterTakeover(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "dig")
 	lab := newLab(t)

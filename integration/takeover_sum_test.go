@@ -12,6 +12,8 @@ import (
 
 // Runners vanish with more ranges than the oplog of their sole voter has room for. The voter still publishes
 // names, and the hint reclaims all their addresses.
+//
+//weft:stage hints
 func TestHintForSumOfTakeovers(t *testing.T) {
 	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "server", "joiner", "runner1", "runner2", "runner3")

@@ -15,6 +15,8 @@ import (
 )
 
 // nginx with a plain proxy_pass resolves its backend once. It keeps working after an update, as on a Docker bridge.
+//
+//weft:stage any-docker
 func TestUpdateBehindNginx(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "ldd", nginxBinary)
 	hs := networkHosts(t, newLab(t), "host1", "host2")
@@ -58,6 +60,8 @@ func TestUpdateBehindNginx(t *testing.T) {
 
 // A successor starts while the other host's router is down, which therefore ends the predecessor's flows late. That
 // spares the successor's connection. The successor's own access rules apply, although its predecessor had none.
+//
+//weft:stage any-docker
 func TestSuccessorKeepsItsConnection(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "nsenter")
 	hs := networkHosts(t, newLab(t), "host1", "host2")

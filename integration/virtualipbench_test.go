@@ -17,6 +17,8 @@ import (
 
 // TestServicesBench measures the time to connect to a replica on the client's host: directly, through a virtual IP
 // and through HAProxy, in alternation. It also measures the router's memory as services are added.
+//
+//weft:stage any-docker
 func TestServicesBench(t *testing.T) {
 	testenv.Bench(t, "bench-services")
 	netlab.Require(t, "root", "docker", "dig", "nsenter", "ldd", haproxyBinary)

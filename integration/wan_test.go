@@ -62,6 +62,8 @@ func TestMeshOverSlowLossyLinks(t *testing.T) {
 }
 
 // At an RTT of 2 s, a host joins and gets addresses on a new Docker network.
+//
+//weft:stage any-docker
 func TestNewNetworkOverSlowestLink(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
@@ -80,6 +82,8 @@ func TestNewNetworkOverSlowestLink(t *testing.T) {
 }
 
 // At an RTT of 2 s, a stopped host still hands its address space over when it is reset.
+//
+//weft:stage failures
 func TestResetOverSlowestLink(t *testing.T) {
 	testenv.Long(t)
 	lab := newLab(t)

@@ -155,6 +155,8 @@ func attachApart(t *testing.T, h *netlab.Host, name string) *workload {
 }
 
 // TestWireGuardClient connects a laptop behind a NAT with wg-quick and the generated file.
+//
+//weft:stage kernel-features
 func TestWireGuardClient(t *testing.T) {
 	netlab.Require(t, "root", "bash", "dig", "mount", "nft", "ping", "wg", "wg-quick")
 	lab := newLab(t)

@@ -197,6 +197,8 @@ func (m *wornMesh) crashAt(b *node, n int, after bool) bool {
 
 // Each host in turn loses power before and after each write, from its upgrade until it has voted for the first
 // checkpoint, compacted its oplog and forgotten the first host.
+//
+//weft:stage ipam
 func TestCrashAtEachWriteOfCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -216,6 +218,8 @@ func TestCrashAtEachWriteOfCheckpoint(t *testing.T) {
 
 // After the first checkpoint, all hosts grant space, and a later checkpoint replaces those grants. Each host in
 // turn is then restored from a backup in which it still owns that space.
+//
+//weft:stage ipam
 func TestBackupFromBeforeCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -16,6 +16,8 @@ import (
 
 // Workers join, vanish, reset and return, some from a backup and after they were forgotten. Three servers crash, roll
 // back and upgrade. No address ever has two owners, and in the end the workers that stayed away are forgotten.
+//
+//weft:stage ipam
 func TestForgettingAtRandom(t *testing.T) {
 	testenv.Long(t)
 	for _, seed := range testenv.Seeds(t, 1) {

@@ -166,6 +166,8 @@ func TestHintsForAbsentHosts(t *testing.T) {
 }
 
 // A takeover waits for a second dead host, so its new owner refuses a reset. The hint offers two ways out.
+//
+//weft:stage hints
 func TestHintsForResetDuringTakeover(t *testing.T) {
 	testenv.Long(t)
 	for _, anyway := range []bool{false, true} {
@@ -205,6 +207,7 @@ func TestHintsForResetDuringTakeover(t *testing.T) {
 	}
 }
 
+//weft:stage hints
 func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -240,6 +243,7 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 	})
 }
 
+//weft:stage hints
 func TestHintForManyDeadHosts(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -134,6 +134,8 @@ func TestResetInBatches(t *testing.T) {
 }
 
 // Ordinary use leaves the first host up to 2,400 blocks. A reset also works for more than a takeover can move.
+//
+//weft:stage ipam
 func TestFragmentedReset(t *testing.T) {
 	testenv.Long(t)
 	for _, size := range []struct{ hosts, blocks int }{{3, 2400}, {2, 4100}} {
@@ -173,6 +175,8 @@ func resetFragmented(t *testing.T, hosts, blocks int) {
 }
 
 // The recipient of an earlier release's handover recovers, even if it crashes between the batches.
+//
+//weft:stage ipam
 func TestFragmentedBacklogIsAccepted(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -190,6 +194,8 @@ func TestFragmentedBacklogIsAccepted(t *testing.T) {
 }
 
 // A reset that cannot go on ends, and a takeover reclaims the rest.
+//
+//weft:stage ipam
 func TestFragmentedResetIsInterrupted(t *testing.T) {
 	testenv.Long(t)
 	for _, by := range []string{"voter", "recipient", "power"} {

@@ -14,6 +14,8 @@ import (
 )
 
 // A voter was off while a host was reset and forgotten. It first meets a new member, which has no tombstone.
+//
+//weft:stage ipam
 func TestScheduleStaleVoterMeetsNewcomer(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -53,6 +55,8 @@ func TestScheduleStaleVoterMeetsNewcomer(t *testing.T) {
 }
 
 // An evicted host is forgotten. It returns together with a removed member that has missed the eviction.
+//
+//weft:stage ipam
 func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -103,6 +107,8 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 }
 
 // A sole voter crashes in its reset, after it has made its successor a voter. It restarts, and is reset again.
+//
+//weft:stage ipam
 func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -142,6 +148,8 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 
 // A forgotten worker returns through one member while the taker is cut off, and gets space from that member, which
 // then dies. The taker must leave that space alone.
+//
+//weft:stage ipam
 func TestScheduleReturnedHostKeepsGrantOfDeadDonor(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -185,6 +193,8 @@ func TestScheduleReturnedHostKeepsGrantOfDeadDonor(t *testing.T) {
 
 // One of two voters crashes with a vote that it has not sent, and is removed by force. The other decides a base and
 // forgets a worker. Then the first returns, and its vote decides the instance that the force had closed.
+//
+//weft:stage ipam
 func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 	testenv.Long(t)
 	for name, stays := range map[string]int{"the first host stays": 0, "the second host stays": 1} {

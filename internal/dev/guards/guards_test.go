@@ -36,6 +36,7 @@ func TestRowsApply(t *testing.T) {
 	}
 }
 
+//weft:stage guards
 func TestGuards(t *testing.T) {
 	testenv.Long(t)
 	testenv.NeedRoot(t)

@@ -127,7 +127,7 @@ func Run(ctx context.Context, guest Guest) (err error) {
 	}
 	kernels, err := filepath.Glob(guest.kernelDir() + imageFile)
 	if err == nil && len(kernels) == 0 {
-		err = fmt.Errorf("no kernel in %s: run make deps-test-long deps-bench-kernel", guest.kernelDir())
+		err = fmt.Errorf("no kernel in %s: run make deps-test-long", guest.kernelDir())
 	}
 	if err != nil {
 		return err

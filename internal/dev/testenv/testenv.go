@@ -6,6 +6,7 @@
 //	WEFT_KEEP_LAB=1       keeps the hosts of a failed test
 //	WEFT_HEAVY=1          runs the integration tests and the long simulations even without -run
 //	WEFT_LONG=1           enables the tests that are too slow for CI; select them with -run
+//	WEFT_VARIANTS=1       skips the releases of weft, Docker and Debian that CI tries, as the stage "variants" does
 //	WEFT_QUICK=1          skips slow tests and those that need root, as `make check` does
 //	WEFT_BENCH=1          enables the benchmarks in package integration
 //	WEFT_TIMING=1         enforces limits on CPU time and latency, which hold only on an idle machine
@@ -58,6 +59,9 @@ func Long(t testing.TB) {
 		t.Skip("set WEFT_LONG=1, or run make test-long")
 	}
 }
+
+// OnlyVariants reports whether WEFT_VARIANTS skips the subtests that CI runs.
+func OnlyVariants() bool { return isSet("WEFT_VARIANTS") }
 
 // Bench skips a benchmark unless WEFT_BENCH is set. target is the make target that runs it.
 func Bench(t testing.TB, target string) {
