@@ -91,7 +91,7 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 			"", "names", "taken by dnsmasq", "stop dnsmasq"},
 		"no name server": {func(f *Facts) { f.Report.DNS.Addresses = nil }, "", "names", "not listening on any address", "weft logs"},
 		"another error":  {func(f *Facts) { f.Errors = []Result{{Check: "network", Text: "add route: no"}} }, "", "network", "add route: no", "weft logs"},
-		"overlap":        {func(f *Facts) { f.Overlaps = []string{"the mesh's 10.32.0.0/12 overlaps tun7"} }, "", "routes", "overlaps tun7", "docs/addresses.md"},
+		"overlap":        {func(f *Facts) { f.Overlaps = []string{"the mesh's 10.32.0.0/12 overlaps tun7"} }, "", "routes", "overlaps tun7", "change nothing; as a last resort"},
 		"no addresses": {func(f *Facts) { f.Report.IPAM.Status = "waiting for IP(s) to become available" },
 			"", "addresses", "waiting for IP(s)", "weft status ipam"},
 		"conflict": {func(f *Facts) { f.Report.IPAM.Conflicts = []string{"10.32.0.0/24 was seeded twice"} }, "", "addresses", "seeded twice", ""},
