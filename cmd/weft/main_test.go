@@ -26,6 +26,7 @@ func TestMain(m *testing.M) {
 		"weft-fake": func() {
 			a := newApp()
 			a.euid = func() int { return 0 }
+			a.findInterface = fakeInterface
 			a.newDaemon = newFake
 			a.checkDatapath = fakeCheckDatapath
 			a.stopOffline = fakeStopOffline
@@ -40,6 +41,14 @@ func TestMain(m *testing.M) {
 			os.Exit(a.run(context.Background(), os.Args[1:]))
 		},
 	})
+}
+
+// fakeInterface finds only the interface that FAKE_INTERFACE names, so that those of this machine change no output.
+func fakeInterface(name string) (*net.Interface, error) {
+	if name != os.Getenv("FAKE_INTERFACE") {
+		return nil, os.ErrNotExist
+	}
+	return &net.Interface{Name: name}, nil
 }
 
 // endOnceAsked serves a socket like a router that is killed at that moment: one connection
