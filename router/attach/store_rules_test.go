@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/api"
 	"weft/router/attach/internal/endpoints"
 )
 
@@ -288,7 +289,14 @@ func TestCorruptKeptRulesAreAnError(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, KeptRulesFile), []byte(`{"a":`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openKeptRules(dir, nil); err == nil || !strings.Contains(err.Error(), KeptRulesFile) {
+	_, err := openKeptRules(dir, nil)
+	if err == nil || !strings.Contains(err.Error(), KeptRulesFile) {
 		t.Errorf("openKeptRules = %v, want an error that names the file", err)
+	}
+
+	// A restored file would readmit the sources that were removed after the backup.
+	hint := strings.Join(api.Hints(err), "; ")
+	if !strings.HasPrefix(hint, "delete") || !strings.Contains(hint, "sources that you have since removed") {
+		t.Errorf("the hint is %q, want it to advise deletion first, and to warn of a restore", hint)
 	}
 }
