@@ -114,7 +114,7 @@ func TestResumeWithoutStateFile(t *testing.T) {
 		do(t, h, "launch", "--resume")
 		do(t, h, "prime")
 		waitPeers(t, hs...)
-		says(t, h, 10*time.Second, []string{"status"}, "peers cannot restore", "published ports", "TTL: 7")
+		says(t, h, 10*time.Second, []string{"status"}, "peers cannot restore", "published ports", "dns-add", "TTL: 7")
 		if now := do(t, h, "ps"); now != attached {
 			t.Errorf("%s had\n%s\nand has\n%s", h.Name(), attached, now)
 		}
