@@ -1,6 +1,9 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,6 +33,32 @@ func TestCannotSupervise(t *testing.T) {
 		got := u.whyCannotSupervise("/proc/self/exe", router.Options{RunDir: router.DefaultRunDir, StateDir: c.stateDir}, s)
 		if !ok || !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 			t.Errorf("%+v: whyCannotSupervise = %q, want %q", c, got, c.want)
+		}
+	}
+}
+
+// A host that starts before its state directory is mounted gets a new identity. The unit must not pull in the mount,
+// though, because Docker would then wait for a disk that is unlocked by hand.
+func TestUnitWaitsForTheStateDisk(t *testing.T) {
+	unit, err := os.ReadFile("../../packaging/weft.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var after []string
+	for line := range strings.Lines(string(unit)) {
+		switch key, value, _ := strings.Cut(line, "="); key {
+		case "After":
+			after = append(after, strings.Fields(value)...)
+		case "RequiresMountsFor", "WantsMountsFor", "StateDirectory":
+			t.Errorf("%s starts a mount that has noauto", key)
+		}
+	}
+
+	// PrivateTmp already makes the unit wait for /var.
+	for dir := router.DefaultStateDir; dir != "/var"; dir = filepath.Dir(dir) {
+		if mount := strings.ReplaceAll(dir[1:], "/", "-") + ".mount"; !slices.Contains(after, mount) {
+			t.Errorf("the unit starts after %v, which lacks %s", after, mount)
 		}
 	}
 }
