@@ -87,6 +87,18 @@ func TestStateFiles(t *testing.T) {
 		}
 	})
 
+	const loseToken, tokenIsGone = "weft stop; rm /var/lib/weft/token", "its token file is gone"
+	t.Run("a lost token", func(t *testing.T) {
+		before := do(t, h, "ps")
+		said(t, h, loseToken)
+		rejoin := hintFor(t, h, "weft launch", tokenIsGone, "weft launch")
+		runHint(t, h, strings.Replace(rejoin, "TOKEN", do(t, hs[0], "token"), 1)+" && weft prime")
+		waitPeers(t, hs...)
+		if after := do(t, h, "ps"); after != before {
+			t.Errorf("its containers had\n%s\nand have\n%s", before, after)
+		}
+	})
+
 	t.Run("no reachable peer", func(t *testing.T) {
 		for _, other := range []*netlab.Host{hs[0], hs[2]} {
 			if err := lab.Cut(h, other); err != nil {
@@ -108,6 +120,11 @@ func TestStateFiles(t *testing.T) {
 		refused(t, h, []string{"rmpeer", "--force", "host1"}, "no other host has confirmed")
 		customize(t, h)
 		followHint(t, h, "weft status", "may be stale", "weft prime")
+	})
+
+	t.Run("a lost token, and no reachable peer", func(t *testing.T) {
+		said(t, h, loseToken)
+		runHint(t, h, hintFor(t, h, "weft launch", tokenIsGone, "weft reset")+" && weft launch 2>&1 | grep 'created mesh'")
 	})
 }
 
