@@ -108,6 +108,35 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	}
 }
 
+func TestLaunchNamesReplacedIdentity(t *testing.T) {
+	testenv.NeedRoot(t)
+	state := t.TempDir()
+	warns := func() bool {
+		t.Helper()
+		r, err := New(Options{StateDir: state, RunDir: t.TempDir(), NoDNS: true, Range: pfx("10.96.0.0/16"), RangeSet: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+
+		r.Keep()
+		if err := r.member.Commit(state, r.db); err != nil {
+			t.Fatal(err)
+		}
+		return slices.Contains(r.reporter.startWarnings(), "warning: "+identityReplaced)
+	}
+
+	if warns() || warns() {
+		t.Error("the first or the second launch of a host warns of a new identity")
+	}
+	if err := os.Remove(filepath.Join(state, "identity")); err != nil {
+		t.Fatal(err)
+	}
+	if !warns() {
+		t.Error("the launch that replaces the identity does not say so")
+	}
+}
+
 // systemd reports a router as started while its launch still waits for Docker, so `weft stop` can come before Keep.
 func TestEarlyStopKeepsOnlyAMember(t *testing.T) {
 	testenv.NeedRoot(t)
