@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -170,9 +171,13 @@ func compareSettings(given settings.Values, current settingsReport, addConflict 
 	var names, toReset []string
 	for _, name := range given.Over(current.Inherited).Differences(applied) {
 		switch setting, isGiven := given[name]; {
+		// An empty range only disables allocation. A reset of the setting returns to the mesh's range.
+		case name == "ipalloc-range" && applied[name].Value == "":
+			toReset = append(toReset, name)
 		case isGiven && setting.FixedByMesh():
 			err := settings.FixedByMeshError(name)
-			addConflict(fmt.Sprintf("%v at %s", err, applied[name].Value), api.Hints(err)[0])
+			value := cmp.Or(applied[name].Value, "a value that this host learns when it joins")
+			addConflict(fmt.Sprintf("%v at %s", err, value), api.Hints(err)[0])
 			continue
 		case isGiven && setting.Source != settings.SourceFile:
 			toSet = append(toSet, setting)
