@@ -25,6 +25,9 @@ func TestAttachNamesIgnoredAndLostOptions(t *testing.T) {
 	}{
 		{req: first},
 		{req: first},
+		{req: Request{Container: key, Addrs: []string{"10.32.8.8/24"}, NoMulticastRoute: true}},
+		// Claiming an address again keeps the option, so the next step still has it to lose.
+		{req: Request{Container: key, Addrs: []string{"10.32.8.8/24"}}},
 		{req: Request{Container: key}, want: "c1 has lost the option --no-multicast-route"},
 		{req: Request{Container: key, AddHosts: []string{"api:10.32.3.8"}}, want: "has dropped db:10.32.3.7"},
 		{req: Request{Container: key, WithoutDNS: true}, want: "does not remove the DNS name"},

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"weft/api"
 	"weft/docker"
@@ -59,6 +60,16 @@ func (req Request) isAmendment() bool {
 // onlyRules reports whether the request has no option besides those for access rules.
 func (req Request) onlyRules() bool {
 	return req.Labels == nil && !req.WithoutDNS && !req.RewriteHosts && len(req.AddHosts) == 0 && !req.NoMulticastRoute
+}
+
+// onlyReclaims reports whether the request names addresses, all of which the attachment already has.
+func (req Request) onlyReclaims(a *attachment) bool {
+	for _, arg := range req.Addrs {
+		if !slices.Contains(a.addrArgs(), "ip:"+strings.TrimPrefix(arg, "ip:")) {
+			return false
+		}
+	}
+	return len(req.Addrs) > 0
 }
 
 // checkLabels validates the labels of `weft attach --label`, which only a bare namespace (netns:/path or pid:N)

@@ -26,6 +26,16 @@ func wantNameEverywhere(t *testing.T, a *attachment, name string) {
 	}
 }
 
+func TestAttachHeedsWithoutDNSLabel(t *testing.T) {
+	labels := map[string]string{LabelWithoutDNS: "true"}
+	spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: "job", Labels: labels})
+	a := buildAttachment(nil, spec, Request{}, twoAllocations, spec.defaultName(domain), domain)
+	wantNameEverywhere(t, a, "")
+
+	a.applyRename(docker.Container{ID: a.Key, Name: "api", Labels: labels}, domain)
+	wantNameEverywhere(t, a, "")
+}
+
 // A name that ends in a hyphen is valid for Docker, but is not a hostname.
 func TestRenameToAndFromInvalidHostname(t *testing.T) {
 	for _, tc := range []struct {
