@@ -37,7 +37,8 @@ func TestReset(t *testing.T) {
 		t.Fatal("a running router does not change the state that this test compares")
 	}
 
-	do(t, hs[1], "reset")
+	configureForReset(t, hs[1])
+	resetListsDeleted(t, hs[1], "reset")
 	if left := state(); left != clean {
 		t.Errorf("reset left something:\n%s\nbefore launch it was:\n%s", left, clean)
 	}
@@ -77,11 +78,45 @@ func TestReset(t *testing.T) {
 
 	// If no peer answers, a stopped host stays stopped, until the reset is forced.
 	rejoin()
+	configureForReset(t, hs[1])
 	do(t, hs[1], "stop")
 	do(t, hs[0], "stop")
 	refused(t, hs[1], []string{"reset"}, "address space", "weft reset --force")
 	nothingRuns(t, hs[1])
+	resetListsDeleted(t, hs[1], "reset --force --no-start")
 	leavesNothing("reset", "--force", "--no-start")
+}
+
+// configureForReset gives a host one of each thing that a reset lists.
+func configureForReset(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	said(t, h, `[ -e /run/netns/named ] || ip netns add named
+		weft attach netns:/run/netns/named
+		weft dns-add netns:/run/netns/named -h web.weft.local
+		weft dns-add 192.0.2.7 -h printer.weft.local
+		weft expose --publish 8053:web:53/udp --import db:5432:192.0.2.8:5432
+		weft expose --route 198.51.100.0/24 --network weft
+		weft expose --route 0.0.0.0/0 --network weft
+		weft client add laptop`)
+}
+
+// resetListsDeleted runs a reset, which must list on stderr what configureForReset has added.
+func resetListsDeleted(t *testing.T, h *netlab.Host, command string) {
+	t.Helper()
+	stdout, stderr, err := script(h, "weft "+command)
+	if err != nil || stdout != "" {
+		t.Fatalf("weft %s: %v\n%s%s", command, err, stdout, stderr)
+	}
+	if err := hasParts(stderr,
+		"deleted these ports: 8053/udp to web:53, db:5432 to 192.0.2.8:5432\n",
+		"deleted these WireGuard clients: laptop\n",
+		"deleted these routes: 198.51.100.0/24, 0.0.0.0/0\n",
+		"deleted these names: printer.weft.local. 192.0.2.7\n",
+		"deleted these names of workloads: ",
+		"web.weft.local. on netns:/run/netns/named\n",
+	); err != nil {
+		t.Errorf("weft %s: %v", command, err)
+	}
 }
 
 // killed kills a process, and waits until it has exited and its sockets are closed.
