@@ -3,7 +3,7 @@
 // it in place and writes it back, so no packet is handed between threads.
 //
 // The protocol state machine (protocol*.go) has no clock, socket or interface of its own, so tests can simulate a
-// day instantly. [Device] supplies those.
+// day instantly. [Device] supplies those. Only cookies age by Go's clock, because wireguard-go computes them.
 package userspace
 
 import (
