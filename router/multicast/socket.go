@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host"
+	"weft/internal/sockfd"
 	"weft/router/payload"
 )
 
@@ -53,12 +54,6 @@ func openBridgeSocket() (*bridgeSocket, error) {
 	return s, nil
 }
 
-// withFD makes a system call on the socket.
-func (s *bridgeSocket) withFD(call func(fd int) error) error {
-	var err error
-	return errors.Join(s.raw.Control(func(fd uintptr) { err = call(int(fd)) }), err)
-}
-
 // Protocol numbers in the byte order of packet(7). The socket binds to all protocols: an IPv4-only socket
 // runs after the kernel's IPv4 stack, which would cost a header copy for every packet on the bridge, or 10% of
 // its throughput.
@@ -78,7 +73,7 @@ func (s *bridgeSocket) linkIndex(link string) (index int, ok bool) {
 func (s *bridgeSocket) ioctl(link string, what uint) (answer int, ok bool) {
 	r, err := unix.NewIfreq(link)
 	if err == nil {
-		err = s.withFD(func(fd int) error { return unix.IoctlIfreq(fd, what, r) })
+		err = sockfd.Do(s.file, func(fd int) error { return unix.IoctlIfreq(fd, what, r) })
 	}
 	if err != nil {
 		return 0, false
@@ -113,7 +108,7 @@ func (s *bridgeSocket) bindAndFilter(groups []netip.Addr) error {
 	}
 
 	// The socket must capture only what containers send, and not what the host sends on the bridge.
-	if err := s.withFD(func(fd int) error {
+	if err := sockfd.Do(s.file, func(fd int) error {
 		return errors.Join(unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}))
 	}); err != nil {
@@ -146,7 +141,7 @@ func (s *bridgeSocket) writePacket(index int, pkt packet) error {
 		to.Addr = [8]byte{0x01, 0x00, 0x5e, g[1] & 0x7f, g[2], g[3]}
 	}
 
-	return s.withFD(func(fd int) error {
+	return sockfd.Do(s.file, func(fd int) error {
 		// The send must not block, because one goroutine delivers to all containers.
 		for f := range pkt.fragments(int(s.mtu.Load())) {
 			if err := unix.Sendto(fd, f, unix.MSG_DONTWAIT, to); err != nil {
@@ -159,7 +154,7 @@ func (s *bridgeSocket) writePacket(index int, pkt packet) error {
 
 // takeDropCount returns how many packets the kernel has dropped since the last call.
 func (s *bridgeSocket) takeDropCount() (n uint64) {
-	_ = s.withFD(func(fd int) error {
+	_ = sockfd.Do(s.file, func(fd int) error {
 		stats, err := unix.GetsockoptTpacketStats(fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
 		if err == nil {
 			n = uint64(stats.Drops)
@@ -175,7 +170,7 @@ func (s *bridgeSocket) attachFilter(groups []netip.Addr) error {
 		return err
 	}
 	prog := unix.SockFprog{Len: uint16(len(code)), Filter: (*unix.SockFilter)(unsafe.Pointer(&code[0]))}
-	return s.withFD(func(fd int) error {
+	return sockfd.Do(s.file, func(fd int) error {
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &prog)
 	})
 }

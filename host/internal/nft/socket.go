@@ -11,6 +11,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/internal/sockfd"
 )
 
 // The limits of each socket. Only tests change them.
@@ -33,11 +35,6 @@ func NewConn(options ...nftables.ConnOption) *nftables.Conn {
 
 // Prepare sets a new socket's deadline and grows its buffers.
 func Prepare(c *netlink.Conn) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-
 	// For each datagram of a dump, the kernel walks a set from its start, so large datagrams are much faster. It makes
 	// them as large as the largest buffer that the socket has received into, up to 32 KiB, and the library's buffer has
 	// only 4 KiB. So receive one acknowledgement into a larger buffer.
@@ -46,8 +43,11 @@ func Prepare(c *netlink.Conn) error {
 		return err
 	}
 	ack := make([]byte, 32<<10)
-	controlErr := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
-	return errors.Join(err, controlErr, setLimits(c))
+	err := sockfd.Do(c, func(fd int) error {
+		_, _, err := unix.Recvfrom(fd, ack, unix.MSG_DONTWAIT)
+		return err
+	})
+	return errors.Join(err, setLimits(c))
 }
 
 // setLimits starts the deadline and sets the sizes of the buffers.
@@ -98,29 +98,25 @@ func (s *Socket) prepareRequest() {
 // drainReplies discards the queued replies without blocking. rejected is the first error that the kernel has reported
 // in them, and err a failure to read them.
 func (s *Socket) drainReplies() (rejected, err error) {
-	raw, err := s.netlinkConn.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-
 	// Only the start of each datagram is read: its header, and in an error message the negated errno, which is 0 for an
 	// acknowledgement.
 	var reply [unix.SizeofNlMsghdr + 4]byte
-	controlErr := raw.Control(func(fd uintptr) {
+	err = sockfd.Do(s.netlinkConn, func(fd int) (err error) {
 		// ENOBUFS only says that some replies were lost. EAGAIN ends the loop once the queue is empty.
 		for err == nil || err == unix.ENOBUFS || err == unix.EINTR {
 			var n int
-			n, _, err = unix.Recvfrom(int(fd), reply[:], unix.MSG_DONTWAIT)
+			n, _, err = unix.Recvfrom(fd, reply[:], unix.MSG_DONTWAIT)
 			kind, code := binary.NativeEndian.Uint16(reply[4:]), binary.NativeEndian.Uint32(reply[unix.SizeofNlMsghdr:])
 			if err == nil && rejected == nil && n == len(reply) && kind == unix.NLMSG_ERROR && code != 0 {
 				rejected = unix.Errno(-int32(code))
 			}
 		}
+		return err
 	})
-	if err == unix.EAGAIN {
+	if errors.Is(err, unix.EAGAIN) {
 		err = nil
 	}
-	return rejected, errors.Join(err, controlErr)
+	return rejected, err
 }
 
 // Flush commits the transaction that conn has queued. The library returns an error for each message that has failed
