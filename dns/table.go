@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	miekg "github.com/miekg/dns"
+
+	"weft/internal/prefixes"
 )
 
 // Table holds the authoritative data: one domain and the reverse zones of some address ranges. It is
@@ -179,10 +181,7 @@ func (n *node) entriesOf(rtype uint16) []entry {
 // Lookup returns the addresses of a name in answer order, or nil if it is unknown. The name is a single label
 // or fully qualified; case and a trailing dot are ignored. CNAMEs are followed within the table.
 func (t *Table) Lookup(name string) (addrs []netip.Addr) {
-	for _, p := range t.LookupFrom(nil, name) {
-		addrs = append(addrs, p.Addr())
-	}
-	return addrs
+	return prefixes.Addrs(t.LookupFrom(nil, name))
 }
 
 // LookupFrom is [Table.Lookup] for a client in the given mesh subnets; nil means any. Container addresses

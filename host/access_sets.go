@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"math/bits"
 	"net"
 	"net/netip"
 	"slices"
@@ -18,6 +17,7 @@ import (
 
 	"weft/host/internal/nft"
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 )
 
 // Grants for one source go into hash sets where possible, whose lookups take constant time. The others go into
@@ -60,25 +60,6 @@ func (g Grant) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
 }
 
-// sourcePrefixes yields the CIDR prefixes that make up the grant's source range.
-func (g Grant) sourcePrefixes(yield func(netip.Prefix) bool) {
-	number := func(a netip.Addr) uint64 {
-		b := a.As4()
-		return uint64(binary.BigEndian.Uint32(b[:]))
-	}
-
-	for next, end := number(g.FirstSource), number(g.LastSource)+1; next < end; {
-		// Take the largest prefix that can start at this address and does not pass the end of the range.
-		hostBits := min(bits.TrailingZeros64(next), bits.Len64(end-next)-1)
-		var b [4]byte
-		binary.BigEndian.PutUint32(b[:], uint32(next))
-		if !yield(netip.PrefixFrom(netip.AddrFrom4(b), 32-hostBits)) {
-			return
-		}
-		next += 1 << hostBits
-	}
-}
-
 // rangeSet describes the interval set for the sources of one prefix length.
 type rangeSet struct {
 	prefixLen int
@@ -91,7 +72,7 @@ func (a Access) rangeSets() (out []rangeSet) {
 	var sizes [33]int
 	for _, g := range a.Grants {
 		if !g.isExact() {
-			for p := range g.sourcePrefixes {
+			for _, p := range prefixes.Between(g.FirstSource, g.LastSource) {
 				sizes[p.Bits()]++
 			}
 		}
@@ -232,7 +213,7 @@ func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Elemen
 		// A grant with a range of sources or ports needs an element for each prefix of its sources, in the interval set
 		// for that prefix length.
 		if !g.isExact() {
-			for p := range g.sourcePrefixes {
+			for _, p := range prefixes.Between(g.FirstSource, g.LastSource) {
 				i := slices.IndexFunc(s.rangeSets, func(r rangeSet) bool { return r.prefixLen == p.Bits() })
 				do(ranges[i], s.rangeSets[i].elementFor(g, p))
 			}

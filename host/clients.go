@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/internal/prefixes"
 )
 
 // Clients describes the WireGuard clients for which this host is the gateway. They are peers of the tunnel interface,
@@ -29,13 +30,6 @@ const (
 
 const outsideNetworks = "client outside its networks"
 
-func (cs Clients) addrs() (out []netip.Addr) {
-	for _, p := range cs.Addrs {
-		out = append(out, p.Addr())
-	}
-	return out
-}
-
 // withClients returns table, which is weft's inet table, with the sets and rules for the WireGuard clients added. A
 // client may exchange packets with the containers and clients in its subnets, and query the DNS server. The DNS traffic
 // of the listeners in untracked bypasses conntrack.
@@ -47,7 +41,7 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	// This set has the same form as that of the local containers: pairs of an address and its subnet.
 	clientSubnets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
 	clientSubnets.Name = setClientNets
-	table.Sets = append(table.Sets, nft.AddrSet(setClients, c.Clients.addrs()), clientSubnets)
+	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), clientSubnets)
 
 	// prepend has the rules to insert at the start of existing chains, which would otherwise reject a client's address
 	// because no container has it. Clients and other hosts both arrive through the tunnel.
@@ -151,7 +145,7 @@ func (c *Config) withClientRoutes(routes []route, tunnelUp bool) []route {
 		return routes
 	}
 
-	addrs := c.Clients.addrs()
+	addrs := prefixes.Addrs(c.Clients.Addrs)
 	routes = slices.DeleteFunc(routes, func(r route) bool {
 		return r.blackhole && slices.Contains(addrs, r.dst.Addr())
 	})

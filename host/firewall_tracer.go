@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"weft/host/internal/foreign"
+	"weft/internal/wait"
 )
 
 // ErrBlocked indicates that another firewall drops mesh traffic.
@@ -51,12 +52,7 @@ func (t *Tracer) retraceIfBlocked() {
 	}
 }
 
-func (t *Tracer) requestTrace() {
-	select {
-	case t.wake <- struct{}{}:
-	default:
-	}
-}
+func (t *Tracer) requestTrace() { wait.Signal(t.wake) }
 
 // Run traces after each Set that has read the kernel, as one does after a change of a firewall and after Recheck. It
 // calls changed when the host becomes blocked or unblocked, and returns nil when ctx is done.

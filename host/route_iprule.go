@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/rtnl"
+	"weft/internal/prefixes"
 )
 
 // weft's routes are in the main table and in two tables of its own. Policy rules (ip rule) give those precedence
@@ -32,7 +33,7 @@ const (
 func assignTables(routes []route, ownNetworks []netip.Prefix) []route {
 	var out []route
 	for _, r := range routes {
-		containsRoute := func(p netip.Prefix) bool { return p.Bits() <= r.dst.Bits() && p.Contains(r.dst.Addr()) }
+		containsRoute := func(p netip.Prefix) bool { return prefixes.Contains(p, r.dst) }
 		if !slices.ContainsFunc(ownNetworks, containsRoute) {
 			out = append(out, r)
 		}

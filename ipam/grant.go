@@ -147,7 +147,7 @@ func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
 			last = prefixes.Last(netip.PrefixFrom(next, whole.Bits()+extraBits))
 			next = last.Next()
 		}
-		for _, p := range appendCIDRs(nil, first, last) {
+		for _, p := range prefixes.Between(first, last) {
 			grants = append(grants, Grant{Prefix: p, To: host, Version: 1})
 		}
 	}

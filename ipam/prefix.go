@@ -26,28 +26,6 @@ func intersect(p, q netip.Prefix) (netip.Prefix, bool) {
 	return netip.Prefix{}, false
 }
 
-// appendCIDRs appends the fewest aligned prefixes that make up the addresses from first to last.
-func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
-	for {
-		// Widen the prefix for as long as it still begins at first and does not extend past last.
-		best := netip.PrefixFrom(first, first.BitLen())
-		for n := first.BitLen() - 1; n >= 0; n-- {
-			p := netip.PrefixFrom(first, n)
-			if p.Masked().Addr() != first || last.Less(prefixes.Last(p)) {
-				break
-			}
-			best = p
-		}
-
-		dst = append(dst, best)
-		end := prefixes.Last(best)
-		if end == last {
-			return dst
-		}
-		first = end.Next()
-	}
-}
-
 // isReservedAddr reports whether containers may not use the address a of subnet: the first (the IPv4 network address,
 // or the IPv6 subnet-router anycast address of RFC 4291, section 2.6.1) and the IPv4 broadcast address. Subnets of one
 // or two addresses have neither (RFC 3021, RFC 6164).
@@ -79,7 +57,7 @@ func mergeAdjacent(ps []netip.Prefix) []netip.Prefix {
 			i++
 			last = prefixes.Last(ps[i])
 		}
-		out = appendCIDRs(out, first, last)
+		out = append(out, prefixes.Between(first, last)...)
 	}
 	return out
 }

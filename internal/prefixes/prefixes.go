@@ -19,6 +19,17 @@ func AnyContains(ps []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
+// Host returns the prefix that contains only a: its /32 or /128.
+func Host(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+
+// Addrs returns the addresses of ps without their prefix lengths, in the same order.
+func Addrs(ps []netip.Prefix) (addrs []netip.Addr) {
+	for _, p := range ps {
+		addrs = append(addrs, p.Addr())
+	}
+	return addrs
+}
+
 // sharedSpace is the range of carrier-grade NAT (RFC 6598).
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
@@ -62,6 +73,27 @@ func setHostBits(a []byte, prefixBits int) {
 		keep := min(max(prefixBits-8*i, 0), 8)
 		a[i] |= byte(0xff) >> keep
 	}
+}
+
+// Between returns the fewest prefixes that make up the addresses from first to last, in order. There are none if last
+// precedes first.
+func Between(first, last netip.Addr) (ps []netip.Prefix) {
+	// After the highest address, first is invalid.
+	for first.IsValid() && !last.Less(first) {
+		// Widen the prefix for as long as it still begins at first and does not extend past last.
+		best := Host(first)
+		for n := first.BitLen() - 1; n >= 0; n-- {
+			p := netip.PrefixFrom(first, n)
+			if p.Masked().Addr() != first || last.Less(Last(p)) {
+				break
+			}
+			best = p
+		}
+
+		ps = append(ps, best)
+		first = Last(best).Next()
+	}
+	return ps
 }
 
 // Size returns the number of addresses in p, saturating at math.MaxUint64.

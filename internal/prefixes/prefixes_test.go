@@ -1,6 +1,7 @@
 package prefixes
 
 import (
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"net/netip"
@@ -106,6 +107,20 @@ func TestIsPrivate(t *testing.T) {
 	} {
 		if got := IsPrivate(netip.MustParseAddr(addr)); got != want {
 			t.Errorf("IsPrivate(%s) = %v, want %v", addr, got, want)
+		}
+	}
+}
+
+func TestBetween(t *testing.T) {
+	for _, c := range []struct{ first, last, want string }{
+		{"0.0.0.0", "255.255.255.255", "[0.0.0.0/0]"},
+		{"255.255.255.255", "255.255.255.255", "[255.255.255.255/32]"},
+		{"10.0.0.3", "10.0.0.9", "[10.0.0.3/32 10.0.0.4/30 10.0.0.8/31]"},
+		{"10.0.0.9", "10.0.0.3", "[]"},
+		{"fd00::3", "fd00::9", "[fd00::3/128 fd00::4/126 fd00::8/127]"},
+	} {
+		if got := fmt.Sprint(Between(netip.MustParseAddr(c.first), netip.MustParseAddr(c.last))); got != c.want {
+			t.Errorf("Between(%s, %s) = %s, want %s", c.first, c.last, got, c.want)
 		}
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/wait"
 )
 
 // Options configures a Device.
@@ -86,12 +88,7 @@ func newDevice(opts Options) (*Device, error) {
 	}
 
 	// The data path calls this function to request a run of the timers, so it must not block.
-	d.protocol = newProtocol(opts.Log, time.Now, d.sendDatagram, func() {
-		select {
-		case d.timerRequests <- struct{}{}:
-		default:
-		}
-	})
+	d.protocol = newProtocol(opts.Log, time.Now, d.sendDatagram, func() { wait.Signal(d.timerRequests) })
 	d.protocol.mtu.Store(int64(opts.MTU))
 
 	var err error

@@ -15,6 +15,7 @@ import (
 	"weft/dns"
 	"weft/docker"
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/router/doctor"
 )
 
@@ -54,7 +55,7 @@ func (cs Examiner) testNames(
 		servers: servers,
 		isPlausible: func(server, answer netip.Addr) bool {
 			// Docker answers some names with a bridge address. Other servers may answer every name.
-			inSubnet := slices.ContainsFunc(a.Addrs, func(p netip.Prefix) bool { return p.Contains(answer) })
+			inSubnet := prefixes.AnyContains(a.Addrs, answer)
 			return server == dockerResolver || inSubnet || cs.opts.Space.Range().Contains(answer) ||
 				host.VirtualRange.Contains(answer)
 		},

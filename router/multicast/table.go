@@ -9,6 +9,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -312,7 +313,7 @@ func (t *table) routeOutbound(now time.Time, pkt packet) (ids []peer.ID, subnet 
 // routeInbound returns the interfaces of the local containers that receive another host's packet from subnet.
 // Containers in a wider, enclosing subnet do not. ok is false if that host may not use the source address.
 func (t *table) routeInbound(from peer.ID, subnet netip.Prefix, pkt packet) (links []int, ok bool) {
-	if !slices.ContainsFunc(t.allowedSources[from], func(a netip.Prefix) bool { return a.Contains(pkt.src) }) {
+	if !prefixes.AnyContains(t.allowedSources[from], pkt.src) {
 		return nil, false
 	}
 
@@ -338,9 +339,5 @@ func isBroadcast(pkt packet, subnet netip.Prefix) bool {
 	}
 
 	// The subnet's broadcast address has all host bits set. A /31 or /32 has none (RFC 3021).
-	last := subnet.Masked().Addr().As4()
-	for bit := subnet.Bits(); bit < 32; bit++ {
-		last[bit/8] |= 0x80 >> (bit % 8)
-	}
-	return subnet.Bits() < 31 && pkt.dst == netip.AddrFrom4(last) && subnet.Masked().Contains(pkt.src)
+	return subnet.Bits() < 31 && pkt.dst == prefixes.Last(subnet) && subnet.Masked().Contains(pkt.src)
 }

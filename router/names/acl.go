@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"weft/internal/prefixes"
 	"weft/internal/wait"
 )
 
@@ -89,5 +90,5 @@ func (g *acl) refreshLoop(ctx context.Context) error {
 }
 
 func anyContains(ps *[]netip.Prefix, a netip.Addr) bool {
-	return ps != nil && slices.ContainsFunc(*ps, func(p netip.Prefix) bool { return p.Contains(a) })
+	return ps != nil && prefixes.AnyContains(*ps, a)
 }

@@ -10,6 +10,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/internal/prefixes"
 )
 
 // Listening returns the addresses on which the DNS server should listen.
@@ -32,10 +33,7 @@ func (nk *Names) Listening() []netip.AddrPort {
 // instead of its virtual IP, and follows no CNAME record out of the mesh.
 func (nk *Names) Lookup(name string) (addrs []netip.Addr, err error) {
 	found, err := nk.LookupFrom(nil, name)
-	for _, p := range found {
-		addrs = append(addrs, p.Addr())
-	}
-	return addrs, err
+	return prefixes.Addrs(found), err
 }
 
 // LookupFrom resolves a name for a client in the given subnets. See [dns.Table.LookupFrom].

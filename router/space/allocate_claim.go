@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -32,7 +33,7 @@ func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefi
 	}
 
 	var firstAskedAt time.Time // when the owner was first asked
-	addrOnly := func() netip.Prefix { return netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()) }
+	addrOnly := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
 	return sp.awaitAddress(ctx, addrOnly, func() (ipam.Allocation, bool, error) {
 		// Try locally first. Only an address that another host owns needs a request.
 		al, isNew, err := sp.tryClaim(key, addr)
@@ -80,7 +81,7 @@ func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip
 	sent := false
 	call := func(ctx context.Context, id peer.ID) (bool, error) {
 		sent = true
-		return sp.requests.requestFrom(ctx, id, spaceRequest{netip.PrefixFrom(addr, addr.BitLen()), true})
+		return sp.requests.requestFrom(ctx, id, spaceRequest{prefixes.Host(addr), true})
 	}
 	_, _, err := sp.requests.sendInTurn(ctx, owner, func() bool { return true }, call)
 	if err == nil && !sent {

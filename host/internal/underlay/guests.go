@@ -10,6 +10,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/rtnl"
+	"weft/internal/prefixes"
 )
 
 // Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
@@ -30,7 +31,7 @@ func Guests() ([]netip.Prefix, error) {
 		p := rtnl.PrefixOf(a.IPNet)
 		// Other machines share this interface's network, so only the host's own address counts.
 		if !hostLocal[a.LinkIndex] {
-			p = netip.PrefixFrom(p.Addr(), p.Addr().BitLen())
+			p = prefixes.Host(p.Addr())
 		}
 		out = append(out, p.Masked())
 	}

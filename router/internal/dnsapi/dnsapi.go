@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/internal/prefixes"
 	"weft/internal/routerclient"
 	"weft/router/internal/directory"
 	"weft/router/names"
@@ -76,7 +77,7 @@ func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) e
 	// The probes start from the host's own network namespace, so each address must be reachable from there.
 	inMesh := h.InMesh()
 	for _, ip := range ips {
-		if slices.ContainsFunc(inMesh, func(p netip.Prefix) bool { return p.Contains(ip) }) {
+		if prefixes.AnyContains(inMesh, ip) {
 			return api.BadRequest(useDocker,
 				"cannot check %v: checks run on the host, which is isolated from mesh addresses", ip)
 		}

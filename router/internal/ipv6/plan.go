@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -36,7 +37,7 @@ func AddToPeers(
 	isLocalTwin := map[netip.Prefix]bool{}
 	for _, l := range workloads {
 		for _, a := range l.Addrs {
-			isLocalTwin[in.Range.Subnet(netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))] = true
+			isLocalTwin[in.Range.Subnet(prefixes.Host(a.Addr()))] = true
 		}
 	}
 

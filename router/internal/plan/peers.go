@@ -34,7 +34,7 @@ func planPeers(
 
 	claimed := map[peer.ID][]netip.Prefix{}
 	for addr, id := range claimOwners {
-		claimed[id] = append(claimed[id], hostPrefix(addr))
+		claimed[id] = append(claimed[id], prefixes.Host(addr))
 	}
 
 	peers = slices.Grow(peers, len(hosts))
@@ -44,7 +44,7 @@ func planPeers(
 			continue
 		}
 
-		allowed := []netip.Prefix{hostPrefix(peer.ControlAddr(in.MeshID.Control(), h.ID))}
+		allowed := []netip.Prefix{prefixes.Host(peer.ControlAddr(in.MeshID.Control(), h.ID))}
 		// A removed host may use only the addresses that it has been granted since.
 		if removal, removed := in.Removed[h.ID]; removed {
 			allowed = append(allowed, removal.Regranted...)
@@ -149,5 +149,3 @@ func inOwnFamilies(endpoints, own []netip.AddrPort) []netip.AddrPort {
 	}
 	return out
 }
-
-func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -62,7 +63,9 @@ func planOf(n int, change func(*Inputs)) Plan {
 }
 
 func TestPlanPeers(t *testing.T) {
-	control := func(i byte) netip.Prefix { return hostPrefix(peer.ControlAddr(secret.MeshID{9}.Control(), peer.ID{i})) }
+	control := func(i byte) netip.Prefix {
+		return prefixes.Host(peer.ControlAddr(secret.MeshID{9}.Control(), peer.ID{i}))
+	}
 	plan := planOf(3, func(in *Inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{3}}, {Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}},
 			{Addr: pfx("10.32.0.7/12"), Host: peer.ID{3}}, // inside the range: the ring alone decides

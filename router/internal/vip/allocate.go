@@ -14,6 +14,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/internal/statedb"
 )
 
@@ -135,7 +136,7 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 		}
 	}
 	usable := func(a netip.Addr) bool {
-		return !slices.ContainsFunc(nestedMirrors, func(p netip.Prefix) bool { return p.Contains(a) })
+		return !prefixes.AnyContains(nestedMirrors, a)
 	}
 
 	addr, ok := s.findFree(k, mirror, usable)
