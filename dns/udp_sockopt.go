@@ -10,13 +10,11 @@ import (
 
 // growBuffers enlarges the socket buffers, beyond the system limit if the process is privileged.
 func growBuffers(conn *net.UDPConn) {
-	// The FORCE options need CAP_NET_ADMIN. The ordinary ones are capped at net.core.rmem_max and wmem_max.
-	if setOption(conn, unix.SO_RCVBUFFORCE, socketBufferSize) != nil {
-		_ = conn.SetReadBuffer(socketBufferSize)
-	}
-	if setOption(conn, unix.SO_SNDBUFFORCE, socketBufferSize) != nil {
-		_ = conn.SetWriteBuffer(socketBufferSize)
-	}
+	// This fails only if the socket is closed.
+	_ = sockfd.Do(conn, func(fd int) error {
+		sockfd.GrowBuffers(fd, socketBufferSize)
+		return nil
+	})
 }
 
 // steerBySource makes the kernel choose among the sockets of an address by the packet's source address alone: its last
@@ -40,9 +38,4 @@ func steerBySource(conn *net.UDPConn, ipv6 bool) {
 		prog := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, &prog)
 	})
-}
-
-// setOption sets an option of the level SOL_SOCKET.
-func setOption(conn *net.UDPConn, option, value int) error {
-	return sockfd.Do(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, value) })
 }

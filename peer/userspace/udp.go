@@ -7,6 +7,9 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/sockfd"
+	"weft/peer/internal/udpmsg"
 )
 
 const (
@@ -52,22 +55,9 @@ func (s *socket) setOption(level, option, value int) error {
 
 // setOptions prepares the socket for binding. Larger buffers, GSO and GRO are best effort, and the rest must succeed.
 func (s *socket) setOptions(mark int, shared bool) error {
-	for _, option := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
-		// The FORCE options fail without root.
-		if s.setOption(unix.SOL_SOCKET, option[0], socketBuffer) != nil {
-			_ = s.setOption(unix.SOL_SOCKET, option[1], socketBuffer)
-		}
-	}
-
-	// A kernel that can report this option supports GSO.
-	_, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
-	s.gso.Store(err == nil)
-
-	_ = s.setOption(unix.IPPROTO_UDP, unix.UDP_GRO, 1)
-	if on, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_GRO); err != nil || on != 1 {
-		// Before Linux 5.12, GRO cannot be queried and is buggy.
-		_ = s.setOption(unix.IPPROTO_UDP, unix.UDP_GRO, 0)
-	}
+	sockfd.GrowBuffers(s.fd, socketBuffer)
+	gso, _ := udpmsg.EnableOffloads(s.fd)
+	s.gso.Store(gso)
 
 	errs := []error{s.setFragmentation(false)}
 	if shared {

@@ -1,4 +1,4 @@
-// Package udpmsg holds the UDP offload limits and control message builders that both userspace datapaths use.
+// Package udpmsg holds the UDP offloads and control message builders that both userspace datapaths use.
 package udpmsg
 
 import (
@@ -15,6 +15,22 @@ const (
 	// MaxPayload is the maximum payload of a UDP datagram over IPv4.
 	MaxPayload = 65535 - 20 - 8
 )
+
+// EnableOffloads enables GRO on a socket if the kernel supports it, and reports whether GSO and GRO can be used.
+func EnableOffloads(fd int) (gso, gro bool) {
+	// A kernel that can report this option supports GSO.
+	_, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
+	gso = err == nil
+
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, 1)
+	on, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO)
+	gro = err == nil && on == 1
+	// Before Linux 5.12, GRO cannot be queried and is buggy.
+	if !gro {
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, 0)
+	}
+	return gso, gro
+}
 
 // AppendSource appends a control message that sets the source address. It leaves the interface to the kernel,
 // because the route may have changed.
