@@ -98,10 +98,3 @@ func (a *app) printWords(words []string) error {
 	_, err := fmt.Fprintln(a.stdout, strings.Join(words, " "))
 	return err
 }
-
-func toStrings[T fmt.Stringer](values []T) (out []string) {
-	for _, v := range values {
-		out = append(out, v.String())
-	}
-	return out
-}

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/internal/stringers"
 )
 
 // intersect returns the prefixes of a that are also in b.
@@ -12,9 +14,5 @@ func intersect(a, b []netip.Prefix) []netip.Prefix {
 }
 
 func joinPrefixes(ps []netip.Prefix) string {
-	texts := make([]string, len(ps))
-	for i, p := range ps {
-		texts[i] = p.String()
-	}
-	return strings.Join(texts, ", ")
+	return strings.Join(stringers.Strings(ps), ", ")
 }

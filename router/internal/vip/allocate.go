@@ -16,6 +16,7 @@ import (
 	"weft/host"
 	"weft/internal/prefixes"
 	"weft/internal/statedb"
+	"weft/internal/stringers"
 )
 
 const (
@@ -65,15 +66,11 @@ func storeLeases(file statedb.Store, p plan) error {
 	}
 
 	put := map[string][]byte{}
-	del := []string(nil)
 	for _, l := range p.put {
 		put[l.Addr.String()], _ = json.Marshal(l) // it has only types that cannot fail
 	}
-	for _, a := range p.del {
-		del = append(del, a.String())
-	}
 
-	if err := file.Apply(bucket, put, del); err != nil {
+	if err := file.Apply(bucket, put, stringers.Strings(p.del)); err != nil {
 		return &api.Error{Msg: "cannot store its address", Err: err, Tip: "check the disk of weft's state directory"}
 	}
 	return nil
