@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"weft/host/internal/rtnl"
+	"weft/internal/prefixes"
 )
 
 // ErrRefused matches the errors that say what is affected while the kernel does not accept a filter table.
@@ -114,7 +115,7 @@ func (h *Host) stillAdmitted(local []Local) (admitted []Local) {
 
 	for _, l := range local {
 		was := before[l.Veth]
-		l.Addrs, l.IPv6 = commonPrefixes(l.Addrs, was.Addrs), commonPrefixes(l.IPv6, was.IPv6)
+		l.Addrs, l.IPv6 = prefixes.Common(l.Addrs, was.Addrs), prefixes.Common(l.IPv6, was.IPv6)
 		l.UnicastOnly = l.UnicastOnly || was.UnicastOnly
 		if len(l.Addrs) > 0 {
 			admitted = append(admitted, l)
@@ -136,10 +137,6 @@ func (h *Host) lastAdmitted(local []Local) []Local {
 		link, _ := rtnl.FindLink(rtnl.Host, l.Veth) // nil after an error
 		return link == nil || link.Attrs().Flags&net.FlagUp == 0
 	})
-}
-
-func commonPrefixes(a, b []netip.Prefix) []netip.Prefix {
-	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return !slices.Contains(b, p) })
 }
 
 // vethsWithout returns the veths of all that are not in some.

@@ -43,6 +43,11 @@ func Sorted(ps []netip.Prefix) []netip.Prefix {
 	return slices.Compact(ps)
 }
 
+// Common returns the prefixes of a that are also in b, in their order. Only equal prefixes count, not overlapping ones.
+func Common(a, b []netip.Prefix) []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return !slices.Contains(b, p) })
+}
+
 // Outermost returns those of ps that no other contains, masked and ordered by address. It does not join adjacent
 // prefixes.
 func Outermost(ps []netip.Prefix) []netip.Prefix {
