@@ -23,9 +23,9 @@ type flow struct {
 	closed      bool     // no further packet may be appended
 }
 
-// startWith starts a flow with packet, and reports whether further packets can be coalesced with it. That takes a TCP
-// segment, or with coalesceUDP a UDP datagram, that has a payload. Any other packet forms a closed flow by itself.
-func (f *flow) startWith(packet []byte, coalesceUDP bool) bool {
+// startWith starts a flow with packet. Further packets can be coalesced only with a TCP segment, or with coalesceUDP a
+// UDP datagram, that has a payload. Any other packet forms a closed flow by itself.
+func (f *flow) startWith(packet []byte, coalesceUDP bool) {
 	*f = flow{firstPacket: packet, payloads: f.payloads[:0], closed: true}
 
 	// Packets with IPv4 options, IPv4 fragments and packets with IPv6 extension headers are not coalesced.
@@ -54,7 +54,7 @@ func (f *flow) startWith(packet []byte, coalesceUDP bool) bool {
 		f.closed = int(binary.BigEndian.Uint16(transport[udpLengthAt:])) != len(transport)
 	}
 	if f.closed {
-		return false
+		return
 	}
 
 	f.segmentSize = len(packet) - f.headerLen
@@ -62,7 +62,6 @@ func (f *flow) startWith(packet []byte, coalesceUDP bool) bool {
 	if f.isTCP {
 		f.nextSeq = binary.BigEndian.Uint32(transport[tcpSeqAt:]) + uint32(f.segmentSize)
 	}
-	return true
 }
 
 // tryAppend appends a packet's payload to the flow if the kernel could split the result into the same packets again,

@@ -19,7 +19,6 @@ const (
 type tunQueue struct {
 	fd         int
 	udpOffload bool // UDP segmentation offload is enabled, which needs Linux 6.2
-	name       string
 }
 
 // openTUNQueue creates a TUN interface and returns its first queue. With multiQueue, each further call adds a queue.
@@ -53,7 +52,6 @@ func (q *tunQueue) configure(name string, multiQueue bool) error {
 	if err := unix.IoctlIfreq(q.fd, unix.TUNSETIFF, req); err != nil {
 		return fmt.Errorf("create the interface: %w", err)
 	}
-	q.name = req.Name()
 
 	// A kernel without UDP segmentation offload refuses the whole request, so the second one asks only for TCP.
 	const tcpOffloads = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6

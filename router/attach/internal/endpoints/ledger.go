@@ -84,9 +84,6 @@ func (l *Ledger) removeLease(s *lease) {
 	l.leases = slices.DeleteFunc(l.leases, func(other *lease) bool { return other == s })
 }
 
-// Len returns the number of leases.
-func (l *Ledger) Len() int { return len(l.leases) }
-
 // Pending reports whether Docker has obtained addr for a container that does not have it yet.
 func (l *Ledger) Pending(addr netip.Addr) bool {
 	return l.findLease(func(s *lease) bool { return s.Addr == addr && s.isPending() }) != nil

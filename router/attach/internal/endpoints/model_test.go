@@ -404,8 +404,8 @@ func TestCallOrders(t *testing.T) {
 		if m.restarted {
 			m.driver.wait()
 		}
-		if len(m.driver.owners) > 0 || m.driver.ledger.Len() > 0 {
-			t.Fatalf("left over: the addresses %v, and %d leases", m.driver.owners, m.driver.ledger.Len())
+		if len(m.driver.owners) > 0 || len(m.driver.ledger.leases) > 0 {
+			t.Fatalf("left over: the addresses %v, and %d leases", m.driver.owners, len(m.driver.ledger.leases))
 		}
 	})
 }
