@@ -54,7 +54,8 @@ func TestExposedHost(t *testing.T) {
 	h.misses("10.32.0.1:9")
 	a.misses("10.32.0.9:9")
 
-	h.expose(false, "10.32.0.9/12")
+	ns := h.expose(false, "10.32.0.9/12")
+	exposure := h.c.Exposure
 	h.reaches("10.32.0.1:9")
 	a.reaches("10.32.0.9:9")
 	if err := h.icmp("0.0.0.0", "10.32.0.1", patience); err != nil {
@@ -74,10 +75,21 @@ func TestExposedHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// A reconciliation that began before Hide still has the exposure, and must not fail on its routes.
+	h.h.Recheck()
+	h.set()
 	h.c.Exposure = Exposure{}
 	h.set()
 	h.misses("10.32.0.1:9")
 	a.misses("10.32.0.9:9")
+
+	h.in(func() { err = h.h.Expose(ns, exposure, 1420) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.c.Exposure = exposure
+	h.set()
+	h.reaches("10.32.0.1:9")
 }
 
 // The host has an address in each of two subnets, one of which contains the other.
