@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"text/template"
 
 	"github.com/spf13/cobra"
 
+	"weft/api"
 	"weft/cmd/weft/internal/settings"
 	"weft/cmd/weft/internal/typo"
 	"weft/internal/routerclient"
@@ -55,7 +57,11 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 			}
 
 			// There is at most one argument. Without one, the empty name selects the overview.
-			return a.printListing(cmd.Context(), routerclient.Status(strings.Join(args, "")))
+			err := a.printListing(cmd.Context(), routerclient.Status(strings.Join(args, "")))
+			if errors.Is(err, api.ErrNotRunning) {
+				a.warnOfForwarders()
+			}
+			return err
 		},
 	}
 

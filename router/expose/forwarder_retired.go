@@ -1,8 +1,14 @@
 package expose
 
 import (
+	"errors"
+	"io/fs"
 	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
 	"slices"
+	"time"
 
 	"weft/host"
 	"weft/router/report"
@@ -102,4 +108,37 @@ func StopForwarders(runDir string, log *slog.Logger) error {
 		link.terminate()
 	}
 	return err
+}
+
+// CountConnections returns how many TCP connections the forwarders still carry while no router is running. It needs
+// root, and passes the forwarders' pending warnings to log. Unlike a router, it never ends a forwarder or removes its
+// socket.
+func CountConnections(runDir string, log *slog.Logger) (open int, err error) {
+	names, _ := fs.Glob(os.DirFS(runDir), "port-*.sock") // it fails only for an invalid pattern
+	for _, name := range names {
+		// Any other error means that the forwarder has exited.
+		reply, err := pingRetired(filepath.Join(runDir, name))
+		if errors.Is(err, fs.ErrPermission) || os.IsTimeout(err) {
+			return 0, err
+		}
+		logWarnings(log, reply.Warnings)
+		open += reply.Connections
+	}
+	return open, nil
+}
+
+func pingRetired(socket string) (reply message, err error) {
+	conn, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: socket})
+	if err != nil {
+		return reply, err
+	}
+	defer conn.Close()
+
+	// The limit is short, because a forwarder does not answer while a router that is starting or exiting is connected.
+	_ = conn.SetReadDeadline(time.Now().Add(2 * time.Second))
+	if err := sendMessage(conn, message{Op: opPing}); err != nil {
+		return reply, err
+	}
+	reply, _, err = receiveMessage(conn)
+	return reply, err
 }
