@@ -14,6 +14,7 @@
 // ([Serve], the hidden command "weft device"). Both are configured through wgctrl. The device outlives the router:
 // [Open] adopts a running device and [Device.Close] leaves it running, so a router crash or upgrade loses no
 // packets. The private key is passed only over the control socket, never in arguments, the environment or logs.
+// Before it gets that key, the process gives up root: see confine.go.
 //
 // [Device.Set] takes the complete list of desired peers and applies the differences one peer at a time. Unchanged
 // peers keep their sessions, and an allowed IP moves between peers atomically.

@@ -16,7 +16,7 @@ import (
 )
 
 // TestMain also implements the programs that the tests start. "device" acts as "weft device", "router" opens a device
-// and waits to be killed, and "hang" is a device process that never becomes ready.
+// and waits to be killed, and "hang" is a device process that never becomes ready, even after giving up root.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -25,7 +25,11 @@ func TestMain(m *testing.M) {
 		case "router":
 			os.Exit(routerMain())
 		case "hang":
-			fmt.Fprintln(os.Stderr, "hangs")
+			if os.Args[2] == "--confine" {
+				_ = confine() // the test checks the result
+				go dieWith(os.Getppid())
+			}
+			fmt.Fprintln(os.Stderr, "process", os.Getpid(), "hangs")
 			unix.Pause()
 		}
 	}
@@ -41,6 +45,8 @@ func deviceMain(args []string) int {
 	fs.StringVar(&opts.RunDir, "run-dir", "", "")
 	fs.StringVar((*string)(&opts.Datapath), "datapath", "", "")
 	fs.IntVar(&opts.Queues, "queues", 0, "")
+	fs.StringVar(&opts.Version, "version", "", "")
+	fs.BoolVar(&opts.Confine, "confine", false, "")
 	pdeathsig := fs.Bool("pdeathsig", false, "die with the starter's thread, even when stopped")
 	if fs.Parse(args) != nil {
 		return 2

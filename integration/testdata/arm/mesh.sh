@@ -54,6 +54,11 @@ soon downloads stranger web
 if downloads stranger db; then exit 1; fi
 on host1 'weft denied' | grep 80/tcp
 
+# Every thread of the tunnel process has given up root. 32-bit ARM has its own system calls for that.
+device=$(on host1 'cut -d" " -f1 /run/weft/device.pid')
+grep -hE '^(Uid|Gid|CapPrm|NoNewPrivs)' "/proc/$device/task/"*/status | sort -u | xargs |
+	grep -xE 'CapPrm: 0+1400 Gid:( 65529){4} NoNewPrivs: 1 Uid:( 65529){4}'
+
 # The router reads its state back, and the rules still apply.
 on host1 'weft set --dns-ttl 2'
 soon downloads web db
