@@ -99,6 +99,11 @@ func TestUnprivilegedSystemContainer(t *testing.T) {
 		t.Errorf("a rewrite returns %v, but the status is:\n%s", refusal, status)
 	}
 
+	// This namespace has no user but root, so a tunnel process cannot become another.
+	if strings.Contains(status, "runs as root") != strings.Contains(status, "userspace") {
+		t.Errorf("want a Tunnel line if, and only if, WireGuard runs in userspace:\n%s", status)
+	}
+
 	client := guest.sh(t, "$weft client add laptop 2>&1")
 	if strings.Contains(client, "\nDNS = ") != (refusal == nil) {
 		t.Errorf("a rewrite returns %v, but a new client gets DNS: %t", refusal, refusal != nil)
