@@ -105,6 +105,8 @@ func (g group) build(dir string) (string, error) {
 	cmd := exec.Command("go", "test", "-c", "-vet", "off", "-ldflags", "-s -w",
 		"-overlay", filepath.Join(dir, "overlay.json"), "-o", filepath.Join(dir, binary))
 	cmd.Dir = filepath.Join(root, g.dir)
+	// With cgo, the tunnel process cannot give up root.
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
