@@ -72,11 +72,13 @@ var areas = map[string]string{
 	"router/page/":             reports,
 	"router/report/":           reports,
 
-	"Dockerfile":         packages,
-	"packaging/":         packages,
-	"scripts/image.sh":   packages,
-	"scripts/install.sh": packages,
-	"scripts/package":    packages,
+	".dockerignore":       packages,
+	"Dockerfile":          packages,
+	"packaging/":          packages,
+	"scripts/image.sh":    packages,
+	"scripts/install.sh":  packages,
+	"scripts/licences.sh": packages,
+	"scripts/package":     packages,
 
 	"examples/":    wholeBinary,
 	"integration/": wholeBinary + " docker-releases",
