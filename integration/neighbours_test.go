@@ -96,6 +96,13 @@ func TestBridgeOptionsAndGatewayOverlap(t *testing.T) {
 	problem := "docker_gwbridge (" + subnet + ") overlaps the network " + subnet + " on wlan0"
 	followHint(t, h, "weft doctor", problem, "docker network rm")
 	serveOn(t, h, "weft", "web")
+
+	// A VPN appears in the mesh's range. Doctor knows that a container in another subnet reaches it.
+	createNetwork(t, h, "--subnet", "10.33.76.0/22", "prod")
+	serveOn(t, h, "prod", "api")
+	sh(t, h, "ip link add vpn0 up type bridge; ip addr add 10.40.0.1/16 dev vpn0")
+	says(t, h, time.Minute, []string{"doctor", "api", "10.40.0.5:80"}, "outside the mesh")
+	sh(t, h, "ip link del vpn0")
 }
 
 // A firewall such as CrowdSec drops everything from one peer. The verdict about a router takes over 30 s.
