@@ -69,7 +69,8 @@ func TestManualDoctor(t *testing.T) {
 	replay(t, hs, access, "List denied connections")
 	on(t, hs[1], "docker rm -f files")
 	replay(t, hs, access, "Check a connection")
-	replay(t, hs, access, "Change the rules of an attached workload")
+	replay(t, hs, access, "Add a client without a restart")
+	on(t, hs[0], "docker rm -f reports")
 
 	const page, reference = "docs/troubleshooting.md", "docs/reference/troubleshooting.md"
 	on(t, hs[0], `docker run -d --network weft --name web my-api
