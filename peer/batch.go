@@ -33,7 +33,7 @@ func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, er
 		return nil, 0, from, err
 	}
 
-	_, size = parseControl(control[:m])
+	_, size = udpmsg.ParseControl(control[:m])
 	if size == 0 {
 		size = n
 	}

@@ -1,10 +1,11 @@
 package userspace
 
 import (
-	"encoding/binary"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"weft/peer/internal/udpmsg"
 )
 
 // inbox receives datagrams. One thread uses it.
@@ -56,7 +57,8 @@ func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin))
 	totalBytes := 0
 	for i := range int(n) {
 		m, from := &in.messages[i], &in.origins[i]
-		segmentSize := parseControl(in.controls[i][:m.Controllen], from)
+		to, segmentSize := udpmsg.ParseControl(in.controls[i][:m.Controllen])
+		copy(from.localAddr[:], to)
 		totalBytes += int(m.len)
 
 		// With GRO, one message holds several datagrams of segmentSize bytes, of which the last may be shorter.
@@ -70,31 +72,4 @@ func (in *inbox) receiveBatch(sock *socket, handle func(b []byte, from *origin))
 		}
 	}
 	return n == inboxSize && totalBytes >= longQueueBytes, nil
-}
-
-// parseControl stores a message's destination address in to, and returns its GRO segment size, which is 0 for a
-// single packet.
-func parseControl(control []byte, to *origin) (size int) {
-	for len(control) >= unix.SizeofCmsghdr {
-		// The headers are read in place, because this runs for every message: see cmsg(3).
-		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
-		n := int(h.Len)
-		if n < unix.SizeofCmsghdr || n > len(control) {
-			break
-		}
-
-		data := control[unix.CmsgLen(0):n]
-		switch {
-		case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
-			copy(to.localAddr[:4], data[4:]) // ipi_spec_dst
-		case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(data) >= unix.SizeofInet6Pktinfo:
-			copy(to.localAddr[:], data) // ipi6_addr
-		case h.Level == unix.IPPROTO_UDP && h.Type == unix.UDP_GRO && len(data) >= 4:
-			size = int(binary.NativeEndian.Uint32(data))
-		}
-
-		// Each control message is padded, except perhaps the last.
-		control = control[min(unix.CmsgSpace(len(data)), len(control)):]
-	}
-	return size
 }

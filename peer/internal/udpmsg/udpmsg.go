@@ -1,4 +1,4 @@
-// Package udpmsg holds the UDP offloads and control message builders that both userspace datapaths use.
+// Package udpmsg holds the UDP offloads and control messages that both userspace datapaths use.
 package udpmsg
 
 import (
@@ -61,4 +61,31 @@ func appendControl(b []byte, level, typ int32, data []byte) []byte {
 	h.SetLen(unix.CmsgLen(len(data)))
 	copy(b[at+unix.CmsgLen(0):], data)
 	return b
+}
+
+// ParseControl returns a received message's destination address and its GRO segment size, which is 0 for a single
+// packet. The address is 4 or 16 bytes of control, or nil if the kernel has not reported it.
+func ParseControl(control []byte) (to []byte, size int) {
+	for len(control) >= unix.SizeofCmsghdr {
+		// The headers are read in place, because this runs for every message: see cmsg(3).
+		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
+		n := int(h.Len)
+		if n < unix.SizeofCmsghdr || n > len(control) {
+			break
+		}
+
+		data := control[unix.CmsgLen(0):n]
+		switch {
+		case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
+			to = data[4:8] // ipi_spec_dst
+		case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(data) >= unix.SizeofInet6Pktinfo:
+			to = data[:16] // ipi6_addr
+		case h.Level == unix.IPPROTO_UDP && h.Type == unix.UDP_GRO && len(data) >= 4:
+			size = int(binary.NativeEndian.Uint32(data))
+		}
+
+		// Each control message is padded, except perhaps the last.
+		control = control[min(unix.CmsgSpace(len(data)), len(control)):]
+	}
+	return to, size
 }
