@@ -62,7 +62,8 @@ func TestARM(t *testing.T) {
 	})
 }
 
-// TestARMImages checks, on each Docker release, that the label of an image from `make image` matches its binaries.
+// TestARMImages checks, on each Docker release, that the label of an image from `make image` matches its binaries,
+// and that it has their licences.
 //
 //weft:stage arm
 func TestARMImages(t *testing.T) {
@@ -76,7 +77,8 @@ func TestARMImages(t *testing.T) {
 	// A first build can take longer than a command on a lab host may, so fill the build cache here.
 	machines := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "arm": elf.EM_ARM}
 	for arch := range machines {
-		out, err := command(source, "env", "GOARCH="+arch, "GOARM=6", "go", "build", "-trimpath", "./cmd/weft", "./cmd/weft-kube")
+		out, err := command(source, "env", "GOARCH="+arch, "GOARM=6", "go", "build", "-trimpath",
+			"-gcflags=all=-dwarf=false", "./cmd/weft", "./cmd/weft-kube")
 		if err != nil {
 			t.Fatalf("build for %s: %v\n%s", arch, err, out)
 		}
@@ -100,13 +102,21 @@ func TestARMImages(t *testing.T) {
 					t.Errorf("%s is labelled %s", image, label)
 				}
 
+				const versionLabel = `{{index .Config.Labels "org.opencontainers.image.version"}}`
+				if version := docker(t, h, "image", "inspect", "-f", versionLabel, image); version != thisRelease(t) {
+					t.Errorf("%s has the version %q", image, version)
+				}
+
 				docker(t, h, "create", "--name", arch, image)
+				licences := t.TempDir() + "/licences"
+				docker(t, h, "cp", arch+":/THIRD-PARTY-LICENSES", licences)
 				for _, program := range []string{"/weft", "/weft-kube"} {
 					file := t.TempDir() + program
 					docker(t, h, "cp", arch+":"+program, file)
 					if got := machineOf(t, file); got != machine {
 						t.Errorf("%s in %s is for %v", program, image, got)
 					}
+					checkLicences(t, licences, file)
 				}
 			}
 		})
