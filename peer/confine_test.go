@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,7 +25,10 @@ func needNoCgo(t *testing.T) {
 func (h *testHost) openConfined() *Device {
 	h.t.Helper()
 	opts := h.options()
-	opts.Executable = append(opts.Executable, "--confine", "--version", "1.2.3")
+	// A device inherits only a few variables, and internal/dev/guards removes a guard through this one.
+	const guard = "WEFT_WITHOUT_GUARD"
+	opts.Executable = slices.Concat([]string{"env", guard + "=" + os.Getenv(guard)}, opts.Executable,
+		[]string{"--confine", "--version", "1.2.3"})
 	dev, err := h.try(opts)
 	if err != nil {
 		h.t.Fatal(err)
