@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -71,6 +72,25 @@ func TestBlockedUDPWithLastRelease(t *testing.T) {
 	}
 	streamsIntact(t, a, b, 400<<10)
 	streamsIntact(t, b, a, 400<<10)
+}
+
+// A firewall that lets only root's packets out pushes a confined tunnel process to TCP, and doctor's hint cures that.
+//
+//weft:stage hints
+func TestHintForRulesByUser(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "nft")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	sh(t, hs[0], `nft add table inet site
+		nft 'add chain inet site out { type filter hook output priority 0; }'
+		nft add rule inet site out oifname eth0 meta skuid != 0 drop`)
+	a, b := connectPair(t, hs, "tcp", "--datapath", "userspace")
+
+	user := strings.Fields(hintFor(t, hs[0], "weft doctor", "select packets by user", "user "))[1]
+	sh(t, hs[0], "nft insert rule inet site out meta skuid "+user+" accept")
+	restartRouters(t, syscall.SIGTERM, 0, hs[0])
+	isReached(t, hs[0], hs[1].Name(), "direct")
+	crosses(t, a, b, time.Minute)
 }
 
 // blockUDP makes a host drop the tunnel packets that arrive over UDP.
