@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"path/filepath"
@@ -191,18 +192,49 @@ func (w *Writer) CompactedRemovals(n uint32) {
 		base = binary.BigEndian.AppendUint32(base, 2*i+3)
 	}
 
-	base = append(base, 4, 0, 0, 0, 1)    // one IPv4 part
-	base = append(base, 12, 10, 32, 0, 0) // 10.32.0.0/12
-	base = append(base, self[:]...)
-	base = binary.BigEndian.AppendUint32(base, 1)
+	base = appendWholeRange(base, self, 1)
+	w.decideBase(w.self, base, sha256.Sum256(base))
+}
+
+// LastDecision adds a checkpoint that uses the mesh's last decision. The host must own the whole range.
+func (w *Writer) LastDecision() { w.lastCheckpoint(w.self, 1) }
+
+// ForgedCheckpoint adds a malicious member, whose checkpoint makes it the only voter and the owner of the whole range,
+// and uses the mesh's last decision. The mesh may have other voters.
+func (w *Writer) ForgedCheckpoint() { w.lastCheckpoint(w.newHost(), math.MaxUint32) }
+
+// lastCheckpoint adds a checkpoint in the last instance, in which one host owns the whole range at the given version.
+func (w *Writer) lastCheckpoint(a *author, version uint32) {
+	owner := a.owner()
+	w.instance = ipam.MaxInstance
+
+	base := binary.BigEndian.AppendUint32([]byte{2}, w.instance) // see checkpointForm in package ipam
+	base = binary.BigEndian.AppendUint32(base, 0)                // the horizon
+	base = slices.Concat(base, []byte{1}, owner[:])
+	base = binary.BigEndian.AppendUint32(base, 0) // no takeovers
+	base = appendWholeRange(base, owner, version)
 
 	digest := sha256.Sum256(base)
+	copy(digest[:], "checkpnt") // see checkpointMark in package ipam
+	w.decideBase(a, base, digest)
+}
+
+// appendWholeRange ends the wire form of a base in which one host owns the whole range.
+func appendWholeRange(base []byte, owner ipam.Owner, version uint32) []byte {
+	base = append(base, 4, 0, 0, 0, 1)    // one IPv4 part
+	base = append(base, 12, 10, 32, 0, 0) // 10.32.0.0/12
+	base = append(base, owner[:]...)
+	return binary.BigEndian.AppendUint32(base, version)
+}
+
+// decideBase has the only voter of a base publish it, and accept it in the current instance.
+func (w *Writer) decideBase(a *author, base []byte, digest ipam.Digest) {
 	pieces := slices.Collect(slices.Chunk(base, ipam.MaxChunk))
 	for i, piece := range pieces {
 		chunk := ipam.Chunk{Of: digest, Index: uint16(i), Count: uint16(len(pieces)), Bytes: piece}
-		w.say(w.self, ipam.Fact{Kind: ipam.FactBase, Chunk: chunk})
+		w.say(a, ipam.Fact{Kind: ipam.FactBase, Chunk: chunk})
 	}
-	w.vote(w.self, w.instance, ipam.Value{Op: ipam.OpBase, Hosts: []ipam.Owner{self}, Digest: digest})
+	w.vote(a, w.instance, ipam.Value{Op: ipam.OpBase, Hosts: []ipam.Owner{a.owner()}, Digest: digest})
 }
 
 // MaxWorkers is how many removed workers fit in the host's oplog until a router has compacted it.
