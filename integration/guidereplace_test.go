@@ -16,7 +16,7 @@ const replaceMeshGuide = "docs/replace-mesh.md"
 
 // TestGuideReplaceMesh follows docs/replace-mesh.md in a healthy mesh, and in those for which the manual advises it.
 //
-//weft:stage quick-start
+//weft:stage quick-start any-docker
 func TestGuideReplaceMesh(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "docker")
