@@ -126,8 +126,10 @@ func TestLaunchNamesReplacedIdentity(t *testing.T) {
 		return slices.Contains(r.reporter.startWarnings(), "warning: "+identityReplaced)
 	}
 
-	if warns() || warns() {
-		t.Error("the first or the second launch of a host warns of a new identity")
+	for _, launch := range []string{"first", "second"} {
+		if warns() {
+			t.Errorf("the %s launch of a host warns of a new identity", launch)
+		}
 	}
 	if err := os.Remove(filepath.Join(state, "identity")); err != nil {
 		t.Fatal(err)

@@ -9,7 +9,8 @@ const (
 	kernels    = "kernel-hosts kernel-nat kernel-access kernel-features "
 	dockers    = "docker-oldest docker-releases docker-load "
 	// wholeBinary is for the code that connects the features.
-	wholeBinary = anyProduct + kernels + "docker-oldest docker-load failures orchestrators arm bench-smoke firewall projects"
+	wholeBinary = anyProduct + kernels +
+		"docker-oldest docker-load failures orchestrators arm bench-smoke firewall projects"
 
 	addresses  = anyProduct + "failures orchestrators docker-load projects"
 	tunnels    = anyProduct + "failures arm kernel-hosts kernel-nat bench-smoke"

@@ -77,7 +77,8 @@ func testsIn(repository fs.FS, dir string) (tests []Test, err error) {
 		if err != nil {
 			return nil, err
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), name, source, parser.ParseComments|parser.SkipObjectResolution)
+		const mode = parser.ParseComments | parser.SkipObjectResolution
+		file, err := parser.ParseFile(token.NewFileSet(), name, source, mode)
 		if err != nil {
 			return nil, err
 		}

@@ -76,7 +76,8 @@ func (v verifier) decide(stage stages.Stage, since string) (runs bool, reason st
 	if changed, err := v.changedSince(last.Commit); last.Commit != "" && err == nil {
 		cause := v.tree.NeededBy(stage, changed)
 		if cause == "" {
-			return false, fmt.Sprintf("it passed at %.8s in %d s, and no later change needs it", last.Commit, last.Seconds), nil
+			passed := fmt.Sprintf("it passed at %.8s in %d s", last.Commit, last.Seconds)
+			return false, passed + ", and no later change needs it", nil
 		}
 		reason = fmt.Sprintf("%s has changed since it passed at %.8s", cause, last.Commit)
 	}
