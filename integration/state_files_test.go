@@ -91,6 +91,13 @@ func TestStateFiles(t *testing.T) {
 	t.Run("a lost token", func(t *testing.T) {
 		before := do(t, h, "ps")
 		said(t, h, loseToken)
+		hintFor(t, h, "weft doctor", tokenIsGone, "weft launch")
+
+		// A join that fails does not end the refusal.
+		wrongSecret := "WEFT_PASSWORD=correct-horse-battery-staple-7 weft launch --resume " + hs[0].Addr().String()
+		if out, err := outputOf(h, wrongSecret); err == nil || !strings.Contains(out, "wrong secret") {
+			t.Fatalf("a launch with another secret: %v\n%s", err, out)
+		}
 		rejoin := hintFor(t, h, "weft launch", tokenIsGone, "weft launch")
 		runHint(t, h, strings.Replace(rejoin, "TOKEN", do(t, hs[0], "token"), 1)+" && weft prime")
 		waitPeers(t, hs...)

@@ -42,8 +42,9 @@ func withHint(err error) error {
 
 // bootstrappedHere reports whether this launch created the mesh.
 func (j *joiner) bootstrappedHere(st *mesh.State) bool {
-	// A host that has lost its state learns from a peer that it once created the mesh. This launch did not.
-	if j.member.Lost {
+	// A host that has lost its state or its token file learns from a peer that it once created the mesh. This launch
+	// did not.
+	if j.member.Lost || (j.member.LostToken && j.opts.Token != "") {
 		return false
 	}
 	justFounded := j.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self

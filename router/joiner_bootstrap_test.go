@@ -10,14 +10,23 @@ import (
 	"weft/router/internal/membership"
 )
 
-// The first host recovers its lost state from a peer, and must not claim to have created a mesh.
+// The first host recovers its lost state or token from a peer, and must not claim to have created a mesh.
 func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	self := peer.ID{1}
 	st := &mesh.State{Self: self, Founding: mesh.Founding{Founder: self, Nonce: 1}}
-	for _, lost := range []bool{false, true} {
-		j := &joiner{shared: &shared{member: membership.Membership{Lost: lost}}}
-		if got := j.bootstrappedHere(st); got == lost {
-			t.Errorf("state lost: %t; bootstrappedHere = %t", lost, got)
+	for _, c := range []struct {
+		member  membership.Membership
+		token   string
+		created bool
+	}{
+		{membership.Membership{}, "", true},
+		{membership.Membership{Lost: true}, "", false},
+		{membership.Membership{LostToken: true}, "token", false},
+		{membership.Membership{LostToken: true}, "", true}, // it replaces the mesh
+	} {
+		j := &joiner{shared: &shared{member: c.member, opts: Options{Token: c.token}}}
+		if got := j.bootstrappedHere(st); got != c.created {
+			t.Errorf("%+v: bootstrappedHere = %t", c, got)
 		}
 	}
 }

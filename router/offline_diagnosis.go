@@ -33,9 +33,12 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 		diagnosis.Host = name
 	}
 
-	// The token file shows that this host is in a mesh, and the lock file how its last router has ended.
+	// The token file shows that this host is in a mesh, the recovery file that it knows other members, and the lock
+	// file how its last router has ended.
 	_, err := os.Stat(filepath.Join(opts.StateDir, membership.TokenFile))
 	diagnosis.Launched = err == nil
+	_, err = os.Stat(filepath.Join(opts.StateDir, membership.RecoveryFile))
+	diagnosis.KnowsMembers = err == nil
 	if diagnosis.Process, diagnosis.Crashed, err = inspectRunLock(opts.RunDir); err != nil {
 		return diagnosis, err
 	}

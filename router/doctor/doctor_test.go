@@ -196,7 +196,8 @@ func TestStopped(t *testing.T) {
 		text, says string
 	}{
 		{Stopped{}, "router", "has not been launched", "weft launch"},
-		{Stopped{Launched: true}, "router", "was stopped", "weft start"},
+		{Stopped{KnowsMembers: true}, "router", "its token file is gone", "weft launch --resume TOKEN"},
+		{Stopped{Launched: true, KnowsMembers: true}, "router", "was stopped", "weft start"},
 		{Stopped{Launched: true, Unit: true}, "router", "was stopped", "systemctl start weft"},
 		{Stopped{Launched: true, Crashed: true}, "router", "was killed", "weft start"},
 		{Stopped{Launched: true, Crashed: true, Said: "index out of range"}, "router", "crashed: index out of range", "weft start"},

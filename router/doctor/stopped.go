@@ -20,6 +20,8 @@ type Stopped struct {
 	Device   string // why no WireGuard device can be created; empty: one can
 	Disk     Disk
 
+	KnowsMembers bool // the state directory lists other hosts, even if the token file is gone
+
 	KernelHint      string // what to do about Kernel
 	KernelUnchecked string // why the kernel check could not run; that is not a problem
 }
@@ -96,6 +98,9 @@ func (s Stopped) explainRouter() Result {
 		return bad("router", "the router exited"+exitError, launch+"; the log: weft logs --tail 50")
 	case s.Launched:
 		return bad("router", "the router was stopped", launch)
+	case s.KnowsMembers:
+		return bad("router", "this host belongs to a mesh with other hosts, but its token file is gone",
+			"rejoin with the `weft token` of another host: weft launch --resume TOKEN")
 	}
 	return bad("router", "weft has not been launched on this host",
 		"weft launch, or to join a mesh: weft launch TOKEN (run `weft token` on a member to get one)")

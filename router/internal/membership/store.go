@@ -13,6 +13,7 @@ const (
 	keyNamed    = "named"
 	keyChosen   = "chosen" // the targets that the operator has named, at any launch or with `weft connect`
 	keyInit     = "init"
+	keyRejoin   = "rejoin" // the host has lost its token file, and has not joined a mesh since
 
 	bucket = "router"
 )
@@ -60,6 +61,11 @@ func (m Membership) Commit(dir string, db Store) error {
 	}
 	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = targets, named, chosen, []byte(m.Init)
 
+	// The parameters and the recovery file are deleted below, but a failed join must not make the host a newcomer.
+	if m.LostToken {
+		put[keyRejoin] = []byte{1}
+	}
+
 	// A host that has not joined yet must not keep the parameters that a failed launch has left.
 	var del []string
 	if m.Founding.IsZero() {
@@ -93,7 +99,7 @@ func SaveFounding(db Store, f mesh.Founding) error {
 	if err != nil {
 		return err
 	}
-	return db.Apply(bucket, map[string][]byte{keyFounding: b}, nil)
+	return db.Apply(bucket, map[string][]byte{keyFounding: b}, []string{keyRejoin})
 }
 
 // Abandon removes the parameters of the mesh and keeps its secret. The next launch may create a mesh together with the
