@@ -98,6 +98,8 @@ func (w *world) occupied(subnet netip.Prefix) (n uint64) {
 // fail: the others still start 50 containers in each subnet (fewer in those below a /22) and have room for new
 // networks, and a host that is only cut off starts containers in its own networks. For a network with a pool, its
 // range counts as the subnet.
+//
+//weft:stage long-simulations
 func TestModelSurvivesAnyOneHost(t *testing.T) {
 	testenv.Slow(t)
 	whole := pfx("10.0.0.0/17")

@@ -61,6 +61,8 @@ func (f *fleet) allocate(o Owner, subnet netip.Prefix, n int) {
 }
 
 // 1,000 workers join, offer to vote, use a few addresses and vanish while on probation.
+//
+//weft:stage long-simulations
 func TestThousandWorkersVanish(t *testing.T) {
 	const workers = 1000
 	f := newFleet(t)

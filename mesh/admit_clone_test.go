@@ -11,6 +11,8 @@ import (
 )
 
 // A host that has lost its disk rejoins promptly, however many clone checks other hosts trigger.
+//
+//weft:stage long-simulations
 func TestCloneChecksCannotBeStarved(t *testing.T) {
 	for _, with := range []int{8} {
 		t.Run(fmt.Sprint(with), func(t *testing.T) {

@@ -123,6 +123,8 @@ func TestLogIsBounded(t *testing.T) {
 
 // If Append accepts entries, the next start can open an epoch with them. Entries of the full state that exceed the
 // limit are omitted, and a notice reports that.
+//
+//weft:stage long-simulations
 func TestRestartWithFullLog(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)

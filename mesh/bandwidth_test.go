@@ -51,6 +51,8 @@ func haveAll(a *box, bs []*box) bool {
 
 // However many hosts join concurrently over one uplink, and whether or not their tunnels exist, each entry is sent
 // to each of them about once.
+//
+//weft:stage long-simulations
 func TestJoinsShareAnUplink(t *testing.T) {
 	for name, tc := range map[string]struct {
 		newcomers, rate int
@@ -87,6 +89,8 @@ func TestJoinsShareAnUplink(t *testing.T) {
 
 // If a link can carry the oplog within the time limit of a sync, one sync is enough. On a slower link, each
 // interrupted sync still delivers some entries.
+//
+//weft:stage long-simulations
 func TestJoinOverASlowLink(t *testing.T) {
 	for name, tc := range map[string]struct {
 		rate int

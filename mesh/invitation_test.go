@@ -13,6 +13,8 @@ import (
 )
 
 // An invitation admits hosts up to its usage limit, until it expires. It does not contain the mesh secret.
+//
+//weft:stage long-simulations
 func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")

@@ -21,6 +21,8 @@ func (w *world) meshOf(n int) []*box {
 }
 
 // An autoscaler removes most hosts at once.
+//
+//weft:stage long-simulations
 func TestMassFailure(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(52)
@@ -62,6 +64,8 @@ func seeAll(observers, hosts []*box, want Liveness) bool {
 }
 
 // A partition looks like a mass failure from its smaller side, until it heals.
+//
+//weft:stage long-simulations
 func TestRollCallAfterPartition(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(24)

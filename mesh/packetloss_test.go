@@ -65,6 +65,8 @@ func (w *world) meet(n int) (bs []*box) {
 }
 
 // No healthy host is declared failed, even if streams lose as many packets as datagrams do.
+//
+//weft:stage long-simulations
 func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 	for _, tc := range []struct {
 		hosts int
@@ -107,6 +109,8 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 
 // A bad link or a suspended machine has no effect once the fault is over. If only the link between two hosts is
 // bad, neither counts as failed, because the other hosts can reach both.
+//
+//weft:stage long-simulations
 func TestRecoveryFromTransientFaults(t *testing.T) {
 	for _, tc := range []struct {
 		name    string

@@ -19,7 +19,7 @@ import (
 	"weft/peer"
 )
 
-// simSeeds is the number of scenarios that `make test` runs. `make sim WEFT_SEEDS=n` runs more, and
+// simSeeds is the number of scenarios that `make test-system` runs. `make sim WEFT_SEEDS=n` runs more, and
 // `make sim WEFT_SEED=x` replays one with the hosts' logs.
 const simSeeds = 100
 
@@ -37,6 +37,8 @@ const introducedAtMost = 16
 // which Go runs simultaneous events, or the randomness of memberlist and the mesh. A seed therefore repeats the
 // scenario exactly but the run only approximately, and some failures need several runs with the same seed (go test
 // -count).
+//
+//weft:stage long-simulations
 func TestSimulations(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
