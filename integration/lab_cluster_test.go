@@ -293,7 +293,7 @@ func (c *cluster) startRuntime(t *testing.T, h *netlab.Host) {
   conf_dir = "`+conf+`"
 `))
 	eventually(t, clusterWait, h.Name()+" loads the images", func() error {
-		_, _, err := h.Run("/usr/bin/ctr", "-n", "k8s.io", "images", "import", c.dir+"/images.tar")
+		_, _, err := h.Run("ctr", "-n", "k8s.io", "images", "import", c.dir+"/images.tar")
 		return err
 	})
 }
