@@ -153,7 +153,7 @@ func (c *cluster) write(t *testing.T, name, text string) string {
 func (c *cluster) start(t *testing.T, h *netlab.Host, program string, args ...string) {
 	t.Helper()
 	command := []string{
-		"env", "PATH=/usr/sbin:/usr/bin:/sbin:/bin:" + c.bin,
+		"env", "PATH=" + netlab.DebianDockerDir + ":/usr/sbin:/usr/bin:/sbin:/bin:" + c.bin,
 		"sh", "-c", `for try in 1 2 3 4 5; do "$@" && exit; done`, "sh", program,
 	}
 	// These programs come from c.bin, even if the machine has its own.
