@@ -194,6 +194,7 @@ func TestCustomMAC(t *testing.T) {
 
 // A client that keeps retrying reaches the next container with the same address immediately.
 func TestReusedAddressIsReachableImmediately(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.c.Part = h.c.Covered
 	h.tunnel()

@@ -77,6 +77,7 @@ func (s *space) askTCP(to string) error {
 // DNS queries and replies bypass conntrack, unless another firewall might depend on it. In that case they
 // still pass that firewall.
 func TestDNSQueriesBypassConntrack(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	docker := netip.MustParseAddrPort("172.17.0.1:53")
 	h.sh("ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")

@@ -22,6 +22,7 @@ import (
 
 // A VPN server masquerades 10.0.0.0/8. That must spare the mesh, and still apply to other traffic.
 func TestBroadMasqueradeSparesMesh(t *testing.T) {
+	t.Parallel()
 	const iptablesRule = " -t nat -A POSTROUTING -s 10.0.0.0/8 -j MASQUERADE"
 	for name, masquerade := range map[string]string{
 		"iptables-nft":     "iptables-nft" + iptablesRule,

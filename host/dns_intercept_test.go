@@ -221,6 +221,7 @@ func TestInterceptDNS(t *testing.T) {
 // Between two routers queries are dropped, and the next router gets the retries, even through a
 // stateful firewall in the container.
 func TestInterceptAcrossRestart(t *testing.T) {
+	t.Parallel()
 	c, kept := newResolverClient(t)
 	c.nft(`table ip firewall {
 	chain input { type filter hook input priority 0; policy drop;
@@ -263,6 +264,7 @@ func TestInterceptExpires(t *testing.T) {
 
 // A running router renews a lease that has expired, and restores rules that were deleted.
 func TestInterceptRenews(t *testing.T) {
+	t.Parallel()
 	c, kept := newResolverClient(t)
 	c.intercept("weft", hold.Timeout)
 	for _, damage := range []string{"flush set ip weft-resolver lease", "delete table ip weft-resolver"} {

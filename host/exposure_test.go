@@ -41,6 +41,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 
 // An exposed host and the containers in its subnets reach each other through the host's mesh address.
 func TestExposedHost(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	lan := h.lan()
 	h.tunnel()
@@ -206,6 +207,7 @@ func TestExposedHostForwardsPorts(t *testing.T) {
 // Machines on the LAN can reach the mesh through a host that is exposed with masquerading, but
 // not through any other host.
 func TestMasquerade(t *testing.T) {
+	t.Parallel()
 	for _, masquerade := range []bool{false, true} {
 		h := newTestHost(t)
 		lan := h.lan()

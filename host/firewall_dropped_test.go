@@ -13,6 +13,7 @@ import (
 
 // Each packet that the firewall drops is counted once, even after a Set that changes nothing.
 func TestDroppedPacketsAreCountedOnce(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")

@@ -49,6 +49,7 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 // The router listens on the same port for TCP and UDP, so a rule for TCP must neither open nor close the UDP port.
 // A rule may name the port in a set or a range.
 func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	nft := func(policy, rule string) string {
 		return "nft 'add table inet site; add chain inet site in { type filter hook input priority 0; policy " +

@@ -39,6 +39,7 @@ func TestNodeAnswersARPForItsAddress(t *testing.T) {
 
 // udev applies the patterns of sysctl.d to a new bridge after Set has configured it.
 func TestWatchRestoresARP(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.set()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -69,6 +70,7 @@ func TestARPIsNotRestoredBeforeTheFirewall(t *testing.T) {
 
 // Healthy containers send gratuitous ARP, probe for duplicates and use on-link routes. None of that may raise an alert.
 func TestDroppedARPIsNotReported(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")

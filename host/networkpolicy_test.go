@@ -45,6 +45,7 @@ func isolating(pod string, egress bool, rules ...PolicyRule) *Policy {
 }
 
 func TestPolicyPaths(t *testing.T) {
+	t.Parallel()
 	l := newNodeLab(t)
 	l.one.shBoth(serviceProxy)
 
@@ -155,6 +156,7 @@ func randomPolicy(rng *rand.Rand, pods []netip.Addr) *Policy {
 
 // The kernel decides as Policy.Denies does, for every protocol, while one policy is changed into the next.
 func TestPolicyPackets(t *testing.T) {
+	t.Parallel()
 	h := newWatchedHost(t)
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.set()

@@ -113,6 +113,7 @@ func (h *testHost) commentedRules() []string {
 }
 
 func TestRulesOfEveryReleaseAreRemoved(t *testing.T) {
+	t.Parallel()
 	for release, rules := range releasedRules {
 		t.Run(release, func(t *testing.T) {
 			h := newTestHost(t)
@@ -142,6 +143,7 @@ func TestAdministratorsRulesStay(t *testing.T) {
 
 // A rule that weft writes but does not recognize would be added again by every Set.
 func TestEveryWrittenRuleIsRecognized(t *testing.T) {
+	t.Parallel()
 	for name, node := range map[string]bool{"host": false, "node": true} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)

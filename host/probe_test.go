@@ -30,6 +30,7 @@ func (s *space) filter(hook, rule string) {
 }
 
 func TestProbeOutbound(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.set()
 	a, b := h.container("a", "10.32.0.1/12"), h.container("b", "10.32.0.2/12")
@@ -70,6 +71,7 @@ func TestProbeOutbound(t *testing.T) {
 }
 
 func TestProbeInbound(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")

@@ -94,6 +94,7 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 // If a host network or a VPN overlaps the mesh's addresses, containers still reach containers, and the host's programs
 // still reach that network. Stop returns the remaining addresses to the host, but not to containers.
 func TestOverlapPreservesHostRoutes(t *testing.T) {
+	t.Parallel()
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
 	join(t, h.tunnel(), h2.tunnel())

@@ -196,6 +196,7 @@ func TestServices(t *testing.T) {
 
 // A connection attempt to a dead backend succeeds with its retransmission.
 func TestForgetUnansweredConnections(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	tunnel := h.tunnel()
 	h.set()

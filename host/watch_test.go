@@ -54,6 +54,7 @@ func (s *space) events() func() []string {
 }
 
 func TestWatchHealsDrift(t *testing.T) {
+	t.Parallel()
 	h := newTestHost(t)
 	h.tunnel()
 	h.run("iptables", "-P", "FORWARD", "DROP")
