@@ -136,6 +136,8 @@ func (c *client) fail(fd int) error {
 
 func (c *client) reconnect(fd int) error {
 	delete(c.awaited, fd)
-	unix.Close(fd)
+	if err := c.poller.closeSocket(fd); err != nil {
+		return err
+	}
 	return c.connect()
 }

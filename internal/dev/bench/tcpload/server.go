@@ -99,5 +99,5 @@ func (s *Server) accept() error {
 
 func (s *Server) closeConnection(fd int) error {
 	delete(s.unsent, fd)
-	return unix.Close(fd)
+	return s.poller.closeSocket(fd)
 }

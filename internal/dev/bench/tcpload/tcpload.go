@@ -36,6 +36,12 @@ func (p *poller) watch(operation, fd int, events uint32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.fd, operation, fd, &event))
 }
 
+// closeSocket closes a watched socket. Closing alone does not end its events while a child process has a copy, as each
+// does between fork and exec. They would then name a descriptor that is closed, or that belongs to another goroutine.
+func (p *poller) closeSocket(fd int) error {
+	return errors.Join(p.watch(unix.EPOLL_CTL_DEL, fd, 0), unix.Close(fd))
+}
+
 // handleReady waits briefly, and calls handle for each socket that is ready.
 func (p *poller) handleReady(handle func(fd int) error) error {
 	n, err := unix.EpollWait(p.fd, p.events[:], pollMillis)
