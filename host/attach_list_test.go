@@ -6,6 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
 )
 
 // Containers' addresses are found without a path to their namespaces, even if the interface was renamed or only an open
@@ -52,4 +55,61 @@ func TestAttached(t *testing.T) {
 	h.run("ip", "link", "del", "other")
 	a.run("ip", "link", "del", "ethwe")
 	want("gone", "")
+}
+
+// The kernel deletes the interfaces of a namespace some time after its last user has gone. The router's own namespaces
+// are in that state when it restarts.
+func TestAttachedWhileNamespaceIsDestroyed(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+
+	h.in(func() {
+		outer, err := netlink.LinkByName(VethName("a"))
+		if err != nil {
+			t.Error(err)
+			return
+		}
+
+		a.file.Close()
+		for deadline := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
+			found, err := h.h.Attached()
+			if err != nil || time.Now().After(deadline) {
+				t.Errorf("Attached = %v, %v; want the interface to disappear without an error", found, err)
+				return
+			}
+			if len(found) == 0 {
+				break
+			}
+		}
+
+		// The pair may also disappear between the listing and the query.
+		if addrs, err := innerAddrs(outer.Attrs()); addrs != nil || err != nil {
+			t.Errorf("a pair whose namespace is gone has %v, %v; want no address and no error", addrs, err)
+		}
+	})
+}
+
+// Docker may take an interface back, or weft delete it, between the listing and the query.
+func TestInnerAddrsOfDepartedInterface(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+
+	for key, change := range map[string]string{"deleted": "del ethwe", "moved": "set ethwe netns " + h.path()} {
+		c := h.container(key, "10.32.0.1/12")
+		h.c.Local = nil // frees the address for the next container
+		var outer netlink.Link
+		var err error
+		h.in(func() { outer, err = netlink.LinkByName(VethName(key)) })
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		c.sh("ip link " + change)
+		h.in(func() {
+			if addrs, err := innerAddrs(outer.Attrs()); addrs != nil || err != nil {
+				t.Errorf("a %s interface has %v, %v; want no address and no error", key, addrs, err)
+			}
+		})
+	}
 }
