@@ -220,8 +220,10 @@ func TestInterceptDNS(t *testing.T) {
 
 // Between two routers queries are dropped, and the next router gets the retries, even through a
 // stateful firewall in the container.
+//
+// It cannot run in parallel: a process that another test starts has a copy of the first router's listener between its
+// fork and its exec, so that listener would accept a connection after it was closed.
 func TestInterceptAcrossRestart(t *testing.T) {
-	t.Parallel()
 	c, kept := newResolverClient(t)
 	c.nft(`table ip firewall {
 	chain input { type filter hook input priority 0; policy drop;
