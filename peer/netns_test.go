@@ -280,8 +280,9 @@ const inFlight = 50
 // stop is called, which returns the number of lost packets.
 func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 	t.Helper()
-	to := netip.AddrPortFrom(b.inner, 7)
-	echo := b.listen(to)
+	// An earlier load's port may still be in use: a process that another test starts inherits sockets until its exec.
+	echo := b.listen(netip.AddrPortFrom(b.inner, 0))
+	to := echo.LocalAddr().(*net.UDPAddr).AddrPort()
 	conn := a.listen(netip.AddrPortFrom(a.inner, 0))
 
 	var ends sync.WaitGroup
