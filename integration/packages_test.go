@@ -37,7 +37,8 @@ func checkLicences(t *testing.T, file, program string) {
 }
 
 // TestReproduciblePackages builds the packages with make, and then without it: in another directory, on a host of
-// another name, in another time zone, and from a checkout that only its owner can read.
+// another name, in another time zone, and from a checkout that only its owner can read. Only the first build asks Go to
+// record Git's state, which an archive of the source would lack.
 //
 //weft:stage quick-start
 func TestReproduciblePackages(t *testing.T) {
@@ -46,8 +47,8 @@ func TestReproduciblePackages(t *testing.T) {
 	packaged(t, ".deb") // installs nfpm, which the copies then share
 	first, second := copyOfCheckout(t, "022"), copyOfCheckout(t, "077")
 
-	runScript(t, first, "make packages COMMIT=test PKGARCH="+runtime.GOARCH)
-	runScript(t, second, `umask 077; unset GOFLAGS CGO_ENABLED; export TZ=Asia/Tokyo
+	runScript(t, first, "GOFLAGS=-buildvcs=true make packages COMMIT=test PKGARCH="+runtime.GOARCH)
+	runScript(t, second, `umask 077; unset CGO_ENABLED; export GOFLAGS=-buildvcs=false TZ=Asia/Tokyo
 		unshare --uts sh -ec 'hostname other; scripts/package.sh "deb rpm tar" test `+runtime.GOARCH+`'`)
 
 	want, got := runScript(t, first, "cat dist/SHA256SUMS"), runScript(t, second, "cat dist/SHA256SUMS")
