@@ -270,8 +270,12 @@ func TestWithdrawnAddressIsLeft(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			hs := twoLinks(t, tc.mtu, false, tc.release)
+			// A joining host dials all of the token's addresses, so the tunnel could otherwise begin on either link.
+			dropOnLAN(t, hs, "")
 			launchMesh(t, hs, "--no-port-mapping")
 			tunnelUses(t, hs, "eth0")
+			dropOnLAN(t, hs, noPacket)
+
 			a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 			crosses(t, a, b, 30*time.Second)
 			traffic := startBulk(t, a, b)
