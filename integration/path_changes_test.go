@@ -270,7 +270,7 @@ func TestWithdrawnAddressIsLeft(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			hs := twoLinks(t, tc.mtu, false, tc.release)
-			// A joining host dials all of the token's addresses, so the tunnel could otherwise begin on either link.
+			// The hosts join over both links, so the tunnel could otherwise begin on either.
 			dropOnLAN(t, hs, "")
 			launchMesh(t, hs, "--no-port-mapping")
 			tunnelUses(t, hs, "eth0")
