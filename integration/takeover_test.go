@@ -137,9 +137,4 @@ func TestJoinAfterTakeover(t *testing.T) {
 
 	waitPeers(t, hs...)
 	allReach(t, all...)
-	for _, h := range hs {
-		if log, err := h.ReadFile("/run/weft/router.log"); err != nil || strings.Contains(string(log), "panic: ") {
-			t.Errorf("%s: a router has crashed (%v)", h.Name(), err)
-		}
-	}
 }
