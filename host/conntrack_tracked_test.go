@@ -57,7 +57,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 		}`)
 
 		for _, all := range []bool{false, true} {
-			h.c.TrackAll = all
+			h.c.Node.Enabled = all
 			h.set()
 			client.reaches("10.32.9.1:7")
 			server.reaches("10.32.9.1:7")
@@ -85,7 +85,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 
 		// A restarted router finds the ports in hairpin mode.
 		h.h = New(h.h.log)
-		h.c.Tracked, h.c.TrackAll = nil, false
+		h.c.Tracked, h.c.Node.Enabled = nil, false
 		h.set()
 		client.reaches("10.32.0.2:7")
 		if rules := h.run("nft", "list", "ruleset"); strings.Contains(rules, setTracked) || h.hairpin("server") {

@@ -39,7 +39,7 @@ func TestUndecodableRules(t *testing.T) {
 func TestStatefulChainAdmitsTrackedTraffic(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.c.TrackAll = true
+	h.c.Node.Enabled = true // all mesh traffic is then tracked
 	h.sh(nftChain("forward", "drop", "ct state established,related accept", `iifname "weft*" ct state new accept`))
 	h.set()
 	a := h.container("a", "10.32.0.1/12")

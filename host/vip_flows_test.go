@@ -167,7 +167,7 @@ func TestClientAffinity(t *testing.T) {
 
 	// choices returns the replica of each client, as one letter.
 	choices := func() (all string) {
-		h.in(func() { h.h.ForgetFlows(func(_, _ netip.Addr) bool { return true }) }) // a UDP port may be used again
+		h.in(func() { h.h.EndFlows(func(_, _ netip.Addr) bool { return true }, noneGone) }) // a UDP port may be used again
 		for _, p := range parsePrefixes(addrs...) {
 			var seen string
 			for _, d := range []net.Dialer{
@@ -264,3 +264,6 @@ func TestStopKeepsOnlyLocalReplicas(t *testing.T) {
 		})
 	}
 }
+
+// noneGone makes EndFlows reset no connection.
+func noneGone(_, _ netip.Addr) bool { return false }

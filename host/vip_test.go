@@ -161,12 +161,12 @@ func TestServices(t *testing.T) {
 		h.serve(near, remote)
 		expect("while b drains", flow, "b")
 		h.in(func() {
-			if err := h.h.ForgetFlows(func(_, backend netip.Addr) bool { return backend == remote[0] }); err != nil {
+			if err := h.h.EndFlows(func(_, backend netip.Addr) bool { return backend == remote[0] }, noneGone); err != nil {
 				t.Error(err)
 			}
 		})
-		expect("after ForgetFlows", stream, "b")
-		expect("after ForgetFlows", flow, "a")
+		expect("after EndFlows", stream, "b")
+		expect("after EndFlows", flow, "a")
 
 		h.serve(nil, remote)
 		flow, _ = client.connect("udp", testVIP)
@@ -213,7 +213,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 	}
 
 	h.serve(addresses("10.32.0.2"), addresses("10.32.1.1"))
-	h.in(func() { h.h.ForgetFlows(func(_, _ netip.Addr) bool { return true }) })
+	h.in(func() { h.h.EndFlows(func(_, _ netip.Addr) bool { return true }, noneGone) })
 	if err := <-result; err != nil {
 		t.Error(err)
 	}

@@ -170,7 +170,7 @@ func TestRestartWithFullLog(t *testing.T) {
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatalf("full of kind %d: %v", kind, err)
 		}
-		log, ns := again.State().Logs[m.id], again.State().Notices
+		log, ns := again.State().Logs[m.id], noticeTexts(again.State())
 		switch {
 		case kind == KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != KindIPAM):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
@@ -205,8 +205,8 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			continue
 		}
-		if _, err := again.Append(Draft{Kind: KindName, Payload: []byte("more")}); err != nil || len(again.State().Notices) != 0 {
-			t.Errorf("a name when there is room: %v, notices %q", err, again.State().Notices)
+		if _, err := again.Append(Draft{Kind: KindName, Payload: []byte("more")}); err != nil || len(again.State().NoticeDetails) != 0 {
+			t.Errorf("a name when there is room: %v, notices %q", err, noticeTexts(again.State()))
 		}
 	}
 }

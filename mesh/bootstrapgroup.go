@@ -14,7 +14,7 @@ import (
 // that they name exactly this group and are in no mesh. A host is in one group only, and names no host
 // outside it, so no other host can get its agreement under either rule.
 
-// groupVoteRequest is the body of a callFounder request for a groupVote. Release 0.2.0 ignores it.
+// groupVoteRequest is the body of a callFounder request for a groupVote.
 var groupVoteRequest = []byte{1}
 
 // groupVote is a host's statement about its group, which consists of itself and the hosts that it names.

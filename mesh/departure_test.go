@@ -10,7 +10,7 @@ import (
 
 // hasResetNotice reports whether a host has the notice that it has left the mesh permanently.
 func (b *box) hasResetNotice() bool {
-	return slices.ContainsFunc(b.mesh.State().Notices, func(n string) bool { return strings.Contains(n, "weft reset --force") })
+	return slices.ContainsFunc(noticeTexts(b.mesh.State()), func(n string) bool { return strings.Contains(n, "weft reset --force") })
 }
 
 // seesDeparted reports whether b knows that x has departed.
@@ -26,7 +26,7 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 		w.t.Fatal(err)
 	}
 	w.within(10*time.Second, "the departure", func() bool { return others[0].seesDeparted(b) && others[len(others)-1].seesDeparted(b) })
-	if n := b.mesh.State().Notices; len(n) > 0 {
+	if n := noticeTexts(b.mesh.State()); len(n) > 0 {
 		w.t.Errorf("while it leaves: %q", n)
 	}
 

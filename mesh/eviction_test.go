@@ -13,7 +13,7 @@ import (
 	"weft/peer"
 )
 
-func (b *box) notices() string { return strings.Join(b.mesh.State().Notices, "\n") }
+func (b *box) notices() string { return strings.Join(noticeTexts(b.mesh.State()), "\n") }
 
 // agree reports whether the hosts form one mesh with one secret.
 func agree(bs ...*box) bool { return oneMesh(bs...) && haveSecret(bs[0].mesh.Keyring().Number, bs...) }

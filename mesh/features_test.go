@@ -10,10 +10,10 @@ import (
 
 func TestFeaturesKeepTheirFirstByte(t *testing.T) {
 	for f, want := range map[Features]string{
-		FeatureAccess:          "\x02",
-		FeatureAccess | 1<<8:   "\x02\x01",
-		1 << 9:                 "\x00\x02",
-		FeatureArbiter | 1<<63: "\x80\x00\x00\x00\x00\x00\x00\x80",
+		FeatureAccess:        "\x02",
+		FeatureAccess | 1<<8: "\x02\x01",
+		1 << 9:               "\x00\x02",
+		1<<7 | 1<<63:         "\x80\x00\x00\x00\x00\x00\x00\x80",
 	} {
 		ext := featuresExtension(f)
 		if string(ext.Value) != want {

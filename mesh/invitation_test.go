@@ -205,8 +205,8 @@ func TestInviteeThatHangsUpIsNotRefused(t *testing.T) {
 		client, server := net.Pipe()
 		defer server.Close()
 		guest := newIdentity(t)
-		go session.Guest(t.Context(), client, guest, invitation.Invitation)
-		s, err := session.Server(t.Context(), server, a.id, a.secret, invitations.keyOf)
+		go session.Dialer{Identity: guest, Secret: invitation.Invitation}.Guest(t.Context(), client)
+		s, err := session.Responder{Identity: a.id, Secret: a.secret, Invited: invitations.keyOf}.Accept(t.Context(), server)
 		if err != nil {
 			t.Fatal(err)
 		}

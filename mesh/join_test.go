@@ -397,7 +397,7 @@ func TestSelfAsTarget(t *testing.T) {
 		a := w.box("host1")
 		a.found(func(o *Options) { o.Targets = []string{a.target()} })
 		w.within(2*time.Second, "itself", func() bool { return a.mesh.Targets()[0].State == TargetSelf })
-		if s := a.mesh.State(); len(s.Notices) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
+		if s := a.mesh.State(); len(s.NoticeDetails) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
 			t.Errorf("state = %+v, want one host, and no notice or target error", s)
 		}
 	})
@@ -416,7 +416,7 @@ func TestWrongSecretIsReportedOnBothSides(t *testing.T) {
 			t.Errorf("the joining host reports %q", got)
 		}
 		for _, x := range w.boxes {
-			n := x.mesh.State().Notices
+			n := noticeTexts(x.mesh.State())
 			if len(n) != 1 || !strings.Contains(n[0], "wrong secret") {
 				t.Errorf("%s: notices = %q, want one about the wrong secret", x.name, n)
 			}
@@ -440,7 +440,7 @@ func TestOtherRangeRefused(t *testing.T) {
 			return b.mesh.Targets()[0].Reason == OtherRange && a.mesh.Counters()["join_refused_other_range"] > 0
 		})
 		for _, x := range w.boxes {
-			n := x.mesh.State().Notices
+			n := noticeTexts(x.mesh.State())
 			if len(n) != 1 || !strings.Contains(n[0], "10.40.0.0/16") || !strings.Contains(n[0], "10.32.0.0/12") {
 				t.Errorf("%s: notices = %q, want one that names both ranges", x.name, n)
 			}
@@ -465,7 +465,7 @@ func TestSeparateMeshesDoNotMerge(t *testing.T) {
 		})
 		w.within(5*time.Second, "two meshes", func() bool { return oneMesh(a, b) && oneMesh(c, d) })
 		for _, x := range []*box{b, c} {
-			n := strings.Join(x.mesh.State().Notices, "\n")
+			n := strings.Join(noticeTexts(x.mesh.State()), "\n")
 			for _, want := range []string{a.id.ID().String() + "(host1)", c.id.ID().String() + "(host3)", "weft reset"} {
 				if !strings.Contains(n, want) {
 					t.Errorf("%s: %q lacks %q", x.name, n, want)

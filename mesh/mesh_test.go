@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"weft/internal/stringers"
 	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
@@ -152,7 +153,7 @@ func TestNotices(t *testing.T) {
 		if !n.set("b", "two", now.Add(time.Second)) {
 			t.Error("set = false for another notice, want true")
 		}
-		if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
+		if got := stringers.Strings(n.list()); !slices.Equal(got, []string{"one", "two"}) {
 			t.Errorf("texts = %q, want one and two", got)
 		}
 	})
@@ -303,7 +304,7 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 		if failed := n["join_failed"]; failed == 0 || failed > joinBurst+5 {
 			t.Errorf("join_failed = %d, want 1 to %d", failed, joinBurst+5)
 		}
-		if notices := a.mesh.State().Notices; len(notices) != 0 {
+		if notices := noticeTexts(a.mesh.State()); len(notices) != 0 {
 			t.Errorf("notices = %q, want none", notices)
 		}
 	})
@@ -449,3 +450,6 @@ func TestReconfirmOwnLog(t *testing.T) {
 		heard(true, "after another sync")
 	})
 }
+
+// noticeTexts returns the notices of a state as the operator reads them.
+func noticeTexts(s *State) []string { return stringers.Strings(s.NoticeDetails) }

@@ -134,7 +134,7 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 			if st.OwnLogConfirmed && have < n {
 				t.Fatalf("confirmed with only %d of %d grants", have, n)
 			}
-			if slices.ContainsFunc(st.Notices, func(s string) bool { return strings.HasPrefix(s, "another host keeps writing") }) {
+			if slices.ContainsFunc(noticeTexts(st), func(s string) bool { return strings.HasPrefix(s, "another host keeps writing") }) {
 				t.Fatal("a notice reports a second writer")
 			}
 			return st.OwnLogConfirmed && have == n && oneMesh(bs...)

@@ -42,14 +42,14 @@ func TestCloneRefused(t *testing.T) {
 				texts := []string{}
 				if via == "a remembered host" {
 					clone.join()
-					w.within(2*time.Second, "refused", func() bool { return len(clone.mesh.State().Notices) > 0 })
+					w.within(2*time.Second, "refused", func() bool { return len(clone.mesh.State().NoticeDetails) > 0 })
 				} else {
 					clone.join(target)
 					took := w.within(2*time.Second, "refused", func() bool { return clone.mesh.Targets()[0].Reason == Clone })
 					t.Logf("refused after %v", took)
 					texts = append(texts, clone.mesh.Targets()[0].Err)
 				}
-				texts = append(texts, strings.Join(clone.mesh.State().Notices, "\n"), strings.Join(target.mesh.State().Notices, "\n"))
+				texts = append(texts, strings.Join(noticeTexts(clone.mesh.State()), "\n"), strings.Join(noticeTexts(target.mesh.State()), "\n"))
 				for _, text := range texts {
 					if !strings.Contains(text, b.id.ID().String()) || !strings.Contains(text, "weft reset --force") {
 						t.Errorf("the message %q lacks the peer ID or weft reset --force", text)
@@ -98,7 +98,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 			if n := a.names(b); len(n) != 1 {
 				t.Errorf("names of host2: %q", n)
 			}
-			if n := append(a.mesh.State().Notices, b.mesh.State().Notices...); len(n) > 0 {
+			if n := append(noticeTexts(a.mesh.State()), noticeTexts(b.mesh.State())...); len(n) > 0 {
 				t.Errorf("notices = %q, want none", n)
 			}
 		}
@@ -457,10 +457,10 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 				}
 				return oneMesh(bs...)
 			})
-			if ns := strings.Join(b.mesh.State().Notices, "\n"); !strings.Contains(ns, "restored from a") {
+			if ns := strings.Join(noticeTexts(b.mesh.State()), "\n"); !strings.Contains(ns, "restored from a") {
 				t.Errorf("notices = %q, want one about the restored snapshot", ns)
 			}
-			ns := strings.Join(a.mesh.State().Notices, "\n")
+			ns := strings.Join(noticeTexts(a.mesh.State()), "\n")
 			if named := strings.Contains(ns, "while running, restart weft there"); named != forked || (!forked && len(a.mesh.Rejections()) > 0) {
 				t.Errorf("forked %v: the peer's notices are %q, rejections %v", forked, ns, a.mesh.Rejections())
 			}

@@ -187,7 +187,7 @@ func TestOfflineMemberRejoinsWithNewToken(t *testing.T) {
 		away.host.Up()
 		away.join(n)
 		w.within(20*time.Second, "a notice of the newer secret", func() bool {
-			return strings.Contains(strings.Join(away.mesh.State().Notices, " "), "has a newer secret than "+away.id.ID().String()+"(away)")
+			return strings.Contains(strings.Join(noticeTexts(away.mesh.State()), " "), "has a newer secret than "+away.id.ID().String()+"(away)")
 		})
 
 		away.kill()

@@ -287,7 +287,7 @@ func FuzzServe(f *testing.F) {
 			m.server.serveConn(t.Context(), tunnelled{z, from})
 			close(served)
 		}()
-		s, err := session.Client(t.Context(), a, member.id, member.secret)
+		s, err := session.Dialer{Identity: member.id, Secret: member.secret}.Client(t.Context(), a)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -330,7 +330,7 @@ func FuzzDial(f *testing.F) {
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			s, err := session.Server(t.Context(), a, member.id, member.secret, nil)
+			s, err := session.Responder{Identity: member.id, Secret: member.secret}.Accept(t.Context(), a)
 			if err != nil {
 				t.Error(err)
 				return

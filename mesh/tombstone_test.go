@@ -111,7 +111,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	told := func() bool {
-		return slices.ContainsFunc(m.State().Notices, func(n string) bool { return strings.Contains(n, "cannot add another host") })
+		return slices.ContainsFunc(noticeTexts(m.State()), func(n string) bool { return strings.Contains(n, "cannot add another host") })
 	}
 
 	l := &link{conn: &trackedConn{tracker: newConnTracker()}, purpose: purposeJoin, id: rec.ID(), rec: rec, rawRecord: raw}

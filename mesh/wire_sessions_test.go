@@ -260,7 +260,7 @@ func TestWireV1Sessions(t *testing.T) {
 			_, _, to, end := wireEnds(scene, h, serverID.ID(), clientID.ID())
 			var wg sync.WaitGroup
 			wg.Go(func() { h.server.serveConn(t.Context(), end) })
-			s, err := session.Client(t.Context(), to, clientID, wireSecret(t))
+			s, err := session.Dialer{Identity: clientID, Secret: wireSecret(t)}.Client(t.Context(), to)
 			if err == nil {
 				err = play(s, words, "client")
 			}
@@ -279,7 +279,7 @@ func TestWireV1Sessions(t *testing.T) {
 			h.opts.Network = dialsTo{conn: end}
 			played := make(chan error, 1)
 			go func() {
-				s, err := session.Server(context.Background(), to, serverID, wireSecret(t), nil)
+				s, err := session.Responder{Identity: serverID, Secret: wireSecret(t)}.Accept(context.Background(), to)
 				if err == nil {
 					err = play(s, words, "server")
 				}
@@ -424,8 +424,8 @@ func recordScene(t *testing.T, fixtures map[string][]byte, scene wireScene, serv
 	var wg sync.WaitGroup
 	wg.Go(func() { server.server.serveConn(t.Context(), b) })
 	wg.Go(func() {
-		toClient, cerr := session.Server(context.Background(), ab, serverID, wireSecret(t), nil)
-		toServer, serr := session.Client(context.Background(), ba, clientID, wireSecret(t))
+		toClient, cerr := session.Responder{Identity: serverID, Secret: wireSecret(t)}.Accept(context.Background(), ab)
+		toServer, serr := session.Dialer{Identity: clientID, Secret: wireSecret(t)}.Client(context.Background(), ba)
 		if cerr != nil || serr != nil {
 			t.Errorf("handshakes with the client and the server: %v, %v", cerr, serr)
 			_ = ab.Close()

@@ -425,7 +425,7 @@ func (w *world) dump() string {
 		told++
 		hosts = append(hosts[:min(len(hosts), most)], fmt.Sprintf("%d alive", alive))
 		fmt.Fprintf(&out, "%s: %s\n  root %.4x targets %v\n  notices %q waiting %q\n  counters %v\n",
-			b.name, strings.Join(hosts, " "), b.root(), b.mesh.Targets(), st.Notices, st.Waiting, b.mesh.Counters())
+			b.name, strings.Join(hosts, " "), b.root(), b.mesh.Targets(), noticeTexts(st), st.Waiting, b.mesh.Counters())
 	}
 
 	if many {

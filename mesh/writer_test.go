@@ -113,7 +113,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 				t.Fatalf("it waits longer: %v", err)
 			}
 		}
-		if ns := m.State().Notices; !slices.ContainsFunc(ns, func(n string) bool { return strings.Contains(n, "reset --force") }) {
+		if ns := noticeTexts(m.State()); !slices.ContainsFunc(ns, func(n string) bool { return strings.Contains(n, "reset --force") }) {
 			t.Errorf("notices = %q, want one that suggests reset --force", ns)
 		}
 
@@ -141,7 +141,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err != nil {
 		t.Error(err)
 	}
-	for _, n := range m.State().Notices {
+	for _, n := range noticeTexts(m.State()) {
 		if strings.Contains(n, "copy") {
 			t.Errorf("a full disk is reported as a clone: %q", n)
 		}

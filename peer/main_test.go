@@ -44,7 +44,7 @@ func deviceMain(args []string) int {
 	fs.IntVar(&opts.MTU, "mtu", 0, "")
 	fs.StringVar(&opts.RunDir, "run-dir", "", "")
 	fs.StringVar((*string)(&opts.Datapath), "datapath", "", "")
-	fs.IntVar(&opts.Queues, "queues", 0, "")
+	queues := fs.Int("queues", 0, "0 lets the device choose")
 	fs.StringVar(&opts.Version, "version", "", "")
 	fs.BoolVar(&opts.Confine, "confine", false, "")
 	pdeathsig := fs.Bool("pdeathsig", false, "die with the starter's thread, even when stopped")
@@ -52,6 +52,9 @@ func deviceMain(args []string) int {
 		return 2
 	}
 
+	if *queues > 0 {
+		deviceQueues = *queues
+	}
 	if *pdeathsig {
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
 	}

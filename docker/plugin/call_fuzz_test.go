@@ -19,7 +19,7 @@ func FuzzCall(f *testing.F) {
 	f.Add("NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"e","SandboxKey":"/run/x"}`)
 
 	f.Fuzz(func(t *testing.T, path, body string) {
-		s := &Server{Backend: &fakeBackend{t: t}, Log: slog.New(slog.DiscardHandler)}
+		s := &Server{Driver: &fakeBackend{t: t}, Log: slog.New(slog.DiscardHandler)}
 		if _, ok := s.callHandlers()[path]; !ok {
 			return
 		}

@@ -17,7 +17,7 @@ import (
 
 // dualStackBackend has dual-stack networks in 10.32.0.0/16. The endpoint "default" is dual-stack on any network.
 type dualStackBackend struct {
-	basicDriver
+	fakeBackend
 	unable error
 
 	mu       sync.Mutex
@@ -28,10 +28,6 @@ func (b *dualStackBackend) CheckIPv6() error             { return b.unable }
 func (*dualStackBackend) EndpointHasIPv6(id string) bool { return id == "default" }
 
 func (*dualStackBackend) IsDualStack(subnet netip.Prefix) bool { return subnet.Addr().As4()[1] == 32 }
-
-func (*dualStackBackend) IPv6Of(p netip.Prefix) netip.Prefix {
-	return netip.MustParsePrefix(fmt.Sprintf("fd00::%v/%d", p.Addr(), 96+p.Bits()))
-}
 
 func (*dualStackBackend) Obtain(_ context.Context, subnet, _ netip.Prefix, _ netip.Addr, _ string) (netip.Prefix, error) {
 	return netip.PrefixFrom(subnet.Addr().Next(), subnet.Bits()), nil
@@ -45,8 +41,8 @@ func (b *dualStackBackend) Release(_ context.Context, addr netip.Addr) error {
 }
 
 func dualStackServer(t *testing.T) (*dualStackBackend, func(call, body string) string) {
-	b := &dualStackBackend{basicDriver: basicDriver{&fakeBackend{t: t}}}
-	h := (&Server{Backend: b, Log: slog.New(slog.DiscardHandler)}).Handler()
+	b := &dualStackBackend{fakeBackend: fakeBackend{t: t}}
+	h := (&Server{Driver: b, Log: slog.New(slog.DiscardHandler)}).Handler()
 	return b, func(call, body string) string {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/"+call, strings.NewReader(body)))

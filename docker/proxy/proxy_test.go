@@ -277,7 +277,8 @@ func TestDockerDown(t *testing.T) {
 	l, path := listen(t, "proxy.sock")
 	l.Close()
 	w := httptest.NewRecorder()
-	New(Options{Dial: dialer(path), Log: slog.New(slog.DiscardHandler)}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/info", nil))
+	p := New(Options{Dial: dialer(path), Log: slog.New(slog.DiscardHandler)})
+	p.routeRequest(t.Context(), w, httptest.NewRequest(http.MethodGet, "/info", nil))
 	if w.Code != http.StatusBadGateway || !strings.HasPrefix(w.Body.String(), `{"message":"no response from Docker: `) {
 		t.Errorf("response = %d %s, want 502 and \"no response from Docker\"", w.Code, w.Body)
 	}

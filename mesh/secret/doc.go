@@ -58,7 +58,7 @@
 // secret, fetch its keyring, call [Keyring.Reconcile], and store and advertise the result. Give a keyring only to a
 // member, and neither give nor take a provisional one. A crash may lose a merge, which the next fetch repeats.
 //
-// Release 0.1.0 cannot follow a rotation. Release 0.2.0 has unsigned evictions and never resolves rivals, so the newer
-// host creates a secret that replaces both. A change must not alter how keys derive from a secret or a secret from a
-// password, or how rivals rank. Nor may it append to a format, because released parsers refuse trailing bytes.
+// A stored keyring may date from release 0.2.0, and then has unsigned evictions, which stay valid. A change must not
+// alter how keys derive from a secret or a secret from a password, or how rivals rank. Nor may it append to a format,
+// because the previous release refuses trailing bytes.
 package secret

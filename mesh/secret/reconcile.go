@@ -45,8 +45,8 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 }
 
 // Reconcile returns the keyring of host self after another member has shown its keyring theirs. The two may have
-// diverged, as when both sides of a partition rotate the secret or evict a host. passive means that the other host
-// never resolves concurrent secrets itself, as in release 0.2.0.
+// diverged, as when both sides of a partition rotate the secret or evict a host. passive means that no other host
+// will resolve concurrent secrets from its side, as when theirs is a stored copy.
 //
 // It first merges the evictions. rejected are those of theirs whose authors are not trusted here. While there are any,
 // their secrets and members are not taken, because this host would share them with hosts that they have evicted. The
@@ -136,7 +136,7 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 
 // chooseSecret chooses the secret and the members after k has taken all evictions of theirs. hasNewEviction means that
 // one of those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a
-// token, and passive that the other host never resolves concurrent secrets itself.
+// token, and passive that no other host will resolve concurrent secrets from its side.
 //
 // Their keyring is safe if it has all evictions of k, because then no evicted host knows its secret or has chosen its
 // members. k's secret is obsolete if an evicted host may know it, if it is provisional, or if theirs is its successor.

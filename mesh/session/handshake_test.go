@@ -63,7 +63,7 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 			b.Write(answer)
 		}()
 
-		if _, err := Client(t.Context(), a, wireIdentity(t), wireSecret(t)); !errors.Is(err, ErrWrongSecret) {
+		if _, err := (Dialer{Identity: wireIdentity(t), Secret: wireSecret(t)}).Client(t.Context(), a); !errors.Is(err, ErrWrongSecret) {
 			t.Errorf("%s: Client = %v, want ErrWrongSecret", name, err)
 		}
 	}
@@ -95,8 +95,14 @@ func TestOtherProtocolsAreRejected(t *testing.T) {
 		"message 1, truncated": {says: string(garbage[:50]), want: io.ErrUnexpectedEOF},
 	} {
 		for side, run := range map[string]func(context.Context, net.Conn) error{
-			"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, meshSecret); return err },
-			"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, meshSecret, nil); return err },
+			"client": func(ctx context.Context, c net.Conn) error {
+				_, err := Dialer{Identity: id, Secret: meshSecret}.Client(ctx, c)
+				return err
+			},
+			"server": func(ctx context.Context, c net.Conn) error {
+				_, err := Responder{Identity: id, Secret: meshSecret}.Accept(ctx, c)
+				return err
+			},
 		} {
 			conn := newWireScript([]byte(tt.says))
 			err := run(t.Context(), conn)
@@ -269,8 +275,14 @@ func TestHandshakeCancel(t *testing.T) {
 	id := wireIdentity(t)
 	meshSecret := wireSecret(t)
 	for name, run := range map[string]func(context.Context, net.Conn) error{
-		"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, meshSecret); return err },
-		"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, meshSecret, nil); return err },
+		"client": func(ctx context.Context, c net.Conn) error {
+			_, err := Dialer{Identity: id, Secret: meshSecret}.Client(ctx, c)
+			return err
+		},
+		"server": func(ctx context.Context, c net.Conn) error {
+			_, err := Responder{Identity: id, Secret: meshSecret}.Accept(ctx, c)
+			return err
+		},
 	} {
 		for _, before := range []bool{true, false} {
 			a, b := net.Pipe()
@@ -298,8 +310,8 @@ func TestHandshakeCancel(t *testing.T) {
 	a, b := wireTCP(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	errc := make(chan error, 1)
-	go func() { _, err := Server(t.Context(), b, id, meshSecret, nil); errc <- err }()
-	sess, err := Client(ctx, a, id, meshSecret)
+	go func() { _, err := Responder{Identity: id, Secret: meshSecret}.Accept(t.Context(), b); errc <- err }()
+	sess, err := Dialer{Identity: id, Secret: meshSecret}.Client(ctx, a)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -317,7 +329,7 @@ func TestHandshakeCancel(t *testing.T) {
 
 func TestHandshakeWithoutSecret(t *testing.T) {
 	conn := newWireScript(nil)
-	if _, err := Client(t.Context(), conn, wireIdentity(t), secret.Secret{}); err == nil || !conn.closed || conn.out.Len() > 0 {
+	if _, err := (Dialer{Identity: wireIdentity(t), Secret: secret.Secret{}}).Client(t.Context(), conn); err == nil || !conn.closed || conn.out.Len() > 0 {
 		t.Errorf("Client without a secret = %v, %d bytes sent; want an error, nothing sent and the connection closed",
 			err, conn.out.Len())
 	}
@@ -382,7 +394,7 @@ func TestInviteeHandshake(t *testing.T) {
 		invited func(Invitation) secret.Secret
 		key     secret.Secret
 		want    error
-	}{{"invited", invited, key, nil}, {"not invited", invited, other, ErrWrongSecret}, {"an earlier release", nil, key, ErrVersion}} {
+	}{{"invited", invited, key, nil}, {"not invited", invited, other, ErrWrongSecret}, {"no invitations", nil, key, ErrVersion}} {
 		a, b := wireTCP(t)
 		type result struct {
 			s   *Session
@@ -390,11 +402,11 @@ func TestInviteeHandshake(t *testing.T) {
 		}
 		served := make(chan result, 1)
 		go func() {
-			s, err := Server(t.Context(), b, wireIdentity(t), wireSecret(t), tc.invited)
+			s, err := Responder{Identity: wireIdentity(t), Secret: wireSecret(t), Invited: tc.invited}.Accept(t.Context(), b)
 			served <- result{s, err}
 		}()
 
-		guest, err := Guest(t.Context(), a, wireIdentity(t), tc.key)
+		guest, err := Dialer{Identity: wireIdentity(t), Secret: tc.key}.Guest(t.Context(), a)
 		got := <-served
 		if !errors.Is(err, tc.want) || !errors.Is(got.err, tc.want) {
 			t.Errorf("%s: %v, %v; want %v", tc.name, err, got.err, tc.want)

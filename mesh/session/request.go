@@ -61,14 +61,15 @@ func (d Dialer) Request(ctx context.Context, conn net.Conn, server Known, reques
 type Responder struct {
 	Identity *peer.Identity
 	Secret   secret.Secret
-	Invited  func(Invitation) secret.Secret // see Server
+	Invited  func(Invitation) secret.Secret // returns the key of an invitation; nil if there are none
 	// Caller returns the only host that may send a request over the connection. If it is nil or returns false,
 	// requests are declined.
 	Caller  func() (Known, bool)
 	Timeout time.Duration // of a handshake; zero: 5 s
 }
 
-// Accept is like Server, but also accepts a handshake with a request.
+// Accept performs the server handshake over conn, with or without a request. It treats conn and ctx as [Dialer.Client]
+// does.
 func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) {
 	h := newHandshaker(r.Identity, r.Secret)
 	h.invitationKey = r.Invited
