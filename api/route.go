@@ -23,10 +23,10 @@ type Route struct {
 // status is 500.
 type Handler func(ctx context.Context, r *Request) (any, error)
 
-// File is a response with an arbitrary content type.
+// File is a response with an arbitrary content type. It is sent as it is, not as JSON.
 type File struct {
-	Type string // for Content-Type, such as "text/css; charset=utf-8"
-	Body []byte
+	Type string `json:"-"` // for Content-Type, such as "text/css; charset=utf-8"
+	Body []byte `json:"-"`
 }
 
 // Stream is an open-ended response of newline-delimited JSON values, or of server-sent events if the request has

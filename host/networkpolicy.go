@@ -15,45 +15,47 @@ import (
 // from and to its pods. Traffic between a pod and the node itself is exempt. A Policy must not be modified once it
 // is in a Config.
 type Policy struct {
-	Pods []PolicyPod // the isolated pods, sorted by address
+	Pods []PolicyPod `json:"Pods"` // the isolated pods, sorted by address
 	// Filters and Groups are keyed by names of at most 32 lower-case letters, digits and hyphens. An update rewrites
 	// only what differs under each name.
-	Filters map[string]PolicyFilter
-	Groups  map[string]PolicyGroup
+	Filters map[string]PolicyFilter `json:"Filters"`
+	Groups  map[string]PolicyGroup  `json:"Groups"`
 }
 
 // PolicyPod is an address of a local pod.
 type PolicyPod struct {
-	Addr netip.Addr
+	Addr netip.Addr `json:"Addr"`
 	// Ingress and Egress name its filters. An empty name allows everything in that direction. A pod with an egress
 	// filter sends no multicast or broadcast; see Local.UnicastOnly for the other direction.
-	Ingress, Egress string `json:",omitempty"`
+	Ingress string `json:"Ingress,omitempty"`
+	Egress  string `json:"Egress,omitempty"`
 }
 
 // PolicyFilter allows the connections that match one of its rules. Pods can share a filter.
 type PolicyFilter struct {
-	Egress   bool     `json:",omitempty"` // the peer is the destination, not the source
-	Policies []string // the NetworkPolicies that isolate the pods, for diagnostics
-	Rules    []PolicyRule
+	Egress   bool         `json:"Egress,omitempty"` // the peer is the destination, not the source
+	Policies []string     `json:"Policies"`         // the NetworkPolicies that isolate the pods, for diagnostics
+	Rules    []PolicyRule `json:"Rules"`
 }
 
 // PolicyRule matches a peer and a range of destination ports.
 type PolicyRule struct {
-	Peers               string `json:",omitempty"` // the name of a group; empty: all addresses
-	Proto               uint8  `json:",omitempty"` // IP protocol number; 0: all protocols and ports
-	FirstPort, LastPort uint16 `json:",omitempty"`
+	Peers     string `json:"Peers,omitempty"` // the name of a group; empty: all addresses
+	Proto     uint8  `json:"Proto,omitempty"` // IP protocol number; 0: all protocols and ports
+	FirstPort uint16 `json:"FirstPort,omitempty"`
+	LastPort  uint16 `json:"LastPort,omitempty"`
 
-	By string `json:",omitempty"` // the NetworkPolicy that it comes from, for diagnostics
+	By string `json:"By,omitempty"` // the NetworkPolicy that it comes from, for diagnostics
 }
 
 // PolicyGroup is a set of addresses. It has either Addrs, which are IPv4 and stand for their IPv6 twins too, or
 // Ranges, each of which matches only its own family.
 type PolicyGroup struct {
-	Addrs  []netip.Addr    `json:",omitempty"` // sorted
-	Ranges [][2]netip.Addr `json:",omitempty"` // first and last address; sorted and disjoint
+	Addrs  []netip.Addr    `json:"Addrs,omitempty"`  // sorted
+	Ranges [][2]netip.Addr `json:"Ranges,omitempty"` // first and last address; sorted and disjoint
 	// Pods holds the sorted UIDs of the pods that Addrs stands for, including those that had no address yet. The router
 	// corrects Addrs by them; package host ignores them.
-	Pods []string `json:",omitempty"`
+	Pods []string `json:"Pods,omitempty"`
 }
 
 // The limits keep a Policy within one nftables transaction.

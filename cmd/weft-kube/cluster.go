@@ -122,11 +122,17 @@ func (c *cluster) openStream(ctx context.Context, path string, query url.Values)
 }
 
 type nodeObject struct {
-	Metadata metav1.ObjectMeta
+	Metadata metav1.ObjectMeta `json:"Metadata"`
 	Status   struct {
-		Addresses  []struct{ Type, Address string }
-		Conditions []struct{ Type, Status string }
-	}
+		Addresses []struct {
+			Type    string `json:"Type"`
+			Address string `json:"Address"`
+		} `json:"Addresses"`
+		Conditions []struct {
+			Type   string `json:"Type"`
+			Status string `json:"Status"`
+		} `json:"Conditions"`
+	} `json:"Status"`
 }
 
 func (o nodeObject) toNode() kube.Node {
@@ -152,7 +158,9 @@ func (o nodeObject) toNode() kube.Node {
 }
 
 func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
-	var list struct{ Items []nodeObject }
+	var list struct {
+		Items []nodeObject `json:"Items"`
+	}
 	if err := callAPI(ctx, "list Nodes", c.client.Get().Resource("nodes"), nil, &list); err != nil {
 		return nil, err
 	}
@@ -168,8 +176,8 @@ func (c *cluster) Nodes(ctx context.Context) ([]kube.Node, error) {
 // because a Secret without a token lets a node create a new mesh.
 func (c *cluster) Secret(ctx context.Context) (kube.Secret, error) {
 	var object struct {
-		Metadata metav1.ObjectMeta
-		Data     map[string][]byte
+		Metadata metav1.ObjectMeta `json:"Metadata"`
+		Data     map[string][]byte `json:"Data"`
 	}
 	req := c.client.Get().Namespace(c.namespace).Resource("secrets").Name(secretName)
 	if err := callAPI(ctx, "read the Secret", req, nil, &object); err != nil {
@@ -214,7 +222,9 @@ func (c *cluster) SetSecret(ctx context.Context, secret kube.Secret) error {
 }
 
 func (c *cluster) Roster(ctx context.Context) (kube.Roster, error) {
-	var object struct{ Data map[string]string }
+	var object struct {
+		Data map[string]string `json:"Data"`
+	}
 	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
 	if err := callAPI(ctx, "read the ConfigMap", req, nil, &object); err != nil {
 		return nil, err
@@ -245,7 +255,9 @@ func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 const policyAnnotation = "weft/network-policy"
 
 func (c *cluster) EnforcesPolicy(ctx context.Context) (bool, error) {
-	var object struct{ Metadata metav1.ObjectMeta }
+	var object struct {
+		Metadata metav1.ObjectMeta `json:"Metadata"`
+	}
 	req := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
 	err := callAPI(ctx, "read the ConfigMap", req, nil, &object)
 	return object.Metadata.Annotations[policyAnnotation] == "enforce", err
@@ -260,8 +272,10 @@ func (c *cluster) SetEnforcesPolicy(ctx context.Context) error {
 func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
 	var list struct {
 		Items []struct {
-			Spec struct{ CIDRs []netip.Prefix }
-		}
+			Spec struct {
+				CIDRs []netip.Prefix `json:"CIDRs"`
+			} `json:"Spec"`
+		} `json:"Items"`
 	}
 	req := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
 	// callAPI also returns ErrForbidden for a cluster without this API, which then has no known ranges.

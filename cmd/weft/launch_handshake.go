@@ -25,10 +25,10 @@ import (
 
 // launchResult is the router's answer to a launch: Ready with the launch message in Greeting, or an Error with Hints.
 type launchResult struct {
-	Ready    bool
-	Greeting []string
-	Error    string
-	Hints    []string
+	Ready    bool     `json:"Ready"`
+	Greeting []string `json:"Greeting"`
+	Error    string   `json:"Error"`
+	Hints    []string `json:"Hints"`
 }
 
 var errRouterExited = errors.New("the router exited during startup")

@@ -18,17 +18,18 @@ type Endpoint struct {
 // createRequest holds the relevant fields of a container create request. Docker decodes it in the same way: field
 // names are case-insensitive, and null means absent.
 type createRequest struct {
-	Hostname   string
-	Domainname string
-	Env        []string
-	Labels     map[string]json.RawMessage
+	Hostname   string                     `json:"Hostname"`
+	Domainname string                     `json:"Domainname"`
+	Env        []string                   `json:"Env"`
+	Labels     map[string]json.RawMessage `json:"Labels"`
 	HostConfig struct {
-		NetworkMode, UTSMode string
-		Links                []string
-	}
+		NetworkMode string   `json:"NetworkMode"`
+		UTSMode     string   `json:"UTSMode"`
+		Links       []string `json:"Links"`
+	} `json:"HostConfig"`
 	NetworkingConfig struct {
-		EndpointsConfig map[string]json.RawMessage
-	}
+		EndpointsConfig map[string]json.RawMessage `json:"EndpointsConfig"`
+	} `json:"NetworkingConfig"`
 }
 
 // cidrNone is the WEFT_CIDR value that keeps a container off the mesh.

@@ -9,8 +9,9 @@ import (
 
 // TLSFiles names the PEM files of a TLS listener, as dockerd takes them.
 type TLSFiles struct {
-	CA        string // CA certificates for verifying clients
-	Cert, Key string // the server's certificate and key
+	CA   string `json:"CA"`   // CA certificates for verifying clients
+	Cert string `json:"Cert"` // the server's certificate
+	Key  string `json:"Key"`  // the server's key
 }
 
 // TLSConfig loads the files. It requires client certificates, because Docker API access is equivalent to root.

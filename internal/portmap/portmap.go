@@ -38,9 +38,10 @@ const (
 	releaseTimeout = 5 * time.Second
 )
 
-// Place is where this host is in a private network.
+// Place is where this host is in a private network. Both addresses are IPv4, or invalid if there is no such network.
 type Place struct {
-	Host, Gateway netip.Addr // IPv4; invalid: there is no such network
+	Host    netip.Addr `json:"Host"`
+	Gateway netip.Addr `json:"Gateway"`
 }
 
 // Options configures a Mapper. Place, Changed and Log are required.

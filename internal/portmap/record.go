@@ -15,11 +15,11 @@ import (
 
 // record is the content of Options.File: a lease, described so that a later process can renew or release it.
 type record struct {
-	At      Place
-	Port    int // of this host
-	Outside netip.AddrPort
-	Speaker int // index into Mapper.protocols
-	Until   time.Time
+	At      Place          `json:"At"`
+	Port    int            `json:"Port"` // of this host
+	Outside netip.AddrPort `json:"Outside"`
+	Speaker int            `json:"Speaker"` // index into Mapper.protocols
+	Until   time.Time      `json:"Until"`
 }
 
 // saveRecord records the held lease, or removes the file if there is none. m.requestMu must be held.

@@ -119,12 +119,12 @@ func (nk *Names) changeLocked(
 
 // storedName is the JSON form of a static record in the state file.
 type storedName struct {
-	FQDN  string
-	Addr  netip.Addr
-	Type  payload.NameType `json:",omitempty"`
-	Port  uint16           `json:",omitempty"`
-	Data  string           `json:",omitempty"`
-	Check string           `json:",omitempty"` // release 0.2.0 ignores it, and serves the record as healthy
+	FQDN  string           `json:"FQDN"`
+	Addr  netip.Addr       `json:"Addr"`
+	Type  payload.NameType `json:"Type,omitempty"`
+	Port  uint16           `json:"Port,omitempty"`
+	Data  string           `json:"Data,omitempty"`
+	Check string           `json:"Check,omitempty"` // release 0.2.0 ignores it, and serves the record as healthy
 }
 
 // bucketStatic is the state file's bucket of static records.

@@ -12,13 +12,13 @@ import (
 
 // Link is a tunnel as seen from one end. It is also a wire format: fields may be added, but never renamed.
 type Link struct {
-	Peer     string // peer ID of the other end
-	Way      string // the kind of path: see pathKind
-	Endpoint string // "via host3" if it is a relay; else empty
-	Via      string `json:",omitempty"` // the relay; older releases give it only in Endpoint
-	RTT      time.Duration
-	RxBytes  int64
-	TxBytes  int64
+	Peer     string        `json:"Peer"`          // peer ID of the other end
+	Way      string        `json:"Way"`           // the kind of path: see pathKind
+	Endpoint string        `json:"Endpoint"`      // "via host3" if it is a relay; else empty
+	Via      string        `json:"Via,omitempty"` // the relay
+	RTT      time.Duration `json:"RTT"`
+	RxBytes  int64         `json:"RxBytes"`
+	TxBytes  int64         `json:"TxBytes"`
 }
 
 // LinksOf returns the tunnels of the host that produced the report.
@@ -52,8 +52,8 @@ const (
 
 // linksReply is one host's reply.
 type linksReply struct {
-	Links []Link
-	Error string // why the request failed
+	Links []Link `json:"Links"`
+	Error string `json:"Error"` // why the request failed
 }
 
 // watchLinks returns a stream that sends the links of the given hosts every linksInterval, keyed by peer ID. Each round

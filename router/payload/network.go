@@ -15,9 +15,9 @@ const MaxNetworkName = 255
 // mesh.KindNetwork: the version, the Op, a flags byte (bit 0: Assigned), the subnet's address and
 // prefix length, and the name after its length.
 type Network struct {
-	Name     string
-	Subnet   netip.Prefix
-	Assigned bool // weft chose the subnet, because the network was created without one
+	Name     string       `json:"Name"`
+	Subnet   netip.Prefix `json:"Subnet"`
+	Assigned bool         `json:"Assigned"` // weft chose the subnet, because the network was created without one
 }
 
 // Valid reports whether n can be announced. Its name is shown on other hosts, so it must be printable.

@@ -9,11 +9,11 @@ import (
 //
 // It travels in the list, as tags that begin with "weft.". Release 0.3.0 sends none, and serves them like any other.
 type TagOrigin struct {
-	Name    string `json:",omitempty"` // the container's name, or SERVICE_PROJECT for Compose
-	Compose bool   `json:",omitempty"` // all replicas have the same Name
+	Name    string `json:"Name,omitempty"`    // the container's name, or SERVICE_PROJECT for Compose
+	Compose bool   `json:"Compose,omitempty"` // all replicas have the same Name
 	// Owner is set for a sidecar, which has no addresses of its own: it is the container whose network it shares.
-	Owner string `json:",omitempty"`
-	Port  uint16 `json:",omitempty"` // the lowest port that a sidecar exposes
+	Owner string `json:"Owner,omitempty"`
+	Port  uint16 `json:"Port,omitempty"` // the lowest port that a sidecar exposes
 }
 
 const originPrefix = "weft."

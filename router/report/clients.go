@@ -28,19 +28,19 @@ func (e DNSEntry) OfClient() bool { return strings.HasPrefix(e.Container, Client
 
 // Client is a standard WireGuard client for which this host is the gateway.
 type Client struct {
-	Name      string
-	State     string
-	Addresses []netip.Prefix // each with its subnet's length
-	Networks  []string       `json:",omitempty"` // the name of each address's network, or else its subnet
-	PublicKey string
-	Created   time.Time
-	Expires   time.Time `json:",omitzero"` // zero: never
+	Name      string         `json:"Name"`
+	State     string         `json:"State"`
+	Addresses []netip.Prefix `json:"Addresses"`          // each with its subnet's length
+	Networks  []string       `json:"Networks,omitempty"` // the name of each address's network, or else its subnet
+	PublicKey string         `json:"PublicKey"`
+	Created   time.Time      `json:"Created"`
+	Expires   time.Time      `json:"Expires,omitzero"` // zero: never
 
 	// The remaining fields start afresh with the tunnel device, as after a reboot.
-	Endpoint      string    `json:",omitempty"` // where its last packet came from
-	LastHandshake time.Time `json:",omitzero"`
-	RxBytes       int64     // received from the client
-	TxBytes       int64
+	Endpoint      string    `json:"Endpoint,omitempty"` // where its last packet came from
+	LastHandshake time.Time `json:"LastHandshake,omitzero"`
+	RxBytes       int64     `json:"RxBytes"` // received from the client
+	TxBytes       int64     `json:"TxBytes"`
 }
 
 // CountClients summarizes clients, as in "3 (1 connected, 2 offline)".

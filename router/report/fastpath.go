@@ -1,9 +1,9 @@
 package report
 
-// FastPath describes the eBPF flow cache for container traffic. It is zero in the reports of older releases.
+// FastPath describes the eBPF flow cache for container traffic.
 type FastPath struct {
-	Active bool
-	Reason string `json:",omitempty"` // why it is inactive or, if it is active, why some interfaces lack it
+	Active bool   `json:"Active"`
+	Reason string `json:"Reason,omitempty"` // why it is inactive or, if it is active, why some interfaces lack it
 }
 
 // String returns the state as `weft status` prints it, or "" if it is unknown.

@@ -11,19 +11,19 @@ import (
 
 // Host is a row of `weft hosts`: a member of the mesh, as this host sees it.
 type Host struct {
-	Name    string // its nickname, or ID(nickname) if that is ambiguous
-	ID      string
-	State   string     // one of the Host constants
-	Address netip.Addr `json:",omitzero"`  // of a direct path, or else its first endpoint
-	Path    string     `json:",omitempty"` // "self", "direct", "relay" or "tcp"; empty without a tunnel
-	Via     string     `json:",omitempty"` // the relay
+	Name    string     `json:"Name"` // its nickname, or ID(nickname) if that is ambiguous
+	ID      string     `json:"ID"`
+	State   string     `json:"State"`            // one of the Host constants
+	Address netip.Addr `json:"Address,omitzero"` // of a direct path, or else its first endpoint
+	Path    string     `json:"Path,omitempty"`   // "self", "direct", "relay" or "tcp"; empty without a tunnel
+	Via     string     `json:"Via,omitempty"`    // the relay
 	// RTT is 0 if it has not been measured.
-	RTT     time.Duration `json:",omitempty"`
-	Version string
+	RTT     time.Duration `json:"RTT,omitempty"`
+	Version string        `json:"Version"`
 	// Containers counts its rows in [Workloads], except the stopped ones. It is nil if they are unknown.
-	Containers *int `json:",omitempty"`
+	Containers *int `json:"Containers,omitempty"`
 	// LastContact is set only for a host without a working tunnel: see Peer.LastContact.
-	LastContact time.Time `json:",omitzero"`
+	LastContact time.Time `json:"LastContact,omitzero"`
 }
 
 // The values of Host.State.

@@ -2,8 +2,9 @@ package report
 
 // Limit is the use of something that a mesh can run out of as its hosts are replaced.
 type Limit struct {
-	Name      string // one of the constants below
-	Used, Max int
+	Name string `json:"Name"` // one of the constants below
+	Used int    `json:"Used"`
+	Max  int    `json:"Max"`
 }
 
 // The names of the limits. They are stable.

@@ -8,11 +8,11 @@ import (
 
 // Catalog describes the Consul-compatible catalog. It never contains tags, which may hold secrets.
 type Catalog struct {
-	Address  netip.AddrPort
-	Tagged   int    // containers on all hosts that publish Traefik labels
-	Watchers int    // blocking queries in progress
-	Requests uint64 // since startup
-	Refused  uint64 // requests that got an error
+	Address  netip.AddrPort `json:"Address"`
+	Tagged   int            `json:"Tagged"`   // containers on all hosts that publish Traefik labels
+	Watchers int            `json:"Watchers"` // blocking queries in progress
+	Requests uint64         `json:"Requests"` // since startup
+	Refused  uint64         `json:"Refused"`  // requests that got an error
 }
 
 // addServiceMetrics adds the samples for services and the catalog. Each host reports only its own replicas by name, so

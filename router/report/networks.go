@@ -8,15 +8,15 @@ import (
 
 // Network is a named subnet on any host. The default subnet is named "weft".
 type Network struct {
-	Name   string
-	Subnet netip.Prefix
+	Name   string       `json:"Name"`
+	Subnet netip.Prefix `json:"Subnet"`
 }
 
 // RetainedNetwork is a subnet that no network can take, because a removed host of release 0.5.0 or earlier had it.
 type RetainedNetwork struct {
-	Name   string `json:",omitempty"` // of the network that had it
-	Subnet netip.Prefix
-	Host   string
+	Name   string       `json:"Name,omitempty"` // of the network that had it
+	Subnet netip.Prefix `json:"Subnet"`
+	Host   string       `json:"Host"`
 }
 
 // networkIndex returns the index of r.Networks.

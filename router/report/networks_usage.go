@@ -9,15 +9,15 @@ import (
 
 // NetworkUsage is a row of `weft networks`. A network has several rows while its hosts disagree about its subnet.
 type NetworkUsage struct {
-	Name       string       `json:",omitempty"` // empty for a subnet that workloads use without a network
-	Subnet     netip.Prefix `json:",omitzero"`  // invalid until the network's first container starts
-	IPv6Subnet netip.Prefix `json:",omitzero"`  // valid if it is dual-stack on any host
+	Name       string       `json:"Name,omitempty"`      // empty for a subnet that workloads use without a network
+	Subnet     netip.Prefix `json:"Subnet,omitzero"`     // invalid until the network's first container starts
+	IPv6Subnet netip.Prefix `json:"IPv6Subnet,omitzero"` // valid if it is dual-stack on any host
 	// InUse counts the addresses that are assigned on this host, and those with a DNS name on the others.
-	InUse int
-	Size  int      // how many addresses can be assigned
-	Hosts []string // that have the network or an address in it, as in Host.Name
+	InUse int      `json:"InUse"`
+	Size  int      `json:"Size"`  // how many addresses can be assigned
+	Hosts []string `json:"Hosts"` // that have the network or an address in it, as in Host.Name
 	// RemovedHosts still hold the subnet, because they run release 0.5.0 or earlier. Hosts is then empty.
-	RemovedHosts []string `json:",omitempty"`
+	RemovedHosts []string `json:"RemovedHosts,omitempty"`
 }
 
 // hostAddr is an address on a host. Two hosts can have the same one after a partition.

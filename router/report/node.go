@@ -4,7 +4,8 @@ import "net/netip"
 
 // Node describes a host in node mode.
 type Node struct {
-	Address netip.Prefix `json:",omitzero"` // the host's own, with its subnet's length; zero until it is allocated
+	// Address is the host's own, with its subnet's length. It is zero until it is allocated.
+	Address netip.Prefix `json:"Address,omitzero"`
 }
 
 // String returns the address, or says that there is none. It is empty for a host that is not a node.

@@ -11,15 +11,15 @@ import (
 
 // Container is a row of `weft ps --all`. Containers on other hosts are known only from their DNS records.
 type Container struct {
-	Host      string // peer ID
-	Nickname  string // of the host
-	Container string // ID, netns:/path or pid:N; of other hosts', the first 12 digits of an ID
-	State     string // "running", "stopped" or "unhealthy"; "unreachable" if its host is
-	Addresses []netip.Addr
-	Names     []string
-	Networks  []string `json:",omitempty"` // of Addresses: their names, or their subnets if they have none
+	Host      string       `json:"Host"`      // peer ID
+	Nickname  string       `json:"Nickname"`  // of the host
+	Container string       `json:"Container"` // ID, netns:/path or pid:N; of other hosts', the first 12 digits of an ID
+	State     string       `json:"State"`     // "running", "stopped" or "unhealthy"; "unreachable" if its host is
+	Addresses []netip.Addr `json:"Addresses"`
+	Names     []string     `json:"Names"`
+	Networks  []string     `json:"Networks,omitempty"` // of Addresses: their names, or their subnets if they have none
 
-	IPv6Addresses []netip.Addr `json:",omitempty"` // the counterparts of the dual-stack Addresses
+	IPv6Addresses []netip.Addr `json:"IPv6Addresses,omitempty"` // the counterparts of the dual-stack Addresses
 }
 
 // SetNetworks sets Networks in attachments, from their addresses, r.Networks and r.Misplaced.

@@ -4,10 +4,10 @@ import "net/netip"
 
 // VirtualIP is the address with which this host answers a load-balanced name to its containers in a subnet.
 type VirtualIP struct {
-	Name     string // as in DNSEntry
-	Subnet   netip.Prefix
-	Address  netip.Addr
-	Backends []netip.Addr // the replicas that get new connections from this host
+	Name     string       `json:"Name"` // as in DNSEntry
+	Subnet   netip.Prefix `json:"Subnet"`
+	Address  netip.Addr   `json:"Address"`
+	Backends []netip.Addr `json:"Backends"` // the replicas that get new connections from this host
 }
 
 // NoticeNoVirtualIP means that a load-balanced name resolves to its replicas, because no address could be assigned.

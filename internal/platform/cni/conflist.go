@@ -83,14 +83,18 @@ func (l storedList) ownEntry() json.RawMessage {
 
 // ownSubnet returns the subnet of weft's entry as it is written, or "".
 func (l storedList) ownSubnet() string {
-	var own struct{ Subnet string }
+	var own struct {
+		Subnet string `json:"Subnet"`
+	}
 	// parseConfig reports a subnet of the wrong type.
 	_ = json.Unmarshal(l.ownEntry(), &own)
 	return own.Subnet
 }
 
 func pluginType(plugin json.RawMessage) string {
-	var e struct{ Type string }
+	var e struct {
+		Type string `json:"Type"`
+	}
 	// An error leaves the type empty, which names no executable.
 	_ = json.Unmarshal(plugin, &e)
 	return e.Type

@@ -15,27 +15,37 @@ type serviceObject struct {
 	netpol.Meta `json:"metadata"`
 
 	Spec struct {
-		ClusterIPs, ExternalIPs []string
-		Ports                   []servicePort
-	}
+		ClusterIPs  []string      `json:"ClusterIPs"`
+		ExternalIPs []string      `json:"ExternalIPs"`
+		Ports       []servicePort `json:"Ports"`
+	} `json:"Spec"`
 	Status struct {
-		LoadBalancer struct{ Ingress []struct{ IP, IPMode string } }
-	}
+		LoadBalancer struct {
+			Ingress []struct {
+				IP     string `json:"IP"`
+				IPMode string `json:"IPMode"`
+			} `json:"Ingress"`
+		} `json:"LoadBalancer"`
+	} `json:"Status"`
 }
 
 type servicePort struct {
-	Name, Protocol string
-	Port, NodePort uint16
+	Name     string `json:"Name"`
+	Protocol string `json:"Protocol"`
+	Port     uint16 `json:"Port"`
+	NodePort uint16 `json:"NodePort"`
 }
 
 type endpointSlice struct {
 	netpol.Meta `json:"metadata"`
 
-	Ports     []servicePort
+	Ports     []servicePort `json:"Ports"`
 	Endpoints []struct {
-		Addresses  []string
-		Conditions struct{ Ready *bool } // nil: ready
-	}
+		Addresses  []string `json:"Addresses"`
+		Conditions struct {
+			Ready *bool `json:"Ready"`
+		} `json:"Conditions"` // nil: ready
+	} `json:"Endpoints"`
 }
 
 // FindService returns the Service that a destination belongs to, for `weft doctor`. Policies judge a connection after

@@ -153,8 +153,11 @@ func isOlderVersion(a, b string) bool {
 
 // page is one part of a list.
 type page[T any] struct {
-	Metadata struct{ ResourceVersion, Continue string }
-	Items    []T
+	Metadata struct {
+		ResourceVersion string `json:"ResourceVersion"`
+		Continue        string `json:"Continue"`
+	}
+	Items []T
 }
 
 // decode reads a list response one item at a time. A list from the API server's cache has no pages, and would not fit
@@ -271,8 +274,8 @@ func (m *mirror[T, P]) watchChanges(
 
 	for events := json.NewDecoder(body); ; {
 		var event struct {
-			Type   string
-			Object json.RawMessage
+			Type   string          `json:"Type"`
+			Object json.RawMessage `json:"Object"`
 		}
 		if err := events.Decode(&event); err != nil {
 			// The stream has ended, normally or not. The next request shows whether the API server has failed.

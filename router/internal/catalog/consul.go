@@ -14,49 +14,52 @@ const datacenter = "weft"
 
 // node is a host. Its Address is the replica's, because containers cannot reach hosts.
 type node struct {
-	Node       string
-	Address    netip.Addr
-	Datacenter string
+	Node       string     `json:"Node"`
+	Address    netip.Addr `json:"Address"`
+	Datacenter string     `json:"Datacenter"`
 }
 
-type weights struct{ Passing, Warning int }
+type weights struct {
+	Passing int `json:"Passing"`
+	Warning int `json:"Warning"`
+}
 
 type service struct {
-	ID      string
-	Service string
-	Address netip.Addr
-	Port    uint16
-	Tags    []string
-	Meta    map[string]string
-	Weights weights
+	ID      string            `json:"ID"`
+	Service string            `json:"Service"`
+	Address netip.Addr        `json:"Address"`
+	Port    uint16            `json:"Port"`
+	Tags    []string          `json:"Tags"`
+	Meta    map[string]string `json:"Meta"`
+	Weights weights           `json:"Weights"`
 }
 
 type check struct {
-	Node        string
-	CheckID     string
-	Name        string
-	Status      string
-	Output      string
-	ServiceID   string
-	ServiceName string
-	ServiceTags []string
+	Node        string   `json:"Node"`
+	CheckID     string   `json:"CheckID"`
+	Name        string   `json:"Name"`
+	Status      string   `json:"Status"`
+	Output      string   `json:"Output"`
+	ServiceID   string   `json:"ServiceID"`
+	ServiceName string   `json:"ServiceName"`
+	ServiceTags []string `json:"ServiceTags"`
 }
 
 type healthEntry struct {
-	Node    node
-	Service service
-	Checks  []check
+	Node    node    `json:"Node"`
+	Service service `json:"Service"`
+	Checks  []check `json:"Checks"`
 }
 
 type catalogEntry struct {
 	node
-	ServiceID      string
-	ServiceName    string
-	ServiceAddress netip.Addr
-	ServicePort    uint16
-	ServiceTags    []string
-	ServiceMeta    map[string]string
-	ServiceWeights weights
+	ServiceID      string            `json:"ServiceID"`
+	ServiceName    string            `json:"ServiceName"`
+	ServiceAddress netip.Addr        `json:"ServiceAddress"`
+	ServicePort    uint16            `json:"ServicePort"`
+	ServiceTags    []string          `json:"ServiceTags"`
+	ServiceMeta    map[string]string `json:"ServiceMeta"`
+	ServiceWeights weights           `json:"ServiceWeights"`
 }
 
 func (i instance) consulNode() node { return node{cmp.Or(i.Nickname, i.Host), i.Address, datacenter} }

@@ -65,13 +65,13 @@ func (k networkKey) compare(o networkKey) int {
 
 // historyRecord is what the history holds of a network.
 type historyRecord struct {
-	Assigned bool      `json:",omitempty"`
-	Removed  time.Time `json:",omitzero"` // zero while a host announces the network
+	Assigned bool      `json:"Assigned,omitempty"`
+	Removed  time.Time `json:"Removed,omitzero"` // zero while a host announces the network
 	// Superseded is set once the name had another subnet, or the subnet another name. It is cleared only if another
 	// host or Docker has the network again, so that two hosts never take turns in announcing conflicting ones.
-	Superseded bool `json:",omitempty"`
+	Superseded bool `json:"Superseded,omitempty"`
 	// Spare is set, with Superseded, once the subnet is no longer reserved for the name. A new network reuses it.
-	Spare bool `json:",omitempty"`
+	Spare bool `json:"Spare,omitempty"`
 }
 
 // history holds the networks that this host has seen in the mesh, including removed ones.

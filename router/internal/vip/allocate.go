@@ -31,8 +31,8 @@ const (
 
 // key identifies a service.
 type key struct {
-	Name   string // fully qualified
-	Subnet netip.Prefix
+	Name   string       `json:"Name"` // fully qualified
+	Subnet netip.Prefix `json:"Subnet"`
 }
 
 func (k key) compare(o key) int {
@@ -42,8 +42,8 @@ func (k key) compare(o key) int {
 // lease is the address of a service. It outlives the replicas, because clients may remember it indefinitely.
 type lease struct {
 	key
-	Addr netip.Addr
-	Used time.Time // when it was assigned, or last lost all its replicas
+	Addr netip.Addr `json:"Addr"`
+	Used time.Time  `json:"Used"` // when it was assigned, or last lost all its replicas
 }
 
 func (l lease) compare(o lease) int { return l.Addr.Compare(o.Addr) }

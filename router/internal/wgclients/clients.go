@@ -46,15 +46,15 @@ const (
 
 // Client is a stored client.
 type Client struct {
-	Name         string `json:"-"`
-	PublicKey    peer.Key
-	PresharedKey peer.Key
-	Created      time.Time
-	Expires      time.Time `json:",omitzero"` // zero: never
+	Name         string    `json:"-"`
+	PublicKey    peer.Key  `json:"PublicKey"`
+	PresharedKey peer.Key  `json:"PresharedKey"`
+	Created      time.Time `json:"Created"`
+	Expires      time.Time `json:"Expires,omitzero"` // zero: never
 	// Dials is the endpoint in its configuration, if that was one of this host's own.
-	Dials netip.AddrPort `json:",omitzero"`
+	Dials netip.AddrPort `json:"Dials,omitzero"`
 	// Seen is its endpoint while it is connected: see [Registry.RememberEndpoints].
-	Seen netip.AddrPort `json:",omitzero"`
+	Seen netip.AddrPort `json:"Seen,omitzero"`
 }
 
 // Format prints only the name, for every verb, so that the preshared key cannot reach a log.

@@ -10,11 +10,12 @@ import (
 
 // Meta is the metadata of a Kubernetes object.
 type Meta struct {
-	Namespace, Name   string
-	UID               string
-	ResourceVersion   string
-	CreationTimestamp time.Time
-	Labels            map[string]string
+	Namespace         string            `json:"Namespace"`
+	Name              string            `json:"Name"`
+	UID               string            `json:"UID"`
+	ResourceVersion   string            `json:"ResourceVersion"`
+	CreationTimestamp time.Time         `json:"CreationTimestamp"`
+	Labels            map[string]string `json:"Labels"`
 }
 
 // Key returns NAMESPACE/NAME, or /NAME for a Namespace.
@@ -31,45 +32,49 @@ type Namespace struct {
 // Pod holds the parts of a Kubernetes Pod that policies depend on.
 type Pod struct {
 	Meta
-	Node string
+	Node string `json:"Node"`
 	// Addr is the IPv4 address in its status. It is invalid if the pod has finished or uses the host's network.
-	Addr  netip.Addr
-	Ports []NamedPort
+	Addr  netip.Addr  `json:"Addr"`
+	Ports []NamedPort `json:"Ports"`
 	// Detached is set if it has finished or uses the host's network, so that no address in the mesh stands for it.
-	Detached bool
+	Detached bool `json:"Detached"`
 	// Mirror is set if UID comes from the annotation of a static pod's mirror, which any creator of a Pod can write.
-	Mirror bool
+	Mirror bool `json:"Mirror"`
 }
 
 // NamedPort is a container port that policies can refer to.
 type NamedPort struct {
-	Name, Protocol string
-	ContainerPort  uint16
+	Name          string `json:"Name"`
+	Protocol      string `json:"Protocol"`
+	ContainerPort uint16 `json:"ContainerPort"`
 }
 
 // UnmarshalJSON decodes a Pod as the API server sends it. The mirror of a static pod gets the UID that the kubelet
 // gives to CNI plugins.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	type container struct {
-		RestartPolicy string
-		Ports         []NamedPort
+		RestartPolicy string      `json:"RestartPolicy"`
+		Ports         []NamedPort `json:"Ports"`
 	}
 	var raw struct {
 		Metadata struct {
 			Meta
 			Annotations struct {
 				Mirror string `json:"kubernetes.io/config.mirror"`
-			}
-		}
+			} `json:"Annotations"`
+		} `json:"Metadata"`
 		Spec struct {
-			NodeName                   string
-			HostNetwork                bool
-			Containers, InitContainers []container
-		}
+			NodeName       string      `json:"NodeName"`
+			HostNetwork    bool        `json:"HostNetwork"`
+			Containers     []container `json:"Containers"`
+			InitContainers []container `json:"InitContainers"`
+		} `json:"Spec"`
 		Status struct {
-			Phase  string
-			PodIPs []struct{ IP string }
-		}
+			Phase  string `json:"Phase"`
+			PodIPs []struct {
+				IP string `json:"IP"`
+			} `json:"PodIPs"`
+		} `json:"Status"`
 	}
 	if err := json.Unmarshal(data, &raw); err != nil {
 		return err
@@ -102,47 +107,51 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 type Policy struct {
 	Meta `json:"metadata"`
 	Spec struct {
-		PodSelector     Selector
-		PolicyTypes     []string
-		Ingress, Egress []Rule
-	}
+		PodSelector Selector `json:"PodSelector"`
+		PolicyTypes []string `json:"PolicyTypes"`
+		Ingress     []Rule   `json:"Ingress"`
+		Egress      []Rule   `json:"Egress"`
+	} `json:"Spec"`
 }
 
 // Rule is an ingress rule, which has From, or an egress rule, which has To. An empty list matches everything.
 type Rule struct {
-	From, To []Peer
-	Ports    []Port
+	From  []Peer `json:"From"`
+	To    []Peer `json:"To"`
+	Ports []Port `json:"Ports"`
 }
 
 // Peer selects pods or addresses. One without fields comes from a later version of the API, and selects nothing.
 type Peer struct {
-	PodSelector, NamespaceSelector *Selector
-	IPBlock                        *IPBlock
+	PodSelector       *Selector `json:"PodSelector"`
+	NamespaceSelector *Selector `json:"NamespaceSelector"`
+	IPBlock           *IPBlock  `json:"IPBlock"`
 }
 
 // IPBlock selects the addresses of a prefix, with exceptions.
 type IPBlock struct {
-	CIDR   string
-	Except []string
+	CIDR   string   `json:"CIDR"`
+	Except []string `json:"Except"`
 }
 
 // Port selects destination ports.
 type Port struct {
-	Protocol string // empty: TCP
-	Port     any    // a float64, the name of a container port, or nil for all ports
-	EndPort  uint16
+	Protocol string `json:"Protocol"` // empty: TCP
+	Port     any    `json:"Port"`     // a float64, the name of a container port, or nil for all ports
+	EndPort  uint16 `json:"EndPort"`
 }
 
 // Selector is a label selector. An empty one matches everything.
 type Selector struct {
-	MatchLabels      map[string]string
-	MatchExpressions []Requirement
+	MatchLabels      map[string]string `json:"MatchLabels"`
+	MatchExpressions []Requirement     `json:"MatchExpressions"`
 }
 
 // Requirement is an expression of a label selector.
 type Requirement struct {
-	Key, Operator string
-	Values        []string
+	Key      string   `json:"Key"`
+	Operator string   `json:"Operator"`
+	Values   []string `json:"Values"`
 }
 
 // matcher returns a function that evaluates s. A nil selector matches everything.
