@@ -1,10 +1,14 @@
 package router
 
 import (
+	"encoding/binary"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/mesh"
+	"weft/mesh/wire"
+	"weft/peer"
 	"weft/router/report"
 )
 
@@ -24,5 +28,39 @@ func TestOverloadNotices(t *testing.T) {
 	}
 	if want := "5s later"; !strings.Contains(got[0].Message, want) {
 		t.Errorf("Message = %q, want it to contain %q", got[0].Message, want)
+	}
+}
+
+func TestOldReleaseNotices(t *testing.T) {
+	// The features that a release advertises whatever its settings are.
+	const (
+		release12 mesh.Features = 0x1f63
+		release16 mesh.Features = 0x3f63
+	)
+	for _, tt := range []struct {
+		name       string
+		features   mesh.Features
+		liveness   mesh.Liveness
+		wantNotice bool
+	}{
+		{"0.1.0", 0, mesh.Alive, true},
+		{"0.12.0", release12, mesh.Alive, true},
+		{"0.12.0, but down", release12, mesh.Failed, false},
+		{"0.12.0, but evicted", release12, mesh.Evicted, false},
+		{"0.16.0", release16, mesh.Alive, false},
+		{"a later release", release16 | 1<<40, mesh.Alive, false},
+	} {
+		h := mesh.Host{ID: peer.ID{1}, Liveness: tt.liveness, Record: mesh.Record{Nickname: "host2"}}
+		if tt.features != 0 {
+			const extFeatures = 16
+			value := binary.LittleEndian.AppendUint64(nil, uint64(tt.features))
+			h.Record.Ext = []wire.TLV{{Type: extFeatures, Value: value}}
+		}
+
+		got := oldReleaseNotices(&mesh.State{Hosts: []mesh.Host{h}})
+		named := len(got) == 1 && got[0].Code == report.NoticeOldRelease && strings.Contains(got[0].Message, "host2")
+		if (tt.wantNotice && !named) || (!tt.wantNotice && len(got) > 0) {
+			t.Errorf("%s: notices = %v, want one that names the host: %t", tt.name, got, tt.wantNotice)
+		}
 	}
 }

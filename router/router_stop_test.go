@@ -17,7 +17,7 @@ func TestRemoveFiles(t *testing.T) {
 	for dir, names := range map[string][]string{
 		opts.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1",
 			"state.db.replaced-1", "state.db.new", "state.db.copy"},
-		opts.RunDir: {"weft.lock", "mark", "mark.waited", "held-0123456789abcdef", "held-0123456789abcdef.new", ".sAB2CD3EF",
+		opts.RunDir: {"weft.lock", "mark", "mark.waited", "held-0123456789abcdef", "held-0123456789abcdef.new",
 			"router.log", "router.log.old", "device.log.old", "device.pid.tmp", "portmap.json.new", "network-policy.json.tmp"},
 	} {
 		if err := os.Mkdir(dir, 0o700); err != nil {

@@ -37,7 +37,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 			}
 		}
 		for _, i := range order {
-			if err := n.CreateEndpoint(t.Context(), "weft", key(i), addr(i+1), ""); err != nil {
+			if err := n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "weft", ID: key(i), Addr: addr(i + 1)}); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := n.takeAddress(key(i), n.pendingEndpoint(key(i)), "", "new", Access{}); err != nil {
@@ -105,7 +105,7 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 	defer n.close()
 	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
-		err = n.CreateEndpoint(t.Context(), "weft", "e", addr, "")
+		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "weft", ID: "e", Addr: addr})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -144,7 +144,7 @@ func endpointOnWeft(t *testing.T, n *Networks) {
 	t.Helper()
 	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
-		err = n.CreateEndpoint(t.Context(), "weft", "e", addr, "")
+		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "weft", ID: "e", Addr: addr})
 	}
 	if err != nil {
 		t.Fatal(err)

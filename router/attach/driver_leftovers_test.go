@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"weft/docker/plugin"
 	"weft/host"
 )
 
@@ -78,7 +79,7 @@ func TestLeftoverStartsWithItsRules(t *testing.T) {
 	h.createNetwork("new", subnet.String(), false)
 	addr, err := n.Obtain(t.Context(), subnet, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
-		err = n.CreateEndpoint(t.Context(), "new", "e1", addr, "")
+		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "new", ID: "e1", Addr: addr})
 	}
 	if err == nil {
 		a, err = n.takeAddress(a.Key, n.pendingEndpoint("e1"), ownNetNS, "", Access{})

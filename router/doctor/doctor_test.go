@@ -26,11 +26,11 @@ func healthy() Facts {
 				Connections: []report.Connection{{Peer: "b2", Nickname: "host2", State: "established", Path: "direct", MTU: 1420},
 					{Peer: "c3", Nickname: "host3", State: "established", Path: "relay", Endpoint: "via host2", MTU: 1328}},
 			},
-			IPAM: &report.IPAM{Range: "10.32.0.0/12", Status: "ready"},
+			IPAM: &report.IPAM{Range: "10.32.0.0/12", Status: "ready", StatusDetail: report.IPAMState{Code: report.IPAMReady}},
 			DNS:  &report.DNS{Addresses: []string{"169.254.53.1:53"}}},
 		Disk:   Disk{Dir: "/var/lib/weft", Free: 2 << 30},
 		Engine: Engine{API: "1.47"},
-		Others: []Other{{Host: "host2", Version: "0.2.0", Ahead: time.Second}, {Host: "host3", Old: true, Error: "unknown call"}},
+		Others: []Other{{Host: "host2", Version: "0.2.0", Ahead: time.Second}, {Host: "host3", Version: "0.1.0"}},
 	}
 }
 
@@ -39,7 +39,7 @@ func TestHealthyHost(t *testing.T) {
 	if n := Problems(rs); n > 0 || len(rs) < 10 {
 		t.Errorf("%d things are wrong:\n%s", n, Render(rs))
 	}
-	for _, text := range []string{"host1\n", "weft 0.2.0; host3 runs an older release", "1 direct, 1 relayed (host3)", "2 GiB free"} {
+	for _, text := range []string{"host1\n", "weft 0.2.0; host3 runs 0.1.0", "1 direct, 1 relayed (host3)", "2 GiB free"} {
 		if !strings.Contains(Render(rs), text) {
 			t.Errorf("%q is missing in\n%s", text, Render(rs))
 		}
@@ -69,8 +69,12 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		text, says string // says is the expected hint
 	}{
 		"waiting": {func(f *Facts) { f.Report.Router.Waiting = []string{"host9:6783"} }, "", "mesh", "waiting: host9:6783", "weft connect"},
-		"a notice": {func(f *Facts) { f.Report.Router.Notices = []string{"web is out of reach; try: weft detach web"} },
-			"", "mesh", "web is out of reach", "weft detach web"},
+		"a notice": {func(f *Facts) {
+			f.Report.Router.AddMessages(report.NoticeAddressLost, "weft detach web", "web is out of reach")
+		}, "", "mesh", "web is out of reach", "weft detach web"},
+		"a host of an old release": {func(f *Facts) {
+			f.Report.Router.AddMessages(report.NoticeOldRelease, "upgrade that host", "c3(host3) is too old")
+		}, "", "mesh", "c3(host3) is too old", "upgrade that host"},
 		"an old router": {func(f *Facts) { f.Program = "0.3.0" }, "", "version", "runs weft 0.2.0, but the installed binary is 0.3.0", "systemctl restart weft"},
 		"banned by a peer": {func(f *Facts) {
 			f.OneWay = []string{"b2"}
@@ -92,8 +96,9 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		"no name server": {func(f *Facts) { f.Report.DNS.Addresses = nil }, "", "names", "not listening on any address", "weft logs"},
 		"another error":  {func(f *Facts) { f.Errors = []Result{{Check: "network", Text: "add route: no"}} }, "", "network", "add route: no", "weft logs"},
 		"overlap":        {func(f *Facts) { f.Overlaps = []string{"the mesh's 10.32.0.0/12 overlaps tun7"} }, "", "routes", "overlaps tun7", "change nothing; as a last resort"},
-		"no addresses": {func(f *Facts) { f.Report.IPAM.Status = "waiting for IP(s) to become available" },
-			"", "addresses", "waiting for IP(s)", "weft status ipam"},
+		"no addresses": {func(f *Facts) {
+			f.Report.IPAM.SetState(report.IPAMState{Code: report.IPAMExhausted, Message: "waiting for IP(s)"})
+		}, "", "addresses", "waiting for IP(s)", "weft status ipam"},
 		"conflict": {func(f *Facts) { f.Report.IPAM.Conflicts = []string{"10.32.0.0/24 was seeded twice"} }, "", "addresses", "seeded twice", ""},
 		"UDP, no way": {func(f *Facts) {
 			f.Report.Router.Peers[1].Error = "no tunnel"
@@ -121,7 +126,7 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 			f.Report.Router.Connections = append(f.Report.Router.Connections, report.Connection{Endpoint: "host9:6783", State: "retrying", Error: "nothing listens there"})
 		}, "", "links", "host9:6783: nothing listens there", "weft forget host9:6783"},
 		"MTU": {func(f *Facts) { f.Report.Router.Connections[0].MTU = 1200 }, "", "mtu", "1200 bytes", "at least 1360 bytes"},
-		"clocks of two": {func(f *Facts) { f.Others[0].Ahead = -time.Hour },
+		"clocks of two": {func(f *Facts) { f.Others[0].Ahead, f.Others[1].Error = -time.Hour, "no reply" },
 			"host2", "clock", "1h0m0s behind that of host1", "timedatectl"},
 		"this clock": {func(f *Facts) {
 			f.Others = []Other{{Host: "host2", Version: "0.2.0", Ahead: time.Hour}, {Host: "host3", Version: "0.2.0", Ahead: time.Hour}}

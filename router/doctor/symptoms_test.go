@@ -47,9 +47,7 @@ func TestSymptomsAreOmitted(t *testing.T) {
 			notice(f, report.NoticeSpaceAtRisk, "no space")
 			block(f, report.IPAMOwnersUnreachable)
 		}, "links", "host2 is not responding", "weft rmpeer host2"},
-		"this host in its own peer list, and a wrong target": {func(f *Facts) {
-			f.Report.Router.Connections = append(f.Report.Router.Connections,
-				report.Connection{Endpoint: "host1:6783", State: "self"})
+		"a wrong target": {func(f *Facts) {
 			target(f, "192.0.2.2:700", "connection refused")
 		}, "links", "192.0.2.2:700: ", "weft forget"},
 		"a dead host that leaves no quorum": {func(f *Facts) {

@@ -28,6 +28,10 @@ func (s *sandbox) Dial(context.Context, string) (net.Conn, error) {
 	return nil, errors.New("no engine here")
 }
 
+func (s *sandbox) DialThroughExit(context.Context, string, netip.AddrPort) (net.Conn, error) {
+	return nil, errors.New("no exit node here")
+}
+
 func (s *sandbox) Close() error {
 	err := errors.Join(s.udp.Close(), s.tcp.Close())
 	s.held.Store(false)

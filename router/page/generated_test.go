@@ -15,7 +15,9 @@ import (
 func generated(hosts, containers, seconds int) report.Report {
 	sites := []string{"ber", "fra", "par", "waw"}
 	services := []string{"web", "api", "db", "cache", "queue", "mail", "shop", "search"}
-	rep := report.Report{Version: "test", IPAM: &report.IPAM{Status: "ready", Range: "10.32.0.0/12", DefaultSubnet: "10.32.0.0/12"}, DNS: &report.DNS{Domain: "weft.local."}}
+	rep := report.Report{Version: "test", DNS: &report.DNS{Domain: "weft.local."}}
+	rep.IPAM = &report.IPAM{Range: "10.32.0.0/12", DefaultSubnet: "10.32.0.0/12"}
+	rep.IPAM.SetState(report.IPAMState{Code: report.IPAMReady, Message: "ready"})
 	rep.Router.Notices = []string{"the addresses of ber-07 overlap those of eth1: 10.33.0.0/16; try: `weft doctor` there"}
 	rep.Router.FastPath.Reason = "not used in node mode"
 

@@ -120,9 +120,10 @@ func TestRender(t *testing.T) {
 			Version: "0.1.0",
 			Router:  Router{ID: "k3v7q2m5x4n6p8r9"},
 			IPAM: &IPAM{
-				Status: "off (launched with an empty --ipalloc-range)",
-				Range:  "10.32.0.0/12",
-				Owners: []Owner{{ID: "7qk2aaaaaaaaaaaa", IPs: 1 << 20, Percent: 100, Active: -1}},
+				Status:       "off (launched with an empty --ipalloc-range)",
+				StatusDetail: IPAMState{Code: IPAMOff},
+				Range:        "10.32.0.0/12",
+				Owners:       []Owner{{ID: "7qk2aaaaaaaaaaaa", IPs: 1 << 20, Percent: 100, Active: -1}},
 			},
 		},
 	}

@@ -54,8 +54,10 @@ type idleStream struct {
 	reading, ended chan struct{}
 }
 
-func (s idleStream) Send([]byte) error { return nil }
-func (s idleStream) Close()            {}
+func (s idleStream) Send([]byte) error           { return nil }
+func (s idleStream) SendBatch([]byte, int) error { return nil }
+func (s idleStream) Pending() bool               { return false }
+func (s idleStream) Close()                      {}
 
 func (s idleStream) Receive() ([]byte, error) {
 	close(s.reading)

@@ -24,6 +24,13 @@ func TestExplain(t *testing.T) {
 	w.in.Clients = [][]netip.Prefix{{prefix("10.32.0.4/12")}}
 	w.reconcile()
 
+	other := newWorld(t)
+	other.run("api", "10.33.0.1/12", attach.AccessOpen, "")
+	other.reconcile()
+	w.opts.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+		return other.HandleQuery(ctx, here, body)
+	}
+
 	for question, want := range map[string][]string{
 		"api db:5432": {"ok api (10.33.0.1, 10.33.0.2) to db (10.32.0.1) port 5432 is allowed by the rule api:5432"},
 		"api DB:53/UDP": {
@@ -35,7 +42,7 @@ func TestExplain(t *testing.T) {
 		"apart web:80":             {"!! apart (10.33.5.1) to web (10.32.0.2) port 80 is denied: they are in different subnets"},
 		"web bad:80":               {"!! web (10.32.0.2) to bad (10.32.0.3) port 80 is denied: its label weft.allow is malformed"},
 		"web 10.32.0.99:80":        {"!! web (10.32.0.2) to 10.32.0.99 port 80 fails: no running container has that address"},
-		"web 10.33.0.1:80":         {"ok web (10.32.0.2) to 10.33.0.1 port 80 is allowed: this host's release does not enforce"},
+		"web 10.33.0.1:80":         {"ok web (10.32.0.2) to 10.33.0.1 port 80 is allowed: 10.33.0.1 has no access rules"},
 		"web 10.32.0.4:22":         {"ok web (10.32.0.2) to 10.32.0.4 port 22 is allowed: 10.32.0.4 has no access rules"},
 		"web 250.32.0.1:80":        {"250.32.0.1 is a virtual IP"},
 		"nobody db:80":             {`nothing on the mesh is named "nobody"`},

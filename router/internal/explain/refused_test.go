@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"weft/mesh"
-	"weft/mesh/wire"
 	"weft/peer"
 	"weft/router/attach"
 )
@@ -26,7 +25,7 @@ func TestExplainRefusedSubnet(t *testing.T) {
 		w.reconcile()
 		hosts := w.opts.State().Hosts
 		hosts[0].Record.Nickname, hosts[1].Record.Nickname = "here", "there"
-		hosts[1].Record.Ext, hosts[1].Liveness = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureAccess)}}}, mesh.Alive
+		hosts[1].Liveness = mesh.Alive
 		w.opts.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
 			return json.Marshal(verdict{
 				Subnet:  prefix("10.32.0.0/12"),

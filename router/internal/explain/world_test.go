@@ -1,6 +1,8 @@
 package explain
 
 import (
+	"context"
+	"encoding/json"
 	"log/slog"
 	"net/netip"
 	"testing"
@@ -71,8 +73,22 @@ func newWorld(t *testing.T) *world {
 		Names:      names,
 		State:      func() *mesh.State { return st },
 		VirtualIPs: func() []report.VirtualIP { return nil },
+		Call:       answerWithoutRules,
 	})
 	return w
+}
+
+// answerWithoutRules replies to a query as a host would whose target is in the default subnet, and has no rules.
+func answerWithoutRules(_ context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+	var q query
+	if err := json.Unmarshal(body, &q); err != nil {
+		return nil, err
+	}
+	return json.Marshal(verdict{
+		Subnet:  prefix("10.32.0.0/12"),
+		Allowed: make([]string, len(q.Sources)),
+		Sources: make([]sourceDetails, len(q.Sources)),
+	})
 }
 
 func (w *world) reconcile() {

@@ -26,14 +26,14 @@
 // The caller makes these calls in that order, one reconciliation at a time. The plan remembers that it has consulted
 // the name api. When another replica of api starts, [Guard.Run] notices and requests the next reconciliation.
 //
-// # Crashes, partitions and older releases
+// # Crashes and partitions
 //
 // Package attach stores the rules, and the kernel keeps the grants. So they apply while the router is down, but no
 // longer follow the names. After a crash, the stored names of other hosts may be older than those grants, so the next
 // router inherits the grants from the firewall.
 //
 // In a partition, the names of unreachable hosts keep admitting their addresses, and new names admit nothing until they
-// arrive. A host without mesh.FeatureAccess ignores the rules of its own containers, which [Guard.Notices] reports.
+// arrive.
 //
 // # Invariants
 //
