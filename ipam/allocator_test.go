@@ -12,13 +12,16 @@ import (
 
 var start = time.Date(2026, 11, 22, 10, 0, 0, 0, time.UTC)
 
+// setRing lets an allocator use all that the ring shows as its host's.
+func setRing(al *Allocator, r *Ring) { al.SetSpace(r, r.Owned(al.self)) }
+
 // newAllocator returns host A's allocator on a ring given as grants.
 func newAllocator(t testing.TB, ring string) *Allocator {
 	t.Helper()
 	gs := grants(t, ring)
 	r, _ := NewRing(gs[0].Prefix, gs)
 	al := NewAllocator(host(1), gs[0].Prefix, netip.Prefix{})
-	al.SetRing(r)
+	setRing(al, r)
 	return al
 }
 
@@ -130,7 +133,7 @@ func TestAllocateErrors(t *testing.T) {
 	})
 
 	t.Run("no ring", func(t *testing.T) {
-		al.SetRing(nil)
+		setRing(al, nil)
 		if _, _, err := al.Allocate("c", netip.Prefix{}); !errors.Is(err, ErrNotReady) {
 			t.Errorf("Allocate = %v, want ErrNotReady", err)
 		}
@@ -236,7 +239,7 @@ func TestClaim(t *testing.T) {
 
 	// A container keeps its address even if the owner changes.
 	t.Run("no ring", func(t *testing.T) {
-		al.SetRing(nil)
+		setRing(al, nil)
 		mustClaim(t, "f", "10.32.0.2/12", false)
 
 		got, isNew, err := al.Allocate("f", netip.Prefix{})
@@ -338,7 +341,7 @@ func TestHold(t *testing.T) {
 		c := mustAllocate(t, al, "g", "")
 		al.Free(start, "g", c.Addr())
 		r, _ := NewRing(pfx("10.0.0.0/29"), grants(t, "10.0.0.0/29 v1 - B"))
-		al.SetRing(r)
+		setRing(al, r)
 		if _, _, err := al.Allocate("g", netip.Prefix{}); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("Allocate = %v, want ErrNoSpace", err)
 		}
@@ -386,7 +389,7 @@ func TestRestore(t *testing.T) {
 		t.Errorf("restored %v, want %v", again.All(), saved)
 	}
 
-	again.SetRing(al.ring)
+	setRing(again, al.ring)
 	if got := mustAllocate(t, again, "c", ""); got != pfx("10.32.0.1/12") {
 		t.Error("after the restore, c got", got)
 	}
@@ -424,7 +427,7 @@ func TestRangeInsideDefaultSubnet(t *testing.T) {
 	whole := pfx("10.1.0.0/30")
 	al := NewAllocator(host(1), whole, pfx("10.1.0.0/16"))
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
-	al.SetRing(r)
+	setRing(al, r)
 
 	got := ""
 	for i := range 4 {

@@ -263,7 +263,7 @@ func TestMinorOwnerFillsItsHighestBlockFirst(t *testing.T) {
 		10.47.255.0/24 v2 A B`))
 	for owner, want := range map[Owner]string{host(1): "10.32.0.1/12", host(2): "10.47.255.0/12"} {
 		al := NewAllocator(owner, whole, netip.Prefix{})
-		al.SetRing(ring)
+		setRing(al, ring)
 		if a, _, err := al.Allocate("c", netip.Prefix{}); err != nil || a.Addr != pfx(want) {
 			t.Errorf("%s allocates %v, %v; want %s", letter(owner), a.Addr, err, want)
 		}
@@ -281,7 +281,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 
 	for n := MaxKeepers + 1; n <= 100; n++ {
 		al := NewAllocator(host(n), whole, netip.Prefix{})
-		al.SetRing(ring)
+		setRing(al, ring)
 		suppliers := al.Suppliers(Stock{subnet, ForNetwork})
 		if len(suppliers) == 0 {
 			t.Fatalf("host %d gets no first grant", n)

@@ -34,7 +34,7 @@ func (f *fleet) allocator(o Owner) *Allocator {
 	if f.hosts[o] == nil {
 		f.hosts[o] = NewAllocator(o, f.whole, netip.Prefix{})
 	}
-	f.hosts[o].SetRing(f.ring)
+	setRing(f.hosts[o], f.ring)
 	return f.hosts[o]
 }
 

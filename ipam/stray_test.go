@@ -75,7 +75,7 @@ func TestSuspend(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A"))
 	al := NewAllocator(host(1), whole, netip.Prefix{})
-	al.SetRing(r)
+	setRing(al, r)
 	if _, _, err := al.Allocate("c", netip.Prefix{}); err != nil {
 		t.Fatal(err)
 	}

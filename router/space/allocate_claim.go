@@ -94,7 +94,7 @@ func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip
 var errOwnerUnreachable = errors.New("the owner is unreachable")
 
 // errMoving is the reply to a request for a single address that this host has granted away, or has not accepted
-// yet. That is common while the keepers take their reserves in a new subnet. Earlier releases retry only this text.
+// yet. That is common while the keepers take their reserves in a new subnet. The requester matches this text.
 var errMoving = errors.New("the address is moving to another host")
 
 // errOwnerNotReady is the reply to a request for a single address while this host cannot grant any yet, as right after

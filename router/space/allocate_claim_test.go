@@ -127,7 +127,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.Owner{9}),
 				{Prefix: subnet, From: ipam.Owner{9}, To: ipam.Owner(sp.opts.ID), Version: 2}})
 			sp.mu.Lock()
-			sp.alloc.SetRing(ring)
+			sp.alloc.SetSpace(ring, ring.Owned(ipam.Owner(sp.opts.ID)))
 			sp.mu.Unlock()
 			return true, nil
 		}

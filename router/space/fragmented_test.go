@@ -115,7 +115,7 @@ func (h *cluster) recovers(limit time.Duration) {
 				!slices.Equal(b.view().Ledger.Ring().Parts(), h.live[0].view().Ledger.Ring().Parts())
 		})
 	}) {
-		h.t.Fatalf("%d addresses are usable; %s; %q", h.usable(), h.stats(h.live[0]), h.live[0].Notices(nil))
+		h.t.Fatalf("%d addresses are usable; %s; %q", h.usable(), h.stats(h.live[0]), h.live[0].noticeTexts(nil))
 	}
 
 	h.t.Logf("recovered after %v; %s", time.Since(begin), h.stats(h.live[0]))

@@ -207,7 +207,7 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 	// With these facts, this host owns the dead host's space.
 	facts = append(facts, b.Ledger.Next(sp.env(b))...)
 	check("in force", sp.opts.ID.String()+"(host)", 1)
-	if n := sp.Notices(nil); len(n) > 0 {
+	if n := sp.noticeTexts(nil); len(n) > 0 {
 		t.Errorf("notices = %q, want none", n)
 	}
 

@@ -140,7 +140,7 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		defer cancel()
 		done := call(func() error { _, _, err := m.allocate(ctx, "c", subnet); return err })
 		synctest.Wait()
-		state := m.Report().State()
+		state := m.Report().StatusDetail
 		explains("status", state.String())
 		if state.Code != report.IPAMOwnersUnreachable {
 			t.Errorf("status code = %q, want IPAMOwnersUnreachable", state.Code)

@@ -51,7 +51,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	if len(stray) != 1 {
 		t.Fatal("want exactly one stray address")
 	}
-	notices := sp.Notices(func(container string) string { return "web-" + container })
+	notices := sp.noticeTexts(func(container string) string { return "web-" + container })
 	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + hostLabel(ring.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
 		t.Errorf("%q is not in %q", want, notices)
 	}
@@ -76,7 +76,7 @@ func TestStrayOfEvictedOwner(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			first.Refresh()
-			notices := first.Notices(func(container string) string { return container })
+			notices := first.noticeTexts(func(container string) string { return container })
 			if !strings.Contains(strings.Join(notices, "\n"), want) {
 				t.Errorf("no notice contains %q: %q", want, notices)
 			}
