@@ -6,14 +6,12 @@ import (
 	"os"
 
 	"github.com/containernetworking/cni/pkg/types"
-
-	"weft/internal/textinput"
 )
 
 // maxConfigSize limits the size of a configuration, in bytes. For GC, one lists all valid attachments of its network.
 const maxConfigSize = 4 << 20
 
-// readConfig reads a configuration, and removes a byte-order mark.
+// readConfig reads a configuration of at most maxConfigSize bytes.
 func readConfig(r io.Reader) ([]byte, *types.Error) {
 	data, err := io.ReadAll(io.LimitReader(r, maxConfigSize+1))
 	if err != nil {
@@ -21,11 +19,6 @@ func readConfig(r io.Reader) ([]byte, *types.Error) {
 	}
 	if len(data) > maxConfigSize {
 		return nil, errTooLarge
-	}
-
-	// If the text cannot be decoded, the JSON decoder reports what is wrong.
-	if text, err := textinput.Decode(data); err == nil {
-		data = []byte(text)
 	}
 	return data, nil
 }

@@ -10,10 +10,8 @@ import (
 )
 
 func TestReadConfig(t *testing.T) {
-	for _, text := range []string{"{}", "\uFEFF{}", "\xff\xfe{\x00}\x00"} {
-		if data, err := readConfig(strings.NewReader(text)); err != nil || string(data) != "{}" {
-			t.Errorf("readConfig(%q) = %q, %v; want {}", text, data, err)
-		}
+	if data, err := readConfig(strings.NewReader("{}")); err != nil || string(data) != "{}" {
+		t.Errorf("readConfig = %q, %v; want {}", data, err)
 	}
 
 	r := strings.NewReader(strings.Repeat(" ", 2*maxConfigSize))
