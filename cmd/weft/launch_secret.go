@@ -7,10 +7,12 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"syscall"
+	"unicode"
 
 	"golang.org/x/term"
 
@@ -100,13 +102,17 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 				return err
 			}
 		}
-		a.usePassword(text, text, opts)
+		if err := a.usePassword(text, text, opts); err != nil {
+			return err
+		}
 	case "password-file":
 		content, err := a.readSecretFile(source)
 		if err != nil {
 			return err
 		}
-		a.usePassword(content, strings.TrimRight(content, "\r\n"), opts)
+		if err := a.usePassword(content, strings.TrimRight(content, "\r\n"), opts); err != nil {
+			return err
+		}
 	case "token":
 		return a.useToken(source.value, peers, opts)
 	case "token-file":
@@ -137,25 +143,57 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 	return nil
 }
 
+var errPasswordNotText = fail(
+	"save it as UTF-8; if the mesh was created with this very file, join with a member's `weft token` instead, "+
+		"or on a member omit the password",
+	"the password is not text in UTF-8, or in UTF-16 with a byte-order mark")
+
 // usePassword normalizes the encoding, quotes and whitespace of a password, so that all hosts derive the same
 // secret however their files were saved. literal is the password as release 0.1.0 read it.
-func (a *app) usePassword(text, literal string, opts *router.Options) {
+//
+// A password that is not text is refused, because its bytes would yield another secret than the text that they may
+// encode. The exception is a password from which this host's stored secret was derived, such as a file of random bytes.
+func (a *app) usePassword(text, literal string, opts *router.Options) error {
 	clean, err := textinput.Decode([]byte(text))
 	if err != nil {
-		fmt.Fprintln(a.stderr, "weft: warning: the password is not valid UTF-8: "+
-			"hosts that store it in another encoding derive a different secret")
 		clean = string([]rune(literal)) // as a background router would decode it from JSON
 	}
+	password := textinput.Variable(clean, settings.EnvName("password"))
 
-	opts.Password = textinput.Variable(clean, settings.EnvName("password"))
-	if opts.Password != literal {
+	// UTF-16 without a mark has NULs or, as in Cyrillic, other control characters. A legacy encoding is harmless if it
+	// affects only a comment.
+	isText := !strings.Contains(clean, "\x00") && !strings.ContainsFunc(password, isUnreadable)
+	if !isText && !yieldsStoredSecret(opts.StateDir, password, literal, string([]rune(literal))) {
+		return errPasswordNotText
+	}
+
+	opts.Password = password
+	if password != literal {
 		// The router falls back to this form if the mesh rejects the normalized one.
 		opts.LiteralPassword = literal
 	}
-	if strings.Contains(opts.Password, "\n") {
+	if isText && strings.Contains(password, "\n") {
 		fmt.Fprintf(a.stderr, "weft: warning: the password has several lines: "+
 			"using the entire text, because no line starts with %s=\n", settings.EnvName("password"))
 	}
+	return nil
+}
+
+// isUnreadable reports whether r stands for an invalid byte, or is a control character other than whitespace.
+func isUnreadable(r rune) bool {
+	return r == unicode.ReplacementChar || (unicode.IsControl(r) && !unicode.IsSpace(r))
+}
+
+// yieldsStoredSecret reports whether one of the passwords yields the secret in the token file of stateDir.
+func yieldsStoredSecret(stateDir string, passwords ...string) bool {
+	// A file that is missing or unreadable has no token, which ParseToken reports.
+	content, _ := os.ReadFile(filepath.Join(stateDir, "token"))
+	text, _ := textinput.Decode(content)
+	stored, err := secret.ParseToken(textinput.Value(text))
+	return err == nil && slices.ContainsFunc(passwords, func(password string) bool {
+		derived, err := secret.FromPassword(password, true)
+		return err == nil && derived.Equal(stored.Secret)
+	})
 }
 
 // anyCaseTokenPrefix finds a token in other text. An index into the lowercased text would not do, because some letters

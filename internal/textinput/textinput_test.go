@@ -32,7 +32,6 @@ func TestValueInEveryEncoding(t *testing.T) {
 		"byte-order mark":  []byte("\xEF\xBB\xBF" + want + "\n"),
 		"utf-16 le":        asUTF16("\uFEFF"+want+"\r\n", false),
 		"utf-16 be":        asUTF16("\uFEFF"+want+"\r\n", true),
-		"utf-16 no mark":   asUTF16(want+"\r\n", false),
 		"quoted":           []byte(`"` + want + `"` + "\n"),
 		"single quotes":    []byte(`'` + want + `'`),
 		"typographic":      []byte("“" + want + "”"),
@@ -63,10 +62,13 @@ func TestOrdinaryValuesAreUnchanged(t *testing.T) {
 
 func TestBinaryInputIsRejected(t *testing.T) {
 	for name, b := range map[string][]byte{
-		"windows-1252":   []byte("b\xE4ttery"),
-		"odd utf-16":     {0xFF, 0xFE, 'a'},
-		"zeros":          make([]byte, 8),
-		"lone surrogate": {0xFF, 0xFE, 0x00, 0xD8},
+		"windows-1252":                    []byte("b\xE4ttery"),
+		"odd utf-16":                      {0xFF, 0xFE, 'a'},
+		"utf-16 le without a mark":        asUTF16("battery", false),
+		"utf-16 be without a mark":        asUTF16("battery", true),
+		"windows-1252 after a utf-8 mark": []byte("\uFEFFb\xE4ttery"),
+		"zeros":                           make([]byte, 8),
+		"lone surrogate":                  {0xFF, 0xFE, 0x00, 0xD8},
 	} {
 		if text, err := Decode(b); !errors.Is(err, ErrNotText) {
 			t.Errorf("%s: %q, %v", name, text, err)
