@@ -31,7 +31,7 @@ func TestBrowserProtections(t *testing.T) {
 // marked as read-only by mistake.
 func TestOnlyGETIsReadOnly(t *testing.T) {
 	change := func(context.Context, *Request) (any, error) { return nil, nil }
-	marked := []Route{{Method: "POST", Path: "/change", Read: true, Handle: change}}
+	marked := []Route{{Method: "POST", Path: "/change", ReadOnly: true, Handle: change}}
 	_, reads := newHandlers(marked, newMetrics(nil), slog.New(slog.DiscardHandler))
 
 	w := httptest.NewRecorder()

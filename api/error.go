@@ -8,17 +8,17 @@ import (
 // Error is an error with an HTTP status and a hint. Handlers may return it, or any other error with the methods
 // Status() int and Hint() string. [Client.Do] returns it for error responses.
 type Error struct {
-	Msg  string // the message, in the style of a Go error; may be empty
-	Tip  string // how to resolve the error, often a command; may be empty
-	Err  error  // the cause; may be nil
-	Code int    // HTTP status; 0 counts as 500
+	Msg        string // the message, in the style of a Go error; may be empty
+	HintText   string // how to resolve the error, often a command; may be empty
+	Err        error  // the cause; may be nil
+	HTTPStatus int    // HTTP status; 0 counts as 500
 
-	Reason ErrorCode // the response's field "code"; may be empty
+	Code ErrorCode // the response's field "code"; may be empty
 }
 
 // BadRequest returns an [Error] with status 400.
 func BadRequest(tip, format string, args ...any) *Error {
-	return &Error{Msg: fmt.Sprintf(format, args...), Tip: tip, Code: http.StatusBadRequest}
+	return &Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusBadRequest}
 }
 
 func (e *Error) Error() string {
@@ -34,12 +34,12 @@ func (e *Error) Error() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 // Hint returns advice on resolving the error.
-func (e *Error) Hint() string { return e.Tip }
+func (e *Error) Hint() string { return e.HintText }
 
 // Status returns the error's HTTP status code.
 func (e *Error) Status() int {
-	if e.Code == 0 {
+	if e.HTTPStatus == 0 {
 		return http.StatusInternalServerError
 	}
-	return e.Code
+	return e.HTTPStatus
 }

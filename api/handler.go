@@ -90,8 +90,8 @@ func callHandler(h Handler, r *Request, log *slog.Logger) (result any, err error
 			log.Error("operation panicked", "method", r.httpRequest.Method, "path", r.httpRequest.URL.Path,
 				"err", fmt.Sprint(p), "stack", string(debug.Stack()))
 			result, err = nil, &Error{
-				Tip: "this is a bug in weft; the router's log has the details",
-				Err: fmt.Errorf("%s %s: internal error", r.httpRequest.Method, r.httpRequest.URL.Path),
+				HintText: "this is a bug in weft; the router's log has the details",
+				Err:      fmt.Errorf("%s %s: internal error", r.httpRequest.Method, r.httpRequest.URL.Path),
 			}
 		}
 	}()
@@ -101,10 +101,10 @@ func callHandler(h Handler, r *Request, log *slog.Logger) (result any, err error
 
 // errStopping is the response to a request that was canceled by the router's shutdown.
 var errStopping = &Error{
-	Msg:    "the router is stopping",
-	Tip:    "retry the command after `weft start`",
-	Code:   http.StatusServiceUnavailable,
-	Reason: CodeStopping,
+	Msg:        "the router is stopping",
+	HintText:   "retry the command after `weft start`",
+	HTTPStatus: http.StatusServiceUnavailable,
+	Code:       CodeStopping,
 }
 
 // statusError is an error that chooses its HTTP status.

@@ -65,8 +65,8 @@ func (c *Client) Read(ctx context.Context, path string, out any) error {
 	addr, ok := readAddressFile(c.address)
 	if !ok {
 		return &Error{
-			Tip: "other users need the router's --http-addr, which is disabled or unavailable",
-			Err: err,
+			HintText: "other users need the router's --http-addr, which is disabled or unavailable",
+			Err:      err,
 		}
 	}
 	return newClient("tcp", addr, addr).Do(ctx, "GET", path, nil, out)

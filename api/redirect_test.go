@@ -15,7 +15,7 @@ func TestChangesAreNotRedirected(t *testing.T) {
 	routes := []Route{
 		{Method: "DELETE", Path: "/peer", Handle: none},
 		{Method: "DELETE", Path: "/peer/{id}", Handle: none},
-		{Method: "GET", Path: "/status", Read: true, Handle: none},
+		{Method: "GET", Path: "/status", ReadOnly: true, Handle: none},
 	}
 	all, _ := newHandlers(routes, newMetrics(nil), slog.New(slog.DiscardHandler))
 

@@ -28,9 +28,9 @@ func (r *Request) Query(name string) string { return r.httpRequest.URL.Query().G
 // QueryAll returns all values of a query parameter, in order.
 func (r *Request) QueryAll(name string) []string { return r.httpRequest.URL.Query()[name] }
 
-// JSON decodes the request body into into. It rejects an empty body, trailing data and unknown fields, so that a
+// DecodeJSON decodes the request body into into. It rejects an empty body, trailing data and unknown fields, so that a
 // misspelled option is not silently ignored. Its errors have status 400.
-func (r *Request) JSON(into any) error {
+func (r *Request) DecodeJSON(into any) error {
 	if len(bytes.TrimSpace(r.body)) == 0 {
 		return BadRequest("", "request body is empty; expected a JSON object")
 	}
@@ -44,7 +44,7 @@ func (r *Request) JSON(into any) error {
 		}
 	}
 	if err != nil {
-		return &Error{Code: http.StatusBadRequest, Err: fmt.Errorf("parse request body: %w", err)}
+		return &Error{HTTPStatus: http.StatusBadRequest, Err: fmt.Errorf("parse request body: %w", err)}
 	}
 	return nil
 }
@@ -64,12 +64,12 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxBody))
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, &Error{
-			Code: http.StatusRequestEntityTooLarge,
-			Msg:  fmt.Sprintf("request body is larger than %d bytes", MaxBody),
+			HTTPStatus: http.StatusRequestEntityTooLarge,
+			Msg:        fmt.Sprintf("request body is larger than %d bytes", MaxBody),
 		}
 	}
 	if err != nil {
-		return nil, &Error{Code: http.StatusBadRequest, Err: fmt.Errorf("read request body: %w", err)}
+		return nil, &Error{HTTPStatus: http.StatusBadRequest, Err: fmt.Errorf("read request body: %w", err)}
 	}
 	return b, nil
 }

@@ -23,7 +23,7 @@ func FuzzRequest(f *testing.F) {
 			Targets []string `json:"targets"`
 			Replace bool     `json:"replace"`
 		}
-		if err := r.JSON(&in); err != nil {
+		if err := r.DecodeJSON(&in); err != nil {
 			return nil, err
 		}
 		return in, nil

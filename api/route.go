@@ -8,10 +8,10 @@ import (
 type Route struct {
 	Method string // "GET", "POST", "PUT" or "DELETE"
 	Path   string // a net/http ServeMux path with {wildcards}, such as "/name/{container}/{ip}"
-	// Read marks a route that changes nothing and reveals no secret. Such GET routes are also served on the
+	// ReadOnly marks a route that changes nothing and reveals no secret. Such GET routes are also served on the
 	// loopback HTTP address. All others are served only on the UNIX socket.
-	Read   bool
-	Handle Handler
+	ReadOnly bool
+	Handle   Handler
 }
 
 // Handler handles one request. Handlers run concurrently, and ctx is canceled when the client disconnects or the

@@ -46,7 +46,7 @@ func routes() []Route {
 		{"GET", "/unencodable", true, func(context.Context, *Request) (any, error) { return make(chan int), nil }},
 		{"POST", "/connect", false, func(_ context.Context, r *Request) (any, error) {
 			var b body
-			if err := r.JSON(&b); err != nil {
+			if err := r.DecodeJSON(&b); err != nil {
 				return nil, err
 			}
 			return b, nil

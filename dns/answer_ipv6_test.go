@@ -34,7 +34,7 @@ func dualStackTable() *Table {
 		addressRecord("laptop", "10.40.2.200/24", "client:laptop"),
 		addressRecord("static", "10.40.2.40/24", ""),
 		markRecord("web", webID, "h1"),
-		Record{Name: "api.weft.local.", Port: 80, Target: "api.weft.local.", Owner: "a1", Host: "h2"},
+		Record{Name: "api.weft.local.", Port: 80, Target: "api.weft.local.", ContainerID: "a1", Host: "h2"},
 		Record{Name: "sql.weft.local.", Target: "db.weft.local.", Host: "h1"},
 		Record{Name: "nas.weft.local.", Addr: netip.MustParseAddr("2001:db8::1"), Host: "h1"},
 	)).Edit()

@@ -14,7 +14,7 @@ func TestOneAddressEach(t *testing.T) {
 	records := []Record{
 		addressRecord("web", "10.40.3.5/24", replicaID),
 		addressRecord("alias", "10.40.2.1/24", webID),
-		{Name: "web.weft.local.", Port: 80, Target: "lb.weft.local.", Owner: webID, Host: "h1"},
+		{Name: "web.weft.local.", Port: 80, Target: "lb.weft.local.", ContainerID: webID, Host: "h1"},
 		{Name: "www.weft.local.", Target: "lb.weft.local.", Host: "h1"},
 		markRecord("lb", webID, "h1"),
 	}

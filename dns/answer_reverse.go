@@ -40,9 +40,9 @@ func reverseZones(p netip.Prefix) []string {
 	return zones
 }
 
-// Reverses reports whether domain lies entirely within the reverse zones of p. A table with that range never
+// InReverseZone reports whether domain lies entirely within the reverse zones of p. A table with that range never
 // forwards queries for it.
-func Reverses(domain string, p netip.Prefix) bool {
+func InReverseZone(domain string, p netip.Prefix) bool {
 	return slices.ContainsFunc(reverseZones(p), func(zone string) bool {
 		return miekg.IsSubDomain(zone, miekg.CanonicalName(domain))
 	})

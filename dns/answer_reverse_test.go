@@ -14,7 +14,7 @@ func TestFirstReverseNameIsUnique(t *testing.T) {
 	addrs := map[string]netip.Addr{first: netip.MustParseAddr("10.32.0.1"), second: netip.MustParseAddr("10.32.0.2")}
 	container := func(id string, names ...string) (rs []Record) {
 		for _, name := range names {
-			rs = append(rs, Record{Name: name + ".weft.local.", Addr: addrs[id], Owner: id, Host: id})
+			rs = append(rs, Record{Name: name + ".weft.local.", Addr: addrs[id], ContainerID: id, Host: id})
 		}
 		return rs
 	}

@@ -16,10 +16,10 @@ func TestSRVTargets(t *testing.T) {
 	container := func(id, host, name string, offers bool) []Record {
 		name += ".weft.local."
 		addr := netip.AddrFrom4([4]byte{10, 32, 0, id[0]})
-		rs := []Record{{Name: name, Addr: addr, Owner: id, Host: host}}
+		rs := []Record{{Name: name, Addr: addr, ContainerID: id, Host: host}}
 		if offers {
-			rs = append(rs, Record{Name: id + "." + name, Addr: addr, Owner: id, Host: host},
-				Record{Name: service, Port: 80, Target: id + "." + name, Owner: id, Host: host})
+			rs = append(rs, Record{Name: id + "." + name, Addr: addr, ContainerID: id, Host: host},
+				Record{Name: service, Port: 80, Target: id + "." + name, ContainerID: id, Host: host})
 		}
 		return rs
 	}

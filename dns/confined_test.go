@@ -54,8 +54,8 @@ func TestConfinedClientGetsOnlyReachableAddresses(t *testing.T) {
 func TestConfinedClientGetsOnlyReachableSRVTargets(t *testing.T) {
 	edit := projects().Edit()
 	for _, r := range []Record{
-		{Name: "_sql._tcp.shop-db.weft.local.", Port: 1, Target: "shop-db.weft.local.", Owner: shopDBID, Host: "h1"},
-		{Name: "_sql._tcp.secret.weft.local.", Port: 2, Target: "secret.weft.local.", Owner: otherDBID, Host: "h1"},
+		{Name: "_sql._tcp.shop-db.weft.local.", Port: 1, Target: "shop-db.weft.local.", ContainerID: shopDBID, Host: "h1"},
+		{Name: "_sql._tcp.secret.weft.local.", Port: 2, Target: "secret.weft.local.", ContainerID: otherDBID, Host: "h1"},
 	} {
 		if err := edit.Add(r); err != nil {
 			t.Fatal(err)

@@ -134,7 +134,7 @@ func SearchDomains() []string {
 func searchDomains(raw []byte) (domains []string) {
 	for line := range strings.Lines(string(raw)) {
 		if f := strings.Fields(line); len(f) > 1 && (f[0] == "search" || f[0] == "domain") {
-			domains = slices.DeleteFunc(f[1:], func(d string) bool { _, err := ValidDomain(d); return err != nil })
+			domains = slices.DeleteFunc(f[1:], func(d string) bool { _, err := ParseDomain(d); return err != nil })
 		}
 	}
 	return domains

@@ -205,7 +205,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 		{"old", "10.32.8.3", 0, "c6", "h4"},
 		{"old", "10.32.9.1", 24, "c2", "h2"},
 	} {
-		rs = append(rs, Record{Name: r.name + ".weft.local.", Addr: netip.MustParseAddr(r.addr), Subnet: r.subnet, Owner: r.owner, Host: r.host})
+		rs = append(rs, Record{Name: r.name + ".weft.local.", Addr: netip.MustParseAddr(r.addr), PrefixLen: r.subnet, ContainerID: r.owner, Host: r.host})
 	}
 	rs = append(rs, Record{Name: "_sql._tcp.weft.local.", Port: 5432, Target: "db.weft.local.", Host: "h1"},
 		Record{Name: "store.weft.local.", Target: "db.weft.local.", Host: "h1"})

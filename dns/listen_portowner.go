@@ -12,9 +12,9 @@ import (
 	"weft/internal/procnet"
 )
 
-// Holder returns the process whose socket conflicts with an address, as "NAME (pid N)", or "" if none is
+// PortOwner returns the process whose socket conflicts with an address, as "NAME (pid N)", or "" if none is
 // visible.
-func Holder(network string, a netip.AddrPort) string {
+func PortOwner(network string, a netip.AddrPort) string {
 	for _, table := range []string{network, network + "6"} {
 		firstInode := cmp.Or(findSockets(readSockets(table), a, false)...)
 		if who := processesOf(firstInode); len(who) > 0 {
@@ -24,14 +24,14 @@ func Holder(network string, a netip.AddrPort) string {
 	return ""
 }
 
-// Holders is like [Holder], but returns every such process, for both UDP and TCP. An unspecified address
+// PortOwners is like [Holder], but returns every such process, for both UDP and TCP. An unspecified address
 // conflicts with all others.
-func Holders(a netip.AddrPort) []string {
+func PortOwners(a netip.AddrPort) []string {
 	return processesOf(findSockets(readSockets("udp", "udp6", "tcp", "tcp6"), a, a.Addr().IsUnspecified())...)
 }
 
-// PerAddressHolders names the processes that have a UDP port both on 127.0.0.1 and on an IPv4 address outside loopback.
-func PerAddressHolders(port uint16) []string {
+// PerAddressOwners names the processes that have a UDP port both on 127.0.0.1 and on an IPv4 address outside loopback.
+func PerAddressOwners(port uint16) []string {
 	loopback, others := perAddressSockets(readSockets("udp"), port)
 	if len(loopback) == 0 || len(others) == 0 {
 		return nil

@@ -24,7 +24,7 @@ func newListenError(a netip.AddrPort, network string, err error) *ListenError {
 		e.Err = sys.Err
 	}
 	if errors.Is(err, syscall.EADDRINUSE) {
-		e.Holder = Holder(network, a)
+		e.Holder = PortOwner(network, a)
 	}
 	return e
 }

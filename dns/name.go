@@ -29,10 +29,10 @@ const (
 	maxDomain = 190
 )
 
-// ValidName validates a name for registration and returns it fully qualified, in lower case and with the
+// ParseName validates a name for registration and returns it fully qualified, in lower case and with the
 // trailing dot. A single label is placed in the domain; a longer name must end in it. Labels have 1 to 63
 // letters, digits, hyphens and underscores (which Docker allows), and cannot begin or end with a hyphen.
-func ValidName(name, domain string) (fqdn string, err error) {
+func ParseName(name, domain string) (fqdn string, err error) {
 	domain = miekg.CanonicalName(domain)
 	host := strings.TrimSuffix(strings.ToLower(name), ".")
 	if host == "" {
@@ -58,30 +58,30 @@ func ValidName(name, domain string) (fqdn string, err error) {
 	return full, nil
 }
 
-// ValidPattern is like [ValidName] but also accepts a wildcard: "*." followed by a name or the domain.
-func ValidPattern(name, domain string) (fqdn string, err error) {
+// ParsePattern is like [ValidName] but also accepts a wildcard: "*." followed by a name or the domain.
+func ParsePattern(name, domain string) (fqdn string, err error) {
 	rest, star := strings.CutPrefix(name, "*.")
 	switch {
 	case !star:
-		return ValidName(name, domain)
+		return ParseName(name, domain)
 	case miekg.CanonicalName(rest) == miekg.CanonicalName(domain):
 		return "*." + miekg.CanonicalName(domain), nil
 	}
 
-	if fqdn, err = ValidName(rest, domain); err != nil {
+	if fqdn, err = ParseName(rest, domain); err != nil {
 		return "", err
 	}
 	return "*." + fqdn, nil
 }
 
-// ValidDomain validates a mesh domain and returns it in lower case with the trailing dot.
-func ValidDomain(domain string) (fqdn string, err error) {
+// ParseDomain validates a mesh domain and returns it in lower case with the trailing dot.
+func ParseDomain(domain string) (fqdn string, err error) {
 	return validFQDN("domain", domain, maxDomain)
 }
 
-// ValidTarget validates a CNAME or SRV target in any domain and returns it in lower case with the trailing
+// ParseTarget validates a CNAME or SRV target in any domain and returns it in lower case with the trailing
 // dot.
-func ValidTarget(name string) (fqdn string, err error) { return validFQDN("target", name, maxName+1) }
+func ParseTarget(name string) (fqdn string, err error) { return validFQDN("target", name, maxName+1) }
 
 // validFQDN returns a name in canonical form, if it has valid labels and at most maxLen characters. kind says in an
 // error what the name is for.

@@ -6,7 +6,7 @@ import (
 )
 
 func TestInvalidCharacterIsNamedWhole(t *testing.T) {
-	_, err := ValidName("José.weft.local", "weft.local")
+	_, err := ParseName("José.weft.local", "weft.local")
 	if err == nil || !strings.Contains(err.Error(), "contains 'é'") {
 		t.Errorf("got %v, want an error that names the é", err)
 	}

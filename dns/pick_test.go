@@ -168,7 +168,7 @@ func tableOfService(t testing.TB, n int) *Table {
 		for _, r := range []Record{
 			{Name: name, Addr: addr, Host: strconv.Itoa(i % 25)},
 			{Name: "all.weft.local", Addr: addr, Host: strconv.Itoa(i % 25)},
-			{Name: "_http._tcp.weft.local", Port: 80, Target: name, Owner: name, Host: strconv.Itoa(i % 25)},
+			{Name: "_http._tcp.weft.local", Port: 80, Target: name, ContainerID: name, Host: strconv.Itoa(i % 25)},
 		} {
 			if err := e.Add(r); err != nil {
 				t.Fatal(err)

@@ -15,18 +15,18 @@ import (
 // comparable.
 type Record struct {
 	// Name is fully qualified and case-insensitive. A first label of "*" makes it a wildcard (RFC 4592).
-	Name   string
-	Addr   netip.Addr // IPv4 or IPv6
-	Port   uint16
-	Target string // fully qualified; a CNAME's may be outside the domain
-	Text   string // at most 255 bytes
-	Owner  string // the container's ID; empty if the name belongs to no container
-	Host   string // peer ID of the host that registered it
+	Name        string
+	Addr        netip.Addr // IPv4 or IPv6
+	Port        uint16
+	Target      string // fully qualified; a CNAME's may be outside the domain
+	Text        string // at most 255 bytes
+	ContainerID string // the container's ID; empty if the name belongs to no container
+	Host        string // peer ID of the host that registered it
 	// Down marks an unhealthy container. Its record is served only if all records of that name and type are
 	// down.
 	Down bool
-	// Subnet is the prefix length of the container's subnet. Zero means the default; see [Edit.SetSubnet].
-	Subnet uint8
+	// PrefixLen is the prefix length of the container's subnet. Zero means the default; see [Edit.SetSubnet].
+	PrefixLen uint8
 }
 
 // Type returns "A", "AAAA", "SRV", "TXT" or "CNAME".
@@ -48,7 +48,7 @@ func (r Record) rrtype() uint16 {
 
 // canonicalIn returns the record in canonical form, or an error if it is not valid in the domain.
 func (r Record) canonicalIn(domain string) (Record, error) {
-	name, err := ValidPattern(r.Name, domain)
+	name, err := ParsePattern(r.Name, domain)
 	if err != nil {
 		return r, err
 	}
@@ -69,7 +69,7 @@ func (r Record) canonicalIn(domain string) (Record, error) {
 	}
 
 	if r.Target != "" || r.Port != 0 {
-		if r.Target, err = ValidTarget(r.Target); err != nil {
+		if r.Target, err = ParseTarget(r.Target); err != nil {
 			return r, err
 		}
 	}
@@ -113,7 +113,7 @@ func (r Record) rdata() string {
 
 // toRecord is the inverse of rdata. It returns false for the derived PTR entries.
 func (e entry) toRecord(name string, host string) (Record, bool) {
-	rec := Record{Name: fromWire(name), Owner: e.owner, Host: host, Down: e.down, Subnet: e.prefixLen}
+	rec := Record{Name: fromWire(name), ContainerID: e.owner, Host: host, Down: e.down, PrefixLen: e.prefixLen}
 	switch e.rtype {
 	case miekg.TypeA, miekg.TypeAAAA:
 		rec.Addr, _ = netip.AddrFromSlice([]byte(e.data))

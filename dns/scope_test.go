@@ -22,9 +22,9 @@ const (
 
 func addressRecord(name, prefix, owner string) Record {
 	p := netip.MustParsePrefix(prefix)
-	r := Record{Name: name + ".weft.local.", Addr: p.Addr(), Owner: owner, Host: "h1"}
+	r := Record{Name: name + ".weft.local.", Addr: p.Addr(), ContainerID: owner, Host: "h1"}
 	if p.Bits() != 16 {
-		r.Subnet = uint8(p.Bits())
+		r.PrefixLen = uint8(p.Bits())
 	}
 	return r
 }
@@ -46,8 +46,8 @@ func projects() *Table {
 		addressRecord("printer", "192.0.2.7/16", ""),
 		addressRecord("example.com", "192.0.2.7/16", ""),
 		addressRecord("*.apps", "10.40.1.1/24", webID),
-		{Name: "db.weft.local.", Port: 1, Target: "shop-db.weft.local.", Owner: shopDBID, Host: "h1"},
-		{Name: "db.weft.local.", Port: 2, Target: "secret.weft.local.", Owner: otherDBID, Host: "h1"},
+		{Name: "db.weft.local.", Port: 1, Target: "shop-db.weft.local.", ContainerID: shopDBID, Host: "h1"},
+		{Name: "db.weft.local.", Port: 2, Target: "secret.weft.local.", ContainerID: otherDBID, Host: "h1"},
 		{Name: "vault.weft.local.", Target: "secret.weft.local.", Host: "h1"},
 		{Name: "out.weft.local.", Target: "example.com.", Host: "h1"},
 	}).Edit()
@@ -239,7 +239,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 		e := table.Edit()
 		e.Remove(r)
 		next := e.Done()
-		if came, went := next.Since(table); len(came) != 0 || !slices.Equal(went, []Record{r}) {
+		if came, went := next.Diff(table); len(came) != 0 || !slices.Equal(went, []Record{r}) {
 			t.Errorf("removing %s added %v and removed %v", r.Name, came, went)
 		}
 		table = next

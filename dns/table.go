@@ -231,8 +231,8 @@ func (t *Table) Records() []Record {
 	return rs
 }
 
-// At is like Records for one fully qualified name.
-func (t *Table) At(name string) []Record {
+// VisibleRecords is like Records for one fully qualified name.
+func (t *Table) VisibleRecords(name string) []Record {
 	wire := toWire(miekg.CanonicalName(name))
 	return t.appendServed(nil, wire, t.names.get([]byte(wire)))
 }
@@ -261,14 +261,14 @@ func (r Record) compare(o Record) int {
 		cmp.Compare(r.Port, o.Port),
 		strings.Compare(r.Text, o.Text),
 		strings.Compare(r.Host, o.Host),
-		strings.Compare(r.Owner, o.Owner),
+		strings.Compare(r.ContainerID, o.ContainerID),
 	)
 }
 
-// Since returns the sorted records added and removed since old, a table that t was derived from. A change of
+// Diff returns the sorted records added and removed since old, a table that t was derived from. A change of
 // Down appears in both. The cost is proportional to the changes, or to the whole table if a host was hidden
 // or unhidden.
-func (t *Table) Since(old *Table) (added, removed []Record) {
+func (t *Table) Diff(old *Table) (added, removed []Record) {
 	visit := func(name string, oldNode, newNode *node) {
 		before, now := old.appendServed(nil, name, oldNode), t.appendServed(nil, name, newNode)
 		added, removed = appendDifference(added, now, before), appendDifference(removed, before, now)

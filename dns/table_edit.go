@@ -47,11 +47,11 @@ func (e *Edit) Add(rec Record) error {
 
 	stored := entry{
 		data:      nameAndData[len(name):],
-		owner:     rec.Owner,
+		owner:     rec.ContainerID,
 		rtype:     rec.rrtype(),
 		host:      host,
 		down:      rec.Down,
-		prefixLen: rec.Subnet,
+		prefixLen: rec.PrefixLen,
 	}
 	e.addEntry(name, stored)
 	// Two further entries are derived from an address: one that finds the container by its short ID, and the PTR
@@ -60,7 +60,7 @@ func (e *Edit) Add(rec Record) error {
 		e.addEntry(key, byID)
 	}
 	if rev, ok := e.reverseName(rec); ok {
-		e.addEntry(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
+		e.addEntry(rev, entry{data: name, owner: rec.ContainerID, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
 	}
 	return nil
 }
@@ -77,14 +77,14 @@ func (e *Edit) Remove(rec Record) {
 	}
 
 	name := toWire(rec.Name)
-	stored := entry{data: rec.rdata(), owner: rec.Owner, rtype: rec.rrtype(), host: host}
+	stored := entry{data: rec.rdata(), owner: rec.ContainerID, rtype: rec.rrtype(), host: host}
 	e.removeEntry(name, stored)
 	// Remove the entries that Add has derived from the record, too.
 	if key, byID, ok := idEntry(rec, name, stored); ok {
 		e.removeEntry(key, byID)
 	}
 	if rev, ok := e.reverseName(rec); ok {
-		e.removeEntry(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: host})
+		e.removeEntry(rev, entry{data: name, owner: rec.ContainerID, rtype: miekg.TypePTR, host: host})
 	}
 }
 
@@ -101,8 +101,8 @@ func (e *Edit) reverseName(r Record) (string, bool) {
 // isIDName reports whether a record is the ID.NAME.DOMAIN target of a container's SRV records, which gets no PTR
 // record.
 func (t *Table) isIDName(r Record) bool {
-	name, ok := strings.CutPrefix(r.Name, r.Owner+".")
-	return ok && r.Owner != "" && name != t.domain
+	name, ok := strings.CutPrefix(r.Name, r.ContainerID+".")
+	return ok && r.ContainerID != "" && name != t.domain
 }
 
 // updateNode applies update to a name's node. It creates the node if necessary and removes it if it ends up empty.

@@ -7,8 +7,8 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// Registered is like [Table.At], but includes the records of hidden hosts.
-func (t *Table) Registered(name string) (rs []Record) {
+// AllRecords is like [Table.At], but includes the records of hidden hosts.
+func (t *Table) AllRecords(name string) (rs []Record) {
 	wire := toWire(miekg.CanonicalName(name))
 	n := t.names.get([]byte(wire))
 	if n == nil {

@@ -217,7 +217,7 @@ func TestAuditKnowsClientsOfOpenConnections(t *testing.T) {
 			h := newTestHost(t)
 			h.set()
 			audited, peer := h.container("audited", auditedAddr+"/16"), h.container("peer", "10.32.0.1/16")
-			h.c.Local[0].NetNS = audited.path()
+			h.c.Containers[0].NetNS = audited.path()
 			outgoing, atPeer := tcpPair(t, audited, peer, "10.32.0.1")
 			fromPeer, incoming := tcpPair(t, peer, audited, auditedAddr)
 

@@ -56,7 +56,7 @@ func flowIn(set string) nft.Match {
 }
 
 // isExact reports whether a grant fits a hash set.
-func (g Grant) isExact() bool {
+func (g AllowRule) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
 }
 
@@ -70,7 +70,7 @@ type rangeSet struct {
 func (a Access) rangeSets() (out []rangeSet) {
 	// sizes counts the elements by the prefix length of their source.
 	var sizes [33]int
-	for _, g := range a.Grants {
+	for _, g := range a.Rules {
 		if !g.isExact() {
 			for _, p := range prefixes.Between(g.FirstSource, g.LastSource) {
 				sizes[p.Bits()]++
@@ -103,7 +103,7 @@ func (r rangeSet) emptySet() nft.Set {
 }
 
 // elementFor returns the element that allows one source prefix to reach the grant's ports.
-func (r rangeSet) elementFor(g Grant, source netip.Prefix) nft.Element {
+func (r rangeSet) elementFor(g AllowRule, source netip.Prefix) nft.Element {
 	first, last := bounds(source)
 	if !r.packed {
 		low, high := g.keyRange(first, last)
@@ -163,19 +163,19 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 // The source comes first in each key, because the kernel narrows an interval lookup field by field, and many grants
 // share a destination.
 type grantSets struct {
-	grants    []Grant
+	grants    []AllowRule
 	rangeSets []rangeSet
 	sets      []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of rangeSets
 }
 
 // updatedFor returns the sets of a's grants, and reuses as much of old as it can. old may be nil.
 func (old *grantSets) updatedFor(a Access) *grantSets {
-	if old != nil && slices.Equal(old.grants, a.Grants) {
+	if old != nil && slices.Equal(old.grants, a.Rules) {
 		return old
 	}
 
-	next := &grantSets{grants: slices.Clone(a.Grants), rangeSets: a.rangeSets()}
-	removed := []Grant(nil)
+	next := &grantSets{grants: slices.Clone(a.Rules), rangeSets: a.rangeSets()}
+	removed := []AllowRule(nil)
 	added := next.grants
 	if old != nil && slices.Equal(old.rangeSets, next.rangeSets) {
 		// The same sets are needed as before, so copy them, and apply only the grants that differ.
@@ -207,7 +207,7 @@ func (s *grantSets) sameRules(o *grantSets) bool {
 }
 
 // eachElement calls do with each element of some grants, and the set that it belongs in.
-func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Element)) {
+func (s *grantSets) eachElement(grants []AllowRule, do func(in nft.Set, e nft.Element)) {
 	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
 	for _, g := range grants {
 		// A grant with a range of sources or ports needs an element for each prefix of its sources, in the interval set
@@ -231,7 +231,7 @@ func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Elemen
 }
 
 // trimCommon returns a and b without their common prefix and suffix.
-func trimCommon(a, b []Grant) (_, _ []Grant) {
+func trimCommon(a, b []AllowRule) (_, _ []AllowRule) {
 	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
 		a, b = a[1:], b[1:]
 	}
@@ -254,7 +254,7 @@ func (a Access) allowGranted() []nft.Rule {
 }
 
 // keyRange returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
-func (g Grant) keyRange(firstSource, lastSource []byte) (low, high []byte) {
+func (g AllowRule) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	key := func(source []byte, proto uint8, port uint16) []byte {
 		return slices.Concat(source, g.To.AsSlice(), []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
 	}
@@ -266,7 +266,7 @@ func (g Grant) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 
 // grantsIn decodes the grants in one set that was read from the kernel, and so is the inverse of grantSets. It also
 // reads the single interval set of release 0.3.0, and returns nothing for a set of any other name or type.
-func grantsIn(name string, have nft.KernelSet) (grants []Grant) {
+func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 	// The name says which key type the set must have. That of a packed set ends with the prefix length of its sources.
 	var expected nft.Set
 	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
@@ -295,7 +295,7 @@ func grantsIn(name string, have nft.KernelSet) (grants []Grant) {
 
 		// A key has the source, the destination, the protocol and the port, in 4 bytes each. The keys of
 		// setAllowedHosts end after the destination.
-		g := Grant{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
+		g := AllowRule{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
 		// A packed key has only the first address of its source prefix.
 		if packed {
 			_, last := bounds(netip.PrefixFrom(g.FirstSource, prefixLen))

@@ -20,7 +20,7 @@ var discoveryGroups = []netip.Prefix{
 
 // discoveryRoutes returns the routes for Port.LANDiscovery. Other groups stay in the mesh, because a cluster
 // may rely on that, and on its encryption.
-func (p Port) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
+func (p InterfaceConfig) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
 	if !p.Multicast || !p.LANDiscovery {
 		return nil, nil
 	}

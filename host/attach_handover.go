@@ -24,17 +24,17 @@ func offeredName() string {
 	return (offeredPrefix + strings.ToLower(rand.Text()))[:unix.IFNAMSIZ-1]
 }
 
-// Offer creates the container's veth pair with both ends on the host, and returns the name of the end
+// CreateVeth creates the container's veth pair with both ends on the host, and returns the name of the end
 // that Docker is to move into the container and configure with addr. Docker counts traffic only on
 // interfaces that it has moved itself. Attach connects the pair afterwards.
 //
 // Offer returns "" if the container has its interface already, or has a route that would make Docker
 // reject addr, or if [Refusal.Holds] is true for it. Attach then does all the work.
-func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
+func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.Refusal().Holds(p.Key) {
+	if h.Refusal().Blocks(p.Key) {
 		return "", nil
 	}
 
@@ -86,7 +86,7 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 // prepareOffered brings the host's end up, because Docker waits for a carrier. It joins the bridge now
 // so that a full bridge fails the container's start; the firewall drops its frames until it is in
 // Config.Local.
-func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
+func (h *Host) prepareOffered(outer netlink.Link, p InterfaceConfig) error {
 	bridge, err := netlink.LinkByName(Bridge)
 	if err != nil {
 		return fmt.Errorf("look up bridge %s: %w", Bridge, err)
@@ -100,7 +100,7 @@ func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
 // renameInner gives an interface that Docker has moved into the sandbox the name that p asks for. Docker versions that
 // ignore the driver's choice generate a name, and keep looking the interface up by that name, so it stays as an
 // alternative name.
-func renameInner(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
+func renameInner(ns *netns.Sandbox, inner netlink.Link, p InterfaceConfig) (netlink.Link, error) {
 	dockerName := inner.Attrs().Name
 	if dockerName == p.innerName() {
 		return inner, nil
@@ -120,10 +120,10 @@ func renameInner(ns *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, e
 	return ns.NL.LinkByIndex(inner.Attrs().Index)
 }
 
-// Park gives a container its interface, addresses and routes without connecting it, like a NIC whose
+// AttachDisconnected gives a container its interface, addresses and routes without connecting it, like a NIC whose
 // cable is unplugged. Attached and ContainerAddrs do not count its addresses until Attach connects it.
 // The container must not be connected already.
-func (h *Host) Park(p Port) error {
+func (h *Host) AttachDisconnected(p InterfaceConfig) error {
 	if err := validateAddrs(p.Addrs); err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (h *Host) Park(p Port) error {
 	return h.parkLocked(ns, p)
 }
 
-func (h *Host) parkLocked(ns *netns.Sandbox, p Port) error {
+func (h *Host) parkLocked(ns *netns.Sandbox, p InterfaceConfig) error {
 	_, inner, err := h.ensurePair(ns, p)
 	if err != nil {
 		return err

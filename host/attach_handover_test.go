@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func (h *testHost) offer(p Port) (name string) {
+func (h *testHost) offer(p InterfaceConfig) (name string) {
 	h.t.Helper()
 	var err error
-	h.in(func() { name, err = h.h.Offer(p, p.Addrs[0]) })
+	h.in(func() { name, err = h.h.CreateVeth(p, p.Addrs[0]) })
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestPark(t *testing.T) {
 	a := newSpace(t)
 
 	h.in(func() {
-		if err := h.h.Park(h.port(a, "a", "10.32.0.1/12")); err != nil {
+		if err := h.h.AttachDisconnected(h.port(a, "a", "10.32.0.1/12")); err != nil {
 			t.Error(err)
 		}
 		all, err := h.h.Attached()

@@ -11,20 +11,20 @@ import (
 	"weft/host/internal/rtnl"
 )
 
-// Inside is the actual state of a container's mesh interface.
-type Inside struct {
+// InterfaceState is the actual state of a container's mesh interface.
+type InterfaceState struct {
 	Name  string         // of the interface; empty: the namespace has none
 	Addrs []netip.Prefix // its IPv4 addresses
 	MAC   net.HardwareAddr
 	Up    bool
-	// Astray is the first of the given destinations that is routed through another interface, By.
-	Astray netip.Addr
-	By     string
+	// Misrouted is the first of the given destinations that is routed through another interface, By.
+	Misrouted    netip.Addr
+	MisroutedVia string
 }
 
 // Inspect reads the mesh interface of a container's network namespace, and checks that the given
 // destinations are routed through it. The interface is the peer of the host's veth, whatever its name.
-func (h *Host) Inspect(netNS, key string, destinations []netip.Addr) (inside Inside, err error) {
+func (h *Host) Inspect(netNS, key string, destinations []netip.Addr) (inside InterfaceState, err error) {
 	ns, err := netns.Open(netNS)
 	if err != nil {
 		return inside, err
@@ -66,7 +66,7 @@ func (h *Host) Inspect(netNS, key string, destinations []netip.Addr) (inside Ins
 			continue // ProbeOutbound reports a missing route
 		}
 		if linkIndex := routes[0].LinkIndex; linkIndex != inner.Attrs().Index {
-			inside.Astray, inside.By = a, names[linkIndex]
+			inside.Misrouted, inside.MisroutedVia = a, names[linkIndex]
 			break
 		}
 	}

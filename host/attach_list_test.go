@@ -97,7 +97,7 @@ func TestInnerAddrsOfDepartedInterface(t *testing.T) {
 
 	for key, change := range map[string]string{"deleted": "del ethwe", "moved": "set ethwe netns " + h.path()} {
 		c := h.container(key, "10.32.0.1/12")
-		h.c.Local = nil // frees the address for the next container
+		h.c.Containers = nil // frees the address for the next container
 		var outer netlink.Link
 		var err error
 		h.in(func() { outer, err = netlink.LinkByName(VethName(key)) })

@@ -16,7 +16,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12", "10.60.0.1/24")
-	h.c.Covered = append(h.c.Covered, netip.MustParsePrefix("10.60.0.0/24"))
+	h.c.MeshPrefixes = append(h.c.MeshPrefixes, netip.MustParsePrefix("10.60.0.0/24"))
 	h.run("iptables", "-P", "FORWARD", "DROP")
 	h.tunnel()
 	h.set()
@@ -46,7 +46,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 		t.Errorf("the container changed: %v", got)
 	}
 
-	h.c.Local = nil
+	h.c.Containers = nil
 	h.set()
 	if got := changes(); len(got) == 0 {
 		t.Error("a change was not seen: the test shows nothing")
@@ -84,7 +84,7 @@ func TestSeveralAddresses(t *testing.T) {
 // detach leaves the container with addrs.
 func (h *testHost) detach(s *space, key string, addrs ...string) {
 	h.t.Helper()
-	p := Port{NetNS: s.path(), Key: key}
+	p := InterfaceConfig{NetNS: s.path(), Key: key}
 	for _, a := range addrs {
 		p.Addrs = append(p.Addrs, netip.MustParsePrefix(a))
 	}
@@ -94,8 +94,8 @@ func (h *testHost) detach(s *space, key string, addrs ...string) {
 		}
 	})
 
-	var local []Local
-	for _, l := range h.c.Local {
+	var local []Container
+	for _, l := range h.c.Containers {
 		if l.Veth == VethName(key) {
 			l.Addrs = p.Addrs
 		}
@@ -103,7 +103,7 @@ func (h *testHost) detach(s *space, key string, addrs ...string) {
 			local = append(local, l)
 		}
 	}
-	h.c.Local = local
+	h.c.Containers = local
 	h.set()
 }
 
@@ -124,11 +124,11 @@ func TestDetach(t *testing.T) {
 	}
 
 	h.in(func() {
-		gone := Port{NetNS: "/proc/0/ns/net", Key: "never", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.9/12")}}
+		gone := InterfaceConfig{NetNS: "/proc/0/ns/net", Key: "never", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.9/12")}}
 		if err := h.h.Detach(gone); err != nil {
 			t.Errorf("Detach of what never was: %v", err)
 		}
-		if err := h.h.Detach(Port{Key: "never"}); err != nil {
+		if err := h.h.Detach(InterfaceConfig{Key: "never"}); err != nil {
 			t.Errorf("Detach of what never was: %v", err)
 		}
 		if err := unregisterLink(1); !errors.Is(err, errors.ErrUnsupported) {
@@ -184,7 +184,7 @@ func TestCustomMAC(t *testing.T) {
 		}
 	})
 
-	h.c.Local = append(h.c.Local, Local{Veth: VethName(p.Key), Addrs: p.Addrs, MAC: p.MAC})
+	h.c.Containers = append(h.c.Containers, Container{Veth: VethName(p.Key), Addrs: p.Addrs, MAC: p.MAC})
 	h.set()
 	client.reaches("10.32.0.2:9")
 	if got := server.run("ip", "-o", "link", "show", "ethwe"); !strings.Contains(got, p.MAC) {
@@ -196,7 +196,7 @@ func TestCustomMAC(t *testing.T) {
 func TestReusedAddressIsReachableImmediately(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.c.Part = h.c.Covered
+	h.c.OwnedPrefixes = h.c.MeshPrefixes
 	h.tunnel()
 	h.set()
 	client := h.container("client", "10.32.0.1/12")
@@ -214,14 +214,14 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 		h.detach(server, key)
 		// A request during the swap reaches the new container.
 		if i == 2 {
-			h.c.Kept = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
+			h.c.InactiveAddrs = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
 			h.set()
 			asked := make(chan error)
 			go func() { asked <- client.sendBytes("10.32.0.2:80", 10) }()
 			for !strings.Contains(client.run("ss", "-tn", "state", "syn-sent"), "10.32.0.2:80") {
 			}
 			server.sink(80)
-			h.c.Kept = nil
+			h.c.InactiveAddrs = nil
 			h.attach(server, "next", "10.32.0.2/12")
 			if err := <-asked; err != nil {
 				t.Errorf("a request was lost: %v", err)
@@ -239,8 +239,8 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 func TestAttachRejectsInvalidRequests(t *testing.T) {
 	h := newTestHost(t)
 	a := newSpace(t)
-	p := Port{NetNS: a.path(), Key: "a", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
-	refuse := func(p Port, want string) {
+	p := InterfaceConfig{NetNS: a.path(), Key: "a", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
+	refuse := func(p InterfaceConfig, want string) {
 		t.Helper()
 		h.in(func() {
 			if _, err := h.h.Attach(p); err == nil || !strings.Contains(err.Error(), want) {

@@ -21,7 +21,7 @@ func VethGone(key string) bool {
 }
 
 // Verify returns an error if a container's interface, addresses or routes differ from p. It changes nothing.
-func (h *Host) Verify(p Port) error {
+func (h *Host) Verify(p InterfaceConfig) error {
 	ns, err := netns.Open(p.NetNS)
 	if err != nil {
 		return err

@@ -87,7 +87,7 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
 		ipv4, _ := h.cache.config.IPv6.IPv4(dst)
 		isContainerRoute := msg.Protocol == routeProtocol && int(msg.Dst_len) == dst.BitLen() && ipv4.Is4()
-		isWanted := hasLocal(h.cache.config.Local, dst) || slices.Contains(h.cache.config.Kept, ipv4)
+		isWanted := hasLocal(h.cache.config.Containers, dst) || slices.Contains(h.cache.config.InactiveAddrs, ipv4)
 		wasAdded := m.Header.Type == unix.RTM_NEWROUTE
 		return !isContainerRoute || isWanted != wasAdded, false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
@@ -120,7 +120,7 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 
 // revalidatePort reports whether a container's interface is as Attach left it, and evicts it from the cache if not. It
 // reads the interface because the first events of an attach show it half configured.
-func (h *Host) revalidatePort(name string, p Port) bool {
+func (h *Host) revalidatePort(name string, p InterfaceConfig) bool {
 	l, err := rtnl.FindLink(h.cache.watchHandle, name)
 	bridge, bridgeErr := rtnl.FindLink(h.cache.watchHandle, Bridge)
 	if l != nil && bridge != nil && errors.Join(err, bridgeErr) == nil {
@@ -133,9 +133,9 @@ func (h *Host) revalidatePort(name string, p Port) bool {
 	return false
 }
 
-func hasLocal(local []Local, a netip.Addr) bool {
+func hasLocal(local []Container, a netip.Addr) bool {
 	is := func(p netip.Prefix) bool { return p.Addr() == a }
-	return slices.ContainsFunc(local, func(l Local) bool {
+	return slices.ContainsFunc(local, func(l Container) bool {
 		return slices.ContainsFunc(l.Addrs, is) || slices.ContainsFunc(l.IPv6, is)
 	})
 }

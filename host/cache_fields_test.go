@@ -39,9 +39,9 @@ func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, dif
 }
 
 func TestHasComparesEveryFieldOfPort(t *testing.T) {
-	base := Port{Key: "a", NetNS: "/run/netns/a", Addrs: parsePrefixes("10.32.0.1/12")}
+	base := InterfaceConfig{Key: "a", NetNS: "/run/netns/a", Addrs: parsePrefixes("10.32.0.1/12")}
 	h := New(nil)
-	h.cache.ports = map[string]Port{VethName(base.Key): base}
+	h.cache.ports = map[string]InterfaceConfig{VethName(base.Key): base}
 	const ownAttach = "it changes only when the container joins or leaves a network, which calls Attach"
 	eachFieldChanged(t, base, map[string]string{
 		"Name":       "it applies only when the interface is created",
@@ -49,15 +49,15 @@ func TestHasComparesEveryFieldOfPort(t *testing.T) {
 		"NoFastPath": "it depends only on the runtime, which is part of Key",
 		"MaxMTU":     ownAttach,
 		"Sysctls":    ownAttach,
-	}, func(p Port) bool { return !h.Has(p) })
+	}, func(p InterfaceConfig) bool { return !h.IsUpToDate(p) })
 }
 
 func TestDifferComparesEveryFieldOfLocal(t *testing.T) {
-	base := Local{Veth: VethName("a"), Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
+	base := Container{Veth: VethName("a"), Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
 	eachFieldChanged(t, base, map[string]string{
 		"NetNS": "no set, route or neighbour entry depends on it",
-	}, func(l Local) bool {
-		before, after, _ := diffLocals([]Local{base}, []Local{l})
-		return len(before.Local)+len(after.Local) > 0
+	}, func(l Container) bool {
+		before, after, _ := diffLocals([]Container{base}, []Container{l})
+		return len(before.Containers)+len(after.Containers) > 0
 	})
 }

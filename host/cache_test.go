@@ -102,7 +102,7 @@ func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	// The interfaces of these containers need not exist.
 	for i := range 500 {
 		a := netip.AddrFrom4([4]byte{10, 33, byte(i >> 8), byte(i)})
-		h.c.Local = append(h.c.Local, Local{Veth: VethName(a.String()), Addrs: []netip.Prefix{netip.PrefixFrom(a, 12)}})
+		h.c.Containers = append(h.c.Containers, Container{Veth: VethName(a.String()), Addrs: []netip.Prefix{netip.PrefixFrom(a, 12)}})
 	}
 	many := min(attach(), attach())
 	t.Logf("an attach allocates %d times beside few containers, %d times beside 500", few, many)
@@ -139,17 +139,17 @@ func TestOverflowDiscardsQueuedEvents(t *testing.T) {
 // Each interface is checked in turn, even while others are added and removed.
 func TestRecheckVisitsEveryInterface(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
-	h.cache.ports = map[string]Port{}
-	want := map[string]Port{}
+	h.cache.ports = map[string]InterfaceConfig{}
+	want := map[string]InterfaceConfig{}
 	for i := range 3*portsPerRecheck - 1 {
-		want[VethName(fmt.Sprint(i))] = Port{}
+		want[VethName(fmt.Sprint(i))] = InterfaceConfig{}
 	}
 
 	for round := range 3 {
 		looked := map[string]int{}
 		for range 3 {
 			maps.Copy(h.cache.ports, want)
-			h.Recheck()
+			h.InvalidateCache()
 			for name := range want {
 				if _, known := h.cache.ports[name]; !known {
 					looked[name]++
@@ -163,11 +163,11 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 	}
 
 	for _, few := range []int{0, 1, portsPerRecheck} {
-		h.cache.ports = map[string]Port{}
+		h.cache.ports = map[string]InterfaceConfig{}
 		for i := range few {
-			h.cache.ports[VethName(fmt.Sprint(i))] = Port{}
+			h.cache.ports[VethName(fmt.Sprint(i))] = InterfaceConfig{}
 		}
-		h.Recheck()
+		h.InvalidateCache()
 		if len(h.cache.ports) > 0 {
 			t.Errorf("of %d interfaces, %d were not looked at", few, len(h.cache.ports))
 		}

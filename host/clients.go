@@ -39,14 +39,14 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	}
 
 	// This set has the same form as that of the local containers: pairs of an address and its subnet.
-	clientSubnets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
+	clientSubnets := (&Config{Containers: []Container{{Addrs: c.Clients.Addrs}}}).localSet()
 	clientSubnets.Name = setClientNets
 	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), clientSubnets)
 
 	// prepend has the rules to insert at the start of existing chains, which would otherwise reject a client's address
 	// because no container has it. Clients and other hosts both arrive through the tunnel.
 	toClient := []nft.Match{nft.Oif(Tunnel), nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)}
-	server := dnsListener{Bridge, netip.AddrPortFrom(Gateway, dnsPort)}
+	server := dnsListener{Bridge, netip.AddrPortFrom(BridgeAddr, dnsPort)}
 	prepend := c.Clients.dnsRules(slices.Contains(untracked, server))
 	prepend["from-container"] = []nft.Rule{
 		nft.NewRule("to a client",
@@ -102,16 +102,16 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 	}
 	for _, proto := range []string{"udp", "tcp"} {
 		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients)}
-		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, Gateway), nft.Oif(Tunnel),
+		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, BridgeAddr), nft.Oif(Tunnel),
 			nft.AddrIn(nft.Daddr, setClients)}
 
 		// The rules follow a query on its way in, and its reply on the way out, where the rewrite is undone last.
-		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, Gateway))
+		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, BridgeAddr))
 		if untracked {
-			add("prerouting", query, nft.AddrIs(nft.Daddr, Gateway), nft.NoTrack)
+			add("prerouting", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.NoTrack)
 			add("answers", reply, nft.NoTrack)
 		}
-		add("tunnel-to-host", query, nft.AddrIs(nft.Daddr, Gateway), nft.Accept)
+		add("tunnel-to-host", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.Accept)
 		add("output", reply, nft.Accept)
 		add("rewrite", reply, rewriteAddr(nft.Saddr, cs.DNS))
 	}

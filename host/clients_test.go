@@ -14,7 +14,7 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 	h.tunnel()
 	h.set()
 	h.container("a", "10.32.0.1/12")
-	h.c.Kept = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
+	h.c.InactiveAddrs = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
 	h.set()
 	state := func() string { return h.sh("nft -s list table inet weft; ip rule; ip -4 route show table all") }
 	before := state()
@@ -54,7 +54,7 @@ func TestClientsReachNodeOnlyInItsSubnet(t *testing.T) {
 	h, device := newTestHost(t), newTestHost(t)
 	join(t, h.tunnel(), device.tunnel())
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12", "10.33.4.2/22")
+	h.c.OwnedPrefixes, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12", "10.33.4.2/22")
 	h.set()
 	device.sh(`ip addr add 10.32.1.7 dev weftwg; ip addr add 10.33.4.2 dev weftwg
 		ip link set weftwg up; ip route add default dev weftwg`)

@@ -21,7 +21,7 @@ import (
 
 // containersToAdopt returns the containers that c guards or audits for the first time and that may have open
 // connections. Each has only those addresses, and their IPv6 twins. mu is held.
-func (h *Host) containersToAdopt(c Config) (containers []Local) {
+func (h *Host) containersToAdopt(c Config) (containers []Container) {
 	if !c.Access.inUse() && !c.Access.audits() {
 		return nil
 	}
@@ -43,10 +43,10 @@ func (h *Host) containersToAdopt(c Config) (containers []Local) {
 		addrsWithout(c.Access.Audited, before.Audited))
 	if h.enforcedConfig != nil {
 		// An address that was not local before is only just being attached, so it has no connections.
-		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool { return !hasLocal(h.enforcedConfig.Local, a) })
+		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool { return !hasLocal(h.enforcedConfig.Containers, a) })
 	}
 
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		l.Addrs = slices.DeleteFunc(slices.Clone(l.Addrs), func(p netip.Prefix) bool {
 			return !slices.Contains(newAddrs, p.Addr())
 		})
@@ -74,7 +74,7 @@ func addrsInKernel(set string) (out []netip.Addr) {
 // adoptConnections gives the containers' mesh connections conntrack entries in the direction in which they were opened,
 // by which access rules tell requests from replies. It only logs errors, because they must not keep the rules from
 // being applied.
-func (h *Host) adoptConnections(containers []Local) {
+func (h *Host) adoptConnections(containers []Container) {
 	var errs []error
 	// The containers' own sockets show which end has opened each connection.
 	open := map[connection]bool{}

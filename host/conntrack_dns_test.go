@@ -93,7 +93,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 
 	// Any local user can bind an unprivileged port, so such a port does not prove that a packet is a DNS query.
 	ports := h.c.DNS
-	h.c.DNS = []netip.AddrPort{netip.AddrPortFrom(Gateway, 5353)}
+	h.c.DNS = []netip.AddrPort{netip.AddrPortFrom(BridgeAddr, 5353)}
 	h.set()
 	a.reaches("169.254.53.1:5353")
 	if h.tracked(5353) == 0 {

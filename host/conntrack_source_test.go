@@ -95,8 +95,8 @@ func TestSourceNATMovesInOrder(t *testing.T) {
 	h.tunnel()
 	h.c.Routes.Accepted = []Route{{
 		Prefix:  netip.MustParsePrefix("192.168.1.0/24"),
-		Sources: h.c.Covered,
-		Aliases: []Alias{{netip.MustParseAddr(aliasFrom), netip.MustParseAddr(aliasTo)}},
+		Sources: h.c.MeshPrefixes,
+		Aliases: []SourceNAT{{netip.MustParseAddr(aliasFrom), netip.MustParseAddr(aliasTo)}},
 	}}
 	h.set()
 	replica := h.container("replica", replicaAddr+"/16")

@@ -115,7 +115,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 			h := newTestHost(t)
 			h.set()
 			guarded, peer := h.container("guarded", "10.32.0.1/16"), h.container("peer", "10.32.0.2/16")
-			h.c.Local[0].NetNS = guarded.path()
+			h.c.Containers[0].NetNS = guarded.path()
 
 			own, ownPeer := tcpPair(t, guarded, peer, "10.32.0.2")
 			half, halfPeer := tcpPair(t, guarded, peer, "10.32.0.2")

@@ -132,7 +132,7 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 	count := func() string { return strings.TrimSpace(h.run("cat", "/proc/sys/net/netfilter/nf_conntrack_count")) }
 	a.reaches("10.47.255.254:7")
 
-	h.c.Covered = parsePrefixes("10.32.0.0/12", "10.60.0.0/24")
+	h.c.MeshPrefixes = parsePrefixes("10.32.0.0/12", "10.60.0.0/24")
 	c := h.container("c", "10.60.0.1/24")
 	h.container("d", "10.60.0.2/24").echo(7)
 	a.reaches("10.47.255.254:7")
@@ -141,9 +141,9 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 		t.Errorf("%s conntrack entries for mesh traffic", n)
 	}
 
-	h.c.Covered, h.c.Local = h.c.Covered[:1], h.c.Local[:2]
+	h.c.MeshPrefixes, h.c.Containers = h.c.MeshPrefixes[:1], h.c.Containers[:2]
 	h.set()
-	a.run("ping", "-c1", "-W10", Gateway.String())
+	a.run("ping", "-c1", "-W10", BridgeAddr.String())
 	if n := count(); n != "1" {
 		t.Errorf("%s conntrack entries for a ping to the host", n)
 	}
@@ -158,7 +158,7 @@ func TestExtraTable(t *testing.T) {
 		NAT:  true,
 		Hook: nftables.ChainHookPostrouting,
 		Rules: []nft.Rule{
-			nft.NewRule("", nft.Translated(), nft.IsReply(), nft.NATTo(expr.NATTypeSourceNAT, Gateway)), nft.NewRule("", nft.L4Proto("tcp"), nft.Masquerade),
+			nft.NewRule("", nft.Translated(), nft.IsReply(), nft.NATTo(expr.NATTypeSourceNAT, BridgeAddr)), nft.NewRule("", nft.L4Proto("tcp"), nft.Masquerade),
 		},
 	}}
 	large := empty

@@ -326,7 +326,7 @@ func TestHoldDNS(t *testing.T) {
 	})
 	h.set()
 	c.queriesGet(server, true)
-	h.queriesGet(netip.AddrPortFrom(Gateway, 54).String(), false)
+	h.queriesGet(netip.AddrPortFrom(BridgeAddr, 54).String(), false)
 
 	// Administrators save and restore the host's ruleset.
 	h.nft("delete table ip weft-resolver\n" + h.run("nft", "list", "table", "ip", "weft-resolver"))

@@ -22,8 +22,8 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 	}
 	h.t.Cleanup(n.Close)
 
-	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes(addrs...)}
-	h.c.Local = append(h.c.Local, Local{Veth: VethName("host"), Addrs: p.Addrs})
+	p := InterfaceConfig{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes(addrs...)}
+	h.c.Containers = append(h.c.Containers, Container{Veth: VethName("host"), Addrs: p.Addrs})
 	e := Exposure{Addrs: p.Addrs, Masquerade: masquerade}
 	h.in(func() {
 		if _, err = h.h.Attach(p); err == nil {
@@ -77,7 +77,7 @@ func TestExposedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A reconciliation that began before Hide still has the exposure, and must not fail on its routes.
-	h.h.Recheck()
+	h.h.InvalidateCache()
 	h.set()
 	h.c.Exposure = Exposure{}
 	h.set()
@@ -141,8 +141,8 @@ func TestUDPSenderFollowsNewExposure(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes("10.32.0.9/12", "10.32.8.9/24")}
-	h.c.Local[len(h.c.Local)-1].Addrs, h.c.Exposure.Addrs = p.Addrs, p.Addrs
+	p := InterfaceConfig{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes("10.32.0.9/12", "10.32.8.9/24")}
+	h.c.Containers[len(h.c.Containers)-1].Addrs, h.c.Exposure.Addrs = p.Addrs, p.Addrs
 	var err error
 	h.in(func() {
 		if _, err = h.h.Attach(p); err == nil {
@@ -302,7 +302,7 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 // The host's ICMP errors for traffic between containers reach them, and so do those for its own closed ports.
 func TestExposedHostSendsICMPErrors(t *testing.T) {
 	h1, h2 := newTestHost(t), newTestHost(t)
-	h1.c.Part, h2.c.Part = parsePrefixes("10.32.0.0/24", "10.32.8.0/25"), parsePrefixes("10.32.1.0/24")
+	h1.c.OwnedPrefixes, h2.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24", "10.32.8.0/25"), parsePrefixes("10.32.1.0/24")
 	h2.c.Control = testControl.Next()
 	join(t, h1.tunnel(), h2.tunnel())
 	h1.set()
@@ -317,7 +317,7 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	if !local.isRefused("udp", "10.32.0.9:9", patience) {
 		t.Error("a closed port of the host does not refuse")
 	}
-	if out, _ := local.try("ping", "-c", "1", "-t", "1", "-W", "5", "10.32.1.1"); !strings.Contains(out, "From "+Gateway.String()) {
+	if out, _ := local.try("ping", "-c", "1", "-t", "1", "-W", "5", "10.32.1.1"); !strings.Contains(out, "From "+BridgeAddr.String()) {
 		t.Errorf("no time exceeded error:\n%s", out)
 	}
 

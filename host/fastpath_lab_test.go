@@ -47,7 +47,7 @@ func must[T any](v T, err error) T {
 func newFlowLab(t *testing.T, maxAge time.Duration) *flowLab {
 	t.Helper()
 	l := &flowLab{testHost: newTestHost(t), maxAge: maxAge}
-	l.c.Part = parsePrefixes("10.32.0.0/24")
+	l.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24")
 	l.in(func() {
 		l.ends[labTunnel] = must(unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0))
 		req := must(unix.NewIfreq(Tunnel))
@@ -69,7 +69,7 @@ func newFlowLab(t *testing.T, maxAge time.Duration) *flowLab {
 	for i := range l.spaces {
 		l.spaces[i] = newSpace(t)
 		l.spaces[i].run("nft", "add table ip mute; add chain ip mute c { type filter hook prerouting priority 0; policy drop; }")
-		l.c.Local = append(l.c.Local, Local{Veth: VethName(labKey(i)), Addrs: parsePrefixes(fmt.Sprintf("10.32.0.%d/16", i+1))})
+		l.c.Containers = append(l.c.Containers, Container{Veth: VethName(labKey(i)), Addrs: parsePrefixes(fmt.Sprintf("10.32.0.%d/16", i+1))})
 	}
 
 	l.startRouter()

@@ -60,8 +60,8 @@ var countedItems = []countedItem{
 	{name: "networks", limit: 950, add: func(h *testHost, n int) {
 		for i := range n {
 			addr := netip.PrefixFrom(nthAddr("10.64.0.1", i<<9), 24)
-			h.c.Covered, h.c.Part = append(h.c.Covered, addr.Masked()), append(h.c.Part, addr.Masked())
-			h.c.Local = append(h.c.Local, Local{Veth: VethName(addr.String()), Addrs: []netip.Prefix{addr}})
+			h.c.MeshPrefixes, h.c.OwnedPrefixes = append(h.c.MeshPrefixes, addr.Masked()), append(h.c.OwnedPrefixes, addr.Masked())
+			h.c.Containers = append(h.c.Containers, Container{Veth: VethName(addr.String()), Addrs: []netip.Prefix{addr}})
 		}
 	}},
 	{name: "virtual IPs", limit: 16384, add: func(h *testHost, n int) {
@@ -77,7 +77,7 @@ var countedItems = []countedItem{
 		for _, to := range h.c.Access.Guarded {
 			for _, from := range addresses(costClient, costRemote) {
 				for port := range uint16(32) {
-					h.c.Access.Grants = append(h.c.Access.Grants, Grant{to, from, from, unix.IPPROTO_UDP, 1 + port, 1 + port})
+					h.c.Access.Rules = append(h.c.Access.Rules, AllowRule{to, from, from, unix.IPPROTO_UDP, 1 + port, 1 + port})
 				}
 			}
 		}
@@ -106,7 +106,7 @@ func (h *testHost) addIdle(n int) (addrs []netip.Addr) {
 	for i := range n {
 		addr := nthAddr("10.33.0.1", i)
 		addrs = append(addrs, addr)
-		h.c.Local = append(h.c.Local, Local{Veth: VethName(addr.String()), Addrs: []netip.Prefix{netip.PrefixFrom(addr, 12)}})
+		h.c.Containers = append(h.c.Containers, Container{Veth: VethName(addr.String()), Addrs: []netip.Prefix{netip.PrefixFrom(addr, 12)}})
 	}
 	return addrs
 }
@@ -166,7 +166,7 @@ func newCostPaths(t *testing.T, item countedItem, n int) (paths [len(costPathNam
 
 	h := newTestHost(t)
 	h.h = New(slog.New(slog.DiscardHandler))
-	h.c.Part = parsePrefixes("10.32.0.0/13")
+	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/13")
 	var tunnel int
 	h.in(func() {
 		tunnel = keep(unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0))

@@ -37,9 +37,9 @@ func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	}
 
 	for range 3 {
-		_ = a.ask("", Gateway.String()+":9", moment) // one datagram
+		_ = a.ask("", BridgeAddr.String()+":9", moment) // one datagram
 	}
-	h.h.Recheck()
+	h.h.InvalidateCache()
 	h.set()
 	if n := dropped(); n != 3 {
 		t.Errorf("of 3 packets to another service of the host %d were dropped", n)

@@ -78,7 +78,7 @@ func TestDropRules(t *testing.T) {
 	lan := h.openLAN()
 	tunnel := h.behindTunnel()
 	self := h.space
-	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.0.0/24"), parsePrefixes("10.33.4.2/22")
+	h.c.OwnedPrefixes, h.c.Clients.Addrs = parsePrefixes("10.32.0.0/24"), parsePrefixes("10.33.4.2/22")
 	h.c.Routes.Accepted = []Route{{Prefix: netip.MustParsePrefix("198.18.0.0/24"), Sources: parsePrefixes("10.40.0.0/24")}}
 	h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Sources: parsePrefixes("10.42.0.0/24")}}
 	h.c.DNSSocketPort = 253
@@ -123,7 +123,7 @@ func TestDualStackNodeDropRules(t *testing.T) {
 	h.lan()
 	h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.c.Part = parsePrefixes("10.32.1.0/24")
+	h.c.OwnedPrefixes = parsePrefixes("10.32.1.0/24")
 	h.set()
 	a := h.pod("a", "10.32.1.2/12")
 

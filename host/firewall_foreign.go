@@ -6,15 +6,15 @@ import (
 	"weft/host/internal/foreign"
 )
 
-// Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
-type Closing struct{ What, Open string }
+// Blocker describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
+type Blocker struct{ What, Open string }
 
-// ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates only conditions on
+// UDPBlockers returns the chains that may drop incoming traffic to a UDP port. It evaluates only conditions on
 // ports, so the port may be reachable anyway.
-func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
+func (h *Host) UDPBlockers(port int) (out []Blocker, err error) {
 	found, err := foreign.UDPObstacles(port)
 	for _, o := range found {
-		out = append(out, Closing{o.What, foreign.Advice(o)})
+		out = append(out, Blocker{o.What, foreign.Advice(o)})
 	}
 	return out, err
 }

@@ -18,10 +18,10 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
-			closing := func() (out []Closing) {
+			closing := func() (out []Blocker) {
 				t.Helper()
 				var err error
-				h.in(func() { out, err = h.h.ClosingUDP(6783) })
+				h.in(func() { out, err = h.h.UDPBlockers(6783) })
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -91,9 +91,9 @@ func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
 		"iptables -P INPUT DROP; iptables -A INPUT " + multiport + "53,6784:6790 -j ACCEPT": true,
 	} {
 		h.sh("nft flush ruleset; " + setup)
-		var got []Closing
+		var got []Blocker
 		var err error
-		h.in(func() { got, err = h.h.ClosingUDP(6783) })
+		h.in(func() { got, err = h.h.UDPBlockers(6783) })
 		if err != nil || (len(got) > 0) != blocked {
 			t.Errorf("after %s: found %v, %v; want blocked = %v", setup, got, err, blocked)
 		}

@@ -12,8 +12,8 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 	h.set()
 	h.container("old", "10.32.0.1/12")
 
-	valid := h.c.Covered
-	h.c.Covered = parsePrefixes("0.0.0.0/2")
+	valid := h.c.MeshPrefixes
+	h.c.MeshPrefixes = parsePrefixes("0.0.0.0/2")
 	if err := h.trySet(); !errors.Is(err, ErrRefused) || strings.Contains(err.Error(), "kernel") {
 		t.Fatalf("Set: %v; want ErrRefused, without blaming the kernel", err)
 	}
@@ -40,7 +40,7 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 		}
 	}
 
-	h.c.Covered = valid
+	h.c.MeshPrefixes = valid
 	h.set()
 	if cause := h.h.Refusal().Cause; cause != nil {
 		t.Errorf("the refusal outlasts a valid Config: %v", cause)

@@ -42,10 +42,10 @@ func baseConfig() Config {
 	return Config{
 		Control:       control.Addr(),
 		ControlPrefix: control.Masked(),
-		Covered:       []netip.Prefix{subnet.Masked()},
-		Part:          []netip.Prefix{subnet.Masked()},
-		Local:         []Local{{Veth: VethName("check"), Addrs: []netip.Prefix{subnet}}},
-		DNS:           []netip.AddrPort{netip.AddrPortFrom(Gateway, dnsPort)},
+		MeshPrefixes:  []netip.Prefix{subnet.Masked()},
+		OwnedPrefixes: []netip.Prefix{subnet.Masked()},
+		Containers:    []Container{{Veth: VethName("check"), Addrs: []netip.Prefix{subnet}}},
+		DNS:           []netip.AddrPort{netip.AddrPortFrom(BridgeAddr, dnsPort)},
 	}
 }
 

@@ -28,7 +28,7 @@ func newFirewallLab(t *testing.T) *firewallLab {
 	l.restart()
 	l.set()
 	l.server, l.client = l.container("server", guardedAddr+"/12"), l.container("client", "10.32.0.1/12")
-	l.client.run("ip", "route", "replace", testVIP, "via", Gateway.String(), "dev", containerLink)
+	l.client.run("ip", "route", "replace", testVIP, "via", BridgeAddr.String(), "dev", containerLink)
 	l.server.identify("server")
 	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 80))
 	return l
@@ -226,7 +226,7 @@ func TestRepairsAreLogged(t *testing.T) {
 		{"flush ruleset", tables},
 	} {
 		l.run("nft", c.change)
-		l.h.Recheck()
+		l.h.InvalidateCache()
 		l.set()
 		if l.repairs() != c.want {
 			t.Errorf("%s: want %d repairs", c.change, c.want)

@@ -27,13 +27,13 @@ type Refusal struct {
 	// Stale means that a main table still has earlier rules, or none. No addition or restriction is in force then.
 	// Otherwise only the Policy or some routes are affected.
 	Stale bool
-	// Lowered means that a main table has no rules, so that Set has done what [Host.Lower] does.
-	Lowered bool
+	// FailedClosed means that a main table has no rules, so that Set has done what [Host.Lower] does.
+	FailedClosed bool
 	// Routes are the prefixes of the routes that are left out.
 	Routes []netip.Prefix
 	// Admitted is Config.Local without the containers and addresses that the rules do not cover. It is valid only if
 	// Cause is set.
-	Admitted []Local
+	Admitted []Container
 
 	invalidConfig bool     // the Config has failed validation
 	policyStale   bool     // the tables of the Policy have earlier rules, or none
@@ -56,8 +56,8 @@ func (r Refusal) Reason() error {
 	return ErrRefused
 }
 
-// Holds reports whether the interface of the container with that key has to stay disconnected.
-func (r Refusal) Holds(key string) bool {
+// Blocks reports whether the interface of the container with that key has to stay disconnected.
+func (r Refusal) Blocks(key string) bool {
 	if r.Cause == nil {
 		return false
 	}
@@ -65,7 +65,7 @@ func (r Refusal) Holds(key string) bool {
 	veth := VethName(key)
 	// Earlier rules may grant a new container what they granted the last one with its name or address.
 	if r.Stale {
-		return !slices.ContainsFunc(r.Admitted, func(l Local) bool { return l.Veth == veth })
+		return !slices.ContainsFunc(r.Admitted, func(l Container) bool { return l.Veth == veth })
 	}
 	return slices.Contains(r.withheldVeths, veth)
 }
@@ -107,8 +107,8 @@ func (refusedError) Status() int { return 503 }
 
 // stillAdmitted returns the containers of local, and those of their addresses, that have been admitted without
 // interruption since the kernel last accepted the main tables. mu is held.
-func (h *Host) stillAdmitted(local []Local) (admitted []Local) {
-	before := map[string]Local{}
+func (h *Host) stillAdmitted(local []Container) (admitted []Container) {
+	before := map[string]Container{}
 	for _, l := range h.lastAdmitted(local) {
 		before[l.Veth] = l
 	}
@@ -126,21 +126,21 @@ func (h *Host) stillAdmitted(local []Local) (admitted []Local) {
 
 // lastAdmitted returns the containers that the last Set has admitted. For a new process, they are those of local that
 // its predecessor has left connected.
-func (h *Host) lastAdmitted(local []Local) []Local {
+func (h *Host) lastAdmitted(local []Container) []Container {
 	if r := h.Refusal(); r.Cause != nil {
 		return r.Admitted
 	}
 	if h.enforcedConfig != nil {
-		return h.enforcedConfig.Local
+		return h.enforcedConfig.Containers
 	}
-	return slices.DeleteFunc(slices.Clone(local), func(l Local) bool {
+	return slices.DeleteFunc(slices.Clone(local), func(l Container) bool {
 		link, _ := rtnl.FindLink(rtnl.Host, l.Veth) // nil after an error
 		return link == nil || link.Attrs().Flags&net.FlagUp == 0
 	})
 }
 
 // vethsWithout returns the veths of all that are not in some.
-func vethsWithout(all, some []Local) (veths []string) {
+func vethsWithout(all, some []Container) (veths []string) {
 	skip := map[string]bool{}
 	for _, l := range some {
 		skip[l.Veth] = true
@@ -161,7 +161,7 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 		return nil
 	}
 
-	refusal.withheldVeths = vethsWithout(c.Local, refusal.Admitted)
+	refusal.withheldVeths = vethsWithout(c.Containers, refusal.Admitted)
 	h.refusal.Store(&refusal)
 
 	// Evicting a port from the cache makes the caller attach it again once the rules are in the kernel.
@@ -172,12 +172,12 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	}
 
 	switch {
-	case refusal.Lowered:
+	case refusal.FailedClosed:
 		errs = append(errs, h.lowerLocked())
 	case refusal.Stale:
 		// Set stops early with stale rules, but the neighbour entries of departed containers must go. The bridge would
 		// flood the packets for such a container to all others.
-		c.Local = refusal.Admitted
+		c.Containers = refusal.Admitted
 		errs = append(errs, setNeighbours(c))
 	}
 	return errors.Join(errs...)

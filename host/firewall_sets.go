@@ -26,7 +26,7 @@ func (c *Config) localSet() nft.Set {
 // counts, because the kernel refuses overlapping intervals.
 func (c *Config) localSubnets() map[netip.Addr]netip.Prefix {
 	widest := map[netip.Addr]netip.Prefix{}
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		for _, a := range l.Addrs {
 			if w, ok := widest[a.Addr()]; !ok || a.Bits() < w.Bits() {
 				widest[a.Addr()] = a
@@ -51,7 +51,7 @@ func prefixSet(name string, ps []netip.Prefix) nft.Set {
 // senderSet holds the source MAC and addresses that each port may use.
 func (c *Config) senderSet() nft.Set {
 	s := nft.NewSet(setSenders, false, nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeIPAddr)
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		for _, a := range l.Addrs {
 			s.Put(nftables.SetElement{Key: slices.Concat(nft.IfName(l.Veth), l.mac(), []byte{0, 0},
 				a.Addr().AsSlice())})
@@ -76,7 +76,7 @@ func (c *Config) subnetMap() nft.Set {
 // would not do, because it would include the subnets that are nested in it.
 func (c *Config) portNetSet() nft.Set {
 	s := nft.NewSet(setPortNet, false, nftables.TypeIFName, nftables.TypeMark)
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		for _, a := range l.Addrs {
 			if !a.IsSingleIP() && !l.UnicastOnly {
 				s.Put(nftables.SetElement{Key: slices.Concat(nft.IfName(l.Veth), subnetMark(a))})

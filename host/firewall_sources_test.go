@@ -324,7 +324,7 @@ func TestOnlyRootAnswersContainers(t *testing.T) {
 		wait := map[int]time.Duration{root: patience, nobody: moment}[uid]
 
 		client, server := a.bind(root, "10.32.0.1:0"), h.bind(uid, "169.254.53.1:253")
-		client.say(netip.AddrPortFrom(Gateway, 53))
+		client.say(netip.AddrPortFrom(BridgeAddr, 53))
 		answered := datagram(server, server.next(patience), client)(wait)
 		if answered != (uid == root) {
 			t.Errorf("user %d answers DNS over UDP: %v", uid, answered)

@@ -121,8 +121,8 @@ func blockedError(found []foreign.Obstacle) error {
 func (c *Config) meshTraffic() foreign.Mesh {
 	// The widest covered prefix stands for the containers' addresses.
 	ipv4 := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
-	if len(c.Covered) > 0 {
-		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
+	if len(c.MeshPrefixes) > 0 {
+		ipv4 = slices.MinFunc(c.MeshPrefixes, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	}
 
 	return foreign.Mesh{

@@ -53,7 +53,7 @@ func TestSetLeavesTracingToTheTracer(t *testing.T) {
 	h.sh(nftChain("forward", "drop"))
 	h.in(func() {
 		tracer := h.h.Tracer()
-		if err := errors.Join(h.h.Set(h.c), tracer.Blocked()); err != nil || len(tracer.wake) != 1 {
+		if err := errors.Join(h.h.Apply(h.c), tracer.Blocked()); err != nil || len(tracer.wake) != 1 {
 			t.Errorf("Set = %v with %d requests for a trace, want nil and one", err, len(tracer.wake))
 		}
 		if err := tracer.Trace(); !errors.Is(err, ErrBlocked) || !errors.Is(tracer.Blocked(), ErrBlocked) {

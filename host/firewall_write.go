@@ -30,7 +30,7 @@ func (h *Host) setFilters(c Config, untracked []dnsListener) (covered Config, re
 	// depend on them are left out.
 	covered = c
 	if err := h.writeFilters(policyTables(c.Policy, c.IPv6)); err != nil {
-		refusal.policyStale, covered.Local = true, h.withoutUnfilteredPods(c)
+		refusal.policyStale, covered.Containers = true, h.withoutUnfilteredPods(c)
 		recordRefusal(err,
 			"changes to network policies are not enforced, and new pods that a policy selects do not start")
 	}
@@ -46,7 +46,7 @@ func (h *Host) setFilters(c Config, untracked []dnsListener) (covered Config, re
 	}
 
 	if mainErr == nil {
-		refusal.Admitted, h.enforcedConfig = covered.Local, new(covered)
+		refusal.Admitted, h.enforcedConfig = covered.Containers, new(covered)
 		if !refusal.policyStale {
 			h.writtenPolicy = c.Policy
 		}
@@ -75,17 +75,17 @@ func refuseInvalid(h *Host, c Config, cause error) error {
 // sets r.Lowered if not. h.mu is held.
 func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err error) {
 	before := h.Refusal()
-	r.Stale, r.Admitted, r.Routes = true, h.stillAdmitted(c.Local), before.Routes
+	r.Stale, r.Admitted, r.Routes = true, h.stillAdmitted(c.Containers), before.Routes
 	if h.enforcedConfig != nil {
 		r.Routes = routesWithout(c.Routes, h.enforcedConfig.Routes)
 	}
 
 	// A lowered host stays so until the kernel accepts the rules.
-	r.Lowered = before.Lowered
-	if mayLower && !r.Lowered {
-		r.Lowered, err = lacksMainRules()
+	r.FailedClosed = before.FailedClosed
+	if mayLower && !r.FailedClosed {
+		r.FailedClosed, err = lacksMainRules()
 	}
-	if r.Lowered {
+	if r.FailedClosed {
 		return "this host has no firewall, and its bridge and tunnel are down", err
 	}
 	return "the previous ones stay in force, and no addition or new restriction takes effect", err
@@ -115,19 +115,19 @@ func lacksMainRules() (bool, error) {
 
 // withoutUnfilteredPods returns the containers that the main tables may admit while the kernel refuses c.Policy. That
 // excludes the new pods that it selects, and running ones whose earlier rules another program has deleted.
-func (h *Host) withoutUnfilteredPods(c Config) []Local {
-	newVeths := vethsWithout(c.Local, h.stillAdmitted(c.Local))
+func (h *Host) withoutUnfilteredPods(c Config) []Container {
+	newVeths := vethsWithout(c.Containers, h.stillAdmitted(c.Containers))
 	table := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}
 	// A failed read disconnects nothing.
 	deleted, _ := table.LacksChains()
-	return slices.DeleteFunc(slices.Clone(c.Local), func(l Local) bool {
+	return slices.DeleteFunc(slices.Clone(c.Containers), func(l Container) bool {
 		lostRules := deleted && h.writtenPolicy.selects(l)
 		return c.Policy.selects(l) && (lostRules || slices.Contains(newVeths, l.Veth))
 	})
 }
 
 // selects reports whether p, which may be nil, filters an address of a container.
-func (p *Policy) selects(l Local) bool {
+func (p *Policy) selects(l Container) bool {
 	return slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool {
 		pod := p.Pod(a.Addr())
 		return pod.Ingress != "" || pod.Egress != ""

@@ -26,7 +26,7 @@ func TestKernelWithoutIPv6(t *testing.T) {
 				return
 			}
 		}
-		err = h.h.Set(h.c)
+		err = h.h.Apply(h.c)
 	})
 	if !errors.Is(err, errNoIPv6) {
 		t.Fatalf("got %v, want an error of the kernel without IPv6", err)

@@ -16,11 +16,11 @@ func (c *Config) ipv6Senders() []nft.Set {
 		return nil
 	}
 	var dual Config
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		l.Addrs = slices.DeleteFunc(slices.Clone(l.Addrs), func(a netip.Prefix) bool {
 			return !slices.Contains(l.IPv6, c.IPv6.Subnet(a))
 		})
-		dual.Local = append(dual.Local, l)
+		dual.Containers = append(dual.Containers, l)
 	}
 	return []nft.Set{dual.senderSet().Twin(c.IPv6)}
 }
@@ -67,7 +67,7 @@ func (c *Config) withIPv6(table nft.Table) nft.Table {
 // dropForgedIPv6 returns the rule that keeps the host's users from sending with a container's address. In IPv4, the
 // kernel itself requires a capability for that.
 func (c *Config) dropForgedIPv6() nft.Rule {
-	parts := []nft.Match{nft.Addr6In(nft.Saddr6, c.IPv6.Prefix()), nft.AddrIsNot(nft.Saddr6, c.IPv6.Addr(Gateway))}
+	parts := []nft.Match{nft.Addr6In(nft.Saddr6, c.IPv6.Prefix()), nft.AddrIsNot(nft.Saddr6, c.IPv6.Addr(BridgeAddr))}
 	if c.Node.Addr.IsValid() {
 		parts = append(parts, nft.AddrIsNot(nft.Saddr6, c.IPv6.Addr(c.Node.Addr.Addr())))
 	}

@@ -21,7 +21,7 @@ import (
 // neighbours returns the bridge's desired neighbour entries: a MAC for each address.
 func (c *Config) neighbours() map[netip.Addr]string {
 	want := map[netip.Addr]string{}
-	for _, l := range c.Local {
+	for _, l := range c.Containers {
 		addrs := l.Addrs
 		if c.linkIPv6Range().IsValid() {
 			addrs = slices.Concat(addrs, l.IPv6)

@@ -58,7 +58,7 @@ func TestPolicyPaths(t *testing.T) {
 			nodePath{"the same through a Service", l.b, "10.96.0.1:80", ""},
 			nodePath{"a NodePort", l.outside, "192.0.2.1:30081", ""},
 			nodePath{"another node", l.two.space, "10.32.1.2:80", ""},
-			nodePath{"a health probe", l.one.space, "10.32.1.2:80", Gateway.String()},
+			nodePath{"a health probe", l.one.space, "10.32.1.2:80", BridgeAddr.String()},
 			nodePath{"the pod to itself through a Service", l.a, "10.96.0.1:80", "10.32.1.1"},
 			nodePath{"replies to the pod", l.a, "10.32.1.3:80", "10.32.1.2"})
 

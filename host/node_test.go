@@ -34,7 +34,7 @@ func newNodeLab(t *testing.T) *nodeLab {
 
 	for i, h := range []*testHost{l.one, l.two} {
 		h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix(fmt.Sprintf("10.32.%d.1/12", i+1))}
-		h.c.Part = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
+		h.c.OwnedPrefixes = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
 		h.set()
 	}
 
@@ -51,7 +51,7 @@ func newNodeLab(t *testing.T) *nodeLab {
 func (h *testHost) pod(key, addr string) *space {
 	h.t.Helper()
 	s := h.container(key, addr)
-	s.shBoth("ip route add default via " + Gateway.String())
+	s.shBoth("ip route add default via " + BridgeAddr.String())
 	s.tellsSource()
 	return s
 }
@@ -200,7 +200,7 @@ func TestNodeAdmitsAnySource(t *testing.T) {
 		for i := range uint16(ports) {
 			g := grant(source, unix.IPPROTO_TCP, firstPort+2*i, firstPort+2*i)
 			g.To = pod
-			l.one.c.Access.Grants = append(l.one.c.Access.Grants, g)
+			l.one.c.Access.Rules = append(l.one.c.Access.Rules, g)
 		}
 		l.one.set()
 	}
@@ -241,7 +241,7 @@ func TestNodeReachesItsClients(t *testing.T) {
 	h := newTestHost(t)
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12")
+	h.c.OwnedPrefixes, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12")
 	h.set()
 
 	h.misses("10.32.1.7:9") // nothing answers behind the tunnel
@@ -340,7 +340,7 @@ func TestNodeModeCanBeDisabled(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.sh("iptables -P FORWARD DROP; iptables -A FORWARD -i eth9 -j DROP; iptables -A INPUT -i eth9 -j DROP; iptables -P INPUT DROP")
-	h.c.Narrow = []Narrow{{netip.MustParsePrefix("10.33.0.0/16"), 1300}}
+	h.c.PathMTUs = []PathMTU{{netip.MustParsePrefix("10.33.0.0/16"), 1300}}
 	h.set()
 	h.container("a", "10.32.0.2/12")
 	state := func() string {

@@ -14,7 +14,7 @@ import (
 
 func TestMulticastLeavesGatewayReachable(t *testing.T) {
 	h := newTestHost(t)
-	h.c.DNS = append(h.c.DNS, netip.AddrPortFrom(Gateway, 53))
+	h.c.DNS = append(h.c.DNS, netip.AddrPortFrom(BridgeAddr, 53))
 	h.set()
 	h.sink(53)
 

@@ -70,7 +70,7 @@ func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
 		}
 	}
 
-	for _, n := range c.Narrow {
+	for _, n := range c.PathMTUs {
 		r := route{dst: n.Prefix, dev: Tunnel, linkScope: true, mtu: n.MTU, table: table}
 		if i, ok := tunnelRouteIndex[n.Prefix]; ok {
 			routes[i] = r
@@ -101,7 +101,7 @@ func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 	rules = slices.Concat(rules, h.ipRulesForResets(toLocalTable), h.ipRulesForMark(toLocalTable))
 
 	// The host's own replies to containers need the table too, and are recognized by their source address.
-	replySources := []netip.Addr{Gateway}
+	replySources := []netip.Addr{BridgeAddr}
 	for _, s := range servers {
 		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(replySources, a) {
 			replySources = append(replySources, a)

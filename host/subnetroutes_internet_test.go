@@ -69,7 +69,7 @@ func (h *testHost) containerWithExit(key, addr string) *space {
 	h.t.Helper()
 	s := h.container(key, addr)
 	p := h.port(s, key, addr)
-	p.Routes = []PortRoute{{Prefix: Internet, Source: p.Addrs[0].Addr()}}
+	p.Routes = []InterfaceRoute{{Prefix: Internet, Source: p.Addrs[0].Addr()}}
 	h.must(func() error { _, err := h.h.Attach(p); return err })
 	return s
 }

@@ -41,7 +41,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 			Prefix:  netip.MustParsePrefix("10.1.0.0/16"),
 			Sources: sources,
 			MTU:     1300,
-			Aliases: []Alias{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}},
+			Aliases: []SourceNAT{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}},
 		}},
 		Exported: []Route{{Prefix: wide, Sources: sources}},
 	}
@@ -130,7 +130,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			h.sh("ip route add 192.168.2.0/24 via 192.168.1.3; sysctl -qw net.ipv4.conf." + exit + ".send_redirects=0")
 			lan.sh("ip route add 192.168.2.0/24 via 192.168.1.1")
 
-			h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.Covered}}
+			h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.MeshPrefixes}}
 			h.set()
 			lan.reaches("192.168.1.3:9")
 			lan.misses("192.168.2.3:9")

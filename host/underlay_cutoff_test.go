@@ -36,7 +36,7 @@ func TestCaptures(t *testing.T) {
 
 			var captures, reaches bool
 			var before, after string
-			h.in(func() { captures, before = Captures(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
+			h.in(func() { captures, before = MeshWouldShadow(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
 			h.tunnel()
 			h.set()
 			h.in(func() { reaches, after = h.h.Reaches(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })

@@ -11,7 +11,7 @@ func TestGateway(t *testing.T) {
 		t.Helper()
 		h.sh(change)
 		h.in(func() {
-			own, gateway := h.h.Gateway()
+			own, gateway := h.h.DefaultGateway()
 			if got := fmt.Sprint(own, " ", gateway); got != want {
 				t.Errorf("after %q: %s, want %s", change, got, want)
 			}

@@ -47,7 +47,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 
 			var ps []netip.Prefix
 			var err error
-			h.in(func() { ps, err = h.h.Guests() })
+			h.in(func() { ps, err = h.h.HostLocalNetworks() })
 			if err != nil {
 				t.Fatal(err)
 			}

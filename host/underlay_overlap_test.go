@@ -30,7 +30,7 @@ func TestOverlaps(t *testing.T) {
 	h.sh(`ip link add eth0 type bridge; ip link set eth0 up; ip addr add 10.40.1.1/24 dev eth0
 ip route add default via 10.40.1.2; ip route add 0.0.0.0/1 via 10.40.1.3; ip route add unreachable 10.80.0.0/16
 ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip route add 172.30.0.0/16 via 10.40.1.4`)
-	h.c.Covered = parsePrefixes("10.32.0.0/16")
+	h.c.MeshPrefixes = parsePrefixes("10.32.0.0/16")
 	h.set()
 	h.container("a", "10.32.0.1/16")
 
@@ -184,7 +184,7 @@ func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
 		lan := h.lan()
 		lan.echo(9)
 		h.sh("ip route del 192.0.2.0/24 dev lan0; ip route add 192.0.2.0/24 dev lan0 metric " + metric)
-		h.c.Covered = parsePrefixes("192.0.2.0/24")
+		h.c.MeshPrefixes = parsePrefixes("192.0.2.0/24")
 		h.set()
 		h.reaches("192.0.2.2:9")
 	}

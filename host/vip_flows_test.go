@@ -214,9 +214,9 @@ func TestClientAffinity(t *testing.T) {
 	serve("a b c", "")
 	expect("when b is back", moved)
 
-	h.c.Local = h.c.Local[:len(replicas)]
+	h.c.Containers = h.c.Containers[:len(replicas)]
 	h.set()
-	h.h.Recheck()
+	h.h.InvalidateCache()
 	h.set()
 	if listed := h.sh("nft list map inet weft-services pins"); strings.Contains(listed, testVIP) {
 		t.Errorf("departed clients are still pinned: %s", listed)

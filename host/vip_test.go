@@ -111,7 +111,7 @@ func (h *testHost) setService(s Service) {
 		}
 
 		before, _ := nft.Generation()
-		if err := h.h.Set(h.c); err != nil {
+		if err := h.h.Apply(h.c); err != nil {
 			h.t.Error(err)
 		}
 		if after, _ := nft.Generation(); after != before && !restarted {
@@ -143,7 +143,7 @@ func TestServices(t *testing.T) {
 		}
 
 		apart := h.container("apart", "10.33.0.1/16")
-		apart.run("ip", "route", "add", testVIP, "via", Gateway.String(), "dev", containerLink, "onlink")
+		apart.run("ip", "route", "add", testVIP, "via", BridgeAddr.String(), "dev", containerLink, "onlink")
 		for _, backends := range [][]netip.Addr{near, remote} {
 			h.serve(backends, nil)
 			apart.misses(testVIP + ":80")
@@ -238,7 +238,7 @@ func TestMirror(t *testing.T) {
 		"10.32.0.1/12": "250.32.0.0/12",
 		"8.1.0.1/7":    "250.0.0.0/8",
 	} {
-		if got := Mirror(netip.MustParsePrefix(subnet)).String(); got != want {
+		if got := VirtualSubnet(netip.MustParsePrefix(subnet)).String(); got != want {
 			t.Errorf("the mirror of %s is %s, want %s", subnet, got, want)
 		}
 	}

@@ -63,10 +63,10 @@ func TestWatchHealsDrift(t *testing.T) {
 	b.echo(9)
 	heal := func() { // as a router does
 		h.set()
-		if !h.h.Has(h.port(a, "a", "10.32.0.1/12")) {
+		if !h.h.IsUpToDate(h.port(a, "a", "10.32.0.1/12")) {
 			h.attach(a, "a", "10.32.0.1/12")
 		}
-		if !h.h.Has(h.port(b, "b", "10.32.0.2/12")) {
+		if !h.h.IsUpToDate(h.port(b, "b", "10.32.0.2/12")) {
 			h.attach(b, "b", "10.32.0.2/12")
 		}
 	}

@@ -52,7 +52,7 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 		return nil
 	}
 	if al.suspended {
-		return ErrUnproven
+		return ErrMayBeStale
 	}
 	if !al.ring.Seeded() {
 		return ErrNotReady

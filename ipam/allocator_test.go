@@ -465,14 +465,14 @@ func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 	al.SetInUse([]netip.Prefix{pfx("10.32.0.8/30"), pfx("10.32.0.8/31"), pfx("10.32.0.0/12"), pfx("10.99.0.0/16")})
 	gets("db", "", "10.32.0.12/28")
 	gets("shop2", "10.32.0.0/30", "10.32.0.2/30")
-	if al.IsFull() || al.KeptFor() != nil {
-		t.Error("the allocator is full despite free addresses:", al.KeptFor())
+	if al.IsFull() || al.SubnetsWithLastFree() != nil {
+		t.Error("the allocator is full despite free addresses:", al.SubnetsWithLastFree())
 	}
 
 	gets("a", "", "10.32.0.13/28")
 	gets("b", "", "10.32.0.14/28")
 	gets("c", "", "")
-	if got := al.KeptFor(); !al.IsFull() || fmt.Sprint(got) != "[10.32.0.8/30 10.32.0.8/31 10.32.0.0/29]" {
+	if got := al.SubnetsWithLastFree(); !al.IsFull() || fmt.Sprint(got) != "[10.32.0.8/30 10.32.0.8/31 10.32.0.0/29]" {
 		t.Errorf("the free addresses are reserved for %v", got)
 	}
 	if _, _, err := al.Claim("named", pfx("10.32.0.9/28")); err != nil {

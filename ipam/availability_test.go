@@ -15,8 +15,8 @@ import (
 // isKeeper reports whether host is a keeper as m sees it. The model's observers stand for ephemeral hosts too.
 func (w *world) isKeeper(m, host *member) bool {
 	return slices.Contains(m.led.Ring().Keepers(
-		func(o Owner) bool { return !w.member(o).observer },
-		func(o Owner) bool { return w.connected(m, w.member(o)) },
+		func(o HostID) bool { return !w.member(o).observer },
+		func(o HostID) bool { return w.connected(m, w.member(o)) },
 	), host.id)
 }
 
@@ -27,13 +27,13 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 	}
 
 	w.learnSubnets(m)
-	for _, stock := range m.al.Stocks(w.isKeeper(m, m), m.networks) {
+	for _, stock := range m.al.Preallocations(w.isKeeper(m, m), m.networks) {
 		donors := m.al.Suppliers(stock)
 		if stock.Purpose == ForGrowth {
-			donors = m.led.Ring().Spares(m.led.Ring().Donors(m.id, stock.Subnet), m.id, stock.Subnet)
+			donors = m.led.Ring().DonorsWithSurplus(m.led.Ring().Donors(m.id, stock.Subnet), m.id, stock.Subnet)
 		}
 
-		supplies := func(o Owner) bool {
+		supplies := func(o HostID) bool {
 			d := w.member(o)
 			if stock.Purpose != ForReserve {
 				return w.give(d, m, stock.Subnet, answered)
@@ -42,7 +42,7 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 			return w.connected(m, d) && d.proven && w.isKeeper(d, m) &&
 				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, stock.Subnet), answered)
 		}
-		granted = (m.al.Lacks(stock) && slices.ContainsFunc(donors, supplies)) || granted
+		granted = (m.al.NeedsRefill(stock) && slices.ContainsFunc(donors, supplies)) || granted
 	}
 	return granted
 }
@@ -57,7 +57,7 @@ func (w *world) replicate() {
 				}
 			}
 			w.refold(m)
-			for _, g := range m.led.Waiting() {
+			for _, g := range m.led.UnacceptedGrants() {
 				w.write(m, Fact{By: m.id, Kind: FactAccept, Grant: g})
 			}
 		}
@@ -68,7 +68,7 @@ func (w *world) replicate() {
 func (w *world) startContainer(m *member, subnet netip.Prefix) bool {
 	for w.allocate(m, subnet) != nil {
 		w.replicate()
-		if !slices.ContainsFunc(m.led.Ring().Donors(m.id, subnet), func(o Owner) bool {
+		if !slices.ContainsFunc(m.led.Ring().Donors(m.id, subnet), func(o HostID) bool {
 			if one, ok := m.led.Ring().Single(o, subnet, m.al.InUse()...); ok {
 				return w.give(w.member(o), m, one, true)
 			}
@@ -113,7 +113,7 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 		w := &world{whole: whole, pools: pools, now: start, failed: t.Fatalf}
 		join := func(ephemeral bool) {
 			w.next++
-			m := &member{id: host(len(w.members) + 1), proven: true, observer: ephemeral, disk: disk{logs: map[Owner]hostLog{}}}
+			m := &member{id: host(len(w.members) + 1), proven: true, observer: ephemeral, disk: disk{logs: map[HostID]hostLog{}}}
 			w.members = append(w.members, m)
 			w.boot(m)
 		}
@@ -240,8 +240,8 @@ func TestKeepers(t *testing.T) {
 		{"a host with a reserve stays while unreachable", "", "CE", "CEA"},
 		{"an unreachable host without a reserve is skipped", "", "A", "CEB"},
 	} {
-		notIn := func(s string) func(Owner) bool {
-			return func(o Owner) bool { return !slices.Contains([]byte(s), letter(o)[0]) }
+		notIn := func(s string) func(HostID) bool {
+			return func(o HostID) bool { return !slices.Contains([]byte(s), letter(o)[0]) }
 		}
 		got := ""
 		for _, o := range ring.Keepers(notIn(tc.unwilling), notIn(tc.unreachable)) {
@@ -261,7 +261,7 @@ func TestMinorOwnerFillsItsHighestBlockFirst(t *testing.T) {
 		10.32.5.224/27 v2 A B
 		10.46.0.0/16 v2 A B
 		10.47.255.0/24 v2 A B`))
-	for owner, want := range map[Owner]string{host(1): "10.32.0.1/12", host(2): "10.47.255.0/12"} {
+	for owner, want := range map[HostID]string{host(1): "10.32.0.1/12", host(2): "10.47.255.0/12"} {
 		al := NewAllocator(owner, whole, netip.Prefix{})
 		setRing(al, ring)
 		if a, _, err := al.Allocate("c", netip.Prefix{}); err != nil || a.Addr != pfx(want) {
@@ -282,7 +282,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 	for n := MaxKeepers + 1; n <= 100; n++ {
 		al := NewAllocator(host(n), whole, netip.Prefix{})
 		setRing(al, ring)
-		suppliers := al.Suppliers(Stock{subnet, ForNetwork})
+		suppliers := al.Suppliers(Preallocation{subnet, ForNetwork})
 		if len(suppliers) == 0 {
 			t.Fatalf("host %d gets no first grant", n)
 		}

@@ -28,10 +28,10 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 		return candidate
 	}
 
-	base := &Base{Instance: l.openElection.instance, Electors: slices.Clone(l.voters)}
+	base := &Base{Instance: l.openElection.instance, Voters: slices.Clone(l.voters)}
 	// For each dead host, keep only the last takeover that is not pending. Every block of addresses has a version that
 	// rises with each transfer, and a takeover claims those of the dead host's blocks that are below its own version.
-	lastVersion := map[Owner]uint32{}
+	lastVersion := map[HostID]uint32{}
 	for _, t := range slices.Backward(l.takeovers.all) {
 		if lastVersion[t.From] == 0 && !l.Pending(t) {
 			lastVersion[t.From], base.Takeovers = t.version(), append(base.Takeovers, t)
@@ -41,10 +41,10 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 
 	// Apply the accepted grants to the previous base. A grant that is not accepted yet may still become void, so its
 	// addresses stay with the donor.
-	ring, _ := newRing(l.wholeRange, l.base.Parts, l.acceptedGrants())
-	base.Parts = ring.parts
+	ring, _ := newRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
+	base.Blocks = ring.parts
 	// A part that is older than its owner's takeover still waits for its new owner, and so does the base.
-	if slices.ContainsFunc(base.Parts, func(p Part) bool { return p.Version < lastVersion[p.Owner] }) {
+	if slices.ContainsFunc(base.Blocks, func(p Block) bool { return p.Version < lastVersion[p.Owner] }) {
 		return candidate
 	}
 
@@ -55,12 +55,12 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 
 // dueCandidate returns the candidate base in the form that is due. Only a checkpoint may follow a checkpoint, even an
 // unread one: a host that compacted for a later plain base would go back to the checkpoint.
-func (l *Ledger) dueCandidate(env Env) candidateBase {
+func (l *Ledger) dueCandidate(env Inputs) candidateBase {
 	candidate := l.candidateBase()
 	switch {
-	case candidate.wire == nil, env.Remember == 0 && (l.HasCheckpoint() || l.checkpointUnread):
+	case candidate.wire == nil, env.TakeoversToKeep == 0 && (l.HasCheckpoint() || l.checkpointUnread):
 		return candidateBase{}
-	case env.Remember > 0:
+	case env.TakeoversToKeep > 0:
 		candidate.wire = l.asCheckpoint(*candidate.base, env).encode(addrFamily(l.wholeRange.Addr()))
 		candidate.digest = digestOf(candidate.wire)
 	}
@@ -76,7 +76,7 @@ func (l *Ledger) acceptedGrants() (out []Grant) {
 	slices.SortFunc(byVersion, func(a, b Grant) int { return cmp.Compare(b.Version, a.Version) })
 
 	// regranted holds, by donor, the prefixes of the grants that count as accepted.
-	regranted := map[Owner][]netip.Prefix{}
+	regranted := map[HostID][]netip.Prefix{}
 	for _, g := range byVersion {
 		if g.From.IsZero() || l.hasAcceptFact[g] || slices.ContainsFunc(regranted[g.To], g.Prefix.Overlaps) {
 			out = append(out, g)
@@ -89,7 +89,7 @@ func (l *Ledger) acceptedGrants() (out []Grant) {
 // isPlausibleBase reports whether the base that v proposes was accurate at some time, even if it differs from this
 // host's state. A voter checks this before it accepts a base that it would not have proposed itself, so that a
 // malicious proposer cannot invent ownership.
-func (l *Ledger) isPlausibleBase(v Value) bool {
+func (l *Ledger) isPlausibleBase(v Proposal) bool {
 	// The base must be readable, name the current voters, and neither omit nor invent a takeover.
 	base := l.findBase(l.openElection.instance, v)
 	unknown := func(t Takeover) bool { return !l.isValidTakeover(t) }
@@ -99,13 +99,13 @@ func (l *Ledger) isPlausibleBase(v Value) bool {
 	}
 
 	// Collect what each host has held at each version, by an accepted grant or in the current base.
-	heldAt := map[Part][]netip.Prefix{} // keyed by owner and version, without a prefix
+	heldAt := map[Block][]netip.Prefix{} // keyed by owner and version, without a prefix
 	for _, g := range l.acceptedGrants() {
-		key := Part{Owner: g.To, Version: g.Version}
+		key := Block{Owner: g.To, Version: g.Version}
 		heldAt[key] = append(heldAt[key], g.Prefix)
 	}
-	for _, p := range l.base.Parts {
-		key := Part{Owner: p.Owner, Version: p.Version}
+	for _, p := range l.base.Blocks {
+		key := Block{Owner: p.Owner, Version: p.Version}
 		heldAt[key] = append(heldAt[key], p.Prefix)
 	}
 	for k, ps := range heldAt {
@@ -113,17 +113,17 @@ func (l *Ledger) isPlausibleBase(v Value) bool {
 	}
 
 	var covered []netip.Prefix
-	for _, part := range base.Parts {
+	for _, part := range base.Blocks {
 		// Reject ownership that the current base has superseded, even though the intervening facts are gone, and
 		// ownership that lost a conflict in it.
-		if slices.ContainsFunc(partsOverlapping(l.base.Parts, part.Prefix), func(o Part) bool {
+		if slices.ContainsFunc(partsOverlapping(l.base.Blocks, part.Prefix), func(o Block) bool {
 			lostConflict := part.Version == o.Version && part.Owner != o.Owner
 			return part.Version < o.Version || lostConflict
 		}) {
 			return false
 		}
 
-		granted := heldAt[Part{Owner: part.Owner, Version: part.Version}]
+		granted := heldAt[Block{Owner: part.Owner, Version: part.Version}]
 		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return prefixes.Contains(o, part.Prefix) }) {
 			return false
 		}
@@ -146,7 +146,7 @@ func (l *Ledger) countNewlyCovered(b *Base) (n int) {
 			// Count the votes of earlier instances, except those that are obsolete already or prove the current base.
 			if f.Vote.Instance < b.Instance && slices.Contains(l.instances[f.Vote.Instance].voters, f.By) &&
 				!l.Obsolete(f) &&
-				!l.Needs(f) {
+				!l.MustRetain(f) {
 				n++
 			}
 		}
@@ -154,8 +154,8 @@ func (l *Ledger) countNewlyCovered(b *Base) (n int) {
 	return n
 }
 
-// Pieces returns the base as chunks authored by this host.
-func (l *Ledger) Pieces() []Fact {
+// BaseChunks returns the base as chunks authored by this host.
+func (l *Ledger) BaseChunks() []Fact {
 	if l.Base() == nil {
 		return nil
 	}

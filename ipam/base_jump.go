@@ -11,13 +11,13 @@ import (
 type baseJump struct {
 	instanceResult
 	instance  uint32
-	acceptors []Owner // who has accepted it at that ballot
+	acceptors []HostID // who has accepted it at that ballot
 	endorsed  bool
 }
 
 // findBaseJumps returns the bases that a majority of their own voters has accepted, sorted by instance. votes holds all
 // votes, by instance and voter.
-func findBaseJumps(votes map[uint32]map[Owner][]Vote) (all []baseJump) {
+func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 	for instance, byVoter := range votes {
 		jumps := map[acceptance]*baseJump{}
 		for voter, cast := range byVoter {
@@ -64,13 +64,13 @@ func findBaseJumps(votes map[uint32]map[Owner][]Vote) (all []baseJump) {
 }
 
 // acceptedByMajority reports whether a majority of a voter set has accepted the base.
-func (j baseJump) acceptedByMajority(voters []Owner) bool {
-	return majorityOf(voters, func(h Owner) bool { return slices.Contains(j.acceptors, h) })
+func (j baseJump) acceptedByMajority(voters []HostID) bool {
+	return majorityOf(voters, func(h HostID) bool { return slices.Contains(j.acceptors, h) })
 }
 
 // markEndorsed marks the bases that a majority of voters has accepted. The voters that such a base lists are then
 // genuine too, so it repeats that with them for the later bases. jumps must be sorted by instance.
-func markEndorsed(jumps []baseJump, voters []Owner) {
+func markEndorsed(jumps []baseJump, voters []HostID) {
 	for i := range jumps {
 		if j := &jumps[i]; !j.endorsed && j.acceptedByMajority(voters) {
 			j.endorsed = true
@@ -106,7 +106,7 @@ func (c *consensus) jumpFrom(from, limit uint32, jumps []baseJump) (*baseJump, *
 }
 
 // majorityOf reports whether more than half of hosts satisfy the predicate.
-func majorityOf(hosts []Owner, is func(Owner) bool) bool {
+func majorityOf(hosts []HostID, is func(HostID) bool) bool {
 	n := 0
 	for _, h := range hosts {
 		if is(h) {

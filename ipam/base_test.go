@@ -13,7 +13,7 @@ import (
 // base.
 func (w *cluster) compactedFacts() []Fact {
 	l := w.ledger(host(1))
-	return slices.DeleteFunc(slices.Clone(w.facts), func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
+	return slices.DeleteFunc(slices.Clone(w.facts), func(f Fact) bool { return l.Obsolete(f) && !l.MustRetain(f) })
 }
 
 // A base replaces the facts before it: a host that knows only the base computes the same ring and continues from
@@ -44,12 +44,12 @@ func TestBase(t *testing.T) {
 	w.facts = short
 	l := w.ledger(host(3))
 	w.want("the ring", show(l.Ring()), show(full.Ring()))
-	if !slices.Equal(l.Electors(), full.Electors()) || !slices.Equal(l.Takeovers(), full.Takeovers()) || l.Instance() != full.Instance() {
-		t.Errorf("voters %v, takeovers %v, instance %d; want %v, %v, %d", l.Electors(), l.Takeovers(), l.Instance(), full.Electors(), full.Takeovers(), full.Instance())
+	if !slices.Equal(l.Voters(), full.Voters()) || !slices.Equal(l.Takeovers(), full.Takeovers()) || l.Instance() != full.Instance() {
+		t.Errorf("voters %v, takeovers %v, instance %d; want %v, %v, %d", l.Voters(), l.Takeovers(), l.Instance(), full.Voters(), full.Takeovers(), full.Instance())
 	}
 
 	w.dead[host(5)] = false
-	if got := w.ledger(host(5)).Waiting(); !slices.Equal(got, []Grant{unaccepted}) {
+	if got := w.ledger(host(5)).UnacceptedGrants(); !slices.Equal(got, []Grant{unaccepted}) {
 		t.Errorf("the unaccepted grant is lost: %v", got)
 	}
 	w.converge()
@@ -69,13 +69,13 @@ func TestBase(t *testing.T) {
 	w.converge()
 	w.baseAt = 0
 	ring := show(w.ledger(host(2)).Ring())
-	if b := w.ledger(host(2)).Base(); b == nil || b.Instance <= full.Base().Instance || slices.Contains(b.Electors, host(1)) {
+	if b := w.ledger(host(2)).Base(); b == nil || b.Instance <= full.Base().Instance || slices.Contains(b.Voters, host(1)) {
 		t.Fatalf("the second base is %v", b)
 	}
 
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		l := w.ledger(host(2))
-		return l.Obsolete(f) && !l.Needs(f)
+		return l.Obsolete(f) && !l.MustRetain(f)
 	})
 	w.want("the ring after the second base", show(w.ledger(host(2)).Ring()), ring)
 }
@@ -85,14 +85,14 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 	w := threeOwners(t, 4)
 	ring := show(w.ledger(host(1)).Ring())
 
-	for name, voters := range map[string][]Owner{"a stranger's": {host(4)}, "of one elector of three": {host(2)}, "of one of two": {host(2), host(4)}} {
-		b := &Base{Instance: 50, Electors: voters, Parts: []Part{{Prefix: w.whole, Owner: host(4), Version: 9}}}
+	for name, voters := range map[string][]HostID{"a stranger's": {host(4)}, "of one elector of three": {host(2)}, "of one of two": {host(2), host(4)}} {
+		b := &Base{Instance: 50, Voters: voters, Blocks: []Block{{Prefix: w.whole, Owner: host(4), Version: 9}}}
 		wire := b.encode(4)
 		d := Digest(sha256.Sum256(wire))
 		ballot := Ballot{Round: 1, By: voters[0]}
 		facts := slices.Clone(w.facts)
 		for _, by := range voters {
-			v := Vote{Instance: 50, Promised: ballot, Accepted: ballot, Value: Value{Op: OpBase, Hosts: voters, Digest: d}}
+			v := Vote{Instance: 50, Promised: ballot, Accepted: ballot, Value: Proposal{Op: OpBase, Hosts: voters, Digest: d}}
 			if by == ballot.By {
 				v.Intent = v.Value
 			}
@@ -126,9 +126,9 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 
 // The base of a large ring arrives in chunks, in any order and with duplicates.
 func TestBaseInChunks(t *testing.T) {
-	base := &Base{Instance: 3, Electors: []Owner{host(1)}}
+	base := &Base{Instance: 3, Voters: []HostID{host(1)}}
 	for i := range 1000 {
-		base.Parts = append(base.Parts, Part{Prefix: pfx("10.0.0.0/30"), Owner: host(i + 1), Version: 2})
+		base.Blocks = append(base.Blocks, Block{Prefix: pfx("10.0.0.0/30"), Owner: host(i + 1), Version: 2})
 	}
 
 	wire := base.encode(4)
@@ -146,7 +146,7 @@ func TestBaseInChunks(t *testing.T) {
 	wrong := fs[1].Chunk
 	wrong.Bytes = []byte("made up")
 	copies := baseCopies{{host(9), d}: {fs[0].Chunk, wrong}}
-	value := Value{Op: OpBase, Hosts: base.Electors, Digest: d}
+	value := Proposal{Op: OpBase, Hosts: base.Voters, Digest: d}
 	for _, f := range fs[1:] {
 		copies[k] = append(copies[k], f.Chunk, f.Chunk)
 	}
@@ -155,15 +155,15 @@ func TestBaseInChunks(t *testing.T) {
 	}
 
 	copies[k] = append(copies[k], fs[0].Chunk)
-	if got := copies.assembleBase(base.Instance, value); got == nil || !slices.Equal(got.Parts, base.Parts) {
+	if got := copies.assembleBase(base.Instance, value); got == nil || !slices.Equal(got.Blocks, base.Blocks) {
 		t.Error("the reassembled base differs")
 	}
 }
 
 func FuzzBase(f *testing.F) {
-	b := &Base{Instance: 3, Electors: []Owner{host(1), host(2)}, Takeovers: []Takeover{{From: host(3), To: host(1), ID: 5}}, Parts: []Part{{Prefix: pfx("10.0.0.0/24"), Owner: host(1), Version: 7}}}
+	b := &Base{Instance: 3, Voters: []HostID{host(1), host(2)}, Takeovers: []Takeover{{From: host(3), To: host(1), ID: 5}}, Blocks: []Block{{Prefix: pfx("10.0.0.0/24"), Owner: host(1), Version: 7}}}
 	f.Add(b.encode(4))
-	b.Parts[0].Prefix = pfx("fd00::/64")
+	b.Blocks[0].Prefix = pfx("fd00::/64")
 	f.Add(b.encode(6))
 	b.isCheckpoint = true
 	f.Add(b.encode(6))
@@ -174,7 +174,7 @@ func FuzzBase(f *testing.F) {
 			return
 		}
 
-		familyAt := 5 + 1 + 10*len(b.Electors) + 4 + 24*len(b.Takeovers)
+		familyAt := 5 + 1 + 10*len(b.Voters) + 4 + 24*len(b.Takeovers)
 		if b.isCheckpoint {
 			familyAt += 4 // the horizon
 		}
@@ -185,11 +185,11 @@ func FuzzBase(f *testing.F) {
 }
 
 // compactedBy returns the facts that remain if only these hosts compact their oplogs.
-func (w *cluster) compactedBy(hosts ...Owner) {
+func (w *cluster) compactedBy(hosts ...HostID) {
 	full := slices.Clone(w.facts)
 	for _, h := range hosts {
 		l := NewLedger(h, host(1), w.whole, full)
-		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.By == h && l.Obsolete(f) && !l.Needs(f) })
+		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.By == h && l.Obsolete(f) && !l.MustRetain(f) })
 	}
 }
 
@@ -209,7 +209,7 @@ func TestCompactedGrantIsNotAcceptedAgain(t *testing.T) {
 
 	w.compactedBy(host(2))
 	n := len(w.facts)
-	if gs := w.ledger(host(2)).Waiting(); len(gs) > 0 {
+	if gs := w.ledger(host(2)).UnacceptedGrants(); len(gs) > 0 {
 		t.Errorf("grants await acceptance: %v", gs)
 	}
 
@@ -230,7 +230,7 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 	w.converge()
 
 	w.whileIsolated(host(1), heard, func() {
-		for _, h := range []Owner{host(2), host(3)} {
+		for _, h := range []HostID{host(2), host(3)} {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(h))
 			w.converge()
 		}
@@ -260,7 +260,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	votes := func(f Fact) bool {
 		return f.Kind == FactVote && f.Vote.Instance == l.base.Instance && f.Vote.Accepted == s.ballot
 	}
-	for _, h := range l.Electors() {
+	for _, h := range l.Voters() {
 		if !slices.ContainsFunc(w.facts, func(f Fact) bool { return f.By == h && votes(f) }) {
 			w.facts = append(w.facts, Fact{By: h, Kind: FactVote, Vote: Vote{Instance: l.base.Instance, Promised: s.ballot, Accepted: s.ballot, Value: s.value}})
 		}
@@ -290,7 +290,7 @@ func TestRogueBaseFlood(t *testing.T) {
 	at := l.Base().Instance
 
 	for i := range uint32(2000) {
-		v := Value{Op: OpBase, Hosts: []Owner{host(4)}, Digest: Digest{byte(i), byte(i >> 8)}}
+		v := Proposal{Op: OpBase, Hosts: []HostID{host(4)}, Digest: Digest{byte(i), byte(i >> 8)}}
 		b := Ballot{Round: i + 1, By: host(4)}
 		w.facts = append(w.facts, Fact{By: host(4), Kind: FactVote, Vote: Vote{Instance: at + i%50, Promised: b, Intent: v, Accepted: b, Value: v}},
 			Fact{By: host(4), Kind: FactBase, Chunk: Chunk{Of: l.baseValue().Digest, Index: uint16(i), Count: 2000, Bytes: []byte("made up")}})
@@ -326,7 +326,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 
 		// The forged base that A has accepted gives it the whole range.
 		if madeUp {
-			b := &Base{Instance: at, Electors: l.Electors(), Parts: []Part{{Prefix: w.whole, Owner: host(1), Version: 9}}}
+			b := &Base{Instance: at, Voters: l.Voters(), Blocks: []Block{{Prefix: w.whole, Owner: host(1), Version: 9}}}
 			wire := b.encode(4)
 			d := Digest(sha256.Sum256(wire))
 			w.facts = append(w.facts, splitIntoChunks(host(1), d, wire)...)
@@ -354,8 +354,8 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 			}
 			continue
 		}
-		if l.Base() == nil || l.Instance() <= at+1 || !slices.Contains(l.Electors(), host(4)) {
-			t.Errorf("base %v, instance %d, voters %v", l.Base(), l.Instance(), l.Electors())
+		if l.Base() == nil || l.Instance() <= at+1 || !slices.Contains(l.Voters(), host(4)) {
+			t.Errorf("base %v, instance %d, voters %v", l.Base(), l.Instance(), l.Voters())
 		}
 		w.want("usable", w.usable(host(1), host(3), host(4)), "A[10.0.0.0/26] C[10.0.0.192/26] D[10.0.0.64/26] ")
 	}
@@ -391,7 +391,7 @@ func TestBaseAfterDeletedBase(t *testing.T) {
 	}
 
 	ring := show(l.Ring())
-	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
+	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.MustRetain(f) })
 	if b := w.ledger(host(4)).Base(); b == nil || b.Instance != l.Base().Instance {
 		t.Fatalf("the base is %v", b)
 	}
@@ -470,7 +470,7 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactBase || (f.Kind == FactVote && f.Vote.Instance == last)
 	})
-	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Electors(), consensus) || len(l.instances) != int(last) {
-		t.Errorf("instance %d, voters %v; want %d, %v", l.Instance(), l.Electors(), last, consensus)
+	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Voters(), consensus) || len(l.instances) != int(last) {
+		t.Errorf("instance %d, voters %v; want %d, %v", l.Instance(), l.Voters(), last, consensus)
 	}
 }

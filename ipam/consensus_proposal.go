@@ -2,15 +2,15 @@ package ipam
 
 import "slices"
 
-// Wishes reports whether this host would start a ballot if Env.Start were set.
-func (l *Ledger) Wishes(env Env) bool {
+// HasProposal reports whether this host would start a ballot if Env.Start were set.
+func (l *Ledger) HasProposal(env Inputs) bool {
 	v, _ := l.nextProposal(env)
 	return v.Op != 0
 }
 
-// HasNewWish reports whether that ballot would be the first for its subject in the undecided instance. Earlier
+// HasNewProposal reports whether that ballot would be the first for its subject in the undecided instance. Earlier
 // ballots then say little about its chances.
-func (l *Ledger) HasNewWish(env Env) bool {
+func (l *Ledger) HasNewProposal(env Inputs) bool {
 	v, round := l.nextProposal(env)
 	return v.Op != 0 && round == 0
 }
@@ -18,10 +18,10 @@ func (l *Ledger) HasNewWish(env Env) bool {
 // proposalSubject is what a proposal is about, without the details that change from one ballot to the next.
 type proposalSubject struct {
 	op       Op
-	deadHost Owner // of OpTake
+	deadHost HostID // of OpTake
 }
 
-func (v Value) subject() proposalSubject {
+func (v Proposal) subject() proposalSubject {
 	if v.Op == OpTake {
 		return proposalSubject{v.Op, v.Hosts[0]}
 	}
@@ -31,7 +31,7 @@ func (v Value) subject() proposalSubject {
 // nextProposal returns the value for this host's next ballot, and the round in which it last proposed that subject in
 // the undecided instance, or 0. The proposal that has waited longest for a ballot goes first, so that one that the
 // other voters reject starves no other.
-func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
+func (l *Ledger) nextProposal(env Inputs) (next Proposal, round uint32) {
 	lastRound := map[proposalSubject]uint32{}
 	for _, v := range l.openElection.votesBy[l.self] {
 		s := v.Intent.subject()
@@ -48,7 +48,7 @@ func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
 }
 
 // wantedValues returns the values that this host wants decided, most urgent first. Only voters propose.
-func (l *Ledger) wantedValues(env Env) (all []Value) {
+func (l *Ledger) wantedValues(env Inputs) (all []Proposal) {
 	if !l.isVoter(l.self) {
 		return nil
 	}
@@ -57,13 +57,13 @@ func (l *Ledger) wantedValues(env Env) (all []Value) {
 	}
 
 	// An operator is waiting for this takeover.
-	if env.Take.Op == OpTake {
-		all = append(all, env.Take)
+	if env.RequestedTakeover.Op == OpTake {
+		all = append(all, env.RequestedTakeover)
 	}
 
 	// The bootstrap host proposes the seed hosts that it has named, once it knows them all.
 	if !l.pastSeeding() && l.seedsNamed && l.self == l.founder && len(env.Seeds) == l.seedCount {
-		return append(all, Value{Op: OpSeed, Hosts: env.Seeds})
+		return append(all, Proposal{Op: OpSeed, Hosts: env.Seeds})
 	}
 	if l.isLeader(env) {
 		all = slices.Concat(all, l.voterChanges(env), l.upkeepProposals(env))
@@ -71,35 +71,35 @@ func (l *Ledger) wantedValues(env Env) (all []Value) {
 
 	// Any voter may remove an expired ephemeral host, and becomes the new owner of its space.
 	for _, h := range env.Expired {
-		all = append(all, Value{Op: OpTake, Hosts: []Owner{h, l.self}})
+		all = append(all, Proposal{Op: OpTake, Hosts: []HostID{h, l.self}})
 	}
 	return all
 }
 
-func (l *Ledger) isVoter(h Owner) bool { return slices.Contains(l.voters, h) }
+func (l *Ledger) isVoter(h HostID) bool { return slices.Contains(l.voters, h) }
 
 // resignationProposals returns the next step by which a leaving host stops voting. A sole voter needs a successor
 // first.
-func (l *Ledger) resignationProposals(env Env) []Value {
+func (l *Ledger) resignationProposals(env Inputs) []Proposal {
 	switch {
 	case len(l.voters) > 1:
-		return []Value{{Op: OpDrop, Hosts: []Owner{l.self}}}
-	case l.Stands(env.Recipient) && env.Alive(env.Recipient):
-		return []Value{{Op: OpAdd, Hosts: []Owner{env.Recipient}}}
+		return []Proposal{{Op: OpDrop, Hosts: []HostID{l.self}}}
+	case l.IsCandidate(env.Recipient) && env.Alive(env.Recipient):
+		return []Proposal{{Op: OpAdd, Hosts: []HostID{env.Recipient}}}
 	}
 	return nil
 }
 
 // isLeader reports whether this host is the first of a reachable quorum. Only that voter proposes mesh-wide changes, so
 // that proposers do not preempt each other.
-func (l *Ledger) isLeader(env Env) bool {
-	reachable := slices.DeleteFunc(slices.Clone(l.voters), func(h Owner) bool { return !env.Alive(h) || env.Gone(h) })
+func (l *Ledger) isLeader(env Inputs) bool {
+	reachable := slices.DeleteFunc(slices.Clone(l.voters), func(h HostID) bool { return !env.Alive(h) || env.WasReset(h) })
 	return len(reachable) >= l.openElection.quorum() && reachable[0] == l.self
 }
 
 // voterChanges returns the proposals that drop and add voters, and that seed the ring once there are enough.
-func (l *Ledger) voterChanges(env Env) (changes []Value) {
-	var toDrop, reachable []Owner
+func (l *Ledger) voterChanges(env Inputs) (changes []Proposal) {
+	var toDrop, reachable []HostID
 	for _, h := range l.voters {
 		if l.shouldDropVoter(env, h) {
 			toDrop = append(toDrop, h)
@@ -110,7 +110,7 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 
 	// If all voters were dropped, the vote would fall back to the bootstrap host, which may be gone.
 	if len(toDrop) > 0 && len(toDrop) < len(l.voters) {
-		changes = append(changes, Value{Op: OpDrop, Hosts: toDrop})
+		changes = append(changes, Proposal{Op: OpDrop, Hosts: toDrop})
 	}
 
 	if next := l.nextEnlargement(env, reachable); next.Op != 0 {
@@ -129,11 +129,11 @@ func (l *Ledger) voterChanges(env Env) (changes []Value) {
 //	otherwise                                  seed the ring
 //
 // Too few means fewer than the configured number or, if a caller is waiting for an address, no majority of it.
-func (l *Ledger) nextEnlargement(env Env, reachable []Owner) Value {
+func (l *Ledger) nextEnlargement(env Inputs, reachable []HostID) Proposal {
 	candidates := l.newVoters(env)
-	var add Value
+	var add Proposal
 	if len(candidates) > 0 {
-		add = Value{Op: OpAdd, Hosts: candidates}
+		add = Proposal{Op: OpAdd, Hosts: candidates}
 	}
 
 	needed := l.seedCount
@@ -145,26 +145,26 @@ func (l *Ledger) nextEnlargement(env Env, reachable []Owner) Value {
 	case l.pastSeeding():
 		return add
 	case l.seedsNamed, len(reachable)+len(candidates) < needed:
-		return Value{}
+		return Proposal{}
 	case len(candidates) > 0:
 		return add
 	}
-	return Value{Op: OpSeed, Hosts: reachable}
+	return Proposal{Op: OpSeed, Hosts: reachable}
 }
 
 // newVoters returns the hosts that should become voters now, sorted.
-func (l *Ledger) newVoters(env Env) []Owner {
+func (l *Ledger) newVoters(env Inputs) []HostID {
 	// Before the seeding, the voters are the future seed hosts, so their configured number is the limit.
-	limit := MaxElectors
+	limit := MaxVoters
 	if !l.pastSeeding() {
 		limit = l.seedCount
 	}
 
-	var add, onProbation []Owner
+	var add, onProbation []HostID
 	for _, h := range env.Hosts {
 		switch {
 		// A candidate offers to vote and is reachable, and a seat must be free.
-		case !l.Stands(h) || l.isVoter(h) || !env.Alive(h) || len(l.voters)+len(add) >= limit:
+		case !l.IsCandidate(h) || l.isVoter(h) || !env.Alive(h) || len(l.voters)+len(add) >= limit:
 		case !l.pastSeeding():
 			add = append(add, h)
 		// After the seeding, it must also own space and have passed its probation.
@@ -185,25 +185,25 @@ func (l *Ledger) newVoters(env Env) []Owner {
 		return onProbation[:1]
 	}
 
-	slices.SortFunc(add, Owner.Compare)
+	slices.SortFunc(add, HostID.Compare)
 	return add
 }
 
 // upkeepProposals returns the proposals that take over evicted hosts again, and that compact the ledger.
-func (l *Ledger) upkeepProposals(env Env) (due []Value) {
+func (l *Ledger) upkeepProposals(env Inputs) (due []Proposal) {
 	for _, h := range env.Evicted {
 		if l.isRegranted(h) {
-			due = append(due, Value{Op: OpTake, Hosts: []Owner{h, l.self}})
+			due = append(due, Proposal{Op: OpTake, Hosts: []HostID{h, l.self}})
 		}
 	}
 
 	// A base is normally due once it covers enough new facts. The first checkpoint does not wait for that, because a
 	// mesh that needs it may get no more facts.
-	firstCheckpoint := env.Remember > 0 && !l.HasCheckpoint()
+	firstCheckpoint := env.TakeoversToKeep > 0 && !l.HasCheckpoint()
 	if env.BaseAt > 0 || firstCheckpoint {
 		candidate := l.dueCandidate(env)
 		if candidate.wire != nil && (candidate.newlyCovered >= env.BaseAt || firstCheckpoint) {
-			due = append(due, Value{Op: OpBase, Hosts: l.voters, Digest: candidate.digest})
+			due = append(due, Proposal{Op: OpBase, Hosts: l.voters, Digest: candidate.digest})
 		}
 	}
 	return due
@@ -211,7 +211,7 @@ func (l *Ledger) upkeepProposals(env Env) (due []Value) {
 
 // isRegranted reports whether a host has received space since it was taken over. An evicted host can, from a
 // member that had not learned of the eviction.
-func (l *Ledger) isRegranted(h Owner) bool {
+func (l *Ledger) isRegranted(h HostID) bool {
 	t, takenOver := l.LastTakeover(h)
 	return takenOver && !l.Pending(t) && l.newestVersion[h] > t.version()
 }

@@ -11,7 +11,7 @@ func withVoters(t *testing.T, voters, n int) *cluster {
 	w := newCluster(t, voters, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	for i := 2; i <= n; i++ {
 		g := w.give(host(1), host(i), fmt.Sprintf("10.0.0.%d/28", 16*i))
-		w.facts = append(w.facts, Fact{By: host(i), Kind: FactAccept, Grant: g}, Fact{By: host(i), Kind: FactStand, Count: 1})
+		w.facts = append(w.facts, Fact{By: host(i), Kind: FactAccept, Grant: g}, Fact{By: host(i), Kind: FactCandidacy, Serial: 1})
 	}
 	w.converge()
 	for i := voters + 1; i <= n; i++ {
@@ -23,10 +23,10 @@ func withVoters(t *testing.T, voters, n int) *cluster {
 // The first of three voters has a proposal that the others reject. Its other proposals are still decided.
 func TestRejectedWishStarvesNoOther(t *testing.T) {
 	first, missed, dead, candidate := host(1), host(4), host(5), host(6)
-	rejected := map[string]func(*Env){
-		"expiry":   func(e *Env) { e.Expired = slices.Insert(e.Expired, 0, missed) },
-		"operator": func(e *Env) { e.Take = Value{Op: OpTake, Hosts: []Owner{missed, first}} },
-		"drop":     func(e *Env) { e.Gone = func(o Owner) bool { return o == host(3) } },
+	rejected := map[string]func(*Inputs){
+		"expiry":   func(e *Inputs) { e.Expired = slices.Insert(e.Expired, 0, missed) },
+		"operator": func(e *Inputs) { e.RequestedTakeover = Proposal{Op: OpTake, Hosts: []HostID{missed, first}} },
+		"drop":     func(e *Inputs) { e.WasReset = func(o HostID) bool { return o == host(3) } },
 	}
 
 	for name, wish := range rejected {
@@ -35,19 +35,19 @@ func TestRejectedWishStarvesNoOther(t *testing.T) {
 			w.dead[dead] = true
 			for range 12 {
 				e := w.env(first)
-				e.Alive = func(o Owner) bool { return o != missed && o != dead }
-				e.Dead = func(o Owner) bool { return o == missed || o == dead }
-				e.Expired = []Owner{dead}
+				e.Alive = func(o HostID) bool { return o != missed && o != dead }
+				e.Dead = func(o HostID) bool { return o == missed || o == dead }
+				e.Expired = []HostID{dead}
 				wish(&e)
 				w.facts = append(w.facts, w.ledger(first).Next(e)...)
-				for _, h := range []Owner{host(2), host(3)} {
+				for _, h := range []HostID{host(2), host(3)} {
 					w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 				}
 			}
 
 			l := w.ledger(first)
 			if removed := l.Removed(); !removed[dead] || removed[missed] || !l.isVoter(candidate) {
-				t.Errorf("removed: %v, voters: %v; want %v removed, and %v voting", removed, l.Electors(), dead, candidate)
+				t.Errorf("removed: %v, voters: %v; want %v removed, and %v voting", removed, l.Voters(), dead, candidate)
 			}
 		})
 	}
@@ -63,12 +63,12 @@ func TestProbationIsSkippedOnlyAtTheSameQuorum(t *testing.T) {
 		for range 10 {
 			for _, h := range w.hosts {
 				e := w.env(h)
-				e.OnProbation = func(Owner) bool { return true }
+				e.OnProbation = func(HostID) bool { return true }
 				e.Pair = tc.pair
 				w.facts = append(w.facts, w.ledger(h).Next(e)...)
 			}
 		}
-		if got := len(w.ledger(host(1)).Electors()); got != tc.want {
+		if got := len(w.ledger(host(1)).Voters()); got != tc.want {
 			t.Errorf("%d voters (pair: %v) became %d, want %d", tc.voters, tc.pair, got, tc.want)
 		}
 	}
@@ -79,7 +79,7 @@ func TestNewHostConfirmsAtOnce(t *testing.T) {
 	facts, _ := wornFacts(1)
 	l := NewLedger(host(3), host(1), pfx("10.0.0.0/24"), facts)
 	for _, unmet := range []bool{false, true} {
-		e := Env{Dead: nobody, Unmet: func(Owner) bool { return unmet }}
+		e := Inputs{Dead: nobody, NeverReached: func(HostID) bool { return unmet }}
 		if confirms := len(l.dueConfirmations(e)) > 0; confirms != unmet {
 			t.Errorf("unmet: %v, confirms: %v", unmet, confirms)
 		}

@@ -9,7 +9,7 @@ import (
 // Ballot is a Paxos ballot number, ordered by round and then by proposer. The zero Ballot is the lowest.
 type Ballot struct {
 	Round uint32
-	By    Owner
+	By    HostID
 }
 
 func (b Ballot) compare(o Ballot) int {
@@ -29,14 +29,14 @@ const (
 	OpBase Op = 5 // replace all earlier facts with the Base that has Digest; Hosts are the voters
 )
 
-// Value is a Paxos proposal. The zero Value means no proposal.
-type Value struct {
+// Proposal is a Paxos proposal. The zero Value means no proposal.
+type Proposal struct {
 	Op     Op
-	Hosts  []Owner
+	Hosts  []HostID
 	Digest Digest // of OpBase
 }
 
-func (v Value) equal(o Value) bool { return v.compare(o) == 0 }
+func (v Proposal) equal(o Proposal) bool { return v.compare(o) == 0 }
 
 // Vote is one voter's complete state in one instance, so its latest vote supersedes earlier ones. Votes serve as
 // the Paxos messages: promising one's own ballot is Prepare, accepting at one's own ballot is Propose, and other
@@ -45,9 +45,9 @@ func (v Value) equal(o Value) bool { return v.compare(o) == 0 }
 type Vote struct {
 	Instance uint32
 	Promised Ballot
-	Intent   Value // what the voter wants to propose, if Promised is its own
+	Intent   Proposal // what the voter wants to propose, if Promised is its own
 	Accepted Ballot
-	Value    Value // what was accepted; none while Accepted is zero
+	Value    Proposal // what was accepted; none while Accepted is zero
 }
 
 // isLaterThan reports whether v is a later vote than o of the same voter in the same instance.
@@ -61,17 +61,17 @@ func (v Vote) isLaterThan(o Vote) bool {
 // sees it.
 type election struct {
 	instance   uint32
-	voters     []Owner
-	latestVote map[Owner]Vote   // each voter's latest vote
-	votesBy    map[Owner][]Vote // each voter's known votes
-	farAhead   map[Owner][]Vote // votes beyond maxJump, which count only towards the outcome
+	voters     []HostID
+	latestVote map[HostID]Vote   // each voter's latest vote
+	votesBy    map[HostID][]Vote // each voter's known votes
+	farAhead   map[HostID][]Vote // votes beyond maxJump, which count only towards the outcome
 }
 
 func (e *election) quorum() int { return len(e.voters)/2 + 1 }
 
-func (v Value) compare(o Value) int {
+func (v Proposal) compare(o Proposal) int {
 	return cmp.Or(cmp.Compare(v.Op, o.Op),
-		slices.CompareFunc(v.Hosts, o.Hosts, Owner.Compare), bytes.Compare(v.Digest[:], o.Digest[:]))
+		slices.CompareFunc(v.Hosts, o.Hosts, HostID.Compare), bytes.Compare(v.Digest[:], o.Digest[:]))
 }
 
 // acceptance is a value that was accepted, and the ballot.
@@ -87,9 +87,9 @@ func (v Vote) acceptance() acceptance {
 // outcome returns the value that a majority has accepted at one ballot, and that ballot. A malicious voter's
 // acceptance of a different value at the same ballot does not count towards it. If such a voter proposes several
 // values at its own ballot and each gets a majority, all hosts choose the same one.
-func (e *election) outcome() (decided Value, winningBallot Ballot, ok bool) {
+func (e *election) outcome() (decided Proposal, winningBallot Ballot, ok bool) {
 	acceptors := map[acceptance]int{}
-	lastCounted := map[acceptance]Owner{} // the last voter that was counted for it
+	lastCounted := map[acceptance]HostID{} // the last voter that was counted for it
 	for _, by := range e.voters {
 		for _, vote := range slices.Concat(e.votesBy[by], e.farAhead[by]) {
 			if vote.Accepted == (Ballot{}) {
@@ -127,13 +127,13 @@ const maxJump = 1 << 12
 // not arrived yet. There are two exceptions. This host's own votes always count, because it saw the votes that preceded
 // them. And a value that a majority has accepted counts in any round, because the preceding votes may have been dropped
 // from truncated oplogs.
-func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self Owner) election {
+func newElection(instance uint32, voters []HostID, votes map[HostID][]Vote, self HostID) election {
 	e := election{
 		instance:   instance,
 		voters:     voters,
-		latestVote: map[Owner]Vote{},
-		votesBy:    map[Owner][]Vote{},
-		farAhead:   map[Owner][]Vote{},
+		latestVote: map[HostID]Vote{},
+		votesBy:    map[HostID][]Vote{},
+		farAhead:   map[HostID][]Vote{},
 	}
 
 	// Find the highest round that can be reached from this host's own, in steps of at most maxJump.
@@ -155,7 +155,7 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 	}
 
 	for _, by := range voters {
-		firstValue := map[Ballot]Value{} // the voter's first accepted value at each ballot, in oplog order
+		firstValue := map[Ballot]Proposal{} // the voter's first accepted value at each ballot, in oplog order
 		for _, v := range votes[by] {
 			// Ignore a vote that contradicts what the same voter has accepted at that ballot.
 			if w, known := firstValue[v.Accepted]; known && !w.equal(v.Value) {
@@ -182,11 +182,11 @@ type votePolicy struct {
 	// proposing (days may have passed since the promises) and before accepting, because the proposal may differ
 	// from the intent and a dead host may have returned. Only a value that may already be decided is accepted
 	// without agreement; otherwise one absent host could block all decisions. Declining to accept is always safe.
-	agreesWith func(by Owner, v Value) bool
+	agreesWith func(by HostID, v Proposal) bool
 	// isPlausible reports whether a value may be accepted without agreement. It is false if the value appears forged.
-	isPlausible func(Value) bool
+	isPlausible func(Proposal) bool
 	// isReachable reports whether a host is reachable, and so may still answer a ballot.
-	isReachable func(Owner) bool
+	isReachable func(HostID) bool
 }
 
 // maxUnanswered is how many consecutive ballots a reachable host may leave unanswered. After that, a value that may
@@ -196,7 +196,7 @@ const maxUnanswered = 8
 // nextVote performs the Paxos steps that the known votes allow, as acceptor and as proposer. It returns the resulting
 // vote of self, and whether that is new. desired is the value that self wants decided, if any. If start is set, it may
 // open a ballot for that value, higher than all ballots in progress.
-func (e *election) nextVote(self Owner, desired Value, start bool, policy votePolicy) (Vote, bool) {
+func (e *election) nextVote(self HostID, desired Proposal, start bool, policy votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
 	}
@@ -225,7 +225,7 @@ func (e *election) nextVote(self Owner, desired Value, start bool, policy votePo
 
 // acceptProposals accepts the highest proposal that no promise forbids (phase 2b). A proposal is a voter's acceptance
 // at its own ballot.
-func (e *election) acceptProposals(self Owner, mine Vote, policy votePolicy) Vote {
+func (e *election) acceptProposals(self HostID, mine Vote, policy votePolicy) Vote {
 	for _, by := range e.voters {
 		v := e.latestVote[by]
 		isProposal := by != self && v.Accepted.By == by
@@ -237,7 +237,7 @@ func (e *election) acceptProposals(self Owner, mine Vote, policy votePolicy) Vot
 		// This host accepts a value that it disagrees with only if the proposer had no choice.
 		completes := func() bool { return e.mustPropose(by, v) && e.mayComplete(self, v.Accepted, v.Value, policy) }
 		if policy.agreesWith(by, v.Value) || completes() {
-			mine.Promised, mine.Intent = v.Accepted, Value{}
+			mine.Promised, mine.Intent = v.Accepted, Proposal{}
 			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
 	}
@@ -245,12 +245,12 @@ func (e *election) acceptProposals(self Owner, mine Vote, policy votePolicy) Vot
 }
 
 // promiseBallots promises the highest ballot whose intent this host agrees with (phase 1b).
-func (e *election) promiseBallots(self Owner, mine Vote, policy votePolicy) Vote {
+func (e *election) promiseBallots(self HostID, mine Vote, policy votePolicy) Vote {
 	for _, by := range e.voters {
 		v := e.latestVote[by]
 		isPrepare := by != self && v.Promised.By == by
 		if isPrepare && mine.Promised.less(v.Promised) && policy.agreesWith(by, v.Intent) {
-			mine.Promised, mine.Intent = v.Promised, Value{}
+			mine.Promised, mine.Intent = v.Promised, Proposal{}
 		}
 	}
 	return mine
@@ -258,7 +258,7 @@ func (e *election) promiseBallots(self Owner, mine Vote, policy votePolicy) Vote
 
 // propose proposes at this host's own ballot, once a majority has promised (phase 2a). A value that a voter has
 // accepted earlier comes before this host's intent, which needs the freedom to choose.
-func (e *election) propose(self Owner, mine Vote, desired Value, policy votePolicy) Vote {
+func (e *election) propose(self HostID, mine Vote, desired Proposal, policy votePolicy) Vote {
 	if mine.Promised.By != self || mine.Accepted == mine.Promised {
 		return mine
 	}
@@ -277,7 +277,7 @@ func (e *election) propose(self Owner, mine Vote, desired Value, policy votePoli
 }
 
 // startBallot starts a ballot for desired that is higher than all those in progress (phase 1a).
-func (e *election) startBallot(self Owner, mine Vote, desired Value) Vote {
+func (e *election) startBallot(self HostID, mine Vote, desired Proposal) Vote {
 	round := uint32(0)
 	for _, v := range e.latestVote {
 		round = max(round, v.Promised.Round)
@@ -296,7 +296,7 @@ func (e *election) startBallot(self Owner, mine Vote, desired Value) Vote {
 }
 
 // mayComplete reports whether a value that may already be decided can be accepted without agreement.
-func (e *election) mayComplete(self Owner, ballot Ballot, v Value, policy votePolicy) bool {
+func (e *election) mayComplete(self HostID, ballot Ballot, v Proposal, policy votePolicy) bool {
 	return !e.awaitsPromises(self, ballot, policy) && policy.isPlausible(v)
 }
 
@@ -307,7 +307,7 @@ func (e *election) mayComplete(self Owner, ballot Ballot, v Value, policy votePo
 // highestValue may be ignored if it cannot have been decided, even if all voters that have not promised have accepted
 // it. Once a value is decided, all higher ballots are for that value, and its acceptors accept no other value. Nor can
 // a different value have been decided at a lower ballot, or highestValue would not have been proposed.
-func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, highestValue Value) {
+func (e *election) evaluatePromises(self HostID, mine Vote) (canChoose bool, highestValue Proposal) {
 	var promises []Vote
 	var highest Ballot
 	for _, by := range e.voters {
@@ -335,7 +335,7 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 	}
 
 	if len(promises) < e.quorum() {
-		return false, Value{}
+		return false, Proposal{}
 	}
 
 	// Count the voters that may have accepted highestValue: those that report it, and all that have not promised.
@@ -352,7 +352,7 @@ func (e *election) evaluatePromises(self Owner, mine Vote) (canChoose bool, high
 // decided. It stops waiting for a host that has ignored many ballots that self has promised. It counts ballots
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
-func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) bool {
+func (e *election) awaitsPromises(self HostID, ballot Ballot, policy votePolicy) bool {
 	var ballots []Ballot
 	for _, v := range e.votesBy[self] {
 		ballots = append(ballots, v.Promised)
@@ -366,7 +366,7 @@ func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) 
 		since = ballots[n-maxUnanswered]
 	}
 
-	return slices.ContainsFunc(e.voters, func(h Owner) bool {
+	return slices.ContainsFunc(e.voters, func(h HostID) bool {
 		last := e.latestVote[h].Promised
 		return h != self && policy.isReachable(h) && last.less(ballot) && !last.less(since)
 	})
@@ -374,7 +374,7 @@ func (e *election) awaitsPromises(self Owner, ballot Ballot, policy votePolicy) 
 
 // mustPropose reports whether by had no choice but to propose the value that v accepts, as far as
 // the votes known here show.
-func (e *election) mustPropose(by Owner, v Vote) bool {
+func (e *election) mustPropose(by HostID, v Vote) bool {
 	beforeProposal := Vote{Instance: v.Instance, Promised: v.Accepted}
 	// Reconstruct the proposer's vote just before it proposed. The proposal is an acceptance too, so it is left out.
 	for _, earlier := range e.votesBy[by] {

@@ -24,7 +24,7 @@ const maxDonation = 8
 // The caller writes the grants to its oplog, and sets the ring that contains them, before it
 // allocates again.
 func Donate(
-	ring *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
+	ring *Ring, from, to HostID, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
 ) []Grant {
 	if to.IsZero() || from == to {
 		return nil
@@ -62,7 +62,7 @@ func Donate(
 }
 
 // takeGrants grants up to left addresses from the best free blocks, in at most maxDonation grants.
-func (d *donation) takeGrants(ring *Ring, from, to Owner, left float64) (out []Grant) {
+func (d *donation) takeGrants(ring *Ring, from, to HostID, left float64) (out []Grant) {
 	for len(d.freeBlocks) > 0 && len(out) < maxDonation && left >= 1 {
 		slices.SortFunc(d.freeBlocks, freeBlock.compare)
 		b := d.freeBlocks[0].prefix
@@ -85,7 +85,7 @@ func (d *donation) takeGrants(ring *Ring, from, to Owner, left float64) (out []G
 // Single returns a host's address in a subnet if it owns exactly one, outside more specific subnets in use, and a
 // container may have it. A donor grants at most half of its space, so a host that needs this address must request
 // it explicitly.
-func (r *Ring) Single(o Owner, subnet netip.Prefix, inUse ...netip.Prefix) (one netip.Prefix, ok bool) {
+func (r *Ring) Single(o HostID, subnet netip.Prefix, inUse ...netip.Prefix) (one netip.Prefix, ok bool) {
 	for q := range availableBlocks(r.Owned(o), subnet.Masked(), inUse) {
 		if ok || !q.IsSingleIP() {
 			return netip.Prefix{}, false
@@ -97,7 +97,7 @@ func (r *Ring) Single(o Owner, subnet netip.Prefix, inUse ...netip.Prefix) (one 
 
 // HandOver grants everything that from owns to one host, for a reset. No address may still be in use. Adjacent
 // blocks are merged into one grant.
-func HandOver(ring *Ring, from, to Owner) []Grant {
+func HandOver(ring *Ring, from, to HostID) []Grant {
 	if to.IsZero() || from == to {
 		return nil
 	}

@@ -79,8 +79,8 @@ func normalizePrefixes(s string) string {
 func TestDonateToOneself(t *testing.T) {
 	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, "10.32.0.0/12 v1 - A"))
 	for _, gs := range [][]Grant{
-		Donate(r, host(1), host(1), none, netip.Prefix{}), Donate(r, host(1), Owner{}, none, netip.Prefix{}),
-		Donate(r, Owner{}, host(2), none, netip.Prefix{}), HandOver(r, host(1), host(1)), HandOver(r, host(1), Owner{}), HandOver(r, host(2), host(1)),
+		Donate(r, host(1), host(1), none, netip.Prefix{}), Donate(r, host(1), HostID{}, none, netip.Prefix{}),
+		Donate(r, HostID{}, host(2), none, netip.Prefix{}), HandOver(r, host(1), host(1)), HandOver(r, host(1), HostID{}), HandOver(r, host(2), host(1)),
 	} {
 		if gs != nil {
 			t.Errorf("granted %v, want nothing", gs)
@@ -106,7 +106,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 		ring, _ := NewRing(whole, gs)
 		for range rapid.IntRange(0, 6).Draw(t, "gifts") {
 			g := drawGrant(t, whole)
-			for _, p := range ring.Parts() {
+			for _, p := range ring.Blocks() {
 				if q, ok := intersect(p.Prefix, g.Prefix); ok && p.Owner != g.To {
 					gs = append(gs, Grant{Prefix: q, From: p.Owner, To: g.To, Version: p.Version + 1})
 				}
@@ -166,7 +166,7 @@ func TestDonateMerges(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1)), {Prefix: pfx("10.0.0.64/30"), From: host(1), To: host(2), Version: 2}})
 	used := usedIn("10.0.0.200")
-	for who, want := range map[Owner]string{host(2): "10.0.0.68/30", host(3): "10.0.0.236/30"} {
+	for who, want := range map[HostID]string{host(2): "10.0.0.68/30", host(3): "10.0.0.236/30"} {
 		gs := Donate(r, host(1), who, used, whole)
 		if len(gs) == 0 || gs[0].Prefix != pfx(want) {
 			t.Errorf("%s is given %v, want %s", letter(who), gs, want)

@@ -14,23 +14,23 @@ var (
 	// ErrNotReady means that this host knows of no owners of the range yet. Retry when the ring is seeded.
 	ErrNotReady = errors.New("the address range has not been divided between hosts yet")
 
-	// ErrUnproven means that this host's state may be stale. It makes no new allocations until a peer confirms the
+	// ErrMayBeStale means that this host's state may be stale. It makes no new allocations until a peer confirms the
 	// state.
-	ErrUnproven = errors.New("this host's state may be stale")
+	ErrMayBeStale = errors.New("this host's state may be stale")
 
 	errNoContainer = errors.New("no container")
 	errNoRange     = errors.New("this mesh has no address range; addresses can only be claimed, as in ip:10.32.0.5/12")
 )
 
-// Waits reports whether err means that no address is available yet, so that the caller should retry.
-func Waits(err error) bool {
-	return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrNotReady) || errors.Is(err, ErrUnproven)
+// IsRetryable reports whether err means that no address is available yet, so that the caller should retry.
+func IsRetryable(err error) bool {
+	return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrNotReady) || errors.Is(err, ErrMayBeStale)
 }
 
 // NotOwnedError means that an address in the range cannot be claimed because this host does not own it.
 type NotOwnedError struct {
 	Addr  netip.Addr
-	Owner Owner // zero if the address has no owner
+	Owner HostID // zero if the address has no owner
 }
 
 func (e *NotOwnedError) Error() string {

@@ -26,7 +26,7 @@ func TestEvictedHostLosesLateGrant(t *testing.T) {
 		w.dead[host(3)] = true
 		want := "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/27] "
 		if evicted {
-			w.evicted, want = []Owner{host(3)}, "A[10.0.0.0/26 10.0.0.96/27] B[10.0.0.128/25] D[10.0.0.64/27] "
+			w.evicted, want = []HostID{host(3)}, "A[10.0.0.0/26 10.0.0.96/27] B[10.0.0.128/25] D[10.0.0.64/27] "
 		}
 		w.baseAt = 1
 		w.converge()

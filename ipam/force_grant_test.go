@@ -35,7 +35,7 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 
 		if tc.accepts {
 			a := NewLedger(host(1), host(1), w.whole, before)
-			if len(a.Waiting()) != 1 {
+			if len(a.UnacceptedGrants()) != 1 {
 				t.Fatal("A does not have exactly one unaccepted grant")
 			}
 			acc := Fact{By: host(1), Kind: FactAccept, Grant: g}
@@ -66,7 +66,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	gift := w.facts[len(w.facts)-1]
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	force := w.ledger(host(3)).Force(host(4))
-	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}
+	w.take[host(1)] = Proposal{Op: OpTake, Hosts: []HostID{host(3), host(1)}}
 	// without returns the facts that E knows.
 	without := func() (out []Fact) {
 		for _, f := range w.facts {
@@ -84,7 +84,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 				w.facts = append(w.facts, force)
 			}
 		}
-		for _, h := range []Owner{host(1), host(2), host(5)} {
+		for _, h := range []HostID{host(1), host(2), host(5)} {
 			l := w.ledger(h)
 			if h == host(5) {
 				l = NewLedger(h, host(1), w.whole, without())
@@ -96,16 +96,16 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	// Then D's oplog arrives, before C's and before A's last facts.
 	var known []Fact
 	for _, f := range w.facts {
-		if f.Kind != FactForce && !(f.By == host(1) && (f.Kind == FactTook || f.Kind == FactAccept)) {
+		if f.Kind != FactForce && !(f.By == host(1) && (f.Kind == FactTakeoverCompleted || f.Kind == FactAccept)) {
 			known = append(known, f)
 		}
 	}
 	e := NewLedger(host(5), host(1), w.whole, known)
-	if len(e.Waiting()) == 1 {
+	if len(e.UnacceptedGrants()) == 1 {
 		e = NewLedger(host(5), host(1), w.whole, append(known, Fact{By: host(5), Kind: FactAccept, Grant: g}))
 	}
 	a := w.ledger(host(1))
-	t.Log("A", a.Takeovers(), a.Usable(), a.voters, "E waits", e.Waiting(), e.Takeovers(), e.Usable(), "unheard", a.Unheard(a.takeovers.all[len(a.takeovers.all)-1], w.env(host(1))), show(a.Ring()))
+	t.Log("A", a.Takeovers(), a.Usable(), a.voters, "E waits", e.UnacceptedGrants(), e.Takeovers(), e.Usable(), "unheard", a.MissingConfirmations(a.takeovers.all[len(a.takeovers.all)-1], w.env(host(1))), show(a.Ring()))
 	for _, p := range a.Usable() {
 		for _, q := range e.Usable() {
 			if p.Overlaps(q) {
@@ -131,7 +131,7 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 	heard := len(w.facts)
 
 	w.dead[host(3)] = true
-	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}
+	w.take[host(1)] = Proposal{Op: OpTake, Hosts: []HostID{host(3), host(1)}}
 	w.converge()
 	delete(w.take, host(1))
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
@@ -151,9 +151,9 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 		for _, d := range []int{3, 4, 5} {
 			l := w.ledger(host(1))
 			env := w.env(host(1))
-			v := Value{Op: OpTake, Hosts: []Owner{host(d), host(1)}}
-			t.Log(letter(host(d)), "mortal", l.Mortal(host(d)), l.Takeovers(), "instance", l.Instance())
-			if !l.Mortal(host(d)) || !env.Dead(host(d)) {
+			v := Proposal{Op: OpTake, Hosts: []HostID{host(d), host(1)}}
+			t.Log(letter(host(d)), "mortal", l.CanTakeOver(host(d)), l.Takeovers(), "instance", l.Instance())
+			if !l.CanTakeOver(host(d)) || !env.Dead(host(d)) {
 				continue
 			}
 			n := len(l.Takeovers())

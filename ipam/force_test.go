@@ -6,10 +6,10 @@ import (
 )
 
 // whileIsolated runs f while one host misses the others' facts and considers them dead.
-func (w *cluster) whileIsolated(alone Owner, heard int, f func()) {
+func (w *cluster) whileIsolated(alone HostID, heard int, f func()) {
 	missed := slices.Clone(w.facts[heard:])
 	dead := w.dead
-	w.facts, w.dead = slices.Clone(w.facts[:heard]), map[Owner]bool{}
+	w.facts, w.dead = slices.Clone(w.facts[:heard]), map[HostID]bool{}
 	for _, h := range w.hosts {
 		w.dead[h] = h != alone
 	}
@@ -28,7 +28,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	// While C is partitioned, A, B and D make E a voter. Then D dies.
 	w.dead[host(3)] = true
 	w.converge()
-	if n := len(w.ledger(host(1)).Electors()); n != 5 {
+	if n := len(w.ledger(host(1)).Voters()); n != 5 {
 		t.Fatalf("got %d voters, want 5", n)
 	}
 
@@ -51,7 +51,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	}
 
 	// The dead host eventually stops counting towards the quorum.
-	if es := w.ledger(host(1)).Electors(); len(es) != 4 || slices.Contains(es, host(4)) {
+	if es := w.ledger(host(1)).Voters(); len(es) != 4 || slices.Contains(es, host(4)) {
 		t.Errorf("voters = %v, want four, without D", es)
 	}
 
@@ -63,7 +63,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.0/28")
 	w.converge()
 	w.want("usable", w.usable(host(1), host(4)), "A[10.0.0.16/28] D[10.0.0.0/28] ")
-	if es := w.ledger(host(1)).Electors(); len(es) != 5 {
+	if es := w.ledger(host(1)).Voters(); len(es) != 5 {
 		t.Errorf("voters = %v, want five", es)
 	}
 }
@@ -171,22 +171,22 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	env := w.env(host(1))
-	if l.hasConfirmed(host(5), ts[1]) || !l.shouldDropVoter(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
-		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.hasConfirmed(host(5), ts[1]), l.shouldDropVoter(env, host(5)), l.Unheard(ts[0], env))
+	if l.hasConfirmed(host(5), ts[1]) || !l.shouldDropVoter(env, host(5)) || slices.Contains(l.MissingConfirmations(ts[0], env), host(5)) {
+		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.hasConfirmed(host(5), ts[1]), l.shouldDropVoter(env, host(5)), l.MissingConfirmations(ts[0], env))
 	}
 
 	w.dead[host(3)] = false
 	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.32/27 10.0.0.192/26] D[] E[] ")
-	if l := w.ledger(host(1)); len(l.Electors()) != 3 || l.Mortal(host(5)) {
-		t.Errorf("voters %v, E can be taken over: %v", l.Electors(), l.Mortal(host(5)))
+	if l := w.ledger(host(1)); len(l.Voters()) != 3 || l.CanTakeOver(host(5)) {
+		t.Errorf("voters %v, E can be taken over: %v", l.Voters(), l.CanTakeOver(host(5)))
 	}
 }
 
 // A host that forces a takeover and then falls silent blocks neither other takeovers nor a base.
 func TestIncompleteForceBlocksNothing(t *testing.T) {
 	w := threeOwners(t, 4)
-	w.facts = append(w.facts, Fact{By: host(4), Kind: FactForce, Vote: Vote{Instance: 1, Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(4)}}}})
+	w.facts = append(w.facts, Fact{By: host(4), Kind: FactForce, Vote: Vote{Instance: 1, Value: Proposal{Op: OpTake, Hosts: []HostID{host(99), host(4)}}}})
 	w.gone[host(4)], w.dead[host(3)] = true, true
 
 	for len(w.ledger(host(1)).Takeovers()) < 2 {
@@ -218,14 +218,14 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w.facts = append(w.facts, w.ledger(host(4)).Force(host(3)))
 	// The other hosts do not receive these facts.
 	said := w.ledger(host(4)).Next(w.env(host(4)))
-	if len(said) != 2 || said[1].Kind != FactTook {
+	if len(said) != 2 || said[1].Kind != FactTakeoverCompleted {
 		t.Fatalf("the new owner writes %v", said)
 	}
 
 	w.dead[host(4)], w.baseAt = true, 1
 	w.converge()
 	b := w.ledger(host(1)).Base()
-	if b == nil || len(b.Takeovers) > 0 || !slices.Contains(b.Parts, Part{Prefix: pfx("10.0.0.192/26"), Owner: host(3), Version: 3}) {
+	if b == nil || len(b.Takeovers) > 0 || !slices.Contains(b.Blocks, Block{Prefix: pfx("10.0.0.192/26"), Owner: host(3), Version: 3}) {
 		t.Fatalf("the base is %+v", b)
 	}
 
@@ -265,7 +265,7 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	})
 	w.dead[host(2)], w.dead[host(5)] = false, true
 	said := w.ledger(host(2)).Next(w.env(host(2)))
-	if !slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTook }) || slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactSeen }) {
+	if !slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTakeoverCompleted }) || slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTakeoverConfirmed }) {
 		t.Errorf("the facts written are %v", said)
 	}
 
@@ -277,7 +277,7 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 func TestOrphansDespiteIncompleteForce(t *testing.T) {
 	w, late := grantFromDeadHost(t, 1, true, true)
 	w.dead[host(99)] = true
-	w.facts = append(w.facts, Fact{By: host(6), Kind: FactForce, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(6)}}}})
+	w.facts = append(w.facts, Fact{By: host(6), Kind: FactForce, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Value: Proposal{Op: OpTake, Hosts: []HostID{host(99), host(6)}}}})
 	w.facts = append(w.facts, late...)
 	w.converge()
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.96/27 10.0.0.128/26] ")
@@ -360,7 +360,7 @@ func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 		}
 	}
 	delete(w.take, host(1))
-	w.facts = append(w.facts, Fact{By: host(4), Kind: FactSeen, Count: w.ledger(host(1)).Takeovers()[1].ID})
+	w.facts = append(w.facts, Fact{By: host(4), Kind: FactTakeoverConfirmed, Serial: w.ledger(host(1)).Takeovers()[1].ID})
 	w.converge()
 	w.want("before", w.usable(host(1), host(2), host(3)), "A[10.0.0.0/26] B[10.0.0.128/25] C[] ")
 
@@ -417,7 +417,7 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.converge()
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
-	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
+	w.dead = map[HostID]bool{host(2): true, host(3): true, host(5): true}
 
 	force := func(h int) {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
@@ -448,11 +448,11 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.want("the returning host", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
 
 	// B votes with A again and is dead, so it can be taken over again.
-	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
-		t.Errorf("Mortal(B) = %v, Mortal(E) = %v; want true and false", l.Mortal(host(2)), l.Mortal(host(5)))
+	if !l.CanTakeOver(host(2)) || l.CanTakeOver(host(5)) {
+		t.Errorf("Mortal(B) = %v, Mortal(E) = %v; want true and false", l.CanTakeOver(host(2)), l.CanTakeOver(host(5)))
 	}
 	force(2)
-	if es := w.ledger(host(1)).Electors(); len(es) != 2 || es[1] != host(3) {
+	if es := w.ledger(host(1)).Voters(); len(es) != 2 || es[1] != host(3) {
 		t.Errorf("voters = %v, want two, the second being C", es)
 	}
 	w.want("in the end", w.usable(w.hosts...), "A[10.0.0.0/25 10.0.0.128/26] B[] C[10.0.0.192/26] D[] E[] ")
@@ -468,7 +468,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 			at++
 		}
 
-		w.facts = append(w.facts, Fact{By: host(1), Kind: FactForce, Vote: Vote{Instance: at, Value: Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}}})
+		w.facts = append(w.facts, Fact{By: host(1), Kind: FactForce, Vote: Vote{Instance: at, Value: Proposal{Op: OpTake, Hosts: []HostID{host(3), host(1)}}}})
 		w.converge()
 		l := w.ledger(host(1))
 		if counts := len(l.Takeovers()) > 0; counts == far || far != (len(l.Overruled()) == 1) {
@@ -571,7 +571,7 @@ func TestOrphansGoToIntendedOwner(t *testing.T) {
 		// The orphaned ranges wait while E is dead.
 		w.dead[host(5)] = true
 		for len(w.ledger(host(1)).Takeovers()) < 2 {
-			w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(5), host(taker)}}
+			w.take[host(1)] = Proposal{Op: OpTake, Hosts: []HostID{host(5), host(taker)}}
 			for _, h := range w.hosts[:4] {
 				w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 			}

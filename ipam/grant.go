@@ -14,8 +14,8 @@ import (
 // with different histories.
 type Grant struct {
 	Prefix  netip.Prefix // aligned: no host bits set
-	From    Owner        // the donor; zero in a seed
-	To      Owner        // the new owner; never zero
+	From    HostID       // the donor; zero in a seed
+	To      HostID       // the new owner; never zero
 	Version uint32       // 1 in a seed, else more than that of any grant by which From got an address of Prefix
 }
 
@@ -38,7 +38,7 @@ func nextVersion(v uint32) uint32 {
 }
 
 // Seed returns the grant that starts a mesh's ring by assigning all of whole to the bootstrap host.
-func Seed(whole netip.Prefix, to Owner) Grant {
+func Seed(whole netip.Prefix, to HostID) Grant {
 	return Grant{Prefix: whole.Masked(), To: to, Version: 1}
 }
 
@@ -118,7 +118,7 @@ func ParseGrant(wire []byte) (Grant, error) {
 }
 
 // seedGrants divides whole between hosts in 16 blocks, or more if needed. The first hosts get any remainder.
-func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
+func seedGrants(whole netip.Prefix, hosts []HostID) []Grant {
 	// Choose a power of two that gives each host at least two blocks, as far as the range has that many addresses.
 	extraBits, blocks := 4, 16
 	for blocks < 2*len(hosts) {

@@ -85,7 +85,7 @@ func TestGrantAuthorship(t *testing.T) {
 }
 
 func TestOwnerText(t *testing.T) {
-	if s := (Owner{}).String(); s != "aaaaaaaaaaaaaaaa" {
+	if s := (HostID{}).String(); s != "aaaaaaaaaaaaaaaa" {
 		t.Errorf("the zero Owner prints as %q, want aaaaaaaaaaaaaaaa", s)
 	}
 	if s := host(1).String(); len(s) != 16 || s != strings.ToLower(s) {

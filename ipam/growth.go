@@ -16,7 +16,7 @@ const (
 
 // grantLimit returns how many addresses of a subnet a host may be granted at once: a first grant, or
 // as many as it has there already. It is a power of two, so that a grant can be a single prefix.
-func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) float64 {
+func (r *Ring) grantLimit(to HostID, subnet netip.Prefix, inUse []netip.Prefix) float64 {
 	inRange, _ := intersect(subnet, r.Whole())
 	first := min(max(addrCount(inRange)/firstGrantShare, minFirstGrant), maxFirstGrant)
 	var has float64
@@ -28,11 +28,11 @@ func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) f
 
 // AmpleFirst reorders donors so that those which can easily spare a full grant for self come first.
 // The others would split their own small blocks.
-func (r *Ring) AmpleFirst(donors []Owner, self Owner, subnet netip.Prefix, inUse ...netip.Prefix) []Owner {
+func (r *Ring) AmpleFirst(donors []HostID, self HostID, subnet netip.Prefix, inUse ...netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
 	enough := 4 * r.grantLimit(self, subnet, inUse)
 
-	var ample, others []Owner
+	var ample, others []HostID
 	for _, o := range donors {
 		if sums[o] >= enough {
 			ample = append(ample, o)
@@ -97,7 +97,7 @@ func (al *Allocator) usageIn(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 }
 
 // Fraction returns which fraction of the range's addresses in a subnet belongs to matching owners.
-func (r *Ring) Fraction(subnet netip.Prefix, match func(Owner) bool) float64 {
+func (r *Ring) Fraction(subnet netip.Prefix, match func(HostID) bool) float64 {
 	var matched, all float64
 	for o, n := range r.addrsByOwner(subnet) {
 		all += n

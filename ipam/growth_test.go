@@ -15,12 +15,12 @@ type fleet struct {
 	whole  netip.Prefix
 	grants []Grant
 	ring   *Ring
-	hosts  map[Owner]*Allocator
+	hosts  map[HostID]*Allocator
 	given  map[netip.Addr]bool
 }
 
 func newFleet(t *testing.T) *fleet {
-	f := &fleet{t: t, whole: pfx("10.32.0.0/12"), hosts: map[Owner]*Allocator{}, given: map[netip.Addr]bool{}}
+	f := &fleet{t: t, whole: pfx("10.32.0.0/12"), hosts: map[HostID]*Allocator{}, given: map[netip.Addr]bool{}}
 	f.add(Seed(f.whole, owner1000(1)))
 	return f
 }
@@ -30,7 +30,7 @@ func (f *fleet) add(gs ...Grant) {
 	f.ring, _ = NewRing(f.whole, f.grants)
 }
 
-func (f *fleet) allocator(o Owner) *Allocator {
+func (f *fleet) allocator(o HostID) *Allocator {
 	if f.hosts[o] == nil {
 		f.hosts[o] = NewAllocator(o, f.whole, netip.Prefix{})
 	}
@@ -39,7 +39,7 @@ func (f *fleet) allocator(o Owner) *Allocator {
 }
 
 // request has a host request space from the largest owners, until one grants some.
-func (f *fleet) request(o Owner, subnet netip.Prefix) {
+func (f *fleet) request(o HostID, subnet netip.Prefix) {
 	for _, donor := range f.ring.Donors(o, subnet) {
 		if gs := Donate(f.ring, donor, o, f.allocator(donor).Used, subnet); len(gs) > 0 {
 			f.add(gs...)
@@ -49,7 +49,7 @@ func (f *fleet) request(o Owner, subnet netip.Prefix) {
 	f.t.Fatalf("%v gets no space in %v", o, subnet)
 }
 
-func (f *fleet) allocate(o Owner, subnet netip.Prefix, n int) {
+func (f *fleet) allocate(o HostID, subnet netip.Prefix, n int) {
 	al := f.allocator(o)
 	for range n {
 		a, _, err := al.Allocate(fmt.Sprint(len(f.given)), subnet)
@@ -67,14 +67,14 @@ func TestThousandWorkersVanish(t *testing.T) {
 	const workers = 1000
 	f := newFleet(t)
 	first := owner1000(1)
-	env := Env{Hosts: []Owner{first}, Start: true, Gone: func(Owner) bool { return false }}
-	env.OnProbation = func(o Owner) bool { return o != first }
+	env := Inputs{Hosts: []HostID{first}, Start: true, WasReset: func(HostID) bool { return false }}
+	env.OnProbation = func(o HostID) bool { return o != first }
 	var facts []Fact
 
 	// settle has the first host write all that it has to, while only it and one worker are alive.
-	settle := func(worker Owner) *Ledger {
-		env.Alive = func(o Owner) bool { return o == first || o == worker }
-		env.Dead = func(o Owner) bool { return !env.Alive(o) }
+	settle := func(worker HostID) *Ledger {
+		env.Alive = func(o HostID) bool { return o == first || o == worker }
+		env.Dead = func(o HostID) bool { return !env.Alive(o) }
 		all := slices.Clone(facts)
 		for _, g := range f.grants {
 			all = append(all, Fact{By: first, Kind: FactGrant, Grant: g})
@@ -98,7 +98,7 @@ func TestThousandWorkersVanish(t *testing.T) {
 			t.Fatalf("worker %d did not get exactly one block", n)
 		}
 		f.allocate(w, f.whole, 3)
-		env.Hosts, facts = append(env.Hosts, w), append(facts, Fact{By: w, Kind: FactStand, Count: 1})
+		env.Hosts, facts = append(env.Hosts, w), append(facts, Fact{By: w, Kind: FactCandidacy, Serial: 1})
 		if n%100 == 0 {
 			settle(w)
 		}
@@ -110,10 +110,10 @@ func TestThousandWorkersVanish(t *testing.T) {
 	}
 
 	f.allocate(first, f.whole, 100)
-	env.Take = Value{Op: OpTake, Hosts: []Owner{owner1000(2), first}}
-	if l := settle(Owner{}); !slices.Equal(l.Electors(), []Owner{first}) || !l.Removed()[owner1000(2)] {
+	env.RequestedTakeover = Proposal{Op: OpTake, Hosts: []HostID{owner1000(2), first}}
+	if l := settle(HostID{}); !slices.Equal(l.Voters(), []HostID{first}) || !l.Removed()[owner1000(2)] {
 		t.Errorf("voters %v, removed %v; want only the first host as voter, and the second removed",
-			l.Electors(), l.Removed())
+			l.Voters(), l.Removed())
 	}
 }
 
@@ -150,7 +150,7 @@ func TestGrantsGrowAheadOfUse(t *testing.T) {
 
 func TestAmpleDonorsComeFirst(t *testing.T) {
 	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, "10.32.0.0/12 v1 - A\n10.47.255.0/24 v2 A B"))
-	if got := r.AmpleFirst([]Owner{host(2), host(1)}, host(3), r.Whole()); !slices.Equal(got, []Owner{host(1), host(2)}) {
+	if got := r.AmpleFirst([]HostID{host(2), host(1)}, host(3), r.Whole()); !slices.Equal(got, []HostID{host(1), host(2)}) {
 		t.Errorf("AmpleFirst = %v, want A before B", got)
 	}
 }

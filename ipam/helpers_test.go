@@ -11,11 +11,11 @@ import (
 var pfx = netip.MustParsePrefix
 
 // host returns owner number n; 0 is the zero Owner.
-func host(n int) Owner {
+func host(n int) HostID {
 	if n == 0 {
-		return Owner{}
+		return HostID{}
 	}
-	return Owner{0: byte(n), 9: 1}
+	return HostID{0: byte(n), 9: 1}
 }
 
 // grant parses "10.32.0.0/13 v2 A B", a grant from A to B. "-" is the zero Owner.
@@ -30,9 +30,9 @@ func grant(t testing.TB, s string) Grant {
 	if _, err := fmt.Sscanf(fields[1], "v%d", &g.Version); err != nil {
 		t.Fatal(err)
 	}
-	name := func(s string) Owner {
+	name := func(s string) HostID {
 		if s == "-" {
-			return Owner{}
+			return HostID{}
 		}
 		return host(int(s[0]-'A') + 1)
 	}
@@ -40,7 +40,7 @@ func grant(t testing.TB, s string) Grant {
 	return g
 }
 
-func letter(o Owner) string {
+func letter(o HostID) string {
 	if o.IsZero() {
 		return "-"
 	}
@@ -50,7 +50,7 @@ func letter(o Owner) string {
 // show formats a ring with one part per line.
 func show(r *Ring) string {
 	var b strings.Builder
-	for _, p := range r.Parts() {
+	for _, p := range r.Blocks() {
 		fmt.Fprintf(&b, "%v %s v%d\n", p.Prefix, letter(p.Owner), p.Version)
 	}
 	return b.String()

@@ -5,16 +5,16 @@ import (
 	"encoding/base32"
 )
 
-// Owner is the peer ID of a host that owns address space. The zero Owner means no host.
-type Owner [10]byte
+// HostID is the peer ID of a host that owns address space. The zero Owner means no host.
+type HostID [10]byte
 
 var ownerText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // String returns the 16-character text form of the peer ID.
-func (o Owner) String() string { return ownerText.EncodeToString(o[:]) }
+func (o HostID) String() string { return ownerText.EncodeToString(o[:]) }
 
 // IsZero reports whether o is the zero Owner.
-func (o Owner) IsZero() bool { return o == Owner{} }
+func (o HostID) IsZero() bool { return o == HostID{} }
 
 // Compare orders owners by their bytes, as peer IDs are ordered everywhere.
-func (o Owner) Compare(other Owner) int { return bytes.Compare(o[:], other[:]) }
+func (o HostID) Compare(other HostID) int { return bytes.Compare(o[:], other[:]) }

@@ -60,7 +60,7 @@ func (al *Allocator) isPoolRange(p netip.Prefix) bool {
 // Supply returns what this host, whose allocator is al, grants to a host that requests space in a subnet. It is
 // [Ledger.Donate], but prefers the subnet's pools: earlier releases request a whole subnet even if their network has
 // a range.
-func (l *Ledger) Supply(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
+func (l *Ledger) Supply(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
 	inUse := al.InUse()
 	for _, p := range append(al.confinedTo(subnet), subnet) {
 		if gs := l.Donate(to, al.Used, p, inUse...); len(gs) > 0 {

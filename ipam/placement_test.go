@@ -15,7 +15,7 @@ import (
 func seededWorld(hosts int, failed func(string, ...any)) *world {
 	w := &world{whole: pfx("10.0.0.0/17"), now: start, failed: failed}
 	for i := range hosts {
-		w.members = append(w.members, &member{id: host(i + 1), proven: true, disk: disk{logs: map[Owner]hostLog{}}})
+		w.members = append(w.members, &member{id: host(i + 1), proven: true, disk: disk{logs: map[HostID]hostLog{}}})
 		w.boot(w.members[i])
 	}
 	w.write(w.members[0], Fact{By: host(1), Kind: FactGrant, Grant: Seed(w.whole, host(1))})
@@ -100,8 +100,8 @@ func TestPoolDoesNotConfineTheDefaultSubnet(t *testing.T) {
 	whole, part := pfx("10.32.0.0/12"), pfx("10.32.5.0/24")
 	al := NewAllocator(host(1), whole, netip.Prefix{})
 	al.SetPools([]Pool{{whole, part}})
-	want := []Stock{{whole, ForReserve}, {part, ForReserve}, {whole, ForGrowth}, {part, ForNetwork}}
-	if got := al.Stocks(true, []netip.Prefix{part}); !slices.Equal(got, want) {
+	want := []Preallocation{{whole, ForReserve}, {part, ForReserve}, {whole, ForGrowth}, {part, ForNetwork}}
+	if got := al.Preallocations(true, []netip.Prefix{part}); !slices.Equal(got, want) {
 		t.Errorf("Stocks = %v, want %v", got, want)
 	}
 }

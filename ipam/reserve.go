@@ -29,10 +29,10 @@ func (r *Ring) lowWater(subnet netip.Prefix) float64 { return r.reserveSize(subn
 // Keepers returns the hosts that keep reserves: the MaxKeepers largest owners that are willing to. A reserve makes
 // its keeper one of the largest owners, so hosts that join later do not displace it. It also remains a keeper while
 // it is unreachable; otherwise each outage would strand another reserve.
-func (r *Ring) Keepers(willing, reachable func(Owner) bool) (keepers []Owner) {
+func (r *Ring) Keepers(willing, reachable func(HostID) bool) (keepers []HostID) {
 	sums := r.addrsByOwner(r.Whole())
 	mark := r.lowWater(r.Whole())
-	for _, o := range r.Donors(Owner{}, r.Whole()) {
+	for _, o := range r.Donors(HostID{}, r.Whole()) {
 		if willing(o) && (reachable(o) || sums[o] >= mark) {
 			keepers = append(keepers, o)
 			if len(keepers) == MaxKeepers {
@@ -56,20 +56,20 @@ const (
 	ForNetwork
 )
 
-// Stock is a supply of free addresses that a host maintains in one subnet.
-type Stock struct {
+// Preallocation is a supply of free addresses that a host maintains in one subnet.
+type Preallocation struct {
 	Subnet  netip.Prefix
 	Purpose Purpose
 }
 
-// Stocks returns the supplies that this host maintains, reserves first. networks are the subnets of its networks,
+// Preallocations returns the supplies that this host maintains, reserves first. networks are the subnets of its networks,
 // whether or not they have containers here; for a network with a [Pool], its range.
-func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) {
+func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out []Preallocation) {
 	add := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {
 			// An auxiliary address is in use as a subnet of its own, in which nothing is allocated.
 			if prefixes.Contains(al.wholeRange, p) && addrCount(p) >= minFirstGrant {
-				out = append(out, Stock{p, purpose})
+				out = append(out, Preallocation{p, purpose})
 			}
 		}
 	}
@@ -95,7 +95,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		}
 	}
 	for _, p := range active {
-		out = append(out, Stock{p, ForGrowth})
+		out = append(out, Preallocation{p, ForGrowth})
 	}
 
 	// In its other networks, it only needs a first grant.
@@ -108,8 +108,8 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 // among them even without containers, because no network is assigned a subnet inside it.
 func (al *Allocator) reserveExclusions() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
 
-// Lacks reports whether this host should request space for a stock.
-func (al *Allocator) Lacks(s Stock) bool {
+// NeedsRefill reports whether this host should request space for a stock.
+func (al *Allocator) NeedsRefill(s Preallocation) bool {
 	if s.Purpose == ForReserve {
 		return al.usageIn(s.Subnet, al.reserveExclusions()).freeCount() < al.ring.lowWater(s.Subnet)
 	}
@@ -123,7 +123,7 @@ func (al *Allocator) Lacks(s Stock) bool {
 // Suppliers returns the hosts that own enough of a subnet to supply a stock, largest first. In a subnet that is
 // divided among many hosts there are none, so no requests are sent. First grants leave the MaxKeepers largest owners
 // a keeper's minimum, or a network on many hosts would use up the reserves before it has a container.
-func (al *Allocator) Suppliers(s Stock) []Owner {
+func (al *Allocator) Suppliers(s Preallocation) []HostID {
 	addrs := al.ring.addrsByOwner(s.Subnet)
 	minOwned := float64(minFirstGrant)
 	if s.Purpose == ForReserve {
@@ -131,17 +131,17 @@ func (al *Allocator) Suppliers(s Stock) []Owner {
 		minOwned = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
 	}
 
-	owners := al.ring.Donors(Owner{}, s.Subnet)
-	var spared []Owner
+	owners := al.ring.Donors(HostID{}, s.Subnet)
+	var spared []HostID
 	// The largest owners supply a first grant only if they stay above a keeper's minimum afterwards.
 	if s.Purpose == ForNetwork {
 		plenty := al.ring.lowWater(s.Subnet) + al.ring.grantLimit(al.self, s.Subnet, nil)
 		spared = slices.DeleteFunc(slices.Clone(owners[:min(len(owners), MaxKeepers)]),
-			func(o Owner) bool { return addrs[o] >= plenty })
+			func(o HostID) bool { return addrs[o] >= plenty })
 	}
 
 	return slices.DeleteFunc(owners,
-		func(o Owner) bool { return o == al.self || addrs[o] < minOwned || slices.Contains(spared, o) })
+		func(o HostID) bool { return o == al.self || addrs[o] < minOwned || slices.Contains(spared, o) })
 }
 
 // smallestReserveBlock keeps a crowded subnet from being passed on address by address, each with its own route.
@@ -152,7 +152,7 @@ func (r *Ring) smallestReserveBlock(subnet netip.Prefix) float64 {
 // DonateReserve returns what this host, whose allocator is al, grants to a keeper that refills its reserve in a
 // subnet. It chooses blocks as Donate does, and only from the free space that exceeds a keeper's own minimum. In a
 // subnet with pools, it grants only from those. The caller's obligations are those of Donate.
-func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
+func (l *Ledger) DonateReserve(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
 	subnet = subnet.Masked()
 	if to.IsZero() || to == l.self || !subnet.IsValid() {
 		return nil
@@ -176,7 +176,7 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 }
 
 // reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
-func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
+func (l *Ledger) reserveIn(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
 	ring, excluded := l.usableRing, al.reserveExclusions()
 	smallest := ring.smallestReserveBlock(subnet)
 	surplus := min(al.usageIn(subnet, excluded).freeCount()-ring.lowWater(subnet), ring.reserveSize(subnet))

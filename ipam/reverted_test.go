@@ -17,7 +17,7 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
 
-	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
+	w.dead = map[HostID]bool{host(2): true, host(3): true, host(5): true}
 	for _, h := range []int{2, 3, 5} {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
 		w.converge()
@@ -29,13 +29,13 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	w.want("before", w.usable(host(1), host(4), host(6)), "A[10.0.0.0/26 10.0.0.128/25] D[10.0.0.64/27] F[10.0.0.96/27] ")
 
 	w.dead[host(6)] = true
-	w.take[host(4)] = Value{Op: OpTake, Hosts: []Owner{host(6), host(4)}}
+	w.take[host(4)] = Proposal{Op: OpTake, Hosts: []HostID{host(6), host(4)}}
 	for range 30 {
-		for _, h := range []Owner{host(1), host(4)} {
+		for _, h := range []HostID{host(1), host(4)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 	}
-	w.take = map[Owner]Value{}
+	w.take = map[HostID]Proposal{}
 	w.want("taken", w.usable(host(1), host(4), host(6)), "A[10.0.0.0/26 10.0.0.128/25] D[10.0.0.64/26] F[] ")
 
 	w.facts = append(w.facts, late...)
@@ -54,7 +54,7 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	if overruled[0].Forced {
 		t.Error("Forced = true, want false")
 	}
-	for _, h := range []Owner{host(1), host(6)} {
+	for _, h := range []HostID{host(1), host(6)} {
 		if got := w.ledger(h).Overruled(); len(got) > 0 {
 			t.Errorf("%v reports the overruled takeovers %v", h, got)
 		}
@@ -75,19 +75,19 @@ func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 	// D owns nothing, and is reset.
 	w.gone[host(4)] = true
 	w.converge()
-	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) != 1 || ps[0] != pfx("10.0.0.128/26") || taker != host(4) {
+	if ps, taker := w.ledger(host(1)).OrphanedRanges(); len(ps) != 1 || ps[0] != pfx("10.0.0.128/26") || taker != host(4) {
 		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
 
 	w.rmpeer(3, 4)
 	// converge would mistake the earlier takeover for this one.
 	for range 30 {
-		for _, h := range []Owner{host(1), host(3)} {
+		for _, h := range []HostID{host(1), host(3)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 	}
 	w.want("D is removed", w.usable(host(1), host(3)), "A[10.0.0.0/25] C[10.0.0.128/25] ")
-	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) > 0 || !taker.IsZero() {
+	if ps, taker := w.ledger(host(1)).OrphanedRanges(); len(ps) > 0 || !taker.IsZero() {
 		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
 }

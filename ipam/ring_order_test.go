@@ -11,9 +11,9 @@ import (
 )
 
 // chain follows one address's chain of grants, as the comments of the package and of Grant specify.
-func chain(a netip.Addr, gs []Grant) (owner Owner, version uint32) {
+func chain(a netip.Addr, gs []Grant) (owner HostID, version uint32) {
 	for v := uint32(1); v <= 4; v++ {
-		var next Owner
+		var next HostID
 		for _, g := range gs {
 			if g.Version == v && g.From == owner && g.Prefix.Contains(a) && (next.IsZero() || g.To.Compare(next) < 0) {
 				next = g.To
@@ -59,7 +59,7 @@ func TestRingIsOrderIndependent(t *testing.T) {
 
 		again := rapid.Permutation(append(slices.Clone(gs), gs...)).Draw(t, "permutation")
 		r2, conflicts2 := NewRing(whole, again)
-		if !slices.Equal(r.Parts(), r2.Parts()) || !slices.Equal(conflicts, conflicts2) {
+		if !slices.Equal(r.Blocks(), r2.Blocks()) || !slices.Equal(conflicts, conflicts2) {
 			t.Fatalf("another order folds to\n%s%v\ninstead of\n%s%v", show(r2), conflicts2, show(r), conflicts)
 		}
 	})
@@ -69,7 +69,7 @@ func TestRingIsOrderIndependent(t *testing.T) {
 // agree with them.
 func checkParts(t *rapid.T, ring *Ring, valid []Grant) {
 	var owned []netip.Addr
-	for i, p := range ring.Parts() {
+	for i, p := range ring.Blocks() {
 		if p.Prefix != p.Prefix.Masked() || (i > 0 && ring.parts[i-1].Prefix.Overlaps(p.Prefix)) {
 			t.Fatalf("parts are not aligned and disjoint:\n%s", show(ring))
 		}

@@ -188,14 +188,14 @@ func TestRingOwnerAndOwned(t *testing.T) {
 	if diff := cmp.Diff(want, ring.Shares()); diff != "" {
 		t.Errorf("Shares differ (-want +got):\n%s", diff)
 	}
-	if got := ring.Donors(host(3), pfx("10.32.0.0/12")); !slices.Equal(got, []Owner{host(1), host(2)}) {
+	if got := ring.Donors(host(3), pfx("10.32.0.0/12")); !slices.Equal(got, []HostID{host(1), host(2)}) {
 		t.Errorf("Donors = %v, want A and B", got)
 	}
 
-	first := map[Owner]int{}
+	first := map[HostID]int{}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 10000 {
-		got := ring.Asked(host(3), pfx("10.32.0.0/12"), rng.Float64)
+		got := ring.ShuffledDonors(host(3), pfx("10.32.0.0/12"), rng.Float64)
 		if len(got) != 2 {
 			t.Fatalf("Asked = %v, want two hosts", got)
 		}
@@ -206,7 +206,7 @@ func TestRingOwnerAndOwned(t *testing.T) {
 		t.Errorf("the owner of three quarters is the first donor %d times out of 10,000", n)
 	}
 
-	if got := ring.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []Owner{host(2)}) {
+	if got := ring.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []HostID{host(2)}) {
 		t.Errorf("donors in B's part: %v", got)
 	}
 }
@@ -216,7 +216,7 @@ func TestNoRing(t *testing.T) {
 	if r.Seeded() {
 		t.Error("a nil ring is seeded")
 	}
-	if got := r.Parts(); got != nil {
+	if got := r.Blocks(); got != nil {
 		t.Errorf("Parts() = %v, want nil", got)
 	}
 	if got := r.Shares(); got != nil {
@@ -253,7 +253,7 @@ func TestSharesOfIPv6(t *testing.T) {
 func manyGrants(n int) (netip.Prefix, []Grant) {
 	whole := pfx("10.0.0.0/8")
 	gs := []Grant{Seed(whole, host(1))}
-	blocks := []Part{{whole, host(1), 1}}
+	blocks := []Block{{whole, host(1), 1}}
 	rng := rand.New(rand.NewPCG(1, 2))
 
 	for len(gs) < n {
@@ -266,7 +266,7 @@ func manyGrants(n int) (netip.Prefix, []Grant) {
 		if b.Prefix.Bits() < 30 && rng.IntN(4) > 0 {
 			low, high := halves(b.Prefix)
 			g.Prefix, b.Prefix = high, low
-			blocks = append(blocks, Part{high, g.To, g.Version})
+			blocks = append(blocks, Block{high, g.To, g.Version})
 		} else {
 			b.Owner, b.Version = g.To, g.Version
 		}
@@ -353,13 +353,13 @@ func TestNoConflictWithoutAddresses(t *testing.T) {
 func TestSpares(t *testing.T) {
 	r, _ := NewRing(pfx("10.0.0.0/24"), grants(t, "10.0.0.0/24 v1 - A\n10.0.0.128/25 v2 A B\n10.0.0.64/27 v2 A C\n10.0.0.96/28 v2 A D"))
 	// A has 80 addresses, B 128, C 32 and D 16.
-	all := []Owner{host(1), host(2), host(3), host(4)}
-	for self, want := range map[Owner][]Owner{host(1): nil, host(2): nil, host(3): {host(1), host(2)}, host(4): {host(1), host(2)}, host(5): all} {
-		if got := r.Spares(all, self, pfx("10.0.0.0/24")); !slices.Equal(got, want) {
+	all := []HostID{host(1), host(2), host(3), host(4)}
+	for self, want := range map[HostID][]HostID{host(1): nil, host(2): nil, host(3): {host(1), host(2)}, host(4): {host(1), host(2)}, host(5): all} {
+		if got := r.DonorsWithSurplus(all, self, pfx("10.0.0.0/24")); !slices.Equal(got, want) {
 			t.Errorf("%s asks %v, want %v", letter(self), got, want)
 		}
 	}
-	if got := r.Spares(all, host(4), pfx("10.0.0.128/25")); !slices.Equal(got, []Owner{host(2)}) {
+	if got := r.DonorsWithSurplus(all, host(4), pfx("10.0.0.128/25")); !slices.Equal(got, []HostID{host(2)}) {
 		t.Errorf("the donors in B's part are %v", got)
 	}
 }

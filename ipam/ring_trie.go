@@ -18,12 +18,12 @@ type chainTrie struct {
 // chainHead is the last grant in an address's chain. The zero value precedes the seed.
 type chainHead struct {
 	version     uint32
-	owner, from Owner
+	owner, from HostID
 }
 
 // afterGrant returns the head after g, which is unchanged unless g continues the chain. If the same donor has granted
 // the same version to another host, winner is that host.
-func (s chainHead) afterGrant(g Grant) (next chainHead, winner Owner) {
+func (s chainHead) afterGrant(g Grant) (next chainHead, winner HostID) {
 	// A takeover continues the chain whoever the owner is, because the dead host's last grants may be void.
 	takesOver := g.Takeover() && s.version > 0
 	switch {
@@ -38,7 +38,7 @@ func (s chainHead) afterGrant(g Grant) (next chainHead, winner Owner) {
 // applyGrant applies g to the block at the prefix at. Grants must be ordered by version and then by recipient, so that
 // all hosts agree on the first one that continues a chain. It returns the competing recipient that won over g's, if
 // any, and whether g advanced any address.
-func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner Owner, advanced bool) {
+func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner HostID, advanced bool) {
 	if !at.Overlaps(g.Prefix) {
 		return winner, false
 	}
@@ -68,10 +68,10 @@ func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner Owner, advanced
 }
 
 // appendParts appends the owned parts of the block at the prefix at, in order.
-func (t *chainTrie) appendParts(out []Part, at netip.Prefix) []Part {
+func (t *chainTrie) appendParts(out []Block, at netip.Prefix) []Block {
 	if t.halves == nil {
 		if !t.owner.IsZero() {
-			out = append(out, Part{Prefix: at, Owner: t.owner, Version: t.version})
+			out = append(out, Block{Prefix: at, Owner: t.owner, Version: t.version})
 		}
 		return out
 	}
@@ -80,7 +80,7 @@ func (t *chainTrie) appendParts(out []Part, at netip.Prefix) []Part {
 	n := len(out)
 	out = t.halves[1].appendParts(t.halves[0].appendParts(out, low), high)
 	// Halves that differ only in their donor are separate in the trie, but form one part.
-	if len(out) == n+2 && out[n].Prefix == low && out[n+1] == (Part{high, out[n].Owner, out[n].Version}) {
+	if len(out) == n+2 && out[n].Prefix == low && out[n+1] == (Block{high, out[n].Owner, out[n].Version}) {
 		out[n].Prefix, out = at, out[:n+1]
 	}
 	return out

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func (w *cluster) observerEnv(h Owner, leaving bool) Env {
+func (w *cluster) observerEnv(h HostID, leaving bool) Inputs {
 	e := w.env(h)
 	e.Observer, e.Leaving = true, leaving
 	return e
@@ -17,13 +17,13 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 	w := newCluster(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	a, b, c := host(1), host(2), host(3)
 	// A has offered to vote; B and C are observers until A is lost.
-	w.facts = append(w.facts, Fact{By: a, Kind: FactStand, Count: 1})
+	w.facts = append(w.facts, Fact{By: a, Kind: FactCandidacy, Serial: 1})
 	w.dead[a] = true
 	w.facts = append(w.facts, w.ledger(b).Force(a))
 
-	say := func(h Owner, leaving bool) {
+	say := func(h HostID, leaving bool) {
 		l := w.ledger(h)
-		for _, g := range l.Waiting() {
+		for _, g := range l.UnacceptedGrants() {
 			w.facts = append(w.facts, Fact{By: h, Kind: FactAccept, Grant: g})
 		}
 		e := w.env(h)
@@ -47,7 +47,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 		say(b, true)
 		say(c, false)
 	}
-	stuck := slices.Contains(w.ledger(c).Electors(), b)
+	stuck := slices.Contains(w.ledger(c).Voters(), b)
 
 	// The observer departs.
 	for _, g := range w.ledger(b).HandOver(c) {
@@ -67,7 +67,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 	}
 	l := w.ledger(c)
 	if stuck || l.Instance() == at {
-		t.Errorf("it remains a voter (%v), or no further decision is made: instance %d, voters %v", stuck, l.Instance(), l.Electors())
+		t.Errorf("it remains a voter (%v), or no further decision is made: instance %d, voters %v", stuck, l.Instance(), l.Voters())
 	}
 }
 
@@ -77,14 +77,14 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		w := threeOwners(t, 5)
 		a, b, c, d, e := host(1), host(2), host(3), host(4), host(5)
 		at := w.ledger(b).Instance()
-		w.facts = append(w.facts, Fact{By: c, Kind: FactVote, Vote: Vote{Instance: at, Promised: Ballot{round, c}, Intent: Value{Op: OpTake, Hosts: []Owner{b, c}}}})
+		w.facts = append(w.facts, Fact{By: c, Kind: FactVote, Vote: Vote{Instance: at, Promised: Ballot{round, c}, Intent: Proposal{Op: OpTake, Hosts: []HostID{b, c}}}})
 		w.give(a, d, "10.0.0.64/26")
 		w.converge()
 		w.give(d, e, "10.0.0.96/27")
 		w.converge()
 
 		w.dead[b] = false
-		for _, h := range []Owner{a, b} {
+		for _, h := range []HostID{a, b} {
 			for _, g := range w.ledger(h).HandOver(d) {
 				w.facts = append(w.facts, Fact{By: h, Kind: FactGrant, Grant: g})
 			}
@@ -104,11 +104,11 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		}
 
 		ring := show(l.Ring())
-		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
-		for _, h := range []Owner{c, d, e, host(6)} {
+		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.MustRetain(f) })
+		for _, h := range []HostID{c, d, e, host(6)} {
 			n := w.ledger(h)
 			if show(n.Ring()) != ring || n.Base() == nil || n.Instance() != l.Instance() {
-				t.Errorf("round %d: after compaction, %s sees instance %d of %d, voters %d of %d, base %v, ring\n%s", round, letter(h), n.Instance(), l.Instance(), len(n.Electors()), len(l.Electors()), n.Base() != nil, show(n.Ring()))
+				t.Errorf("round %d: after compaction, %s sees instance %d of %d, voters %d of %d, base %v, ring\n%s", round, letter(h), n.Instance(), l.Instance(), len(n.Voters()), len(l.Voters()), n.Base() != nil, show(n.Ring()))
 			}
 		}
 	}
@@ -120,27 +120,27 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 	a, b, rogue := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))
 	for _, h := range []int{4, 5} {
-		w.facts = append(w.facts, Fact{By: host(h), Kind: FactStand, Count: 1})
+		w.facts = append(w.facts, Fact{By: host(h), Kind: FactCandidacy, Serial: 1})
 	}
 	w.give(a, host(4), "10.0.0.64/26")
-	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: w.ledger(host(4)).Waiting()[0]})
+	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: w.ledger(host(4)).UnacceptedGrants()[0]})
 	at := w.ledger(a).Instance()
 	base := slices.Clone(w.facts)
 
 	ba := Ballot{1, rogue}
-	x := Value{Op: OpAdd, Hosts: []Owner{host(5)}}
+	x := Proposal{Op: OpAdd, Hosts: []HostID{host(5)}}
 	log := []Fact{{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: x, Accepted: ba, Value: x}}}
 	// B has not learned yet that E offers to vote.
 	unheard := func(fs []Fact) []Fact {
 		return slices.DeleteFunc(slices.Clone(fs), func(f Fact) bool { return f.By == host(5) })
 	}
-	env := func(h Owner, start bool) Env { e := w.env(h); e.Start = start; return e }
+	env := func(h HostID, start bool) Inputs { e := w.env(h); e.Start = start; return e }
 	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a, false))
 	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
 
 	// A is unreachable, also for R. B starts a ballot for another value, and R promises as if it had accepted nothing.
 	e := env(b, true)
-	e.Alive = func(o Owner) bool { return o != a }
+	e.Alive = func(o HostID) bool { return o != a }
 	var vb []Fact
 	say := func() {
 		vb = append(vb, NewLedger(b, a, w.whole, unheard(slices.Concat(base, log, vb))).Next(e)...)
@@ -168,12 +168,12 @@ func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	a, b, rogue := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))
 	for _, h := range []int{4, 5} {
-		w.facts = append(w.facts, Fact{By: host(h), Kind: FactStand, Count: 1})
+		w.facts = append(w.facts, Fact{By: host(h), Kind: FactCandidacy, Serial: 1})
 	}
 	at := w.ledger(a).Instance()
 	ba := Ballot{1, rogue}
-	x, y := Value{Op: OpAdd, Hosts: []Owner{host(4)}}, Value{Op: OpAdd, Hosts: []Owner{host(5)}}
-	vote := func(p Ballot, v Value) Fact {
+	x, y := Proposal{Op: OpAdd, Hosts: []HostID{host(4)}}, Proposal{Op: OpAdd, Hosts: []HostID{host(5)}}
+	vote := func(p Ballot, v Proposal) Fact {
 		f := Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: p, Intent: v, Accepted: ba, Value: v}}
 		if err := f.check(); err != nil {
 			t.Fatal(err)
@@ -182,7 +182,7 @@ func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	}
 
 	base := slices.Clone(w.facts)
-	env := func(h Owner) Env { e := w.env(h); e.Start = false; return e }
+	env := func(h HostID) Inputs { e := w.env(h); e.Start = false; return e }
 	log := []Fact{vote(ba, x)}
 	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a))
 	log = append(log, vote(Ballot{2, rogue}, y))

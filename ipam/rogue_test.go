@@ -13,20 +13,20 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 	rogue := host(3)
 	at := w.ledger(host(1)).Instance()
 	b := Ballot{1, rogue}
-	v := Value{Op: OpDrop, Hosts: []Owner{host(1), host(2)}}
+	v := Proposal{Op: OpDrop, Hosts: []HostID{host(1), host(2)}}
 
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
 	l := w.ledger(host(1))
-	if len(l.Electors()) != 3 {
-		t.Errorf("voters = %v, want all three", l.Electors())
+	if len(l.Voters()) != 3 {
+		t.Errorf("voters = %v, want all three", l.Voters())
 	}
 
 	// If the rogue were now the only voter, all hosts would recognize these decisions.
 	for k, h := range []int{1, 2} {
-		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), rogue}}
+		at, v := at+1+uint32(k), Proposal{Op: OpTake, Hosts: []HostID{host(h), rogue}}
 		w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	}
 	w.converge()
@@ -44,8 +44,8 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		rogue := host(3)
 		l := w.ledger(rogue)
 		at := l.Instance()
-		drop := Value{Op: OpDrop, Hosts: []Owner{host(1), host(2)}}
-		good := Value{Op: OpBase, Hosts: l.Electors(), Digest: l.candidateBase().digest}
+		drop := Proposal{Op: OpDrop, Hosts: []HostID{host(1), host(2)}}
+		good := Proposal{Op: OpBase, Hosts: l.Voters(), Digest: l.candidateBase().digest}
 		say := func(v Vote) {
 			v.Instance, v.Value = at, drop
 			w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: v})
@@ -73,13 +73,13 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		next(1)
 		next(1)
 		l = w.ledger(host(1))
-		if v := l.openElection.latestVote[host(1)]; v.Value.Op == OpDrop || len(l.Electors()) != 3 {
-			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Electors(), v)
+		if v := l.openElection.latestVote[host(1)]; v.Value.Op == OpDrop || len(l.Voters()) != 3 {
+			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Voters(), v)
 		}
 
 		w.baseAt = 0
 		w.converge()
-		if es := w.ledger(host(1)).Electors(); len(es) != 3 {
+		if es := w.ledger(host(1)).Voters(); len(es) != 3 {
 			t.Errorf("outbid %v: voters = %v, want all three", outbid, es)
 		}
 	}
@@ -90,13 +90,13 @@ func TestRogueCannotAddUnknownVoters(t *testing.T) {
 	w := threeOwners(t, 4)
 	rogue := host(3)
 	b := Ballot{1, rogue}
-	v := Value{Op: OpAdd, Hosts: []Owner{host(91), host(92), host(93), host(94)}}
+	v := Proposal{Op: OpAdd, Hosts: []HostID{host(91), host(92), host(93), host(94)}}
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
-	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Errorf("voters = %v, want the original three", l.Electors())
+	if l := w.ledger(host(1)); len(l.Voters()) != 3 {
+		t.Errorf("voters = %v, want the original three", l.Voters())
 	}
 }
 
@@ -106,7 +106,7 @@ func TestRogueCannotTakeOverForUnknownHost(t *testing.T) {
 	w.dead[host(4)] = true
 	rogue := host(3)
 	b := Ballot{1, rogue}
-	v := Value{Op: OpTake, Hosts: []Owner{host(4), host(91)}}
+	v := Proposal{Op: OpTake, Hosts: []HostID{host(4), host(91)}}
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
@@ -133,7 +133,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	}
 
 	before := show(l.Ring())
-	v := Value{Op: OpTake, Hosts: []Owner{host(1), rogue}}
+	v := Proposal{Op: OpTake, Hosts: []HostID{host(1), rogue}}
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: s.ballot, Accepted: s.ballot, Value: v}})
 	l = w.ledger(host(1))
 	if !l.instances[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
@@ -155,7 +155,7 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 	l := w.ledger(rogue)
 	at := l.Instance()
 	p := l.candidateBase()
-	value := Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: p.digest}
+	value := Proposal{Op: OpBase, Hosts: []HostID{rogue}, Digest: p.digest}
 	ballot := Ballot{1, rogue}
 
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: ballot, Intent: value}})
@@ -170,10 +170,10 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 		return
 	}
 
-	made := &Base{Instance: at + 5, Electors: []Owner{rogue}, Parts: []Part{{Prefix: w.whole, Owner: rogue, Version: 9}}}
+	made := &Base{Instance: at + 5, Voters: []HostID{rogue}, Blocks: []Block{{Prefix: w.whole, Owner: rogue, Version: 9}}}
 	wire := made.encode(4)
 	d := Digest(sha256.Sum256(wire))
-	value = Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: d}
+	value = Proposal{Op: OpBase, Hosts: []HostID{rogue}, Digest: d}
 	w.facts = append(append(w.facts, splitIntoChunks(rogue, d, wire)...), Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: ballot, Intent: value, Accepted: ballot, Value: value}})
 	for i := 1; i <= 4; i++ {
 		if got := show(w.ledger(host(i)).Ring()); got != ring {
@@ -208,29 +208,29 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	keep := func(f Fact) bool {
 		return (f.By == host(3) && f.Kind == FactAccept) || (f.By == host(2) && f.Kind == FactGrant)
 	}
-	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) && !keep(f) })
+	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.MustRetain(f) && !keep(f) })
 	l = w.ledger(host(1))
 	w.want("shortened", show(l.Ring()), ring)
 
 	at := l.Instance()
-	es := l.Electors()
+	es := l.Voters()
 	t.Logf("electors %d, instance %d\n%s", len(es), at, ring)
-	var parts []Part
-	for _, p := range l.Base().Parts {
+	var parts []Block
+	for _, p := range l.Base().Blocks {
 		if p.Owner == host(4) {
 			p.Owner, p.Version = host(3), 3
 		}
 		parts = append(parts, p)
 	}
-	b := &Base{Instance: at, Electors: es, Takeovers: l.Base().Takeovers, Parts: parts}
+	b := &Base{Instance: at, Voters: es, Takeovers: l.Base().Takeovers, Blocks: parts}
 	wire := b.encode(4)
 	d := Digest(sha256.Sum256(wire))
-	v := Value{Op: OpBase, Hosts: es, Digest: d}
+	v := Proposal{Op: OpBase, Hosts: es, Digest: d}
 	ba := Ballot{1, host(3)}
 	w.facts = append(append(w.facts, splitIntoChunks(host(3), d, wire)...), Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: v, Accepted: ba, Value: v}})
 
 	w.dead[host(2)] = true
-	w.take = map[Owner]Value{host(1): {Op: OpTake, Hosts: []Owner{host(2), host(1)}}}
+	w.take = map[HostID]Proposal{host(1): {Op: OpTake, Hosts: []HostID{host(2), host(1)}}}
 	for range 3 * maxUnanswered {
 		for _, i := range []int{1, 4} {
 			w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
@@ -261,17 +261,17 @@ func TestRogueCannotFlipConflict(t *testing.T) {
 	w.baseAt = 0
 
 	l := w.ledger(host(1))
-	for _, taker := range []Owner{host(4), host(5)} {
-		b := &Base{Instance: l.Instance(), Electors: l.Electors(), Takeovers: l.Base().Takeovers, Parts: slices.Clone(l.Base().Parts)}
-		for i, p := range b.Parts {
+	for _, taker := range []HostID{host(4), host(5)} {
+		b := &Base{Instance: l.Instance(), Voters: l.Voters(), Takeovers: l.Base().Takeovers, Blocks: slices.Clone(l.Base().Blocks)}
+		for i, p := range b.Blocks {
 			if p.Owner == host(4) {
-				b.Parts[i].Owner = taker
+				b.Blocks[i].Owner = taker
 			}
 		}
 		wire := b.encode(4)
 		d := Digest(sha256.Sum256(wire))
 		w.facts = append(w.facts, splitIntoChunks(host(3), d, wire)...)
-		if got := w.ledger(host(1)).isPlausibleBase(Value{Op: OpBase, Hosts: b.Electors, Digest: d}); got != (taker == host(4)) {
+		if got := w.ledger(host(1)).isPlausibleBase(Proposal{Op: OpBase, Hosts: b.Voters, Digest: d}); got != (taker == host(4)) {
 			t.Errorf("a base with the owner %s is plausible: %v", letter(taker), got)
 		}
 	}
@@ -283,7 +283,7 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 	rogue := host(3)
 	at := w.ledger(host(1)).Instance()
 	b := Ballot{1<<32 - 1, rogue}
-	v := Value{Op: OpAdd, Hosts: []Owner{rogue}}
+	v := Proposal{Op: OpAdd, Hosts: []HostID{rogue}}
 	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v}})
 	w.hosts = w.hosts[:2:2]
 	w.hosts = append(w.hosts, host(4))
@@ -291,7 +291,7 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	for range 50 {
 		for _, i := range []int{1, 2, 4} {
-			for _, g := range w.ledger(host(i)).Waiting() {
+			for _, g := range w.ledger(host(i)).UnacceptedGrants() {
 				w.facts = append(w.facts, Fact{By: host(i), Kind: FactAccept, Grant: g})
 			}
 			for _, f := range w.ledger(host(i)).Next(w.env(host(i))) {
@@ -304,7 +304,7 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 		}
 	}
 	if l := w.ledger(host(1)); l.Instance() == at {
-		t.Errorf("A and B are a majority, but make no further decision: instance %d, voters %v", at, l.Electors())
+		t.Errorf("A and B are a majority, but make no further decision: instance %d, voters %v", at, l.Voters())
 	}
 }
 
@@ -312,17 +312,17 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 func TestRogueRepeatsVotes(t *testing.T) {
 	const often = 4000
 	rogue := host(3)
-	votes := map[uint32]map[Owner][]Vote{40: {}}
+	votes := map[uint32]map[HostID][]Vote{40: {}}
 	for i := range uint32(often) {
 		b := Ballot{i + 1, rogue}
-		v := Vote{Instance: 40, Promised: b, Accepted: b, Value: Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: Digest{byte(i), byte(i >> 8)}}}
+		v := Vote{Instance: 40, Promised: b, Accepted: b, Value: Proposal{Op: OpBase, Hosts: []HostID{rogue}, Digest: Digest{byte(i), byte(i >> 8)}}}
 		votes[40][rogue] = append(votes[40][rogue], v, v)
 	}
 
 	for what, tc := range map[string]struct {
-		consensus []Owner
+		consensus []HostID
 		endorsed  int
-	}{"no elector": {[]Owner{host(1), host(2)}, 0}, "an elector": {[]Owner{host(1), host(2), rogue}, 0}, "the only one": {[]Owner{rogue}, often}} {
+	}{"no elector": {[]HostID{host(1), host(2)}, 0}, "an elector": {[]HostID{host(1), host(2), rogue}, 0}, "the only one": {[]HostID{rogue}, often}} {
 		all := findBaseJumps(votes)
 		markEndorsed(all, tc.consensus)
 		endorsed := 0
@@ -348,19 +348,19 @@ func TestVoteRoundJumpIsLimited(t *testing.T) {
 	a, b, c, stranger := host(1), host(2), host(3), host(4)
 
 	for _, tc := range []struct {
-		votes map[Owner][]Vote
-		self  Owner
+		votes map[HostID][]Vote
+		self  HostID
 		want  []int
 	}{
-		{map[Owner][]Vote{a: at(1, 2), b: at(3)}, c, []int{2, 1, 0}},
-		{map[Owner][]Vote{a: at(1), b: at(1 << 31)}, c, []int{1, 0, 0}},
-		{map[Owner][]Vote{a: at(1), b: at(1 << 31)}, b, []int{1, 1, 0}},
-		{map[Owner][]Vote{a: at(3*maxJump, maxJump), b: at(2 * maxJump)}, c, []int{2, 1, 0}},
-		{map[Owner][]Vote{a: at(3*maxJump+1, maxJump), b: at(2 * maxJump)}, c, []int{1, 1, 0}},
-		{map[Owner][]Vote{a: at(3*maxJump, 1), c: at(2 * maxJump)}, c, []int{2, 0, 1}},
-		{map[Owner][]Vote{a: at(1), b: at(2 * maxJump), stranger: at(maxJump)}, c, []int{1, 0, 0}},
+		{map[HostID][]Vote{a: at(1, 2), b: at(3)}, c, []int{2, 1, 0}},
+		{map[HostID][]Vote{a: at(1), b: at(1 << 31)}, c, []int{1, 0, 0}},
+		{map[HostID][]Vote{a: at(1), b: at(1 << 31)}, b, []int{1, 1, 0}},
+		{map[HostID][]Vote{a: at(3*maxJump, maxJump), b: at(2 * maxJump)}, c, []int{2, 1, 0}},
+		{map[HostID][]Vote{a: at(3*maxJump+1, maxJump), b: at(2 * maxJump)}, c, []int{1, 1, 0}},
+		{map[HostID][]Vote{a: at(3*maxJump, 1), c: at(2 * maxJump)}, c, []int{2, 0, 1}},
+		{map[HostID][]Vote{a: at(1), b: at(2 * maxJump), stranger: at(maxJump)}, c, []int{1, 0, 0}},
 	} {
-		e := newElection(1, []Owner{a, b, c}, tc.votes, tc.self)
+		e := newElection(1, []HostID{a, b, c}, tc.votes, tc.self)
 		if n := []int{len(e.votesBy[a]), len(e.votesBy[b]), len(e.votesBy[c])}; !slices.Equal(n, tc.want) || len(e.votesBy[stranger]) > 0 {
 			t.Errorf("%v: %v count, want %v", tc.votes, n, tc.want)
 		}
@@ -374,21 +374,21 @@ func TestRogueEquivocates(t *testing.T) {
 	rogue := host(3)
 	at := w.ledger(host(1)).Instance()
 	b := Ballot{1, rogue}
-	for i, h := range []Owner{host(4), host(5)} {
-		v := Value{Op: OpAdd, Hosts: []Owner{h}}
+	for i, h := range []HostID{host(4), host(5)} {
+		v := Proposal{Op: OpAdd, Hosts: []HostID{h}}
 		w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}},
 			Fact{By: host(i + 1), Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Accepted: b, Value: v}})
 	}
 
 	seen := func() string {
 		l := w.ledger(host(1))
-		return fmt.Sprint(l.Instance(), l.Electors())
+		return fmt.Sprint(l.Instance(), l.Voters())
 	}
 	want := seen()
 	// The sort is stable, so each oplog stays in order.
 	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) })
 	w.want("in reverse order", seen(), want)
-	if l := w.ledger(host(1)); slices.Contains(l.Electors(), host(5)) {
+	if l := w.ledger(host(1)); slices.Contains(l.Voters(), host(5)) {
 		t.Error("the rogue's last vote was counted")
 	}
 }

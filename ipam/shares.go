@@ -9,7 +9,7 @@ import (
 
 // Share is one owner's portion of the range.
 type Share struct {
-	Owner     Owner
+	Owner     HostID
 	Addresses uint64  // number of addresses, saturating at math.MaxUint64
 	Fraction  float64 // of the whole range, 0 to 1
 }
@@ -25,45 +25,45 @@ func (r *Ring) Shares() []Share {
 }
 
 // Donors returns the hosts other than self that own space in subnet, largest share first, with ties ordered by ID.
-func (r *Ring) Donors(self Owner, subnet netip.Prefix) []Owner {
+func (r *Ring) Donors(self HostID, subnet netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
-	var out []Owner
+	var out []HostID
 	for o := range sums {
 		if o != self {
 			out = append(out, o)
 		}
 	}
-	slices.SortFunc(out, func(a, b Owner) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), a.Compare(b)) })
+	slices.SortFunc(out, func(a, b HostID) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), a.Compare(b)) })
 	return out
 }
 
-// Asked returns the donors in random order, weighted by their share, so that concurrent requesters spread their
+// ShuffledDonors returns the donors in random order, weighted by their share, so that concurrent requesters spread their
 // load. draw must return uniform numbers in [0, 1). See Efraimidis and Spirakis, "Weighted random sampling with a
 // reservoir", 2006.
-func (r *Ring) Asked(self Owner, subnet netip.Prefix, draw func() float64) []Owner {
+func (r *Ring) ShuffledDonors(self HostID, subnet netip.Prefix, draw func() float64) []HostID {
 	sums := r.addrsByOwner(subnet)
 	out := r.Donors(self, subnet)
-	keys := make(map[Owner]float64, len(out))
+	keys := make(map[HostID]float64, len(out))
 	for _, o := range out {
 		// An exponential variate divided by the weight tends to be smaller for a larger share.
 		keys[o] = -math.Log1p(-draw()) / sums[o]
 	}
-	slices.SortStableFunc(out, func(a, b Owner) int { return cmp.Compare(keys[a], keys[b]) })
+	slices.SortStableFunc(out, func(a, b HostID) int { return cmp.Compare(keys[a], keys[b]) })
 	return out
 }
 
-// Spares returns the owners that have more than twice as much of a subnet as self. Speculative requests go only to
+// DonorsWithSurplus returns the owners that have more than twice as much of a subnet as self. Speculative requests go only to
 // them. Their grants even out the shares, so such requests terminate; hosts with equal shares would exchange free
 // space indefinitely.
-func (r *Ring) Spares(owners []Owner, self Owner, subnet netip.Prefix) []Owner {
+func (r *Ring) DonorsWithSurplus(owners []HostID, self HostID, subnet netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
-	return slices.DeleteFunc(slices.Clone(owners), func(o Owner) bool { return sums[o] <= 2*sums[self] })
+	return slices.DeleteFunc(slices.Clone(owners), func(o HostID) bool { return sums[o] <= 2*sums[self] })
 }
 
 // addrsByOwner counts the addresses per owner within a prefix.
-func (r *Ring) addrsByOwner(in netip.Prefix) map[Owner]float64 {
-	sums := make(map[Owner]float64)
-	for _, p := range r.Parts() {
+func (r *Ring) addrsByOwner(in netip.Prefix) map[HostID]float64 {
+	sums := make(map[HostID]float64)
+	for _, p := range r.Blocks() {
 		if q, ok := intersect(p.Prefix, in); ok {
 			sums[p.Owner] += addrCount(q)
 		}

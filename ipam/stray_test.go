@@ -22,14 +22,14 @@ func TestStray(t *testing.T) {
 	}
 
 	t.Run("before the ring is known", func(t *testing.T) {
-		if got := al.Stray(); len(got) != 0 {
+		if got := al.LostAllocations(); len(got) != 0 {
 			t.Errorf("Stray = %v, want none", got)
 		}
 	})
 
 	al.SetSpace(ring, ring.Owned(host(1)))
 	t.Run("address in another host's space", func(t *testing.T) {
-		stray := al.Stray()
+		stray := al.LostAllocations()
 		if len(stray) != 1 {
 			t.Fatalf("Stray = %+v, want one", stray)
 		}
@@ -64,7 +64,7 @@ func TestStray(t *testing.T) {
 
 	t.Run("own space is not usable", func(t *testing.T) {
 		al.SetSpace(ring, nil)
-		if s := al.Stray(); len(s) != 3 {
+		if s := al.LostAllocations(); len(s) != 3 {
 			t.Errorf("Stray = %v, want three addresses", s)
 		}
 	})
@@ -84,10 +84,10 @@ func TestSuspend(t *testing.T) {
 	if a, isNew, err := al.Allocate("c", netip.Prefix{}); err != nil || isNew || a.Addr != pfx("10.0.0.1/24") {
 		t.Errorf("Allocate while suspended = %v, new: %v, %v; want the existing 10.0.0.1/24", a, isNew, err)
 	}
-	if _, _, err := al.Allocate("d", netip.Prefix{}); !errors.Is(err, ErrUnproven) {
+	if _, _, err := al.Allocate("d", netip.Prefix{}); !errors.Is(err, ErrMayBeStale) {
 		t.Errorf("a new allocation while suspended returned %v, want ErrUnproven", err)
 	}
-	if _, _, err := al.Claim("d", pfx("10.0.0.9/24")); !errors.Is(err, ErrUnproven) {
+	if _, _, err := al.Claim("d", pfx("10.0.0.9/24")); !errors.Is(err, ErrMayBeStale) {
 		t.Errorf("a new claim while suspended returned %v, want ErrUnproven", err)
 	}
 	if _, _, err := al.Claim("d", pfx("192.0.2.9/24")); err != nil {

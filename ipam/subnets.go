@@ -73,9 +73,9 @@ func (al *Allocator) IsFull() bool {
 	return !ok
 }
 
-// KeptFor returns the subnets in use that contain this host's only free addresses in its default subnet.
+// SubnetsWithLastFree returns the subnets in use that contain this host's only free addresses in its default subnet.
 // Containers that specify no subnet cannot get those addresses.
-func (al *Allocator) KeptFor() (subnets []netip.Prefix) {
+func (al *Allocator) SubnetsWithLastFree() (subnets []netip.Prefix) {
 	if !al.IsFull() {
 		return nil
 	}

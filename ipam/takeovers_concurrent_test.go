@@ -86,8 +86,8 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 				t.Errorf("conflicts = %v, want none", got)
 			}
 
-			for _, dead := range []Owner{host(4), host(5)} {
-				if !back && l.Mortal(dead) {
+			for _, dead := range []HostID{host(4), host(5)} {
+				if !back && l.CanTakeOver(dead) {
 					t.Errorf("%s has no space, but can be taken over", letter(dead))
 				}
 			}
@@ -117,14 +117,14 @@ func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
 	w.gone[host(2)] = true
 	w.facts = append(w.facts, late...)
 	w.converge()
-	if l := w.ledger(host(1)); !l.Mortal(host(5)) || l.Mortal(host(4)) {
-		t.Errorf("may be taken over: the one that owns the rest %v, the one that owns nothing %v", l.Mortal(host(5)), l.Mortal(host(4)))
+	if l := w.ledger(host(1)); !l.CanTakeOver(host(5)) || l.CanTakeOver(host(4)) {
+		t.Errorf("may be taken over: the one that owns the rest %v, the one that owns nothing %v", l.CanTakeOver(host(5)), l.CanTakeOver(host(4)))
 	}
 
-	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(5), host(1)}}
+	w.take[host(1)] = Proposal{Op: OpTake, Hosts: []HostID{host(5), host(1)}}
 	for len(w.ledger(host(1)).Takeovers()) < 3 {
 		n := len(w.facts)
-		for _, h := range []Owner{host(1), host(3)} {
+		for _, h := range []HostID{host(1), host(3)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 		if len(w.facts) == n {
@@ -201,9 +201,9 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 			fs := l.Next(w.env(h))
 			// Host 1 must complete its takeover first, and is slow.
 			if h == host(1) {
-				fs = slices.DeleteFunc(fs, func(f Fact) bool { return f.Kind == FactTook || f.Kind == FactAccept })
+				fs = slices.DeleteFunc(fs, func(f Fact) bool { return f.Kind == FactTakeoverCompleted || f.Kind == FactAccept })
 			}
-			if h == host(2) && slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactTook }) {
+			if h == host(2) && slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactTakeoverCompleted }) {
 				t.Fatal("the second takeover completed before the first")
 			}
 			w.facts = append(w.facts, fs...)

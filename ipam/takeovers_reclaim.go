@@ -9,7 +9,7 @@ import (
 
 // holding is a host's space at versions strictly between two bounds.
 type holding struct {
-	owner                       Owner
+	owner                       HostID
 	afterVersion, beforeVersion uint32
 }
 
@@ -44,7 +44,7 @@ func (ts *takeovers) coveredHoldings(i int) (all []holding) {
 // orphaned.
 func (l *Ledger) completionGrants(i int) []Grant {
 	holdings := l.coveredHoldings(i)
-	isCovered := func(host Owner, v uint32) bool {
+	isCovered := func(host HostID, v uint32) bool {
 		return slices.ContainsFunc(holdings, func(h holding) bool {
 			return h.owner == host && h.afterVersion < v && v < h.beforeVersion
 		})
@@ -67,14 +67,14 @@ func (l *Ledger) mayStillAccept(g Grant) bool {
 
 // partsHeldBy returns the parts whose owner and version match, in the ring that results if the grants for which isVoid
 // is true had never been made. Accepted grants always count.
-func (l *Ledger) partsHeldBy(match func(h Owner, version uint32) bool, isVoid func(Grant) bool) []Part {
+func (l *Ledger) partsHeldBy(match func(h HostID, version uint32) bool, isVoid func(Grant) bool) []Block {
 	skip := func(g Grant) bool { return isVoid(g) && !l.hasAcceptFact[g] }
-	r, _ := newRing(l.wholeRange, l.base.Parts, slices.DeleteFunc(slices.Concat(l.validGrants, l.voidGrants), skip))
-	return slices.DeleteFunc(r.parts, func(p Part) bool { return !match(p.Owner, p.Version) })
+	r, _ := newRing(l.wholeRange, l.base.Blocks, slices.DeleteFunc(slices.Concat(l.validGrants, l.voidGrants), skip))
+	return slices.DeleteFunc(r.parts, func(p Block) bool { return !match(p.Owner, p.Version) })
 }
 
 // takeoverGrants returns the grants that transfer parts to this host in a takeover.
-func (l *Ledger) takeoverGrants(t Takeover, parts []Part) []Grant {
+func (l *Ledger) takeoverGrants(t Takeover, parts []Block) []Grant {
 	var held []netip.Prefix
 	for _, p := range parts {
 		held = append(held, p.Prefix)
@@ -96,7 +96,7 @@ func (l *Ledger) takeoverGrants(t Takeover, parts []Part) []Grant {
 //
 // A grant from a live host to a dead one is neither: the new owner knew that it was granted onward, and this host
 // will learn of that.
-func (l *Ledger) orphanedParts() []Part {
+func (l *Ledger) orphanedParts() []Block {
 	// Most ledgers have neither case, so look for signs of them before computing another ring.
 	betweenDead := l.grantsBetweenDead()
 	if len(betweenDead) == 0 && !l.forceMayHaveMissedSpace() {
@@ -105,7 +105,7 @@ func (l *Ledger) orphanedParts() []Part {
 
 	// These parts would still belong to the hosts of settled takeovers, had they never made their unaccepted grants.
 	isVoid := func(g Grant) bool { return l.isSettledLoss(g.From, g.Version) }
-	var orphaned []Part
+	var orphaned []Block
 	for _, p := range l.partsHeldBy(l.isSettledLoss, isVoid) {
 		if l.isForcedLoss(p.Owner, p.Version) {
 			orphaned = append(orphaned, p)
@@ -117,7 +117,7 @@ func (l *Ledger) orphanedParts() []Part {
 }
 
 // takeoverOfHolding returns the index of the takeover that cost a host what it held at a version, or -1.
-func (ts *takeovers) takeoverOfHolding(h Owner, version uint32) int {
+func (ts *takeovers) takeoverOfHolding(h HostID, version uint32) int {
 	for _, i := range ts.byDeadHost[h] {
 		if version < ts.all[i].version() {
 			return i
@@ -128,13 +128,13 @@ func (ts *takeovers) takeoverOfHolding(h Owner, version uint32) int {
 
 // isSettledLoss reports whether a host has lost what it held at a version, by a takeover that needs no further action.
 // What remains of that space was missed, and is not just late.
-func (ts *takeovers) isSettledLoss(h Owner, version uint32) bool {
+func (ts *takeovers) isSettledLoss(h HostID, version uint32) bool {
 	i := ts.takeoverOfHolding(h, version)
 	return i >= 0 && ts.isSettled(i)
 }
 
 // isForcedLoss reports whether a host has lost what it held at a version by a forced takeover.
-func (ts *takeovers) isForcedLoss(h Owner, version uint32) bool {
+func (ts *takeovers) isForcedLoss(h HostID, version uint32) bool {
 	i := ts.takeoverOfHolding(h, version)
 	return i >= 0 && ts.all[i].Forced
 }
@@ -151,14 +151,14 @@ func (l *Ledger) grantsBetweenDead() []Grant {
 // forceMayHaveMissedSpace reports whether a host that was taken over by force still owns a part from before, or has
 // made a grant that was never accepted.
 func (l *Ledger) forceMayHaveMissedSpace() bool {
-	isStillOwned := func(p Part) bool { return l.isForcedLoss(p.Owner, p.Version) }
+	isStillOwned := func(p Block) bool { return l.isForcedLoss(p.Owner, p.Version) }
 	isUnaccepted := func(g Grant) bool { return l.isForcedLoss(g.From, g.Version) && !l.hasAcceptFact[g] }
 	return slices.ContainsFunc(l.ring.parts, isStillOwned) ||
 		slices.ContainsFunc(l.validGrants, isUnaccepted) || slices.ContainsFunc(l.voidGrants, isUnaccepted)
 }
 
 // appendGrantedPieces appends the pieces of a part that its owner got by one of the sorted grants.
-func appendGrantedPieces(pieces []Part, p Part, grants []Grant) []Part {
+func appendGrantedPieces(pieces []Block, p Block, grants []Grant) []Block {
 	for _, g := range grants {
 		overlap, overlaps := intersect(p.Prefix, g.Prefix)
 		if !overlaps || g.To != p.Owner || g.Version != p.Version {
@@ -167,7 +167,7 @@ func appendGrantedPieces(pieces []Part, p Part, grants []Grant) []Part {
 
 		// Overlapping grants must not yield the same addresses twice.
 		if n := len(pieces); n == 0 || !prefixes.Contains(pieces[n-1].Prefix, overlap) {
-			pieces = append(pieces, Part{Prefix: overlap, Owner: p.Owner, Version: p.Version})
+			pieces = append(pieces, Block{Prefix: overlap, Owner: p.Owner, Version: p.Version})
 		}
 	}
 	return pieces
@@ -176,7 +176,7 @@ func appendGrantedPieces(pieces []Part, p Part, grants []Grant) []Part {
 // orphanGrants returns the grants by which this host reclaims orphaned parts. Only the last new owner may do so, once
 // all takeovers are complete and confirmed by all hosts, so there is only one such host. If another takeover is decided
 // meanwhile, its new owner waits for this host's confirmation, and by then knows what this host reclaimed.
-func (l *Ledger) orphanGrants(env Env) []Grant {
+func (l *Ledger) orphanGrants(env Inputs) []Grant {
 	if len(l.orphaned) == 0 || !l.predecessorsComplete(len(l.takeovers.all)) {
 		return nil
 	}
@@ -184,8 +184,8 @@ func (l *Ledger) orphanGrants(env Env) []Grant {
 	// No takeover waits for hosts that are dead and removed. Drop them first, because there may be as many as
 	// takeovers, and the check below would then take quadratic time.
 	env.Hosts = slices.DeleteFunc(slices.Clone(env.Hosts),
-		func(h Owner) bool { return env.Dead(h) && l.hasUnconfirmedRemoval(h) })
-	if slices.ContainsFunc(l.takeovers.all, func(t Takeover) bool { return len(l.Unheard(t, env)) > 0 }) {
+		func(h HostID) bool { return env.Dead(h) && l.hasUnconfirmedRemoval(h) })
+	if slices.ContainsFunc(l.takeovers.all, func(t Takeover) bool { return len(l.MissingConfirmations(t, env)) > 0 }) {
 		return nil
 	}
 
@@ -195,12 +195,12 @@ func (l *Ledger) orphanGrants(env Env) []Grant {
 	return nil
 }
 
-// LeftOver returns the orphaned ranges and the host that must reclaim them. They remain orphaned while that host
+// OrphanedRanges returns the orphaned ranges and the host that must reclaim them. They remain orphaned while that host
 // is absent.
-func (l *Ledger) LeftOver() (ps []netip.Prefix, taker Owner) {
+func (l *Ledger) OrphanedRanges() (ps []netip.Prefix, taker HostID) {
 	t := l.lastCompleted()
 	if len(l.orphaned) == 0 || t == (Takeover{}) {
-		return nil, Owner{}
+		return nil, HostID{}
 	}
 	for _, p := range l.orphaned {
 		ps = append(ps, p.Prefix)
@@ -222,7 +222,7 @@ func (l *Ledger) Overruled() []Takeover {
 	// no longer valid, has been undone.
 	for g := range l.hasAcceptFact {
 		t := Takeover{From: g.From, To: g.To, ID: g.Version / takeoverStep}
-		if g.To == l.self && t.Brings(g) && !isForcedID(t.ID) && t.ID > decidedID(l.base.Instance) &&
+		if g.To == l.self && t.CompletedBy(g) && !isForcedID(t.ID) && t.ID > decidedID(l.base.Instance) &&
 			!l.isValidTakeover(t) && !slices.Contains(undone, t) {
 			undone = append(undone, t)
 		}
@@ -244,7 +244,7 @@ func (l *Ledger) isOverruled(t Takeover) bool {
 		if g.To != l.self || g.Version != t.version() {
 			continue
 		}
-		if slices.ContainsFunc(partsOverlapping(l.ring.parts, g.Prefix), func(p Part) bool {
+		if slices.ContainsFunc(partsOverlapping(l.ring.parts, g.Prefix), func(p Block) bool {
 			return l.anyTakeoverOf(t.From, func(later Takeover) bool {
 				return later.To != t.To && later.ID > t.ID && p.Owner == later.To && p.Version == later.version()
 			})

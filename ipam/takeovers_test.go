@@ -13,14 +13,14 @@ func threeOwners(t *testing.T, n int) *cluster {
 	w.converge()
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.converge()
-	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Fatalf("voters = %v, want three", l.Electors())
+	if l := w.ledger(host(1)); len(l.Voters()) != 3 {
+		t.Fatalf("voters = %v, want three", l.Voters())
 	}
 	return w
 }
 
 func (w *cluster) rmpeer(by, dead int) {
-	w.take[host(by)] = Value{Op: OpTake, Hosts: []Owner{host(dead), host(by)}}
+	w.take[host(by)] = Proposal{Op: OpTake, Hosts: []HostID{host(dead), host(by)}}
 }
 
 func TestTakeover(t *testing.T) {
@@ -36,8 +36,8 @@ func TestTakeover(t *testing.T) {
 	w.rmpeer(2, 3)
 	w.converge()
 	l := w.ledger(host(1))
-	if len(l.Takeovers()) != 1 || len(l.Electors()) != 2 {
-		t.Fatalf("takeovers %v, voters %v; want one takeover and two voters", l.Takeovers(), l.Electors())
+	if len(l.Takeovers()) != 1 || len(l.Voters()) != 2 {
+		t.Fatalf("takeovers %v, voters %v; want one takeover and two voters", l.Takeovers(), l.Voters())
 	}
 	w.want("the dead host's part", letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.200"))), letter(l.Takeovers()[0].To))
 
@@ -51,7 +51,7 @@ func TestTakeover(t *testing.T) {
 	w.give(host(1), host(3), "10.0.0.64/26")
 	w.converge()
 	w.want("usable", w.usable(host(3)), "C[10.0.0.64/26] ")
-	if e := w.ledger(host(2)).Electors(); len(e) != 3 {
+	if e := w.ledger(host(2)).Voters(); len(e) != 3 {
 		t.Errorf("the returning host is not a voter again: %v", e)
 	}
 }
@@ -68,7 +68,7 @@ func TestTakeoverNeedsAMajority(t *testing.T) {
 	}
 
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
-	w.take = map[Owner]Value{}
+	w.take = map[HostID]Proposal{}
 	w.converge()
 	w.want("by force", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
 }
@@ -96,7 +96,7 @@ func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 		w.dead[host(3)] = true
 		w.converge()
 		w.want("usable", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/26] ")
-		if n := len(w.ledger(host(1)).Electors()); n != 3 {
+		if n := len(w.ledger(host(1)).Voters()); n != 3 {
 			t.Errorf("C back %v: got %d voters, want 3", back, n)
 		}
 	}
@@ -133,7 +133,7 @@ func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 		// One voter's acceptance is not binding once all voters have answered.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.converge()
-		if n := len(w.ledger(host(2)).Electors()); n != 4 {
+		if n := len(w.ledger(host(2)).Voters()); n != 4 {
 			t.Errorf("proposed: %v; nothing can be decided any more: %d voters", proposed, n)
 		}
 	}
@@ -158,7 +158,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	want := func() {
 		t.Helper()
 		if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Takeovers()[0].From != host(3) {
-			t.Fatalf("takeovers %v, voters %v; want only the takeover of C", l.Takeovers(), l.Electors())
+			t.Fatalf("takeovers %v, voters %v; want only the takeover of C", l.Takeovers(), l.Voters())
 		}
 	}
 	want()
@@ -174,8 +174,8 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	w.facts, w.dead[host(2)] = append(w.facts, second...), false
 	w.converge()
 	want()
-	if l := w.ledger(host(1)); !slices.Contains(l.Electors(), host(4)) {
-		t.Errorf("voters = %v, want D among them", l.Electors())
+	if l := w.ledger(host(1)); !slices.Contains(l.Voters(), host(4)) {
+		t.Errorf("voters = %v, want D among them", l.Voters())
 	}
 }
 
@@ -219,7 +219,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 			t.Errorf("silent %v: got %d takeovers, want one only if the voter is silent", silent, n)
 		}
 		w.converge()
-		if n := len(w.ledger(host(1)).Electors()); !silent && n != 4 {
+		if n := len(w.ledger(host(1)).Voters()); !silent && n != 4 {
 			t.Errorf("got %d voters, want 4", n)
 		}
 	}
@@ -238,7 +238,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.rmpeer(1, 3)
 	w.converge()
 	w.want("before the fourth host has confirmed", w.usable(host(1)), "A[10.0.0.0/25] ")
-	if u := w.ledger(host(1)).Unheard(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []Owner{host(4)}) {
+	if u := w.ledger(host(1)).MissingConfirmations(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []HostID{host(4)}) {
 		t.Errorf("Unheard = %v, want only D", u)
 	}
 
@@ -258,7 +258,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 
 	// It did not, and may no longer accept it.
 	w.facts = append(before, Fact{By: host(3), Kind: FactGrant, Grant: g})
-	if l := w.ledger(host(4)); l.MayAccept(g) || len(l.Waiting()) > 0 {
+	if l := w.ledger(host(4)); l.MayAccept(g) || len(l.UnacceptedGrants()) > 0 {
 		t.Error("the dead host's grant can be accepted after its takeover is known")
 	}
 
@@ -301,7 +301,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 	// C returns, and has not learned of the takeover yet.
 	w.dead[host(3)] = false
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
-		return f.Kind == FactSeen || f.Kind == FactTook || (f.Kind == FactAccept && f.Grant.Takeover())
+		return f.Kind == FactTakeoverConfirmed || f.Kind == FactTakeoverCompleted || (f.Kind == FactAccept && f.Grant.Takeover())
 	})
 	for range 5 {
 		for _, h := range w.hosts[:2] {
@@ -372,8 +372,8 @@ func TestUnacceptedGrantIsVoidAfterTakeover(t *testing.T) {
 	w.converge()
 
 	w.dead[host(4)] = false
-	if l := w.ledger(host(4)); len(l.Takeovers()) != 1 || l.MayAccept(g) || len(l.Waiting()) > 0 {
-		t.Errorf("takeovers %v; may accept it: %v; waits for %v", l.Takeovers(), l.MayAccept(g), l.Waiting())
+	if l := w.ledger(host(4)); len(l.Takeovers()) != 1 || l.MayAccept(g) || len(l.UnacceptedGrants()) > 0 {
+		t.Errorf("takeovers %v; may accept it: %v; waits for %v", l.Takeovers(), l.MayAccept(g), l.UnacceptedGrants())
 	}
 	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] ")

@@ -8,18 +8,18 @@ import (
 // A voter rejects proposals that would hand the mesh to unknown hosts.
 func TestVotersRejectUnknownHosts(t *testing.T) {
 	a, b, c, d := host(1), host(2), host(3), host(4)
-	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactStand, Count: 1}}
+	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactCandidacy, Serial: 1}}
 	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
-	env := Env{Hosts: []Owner{a, b, c}, Alive: func(Owner) bool { return true }, Gone: func(o Owner) bool { return o == c }, Dead: func(o Owner) bool { return o == c }}
+	env := Inputs{Hosts: []HostID{a, b, c}, Alive: func(HostID) bool { return true }, WasReset: func(o HostID) bool { return o == c }, Dead: func(o HostID) bool { return o == c }}
 
-	if !l.agreesWith(env, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
+	if !l.agreesWith(env, a, Proposal{Op: OpAdd, Hosts: []HostID{b}}) {
 		t.Error("it does not agree to add a candidate")
 	}
-	for what, v := range map[string]Value{
-		"one that does not stand":     {Op: OpAdd, Hosts: []Owner{b, d}},
-		"one that has departed":       {Op: OpAdd, Hosts: []Owner{c}},
-		"a seed by too few":           {Op: OpSeed, Hosts: []Owner{a}},
-		"a seed by who is no elector": {Op: OpSeed, Hosts: []Owner{a, b}},
+	for what, v := range map[string]Proposal{
+		"one that does not stand":     {Op: OpAdd, Hosts: []HostID{b, d}},
+		"one that has departed":       {Op: OpAdd, Hosts: []HostID{c}},
+		"a seed by too few":           {Op: OpSeed, Hosts: []HostID{a}},
+		"a seed by who is no elector": {Op: OpSeed, Hosts: []HostID{a, b}},
 	} {
 		if l.agreesWith(env, b, v) {
 			t.Errorf("the voter agreed to %s, want a refusal", what)
@@ -27,11 +27,11 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 	}
 
 	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
-	env.Gone = func(Owner) bool { return false }
-	if !begun.agreesWith(env, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
+	env.WasReset = func(HostID) bool { return false }
+	if !begun.agreesWith(env, b, Proposal{Op: OpTake, Hosts: []HostID{c, b}}) {
 		t.Error("it does not agree to a takeover from a dead host")
 	}
-	if begun.agreesWith(env, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
+	if begun.agreesWith(env, b, Proposal{Op: OpTake, Hosts: []HostID{c, d}}) {
 		t.Error("it agrees to a takeover by an unknown host")
 	}
 }
@@ -47,7 +47,7 @@ func TestGrantVersionsAreBounded(t *testing.T) {
 		g := Grant{Prefix: half, From: a, To: b, Version: tc.version}
 		facts := []Fact{seed, {By: a, Kind: FactGrant, Grant: g}}
 		l := NewLedger(b, a, pfx("10.0.0.0/24"), facts)
-		if got := l.MayAccept(g) && len(l.Waiting()) == 1; got != tc.counts {
+		if got := l.MayAccept(g) && len(l.UnacceptedGrants()) == 1; got != tc.counts {
 			t.Errorf("version %d may be accepted: %v", tc.version, got)
 		}
 
@@ -68,9 +68,9 @@ func TestVoterRelaunchedAsObserver(t *testing.T) {
 	a, b := host(1), host(2)
 	whole := pfx("10.0.0.0/24")
 	g := Grant{Prefix: pfx("10.0.0.128/25"), From: a, To: b, Version: 2}
-	l := NewLedger(b, a, whole, []Fact{{By: a, Kind: FactGrant, Grant: Seed(whole, a)}, {By: a, Kind: FactGrant, Grant: g}, {By: b, Kind: FactAccept, Grant: g}, {By: b, Kind: FactStand, Count: 1}})
-	e := Env{Hosts: []Owner{a, b}, Alive: func(Owner) bool { return true }, Dead: nobody, Gone: nobody, Observer: true}
-	if fs := l.Next(e); !slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactStand && f.Count == 2 }) {
+	l := NewLedger(b, a, whole, []Fact{{By: a, Kind: FactGrant, Grant: Seed(whole, a)}, {By: a, Kind: FactGrant, Grant: g}, {By: b, Kind: FactAccept, Grant: g}, {By: b, Kind: FactCandidacy, Serial: 1}})
+	e := Inputs{Hosts: []HostID{a, b}, Alive: func(HostID) bool { return true }, Dead: nobody, WasReset: nobody, Observer: true}
+	if fs := l.Next(e); !slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactCandidacy && f.Serial == 2 }) {
 		t.Errorf("it is still a candidate for voter: %v", fs)
 	}
 }

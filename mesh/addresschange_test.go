@@ -21,7 +21,7 @@ type devices struct {
 }
 
 type deviceEnd struct {
-	st   peer.Status
+	st   peer.PeerStatus
 	path peer.Path
 }
 
@@ -92,17 +92,17 @@ func (d *devices) look(from, to *box, candidates []netip.AddrPort) {
 	d.mu.Lock()
 	e := d.endLocked(from, to)
 	now := time.Now()
-	e.path.See(now, e.st)
+	e.path.Observe(now, e.st)
 	step := e.path.Step(now)
 	switch next := e.path.Next(candidates); {
-	case step == peer.Ask:
-		e.path.Asked(now)
-	case step == peer.Next && next.IsValid():
+	case step == peer.StepPing:
+		e.path.RecordProbe(now)
+	case step == peer.StepNextEndpoint && next.IsValid():
 		e.st.Endpoint = next
 	}
 	d.mu.Unlock()
 
-	if step == peer.Ask {
+	if step == peer.StepPing {
 		d.w.mu.Lock()
 		defer d.w.mu.Unlock()
 		_ = d.sendLocked(from, to) && d.sendLocked(to, from)
@@ -123,7 +123,7 @@ func (d *devices) move(bs ...*box) {
 	for k, e := range d.ends {
 		for _, b := range bs {
 			if k[0] == b {
-				e.path.Doubt(time.Now())
+				e.path.MarkUnverified(time.Now())
 			}
 		}
 	}
@@ -180,7 +180,7 @@ func TestAllAddressesChangeSimultaneously(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		d := withDevices(w)
 		a, b := w.box("host1"), w.box("host2")
-		dns := &movingName{Network: b.host, at: a.addr}
+		dns := &movingName{SocketFactory: b.host, at: a.addr}
 		a.found()
 		b.launch(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		go d.follow(t.Context(), a, b)

@@ -101,21 +101,21 @@ func TestInboundJoinEndsCloneRefusal(t *testing.T) {
 		original.host.AddAddr(original.control())
 		clone.disk = original.disk.copy()
 		clone.launch(func(o *Options) { o.Discovery, o.Targets = false, []string{a.target()} })
-		w.within(2*time.Second, "the refusal", func() bool { return clone.mesh.State().Copied != "" })
+		w.within(2*time.Second, "the refusal", func() bool { return clone.mesh.State().CloneWarning != "" })
 		// Without a target, the clone never dials again.
-		if err := clone.mesh.Forget([]string{a.target()}); err != nil {
+		if err := clone.mesh.RemoveTargets([]string{a.target()}); err != nil {
 			t.Fatal(err)
 		}
 
 		original.kill()
 		original.host.RemoveAddr(original.control())
 		clone.host.AddAddr(clone.control())
-		if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
+		if err := a.mesh.AddTargets([]string{clone.target()}, false); err != nil {
 			t.Fatal(err)
 		}
 		w.within(time.Minute, "the join", func() bool { return a.mesh.Targets()[0].State == TargetEstablished })
 
-		if text := clone.mesh.State().Copied; text != "" {
+		if text := clone.mesh.State().CloneWarning; text != "" {
 			t.Errorf("the only instance is still reported as a clone: %s", text)
 		}
 	})

@@ -7,9 +7,9 @@ import (
 	"weft/peer"
 )
 
-// Arguments returns a function that names a host in the command of a hint. That is its nickname if commands resolve
+// CLINamer returns a function that names a host in the command of a hint. That is its nickname if commands resolve
 // it to this host, and else its peer ID. An evicted host yields its nickname to a member.
-func (s *State) Arguments() func(peer.ID) string {
+func (s *State) CLINamer() func(peer.ID) string {
 	// Nicknames need not be unique, so count the hosts that have each one.
 	isID := make(map[string]bool, len(s.Hosts))
 	memberCount := make(map[string]int, len(s.Hosts)) // by nickname
@@ -60,7 +60,7 @@ func (m *members) commandArgsLocked(ids ...peer.ID) string {
 		st.Hosts = append(st.Hosts, Host{ID: id, Record: h.rec})
 	}
 
-	argument := st.Arguments()
+	argument := st.CLINamer()
 	words := make([]string, len(ids))
 	for i, id := range ids {
 		words[i] = argument(id)

@@ -30,7 +30,7 @@ func TestArguments(t *testing.T) {
 		st.Hosts = append(st.Hosts, Host{ID: peer.ID{byte(i + 1)}, Record: Record{Nickname: c.nickname}, Liveness: c.live})
 	}
 
-	argument := st.Arguments()
+	argument := st.CLINamer()
 	for i, c := range cases {
 		id := st.Hosts[i].ID
 		if got := argument(id); (c.usable && got != c.nickname) || (!c.usable && got != id.String()) {

@@ -34,8 +34,8 @@ func (s groupVote) encode() []byte {
 // checkCanFound decides once per start whether this host could create the mesh, so that all hosts of a group get the
 // same answer.
 func (bs *bootstrapper) checkCanFound() {
-	if len(bs.opts.Named) > 0 && bs.opts.Found != nil && !bs.members.isFounded() {
-		_, err := bs.opts.Found()
+	if len(bs.opts.BootstrapPeers) > 0 && bs.opts.NewGenesis != nil && !bs.members.isFounded() {
+		_, err := bs.opts.NewGenesis()
 		bs.canFound = err == nil
 	}
 }

@@ -57,7 +57,7 @@ func (w *world) assertNoMesh(bs []*box) {
 	w.t.Helper()
 	advance(30 * time.Second)
 	for _, b := range bs {
-		if f := b.mesh.State().Founding; !f.IsZero() {
+		if f := b.mesh.State().Genesis; !f.IsZero() {
 			w.t.Fatalf("%s is in mesh %v", b.name, f)
 		}
 	}
@@ -87,7 +87,7 @@ func TestBootstrapSkipsObservers(t *testing.T) {
 		slices.SortFunc(bs, func(a, b *box) int { return a.id.ID().Compare(b.id.ID()) })
 		for _, b := range bs {
 			b.named(without(bs, b), func(o *Options) {
-				o.Found = func() (Founding, error) { return Founding{}, errors.New("it is an observer") }
+				o.NewGenesis = func() (Genesis, error) { return Genesis{}, errors.New("it is an observer") }
 			})
 		}
 		w.assertNoMesh(bs)

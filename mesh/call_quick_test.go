@@ -58,7 +58,7 @@ func TestQuickCallLeavesAdmissionToASession(t *testing.T) {
 		change func(server *Mesh, caller *host)
 		want   RefusalCode
 	}{
-		"no founding yet": {func(m *Mesh, _ *host) { m.members.founding = Founding{} }, Accepted},
+		"no founding yet": {func(m *Mesh, _ *host) { m.members.founding = Genesis{} }, Accepted},
 		"another mesh":    {func(m *Mesh, _ *host) { m.members.founding.Nonce++ }, RefusedFounding},
 		"another start":   {func(_ *Mesh, h *host) { h.rec.BootNonce++ }, Accepted},
 	} {
@@ -134,7 +134,7 @@ func TestEvictionEndsCalls(t *testing.T) {
 
 // recordingNetwork keeps what was first written to the latest connection.
 type recordingNetwork struct {
-	Network
+	SocketFactory
 	first atomic.Pointer[[]byte]
 }
 
@@ -145,7 +145,7 @@ type recordingConn struct {
 }
 
 func (n *recordingNetwork) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
-	c, err := n.Network.Dial(ctx, addr)
+	c, err := n.SocketFactory.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +160,7 @@ func (c *recordingConn) Write(b []byte) (int, error) {
 func TestQuickCallIsServedOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
-		recorder := &recordingNetwork{Network: b.host}
+		recorder := &recordingNetwork{SocketFactory: b.host}
 		a.found()
 		b.launch(func(o *Options) {
 			o.Targets = []string{a.target()}
@@ -190,7 +190,7 @@ func TestQuickCallIsServedOnce(t *testing.T) {
 
 // stallingNetwork hands each accepted connection over late, like the kernel of a stopped process.
 type stallingNetwork struct {
-	Network
+	SocketFactory
 	stall atomic.Int64 // a time.Duration
 }
 
@@ -200,7 +200,7 @@ type stallingListener struct {
 }
 
 func (n *stallingNetwork) Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {
-	ln, err := n.Network.Listen(ctx, addr)
+	ln, err := n.SocketFactory.Listen(ctx, addr)
 	return stallingListener{ln, n}, err
 }
 
@@ -213,7 +213,7 @@ func (l stallingListener) Accept() (net.Conn, error) {
 func TestAbandonedQuickCallIsNotServed(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
-		stalling := &stallingNetwork{Network: a.host}
+		stalling := &stallingNetwork{SocketFactory: a.host}
 		a.found(func(o *Options) { o.Network = stalling })
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })

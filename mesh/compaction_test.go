@@ -59,7 +59,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		c.kill()
 		up = []*box{a, b, d}
 		before := b.disk.copy()
-		b.mesh.Reopen()
+		b.mesh.Compact()
 		same("compacted", "kept")
 		if n := len(b.mesh.logs.replica.Log(b.id.ID())); n > 4 {
 			t.Errorf("a log of %d entries", n)
@@ -70,7 +70,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		up = []*box{a, b}
 		for i := range 3 {
 			write(fmt.Sprint("new ", i), fmt.Sprint("old ", 10+i))
-			b.mesh.Reopen()
+			b.mesh.Compact()
 			same("compacted again", append([]string{"kept"}, strings.Split("new 0,new 1,new 2", ",")[:i+1]...)...)
 		}
 
@@ -115,7 +115,7 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		}
 		w.within(10*time.Second, "written", func() bool { return oneMesh(bs...) })
 
-		b.mesh.Reopen()
+		b.mesh.Compact()
 		w.within(10*time.Second, "compacted", func() bool {
 			return oneMesh(bs...) && slices.ContainsFunc(bs[0].mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindCompacted })
 		})

@@ -31,7 +31,7 @@ func newConnTracker() *connTracker { return &connTracker{open: make(map[*tracked
 // dial connects to an address. name lets closeMatching find the connection, and may be empty.
 func (ct *connTracker) dial(
 	ctx context.Context,
-	network Network,
+	network SocketFactory,
 	to netip.AddrPort,
 	name string,
 ) (*trackedConn, error) {

@@ -9,7 +9,7 @@ import (
 )
 
 // endlessDial is a Network whose dials block until they are cancelled.
-type endlessDial struct{ Network }
+type endlessDial struct{ SocketFactory }
 
 func (endlessDial) Dial(ctx context.Context, _ netip.AddrPort) (net.Conn, error) {
 	<-ctx.Done()

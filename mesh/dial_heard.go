@@ -24,7 +24,7 @@ type lastHeard struct {
 
 // recordHeardAddrs stores the addresses of Options.HeardAt.
 func (m *members) recordHeardAddrs(now time.Time) {
-	heard := m.opts.HeardAt()
+	heard := m.opts.ObservedAddrs()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -35,9 +35,9 @@ func (m *members) releaseAddressesLocked(h *host) {
 	h.withheld.nextCheck = time.Now().Add(withholdAfter)
 }
 
-// Moved signals that this host's own addresses have changed. Its peers' private addresses may be reachable from its new
+// AddressesChanged signals that this host's own addresses have changed. Its peers' private addresses may be reachable from its new
 // network, so all of them are dialled again.
-func (m *Mesh) Moved() {
+func (m *Mesh) AddressesChanged() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, h := range m.members.hosts {

@@ -80,7 +80,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	overflow := func(more []Draft) {
 		t.Helper()
 		m.writer.openedAt = time.Now().Add(-2 * fullPause)
-		m.Reopen()
+		m.Compact()
 		if _, err := m.Append(more...); !errors.Is(err, ErrLogFull) {
 			t.Fatalf("in a full log: %v", err)
 		}

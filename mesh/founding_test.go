@@ -8,8 +8,8 @@ import (
 	"weft/peer"
 )
 
-func wireFounding() Founding {
-	return Founding{
+func wireFounding() Genesis {
+	return Genesis{
 		Founder: peer.ID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10},
 		Nonce:   0x0123456789abcdef,
 		Range:   netip.MustParsePrefix("10.32.0.0/12"),
@@ -30,22 +30,22 @@ func TestFoundingRoundTrip(t *testing.T) {
 	noSubnet := f
 	noSubnet.Subnet = netip.Prefix{}
 
-	for _, f := range []Founding{{}, f, v6, noIPAM, noSubnet} {
+	for _, f := range []Genesis{{}, f, v6, noIPAM, noSubnet} {
 		encoded, err := f.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := ParseFounding(encoded); err != nil || !got.Equal(f) || got.IsZero() != f.IsZero() {
+		if got, err := ParseGenesis(encoded); err != nil || !got.Equal(f) || got.IsZero() != f.IsZero() {
 			t.Errorf("%v round-tripped to %v, %v", f, got, err)
 		}
 
 		for n := 1; n < len(encoded); n++ {
-			if _, err := ParseFounding(encoded[:n]); err == nil {
+			if _, err := ParseGenesis(encoded[:n]); err == nil {
 				t.Errorf("%v truncated to %d of %d bytes was accepted", f, n, len(encoded))
 			}
 		}
 		if len(encoded) > 0 {
-			if _, err := ParseFounding(append(encoded, 0)); err == nil {
+			if _, err := ParseGenesis(append(encoded, 0)); err == nil {
 				t.Error("a trailing byte was accepted")
 			}
 		}
@@ -53,13 +53,13 @@ func TestFoundingRoundTrip(t *testing.T) {
 }
 
 func TestInvalidFoundingIsRejected(t *testing.T) {
-	for want, change := range map[string]func(*Founding){
-		"no founder":                         func(f *Founding) { f.Founder = peer.ID{} },
-		"range 10.32.0.1/12 is not":          func(f *Founding) { f.Range = netip.MustParsePrefix("10.32.0.1/12") },
-		"range ::ffff:10.32.0.0/108 is":      func(f *Founding) { f.Range = netip.MustParsePrefix("::ffff:10.32.0.0/108") },
-		"subnet 10.32.4.1/24 is not":         func(f *Founding) { f.Subnet = netip.MustParsePrefix("10.32.4.1/24") },
-		"does not overlap the range":         func(f *Founding) { f.Subnet = netip.MustParsePrefix("10.0.0.0/16") },
-		"does not overlap the range invalid": func(f *Founding) { f.Range = netip.Prefix{} },
+	for want, change := range map[string]func(*Genesis){
+		"no founder":                         func(f *Genesis) { f.Founder = peer.ID{} },
+		"range 10.32.0.1/12 is not":          func(f *Genesis) { f.Range = netip.MustParsePrefix("10.32.0.1/12") },
+		"range ::ffff:10.32.0.0/108 is":      func(f *Genesis) { f.Range = netip.MustParsePrefix("::ffff:10.32.0.0/108") },
+		"subnet 10.32.4.1/24 is not":         func(f *Genesis) { f.Subnet = netip.MustParsePrefix("10.32.4.1/24") },
+		"does not overlap the range":         func(f *Genesis) { f.Subnet = netip.MustParsePrefix("10.0.0.0/16") },
+		"does not overlap the range invalid": func(f *Genesis) { f.Range = netip.Prefix{} },
 	} {
 		f := wireFounding()
 		change(&f)
@@ -74,7 +74,7 @@ func FuzzParseFounding(f *testing.F) {
 	f.Add(b)
 	f.Add(b[:19])
 	f.Fuzz(func(t *testing.T, in []byte) {
-		g, err := ParseFounding(in)
+		g, err := ParseGenesis(in)
 		if err != nil {
 			return
 		}

@@ -86,8 +86,8 @@ func unopened(t testing.TB, s secret.Secret, id *peer.Identity, nickname string)
 
 // dialsTo is a Network whose dials all return the same connection.
 type dialsTo struct {
-	Network // nil
-	conn    net.Conn
+	SocketFactory // nil
+	conn          net.Conn
 }
 
 func (d dialsTo) Dial(context.Context, netip.AddrPort) (net.Conn, error) { return d.conn, nil }

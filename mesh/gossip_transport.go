@@ -32,7 +32,7 @@ const (
 // type assertion.
 type transport struct {
 	gossipHooks
-	network        Network
+	network        SocketFactory
 	advertisedAddr netip.AddrPort // the advertised address
 	listenAddr     netip.AddrPort // the listening address; see Options.GossipListen
 	controlPrefix  netip.Prefix   // all control addresses; packets from elsewhere are dropped
@@ -70,7 +70,7 @@ func gossipListenError(proto string, at netip.AddrPort, err error) error {
 // on which its traffic arrives, and key is memberlist's encryption key.
 func newTransport(
 	ctx context.Context,
-	network Network,
+	network SocketFactory,
 	self netip.AddrPort,
 	port int,
 	controlPrefix netip.Prefix,

@@ -170,7 +170,7 @@ func TestInvitationEndsWithItsMesh(t *testing.T) {
 		invitation.Endpoints = []string{a.target()}
 
 		a.stop()
-		if err := Forget(a.disk); err != nil {
+		if err := ClearMembership(a.disk); err != nil {
 			t.Fatal(err)
 		}
 		a.found(withToken)
@@ -221,7 +221,7 @@ func TestInviteeThatHangsUpIsNotRefused(t *testing.T) {
 
 // fixedAnswer is a network on which every name has the same addresses.
 type fixedAnswer struct {
-	Network
+	SocketFactory
 	addrs []netip.Addr
 }
 

@@ -27,7 +27,7 @@ func TestThreeHostsJoin(t *testing.T) {
 		c.join(b)
 		took := w.within(4*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		t.Logf("third host everywhere after %v", took)
-		if f := c.mesh.State().Founding; f.Founder != a.id.ID() {
+		if f := c.mesh.State().Genesis; f.Founder != a.id.ID() {
 			t.Errorf("host3 learnt founding %v", f)
 		}
 		targets := c.mesh.Targets()
@@ -69,7 +69,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 		c.join(a, b)
 		d.join(a, c)
 		w.within(5*time.Second, "three hosts without a Founding", func() bool { return oneMesh(b, c, d) })
-		if !b.mesh.State().Founding.IsZero() {
+		if !b.mesh.State().Genesis.IsZero() {
 			t.Error("a launch with peers bootstrapped a mesh")
 		}
 		if got := b.mesh.State().Waiting; len(got) != 1 || got[0] != a.target() {
@@ -87,7 +87,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 		t.Logf("after %v", took)
 		w.within(time.Second, "the founding known", func() bool {
 			for _, x := range w.boxes {
-				if x.mesh.State().Founding.Founder != a.id.ID() || len(x.mesh.State().Waiting) != 0 {
+				if x.mesh.State().Genesis.Founder != a.id.ID() || len(x.mesh.State().Waiting) != 0 {
 					return false
 				}
 			}
@@ -111,7 +111,7 @@ func TestUnreachableTarget(t *testing.T) {
 		w.heal([]*box{a}, []*box{b})
 		w.within(20*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
 
-		if err := b.mesh.Connect([]string{"no.such.host:1"}, true); err != nil {
+		if err := b.mesh.AddTargets([]string{"no.such.host:1"}, true); err != nil {
 			t.Fatal(err)
 		}
 		w.within(time.Second, "the error of a name", func() bool {
@@ -119,10 +119,10 @@ func TestUnreachableTarget(t *testing.T) {
 			return len(ts) == 1 && strings.Contains(ts[0].Err, "no such host")
 		})
 
-		if err := b.mesh.Forget([]string{"no.such.host:1"}); err != nil || len(b.mesh.Targets()) != 0 {
+		if err := b.mesh.RemoveTargets([]string{"no.such.host:1"}); err != nil || len(b.mesh.Targets()) != 0 {
 			t.Errorf("Forget returned %v and left %v, want no targets", err, b.mesh.Targets())
 		}
-		if err := b.mesh.Forget([]string{"no.such.host:1"}); err == nil {
+		if err := b.mesh.RemoveTargets([]string{"no.such.host:1"}); err == nil {
 			t.Error("forgetting an unknown target succeeds")
 		}
 		if !oneMesh(a, b) {
@@ -133,21 +133,21 @@ func TestUnreachableTarget(t *testing.T) {
 
 // dialCounter counts the dials to each endpoint.
 type dialCounter struct {
-	Network
+	SocketFactory
 
 	mu sync.Mutex // guards n
 	n  map[netip.AddrPort]int
 }
 
-func countDials(n Network) *dialCounter {
-	return &dialCounter{Network: n, n: make(map[netip.AddrPort]int)}
+func countDials(n SocketFactory) *dialCounter {
+	return &dialCounter{SocketFactory: n, n: make(map[netip.AddrPort]int)}
 }
 
 func (d *dialCounter) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	d.mu.Lock()
 	d.n[to]++
 	d.mu.Unlock()
-	return d.Network.Dial(ctx, to)
+	return d.SocketFactory.Dial(ctx, to)
 }
 
 // of returns the number of dials to all ports of an address.
@@ -245,7 +245,7 @@ func TestUnresponsiveHostsDoNotDelayJoins(t *testing.T) {
 				}
 				advance(20 * time.Second)
 
-				if err := a.mesh.Connect([]string{b.target()}, false); err != nil {
+				if err := a.mesh.AddTargets([]string{b.target()}, false); err != nil {
 					t.Fatal(err)
 				}
 				took := w.within(2*time.Second, "the host that answers", func() bool { return a.sees(b) == Alive })
@@ -283,7 +283,7 @@ func TestDialSkipsWrongResponders(t *testing.T) {
 
 // namedNetwork resolves one name.
 type namedNetwork struct {
-	Network
+	SocketFactory
 	name string
 	at   []netip.Addr
 }
@@ -292,7 +292,7 @@ func (n *namedNetwork) Resolve(ctx context.Context, host string) ([]netip.Addr, 
 	if host == n.name {
 		return n.at, nil
 	}
-	return n.Network.Resolve(ctx, host)
+	return n.SocketFactory.Resolve(ctx, host)
 }
 
 // A target's name may resolve to another program and to this host itself before it resolves to a member.
@@ -312,13 +312,13 @@ func TestTargetWithSeveralAddresses(t *testing.T) {
 				_ = c.Close()
 			}
 		}()
-		dns := &namedNetwork{Network: a.host, name: "weft.example", at: []netip.Addr{other.addr, a.addr}}
+		dns := &namedNetwork{SocketFactory: a.host, name: "weft.example", at: []netip.Addr{other.addr, a.addr}}
 		a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		b.join()
 		w.within(5*time.Second, "a clear reason", func() bool { return a.mesh.Targets()[0].Reason == NotWeft })
 
 		dns.at = append(dns.at, b.addr)
-		if err := a.mesh.Connect([]string{"weft.example"}, true); err != nil {
+		if err := a.mesh.AddTargets([]string{"weft.example"}, true); err != nil {
 			t.Fatal(err)
 		}
 		w.within(5*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
@@ -434,7 +434,7 @@ func TestOtherRangeRefused(t *testing.T) {
 
 		b.launch(func(o *Options) {
 			o.Targets = []string{a.target()}
-			o.Accept = func(f Founding) error { return fmt.Errorf("10.40.0.0/16 is wanted, not %v", f.Range) }
+			o.Accept = func(f Genesis) error { return fmt.Errorf("10.40.0.0/16 is wanted, not %v", f.Range) }
 		})
 		w.within(2*time.Second, "refused on both sides", func() bool {
 			return b.mesh.Targets()[0].Reason == OtherRange && a.mesh.Counters()["join_refused_other_range"] > 0

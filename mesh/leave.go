@@ -13,10 +13,10 @@ const (
 	leaveTimeout = 3 * time.Second
 )
 
-// Leave announces that this host is stopping, so that peers mark it Left immediately instead of Failed a few
+// AnnounceStop announces that this host is stopping, so that peers mark it Left immediately instead of Failed a few
 // seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is
 // cancelled, or after the nearest one's Timeout(3 s), and immediately if there is no live peer.
-func (m *Mesh) Leave(ctx context.Context) error {
+func (m *Mesh) AnnounceStop(ctx context.Context) error {
 	m.mu.Lock()
 	m.leaving = true
 	m.mu.Unlock()

@@ -34,7 +34,7 @@ func TestLivenessVerdicts(t *testing.T) {
 		effects string
 	}{
 		{name: "evicted", was: Alive, evicted: true, inGossip: true, want: Evicted, effects: "OnChange OnEvict dial"},
-		{name: "stopped", was: Alive, stopped: true, inGossip: true, want: Left, effects: "OnChange dial"},
+		{name: "stopped", was: Alive, stopped: true, inGossip: true, want: Stopped, effects: "OnChange dial"},
 		{name: "enters gossip", was: Unseen, inGossip: true, want: Alive, effects: "OnChange"},
 		{name: "stays in gossip", was: Alive, inGossip: true, want: Alive},
 		{name: "not seen yet", was: Unseen, want: Unseen},

@@ -90,9 +90,9 @@ func replicaOf(t testing.TB, s secret.Secret, es ...Entry) *oplog.Replica {
 // hold merges entries into a Replica.
 func hold(t testing.TB, r *oplog.Replica, s secret.Secret, es []Entry) {
 	t.Helper()
-	unknown, keys := r.Unknown(es, true)
-	for _, p := range oplog.Prove(unknown, keys, s, func(_ Entry, err error) bool { t.Fatal(err); return false }) {
-		if err := r.Merge(p, true, &oplog.Change{}); err != nil && !errors.Is(err, oplog.ErrWithdrawal) {
+	unknown, keys := r.FilterNew(es, true)
+	for _, p := range oplog.VerifyEntries(unknown, keys, s, func(_ Entry, err error) bool { t.Fatal(err); return false }) {
+		if err := r.Merge(p, true, &oplog.Change{}); err != nil && !errors.Is(err, oplog.ErrMissingFacts) {
 			t.Fatal(err)
 		}
 	}

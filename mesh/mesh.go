@@ -58,7 +58,7 @@ func New(opts Options) (*Mesh, error) {
 
 	// The launch peer list must be normalized like the targets, because its entries are looked up among them.
 	var err error
-	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(opts.Named)
+	m.bootstrapper.namedAddrs, err = m.dialler.parseTargets(opts.BootstrapPeers)
 	if err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
@@ -84,7 +84,7 @@ func (m *Mesh) assembleState() {
 	m.members = &members{
 		shared:          s,
 		disk:            m.disk,
-		founding:        s.opts.Founding,
+		founding:        s.opts.Genesis,
 		foundingLearned: newSignal(),
 		checkLiveness:   newSignal(),
 		newSecret:       newSignal(),
@@ -251,9 +251,9 @@ func (m *Mesh) SetFullState(f func() []Draft) {
 	m.writer.fullState = f
 }
 
-// Forget removes the Founding, the secret and the invitations from a store, for a host that is not a member of that
+// ClearMembership removes the Founding, the secret and the invitations from a store, for a host that is not a member of that
 // mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
-func Forget(s Store) error {
+func ClearMembership(s Store) error {
 	meta, err := s.Load(bucketMesh)
 	keys := []string{keyFounding, keyKeyring}
 	for key := range meta {

@@ -34,8 +34,8 @@ func TestLiveness(t *testing.T) {
 		{"dead in gossip, traffic a moment ago", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace - 1}, Alive},
 		{"dead in gossip, silent", evidence{seenInGossip: true, tunnelHeard: true, tunnelSilence: tunnelGrace}, Failed},
 		{"dead in gossip, never any traffic", evidence{seenInGossip: true}, Failed},
-		{"stopped, gossip is late", evidence{stopped: true, liveInstances: 1, seenInGossip: true}, Left},
-		{"stopped before this start", evidence{stopped: true}, Left},
+		{"stopped, gossip is late", evidence{stopped: true, liveInstances: 1, seenInGossip: true}, Stopped},
+		{"stopped before this start", evidence{stopped: true}, Stopped},
 	} {
 		if got := tc.s.liveness(); got != tc.want {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
@@ -188,8 +188,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 
 func TestSetFounding(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	f := Founding{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
-	if err := errors.Join(m.bootstrapper.setFounding(f), m.bootstrapper.setFounding(f)); err != nil || m.State().Founding != f {
+	f := Genesis{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
+	if err := errors.Join(m.bootstrapper.setFounding(f), m.bootstrapper.setFounding(f)); err != nil || m.State().Genesis != f {
 		t.Errorf("setting the same founding twice returned %v, want it stored", err)
 	}
 	f.Nonce = 2
@@ -233,7 +233,7 @@ func TestThreeHostsInRealTime(t *testing.T) {
 	w.within(10*time.Second, "back", func() bool { return oneMesh(a, b, c) })
 
 	c.stop()
-	w.within(5*time.Second, "left", func() bool { return a.sees(c) == Left && b.sees(c) == Left })
+	w.within(5*time.Second, "left", func() bool { return a.sees(c) == Stopped && b.sees(c) == Stopped })
 }
 
 func TestInvalidCallsFail(t *testing.T) {
@@ -444,7 +444,7 @@ func TestReconfirmOwnLog(t *testing.T) {
 		heard(false, "after a message that was in flight")
 
 		advance(oplog.ReconfirmDelay)
-		m.logs.confirmOwnLog(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
+		m.logs.confirmOwnLog(peer.ID{9}, []oplog.Head{{Author: peer.ID{9}}})
 		heard(false, "after a sync by a peer that does not know this host")
 		m.logs.confirmOwnLog(peer.ID{9}, nil)
 		heard(true, "after another sync")

@@ -17,19 +17,19 @@ import (
 // cloudNetwork is the network of a host in its own VPC. It reaches the control addresses, and the public addresses
 // in forwards. Everything else is lost.
 type cloudNetwork struct {
-	Network
+	SocketFactory
 	forwards map[netip.AddrPort]*box
 }
 
 func (n cloudNetwork) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	if to.Addr().Is6() {
-		return n.Network.Dial(ctx, to)
+		return n.SocketFactory.Dial(ctx, to)
 	}
 	b := n.forwards[to]
 	if b == nil {
-		return n.Network.Dial(ctx, netip.MustParseAddrPort("192.0.2.254:1")) // no host has it
+		return n.SocketFactory.Dial(ctx, netip.MustParseAddrPort("192.0.2.254:1")) // no host has it
 	}
-	c, err := n.Network.Dial(ctx, netip.AddrPortFrom(b.addr, DefaultPort))
+	c, err := n.SocketFactory.Dial(ctx, netip.AddrPortFrom(b.addr, DefaultPort))
 	if err != nil {
 		return nil, err
 	}
@@ -48,12 +48,12 @@ func (c forwardedConn) RTT() time.Duration { return tcpRTT(c.Conn) }
 
 // passThroughNetwork is the network of a backend that accepts a load balancer's address as a local one.
 type passThroughNetwork struct {
-	Network
+	SocketFactory
 	shared netip.AddrPort
 }
 
 func (n passThroughNetwork) Listen(ctx context.Context, at netip.AddrPort) (net.Listener, error) {
-	ln, err := n.Network.Listen(ctx, at)
+	ln, err := n.SocketFactory.Listen(ctx, at)
 	return passThroughListener{ln, n.shared}, err
 }
 
@@ -92,22 +92,22 @@ func (b *box) reaching(others ...*box) cloudNetwork {
 }
 
 // listing launches a router whose command line lists the given addresses.
-func (b *box) listing(n Network, list ...netip.AddrPort) {
+func (b *box) listing(n SocketFactory, list ...netip.AddrPort) {
 	b.w.t.Helper()
 	b.named(nil, func(o *Options) {
 		o.Network = n
 		for _, at := range list {
 			o.Targets = append(o.Targets, at.String())
 		}
-		o.Named = o.Targets
+		o.BootstrapPeers = o.Targets
 	})
 }
 
 // meshes counts the meshes that the running boxes are in.
 func meshes(bs ...*box) int {
-	seen := make(map[Founding]bool)
+	seen := make(map[Genesis]bool)
 	for _, b := range bs {
-		if f := b.mesh.State().Founding; !f.IsZero() {
+		if f := b.mesh.State().Genesis; !f.IsZero() {
 			seen[f] = true
 		}
 	}
@@ -126,7 +126,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		if n := meshes(a, b); n != 0 {
 			t.Fatalf("with one of the two others: %d meshes, want the first host to wait\n%s", n, w.dump())
 		}
-		prospect := a.mesh.State().Prospect
+		prospect := a.mesh.State().Bootstrap
 		if !prospect.Self {
 			t.Fatalf("with one of the two others: Self = false, want true\n%s", w.dump())
 		}
@@ -141,7 +141,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		w.net.CutOneWay(b.host, a.host)
 		a.kill()
 		a.listing(a.reaching(b, c), list...)
-		w.within(10*time.Second, "the restarted host knows its entry", func() bool { return a.mesh.State().Prospect.Self })
+		w.within(10*time.Second, "the restarted host knows its entry", func() bool { return a.mesh.State().Bootstrap.Self })
 
 		w.net.Heal(a.host, b.host)
 		c.listing(c.reaching(a, b), list...)
@@ -164,7 +164,7 @@ func TestBootstrapBehindNATNeedsAnotherEntry(t *testing.T) {
 		a.listing(a.reaching(), a.public())
 		b.listing(b.reaching(a), a.public())
 		advance(time.Minute)
-		if !a.mesh.State().Prospect.Self || meshes(a, b) != 0 {
+		if !a.mesh.State().Bootstrap.Self || meshes(a, b) != 0 {
 			t.Errorf("want the first host to know its entry, and to wait\n%s", w.dump())
 		}
 	})
@@ -234,7 +234,7 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 					n := x.reaching(c, d)
 					n.forwards[balancer] = backend[x]
 					if tc.passThrough && (x == a || x == b) {
-						n.Network = passThroughNetwork{x.host, balancer}
+						n.SocketFactory = passThroughNetwork{x.host, balancer}
 					}
 					x.listing(n, balancer, c.public(), d.public())
 				}
@@ -242,7 +242,7 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 				if n := meshes(a, b, c, d); n != tc.meshes {
 					t.Errorf("%d meshes, want %d\n%s", n, tc.meshes, w.dump())
 				}
-				if tc.split && !(a.mesh.State().Prospect.Self && b.mesh.State().Prospect.Self) {
+				if tc.split && !(a.mesh.State().Bootstrap.Self && b.mesh.State().Bootstrap.Self) {
 					t.Errorf("want both backends to take the first entry for their own\n%s", w.dump())
 				}
 			})
@@ -276,10 +276,10 @@ func hearing(others ...*box) func(*Options) {
 	for _, x := range others {
 		heard[x.id.ID()] = x.public().Addr()
 	}
-	return func(o *Options) { o.HeardAt = func() map[peer.ID]netip.Addr { return heard } }
+	return func(o *Options) { o.ObservedAddrs = func() map[peer.ID]netip.Addr { return heard } }
 }
 
-func using(n Network) func(*Options) { return func(o *Options) { o.Network = n } }
+func using(n SocketFactory) func(*Options) { return func(o *Options) { o.Network = n } }
 
 func dialling(at ...netip.AddrPort) func(*Options) {
 	return func(o *Options) {
@@ -328,7 +328,7 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 				b.launch(using(dials), dialling(first.public(), private), hearing(first), func(o *Options) {
 					o.ViaDefaultRoute = func(netip.Addr) bool { return tc.defaultRoute }
 					if !tc.heardPublicly {
-						o.HeardAt = func() map[peer.ID]netip.Addr { return map[peer.ID]netip.Addr{first.id.ID(): first.addr} }
+						o.ObservedAddrs = func() map[peer.ID]netip.Addr { return map[peer.ID]netip.Addr{first.id.ID(): first.addr} }
 					}
 				})
 				w.within(10*time.Second, "one mesh", func() bool { return oneMesh(first, b) })
@@ -348,7 +348,7 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 					t.Errorf("withheld: %v, with %d dials in 11 minutes; want withheld: %v", isWithheld, n, tc.withheld)
 				}
 
-				b.mesh.Moved()
+				b.mesh.AddressesChanged()
 				w.within(withholdAfter, "a dial after a move", func() bool { return dials.of(first.addr) > before+n && !withheld() })
 				advance(time.Minute)
 				if withheld() != tc.withheld {
@@ -356,7 +356,7 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 				}
 
 				n = dials.of(first.addr) - before
-				if err := b.mesh.Connect([]string{private.String()}, false); err != nil {
+				if err := b.mesh.AddTargets([]string{private.String()}, false); err != nil {
 					t.Fatal(err)
 				}
 				w.within(dialTimeout+redialTick, "the operator's dial", func() bool { return dials.of(first.addr) > before+n })

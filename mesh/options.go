@@ -22,12 +22,12 @@ type Options struct {
 	Keyring  secret.Keyring // from the launch token; used if its secret is newer than the Store's
 	Nickname string         // for display; characters that are not allowed become "-"
 
-	Founding Founding // zero: use the stored one, or else learn it from a peer
+	Genesis Genesis // zero: use the stored one, or else learn it from a peer
 
 	// Accept returns an error if this host must not join a mesh with the given Founding. Both sides see the
 	// error. It is called with no lock held, before the hosts accept each other. If nil, any mesh is
 	// accepted.
-	Accept func(Founding) error
+	Accept func(Genesis) error
 
 	BindHost   netip.Addr // of the join listener; zero or unspecified: every address, IPv4 and IPv6
 	Port       int        // TCP port of the join listener, and the default for targets; zero: 6783
@@ -43,9 +43,9 @@ type Options struct {
 	// new epoch, after Refresh and after a failed dial of a target. No lock is held, and calls may be concurrent.
 	Endpoints func() []netip.AddrPort
 
-	// HeardAt returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it, and
+	// ObservedAddrs returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it, and
 	// dials it after the host's endpoints. It is called once a second, with no lock held, and may be nil.
-	HeardAt func() map[peer.ID]netip.Addr
+	ObservedAddrs func() map[peer.ID]netip.Addr
 	// ViaDefaultRoute reports whether packets to an address take the default route: see Host.Withheld. It is called
 	// with no lock held. If it is nil, no address is withheld.
 	ViaDefaultRoute func(netip.Addr) bool
@@ -53,10 +53,10 @@ type Options struct {
 	// the host does not advertise. It must not block or call the Mesh.
 	OnAddresses func()
 
-	// Device returns a number that changes when the tunnel device is recreated, which tells peers that their
+	// DeviceGeneration returns a number that changes when the tunnel device is recreated, which tells peers that their
 	// WireGuard sessions are dead. It is called like Endpoints, and also during each write of the host record, so it
 	// must not call the Mesh. If it is nil or returns 0, nothing is advertised.
-	Device func() uint64
+	DeviceGeneration func() uint64
 
 	// Release is the version of weft that this host advertises, cut to 32 bytes. Empty: none.
 	Release string
@@ -66,12 +66,12 @@ type Options struct {
 	VaryingFeatures func() Features
 
 	Targets []string // host[:port]; resolved on every attempt
-	// Named is the subset of Targets that every host lists at launch, in order; see bootstrap.go.
-	Named []string
+	// BootstrapPeers is the subset of Targets that every host lists at launch, in order; see bootstrap.go.
+	BootstrapPeers []string
 
-	// Found returns the Founding to use if this host is elected to create the mesh. Run calls it with no lock
+	// NewGenesis returns the Founding to use if this host is elected to create the mesh. Run calls it with no lock
 	// held. If nil, this host never creates a mesh.
-	Found func() (Founding, error)
+	NewGenesis func() (Genesis, error)
 
 	Discovery bool // false: dial only the targets, not all known hosts
 
@@ -119,8 +119,8 @@ type Options struct {
 
 	// ConnLimit limits concurrent inbound sessions, separately for the underlay and the tunnel; zero: 128.
 	ConnLimit int
-	Network   Network      // nil: this host's sockets
-	Log       *slog.Logger // nil: slog.Default()
+	Network   SocketFactory // nil: this host's sockets
+	Log       *slog.Logger  // nil: slog.Default()
 }
 
 // Defaults of Options.
@@ -157,10 +157,10 @@ type Tunnel interface {
 // The handler may retain body. The caller receives only the text of an error.
 type Handler func(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error)
 
-// Network creates sockets. It must return package net's errors unwrapped, because memberlist type-asserts
+// SocketFactory creates sockets. It must return package net's errors unwrapped, because memberlist type-asserts
 // *net.OpError. An accepted connection that is not a *net.TCPConn may report its round-trip time with a method
 // RTT() time.Duration, which extends the timeout of its handshake.
-type Network interface {
+type SocketFactory interface {
 	Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error)
 	ListenPacket(ctx context.Context, addr netip.AddrPort) (net.PacketConn, error)
 	Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
@@ -201,11 +201,11 @@ func (o *Options) check() error {
 	}
 
 	// Fill in the optional callbacks, so that no caller needs to check for nil.
-	if o.Device == nil {
-		o.Device = func() uint64 { return 0 }
+	if o.DeviceGeneration == nil {
+		o.DeviceGeneration = func() uint64 { return 0 }
 	}
-	if o.HeardAt == nil {
-		o.HeardAt = func() map[peer.ID]netip.Addr { return nil }
+	if o.ObservedAddrs == nil {
+		o.ObservedAddrs = func() map[peer.ID]netip.Addr { return nil }
 	}
 	if o.ViaDefaultRoute == nil {
 		o.ViaDefaultRoute = func(netip.Addr) bool { return false }
@@ -214,7 +214,7 @@ func (o *Options) check() error {
 		o.OnAddresses = func() {}
 	}
 	if o.Accept == nil {
-		o.Accept = func(Founding) error { return nil }
+		o.Accept = func(Genesis) error { return nil }
 	}
 	if o.Token == nil {
 		o.Token = func() string { return "" }

@@ -215,11 +215,11 @@ func TestLargestRecordFits(t *testing.T) {
 	rec := wireRecord()
 	rec.Nickname, rec.Endpoints = strings.Repeat("n", 32), nil
 	o := Options{
-		Port:      DefaultPort,
-		Device:    func() uint64 { return math.MaxUint64 },
-		Ephemeral: time.Hour,
-		Features:  math.MaxUint64,
-		Release:   strings.Repeat("v", 100),
+		Port:             DefaultPort,
+		DeviceGeneration: func() uint64 { return math.MaxUint64 },
+		Ephemeral:        time.Hour,
+		Features:         math.MaxUint64,
+		Release:          strings.Repeat("v", 100),
 	}
 	rec.Ext = append(o.extensions(), wire.TLV{Type: extLeft}, wire.TLV{Type: extSecretProof, Value: make([]byte, len(rec.Admission))})
 	for range maxEndpoints {

@@ -11,10 +11,10 @@ import (
 
 // recoverOwnEntryLocked stores an entry of this host's own log that another host has sent, and reports
 // whether it is new.
-func (l *logs) recoverOwnEntryLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (isNew bool) {
-	wasOvertaken := l.own.Overtaken()
+func (l *logs) recoverOwnEntryLocked(p oplog.VerifiedEntry, from peer.ID, req *oplog.Request) (isNew bool) {
+	wasOvertaken := l.own.PeersAreAhead()
 	isNew = l.own.Receive(p, from, req)
-	if !wasOvertaken && l.own.Overtaken() {
+	if !wasOvertaken && l.own.PeersAreAhead() {
 		l.notices.set("back", "peers hold oplog entries that this host wrote but no longer has: "+
 			"was the machine restored from a backup or snapshot? "+
 			"The entries are recovered automatically", time.Now())
@@ -47,7 +47,7 @@ func (l *logs) endExchange(req *oplog.Request) {
 
 // confirmOwnLog records that a peer has sent all that it has; see Recovery.Confirm. theirs is its digest, or nil if the
 // roots are equal.
-func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Mark) {
+func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Head) {
 	now := time.Now()
 	l.mu.Lock()
 	before := l.own.State(now)

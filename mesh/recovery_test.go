@@ -34,7 +34,7 @@ func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
 }
 
 // markOf returns the digest of a peer that holds these entries of the host's oplog.
-func markOf(t *testing.T, m *Mesh, es []Entry) []oplog.Mark {
+func markOf(t *testing.T, m *Mesh, es []Entry) []oplog.Head {
 	t.Helper()
 	return replicaOf(t, m.opts.Secret, es...).Digest()
 }
@@ -54,7 +54,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			from := newIdentity(t).ID()
 
 			told(t, m, from, old[:100])
-			if !m.logs.own.Lacks() {
+			if !m.logs.own.NeedsMerge() {
 				t.Fatal("no new epoch is requested")
 			}
 
@@ -167,7 +167,7 @@ func TestAllFormerEpochsRecovered(t *testing.T) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.logs.own.Lacks() {
+	if m.logs.own.NeedsMerge() {
 		t.Error("the host still lacks recovered entries")
 	}
 }
@@ -317,7 +317,7 @@ func TestRecoveryIsCounted(t *testing.T) {
 func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.mu.Lock()
-	before := slices.DeleteFunc(m.logs.replica.Digest(), func(k oplog.Mark) bool { return k.Author != m.id })
+	before := slices.DeleteFunc(m.logs.replica.Digest(), func(k oplog.Head) bool { return k.Author != m.id })
 	m.mu.Unlock()
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)

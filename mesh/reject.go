@@ -146,7 +146,7 @@ func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
 		s.reject(entry.Author, reasonQuota, err)
 	case errors.Is(err, oplog.ErrFork):
 		s.reject(entry.Author, reasonFork, err)
-	case errors.Is(err, oplog.ErrWithdrawal):
+	case errors.Is(err, oplog.ErrMissingFacts):
 		s.reject(entry.Author, reasonWithdrawal, err)
 	case errors.Is(err, oplog.ErrFull), errors.Is(err, oplog.ErrTooManyHosts):
 		s.reject(from, reasonFull, err)

@@ -9,7 +9,7 @@ import (
 
 func TestRelease(t *testing.T) {
 	announcing := func(release string) []wire.TLV {
-		return (&Options{Release: release, Features: FeatureRoutes, Device: func() uint64 { return 0 }}).extensions()
+		return (&Options{Release: release, Features: FeatureRoutes, DeviceGeneration: func() uint64 { return 0 }}).extensions()
 	}
 	for want, ext := range map[string][]wire.TLV{
 		"":                      nil,

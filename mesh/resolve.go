@@ -10,7 +10,7 @@ import (
 )
 
 // resolve returns up to eight addresses of a target.
-func resolve(ctx context.Context, by Network, addr string) ([]netip.AddrPort, error) {
+func resolve(ctx context.Context, by SocketFactory, addr string) ([]netip.AddrPort, error) {
 	host, p, _ := net.SplitHostPort(addr) // parseTarget has checked it
 	port, _ := strconv.ParseUint(p, 10, 16)
 

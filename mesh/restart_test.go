@@ -55,17 +55,17 @@ func TestCloneRefused(t *testing.T) {
 						t.Errorf("the message %q lacks the peer ID or weft reset --force", text)
 					}
 				}
-				if clone.mesh.State().Copied == "" {
+				if clone.mesh.State().CloneWarning == "" {
 					t.Error("the clone does not know that it is a clone")
 				}
 
 				// A host that dials the clone refuses it, and is not itself reported as a clone.
-				if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
+				if err := a.mesh.AddTargets([]string{clone.target()}, false); err != nil {
 					t.Fatal(err)
 				}
 				advance(20 * time.Second)
 				for _, healthy := range []*box{a, b} {
-					if text := healthy.mesh.State().Copied; text != "" {
+					if text := healthy.mesh.State().CloneWarning; text != "" {
 						t.Errorf("a healthy host is reported as a clone: %s", text)
 					}
 				}
@@ -130,7 +130,7 @@ func TestAllHostsRestartSimultaneously(t *testing.T) {
 		}
 		took := w.within(5*time.Second, "three hosts again", func() bool { return oneMesh(a, b, c) })
 		t.Logf("after %v", took)
-		if a.mesh.State().Founding.Founder != a.id.ID() || c.mesh.State().Founding.Founder != a.id.ID() {
+		if a.mesh.State().Genesis.Founder != a.id.ID() || c.mesh.State().Genesis.Founder != a.id.ID() {
 			t.Error("the founding is forgotten")
 		}
 	})
@@ -218,10 +218,10 @@ func TestCrashAndStop(t *testing.T) {
 		}
 
 		c.stop()
-		took = w.within(500*time.Millisecond, "left", func() bool { return a.sees(c) == Left && b.sees(c) == Left })
+		took = w.within(500*time.Millisecond, "left", func() bool { return a.sees(c) == Stopped && b.sees(c) == Stopped })
 		t.Logf("stop known after %v", took)
 		advance(time.Minute)
-		if a.sees(c) != Left || b.sees(c) != Left {
+		if a.sees(c) != Stopped || b.sees(c) != Stopped {
 			t.Errorf("the host does not remain Left\n%s", w.dump())
 		}
 
@@ -274,7 +274,7 @@ func TestPartitionHeals(t *testing.T) {
 			a.found()
 			b.join(a)
 			w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-			b.mesh.Forget([]string{a.target()})
+			b.mesh.RemoveTargets([]string{a.target()})
 			partition(t, w, 15*time.Minute, []*box{a}, []*box{b})
 		})
 	})

@@ -317,7 +317,7 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 }
 
 // exchange opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
-func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
+func (r *rogue) exchange(to *box, digest []oplog.Head, es []Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()
 	l, err := r.mesh.sessions.openLink(ctx, purposeSync, to.id.ID(), netip.AddrPortFrom(to.control(), DefaultPort))
@@ -446,7 +446,7 @@ func TestOneMemberCannotExhaustSessions(t *testing.T) {
 		if _, err := b.mesh.Call(t.Context(), a.id.ID(), "say", []byte("x")); err != nil {
 			t.Errorf("another member is locked out: %v", err)
 		}
-		if n := a.mesh.Stats().Locals; n == 0 || n > 2 {
+		if n := a.mesh.Stats().TunnelSessions; n == 0 || n > 2 {
 			t.Errorf("%d sessions are held", n)
 		}
 	})

@@ -203,7 +203,7 @@ func TestRotationIncludesRecentJoins(t *testing.T) {
 		bs := w.meet(6)
 		n := w.box("new")
 		n.join(bs[1])
-		for n.mesh.State().Founding.IsZero() {
+		for n.mesh.State().Genesis.IsZero() {
 			advance(time.Millisecond)
 		}
 		if err := n.mesh.ReplaceSecret(t.Context()); !errors.Is(err, errJustJoined) {

@@ -27,7 +27,7 @@ type hostile struct {
 	host     *peer.Identity // the host under test
 	id       *peer.Identity
 	raw      []byte // its record
-	founding Founding
+	founding Genesis
 	third    logAuthor
 	signed   map[string]bool // entries by their bytes
 	own      []Entry         // its oplog
@@ -148,9 +148,9 @@ func typed(t msgType, body []byte) []byte { return append([]byte{byte(t)}, body.
 func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 	root, done := typed(msgRoot, make([]byte, 32)), typed(msgDone, nil)
 	ready := typed(msgReady, Refusal{}.encode())
-	var marks []oplog.Mark
+	var marks []oplog.Head
 	for i := range 1000 {
-		marks = append(marks, oplog.Mark{Author: peer.ID{byte(i >> 8), byte(i)}, Epoch: 1, Seq: uint64(i), Pending: 5, PendingCount: 6})
+		marks = append(marks, oplog.Head{Author: peer.ID{byte(i >> 8), byte(i)}, Epoch: 1, Seq: uint64(i), Pending: 5, PendingCount: 6})
 	}
 	forged := slices.Clone(h.log[1].Raw())
 	forged[len(forged)-1]++

@@ -295,7 +295,7 @@ func dialError(err error) error {
 }
 
 // reasonOf classifies the error of a join for Target.Reason.
-func reasonOf(err error) Reason {
+func reasonOf(err error) DialFailure {
 	if err == nil {
 		return NoReason
 	}

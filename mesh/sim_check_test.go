@@ -298,7 +298,7 @@ func (s *sim) introduce() (needed bool) {
 			s.connects++
 			needed = true
 			s.tell("the operator connects %s to %s", a.name, first.name)
-			if err := a.mesh.Connect([]string{first.target()}, false); err != nil {
+			if err := a.mesh.AddTargets([]string{first.target()}, false); err != nil {
 				s.fail("connect: %v", err)
 			}
 			g.join(first, a)

@@ -326,7 +326,7 @@ func (s *sim) goDown() {
 	case 0:
 		s.tell("%s: stops", a.name)
 		// Leave may fail, because a partitioned host cannot notify any peer.
-		if err := a.mesh.Leave(s.t.Context()); err != nil {
+		if err := a.mesh.AnnounceStop(s.t.Context()); err != nil {
 			s.tell("%s: %v", a.name, err)
 		}
 		a.quit()
@@ -493,7 +493,7 @@ func (s *sim) reset() {
 	if _, err := a.mesh.Append(Draft{Kind: KindDepart}); err != nil {
 		s.fail("%s departs: %v", a.name, err)
 	}
-	_ = a.mesh.Leave(s.t.Context())
+	_ = a.mesh.AnnounceStop(s.t.Context())
 	s.mayLose(func() {
 		a.quit()
 		a.bare()

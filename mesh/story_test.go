@@ -34,7 +34,7 @@ func TestStoryOfAJoin(t *testing.T) {
 		// B dials A's join port. The hellos carry the records and A's Founding, and a sync carries the oplogs. So
 		// each host knows all about the other before there is a tunnel. The server creates its side first, or it would
 		// drop the client's WireGuard handshake. A host counts as alive only once gossip has seen it through the tunnel.
-		if err := b.mesh.Connect([]string{a.target()}, false); err != nil {
+		if err := b.mesh.AddTargets([]string{a.target()}, false); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "the join", func() bool { return oneMesh(a, b) })
@@ -120,7 +120,7 @@ func (s *story) show(boxes ...*box) {
 	for _, b := range boxes {
 		st := b.mesh.State()
 		mesh := "in no mesh"
-		if founder, ok := st.Host(st.Founding.Founder); ok {
+		if founder, ok := st.Host(st.Genesis.Founder); ok {
 			mesh = "in the mesh of " + founder.Record.Nickname
 		}
 

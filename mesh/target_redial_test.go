@@ -10,7 +10,7 @@ import (
 
 // movingName is a Network with one name whose address can change. It counts the lookups.
 type movingName struct {
-	Network
+	SocketFactory
 	mu    sync.Mutex
 	at    netip.Addr
 	asked int
@@ -18,7 +18,7 @@ type movingName struct {
 
 func (n *movingName) Resolve(ctx context.Context, host string) ([]netip.Addr, error) {
 	if host != "weft.example" {
-		return n.Network.Resolve(ctx, host)
+		return n.SocketFactory.Resolve(ctx, host)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -31,7 +31,7 @@ func TestTargetIsResolvedOnEveryAttempt(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("nobody")
 		c.host.Crash()
-		dns := &movingName{Network: b.host, at: c.addr}
+		dns := &movingName{SocketFactory: b.host, at: c.addr}
 		a.found()
 		b.launch(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		advance(20 * time.Second)

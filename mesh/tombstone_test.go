@@ -34,7 +34,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 			_, known := x.mesh.State().Host(c.id.ID())
 			return !known && x.mesh.State().Logs[c.id.ID()] == nil
 		}
-		w.within(20*time.Second, "left and failed", func() bool { return a.sees(c) == Left && a.sees(d) == Failed && b.sees(d) == Failed })
+		w.within(20*time.Second, "left and failed", func() bool { return a.sees(c) == Stopped && a.sees(d) == Failed && b.sees(d) == Failed })
 
 		learnt := time.Now()
 		// look does what the periodic check does every 10 minutes.

@@ -132,7 +132,7 @@ func TestWireV1Gossip(t *testing.T) {
 		if got := oplog.AppendDigest(nil, r.Digest()); !bytes.Equal(got, fixtures["digest"]) {
 			t.Errorf("AppendDigest = %x, want %x", got, fixtures["digest"])
 		}
-		if got := r.Missing(digest, author); len(got) != 0 {
+		if got := r.EntriesToSend(digest, author); len(got) != 0 {
 			t.Errorf("Missing = %v, want none", got)
 		}
 	})
@@ -189,7 +189,7 @@ func TestWireV1(t *testing.T) {
 	})
 
 	t.Run("founding", func(t *testing.T) {
-		got, err := ParseFounding(fixtures["founding"])
+		got, err := ParseGenesis(fixtures["founding"])
 		if err != nil {
 			t.Fatalf("ParseFounding: %v", err)
 		}

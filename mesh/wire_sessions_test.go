@@ -192,7 +192,7 @@ func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who str
 	}
 	h.bootNonce, h.writer.rec, h.writer.rawRecord = rec.BootNonce, rec, fixtures["record-"+who]
 	if who == "server" || scene.founded {
-		if h.members.founding, err = ParseFounding(fixtures["founding"]); err != nil {
+		if h.members.founding, err = ParseGenesis(fixtures["founding"]); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -249,7 +249,7 @@ func TestWireV1Sessions(t *testing.T) {
 			if h.logs.replica.Root() != replicaOf(t, wireSecret(t), all...).Root() {
 				t.Errorf("the host does not end up with all entries: %+v", h.logs.replica.Digest())
 			}
-			if f, err := ParseFounding(fixtures["founding"]); err != nil || h.members.founding != f {
+			if f, err := ParseGenesis(fixtures["founding"]); err != nil || h.members.founding != f {
 				t.Errorf("the host is in mesh %v, %v", h.members.founding, err)
 			}
 		}

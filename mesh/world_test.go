@@ -166,7 +166,7 @@ func (b *box) target() string { return netip.AddrPortFrom(b.addr, DefaultPort).S
 func (b *box) found(edit ...func(*Options)) {
 	b.w.t.Helper()
 	b.launch(append(edit, func(o *Options) {
-		o.Founding = Founding{
+		o.Genesis = Genesis{
 			Founder: b.id.ID(),
 			Nonce:   7,
 			Range:   netip.MustParsePrefix("10.32.0.0/12"),
@@ -329,7 +329,7 @@ func (b *box) crash() {
 // stop simulates `weft stop`.
 func (b *box) stop() {
 	b.w.t.Helper()
-	if err := b.mesh.Leave(context.Background()); err != nil {
+	if err := b.mesh.AnnounceStop(context.Background()); err != nil {
 		b.w.t.Errorf("%s leaves: %v", b.name, err)
 	}
 	b.quit()

@@ -41,7 +41,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 
 		b.stop()
 		for range 20 {
-			if a.sees(b) != Left || c.sees(b) != Left {
+			if a.sees(b) != Stopped || c.sees(b) != Stopped {
 				t.Fatalf("it is %v and %v", a.sees(b), c.sees(b))
 			}
 			advance(time.Second)

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Config is the desired configuration of one WireGuard peer.
-type Config struct {
+// PeerConfig is the desired configuration of one WireGuard peer.
+type PeerConfig struct {
 	PublicKey    Key
 	PresharedKey Key            // zero: none
 	Endpoint     netip.AddrPort // zero: keep the device's endpoint, which it may have learned by roaming
@@ -19,15 +19,15 @@ type Config struct {
 }
 
 // Format prints the configuration without its preshared key, for every verb.
-func (c Config) Format(f fmt.State, _ rune) {
+func (c PeerConfig) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "{%s endpoint %s allowed %v keepalive %s}", c.PublicKey, c.Endpoint, c.AllowedIPs, c.Keepalive)
 }
 
 // LogValue hides the preshared key as Format does.
-func (c Config) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(c)) }
+func (c PeerConfig) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(c)) }
 
-// Status is the device's current state for one peer.
-type Status struct {
+// PeerStatus is the device's current state for one peer.
+type PeerStatus struct {
 	PublicKey        Key
 	Endpoint         netip.AddrPort // where the last authenticated packet came from, or as set; zero: none
 	LastHandshake    time.Time      // zero: never
@@ -36,7 +36,7 @@ type Status struct {
 }
 
 // peerState is the actual or desired state of a peer. Its allowed IPs are sorted, so that planSteps can search them.
-type peerState struct{ Config }
+type peerState struct{ PeerConfig }
 
 func (p peerState) allowsPrefix(a netip.Prefix) bool {
 	_, found := slices.BinarySearchFunc(p.AllowedIPs, a, netip.Prefix.Compare)
@@ -44,7 +44,7 @@ func (p peerState) allowsPrefix(a netip.Prefix) bool {
 }
 
 // sortedStates normalizes configurations for planSteps, and sorts them by public key. It does not modify configs.
-func sortedStates(configs []Config) []peerState {
+func sortedStates(configs []PeerConfig) []peerState {
 	out := make([]peerState, len(configs))
 	for i, c := range configs {
 		c.Endpoint = unmapped(c.Endpoint)

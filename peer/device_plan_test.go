@@ -13,9 +13,9 @@ import (
 )
 
 // config parses "A psk=1 at=192.0.2.1:1 ka=25 10.0.0.0/8 …", in which the letter stands for the key.
-func config(s string) Config {
+func config(s string) PeerConfig {
 	f := strings.Fields(s)
-	cfg := Config{PublicKey: letter(f[0])}
+	cfg := PeerConfig{PublicKey: letter(f[0])}
 	for _, w := range f[1:] {
 		switch name, v, _ := strings.Cut(w, "="); name {
 		case "psk":
@@ -31,7 +31,7 @@ func config(s string) Config {
 	return cfg
 }
 
-func configs(lines string) (out []Config) {
+func configs(lines string) (out []PeerConfig) {
 	for l := range strings.Lines(lines) {
 		l = strings.TrimSpace(l)
 		if l != "" {
@@ -100,7 +100,7 @@ func TestPlan(t *testing.T) {
 }
 
 // model simulates what each step does to the peers of a WireGuard device.
-type model map[Key]Config
+type model map[Key]PeerConfig
 
 func (m model) do(s deviceStep) {
 	take := func(from Key) {
@@ -147,11 +147,11 @@ func (m model) lookup(a netip.Addr) (owner Key) {
 	return owner
 }
 
-func genConfigs(t *rapid.T, label string) []Config {
-	var out []Config
+func genConfigs(t *rapid.T, label string) []PeerConfig {
+	var out []PeerConfig
 	used := make(map[netip.Prefix]bool)
 	for _, l := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"A", "B", "C", "D"}), 0, 4, rapid.ID[string]).Draw(t, label) {
-		c := Config{PublicKey: letter(l), Keepalive: time.Duration(rapid.IntRange(0, 1).Draw(t, "ka")) * 25 * time.Second}
+		c := PeerConfig{PublicKey: letter(l), Keepalive: time.Duration(rapid.IntRange(0, 1).Draw(t, "ka")) * 25 * time.Second}
 		if rapid.Bool().Draw(t, "psk") {
 			c.PresharedKey = letter("1")
 		}
@@ -175,7 +175,7 @@ func TestPlanModel(t *testing.T) {
 		start := func(ps []peerState) model {
 			m := make(model)
 			for _, p := range ps {
-				m[p.PublicKey] = p.Config
+				m[p.PublicKey] = p.PeerConfig
 			}
 			return m
 		}
@@ -195,7 +195,7 @@ func TestPlanModel(t *testing.T) {
 		}
 
 		end := maps.Clone(device)
-		var again []Config
+		var again []PeerConfig
 		for _, c := range end {
 			again = append(again, c)
 		}

@@ -56,7 +56,7 @@ func snapshotOf(d *wgtypes.Device) *snapshot {
 		peers:      make([]peerSnapshot, len(d.Peers)),
 	}
 	for i, p := range d.Peers {
-		c := Config{
+		c := PeerConfig{
 			PublicKey:    Key(p.PublicKey),
 			PresharedKey: Key(p.PresharedKey),
 			Keepalive:    p.PersistentKeepaliveInterval.Truncate(time.Second),

@@ -25,8 +25,8 @@ func TestParseSnapshot(t *testing.T) {
 		privateKey: Key{0xaa},
 		listenPort: 6783,
 		peers: []peerSnapshot{
-			{peerState: peerState{Config{PublicKey: Key{1}}}},
-			{peerState{Config{
+			{peerState: peerState{PeerConfig{PublicKey: Key{1}}}},
+			{peerState{PeerConfig{
 				PublicKey:    Key{2},
 				PresharedKey: Key{0xbb},
 				Endpoint:     netip.MustParseAddrPort("192.0.2.1:6783"),
@@ -57,10 +57,10 @@ func TestSnapshotAgreesWithWgctrl(t *testing.T) {
 	h := newHost(t, "a")
 	dev := h.open()
 	defer dev.Close()
-	var want []Config
+	var want []PeerConfig
 	// So many peers take more than one read.
 	for i := range byte(200) {
-		want = append(want, Config{
+		want = append(want, PeerConfig{
 			PublicKey:    Key{i, 1},
 			PresharedKey: Key{i, 2},
 			Endpoint:     netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, i}), 6783),

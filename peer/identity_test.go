@@ -213,11 +213,11 @@ func TestIdentityIsNotARegularFile(t *testing.T) {
 func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	id := mustIdentity(t)
 	opts := Options{Interface: "weftwg", PrivateKey: id.WireGuardPrivate()}
-	cfg := Config{PublicKey: id.WireGuardPublic(), PresharedKey: id.JoinPrivate()}
+	cfg := PeerConfig{PublicKey: id.WireGuardPublic(), PresharedKey: id.JoinPrivate()}
 	type holder struct{ Identity *Identity }
 
 	var out bytes.Buffer
-	for _, v := range []any{id, *id, holder{id}, []*Identity{id}, opts, &opts, cfg, &cfg, []Config{cfg},
+	for _, v := range []any{id, *id, holder{id}, []*Identity{id}, opts, &opts, cfg, &cfg, []PeerConfig{cfg},
 		deviceStep{verb: stepAdd, key: cfg.PublicKey, psk: &cfg.PresharedKey}} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%X", "%d", "%q"} {
 			fmt.Fprintf(&out, verb+"\n", v)

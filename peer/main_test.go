@@ -89,7 +89,7 @@ func dieWith(pid int) {
 // command line, even in tests.
 type routerOrder struct {
 	Options Options
-	Peers   []Config
+	Peers   []PeerConfig
 }
 
 func routerMain() int {

@@ -121,7 +121,7 @@ func (p *PathMTU) MTU(largest int) int {
 
 // Due takes a sample, about once a second, of a peer that has a session. It reports whether to probe
 // now, and with what arguments for [SearchMTU]. If so, it is not due again until Measured is called.
-func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo int, due bool) {
+func (p *PathMTU) Due(now time.Time, status PeerStatus, largest int) (guess, upTo int, due bool) {
 	// Each probe must be earned by traffic. Samples with only gossip and keepalives do not count.
 	if newBytes := status.TxBytes - p.lastTxBytes; p.hasSample && newBytes >= mtuIdleBytes {
 		p.sentSinceProbe += newBytes

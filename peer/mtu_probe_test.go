@@ -37,7 +37,7 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
 		defer cancel()
 		a.do(func() error {
-			yes, err = Carries(ctx, from, to, size)
+			yes, err = ProbePacketSize(ctx, from, to, size)
 			return nil
 		})
 		return yes, err

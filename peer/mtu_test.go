@@ -101,7 +101,7 @@ func TestConfirmTooBig(t *testing.T) {
 // pmtuEnd is one end of a simulated path.
 type pmtuEnd struct {
 	PathMTU
-	st               Status
+	st               PeerStatus
 	probes, searches int // searches are the probes that tried a larger MTU
 }
 
@@ -221,7 +221,7 @@ func TestIdlePathIsProbedOncePerEndpoint(t *testing.T) {
 		due      bool
 	}{{"192.0.2.1:1", true}, {"192.0.2.1:1", false}, {"127.0.0.1:2", true}, {"127.0.0.1:2", false}} {
 		now = now.Add(time.Hour)
-		st := Status{Endpoint: netip.MustParseAddrPort(step.endpoint)}
+		st := PeerStatus{Endpoint: netip.MustParseAddrPort(step.endpoint)}
 		p.ProbeIfNew(st.Endpoint)
 		if _, _, due := p.Due(now, st, 1420); due != step.due {
 			t.Errorf("step %d: due = %t, want %t", i, due, step.due)

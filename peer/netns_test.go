@@ -149,7 +149,7 @@ func (h *testHost) open() *Device {
 	return d
 }
 
-func (h *testHost) status(d *Device) (st []Status, err error) {
+func (h *testHost) status(d *Device) (st []PeerStatus, err error) {
 	h.do(func() error {
 		st, err = d.Status()
 		return nil
@@ -242,8 +242,8 @@ func newPair(t testing.TB) (a, b *testHost) {
 }
 
 // peerOf returns the configuration that other hosts need for this host.
-func (h *testHost) peerOf() Config {
-	return Config{
+func (h *testHost) peerOf() PeerConfig {
+	return PeerConfig{
 		PublicKey:    h.id.WireGuardPublic(),
 		PresharedKey: Key{1, 2, 3},
 		Keepalive:    25 * time.Second,
@@ -255,7 +255,7 @@ func (h *testHost) peerOf() Config {
 // passive is like peerOf without an endpoint, so the other host has to initiate. If two hosts initiate
 // simultaneously, each answers the other's handshake, discards its own and retries after 5 s. That is standard
 // WireGuard behavior, but too slow for tests.
-func passive(c Config) Config {
+func passive(c PeerConfig) PeerConfig {
 	c.Endpoint = netip.AddrPort{}
 	return c
 }

@@ -13,9 +13,9 @@ type Step string
 
 // The possible steps.
 const (
-	Stay Step = "stay" // the path works, or there is no sign that it does not
-	Ask  Step = "ask"  // ping the peer through the tunnel, and look again in a second
-	Next Step = "next" // try the peer's next endpoint
+	StepKeep         Step = "stay" // the path works, or there is no sign that it does not
+	StepPing         Step = "ask"  // ping the peer through the tunnel, and look again in a second
+	StepNextEndpoint Step = "next" // try the peer's next endpoint
 )
 
 const (
@@ -68,22 +68,22 @@ func (p Path) Step(now time.Time) Step {
 	quiet := now.Sub(p.quietSince)
 	switch {
 	case !p.endpoint.IsValid():
-		return Next
+		return StepNextEndpoint
 	case !p.verified && quiet >= endpointTrialTime:
-		return Next
+		return StepNextEndpoint
 	case !p.verified:
-		return Ask
+		return StepPing
 	case p.pingsSent >= maxPings:
-		return Next
+		return StepNextEndpoint
 	case p.pingsSent > 0 || p.unansweredBytes > maxUnansweredBytes || now.Sub(p.lastActive) >= maxIdleTime:
-		return Ask
+		return StepPing
 	}
-	return Stay
+	return StepKeep
 }
 
-// See records a sample of the peer from the device. By comparing it with the previous sample, it learns when the
+// Observe records a sample of the peer from the device. By comparing it with the previous sample, it learns when the
 // session began, whether the peer has been heard, and how much has been sent without a reply.
-func (p *Path) See(now time.Time, status Status) {
+func (p *Path) Observe(now time.Time, status PeerStatus) {
 	// The device reports wall-clock time. Anchor each new handshake to the monotonic clock once, so that later steps of
 	// the wall clock do not change the age of the session.
 	if !status.LastHandshake.Equal(p.wallHandshake) {
@@ -127,16 +127,16 @@ func (p Path) Direct() netip.AddrPort {
 	return p.endpoint
 }
 
-// Owed returns how many bytes have gone unanswered on a working path that has not been pinged for them.
-func (p Path) Owed() int64 {
+// UnansweredBytes returns how many bytes have gone unanswered on a working path that has not been pinged for them.
+func (p Path) UnansweredBytes() int64 {
 	if !p.verified || p.pingsSent > 0 {
 		return 0
 	}
 	return p.unansweredBytes
 }
 
-// Asked records that the peer was probed, by a ping or by WireGuard's own handshakes.
-func (p *Path) Asked(now time.Time) {
+// RecordProbe records that the peer was probed, by a ping or by WireGuard's own handshakes.
+func (p *Path) RecordProbe(now time.Time) {
 	p.pingsSent++
 	if p.probingSince.IsZero() {
 		p.probingSince = now
@@ -152,8 +152,8 @@ func (p Path) Unanswered(now time.Time) (time.Duration, time.Time) {
 	return now.Sub(p.probingSince), p.lastReceived
 }
 
-// Doubt marks the path as unverified, after this host's addresses have changed.
-func (p *Path) Doubt(now time.Time) { p.resetEndpoint(now, p.endpoint) }
+// MarkUnverified marks the path as unverified, after this host's addresses have changed.
+func (p *Path) MarkUnverified(now time.Time) { p.resetEndpoint(now, p.endpoint) }
 
 // resetEndpoint starts over at an endpoint, as if the peer had not been heard there yet.
 func (p *Path) resetEndpoint(now time.Time, endpoint netip.AddrPort) {

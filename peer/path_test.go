@@ -98,7 +98,7 @@ func TestPath(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var path Path
-			var st Status
+			var st PeerStatus
 			for line := range strings.Lines(strings.TrimSpace(script)) {
 				in, want, _ := strings.Cut(strings.TrimSpace(line), "->")
 				f := strings.Fields(in)
@@ -112,15 +112,15 @@ func TestPath(t *testing.T) {
 
 				for now := second(first); !now.After(second(last)); now = now.Add(time.Second) {
 					if strings.Contains(in, "doubt") {
-						path.Doubt(now)
+						path.MarkUnverified(now)
 					}
-					path.See(now, st)
+					path.Observe(now, st)
 					step := path.Step(now)
 					got := string(step)
 					switch step {
-					case Ask:
-						path.Asked(now)
-					case Next:
+					case StepPing:
+						path.RecordProbe(now)
+					case StepNextEndpoint:
 						got += " " + letterOf(path.Next([]netip.AddrPort{endpointOf("a"), endpointOf("b")}))
 					}
 					if got != strings.TrimSpace(want) {
@@ -132,7 +132,7 @@ func TestPath(t *testing.T) {
 	}
 }
 
-func say(t *testing.T, st *Status, word string) {
+func say(t *testing.T, st *PeerStatus, word string) {
 	name, v, _ := strings.Cut(word, "=")
 	n, _ := strconv.ParseInt(v, 10, 64)
 	switch name {
@@ -176,7 +176,7 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	// The time has a monotonic reading, as in the router.
 	now := time.Now()
 	var p Path
-	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
+	p.Observe(now, PeerStatus{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
 	if !p.Session(now.Add(119 * time.Second)) {
 		t.Error("the session expired before 180 s")
 	}
@@ -185,8 +185,8 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	}
 
 	// The clock was ahead at this handshake, and was then set back.
-	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)}
-	p.See(now, ahead)
+	ahead := PeerStatus{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)}
+	p.Observe(now, ahead)
 	if !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
 		t.Error("a handshake with a future timestamp was not treated as current")
 	}
@@ -196,8 +196,8 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 func TestHandshakeJustBeforeStep(t *testing.T) {
 	now := time.Now()
 	var p Path
-	p.See(now.Add(-time.Second), Status{Endpoint: endpointOf("a")})
-	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: time.Unix(20, 0)})
+	p.Observe(now.Add(-time.Second), PeerStatus{Endpoint: endpointOf("a")})
+	p.Observe(now, PeerStatus{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: time.Unix(20, 0)})
 	if age := now.Sub(p.LastHandshake(now)); age != time.Second || !p.Session(now) {
 		t.Errorf("the session's age is %v, want 1s", age)
 	}
@@ -218,7 +218,7 @@ type wire struct {
 }
 
 type end struct {
-	st   Status
+	st   PeerStatus
 	path Path
 	used time.Time // when the tunnel last carried a packet
 	owes time.Time // when unanswered data arrived, or zero if there is none
@@ -235,7 +235,7 @@ func newWire(hosts int, loss float64) *wire {
 
 	for i := range hosts {
 		for j := range hosts {
-			w.ends[i][j] = end{st: Status{Endpoint: w.at[j], RxBytes: 92, TxBytes: 148}, used: w.now}
+			w.ends[i][j] = end{st: PeerStatus{Endpoint: w.at[j], RxBytes: 92, TxBytes: 148}, used: w.now}
 		}
 	}
 	return w
@@ -282,12 +282,12 @@ func (w *wire) second() {
 			}
 
 			e.st.LastHandshake = w.now.Add(-time.Minute)
-			e.path.See(w.now, e.st)
+			e.path.Observe(w.now, e.st)
 			switch e.path.Step(w.now) {
-			case Ask:
-				e.path.Asked(w.now)
+			case StepPing:
+				e.path.RecordProbe(w.now)
 				w.ping(i, j)
-			case Next:
+			case StepNextEndpoint:
 				if next := e.path.Next(w.named[j]); next.IsValid() {
 					e.st.Endpoint = next
 					w.moved++
@@ -328,7 +328,7 @@ func TestMovedHostsReconnect(t *testing.T) {
 				for i := range movers {
 					w.at[i] = w.address(1000 + i)
 					for j := range w.ends[i] {
-						w.ends[i][j].path.Doubt(w.now)
+						w.ends[i][j].path.MarkUnverified(w.now)
 					}
 				}
 				for s := range 40 {
@@ -365,7 +365,7 @@ func FuzzPath(f *testing.F) {
 			for i := range data[1] % 4 {
 				cs = append(cs, endpointOf(string(rune('a'+i))))
 			}
-			st := Status{RxBytes: int64(data[3]), TxBytes: int64(data[4])}
+			st := PeerStatus{RxBytes: int64(data[3]), TxBytes: int64(data[4])}
 			if data[2]&1 != 0 {
 				st.Endpoint = endpointOf(string(rune('a' + data[2]>>4)))
 			}
@@ -376,7 +376,7 @@ func FuzzPath(f *testing.F) {
 				known[c] = true
 			}
 
-			path.See(now, st)
+			path.Observe(now, st)
 			if got := path.Next(cs); got.IsValid() && (!known[got] || got == st.Endpoint) {
 				t.Fatalf("Next = %s, want a candidate other than the current %s", got, st.Endpoint)
 			}

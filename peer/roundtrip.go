@@ -24,16 +24,16 @@ const (
 	minStragglerWait = 1200 * time.Millisecond
 )
 
-// Trips summarizes a host's replies to pings.
-type Trips struct {
+// PingResult summarizes a host's replies to pings.
+type PingResult struct {
 	Fastest  time.Duration
 	Answered int
 }
 
-// RoundTrips measures the RTT through the tunnel by sending the given number of pings to each control address. It
+// Ping measures the RTT through the tunnel by sending the given number of pings to each control address. It
 // waits for all replies, or until ctx is done. Once every host has replied, the remaining replies are awaited for twice
 // the longest RTT, or at least 1.2 s. It requires root.
-func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (map[netip.Addr]Trips, error) {
+func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (map[netip.Addr]PingResult, error) {
 	conn, err := net.ListenIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()})
 	if err != nil {
 		return nil, fmt.Errorf("ping other hosts: %w", err)
@@ -86,7 +86,7 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		}
 	})
 
-	out := map[netip.Addr]Trips{}
+	out := map[netip.Addr]PingResult{}
 	var slowest time.Duration
 	// The timer stays far in the future until every host has replied once.
 	stragglerTimer := time.AfterFunc(math.MaxInt64, cancel)

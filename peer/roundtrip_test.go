@@ -32,11 +32,11 @@ func TestRoundTrips(t *testing.T) {
 
 	there, nobody := netip.MustParseAddr("fd57::b"), netip.MustParseAddr("fd57::c")
 	const pings = 3
-	ask := func(wait time.Duration, to ...netip.Addr) (took map[netip.Addr]Trips) {
+	ask := func(wait time.Duration, to ...netip.Addr) (took map[netip.Addr]PingResult) {
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
 		defer cancel()
 		a.must("ping", func() (err error) {
-			took, err = RoundTrips(ctx, netip.MustParseAddr("fd57::a"), pings, to...)
+			took, err = Ping(ctx, netip.MustParseAddr("fd57::a"), pings, to...)
 			return errors.Join(err, context.Cause(t.Context()))
 		})
 		return took

@@ -24,9 +24,9 @@ const (
 	maxPeerSources = 8
 )
 
-// Search looks for a direct path to a peer that is relayed or unreachable (NAT traversal). It reads no clock and
+// PathSearch looks for a direct path to a peer that is relayed or unreachable (NAT traversal). It reads no clock and
 // does no I/O. The zero Search starts with the first call to Due.
-type Search struct {
+type PathSearch struct {
 	fastSince, lastProbe time.Time
 	lastCandidates       []netip.AddrPort // as passed to the last call of Due
 	probedEndpoints      []netip.AddrPort // the destinations of the last probes
@@ -43,7 +43,7 @@ type probeReply struct {
 
 // Due returns the endpoints to probe now. candidates are the peer's advertised and observed endpoints. A new
 // candidate restarts fast probing.
-func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPort {
+func (s *PathSearch) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPort {
 	isNew := func(a netip.AddrPort) bool { return a.IsValid() && !slices.Contains(s.lastCandidates, a) }
 	if s.fastSince.IsZero() || slices.ContainsFunc(candidates, isNew) {
 		s.Restart(now)
@@ -74,7 +74,7 @@ func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPor
 }
 
 // Unanswered returns the most recently probed endpoints that have not replied.
-func (s *Search) Unanswered(now time.Time) (out []netip.AddrPort) {
+func (s *PathSearch) Unanswered(now time.Time) (out []netip.AddrPort) {
 	for _, a := range s.probedEndpoints {
 		if got, ok := s.replies[a]; !ok || now.Sub(got.receivedAt) > replyLifetime {
 			out = append(out, a)
@@ -84,10 +84,10 @@ func (s *Search) Unanswered(now time.Time) (out []netip.AddrPort) {
 }
 
 // Restart resumes fast probing, after this host's addresses have changed.
-func (s *Search) Restart(now time.Time) { s.fastSince, s.lastProbe = now, time.Time{} }
+func (s *PathSearch) Restart(now time.Time) { s.fastSince, s.lastProbe = now, time.Time{} }
 
 // Probed records a probe received from the peer.
-func (s *Search) Probed(from netip.AddrPort) {
+func (s *PathSearch) Probed(from netip.AddrPort) {
 	from = unmapped(from)
 	if !slices.Contains(s.peerSources, from) {
 		s.peerSources = append(s.peerSources, from)
@@ -96,7 +96,7 @@ func (s *Search) Probed(from netip.AddrPort) {
 }
 
 // Answered records the peer's reply to a probe.
-func (s *Search) Answered(now time.Time, at netip.AddrPort, took time.Duration) {
+func (s *PathSearch) Answered(now time.Time, at netip.AddrPort, took time.Duration) {
 	if s.replies == nil {
 		s.replies = map[netip.AddrPort]probeReply{}
 	}
@@ -104,7 +104,7 @@ func (s *Search) Answered(now time.Time, at netip.AddrPort, took time.Duration) 
 }
 
 // Ended reports whether all results of the search have expired.
-func (s *Search) Ended(now time.Time) bool {
+func (s *PathSearch) Ended(now time.Time) bool {
 	for _, at := range s.failedAt {
 		if now.Sub(at) < failureLifetime {
 			return false
@@ -114,7 +114,7 @@ func (s *Search) Ended(now time.Time) bool {
 }
 
 // Best returns the open endpoint with the lowest RTT, or an invalid one if none is open.
-func (s *Search) Best(now time.Time) (best netip.AddrPort) {
+func (s *PathSearch) Best(now time.Time) (best netip.AddrPort) {
 	for at, reply := range s.replies {
 		if now.Sub(reply.receivedAt) > replyLifetime {
 			delete(s.replies, at)
@@ -137,7 +137,7 @@ func (s *Search) Best(now time.Time) (best netip.AddrPort) {
 // Choose returns the endpoint to use from now on. at is the current one, which is a loopback address if the peer is
 // relayed. relay is a working relay's endpoint, or invalid. lost means that the peer does not answer the device, and
 // trialOver that its time to do so at this endpoint has run out.
-func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, trialOver bool) netip.AddrPort {
+func (s *PathSearch) Choose(now time.Time, at, relay netip.AddrPort, lost, trialOver bool) netip.AddrPort {
 	relayed := at.Addr().IsLoopback()
 	// A direct path that has not failed is kept, even if another would be faster.
 	if !relayed && !lost {
@@ -174,7 +174,7 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, trialOver
 	return at
 }
 
-func (s *Search) markFailed(now time.Time, at netip.AddrPort) {
+func (s *PathSearch) markFailed(now time.Time, at netip.AddrPort) {
 	if s.failedAt == nil {
 		s.failedAt = map[netip.AddrPort]time.Time{}
 	}

@@ -37,7 +37,7 @@ func TestChoose(t *testing.T) {
 		{what: "only probes get through there", at: "a", open: "a", relay: "r", lost: true, over: true, want: "r"},
 		{what: "the way by a relay is another one", at: "r", relay: "c", want: "c"},
 	} {
-		var s Search
+		var s PathSearch
 		now := epoch
 		for i, letter := range tc.open {
 			s.Answered(now, named(string(letter)), time.Duration(i+1)*time.Millisecond)
@@ -51,7 +51,7 @@ func TestChoose(t *testing.T) {
 // At first nothing gets through, not even probes. As soon as probes succeed, the path is used.
 func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
-	var s Search
+	var s PathSearch
 	if got := s.Choose(epoch, direct, relay, true, true); got != relay {
 		t.Errorf("Choose after the direct path was lost = %v, want the relay", got)
 	}
@@ -68,7 +68,7 @@ func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 func TestRelayIsKeptIfOnlyProbesPass(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	for _, hears := range []bool{false, true} {
-		var search Search
+		var search PathSearch
 		at := relay
 		since := epoch
 		moves := 0
@@ -98,7 +98,7 @@ func TestSearch(t *testing.T) {
 	at := func(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 	lan, nat, own := at("192.168.1.2:6783"), at("203.0.113.9:40000"), at("203.0.113.9:40001")
 	candidates := []netip.AddrPort{lan, nat, lan, at("127.0.0.1:5000"), {}}
-	var search Search
+	var search PathSearch
 
 	probes := 0
 	for range 120 {
@@ -184,7 +184,7 @@ func TestHolePunching(t *testing.T) {
 		for j, two := range kinds {
 			var hosts [2]struct {
 				nat
-				Search
+				PathSearch
 				seen, at netip.AddrPort
 			}
 			for n, k := range []nat{one, two} {

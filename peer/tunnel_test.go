@@ -29,8 +29,8 @@ func connect(t testing.TB, a, b *testHost) (da, db *Device) {
 	t.Helper()
 	da, db = a.open(), b.open()
 	t.Cleanup(func() { da.Close(); db.Close() })
-	a.must("set", func() error { return da.Set([]Config{passive(b.peerOf())}) })
-	b.must("set", func() error { return db.Set([]Config{a.peerOf()}) })
+	a.must("set", func() error { return da.Set([]PeerConfig{passive(b.peerOf())}) })
+	b.must("set", func() error { return db.Set([]PeerConfig{a.peerOf()}) })
 	a.up()
 	b.up()
 	return da, db
@@ -137,7 +137,7 @@ func TestRestart(t *testing.T) {
 			t.Errorf("Status of a closed device = %v, want os.ErrClosed", err)
 		}
 		d := a.open()
-		a.must("set", func() error { return d.Set([]Config{b.peerOf()}) })
+		a.must("set", func() error { return d.Set([]PeerConfig{b.peerOf()}) })
 		*da = Device{opts: d.opts, kind: d.kind, control: d.control}
 	}
 	noLoss(t, stop)
@@ -153,13 +153,13 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	a, b := newPair(t)
 	db := b.open()
 	defer db.Close()
-	b.must("set", func() error { return db.Set([]Config{passive(a.peerOf())}) })
+	b.must("set", func() error { return db.Set([]PeerConfig{passive(a.peerOf())}) })
 	b.up()
 
 	opts := a.options()
 	// These options cannot be encoded as JSON.
 	opts.Links, opts.Log = nil, nil
-	order, err := json.Marshal(routerOrder{opts, []Config{b.peerOf()}})
+	order, err := json.Marshal(routerOrder{opts, []PeerConfig{b.peerOf()}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,7 +190,7 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	da := a.open()
 	defer da.Close()
 	at := handshake(t, a, da, b.id.WireGuardPublic())
-	a.must("set", func() error { return da.Set([]Config{b.peerOf()}) })
+	a.must("set", func() error { return da.Set([]PeerConfig{b.peerOf()}) })
 	noLoss(t, stop)
 	sameSession(t, a, b, at, handshake(t, a, da, b.id.WireGuardPublic()))
 
@@ -236,8 +236,8 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 	before := handshake(t, a, da, pub)
 	peer := b.peerOf()
 	more := netip.MustParsePrefix("10.40.0.0/14")
-	third := Config{PublicKey: mustIdentity(t).WireGuardPublic(), Endpoint: netip.MustParseAddrPort("192.168.48.13:6783"), Keepalive: 25 * time.Second}
-	with := func(c Config, ps ...netip.Prefix) Config {
+	third := PeerConfig{PublicKey: mustIdentity(t).WireGuardPublic(), Endpoint: netip.MustParseAddrPort("192.168.48.13:6783"), Keepalive: 25 * time.Second}
+	with := func(c PeerConfig, ps ...netip.Prefix) PeerConfig {
 		c.AllowedIPs = append(slices.Clone(c.AllowedIPs), ps...)
 		// Status returns the allowed IPs in this order.
 		slices.SortFunc(c.AllowedIPs, netip.Prefix.Compare)
@@ -245,7 +245,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 	}
 
 	for range 10 {
-		for _, want := range [][]Config{
+		for _, want := range [][]PeerConfig{
 			{with(peer, more), third}, // a peer joins, an allowed IP is added
 			{peer, with(third, more)}, // it moves to the other
 			{with(peer, more), third}, // and back
@@ -258,7 +258,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 				t.Fatalf("Status = %v, %v; want %d peers", st, err, len(want))
 			}
 			for _, w := range want {
-				i := slices.IndexFunc(st, func(s Status) bool { return s.PublicKey == w.PublicKey })
+				i := slices.IndexFunc(st, func(s PeerStatus) bool { return s.PublicKey == w.PublicKey })
 				if i < 0 || !slices.Equal(st[i].AllowedIPs, w.AllowedIPs) {
 					t.Fatalf("want %v, have %v", w, st)
 				}
@@ -289,7 +289,7 @@ func TestKernel(t *testing.T) {
 	before := handshake(t, a, da, b.id.WireGuardPublic())
 	a.must("close", da.Close)
 	da = a.open()
-	a.must("set", func() error { return da.Set([]Config{b.peerOf()}) })
+	a.must("set", func() error { return da.Set([]PeerConfig{b.peerOf()}) })
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, b.id.WireGuardPublic()))
 
@@ -318,7 +318,7 @@ func TestWideningAllowedIPsLosesNoPackets(t *testing.T) {
 	for i := range 300 {
 		c := b.peerOf()
 		c.AllowedIPs[0] = netip.PrefixFrom(b.inner, 32-i%2).Masked()
-		a.must("set", func() error { return da.Set([]Config{c}) })
+		a.must("set", func() error { return da.Set([]PeerConfig{c}) })
 	}
 	noLoss(t, stop)
 }

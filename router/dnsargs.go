@@ -35,5 +35,5 @@ func DNSArgsOffline(runDir string) string {
 	if b, err := os.ReadFile(filepath.Join(runDir, dnsArgsFile)); err == nil {
 		return string(b)
 	}
-	return dnsArgs(host.Gateway, DefaultDomain, dns.SearchDomains())
+	return dnsArgs(host.BridgeAddr, DefaultDomain, dns.SearchDomains())
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestDNSArgs(t *testing.T) {
-	if got := dnsArgs(host.Gateway, "weft.local", []string{"corp.example", "weft.local", "example.org."}); got != "--dns=169.254.53.1 --dns-search=weft.local --dns-search=corp.example --dns-search=example.org\n" {
+	if got := dnsArgs(host.BridgeAddr, "weft.local", []string{"corp.example", "weft.local", "example.org."}); got != "--dns=169.254.53.1 --dns-search=weft.local --dns-search=corp.example --dns-search=example.org\n" {
 		t.Errorf("dnsArgs = %q, want each search domain once, with weft.local first", got)
 	}
 	if got := dnsArgs(netip.Addr{}, "weft.local", []string{"corp.example"}); got != "" {

@@ -24,9 +24,9 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 	for _, name := range named {
 		if q.Query("strict") == "true" && len(h.containers.Report([]string{name})) == 0 {
 			return nil, &api.Error{
-				Msg:  name + " is not attached here",
-				Tip:  "`weft containers` lists the containers of all hosts",
-				Code: http.StatusNotFound,
+				Msg:        name + " is not attached here",
+				HintText:   "`weft containers` lists the containers of all hosts",
+				HTTPStatus: http.StatusNotFound,
 			}
 		}
 	}

@@ -53,7 +53,7 @@ func TestNamesOverTheAPI(t *testing.T) {
 		err := client.Do(t.Context(), "GET", "/name/"+step.path, nil, &got)
 		e, _ := errors.AsType[*api.Error](err)
 		if step.code != 0 {
-			if e == nil || e.Code != step.code {
+			if e == nil || e.HTTPStatus != step.code {
 				t.Errorf("GET /name/%s = %q, %v; want status %d", step.path, got, err, step.code)
 			}
 		} else if err != nil || got != step.want {

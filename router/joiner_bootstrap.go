@@ -12,9 +12,9 @@ import (
 
 // chooseFounding returns the parameters, such as the address range, with which this host creates the mesh. Package mesh
 // calls it if this host is elected to do so, usually as the first in the peer list that all hosts were launched with.
-func (j *joiner) chooseFounding() (mesh.Founding, error) {
+func (j *joiner) chooseFounding() (mesh.Genesis, error) {
 	if j.space.IsObserver() {
-		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
+		return mesh.Genesis{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
@@ -47,7 +47,7 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	if j.member.Lost || (j.member.LostToken && j.opts.Token != "") {
 		return false
 	}
-	justFounded := j.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
+	justFounded := j.member.Founding.IsZero() && !st.Genesis.IsZero() && st.Genesis.Founder == st.Self
 	return j.member.Founded || justFounded
 }
 
@@ -55,7 +55,7 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 // which host will create it, what that host is waiting for, and what to do if that never happens. prospect is the
 // progress of that bootstrap, and is zero if no peers are listed or the mesh is known. hasPassword is true if the
 // secret is derived from a password.
-func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
+func describeBootstrapWait(prospect mesh.BootstrapProgress, hasPassword bool) []string {
 	if prospect.Hosts == 0 {
 		return nil
 	}
@@ -71,19 +71,19 @@ func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 	majority := fmt.Sprintf("%d of the %d listed hosts", prospect.Majority(), prospect.Hosts)
 	switch {
 	// The first host has not responded to this one.
-	case !prospect.Met:
+	case !prospect.FirstResponded:
 		text += ", but has not been reached yet"
 	// Forwarded means that this host is the first, but is listed under an address that is not its own, such as a NAT
 	// gateway's. Other hosts behind that address may take themselves for the first too.
 	case prospect.Forwarded && prospect.Hosts == 1:
 		text += ", but its address may lead to other hosts too, so list at least one more"
 	// Astray lists the hosts that are reachable, but do not wait for the first one.
-	case len(prospect.Astray) > 0:
+	case len(prospect.WithOtherList) > 0:
 		text += fmt.Sprintf(" once %s wait for it, but these do not: %s (launch all hosts with the same peers in the "+
 			"same order, and the same release)",
-			majority, strings.Join(prospect.Astray, ", "))
+			majority, strings.Join(prospect.WithOtherList, ", "))
 	// There counts the listed hosts that are reachable, including this one.
-	case prospect.There < prospect.Majority():
+	case prospect.Reachable < prospect.Majority():
 		text += " once " + majority + " accept its connections; some accept none from here, because they are not " +
 			"running or are behind a firewall or NAT (see `weft status connections`)"
 	case !prospect.Self: // this host cannot tell whether the first one can dial it
@@ -111,7 +111,7 @@ func describeBootstrapWait(prospect mesh.Prospect, hasPassword bool) []string {
 // waitsForPrivate reports whether this host has not joined, and waits for silent targets that all have private
 // addresses. That deserves a hint: a cloud VM does not know its public address, so its token has only private ones.
 func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
-	if !st.Founding.IsZero() {
+	if !st.Genesis.IsZero() {
 		return false
 	}
 
@@ -119,7 +119,7 @@ func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 	for _, t := range targets {
 		// This host's own entry in a peer list is not waited for. Without a peer list, a target leads to this host only
 		// because the token's issuer has the same private address, so it counts as silent.
-		ownEntry := t.State == mesh.TargetSelf && st.Prospect.Hosts > 0
+		ownEntry := t.State == mesh.TargetSelf && st.Bootstrap.Hosts > 0
 		answered := !t.Peer.IsZero() || t.Refused || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
 		switch {
 		case ownEntry, answered:
@@ -137,5 +137,5 @@ func reachesNoTarget(targets []mesh.Target, st *mesh.State) bool {
 	answered := func(t mesh.Target) bool {
 		return !t.Peer.IsZero() || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
 	}
-	return st.Founding.IsZero() && len(targets) > 0 && !slices.ContainsFunc(targets, answered)
+	return st.Genesis.IsZero() && len(targets) > 0 && !slices.ContainsFunc(targets, answered)
 }

@@ -13,7 +13,7 @@ import (
 // The first host recovers its lost state or token from a peer, and must not claim to have created a mesh.
 func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	self := peer.ID{1}
-	st := &mesh.State{Self: self, Founding: mesh.Founding{Founder: self, Nonce: 1}}
+	st := &mesh.State{Self: self, Genesis: mesh.Genesis{Founder: self, Nonce: 1}}
 	for _, c := range []struct {
 		member  membership.Membership
 		token   string
@@ -45,11 +45,11 @@ func TestWaitsForPrivate(t *testing.T) {
 		"private":                       {targets: []mesh.Target{private}, want: true},
 		"one is public":                 {targets: []mesh.Target{private, public}},
 		"one does not resolve":          {targets: []mesh.Target{private, {Reason: mesh.Unreachable}}},
-		"joined":                        {targets: []mesh.Target{private}, st: mesh.State{Founding: mesh.Founding{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}},
+		"joined":                        {targets: []mesh.Target{private}, st: mesh.State{Genesis: mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}},
 		"weft is not running there":     {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.Unreachable, Refused: true}}},
 		"wrong secret":                  {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.WrongSecret}}},
 		"the same address in both VPCs": {targets: []mesh.Target{self}, want: true},
-		"its own entry in a peer list":  {targets: []mesh.Target{self}, st: mesh.State{Prospect: mesh.Prospect{Hosts: 1}}},
+		"its own entry in a peer list":  {targets: []mesh.Target{self}, st: mesh.State{Bootstrap: mesh.BootstrapProgress{Hosts: 1}}},
 	} {
 		if got := waitsForPrivate(tt.targets, &tt.st); got != tt.want {
 			t.Errorf("%s: %v, want %v", name, got, tt.want)
@@ -61,16 +61,16 @@ func TestWaitsForPrivate(t *testing.T) {
 // reported, with a hint on how to proceed.
 func TestAwaitedPeersAreReported(t *testing.T) {
 	for _, tc := range []struct {
-		p        mesh.Prospect
+		p        mesh.BootstrapProgress
 		password bool
 		want     []string
 	}{
-		{mesh.Prospect{}, true, nil},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and flags but no peers"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 1, Self: true, Met: true}, true, []string{"this host", "once 2 of the 3 listed hosts accept its connections", "firewall or NAT", "weft stop"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 2, There: 2, Self: true, Met: true, Astray: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2, Met: true}, true, []string{"in a moment, provided that 2 of the 3"}},
+		{mesh.BootstrapProgress{}, true, nil},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and flags but no peers"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 1, Self: true, FirstResponded: true}, true, []string{"this host", "once 2 of the 3 listed hosts accept its connections", "firewall or NAT", "weft stop"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 2, Reachable: 2, Self: true, FirstResponded: true, WithOtherList: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2, FirstResponded: true}, true, []string{"in a moment, provided that 2 of the 3"}},
 	} {
 		got := strings.Join(describeBootstrapWait(tc.p, tc.password), "\n")
 

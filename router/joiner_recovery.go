@@ -19,7 +19,7 @@ func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 	// While the state may be stale, the file may know more than the state does, and must not be overwritten.
 	stateIsCurrent := func() bool {
 		doubt, _ := j.db.Doubt()
-		return doubt == "" && !j.view.Load().State.Founding.IsZero()
+		return doubt == "" && !j.view.Load().State.Genesis.IsZero()
 	}
 
 	for j.reconciled.Until(ctx, stateIsCurrent) == nil {
@@ -54,7 +54,7 @@ func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 
 // dropTargets forgets the addresses that were only needed for a recovery.
 func (j *joiner) dropTargets(addrs []string) {
-	_ = j.mesh.Forget(addrs) // the operator may have forgotten them already
+	_ = j.mesh.RemoveTargets(addrs) // the operator may have forgotten them already
 	if err := j.saveTargets(nil); err != nil {
 		j.log.Warn("cannot save the targets", "err", err)
 	}

@@ -20,7 +20,7 @@ func TestMemberEndpoints(t *testing.T) {
 
 	got := memberEndpoints([]mesh.Host{
 		member(mesh.Alive, "10.0.0.1:6783", "10.0.1.1:6783", "203.0.113.7:7000"),
-		member(mesh.Left, "10.0.0.2:6783"),
+		member(mesh.Stopped, "10.0.0.2:6783"),
 		member(mesh.Alive),
 		member(mesh.Alive, "10.0.0.3:6783", "10.0.1.3:6783"),
 		member(mesh.Alive, "10.0.0.4:6783"),
@@ -33,7 +33,7 @@ func TestMemberEndpoints(t *testing.T) {
 
 func TestReachesNoTarget(t *testing.T) {
 	silent := mesh.Target{Reason: mesh.Unreachable}
-	joined := mesh.State{Founding: mesh.Founding{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}
+	joined := mesh.State{Genesis: mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}
 	for name, tt := range map[string]struct {
 		targets []mesh.Target
 		st      mesh.State

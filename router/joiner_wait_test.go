@@ -12,7 +12,7 @@ import (
 func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 	now := time.Now()
 	seen := secretRefusals{}
-	try := func(why mesh.Reason, next time.Time) mesh.Target {
+	try := func(why mesh.DialFailure, next time.Time) mesh.Target {
 		x := mesh.Target{Addr: "host1:6783", State: "failed", Reason: why, NextTry: next}
 		seen.record(x)
 		return x
@@ -37,11 +37,13 @@ func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 func TestJudgeTargets(t *testing.T) {
 	untried := mesh.Target{State: mesh.TargetConnecting}
 	established := mesh.Target{State: mesh.TargetEstablished}
-	failed := func(reason mesh.Reason) mesh.Target { return mesh.Target{State: mesh.TargetRetrying, Reason: reason} }
+	failed := func(reason mesh.DialFailure) mesh.Target {
+		return mesh.Target{State: mesh.TargetRetrying, Reason: reason}
+	}
 	silent, full := failed(mesh.Unreachable), failed(mesh.MeshFull)
 
-	member := mesh.State{Founding: mesh.Founding{Range: DefaultRange}}
-	listed := mesh.State{Prospect: mesh.Prospect{Hosts: 2}}
+	member := mesh.State{Genesis: mesh.Genesis{Range: DefaultRange}}
+	listed := mesh.State{Bootstrap: mesh.BootstrapProgress{Hosts: 2}}
 
 	for name, tc := range map[string]struct {
 		targets []mesh.Target

@@ -122,7 +122,7 @@ func findPortHolder(flag, network, addr string) []doctor.Taken {
 	return []doctor.Taken{{
 		Flag:   flag,
 		At:     strings.ToUpper(network) + " port " + number,
-		Holder: dns.Holder(network, netip.AddrPortFrom(ip, uint16(port))),
+		Holder: dns.PortOwner(network, netip.AddrPortFrom(ip, uint16(port))),
 	}}
 }
 

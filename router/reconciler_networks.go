@@ -9,7 +9,7 @@ import (
 
 // yieldSubnets takes contested subnets from this host's idle Docker networks.
 func (r *reconciler) yieldSubnets() error {
-	return r.containers.Networks().Yield(r.networks.Yielding(func() []ipam.Allocation {
+	return r.containers.DockerDriver().DropContestedSubnets(r.networks.Yielding(func() []ipam.Allocation {
 		_, lost, _ := r.space.Refresh()
 		return lost
 	}))
@@ -27,8 +27,8 @@ func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 }
 
 // foreignAddrs returns the addresses that this host must not announce now.
-func (r *reconciler) foreignAddrs() attach.Foreign {
-	f := attach.Foreign(r.space.Foreign())
-	f.Stray = r.withMisplaced(f.Stray)
+func (r *reconciler) foreignAddrs() attach.UnusableAddrs {
+	f := attach.UnusableAddrs(r.space.UnusableAddrs())
+	f.Lost = r.withMisplaced(f.Lost)
 	return f
 }

@@ -41,7 +41,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 		tt.applied.Self, tt.applied.Domain = r.identity.ID(), r.opts.Domain
 		r.guard.Adopt(guard.MakePlan(guard.Inputs{
 			Observed: tt.applied,
-			Local: []attach.Local{{
+			Local: []attach.Workload{{
 				Key:     "db",
 				Addrs:   []netip.Prefix{pfx("10.32.0.1/12")},
 				Running: true,

@@ -9,11 +9,11 @@ import (
 )
 
 func TestClientGate(t *testing.T) {
-	client := func(key byte, addr string) peer.Config {
-		return peer.Config{PublicKey: peer.Key{key}, AllowedIPs: []netip.Prefix{netip.MustParsePrefix(addr)}}
+	client := func(key byte, addr string) peer.PeerConfig {
+		return peer.PeerConfig{PublicKey: peer.Key{key}, AllowedIPs: []netip.Prefix{netip.MustParsePrefix(addr)}}
 	}
 	old, fresh := client(1, "10.32.0.1/32"), client(2, "10.32.0.2/32")
-	device := func(k peer.Key) (s peer.Status) {
+	device := func(k peer.Key) (s peer.PeerStatus) {
 		if k == old.PublicKey {
 			s.AllowedIPs = old.AllowedIPs
 		}
@@ -21,14 +21,14 @@ func TestClientGate(t *testing.T) {
 	}
 
 	var g clientGate
-	keeps := func(when string, planned []peer.Config, want ...peer.Config) {
+	keeps := func(when string, planned []peer.PeerConfig, want ...peer.PeerConfig) {
 		t.Helper()
 		if got := g.retainAdmitted(planned, device); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: the device gets %v, want %v", when, got, want)
 		}
 	}
 
-	both := []peer.Config{old, fresh}
+	both := []peer.PeerConfig{old, fresh}
 	keeps("after a restart", both, old)
 
 	if !g.setAdmitted(both) || g.setAdmitted(both) {
@@ -36,7 +36,7 @@ func TestClientGate(t *testing.T) {
 	}
 	keeps("once the firewall has both", both, old, fresh)
 
-	keeps("with another address", []peer.Config{old, client(2, "10.40.0.2/32")}, old)
+	keeps("with another address", []peer.PeerConfig{old, client(2, "10.40.0.2/32")}, old)
 	keeps("after a removal", nil)
 	keeps("when the same key returns", both)
 }

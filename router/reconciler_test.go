@@ -41,19 +41,19 @@ func TestObserveLocal(t *testing.T) {
 // The lowest peer ID wins a disputed static IP, so a former member must not take part.
 func TestClaimsOfFormerMembers(t *testing.T) {
 	self, other := peer.ID{2}, peer.ID{1}
-	seed := ipam.Fact{By: ipam.Owner(self), Kind: ipam.FactGrant, Grant: ipam.Seed(pfx("10.32.0.0/12"), ipam.Owner(self))}
+	seed := ipam.Fact{By: ipam.HostID(self), Kind: ipam.FactGrant, Grant: ipam.Seed(pfx("10.32.0.0/12"), ipam.HostID(self))}
 	ledger := func(facts ...ipam.Fact) *ipam.Ledger {
 		return ipam.NewLedger(seed.By, seed.By, seed.Grant.Prefix, facts)
 	}
-	removal := ledger(seed).Force(ipam.Owner(other))
+	removal := ledger(seed).Force(ipam.HostID(other))
 
 	for name, tt := range map[string]struct {
 		facts    []ipam.Fact
 		liveness mesh.Liveness
 		want     []peer.ID
 	}{
-		"switched off":     {[]ipam.Fact{seed}, mesh.Left, []peer.ID{other, self}},
-		"removed":          {[]ipam.Fact{seed, removal}, mesh.Left, []peer.ID{self}},
+		"switched off":     {[]ipam.Fact{seed}, mesh.Stopped, []peer.ID{other, self}},
+		"removed":          {[]ipam.Fact{seed, removal}, mesh.Stopped, []peer.ID{self}},
 		"removed and back": {[]ipam.Fact{seed, removal}, mesh.Alive, []peer.ID{other, self}},
 		"evicted":          {[]ipam.Fact{seed}, mesh.Evicted, []peer.ID{self}},
 	} {

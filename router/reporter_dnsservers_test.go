@@ -33,7 +33,7 @@ func namedServers(names string) (servers []netip.AddrPort) {
 
 // hostOn returns a host that is a node or exposed on some networks, and a model of the servers that reply to it.
 func hostOn(networks string) (*host.Config, func(netip.AddrPort) bool) {
-	config := &host.Config{Covered: []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}}
+	config := &host.Config{MeshPrefixes: []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}}
 	var reached []netip.AddrPort
 	for network := range strings.FieldsSeq(networks) {
 		switch network {

@@ -14,7 +14,7 @@ import (
 // addPeers adds three lists to a report: the targets, which are the addresses that this host was told to dial; the
 // connections, which are tunnels and unanswered targets; and the members.
 func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
-	udpBlocked := r.tunnels.ClosedWays(st)
+	udpBlocked := r.tunnels.UDPBlockedHosts(st)
 	isTarget := map[peer.ID]bool{}
 	for _, t := range r.targets.List() {
 		// A former member is still dialed, so that it can return, but is not expected to answer.
@@ -98,7 +98,7 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 
 			// A WireGuard session outlives its peer for a while, so the host must also be alive and answer probes.
 			session := r.tunnels.HasSession(p.ID)
-			member.Established = session && h.Liveness == mesh.Alive && tunnelErr == "" && !r.tunnels.Silent(p.ID)
+			member.Established = session && h.Liveness == mesh.Alive && tunnelErr == "" && !r.tunnels.IsUnresponsive(p.ID)
 		}
 	}
 	return member
@@ -120,7 +120,7 @@ func peerState(h mesh.Host) string {
 		return report.PeerAlive
 	case mesh.Failed:
 		return report.PeerFailed
-	case mesh.Left:
+	case mesh.Stopped:
 		return report.PeerLeft
 	case mesh.Evicted:
 		return report.PeerEvicted
@@ -147,7 +147,7 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 			// The host's record may truncate the version.
 			member.Version = r.opts.Version
 			// Only this host knows its networks that have no subnet yet.
-			_, unassigned := r.containers.Networks().Subnets()
+			_, unassigned := r.containers.DockerDriver().Subnets()
 			for _, name := range slices.Sorted(slices.Values(unassigned)) {
 				// A network has no name until Docker has reported one.
 				if name != "" {

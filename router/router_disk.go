@@ -14,8 +14,8 @@ func (r *Router) watchDisk(ctx context.Context) error {
 		return nil
 	}
 	return &api.Error{
-		Msg: "the router is exiting because of a disk failure; its tunnels stay up",
-		Err: err,
-		Tip: "check the kernel log (`dmesg`); after repairing the disk: weft start",
+		Msg:      "the router is exiting because of a disk failure; its tunnels stay up",
+		Err:      err,
+		HintText: "check the kernel log (`dmesg`); after repairing the disk: weft start",
 	}
 }

@@ -82,8 +82,8 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 
 	// This launch creates another mesh.
 	r = begin(Options{})
-	if r.identity.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
-		t.Errorf("%v has founded %v, its log says %v", r.identity, r.member.Founding, r.mesh.State().Founding)
+	if r.identity.ID() != left || !r.member.Founded || r.mesh.State().Genesis != r.member.Founding {
+		t.Errorf("%v has founded %v, its log says %v", r.identity, r.member.Founding, r.mesh.State().Genesis)
 	}
 	if err := r.member.Commit(r.opts.StateDir, r.db); err != nil {
 		t.Fatal(err)
@@ -93,8 +93,8 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	// This launch joins a mesh.
 	token := secret.Token{Secret: secret.New(), Endpoints: []string{"192.0.2.1:6783"}}.Encode()
 	r = begin(Options{Token: token})
-	if r.identity.ID() != left || !r.mesh.State().Founding.IsZero() {
-		t.Errorf("a newcomer is of the mesh %v", r.mesh.State().Founding)
+	if r.identity.ID() != left || !r.mesh.State().Genesis.IsZero() {
+		t.Errorf("a newcomer is of the mesh %v", r.mesh.State().Genesis)
 	}
 	if err := r.member.Commit(r.opts.StateDir, r.db); err != nil {
 		t.Fatal(err)

@@ -16,9 +16,9 @@ import (
 var ErrRestart = errors.New("the router restarts to join another mesh")
 
 var errSwitching = &api.Error{
-	Msg:  "this host is switching to another mesh",
-	Tip:  "try again in a moment",
-	Code: http.StatusServiceUnavailable,
+	Msg:        "this host is switching to another mesh",
+	HintText:   "try again in a moment",
+	HTTPStatus: http.StatusServiceUnavailable,
 }
 
 // maySwitch reports whether a target is in another mesh with the same secret, and this host loses nothing by joining
@@ -40,9 +40,9 @@ func (r *Router) maySwitch() bool {
 	}
 
 	// The other mesh may have allocated the same addresses, and would not route those of this mesh's range.
-	for _, container := range r.containers.Local(nil) {
+	for _, container := range r.containers.Workloads(nil) {
 		for _, p := range container.Addrs {
-			if st.Founding.Range.Contains(p.Addr()) || other.Range.Contains(p.Addr()) {
+			if st.Genesis.Range.Contains(p.Addr()) || other.Range.Contains(p.Addr()) {
 				return false
 			}
 		}
@@ -68,7 +68,7 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 
 	// No address may be allocated from the range that is about to be given up.
 	r.space.Block(errSwitching)
-	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Founding.Subnet {
+	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Genesis.Subnet {
 		// The next router creates the Docker network with the new subnet.
 		r.dockerNetwork.Remove(ctx)
 	}
@@ -82,10 +82,10 @@ func (r *Router) holdRestart() (release func(), err error) {
 	if r.exit.switchingMesh.Load() {
 		r.exit.restartMu.RUnlock()
 		return nil, &api.Error{
-			Err:    ErrRestart,
-			Tip:    errSwitching.Tip,
-			Code:   errSwitching.Code,
-			Reason: api.CodeRestarting,
+			Err:        ErrRestart,
+			HintText:   errSwitching.HintText,
+			HTTPStatus: errSwitching.HTTPStatus,
+			Code:       api.CodeRestarting,
 		}
 	}
 	return r.exit.restartMu.RUnlock, nil
@@ -99,7 +99,7 @@ func (r *Router) abandonMesh() error {
 		return nil
 	}
 	r.log.Info("giving up this host's empty mesh to join another", "founding", r.mesh.State().OtherMesh)
-	if err := mesh.Abandon(r.db); err != nil {
+	if err := mesh.ClearSoloMesh(r.db); err != nil {
 		return err
 	}
 	// Lone hosts that connect to each other all give up, and then create one mesh as hosts that list the others.

@@ -68,8 +68,8 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 		return nil
 	}
 	return &api.Error{
-		Err:  r.launch.dockerErr,
-		Tip:  "start Docker first, or correct the address",
-		Code: http.StatusConflict,
+		Err:        r.launch.dockerErr,
+		HintText:   "start Docker first, or correct the address",
+		HTTPStatus: http.StatusConflict,
 	}
 }

@@ -23,9 +23,9 @@ func (w *wiring) dockerBridge() netip.Addr           { return w.containers.Bridg
 func (w *wiring) dnsClients() map[string]*dns.Client { return w.containers.Clients() }
 func (w *wiring) dockerChanged()                     { w.dockerNetwork.DockerChanged() }
 
-func (w *wiring) tunnelSilent(id peer.ID) bool  { return w.tunnels.Silent(id) }
+func (w *wiring) tunnelSilent(id peer.ID) bool  { return w.tunnels.IsUnresponsive(id) }
 func (w *wiring) tunnelPlanned(id peer.ID) bool { return w.tunnels.Planned(id) }
-func (w *wiring) relayFound()                   { w.tunnels.Found() }
+func (w *wiring) relayFound()                   { w.tunnels.NotifyNewPath() }
 func (w *wiring) directHosts() []relay.Host     { return w.tunnels.Direct() }
 
 func (w *wiring) meshState() *mesh.State          { return w.mesh.State() }

@@ -8,7 +8,7 @@ import (
 func (w *wiring) newCatalog() *catalog.Feature {
 	return catalog.NewFeature(catalog.FeatureOptions{
 		Enabled:      w.opts.Catalog,
-		Addr:         host.Gateway,
+		Addr:         host.BridgeAddr,
 		Node:         w.opts.Nickname,
 		Log:          w.log,
 		Listeners:    &w.listeners,

@@ -22,7 +22,7 @@ func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
 		var key payload.NameKey
 		// Only names that are being added are validated, and marks are not DNS names.
 		if op, key, err = payload.ParseName(body); err == nil && op == payload.Set && !key.IsMark() {
-			_, err = dns.ValidPattern(key.Name, w.opts.Domain)
+			_, err = dns.ParsePattern(key.Name, w.opts.Domain)
 		}
 	case mesh.KindClaim:
 		_, claimed, parseErr := payload.ParseClaim(body)

@@ -25,7 +25,7 @@ func TestCheckEntry(t *testing.T) {
 	}
 	claim := func(p string) []byte { return payload.EncodeClaim(payload.Set, netip.MustParsePrefix(p)) }
 	grant := func(from, to peer.ID) []byte {
-		b, err := payload.EncodeGrant(ipam.Grant{Prefix: netip.MustParsePrefix("10.32.0.0/16"), From: ipam.Owner(from), To: ipam.Owner(to), Version: 2})
+		b, err := payload.EncodeGrant(ipam.Grant{Prefix: netip.MustParsePrefix("10.32.0.0/16"), From: ipam.HostID(from), To: ipam.HostID(to), Version: 2})
 		if err != nil {
 			t.Fatal(err)
 		}

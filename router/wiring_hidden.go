@@ -80,7 +80,7 @@ func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 
 		// An absence begins now, unless one is in progress. A host that fails again while it is returning starts over.
 		if !tracked || !entry.returnedAt.IsZero() {
-			as.hosts[h.ID] = absence{since: time.Now(), deviceGeneration: h.Record.Device()}
+			as.hosts[h.ID] = absence{since: time.Now(), deviceGeneration: h.Record.DeviceGeneration()}
 		}
 		return true
 	}
@@ -97,7 +97,7 @@ func (as *absences) updateAbsence(h mesh.Host, tunnels tunnelAges) bool {
 	// Its tunnel works if it has shown life since the absence began.
 	lastProof := tunnels.LastReceive
 	// The last packets of the host's old device prove nothing about its new one.
-	if h.Record.Device() != entry.deviceGeneration {
+	if h.Record.DeviceGeneration() != entry.deviceGeneration {
 		lastProof = tunnels.LastHandshake
 	}
 	age, ok := lastProof(h.ID)

@@ -41,7 +41,7 @@ func TestReturningHostWaitsForItsTunnel(t *testing.T) {
 		tunnel.received = time.Now()
 		expect("heard on the old session", mesh.Alive, 2, false)
 
-		expect("stopped", mesh.Left, 2, true)
+		expect("stopped", mesh.Stopped, 2, true)
 		tunnel.received = time.Now()
 		expect("relaunched, with a late packet from the old device", mesh.Alive, 3, true)
 		tunnel.handshake = time.Now()

@@ -81,7 +81,7 @@ PersistentKeepalive = 25
 		Path:   "/clients",
 		Handle: func(_ context.Context, q *api.Request) (any, error) {
 			var in routerclient.ClientRequest
-			err := q.JSON(&in) // rejects further fields, such as a private key
+			err := q.DecodeJSON(&in) // rejects further fields, such as a private key
 			requests <- in
 			return map[string]any{
 				"addresses":    []string{"10.33.4.1/22"},

@@ -13,9 +13,9 @@ import (
 func logLevelRoutes(level *slog.LevelVar) []api.Route {
 	return []api.Route{
 		{
-			Method: "GET",
-			Path:   "/log-level",
-			Read:   true,
+			Method:   "GET",
+			Path:     "/log-level",
+			ReadOnly: true,
 			Handle: func(context.Context, *api.Request) (any, error) {
 				return level.Level().String() + "\n", nil
 			},
@@ -27,15 +27,15 @@ func logLevelRoutes(level *slog.LevelVar) []api.Route {
 				var in struct {
 					Level string `json:"level"`
 				}
-				if err := r.JSON(&in); err != nil {
+				if err := r.DecodeJSON(&in); err != nil {
 					return nil, err
 				}
 
 				if err := level.UnmarshalText([]byte(in.Level)); err != nil {
 					return nil, &api.Error{
-						Code: http.StatusBadRequest,
-						Tip:  "debug, info, warn or error",
-						Err:  fmt.Errorf("%q is not a log level", in.Level),
+						HTTPStatus: http.StatusBadRequest,
+						HintText:   "debug, info, warn or error",
+						Err:        fmt.Errorf("%q is not a log level", in.Level),
 					}
 				}
 				return nil, nil

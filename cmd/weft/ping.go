@@ -104,7 +104,7 @@ func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) er
 	switch {
 	case result.Container != "":
 		text = fmt.Sprintf("%s runs on %s\n",
-			result.Container, report.OneLine(report.Label(result.Peer, result.Nickname)))
+			result.Container, report.OneLine(report.FormatHost(result.Peer, result.Nickname)))
 	case result.Seq == 0:
 		return nil
 	case result.Path == "direct" && p.lastPath != "" && p.lastPath != "direct":

@@ -43,7 +43,7 @@ func TestRmpeer(t *testing.T) {
 					n := asked[id]
 					mu.Unlock()
 					if id == "bad" || (id == "late" && n == 1) {
-						return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: http.StatusConflict}
+						return nil, &api.Error{Msg: id + " is alive", HintText: "run `weft reset` on it", HTTPStatus: http.StatusConflict}
 					}
 					return routerclient.RemovedPeer{Peer: id, IPs: 4}, nil
 				},

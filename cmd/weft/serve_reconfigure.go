@@ -60,10 +60,10 @@ type settingsTrial struct {
 
 // errReconfiguring is the answer to a request that the next router must handle.
 var errReconfiguring = &api.Error{
-	Msg:    "the router is restarting with new settings",
-	Tip:    "try again in a moment",
-	Code:   http.StatusServiceUnavailable,
-	Reason: api.CodeRestarting,
+	Msg:        "the router is restarting with new settings",
+	HintText:   "try again in a moment",
+	HTTPStatus: http.StatusServiceUnavailable,
+	Code:       api.CodeRestarting,
 }
 
 // isRestarting reports whether a router has refused a request because it is restarting.
@@ -119,7 +119,7 @@ func (r *reconfigurer) apiRoutes(run routerRun) []api.Route {
 		Path:   "/settings",
 		Handle: func(_ context.Context, req *api.Request) (any, error) {
 			var change settings.Change
-			if err := req.JSON(&change); err != nil {
+			if err := req.DecodeJSON(&change); err != nil {
 				return nil, err
 			}
 			return r.requestChange(run, change)
@@ -196,10 +196,10 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, errReconfiguring
 	case r.stopRequests > 0 || isClosed(run.Done()) || isClosed(run.exiting):
 		return changeResult{}, &api.Error{
-			Msg:    "the router is stopping",
-			Tip:    errReconfiguring.Tip,
-			Code:   http.StatusServiceUnavailable,
-			Reason: api.CodeStopping,
+			Msg:        "the router is stopping",
+			HintText:   errReconfiguring.HintText,
+			HTTPStatus: http.StatusServiceUnavailable,
+			Code:       api.CodeStopping,
 		}
 	}
 
@@ -278,9 +278,9 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 // badChange reports err, with its hints, as an invalid request.
 func badChange(err error) error {
 	return &api.Error{
-		Err:  errors.New(err.Error()),
-		Tip:  strings.Join(api.Hints(err), "\n"),
-		Code: http.StatusBadRequest,
+		Err:        errors.New(err.Error()),
+		HintText:   strings.Join(api.Hints(err), "\n"),
+		HTTPStatus: http.StatusBadRequest,
 	}
 }
 

@@ -29,7 +29,7 @@ func (*dualStackBackend) EndpointHasIPv6(id string) bool { return id == "default
 
 func (*dualStackBackend) IsDualStack(subnet netip.Prefix) bool { return subnet.Addr().As4()[1] == 32 }
 
-func (*dualStackBackend) Obtain(_ context.Context, subnet, _ netip.Prefix, _ netip.Addr, _ string) (netip.Prefix, error) {
+func (*dualStackBackend) RequestAddress(_ context.Context, subnet, _ netip.Prefix, _ netip.Addr, _ string) (netip.Prefix, error) {
 	return netip.PrefixFrom(subnet.Addr().Next(), subnet.Bits()), nil
 }
 

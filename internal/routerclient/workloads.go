@@ -33,7 +33,7 @@ func (c Client) LoadNetworkPolicy(ctx context.Context) error {
 // Attach creates the interface of a workload. It sets req.NSID.
 func (c Workloads) Attach(ctx context.Context, key string, req workload.Request) (a workload.Attachment, err error) {
 	if req.NSID, err = host.NetNSID(req.NetNS); err != nil || !host.IsNetNS(req.NetNS) {
-		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, Code: workload.StatusNamespace}
+		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, HTTPStatus: workload.StatusNamespace}
 	}
 	err = c.callWithTimeout(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
 	return a, err
@@ -43,7 +43,7 @@ func (c Workloads) Attach(ctx context.Context, key string, req workload.Request)
 func (c Workloads) Check(ctx context.Context, key, netNS string) (a workload.Attachment, err error) {
 	id, err := host.NetNSID(netNS)
 	if err != nil {
-		return a, &api.Error{Err: err, Code: workload.StatusNamespace}
+		return a, &api.Error{Err: err, HTTPStatus: workload.StatusNamespace}
 	}
 	err = c.callWithTimeout(ctx, callTimeout, "GET", workloadPath(key)+"?nsid="+url.QueryEscape(id), nil, &a)
 	return a, err
@@ -58,7 +58,7 @@ func (c Workloads) Detach(ctx context.Context, key string) error {
 
 	// The router is down or has failed, so delete the interface directly. The router releases the addresses when it
 	// finds the interface gone.
-	if err := host.New(slog.New(slog.DiscardHandler)).Detach(host.Port{Key: key}); err != nil {
+	if err := host.New(slog.New(slog.DiscardHandler)).Detach(host.InterfaceConfig{Key: key}); err != nil {
 		return errors.Join(routerErr, err)
 	}
 	return nil
@@ -79,7 +79,7 @@ func (c Workloads) callWithTimeout(ctx context.Context, timeout time.Duration, m
 	err := c.api.Do(ctx, method, path, in, out)
 
 	retryLater := func(msg, tip string) error {
-		return &api.Error{Msg: msg, Tip: tip, Code: http.StatusServiceUnavailable}
+		return &api.Error{Msg: msg, HintText: tip, HTTPStatus: http.StatusServiceUnavailable}
 	}
 	switch {
 	case err == nil:

@@ -52,12 +52,12 @@ func Admit(ctx context.Context, runDir string, pod Pod) error {
 		return nil
 	case errors.Is(err, api.ErrNotRunning), errors.Is(err, api.ErrHungUp):
 		tip := "wait for weft's pod to start; if you have removed the DaemonSet, delete " + socket
-		return &api.Error{Msg: problem + ": weft-kube is not running", Tip: tip, Code: http.StatusServiceUnavailable}
+		return &api.Error{Msg: problem + ": weft-kube is not running", HintText: tip, HTTPStatus: http.StatusServiceUnavailable}
 	}
 	return &api.Error{
-		Msg:  problem,
-		Err:  err,
-		Tip:  "kubectl -n weft-system get events",
-		Code: http.StatusServiceUnavailable,
+		Msg:        problem,
+		Err:        err,
+		HintText:   "kubectl -n weft-system get events",
+		HTTPStatus: http.StatusServiceUnavailable,
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"weft/peer"
 )
 
-// Mark summarizes one host's oplog in a digest.
-type Mark struct {
+// Head summarizes one host's oplog in a digest.
+type Head struct {
 	Author       peer.ID
 	Epoch        uint64  // the effective one; 0: none
 	Seq          uint64  // number of its entries
@@ -30,11 +30,11 @@ const (
 )
 
 // Digest returns a mark for each known oplog, sorted by author.
-func (r *Replica) Digest() []Mark {
-	var marks []Mark
+func (r *Replica) Digest() []Head {
+	var marks []Head
 	for _, id := range r.IDs() {
 		f := r.feeds[id]
-		m := Mark{Author: id}
+		m := Head{Author: id}
 		switch {
 		case f.effective != nil && f.effective.forkProof != nil:
 			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
@@ -99,7 +99,7 @@ func (r *Replica) Root() [32]byte {
 }
 
 // AppendDigest appends the marks to b.
-func AppendDigest(b []byte, marks []Mark) []byte {
+func AppendDigest(b []byte, marks []Head) []byte {
 	for _, m := range marks {
 		b = append(b, m.Author[:]...)
 		b = binary.BigEndian.AppendUint64(b, m.Epoch)
@@ -112,15 +112,15 @@ func AppendDigest(b []byte, marks []Mark) []byte {
 }
 
 // ParseDigest decodes the output of AppendDigest. Marks must be sorted, with one per author.
-func ParseDigest(b []byte) ([]Mark, error) {
+func ParseDigest(b []byte) ([]Head, error) {
 	if len(b)%markLen != 0 || len(b)/markLen > MaxAuthors {
 		return nil, fmt.Errorf("parse digest: %d bytes are not at most %d marks of %d", len(b), MaxAuthors, markLen)
 	}
 
-	marks := make([]Mark, 0, len(b)/markLen)
+	marks := make([]Head, 0, len(b)/markLen)
 	in := wire.Reader{Rest: b}
 	for len(in.Rest) > 0 {
-		m := Mark{
+		m := Head{
 			Author:       peer.ID(in.Take(10)),
 			Epoch:        in.U64(),
 			Seq:          in.U64(),
@@ -138,7 +138,7 @@ func ParseDigest(b []byte) ([]Mark, error) {
 	return marks, in.End()
 }
 
-// Missing returns the entries that a peer with digest theirs lacks, in an order in which it can merge them.
+// EntriesToSend returns the entries that a peer with digest theirs lacks, in an order in which it can merge them.
 //
 // If both sides have the same number of entries in an epoch but different sums, it returns the whole oplog.
 // The peer then holds two signed entries with the same sequence number, which proves a fork; a digest alone
@@ -147,8 +147,8 @@ func ParseDigest(b []byte) ([]Mark, error) {
 // Departed authors come first. Roots exclude them, so if the sync is interrupted after them, the roots still differ and
 // another sync follows. A host whose digest lists its own oplog is sent its tombstone even if it is not behind, since
 // it may be unaware of its departure.
-func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
-	have := make(map[peer.ID]Mark, len(theirs))
+func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
+	have := make(map[peer.ID]Head, len(theirs))
 	for _, m := range theirs {
 		have[m.Author] = m
 	}
@@ -171,7 +171,7 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 // missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, inDigest means
 // that its digest had one, and isAuthor that the peer wrote the oplog. last has what the peer can merge only after
 // first, which has the effective epoch.
-func (f *feed) missingEntries(mark Mark, inDigest, isAuthor bool) (first, last [][]Entry) {
+func (f *feed) missingEntries(mark Head, inDigest, isAuthor bool) (first, last [][]Entry) {
 	// A blocked epoch is complete, but not in effect because it lacks facts of a lower one. A peer whose mark does not
 	// name it gets all of it, and a peer that has it pending gets the rest.
 	for _, ep := range f.blockedEpochs() {
@@ -217,7 +217,7 @@ func (f *feed) missingEntries(mark Mark, inDigest, isAuthor bool) (first, last [
 //	has a later epoch                                    nothing
 //	has begun to receive this epoch                      the rest
 //	has an earlier epoch, or none                        all entries
-func (f *feed) missingEffectiveEntries(mark Mark, isAuthor bool) [][]Entry {
+func (f *feed) missingEffectiveEntries(mark Head, isAuthor bool) [][]Entry {
 	effective := f.effective
 	if effective == nil {
 		return nil

@@ -31,22 +31,22 @@ func TestMissingEffectiveEntries(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		here     func(*Replica, *feed)
-		theirs   Mark
+		theirs   Head
 		isAuthor bool
 		want     string // the sequence numbers
 	}{
-		{name: "knows of a fork", here: fork, theirs: Mark{Epoch: 5, Seq: 2, Sum: forkedSum}, want: "[]"},
-		{name: "knows of the departure", here: depart, theirs: Mark{Epoch: 5, Seq: 3}, want: "[]"},
-		{name: "unaware of a fork", here: fork, theirs: Mark{Epoch: 5, Seq: 2}, want: "[3 3]"},
-		{name: "same length, other sum", theirs: Mark{Epoch: 5, Seq: 4}, want: "[1 2 3 4]"},
-		{name: "equal", theirs: Mark{Epoch: 5, Seq: 4, Sum: hashChain(all)}, want: "[]"},
-		{name: "shorter", theirs: Mark{Epoch: 5, Seq: 2}, want: "[3 4]"},
-		{name: "longer", theirs: Mark{Epoch: 5, Seq: 9}, want: "[]"},
-		{name: "later epoch", theirs: Mark{Epoch: 6, Seq: 2}, want: "[]"},
-		{name: "later epoch, on the author", theirs: Mark{Epoch: 6, Seq: 2, Pending: 5, PendingCount: 1}, isAuthor: true, want: "[1 2 3 4]"},
-		{name: "later epoch that is blocked here", here: blockLater, theirs: Mark{Epoch: 6, Seq: 2}, want: "[1 2 3 4]"},
-		{name: "receiving this epoch", theirs: Mark{Epoch: 4, Seq: 2, Pending: 5, PendingCount: 1}, want: "[2 3 4]"},
-		{name: "earlier epoch", theirs: Mark{Epoch: 4, Seq: 2}, want: "[1 2 3 4]"},
+		{name: "knows of a fork", here: fork, theirs: Head{Epoch: 5, Seq: 2, Sum: forkedSum}, want: "[]"},
+		{name: "knows of the departure", here: depart, theirs: Head{Epoch: 5, Seq: 3}, want: "[]"},
+		{name: "unaware of a fork", here: fork, theirs: Head{Epoch: 5, Seq: 2}, want: "[3 3]"},
+		{name: "same length, other sum", theirs: Head{Epoch: 5, Seq: 4}, want: "[1 2 3 4]"},
+		{name: "equal", theirs: Head{Epoch: 5, Seq: 4, Sum: hashChain(all)}, want: "[]"},
+		{name: "shorter", theirs: Head{Epoch: 5, Seq: 2}, want: "[3 4]"},
+		{name: "longer", theirs: Head{Epoch: 5, Seq: 9}, want: "[]"},
+		{name: "later epoch", theirs: Head{Epoch: 6, Seq: 2}, want: "[]"},
+		{name: "later epoch, on the author", theirs: Head{Epoch: 6, Seq: 2, Pending: 5, PendingCount: 1}, isAuthor: true, want: "[1 2 3 4]"},
+		{name: "later epoch that is blocked here", here: blockLater, theirs: Head{Epoch: 6, Seq: 2}, want: "[1 2 3 4]"},
+		{name: "receiving this epoch", theirs: Head{Epoch: 4, Seq: 2, Pending: 5, PendingCount: 1}, want: "[2 3 4]"},
+		{name: "earlier epoch", theirs: Head{Epoch: 4, Seq: 2}, want: "[1 2 3 4]"},
 		{name: "no epoch, and a fork here", here: fork, want: "[1 2 3 4 3]"},
 	} {
 		r := newReplica()
@@ -70,7 +70,7 @@ func TestMissingEffectiveEntries(t *testing.T) {
 
 func FuzzParseDigest(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(AppendDigest(nil, []Mark{{Author: peer.ID{1}, Epoch: 2, Seq: 3, Sum: [8]byte{4}, Pending: 5, PendingCount: 6}, {Author: peer.ID{2}}}))
+	f.Add(AppendDigest(nil, []Head{{Author: peer.ID{1}, Epoch: 2, Seq: 3, Sum: [8]byte{4}, Pending: 5, PendingCount: 6}, {Author: peer.ID{2}}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		ms, err := ParseDigest(b)
 		if err != nil {
@@ -80,6 +80,6 @@ func FuzzParseDigest(f *testing.F) {
 			t.Error("the digest does not round-trip")
 		}
 		r := newReplica()
-		r.Missing(ms, peer.ID{})
+		r.EntriesToSend(ms, peer.ID{})
 	})
 }

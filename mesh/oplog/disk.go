@@ -24,9 +24,9 @@ func detachedKey(id peer.ID) string { return string(id[:]) + keyDetached }
 
 // Write is a pending change to one stored key.
 type Write struct {
-	Key   string
-	Value []byte // nil: delete the key
-	There bool   // the disk may have had the key before the change
+	Key      string
+	Value    []byte // nil: delete the key
+	MayExist bool   // the disk may have had the key before the change
 }
 
 // Writes returns the storage updates for a change.

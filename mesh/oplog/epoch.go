@@ -32,7 +32,7 @@ func newEpoch(number uint64) *epoch {
 
 // add stores a verified entry, and records in change the entries that become contiguous. An entry after a gap is
 // buffered until the gap closes.
-func (ep *epoch) add(proven Proven, change *Change) error {
+func (ep *epoch) add(proven VerifiedEntry, change *Change) error {
 	n := uint64(len(ep.entries))
 	switch {
 	case proven.Seq <= n:

@@ -18,7 +18,7 @@ type mergePool struct {
 	authors []logAuthor
 	// how often all of an author's entries must be merged before their order no longer matters
 	passes map[peer.ID]int
-	all    []Proven
+	all    []VerifiedEntry
 	raw    int // total size of all
 }
 
@@ -30,7 +30,7 @@ func newMergePool(f *testing.F) *mergePool {
 
 		exchanges = 3 // no number of passes is enough, but hosts that sync still converge
 	)
-	add := func(passes int, write func(s logAuthor) [][]Proven) {
+	add := func(passes int, write func(s logAuthor) [][]VerifiedEntry) {
 		s := newLogAuthor(f, pool.secret)
 		pool.authors, pool.passes[s.id.ID()] = append(pool.authors, s), passes
 		for _, ps := range write(s) {
@@ -47,7 +47,7 @@ func newMergePool(f *testing.F) *mergePool {
 
 	// These authors lose g2 in their third epoch, and have the maximum of pending epochs.
 	for range 2 {
-		add(1, func(s logAuthor) (pss [][]Proven) {
+		add(1, func(s logAuthor) (pss [][]VerifiedEntry) {
 			for i, grants := range [maxPending][]string{{"g1"}, {"g1", "g2"}, {"g1"}, {"g1", "g2", "g3"}} {
 				var ds []Draft
 				for _, g := range grants {
@@ -59,39 +59,39 @@ func newMergePool(f *testing.F) *mergePool {
 		})
 	}
 	// This author has the maximum of entries after a gap.
-	add(1, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 1, names(maxAfterGap)...)}
+	add(1, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 1, names(maxAfterGap)...)}
 	})
 	// This author has too many entries after a gap.
-	add(2, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, maxAfterGap, names(maxAfterGap+20)...)}
+	add(2, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, maxAfterGap, names(maxAfterGap+20)...)}
 	})
 	// This author has too many pending epochs.
-	add(2, func(s logAuthor) (pss [][]Proven) {
+	add(2, func(s logAuthor) (pss [][]VerifiedEntry) {
 		for i := range maxPending + 2 {
 			pss = append(pss, s.write(f, uint64(i+1)<<32, 3, names(3)...))
 		}
 		return pss
 	})
 	// This author departs.
-	add(1, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 2, append(names(3), grant("g1"), Draft{Kind: KindDepart})...)}
+	add(1, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 2, append(names(3), grant("g1"), Draft{Kind: KindDepart})...)}
 	})
 	// This author forks, and departs.
-	add(2, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 2, append(names(3), Draft{Kind: KindDepart})...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}}
+	add(2, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 2, append(names(3), Draft{Kind: KindDepart})...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}}
 	})
 	// This author forks, in its snapshot and after it.
-	add(2, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 3, names(4)...), {s.entry(f, first, 2, Draft{KindName, []byte("other")}), s.entry(f, first, 4, Draft{KindName, []byte("third")})}}
+	add(2, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 3, names(4)...), {s.entry(f, first, 2, Draft{KindName, []byte("other")}), s.entry(f, first, 4, Draft{KindName, []byte("third")})}}
 	})
 	// This author forks, and continues in a new epoch.
-	add(2, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 2, names(3)...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}, s.write(f, second, 2, names(2)...)}
+	add(2, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 2, names(3)...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}, s.write(f, second, 2, names(2)...)}
 	})
 	// This author signs two grants with the same sequence number, and continues with one of them.
-	add(exchanges, func(s logAuthor) [][]Proven {
-		return [][]Proven{s.write(f, first, 2, append(names(1), grant("g1"))...), {s.entry(f, first, 3, grant("g2"))}, s.write(f, second, 3, append(names(1), grant("g1"))...)}
+	add(exchanges, func(s logAuthor) [][]VerifiedEntry {
+		return [][]VerifiedEntry{s.write(f, first, 2, append(names(1), grant("g1"))...), {s.entry(f, first, 3, grant("g2"))}, s.write(f, second, 3, append(names(1), grant("g1"))...)}
 	})
 
 	for _, e := range pool.all {
@@ -160,14 +160,14 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 
 // harmless drops errors that are the author's fault.
 func harmless(err error) error {
-	if errors.Is(err, ErrWithdrawal) || errors.Is(err, ErrFork) {
+	if errors.Is(err, ErrMissingFacts) || errors.Is(err, ErrFork) {
 		return nil
 	}
 	return err
 }
 
 // after returns the digest of the authors whose oplogs are complete after that many passes.
-func (p *mergePool) after(r *Replica, passes int) (ms []Mark) {
+func (p *mergePool) after(r *Replica, passes int) (ms []Head) {
 	for _, m := range r.Digest() {
 		if p.passes[m.Author] <= passes && r.feeds[m.Author].countsInRoot() {
 			ms = append(ms, m)
@@ -197,7 +197,7 @@ func FuzzMerge(f *testing.F) {
 
 		r := pool.replica(t)
 		pool.play(t, r, slices.Concat(once, once)...)
-		want := [...][]Mark{1: pool.after(r, 1), 2: pool.after(r, 2)}
+		want := [...][]Head{1: pool.after(r, 1), 2: pool.after(r, 2)}
 
 		var in []int
 		for ; len(first) >= 2; first = first[2:] {
@@ -252,9 +252,9 @@ func FuzzMerge(f *testing.F) {
 // because the epoch that completes it may arrive later.
 func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 	t.Helper()
-	es := slices.Concat(from.Missing(to.Digest(), peer.ID{})...)
+	es := slices.Concat(from.EntriesToSend(to.Digest(), peer.ID{})...)
 	for _, e := range es {
-		if e := to.Merge(provenEntry(t, s, e), true, &Change{}); e != nil && e != ErrWithdrawal {
+		if e := to.Merge(provenEntry(t, s, e), true, &Change{}); e != nil && e != ErrMissingFacts {
 			err = errors.Join(err, e)
 		}
 	}
@@ -270,9 +270,9 @@ func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 }
 
 // provenEntry returns what Prove returns for a valid entry.
-func provenEntry(t fataler, s secret.Secret, e Entry) Proven {
+func provenEntry(t fataler, s secret.Secret, e Entry) VerifiedEntry {
 	t.Helper()
-	p := Proven{Entry: e}
+	p := VerifiedEntry{Entry: e}
 	if e.Kind == KindEpochHeader {
 		g, err := VerifyEpochHeader(e, s)
 		if err != nil {

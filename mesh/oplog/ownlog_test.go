@@ -15,11 +15,11 @@ func opened(t *testing.T) (*OwnLog, logAuthor) {
 	t.Helper()
 	s := newLogAuthor(t, secret.New())
 	o := NewOwnLog(New(s.id.ID()))
-	n := o.Next(0)
+	n := o.PrepareEpoch(0)
 	if _, err := n.Sign(s.id, s.secret, 1, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	o.Open(n, time.Now())
+	o.CommitEpoch(n, time.Now())
 	return o, s
 }
 
@@ -66,14 +66,14 @@ func TestRecoveryIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	own.Receive(Proven{Entry: e}, author.id.ID(), in)
+	own.Receive(VerifiedEntry{Entry: e}, author.id.ID(), in)
 	for i := range uint64(3 * maxRecovered) {
 		for _, p := range author.past(t, 5+i, []string{string(rune('a' + i))}, nil) {
 			own.Receive(p, author.id.ID(), in)
 		}
 	}
-	if n := len(own.recovered); n != maxRecovered || !own.Overtaken() {
-		t.Errorf("%d epochs; the open one among them: %v", n, own.Overtaken())
+	if n := len(own.recovered); n != maxRecovered || !own.PeersAreAhead() {
+		t.Errorf("%d epochs; the open one among them: %v", n, own.PeersAreAhead())
 	}
 	size := 0
 	for _, e := range own.recovered {
@@ -104,14 +104,14 @@ func TestRecoveryStates(t *testing.T) {
 		is(Receiving, "during the sync")
 	}
 	own.EndExchange(in)
-	is(Lacking, "at its end")
+	is(MergePending, "at its end")
 
-	n := own.Next(0)
+	n := own.PrepareEpoch(0)
 	snapshot, _ := n.Snapshot(nil, true, nil)
 	if _, err := n.Sign(author.id, author.secret, 1, snapshot, nil); err != nil {
 		t.Fatal(err)
 	}
-	own.Open(n, now)
+	own.CommitEpoch(n, now)
 	is(Unconfirmed, "in the next epoch")
 
 	theirs := newReplica()

@@ -18,7 +18,7 @@ import (
 )
 
 // past returns an epoch with some grants in its snapshot and others after it.
-func (s logAuthor) past(t fataler, number uint64, snapshot, behind []string) []Proven {
+func (s logAuthor) past(t fataler, number uint64, snapshot, behind []string) []VerifiedEntry {
 	t.Helper()
 	var ds []Draft
 	for _, g := range slices.Concat(snapshot, behind) {
@@ -28,14 +28,14 @@ func (s logAuthor) past(t fataler, number uint64, snapshot, behind []string) []P
 }
 
 // write returns an epoch that consists of a header and the drafts. Its first n entries are the snapshot.
-func (s logAuthor) write(t fataler, number uint64, n int, ds ...Draft) []Proven {
+func (s logAuthor) write(t fataler, number uint64, n int, ds ...Draft) []VerifiedEntry {
 	t.Helper()
 	b := NewEpochHeader(s.id, s.secret, 0, number, uint32(n))
 	payload, err := b.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
-	var out []Proven
+	var out []VerifiedEntry
 	for i, d := range append([]Draft{{KindEpochHeader, payload}}, ds...) {
 		out = append(out, s.entry(t, number, i+1, d))
 	}
@@ -44,17 +44,17 @@ func (s logAuthor) write(t fataler, number uint64, n int, ds ...Draft) []Proven 
 }
 
 // entry returns an entry other than an epoch header.
-func (s logAuthor) entry(t fataler, number uint64, seq int, d Draft) Proven {
+func (s logAuthor) entry(t fataler, number uint64, seq int, d Draft) VerifiedEntry {
 	t.Helper()
 	e, err := SignEntry(s.id, s.secret.MeshID(), Entry{Epoch: number, Seq: uint64(seq), Kind: d.Kind, Payload: d.Payload})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return Proven{Entry: e}
+	return VerifiedEntry{Entry: e}
 }
 
 // mergeRequested merges entries as a sync does, and returns the last error.
-func mergeRequested(r *Replica, pss ...[]Proven) (complaint error) {
+func mergeRequested(r *Replica, pss ...[]VerifiedEntry) (complaint error) {
 	for _, ps := range pss {
 		for _, p := range ps {
 			if err := r.Merge(p, true, &Change{}); err != nil {
@@ -75,7 +75,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	epoch := func(r *Replica) uint64 { return r.Log(id)[0].Epoch }
 
 	one := newReplica()
-	if err := mergeRequested(one, before, forgot); !errors.Is(err, ErrWithdrawal) || epoch(one) != 10 {
+	if err := mergeRequested(one, before, forgot); !errors.Is(err, ErrMissingFacts) || epoch(one) != 10 {
 		t.Fatalf("an epoch without a grant: %v, effective is %d", err, epoch(one))
 	}
 	if !one.feeds[id].isBlocked(20) {
@@ -87,7 +87,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	if err := mergeRequested(two, forgot); err != nil || epoch(two) != 20 {
 		t.Fatalf("merge: error %v, effective epoch %d; want 20", err, epoch(two))
 	}
-	logs := one.Missing(two.Digest(), newIdentity(t).ID())
+	logs := one.EntriesToSend(two.Digest(), newIdentity(t).ID())
 	if len(logs) != 1 || logs[0][0].Epoch != 10 {
 		t.Fatalf("Missing = %v, want one oplog of epoch 10", logs)
 	}
@@ -108,7 +108,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 		t.Error("an unrequested old epoch was accepted")
 	}
 
-	for name, heal := range map[string][]Proven{"in a new epoch": mended, "after the snapshot": later} {
+	for name, heal := range map[string][]VerifiedEntry{"in a new epoch": mended, "after the snapshot": later} {
 		r := newReplica()
 		mergeRequested(r, before, forgot, heal)
 		if epoch(r) == 10 {
@@ -122,7 +122,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 func TestBlockedEpochsAreOrderIndependent(t *testing.T) {
 	author := newLogAuthor(t, secret.New())
 	rapid.Check(t, func(t *rapid.T) {
-		var epochs [][]Proven
+		var epochs [][]VerifiedEntry
 		var all []string
 		for i := range rapid.IntRange(1, 4).Draw(t, "epochs") {
 			var gs []string
@@ -159,7 +159,7 @@ func TestBlockedEpochsConverge(t *testing.T) {
 	sharedSecret := secret.New()
 	author := newLogAuthor(t, sharedSecret)
 	rapid.Check(t, func(t *rapid.T) {
-		var epochs [][]Proven
+		var epochs [][]VerifiedEntry
 		var all []string
 		for i := range rapid.IntRange(1, 4).Draw(t, "epochs") {
 			var gs []string
@@ -228,11 +228,11 @@ func TestBlockedEpochIsKept(t *testing.T) {
 		t.Error("the root hashes match, so the author would not sync")
 	}
 
-	logs := one.Missing(author.Digest(), id)
+	logs := one.EntriesToSend(author.Digest(), id)
 	if len(logs) != 1 || len(logs[0]) != 2 || logs[0][0].Epoch != 20 {
 		t.Errorf("the author is sent %v", logs)
 	}
-	if logs := one.Missing(two.Digest(), peer.ID{1}); len(logs) != 0 {
+	if logs := one.EntriesToSend(two.Digest(), peer.ID{1}); len(logs) != 0 {
 		t.Errorf("a host that has both epochs is sent %v", logs)
 	}
 
@@ -282,7 +282,7 @@ func TestHigherEpochDropsNoGrants(t *testing.T) {
 	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
 	one, two, four := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil), s.past(t, 40, []string{"a"}, nil)
-	for i, order := range [][][]Proven{{one, two, four}, {two, one, four}, {two, four, one}, {one, four, two}, {four, two, one}, {four, one, two}} {
+	for i, order := range [][][]VerifiedEntry{{one, two, four}, {two, one, four}, {two, four, one}, {one, four, two}, {four, two, one}, {four, one, two}} {
 		r := newReplica()
 		mergeRequested(r, order...)
 		dropCovered(r)
@@ -305,7 +305,7 @@ func TestGrantsOfAllEpochsAreEffective(t *testing.T) {
 	s := newLogAuthor(t, sharedSecret)
 	id := s.id.ID()
 	rapid.Check(t, func(t *rapid.T) {
-		var epochs [][]Proven
+		var epochs [][]VerifiedEntry
 		all := make(map[string]bool)
 		for i := range rapid.IntRange(1, maxPending).Draw(t, "epochs") {
 			grants := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "c"}), 0, 3, rapid.ID).Draw(t, "grants")
@@ -387,7 +387,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	}
 
 	behind := author.entry(t, 30, len(short)+1, Draft{KindIPAM, []byte("newer")})
-	mergeRequested(rs[0], []Proven{behind})
+	mergeRequested(rs[0], []VerifiedEntry{behind})
 	if gs := grantsOf(rs[0], id); !slices.Contains(gs, "newer") {
 		t.Errorf("a grant appended to a pending epoch is not effective: %q", gs)
 	}

@@ -7,24 +7,24 @@ import (
 	"weft/peer"
 )
 
-// Proven is an entry whose signature was verified. For an epoch header, so was the proof that its
+// VerifiedEntry is an entry whose signature was verified. For an epoch header, so was the proof that its
 // host had the secret.
-type Proven struct {
+type VerifiedEntry struct {
 	Entry
 	header *EpochHeader
 }
 
-// Prove verifies entries, at about 70 µs each, so call it with no lock held. keys holds the known identities,
+// VerifyEntries verifies entries, at about 70 µs each, so call it with no lock held. keys holds the known identities,
 // and Prove adds those from valid epoch headers. Invalid entries are passed to reject, which reports whether
 // to continue.
-func Prove(
+func VerifyEntries(
 	entries []Entry,
 	keys map[peer.ID]ed25519.PublicKey,
 	s secret.Secret,
 	reject func(Entry, error) bool,
-) []Proven {
+) []VerifiedEntry {
 	mesh := s.MeshID()
-	out := make([]Proven, 0, len(entries))
+	out := make([]VerifiedEntry, 0, len(entries))
 	proceed := true
 	for _, entry := range entries {
 		if !proceed {
@@ -39,7 +39,7 @@ func Prove(
 				continue
 			}
 			keys[entry.Author] = header.Identity
-			out = append(out, Proven{Entry: entry, header: &header})
+			out = append(out, VerifiedEntry{Entry: entry, header: &header})
 			continue
 		}
 
@@ -53,7 +53,7 @@ func Prove(
 			proceed = reject(entry, err)
 			continue
 		}
-		out = append(out, Proven{Entry: entry})
+		out = append(out, VerifiedEntry{Entry: entry})
 	}
 	return out
 }

@@ -24,7 +24,7 @@ type recoveredEpoch struct {
 const maxRecoverySources = 64
 
 // receive adds an entry from a peer, and reports whether it is new.
-func (e *recoveredEpoch) receive(p Proven, from peer.ID) (isNew bool) {
+func (e *recoveredEpoch) receive(p VerifiedEntry, from peer.ID) (isNew bool) {
 	if len(e.sources) < maxRecoverySources {
 		e.sources[from] = true
 	}

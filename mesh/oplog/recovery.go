@@ -47,10 +47,10 @@ type RecoveryState int
 
 // The states, in the usual order after a lost disk.
 const (
-	Unconfirmed RecoveryState = iota // no peer has yet sent everything it holds of the oplog
-	Receiving                        // peers hold more entries and are sending them
-	Lacking                          // received entries must be incorporated by a new epoch
-	Confirmed                        // this host has everything that a peer holds
+	Unconfirmed  RecoveryState = iota // no peer has yet sent everything it holds of the oplog
+	Receiving                         // peers hold more entries and are sending them
+	MergePending                      // received entries must be incorporated by a new epoch
+	Confirmed                         // this host has everything that a peer holds
 )
 
 // State returns how complete this host's copy of its own oplog is.
@@ -61,10 +61,10 @@ func (r *Recovery) State(now time.Time) RecoveryState {
 	partial, higherPartial := r.hasPartial()
 	expectsMore := higherPartial || (!waitIsOver && (partial || syncing))
 
-	switch lacks := r.Lacks(); {
+	switch lacks := r.NeedsMerge(); {
 	// A new epoch waits for the running syncs, to take in all that they bring, unless room or time has run out.
 	case lacks && (!syncing || noRoom || waitIsOver):
-		return Lacking
+		return MergePending
 	case lacks || expectsMore:
 		return Receiving
 	case r.confirmedAt.IsZero():
@@ -74,13 +74,15 @@ func (r *Recovery) State(now time.Time) RecoveryState {
 }
 
 // NeedsEpoch reports whether to open a new epoch now.
-func (r *Recovery) NeedsEpoch(now time.Time) bool { return r.mergePartial || r.State(now) == Lacking }
+func (r *Recovery) NeedsEpoch(now time.Time) bool {
+	return r.mergePartial || r.State(now) == MergePending
+}
 
-// Lacks reports whether peers have sent something that this host's oplog must incorporate: a complete epoch
+// NeedsMerge reports whether peers have sent something that this host's oplog must incorporate: a complete epoch
 // that is higher or has facts missing here, or this host's departure. The departure counts even from a
 // partial epoch, since a peer that holds only the tombstone cannot send more.
-func (r *Recovery) Lacks() bool {
-	if r.Overtaken() {
+func (r *Recovery) NeedsMerge() bool {
+	if r.PeersAreAhead() {
 		return true
 	}
 
@@ -98,9 +100,9 @@ func (r *Recovery) Lacks() bool {
 	return false
 }
 
-// Overtaken reports whether peers hold more entries of the open epoch than this host. New entries would reuse their
+// PeersAreAhead reports whether peers hold more entries of the open epoch than this host. New entries would reuse their
 // sequence numbers.
-func (r *Recovery) Overtaken() bool { return r.openNumber != 0 && r.recovered[r.openNumber] != nil }
+func (r *Recovery) PeersAreAhead() bool { return r.openNumber != 0 && r.recovered[r.openNumber] != nil }
 
 func (r *Recovery) effectiveEpoch() *epoch {
 	if f := r.replica.feeds[r.replica.self]; f != nil {
@@ -114,7 +116,7 @@ func (r *Recovery) effectiveEpoch() *epoch {
 //
 // The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
 // restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
-func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (isNew bool) {
+func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (isNew bool) {
 	// Gossip repeats entries of earlier epochs, which is no sign of a loss. Peers would refuse an oversized snapshot.
 	oldGossip := proven.Epoch < r.openNumber && req == nil
 	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
@@ -223,7 +225,7 @@ func (r *Recovery) Bytes() (n int) {
 // local oplog is confirmed if it has everything the peer holds of it. A peer that does not know this host, or that has
 // part of an epoch missing here, confirms nothing. first reports whether this call has changed the oplog from
 // unconfirmed to confirmed.
-func (r *Recovery) Confirm(from peer.ID, theirs []Mark, now time.Time) (first bool) {
+func (r *Recovery) Confirm(from peer.ID, theirs []Head, now time.Time) (first bool) {
 	if !r.hasAllOf(from, theirs) {
 		return false
 	}
@@ -242,13 +244,13 @@ func (r *Recovery) Reconfirm(now time.Time) {
 
 // hasAllOf reports whether this host has everything that a peer's digest shows of this host's own oplog. It also
 // records whether that peer holds a pending epoch that this host lacks.
-func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
+func (r *Recovery) hasAllOf(from peer.ID, theirs []Head) bool {
 	// The root hashes were equal, but they omit partial epochs.
 	if theirs == nil {
 		return !r.partialPeers[from]
 	}
 
-	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.replica.self })
+	i := slices.IndexFunc(theirs, func(k Head) bool { return k.Author == r.replica.self })
 	if i < 0 {
 		return false
 	}
@@ -308,7 +310,7 @@ const (
 // Pause returns how long to wait before opening an epoch to recover entries. Epochs opened for other reasons
 // never wait. again reports that recovery keeps recurring.
 func (r *Recovery) Pause(now time.Time) (wait time.Duration, again bool) {
-	if !r.Lacks() || r.recoveryCount < FreeRecoveries {
+	if !r.NeedsMerge() || r.recoveryCount < FreeRecoveries {
 		return 0, false
 	}
 	return max(0, r.lastRecoveryAt.Add(RecoveryPause<<min(r.recoveryCount-FreeRecoveries, 5)).Sub(now)), true

@@ -17,7 +17,7 @@ var ErrUnwanted = errors.New("sync sent too many unrequested entries")
 // as requested even if another sync delivered them first.
 type Request struct {
 	// marks is this host's digest, without the oplogs whose content differs on the other side.
-	marks           map[peer.ID]Mark
+	marks           map[peer.ID]Head
 	lastReceived    map[peer.ID]position
 	unwantedCount   int
 	recoveredEpochs map[uint64]bool // the epochs of this host's own oplog for which the sync has delivered entries
@@ -26,9 +26,9 @@ type Request struct {
 type position struct{ epoch, seq uint64 }
 
 // NewRequest returns the request implied by sending digest ours to a peer that sent theirs.
-func NewRequest(ours, theirs []Mark) *Request {
+func NewRequest(ours, theirs []Head) *Request {
 	req := &Request{
-		marks:           make(map[peer.ID]Mark, len(ours)),
+		marks:           make(map[peer.ID]Head, len(ours)),
 		lastReceived:    make(map[peer.ID]position),
 		recoveredEpochs: make(map[uint64]bool),
 	}

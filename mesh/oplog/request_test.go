@@ -8,8 +8,8 @@ import (
 
 func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 	who, forked := peer.ID{1}, peer.ID{2}
-	ours := []Mark{{Author: who, Epoch: 20, Seq: 5}, {Author: forked, Epoch: 20, Seq: 5}}
-	theirs := []Mark{{Author: who, Epoch: 20, Seq: 7}, {Author: forked, Epoch: 20, Seq: 5, Sum: [8]byte{1}}}
+	ours := []Head{{Author: who, Epoch: 20, Seq: 5}, {Author: forked, Epoch: 20, Seq: 5}}
+	theirs := []Head{{Author: who, Epoch: 20, Seq: 7}, {Author: forked, Epoch: 20, Seq: 5, Sum: [8]byte{1}}}
 	req := NewRequest(ours, theirs)
 	for i, tc := range []struct {
 		author     peer.ID

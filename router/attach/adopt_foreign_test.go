@@ -36,7 +36,7 @@ func TestForeignAddressesAreNotAdopted(t *testing.T) {
 				})
 				h.says("c1[10.32.0.1/12] c2[10.32.0.9/12]")
 
-				if errs := h.Wire(Links{}); len(errs) > 0 {
+				if errs := h.ApplyInterfaces(InterfaceSettings{}); len(errs) > 0 {
 					t.Error(errs)
 				}
 				h.really("c1[10.32.0.1/12]")

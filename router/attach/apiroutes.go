@@ -8,12 +8,12 @@ import (
 )
 
 // Routes returns the API routes that attach and detach containers, and reserve addresses.
-func (cs *Containers) Routes() []api.Route {
+func (cs *Manager) Routes() []api.Route {
 	return []api.Route{
 		{Method: "POST", Path: "/attach", Handle: cs.postAttach},
 		{Method: "POST", Path: "/detach", Handle: cs.postDetach},
-		{Method: "GET", Path: "/ip/{id}", Read: true, Handle: cs.GetIP},
-		{Method: "GET", Path: "/ip/{id}/{ip}/{plen}", Read: true, Handle: cs.GetIP},
+		{Method: "GET", Path: "/ip/{id}", ReadOnly: true, Handle: cs.GetIP},
+		{Method: "GET", Path: "/ip/{id}/{ip}/{plen}", ReadOnly: true, Handle: cs.GetIP},
 		{Method: "POST", Path: "/ip/{id}", Handle: cs.AllocateIP},
 		{Method: "POST", Path: "/ip/{id}/{ip}/{plen}", Handle: cs.AllocateIP},
 		{Method: "PUT", Path: "/ip/{id}/{ip}/{plen}", Handle: cs.ClaimIP},
@@ -23,9 +23,9 @@ func (cs *Containers) Routes() []api.Route {
 	}
 }
 
-func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, error) {
+func (cs *Manager) postAttach(ctx context.Context, q *api.Request) (any, error) {
 	var req routerclient.AttachRequest
-	if err := q.JSON(&req); err != nil {
+	if err := q.DecodeJSON(&req); err != nil {
 		return nil, err
 	}
 
@@ -46,9 +46,9 @@ func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, erro
 	return routerclient.Addresses(out), nil
 }
 
-func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, error) {
+func (cs *Manager) postDetach(ctx context.Context, q *api.Request) (any, error) {
 	var req routerclient.DetachRequest
-	if err := q.JSON(&req); err != nil {
+	if err := q.DecodeJSON(&req); err != nil {
 		return nil, err
 	}
 

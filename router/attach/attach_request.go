@@ -87,7 +87,7 @@ func (req Request) checkLabels() (Request, error) {
 
 	// Labels produce DNS records in the oplog, each of which includes the namespace's path. Encode one with an
 	// arbitrary address, to check that the path fits.
-	sample := payload.NameKey{Addr: host.Gateway, Container: req.Container}
+	sample := payload.NameKey{Addr: host.BridgeAddr, Container: req.Container}
 	if _, err := payload.EncodeName(payload.Set, sample); err != nil {
 		return req, api.BadRequest("use a shorter path", "a namespace with so long a path cannot have labels")
 	}
@@ -140,9 +140,9 @@ func parseAddrArgs(raw []string) ([]ipam.AddrArg, error) {
 
 	if err := errors.Join(errs...); err != nil {
 		return nil, &api.Error{
-			Err:  err,
-			Tip:  "write addresses as ip:10.32.1.1/24, net:10.32.1.0/24, net:default or 10.32.1.1/24",
-			Code: http.StatusBadRequest,
+			Err:        err,
+			HintText:   "write addresses as ip:10.32.1.1/24, net:10.32.1.0/24, net:default or 10.32.1.1/24",
+			HTTPStatus: http.StatusBadRequest,
 		}
 	}
 	return out, nil

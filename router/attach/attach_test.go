@@ -72,7 +72,7 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 func TestNoReattachWhileStateMayBeStale(t *testing.T) {
 	// The peer may have declared this host dead.
 	h := joined(t, "host2")
-	doubt := h.space.Withholds()
+	doubt := h.space.CheckConfirmed()
 	if err := h.wireAndStore(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
 		t.Errorf("with possibly stale state (%v), the container was connected: %v", doubt, err)
 	}
@@ -147,7 +147,7 @@ func TestDockerCallsDriverDuringAttach(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	unlock, err := h.Networks().lockForDriver(ctx, c1)
+	unlock, err := h.DockerDriver().lockForDriver(ctx, c1)
 	if err != nil {
 		t.Fatalf("Docker's call waits for the request to Docker: %v", err)
 	}

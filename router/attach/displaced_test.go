@@ -32,17 +32,17 @@ func (h *testHost) joins(key, network, ip string) {
 	if h.store.ownerOf(e.Addr) == nil {
 		ctx, cancel := context.WithTimeout(h.t.Context(), 20*time.Second)
 		defer cancel()
-		if _, err := h.Networks().Obtain(ctx, wholeRange, netip.Prefix{}, e.Addr, ""); err != nil {
+		if _, err := h.DockerDriver().RequestAddress(ctx, wholeRange, netip.Prefix{}, e.Addr, ""); err != nil {
 			h.t.Fatal(err)
 		}
 	}
 	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
-	if _, err := h.Networks().takeAddress(key, e, "/gone", "gone", Access{}); err != nil {
+	if _, err := h.DockerDriver().takeAddress(key, e, "/gone", "gone", Access{}); err != nil {
 		h.t.Fatal(err)
 	}
-	h.Networks().deleteEndpoint(e.ID)
+	h.DockerDriver().deleteEndpoint(e.ID)
 }
 
 // wantAddedName checks on which addresses of a container addedName is.

@@ -32,7 +32,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 // testNames resolves the container's own name and that of a container on another host, as a program in
 // the container would.
 func (cs Examiner) testNames(
-	ctx context.Context, a *attachment, self docker.Container, peers []Peer, result *doctor.Container,
+	ctx context.Context, a *attachment, self docker.Container, peers []ProbeTarget, result *doctor.Container,
 ) {
 	result.NoNames = cs.opts.Server == nil
 	if result.NoNames {
@@ -90,7 +90,7 @@ func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 	if !a.isDocker() {
 		weftServers := cs.opts.Server()
 		// Prefer the gateway address, unless the server listens only on specific other addresses.
-		gateway := netip.AddrPortFrom(host.Gateway, 53)
+		gateway := netip.AddrPortFrom(host.BridgeAddr, 53)
 		if len(weftServers) == 0 || slices.Contains(weftServers, gateway) || weftServers[0].Addr().IsUnspecified() {
 			return []netip.AddrPort{gateway}, nil
 		}

@@ -56,7 +56,7 @@ func TestLosesStaticIP(t *testing.T) {
 				}
 			})
 
-			examiner := Examiner{h.Containers}
+			examiner := Examiner{h.Manager}
 			if got := examiner.losesStaticIP("shop", static); got != tc.want {
 				t.Errorf("losesStaticIP = %t, want %t", got, tc.want)
 			}

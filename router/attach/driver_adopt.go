@@ -10,7 +10,7 @@ import (
 // adoptEndpoints recovers a running container's endpoints on weft networks from its inspection. After a restore or the
 // loss of the state file, adoptRunning recovers only the addresses, and Docker calls the driver again only when the
 // container stops. An endpoint whose address the attachment lacks is left out. The container must be locked.
-func (n *Networks) adoptEndpoints(ctr docker.Container) error {
+func (n *DockerDriver) adoptEndpoints(ctr docker.Container) error {
 	a := n.store.get(ctr.ID)
 	if a == nil {
 		return nil

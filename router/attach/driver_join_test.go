@@ -23,7 +23,7 @@ import (
 func TestJoinWithSwappedAddresses(t *testing.T) {
 	for _, order := range [][]int{{0, 1, 2}, {0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}} {
 		h := joined(t)
-		n := h.Networks()
+		n := h.DockerDriver()
 		key := func(i int) string { return dockerID(fmt.Sprint("c", i)) }
 		addr := func(i int) netip.Prefix { return pfx(fmt.Sprintf("10.32.0.%d/12", i%3+1)) }
 		for i := range 3 {
@@ -59,7 +59,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 
 func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	h := joined(t)
-	n := h.Networks()
+	n := h.DockerDriver()
 	nsid, err := host.NetNSID(ownNetNS)
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +69,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 		if err := n.AddNetwork(t.Context(), plugin.Network{ID: id, Subnet: pfx(subnet), MTU: mtu}); err != nil {
 			t.Fatal(err)
 		}
-		addr, err := n.Obtain(t.Context(), pfx(subnet), netip.Prefix{}, netip.Addr{}, "web")
+		addr, err := n.RequestAddress(t.Context(), pfx(subnet), netip.Prefix{}, netip.Addr{}, "web")
 		if err == nil {
 			err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: id, ID: id, Addr: addr, Interface: name, Sysctls: sysctls})
 		}
@@ -101,9 +101,9 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 // Docker before 28 starts the container whatever happens after Join.
 func TestFailedLateJoinIsReported(t *testing.T) {
 	h := joined(t)
-	n := h.Networks()
+	n := h.DockerDriver()
 	defer n.close()
-	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
+	addr, err := n.RequestAddress(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
 		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "weft", ID: "e", Addr: addr})
 	}
@@ -140,9 +140,9 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 }
 
 // endpointOnWeft obtains an address, and creates the endpoint e with it.
-func endpointOnWeft(t *testing.T, n *Networks) {
+func endpointOnWeft(t *testing.T, n *DockerDriver) {
 	t.Helper()
-	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
+	addr, err := n.RequestAddress(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
 		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "weft", ID: "e", Addr: addr})
 	}
@@ -153,7 +153,7 @@ func endpointOnWeft(t *testing.T, n *Networks) {
 
 // Docker repeats a Join whose response was lost, which the next router has also resumed.
 func TestLeaveEndsRepeatedJoin(t *testing.T) {
-	n := joined(t).Networks()
+	n := joined(t).DockerDriver()
 	defer n.close()
 	endpointOnWeft(t, n)
 	var joins []*backgroundJoin
@@ -182,7 +182,7 @@ func TestLeaveEndsRepeatedJoin(t *testing.T) {
 
 func TestFailedJoinExpires(t *testing.T) {
 	h := joined(t)
-	n := h.Networks()
+	n := h.DockerDriver()
 	endpointOnWeft(t, n)
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
 		t.Fatal("accepted a join although Docker's processes are not visible")

@@ -64,7 +64,7 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 	}
 	join := func(e endpoint) {
 		t.Helper()
-		a, err := h.Networks().takeAddress(c, e, netns, nsid, Access{})
+		a, err := h.DockerDriver().takeAddress(c, e, netns, nsid, Access{})
 		if err == nil {
 			err = h.wireAndStore(a)
 		}
@@ -75,7 +75,7 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 
 	join(endpoint{Network: "blog", ID: "e3", Addr: blog.Addr()})
 	h.really("c1[10.32.6.1/24]")
-	for _, l := range h.Local(nil) {
+	for _, l := range h.Workloads(nil) {
 		if l.Running == hasAddr(l.Addrs, shop.Addr()) {
 			t.Errorf("before shop is joined, Local lists %v with Running=%t", l.Addrs, l.Running)
 		}
@@ -100,7 +100,7 @@ func TestAddressOnRecreatedNetworkIsJoined(t *testing.T) {
 // its networks while its process is still alive.
 func TestContainerStartFails(t *testing.T) {
 	h := newRealHost(t)
-	n := h.Networks()
+	n := h.DockerDriver()
 	key := dockerID("c1")
 	addr := pfx("10.32.0.1/12")
 	h.stored(&attachment{

@@ -11,7 +11,7 @@ import (
 
 // watchLeftovers runs releaseLeftovers whenever Docker's networks have been listed, and retries at intervals, until ctx
 // is canceled.
-func (n *Networks) watchLeftovers(ctx context.Context) error {
+func (n *DockerDriver) watchLeftovers(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -29,7 +29,7 @@ func (n *Networks) watchLeftovers(ctx context.Context) error {
 // releaseLeftovers releases the addresses that stopped containers have on removed networks, because each would keep its
 // subnet in use. If such a container starts on another network, it gets a new address and keeps its access rules:
 // see keptRules.
-func (n *Networks) releaseLeftovers(ctx context.Context) error {
+func (n *DockerDriver) releaseLeftovers(ctx context.Context) error {
 	leftovers := n.findLeftovers()
 	if len(leftovers) == 0 {
 		return nil
@@ -62,9 +62,9 @@ type leftover struct{ containerID, networkID string }
 
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
 // in use. A prune of the network "weft" therefore frees no static IP.
-func (n *Networks) findLeftovers() (found []leftover) {
+func (n *DockerDriver) findLeftovers() (found []leftover) {
 	defaultSubnet := n.cs.opts.Space.DefaultSubnet()
-	if !defaultSubnet.IsValid() || !n.EngineAnswers() {
+	if !defaultSubnet.IsValid() || !n.DockerIsUp() {
 		return nil
 	}
 
@@ -85,7 +85,7 @@ func (n *Networks) findLeftovers() (found []leftover) {
 }
 
 // releaseLeftover takes a container off a removed network, unless it is busy or has started since it was found.
-func (n *Networks) releaseLeftover(l leftover) error {
+func (n *DockerDriver) releaseLeftover(l leftover) error {
 	unlock, ok := n.cs.keyLocks.Try(l.containerID)
 	if !ok {
 		return nil

@@ -34,7 +34,7 @@ func TestLeftoversAreReleased(t *testing.T) {
 	const all = "c1[10.32.7.1/24] c2[10.32.7.2/24 10.32.8.2/24] c3[10.32.0.3/12] c4[10.32.7.4/24]"
 
 	h.engine.away = true
-	if err := h.Networks().releaseLeftovers(t.Context()); err == nil {
+	if err := h.DockerDriver().releaseLeftovers(t.Context()); err == nil {
 		t.Error("Docker's error is not reported")
 	}
 	h.says(all)
@@ -49,7 +49,7 @@ func TestLeftoversAreReleased(t *testing.T) {
 		{[]string{"none", "shop"}, "c2[10.32.8.2/24] c3[10.32.0.3/12] c4[10.32.7.4/24]"},
 	} {
 		h.engine.listed = step.listed
-		if err := h.Networks().releaseLeftovers(t.Context()); err != nil {
+		if err := h.DockerDriver().releaseLeftovers(t.Context()); err != nil {
 			t.Error(err)
 		}
 		h.says(step.want)
@@ -59,7 +59,7 @@ func TestLeftoversAreReleased(t *testing.T) {
 // A container is connected to a new network after the removal of its only one.
 func TestLeftoverStartsWithItsRules(t *testing.T) {
 	h := newRealHost(t)
-	n := h.Networks()
+	n := h.DockerDriver()
 	subnet := pfx("10.32.7.0/24")
 	a := onNetworks("c1", map[string]string{"old": "10.32.7.1/24"})
 	rules := Access{From: AccessFlag, Rules: "api:80"}
@@ -75,9 +75,9 @@ func TestLeftoverStartsWithItsRules(t *testing.T) {
 	h.says("")
 
 	h.restart(func() {})
-	n = h.Networks()
+	n = h.DockerDriver()
 	h.createNetwork("new", subnet.String(), false)
-	addr, err := n.Obtain(t.Context(), subnet, netip.Prefix{}, netip.Addr{}, "")
+	addr, err := n.RequestAddress(t.Context(), subnet, netip.Prefix{}, netip.Addr{}, "")
 	if err == nil {
 		err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: "new", ID: "e1", Addr: addr})
 	}

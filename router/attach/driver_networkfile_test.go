@@ -21,10 +21,10 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 		"another mesh": {},
 	} {
 		h := joined(t)
-		if err := h.Networks().editNetworks(func(all map[string]networkRecord) error { all["id"] = shop; return nil }); err != nil {
+		if err := h.DockerDriver().editNetworks(func(all map[string]networkRecord) error { all["id"] = shop; return nil }); err != nil {
 			t.Fatal(err)
 		}
-		if err := h.Networks().Trim(); err != nil {
+		if err := h.DockerDriver().Trim(); err != nil {
 			t.Fatal(err)
 		}
 
@@ -45,12 +45,12 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 		// The router restarts in the middle of the recovery.
 		h.reload(func() {})
 		h.Restore()
-		subnet, err := h.Networks().AutoSubnet(t.Context(), shop.Token)
+		subnet, err := h.DockerDriver().AutoSubnet(t.Context(), shop.Token)
 		if got := subnet == shop.Subnet && h.store.network("id").MTU == shop.MTU; got != tc.want {
 			t.Errorf("%s: the network has the subnet %v (%v); want it to be recovered: %v", name, subnet, err, tc.want)
 		}
 
-		if err := h.Networks().Trim(); err != nil {
+		if err := h.DockerDriver().Trim(); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(filepath.Join(h.stateDir, NetworksFile)); (err == nil) != tc.want {
@@ -64,7 +64,7 @@ func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
 	h := joined(t)
 	key := dockerID("c1")
 	static := netip.MustParseAddr("10.32.0.1")
-	err := h.Networks().editNetworks(func(all map[string]networkRecord) error {
+	err := h.DockerDriver().editNetworks(func(all map[string]networkRecord) error {
 		all["id"] = networkRecord{Name: "weft", Subnet: wholeRange}
 		return nil
 	})
@@ -74,7 +74,7 @@ func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
 		Claimed:  []netip.Addr{static},
 		Networks: []endpoint{{Network: "id", ID: "e", Addr: static}},
 	}))
-	if err = errors.Join(err, h.Networks().Trim()); err != nil {
+	if err = errors.Join(err, h.DockerDriver().Trim()); err != nil {
 		t.Fatal(err)
 	}
 
@@ -82,10 +82,10 @@ func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
 	h.reload(h.loseState)
 	h.Restore()
 	h.look()
-	if p, err := h.Networks().Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, ""); err != nil || p.Addr() == static {
+	if p, err := h.DockerDriver().RequestAddress(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, ""); err != nil || p.Addr() == static {
 		t.Errorf("a container without --ip gets %v, %v", p, err)
 	}
-	if p, err := h.Networks().Obtain(t.Context(), wholeRange, netip.Prefix{}, static, "db"); err != nil || p.Addr() != static {
+	if p, err := h.DockerDriver().RequestAddress(t.Context(), wholeRange, netip.Prefix{}, static, "db"); err != nil || p.Addr() != static {
 		t.Errorf("the container with --ip gets %v, %v", p, err)
 	}
 	h.wantRules("after the loss", map[string]Access{key: onlyAPI})

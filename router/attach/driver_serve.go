@@ -19,7 +19,7 @@ type servedNamespace struct {
 
 // updateDNSServing calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those
 // that no longer do.
-func (n *Networks) updateDNSServing() {
+func (n *DockerDriver) updateDNSServing() {
 	cs := n.cs
 	if cs.opts.Serve == nil {
 		return
@@ -67,7 +67,7 @@ func (n *Networks) updateDNSServing() {
 }
 
 // stopServing stops serving all containers when the router shuts down.
-func (n *Networks) stopServing() {
+func (n *DockerDriver) stopServing() {
 	s := &n.cs.servedDNS
 	s.mu.Lock()
 	defer s.mu.Unlock()

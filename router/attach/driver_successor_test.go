@@ -125,7 +125,7 @@ func newUpdatingHost(t *testing.T, part netip.Prefix, static netip.Addr) *updati
 // request is Docker's request for an address. name is empty for a release before 29.
 func (h *updatingHost) request(name string, static netip.Addr) netip.Addr {
 	h.t.Helper()
-	addr, err := h.Networks().Obtain(h.t.Context(), wholeRange, h.part, static, name)
+	addr, err := h.DockerDriver().RequestAddress(h.t.Context(), wholeRange, h.part, static, name)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -139,11 +139,11 @@ func (h *updatingHost) ran(c listedContainer, addr netip.Addr, static bool) {
 	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
-	if _, err := h.Networks().takeAddress(c.id, e, "/gone", "gone", Access{}); err != nil {
+	if _, err := h.DockerDriver().takeAddress(c.id, e, "/gone", "gone", Access{}); err != nil {
 		h.t.Fatal(err)
 	}
 	h.inspected(c, true, static)
-	h.Networks().deleteEndpoint(e.ID)
+	h.DockerDriver().deleteEndpoint(e.ID)
 	h.release(addr)
 }
 
@@ -161,7 +161,7 @@ func (h *updatingHost) inspected(c listedContainer, running, static bool) {
 
 func (h *updatingHost) release(addr netip.Addr) {
 	h.t.Helper()
-	if err := h.Networks().Release(h.t.Context(), addr); err != nil {
+	if err := h.DockerDriver().Release(h.t.Context(), addr); err != nil {
 		h.t.Fatal(err)
 	}
 }

@@ -60,7 +60,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		{true, "[fd00::a20:1/108 fd00::a28:101/120 fd00::a28:104/120 fd00::a28:901/120]",
 			"[{10.32.0.0/12 false} {10.32.0.2/12 true} {10.32.0.3/12 true} " + shop + " {10.40.9.0/24 false}]"},
 	} {
-		cs := &Containers{
+		cs := &Manager{
 			store: s,
 			opts: Options{
 				Space: defaultSubnetOnly{},
@@ -73,7 +73,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		}
 
 		var addrs []netip.Prefix
-		for _, l := range cs.Local(nil) {
+		for _, l := range cs.Workloads(nil) {
 			addrs = append(addrs, l.IPv6...)
 		}
 		slices.SortFunc(addrs, netip.Prefix.Compare)

@@ -63,7 +63,7 @@ func TestNameThatCarriesTags(t *testing.T) {
 }
 
 func TestHostTagLimit(t *testing.T) {
-	cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{}}}}
+	cs := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{}}}}
 	cs.opts.Domain = "d"
 	const fit = maxHostTagBytes / payload.MaxTagBytes
 	for i := range fit + 2 {
@@ -96,7 +96,7 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 	addr := netip.MustParsePrefix("10.32.0.1/12")
 	for key, want := range map[string]int{"abc": 1, netnsPrefix + "/x": 1, ownPrefix + "expose": 0, reservationPrefix + "x": 0} {
 		a := &attachment{Key: key, Addrs: []netip.Prefix{addr}}
-		cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{key: a}}}}
+		cs := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{key: a}}}}
 		if got := cs.SubnetsOf(addr.Addr()); len(got) != want {
 			t.Errorf("%s: SubnetsOf = %v, want %d subnets", key, got, want)
 		}

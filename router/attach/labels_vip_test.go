@@ -76,7 +76,7 @@ func FuzzBalanceLabel(f *testing.F) {
 			t.Errorf("label %q yields %d names, want 1 to %d or a warning", value, len(names), maxBalanced)
 		}
 		for _, name := range names {
-			if valid, _ := dns.ValidName(name, "weft.local"); valid != name {
+			if valid, _ := dns.ParseName(name, "weft.local"); valid != name {
 				t.Errorf("label %q yields the invalid name %q", value, name)
 			}
 		}

@@ -55,14 +55,14 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 
 	for _, tc := range []struct {
 		what   string
-		others Foreign
+		others UnusableAddrs
 		want   int
 	}{
-		{"in doubt", Foreign{Doubt: wholeRange}, 1},
-		{"without doubt", Foreign{}, 2},
-		{"when one address is another host's", Foreign{Stray: []ipam.Allocation{{Container: "c", Addr: within}}}, 1},
+		{"in doubt", UnusableAddrs{Unconfirmed: wholeRange}, 1},
+		{"without doubt", UnusableAddrs{}, 2},
+		{"when one address is another host's", UnusableAddrs{Lost: []ipam.Allocation{{Container: "c", Addr: within}}}, 1},
 	} {
-		names, _, changed := h.Announced(wholeRange, wholeRange, tc.others, false)
+		names, _, changed := h.RecordsToPublish(wholeRange, wholeRange, tc.others, false)
 		if !names[subnet] {
 			t.Errorf("%s, the subnet of %v is not announced: %v", tc.what, outside, names)
 		}

@@ -20,7 +20,7 @@ func TestProjectIsAnnounced(t *testing.T) {
 		a.Networks = nil
 
 		got := false
-		a.emitAnnounced(domain, wholeRange, Foreign{}, func(k payload.NameKey) {
+		a.emitAnnounced(domain, wholeRange, UnusableAddrs{}, func(k payload.NameKey) {
 			got = got || (k.Name == engineID[:12]+"._project.weft.local." && k.Data == dns.ProjectMark+project)
 			if _, err := payload.EncodeName(payload.Set, k); err != nil {
 				t.Error(err)
@@ -85,7 +85,7 @@ func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
 			running:  name == "web",
 		}
 	}
-	cs := &Containers{store: &store{}}
+	cs := &Manager{store: &store{}}
 	cs.store.txData.attached = map[string]*attachment{
 		"web":      container("web", "shop", "front"),
 		"db":       container("db", "shop", "front"),

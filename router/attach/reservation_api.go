@@ -23,7 +23,7 @@ func pathPrefix(q *api.Request) (netip.Prefix, error) {
 }
 
 // AllocateIP reserves any address of a subnet for an ID: POST /ip/{id}[/{ip}/{plen}].
-func (cs *Containers) AllocateIP(ctx context.Context, q *api.Request) (any, error) {
+func (cs *Manager) AllocateIP(ctx context.Context, q *api.Request) (any, error) {
 	arg := ipam.AddrArg{Kind: ipam.ArgDefault}
 	if q.Path("ip") != "" {
 		p, err := pathPrefix(q)
@@ -36,7 +36,7 @@ func (cs *Containers) AllocateIP(ctx context.Context, q *api.Request) (any, erro
 }
 
 // ClaimIP reserves a specific address for an ID: PUT /ip/{id}/{ip}/{plen}.
-func (cs *Containers) ClaimIP(ctx context.Context, q *api.Request) (any, error) {
+func (cs *Manager) ClaimIP(ctx context.Context, q *api.Request) (any, error) {
 	p, err := pathPrefix(q)
 	if err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func prefixLine(p netip.Prefix, err error) (any, error) {
 }
 
 // GetIP lists the addresses of an ID, or of a container: GET /ip/{id}[/{ip}/{plen}].
-func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
+func (cs *Manager) GetIP(_ context.Context, q *api.Request) (any, error) {
 	var subnet netip.Prefix
 	if q.Path("ip") != "" {
 		p, err := pathPrefix(q)
@@ -84,7 +84,7 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 }
 
 // FreeIP releases one or all addresses of an ID: DELETE /ip/{id}[/{ip}[/{plen}]].
-func (cs *Containers) FreeIP(ctx context.Context, q *api.Request) (any, error) {
+func (cs *Manager) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 	var ip netip.Addr
 	// The prefix length is validated, but selects nothing. Without an address, ip stays invalid, which means all.
 	switch s := q.Path("ip"); {

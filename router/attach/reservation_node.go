@@ -11,7 +11,7 @@ import (
 // ReserveNode gives the host an address of its own in the default subnet, unless it has a usable one. It replaces
 // an address that is among stray, is not in the default subnet, or lies in a more specific subnet that has come
 // into use. Like any allocation, it blocks until the mesh has space for this host.
-func (cs *Containers) ReserveNode(ctx context.Context, stray []ipam.Allocation) error {
+func (cs *Manager) ReserveNode(ctx context.Context, stray []ipam.Allocation) error {
 	if a := cs.store.get(NodeKey); a != nil {
 		p, subnet := a.Addrs[0], cs.opts.Space.DefaultSubnet()
 		lost := slices.ContainsFunc(stray, func(s ipam.Allocation) bool { return s.Addr == p })
@@ -32,7 +32,7 @@ func (cs *Containers) ReserveNode(ctx context.Context, stray []ipam.Allocation) 
 }
 
 // ReleaseNode releases the host's own address, if it has one.
-func (cs *Containers) ReleaseNode(ctx context.Context) error {
+func (cs *Manager) ReleaseNode(ctx context.Context) error {
 	a := cs.store.get(NodeKey)
 	if a == nil {
 		return nil

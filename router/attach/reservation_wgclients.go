@@ -9,17 +9,17 @@ import (
 	"weft/ipam"
 )
 
-// Remote reserves addresses for WireGuard clients, which have no interface on this host. It implements
+// ClientAddrs reserves addresses for WireGuard clients, which have no interface on this host. It implements
 // wgclients.Addresses.
-type Remote struct{ Containers *Containers }
+type ClientAddrs struct{ Containers *Manager }
 
 // Reserve returns a client's address in a subnet, and allocates one if necessary.
-func (r Remote) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
+func (r ClientAddrs) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
 	return r.Containers.reservations.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
 }
 
 // Release frees all addresses of a client, if it has any.
-func (r Remote) Release(ctx context.Context, name string) error {
+func (r ClientAddrs) Release(ctx context.Context, name string) error {
 	if r.Containers.store.get(reservationPrefix+wgClientPrefix+name) == nil {
 		return nil
 	}
@@ -28,7 +28,7 @@ func (r Remote) Release(ctx context.Context, name string) error {
 }
 
 // Reserved returns the sorted addresses of each client, by name, without the foreign ones.
-func (r Remote) Reserved(foreign Foreign) map[string][]netip.Prefix {
+func (r ClientAddrs) Reserved(foreign UnusableAddrs) map[string][]netip.Prefix {
 	all := map[string][]netip.Prefix{}
 	r.Containers.store.with(func(tx *storeTx) {
 		for key, a := range tx.attached {

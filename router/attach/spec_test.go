@@ -105,7 +105,7 @@ func TestSameTarget(t *testing.T) {
 		t.Errorf("same with only a new name = %v, want nil", err)
 	}
 	for _, other := range []Spec{{Key: "2", Name: "web", NSID: "4:7"}, {Key: "1", Name: "web", NSID: "4:8"}, {Key: "1", Name: "web"}} {
-		if e, ok := errors.AsType[*api.Error](web.checkSameRun(other)); !ok || e.Code != http.StatusConflict || !strings.HasPrefix(e.Msg, "web ") {
+		if e, ok := errors.AsType[*api.Error](web.checkSameRun(other)); !ok || e.HTTPStatus != http.StatusConflict || !strings.HasPrefix(e.Msg, "web ") {
 			t.Errorf("same(%+v) = %v, want status 409 that names web", other, e)
 		}
 	}

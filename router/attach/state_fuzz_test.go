@@ -21,7 +21,7 @@ func FuzzStateFile(f *testing.F) {
 			a := as["c"].clone()
 			a.renameDefault("new.weft.local.")
 			whole := netip.MustParsePrefix("10.32.0.0/12")
-			ipam.NewAllocator(ipam.Owner{1}, whole, whole).Restore(a.allocations())
+			ipam.NewAllocator(ipam.HostID{1}, whole, whole).Restore(a.allocations())
 			a.running = true
 			a.emitNames("weft.local", func(attachedName) {})
 		}

@@ -23,11 +23,11 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 	}
 	wantKept("at first", 1)
 
-	taken := Foreign{Stray: []ipam.Allocation{{Container: key, Addr: addr}}}
-	h.Announced(wholeRange, wholeRange, taken, false)
+	taken := UnusableAddrs{Lost: []ipam.Allocation{{Container: key, Addr: addr}}}
+	h.RecordsToPublish(wholeRange, wholeRange, taken, false)
 	wantKept("after the takeover", 0)
 
-	err := h.Networks().editNetworks(func(all map[string]networkRecord) error {
+	err := h.DockerDriver().editNetworks(func(all map[string]networkRecord) error {
 		all["shop"] = networkRecord{Name: "shop", Subnet: pfx("10.33.0.0/24")}
 		return nil
 	})
@@ -35,7 +35,7 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantKept("after a network was created", 0)
-	if _, _, changed := h.Announced(wholeRange, wholeRange, taken, false); !changed {
+	if _, _, changed := h.RecordsToPublish(wholeRange, wholeRange, taken, false); !changed {
 		t.Error("the new network's subnet is not announced")
 	}
 }

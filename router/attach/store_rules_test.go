@@ -33,7 +33,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 	}
 	h.Restore()
 	for range keys {
-		h.Networks().lendKeptAddr(t.Context(), wholeRange, endpoints.Request{})
+		h.DockerDriver().lendKeptAddr(t.Context(), wholeRange, endpoints.Request{})
 	}
 
 	for i, key := range keys {
@@ -41,7 +41,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 		if a := h.store.get(key); a != nil {
 			joins = a.Access
 		}
-		a, err := h.Networks().takeAddress(key, endpoint{Network: "weft", ID: key, Addr: addr(i + 1)}, "", "new", joins)
+		a, err := h.DockerDriver().takeAddress(key, endpoint{Network: "weft", ID: key, Addr: addr(i + 1)}, "", "new", joins)
 		if err != nil || a.Access != rules[i] || h.store.get(key).Access != rules[i] {
 			t.Errorf("container %d joined as %+v, %v; want the rules %+v", i, a, err, rules[i])
 		}

@@ -12,7 +12,7 @@ import (
 const maxStoppedRecords = 256
 
 // stoppedRecords returns the records of stopped Docker containers. Each container gets all of its records or none.
-func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, foreign Foreign) (records []payload.NameKey) {
+func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, foreign UnusableAddrs) (records []payload.NameKey) {
 	for _, a := range tx.stoppedByRank(displaced) {
 		omitted := func(n attachedName) bool { return foreign.contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
 		names := slices.DeleteFunc(a.namesWhileStopped(domain), omitted)

@@ -13,7 +13,7 @@ func TestStrayAddressIsLeftOut(t *testing.T) {
 	h := joined(t)
 	kept, stray := pfx("10.32.0.1/12"), pfx("10.32.4.9/22")
 	h.stored(&attachment{Key: engineID, Addrs: []netip.Prefix{kept, stray}})
-	got := h.Local([]ipam.Allocation{{Container: engineID, Addr: stray}})
+	got := h.Workloads([]ipam.Allocation{{Container: engineID, Addr: stray}})
 	if len(got) != 1 || !slices.Equal(got[0].Addrs, []netip.Prefix{kept}) {
 		t.Errorf("Local = %+v, want one container with only %v", got, kept)
 	}

@@ -20,12 +20,12 @@ import (
 const minSubnetBits = 8
 
 // obtainChecked claims or allocates an address, unless its subnet fails checkSubnet.
-func obtainChecked(ctx context.Context, cs *Containers, key string, arg ipam.AddrArg) (ipam.Allocation, bool, error) {
+func obtainChecked(ctx context.Context, cs *Manager, key string, arg ipam.AddrArg) (ipam.Allocation, bool, error) {
 	space := cs.opts.Space
 	if err := cs.store.checkSubnet(cmp.Or(arg.Prefix, space.DefaultSubnet()), space.Range()); err != nil {
 		return ipam.Allocation{}, false, err
 	}
-	return space.Obtain(ctx, key, arg)
+	return space.Allocate(ctx, key, arg)
 }
 
 // checkSubnet returns an error if workloads must not get addresses in the subnet of p. An invalid p, such as a default
@@ -66,7 +66,7 @@ func isUnusable(p netip.Prefix) bool { return host.CheckRoute(p.Masked()) != nil
 
 // Unusable returns the stored addresses whose subnets overlap a reserved range, sorted. The caller must treat them as
 // [Foreign.Stray].
-func Unusable(cs *Containers) (all []ipam.Allocation) {
+func Unusable(cs *Manager) (all []ipam.Allocation) {
 	cs.store.with(func(tx *storeTx) {
 		for _, a := range tx.attached {
 			if slices.ContainsFunc(a.Addrs, isUnusable) {
@@ -80,7 +80,7 @@ func Unusable(cs *Containers) (all []ipam.Allocation) {
 }
 
 // unusableNotices names the workloads that have the addresses of Unusable.
-func unusableNotices(cs *Containers) (out []report.Notice) {
+func unusableNotices(cs *Manager) (out []report.Notice) {
 	for _, alloc := range Unusable(cs) {
 		a := cs.store.get(alloc.Container)
 		if a == nil {

@@ -20,7 +20,7 @@ func TestOversizedSubnets(t *testing.T) {
 		"20.0.0.2/7":    true, // not new
 	} {
 		p := pfx(addr)
-		_, pool := h.Networks().Pool(t.Context(), p.Masked())
+		_, pool := h.DockerDriver().Pool(t.Context(), p.Masked())
 		_, claim := h.reservations.reserve(t.Context(), "new", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p})
 		if (pool == nil) != accepted || (claim == nil) != accepted {
 			t.Errorf("%v: a network gets %v, and a reservation %v; want accepted: %t", p, pool, claim, accepted)
@@ -31,7 +31,7 @@ func TestOversizedSubnets(t *testing.T) {
 		t.Errorf("a large subnet inside the range: %v", err)
 	}
 
-	_, claims, _ := h.Announced(wholeRange, wholeRange, Foreign{}, true)
+	_, claims, _ := h.RecordsToPublish(wholeRange, wholeRange, UnusableAddrs{}, true)
 	if claims[pfx("192.168.1.1/2")] || !claims[pfx("20.0.0.1/7")] {
 		t.Errorf("claims %v, want only the usable addresses", claims)
 	}

@@ -86,7 +86,7 @@ func isHostFault(err error) bool {
 	}](err); ok {
 		return s.Status() >= http.StatusInternalServerError && s.Status() != http.StatusServiceUnavailable
 	}
-	return !errors.Is(err, context.Canceled) && !ipam.Waits(err)
+	return !errors.Is(err, context.Canceled) && !ipam.IsRetryable(err)
 }
 
 // The actions that all runtimes request.

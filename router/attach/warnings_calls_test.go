@@ -13,9 +13,9 @@ import (
 
 func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	h := joined(t)
-	driver := TrackedDriver{h.Networks()}
+	driver := TrackedDriver{h.DockerDriver()}
 	obtain := func(ctx context.Context, subnet string, wanted netip.Addr) error {
-		_, err := driver.Obtain(ctx, pfx(subnet), netip.Prefix{}, wanted, "")
+		_, err := driver.RequestAddress(ctx, pfx(subnet), netip.Prefix{}, wanted, "")
 		return err
 	}
 	reports := func(when string, want bool) {

@@ -18,7 +18,7 @@ import (
 
 // HostnameNotices reports the running containers whose hostname, by its first label, gives them the name of another
 // workload on the same network.
-func (cs *Containers) HostnameNotices(names directory.Directory) (out []report.Notice) {
+func (cs *Manager) HostnameNotices(names directory.Directory) (out []report.Notice) {
 	allRecords := sync.OnceValue(names.Table.Records)
 	for _, a := range cs.store.all() {
 		if !a.running || a.Docker.Hostname == "" {

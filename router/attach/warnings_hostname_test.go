@@ -17,7 +17,7 @@ func TestHostnameCollision(t *testing.T) {
 	remote := func(addr string, names ...string) (records []dns.Record) {
 		for _, name := range names {
 			records = append(records,
-				dns.Record{Name: name + ".weft.local.", Addr: netip.MustParseAddr(addr), Subnet: 24, Owner: "remote", Host: "host2"})
+				dns.Record{Name: name + ".weft.local.", Addr: netip.MustParseAddr(addr), PrefixLen: 24, ContainerID: "remote", Host: "host2"})
 		}
 		return records
 	}
@@ -58,7 +58,7 @@ func TestHostnameCollision(t *testing.T) {
 
 			records := tt.others
 			a.emitResolvable(domain, func(netip.Addr) bool { return false }, func(k payload.NameKey) {
-				records = append(records, dns.Record{Name: k.Name, Addr: k.Addr, Subnet: 24, Owner: k.Container, Host: "host1"})
+				records = append(records, dns.Record{Name: k.Name, Addr: k.Addr, PrefixLen: 24, ContainerID: k.Container, Host: "host1"})
 			})
 			notices := h.HostnameNotices(directory.Directory{Table: dns.NewTable(domain, nil, records)})
 			if got := fmt.Sprint(notices); !strings.Contains(got, tt.want) || (len(notices) == 0) != (tt.want == "") {

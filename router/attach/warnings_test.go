@@ -13,8 +13,8 @@ import (
 
 // Attach warns about anything that prevents a container from being resolved, or from resolving others.
 func TestDNSWarnings(t *testing.T) {
-	weft := []netip.AddrPort{netip.AddrPortFrom(host.Gateway, 53)}
-	madeWith := []netip.Addr{host.Gateway}
+	weft := []netip.AddrPort{netip.AddrPortFrom(host.BridgeAddr, 53)}
+	madeWith := []netip.Addr{host.BridgeAddr}
 	for _, tc := range []struct {
 		what, resolv, fqdn string
 		labels             map[string]string

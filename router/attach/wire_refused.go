@@ -13,7 +13,7 @@ import (
 // routes. If the kernel refuses the rules, it returns an error, and undoes an attach that has connected new addresses.
 // before is the container's earlier attachment or nil, and kept the access rules that were saved for it until then. The
 // container must be locked.
-func (cs *Containers) applyAttached(
+func (cs *Manager) applyAttached(
 	ctx context.Context, spec Spec, req Request, before *attachment, kept keptRule,
 ) (warnings []string, err error) {
 	a := cs.store.get(spec.Key)
@@ -26,7 +26,7 @@ func (cs *Containers) applyAttached(
 
 	// A refusal describes the rules that the kernel has rejected. It holds a container if that must stay disconnected
 	// for lack of its rules, and it is stale if a whole table still has earlier rules or none.
-	wasHeld := cs.opts.Host.Refusal().Holds(spec.Key)
+	wasHeld := cs.opts.Host.Refusal().Blocks(spec.Key)
 	warnings = reconcile(ctx)
 	refusal := cs.opts.Host.Refusal()
 
@@ -35,7 +35,7 @@ func (cs *Containers) applyAttached(
 	// Other containers have taken its last address meanwhile.
 	case a == nil:
 	// The container's rules are in the kernel.
-	case !refusal.Stale && !refusal.Holds(spec.Key):
+	case !refusal.Stale && !refusal.Blocks(spec.Key):
 		// It was disconnected until now, and the reconciliation has skipped it, because it is locked.
 		if wasHeld {
 			warnings = append(warnings, cs.rewireWarnings(spec.Key)...)
@@ -52,13 +52,13 @@ func (cs *Containers) applyAttached(
 	case a.Access != before.Access || req.Allow != nil:
 		err = refusal.Unenforced("the change to the access rules of " + spec.displayName())
 	// The request has added no address and set no rules, but the container still lacks its connection.
-	case refusal.Holds(spec.Key):
+	case refusal.Blocks(spec.Key):
 		err = refusal.Undone(spec.displayName() + " stays disconnected")
 	}
 	return warnings, err
 }
 
-func (cs *Containers) rewireWarnings(key string) []string {
+func (cs *Manager) rewireWarnings(key string) []string {
 	if err := cs.rewire(key); err != nil {
 		return []string{fmt.Sprintf("cannot connect %s yet: %v", cs.NameOf(key), err)}
 	}
@@ -66,7 +66,7 @@ func (cs *Containers) rewireWarnings(key string) []string {
 }
 
 // undoAttach restores the attachment of a locked container, which is nil if it had none, and its interface.
-func (cs *Containers) undoAttach(spec Spec, before *attachment) (err error) {
+func (cs *Manager) undoAttach(spec Spec, before *attachment) (err error) {
 	if before != nil {
 		err = cs.store.put(before)
 	} else {

@@ -21,7 +21,7 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	}
 	wires := func(mtu int) {
 		t.Helper()
-		if errs := h.Wire(Links{MTU: mtu}); len(errs) > 0 {
+		if errs := h.ApplyInterfaces(InterfaceSettings{MTU: mtu}); len(errs) > 0 {
 			t.Error(errs)
 		}
 		if out, err := exec.Command("ip", "link").CombinedOutput(); err != nil || !strings.Contains(string(out), fmt.Sprintf("mtu %d qdisc noqueue master weft", mtu)) {
@@ -30,11 +30,11 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	}
 
 	for _, mtu := range []int{1400, 1300, 1350} {
-		links := Links{MTU: mtu}
+		links := InterfaceSettings{MTU: mtu}
 		// The lock stands for an operation in progress.
 		unlock, _ := h.keyLocks.Try(c1)
 		for range 2 {
-			if errs := h.Wire(links); len(errs) > 0 {
+			if errs := h.ApplyInterfaces(links); len(errs) > 0 {
 				t.Error(errs)
 			}
 		}
@@ -60,12 +60,12 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 // connecting the container to that bridge later.
 func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 	bridge := netip.MustParseAddr("172.17.0.1")
-	var cs Containers
-	cs.linkSettings.Store(&Links{Servers: []netip.Addr{host.Gateway, bridge}})
+	var cs Manager
+	cs.linkSettings.Store(&InterfaceSettings{Servers: []netip.Addr{host.BridgeAddr, bridge}})
 	for _, c := range []struct {
 		servers []netip.Addr
 		want    int
-	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.Gateway}, 1}, {[]netip.Addr{}, 0}} {
+	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.BridgeAddr}, 1}, {[]netip.Addr{}, 0}} {
 		if got := cs.desiredPort(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
 			t.Errorf("with the DNS servers %v, the port has %v, want %d of them", c.servers, got, c.want)
 		}
@@ -91,8 +91,8 @@ func TestRemoveExitRoutes(t *testing.T) {
 				t.Fatal(err)
 			}
 			h.stored(&a)
-			exit := []host.PortRoute{{Prefix: host.Internet, Source: addr.Addr()}}
-			if _, err := h.opts.Host.Attach(host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.Addrs, Routes: exit}); err != nil {
+			exit := []host.InterfaceRoute{{Prefix: host.Internet, Source: addr.Addr()}}
+			if _, err := h.opts.Host.Attach(host.InterfaceConfig{NetNS: a.NetNS, Key: a.Key, Addrs: a.Addrs, Routes: exit}); err != nil {
 				t.Fatal(err)
 			}
 

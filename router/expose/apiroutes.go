@@ -20,7 +20,7 @@ func (e *Exposer) Routes() []api.Route {
 func changeHandler(change func(context.Context, Request) (Changed, error)) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.ExposeRequest
-		if err := q.JSON(&req); err != nil {
+		if err := q.DecodeJSON(&req); err != nil {
 			return nil, err
 		}
 		out, err := change(ctx, Request(req))
@@ -39,9 +39,9 @@ func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, e
 	}
 	if e.opts.Node && len(req.Publish)+len(req.Import) == 0 {
 		return Changed{}, &api.Error{
-			Msg:  "this host runs in node mode, so it is on the mesh already",
-			Tip:  "`weft status` shows its address",
-			Code: http.StatusConflict,
+			Msg:        "this host runs in node mode, so it is on the mesh already",
+			HintText:   "`weft status` shows its address",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 	return e.Expose(ctx, req)

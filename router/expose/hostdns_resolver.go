@@ -57,7 +57,7 @@ func newResolver(o Options) *resolver {
 		domains:         domains,
 		noServer:        o.NoHostDNS,
 		log:             o.Log,
-		upstreamServers: dns.BehindResolved,
+		upstreamServers: dns.ResolvedUpstreams,
 		resolvectl:      resolvectl,
 	}
 }
@@ -110,7 +110,7 @@ func (r *resolver) applySettings(ctx context.Context) error {
 // checkUsable returns an error unless systemd-resolved can safely send the mesh's domains to weft. It changes nothing.
 func (r *resolver) checkUsable(ctx context.Context) error {
 	if r.noServer {
-		return cannotResolve(fmt.Sprintf("weft's DNS server is not at %v:53", host.Gateway),
+		return cannotResolve(fmt.Sprintf("weft's DNS server is not at %v:53", host.BridgeAddr),
 			"check --no-dns, --dns-listen-address and --port-53 in `weft settings`")
 	}
 
@@ -133,7 +133,7 @@ func (r *resolver) checkUsable(ctx context.Context) error {
 }
 
 func cannotResolve(reason, tip string) error {
-	return &api.Error{Msg: "this host cannot resolve mesh names: " + reason, Tip: tip, Code: http.StatusConflict}
+	return &api.Error{Msg: "this host cannot resolve mesh names: " + reason, HintText: tip, HTTPStatus: http.StatusConflict}
 }
 
 // isServer reports whether a word has the form ADDRESS[:PORT][%INTERFACE][#NAME].
@@ -185,13 +185,13 @@ func (r *resolver) configureLink(ctx context.Context) error {
 // warnings reports a resolver that was also pointed to weft manually. That server competes with --dns for each query.
 func (r *resolver) warnings() []string {
 	upstream, _ := r.upstreamServers()
-	if !slices.Contains(upstream, host.Gateway) {
+	if !slices.Contains(upstream, host.BridgeAddr) {
 		return nil
 	}
 	return []string{fmt.Sprintf("systemd-resolved also queries %v, so a name may still mean another network's "+
 		"container: remove that server and its domains from /etc/systemd/resolved.conf or its drop-ins, "+
 		"and restart systemd-resolved; "+
-		"that ends reverse lookups of mesh addresses, and mesh names on Docker's default bridge", host.Gateway)}
+		"that ends reverse lookups of mesh addresses, and mesh names on Docker's default bridge", host.BridgeAddr)}
 }
 
 // resolvectl runs that program, and returns the words of its output.

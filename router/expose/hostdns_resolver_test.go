@@ -157,7 +157,7 @@ func TestResolverWarnsOfManualServer(t *testing.T) {
 		if got := e.resolver.warnings(); len(got) != want {
 			t.Errorf("with the servers %v: got %q, want %d warnings", f.upstream, got, want)
 		}
-		f.upstream = append(f.upstream, host.Gateway)
+		f.upstream = append(f.upstream, host.BridgeAddr)
 	}
 }
 

@@ -102,7 +102,7 @@ func generalQuery(within time.Duration) []byte {
 	}
 
 	// Fill in both addresses, and then the checksums of the IP header and of the query.
-	copy(packet[ipSourceAt:], host.Gateway.AsSlice())
+	copy(packet[ipSourceAt:], host.BridgeAddr.AsSlice())
 	copy(packet[ipDestinationAt:], allSystems.AsSlice())
 	binary.BigEndian.PutUint16(packet[ipChecksumAt:], ^checksum(packet[:24]))
 	binary.BigEndian.PutUint16(packet[26:], ^checksum(packet[24:]))

@@ -58,7 +58,7 @@ type table struct {
 
 // container is a local container.
 type container struct {
-	host.Local
+	host.Container
 	linkIndex   int                      // of its interface
 	groups      map[netip.Addr]time.Time // time of the last report for each group
 	nextQuery   time.Time
@@ -85,7 +85,7 @@ func newTable() *table {
 
 // setLocal sets the local containers. index returns an interface's index. A recreated interface means that
 // the container has restarted, so its memberships are reset.
-func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)) {
+func (t *table) setLocal(local []host.Container, index func(link string) (int, bool)) {
 	previous := t.containers
 	t.containers, t.byAddr = map[string]*container{}, map[netip.Addr]*container{}
 	for _, workload := range local {
@@ -106,7 +106,7 @@ func (t *table) setLocal(local []host.Local, index func(link string) (int, bool)
 			}
 		}
 
-		c.Local = workload
+		c.Container = workload
 		t.containers[workload.Veth] = c
 		for _, a := range workload.Addrs {
 			t.byAddr[a.Addr()] = c

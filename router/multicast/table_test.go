@@ -20,8 +20,8 @@ var (
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 
-func local(veth string, addrs ...string) host.Local {
-	l := host.Local{Veth: veth}
+func local(veth string, addrs ...string) host.Container {
+	l := host.Container{Veth: veth}
 	for _, a := range addrs {
 		l.Addrs = append(l.Addrs, netip.MustParsePrefix(a))
 	}
@@ -33,7 +33,7 @@ type interfaces map[string]int
 
 func (is interfaces) index(link string) (int, bool) { i, ok := is[link]; return i, ok }
 
-func tableOf(ls ...host.Local) (*table, interfaces) {
+func tableOf(ls ...host.Container) (*table, interfaces) {
 	t := newTable()
 	is := interfaces{}
 	for i, l := range ls {
@@ -130,16 +130,16 @@ func TestMembershipsExpire(t *testing.T) {
 	wants(t, "b was silent for too long", groups("b"), 0)
 	wants(t, "a was not", groups("a"), 1)
 
-	tb.setLocal([]host.Local{a, b}, is.index)
+	tb.setLocal([]host.Container{a, b}, is.index)
 	wants(t, "a after another pass", groups("a"), 1)
 
 	is["a"] = 9
-	tb.setLocal([]host.Local{a, b}, is.index)
+	tb.setLocal([]host.Container{a, b}, is.index)
 	wants(t, "a after a restart", groups("a"), 0)
 	wants(t, "a is asked at once", tb.takeDueQueries(half), []int{9})
 
 	delete(is, "a")
-	tb.setLocal([]host.Local{a}, is.index)
+	tb.setLocal([]host.Container{a}, is.index)
 	wants(t, "containers without an interface", len(tb.containers), 0)
 }
 
@@ -244,7 +244,7 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 
 // Once a host has no more members of a group, other hosts stop sending to it.
 func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
-	near := []host.Local{local("a", "10.32.0.1/16")}
+	near := []host.Container{local("a", "10.32.0.1/16")}
 	for what, end := range map[string]func(far *table, now time.Time){
 		"a leave":                  func(far *table, now time.Time) { far.applyReports(now, addr("10.32.4.1"), leaves("239.1.1.1")) },
 		"silence":                  func(*table, time.Time) {},

@@ -40,9 +40,9 @@ func (nk *Names) Lookup(name string) (addrs []netip.Addr, err error) {
 func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix, error) {
 	if nk.dns == nil {
 		return nil, &api.Error{
-			Msg:  "this router was launched without DNS",
-			Code: http.StatusConflict,
-			Tip:  "run `weft status dns` on another host, or `weft set --no-dns=false` here",
+			Msg:        "this router was launched without DNS",
+			HTTPStatus: http.StatusConflict,
+			HintText:   "run `weft status dns` on another host, or `weft set --no-dns=false` here",
 		}
 	}
 
@@ -63,16 +63,16 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 		for _, e := range nk.Report().Entries {
 			if e.Hidden && (e.Name == short || e.Name+"." == fqdn) {
 				return nil, &api.Error{
-					Msg:  fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
-					Tip:  "`weft hosts`",
-					Code: http.StatusNotFound,
+					Msg:        fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
+					HintText:   "`weft hosts`",
+					HTTPStatus: http.StatusNotFound,
 				}
 			}
 		}
 		return nil, &api.Error{
-			Msg:  fmt.Sprintf("no container is named %s", name),
-			Tip:  "`weft status dns` lists the names",
-			Code: http.StatusNotFound,
+			Msg:        fmt.Sprintf("no container is named %s", name),
+			HintText:   "`weft status dns` lists the names",
+			HTTPStatus: http.StatusNotFound,
 		}
 	}
 	return addrs, nil
@@ -112,7 +112,7 @@ func (nk *Names) Watch(ctx context.Context, write func(any) error) error {
 		if lastSent == nil {
 			event.Added = nameRecords(table.Records())
 		} else {
-			added, removed := table.Since(lastSent)
+			added, removed := table.Diff(lastSent)
 			event = nameEvent{Type: "change", Added: nameRecords(added), Removed: nameRecords(removed)}
 		}
 
@@ -145,7 +145,7 @@ func nameRecords(records []dns.Record) (out []nameRecord) {
 			Port:      rec.Port,
 			Target:    rec.Target,
 			Text:      rec.Text,
-			Container: rec.Owner,
+			Container: rec.ContainerID,
 			Peer:      rec.Host,
 			Unhealthy: rec.Down,
 		})

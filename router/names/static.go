@@ -16,20 +16,20 @@ import (
 
 // ErrNoSuchName is returned when a removal matches no record.
 var ErrNoSuchName = &api.Error{
-	Msg:  "there is no such name to remove",
-	Tip:  "`weft status dns` lists the names",
-	Code: http.StatusNotFound,
+	Msg:        "there is no such name to remove",
+	HintText:   "`weft status dns` lists the names",
+	HTTPStatus: http.StatusNotFound,
 }
 
 // AliasWarnings returns the reasons why a CNAME record would not be served.
 func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
 	table := nk.zone.table.Load()
-	if slices.ContainsFunc(table.At(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
+	if slices.ContainsFunc(table.VisibleRecords(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
 		out = append(out, fmt.Sprintf("%s has addresses, which take precedence over the alias", fqdn))
 	}
 
 	// The records of unreachable hosts count too, because they apply again when their host returns.
-	for _, other := range table.Registered(fqdn) {
+	for _, other := range table.AllRecords(fqdn) {
 		if other.Type() == "CNAME" && other.Target != target {
 			out = append(out, fmt.Sprintf("%s also has the target %s, and DNS answers with only one of them: "+
 				"on the host that added that target, run `weft dns-remove --cname %s -h %s`",
@@ -42,7 +42,7 @@ func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
 		if name == fqdn {
 			return append(out, fmt.Sprintf("%s forms a CNAME loop via %s, so queries for it fail", fqdn, target))
 		}
-		records := table.At(name)
+		records := table.VisibleRecords(name)
 		i := slices.IndexFunc(records, func(o dns.Record) bool { return o.Type() == "CNAME" })
 		if i < 0 {
 			break

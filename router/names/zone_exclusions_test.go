@@ -43,7 +43,7 @@ func TestRefusedSubnetsHaveNoNames(t *testing.T) {
 	check := func(db, both int) {
 		t.Helper()
 		for name, want := range map[string]int{"db": db, "both": both, "static": 1} {
-			if got := z.table.Load().At(name + ".weft.local."); len(got) != want {
+			if got := z.table.Load().VisibleRecords(name + ".weft.local."); len(got) != want {
 				t.Errorf("with %v refused, %s has the records %v, want %d", refused, name, got, want)
 			}
 		}

@@ -36,7 +36,7 @@ func Routes(
 	currentReport func() report.Report, links func(ctx context.Context, id string) ([]Link, error),
 ) []api.Route {
 	read := func(path string, h api.Handler) api.Route {
-		return api.Route{Method: "GET", Path: path, Read: true, Handle: h}
+		return api.Route{Method: "GET", Path: path, ReadOnly: true, Handle: h}
 	}
 
 	// Each fetch is an RPC to another host. All clients share one limit on them, because any local user can open the
@@ -78,7 +78,7 @@ var contentTypes = map[string]string{
 func staticFile(name string) (any, error) {
 	b, err := files.ReadFile(path.Join("files", path.Base(name)))
 	if err != nil {
-		return nil, &api.Error{Code: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
+		return nil, &api.Error{HTTPStatus: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
 	}
 	return api.File{Type: contentTypes[path.Ext(name)], Body: b}, nil
 }

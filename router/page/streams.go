@@ -26,9 +26,9 @@ func (open streamSlots) admitStream(stream api.Stream, err error) (any, error) {
 	case open <- struct{}{}:
 	default:
 		return nil, &api.Error{
-			Code: http.StatusServiceUnavailable,
-			Msg:  fmt.Sprintf("the web UI already has %d clients", cap(open)),
-			Tip:  "close some browser tabs",
+			HTTPStatus: http.StatusServiceUnavailable,
+			Msg:        fmt.Sprintf("the web UI already has %d clients", cap(open)),
+			HintText:   "close some browser tabs",
 		}
 	}
 

@@ -23,7 +23,7 @@ func TestWatchersAreLimited(t *testing.T) {
 	}
 
 	_, err := watch(t.Context(), nil)
-	if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != http.StatusServiceUnavailable {
+	if e, ok := errors.AsType[*api.Error](err); !ok || e.HTTPStatus != http.StatusServiceUnavailable {
 		t.Fatalf("beyond the limit: %v", err)
 	}
 

@@ -82,7 +82,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 
 				g := source.Fact.Grant
 				// A grant of version 1 is a seed. Only the bootstrap host's, of the whole range, is valid.
-				if g.Version == 1 && (g.To != ipam.Owner(st.Founding.Founder) || g.Prefix != st.Founding.Range) {
+				if g.Version == 1 && (g.To != ipam.HostID(st.Genesis.Founder) || g.Prefix != st.Genesis.Range) {
 					folded.Bad++
 					continue
 				}
@@ -122,7 +122,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 
 // FoldsAlike reports whether Fold is certain to return the same for b as for the earlier state a. It is much cheaper.
 func FoldsAlike(a, b *mesh.State) bool {
-	return a.Founding == b.Founding && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, logFoldsAlike)
+	return a.Genesis == b.Genesis && a.Self == b.Self && maps.EqualFunc(a.Logs, b.Logs, logFoldsAlike)
 }
 
 // logFoldsAlike is FoldsAlike for two versions of one oplog.

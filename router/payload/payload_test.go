@@ -64,7 +64,7 @@ func TestNameRoundTrip(t *testing.T) {
 func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	meshSecret := secret.New()
 	a, b, c := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
-	A, B, C := ipam.Owner(a.ID.ID()), ipam.Owner(b.ID.ID()), ipam.Owner(c.ID.ID())
+	A, B, C := ipam.HostID(a.ID.ID()), ipam.HostID(b.ID.ID()), ipam.HostID(c.ID.ID())
 	half := netip.MustParsePrefix("10.40.0.0/13")
 	ab := ipam.Grant{Prefix: half, From: A, To: B, Version: 2}
 	good := a.Grant(t, ab)
@@ -106,11 +106,11 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	founder, liar := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := netip.MustParsePrefix("10.32.0.0/12")
 	st := &mesh.State{
-		Self:     founder.ID.ID(),
-		Founding: mesh.Founding{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
+		Self:    founder.ID.ID(),
+		Genesis: mesh.Genesis{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
 		Logs: map[peer.ID][]mesh.Entry{
-			founder.ID.ID(): {founder.Grant(t, ipam.Seed(whole, ipam.Owner(founder.ID.ID())))},
-			liar.ID.ID():    {liar.Grant(t, ipam.Seed(whole, ipam.Owner(liar.ID.ID())))},
+			founder.ID.ID(): {founder.Grant(t, ipam.Seed(whole, ipam.HostID(founder.ID.ID())))},
+			liar.ID.ID():    {liar.Grant(t, ipam.Seed(whole, ipam.HostID(liar.ID.ID())))},
 		},
 	}
 	cache := new(Cache)
@@ -118,8 +118,8 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	// The second round reads from the cache.
 	for range 2 {
 		f := Fold(st, meshSecret.MeshID(), cache)
-		l := ipam.NewLedger(ipam.Owner(liar.ID.ID()), ipam.Owner(founder.ID.ID()), whole, f.Facts)
-		if got := l.Ring().Owned(ipam.Owner(founder.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
+		l := ipam.NewLedger(ipam.HostID(liar.ID.ID()), ipam.HostID(founder.ID.ID()), whole, f.Facts)
+		if got := l.Ring().Owned(ipam.HostID(founder.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
 			t.Errorf("the founder owns %v, conflicts %v", got, l.Conflicts())
 		}
 		if f.Bad != 1 {
@@ -160,9 +160,9 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 func TestFactEncodings(t *testing.T) {
 	meshSecret := secret.New()
 	author := oplogtest.New(t, meshSecret)
-	self := ipam.Owner(author.ID.ID())
+	self := ipam.HostID(author.ID.ID())
 
-	stand, err := EncodeFact(ipam.Fact{By: self, Kind: ipam.FactStand, Count: 1})
+	stand, err := EncodeFact(ipam.Fact{By: self, Kind: ipam.FactCandidacy, Serial: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,8 +172,8 @@ func TestFactEncodings(t *testing.T) {
 		if err != nil {
 			t.Fatalf("ParseFact: %v", err)
 		}
-		if src.Fact.Kind != ipam.FactStand {
-			t.Errorf("Kind = %v, want %v", src.Fact.Kind, ipam.FactStand)
+		if src.Fact.Kind != ipam.FactCandidacy {
+			t.Errorf("Kind = %v, want %v", src.Fact.Kind, ipam.FactCandidacy)
 		}
 		if src.Fact.By != self {
 			t.Errorf("By = %v, want %v", src.Fact.By, self)
@@ -182,7 +182,7 @@ func TestFactEncodings(t *testing.T) {
 
 	// Grants have their own encoding. In this one, a grant could arrive without a proof.
 	t.Run("grant encoded as a fact", func(t *testing.T) {
-		g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
+		g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.HostID{1}, To: self, Version: 2}}
 		b, err := EncodeFact(g)
 		if err != nil {
 			t.Fatal(err)
@@ -244,13 +244,13 @@ func FuzzParseClaim(f *testing.F) {
 func FuzzParseGrant(f *testing.F) {
 	meshSecret := secret.New()
 	a, b := oplogtest.New(f, meshSecret), oplogtest.New(f, meshSecret)
-	e := a.Grant(f, ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner(a.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 2})
+	e := a.Grant(f, ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.HostID(a.ID.ID()), To: ipam.HostID(b.ID.ID()), Version: 2})
 	f.Add(e.Payload)
 	f.Add(EncodeCarried(a.ID.Public(), e))
 
 	f.Fuzz(func(t *testing.T, p []byte) {
 		g, err := ParseGrant(b.ID.ID(), p, meshSecret.MeshID())
-		if err == nil && g.From != (ipam.Owner{}) && g.From != ipam.Owner(b.ID.ID()) && g.From != ipam.Owner(a.ID.ID()) {
+		if err == nil && g.From != (ipam.HostID{}) && g.From != ipam.HostID(b.ID.ID()) && g.From != ipam.HostID(a.ID.ID()) {
 			t.Errorf("a grant by %v, who signed nothing", g.From)
 		}
 	})
@@ -268,7 +268,7 @@ func FuzzParsePrefix(f *testing.F) {
 func FuzzParseFact(f *testing.F) {
 	meshSecret := secret.New()
 	a := oplogtest.New(f, meshSecret)
-	stand, _ := EncodeFact(ipam.Fact{By: ipam.Owner(a.ID.ID()), Kind: ipam.FactStand, Count: 1})
+	stand, _ := EncodeFact(ipam.Fact{By: ipam.HostID(a.ID.ID()), Kind: ipam.FactCandidacy, Serial: 1})
 	f.Add(stand)
 	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindIPAM, stand)))
 

@@ -52,7 +52,7 @@ func (r Router) Members() []Peer {
 // displayName names the host in a table.
 func (p Peer) displayName() string {
 	if p.Ambiguous {
-		return Label(p.ID, p.Nickname)
+		return FormatHost(p.ID, p.Nickname)
 	}
 	return p.Argument()
 }

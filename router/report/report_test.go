@@ -234,7 +234,7 @@ func TestMetricsAreBounded(t *testing.T) {
 // The metrics report the mesh's counters.
 func TestMetricsOfTheMesh(t *testing.T) {
 	r := sample()
-	r.Router.Log = Log{
+	r.Router.Log = OplogStats{
 		Hosts:     2,
 		Strangers: 3,
 		Entries:   4,

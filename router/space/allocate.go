@@ -19,12 +19,12 @@ const maxGrantAttempts = 8
 
 // allocate assigns a container an address in subnet, or in the default subnet if subnet is invalid. If this host
 // has none left, it requests space from peers and waits until ctx is done, or until waiting is known to be futile.
-func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
+func (sp *Manager) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
 	if sp.opts.Off {
 		return ipam.Allocation{}, false, &api.Error{
-			Msg:  "this router was launched without an address range and allocates nothing",
-			Tip:  "specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
-			Code: http.StatusConflict,
+			Msg:        "this router was launched without an address range and allocates nothing",
+			HintText:   "specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 	if err := sp.opts.Check(subnet); err != nil && subnet.IsValid() {
@@ -60,7 +60,7 @@ func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) 
 
 // awaitAddress calls try after each reconciliation, until it returns an address or a permanent error, or ctx is done.
 // `weft status` counts the call as waiting for space in subnet meanwhile.
-func (sp *Space) awaitAddress(
+func (sp *Manager) awaitAddress(
 	ctx context.Context,
 	subnet func() netip.Prefix,
 	try func() (ipam.Allocation, bool, error),
@@ -81,10 +81,10 @@ func (sp *Space) awaitAddress(
 			reason = err
 		}
 
-		if ipam.Waits(err) && stopTracking == nil {
+		if ipam.IsRetryable(err) && stopTracking == nil {
 			stopTracking = sp.trackWait(subnet())
 		}
-		return !ipam.Waits(err)
+		return !ipam.IsRetryable(err)
 	})
 	if waitErr != nil {
 		return ipam.Allocation{}, false, sp.explainTimeout(waitErr, subnet(), reason)
@@ -93,7 +93,7 @@ func (sp *Space) awaitAddress(
 }
 
 // tryAllocate allocates an address that this host may use now.
-func (sp *Space) tryAllocate(key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
+func (sp *Manager) tryAllocate(key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
@@ -103,17 +103,17 @@ func (sp *Space) tryAllocate(key string, subnet netip.Prefix) (ipam.Allocation, 
 	}
 
 	al, isNew, err := alloc.Allocate(key, subnet)
-	if err != nil && !ipam.Waits(err) {
-		return al, false, &api.Error{Err: err, Code: http.StatusBadRequest, Tip: "`weft status ipam` shows the range"}
+	if err != nil && !ipam.IsRetryable(err) {
+		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest, HintText: "`weft status ipam` shows the range"}
 	}
 	return al, isNew, err
 }
 
 // allocatorLocked returns the allocator. It is available from when this host has joined and knows its containers'
 // addresses, until a reset. mu is held.
-func (sp *Space) allocatorLocked() (*ipam.Allocator, error) {
+func (sp *Manager) allocatorLocked() (*ipam.Allocator, error) {
 	// With possibly stale state, the allocator may be suspended, but still returns existing allocations.
-	if err := sp.checkMayGrantLocked(); err != nil && !errors.Is(err, ipam.ErrUnproven) {
+	if err := sp.checkMayGrantLocked(); err != nil && !errors.Is(err, ipam.ErrMayBeStale) {
 		return nil, err
 	}
 	sp.alloc.Expire(time.Now())
@@ -122,7 +122,7 @@ func (sp *Space) allocatorLocked() (*ipam.Allocator, error) {
 }
 
 // adjustWaiters adds to the numbers of calls that are waiting for an address and in Prime.
-func (sp *Space) adjustWaiters(allocating, priming int) {
+func (sp *Manager) adjustWaiters(allocating, priming int) {
 	sp.mu.Lock()
 	sp.demand.allocCalls += allocating
 	sp.demand.primeCalls += priming
@@ -149,12 +149,12 @@ func hasSpace(ring *ringView, err error) bool {
 }
 
 // Prime waits until addresses can be allocated.
-func (sp *Space) Prime(ctx context.Context) error {
+func (sp *Manager) Prime(ctx context.Context) error {
 	if sp.opts.Off {
 		return &api.Error{
-			Msg:  "this router was launched without an address range and allocates nothing",
-			Tip:  "specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
-			Code: http.StatusConflict,
+			Msg:        "this router was launched without an address range and allocates nothing",
+			HintText:   "specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 
@@ -167,12 +167,12 @@ func (sp *Space) Prime(ctx context.Context) error {
 		sp.mu.Lock()
 		err = sp.checkMayGrantLocked()
 		// A host whose state is unconfirmed may still be allowed to allocate from its own space.
-		if errors.Is(err, ipam.ErrUnproven) && !sp.freshness.blocksAllocation(sp.refreshDoubtLocked()) {
+		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshDoubtLocked()) {
 			err = nil
 		}
 		sp.mu.Unlock()
 		if err != nil {
-			return !ipam.Waits(err)
+			return !ipam.IsRetryable(err)
 		}
 
 		// An observer requests space only on demand. For any other host, gatherSpace obtains the first grant.

@@ -28,13 +28,13 @@ func (bl blockage) addTo(s *report.IPAMState) {
 }
 
 // ownersBlockage names the unreachable hosts that own space in the given subnets, and the command that reclaims it.
-func (sp *Space) ownersBlockage(ring *ringView, subnets []netip.Prefix) blockage {
+func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blockage {
 	// An absent owner is not alive in the mesh. A silent one is, but does not respond to this host.
-	var absent, silent []ipam.Owner
+	var absent, silent []ipam.HostID
 	var affected []netip.Prefix
 	for _, subnet := range prefixes.Sorted(subnets) {
-		owners := slices.DeleteFunc(ring.Ledger.Ring().Donors(ipam.Owner(sp.opts.ID), subnet),
-			func(o ipam.Owner) bool { return ring.reachable(o) && !sp.opts.Silent(peer.ID(o)) })
+		owners := slices.DeleteFunc(ring.Ledger.Ring().Donors(ipam.HostID(sp.opts.ID), subnet),
+			func(o ipam.HostID) bool { return ring.reachable(o) && !sp.opts.Silent(peer.ID(o)) })
 		if len(owners) > 0 && len(affected) < maxHostsShown {
 			affected = append(affected, subnet)
 		}
@@ -59,12 +59,12 @@ func (sp *Space) ownersBlockage(ring *ringView, subnets []netip.Prefix) blockage
 	if len(absent) == 0 {
 		return blockage{why, "`weft status connections` shows the endpoints that were tried"}
 	}
-	return blockage{why, ring.reclaimHint(absent, sp.InDoubt())}
+	return blockage{why, ring.reclaimHint(absent, sp.MayBeStale())}
 }
 
 // reclaimHint tells the operator how to obtain the addresses of unreachable hosts. A host whose state is
 // unconfirmed cannot remove them yet.
-func (v *ringView) reclaimHint(absent []ipam.Owner, unconfirmed bool) string {
+func (v *ringView) reclaimHint(absent []ipam.HostID, unconfirmed bool) string {
 	// If the mesh refuses this host, the owners only seem dead from here.
 	if slices.ContainsFunc(v.State.NoticeDetails, isRefusal) {
 		return refusedHint
@@ -86,7 +86,7 @@ func isRefusal(n mesh.Notice) bool {
 
 // explainTimeout turns the deadline of an allocation into an error that says what it has waited for. It returns any
 // other waitErr unchanged. lastErr is the result of the allocation's last attempt, if it has made one.
-func (sp *Space) explainTimeout(waitErr error, subnet netip.Prefix, lastErr error) error {
+func (sp *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr error) error {
 	if !errors.Is(waitErr, context.DeadlineExceeded) {
 		return waitErr
 	}
@@ -116,10 +116,10 @@ func (sp *Space) explainTimeout(waitErr error, subnet netip.Prefix, lastErr erro
 	}
 
 	return &api.Error{
-		Msg:  "timed out waiting for an address",
-		Err:  timeoutError(reason),
-		Tip:  tip,
-		Code: http.StatusServiceUnavailable,
+		Msg:        "timed out waiting for an address",
+		Err:        timeoutError(reason),
+		HintText:   tip,
+		HTTPStatus: http.StatusServiceUnavailable,
 	}
 }
 
@@ -131,7 +131,7 @@ func (e timeoutError) Error() string { return string(e) }
 func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // ownersBlockageIn is ownersBlockage for one subnet and the newest ring.
-func (sp *Space) ownersBlockageIn(subnet netip.Prefix) blockage {
+func (sp *Manager) ownersBlockageIn(subnet netip.Prefix) blockage {
 	ring, err := sp.currentRing()
 	if err != nil {
 		return blockage{}
@@ -140,7 +140,7 @@ func (sp *Space) ownersBlockageIn(subnet netip.Prefix) blockage {
 }
 
 // trackWait records that a call waits for an address in subnet, until done is called.
-func (sp *Space) trackWait(subnet netip.Prefix) (done func()) {
+func (sp *Manager) trackWait(subnet netip.Prefix) (done func()) {
 	sp.mu.Lock()
 	sp.demand.subnets = append(sp.demand.subnets, subnet)
 	sp.mu.Unlock()

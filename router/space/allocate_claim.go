@@ -15,9 +15,9 @@ import (
 	"weft/peer"
 )
 
-// Obtain claims or allocates one address for a container. isNew reports whether the container did not have it
+// Allocate claims or allocates one address for a container. isNew reports whether the container did not have it
 // before. Obtain blocks while ownership of the range is unknown or no host has a free address, until ctx is done.
-func (sp *Space) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
+func (sp *Manager) Allocate(ctx context.Context, key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
 	if arg.Kind == ipam.ArgIP {
 		return sp.claimStaticIP(ctx, key, arg.Prefix)
 	}
@@ -27,7 +27,7 @@ func (sp *Space) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (al i
 // claimStaticIP assigns a static IP to a container. It waits until the range is known and, for an address in the range,
 // until the ring is seeded and this host may allocate. If another host owns the address, it requests the
 // address from that host.
-func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	if err := sp.opts.Check(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -68,7 +68,7 @@ func (sp *Space) claimStaticIP(ctx context.Context, key string, addr netip.Prefi
 }
 
 // requestFromOwner requests a single address from its owner. A nil error does not mean that it was granted.
-func (sp *Space) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
+func (sp *Manager) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
 	// The request may queue behind others. If it takes long, status shows it as waiting for an address.
 	slow := time.AfterFunc(roundTimeout, func() { sp.adjustWaiters(1, 0) })
 	defer func() {
@@ -107,11 +107,11 @@ const ownerTimeout = 10 * time.Second
 
 // explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request. If
 // that has failed and mayWait is set, the error makes the claim keep waiting.
-func (sp *Space) explainNotGranted(
+func (sp *Manager) explainNotGranted(
 	notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool,
 ) error {
 	// This host could not accept space, so the owner is not at fault.
-	if requestErr != nil && (ipam.Waits(requestErr) || errors.Is(requestErr, errResetting)) {
+	if requestErr != nil && (ipam.IsRetryable(requestErr) || errors.Is(requestErr, errResetting)) {
 		return requestErr
 	}
 
@@ -124,35 +124,35 @@ func (sp *Space) explainNotGranted(
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case requestErr != nil && reachable:
 		return &api.Error{
-			Msg:  msg + ", and the request for it failed: " + api.Describe(requestErr),
-			Tip:  "try again, or " + tip,
-			Code: http.StatusServiceUnavailable,
+			Msg:        msg + ", and the request for it failed: " + api.Describe(requestErr),
+			HintText:   "try again, or " + tip,
+			HTTPStatus: http.StatusServiceUnavailable,
 		}
 	case !reachable && owner.Liveness == mesh.Alive:
 		return &api.Error{
-			Msg:  msg + ", which other hosts can reach but this host cannot",
-			Tip:  "`weft status connections` shows the endpoints that were tried; or " + tip,
-			Code: http.StatusConflict,
+			Msg:        msg + ", which other hosts can reach but this host cannot",
+			HintText:   "`weft status connections` shows the endpoints that were tried; or " + tip,
+			HTTPStatus: http.StatusConflict,
 		}
 	case !reachable:
 		if ring, err := sp.currentRing(); err == nil {
-			tip += "; or " + ring.reclaimHint([]ipam.Owner{notOwned.Owner}, sp.InDoubt())
+			tip += "; or " + ring.reclaimHint([]ipam.HostID{notOwned.Owner}, sp.MayBeStale())
 		}
-		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: http.StatusConflict}
+		return &api.Error{Msg: msg + ", which is unreachable", HintText: tip, HTTPStatus: http.StatusConflict}
 	}
 
 	// The owner has answered, but with no grant.
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
 			"or the host has just started", msg, ipam.Hold),
-		Tip:  "`weft containers` shows which container uses it; or " + tip,
-		Code: http.StatusConflict,
+		HintText:   "`weft containers` shows which container uses it; or " + tip,
+		HTTPStatus: http.StatusConflict,
 	}
 }
 
 // tryClaim claims an address if this host may use it now, without waiting. It gives permanent errors an HTTP status and
 // a hint, and returns the others as they are.
-func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	sp.mu.Lock()
 	_, err := sp.allocatorLocked()
 	sp.mu.Unlock()
@@ -180,24 +180,24 @@ func (sp *Space) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool,
 	switch {
 	case errors.As(err, &inUse):
 		return al, false, &api.Error{
-			Err:  err,
-			Code: http.StatusConflict,
-			Tip:  "`weft containers` shows which container uses each address",
+			Err:        err,
+			HTTPStatus: http.StatusConflict,
+			HintText:   "`weft containers` shows which container uses each address",
 		}
-	case errors.As(err, &notOwned) && notOwned.Owner == ipam.Owner(sp.opts.ID):
+	case errors.As(err, &notOwned) && notOwned.Owner == ipam.HostID(sp.opts.ID):
 		// The ring assigns the address to this host, but the ledger does not let it use the address.
 		return al, false, &api.Error{
 			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
 				"its previous owner may not know of the takeover", notOwned.Addr),
-			Tip: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
+			HintText: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
 				addr.Masked().String(),
-			Code: http.StatusConflict,
+			HTTPStatus: http.StatusConflict,
 		}
 	case errors.As(err, &notOwned) && !notOwned.Owner.IsZero():
 		// The caller requests the address from its owner.
 		return al, false, err
-	case err != nil && !ipam.Waits(err):
-		return al, false, &api.Error{Err: err, Code: http.StatusBadRequest}
+	case err != nil && !ipam.IsRetryable(err):
+		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest}
 	}
 	return al, isNew, err
 }

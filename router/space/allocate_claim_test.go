@@ -20,7 +20,7 @@ func TestClaimWaits(t *testing.T) {
 		sp := newJoiningHost(t)
 		claim := func(ctx context.Context, key, addr string) func() (bool, error) {
 			return call(func() error {
-				_, _, err := sp.Obtain(ctx, key, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
+				_, _, err := sp.Allocate(ctx, key, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
 				return err
 			})
 		}
@@ -80,7 +80,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 		sp.share(peer.ID{9})
 		claim := func(addr string) func() (bool, error) {
 			return call(func() error {
-				_, _, err := sp.Obtain(t.Context(), "c", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
+				_, _, err := sp.Allocate(t.Context(), "c", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
 				return err
 			})
 		}
@@ -124,10 +124,10 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			case "10.32.0.13":
 				return false, errRingLogFull
 			}
-			ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.Owner{9}),
-				{Prefix: subnet, From: ipam.Owner{9}, To: ipam.Owner(sp.opts.ID), Version: 2}})
+			ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.HostID{9}),
+				{Prefix: subnet, From: ipam.HostID{9}, To: ipam.HostID(sp.opts.ID), Version: 2}})
 			sp.mu.Lock()
-			sp.alloc.SetSpace(ring, ring.Owned(ipam.Owner(sp.opts.ID)))
+			sp.alloc.SetSpace(ring, ring.Owned(ipam.HostID(sp.opts.ID)))
 			sp.mu.Unlock()
 			return true, nil
 		}
@@ -200,7 +200,7 @@ func TestResetCancelsWaitingCalls(t *testing.T) {
 		sp := newJoiningHost(t)
 		for _, arg := range []ipam.AddrArg{{Kind: ipam.ArgDefault}, {Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")}} {
 			done := call(func() error {
-				_, _, err := sp.Obtain(t.Context(), "c", arg)
+				_, _, err := sp.Allocate(t.Context(), "c", arg)
 				return err
 			})
 			if ended, err := done(); ended {
@@ -214,7 +214,7 @@ func TestResetCancelsWaitingCalls(t *testing.T) {
 			if ended, err := done(); !ended || !errors.Is(err, errResetting) {
 				t.Errorf("the waiting call: ended %v with %v, want errResetting", ended, err)
 			}
-			(&Reset{sp.Space}).Cancel()
+			(&Reset{sp.Manager}).Cancel()
 		}
 	})
 }

@@ -39,7 +39,7 @@ func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 // explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted
 // space. It ends the wait if no address can become available before the caller gives up. Container runtimes give up
 // within less than a hold, so they cannot get an address that is released while they wait.
-func (sp *Space) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
+func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
 	deadline, hasDeadline := ctx.Deadline()
 	canWaitFor := func(wait time.Duration) bool { return !hasDeadline || wait+retryAllowance < time.Until(deadline) }
 	// Any hold ends in time for this caller, so it keeps waiting.
@@ -54,22 +54,22 @@ func (sp *Space) explainExhausted(ctx context.Context, subnet netip.Prefix) erro
 	case all.Held.IsValid():
 		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
 		return &api.Error{
-			Msg:  fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
-			Tip:  fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
-			Code: http.StatusServiceUnavailable,
+			Msg:        fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
+			HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+			HTTPStatus: http.StatusServiceUnavailable,
 		}
 	}
 
 	return &api.Error{
-		Msg:  fmt.Sprintf("%v is full: every address is in use", subnet),
-		Tip:  fullHint,
-		Code: http.StatusServiceUnavailable,
+		Msg:        fmt.Sprintf("%v is full: every address is in use", subnet),
+		HintText:   fullHint,
+		HTTPStatus: http.StatusServiceUnavailable,
 	}
 }
 
 // meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
 // addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
-func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, known bool) {
+func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, known bool) {
 	ring, err := sp.currentOwnership()
 	if err != nil {
 		return total, false
@@ -80,7 +80,7 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total 
 
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
-	for _, owner := range ring.Donors(ipam.Owner(sp.opts.ID), subnet) {
+	for _, owner := range ring.Donors(ipam.HostID(sp.opts.ID), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
 			return total, false
 		}
@@ -105,7 +105,7 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total 
 var errNotFull = errors.New("this host has a free address in the subnet")
 
 // ownOccupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
-func (sp *Space) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
+func (sp *Manager) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 

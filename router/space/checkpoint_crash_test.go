@@ -42,7 +42,7 @@ func (h *cluster) canRollBack(b *node) bool {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	_, err = mesh.ParseFounding(stored["founding"])
+	_, err = mesh.ParseGenesis(stored["founding"])
 	return err == nil
 }
 
@@ -69,7 +69,7 @@ type wornMesh struct {
 	*cluster
 	first *node   // it was reset
 	hosts []*node // three voters and a worker
-	ring  []ipam.Part
+	ring  []ipam.Block
 }
 
 func newWornMesh(t *testing.T) *wornMesh {
@@ -85,7 +85,7 @@ func newWornMesh(t *testing.T) *wornMesh {
 
 	h.previous = false
 	worn.hosts = slices.Clone(h.live)
-	worn.ring = h.live[0].view().Ledger.Ring().Parts()
+	worn.ring = h.live[0].view().Ledger.Ring().Blocks()
 	// The hosts are disconnected first, so that the long oplogs lead to no plain base.
 	for _, b := range worn.hosts {
 		b.host.Crash()
@@ -103,12 +103,12 @@ func newWornMesh(t *testing.T) *wornMesh {
 // lengthenOplog has a host repeat whether it stands as a voter, so often that a base makes it compact its oplog.
 func (h *cluster) lengthenOplog(b *node) {
 	count := uint32(2)
-	if b.view().Ledger.Stands(b.owner()) {
+	if b.view().Ledger.IsCandidate(b.owner()) {
 		count++
 	}
 	var facts []ipam.Fact
 	for i := range uint32(longLog) {
-		facts = append(facts, ipam.Fact{Kind: ipam.FactStand, Count: count + 2*i})
+		facts = append(facts, ipam.Fact{Kind: ipam.FactCandidacy, Serial: count + 2*i})
 	}
 	h.write(b, facts)
 }
@@ -140,17 +140,17 @@ func (b *node) isCompacted() bool { return countRingEntries(b.mesh.State()) < lo
 func (m *wornMesh) isPastStep() bool {
 	m.check()
 	return !slices.ContainsFunc(m.live, func(b *node) bool {
-		settled := !b.InDoubt() && b.hasCheckpoint() && !m.canRollBack(b)
+		settled := !b.MayBeStale() && b.hasCheckpoint() && !m.canRollBack(b)
 		return !settled || !b.isCompacted() || b.knows(m.first)
 	})
 }
 
 // awaitStep waits until all hosts have completed the step, and checks their rings.
-func (m *wornMesh) awaitStep(want []ipam.Part) {
+func (m *wornMesh) awaitStep(want []ipam.Block) {
 	m.t.Helper()
 	done := m.within(5*time.Minute, m.isPastStep)
 	for _, b := range m.live {
-		if got := b.view().Ledger.Ring().Parts(); !done || !slices.Equal(got, want) {
+		if got := b.view().Ledger.Ring().Blocks(); !done || !slices.Equal(got, want) {
 			m.t.Fatalf("the step is complete: %v; %s has the ring\n%v, want\n%v\n%s", done, b.name, got, want, m.stats(b))
 		}
 	}
@@ -238,7 +238,7 @@ func TestBackupFromBeforeCheckpoint(t *testing.T) {
 		time.Sleep(compactInterval)
 		worn.age()
 		worn.quiet()
-		want := late.view().Ledger.Ring().Parts()
+		want := late.view().Ledger.Ring().Blocks()
 
 		for _, b := range worn.hosts {
 			worn.restore(b)
@@ -284,7 +284,7 @@ func TestFormatPrecedesCheckpoint(t *testing.T) {
 		if err := worker.appendEntries(copies); err != nil {
 			t.Fatal(err)
 		}
-		if len(worker.Propose()) == 0 || worker.Obsolete() != nil {
+		if len(worker.AppendPendingFacts()) == 0 || worker.Obsolete() != nil {
 			t.Fatal("a host that can be rolled back follows the checkpoint")
 		}
 

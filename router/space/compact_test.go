@@ -21,10 +21,10 @@ import (
 // churn has n hosts join and leave, each holding part of this host's space for a while.
 func (f *testHost) churn(sp *testSpace, n int) {
 	f.t.Helper()
-	self := ipam.Owner(f.id.ID())
+	self := ipam.HostID(f.id.ID())
 	for range n {
 		v := oplogtest.New(f.t, f.secret)
-		g := ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: ipam.Owner(v.ID.ID()), Version: f.visits + 2}
+		g := ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: ipam.HostID(v.ID.ID()), Version: f.visits + 2}
 		p, err := payload.EncodeGrant(g)
 		sp.appendFact(f.t, p, err)
 		back := ipam.Grant{Prefix: g.Prefix, From: g.To, To: self, Version: f.visits + 3}
@@ -38,13 +38,13 @@ func (f *testHost) churn(sp *testSpace, n int) {
 func TestCompactionAfterChurn(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	self := ipam.Owner(host.id.ID())
+	self := ipam.HostID(host.id.ID())
 	sp.seed(t)
 	said := func() int { return countRingEntries(sp.mesh.State()) }
 	speak := func() {
 		t.Helper()
 		for range 20 {
-			for _, err := range sp.Propose() {
+			for _, err := range sp.AppendPendingFacts() {
 				t.Fatal(err)
 			}
 			sp.proposer.nextBallotAt = time.Time{}
@@ -56,7 +56,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return ipam.Owner(host.id.ID()).String() + " " + fmt.Sprint(b.Ledger.Ring().Owned(self)) + " " + fmt.Sprint(b.Ledger.Usable())
+		return ipam.HostID(host.id.ID()).String() + " " + fmt.Sprint(b.Ledger.Ring().Owned(self)) + " " + fmt.Sprint(b.Ledger.Usable())
 	}
 
 	host.churn(sp, longLog/2-20)
@@ -102,7 +102,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		hosts[x.ID.ID()] = mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}, Liveness: mesh.Alive}
 	}
 	ringOf := func(x peer.ID, logs map[peer.ID][]mesh.Entry) *ringView {
-		st := &mesh.State{Self: x, Founding: mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Logs: logs}
+		st := &mesh.State{Self: x, Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Logs: logs}
 		for _, id := range slices.SortedFunc(maps.Keys(hosts), peer.ID.Compare) {
 			st.Hosts = append(st.Hosts, hosts[id])
 		}
@@ -120,15 +120,15 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		for range 30 {
 			for _, x := range who {
 				ring := ringOf(x.ID.ID(), logs)
-				e := ipam.Env{
-					Alive:  func(ipam.Owner) bool { return true },
-					Dead:   func(ipam.Owner) bool { return false },
-					Gone:   func(ipam.Owner) bool { return false },
-					Start:  true,
-					BaseAt: baseAt,
+				e := ipam.Inputs{
+					Alive:    func(ipam.HostID) bool { return true },
+					Dead:     func(ipam.HostID) bool { return false },
+					WasReset: func(ipam.HostID) bool { return false },
+					Start:    true,
+					BaseAt:   baseAt,
 				}
 				for _, h := range ring.State.Hosts {
-					e.Hosts = append(e.Hosts, ipam.Owner(h.ID))
+					e.Hosts = append(e.Hosts, ipam.HostID(h.ID))
 				}
 				for _, f := range ring.Ledger.Next(e) {
 					p, err := payload.EncodeFact(f)
@@ -138,11 +138,11 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		}
 	}
 
-	p, err := payload.EncodeGrant(ipam.Seed(whole, ipam.Owner(a.ID.ID())))
+	p, err := payload.EncodeGrant(ipam.Seed(whole, ipam.HostID(a.ID.ID())))
 	write(a, p, err)
 	give := func(from, to *oplogtest.Signer, prefix string, version uint32) {
 		t.Helper()
-		g := ipam.Grant{Prefix: pfx(prefix), From: ipam.Owner(from.ID.ID()), To: ipam.Owner(to.ID.ID()), Version: version}
+		g := ipam.Grant{Prefix: pfx(prefix), From: ipam.HostID(from.ID.ID()), To: ipam.HostID(to.ID.ID()), Version: version}
 		p, err := payload.EncodeGrant(g)
 		write(from, p, err)
 		write(to, payload.EncodeCarried(from.ID.Public(), logs[from.ID.ID()][len(logs[from.ID.ID()])-1]), nil)
@@ -155,7 +155,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		give(c, b, "10.44.0.0/14", v+1)
 	}
 	give(b, c, "10.46.0.0/15", 3+minObsolete)
-	if es := ringOf(c.ID.ID(), logs).Ledger.Electors(); len(es) != 2 {
+	if es := ringOf(c.ID.ID(), logs).Ledger.Voters(); len(es) != 2 {
 		t.Fatalf("voters = %v, want two", es)
 	}
 
@@ -164,7 +164,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	if ring.Ledger.Base() == nil {
 		t.Fatal("the hosts did not decide a base")
 	}
-	want := fmt.Sprint(ring.Ledger.Ring().Parts(), ring.Ledger.Electors())
+	want := fmt.Sprint(ring.Ledger.Ring().Blocks(), ring.Ledger.Voters())
 	// Only the last grant and its acceptance need copies.
 	if ps := ring.ownershipProofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 {
 		t.Errorf("the proof of the base needs %d copies", len(ps))
@@ -195,7 +195,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	alone := map[peer.ID][]mesh.Entry{c.ID.ID(): kept}
 	for what, ls := range map[string]map[peer.ID][]mesh.Entry{"all logs": logs, "its log alone": alone} {
 		n := ringOf(peer.ID{9}, ls).Ledger
-		if got := fmt.Sprint(n.Ring().Parts(), n.Electors()); got != want {
+		if got := fmt.Sprint(n.Ring().Blocks(), n.Voters()); got != want {
 			t.Errorf("a newcomer that has %s sees %s, want %s", what, got, want)
 		}
 	}
@@ -218,7 +218,7 @@ func TestRunningHostCompacts(t *testing.T) {
 		pass := func(n int) {
 			t.Helper()
 			for range n {
-				for _, err := range sp.Propose() {
+				for _, err := range sp.AppendPendingFacts() {
 					t.Fatal(err)
 				}
 				sp.proposer.nextBallotAt = time.Time{}

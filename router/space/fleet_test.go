@@ -51,7 +51,7 @@ func (f *fleet) join(ephemeral time.Duration) *member {
 	h := newHost(f.t, f.first.host.secret)
 	h.fresh, h.ephemeral = true, ephemeral
 	m := f.run(h)
-	if err := m.mesh.Connect([]string{f.first.addr.String() + ":6783"}, false); err != nil {
+	if err := m.mesh.AddTargets([]string{f.first.addr.String() + ":6783"}, false); err != nil {
 		f.t.Fatal(err)
 	}
 	f.until("the new host has space", func() bool { return hasSpace(m.currentRing()) })
@@ -83,7 +83,7 @@ func (f *fleet) run(h *testHost) *member {
 	wg.Go(func() { _ = m.Run(ctx) })
 	wg.Go(func() {
 		for {
-			m.Propose()
+			m.AppendPendingFacts()
 			m.look()
 			if m.paced.Load() {
 				time.Sleep(100 * time.Millisecond)
@@ -191,7 +191,7 @@ func TestHintNamesStoppedOwner(t *testing.T) {
 		m := f.join(0)
 		m.allocates(t, wholeRange, 0, 1)
 
-		if err := f.first.mesh.Leave(t.Context()); err != nil {
+		if err := f.first.mesh.AnnounceStop(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		f.first.kill()
@@ -247,7 +247,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		}
 		f.until("the warning ends", func() bool { return second.notice(report.NoticeQuorumAtRisk) == "" })
 
-		if err := second.mesh.Leave(t.Context()); err != nil {
+		if err := second.mesh.AnnounceStop(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		second.kill()
@@ -301,7 +301,7 @@ func TestJoiningHostAbstains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newJoiningHost(t)
 		sp.join(t)
-		b := sp.setView(nil, ipam.Owner{9}, wholeRange, nil)
+		b := sp.setView(nil, ipam.HostID{9}, wholeRange, nil)
 		early := sp.env(b).Observer
 		time.Sleep(candidacyDelay)
 		if late := sp.env(b).Observer; !early || late {
@@ -317,7 +317,7 @@ func TestRemovalsLeaveRoomInTheOplog(t *testing.T) {
 	for i := range 1000 {
 		hosts = append(hosts, mesh.Host{ID: peer.ID{byte(i >> 8), byte(i), 1}, Liveness: mesh.Failed})
 	}
-	self := ipam.Owner(sp.opts.ID)
+	self := ipam.HostID(sp.opts.ID)
 	sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
 
 	if n := (&member{testSpace: sp}).notice(report.NoticeDeadHosts); !strings.HasPrefix(n, "1000 hosts") {

@@ -41,7 +41,7 @@ func TestResetHostIsRestoredAfterForgetting(t *testing.T) {
 		// The first live host is the target.
 		h.live = []*node{newcomer, server}
 		h.start(worker, false)
-		if !h.within(time.Minute, func() bool { return worker.view().Ledger.Base() != nil && !worker.InDoubt() }) {
+		if !h.within(time.Minute, func() bool { return worker.view().Ledger.Base() != nil && !worker.MayBeStale() }) {
 			t.Fatal("the restored host does not sync with the new member")
 		}
 		h.check()

@@ -112,8 +112,8 @@ func (m *lifetimeModel) comeBack() {
 	m.start(w, false)
 	back := func() bool {
 		v := server.view()
-		o := ipam.Owner(w.id.ID())
-		return v.reachable(o) && !v.removed[o] && !w.InDoubt()
+		o := ipam.HostID(w.id.ID())
+		return v.reachable(o) && !v.removed[o] && !w.MayBeStale()
 	}
 	if !m.within(3*time.Minute, back) {
 		m.t.Fatalf("%s does not return: %s", w.name, m.stats(server))

@@ -36,7 +36,7 @@ func fragmented(t *testing.T, hosts, blocks int) (*cluster, *node) {
 
 			first.grant(t, grants)
 			if !h.within(15*time.Minute, func() bool {
-				return len(to.view().Ledger.Waiting()) == 0 && to.view().longestLog < urgentLog &&
+				return len(to.view().Ledger.UnacceptedGrants()) == 0 && to.view().longestLog < urgentLog &&
 					(len(grants) == 0 || to.view().Ledger.Ring().Owner(grants[len(grants)-1].Prefix.Addr()) == to.owner())
 			}) {
 				t.Fatal("cannot fragment the range: ", h.stats(to))
@@ -49,7 +49,7 @@ func fragmented(t *testing.T, hosts, blocks int) (*cluster, *node) {
 	return h, first
 }
 
-func (b *node) owner() ipam.Owner { return ipam.Owner(b.id.ID()) }
+func (b *node) owner() ipam.HostID { return ipam.HostID(b.id.ID()) }
 
 func (b *node) blocks() int { return len(b.view().Ledger.Usable()) }
 
@@ -86,7 +86,7 @@ func (h *cluster) resetAtOnce(b, to *node) {
 	b.grant(h.t, b.view().Ledger.HandOver(to.owner()))
 	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
 	time.Sleep(10 * time.Second)
-	_ = b.mesh.Leave(h.t.Context())
+	_ = b.mesh.AnnounceStop(h.t.Context())
 	h.vanish(b)
 }
 
@@ -94,7 +94,7 @@ func (h *cluster) resetAtOnce(b, to *node) {
 func (h *cluster) usable() uint64 {
 	var all []netip.Prefix
 	for _, b := range h.live {
-		if v := b.view(); v != nil && !b.InDoubt() {
+		if v := b.view(); v != nil && !b.MayBeStale() {
 			all = append(all, v.Ledger.Usable()...)
 		}
 	}
@@ -112,7 +112,7 @@ func (h *cluster) recovers(limit time.Duration) {
 	if !h.within(limit, func() bool {
 		return h.usable() == prefixes.Size(wholeRange) && !slices.ContainsFunc(h.live, func(b *node) bool {
 			return slices.ContainsFunc(unsettled, b.hasNotice) ||
-				!slices.Equal(b.view().Ledger.Ring().Parts(), h.live[0].view().Ledger.Ring().Parts())
+				!slices.Equal(b.view().Ledger.Ring().Blocks(), h.live[0].view().Ledger.Ring().Blocks())
 		})
 	}) {
 		h.t.Fatalf("%d addresses are usable; %s; %q", h.usable(), h.stats(h.live[0]), h.live[0].noticeTexts(nil))
@@ -177,7 +177,7 @@ func (h *cluster) restart(b *node) {
 func (b *node) fill(t *testing.T, entries int) {
 	var ds []mesh.Draft
 	for i := countRingEntries(b.mesh.State()); i < entries; i++ {
-		p, _ := payload.EncodeFact(ipam.Fact{By: b.owner(), Kind: ipam.FactTook, Count: uint32(100 + i)})
+		p, _ := payload.EncodeFact(ipam.Fact{By: b.owner(), Kind: ipam.FactTakeoverCompleted, Serial: uint32(100 + i)})
 		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
@@ -188,6 +188,6 @@ func (b *node) fill(t *testing.T, entries int) {
 // depart ends a reset after Finish.
 func (h *cluster) depart(b *node) {
 	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
-	_ = b.mesh.Leave(h.t.Context())
+	_ = b.mesh.AnnounceStop(h.t.Context())
 	h.vanish(b)
 }

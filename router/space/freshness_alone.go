@@ -41,9 +41,9 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	// In these cases, more is in doubt than what happened while this host was away, so it must not allocate alone.
 	st := f.mesh.State()
 	switch {
-	case st.Copied != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):
+	case st.CloneWarning != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):
 		return blockage{"it was evicted, reset or cloned", refusedHint}
-	case st.Founding.IsZero(): // there is no state for `weft prime --alone` to confirm
+	case st.Genesis.IsZero(): // there is no state for `weft prime --alone` to confirm
 		return blockage{
 			"this host has lost its state file, or has not joined its mesh yet",
 			"make another host of the mesh reachable; if all are gone for good, start over: weft reset --force",
@@ -62,7 +62,7 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	// A peer whose router is down still accepts packets, under its rules for an address's former holder.
 	if i := slices.IndexFunc(st.Hosts, f.seemsUp); i >= 0 {
 		return blockage{
-			hostLabel(st, ipam.Owner(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
+			hostLabel(st, ipam.HostID(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
 			"check that weft is running on that host; or, " + primeAloneHint,
 		}
 	}
@@ -107,14 +107,14 @@ func (f *freshness) isSoleMember() bool {
 
 	// A bootstrap host that was given no host to join is alone. The ring is not consulted, because it may not be seeded
 	// yet: that needs a confirmed state.
-	if ring.State.Founding.Founder == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
+	if ring.State.Genesis.Founder == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
 		return true
 	}
 
 	// An incomplete state may list no members either. So every other owner in the ring must be a known host, and this
 	// host must have space.
 	ownership := ring.Ledger.Ring()
-	for _, owner := range ownership.Donors(ipam.Owner(f.opts.ID), ownership.Whole()) {
+	for _, owner := range ownership.Donors(ipam.HostID(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {
 			return false
 		}

@@ -44,7 +44,7 @@ func TestRebootedHostOnlyAllocates(t *testing.T) {
 		defer sp.awaitsConfirmation()()
 
 		time.Sleep(peerWait - 2*time.Second)
-		if _, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrUnproven) || sp.primes() {
+		if _, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrMayBeStale) || sp.primes() {
 			t.Errorf("it does not wait for its peer at first: %v", err)
 		}
 
@@ -62,7 +62,7 @@ func TestRebootedHostOnlyAllocates(t *testing.T) {
 
 		_, removal := sp.RemovePeer(t.Context(), host.founding.Founder.String(), true)
 		for what, err := range map[string]error{"grant": grantRefusal(sp), "take": sp.checkMayAccept(), "rmpeer": removal} {
-			if !errors.Is(err, ipam.ErrUnproven) {
+			if !errors.Is(err, ipam.ErrMayBeStale) {
 				t.Errorf("%s returned %v, want ErrUnproven", what, err)
 			}
 		}
@@ -88,17 +88,17 @@ func TestRebootedHostWaitsOnce(t *testing.T) {
 
 		for range 2 {
 			restartsAfter(peerWait - time.Second)
-			if sp.Withholds() == nil {
+			if sp.CheckConfirmed() == nil {
 				t.Error("an incomplete wait counts")
 			}
 		}
 
 		for _, d := range []time.Duration{peerWait + pollInterval, time.Second} {
 			restartsAfter(d)
-			if _, _, err := sp.tryAllocate("c", netip.Prefix{}); err != nil || sp.Withholds() != nil {
-				t.Errorf("it waits again: %v, %v", err, sp.Withholds())
+			if _, _, err := sp.tryAllocate("c", netip.Prefix{}); err != nil || sp.CheckConfirmed() != nil {
+				t.Errorf("it waits again: %v, %v", err, sp.CheckConfirmed())
 			}
-			if err := grantRefusal(sp); !errors.Is(err, ipam.ErrUnproven) {
+			if err := grantRefusal(sp); !errors.Is(err, ipam.ErrMayBeStale) {
 				t.Errorf("a grant returned %v, want ErrUnproven", err)
 			}
 		}
@@ -164,7 +164,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 		},
 		"a lost state file": {
 			before: func(h *testHost) error {
-				h.founding = mesh.Founding{}
+				h.founding = mesh.Genesis{}
 				return os.Remove(path(h))
 			},
 			cause:   "lost its state file",
@@ -172,7 +172,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 		},
 		"a missing grant": {
 			after: func(sp *testSpace) {
-				sp.freshness.lastGrant = ipam.Grant{Prefix: partOfIt, From: ipam.Owner(sp.opts.ID), To: ipam.Owner{9}, Version: 9}
+				sp.freshness.lastGrant = ipam.Grant{Prefix: partOfIt, From: ipam.HostID(sp.opts.ID), To: ipam.HostID{9}, Version: 9}
 			},
 			cause:   "lacks the last grant",
 			command: primeAlone,
@@ -183,7 +183,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 			command: primeAlone,
 		},
 		"cloned": {
-			after:   func(sp *testSpace) { sp.mesh.State().Copied = "another host has this identity" },
+			after:   func(sp *testSpace) { sp.mesh.State().CloneWarning = "another host has this identity" },
 			cause:   "cloned",
 			command: "weft doctor",
 		},
@@ -241,7 +241,7 @@ func TestUnsyncedHostIsNotSoleMember(t *testing.T) {
 				defer sp.awaitsConfirmation()()
 
 				time.Sleep(2 * inboundWait)
-				if !sp.InDoubt() {
+				if !sp.MayBeStale() {
 					t.Error("it trusts its state")
 				}
 			})

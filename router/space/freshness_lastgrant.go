@@ -23,7 +23,7 @@ import (
 //   - The recipient is removed while it still uses the addresses.
 
 // LastGrant returns the last grant that this host has made, for Options.LastGrant, or the zero value.
-func (sp *Space) LastGrant() ipam.Grant {
+func (sp *Manager) LastGrant() ipam.Grant {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	return sp.freshness.lastGrant
@@ -46,7 +46,7 @@ func (f *freshness) lacksLastGrant() bool {
 	h, _ := ring.State.Host(to)
 	// A recipient that was reset no longer uses the space. Of a forgotten host, only the tombstone is left, which sets
 	// Departed.
-	departed := h.Departed || ring.wasReset(to)
+	departed := h.WasReset || ring.wasReset(to)
 	removed := departed || ring.removed[g.To] || slices.Contains(f.mesh.Keyring().Evicted, to)
 	return !removed && !ring.hasOwnGrant(g)
 }
@@ -67,7 +67,7 @@ func (f *freshness) settleLastGrant() {
 
 	// The facts of one oplog are in order, so the last match is the latest grant.
 	for _, s := range ring.Folded.Source {
-		if s.StoredBy() == f.opts.ID && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.From == ipam.Owner(f.opts.ID) {
+		if s.StoredBy() == f.opts.ID && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.From == ipam.HostID(f.opts.ID) {
 			f.lastGrant = s.Fact.Grant
 		}
 	}
@@ -85,7 +85,7 @@ func (v *ringView) hasOwnGrant(g ipam.Grant) bool {
 
 // syncWithRecipient syncs with the recipient of a missing grant, if it is reachable. If it lacks the grant too, it has
 // never used that space.
-func (sp *Space) syncWithRecipient(ctx context.Context) {
+func (sp *Manager) syncWithRecipient(ctx context.Context) {
 	sp.mu.Lock()
 	needsSync := sp.refreshDoubtLocked() != "" && sp.freshness.lacksLastGrant()
 	to := peer.ID(sp.freshness.lastGrant.To)

@@ -23,7 +23,7 @@ func (f *fleet) resume(m, peer *member) *member {
 	m.host.reboot()
 	m.host.fresh, m.host.targets = false, []string{peer.addr.String() + ":6783"}
 	m = f.run(m.host)
-	if err := m.mesh.Connect(m.host.targets, false); err != nil {
+	if err := m.mesh.AddTargets(m.host.targets, false); err != nil {
 		f.t.Fatal(err)
 	}
 	return m
@@ -45,7 +45,7 @@ func recoversFromStalePeer(t *testing.T, record func(ipam.Grant) ipam.Grant) (f 
 	}
 	f.until("the recipient has the grant", func() bool {
 		ring, err := recipient.currentOwnership()
-		return err == nil && ring.Owner(donor.LastGrant().Prefix.Addr()) == ipam.Owner(recipient.opts.ID)
+		return err == nil && ring.Owner(donor.LastGrant().Prefix.Addr()) == ipam.HostID(recipient.opts.ID)
 	})
 
 	recipient.kill()
@@ -66,7 +66,7 @@ func TestRecoveryWaitsForTheLastGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, donor, recipient := recoversFromStalePeer(t, func(g ipam.Grant) ipam.Grant { return g })
 		g := donor.host.lastGrant
-		if _, _, err := donor.tryAllocate("c", g.Prefix); !errors.Is(err, ipam.ErrUnproven) {
+		if _, _, err := donor.tryAllocate("c", g.Prefix); !errors.Is(err, ipam.ErrMayBeStale) {
 			t.Fatalf("an allocation in the granted space: %v, want it to wait", err)
 		}
 		for _, text := range []string{donor.notice(report.NoticeStateStale), donor.Report().Status} {
@@ -76,7 +76,7 @@ func TestRecoveryWaitsForTheLastGrant(t *testing.T) {
 		}
 
 		f.resume(recipient, donor)
-		f.until("the donor continues", func() bool { return !donor.InDoubt() })
+		f.until("the donor continues", func() bool { return !donor.MayBeStale() })
 		if ring, err := donor.currentOwnership(); err != nil || ring.Owner(g.Prefix.Addr()) != g.To || donor.LastGrant() != g {
 			t.Errorf("the donor has continued without its grant %v: %v", g, err)
 		}
@@ -86,8 +86,8 @@ func TestRecoveryWaitsForTheLastGrant(t *testing.T) {
 func TestRecoveryWithoutARecordTrustsAnyPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, donor, _ := recoversFromStalePeer(t, func(ipam.Grant) ipam.Grant { return ipam.Grant{} })
-		if donor.InDoubt() || donor.LastGrant().To.IsZero() {
-			t.Errorf("in doubt: %v; the last grant is %v, want one from the oplog", donor.InDoubt(), donor.LastGrant())
+		if donor.MayBeStale() || donor.LastGrant().To.IsZero() {
+			t.Errorf("in doubt: %v; the last grant is %v, want one from the oplog", donor.MayBeStale(), donor.LastGrant())
 		}
 	})
 }
@@ -99,12 +99,12 @@ func TestRecipientEndsTheWaitForALostGrant(t *testing.T) {
 			g.Prefix = pfx("10.32.9.0/28")
 			return g
 		})
-		if !donor.InDoubt() {
+		if !donor.MayBeStale() {
 			t.Fatal("the donor does not wait")
 		}
 
 		f.resume(recipient, donor)
-		f.until("the donor continues", func() bool { return !donor.InDoubt() })
+		f.until("the donor continues", func() bool { return !donor.MayBeStale() })
 		if g := donor.LastGrant(); g == donor.host.lastGrant {
 			t.Errorf("the next start would wait for %v again", g)
 		}
@@ -113,15 +113,15 @@ func TestRecipientEndsTheWaitForALostGrant(t *testing.T) {
 
 func TestRemovalEndsTheWaitForAGrant(t *testing.T) {
 	f := newBootstrapHost(t)
-	f.lastGrant = ipam.Grant{Prefix: partOfIt, From: ipam.Owner(f.id.ID()), To: ipam.Owner{9}, Version: 2}
+	f.lastGrant = ipam.Grant{Prefix: partOfIt, From: ipam.HostID(f.id.ID()), To: ipam.HostID{9}, Version: 2}
 	sp := f.start()
 	// The host waits although its state, like an old backup, knows no other host.
-	if !sp.InDoubt() {
+	if !sp.MayBeStale() {
 		t.Fatal("the host does not wait")
 	}
 
-	self := ipam.Owner(sp.opts.ID)
-	takeover := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{f.lastGrant.To, self}}
+	self := ipam.HostID(sp.opts.ID)
+	takeover := ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{f.lastGrant.To, self}}
 	sp.setView(sp.mesh.State().Hosts, self, wholeRange, []ipam.Fact{
 		{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)},
 		{By: self, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: 1, Value: takeover}},

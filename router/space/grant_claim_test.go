@@ -201,7 +201,7 @@ func TestClaimsAreNotStarved(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for _, subnet := range []string{"10.33.0.0/24", "10.33.1.0/24", "10.33.2.0/24"} {
-			go func() { _, _, _ = sp.Obtain(ctx, subnet, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx(subnet)}) }()
+			go func() { _, _, _ = sp.Allocate(ctx, subnet, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx(subnet)}) }()
 		}
 		time.Sleep(5 * time.Second)
 
@@ -232,7 +232,7 @@ func TestClaimsWaitBehindSlowHosts(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for _, subnet := range []string{"10.33.0.0/24", "10.33.1.0/24", "10.33.2.0/24", "10.33.3.0/24", "10.33.4.0/24"} {
-			go func() { _, _, _ = sp.Obtain(ctx, subnet, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx(subnet)}) }()
+			go func() { _, _, _ = sp.Allocate(ctx, subnet, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx(subnet)}) }()
 			time.Sleep(100 * time.Millisecond)
 		}
 

@@ -22,7 +22,7 @@ const (
 
 // gatherSpace keeps this host supplied with addresses, so that it can still allocate when other hosts are
 // unreachable. It requests a first grant whenever the host has no space, and more ahead of use.
-func (sp *Space) gatherSpace(ctx context.Context) {
+func (sp *Manager) gatherSpace(ctx context.Context) {
 	var state refillState
 	for {
 		pause := requestInterval
@@ -47,7 +47,7 @@ var noSpace = netip.MustParsePrefix("255.255.255.254/31")
 // requestFirstGrant requests a first grant in the default subnet. Before the ring is seeded, the request only tells the
 // voters that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would
 // grant half of its share.
-func (sp *Space) requestFirstGrant(ctx context.Context) {
+func (sp *Manager) requestFirstGrant(ctx context.Context) {
 	grantsBefore := sp.requests.grantCount.Load()
 	sp.mu.Lock()
 	demand := sp.demand
@@ -81,19 +81,19 @@ type refillState struct {
 	isKeeper   bool
 	lastInputs stockInputs // from which lowStocks was computed
 	lowStocks  []lowStock
-	backoffs   map[ipam.Stock]refillBackoff
+	backoffs   map[ipam.Preallocation]refillBackoff
 }
 
 // lowStock is a stock that lacks addresses.
 type lowStock struct {
-	ipam.Stock
-	suppliers []ipam.Owner // as of stockInputs; not used for growth, which any donor supplies
+	ipam.Preallocation
+	suppliers []ipam.HostID // as of stockInputs; not used for growth, which any donor supplies
 }
 
 // stockInputs is what the level of a host's stocks depends on. An idle host only compares it.
 type stockInputs struct {
 	ledger    *ipam.Ledger
-	stocks    []ipam.Stock
+	stocks    []ipam.Preallocation
 	inUse     []netip.Prefix
 	addrCount int // addresses that are allocated or on hold
 }
@@ -110,34 +110,34 @@ type refillBackoff struct {
 }
 
 // refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
-func (sp *Space) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
+func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
 	if state.view != ring {
 		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)
 	}
 	sp.updateLowStocks(state)
 
 	// The map is rebuilt, so that a stock loses its backoff once it is no longer low.
-	backoffs := map[ipam.Stock]refillBackoff{}
-	reachable := func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
+	backoffs := map[ipam.Preallocation]refillBackoff{}
+	reachable := func(o ipam.HostID) bool { return sp.isReachable(peer.ID(o)) }
 	for _, stock := range state.lowStocks {
-		backoff := state.backoffs[stock.Stock]
+		backoff := state.backoffs[stock.Preallocation]
 
 		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
 		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
 		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
 		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
-			if refused := sp.refillStock(ctx, stock.Stock); refused {
+			if refused := sp.refillStock(ctx, stock.Preallocation); refused {
 				backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
 				backoff.notBefore = time.Now().Add(backoff.delay)
 			}
 		}
-		backoffs[stock.Stock] = backoff
+		backoffs[stock.Preallocation] = backoff
 	}
 	state.backoffs = backoffs
 }
 
 // updateLowStocks lists the stocks that lack addresses in state.lowStocks.
-func (sp *Space) updateLowStocks(state *refillState) {
+func (sp *Manager) updateLowStocks(state *refillState) {
 	var networks []netip.Prefix
 	if sp.opts.Networks != nil {
 		networks = sp.opts.Networks()
@@ -155,7 +155,7 @@ func (sp *Space) updateLowStocks(state *refillState) {
 	// of taken addresses stay the same.
 	inputs := stockInputs{
 		ledger:    ring.Ledger,
-		stocks:    sp.alloc.Stocks(state.isKeeper, networks),
+		stocks:    sp.alloc.Preallocations(state.isKeeper, networks),
 		inUse:     sp.alloc.InUse(),
 		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()),
 	}
@@ -165,7 +165,7 @@ func (sp *Space) updateLowStocks(state *refillState) {
 
 	state.lastInputs, state.lowStocks = inputs, nil
 	for _, s := range inputs.stocks {
-		if sp.alloc.Lacks(s) {
+		if sp.alloc.NeedsRefill(s) {
 			state.lowStocks = append(state.lowStocks, lowStock{s, sp.alloc.Suppliers(s)})
 		}
 	}
@@ -173,7 +173,7 @@ func (sp *Space) updateLowStocks(state *refillState) {
 
 // refillStock requests space until a stock is no longer low, for at most maxGrantAttempts grants. It reports whether an
 // attempt has brought nothing, in which case the caller backs off. Finding no reachable supplier does not count.
-func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused bool) {
+func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (refused bool) {
 	for range maxGrantAttempts {
 		var granted bool
 		var err error
@@ -201,15 +201,15 @@ func (sp *Space) refillStock(ctx context.Context, stock ipam.Stock) (refused boo
 }
 
 // isStockLow reports whether a stock lacks addresses now. The allocator must exist.
-func (sp *Space) isStockLow(s ipam.Stock) bool {
+func (sp *Manager) isStockLow(s ipam.Preallocation) bool {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	_, err := sp.syncAllocatorLocked()
-	return err == nil && sp.alloc.Lacks(s)
+	return err == nil && sp.alloc.NeedsRefill(s)
 }
 
 // subnetUsage returns the allocator's usage of its subnets; nil while there is no allocator.
-func (sp *Space) subnetUsage() []ipam.Usage {
+func (sp *Manager) subnetUsage() []ipam.Usage {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if _, err := sp.syncAllocatorLocked(); err != nil || sp.alloc == nil {

@@ -24,7 +24,7 @@ import (
 // These tests run the advice for long outages in virtual time. See integration/hints_test.go for the others.
 
 // tryRmpeer runs the first `weft rmpeer` command in a hint, through the calls that the API makes for it.
-func (sp *Space) tryRmpeer(ctx context.Context, hint string) error {
+func (sp *Manager) tryRmpeer(ctx context.Context, hint string) error {
 	command := regexp.MustCompile("weft rmpeer( [^`;]+)").FindStringSubmatch(hint)
 	if command == nil {
 		return errors.New("the hint has no such command")
@@ -84,7 +84,7 @@ func (m *member) resetByForce(t *testing.T, hint string) {
 		t.Fatal(err)
 	}
 	// A forced reset continues without a recipient.
-	to, _ := reset.FindTaker(t.Context())
+	to, _ := reset.FindRecipient(t.Context())
 	if err := reset.Finish(t.Context(), to); err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func (m *member) depart(t *testing.T) {
 	if _, err := m.mesh.Append(mesh.Draft{Kind: mesh.KindDepart}); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.mesh.Leave(t.Context()); err != nil {
+	if err := m.mesh.AnnounceStop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	m.kill()
@@ -222,7 +222,7 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 		filler := make([]mesh.Draft, maxLogToRemove-room-f.first.cachedRing.Load().longestLog)
 		// Confirmations of unknown takeovers take room, but have no effect.
 		for i := range filler {
-			p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.first.opts.ID), Kind: ipam.FactTook, Count: uint32(100 + i)})
+			p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(f.first.opts.ID), Kind: ipam.FactTakeoverCompleted, Serial: uint32(100 + i)})
 			if err != nil {
 				t.Fatal(err)
 			}

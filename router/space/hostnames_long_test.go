@@ -38,7 +38,7 @@ func TestLongHostnames(t *testing.T) {
 	}
 
 	t.Run("a seed host", func(t *testing.T) {
-		if known, missing := (Init{seedNames: []string{ec2}}).resolveSeeds(st); !slices.Equal(known, []ipam.Owner{{1}}) {
+		if known, missing := (Init{seedNames: []string{ec2}}).resolveSeeds(st); !slices.Equal(known, []ipam.HostID{{1}}) {
 			t.Errorf("the owners are %v, and %q are missing", known, missing)
 		}
 	})

@@ -54,14 +54,14 @@ func TestSeedHosts(t *testing.T) {
 
 	for _, tc := range []struct {
 		seeds   []string
-		known   []ipam.Owner
+		known   []ipam.HostID
 		missing []string
 	}{
-		{[]string{"host2", "host1"}, []ipam.Owner{{1}, {2}}, nil},
-		{[]string{"host1", "host9"}, []ipam.Owner{{1}}, []string{"host9"}},
-		{[]string{"host1", "twin"}, []ipam.Owner{{1}}, []string{"one of the 2 hosts named twin: give peer IDs to weft set --ipalloc-init"}},
-		{[]string{"host1", id(3), id(4)}, []ipam.Owner{{1}, {3}, {4}}, nil},
-		{[]string{"host1", id(1)}, []ipam.Owner{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: correct the list with weft set --ipalloc-init"}},
+		{[]string{"host2", "host1"}, []ipam.HostID{{1}, {2}}, nil},
+		{[]string{"host1", "host9"}, []ipam.HostID{{1}}, []string{"host9"}},
+		{[]string{"host1", "twin"}, []ipam.HostID{{1}}, []string{"one of the 2 hosts named twin: give peer IDs to weft set --ipalloc-init"}},
+		{[]string{"host1", id(3), id(4)}, []ipam.HostID{{1}, {3}, {4}}, nil},
+		{[]string{"host1", id(1)}, []ipam.HostID{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: correct the list with weft set --ipalloc-init"}},
 	} {
 		known, missing := Init{seedNames: tc.seeds}.resolveSeeds(st)
 		if !slices.Equal(known, tc.known) || !slices.Equal(missing, tc.missing) {
@@ -75,7 +75,7 @@ func TestSeedHosts(t *testing.T) {
 func TestStatusWithoutSeedList(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
 	sp.appendFact(t, p, err)
 	const await = "awaiting the seed hosts"
 	status := func(want string) {
@@ -95,7 +95,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 	}
 	st := *b.State
 	st.Self = peer.ID{1}
-	if s := (statusInputs{}).ipamState(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+hostLabel(&st, ipam.Owner(host.id.ID())) {
+	if s := (statusInputs{}).ipamState(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+hostLabel(&st, ipam.HostID(host.id.ID())) {
 		t.Errorf("another host's status: %q", s)
 	}
 }
@@ -118,7 +118,7 @@ func TestUnansweredBallotsBackOff(t *testing.T) {
 func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 3})
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 3})
 	sp.appendFact(t, p, err)
 	wanted := func() bool {
 		b, err := sp.currentRing()
@@ -151,9 +151,9 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		host := newBootstrapHost(t)
 		first := host.startOn(net, netip.MustParseAddr("192.168.1.1"))
 		second := newHost(t, host.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
-		p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(host.id.ID()), Kind: ipam.FactInit, First: 2})
+		p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 2})
 		first.appendFact(t, p, err)
-		if err := second.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
+		if err := second.mesh.AddTargets([]string{"192.168.1.1:6783"}, false); err != nil {
 			t.Fatal(err)
 		}
 		second.adjustWaiters(0, 1)
@@ -164,7 +164,7 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		second.requests.requestFrom = func(ctx context.Context, id peer.ID, w spaceRequest) (bool, error) {
 			for range 60 {
 				for _, sp := range []*testSpace{first, second} {
-					sp.Propose()
+					sp.AppendPendingFacts()
 					sp.look()
 				}
 				time.Sleep(time.Second)
@@ -181,7 +181,7 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if share := ring.Fraction(wholeRange, func(o ipam.Owner) bool { return o == ipam.Owner(host.id.ID()) }); share != 0.5 {
+		if share := ring.Fraction(wholeRange, func(o ipam.HostID) bool { return o == ipam.HostID(host.id.ID()) }); share != 0.5 {
 			t.Errorf("the bootstrap host owns %v of the range, want 0.5", share)
 		}
 	})

@@ -86,7 +86,7 @@ func TestSmallResetToLongOplog(t *testing.T) {
 
 		to.freeze(false)
 		time.Sleep(10 * time.Second)
-		if n := len(to.view().Ledger.Waiting()); n > 0 {
+		if n := len(to.view().Ledger.UnacceptedGrants()); n > 0 {
 			t.Errorf("%d grants wait", n)
 		}
 	})
@@ -151,7 +151,7 @@ func resetFragmented(t *testing.T, hosts, blocks int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	to, err := reset.FindTaker(t.Context())
+	to, err := reset.FindRecipient(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ type promises map[peer.ID]promise
 
 // promiseToAccept agrees to accept a peer's space, or returns an error. It blocks a reset meanwhile; otherwise two
 // hosts that are reset concurrently would hand over to each other.
-func (sp *Space) promiseToAccept(to peer.ID) error {
+func (sp *Manager) promiseToAccept(to peer.ID) error {
 	if err := sp.checkMayAccept(); err != nil {
 		return err
 	}
@@ -88,10 +88,10 @@ func (ps promises) checkNonePending(now time.Time) error {
 
 	return &api.Error{
 		Msg: fmt.Sprintf("host %v is being reset and is handing its address space over to this host", last),
-		Tip: fmt.Sprintf(
+		HintText: fmt.Sprintf(
 			"run the same command again in %v",
 			max(ps[last].expiresAt.Sub(now), time.Second).Round(time.Second),
 		),
-		Code: http.StatusConflict,
+		HTTPStatus: http.StatusConflict,
 	}
 }

@@ -67,7 +67,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		}
 
 		unproven := newHost(t, secret.New()).start()
-		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrUnproven) {
+		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrMayBeStale) {
 			t.Errorf("a host that could not accept the space is ready: %v", err)
 		}
 
@@ -122,7 +122,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 		sp := newHost(t, secret.New()).start()
 		begin := time.Now()
 		_, err := sp.BeginReset(t.Context(), false)
-		if e, ok := errors.AsType[*api.Error](err); !ok || !strings.Contains(e.Msg, "this host's state may be stale") || !strings.Contains(e.Tip, "weft reset --force") {
+		if e, ok := errors.AsType[*api.Error](err); !ok || !strings.Contains(e.Msg, "this host's state may be stale") || !strings.Contains(e.HintText, "weft reset --force") {
 			t.Errorf("a reset with an unconfirmed state: %v", err)
 		}
 		if sp.resetting {
@@ -164,7 +164,7 @@ func TestLastHostResetsAfterRmpeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if to, err := reset.FindTaker(t.Context()); err != nil || !to.IsZero() {
+		if to, err := reset.FindRecipient(t.Context()); err != nil || !to.IsZero() {
 			t.Errorf("FindTaker = %v, %v; want no recipient and no error", to, err)
 		}
 	})
@@ -175,13 +175,13 @@ func TestResetWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		other := mesh.Host{ID: peer.ID{2}, Liveness: mesh.Unseen}
-		self := ipam.Owner(sp.opts.ID)
+		self := ipam.HostID(sp.opts.ID)
 		facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
 		knows := func() { sp.setView([]mesh.Host{other}, self, wholeRange, facts) }
 		knows()
 
 		begin := time.Now()
-		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), "is reachable") || time.Since(begin) != recipientTimeout {
+		if _, err := (&Reset{sp.Manager}).FindRecipient(t.Context()); err == nil || !strings.Contains(err.Error(), "is reachable") || time.Since(begin) != recipientTimeout {
 			t.Errorf("no peer appears: %v after %v", err, time.Since(begin))
 		}
 
@@ -193,7 +193,7 @@ func TestResetWaitsForPeer(t *testing.T) {
 			sp.passes.Wake()
 		}()
 		// This mesh is not running, so the other host is asked but cannot reply.
-		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), other.ID.String()) {
+		if _, err := (&Reset{sp.Manager}).FindRecipient(t.Context()); err == nil || !strings.Contains(err.Error(), other.ID.String()) {
 			t.Errorf("a peer appears late: %v", err)
 		}
 	})

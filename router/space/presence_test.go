@@ -39,7 +39,7 @@ func (sp *testSpace) deadHosts(t *testing.T) int {
 // checkDead checks the verdicts by which a host is removed by the operator, by a vote, and automatically.
 func (sp *testSpace) checkDead(t *testing.T, h *mesh.Host, want bool) {
 	t.Helper()
-	if got := sp.env(sp.cachedRing.Load()).Dead(ipam.Owner(h.ID)); got != want {
+	if got := sp.env(sp.cachedRing.Load()).Dead(ipam.HostID(h.ID)); got != want {
 		t.Errorf("dead for a vote: %t, want %t", got, want)
 	}
 	if got := sp.presence.downFor(*h) >= deadAfter; got != want {

@@ -17,7 +17,7 @@ import (
 // viewOf returns a host's view of the ring in a state.
 func viewOf(st *mesh.State, s secret.Secret) *ringView {
 	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), meshID: s.MeshID()}
-	b.Ledger = ipam.NewLedger(ipam.Owner(st.Self), ipam.Owner(st.Founding.Founder), st.Founding.Range, b.Folded.Facts)
+	b.Ledger = ipam.NewLedger(ipam.HostID(st.Self), ipam.HostID(st.Genesis.Founder), st.Genesis.Range, b.Folded.Facts)
 	return b
 }
 
@@ -33,7 +33,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := pfx("10.32.0.0/12")
 	half, quarter := pfx("10.40.0.0/13"), pfx("10.44.0.0/14")
-	founding := mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
+	founding := mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
 	logs := map[peer.ID][]mesh.Entry{}
 	var hosts []mesh.Host
 	for _, x := range []*oplogtest.Signer{a, b, c, d} {
@@ -41,11 +41,11 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: founding, Hosts: hosts, Logs: logs}, meshSecret)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: founding, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	give := func(from, to *oplogtest.Signer, p netip.Prefix, version uint32) payload.Gift {
 		t.Helper()
-		e := from.Grant(t, ipam.Grant{Prefix: p, From: ipam.Owner(from.ID.ID()), To: ipam.Owner(to.ID.ID()), Version: version})
+		e := from.Grant(t, ipam.Grant{Prefix: p, From: ipam.HostID(from.ID.ID()), To: ipam.HostID(to.ID.ID()), Version: version})
 		logs[from.ID.ID()] = append(logs[from.ID.ID()], e)
 		g := payload.Gift{Grants: []mesh.Entry{e}, Proofs: ringOf(from).ownershipProofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
 		got, err := payload.ParseGift(g.Encode())
@@ -68,7 +68,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 		}
 	}
 
-	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, ipam.Owner(a.ID.ID())))}
+	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, ipam.HostID(a.ID.ID())))}
 	take(b, a, give(a, b, half, 2))
 	gift := give(b, c, quarter, 3)
 	if owned := ringOf(c).Ledger.Usable(); len(owned) != 0 {
@@ -79,7 +79,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	delete(logs, a.ID.ID())
 	delete(logs, b.ID.ID())
 	for _, x := range []*oplogtest.Signer{c, d} {
-		if owned := ringOf(x).Ledger.Ring().Owned(ipam.Owner(c.ID.ID())); len(owned) != 1 || owned[0] != quarter {
+		if owned := ringOf(x).Ledger.Ring().Owned(ipam.HostID(c.ID.ID())); len(owned) != 1 || owned[0] != quarter {
 			t.Errorf("c owns %v, want %v", owned, quarter)
 		}
 	}
@@ -88,7 +88,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	if _, err := ringOf(d).acceptanceDrafts(b.ID.Public(), gift, peer.ID{}); err == nil {
 		t.Error("d has accepted a grant to c")
 	}
-	forged := payload.Gift{Grants: gift.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.Owner(d.ID.ID()))))}}
+	forged := payload.Gift{Grants: gift.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.HostID(d.ID.ID()))))}}
 	if _, err := ringOf(c).acceptanceDrafts(b.ID.Public(), forged, peer.ID{}); err == nil {
 		t.Error("a forged copy was kept")
 	}
@@ -96,8 +96,8 @@ func TestProofOutlivesDonors(t *testing.T) {
 	// Nor can it fill another's oplog with valid but irrelevant proofs.
 	gift = give(c, d, pfx("10.44.0.0/16"), 4)
 	stranger := oplogtest.New(t, meshSecret)
-	strange := stranger.Grant(t, ipam.Grant{Prefix: quarter, From: ipam.Owner(stranger.ID.ID()), To: ipam.Owner(c.ID.ID()), Version: 9})
-	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.Owner(d.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 9})
+	strange := stranger.Grant(t, ipam.Grant{Prefix: quarter, From: ipam.HostID(stranger.ID.ID()), To: ipam.HostID(c.ID.ID()), Version: 9})
+	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.HostID(d.ID.ID()), To: ipam.HostID(b.ID.ID()), Version: 9})
 	junk := gift
 	junk.Proofs = append(slices.Clone(gift.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
 	if _, err := ringOf(d).acceptanceDrafts(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errMissingEntry) {
@@ -127,7 +127,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 func TestDecisionsOutliveVoters(t *testing.T) {
 	meshSecret := secret.New()
 	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
-	owner := func(x *oplogtest.Signer) ipam.Owner { return ipam.Owner(x.ID.ID()) }
+	owner := func(x *oplogtest.Signer) ipam.HostID { return ipam.HostID(x.ID.ID()) }
 	whole := pfx("10.32.0.0/12")
 	logs := map[peer.ID][]mesh.Entry{}
 	var hosts []mesh.Host
@@ -136,7 +136,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	write := func(x *oplogtest.Signer, kind mesh.Kind, body []byte) {
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, kind, body))
@@ -149,7 +149,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		}
 		write(x, mesh.KindIPAM, p)
 	}
-	decide := func(instance uint32, v ipam.Value, by ...*oplogtest.Signer) {
+	decide := func(instance uint32, v ipam.Proposal, by ...*oplogtest.Signer) {
 		t.Helper()
 		ballot := ipam.Ballot{Round: 1, By: owner(by[0])}
 		for _, x := range by {
@@ -164,19 +164,19 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 
 	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, owner(a)))}
-	decide(1, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(b)}}, a)
-	decide(2, ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{owner(d), owner(b)}}, a, b)
-	decide(3, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(a)}}, b, a)
+	decide(1, ipam.Proposal{Op: ipam.OpAdd, Hosts: []ipam.HostID{owner(b)}}, a)
+	decide(2, ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{owner(d), owner(b)}}, a, b)
+	decide(3, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{owner(a)}}, b, a)
 	// This vote is irrelevant to any decision.
-	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}})
+	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{owner(b)}}})
 	want := ringOf(c).Ledger
-	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
-		t.Fatalf("voters %v, takeovers %v; want only B and one takeover", want.Electors(), want.Takeovers())
+	if !slices.Equal(want.Voters(), []ipam.HostID{owner(b)}) || len(want.Takeovers()) != 1 {
+		t.Fatalf("voters %v, takeovers %v; want only B and one takeover", want.Voters(), want.Takeovers())
 	}
 
 	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
-		return b.departedFactCopies(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
+		return b.departedFactCopies(ipam.Inputs{Alive: func(ipam.HostID) bool { return true }, WasReset: func(o ipam.HostID) bool { return b.Folded.Gone[peer.ID(o)] }})
 	}
 	if ds := inherited(b); len(ds) > 0 {
 		t.Errorf("%d copies from the oplog of a current member", len(ds))
@@ -201,16 +201,16 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	same := func(when string) {
 		t.Helper()
 		got := ringOf(c).Ledger
-		if !slices.Equal(got.Electors(), want.Electors()) || !slices.Equal(got.Takeovers(), want.Takeovers()) || got.Instance() != want.Instance() {
-			t.Errorf("%s: voters %v, takeovers %v, want %v and %v", when, got.Electors(), got.Takeovers(), want.Electors(), want.Takeovers())
+		if !slices.Equal(got.Voters(), want.Voters()) || !slices.Equal(got.Takeovers(), want.Takeovers()) || got.Instance() != want.Instance() {
+			t.Errorf("%s: voters %v, takeovers %v, want %v and %v", when, got.Voters(), got.Takeovers(), want.Voters(), want.Takeovers())
 		}
 	}
 	delete(logs, a.ID.ID())
 	same("A's log is removed")
 
 	// With another host as the voter, B's copies of A's entries are copied again when B leaves.
-	decide(4, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(c)}}, b)
-	decide(5, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}, b, c)
+	decide(4, ipam.Proposal{Op: ipam.OpAdd, Hosts: []ipam.HostID{owner(c)}}, b)
+	decide(5, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{owner(b)}}, b, c)
 	want = ringOf(c).Ledger
 	write(b, mesh.KindDepart, nil)
 	for _, x := range inherited(c) {

@@ -12,9 +12,9 @@ import (
 	"weft/router/payload"
 )
 
-// Propose appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets the
+// AppendPendingFacts appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets the
 // hosts on which nothing depends any more.
-func (sp *Space) Propose() []error {
+func (sp *Manager) AppendPendingFacts() []error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
 
@@ -63,7 +63,7 @@ func (sp *Space) Propose() []error {
 
 // appendFacts writes the facts that follow from ring and env. mu is not held, so grants may be made concurrently.
 // Each step appends separately, so that this host votes even if grants or copies do not fit.
-func (sp *Space) appendFacts(ring *ringView, env ipam.Env) []error {
+func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
 	sp.makeRoomForExpired(ring)
 	errs := sp.acceptWaiting(ring)
 	copies := append(ring.departedFactCopies(env), sp.compactOplog(ring)...)
@@ -75,7 +75,7 @@ func (sp *Space) appendFacts(ring *ringView, env ipam.Env) []error {
 }
 
 // acceptWaiting accepts the grants that this host has found in their donors' oplogs.
-func (sp *Space) acceptWaiting(ring *ringView) (errs []error) {
+func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 	var drafts []mesh.Draft
 	for _, g := range ring.dueGrants() {
 		// Find the donor's signed entry, which the acceptance quotes.
@@ -103,7 +103,7 @@ func (sp *Space) acceptWaiting(ring *ringView) (errs []error) {
 }
 
 // appendNext writes the facts that the ledger asks for, such as votes and the completion of takeovers.
-func (sp *Space) appendNext(ring *ringView, env ipam.Env) (errs []error) {
+func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 	var drafts []mesh.Draft
 	facts := ring.Ledger.Next(env)
 	if err := sp.prepareVotes(ring, facts); err != nil {
@@ -118,7 +118,7 @@ func (sp *Space) appendNext(ring *ringView, env ipam.Env) (errs []error) {
 		}
 		// Once a confirmation is written, other hosts may use what was taken over from this host. So the allocator must
 		// lose that space first.
-		if f.Kind == ipam.FactSeen {
+		if f.Kind == ipam.FactTakeoverConfirmed {
 			sp.mu.Lock()
 			_, err := sp.syncAllocatorLocked()
 			sp.mu.Unlock()
@@ -149,7 +149,7 @@ func (sp *Space) appendNext(ring *ringView, env ipam.Env) (errs []error) {
 }
 
 // appendEntries writes IPAM entries. After a failure it requests no reconciliation, which would only fail again.
-func (sp *Space) appendEntries(drafts []mesh.Draft) error {
+func (sp *Manager) appendEntries(drafts []mesh.Draft) error {
 	if len(drafts) == 0 {
 		return nil
 	}

@@ -23,33 +23,33 @@ const (
 )
 
 // reachable reports whether a host is this one or is alive.
-func (v *ringView) reachable(o ipam.Owner) bool {
+func (v *ringView) reachable(o ipam.HostID) bool {
 	h, _ := v.State.Host(peer.ID(o))
 	return h.Self || h.Liveness == mesh.Alive
 }
 
 // reachableVoters returns the voters that are reachable, sorted.
-func (v *ringView) reachableVoters() []ipam.Owner {
-	return slices.DeleteFunc(v.Ledger.Electors(), func(o ipam.Owner) bool { return !v.reachable(o) })
+func (v *ringView) reachableVoters() []ipam.HostID {
+	return slices.DeleteFunc(v.Ledger.Voters(), func(o ipam.HostID) bool { return !v.reachable(o) })
 }
 
 // removeCommand returns the command that removes absent hosts. It names them, because --dead also takes a host that
 // fails before the user runs it. It uses --dead only for many hosts, if that skips none and needs no force.
-func (v *ringView) removeCommand(absent []ipam.Owner) string {
-	skipped := slices.ContainsFunc(absent, func(o ipam.Owner) bool {
+func (v *ringView) removeCommand(absent []ipam.HostID) string {
+	skipped := slices.ContainsFunc(absent, func(o ipam.HostID) bool {
 		h, _ := v.State.Host(peer.ID(o))
 		return !v.hasFailed(h)
 	})
-	if len(absent) <= maxHostsShown || skipped || !hasQuorum(v.Ledger.Electors(), v.reachable) {
+	if len(absent) <= maxHostsShown || skipped || !hasQuorum(v.Ledger.Voters(), v.reachable) {
 		return v.removeNamed(absent...)
 	}
 	return "weft rmpeer --dead --older-than 1m; that also removes any other host that is down for a minute by then"
 }
 
 // removeNamed returns the command that removes the given hosts, by force if there is no quorum.
-func (v *ringView) removeNamed(absent ...ipam.Owner) string {
+func (v *ringView) removeNamed(absent ...ipam.HostID) string {
 	command := "weft rmpeer"
-	if !hasQuorum(v.Ledger.Electors(), v.reachable) {
+	if !hasQuorum(v.Ledger.Voters(), v.reachable) {
 		command += " --force"
 	}
 	for _, o := range absent[:min(len(absent), maxHostsShown)] {
@@ -59,7 +59,7 @@ func (v *ringView) removeNamed(absent ...ipam.Owner) string {
 }
 
 // riskNotices warns when absent hosts endanger the quorum or the supply of addresses.
-func (sp *Space) riskNotices(ring *ringView, env ipam.Env) []report.Notice {
+func (sp *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice {
 	if !ring.Ledger.Ring().Seeded() {
 		return nil
 	}
@@ -87,9 +87,9 @@ func (sp *Space) riskNotices(ring *ringView, env ipam.Env) []report.Notice {
 }
 
 // quorumNotice warns if voters are absent and the quorum is lost, or would be with one more failure.
-func (v *ringView) quorumNotice(env ipam.Env) []report.Notice {
-	voters := v.Ledger.Electors()
-	absent := slices.DeleteFunc(slices.Clone(voters), func(o ipam.Owner) bool { return !env.Dead(o) })
+func (v *ringView) quorumNotice(env ipam.Inputs) []report.Notice {
+	voters := v.Ledger.Voters()
+	absent := slices.DeleteFunc(slices.Clone(voters), func(o ipam.HostID) bool { return !env.Dead(o) })
 	remaining := len(voters) - len(absent)
 	quorum := len(voters)/2 + 1
 	if len(absent) == 0 || remaining > quorum {
@@ -109,16 +109,16 @@ func (v *ringView) quorumNotice(env ipam.Env) []report.Notice {
 }
 
 // spaceNotice warns about the first subnet in which this host may soon be unable to allocate.
-func (v *ringView) spaceNotice(env ipam.Env, usage []ipam.Usage, off bool) []report.Notice {
+func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, off bool) []report.Notice {
 	if off {
 		return nil
 	}
 
 	ring := v.Ledger.Ring()
-	self := ipam.Owner(v.State.Self)
+	self := ipam.HostID(v.State.Self)
 	for _, use := range usage {
 		notice := report.Notice{Code: report.NoticeSpaceAtRisk}
-		deadOwners := slices.DeleteFunc(ring.Donors(self, use.Subnet), func(o ipam.Owner) bool { return !env.Dead(o) })
+		deadOwners := slices.DeleteFunc(ring.Donors(self, use.Subnet), func(o ipam.HostID) bool { return !env.Dead(o) })
 		switch deadFraction := ring.Fraction(use.Subnet, env.Dead); {
 		// Dead hosts own nearly all of the subnet, so little can be requested.
 		case deadFraction > riskyShare:
@@ -128,7 +128,7 @@ func (v *ringView) spaceNotice(env ipam.Env, usage []ipam.Usage, off bool) []rep
 			notice.Hint = "restart those hosts; if they are gone for good: " + v.removeCommand(deadOwners)
 		// This host has used nearly all of its share, and no reachable host can spare more.
 		case float64(use.Used) > riskyShare*float64(use.Owned) &&
-			!slices.ContainsFunc(ring.Spares(ring.Donors(self, use.Subnet), self, use.Subnet), v.reachable):
+			!slices.ContainsFunc(ring.DonorsWithSurplus(ring.Donors(self, use.Subnet), self, use.Subnet), v.reachable):
 			notice.Message = fmt.Sprintf("this host has %d of its %d addresses in %v left, "+
 				"and no reachable host has much more space",
 				use.Owned-use.Used, use.Owned, use.Subnet)
@@ -147,10 +147,10 @@ func (v *ringView) spaceNotice(env ipam.Env, usage []ipam.Usage, off bool) []rep
 
 // pendingNotices describes the first takeovers that cannot be completed yet. It leaves out those that
 // only wait for ephemeral hosts, as long as these are removed automatically.
-func (v *ringView) pendingNotices(env ipam.Env) (out []report.Notice) {
+func (v *ringView) pendingNotices(env ipam.Inputs) (out []report.Notice) {
 	pending := v.pendingTakeovers()
 	autoRemovalWorks := v.removalsThatFit(maxLogToAccept) > 0
-	permanent := func(o ipam.Owner) bool {
+	permanent := func(o ipam.HostID) bool {
 		h, _ := v.State.Host(peer.ID(o))
 		return h.Record.Ephemeral() == 0
 	}
@@ -159,7 +159,7 @@ func (v *ringView) pendingNotices(env ipam.Env) (out []report.Notice) {
 		// An ephemeral host's takeover needs no operator if its new owner is reachable, and it waits for no permanent
 		// host.
 		if autoRemovalWorks && !permanent(t.From) && env.Alive(t.To) &&
-			!slices.ContainsFunc(v.Ledger.Unheard(t, env), permanent) {
+			!slices.ContainsFunc(v.Ledger.MissingConfirmations(t, env), permanent) {
 			continue
 		}
 

@@ -184,7 +184,7 @@ func wantIn(subnet string, needed bool) spaceRequest { return spaceRequest{pfx(s
 // returned and confirmed.
 func TestForcedTakeoverInStatus(t *testing.T) {
 	sp := newBootstrapHost(t).start()
-	self := ipam.Owner(sp.opts.ID)
+	self := ipam.HostID(sp.opts.ID)
 	dead := peer.ID{9}
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: dead, Liveness: mesh.Failed})
 	sortHosts(hosts)
@@ -201,7 +201,7 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 		return b
 	}
 
-	facts = append(facts, check("at first", "", 0).Ledger.Force(ipam.Owner(dead)))
+	facts = append(facts, check("at first", "", 0).Ledger.Force(ipam.HostID(dead)))
 	b := check("then", sp.opts.ID.String()+"(host)", 1)
 
 	// With these facts, this host owns the dead host's space.
@@ -211,14 +211,14 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 		t.Errorf("notices = %q, want none", n)
 	}
 
-	facts = append(facts, ipam.Fact{By: ipam.Owner(dead), Kind: ipam.FactSeen, Count: b.Ledger.Takeovers()[0].ID, Host: ipam.Owner(dead)})
+	facts = append(facts, ipam.Fact{By: ipam.HostID(dead), Kind: ipam.FactTakeoverConfirmed, Serial: b.Ledger.Takeovers()[0].ID, Host: ipam.HostID(dead)})
 	check("when it has come back", "", 1)
 }
 
 // A conflict names both hosts and the remedy.
 func TestConflictText(t *testing.T) {
-	a, b, giver := ipam.Owner{1}, ipam.Owner{2}, ipam.Owner{3}
-	show := func(o ipam.Owner) string { return map[ipam.Owner]string{a: "host1", b: "host2", giver: "host3"}[o] }
+	a, b, giver := ipam.HostID{1}, ipam.HostID{2}, ipam.HostID{3}
+	show := func(o ipam.HostID) string { return map[ipam.HostID]string{a: "host1", b: "host2", giver: "host3"}[o] }
 	p := pfx("10.32.0.0/16")
 	for _, c := range []struct {
 		of   ipam.Conflict

@@ -201,7 +201,7 @@ func TestResetPausesRequests(t *testing.T) {
 
 		impatient, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		(&Reset{sp.Space}).Cancel()
+		(&Reset{sp.Manager}).Cancel()
 		go func() {
 			_, err := sp.requests.obtainSpace(t.Context(), spaceRequest{subnet: wholeRange}, 0)
 			ended <- err

@@ -182,8 +182,8 @@ func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 		m := f.join(0)
 		addr := pfx("10.47.254.9/32")
 		_, asked := m.requestOrdinary(t.Context(), f.first.opts.ID, spaceRequest{addr, true})
-		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.opts.ID)}
-		if err := m.explainNotGranted(foreign, addr, asked, true); !ipam.Waits(err) {
+		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.HostID(f.first.opts.ID)}
+		if err := m.explainNotGranted(foreign, addr, asked, true); !ipam.IsRetryable(err) {
 			t.Errorf("the claim fails instead of waiting for the new owner: %v", err)
 		}
 	})
@@ -201,7 +201,7 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 		for code, advised := range map[mesh.NoticeCode]bool{mesh.NoticeJoinFailed: true, mesh.NoticeRefusedByMember: false} {
 			b, state := *current, *current.State
 			state.NoticeDetails, b.State = []mesh.Notice{{Code: code}}, &state
-			if hint := b.reclaimHint([]ipam.Owner{ipam.Owner(f.first.opts.ID)}, false); strings.Contains(hint, "rmpeer") != advised {
+			if hint := b.reclaimHint([]ipam.HostID{ipam.HostID(f.first.opts.ID)}, false); strings.Contains(hint, "rmpeer") != advised {
 				t.Errorf("with the notice %s: %s", code, hint)
 			}
 		}

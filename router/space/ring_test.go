@@ -15,7 +15,7 @@ import (
 )
 
 // forceTakeover tells a host that another has taken over from dead by force, and returns the resulting ring.
-func (f *testHost) forceTakeover(sp *testSpace, dead ipam.Owner) *ringView {
+func (f *testHost) forceTakeover(sp *testSpace, dead ipam.HostID) *ringView {
 	f.t.Helper()
 	ring, err := sp.currentRing()
 	if err != nil {
@@ -24,10 +24,10 @@ func (f *testHost) forceTakeover(sp *testSpace, dead ipam.Owner) *ringView {
 
 	by := oplogtest.New(f.t, f.secret)
 	force := ipam.Fact{
-		By:   ipam.Owner(by.ID.ID()),
+		By:   ipam.HostID(by.ID.ID()),
 		Kind: ipam.FactForce,
 		Vote: ipam.Vote{Instance: ring.Ledger.Instance(),
-			Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{dead, ipam.Owner(by.ID.ID())}}},
+			Value: ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{dead, ipam.HostID(by.ID.ID())}}},
 	}
 	p, err := payload.EncodeFact(force)
 	if err != nil {
@@ -48,7 +48,7 @@ func (f *testHost) confirmations(sp *testSpace) (n int) {
 		f.t.Fatal(err)
 	}
 	for _, fact := range b.Folded.Facts {
-		if fact.By == ipam.Owner(f.id.ID()) && fact.Kind == ipam.FactSeen {
+		if fact.By == ipam.HostID(f.id.ID()) && fact.Kind == ipam.FactTakeoverConfirmed {
 			n++
 		}
 	}
@@ -60,11 +60,11 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
-	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
+	f.forceTakeover(sp, ipam.HostID(f.id.ID()))
 
 	// There is no allocator until Restore is called.
 	sp.alloc = nil
-	for _, err := range sp.Propose() {
+	for _, err := range sp.AppendPendingFacts() {
 		t.Error(err)
 	}
 	if n := f.confirmations(sp); n != 1 {
@@ -84,9 +84,9 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	sp.presence.startedAt = time.Now().Add(-2 * deadAfter)
 	sp.seed(t)
 	dead := oplogtest.New(t, host.secret)
-	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(host.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
+	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.HostID(host.id.ID()), To: ipam.HostID(dead.ID.ID()), Version: 2})
 	sp.appendFact(t, p, err)
-	outdated := host.forceTakeover(sp, ipam.Owner(dead.ID.ID()))
+	outdated := host.forceTakeover(sp, ipam.HostID(dead.ID.ID()))
 	e := sp.env(outdated)
 
 	answer, err := sp.grantSpace(peer.ID{9}, wholeRange)
@@ -139,7 +139,7 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	host.forceTakeover(sp, ipam.Owner(host.id.ID()))
+	host.forceTakeover(sp, ipam.HostID(host.id.ID()))
 	looked := 0
 	look = func(raw []byte) {
 		e, err := oplog.ParseEntry(raw)
@@ -147,7 +147,7 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 			t.Fatal(err)
 		}
 		s, err := payload.ParseFact(host.id.ID(), e, host.secret.MeshID())
-		if err != nil || s.Fact.Kind != ipam.FactSeen {
+		if err != nil || s.Fact.Kind != ipam.FactTakeoverConfirmed {
 			return
 		}
 		looked++
@@ -156,7 +156,7 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 		}
 	}
 
-	for _, err := range sp.Propose() {
+	for _, err := range sp.AppendPendingFacts() {
 		t.Error(err)
 	}
 	if looked != 1 {

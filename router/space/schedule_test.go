@@ -83,7 +83,7 @@ func TestScheduleEvictedHostReturnsWithStaleMember(t *testing.T) {
 		h.split(stale, stolen)
 		h.start(stale, false)
 		h.start(stolen, false)
-		if !h.within(time.Minute, func() bool { return stale.view().reachable(ipam.Owner(stolen.id.ID())) }) {
+		if !h.within(time.Minute, func() bool { return stale.view().reachable(ipam.HostID(stolen.id.ID())) }) {
 			t.Fatal("the two do not meet")
 		}
 
@@ -120,13 +120,13 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		to, err := r.FindTaker(t.Context())
+		to, err := r.FindRecipient(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		h.isolate(next)
 		r.stopVoting(t.Context(), to)
-		if n := len(server.view().Ledger.Electors()); n != 2 {
+		if n := len(server.view().Ledger.Voters()); n != 2 {
 			t.Fatalf("%d voters", n)
 		}
 
@@ -140,8 +140,8 @@ func TestScheduleSoleVoterCrashesInHandover(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(20 * time.Second)
-		if l := next.view().Ledger; len(l.Electors()) != 1 || !slices.Equal(l.Usable(), []netip.Prefix{wholeRange}) {
-			t.Errorf("voters %v, space %v, notices %q", l.Electors(), l.Usable(), next.notices())
+		if l := next.view().Ledger; len(l.Voters()) != 1 || !slices.Equal(l.Usable(), []netip.Prefix{wholeRange}) {
+			t.Errorf("voters %v, space %v, notices %q", l.Voters(), l.Usable(), next.notices())
 		}
 	})
 }
@@ -165,7 +165,7 @@ func TestScheduleReturnedHostKeepsGrantOfDeadDonor(t *testing.T) {
 
 		h.isolate(taker)
 		h.start(worker, false)
-		if !h.within(time.Minute, func() bool { return !donor.view().removed[ipam.Owner(worker.id.ID())] }) {
+		if !h.within(time.Minute, func() bool { return !donor.view().removed[ipam.HostID(worker.id.ID())] }) {
 			t.Fatal("the worker does not return")
 		}
 		if _, err := donor.grantSpace(worker.id.ID(), wholeRange); err != nil {
@@ -207,11 +207,11 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 				gone := h.worker()
 				h.vanish(gone)
 				h.isolate(home)
-				ballot := ipam.Ballot{Round: 1, By: ipam.Owner(server.opts.ID)}
-				take := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{ipam.Owner(gone.id.ID()), ballot.By}}
+				ballot := ipam.Ballot{Round: 1, By: ipam.HostID(server.opts.ID)}
+				take := ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{ipam.HostID(gone.id.ID()), ballot.By}}
 				vote := ipam.Vote{Instance: server.view().Ledger.Instance(), Promised: ballot, Accepted: ballot, Value: take}
 				says := func(b *node) {
-					p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(b.opts.ID), Kind: ipam.FactVote, Vote: vote})
+					p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(b.opts.ID), Kind: ipam.FactVote, Vote: vote})
 					if err == nil {
 						_, err = b.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
 					}
@@ -239,7 +239,7 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 
 				h.start(home, false)
 				time.Sleep(deadAfter)
-				if n := len(w.Foreign().Stray) + len(server.Foreign().Stray); n > 0 {
+				if n := len(w.UnusableAddrs().Lost) + len(server.UnusableAddrs().Lost); n > 0 {
 					t.Errorf("%d addresses are lost: %s", n, h.stats(server))
 				}
 				h.reclaims()

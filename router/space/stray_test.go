@@ -18,9 +18,9 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
-	self := ipam.Owner(f.id.ID())
+	self := ipam.HostID(f.id.ID())
 	dead, by := oplogtest.New(t, f.secret), oplogtest.New(t, f.secret)
-	from, to := ipam.Owner(dead.ID.ID()), ipam.Owner(by.ID.ID())
+	from, to := ipam.HostID(dead.ID.ID()), ipam.HostID(by.ID.ID())
 	body, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: from, Version: 2})
 	sp.appendFact(t, body, err)
 	sp.appendFact(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: from, To: self, Version: 3})), nil)
@@ -32,7 +32,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: ring.Ledger.Instance(), Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{from, to}}}}
+	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: ring.Ledger.Instance(), Value: ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{from, to}}}}
 	body, err = payload.EncodeFact(force)
 	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindIPAM, body)), err)
 	ring, _ = sp.currentRing()
@@ -66,8 +66,8 @@ func TestStrayOfEvictedOwner(t *testing.T) {
 		}
 		grant, err := payload.EncodeGrant(ipam.Grant{
 			Prefix:  pfx("10.40.0.0/13"),
-			From:    ipam.Owner(first.opts.ID),
-			To:      ipam.Owner(second.opts.ID),
+			From:    ipam.HostID(first.opts.ID),
+			To:      ipam.HostID(second.opts.ID),
 			Version: 2,
 		})
 		first.appendFact(t, grant, err)

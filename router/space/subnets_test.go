@@ -20,7 +20,7 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 		obtain := func(sp *testSpace, container string, arg ipam.AddrArg) (netip.Addr, error) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			al, _, err := sp.Obtain(ctx, container, arg)
+			al, _, err := sp.Allocate(ctx, container, arg)
 			return al.Addr.Addr(), err
 		}
 

@@ -27,8 +27,8 @@ func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
 	}
 
 	// On a voter, the next reconciliation starts the ballot.
-	voters := ring.Ledger.Electors()
-	if slices.Contains(voters, ipam.Owner(ring.State.Self)) {
+	voters := ring.Ledger.Voters()
+	if slices.Contains(voters, ipam.HostID(ring.State.Self)) {
 		r.mu.Lock()
 		r.proposer.resetBackoff()
 		r.mu.Unlock()
@@ -66,7 +66,7 @@ func (r *removal) queueProposal() error {
 	if err != nil {
 		return err
 	}
-	if err := r.budgetLocked(ring).checkTakeover(ipam.Owner(r.deadHost.ID)); err != nil {
+	if err := r.budgetLocked(ring).checkTakeover(ipam.HostID(r.deadHost.ID)); err != nil {
 		return err
 	}
 
@@ -86,14 +86,14 @@ func (r *removal) withdrawProposal() {
 // notProposedError returns the error for a takeover that no voter proposed. refusals holds their replies.
 func notProposedError(argument, label string, refusals []string) error {
 	e := &api.Error{
-		Msg:  fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", label),
-		Code: http.StatusConflict,
-		Tip: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the addresses " +
+		Msg:        fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", label),
+		HTTPStatus: http.StatusConflict,
+		HintText: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the addresses " +
 			"of a host that still runs are allocated twice: weft rmpeer --force " + argument,
 	}
 	if len(refusals) > 0 {
 		e.Msg = fmt.Sprintf("cannot propose the removal of %s: %s", label, strings.Join(refusals, "; "))
-		e.Tip = "try again in a minute: weft rmpeer " + argument
+		e.HintText = "try again in a minute: weft rmpeer " + argument
 	}
 	return e
 }
@@ -103,7 +103,7 @@ const maxQueuedTakeovers = 8
 
 // proposeFor proposes a takeover on behalf of a peer, for up to takeoverTimeout. Decisions are permanent, so it
 // refuses if the dead host is unknown, was already taken over, or was reachable recently.
-func (sp *Space) proposeFor(from peer.ID, body []byte) error {
+func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	if len(body) != len(peer.ID{}) {
 		return payload.ErrMalformed
 	}
@@ -118,7 +118,7 @@ func (sp *Space) proposeFor(from peer.ID, body []byte) error {
 	if !known {
 		host, known = sp.forgottenStandIn(ring, dead)
 	}
-	label := hostLabel(ring.State, ipam.Owner(dead))
+	label := hostLabel(ring.State, ipam.HostID(dead))
 
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -126,7 +126,7 @@ func (sp *Space) proposeFor(from peer.ID, body []byte) error {
 	env := sp.envLocked(ring)
 	// Drop the peers' requests that are complete or impossible, so that they do not count against the limit.
 	for id, request := range sp.proposer.queued {
-		removable := env.Dead(ipam.Owner(id)) && ring.Ledger.Mortal(ipam.Owner(id))
+		removable := env.Dead(ipam.HostID(id)) && ring.Ledger.CanTakeOver(ipam.HostID(id))
 		if !request.newOwner.IsZero() && !removable {
 			delete(sp.proposer.queued, id)
 		}
@@ -136,9 +136,9 @@ func (sp *Space) proposeFor(from peer.ID, body []byte) error {
 	switch {
 	case !known || host.Self:
 		return fmt.Errorf("no other host %s is known here", label)
-	case !env.Dead(ipam.Owner(dead)):
+	case !env.Dead(ipam.HostID(dead)):
 		return fmt.Errorf("%s was seen here %v ago", label, time.Since(sp.presence.lastSeen(dead)).Round(time.Second))
-	case !ring.Ledger.Mortal(ipam.Owner(dead)):
+	case !ring.Ledger.CanTakeOver(ipam.HostID(dead)):
 		return fmt.Errorf("%s was taken over already", label)
 	case queued && old.newOwner != from:
 		return fmt.Errorf("another host is taking over from %s", label)
@@ -176,11 +176,11 @@ type proposal struct {
 
 // nextTakeover returns the takeover to propose: that of the current ballot, then the operator's, then those of peers.
 // The one with the fewest ballots goes first, so that a takeover that the voters reject does not starve the others.
-func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.Owner) bool) ipam.Value {
+func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.HostID) bool) ipam.Proposal {
 	var dead peer.ID
 	var chosen proposal
 	for id, candidate := range p.queued {
-		if !isRemovable(ipam.Owner(id)) {
+		if !isRemovable(ipam.HostID(id)) {
 			continue
 		}
 
@@ -195,10 +195,10 @@ func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.Owner) bool)
 	}
 
 	if dead.IsZero() {
-		return ipam.Value{}
+		return ipam.Proposal{}
 	}
 	to := cmp.Or(chosen.newOwner, self)
-	return ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{ipam.Owner(dead), ipam.Owner(to)}}
+	return ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{ipam.HostID(dead), ipam.HostID(to)}}
 }
 
 // queueTakeover adds a takeover to propose.

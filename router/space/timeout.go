@@ -14,9 +14,9 @@ func meshTimeout(m *mesh.Mesh, least time.Duration) time.Duration {
 }
 
 // votersRTT returns the RTT to the slowest voter.
-func (sp *Space) votersRTT(l *ipam.Ledger) time.Duration {
+func (sp *Manager) votersRTT(l *ipam.Ledger) time.Duration {
 	var ids []peer.ID
-	for _, o := range l.Electors() {
+	for _, o := range l.Voters() {
 		ids = append(ids, peer.ID(o))
 	}
 	return sp.mesh.RTT(ids...)

@@ -22,9 +22,9 @@ const (
 	recentJoinAge = 90 * time.Second
 )
 
-// ClosedWays returns, for each live host without a tunnel, a message naming the UDP ports to open. Joins use TCP and
+// UDPBlockedHosts returns, for each live host without a tunnel, a message naming the UDP ports to open. Joins use TCP and
 // gossip travels via other hosts, so a firewall that blocks UDP would otherwise go unnoticed.
-func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
+func (t *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
 	out := map[peer.ID]string{}
 	now := time.Now()
 	planned := t.plannedPeers()
@@ -36,8 +36,8 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 		host, _ := st.Host(p.ID)
 		if endpoint, blocked := t.udpBlocked(now, host, p); blocked {
 			// A loopback endpoint belongs to a relay, so the message names the host's first candidate instead.
-			if endpoint.Addr().Unmap().IsLoopback() && len(p.Try) > 0 {
-				endpoint = p.Try[0]
+			if endpoint.Addr().Unmap().IsLoopback() && len(p.Candidates) > 0 {
+				endpoint = p.Candidates[0]
 			}
 			out[p.ID] = "no tunnel, " + openPortsAdvice(t.opts.Port, endpoint)
 		}
@@ -46,18 +46,18 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 }
 
 // ClosedNotices formats ClosedWays as notices, and adds the hosts whose tunnel has fallen back to TCP.
-func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
-	reasons := t.ClosedWays(st)
+func (t *Manager) ClosedNotices(st *mesh.State) (out []string) {
+	reasons := t.UDPBlockedHosts(st)
 	planned := t.plannedPeers()
 	for _, p := range planned {
-		if t.usesTCPFallback(p) && len(p.Try) > 0 && reasons[p.ID] == "" {
-			reasons[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(t.opts.Port, p.Try[0])
+		if t.usesTCPFallback(p) && len(p.Candidates) > 0 && reasons[p.ID] == "" {
+			reasons[p.ID] = "a slow tunnel by TCP, " + openPortsAdvice(t.opts.Port, p.Candidates[0])
 		}
 	}
 
 	for id, reason := range reasons {
 		h, _ := st.Host(id)
-		out = append(out, report.Label(id.String(), h.Record.Nickname)+": "+reason)
+		out = append(out, report.FormatHost(id.String(), h.Record.Nickname)+": "+reason)
 	}
 	slices.Sort(out)
 	return out
@@ -65,7 +65,7 @@ func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
 
 // usesTCPFallback reports whether a peer has a TCP fallback connection and no working direct path. An unused connection
 // stays open for a while.
-func (t *Tunnels) usesTCPFallback(p Peer) bool {
+func (t *Manager) usesTCPFallback(p Peer) bool {
 	// A relay path reports the host itself as its relay while it uses TCP.
 	if _, via, _ := t.opts.Relays.Way(p.ID); via != p.ID {
 		return false
@@ -76,7 +76,7 @@ func (t *Tunnels) usesTCPFallback(p Peer) bool {
 }
 
 // answersProbes reports whether a peer has no unanswered probe.
-func (t *Tunnels) answersProbes(now time.Time, p Peer) bool {
+func (t *Manager) answersProbes(now time.Time, p Peer) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	asked, _ := t.statuses[p.Config.PublicKey].path.Unanswered(now)
@@ -85,7 +85,7 @@ func (t *Tunnels) answersProbes(now time.Time, p Peer) bool {
 
 // udpBlocked returns the endpoint last probed, and reports whether a host is known to be alive although its tunnel has
 // been silent for too long.
-func (t *Tunnels) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
+func (t *Manager) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrPort, bool) {
 	// Five round trips allow for a handshake, a ping, and one loss.
 	timeout := t.Timeout(p.ID, blockedAfterJoin, 5)
 
@@ -98,7 +98,7 @@ func (t *Tunnels) udpBlocked(now time.Time, host mesh.Host, p Peer) (netip.AddrP
 
 	joinedAt := t.observedJoins[p.ID].joinedAt
 	switch {
-	case !tunnel.Endpoint.IsValid(), host.Liveness == mesh.Left:
+	case !tunnel.Endpoint.IsValid(), host.Liveness == mesh.Stopped:
 		return netip.AddrPort{}, false
 	case joinedAt.After(lastReceived) && now.Sub(joinedAt) < recentJoinAge:
 		// The host has just joined over TCP, and the tunnel has received nothing since. That is firmer evidence than

@@ -27,22 +27,22 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		{"it has crashed", mesh.Failed, 30, 25, 40, false},
 		{"it has crashed, and gossip does not know yet", mesh.Alive, 12, 10, 40, false},
 		{"others reach it", mesh.Alive, 50, 40, 90, true},
-		{"it was stopped", mesh.Left, 30, 25, 3, false},
+		{"it was stopped", mesh.Stopped, 30, 25, 3, false},
 		{"it works, and joins again", mesh.Alive, 1, 0, 3, false},
 	} {
-		p := Peer{ID: peer.ID{1}, Config: peer.Config{PublicKey: peer.Key{1}}}
-		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
-		tunnel := peerStatus{Status: st}
-		tunnel.path.See(ago(100), st)
+		p := Peer{ID: peer.ID{1}, Config: peer.PeerConfig{PublicKey: peer.Key{1}}}
+		st := peer.PeerStatus{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
+		tunnel := peerStatus{PeerStatus: st}
+		tunnel.path.Observe(ago(100), st)
 		if tc.heard > 0 {
 			st.LastHandshake, st.RxBytes = ago(tc.heard), 92
-			tunnel.path.See(ago(tc.heard), st)
+			tunnel.path.Observe(ago(tc.heard), st)
 		}
 		if tc.asked > 0 {
-			tunnel.path.Asked(ago(tc.asked))
+			tunnel.path.RecordProbe(ago(tc.asked))
 		}
 
-		tt := Tunnels{statuses: map[peer.Key]peerStatus{p.Config.PublicKey: tunnel}, observedJoins: map[peer.ID]observedJoin{p.ID: {st.Endpoint, ago(tc.joined)}}}
+		tt := Manager{statuses: map[peer.Key]peerStatus{p.Config.PublicKey: tunnel}, observedJoins: map[peer.ID]observedJoin{p.ID: {st.Endpoint, ago(tc.joined)}}}
 		if at, got := tt.udpBlocked(now, mesh.Host{ID: p.ID, Liveness: tc.live}, p); got != tc.want || (got && at != st.Endpoint) {
 			t.Errorf("%s: closed = %t at %v, want %t at %v", tc.what, got, at, tc.want, st.Endpoint)
 		}
@@ -80,7 +80,7 @@ func TestUnusedTCPFallbackCausesNoNotice(t *testing.T) {
 	fallback, _, _ := tn.Relays().Way(p.ID)
 	for at, want := range map[netip.AddrPort]int{fallback: 1, direct: 0} {
 		now := time.Now()
-		tn.recordStatuses(now, []peer.Status{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
+		tn.recordStatuses(now, []peer.PeerStatus{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
 		if got := tn.ClosedNotices(tn.opts.State()); len(got) != want {
 			t.Errorf("with a tunnel to %v, the notices are %q, want %d", at, got, want)
 		}

@@ -11,7 +11,7 @@ import (
 // PlanClients sets the desired peers that are WireGuard clients rather than hosts. They share the device with the
 // hosts, but are never probed or relayed. A client's Endpoint and Keepalive serve only to begin the first handshake
 // when the device gets that peer.
-func (t *Tunnels) PlanClients(clients []peer.Config) {
+func (t *Manager) PlanClients(clients []peer.PeerConfig) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.clients = clients
@@ -24,7 +24,7 @@ const clientCallTime = time.Minute
 
 // withClients returns the hosts' configurations plus those of the clients, and records which clients are still being
 // called. A planned host keeps its key, even between Plan and PlanClients.
-func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
+func (t *Manager) withClients(hosts []peer.PeerConfig) []peer.PeerConfig {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -59,15 +59,15 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 
 // PeerStatus returns the last polled status of the device's peer with key k. It is zero if there is none. Steps of
 // the wall clock do not change the age of its LastHandshake.
-func (t *Tunnels) PeerStatus(k peer.Key) peer.Status {
+func (t *Manager) PeerStatus(k peer.Key) peer.PeerStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.statuses[k]
 	h.LastHandshake = h.path.LastHandshake(time.Now())
-	return h.Status
+	return h.PeerStatus
 }
 
 // isHost reports whether a peer of the device is a host. Unlike a client, it has a control address, which is IPv6.
-func isHost(s peer.Status) bool {
+func isHost(s peer.PeerStatus) bool {
 	return slices.ContainsFunc(s.AllowedIPs, func(p netip.Prefix) bool { return p.Addr().Is6() })
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // LastHandshake returns the age of the session with a host; ok is false if there is none.
-func (t *Tunnels) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
+func (t *Manager) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
 	t.mu.Lock()
 	k, known := t.keys[id]
 	t.mu.Unlock()
@@ -19,7 +19,7 @@ func (t *Tunnels) LastHandshake(id peer.ID) (age time.Duration, ok bool) {
 
 // LastContact returns when the tunnel last received something from a host, or zero if that is unknown. The device
 // outlives the router, so its last handshake may predate this router.
-func (t *Tunnels) LastContact(id peer.ID) time.Time {
+func (t *Manager) LastContact(id peer.ID) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -34,7 +34,7 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 
 // renewRejected recreates the hosts and clients whose session has expired while in use, so that the device accepts
 // their handshakes even if their clock was set back. applyMu is held, and the device has just been read.
-func (t *Tunnels) renewRejected(now time.Time) {
+func (t *Manager) renewRejected(now time.Time) {
 	var rejected []peer.Key
 	t.mu.Lock()
 	for k, status := range t.statuses {

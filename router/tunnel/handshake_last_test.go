@@ -20,10 +20,10 @@ func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
 	} {
 		tn, _, dev := searcher(t)
 		began := time.Now()
-		s := peer.Status{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
-		tn.recordStatuses(began, []peer.Status{s})
+		s := peer.PeerStatus{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
+		tn.recordStatuses(began, []peer.PeerStatus{s})
 		s.RxBytes = 32
-		tn.recordStatuses(began.Add(tc.heard), []peer.Status{s})
+		tn.recordStatuses(began.Add(tc.heard), []peer.PeerStatus{s})
 
 		tn.renewRejected(began.Add(tc.now))
 		if dev.renewals != tc.renewals {
@@ -36,7 +36,7 @@ func TestNewPeersHandshakeJustBeforeStep(t *testing.T) {
 	tn, _, _ := searcher(t)
 	polled := time.Now().Add(-time.Second)
 	tn.recordStatuses(polled, nil)
-	tn.recordStatuses(time.Now(), []peer.Status{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
+	tn.recordStatuses(time.Now(), []peer.PeerStatus{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
 	if got := tn.PeerStatus(peer.Key{2}).LastHandshake; !got.Equal(polled) {
 		t.Errorf("the handshake was at %v, want the previous poll at %v", got, polled)
 	}
@@ -56,9 +56,9 @@ func TestResetCountersAreNoContact(t *testing.T) {
 			tn, planned, _ := searcher(t)
 			key := planned[0].Config.PublicKey
 			hourAgo := time.Now().Add(-time.Hour)
-			tn.recordStatuses(hourAgo, []peer.Status{{PublicKey: key}})
-			tn.recordStatuses(hourAgo, []peer.Status{{PublicKey: key, RxBytes: 5000}})
-			tn.recordStatuses(time.Now(), []peer.Status{{PublicKey: key, RxBytes: tc.rxBytes}})
+			tn.recordStatuses(hourAgo, []peer.PeerStatus{{PublicKey: key}})
+			tn.recordStatuses(hourAgo, []peer.PeerStatus{{PublicKey: key, RxBytes: 5000}})
+			tn.recordStatuses(time.Now(), []peer.PeerStatus{{PublicKey: key, RxBytes: tc.rxBytes}})
 
 			age, _ := tn.LastReceive(planned[0].ID)
 			if heard := age < time.Hour; heard != tc.heard {

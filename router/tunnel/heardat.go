@@ -7,7 +7,7 @@ import (
 )
 
 // HeardAt returns the IP address at which each host with a direct tunnel was last heard. See mesh.Options.HeardAt.
-func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
+func (t *Manager) HeardAt() map[peer.ID]netip.Addr {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -11,14 +11,14 @@ import (
 // A record can claim any WireGuard key, and fake hosts are cheap to create. If two hosts shared a key on the device,
 // one would receive the other's packets. So each key has one owner, and other claimants get no tunnel.
 
-// Dispute describes a host that claims another host's WireGuard key.
-type Dispute struct {
+// KeyConflict describes a host that claims another host's WireGuard key.
+type KeyConflict struct {
 	Host   peer.ID
 	Owner  peer.ID // whose key it is
 	Proven bool    // Owner has proven possession of the key; otherwise neither has
 }
 
-func (d Dispute) Error() string {
+func (d KeyConflict) Error() string {
 	why := "and neither proves that it has it"
 	if d.Proven {
 		why = "which has proven that it has it"
@@ -31,7 +31,7 @@ func (d Dispute) Error() string {
 // lower ID. This host's own key belongs to none of hosts. The disputes are sorted by host.
 func KeyOwners(
 	hosts []mesh.Host, self peer.ID, own peer.Key, holds func(peer.Key, peer.ID) bool,
-) (map[peer.Key]peer.ID, []Dispute) {
+) (map[peer.Key]peer.ID, []KeyConflict) {
 	outranks := func(a, b *mesh.Host) bool {
 		if p := a.Record.ProvesKey(); p != b.Record.ProvesKey() {
 			return p
@@ -60,15 +60,15 @@ func KeyOwners(
 	owners[own] = self
 
 	// Every other claimant is in dispute with the owner.
-	var disputes []Dispute
+	var disputes []KeyConflict
 	for _, h := range hosts {
 		k := h.Record.WireGuard
 		if owner := owners[k]; owner != h.ID {
 			proven := owner == self || best[k].Record.ProvesKey()
-			disputes = append(disputes, Dispute{Host: h.ID, Owner: owner, Proven: proven})
+			disputes = append(disputes, KeyConflict{Host: h.ID, Owner: owner, Proven: proven})
 		}
 	}
-	slices.SortFunc(disputes, func(a, b Dispute) int { return a.Host.Compare(b.Host) })
+	slices.SortFunc(disputes, func(a, b KeyConflict) int { return a.Host.Compare(b.Host) })
 	return owners, disputes
 }
 
@@ -76,7 +76,7 @@ func KeyOwners(
 const maxDisputes = 4
 
 // DisputeNotices formats disputes for the operator.
-func DisputeNotices(disputes []Dispute) []string {
+func DisputeNotices(disputes []KeyConflict) []string {
 	var out []string
 	for _, d := range disputes[:min(len(disputes), maxDisputes)] {
 		out = append(out, d.Error())
@@ -88,8 +88,8 @@ func DisputeNotices(disputes []Dispute) []string {
 }
 
 // reportNewDisputes reports each new dispute to the mesh once. applyMu is held.
-func (t *Tunnels) reportNewDisputes(disputes []Dispute) {
-	current := make(map[Dispute]bool, len(disputes))
+func (t *Manager) reportNewDisputes(disputes []KeyConflict) {
+	current := make(map[KeyConflict]bool, len(disputes))
 	for _, d := range disputes {
 		current[d] = true
 		if !t.disputes[d] {

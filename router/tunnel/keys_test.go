@@ -61,9 +61,9 @@ func TestKeyOwners(t *testing.T) {
 
 // Fake hosts cannot flood the status with notices.
 func TestDisputeNoticesAreLimited(t *testing.T) {
-	var ds []Dispute
+	var ds []KeyConflict
 	for i := range byte(100) {
-		ds = append(ds, Dispute{Host: peer.ID{i}, Owner: peer.ID{200}})
+		ds = append(ds, KeyConflict{Host: peer.ID{i}, Owner: peer.ID{200}})
 	}
 	got := DisputeNotices(ds)
 	if len(got) != maxDisputes+1 || got[maxDisputes] != "96 more hosts name WireGuard keys of others: they get no tunnel" || !strings.Contains(got[0], "neither proves") {

@@ -75,11 +75,11 @@ func TestPingsAfterABroadcast(t *testing.T) {
 	now := time.Now()
 	tunnels := New(Options{})
 	var planned []Peer
-	var before, after []peer.Status
+	var before, after []peer.PeerStatus
 	for i := range 50 {
 		k := peer.Key{byte(i)}
-		planned = append(planned, Peer{ID: peer.ID{byte(i)}, Config: peer.Config{PublicKey: k}})
-		s := peer.Status{PublicKey: k, Endpoint: lan, LastHandshake: now, RxBytes: 92, TxBytes: 148}
+		planned = append(planned, Peer{ID: peer.ID{byte(i)}, Config: peer.PeerConfig{PublicKey: k}})
+		s := peer.PeerStatus{PublicKey: k, Endpoint: lan, LastHandshake: now, RxBytes: 92, TxBytes: 148}
 		before = append(before, s)
 		s.TxBytes += 900
 		if i == 37 {

@@ -29,7 +29,7 @@ type natTraversal struct {
 	searchDelay searchDelay
 
 	mu            sync.Mutex // guards the fields below
-	searches      map[peer.Key]*peer.Search
+	searches      map[peer.Key]*peer.PathSearch
 	pendingProbes map[uint64]pendingProbe // by nonce
 }
 
@@ -55,7 +55,7 @@ func (n *natTraversal) endSearch(now time.Time, k peer.Key) {
 func (n *natTraversal) pruneSearches(now time.Time, planned map[peer.Key]peer.ID) {
 	n.mu.Lock()
 	maps.DeleteFunc(n.pendingProbes, func(_ uint64, q pendingProbe) bool { return now.Sub(q.sentAt) > probeExpiry })
-	maps.DeleteFunc(n.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
+	maps.DeleteFunc(n.searches, func(k peer.Key, _ *peer.PathSearch) bool { _, ok := planned[k]; return !ok })
 	idle := len(n.searches) == 0 && !n.movesNeedProber
 	n.mu.Unlock()
 
@@ -77,7 +77,7 @@ func (n *natTraversal) restartSearches(now time.Time) {
 // registers and returns the probes that are due, by nonce, and returns the endpoint that choose selects. observed are
 // the peer's endpoints as relays see them. choose runs under the lock.
 func (n *natTraversal) advanceSearch(
-	now time.Time, p Peer, observed []netip.AddrPort, choose func(*peer.Search) netip.AddrPort,
+	now time.Time, p Peer, observed []netip.AddrPort, choose func(*peer.PathSearch) netip.AddrPort,
 ) (map[uint64]pendingProbe, netip.AddrPort) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -85,13 +85,13 @@ func (n *natTraversal) advanceSearch(
 	k := p.Config.PublicKey
 	search := n.searches[k]
 	if search == nil {
-		search = new(peer.Search)
+		search = new(peer.PathSearch)
 		n.searches[k] = search
 	}
 
 	// The reply echoes a random nonce, which identifies the probed endpoint even if it comes from another address.
 	due := map[uint64]pendingProbe{}
-	for _, at := range search.Due(now, append(slices.Clip(p.Try), observed...)) {
+	for _, at := range search.Due(now, append(slices.Clip(p.Candidates), observed...)) {
 		due[rand.Uint64()] = pendingProbe{key: k, endpoint: at, sentAt: now}
 	}
 	maps.Copy(n.pendingProbes, due)
@@ -100,7 +100,7 @@ func (n *natTraversal) advanceSearch(
 
 // sendProbes sends each probe, authenticated with the peer's preshared key, to its endpoint. The map's keys are the
 // nonces. It sends nothing if the prober cannot be opened.
-func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
+func (t *Manager) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 	if len(probes) == 0 {
 		return
 	}
@@ -118,7 +118,7 @@ func (t *Tunnels) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 }
 
 // ensureProber opens the prober, and reports whether there is one.
-func (t *Tunnels) ensureProber() bool {
+func (t *Manager) ensureProber() bool {
 	r := &t.nat
 	if r.prober != nil {
 		return true
@@ -152,7 +152,7 @@ func (n *natTraversal) closeProber() {
 
 // handleProbe handles a datagram that the prober has received: it answers a peer's probe, or records a peer's reply. It
 // ignores anything that a planned peer has not authenticated.
-func (t *Tunnels) handleProbe(prober *peer.Prober, body []byte, from netip.AddrPort) {
+func (t *Manager) handleProbe(prober *peer.Prober, body []byte, from netip.AddrPort) {
 	// The source address may be any NAT's, so a tag in the probe selects the peer whose preshared key verifies it.
 	tag, ok := peer.CutProbeTag(body)
 	if !ok {
@@ -192,7 +192,7 @@ func (t *Tunnels) handleProbe(prober *peer.Prober, body []byte, from netip.AddrP
 
 	// A reply shows that a direct path is open. Wake Run, so that it need not wait for the next poll.
 	if nat.recordReply(now, p.Config.PublicKey, probe.Nonce) {
-		t.Found()
+		t.NotifyNewPath()
 	}
 }
 

@@ -14,11 +14,11 @@ import (
 func TestJudgePaths(t *testing.T) {
 	at := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")}
 	planned := []Peer{
-		{ID: peer.ID{1}, Config: peer.Config{PublicKey: peer.Key{1}}, Try: at},
-		{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{2}}, Try: at},
-		{ID: peer.ID{3}, Config: peer.Config{PublicKey: peer.Key{3}}, Try: at[:1]},
+		{ID: peer.ID{1}, Config: peer.PeerConfig{PublicKey: peer.Key{1}}, Candidates: at},
+		{ID: peer.ID{2}, Config: peer.PeerConfig{PublicKey: peer.Key{2}}, Candidates: at},
+		{ID: peer.ID{3}, Config: peer.PeerConfig{PublicKey: peer.Key{3}}, Candidates: at[:1]},
 	}
-	var tn Tunnels
+	var tn Manager
 	for _, p := range planned {
 		if got := tn.nextEndpoint(time.Now(), p); got != at[0] {
 			t.Fatalf("a new peer is tried at %v", got)
@@ -26,7 +26,7 @@ func TestJudgePaths(t *testing.T) {
 	}
 
 	now := time.Now()
-	statuses := []peer.Status{
+	statuses := []peer.PeerStatus{
 		{PublicKey: peer.Key{1}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},
 		{PublicKey: peer.Key{2}, Endpoint: at[0]},
 		{PublicKey: peer.Key{3}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},
@@ -55,6 +55,6 @@ func TestJudgePaths(t *testing.T) {
 	statuses[0].RxBytes, statuses[2].RxBytes = 200, 200
 	second()
 
-	tn.Doubt(now)
+	tn.ReprobeAll(now)
 	second(peer.ID{1}, peer.ID{3})
 }

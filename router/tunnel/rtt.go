@@ -26,7 +26,7 @@ type rttSample struct {
 
 // Ping sends the given number of pings through the tunnel to each host, concurrently, and waits for the replies. Hosts
 // that do not reply are omitted.
-func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.Trips, error) {
+func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.PingResult, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -41,9 +41,9 @@ func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	byAddr, err := peer.RoundTrips(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
+	byAddr, err := peer.Ping(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
 
-	out := make(map[peer.ID]peer.Trips, len(byAddr))
+	out := make(map[peer.ID]peer.PingResult, len(byAddr))
 	for i, id := range ids {
 		if trips, ok := byAddr[addrs[i]]; ok {
 			out[id] = trips
@@ -53,7 +53,7 @@ func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 	return out, err
 }
 
-func (t *Tunnels) recordRTT(id peer.ID, rtt time.Duration) {
+func (t *Manager) recordRTT(id peer.ID, rtt time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if _, planned := t.keys[id]; planned {
@@ -62,7 +62,7 @@ func (t *Tunnels) recordRTT(id peer.ID, rtt time.Duration) {
 }
 
 // pingedRTT returns the RTT of a recent ping to a host, or zero.
-func (t *Tunnels) pingedRTT(id peer.ID) time.Duration {
+func (t *Manager) pingedRTT(id peer.ID) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if sample := t.rtts[id]; time.Since(sample.measuredAt) < rttLifetime {
@@ -72,7 +72,7 @@ func (t *Tunnels) pingedRTT(id peer.ID) time.Duration {
 }
 
 // expectedRTT returns the RTT to allow for, or zero if none is known. mu must not be held.
-func (t *Tunnels) expectedRTT(id peer.ID) time.Duration {
+func (t *Manager) expectedRTT(id peer.ID) time.Duration {
 	rtt := t.pingedRTT(id)
 	if t.opts.RTT != nil {
 		rtt = max(rtt, t.opts.RTT(id))
@@ -81,13 +81,13 @@ func (t *Tunnels) expectedRTT(id peer.ID) time.Duration {
 }
 
 // Timeout returns how long to wait for a host: the time of so many round trips, but at least minimum.
-func (t *Tunnels) Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration {
+func (t *Manager) Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration {
 	return max(minimum, time.Duration(roundTrips*float64(t.expectedRTT(id))))
 }
 
 // pingInBackground pings hosts without waiting. Their replies show in the device's counters. Only Run's goroutine calls
 // it.
-func (t *Tunnels) pingInBackground(ctx context.Context, ids ...peer.ID) {
+func (t *Manager) pingInBackground(ctx context.Context, ids ...peer.ID) {
 	if len(ids) == 0 {
 		return
 	}

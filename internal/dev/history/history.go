@@ -45,7 +45,7 @@ type author struct {
 	epoch, seq uint64
 }
 
-func (a *author) owner() ipam.Owner { return ipam.Owner(a.ID()) }
+func (a *author) owner() ipam.HostID { return ipam.HostID(a.ID()) }
 
 // Write adds what fill writes to the state file. Call it in the host's mount namespace, with the mesh's join token.
 func Write(token string, fill func(*Writer)) (err error) {
@@ -162,7 +162,7 @@ func (w *Writer) newHost(extensions ...wire.TLV) *author {
 }
 
 // vote accepts a value in an instance, at the voter's own ballot.
-func (w *Writer) vote(a *author, instance uint32, v ipam.Value) {
+func (w *Writer) vote(a *author, instance uint32, v ipam.Proposal) {
 	ballot := ipam.Ballot{Round: 1, By: a.owner()}
 	vote := ipam.Vote{Instance: instance, Promised: ballot, Intent: v, Accepted: ballot, Value: v}
 	w.say(a, ipam.Fact{Kind: ipam.FactVote, Vote: vote})
@@ -172,7 +172,7 @@ func (w *Writer) vote(a *author, instance uint32, v ipam.Value) {
 func (w *Writer) FormerVoters(n int) {
 	for range n {
 		a := w.newHost()
-		w.vote(a, 1, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{a.owner()}})
+		w.vote(a, 1, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{a.owner()}})
 		w.append(a, mesh.KindDepart, nil)
 	}
 }
@@ -220,7 +220,7 @@ func (w *Writer) lastCheckpoint(a *author, version uint32) {
 }
 
 // appendWholeRange ends the wire form of a base in which one host owns the whole range.
-func appendWholeRange(base []byte, owner ipam.Owner, version uint32) []byte {
+func appendWholeRange(base []byte, owner ipam.HostID, version uint32) []byte {
 	base = append(base, 4, 0, 0, 0, 1)    // one IPv4 part
 	base = append(base, 12, 10, 32, 0, 0) // 10.32.0.0/12
 	base = append(base, owner[:]...)
@@ -234,7 +234,7 @@ func (w *Writer) decideBase(a *author, base []byte, digest ipam.Digest) {
 		chunk := ipam.Chunk{Of: digest, Index: uint16(i), Count: uint16(len(pieces)), Bytes: piece}
 		w.say(a, ipam.Fact{Kind: ipam.FactBase, Chunk: chunk})
 	}
-	w.vote(a, w.instance, ipam.Value{Op: ipam.OpBase, Hosts: []ipam.Owner{a.owner()}, Digest: digest})
+	w.vote(a, w.instance, ipam.Proposal{Op: ipam.OpBase, Hosts: []ipam.HostID{a.owner()}, Digest: digest})
 }
 
 // MaxWorkers is how many removed workers fit in the host's oplog until a router has compacted it.
@@ -271,9 +271,9 @@ func (w *Writer) RemovedWorkers(past *Workers, n int) {
 		takeover := 2*w.instance + 1
 		past.versions[block] = takeover * takeoverStep
 		taken := ipam.Grant{Prefix: prefix, From: worker.owner(), To: self, Version: past.versions[block]}
-		w.vote(w.self, w.instance, ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{worker.owner(), self}})
-		w.say(w.self, ipam.Fact{Kind: ipam.FactSeen, Count: takeover})
+		w.vote(w.self, w.instance, ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{worker.owner(), self}})
+		w.say(w.self, ipam.Fact{Kind: ipam.FactTakeoverConfirmed, Serial: takeover})
 		w.say(w.self, ipam.Fact{Kind: ipam.FactAccept, Grant: taken})
-		w.say(w.self, ipam.Fact{Kind: ipam.FactTook, Count: takeover})
+		w.say(w.self, ipam.Fact{Kind: ipam.FactTakeoverCompleted, Serial: takeover})
 	}
 }

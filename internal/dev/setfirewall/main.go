@@ -34,7 +34,7 @@ func (r request) apply() error {
 	if err := h.SetServices(r.Services); err != nil {
 		return err
 	}
-	return h.Set(r.Config)
+	return h.Apply(r.Config)
 }
 
 func main() {

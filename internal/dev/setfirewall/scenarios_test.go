@@ -114,22 +114,22 @@ var scenarios = []scenario{
 
 func (s scenario) request() request {
 	r := request{Config: host.Config{
-		Control:       addrs["control"],
-		ControlPrefix: netip.MustParsePrefix("fd57:4e1f:aa01::/48"),
-		GossipPort:    6796,
-		GossipAs:      7946,
-		JoinPort:      6783,
-		RelayPort:     6798,
-		MulticastPort: 6799,
-		ListenPort:    6783,
-		MTU:           1420,
-		Covered:       prefixes("10.32.0.0/12"),
-		Part:          prefixes("10.32.0.0/24", "10.32.8.0/25"),
-		DNS:           []netip.AddrPort{netip.AddrPortFrom(host.Gateway, 53)},
+		Control:              addrs["control"],
+		ControlPrefix:        netip.MustParsePrefix("fd57:4e1f:aa01::/48"),
+		GossipPort:           6796,
+		AdvertisedGossipPort: 7946,
+		JoinPort:             6783,
+		RelayPort:            6798,
+		MulticastPort:        6799,
+		ListenPort:           6783,
+		MTU:                  1420,
+		MeshPrefixes:         prefixes("10.32.0.0/12"),
+		OwnedPrefixes:        prefixes("10.32.0.0/24", "10.32.8.0/25"),
+		DNS:                  []netip.AddrPort{netip.AddrPortFrom(host.BridgeAddr, 53)},
 	}}
 
 	for _, c := range containers {
-		r.Config.Local = append(r.Config.Local, host.Local{Veth: host.VethName(c.name), Addrs: c.addrs, MAC: c.mac})
+		r.Config.Containers = append(r.Config.Containers, host.Container{Veth: host.VethName(c.name), Addrs: c.addrs, MAC: c.mac})
 	}
 	for _, enable := range s.features {
 		enable(&r)
@@ -139,12 +139,12 @@ func (s scenario) request() request {
 
 func dualStack(r *request) {
 	r.IPv6 = meshRange.Prefix().Addr()
-	for i, l := range r.Config.Local {
-		r.Config.Local[i].IPv6 = meshRange.Subnets(l.Addrs)
+	for i, l := range r.Config.Containers {
+		r.Config.Containers[i].IPv6 = meshRange.Subnets(l.Addrs)
 	}
 }
 
-func twoPrefixes(r *request) { r.Config.Covered = prefixes("10.32.0.0/12", "172.30.5.0/24") }
+func twoPrefixes(r *request) { r.Config.MeshPrefixes = prefixes("10.32.0.0/12", "172.30.5.0/24") }
 
 func dockerDNS(r *request) {
 	r.Config.DNS = append(r.Config.DNS, netip.AddrPortFrom(addrs["docker0"], 53), netip.AddrPortFrom(addrs["docker0"], 80))
@@ -155,7 +155,7 @@ func catalog(r *request) { r.Config.CatalogPort = 8500 }
 func access(r *request) {
 	r.Config.Access = host.Access{
 		Guarded: []netip.Addr{addrs["b"]},
-		Grants: []host.Grant{{
+		Rules: []host.AllowRule{{
 			To:          addrs["b"],
 			FirstSource: addrs["a"],
 			LastSource:  addrs["a"],

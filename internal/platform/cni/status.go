@@ -48,7 +48,7 @@ func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 		return nil
 	}
 	if err == nil {
-		err = &api.Error{Msg: list.Waiting, Tip: "weft doctor"}
+		err = &api.Error{Msg: list.Waiting, HintText: "weft doctor"}
 	}
 
 	code := uint(errNotAvailable)

@@ -13,11 +13,11 @@ import (
 // Compile returns the firewall's grants for the address to, sorted by source. Each address or network gets at most one
 // grant per rule that names it, whatever other networks contain it, and the grants of one source do not overlap. ok is
 // false, and there are no grants, if more than limit would be needed.
-func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []host.Grant, ok bool) {
+func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []host.AllowRule, ok bool) {
 	sources := rs.bySource(resolve)
 	for _, source := range slices.SortedFunc(maps.Keys(sources), netip.Prefix.Compare) {
 		for _, p := range union(slices.Concat(sources[source]...)) {
-			grants = append(grants, host.Grant{
+			grants = append(grants, host.AllowRule{
 				To:          to,
 				FirstSource: source.Addr(),
 				LastSource:  prefixes.Last(source),

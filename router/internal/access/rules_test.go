@@ -110,7 +110,7 @@ func FuzzParse(f *testing.F) {
 
 var target = netip.MustParseAddr("10.32.9.9")
 
-func covers(g host.Grant, source netip.Addr, proto uint8, port uint16) bool {
+func covers(g host.AllowRule, source netip.Addr, proto uint8, port uint16) bool {
 	return g.FirstSource.Compare(source) <= 0 && source.Compare(g.LastSource) <= 0 &&
 		Ports{g.Proto, g.FirstPort, g.LastPort}.Contains(proto, port)
 }

@@ -23,9 +23,9 @@ func (f *fixture) serveRecords(records []dns.Record) {
 	rep := report.Report{DNS: &report.DNS{}}
 	rep.Router.Peers = []report.Peer{{ID: "2"}}
 	for _, r := range records {
-		entry := report.DNSEntry{Name: strings.TrimSuffix(r.Name, ".weft.local."), Address: r.Addr, Container: r.Owner, Peer: r.Host}
-		if r.Subnet != 0 {
-			entry.Subnet = netip.PrefixFrom(r.Addr, int(r.Subnet)).Masked()
+		entry := report.DNSEntry{Name: strings.TrimSuffix(r.Name, ".weft.local."), Address: r.Addr, Container: r.ContainerID, Peer: r.Host}
+		if r.PrefixLen != 0 {
+			entry.Subnet = netip.PrefixFrom(r.Addr, int(r.PrefixLen)).Masked()
 		}
 		rep.DNS.Entries = append(rep.DNS.Entries, entry)
 	}
@@ -41,14 +41,14 @@ func (f *fixture) serveRecords(records []dns.Record) {
 // aliasRecords returns two containers on the network shop, some aliases, and a CNAME record from www to a target.
 func aliasRecords(target string) []dns.Record {
 	container := func(name, owner, addr string) dns.Record {
-		return dns.Record{Name: name + ".weft.local.", Addr: netip.MustParseAddr(addr), Subnet: 24, Owner: owner, Host: "2"}
+		return dns.Record{Name: name + ".weft.local.", Addr: netip.MustParseAddr(addr), PrefixLen: 24, ContainerID: owner, Host: "2"}
 	}
 	return []dns.Record{
 		container("blue", "c1", "10.33.1.1"),
 		container("green", "c2", "10.33.1.2"),
 		container("*.a", "c2", "10.33.1.2"),
 		container("*.only", "c3", "10.33.1.3"),
-		{Name: "blue.weft.local.", Text: dns.BalanceMark, Owner: "c1", Host: "2"},
+		{Name: "blue.weft.local.", Text: dns.BalanceMark, ContainerID: "c1", Host: "2"},
 		{Name: "*.lan.weft.local.", Addr: netip.MustParseAddr("192.0.2.1"), Host: "2"},
 		{Name: "www.weft.local.", Target: target, Host: "2"},
 		{Name: "old.weft.local.", Target: "green.weft.internal.", Host: "2"},

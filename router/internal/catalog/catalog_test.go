@@ -58,7 +58,7 @@ func testDirectory() directory.Directory {
 	var records []dns.Record
 	for _, a := range []string{"10.33.1.2", "10.33.2.2"} {
 		records = append(records,
-			dns.Record{Name: "db.weft.local.", Addr: netip.MustParseAddr(a), Subnet: 24, Owner: "c2", Host: "2"})
+			dns.Record{Name: "db.weft.local.", Addr: netip.MustParseAddr(a), PrefixLen: 24, ContainerID: "c2", Host: "2"})
 	}
 	networks := []directory.Network{{Name: "shop", Subnet: shop}, {Name: "blog", Subnet: blog}}
 	return directory.Directory{

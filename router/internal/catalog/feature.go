@@ -96,7 +96,7 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 // collectState collects the services and tags of all hosts.
 func (f *Feature) collectState() State {
 	st := f.opts.Mesh()
-	return State{Services: servicesOf(f.opts.Names()), Tags: f.allTags(st), Range: st.Founding.Range}
+	return State{Services: servicesOf(f.opts.Names()), Tags: f.allTags(st), Range: st.Genesis.Range}
 }
 
 // wildcardMark precedes the name of a wildcard's service. No DNS name begins with it.

@@ -90,10 +90,12 @@ func (r *Recorder) followNamesLocked(now time.Time) <-chan struct{} {
 	}
 
 	// A change of health only replaces a record, and a host's failure only hides it.
-	_, removed := table.Since(previous)
+	_, removed := table.Diff(previous)
 	removed = slices.DeleteFunc(removed, func(old dns.Record) bool {
-		isSame := func(current dns.Record) bool { return current.Addr == old.Addr && current.Owner == old.Owner }
-		return slices.ContainsFunc(table.Registered(old.Name), isSame)
+		isSame := func(current dns.Record) bool {
+			return current.Addr == old.Addr && current.ContainerID == old.ContainerID
+		}
+		return slices.ContainsFunc(table.AllRecords(old.Name), isSame)
 	})
 	for w, name := range (directory.Directory{Table: table}).MainNames(removed) {
 		r.formerNames[w.Addr] = formerName{dns.TrimOneOff(name), now}

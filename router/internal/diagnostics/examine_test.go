@@ -17,7 +17,7 @@ import (
 // unpingable are the tunnels of a router that cannot open a raw socket.
 type unpingable struct{ Tunnels }
 
-func (unpingable) Ping(context.Context, int, ...peer.ID) (map[peer.ID]peer.Trips, error) {
+func (unpingable) Ping(context.Context, int, ...peer.ID) (map[peer.ID]peer.PingResult, error) {
 	return nil, errors.New("operation not permitted")
 }
 

@@ -49,7 +49,7 @@ func (s *Service) gatherFacts(ctx context.Context) doctor.Facts {
 	facts.Errors = append(facts.Errors, s.exposureFindings(ctx, facts)...)
 
 	// Collect the firewall chains that may close weft's port. Package doctor decides whether they matter.
-	closing, err := s.opts.Host.ClosingUDP(s.opts.Port)
+	closing, err := s.opts.Host.UDPBlockers(s.opts.Port)
 	if err != nil {
 		s.opts.Log.Debug("cannot inspect the host's firewalls", "err", err)
 	}

@@ -67,7 +67,7 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 }
 
 // RoundTrips pings hosts concurrently through their tunnels. Hosts that do not reply are omitted.
-func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]peer.Trips {
+func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]peer.PingResult {
 	took, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
 	if err != nil {
 		s.opts.Log.Warn("cannot measure RTTs", "err", err)
@@ -140,9 +140,9 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 	}
 	if len(found) > 1 {
 		return target, &api.Error{
-			Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
-			Tip:  "use its peer ID, which `weft hosts` shows",
-			Code: http.StatusConflict,
+			Msg:        fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
+			HintText:   "use its peer ID, which `weft hosts` shows",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 
@@ -158,16 +158,16 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 
 	if len(found) == 0 {
 		return target, &api.Error{
-			Msg:  fmt.Sprintf("no host or container is named %q", name),
-			Tip:  "`weft hosts` and `weft containers` list them",
-			Code: http.StatusNotFound,
+			Msg:        fmt.Sprintf("no host or container is named %q", name),
+			HintText:   "`weft hosts` and `weft containers` list them",
+			HTTPStatus: http.StatusNotFound,
 		}
 	}
 	if found[0].Self {
 		return target, &api.Error{
-			Msg:  name + " is on this host: there is no path to measure",
-			Tip:  "`weft hosts` lists the paths to others",
-			Code: http.StatusConflict,
+			Msg:        name + " is on this host: there is no path to measure",
+			HintText:   "`weft hosts` lists the paths to others",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 

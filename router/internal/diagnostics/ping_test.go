@@ -40,7 +40,7 @@ func TestPingable(t *testing.T) {
 	table.SetSubnet(usual)
 	table.SetHost(three, dns.HostState{Hidden: true})
 	for _, e := range rep.DNS.Entries {
-		if err := table.Add(dns.Record{Name: e.Name + ".weft.local.", Addr: e.Address, Owner: e.Container, Host: e.Peer}); err != nil {
+		if err := table.Add(dns.Record{Name: e.Name + ".weft.local.", Addr: e.Address, ContainerID: e.Container, Host: e.Peer}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -76,9 +76,9 @@ func TestPingable(t *testing.T) {
 			}
 			continue
 		}
-		if e == nil || e.Code != want.code {
+		if e == nil || e.HTTPStatus != want.code {
 			t.Errorf("%q: error = %v, want status %d", name, err, want.code)
-		} else if e.Tip == "" {
+		} else if e.HintText == "" {
 			t.Errorf("%q: the error %q has no hint", name, err)
 		}
 	}

@@ -31,7 +31,7 @@ func (n clientNetwork) hasOnly(ids map[string]bool, name string) bool {
 
 // containsAddr reports whether an address is on the network, or is one of its virtual IPs.
 func (n clientNetwork) containsAddr(a netip.Addr) bool {
-	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.Mirror(n.subnet).Contains(a))
+	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.VirtualSubnet(n.subnet).Contains(a))
 }
 
 // sharedNames advises NAME.NETWORK for the names that mean different containers on the networks of a Docker container.
@@ -89,8 +89,8 @@ func projectMembers(self docker.Container, t *dns.Table, local []docker.Containe
 	members := map[string]bool{}
 	// A container on the mesh announces its project in a TXT record.
 	for _, r := range t.Records() {
-		if r.Text == dns.ProjectMark+project && r.Name == dns.ProjectName(r.Owner)+"."+t.Domain() {
-			members[r.Owner] = true
+		if r.Text == dns.ProjectMark+project && r.Name == dns.ProjectName(r.ContainerID)+"."+t.Domain() {
+			members[r.ContainerID] = true
 		}
 	}
 	for _, c := range local {
@@ -107,9 +107,9 @@ func meshNames(t *dns.Table, subnet netip.Prefix) map[string][]string {
 	for _, r := range t.Records() {
 		name := strings.TrimSuffix(r.Name, "."+t.Domain())
 		// A record without a subnet is in the default one.
-		bits := cmp.Or(int(r.Subnet), t.Subnet().Bits())
-		if r.Owner != "" && subnet.Contains(r.Addr) && bits == subnet.Bits() && !dns.IsOneOffName(name) {
-			names[name] = append(names[name], r.Owner)
+		bits := cmp.Or(int(r.PrefixLen), t.Subnet().Bits())
+		if r.ContainerID != "" && subnet.Contains(r.Addr) && bits == subnet.Bits() && !dns.IsOneOffName(name) {
+			names[name] = append(names[name], r.ContainerID)
 		}
 	}
 	return names

@@ -12,7 +12,7 @@ import (
 func TestSplitVolume(t *testing.T) {
 	edit := dns.NewTable("weft.local.", nil, nil).Edit()
 	for id, project := range map[string]string{"aaaaaaaaaaaa": "shop", "bbbbbbbbbbbb": "blog"} {
-		mark := dns.Record{Name: dns.ProjectName(id) + ".weft.local.", Text: dns.ProjectMark + project, Owner: id, Host: "h2"}
+		mark := dns.Record{Name: dns.ProjectName(id) + ".weft.local.", Text: dns.ProjectMark + project, ContainerID: id, Host: "h2"}
 		if err := edit.Add(mark); err != nil {
 			t.Fatal(err)
 		}

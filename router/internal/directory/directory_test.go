@@ -23,9 +23,9 @@ var (
 
 // container returns the record of a container on host1.
 func container(name, addr string) dns.Record {
-	r := dns.Record{Name: name + "." + domain, Addr: netip.MustParseAddr(addr), Owner: "c" + addr, Host: "host1"}
+	r := dns.Record{Name: name + "." + domain, Addr: netip.MustParseAddr(addr), ContainerID: "c" + addr, Host: "host1"}
 	if shop.Contains(r.Addr) || blog.Contains(r.Addr) {
-		r.Subnet = 24
+		r.PrefixLen = 24
 	}
 	return r
 }
@@ -57,7 +57,7 @@ func TestFindAndSources(t *testing.T) {
 		container("web._oneoff", "10.33.0.9"),
 		container("db", "10.33.0.2"), container("db.shop_default", "10.34.0.2"),
 		container("*.apps", "10.33.0.3"),
-		{Name: "web." + domain, Text: dns.BalanceMark, Owner: "c10.33.0.1", Host: "host1"},
+		{Name: "web." + domain, Text: dns.BalanceMark, ContainerID: "c10.33.0.1", Host: "host1"},
 		{Name: "www." + domain, Target: "web." + domain, Host: "host1"},
 		{Name: "mirrored." + domain, Target: "db.weft.internal.", Host: "host1"},
 		{Name: "chained." + domain, Target: "mirrored." + domain, Host: "host1"},

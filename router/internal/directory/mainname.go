@@ -23,13 +23,13 @@ func (d Directory) MainNames(records []dns.Record) map[Workload]string {
 	for _, r := range records {
 		name := strings.TrimSuffix(r.Name, "."+d.Table.Domain())
 		firstLabel, _, _ := strings.Cut(name, ".")
-		if !r.Addr.Is4() || firstLabel == r.Owner || firstLabel == "*" {
+		if !r.Addr.Is4() || firstLabel == r.ContainerID || firstLabel == "*" {
 			continue
 		}
 
 		if replicas[name] == 0 {
 			replicas[name] = shared[r.Name]
-			for _, other := range d.Table.Registered(r.Name) {
+			for _, other := range d.Table.AllRecords(r.Name) {
 				if other.Addr.Is4() && other.Addr != r.Addr {
 					replicas[name]++
 				}

@@ -151,11 +151,11 @@ func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqd
 	}
 
 	if req.FQDN != "" {
-		if fqdn, err = dns.ValidPattern(req.FQDN, h.Domain); err != nil {
+		if fqdn, err = dns.ParsePattern(req.FQDN, h.Domain); err != nil {
 			return nil, "", &api.Error{
-				Err:  err,
-				Code: http.StatusBadRequest,
-				Tip:  "names consist of letters, digits and hyphens, within " + h.Domain + "; *.NAME is a wildcard",
+				Err:        err,
+				HTTPStatus: http.StatusBadRequest,
+				HintText:   "names consist of letters, digits and hyphens, within " + h.Domain + "; *.NAME is a wildcard",
 			}
 		}
 	}
@@ -176,15 +176,15 @@ func (h Handler) changeAlias(
 	if !strings.Contains(strings.TrimSuffix(target, "."), ".") {
 		target = strings.TrimSuffix(target, ".") + "." + h.Domain
 	}
-	target, err := dns.ValidTarget(target)
+	target, err := dns.ParseTarget(target)
 	if err == nil && target == fqdn {
 		err = fmt.Errorf("name %q: a CNAME cannot point to itself", req.FQDN)
 	}
 	if err != nil {
 		return routerclient.Name{}, &api.Error{
-			Err:  err,
-			Code: http.StatusBadRequest,
-			Tip:  "the target must be a single label within " + h.Domain + " or a fully qualified name",
+			Err:        err,
+			HTTPStatus: http.StatusBadRequest,
+			HintText:   "the target must be a single label within " + h.Domain + " or a fully qualified name",
 		}
 	}
 
@@ -232,7 +232,7 @@ func (h Handler) storedTarget(fqdn, target string, add bool) string {
 	// Releases up to 0.13.0 stored the target as it was typed. A script that repeats its command after the upgrade
 	// must not change whom the rules admit.
 	table, _ := h.Names.Table()
-	if add && slices.ContainsFunc(table.Registered(fqdn), func(r dns.Record) bool { return r.Target == target }) {
+	if add && slices.ContainsFunc(table.AllRecords(fqdn), func(r dns.Record) bool { return r.Target == target }) {
 		return target
 	}
 

@@ -18,7 +18,7 @@ import (
 type Handler struct {
 	Domain     string // the mesh's DNS domain
 	Names      *names.Names
-	Containers *attach.Containers
+	Containers *attach.Manager
 	Directory  func() directory.Directory
 	InMesh     func() []netip.Prefix          // the ranges that are routed into the mesh
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
@@ -28,7 +28,7 @@ type Handler struct {
 func (h Handler) Routes() []api.Route {
 	const path = "/name/{container}/{ip}"
 	return []api.Route{
-		{Method: "GET", Path: path, Read: true, Handle: h.getName},
+		{Method: "GET", Path: path, ReadOnly: true, Handle: h.getName},
 		{Method: "PUT", Path: path, Handle: fromPath(h.addName)},
 		{Method: "DELETE", Path: path, Handle: fromPath(h.removeName)},
 		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.addName)},
@@ -61,7 +61,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	}
 	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
 	if len(found) == 0 {
-		return nil, &api.Error{Msg: "no such name", Code: http.StatusNotFound}
+		return nil, &api.Error{Msg: "no such name", HTTPStatus: http.StatusNotFound}
 	}
 	return strings.Join(found, "\n") + "\n", nil
 }
@@ -80,7 +80,7 @@ func (do nameOp) call(ctx context.Context, req routerclient.NameRequest) (any, e
 func fromBody(do nameOp) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.NameRequest
-		if err := q.JSON(&req); err != nil {
+		if err := q.DecodeJSON(&req); err != nil {
 			return nil, err
 		}
 		return do.call(ctx, req)

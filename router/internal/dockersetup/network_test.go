@@ -16,7 +16,7 @@ import (
 // runningDocker is a driver whose Docker answers.
 type runningDocker struct{ Driver }
 
-func (runningDocker) EngineAnswers() bool { return true }
+func (runningDocker) DockerIsUp() bool { return true }
 
 // Removing the default network makes the router create it again. A reset right afterwards must not leave it behind.
 func TestRemoveDuringCreation(t *testing.T) {

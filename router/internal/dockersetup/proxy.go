@@ -85,9 +85,9 @@ func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error
 func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error) {
 	failed := func(reason string) error {
 		return &api.Error{
-			Msg:  "cannot serve the Docker API at " + host + ": " + reason,
-			Tip:  "give another address with -H",
-			Code: http.StatusConflict,
+			Msg:        "cannot serve the Docker API at " + host + ": " + reason,
+			HintText:   "give another address with -H",
+			HTTPStatus: http.StatusConflict,
 		}
 	}
 
@@ -96,9 +96,9 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 		conf, err := proxy.TLSConfig(p.opts.TLS)
 		if err != nil {
 			return nil, &api.Error{
-				Err:  err,
-				Tip:  "check the files of --tlscacert, --tlscert and --tlskey",
-				Code: http.StatusConflict,
+				Err:        err,
+				HintText:   "check the files of --tlscacert, --tlscert and --tlskey",
+				HTTPStatus: http.StatusConflict,
 			}
 		}
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", strings.TrimPrefix(host, "tcp://"))

@@ -18,7 +18,7 @@ func TestExplain(t *testing.T) {
 	w.run("web", "10.32.0.2/12", attach.AccessOpen, "")
 	w.run("bad", "10.32.0.3/12", attach.AccessLabel, "80")
 	apart := named("apart", "10.33.5.1", there)
-	apart.Subnet = 24
+	apart.PrefixLen = 24
 	w.add(t, named("db", "10.32.0.1", here), named("web", "10.32.0.2", here), named("bad", "10.32.0.3", here),
 		named("api", "10.33.0.1", there), named("api", "10.33.0.2", there), apart)
 	w.in.Clients = [][]netip.Prefix{{prefix("10.32.0.4/12")}}

@@ -46,7 +46,7 @@ func newOverlapWorld(t *testing.T) *probeWorld {
 	w.start(t, "near", "10.32.2.1/24", "")
 	w.start(t, "far", "10.33.2.1/24", "")
 	partner := named("partner", "10.32.200.5", here)
-	partner.Owner = ""
+	partner.ContainerID = ""
 	w.add(t, partner)
 
 	w.opts.Diverts = func(a netip.Addr) bool { return a != addr("10.32.201.5") }

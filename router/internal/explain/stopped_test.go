@@ -12,7 +12,7 @@ func TestExplainStopped(t *testing.T) {
 	w := newWorld(t)
 	w.run("web", "10.32.0.2/12", attach.AccessOpen, "")
 	namesake := named("cache", "10.33.5.1", there)
-	namesake.Subnet = 24
+	namesake.PrefixLen = 24
 	w.add(t, named("web", "10.32.0.2", here), named("api", "10.33.0.1", there), namesake)
 	w.reconcile()
 	listed := map[string][]report.Service{}

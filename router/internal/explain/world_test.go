@@ -55,7 +55,7 @@ func newWorld(t *testing.T) *world {
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	names := func() (*dns.Table, <-chan struct{}) { return w.table, nil }
 	st := &mesh.State{Hosts: []mesh.Host{{ID: here, Self: true}, {ID: there}}}
-	st.Founding.Subnet = prefix("10.32.0.0/12")
+	st.Genesis.Subnet = prefix("10.32.0.0/12")
 	w.guard = guard.New(guard.Options{
 		Self:       here,
 		Domain:     "weft.local",
@@ -97,7 +97,7 @@ func (w *world) reconcile() {
 }
 
 func named(name, address string, by peer.ID) dns.Record {
-	return dns.Record{Name: name + ".weft.local.", Addr: addr(address), Owner: "c", Host: by.String()}
+	return dns.Record{Name: name + ".weft.local.", Addr: addr(address), ContainerID: "c", Host: by.String()}
 }
 
 func (w *world) add(t *testing.T, records ...dns.Record) {
@@ -112,7 +112,7 @@ func (w *world) add(t *testing.T, records ...dns.Record) {
 }
 
 func (w *world) run(key, address string, from attach.AccessOrigin, rules string) {
-	w.in.Local = append(w.in.Local, attach.Local{
+	w.in.Local = append(w.in.Local, attach.Workload{
 		Key:     key,
 		Addrs:   []netip.Prefix{prefix(address)},
 		Running: true,
@@ -123,6 +123,6 @@ func (w *world) run(key, address string, from attach.AccessOrigin, rules string)
 // onNetwork returns the record of a local container on shop or blog.
 func onNetwork(name, address string) dns.Record {
 	r := named(name, address, here)
-	r.Owner, r.Subnet = address, 24
+	r.ContainerID, r.PrefixLen = address, 24
 	return r
 }

@@ -14,7 +14,7 @@ import (
 func TestPlanCases(t *testing.T) {
 	to := addr("10.32.0.1")
 	onlyAPI := attach.Access{From: attach.AccessLabel, Rules: "api"}
-	before := []host.Grant{{To: to, FirstSource: addr("10.33.0.9"), LastSource: addr("10.33.0.9")}}
+	before := []host.AllowRule{{To: to, FirstSource: addr("10.33.0.9"), LastSource: addr("10.33.0.9")}}
 	for _, tc := range []struct {
 		name      string
 		stopped   bool
@@ -34,7 +34,7 @@ func TestPlanCases(t *testing.T) {
 	} {
 		w := newWorld(t)
 		w.add(t, named("api", "10.32.0.2", here), named("api", "10.33.0.2", there))
-		w.in.Local = []attach.Local{{Key: "db", Addrs: []netip.Prefix{prefix("10.32.0.1/12")}, Running: !tc.stopped, Access: tc.access}}
+		w.in.Local = []attach.Workload{{Key: "db", Addrs: []netip.Prefix{prefix("10.32.0.1/12")}, Running: !tc.stopped, Access: tc.access}}
 		w.in.Observed = w.Observe(w.opts.State(), w.in.Local, networks, true)
 		if tc.inherited.key != "" {
 			w.in.inheritedGrants = map[netip.Addr]inheritedAccess{to: tc.inherited}
@@ -58,7 +58,7 @@ func outcomeFor(p Plan, to netip.Addr) string {
 	}
 
 	var sources []netip.Addr
-	for _, g := range p.Host().Grants {
+	for _, g := range p.Host().Rules {
 		sources = append(sources, g.FirstSource)
 	}
 	return fmt.Sprint("admits ", sources)

@@ -164,7 +164,7 @@ func (r *Registry) applyRingChangeLocked(old *ipam.Ring) {
 		}
 	}
 
-	self := ipam.Owner(r.opts.Self)
+	self := ipam.HostID(r.opts.Self)
 	r.flows.queueGainedLocked(old.Owned(self), r.inputs.Ring.Owned(self))
 }
 

@@ -38,7 +38,7 @@ func holder(a, key, pod string) payload.Holder {
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, in: Inputs{State: &mesh.State{Self: ids[0], Logs: map[peer.ID][]mesh.Entry{}}}}
-	w.grants = []ipam.Grant{ipam.Seed(netip.MustParsePrefix("10.32.0.0/16"), ipam.Owner(ids[0]))}
+	w.grants = []ipam.Grant{ipam.Seed(netip.MustParsePrefix("10.32.0.0/16"), ipam.HostID(ids[0]))}
 	for i, id := range ids {
 		features := []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureHolders)}}}
 		w.in.State.Hosts = append(w.in.State.Hosts, mesh.Host{ID: id, Record: mesh.Record{Ext: features}})
@@ -59,8 +59,8 @@ func newWorld(t *testing.T) *world {
 func (w *world) grant(block string, from, to int, version uint32) {
 	w.grants = append(w.grants, ipam.Grant{
 		Prefix:  netip.PrefixFrom(addr(block), 24),
-		From:    ipam.Owner(ids[from]),
-		To:      ipam.Owner(ids[to]),
+		From:    ipam.HostID(ids[from]),
+		To:      ipam.HostID(ids[to]),
 		Version: version,
 	})
 	w.in.Ring, _ = ipam.NewRing(netip.MustParsePrefix("10.32.0.0/16"), w.grants)

@@ -89,9 +89,9 @@ func (f *Feature) Check(mtu int) error {
 
 // Observe reads the oplogs, and returns the inputs of the next plan. Reading sysctls is slow, so a host that does not
 // use IPv6 checks them only in its first reconciliation. Calls must not be concurrent.
-func (f *Feature) Observe(st *mesh.State, local []attach.Local, mtu int) (in Inputs) {
+func (f *Feature) Observe(st *mesh.State, local []attach.Workload, mtu int) (in Inputs) {
 	f.registry.Update(st)
-	if slices.ContainsFunc(local, func(l attach.Local) bool { return len(l.IPv6) > 0 }) {
+	if slices.ContainsFunc(local, func(l attach.Workload) bool { return len(l.IPv6) > 0 }) {
 		f.usesIPv6.Store(true)
 	}
 

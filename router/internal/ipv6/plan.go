@@ -21,7 +21,7 @@ type Inputs struct {
 // AddToPeers completes peers that are planned for IPv4: one that carries IPv6 gets the twins of its allowed IPs. It
 // returns the hosts, including self, that local workloads can reach over IPv6.
 func AddToPeers(
-	peers []tunnel.Peer, in Inputs, self peer.ID, hosts []mesh.Host, workloads []attach.Local,
+	peers []tunnel.Peer, in Inputs, self peer.ID, hosts []mesh.Host, workloads []attach.Workload,
 ) (reachable map[peer.ID]bool) {
 	if !in.Range.IsValid() || in.Unable {
 		return nil

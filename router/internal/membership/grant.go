@@ -45,8 +45,8 @@ func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.G
 
 	return ipam.Grant{
 		Prefix:  rec.LastGrant.Prefix,
-		From:    ipam.Owner(self),
-		To:      ipam.Owner(to),
+		From:    ipam.HostID(self),
+		To:      ipam.HostID(to),
 		Version: rec.LastGrant.Version,
 	}
 }

@@ -23,7 +23,7 @@ func FuzzLastGrant(f *testing.F) {
 		return m.LastGrant(dir, self, log)
 	}
 
-	g := ipam.Grant{Prefix: netip.MustParsePrefix("10.32.5.0/28"), From: ipam.Owner(self), To: ipam.Owner{2}, Version: 7}
+	g := ipam.Grant{Prefix: netip.MustParsePrefix("10.32.5.0/28"), From: ipam.HostID(self), To: ipam.HostID{2}, Version: 7}
 	file, err := json.Marshal(recoveryData{Mesh: meshSecret.MeshID().String(), Peers: []string{"192.0.2.1:6783"}, LastGrant: recordGrant(g)})
 	if got := read(f, Membership{Secret: meshSecret}, file); err != nil || got != g {
 		f.Fatalf("read %v, %v; want %v", got, err, g)

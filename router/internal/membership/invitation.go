@@ -53,7 +53,7 @@ func UseInvitation(ctx context.Context, opts Options) (string, error) {
 		return opts.Token, err
 	}
 	if opts.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
-		return opts.Token, &api.Error{Err: err, Tip: invitationTip(token.Endpoints, err), Code: http.StatusConflict}
+		return opts.Token, &api.Error{Err: err, HintText: invitationTip(token.Endpoints, err), HTTPStatus: http.StatusConflict}
 	}
 	return opts.Token, nil
 }
@@ -111,8 +111,8 @@ func refreshToken(ctx context.Context, opts Options, token secret.Token) (string
 func otherMeshError(here, given secret.MeshID) error {
 	return &api.Error{
 		Msg: fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
-		Tip: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +
+		HintText: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +
 			"on a copy of another host's disk, run `weft reset --force --no-start` instead",
-		Code: http.StatusConflict,
+		HTTPStatus: http.StatusConflict,
 	}
 }

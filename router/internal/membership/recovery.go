@@ -158,10 +158,10 @@ func recentPeers(members []mesh.Host) (peers []string) {
 // recoveryAddrs returns the address at which a member was last heard. If the member does not advertise that, it may
 // be one that only sends, so the first advertised address is added.
 func recoveryAddrs(h mesh.Host) (addrs []string) {
-	if h.LastHeard.IsValid() {
-		addrs = append(addrs, h.LastHeard.String())
+	if h.LastAddr.IsValid() {
+		addrs = append(addrs, h.LastAddr.String())
 	}
-	if advertised := h.Record.JoinAddrs(); len(advertised) > 0 && !h.Record.Advertises(h.LastHeard.Addr()) {
+	if advertised := h.Record.JoinAddrs(); len(advertised) > 0 && !h.Record.Advertises(h.LastAddr.Addr()) {
 		addrs = append(addrs, advertised[0].String())
 	}
 	return addrs

@@ -17,7 +17,7 @@ import (
 func hostIn(t *testing.T, s situation) (dir string, db memory, meshSecret secret.Secret) {
 	t.Helper()
 	whole := pfx("10.32.0.0/12")
-	founding, err := mesh.Founding{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
+	founding, err := mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}

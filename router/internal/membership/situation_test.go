@@ -13,7 +13,7 @@ import (
 // The stored files decide whether a launch may create a mesh, and whether it reports a lost state.
 func TestResolveInEachSituation(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
-	founding, err := mesh.Founding{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
+	founding, err := mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -94,7 +94,7 @@ func SaveTargets(db Store, targets []string) error {
 }
 
 // SaveFounding stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
-func SaveFounding(db Store, f mesh.Founding) error {
+func SaveFounding(db Store, f mesh.Genesis) error {
 	b, err := f.MarshalBinary()
 	if err != nil {
 		return err

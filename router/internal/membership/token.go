@@ -43,9 +43,9 @@ func readToken(dir string) (secret.Secret, error) {
 	t, err := secret.ParseToken(textinput.Value(text))
 	if err != nil {
 		return secret.Secret{}, &api.Error{
-			Msg: "the token file " + path + " is corrupt",
-			Err: err,
-			Tip: "replace its contents with the output of `weft token` on another host of the mesh",
+			Msg:      "the token file " + path + " is corrupt",
+			Err:      err,
+			HintText: "replace its contents with the output of `weft token` on another host of the mesh",
 		}
 	}
 	return t.Secret, nil

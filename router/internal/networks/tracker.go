@@ -234,7 +234,7 @@ func (t *Tracker) publishState(next *state, all Registry, origins subnetOrigins)
 	}
 
 	next.snapshot.Local = local
-	next.snapshot.ByName = directory.NewNetworks(t.opts.State().Founding.Subnet, named).WithAssigned(assigned)
+	next.snapshot.ByName = directory.NewNetworks(t.opts.State().Genesis.Subnet, named).WithAssigned(assigned)
 	t.current.Store(next)
 }
 

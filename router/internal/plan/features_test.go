@@ -37,7 +37,7 @@ func TestPlanClientsAndAccess(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			plan := planOf(2, func(in *Inputs) {
-				in.Local = []attach.Local{{
+				in.Local = []attach.Workload{{
 					Key:     "db",
 					Running: true,
 					Addrs:   []netip.Prefix{pfx("10.32.0.1/12")},
@@ -47,10 +47,10 @@ func TestPlanClientsAndAccess(t *testing.T) {
 				// The other host does not own the second address.
 				for _, a := range []string{"10.40.0.2", "10.32.0.9"} {
 					records = append(records, dns.Record{
-						Name:  "api.weft.local.",
-						Addr:  netip.MustParseAddr(a),
-						Owner: "c" + a,
-						Host:  other.String(),
+						Name:        "api.weft.local.",
+						Addr:        netip.MustParseAddr(a),
+						ContainerID: "c" + a,
+						Host:        other.String(),
 					})
 				}
 				e := dns.NewTable("weft.local.", nil, nil).Edit()
@@ -64,7 +64,7 @@ func TestPlanClientsAndAccess(t *testing.T) {
 			})
 
 			var sources []netip.Addr
-			for _, g := range plan.Host.Access.Grants {
+			for _, g := range plan.Host.Access.Rules {
 				for a := g.FirstSource; a.Compare(g.LastSource) <= 0; a = a.Next() {
 					sources = append(sources, a)
 				}

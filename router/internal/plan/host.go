@@ -17,26 +17,26 @@ import (
 // of all hosts.
 func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.Config {
 	config := host.Config{
-		Control:       peer.ControlAddr(in.MeshID.Control(), in.Self),
-		ControlPrefix: controlPrefix,
-		GossipPort:    in.Ports.Gossip,
-		GossipAs:      in.Ports.GossipAs,
-		NoRewrites:    in.NoRewrites,
-		JoinPort:      in.Ports.Underlay,
-		RelayPort:     in.Ports.Relay,
-		MulticastPort: in.Ports.Multicast,
-		ListenPort:    in.Ports.Underlay,
-		MTU:           in.MTUs.Device,
-		DNS:           in.DNS,
-		DNSSocketPort: in.DNSSocketPort,
-		CatalogPort:   in.Catalog,
-		Exposure:      in.Exposed,
+		Control:              peer.ControlAddr(in.MeshID.Control(), in.Self),
+		ControlPrefix:        controlPrefix,
+		GossipPort:           in.Ports.Gossip,
+		AdvertisedGossipPort: in.Ports.GossipAs,
+		NoRewrites:           in.NoRewrites,
+		JoinPort:             in.Ports.Underlay,
+		RelayPort:            in.Ports.Relay,
+		MulticastPort:        in.Ports.Multicast,
+		ListenPort:           in.Ports.Underlay,
+		MTU:                  in.MTUs.Device,
+		DNS:                  in.DNS,
+		DNSSocketPort:        in.DNSSocketPort,
+		CatalogPort:          in.Catalog,
+		Exposure:             in.Exposed,
 	}
 
 	// Covered is what gets a route into the mesh, and Part is this host's share of it.
 	if in.Range.IsValid() {
-		config.Covered = append(config.Covered, in.Range)
-		config.Part = in.Ring.Owned(ipam.Owner(in.Self))
+		config.MeshPrefixes = append(config.MeshPrefixes, in.Range)
+		config.OwnedPrefixes = in.Ring.Owned(ipam.HostID(in.Self))
 	}
 
 	// Only subnets that local containers use get a route, so that another host cannot divert this host's traffic by
@@ -44,12 +44,12 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 	for _, local := range in.Local {
 		for _, addr := range local.Addrs {
 			if !prefixes.Contains(in.Range, addr) {
-				config.Covered = append(config.Covered, addr.Masked())
+				config.MeshPrefixes = append(config.MeshPrefixes, addr.Masked())
 			}
 		}
 
 		if local.Running {
-			config.Local = append(config.Local, host.Local{
+			config.Containers = append(config.Containers, host.Container{
 				Veth:        host.VethName(local.Key),
 				Addrs:       local.Addrs,
 				MAC:         local.MAC,
@@ -63,18 +63,18 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		// Packets to the addresses in Kept are dropped rather than rejected, so that a client retries until the
 		// container, or its successor, runs.
 		for _, addr := range local.Addrs {
-			config.Kept = append(config.Kept, addr.Addr())
+			config.InactiveAddrs = append(config.InactiveAddrs, addr.Addr())
 		}
 	}
 
 	for _, addr := range in.Held {
 		// Recently released addresses are kept too, unless their range was taken over.
-		if prefixes.AnyContains(config.Part, addr) {
-			config.Kept = append(config.Kept, addr)
+		if prefixes.AnyContains(config.OwnedPrefixes, addr) {
+			config.InactiveAddrs = append(config.InactiveAddrs, addr)
 		}
 	}
-	slices.SortFunc(config.Kept, netip.Addr.Compare)
-	config.Covered = prefixes.Outermost(config.Covered)
+	slices.SortFunc(config.InactiveAddrs, netip.Addr.Compare)
+	config.MeshPrefixes = prefixes.Outermost(config.MeshPrefixes)
 
 	// A peer whose path has a lower MTU than the device gets narrower routes with that MTU.
 	for _, remote := range peers {
@@ -83,29 +83,29 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		}
 		for _, allowed := range remote.Config.AllowedIPs {
 			covers := func(p netip.Prefix) bool { return prefixes.Contains(p, allowed) }
-			if slices.ContainsFunc(config.Covered, covers) {
-				config.Narrow = append(config.Narrow, host.Narrow{Prefix: allowed, MTU: remote.MTU})
+			if slices.ContainsFunc(config.MeshPrefixes, covers) {
+				config.PathMTUs = append(config.PathMTUs, host.PathMTU{Prefix: allowed, MTU: remote.MTU})
 			}
 		}
 	}
 
-	slices.SortFunc(config.Narrow, func(a, b host.Narrow) int { return a.Prefix.Compare(b.Prefix) })
-	slices.SortFunc(config.Local, func(a, b host.Local) int { return cmp.Compare(a.Veth, b.Veth) })
+	slices.SortFunc(config.PathMTUs, func(a, b host.PathMTU) int { return a.Prefix.Compare(b.Prefix) })
+	slices.SortFunc(config.Containers, func(a, b host.Container) int { return cmp.Compare(a.Veth, b.Veth) })
 	return config
 }
 
 // planNode adds node mode to the host's configuration.
-func planNode(config *host.Config, local []attach.Local) {
+func planNode(config *host.Config, local []attach.Workload) {
 	// An exposure would divert the host's routes to its containers, and with them the replies to their egress.
 	config.Node, config.Exposure = host.Node{Enabled: true}, host.Exposure{}
 
-	i := slices.IndexFunc(local, func(l attach.Local) bool { return l.Key == attach.NodeKey })
+	i := slices.IndexFunc(local, func(l attach.Workload) bool { return l.Key == attach.NodeKey })
 	if i < 0 || len(local[i].Addrs) == 0 {
 		return
 	}
 	config.Node.Addr = local[i].Addrs[0]
 	// Unlike other reservations, the node's address is in use on this host.
-	if k := slices.Index(config.Kept, config.Node.Addr.Addr()); k >= 0 {
-		config.Kept = slices.Delete(config.Kept, k, k+1)
+	if k := slices.Index(config.InactiveAddrs, config.Node.Addr.Addr()); k >= 0 {
+		config.InactiveAddrs = slices.Delete(config.InactiveAddrs, k, k+1)
 	}
 }

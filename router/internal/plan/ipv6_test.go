@@ -27,7 +27,7 @@ func TestPlanIPv6(t *testing.T) {
 				in.Hosts[i].Record.Ext = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureIPv6)}}}
 			}
 			in.PathMTU = func(k peer.Key, _ int) int { return map[byte]int{2: 1280, 3: 1264, 4: 1420}[k[0]] }
-			in.Local = []attach.Local{{Key: "a", Running: true, Addrs: []netip.Prefix{own}}}
+			in.Local = []attach.Workload{{Key: "a", Running: true, Addrs: []netip.Prefix{own}}}
 			in.Local[0].IPv6 = v6.Range.Subnets(in.Local[0].Addrs)
 			in.Claims = []payload.Claim{
 				{Addr: pfx("172.30.5.3/24"), Host: peer.ID{3}},
@@ -55,7 +55,7 @@ func TestPlanIPv6(t *testing.T) {
 	if !maps.Equal(p.IPv6Hosts, map[peer.ID]bool{{1}: true, {2}: true}) {
 		t.Errorf("reachable over IPv6: %v", p.IPv6Hosts)
 	}
-	if p.Host.IPv6 != meshRange || len(p.Host.Local[0].IPv6) != 1 || !p.Peers[1].IPv6 {
+	if p.Host.IPv6 != meshRange || len(p.Host.Containers[0].IPv6) != 1 || !p.Peers[1].IPv6 {
 		t.Errorf("the host's configuration: %+v", p.Host)
 	}
 

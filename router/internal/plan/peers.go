@@ -22,7 +22,7 @@ const keepalive = 25 * time.Second
 // ranges in the ring. Those ranges omit the subnets that it may use for another network.
 func planPeers(
 	in Inputs, claimOwners map[netip.Addr]peer.ID, controlPrefix netip.Prefix,
-) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
+) (peers []tunnel.Peer, disputes []tunnel.KeyConflict) {
 	// Former members get no tunnel, except that a removed host which has returned needs one to learn of its removal.
 	hosts := slices.DeleteFunc(slices.Clone(in.Hosts), func(h mesh.Host) bool {
 		removal, removed := in.Removed[h.ID]
@@ -49,7 +49,7 @@ func planPeers(
 		if removal, removed := in.Removed[h.ID]; removed {
 			allowed = append(allowed, removal.Regranted...)
 		} else if in.Ring != nil {
-			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
+			allowed = append(allowed, in.Ring.Owned(ipam.HostID(h.ID))...)
 		}
 		if in.Refused != nil {
 			allowed = subtractRefused(allowed, in.Refused(h.ID))
@@ -59,17 +59,17 @@ func planPeers(
 
 		endpoints := candidateEndpoints(h, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
-			ID:      h.ID,
-			Device:  h.Record.Device(),
-			MTU:     in.PathMTU(h.Record.WireGuard, maxMTU),
-			Largest: maxMTU,
-			Config: peer.Config{
+			ID:     h.ID,
+			Device: h.Record.DeviceGeneration(),
+			MTU:    in.PathMTU(h.Record.WireGuard, maxMTU),
+			MaxMTU: maxMTU,
+			Config: peer.PeerConfig{
 				PublicKey:    h.Record.WireGuard,
 				PresharedKey: in.PSK(h.Record.WireGuard),
 				AllowedIPs:   slices.Compact(allowed),
 				Keepalive:    keepalive,
 			},
-			Try: inOwnFamilies(usableEndpoints(endpoints, controlPrefix, in.Range, in.Reaches), in.Own),
+			Candidates: inOwnFamilies(usableEndpoints(endpoints, controlPrefix, in.Range, in.Reaches), in.Own),
 		})
 	}
 
@@ -85,7 +85,7 @@ func candidateEndpoints(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort
 		return all
 	}
 	all = slices.DeleteFunc(all, func(at netip.AddrPort) bool { return slices.Contains(h.Withheld, at) })
-	return append(all, h.LastHeard)
+	return append(all, h.LastAddr)
 }
 
 // subtractRefused returns the parts of some blocks that are outside the refused IPv4 subnets.

@@ -27,9 +27,9 @@ func planOf(n int, change func(*Inputs)) Plan {
 	for i := range ids {
 		ids[i] = peer.ID{byte(i)}
 	}
-	grants := []ipam.Grant{ipam.Seed(whole, ipam.Owner(ids[1]))}
+	grants := []ipam.Grant{ipam.Seed(whole, ipam.HostID(ids[1]))}
 	if n > 1 {
-		grants = append(grants, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(ids[1]), To: ipam.Owner(ids[2]), Version: 2})
+		grants = append(grants, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.HostID(ids[1]), To: ipam.HostID(ids[2]), Version: 2})
 	}
 	ring, _ := ipam.NewRing(whole, grants)
 
@@ -84,8 +84,8 @@ func TestPlanPeers(t *testing.T) {
 			t.Errorf("peer %d = %+v, want its public key, preshared key and the keepalive", i+2, c)
 		}
 	}
-	if own := pfx("10.32.0.0/13"); !slices.Equal(plan.Host.Part, []netip.Prefix{own}) {
-		t.Errorf("own part %v, want %v", plan.Host.Part, own)
+	if own := pfx("10.32.0.0/13"); !slices.Equal(plan.Host.OwnedPrefixes, []netip.Prefix{own}) {
+		t.Errorf("own part %v, want %v", plan.Host.OwnedPrefixes, own)
 	}
 	if len(plan.ClaimConflicts) != 1 || !strings.Contains(plan.ClaimConflicts[0], "172.30.5.2") {
 		t.Errorf("claim conflicts = %q, want one for 172.30.5.2", plan.ClaimConflicts)
@@ -98,12 +98,12 @@ func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 		in.MTUs = MTUs{Device: 8920, To: map[peer.ID]int{{2}: 1420, {3}: 8920}}
 		in.PathMTU = func(k peer.Key, largest int) int { return largest - map[peer.Key]int{{2}: 92}[k] }
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.31.0.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{3}}}
-		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("172.30.5.1/24")}}}
+		in.Local = []attach.Workload{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("172.30.5.1/24")}}}
 	})
 
-	want := []host.Narrow{{Prefix: pfx("10.40.0.0/13"), MTU: 1328}, {Prefix: pfx("172.30.5.2/32"), MTU: 1328}}
-	if !slices.Equal(p.Host.Narrow, want) {
-		t.Errorf("Narrow = %v, want %v", p.Host.Narrow, want)
+	want := []host.PathMTU{{Prefix: pfx("10.40.0.0/13"), MTU: 1328}, {Prefix: pfx("172.30.5.2/32"), MTU: 1328}}
+	if !slices.Equal(p.Host.PathMTUs, want) {
+		t.Errorf("Narrow = %v, want %v", p.Host.PathMTUs, want)
 	}
 	if p.Peers[0].MTU != 1328 {
 		t.Errorf("the first peer's MTU = %v, want 1328", p.Peers[0].MTU)
@@ -127,34 +127,34 @@ func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 		in.Claims = []payload.Claim{{Addr: pfx("8.8.8.8/1"), Host: peer.ID{2}}}
 	})
 
-	if got := p.Peers[0].Try; !slices.Equal(got, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.2:6783"), netip.MustParseAddrPort("10.40.0.2:6783")}) {
+	if got := p.Peers[0].Candidates; !slices.Equal(got, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.2:6783"), netip.MustParseAddrPort("10.40.0.2:6783")}) {
 		t.Errorf("endpoints to try %v", got)
 	}
-	if !slices.Equal(p.Host.Covered, []netip.Prefix{pfx("10.32.0.0/12")}) {
-		t.Errorf("covered %v: a claim elsewhere drew a route", p.Host.Covered)
+	if !slices.Equal(p.Host.MeshPrefixes, []netip.Prefix{pfx("10.32.0.0/12")}) {
+		t.Errorf("covered %v: a claim elsewhere drew a route", p.Host.MeshPrefixes)
 	}
 }
 
 func TestPlanLocal(t *testing.T) {
 	plan := planOf(2, func(in *Inputs) {
 		in.Held = []netip.Addr{pfx("10.32.0.9/32").Addr(), pfx("10.40.0.9/32").Addr()}
-		in.Local = []attach.Local{
+		in.Local = []attach.Workload{
 			{Key: "b", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}},
 			{Key: "a", Running: false, Addrs: []netip.Prefix{pfx("172.31.0.1/24"), pfx("10.32.0.1/12")}},
 		}
 	})
 
-	if len(plan.Host.Local) != 1 || !slices.Equal(plan.Host.Local[0].Addrs, []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}) {
-		t.Errorf("local %v, want what runs", plan.Host.Local)
+	if len(plan.Host.Containers) != 1 || !slices.Equal(plan.Host.Containers[0].Addrs, []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}) {
+		t.Errorf("local %v, want what runs", plan.Host.Containers)
 	}
-	if got := fmt.Sprint(plan.Host.Kept); got != "[10.32.0.1 10.32.0.9 172.31.0.1]" {
+	if got := fmt.Sprint(plan.Host.InactiveAddrs); got != "[10.32.0.1 10.32.0.9 172.31.0.1]" {
 		t.Errorf("kept %v, want what does not run, and what was released of this host's part", got)
 	}
 	// A subnet outside the range stays covered while its container is down, so that its traffic
 	// does not leave unencrypted.
 	want := []netip.Prefix{pfx("10.32.0.0/12"), pfx("172.30.5.0/24"), pfx("172.31.0.0/24")}
-	if !slices.Equal(plan.Host.Covered, want) || !slices.Equal(plan.Reverse, want) {
-		t.Errorf("covered %v, reverse %v, want %v", plan.Host.Covered, plan.Reverse, want)
+	if !slices.Equal(plan.Host.MeshPrefixes, want) || !slices.Equal(plan.Reverse, want) {
+		t.Errorf("covered %v, reverse %v, want %v", plan.Host.MeshPrefixes, plan.Reverse, want)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestPlanLocal(t *testing.T) {
 func TestPlanIsDeterministic(t *testing.T) {
 	fill := func(in *Inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{2}}}
-		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}, {Key: "y", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12")}}}
+		in.Local = []attach.Workload{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}, {Key: "y", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12")}}}
 	}
 
 	a := planOf(5, fill)
@@ -234,7 +234,7 @@ func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 		{nil, at(four, six), at(four, six)},
 	} {
 		p := planOf(2, func(in *Inputs) { in.Own, in.Hosts[1].Record.Endpoints = c.own, c.there })
-		if got := p.Peers[0].Try; !slices.Equal(got, c.want) {
+		if got := p.Peers[0].Candidates; !slices.Equal(got, c.want) {
 			t.Errorf("from %v to %v: %v, want %v", c.own, c.there, got, c.want)
 		}
 	}
@@ -255,7 +255,7 @@ func TestCandidatesOfHostBehindNAT(t *testing.T) {
 		"behind NAT":    {heard: public, try: []netip.AddrPort{lan, vpn}},
 		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, try: []netip.AddrPort{vpn, public}},
 	} {
-		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
+		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastAddr: c.heard, Withheld: c.withheld}
 		if got := candidateEndpoints(h, nil); fmt.Sprint(got) != fmt.Sprint(c.try) {
 			t.Errorf("%s: the tunnel tries %v, want %v", name, got, c.try)
 		}

@@ -87,8 +87,8 @@ func (f *Feature) Load() error {
 	p, err := readPolicy(path)
 	if err != nil {
 		return &api.Error{
-			Err: fmt.Errorf("read the network policies in %s: %w", path, err),
-			Tip: "delete the file, and weft-kube compiles them again; pods are unprotected until it has",
+			Err:      fmt.Errorf("read the network policies in %s: %w", path, err),
+			HintText: "delete the file, and weft-kube compiles them again; pods are unprotected until it has",
 		}
 	}
 	f.current.Store(p)
@@ -128,10 +128,10 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 	err := f.opts.Pass(ctx)
 	if f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{
-			Msg:  "the firewall was not updated",
-			Err:  err,
-			Tip:  "weft doctor",
-			Code: http.StatusServiceUnavailable,
+			Msg:        "the firewall was not updated",
+			Err:        err,
+			HintText:   "weft doctor",
+			HTTPStatus: http.StatusServiceUnavailable,
 		}
 	}
 	return nil, nil
@@ -140,10 +140,10 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 // AddToHost adds a policy, which may be nil, to the host's configuration.
 func AddToHost(c *host.Config, p *host.Policy) {
 	c.Policy = p
-	for i, l := range c.Local {
+	for i, l := range c.Containers {
 		// A pod that an ingress policy isolates gets no multicast or broadcast, which the policy could not filter.
 		if slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return p.Pod(a.Addr()).Ingress != "" }) {
-			c.Local[i].UnicastOnly = true
+			c.Containers[i].UnicastOnly = true
 		}
 	}
 }

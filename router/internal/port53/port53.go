@@ -100,7 +100,7 @@ func (s system) decide(opts Options) Decision {
 		decision.Unserved = &api.Error{
 			Msg: "only Docker containers on weft networks resolve mesh names, because weft leaves port 53 to other " +
 				"DNS servers and cannot redirect its own queries: " + err.Error(),
-			Tip: "bind the other server to specific addresses and run `weft set --port-53 take`, or accept this " +
+			HintText: "bind the other server to specific addresses and run `weft set --port-53 take`, or accept this " +
 				"limit with `weft set --dns-listen-address 169.254.53.1:5300`",
 		}
 		return decision
@@ -121,9 +121,9 @@ func (s system) findConflict(path string) (reason string, err error) {
 
 	if err = statedb.WriteFile(path, nil); err != nil {
 		err = &api.Error{
-			Msg: "cannot record the conflict over port 53, so weft may take the port at the next boot",
-			Err: err,
-			Tip: repairState,
+			Msg:      "cannot record the conflict over port 53, so weft may take the port at the next boot",
+			Err:      err,
+			HintText: repairState,
 		}
 	}
 	return reason, err
@@ -148,7 +148,7 @@ func forgetConflict(path string) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return &api.Error{Msg: "cannot forget the conflict over port 53", Err: err, Tip: repairState}
+	return &api.Error{Msg: "cannot forget the conflict over port 53", Err: err, HintText: repairState}
 }
 
 // persistentHolder names the program that has a port both now and after the grace period, or returns "". It does not

@@ -50,7 +50,7 @@ func parseRule(item string) (pattern, target string, err error) {
 	if !ok {
 		return "", "", fmt.Errorf("%q is not NAME=SERVICE, as in photos.example.com=proxy", item)
 	}
-	if _, err := dns.ValidDomain(strings.TrimPrefix(pattern, "*.")); err != nil {
+	if _, err := dns.ParseDomain(strings.TrimPrefix(pattern, "*.")); err != nil {
 		return "", "", err
 	}
 
@@ -60,7 +60,7 @@ func parseRule(item string) (pattern, target string, err error) {
 	}
 
 	// An empty target exempts the name from a wildcard's rule.
-	if _, err := dns.ValidTarget(target); err != nil && target != "" {
+	if _, err := dns.ParseTarget(target); err != nil && target != "" {
 		return "", "", err
 	}
 	return normalize(pattern), normalize(target), nil

@@ -92,8 +92,8 @@ func FuzzParse(f *testing.F) {
 
 func TestNoticeNamesTargetsThatNoClientResolves(t *testing.T) {
 	edit := dns.NewTable("weft.local.", nil, []dns.Record{
-		{Name: "proxy.weft.local.", Addr: netip.MustParseAddr("10.40.1.1"), Subnet: 24, Owner: "a", Host: "up"},
-		{Name: "nas.weft.local.", Addr: netip.MustParseAddr("10.40.1.2"), Subnet: 24, Owner: "b", Host: "off"},
+		{Name: "proxy.weft.local.", Addr: netip.MustParseAddr("10.40.1.1"), PrefixLen: 24, ContainerID: "a", Host: "up"},
+		{Name: "nas.weft.local.", Addr: netip.MustParseAddr("10.40.1.2"), PrefixLen: 24, ContainerID: "b", Host: "off"},
 	}).Edit()
 	edit.SetHost("off", dns.HostState{Hidden: true})
 	names := edit.Done()

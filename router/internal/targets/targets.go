@@ -86,7 +86,7 @@ func (b *Book) IsStale(t mesh.Target) bool {
 	_, known := st.Host(t.Peer)
 	switch {
 	// The target has never led to a member, its host is still known, this host has no mesh yet, or it is this host.
-	case !belonged || known || st.Founding.IsZero() || t.State == mesh.TargetSelf:
+	case !belonged || known || st.Genesis.IsZero() || t.State == mesh.TargetSelf:
 		return false
 	case t.Peer.IsZero():
 		return !IsOtherMesh(t.Reason)
@@ -95,7 +95,7 @@ func (b *Book) IsStale(t mesh.Target) bool {
 }
 
 // IsOtherMesh reports whether a weft router has answered that is not a member, whoever had the address before.
-func IsOtherMesh(r mesh.Reason) bool {
+func IsOtherMesh(r mesh.DialFailure) bool {
 	switch r {
 	case mesh.Clone, mesh.OtherMesh, mesh.OtherRange, mesh.WrongSecret, mesh.OtherProto:
 		return true

@@ -14,11 +14,11 @@ import (
 type fakeMesh struct {
 	targets  []mesh.Target
 	hosts    []mesh.Host
-	founding mesh.Founding
+	founding mesh.Genesis
 }
 
 func (m *fakeMesh) Targets() []mesh.Target { return slices.Clone(m.targets) }
-func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts, Founding: m.founding} }
+func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts, Genesis: m.founding} }
 
 type fakeStore map[string][]byte
 
@@ -40,7 +40,7 @@ func member(n byte, nickname string, live mesh.Liveness, endpoints ...string) me
 	return h
 }
 
-func failing(addr, resolved string, why mesh.Reason) mesh.Target {
+func failing(addr, resolved string, why mesh.DialFailure) mesh.Target {
 	at, _ := netip.ParseAddrPort(resolved) // empty: the name does not resolve
 	return mesh.Target{Addr: addr, State: "retrying", Resolved: at, Reason: why}
 }
@@ -132,7 +132,7 @@ func TestStaleTargets(t *testing.T) {
 	b.tokenEndpoints = []string{inToken}
 	check(b, "before the join")
 
-	m.founding = mesh.Founding{Founder: peer.ID{9}, Nonce: 1}
+	m.founding = mesh.Genesis{Founder: peer.ID{9}, Nonce: 1}
 	check(b, "while the worker is known", inToken)
 
 	m.hosts = nil

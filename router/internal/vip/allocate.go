@@ -71,7 +71,7 @@ func storeLeases(file statedb.Store, p plan) error {
 	}
 
 	if err := file.Apply(bucket, put, stringers.Strings(p.del)); err != nil {
-		return &api.Error{Msg: "cannot store its address", Err: err, Tip: "check the disk of weft's state directory"}
+		return &api.Error{Msg: "cannot store its address", Err: err, HintText: "check the disk of weft's state directory"}
 	}
 	return nil
 }
@@ -123,12 +123,12 @@ const firstBlock = 256
 // host.VirtualRange. If there is no room, or too many leases have no replicas, it evicts the lease that has been idle
 // the longest. The caller records the new lease.
 func (s *allocator) allocate(k key) (netip.Addr, error) {
-	mirror := host.Mirror(k.Subnet)
+	mirror := host.VirtualSubnet(k.Subnet)
 	// A container that is also in a more specific subnet routes that subnet's mirror from its other address, which the
 	// replicas would not accept. So such nested mirrors are avoided.
 	var nestedMirrors []netip.Prefix
 	for _, p := range s.inUse {
-		if m := host.Mirror(p); m.Bits() > mirror.Bits() && m.Overlaps(mirror) {
+		if m := host.VirtualSubnet(p); m.Bits() > mirror.Bits() && m.Overlaps(mirror) {
 			nestedMirrors = append(nestedMirrors, m)
 		}
 	}
@@ -145,8 +145,8 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 		// subnet must make room.
 		if !s.evictIdle(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
-				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
-				Tip: "remove the label weft.balance from services that do not need it",
+				Msg:      fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.leaseLimit),
+				HintText: "remove the label weft.balance from services that do not need it",
 			}
 		}
 		return addr, nil
@@ -157,8 +157,8 @@ func (s *allocator) allocate(k key) (netip.Addr, error) {
 		return addr, nil
 	}
 	return netip.Addr{}, &api.Error{
-		Msg: fmt.Sprintf("all virtual IPs of subnet %v are in use", k.Subnet),
-		Tip: "use a larger subnet, or fewer names in the label weft.balance",
+		Msg:      fmt.Sprintf("all virtual IPs of subnet %v are in use", k.Subnet),
+		HintText: "use a larger subnet, or fewer names in the label weft.balance",
 	}
 }
 

@@ -50,9 +50,9 @@ func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 	// service.
 	type owner struct{ host, id string }
 	wantsAffinity := map[owner]bool{}
-	for _, r := range t.Registered(name) {
+	for _, r := range t.AllRecords(name) {
 		if r.Text == dns.AffinityMark {
-			wantsAffinity[owner{r.Host, r.Owner}] = true
+			wantsAffinity[owner{r.Host, r.ContainerID}] = true
 		}
 	}
 

@@ -93,8 +93,8 @@ func (f *fixture) edit(change func(*dns.Edit)) {
 func records(name, addr string) []dns.Record {
 	p := netip.MustParsePrefix(addr)
 	return []dns.Record{
-		{Name: name + ".weft.local.", Owner: addr, Host: "h1", Addr: p.Addr(), Subnet: uint8(p.Bits())},
-		{Name: name + ".weft.local.", Owner: addr, Host: "h1", Text: dns.BalanceMark},
+		{Name: name + ".weft.local.", ContainerID: addr, Host: "h1", Addr: p.Addr(), PrefixLen: uint8(p.Bits())},
+		{Name: name + ".weft.local.", ContainerID: addr, Host: "h1", Text: dns.BalanceMark},
 	}
 }
 
@@ -190,7 +190,7 @@ func TestManyNamesKeepDistinctAddresses(t *testing.T) {
 		t.Errorf("%d addresses for %d names, or a restart has changed them", len(f.services), len(names))
 	}
 	for _, s := range f.services {
-		if !host.Mirror(f.inUse[0]).Contains(s.Addr) || host.Mirror(f.inUse[1]).Contains(s.Addr) {
+		if !host.VirtualSubnet(f.inUse[0]).Contains(s.Addr) || host.VirtualSubnet(f.inUse[1]).Contains(s.Addr) {
 			t.Errorf("%v is routed from another subnet", s.Addr)
 		}
 	}

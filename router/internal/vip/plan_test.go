@@ -18,7 +18,7 @@ func replica(spec string) []dns.Record {
 	f := strings.Fields(spec)
 	rs := records(f[0], f[1])
 	if slices.Contains(f, "sticky") {
-		rs = append(rs, dns.Record{Name: rs[0].Name, Owner: rs[0].Owner, Text: dns.AffinityMark})
+		rs = append(rs, dns.Record{Name: rs[0].Name, ContainerID: rs[0].ContainerID, Text: dns.AffinityMark})
 	}
 	if slices.Contains(f, "unlabelled") {
 		rs = rs[:1]

@@ -78,7 +78,7 @@ type Options struct {
 	Gateway    func() Gateway                 // describes this host now
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 	Refusal    func() host.Refusal            // of the last reconciliation
-	PeerStatus func(peer.Key) peer.Status     // reads the device
+	PeerStatus func(peer.Key) peer.PeerStatus // reads the device
 	Endpoints  func() []netip.AddrPort        // all at which this host is reachable now
 	Subnets    func() networks.Snapshot
 }
@@ -103,9 +103,9 @@ type Registry struct {
 func New(opts Options) (*Registry, error) {
 	all, err := statedb.LoadJSON[Client](opts.File, bucket, func(name string, err error) error {
 		return &api.Error{
-			Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
-			Err: err,
-			Tip: "restore STATE-DIR from a backup, or remove this host with `weft reset --force` and launch it again",
+			Msg:      fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
+			Err:      err,
+			HintText: "restore STATE-DIR from a backup, or remove this host with `weft reset --force` and launch it again",
 		}
 	})
 	if err != nil {
@@ -142,9 +142,9 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 
 	if _, ok := (*r.clients.Load())[name]; !ok {
 		return nil, &api.Error{
-			Msg:  fmt.Sprintf("this host has no client named %q", name),
-			Tip:  "`weft client ls` lists them; run both commands on the host that added the client",
-			Code: http.StatusNotFound,
+			Msg:        fmt.Sprintf("this host has no client named %q", name),
+			HintText:   "`weft client ls` lists them; run both commands on the host that added the client",
+			HTTPStatus: http.StatusNotFound,
 		}
 	}
 

@@ -23,12 +23,12 @@ type Inputs struct {
 
 // ServesDNS reports whether a DNS server that listens on these addresses receives the queries of clients.
 func ServesDNS(listening []netip.AddrPort) bool {
-	return slices.Contains(listening, netip.AddrPortFrom(host.Gateway, 53))
+	return slices.Contains(listening, netip.AddrPortFrom(host.BridgeAddr, 53))
 }
 
 // Plan is the desired state of the clients.
 type Plan struct {
-	Peers []peer.Config
+	Peers []peer.PeerConfig
 	Host  host.Clients
 	// Hosts are the input's, except those that claim a client's key without proof.
 	Hosts   []mesh.Host
@@ -101,7 +101,7 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 	}
 
 	// The hint must name the host in a form that commands resolve to it, because hosts may share a nickname.
-	claimant := (&mesh.State{Hosts: all}).Arguments()(p.Hosts[i].ID)
+	claimant := (&mesh.State{Hosts: all}).CLINamer()(p.Hosts[i].ID)
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
@@ -114,7 +114,7 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 
 // admitClient adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
 func (p *Plan) admitClient(e plannedClient) {
-	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
+	c := peer.PeerConfig{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
 	// With a known endpoint, a keepalive makes the gateway begin the handshake, as it must after the device was
 	// recreated. The tunnels disable the keepalive afterwards.
 	if e.Seen.IsValid() {
@@ -128,7 +128,7 @@ func (p *Plan) admitClient(e plannedClient) {
 	p.Host.Addrs = append(p.Host.Addrs, e.addrs...)
 }
 
-func hostLabel(h mesh.Host) string { return report.Label(h.ID.String(), h.Record.Nickname) }
+func hostLabel(h mesh.Host) string { return report.FormatHost(h.ID.String(), h.Record.Nickname) }
 
 // dnsAddress returns the address at which clients query the DNS server. It is invalid if none is reserved.
 func dnsAddress(reserved map[string][]netip.Prefix) netip.Addr {
@@ -170,7 +170,7 @@ func (p Plan) Records(domain string, defaultSubnet, withheld netip.Prefix) (out 
 const sessionLifetime = 3 * time.Minute
 
 // Report describes the clients, sorted by name. status returns the device's state for a key.
-func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []report.Client) {
+func (p Plan) Report(now time.Time, status func(peer.Key) peer.PeerStatus) (out []report.Client) {
 	for _, e := range p.clients {
 		client := report.Client{
 			Name:      e.Name,

@@ -12,7 +12,7 @@ import (
 // Routes returns the API routes that list, add and remove clients.
 func (r *Registry) Routes() []api.Route {
 	return []api.Route{
-		{Method: "GET", Path: "/clients", Read: true, Handle: r.getClients},
+		{Method: "GET", Path: "/clients", ReadOnly: true, Handle: r.getClients},
 		{Method: "POST", Path: "/clients", Handle: r.postClient},
 		{Method: "DELETE", Path: "/clients/{name}", Handle: r.deleteClient},
 	}
@@ -28,7 +28,7 @@ func (r *Registry) getClients(_ context.Context, q *api.Request) (any, error) {
 
 func (r *Registry) postClient(ctx context.Context, q *api.Request) (any, error) {
 	var req routerclient.ClientRequest
-	if err := q.JSON(&req); err != nil {
+	if err := q.DecodeJSON(&req); err != nil {
 		return nil, err
 	}
 	added, err := r.Add(ctx, req)

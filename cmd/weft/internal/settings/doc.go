@@ -18,5 +18,5 @@ import (
 
 // fail returns an error with a hint for resolving it.
 func fail(hint, format string, args ...any) error {
-	return &api.Error{Err: fmt.Errorf(format, args...), Tip: hint}
+	return &api.Error{Err: fmt.Errorf(format, args...), HintText: hint}
 }

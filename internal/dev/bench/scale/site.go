@@ -89,7 +89,7 @@ func (s *site) launch(ctx context.Context) error {
 	}
 
 	return s.host.Do(func() (err error) {
-		s.resolver, err = dns.Dial("udp", net.JoinHostPort(host.Gateway.String(), "53"))
+		s.resolver, err = dns.Dial("udp", net.JoinHostPort(host.BridgeAddr.String(), "53"))
 		return err
 	})
 }

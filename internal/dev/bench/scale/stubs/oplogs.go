@@ -116,7 +116,7 @@ func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 	id := l.f.members[i].identity.ID()
 	whole := l.f.founding.Range
 	if i == 0 {
-		l.grants = []ipam.Grant{{Prefix: whole, To: ipam.Owner(id), Version: 1}}
+		l.grants = []ipam.Grant{{Prefix: whole, To: ipam.HostID(id), Version: 1}}
 		l.authors[i].last = whole.Addr()
 		seed, err := payload.EncodeGrant(l.grants[0])
 		return []oplog.Draft{{Kind: oplog.KindIPAM, Payload: seed}}, err
@@ -127,7 +127,7 @@ func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 		at := whole.Addr().As4()
 		at[1] += byte(11 + i) // a sixteenth each, in the top quarter
 		reserve := netip.PrefixFrom(netip.AddrFrom4(at), whole.Bits()+4)
-		gift, err = l.grantLocked([]ipam.Grant{{Prefix: reserve, From: l.grants[0].To, To: ipam.Owner(id), Version: 2}})
+		gift, err = l.grantLocked([]ipam.Grant{{Prefix: reserve, From: l.grants[0].To, To: ipam.HostID(id), Version: 2}})
 	} else {
 		gift, err = l.grantLocked(l.donationLocked(id, whole))
 	}
@@ -155,7 +155,7 @@ func (l *oplogs) give(to peer.ID, subnet netip.Prefix) (payload.Gift, error) {
 func (l *oplogs) donationLocked(to peer.ID, subnet netip.Prefix) []ipam.Grant {
 	whole := l.f.founding.Range
 	ring, _ := ipam.NewRing(whole, l.grants)
-	return ipam.Donate(ring, l.grants[0].To, ipam.Owner(to), netip.PrefixFrom(whole.Addr(), 24).Overlaps, subnet)
+	return ipam.Donate(ring, l.grants[0].To, ipam.HostID(to), netip.PrefixFrom(whole.Addr(), 24).Overlaps, subnet)
 }
 
 // grantLocked writes grants to the first member's oplog.
@@ -219,11 +219,11 @@ func (l *oplogs) appendLocked(i int, drafts ...oplog.Draft) (entries []oplog.Ent
 		entries = append(entries, e)
 	}
 
-	var proven []oplog.Proven
+	var proven []oplog.VerifiedEntry
 	// Only a header must be verified, since that yields the author's key.
 	for _, e := range entries {
 		if e.Kind != oplog.KindEpochHeader {
-			proven = append(proven, oplog.Proven{Entry: e})
+			proven = append(proven, oplog.VerifiedEntry{Entry: e})
 			continue
 		}
 		proven = append(proven, l.prove([]oplog.Entry{e}, map[peer.ID]ed25519.PublicKey{})...)
@@ -232,14 +232,14 @@ func (l *oplogs) appendLocked(i int, drafts ...oplog.Draft) (entries []oplog.Ent
 	return entries, err
 }
 
-func (l *oplogs) prove(entries []oplog.Entry, keys map[peer.ID]ed25519.PublicKey) []oplog.Proven {
-	return oplog.Prove(entries, keys, l.f.secret, func(_ oplog.Entry, err error) bool {
+func (l *oplogs) prove(entries []oplog.Entry, keys map[peer.ID]ed25519.PublicKey) []oplog.VerifiedEntry {
+	return oplog.VerifyEntries(entries, keys, l.f.secret, func(_ oplog.Entry, err error) bool {
 		l.f.check("verify an entry", err)
 		return true
 	})
 }
 
-func (l *oplogs) mergeLocked(ps []oplog.Proven, asked bool) (news []oplog.Entry, err error) {
+func (l *oplogs) mergeLocked(ps []oplog.VerifiedEntry, asked bool) (news []oplog.Entry, err error) {
 	var change oplog.Change
 	for _, p := range ps {
 		err = errors.Join(err, l.replica.Merge(p, asked, &change))
@@ -247,7 +247,7 @@ func (l *oplogs) mergeLocked(ps []oplog.Proven, asked bool) (news []oplog.Entry,
 	if !change.Empty() {
 		l.changed = time.Now()
 	}
-	return change.News, err
+	return change.Added, err
 }
 
 // receive merges encoded entries from the real host, and returns the new ones. asked is set in a sync.
@@ -259,7 +259,7 @@ func (l *oplogs) receive(b []byte, asked bool) ([]oplog.Entry, error) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.mergeLocked(l.prove(l.replica.Unknown(entries, asked)), asked)
+	return l.mergeLocked(l.prove(l.replica.FilterNew(entries, asked)), asked)
 }
 
 // root returns the root hash, and when it last changed.
@@ -280,5 +280,5 @@ func (l *oplogs) missing(digest []byte, host peer.ID) ([][]oplog.Entry, error) {
 	marks, err := oplog.ParseDigest(digest)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.replica.Missing(marks, host), err
+	return l.replica.EntriesToSend(marks, host), err
 }

@@ -35,7 +35,7 @@ const newsSpread = 2 * time.Second
 // Fleet is the simulated part of a mesh. Its methods are safe for concurrent use.
 type Fleet struct {
 	secret   secret.Secret
-	founding mesh.Founding
+	founding mesh.Genesis
 	members  []*member // the first has created the mesh
 	byAddr   map[netip.Addr]*member
 	byName   map[string]*member // by memberlist node name
@@ -79,7 +79,7 @@ func Start(n, containers int, log *slog.Logger) (*Fleet, error) {
 	}
 
 	whole := netip.MustParsePrefix("10.32.0.0/12")
-	f.founding = mesh.Founding{Founder: f.members[0].identity.ID(), Nonce: rand.Uint64(), Range: whole, Subnet: whole}
+	f.founding = mesh.Genesis{Founder: f.members[0].identity.ID(), Nonce: rand.Uint64(), Range: whole, Subnet: whole}
 
 	var err error
 	if f.logs, err = newOplogs(f, containers); err != nil {
