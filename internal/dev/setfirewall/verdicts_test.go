@@ -18,11 +18,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// reference is the commit whose firewall the tests compare with: the last one that changed a verdict.
+// reference is the commit whose firewall the tests compare with: the last one that changed a verdict, or a name
+// that main.go uses or sends as JSON.
 //
 // A change to the order or form of rules must pass against it. To change a verdict on purpose, commit that change
 // alone, check that the reported differences are the intended ones, and name that commit here in the next one.
-const reference = "3f6481e2b1345bd9232521b0af81f8d6a52c2b0d"
+const reference = "f823791fcc2515f3044f4bd0324966ad82fb31f4"
 
 // TestSameVerdicts sends the same random packets through the reference's rules and today's, in the real kernel. It
 // compares how far each gets, its conntrack state, mark and headers along the way, and the reason for a drop.
