@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/dev/simnet"
+	"weft/dev/simnet"
 	"weft/internal/wait"
 )
 

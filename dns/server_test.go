@@ -18,7 +18,7 @@ import (
 	miekg "github.com/miekg/dns"
 	"go.uber.org/goleak"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

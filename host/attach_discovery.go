@@ -8,8 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // discoveryGroups are the multicast groups of mDNS and SSDP.

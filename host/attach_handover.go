@@ -11,8 +11,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // offeredPrefix begins the name of a container's interface while it is still on the host.

@@ -8,8 +8,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // removedAddrs are the addresses that a container added to its mesh interface and Attach removed.

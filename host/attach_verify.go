@@ -6,8 +6,8 @@ import (
 	"net"
 	"slices"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // ErrNoInterface means that a container's veth pair does not exist in its namespace.

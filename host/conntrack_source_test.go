@@ -14,9 +14,9 @@ import (
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
+	"weft/dev/kernellab"
+	"weft/dev/testenv"
 	"weft/host/internal/nft"
-	"weft/internal/dev/kernellab"
-	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 

@@ -8,8 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
+	"weft/dev/testenv"
 	"weft/host/internal/nft"
-	"weft/internal/dev/testenv"
 )
 
 func addresses(s ...string) (out []netip.Addr) {

@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/flowcache"
 	"weft/host/internal/nft"
-	"weft/host/internal/probe"
+	"weft/host/probe"
 	"weft/internal/bools"
-	"weft/internal/flowcache"
 )
 
 // flowLab is a host whose containers and tunnel send crafted packets, and report exactly what they receive.

@@ -11,9 +11,9 @@ import (
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
+	"weft/dev/bench/measure"
+	"weft/dev/testenv"
 	"weft/host/internal/nft"
-	"weft/internal/dev/bench/measure"
-	"weft/internal/dev/testenv"
 )
 
 // The two containers whose traffic is measured, and one on another host.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // IPv6Disabled reports whether net.ipv6.conf.all.disable_ipv6 is set in a container's network namespace. Docker

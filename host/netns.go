@@ -5,7 +5,7 @@ import (
 	"errors"
 	"syscall"
 
-	"weft/host/internal/netns"
+	"weft/host/netns"
 )
 
 // NetNSID identifies the network namespace at path (/proc/PID/ns/net or a bind mount of it) as "dev:inode". Paths

@@ -12,7 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 var loopbackBroadcast = netip.MustParseAddrPort("127.255.255.255:9")

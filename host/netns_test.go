@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/host/internal/netns"
+	"weft/host/netns"
 )
 
 // Working in a container's namespace must leave the process's main thread in the host's namespace. That thread never

@@ -5,7 +5,7 @@ import (
 	"net"
 	"net/netip"
 
-	"weft/host/internal/probe"
+	"weft/host/probe"
 )
 
 // Outcome is the result of a TCP probe.

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
-	"weft/host/internal/probe"
 	"weft/host/internal/rtnl"
+	"weft/host/probe"
 )
 
 // EndFlows ends flows through virtual IPs. UDP flows and unanswered TCP connection attempts whose backend is stale

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
-	"weft/host/internal/probe"
+	"weft/host/probe"
 )
 
 func expectReset(t *testing.T, what string, c net.Conn) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/kernellab"
-	"weft/internal/dev/testenv"
+	"weft/dev/kernellab"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

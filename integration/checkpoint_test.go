@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/history"
-	"weft/internal/dev/testenv"
+	"weft/dev/history"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

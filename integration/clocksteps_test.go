@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/kernellab"
+	"weft/dev/kernellab"
 	"weft/internal/netlab"
 )
 

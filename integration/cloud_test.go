@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

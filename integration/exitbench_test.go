@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // TestExitBench compares one TCP stream through an exit node with one through an ordinary route. Both have the same

@@ -3,7 +3,7 @@ package integration
 import (
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

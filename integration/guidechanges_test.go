@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // TestGuideEnlargeNetwork fills a network, and follows docs/reference/docker.md to a larger subnet. It also checks

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

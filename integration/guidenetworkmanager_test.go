@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 )
 
 // TestGuideNetworkingOff follows the manual's advice for containers that have lost their egress

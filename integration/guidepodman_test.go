@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 )
 
 // podmanGuideImages creates the guide's images for both engines. Their page is the container's $PLACE.

@@ -3,8 +3,8 @@ package integration
 import (
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 )
 
 // quadletUnit is ordered after the router as docs/podman.md advises.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/history"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/history"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

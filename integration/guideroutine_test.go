@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 )
 
 // TestGuideRoutineJobs follows the manual through a reboot for a kernel update, a staging project, a contractor's

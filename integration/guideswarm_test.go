@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

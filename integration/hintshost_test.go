@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/kernellab"
-	"weft/internal/dev/testenv"
+	"weft/dev/kernellab"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

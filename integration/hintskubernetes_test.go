@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // A cluster joins a mesh whose range contains its Services, and one kube-proxy has the wrong pod range in its file.

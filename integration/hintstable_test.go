@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"weft/internal/netlab"
-	"weft/internal/statedb"
+	"weft/router/statefile/statedb"
 )
 
 // hintCase is a situation in which weft advises a command. All scripts run in bash.

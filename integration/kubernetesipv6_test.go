@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // dualStackObject is a pod that answers with the client's address in both IP versions, and its IPv6 Service.

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"testing"
 
-	"weft/internal/dev/debianlab"
+	"weft/dev/debianlab"
 	"weft/internal/netlab"
 )
 

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
-	"weft/internal/platform/kube/netpol"
+	"weft/platform/kube/netpol"
 )
 
 // benchCluster returns a cluster with five pods per policy, in namespaces of 100 pods. Each policy isolates one

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"weft/internal/netlab"
-	"weft/internal/platform/kube/netpol"
+	"weft/platform/kube/netpol"
 )
 
 // isolatePod makes a workload the pod shop/db, and applies a NetworkPolicy that denies all its egress and accepts only

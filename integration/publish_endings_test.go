@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 	"weft/internal/sockfd"
 )

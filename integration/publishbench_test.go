@@ -13,9 +13,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"weft/internal/dev/bench/measure"
-	"weft/internal/dev/bench/tcpload"
-	"weft/internal/dev/testenv"
+	"weft/dev/bench/measure"
+	"weft/dev/bench/tcpload"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

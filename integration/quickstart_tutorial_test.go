@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/debianlab"
+	"weft/dev/debianlab"
 )
 
 // lockDownTutorial gives each service of the tutorial the rules that its audit suggests. compose is the command that

@@ -5,8 +5,8 @@ import (
 	"runtime"
 	"testing"
 
-	"weft/internal/dev/debianlab"
-	"weft/internal/dev/testenv"
+	"weft/dev/debianlab"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

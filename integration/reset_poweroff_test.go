@@ -3,7 +3,7 @@ package integration
 import (
 	"testing"
 
-	"weft/internal/dev/debianlab"
+	"weft/dev/debianlab"
 )
 
 // slowJob saves its work some time after SIGTERM, and then hangs until Docker kills it.

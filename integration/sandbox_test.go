@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"weft/internal/dev/debianlab"
+	"weft/dev/debianlab"
 )
 
 // lanBehindHost gives a host a second LAN, with a machine at the address .2. The shell variable lan has the first

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/debianlab"
+	"weft/dev/debianlab"
 	"weft/internal/netlab"
 )
 

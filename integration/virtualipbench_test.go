@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/bench/measure"
-	"weft/internal/dev/testenv"
+	"weft/dev/bench/measure"
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 

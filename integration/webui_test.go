@@ -10,7 +10,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"weft/internal/dev/browser"
+	"weft/dev/browser"
 	"weft/internal/netlab"
 )
 

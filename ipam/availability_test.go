@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/prefixes"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // compactedFacts returns the facts that remain once every oplog is compacted, including the copies that prove the

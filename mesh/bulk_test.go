@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // watchedDisk records how many bytes are in memory but not yet on disk.

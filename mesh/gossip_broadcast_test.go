@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // numbered returns entries of 200 bytes, with epochs in the given range.

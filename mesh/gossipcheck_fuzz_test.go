@@ -18,7 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // Whatever the check accepts neither panics the real memberlist nor makes it allocate much. The messages are nearly

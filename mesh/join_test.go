@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/dev/simnet"
+	"weft/dev/simnet"
 	"weft/internal/wait"
 	"weft/mesh/secret"
 )

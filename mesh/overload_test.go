@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/dev/overloadtest"
+	"weft/dev/overloadtest"
 	"weft/internal/overload"
 	"weft/peer"
 )

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/simnet"
-	"weft/internal/dev/testenv"
+	"weft/dev/simnet"
+	"weft/dev/testenv"
 )
 
 // falseFailures watches healthy hosts for the given time. It returns how often one saw another as failed, and the

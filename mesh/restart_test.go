@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/simnet"
+	"weft/dev/simnet"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/mesh/oplog"
 	"weft/peer"
 )

@@ -14,8 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/dev/simnet"
-	"weft/internal/dev/testenv"
+	"weft/dev/simnet"
+	"weft/dev/testenv"
 	"weft/peer"
 )
 

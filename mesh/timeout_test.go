@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/simnet"
+	"weft/dev/simnet"
 	"weft/mesh/session"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/bench/measure"
+	"weft/dev/bench/measure"
 )
 
 // BenchmarkDevices measures the CPU time that both devices need to encrypt a packet on one host and decrypt it on the

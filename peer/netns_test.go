@@ -19,7 +19,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // testHost is a thread with its own network and mount namespaces. It has a private /run, so no other host sees its

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 // DefaultDeadAge is how long a host must have been failed for `weft rmpeer --dead`.

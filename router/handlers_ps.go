@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"weft/api"
-	"weft/router/report"
+	"weft/api/report"
 )
 
 // getPS lists the attached containers that are running, or the named ones. With all=true it lists the whole mesh;

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/router/internal/diagnostics"
-	"weft/router/report"
+	"weft/api/report"
+	"weft/router/diagnostics"
 )
 
 // This file serves the tables that cover the whole mesh: `weft hosts`, `weft networks` and `weft containers`.

@@ -7,7 +7,7 @@ import (
 
 	"weft/internal/prefixes"
 	"weft/mesh"
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 // chooseFounding returns the parameters, such as the address range, with which this host creates the mesh. Package mesh

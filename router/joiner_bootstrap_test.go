@@ -7,7 +7,7 @@ import (
 
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 // The first host recovers its lost state or token from a peer, and must not claim to have created a mesh.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 // maintainRecoveryFile keeps the recovery file current until ctx is canceled. That file lists the peers' addresses, the

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net/netip"
 
-	"weft/internal/statedb"
-	"weft/router/internal/membership"
+	"weft/router/membership"
+	"weft/router/statefile/statedb"
 )
 
 // ErrNothingToResume is returned by New for Options.Resume on a host that has neither a mesh nor peers to join.

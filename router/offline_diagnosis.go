@@ -13,12 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/api/doctor"
 	"weft/dns"
 	"weft/host"
 	"weft/internal/advice"
-	"weft/router/doctor"
-	"weft/router/internal/diagnostics"
-	"weft/router/internal/membership"
+	"weft/router/diagnostics"
+	"weft/router/membership"
 )
 
 // Stopped diagnoses why no router is responding, and what would prevent one with these options from starting. It

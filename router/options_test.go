@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 func TestOptionsReportAllErrors(t *testing.T) {

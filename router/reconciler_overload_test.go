@@ -6,15 +6,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/dev/overloadtest"
 	"weft/dns"
-	"weft/internal/dev/overloadtest"
+	"weft/dns/directory"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/access"
 	"weft/router/attach"
-	"weft/router/internal/directory"
-	"weft/router/internal/guard"
-	"weft/router/internal/plan"
 	"weft/router/payload"
+	"weft/router/plan"
 	"weft/router/tunnel"
 )
 
@@ -30,16 +30,16 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 
 	for _, tt := range []struct {
 		name, rules string
-		applied     guard.Observed // what the last reconciliation saw; since then, the name and the role have gone
+		applied     access.Observed // what the last reconciliation saw; since then, the name and the role have gone
 		want        time.Duration
 	}{
-		{"nothing has changed", "api:80", guard.Observed{Names: directory.Directory{Table: current}}, backoff},
-		{"another name has gone", "web:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, backoff},
-		{"an admitted name has gone", "api:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, 0},
-		{"a publisher has gone", "published:80", guard.Observed{Names: directory.Directory{Table: current}, Roles: publisher}, 0},
+		{"nothing has changed", "api:80", access.Observed{Names: directory.Directory{Table: current}}, backoff},
+		{"another name has gone", "web:80", access.Observed{Names: directory.Directory{Table: withAPI}}, backoff},
+		{"an admitted name has gone", "api:80", access.Observed{Names: directory.Directory{Table: withAPI}}, 0},
+		{"a publisher has gone", "published:80", access.Observed{Names: directory.Directory{Table: current}, Roles: publisher}, 0},
 	} {
 		tt.applied.Self, tt.applied.Domain = r.identity.ID(), r.opts.Domain
-		r.guard.Adopt(guard.MakePlan(guard.Inputs{
+		r.guard.Adopt(access.MakePlan(access.Inputs{
 			Observed: tt.applied,
 			Local: []attach.Workload{{
 				Key:     "db",

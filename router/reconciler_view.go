@@ -1,9 +1,9 @@
 package router
 
 import (
+	"weft/dns/directory"
 	"weft/host"
 	"weft/peer"
-	"weft/router/internal/directory"
 )
 
 // publishView makes operations use a new view.

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"weft/api/report"
 	"weft/mesh"
 	"weft/mesh/wire"
 	"weft/peer"
-	"weft/router/report"
 )
 
 func TestOverloadNotices(t *testing.T) {

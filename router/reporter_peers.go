@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
+	"weft/api/report"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/report"
-	"weft/router/space"
+	"weft/router/addrspace"
 )
 
 // addPeers adds three lists to a report: the targets, which are the addresses that this host was told to dial; the
@@ -84,7 +84,7 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 	member.RouterDown = h.RouterDown
 	// Another host may have taken over the address space of an absent one.
 	if !h.Self && h.Liveness != mesh.Alive {
-		member.TakenBy = space.TakenBy(v.State, v.Ledger, h.ID)
+		member.TakenBy = addrspace.TakenBy(v.State, v.Ledger, h.ID)
 	}
 	for _, e := range h.Record.Endpoints {
 		member.Endpoints = append(member.Endpoints, e.String())

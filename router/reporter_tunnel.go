@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/api/report"
 	"weft/peer"
-	"weft/router/report"
 )
 
 // describeTunnelProcess describes the process of userspace WireGuard, if there is one. A router adopts whichever

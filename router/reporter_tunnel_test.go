@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"weft/internal/dev/testenv"
-	"weft/router/report"
+	"weft/api/report"
+	"weft/dev/testenv"
 )
 
 // startTunnelStandIn starts a process with that user and last argument, and writes a pid file for it.

@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	"weft/api"
-	"weft/router/internal/port53"
+	"weft/router/names/port53"
 )
 
 // decidePort53 decides, for the life of this router, whether its DNS server binds port 53.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/mesh/secret"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"weft/router/attach"
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 // A reset leaves nothing in the directories, not even the keys from an interrupted write of the identity.

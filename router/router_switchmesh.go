@@ -8,7 +8,7 @@ import (
 
 	"weft/api"
 	"weft/mesh"
-	"weft/router/internal/membership"
+	"weft/router/membership"
 )
 
 // ErrRestart is returned by Run when the host has given up the mesh that it had created, to join another

@@ -4,14 +4,14 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/api/report"
+	"weft/dns/directory"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/directory"
-	"weft/router/internal/plan"
+	"weft/router/addrspace"
 	"weft/router/payload"
-	"weft/router/report"
-	"weft/router/space"
+	"weft/router/plan"
 )
 
 // view is an immutable snapshot of the state and plan of one reconciliation.
@@ -66,7 +66,7 @@ func (v *view) isAbsentFormer(st *mesh.State, id peer.ID) bool {
 
 // isTakenOver reports whether a host was removed, as by `weft rmpeer`, and is still away. v may be nil.
 func (v *view) isTakenOver(h mesh.Host) bool {
-	return v != nil && h.Liveness != mesh.Alive && space.TakenBy(v.State, v.Ledger, h.ID) != ""
+	return v != nil && h.Liveness != mesh.Alive && addrspace.TakenBy(v.State, v.Ledger, h.ID) != ""
 }
 
 // networkReport lists the networks of a view.

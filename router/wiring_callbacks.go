@@ -11,7 +11,7 @@ import (
 	"weft/internal/relisten"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/relay"
+	"weft/router/tunnel/relay"
 )
 
 // These callbacks let a component use one that createComponents creates after it. A method value such as

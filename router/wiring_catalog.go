@@ -2,7 +2,7 @@ package router
 
 import (
 	"weft/host"
-	"weft/router/internal/catalog"
+	"weft/router/names/catalog"
 )
 
 func (w *wiring) newCatalog() *catalog.Feature {

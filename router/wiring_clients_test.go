@@ -3,7 +3,7 @@ package router
 import (
 	"testing"
 
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestNamesDeniedToClients(t *testing.T) {

@@ -2,11 +2,11 @@ package router
 
 import (
 	"weft/internal/dualstack"
-	"weft/router/internal/holders"
+	"weft/router/addrspace/addrreuse"
 )
 
-func (w *wiring) newHolders() *holders.Registry {
-	return holders.New(&w.entryKinds, holders.Options{
+func (w *wiring) newHolders() *addrreuse.Registry {
+	return addrreuse.New(&w.entryKinds, addrreuse.Options{
 		Self:   w.identity.ID(),
 		IPv6:   dualstack.ForMesh(w.member.Secret.MeshID().Control()),
 		Kernel: w.host,

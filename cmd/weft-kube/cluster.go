@@ -21,7 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 
-	"weft/internal/platform/kube"
+	"weft/platform/kube"
 )
 
 // The manifest creates both objects empty, so that the pods need no permission to create or read any others.

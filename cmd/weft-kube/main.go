@@ -23,10 +23,10 @@ import (
 	"syscall"
 	"time"
 
+	"weft/api/routerclient"
 	"weft/internal/httplog"
 	"weft/internal/limit"
-	"weft/internal/platform/kube"
-	"weft/internal/routerclient"
+	"weft/platform/kube"
 )
 
 // probeAddr is the address of the manifest's readiness probe.

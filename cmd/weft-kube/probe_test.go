@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/dev/simnet"
+	"weft/dev/simnet"
 )
 
 func TestProbeListenerIsLimited(t *testing.T) {

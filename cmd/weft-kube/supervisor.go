@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"weft/internal/platform/kube"
 	"weft/internal/wait"
+	"weft/platform/kube"
 )
 
 // restartDelay is the pause between a crash of the router and its next launch.

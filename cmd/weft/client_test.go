@@ -15,7 +15,7 @@ import (
 	"github.com/makiuchi-d/gozxing/qrcode"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 // scan decodes a QR code from what a terminal shows: white blocks on black.

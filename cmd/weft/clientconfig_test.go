@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"testing"
 
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 func TestOnlyFullTunnelsHaveAnIPv6Address(t *testing.T) {

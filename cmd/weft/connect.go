@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 	"weft/internal/wait"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
-	"weft/internal/routerclient"
-	"weft/router/report"
+	"weft/api/report"
+	"weft/api/routerclient"
 )
 
 func newEvictCmd(a *app) *cobra.Command {

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestOtherNetworks(t *testing.T) {

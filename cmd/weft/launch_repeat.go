@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/api/report"
 	"weft/cmd/weft/internal/settings"
 	"weft/internal/shell"
 	"weft/mesh/secret"
 	"weft/router"
-	"weft/router/report"
 )
 
 // alreadyRunningError returns the error for a second launch if a router is running, and nil if there is none. err

@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
+	"weft/api/report"
 	"weft/router"
-	"weft/router/report"
 )
 
 func TestFurtherPeersFailOnlyBeforeJoining(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/api/report"
 	"weft/internal/shell"
-	"weft/router/report"
 )
 
 // logFlags select the part of the log to print.

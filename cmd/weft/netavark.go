@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"weft/internal/platform/netavark"
+	"weft/platform/netavark"
 )
 
 // newNetavarkCmd returns the hidden command that Podman runs through the script packaging/netavark.

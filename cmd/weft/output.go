@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 	"weft/internal/textinput"
 )
 

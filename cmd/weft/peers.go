@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 	"weft/internal/textinput"
 	"weft/mesh/secret"
 )

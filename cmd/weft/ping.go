@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/routerclient"
-	"weft/router/report"
+	"weft/api/report"
+	"weft/api/routerclient"
 )
 
 // pingSummary holds the final statistics. Times are in milliseconds.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestResetPrintsProgress(t *testing.T) {

@@ -5,16 +5,16 @@ import (
 	"fmt"
 	"time"
 
-	"weft/internal/routerclient"
-	"weft/router/report"
-	"weft/router/space"
+	"weft/api/report"
+	"weft/api/routerclient"
+	"weft/router/addrspace"
 )
 
 // removeDeadPeers implements `weft rmpeer --dead`: it lists the hosts that have been failed for olderThan, and removes
 // them.
 func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, force bool) error {
-	if olderThan < space.MinAbsence {
-		olderThan = space.MinAbsence
+	if olderThan < addrspace.MinAbsence {
+		olderThan = addrspace.MinAbsence
 		fmt.Fprintf(a.stderr, "weft: warning: using --older-than %v, "+
 			"the shortest absence after which a host can be removed\n", olderThan)
 	}

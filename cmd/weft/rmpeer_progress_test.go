@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/routerclient"
-	"weft/router/report"
+	"weft/api/report"
+	"weft/api/routerclient"
 )
 
 func TestRmpeerSaysWhatItWaitsFor(t *testing.T) {

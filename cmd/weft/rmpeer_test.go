@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 // The removals of several dead hosts are requested concurrently, refused ones are retried once, and the results are

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestRouteHints(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 	"weft/mesh/secret"
 )
 

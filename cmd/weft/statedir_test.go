@@ -9,10 +9,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"weft/internal/routerclient"
-	"weft/internal/statedb"
+	"weft/api/routerclient"
 	"weft/router"
 	"weft/router/statefile"
+	"weft/router/statefile/statedb"
 )
 
 // With a wrong --run-dir, a command finds neither the router's socket nor its locks. It must not work on the router's

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/api/routerclient"
 	"weft/cmd/weft/internal/settings"
 	"weft/cmd/weft/internal/typo"
-	"weft/internal/routerclient"
 )
 
 // statusTables are the tables that `weft status` can show.

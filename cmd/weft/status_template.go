@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/api/report"
 	"weft/cmd/weft/internal/typo"
-	"weft/router/report"
 )
 
 // Support for `weft report -f`: the json function, and readable versions of text/template's errors.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // TestDocker runs two Docker daemons concurrently, each of which sees only its own containers.

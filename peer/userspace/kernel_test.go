@@ -14,7 +14,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // kernelDevice is the kernel's WireGuard device on the same host.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/workload"
+	"weft/api/workload"
 	"weft/router/payload"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 // Routes returns the API routes that attach and detach containers, and reserve addresses.

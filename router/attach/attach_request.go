@@ -11,9 +11,9 @@ import (
 	"strings"
 
 	"weft/api"
+	"weft/api/workload"
 	"weft/docker"
 	"weft/host"
-	"weft/internal/workload"
 	"weft/ipam"
 	"weft/router/payload"
 )

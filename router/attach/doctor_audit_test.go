@@ -6,9 +6,9 @@ import (
 	"reflect"
 	"testing"
 
+	"weft/api/doctor"
+	"weft/api/report"
 	"weft/docker"
-	"weft/router/doctor"
-	"weft/router/report"
 )
 
 func TestCompareWithDocker(t *testing.T) {

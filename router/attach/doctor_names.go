@@ -12,11 +12,11 @@ import (
 	"strings"
 	"time"
 
+	"weft/api/doctor"
 	"weft/dns"
 	"weft/docker"
 	"weft/host"
 	"weft/internal/prefixes"
-	"weft/router/doctor"
 )
 
 const (

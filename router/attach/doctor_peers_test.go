@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestProbeTimeoutGrowsWithTheRTT(t *testing.T) {

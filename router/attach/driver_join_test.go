@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/dev/testenv"
 	"weft/docker/plugin"
 	"weft/host"
-	"weft/internal/dev/testenv"
-	"weft/router/attach/internal/endpoints"
+	"weft/router/attach/endpoints"
 )
 
 // Docker before 29 starts containers concurrently without naming them, so each may get another's

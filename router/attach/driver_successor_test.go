@@ -16,7 +16,7 @@ import (
 
 	"weft/docker"
 	"weft/ipam"
-	"weft/router/attach/internal/endpoints"
+	"weft/router/attach/endpoints"
 )
 
 // listedEngine is a model of Docker's list of containers, on the network weft. It blocks inspections of those that are

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/dev/testenv"
 	"weft/host"
-	"weft/internal/dev/testenv"
 )
 
 const mainThreadEnds = "WEFT_TEST_MAIN_THREAD_ENDS"

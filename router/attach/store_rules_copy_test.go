@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"weft/router/report"
+	"weft/api/report"
 )
 
 func TestFailedFirstCopyOfRulesBlocksNothing(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/router/attach/internal/endpoints"
+	"weft/router/attach/endpoints"
 )
 
 var onlyAPI = Access{From: AccessFlag, Rules: "api:80"}

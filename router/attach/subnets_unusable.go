@@ -8,11 +8,11 @@ import (
 	"slices"
 
 	"weft/api"
+	"weft/api/report"
 	"weft/host"
 	"weft/internal/prefixes"
 	"weft/ipam"
-	"weft/router/internal/networks"
-	"weft/router/report"
+	"weft/router/networks"
 )
 
 // minSubnetBits is the shortest prefix of a new subnet that is not inside the mesh's range. No private range is larger,

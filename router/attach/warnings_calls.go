@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"weft/api/report"
 	"weft/ipam"
-	"weft/router/report"
 )
 
 // runtimeCall is a kind of request from a container runtime.

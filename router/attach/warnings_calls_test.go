@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/report"
 	"weft/docker/plugin"
-	"weft/router/report"
 )
 
 func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"sync"
 
+	"weft/api/report"
 	"weft/dns"
+	"weft/dns/directory"
 	"weft/internal/advice"
-	"weft/router/internal/directory"
-	"weft/router/report"
 )
 
 // Unlike a Docker bridge, weft also registers the first label of a hostname with dots. So a proxy with the hostname

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"weft/dns"
+	"weft/dns/directory"
 	"weft/docker"
-	"weft/router/internal/directory"
 	"weft/router/payload"
 )
 

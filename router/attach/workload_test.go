@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/workload"
+	"weft/api/workload"
 )
 
 func TestWorkloadAddrs(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"weft/api"
-	"weft/internal/routerclient"
+	"weft/api/routerclient"
 )
 
 // Routes returns the API routes of `weft expose` and `weft hide`.

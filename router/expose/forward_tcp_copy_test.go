@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 	"weft/internal/limit"
 	"weft/internal/sockfd"
 	"weft/internal/wait"

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"weft/api/report"
 	"weft/host"
-	"weft/router/report"
 )
 
 // maxRetired limits the retired forwarders, of which each restart of the router can leave one.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"weft/api"
-	"weft/router/internal/directory"
+	"weft/dns/directory"
 )
 
 // checkLoops refuses settings in which a published port forwards to itself, unless it did so before. One datagram

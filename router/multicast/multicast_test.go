@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // Another program on the port must not stop the router, and weft status reports it.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"weft/mesh"
-	"weft/router/internal/replicated"
 	"weft/router/payload"
+	"weft/router/replicated"
 )
 
 // nameDrafts returns the entries that withdraw and announce records. Other hosts may answer queries between

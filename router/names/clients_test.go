@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"weft/dns"
-	"weft/internal/statedb"
+	"weft/router/statefile/statedb"
 )
 
 func TestClientAtFallsBackToMeshAddresses(t *testing.T) {

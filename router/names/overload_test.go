@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/overloadtest"
+	"weft/dev/overloadtest"
 )
 
 func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"sync"
 
+	"weft/api/report"
 	"weft/internal/wait"
-	"weft/router/report"
 )
 
 // interceptions tracks the network namespaces whose DNS queries are intercepted.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"weft/dns"
-	"weft/internal/statedb"
+	"weft/router/statefile/statedb"
 )
 
 // sandbox is a container's namespace whose sockets are on this host's loopback interface. As in the kernel, only

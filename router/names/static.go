@@ -10,7 +10,7 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/internal/shell"
-	"weft/router/internal/health"
+	"weft/router/names/healthcheck"
 	"weft/router/payload"
 )
 
@@ -64,7 +64,7 @@ func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool
 // of the added records. The state file is written first, so an error changes nothing.
 func (nk *Names) changeLocked(
 	add []payload.NameKey,
-	checks map[health.Target]health.Status,
+	checks map[healthcheck.Target]healthcheck.Status,
 	remove func(payload.NameKey) bool,
 ) error {
 	put := map[string][]byte{}
@@ -111,7 +111,7 @@ func (nk *Names) changeLocked(
 	for k := range nk.staticRecords {
 		if remove != nil && remove(k) {
 			delete(nk.staticRecords, k)
-			nk.checks.Set(checkTarget(k), health.Status{})
+			nk.checks.Set(checkTarget(k), healthcheck.Status{})
 		}
 	}
 	return nil
@@ -141,7 +141,7 @@ func staticKey(k payload.NameKey) string {
 // loadStatic returns the static records, and gives their health checks to a monitor.
 func loadStatic(
 	load func(string) (map[string][]byte, error),
-	checks *health.Monitor,
+	checks *healthcheck.Monitor,
 ) (map[payload.NameKey]bool, error) {
 	stored, err := load(bucketStatic)
 	if err != nil {
@@ -155,13 +155,13 @@ func loadStatic(
 			return nil, fmt.Errorf("read name %q from the state file: %w", k, err)
 		}
 		if n.Check != "" {
-			c, err := health.Parse(n.Check)
+			c, err := healthcheck.Parse(n.Check)
 			if err != nil {
 				return nil, fmt.Errorf("read name %q from the state file: %w", k, err)
 			}
 
 			// The verdict is not stored here: resumeChecks takes it from the oplog.
-			checks.Set(health.Target{Name: n.FQDN, Addr: n.Addr}, health.Status{Check: c})
+			checks.Set(healthcheck.Target{Name: n.FQDN, Addr: n.Addr}, healthcheck.Status{Check: c})
 		}
 		all[payload.NameKey{Name: n.FQDN, Addr: n.Addr, Type: n.Type, Port: n.Port, Data: n.Data}] = true
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/router/internal/health"
+	"weft/router/names/healthcheck"
 )
 
 // Reading any state file gives either an error, or names that can be announced or are reported.
@@ -14,7 +14,7 @@ func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"FQDN":"www.weft.local.","Type":5,"Data":"web.weft.local."}`))
 	f.Add([]byte(`{"FQDN":"db.weft.local.","Addr":"192.0.2.7","Check":"tcp:5432"}`))
 	f.Fuzz(func(_ *testing.T, b []byte) {
-		names, err := loadStatic(func(string) (map[string][]byte, error) { return map[string][]byte{"x": b}, nil }, health.NewMonitor(nil))
+		names, err := loadStatic(func(string) (map[string][]byte, error) { return map[string][]byte{"x": b}, nil }, healthcheck.NewMonitor(nil))
 		if err == nil {
 			_, _ = nameDrafts(nil, slices.Collect(maps.Keys(names)))
 		}

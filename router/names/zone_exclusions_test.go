@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/internal/dev/oplogtest"
+	"weft/dev/oplogtest"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/dev/oplogtest"
+	"weft/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/internal/statedb"
+	"weft/router/statefile/statedb"
 )
 
 // A Doubt is the reason why the state may be stale, or "" if it is up to date. A host with stale state may have

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"weft/api/report"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/report"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/overloadtest"
+	"weft/dev/overloadtest"
 )
 
 func TestOverloadSlowsPollsAndSearches(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"weft/host/internal/netns"
 	"weft/host/internal/nft"
+	"weft/host/netns"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
-	"weft/internal/dev/testenv"
+	"weft/dev/testenv"
 )
 
 // enterNamespace moves the test's goroutine to a new network namespace, which ends with it.

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"weft/api/report"
 	"weft/internal/netlab"
 	"weft/internal/wait"
-	"weft/router/report"
 )
 
 // The checks behind the demo's output.

@@ -1,0 +1,38 @@
+package doctor
+
+import (
+	"testing"
+
+	"weft/api/report"
+)
+
+func TestRebootedAlone(t *testing.T) {
+	const room = "unreachable hosts own 93% of 10.32.0.0/12; this host has 65790 free addresses there"
+	const remove = "weft prime --alone && weft rmpeer --force host2"
+	for name, tt := range map[string]struct {
+		peer             string
+		ipam             report.IPAMCode
+		space            string
+		check, text, try string
+	}{
+		"the peer is stopped":   {report.PeerLeft, report.IPAMReady, room, "", "1 stopped", ""},
+		"the peer has vanished": {report.PeerUnseen, report.IPAMReady, room, "links", "host2 is not responding", remove},
+		"allocation is blocked": {report.PeerLeft, report.IPAMAwaitingPeer, room, "mesh", "may be stale", "prime --alone"},
+		"no address is free": {report.PeerLeft, report.IPAMReady,
+			"unreachable hosts own 99% of 10.32.0.0/12; this host has 0 free addresses there", "mesh", "0 free", remove},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := healthy()
+			r := &f.Report.Router
+			r.Connections, r.Peers = nil, r.Peers[:2]
+			r.Peers[1].State = tt.peer
+			r.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
+			r.AddMessages(report.NoticeQuorumAtRisk, "weft rmpeer --force host2", "the IPAM quorum is lost")
+			r.AddMessages(report.NoticeSpaceAtRisk, "weft rmpeer --force host2", tt.space)
+			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
+			f.Report.IPAM.SetState(report.IPAMState{Code: tt.ipam, Message: string(tt.ipam)})
+
+			oneFinding(t, Examine(f), tt.check, tt.text, tt.try)
+		})
+	}
+}

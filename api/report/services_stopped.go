@@ -1,0 +1,137 @@
+package report
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/dns/directory"
+)
+
+// ServicesWithStopped is [AllServices] with the replicas whose containers exist, but do not run.
+func ServicesWithStopped(r Report) []Service {
+	if r.DNS == nil {
+		return []Service{}
+	}
+
+	entries := addressEntries(r)
+	running := map[containerKey]bool{}
+	for _, e := range entries {
+		running[containerKey{e.Host, e.ID}] = true
+	}
+
+	for _, record := range r.DNS.Stopped {
+		// While a container starts or stops, it may have both kinds of record. It then counts as running.
+		if running[containerKey{record.Peer, record.Container}] {
+			continue
+		}
+
+		replica := directory.Workload{
+			Host:   record.Peer,
+			ID:     record.Container,
+			Addr:   record.Address,
+			Subnet: record.Subnet,
+			State:  ReplicaStopped,
+		}
+		if record.Completed {
+			replica.State = ReplicaCompleted
+		}
+		entries = append(entries, directory.Entry{Name: record.Name, Workload: replica})
+	}
+
+	return servicesOf(r, entries)
+}
+
+// MainServicesWithStopped is [Services] with the stopped replicas. It keeps every name that Services has, although a
+// stopped container may share another name with a running one.
+func MainServicesWithStopped(r Report) []Service {
+	type key struct {
+		name   string
+		subnet netip.Prefix
+	}
+
+	all := ServicesWithStopped(r)
+	listed := map[key]bool{}
+	for _, s := range slices.Concat(Services(r), MainServices(all)) {
+		listed[key{s.Name, s.Subnet}] = true
+	}
+
+	return slices.DeleteFunc(all, func(s Service) bool { return !listed[key{s.Name, s.Subnet}] })
+}
+
+// isDown reports whether no replica runs on a reachable host. An unhealthy one still counts, as it does in DNS.
+func (s Service) isDown() bool {
+	return !slices.ContainsFunc(s.Replicas, func(r Replica) bool {
+		return r.State != ReplicaStopped && r.State != ReplicaCompleted && r.State != ReplicaUnreachable
+	})
+}
+
+// stoppedOn lists the hosts that have a stopped replica.
+func (s Service) stoppedOn() (hosts []string) {
+	for _, r := range s.Replicas {
+		if r.State == ReplicaStopped {
+			hosts = append(hosts, cmp.Or(r.Nickname, r.Host))
+		}
+	}
+	return slices.Compact(hosts)
+}
+
+// maxStoppedClauses limits the length of the result of DescribeStopped.
+const maxStoppedClauses = 4
+
+// DescribeStopped names the services that are down and have a stopped replica, as in "db is stopped on host1". A name
+// that still works on another network is given as NAME.NETWORK.
+//
+// The result is abridged, and leftover jobs must not push a service out. So the hosts with the fewest names come first,
+// and names with digits, which jobs tend to have, come last.
+func DescribeStopped(services []Service) string {
+	// A name may have a service on each of several networks.
+	upSomewhere := map[string]bool{}
+	for _, s := range services {
+		upSomewhere[s.Name] = upSomewhere[s.Name] || !s.isDown()
+	}
+
+	// Group the names of the services that are down by their list of hosts.
+	namesByHosts := map[string][]string{}
+	for _, s := range slices.SortedStableFunc(slices.Values(services), numberedLast) {
+		hosts := abridgedList(s.stoppedOn())
+		if hosts == "" || !s.isDown() {
+			continue
+		}
+		if upSomewhere[s.Name] {
+			s.Name += "." + cmp.Or(s.Network, s.Subnet.String())
+		}
+		namesByHosts[hosts] = slices.Compact(append(namesByHosts[hosts], s.Name))
+	}
+
+	// Write one clause for each list of hosts.
+	fewestFirst := func(a, b string) int {
+		return cmp.Or(len(namesByHosts[a])-len(namesByHosts[b]), cmp.Compare(a, b))
+	}
+	var clauses []string
+	for _, hosts := range slices.SortedFunc(maps.Keys(namesByHosts), fewestFirst) {
+		verb := " is"
+		if len(namesByHosts[hosts]) > 1 {
+			verb = " are"
+		}
+		clauses = append(clauses, abridgedList(namesByHosts[hosts])+verb+" stopped on "+hosts)
+	}
+	if len(clauses) > maxStoppedClauses {
+		clauses = append(clauses[:maxStoppedClauses], "more are stopped elsewhere")
+	}
+
+	return strings.Join(clauses, "; ")
+}
+
+// numberedLast orders the names without digits before those with digits.
+func numberedLast(a, b Service) int {
+	rank := func(s Service) int {
+		if strings.ContainsAny(s.Name, "0123456789") {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Compare(rank(a), rank(b))
+}

@@ -1,0 +1,48 @@
+package routerclient
+
+import (
+	"context"
+	"net/netip"
+
+	"weft/api/report"
+)
+
+// AttachRequest is the body of POST /attach. Request in package router/attach describes the fields.
+type AttachRequest struct {
+	Container        string            `json:"container"`
+	Addrs            []string          `json:"addrs"`
+	WithoutDNS       bool              `json:"withoutDNS"`
+	RewriteHosts     bool              `json:"rewriteHosts"`
+	AddHosts         []string          `json:"addHosts,omitempty"`
+	NoMulticastRoute bool              `json:"noMulticastRoute"`
+	Allow            *string           `json:"allow,omitempty"`
+	RemoveAllow      bool              `json:"removeAllow,omitempty"`
+	Labels           map[string]string `json:"labels,omitempty"`
+}
+
+// DetachRequest is the body of POST /detach.
+type DetachRequest struct {
+	Container string   `json:"container"`
+	Addrs     []string `json:"addrs"`
+}
+
+// Addresses is the response to a request that adds or removes addresses, and to a lookup.
+type Addresses struct {
+	Addresses []netip.Addr `json:"addresses"`
+	Warnings  []string     `json:"warnings,omitempty"`
+}
+
+// Attach attaches a container. It may wait for address space.
+func (c Client) Attach(ctx context.Context, req AttachRequest) (Response[Addresses], error) {
+	return callRaw[Addresses](ctx, c, "POST", "/attach", req)
+}
+
+// Detach removes addresses from a container.
+func (c Client) Detach(ctx context.Context, req DetachRequest) (Response[Addresses], error) {
+	return callRaw[Addresses](ctx, c, "POST", "/detach", req)
+}
+
+// Attachments returns the attached containers that run on this host.
+func (c Client) Attachments(ctx context.Context) ([]report.Attachment, error) {
+	return call[[]report.Attachment](ctx, c, "GET", Attached(nil).path, nil)
+}

@@ -1,0 +1,188 @@
+package addrspace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+)
+
+// maxGrantAttempts is how many grants an allocation tries before it pauses, so that a host that grants unusable space
+// cannot keep this one busy.
+const maxGrantAttempts = 8
+
+// allocate assigns a container an address in subnet, or in the default subnet if subnet is invalid. If this host
+// has none left, it requests space from peers and waits until ctx is done, or until waiting is known to be futile.
+func (sp *Manager) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
+	if sp.opts.Off {
+		return ipam.Allocation{}, false, &api.Error{
+			Msg:        "this router was launched without an address range and allocates nothing",
+			HintText:   "specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+	if err := sp.opts.Check(subnet); err != nil && subnet.IsValid() {
+		return ipam.Allocation{}, false, err
+	}
+
+	// The default subnet is unknown before the join, so it is looked up each time.
+	effectiveSubnet := func() netip.Prefix { return cmp.Or(subnet, sp.DefaultSubnet()) }
+	return sp.awaitAddress(ctx, effectiveSubnet, func() (al ipam.Allocation, isNew bool, err error) {
+		// Concurrent allocations may use up a grant before this one gets an address, so it may take several.
+		for range maxGrantAttempts {
+			// The count is read first, so that obtainSpace notices a grant that arrives after this attempt.
+			grantsBefore := sp.requests.grantCount.Load()
+			al, isNew, err = sp.tryAllocate(key, subnet)
+			if !errors.Is(err, ipam.ErrNoSpace) {
+				return al, isNew, err
+			}
+
+			req := spaceRequest{subnet: effectiveSubnet(), urgent: true}
+			granted, requestErr := sp.requests.obtainSpace(ctx, req, grantsBefore)
+			if granted {
+				continue
+			}
+			if requestErr != nil {
+				// This still wraps ipam.ErrNoSpace, so the call keeps waiting.
+				return al, isNew, fmt.Errorf("%w: %s", err, api.Describe(requestErr))
+			}
+			return al, isNew, sp.explainExhausted(ctx, effectiveSubnet())
+		}
+		return al, isNew, err
+	})
+}
+
+// awaitAddress calls try after each reconciliation, until it returns an address or a permanent error, or ctx is done.
+// `weft status` counts the call as waiting for space in subnet meanwhile.
+func (sp *Manager) awaitAddress(
+	ctx context.Context,
+	subnet func() netip.Prefix,
+	try func() (ipam.Allocation, bool, error),
+) (al ipam.Allocation, isNew bool, err error) {
+	var stopTracking func()
+	defer func() {
+		if stopTracking != nil {
+			stopTracking()
+		}
+	}()
+
+	// Keep the last error for the timeout's message. An attempt that the deadline interrupts does not show why the call
+	// has waited, so it replaces no earlier error.
+	var reason error
+	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+		al, isNew, err = try()
+		if reason == nil || ctx.Err() == nil {
+			reason = err
+		}
+
+		if ipam.IsRetryable(err) && stopTracking == nil {
+			stopTracking = sp.trackWait(subnet())
+		}
+		return !ipam.IsRetryable(err)
+	})
+	if waitErr != nil {
+		return ipam.Allocation{}, false, sp.explainTimeout(waitErr, subnet(), reason)
+	}
+	return al, isNew, err
+}
+
+// tryAllocate allocates an address that this host may use now.
+func (sp *Manager) tryAllocate(key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	alloc, err := sp.allocatorLocked()
+	if err != nil {
+		return ipam.Allocation{}, false, err
+	}
+
+	al, isNew, err := alloc.Allocate(key, subnet)
+	if err != nil && !ipam.IsRetryable(err) {
+		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest, HintText: "`weft status ipam` shows the range"}
+	}
+	return al, isNew, err
+}
+
+// allocatorLocked returns the allocator. It is available from when this host has joined and knows its containers'
+// addresses, until a reset. mu is held.
+func (sp *Manager) allocatorLocked() (*ipam.Allocator, error) {
+	// With possibly stale state, the allocator may be suspended, but still returns existing allocations.
+	if err := sp.checkMayGrantLocked(); err != nil && !errors.Is(err, ipam.ErrMayBeStale) {
+		return nil, err
+	}
+	sp.alloc.Expire(time.Now())
+	sp.alloc.SetInUse(sp.opts.InUse())
+	return sp.alloc, nil
+}
+
+// adjustWaiters adds to the numbers of calls that are waiting for an address and in Prime.
+func (sp *Manager) adjustWaiters(allocating, priming int) {
+	sp.mu.Lock()
+	sp.demand.allocCalls += allocating
+	sp.demand.primeCalls += priming
+	switch wanted := sp.demand.allocCalls+sp.demand.primeCalls > 0; {
+	case !wanted:
+		sp.demand.waitingSince = time.Time{}
+	case sp.demand.waitingSince.IsZero():
+		sp.demand.waitingSince = time.Now()
+		// A wait of seedDelay lets the voters seed the ring with fewer hosts, so reconcile at that time.
+		time.AfterFunc(seedDelay+10*time.Millisecond, sp.opts.Poke)
+	}
+	sp.mu.Unlock()
+	sp.opts.Poke()
+}
+
+// isOverdue reports whether a call here has waited for addresses for as long as seedDelay.
+func (d demand) isOverdue(now time.Time) bool {
+	return !d.waitingSince.IsZero() && now.Sub(d.waitingSince) >= seedDelay
+}
+
+// hasSpace reports whether this host may use any part of the range.
+func hasSpace(ring *ringView, err error) bool {
+	return err == nil && len(ring.Ledger.Usable()) > 0
+}
+
+// Prime waits until addresses can be allocated.
+func (sp *Manager) Prime(ctx context.Context) error {
+	if sp.opts.Off {
+		return &api.Error{
+			Msg:        "this router was launched without an address range and allocates nothing",
+			HintText:   "specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+
+	sp.adjustWaiters(0, 1)
+	defer sp.adjustWaiters(0, -1)
+
+	var err error
+	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+		grantsBefore := sp.requests.grantCount.Load()
+		sp.mu.Lock()
+		err = sp.checkMayGrantLocked()
+		// A host whose state is unconfirmed may still be allowed to allocate from its own space.
+		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshDoubtLocked()) {
+			err = nil
+		}
+		sp.mu.Unlock()
+		if err != nil {
+			return !ipam.IsRetryable(err)
+		}
+
+		// An observer requests space only on demand. For any other host, gatherSpace obtains the first grant.
+		if sp.opts.Init.Observer && !hasSpace(sp.currentRing()) {
+			req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: true}
+			if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
+				sp.opts.Log.Debug("cannot obtain address space", "err", err)
+			}
+		}
+		return hasSpace(sp.currentRing())
+	})
+	return cmp.Or(waitErr, err)
+}

@@ -1,0 +1,203 @@
+package addrspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"weft/api"
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// Allocate claims or allocates one address for a container. isNew reports whether the container did not have it
+// before. Obtain blocks while ownership of the range is unknown or no host has a free address, until ctx is done.
+func (sp *Manager) Allocate(ctx context.Context, key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
+	if arg.Kind == ipam.ArgIP {
+		return sp.claimStaticIP(ctx, key, arg.Prefix)
+	}
+	return sp.allocate(ctx, key, arg.Prefix)
+}
+
+// claimStaticIP assigns a static IP to a container. It waits until the range is known and, for an address in the range,
+// until the ring is seeded and this host may allocate. If another host owns the address, it requests the
+// address from that host.
+func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+	if err := sp.opts.Check(addr); err != nil {
+		return ipam.Allocation{}, false, err
+	}
+
+	var firstAskedAt time.Time // when the owner was first asked
+	addrOnly := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
+	return sp.awaitAddress(ctx, addrOnly, func() (ipam.Allocation, bool, error) {
+		// Try locally first. Only an address that another host owns needs a request.
+		al, isNew, err := sp.tryClaim(key, addr)
+		var notOwned *ipam.NotOwnedError
+		if !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
+			return al, isNew, err
+		}
+
+		owner := notOwned.Owner
+		requestErr := sp.requestFromOwner(ctx, peer.ID(owner), addr.Addr())
+		// The grant may have arrived through the owner's oplog before the reply.
+		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
+			return al, isNew, err
+		}
+
+		// The address still belongs to another host. An error that wraps ipam.ErrNotReady makes awaitAddress try again.
+		switch {
+		case ctx.Err() != nil:
+			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), notOwned.Owner), addr.Addr())
+			err = sp.explainTimeout(context.Cause(ctx), addrOnly(), pending)
+		case notOwned.Owner != owner: // the owner has changed
+			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
+		default:
+			if firstAskedAt.IsZero() {
+				firstAskedAt = time.Now()
+			}
+			mayWait := time.Since(firstAskedAt) < meshTimeout(sp.mesh, ownerTimeout)
+			err = sp.explainNotGranted(notOwned, addr, requestErr, mayWait)
+		}
+		return ipam.Allocation{}, false, err
+	})
+}
+
+// requestFromOwner requests a single address from its owner. A nil error does not mean that it was granted.
+func (sp *Manager) requestFromOwner(ctx context.Context, owner peer.ID, addr netip.Addr) error {
+	// The request may queue behind others. If it takes long, status shows it as waiting for an address.
+	slow := time.AfterFunc(roundTimeout, func() { sp.adjustWaiters(1, 0) })
+	defer func() {
+		if !slow.Stop() {
+			sp.adjustWaiters(-1, 0)
+		}
+	}()
+
+	// sendInTurn skips an unreachable host without an error, so record whether the call was made.
+	sent := false
+	call := func(ctx context.Context, id peer.ID) (bool, error) {
+		sent = true
+		return sp.requests.requestFrom(ctx, id, spaceRequest{prefixes.Host(addr), true})
+	}
+	_, _, err := sp.requests.sendInTurn(ctx, owner, func() bool { return true }, call)
+	if err == nil && !sent {
+		return errOwnerUnreachable
+	}
+	return err
+}
+
+// errOwnerUnreachable means that the owner of an address was unreachable when the request had its turn.
+var errOwnerUnreachable = errors.New("the owner is unreachable")
+
+// errMoving is the reply to a request for a single address that this host has granted away, or has not accepted
+// yet. That is common while the keepers take their reserves in a new subnet. The requester matches this text.
+var errMoving = errors.New("the address is moving to another host")
+
+// errOwnerNotReady is the reply to a request for a single address while this host cannot grant any yet, as right after
+// its start. An empty reply would mean that the address is in use. The text includes errMoving.
+var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it", errMoving)
+
+// ownerTimeout is how long a claim waits for the address's owner to answer. The owner may be restarting, and a
+// host that has just joined learns the ring before it has connected to all peers.
+const ownerTimeout = 10 * time.Second
+
+// explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request. If
+// that has failed and mayWait is set, the error makes the claim keep waiting.
+func (sp *Manager) explainNotGranted(
+	notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool,
+) error {
+	// This host could not accept space, so the owner is not at fault.
+	if requestErr != nil && (ipam.IsRetryable(requestErr) || errors.Is(requestErr, errResetting)) {
+		return requestErr
+	}
+
+	owner, _ := sp.mesh.State().Host(peer.ID(notOwned.Owner))
+	reachable := !errors.Is(requestErr, errOwnerUnreachable)
+	msg := fmt.Sprintf("address %v belongs to %s", notOwned.Addr, hostLabel(sp.mesh.State(), notOwned.Owner))
+	tip := "let weft choose: net:" + addr.Masked().String()
+	switch {
+	case requestErr != nil && mayWait:
+		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
+	case requestErr != nil && reachable:
+		return &api.Error{
+			Msg:        msg + ", and the request for it failed: " + api.Describe(requestErr),
+			HintText:   "try again, or " + tip,
+			HTTPStatus: http.StatusServiceUnavailable,
+		}
+	case !reachable && owner.Liveness == mesh.Alive:
+		return &api.Error{
+			Msg:        msg + ", which other hosts can reach but this host cannot",
+			HintText:   "`weft status connections` shows the endpoints that were tried; or " + tip,
+			HTTPStatus: http.StatusConflict,
+		}
+	case !reachable:
+		if ring, err := sp.currentRing(); err == nil {
+			tip += "; or " + ring.reclaimHint([]ipam.HostID{notOwned.Owner}, sp.MayBeStale())
+		}
+		return &api.Error{Msg: msg + ", which is unreachable", HintText: tip, HTTPStatus: http.StatusConflict}
+	}
+
+	// The owner has answered, but with no grant.
+	return &api.Error{
+		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
+			"or the host has just started", msg, ipam.Hold),
+		HintText:   "`weft containers` shows which container uses it; or " + tip,
+		HTTPStatus: http.StatusConflict,
+	}
+}
+
+// tryClaim claims an address if this host may use it now, without waiting. It gives permanent errors an HTTP status and
+// a hint, and returns the others as they are.
+func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
+	sp.mu.Lock()
+	_, err := sp.allocatorLocked()
+	sp.mu.Unlock()
+	// Report first that there is no allocator, as while the range is unknown. mu is released for the check of the
+	// host's own networks, so the allocator is fetched again afterwards.
+	if err != nil {
+		return ipam.Allocation{}, false, err
+	}
+
+	if err := sp.opts.Overlaps(addr); err != nil {
+		return ipam.Allocation{}, false, err
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	alloc, err := sp.allocatorLocked()
+	if err != nil {
+		return ipam.Allocation{}, false, err
+	}
+
+	al, isNew, err := alloc.Claim(key, addr)
+	var inUse *ipam.InUseError
+	var notOwned *ipam.NotOwnedError
+	switch {
+	case errors.As(err, &inUse):
+		return al, false, &api.Error{
+			Err:        err,
+			HTTPStatus: http.StatusConflict,
+			HintText:   "`weft containers` shows which container uses each address",
+		}
+	case errors.As(err, &notOwned) && notOwned.Owner == ipam.HostID(sp.opts.ID):
+		// The ring assigns the address to this host, but the ledger does not let it use the address.
+		return al, false, &api.Error{
+			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
+				"its previous owner may not know of the takeover", notOwned.Addr),
+			HintText: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
+				addr.Masked().String(),
+			HTTPStatus: http.StatusConflict,
+		}
+	case errors.As(err, &notOwned) && !notOwned.Owner.IsZero():
+		// The caller requests the address from its owner.
+		return al, false, err
+	case err != nil && !ipam.IsRetryable(err):
+		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest}
+	}
+	return al, isNew, err
+}

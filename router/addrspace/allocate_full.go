@@ -1,0 +1,128 @@
+package addrspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"weft/api"
+	"weft/internal/advice"
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// A refused request for space does not prove that a subnet is full: the owner may be starting, or its hold on an
+// address may be about to end. So before an allocation gives up early, it asks each owner for its occupancy. If the
+// owner runs 0.4.0 or older, it keeps waiting.
+const methodOccupancy = "space.occupancy"
+
+// retryAllowance is the time that a waiting allocation needs to notice a free address and store it.
+const retryAllowance = 2 * time.Second
+
+// fullError means that no reachable host has granted an address in a subnet. The allocation keeps waiting.
+type fullError struct{ subnet netip.Prefix }
+
+const fullHint = "remove a container, since stopped ones keep their addresses too, " +
+	"or use a larger subnet or --ip-range" + advice.ContainerLoss
+
+func (e fullError) Error() string {
+	return fmt.Sprintf("%v is full: every address is in use, or is held for %v after its release", e.subnet, ipam.Hold)
+}
+
+func (fullError) Unwrap() error { return ipam.ErrNoSpace }
+
+// explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted
+// space. It ends the wait if no address can become available before the caller gives up. Container runtimes give up
+// within less than a hold, so they cannot get an address that is released while they wait.
+func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
+	deadline, hasDeadline := ctx.Deadline()
+	canWaitFor := func(wait time.Duration) bool { return !hasDeadline || wait+retryAllowance < time.Until(deadline) }
+	// Any hold ends in time for this caller, so it keeps waiting.
+	if canWaitFor(ipam.Hold) {
+		return fullError{subnet}
+	}
+
+	// The caller also keeps waiting if the owners' answers are incomplete, or if a current hold ends in time.
+	switch all, known := sp.meshOccupancy(ctx, subnet); {
+	case !known, all.Held.IsValid() && canWaitFor(all.For):
+		return fullError{subnet}
+	case all.Held.IsValid():
+		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
+		return &api.Error{
+			Msg:        fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
+			HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+			HTTPStatus: http.StatusServiceUnavailable,
+		}
+	}
+
+	return &api.Error{
+		Msg:        fmt.Sprintf("%v is full: every address is in use", subnet),
+		HintText:   fullHint,
+		HTTPStatus: http.StatusServiceUnavailable,
+	}
+}
+
+// meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
+// addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
+func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, known bool) {
+	ring, err := sp.currentOwnership()
+	if err != nil {
+		return total, false
+	}
+	if total, err = sp.ownOccupancy(subnet); err != nil {
+		return total, false
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
+	defer cancel()
+	for _, owner := range ring.Donors(ipam.HostID(sp.opts.ID), subnet) {
+		if !sp.isReachable(peer.ID(owner)) {
+			return total, false
+		}
+		reply, err := sp.mesh.Call(ctx, peer.ID(owner), methodOccupancy, payload.EncodePrefix(subnet))
+		if err != nil {
+			return total, false
+		}
+		theirs, err := payload.ParseOccupancy(reply)
+		if err != nil {
+			return total, false
+		}
+
+		total.Owned += theirs.Owned
+		if theirs.Held.IsValid() && (!total.Held.IsValid() || theirs.For < total.For) {
+			total.Held, total.For = theirs.Held, theirs.For
+		}
+	}
+
+	return total, uint64(total.Owned) == prefixes.CountIn(subnet, ring.Whole())
+}
+
+var errNotFull = errors.New("this host has a free address in the subnet")
+
+// ownOccupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
+func (sp *Manager) ownOccupancy(subnet netip.Prefix) (payload.Occupancy, error) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	if err := sp.checkMayGrantLocked(); err != nil {
+		return payload.Occupancy{}, err
+	}
+	ring, err := sp.syncAllocatorLocked()
+	if err != nil {
+		return payload.Occupancy{}, err
+	}
+	if sp.alloc.HasFree(subnet) {
+		return payload.Occupancy{}, errNotFull
+	}
+
+	o := payload.Occupancy{Owned: uint32(prefixes.CountIn(subnet, ring.Ledger.Usable()...))}
+	if addr, at, held := sp.alloc.NextRelease(subnet); held {
+		o.Held, o.For = addr, time.Until(at)
+	}
+	return o, nil
+}

@@ -1,0 +1,149 @@
+package addrspace
+
+import (
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/router/payload"
+)
+
+// IPAM entries are never withdrawn, but the voters can decide on a base, which is a snapshot of the ring. A new
+// oplog epoch can then omit the entries that the base covers.
+const (
+	longLog         = mesh.MaxSnapshot / 16 // an oplog with more IPAM entries is compacted
+	factsPerBase    = 64                    // number of new facts that justifies a new base
+	minObsolete     = 64                    // number of obsolete entries that justifies a new epoch
+	compactInterval = 10 * time.Minute      // minimum interval between compactions, unless they are urgent
+	// urgentLog is the number of IPAM entries from which an oplog is compacted once per base, if that frees room for a
+	// batch. From here on, status may warn about the backlog, and a handover soon has to wait.
+	urgentLog = maxLogToAccept / 2
+)
+
+// compactOplog takes the next step towards compacting this host's oplog. A new epoch omits the entries that the base
+// covers, so the oplog must first hold the base and its proof. The first row that applies decides:
+//
+//	there is no base, or the oplog is short    do nothing
+//	few entries are obsolete                   do nothing: a new epoch is sent to every host
+//	the missing copies would fill the oplog    do nothing: the proof stays in the oplogs that have it
+//	copies are missing                         return those that can be made, for the caller to append
+//	a compaction is due                        open a new epoch
+//
+// appendMu is held.
+func (sp *Manager) compactOplog(ring *ringView) []mesh.Draft {
+	entries := countRingEntries(ring.State)
+	if ring.Ledger.Base() == nil || entries <= longLog {
+		return nil
+	}
+
+	obsolete := ring.countOwnObsolete()
+	if obsolete < minObsolete {
+		return nil
+	}
+
+	copies, canCopyAll := ring.missingBaseProofs()
+	if len(copies) > 0 && entries-obsolete+len(copies) > baseRoom {
+		return nil
+	}
+	if len(copies) > 0 || !canCopyAll {
+		return copies
+	}
+
+	if base := ring.Ledger.Base().Instance; sp.isCompactionDue(base, entries, obsolete) {
+		sp.compactedAt, sp.compactedBase = time.Now(), base
+		sp.opts.Log.Info("compacting the IPAM entries in this host's oplog", "entries", obsolete)
+		sp.mesh.Compact()
+	}
+	return nil
+}
+
+// countOwnObsolete counts the entries of this host's oplog that the base covers.
+func (v *ringView) countOwnObsolete() (n int) {
+	for _, s := range v.Folded.Source {
+		if s.StoredBy() == v.State.Self && v.Ledger.Obsolete(s.Fact) {
+			n++
+		}
+	}
+	return n
+}
+
+// isCompactionDue limits compactions to one per compactInterval. A nearly full oplog may be compacted sooner, once for
+// each base. appendMu is held.
+func (sp *Manager) isCompactionDue(base uint32, entries, obsolete int) bool {
+	urgent := entries >= urgentLog && obsolete >= maxBatch && sp.compactedBase != base
+	return urgent || sp.compactedAt.IsZero() || time.Since(sp.compactedAt) >= compactInterval
+}
+
+// missingBaseProofs returns the entries that this host must append before its oplog alone can show a new host the
+// [ipam.Base], the agreed snapshot of who owns what. They are copies of the signed votes that led to the snapshot, and
+// the chunks of the snapshot itself. complete is false if a vote is left out because its signer's key is unknown.
+func (v *ringView) missingBaseProofs() (drafts []mesh.Draft, complete bool) {
+	// Several oplogs may hold the same vote, and one copy is enough.
+	type vote struct {
+		by       ipam.HostID
+		kind     ipam.FactKind // a vote, or a takeover by force
+		instance uint32
+	}
+	voteOf := func(s payload.Source) vote { return vote{s.Fact.By, s.Fact.Kind, s.Fact.Vote.Instance} }
+
+	// Find the needed votes in all oplogs.
+	var sources []payload.Source
+	missing := map[vote]bool{}
+	for _, source := range v.Folded.Source {
+		if isChunk := source.Fact.Kind == ipam.FactBase; !isChunk && v.Ledger.MustRetain(source.Fact) {
+			sources = append(sources, source)
+			missing[voteOf(source)] = true
+		}
+	}
+
+	// Strike out those that this host has already.
+	for _, source := range sources {
+		if source.StoredBy() == v.State.Self {
+			delete(missing, voteOf(source))
+		}
+	}
+
+	// Copy the rest. A copy includes the signer's key, so that it can be verified after that host is gone.
+	for _, source := range sources {
+		if key, known := v.signerKey(source); known && missing[voteOf(source)] {
+			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: payload.EncodeKept(key, source.Entry)})
+			delete(missing, voteOf(source))
+		}
+	}
+	return append(drafts, v.missingBaseChunks()...), len(missing) == 0
+}
+
+// missingBaseChunks returns the chunks of the base that this host's oplog is missing. They need no other host's
+// signature, because the voters have voted on their digest.
+func (v *ringView) missingBaseChunks() (drafts []mesh.Draft) {
+	have := v.payloadsIn(v.State.Self)
+	for _, f := range v.Ledger.BaseChunks() {
+		if p, err := payload.EncodeFact(f); err == nil && !have[string(p)] {
+			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		}
+	}
+	return drafts
+}
+
+// Obsolete returns a predicate for the entries that a new epoch of this host's oplog can omit because the base
+// covers them. It returns nil if all entries are needed.
+func (sp *Manager) Obsolete() func(body []byte) bool {
+	ring, err := sp.currentRing()
+	if err != nil || ring.Ledger.Base() == nil {
+		return nil
+	}
+	// Nothing is dropped for a checkpoint until adoptCheckpoint has shut out the releases that cannot read it.
+	if ring.Ledger.HasCheckpoint() && sp.checkpointInstance.Load() == 0 {
+		return nil
+	}
+
+	// Nor is anything dropped until this host's oplog can prove the base by itself.
+	if drafts, ok := ring.missingBaseProofs(); !ok || len(drafts) > 0 {
+		return nil
+	}
+
+	return func(body []byte) bool {
+		s, err := payload.ParseFact(ring.State.Self, mesh.Entry{Author: ring.State.Self, Payload: body}, sp.opts.MeshID)
+		return err == nil && ring.Ledger.Obsolete(s.Fact)
+	}
+}

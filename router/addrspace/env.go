@@ -1,0 +1,99 @@
+package addrspace
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// envLocked returns the inputs to the ledger other than facts: membership, liveness, and what this host wants decided.
+// The result is a snapshot, and may be used after mu is released. mu is held.
+func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
+	now := time.Now()
+	alive, probation := map[ipam.HostID]bool{}, map[ipam.HostID]bool{}
+	env := ipam.Inputs{Observer: sp.abstainsLocked(ring.Ledger), Leaving: sp.leaving, Recipient: ipam.HostID(sp.recipient)}
+
+	// Leave out the hosts that vanished while joining, or every takeover would wait for them. They may not be forgotten
+	// yet, because they keep trying to join.
+	halfJoined := sp.presence.halfJoinedHosts(ring)
+	for _, h := range ring.State.Hosts {
+		id := ipam.HostID(h.ID)
+		alive[id] = h.Self || h.Liveness == mesh.Alive
+		probation[id] = sp.onProbationLocked(h.ID)
+		if !ring.wasReset(h.ID) && !slices.Contains(halfJoined, h.ID) {
+			env.Hosts = append(env.Hosts, id)
+		}
+	}
+	env.Alive = func(o ipam.HostID) bool { return alive[o] }
+	env.OnProbation = func(o ipam.HostID) bool { return probation[o] }
+	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
+	dead := sp.deadSetLocked(ring, now)
+	env.Dead = func(o ipam.HostID) bool { return dead[o] }
+
+	// The host that has been reachable longest is the first candidate for a voter's seat.
+	slices.SortStableFunc(env.Hosts, sp.presence.compareSeniority)
+	env.NeverReached = sp.unmetLocked(ring)
+	env.Pair = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+	for _, id := range sp.mesh.Keyring().Evicted {
+		// An evicted host that has received space again is taken over automatically. The delay gives the operator time
+		// to act first.
+		if now.Sub(sp.presence.lastSeen(id)) >= takeoverTimeout {
+			env.Evicted = append(env.Evicted, ipam.HostID(id))
+		}
+	}
+
+	// A waiting peer repeats its request every requestInterval, so an older request no longer counts.
+	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Founder == ring.State.Self {
+		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
+	}
+
+	if ring.usesCheckpoints() {
+		env.TakeoversToKeep = sp.checkpointPolicy.remember
+		env.Hosts = ring.withoutBareRecords(env)
+	}
+
+	// A base is proposed only once an oplog is long or a checkpoint is due.
+	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
+		env.BaseAt = ring.factsForNextBase()
+	}
+
+	env.RequestedTakeover = sp.proposer.nextTakeover(ring.State.Self,
+		func(o ipam.HostID) bool { return env.Dead(o) && ring.Ledger.CanTakeOver(o) })
+	env.Expired = sp.autoRemovalsLocked(ring)
+	return env
+}
+
+// deadSetLocked returns which hosts count as dead: those that were reset or evicted, or have been down for deadAfter. A
+// host that was only stopped is down, and not dead before that time. mu is held.
+func (sp *Manager) deadSetLocked(ring *ringView, now time.Time) map[ipam.HostID]bool {
+	longUnseen := func(id peer.ID) bool { return now.Sub(sp.presence.lastSeen(id)) >= deadAfter }
+
+	// The ledger also names hosts that are no longer members, and so are never up.
+	dead := map[ipam.HostID]bool{}
+	for _, o := range ring.Ledger.Hosts() {
+		dead[o] = ring.wasReset(peer.ID(o)) || longUnseen(peer.ID(o))
+	}
+
+	// For a host with a record, its liveness counts too.
+	for _, h := range ring.State.Hosts {
+		longDown := !h.Self && !isUp(h) && longUnseen(h.ID)
+		dead[ipam.HostID(h.ID)] = ring.wasReset(h.ID) || h.Liveness == mesh.Evicted || longDown
+	}
+	return dead
+}
+
+// unmetLocked returns ipam.Env.Unmet, which is nil unless this host has just joined. A host that has restarted waits as
+// usual, because takeovers did wait for it. mu is held.
+func (sp *Manager) unmetLocked(ring *ringView) func(ipam.HostID) bool {
+	// By then, the hosts that it learned of on joining count as dead.
+	if !sp.opts.Fresh || time.Since(sp.presence.startedAt) >= 2*deadAfter {
+		return nil
+	}
+	met := maps.Clone(sp.presence.lastUpAt)
+	return func(o ipam.HostID) bool { return met[peer.ID(o)].IsZero() && !ring.reachable(o) }
+}

@@ -1,0 +1,206 @@
+package addrspace
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/router/statefile"
+)
+
+const (
+	pollInterval = 5 * time.Second // how often to check for a suspend and for confirmation by a peer
+	// inboundWait is how long a host with no known peers waits for inbound connections after a reboot, in case its
+	// state predates them. Peers retry every 5 s, and a distant one then needs five round trips to identify itself.
+	inboundWait = 10 * time.Second
+	// peerWait is how long a host with possibly stale state waits for a peer before it restores and announces its
+	// containers' addresses, or allocates new ones. If no peer is reachable for that long, no reachable host
+	// uses them.
+	peerWait = 10 * time.Second
+)
+
+// errUnconfirmed means that this host's state may be stale.
+var errUnconfirmed = &api.Error{
+	Msg:        "no other host has confirmed that this host's state is up to date",
+	Err:        ipam.ErrMayBeStale,
+	HintText:   reachPeerHint,
+	HTTPStatus: http.StatusServiceUnavailable,
+}
+
+// freshness tracks whether this host's state may be stale; see statefile.Doubt. Space.mu serializes suspend
+// detection and confirmation.
+type freshness struct {
+	opts        *Options
+	mesh        *mesh.Mesh // set by Space.Start
+	startedAt   time.Time
+	currentRing func() (*ringView, error)
+
+	lastGrant       ipam.Grant // see freshness_lastgrant.go
+	recipientSynced bool       // its recipient has synced with this host while the state was in doubt
+}
+
+// start determines whether this host may allocate addresses immediately.
+func (f *freshness) start() {
+	d, _ := f.opts.File.Doubt()
+	// If this host is the sole member, no peer has newer state.
+	nothingElse := (d == statefile.New || d == statefile.Away) && f.isSoleMember()
+	if d == "" || f.opts.Fresh || (nothingElse && !f.lacksLastGrant()) {
+		f.settleLastGrant()
+		f.opts.File.Confirm()
+		return
+	}
+	f.warnStale(d)
+}
+
+// warnStale logs that the state may be stale, and schedules a reconciliation for when peerWait expires.
+func (f *freshness) warnStale(d statefile.Doubt) {
+	f.reconcileAfterPeerWait(time.Now())
+	f.opts.Log.Warn("this host's state may be stale; waiting for a peer to confirm it", "why", string(d))
+}
+
+// reconcileAfterPeerWait schedules a reconciliation for the end of peerWait, which grows as distant peers respond.
+func (f *freshness) reconcileAfterPeerWait(since time.Time) {
+	left := meshTimeout(f.mesh, peerWait) - time.Since(since)
+	if left < 0 {
+		f.opts.Poke()
+		return
+	}
+	time.AfterFunc(min(left, peerWait)+10*time.Millisecond, func() { f.reconcileAfterPeerWait(since) })
+}
+
+// corruptionMessage returns the message about a corrupt state file, if any. The file is irrelevant if this launch
+// created the mesh.
+func (f *freshness) corruptionMessage() string {
+	if f.opts.Founded {
+		return ""
+	}
+	return f.opts.File.Damaged
+}
+
+// refreshDoubt returns why this host's state may be stale, or "" if it is up to date.
+//
+// It also detects a suspend, during which peers may have declared this host dead. A process is not notified that it was
+// stopped, so all code that allocates addresses or relies on a peer's reply calls refreshDoubt first.
+func (f *freshness) refreshDoubt() statefile.Doubt {
+	if f.opts.File.Slept() {
+		// Without peers, no host can have taken over meanwhile.
+		if d, _ := f.opts.File.Doubt(); d == statefile.Asleep && f.isSoleMember() {
+			f.opts.File.Confirm()
+		} else {
+			f.mesh.ReconfirmOwnLog()
+			f.warnStale(d)
+		}
+	}
+
+	d, _ := f.opts.File.Doubt()
+	return d
+}
+
+// confirmIfProven marks the state as up to date once a peer has confirmed this host's oplog, or if there are no peers.
+// In both cases, the state must not lack the last grant.
+func (f *freshness) confirmIfProven(doubt statefile.Doubt) {
+	_, since := f.opts.File.Doubt()
+	waited := min(time.Since(f.startedAt), time.Since(since))
+	uncontradicted := doubt == statefile.New || isAbsence(doubt)
+	switch {
+	// There is nothing to confirm, or it is too early to.
+	case doubt == "", f.lacksLastGrant():
+	case f.mesh.State().OwnLogConfirmed:
+		f.confirm("confirmed by a peer")
+	case uncontradicted && waited >= f.mesh.InboundTimeout(inboundWait) && f.isSoleMember():
+		f.confirm("no peer has connected since the reboot")
+	}
+}
+
+// refreshDoubtLocked returns why the state may be stale, and suspends the allocator if that blocks it. mu is held.
+func (sp *Manager) refreshDoubtLocked() statefile.Doubt {
+	d := sp.freshness.refreshDoubt()
+	if sp.alloc != nil {
+		sp.alloc.Suspend(sp.freshness.blocksAllocation(d))
+	}
+	return d
+}
+
+// MayBeStale reports whether this host's state may be stale.
+func (sp *Manager) MayBeStale() bool {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.refreshDoubtLocked() != ""
+}
+
+// CheckConfirmed returns an error while local containers' addresses may have been reassigned and a peer may still
+// report it; see peerWait.
+func (sp *Manager) CheckConfirmed() error {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	if sp.withholdsLocked() {
+		return errUnconfirmed
+	}
+	return nil
+}
+
+func (sp *Manager) withholdsLocked() bool {
+	if sp.refreshDoubtLocked() == "" {
+		return false
+	}
+	// This is read after refreshDoubtLocked, because a suspend restarts the period.
+	_, since := sp.opts.File.Doubt()
+	return time.Since(since) < meshTimeout(sp.mesh, peerWait)
+}
+
+// confirm marks the state as up to date. how is logged.
+func (f *freshness) confirm(how string) {
+	if d, _ := f.opts.File.Doubt(); d == "" {
+		return
+	}
+	f.settleLastGrant()
+	f.opts.File.Confirm()
+	f.opts.Log.Info("this host's state is up to date", "how", how)
+	f.opts.Poke()
+}
+
+// awaitConfirmation runs until ctx is done. It checks for confirmation after every reconciliation, and keeps the state
+// file's mark fresh. It also requests a reconciliation when a deadline has passed.
+func (sp *Manager) awaitConfirmation(ctx context.Context) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+
+	lastCount := 0
+	for {
+		nextPass := sp.opts.Passes.Next()
+
+		sp.mu.Lock()
+		sp.freshness.confirmIfProven(sp.refreshDoubtLocked())
+		// Once the wait for a peer is over, a restarted router need not repeat it.
+		if !sp.withholdsLocked() {
+			sp.opts.File.RecordWait()
+		}
+		sp.mu.Unlock()
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-nextPass:
+		case <-tick.C:
+			sp.opts.File.Touch()
+			sp.syncWithRecipient(ctx)
+			// No event announces the end of a probation or of a timeout, so poll for them.
+			if n := sp.countPassedDeadlines(); n != lastCount {
+				lastCount = n
+				sp.opts.Poke()
+			}
+		}
+	}
+}
+
+// ConfirmAlone marks the state as up to date on the operator's authority. This covers any earlier suspend.
+func (sp *Manager) ConfirmAlone() {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	// A suspend is detected now, so that it does not undo the confirmation.
+	sp.refreshDoubtLocked()
+	sp.freshness.confirm("confirmed by the operator")
+}

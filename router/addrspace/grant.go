@@ -1,0 +1,335 @@
+package addrspace
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// methodAsk requests address space in a subnet.
+const methodAsk = "space.ask"
+
+// Handle serves IPAM RPCs from peers. from is authenticated, but body is untrusted.
+func (sp *Manager) Handle(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
+	switch method {
+	case methodAsk, methodReserve:
+		subnet, err := payload.ParsePrefix(body)
+		if err != nil {
+			return nil, err
+		}
+		if method == methodReserve {
+			return sp.grantReserve(from, subnet)
+		}
+		return sp.grantSpace(from, subnet)
+	case methodOccupancy:
+		subnet, err := payload.ParsePrefix(body)
+		if err != nil {
+			return nil, err
+		}
+		o, err := sp.ownOccupancy(subnet)
+		return o.Encode(), err
+	case methodPing:
+		return nil, nil
+	case methodTake:
+		return nil, sp.proposeFor(from, body)
+	case methodReady:
+		return nil, sp.promiseToAccept(from) // success has an empty reply
+	case methodHand:
+		return nil, sp.acceptHandover(ctx, from, body)
+	}
+
+	// Callers match this text to recognize a release that lacks a method.
+	return nil, fmt.Errorf("unknown call %q", method)
+}
+
+// grantSpace grants part of this host's space in a subnet to another host; see ipam.Donate. The grants are durable
+// before the reply is sent, and mu prevents local allocation from them meanwhile.
+func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	// An empty reply sends the requester on to the next donor. For a single address, it would mean that the address is
+	// in use, so the requester gets an error that it retries.
+	if err := sp.checkMayGrantLocked(); err != nil {
+		if subnet.IsSingleIP() && ipam.IsRetryable(err) {
+			return nil, errOwnerNotReady
+		}
+		return nil, nil
+	}
+
+	ring, err := sp.syncAllocatorLocked()
+	if err != nil {
+		return nil, err
+	}
+	if subnet.IsSingleIP() && ring.Ledger.Ring().Owner(subnet.Addr()) != ipam.HostID(sp.opts.ID) {
+		return nil, errMoving
+	}
+
+	// Before the seeding, a request shows that a peer is waiting, so the voters may seed the ring with fewer hosts.
+	if !ring.Ledger.Ring().Seeded() {
+		sp.demand.peerAskedAt = time.Now()
+		sp.opts.Poke()
+		return nil, nil
+	}
+	if countRingEntries(ring.State) > maxLogToGrant {
+		return nil, errRingLogFull
+	}
+
+	return sp.writeGrantsLocked(ring, to, ring.Ledger.Supply(ipam.HostID(to), sp.alloc, subnet))
+}
+
+// writeGrantsLocked writes grants to the oplog, and returns the reply that carries them. mu is held.
+func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.Grant) ([]byte, error) {
+	if len(grants) == 0 {
+		return nil, nil
+	}
+
+	// Leave the room that this host's pending takeovers need.
+	if !ring.ownBudget().canSpare(len(grants)) {
+		return nil, errRingLogFull
+	}
+
+	// The reply includes the entries that prove how this host got the space, for when its oplog is gone.
+	proofs := ring.ownershipProofs(prefixesOf(grants), to, peer.ID{})
+	var drafts []mesh.Draft
+	for _, g := range grants {
+		body, err := payload.EncodeGrant(g)
+		if err != nil {
+			return nil, err
+		}
+		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+	}
+
+	entries, err := sp.mesh.Append(drafts...)
+	if err != nil {
+		return nil, err
+	}
+	sp.freshness.lastGrant = grants[len(grants)-1]
+	// The allocator must lose the space before mu is released.
+	if _, err := sp.syncAllocatorLocked(); err != nil {
+		return nil, err
+	}
+
+	for _, g := range grants {
+		sp.opts.Log.Info("granted address space", "prefix", g.Prefix.String(), "peer", to.String())
+	}
+	sp.opts.Poke()
+	return payload.Gift{Grants: entries, Proofs: proofs}.Encode(), nil
+}
+
+func prefixesOf(grants []ipam.Grant) []netip.Prefix {
+	ps := make([]netip.Prefix, len(grants))
+	for i, g := range grants {
+		ps[i] = g.Prefix
+	}
+	return ps
+}
+
+// syncAllocatorLocked returns the newest ring and passes it to the allocator, if there is one. A ring read before
+// locking mu may lack the latest grants, which are made under mu. mu is held.
+func (sp *Manager) syncAllocatorLocked() (*ringView, error) {
+	ring, err := sp.currentRing()
+	if err == nil && sp.alloc != nil {
+		sp.alloc.Expire(time.Now())
+		sp.alloc.SetSpace(ring.Ledger.Ring(), ring.Ledger.Usable())
+		sp.alloc.SetInUse(sp.opts.InUse())
+		if sp.opts.Pools != nil {
+			sp.alloc.SetPools(sp.opts.Pools())
+		}
+	}
+	return ring, err
+}
+
+// currentOwnership is currentRing for callers that only need to know who owns what.
+func (sp *Manager) currentOwnership() (*ipam.Ring, error) {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil, err
+	}
+	return ring.Ledger.Ring(), nil
+}
+
+// orderDonors returns the hosts to request space from, in random order weighted by how much of the subnet they own. A
+// host that owns most of it comes first, so that the keepers' reserves stay whole. If no container is waiting, it
+// returns only hosts with much more space than this one. Before the ring is seeded it returns the voters, which
+// decide when to seed it.
+func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil, err
+	}
+
+	var ids []peer.ID
+	if !ring.Ledger.Ring().Seeded() {
+		for _, o := range ring.Ledger.Voters() {
+			ids = append(ids, peer.ID(o))
+		}
+		return ids, nil
+	}
+
+	ownership := ring.Ledger.Ring()
+	self := ipam.HostID(sp.opts.ID)
+	// Shuffle the owners, and prefer those that can easily spare a full grant.
+	shuffled := ownership.ShuffledDonors(self, req.subnet, rand.Float64)
+	donors := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
+
+	if bySize := ownership.Donors(self, req.subnet); len(bySize) > 1 {
+		isLargest := func(o ipam.HostID) bool { return o == bySize[0] }
+		if ownership.Fraction(req.subnet, isLargest) > 0.5 {
+			donors = slices.Insert(slices.DeleteFunc(donors, isLargest), 0, bySize[0])
+		}
+	}
+
+	// A request ahead of need goes only to much larger owners. That does not apply to a host without usable space, to
+	// which the ring may still assign what it has lost by a takeover.
+	if !req.urgent && len(ring.Ledger.Usable()) > 0 {
+		donors = ownership.DonorsWithSurplus(donors, self, req.subnet)
+	}
+
+	for _, o := range donors {
+		ids = append(ids, peer.ID(o))
+	}
+	return ids, nil
+}
+
+// mayRequestFrom reports whether a host is reachable. The error explains why this host cannot accept its space now.
+func (sp *Manager) mayRequestFrom(id peer.ID) (bool, error) {
+	if !sp.isReachable(id) {
+		return false, nil
+	}
+	return true, sp.checkMayAccept()
+}
+
+// isReachable reports whether another host is alive and responds to this one.
+func (sp *Manager) isReachable(id peer.ID) bool {
+	h, ok := sp.mesh.State().Host(id)
+	return ok && !h.Self && h.Liveness == mesh.Alive && !sp.opts.Silent(id)
+}
+
+// prefixFor returns the prefix to request from a host: the subnet, of which it grants at most half, or its only address
+// there. A single address is requested only for a waiting container; otherwise hosts would pass it back and forth
+// indefinitely.
+func (req spaceRequest) prefixFor(id peer.ID, ring *ipam.Ring, inUse []netip.Prefix) netip.Prefix {
+	if one, ok := ring.Single(ipam.HostID(id), req.subnet, inUse...); ok && req.urgent {
+		return one
+	}
+	return req.subnet
+}
+
+// requestOrdinary requests space that this host is to allocate from, as opposed to a keeper's reserve or a static IP.
+func (sp *Manager) requestOrdinary(ctx context.Context, id peer.ID, req spaceRequest) (bool, error) {
+	ring, err := sp.currentOwnership()
+	if err != nil {
+		return false, err
+	}
+	return sp.requestSpace(ctx, id, methodAsk, req.prefixFor(id, ring, sp.opts.InUse()))
+}
+
+// requestSpace requests space in a subnet from a host, and accepts the grants in the reply. It reports whether this
+// host's ranges have changed.
+func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, subnet netip.Prefix) (bool, error) {
+	before, err := sp.currentOwnership()
+	if err != nil {
+		return false, err
+	}
+
+	answer, err := sp.mesh.Call(ctx, id, method, payload.EncodePrefix(subnet))
+	if err != nil {
+		return false, err
+	}
+	reply, err := payload.ParseGift(answer)
+	if err != nil || len(reply.Grants) == 0 {
+		return false, err
+	}
+
+	// Grants outside the requested subnet are refused.
+	reply.In = subnet
+	if err := sp.acceptAndReconcile(ctx, id, reply, peer.ID{}); err != nil {
+		return false, err
+	}
+
+	// Compare the ranges, because a reply alone proves no gain: its grants may have arrived through the donor's oplog
+	// before it, or long ago.
+	after, err := sp.currentOwnership()
+	self := ipam.HostID(sp.opts.ID)
+	return err == nil && !slices.Equal(before.Owned(self), after.Owned(self)), err
+}
+
+// acceptAndReconcile copies grants received from another host into this host's oplog, with the entries that prove them
+// once the donor was reset. This host may then use the space. For leaver, see acceptanceDrafts.
+func (sp *Manager) acceptAndReconcile(ctx context.Context, from peer.ID, gift payload.Gift, leaver peer.ID) error {
+	donor, _ := sp.mesh.State().Host(from)
+	key := donor.Record.Identity
+	for _, e := range gift.Grants {
+		if e.Author != from {
+			return fmt.Errorf("grant was signed by another host, %v", e.Author)
+		}
+	}
+
+	if err := sp.acceptGrants(key, gift, leaver); err != nil {
+		return err
+	}
+	// The grants are durable even if the reconciliation fails.
+	_ = sp.opts.Pass(ctx)
+	return nil
+}
+
+// checkMayAccept returns an error if this host cannot accept space now.
+func (sp *Manager) checkMayAccept() error {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	switch {
+	case sp.refreshDoubtLocked() != "":
+		return ipam.ErrMayBeStale
+	case sp.resetting: // the space would be lost with this host
+		return errResetting
+	}
+	return nil
+}
+
+// acceptGrants writes the entries for acceptAndReconcile. key is the donor's identity key. Holding appendMu keeps
+// Propose from concurrently confirming a takeover of the donor.
+func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) error {
+	sp.appendMu.Lock()
+	defer sp.appendMu.Unlock()
+
+	ring, err := sp.currentRing()
+	if err != nil {
+		return err
+	}
+	if err := sp.checkMayAccept(); err != nil {
+		return err
+	}
+
+	drafts, err := ring.acceptanceDrafts(key, gift, leaver)
+	if err != nil || len(drafts) == 0 {
+		return err
+	}
+	_, err = sp.mesh.Append(drafts...)
+	return err
+}
+
+// checkMayGrantLocked returns an error if this host cannot grant addresses now. Unless the error is ipam.ErrUnproven,
+// it cannot allocate them either. mu is held.
+func (sp *Manager) checkMayGrantLocked() error {
+	doubt := sp.refreshDoubtLocked()
+	switch {
+	case sp.resetting:
+		return errResetting
+	case sp.alloc == nil:
+		return ipam.ErrNotReady
+	case sp.adoptionErr != nil:
+		return sp.adoptionErr
+	case doubt != "":
+		return ipam.ErrMayBeStale
+	}
+	return nil
+}

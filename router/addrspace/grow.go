@@ -1,0 +1,219 @@
+package addrspace
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/internal/overload"
+	"weft/internal/wait"
+	"weft/ipam"
+	"weft/peer"
+)
+
+const (
+	requestInterval = time.Second
+
+	// maxRefillBackoff is the longest pause after requests for more space in a subnet have brought none. It is
+	// long, because in an exhausted subnet all hosts ask.
+	maxRefillBackoff = time.Minute
+)
+
+// gatherSpace keeps this host supplied with addresses, so that it can still allocate when other hosts are
+// unreachable. It requests a first grant whenever the host has no space, and more ahead of use.
+func (sp *Manager) gatherSpace(ctx context.Context) {
+	var state refillState
+	for {
+		pause := requestInterval
+		if ring, err := sp.currentRing(); hasSpace(ring, err) {
+			sp.refillStocks(ctx, ring, &state)
+			pause = growInterval(len(ring.State.Hosts))
+		} else {
+			sp.requestFirstGrant(ctx)
+		}
+		if wait.Sleep(ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+// growInterval returns the time between two requests ahead of need. A host without any space never backs off.
+func growInterval(hosts int) time.Duration { return requestInterval + overload.Grow.For(hosts) }
+
+// noSpace is a subnet outside any usable range, so a request for it is granted nothing.
+var noSpace = netip.MustParsePrefix("255.255.255.254/31")
+
+// requestFirstGrant requests a first grant in the default subnet. Before the ring is seeded, the request only tells the
+// voters that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would
+// grant half of its share.
+func (sp *Manager) requestFirstGrant(ctx context.Context) {
+	grantsBefore := sp.requests.grantCount.Load()
+	sp.mu.Lock()
+	demand := sp.demand
+	sp.mu.Unlock()
+
+	ring, err := sp.currentRing()
+	if err != nil || hasSpace(ring, nil) {
+		return
+	}
+
+	// Before the seeding, the request would hurry the voters, so it is sent only once a caller has waited for
+	// seedDelay.
+	tooEarly := !ring.Ledger.Ring().Seeded() && !demand.isOverdue(time.Now())
+	if tooEarly || sp.checkMayAccept() != nil {
+		return
+	}
+
+	// The request is urgent only if a call of Prime is waiting. Allocations make their own requests.
+	req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: demand.primeCalls > 0}
+	if !ring.Ledger.Ring().Seeded() {
+		req.subnet = noSpace
+	}
+	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
+		sp.opts.Log.Debug("cannot obtain address space", "err", err)
+	}
+}
+
+// refillState is what refillStocks keeps between calls.
+type refillState struct {
+	view       *ringView // from which isKeeper was computed
+	isKeeper   bool
+	lastInputs stockInputs // from which lowStocks was computed
+	lowStocks  []lowStock
+	backoffs   map[ipam.Preallocation]refillBackoff
+}
+
+// lowStock is a stock that lacks addresses.
+type lowStock struct {
+	ipam.Preallocation
+	suppliers []ipam.HostID // as of stockInputs; not used for growth, which any donor supplies
+}
+
+// stockInputs is what the level of a host's stocks depends on. An idle host only compares it.
+type stockInputs struct {
+	ledger    *ipam.Ledger
+	stocks    []ipam.Preallocation
+	inUse     []netip.Prefix
+	addrCount int // addresses that are allocated or on hold
+}
+
+func (in stockInputs) equal(o stockInputs) bool {
+	return in.ledger == o.ledger && in.addrCount == o.addrCount &&
+		slices.Equal(in.stocks, o.stocks) && slices.Equal(in.inUse, o.inUse)
+}
+
+// refillBackoff is the backoff of a stock whose last request brought nothing.
+type refillBackoff struct {
+	notBefore time.Time
+	delay     time.Duration
+}
+
+// refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
+func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
+	if state.view != ring {
+		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)
+	}
+	sp.updateLowStocks(state)
+
+	// The map is rebuilt, so that a stock loses its backoff once it is no longer low.
+	backoffs := map[ipam.Preallocation]refillBackoff{}
+	reachable := func(o ipam.HostID) bool { return sp.isReachable(peer.ID(o)) }
+	for _, stock := range state.lowStocks {
+		backoff := state.backoffs[stock.Preallocation]
+
+		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
+		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
+		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
+		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
+			if refused := sp.refillStock(ctx, stock.Preallocation); refused {
+				backoff.delay = min(max(2*backoff.delay, requestInterval), maxRefillBackoff)
+				backoff.notBefore = time.Now().Add(backoff.delay)
+			}
+		}
+		backoffs[stock.Preallocation] = backoff
+	}
+	state.backoffs = backoffs
+}
+
+// updateLowStocks lists the stocks that lack addresses in state.lowStocks.
+func (sp *Manager) updateLowStocks(state *refillState) {
+	var networks []netip.Prefix
+	if sp.opts.Networks != nil {
+		networks = sp.opts.Networks()
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	ring, err := sp.syncAllocatorLocked()
+	if err != nil || sp.alloc == nil {
+		return
+	}
+
+	// Measuring the stocks scans the ring, so skip it while the ledger, the stocks, the subnets in use and the number
+	// of taken addresses stay the same.
+	inputs := stockInputs{
+		ledger:    ring.Ledger,
+		stocks:    sp.alloc.Preallocations(state.isKeeper, networks),
+		inUse:     sp.alloc.InUse(),
+		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()),
+	}
+	if inputs.equal(state.lastInputs) {
+		return
+	}
+
+	state.lastInputs, state.lowStocks = inputs, nil
+	for _, s := range inputs.stocks {
+		if sp.alloc.NeedsRefill(s) {
+			state.lowStocks = append(state.lowStocks, lowStock{s, sp.alloc.Suppliers(s)})
+		}
+	}
+}
+
+// refillStock requests space until a stock is no longer low, for at most maxGrantAttempts grants. It reports whether an
+// attempt has brought nothing, in which case the caller backs off. Finding no reachable supplier does not count.
+func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (refused bool) {
+	for range maxGrantAttempts {
+		var granted bool
+		var err error
+		grantsBefore := sp.requests.grantCount.Load()
+		asked := true
+
+		switch {
+		case stock.Purpose != ipam.ForGrowth:
+			granted, asked, err = sp.requestFromSuppliers(ctx, stock)
+		case sp.isStockLow(stock): // a reserve may have supplied it meanwhile
+			granted, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
+		}
+		if err != nil && ctx.Err() == nil {
+			sp.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
+		}
+
+		if !granted {
+			return asked
+		}
+		if !sp.isStockLow(stock) {
+			break
+		}
+	}
+	return false
+}
+
+// isStockLow reports whether a stock lacks addresses now. The allocator must exist.
+func (sp *Manager) isStockLow(s ipam.Preallocation) bool {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	_, err := sp.syncAllocatorLocked()
+	return err == nil && sp.alloc.NeedsRefill(s)
+}
+
+// subnetUsage returns the allocator's usage of its subnets; nil while there is no allocator.
+func (sp *Manager) subnetUsage() []ipam.Usage {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	if _, err := sp.syncAllocatorLocked(); err != nil || sp.alloc == nil {
+		return nil
+	}
+	return sp.alloc.Usage()
+}

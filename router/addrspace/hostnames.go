@@ -1,0 +1,160 @@
+package addrspace
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/api/report"
+	"weft/internal/abridge"
+	"weft/internal/nicknames"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// FindPeer finds a host by ID or nickname. An evicted host matches a nickname only if no other host does.
+// A long hostname must match exactly one host of any state, because different hostnames can begin alike.
+func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
+	short := nicknames.Shorten(name)
+	var found []mesh.Host
+	for _, h := range st.Hosts {
+		if h.ID.String() == name {
+			return h, nil
+		}
+		if h.Record.Nickname == short && name != "" {
+			found = append(found, h)
+		}
+	}
+
+	// Evicted hosts yield their nickname, unless the name was shortened and may therefore mean another hostname.
+	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
+	if notEvicted := slices.DeleteFunc(slices.Clone(found), evicted); len(notEvicted) > 0 && short == name {
+		found = notEvicted
+	}
+
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return mesh.Host{}, &api.Error{
+			Msg:        fmt.Sprintf("no host %q is known", name),
+			HintText:   "`weft hosts` lists them",
+			HTTPStatus: http.StatusNotFound,
+		}
+	}
+
+	var ids []string
+	for _, h := range found[:min(len(found), maxHostsShown)] {
+		ids = append(ids, fmt.Sprintf("%v (%v)", h.ID, h.Liveness))
+	}
+	return mesh.Host{}, &api.Error{
+		Msg:        fmt.Sprintf("%d hosts have the nickname %q", len(found), short),
+		HintText:   "specify the peer ID instead: " + strings.Join(ids, ", "),
+		HTTPStatus: http.StatusConflict,
+	}
+}
+
+// withDeadNamesake adds the whole command to the error about a shared nickname, if exactly one of its hosts
+// is down. weft does not choose that host: it may be another machine that is switched off, while the intended
+// one still seems alive.
+func withDeadNamesake(err error, st *mesh.State, name string) error {
+	down := slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool {
+		return h.Record.Nickname != name || isUp(h) || h.Liveness == mesh.Evicted
+	})
+	if e, ok := errors.AsType[*api.Error](err); ok && e.HTTPStatus == http.StatusConflict && len(down) == 1 {
+		e.HintText = fmt.Sprintf("only one is down; check its address and last contact in `weft hosts`, "+
+			"and if it is gone for good: weft rmpeer %v", down[0].ID)
+	}
+	return err
+}
+
+// findHost is FindPeer, except that a former member yields its nickname to a host that has replaced it. The receiver
+// may be nil.
+func (v *ringView) findHost(st *mesh.State, name string) (mesh.Host, error) {
+	if id, err := peer.ParseID(name); err == nil {
+		if h, ok := st.Host(id); ok {
+			return h, nil
+		}
+	}
+
+	// A long hostname must be unique among all hosts; see FindPeer.
+	if nicknames.Shorten(name) != name {
+		return FindPeer(st, name)
+	}
+	return FindPeer(v.withoutReplaced(st), name)
+}
+
+// Arguments is mesh.State.Arguments for the names that Find resolves.
+func (sp *Manager) Arguments(st *mesh.State) func(peer.ID) string {
+	return sp.cachedRing.Load().withoutReplaced(st).CLINamer()
+}
+
+// hostArgument names a host in the command of a hint.
+func (v *ringView) hostArgument(id peer.ID) string { return v.withoutReplaced(v.State).CLINamer()(id) }
+
+// withoutReplaced returns the hosts of st, except the former members whose nickname belongs to another host. A host
+// that still owns address space is never left out. The receiver may be nil.
+func (v *ringView) withoutReplaced(st *mesh.State) *mesh.State {
+	if v == nil {
+		return st
+	}
+
+	rank := v.nicknameRanking()
+	best := map[string]int{}
+	for _, h := range st.Hosts {
+		if h.Liveness != mesh.Evicted {
+			best[h.Record.Nickname] = max(best[h.Record.Nickname], rank(h))
+		}
+	}
+
+	isReplaced := func(h mesh.Host) bool {
+		return rank(h) < best[h.Record.Nickname] && !v.Ledger.Owns(ipam.HostID(h.ID))
+	}
+	return &mesh.State{Hosts: slices.DeleteFunc(slices.Clone(st.Hosts), isReplaced)}
+}
+
+// nicknameRanking returns a function that ranks a host's claim to its nickname. A current member has the highest rank.
+// Then comes a former member that still votes, and so must be removed, and then the host that was removed last, so that
+// its removal can be repeated.
+func (v *ringView) nicknameRanking() func(mesh.Host) int {
+	voters := v.Ledger.Voters()
+	removalOrder := map[ipam.HostID]int{}
+	for i, t := range v.Ledger.Takeovers() {
+		removalOrder[t.From] = i + 1
+	}
+
+	return func(h mesh.Host) int {
+		o := ipam.HostID(h.ID)
+		takenOver := h.Liveness != mesh.Alive && !v.Ledger.CanTakeOver(o)
+		switch {
+		case !v.wasReset(h.ID) && !takenOver:
+			return math.MaxInt
+		case slices.Contains(voters, o):
+			return math.MaxInt - 1
+		}
+		return removalOrder[o]
+	}
+}
+
+// hostLabel returns a host's display name.
+func hostLabel(st *mesh.State, o ipam.HostID) string {
+	h, _ := st.Host(peer.ID(o))
+	return report.FormatHost(peer.ID(o).String(), h.Record.Nickname)
+}
+
+// maxHostsShown is how many hosts one message names.
+const maxHostsShown = 8
+
+// hostLabels is hostLabel for several hosts.
+func hostLabels(st *mesh.State, hosts []ipam.HostID) string {
+	var names []string
+	for _, host := range hosts {
+		names = append(names, hostLabel(st, host))
+	}
+	return abridge.List(names, maxHostsShown, ", and ")
+}

@@ -1,0 +1,414 @@
+package addrspace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+const (
+	methodHand  = "space.hand"  // hands over all that the caller owns
+	methodReady = "space.ready" // checks that the host can accept a handover
+)
+
+var errResetting = &api.Error{
+	Msg:        "this host is being reset",
+	HintText:   "launch it again afterwards",
+	HTTPStatus: http.StatusConflict,
+}
+
+// confirmTimeout is how long a reset waits for this host's state to be confirmed. That takes a second if a peer is
+// reachable, and inboundWait plus pollInterval if there are no peers.
+const confirmTimeout = inboundWait + pollInterval + time.Second
+
+// recipientTimeout is how long a reset waits for a reachable peer. There may be none just after a launch.
+const recipientTimeout = 5 * time.Second
+
+// Reset hands over the address space of a host that is leaving the mesh.
+type Reset struct{ *Manager }
+
+// BeginReset stops allocations and grants until the reset is canceled. Without force, it fails if the reset would
+// orphan address space.
+func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
+	// A router that was just started gets time to have its state confirmed. The check below reports a failure.
+	if !force {
+		limit := max(meshTimeout(sp.mesh, confirmTimeout), sp.mesh.InboundTimeout(confirmTimeout))
+		wait, cancel := context.WithTimeout(ctx, limit)
+		_ = sp.opts.Passes.Until(wait, func() bool { return !sp.MayBeStale() })
+		cancel()
+	}
+
+	// A grant in flight must arrive first. After resume, checkMayAccept rejects further requests.
+	resume, err := sp.requests.pause(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer resume()
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	if sp.resetting {
+		return nil, errResetting
+	}
+
+	// Refuse if the space may no longer be this host's, or if more space is on its way here.
+	if !force {
+		if sp.refreshDoubtLocked() != "" {
+			return nil, &api.Error{
+				Msg: "this host's state may be stale and no other host has confirmed it: " +
+					"the address space that it would hand over may belong to another host",
+				HintText:   "make another host of the mesh reachable; or abandon the address space: weft reset --force",
+				HTTPStatus: http.StatusServiceUnavailable,
+			}
+		}
+		if err := sp.handoverPromises.checkNonePending(time.Now()); err != nil {
+			return nil, err
+		}
+		if err := sp.checkTakeoversLocked(); err != nil {
+			return nil, err
+		}
+	}
+
+	sp.resetting = true
+	return &Reset{sp}, nil
+}
+
+// Cancel resumes allocations and grants.
+func (r *Reset) Cancel() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.resetting = false
+}
+
+// checkTakeoversLocked returns an error while this host has a takeover to complete, because a reset would orphan
+// that space. mu is held.
+func (sp *Manager) checkTakeoversLocked() error {
+	ring := sp.cachedRing.Load()
+	if ring == nil {
+		return nil
+	}
+
+	for _, t := range ring.Ledger.Takeovers() {
+		if t.To == ipam.HostID(ring.State.Self) && ring.Ledger.Pending(t) {
+			reason, tip := explainPending(ring, sp.envLocked(ring), t)
+			return &api.Error{
+				Msg: fmt.Sprintf("this host cannot take over from %s yet: %s", hostLabel(ring.State, t.From), reason),
+				HintText: fmt.Sprintf("%s; or reset anyway, and then run `weft rmpeer %v` on another "+
+					"host: weft reset --force", tip, ring.hostArgument(ring.State.Self)),
+				HTTPStatus: http.StatusConflict,
+			}
+		}
+	}
+
+	// Only the last new owner may reclaim orphaned ranges, so they would be stranded if it were reset.
+	if orphaned, newOwner := ring.Ledger.OrphanedRanges(); len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
+		env := sp.envLocked(ring)
+		absent := slices.DeleteFunc(env.Hosts, func(o ipam.HostID) bool { return env.Alive(o) || ring.removed[o] })
+		return &api.Error{
+			Msg: fmt.Sprintf("this host cannot reclaim the ranges orphaned by takeovers (%s) until all hosts "+
+				"have confirmed those takeovers", prefixList(orphaned)),
+			HintText: fmt.Sprintf("make %s reachable, or remove them (weft rmpeer) if they are dead; "+
+				"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force",
+				cmp.Or(hostLabels(ring.State, absent), "those hosts"), ring.hostArgument(ring.State.Self)),
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+	return nil
+}
+
+// otherMembers returns otherHosts without the removed ones that have not returned: the last host must not wait for
+// them.
+func (v *ringView) otherMembers() []mesh.Host {
+	return slices.DeleteFunc(v.otherHosts(), func(h mesh.Host) bool {
+		return h.Liveness != mesh.Alive && v.removed[ipam.HostID(h.ID)]
+	})
+}
+
+// FindRecipient finds a host that can accept this host's space, trying those with the most space first. It returns the
+// zero ID if there is nothing to hand over or no other host.
+func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
+	// A host that has not joined its mesh owns nothing.
+	ring, err := r.currentRing()
+	if errors.Is(err, ipam.ErrNotReady) {
+		return peer.ID{}, nil
+	}
+	if err != nil {
+		return peer.ID{}, err
+	}
+
+	others := ring.otherMembers()
+	if len(others) == 0 || len(ring.Ledger.Usable())+len(ring.Ledger.UnacceptedGrants()) == 0 {
+		return peer.ID{}, nil
+	}
+
+	// Just after a launch, no peer may be reachable yet.
+	wait, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, recipientTimeout))
+	_ = r.opts.Passes.Until(wait, func() bool {
+		if ring, err := r.currentRing(); err == nil {
+			others = ring.otherMembers()
+		}
+		return slices.ContainsFunc(others, func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+	})
+	cancel()
+
+	// A host that answers methodReady promises not to be reset until the handover has had time to arrive.
+	var refusals []string
+	for _, h := range others {
+		if h.Liveness != mesh.Alive {
+			continue
+		}
+
+		callCtx, cancel := r.mesh.WithTimeout(ctx, 3*time.Second, h.ID)
+		_, err := r.mesh.Call(callCtx, h.ID, methodReady, nil)
+		cancel()
+		if err == nil {
+			return h.ID, nil
+		}
+		refusals = append(refusals, fmt.Sprintf("%s: %v", hostLabel(ring.State, ipam.HostID(h.ID)), err))
+	}
+
+	if len(refusals) == 0 {
+		return peer.ID{}, errors.New("no other host of the mesh is reachable")
+	}
+	return peer.ID{}, errors.New(strings.Join(refusals, "; "))
+}
+
+// Finish withdraws this host as a voter and grants all its space to the host to, in batches, unless that ID is zero.
+// It waits until the recipient has stored the grants. A recipient that does not reply finds them later in this host's
+// oplog.
+func (r *Reset) Finish(ctx context.Context, to peer.ID) error {
+	r.stopVoting(ctx, to)
+	if to.IsZero() {
+		return nil
+	}
+
+	// This accepts the grants whose replies this host did not wait for.
+	for _, err := range r.AppendPendingFacts() {
+		r.opts.Log.Warn("cannot accept granted address space", "err", err)
+	}
+	if err := r.awaitFirstBatch(ctx, to); err != nil {
+		return err
+	}
+	return r.handOverBatches(ctx, to)
+}
+
+// handOverBatches grants and sends one batch after another. Once a batch is in this host's oplog, it cannot be taken
+// back, and the recipient finds it there even if the call fails.
+func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
+	for first := true; ; first = false {
+		current, err := r.grantBatch(to)
+		if err != nil || len(current.grants) == 0 {
+			return err
+		}
+
+		callCtx, cancel := r.mesh.WithTimeout(ctx, 5*time.Second, to)
+		_, callErr := r.mesh.Call(callCtx, to, methodHand, current.signedGrants.Encode())
+		cancel()
+
+		switch {
+		case current.blocksLeft > 0:
+			// The next batch needs the acceptance of this one, whatever the reply was.
+			if r.awaitBatch(ctx, current.grants, true) != nil {
+				return r.recordStall(current.blocksLeft)
+			}
+		case callErr == nil:
+			return nil
+		case first:
+			// A sole batch gets no second chance, so that an ordinary reset does not wait for a failed recipient.
+			return callErr
+		default:
+			// All space is granted, and the recipient's oplog may still show that it has accepted the last batch.
+			if r.awaitBatch(ctx, current.grants, false) != nil {
+				return callErr
+			}
+		}
+	}
+}
+
+// batch is one step of a handover.
+type batch struct {
+	grants       []ipam.Grant
+	signedGrants payload.Gift // the grants as oplog entries
+	blocksLeft   int          // the blocks that remain for later batches
+}
+
+// grantBatch grants up to maxBatch usable blocks to another host. This host's oplog will be deleted, so the gift
+// includes copies of its facts and of the proofs for the grants.
+func (r *Reset) grantBatch(to peer.ID) (batch, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	// The ring is read under mu, to exclude concurrent grants.
+	ring, err := r.currentRing()
+	if err != nil {
+		return batch{}, err
+	}
+
+	remaining := ring.Ledger.HandOver(ipam.HostID(to))
+	grants := nextBatch(remaining)
+	if len(grants) == 0 {
+		return batch{}, nil
+	}
+
+	var drafts []mesh.Draft
+	for _, g := range grants {
+		p, err := payload.EncodeGrant(g)
+		if err != nil {
+			return batch{}, err
+		}
+		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+	}
+
+	// This host is the leaver, so the proofs also include its own votes and takeovers.
+	proofs := ring.ownershipProofs(prefixesOf(grants), to, ring.State.Self)
+	entries, err := r.mesh.Append(drafts...)
+	if err != nil {
+		return batch{}, err
+	}
+
+	// The grant is recorded, because this host lives on if it crashes before the last batch.
+	r.freshness.lastGrant = grants[len(grants)-1]
+	r.blocksToHandOver = len(remaining) - len(grants)
+	return batch{
+		grants:       grants,
+		signedGrants: payload.Gift{Grants: entries, Proofs: proofs},
+		blocksLeft:   r.blocksToHandOver,
+	}, nil
+}
+
+// stopVoting withdraws this host as a voter and waits briefly for the decision. The other voters can also decide
+// later, provided they have a quorum without it. A sole voter first makes the recipient of its space a voter.
+func (r *Reset) stopVoting(ctx context.Context, to peer.ID) {
+	r.mu.Lock()
+	r.leaving, r.recipient = true, to
+	r.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, 3*time.Second))
+	defer cancel()
+	_ = r.opts.Passes.Until(ctx, func() bool {
+		ring, err := r.currentRing()
+		if err != nil || r.MayBeStale() || !slices.Contains(ring.Ledger.Voters(), ipam.HostID(r.opts.ID)) {
+			return true
+		}
+
+		// A sole voter cannot resign without a successor, and an ephemeral host never votes.
+		recipient, known := ring.State.Host(to)
+		mayVote := known && recipient.Record.Ephemeral() == 0
+		if len(ring.Ledger.Voters()) == 1 && !mayVote {
+			return true
+		}
+
+		r.opts.Poke()
+		return false
+	})
+}
+
+// BreaksQuorum reports, after Finish, whether this host is still a voter that the remaining members cannot vote out.
+// It returns false if the state may be stale.
+func (r *Reset) BreaksQuorum() bool {
+	ring, err := r.currentRing()
+	if err != nil || r.MayBeStale() {
+		return false
+	}
+
+	hasMembers := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted })
+	// With one or two voters, every majority includes this host.
+	voters := ring.Ledger.Voters()
+	return hasMembers && len(voters) <= 2 && slices.Contains(voters, ipam.HostID(r.opts.ID))
+}
+
+// AbsentVoters returns, after Finish, the voters that are unreachable or leaving, if the other voters have no quorum.
+// It returns none if the state may be stale, or if no member is reachable, because this host may be partitioned.
+func (r *Reset) AbsentVoters() []peer.ID {
+	ring, err := r.currentRing()
+	if err != nil || r.MayBeStale() {
+		return nil
+	}
+
+	connected := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+	stays := func(o ipam.HostID) bool { return peer.ID(o) != r.opts.ID && ring.reachable(o) }
+	voters := ring.Ledger.Voters()
+	if !connected || hasQuorum(voters, stays) {
+		return nil
+	}
+
+	var absent []peer.ID
+	for _, o := range voters {
+		if !stays(o) {
+			absent = append(absent, peer.ID(o))
+		}
+	}
+	return absent
+}
+
+// otherHosts returns the other hosts, the one with most address space first, and ephemeral ones last.
+func (v *ringView) otherHosts() []mesh.Host {
+	unlisted := map[peer.ID]mesh.Host{}
+	var out []mesh.Host
+	for _, h := range v.State.Hosts {
+		if !h.Self && !v.wasReset(h.ID) {
+			unlisted[h.ID] = h
+		}
+	}
+
+	ring := v.Ledger.Ring()
+	for _, o := range ring.Donors(ipam.HostID(v.State.Self), ring.Whole()) {
+		if h, ok := unlisted[peer.ID(o)]; ok {
+			out = append(out, h)
+			delete(unlisted, h.ID)
+		}
+	}
+	for _, h := range v.State.Hosts {
+		if _, isUnlisted := unlisted[h.ID]; isUnlisted {
+			out = append(out, h)
+		}
+	}
+
+	// Ephemeral is zero for a permanent host, and the stable sort keeps the order among those.
+	slices.SortStableFunc(out,
+		func(x, y mesh.Host) int { return cmp.Compare(x.Record.Ephemeral(), y.Record.Ephemeral()) })
+	return out
+}
+
+// acceptHandover accepts one batch of grants from a host that is being reset.
+func (sp *Manager) acceptHandover(ctx context.Context, from peer.ID, body []byte) error {
+	received, err := payload.ParseGift(body)
+	if err != nil {
+		return err
+	}
+
+	// Only the last batch is smaller than maxBatch. While more may follow, this host must not be reset itself.
+	more := len(received.Grants) == maxBatch
+	if more {
+		sp.mu.Lock()
+		sp.handoverPromises.prolong(from, time.Now())
+		sp.mu.Unlock()
+	}
+
+	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+		err = sp.acceptAndReconcile(ctx, from, received, from)
+		// Missing entries are in flight, so that error is retried.
+		return !errors.Is(err, errMissingEntry)
+	})
+	if err = cmp.Or(err, waitErr); err != nil || more {
+		return err
+	}
+
+	// The handover is complete, so it no longer blocks a reset of this host.
+	sp.mu.Lock()
+	delete(sp.handoverPromises, from)
+	sp.mu.Unlock()
+	return nil
+}

@@ -1,0 +1,229 @@
+package addrspace
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// ownershipProofs returns copies of the oplog entries that prove ownership of blocks, for the host to, except those
+// already in its oplog. leaver is a departing host, or zero. Its oplog will be deleted but earlier decisions depend on
+// its votes, so its facts are included, as are the copies that hosts keep of each other's.
+func (v *ringView) ownershipProofs(blocks []netip.Prefix, to, leaver peer.ID) [][]byte {
+	var out [][]byte
+	have := v.payloadsIn(to)
+
+	for _, source := range v.Folded.Source {
+		unusedVote := source.Fact.Kind == ipam.FactVote && !v.Ledger.DependsOn(source.Fact)
+		if unusedVote || v.Ledger.Obsolete(source.Fact) {
+			continue
+		}
+
+		// The chain of grants proves who owns the blocks. A source with a Key is itself a copy.
+		inChain := (source.Fact.Kind == ipam.FactGrant || source.Fact.Kind == ipam.FactAccept) &&
+			slices.ContainsFunc(blocks, source.Fact.Grant.Prefix.Overlaps)
+		lostWithLeaver := !leaver.IsZero() && (source.Entry.Author == leaver || source.Key != nil)
+		relevant := inChain || lostWithLeaver
+		if source.Entry.Author == to || !relevant {
+			continue
+		}
+		switch source.Fact.Kind {
+		case ipam.FactTakeoverConfirmed, ipam.FactCandidacy:
+			// These facts mean nothing once their author was reset.
+			continue
+		case ipam.FactBase:
+			// The voters keep the base.
+			continue
+		}
+
+		key, known := v.signerKey(source)
+		if !known {
+			continue
+		}
+		if p := payload.EncodeKept(key, source.Entry); !have[string(p)] {
+			have[string(p)] = true
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// signerKey returns the identity key of the host that signed a fact, and whether it is known. A copy of the fact
+// includes that key, so that it can be verified after the host is forgotten.
+func (v *ringView) signerKey(source payload.Source) (key []byte, known bool) {
+	key = source.Key
+	if key == nil {
+		signer, _ := v.State.Host(source.Entry.Author)
+		key = signer.Record.Identity
+	}
+	return key, len(key) == ed25519.PublicKeySize
+}
+
+// payloadsIn returns the set of the payloads in a host's oplog.
+func (v *ringView) payloadsIn(id peer.ID) map[string]bool {
+	payloads := map[string]bool{}
+	for _, e := range v.State.Logs[id] {
+		payloads[string(e.Payload)] = true
+	}
+	return payloads
+}
+
+// acceptanceDrafts checks the addresses that another host, the donor, offers to this one, and returns the entries that
+// this host must append to its oplog to accept them. The donor is not trusted, and any error rejects the whole offer.
+//
+// An offer has grants, the donor's signed entries that each give away a prefix, and proofs. Those are copies of the
+// earlier entries by which the donor got the addresses, and outlive the oplogs that they came from.
+//
+// donorKey is the donor's public key. leaver is the donor if it is leaving the mesh, and otherwise zero.
+func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver peer.ID) ([]mesh.Draft, error) {
+	acceptances, granted, err := v.checkGrants(donorKey, offer)
+	if err != nil {
+		return nil, err
+	}
+	proofs, err := v.selectProofs(offer.Proofs, granted, leaver)
+	if err != nil {
+		return nil, err
+	}
+
+	// Skip what the oplog has already, so that a repeated offer adds nothing.
+	var drafts []mesh.Draft
+	have := v.payloadsIn(v.State.Self)
+	for _, p := range append(acceptances, proofs...) {
+		if !have[string(p)] {
+			have[string(p)] = true
+			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		}
+	}
+
+	// Peers must not be able to fill the oplog, or to take the room that this host needs to take over dead hosts.
+	fits := countRingEntries(v.State)+len(drafts) <= maxLogToAccept && v.ownBudget().canSpare(len(drafts))
+	if len(drafts) > 0 && !fits {
+		return nil, errRingLogFull
+	}
+	return drafts, nil
+}
+
+// checkGrants verifies each grant of an offer, and returns the payloads that accept them and the prefixes they give.
+func (v *ringView) checkGrants(
+	donorKey []byte,
+	offer payload.Gift,
+) (acceptances [][]byte, granted []netip.Prefix, _ error) {
+	if len(donorKey) != ed25519.PublicKeySize {
+		return nil, nil, errors.New("the donor's identity key is unknown")
+	}
+
+	for _, entry := range offer.Grants {
+		// An acceptance quotes the donor's entry. Parsing verifies the signature, and that the grant is to this host.
+		acceptance := payload.EncodeCarried(donorKey, entry)
+		grant, err := payload.ParseGrant(v.State.Self, acceptance, v.meshID)
+		switch requested := offer.In; {
+		case err != nil:
+			return nil, nil, err
+		case !v.Ledger.MayAccept(grant):
+			return nil, nil, fmt.Errorf("%v granted %v, which it no longer owns", entry.Author, grant.Prefix)
+		case requested.IsValid() && !prefixes.Contains(requested, grant.Prefix):
+			return nil, nil, fmt.Errorf("%v granted %v, but the request was for space in %v",
+				entry.Author, grant.Prefix, requested)
+		}
+		acceptances = append(acceptances, acceptance)
+		granted = append(granted, grant.Prefix)
+	}
+	return acceptances, granted, nil
+}
+
+// selectProofs returns those of the offered proofs that this host would itself have chosen for the granted prefixes. It
+// drops the others, because stored entries cannot be withdrawn. A proof that copies an entry that is unknown here is
+// an error: this host is behind, and cannot judge the offer yet. For leaver, see ownershipProofs.
+func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver peer.ID) (selected [][]byte, _ error) {
+	needed := map[string]bool{}
+	for _, proof := range v.ownershipProofs(granted, v.State.Self, leaver) {
+		needed[string(proof)] = true
+	}
+	knownEntries := map[string]bool{}
+	for _, source := range v.Folded.Source {
+		knownEntries[string(source.Entry.Raw())] = true
+	}
+
+	for _, proof := range offered {
+		// The first byte must mark it as a copy. Any other payload would be parsed as a statement by this host.
+		if len(proof) < 1 || proof[0] != payload.GrantKept {
+			return nil, payload.ErrMalformed
+		}
+		original, err := payload.ParseFact(v.State.Self, mesh.Entry{Author: v.State.Self, Payload: proof}, v.meshID)
+		switch {
+		case err != nil:
+			return nil, err
+		case needed[string(proof)]:
+			selected = append(selected, proof)
+		case !knownEntries[string(original.Entry.Raw())]:
+			return nil, errMissingEntry
+		}
+	}
+	return selected, nil
+}
+
+// maxArchivers is how many voters keep copies of a departed host's facts. maxCopies limits the copies written per
+// reconciliation.
+const (
+	maxArchivers = 2
+	maxCopies    = 64
+)
+
+// departedFactCopies returns copies of the entries in departed hosts' oplogs that decisions depend on, because those
+// oplogs will be deleted. Only the first reachable voters keep such copies. Proofs of ownership are kept by the
+// owners.
+func (v *ringView) departedFactCopies(env ipam.Inputs) []mesh.Draft {
+	var archivers []ipam.HostID
+	for _, o := range v.Ledger.Voters() {
+		if env.Alive(o) && !env.WasReset(o) && len(archivers) < maxArchivers {
+			archivers = append(archivers, o)
+		}
+	}
+
+	// If no voter is reachable, every host keeps copies.
+	if len(archivers) > 0 && !slices.Contains(archivers, ipam.HostID(v.State.Self)) {
+		return nil
+	}
+
+	var drafts []mesh.Draft
+	var have map[string]bool
+	hasBaseChunks := false
+	for _, source := range v.Folded.Source {
+		if !v.wasReset(source.StoredBy()) || !v.Ledger.DependsOn(source.Fact) {
+			continue
+		}
+
+		// Chunks need no signature, so this host writes its own below.
+		if source.Fact.Kind == ipam.FactBase {
+			hasBaseChunks = true
+			continue
+		}
+
+		key, known := v.signerKey(source)
+		if !known {
+			continue
+		}
+
+		// Index this host's oplog only when there is something to copy, which is rare.
+		if have == nil {
+			have = v.payloadsIn(v.State.Self)
+		}
+		if p := payload.EncodeKept(key, source.Entry); !have[string(p)] {
+			have[string(p)] = true
+			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		}
+	}
+
+	if hasBaseChunks {
+		drafts = append(drafts, v.missingBaseChunks()...)
+	}
+	return drafts
+}

@@ -1,0 +1,162 @@
+package addrspace
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// AppendPendingFacts appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets the
+// hosts on which nothing depends any more.
+func (sp *Manager) AppendPendingFacts() []error {
+	sp.appendMu.Lock()
+	defer sp.appendMu.Unlock()
+
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil
+	}
+	sp.recordVoterLoss(ring)
+	if err := sp.adoptCheckpoint(ring); err != nil {
+		return []error{err}
+	}
+
+	sp.mu.Lock()
+	sp.presence.recordLiveness(ring.State)
+	// A checkpoint drops old takeovers. If the record of such a forgotten host comes back without an oplog, it must
+	// count as half-joined, so this router must not remember having met it.
+	if ring.Ledger.HasCheckpoint() {
+		sp.presence.dropForgotten(ring.State)
+	}
+
+	// A host with possibly stale state could contradict votes that it has forgotten. During a reset, nothing is written
+	// until the host withdraws as a voter.
+	onlyResetting := sp.resetting && !sp.leaving
+	if sp.refreshDoubtLocked() != "" || onlyResetting {
+		sp.mu.Unlock()
+		return nil
+	}
+
+	env := sp.envLocked(ring)
+	sp.proposer.rtt = sp.votersRTT(ring.Ledger)
+	// If a ballot starts now, reconcile again when the next one is due, in case this one fails.
+	var retryAfter time.Duration
+	if ring.checkInstancesLeft() == nil {
+		retryAfter, env.Start = sp.proposer.startBallotIfDue(ring.Ledger, env, time.Now())
+	}
+	if env.Start {
+		time.AfterFunc(retryAfter+10*time.Millisecond, sp.opts.Poke)
+	}
+	halfJoined := sp.presence.halfJoinedHosts(ring)
+	sp.mu.Unlock()
+
+	errs := sp.appendFacts(ring, env)
+	sp.mesh.ForgetHosts(ring.State, append(ring.forgettableHosts(), halfJoined...))
+	return errs
+}
+
+// appendFacts writes the facts that follow from ring and env. mu is not held, so grants may be made concurrently.
+// Each step appends separately, so that this host votes even if grants or copies do not fit.
+func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
+	sp.makeRoomForExpired(ring)
+	errs := sp.acceptWaiting(ring)
+	copies := append(ring.departedFactCopies(env), sp.compactOplog(ring)...)
+	if err := sp.appendEntries(copies[:min(len(copies), maxCopies)]); err != nil {
+		errs = append(errs, fmt.Errorf("store copies of IPAM proofs: %w", err))
+	}
+	errs = append(errs, sp.appendNext(ring, env)...)
+	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+}
+
+// acceptWaiting accepts the grants that this host has found in their donors' oplogs.
+func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
+	var drafts []mesh.Draft
+	for _, g := range ring.dueGrants() {
+		// Find the donor's signed entry, which the acceptance quotes.
+		i := slices.IndexFunc(ring.Folded.Source,
+			func(s payload.Source) bool { return s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g })
+		if i < 0 {
+			continue
+		}
+
+		// Treat the grant as if it had come in a reply, with the proofs that the donor would have sent.
+		source := ring.Folded.Source[i]
+		received := payload.Gift{
+			Grants: []mesh.Entry{source.Entry},
+			Proofs: ring.ownershipProofs([]netip.Prefix{g.Prefix}, ring.State.Self, peer.ID{}),
+		}
+		key, _ := ring.signerKey(source) // acceptanceDrafts reports an unknown key
+		more, err := ring.acceptanceDrafts(key, received, peer.ID{})
+		drafts, errs = append(drafts, more...), append(errs, err)
+	}
+
+	if err := sp.appendEntries(drafts); err != nil {
+		errs = append(errs, fmt.Errorf("accept granted address space: %w", err))
+	}
+	return errs
+}
+
+// appendNext writes the facts that the ledger asks for, such as votes and the completion of takeovers.
+func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
+	var drafts []mesh.Draft
+	facts := ring.Ledger.Next(env)
+	if err := sp.prepareVotes(ring, facts); err != nil {
+		return []error{err}
+	}
+
+	for _, f := range facts {
+		body, err := payload.EncodeFact(f)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		// Once a confirmation is written, other hosts may use what was taken over from this host. So the allocator must
+		// lose that space first.
+		if f.Kind == ipam.FactTakeoverConfirmed {
+			sp.mu.Lock()
+			_, err := sp.syncAllocatorLocked()
+			sp.mu.Unlock()
+			if err != nil {
+				errs = append(errs, err)
+				continue
+			}
+		}
+		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+	}
+
+	if err := sp.appendEntries(drafts); err != nil {
+		return append(errs, fmt.Errorf("append IPAM entries to the oplog: %w", err))
+	}
+
+	// Among these facts, an acceptance is always part of a takeover.
+	for _, f := range facts {
+		switch f.Kind {
+		case ipam.FactAccept:
+			sp.opts.Log.Info("took over address space",
+				"prefix", f.Grant.Prefix.String(), "peer", peer.ID(f.Grant.From).String())
+		case ipam.FactVote:
+			sp.opts.Log.Debug("vote",
+				"instance", f.Vote.Instance, "round", f.Vote.Promised.Round, "accepted", f.Vote.Accepted.Round)
+		}
+	}
+	return errs
+}
+
+// appendEntries writes IPAM entries. After a failure it requests no reconciliation, which would only fail again.
+func (sp *Manager) appendEntries(drafts []mesh.Draft) error {
+	if len(drafts) == 0 {
+		return nil
+	}
+	if _, err := sp.mesh.Append(drafts...); err != nil {
+		return err
+	}
+	// The next reconciliation acts on the new facts.
+	sp.opts.Poke()
+	return nil
+}

@@ -1,0 +1,164 @@
+package addrspace
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"weft/api/report"
+	"weft/internal/advice"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/statefile"
+)
+
+// NoticeDetails returns what the operator should know about this host's part of the range. shown
+// returns a container's display name.
+func (sp *Manager) NoticeDetails(shown func(container string) string) []report.Notice {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil
+	}
+
+	sp.mu.Lock()
+	blocked := sp.blockageNoticesLocked()
+	env := sp.envLocked(ring)
+	sp.mu.Unlock()
+
+	return slices.Concat(
+		sp.setupNotices(ring),
+		blocked,
+		sp.strayNotices(ring, shown),
+		ring.orphanNotices(env),
+		ring.pendingNotices(env),
+		sp.riskNotices(ring, env),
+	)
+}
+
+// setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
+func (sp *Manager) setupNotices(ring *ringView) (out []report.Notice) {
+	add := func(code report.NoticeCode, message, hint string) {
+		out = append(out, report.Notice{Code: code, Message: message, Hint: hint})
+	}
+
+	st := ring.State
+	if s := sp.opts.Init.mismatchNotice(ring.Ledger); s != "" && st.Genesis.Founder != st.Self {
+		add(report.NoticeIPAMInitIgnored, s, "")
+	}
+	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
+		add(report.NoticeDefaultSubnet,
+			fmt.Sprintf("this host's default subnet %v differs from the mesh's, %v, "+
+				"so its workloads there may not reach those of other hosts", own, st.Genesis.Subnet),
+			"remove the setting from /etc/default/weft or the router's environment, if it is there, and run "+
+				"`weft set --reset ipalloc-default-subnet`; workloads keep their subnet until you reconnect them")
+	}
+	if d := sp.freshness.corruptionMessage(); d != "" {
+		message := d + ": this host recovers its ranges from its peers, and its containers keep their addresses; " +
+			advice.StateLoss
+		hint := ""
+		// There is nothing to restore once the operator has deleted the file that was set aside.
+		if restore := statefile.RestoreTip(sp.opts.StateDir); restore != "" {
+			message += "; a restore recovers whatever is still readable in the file, if anything"
+			// The hint relaunches the router even if nothing is readable.
+			hint = "weft stop && " + restore + "; weft start"
+		}
+		add(report.NoticeStateCorrupt, message, hint)
+	}
+	return out
+}
+
+// blockageNoticesLocked reports why this host allocates nothing, or cannot change the ring. mu is held.
+func (sp *Manager) blockageNoticesLocked() (out []report.Notice) {
+	add := func(code report.NoticeCode, message, hint string) {
+		out = append(out, report.Notice{Code: code, Message: message, Hint: hint})
+	}
+
+	if sp.adoptionErr != nil {
+		out = append(out,
+			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
+	}
+
+	// A doubt need not stop allocations, but it always stops grants and votes.
+	doubt := sp.refreshDoubtLocked()
+	if stale := sp.freshness.allocationBlockage(doubt); stale != (blockage{}) {
+		add(report.NoticeStateStale,
+			"this host's state may be stale, so it allocates no addresses: "+stale.reason, stale.hint)
+	} else if doubt != "" {
+		add(report.NoticeStateStale,
+			"this host's state may be stale ("+string(doubt)+"): it allocates addresses from its own space, "+
+				"but cannot remove hosts or leave the mesh until it has heard from another host",
+			"make another host reachable; only if all are gone for good: `weft prime --alone`")
+	}
+	return out
+}
+
+// strayNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
+// display name.
+func (sp *Manager) strayNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
+	for _, stray := range sp.UnusableAddrs().Lost {
+		// The remedy depends on the kind of workload, and some need none.
+		hint := "detach and attach it again"
+		if sp.opts.Recovery != nil {
+			hint = sp.opts.Recovery(stray)
+		}
+		if hint == "" {
+			continue
+		}
+
+		// A takeover from an evicted host returns the address, so the workload need not be renumbered. The command may
+		// need --force, which could fork the ring during a partition.
+		owner := ring.Ledger.Ring().Owner(stray.Addr.Addr())
+		if h, _ := ring.State.Host(peer.ID(owner)); h.Liveness == mesh.Evicted {
+			hint = "that host is evicted, so take the address back on this host, " +
+				"but only once all remaining hosts are reachable: " + ring.removeNamed(owner)
+		}
+		out = append(out, report.Notice{
+			Code:    report.NoticeAddressLost,
+			Message: ring.strayText(shown(stray.Container), stray.Addr.Addr()),
+			Hint:    hint,
+		})
+	}
+	return out
+}
+
+// orphanNotices reports the ranges that no host can use until the operator removes a host.
+func (v *ringView) orphanNotices(env ipam.Inputs) (out []report.Notice) {
+	add := func(message, hint string) {
+		out = append(out, report.Notice{Code: report.NoticeOrphanedRange, Message: message, Hint: hint})
+	}
+
+	// A host that was reset without a handover still owns its ranges.
+	for _, h := range v.State.Hosts {
+		if !v.wasReset(h.ID) {
+			continue
+		}
+		if ps := v.Ledger.Ring().Owned(ipam.HostID(h.ID)); len(ps) > 0 {
+			add(fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
+				hostLabel(v.State, ipam.HostID(h.ID)), prefixList(ps)),
+				v.removeNamed(ipam.HostID(h.ID)))
+		}
+	}
+
+	// Only the last new owner may reclaim the ranges that takeovers have missed.
+	if ps, newOwner := v.Ledger.OrphanedRanges(); len(ps) > 0 && !env.Alive(newOwner) {
+		add(fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
+			hostLabel(v.State, newOwner), prefixList(ps)),
+			"if it does not come back: "+v.removeNamed(newOwner))
+	}
+	return out
+}
+
+// strayText describes a container address that this host no longer owns. Either this host was taken over, or it
+// received the address from a host whose successor did not know of the grant, or through a takeover that was
+// reverted.
+func (v *ringView) strayText(name string, a netip.Addr) string {
+	whose := "no host"
+	if o := v.Ledger.Ring().Owner(a); !o.IsZero() {
+		whose = hostLabel(v.State, o)
+		if t, ok := v.Ledger.Lost(); ok && o == t.To {
+			whose += ", which took over while this host was away"
+		}
+	}
+	return fmt.Sprintf("%s is unreachable: its address %v belongs to %s", name, a, whose)
+}

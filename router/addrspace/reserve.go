@@ -1,0 +1,100 @@
+package addrspace
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+const (
+	methodReserve = "space.reserve" // requests a keeper's reserve in a subnet
+	methodPing    = "space.ping"    // checks that the owner of a new network's subnet responds
+
+	// maxSuppliers is how many hosts are asked in one attempt to fill a reserve or to enter a network.
+	maxSuppliers = 8
+	// maxLogToSpread is the number of IPAM entries in its oplog at which a host stops spreading ownership, so that the
+	// remaining room goes to containers that wait. Status warns from then on.
+	maxLogToSpread = maxLogToAccept * 3 / 4
+)
+
+var errNotKeeper = errors.New("the caller is not one of the hosts that keep reserves")
+
+// isKeeper reports whether a host keeps reserves; see ipam.Ring.Keepers.
+func (v *ringView) isKeeper(id peer.ID) bool {
+	willing := func(o ipam.HostID) bool {
+		h, _ := v.State.Host(peer.ID(o))
+		return h.Record.Has(mesh.FeatureReserves) && h.Liveness != mesh.Evicted && !v.wasReset(h.ID) && !v.removed[o]
+	}
+	return willing(ipam.HostID(id)) && slices.Contains(v.Ledger.Ring().Keepers(willing, v.reachable), ipam.HostID(id))
+}
+
+// grantReserve grants a keeper a reserve in a subnet. Hosts that join together may all consider themselves keepers at
+// first, so the donor's view decides.
+func (sp *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	if err := sp.checkMayGrantLocked(); err != nil {
+		return nil, err
+	}
+	ring, err := sp.syncAllocatorLocked()
+	switch {
+	case err != nil:
+		return nil, err
+	case !ring.isKeeper(to):
+		return nil, errNotKeeper
+	case countRingEntries(ring.State) > maxLogToSpread:
+		return nil, errRingLogFull
+	}
+
+	return sp.writeGrantsLocked(ring, to, ring.Ledger.DonateReserve(ipam.HostID(to), sp.alloc, subnet))
+}
+
+// requestFromSuppliers requests space for a reserve or an unused network from the largest reachable owners. asked is
+// false if there are none.
+func (sp *Manager) requestFromSuppliers(ctx context.Context, stock ipam.Preallocation) (got, asked bool, err error) {
+	// A full oplog counts as a refusal, so that the caller backs off.
+	if countRingEntries(sp.mesh.State()) > maxLogToSpread {
+		return false, true, errRingLogFull
+	}
+
+	sp.mu.Lock()
+	owners := sp.alloc.Suppliers(stock)
+	sp.mu.Unlock()
+
+	var ids []peer.ID
+	for _, o := range owners {
+		if len(ids) < maxSuppliers && sp.isReachable(peer.ID(o)) {
+			ids = append(ids, peer.ID(o))
+		}
+	}
+
+	got, err = sp.requests.tryEach(ctx, ids, func() bool { return sp.isStockLow(stock) },
+		func(ctx context.Context, id peer.ID) (bool, error) {
+			if stock.Purpose == ipam.ForReserve {
+				return sp.requestSpace(ctx, id, methodReserve, stock.Subnet)
+			}
+			return sp.requestSpace(ctx, id, methodAsk, stock.Subnet)
+		})
+	return got, len(ids) > 0, err
+}
+
+// Responds reports whether a host answers a call now. Failure detection takes seconds, which is too long for a
+// choice that is permanent, such as that of a new network's subnet.
+func (sp *Manager) Responds(id peer.ID) bool {
+	if !sp.isReachable(id) {
+		return false
+	}
+
+	ctx, cancel := sp.mesh.WithTimeout(context.Background(), requestTimeout, id)
+	defer cancel()
+	_, err := sp.mesh.Call(ctx, id, methodPing, nil)
+	// An older release refuses the call, which is an answer too.
+	_, refused := errors.AsType[*mesh.CallError](err)
+	return err == nil || refused
+}

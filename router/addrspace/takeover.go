@@ -1,0 +1,426 @@
+package addrspace
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"weft/api"
+	"weft/api/report"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// takeoverTimeout is the timeout for a takeover, which takes a second if all voters are reachable.
+const takeoverTimeout = 20 * time.Second
+
+// completionTimeout is the timeout for completing a takeover that is already decided. Completion is almost immediate
+// unless it waits for another host.
+const completionTimeout = 5 * time.Second
+
+// confirmationDelay is how long a reachable host may take to confirm a takeover. Its router must itself have missed the
+// dead host for deadAfter, even if it has only just restarted.
+const confirmationDelay = deadAfter + pollInterval
+
+var errNotJoined = &api.Error{
+	Msg:        "this host has not joined its mesh yet, so address ownership is unknown",
+	HintText:   "`weft prime` waits until it has; `weft status` shows what is missing",
+	HTTPStatus: http.StatusServiceUnavailable,
+}
+
+// removed is the response to DELETE /peer/{id}.
+type removed struct {
+	Peer     string `json:"peer"`
+	Nickname string `json:"nickname,omitempty"`
+	IPs      uint64 `json:"ips"`
+	Forced   bool   `json:"forced,omitempty"`
+}
+
+// removal is one `weft rmpeer`.
+type removal struct {
+	*Manager
+	deadHost       mesh.Host
+	label          string          // its display name
+	priorTakeovers []ipam.Takeover // its takeovers before this command
+	result         removed
+}
+
+func (sp *Manager) newRemoval(ring *ringView, dead mesh.Host, force bool) *removal {
+	return &removal{
+		Manager:        sp,
+		deadHost:       dead,
+		label:          report.FormatHost(dead.ID.String(), dead.Record.Nickname),
+		priorTakeovers: ring.takeoversOf(dead.ID),
+		result:         removed{Peer: dead.ID.String(), Nickname: dead.Record.Nickname, Forced: force},
+	}
+}
+
+// start forces the takeover, or has it proposed to the voters.
+func (r *removal) start(ctx context.Context, ring *ringView, force bool) error {
+	if force {
+		return r.forceTakeover()
+	}
+	return r.proposeTakeover(ctx, ring)
+}
+
+// RemovePeer implements `weft rmpeer`: this host takes over the addresses of the dead host with that nickname or ID. A
+// majority of the voters must agree, unless force is set.
+func (sp *Manager) RemovePeer(ctx context.Context, name string, force bool) (removed, error) {
+	// A host whose state may be stale, as after a restore from a backup, could contradict its own earlier votes.
+	if sp.MayBeStale() {
+		return removed{}, errUnconfirmed
+	}
+	ring, err := sp.currentRing()
+	if err != nil {
+		return removed{}, errNotJoined
+	}
+
+	host, findErr := ring.findHost(ring.State, name)
+	if findErr == nil {
+		return sp.removeHost(ctx, ring, host, force)
+	}
+
+	// The record of a former host may have been deleted. Such a host can still be named by its ID.
+	if id, err := peer.ParseID(name); err == nil {
+		forgotten, inLedger := sp.forgottenStandIn(ring, id)
+		if inLedger {
+			return sp.removeHost(ctx, ring, forgotten, force)
+		}
+		if forgotten.Liveness == mesh.Evicted {
+			// It has left nothing to take over.
+			return removed{Peer: id.String()}, nil
+		}
+	}
+
+	// If several hosts have that nickname and only one is down, the hint gives the command for that one.
+	return removed{}, withDeadNamesake(findErr, ring.withoutReplaced(ring.State), name)
+}
+
+// removeHost takes over a host's addresses, and waits until that is complete. It refuses while the host may still use
+// them, because they would then be allocated twice. force skips the vote and the wait for deadAfter, but does not
+// remove a member that is up.
+func (sp *Manager) removeHost(ctx context.Context, ring *ringView, host mesh.Host, force bool) (removed, error) {
+	r := sp.newRemoval(ring, host, force)
+	dead := ipam.HostID(host.ID)
+	isMember := !ring.wasReset(host.ID) && host.Liveness != mesh.Evicted
+	alreadyTakenOver := !ring.Ledger.CanTakeOver(dead)
+
+	sp.mu.Lock()
+	downFor := time.Since(sp.presence.lastSeen(host.ID))
+	_, wasSeen := sp.presence.lastUpAt[host.ID]
+	sp.mu.Unlock()
+
+	switch {
+	case host.Self:
+		return r.result, &api.Error{
+			Msg:        "a host cannot remove itself",
+			HintText:   "`weft reset` hands its address space to another host and leaves the mesh",
+			HTTPStatus: http.StatusConflict,
+		}
+	case isMember && isUp(host):
+		return r.result, &api.Error{
+			Msg:        fmt.Sprintf("%s is alive", r.label),
+			HintText:   "only if it is to leave the mesh, run `weft reset` on it: it hands its address space over",
+			HTTPStatus: http.StatusConflict,
+		}
+	case alreadyTakenOver:
+		return r.reportDecided(ctx, ring)
+	case isMember && !force && downFor < deadAfter:
+		return r.result, tooSoonError(r.label, ring.hostArgument(host.ID), downFor, wasSeen)
+	}
+
+	// The voters can make only so many decisions in the life of a mesh.
+	if err := ring.checkInstancesLeft(); err != nil {
+		return r.result, err
+	}
+
+	// A takeover that is decided, but does not fit into this host's oplog, could never complete. One by vote also waits
+	// until the other dead hosts are removed, so theirs must fit too.
+	if err := sp.ensureCapacity(ctx, ring, dead); err != nil {
+		return r.result, err
+	}
+	if !force {
+		if err := sp.ensureCapacityForDead(ctx, ring); err != nil {
+			return r.result, err
+		}
+	}
+
+	if err := r.start(ctx, ring, force); err != nil {
+		return r.result, err
+	}
+	defer r.withdrawProposal()
+	return r.awaitTakeover(ctx)
+}
+
+// reportDecided returns the result for a host whose takeover is already decided, after waiting for its completion.
+func (r *removal) reportDecided(ctx context.Context, ring *ringView) (removed, error) {
+	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+	ring = r.awaitCompletion(ctx, ring, t, r.currentRing)
+
+	switch pending, mine := ring.Ledger.Pending(t), t.To == ipam.HostID(ring.State.Self); {
+	case mine && pending:
+		// explainFailure describes only a takeover that it considers new.
+		r.priorTakeovers = nil
+		return r.result, r.explainFailure(ring)
+	case mine, !pending && r.deadHost.Liveness == mesh.Evicted: // a repeated command, or an automatic takeover
+		r.result.IPs, r.result.Forced = addressesTaken(ring, t), t.Forced
+		return r.result, nil
+	case pending:
+		r.mu.Lock()
+		env := r.envLocked(ring)
+		r.mu.Unlock()
+		reason, tip := explainPending(ring, env, t)
+		return r.result, &api.Error{
+			Msg:        fmt.Sprintf("%s cannot take over from %s yet: %s", hostLabel(ring.State, t.To), r.label, reason),
+			HintText:   tip,
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+
+	// Another host has completed the takeover, so this host did not get the space.
+	return r.result, &api.Error{
+		Msg:        fmt.Sprintf("%s took over from %s already", hostLabel(ring.State, t.To), r.label),
+		HintText:   "`weft status ipam` shows who owns what",
+		HTTPStatus: http.StatusConflict,
+	}
+}
+
+// awaitTakeover waits until this host has completed the takeover. It fails on a timeout, or if another host becomes the
+// new owner and the dead one was not evicted.
+func (r *removal) awaitTakeover(ctx context.Context) (removed, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, takeoverTimeout))
+	defer cancel()
+
+	for {
+		nextPass := r.opts.Passes.Next()
+		ring, err := r.currentRing()
+		if err != nil {
+			return r.result, err
+		}
+
+		for _, t := range ring.takeoversOf(r.deadHost.ID) {
+			if slices.Contains(r.priorTakeovers, t) {
+				continue
+			}
+			if t.To != ipam.HostID(ring.State.Self) {
+				// An evicted host may be taken over automatically, which serves the operator just as well.
+				if r.deadHost.Liveness == mesh.Evicted {
+					return r.reportDecided(ctx, ring)
+				}
+				return r.result, &api.Error{
+					Msg:        fmt.Sprintf("%s took over from %s at the same time", hostLabel(ring.State, t.To), r.label),
+					HintText:   "nothing is left to do: `weft status ipam`",
+					HTTPStatus: http.StatusConflict,
+				}
+			}
+			if !ring.Ledger.Pending(t) {
+				r.result.IPs = addressesTaken(ring, t)
+				r.opts.Log.Info("took over a dead host",
+					"peer", r.deadHost.ID.String(), "addresses", r.result.IPs, "forced", t.Forced)
+				return r.result, nil
+			}
+		}
+
+		select {
+		case <-nextPass:
+		case <-waitCtx.Done():
+			// If the takeover is decided and only lacks confirmations that are bound to come, wait for those too.
+			t, decided := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+			if decided && !slices.Contains(r.priorTakeovers, t) && r.expectsConfirmation(ring, t) {
+				return r.reportDecided(ctx, ring)
+			}
+			return r.result, r.explainFailure(ring)
+		}
+	}
+}
+
+// expectsConfirmation reports whether a takeover lacks confirmations, all of which are due within confirmationDelay.
+func (r *removal) expectsConfirmation(ring *ringView, t ipam.Takeover) bool {
+	r.mu.Lock()
+	env := r.envLocked(ring)
+	r.mu.Unlock()
+
+	due, absent := unconfirmedHosts(ring, env, t)
+	return !t.Forced && env.Alive(t.To) && len(due) > 0 && len(absent) == 0
+}
+
+// unconfirmedHosts returns the hosts that a takeover waits for. The wait for those that are due ends without the
+// operator: they are reachable, or they are the dead host, which this router has not missed for deadAfter yet.
+func unconfirmedHosts(ring *ringView, env ipam.Inputs, t ipam.Takeover) (due, absent []ipam.HostID) {
+	for _, host := range ring.Ledger.MissingConfirmations(t, env) {
+		if env.Alive(host) || host == t.From {
+			due = append(due, host)
+		} else {
+			absent = append(absent, host)
+		}
+	}
+	return due, absent
+}
+
+// awaitCompletion waits up to completionTimeout for a takeover to complete, or longer if confirmations are due. It
+// returns the newest result of currentRing.
+func (r *removal) awaitCompletion(
+	ctx context.Context,
+	ring *ringView,
+	t ipam.Takeover,
+	currentRing func() (*ringView, error),
+) *ringView {
+	timeout := meshTimeout(r.mesh, completionTimeout)
+	if r.expectsConfirmation(ring, t) {
+		timeout += confirmationDelay
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	_ = r.opts.Passes.Until(ctx, func() bool {
+		if latest, err := currentRing(); err == nil {
+			ring = latest
+		}
+		return !ring.Ledger.Pending(t)
+	})
+	return ring
+}
+
+// tooSoonError returns the error for a host that has not been unreachable for long enough. downFor is the length of its
+// absence, or this router's uptime if it has never seen the host.
+func tooSoonError(label, argument string, downFor time.Duration, wasSeen bool) error {
+	remaining := max(deadAfter-downFor, time.Second).Round(time.Second)
+	e := &api.Error{
+		Msg: fmt.Sprintf("%s was seen %v ago, and is considered dead only after %v",
+			label, downFor.Round(time.Second), deadAfter),
+		HintText:   fmt.Sprintf("try again in %v: weft rmpeer %s", remaining, argument),
+		HTTPStatus: http.StatusConflict,
+	}
+	if !wasSeen {
+		e.Msg = fmt.Sprintf("%s is not known to have been unreachable for %v: this router has only run for %v",
+			label, deadAfter, downFor.Round(time.Second))
+	}
+	return e
+}
+
+// addressesTaken returns the number of addresses that a takeover transferred.
+func addressesTaken(ring *ringView, t ipam.Takeover) (n uint64) {
+	seen := map[ipam.Grant]bool{}
+	for _, f := range ring.Folded.Facts {
+		if f.Kind == ipam.FactAccept && t.CompletedBy(f.Grant) && !seen[f.Grant] {
+			seen[f.Grant] = true
+			n += ipam.Size(f.Grant.Prefix)
+		}
+	}
+	return n
+}
+
+// forceTakeover takes over from a dead host without a vote.
+func (r *removal) forceTakeover() error {
+	// Two concurrent calls would count as one takeover.
+	r.appendMu.Lock()
+	defer r.appendMu.Unlock()
+
+	ring, err := r.currentRing()
+	if err != nil {
+		return err
+	}
+	fact, err := payload.EncodeFact(ring.Ledger.Force(ipam.HostID(r.deadHost.ID)))
+	if err != nil {
+		return err
+	}
+
+	r.opts.Log.Warn("taking over a host by force", "peer", r.deadHost.ID.String())
+	if _, err := r.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: fact}); err != nil {
+		return err
+	}
+	r.opts.Poke()
+	return nil
+}
+
+// explainFailure explains why the takeover did not complete in time.
+func (r *removal) explainFailure(ring *ringView) error {
+	r.mu.Lock()
+	env := r.envLocked(ring)
+	r.mu.Unlock()
+
+	// The takeover is decided, so it is waiting for its completion.
+	if t, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !slices.Contains(r.priorTakeovers, t) {
+		reason, tip := explainPending(ring, env, t)
+		return &api.Error{
+			Msg:        fmt.Sprintf("the takeover from %s is decided but not complete yet: %s", r.label, reason),
+			HintText:   tip,
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+
+	// It is undecided: either too few voters are reachable, or too few of them consider the host dead.
+	voters := ring.Ledger.Voters()
+	var missing []ipam.HostID
+	for _, voter := range voters {
+		if !env.Alive(voter) {
+			missing = append(missing, voter)
+		}
+	}
+
+	quorum := len(voters)/2 + 1
+	if len(voters)-len(missing) >= quorum {
+		return &api.Error{
+			Msg: fmt.Sprintf("%d of the %d voters must consider %s dead; enough are reachable, "+
+				"but not all of them have missed it for %v yet: their routers may have restarted recently",
+				quorum, len(voters), r.label, deadAfter),
+			HintText:   "try again in a minute: weft rmpeer " + ring.hostArgument(r.deadHost.ID),
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+
+	return &api.Error{
+		Msg: fmt.Sprintf("no majority of the voters has confirmed that %s is dead: %d of %d are needed, "+
+			"and %d are reachable (unreachable: %s)",
+			r.label, quorum, len(voters), len(voters)-len(missing), hostLabels(ring.State, missing)),
+		HintText: fmt.Sprintf("bring more of them back; or, if you are certain that %s will never return "+
+			"(if it still runs, its addresses are allocated twice): weft rmpeer --force %s",
+			r.label, ring.hostArgument(r.deadHost.ID)),
+		HTTPStatus: http.StatusConflict,
+	}
+}
+
+// explainPending returns what a decided but incomplete takeover is waiting for, and a hint.
+func explainPending(ring *ringView, env ipam.Inputs, t ipam.Takeover) (reason, tip string) {
+	// Only the new owner can complete a takeover.
+	if env.WasReset(t.To) {
+		return hostLabel(ring.State, t.To) + " has left the mesh",
+			"reclaim the space that it was due to receive: " + ring.removeNamed(t.To)
+	}
+	if !env.Alive(t.To) {
+		return hostLabel(ring.State, t.To) + " is itself unreachable",
+			"the takeover completes when that host is reachable again; if it is dead too: " + ring.removeNamed(t.To)
+	}
+
+	// A forced takeover waits for no other host.
+	if t.Forced {
+		return "the new owner has not accepted the space yet", "try again in a moment"
+	}
+
+	// The other members must confirm a decided one, because they may have accepted a grant from the dead host.
+	due, absent := unconfirmedHosts(ring, env, t)
+	if len(absent) > 0 {
+		return hostLabels(ring.State, absent) + " may have received grants from it that no other host knows of",
+			"the takeover completes when they are reachable again; if they are dead too: " + ring.removeCommand(absent)
+	}
+	if len(due) > 0 {
+		return "waiting for confirmation from " + hostLabels(ring.State, due) +
+				", which takes about a minute after a host has restarted",
+			"wait for the takeover to complete; if it does not, check `weft status` on those hosts"
+	}
+
+	// Decided takeovers complete in order, so an earlier one may hold this one up.
+	for _, earlier := range ring.pendingTakeovers() {
+		if earlier.ID < t.ID && !earlier.Forced {
+			reason, tip = explainPending(ring, env, earlier)
+			return fmt.Sprintf("%s must first take over from %s: %s",
+				hostLabel(ring.State, earlier.To), hostLabel(ring.State, earlier.From), reason), tip
+		}
+	}
+
+	return "the new owner has not accepted the space yet", "try again in a moment"
+}

@@ -1,0 +1,263 @@
+package addrspace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// A takeover by majority waits until every other dead host is removed too, and the oplog cannot be
+// compacted meanwhile. So the number of hosts that can be removed together is limited.
+const (
+	entriesToDecide   = 3 // a promise, a vote and a confirmation
+	entriesToCarryOut = 2 // the acceptance of the space, and its completion
+	// maxLogToRemove leaves room for the base that compacts the oplog afterwards.
+	maxLogToRemove = mesh.MaxSnapshot - 256
+)
+
+// removalsThatFit returns how many more hosts can be removed before an oplog has limit IPAM entries.
+func (v *ringView) removalsThatFit(limit int) int {
+	room := limit - v.longestLog - entriesToCarryOut*len(v.pendingTakeovers())
+	return max(room, 0) / (entriesToDecide + entriesToCarryOut)
+}
+
+// pendingTakeovers returns the takeovers that are decided but not completed.
+func (v *ringView) pendingTakeovers() []ipam.Takeover { return v.Ledger.PendingTakeovers() }
+
+// takeoversOf returns the takeovers of a host's space.
+func (v *ringView) takeoversOf(id peer.ID) (ts []ipam.Takeover) {
+	for _, t := range v.Ledger.Takeovers() {
+		if t.From == ipam.HostID(id) {
+			ts = append(ts, t)
+		}
+	}
+	return ts
+}
+
+// DeadHost is a host that has failed and has not been removed.
+type DeadHost struct {
+	Peer     string `json:"peer"`
+	Nickname string `json:"nickname,omitempty"`
+	Seconds  int64  `json:"seconds"` // for how long this router has not reached it
+
+	id peer.ID
+}
+
+// DeadHosts returns the hosts that have been failed for olderThan, which is at least MinAbsence. Hosts
+// that announced a stop are not among them. Voters come first, because removing them protects the quorum.
+func (sp *Manager) DeadHosts(olderThan time.Duration) ([]DeadHost, error) {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil, errNotJoined
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	sp.presence.recordLiveness(ring.State)
+	return sp.deadHostsLocked(ring, olderThan), nil
+}
+
+// hasFailed reports whether a host is absent without having been stopped, reset or evicted.
+func (v *ringView) hasFailed(h mesh.Host) bool {
+	missing := h.Liveness == mesh.Failed || h.Liveness == mesh.Unseen
+	return missing && !isUp(h) && !v.wasReset(h.ID)
+}
+
+// deadHostsLocked implements DeadHosts. The hosts that do not vote are sorted, longest absent first. mu is held.
+func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []DeadHost {
+	// The lists are not nil, so that an empty result is [] in JSON.
+	voters, others := []DeadHost{}, []DeadHost{}
+	voterSet := ring.Ledger.Voters()
+	for _, h := range ring.State.Hosts {
+		o, absence := ipam.HostID(h.ID), sp.presence.downFor(h)
+		if !ring.hasFailed(h) || absence < max(olderThan, deadAfter) || ring.removed[o] {
+			continue
+		}
+
+		dead := DeadHost{Peer: h.ID.String(), Nickname: h.Record.Nickname, Seconds: int64(absence.Seconds()), id: h.ID}
+		if slices.Contains(voterSet, o) {
+			voters = append(voters, dead)
+		} else {
+			others = append(others, dead)
+		}
+	}
+
+	slices.SortStableFunc(others, func(x, y DeadHost) int { return cmp.Compare(y.Seconds, x.Seconds) })
+	return append(voters, others...)
+}
+
+// DeadRemoval is the result of RemoveDead.
+type DeadRemoval struct {
+	Removed []removed `json:"removed"`
+	Error   string    `json:"error,omitempty"` // why the other hosts are not removed, or not completely
+	Hint    string    `json:"hint,omitempty"`
+}
+
+// RemoveDead implements `weft rmpeer --dead`: it removes the hosts that DeadHosts returns, and waits until their
+// addresses are taken over. It returns an error only if it has removed none. After a partial success, the failure is
+// part of the result, so that the caller still learns which hosts were removed.
+func (sp *Manager) RemoveDead(ctx context.Context, olderThan time.Duration, force bool) (DeadRemoval, error) {
+	result := DeadRemoval{Removed: []removed{}} // not nil, so that it is [] in JSON
+	// A host whose state may be stale could contradict its own earlier votes.
+	if sp.MayBeStale() {
+		return result, errUnconfirmed
+	}
+	dead, err := sp.DeadHosts(olderThan)
+	if err != nil {
+		return result, err
+	}
+
+	// No takeover by vote completes until all dead hosts are removed. So start none unless there is room for all.
+	if !force && len(dead) > 0 {
+		// The votes take room in the oplog of every voter.
+		ring := sp.cachedRing.Load()
+		if fit := ring.removalsThatFit(maxLogToRemove); len(dead) > fit {
+			return result, &api.Error{
+				Msg: fmt.Sprintf("%d hosts are dead, but the oplog only has room to remove %d by majority",
+					len(dead), fit),
+				HintText:   "if none of them still runs: weft rmpeer --dead --force --older-than " + olderThan.String(),
+				HTTPStatus: http.StatusConflict,
+			}
+		}
+		// The dead hosts' address blocks take room in this host's oplog.
+		if err := sp.ensureCapacityForDead(ctx, ring); err != nil {
+			return result, err
+		}
+	}
+
+	done, failure := sp.removeAll(ctx, dead, force)
+	if len(done) == 0 {
+		return result, failure
+	}
+	result.Removed = done
+	if failure != nil {
+		result.Error = failure.Error()
+	}
+	if e, ok := errors.AsType[*api.Error](failure); ok {
+		result.Hint = e.HintText
+	}
+	return result, nil
+}
+
+// removeAll takes over from the dead hosts, and returns the removals that are complete. It stops waiting at the first
+// failure, and returns that too.
+func (sp *Manager) removeAll(ctx context.Context, dead []DeadHost, force bool) (done []removed, _ error) {
+	// Have all takeovers decided before waiting for any, because each waits for the other dead hosts to be removed.
+	var decided []*removal
+	for _, host := range dead {
+		r, err := sp.decideRemoval(ctx, host.id, force)
+		if err != nil {
+			return completedRemovals(sp.cachedRing.Load(), decided), err
+		}
+		if r != nil { // nil: the host needs no removal any more
+			decided = append(decided, r)
+		}
+	}
+
+	// Wait for all together while they make progress. One that is left then gets its own wait, which is longer if it
+	// only lacks confirmations that are bound to come.
+	ring := sp.awaitTakeovers(ctx)
+	for i, r := range decided {
+		takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+		if ok && ring.Ledger.Pending(takeover) {
+			ring = r.awaitCompletion(ctx, ring, takeover, sp.currentRing)
+		}
+		if !ok || ring.Ledger.Pending(takeover) {
+			return append(done, completedRemovals(ring, decided[i+1:])...), r.explainFailure(ring)
+		}
+		r.result.IPs = addressesTaken(ring, takeover)
+		done = append(done, r.result)
+	}
+	return done, nil
+}
+
+// completedRemovals returns the results of those removals whose takeovers are complete, without waiting for the others.
+func completedRemovals(ring *ringView, removals []*removal) (done []removed) {
+	for _, r := range removals {
+		if takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !ring.Ledger.Pending(takeover) {
+			r.result.IPs = addressesTaken(ring, takeover)
+			done = append(done, r.result)
+		}
+	}
+	return done
+}
+
+// decideRemoval has the takeover of one dead host decided, without waiting until it is completed. The
+// result is nil if the host has come back, or was removed or forgotten meanwhile.
+func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*removal, error) {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil, err
+	}
+	h, known := ring.State.Host(id)
+	if !known || isUp(h) || ring.removed[ipam.HostID(id)] {
+		return nil, nil
+	}
+
+	if err := ring.checkInstancesLeft(); err != nil {
+		return nil, err
+	}
+	if err := sp.ensureCapacity(ctx, ring, ipam.HostID(id)); err != nil {
+		return nil, err
+	}
+
+	// A forced takeover needs no votes, but still takes room in the oplog.
+	if force && ring.removalsThatFit(maxLogToRemove) == 0 {
+		return nil, &api.Error{
+			Msg:        "the oplog has no room for further removals until it is compacted",
+			HintText:   fmt.Sprintf("run the same command again in %v", compactInterval),
+			HTTPStatus: http.StatusConflict,
+		}
+	}
+
+	r := sp.newRemoval(ring, h, force)
+	if err := r.start(ctx, ring, force); err != nil {
+		return nil, err
+	}
+	defer r.withdrawProposal()
+
+	// Wait for the decision. A forced takeover waits for no other host, so also wait until it is complete.
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
+	defer cancel()
+	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+		if latest, err := sp.currentRing(); err == nil {
+			ring = latest
+		}
+		t, _ := ring.Ledger.LastTakeover(ipam.HostID(id))
+		return ring.removed[ipam.HostID(id)] && !(force && ring.Ledger.Pending(t))
+	})
+	if waitErr != nil {
+		return nil, r.explainFailure(ring)
+	}
+	return r, nil
+}
+
+// awaitTakeovers waits until all takeovers are completed, or none has been for takeoverTimeout. It returns
+// the newest ring.
+func (sp *Manager) awaitTakeovers(ctx context.Context) *ringView {
+	ring := sp.cachedRing.Load()
+	// Each completed takeover restarts the timeout.
+	for left := len(ring.pendingTakeovers()); left > 0; left = len(ring.pendingTakeovers()) {
+		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
+		stalled := sp.opts.Passes.Until(wait, func() bool {
+			if latest, err := sp.currentRing(); err == nil {
+				ring = latest
+			}
+			return len(ring.pendingTakeovers()) < left
+		})
+		cancel()
+		if stalled != nil {
+			break
+		}
+	}
+	return ring
+}

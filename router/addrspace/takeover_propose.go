@@ -1,0 +1,218 @@
+package addrspace
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// methodTake asks a voter to propose a takeover. The body is the dead host's ID.
+const methodTake = "space.take"
+
+// proposeTakeover proposes the takeover if this host is a voter, and otherwise asks a reachable voter to.
+func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
+	dead := r.deadHost.ID
+	if err := r.queueProposal(); err != nil {
+		return err
+	}
+
+	// On a voter, the next reconciliation starts the ballot.
+	voters := ring.Ledger.Voters()
+	if slices.Contains(voters, ipam.HostID(ring.State.Self)) {
+		r.mu.Lock()
+		r.proposer.resetBackoff()
+		r.mu.Unlock()
+		r.opts.Poke()
+		return nil
+	}
+
+	// One voter that agrees to propose it is enough. This host remains the new owner.
+	var refusals []string
+	for _, voter := range voters {
+		if h, ok := ring.State.Host(peer.ID(voter)); !ok || h.Liveness != mesh.Alive {
+			continue
+		}
+
+		callCtx, cancel := r.mesh.WithTimeout(ctx, 5*time.Second, peer.ID(voter))
+		_, err := r.mesh.Call(callCtx, peer.ID(voter), methodTake, dead[:])
+		cancel()
+		if err == nil {
+			return nil
+		}
+		refusals = append(refusals, fmt.Sprintf("%s: %v", hostLabel(ring.State, voter), err))
+	}
+
+	r.withdrawProposal()
+	return notProposedError(ring.hostArgument(dead), r.label, refusals)
+}
+
+// queueProposal records the proposal for the takeover, if it fits beside concurrent ones. On a host that does not vote,
+// the proposal only reserves that room.
+func (r *removal) queueProposal() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	ring, err := r.currentRing()
+	if err != nil {
+		return err
+	}
+	if err := r.budgetLocked(ring).checkTakeover(ipam.HostID(r.deadHost.ID)); err != nil {
+		return err
+	}
+
+	r.proposer.queueTakeover(r.deadHost.ID, proposal{requestedAt: time.Now()})
+	return nil
+}
+
+// withdrawProposal stops proposing the takeover, unless another host has asked for it.
+func (r *removal) withdrawProposal() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if w := r.proposer.queued[r.deadHost.ID]; w.newOwner.IsZero() {
+		delete(r.proposer.queued, r.deadHost.ID)
+	}
+}
+
+// notProposedError returns the error for a takeover that no voter proposed. refusals holds their replies.
+func notProposedError(argument, label string, refusals []string) error {
+	e := &api.Error{
+		Msg:        fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", label),
+		HTTPStatus: http.StatusConflict,
+		HintText: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the addresses " +
+			"of a host that still runs are allocated twice: weft rmpeer --force " + argument,
+	}
+	if len(refusals) > 0 {
+		e.Msg = fmt.Sprintf("cannot propose the removal of %s: %s", label, strings.Join(refusals, "; "))
+		e.HintText = "try again in a minute: weft rmpeer " + argument
+	}
+	return e
+}
+
+// maxQueuedTakeovers is the number of queued takeovers at which this host rejects further requests from peers.
+const maxQueuedTakeovers = 8
+
+// proposeFor proposes a takeover on behalf of a peer, for up to takeoverTimeout. Decisions are permanent, so it
+// refuses if the dead host is unknown, was already taken over, or was reachable recently.
+func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
+	if len(body) != len(peer.ID{}) {
+		return payload.ErrMalformed
+	}
+	dead := peer.ID(body)
+	ring, err := sp.currentRing()
+	if err != nil {
+		return err
+	}
+
+	// A forgotten host can still own space.
+	host, known := ring.State.Host(dead)
+	if !known {
+		host, known = sp.forgottenStandIn(ring, dead)
+	}
+	label := hostLabel(ring.State, ipam.HostID(dead))
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	env := sp.envLocked(ring)
+	// Drop the peers' requests that are complete or impossible, so that they do not count against the limit.
+	for id, request := range sp.proposer.queued {
+		removable := env.Dead(ipam.HostID(id)) && ring.Ledger.CanTakeOver(ipam.HostID(id))
+		if !request.newOwner.IsZero() && !removable {
+			delete(sp.proposer.queued, id)
+		}
+	}
+
+	old, queued := sp.proposer.queued[dead]
+	switch {
+	case !known || host.Self:
+		return fmt.Errorf("no other host %s is known here", label)
+	case !env.Dead(ipam.HostID(dead)):
+		return fmt.Errorf("%s was seen here %v ago", label, time.Since(sp.presence.lastSeen(dead)).Round(time.Second))
+	case !ring.Ledger.CanTakeOver(ipam.HostID(dead)):
+		return fmt.Errorf("%s was taken over already", label)
+	case queued && old.newOwner != from:
+		return fmt.Errorf("another host is taking over from %s", label)
+	case !queued && len(sp.proposer.queued) >= maxQueuedTakeovers:
+		return fmt.Errorf("%d takeovers are already queued", len(sp.proposer.queued))
+	}
+
+	// The peer waits only for seconds, so skip the backoff, but rarely enough that it cannot fill the oplog.
+	if !queued && time.Since(sp.proposer.hurriedAt) >= time.Minute {
+		sp.proposer.hurriedAt = time.Now()
+		sp.proposer.resetBackoff()
+	}
+
+	// A repeated request extends the deadline. The timer drops the request, unless it was renewed meanwhile.
+	sp.proposer.queueTakeover(dead, proposal{newOwner: from, requestedAt: time.Now(), ballotCount: old.ballotCount})
+	time.AfterFunc(takeoverTimeout, func() {
+		sp.mu.Lock()
+		defer sp.mu.Unlock()
+		request := sp.proposer.queued[dead]
+		if request.newOwner == from && time.Since(request.requestedAt) >= takeoverTimeout {
+			delete(sp.proposer.queued, dead)
+		}
+	})
+
+	sp.opts.Poke()
+	return nil
+}
+
+// proposal is a takeover that this host is to propose.
+type proposal struct {
+	newOwner    peer.ID // zero for this host, at its operator's request
+	requestedAt time.Time
+	ballotCount int
+}
+
+// nextTakeover returns the takeover to propose: that of the current ballot, then the operator's, then those of peers.
+// The one with the fewest ballots goes first, so that a takeover that the voters reject does not starve the others.
+func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.HostID) bool) ipam.Proposal {
+	var dead peer.ID
+	var chosen proposal
+	for id, candidate := range p.queued {
+		if !isRemovable(ipam.HostID(id)) {
+			continue
+		}
+
+		// Do not change the subject while its ballot may still succeed.
+		if id == p.lastSubject && time.Now().Before(p.nextBallotAt) {
+			dead, chosen = id, candidate
+			break
+		}
+		if dead.IsZero() || candidate.precedes(chosen) {
+			dead, chosen = id, candidate
+		}
+	}
+
+	if dead.IsZero() {
+		return ipam.Proposal{}
+	}
+	to := cmp.Or(chosen.newOwner, self)
+	return ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{ipam.HostID(dead), ipam.HostID(to)}}
+}
+
+// queueTakeover adds a takeover to propose.
+func (p *proposer) queueTakeover(dead peer.ID, w proposal) {
+	if p.queued == nil {
+		p.queued = map[peer.ID]proposal{}
+	}
+	p.queued[dead] = w
+}
+
+// precedes reports whether p is proposed before other: the operator's first, then by fewest ballots, then by age.
+func (p proposal) precedes(other proposal) bool {
+	if p.newOwner.IsZero() != other.newOwner.IsZero() {
+		return p.newOwner.IsZero()
+	}
+	return cmp.Or(cmp.Compare(p.ballotCount, other.ballotCount), p.requestedAt.Compare(other.requestedAt)) < 0
+}

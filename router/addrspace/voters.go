@@ -1,0 +1,120 @@
+package addrspace
+
+import (
+	"time"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// A voter that vanishes counts against the quorum until it is removed. So a host has to show that it
+// stays before it votes: hosts that were set up together vote within moments, but a worker that joins an
+// established mesh does not.
+const (
+	// candidacyDelay is how long a router runs before it offers to vote.
+	candidacyDelay = 10 * time.Second
+	// maxProbation limits the probation of a candidate, which is half of the mesh's age.
+	maxProbation = 24 * time.Hour
+)
+
+// The state file has two times, as RFC 3339 text.
+const (
+	bucket       = "space"
+	keyFirstSeen = "member-since" // when this host first ran in its mesh
+	keyThirdLost = "third-lost"   // when it last saw the voters drop below three; may be absent
+)
+
+// loadMemberSince reads when this host first ran in its mesh, and stores the time of this start if it
+// has not before. It also reads when a third voter was lost.
+func (sp *Manager) loadMemberSince() {
+	stored, err := sp.opts.File.Load(bucket)
+	var since time.Time
+	// A missing or unreadable time means that this is the first start.
+	if err == nil && since.UnmarshalText(stored[keyFirstSeen]) != nil {
+		since = time.Now()
+		err = sp.opts.File.Apply(bucket, map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano))}, nil)
+	}
+	if err != nil {
+		sp.opts.Log.Warn("cannot keep this host's time of joining; new hosts may become voters early", "err", err)
+		return
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	sp.memberSince = since
+	// Without a stored time, the usual probation applies.
+	_ = sp.thirdVoterLostAt.UnmarshalText(stored[keyThirdLost])
+}
+
+// recordVoterLoss records when the number of voters drops below three. The time is stored, because a reboot or an
+// upgrade must not keep a replacement from taking the seat.
+func (sp *Manager) recordVoterLoss(ring *ringView) {
+	now := time.Now()
+	three := len(ring.Ledger.Voters()) >= 3
+
+	sp.mu.Lock()
+	lost := sp.hadThreeVoters && !three
+	sp.hadThreeVoters = three
+	if lost {
+		sp.thirdVoterLostAt = now
+	}
+	sp.mu.Unlock()
+
+	if !lost {
+		return
+	}
+	put := map[string][]byte{keyThirdLost: []byte(now.Format(time.RFC3339Nano))}
+	if err := sp.opts.File.Apply(bucket, put, nil); err != nil {
+		sp.opts.Log.Warn("cannot store the loss of a voter; after a restart, its replacement may vote late", "err", err)
+	}
+}
+
+// abstainsLocked reports whether this host does not offer to vote now. Observers and ephemeral hosts never do, and
+// other hosts normally wait for candidacyDelay. mu is held.
+func (sp *Manager) abstainsLocked(l *ipam.Ledger) bool {
+	first, _ := l.SeedConfig()
+	// The first hosts have to vote on how to divide the range.
+	bootstraps := first > 0 && !l.Ring().Seeded()
+	voters := l.Voters()
+	// This host succeeds a sole voter that is being reset.
+	succeeds := len(voters) == 1 && time.Now().Before(sp.handoverPromises[peer.ID(voters[0])].expiresAt)
+	tooNew := !l.IsCandidate(ipam.HostID(sp.opts.ID)) && time.Since(sp.presence.startedAt) < candidacyDelay
+	return sp.opts.Init.Observer || sp.opts.Ephemeral || (tooNew && !bootstraps && !succeeds)
+}
+
+// onProbationLocked reports whether a host has not been reachable for long enough to vote. mu is held.
+func (sp *Manager) onProbationLocked(id peer.ID) bool {
+	since, alive := sp.presence.reachableSince[id]
+	return !alive || time.Since(since) < min(time.Since(sp.memberSince)/2, maxProbation)
+}
+
+// countPassedDeadlines counts the deadlines that have passed and that no event announces: this host's candidacyDelay,
+// probations, and the absences of hosts that are ephemeral or being taken over. Only a change of the count matters: a
+// reconciliation is then due.
+func (sp *Manager) countPassedDeadlines() (n int) {
+	ring := sp.cachedRing.Load()
+	if ring == nil {
+		return 0
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	if !sp.abstainsLocked(ring.Ledger) {
+		n++
+	}
+	for _, h := range ring.State.Hosts {
+		if h.Liveness == mesh.Alive && !sp.onProbationLocked(h.ID) {
+			n++
+		}
+	}
+
+	// This host confirms a takeover only once it has missed the dead host for deadAfter.
+	for _, t := range ring.pendingTakeovers() {
+		if time.Since(sp.presence.lastSeen(peer.ID(t.From))) >= deadAfter {
+			n++
+		}
+	}
+	return n + len(sp.expiredHostsLocked(ring))
+}

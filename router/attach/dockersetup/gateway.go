@@ -1,0 +1,238 @@
+package dockersetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"weft/api/report"
+	"weft/docker"
+	"weft/internal/wait"
+)
+
+// Containers keep docker_gwbridge for egress and published ports, because these alternatives fail:
+//
+//   - With weft as the gateway of containers without published ports, egress would bypass rules that name Docker's
+//     range or interfaces, and host services that admit only that range would break. Docker ranks gateways by network
+//     name, so weft would take a macvlan's default route. Containers with published ports would gain nothing.
+//   - If weft published ports itself, `docker ps`, `docker port` and -P would break, and two containers could get one
+//     port, because Docker cannot read a remote driver's port map.
+//   - A default route with the mesh address as its source needs NAT in every container, and most programs go by the
+//     route's interface.
+
+const (
+	// gatewayTimeout bounds the work for one container's start. Docker allows a driver call 30 s.
+	gatewayTimeout = 15 * time.Second
+	// startingTimeout is how long a start waits to find out whether Docker serves its API. Docker starts the containers
+	// that have a restart policy before it does.
+	startingTimeout = 250 * time.Millisecond
+	// connectDelay is how long Docker may take to connect a container to the bridge after the driver's Join.
+	connectDelay = time.Second
+	// checkInterval limits how often the bridge is compared with the defaults.
+	checkInterval = 500 * time.Millisecond
+)
+
+// gatewayDocker is the part of docker.Client that a gateway uses.
+type gatewayDocker interface {
+	Connection() uint64
+	Ping(context.Context) (string, error)
+	BridgeDefaults(context.Context) (map[string]string, error)
+	GatewayBridge(context.Context) (docker.GatewayBridge, error)
+	CreateGatewayBridge(context.Context, docker.GatewayBridge) error
+	GatewayUsers(context.Context, docker.GatewayBridge, string) ([]docker.GatewayUser, error)
+}
+
+// gateway gives docker_gwbridge Docker's default options for bridges, which Docker omits when it creates that network
+// itself. If there are no such defaults, it leaves the network to Docker.
+type gateway struct {
+	docker  gatewayDocker
+	log     *slog.Logger
+	notices atomic.Pointer[[]report.Notice]
+
+	lock               wait.Keyed // guards the fields below; unlike a mutex, it lets a driver call time out
+	defaults           map[string]string
+	defaultsConnection uint64    // the docker.Client.Connection that defaults were read in; 0: unknown
+	lastAdmitted       time.Time // when a container was last left to join an outdated bridge
+}
+
+// defaultsLocked returns Docker's defaults, which change only when it restarts.
+func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error) {
+	connection := g.docker.Connection()
+	if connection != 0 && connection == g.defaultsConnection {
+		return g.defaults, nil
+	}
+
+	defaults, err := g.docker.BridgeDefaults(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g.defaults, g.defaultsConnection = defaults, connection
+	return defaults, nil
+}
+
+// prepareBridge creates docker_gwbridge if it is missing, and replaces it if it lacks Docker's default options for
+// bridges and is unused. Docker is about to connect a container to it. Doing this only then leaves users free to
+// recreate the bridge themselves.
+func (g *gateway) prepareBridge(ctx context.Context) error {
+	// While Docker starts, it runs containers before it serves its API. Their start must not wait for that.
+	if g.docker.Connection() == 0 {
+		pingCtx, cancel := context.WithTimeout(ctx, startingTimeout)
+		defer cancel()
+		if _, err := g.docker.Ping(pingCtx); err != nil {
+			return nil // updateNotices reports the outcome
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	defer cancel()
+	unlock, err := g.lock.Lock(ctx, "")
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	// Without defaults, Docker's own bridge is fine.
+	defaults, err := g.defaultsLocked(ctx)
+	if len(defaults) == 0 {
+		return err
+	}
+
+	for {
+		bridge, err := g.docker.GatewayBridge(ctx)
+		if err != nil {
+			return err
+		}
+
+		outdated := outdatedOptions(bridge.Options, defaults)
+		switch untilConnected := connectDelay - time.Since(g.lastAdmitted); {
+		// The bridge is missing.
+		case bridge.ID == "":
+		case len(outdated) == 0:
+			return nil
+		case len(bridge.Members) > 0:
+			// A bridge in use cannot be replaced, so this container joins it as it is.
+			g.lastAdmitted = time.Now()
+			return nil
+		case untilConnected > 0:
+			// Removing the bridge now could fail the start of the container that was last admitted.
+			if err := wait.Sleep(ctx, untilConnected); err != nil {
+				return err
+			}
+			continue
+		}
+
+		// Docker fills in its defaults for the options that are left out.
+		bridge.Options = maps.Clone(bridge.Options)
+		for _, name := range outdated {
+			delete(bridge.Options, name)
+		}
+		if err := g.docker.CreateGatewayBridge(ctx, bridge); err != nil {
+			return err
+		}
+		g.log.Info("created docker_gwbridge with Docker's default options for bridges", "replaced", bridge.ID != "")
+		return nil
+	}
+}
+
+// updateNotices compares docker_gwbridge with Docker's default options for bridges, and stores the resulting notices.
+// It returns true if nothing can change until Docker restarts or reconnects: there are no such defaults, or no
+// connection.
+func (g *gateway) updateNotices(ctx context.Context) (settled bool) {
+	if g.docker.Connection() == 0 {
+		// Docker is down. Its containers may still run, so the notices stay.
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	defer cancel()
+	unlock, err := g.lock.Lock(ctx, "")
+	if err != nil {
+		return false
+	}
+	defaults, err := g.defaultsLocked(ctx)
+	unlock()
+
+	var notices []report.Notice
+	if len(defaults) > 0 {
+		notices, err = g.compareWithDefaults(ctx, defaults)
+	}
+
+	// A passing failure keeps the old notices. Any other one becomes a notice itself.
+	if errors.Is(err, docker.ErrUnavailable) || (err != nil && ctx.Err() != nil) {
+		return false
+	}
+
+	if err != nil {
+		notices = []report.Notice{{
+			Code:    report.NoticeBridgeDefaults,
+			Message: fmt.Sprintf("ports published on weft networks may ignore Docker's default-network-opts: %v", err),
+			Hint:    "allow weft to create and remove Docker networks: see docs/containers.md#docker-daemon-settings",
+		}}
+	}
+	g.notices.Store(&notices)
+	return err == nil && len(defaults) == 0
+}
+
+func (g *gateway) compareWithDefaults(ctx context.Context, defaults map[string]string) ([]report.Notice, error) {
+	bridge, err := g.docker.GatewayBridge(ctx)
+	if err != nil || len(bridge.Members) == 0 || len(outdatedOptions(bridge.Options, defaults)) == 0 {
+		return nil, err
+	}
+	users, err := g.docker.GatewayUsers(ctx, bridge, driverName)
+	return gatewayNotices(bridge, defaults, users), err
+}
+
+// watchGateway keeps the notices about docker_gwbridge current until ctx is canceled.
+func (nw *Network) watchGateway(ctx context.Context) {
+	for ctx.Err() == nil {
+		// changed fires when Docker reconnects or its networks change. reconciled fires after each reconciliation, and
+		// so after each start and stop of a container. Only one of them is awaited.
+		changed, reconciled := nw.dockerChanged.Next(), nw.opts.Passes.Next()
+		if nw.checkGateway(ctx) {
+			reconciled = nil
+		} else {
+			// A check that fails halfway changes Docker's networks itself, and would wake this loop again.
+			changed = nil
+			_ = wait.Sleep(ctx, checkInterval)
+		}
+
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-reconciled:
+		}
+	}
+}
+
+// checkGateway calls gateway.updateNotices, unless the host is being reset: that may create a network for a moment.
+func (nw *Network) checkGateway(ctx context.Context) (settled bool) {
+	nw.createMu.Lock()
+	defer nw.createMu.Unlock()
+	return nw.retired || nw.gateway.updateNotices(ctx)
+}
+
+// PrepareGateway applies Docker's defaults for bridges to docker_gwbridge. The driver calls it before Docker connects a
+// container to that bridge. A failure does not prevent the container's start: Notices reports its consequences.
+func (nw *Network) PrepareGateway(ctx context.Context) {
+	if err := nw.gateway.prepareBridge(ctx); err != nil {
+		nw.opts.Log.Warn("cannot apply Docker's default options for bridges to docker_gwbridge", "err", err)
+	}
+}
+
+// Notices describes duplicate networks, ignored bridge options, and how docker_gwbridge departs from Docker's defaults
+// for bridges while weft's containers use it.
+func (nw *Network) Notices() []report.Notice {
+	var all []report.Notice
+	for _, notices := range []*[]report.Notice{
+		nw.gateway.notices.Load(), nw.duplicateNotices.Load(), nw.optionNotices.Load(),
+	} {
+		if notices != nil {
+			all = append(all, *notices...)
+		}
+	}
+	return all
+}

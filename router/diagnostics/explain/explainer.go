@@ -1,0 +1,100 @@
+// Package explain tells `weft doctor` why a connection is allowed or denied, and probes the paths that are allowed. It
+// reads the plan of package guard, and changes nothing: no verdict of the firewall depends on this package.
+//
+// For `weft doctor api db:5432`, [Explainer.GetAccess] takes these steps:
+//
+//  1. It resolves both arguments to ends, one for each address (ends.go).
+//  2. It sends a query to the host of each end, whose verdict says how it treats the connection (verdict.go).
+//  3. It combines the verdicts into sentences (explanation.go). routed.go and outside.go do that for a target outside
+//     the mesh.
+//  4. If the connection is allowed and the source is local, it tries a TCP handshake (probe_connection.go).
+//
+// An Explainer is safe for concurrent use, and its goroutines end before its methods return.
+package explain
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+
+	"weft/api/doctor"
+	"weft/api/report"
+	"weft/api/workload"
+	"weft/dns"
+	"weft/docker"
+	"weft/host"
+	"weft/host/listeners"
+	"weft/internal/abridge"
+	"weft/internal/dualstack"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/access"
+)
+
+// Options are the settings and dependencies of an Explainer.
+type Options struct {
+	Self  peer.ID
+	Log   *slog.Logger
+	Guard *access.Guard
+
+	Containers Containers
+	Publisher  func() []netip.Prefix // the source addresses of this host's published ports
+	// Names returns the records of all hosts, and a channel that is closed when they change.
+	Names func() (*dns.Table, <-chan struct{})
+	Host  func() host.Config // as last planned, for its network policies; may be nil
+	State func() *mesh.State
+	// Refused reports whether this host exchanges no packets with an address, because it does not agree with the
+	// address's owner on the network there. It may be nil.
+	Refused func(netip.Addr) (owner peer.ID, refused bool)
+	// Call is mesh.Mesh.Call, limited to QueryTimeout plus some round trips.
+	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
+
+	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. via is the other
+	// host that would forward it, if any. Route may be nil.
+	Route func(source, target netip.Addr) (result doctor.Result, via peer.ID, found bool)
+	// HostLocal returns this host's addresses and the networks of its local bridges. Route requires it.
+	HostLocal func() ([]netip.Prefix, error)
+	// Diverts reports whether this host routes an address of the mesh's range to another network. It may be nil.
+	Diverts func(netip.Addr) bool
+
+	IPv6       dualstack.Range           // the mesh's
+	VirtualIPs func() []report.VirtualIP // of this host
+	// Service returns the Kubernetes Service to which this node translates a destination, if any.
+	Service func(context.Context, workload.ServiceQuery) (workload.Service, error)
+
+	// Resolve returns what DNS answers for a short name in a local container, or nothing if that is unknown. It may be
+	// nil.
+	Resolve func(ctx context.Context, client netip.Addr, name string) []netip.Addr
+	// BridgeHint says how to convert the Compose bridges of a local container, given by name or key, or returns "" if
+	// it has none. It may be nil.
+	BridgeHint func(ctx context.Context, container string) string
+	// Listed returns the services that have a name, including their stopped replicas. It may be nil.
+	Listed func(name string) []report.Service
+	// ListDocker returns this host's running Docker containers, and ReadHosts the /etc/hosts of one. Both may be nil.
+	ListDocker func(context.Context) ([]docker.Container, error)
+	ReadHosts  func(ctx context.Context, container string) ([]byte, error)
+}
+
+// Containers is the part of attach.Containers that an Explainer uses.
+type Containers interface {
+	NameOf(key string) string
+	Report(only []string) []report.Attachment
+}
+
+// Explainer answers doctor's questions about connections, from this host and from its peers.
+type Explainer struct {
+	opts Options
+
+	// Tests replace these.
+	sourceAddr   func(netNS string, to netip.Addr) (netip.Addr, error)
+	tcpListeners func(netNS string) ([]netip.AddrPort, error)
+	sendProbe    func(context.Context, probe) error
+}
+
+// New returns an Explainer.
+func New(o Options) *Explainer {
+	return &Explainer{opts: o, sourceAddr: sourceAddr, tcpListeners: listeners.TCP, sendProbe: sendProbe}
+}
+
+// listFirstFew joins the first items of a list, and counts the rest.
+func listFirstFew(items []string) string { return abridge.List(items, 5, " and ") }

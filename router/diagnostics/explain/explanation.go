@@ -1,0 +1,198 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"weft/api/doctor"
+	"weft/dns/directory"
+	"weft/internal/abridge"
+	"weft/mesh"
+)
+
+// explanation combines the verdicts of both ends about connections to one address on the mesh. It is pure. The texts of
+// its outcomes complete a sentence about the connection.
+type explanation struct {
+	connection
+	state         *mesh.State
+	targetHost    mesh.Host // of the target
+	targetVerdict verdict   // of that host
+	targetNetwork string    // empty if it has no name
+	origins       []origin  // by source
+
+	networks directory.Networks
+	targetID string // see end.workloadID
+}
+
+// allowed and fails return the outcome of a connection. try is the hint.
+func allowed(text string) doctor.Result    { return doctor.Result{OK: true, Text: text} }
+func fails(text, try string) doctor.Result { return doctor.Result{Text: text, Try: try} }
+
+// uncheckable is the outcome for a connection whose fate weft cannot know.
+func uncheckable(reason string) doctor.Result {
+	return fails("cannot be checked: "+reason, "try the connection, then run `weft denied` on the hosts of both ends")
+}
+
+var ownNode = allowed("is allowed: weft does not filter traffic between a workload and its own node")
+
+// results returns doctor's results for the connections to one target, with one result for the sources that share an
+// outcome. It first completes x with what the sources' hosts know about their subnets.
+func (x *explanation) results() (out []doctor.Result) {
+	x.sources = slices.Clone(x.sources)
+	// x.origins has the host of each source, with that host's verdict: its account of how it treats the connection.
+	for i, o := range x.origins {
+		// queryOrigins skips the target's host, whose verdict also covers its own sources.
+		if o.host.ID == x.targetHost.ID {
+			x.origins[i].verdict = x.targetVerdict
+		}
+		x.sources[i].subnet = cmp.Or(x.origins[i].verdict.sourceAt(i).Subnet, x.sources[i].subnet)
+	}
+
+	// x.families has one address family, or IPv4 and then IPv6. The first is reported in full. The second is reported
+	// only where both ends are dual-stack and its outcome differs, and describeOutcomes omits the results that stay
+	// zero.
+	var firstFamily []doctor.Result
+	for _, family := range x.families {
+		results := make([]doctor.Result, len(x.sources))
+		for i, o := range x.origins {
+			outcome := x.outcomeOf(i, family)
+			dualStack := x.targetVerdict.IPv6 && o.verdict.sourceAt(i).IPv6
+			if firstFamily == nil || (dualStack && outcome.OK != firstFamily[i].OK) {
+				results[i] = outcome
+			}
+		}
+		firstFamily, out = results, append(out, x.describeOutcomes(results, family)...)
+	}
+	return out
+}
+
+// outcomeOf returns what becomes of the connection from the source with index i. It is zero for an address that the
+// source does not use for this target.
+func (x explanation) outcomeOf(i, family int) doctor.Result {
+	verdict := x.targetVerdict
+	origin := x.origins[i]
+	source := x.sources[i]
+	details := origin.verdict.sourceAt(i)
+	target := end{addr: x.Target, subnet: verdict.Subnet}
+
+	// The cases first rule out missing information, then handle ends that are not ordinary workloads, and last apply
+	// the rules to ends that share a subnet.
+	switch {
+	case !verdict.Subnet.IsValid():
+		return fails("fails: no running container has that address", "weft containers")
+	case origin.err != nil && (family == ipv6 || origin.host.Record.Has(mesh.FeaturePolicy)):
+		// The source's host is needed only for IPv6, and if it may have network policies.
+		return origin.noAnswerResult(x.state)
+	case family == ipv6 && origin.verdict.lacksDetails && !source.outsideMesh:
+		return uncheckable("the source's host is down")
+	case family == ipv6 && !verdict.IPv6:
+		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md")
+	case family == ipv6 && !details.IPv6 && !source.outsideMesh:
+		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md")
+	case source.outsideMesh && (!verdict.Node || verdict.isNode(x.Target)):
+		return fails("is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
+			"see docs/expose.md")
+	case source.outsideMesh:
+		r := x.byRules(i, family)
+		r.Text += " (through a NodePort, load balancer or hostPort of this node; through another node, " +
+			"the source is that node)"
+		return r
+	case verdict.isNode(source.addr), verdict.isNode(x.Target) && origin.host.ID == x.targetHost.ID && !details.Client:
+		return ownNode
+	case target.sharesSubnetWith(source) && verdict.sourceAt(i).Refused:
+		return x.refusedBy(x.targetHost)
+	case target.sharesSubnetWith(source) && details.Refused:
+		return x.refusedBy(origin.host)
+	case target.sharesSubnetWith(source):
+		return x.byRules(i, family)
+	// the source uses its address on the target's network instead
+	case slices.ContainsFunc(x.sources, target.sharesSubnetWith):
+		return doctor.Result{}
+	}
+
+	// The ends share no subnet, so the result lists the networks of both. The target's name may also mean containers of
+	// other projects, which get their own results.
+	isOtherWorkload := func(t end) bool { return t.workloadID != x.targetID }
+	targets := append(slices.DeleteFunc(slices.Clone(x.targets), isOtherWorkload), target)
+	text := fmt.Sprintf("is denied: they are in different subnets: %s is on %s, and %s is on %s",
+		x.sourceArg, x.networksOf(x.sources), x.targetArg, x.networksOf(targets))
+	return fails(text, appendBridgeHint(x.joinHint(i), details.BridgeHint))
+}
+
+// networksOf lists the networks of some ends.
+func (x explanation) networksOf(ends []end) string {
+	var names []string
+	for _, e := range ends {
+		// The subnet of a source may be unknown if its host has not answered.
+		if e.subnet.IsValid() {
+			names = append(names, cmp.Or(x.networks.Name(e.subnet), e.subnet.String()))
+		}
+	}
+	slices.Sort(names)
+	return cmp.Or(abridge.List(slices.Compact(names), maxExplained, " and "), "an unknown network")
+}
+
+// refusedBy is the outcome for ends whose hosts do not agree on a network.
+func (x explanation) refusedBy(h mesh.Host) doctor.Result {
+	name := hostName(x.state, h.ID)
+	return fails("is denied: "+name+" exchanges no packets with the other host in that subnet, "+
+		"because another network may have addresses there", "run `weft status` on "+name)
+}
+
+// byRules returns the outcome for ends that share a subnet. It applies the target's access rules, and then the network
+// policies of both ends.
+func (x explanation) byRules(i, family int) doctor.Result {
+	verdict := x.targetVerdict
+	rule := ""
+	result := allowed("is allowed: " + x.targetArg + " has no access rules")
+	switch {
+	case !verdict.Guarded && verdict.Node:
+		result.Text += ", and no NetworkPolicy restricts the connection"
+	case !verdict.Guarded:
+	case verdict.Closed != "":
+		return fails("is denied: "+shorten(verdict.Closed), "run `weft status` on this host")
+	case verdict.Allowed[i] == "":
+		text := fmt.Sprintf("is denied: no rule matches in %q", shorten(verdict.Rules))
+		return x.withMissingListener(fails(text, x.ruleHint(x.sources[i])))
+	default:
+		rule = "the rule " + shorten(verdict.Allowed[i])
+	}
+
+	egress := x.origins[i].verdict.sourceAt(i).Egress[family]
+	ingress := verdict.sourceAt(i).Ingress[family]
+	result = byPolicies(result, rule, egress, ingress)
+	if result.OK {
+		return result
+	}
+	return x.withMissingListener(result)
+}
+
+// byPolicies applies the network policies to a connection that the access rules allow. rule describes the access rule
+// that allows it, and is empty if the target has none. If neither a rule nor a policy has a say, byPolicies returns
+// unrestricted.
+func byPolicies(unrestricted doctor.Result, rule string, egress, ingress policyEffect) doctor.Result {
+	var allowedBy []string
+	if rule != "" {
+		allowedBy = append(allowedBy, rule)
+	}
+	for i, effect := range []policyEffect{egress, ingress} {
+		direction := [...]string{"egress", "ingress"}[i]
+		if effect.Denied {
+			return fails(
+				fmt.Sprintf("is denied by NetworkPolicy: no %s rule matches in %s",
+					direction, shorten(effect.Policies)),
+				fmt.Sprintf("add an %s rule to one of these policies, or to a new one", direction))
+		}
+		if effect.Policies != "" {
+			policy := fmt.Sprintf("an %s rule of NetworkPolicy %s", direction, shorten(effect.Policies))
+			allowedBy = append(allowedBy, policy)
+		}
+	}
+
+	if len(allowedBy) == 0 {
+		return unrestricted
+	}
+	return allowed("is allowed by " + strings.Join(allowedBy, " and "))
+}

@@ -1,0 +1,158 @@
+package explain
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"weft/api/doctor"
+	"weft/mesh"
+	"weft/router/accessrule"
+	"weft/router/attach"
+)
+
+// PublishedPort is a port that this host publishes.
+type PublishedPort struct {
+	At       string // the listening address, for messages
+	UDP      bool
+	Backends []netip.AddrPort
+}
+
+// Examine returns doctor's findings about access rules: this host's published ports that their backends deny, and the
+// remarks about local rules. Those are not problems, because a rule's source may simply be stopped.
+func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []doctor.Result) {
+	for _, n := range ex.opts.Guard.Remarks() {
+		out = append(out, doctor.Result{Check: "access", OK: true, Text: n.Message + "; " + n.Hint})
+	}
+
+	// An audit lasts for days, and nothing is down meanwhile. So it is not a note, which would fail `doctor --strict`.
+	p := ex.opts.Guard.Plan()
+	var audited []string
+	for _, a := range p.Audited() {
+		audited = append(audited, ex.opts.Containers.NameOf(p.Target(a).Key))
+	}
+	slices.Sort(audited)
+	if len(audited) > 0 {
+		text := "open to their networks, and only audited: " + listFirstFew(slices.Compact(audited)) +
+			"; `weft denied` suggests rules"
+		out = append(out, doctor.Result{Check: "access", OK: true, Text: text})
+	}
+
+	// Collect the distinct backends that have access rules, up to a limit. Each gets a slot for its reason, so that the
+	// concurrent queries do not write to the map.
+	guarded := ex.opts.Guard.Guarded()
+	reasons := map[backend]*string{}
+	skipped := 0
+	for _, port := range ports {
+		for _, to := range port.Backends {
+			switch q := (backend{to, port.UDP}); {
+			case !guarded[to.Addr()] || reasons[q] != nil:
+			case len(reasons) == maxExplained:
+				skipped++
+			default:
+				reasons[q] = new(string)
+			}
+		}
+	}
+
+	var wg sync.WaitGroup
+	for q, reason := range reasons {
+		wg.Go(func() { *reason = ex.publisherDenialReason(ctx, q) })
+	}
+	wg.Wait()
+
+	for _, port := range ports {
+		out = append(out, port.describeDenials(reasons)...)
+	}
+	if skipped > 0 {
+		out = append(out, doctor.Result{
+			Check: "access",
+			OK:    true,
+			Text: fmt.Sprintf(
+				"the rules of %d more backends were not checked: use `weft doctor published NAME:PORT`", skipped),
+		})
+	}
+	return out
+}
+
+// backend is where a published port connects to.
+type backend struct {
+	to  netip.AddrPort
+	udp bool
+}
+
+// describeDenials returns a result if backends of the port deny it. denials has the reason of each backend that was
+// queried, which is empty if it allows the port.
+func (port PublishedPort) describeDenials(denials map[backend]*string) []doctor.Result {
+	var denying []string
+	var firstReason, rule string
+	for _, to := range port.Backends {
+		if reason := denials[backend{to, port.UDP}]; reason != nil && *reason != "" {
+			denying, firstReason = append(denying, to.Addr().String()), cmp.Or(firstReason, *reason)
+			rule = fmt.Sprint(accessrule.Published, ":", to.Port())
+		}
+	}
+	if len(denying) == 0 {
+		return nil
+	}
+
+	slices.Sort(denying)
+	if port.UDP {
+		rule += "/udp"
+	}
+	return []doctor.Result{{
+		Check: "access",
+		Text: fmt.Sprintf("the published port %s is denied by the access rules of %d of its %d backends (%s): %s",
+			port.At, len(denying), len(port.Backends), listFirstFew(denying), firstReason),
+		Try: fmt.Sprintf("add %s to their label %s, or pass it and all present rules to `weft attach --allow`, "+
+			"which replaces them", rule, attach.LabelAllow),
+	}}
+}
+
+// publisherDenialReason returns why a backend's access rules deny the connections that this host's published ports
+// forward to it, or "" if they allow them. It also returns "" if it cannot tell, as when the backend's host does not
+// respond, which other checks report.
+func (ex *Explainer) publisherDenialReason(ctx context.Context, b backend) string {
+	conn := query{Target: b.to.Addr(), Proto: accessrule.TCP, Port: b.to.Port()}
+	if b.udp {
+		conn.Proto = accessrule.UDP
+	}
+
+	// Published ports connect from the publishing namespace's addresses on the backend's network.
+	for _, own := range ex.opts.Publisher() {
+		if own.Contains(conn.Target) && len(conn.Sources) < maxExplained {
+			conn.Sources = append(conn.Sources, own.Addr())
+		}
+	}
+
+	// Only the backend's host knows its rules.
+	plan := ex.opts.Guard.Plan()
+	hosts := ex.opts.State().Hosts
+	i := slices.IndexFunc(hosts, func(h mesh.Host) bool { return plan.HostOwns(h.ID.String(), conn.Target) })
+	if i < 0 || len(conn.Sources) == 0 {
+		return ""
+	}
+	if hosts[i].Self {
+		return judgeRules(plan, conn).denialReason()
+	}
+	reply, err := ex.requestVerdict(ctx, hosts[i].ID, conn)
+	if err != nil {
+		return ""
+	}
+	return reply.denialReason()
+}
+
+// denialReason returns why the target's access rules deny all sources of the query, or "" if any source may connect.
+func (v verdict) denialReason() string {
+	hasRules := v.Guarded
+	// Allowed has, for each source, the rule that admits it or "".
+	admitsSome := slices.ContainsFunc(v.Allowed, func(rule string) bool { return rule != "" })
+	if !hasRules || admitsSome {
+		return ""
+	}
+	// Closed is set if the target denies everything whatever its rules say, as when they are malformed.
+	return cmp.Or(shorten(v.Closed), fmt.Sprintf("no rule matches in %q", shorten(v.Rules)))
+}

@@ -1,0 +1,128 @@
+package explain
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/netip"
+	"testing"
+
+	"weft/api/report"
+	"weft/dns"
+	"weft/dns/directory"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/access"
+	"weft/router/attach"
+	"weft/router/replicated"
+)
+
+var here, there = peer.ID{1}, peer.ID{2}
+
+var (
+	addr   = netip.MustParseAddr
+	prefix = netip.MustParsePrefix
+)
+
+var networks = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{
+	{Name: "shop", Subnet: prefix("10.32.1.0/24")},
+	{Name: "blog", Subnet: prefix("10.32.2.0/24")},
+})
+
+// world is the Explainer and the Guard of the host that owns 10.32.0.0/16. Another member owns 10.33.0.0/16.
+type world struct {
+	*Explainer
+	guard *access.Guard
+	in    access.Inputs
+	table *dns.Table
+}
+
+func (*world) NameOf(key string) string            { return key }
+func (*world) Report([]string) []report.Attachment { return nil }
+func (*world) Restricted() []netip.Addr            { return nil }
+
+func newWorld(t *testing.T) *world {
+	w := &world{
+		in: access.Inputs{
+			Own:    []netip.Prefix{prefix("10.32.0.0/16")},
+			Others: map[string][]netip.Prefix{there.String(): {prefix("10.33.0.0/16")}},
+		},
+	}
+	e := dns.NewTable("weft.local.", nil, nil).Edit()
+	e.SetSubnet(prefix("10.32.0.0/12"))
+	w.table = e.Done()
+
+	log := slog.New(slog.NewTextHandler(t.Output(), nil))
+	names := func() (*dns.Table, <-chan struct{}) { return w.table, nil }
+	st := &mesh.State{Hosts: []mesh.Host{{ID: here, Self: true}, {ID: there}}}
+	st.Genesis.Subnet = prefix("10.32.0.0/12")
+	w.guard = access.New(access.Options{
+		Self:       here,
+		Domain:     "weft.local",
+		Log:        log,
+		Entries:    new(replicated.Registry),
+		Containers: w,
+		Names:      names,
+		Poke:       func() {},
+	})
+	w.Explainer = New(Options{
+		Self:       here,
+		Log:        log,
+		Guard:      w.guard,
+		Containers: w,
+		Names:      names,
+		State:      func() *mesh.State { return st },
+		VirtualIPs: func() []report.VirtualIP { return nil },
+		Call:       answerWithoutRules,
+	})
+	return w
+}
+
+// answerWithoutRules replies to a query as a host would whose target is in the default subnet, and has no rules.
+func answerWithoutRules(_ context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+	var q query
+	if err := json.Unmarshal(body, &q); err != nil {
+		return nil, err
+	}
+	return json.Marshal(verdict{
+		Subnet:  prefix("10.32.0.0/12"),
+		Allowed: make([]string, len(q.Sources)),
+		Sources: make([]sourceDetails, len(q.Sources)),
+	})
+}
+
+func (w *world) reconcile() {
+	w.in.Observed = w.guard.Observe(w.opts.State(), w.in.Local, networks, true)
+	w.guard.Adopt(access.MakePlan(w.in))
+}
+
+func named(name, address string, by peer.ID) dns.Record {
+	return dns.Record{Name: name + ".weft.local.", Addr: addr(address), ContainerID: "c", Host: by.String()}
+}
+
+func (w *world) add(t *testing.T, records ...dns.Record) {
+	t.Helper()
+	e := w.table.Edit()
+	for _, r := range records {
+		if err := e.Add(r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.table = e.Done()
+}
+
+func (w *world) run(key, address string, from attach.AccessOrigin, rules string) {
+	w.in.Local = append(w.in.Local, attach.Workload{
+		Key:     key,
+		Addrs:   []netip.Prefix{prefix(address)},
+		Running: true,
+		Access:  attach.Access{From: from, Rules: rules},
+	})
+}
+
+// onNetwork returns the record of a local container on shop or blog.
+func onNetwork(name, address string) dns.Record {
+	r := named(name, address, here)
+	r.ContainerID, r.PrefixLen = address, 24
+	return r
+}

@@ -1,0 +1,158 @@
+// Package outagelog logs the outages of hosts, services and replicas, so that any host's log tells what has happened in
+// the whole mesh. It only compares successive name tables: it stores nothing, and sends nothing to other hosts.
+//
+// A subject is a host, a replica or a service. An outage begins when a host is hidden or a healthy record disappears,
+// and is then reviewed until its subject is up again or has been removed. Other hosts cannot tell a container that is
+// being stopped from one that has failed, so an outage of a replica or service counts only after a delay.
+// The replicas of a hidden host cannot be judged, so their outages begin when it returns.
+//
+// [Logger.Run] owns all state. A change costs time in proportion to the changed records and to the recent outages.
+// Only a change in the state of a host makes it visit all hosts and names.
+package outagelog
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/dns"
+	"weft/dns/directory"
+	"weft/internal/abridge"
+	"weft/internal/wait"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// Options are the dependencies of a Logger.
+type Options struct {
+	Log *slog.Logger
+	// Names returns the records of all hosts, and a channel that is closed when they change.
+	Names    func() (*dns.Table, <-chan struct{})
+	Networks func() directory.Networks
+	State    func() *mesh.State
+	// Stopped reports whether a host lists a container that has ended, other than by completing its job.
+	Stopped func(host peer.ID, container string) bool
+}
+
+// Logger follows the mesh, and logs when an outage begins and ends.
+type Logger struct {
+	opts         Options
+	names        directory.Directory // as of the last update
+	outages      map[subject]*outage
+	budgets      [len(messages)]budget // by kind
+	fullReviewAt time.Time
+	// awaited has the replicas of hidden hosts, each with the time that it gets to start after its host's return.
+	awaited map[subject]time.Duration
+}
+
+// New returns a Logger. It starts no goroutines.
+func New(o Options) *Logger {
+	return &Logger{opts: o, outages: map[subject]*outage{}, awaited: map[subject]time.Duration{}}
+}
+
+// Run logs until ctx is canceled. What is already down when it starts is not logged.
+func (l *Logger) Run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		table, changed := l.opts.Names()
+		began := time.Now()
+		l.update(table, began)
+		// The pause limits this loop to a twentieth of a CPU while many hosts fail. It is capped, because an update
+		// also takes long if the process is paused.
+		_ = wait.Sleep(ctx, min(20*time.Since(began), 5*time.Second))
+
+		// A host may be off for weeks, so only an undecided outage needs frequent reviews.
+		var tick <-chan time.Time
+		switch {
+		case slices.ContainsFunc(slices.Collect(maps.Values(l.outages)), (*outage).isUndecided):
+			tick = time.After(time.Second)
+		case len(l.outages) > 0:
+			tick = time.After(time.Minute)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-tick:
+		}
+	}
+	return nil
+}
+
+// update begins the outages that a new table shows, and reviews those that may have changed.
+func (l *Logger) update(table *dns.Table, now time.Time) {
+	previous := cmp.Or(l.names.Table, table)
+	l.names = directory.Directory{Table: table, Networks: l.opts.Networks()}
+	state := l.opts.State()
+
+	// A replica that leaves DNS, for whatever reason, loses its healthy records.
+	added, removed := table.Diff(previous)
+	removed = slices.DeleteFunc(removed, func(r dns.Record) bool { return r.Down || r.ContainerID == "" })
+	lostByHost := map[string][]string{}
+	for w, name := range l.names.MainNames(removed) {
+		if dns.IsOneOffName(name) {
+			continue
+		}
+		replica := subject{kind: kindReplica, host: w.Host, container: w.ID, name: name, subnet: w.Subnet}
+		// This host cannot tell how the replicas of an absent host are doing: its own uplink may have failed.
+		if table.Host(w.Host).Hidden {
+			if !slices.ContainsFunc(l.replicasOf(name, w.Subnet), isServing) {
+				lostByHost[w.Host] = append(lostByHost[w.Host], l.serviceOf(replica))
+			}
+			l.awaited[replica] = 0
+			continue
+		}
+		l.beginForReplica(replica, now)
+	}
+
+	hostsChanged := !table.SameHosts(previous)
+	if hostsChanged {
+		for _, h := range state.Hosts {
+			host := subject{kind: kindHost, host: h.ID.String()}
+			if h.Liveness == mesh.Failed && table.Host(host.host).Hidden && !previous.Host(host.host).Hidden {
+				services := slices.Compact(slices.Sorted(slices.Values(lostByHost[host.host])))
+				l.begin(host, host, now).services = abridge.List(services, 10, " and ")
+			}
+		}
+
+		// A replica may have failed while its host was hidden. If it has not, the review below ends its outage.
+		for replica, grace := range l.awaited {
+			if !table.Host(replica.host).Hidden {
+				l.beginForReplica(replica, now.Add(grace))
+				delete(l.awaited, replica)
+			}
+		}
+	}
+
+	for kind := range l.budgets {
+		l.budgets[kind].renew(l.opts.Log, kind, now)
+	}
+	for _, s := range l.dueSubjects(added, hostsChanged, now) {
+		l.review(s, state, now)
+	}
+}
+
+// dueSubjects returns the subjects to review, with hosts first, because they are the cause of what follows. There may
+// be thousands of outages, so one that is logged waits for new records of its name, or for the next full review.
+func (l *Logger) dueSubjects(added []dns.Record, hostsChanged bool, now time.Time) (due []subject) {
+	all := hostsChanged || now.Sub(l.fullReviewAt) >= time.Minute
+	if all {
+		l.fullReviewAt = now
+	}
+	changed := map[string]bool{}
+	for _, r := range added {
+		changed[strings.TrimSuffix(r.Name, "."+l.names.Table.Domain())] = true
+	}
+
+	for s, o := range l.outages {
+		if all || o.isUndecided() || changed[s.name] {
+			due = append(due, s)
+		}
+	}
+	slices.SortFunc(due, func(a, b subject) int {
+		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.name, b.name))
+	})
+	return due
+}

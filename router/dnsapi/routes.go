@@ -1,0 +1,102 @@
+package dnsapi
+
+import (
+	"context"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/api/routerclient"
+	"weft/dns/directory"
+	"weft/router/attach"
+	"weft/router/names"
+)
+
+// Handler holds the settings and dependencies of the routes.
+type Handler struct {
+	Domain     string // the mesh's DNS domain
+	Names      *names.Names
+	Containers *attach.Manager
+	Directory  func() directory.Directory
+	InMesh     func() []netip.Prefix          // the ranges that are routed into the mesh
+	Pass       func(context.Context) []string // reconciles now, and returns warnings
+}
+
+// Routes returns the routes of `weft dns-add` and `weft dns-remove`, and those that Weave Net has for names.
+func (h Handler) Routes() []api.Route {
+	const path = "/name/{container}/{ip}"
+	return []api.Route{
+		{Method: "GET", Path: path, ReadOnly: true, Handle: h.getName},
+		{Method: "PUT", Path: path, Handle: fromPath(h.addName)},
+		{Method: "DELETE", Path: path, Handle: fromPath(h.removeName)},
+		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.addName)},
+		{Method: "POST", Path: "/dns/remove", Handle: fromBody(h.removeName)},
+	}
+}
+
+// noContainer is the path placeholder for a name that belongs to no container, as in Weave Net.
+const noContainer = "-"
+
+// getName returns the names that are registered on this host for an address, one per line: those of the container in
+// the path, or else the static ones. The parameter fqdn limits the result to one name.
+func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
+	ips, fqdn, err := h.parseNames(routerclient.NameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
+	if err != nil {
+		return nil, err
+	}
+
+	// The path has a placeholder instead of a container for static names.
+	containerKey := ""
+	if c := q.Path("container"); c != noContainer {
+		if containerKey, err = h.Containers.KeyOf(ctx, c); err != nil {
+			return nil, err
+		}
+	}
+
+	found := h.Names.Static(ips[0])
+	if containerKey != "" {
+		found = h.Containers.NamesOf(containerKey, ips[0])
+	}
+	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
+	if len(found) == 0 {
+		return nil, &api.Error{Msg: "no such name", HTTPStatus: http.StatusNotFound}
+	}
+	return strings.Join(found, "\n") + "\n", nil
+}
+
+// nameOp adds or removes names. fromBody and fromPath adapt it to the two styles of routes.
+type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
+
+func (do nameOp) call(ctx context.Context, req routerclient.NameRequest) (any, error) {
+	out, err := do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func fromBody(do nameOp) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		var req routerclient.NameRequest
+		if err := q.DecodeJSON(&req); err != nil {
+			return nil, err
+		}
+		return do.call(ctx, req)
+	}
+}
+
+func fromPath(do nameOp) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		req := routerclient.NameRequest{
+			Container: q.Path("container"),
+			IPs:       []string{q.Path("ip")},
+			FQDN:      q.Query("fqdn"),
+		}
+		if req.Container == noContainer {
+			req.Container = ""
+		}
+		return do.call(ctx, req)
+	}
+}

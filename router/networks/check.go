@@ -1,0 +1,300 @@
+package networks
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/internal/prefixes"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+	"weft/router/replicated"
+	"weft/router/statefile/statedb"
+)
+
+// This file connects the pure verdict to the oplogs, the state file and the other components.
+
+// addrBucket holds verdict.networkByAddr as JSON, under each address with its prefix length.
+const addrBucket = "addressnetworks"
+
+// useKind announces what a host uses a subnet for. For that subnet, it overrides the host's entries of Kind.
+var useKind = replicated.Kind[payload.Network]{
+	ID:      mesh.KindSubnetUse,
+	Name:    "uses of subnets",
+	Encode:  payload.EncodeNetwork,
+	Parse:   payload.ParseNetwork,
+	Compare: compareNetworks,
+}
+
+// occupiedKind announces the assignable subnets (Range) in which a host has addresses of a wider one (Subnet). DNS
+// records do not show them all: stopped containers and exposed hosts have none.
+var occupiedKind = replicated.Kind[payload.Pool]{
+	ID:      mesh.KindOccupied,
+	Name:    "occupied subnets",
+	Encode:  payload.EncodePool,
+	Parse:   payload.ParsePool,
+	Compare: comparePools,
+}
+
+// occupiedLinger is how long a subnet stays announced after its last address. Each change makes all hosts reconcile,
+// which a series of short-lived containers should not.
+const occupiedLinger = time.Minute
+
+// updateOccupied returns this host's entries of occupiedKind: the assignable subnets in which it has, or has recently
+// had, an address of a subnet as wide as the range.
+func (t *Tracker) updateOccupied() []payload.Pool {
+	space := t.opts.Space()
+	addresses := t.opts.Addresses()
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	bits := subnetBits(space.Range)
+	for _, a := range addresses {
+		// Only a subnet as wide as the range matters, because no network is assigned a part of any other subnet in use.
+		if space.Range.Contains(a.Addr.Addr()) && a.Addr.Bits() <= space.Range.Bits() && a.Addr.Bits() < bits {
+			block := netip.PrefixFrom(a.Addr.Addr(), bits).Masked()
+			t.lastOccupiedAt[payload.Pool{Subnet: a.Addr.Masked(), Range: block}] = time.Now()
+		}
+	}
+
+	isExpired := func(_ payload.Pool, at time.Time) bool { return time.Since(at) > occupiedLinger }
+	maps.DeleteFunc(t.lastOccupiedAt, isExpired)
+	return slices.Collect(maps.Keys(t.lastOccupiedAt))
+}
+
+// ofCheckingMembers returns a set's entries of the other members that advertise mesh.FeatureNameCheck. A host that was
+// downgraded cannot withdraw such entries, so they would be stale.
+func ofCheckingMembers[T comparable](t *Tracker, set *replicated.Set[T]) map[peer.ID][]T {
+	announced := set.All(t.opts.State())
+	all := map[peer.ID][]T{}
+	members, _ := t.opts.Members()
+	for _, h := range members {
+		if len(announced[h.ID]) > 0 && t.opts.Checks(h) {
+			all[h.ID] = announced[h.ID]
+		}
+	}
+	return all
+}
+
+// occupiedElsewhere returns the subnets that the other members announce with occupiedKind.
+func (t *Tracker) occupiedElsewhere() map[netip.Prefix]bool {
+	occupied := map[netip.Prefix]bool{}
+	for _, all := range ofCheckingMembers(t, t.occupiedSet) {
+		for _, p := range all {
+			occupied[p.Range] = true
+		}
+	}
+	return occupied
+}
+
+// loadVerdict restores the last router's verdict: networkByAddr from the state file, and networkBySubnet from the
+// history. Releases up to 0.5.0 stored only the history.
+func loadVerdict(file statedb.Store, past history, corrupt func(string, error) error) (verdict, error) {
+	v := verdict{
+		networkBySubnet: map[netip.Prefix]payload.Network{},
+		networkByAddr:   map[netip.Prefix]payload.Network{},
+	}
+
+	stored, err := statedb.LoadJSON[payload.Network](file, addrBucket, corrupt)
+	if err != nil {
+		return v, fmt.Errorf("load the networks of addresses: %w", err)
+	}
+	for text, n := range stored {
+		addr, err := netip.ParsePrefix(text)
+		if err != nil || n.Name == "" || n.Subnet != addr.Masked() {
+			_ = corrupt(text, err)
+			continue
+		}
+		v.networkByAddr[addr] = n
+	}
+
+	// The history may have several networks for one subnet. One that is not superseded wins.
+	for _, k := range slices.SortedFunc(maps.Keys(past), networkKey.compare) {
+		r := past[k]
+		_, found := v.networkBySubnet[k.Subnet]
+		if r.Removed.IsZero() && (!found || !r.Superseded) {
+			v.networkBySubnet[k.Subnet] = payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: r.Assigned}
+		}
+	}
+	return v, nil
+}
+
+// storeByAddrLocked writes the changes of verdict.networkByAddr to the state file.
+func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) error {
+	if maps.Equal(byAddr, t.storedByAddr) {
+		return nil
+	}
+
+	put := map[string][]byte{}
+	del := []string(nil)
+	for addr, n := range byAddr {
+		if t.storedByAddr[addr] != n {
+			put[addr.String()], _ = json.Marshal(n) // it has only types that cannot fail
+		}
+	}
+	for addr := range t.storedByAddr {
+		if _, ok := byAddr[addr]; !ok {
+			del = append(del, addr.String())
+		}
+	}
+
+	if err := t.opts.File.Apply(addrBucket, put, del); err != nil {
+		return err
+	}
+	t.storedByAddr = byAddr
+	return nil
+}
+
+// refusals holds the subnets in which this host accepts no address of a peer.
+type refusals struct {
+	byHost         map[peer.ID][]netip.Prefix
+	forUnknownHost []netip.Prefix // for a host that is not in byHost
+	// blocked lists the peers that stay refused in each nested subnet.
+	blocked map[blockedSubnet][]peer.ID
+}
+
+// computeRefusals returns, for every other host, the subnets in which this host refuses its packets and names, because
+// that host may use them for another network. That includes former members, which may keep a tunnel. v says which
+// network this host uses each subnet for.
+func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
+	// A host about which nothing is known is refused in every subnet that weft has assigned and this host uses.
+	noNetworks := func(netip.Prefix) []payload.Network { return nil }
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(noNetworks, true)}
+	if len(v.usedNetworks) == 0 {
+		return result
+	}
+
+	st := t.opts.State()
+	stateIsStale := t.opts.Stale()
+	networks, uses := t.networkSet.All(st), t.useSet.All(st)
+	var checkingPeers []peer.ID
+	for _, h := range st.Hosts {
+		switch {
+		case h.Self:
+			result.byHost[h.ID] = nil
+		// This host's state may be as old as a backup, so the other hosts get no entry, and count as unknown.
+		case stateIsStale:
+		default:
+			// A peer announces its Docker networks, and where those would mislead, the networks that it really uses a
+			// subnet for. Only releases that check network names announce such uses. Those peers must confirm this
+			// host's name for an assigned subnet, while older ones are refused only if they contradict it.
+			checksNames := t.opts.Checks(h)
+			peerNetworks := in.indexBySubnet(networks[h.ID])
+			if checksNames {
+				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
+				checkingPeers = append(checkingPeers, h.ID)
+			}
+			networksIn := func(p netip.Prefix) []payload.Network { return peerNetworks[p] }
+			result.byHost[h.ID] = v.refusedSubnets(networksIn, checksNames)
+		}
+	}
+
+	// A user may have created a network inside an assigned subnet, and refusing the outer one would cut it off too. So
+	// such nested subnets are exempted where that is safe, and the others are recorded as blocked: see nested.go.
+	if !v.hasNested(t.opts.InUse()) {
+		return result
+	}
+
+	local := localSubnets{
+		meshRange: in.meshRange,
+		used:      v.usedNetworks,
+		addresses: in.addresses,
+		inUse:     t.opts.InUseOn(t.opts.Self),
+	}
+	occupied := t.occupiedSet.All(st)
+	result.blocked = map[blockedSubnet][]peer.ID{}
+	for _, id := range checkingPeers {
+		var blocked []blockedSubnet
+		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
+		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)
+		for _, c := range blocked {
+			result.blocked[c] = append(result.blocked[c], id)
+		}
+	}
+	return result
+}
+
+// Refused returns the sorted prefixes in which this host exchanges no packets or names with a peer, as of the last
+// reconciliation. It takes no lock, and the caller must not modify the result.
+func (t *Tracker) Refused(id peer.ID) []netip.Prefix {
+	r := t.current.Load().refusals
+	if subnets, known := r.byHost[id]; known || id == t.opts.Self {
+		return subnets
+	}
+	return r.forUnknownHost
+}
+
+// Misplaced returns this host's addresses that must stay disconnected, sorted, as of the last reconciliation. It takes
+// no lock, and the caller must not modify the result.
+func (t *Tracker) Misplaced() []Misplaced { return t.current.Load().misplaced }
+
+// Replacement returns the subnet in which a lost or misplaced address must be replaced: the one that its network has
+// now. It is invalid if the network has none, and another network has the address's subnet.
+func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
+	last := t.current.Load()
+	n, named := last.networkByAddr[addr]
+	// An address in a subnet that has never had a name stays in that subnet.
+	if !named {
+		return addr.Masked()
+	}
+
+	var currentSubnets []netip.Prefix
+	for _, o := range last.snapshot.ByName.All() {
+		if o.Name == n.Name {
+			currentSubnets = append(currentSubnets, o.Subnet)
+		}
+	}
+
+	switch {
+	case len(currentSubnets) > 0 && !slices.Contains(currentSubnets, n.Subnet):
+		// The network has moved.
+		return currentSubnets[0]
+	case last.excludes(n):
+		return netip.Prefix{}
+	}
+	return n.Subnet
+}
+
+// Retained is a subnet that a removed host of release 0.5.0 or earlier keeps in use. Such a host would reconnect its
+// containers without a check if it returned.
+type Retained struct {
+	Subnet netip.Prefix
+	Name   string // of its network; may be empty
+	Host   string
+}
+
+// Retained returns the subnets that only removed hosts keep in use, sorted.
+func (t *Tracker) Retained() (out []Retained) {
+	st := t.opts.State()
+	whole := t.opts.Space().Range
+	announced := t.networkSet.All(st)
+	for id, subnets := range t.opts.Retained() {
+		for _, subnet := range subnets {
+			// Only the subnets of networks inside the range are listed. That omits the range itself, and auxiliary
+			// addresses, each of which is announced as a subnet of its own.
+			if subnet == whole || subnet.IsSingleIP() || !prefixes.Contains(whole, subnet) {
+				continue
+			}
+
+			r := Retained{Subnet: subnet, Host: t.hostLabel(id)}
+			for _, n := range announced[id] {
+				if n.Subnet == subnet {
+					r.Name = n.Name
+				}
+			}
+			out = append(out, r)
+		}
+	}
+
+	slices.SortFunc(out, Retained.compare)
+	return out
+}
+
+func (r Retained) compare(o Retained) int {
+	return networkKey{r.Host, r.Subnet}.compare(networkKey{o.Host, o.Subnet})
+}

@@ -1,0 +1,58 @@
+package networks
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+	"weft/router/replicated"
+)
+
+// Registry holds the networks of each host.
+type Registry map[peer.ID][]payload.Network
+
+// Kind describes the oplog entries that announce networks.
+var Kind = replicated.Kind[payload.Network]{
+	ID:      mesh.KindNetwork,
+	Name:    "Docker networks",
+	Encode:  payload.EncodeNetwork,
+	Parse:   payload.ParseNetwork,
+	Compare: compareNetworks,
+}
+
+func compareNetworks(a, b payload.Network) int {
+	return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
+}
+
+// distinctNetworks returns the networks of all hosts, sorted, with each pair of name and subnet once.
+func (r Registry) distinctNetworks() (out []payload.Network) {
+	assigned := map[networkKey]bool{}
+	for _, all := range r {
+		for _, n := range all {
+			k := networkKey{n.Name, n.Subnet}
+			assigned[k] = assigned[k] || n.Assigned
+		}
+	}
+
+	for k := range assigned {
+		out = append(out, payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: assigned[k]})
+	}
+	slices.SortFunc(out, compareNetworks)
+	return out
+}
+
+// subnetOf returns the subnet that a name has in the mesh. If hosts disagree, the lowest one wins.
+func (r Registry) subnetOf(name string) (subnet netip.Prefix) {
+	for _, all := range r {
+		for _, n := range all {
+			if n.Name == name && (!subnet.IsValid() || n.Subnet.Compare(subnet) < 0) {
+				subnet = n.Subnet
+			}
+		}
+	}
+	return subnet
+}

@@ -1,0 +1,336 @@
+package networks
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"weft/dns/directory"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+	"weft/router/replicated"
+	"weft/router/statefile/statedb"
+)
+
+// historyBucket holds each record of the history as JSON under the key "SUBNET NAME".
+const historyBucket = "networkhistory"
+
+// Options are the dependencies of a Tracker.
+type Options struct {
+	Self  peer.ID
+	File  statedb.Store
+	Log   *slog.Logger
+	State func() *mesh.State
+	// Members returns the other hosts that may still run containers. While the router is starting, it also returns
+	// former members, and known is false.
+	Members func() (hosts []mesh.Host, known bool)
+	// InUse returns Snapshot.InUse, which travels among the DNS records. It must take no lock.
+	InUse func() []netip.Prefix
+	// InUseOn returns the sorted part of InUse that one host announces.
+	InUseOn func(peer.ID) []netip.Prefix
+	// Local returns this host's Docker networks whose name and subnet are known.
+	Local func() []payload.Network
+	// LocalSubnets returns where all its Docker networks allocate, and the names of those that have no subnet yet.
+	LocalSubnets func() (subnets []netip.Prefix, unassigned []string)
+	// LocalPools returns the pools of its Docker networks, including removed ones whose subnet stays in use.
+	LocalPools func() []payload.Pool
+	// Addresses returns this host's addresses.
+	Addresses func() []Address
+	// Checks reports whether a host advertises mesh.FeatureNameCheck.
+	Checks func(mesh.Host) bool
+	// Stale reports whether this host's state may have been restored from the past, and no peer has updated it yet.
+	Stale func() bool
+	// Retained returns the subnets of InUse that only removed hosts announce, by host.
+	Retained func() map[peer.ID][]netip.Prefix
+	// Space describes the mesh's addresses. The Tracker sets InUse, Reachable and Reserved.
+	Space func() Space
+	// Owned returns the parts of the range that a host owns.
+	Owned func(peer.ID) []netip.Prefix
+	// Responds reports whether a host answers now, and may block for seconds. If nil, all hosts that are alive do.
+	Responds func(peer.ID) bool
+	// Call sends an RPC to a host, which may be this one. The timeout grows with the RTT to it.
+	Call func(timeout time.Duration, to peer.ID, method string, body []byte) ([]byte, error)
+}
+
+// Tracker announces this host's networks and follows those of the mesh. It is safe for concurrent use.
+type Tracker struct {
+	opts       Options
+	networkSet *replicated.Set[payload.Network]
+	current    atomic.Pointer[state]
+	poolSet    *replicated.Set[payload.Pool]
+	pools      atomic.Pointer[[]payload.Pool]
+
+	useSet      *replicated.Set[payload.Network]
+	occupiedSet *replicated.Set[payload.Pool]
+
+	pending pendingSubnets // its lock is taken after mu
+
+	mu             sync.Mutex // serializes updateNetworks; guards the fields below
+	storedHistory  history
+	storedByAddr   map[netip.Prefix]payload.Network
+	lastOccupiedAt map[payload.Pool]time.Time // when each entry of occupiedKind last had an address
+	storeErr       string                     // the last failure to store, so that it is logged once
+}
+
+// state is the immutable result of updateNetworks.
+type state struct {
+	verdict
+	refusals      refusals
+	announcedUses []payload.Network // the entries of useKind
+	history       history
+	reserved      []payload.Network
+	snapshot      Snapshot // without InUse
+}
+
+// newState returns a state with the reserved subnets of a history. publishState completes its snapshot.
+func newState(h history, v verdict) *state {
+	s := &state{verdict: v, history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
+	s.snapshot.Reserved = h.spareSubnets()
+	for _, n := range s.reserved {
+		s.snapshot.Reserved = append(s.snapshot.Reserved, n.Subnet)
+	}
+	return s
+}
+
+// NewTracker loads the history, and registers the oplog entries that announce networks.
+func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
+	// A corrupt record costs at most a reservation or an address's recorded network, so it does not stop the router.
+	ignore := func(text string, _ error) error {
+		o.Log.Warn("ignoring a corrupt record of a network in the state file", "name", text)
+		return nil
+	}
+	stored, err := statedb.LoadJSON[historyRecord](o.File, historyBucket, ignore)
+	if err != nil {
+		return nil, fmt.Errorf("load the history of networks: %w", err)
+	}
+
+	t := &Tracker{
+		opts:           o,
+		storedHistory:  history{},
+		lastOccupiedAt: map[payload.Pool]time.Time{},
+		pending:        pendingSubnets{byName: map[string]pendingSubnet{}},
+	}
+	for text, r := range stored {
+		subnet, name, _ := strings.Cut(text, " ")
+		p, _ := netip.ParsePrefix(subnet) // an invalid one fails Valid
+		if !(payload.Network{Name: name, Subnet: p}).Valid() || !p.Addr().Is4() {
+			_ = ignore(text, nil)
+			continue
+		}
+		t.storedHistory[networkKey{name, p}] = r
+	}
+
+	// Until the first reconciliation, the last router's verdict applies.
+	last, err := loadVerdict(o.File, t.storedHistory, ignore)
+	if err != nil {
+		return nil, err
+	}
+	t.storedByAddr = last.networkByAddr
+	t.current.Store(newState(t.storedHistory, last))
+
+	t.pools.Store(new([]payload.Pool))
+	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
+	t.networkSet = replicated.Register(entries, Kind, t.updateNetworks)
+	t.useSet = replicated.Register(entries, useKind, func() []payload.Network { return t.current.Load().announcedUses })
+	t.occupiedSet = replicated.Register(entries, occupiedKind, t.updateOccupied)
+	return t, nil
+}
+
+// Snapshot returns the mesh's subnets. InUse is current, and the rest is as of the last reconciliation. It takes no
+// lock, so the allocator may call it while it holds its own.
+func (t *Tracker) Snapshot() Snapshot {
+	s := t.current.Load().snapshot
+	s.InUse, s.Pools = t.opts.InUse(), *t.pools.Load()
+	return s
+}
+
+func (t *Tracker) currentSpace() Space {
+	s := t.opts.Space()
+	s.InUse = t.opts.InUse()
+	return s
+}
+
+// updateNetworks computes a new verdict, advances the history, and returns the networks that this host announces. It
+// omits names that cannot be encoded, which only networks with an explicit subnet can have.
+func (t *Tracker) updateNetworks() []payload.Network {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	last := t.current.Load()
+	space := t.currentSpace()
+	registry, membersKnown := t.liveRegistry()
+	origins := newSubnetOrigins(registry, space)
+	others := maps.Clone(registry)
+	delete(others, t.opts.Self)
+	in := verdictInput{
+		subnetOrigins: origins,
+		local:         origins.indexBySubnet(registry[t.opts.Self]),
+		others:        origins.indexBySubnet(others.distinctNetworks()),
+		addresses:     t.opts.Addresses(),
+		lastVerdict:   last.verdict,
+	}
+	v := newVerdict(in)
+
+	// While the router is starting, it does not know which networks exist, so the history must not advance.
+	past, held := last.history, v.holdersBySubnet(in.addresses)
+	if membersKnown && space.Range.IsValid() {
+		past = past.afterObserving(observation{
+			Space:           space,
+			live:            registry.distinctNetworks(),
+			holdersBySubnet: held,
+			now:             time.Now().UTC().Round(0),
+		})
+		t.logStoreErrorLocked(errors.Join(t.storeHistoryLocked(past), t.storeByAddrLocked(v.networkByAddr)))
+	}
+
+	// This host also announces the networks in which it has only addresses, such as a WireGuard client's.
+	registry[t.opts.Self] = withHeld(registry[t.opts.Self], past, v, held)
+	for _, n := range registry[t.opts.Self] {
+		// An address may have revived a removed network, which the verdict has not seen.
+		if _, named := v.networkBySubnet[n.Subnet]; !named && origins.isAssignable(n.Subnet) {
+			v.networkBySubnet[n.Subnet] = origins.normalize(n)
+			v.usedNetworks.add(origins.normalize(n))
+		}
+	}
+
+	next := newState(past, v)
+	next.refusals, next.announcedUses = t.computeRefusals(v, in), v.useEntries(in.local)
+	t.publishState(next, registry, origins)
+	t.pending.dropAnnounced(registry)
+	return slices.DeleteFunc(registry[t.opts.Self], func(n payload.Network) bool { return !n.Valid() })
+}
+
+// publishState completes a state with the subnets by name, and makes it the current one.
+func (t *Tracker) publishState(next *state, all Registry, origins subnetOrigins) {
+	local, unassigned := t.opts.LocalSubnets()
+	var named []directory.Network
+	var assigned []netip.Prefix
+	for _, n := range all.distinctNetworks() {
+		n = origins.normalize(n)
+		// A network that conflicts with the one selected for its subnet has no subnet on this host.
+		if next.excludes(n) {
+			continue
+		}
+
+		named = append(named, directory.Network{Name: n.Name, Subnet: n.Subnet})
+		if n.Assigned {
+			assigned = append(assigned, n.Subnet)
+		}
+
+		// A local network that has had no container yet will get the subnet that its name has in the mesh.
+		if slices.Contains(unassigned, n.Name) {
+			local = append(local, n.Subnet)
+		}
+	}
+
+	next.snapshot.Local = local
+	next.snapshot.ByName = directory.NewNetworks(t.opts.State().Genesis.Subnet, named).WithAssigned(assigned)
+	t.current.Store(next)
+}
+
+// logStoreErrorLocked logs each failure to store once. The next update retries.
+func (t *Tracker) logStoreErrorLocked(err error) {
+	switch {
+	case err == nil:
+		t.storeErr = ""
+	case err.Error() != t.storeErr:
+		t.storeErr = err.Error()
+		t.opts.Log.Warn("cannot store the history of networks; retrying", "err", err)
+	}
+}
+
+// storeHistoryLocked writes the changes of the history to the state file.
+func (t *Tracker) storeHistoryLocked(past history) error {
+	if maps.Equal(past, t.storedHistory) {
+		return nil
+	}
+
+	text := func(k networkKey) string { return k.Subnet.String() + " " + k.Name }
+	put := map[string][]byte{}
+	del := []string(nil)
+	for k, r := range past {
+		if was, ok := t.storedHistory[k]; !ok || was != r {
+			put[text(k)], _ = json.Marshal(r) // it has only types that cannot fail
+		}
+	}
+	for k := range t.storedHistory {
+		if _, ok := past[k]; !ok {
+			del = append(del, text(k))
+		}
+	}
+
+	if err := t.opts.File.Apply(historyBucket, put, del); err != nil {
+		return err
+	}
+	t.storedHistory = past
+	return nil
+}
+
+// liveRegistry returns this host's Docker networks, and those that the other members announce. known is as in
+// Options.Members.
+func (t *Tracker) liveRegistry() (_ Registry, known bool) {
+	announced := t.networkSet.All(t.opts.State())
+	all := Registry{t.opts.Self: t.opts.Local()}
+	members, known := t.opts.Members()
+	for _, h := range members {
+		all[h.ID] = announced[h.ID]
+	}
+	return all, known
+}
+
+// withHeld adds to a host's Docker networks those from the history in which it holds an address, unless a Docker
+// network has taken the name or the subnet, or the verdict excludes them.
+func withHeld(local []payload.Network, h history, v verdict, held map[netip.Prefix][]string) []payload.Network {
+	return slices.Concat(local, h.matching(func(n payload.Network) bool {
+		replaces := func(l payload.Network) bool { return l.Name == n.Name || l.Subnet == n.Subnet }
+		return len(held[n.Subnet]) > 0 && !v.excludes(n) && !slices.ContainsFunc(local, replaces)
+	}))
+}
+
+// Registry returns the current networks of all members.
+func (t *Tracker) Registry() Registry {
+	all, _ := t.liveRegistry()
+	s := t.current.Load()
+	all[t.opts.Self] = withHeld(all[t.opts.Self], s.history, s.verdict, s.holdersBySubnet(t.opts.Addresses()))
+	return all
+}
+
+// CheckStatic rejects a static address that would put a container into another network.
+func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().CheckStatic(addr) }
+
+// Conflicts returns this host's networks that are split, share their subnet, are cut off inside another's, lie
+// outside the range, or have moved away from its addresses.
+func (t *Tracker) Conflicts() []Conflict {
+	all, _ := t.liveRegistry()
+	s := t.current.Load()
+	// Registry.Conflicts says that networks in one subnet are not isolated. That is wrong where this host separates
+	// them, so sharedSubnets describes those instead.
+	shared := t.sharedSubnets()
+	out := slices.DeleteFunc(all.Conflicts(t.opts.Self, t.opts.Space().Default, t.hostLabel), func(c Conflict) bool {
+		_, separated := shared[c.sharedSubnet]
+		return separated
+	})
+	for _, subnet := range slices.SortedFunc(maps.Keys(shared), netip.Prefix.Compare) {
+		out = append(out, shared[subnet])
+	}
+
+	out = append(out, all.outsideRange(t.opts.Self, t.opts.Space())...)
+	out = append(out, s.describeBlocked(t.hostLabel)...)
+	return append(out, s.history.strandedConflicts(all, s.holdersBySubnet(t.opts.Addresses()))...)
+}
+
+// hostLabel names a host in messages.
+func (t *Tracker) hostLabel(id peer.ID) string {
+	h, _ := t.opts.State().Host(id)
+	return cmp.Or(h.Record.Nickname, id.String())
+}

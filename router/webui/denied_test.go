@@ -1,0 +1,41 @@
+package webui
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"weft/api/report"
+	"weft/dev/browser"
+)
+
+func TestDeniedTab(t *testing.T) {
+	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
+	without, with := generated(3, 3, 0), generated(3, 3, 0)
+	with.Denied = &report.Denied{
+		Incomplete: true,
+		Connections: []report.Denial{{
+			Source:   report.DenialEnd{Address: netip.MustParseAddr("10.32.0.5"), Name: "<b>web</b>"},
+			Target:   report.DenialEnd{Address: netip.MustParseAddr("10.32.0.6"), Name: "db"},
+			Protocol: "tcp",
+			Port:     5432,
+			Packets:  71,
+			Last:     time.Now(),
+			DeniedBy: report.DeniedByRules,
+		}},
+	}
+	r := newRouter(t, with)
+	r.run(t)
+	defer func() { r.stop() }()
+
+	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr), chromedp.Click("#tabs .denied"))
+	for _, text := range []string{"<b>web</b> (10.32.0.5)", "db (10.32.0.6)", "5432/tcp", "71", "access rules"} {
+		browser.Await(t, ctx, `document.querySelector("#denied:not([hidden]) tbody")?.textContent.includes("`+text+`")`)
+	}
+	browser.Await(t, ctx, `document.querySelector("#notices").textContent.includes("denied connections is incomplete")`)
+
+	r.report.Store(&without)
+	browser.Await(t, ctx, `!document.querySelector("#tabs .denied") && !document.querySelector("#hosts").hidden`)
+}

@@ -1,0 +1,112 @@
+// Package webui serves the web UI: the static files in files/, which need no build step, and the event streams that
+// they subscribe to.
+//
+// The data comes from the router's report, and is computed only while a client is connected. The UI consists of
+// read-only API routes, so package api controls access to it.
+package webui
+
+import (
+	"context"
+	"embed"
+	"fmt"
+	"net/http"
+	"path"
+	"reflect"
+	"time"
+
+	"weft/api"
+	"weft/api/report"
+	"weft/internal/wait"
+)
+
+//go:embed files
+var files embed.FS
+
+// Updates are sent once a second. If building one is slow, as in a large mesh, the router pauses pauseFactor times
+// as long as it took, up to maxInterval.
+const (
+	minInterval = time.Second
+	pauseFactor = 20
+	maxInterval = 10 * time.Second
+)
+
+// Routes serves the web UI at / and its resources under /page/. currentReport returns the router's report, and links
+// fetches the tunnels of the host with the given peer ID.
+func Routes(
+	currentReport func() report.Report, links func(ctx context.Context, id string) ([]Link, error),
+) []api.Route {
+	read := func(path string, h api.Handler) api.Route {
+		return api.Route{Method: "GET", Path: path, ReadOnly: true, Handle: h}
+	}
+
+	// Each fetch is an RPC to another host. All clients share one limit on them, because any local user can open the
+	// UI.
+	fetchSlots := make(chan struct{}, maxQueriedHosts)
+	fetchLinks := func(ctx context.Context, id string) ([]Link, error) {
+		select {
+		case fetchSlots <- struct{}{}:
+			defer func() { <-fetchSlots }()
+			return links(ctx, id)
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+
+	// The two event streams each have a limit of their own.
+	watchers, linkWatchers := make(streamSlots, maxStreams), make(streamSlots, maxStreams)
+	return []api.Route{
+		read("/{$}", func(context.Context, *api.Request) (any, error) { return staticFile("index.html") }),
+		read("/page/watch", func(context.Context, *api.Request) (any, error) {
+			return watchers.admitStream(watchViewModel(currentReport), nil)
+		}),
+		read("/page/links", func(_ context.Context, q *api.Request) (any, error) {
+			return linkWatchers.admitStream(watchLinks(fetchLinks, q.QueryAll("peer")))
+		}),
+		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) {
+			return staticFile(q.Path("file"))
+		}),
+	}
+}
+
+var contentTypes = map[string]string{
+	".html": "text/html; charset=utf-8",
+	".css":  "text/css; charset=utf-8",
+	".js":   "text/javascript; charset=utf-8",
+	".svg":  "image/svg+xml",
+}
+
+func staticFile(name string) (any, error) {
+	b, err := files.ReadFile(path.Join("files", path.Base(name)))
+	if err != nil {
+		return nil, &api.Error{HTTPStatus: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
+	}
+	return api.File{Type: contentTypes[path.Ext(name)], Body: b}, nil
+}
+
+// watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. An empty patch serves as a
+// heartbeat.
+func watchViewModel(currentReport func() report.Report) api.Stream {
+	return func(ctx context.Context, write func(any) error) error {
+		began := time.Now()
+		shown := viewModelOf(currentReport())
+		for event := any(shown); ; {
+			// The pause depends on how long the event took to build, without the time spent on a slow client.
+			took := time.Since(began)
+			if err := write(event); err != nil {
+				return err
+			}
+
+			if wait.Sleep(ctx, min(max(minInterval, pauseFactor*took), maxInterval)) != nil {
+				return nil
+			}
+
+			began = time.Now()
+			next := viewModelOf(currentReport())
+			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))
+			if event == nil {
+				event = struct{}{}
+			}
+			shown = next
+		}
+	}
+}

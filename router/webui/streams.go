@@ -1,0 +1,39 @@
+package webui
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"weft/api"
+)
+
+// maxStreams is how many streams of each kind can be open. A visible browser tab has one of each, and each
+// costs a report a second, or calls to other hosts.
+const maxStreams = 32
+
+// streamSlots is a semaphore with an element for each open stream.
+type streamSlots chan struct{}
+
+// admitStream takes a handler's result, and refuses the stream if too many are open. The stream that it returns
+// must be run: it holds its place until it ends.
+func (open streamSlots) admitStream(stream api.Stream, err error) (any, error) {
+	if err != nil {
+		return nil, err
+	}
+
+	select {
+	case open <- struct{}{}:
+	default:
+		return nil, &api.Error{
+			HTTPStatus: http.StatusServiceUnavailable,
+			Msg:        fmt.Sprintf("the web UI already has %d clients", cap(open)),
+			HintText:   "close some browser tabs",
+		}
+	}
+
+	return api.Stream(func(ctx context.Context, write func(any) error) error {
+		defer func() { <-open }()
+		return stream(ctx, write)
+	}), nil
+}

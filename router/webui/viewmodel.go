@@ -1,0 +1,181 @@
+package webui
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"weft/api/report"
+	"weft/internal/advice"
+)
+
+// viewModel is a report arranged for the web UI. It is keyed by host and name, so that a small change yields a small
+// patch.
+type viewModel struct {
+	Version    string // the browser reloads when it changes
+	Self       string // peer ID of this host
+	Domain     string // empty if DNS is disabled
+	Range      string // the mesh's address range; empty while unknown
+	Addresses  string // the state of the allocator; empty when it is ready
+	FastPath   string // of this host
+	Outage     string // see report.Outage
+	Stopped    string // see report.DescribeStopped
+	Waiting    []string
+	Notices    []string
+	Targets    []report.Connection            // configured targets at which no member has been reached
+	Clients    map[string]report.Client       // this host's WireGuard clients, by name
+	Routes     map[string]report.Route        // by prefix
+	Hosts      map[string]host                // by peer ID
+	Containers map[string][]container         // by peer ID
+	Networks   map[string]report.NetworkUsage // by name and subnet
+	Names      map[string][]report.DNSEntry   // by name
+	Services   map[string][]report.Service    // by name
+	Denied     map[string]report.Denial       // by source, target, port and filter
+}
+
+// maxDenials limits the denied connections in a viewModel, because a port scan changes thousands every second.
+const maxDenials = 500
+
+// addDenied adds the most recent denials.
+func (m *viewModel) addDenied(d report.Denied) {
+	for _, c := range d.Connections[:min(len(d.Connections), maxDenials)] {
+		m.Denied[fmt.Sprintln(c.Source, c.Target, c.Protocol, c.Port, c.DeniedBy)] = c
+	}
+	if d.Incomplete || len(d.Connections) > maxDenials {
+		m.Notices = append(slices.Clip(m.Notices), "the list of denied connections is incomplete; see `weft denied`")
+	}
+}
+
+// host collects what the report contains about one host.
+type host struct {
+	Way     string     // see pathKind
+	State   string     // as in `weft hosts`, or "evicted"
+	Address netip.Addr // as in `weft hosts`
+	Peer    report.Peer
+	Link    *report.Connection `json:",omitempty"` // the tunnel from here
+	Share   *report.Owner      `json:",omitempty"` // its share of the address range
+}
+
+// container is a row of `weft containers`.
+type container struct {
+	report.Workload
+	Allows []string // the column ACCESS
+}
+
+// viewModelOf arranges a report for the web UI.
+func viewModelOf(rep report.Report) viewModel {
+	model := viewModel{
+		Version:    rep.Version,
+		Self:       rep.Router.ID,
+		FastPath:   rep.Router.FastPath.String(),
+		Waiting:    rep.Router.Waiting,
+		Notices:    rep.Router.Notices,
+		Hosts:      map[string]host{},
+		Clients:    map[string]report.Client{},
+		Routes:     map[string]report.Route{},
+		Containers: map[string][]container{},
+		Networks:   map[string]report.NetworkUsage{},
+		Names:      map[string][]report.DNSEntry{},
+		Services:   map[string][]report.Service{},
+		Denied:     map[string]report.Denial{},
+	}
+	if rep.Denied != nil {
+		model.addDenied(*rep.Denied)
+	}
+
+	// Index the tunnels and the shares of the address range by peer ID, for the hosts below. A connection without a
+	// peer is a target that has not been reached.
+	links := map[string]*report.Connection{}
+	for i, c := range rep.Router.Connections {
+		if c.Peer == "" {
+			model.Targets = append(model.Targets, c)
+		} else {
+			links[c.Peer] = &rep.Router.Connections[i]
+		}
+	}
+
+	shares := map[string]*report.Owner{}
+	if rep.IPAM != nil {
+		model.Range = rep.IPAM.Range
+		if rep.IPAM.StatusDetail.Code != report.IPAMReady {
+			model.Addresses = rep.IPAM.Status
+		}
+		model.Notices = slices.Concat(model.Notices, rep.IPAM.Conflicts)
+		for i, o := range rep.IPAM.Owners {
+			shares[o.ID] = &rep.IPAM.Owners[i]
+		}
+	}
+
+	// If a message advises `weft reset`, say what that deletes.
+	messages := slices.Concat(model.Waiting, model.Notices, []string{model.Addresses})
+	model.Notices = slices.Concat(model.Notices, advice.ResetNotes(messages...))
+
+	rows := map[string]report.Host{}
+	// The partial report saves counting the containers.
+	for _, h := range report.Hosts(report.Report{Router: rep.Router}) {
+		rows[h.ID] = h
+	}
+	for _, member := range rep.Router.Peers {
+		// Like `weft hosts`, omit the hosts that were taken over.
+		if member.TakenBy != "" {
+			continue
+		}
+		// The networks are in viewModel.Networks instead.
+		member.Networks, member.DualStack = nil, nil
+		model.Hosts[member.ID] = host{
+			Way:     pathKind(member, links[member.ID]),
+			State:   cmp.Or(rows[member.ID].State, member.State),
+			Address: rows[member.ID].Address,
+			Peer:    member,
+			Link:    links[member.ID],
+			Share:   shares[member.ID],
+		}
+	}
+
+	// The remaining tables become maps, because a merge patch replaces a list as a whole, but a map key by key.
+	for _, c := range rep.Clients {
+		model.Clients[c.Name] = c
+	}
+	for _, route := range rep.Routes {
+		model.Routes[route.Prefix.String()] = route
+	}
+	for _, w := range report.Workloads(rep) {
+		model.Containers[w.HostID] = append(model.Containers[w.HostID], container{w, w.Access.Words()})
+	}
+	for _, n := range report.Networks(rep) {
+		model.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
+	}
+
+	services := report.MainServicesWithStopped(rep)
+	model.Outage = report.Outage(rep, report.LostServices(rep, report.Services(rep)))
+	model.Stopped = report.DescribeStopped(services)
+	for _, s := range services {
+		model.Services[s.Name] = append(model.Services[s.Name], s)
+	}
+
+	if rep.DNS != nil {
+		model.Domain = rep.DNS.Domain
+		for _, e := range rep.DNS.Entries {
+			e.Container = report.ShortContainer(e.Container)
+			model.Names[e.Name] = append(model.Names[e.Name], e)
+		}
+	}
+	return model
+}
+
+// pathKind returns how this host reaches another: "direct", "relay", "tcp" or "none". It returns "self" for this
+// host, "stopped" for one that announced its stop, and "evicted" for a former member.
+func pathKind(p report.Peer, link *report.Connection) string {
+	switch {
+	case p.Self:
+		return "self"
+	case p.State == report.PeerLeft:
+		return "stopped"
+	case p.State == report.PeerEvicted:
+		return "evicted"
+	case link != nil && link.State == report.StateEstablished:
+		return link.Path
+	}
+	return "none"
+}
