@@ -27,7 +27,7 @@ func TestRelayCannotReadTraffic(t *testing.T) {
 	launchMesh(t, []*netlab.Host{hub, ada, bob})
 	waitPeers(t, hub, ada, bob)
 
-	// Send the request with which ada would have the relay forward a ping to bob: see message in router/relay.
+	// Send the request with which ada would have the relay forward a ping to bob: see message in router/tunnel/relay.
 	control := func(h *netlab.Host) string {
 		return strings.Fields(sh(t, h, "ip -6 -o addr show dev weftwg scope global | sed 's/.*inet6 //; s,/.*,,'"))[0]
 	}

@@ -25,7 +25,7 @@ func needNoCgo(t *testing.T) {
 func (h *testHost) openConfined() *Device {
 	h.t.Helper()
 	opts := h.options()
-	// A device inherits only a few variables, and internal/dev/guards removes a guard through this one.
+	// A device inherits only a few variables, and dev/guards removes a guard through this one.
 	const guard = "WEFT_WITHOUT_GUARD"
 	opts.Executable = slices.Concat([]string{"env", guard + "=" + os.Getenv(guard)}, opts.Executable,
 		[]string{"--confine", "--version", "1.2.3"})

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the root file systems that the tests boot as whole hosts (internal/dev/debianlab), each once, in
+# Builds the root file systems that the tests boot as whole hosts (dev/debianlab), each once, in
 # /var/cache/weft-test/debian/NAME. It needs root and mmdebstrap.
 set -euo pipefail
 

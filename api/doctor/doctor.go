@@ -3,7 +3,7 @@
 // It performs no I/O: the router gathers the facts, and queries other hosts for their results.
 //
 // To add a check of the host, write a function from [Facts] to results, and list it in [Examine]. If it needs a new
-// fact, add a field to Facts, and set it in Service.gatherFacts in router/internal/diagnostics/facts.go. A check of a
+// fact, add a field to Facts, and set it in Service.gatherFacts in router/diagnostics/facts.go. A check of a
 // container belongs in [ExamineContainer].
 package doctor
 

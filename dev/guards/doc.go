@@ -5,7 +5,7 @@
 // code. TestGuards is the stage "guards" of `make test-long`. It runs each row's test with the guard, where it must
 // pass, and without it, where it must fail. As root, select a group or a row like this:
 //
-//	WEFT_LONG=1 go test ./internal/dev/guards -run 'TestGuards/wireguard/mac1'
+//	WEFT_LONG=1 go test ./dev/guards -run 'TestGuards/wireguard/mac1'
 //
 // The table in invariants_test.go names the rows of each invariant, and says why an invariant or a part of it has none.
 //

@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-const root = "../../.."
+const root = "../.."
 
 // group is a list of guards that the tests of one package cover.
 type group struct {

@@ -13,7 +13,7 @@ var checkpointGroups = []group{
 		{"member-has-not-lapsed", "Lapsed", "l.lastConfirmed[h] < l.base.horizon", "true", "TestGrantBeforeHorizonIsVoid"},
 		{"new-host-has-not-lapsed", "Lapsed", "l.isDispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
 	}},
-	{"rollback", "router/space", []row{
+	{"rollback", "router/addrspace", []row{
 		{"only-lasting", "mesh.IsLasting", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
 		{"before-vote", "prepareVotes", "slices.ContainsFunc(…", "false", "TestFormatPrecedesCheckpoint"},
 		{"before-forgetting", "Propose", "sp.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},

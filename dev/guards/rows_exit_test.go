@@ -22,7 +22,7 @@ var exitGroups = []group{
 		{"dns-only-through-exit", "DialThroughExit", "slices.ContainsFunc(routes, isExit)", "true", "TestDialThroughExit"},
 		{"other-interfaces", "findExits", "r.Prefix != Internet", "true", "TestExitNodeOpensOnlyItsUplink"},
 	}},
-	{"exit-plan", "router/internal/routes", []row{
+	{"exit-plan", "router/subnetroutes", []row{
 		{"no-consent", "exitRefusal", "len(pl.exit.served) == 0", "false", "TestExitNeedsItsOwnConsent"},
 		{"unlisted-network", "limitExits", "exit.subnets = prefixes.Common(…", skip, "TestExitServesOnlyListedNetworks"},
 		{"allowed-ips", "AddToPeers", "r.Destinations()", "[]netip.Prefix{r.Prefix}",

@@ -2,7 +2,7 @@ package guards
 
 // The checks behind the invariants that no other file lists. invariants_test.go says which row guards which invariant.
 var invariantGroups = []group{
-	{"commits", "internal/statedb", []row{
+	{"commits", "router/statefile/statedb", []row{
 		{"failed-sync", "commitLocked", "err = d.rewriteMeta()", skip, failedRewrite},
 		{"no-later-write", "Apply", "d.fatalErr", "error(nil)", failedRewrite},
 		{"failure-is-reported", "Watch", "d.fatalErr", "error(nil)", failedRewrite},
@@ -22,27 +22,27 @@ var invariantGroups = []group{
 	{"grants", "router/payload", []row{
 		{"signature-of-copy", "parseCopy", "entry.Verify(key, id)", "nil", "TestGrantsRequireTheDonorsSignature"},
 	}},
-	{"space", "router/space", []row{
+	{"space", "router/addrspace", []row{
 		{"stale-grant", "checkMayGrantLocked", `doubt != ""`, "false", "TestSuspendMakesStateStale"},
 		{"stale-vote", "Propose", `sp.refreshDoubtLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
 		{"tunnel-answers", "isUp", "h.RouterDown", "false", "TestHostWhoseTunnelAnswersIsNotDead"},
 		{"stale-takeover", "RemovePeer", "sp.InDoubt()", "false", "TestRebootedHostOnlyAllocates"},
 	}},
-	{"kubernetes", "internal/platform/kube", []row{
+	{"kubernetes", "platform/kube", []row{
 		{"adopted-pod", "podKey", "newest = pod", skip, "TestAdoptedPodStaysIsolated"},
 	}},
 	{"peer-config", "peer", []row{
 		{"preshared-key", "Format", "c.PublicKey", "c.PresharedKey", "TestIdentityDoesNotPrintSecrets"},
 		{"private-key", "Format", "o.Interface", "o.PrivateKey.String()", "TestIdentityDoesNotPrintSecrets"},
 	}},
-	{"networks", "router/internal/networks", []row{
+	{"networks", "router/networks", []row{
 		{"moved-network", "newVerdict", "addr.Moved", "false", "TestRemovedHostReturns"},
 		{"other-network", "newVerdict", "v.excludes(network)", "false", "TestRestoredClientStaysDisconnected"},
 		{"default-network", "newVerdict", "enclosing >= 0", "false", "TestDefaultNetworkAndSubnetsStayApart"},
 		{"peer-disagrees", "refusedSubnets", "disagrees || hasConflict", "false", "TestWhoIsRefused"},
 		{"peer-has-not-agreed", "refusedSubnets", "strict && assigned", "false", "TestHostsThatDisagreeRefuseEachOther"},
 	}},
-	{"subnets", "router/internal/plan", []row{
+	{"subnets", "router/plan", []row{
 		{"outside-range", "planHost", "config.Covered = append(config.Covered, addr.Masked())", skip,
 			"TestPlanLocal"},
 		{"refused", "planPeers", "subtractRefused(allowed, in.Refused(h.ID))", "allowed", "TestPlanOmitsRefusedSubnets"},
@@ -54,7 +54,7 @@ var invariantGroups = []group{
 		{"moved-network", "checkNewAddress", "record.hasGivenUp(addr)", "false", "TestNewEndpointIsChecked"},
 		{"other-network", "checkNewAddress", "n.cs.opts.CheckNetwork(…", "nil", "TestNewEndpointIsChecked"},
 	}},
-	{"podman", "internal/platform/netavark", []row{
+	{"podman", "platform/netavark", []row{
 		{"played-labels", "describeContainer", "container.isKubeInfra(e.Name)", "false", "TestKubePodLabels"},
 		{"own-pod", "addPodLabels", "member.Pod != infra.Pod", "false", "TestKubePodLabels"},
 		{"unreadable-pod", "addPodLabels", "return &api.Error{…", "return nil", "TestKubePodLabels"},
@@ -66,15 +66,15 @@ var invariantGroups = []group{
 			"TestTunnelIsAddedAndRemoved"},
 		{"attach-after-rules", "Attach", "h.Refusal().Holds(p.Key)", "false", "TestInvalidConfigIsARefusal"},
 	}},
-	{"rule-names", "router/internal/guard", []row{
-		{"old-alias", "router/internal/directory.followAlias", "s.forSources", "false",
+	{"rule-names", "router/access", []row{
+		{"old-alias", "dns/directory.followAlias", "s.forSources", "false",
 			"TestUpgradeAdmitsNoSourceThroughOldAlias"},
 	}},
-	{"client-changes", "router/internal/wgclients", []row{
+	{"client-changes", "router/wgclients", []row{
 		{"refused-addition", "Add", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
 		{"refused-removal", "Remove", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
 	}},
-	{"route-changes", "router/internal/routes", []row{
+	{"route-changes", "router/subnetroutes", []row{
 		{"refused-table", "checkEnforced", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
 		{"refused-route", "checkEnforced", "slices.Contains(refusal.Routes, prefix)", "false",
 			"TestChangesWhileRulesAreRefused"},

@@ -39,10 +39,10 @@ var tunnelGroups = []group{
 		{"cookie-reply-size", "handleCookieReply", "len(msg) != cookieSize", "false", "TestCookieReplies"},
 		{"cookie-rate", "admitHandshake", "c.perSource[source] <= handshakesPerSecond", "true", "TestCookieLimits"},
 	}},
-	{"plan", "router/internal/plan", []row{
+	{"plan", "router/plan", []row{
 		{"preshared-key", "planPeers", "in.PSK(h.Record.WireGuard)", "peer.Key{}", "TestPlanPeers"},
 		{"allowed-ips", "planPeers", "in.Ring.Owned(ipam.Owner(h.ID))", "[]netip.Prefix{in.Range}", "TestPlanPeers"},
-		{"allowed-ipv6", "router/internal/ipv6.AddToPeers", "in.Range.Subnets(p.Config.AllowedIPs)",
+		{"allowed-ipv6", "router/ipv6.AddToPeers", "in.Range.Subnets(p.Config.AllowedIPs)",
 			"[]netip.Prefix{in.Range.Prefix()}", "TestPlanIPv6"},
 		{"evicted-host", "planPeers", "h.Liveness == mesh.Evicted", "false", "TestEvictedHostGetsNoTunnel"},
 		{"removed-host", "planPeers", "removed && !removal.Rejoining", "false", "TestPlanRefusesRemovedHosts"},
@@ -50,14 +50,14 @@ var tunnelGroups = []group{
 		{"endpoint-in-mesh", "usableEndpoints", "control.Contains(e.Addr())", "false",
 			"TestPlanRejectsHijackingEndpointsAndClaims"},
 	}},
-	{"clients", "router/internal/wgclients", []row{
+	{"clients", "router/wgclients", []row{
 		{"preshared-key", "admitClient", "e.PresharedKey", "peer.Key{}", "TestMakePlan"},
 		{"allowed-ips", "admitClient", "netip.PrefixFrom(a.Addr(), 32)", "a.Masked()", "TestMakePlan"},
 		{"key-of-a-host", "MakePlan", "owner >= 0", "false", "TestMakePlan"},
 		{"host-names-key", "MakePlan", "plan.refuseClaimants(client, in.Hosts)", skip, "TestMakePlan"},
 		{"expiry", "hasExpired", "!now.Before(c.Expires)", "false", "TestExpiry"},
 	}},
-	{"relay", "router/relay", []row{
+	{"relay", "router/tunnel/relay", []row{
 		{"disabled", "forward", "!r.opts.Forward", "false", "TestForward"},
 		{"unknown-sender", "forward", "!senderIsDirect", "false", "TestForward"},
 		{"unknown-receiver", "forward", "!receiverIsDirect", "false", "TestForward"},

@@ -53,7 +53,7 @@ func TestSetupLeavesServicesAlone(t *testing.T) {
 				t.Fatalf("%v: %s", err, out)
 			}
 
-			out, err := sh("../../../scripts/apt-install.sh nginx")
+			out, err := sh("../../scripts/apt-install.sh nginx")
 			if err != nil {
 				out += err.Error()
 			}

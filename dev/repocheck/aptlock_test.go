@@ -37,7 +37,7 @@ func lockedApt(t *testing.T, limit, verb string) (*exec.Cmd, *os.File) {
 		t.Fatal(err)
 	}
 
-	cmd := exec.CommandContext(t.Context(), "../../../scripts/apt-get.sh", "-qq", verb)
+	cmd := exec.CommandContext(t.Context(), "../../scripts/apt-get.sh", "-qq", verb)
 	cmd.Env = append(os.Environ(), "APT_CONFIG="+config, "WEFT_APT_WAIT="+limit)
 	return cmd, lock
 }

@@ -14,7 +14,7 @@ import (
 func repository(t *testing.T) map[string]string {
 	t.Helper()
 	files := map[string]string{}
-	root := os.DirFS(filepath.Join("..", "..", ".."))
+	root := os.DirFS(filepath.Join("..", ".."))
 	err := fs.WalkDir(root, ".", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -144,7 +144,7 @@ func TestMarkdownLinksResolve(t *testing.T) {
 			if path != "" {
 				target = filepath.Join(filepath.Dir(page), path)
 			}
-			if _, err := os.Stat(filepath.Join("..", "..", "..", target)); err != nil {
+			if _, err := os.Stat(filepath.Join("..", "..", target)); err != nil {
 				t.Errorf("%s links to %s: %v", page, match[1], err)
 				continue
 			}

@@ -87,7 +87,7 @@ func productFiles(pkgs []pkg) map[string]string {
 	paths := map[string]string{}
 	for _, p := range pkgs {
 		dir := strings.TrimPrefix(p.ImportPath, "weft/")
-		if strings.HasPrefix(dir, "internal/dev/") || dir == "internal/netlab" {
+		if strings.HasPrefix(dir, "dev/") || dir == "internal/netlab" {
 			continue
 		}
 		for _, f := range p.GoFiles {

@@ -19,32 +19,48 @@ import (
 // independent lists groups of packages that do not import each other. A name includes the packages below it.
 var independent = [][]string{
 	{"mesh", "ipam", "dns", "host", "peer", "docker"},
-	{"router/space", "router/attach", "router/expose", "router/multicast", "router/names", "router/tunnel"},
+	{"router/addrspace", "router/attach", "router/expose", "router/multicast", "router/names", "router/tunnel"},
 }
 
 // pure lists the packages that only compute, and therefore import nothing in impure.
 var pure = []string{
 	"ipam",
 	"mesh/oplog",
-	"router/doctor",
-	"router/attach/internal/endpoints",
-	"router/internal/access",
-	"router/internal/directory",
-	"router/internal/plan",
-	"internal/platform/kube/netpol",
+	"api/doctor",
+	"router/attach/endpoints",
+	"router/accessrule",
+	"dns/directory",
+	"router/plan",
+	"platform/kube/netpol",
 }
 
 // impure lists the packages through which code reaches files, the network, the kernel or the log.
 var impure = []string{"context", "log", "log/slog", "net", "net/http", "os", "os/exec", "syscall", "golang.org/x/sys/unix"}
 
-// productClients lists the folders of internal that build on the rest of the module. All its others are libraries.
-var productClients = []string{"internal/dev", "internal/platform", "internal/routerclient", "internal/workload"}
+// layers lists the module's top-level folders of Go code, from the lowest layer to the highest. A folder imports only
+// those of lower layers.
+var layers = [][]string{
+	{"internal"},
+	{"peer", "ipam", "dns", "host", "docker"},
+	{"mesh"},
+	{"api"},
+	{"router", "platform"},
+	{"cmd", "dev"},
+	{"integration"},
+}
 
-// topLevel lists the module's folders of Go code, except internal.
-var topLevel = []string{"api", "cmd", "dns", "docker", "host", "integration", "ipam", "mesh", "peer", "router"}
+// layerOf returns the index of a package's layer, or -1 for a package of another module.
+func layerOf(name string) int {
+	return slices.IndexFunc(layers, func(folders []string) bool { return within(name, folders...) })
+}
+
+func topFolder(name string) string {
+	folder, _, _ := strings.Cut(name, "/")
+	return folder
+}
 
 // stubs simulates other hosts, so it may use the libraries that the product confines to one package.
-const stubs = "internal/dev/bench/scale/stubs"
+const stubs = "dev/bench/scale/stubs"
 
 // importers lists the only packages that may import each dependency, given as an import path prefix. Test files
 // are exempt, because they check behaviour from outside.
@@ -53,25 +69,25 @@ var importers = map[string][]string{
 	"github.com/flynn/noise":              {"internal/x25519", "mesh/session", "peer/userspace"},
 	"golang.zx2c4.com/wireguard":          {"peer", "peer/userspace"}, // and wgctrl below it
 	"filippo.io/edwards25519":             {"peer"},
-	"github.com/huin/goupnp":              {"internal/portmap"},
-	"github.com/jackpal/go-nat-pmp":       {"internal/portmap"},
-	"github.com/containernetworking/cni":  {"internal/platform/cni"},
+	"github.com/huin/goupnp":              {"router/tunnel/portmap"},
+	"github.com/jackpal/go-nat-pmp":       {"router/tunnel/portmap"},
+	"github.com/containernetworking/cni":  {"platform/cni"},
 	"github.com/pires/go-proxyproto":      {"router/expose"},
-	"github.com/miekg/dns":                {"dns", "internal/dev/bench/scale"},
+	"github.com/miekg/dns":                {"dns", "dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
-	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/internal/netns", "host/internal/underlay", "internal/netlab"}, // tests do not build their hosts with the code under test
-	"github.com/cilium/ebpf":              {"internal/flowcache"},
+	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/netns", "host/underlay", "internal/netlab"}, // tests do not build their hosts with the code under test
+	"github.com/cilium/ebpf":              {"host/internal/flowcache"},
 	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "host/internal/hold", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
 	"github.com/prometheus/procfs":        {"peer", "router/attach"},
-	"go.etcd.io/bbolt":                    {"internal/statedb", "internal/dev/bench/churn"},
+	"go.etcd.io/bbolt":                    {"router/statefile/statedb", "dev/bench/churn"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},
 	"github.com/spf13/cobra":              {"cmd/weft", "cmd/weft/internal/typo"},
-	"github.com/chromedp":                 {"internal/dev/browser"},
+	"github.com/chromedp":                 {"dev/browser"},
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"docker", "peer", "router/expose", "cmd/weft", "internal/platform/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns", "internal/dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
+	"os/exec":                             {"docker", "peer", "router/expose", "cmd/weft", "platform/netavark", "cmd/weft-kube", "internal/netlab", "dev/kernellab", "dev/bench/dns", "dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
 }
 
 type pkg struct {
@@ -133,15 +149,8 @@ func brokenRule(importer, imported string) string {
 		}
 	}
 
-	if within(importer, independent[0]...) && within(imported, "router", "api", "cmd") {
-		return "the router connects the core packages, which do not know it"
-	}
-	if within(importer, "internal") && !within(importer, productClients...) && within(imported, topLevel...) {
-		return "a library under internal knows no other part of weft"
-	}
-	forTests := []string{"integration", "internal/dev", "internal/netlab"}
-	if within(imported, "internal/dev") && !within(importer, forTests...) {
-		return "the product contains no test support"
+	if topFolder(importer) != topFolder(imported) && layerOf(imported) >= layerOf(importer) {
+		return "a folder imports only those of lower layers"
 	}
 	return ""
 }
@@ -159,15 +168,19 @@ func TestBrokenRule(t *testing.T) {
 		{"mesh/oplog", "peer", false},
 		{"peer", "mesh", true},
 		{"docker/plugin", "router/attach", true},
-		{"router/attach", "router/space", true},
-		{"router/attach", "router/report", false},
-		{"router", "router/space", false},
-		{"internal/statedb", "api", true},
+		{"router/attach", "router/addrspace", true},
+		{"router/attach", "api/report", false},
+		{"router", "router/addrspace", false},
+		{"internal/wait", "api", true},
+		{"api/report", "router/names", true},
+		{"platform/cni", "router/attach", true},
+		{"router", "platform/kube", true},
+		{"cmd/weft", "dev/testenv", true},
 		{"internal/netlab", "host/internal/nft", true},
-		{"internal/statedb", "internal/atomicfile", false},
-		{"internal/platform/cni", "api", false},
-		{"router", "internal/dev/simnet", true},
-		{"integration", "internal/dev/testenv", false},
+		{"internal/fdstore", "internal/atomicfile", false},
+		{"platform/cni", "api", false},
+		{"router", "dev/simnet", true},
+		{"integration", "dev/testenv", false},
 	} {
 		if rule := brokenRule(c.importer, c.imported); (rule != "") != c.forbidden {
 			t.Errorf("%s imports %s: got rule %q, want forbidden=%v", c.importer, c.imported, rule, c.forbidden)
@@ -181,8 +194,8 @@ func TestImportRules(t *testing.T) {
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
 		names = append(names, name)
-		if !within(name, "internal") && !within(name, topLevel...) {
-			t.Errorf("topLevel lacks the folder of %s", name)
+		if layerOf(name) < 0 {
+			t.Errorf("layers lacks the folder of %s", name)
 		}
 		for _, i := range p.Imports {
 			if rule := brokenRule(name, strings.TrimPrefix(i, "weft/")); rule != "" {
@@ -226,15 +239,15 @@ func TestDependenciesAreConfined(t *testing.T) {
 var httpUsers = []string{
 	"api",
 	"cmd/weft",
-	"cmd/weft/internal/demo",  // has a tiny responder
-	"cmd/weft-kube",           // serves a readiness probe
-	"docker",                  // has a client
-	"docker/plugin",           // serves Docker
-	"docker/proxy",            // serves Docker's clients
-	"internal/platform/cni",   // queries containerd for its directories
-	"internal/portmap",        // queries NAT gateways
-	"router/internal/health",  // probes servers
-	"router/internal/catalog", // speaks Consul's API
+	"cmd/weft/internal/demo",   // has a tiny responder
+	"cmd/weft-kube",            // serves a readiness probe
+	"docker",                   // has a client
+	"docker/plugin",            // serves Docker
+	"docker/proxy",             // serves Docker's clients
+	"platform/cni",             // queries containerd for its directories
+	"router/tunnel/portmap",    // queries NAT gateways
+	"router/names/healthcheck", // probes servers
+	"router/names/catalog",     // speaks Consul's API
 }
 
 // Other packages take only the names of statuses from net/http.

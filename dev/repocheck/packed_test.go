@@ -16,7 +16,7 @@ import (
 // Each line does one thing, in tests too. `make lint` runs this test.
 func TestNoPackedStatements(t *testing.T) {
 	checked := 0
-	err := filepath.WalkDir(filepath.Join("..", "..", ".."), func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(filepath.Join("..", ".."), func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}

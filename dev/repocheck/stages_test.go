@@ -12,11 +12,11 @@ import (
 
 // CI skips a long test and a benchmark, so such a test would never run unless a long stage selected it.
 func TestEveryTestHasAStage(t *testing.T) {
-	tests, err := stages.FindTests(os.DirFS("../../.."))
+	tests, err := stages.FindTests(os.DirFS("../.."))
 	if err != nil {
 		t.Fatal(err)
 	}
-	script, err := os.ReadFile("../../../scripts/long-stages.sh")
+	script, err := os.ReadFile("../../scripts/long-stages.sh")
 	if err != nil {
 		t.Fatal(err)
 	}

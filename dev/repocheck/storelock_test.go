@@ -15,7 +15,7 @@ import (
 // In router/attach, only store.with touches the store's lock and the data that it guards. A transaction must not use
 // the store again, because it would deadlock.
 func TestOnlyTheAttachStoreTouchesItsLock(t *testing.T) {
-	paths, err := filepath.Glob(filepath.Join("..", "..", "..", "router", "attach", "*.go"))
+	paths, err := filepath.Glob(filepath.Join("..", "..", "router", "attach", "*.go"))
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("found %d files: %v", len(paths), err)
 	}

@@ -108,7 +108,7 @@ func pinToCPU(t *testing.T) {
 func buildReference(t *testing.T) func(request) error {
 	dir := t.TempDir()
 	archive := exec.Command("git", "archive", "--output", dir+"/source.tar", reference, "go.mod", "go.sum", "host", "internal")
-	archive.Dir = filepath.Join("..", "..", "..")
+	archive.Dir = filepath.Join("..", "..")
 	if out, err := archive.CombinedOutput(); err != nil {
 		testenv.Missing(t, fmt.Sprintf("commit %.7s in the Git history; try `git fetch --unshallow`: %s", reference, out))
 	}

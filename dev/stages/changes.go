@@ -36,7 +36,7 @@ func (t Tree) needs(stage Stage, file string) bool {
 
 	inArea, placed := areaOf(file)
 	switch {
-	case isTest && !isIntegrationTest && !stage.UnitTests && !strings.HasPrefix(file, "internal/dev/bench/"):
+	case isTest && !isIntegrationTest && !stage.UnitTests && !strings.HasPrefix(file, "dev/bench/"):
 		return false
 	case !placed:
 		return true

@@ -32,7 +32,7 @@ var All = []Stage{
 	{
 		Name:      "ipam",
 		Lane:      VirtualTime,
-		Packages:  []string{"./ipam", "./router/space", "./router/attach/internal/endpoints"},
+		Packages:  []string{"./ipam", "./router/addrspace", "./router/attach/endpoints"},
 		UnitTests: true,
 	},
 	{Name: "kernel-hosts", Lane: VirtualTime},

@@ -42,7 +42,7 @@ func newCheckout(t *testing.T) checkout {
 		stages: slices.DeleteFunc(slices.Clone(stages.All), func(s stages.Stage) bool { return !isChosen(s) }),
 		out:    t.Output(),
 	}}
-	c.sh("git init -q && mkdir -p bin scripts internal/dev/guards internal/dev/setfirewall && echo /bin/ >.gitignore")
+	c.sh("git init -q && mkdir -p bin scripts dev/guards dev/setfirewall && echo /bin/ >.gitignore")
 	if err := os.WriteFile(filepath.Join(c.dir, "scripts/test.sh"), []byte(fakeScript), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func TestOnlyNeededStagesRun(t *testing.T) {
 	release := c.sh("git rev-parse HEAD")
 	c.commit("CHANGELOG.md")
 	c.runs("", true, release)
-	c.commit("internal/dev/guards/rows.go")
+	c.commit("dev/guards/rows.go")
 	c.runs("guards", true, release)
 	c.runs("", true, release)
 
@@ -98,9 +98,9 @@ func TestOnlyNeededStagesRun(t *testing.T) {
 	c.runs("mesh", true, release)
 
 	// A late change repeats only its own stage, and a pass with uncommitted changes is not remembered.
-	c.sh("touch internal/dev/setfirewall/new.go")
+	c.sh("touch dev/setfirewall/new.go")
 	c.runs("firewall", true, release)
-	c.sh("rm internal/dev/setfirewall/new.go")
+	c.sh("rm dev/setfirewall/new.go")
 	c.runs("firewall", true, "")
 	c.runs("", true, "")
 
