@@ -16,14 +16,14 @@ import (
 func TestAppendIsAtomicAndDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	store := m.opts.Store.(*disk)
-	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")}); err != nil {
+	if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("one")}); err != nil {
 		t.Fatal(err)
 	}
 	root := func() [32]byte { return m.logs.replica.Root() }
 	before := root()
 
 	store.fail = errors.New("no space left")
-	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
+	if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("append to a full disk: %v", err)
 	}
 	if err := m.bootstrapper.setFounding(Genesis{Founder: m.id, Nonce: 1}); err == nil || !m.State().Genesis.IsZero() {
@@ -31,9 +31,9 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	}
 
 	store.fail = nil
-	for _, ds := range [][]Draft{
-		{{Kind: KindHost, Payload: nil}}, {{Kind: KindEpochHeader, Payload: nil}}, {{Kind: 0, Payload: nil}},
-		{{Kind: KindName, Payload: []byte("fits")}, {Kind: KindName, Payload: make([]byte, maxPayload+1)}},
+	for _, ds := range [][]oplog.Draft{
+		{{Kind: oplog.KindHost, Payload: nil}}, {{Kind: oplog.KindEpochHeader, Payload: nil}}, {{Kind: 0, Payload: nil}},
+		{{Kind: oplog.KindName, Payload: []byte("fits")}, {Kind: oplog.KindName, Payload: make([]byte, maxPayload+1)}},
 	} {
 		if _, err := m.Append(ds...); err == nil {
 			t.Errorf("Append accepted %v, want an error", ds)
@@ -43,7 +43,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 		t.Error("a failed append has changed the log")
 	}
 
-	es, err := m.Append(Draft{Kind: KindName, Payload: []byte("three")}, Draft{Kind: KindName, Payload: []byte("four")})
+	es, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("three")}, oplog.Draft{Kind: oplog.KindName, Payload: []byte("four")})
 	if err != nil || len(es) != 2 || es[0].Seq != 4 {
 		t.Errorf("Append = %v, %v; want two entries from sequence number 4", es, err)
 	}
@@ -79,17 +79,17 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 
 func TestLogIsBounded(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	repeat := Draft{Kind: KindName, Payload: []byte("again and again")}
-	if _, err := m.Append(slices.Repeat([]Draft{repeat}, 100)...); err != nil {
+	repeat := oplog.Draft{Kind: oplog.KindName, Payload: []byte("again and again")}
+	if _, err := m.Append(slices.Repeat([]oplog.Draft{repeat}, 100)...); err != nil {
 		t.Fatal(err)
 	}
-	long := Draft{Kind: KindName, Payload: make([]byte, maxPayload)}
-	if _, err := m.Append(slices.Repeat([]Draft{long}, maxLogBytes/oplog.MaxEntry-20)...); err != nil {
+	long := oplog.Draft{Kind: oplog.KindName, Payload: make([]byte, maxPayload)}
+	if _, err := m.Append(slices.Repeat([]oplog.Draft{long}, maxLogBytes/oplog.MaxEntry-20)...); err != nil {
 		t.Fatal(err)
 	}
 
 	for _, n := range []int{20, maxLogEntries} {
-		if _, err := m.Append(slices.Repeat([]Draft{long}, n)...); !errors.Is(err, ErrLogFull) {
+		if _, err := m.Append(slices.Repeat([]oplog.Draft{long}, n)...); !errors.Is(err, oplog.ErrLogFull) {
 			t.Fatalf("append of %d to a full log: %v", n, err)
 		}
 	}
@@ -109,14 +109,14 @@ func TestLogIsBounded(t *testing.T) {
 		t.Error(err)
 	}
 
-	m.SetFullState(func() []Draft {
-		var ds []Draft
-		for i := range MaxSnapshot {
-			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
+	m.SetFullState(func() []oplog.Draft {
+		var ds []oplog.Draft
+		for i := range oplog.MaxSnapshot {
+			ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 		}
 		return ds
 	})
-	if err := m.writer.openEpoch(); !errors.Is(err, ErrLogFull) || len(m.State().Logs[m.id]) != 5 {
+	if err := m.writer.openEpoch(); !errors.Is(err, oplog.ErrLogFull) || len(m.State().Logs[m.id]) != 5 {
 		t.Errorf("a snapshot that others would refuse: %v", err)
 	}
 }
@@ -128,34 +128,34 @@ func TestLogIsBounded(t *testing.T) {
 func TestRestartWithFullLog(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
-	for _, kind := range []Kind{KindName, KindIPAM} {
+	for _, kind := range []oplog.Kind{oplog.KindName, oplog.KindIPAM} {
 		m := quietMesh(t, secret.New())
-		var ds []Draft
-		m.SetFullState(func() []Draft { return ds })
+		var ds []oplog.Draft
+		m.SetFullState(func() []oplog.Draft { return ds })
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
 
-		for len(ds) <= MaxSnapshot {
-			d := Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))}
-			if _, err := m.Append(d); errors.Is(err, ErrLogFull) {
+		for len(ds) <= oplog.MaxSnapshot {
+			d := oplog.Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))}
+			if _, err := m.Append(d); errors.Is(err, oplog.ErrLogFull) {
 				break
 			} else if err != nil {
 				t.Fatal(err)
 			}
 			ds = append(ds, d)
 		}
-		if (kind == KindName && len(ds) != maxLiveEntries-reserved) || (kind == KindIPAM && len(ds) != maxLiveEntries) {
+		if (kind == oplog.KindName && len(ds) != maxLiveEntries-reserved) || (kind == oplog.KindIPAM && len(ds) != maxLiveEntries) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 
-		if kind == KindName {
-			if _, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant still fits")}); err != nil {
+		if kind == oplog.KindName {
+			if _, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant still fits")}); err != nil {
 				t.Error(err)
 			}
 			// The router learns of more containers in the meantime.
 			for range 10 {
-				ds = append(ds, Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))})
+				ds = append(ds, oplog.Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))})
 			}
 		}
 		if err := m.writer.changeRecord(func(*Record) {}); err != nil {
@@ -166,17 +166,17 @@ func TestRestartWithFullLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again.SetFullState(func() []Draft { return ds })
+		again.SetFullState(func() []oplog.Draft { return ds })
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatalf("full of kind %d: %v", kind, err)
 		}
 		log, ns := again.State().Logs[m.id], noticeTexts(again.State())
 		switch {
-		case kind == KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != KindIPAM):
+		case kind == oplog.KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != oplog.KindIPAM):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
-		case kind == KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
+		case kind == oplog.KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
 			t.Errorf("notices = %q, want one about 11 names", ns)
-		case kind == KindIPAM && (len(log) != 2+maxLiveEntries || len(ns) != 0):
+		case kind == oplog.KindIPAM && (len(log) != 2+maxLiveEntries || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
 
@@ -185,8 +185,8 @@ func TestRestartWithFullLog(t *testing.T) {
 		again.mu.Lock()
 		again.writer.openedAt = time.Now().Add(-fullPause)
 		again.mu.Unlock()
-		_, err = again.Append(Draft{Kind: KindName, Payload: []byte("more")})
-		if !errors.Is(err, ErrLogFull) {
+		_, err = again.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("more")})
+		if !errors.Is(err, oplog.ErrLogFull) {
 			t.Fatalf("a name over the limit: %v", err)
 		}
 		select {
@@ -199,13 +199,13 @@ func TestRestartWithFullLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		// No epoch is opened unless that frees space.
-		if kind == KindIPAM {
+		if kind == oplog.KindIPAM {
 			if now := again.State().Logs[m.id]; now[0].Epoch != log[0].Epoch {
 				t.Error("opened an epoch that frees no space")
 			}
 			continue
 		}
-		if _, err := again.Append(Draft{Kind: KindName, Payload: []byte("more")}); err != nil || len(again.State().NoticeDetails) != 0 {
+		if _, err := again.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("more")}); err != nil || len(again.State().NoticeDetails) != 0 {
 			t.Errorf("a name when there is room: %v, notices %q", err, noticeTexts(again.State()))
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/mesh/oplog"
 )
 
 // Compaction drops obsolete grants from an oplog. A host that was offline recognizes them as compacted rather than
@@ -24,7 +26,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 
 		grants := func(x *box) (out []string) {
 			for _, e := range x.mesh.State().Logs[b.id.ID()] {
-				if e.Kind == KindIPAM {
+				if e.Kind == oplog.KindIPAM {
 					out = append(out, string(e.Payload))
 				}
 			}
@@ -46,7 +48,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		write := func(payloads ...string) {
 			t.Helper()
 			for _, p := range payloads {
-				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(p)}); err != nil {
+				if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte(p)}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -110,18 +112,18 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		launch()
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(bs...) })
 
-		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("old")}, Draft{Kind: KindIPAM, Payload: []byte("kept")}); err != nil {
+		if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("old")}, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("kept")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written", func() bool { return oneMesh(bs...) })
 
 		b.mesh.Compact()
 		w.within(10*time.Second, "compacted", func() bool {
-			return oneMesh(bs...) && slices.ContainsFunc(bs[0].mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindCompacted })
+			return oneMesh(bs...) && slices.ContainsFunc(bs[0].mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool { return e.Kind == oplog.KindCompacted })
 		})
 
 		disk := b.disk.copy()
-		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("given since")}); err != nil {
+		if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("given since")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written, too", func() bool { return oneMesh(bs...) })
@@ -132,7 +134,7 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		launch()
 		w.within(20*time.Second, "all entries on all hosts", func() bool {
 			for _, x := range bs {
-				if !slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return string(e.Payload) == "given since" }) {
+				if !slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool { return string(e.Payload) == "given since" }) {
 					return false
 				}
 			}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/mesh/oplog"
 )
 
 // hasResetNotice reports whether a host has the notice that it has left the mesh permanently.
@@ -16,13 +18,13 @@ func (b *box) hasResetNotice() bool {
 // seesDeparted reports whether b knows that x has departed.
 func (b *box) seesDeparted(x *box) bool {
 	es := b.mesh.State().Logs[x.id.ID()]
-	return len(es) == 0 || slices.ContainsFunc(es, func(e Entry) bool { return e.Kind == KindDepart })
+	return len(es) == 0 || slices.ContainsFunc(es, func(e oplog.Entry) bool { return e.Kind == oplog.KindDepart })
 }
 
 // depart resets a host but keeps its identity. If removed is set, the other hosts delete its oplog.
 func (w *world) depart(b *box, removed bool, others ...*box) {
 	w.t.Helper()
-	if _, err := b.mesh.Append(Draft{Kind: KindDepart, Payload: nil}); err != nil {
+	if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindDepart, Payload: nil}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.within(10*time.Second, "the departure", func() bool { return others[0].seesDeparted(b) && others[len(others)-1].seesDeparted(b) })
@@ -64,7 +66,7 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 				w.log = slog.New(slog.DiscardHandler)
 				bs := w.meet(3)
 				a, b := bs[0], bs[2]
-				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("old")}); err != nil {
+				if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant")}, oplog.Draft{Kind: oplog.KindName, Payload: []byte("old")}); err != nil {
 					t.Fatal(err)
 				}
 				w.within(20*time.Second, "replication", func() bool { return oneMesh(bs...) })
@@ -147,9 +149,9 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, other) })
 		s := newLogAuthor(t, w.secret)
 		id := s.id.ID()
-		before := s.write(t, 10, 2, Draft{Kind: KindIPAM, Payload: []byte("a")}, Draft{Kind: KindDepart})
+		before := s.write(t, 10, 2, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a")}, oplog.Draft{Kind: oplog.KindDepart})
 		later := s.past(t, 20, []string{"a"}, []string{"b"})
-		deals := func(ps []Entry) {
+		deals := func(ps []oplog.Entry) {
 			t.Helper()
 			told(t, a.mesh, other.id.ID(), ps)
 		}
@@ -179,7 +181,7 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		deals(later[2:])
 		advance(10 * time.Second)
 		restart("with a later epoch")
-		if es := a.mesh.State().Logs[id]; len(es) != 4 || es[3].Kind != KindDepart {
+		if es := a.mesh.State().Logs[id]; len(es) != 4 || es[3].Kind != oplog.KindDepart {
 			t.Errorf("its log has %d entries", len(es))
 		}
 	})

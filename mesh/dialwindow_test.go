@@ -4,6 +4,8 @@ import (
 	"net"
 	"slices"
 	"testing"
+
+	"weft/mesh/oplog"
 )
 
 func TestDialWindow(t *testing.T) {
@@ -39,14 +41,14 @@ func TestDialWindow(t *testing.T) {
 }
 
 func TestOnlyNamesAreRepeatedInALargeMesh(t *testing.T) {
-	grant, name := Entry{Kind: KindIPAM}, Entry{Kind: KindName}
+	grant, name := oplog.Entry{Kind: oplog.KindIPAM}, oplog.Entry{Kind: oplog.KindName}
 	var o outbox
-	if len(o.worthRepeating([]Entry{grant})) != 1 {
+	if len(o.worthRepeating([]oplog.Entry{grant})) != 1 {
 		t.Error("a small mesh does not repeat a grant")
 	}
 
 	o.largeMesh.Store(true)
-	if len(o.worthRepeating([]Entry{grant})) != 0 || len(o.worthRepeating([]Entry{grant, name})) != 2 {
+	if len(o.worthRepeating([]oplog.Entry{grant})) != 0 || len(o.worthRepeating([]oplog.Entry{grant, name})) != 2 {
 		t.Error("a large mesh must repeat a name with the entries before it, and nothing else")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/dev/testenv"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )
 
@@ -20,19 +21,19 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 	for _, names := range []int{1, 40} {
 		m := quietMesh(t, secret.New())
 		for i := range names {
-			if _, err := m.Append(Draft{Kind: KindName, Payload: fmt.Append(nil, []string{"kept", "gone"}[i%2])}); err != nil {
+			if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: fmt.Append(nil, []string{"kept", "gone"}[i%2])}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		m.SetFullState(func() []Draft {
+		m.SetFullState(func() []oplog.Draft {
 			for _, what := range []string{"in the open epoch", "in another"} {
-				if _, err := m.Append(Draft{Kind: KindName, Payload: []byte(what)}, Draft{Kind: KindClaim, Payload: []byte(what)}); err != nil {
+				if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte(what)}, oplog.Draft{Kind: oplog.KindClaim, Payload: []byte(what)}); err != nil {
 					t.Error(err)
 				}
 				// Peers have more of the open epoch, as if the machine was restored from a memory snapshot.
 				injectNextEntry(t, m)
 			}
-			return []Draft{{Kind: KindName, Payload: []byte("kept")}}
+			return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("kept")}}
 		})
 
 		if err := m.writer.openEpoch(); err != nil {
@@ -40,7 +41,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 		}
 		var said []string
 		for _, e := range m.State().Logs[m.id] {
-			if e.Kind == KindName || e.Kind == KindClaim {
+			if e.Kind == oplog.KindName || e.Kind == oplog.KindClaim {
 				said = append(said, string(e.Payload))
 			}
 		}
@@ -59,29 +60,29 @@ func TestFullLogIsCompacted(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []Draft { return nil })
+	m.SetFullState(func() []oplog.Draft { return nil })
 	m.opts.Obsolete = func() func([]byte) bool {
 		return func(p []byte) bool { return strings.HasPrefix(string(p), "old") }
 	}
 	fill := func(what string) (err error) {
-		var ds []Draft
+		var ds []oplog.Draft
 		for i := range maxLiveEntries - 2 {
-			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "%s %d", what, i)})
+			ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "%s %d", what, i)})
 		}
 		_, err = m.Append(ds...)
 		return err
 	}
-	votes := func(round int) (ds []Draft) {
+	votes := func(round int) (ds []oplog.Draft) {
 		for i := range 3 {
-			ds = append(ds, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
+			ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
 		}
 		return ds
 	}
-	overflow := func(more []Draft) {
+	overflow := func(more []oplog.Draft) {
 		t.Helper()
 		m.writer.openedAt = time.Now().Add(-2 * fullPause)
 		m.Compact()
-		if _, err := m.Append(more...); !errors.Is(err, ErrLogFull) {
+		if _, err := m.Append(more...); !errors.Is(err, oplog.ErrLogFull) {
 			t.Fatalf("in a full log: %v", err)
 		}
 		if err := m.writer.openEpoch(); err != nil {
@@ -104,11 +105,11 @@ func TestFullLogIsCompacted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := 0; m.logs.own.HasRoom(votes(2)); i++ {
-		if _, err := m.Append(Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "new %d", i)}); err != nil {
+		if _, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "new %d", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e Entry) bool { return e.Kind == KindCompacted }) {
+	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e oplog.Entry) bool { return e.Kind == oplog.KindCompacted }) {
 		t.Fatal("the oplog lists no compacted epoch")
 	}
 

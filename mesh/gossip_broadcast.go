@@ -78,7 +78,7 @@ func (g *gossip) sendLoop(ctx context.Context) {
 }
 
 // sendEntries gossips this host's own entries, and forwards those of other hosts.
-func (g *gossip) sendEntries(own, relay []Entry) {
+func (g *gossip) sendEntries(own, relay []oplog.Entry) {
 	if len(own)+len(relay) == 0 {
 		return
 	}
@@ -113,7 +113,7 @@ func (g *gossip) sendTo(ids []peer.ID, msgs ...[]byte) {
 }
 
 // packEntries puts entries into datagrams of at most maxGossip bytes, in order.
-func packEntries(entries []Entry, kind byte) [][]byte {
+func packEntries(entries []oplog.Entry, kind byte) [][]byte {
 	var out [][]byte
 	for _, e := range entries {
 		if n := len(out); n > 0 && len(out[n-1])+2+len(e.Raw()) <= maxGossip {

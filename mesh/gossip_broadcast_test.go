@@ -7,19 +7,20 @@ import (
 	"time"
 
 	"weft/dev/testenv"
+	"weft/mesh/oplog"
 )
 
 // numbered returns entries of 200 bytes, with epochs in the given range.
-func numbered(t *testing.T, kind Kind, from, to uint64) (es []Entry) {
+func numbered(t *testing.T, kind oplog.Kind, from, to uint64) (es []oplog.Entry) {
 	t.Helper()
 	id := newIdentity(t)
 	for i := from; i <= to; i++ {
-		es = append(es, wireEntry(t, id, Entry{Epoch: i, Seq: 2, Kind: kind, Payload: make([]byte, 101)}))
+		es = append(es, wireEntry(t, id, oplog.Entry{Epoch: i, Seq: 2, Kind: kind, Payload: make([]byte, 101)}))
 	}
 	return es
 }
 
-func numbers(es []Entry) (out []uint64) {
+func numbers(es []oplog.Entry) (out []uint64) {
 	for _, e := range es {
 		out = append(out, e.Epoch)
 	}
@@ -31,8 +32,8 @@ func numbers(es []Entry) (out []uint64) {
 func TestOutboxOrderAndRetransmission(t *testing.T) {
 	queue := outbox{wake: make(chan struct{}, 1)}
 	now := time.Now()
-	queue.enqueue(&queue.relay, numbered(t, KindName, 100, 100+flushMax))
-	queue.enqueue(&queue.own, numbered(t, KindName, 1, 3))
+	queue.enqueue(&queue.relay, numbered(t, oplog.KindName, 100, 100+flushMax))
+	queue.enqueue(&queue.own, numbered(t, oplog.KindName, 1, 3))
 
 	t.Run("own entries go first", func(t *testing.T) {
 		own, relay, wait := queue.takeBatch(now)
@@ -87,25 +88,25 @@ func TestOutboxOrderAndRetransmission(t *testing.T) {
 	})
 
 	t.Run("overflow", func(t *testing.T) {
-		if dropped := queue.enqueue(&queue.own, numbered(t, KindName, 1, maxQueued+10)); dropped != 10 {
+		if dropped := queue.enqueue(&queue.own, numbered(t, oplog.KindName, 1, maxQueued+10)); dropped != 10 {
 			t.Errorf("%d entries were dropped, want 10", dropped)
 		}
 		if n, _ := queue.queueLens(); n != maxQueued {
 			t.Errorf("%d entries are queued, want %d", n, maxQueued)
 		}
-		if dropped := queue.enqueue(&queue.relay, numbered(t, KindName, 1, 1)); dropped != 0 {
+		if dropped := queue.enqueue(&queue.relay, numbered(t, oplog.KindName, 1, 1)); dropped != 0 {
 			t.Error("own entries displace forwarded ones")
 		}
 	})
 }
 
 func TestPackRespectsDatagramSize(t *testing.T) {
-	for _, b := range packEntries(numbered(t, KindName, 1, 50), gossipDirect) {
+	for _, b := range packEntries(numbered(t, oplog.KindName, 1, 50), gossipDirect) {
 		if len(b) > maxGossip || len(b) < maxGossip/2 {
 			t.Errorf("a datagram of %d bytes", len(b))
 		}
 	}
-	if out := packEntries([]Entry{wireEntry(t, newIdentity(t), Entry{Epoch: 1, Seq: 2, Kind: KindName, Payload: make([]byte, maxPayload)})}, gossipRelay); len(out) != 1 || len(out[0]) > maxGossip {
+	if out := packEntries([]oplog.Entry{wireEntry(t, newIdentity(t), oplog.Entry{Epoch: 1, Seq: 2, Kind: oplog.KindName, Payload: make([]byte, maxPayload)})}, gossipRelay); len(out) != 1 || len(out[0]) > maxGossip {
 		t.Error("the biggest entry does not fit a datagram")
 	}
 }
@@ -124,7 +125,7 @@ func TestLargeMeshForwardsEntries(t *testing.T) {
 		var all []time.Duration
 		for i := range 15 {
 			x := bs[i]
-			es, err := x.mesh.Append(Draft{Kind: KindName, Payload: []byte("y")})
+			es, err := x.mesh.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("y")})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/internal/wait"
+	"weft/mesh/oplog"
 )
 
 const (
@@ -28,20 +29,20 @@ type outbox struct {
 	largeMesh atomic.Bool // more than smallMesh hosts were alive at the last send
 
 	mu          sync.Mutex // guards the fields below
-	own         []Entry
-	relay       []Entry
+	own         []oplog.Entry
+	relay       []oplog.Entry
 	repeatQueue []repeat // sorted by due
 }
 
 // repeat is a scheduled retransmission of this host's own entries.
 type repeat struct {
-	entries []Entry
+	entries []oplog.Entry
 	due     time.Time
 	nth     int // index into repeatDelays
 }
 
 // enqueue appends entries to a queue, and returns how many it dropped because the queue was full.
-func (o *outbox) enqueue(queue *[]Entry, entries []Entry) (dropped int) {
+func (o *outbox) enqueue(queue *[]oplog.Entry, entries []oplog.Entry) (dropped int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n := min(len(entries), max(0, maxQueued-len(*queue)))
@@ -52,12 +53,12 @@ func (o *outbox) enqueue(queue *[]Entry, entries []Entry) (dropped int) {
 
 // takeBatch removes and returns about flushMax entries to send now, and how long to wait before the next call. A wait
 // of zero means until new entries arrive.
-func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duration) {
+func (o *outbox) takeBatch(now time.Time) (own, relay []oplog.Entry, wait time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	room := flushMax
-	take := func(queue *[]Entry) []Entry {
+	take := func(queue *[]oplog.Entry) []oplog.Entry {
 		n := min(room, len(*queue))
 		room -= n
 		out := slices.Clone((*queue)[:n])
@@ -95,15 +96,15 @@ func (o *outbox) takeBatch(now time.Time) (own, relay []Entry, wait time.Duratio
 
 // worthRepeating returns the batch if it should be retransmitted, or else nil. In a large mesh, that needs a name
 // among the entries: other kinds come in bursts while hosts join, and can wait for a sync if they are lost.
-func (o *outbox) worthRepeating(entries []Entry) []Entry {
-	if !o.largeMesh.Load() || slices.ContainsFunc(entries, func(e Entry) bool { return e.Kind == KindName }) {
+func (o *outbox) worthRepeating(entries []oplog.Entry) []oplog.Entry {
+	if !o.largeMesh.Load() || slices.ContainsFunc(entries, func(e oplog.Entry) bool { return e.Kind == oplog.KindName }) {
 		return entries
 	}
 	return nil
 }
 
 // scheduleRepeatLocked schedules the nth retransmission of entries, unless there is none or too many are queued.
-func (o *outbox) scheduleRepeatLocked(entries []Entry, nth int, now time.Time) {
+func (o *outbox) scheduleRepeatLocked(entries []oplog.Entry, nth int, now time.Time) {
 	if len(entries) == 0 || nth >= len(repeatDelays) || len(o.repeatQueue)*flushMax >= maxQueued {
 		return
 	}
@@ -120,11 +121,11 @@ func (o *outbox) queueLens() (own, relay int) {
 
 // broadcast sends this host's own new entries to all live hosts. Some may get lost; exchanges
 // repair that.
-func (o *outbox) broadcast(entries []Entry) {
+func (o *outbox) broadcast(entries []oplog.Entry) {
 	o.counters.addN("gossip_left_to_digests", o.enqueue(&o.own, entries))
 }
 
 // forward forwards entries of others.
-func (o *outbox) forward(entries []Entry) {
+func (o *outbox) forward(entries []oplog.Entry) {
 	o.counters.addN("gossip_left_to_digests", o.enqueue(&o.relay, entries))
 }

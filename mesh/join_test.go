@@ -13,6 +13,7 @@ import (
 
 	"weft/dev/simnet"
 	"weft/internal/wait"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )
 
@@ -517,7 +518,7 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					mover.mesh.Refresh()
 
 					mover.append("moved")
-					if _, err := mover.mesh.writer.appendEntries([]Draft{{Kind: KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
+					if _, err := mover.mesh.writer.appendEntries([]oplog.Draft{{Kind: oplog.KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
 						t.Fatal(err)
 					}
 					other := a

@@ -13,10 +13,10 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	author, other := newLogAuthor(t, m.opts.Secret), newLogAuthor(t, m.opts.Secret)
 	older := author.past(t, 10, []string{"a"}, []string{"b"})
-	tell := func(ps []Entry) {
+	tell := func(ps []oplog.Entry) {
 		t.Helper()
 		for _, p := range ps {
-			if _, err := m.logs.merge([]Entry{p}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
+			if _, err := m.logs.merge([]oplog.Entry{p}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -26,8 +26,8 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	tell(older[:2])
 	beside := oplog.NewRequest(nil, nil)
 	for _, p := range other.past(t, 10, nil, nil) {
-		tell([]Entry{p})
-		_ = beside.Receive([]Entry{p})
+		tell([]oplog.Entry{p})
+		_ = beside.Receive([]oplog.Entry{p})
 	}
 	m.logs.settleSync(beside, nil)
 	tell(older[2:])
@@ -40,7 +40,7 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	held := m.Stats().LogBytes
 	itself := oplog.NewRequest(nil, nil)
 	for _, p := range older {
-		_ = itself.Receive([]Entry{p})
+		_ = itself.Receive([]oplog.Entry{p})
 	}
 	m.logs.settleSync(itself, nil)
 	if now := m.Stats().LogBytes; now >= held {
@@ -52,8 +52,8 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 func TestOlderEpochIsStored(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	author := newLogAuthor(t, m.opts.Secret)
-	for _, ps := range [][]Entry{author.past(t, 20, []string{"a"}, nil), author.past(t, 10, []string{"a"}, []string{"b"})} {
-		var es []Entry
+	for _, ps := range [][]oplog.Entry{author.past(t, 20, []string{"a"}, nil), author.past(t, 10, []string{"a"}, []string{"b"})} {
+		var es []oplog.Entry
 		es = append(es, ps...)
 		if _, err := m.logs.merge(es, author.id.ID(), oplog.NewRequest(nil, nil)); err != nil {
 			t.Fatal(err)

@@ -245,7 +245,7 @@ func (m *Mesh) State() *State {
 // SetFullState sets the function that returns this host's full state, for the snapshot that opens an epoch. f
 // omits host records, and facts are kept even if f omits them. Run may call f at any time, with no lock
 // held; entries appended during the call are not lost. Call SetFullState before Run.
-func (m *Mesh) SetFullState(f func() []Draft) {
+func (m *Mesh) SetFullState(f func() []oplog.Draft) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.writer.fullState = f

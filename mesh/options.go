@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"time"
 
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -92,7 +93,7 @@ type Options struct {
 	// regardless, because oplogs must be identical on all hosts and a later release may understand it; a
 	// failure is counted and logged against the author. The mesh validates epoch headers and host records
 	// itself. Check is called once per new entry, with no lock held, and must not block. It may be nil.
-	Check func(author peer.ID, k Kind, payload []byte) error
+	Check func(author peer.ID, k oplog.Kind, payload []byte) error
 
 	// IsRequired reports whether a departed host's oplog is still needed and must be retained. It must not
 	// block or call the Mesh. If nil, none is needed.
@@ -228,7 +229,7 @@ func (o *Options) check() error {
 		}
 	}
 	if o.Check == nil {
-		o.Check = func(peer.ID, Kind, []byte) error { return nil }
+		o.Check = func(peer.ID, oplog.Kind, []byte) error { return nil }
 	}
 	if o.IsRemoved == nil {
 		o.IsRemoved = func(peer.ID) bool { return false }

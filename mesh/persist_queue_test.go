@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )
 
@@ -23,7 +24,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 			// The earlier writes now need to be deleted.
 			store.refuse(errPowerCut)
 		}
-		var es []Entry
+		var es []oplog.Entry
 		es = append(es, author.names(t, uint64(e+1)<<32, names, 0, func(i int) []byte { return fmt.Appendf(nil, "%d/%d", e, i) })...)
 		if _, err := m.logs.merge(es, author.id.ID(), nil); err != nil {
 			t.Fatal(err)

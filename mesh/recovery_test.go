@@ -16,7 +16,7 @@ import (
 // grantsIn returns the grants in the host's own oplog.
 func grantsIn(m *Mesh) (out []string) {
 	for _, e := range m.State().Logs[m.id] {
-		if e.Kind == KindIPAM {
+		if e.Kind == oplog.KindIPAM {
 			out = append(out, string(e.Payload))
 		}
 	}
@@ -24,7 +24,7 @@ func grantsIn(m *Mesh) (out []string) {
 }
 
 // told sends a host entries, in a sync that is then interrupted.
-func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
+func told(t *testing.T, m *Mesh, from peer.ID, es []oplog.Entry) {
 	t.Helper()
 	in := oplog.NewRequest(nil, nil)
 	if _, err := m.logs.merge(es, from, in); err != nil {
@@ -34,7 +34,7 @@ func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
 }
 
 // markOf returns the digest of a peer that holds these entries of the host's oplog.
-func markOf(t *testing.T, m *Mesh, es []Entry) []oplog.Head {
+func markOf(t *testing.T, m *Mesh, es []oplog.Entry) []oplog.Head {
 	t.Helper()
 	return replicaOf(t, m.opts.Secret, es...).Digest()
 }
@@ -46,9 +46,9 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 		t.Run(when, func(t *testing.T) {
 			s := secret.New()
 			m := quietMesh(t, s)
-			var grants []Draft
+			var grants []oplog.Draft
 			for i := range 400 {
-				grants = append(grants, Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
+				grants = append(grants, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 			}
 			old := logAuthor{m.opts.Identity, s}.write(t, 5, 2, grants...)
 			from := newIdentity(t).ID()
@@ -116,7 +116,7 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(bs...) })
 		const n = 400
 		for i := range n {
-			if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: fmt.Appendf(nil, "%d %0300d", i, i)}); err != nil {
+			if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "%d %0300d", i, i)}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -256,7 +256,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 	m.logs.confirmOwnLog(from, nil)
 	exchange := oplog.NewRequest(nil, nil)
 	for _, p := range s.past(t, 5, nil, []string{"a", "b"}) {
-		if _, err := m.logs.merge([]Entry{p}, from, exchange); err != nil {
+		if _, err := m.logs.merge([]oplog.Entry{p}, from, exchange); err != nil {
 			t.Fatal(err)
 		}
 		if asksFor() || m.State().OwnLogConfirmed {
@@ -276,7 +276,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 // If two entries have the same sequence number, both are recovered, because this host signed both.
 func TestConflictingOwnEntriesAreAllRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	es, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("x")}, Draft{Kind: KindIPAM, Payload: []byte("y")}, Draft{Kind: KindIPAM, Payload: []byte("z")})
+	es, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("x")}, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("y")}, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("z")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -302,7 +302,7 @@ func TestRecoveryIsCounted(t *testing.T) {
 
 	one, other := s.past(t, 5, []string{"a", "b"}, nil), s.past(t, 5, []string{"c"}, []string{"d", "e"})
 	// The entries arrive in order, twice with one sequence number, and after a gap.
-	ps := []Entry{one[0], one[1], other[1], other[3]}
+	ps := []oplog.Entry{one[0], one[1], other[1], other[3]}
 	want := 0
 	for _, p := range ps {
 		want += len(p.Raw())
@@ -339,20 +339,20 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 // Recovered entries are merged only once, so names that were withdrawn since then do not reappear.
 func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []Draft { return nil })
+	m.SetFullState(func() []oplog.Draft { return nil })
 	s := logAuthor{m.opts.Identity, m.opts.Secret}
-	told(t, m, peer.ID{1}, s.write(t, 5, 2, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: KindIPAM, Payload: []byte("a grant")}))
+	told(t, m, peer.ID{1}, s.write(t, 5, 2, oplog.Draft{Kind: oplog.KindName, Payload: []byte("a name")}, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant")}))
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
 
 	injectNextEntry(t, m)
 	// This opens an epoch without the full state.
-	if _, err := m.Append(Draft{Kind: KindClaim, Payload: []byte("a claim")}); err != nil {
+	if _, err := m.Append(oplog.Draft{Kind: oplog.KindClaim, Payload: []byte("a claim")}); err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range m.State().Logs[m.id] {
-		if e.Kind == KindName {
+		if e.Kind == oplog.KindName {
 			t.Errorf("the withdrawn name %q is back in the oplog", e.Payload)
 		}
 	}

@@ -137,7 +137,7 @@ func (s *shared) rejectAndPenalize(from peer.ID, reason string, err error) {
 
 // rejectEntry attributes a rejected entry: to its author if it is validly signed, and to its sender (zero:
 // the disk) if it is invalid or exceeds local capacity.
-func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
+func (s *shared) rejectEntry(entry oplog.Entry, from peer.ID, err error) {
 	switch {
 	case errors.Is(err, oplog.ErrUnknownAuthor):
 		// This is normal: gossip can deliver an entry before its epoch header.

@@ -87,7 +87,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 		c.join(a)
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		b.append("web")
-		b.fullState = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("web")}} }
+		b.fullState = func() []oplog.Draft { return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("web")}} }
 
 		for range 3 {
 			b.kill()
@@ -344,7 +344,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: Kind(77), Payload: []byte("of a later release")}); err != nil {
+		if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant")}, oplog.Draft{Kind: oplog.KindName, Payload: []byte("a name")}, oplog.Draft{Kind: oplog.Kind(77), Payload: []byte("of a later release")}); err != nil {
 			t.Fatal(err)
 		}
 		for range 3 {
@@ -356,15 +356,15 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		b.crash()
 		b.host.Up()
 		b.disk = newDisk()
-		b.fullState = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("a new name")}} }
+		b.fullState = func() []oplog.Draft { return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("a new name")}} }
 		b.join(a)
 		w.within(10*time.Second, "two hosts again", func() bool { return oneMesh(a, b) })
 		w.within(5*time.Second, "recovery", func() bool {
-			var kinds []Kind
+			var kinds []oplog.Kind
 			for _, e := range a.mesh.State().Logs[b.id.ID()] {
 				kinds = append(kinds, e.Kind)
 			}
-			return slices.Equal(kinds, []Kind{KindEpochHeader, KindHost, KindIPAM, Kind(77), KindName}) &&
+			return slices.Equal(kinds, []oplog.Kind{oplog.KindEpochHeader, oplog.KindHost, oplog.KindIPAM, oplog.Kind(77), oplog.KindName}) &&
 				slices.Equal(a.names(b), []string{"a new name"}) && oneMesh(a, b)
 		})
 		if h, _ := a.mesh.State().Host(b.id.ID()); h.Record.Epoch != b.mesh.logs.own.Epoch() {
@@ -381,7 +381,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("a name")}); err != nil {
+		if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant")}, oplog.Draft{Kind: oplog.KindName, Payload: []byte("a name")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(time.Second, "both have it", func() bool { return oneMesh(a, b) })
@@ -390,7 +390,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.host.Up()
 		w.cut([]*box{a}, []*box{b})
 		b.disk = newDisk()
-		b.fullState = func() []Draft { return nil }
+		b.fullState = func() []oplog.Draft { return nil }
 		for range 4 {
 			b.join(a)
 			advance(time.Second)
@@ -400,7 +400,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.join(a)
 		w.heal([]*box{a}, []*box{b})
 		had := func(x *box) bool {
-			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindIPAM })
+			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool { return e.Kind == oplog.KindIPAM })
 		}
 		w.within(15*time.Second, "recovery", func() bool { return had(a) && had(b) && oneMesh(a, b) })
 		if n := append(a.names(b), b.names(b)...); len(n) > 0 {
@@ -417,14 +417,14 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 		a, b := bs[0], bs[1]
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(bs...) })
 		has := func(x *box, what string) bool {
-			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return string(e.Payload) == what })
+			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool { return string(e.Payload) == what })
 		}
 
 		for _, forked := range []bool{false, true} {
 			was := fmt.Sprint("granted before, forked: ", forked)
 			b.mesh.mu.Lock()
 			log := b.mesh.logs.replica.Log(b.id.ID())
-			lost, err := oplog.SignEntry(b.id, w.secret.MeshID(), Entry{Epoch: log[0].Epoch, Seq: uint64(len(log) + 1), Kind: KindIPAM, Payload: []byte(was)})
+			lost, err := oplog.SignEntry(b.id, w.secret.MeshID(), oplog.Entry{Epoch: log[0].Epoch, Seq: uint64(len(log) + 1), Kind: oplog.KindIPAM, Payload: []byte(was)})
 			b.mesh.mu.Unlock()
 			if err != nil {
 				t.Fatal(err)
@@ -437,13 +437,13 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 			}
 			a.mesh.gossip.enqueueDatagram(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
 			if forked {
-				if _, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(mended)}); err != nil {
+				if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte(mended)}); err != nil {
 					t.Fatal(err)
 				}
 				w.heal(bs[:1], bs[1:])
 			} else {
 				w.within(10*time.Second, "recovery", func() bool { return has(b, was) })
-				es, err := b.mesh.Append(Draft{Kind: KindIPAM, Payload: []byte(mended)})
+				es, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte(mended)})
 				if err != nil || es[0].Epoch == lost.Epoch {
 					t.Fatalf("the host continues to write in its old epoch: %v", err)
 				}
@@ -472,13 +472,13 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 // sequence numbers are already in use.
 func TestAppendWaitsForRecovery(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	es, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")})
+	es, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("one")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	var lost []Entry
+	var lost []oplog.Entry
 	for i := range uint64(2) {
-		e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
+		e, err := oplog.SignEntry(m.opts.Identity, m.meshID, oplog.Entry{Epoch: es[0].Epoch, Seq: es[0].Seq + 1 + i, Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -486,19 +486,19 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 	}
 
 	// The first of these entries arrives after a gap.
-	for _, e := range []Entry{lost[1], lost[0], lost[0]} {
-		if _, err := m.logs.merge([]Entry{e}, newIdentity(t).ID(), nil); err != nil {
+	for _, e := range []oplog.Entry{lost[1], lost[0], lost[0]} {
+		if _, err := m.logs.merge([]oplog.Entry{e}, newIdentity(t).ID(), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	more, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")})
+	more, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("two")})
 	if err != nil || more[0].Epoch <= es[0].Epoch {
 		t.Fatalf("Append = %v, %v; want an entry in a later epoch", more, err)
 	}
 	var said []string
 	for _, e := range m.State().Logs[m.id] {
-		if e.Kind > KindHost {
+		if e.Kind > oplog.KindHost {
 			said = append(said, string(e.Payload))
 		}
 	}

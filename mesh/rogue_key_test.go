@@ -47,7 +47,7 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 			rec.Ext = []wire.TLV{{Type: extKeyProof, Value: proof}}
 			lie := sealed(t, r.id, rec)
 			seq++
-			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, r.entry(Entry{Epoch: log[0].Epoch, Seq: seq, Kind: KindHost, Payload: lie})))
+			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, r.entry(oplog.Entry{Epoch: log[0].Epoch, Seq: seq, Kind: oplog.KindHost, Payload: lie})))
 			n := &memberlist.Node{Name: rec.Name(), Addr: r.control().AsSlice(), Port: DefaultGossipPort, Meta: lie}
 			if err := (&delegate{b.mesh.shared, b.mesh.members, b.mesh.writer}).NotifyAlive(n); err == nil {
 				t.Errorf("gossip accepts record %d", i)

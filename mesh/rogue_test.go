@@ -45,7 +45,7 @@ func (r *rogue) say(to *box, b []byte) {
 	_, _ = r.pc.WriteTo(b, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to.control(), DefaultGossipPort)))
 }
 
-func (r *rogue) entry(e Entry) Entry {
+func (r *rogue) entry(e oplog.Entry) oplog.Entry {
 	r.t.Helper()
 	e, err := oplog.SignEntry(r.id, r.secret.MeshID(), e)
 	if err != nil {
@@ -55,7 +55,7 @@ func (r *rogue) entry(e Entry) Entry {
 }
 
 // forge creates an entry in another host's name. Only its signature is invalid.
-func (r *rogue) forge(victim *box, e Entry) Entry {
+func (r *rogue) forge(victim *box, e oplog.Entry) oplog.Entry {
 	r.t.Helper()
 	raw := bytes.Clone(r.entry(e).Raw())
 	id := victim.id.ID()
@@ -144,7 +144,7 @@ func keeps(t *testing.T, bs ...*box) (unharmed func(what string)) {
 	}
 }
 
-func datagramOf(es ...Entry) []byte {
+func datagramOf(es ...oplog.Entry) []byte {
 	return oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, es...)
 }
 
@@ -154,15 +154,15 @@ func TestRogueMember(t *testing.T) {
 	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
-		logOf := func(x *box) []Entry { return x.mesh.State().Logs[a.id.ID()] }
+		logOf := func(x *box) []oplog.Entry { return x.mesh.State().Logs[a.id.ID()] }
 		epoch := logOf(b)[0].Epoch
 		next := uint64(len(logOf(b)) + 1)
 		unharmed := keeps(t, a, b, c)
 
-		forged := []Entry{
-			r.forge(a, Entry{Epoch: epoch, Seq: next, Kind: KindName, Payload: []byte("evil")}),
-			r.forge(a, Entry{Epoch: epoch, Seq: next, Kind: KindDepart}),
-			r.forge(a, Entry{Epoch: epoch + 1<<32, Seq: 1, Kind: KindEpochHeader, Payload: logOf(b)[0].Payload}),
+		forged := []oplog.Entry{
+			r.forge(a, oplog.Entry{Epoch: epoch, Seq: next, Kind: oplog.KindName, Payload: []byte("evil")}),
+			r.forge(a, oplog.Entry{Epoch: epoch, Seq: next, Kind: oplog.KindDepart}),
+			r.forge(a, oplog.Entry{Epoch: epoch + 1<<32, Seq: 1, Kind: oplog.KindEpochHeader, Payload: logOf(b)[0].Payload}),
 		}
 		r.say(b, datagramOf(forged...))
 		unharmed("forging")
@@ -185,7 +185,7 @@ func TestRogueMember(t *testing.T) {
 		}
 
 		own := r.mesh.State().Logs[r.id.ID()][0].Epoch
-		r.say(b, datagramOf(r.entry(Entry{Epoch: own, Seq: 1 << 40, Kind: KindName})))
+		r.say(b, datagramOf(r.entry(oplog.Entry{Epoch: own, Seq: 1 << 40, Kind: oplog.KindName})))
 		// This datagram announces an entry of 65,535 bytes.
 		r.say(b, append([]byte{gossipMagic, gossipDirect, 0xff, 0xff}, make([]byte, 900)...))
 		r.say(b, []byte{gossipMagic, gossipRoot, 1})
@@ -242,7 +242,7 @@ func TestRogueFloods(t *testing.T) {
 			}
 		}
 		own := r.mesh.State().Logs[r.id.ID()][0].Epoch
-		flood(b, datagramOf(r.forge(a, Entry{Epoch: own, Seq: 2, Kind: KindName, Payload: []byte("evil")})))
+		flood(b, datagramOf(r.forge(a, oplog.Entry{Epoch: own, Seq: 2, Kind: oplog.KindName, Payload: []byte("evil")})))
 		c.append("through")
 		w.within(2*time.Second, "a name during the flood", func() bool { return len(b.names(c)) == 1 })
 		if b.rejected(r)[reasonFlood] == 0 {
@@ -264,8 +264,8 @@ func TestRogueFloods(t *testing.T) {
 		seq := uint64(len(r.mesh.State().Logs[r.id.ID()]) + 1)
 		// Wait, because the flood has exhausted the rogue's rate limit.
 		advance(10 * time.Second)
-		r.say(a, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("one")})))
-		r.say(c, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("two")})))
+		r.say(a, datagramOf(r.entry(oplog.Entry{Epoch: own, Seq: seq, Kind: oplog.KindName, Payload: []byte("one")})))
+		r.say(c, datagramOf(r.entry(oplog.Entry{Epoch: own, Seq: seq, Kind: oplog.KindName, Payload: []byte("two")})))
 		w.within(10*time.Second, "a report of the fork", func() bool { return a.rejected(r)[reasonFork]+c.rejected(r)[reasonFork] > 0 })
 	})
 }
@@ -286,15 +286,15 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		last := []Entry{{Epoch: math.MaxUint64, Seq: 1, Kind: KindEpochHeader, Payload: payload}}
+		last := []oplog.Entry{{Epoch: math.MaxUint64, Seq: 1, Kind: oplog.KindEpochHeader, Payload: payload}}
 		for len(last) < 3 {
-			last = append(last, Entry{Epoch: math.MaxUint64, Seq: uint64(len(last) + 1), Kind: KindName, Payload: bytes.Repeat([]byte("\xff\x00."), maxPayload/3)})
+			last = append(last, oplog.Entry{Epoch: math.MaxUint64, Seq: uint64(len(last) + 1), Kind: oplog.KindName, Payload: bytes.Repeat([]byte("\xff\x00."), maxPayload/3)})
 		}
 		for i := range last {
 			last[i] = r.entry(last[i])
 			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, last[i]))
 		}
-		if _, err := oplog.SignEntry(r.id, w.secret.MeshID(), Entry{Epoch: 1, Seq: 1, Kind: KindName, Payload: make([]byte, maxPayload+1)}); err == nil {
+		if _, err := oplog.SignEntry(r.id, w.secret.MeshID(), oplog.Entry{Epoch: 1, Seq: 1, Kind: oplog.KindName, Payload: make([]byte, maxPayload+1)}); err == nil {
 			t.Error("an entry over the maximum size was signed")
 		}
 		end := func(x *box) uint64 {
@@ -317,7 +317,7 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 }
 
 // exchange opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
-func (r *rogue) exchange(to *box, digest []oplog.Head, es []Entry) error {
+func (r *rogue) exchange(to *box, digest []oplog.Head, es []oplog.Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()
 	l, err := r.mesh.sessions.openLink(ctx, purposeSync, to.id.ID(), netip.AddrPortFrom(to.control(), DefaultPort))
@@ -414,7 +414,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 		w.within(time.Second, "a name", func() bool { return len(b.names(a)) == 1 })
 
 		// An endless stream of old, useless entries is aborted.
-		var old []Entry
+		var old []oplog.Entry
 		for len(old) < 3*maxUnwanted {
 			old = append(old, mine...)
 		}

@@ -30,10 +30,10 @@ type hostile struct {
 	founding Genesis
 	third    logAuthor
 	signed   map[string]bool // entries by their bytes
-	own      []Entry         // its oplog
-	log      []Entry         // the third host's oplog
-	longLog  []Entry         // another epoch of that oplog, 60 KiB
-	others   []Entry         // from another mesh
+	own      []oplog.Entry   // its oplog
+	log      []oplog.Entry   // the third host's oplog
+	longLog  []oplog.Entry   // another epoch of that oplog, 60 KiB
+	others   []oplog.Entry   // from another mesh
 }
 
 func newHostile(f *testing.F) *hostile {
@@ -52,8 +52,8 @@ func newHostile(f *testing.F) *hostile {
 	if err != nil {
 		f.Fatal(err)
 	}
-	for i, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: member.raw}} {
-		e, err := oplog.SignEntry(member.id, member.secret.MeshID(), Entry{Epoch: 1, Seq: uint64(i + 1), Kind: d.Kind, Payload: d.Payload})
+	for i, d := range []oplog.Draft{{Kind: oplog.KindEpochHeader, Payload: begin}, {Kind: oplog.KindHost, Payload: member.raw}} {
+		e, err := oplog.SignEntry(member.id, member.secret.MeshID(), oplog.Entry{Epoch: 1, Seq: uint64(i + 1), Kind: d.Kind, Payload: d.Payload})
 		if err != nil {
 			f.Fatal(err)
 		}

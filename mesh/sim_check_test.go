@@ -51,7 +51,7 @@ func (s *sim) check() {
 			if err := entry.Verify(author.Public(), s.secret.MeshID()); err != nil {
 				s.fail("%s holds a forged entry: %v", h.name, err)
 			}
-			if (entry.Kind == KindName || entry.Kind == KindIPAM) && (!s.wrote[string(entry.Payload)] || !strings.HasPrefix(strings.Trim(string(entry.Payload), "+-"), name+"/")) {
+			if (entry.Kind == oplog.KindName || entry.Kind == oplog.KindIPAM) && (!s.wrote[string(entry.Payload)] || !strings.HasPrefix(strings.Trim(string(entry.Payload), "+-"), name+"/")) {
 				s.fail("%s holds %q in the log of %s, which has not written it", h.name, entry.Payload, name)
 			}
 		}
@@ -59,14 +59,14 @@ func (s *sim) check() {
 }
 
 // held returns all entries in a host's memory, including those of other epochs.
-func (b *box) held() []Entry {
+func (b *box) held() []oplog.Entry {
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
 	return slices.Collect(b.mesh.logs.replica.All())
 }
 
 // named returns the host, real or fake, that signed an entry or should have signed it.
-func (s *sim) named(e Entry) (id *peer.Identity, name string) {
+func (s *sim) named(e oplog.Entry) (id *peer.Identity, name string) {
 	for _, h := range s.hosts {
 		if h.id.ID() == e.Author {
 			return h.id, h.name
@@ -84,7 +84,7 @@ func (s *sim) named(e Entry) (id *peer.Identity, name string) {
 func (s *sim) grantsHeld(down bool) map[string]bool {
 	held := make(map[string]bool)
 	for _, h := range s.hosts {
-		var es []Entry
+		var es []oplog.Entry
 		switch {
 		case h.up:
 			es = h.held()
@@ -92,7 +92,7 @@ func (s *sim) grantsHeld(down bool) map[string]bool {
 			es = h.disk.entries()
 		}
 		for _, e := range es {
-			if e.Kind == KindIPAM {
+			if e.Kind == oplog.KindIPAM {
 				held[string(e.Payload)] = true
 			}
 		}
@@ -197,7 +197,7 @@ func (s *sim) differ() string {
 			if g.lost || !g.by.up || !held[p] {
 				continue
 			}
-			if !slices.ContainsFunc(st.Logs[g.by.id.ID()], func(e Entry) bool { return e.Kind == KindIPAM && string(e.Payload) == p }) {
+			if !slices.ContainsFunc(st.Logs[g.by.id.ID()], func(e oplog.Entry) bool { return e.Kind == oplog.KindIPAM && string(e.Payload) == p }) {
 				return fmt.Sprintf("%s lacks the grant %s", a.name, p)
 			}
 		}
@@ -239,10 +239,10 @@ func (s *sim) waits() bool {
 }
 
 // fold returns the names that an oplog registers. The last entry for each name wins.
-func fold(es []Entry) []string {
+func fold(es []oplog.Entry) []string {
 	names := make(map[string]bool)
 	for _, e := range es {
-		if e.Kind == KindName {
+		if e.Kind == oplog.KindName {
 			names[string(e.Payload[1:])] = e.Payload[0] == '+'
 		}
 	}
@@ -334,7 +334,7 @@ func (d *disk) refuse(err error) {
 }
 
 // entries returns the entries in the oplog bucket.
-func (d *disk) entries() (es []Entry) {
+func (d *disk) entries() (es []oplog.Entry) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, raw := range d.buckets[bucketLog] {

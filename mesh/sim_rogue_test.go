@@ -22,7 +22,7 @@ func (s *sim) lie() {
 		return
 	}
 
-	var es []Entry
+	var es []oplog.Entry
 	switch s.rng.IntN(3) {
 	case 0:
 		es = s.forged(at, attacker)
@@ -50,7 +50,7 @@ func (s *sim) lie() {
 }
 
 // forged returns entries forged in another host's name, and one of that host's entries with altered content.
-func (s *sim) forged(at, attacker *actor) (es []Entry) {
+func (s *sim) forged(at, attacker *actor) (es []oplog.Entry) {
 	victim := s.some(func(a *actor) bool { return a != attacker && a != at })
 	if victim == nil {
 		return nil
@@ -62,10 +62,10 @@ func (s *sim) forged(at, attacker *actor) (es []Entry) {
 	}
 
 	last := log[len(log)-1]
-	for _, e := range []Entry{
-		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: KindName, Payload: []byte("+forged")},
-		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: KindDepart},
-		{Epoch: last.Epoch + 1<<32, Seq: 1, Kind: KindEpochHeader, Payload: log[0].Payload},
+	for _, e := range []oplog.Entry{
+		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: oplog.KindName, Payload: []byte("+forged")},
+		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: oplog.KindDepart},
+		{Epoch: last.Epoch + 1<<32, Seq: 1, Kind: oplog.KindEpochHeader, Payload: log[0].Payload},
 	} {
 		signed := s.sign(attacker.id, e)
 		raw := slices.Clone(signed.Raw())
@@ -79,7 +79,7 @@ func (s *sim) forged(at, attacker *actor) (es []Entry) {
 }
 
 // repeated returns entries that some host once held, including those of deleted epochs and departed hosts.
-func (s *sim) repeated() (es []Entry) {
+func (s *sim) repeated() (es []oplog.Entry) {
 	keys := slices.Sorted(maps.Keys(s.seen))
 	if len(keys) == 0 {
 		return nil
@@ -92,7 +92,7 @@ func (s *sim) repeated() (es []Entry) {
 }
 
 // fakeHost gives a host the record of a nonexistent peer at a real host's address, and returns that peer's oplog.
-func (s *sim) fakeHost(at *actor) (es []Entry) {
+func (s *sim) fakeHost(at *actor) (es []oplog.Entry) {
 	id := newIdentity(s.t)
 	s.made = append(s.made, id)
 	where := s.hosts[s.rng.IntN(len(s.hosts))]
@@ -104,13 +104,13 @@ func (s *sim) fakeHost(at *actor) (es []Entry) {
 	}
 	name := "+" + fakeHost + "/" + id.ID().String()
 	s.wrote[name] = true
-	return []Entry{
-		s.sign(id, Entry{Epoch: 1 << 32, Seq: 1, Kind: KindEpochHeader, Payload: payload}),
-		s.sign(id, Entry{Epoch: 1 << 32, Seq: 2, Kind: KindName, Payload: []byte(name)}),
+	return []oplog.Entry{
+		s.sign(id, oplog.Entry{Epoch: 1 << 32, Seq: 1, Kind: oplog.KindEpochHeader, Payload: payload}),
+		s.sign(id, oplog.Entry{Epoch: 1 << 32, Seq: 2, Kind: oplog.KindName, Payload: []byte(name)}),
 	}
 }
 
-func (s *sim) sign(id *peer.Identity, e Entry) Entry {
+func (s *sim) sign(id *peer.Identity, e oplog.Entry) oplog.Entry {
 	s.t.Helper()
 	signed, err := oplog.SignEntry(id, s.secret.MeshID(), e)
 	if err != nil {
@@ -119,7 +119,7 @@ func (s *sim) sign(id *peer.Identity, e Entry) Entry {
 	return signed
 }
 
-func (s *sim) parse(raw []byte) Entry {
+func (s *sim) parse(raw []byte) oplog.Entry {
 	s.t.Helper()
 	e, err := oplog.ParseEntry(raw)
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"weft/dev/simnet"
 	"weft/dev/testenv"
+	"weft/mesh/oplog"
 	"weft/peer"
 )
 
@@ -165,12 +166,12 @@ func (s *sim) add() *actor {
 	if s.quiet != nil {
 		a.log = s.quiet
 	}
-	a.fullState = func() []Draft {
+	a.fullState = func() []oplog.Draft {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		var ds []Draft
+		var ds []oplog.Draft
 		for n := range a.names {
-			ds = append(ds, Draft{Kind: KindName, Payload: []byte("+" + n)})
+			ds = append(ds, oplog.Draft{Kind: oplog.KindName, Payload: []byte("+" + n)})
 		}
 		return ds
 	}
@@ -254,15 +255,15 @@ func (s *sim) write() {
 		return
 	}
 
-	var ds []Draft
+	var ds []oplog.Draft
 	for range 1 + s.rng.IntN(3) {
 		a.mu.Lock()
 		a.number++
 		id := fmt.Sprintf("%s/%d", a.name, a.number)
-		kind, payload := KindName, "+"+id
+		kind, payload := oplog.KindName, "+"+id
 		switch {
 		case s.rng.IntN(3) == 0:
-			kind, payload = KindIPAM, id
+			kind, payload = oplog.KindIPAM, id
 		case s.rng.IntN(3) == 0 && len(a.names) > 0:
 			id = slices.Min(keys(a.names))
 			payload = "-" + id
@@ -272,7 +273,7 @@ func (s *sim) write() {
 		}
 		a.mu.Unlock()
 		s.wrote[payload] = true
-		ds = append(ds, Draft{Kind: kind, Payload: []byte(payload)})
+		ds = append(ds, oplog.Draft{Kind: kind, Payload: []byte(payload)})
 		s.tell("%s: writes %s", a.name, payload)
 	}
 
@@ -280,7 +281,7 @@ func (s *sim) write() {
 		s.fail("%s appends: %v", a.name, err)
 	}
 	for _, d := range ds {
-		if d.Kind == KindIPAM {
+		if d.Kind == oplog.KindIPAM {
 			s.grants[string(d.Payload)] = &given{by: a}
 		}
 	}
@@ -490,7 +491,7 @@ func (s *sim) reset() {
 	}
 
 	s.tell("%s: is reset", a.name)
-	if _, err := a.mesh.Append(Draft{Kind: KindDepart}); err != nil {
+	if _, err := a.mesh.Append(oplog.Draft{Kind: oplog.KindDepart}); err != nil {
 		s.fail("%s departs: %v", a.name, err)
 	}
 	_ = a.mesh.AnnounceStop(s.t.Context())

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )
 
@@ -131,7 +132,7 @@ func (s *story) show(boxes ...*box) {
 			}
 			var names []string
 			for _, e := range st.Logs[h.ID] {
-				if e.Kind == KindName {
+				if e.Kind == oplog.KindName {
 					names = append(names, string(e.Payload))
 				}
 			}

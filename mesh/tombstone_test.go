@@ -26,7 +26,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		w.within(5*time.Second, "names", func() bool { return len(a.names(d)) == 1 && len(b.names(c)) == 1 })
 
 		d.crash()
-		if _, err := c.mesh.Append(Draft{Kind: KindDepart}); err != nil {
+		if _, err := c.mesh.Append(oplog.Draft{Kind: oplog.KindDepart}); err != nil {
 			t.Fatal(err)
 		}
 		c.stop()
@@ -127,7 +127,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 
 	m.mu.Lock()
 	m.notices.clear("crowded")
-	hold(t, m.logs.replica, m.opts.Secret, left.write(t, 1, 1, Draft{Kind: KindDepart}))
+	hold(t, m.logs.replica, m.opts.Secret, left.write(t, 1, 1, oplog.Draft{Kind: oplog.KindDepart}))
 	m.logs.expireDepartedLocked(time.Now())
 	m.logs.expireDepartedLocked(time.Now().Add(departKeep))
 	m.invalidateStateLocked()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/mesh/session"
 	"weft/mesh/wire"
@@ -51,7 +52,7 @@ func TestUnknownEntriesAreReplicated(t *testing.T) {
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 
-		es, err := b.mesh.Append(Draft{Kind: Kind(900), Payload: []byte{99, 1, 2, 3}}, Draft{Kind: KindName, Payload: []byte{99, 0xff}})
+		es, err := b.mesh.Append(oplog.Draft{Kind: oplog.Kind(900), Payload: []byte{99, 1, 2, 3}}, oplog.Draft{Kind: oplog.KindName, Payload: []byte{99, 0xff}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -69,8 +69,8 @@ func updateWire(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := wireEntry(t, id, Entry{Epoch: 7, Seq: 1, Kind: KindEpochHeader, Payload: begin})
-	second := wireEntry(t, id, Entry{Epoch: 7, Seq: 2, Kind: 999, Payload: []byte("of a later release")})
+	first := wireEntry(t, id, oplog.Entry{Epoch: 7, Seq: 1, Kind: oplog.KindEpochHeader, Payload: begin})
+	second := wireEntry(t, id, oplog.Entry{Epoch: 7, Seq: 2, Kind: 999, Payload: []byte("of a later release")})
 
 	fixtures := map[string][]byte{
 		"token":    []byte(secret.Token{Secret: meshSecret, Endpoints: []string{"192.0.2.1:6783", "host2"}}.Encode()),
@@ -83,8 +83,8 @@ func updateWire(t *testing.T) {
 	r := replicaOf(t, meshSecret, first, second)
 	root := r.Root()
 	fixtures["digest"], fixtures["root"] = oplog.AppendDigest(nil, r.Digest()), root[:]
-	fixtures["datagram"] = packEntries([]Entry{first, second}, gossipDirect)[0]
-	fixtures["datagram-relay"] = packEntries([]Entry{first}, gossipRelay)[0]
+	fixtures["datagram"] = packEntries([]oplog.Entry{first, second}, gossipDirect)[0]
+	fixtures["datagram-relay"] = packEntries([]oplog.Entry{first}, gossipRelay)[0]
 	fixtures["datagram-root"] = rootDatagram(root)
 	writeWire(t, wireFile, fixtures)
 }
@@ -309,7 +309,7 @@ func TestWireV1(t *testing.T) {
 	})
 }
 
-func wireEntry(t testing.TB, id *peer.Identity, e Entry) Entry {
+func wireEntry(t testing.TB, id *peer.Identity, e oplog.Entry) oplog.Entry {
 	t.Helper()
 	e, err := oplog.SignEntry(id, wireSecret(t).MeshID(), e)
 	if err != nil {

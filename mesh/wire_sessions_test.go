@@ -174,7 +174,7 @@ func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who str
 	}
 	h := unopened(t, wireSecret(t), wireOther(t, fixtures, who), "the-"+who)
 
-	var es []Entry
+	var es []oplog.Entry
 	for i, log := range []string{"server", "client", "third"} {
 		all, err := oplog.SplitEntries(fixtures["log-"+log])
 		if err != nil || len(all) != wireLogs[i] {
@@ -238,7 +238,7 @@ func TestWireV1Sessions(t *testing.T) {
 			if !scene.alike {
 				return
 			}
-			var all []Entry
+			var all []oplog.Entry
 			for _, log := range []string{"log-server", "log-client", "log-third"} {
 				es, err := oplog.SplitEntries(fixtures[log])
 				if err != nil {
@@ -344,7 +344,7 @@ func byAuthor(b []byte) []byte {
 	if err != nil {
 		return nil
 	}
-	slices.SortStableFunc(es, func(a, b Entry) int { return a.Author.Compare(b.Author) })
+	slices.SortStableFunc(es, func(a, b oplog.Entry) int { return a.Author.Compare(b.Author) })
 	return oplog.AppendEntries(nil, es...)
 }
 
@@ -375,9 +375,9 @@ func updateSessions(t *testing.T) {
 			t.Fatal(err)
 		}
 		var log []byte
-		for j, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: record}, {Kind: KindIPAM, Payload: []byte("a grant of the " + who)},
-			{Kind: KindName, Payload: []byte("a name")}, {Kind: 999, Payload: []byte("of a later release")}}[:wireLogs[i]] {
-			log = oplog.AppendEntries(log, wireEntry(t, id, Entry{Epoch: number, Seq: uint64(j + 1), Kind: d.Kind, Payload: d.Payload}))
+		for j, d := range []oplog.Draft{{Kind: oplog.KindEpochHeader, Payload: begin}, {Kind: oplog.KindHost, Payload: record}, {Kind: oplog.KindIPAM, Payload: []byte("a grant of the " + who)},
+			{Kind: oplog.KindName, Payload: []byte("a name")}, {Kind: 999, Payload: []byte("of a later release")}}[:wireLogs[i]] {
+			log = oplog.AppendEntries(log, wireEntry(t, id, oplog.Entry{Epoch: number, Seq: uint64(j + 1), Kind: d.Kind, Payload: d.Payload}))
 		}
 		fixtures["log-"+who] = log
 		if who != "third" {
@@ -454,11 +454,11 @@ func TestWireV1Numbers(t *testing.T) {
 		{"messages: root digest entries done ready call reply", []int{int(msgRoot), int(msgDigest), int(msgEntries), int(msgDone), int(msgReady), int(msgCall), int(msgReply)}},
 		{"datagrams: magic direct relay root", []int{int(gossipMagic), int(gossipDirect), int(gossipRelay), int(gossipRoot)}},
 		{"datagrams: echo echo-reply", []int{int(gossipEcho), int(gossipEchoReply)}},
-		{"entries: begin host grant name claim depart taken", []int{int(KindEpochHeader), int(KindHost), int(KindIPAM), int(KindName), int(KindClaim), int(KindDepart), int(KindCompacted)}},
+		{"entries: begin host grant name claim depart taken", []int{int(oplog.KindEpochHeader), int(oplog.KindHost), int(oplog.KindIPAM), int(oplog.KindName), int(oplog.KindClaim), int(oplog.KindDepart), int(oplog.KindCompacted)}},
 		{"verdicts: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedFounding), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
 		{"extensions of a record: left join-port device", []int{int(extLeft), int(extJoinPort), int(extDevice)}},
 		{"extensions of a hello: founder", []int{int(extFounder)}},
-		{"formats: founding record entry hello", []int{foundingVersion, recordVersion, int(wireEntry(t, newIdentity(t), Entry{Epoch: 1, Seq: 2, Kind: KindName}).Raw()[0]), helloVersion}},
+		{"formats: founding record entry hello", []int{foundingVersion, recordVersion, int(wireEntry(t, newIdentity(t), oplog.Entry{Epoch: 1, Seq: 2, Kind: oplog.KindName}).Raw()[0]), helloVersion}},
 		{"ports: join gossip", []int{DefaultPort, DefaultGossipPort}},
 	} {
 		fmt.Fprintln(&got, n.what, n.is)

@@ -16,6 +16,7 @@ import (
 
 	"weft/dev/simnet"
 	"weft/internal/wait"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -77,7 +78,7 @@ type box struct {
 	mesh      *Mesh
 	cancel    context.CancelFunc
 	done      chan error
-	fullState func() []Draft
+	fullState func() []oplog.Draft
 }
 
 func newWorld(t *testing.T) *world {
@@ -474,7 +475,7 @@ func (b *box) root() [32]byte {
 func (b *box) names(x *box) []string {
 	var out []string
 	for _, e := range b.mesh.State().Logs[x.id.ID()] {
-		if e.Kind == KindName {
+		if e.Kind == oplog.KindName {
 			out = append(out, string(e.Payload))
 		}
 	}
@@ -484,7 +485,7 @@ func (b *box) names(x *box) []string {
 func (b *box) append(names ...string) {
 	b.w.t.Helper()
 	for _, n := range names {
-		if _, err := b.mesh.Append(Draft{Kind: KindName, Payload: []byte(n)}); err != nil {
+		if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte(n)}); err != nil {
 			b.w.t.Fatal(err)
 		}
 	}

@@ -19,7 +19,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		a, b, c := bs[0], bs[1], bs[2]
-		b.mesh.SetFullState(func() []Draft { return nil })
+		b.mesh.SetFullState(func() []oplog.Draft { return nil })
 		length := func() (n, snapshot int) {
 			b.mesh.mu.Lock()
 			defer b.mesh.mu.Unlock()
@@ -65,11 +65,11 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 // written sends a host an entry that was signed elsewhere with the host's own identity.
 func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	t.Helper()
-	e, err := oplog.SignEntry(m.opts.Identity, m.meshID, Entry{Epoch: epoch, Seq: seq, Kind: KindIPAM, Payload: []byte(payload)})
+	e, err := oplog.SignEntry(m.opts.Identity, m.meshID, oplog.Entry{Epoch: epoch, Seq: seq, Kind: oplog.KindIPAM, Payload: []byte(payload)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.logs.merge([]Entry{e}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
+	if _, err := m.logs.merge([]oplog.Entry{e}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -90,7 +90,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 		tries := 0
 		write := func() error {
 			tries++
-			_, err := m.Append(Draft{Kind: KindName, Payload: fmt.Append(nil, tries)})
+			_, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: fmt.Append(nil, tries)})
 			return err
 		}
 
@@ -132,13 +132,13 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	full := errors.New("no space left")
 	d.refuse(full)
 	for range 2 * oplog.FreeRecoveries {
-		if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); !errors.Is(err, full) {
+		if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("two")}); !errors.Is(err, full) {
 			t.Fatalf("Append returned %v, want the disk's error", err)
 		}
 	}
 
 	d.refuse(nil)
-	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err != nil {
+	if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("two")}); err != nil {
 		t.Error(err)
 	}
 	for _, n := range noticeTexts(m.State()) {
@@ -153,7 +153,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 	for _, order := range [][]uint64{{1, 2}, {2, 1}} {
 		m := quietMesh(t, secret.New())
-		es, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("since")})
+		es, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("since")})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,12 +161,12 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 		for _, n := range order {
 			written(t, m, es[0].Epoch, es[0].Seq-1+n, fmt.Sprint("before ", n))
 		}
-		if _, err := m.Append(Draft{Kind: KindIPAM, Payload: []byte("then")}); err != nil {
+		if _, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("then")}); err != nil {
 			t.Fatal(err)
 		}
 		var grants []string
 		for _, e := range m.State().Logs[m.id] {
-			if e.Kind == KindIPAM && e.Epoch > es[0].Epoch {
+			if e.Kind == oplog.KindIPAM && e.Epoch > es[0].Epoch {
 				grants = append(grants, string(e.Payload))
 			}
 		}
@@ -181,17 +181,17 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 func TestWithdrawFromAFullLog(t *testing.T) {
 	testenv.Slow(t)
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []Draft { return nil })
-	var names, back []Draft
+	m.SetFullState(func() []oplog.Draft { return nil })
+	var names, back []oplog.Draft
 	for i := range maxLiveEntries - reserved {
-		names = append(names, Draft{Kind: KindName, Payload: fmt.Appendf(nil, "+name%d", i)})
-		back = append(back, Draft{Kind: KindName, Payload: fmt.Appendf(nil, "-name%d", i)})
+		names = append(names, oplog.Draft{Kind: oplog.KindName, Payload: fmt.Appendf(nil, "+name%d", i)})
+		back = append(back, oplog.Draft{Kind: oplog.KindName, Payload: fmt.Appendf(nil, "-name%d", i)})
 	}
 	if _, err := m.Append(names...); err != nil {
 		t.Fatal(err)
 	}
 
-	if _, err := m.Append(back[:2]...); !errors.Is(err, ErrLogFull) {
+	if _, err := m.Append(back[:2]...); !errors.Is(err, oplog.ErrLogFull) {
 		t.Fatalf("more than would fit into the next epoch: %v", err)
 	}
 
@@ -200,10 +200,10 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 		t.Fatalf("Withdraw returned %v, want every entry appended", err)
 	}
 	// Peers would not store that many entries.
-	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) {
+	if _, err := m.Withdraw(names...); !errors.Is(err, oplog.ErrLogFull) {
 		t.Errorf("more than an epoch holds: %v", err)
 	}
-	if _, err := m.Withdraw(Draft{Kind: KindIPAM, Payload: []byte("grant")}); err == nil {
+	if _, err := m.Withdraw(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("grant")}); err == nil {
 		t.Error("a grant is withdrawn")
 	}
 

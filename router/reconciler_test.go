@@ -7,6 +7,7 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -15,21 +16,21 @@ import (
 func TestObserveLocal(t *testing.T) {
 	r := newRouter(t)
 	r.reconciler.computeView()
-	appendEntry := func(kind mesh.Kind, body []byte, err error) {
+	appendEntry := func(kind oplog.Kind, body []byte, err error) {
 		t.Helper()
-		if _, appendErr := r.mesh.Append(mesh.Draft{Kind: kind, Payload: body}); errors.Join(err, appendErr) != nil {
+		if _, appendErr := r.mesh.Append(oplog.Draft{Kind: kind, Payload: body}); errors.Join(err, appendErr) != nil {
 			t.Fatal(errors.Join(err, appendErr))
 		}
 	}
 
-	appendEntry(mesh.KindClaim, payload.EncodeClaim(payload.Set, pfx("172.30.5.2/24")), nil)
+	appendEntry(oplog.KindClaim, payload.EncodeClaim(payload.Set, pfx("172.30.5.2/24")), nil)
 	claimed := r.reconciler.computeLocalView()
 	if len(claimed.Folded.Claims) != 1 {
 		t.Errorf("the view has the claims %v, want the new one", claimed.Folded.Claims)
 	}
 
 	body, err := payload.EncodeDualStack(payload.Set, payload.DualStack{Prefix: pfx("10.32.1.0/24")})
-	appendEntry(mesh.KindIPv6, body, err)
+	appendEntry(oplog.KindIPv6, body, err)
 	if r.reconciler.computeLocalView().State != claimed.State {
 		t.Error("computeLocalView has read the mesh again, although no address has a new owner")
 	}

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"weft/dns"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/payload"
@@ -12,19 +12,19 @@ import (
 
 // checkEntry validates an oplog entry from another host, so that invalid ones can be reported; they are ignored
 // when oplogs are folded. Unknown kinds and versions are accepted, because newer releases may define them.
-func (w *wiring) checkEntry(author peer.ID, kind mesh.Kind, body []byte) error {
+func (w *wiring) checkEntry(author peer.ID, kind oplog.Kind, body []byte) error {
 	var err error
 	switch kind {
-	case mesh.KindIPAM:
-		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
-	case mesh.KindName:
+	case oplog.KindIPAM:
+		_, err = payload.ParseFact(author, oplog.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
+	case oplog.KindName:
 		var op payload.Op
 		var key payload.NameKey
 		// Only names that are being added are validated, and marks are not DNS names.
 		if op, key, err = payload.ParseName(body); err == nil && op == payload.Set && !key.IsMark() {
 			_, err = dns.ParsePattern(key.Name, w.opts.Domain)
 		}
-	case mesh.KindClaim:
+	case oplog.KindClaim:
 		_, claimed, parseErr := payload.ParseClaim(body)
 		if err = parseErr; err == nil {
 			err = attach.CheckAddress(claimed)

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -35,27 +35,27 @@ func TestCheckEntry(t *testing.T) {
 
 	for _, tt := range []struct {
 		name string
-		kind mesh.Kind
+		kind oplog.Kind
 		body []byte
 		ok   bool
 	}{
-		{"a name", mesh.KindName, name("web.weft.local."), true},
-		{"a name of another domain", mesh.KindName, name("www.example.org."), false},
-		{"a wildcard", mesh.KindName, name("*.web.weft.local."), true},
-		{"a name with a space", mesh.KindName, name("a b.weft.local."), false},
-		{"that a container is unhealthy", mesh.KindName, mark(payload.Unhealthy("c")), true},
-		{"a container's subnet", mesh.KindName, mark(payload.Subnet("c", netip.MustParsePrefix("10.32.8.1/24"))), true},
-		{"a torn name", mesh.KindName, name("web.weft.local.")[:9], false},
-		{"a name of a later version", mesh.KindName, []byte{99, 1, 2}, true},
-		{"a claim", mesh.KindClaim, claim("192.0.2.9/24"), true},
-		{"a claim of loopback", mesh.KindClaim, claim("127.0.0.1/8"), false},
-		{"a claim of multicast", mesh.KindClaim, claim("224.0.0.1/4"), false},
-		{"a grant", mesh.KindIPAM, grant(author, other), true},
-		{"a grant of what another owns", mesh.KindIPAM, grant(other, author), false},
-		{"a network", mesh.KindNetwork, []byte{1, 1, 0, 4, 10, 32, 4, 0, 22, 1, 'n'}, true},
-		{"a torn network", mesh.KindNetwork, []byte{1, 1, 0, 4, 10}, false},
-		{"a network of a later version", mesh.KindNetwork, []byte{99, 1}, true},
-		{"a later release's kind", mesh.Kind(900), []byte("whatever"), true},
+		{"a name", oplog.KindName, name("web.weft.local."), true},
+		{"a name of another domain", oplog.KindName, name("www.example.org."), false},
+		{"a wildcard", oplog.KindName, name("*.web.weft.local."), true},
+		{"a name with a space", oplog.KindName, name("a b.weft.local."), false},
+		{"that a container is unhealthy", oplog.KindName, mark(payload.Unhealthy("c")), true},
+		{"a container's subnet", oplog.KindName, mark(payload.Subnet("c", netip.MustParsePrefix("10.32.8.1/24"))), true},
+		{"a torn name", oplog.KindName, name("web.weft.local.")[:9], false},
+		{"a name of a later version", oplog.KindName, []byte{99, 1, 2}, true},
+		{"a claim", oplog.KindClaim, claim("192.0.2.9/24"), true},
+		{"a claim of loopback", oplog.KindClaim, claim("127.0.0.1/8"), false},
+		{"a claim of multicast", oplog.KindClaim, claim("224.0.0.1/4"), false},
+		{"a grant", oplog.KindIPAM, grant(author, other), true},
+		{"a grant of what another owns", oplog.KindIPAM, grant(other, author), false},
+		{"a network", oplog.KindNetwork, []byte{1, 1, 0, 4, 10, 32, 4, 0, 22, 1, 'n'}, true},
+		{"a torn network", oplog.KindNetwork, []byte{1, 1, 0, 4, 10}, false},
+		{"a network of a later version", oplog.KindNetwork, []byte{99, 1}, true},
+		{"a later release's kind", oplog.Kind(900), []byte("whatever"), true},
 	} {
 		if err := r.wiring.checkEntry(author, tt.kind, tt.body); (err == nil) != tt.ok {
 			t.Errorf("checkEntry of %s = %v, want valid: %v", tt.name, err, tt.ok)

@@ -9,15 +9,28 @@ import (
 
 // The labels that weft reads. Package attach gives them their meaning, and docs/labels.md describes their values.
 const (
-	LabelAllow      = "weft.allow"
-	LabelAudit      = "weft.audit"
-	LabelBalance    = "weft.balance"
-	LabelAffinity   = "weft.balance.affinity"
-	LabelService    = "weft.service"
-	LabelPort       = "weft.port"
-	LabelText       = "weft.txt"
+	// LabelAllow lists the sources and ports from which a container accepts mesh connections.
+	LabelAllow = "weft.allow"
+	LabelAudit = "weft.audit"
+
+	// LabelBalance makes a container a replica of names that resolve to a virtual IP: NAME[,NAME…].
+	LabelBalance = "weft.balance"
+	// LabelAffinity, with the value "client", keeps each client of those names on one replica.
+	LabelAffinity = "weft.balance.affinity"
+
+	// LabelService declares a container's services: SERVICE[/PROTO][=PORT],…, where SERVICE is an RFC 6335 name.
+	LabelService = "weft.service"
+	// LabelPort is the default PORT of those services. Without it, they have the lowest exposed port.
+	LabelPort = "weft.port"
+	// LabelText is a TXT record; weft.txt.KEY=VALUE yields KEY=VALUE.
+	LabelText = "weft.txt"
+
+	// LabelWithoutDNS, with the value "true", keeps a container on a weft network from registering and
+	// resolving mesh names. The API proxy sets it for `weft launch --without-dns`.
 	LabelWithoutDNS = "weft.without-dns"
-	LabelHostname   = "weft.hostname"
+	// LabelHostname marks a container whose hostname the API proxy derived from its Docker name. Its value is that
+	// hostname, because images committed from the container inherit the label.
+	LabelHostname = "weft.hostname"
 )
 
 type label struct {

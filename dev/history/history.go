@@ -100,7 +100,7 @@ func (w *Writer) read(raw []byte) {
 		w.self.seq = max(w.self.seq, e.Seq)
 	}
 
-	if e.Kind == mesh.KindIPAM {
+	if e.Kind == oplog.KindIPAM {
 		s, err := payload.ParseFact(e.Author, e, w.secret.MeshID())
 		w.note(err)
 		w.instance = max(w.instance, s.Fact.Vote.Instance)
@@ -120,9 +120,9 @@ func (w *Writer) must(b []byte, err error) []byte {
 }
 
 // append signs the next entry of an oplog.
-func (w *Writer) append(a *author, kind mesh.Kind, body []byte) mesh.Entry {
+func (w *Writer) append(a *author, kind oplog.Kind, body []byte) oplog.Entry {
 	a.seq++
-	unsigned := mesh.Entry{Epoch: a.epoch, Seq: a.seq, Kind: kind, Payload: body}
+	unsigned := oplog.Entry{Epoch: a.epoch, Seq: a.seq, Kind: kind, Payload: body}
 	e, err := oplog.SignEntry(a.Identity, w.secret.MeshID(), unsigned)
 	w.note(err)
 	w.entries[e.Key()] = e.Raw()
@@ -131,7 +131,7 @@ func (w *Writer) append(a *author, kind mesh.Kind, body []byte) mesh.Entry {
 
 func (w *Writer) say(a *author, f ipam.Fact) {
 	f.By = a.owner()
-	w.append(a, mesh.KindIPAM, w.must(payload.EncodeFact(f)))
+	w.append(a, oplog.KindIPAM, w.must(payload.EncodeFact(f)))
 }
 
 // newHost begins the oplog of a host. It has no endpoints, so no router dials it.
@@ -155,8 +155,8 @@ func (w *Writer) newHost(extensions ...wire.TLV) *author {
 
 	signed := w.must(mesh.SignRecord(identity, w.secret, record))
 	header := oplog.NewEpochHeader(identity, w.secret, 0, record.BootNonce, 2)
-	w.append(host, mesh.KindEpochHeader, w.must(header.MarshalBinary()))
-	w.append(host, mesh.KindHost, signed)
+	w.append(host, oplog.KindEpochHeader, w.must(header.MarshalBinary()))
+	w.append(host, oplog.KindHost, signed)
 	w.records["peer/"+identity.ID().String()] = signed
 	return host
 }
@@ -173,7 +173,7 @@ func (w *Writer) FormerVoters(n int) {
 	for range n {
 		a := w.newHost()
 		w.vote(a, 1, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{a.owner()}})
-		w.append(a, mesh.KindDepart, nil)
+		w.append(a, oplog.KindDepart, nil)
 	}
 }
 
@@ -264,8 +264,8 @@ func (w *Writer) RemovedWorkers(past *Workers, n int) {
 		past.count++
 		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 33, byte(block), 0}), 24)
 		given := ipam.Grant{Prefix: prefix, From: self, To: worker.owner(), Version: max(past.versions[block], 1) + 1}
-		grant := w.append(w.self, mesh.KindIPAM, w.must(payload.EncodeGrant(given)))
-		w.append(worker, mesh.KindIPAM, payload.EncodeCarried(w.self.Public(), grant))
+		grant := w.append(w.self, oplog.KindIPAM, w.must(payload.EncodeGrant(given)))
+		w.append(worker, oplog.KindIPAM, payload.EncodeCarried(w.self.Public(), grant))
 
 		w.instance++
 		takeover := 2*w.instance + 1

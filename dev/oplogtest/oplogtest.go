@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"weft/ipam"
-	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
@@ -29,17 +28,17 @@ func New(t testing.TB, s secret.Secret) *Signer {
 }
 
 // Entry signs the next entry of its first epoch.
-func (s *Signer) Entry(t testing.TB, kind mesh.Kind, payload []byte) mesh.Entry {
+func (s *Signer) Entry(t testing.TB, kind oplog.Kind, payload []byte) oplog.Entry {
 	t.Helper()
 	s.seq++
 	return s.EntryAt(t, 1, s.seq, kind, payload)
 }
 
 // EntryAt signs an entry at a given position in its oplog.
-func (s *Signer) EntryAt(t testing.TB, epoch, seq uint64, kind mesh.Kind, payload []byte) mesh.Entry {
+func (s *Signer) EntryAt(t testing.TB, epoch, seq uint64, kind oplog.Kind, payload []byte) oplog.Entry {
 	t.Helper()
 	e, err := oplog.SignEntry(s.ID,
-		s.mesh, mesh.Entry{Author: s.ID.ID(), Epoch: epoch, Seq: seq, Kind: kind, Payload: payload})
+		s.mesh, oplog.Entry{Author: s.ID.ID(), Epoch: epoch, Seq: seq, Kind: kind, Payload: payload})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,11 +46,11 @@ func (s *Signer) EntryAt(t testing.TB, epoch, seq uint64, kind mesh.Kind, payloa
 }
 
 // Grant signs a grant of its own.
-func (s *Signer) Grant(t testing.TB, g ipam.Grant) mesh.Entry {
+func (s *Signer) Grant(t testing.TB, g ipam.Grant) oplog.Entry {
 	t.Helper()
 	b, err := g.AppendBinary([]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s.Entry(t, mesh.KindIPAM, b)
+	return s.Entry(t, oplog.KindIPAM, b)
 }

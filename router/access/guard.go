@@ -11,12 +11,14 @@ import (
 	"time"
 
 	"weft/api/report"
+	"weft/api/workload"
 	"weft/dns"
 	"weft/dns/directory"
 	"weft/host"
 	"weft/internal/abridge"
 	"weft/internal/advice"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/payload"
@@ -64,7 +66,7 @@ func New(o Options) *Guard {
 	g := &Guard{opts: o}
 	g.plan.Store(new(plan))
 	g.roles = replicated.Register(o.Entries, replicated.Kind[payload.Role]{
-		ID:      mesh.KindRole,
+		ID:      oplog.KindRole,
 		Name:    "access roles",
 		Encode:  payload.EncodeRole,
 		Parse:   payload.ParseRole,
@@ -234,7 +236,7 @@ func (t *Target) ClosedBecause() (reason, hint string) {
 	case t.problem == errTooMany:
 		return t.problem.Error(), "use port ranges and networks, which count once each; see docs/limits.md"
 	case t.problem != nil:
-		return fmt.Sprintf("its label %s is malformed: %v", attach.LabelAllow, t.problem),
+		return fmt.Sprintf("its label %s is malformed: %v", workload.LabelAllow, t.problem),
 			"recreate it with a corrected label, or override that: " + replace + advice.ContainerLoss
 	}
 	return "", ""

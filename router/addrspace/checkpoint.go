@@ -112,7 +112,7 @@ func (v *ringView) membersWithout(f mesh.Features) (old []ipam.HostID) {
 // voter, in a hello.
 func (v *ringView) loggedRecord(h mesh.Host) mesh.Record {
 	for _, e := range slices.Backward(v.State.Logs[h.ID]) {
-		if e.Kind != mesh.KindHost {
+		if e.Kind != oplog.KindHost {
 			continue
 		}
 		if rec, err := mesh.ParseRecord(e.Payload); err == nil {

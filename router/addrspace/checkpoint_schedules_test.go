@@ -12,6 +12,7 @@ import (
 	"weft/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 )
 
@@ -241,7 +242,7 @@ func TestCheckpointWaitsOnlyForJoinedHosts(t *testing.T) {
 	half, fresh, absent := peer.ID{1}, peer.ID{2}, peer.ID{3}
 	b := &ringView{State: &mesh.State{
 		Hosts: []mesh.Host{{ID: half, Liveness: mesh.Failed}, {ID: fresh, Liveness: mesh.Alive}, {ID: absent, Liveness: mesh.Failed}},
-		Logs:  map[peer.ID][]mesh.Entry{absent: {{}}},
+		Logs:  map[peer.ID][]oplog.Entry{absent: {{}}},
 	}}
 	want := []ipam.HostID{ipam.HostID(fresh), ipam.HostID(absent)}
 	if got := b.membersWithout(mesh.FeatureCheckpoint); !slices.Equal(got, want) {

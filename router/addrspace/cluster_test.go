@@ -20,6 +20,7 @@ import (
 	"weft/internal/wait"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/statefile"
@@ -247,7 +248,7 @@ func (h *cluster) reset(b *node) error {
 	}
 
 	err = r.Finish(h.t.Context(), to)
-	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
+	_, _ = b.mesh.Append(oplog.Draft{Kind: oplog.KindDepart})
 	_ = b.mesh.AnnounceStop(h.t.Context())
 	h.vanish(b)
 	return err

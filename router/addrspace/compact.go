@@ -4,17 +4,17 @@ import (
 	"time"
 
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
 // IPAM entries are never withdrawn, but the voters can decide on a base, which is a snapshot of the ring. A new
 // oplog epoch can then omit the entries that the base covers.
 const (
-	longLog         = mesh.MaxSnapshot / 16 // an oplog with more IPAM entries is compacted
-	factsPerBase    = 64                    // number of new facts that justifies a new base
-	minObsolete     = 64                    // number of obsolete entries that justifies a new epoch
-	compactInterval = 10 * time.Minute      // minimum interval between compactions, unless they are urgent
+	longLog         = oplog.MaxSnapshot / 16 // an oplog with more IPAM entries is compacted
+	factsPerBase    = 64                     // number of new facts that justifies a new base
+	minObsolete     = 64                     // number of obsolete entries that justifies a new epoch
+	compactInterval = 10 * time.Minute       // minimum interval between compactions, unless they are urgent
 	// urgentLog is the number of IPAM entries from which an oplog is compacted once per base, if that frees room for a
 	// batch. From here on, status may warn about the backlog, and a handover soon has to wait.
 	urgentLog = maxLogToAccept / 2
@@ -30,7 +30,7 @@ const (
 //	a compaction is due                        open a new epoch
 //
 // appendMu is held.
-func (sp *Manager) compactOplog(ring *ringView) []mesh.Draft {
+func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
 	entries := countRingEntries(ring.State)
 	if ring.Ledger.Base() == nil || entries <= longLog {
 		return nil
@@ -77,7 +77,7 @@ func (sp *Manager) isCompactionDue(base uint32, entries, obsolete int) bool {
 // missingBaseProofs returns the entries that this host must append before its oplog alone can show a new host the
 // [ipam.Base], the agreed snapshot of who owns what. They are copies of the signed votes that led to the snapshot, and
 // the chunks of the snapshot itself. complete is false if a vote is left out because its signer's key is unknown.
-func (v *ringView) missingBaseProofs() (drafts []mesh.Draft, complete bool) {
+func (v *ringView) missingBaseProofs() (drafts []oplog.Draft, complete bool) {
 	// Several oplogs may hold the same vote, and one copy is enough.
 	type vote struct {
 		by       ipam.HostID
@@ -106,7 +106,7 @@ func (v *ringView) missingBaseProofs() (drafts []mesh.Draft, complete bool) {
 	// Copy the rest. A copy includes the signer's key, so that it can be verified after that host is gone.
 	for _, source := range sources {
 		if key, known := v.signerKey(source); known && missing[voteOf(source)] {
-			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: payload.EncodeKept(key, source.Entry)})
+			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: payload.EncodeKept(key, source.Entry)})
 			delete(missing, voteOf(source))
 		}
 	}
@@ -115,11 +115,11 @@ func (v *ringView) missingBaseProofs() (drafts []mesh.Draft, complete bool) {
 
 // missingBaseChunks returns the chunks of the base that this host's oplog is missing. They need no other host's
 // signature, because the voters have voted on their digest.
-func (v *ringView) missingBaseChunks() (drafts []mesh.Draft) {
+func (v *ringView) missingBaseChunks() (drafts []oplog.Draft) {
 	have := v.payloadsIn(v.State.Self)
 	for _, f := range v.Ledger.BaseChunks() {
 		if p, err := payload.EncodeFact(f); err == nil && !have[string(p)] {
-			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 		}
 	}
 	return drafts
@@ -143,7 +143,7 @@ func (sp *Manager) Obsolete() func(body []byte) bool {
 	}
 
 	return func(body []byte) bool {
-		s, err := payload.ParseFact(ring.State.Self, mesh.Entry{Author: ring.State.Self, Payload: body}, sp.opts.MeshID)
+		s, err := payload.ParseFact(ring.State.Self, oplog.Entry{Author: ring.State.Self, Payload: body}, sp.opts.MeshID)
 		return err == nil && ring.Ledger.Obsolete(s.Fact)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"weft/dev/simnet"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -96,12 +97,12 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	meshSecret := secret.New()
 	a, b, c := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := pfx("10.32.0.0/12")
-	logs := map[peer.ID][]mesh.Entry{}
+	logs := map[peer.ID][]oplog.Entry{}
 	hosts := map[peer.ID]mesh.Host{}
 	for _, x := range []*oplogtest.Signer{a, b, c} {
 		hosts[x.ID.ID()] = mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}, Liveness: mesh.Alive}
 	}
-	ringOf := func(x peer.ID, logs map[peer.ID][]mesh.Entry) *ringView {
+	ringOf := func(x peer.ID, logs map[peer.ID][]oplog.Entry) *ringView {
 		st := &mesh.State{Self: x, Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Logs: logs}
 		for _, id := range slices.SortedFunc(maps.Keys(hosts), peer.ID.Compare) {
 			st.Hosts = append(st.Hosts, hosts[id])
@@ -113,7 +114,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, mesh.KindIPAM, body))
+		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, oplog.KindIPAM, body))
 	}
 	talk := func(baseAt int, who ...*oplogtest.Signer) {
 		t.Helper()
@@ -183,7 +184,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		t.Errorf("missingBaseProofs returned %d copies, %v after they were written; want none", len(missing), ok)
 	}
 
-	kept := slices.DeleteFunc(slices.Clone(logs[c.ID.ID()]), func(e mesh.Entry) bool {
+	kept := slices.DeleteFunc(slices.Clone(logs[c.ID.ID()]), func(e oplog.Entry) bool {
 		src, err := payload.ParseFact(c.ID.ID(), e, meshSecret.MeshID())
 		return err == nil && ring.Ledger.Obsolete(src.Fact)
 	})
@@ -192,8 +193,8 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 
 	logs[c.ID.ID()] = kept
-	alone := map[peer.ID][]mesh.Entry{c.ID.ID(): kept}
-	for what, ls := range map[string]map[peer.ID][]mesh.Entry{"all logs": logs, "its log alone": alone} {
+	alone := map[peer.ID][]oplog.Entry{c.ID.ID(): kept}
+	for what, ls := range map[string]map[peer.ID][]oplog.Entry{"all logs": logs, "its log alone": alone} {
 		n := ringOf(peer.ID{9}, ls).Ledger
 		if got := fmt.Sprint(n.Ring().Blocks(), n.Voters()); got != want {
 			t.Errorf("a newcomer that has %s sees %s, want %s", what, got, want)
@@ -270,7 +271,7 @@ func TestWhenOplogIsCompacted(t *testing.T) {
 
 	isVote := func(s payload.Source) bool { return s.Fact.Kind == ipam.FactVote }
 	seed, vote := withBase.Folded.Source[0], withBase.Folded.Source[slices.IndexFunc(withBase.Folded.Source, isVote)]
-	voteCopy, err := payload.ParseFact(peer.ID{9}, mesh.Entry{Payload: payload.EncodeKept(host.id.Public(), vote.Entry)}, sp.opts.MeshID)
+	voteCopy, err := payload.ParseFact(peer.ID{9}, oplog.Entry{Payload: payload.EncodeKept(host.id.Public(), vote.Entry)}, sp.opts.MeshID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -305,8 +306,8 @@ func TestWhenOplogIsCompacted(t *testing.T) {
 		if tc.noBase {
 			ring.Ledger = withoutBase.Ledger
 		}
-		padding := slices.Repeat([]mesh.Entry{{Kind: mesh.KindIPAM}}, tc.entries-countRingEntries(&state))
-		state.Logs = map[peer.ID][]mesh.Entry{state.Self: slices.Concat(state.Logs[state.Self], padding)}
+		padding := slices.Repeat([]oplog.Entry{{Kind: oplog.KindIPAM}}, tc.entries-countRingEntries(&state))
+		state.Logs = map[peer.ID][]oplog.Entry{state.Self: slices.Concat(state.Logs[state.Self], padding)}
 		ring.State = &state
 		ring.Folded.Source = append(slices.Repeat([]payload.Source{seed}, tc.obsolete), votes[tc.proof])
 

@@ -14,6 +14,7 @@ import (
 	"weft/internal/wait"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -226,7 +227,7 @@ func (sp *testSpace) doubt() statefile.Doubt {
 func (sp *testSpace) appendFact(t testing.TB, body []byte, err error) {
 	t.Helper()
 	if err == nil {
-		_, err = sp.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+		_, err = sp.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -10,15 +10,15 @@ import (
 
 	"weft/dev/testenv"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 )
 
 // announceNames appends about 40 KB to a host's oplog, so that a sync needs several messages for it.
 func (h *cluster) announceNames(b *node) {
 	h.t.Helper()
-	name := mesh.Draft{Kind: mesh.KindName, Payload: bytes.Repeat([]byte{'n'}, 300)}
-	if _, err := b.mesh.Append(slices.Repeat([]mesh.Draft{name}, 100)...); err != nil {
+	name := oplog.Draft{Kind: oplog.KindName, Payload: bytes.Repeat([]byte{'n'}, 300)}
+	if _, err := b.mesh.Append(slices.Repeat([]oplog.Draft{name}, 100)...); err != nil {
 		h.t.Fatal(err)
 	}
 }

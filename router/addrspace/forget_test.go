@@ -11,6 +11,7 @@ import (
 	"weft/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -81,7 +82,7 @@ func (h *cluster) age() {
 func (b *node) acceptance() []byte {
 	v := b.view()
 	for _, e := range v.State.Logs[b.opts.ID] {
-		if e.Kind != mesh.KindIPAM || b.ephemeral > 0 {
+		if e.Kind != oplog.KindIPAM || b.ephemeral > 0 {
 			continue
 		}
 		s, err := payload.ParseFact(b.opts.ID, e, b.opts.MeshID)
@@ -98,7 +99,7 @@ func (b *node) repeatAcceptance() bool {
 	if fact == nil {
 		return false
 	}
-	_, err := b.mesh.Append(slices.Repeat([]mesh.Draft{{Kind: mesh.KindIPAM, Payload: fact}}, longLog)...)
+	_, err := b.mesh.Append(slices.Repeat([]oplog.Draft{{Kind: oplog.KindIPAM, Payload: fact}}, longLog)...)
 	b.opts.Poke()
 	return err == nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -48,7 +49,7 @@ func grantedTo(sp *testSpace, to peer.ID, hosts ...mesh.Host) *ringView {
 func TestHalfJoined(t *testing.T) {
 	vanished, owner, met, logged, recent := peer.ID{1}, peer.ID{2}, peer.ID{3}, peer.ID{4}, peer.ID{5}
 	ring := grantedTo(joined(t), owner, mesh.Host{ID: vanished}, mesh.Host{ID: owner}, mesh.Host{ID: met}, mesh.Host{ID: logged}, mesh.Host{ID: recent})
-	ring.State.Logs = map[peer.ID][]mesh.Entry{logged: {{}}}
+	ring.State.Logs = map[peer.ID][]oplog.Entry{logged: {{}}}
 	began := time.Now().Add(-time.Hour)
 	p := presence{startedAt: began, lastUpAt: map[peer.ID]time.Time{met: began}, learnedAt: map[peer.ID]time.Time{recent: time.Now()}}
 	if got := p.halfJoinedHosts(ring); !slices.Equal(got, []peer.ID{vanished}) {

@@ -13,7 +13,7 @@ import (
 	"weft/api/report"
 	"weft/internal/prefixes"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -55,10 +55,10 @@ func (b *node) blocks() int { return len(b.view().Ledger.Usable()) }
 
 // grant writes grants to the host's oplog, without a call to their recipient.
 func (b *node) grant(t *testing.T, grants []ipam.Grant) {
-	var ds []mesh.Draft
+	var ds []oplog.Draft
 	for _, g := range grants {
 		p, _ := payload.EncodeGrant(g)
-		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
 		t.Fatal(err)
@@ -84,7 +84,7 @@ func (h *cluster) resetAtOnce(b, to *node) {
 
 	to.freeze(true)
 	b.grant(h.t, b.view().Ledger.HandOver(to.owner()))
-	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
+	_, _ = b.mesh.Append(oplog.Draft{Kind: oplog.KindDepart})
 	time.Sleep(10 * time.Second)
 	_ = b.mesh.AnnounceStop(h.t.Context())
 	h.vanish(b)
@@ -175,10 +175,10 @@ func (h *cluster) restart(b *node) {
 
 // fill lengthens a host's oplog with completions of unknown takeovers, which take room but have no effect.
 func (b *node) fill(t *testing.T, entries int) {
-	var ds []mesh.Draft
+	var ds []oplog.Draft
 	for i := countRingEntries(b.mesh.State()); i < entries; i++ {
 		p, _ := payload.EncodeFact(ipam.Fact{By: b.owner(), Kind: ipam.FactTakeoverCompleted, Serial: uint32(100 + i)})
-		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
 		t.Fatal(err)
@@ -187,7 +187,7 @@ func (b *node) fill(t *testing.T, entries int) {
 
 // depart ends a reset after Finish.
 func (h *cluster) depart(b *node) {
-	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
+	_, _ = b.mesh.Append(oplog.Draft{Kind: oplog.KindDepart})
 	_ = b.mesh.AnnounceStop(h.t.Context())
 	h.vanish(b)
 }

@@ -10,6 +10,7 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -99,13 +100,13 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 
 	// The reply includes the entries that prove how this host got the space, for when its oplog is gone.
 	proofs := ring.ownershipProofs(prefixesOf(grants), to, peer.ID{})
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	for _, g := range grants {
 		body, err := payload.EncodeGrant(g)
 		if err != nil {
 			return nil, err
 		}
-		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
 	}
 
 	entries, err := sp.mesh.Append(drafts...)

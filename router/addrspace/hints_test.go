@@ -17,7 +17,7 @@ import (
 	"weft/api/report"
 	"weft/dev/testenv"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -94,7 +94,7 @@ func (m *member) resetByForce(t *testing.T, hint string) {
 // depart leaves the mesh permanently.
 func (m *member) depart(t *testing.T) {
 	t.Helper()
-	if _, err := m.mesh.Append(mesh.Draft{Kind: mesh.KindDepart}); err != nil {
+	if _, err := m.mesh.Append(oplog.Draft{Kind: oplog.KindDepart}); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.mesh.AnnounceStop(t.Context()); err != nil {
@@ -219,14 +219,14 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 		time.Sleep(time.Hour + deadAfter)
 
 		const room = 2*(entriesToDecide+entriesToCarryOut) - 1
-		filler := make([]mesh.Draft, maxLogToRemove-room-f.first.cachedRing.Load().longestLog)
+		filler := make([]oplog.Draft, maxLogToRemove-room-f.first.cachedRing.Load().longestLog)
 		// Confirmations of unknown takeovers take room, but have no effect.
 		for i := range filler {
 			p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(f.first.opts.ID), Kind: ipam.FactTakeoverCompleted, Serial: uint32(100 + i)})
 			if err != nil {
 				t.Fatal(err)
 			}
-			filler[i] = mesh.Draft{Kind: mesh.KindIPAM, Payload: p}
+			filler[i] = oplog.Draft{Kind: oplog.KindIPAM, Payload: p}
 		}
 		if _, err := f.first.mesh.Append(filler...); err != nil {
 			t.Fatal(err)

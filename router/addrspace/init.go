@@ -9,6 +9,7 @@ import (
 	"weft/internal/nicknames"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -122,13 +123,13 @@ func (in Init) mismatchNotice(l *ipam.Ledger) string {
 
 // FullState returns the IPAM entries for a new epoch of this host's oplog: all existing ones and, on the bootstrap
 // host, the entry that initializes the ring. It takes no lock, because the mesh may hold its own.
-func (sp *Manager) FullState() (drafts []mesh.Draft) {
+func (sp *Manager) FullState() (drafts []oplog.Draft) {
 	st := sp.mesh.State()
 	// Only the bootstrap host initializes the ring, and only if its oplog has no such entry yet.
 	initDone := st.Genesis.Founder != st.Self
 	for _, e := range st.Logs[st.Self] {
-		if e.Kind == mesh.KindIPAM {
-			drafts = append(drafts, mesh.Draft{Kind: e.Kind, Payload: e.Payload})
+		if e.Kind == oplog.KindIPAM {
+			drafts = append(drafts, oplog.Draft{Kind: e.Kind, Payload: e.Payload})
 			initDone = initDone || initializesRing(e, sp.opts.MeshID)
 		}
 	}
@@ -152,11 +153,11 @@ func (sp *Manager) FullState() (drafts []mesh.Draft) {
 		sp.opts.Log.Error("cannot encode the initial IPAM entry", "err", err)
 		return drafts
 	}
-	return append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+	return append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
 }
 
 // initializesRing reports whether an entry of the bootstrap host's oplog initializes the ring.
-func initializesRing(e mesh.Entry, id secret.MeshID) bool {
+func initializesRing(e oplog.Entry, id secret.MeshID) bool {
 	s, err := payload.ParseFact(e.Author, e, id)
 	firstGrant := s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.Version == 1
 	return err == nil && s.Key == nil &&

@@ -13,6 +13,7 @@ import (
 	"weft/api"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -262,13 +263,13 @@ func (r *Reset) grantBatch(to peer.ID) (batch, error) {
 		return batch{}, nil
 	}
 
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	for _, g := range grants {
 		p, err := payload.EncodeGrant(g)
 		if err != nil {
 			return batch{}, err
 		}
-		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 	}
 
 	// This host is the leaver, so the proofs also include its own votes and takeovers.

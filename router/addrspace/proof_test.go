@@ -9,6 +9,7 @@ import (
 	"weft/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -34,7 +35,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
 	half, quarter := pfx("10.40.0.0/13"), pfx("10.44.0.0/14")
 	founding := mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
-	logs := map[peer.ID][]mesh.Entry{}
+	logs := map[peer.ID][]oplog.Entry{}
 	var hosts []mesh.Host
 	for _, x := range []*oplogtest.Signer{a, b, c, d} {
 		hosts = append(hosts, mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}})
@@ -47,7 +48,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 		t.Helper()
 		e := from.Grant(t, ipam.Grant{Prefix: p, From: ipam.HostID(from.ID.ID()), To: ipam.HostID(to.ID.ID()), Version: version})
 		logs[from.ID.ID()] = append(logs[from.ID.ID()], e)
-		g := payload.Gift{Grants: []mesh.Entry{e}, Proofs: ringOf(from).ownershipProofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
+		g := payload.Gift{Grants: []oplog.Entry{e}, Proofs: ringOf(from).ownershipProofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
 		got, err := payload.ParseGift(g.Encode())
 		if err != nil || len(got.Grants) != 1 || len(got.Proofs) != len(g.Proofs) {
 			t.Fatalf("the grant was decoded as %d grants and %d proofs: %v", len(got.Grants), len(got.Proofs), err)
@@ -68,7 +69,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 		}
 	}
 
-	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, ipam.HostID(a.ID.ID())))}
+	logs[a.ID.ID()] = []oplog.Entry{a.Grant(t, ipam.Seed(whole, ipam.HostID(a.ID.ID())))}
 	take(b, a, give(a, b, half, 2))
 	gift := give(b, c, quarter, 3)
 	if owned := ringOf(c).Ledger.Usable(); len(owned) != 0 {
@@ -129,7 +130,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	owner := func(x *oplogtest.Signer) ipam.HostID { return ipam.HostID(x.ID.ID()) }
 	whole := pfx("10.32.0.0/12")
-	logs := map[peer.ID][]mesh.Entry{}
+	logs := map[peer.ID][]oplog.Entry{}
 	var hosts []mesh.Host
 	for _, x := range []*oplogtest.Signer{a, b, c, d} {
 		hosts = append(hosts, mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}})
@@ -138,7 +139,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	ringOf := func(x *oplogtest.Signer) *ringView {
 		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
 	}
-	write := func(x *oplogtest.Signer, kind mesh.Kind, body []byte) {
+	write := func(x *oplogtest.Signer, kind oplog.Kind, body []byte) {
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, kind, body))
 	}
 	vote := func(x *oplogtest.Signer, v ipam.Vote) {
@@ -147,7 +148,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		write(x, mesh.KindIPAM, p)
+		write(x, oplog.KindIPAM, p)
 	}
 	decide := func(instance uint32, v ipam.Proposal, by ...*oplogtest.Signer) {
 		t.Helper()
@@ -163,7 +164,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		}
 	}
 
-	logs[a.ID.ID()] = []mesh.Entry{a.Grant(t, ipam.Seed(whole, owner(a)))}
+	logs[a.ID.ID()] = []oplog.Entry{a.Grant(t, ipam.Seed(whole, owner(a)))}
 	decide(1, ipam.Proposal{Op: ipam.OpAdd, Hosts: []ipam.HostID{owner(b)}}, a)
 	decide(2, ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{owner(d), owner(b)}}, a, b)
 	decide(3, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{owner(a)}}, b, a)
@@ -174,7 +175,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		t.Fatalf("voters %v, takeovers %v; want only B and one takeover", want.Voters(), want.Takeovers())
 	}
 
-	inherited := func(x *oplogtest.Signer) []mesh.Draft {
+	inherited := func(x *oplogtest.Signer) []oplog.Draft {
 		b := ringOf(x)
 		return b.departedFactCopies(ipam.Inputs{Alive: func(ipam.HostID) bool { return true }, WasReset: func(o ipam.HostID) bool { return b.Folded.Gone[peer.ID(o)] }})
 	}
@@ -182,7 +183,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		t.Errorf("%d copies from the oplog of a current member", len(ds))
 	}
 
-	write(a, mesh.KindDepart, nil)
+	write(a, oplog.KindDepart, nil)
 	if ds := inherited(c); len(ds) > 0 {
 		t.Errorf("a non-voter keeps %d copies although a voter exists", len(ds))
 	}
@@ -212,7 +213,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	decide(4, ipam.Proposal{Op: ipam.OpAdd, Hosts: []ipam.HostID{owner(c)}}, b)
 	decide(5, ipam.Proposal{Op: ipam.OpDrop, Hosts: []ipam.HostID{owner(b)}}, b, c)
 	want = ringOf(c).Ledger
-	write(b, mesh.KindDepart, nil)
+	write(b, oplog.KindDepart, nil)
 	for _, x := range inherited(c) {
 		write(c, x.Kind, x.Payload)
 	}

@@ -9,7 +9,7 @@ import (
 
 	"weft/internal/prefixes"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -83,7 +83,7 @@ func (v *ringView) payloadsIn(id peer.ID) map[string]bool {
 // earlier entries by which the donor got the addresses, and outlive the oplogs that they came from.
 //
 // donorKey is the donor's public key. leaver is the donor if it is leaving the mesh, and otherwise zero.
-func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver peer.ID) ([]mesh.Draft, error) {
+func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver peer.ID) ([]oplog.Draft, error) {
 	acceptances, granted, err := v.checkGrants(donorKey, offer)
 	if err != nil {
 		return nil, err
@@ -94,12 +94,12 @@ func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver 
 	}
 
 	// Skip what the oplog has already, so that a repeated offer adds nothing.
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	have := v.payloadsIn(v.State.Self)
 	for _, p := range append(acceptances, proofs...) {
 		if !have[string(p)] {
 			have[string(p)] = true
-			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 		}
 	}
 
@@ -157,7 +157,7 @@ func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver
 		if len(proof) < 1 || proof[0] != payload.GrantKept {
 			return nil, payload.ErrMalformed
 		}
-		original, err := payload.ParseFact(v.State.Self, mesh.Entry{Author: v.State.Self, Payload: proof}, v.meshID)
+		original, err := payload.ParseFact(v.State.Self, oplog.Entry{Author: v.State.Self, Payload: proof}, v.meshID)
 		switch {
 		case err != nil:
 			return nil, err
@@ -180,7 +180,7 @@ const (
 // departedFactCopies returns copies of the entries in departed hosts' oplogs that decisions depend on, because those
 // oplogs will be deleted. Only the first reachable voters keep such copies. Proofs of ownership are kept by the
 // owners.
-func (v *ringView) departedFactCopies(env ipam.Inputs) []mesh.Draft {
+func (v *ringView) departedFactCopies(env ipam.Inputs) []oplog.Draft {
 	var archivers []ipam.HostID
 	for _, o := range v.Ledger.Voters() {
 		if env.Alive(o) && !env.WasReset(o) && len(archivers) < maxArchivers {
@@ -193,7 +193,7 @@ func (v *ringView) departedFactCopies(env ipam.Inputs) []mesh.Draft {
 		return nil
 	}
 
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	var have map[string]bool
 	hasBaseChunks := false
 	for _, source := range v.Folded.Source {
@@ -218,7 +218,7 @@ func (v *ringView) departedFactCopies(env ipam.Inputs) []mesh.Draft {
 		}
 		if p := payload.EncodeKept(key, source.Entry); !have[string(p)] {
 			have[string(p)] = true
-			drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 		}
 	}
 

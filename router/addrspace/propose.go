@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -76,7 +76,7 @@ func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
 
 // acceptWaiting accepts the grants that this host has found in their donors' oplogs.
 func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	for _, g := range ring.dueGrants() {
 		// Find the donor's signed entry, which the acceptance quotes.
 		i := slices.IndexFunc(ring.Folded.Source,
@@ -88,7 +88,7 @@ func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 		// Treat the grant as if it had come in a reply, with the proofs that the donor would have sent.
 		source := ring.Folded.Source[i]
 		received := payload.Gift{
-			Grants: []mesh.Entry{source.Entry},
+			Grants: []oplog.Entry{source.Entry},
 			Proofs: ring.ownershipProofs([]netip.Prefix{g.Prefix}, ring.State.Self, peer.ID{}),
 		}
 		key, _ := ring.signerKey(source) // acceptanceDrafts reports an unknown key
@@ -104,7 +104,7 @@ func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 
 // appendNext writes the facts that the ledger asks for, such as votes and the completion of takeovers.
 func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
-	var drafts []mesh.Draft
+	var drafts []oplog.Draft
 	facts := ring.Ledger.Next(env)
 	if err := sp.prepareVotes(ring, facts); err != nil {
 		return []error{err}
@@ -127,7 +127,7 @@ func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 				continue
 			}
 		}
-		drafts = append(drafts, mesh.Draft{Kind: mesh.KindIPAM, Payload: body})
+		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
 	}
 
 	if err := sp.appendEntries(drafts); err != nil {
@@ -149,7 +149,7 @@ func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 }
 
 // appendEntries writes IPAM entries. After a failure it requests no reconciliation, which would only fail again.
-func (sp *Manager) appendEntries(drafts []mesh.Draft) error {
+func (sp *Manager) appendEntries(drafts []oplog.Draft) error {
 	if len(drafts) == 0 {
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -104,16 +105,16 @@ func (v *ringView) longestMemberLog() (longest int) {
 // IPAM entries are permanent, and an oplog has a size limit. A host stops accepting space when its oplog is half
 // full, so that peers cannot fill it, and stops granting at three quarters, to leave room for votes.
 const (
-	maxLogToAccept = mesh.MaxSnapshot / 2
-	maxLogToGrant  = mesh.MaxSnapshot * 3 / 4
+	maxLogToAccept = oplog.MaxSnapshot / 2
+	maxLogToGrant  = oplog.MaxSnapshot * 3 / 4
 )
 
 // countRingEntries counts the IPAM entries in this host's oplog.
 func countRingEntries(st *mesh.State) int { return ringEntriesIn(st.Logs[st.Self]) }
 
-func ringEntriesIn(log []mesh.Entry) (n int) {
+func ringEntriesIn(log []oplog.Entry) (n int) {
 	for _, e := range log {
-		if e.Kind == mesh.KindIPAM {
+		if e.Kind == oplog.KindIPAM {
 			n++
 		}
 	}

@@ -33,7 +33,7 @@ func (f *testHost) forceTakeover(sp *testSpace, dead ipam.HostID) *ringView {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	sp.appendFact(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, mesh.KindIPAM, p)), nil)
+	sp.appendFact(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, oplog.KindIPAM, p)), nil)
 	if ring, err = sp.currentRing(); err != nil || len(ring.Ledger.Takeovers()) != 1 {
 		f.t.Fatalf("takeovers = %v, %v; want one", ring.Ledger.Takeovers(), err)
 	}

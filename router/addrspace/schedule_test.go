@@ -10,6 +10,7 @@ import (
 	"weft/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -213,7 +214,7 @@ func TestScheduleLateVoteAfterForgetting(t *testing.T) {
 				says := func(b *node) {
 					p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(b.opts.ID), Kind: ipam.FactVote, Vote: vote})
 					if err == nil {
-						_, err = b.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+						_, err = b.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 					}
 					if err != nil {
 						t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 	"weft/api/report"
 	"weft/dev/testenv"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/statefile"
 )
 
@@ -54,7 +54,7 @@ func (f *fleet) depart(m *member) {
 	f.must(err)
 	f.must(reset.Finish(f.t.Context(), to))
 
-	_, err = m.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
+	_, err = m.mesh.Append(oplog.Draft{Kind: oplog.KindDepart})
 	f.must(err)
 	// Meanwhile, the announcement arrives.
 	time.Sleep(time.Second)

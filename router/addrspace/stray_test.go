@@ -8,7 +8,7 @@ import (
 
 	"weft/dev/oplogtest"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -34,7 +34,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 
 	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: ring.Ledger.Instance(), Value: ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{from, to}}}}
 	body, err = payload.EncodeFact(force)
-	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindIPAM, body)), err)
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, oplog.KindIPAM, body)), err)
 	ring, _ = sp.currentRing()
 	ts := ring.Ledger.Takeovers()
 	if len(ts) != 1 {
@@ -46,7 +46,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindIPAM, body)), nil)
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, oplog.KindIPAM, body)), nil)
 	ring, stray, _ := sp.Refresh()
 	if len(stray) != 1 {
 		t.Fatal("want exactly one stray address")

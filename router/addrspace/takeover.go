@@ -11,6 +11,7 @@ import (
 	"weft/api/report"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -330,7 +331,7 @@ func (r *removal) forceTakeover() error {
 	}
 
 	r.opts.Log.Warn("taking over a host by force", "peer", r.deadHost.ID.String())
-	if _, err := r.mesh.Append(mesh.Draft{Kind: mesh.KindIPAM, Payload: fact}); err != nil {
+	if _, err := r.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: fact}); err != nil {
 		return err
 	}
 	r.opts.Poke()

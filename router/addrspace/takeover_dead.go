@@ -12,6 +12,7 @@ import (
 	"weft/api"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 )
 
@@ -21,7 +22,7 @@ const (
 	entriesToDecide   = 3 // a promise, a vote and a confirmation
 	entriesToCarryOut = 2 // the acceptance of the space, and its completion
 	// maxLogToRemove leaves room for the base that compacts the oplog afterwards.
-	maxLogToRemove = mesh.MaxSnapshot - 256
+	maxLogToRemove = oplog.MaxSnapshot - 256
 )
 
 // removalsThatFit returns how many more hosts can be removed before an oplog has limit IPAM entries.

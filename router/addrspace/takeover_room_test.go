@@ -11,7 +11,7 @@ import (
 	"weft/api/report"
 	"weft/dev/testenv"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 )
 
 //weft:stage ipam
@@ -75,12 +75,12 @@ func crowded(t *testing.T) (h *cluster, b, dead *node, withdraw func()) {
 
 // crowd publishes names until the host's oplog only has room to take over so many blocks.
 func (b *node) crowd(t *testing.T, room int) {
-	var names []mesh.Draft
+	var names []oplog.Draft
 	for i := range maxLogToRemove - room - len(b.mesh.State().Logs[b.opts.ID]) {
-		names = append(names, mesh.Draft{Kind: mesh.KindName, Payload: fmt.Append(nil, i)})
+		names = append(names, oplog.Draft{Kind: oplog.KindName, Payload: fmt.Append(nil, i)})
 	}
 	// The base comes first, because the append may open a new epoch.
-	b.mesh.SetFullState(func() []mesh.Draft { return slices.Concat(b.FullState(), names) })
+	b.mesh.SetFullState(func() []oplog.Draft { return slices.Concat(b.FullState(), names) })
 	if _, err := b.mesh.Append(names...); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	"weft/dev/testenv"
 	"weft/internal/prefixes"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 )
 
 // runners adds ephemeral hosts that have each run a container in so many networks, and then vanish: each owns
@@ -105,7 +105,7 @@ func (b *node) roomHint() string {
 
 func (b *node) publishes(t *testing.T) {
 	t.Helper()
-	if _, err := b.mesh.Append(mesh.Draft{Kind: mesh.KindName, Payload: []byte(time.Now().String())}); err != nil {
+	if _, err := b.mesh.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte(time.Now().String())}); err != nil {
 		t.Errorf("%s cannot publish a name: %v", b.name, err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"weft/dev/simnet"
 	"weft/dev/testenv"
 	"weft/ipam"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 )
 
@@ -25,14 +25,14 @@ import (
 
 // write appends facts to a host's oplog.
 func (h *cluster) write(b *node, facts []ipam.Fact) {
-	var ds []mesh.Draft
+	var ds []oplog.Draft
 	for _, f := range facts {
 		f.By = ipam.HostID(b.opts.ID)
 		p, err := payload.EncodeFact(f)
 		if err != nil {
 			h.t.Fatal(err)
 		}
-		ds = append(ds, mesh.Draft{Kind: mesh.KindIPAM, Payload: p})
+		ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
 	}
 	if _, err := b.mesh.Append(ds...); err != nil {
 		h.t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/workload"
 	"weft/docker"
 	"weft/host"
 )
@@ -42,7 +43,7 @@ func TestRulesByAnyName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	labels := workloadInfo{Labels: map[string]string{LabelAllow: "web"}}
+	labels := workloadInfo{Labels: map[string]string{workload.LabelAllow: "web"}}
 	h.stored(
 		withAddr(1, attachment{Key: pod, Name: "db.shop", NSID: nsid, running: true, Workload: labels}),
 		withAddr(2, attachment{Key: alloc}),
@@ -91,11 +92,11 @@ func TestRulesByAnyName(t *testing.T) {
 
 func TestLabelsMeanTheSameInEveryRuntime(t *testing.T) {
 	labels := map[string]string{
-		LabelAllow:       "api:80",
-		labelBalance:     "web",
-		labelService:     "http=80",
-		"traefik.enable": "true",
-		"weft.prot":      "1",
+		workload.LabelAllow:   "api:80",
+		workload.LabelBalance: "web",
+		workload.LabelService: "http=80",
+		"traefik.enable":      "true",
+		"weft.prot":           "1",
 	}
 	describe := func(key string) string {
 		a := withAddr(1, attachment{Key: key})
@@ -118,9 +119,9 @@ func TestLabelsOfBareNamespace(t *testing.T) {
 		req  Request
 		want string
 	}{
-		{Request{Addrs: []string{"10.32.9.9/24"}, Labels: map[string]string{LabelAllow: "api", labelBalance: "a"}}, "api[a.weft.local.]"},
+		{Request{Addrs: []string{"10.32.9.9/24"}, Labels: map[string]string{workload.LabelAllow: "api", workload.LabelBalance: "a"}}, "api[a.weft.local.]"},
 		{Request{Addrs: []string{"10.32.9.9/24"}}, "api[a.weft.local.]"},
-		{Request{Labels: map[string]string{labelBalance: "b"}}, "api[b.weft.local.]"},
+		{Request{Labels: map[string]string{workload.LabelBalance: "b"}}, "api[b.weft.local.]"},
 		{Request{RemoveAllow: true}, "[b.weft.local.]"},
 	} {
 		tc.req.Container = key
@@ -148,7 +149,7 @@ func TestWarningsOfAnAttach(t *testing.T) {
 		{name: "fewer rules", req: Request{Allow: new("api")}, want: "has dropped these: web"},
 		{name: "inherited rules", detachFirst: true, want: "keeps its earlier access rules"},
 		{name: "no rules", req: Request{RemoveAllow: true}, want: "now has no access rules"},
-		{name: "invalid label", req: Request{Labels: map[string]string{labelBalance: "true"}}, want: "invalid name"},
+		{name: "invalid label", req: Request{Labels: map[string]string{workload.LabelBalance: "true"}}, want: "invalid name"},
 	} {
 		if tc.detachFirst {
 			if err := h.store.drop(key); err != nil {

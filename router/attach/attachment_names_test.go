@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"weft/api/workload"
 	"weft/docker"
 	"weft/ipam"
 )
@@ -27,7 +28,7 @@ func wantNameEverywhere(t *testing.T, a *attachment, name string) {
 }
 
 func TestAttachHeedsWithoutDNSLabel(t *testing.T) {
-	labels := map[string]string{LabelWithoutDNS: "true"}
+	labels := map[string]string{workload.LabelWithoutDNS: "true"}
 	spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: "job", Labels: labels})
 	a := buildAttachment(nil, spec, Request{}, twoAllocations, spec.defaultName(domain), domain)
 	wantNameEverywhere(t, a, "")

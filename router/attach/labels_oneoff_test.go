@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"weft/api/workload"
 	"weft/docker"
 )
 
@@ -25,10 +26,10 @@ func TestOneOffContainers(t *testing.T) {
 			ID:       a.Key,
 			Networks: []docker.Network{{ID: "n", Names: tc.aliases, Aliases: tc.aliases}},
 			Labels: map[string]string{
-				labelComposeService: "web",
-				labelComposeOneOff:  tc.oneOff,
-				labelBalance:        "api",
-				"traefik.enable":    "true",
+				labelComposeService:   "web",
+				labelComposeOneOff:    tc.oneOff,
+				workload.LabelBalance: "api",
+				"traefik.enable":      "true",
 			},
 		}), "weft.local")
 
@@ -90,7 +91,7 @@ func TestStoredRulesKeepTheirMeaning(t *testing.T) {
 	if err := json.Unmarshal([]byte(`{"From":"label","Rules":"api.shop:80"}`), &old); err != nil {
 		t.Fatal(err)
 	}
-	labels := map[string]string{LabelAllow: "api.shop:80"}
+	labels := map[string]string{workload.LabelAllow: "api.shop:80"}
 
 	for _, tt := range []struct {
 		name        string

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/workload"
 	"weft/docker"
 	"weft/ipam"
 	"weft/router/payload"
@@ -113,7 +114,7 @@ func TestServiceRecordsAreStored(t *testing.T) {
 // A container that exposes every port leaves room for the names of the host's other containers. The records
 // from its labels are kept.
 func TestServiceRecordsAreLimited(t *testing.T) {
-	c := docker.Container{Labels: map[string]string{labelService: "rtp/udp=20000", labelText + ".owner": "ops"}}
+	c := docker.Container{Labels: map[string]string{workload.LabelService: "rtp/udp=20000", workload.LabelText + ".owner": "ops"}}
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}
@@ -132,9 +133,9 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 // alternative. TXT records have the next priority.
 func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 	count := func(texts, ports int) (got [3]int) {
-		c := docker.Container{Labels: map[string]string{labelService: "http=80,rtp/udp=20000"}}
+		c := docker.Container{Labels: map[string]string{workload.LabelService: "http=80,rtp/udp=20000"}}
 		for i := range texts {
-			c.Labels[fmt.Sprintf("%s.k%03d", labelText, i)] = "v"
+			c.Labels[fmt.Sprintf("%s.k%03d", workload.LabelText, i)] = "v"
 		}
 		for i := range ports {
 			c.Exposed = append(c.Exposed, docker.Port{Number: uint16(1000 + i), Proto: "tcp"})

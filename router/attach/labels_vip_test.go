@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/workload"
 	"weft/dns"
 )
 
@@ -27,7 +28,7 @@ func TestBalanceLabel(t *testing.T) {
 		{"api.example.com", "", "invalid name"},
 		{strings.Join(many, ","), "", "more than 256 names"},
 	} {
-		spec := Spec{Labels: map[string]string{labelBalance: test.value}}
+		spec := Spec{Labels: map[string]string{workload.LabelBalance: test.value}}
 		names, _ := balancedNames(spec.Labels, "weft.local")
 		warnings := labelWarnings(spec, "weft.local")
 		got := strings.ReplaceAll(strings.Join(names, " "), ".weft.local.", "")
@@ -45,12 +46,12 @@ func TestAffinityLabel(t *testing.T) {
 		marked  bool
 		warning string
 	}{
-		{map[string]string{labelBalance: "ftp"}, false, ""},
-		{map[string]string{labelBalance: "ftp", labelAffinity: "client"}, true, ""},
-		{map[string]string{labelBalance: "ftp", labelAffinity: ` "Client" `}, true, ""},
-		{map[string]string{labelBalance: "ftp", labelAffinity: ""}, false, "weft.balance.affinity=client"},
-		{map[string]string{labelBalance: "ftp", labelAffinity: "ip\x1b"}, false, `invalid value "ip\x1b"`},
-		{map[string]string{labelAffinity: "client"}, false, "without weft.balance=NAME"},
+		{map[string]string{workload.LabelBalance: "ftp"}, false, ""},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: "client"}, true, ""},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: ` "Client" `}, true, ""},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: ""}, false, "weft.balance.affinity=client"},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: "ip\x1b"}, false, `invalid value "ip\x1b"`},
+		{map[string]string{workload.LabelAffinity: "client"}, false, "without weft.balance=NAME"},
 	} {
 		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
 		a.applySpec(Spec{Key: a.Key, Labels: test.labels}, domain)
@@ -71,7 +72,7 @@ func FuzzBalanceLabel(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, value string) {
-		names, warnings := balancedNames(map[string]string{labelBalance: value}, "weft.local")
+		names, warnings := balancedNames(map[string]string{workload.LabelBalance: value}, "weft.local")
 		if len(names)+len(warnings) == 0 || len(names) > maxBalanced {
 			t.Errorf("label %q yields %d names, want 1 to %d or a warning", value, len(names), maxBalanced)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api/workload"
 	"weft/docker"
 	"weft/router/payload"
 )
@@ -35,7 +36,7 @@ func TestServices(t *testing.T) {
 		{map[string]string{"weft.service": "domain/udp"}, "_domain._udp.web 53 _domain._udp 53", 0},
 		{map[string]string{"weft.service": "sip/sctp"}, "", 1}, // no such port
 		{map[string]string{"weft.service": "a b,http=0,http=99999,/tcp,=80"}, "", 5},
-		{map[string]string{"weft.port": "8080", "other": "x", LabelHostname: "web.weft.local"}, "", 0},
+		{map[string]string{"weft.port": "8080", "other": "x", workload.LabelHostname: "web.weft.local"}, "", 0},
 		{map[string]string{"weft.txt": "hello", "weft.txt.version": "1", "weft.txtual": "no"}, "TXT hello TXT version=1", 1},
 		{map[string]string{"weft.txt": strings.Repeat("x", 256)}, "", 1},
 	} {

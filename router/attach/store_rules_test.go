@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/api/workload"
 	"weft/router/attach/endpoints"
 )
 
@@ -128,7 +129,7 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 		}
 
 		h.stored(withAddr(1, attachment{Key: "a", Access: label}), withAddr(2, attachment{Key: "b", Access: label}))
-		labels := map[string]string{LabelAllow: "*"}
+		labels := map[string]string{workload.LabelAllow: "*"}
 		if db, web := h.store.get("a").Access, h.store.get("b").Access; web != label ||
 			db.withLabels("a", labels) != (Access{From: AccessReset}) {
 			t.Errorf("offline %v: db has %+v, and web %+v", offline, db, web)

@@ -7,13 +7,14 @@ import (
 	"sync/atomic"
 
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
 
 var kind = replicated.Kind[payload.DualStack]{
-	ID:      mesh.KindIPv6,
+	ID:      oplog.KindIPv6,
 	Name:    "dual-stack subnets",
 	Encode:  payload.EncodeDualStack,
 	Parse:   payload.ParseDualStack,

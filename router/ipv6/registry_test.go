@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -23,14 +24,14 @@ func TestRegistry(t *testing.T) {
 		t.Error("a new registry is not empty")
 	}
 
-	st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{old: {{Epoch: 1, Seq: 1}}}}
+	st := &mesh.State{Logs: map[peer.ID][]oplog.Entry{old: {{Epoch: 1, Seq: 1}}}}
 	for _, id := range []peer.ID{far, narrow} {
 		for i, v := range values {
 			body, err := payload.EncodeDualStack(payload.Set, v)
 			if err != nil {
 				t.Fatal(err)
 			}
-			st.Logs[id] = append(st.Logs[id], mesh.Entry{Epoch: 1, Seq: uint64(i + 1), Kind: mesh.KindIPv6, Payload: body})
+			st.Logs[id] = append(st.Logs[id], oplog.Entry{Epoch: 1, Seq: uint64(i + 1), Kind: oplog.KindIPv6, Payload: body})
 		}
 	}
 

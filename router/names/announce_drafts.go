@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -19,8 +19,8 @@ import (
 // containers come last, so that they delay no name.
 //
 // A record that cannot be encoded is skipped and reported.
-func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
-	var drafts []mesh.Draft
+func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
+	var drafts []oplog.Draft
 	var errs []error
 	add := func(op payload.Op, keys []payload.NameKey) {
 		slices.SortFunc(keys, payload.NameKey.Compare)
@@ -30,7 +30,7 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 				errs = append(errs, err)
 				continue
 			}
-			drafts = append(drafts, mesh.Draft{Kind: mesh.KindName, Payload: b})
+			drafts = append(drafts, oplog.Draft{Kind: oplog.KindName, Payload: b})
 		}
 	}
 
@@ -107,12 +107,12 @@ func partition(ks []payload.NameKey, matches func(payload.NameKey) bool) (yes, n
 
 // claimKind describes the entries that claim addresses outside the IPAM range.
 var claimKind = replicated.Kind[netip.Prefix]{
-	ID:      mesh.KindClaim,
+	ID:      oplog.KindClaim,
 	Encode:  func(o payload.Op, p netip.Prefix) ([]byte, error) { return payload.EncodeClaim(o, p), nil },
 	Compare: netip.Prefix.Compare,
 }
 
-func claimDrafts(announced, wanted map[netip.Prefix]bool) []mesh.Draft {
+func claimDrafts(announced, wanted map[netip.Prefix]bool) []oplog.Draft {
 	// Encoding a claim cannot fail.
 	ds, _ := claimKind.Drafts(announced, wanted)
 	return ds

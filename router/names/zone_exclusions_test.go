@@ -7,6 +7,7 @@ import (
 
 	"weft/dev/oplogtest"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/payload"
@@ -15,16 +16,16 @@ import (
 // stateWith returns a state in which one other host has announced some records.
 func stateWith(t *testing.T, keys ...payload.NameKey) *mesh.State {
 	h := oplogtest.New(t, secret.New())
-	var log []mesh.Entry
+	var log []oplog.Entry
 	for i, k := range keys {
 		b, err := payload.EncodeName(payload.Set, k)
 		if err != nil {
 			t.Fatal(err)
 		}
-		log = append(log, h.EntryAt(t, 1, uint64(i+2), mesh.KindName, b))
+		log = append(log, h.EntryAt(t, 1, uint64(i+2), oplog.KindName, b))
 	}
 	id := h.ID.ID()
-	return &mesh.State{Hosts: []mesh.Host{{ID: id}}, Logs: map[peer.ID][]mesh.Entry{id: log}}
+	return &mesh.State{Hosts: []mesh.Host{{ID: id}}, Logs: map[peer.ID][]oplog.Entry{id: log}}
 }
 
 func TestRefusedSubnetsHaveNoNames(t *testing.T) {
@@ -78,7 +79,7 @@ func TestSubnetInsideRefusedOneTriggersReconciliation(t *testing.T) {
 		id := after.Hosts[0].ID
 		z := newZone("weft.local.", gateway, true)
 		z.refusedSubnets = func(peer.ID) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")} }
-		z.sync(stateIs(&mesh.State{Hosts: after.Hosts, Logs: map[peer.ID][]mesh.Entry{id: after.Logs[id][:1]}}), shown)
+		z.sync(stateIs(&mesh.State{Hosts: after.Hosts, Logs: map[peer.ID][]oplog.Entry{id: after.Logs[id][:1]}}), shown)
 		if got := z.sync(stateIs(after), shown); got != want {
 			t.Errorf("%s: reconciles: %t", subnet, got)
 		}

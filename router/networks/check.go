@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"weft/internal/prefixes"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -23,7 +23,7 @@ const addrBucket = "addressnetworks"
 
 // useKind announces what a host uses a subnet for. For that subnet, it overrides the host's entries of Kind.
 var useKind = replicated.Kind[payload.Network]{
-	ID:      mesh.KindSubnetUse,
+	ID:      oplog.KindSubnetUse,
 	Name:    "uses of subnets",
 	Encode:  payload.EncodeNetwork,
 	Parse:   payload.ParseNetwork,
@@ -33,7 +33,7 @@ var useKind = replicated.Kind[payload.Network]{
 // occupiedKind announces the assignable subnets (Range) in which a host has addresses of a wider one (Subnet). DNS
 // records do not show them all: stopped containers and exposed hosts have none.
 var occupiedKind = replicated.Kind[payload.Pool]{
-	ID:      mesh.KindOccupied,
+	ID:      oplog.KindOccupied,
 	Name:    "occupied subnets",
 	Encode:  payload.EncodePool,
 	Parse:   payload.ParsePool,

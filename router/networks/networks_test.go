@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -104,7 +104,7 @@ func TestKind(t *testing.T) {
 	var got []string
 	for _, d := range drafts {
 		op, n, err := Kind.Parse(d.Payload)
-		got = append(got, fmt.Sprint(d.Kind == mesh.KindNetwork, op, n, err))
+		got = append(got, fmt.Sprint(d.Kind == oplog.KindNetwork, op, n, err))
 	}
 	want := []string{fmt.Sprint(true, payload.Delete, old, nil), fmt.Sprint(true, payload.Set, moved, nil)}
 	if err != nil || !slices.Equal(got, want) {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -12,7 +12,7 @@ import (
 // poolKind announces the --ip-range of Docker networks. Keepers hold reserves in networks that they do not have, and
 // would otherwise take addresses that the user has left for static IPs.
 var poolKind = replicated.Kind[payload.Pool]{
-	ID:      mesh.KindPool,
+	ID:      oplog.KindPool,
 	Name:    "address ranges of Docker networks",
 	Encode:  payload.EncodePool,
 	Parse:   payload.ParsePool,

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -17,7 +17,7 @@ type Registry map[peer.ID][]payload.Network
 
 // Kind describes the oplog entries that announce networks.
 var Kind = replicated.Kind[payload.Network]{
-	ID:      mesh.KindNetwork,
+	ID:      oplog.KindNetwork,
 	Name:    "Docker networks",
 	Encode:  payload.EncodeNetwork,
 	Parse:   payload.ParseNetwork,

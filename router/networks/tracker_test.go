@@ -14,6 +14,7 @@ import (
 	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -23,7 +24,7 @@ import (
 type testMesh struct {
 	t     *testing.T
 	whole netip.Prefix
-	logs  map[peer.ID][]mesh.Entry
+	logs  map[peer.ID][]oplog.Entry
 	hosts []*testHost
 	owned map[peer.ID][]netip.Prefix // at first, the first host owns the range
 	mixed bool                       // with a release that does not ask the arbiter
@@ -50,7 +51,7 @@ type testHost struct {
 }
 
 func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
-	return &testMesh{t: t, whole: whole, logs: map[peer.ID][]mesh.Entry{}, owned: map[peer.ID][]netip.Prefix{one: {whole}}}
+	return &testMesh{t: t, whole: whole, logs: map[peer.ID][]oplog.Entry{}, owned: map[peer.ID][]netip.Prefix{one: {whole}}}
 }
 
 func (m *testMesh) join() *testHost {
@@ -145,7 +146,7 @@ func (h *testHost) members() (out []mesh.Host, known bool) {
 func (h *testHost) State() *mesh.State {
 	st := &mesh.State{Self: h.id, Logs: h.m.logs}
 	if h.m.partitioned {
-		st.Logs = map[peer.ID][]mesh.Entry{h.id: h.m.logs[h.id]}
+		st.Logs = map[peer.ID][]oplog.Entry{h.id: h.m.logs[h.id]}
 	}
 	for _, o := range h.m.hosts {
 		st.Hosts = append(st.Hosts, mesh.Host{ID: o.id, Self: o == h})
@@ -181,9 +182,9 @@ func address(holder string, addr netip.Prefix) Address {
 	return Address{Allocation: ipam.Allocation{Container: holder, Addr: addr}, Holder: holder}
 }
 
-func (h *testHost) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
+func (h *testHost) Append(drafts ...oplog.Draft) ([]oplog.Entry, error) {
 	for _, d := range drafts {
-		h.m.logs[h.id] = append(h.m.logs[h.id], mesh.Entry{Seq: uint64(len(h.m.logs[h.id])), Kind: d.Kind, Payload: d.Payload})
+		h.m.logs[h.id] = append(h.m.logs[h.id], oplog.Entry{Seq: uint64(len(h.m.logs[h.id])), Kind: d.Kind, Payload: d.Payload})
 	}
 	return nil, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -65,7 +66,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 		claims := map[netip.Prefix]bool{}
 		for _, entry := range st.Logs[author] {
 			switch entry.Kind {
-			case mesh.KindIPAM:
+			case oplog.KindIPAM:
 				// Parsing a copy verifies a signature, which is too slow to repeat at every change.
 				raw := string(entry.Raw())
 				source, ok := known[raw]
@@ -87,7 +88,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 					continue
 				}
 				folded.Facts, folded.Source = append(folded.Facts, source.Fact), append(folded.Source, source)
-			case mesh.KindClaim:
+			case oplog.KindClaim:
 				// Claims are set and deleted, so the last entry for an address decides.
 				op, p, err := ParseClaim(entry.Payload)
 				switch {
@@ -99,7 +100,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 				default:
 					delete(claims, p)
 				}
-			case mesh.KindDepart:
+			case oplog.KindDepart:
 				folded.Gone[author] = true
 			}
 		}
@@ -126,7 +127,7 @@ func FoldsAlike(a, b *mesh.State) bool {
 }
 
 // logFoldsAlike is FoldsAlike for two versions of one oplog.
-func logFoldsAlike(before, after []mesh.Entry) bool {
+func logFoldsAlike(before, after []oplog.Entry) bool {
 	if len(before) > len(after) {
 		return false
 	}
@@ -144,18 +145,18 @@ func logFoldsAlike(before, after []mesh.Entry) bool {
 }
 
 // isFolded reports whether Fold reads an entry.
-func isFolded(e mesh.Entry) bool {
-	return e.Kind == mesh.KindIPAM || e.Kind == mesh.KindClaim || e.Kind == mesh.KindDepart
+func isFolded(e oplog.Entry) bool {
+	return e.Kind == oplog.KindIPAM || e.Kind == oplog.KindClaim || e.Kind == oplog.KindDepart
 }
 
 // OwnClaims returns the addresses that this host's oplog claims.
 func OwnClaims(st *mesh.State) map[netip.Prefix]bool {
-	var entries []mesh.Entry
+	var entries []oplog.Entry
 	for _, e := range st.Logs[st.Self] {
-		if e.Kind == mesh.KindClaim {
+		if e.Kind == oplog.KindClaim {
 			entries = append(entries, e)
 		}
 	}
-	own := &mesh.State{Self: st.Self, Logs: map[peer.ID][]mesh.Entry{st.Self: entries}}
+	own := &mesh.State{Self: st.Self, Logs: map[peer.ID][]oplog.Entry{st.Self: entries}}
 	return Fold(own, secret.MeshID{}, new(Cache)).OwnIPs
 }

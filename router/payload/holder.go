@@ -9,7 +9,7 @@ import (
 )
 
 // Holder states which of a host's workloads has an IPv4 address, whether or not it is running. Entries of kind
-// mesh.KindHolder hold the version, the Op, the address, the ID, and Pod after its length.
+// oplog.KindHolder hold the version, the Op, the address, the ID, and Pod after its length.
 type Holder struct {
 	Addr netip.Addr
 	ID   [8]byte // see HolderID

@@ -7,7 +7,7 @@ import (
 )
 
 // DualStack states which of a host's IPv4 addresses have an IPv6 counterpart: all that it has in a subnet, apart from
-// the exceptions. So a container that starts normally adds no entry. Entries of kind mesh.KindIPv6 hold the version,
+// the exceptions. So a container that starts normally adds no entry. Entries of kind oplog.KindIPv6 hold the version,
 // the Op, a flags byte (bit 0: Except), the address and the prefix length.
 type DualStack struct {
 	Prefix netip.Prefix // the subnet, or with Except an address and the length of its subnet

@@ -12,7 +12,7 @@ import (
 const MaxNetworkName = 255
 
 // Network is a Docker network on one host. Each host announces its set of them in entries of kind
-// mesh.KindNetwork: the version, the Op, a flags byte (bit 0: Assigned), the subnet's address and
+// oplog.KindNetwork: the version, the Op, a flags byte (bit 0: Assigned), the subnet's address and
 // prefix length, and the name after its length.
 type Network struct {
 	Name     string       `json:"Name"`

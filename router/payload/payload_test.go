@@ -10,6 +10,7 @@ import (
 	"weft/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -68,7 +69,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	half := netip.MustParsePrefix("10.40.0.0/13")
 	ab := ipam.Grant{Prefix: half, From: A, To: B, Version: 2}
 	good := a.Grant(t, ab)
-	carried := func(key []byte, e mesh.Entry) []byte { return EncodeCarried(key, e) }
+	carried := func(key []byte, e oplog.Entry) []byte { return EncodeCarried(key, e) }
 
 	// B claims that A made the grant.
 	forged := b.Grant(t, ab)
@@ -84,7 +85,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 		{"a proof that the taker signed", b.ID.ID(), carried(b.ID.Public(), forged), false},
 		{"a proof with the wrong key", b.ID.ID(), carried(c.ID.Public(), good), false},
 		{"another's proof", c.ID.ID(), carried(a.ID.Public(), good), false},
-		{"a proof in a proof", b.ID.ID(), carried(b.ID.Public(), b.Entry(t, mesh.KindIPAM, carried(a.ID.Public(), good))), false},
+		{"a proof in a proof", b.ID.ID(), carried(b.ID.Public(), b.Entry(t, oplog.KindIPAM, carried(a.ID.Public(), good))), false},
 		{"a seed to oneself", c.ID.ID(), c.Grant(t, ipam.Seed(netip.MustParsePrefix("10.32.0.0/12"), C)).Payload, true},
 		{"a seed to another", c.ID.ID(), c.Grant(t, ipam.Seed(netip.MustParsePrefix("10.32.0.0/12"), A)).Payload, false},
 		{"nothing", a.ID.ID(), nil, false},
@@ -108,7 +109,7 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	st := &mesh.State{
 		Self:    founder.ID.ID(),
 		Genesis: mesh.Genesis{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
-		Logs: map[peer.ID][]mesh.Entry{
+		Logs: map[peer.ID][]oplog.Entry{
 			founder.ID.ID(): {founder.Grant(t, ipam.Seed(whole, ipam.HostID(founder.ID.ID())))},
 			liar.ID.ID():    {liar.Grant(t, ipam.Seed(whole, ipam.HostID(liar.ID.ID())))},
 		},
@@ -140,8 +141,8 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 	claim := netip.MustParsePrefix("172.30.5.1/24")
 	st := &mesh.State{
 		Self: a.ID.ID(),
-		Logs: map[peer.ID][]mesh.Entry{
-			b.ID.ID(): {b.Entry(t, mesh.KindClaim, EncodeClaim(Set, claim))},
+		Logs: map[peer.ID][]oplog.Entry{
+			b.ID.ID(): {b.Entry(t, oplog.KindClaim, EncodeClaim(Set, claim))},
 		},
 	}
 
@@ -150,7 +151,7 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 		t.Errorf("Claims = %v, want only b's claim of %v", f.Claims, claim)
 	}
 
-	st.Logs[b.ID.ID()] = append(st.Logs[b.ID.ID()], b.Entry(t, mesh.KindDepart, nil))
+	st.Logs[b.ID.ID()] = append(st.Logs[b.ID.ID()], b.Entry(t, oplog.KindDepart, nil))
 	f = Fold(st, meshSecret.MeshID(), new(Cache))
 	if len(f.Claims) != 0 || !f.Gone[b.ID.ID()] {
 		t.Errorf("a departed host still claims %v", f.Claims)
@@ -168,7 +169,7 @@ func TestFactEncodings(t *testing.T) {
 	}
 
 	t.Run("own fact", func(t *testing.T) {
-		src, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindIPAM, stand), meshSecret.MeshID())
+		src, err := ParseFact(author.ID.ID(), author.Entry(t, oplog.KindIPAM, stand), meshSecret.MeshID())
 		if err != nil {
 			t.Fatalf("ParseFact: %v", err)
 		}
@@ -187,14 +188,14 @@ func TestFactEncodings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := ParseFact(author.ID.ID(), author.Entry(t, mesh.KindIPAM, b), meshSecret.MeshID()); err == nil {
+		if _, err := ParseFact(author.ID.ID(), author.Entry(t, oplog.KindIPAM, b), meshSecret.MeshID()); err == nil {
 			t.Error("a grant was accepted without its giver's entry")
 		}
 	})
 
-	kept := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindIPAM, stand))
+	kept := EncodeKept(author.ID.Public(), author.Entry(t, oplog.KindIPAM, stand))
 	t.Run("kept copy", func(t *testing.T) {
-		src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, meshSecret.MeshID())
+		src, err := ParseFact(peer.ID{9}, oplog.Entry{Payload: kept}, meshSecret.MeshID())
 		if err != nil {
 			t.Fatalf("ParseFact: %v", err)
 		}
@@ -207,8 +208,8 @@ func TestFactEncodings(t *testing.T) {
 	})
 
 	t.Run("copy of a copy", func(t *testing.T) {
-		twice := EncodeKept(author.ID.Public(), author.Entry(t, mesh.KindIPAM, kept))
-		if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
+		twice := EncodeKept(author.ID.Public(), author.Entry(t, oplog.KindIPAM, kept))
+		if _, err := ParseFact(peer.ID{9}, oplog.Entry{Payload: twice}, meshSecret.MeshID()); err == nil {
 			t.Error("a copy of a copy was taken")
 		}
 	})
@@ -270,10 +271,10 @@ func FuzzParseFact(f *testing.F) {
 	a := oplogtest.New(f, meshSecret)
 	stand, _ := EncodeFact(ipam.Fact{By: ipam.HostID(a.ID.ID()), Kind: ipam.FactCandidacy, Serial: 1})
 	f.Add(stand)
-	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindIPAM, stand)))
+	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, oplog.KindIPAM, stand)))
 
 	f.Fuzz(func(t *testing.T, b []byte) {
-		src, err := ParseFact(peer.ID{9}, mesh.Entry{Author: peer.ID{9}, Payload: b}, meshSecret.MeshID())
+		src, err := ParseFact(peer.ID{9}, oplog.Entry{Author: peer.ID{9}, Payload: b}, meshSecret.MeshID())
 		if by := peer.ID(src.Fact.By); err == nil && by != a.ID.ID() && by != (peer.ID{9}) {
 			t.Errorf("a fact by %v, who signed nothing", by)
 		}
@@ -282,7 +283,7 @@ func FuzzParseFact(f *testing.F) {
 
 func FuzzParseGift(f *testing.F) {
 	a := oplogtest.New(f, secret.New())
-	f.Add(Gift{Grants: []mesh.Entry{a.Entry(f, mesh.KindIPAM, []byte("x"))}, Proofs: [][]byte{{1, 2}}}.Encode())
+	f.Add(Gift{Grants: []oplog.Entry{a.Entry(f, oplog.KindIPAM, []byte("x"))}, Proofs: [][]byte{{1, 2}}}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if g, err := ParseGift(b); err == nil && string(g.Encode()) != string(b) {
 			t.Errorf("%x came back different", b)

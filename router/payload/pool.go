@@ -8,7 +8,7 @@ import (
 	"weft/ipam"
 )
 
-// Pool is the --ip-range of a Docker network. Each host announces its set of them in entries of kind mesh.KindPool:
+// Pool is the --ip-range of a Docker network. Each host announces its set of them in entries of kind oplog.KindPool:
 // the version, the Op, the range's address and prefix length, and the prefix length of the subnet around it.
 type Pool = ipam.Pool
 

@@ -7,7 +7,7 @@ import (
 )
 
 // Role is what an address means to access rules. Each host announces the roles of its addresses in entries of kind
-// mesh.KindRole: the version, the Op, the RoleKind in one byte, and the address.
+// oplog.KindRole: the version, the Op, the RoleKind in one byte, and the address.
 type Role struct {
 	Kind RoleKind
 	Addr netip.Addr

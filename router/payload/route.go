@@ -8,8 +8,8 @@ import (
 )
 
 // Route offers one network of the mesh a prefix outside it. A gateway announces its routes in entries of kind
-// mesh.KindRoute: the version, the Op, the prefix's address and length, and the network after its length.
-// Entries of kind mesh.KindStandby have the same form, without a network.
+// oplog.KindRoute: the version, the Op, the prefix's address and length, and the network after its length.
+// Entries of kind oplog.KindStandby have the same form, without a network.
 type Route struct {
 	Prefix netip.Prefix
 	// Network is a name or a subnet. An entry without one reports that the gateway cannot reach the prefix at present;

@@ -39,7 +39,7 @@ func (t Tags) Size() (n int) {
 	return n
 }
 
-// TagPart is one entry of kind mesh.KindCatalog: the version, the Op, the container after its length, the
+// TagPart is one entry of kind oplog.KindCatalog: the version, the Op, the container after its length, the
 // digest, the index, the count and the data. The data of all parts together is the service after its length,
 // followed by each tag after its two-byte length.
 //

@@ -3,19 +3,19 @@ package replicated
 import (
 	"bytes"
 
-	"weft/mesh"
+	"weft/mesh/oplog"
 )
 
 // Cursor remembers how far one host's oplog has been read. The zero value is at the start.
 type Cursor struct {
 	readCount int // number of entries
-	lastEntry mesh.Entry
+	lastEntry oplog.Entry
 }
 
 // Advance moves to the end of log and returns the entries not read before. On the first call, and when log
 // does not continue what was read (as in a new epoch), it returns all of log and reports restarted: the
 // caller must then discard what it derived from earlier entries.
-func (c *Cursor) Advance(log []mesh.Entry) (entries []mesh.Entry, restarted bool) {
+func (c *Cursor) Advance(log []oplog.Entry) (entries []oplog.Entry, restarted bool) {
 	restarted = c.readCount == 0 || c.readCount > len(log) || !sameEntry(c.lastEntry, log[c.readCount-1])
 	if restarted {
 		*c = Cursor{}
@@ -27,7 +27,7 @@ func (c *Cursor) Advance(log []mesh.Entry) (entries []mesh.Entry, restarted bool
 	return entries, restarted
 }
 
-func sameEntry(a, b mesh.Entry) bool {
+func sameEntry(a, b oplog.Entry) bool {
 	return a.Epoch == b.Epoch && a.Seq == b.Seq && bytes.Equal(a.Raw(), b.Raw())
 }
 

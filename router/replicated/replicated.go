@@ -21,13 +21,14 @@ import (
 	"sync/atomic"
 
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
 
 // Kind describes oplog entries that each set or delete one value.
 type Kind[T comparable] struct {
-	ID     mesh.Kind
+	ID     oplog.Kind
 	Name   string // for error messages, such as "Docker networks"
 	Encode func(payload.Op, T) ([]byte, error)
 	// Parse decodes and validates a payload. It returns payload.ErrNewer for an unknown version.
@@ -37,8 +38,8 @@ type Kind[T comparable] struct {
 
 // Drafts returns the entries that turn the published values into the desired ones: the deletions, then the
 // additions, each sorted. A value that cannot be encoded is skipped and reported.
-func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
-	var drafts []mesh.Draft
+func (k Kind[T]) Drafts(published, desired map[T]bool) ([]oplog.Draft, error) {
+	var drafts []oplog.Draft
 	var errs []error
 	// appendMissing adds an entry for each value of from that is not in except.
 	appendMissing := func(op payload.Op, from, except map[T]bool) {
@@ -51,7 +52,7 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
 				errs = append(errs, err)
 				continue
 			}
-			drafts = append(drafts, mesh.Draft{Kind: k.ID, Payload: b})
+			drafts = append(drafts, oplog.Draft{Kind: k.ID, Payload: b})
 		}
 	}
 
@@ -63,7 +64,7 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
 // Log is the part of [mesh.Mesh] that publishing needs.
 type Log interface {
 	State() *mesh.State
-	Append(...mesh.Draft) ([]mesh.Entry, error)
+	Append(...oplog.Draft) ([]oplog.Entry, error)
 }
 
 // Registry holds the registered kinds. The zero value is empty and ready to use.
@@ -75,9 +76,9 @@ type Registry struct {
 // anySet is a Set of any value type.
 type anySet interface {
 	publish(Log) error
-	snapshotDrafts() []mesh.Draft
+	snapshotDrafts() []oplog.Draft
 	desiredCount() int
-	checkEntry(mesh.Kind, []byte) error
+	checkEntry(oplog.Kind, []byte) error
 }
 
 // Register adds a kind. desired returns the values that this host should publish. Call Register before
@@ -103,7 +104,7 @@ func (r *Registry) Publish(log Log) error {
 
 // FullState returns the snapshot entries for the values that were desired at the last Publish. It takes no lock
 // and calls no feature, so the mesh may call it at any time.
-func (r *Registry) FullState() (drafts []mesh.Draft) {
+func (r *Registry) FullState() (drafts []oplog.Draft) {
 	for _, s := range r.sets {
 		drafts = append(drafts, s.snapshotDrafts()...)
 	}
@@ -119,7 +120,7 @@ func (r *Registry) Len() (n int) {
 }
 
 // Check returns the error from parsing an entry of a registered kind, and nil for any other kind.
-func (r *Registry) Check(kind mesh.Kind, body []byte) error {
+func (r *Registry) Check(kind oplog.Kind, body []byte) error {
 	for _, s := range r.sets {
 		if err := s.checkEntry(kind, body); err != nil {
 			return err
@@ -177,7 +178,7 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 }
 
 // readLocked applies the new entries of a host's oplog and returns its values.
-func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
+func (s *Set[T]) readLocked(id peer.ID, log []oplog.Entry) *hostValues[T] {
 	if s.byHost == nil {
 		s.byHost = map[peer.ID]*hostValues[T]{}
 	}
@@ -233,7 +234,7 @@ func (s *Set[T]) publish(log Log) error {
 	return nil
 }
 
-func (s *Set[T]) snapshotDrafts() []mesh.Draft {
+func (s *Set[T]) snapshotDrafts() []oplog.Draft {
 	desired := s.lastDesired.Load()
 	if desired == nil {
 		return nil
@@ -249,7 +250,7 @@ func (s *Set[T]) desiredCount() int {
 	return 0
 }
 
-func (s *Set[T]) checkEntry(kind mesh.Kind, body []byte) error {
+func (s *Set[T]) checkEntry(kind oplog.Kind, body []byte) error {
 	if kind != s.kind.ID {
 		return nil
 	}

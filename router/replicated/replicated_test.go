@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -33,14 +34,14 @@ var words = Kind[string]{
 	},
 }
 
-func logOf(epoch uint64, payloads ...string) (log []mesh.Entry) {
+func logOf(epoch uint64, payloads ...string) (log []oplog.Entry) {
 	for i, p := range payloads {
-		log = append(log, mesh.Entry{Epoch: epoch, Seq: uint64(i), Kind: words.ID, Payload: []byte(p)})
+		log = append(log, oplog.Entry{Epoch: epoch, Seq: uint64(i), Kind: words.ID, Payload: []byte(p)})
 	}
 	return log
 }
 
-func texts(drafts []mesh.Draft) (out []string) {
+func texts(drafts []oplog.Draft) (out []string) {
 	for _, d := range drafts {
 		out = append(out, string(d.Payload))
 	}
@@ -53,10 +54,10 @@ type fakeLog struct {
 }
 
 func (f *fakeLog) State() *mesh.State {
-	return &mesh.State{Self: self, Logs: map[peer.ID][]mesh.Entry{self: logOf(1, f.written...)}}
+	return &mesh.State{Self: self, Logs: map[peer.ID][]oplog.Entry{self: logOf(1, f.written...)}}
 }
 
-func (f *fakeLog) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
+func (f *fakeLog) Append(drafts ...oplog.Draft) ([]oplog.Entry, error) {
 	if f.err == nil {
 		f.written = append(f.written, texts(drafts)...)
 	}
@@ -75,7 +76,7 @@ func TestPublish(t *testing.T) {
 	}{
 		{desired: "b,a", appended: "+a +b", state: "+a +b"},
 		{desired: "a,b", state: "+a +b"},
-		{desired: "c,a", state: "+a +c", appendErr: mesh.ErrLogFull, want: mesh.ErrLogFull},
+		{desired: "c,a", state: "+a +c", appendErr: oplog.ErrLogFull, want: oplog.ErrLogFull},
 		{desired: "c,a", appended: "-b +c", state: "+a +c"},
 		{desired: ",d", appended: "-a -c +d", state: "+d", want: payload.ErrMalformed},
 	} {
@@ -98,11 +99,11 @@ func TestAll(t *testing.T) {
 		return words.Parse(b)
 	}
 	set := Register(new(Registry), kind, nil)
-	foreign := mesh.Entry{Epoch: 2, Seq: 1, Kind: mesh.KindName, Payload: []byte("+name")}
+	foreign := oplog.Entry{Epoch: 2, Seq: 1, Kind: oplog.KindName, Payload: []byte("+name")}
 
 	for _, step := range []struct {
 		what   string
-		log    []mesh.Entry
+		log    []oplog.Entry
 		want   []string
 		parsed int
 	}{
@@ -113,7 +114,7 @@ func TestAll(t *testing.T) {
 		{"longer new epoch", logOf(3, "+d", "+e", "-e"), []string{"d"}, 3},
 		{"host forgotten", nil, nil, 0},
 	} {
-		st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{}}
+		st := &mesh.State{Logs: map[peer.ID][]oplog.Entry{}}
 		want := map[peer.ID][]string{}
 		if step.log != nil {
 			st.Logs[other], want[other] = step.log, step.want
@@ -130,8 +131,8 @@ func TestAll(t *testing.T) {
 // Views keep the result of All, and may be older than the newest state.
 func TestAllKeepsEarlierResults(t *testing.T) {
 	set := Register(new(Registry), words, nil)
-	older := &mesh.State{Logs: map[peer.ID][]mesh.Entry{other: logOf(1, "+b", "+c")}}
-	newer := &mesh.State{Logs: map[peer.ID][]mesh.Entry{other: logOf(1, "+b", "+c", "-c", "+a")}}
+	older := &mesh.State{Logs: map[peer.ID][]oplog.Entry{other: logOf(1, "+b", "+c")}}
+	newer := &mesh.State{Logs: map[peer.ID][]oplog.Entry{other: logOf(1, "+b", "+c", "-c", "+a")}}
 	got := [][]string{set.All(older)[other], set.All(newer)[other], set.All(newer)[other], set.All(older)[other]}
 	if want := [][]string{{"b", "c"}, {"a", "b"}, {"a", "b"}, {"b", "c"}}; !slices.EqualFunc(got, want, slices.Equal) {
 		t.Errorf("got %v, want %v", got, want)

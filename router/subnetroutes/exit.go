@@ -12,6 +12,7 @@ import (
 	"weft/host"
 	"weft/internal/prefixes"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -24,7 +25,7 @@ import (
 const exitBucket = "exit"
 
 var exitKind = replicated.Kind[payload.Route]{
-	ID:      mesh.KindExit,
+	ID:      oplog.KindExit,
 	Name:    "exit routes",
 	Encode:  payload.EncodeRoute,
 	Parse:   payload.ParseRoute,

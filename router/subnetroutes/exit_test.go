@@ -11,6 +11,7 @@ import (
 	"weft/host"
 	"weft/internal/prefixes"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/tunnel"
 )
@@ -137,11 +138,11 @@ func TestExitGivesClientsAFullTunnel(t *testing.T) {
 var exitRequest = routerclient.RoutesRequest{Prefixes: []string{"0.0.0.0/0"}, Networks: []string{"shop"}}
 
 // draftLog collects what a host appends to an empty oplog.
-type draftLog []mesh.Draft
+type draftLog []oplog.Draft
 
 func (*draftLog) State() *mesh.State { return new(mesh.State) }
 
-func (l *draftLog) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
+func (l *draftLog) Append(drafts ...oplog.Draft) ([]oplog.Entry, error) {
 	*l = append(*l, drafts...)
 	return nil, nil
 }

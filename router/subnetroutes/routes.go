@@ -40,6 +40,7 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/networks"
 	"weft/router/payload"
@@ -106,7 +107,7 @@ type Feature struct {
 }
 
 var kind = replicated.Kind[payload.Route]{
-	ID:      mesh.KindRoute,
+	ID:      oplog.KindRoute,
 	Name:    "routes",
 	Encode:  payload.EncodeRoute,
 	Parse:   payload.ParseRoute,

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"weft/host"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -14,7 +14,7 @@ import (
 // address looks just like one that reaches a VPC by its default route. The entries have a kind of their own, because
 // release 0.4.0 would take any further route entry for a network or an outage.
 var standbyKind = replicated.Kind[payload.Route]{
-	ID:      mesh.KindStandby,
+	ID:      oplog.KindStandby,
 	Name:    "standby routes",
 	Encode:  payload.EncodeRoute,
 	Parse:   payload.ParseRoute,

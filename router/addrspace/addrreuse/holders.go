@@ -23,13 +23,14 @@ import (
 	"weft/internal/dualstack"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
 
 var kind = replicated.Kind[payload.Holder]{
-	ID:      mesh.KindHolder,
+	ID:      oplog.KindHolder,
 	Name:    "address holders",
 	Encode:  payload.EncodeHolder,
 	Parse:   payload.ParseHolder,
@@ -219,7 +220,7 @@ func (r *Registry) readLogsLocked() {
 
 // readLogLocked applies the new entries of another host's oplog. New records are only queued, for Update to check that
 // their author owns the address.
-func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
+func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 	known := r.hostLogs[id]
 	if known == nil {
 		known = new(hostLog)

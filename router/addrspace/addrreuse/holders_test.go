@@ -11,6 +11,7 @@ import (
 	"weft/host"
 	"weft/ipam"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/mesh/wire"
 	"weft/peer"
 	"weft/router/payload"
@@ -37,7 +38,7 @@ func holder(a, key, pod string) payload.Holder {
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, in: Inputs{State: &mesh.State{Self: ids[0], Logs: map[peer.ID][]mesh.Entry{}}}}
+	w := &world{t: t, in: Inputs{State: &mesh.State{Self: ids[0], Logs: map[peer.ID][]oplog.Entry{}}}}
 	w.grants = []ipam.Grant{ipam.Seed(netip.MustParsePrefix("10.32.0.0/16"), ipam.HostID(ids[0]))}
 	for i, id := range ids {
 		features := []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureHolders)}}}
@@ -72,12 +73,12 @@ func (w *world) write(author int, op payload.Op, h payload.Holder) {
 		w.t.Fatal(err)
 	}
 	log := w.in.State.Logs[ids[author]]
-	w.in.State.Logs[ids[author]] = append(log, mesh.Entry{Epoch: w.epoch, Seq: uint64(len(log) + 1), Kind: kind.ID, Payload: b})
+	w.in.State.Logs[ids[author]] = append(log, oplog.Entry{Epoch: w.epoch, Seq: uint64(len(log) + 1), Kind: kind.ID, Payload: b})
 }
 
 func (w *world) newEpoch(author int) {
 	w.epoch++
-	w.in.State.Logs[ids[author]] = []mesh.Entry{{Epoch: w.epoch, Seq: 1}}
+	w.in.State.Logs[ids[author]] = []oplog.Entry{{Epoch: w.epoch, Seq: 1}}
 }
 
 func (w *world) TracksOtherHosts() bool { return true }

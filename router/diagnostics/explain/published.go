@@ -9,9 +9,9 @@ import (
 	"sync"
 
 	"weft/api/doctor"
+	"weft/api/workload"
 	"weft/mesh"
 	"weft/router/accessrule"
-	"weft/router/attach"
 )
 
 // PublishedPort is a port that this host publishes.
@@ -108,7 +108,7 @@ func (port PublishedPort) describeDenials(denials map[backend]*string) []doctor.
 		Text: fmt.Sprintf("the published port %s is denied by the access rules of %d of its %d backends (%s): %s",
 			port.At, len(denying), len(port.Backends), listFirstFew(denying), firstReason),
 		Try: fmt.Sprintf("add %s to their label %s, or pass it and all present rules to `weft attach --allow`, "+
-			"which replaces them", rule, attach.LabelAllow),
+			"which replaces them", rule, workload.LabelAllow),
 	}}
 }
 

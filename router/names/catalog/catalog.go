@@ -38,7 +38,7 @@ import (
 	"weft/internal/limit"
 	"weft/internal/sockfd"
 	"weft/internal/wait"
-	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -57,7 +57,7 @@ const (
 
 // Kind describes the oplog entries that carry tags.
 var Kind = replicated.Kind[payload.TagPart]{
-	ID:      mesh.KindCatalog,
+	ID:      oplog.KindCatalog,
 	Name:    "Traefik labels",
 	Encode:  payload.EncodeTagPart,
 	Parse:   payload.ParseTagPart,
