@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // devices adds endpoints to the tunnels of a world. A packet arrives only if it is sent to the receiver's current
-// address, and the receiver then learns the sender's address. Endpoints change according to peer.Path, as in the
+// address, and the receiver then learns the sender's address. Endpoints change according to wireguard.Path, as in the
 // router.
 type devices struct {
 	w    *world
@@ -21,8 +21,8 @@ type devices struct {
 }
 
 type deviceEnd struct {
-	st   peer.PeerStatus
-	path peer.Path
+	st   wireguard.PeerStatus
+	path wireguard.Path
 }
 
 func withDevices(w *world) *devices {
@@ -95,14 +95,14 @@ func (d *devices) look(from, to *box, candidates []netip.AddrPort) {
 	e.path.Observe(now, e.st)
 	step := e.path.Step(now)
 	switch next := e.path.Next(candidates); {
-	case step == peer.StepPing:
+	case step == wireguard.StepPing:
 		e.path.RecordProbe(now)
-	case step == peer.StepNextEndpoint && next.IsValid():
+	case step == wireguard.StepNextEndpoint && next.IsValid():
 		e.st.Endpoint = next
 	}
 	d.mu.Unlock()
 
-	if step == peer.StepPing {
+	if step == wireguard.StepPing {
 		d.w.mu.Lock()
 		defer d.w.mu.Unlock()
 		_ = d.sendLocked(from, to) && d.sendLocked(to, from)

@@ -7,6 +7,8 @@ import (
 	"encoding/base32"
 	"fmt"
 	"strings"
+
+	"weft/internal/abridge"
 )
 
 // ID is a host's permanent identifier: the first 80 bits of the SHA-256 of its Ed25519 public key. Its text form
@@ -27,21 +29,13 @@ func IDOf(pub ed25519.PublicKey) ID {
 func ParseID(s string) (ID, error) {
 	// The length is checked first, because the decoder skips line breaks.
 	if len(s) != idEncoding.EncodedLen(len(ID{})) {
-		return ID{}, fmt.Errorf("parse peer ID %q: want 16 characters, have %d", truncate(s), len(s))
+		return ID{}, fmt.Errorf("parse peer ID %q: want 16 characters, have %d", abridge.Text(s), len(s))
 	}
 	b, err := idEncoding.DecodeString(strings.ToLower(s))
 	if err != nil || len(b) != len(ID{}) {
-		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed", truncate(s))
+		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed", abridge.Text(s))
 	}
 	return ID(b), nil
-}
-
-// truncate truncates untrusted text for an error message.
-func truncate(s string) string {
-	if len(s) > 40 {
-		return s[:40] + "…"
-	}
-	return s
 }
 
 // String returns the text form of the ID.

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -14,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"weft/internal/hint"
 )
 
 func TestIdentityFile(t *testing.T) {
@@ -169,7 +170,7 @@ func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 			if !strings.Contains(err.Error(), tc.err) || !strings.Contains(err.Error(), path) {
 				t.Errorf("error %q: want it to name the file and say %q", err, tc.err)
 			}
-			if h := hintOf(err); !strings.Contains(h, tc.hint) {
+			if h := hint.First(err); !strings.Contains(h, tc.hint) {
 				t.Errorf("hint %q: want %q in it", h, tc.hint)
 			}
 			if b, err := os.ReadFile(path); err != nil || string(b) != tc.text {
@@ -212,13 +213,10 @@ func TestIdentityIsNotARegularFile(t *testing.T) {
 // The test prints an identity, and values that contain one, in every format.
 func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	id := mustIdentity(t)
-	opts := Options{Interface: "weftwg", PrivateKey: id.WireGuardPrivate()}
-	cfg := PeerConfig{PublicKey: id.WireGuardPublic(), PresharedKey: id.JoinPrivate()}
 	type holder struct{ Identity *Identity }
 
 	var out bytes.Buffer
-	for _, v := range []any{id, *id, holder{id}, []*Identity{id}, opts, &opts, cfg, &cfg, []PeerConfig{cfg},
-		deviceStep{verb: stepAdd, key: cfg.PublicKey, psk: &cfg.PresharedKey}} {
+	for _, v := range []any{id, *id, holder{id}, []*Identity{id}} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%X", "%d", "%q"} {
 			fmt.Fprintf(&out, verb+"\n", v)
 		}
@@ -283,14 +281,4 @@ func list(t *testing.T, dir string) []string {
 		out = append(out, e.Name())
 	}
 	return out
-}
-
-func hintOf(err error) string {
-	if h, ok := errors.AsType[interface {
-		error
-		Hint() string
-	}](err); ok {
-		return h.Hint()
-	}
-	return ""
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/internal/atomicfile"
+	"weft/internal/hint"
 	"weft/internal/shell"
 )
 
@@ -50,7 +51,7 @@ func readIdentity(path string) (*Identity, error) {
 	// Do not follow symbolic links, so that the mode checked below is the one that the operator sees.
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, unix.ELOOP) {
-		return nil, withHint(fmt.Errorf("read identity %s: it is a symbolic link", path),
+		return nil, hint.Wrap(fmt.Errorf("read identity %s: it is a symbolic link", path),
 			"replace the link with the file, or set --state-dir to the directory that contains it")
 	}
 	if err != nil {
@@ -63,7 +64,7 @@ func readIdentity(path string) (*Identity, error) {
 		return nil, fmt.Errorf("read identity: %w", err)
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return nil, withHint(
+		return nil, hint.Wrap(
 			fmt.Errorf("read identity %s: its mode is %04o, so other users can read the host's private keys",
 				path, info.Mode().Perm()),
 			"if the keys have not been exposed: chmod 600 "+shell.Quote(path),
@@ -78,10 +79,10 @@ func readIdentity(path string) (*Identity, error) {
 	id, err := parseIdentity(data)
 	switch {
 	case errors.Is(err, errNewerIdentity):
-		return nil, withHint(fmt.Errorf("read identity %s: %w", path, err),
+		return nil, hint.Wrap(fmt.Errorf("read identity %s: %w", path, err),
 			"run the version of weft that wrote it, or a later one")
 	case err != nil:
-		return nil, withHint(fmt.Errorf("read identity %s: %w", path, err),
+		return nil, hint.Wrap(fmt.Errorf("read identity %s: %w", path, err),
 			"restore the file from a backup; or delete it and launch again as a new host, "+
 				"then reclaim the old host's addresses with 'weft rmpeer' on a peer")
 	}

@@ -16,8 +16,8 @@ func (k Key) IsZero() bool { return k == Key{} }
 // String returns the key in base64, like wg(8). Use it for public keys only.
 func (k Key) String() string { return base64.StdEncoding.EncodeToString(k[:]) }
 
-// newPrivateKey generates a clamped X25519 private key. WireGuard devices clamp their key, and [Open] compares it
-// with the desired one.
+// newPrivateKey generates a clamped X25519 private key. WireGuard devices clamp their key, and wireguard.Open
+// compares it with the desired one.
 func newPrivateKey() Key {
 	var k Key
 	// Read never fails (crypto/rand, Go 1.24).

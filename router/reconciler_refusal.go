@@ -9,6 +9,7 @@ import (
 	"weft/host"
 	"weft/internal/wait"
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // retryRefusedTables requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event
@@ -43,8 +44,8 @@ type clientGate struct {
 // retainAdmitted returns the planned clients with only their admitted addresses, and forgets all other clients and
 // addresses. A new router admits what the device has already.
 func (g *clientGate) retainAdmitted(
-	planned []peer.PeerConfig, deviceStatus func(peer.Key) peer.PeerStatus,
-) (kept []peer.PeerConfig) {
+	planned []wireguard.PeerConfig, deviceStatus func(peer.Key) wireguard.PeerStatus,
+) (kept []wireguard.PeerConfig) {
 	for _, c := range planned {
 		admitted := g.admitted[c.PublicKey]
 		if g.admitted == nil {
@@ -63,7 +64,7 @@ func (g *clientGate) retainAdmitted(
 }
 
 // setAdmitted replaces the admitted clients, and reports whether any of them or their addresses is new.
-func (g *clientGate) setAdmitted(clients []peer.PeerConfig) (added bool) {
+func (g *clientGate) setAdmitted(clients []wireguard.PeerConfig) (added bool) {
 	before := g.admitted
 	g.admitted = make(map[peer.Key][]netip.Prefix, len(clients))
 	for _, c := range clients {

@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api/report"
-	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // describeTunnelProcess describes the process of userspace WireGuard, if there is one. A router adopts whichever
 // process it finds, so that may be of another release, or run another implementation than the options ask for.
 func (o Options) describeTunnelProcess() (out report.TunnelProcess) {
-	pid, version := peer.FindProcess(o.RunDir)
+	pid, version := wireguard.FindProcess(o.RunDir)
 	dir := fmt.Sprint("/proc/", pid)
 	var owner unix.Stat_t
 	// This also fails for PID 0, which stands for no process.
@@ -26,7 +26,7 @@ func (o Options) describeTunnelProcess() (out report.TunnelProcess) {
 
 	// The process exits with its interface, and the router starts another. A PID could be typed on the wrong host.
 	const replace = "replace it, which interrupts this host's tunnels for about a second: ip link delete weftwg"
-	// The datapath is the last argument: see peer.Options.Executable.
+	// The datapath is the last argument: see wireguard.Options.Executable.
 	arguments, _ := os.ReadFile(dir + "/cmdline")
 	switch {
 	case version != o.Version:

@@ -44,12 +44,12 @@ var invariants = map[int]invariant{
 		rows: []string{"subnets/outside-range", "host/tunnel-route", "firewall/unreachable-routes"},
 	},
 	7: { // unchanged peers keep their sessions
-		noRow: "There is no check to remove, because package peer has no step that replaces all peers. " +
+		noRow: "There is no check to remove, because package wireguard has no step that replaces all peers. " +
 			"TestSetKeepsUnchangedSessions tests the result.",
 	},
 	8: { // secrets do not print, and are not in the environment
 		rows: []string{"identity/never-printed", "peer-config/preshared-key", "peer-config/private-key",
-			"identity/device-environment"},
+			"tunnel-process/device-environment"},
 		noRow: "A secret.Secret holds its bytes in a closure, which fmt cannot print even without the type's methods. " +
 			"The socket that carries it to the router is not a check either.",
 	},

@@ -31,9 +31,9 @@ var invariantGroups = []group{
 	{"kubernetes", "platform/kube", []row{
 		{"adopted-pod", "podKey", "newest = pod", skip, "TestAdoptedPodStaysIsolated"},
 	}},
-	{"peer-config", "peer", []row{
-		{"preshared-key", "Format", "c.PublicKey", "c.PresharedKey", "TestIdentityDoesNotPrintSecrets"},
-		{"private-key", "Format", "o.Interface", "o.PrivateKey.String()", "TestIdentityDoesNotPrintSecrets"},
+	{"peer-config", "peer/wireguard", []row{
+		{"preshared-key", "Format", "c.PublicKey", "c.PresharedKey", "TestConfigDoesNotPrintSecrets"},
+		{"private-key", "Format", "o.Interface", "o.PrivateKey.String()", "TestConfigDoesNotPrintSecrets"},
 	}},
 	{"networks", "router/networks", []row{
 		{"moved-network", "newVerdict", "addr.Moved", "false", "TestRemovedHostReturns"},

@@ -67,7 +67,7 @@ const stubs = "dev/bench/scale/stubs"
 var importers = map[string][]string{
 	"github.com/hashicorp/memberlist":     {"mesh"},
 	"github.com/flynn/noise":              {"internal/x25519", "mesh/session", "peer/userspace"},
-	"golang.zx2c4.com/wireguard":          {"peer", "peer/userspace"}, // and wgctrl below it
+	"golang.zx2c4.com/wireguard":          {"peer/wireguard", "peer/userspace"}, // and wgctrl below it
 	"filippo.io/edwards25519":             {"peer"},
 	"github.com/huin/goupnp":              {"router/tunnel/portmap"},
 	"github.com/jackpal/go-nat-pmp":       {"router/tunnel/portmap"},
@@ -79,7 +79,7 @@ var importers = map[string][]string{
 	"github.com/cilium/ebpf":              {"host/internal/flowcache"},
 	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "host/internal/hold", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
-	"github.com/prometheus/procfs":        {"peer", "router/attach"},
+	"github.com/prometheus/procfs":        {"peer/wireguard", "router/attach"},
 	"go.etcd.io/bbolt":                    {"router/statefile/statedb", "dev/bench/churn"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},
 	"github.com/spf13/cobra":              {"cmd/weft", "cmd/weft/internal/typo"},
@@ -87,7 +87,7 @@ var importers = map[string][]string{
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"docker", "peer", "router/expose", "cmd/weft", "platform/netavark", "cmd/weft-kube", "internal/netlab", "dev/kernellab", "dev/bench/dns", "dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
+	"os/exec":                             {"docker", "peer/wireguard", "router/expose", "cmd/weft", "platform/netavark", "cmd/weft-kube", "internal/netlab", "dev/kernellab", "dev/bench/dns", "dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
 }
 
 type pkg struct {
@@ -166,6 +166,7 @@ func TestBrokenRule(t *testing.T) {
 		{"host/internal/nft", "peer/userspace", true},
 		{"host", "host/internal/nft", false},
 		{"mesh/oplog", "peer", false},
+		{"mesh", "peer/wireguard", true},
 		{"peer", "mesh", true},
 		{"docker/plugin", "router/attach", true},
 		{"router/attach", "router/addrspace", true},

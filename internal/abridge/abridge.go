@@ -1,4 +1,4 @@
-// Package abridge shortens the lists in messages, so that their length does not grow with the mesh.
+// Package abridge shortens the lists and quotations in messages, so that their length is bounded.
 package abridge
 
 import (
@@ -13,4 +13,12 @@ func List(items []string, limit int, separator string) string {
 		return strings.Join(items, ", ")
 	}
 	return fmt.Sprintf("%s%s%d more", strings.Join(items[:limit], ", "), separator, len(items)-limit)
+}
+
+// Text truncates untrusted text for an error message.
+func Text(s string) string {
+	if len(s) > 40 {
+		return s[:40] + "…"
+	}
+	return s
 }

@@ -16,6 +16,7 @@ import (
 	"weft/host"
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/attach"
 )
 
@@ -67,7 +68,7 @@ type Mesh interface {
 // Tunnels is the part of tunnel.Tunnels that diagnostics use.
 type Tunnels interface {
 	Path(peer.ID) (path, endpoint string)
-	Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.PingResult, error)
+	Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]wireguard.PingResult, error)
 	Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration
 	ProbeMTU(context.Context, peer.ID) (mtu, largest int, err error)
 }

@@ -12,12 +12,13 @@ import (
 	"weft/internal/nicknames"
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // unpingable are the tunnels of a router that cannot open a raw socket.
 type unpingable struct{ Tunnels }
 
-func (unpingable) Ping(context.Context, int, ...peer.ID) (map[peer.ID]peer.PingResult, error) {
+func (unpingable) Ping(context.Context, int, ...peer.ID) (map[peer.ID]wireguard.PingResult, error) {
 	return nil, errors.New("operation not permitted")
 }
 

@@ -14,6 +14,7 @@ import (
 	"weft/dns/directory"
 	"weft/internal/nicknames"
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 const (
@@ -67,7 +68,7 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 }
 
 // RoundTrips pings hosts concurrently through their tunnels. Hosts that do not reply are omitted.
-func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]peer.PingResult {
+func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]wireguard.PingResult {
 	took, err := s.opts.Tunnels.Ping(ctx, pings, ids...)
 	if err != nil {
 		s.opts.Log.Warn("cannot measure RTTs", "err", err)

@@ -13,6 +13,7 @@ import (
 	"weft/mesh/secret"
 	"weft/mesh/wire"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/tunnel"
 )
 
@@ -105,7 +106,7 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	}
 
 	// After a restart, only the device knows which host had the key.
-	dev.peers = []peer.PeerStatus{{
+	dev.peers = []wireguard.PeerStatus{{
 		PublicKey:  peer.Key{7},
 		AllowedIPs: []netip.Prefix{pfx("10.32.0.0/13"), control(victim.ID)},
 	}}
@@ -121,10 +122,10 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 // leftDevice is the tunnel device that an earlier router has left. It can only be read.
 type leftDevice struct {
 	tunnel.Device
-	peers []peer.PeerStatus
+	peers []wireguard.PeerStatus
 }
 
-func (d *leftDevice) Status() ([]peer.PeerStatus, error) { return d.peers, nil }
+func (d *leftDevice) Status() ([]wireguard.PeerStatus, error) { return d.peers, nil }
 
 type noStore struct{}
 

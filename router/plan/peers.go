@@ -9,6 +9,7 @@ import (
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/payload"
 	"weft/router/tunnel"
 )
@@ -63,7 +64,7 @@ func planPeers(
 			Device: h.Record.DeviceGeneration(),
 			MTU:    in.PathMTU(h.Record.WireGuard, maxMTU),
 			MaxMTU: maxMTU,
-			Config: peer.PeerConfig{
+			Config: wireguard.PeerConfig{
 				PublicKey:    h.Record.WireGuard,
 				PresharedKey: in.PSK(h.Record.WireGuard),
 				AllowedIPs:   slices.Compact(allowed),

@@ -42,6 +42,7 @@ import (
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/networks"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -65,7 +66,7 @@ type Kernel interface {
 
 // Tunnels is the part of tunnel.Tunnels that a Feature reads.
 type Tunnels interface {
-	PeerStatus(peer.Key) peer.PeerStatus
+	PeerStatus(peer.Key) wireguard.PeerStatus
 	IsUnresponsive(peer.ID) bool
 	LastReceive(peer.ID) (time.Duration, bool)
 }

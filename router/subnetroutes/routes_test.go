@@ -15,6 +15,7 @@ import (
 	"weft/host"
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/networks"
 	"weft/router/replicated"
 )
@@ -152,8 +153,8 @@ type fakeTunnel struct {
 	unanswered        bool
 }
 
-func (x fakeTunnel) PeerStatus(peer.Key) peer.PeerStatus {
-	return peer.PeerStatus{LastHandshake: time.Now().Add(-x.handshake)}
+func (x fakeTunnel) PeerStatus(peer.Key) wireguard.PeerStatus {
+	return wireguard.PeerStatus{LastHandshake: time.Now().Add(-x.handshake)}
 }
 
 func (x fakeTunnel) IsUnresponsive(peer.ID) bool               { return x.unanswered }

@@ -9,6 +9,7 @@ import (
 
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // A firewall that blocks UDP is distinguished from a crashed host.
@@ -30,8 +31,8 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		{"it was stopped", mesh.Stopped, 30, 25, 3, false},
 		{"it works, and joins again", mesh.Alive, 1, 0, 3, false},
 	} {
-		p := Peer{ID: peer.ID{1}, Config: peer.PeerConfig{PublicKey: peer.Key{1}}}
-		st := peer.PeerStatus{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
+		p := Peer{ID: peer.ID{1}, Config: wireguard.PeerConfig{PublicKey: peer.Key{1}}}
+		st := wireguard.PeerStatus{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
 		tunnel := peerStatus{PeerStatus: st}
 		tunnel.path.Observe(ago(100), st)
 		if tc.heard > 0 {
@@ -80,7 +81,7 @@ func TestUnusedTCPFallbackCausesNoNotice(t *testing.T) {
 	fallback, _, _ := tn.Relays().Way(p.ID)
 	for at, want := range map[netip.AddrPort]int{fallback: 1, direct: 0} {
 		now := time.Now()
-		tn.recordStatuses(now, []peer.PeerStatus{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
+		tn.recordStatuses(now, []wireguard.PeerStatus{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
 		if got := tn.ClosedNotices(tn.opts.State()); len(got) != want {
 			t.Errorf("with a tunnel to %v, the notices are %q, want %d", at, got, want)
 		}

@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // PlanClients sets the desired peers that are WireGuard clients rather than hosts. They share the device with the
 // hosts, but are never probed or relayed. A client's Endpoint and Keepalive serve only to begin the first handshake
 // when the device gets that peer.
-func (t *Manager) PlanClients(clients []peer.PeerConfig) {
+func (t *Manager) PlanClients(clients []wireguard.PeerConfig) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.clients = clients
@@ -24,7 +25,7 @@ const clientCallTime = time.Minute
 
 // withClients returns the hosts' configurations plus those of the clients, and records which clients are still being
 // called. A planned host keeps its key, even between Plan and PlanClients.
-func (t *Manager) withClients(hosts []peer.PeerConfig) []peer.PeerConfig {
+func (t *Manager) withClients(hosts []wireguard.PeerConfig) []wireguard.PeerConfig {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -59,7 +60,7 @@ func (t *Manager) withClients(hosts []peer.PeerConfig) []peer.PeerConfig {
 
 // PeerStatus returns the last polled status of the device's peer with key k. It is zero if there is none. Steps of
 // the wall clock do not change the age of its LastHandshake.
-func (t *Manager) PeerStatus(k peer.Key) peer.PeerStatus {
+func (t *Manager) PeerStatus(k peer.Key) wireguard.PeerStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.statuses[k]
@@ -68,6 +69,6 @@ func (t *Manager) PeerStatus(k peer.Key) peer.PeerStatus {
 }
 
 // isHost reports whether a peer of the device is a host. Unlike a client, it has a control address, which is IPv6.
-func isHost(s peer.PeerStatus) bool {
+func isHost(s wireguard.PeerStatus) bool {
 	return slices.ContainsFunc(s.AllowedIPs, func(p netip.Prefix) bool { return p.Addr().Is6() })
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
@@ -20,10 +21,10 @@ func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
 	} {
 		tn, _, dev := searcher(t)
 		began := time.Now()
-		s := peer.PeerStatus{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
-		tn.recordStatuses(began, []peer.PeerStatus{s})
+		s := wireguard.PeerStatus{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
+		tn.recordStatuses(began, []wireguard.PeerStatus{s})
 		s.RxBytes = 32
-		tn.recordStatuses(began.Add(tc.heard), []peer.PeerStatus{s})
+		tn.recordStatuses(began.Add(tc.heard), []wireguard.PeerStatus{s})
 
 		tn.renewRejected(began.Add(tc.now))
 		if dev.renewals != tc.renewals {
@@ -36,7 +37,7 @@ func TestNewPeersHandshakeJustBeforeStep(t *testing.T) {
 	tn, _, _ := searcher(t)
 	polled := time.Now().Add(-time.Second)
 	tn.recordStatuses(polled, nil)
-	tn.recordStatuses(time.Now(), []peer.PeerStatus{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
+	tn.recordStatuses(time.Now(), []wireguard.PeerStatus{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
 	if got := tn.PeerStatus(peer.Key{2}).LastHandshake; !got.Equal(polled) {
 		t.Errorf("the handshake was at %v, want the previous poll at %v", got, polled)
 	}
@@ -56,9 +57,9 @@ func TestResetCountersAreNoContact(t *testing.T) {
 			tn, planned, _ := searcher(t)
 			key := planned[0].Config.PublicKey
 			hourAgo := time.Now().Add(-time.Hour)
-			tn.recordStatuses(hourAgo, []peer.PeerStatus{{PublicKey: key}})
-			tn.recordStatuses(hourAgo, []peer.PeerStatus{{PublicKey: key, RxBytes: 5000}})
-			tn.recordStatuses(time.Now(), []peer.PeerStatus{{PublicKey: key, RxBytes: tc.rxBytes}})
+			tn.recordStatuses(hourAgo, []wireguard.PeerStatus{{PublicKey: key}})
+			tn.recordStatuses(hourAgo, []wireguard.PeerStatus{{PublicKey: key, RxBytes: 5000}})
+			tn.recordStatuses(time.Now(), []wireguard.PeerStatus{{PublicKey: key, RxBytes: tc.rxBytes}})
 
 			age, _ := tn.LastReceive(planned[0].ID)
 			if heard := age < time.Hour; heard != tc.heard {

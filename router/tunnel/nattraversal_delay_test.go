@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 var (
@@ -75,11 +76,11 @@ func TestPingsAfterABroadcast(t *testing.T) {
 	now := time.Now()
 	tunnels := New(Options{})
 	var planned []Peer
-	var before, after []peer.PeerStatus
+	var before, after []wireguard.PeerStatus
 	for i := range 50 {
 		k := peer.Key{byte(i)}
-		planned = append(planned, Peer{ID: peer.ID{byte(i)}, Config: peer.PeerConfig{PublicKey: k}})
-		s := peer.PeerStatus{PublicKey: k, Endpoint: lan, LastHandshake: now, RxBytes: 92, TxBytes: 148}
+		planned = append(planned, Peer{ID: peer.ID{byte(i)}, Config: wireguard.PeerConfig{PublicKey: k}})
+		s := wireguard.PeerStatus{PublicKey: k, Endpoint: lan, LastHandshake: now, RxBytes: 92, TxBytes: 148}
 		before = append(before, s)
 		s.TxBytes += 900
 		if i == 37 {

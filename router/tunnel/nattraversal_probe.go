@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // probeExpiry is how long the reply to a probe is awaited.
@@ -20,7 +21,7 @@ type natTraversal struct {
 
 	// The prober is open only while it is needed, because the kernel runs its sockets' filters on each UDP packet that
 	// the host receives. Only Run's goroutine uses these four fields.
-	prober     *peer.Prober
+	prober     *wireguard.Prober
 	openFailed bool // the last attempt to open the prober failed, and that was logged
 	receivers  sync.WaitGroup
 	// movesNeedProber is true while a tunnel wants to return to its wider path.
@@ -29,7 +30,7 @@ type natTraversal struct {
 	searchDelay searchDelay
 
 	mu            sync.Mutex // guards the fields below
-	searches      map[peer.Key]*peer.PathSearch
+	searches      map[peer.Key]*wireguard.PathSearch
 	pendingProbes map[uint64]pendingProbe // by nonce
 }
 
@@ -55,7 +56,7 @@ func (n *natTraversal) endSearch(now time.Time, k peer.Key) {
 func (n *natTraversal) pruneSearches(now time.Time, planned map[peer.Key]peer.ID) {
 	n.mu.Lock()
 	maps.DeleteFunc(n.pendingProbes, func(_ uint64, q pendingProbe) bool { return now.Sub(q.sentAt) > probeExpiry })
-	maps.DeleteFunc(n.searches, func(k peer.Key, _ *peer.PathSearch) bool { _, ok := planned[k]; return !ok })
+	maps.DeleteFunc(n.searches, func(k peer.Key, _ *wireguard.PathSearch) bool { _, ok := planned[k]; return !ok })
 	idle := len(n.searches) == 0 && !n.movesNeedProber
 	n.mu.Unlock()
 
@@ -77,7 +78,7 @@ func (n *natTraversal) restartSearches(now time.Time) {
 // registers and returns the probes that are due, by nonce, and returns the endpoint that choose selects. observed are
 // the peer's endpoints as relays see them. choose runs under the lock.
 func (n *natTraversal) advanceSearch(
-	now time.Time, p Peer, observed []netip.AddrPort, choose func(*peer.PathSearch) netip.AddrPort,
+	now time.Time, p Peer, observed []netip.AddrPort, choose func(*wireguard.PathSearch) netip.AddrPort,
 ) (map[uint64]pendingProbe, netip.AddrPort) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -85,7 +86,7 @@ func (n *natTraversal) advanceSearch(
 	k := p.Config.PublicKey
 	search := n.searches[k]
 	if search == nil {
-		search = new(peer.PathSearch)
+		search = new(wireguard.PathSearch)
 		n.searches[k] = search
 	}
 
@@ -109,7 +110,7 @@ func (t *Manager) sendProbes(p Peer, probes map[uint64]pendingProbe) {
 	}
 
 	for nonce, probe := range probes {
-		packet := peer.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
+		packet := wireguard.Probe{Nonce: nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
 		if err := t.nat.prober.Send(packet, probe.endpoint); err != nil {
 			t.opts.Log.Debug("cannot probe a peer",
 				"peer", p.ID.String(), "endpoint", probe.endpoint.String(), "err", err)
@@ -152,9 +153,9 @@ func (n *natTraversal) closeProber() {
 
 // handleProbe handles a datagram that the prober has received: it answers a peer's probe, or records a peer's reply. It
 // ignores anything that a planned peer has not authenticated.
-func (t *Manager) handleProbe(prober *peer.Prober, body []byte, from netip.AddrPort) {
+func (t *Manager) handleProbe(prober *wireguard.Prober, body []byte, from netip.AddrPort) {
 	// The source address may be any NAT's, so a tag in the probe selects the peer whose preshared key verifies it.
-	tag, ok := peer.CutProbeTag(body)
+	tag, ok := wireguard.CutProbeTag(body)
 	if !ok {
 		return
 	}
@@ -167,7 +168,7 @@ func (t *Manager) handleProbe(prober *peer.Prober, body []byte, from netip.AddrP
 		return
 	}
 
-	probe, ok := peer.ParseProbe(body, p.Config.PresharedKey)
+	probe, ok := wireguard.ParseProbe(body, p.Config.PresharedKey)
 	if !ok {
 		return
 	}
@@ -183,7 +184,7 @@ func (t *Manager) handleProbe(prober *peer.Prober, body []byte, from netip.AddrP
 		}
 		nat.mu.Unlock()
 
-		reply := peer.Probe{Answer: true, Nonce: probe.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
+		reply := wireguard.Probe{Answer: true, Nonce: probe.Nonce}.Append(nil, p.Config.PresharedKey, t.opts.Key)
 		if err := prober.Send(reply, from); err != nil {
 			t.opts.Log.Debug("cannot reply to a probe", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
 		}
@@ -225,7 +226,7 @@ func (n *natTraversal) recordReply(now time.Time, k peer.Key, nonce uint64) bool
 func indexByTag(peers []Peer) map[[8]byte]Peer {
 	out := make(map[[8]byte]Peer, len(peers))
 	for _, p := range peers {
-		out[peer.ProbeTag(p.Config.PresharedKey, p.Config.PublicKey)] = p
+		out[wireguard.ProbeTag(p.Config.PresharedKey, p.Config.PublicKey)] = p
 	}
 	return out
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // Silent peers with a session are pinged, and another endpoint is tried after twelve pings. Peers without a session are
@@ -14,9 +15,9 @@ import (
 func TestJudgePaths(t *testing.T) {
 	at := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")}
 	planned := []Peer{
-		{ID: peer.ID{1}, Config: peer.PeerConfig{PublicKey: peer.Key{1}}, Candidates: at},
-		{ID: peer.ID{2}, Config: peer.PeerConfig{PublicKey: peer.Key{2}}, Candidates: at},
-		{ID: peer.ID{3}, Config: peer.PeerConfig{PublicKey: peer.Key{3}}, Candidates: at[:1]},
+		{ID: peer.ID{1}, Config: wireguard.PeerConfig{PublicKey: peer.Key{1}}, Candidates: at},
+		{ID: peer.ID{2}, Config: wireguard.PeerConfig{PublicKey: peer.Key{2}}, Candidates: at},
+		{ID: peer.ID{3}, Config: wireguard.PeerConfig{PublicKey: peer.Key{3}}, Candidates: at[:1]},
 	}
 	var tn Manager
 	for _, p := range planned {
@@ -26,7 +27,7 @@ func TestJudgePaths(t *testing.T) {
 	}
 
 	now := time.Now()
-	statuses := []peer.PeerStatus{
+	statuses := []wireguard.PeerStatus{
 		{PublicKey: peer.Key{1}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},
 		{PublicKey: peer.Key{2}, Endpoint: at[0]},
 		{PublicKey: peer.Key{3}, Endpoint: at[0], RxBytes: 92, LastHandshake: now},

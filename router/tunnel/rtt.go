@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 const (
@@ -26,7 +27,7 @@ type rttSample struct {
 
 // Ping sends the given number of pings through the tunnel to each host, concurrently, and waits for the replies. Hosts
 // that do not reply are omitted.
-func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.PingResult, error) {
+func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]wireguard.PingResult, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -41,9 +42,9 @@ func (t *Manager) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	byAddr, err := peer.Ping(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
+	byAddr, err := wireguard.Ping(ctx, t.controlPrefixOf(t.opts.ID).Addr(), pings, addrs...)
 
-	out := make(map[peer.ID]peer.PingResult, len(byAddr))
+	out := make(map[peer.ID]wireguard.PingResult, len(byAddr))
 	for i, id := range ids {
 		if trips, ok := byAddr[addrs[i]]; ok {
 			out[id] = trips

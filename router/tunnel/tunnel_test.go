@@ -7,15 +7,16 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // A record may advertise another host's key. Traffic in that key's tunnel proves that at most one host is alive.
 func TestKeyOfAnotherHost(t *testing.T) {
 	tn := New(Options{})
-	tn.Plan([]Peer{{ID: peer.ID{2}, Config: peer.PeerConfig{PublicKey: peer.Key{7}}}, {ID: peer.ID{5}, Config: peer.PeerConfig{PublicKey: peer.Key{8}}}}, nil)
+	tn.Plan([]Peer{{ID: peer.ID{2}, Config: wireguard.PeerConfig{PublicKey: peer.Key{7}}}, {ID: peer.ID{5}, Config: wireguard.PeerConfig{PublicKey: peer.Key{8}}}}, nil)
 	now := time.Now()
-	tn.recordStatuses(now, []peer.PeerStatus{{PublicKey: peer.Key{7}}, {PublicKey: peer.Key{8}}})
-	tn.recordStatuses(now, []peer.PeerStatus{{PublicKey: peer.Key{7}, RxBytes: 9, LastHandshake: now}, {PublicKey: peer.Key{8}}})
+	tn.recordStatuses(now, []wireguard.PeerStatus{{PublicKey: peer.Key{7}}, {PublicKey: peer.Key{8}}})
+	tn.recordStatuses(now, []wireguard.PeerStatus{{PublicKey: peer.Key{7}, RxBytes: 9, LastHandshake: now}, {PublicKey: peer.Key{8}}})
 
 	for n := range byte(6) {
 		if _, ok := tn.LastReceive(peer.ID{n}); ok != (n == 2) || ok != tn.HasSession(peer.ID{n}) {
@@ -27,7 +28,7 @@ func TestKeyOfAnotherHost(t *testing.T) {
 // emptyDevice is a newly created device.
 type emptyDevice struct{ Device }
 
-func (emptyDevice) Status() ([]peer.PeerStatus, error) { return nil, nil }
+func (emptyDevice) Status() ([]wireguard.PeerStatus, error) { return nil, nil }
 
 // fullStore rejects all changes.
 type fullStore struct{}

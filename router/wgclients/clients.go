@@ -33,6 +33,7 @@ import (
 	"weft/host"
 	"weft/internal/wait"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/networks"
 	"weft/router/payload"
 	"weft/router/statefile/statedb"
@@ -75,11 +76,11 @@ type Options struct {
 	Addresses  Addresses
 	Reserved   func() map[string][]netip.Prefix // as Inputs.Reserved
 	Log        *slog.Logger
-	Gateway    func() Gateway                 // describes this host now
-	Pass       func(context.Context) []string // reconciles now, and returns warnings
-	Refusal    func() host.Refusal            // of the last reconciliation
-	PeerStatus func(peer.Key) peer.PeerStatus // reads the device
-	Endpoints  func() []netip.AddrPort        // all at which this host is reachable now
+	Gateway    func() Gateway                      // describes this host now
+	Pass       func(context.Context) []string      // reconciles now, and returns warnings
+	Refusal    func() host.Refusal                 // of the last reconciliation
+	PeerStatus func(peer.Key) wireguard.PeerStatus // reads the device
+	Endpoints  func() []netip.AddrPort             // all at which this host is reachable now
 	Subnets    func() networks.Snapshot
 }
 

@@ -22,6 +22,7 @@ import (
 	"weft/mesh"
 	"weft/mesh/wire"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/networks"
 )
 
@@ -64,7 +65,7 @@ type model struct {
 	networks directory.Networks // as of the last pass
 	planned  []string           // the clients that the last pass found
 
-	status    peer.PeerStatus // of every client
+	status    wireguard.PeerStatus // of every client
 	endpoints []netip.AddrPort
 	*Registry
 }
@@ -85,7 +86,7 @@ func (m *model) restart(t *testing.T) {
 		Reserved:   func() map[string][]netip.Prefix { return maps.Clone(m.reserved) },
 		Log:        slog.New(slog.DiscardHandler),
 		Gateway:    testGateway,
-		PeerStatus: func(peer.Key) peer.PeerStatus { return m.status },
+		PeerStatus: func(peer.Key) wireguard.PeerStatus { return m.status },
 		Endpoints:  func() []netip.AddrPort { return m.endpoints },
 		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: m.networks} },
 		Refusal:    func() host.Refusal { return host.Refusal{} },
@@ -432,7 +433,7 @@ func TestMakePlan(t *testing.T) {
 		if len(plan.Notices) > 0 {
 			notice = plan.Notices[0].Code
 		}
-		state := plan.Report(time.Now(), func(peer.Key) peer.PeerStatus { return peer.PeerStatus{} })[0].State
+		state := plan.Report(time.Now(), func(peer.Key) wireguard.PeerStatus { return wireguard.PeerStatus{} })[0].State
 		got := fmt.Sprint(len(plan.Peers), len(plan.Host.Addrs), len(plan.Records("weft.local", addrs[0].Masked(), netip.Prefix{})), " "+state)
 		want := map[bool]string{true: "1 2 3 offline", false: "0 0 0 suspended"}[tt.connects]
 		if got != want || len(plan.Hosts) != tt.hostsLeft || notice != tt.notice {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"weft/api/routerclient"
-	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 func (m *model) replan() Plan {
@@ -26,15 +26,15 @@ func TestGatewayRemembersConnectedClients(t *testing.T) {
 
 	for _, step := range []struct {
 		name   string
-		status peer.PeerStatus
+		status wireguard.PeerStatus
 		after  time.Duration
 		want   netip.AddrPort
 	}{
-		{"never connected", peer.PeerStatus{PublicKey: key}, 0, netip.AddrPort{}},
-		{"connected", peer.PeerStatus{PublicKey: key, Endpoint: at, LastHandshake: now}, 0, at},
-		{"the device is gone", peer.PeerStatus{}, time.Hour, at},
-		{"no answer yet", peer.PeerStatus{PublicKey: key, Endpoint: at}, time.Minute, at},
-		{"left", peer.PeerStatus{PublicKey: key, Endpoint: at, LastHandshake: now}, time.Hour, netip.AddrPort{}},
+		{"never connected", wireguard.PeerStatus{PublicKey: key}, 0, netip.AddrPort{}},
+		{"connected", wireguard.PeerStatus{PublicKey: key, Endpoint: at, LastHandshake: now}, 0, at},
+		{"the device is gone", wireguard.PeerStatus{}, time.Hour, at},
+		{"no answer yet", wireguard.PeerStatus{PublicKey: key, Endpoint: at}, time.Minute, at},
+		{"left", wireguard.PeerStatus{PublicKey: key, Endpoint: at, LastHandshake: now}, time.Hour, netip.AddrPort{}},
 	} {
 		m.status = step.status
 		if _, err := m.storeEndpoints(now.Add(step.after)); err != nil {

@@ -10,6 +10,7 @@ import (
 	"weft/host"
 	"weft/mesh"
 	"weft/peer"
+	"weft/peer/wireguard"
 	"weft/router/payload"
 )
 
@@ -28,7 +29,7 @@ func ServesDNS(listening []netip.AddrPort) bool {
 
 // Plan is the desired state of the clients.
 type Plan struct {
-	Peers []peer.PeerConfig
+	Peers []wireguard.PeerConfig
 	Host  host.Clients
 	// Hosts are the input's, except those that claim a client's key without proof.
 	Hosts   []mesh.Host
@@ -114,7 +115,7 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 
 // admitClient adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
 func (p *Plan) admitClient(e plannedClient) {
-	c := peer.PeerConfig{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
+	c := wireguard.PeerConfig{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
 	// With a known endpoint, a keepalive makes the gateway begin the handshake, as it must after the device was
 	// recreated. The tunnels disable the keepalive afterwards.
 	if e.Seen.IsValid() {
@@ -170,7 +171,7 @@ func (p Plan) Records(domain string, defaultSubnet, withheld netip.Prefix) (out 
 const sessionLifetime = 3 * time.Minute
 
 // Report describes the clients, sorted by name. status returns the device's state for a key.
-func (p Plan) Report(now time.Time, status func(peer.Key) peer.PeerStatus) (out []report.Client) {
+func (p Plan) Report(now time.Time, status func(peer.Key) wireguard.PeerStatus) (out []report.Client) {
 	for _, e := range p.clients {
 		client := report.Client{
 			Name:      e.Name,

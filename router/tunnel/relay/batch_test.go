@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // arrived is a connection whose datagrams have all arrived at once.
@@ -53,7 +54,7 @@ func TestBatchesFromTCPKeepTheirDatagrams(t *testing.T) {
 	r.receiveByTCP(path, &arrived{datagrams: sent})
 
 	_ = device.SetReadDeadline(time.Now().Add(time.Minute))
-	got := make([]byte, peer.MaxBatch)
+	got := make([]byte, wireguard.MaxBatch)
 	for i, want := range sent {
 		if len(want) == 0 {
 			continue

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 const (
@@ -45,7 +46,7 @@ const (
 // in use until it falls silent, refuses, or is replaced by a much faster one. If none answers, the path uses TCP.
 type relayPath struct {
 	id       peer.ID // the host at the other end
-	loopback *peer.Socket
+	loopback *wireguard.Socket
 
 	mu           sync.Mutex    // guards the fields below
 	via          peer.ID       // the relay last chosen, id itself over TCP, or zero
@@ -102,7 +103,7 @@ func newRelayPath(id peer.ID, now time.Time) (*relayPath, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &relayPath{id: id, loopback: peer.NewSocket(local), lastUsed: now, stateSince: now}, nil
+	return &relayPath{id: id, loopback: wireguard.NewSocket(local), lastUsed: now, stateSince: now}, nil
 }
 
 func (p *relayPath) endpoint() netip.AddrPort {

@@ -26,6 +26,7 @@ import (
 	"weft/internal/sockfd"
 	"weft/internal/wait"
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // Host is a directly reachable host.
@@ -59,12 +60,12 @@ type Options struct {
 // Relay is both a client of other hosts' relays and a relay for them.
 type Relay struct {
 	opts         Options
-	createdAt    time.Time                   // the timestamps in pings are relative to it
-	direct       atomic.Pointer[directHosts] // nil while nothing is relayed; see cachedDirectHosts
-	forwardLimit *limit.Bandwidth[peer.ID]   // limits the bytes forwarded for other hosts
-	tcpLimit     *limit.Bandwidth[peer.ID]   // limits the bytes accepted over TCP
-	retryLimit   *rate.Limiter               // limits probes of the next relay after a refusal
-	conn         atomic.Pointer[peer.Socket] // nil until Run listens
+	createdAt    time.Time                        // the timestamps in pings are relative to it
+	direct       atomic.Pointer[directHosts]      // nil while nothing is relayed; see cachedDirectHosts
+	forwardLimit *limit.Bandwidth[peer.ID]        // limits the bytes forwarded for other hosts
+	tcpLimit     *limit.Bandwidth[peer.ID]        // limits the bytes accepted over TCP
+	retryLimit   *rate.Limiter                    // limits probes of the next relay after a refusal
+	conn         atomic.Pointer[wireguard.Socket] // nil until Run listens
 
 	forwarded, dropped atomic.Uint64 // see Counts
 
@@ -138,7 +139,7 @@ func (r *Relay) Run(ctx context.Context) error {
 }
 
 // listen opens the relay port on this host's control address.
-func (r *Relay) listen(ctx context.Context) (*peer.Socket, error) {
+func (r *Relay) listen(ctx context.Context) (*wireguard.Socket, error) {
 	// The control address disappears briefly when the device is recreated. IPV6_FREEBIND lets the socket bind to it
 	// even then.
 	lc := net.ListenConfig{Control: sockfd.SetInt(unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1)}
@@ -148,7 +149,7 @@ func (r *Relay) listen(ctx context.Context) (*peer.Socket, error) {
 	if err != nil {
 		return nil, err
 	}
-	return peer.NewSocket(conn.(*net.UDPConn)), nil
+	return wireguard.NewSocket(conn.(*net.UDPConn)), nil
 }
 
 // closePaths closes all paths for good, and waits for the relay's goroutines to end.
@@ -303,8 +304,8 @@ func trimToMTU(batch []byte, size, mtu int) ([]byte, int) {
 }
 
 // receiveFromPeers forwards or delivers the messages that arrive through the tunnels, until conn is closed.
-func (r *Relay) receiveFromPeers(conn *peer.Socket) {
-	buf := make([]byte, peer.MaxBatch)
+func (r *Relay) receiveFromPeers(conn *wireguard.Socket) {
+	buf := make([]byte, wireguard.MaxBatch)
 	for {
 		batch, size, from, err := conn.Read(buf)
 		if errors.Is(err, net.ErrClosed) {
@@ -480,7 +481,7 @@ func (r *Relay) pathTo(now time.Time, id peer.ID, create bool) (*relayPath, erro
 // sendFromDevice reads the datagrams that the WireGuard device sends to a path's loopback port, and passes them on over
 // TCP or via the relay. It drops them while the path has neither, and returns when the path is closed.
 func (r *Relay) sendFromDevice(path *relayPath) {
-	buf, messages := make([]byte, peer.MaxBatch), []byte(nil)
+	buf, messages := make([]byte, wireguard.MaxBatch), []byte(nil)
 	for {
 		batch, size, from, err := path.loopback.Read(buf)
 		if errors.Is(err, net.ErrClosed) {

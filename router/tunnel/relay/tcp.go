@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/peer"
+	"weft/peer/wireguard"
 )
 
 // Stream is a direct TCP connection to a host, used when UDP is blocked.
@@ -97,7 +98,7 @@ func (r *Relay) receiveByTCP(path *relayPath, tcp Stream) {
 			r.dropped.Add(1)
 		default:
 			// No datagram of a batch may be longer than the first, and only the last may be shorter.
-			joinsBatch := len(datagram) <= size && len(batch)%size == 0 && len(batch) < peer.MaxBatch
+			joinsBatch := len(datagram) <= size && len(batch)%size == 0 && len(batch) < wireguard.MaxBatch
 			if !joinsBatch {
 				flush()
 				size = len(datagram)

@@ -1,0 +1,153 @@
+package wireguard
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"weft/internal/sockfd"
+)
+
+const (
+	ip6Header     = 40
+	icmp6Request  = 128 // echo, RFC 4443 section 4
+	icmp6Reply    = 129
+	icmp6Header   = 8
+	nonceLen      = 16
+	smallPingSize = ip6Header + icmp6Header + nonceLen
+	// reorderWindow is how much reordering is tolerated between a large probe and the small ones that follow it.
+	reorderWindow = 100 * time.Millisecond
+	// fillerPingSize is a size that fits a tunnel over any path: smallestMTU less the tunnel's headers and padding.
+	fillerPingSize = 480
+	// minOverhead is the least that the tunnel adds to a packet: the IPv4, UDP and WireGuard headers.
+	minOverhead = 20 + 8 + 32
+)
+
+// errCongested means that a large probe may have been dropped by a full queue.
+var errCongested = errors.New("the path is congested")
+
+// ProbePacketSize probes once whether the tunnel to a host carries packets of size bytes. On error the result is unknown. It
+// requires root.
+//
+// It pings the host's control address with one such packet, followed by small ones. A full queue that is limited in
+// bytes also drops the large packet and admits the small ones. So if a small one is answered first, Carries repeats the
+// large one, followed by fillers that together have as many bytes. False means that all fillers were answered and
+// neither large packet was, which random loss can also cause.
+func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
+	yes, err := pingWithSize(ctx, from, to, max(size, smallPingSize))
+	if err != nil {
+		return false, fmt.Errorf("ping %v with %d bytes: %w", to, size, err)
+	}
+	return yes, nil
+}
+
+// pingWithSize implements [Carries]: it reports whether an echo request of size bytes gets an unfragmented reply. Small
+// pings follow the large one, to tell a path that drops large packets from one that is down or congested.
+func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
+	// A connected raw socket receives packets only from that address.
+	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
+	if err != nil {
+		return false, err
+	}
+	defer conn.Close()
+	if err := configurePingSocket(conn); err != nil {
+		return false, err
+	}
+
+	// A deadline in the past interrupts the read below.
+	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
+
+	// Pings of all sizes are prefixes of this request, whose nonce identifies their replies. The kernel fills in the
+	// checksum.
+	request := make([]byte, max(size, fillerPingSize)-ip6Header)
+	request[0] = icmp6Request
+	nonce := request[icmp6Header:][:nonceLen]
+	rand.Read(nonce)
+
+	// sendRound sends the large ping, one small ping, and then the given followers.
+	sendRound := func(followers, followerSize int) error {
+		// The error is ignored, because a packet that this host's own device rejects is not answered either.
+		_, _ = conn.Write(request[:size-ip6Header])
+
+		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
+		// with its first shorter packet, so the followers always travel apart.
+		_, err := conn.Write(request[:smallPingSize-ip6Header])
+		for i := 0; i < followers && err == nil; i++ {
+			_, err = conn.Write(request[:followerSize-ip6Header])
+		}
+		return err
+	}
+	if err := sendRound(1, smallPingSize); err != nil {
+		return false, err
+	}
+
+	fillersNeeded := fillersFor(size)
+	repeated := false
+	fillerReplies := 0
+	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
+	for {
+		n, controlLen, _, _, err := conn.ReadMsgIP(reply, control)
+		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
+		switch {
+		// The path had room for as many bytes in small packets, so the large one was probably stopped by its size.
+		case timedOut && fillerReplies >= fillersNeeded:
+			return false, nil
+		case timedOut && fillerReplies > 0:
+			return false, errCongested
+		case timedOut:
+			return false, context.Cause(ctx)
+		case err != nil:
+			return false, err
+		case n < smallPingSize-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
+			// The packet answers another ping.
+		case n == size-ip6Header:
+			// The kernel attaches a control message only to a reply that it has reassembled. A fragmented reply means
+			// that this size exceeds the MTU of the other host's tunnel.
+			return controlLen == 0, nil
+		case n == fillerPingSize-ip6Header:
+			fillerReplies++
+			// Allow a moment for a large reply that was overtaken. Surplus replies must not extend the wait.
+			if fillerReplies <= fillersNeeded {
+				_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
+			}
+		case !repeated:
+			// A small ping was answered first. A full queue may have dropped the large one, so repeat it with fillers.
+			repeated = true
+			if err := sendRound(fillersNeeded, fillerPingSize); err != nil {
+				return false, err
+			}
+		}
+	}
+}
+
+// fillersFor returns how many fillers take at least as much room in a queue as a packet of size bytes.
+func fillersFor(size int) int {
+	const each = fillerPingSize + minOverhead
+	return (size + minOverhead + each - 1) / each
+}
+
+// configurePingSocket makes the socket receive only echo replies, report whether they were fragmented, and never
+// fragment, regardless of the kernel's PMTU cache.
+func configurePingSocket(conn *net.IPConn) error {
+	// A set bit blocks its ICMPv6 type.
+	filter := unix.ICMPv6Filter{}
+	for i := range filter.Data {
+		filter.Data[i] = ^uint32(0)
+	}
+	filter.Data[icmp6Reply/32] &^= 1 << (icmp6Reply % 32)
+
+	return sockfd.Do(conn, func(fd int) error {
+		return errors.Join(
+			unix.SetsockoptICMPv6Filter(fd, unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &filter),
+			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVFRAGSIZE, 1),
+			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE),
+			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_DONTFRAG, 1))
+	})
+}
