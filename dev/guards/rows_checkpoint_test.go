@@ -10,13 +10,13 @@ var checkpointGroups = []group{
 		{"no-base-after-unread", "dueCandidate", "l.checkpointUnread", "false", "TestNoBaseFollowsUnreadCheckpoint"},
 		{"force-before-horizon", "addForced", "c.base.horizon", "uint32(0)", "TestForceBeforeHorizonIsVoid"},
 		{"known-host", "asCheckpoint", "known[t.From]", "false", "TestCheckpointKeepsTakeoverOfKnownHost"},
-		{"member-has-not-lapsed", "Lapsed", "l.lastConfirmed[h] < l.base.horizon", "true", "TestGrantBeforeHorizonIsVoid"},
-		{"new-host-has-not-lapsed", "Lapsed", "l.isDispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
+		{"member-has-not-lapsed", "ShowsOldRemoval", "l.lastConfirmed[h] < l.base.horizon", "true", "TestGrantBeforeHorizonIsVoid"},
+		{"new-host-has-not-lapsed", "ShowsOldRemoval", "l.isDispensable(f)", "true", "TestGrantBeforeHorizonIsVoid"},
 	}},
 	{"rollback", "router/addrspace", []row{
-		{"only-lasting", "mesh.IsLasting", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
+		{"only-lasting", "mesh.AllowsCheckpoints", "f.Nonce>>32 == lastingMark", "true", "TestOnlyLastingMeshFollowsCheckpoint"},
 		{"before-vote", "prepareVotes", "slices.ContainsFunc(…", "false", "TestFormatPrecedesCheckpoint"},
-		{"before-forgetting", "Propose", "sp.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
+		{"before-forgetting", "AppendPendingFacts", "sp.adoptCheckpoint(ring)", "error(nil)", "TestFormatPrecedesCheckpoint"},
 		{"before-compaction", "Obsolete", "sp.checkpointInstance.Load() == 0", "false", "TestFormatPrecedesCheckpoint"},
 	}},
 	{"outdated", "mesh", []row{

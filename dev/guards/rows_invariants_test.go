@@ -24,9 +24,9 @@ var invariantGroups = []group{
 	}},
 	{"space", "router/addrspace", []row{
 		{"stale-grant", "checkMayGrantLocked", `doubt != ""`, "false", "TestSuspendMakesStateStale"},
-		{"stale-vote", "Propose", `sp.refreshDoubtLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
+		{"stale-vote", "AppendPendingFacts", `sp.refreshDoubtLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
 		{"tunnel-answers", "isUp", "h.RouterDown", "false", "TestHostWhoseTunnelAnswersIsNotDead"},
-		{"stale-takeover", "RemovePeer", "sp.InDoubt()", "false", "TestRebootedHostOnlyAllocates"},
+		{"stale-takeover", "RemovePeer", "sp.MayBeStale()", "false", "TestRebootedHostOnlyAllocates"},
 	}},
 	{"kubernetes", "platform/kube", []row{
 		{"adopted-pod", "podKey", "newest = pod", skip, "TestAdoptedPodStaysIsolated"},
@@ -43,14 +43,14 @@ var invariantGroups = []group{
 		{"peer-has-not-agreed", "refusedSubnets", "strict && assigned", "false", "TestHostsThatDisagreeRefuseEachOther"},
 	}},
 	{"subnets", "router/plan", []row{
-		{"outside-range", "planHost", "config.Covered = append(config.Covered, addr.Masked())", skip,
+		{"outside-range", "planHost", "config.MeshPrefixes = append(config.MeshPrefixes, addr.Masked())", skip,
 			"TestPlanLocal"},
 		{"refused", "planPeers", "subtractRefused(allowed, in.Refused(h.ID))", "allowed", "TestPlanOmitsRefusedSubnets"},
 	}},
 	{"attach", "router/attach", []row{
 		{"on-disk", "commit", "if err := tx.file.Apply(…", skip, "TestReservationWriteFailureChangesNothing"},
 		{"named-workload", "Addresses", "a.Workload.Named", "false", "TestNamedWorkloadAddressKeepsItsNetwork"},
-		{"stray-address", "Local", "s.Container == a.Key", "false", "TestStrayAddressIsLeftOut"},
+		{"stray-address", "Workloads", "s.Container == a.Key", "false", "TestStrayAddressIsLeftOut"},
 		{"moved-network", "checkNewAddress", "record.hasGivenUp(addr)", "false", "TestNewEndpointIsChecked"},
 		{"other-network", "checkNewAddress", "n.cs.opts.CheckNetwork(…", "nil", "TestNewEndpointIsChecked"},
 	}},
@@ -64,7 +64,7 @@ var invariantGroups = []group{
 	{"host", "host", []row{
 		{"tunnel-route", "meshRoutes", "routes = append(routes, route{dst: p, dev: Tunnel…", skip,
 			"TestTunnelIsAddedAndRemoved"},
-		{"attach-after-rules", "Attach", "h.Refusal().Holds(p.Key)", "false", "TestInvalidConfigIsARefusal"},
+		{"attach-after-rules", "Attach", "h.Refusal().Blocks(p.Key)", "false", "TestInvalidConfigIsARefusal"},
 	}},
 	{"rule-names", "router/access", []row{
 		{"old-alias", "dns/directory.followAlias", "s.forSources", "false",

@@ -29,7 +29,7 @@ var meshGroups = []group{
 		{"signature", "Verify", "ed25519.Verify(…", "true", "TestCorruptEntryIsRejected"},
 		{"key-of-author", "Verify", "peer.IDOf(pub) != e.Author", "false", "TestEntryNeedsItsAuthorsKey"},
 		{"mesh-is-signed", "signedEntry", "mesh[:]", "nil", "TestEntryRoundTrip"},
-		{"entries-are-verified", "Prove", "entry.Verify(key, mesh)", "nil", "TestProve"},
+		{"entries-are-verified", "VerifyEntries", "entry.Verify(key, mesh)", "nil", "TestProve"},
 		{"header-signature", "VerifyEpochHeader", "e.Verify(…", "nil", "TestEpochHeader"},
 		{"header-admission", "VerifyEpochHeader", "hmac.Equal(…", "true", "TestEpochHeader"},
 	}},
@@ -57,7 +57,7 @@ var meshGroups = []group{
 		{"invitation-expiry", "isExpiredOrRevoked", "now.After(i.Expires)", "false", "TestInvitationUsageLimitAndExpiry"},
 		{"invitation-uses", "isUsedUp", "len(i.Guests) >= i.Uses", "false", "TestInvitationUsageLimitAndExpiry"},
 		{"invitation-rotation", "recordUse", "v.currentKeyring()", "secret.Keyring{}", "TestInvitationsAndKeyring"},
-		{"invitation-mesh", "Forget", "strings.HasPrefix(key, keyInvitation)", "false", "TestInvitationEndsWithItsMesh"},
+		{"invitation-mesh", "ClearMembership", "strings.HasPrefix(key, keyInvitation)", "false", "TestInvitationEndsWithItsMesh"},
 		{"invitation-evicted", "membershipStatus", "v.members.keyring.HasEvicted(id)", "false", "TestInvitationsAndKeyring"},
 
 		{"evicted-session", "checkMembership", "ss.members.isMemberLocked(l.rec)", "true", "TestEvictedHostStaysOut"},

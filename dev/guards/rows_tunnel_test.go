@@ -41,7 +41,7 @@ var tunnelGroups = []group{
 	}},
 	{"plan", "router/plan", []row{
 		{"preshared-key", "planPeers", "in.PSK(h.Record.WireGuard)", "peer.Key{}", "TestPlanPeers"},
-		{"allowed-ips", "planPeers", "in.Ring.Owned(ipam.Owner(h.ID))", "[]netip.Prefix{in.Range}", "TestPlanPeers"},
+		{"allowed-ips", "planPeers", "in.Ring.Owned(ipam.HostID(h.ID))", "[]netip.Prefix{in.Range}", "TestPlanPeers"},
 		{"allowed-ipv6", "router/ipv6.AddToPeers", "in.Range.Subnets(p.Config.AllowedIPs)",
 			"[]netip.Prefix{in.Range.Prefix()}", "TestPlanIPv6"},
 		{"evicted-host", "planPeers", "h.Liveness == mesh.Evicted", "false", "TestEvictedHostGetsNoTunnel"},

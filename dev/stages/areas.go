@@ -26,34 +26,35 @@ const (
 // areas lists the stages that a change needs, by the beginning of its path. The longest match applies, and a path
 // without one needs every stage. The stages that have Packages are not listed here.
 var areas = map[string]string{
-	"api/":      wholeBinary,
-	"cmd/weft/": wholeBinary,
-	"mesh/":     wholeBinary,
-	"router/":   wholeBinary,
-	"host/":     wholeBinary + " docker-releases",
+	"api/":              wholeBinary,
+	"cmd/weft/":         wholeBinary,
+	"internal/abridge/": wholeBinary,
+	"mesh/":             wholeBinary,
+	"router/":           wholeBinary,
+	"host/":             wholeBinary + " docker-releases",
 
-	"ipam/":                     addresses,
-	"router/statefile/statedb/": addresses,
-	"router/addrspace/":         addresses,
-	"router/statefile/":         addresses,
+	// These need more stages than the folders that contain them.
+	"router/access/kubepolicy/":   wholeBinary,
+	"router/addrspace/addrreuse/": wholeBinary,
+	"router/expose/hostpath/":     wholeBinary,
+	"router/names/dnsrewrite/":    wholeBinary,
+	"router/names/healthcheck/":   wholeBinary,
+	"router/names/port53/":        wholeBinary,
 
-	"peer/":                  tunnels,
-	"router/tunnel/portmap/": tunnels,
-	"router/tunnel/relay/":   tunnels,
-	"router/tunnel/":         tunnels,
+	"ipam/":             addresses,
+	"router/addrspace/": addresses,
+	"router/statefile/": addresses,
 
-	"docker/":                    containers,
-	"api/workload/":              containers,
-	"router/attach/":             containers,
-	"router/attach/compose/":     containers,
-	"router/attach/dockersetup/": containers,
-	"router/networks/":           containers,
+	"peer/":          tunnels,
+	"router/tunnel/": tunnels,
 
-	"dns/":                  names,
-	"router/names/catalog/": names,
-	"dns/directory/":        names,
-	"router/names/vip/":     names,
-	"router/names/":         names,
+	"docker/":          containers,
+	"api/workload/":    containers,
+	"router/attach/":   containers,
+	"router/networks/": containers,
+
+	"dns/":          names,
+	"router/names/": names,
 
 	"router/expose/":       outside,
 	"router/subnetroutes/": outside,
@@ -61,7 +62,6 @@ var areas = map[string]string{
 	"router/multicast/":    outside,
 
 	"router/accessrule/":          access,
-	"router/access/denylog/":      access,
 	"router/diagnostics/explain/": access,
 	"router/access/":              access,
 
