@@ -24,7 +24,7 @@ func PortOwner(network string, a netip.AddrPort) string {
 	return ""
 }
 
-// PortOwners is like [Holder], but returns every such process, for both UDP and TCP. An unspecified address
+// PortOwners is like [PortOwner], but returns every such process, for both UDP and TCP. An unspecified address
 // conflicts with all others.
 func PortOwners(a netip.AddrPort) []string {
 	return processesOf(findSockets(readSockets("udp", "udp6", "tcp", "tcp6"), a, a.Addr().IsUnspecified())...)

@@ -58,7 +58,7 @@ func ParseName(name, domain string) (fqdn string, err error) {
 	return full, nil
 }
 
-// ParsePattern is like [ValidName] but also accepts a wildcard: "*." followed by a name or the domain.
+// ParsePattern is like [ParseName] but also accepts a wildcard: "*." followed by a name or the domain.
 func ParsePattern(name, domain string) (fqdn string, err error) {
 	rest, star := strings.CutPrefix(name, "*.")
 	switch {

@@ -19,7 +19,7 @@ type Edit struct {
 // Edit starts a set of changes to t.
 func (t *Table) Edit() *Edit { return &Edit{table: *t, token: new(editToken)} }
 
-// SetSubnet sets the default subnet, which applies to container records whose Subnet is zero.
+// SetSubnet sets the default subnet, which applies to container records whose PrefixLen is zero.
 func (e *Edit) SetSubnet(p netip.Prefix) { e.table.defaultSubnet = p }
 
 // Done returns the modified table. The Edit must not be used afterwards.
@@ -29,7 +29,7 @@ func (e *Edit) Done() *Table {
 	return &t
 }
 
-// Add adds a record, or updates Down and Subnet of an existing one. It changes nothing and returns an error
+// Add adds a record, or updates Down and PrefixLen of an existing one. It changes nothing and returns an error
 // if the record is invalid or the table already has 65,536 other hosts.
 func (e *Edit) Add(rec Record) error {
 	rec, err := rec.canonicalIn(e.table.domain)
@@ -65,7 +65,7 @@ func (e *Edit) Add(rec Record) error {
 	return nil
 }
 
-// Remove removes a record if it exists, ignoring Down and Subnet.
+// Remove removes a record if it exists, ignoring Down and PrefixLen.
 func (e *Edit) Remove(rec Record) {
 	rec, err := rec.canonicalIn(e.table.domain)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// AllRecords is like [Table.At], but includes the records of hidden hosts.
+// AllRecords is like [Table.VisibleRecords], but includes the records of hidden hosts.
 func (t *Table) AllRecords(name string) (rs []Record) {
 	wire := toWire(miekg.CanonicalName(name))
 	n := t.names.get([]byte(wire))
@@ -23,7 +23,7 @@ func (t *Table) AllRecords(name string) (rs []Record) {
 	return rs
 }
 
-// SameAt reports whether [Table.Registered] is certain to return the same for both tables. Its cost does not depend
+// SameAt reports whether [Table.AllRecords] is certain to return the same for both tables. Its cost does not depend
 // on the number of records.
 func (t *Table) SameAt(other *Table, name string) bool {
 	wire := []byte(toWire(miekg.CanonicalName(name)))

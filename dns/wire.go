@@ -32,7 +32,7 @@ const flagDNSSECOK = 0x80
 // isQuery reports whether a packet has a whole header that does not mark it as a reply.
 func isQuery(packet []byte) bool { return len(packet) >= headerLen && packet[2]&flagResponse == 0 }
 
-// appendWire appends the wire form of a name that [ValidName] has returned.
+// appendWire appends the wire form of a name that [ParseName] has returned.
 func appendWire(b []byte, name string) []byte {
 	for label := range strings.SplitSeq(strings.TrimSuffix(name, "."), ".") {
 		if label != "" {

@@ -168,7 +168,7 @@ func TestAuditComesAndGoes(t *testing.T) {
 		next.derived = h.h.cache.config.derived
 		done, err := h.h.setIncrementally(next)
 		if !done {
-			t.Error("the change needs a full Set")
+			t.Error("the change needs a full Apply")
 		}
 		return err
 	})

@@ -20,7 +20,7 @@ import (
 	"weft/internal/prefixes"
 )
 
-// Grants for one source go into hash sets where possible, whose lookups take constant time. The others go into
+// Rules for one source go into hash sets where possible, whose lookups take constant time. The others go into
 // interval sets, which reject overlapping elements, so there is one for each prefix length of the sources.
 //
 // Inserting or deleting an element of a set of concatenated ranges takes time linear in the set's size: emptying one

@@ -18,7 +18,7 @@ var discoveryGroups = []netip.Prefix{
 	netip.MustParsePrefix("239.255.255.250/32"),
 }
 
-// discoveryRoutes returns the routes for Port.LANDiscovery. Other groups stay in the mesh, because a cluster
+// discoveryRoutes returns the routes for InterfaceConfig.LANDiscovery. Other groups stay in the mesh, because a cluster
 // may rely on that, and on its encryption.
 func (p InterfaceConfig) discoveryRoutes(ns *netns.Sandbox) (routes []route, err error) {
 	if !p.Multicast || !p.LANDiscovery {

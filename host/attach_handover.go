@@ -28,8 +28,8 @@ func offeredName() string {
 // that Docker is to move into the container and configure with addr. Docker counts traffic only on
 // interfaces that it has moved itself. Attach connects the pair afterwards.
 //
-// Offer returns "" if the container has its interface already, or has a route that would make Docker
-// reject addr, or if [Refusal.Holds] is true for it. Attach then does all the work.
+// CreateVeth returns "" if the container has its interface already, or has a route that would make Docker
+// reject addr, or if [Refusal.Blocks] is true for it. Attach then does all the work.
 func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -85,7 +85,7 @@ func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, er
 
 // prepareOffered brings the host's end up, because Docker waits for a carrier. It joins the bridge now
 // so that a full bridge fails the container's start; the firewall drops its frames until it is in
-// Config.Local.
+// Config.Containers.
 func (h *Host) prepareOffered(outer netlink.Link, p InterfaceConfig) error {
 	bridge, err := netlink.LinkByName(Bridge)
 	if err != nil {
@@ -144,7 +144,7 @@ func (h *Host) parkLocked(ns *netns.Sandbox, p InterfaceConfig) error {
 	if err != nil {
 		return err
 	}
-	// Offer may have brought the interface up.
+	// CreateVeth may have brought the interface up.
 	if err := setDown(VethName(p.Key)); err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ type InterfaceState struct {
 	Addrs []netip.Prefix // its IPv4 addresses
 	MAC   net.HardwareAddr
 	Up    bool
-	// Misrouted is the first of the given destinations that is routed through another interface, By.
+	// Misrouted is the first of the given destinations that is routed through another interface, MisroutedVia.
 	Misrouted    netip.Addr
 	MisroutedVia string
 }

@@ -35,10 +35,10 @@ func (h *Host) newFirewallEventHandler() func(syscall.NetlinkMessage) bool {
 
 		switch {
 		case ok && int32(generation-h.cache.nftGeneration) <= 0:
-			// Set has already accounted for this transaction. The signed difference allows for a wraparound.
+			// Apply has already accounted for this transaction. The signed difference allows for a wraparound.
 			return false
 		case ok && !relevant && generation == h.cache.nftGeneration+1:
-			// Step over a harmless transaction, so that the next Set can still be incremental.
+			// Step over a harmless transaction, so that the next Apply can still be incremental.
 			h.cache.nftGeneration = generation
 		}
 		if relevant {
@@ -71,7 +71,7 @@ func (h *Host) handleNetworkEvent(m syscall.NetlinkMessage) bool {
 
 // recordNetworkEvent updates the cached interfaces from an event, and reports whether it describes a change that the
 // cache did not have. onlyPort reports whether it concerns a single container's interface, which Attach repairs without
-// a full Set.
+// a full Apply.
 func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort bool) {
 	switch m.Header.Type {
 	case unix.RTM_NEWQDISC, unix.RTM_DELQDISC:
@@ -81,7 +81,7 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 			return true, false
 		}
 
-		// Set adds and deletes a host route for each container. Such an event is no change if it agrees with the cached
+		// Apply adds and deletes a host route for each container. Such an event is no change if it agrees with the cached
 		// Config. isRelevantNetworkEvent has checked the message's length.
 		msg := nl.DeserializeRtMsg(m.Data)
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)

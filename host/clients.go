@@ -16,9 +16,9 @@ import (
 // which accepts only their own addresses from them. The firewall confines them to their subnets, like containers.
 // Without clients, none of the rules and routes in this file exist.
 type Clients struct {
-	Addrs []netip.Prefix // each with its subnet's length; they override the same addresses in Config.Kept
+	Addrs []netip.Prefix // each with its subnet's length; they override the same addresses in Config.InactiveAddrs
 	// DNS is the mesh address at which clients query the DNS server, because not every platform routes the link-local
-	// Gateway through a tunnel. If it is invalid, they cannot query it.
+	// BridgeAddr through a tunnel. If it is invalid, they cannot query it.
 	DNS netip.Addr
 }
 
@@ -90,7 +90,7 @@ func pairNotIn(first, second uint32, set string) nft.Match {
 }
 
 // dnsRules returns, by chain, the rules that let clients query the DNS server at cs.DNS. That address is rewritten to
-// Gateway statelessly, outside conntrack, so that it works whether or not queries are tracked.
+// BridgeAddr statelessly, outside conntrack, so that it works whether or not queries are tracked.
 func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 	rules := map[string][]nft.Rule{}
 	if !cs.DNS.IsValid() {

@@ -6,7 +6,7 @@ func (h *Host) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.fastPath.turnOff("not loaded")
-	// A late Set must leave the programs to the next Host.
+	// A late Apply must leave the programs to the next Host.
 	h.fastPath.filtersRemoved = true
 	h.sysctls.close()
 	clear(h.sysctls)

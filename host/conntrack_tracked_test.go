@@ -107,7 +107,7 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 		t.Errorf("%s conntrack entries for untracked containers", n)
 	}
 
-	// The incremental path, which Set takes while Watch runs.
+	// The incremental path, which Apply takes while Watch runs.
 	was := h.c
 	h.h.cache.config = &was
 	h.in(func() { h.h.cache.nftGeneration, _ = nft.Generation() })

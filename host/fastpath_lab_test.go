@@ -24,7 +24,7 @@ type flowLab struct {
 	*testHost
 	maxAge time.Duration // of the flow cache; 0: there is none
 	spaces [labTunnel]*space
-	maxMTU [labTunnel]int     // Port.MaxMTU of each container
+	maxMTU [labTunnel]int     // InterfaceConfig.MaxMTU of each container
 	ends   [labTunnel + 1]int // a packet socket in each container, and the TUN device
 	loop   int                // a UDP socket that is connected to itself
 }

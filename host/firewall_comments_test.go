@@ -22,7 +22,7 @@ func TestRulesWithComments(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables -A FORWARD -j DROP"+withComment)
 		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
-			t.Errorf("Set = %v, want ErrBlocked", err)
+			t.Errorf("Apply = %v, want ErrBlocked", err)
 		}
 		if before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j DROP"); strings.Contains(before, "weft") {
 			t.Errorf("a rule of weft precedes the drop:\n%s", before)
@@ -33,7 +33,7 @@ func TestRulesWithComments(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+withComment)
 		if err := h.trySet(); err != nil {
-			t.Errorf("Set = %v, want no obstacle", err)
+			t.Errorf("Apply = %v, want no obstacle", err)
 		}
 	})
 
@@ -42,7 +42,7 @@ func TestRulesWithComments(t *testing.T) {
 		h := newNode(t, `iptables-legacy -N MESH; iptables-legacy -A MESH -i weft+ -j ACCEPT
 			iptables-legacy -A FORWARD -j MESH; iptables-legacy -A FORWARD -j DROP`+withComment)
 		if err := h.trySet(); err != nil {
-			t.Errorf("Set = %v, want no obstacle", err)
+			t.Errorf("Apply = %v, want no obstacle", err)
 		}
 	})
 
@@ -51,7 +51,7 @@ func TestRulesWithComments(t *testing.T) {
 		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+
 			withComment+" -m conntrack --ctstate ESTABLISHED")
 		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
-			t.Errorf("Set = %v, want ErrBlocked", err)
+			t.Errorf("Apply = %v, want ErrBlocked", err)
 		}
 	})
 }

@@ -26,7 +26,7 @@ const maxPorts = 1023
 type countedItem struct {
 	name  string
 	limit int                      // from docs/limits.md
-	add   func(h *testHost, n int) // gives the host n of them, with its next Set
+	add   func(h *testHost, n int) // gives the host n of them, with its next Apply
 }
 
 // maxGrowth limits the cost of a packet at an item's limit, as a multiple of its cost with one item.

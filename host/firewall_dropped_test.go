@@ -11,7 +11,7 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// Each packet that the firewall drops is counted once, even after a Set that changes nothing.
+// Each packet that the firewall drops is counted once, even after an Apply that changes nothing.
 func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)

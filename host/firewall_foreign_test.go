@@ -29,13 +29,13 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 			}
 
 			if got := closing(); len(got) > 0 {
-				t.Fatalf("ClosingUDP without a firewall = %v, want none", got)
+				t.Fatalf("UDPBlockers without a firewall = %v, want none", got)
 			}
 
 			h.sh(test.setup)
 			got := closing()
 			if len(got) != 1 || got[0].What != test.what {
-				t.Fatalf("ClosingUDP = %v, want only %v", got, test.what)
+				t.Fatalf("UDPBlockers = %v, want only %v", got, test.what)
 			}
 
 			h.sh(got[0].Open)

@@ -15,7 +15,7 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 	valid := h.c.MeshPrefixes
 	h.c.MeshPrefixes = parsePrefixes("0.0.0.0/2")
 	if err := h.trySet(); !errors.Is(err, ErrRefused) || strings.Contains(err.Error(), "kernel") {
-		t.Fatalf("Set: %v; want ErrRefused, without blaming the kernel", err)
+		t.Fatalf("Apply: %v; want ErrRefused, without blaming the kernel", err)
 	}
 
 	port := h.port(newSpace(t), "new", "10.32.0.2/12")

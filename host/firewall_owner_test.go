@@ -154,7 +154,7 @@ func TestOwnedTablesSurviveFlush(t *testing.T) {
 	}
 }
 
-// Stop and Remove work in the router and, after it has exited, in another process. So does an older release's Set.
+// Stop and Remove work in the router and, after it has exited, in another process. So does an older release's Apply.
 func TestOwnedTablesCanBeRemoved(t *testing.T) {
 	t.Parallel()
 	for _, offline := range []bool{false, true} {

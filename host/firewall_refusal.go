@@ -20,27 +20,27 @@ type invalidRulesError struct{}
 func (invalidRulesError) Error() string        { return "weft cannot build valid firewall rules" }
 func (invalidRulesError) Is(target error) bool { return target == ErrRefused }
 
-// Refusal describes the part of the last Config whose restrictions are not in the kernel. Set and Attach connect
+// Refusal describes the part of the last Config whose restrictions are not in the kernel. Apply and Attach connect
 // nothing of that part. It is zero if there is none, and must not be modified.
 type Refusal struct {
 	Cause error // of the failed writes or validation
 	// Stale means that a main table still has earlier rules, or none. No addition or restriction is in force then.
 	// Otherwise only the Policy or some routes are affected.
 	Stale bool
-	// FailedClosed means that a main table has no rules, so that Set has done what [Host.Lower] does.
+	// FailedClosed means that a main table has no rules, so that Apply has done what [Host.FailClosed] does.
 	FailedClosed bool
 	// Routes are the prefixes of the routes that are left out.
 	Routes []netip.Prefix
-	// Admitted is Config.Local without the containers and addresses that the rules do not cover. It is valid only if
+	// Admitted is Config.Containers without the containers and addresses that the rules do not cover. It is valid only if
 	// Cause is set.
 	Admitted []Container
 
 	invalidConfig bool     // the Config has failed validation
 	policyStale   bool     // the tables of the Policy have earlier rules, or none
-	withheldVeths []string // the veths of Config.Local that are not in Admitted
+	withheldVeths []string // the veths of Config.Containers that are not in Admitted
 }
 
-// Refusal returns what the last Set could not put in force. It does not block.
+// Refusal returns what the last Apply could not put in force. It does not block.
 func (h *Host) Refusal() Refusal {
 	if r := h.refusal.Load(); r != nil {
 		return *r
@@ -124,7 +124,7 @@ func (h *Host) stillAdmitted(local []Container) (admitted []Container) {
 	return admitted
 }
 
-// lastAdmitted returns the containers that the last Set has admitted. For a new process, they are those of local that
+// lastAdmitted returns the containers that the last Apply has admitted. For a new process, they are those of local that
 // its predecessor has left connected.
 func (h *Host) lastAdmitted(local []Container) []Container {
 	if r := h.Refusal(); r.Cause != nil {
@@ -153,7 +153,7 @@ func vethsWithout(all, some []Container) (veths []string) {
 	return veths
 }
 
-// applyRefusal publishes the Refusal of a Set of c, and disconnects the containers that it does not admit. A Refusal
+// applyRefusal publishes the Refusal of an Apply of c, and disconnects the containers that it does not admit. A Refusal
 // without a cause ends the previous one. mu is held.
 func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	if refusal.Cause == nil {
@@ -175,7 +175,7 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	case refusal.FailedClosed:
 		errs = append(errs, h.lowerLocked())
 	case refusal.Stale:
-		// Set stops early with stale rules, but the neighbour entries of departed containers must go. The bridge would
+		// Apply stops early with stale rules, but the neighbour entries of departed containers must go. The bridge would
 		// flood the packets for such a container to all others.
 		c.Containers = refusal.Admitted
 		errs = append(errs, setNeighbours(c))

@@ -38,7 +38,7 @@ func TestAnotherOwnerKeepsLinksUp(t *testing.T) {
 	}
 
 	if err := h.trySet(); !errors.Is(err, ErrRefused) {
-		t.Fatalf("Set: %v; want ErrRefused", err)
+		t.Fatalf("Apply: %v; want ErrRefused", err)
 	}
 
 	port := h.port(newSpace(t), "new", "10.32.0.2/12")

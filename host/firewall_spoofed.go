@@ -52,7 +52,7 @@ func dropSpoofed() []nft.Rule {
 
 // Spoofed returns the IPv4 source addresses of the packets that containers were not allowed to send within
 // SpoofRetention, by [VethName] and in no particular order. That can include a container's own address, if it sent
-// before Set had seen it. Spoofed does not wait for Set.
+// before Apply had seen it. Spoofed does not wait for Apply.
 func (h *Host) Spoofed() (map[string][]netip.Addr, error) {
 	table := nft.Table{Family: nftables.TableFamilyBridge}.ID()
 	elements, err := nft.NewConn().GetSetElements(&nftables.Set{Table: table, Name: setSpoofed})

@@ -19,10 +19,10 @@ import (
 var ErrBlocked = errors.New("container packets are dropped")
 
 // Tracer finds the firewalls of other programs that drop mesh traffic and that weft cannot open itself. It shares no
-// lock with Set, so a large ruleset delays no change. It is safe for concurrent use.
+// lock with Apply, so a large ruleset delays no change. It is safe for concurrent use.
 type Tracer struct {
 	log         *slog.Logger
-	traffic     atomic.Pointer[foreign.Mesh] // nil before the first Set
+	traffic     atomic.Pointer[foreign.Mesh] // nil before the first Apply
 	wake        chan struct{}
 	lastFinding atomic.Pointer[error] // the result of Blocked
 
@@ -35,7 +35,7 @@ func newTracer(log *slog.Logger) *Tracer {
 	return t
 }
 
-// Tracer returns the tracer of the traffic that Set has configured.
+// Tracer returns the tracer of the traffic that Apply has configured.
 func (h *Host) Tracer() *Tracer { return h.tracer }
 
 // setTraffic sets the traffic to trace, and requests a trace.
@@ -44,7 +44,7 @@ func (t *Tracer) setTraffic(traffic foreign.Mesh) {
 	t.requestTrace()
 }
 
-// retraceIfBlocked requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who
+// retraceIfBlocked requests a trace if the host is blocked. Apply ignores the rules of most tables, but the operator who
 // has just opened a chain expects the report to end.
 func (t *Tracer) retraceIfBlocked() {
 	if t.Blocked() != nil {
@@ -54,7 +54,7 @@ func (t *Tracer) retraceIfBlocked() {
 
 func (t *Tracer) requestTrace() { wait.Signal(t.wake) }
 
-// Run traces after each Set that has read the kernel, as one does after a change of a firewall and after Recheck. It
+// Run traces after each Apply that has read the kernel, as one does after a change of a firewall and after InvalidateCache. It
 // calls changed when the host becomes blocked or unblocked, and returns nil when ctx is done.
 func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 	var wasBlocked bool

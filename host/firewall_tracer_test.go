@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The library cannot decode `ct original`. Such a rule must neither fail Set nor hide the rest of its chain.
+// The library cannot decode `ct original`. Such a rule must neither fail Apply nor hide the rest of its chain.
 func TestUndecodableRules(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
@@ -54,7 +54,7 @@ func TestSetLeavesTracingToTheTracer(t *testing.T) {
 	h.in(func() {
 		tracer := h.h.Tracer()
 		if err := errors.Join(h.h.Apply(h.c), tracer.Blocked()); err != nil || len(tracer.wake) != 1 {
-			t.Errorf("Set = %v with %d requests for a trace, want nil and one", err, len(tracer.wake))
+			t.Errorf("Apply = %v with %d requests for a trace, want nil and one", err, len(tracer.wake))
 		}
 		if err := tracer.Trace(); !errors.Is(err, ErrBlocked) || !errors.Is(tracer.Blocked(), ErrBlocked) {
 			t.Errorf("Trace = %v, then Blocked = %v", err, tracer.Blocked())

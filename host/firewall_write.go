@@ -62,7 +62,7 @@ func (h *Host) setFilters(c Config, untracked []dnsListener) (covered Config, re
 // refuseInvalid treats a Config that has failed validation like one whose main tables the kernel refuses. h.mu is held.
 func refuseInvalid(h *Host, c Config, cause error) error {
 	defer h.fastPath.flush()
-	// Only a full Set ends a refusal.
+	// Only a full Apply ends a refusal.
 	h.cache.config = nil
 	r := Refusal{Cause: cause, invalidConfig: true}
 	effect, err := markStale(h, &r, c, true)
@@ -72,7 +72,7 @@ func refuseInvalid(h *Host, c Config, cause error) error {
 
 // markStale records in r that the main tables of c are not in the kernel, and what the earlier rules still cover. It
 // returns the effect, as the end of a sentence. With mayLower, it also checks whether the host has any firewall, and
-// sets r.Lowered if not. h.mu is held.
+// sets r.FailedClosed if not. h.mu is held.
 func markStale(h *Host, r *Refusal, c Config, mayLower bool) (effect string, err error) {
 	before := h.Refusal()
 	r.Stale, r.Admitted, r.Routes = true, h.stillAdmitted(c.Containers), before.Routes

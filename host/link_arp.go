@@ -8,25 +8,25 @@ import (
 
 // answerARPSysctl makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and
 // the one for "all", which hardening profiles set to 2. That would ignore every container, because none is in the
-// subnet of Gateway. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
+// subnet of BridgeAddr. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
 const answerARPSysctl = "ipv4/conf/LINK/arp_ignore 3"
 
 // restoreARPInterval is short enough to lose no packet: a container sends three ARP requests, a second apart.
 const restoreARPInterval = time.Second
 
 // restoreARP sets answerARPSysctl again if another program has overwritten it, which causes no netlink event. udev does
-// that to a new bridge, just after Set, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
+// that to a new bridge, just after Apply, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
 func (h *Host) restoreARP() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	// The rule of dropOtherARP may be missing unless the kernel is known to match the last Set.
+	// The rule of dropOtherARP may be missing unless the kernel is known to match the last Apply.
 	if h.cache.config == nil {
 		return
 	}
 
 	if err := h.sysctls.set(Bridge, answerARPSysctl); err != nil {
-		// The next Set retries, and reports the error.
+		// The next Apply retries, and reports the error.
 		h.cache.config = nil
 	}
 }

@@ -37,7 +37,7 @@ func TestNodeAnswersARPForItsAddress(t *testing.T) {
 	l.a.reaches("10.32.1.1:9")
 }
 
-// udev applies the patterns of sysctl.d to a new bridge after Set has configured it.
+// udev applies the patterns of sysctl.d to a new bridge after Apply has configured it.
 func TestWatchRestoresARP(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)

@@ -14,7 +14,7 @@ import (
 // hairpins sets the hairpin mode of the bridge's ports, which lets a frame leave by the port on which it arrived. A
 // container that reaches itself through NAT needs that: see Config.hairpinPorts. Host.mu guards it.
 type hairpins struct {
-	wantedPorts map[string]bool // ports that need hairpin mode; nil before the first Set
+	wantedPorts map[string]bool // ports that need hairpin mode; nil before the first Apply
 }
 
 // changeFrom updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that do not
@@ -65,7 +65,7 @@ func (p *hairpins) set(c Config) error {
 	return p.changeFrom(have, c)
 }
 
-// enableIfWanted enables hairpin mode on a port that has just been added to the bridge, if Set has asked for it.
+// enableIfWanted enables hairpin mode on a port that has just been added to the bridge, if Apply has asked for it.
 func (p *hairpins) enableIfWanted(name string) error {
 	if !p.wantedPorts[name] {
 		return nil

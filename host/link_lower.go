@@ -11,10 +11,10 @@ import (
 )
 
 // FailClosed makes a host without a firewall carry no mesh traffic. It sets the bridge and the tunnel interface down, and
-// disables forwarding on them and on the interfaces where Set has enabled it for exported routes. Containers keep their
-// interfaces and addresses, and the next Set whose rules the kernel accepts undoes all of it.
+// disables forwarding on them and on the interfaces where Apply has enabled it for exported routes. Containers keep their
+// interfaces and addresses, and the next Apply whose rules the kernel accepts undoes all of it.
 //
-// Lower does not use nftables, needs no earlier Set, and is idempotent.
+// FailClosed does not use nftables, needs no earlier Apply, and is idempotent.
 func (h *Host) FailClosed() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -26,7 +26,7 @@ type Policy struct {
 type PolicyPod struct {
 	Addr netip.Addr `json:"Addr"`
 	// Ingress and Egress name its filters. An empty name allows everything in that direction. A pod with an egress
-	// filter sends no multicast or broadcast; see Local.UnicastOnly for the other direction.
+	// filter sends no multicast or broadcast; see Container.UnicastOnly for the other direction.
 	Ingress string `json:"Ingress,omitempty"`
 	Egress  string `json:"Egress,omitempty"`
 }

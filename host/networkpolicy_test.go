@@ -27,7 +27,7 @@ func (h *testHost) enforce(p *Policy) {
 	h.c.Policy = p
 	h.set()
 	if !h.h.Enforces(p) {
-		h.t.Fatal("Enforces is false after Set")
+		h.t.Fatal("Enforces is false after Apply")
 	}
 }
 

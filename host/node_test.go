@@ -330,7 +330,7 @@ func (h *testHost) setChangesNoRule() {
 	h.set()
 	for line := range strings.Lines(h.run("nft", "-a", "-s", "list", "ruleset")) {
 		if !strings.Contains(before, line) {
-			h.t.Errorf("Set rewrote %s", line)
+			h.t.Errorf("Apply rewrote %s", line)
 		}
 	}
 }
@@ -380,7 +380,7 @@ func TestNodeReportsOtherFirewalls(t *testing.T) {
 			l.one.sh(setup)
 			blocked, ok := errors.AsType[*hintError](l.one.trySet())
 			if !ok || !strings.Contains(blocked.Error(), name) {
-				t.Fatalf("Set = %v, want an error that names %s", blocked, name)
+				t.Fatalf("Apply = %v, want an error that names %s", blocked, name)
 			}
 
 			l.one.sh(blocked.Hint())

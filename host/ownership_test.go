@@ -141,7 +141,7 @@ func TestAdministratorsRulesStay(t *testing.T) {
 	}
 }
 
-// A rule that weft writes but does not recognize would be added again by every Set.
+// A rule that weft writes but does not recognize would be added again by every Apply.
 func TestEveryWrittenRuleIsRecognized(t *testing.T) {
 	t.Parallel()
 	for name, node := range map[string]bool{"host": false, "node": true} {
@@ -204,10 +204,10 @@ func TestOtherInterfaceNamedLikeTheBridgeStays(t *testing.T) {
 			h := newTestHost(t)
 			h.sh("ip link add weft up address 02:00:00:00:00:01 type " + kind + "; ip addr add 192.168.7.1/24 dev weft")
 			if err := h.trySet(); !errors.Is(err, errBridgeName) {
-				t.Errorf("Set returned %v, want %v", err, errBridgeName)
+				t.Errorf("Apply returned %v, want %v", err, errBridgeName)
 			}
 			if tables := h.run("nft", "list", "tables"); tables != "" {
-				t.Errorf("Set has written rules that filter the interface: %s", tables)
+				t.Errorf("Apply has written rules that filter the interface: %s", tables)
 			}
 
 			h.mustRemove()

@@ -36,7 +36,7 @@ func (h *Host) ProbeOutbound(ctx context.Context, netNS, key string, to netip.Ad
 
 // ProbeInbound tests which of a container's TCP ports accept connections from a mesh address. It
 // sends SYNs into the container's veth pair and resets each handshake before it completes, so
-// applications see no connection and no second container is needed. mac is Inside.MAC.
+// applications see no connection and no second container is needed. mac is InterfaceState.MAC.
 func (h *Host) ProbeInbound(
 	ctx context.Context, key string, mac net.HardwareAddr, from netip.Addr, to []netip.AddrPort,
 ) (map[netip.AddrPort]Outcome, error) {

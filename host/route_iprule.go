@@ -61,7 +61,7 @@ func (c *Config) withNarrowRoutes(routes []route) []route {
 	return c.withNarrowRoutesIn(meshTable, routes)
 }
 
-// withNarrowRoutesIn adds the routes of c.Narrow to one table, each in place of a tunnel route with the same prefix.
+// withNarrowRoutesIn adds the routes of c.PathMTUs to one table, each in place of a tunnel route with the same prefix.
 func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
 	tunnelRouteIndex := make(map[netip.Prefix]int, len(routes))
 	for i, r := range routes {

@@ -140,7 +140,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			routes, restore := h.c.Routes, h.freezeSysctls("ipv4/conf")
 			h.c.Routes = Routes{}
 			if err := h.trySet(); !errors.Is(err, unix.EROFS) {
-				t.Fatalf("Set returned %v, want the failure to disable forwarding", err)
+				t.Fatalf("Apply returned %v, want the failure to disable forwarding", err)
 			}
 			lan.reaches("192.168.1.3:9")
 			lan.misses("192.168.2.3:9")

@@ -41,7 +41,7 @@ func TestCaptures(t *testing.T) {
 			h.set()
 			h.in(func() { reaches, after = h.h.Reaches(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
 			if want := c.bypass != ""; captures != want || reaches == want {
-				t.Fatalf("Captures = %t, then Reaches = %t; want it captured: %t", captures, reaches, want)
+				t.Fatalf("MeshWouldShadow = %t, then Reaches = %t; want it captured: %t", captures, reaches, want)
 			}
 			if !captures {
 				return

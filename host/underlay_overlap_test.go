@@ -172,7 +172,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 
 	h.set()
 	if err := h.ask("", "10.45.0.2:9", moment); err == nil {
-		t.Error("Set does not undo Stop")
+		t.Error("Apply does not undo Stop")
 	}
 }
 

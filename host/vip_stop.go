@@ -11,7 +11,7 @@ import (
 )
 
 // keepLocalReplicas restricts the virtual IPs to the replicas on this host, because Stop deletes the tunnel to the
-// others. It works from the kernel's table, because Stop may run in a process that has never called Set. mu is held.
+// others. It works from the kernel's table, because Stop may run in a process that has never called Apply. mu is held.
 func (h *Host) keepLocalReplicas() error {
 	// emptyServiceTable only names the table. Without the map of backends, no virtual IP has a replica.
 	have, err := emptyServiceTable.Read(nft.NewConn())

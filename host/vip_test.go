@@ -96,7 +96,7 @@ func (h *testHost) serve(backends, others []netip.Addr) {
 	h.setService(Service{Addr: netip.MustParseAddr(testVIP), Backends: backends, Others: others})
 }
 
-// setService sets one service. If only its replicas change, that must not need a full Set.
+// setService sets one service. If only its replicas change, that must not need a full Apply.
 func (h *testHost) setService(s Service) {
 	h.t.Helper()
 	h.in(func() {
@@ -115,7 +115,7 @@ func (h *testHost) setService(s Service) {
 			h.t.Error(err)
 		}
 		if after, _ := nft.Generation(); after != before && !restarted {
-			h.t.Errorf("Set changed the firewall after SetServices with %v", s)
+			h.t.Errorf("Apply changed the firewall after SetServices with %v", s)
 		}
 	})
 }
@@ -219,7 +219,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 	}
 }
 
-// Set after Stop would undo it.
+// Apply after Stop would undo it.
 func TestServicesAfterStop(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

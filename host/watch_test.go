@@ -129,7 +129,7 @@ func TestWatchHealsDrift(t *testing.T) {
 	}
 	a.reaches("10.32.0.2:9")
 
-	// A Set that changes nothing does not wake the router.
+	// An Apply that changes nothing does not wake the router.
 	for quiet := false; !quiet; {
 		select {
 		case <-pokes:

@@ -2,7 +2,7 @@ package ipam
 
 import "slices"
 
-// HasProposal reports whether this host would start a ballot if Env.Start were set.
+// HasProposal reports whether this host would start a ballot if Inputs.Start were set.
 func (l *Ledger) HasProposal(env Inputs) bool {
 	v, _ := l.nextProposal(env)
 	return v.Op != 0

@@ -18,7 +18,7 @@ func (b Ballot) compare(o Ballot) int {
 
 func (b Ballot) less(o Ballot) bool { return b.compare(o) < 0 }
 
-// Op is the operation that a Value performs.
+// Op is the operation that a Proposal performs.
 type Op uint8
 
 const (
@@ -29,7 +29,7 @@ const (
 	OpBase Op = 5 // replace all earlier facts with the Base that has Digest; Hosts are the voters
 )
 
-// Proposal is a Paxos proposal. The zero Value means no proposal.
+// Proposal is a Paxos proposal. The zero Proposal means no proposal.
 type Proposal struct {
 	Op     Op
 	Hosts  []HostID
@@ -77,7 +77,7 @@ func (v Proposal) compare(o Proposal) int {
 // acceptance is a value that was accepted, and the ballot.
 type acceptance struct {
 	ballot Ballot
-	value  string // the wire encoding, because a Value cannot be a map key
+	value  string // the wire encoding, because a Proposal cannot be a map key
 }
 
 func (v Vote) acceptance() acceptance {

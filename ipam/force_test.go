@@ -449,7 +449,7 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 
 	// B votes with A again and is dead, so it can be taken over again.
 	if !l.CanTakeOver(host(2)) || l.CanTakeOver(host(5)) {
-		t.Errorf("Mortal(B) = %v, Mortal(E) = %v; want true and false", l.CanTakeOver(host(2)), l.CanTakeOver(host(5)))
+		t.Errorf("CanTakeOver(B) = %v, CanTakeOver(E) = %v; want true and false", l.CanTakeOver(host(2)), l.CanTakeOver(host(5)))
 	}
 	force(2)
 	if es := w.ledger(host(1)).Voters(); len(es) != 2 || es[1] != host(3) {

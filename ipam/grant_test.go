@@ -86,10 +86,10 @@ func TestGrantAuthorship(t *testing.T) {
 
 func TestOwnerText(t *testing.T) {
 	if s := (HostID{}).String(); s != "aaaaaaaaaaaaaaaa" {
-		t.Errorf("the zero Owner prints as %q, want aaaaaaaaaaaaaaaa", s)
+		t.Errorf("the zero HostID prints as %q, want aaaaaaaaaaaaaaaa", s)
 	}
 	if s := host(1).String(); len(s) != 16 || s != strings.ToLower(s) {
-		t.Errorf("an Owner prints as %q, want 16 lowercase characters", s)
+		t.Errorf("a HostID prints as %q, want 16 lowercase characters", s)
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 var pfx = netip.MustParsePrefix
 
-// host returns owner number n; 0 is the zero Owner.
+// host returns owner number n; 0 is the zero HostID.
 func host(n int) HostID {
 	if n == 0 {
 		return HostID{}
@@ -18,7 +18,7 @@ func host(n int) HostID {
 	return HostID{0: byte(n), 9: 1}
 }
 
-// grant parses "10.32.0.0/13 v2 A B", a grant from A to B. "-" is the zero Owner.
+// grant parses "10.32.0.0/13 v2 A B", a grant from A to B. "-" is the zero HostID.
 func grant(t testing.TB, s string) Grant {
 	t.Helper()
 	fields := strings.Fields(s)

@@ -5,7 +5,7 @@ import (
 	"encoding/base32"
 )
 
-// HostID is the peer ID of a host that owns address space. The zero Owner means no host.
+// HostID is the peer ID of a host that owns address space. The zero HostID means no host.
 type HostID [10]byte
 
 var ownerText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
@@ -13,7 +13,7 @@ var ownerText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPaddi
 // String returns the 16-character text form of the peer ID.
 func (o HostID) String() string { return ownerText.EncodeToString(o[:]) }
 
-// IsZero reports whether o is the zero Owner.
+// IsZero reports whether o is the zero HostID.
 func (o HostID) IsZero() bool { return o == HostID{} }
 
 // Compare orders owners by their bytes, as peer IDs are ordered everywhere.

@@ -102,6 +102,6 @@ func TestPoolDoesNotConfineTheDefaultSubnet(t *testing.T) {
 	al.SetPools([]Pool{{whole, part}})
 	want := []Preallocation{{whole, ForReserve}, {part, ForReserve}, {whole, ForGrowth}, {part, ForNetwork}}
 	if got := al.Preallocations(true, []netip.Prefix{part}); !slices.Equal(got, want) {
-		t.Errorf("Stocks = %v, want %v", got, want)
+		t.Errorf("Preallocations = %v, want %v", got, want)
 	}
 }

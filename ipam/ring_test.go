@@ -197,7 +197,7 @@ func TestRingOwnerAndOwned(t *testing.T) {
 	for range 10000 {
 		got := ring.ShuffledDonors(host(3), pfx("10.32.0.0/12"), rng.Float64)
 		if len(got) != 2 {
-			t.Fatalf("Asked = %v, want two hosts", got)
+			t.Fatalf("ShuffledDonors = %v, want two hosts", got)
 		}
 		first[got[0]]++
 	}
@@ -217,7 +217,7 @@ func TestNoRing(t *testing.T) {
 		t.Error("a nil ring is seeded")
 	}
 	if got := r.Blocks(); got != nil {
-		t.Errorf("Parts() = %v, want nil", got)
+		t.Errorf("Blocks() = %v, want nil", got)
 	}
 	if got := r.Shares(); got != nil {
 		t.Errorf("Shares() = %v, want nil", got)

@@ -23,7 +23,7 @@ func TestStray(t *testing.T) {
 
 	t.Run("before the ring is known", func(t *testing.T) {
 		if got := al.LostAllocations(); len(got) != 0 {
-			t.Errorf("Stray = %v, want none", got)
+			t.Errorf("LostAllocations = %v, want none", got)
 		}
 	})
 
@@ -31,7 +31,7 @@ func TestStray(t *testing.T) {
 	t.Run("address in another host's space", func(t *testing.T) {
 		stray := al.LostAllocations()
 		if len(stray) != 1 {
-			t.Fatalf("Stray = %+v, want one", stray)
+			t.Fatalf("LostAllocations = %+v, want one", stray)
 		}
 		if stray[0].Container != "c" {
 			t.Errorf("Container = %q, want \"c\"", stray[0].Container)
@@ -65,7 +65,7 @@ func TestStray(t *testing.T) {
 	t.Run("own space is not usable", func(t *testing.T) {
 		al.SetSpace(ring, nil)
 		if s := al.LostAllocations(); len(s) != 3 {
-			t.Errorf("Stray = %v, want three addresses", s)
+			t.Errorf("LostAllocations = %v, want three addresses", s)
 		}
 	})
 }
@@ -85,10 +85,10 @@ func TestSuspend(t *testing.T) {
 		t.Errorf("Allocate while suspended = %v, new: %v, %v; want the existing 10.0.0.1/24", a, isNew, err)
 	}
 	if _, _, err := al.Allocate("d", netip.Prefix{}); !errors.Is(err, ErrMayBeStale) {
-		t.Errorf("a new allocation while suspended returned %v, want ErrUnproven", err)
+		t.Errorf("a new allocation while suspended returned %v, want ErrMayBeStale", err)
 	}
 	if _, _, err := al.Claim("d", pfx("10.0.0.9/24")); !errors.Is(err, ErrMayBeStale) {
-		t.Errorf("a new claim while suspended returned %v, want ErrUnproven", err)
+		t.Errorf("a new claim while suspended returned %v, want ErrMayBeStale", err)
 	}
 	if _, _, err := al.Claim("d", pfx("192.0.2.9/24")); err != nil {
 		t.Errorf("outside the range: %v", err)

@@ -239,7 +239,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.converge()
 	w.want("before the fourth host has confirmed", w.usable(host(1)), "A[10.0.0.0/25] ")
 	if u := w.ledger(host(1)).MissingConfirmations(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []HostID{host(4)}) {
-		t.Errorf("Unheard = %v, want only D", u)
+		t.Errorf("MissingConfirmations = %v, want only D", u)
 	}
 
 	w.dead[host(3)] = false

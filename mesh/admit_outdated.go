@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// upgradedFounding replaces the version of the stored Founding once the mesh needs FeatureCheckpoint. Every release
-// without that feature then refuses the state file, which has state format 5. The Founding on the wire does not change.
+// upgradedFounding replaces the version of the stored Genesis once the mesh needs FeatureCheckpoint. Every release
+// without that feature then refuses the state file, which has state format 5. The Genesis on the wire does not change.
 const upgradedFounding = 2
 
 // RequireCheckpoints permanently shuts out the releases without FeatureCheckpoint, which would compute another ring

@@ -60,7 +60,7 @@ func TestUpgradedHostIsDialled(t *testing.T) {
 	})
 }
 
-// Earlier releases read the stored Founding with ParseFounding, and do not start if that fails.
+// Earlier releases read the stored Genesis with ParseGenesis, and do not start if that fails.
 func TestRequireCheckpointsIsDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	if m.RequireCheckpoints() == nil {

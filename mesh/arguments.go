@@ -52,7 +52,7 @@ func isShellWord(name string) bool {
 	})
 }
 
-// commandArgsLocked names hosts for a command, as [State.Arguments] does.
+// commandArgsLocked names hosts for a command, as [State.CLINamer] does.
 func (m *members) commandArgsLocked(ids ...peer.ID) string {
 	st := State{Hosts: []Host{{ID: m.id, Record: Record{Nickname: m.opts.Nickname}}}}
 	for id, h := range m.hosts {

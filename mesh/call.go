@@ -83,7 +83,7 @@ func encodeCall(method string, body []byte) []byte {
 	return append(append([]byte{uint8(len(method))}, method...), body...)
 }
 
-// callInSession makes a call in an ordinary session, whose hellos also exchange the hosts' records and Foundings.
+// callInSession makes a call in an ordinary session, whose hellos also exchange the hosts' records and Genesis values.
 func (c *calls) callInSession(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
 	l, err := c.sessions.openLink(ctx, purposeCall, to, c.members.tunnelJoinAddr(to))
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // session.Dialer.Request. Its request is a sequence number u64 and the body of a msgCall, and a msgReply follows.
 //
 // It replaces the hellos only if they would tell neither side anything that bears on admission: both hosts know each
-// other as members, by the boot nonces that they run with, and have the same Founding. Otherwise the server declines,
+// other as members, by the boot nonces that they run with, and have the same Genesis. Otherwise the server declines,
 // and the client opens an ordinary session, which admits or refuses it as usual.
 
 // seqLen is the size of a quick call's sequence number.
@@ -42,7 +42,7 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 		return nil, session.ErrDeclined
 	}
 
-	// The handshake succeeds only if the server has the same boot nonces and Founding. The sequence number lets it
+	// The handshake succeeds only if the server has the same boot nonces and Genesis. The sequence number lets it
 	// refuse a replay.
 	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, founding)}
 	request := append(binary.BigEndian.AppendUint64(nil, c.lastSeq.Add(1)), call...)
@@ -57,7 +57,7 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 	return readReply(ctx, s)
 }
 
-// lookUpMember returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh,
+// lookUpMember returns the record of a host and the encoded Genesis. ok is false unless the host belongs to the mesh,
 // and this host knows which mesh that is.
 func (c *calls) lookUpMember(id peer.ID) (rec Record, founding []byte, ok bool) {
 	c.mu.Lock()
@@ -70,7 +70,7 @@ func (c *calls) lookUpMember(id peer.ID) (rec Record, founding []byte, ok bool) 
 	return h.rec, founding, err == nil
 }
 
-// quickContext is the client's boot nonce 8 | the server's 8 | Founding.
+// quickContext is the client's boot nonce 8 | the server's 8 | Genesis.
 func quickContext(client, server uint64, founding []byte) []byte {
 	b := binary.BigEndian.AppendUint64(nil, client)
 	b = binary.BigEndian.AppendUint64(b, server)

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 )
 
-// endlessDial is a Network whose dials block until they are cancelled.
+// endlessDial is a SocketFactory whose dials block until they are cancelled.
 type endlessDial struct{ SocketFactory }
 
 func (endlessDial) Dial(ctx context.Context, _ netip.AddrPort) (net.Conn, error) {

@@ -22,7 +22,7 @@ type lastHeard struct {
 	changedAt time.Time  // zero: not since this router started
 }
 
-// recordHeardAddrs stores the addresses of Options.HeardAt.
+// recordHeardAddrs stores the addresses of Options.ObservedAddrs.
 func (m *members) recordHeardAddrs(now time.Time) {
 	heard := m.opts.ObservedAddrs()
 
@@ -60,7 +60,7 @@ func (m *members) isDialable(addr netip.Addr) bool {
 	return checkEndpoint(netip.AddrPortFrom(addr, DefaultPort), m.meshID) == nil
 }
 
-// lastHeardLocked returns Host.LastHeard.
+// lastHeardLocked returns Host.LastAddr.
 func (m *members) lastHeardLocked(h *host) netip.AddrPort {
 	if !h.heard.addr.IsValid() {
 		return netip.AddrPort{}

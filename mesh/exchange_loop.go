@@ -12,7 +12,7 @@ import (
 	"weft/peer"
 )
 
-// foundingFanout is the number of live hosts that are notified immediately of a newly learned Founding.
+// foundingFanout is the number of live hosts that are notified immediately of a newly learned Genesis.
 const foundingFanout = 8
 
 // rootMismatch is a peer's root hash that differed from this host's on arrival.
@@ -34,7 +34,7 @@ func (x *exchanges) handlePeerRoot(from peer.ID, root [32]byte) {
 }
 
 // syncLoop sends the root hash to a random live host every second, and syncs with hosts whose root differs.
-// When this host learns its Founding, it starts several syncs concurrently.
+// When this host learns its Genesis, it starts several syncs concurrently.
 func (x *exchanges) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -50,7 +50,7 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-x.members.foundingLearned:
-			// Hosts that were waiting for a mesh together with this one learn the Founding from the hello of a sync.
+			// Hosts that were waiting for a mesh together with this one learn the Genesis from the hello of a sync.
 			ids := x.members.randomLiveHosts(foundingFanout)
 			wg.Go(func() {
 				for _, id := range ids {
@@ -72,7 +72,7 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 				x.gossip.sendTo(x.members.randomLiveHosts(1), rootDatagram(root))
 			}
 
-			// The Founding travels only in sessions, and equal roots trigger none.
+			// The Genesis travels only in sessions, and equal roots trigger none.
 			if time.Since(foundingSoughtAt) >= redialInterval && !x.members.isFounded() {
 				foundingSoughtAt = time.Now()
 				for _, id := range x.members.randomLiveHosts(1) {

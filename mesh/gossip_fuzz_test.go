@@ -84,7 +84,7 @@ func unopened(t testing.TB, s secret.Secret, id *peer.Identity, nickname string)
 	return m
 }
 
-// dialsTo is a Network whose dials all return the same connection.
+// dialsTo is a SocketFactory whose dials all return the same connection.
 type dialsTo struct {
 	SocketFactory // nil
 	conn          net.Conn

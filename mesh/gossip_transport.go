@@ -27,7 +27,7 @@ const (
 	memberStreams = 4       // of one member
 )
 
-// transport carries memberlist over a Network: one datagram socket and one listener on the control
+// transport carries memberlist over a SocketFactory: one datagram socket and one listener on the control
 // address. It returns errors of the sockets unchanged, since memberlist checks for *net.OpError by
 // type assertion.
 type transport struct {

@@ -37,7 +37,7 @@ type hello struct {
 	ProbeNonce uint64         // purposeProbe: the boot nonce to look for
 	Observed   netip.AddrPort // the receiver's address as the sender sees it; zero: not known
 	Record     []byte         // the sender's host record, signed; not verified by parseHello
-	Founding   []byte         // Founding.MarshalBinary; empty: not known
+	Founding   []byte         // Genesis.MarshalBinary; empty: not known
 	Ext        []wire.TLV
 }
 

@@ -61,7 +61,7 @@ func TestThreeHostsJoin(t *testing.T) {
 	})
 }
 
-// Hosts whose target starts later, hosts whose target has no Founding yet, and hosts with several targets all end
+// Hosts whose target starts later, hosts whose target has no Genesis yet, and hosts with several targets all end
 // up in one mesh.
 func TestTargetsThatStartLater(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
@@ -121,7 +121,7 @@ func TestUnreachableTarget(t *testing.T) {
 		})
 
 		if err := b.mesh.RemoveTargets([]string{"no.such.host:1"}); err != nil || len(b.mesh.Targets()) != 0 {
-			t.Errorf("Forget returned %v and left %v, want no targets", err, b.mesh.Targets())
+			t.Errorf("RemoveTargets returned %v and left %v, want no targets", err, b.mesh.Targets())
 		}
 		if err := b.mesh.RemoveTargets([]string{"no.such.host:1"}); err == nil {
 			t.Error("forgetting an unknown target succeeds")

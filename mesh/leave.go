@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	leavePush    = 8 // the most live hosts that Leave syncs with, in addition to its broadcast
+	leavePush    = 8 // the most live hosts that AnnounceStop syncs with, in addition to its broadcast
 	leaveTimeout = 3 * time.Second
 )
 
-// AnnounceStop announces that this host is stopping, so that peers mark it Left immediately instead of Failed a few
+// AnnounceStop announces that this host is stopping, so that peers mark it Stopped immediately instead of Failed a few
 // seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is
 // cancelled, or after the nearest one's Timeout(3 s), and immediately if there is no live peer.
 func (m *Mesh) AnnounceStop(ctx context.Context) error {

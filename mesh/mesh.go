@@ -251,7 +251,7 @@ func (m *Mesh) SetFullState(f func() []oplog.Draft) {
 	m.writer.fullState = f
 }
 
-// ClearMembership removes the Founding, the secret and the invitations from a store, for a host that is not a member of that
+// ClearMembership removes the Genesis, the secret and the invitations from a store, for a host that is not a member of that
 // mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
 func ClearMembership(s Store) error {
 	meta, err := s.Load(bucketMesh)
@@ -286,7 +286,7 @@ func (m *Mesh) Refresh() {
 func (m *Mesh) Ready() <-chan struct{} { return m.ready }
 
 // Run participates in the mesh until ctx is cancelled, and returns once its goroutines have exited. It does
-// not announce the shutdown: see Leave. An error means that startup failed, for example because a port is in
+// not announce the shutdown: see AnnounceStop. An error means that startup failed, for example because a port is in
 // use.
 func (m *Mesh) Run(ctx context.Context) error {
 	// Each start opens a new epoch of this host's oplog. That also signs the record, which sessions and gossip need.

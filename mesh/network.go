@@ -6,7 +6,7 @@ import (
 	"net/netip"
 )
 
-// hostNetwork is the Network backed by this machine's sockets.
+// hostNetwork is the SocketFactory backed by this machine's sockets.
 type hostNetwork struct{}
 
 // maxSegment is the MSS of all TCP connections. Inside the tunnel, packets must fit weftwg's minimum MTU of

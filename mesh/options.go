@@ -25,7 +25,7 @@ type Options struct {
 
 	Genesis Genesis // zero: use the stored one, or else learn it from a peer
 
-	// Accept returns an error if this host must not join a mesh with the given Founding. Both sides see the
+	// Accept returns an error if this host must not join a mesh with the given Genesis. Both sides see the
 	// error. It is called with no lock held, before the hosts accept each other. If nil, any mesh is
 	// accepted.
 	Accept func(Genesis) error
@@ -50,7 +50,7 @@ type Options struct {
 	// ViaDefaultRoute reports whether packets to an address take the default route: see Host.Withheld. It is called
 	// with no lock held. If it is nil, no address is withheld.
 	ViaDefaultRoute func(netip.Addr) bool
-	// OnAddresses, if not nil, is called when Host.Withheld changes, or when Host.LastHeard changes to an address that
+	// OnAddresses, if not nil, is called when Host.Withheld changes, or when Host.LastAddr changes to an address that
 	// the host does not advertise. It must not block or call the Mesh.
 	OnAddresses func()
 
@@ -63,14 +63,14 @@ type Options struct {
 	Release string
 	// Features are advertised in this host's record.
 	Features Features
-	// VaryingFeatures returns further ones, which may change. It is called like Device, and may be nil.
+	// VaryingFeatures returns further ones, which may change. It is called like DeviceGeneration, and may be nil.
 	VaryingFeatures func() Features
 
 	Targets []string // host[:port]; resolved on every attempt
 	// BootstrapPeers is the subset of Targets that every host lists at launch, in order; see bootstrap.go.
 	BootstrapPeers []string
 
-	// NewGenesis returns the Founding to use if this host is elected to create the mesh. Run calls it with no lock
+	// NewGenesis returns the Genesis to use if this host is elected to create the mesh. Run calls it with no lock
 	// held. If nil, this host never creates a mesh.
 	NewGenesis func() (Genesis, error)
 

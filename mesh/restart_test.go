@@ -222,7 +222,7 @@ func TestCrashAndStop(t *testing.T) {
 		t.Logf("stop known after %v", took)
 		advance(time.Minute)
 		if a.sees(c) != Stopped || b.sees(c) != Stopped {
-			t.Errorf("the host does not remain Left\n%s", w.dump())
+			t.Errorf("the host does not remain Stopped\n%s", w.dump())
 		}
 
 		c.launch()

@@ -66,7 +66,7 @@ func newHostile(f *testing.F) *hostile {
 	return member
 }
 
-// target returns a host that knows only the mesh's Founding and the hostile member.
+// target returns a host that knows only the mesh's Genesis and the hostile member.
 func (h *hostile) target(t testing.TB) *Mesh {
 	t.Helper()
 	m := unopened(t, h.secret, h.host, "")

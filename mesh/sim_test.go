@@ -326,7 +326,7 @@ func (s *sim) goDown() {
 	switch s.rng.IntN(3) {
 	case 0:
 		s.tell("%s: stops", a.name)
-		// Leave may fail, because a partitioned host cannot notify any peer.
+		// AnnounceStop may fail, because a partitioned host cannot notify any peer.
 		if err := a.mesh.AnnounceStop(s.t.Context()); err != nil {
 			s.tell("%s: %v", a.name, err)
 		}

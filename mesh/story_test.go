@@ -32,7 +32,7 @@ func TestStoryOfAJoin(t *testing.T) {
 			A: in the mesh of A; knows no other host
 			B: in no mesh; knows no other host`)
 
-		// B dials A's join port. The hellos carry the records and A's Founding, and a sync carries the oplogs. So
+		// B dials A's join port. The hellos carry the records and A's Genesis, and a sync carries the oplogs. So
 		// each host knows all about the other before there is a tunnel. The server creates its side first, or it would
 		// drop the client's WireGuard handshake. A host counts as alive only once gossip has seen it through the tunnel.
 		if err := b.mesh.AddTargets([]string{a.target()}, false); err != nil {

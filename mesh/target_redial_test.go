@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// movingName is a Network with one name whose address can change. It counts the lookups.
+// movingName is a SocketFactory with one name whose address can change. It counts the lookups.
 type movingName struct {
 	SocketFactory
 	mu    sync.Mutex

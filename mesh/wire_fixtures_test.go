@@ -133,7 +133,7 @@ func TestWireV1Gossip(t *testing.T) {
 			t.Errorf("AppendDigest = %x, want %x", got, fixtures["digest"])
 		}
 		if got := r.EntriesToSend(digest, author); len(got) != 0 {
-			t.Errorf("Missing = %v, want none", got)
+			t.Errorf("EntriesToSend = %v, want none", got)
 		}
 	})
 
@@ -191,7 +191,7 @@ func TestWireV1(t *testing.T) {
 	t.Run("founding", func(t *testing.T) {
 		got, err := ParseGenesis(fixtures["founding"])
 		if err != nil {
-			t.Fatalf("ParseFounding: %v", err)
+			t.Fatalf("ParseGenesis: %v", err)
 		}
 		if want := wireFounding(); got != want {
 			t.Errorf("founding = %v, want %v", got, want)

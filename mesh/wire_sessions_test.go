@@ -32,7 +32,7 @@ const sessionsFile = "testdata/wire-v1-sessions.txt"
 // wireScene describes one of the recorded sessions.
 type wireScene struct {
 	name    string
-	founded bool // the client knows the mesh's Founding
+	founded bool // the client knows the mesh's Genesis
 	outside bool // the session runs on the underlay
 	// how many entries each side holds of the server's, the client's and the third host's oplog
 	server, client [3]int

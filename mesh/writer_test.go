@@ -14,7 +14,7 @@ import (
 )
 
 // A host leaves when its epoch has no room for that entry, or while it is opening the next epoch. Its peers see it
-// as Left anyway.
+// as Stopped anyway.
 func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)

@@ -15,7 +15,7 @@ import (
 )
 
 // These callbacks let a component use one that createComponents creates after it. A method value such as
-// w.tunnels.Silent would capture the nil pointer; these read the field when they are called.
+// w.tunnels.IsUnresponsive would capture the nil pointer; these read the field when they are called.
 
 func (w *wiring) wakeNames() { w.names.Wake() }
 

@@ -31,7 +31,7 @@ func (f Facts) needsNoAction(n report.Notice) bool {
 	case report.NoticeQuorumAtRisk:
 		return f.peersAreStopped()
 	case report.NoticeSpaceAtRisk:
-		// Only the text of the notice tells whether this host has free addresses left: see package space.
+		// Only the text of the notice tells whether this host has free addresses left: see package addrspace.
 		hasRoom := strings.HasPrefix(n.Message, "unreachable hosts own") && !strings.Contains(n.Message, " has 0 free")
 		return hasRoom && f.peersAreStopped()
 	}

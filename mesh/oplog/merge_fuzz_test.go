@@ -269,7 +269,7 @@ func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 	return err
 }
 
-// provenEntry returns what Prove returns for a valid entry.
+// provenEntry returns what VerifyEntries returns for a valid entry.
 func provenEntry(t fataler, s secret.Secret, e Entry) VerifiedEntry {
 	t.Helper()
 	p := VerifiedEntry{Entry: e}

@@ -89,7 +89,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	}
 	logs := one.EntriesToSend(two.Digest(), newIdentity(t).ID())
 	if len(logs) != 1 || logs[0][0].Epoch != 10 {
-		t.Fatalf("Missing = %v, want one oplog of epoch 10", logs)
+		t.Fatalf("EntriesToSend = %v, want one oplog of epoch 10", logs)
 	}
 	mergeRequested(two, before)
 	if epoch(two) != 10 || one.Root() != two.Root() {

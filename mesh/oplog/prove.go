@@ -15,7 +15,7 @@ type VerifiedEntry struct {
 }
 
 // VerifyEntries verifies entries, at about 70 µs each, so call it with no lock held. keys holds the known identities,
-// and Prove adds those from valid epoch headers. Invalid entries are passed to reject, which reports whether
+// and VerifyEntries adds those from valid epoch headers. Invalid entries are passed to reject, which reports whether
 // to continue.
 func VerifyEntries(
 	entries []Entry,

@@ -226,7 +226,7 @@ func TestProve(t *testing.T) {
 		return true
 	})
 	if len(out) != 2 || len(rejected) != 3 {
-		t.Errorf("Prove accepted %d entries and rejected %v, want 2 accepted and 3 rejected", len(out), rejected)
+		t.Errorf("VerifyEntries accepted %d entries and rejected %v, want 2 accepted and 3 rejected", len(out), rejected)
 	}
 }
 
@@ -362,7 +362,7 @@ func TestForkShowsInDigest(t *testing.T) {
 		t.Error("a third host does not learn of the fork")
 	}
 	if got := a.EntriesToSend(b.Digest(), peer.ID{}); len(got) != 0 {
-		t.Errorf("Missing after the fork was settled = %v, want nothing", got)
+		t.Errorf("EntriesToSend after the fork was settled = %v, want nothing", got)
 	}
 
 	// The author's next epoch counts as usual.

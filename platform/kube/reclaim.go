@@ -14,7 +14,7 @@ import (
 )
 
 // reclaimAfter is how long the router must have missed a former node. The voters refuse a removal until they have
-// missed the node for space.MinAbsence, and they can notice its failure some seconds after this router.
+// missed the node for addrspace.MinAbsence, and they can notice its failure some seconds after this router.
 const reclaimAfter = time.Minute + 15*time.Second
 
 // deferPerNode is how long an agent leaves the reclaiming to each node ahead of it, before it checks that they exist.

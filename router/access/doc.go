@@ -2,14 +2,14 @@
 // kernel matches addresses, which change whenever a container starts on any host. So the package turns the rules of the
 // local containers into the firewall's sets, and keeps those in step with the names of all hosts.
 //
-// It sends no packet and answers no peer: package access parses rules, package host writes the sets, package denied
+// It sends no packet and answers no peer: package accessrule parses rules, package host writes the sets, package denylog
 // lists what they have denied, and package explain serves `weft doctor`.
 //
 // # Terms
 //
 //   - A target is one local address. It is guarded if its container has rules, and then accepts only what is granted.
 //     It is closed if those rules cannot be applied.
-//   - A grant is one element of the firewall's sets: a target, a range of sources and a range of ports ([host.Grant]).
+//   - A grant is one element of the firewall's sets: a target, a range of sources and a range of ports ([host.AllowRule]).
 //     It has nothing to do with a grant of address space.
 //   - A role is what a host announces about one of its addresses: that it is guarded, or that the host's published
 //     ports connect from it.
@@ -21,7 +21,7 @@
 //	Guard.Observe   reads the name table and the roles
 //	MakePlan        resolves api, checks that its host owns 10.33.0.2, and grants 10.33.0.2 -> 10.32.0.1 port 5432
 //	Guard.Adopt     publishes the plan, which is immutable; all other methods only read it
-//	host.Host.Set   writes [Plan.Host] to the kernel
+//	host.Host.Apply   writes [Plan.Host] to the kernel
 //
 // The caller makes these calls in that order, one reconciliation at a time. The plan remembers that it has consulted
 // the name api. When another replica of api starts, [Guard.Run] notices and requests the next reconciliation.

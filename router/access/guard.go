@@ -44,7 +44,7 @@ type Options struct {
 	DockerAnswers func() bool
 }
 
-// Containers is the part of attach.Containers that a Guard uses.
+// Containers is the part of attach.Manager that a Guard uses.
 type Containers interface {
 	NameOf(key string) string
 	Restricted() []netip.Addr

@@ -25,7 +25,7 @@ func ballotBackoff(n int) time.Duration {
 // jitter must be longer than that to separate two proposers.
 func ballotRTTAllowance(rtt time.Duration) time.Duration { return 3*rtt + rand.N(4*rtt+1) }
 
-// proposer holds the takeovers that this host proposes, and paces their ballots. Space.mu guards it.
+// proposer holds the takeovers that this host proposes, and paces their ballots. Manager.mu guards it.
 type proposer struct {
 	queued        map[peer.ID]proposal // dead hosts whose space is to be taken over
 	lastSubject   peer.ID              // the subject of the last ballot

@@ -10,7 +10,7 @@ import (
 	"weft/peer"
 )
 
-// A lasting mesh (see mesh.Founding.IsLasting) makes its first checkpoint once replacing hosts has worn it, or it has
+// A lasting mesh (see mesh.Genesis.AllowsCheckpoints) makes its first checkpoint once replacing hosts has worn it, or it has
 // removed a few dozen voters, and all members support that. The checkpoint shuts out releases up to 0.10.0 for good.
 // These thresholds are part of the protocol, so changing one needs a feature bit.
 const (
@@ -18,7 +18,7 @@ const (
 	firstCheckpointAt = 25
 	// More removed voters than this justify a checkpoint, because every router reads their oplogs at each change.
 	maxFormerVoters = 4 * maxAwaited
-	// rememberedRemovals is ipam.Env.Remember.
+	// rememberedRemovals is ipam.Inputs.TakeoversToKeep.
 	rememberedRemovals = 1024
 )
 

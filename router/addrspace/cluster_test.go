@@ -96,7 +96,7 @@ func (h *cluster) add(ephemeral time.Duration, edit ...func(*node)) *node {
 	return b
 }
 
-// start runs a host's mesh and Space on its state directory.
+// start runs a host's mesh and Manager on its state directory.
 func (h *cluster) start(b *node, fresh bool) {
 	dir := filepath.Join(h.dir, b.name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -7,9 +7,9 @@
 //
 //	all oplogs ── payload.Fold ──► facts ──► ipam.Ledger ──► who owns what: the allocator and the tunnels
 //	    ▲                                        │
-//	    │                                        │ Ledger.Next ◄── ipam.Env: who is dead, what the operator wants
+//	    │                                        │ Ledger.Next ◄── ipam.Inputs: who is dead, what the operator wants
 //	    │                                        ▼
-//	    └── this host's oplog ◄── Space.Propose appends this host's next facts
+//	    └── this host's oplog ◄── Manager.AppendPendingFacts appends this host's next facts
 //
 // A new fact triggers a reconciliation on each host that receives it. A ringView holds the results of the first line
 // for one state of the mesh, and env.go computes the Env.
@@ -25,23 +25,22 @@
 //	└──────────── it is reset or evicted ───────────────┘                up, without addresses
 //
 // Each host measures deadAfter for itself, and starts again when its router restarts. Whether a host is removed follows
-// from the oplogs. A dead host keeps its addresses until it is removed, because it may merely be partitioned. The code
-// has these further words:
+// from the oplogs. A dead host keeps its addresses until it is removed, because it may merely be partitioned. There
+// are these further terms:
 //
-//   - Gone and Departed both mean reset; see ringView.wasReset. Such a host normally hands its space over first
-//     (leave.go), and then needs no takeover. mesh.Left means only stopped: that host is down, like one that has
+//   - A host that was reset (see ringView.wasReset) normally hands its space over first
+//     (leave.go), and then needs no takeover. A host that is only mesh.Stopped is down, like one that has
 //     failed.
-//   - Mortal means that a takeover of the host would change something.
 //   - Expired means ephemeral, and down for longer than its timeout. A voter takes it over without being asked, as it
 //     does an evicted host that has been granted space since its takeover.
 //   - Awaited means removed, but still dialled in case it returns.
-//   - In doubt means that this host's state file may lack its latest facts, as after a reboot, a restore, or a pause of
-//     more than 30 s. The doubt ends when a peer confirms its oplog, or by `weft prime --alone`. A sole member needs
+//   - This host's state may be stale if its state file may lack its latest facts, as after a reboot, a restore, or a pause of
+//     more than 30 s. That ends when a peer confirms its oplog, or by `weft prime --alone`. A sole member needs
 //     neither, unless there is evidence that its state is stale.
 //
 // # Lasting meshes, and forgetting
 //
-// A mesh is lasting if release 0.11.0 or later has created it. That is a mark in its mesh.Founding, so no upgrade adds
+// A mesh is lasting if release 0.11.0 or later has created it. That is a mark in its mesh.Genesis, so no upgrade adds
 // it. Only a lasting mesh makes checkpoints: bases that hosts accept without the votes that led to them, and that keep
 // only the last 1,024 takeovers. Its history therefore stays bounded, however many hosts it replaces. The first
 // checkpoint shuts out earlier releases, so it waits until all members support it, and the mesh has removed more than
@@ -61,9 +60,9 @@
 //
 // C owns 10.47.253.0/24, and has been down for a minute. ipam/testdata/stories/1-takeover.txt shows the facts.
 //
-//  1. [Space.RemovePeer] checks that C is dead, queues the takeover, requests a reconciliation, and waits. If A is not
+//  1. [Manager.RemovePeer] checks that C is dead, queues the takeover, requests a reconciliation, and waits. If A is not
 //     a voter, it asks one to queue it.
-//  2. [Space.Propose] finds the takeover in the Env, and appends a vote. The other voters reply in their own
+//  2. [Manager.AppendPendingFacts] finds the takeover in the Inputs, and appends a vote. The other voters reply in their own
 //     reconciliations, but only if they too consider C dead. A majority decides it.
 //  3. Every other member confirms the decision, once it considers C dead too.
 //  4. With all confirmations, A knows which of C's grants were accepted. It accepts the rest, here the whole /24, and
@@ -72,19 +71,19 @@
 // # Invariants
 //
 //  1. A grant is in the donor's oplog, and gone from its allocator, before the donor replies or allocates again
-//     (Space.writeGrantsLocked, under Space.mu).
-//  2. A host in doubt neither grants, accepts nor votes, because it could contradict a fact that it has forgotten
-//     (Space.checkMayGrantLocked, Space.checkMayAccept, Space.Propose). If it was merely not running, and no peer
+//     (Manager.writeGrantsLocked, under Manager.mu).
+//  2. A host whose state may be stale neither grants, accepts nor votes, because it could contradict a fact that it has forgotten
+//     (Manager.checkMayGrantLocked, Manager.checkMayAccept, Manager.AppendPendingFacts). If it was merely not running, and no peer
 //     appears within 10 s, it normally allocates from its own space (freshness.allocationBlockage). It does not if it
 //     is ephemeral, and so may have been removed. Nor does it while a peer's tunnel sends packets, because a peer whose
 //     router is down still applies its rules for an address's former holder.
-//  3. A host that was removed stops allocating its former addresses before it confirms that (Space.appendNext). No host
-//     accepts a grant while it writes a confirmation (Space.appendMu).
+//  3. A host that was removed stops allocating its former addresses before it confirms that (Manager.appendNext). No host
+//     accepts a grant while it writes a confirmation (Manager.appendMu).
 //  4. A takeover is refused beforehand if its facts would not fit into the new owner's oplog, because it would stay
 //     pending and block every base (takeover_room.go).
-//  5. A host drops obsolete facts only once its own oplog holds the base and its proof ([Space.Obsolete]).
+//  5. A host drops obsolete facts only once its own oplog holds the base and its proof ([Manager.Obsolete]).
 //  6. Before it votes for a checkpoint or drops facts for one, a host shuts out the releases that cannot read one
-//     (Space.prepareVotes, Space.adoptCheckpoint). That is on disk first, and also rules out a rollback to them; see
+//     (Manager.prepareVotes, Manager.adoptCheckpoint). That is on disk first, and also rules out a rollback to them; see
 //     package mesh.
 //
 // # Crashes, partitions and mixed releases
@@ -96,7 +95,7 @@
 // member that owns less.
 //
 // After a restore, the first peer to answer may itself have missed this host's last grant. So the router records that
-// grant outside the state file, and a host that lacks it stays in doubt, and allocates nothing. That ends when the
+// grant outside the state file, and a host that lacks it keeps treating its state as stale, and allocates nothing. That ends when the
 // grant is back in its oplog, or the recipient has synced with it, or was removed, reset or evicted. A rollback of the
 // whole disk defeats this; freshness_lastgrant.go lists the remaining risks.
 //
@@ -117,12 +116,12 @@
 //
 // # What the caller must do
 //
-// A Space is safe for concurrent use, and its type describes its two locks.
+// A Manager is safe for concurrent use, and its type describes its two locks.
 //
-//  1. Call [New], [Space.Start], [Space.Restore] with the addresses of local containers, and [Space.Run].
-//  2. Connect the mesh to [Space.Handle], [Space.FullState], [Space.Obsolete], [Space.IsRequired] and
-//     [Space.IsRemoved].
-//  3. In each reconciliation, call [Space.Propose] and [Space.Refresh], and then signal Options.Passes.
-//  4. Store what [Space.Obtain] returns before a container uses it. Announce no address that is [Space.Foreign].
-//  5. Record [Space.LastGrant] outside the state file, for the next router; see freshness_lastgrant.go.
+//  1. Call [New], [Manager.Start], [Manager.Restore] with the addresses of local containers, and [Manager.Run].
+//  2. Connect the mesh to [Manager.Handle], [Manager.FullState], [Manager.Obsolete], [Manager.IsRequired] and
+//     [Manager.IsRemoved].
+//  3. In each reconciliation, call [Manager.AppendPendingFacts] and [Manager.Refresh], and then signal Options.Passes.
+//  4. Store what [Manager.Allocate] returns before a container uses it. Announce no address that is [Manager.UnusableAddrs].
+//  5. Record [Manager.LastGrant] outside the state file, for the next router; see freshness_lastgrant.go.
 package addrspace

@@ -87,7 +87,7 @@ func (sp *Manager) deadSetLocked(ring *ringView, now time.Time) map[ipam.HostID]
 	return dead
 }
 
-// unmetLocked returns ipam.Env.Unmet, which is nil unless this host has just joined. A host that has restarted waits as
+// unmetLocked returns ipam.Inputs.NeverReached, which is nil unless this host has just joined. A host that has restarted waits as
 // usual, because takeovers did wait for it. mu is held.
 func (sp *Manager) unmetLocked(ring *ringView) func(ipam.HostID) bool {
 	// By then, the hosts that it learned of on joining count as dead.

@@ -48,7 +48,7 @@ func (sp *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
 	return expired
 }
 
-// autoRemovalsLocked returns the expired hosts whose takeovers fit into this host's oplog, for ipam.Env.Expired. mu is
+// autoRemovalsLocked returns the expired hosts whose takeovers fit into this host's oplog, for ipam.Inputs.Expired. mu is
 // held.
 func (sp *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
 	// The second half of the oplog is left to the operator, who may have to resolve what blocks the takeovers.

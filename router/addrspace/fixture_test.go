@@ -33,7 +33,7 @@ type noTunnel struct{}
 func (noTunnel) Connect(context.Context, mesh.Record, netip.AddrPort, bool) error { return nil }
 func (noTunnel) LastReceive(peer.ID) (time.Duration, bool)                        { return 0, false }
 
-// testHost is a host of a mesh. Its Space can be restarted from the same directories.
+// testHost is a host of a mesh. Its Manager can be restarted from the same directories.
 type testHost struct {
 	t                testing.TB
 	stateDir, runDir string
@@ -69,7 +69,7 @@ func newBootstrapHost(t testing.TB) *testHost {
 	return f
 }
 
-// testSpace is a Space with a real mesh and a real state file. It starts no goroutines.
+// testSpace is a Manager with a real mesh and a real state file. It starts no goroutines.
 type testSpace struct {
 	*Manager
 	file     *statefile.File
@@ -185,7 +185,7 @@ func (f *testHost) controlAddr() netip.Addr {
 	return peer.ControlAddr(f.secret.MeshID().Control(), f.id.ID())
 }
 
-// startOn starts a Space whose mesh runs on a host of net until the test ends. It needs a synctest bubble.
+// startOn starts a Manager whose mesh runs on a host of net until the test ends. It needs a synctest bubble.
 func (f *testHost) startOn(net *simnet.Net, addr netip.Addr) *testSpace {
 	f.t.Helper()
 	f.network = net.Host(addr.String(), addr, f.controlAddr())

@@ -60,7 +60,7 @@ func (f *fleet) join(ephemeral time.Duration) *member {
 	return m
 }
 
-// run starts a host's mesh and Space, and reconciles as a router does: only after a change or a poke.
+// run starts a host's mesh and Manager, and reconciles as a router does: only after a change or a poke.
 func (f *fleet) run(h *testHost) *member {
 	f.n++
 	h.calls = &f.calls

@@ -30,11 +30,11 @@ var errUnconfirmed = &api.Error{
 	HTTPStatus: http.StatusServiceUnavailable,
 }
 
-// freshness tracks whether this host's state may be stale; see statefile.Doubt. Space.mu serializes suspend
+// freshness tracks whether this host's state may be stale; see statefile.Doubt. Manager.mu serializes suspend
 // detection and confirmation.
 type freshness struct {
 	opts        *Options
-	mesh        *mesh.Mesh // set by Space.Start
+	mesh        *mesh.Mesh // set by Manager.Start
 	startedAt   time.Time
 	currentRing func() (*ringView, error)
 

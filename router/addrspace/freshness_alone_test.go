@@ -63,7 +63,7 @@ func TestRebootedHostOnlyAllocates(t *testing.T) {
 		_, removal := sp.RemovePeer(t.Context(), host.founding.Founder.String(), true)
 		for what, err := range map[string]error{"grant": grantRefusal(sp), "take": sp.checkMayAccept(), "rmpeer": removal} {
 			if !errors.Is(err, ipam.ErrMayBeStale) {
-				t.Errorf("%s returned %v, want ErrUnproven", what, err)
+				t.Errorf("%s returned %v, want ErrMayBeStale", what, err)
 			}
 		}
 		if _, err := os.Stat(filepath.Join(host.runDir, statefile.MarkName)); err == nil {
@@ -99,7 +99,7 @@ func TestRebootedHostWaitsOnce(t *testing.T) {
 				t.Errorf("it waits again: %v, %v", err, sp.CheckConfirmed())
 			}
 			if err := grantRefusal(sp); !errors.Is(err, ipam.ErrMayBeStale) {
-				t.Errorf("a grant returned %v, want ErrUnproven", err)
+				t.Errorf("a grant returned %v, want ErrMayBeStale", err)
 			}
 		}
 	})

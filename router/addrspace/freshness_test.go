@@ -198,7 +198,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 
 		sp.sleep(statefile.MaxPause + time.Second)
 		if err := try(sp); !errors.Is(err, ipam.ErrMayBeStale) {
-			t.Errorf("%s after a suspend returned %v, want ErrUnproven", what, err)
+			t.Errorf("%s after a suspend returned %v, want ErrMayBeStale", what, err)
 		}
 		if sp.doubt() != statefile.Asleep {
 			t.Errorf("%s: the state is possibly stale because %q", what, sp.doubt())
@@ -384,7 +384,7 @@ func TestSoleHostWaitsForADistantPeer(t *testing.T) {
 	})
 }
 
-// awaitsConfirmation runs the Space until end is called.
+// awaitsConfirmation runs the Manager until end is called.
 func (sp *testSpace) awaitsConfirmation() (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})

@@ -297,7 +297,7 @@ func (sp *Manager) checkMayAccept() error {
 }
 
 // acceptGrants writes the entries for acceptAndReconcile. key is the donor's identity key. Holding appendMu keeps
-// Propose from concurrently confirming a takeover of the donor.
+// AppendPendingFacts from concurrently confirming a takeover of the donor.
 func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
@@ -318,7 +318,7 @@ func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) e
 	return err
 }
 
-// checkMayGrantLocked returns an error if this host cannot grant addresses now. Unless the error is ipam.ErrUnproven,
+// checkMayGrantLocked returns an error if this host cannot grant addresses now. Unless the error is ipam.ErrMayBeStale,
 // it cannot allocate them either. mu is held.
 func (sp *Manager) checkMayGrantLocked() error {
 	doubt := sp.refreshDoubtLocked()

@@ -109,7 +109,7 @@ type refillBackoff struct {
 	delay     time.Duration
 }
 
-// refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
+// refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Preallocations.
 func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
 	if state.view != ring {
 		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)

@@ -89,7 +89,7 @@ func (v *ringView) findHost(st *mesh.State, name string) (mesh.Host, error) {
 	return FindPeer(v.withoutReplaced(st), name)
 }
 
-// Arguments is mesh.State.Arguments for the names that Find resolves.
+// Arguments is mesh.State.CLINamer for the names that Find resolves.
 func (sp *Manager) Arguments(st *mesh.State) func(peer.ID) string {
 	return sp.cachedRing.Load().withoutReplaced(st).CLINamer()
 }

@@ -21,7 +21,7 @@ const (
 // promise records when a peer first requested a handover, and until when a reset is blocked.
 type promise struct{ firstAskedAt, expiresAt time.Time }
 
-// promises holds this host's promises by peer. Space.mu guards it.
+// promises holds this host's promises by peer. Manager.mu guards it.
 type promises map[peer.ID]promise
 
 // promiseToAccept agrees to accept a peer's space, or returns an error. It blocks a reset meanwhile; otherwise two

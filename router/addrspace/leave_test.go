@@ -165,7 +165,7 @@ func TestLastHostResetsAfterRmpeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if to, err := reset.FindRecipient(t.Context()); err != nil || !to.IsZero() {
-			t.Errorf("FindTaker = %v, %v; want no recipient and no error", to, err)
+			t.Errorf("FindRecipient = %v, %v; want no recipient and no error", to, err)
 		}
 	})
 }

@@ -73,7 +73,7 @@ func (sp *Manager) CheckAllocated(key string, obtained []ipam.Allocation, had []
 	return nil
 }
 
-// UndoAllocate undoes Obtain. had lists the container's previous allocations: an address among them is kept, with its
+// UndoAllocate undoes Allocate. had lists the container's previous allocations: an address among them is kept, with its
 // previous prefix length.
 func (sp *Manager) UndoAllocate(al ipam.Allocation, had []ipam.Allocation) {
 	sp.mu.Lock()
@@ -101,7 +101,7 @@ func (sp *Manager) Move(addr netip.Addr, from, to string) {
 	}
 }
 
-// HoldFor has the next Obtain for a container prefer an address in subnet, even one that is on hold for another
+// HoldFor has the next Allocate for a container prefer an address in subnet, even one that is on hold for another
 // container. It reports false if this host cannot allocate that address.
 func (sp *Manager) HoldFor(key string, addr netip.Addr, subnet netip.Prefix) bool {
 	sp.mu.Lock()

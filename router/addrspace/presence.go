@@ -8,7 +8,7 @@ import (
 	"weft/peer"
 )
 
-// presence records when the other hosts were reachable, since this router started. Space.mu guards it.
+// presence records when the other hosts were reachable, since this router started. Manager.mu guards it.
 type presence struct {
 	startedAt time.Time // of this router
 	// when this router first heard of a host; zero: at its first recordLiveness

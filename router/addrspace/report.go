@@ -237,7 +237,7 @@ func TakenBy(st *mesh.State, l *ipam.Ledger, id peer.ID) string {
 type statusInputs struct {
 	waiting, priming         bool           // calls wait for an address, or in Prime
 	staleBlockage            blockage       // see freshness.allocationBlockage
-	adoptionErr              error          // see Space
+	adoptionErr              error          // see Manager
 	hasSpace, otherReachable bool           // this host has usable space; a reachable peer has space
 	keptFor                  []netip.Prefix // the subnets in use that have its only free addresses
 	ownersBlockage           blockage       // the unreachable owners that the calls wait for

@@ -36,7 +36,7 @@ type ringView struct {
 }
 
 // wasReset reports whether a host's oplog here has its departure, so that all its facts are known too. In contrast,
-// mesh.Host.Departed is also true if only the tombstone has arrived, without the oplog.
+// mesh.Host.WasReset is also true if only the tombstone has arrived, without the oplog.
 func (v *ringView) wasReset(id peer.ID) bool { return v.Folded.Gone[id] }
 
 // currentRing returns who owns which addresses in the newest state of the mesh, which may be ahead of the last

@@ -17,7 +17,7 @@ import (
 	"weft/router/statefile"
 )
 
-// Options holds the configuration and dependencies of a Space.
+// Options holds the configuration and dependencies of a Manager.
 type Options struct {
 	ID       peer.ID
 	MeshID   secret.MeshID
@@ -32,7 +32,7 @@ type Options struct {
 	Founded       bool         // this launch created the mesh
 	Ephemeral     bool         // this host never votes
 	Targets       []string     // the hosts to join, as given at the launch
-	LastGrant     ipam.Grant   // what Space.LastGrant of an earlier router returned; zero: there is no record
+	LastGrant     ipam.Grant   // what Manager.LastGrant of an earlier router returned; zero: there is no record
 
 	Passes   *wait.Broadcast             // signaled after every reconciliation
 	Poke     func()                      // requests a reconciliation without blocking
@@ -50,7 +50,7 @@ type Options struct {
 	LastReceive func(peer.ID) (time.Duration, bool)
 }
 
-// Manager manages this host's part of the mesh's address range. Create it with New, then call Start, Restore and
+// Manager holds this host's part of the mesh's address range. Create it with New, then call Start, Restore and
 // Run, in that order.
 type Manager struct {
 	opts             Options
@@ -96,7 +96,7 @@ type demand struct {
 	peerAskedAt  time.Time      // when a peer last requested space before the ring was seeded
 }
 
-// New returns a Space. It does not allocate until Start and Restore have been called.
+// New returns a Manager. It does not allocate until Start and Restore have been called.
 func New(o Options) *Manager {
 	sp := &Manager{
 		opts:             o,

@@ -41,7 +41,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 		t.Fatalf("takeovers = %v, want one", ts)
 	}
 
-	// For the version, see ipam.Takeover.Brings.
+	// For the version, see ipam.Takeover.CompletedBy.
 	body, err = payload.EncodeFact(ipam.Fact{By: to, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: from, To: to, Version: ts[0].ID << 13}})
 	if err != nil {
 		t.Fatal(err)

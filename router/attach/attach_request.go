@@ -34,7 +34,7 @@ type Request struct {
 	Labels map[string]string `json:"labels,omitempty"`
 
 	spec  *Spec        // set by AttachSpec, instead of Container
-	check func() error // see [Own.AttachIf]; may be nil
+	check func() error // see [RouterNamespaces.AttachIf]; may be nil
 }
 
 // Changed is the result of an attach or a detach.

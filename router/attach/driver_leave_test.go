@@ -77,7 +77,7 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 	h.really("c1[10.32.6.1/24]")
 	for _, l := range h.Workloads(nil) {
 		if l.Running == hasAddr(l.Addrs, shop.Addr()) {
-			t.Errorf("before shop is joined, Local lists %v with Running=%t", l.Addrs, l.Running)
+			t.Errorf("before shop is joined, Workloads lists %v with Running=%t", l.Addrs, l.Running)
 		}
 	}
 

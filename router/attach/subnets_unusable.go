@@ -65,7 +65,7 @@ func (s *store) usesSubnet(subnet netip.Prefix) bool {
 func isUnusable(p netip.Prefix) bool { return host.CheckRoute(p.Masked()) != nil }
 
 // Unusable returns the stored addresses whose subnets overlap a reserved range, sorted. The caller must treat them as
-// [Foreign.Stray].
+// [UnusableAddrs.Lost].
 func Unusable(cs *Manager) (all []ipam.Allocation) {
 	cs.store.with(func(tx *storeTx) {
 		for _, a := range tx.attached {

@@ -65,7 +65,7 @@ type Mesh interface {
 	Call(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 }
 
-// Tunnels is the part of tunnel.Tunnels that diagnostics use.
+// Tunnels is the part of tunnel.Manager that diagnostics use.
 type Tunnels interface {
 	Path(peer.ID) (path, endpoint string)
 	Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]wireguard.PingResult, error)

@@ -11,7 +11,7 @@ import (
 )
 
 // MethodLinks is the RPC that fetches another host's tunnels for the web UI. The request is empty, and the reply is
-// a JSON list of page.Link.
+// a JSON list of webui.Link.
 const MethodLinks = "page.links"
 
 // maxLinks is the maximum number of hosts in a mesh.

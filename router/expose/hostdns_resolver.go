@@ -38,7 +38,7 @@ type resolver struct {
 	domains         []string
 	noServer        bool // see Options.NoHostDNS
 	log             *slog.Logger
-	upstreamServers func() ([]netip.Addr, error)                                // dns.BehindResolved
+	upstreamServers func() ([]netip.Addr, error)                                // dns.ResolvedUpstreams
 	resolvectl      func(ctx context.Context, args ...string) ([]string, error) // resolvectl
 
 	mu          sync.Mutex // guards the fields below

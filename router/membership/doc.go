@@ -6,7 +6,7 @@
 //
 // # Terms
 //
-//   - The Founding holds the parameters of a mesh; see mesh.Founding. A host that has it has created or joined one.
+//   - The Founding holds the parameters of a mesh; see mesh.Genesis. A host that has it has created or joined one.
 //   - A target is an address to dial. It comes from the arguments, a token or `weft connect`.
 //   - The named hosts are the targets in the arguments. If none of them is in a mesh, package mesh elects one to create
 //     it. Resolve itself creates a mesh only if there is no target at all.
@@ -30,7 +30,7 @@
 //  1. The router starts, with --resume or without arguments. [Resolve] finds a token but no Founding, and
 //     192.0.2.1:6783 in the recovery file. It sets Membership.Lost, and borrows that address as a target. If it knew no
 //     host at all, the launch would fail, and ask for `weft launch --resume HOST`.
-//  2. The host joins as any host does. Its peers return its own oplog, and with that its address space. Package space
+//  2. The host joins as any host does. Its peers return its own oplog, and with that its address space. Package addrspace
 //     uses [Membership.LastGrant] to tell whether that copy is recent enough.
 //  3. Package attach adopts the addresses of running containers, and reads the Docker networks and access rules from
 //     their own files.
@@ -54,7 +54,7 @@
 //
 // # What the caller must do
 //
-// Call UseInvitation and then Resolve. If the host is a newcomer, call mesh.Forget. Call Commit once the host has
+// Call UseInvitation and then Resolve. If the host is a newcomer, call mesh.ClearMembership. Call Commit once the host has
 // passed its checks, and before any peer can learn of it. Call [SaveFounding] when it has joined, and keep the recovery
 // file current with [WriteRecovery], except while the state may be stale.
 package membership

@@ -8,7 +8,7 @@ import (
 	"weft/peer"
 )
 
-// recordedGrant is this host's last grant of address space, as RecoveryFile holds it: see space.Options.LastGrant.
+// recordedGrant is this host's last grant of address space, as RecoveryFile holds it: see addrspace.Options.LastGrant.
 type recordedGrant struct {
 	Prefix  netip.Prefix `json:"prefix"`
 	Version uint32       `json:"version"`

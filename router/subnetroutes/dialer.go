@@ -18,7 +18,7 @@ import (
 	"weft/internal/wait"
 )
 
-// Namespaces is the part of attach.Own that a Dialer uses.
+// Namespaces is the part of attach.RouterNamespaces that a Dialer uses.
 type Namespaces interface {
 	Attach(ctx context.Context, key, name, netns string, addrs []string) error
 	Reattach(ctx context.Context, key, netns string) (had bool, err error)

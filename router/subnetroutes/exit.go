@@ -57,7 +57,7 @@ const seeExit = ": see docs/routes.md#exit-node"
 const fullTunnelWarning = "the client sends all of its traffic to the exit node. It then has no IPv6, and cannot " +
 	"reach that host's own public address through the tunnel" + seeExit
 
-// exitWarnings returns the advice for a new exit node. local is the result of Kernel.Guests.
+// exitWarnings returns the advice for a new exit node. local is the result of Kernel.HostLocalNetworks.
 func exitWarnings(networks []string, local []netip.Prefix) []string {
 	out := []string{"other hosts need --accept-exit=" + strings.Join(networks, ",") + ". There, only containers " +
 		"whose networks are all internal use the exit, and they need a public DNS server in --dns" + seeExit}

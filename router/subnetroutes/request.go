@@ -177,7 +177,7 @@ func (f *Feature) advertise(
 		return nil, err
 	}
 
-	// Guests returns the host's own addresses, and the networks of its local bridges.
+	// HostLocalNetworks returns the host's own addresses, and the networks of its local bridges.
 	local, err := f.opts.Kernel.HostLocalNetworks()
 	if err != nil {
 		return nil, err

@@ -64,7 +64,7 @@ type Kernel interface {
 	CanExportBy(dev string) bool
 }
 
-// Tunnels is the part of tunnel.Tunnels that a Feature reads.
+// Tunnels is the part of tunnel.Manager that a Feature reads.
 type Tunnels interface {
 	PeerStatus(peer.Key) wireguard.PeerStatus
 	IsUnresponsive(peer.ID) bool

@@ -45,7 +45,7 @@ func (t *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
 	return out
 }
 
-// ClosedNotices formats ClosedWays as notices, and adds the hosts whose tunnel has fallen back to TCP.
+// ClosedNotices formats UDPBlockedHosts as notices, and adds the hosts whose tunnel has fallen back to TCP.
 func (t *Manager) ClosedNotices(st *mesh.State) (out []string) {
 	reasons := t.UDPBlockedHosts(st)
 	planned := t.plannedPeers()

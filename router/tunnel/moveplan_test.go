@@ -23,7 +23,7 @@ var places = map[string]struct {
 	"mesh":    {netip.MustParseAddrPort("10.32.0.9:6783"), 0},
 }
 
-// moveWorld polls a movePlan once a second, as Tunnels does.
+// moveWorld polls a movePlan once a second, as Manager does.
 type moveWorld struct {
 	plan     movePlan
 	second   int

@@ -63,7 +63,7 @@ func (c Client) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.Name) }
 
 func (c Client) hasExpired(now time.Time) bool { return !c.Expires.IsZero() && !now.Before(c.Expires) }
 
-// Addresses reserves addresses by client name. See attach.Remote.
+// Addresses reserves addresses by client name. See attach.ClientAddrs.
 type Addresses interface {
 	// Reserve is idempotent, and waits until address space is available.
 	Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error)

@@ -38,13 +38,13 @@ type NetworkOptions struct {
 	Passes *wait.Broadcast // woken after every reconciliation
 }
 
-// Driver implements the network and IPAM drivers. See attach.Networks.
+// Driver implements the network and IPAM drivers. See attach.DockerDriver.
 type Driver interface {
 	plugin.Driver
 	DockerIsUp() bool
 }
 
-// Space is the part of space.Space that this package uses. Both prefixes are invalid until the host joins a mesh.
+// Space is the part of addrspace.Manager that this package uses. Both prefixes are invalid until the host joins a mesh.
 type Space interface {
 	Range() netip.Prefix
 	DefaultSubnet() netip.Prefix

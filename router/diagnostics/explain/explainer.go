@@ -1,5 +1,5 @@
 // Package explain tells `weft doctor` why a connection is allowed or denied, and probes the paths that are allowed. It
-// reads the plan of package guard, and changes nothing: no verdict of the firewall depends on this package.
+// reads the plan of package access, and changes nothing: no verdict of the firewall depends on this package.
 //
 // For `weft doctor api db:5432`, [Explainer.GetAccess] takes these steps:
 //
@@ -75,7 +75,7 @@ type Options struct {
 	ReadHosts  func(ctx context.Context, container string) ([]byte, error)
 }
 
-// Containers is the part of attach.Containers that an Explainer uses.
+// Containers is the part of attach.Manager that an Explainer uses.
 type Containers interface {
 	NameOf(key string) string
 	Report(only []string) []report.Attachment

@@ -22,7 +22,7 @@ import (
 	"weft/router/replicated"
 )
 
-// Containers is the part of attach.Containers that the catalog uses.
+// Containers is the part of attach.Manager that the catalog uses.
 type Containers interface {
 	Tags() ([]payload.Tags, []report.Notice)
 	SubnetsOf(netip.Addr) []netip.Prefix // see Options.Subnets
