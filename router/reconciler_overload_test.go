@@ -56,7 +56,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 			r.reconciler.triggered = make(chan struct{}, 1)
 			// The channel belongs to this bubble.
 			defer func() { r.reconciler.triggered = nil }()
-			r.Poke()
+			r.RequestReconcile()
 			began := time.Now()
 			r.reconciler.pauseAfter(t.Context(), 0)
 			if took := time.Since(began); took != tt.want || len(r.reconciler.triggered) != 1 {

@@ -35,11 +35,11 @@ type Options struct {
 	Containers Containers
 	Publisher  func() []netip.Prefix // the source addresses of this host's published ports
 	// Names returns the records of all hosts, and a channel that is closed when they change.
-	Names    func() (*dns.Table, <-chan struct{})
-	Enforced func() (host.Access, error) // reads the firewall
-	Host     func() host.Config          // as last planned, for its network policies; may be nil
-	State    func() *mesh.State
-	Poke     func() // requests a reconciliation
+	Names            func() (*dns.Table, <-chan struct{})
+	Enforced         func() (host.Access, error) // reads the firewall
+	Host             func() host.Config          // as last planned, for its network policies; may be nil
+	State            func() *mesh.State
+	RequestReconcile func() // requests a reconciliation
 
 	DockerAnswers func() bool
 }
@@ -169,7 +169,7 @@ func (g *Guard) Run(ctx context.Context) error {
 		case <-g.reconcileIfNamesChanged():
 		case <-poll:
 			if g.opts.State().OwnLogConfirmed {
-				g.opts.Poke()
+				g.opts.RequestReconcile()
 			}
 		}
 	}
@@ -182,7 +182,7 @@ func (g *Guard) reconcileIfNamesChanged() <-chan struct{} {
 	p := g.plan.Load()
 	for name := range p.consultedNames {
 		if !table.SameAt(p.names.Table, name) {
-			g.opts.Poke()
+			g.opts.RequestReconcile()
 			break
 		}
 	}

@@ -63,16 +63,16 @@ func (w *world) restart(t *testing.T) {
 	st := &mesh.State{Hosts: []mesh.Host{{ID: here, Self: true}, {ID: there}}}
 	st.Genesis.Subnet = prefix("10.32.0.0/12")
 	w.Guard = New(Options{
-		Self:          here,
-		Domain:        "weft.local",
-		Log:           slog.New(slog.NewTextHandler(t.Output(), nil)),
-		Entries:       new(replicated.Registry),
-		Containers:    w,
-		Names:         func() (*dns.Table, <-chan struct{}) { return w.table, nil },
-		Enforced:      func() (host.Access, error) { return w.firewall, nil },
-		State:         func() *mesh.State { return st },
-		Poke:          func() { w.pokes++ },
-		DockerAnswers: func() bool { return false },
+		Self:             here,
+		Domain:           "weft.local",
+		Log:              slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Entries:          new(replicated.Registry),
+		Containers:       w,
+		Names:            func() (*dns.Table, <-chan struct{}) { return w.table, nil },
+		Enforced:         func() (host.Access, error) { return w.firewall, nil },
+		State:            func() *mesh.State { return st },
+		RequestReconcile: func() { w.pokes++ },
+		DockerAnswers:    func() bool { return false },
 	})
 }
 

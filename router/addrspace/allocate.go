@@ -75,7 +75,7 @@ func (sp *Manager) awaitAddress(
 	// Keep the last error for the timeout's message. An attempt that the deadline interrupts does not show why the call
 	// has waited, so it replaces no earlier error.
 	var reason error
-	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
 		al, isNew, err = try()
 		if reason == nil || ctx.Err() == nil {
 			reason = err
@@ -132,10 +132,10 @@ func (sp *Manager) adjustWaiters(allocating, priming int) {
 	case sp.demand.waitingSince.IsZero():
 		sp.demand.waitingSince = time.Now()
 		// A wait of seedDelay lets the voters seed the ring with fewer hosts, so reconcile at that time.
-		time.AfterFunc(seedDelay+10*time.Millisecond, sp.opts.Poke)
+		time.AfterFunc(seedDelay+10*time.Millisecond, sp.opts.RequestReconcile)
 	}
 	sp.mu.Unlock()
-	sp.opts.Poke()
+	sp.opts.RequestReconcile()
 }
 
 // isOverdue reports whether a call here has waited for addresses for as long as seedDelay.
@@ -162,7 +162,7 @@ func (sp *Manager) Prime(ctx context.Context) error {
 	defer sp.adjustWaiters(0, -1)
 
 	var err error
-	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
 		grantsBefore := sp.requests.grantCount.Load()
 		sp.mu.Lock()
 		err = sp.checkMayGrantLocked()

@@ -116,22 +116,22 @@ func (h *cluster) start(b *node, fresh bool) {
 	var sp *Manager
 	look := func() { sp.Refresh(); passes.Wake() }
 	sp = New(Options{
-		ID:        b.id.ID(),
-		MeshID:    h.secret.MeshID(),
-		Log:       log,
-		File:      file,
-		StateDir:  dir,
-		Fresh:     fresh,
-		Ephemeral: b.ephemeral > 0,
-		LastGrant: b.lastGrant,
-		Passes:    passes,
-		Poke:      poke,
-		Pass:      func(context.Context) error { look(); return nil },
-		Check:     func(netip.Prefix) error { return nil },
-		Overlaps:  func(netip.Prefix) error { return nil },
-		InUse:     func() []netip.Prefix { return []netip.Prefix{lifeNetwork} },
-		Networks:  none,
-		Silent:    func(peer.ID) bool { return false },
+		ID:               b.id.ID(),
+		MeshID:           h.secret.MeshID(),
+		Log:              log,
+		File:             file,
+		StateDir:         dir,
+		Fresh:            fresh,
+		Ephemeral:        b.ephemeral > 0,
+		LastGrant:        b.lastGrant,
+		Reconciled:       passes,
+		RequestReconcile: poke,
+		Reconcile:        func(context.Context) error { look(); return nil },
+		Check:            func(netip.Prefix) error { return nil },
+		Overlaps:         func(netip.Prefix) error { return nil },
+		InUse:            func() []netip.Prefix { return []netip.Prefix{lifeNetwork} },
+		Networks:         none,
+		Silent:           func(peer.ID) bool { return false },
 	})
 	b.Manager, b.file = sp, file
 	if h.wear != nil {

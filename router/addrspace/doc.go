@@ -121,7 +121,8 @@
 //  1. Call [New], [Manager.Start], [Manager.Restore] with the addresses of local containers, and [Manager.Run].
 //  2. Connect the mesh to [Manager.Handle], [Manager.FullState], [Manager.Obsolete], [Manager.IsRequired] and
 //     [Manager.IsRemoved].
-//  3. In each reconciliation, call [Manager.AppendPendingFacts] and [Manager.Refresh], and then signal Options.Passes.
+//  3. In each reconciliation, call [Manager.AppendPendingFacts] and [Manager.Refresh], and then signal
+//     Options.Reconciled.
 //  4. Store what [Manager.Allocate] returns before a container uses it. Announce no address that is [Manager.UnusableAddrs].
 //  5. Record [Manager.LastGrant] outside the state file, for the next router; see freshness_lastgrant.go.
 package addrspace

@@ -100,7 +100,7 @@ func (b *node) repeatAcceptance() bool {
 		return false
 	}
 	_, err := b.mesh.Append(slices.Repeat([]oplog.Draft{{Kind: oplog.KindIPAM, Payload: fact}}, longLog)...)
-	b.opts.Poke()
+	b.opts.RequestReconcile()
 	return err == nil
 }
 

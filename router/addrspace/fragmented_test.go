@@ -70,7 +70,7 @@ func (b *node) freeze(yes bool) {
 	b.mu.Lock()
 	b.resetting = yes
 	b.mu.Unlock()
-	b.opts.Poke()
+	b.opts.RequestReconcile()
 }
 
 // resetAtOnce does what `weft reset` does up to release 0.9.0, and leaves the recipient frozen with all grants waiting.
@@ -136,7 +136,7 @@ func (h *cluster) works(hosts ...*node) {
 		passes := 0
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && passes < 50; passes++ {
 			select {
-			case <-b.opts.Passes.Next():
+			case <-b.opts.Reconciled.Next():
 			case <-time.After(time.Until(end)):
 			}
 		}

@@ -65,7 +65,7 @@ func (f *freshness) warnStale(d statefile.Doubt) {
 func (f *freshness) reconcileAfterPeerWait(since time.Time) {
 	left := meshTimeout(f.mesh, peerWait) - time.Since(since)
 	if left < 0 {
-		f.opts.Poke()
+		f.opts.RequestReconcile()
 		return
 	}
 	time.AfterFunc(min(left, peerWait)+10*time.Millisecond, func() { f.reconcileAfterPeerWait(since) })
@@ -159,7 +159,7 @@ func (f *freshness) confirm(how string) {
 	f.settleLastGrant()
 	f.opts.File.Confirm()
 	f.opts.Log.Info("this host's state is up to date", "how", how)
-	f.opts.Poke()
+	f.opts.RequestReconcile()
 }
 
 // awaitConfirmation runs until ctx is done. It checks for confirmation after every reconciliation, and keeps the state
@@ -170,7 +170,7 @@ func (sp *Manager) awaitConfirmation(ctx context.Context) {
 
 	lastCount := 0
 	for {
-		nextPass := sp.opts.Passes.Next()
+		nextPass := sp.opts.Reconciled.Next()
 
 		sp.mu.Lock()
 		sp.freshness.confirmIfProven(sp.refreshDoubtLocked())
@@ -190,7 +190,7 @@ func (sp *Manager) awaitConfirmation(ctx context.Context) {
 			// No event announces the end of a probation or of a timeout, so poll for them.
 			if n := sp.countPassedDeadlines(); n != lastCount {
 				lastCount = n
-				sp.opts.Poke()
+				sp.opts.RequestReconcile()
 			}
 		}
 	}

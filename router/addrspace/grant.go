@@ -77,7 +77,7 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	// Before the seeding, a request shows that a peer is waiting, so the voters may seed the ring with fewer hosts.
 	if !ring.Ledger.Ring().Seeded() {
 		sp.demand.peerAskedAt = time.Now()
-		sp.opts.Poke()
+		sp.opts.RequestReconcile()
 		return nil, nil
 	}
 	if countRingEntries(ring.State) > maxLogToGrant {
@@ -122,7 +122,7 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 	for _, g := range grants {
 		sp.opts.Log.Info("granted address space", "prefix", g.Prefix.String(), "peer", to.String())
 	}
-	sp.opts.Poke()
+	sp.opts.RequestReconcile()
 	return payload.Gift{Grants: entries, Proofs: proofs}.Encode(), nil
 }
 
@@ -279,7 +279,7 @@ func (sp *Manager) acceptAndReconcile(ctx context.Context, from peer.ID, gift pa
 		return err
 	}
 	// The grants are durable even if the reconciliation fails.
-	_ = sp.opts.Pass(ctx)
+	_ = sp.opts.Reconcile(ctx)
 	return nil
 }
 

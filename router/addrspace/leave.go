@@ -46,7 +46,7 @@ func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 	if !force {
 		limit := max(meshTimeout(sp.mesh, confirmTimeout), sp.mesh.InboundTimeout(confirmTimeout))
 		wait, cancel := context.WithTimeout(ctx, limit)
-		_ = sp.opts.Passes.Until(wait, func() bool { return !sp.MayBeStale() })
+		_ = sp.opts.Reconciled.Until(wait, func() bool { return !sp.MayBeStale() })
 		cancel()
 	}
 
@@ -156,7 +156,7 @@ func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
 
 	// Just after a launch, no peer may be reachable yet.
 	wait, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, recipientTimeout))
-	_ = r.opts.Passes.Until(wait, func() bool {
+	_ = r.opts.Reconciled.Until(wait, func() bool {
 		if ring, err := r.currentRing(); err == nil {
 			others = ring.otherMembers()
 		}
@@ -298,7 +298,7 @@ func (r *Reset) stopVoting(ctx context.Context, to peer.ID) {
 
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, 3*time.Second))
 	defer cancel()
-	_ = r.opts.Passes.Until(ctx, func() bool {
+	_ = r.opts.Reconciled.Until(ctx, func() bool {
 		ring, err := r.currentRing()
 		if err != nil || r.MayBeStale() || !slices.Contains(ring.Ledger.Voters(), ipam.HostID(r.opts.ID)) {
 			return true
@@ -311,7 +311,7 @@ func (r *Reset) stopVoting(ctx context.Context, to peer.ID) {
 			return true
 		}
 
-		r.opts.Poke()
+		r.opts.RequestReconcile()
 		return false
 	})
 }
@@ -398,7 +398,7 @@ func (sp *Manager) acceptHandover(ctx context.Context, from peer.ID, body []byte
 		sp.mu.Unlock()
 	}
 
-	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
 		err = sp.acceptAndReconcile(ctx, from, received, from)
 		// Missing entries are in flight, so that error is retried.
 		return !errors.Is(err, errMissingEntry)

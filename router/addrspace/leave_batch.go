@@ -60,7 +60,7 @@ func (r *Reset) awaitFirstBatch(ctx context.Context, to peer.ID) error {
 	defer cancel()
 
 	blocksLeft := 0
-	err := r.opts.Passes.Until(ctx, func() bool {
+	err := r.opts.Reconciled.Until(ctx, func() bool {
 		ring, err := r.currentRing()
 		if err != nil {
 			return true // stop waiting; grantBatch comes next, and reports this error
@@ -107,7 +107,7 @@ func (r *Reset) awaitBatch(ctx context.Context, batch []ipam.Grant, more bool) e
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, batchTimeout))
 	defer cancel()
 
-	return r.opts.Passes.Until(ctx, func() bool {
+	return r.opts.Reconciled.Until(ctx, func() bool {
 		ring, err := r.currentRing()
 		if err != nil || !ring.allAccepted(batch) {
 			return false

@@ -42,7 +42,7 @@ func (sp *Manager) promiseToAccept(to peer.ID) error {
 		sp.handoverPromises = promises{}
 	}
 	// This host may have to succeed the peer as the sole voter.
-	sp.opts.Poke()
+	sp.opts.RequestReconcile()
 	return sp.handoverPromises.makeOrRenew(to, time.Now(), lasts)
 }
 

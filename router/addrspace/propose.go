@@ -51,7 +51,7 @@ func (sp *Manager) AppendPendingFacts() []error {
 		retryAfter, env.Start = sp.proposer.startBallotIfDue(ring.Ledger, env, time.Now())
 	}
 	if env.Start {
-		time.AfterFunc(retryAfter+10*time.Millisecond, sp.opts.Poke)
+		time.AfterFunc(retryAfter+10*time.Millisecond, sp.opts.RequestReconcile)
 	}
 	halfJoined := sp.presence.halfJoinedHosts(ring)
 	sp.mu.Unlock()
@@ -157,6 +157,6 @@ func (sp *Manager) appendEntries(drafts []oplog.Draft) error {
 		return err
 	}
 	// The next reconciliation acts on the new facts.
-	sp.opts.Poke()
+	sp.opts.RequestReconcile()
 	return nil
 }

@@ -34,14 +34,14 @@ type Options struct {
 	Targets       []string     // the hosts to join, as given at the launch
 	LastGrant     ipam.Grant   // what Manager.LastGrant of an earlier router returned; zero: there is no record
 
-	Passes   *wait.Broadcast             // signaled after every reconciliation
-	Poke     func()                      // requests a reconciliation without blocking
-	Pass     func(context.Context) error // reconciles now
-	Check    func(netip.Prefix) error    // rejects addresses that containers cannot use
-	Overlaps func(netip.Prefix) error    // rejects addresses in the host's own networks
-	InUse    func() []netip.Prefix       // the subnets known to be in use anywhere in the mesh
-	Networks func() []netip.Prefix       // the subnets of this host's networks, or their ranges; nil: none
-	Pools    func() []ipam.Pool          // the ranges of networks anywhere in the mesh; nil: none
+	Reconciled       *wait.Broadcast             // signaled after every reconciliation
+	RequestReconcile func()                      // requests a reconciliation without blocking
+	Reconcile        func(context.Context) error // reconciles now
+	Check            func(netip.Prefix) error    // rejects addresses that containers cannot use
+	Overlaps         func(netip.Prefix) error    // rejects addresses in the host's own networks
+	InUse            func() []netip.Prefix       // the subnets known to be in use anywhere in the mesh
+	Networks         func() []netip.Prefix       // the subnets of this host's networks, or their ranges; nil: none
+	Pools            func() []ipam.Pool          // the ranges of networks anywhere in the mesh; nil: none
 	// Recovery returns the hint for an address that a takeover has cost a local workload, or "" if the loss needs no
 	// notice. It may be nil.
 	Recovery func(ipam.Allocation) string

@@ -197,7 +197,7 @@ func (r *removal) awaitTakeover(ctx context.Context) (removed, error) {
 	defer cancel()
 
 	for {
-		nextPass := r.opts.Passes.Next()
+		nextPass := r.opts.Reconciled.Next()
 		ring, err := r.currentRing()
 		if err != nil {
 			return r.result, err
@@ -277,7 +277,7 @@ func (r *removal) awaitCompletion(
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	_ = r.opts.Passes.Until(ctx, func() bool {
+	_ = r.opts.Reconciled.Until(ctx, func() bool {
 		if latest, err := currentRing(); err == nil {
 			ring = latest
 		}
@@ -334,7 +334,7 @@ func (r *removal) forceTakeover() error {
 	if _, err := r.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: fact}); err != nil {
 		return err
 	}
-	r.opts.Poke()
+	r.opts.RequestReconcile()
 	return nil
 }
 

@@ -229,7 +229,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	// Wait for the decision. A forced takeover waits for no other host, so also wait until it is complete.
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
 	defer cancel()
-	waitErr := sp.opts.Passes.Until(ctx, func() bool {
+	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
 		if latest, err := sp.currentRing(); err == nil {
 			ring = latest
 		}
@@ -249,7 +249,7 @@ func (sp *Manager) awaitTakeovers(ctx context.Context) *ringView {
 	// Each completed takeover restarts the timeout.
 	for left := len(ring.pendingTakeovers()); left > 0; left = len(ring.pendingTakeovers()) {
 		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
-		stalled := sp.opts.Passes.Until(wait, func() bool {
+		stalled := sp.opts.Reconciled.Until(wait, func() bool {
 			if latest, err := sp.currentRing(); err == nil {
 				ring = latest
 			}

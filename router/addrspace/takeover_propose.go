@@ -32,7 +32,7 @@ func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
 		r.mu.Lock()
 		r.proposer.resetBackoff()
 		r.mu.Unlock()
-		r.opts.Poke()
+		r.opts.RequestReconcile()
 		return nil
 	}
 
@@ -163,7 +163,7 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 		}
 	})
 
-	sp.opts.Poke()
+	sp.opts.RequestReconcile()
 	return nil
 }
 

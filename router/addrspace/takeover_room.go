@@ -41,7 +41,7 @@ func (sp *Manager) ensureCapacity(ctx context.Context, ring *ringView, dead ipam
 	sp.mesh.Compact()
 	ctx, cancel := context.WithTimeout(ctx, reopenTimeout)
 	defer cancel()
-	_ = sp.opts.Passes.Until(ctx, func() bool {
+	_ = sp.opts.Reconciled.Until(ctx, func() bool {
 		if latest, err := sp.currentRing(); err == nil {
 			ring = latest
 		}

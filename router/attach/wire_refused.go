@@ -17,7 +17,7 @@ func (cs *Manager) applyAttached(
 	ctx context.Context, spec Spec, req Request, before *attachment, kept keptRule,
 ) (warnings []string, err error) {
 	a := cs.store.get(spec.Key)
-	reconcile := cs.opts.Pass
+	reconcile := cs.opts.ReconcileOrWarn
 	// A CNI or Podman runtime is waiting, so skip the work that only other hosts see. The exception is a network whose
 	// subnet weft assigns by name, because only a full reconciliation announces it.
 	if a != nil && a.isWorkload() && !a.Workload.Named {

@@ -19,8 +19,8 @@ import (
 	"weft/router/payload"
 )
 
-// addName implements `weft dns-add`. It adds a CNAME record, static address records, or a name of a container. Pass
-// then publishes the change, and its warnings go into the response.
+// addName implements `weft dns-add`. It adds a CNAME record, static address records, or a name of a container.
+// ReconcileOrWarn then publishes the change, and its warnings go into the response.
 func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
@@ -53,7 +53,8 @@ func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (rou
 		if err != nil {
 			return none, err
 		}
-		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: append(checkWarnings, h.Pass(ctx)...)}, nil
+		warnings := append(checkWarnings, h.ReconcileOrWarn(ctx)...)
+		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: warnings}, nil
 	}
 
 	// For a container, the name and the addresses are optional, and the result has those that were used.
@@ -61,7 +62,7 @@ func (h Handler) addName(ctx context.Context, req routerclient.NameRequest) (rou
 	if err != nil {
 		return none, err
 	}
-	return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
+	return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: h.ReconcileOrWarn(ctx)}, nil
 }
 
 // validateCheck returns an error if this host cannot run a health check for the records of a request.
@@ -90,7 +91,7 @@ func (h Handler) validateCheck(req routerclient.NameRequest, ips []netip.Addr) e
 }
 
 // removeName implements `weft dns-remove`. It removes a CNAME record, static address records, or names of a container.
-// Pass then publishes the change, and its warnings go into the response.
+// ReconcileOrWarn then publishes the change, and its warnings go into the response.
 func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (routerclient.Name, error) {
 	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(req)
@@ -121,7 +122,7 @@ func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (
 		if err != nil {
 			return none, err
 		}
-		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.Pass(ctx)}, nil
+		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.ReconcileOrWarn(ctx)}, nil
 	}
 
 	removed, err := h.Containers.RemoveName(ctx, req.Container, fqdn, ips)
@@ -131,7 +132,7 @@ func (h Handler) removeName(ctx context.Context, req routerclient.NameRequest) (
 	if err != nil {
 		return none, err
 	}
-	return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.Pass(ctx)}, nil
+	return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(removed), Warnings: h.ReconcileOrWarn(ctx)}, nil
 }
 
 // uniqueAddrs sorts addresses and removes duplicates.
@@ -202,7 +203,7 @@ func (h Handler) changeAlias(
 		return routerclient.Name{}, err
 	}
 
-	warnings := h.Pass(ctx)
+	warnings := h.ReconcileOrWarn(ctx)
 	if add {
 		warnings = append(warnings, h.Names.AliasWarnings(fqdn, key.Data)...)
 		warnings = append(warnings, externalTargetWarnings(req.CNAME, h.Domain, h.Directory())...)

@@ -16,12 +16,12 @@ import (
 
 // Handler holds the settings and dependencies of the routes.
 type Handler struct {
-	Domain     string // the mesh's DNS domain
-	Names      *names.Names
-	Containers *attach.Manager
-	Directory  func() directory.Directory
-	InMesh     func() []netip.Prefix          // the ranges that are routed into the mesh
-	Pass       func(context.Context) []string // reconciles now, and returns warnings
+	Domain          string // the mesh's DNS domain
+	Names           *names.Names
+	Containers      *attach.Manager
+	Directory       func() directory.Directory
+	InMesh          func() []netip.Prefix          // the ranges that are routed into the mesh
+	ReconcileOrWarn func(context.Context) []string // reconciles now, and returns warnings
 }
 
 // Routes returns the routes of `weft dns-add` and `weft dns-remove`, and those that Weave Net has for names.

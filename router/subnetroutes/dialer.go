@@ -32,7 +32,7 @@ type DialerOptions struct {
 	Key        string       // of the namespace
 	Namespaces Namespaces
 	Plan       func() Plan
-	Passes     *wait.Broadcast
+	Reconciled *wait.Broadcast
 	Log        *slog.Logger
 }
 
@@ -89,7 +89,7 @@ const (
 func (d *Dialer) Run(ctx context.Context) error {
 	defer d.setNamespace(nil)
 	// The function runs after each reconciliation, until it returns true.
-	_ = d.opts.Passes.Until(ctx, func() bool { // fails only when ctx is done
+	_ = d.opts.Reconciled.Until(ctx, func() bool { // fails only when ctx is done
 		err := d.updateAddrs(ctx)
 		if err == nil || ctx.Err() != nil {
 			d.problem.Store(nil)

@@ -59,7 +59,7 @@ func (f *Feature) editHandler(change edit) api.Handler {
 
 		// The edit is stored, so it must be applied even if the client disconnects.
 		ctx = context.WithoutCancel(ctx)
-		out.Warnings = append(out.Warnings, f.opts.Pass(ctx)...)
+		out.Warnings = append(out.Warnings, f.opts.ReconcileOrWarn(ctx)...)
 		if err := f.checkEnforced(ctx, out.Routes, before); err != nil {
 			return nil, err
 		}
@@ -89,7 +89,7 @@ func (f *Feature) checkEnforced(ctx context.Context, routes []netip.Prefix, befo
 	var errs []error
 	if len(added) > 0 {
 		_, err := f.applyEdit(routerclient.RoutesRequest{Prefixes: added}, f.withdraw)
-		f.opts.Pass(ctx)
+		f.opts.ReconcileOrWarn(ctx)
 		errs = append(errs, refusal.Undone("no route to "+strings.Join(added, ", ")+" was added"), err)
 	}
 	if len(added) < len(routes) {

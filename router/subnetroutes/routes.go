@@ -83,11 +83,11 @@ type Options struct {
 	Kernel  Kernel
 	Tunnels Tunnels
 
-	State   func() *mesh.State
-	Subnets func() networks.Snapshot
-	Poke    func()                         // requests a reconciliation
-	Pass    func(context.Context) []string // reconciles now, and returns warnings
-	Refusal func() host.Refusal            // of the last reconciliation
+	State            func() *mesh.State
+	Subnets          func() networks.Snapshot
+	RequestReconcile func()                         // requests a reconciliation
+	ReconcileOrWarn  func(context.Context) []string // reconciles now, and returns warnings
+	Refusal          func() host.Refusal            // of the last reconciliation
 }
 
 // Feature holds this host's routes and its current plan. It is safe for concurrent use.
@@ -330,7 +330,7 @@ func (f *Feature) Run(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 			if f.inputsChanged() {
-				f.opts.Poke()
+				f.opts.RequestReconcile()
 			}
 		}
 	}

@@ -56,14 +56,14 @@ func (*machine) HostLocalNetworks() ([]netip.Prefix, error) {
 func (m *machine) start(t *testing.T) *Feature {
 	t.Helper()
 	f, err := New(Options{
-		File:    m,
-		Kernel:  m,
-		Log:     slog.New(slog.DiscardHandler),
-		Poke:    func() {},
-		Refusal: func() host.Refusal { return host.Refusal{} },
-		Entries: new(replicated.Registry),
-		State:   func() *mesh.State { return &mesh.State{Genesis: mesh.Genesis{Range: meshRange}} },
-		Subnets: func() networks.Snapshot { return networks.Snapshot{ByName: inputs().Subnets.ByName} },
+		File:             m,
+		Kernel:           m,
+		Log:              slog.New(slog.DiscardHandler),
+		RequestReconcile: func() {},
+		Refusal:          func() host.Refusal { return host.Refusal{} },
+		Entries:          new(replicated.Registry),
+		State:            func() *mesh.State { return &mesh.State{Genesis: mesh.Genesis{Range: meshRange}} },
+		Subnets:          func() networks.Snapshot { return networks.Snapshot{ByName: inputs().Subnets.ByName} },
 	})
 	if err != nil {
 		t.Fatal(err)

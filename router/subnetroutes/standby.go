@@ -25,7 +25,7 @@ var standbyKind = replicated.Kind[payload.Route]{
 // reconciliation, which announces the change.
 func (f *Feature) SetBlocked(blocked bool) {
 	f.firewallBlocks.Store(blocked)
-	f.opts.Poke()
+	f.opts.RequestReconcile()
 }
 
 // announcedStandby reads the host's networks again, and returns the oplog entries of the prefixes for which it is a

@@ -79,7 +79,7 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 	r.opts.Log.Info("client added", "name", client.Name, "addrs", out.Addresses, "key", client.PublicKey.String())
 	out.PresharedKey, out.Expires = client.PresharedKey.String(), client.Expires
 	out.PlaceholderIPv6 = out.DerivePlaceholder()
-	out.Warnings = append(want.warnings, r.opts.Pass(ctx)...)
+	out.Warnings = append(want.warnings, r.opts.ReconcileOrWarn(ctx)...)
 
 	// The reconciliation could not update the firewall, so the client would be connected without its restrictions.
 	if refusal := r.opts.Refusal(); refusal.Stale {
@@ -143,7 +143,7 @@ func (r *Registry) reserveAddresses(
 // reconciliation records the networks of those addresses, so any later change disconnects them.
 func (r *Registry) checkNetworks(ctx context.Context, gateway Gateway, want clientSpec) error {
 	// Reconcile, so that the networks are current. Add reports the warnings of the next reconciliation instead.
-	r.opts.Pass(ctx)
+	r.opts.ReconcileOrWarn(ctx)
 	now := r.opts.Subnets().ByName
 	for _, subnet := range want.subnets {
 		if now.HasLost(gateway.Networks, subnet) {

@@ -72,16 +72,16 @@ type Addresses interface {
 
 // Options are the dependencies of a Registry.
 type Options struct {
-	File       statedb.Store
-	Addresses  Addresses
-	Reserved   func() map[string][]netip.Prefix // as Inputs.Reserved
-	Log        *slog.Logger
-	Gateway    func() Gateway                      // describes this host now
-	Pass       func(context.Context) []string      // reconciles now, and returns warnings
-	Refusal    func() host.Refusal                 // of the last reconciliation
-	PeerStatus func(peer.Key) wireguard.PeerStatus // reads the device
-	Endpoints  func() []netip.AddrPort             // all at which this host is reachable now
-	Subnets    func() networks.Snapshot
+	File            statedb.Store
+	Addresses       Addresses
+	Reserved        func() map[string][]netip.Prefix // as Inputs.Reserved
+	Log             *slog.Logger
+	Gateway         func() Gateway                      // describes this host now
+	ReconcileOrWarn func(context.Context) []string      // reconciles now, and returns warnings
+	Refusal         func() host.Refusal                 // of the last reconciliation
+	PeerStatus      func(peer.Key) wireguard.PeerStatus // reads the device
+	Endpoints       func() []netip.AddrPort             // all at which this host is reachable now
+	Subnets         func() networks.Snapshot
 }
 
 // Registry holds this host's clients. It is safe for concurrent use.
@@ -172,7 +172,7 @@ func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []st
 	}
 
 	// Reconcile first, so that no container can get an address that the client still uses.
-	warnings = r.opts.Pass(ctx)
+	warnings = r.opts.ReconcileOrWarn(ctx)
 	r.opts.Log.Info("client removed", "name", name)
 	if err := r.releaseAddresses(ctx, name); err != nil {
 		// Run retries the release.
@@ -243,7 +243,7 @@ func (r *Registry) sweep(ctx context.Context, now time.Time) error {
 			if _, err := r.removeLocked(ctx, name); err != nil {
 				// An expired client is not in the plan even while it is stored, so a reconciliation still disconnects
 				// it.
-				r.opts.Pass(ctx)
+				r.opts.ReconcileOrWarn(ctx)
 				errs = append(errs, err)
 			}
 		}

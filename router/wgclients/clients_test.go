@@ -90,7 +90,7 @@ func (m *model) restart(t *testing.T) {
 		Endpoints:  func() []netip.AddrPort { return m.endpoints },
 		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: m.networks} },
 		Refusal:    func() host.Refusal { return host.Refusal{} },
-		Pass: func(context.Context) []string {
+		ReconcileOrWarn: func(context.Context) []string {
 			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
 			return nil
 		},

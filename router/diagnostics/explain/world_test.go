@@ -57,13 +57,13 @@ func newWorld(t *testing.T) *world {
 	st := &mesh.State{Hosts: []mesh.Host{{ID: here, Self: true}, {ID: there}}}
 	st.Genesis.Subnet = prefix("10.32.0.0/12")
 	w.guard = access.New(access.Options{
-		Self:       here,
-		Domain:     "weft.local",
-		Log:        log,
-		Entries:    new(replicated.Registry),
-		Containers: w,
-		Names:      names,
-		Poke:       func() {},
+		Self:             here,
+		Domain:           "weft.local",
+		Log:              log,
+		Entries:          new(replicated.Registry),
+		Containers:       w,
+		Names:            names,
+		RequestReconcile: func() {},
 	})
 	w.Explainer = New(Options{
 		Self:       here,

@@ -23,8 +23,8 @@ type Service struct {
 	Token       func() string           // with which any host admits a new one
 	Endpoints   func() []netip.AddrPort // of this host
 	HasLeft     func(peer.ID) bool      // the host was reset
-	Pass        func(context.Context) error
-	Passes      *wait.Broadcast // signaled after each reconciliation
+	Reconcile   func(context.Context) error
+	Reconciled  *wait.Broadcast // signaled after each reconciliation
 }
 
 // Routes returns the routes. All of them reveal a secret or change state, so none is read-only.

@@ -35,13 +35,13 @@ type FeatureOptions struct {
 	Node    string     // this host's nickname
 	Log     *slog.Logger
 
-	Listeners  *relisten.Set
-	Entries    *replicated.Registry
-	Containers Containers
-	Mesh       func() *mesh.State
-	Names      func() report.Report // a new report with the DNS records, networks and members
-	Directory  func() directory.Directory
-	Poke       func() // requests a reconciliation
+	Listeners        *relisten.Set
+	Entries          *replicated.Registry
+	Containers       Containers
+	Mesh             func() *mesh.State
+	Names            func() report.Report // a new report with the DNS records, networks and members
+	Directory        func() directory.Directory
+	RequestReconcile func() // requests a reconciliation
 	// NamesChanged and Reconciled return channels that are closed at the next such event.
 	NamesChanged, Reconciled func() <-chan struct{}
 }
@@ -141,7 +141,7 @@ func (f *Feature) Listen(ctx context.Context) (err error) {
 		l, err := listen(ctx, addr)
 		if err == nil {
 			f.portOpen.Store(true)
-			f.opts.Poke()
+			f.opts.RequestReconcile()
 		}
 		return l, err
 	}
