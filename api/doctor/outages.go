@@ -17,7 +17,7 @@ func note(check, text, try string) Result {
 
 // noteLostServices notes the services whose replicas are all on unreachable or stopped hosts.
 func noteLostServices(f Facts) []Result {
-	lost := report.LostServices(f.Report, report.Services(f.Report))
+	lost := report.LostServices(f.Report)
 	if len(lost) == 0 {
 		return nil
 	}

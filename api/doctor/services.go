@@ -18,7 +18,7 @@ func checkServices(f Facts) (out []Result) {
 	}
 	out = append(out, failingChecks(f.Report.DNS)...)
 
-	all := report.Services(f.Report)
+	all := report.Services(f.Report, report.ServiceFilter{MainOnly: true})
 	for _, s := range all {
 		// Find a container of the service on this host. failingChecks covers the static records.
 		local := slices.IndexFunc(s.Replicas, func(r report.Replica) bool {

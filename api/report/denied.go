@@ -115,7 +115,7 @@ func (r Report) endsByAddress() map[netip.Addr]DenialEnd {
 	}
 
 	// A service's name replaces that of its containers.
-	for _, s := range Services(r) {
+	for _, s := range Services(r, ServiceFilter{MainOnly: true}) {
 		for _, replica := range s.Replicas {
 			a := replica.Address
 			if replica.Container != "" {

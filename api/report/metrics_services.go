@@ -26,7 +26,7 @@ func (set *sampleSet) addServiceMetrics(r Report) {
 	type key struct{ service, state string }
 	states := map[string]int{"healthy": 0, "degraded": 0, "down": 0}
 	localReplicas := map[key]map[string]bool{}
-	all := AllServices(r)
+	all := Services(r, ServiceFilter{})
 	for _, service := range MainServices(all) {
 		switch service.Healthy() {
 		case 0:
@@ -105,7 +105,7 @@ func (set *sampleSet) addHealthyReplicas(r Report, all []Service) {
 // downServices returns the listed services that are down, and the other names that are down with them. The name under
 // which a container is listed may change when it stops, but an alert has the earlier one.
 func downServices(r Report) []Service {
-	all := ServicesWithStopped(r)
+	all := Services(r, ServiceFilter{WithStopped: true})
 	lost := map[containerKey]bool{}
 	for _, s := range MainServices(all) {
 		if s.isDown() {

@@ -11,14 +11,15 @@ import (
 // exposedHost is the Replica.Container of a name from `weft expose -h`.
 const exposedHost = "weft:expose"
 
-// LostServices names those of the report's [Services] whose replicas are all on failed or stopped hosts. A
+// LostServices names those of the report's [MainServices] whose replicas are all on failed or stopped hosts. A
 // name that still works on another network is given as NAME.NETWORK. A refused host reports none, because all
 // other hosts look dead to it.
-func LostServices(r Report, all []Service) (names []string) {
+func LostServices(r Report) (names []string) {
 	if r.Router.Refused() {
 		return nil
 	}
 
+	all := Services(r, ServiceFilter{MainOnly: true})
 	isReachable := func(replica Replica) bool { return replica.State != ReplicaUnreachable }
 	// A name may have a service on each of several networks.
 	reachableSomewhere := map[string]bool{}

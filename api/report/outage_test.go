@@ -35,7 +35,7 @@ func TestOutage(t *testing.T) {
 	} {
 		r := twoProjects()
 		tt.change(&r)
-		if got := Outage(r, LostServices(r, Services(r))); got != tt.want {
+		if got := Outage(r, LostServices(r)); got != tt.want {
 			t.Errorf("%s: Outage() = %q, want %q", name, got, tt.want)
 		}
 		if got := RenderStatus(r); strings.Contains(got, "NoReplica") != strings.Contains(tt.want, "no replica") {

@@ -47,7 +47,7 @@ const (
 	ReplicaUnhealthy   = "unhealthy"   // starting, stopping or failing its health check
 	ReplicaUnknown     = "unknown"     // the router on its host is down, and cannot report changes
 	ReplicaUnreachable = "unreachable" // its host has failed or stopped
-	ReplicaStopped     = "stopped"     // its container exists, but does not run: see ServicesWithStopped
+	ReplicaStopped     = "stopped"     // its container exists, but does not run: see ServiceFilter
 	ReplicaCompleted   = "completed"   // its container has exited by itself with status 0
 )
 
@@ -83,20 +83,37 @@ func (s Service) Healthy() (n int) {
 	return n
 }
 
-// Services returns the services that are worth listing: see [MainServices].
-func Services(r Report) []Service { return MainServices(AllServices(r)) }
+// ServiceFilter selects what [Services] returns.
+type ServiceFilter struct {
+	MainOnly    bool // only the names that are worth listing: see [MainServices]
+	WithStopped bool // also the replicas whose containers exist, but do not run
+}
 
-// AllServices returns a service for every name that has addresses, sorted by name and subnet. It omits the hosts
-// that are no longer members.
-func AllServices(r Report) []Service { return servicesOf(r, addressEntries(r)) }
-
-// servicesOf groups address records into services, one for each name and subnet, and adds the ports, texts and virtual
-// IPs from the report. It modifies entries.
-func servicesOf(r Report, entries []directory.Entry) []Service {
+// Services returns a service for every name that has addresses and passes the filter, sorted by name and subnet. It
+// omits the hosts that are no longer members.
+func Services(r Report, filter ServiceFilter) []Service {
 	if r.DNS == nil {
 		return []Service{}
 	}
 
+	entries := addressEntries(r)
+	if filter.WithStopped {
+		entries = addStoppedEntries(r, entries)
+	}
+	all := servicesOf(r, entries)
+
+	switch {
+	case !filter.MainOnly:
+		return all
+	case filter.WithStopped:
+		return mainServicesWithStopped(r, all)
+	}
+	return MainServices(all)
+}
+
+// servicesOf groups address records into services, one for each name and subnet, and adds the ports, texts and virtual
+// IPs from the report. It modifies entries.
+func servicesOf(r Report, entries []directory.Entry) []Service {
 	type key struct {
 		name   string
 		subnet netip.Prefix

@@ -10,13 +10,8 @@ import (
 	"weft/dns/directory"
 )
 
-// ServicesWithStopped is [AllServices] with the replicas whose containers exist, but do not run.
-func ServicesWithStopped(r Report) []Service {
-	if r.DNS == nil {
-		return []Service{}
-	}
-
-	entries := addressEntries(r)
+// addStoppedEntries appends the replicas whose containers exist, but do not run, to the entries of the running ones.
+func addStoppedEntries(r Report, entries []directory.Entry) []directory.Entry {
 	running := map[containerKey]bool{}
 	for _, e := range entries {
 		running[containerKey{e.Host, e.ID}] = true
@@ -41,20 +36,19 @@ func ServicesWithStopped(r Report) []Service {
 		entries = append(entries, directory.Entry{Name: record.Name, Workload: replica})
 	}
 
-	return servicesOf(r, entries)
+	return entries
 }
 
-// MainServicesWithStopped is [Services] with the stopped replicas. It keeps every name that Services has, although a
-// stopped container may share another name with a running one.
-func MainServicesWithStopped(r Report) []Service {
+// mainServicesWithStopped is [MainServices] for all, the report's services with their stopped replicas. It keeps every
+// name that is listed without them, although a stopped container may share another name with a running one.
+func mainServicesWithStopped(r Report, all []Service) []Service {
 	type key struct {
 		name   string
 		subnet netip.Prefix
 	}
 
-	all := ServicesWithStopped(r)
 	listed := map[key]bool{}
-	for _, s := range slices.Concat(Services(r), MainServices(all)) {
+	for _, s := range slices.Concat(Services(r, ServiceFilter{MainOnly: true}), MainServices(all)) {
 		listed[key{s.Name, s.Subnet}] = true
 	}
 

@@ -10,6 +10,8 @@ import (
 	"weft/api"
 )
 
+var mainWithStopped = ServiceFilter{MainOnly: true, WithStopped: true}
+
 // twoHosts returns the report of host1, and a function that adds a container to it.
 func twoHosts() (*Report, func(host string, runs bool, names ...string)) {
 	r := &Report{
@@ -75,7 +77,7 @@ func TestStoppedContainerDoesNotUnlistRunningOne(t *testing.T) {
 	r, add := twoHosts()
 	add("1", true, "db", "postgres")
 	add("1", false, "db-old", "postgres")
-	if got := MainServicesWithStopped(*r); len(got) != 2 || got[0].Name != "db" || got[1].Name != "postgres" {
+	if got := Services(*r, mainWithStopped); len(got) != 2 || got[0].Name != "db" || got[1].Name != "postgres" {
 		t.Errorf("listed are %v, want db and postgres", got)
 	}
 }
@@ -87,7 +89,7 @@ func TestLeftoversDoNotBuryAnotherHostsService(t *testing.T) {
 	}
 	add("2", false, "db")
 	const want = "db is stopped on host2; a0, a1, a2, a3, a4, a5, a6, a7 and 2 more are stopped on host1"
-	if got := DescribeStopped(MainServicesWithStopped(*r)); got != want {
+	if got := DescribeStopped(Services(*r, mainWithStopped)); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -98,7 +100,7 @@ func TestLeftoversDoNotBuryServiceOnTheirHost(t *testing.T) {
 		add("1", false, fmt.Sprint("build-", i))
 	}
 	add("1", false, "postgres")
-	if got := DescribeStopped(MainServicesWithStopped(*r)); !strings.HasPrefix(got, "postgres, build-0, ") {
+	if got := DescribeStopped(Services(*r, mainWithStopped)); !strings.HasPrefix(got, "postgres, build-0, ") {
 		t.Errorf("got %q, want postgres first", got)
 	}
 }

@@ -61,7 +61,7 @@ func withServices() Report {
 }
 
 func TestRenderServices(t *testing.T) {
-	services := Services(withServices())
+	services := Services(withServices(), ServiceFilter{MainOnly: true})
 	want := `NAME     NETWORK       VIRTUAL IP  HEALTHY  PORTS                    HOSTS              NETWORK NAME
 api      10.32.0.0/12  -           1/4      22,dns/udp=53,http=8080  host1,host2,host3  weft
 api      10.33.0.0/24  250.33.0.7  0/1      -                        host1              blog

@@ -36,7 +36,7 @@ func RenderStatus(r Report) string {
 		countByState(r.Router.Connections, func(c Connection) string { return c.State }, connectionStates))
 	f.writeLine("Peers", "%s", describePeers(r.Router.Members()))
 	f.writeUnreachable(r)
-	f.writeIfSet("NoReplica", abridgedList(LostServices(r, Services(r))))
+	f.writeIfSet("NoReplica", abridgedList(LostServices(r)))
 	f.writeIfSet("OpenAudited", abridgedList(auditedNames(r.Attachments)))
 	if len(r.Clients) > 0 {
 		f.writeLine("Clients", "%s", CountClients(r.Clients))

@@ -58,7 +58,8 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 	out := append(s.examineHost(facts), mtus...)
 	// Traffic is probed only on a healthy host, because a lost probe may be the symptom of any problem.
 	if q.Query("name") == "" && doctor.Problems(out) == 0 {
-		out = append(out, doctor.At(s.opts.Nickname, s.opts.Traffic(ctx, report.AllServices(facts.Report)))...)
+		services := report.Services(facts.Report, report.ServiceFilter{})
+		out = append(out, doctor.At(s.opts.Nickname, s.opts.Traffic(ctx, services))...)
 	}
 
 	if q.Query("name") == "" {

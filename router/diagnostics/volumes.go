@@ -22,7 +22,7 @@ func (s *Service) splitVolumes(ctx context.Context, rep report.Report) (out []do
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 
-	for _, service := range report.AllServices(rep) {
+	for _, service := range report.Services(rep, report.ServiceFilter{}) {
 		isLocal := func(r report.Replica) bool { return r.Host == rep.Router.ID }
 		local := slices.IndexFunc(service.Replicas, isLocal)
 		remote := slices.DeleteFunc(slices.Clone(service.Replicas), isLocal)

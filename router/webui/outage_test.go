@@ -61,7 +61,7 @@ func TestOutageLeadsTheBanner(t *testing.T) {
 	const leads = `document.querySelector("#notices li")?.innerText === "waw-03 is unreachable; ledger has no replica"`
 	browser.Await(t, ctx, leads+` && !document.querySelector("#notices.calm")`)
 	browser.Await(t, ctx, `document.querySelector("#lists").offsetTop < document.querySelector("#mesh").offsetTop`)
-	services := len(report.Services(down))
+	services := len(report.Services(down, report.ServiceFilter{MainOnly: true}))
 	browser.Await(t, ctx, fmt.Sprintf(`document.querySelector("#tabs .services b").innerText === "%d"`, services))
 
 	// Without a notice, the banner is not a warning.

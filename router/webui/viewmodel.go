@@ -147,8 +147,8 @@ func viewModelOf(rep report.Report) viewModel {
 		model.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
 	}
 
-	services := report.MainServicesWithStopped(rep)
-	model.Outage = report.Outage(rep, report.LostServices(rep, report.Services(rep)))
+	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
+	model.Outage = report.Outage(rep, report.LostServices(rep))
 	model.Stopped = report.DescribeStopped(services)
 	for _, s := range services {
 		model.Services[s.Name] = append(model.Services[s.Name], s)

@@ -102,14 +102,14 @@ func (f *Feature) collectState() State {
 // wildcardMark precedes the name of a wildcard's service. No DNS name begins with it.
 const wildcardMark = "."
 
-// servicesOf is report.AllServices with the wildcards, which that omits unless they are renamed. It modifies rep.
+// servicesOf is report.Services with the wildcards, which that omits unless they are renamed. It modifies rep.
 func servicesOf(rep report.Report) []report.Service {
 	if rep.DNS != nil {
 		for i, e := range rep.DNS.Entries {
 			rep.DNS.Entries[i].Name = serviceName(e.Name)
 		}
 	}
-	return report.AllServices(rep)
+	return report.Services(rep, report.ServiceFilter{})
 }
 
 // serviceName returns the name that the service of a DNS name has in a [State].
