@@ -205,7 +205,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			continue
 		}
-		if _, err := again.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("more")}); err != nil || len(again.State().NoticeDetails) != 0 {
+		if _, err := again.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("more")}); err != nil || len(again.State().Notices) != 0 {
 			t.Errorf("a name when there is room: %v, notices %q", err, noticeTexts(again.State()))
 		}
 	}

@@ -321,7 +321,7 @@ func TestEvictedTargetIsNoFault(t *testing.T) {
 			}
 			return false
 		})
-		for _, n := range b.mesh.State().NoticeDetails {
+		for _, n := range b.mesh.State().Notices {
 			if n.Code == NoticeJoinFailed {
 				t.Errorf("the evicted target has a notice: %v", n)
 			}

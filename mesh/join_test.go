@@ -398,7 +398,7 @@ func TestSelfAsTarget(t *testing.T) {
 		a := w.box("host1")
 		a.found(func(o *Options) { o.Targets = []string{a.target()} })
 		w.within(2*time.Second, "itself", func() bool { return a.mesh.Targets()[0].State == TargetSelf })
-		if s := a.mesh.State(); len(s.NoticeDetails) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
+		if s := a.mesh.State(); len(s.Notices) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
 			t.Errorf("state = %+v, want one host, and no notice or target error", s)
 		}
 	})

@@ -452,4 +452,4 @@ func TestReconfirmOwnLog(t *testing.T) {
 }
 
 // noticeTexts returns the notices of a state as the operator reads them.
-func noticeTexts(s *State) []string { return stringers.Strings(s.NoticeDetails) }
+func noticeTexts(s *State) []string { return stringers.Strings(s.Notices) }

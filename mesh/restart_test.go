@@ -42,7 +42,7 @@ func TestCloneRefused(t *testing.T) {
 				texts := []string{}
 				if via == "a remembered host" {
 					clone.join()
-					w.within(2*time.Second, "refused", func() bool { return len(clone.mesh.State().NoticeDetails) > 0 })
+					w.within(2*time.Second, "refused", func() bool { return len(clone.mesh.State().Notices) > 0 })
 				} else {
 					clone.join(target)
 					took := w.within(2*time.Second, "refused", func() bool { return clone.mesh.Targets()[0].Reason == Clone })

@@ -84,11 +84,11 @@ func TestEvictedHostStaysOut(t *testing.T) {
 			}
 		}
 		codes := map[NoticeCode]int{}
-		for _, n := range b.mesh.State().NoticeDetails {
+		for _, n := range b.mesh.State().Notices {
 			codes[n.Code]++
 		}
 		if codes[NoticeEvictedHostRefused] != 1 || codes[NoticeHostRefused] != 1 {
-			t.Errorf("the evicted host and the one with an old secret are not told apart: %v", b.mesh.State().NoticeDetails)
+			t.Errorf("the evicted host and the one with an old secret are not told apart: %v", b.mesh.State().Notices)
 		}
 
 		b.quit()

@@ -21,8 +21,8 @@ func advisesConnect(t *testing.T, rebooted bool, problems int) {
 		f.Report.Router.Connections = nil
 	}
 	f.Report.IPAM.SetState(report.IPAMState{Code: report.IPAMAwaitingPeer})
-	f.Report.Router.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
-	f.Report.Router.AddMessages(report.NoticeDeadHosts, "weft rmpeer --dead", "many dead hosts")
+	addNotices(&f.Report.Router, report.NoticeStateStale, "weft prime --alone", "may be stale")
+	addNotices(&f.Report.Router, report.NoticeDeadHosts, "weft rmpeer --dead", "many dead hosts")
 
 	rs := Examine(f)
 	if n := Problems(rs); n != problems {

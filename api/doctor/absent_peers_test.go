@@ -26,9 +26,9 @@ func TestRebootedAlone(t *testing.T) {
 			r := &f.Report.Router
 			r.Connections, r.Peers = nil, r.Peers[:2]
 			r.Peers[1].State = tt.peer
-			r.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
-			r.AddMessages(report.NoticeQuorumAtRisk, "weft rmpeer --force host2", "the IPAM quorum is lost")
-			r.AddMessages(report.NoticeSpaceAtRisk, "weft rmpeer --force host2", tt.space)
+			addNotices(r, report.NoticeStateStale, "weft prime --alone", "may be stale")
+			addNotices(r, report.NoticeQuorumAtRisk, "weft rmpeer --force host2", "the IPAM quorum is lost")
+			addNotices(r, report.NoticeSpaceAtRisk, "weft rmpeer --force host2", tt.space)
 			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
 			f.Report.IPAM.SetState(report.IPAMState{Code: tt.ipam, Message: string(tt.ipam)})
 

@@ -39,7 +39,7 @@ func TestClients(t *testing.T) {
 // The notice remains after the client's file has been edited, so it must not fail doctor.
 func TestMovedGatewayIsOnlyANote(t *testing.T) {
 	f := healthy()
-	f.Report.Router.AddMessages(report.NoticeClientEndpointLost, "edit the file", "the endpoint is gone")
+	addNotices(&f.Report.Router, report.NoticeClientEndpointLost, "edit the file", "the endpoint is gone")
 	results := Examine(f)
 	text := strings.Join(strings.Fields(Render(results)), " ")
 	if Problems(results) != 0 || !strings.Contains(text, "-- mesh the endpoint is gone try: edit the file") {

@@ -135,7 +135,7 @@ func TestEgressAdvisesIPv6OnlyForHiddenClients(t *testing.T) {
 		t.Errorf("on a healthy dual-stack host, want IPv4-only egress without advice, got:\n%s", out)
 	}
 
-	f.Report.Router.AddMessages(report.NoticeIPv6ClientsHidden, "publish on IPv4 only", "mail hides its clients")
+	addNotices(&f.Report.Router, report.NoticeIPv6ClientsHidden, "publish on IPv4 only", "mail hides its clients")
 	rs := Examine(f)
 	oneFinding(t, rs, "mesh", "mail hides its clients", "publish on IPv4 only")
 	if out, want := Render(rs), "--ipv6 --subnet fd00:0:0:1::/64"; !strings.Contains(out, want) {

@@ -70,15 +70,15 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 	}{
 		"waiting": {func(f *Facts) { f.Report.Router.Waiting = []string{"host9:6783"} }, "", "mesh", "waiting: host9:6783", "weft connect"},
 		"a notice": {func(f *Facts) {
-			f.Report.Router.AddMessages(report.NoticeAddressLost, "weft detach web", "web is out of reach")
+			addNotices(&f.Report.Router, report.NoticeAddressLost, "weft detach web", "web is out of reach")
 		}, "", "mesh", "web is out of reach", "weft detach web"},
 		"a host of an old release": {func(f *Facts) {
-			f.Report.Router.AddMessages(report.NoticeOldRelease, "upgrade that host", "c3(host3) is too old")
+			addNotices(&f.Report.Router, report.NoticeOldRelease, "upgrade that host", "c3(host3) is too old")
 		}, "", "mesh", "c3(host3) is too old", "upgrade that host"},
 		"an old router": {func(f *Facts) { f.Program = "0.3.0" }, "", "version", "runs weft 0.2.0, but the installed binary is 0.3.0", "systemctl restart weft"},
 		"banned by a peer": {func(f *Facts) {
 			f.OneWay = []string{"b2"}
-			f.Report.Router.AddMessages(report.NoticeRouterDown, "", "the router on b2(host2) is not responding")
+			addNotices(&f.Report.Router, report.NoticeRouterDown, "", "the router on b2(host2) is not responding")
 		}, "", "udp", "packets from host2 arrive", "firewall of host2"},
 		"gateway bridge on the Wi-Fi": {func(f *Facts) {
 			subnet := netip.MustParsePrefix("172.18.0.0/16")

@@ -11,7 +11,7 @@ import (
 func TestNode(t *testing.T) {
 	on := report.Report{Node: &report.Node{Address: netip.MustParsePrefix("10.32.0.1/12")}}
 	waiting := report.Report{Node: &report.Node{}}
-	waiting.Router.AddMessages(report.NoticeNodeAddress, "weft status ipam", "no address")
+	addNotices(&waiting.Router, report.NoticeNodeAddress, "weft status ipam", "no address")
 	with := func(key string) report.Report {
 		return report.Report{Attachments: []report.Attachment{{Container: key, Running: true}}}
 	}

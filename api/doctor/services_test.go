@@ -19,7 +19,7 @@ func TestServicesAreReportedWhereTheyRun(t *testing.T) {
 	}
 
 	f.Report.Router.ID = "1"
-	f.Report.Router.AddMessages(report.NoticeLabelInvalid, "hint", "container web: label")
+	addNotices(&f.Report.Router, report.NoticeLabelInvalid, "hint", "container web: label")
 	got := checkServices(f)
 	if len(got) != 2 || Problems(got) != 2 || !strings.HasPrefix(got[1].Text, "api has no healthy replica: c1") {
 		t.Errorf("on its host: %v", got)

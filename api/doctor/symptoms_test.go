@@ -17,7 +17,7 @@ func fail(f *Facts, connections ...int) {
 
 func TestSymptomsAreOmitted(t *testing.T) {
 	notice := func(f *Facts, code report.NoticeCode, messages ...string) {
-		f.Report.Router.AddMessages(code, "fix "+string(code), messages...)
+		addNotices(&f.Report.Router, code, "fix "+string(code), messages...)
 	}
 	block := func(f *Facts, code report.IPAMCode) {
 		f.Report.IPAM.SetState(report.IPAMState{Code: code, Message: "blocked"})

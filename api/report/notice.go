@@ -95,16 +95,17 @@ func ErrorNotice(code NoticeCode, prefix string, err error) Notice {
 	return Notice{code, prefix + strings.ReplaceAll(err.Error(), "\n", "; "), strings.Join(api.Hints(err), "; ")}
 }
 
+// NewNotices returns a notice with the same code and hint for each message.
+func NewNotices(code NoticeCode, hint string, messages ...string) (out []Notice) {
+	for _, m := range messages {
+		out = append(out, Notice{code, m, hint})
+	}
+	return out
+}
+
 // AddNotices adds notices to NoticeDetails, and their text to Notices.
 func (r *Router) AddNotices(notices ...Notice) {
 	for _, n := range notices {
 		r.NoticeDetails, r.Notices = append(r.NoticeDetails, n), append(r.Notices, n.String())
-	}
-}
-
-// AddMessages adds a notice with the same code and hint for each message.
-func (r *Router) AddMessages(code NoticeCode, hint string, messages ...string) {
-	for _, m := range messages {
-		r.AddNotices(Notice{code, m, hint})
 	}
 }

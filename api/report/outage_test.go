@@ -20,7 +20,9 @@ func TestOutage(t *testing.T) {
 		"the only db":              {func(r *Report) { without(r, "c1") }, hosts + "; db has no replica"},
 		"nothing is lost":          {func(r *Report) { without(r, "c5") }, hosts},
 		"without DNS":              {func(r *Report) { r.DNS = nil }, hosts},
-		"this host is refused":     {func(r *Report) { r.Router.AddMessages(NoticeRefusedByMember, "", "evicted") }, ""},
+		"this host is refused": {func(r *Report) {
+			r.Router.AddNotices(Notice{Code: NoticeRefusedByMember, Message: "evicted"})
+		}, ""},
 		"only stopped hosts, and nothing is lost": {func(r *Report) {
 			without(r, "c5")
 			r.Router.Peers[2].State = PeerLeft

@@ -66,7 +66,7 @@ func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blocka
 // unconfirmed cannot remove them yet.
 func (v *ringView) reclaimHint(absent []ipam.HostID, unconfirmed bool) string {
 	// If the mesh refuses this host, the owners only seem dead from here.
-	if slices.ContainsFunc(v.State.NoticeDetails, isRefusal) {
+	if slices.ContainsFunc(v.State.Notices, isRefusal) {
 		return refusedHint
 	}
 

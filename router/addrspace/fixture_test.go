@@ -250,9 +250,9 @@ func (sp *testSpace) grants(t testing.TB, to peer.ID, prefix string) {
 	sp.look()
 }
 
-// noticeTexts returns NoticeDetails as text.
+// noticeTexts returns Notices as text.
 func (sp *Manager) noticeTexts(shown func(container string) string) []string {
-	return stringers.Strings(sp.NoticeDetails(shown))
+	return stringers.Strings(sp.Notices(shown))
 }
 
 // newJoiningHost returns a new host that has not joined its mesh and has no donors.

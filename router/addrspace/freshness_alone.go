@@ -41,7 +41,7 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 	// In these cases, more is in doubt than what happened while this host was away, so it must not allocate alone.
 	st := f.mesh.State()
 	switch {
-	case st.CloneWarning != "" || slices.ContainsFunc(st.NoticeDetails, isRefusal):
+	case st.CloneWarning != "" || slices.ContainsFunc(st.Notices, isRefusal):
 		return blockage{"it was evicted, reset or cloned", refusedHint}
 	case st.Genesis.IsZero(): // there is no state for `weft prime --alone` to confirm
 		return blockage{

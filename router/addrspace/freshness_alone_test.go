@@ -110,7 +110,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 	const primeAlone = "weft prime --alone"
 	path := func(h *testHost) string { return filepath.Join(h.stateDir, statefile.Name) }
 	notices := func(code mesh.NoticeCode) func(*testSpace) {
-		return func(sp *testSpace) { sp.mesh.State().NoticeDetails = []mesh.Notice{{Code: code}} }
+		return func(sp *testSpace) { sp.mesh.State().Notices = []mesh.Notice{{Code: code}} }
 	}
 
 	for name, tc := range map[string]struct {

@@ -13,9 +13,9 @@ import (
 	"weft/router/statefile"
 )
 
-// NoticeDetails returns what the operator should know about this host's part of the range. shown
+// Notices returns what the operator should know about this host's part of the range. shown
 // returns a container's display name.
-func (sp *Manager) NoticeDetails(shown func(container string) string) []report.Notice {
+func (sp *Manager) Notices(shown func(container string) string) []report.Notice {
 	ring, err := sp.currentRing()
 	if err != nil {
 		return nil

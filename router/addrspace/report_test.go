@@ -250,7 +250,7 @@ func TestDefaultSubnetNotice(t *testing.T) {
 			sp := joined(t)
 			sp.opts.DefaultSubnet = tc.option
 
-			notices := report.Router{NoticeDetails: sp.NoticeDetails(strings.Clone)}
+			notices := report.Router{NoticeDetails: sp.Notices(strings.Clone)}
 			if got := notices.HasNotice(report.NoticeDefaultSubnet); got != tc.want {
 				t.Errorf("the subnet is reported: %t, want %t; the notices are %v", got, tc.want, notices.NoticeDetails)
 			}
@@ -269,7 +269,7 @@ func TestCorruptStateHint(t *testing.T) {
 
 	hint := func(t *testing.T) string {
 		t.Helper()
-		for _, n := range sp.NoticeDetails(nil) {
+		for _, n := range sp.Notices(nil) {
 			if n.Code == report.NoticeStateCorrupt {
 				return n.Hint
 			}

@@ -200,7 +200,7 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 
 		for code, advised := range map[mesh.NoticeCode]bool{mesh.NoticeJoinFailed: true, mesh.NoticeRefusedByMember: false} {
 			b, state := *current, *current.State
-			state.NoticeDetails, b.State = []mesh.Notice{{Code: code}}, &state
+			state.Notices, b.State = []mesh.Notice{{Code: code}}, &state
 			if hint := b.reclaimHint([]ipam.HostID{ipam.HostID(f.first.opts.ID)}, false); strings.Contains(hint, "rmpeer") != advised {
 				t.Errorf("with the notice %s: %s", code, hint)
 			}

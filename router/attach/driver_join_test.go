@@ -129,13 +129,13 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 		t.Fatalf("unshare: %v\n%s", err, out)
 	}
 	defer unix.Unmount(root+"/netns", unix.MNT_DETACH)
-	until(t, "the failure is reported", func() bool { return len(n.Problems()) > 0 })
-	if got := n.Problems()[0].Message; !strings.Contains(got, addr.Addr().String()+" is not on the mesh") {
+	until(t, "the failure is reported", func() bool { return len(n.Notices()) > 0 })
+	if got := n.Notices()[0].Message; !strings.Contains(got, addr.Addr().String()+" is not on the mesh") {
 		t.Errorf("problem = %q, want it to say that %v is not on the mesh", got, addr.Addr())
 	}
 
-	if err := n.Leave(t.Context(), "e"); err != nil || len(n.Problems()) > 0 {
-		t.Errorf("Leave = %v, problems %v; want neither", err, n.Problems())
+	if err := n.Leave(t.Context(), "e"); err != nil || len(n.Notices()) > 0 {
+		t.Errorf("Leave = %v, problems %v; want neither", err, n.Notices())
 	}
 }
 

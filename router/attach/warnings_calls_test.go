@@ -20,7 +20,7 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	}
 	reports := func(when string, want bool) {
 		t.Helper()
-		got := driver.Problems()
+		got := driver.Notices()
 		if !want {
 			if len(got) != 0 {
 				t.Errorf("%s: notices = %+v, want none", when, got)

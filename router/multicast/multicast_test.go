@@ -27,7 +27,7 @@ func TestPortInUseIsReported(t *testing.T) {
 	if err := m.Run(ctx); err != nil {
 		t.Error(err)
 	}
-	if p := m.Problem(); !strings.Contains(p, "address already in use") {
-		t.Errorf("the problem is %q", p)
+	if got := m.Notices(); len(got) != 1 || !strings.Contains(got[0].Message, "address already in use") {
+		t.Errorf("the notices are %q", got)
 	}
 }

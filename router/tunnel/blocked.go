@@ -46,7 +46,7 @@ func (t *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
 }
 
 // ClosedNotices formats UDPBlockedHosts as notices, and adds the hosts whose tunnel has fallen back to TCP.
-func (t *Manager) ClosedNotices(st *mesh.State) (out []string) {
+func (t *Manager) ClosedNotices(st *mesh.State) []report.Notice {
 	reasons := t.UDPBlockedHosts(st)
 	planned := t.plannedPeers()
 	for _, p := range planned {
@@ -55,12 +55,13 @@ func (t *Manager) ClosedNotices(st *mesh.State) (out []string) {
 		}
 	}
 
+	var messages []string
 	for id, reason := range reasons {
 		h, _ := st.Host(id)
-		out = append(out, report.FormatHost(id.String(), h.Record.Nickname)+": "+reason)
+		messages = append(messages, report.FormatHost(id.String(), h.Record.Nickname)+": "+reason)
 	}
-	slices.Sort(out)
-	return out
+	slices.Sort(messages)
+	return report.NewNotices(report.NoticeUDPBlocked, "", messages...)
 }
 
 // usesTCPFallback reports whether a peer has a TCP fallback connection and no working direct path. An unused connection

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"weft/api/report"
 	"weft/mesh"
 	"weft/peer"
 )
@@ -76,7 +77,7 @@ func KeyOwners(
 const maxDisputes = 4
 
 // DisputeNotices formats disputes for the operator.
-func DisputeNotices(disputes []KeyConflict) []string {
+func DisputeNotices(disputes []KeyConflict) []report.Notice {
 	var out []string
 	for _, d := range disputes[:min(len(disputes), maxDisputes)] {
 		out = append(out, d.Error())
@@ -84,7 +85,7 @@ func DisputeNotices(disputes []KeyConflict) []string {
 	if n := len(disputes) - len(out); n > 0 {
 		out = append(out, fmt.Sprintf("%d more hosts name WireGuard keys of others: they get no tunnel", n))
 	}
-	return out
+	return report.NewNotices(report.NoticeKeyConflict, "", out...)
 }
 
 // reportNewDisputes reports each new dispute to the mesh once. applyMu is held.

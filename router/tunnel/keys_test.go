@@ -66,7 +66,8 @@ func TestDisputeNoticesAreLimited(t *testing.T) {
 		ds = append(ds, KeyConflict{Host: peer.ID{i}, Owner: peer.ID{200}})
 	}
 	got := DisputeNotices(ds)
-	if len(got) != maxDisputes+1 || got[maxDisputes] != "96 more hosts name WireGuard keys of others: they get no tunnel" || !strings.Contains(got[0], "neither proves") {
+	if len(got) != maxDisputes+1 || !strings.Contains(got[0].Message, "neither proves") ||
+		got[maxDisputes].Message != "96 more hosts name WireGuard keys of others: they get no tunnel" {
 		t.Errorf("DisputeNotices = %q, want %d notices and a summary of the other 96", got, maxDisputes)
 	}
 	if got := DisputeNotices(nil); got != nil {
