@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/api/routerclient"
 )
 
 // DefaultDeadAge is how long a host must have been failed for `weft rmpeer --dead`.
@@ -16,16 +15,7 @@ func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	dead, err := h.space.DeadHosts(age)
-	if err != nil {
-		return nil, err
-	}
-
-	out := []routerclient.DeadPeer{}
-	for _, d := range dead {
-		out = append(out, routerclient.DeadPeer{Peer: d.Peer, Nickname: d.Nickname, Seconds: d.Seconds})
-	}
-	return out, nil
+	return h.space.DeadHosts(age)
 }
 
 func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, error) {
@@ -33,16 +23,7 @@ func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, er
 	if err != nil {
 		return nil, err
 	}
-	removal, err := h.space.RemoveDead(ctx, age, q.Query("force") == "true")
-	if err != nil {
-		return nil, err
-	}
-
-	out := routerclient.RemovedPeers{Removed: []routerclient.RemovedPeer{}, Error: removal.Error, Hint: removal.Hint}
-	for _, removed := range removal.Removed {
-		out.Removed = append(out.Removed, routerclient.RemovedPeer(removed))
-	}
-	return out, nil
+	return h.space.RemoveDead(ctx, age, q.Query("force") == "true")
 }
 
 // parseDeadAge parses the query parameter older-than.

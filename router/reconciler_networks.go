@@ -27,8 +27,8 @@ func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 }
 
 // foreignAddrs returns the addresses that this host must not announce now.
-func (r *reconciler) foreignAddrs() attach.UnusableAddrs {
-	f := attach.UnusableAddrs(r.space.UnusableAddrs())
+func (r *reconciler) foreignAddrs() ipam.UnusableAddrs {
+	f := r.space.UnusableAddrs()
 	f.Lost = r.withMisplaced(f.Lost)
 	return f
 }

@@ -7,17 +7,20 @@ import (
 	"weft/api/report"
 )
 
-// AttachRequest is the body of POST /attach. Request in package router/attach describes the fields.
+// AttachRequest is the body of POST /attach.
 type AttachRequest struct {
-	Container        string            `json:"container"`
-	Addrs            []string          `json:"addrs"`
-	WithoutDNS       bool              `json:"withoutDNS"`
-	RewriteHosts     bool              `json:"rewriteHosts"`
-	AddHosts         []string          `json:"addHosts,omitempty"`
-	NoMulticastRoute bool              `json:"noMulticastRoute"`
-	Allow            *string           `json:"allow,omitempty"`
-	RemoveAllow      bool              `json:"removeAllow,omitempty"`
-	Labels           map[string]string `json:"labels,omitempty"`
+	Container        string   `json:"container"`
+	Addrs            []string `json:"addrs"`
+	WithoutDNS       bool     `json:"withoutDNS"`
+	RewriteHosts     bool     `json:"rewriteHosts"`
+	AddHosts         []string `json:"addHosts,omitempty"` // NAME:IP entries for /etc/hosts
+	NoMulticastRoute bool     `json:"noMulticastRoute"`
+	// Allow replaces the access rules, including those of the label. Nil keeps them.
+	Allow *string `json:"allow,omitempty"`
+	// RemoveAllow removes the rules that Allow has set, so that those of the label apply again, or none.
+	RemoveAllow bool `json:"removeAllow,omitempty"`
+	// Labels replaces the labels of a bare namespace. Nil keeps them.
+	Labels map[string]string `json:"labels,omitempty"`
 }
 
 // DetachRequest is the body of POST /detach.

@@ -5,16 +5,22 @@ import (
 	"net/netip"
 )
 
-// ExposeRequest is the body of POST /expose and POST /hide. Request in package router/expose describes the fields.
+// ExposeRequest is the body of POST /expose and POST /hide. If Publish and Import are empty, it applies to the host
+// itself.
 type ExposeRequest struct {
-	Addrs         []string `json:"addrs"`
-	Name          string   `json:"name,omitempty"`
-	Masquerade    *bool    `json:"masquerade,omitempty"`
-	Publish       []string `json:"publish,omitempty"`
-	Import        []string `json:"import,omitempty"`
-	ProxyProtocol string   `json:"proxy_protocol,omitempty"`
-	DNS           bool     `json:"dns,omitempty"`
+	Addrs      []string `json:"addrs"`                // in the syntax of weft attach, or net:NETWORK
+	Name       string   `json:"name,omitempty"`       // empty: unchanged
+	Masquerade *bool    `json:"masquerade,omitempty"` // nil: unchanged
+	Publish    []string `json:"publish,omitempty"`    // to hide: [ADDRESS:]PORT[/udp] is enough
+	Import     []string `json:"import,omitempty"`     // to hide: NAME or NAME:PORT[/udp] is enough
+	// ProxyProtocol is the PROXY protocol header that the ports in Publish send: "v1", "v2" or "" for none.
+	ProxyProtocol string `json:"proxy_protocol,omitempty"`
+	// DNS lets the host's programs resolve mesh names. In a request to hide, it ends only that.
+	DNS bool `json:"dns,omitempty"`
 }
+
+// IsAboutHost reports whether the request concerns the host's own mesh address, rather than ports.
+func (r ExposeRequest) IsAboutHost() bool { return len(r.Publish)+len(r.Import) == 0 }
 
 // Expose connects the host or individual ports to the mesh. It may wait for address space.
 func (c Client) Expose(ctx context.Context, req ExposeRequest) (Response[Addresses], error) {

@@ -125,14 +125,8 @@ func (sp *Manager) Free(key string, addrs ...netip.Addr) {
 	}
 }
 
-// UnusableAddrs lists addresses of local containers that this host must not announce.
-type UnusableAddrs struct {
-	Lost        []ipam.Allocation // now owned by other hosts
-	Unconfirmed netip.Prefix      // addresses in this prefix may have been reassigned; invalid if none
-}
-
 // UnusableAddrs returns the addresses that this host must not announce now.
-func (sp *Manager) UnusableAddrs() (f UnusableAddrs) {
+func (sp *Manager) UnusableAddrs() (f ipam.UnusableAddrs) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.withholdsLocked() {

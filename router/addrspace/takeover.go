@@ -9,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/api/report"
+	"weft/api/routerclient"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -33,21 +34,13 @@ var errNotJoined = &api.Error{
 	HTTPStatus: http.StatusServiceUnavailable,
 }
 
-// removed is the response to DELETE /peer/{id}.
-type removed struct {
-	Peer     string `json:"peer"`
-	Nickname string `json:"nickname,omitempty"`
-	IPs      uint64 `json:"ips"`
-	Forced   bool   `json:"forced,omitempty"`
-}
-
 // removal is one `weft rmpeer`.
 type removal struct {
 	*Manager
 	deadHost       mesh.Host
 	label          string          // its display name
 	priorTakeovers []ipam.Takeover // its takeovers before this command
-	result         removed
+	result         routerclient.RemovedPeer
 }
 
 func (sp *Manager) newRemoval(ring *ringView, dead mesh.Host, force bool) *removal {
@@ -56,7 +49,7 @@ func (sp *Manager) newRemoval(ring *ringView, dead mesh.Host, force bool) *remov
 		deadHost:       dead,
 		label:          report.FormatHost(dead.ID.String(), dead.Record.Nickname),
 		priorTakeovers: ring.takeoversOf(dead.ID),
-		result:         removed{Peer: dead.ID.String(), Nickname: dead.Record.Nickname, Forced: force},
+		result:         routerclient.RemovedPeer{Peer: dead.ID.String(), Nickname: dead.Record.Nickname, Forced: force},
 	}
 }
 
@@ -70,14 +63,14 @@ func (r *removal) start(ctx context.Context, ring *ringView, force bool) error {
 
 // RemovePeer implements `weft rmpeer`: this host takes over the addresses of the dead host with that nickname or ID. A
 // majority of the voters must agree, unless force is set.
-func (sp *Manager) RemovePeer(ctx context.Context, name string, force bool) (removed, error) {
+func (sp *Manager) RemovePeer(ctx context.Context, name string, force bool) (routerclient.RemovedPeer, error) {
 	// A host whose state may be stale, as after a restore from a backup, could contradict its own earlier votes.
 	if sp.MayBeStale() {
-		return removed{}, errUnconfirmed
+		return routerclient.RemovedPeer{}, errUnconfirmed
 	}
 	ring, err := sp.currentRing()
 	if err != nil {
-		return removed{}, errNotJoined
+		return routerclient.RemovedPeer{}, errNotJoined
 	}
 
 	host, findErr := ring.findHost(ring.State, name)
@@ -93,18 +86,20 @@ func (sp *Manager) RemovePeer(ctx context.Context, name string, force bool) (rem
 		}
 		if forgotten.Liveness == mesh.Evicted {
 			// It has left nothing to take over.
-			return removed{Peer: id.String()}, nil
+			return routerclient.RemovedPeer{Peer: id.String()}, nil
 		}
 	}
 
 	// If several hosts have that nickname and only one is down, the hint gives the command for that one.
-	return removed{}, withDeadNamesake(findErr, ring.withoutReplaced(ring.State), name)
+	return routerclient.RemovedPeer{}, withDeadNamesake(findErr, ring.withoutReplaced(ring.State), name)
 }
 
 // removeHost takes over a host's addresses, and waits until that is complete. It refuses while the host may still use
 // them, because they would then be allocated twice. force skips the vote and the wait for deadAfter, but does not
 // remove a member that is up.
-func (sp *Manager) removeHost(ctx context.Context, ring *ringView, host mesh.Host, force bool) (removed, error) {
+func (sp *Manager) removeHost(
+	ctx context.Context, ring *ringView, host mesh.Host, force bool,
+) (routerclient.RemovedPeer, error) {
 	r := sp.newRemoval(ring, host, force)
 	dead := ipam.HostID(host.ID)
 	isMember := !ring.wasReset(host.ID) && host.Liveness != mesh.Evicted
@@ -158,7 +153,7 @@ func (sp *Manager) removeHost(ctx context.Context, ring *ringView, host mesh.Hos
 }
 
 // reportDecided returns the result for a host whose takeover is already decided, after waiting for its completion.
-func (r *removal) reportDecided(ctx context.Context, ring *ringView) (removed, error) {
+func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
 	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
 	ring = r.awaitCompletion(ctx, ring, t, r.currentRing)
 
@@ -192,7 +187,7 @@ func (r *removal) reportDecided(ctx context.Context, ring *ringView) (removed, e
 
 // awaitTakeover waits until this host has completed the takeover. It fails on a timeout, or if another host becomes the
 // new owner and the dead one was not evicted.
-func (r *removal) awaitTakeover(ctx context.Context) (removed, error) {
+func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, error) {
 	waitCtx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, takeoverTimeout))
 	defer cancel()
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/api/routerclient"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -46,9 +47,7 @@ func (v *ringView) takeoversOf(id peer.ID) (ts []ipam.Takeover) {
 
 // DeadHost is a host that has failed and has not been removed.
 type DeadHost struct {
-	Peer     string `json:"peer"`
-	Nickname string `json:"nickname,omitempty"`
-	Seconds  int64  `json:"seconds"` // for how long this router has not reached it
+	routerclient.DeadPeer
 
 	id peer.ID
 }
@@ -84,7 +83,12 @@ func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []De
 			continue
 		}
 
-		dead := DeadHost{Peer: h.ID.String(), Nickname: h.Record.Nickname, Seconds: int64(absence.Seconds()), id: h.ID}
+		dead := DeadHost{
+			DeadPeer: routerclient.DeadPeer{
+				Peer: h.ID.String(), Nickname: h.Record.Nickname, Seconds: int64(absence.Seconds()),
+			},
+			id: h.ID,
+		}
 		if slices.Contains(voterSet, o) {
 			voters = append(voters, dead)
 		} else {
@@ -96,18 +100,13 @@ func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []De
 	return append(voters, others...)
 }
 
-// DeadRemoval is the result of RemoveDead.
-type DeadRemoval struct {
-	Removed []removed `json:"removed"`
-	Error   string    `json:"error,omitempty"` // why the other hosts are not removed, or not completely
-	Hint    string    `json:"hint,omitempty"`
-}
-
 // RemoveDead implements `weft rmpeer --dead`: it removes the hosts that DeadHosts returns, and waits until their
 // addresses are taken over. It returns an error only if it has removed none. After a partial success, the failure is
 // part of the result, so that the caller still learns which hosts were removed.
-func (sp *Manager) RemoveDead(ctx context.Context, olderThan time.Duration, force bool) (DeadRemoval, error) {
-	result := DeadRemoval{Removed: []removed{}} // not nil, so that it is [] in JSON
+func (sp *Manager) RemoveDead(
+	ctx context.Context, olderThan time.Duration, force bool,
+) (routerclient.RemovedPeers, error) {
+	result := routerclient.RemovedPeers{Removed: []routerclient.RemovedPeer{}} // not nil, so that it is [] in JSON
 	// A host whose state may be stale could contradict its own earlier votes.
 	if sp.MayBeStale() {
 		return result, errUnconfirmed
@@ -151,7 +150,9 @@ func (sp *Manager) RemoveDead(ctx context.Context, olderThan time.Duration, forc
 
 // removeAll takes over from the dead hosts, and returns the removals that are complete. It stops waiting at the first
 // failure, and returns that too.
-func (sp *Manager) removeAll(ctx context.Context, dead []DeadHost, force bool) (done []removed, _ error) {
+func (sp *Manager) removeAll(
+	ctx context.Context, dead []DeadHost, force bool,
+) (done []routerclient.RemovedPeer, _ error) {
 	// Have all takeovers decided before waiting for any, because each waits for the other dead hosts to be removed.
 	var decided []*removal
 	for _, host := range dead {
@@ -182,7 +183,7 @@ func (sp *Manager) removeAll(ctx context.Context, dead []DeadHost, force bool) (
 }
 
 // completedRemovals returns the results of those removals whose takeovers are complete, without waiting for the others.
-func completedRemovals(ring *ringView, removals []*removal) (done []removed) {
+func completedRemovals(ring *ringView, removals []*removal) (done []routerclient.RemovedPeer) {
 	for _, r := range removals {
 		if takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !ring.Ledger.Pending(takeover) {
 			r.result.IPs = addressesTaken(ring, takeover)

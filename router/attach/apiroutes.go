@@ -28,22 +28,7 @@ func (cs *Manager) postAttach(ctx context.Context, q *api.Request) (any, error) 
 	if err := q.DecodeJSON(&req); err != nil {
 		return nil, err
 	}
-
-	out, err := cs.Attach(ctx, Request{
-		Container:        req.Container,
-		Addrs:            req.Addrs,
-		WithoutDNS:       req.WithoutDNS,
-		RewriteHosts:     req.RewriteHosts,
-		AddHosts:         req.AddHosts,
-		NoMulticastRoute: req.NoMulticastRoute,
-		Allow:            req.Allow,
-		RemoveAllow:      req.RemoveAllow,
-		Labels:           req.Labels,
-	})
-	if err != nil {
-		return nil, err
-	}
-	return routerclient.Addresses(out), nil
+	return cs.Attach(ctx, req)
 }
 
 func (cs *Manager) postDetach(ctx context.Context, q *api.Request) (any, error) {
@@ -57,5 +42,5 @@ func (cs *Manager) postDetach(ctx context.Context, q *api.Request) (any, error) 
 		return nil, err
 	}
 	cs.opts.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
-	return routerclient.Addresses(out), nil
+	return out, nil
 }

@@ -8,7 +8,7 @@ import (
 
 // optionWarnings describes the options of a request that have no effect, and the earlier ones that it has dropped.
 // before, which may be nil, and after are the attachment, and addrs are the addresses that the request is about.
-func (cs *Manager) optionWarnings(req Request, before, after *attachment, addrs []netip.Addr) (out []string) {
+func (cs *Manager) optionWarnings(req attachRequest, before, after *attachment, addrs []netip.Addr) (out []string) {
 	name := after.displayName()
 
 	const noEffect = "--rewrite-hosts and --add-host have no effect, because "

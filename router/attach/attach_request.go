@@ -6,11 +6,11 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 
 	"weft/api"
+	"weft/api/routerclient"
 	"weft/api/workload"
 	"weft/docker"
 	"weft/host"
@@ -18,33 +18,16 @@ import (
 	"weft/router/payload"
 )
 
-// Request is the body of POST /attach.
-type Request struct {
-	Container        string   `json:"container"`
-	Addrs            []string `json:"addrs"`
-	WithoutDNS       bool     `json:"withoutDNS"`
-	RewriteHosts     bool     `json:"rewriteHosts"`
-	AddHosts         []string `json:"addHosts"` // NAME:IP entries for /etc/hosts
-	NoMulticastRoute bool     `json:"noMulticastRoute"`
-	// Allow replaces the access rules, including those of the label. Nil keeps them.
-	Allow *string `json:"allow,omitempty"`
-	// RemoveAllow removes the rules that Allow has set, so that those of the label apply again, or none.
-	RemoveAllow bool `json:"removeAllow,omitempty"`
-	// Labels replaces the labels of a bare namespace. Nil keeps them.
-	Labels map[string]string `json:"labels,omitempty"`
+// attachRequest is the body of POST /attach, with what only callers in the router can ask for.
+type attachRequest struct {
+	routerclient.AttachRequest
 
-	spec  *Spec        // set by AttachSpec, instead of Container
+	spec  *Spec        // the namespace to attach, instead of Container; may be nil
 	check func() error // see [RouterNamespaces.AttachIf]; may be nil
 }
 
-// Changed is the result of an attach or a detach.
-type Changed struct {
-	Addresses []netip.Addr `json:"addresses"`
-	Warnings  []string     `json:"warnings,omitempty"`
-}
-
 // resolveSpec returns the Spec of the container or namespace to attach.
-func (req Request) resolveSpec(ctx context.Context, engine *docker.Client) (Spec, error) {
+func (req attachRequest) resolveSpec(ctx context.Context, engine *docker.Client) (Spec, error) {
 	if req.spec != nil {
 		return *req.spec, nil
 	}
@@ -53,17 +36,17 @@ func (req Request) resolveSpec(ctx context.Context, engine *docker.Client) (Spec
 
 // isAmendment reports whether the request, if its workload is attached, changes that attachment without adding an
 // address.
-func (req Request) isAmendment() bool {
+func (req attachRequest) isAmendment() bool {
 	return req.spec == nil && len(req.Addrs) == 0 && (req.Allow != nil || req.RemoveAllow || req.Labels != nil)
 }
 
 // onlyRules reports whether the request has no option besides those for access rules.
-func (req Request) onlyRules() bool {
+func (req attachRequest) onlyRules() bool {
 	return req.Labels == nil && !req.WithoutDNS && !req.RewriteHosts && len(req.AddHosts) == 0 && !req.NoMulticastRoute
 }
 
 // onlyReclaims reports whether the request names addresses, all of which the attachment already has.
-func (req Request) onlyReclaims(a *attachment) bool {
+func (req attachRequest) onlyReclaims(a *attachment) bool {
 	for _, arg := range req.Addrs {
 		if !slices.Contains(a.addrArgs(), "ip:"+strings.TrimPrefix(arg, "ip:")) {
 			return false
@@ -75,7 +58,7 @@ func (req Request) onlyReclaims(a *attachment) bool {
 // checkLabels validates the labels of `weft attach --label`, which only a bare namespace (netns:/path or pid:N)
 // accepts. In the request that it returns, the rules of a weft.allow label have moved to Allow, because they come from
 // the same command as --allow, and must be kept in the same way.
-func (req Request) checkLabels() (Request, error) {
+func (req attachRequest) checkLabels() (attachRequest, error) {
 	if req.Labels == nil {
 		return req, nil
 	}
@@ -111,7 +94,7 @@ func (req Request) checkLabels() (Request, error) {
 }
 
 // checkAllow rejects malformed rules. Docker's label cannot be rejected, so a malformed one denies everything instead.
-func (req Request) checkAllow(domain string) error {
+func (req attachRequest) checkAllow(domain string) error {
 	switch {
 	case req.Allow == nil:
 		return nil

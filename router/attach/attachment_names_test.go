@@ -30,7 +30,7 @@ func wantNameEverywhere(t *testing.T, a *attachment, name string) {
 func TestAttachHeedsWithoutDNSLabel(t *testing.T) {
 	labels := map[string]string{workload.LabelWithoutDNS: "true"}
 	spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: "job", Labels: labels})
-	a := buildAttachment(nil, spec, Request{}, twoAllocations, spec.defaultName(domain), domain)
+	a := buildAttachment(nil, spec, attachRequest{}, twoAllocations, spec.defaultName(domain), domain)
 	wantNameEverywhere(t, a, "")
 
 	a.applyRename(docker.Container{ID: a.Key, Name: "api", Labels: labels}, domain)
@@ -53,7 +53,8 @@ func TestRenameToAndFromInvalidHostname(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: tc.names[0]})
-			a := buildAttachment(nil, spec, Request{WithoutDNS: tc.withoutDNS}, twoAllocations, spec.defaultName(domain), domain)
+			req := attachRequest{AttachRequest: Request{WithoutDNS: tc.withoutDNS}}
+			a := buildAttachment(nil, spec, req, twoAllocations, spec.defaultName(domain), domain)
 
 			for _, name := range tc.names[1:] {
 				// The router may restart before each rename.
@@ -74,10 +75,10 @@ func TestRenameToAndFromInvalidHostname(t *testing.T) {
 
 func TestLateNameOfHostCoversAllItsNetworks(t *testing.T) {
 	spec := Spec{Key: ownPrefix + "expose"}
-	a := buildAttachment(nil, spec, Request{}, twoAllocations, "", domain)
+	a := buildAttachment(nil, spec, attachRequest{}, twoAllocations, "", domain)
 
 	spec.Name = "server"
-	a = buildAttachment(a, spec, Request{}, twoAllocations[:1], spec.defaultName(domain), domain)
+	a = buildAttachment(a, spec, attachRequest{}, twoAllocations[:1], spec.defaultName(domain), domain)
 	wantNameEverywhere(t, a, "server")
 }
 

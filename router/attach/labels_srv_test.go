@@ -63,8 +63,9 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	c := docker.Container{ID: "c", Name: "web", Unhealthy: true, Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}}
 	to := dockerSpec(c)
 	got := []ipam.Allocation{{Container: c.ID, Addr: pfx("10.32.0.1/12")}}
-	named := buildAttachment(nil, to, Request{}, got, "web.weft.local.", "weft.local")
-	later := buildAttachment(nil, to, Request{WithoutDNS: true}, got, "web.weft.local.", "weft.local")
+	named := buildAttachment(nil, to, attachRequest{}, got, "web.weft.local.", "weft.local")
+	req := attachRequest{AttachRequest: Request{WithoutDNS: true}}
+	later := buildAttachment(nil, to, req, got, "web.weft.local.", "weft.local")
 	if got := foundAt(later); got != "" || later.Default != "" {
 		t.Errorf("a container without a name has the records %s, want none", got)
 	}

@@ -55,12 +55,14 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 
 	for _, tc := range []struct {
 		what   string
-		others UnusableAddrs
+		others ipam.UnusableAddrs
 		want   int
 	}{
-		{"in doubt", UnusableAddrs{Unconfirmed: wholeRange}, 1},
-		{"without doubt", UnusableAddrs{}, 2},
-		{"when one address is another host's", UnusableAddrs{Lost: []ipam.Allocation{{Container: "c", Addr: within}}}, 1},
+		{"in doubt", ipam.UnusableAddrs{Unconfirmed: wholeRange}, 1},
+		{"without doubt", ipam.UnusableAddrs{}, 2},
+		{"when one address is another host's", ipam.UnusableAddrs{
+			Lost: []ipam.Allocation{{Container: "c", Addr: within}},
+		}, 1},
 	} {
 		names, _, changed := h.RecordsToPublish(wholeRange, wholeRange, tc.others, false)
 		if !names[subnet] {

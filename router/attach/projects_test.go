@@ -8,6 +8,7 @@ import (
 
 	"weft/dns"
 	"weft/docker"
+	"weft/ipam"
 	"weft/router/payload"
 )
 
@@ -20,7 +21,7 @@ func TestProjectIsAnnounced(t *testing.T) {
 		a.Networks = nil
 
 		got := false
-		a.emitAnnounced(domain, wholeRange, UnusableAddrs{}, func(k payload.NameKey) {
+		a.emitAnnounced(domain, wholeRange, ipam.UnusableAddrs{}, func(k payload.NameKey) {
 			got = got || (k.Name == engineID[:12]+"._project.weft.local." && k.Data == dns.ProjectMark+project)
 			if _, err := payload.EncodeName(payload.Set, k); err != nil {
 				t.Error(err)

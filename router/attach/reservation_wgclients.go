@@ -28,12 +28,12 @@ func (r ClientAddrs) Release(ctx context.Context, name string) error {
 }
 
 // Reserved returns the sorted addresses of each client, by name, without the foreign ones.
-func (r ClientAddrs) Reserved(foreign UnusableAddrs) map[string][]netip.Prefix {
+func (r ClientAddrs) Reserved(foreign ipam.UnusableAddrs) map[string][]netip.Prefix {
 	all := map[string][]netip.Prefix{}
 	r.Containers.store.with(func(tx *storeTx) {
 		for key, a := range tx.attached {
 			if name, ok := strings.CutPrefix(key, reservationPrefix+wgClientPrefix); ok {
-				isForeign := func(p netip.Prefix) bool { return foreign.contains(p.Addr()) }
+				isForeign := func(p netip.Prefix) bool { return foreign.Contains(p.Addr()) }
 				all[name] = slices.DeleteFunc(slices.Clone(a.sortedAddrs()), isForeign)
 			}
 		}

@@ -23,7 +23,7 @@ func TestLostAddressStaysLostWhenNetworksChange(t *testing.T) {
 	}
 	wantKept("at first", 1)
 
-	taken := UnusableAddrs{Lost: []ipam.Allocation{{Container: key, Addr: addr}}}
+	taken := ipam.UnusableAddrs{Lost: []ipam.Allocation{{Container: key, Addr: addr}}}
 	h.RecordsToPublish(wholeRange, wholeRange, taken, false)
 	wantKept("after the takeover", 0)
 

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/ipam"
 	"weft/router/payload"
 )
 
@@ -12,9 +13,11 @@ import (
 const maxStoppedRecords = 256
 
 // stoppedRecords returns the records of stopped Docker containers. Each container gets all of its records or none.
-func (tx *storeTx) stoppedRecords(displaced []*attachment, domain string, foreign UnusableAddrs) (records []payload.NameKey) {
+func (tx *storeTx) stoppedRecords(
+	displaced []*attachment, domain string, foreign ipam.UnusableAddrs,
+) (records []payload.NameKey) {
 	for _, a := range tx.stoppedByRank(displaced) {
-		omitted := func(n attachedName) bool { return foreign.contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
+		omitted := func(n attachedName) bool { return foreign.Contains(n.Addr) || tx.hasLostNetwork(a, n.Addr) }
 		names := slices.DeleteFunc(a.namesWhileStopped(domain), omitted)
 		// Such a container never fits, and must not hide the others.
 		if len(names) > maxStoppedRecords {

@@ -14,7 +14,7 @@ import (
 // before is the container's earlier attachment or nil, and kept the access rules that were saved for it until then. The
 // container must be locked.
 func (cs *Manager) applyAttached(
-	ctx context.Context, spec Spec, req Request, before *attachment, kept keptRule,
+	ctx context.Context, spec Spec, req attachRequest, before *attachment, kept keptRule,
 ) (warnings []string, err error) {
 	a := cs.store.get(spec.Key)
 	reconcile := cs.opts.ReconcileOrWarn

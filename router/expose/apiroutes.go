@@ -16,29 +16,29 @@ func (e *Exposer) Routes() []api.Route {
 	}
 }
 
-// changeHandler returns the API handler that decodes a Request and passes it to change.
-func changeHandler(change func(context.Context, Request) (Changed, error)) api.Handler {
+// changeHandler returns the API handler that decodes a request and passes it to change.
+func changeHandler(
+	change func(context.Context, routerclient.ExposeRequest) (routerclient.Addresses, error),
+) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.ExposeRequest
 		if err := q.DecodeJSON(&req); err != nil {
 			return nil, err
 		}
-		out, err := change(ctx, Request(req))
-		if err != nil {
-			return nil, err
-		}
-		return routerclient.Addresses(out), nil
+		return change(ctx, req)
 	}
 }
 
 // exposeUnlessNode is Expose, except that it refuses to expose a host in node mode, which has a mesh address already.
 // Such a host can still publish and import ports.
-func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, error) {
+func (e *Exposer) exposeUnlessNode(
+	ctx context.Context, req routerclient.ExposeRequest,
+) (routerclient.Addresses, error) {
 	if e.opts.Node && req.DNS {
-		return Changed{}, cannotResolve("--dns does not work in node mode", publishInstead)
+		return routerclient.Addresses{}, cannotResolve("--dns does not work in node mode", publishInstead)
 	}
-	if e.opts.Node && len(req.Publish)+len(req.Import) == 0 {
-		return Changed{}, &api.Error{
+	if e.opts.Node && req.IsAboutHost() {
+		return routerclient.Addresses{}, &api.Error{
 			Msg:        "this host runs in node mode, so it is on the mesh already",
 			HintText:   "`weft status` shows its address",
 			HTTPStatus: http.StatusConflict,

@@ -3,11 +3,13 @@ package expose
 import (
 	"net"
 	"slices"
+
+	"weft/api/routerclient"
 )
 
 // Hints returns what a user must know after Expose has applied the request. Many servers trust by default the address
 // that they see in place of a forwarded port's clients.
-func (r Request) Hints() (hints []string) {
+func Hints(r routerclient.ExposeRequest) (hints []string) {
 	if r.DNS {
 		hints = append(hints, "a service that needs mesh names to start, such as nginx, fails at boot unless it waits "+
 			"for them: see docs/expose.md#start-a-service-at-boot")

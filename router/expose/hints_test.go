@@ -33,7 +33,7 @@ func TestHintsSayWhatServersSee(t *testing.T) {
 		},
 	} {
 		for _, r := range requests {
-			hints := r.Hints()
+			hints := Hints(r)
 			if len(hints) != min(len(want), 1) || !strings.Contains(strings.Join(hints, ""), want) {
 				t.Errorf("%+v: got %q, want %q", r, hints, want)
 			}

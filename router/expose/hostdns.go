@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"weft/api"
+	"weft/api/routerclient"
 )
 
 // HostDNS reports whether the host's resolver should send mesh names to weft (wanted), and whether this router has
@@ -36,8 +37,8 @@ func (e *Exposer) addDNS(ctx context.Context, s settings) error {
 }
 
 // hideDNS handles `weft hide --dns`: the host stays exposed, but no longer resolves mesh names.
-func (e *Exposer) hideDNS(ctx context.Context, s settings, req Request) error {
-	if !req.isAboutHost() || len(req.Addrs) > 0 {
+func (e *Exposer) hideDNS(ctx context.Context, s settings, req routerclient.ExposeRequest) error {
+	if !req.IsAboutHost() || len(req.Addrs) > 0 {
 		return api.BadRequest("run two commands", "--dns cannot be combined with addresses or ports")
 	}
 	if !s.wantsHostDNS() {
