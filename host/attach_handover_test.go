@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/netns"
 )
 
 func (h *testHost) offer(p InterfaceConfig) (name string) {
@@ -139,13 +141,13 @@ func TestInterfaceOptions(t *testing.T) {
 func TestFindNetNS(t *testing.T) {
 	a := newSpace(t)
 	root := t.TempDir()
-	want, err := NetNSID(a.path())
+	want, err := netns.ID(a.path())
 	if err != nil {
 		t.Fatal(err)
 	}
 	finds := func(when, want string) {
 		t.Helper()
-		if got, err := FindNetNS(root, "/var/run/key"); got != want || err != nil {
+		if got, err := netns.Find(root, "/var/run/key"); got != want || err != nil {
 			t.Errorf("%s: %q, %v; want %q", when, got, err, want)
 		}
 	}

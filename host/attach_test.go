@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/host/netns"
 )
 
 func TestAttachIsIdempotent(t *testing.T) {
@@ -299,21 +301,21 @@ func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
 	})
 
 	t.Run("namespace by two paths", func(t *testing.T) {
-		id, err := NetNSID("/proc/self/ns/net")
+		id, err := netns.ID("/proc/self/ns/net")
 		if err != nil {
-			t.Fatalf("NetNSID: %v", err)
+			t.Fatalf("netns.ID: %v", err)
 		}
 		if id == "" {
 			t.Error("the ID is empty")
 		}
-		if byPID, _ := NetNSID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); byPID != id {
+		if byPID, _ := netns.ID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); byPID != id {
 			t.Errorf("the ID by PID = %q, want %q", byPID, id)
 		}
 	})
 
 	t.Run("missing namespace", func(t *testing.T) {
-		if _, err := NetNSID("/nowhere"); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("NetNSID = %v, want os.ErrNotExist", err)
+		if _, err := netns.ID("/nowhere"); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("netns.ID = %v, want os.ErrNotExist", err)
 		}
 	})
 }

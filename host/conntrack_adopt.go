@@ -13,6 +13,7 @@ import (
 
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
+	"weft/host/netns"
 )
 
 // Conntrack takes whichever end of an untracked connection sends next for its client. Access rules and audits depend on
@@ -79,7 +80,7 @@ func (h *Host) adoptConnections(containers []Container) {
 	// The containers' own sockets show which end has opened each connection.
 	open := map[connection]bool{}
 	for _, l := range containers {
-		if err := RunInside(l.NetNS, func() error { return listConnections(l.Addrs, open) }); !isGone(err) {
+		if err := netns.RunInside(l.NetNS, func() error { return listConnections(l.Addrs, open) }); !isGone(err) {
 			errs = append(errs, err)
 		}
 	}

@@ -26,7 +26,7 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 		return
 	}
 
-	own, err := NetNSID("/proc/self/ns/net")
+	own, err := netns.ID("/proc/self/ns/net")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,14 +40,14 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	// With GOMAXPROCS=1, the goroutine that Run starts is next on the same thread.
 	onMainThread(func() {
 		err = s.Run(func() (err error) {
-			inside, err = NetNSID("/proc/thread-self/ns/net")
+			inside, err = netns.ID("/proc/thread-self/ns/net")
 			return err
 		})
 	})
-	if want, werr := NetNSID(path); err != nil || werr != nil || inside != want {
+	if want, werr := netns.ID(path); err != nil || werr != nil || inside != want {
 		t.Errorf("it ran in %s, want %s: %v, %v", inside, want, err, werr)
 	}
-	if now, err := NetNSID("/proc/self/ns/net"); err != nil || now != own {
+	if now, err := netns.ID("/proc/self/ns/net"); err != nil || now != own {
 		t.Errorf("the main thread is in %s, and was in %s: %v", now, own, err)
 	}
 }

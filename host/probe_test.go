@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"weft/host/probe"
 )
 
 func (s *space) listenTCP(network, addr string) *net.TCPListener {
@@ -41,23 +43,23 @@ func TestProbeOutbound(t *testing.T) {
 		in         *space
 		hook, rule string
 		port       uint16
-		want       Outcome
+		want       probe.Outcome
 	}{
-		{"open port", a, "output", "accept", 80, Answered},
-		{"closed port", a, "output", "accept", 9, Answered},
-		{"dropped on output", a, "output", "drop", 9, NotSent},
-		{"reset on output", a, "output", "tcp dport 9 reject with tcp reset", 9, NotSent},
-		{"dropped on input", a, "input", "drop", 9, ReplyDropped},
-		{"dropped by the peer", b, "input", "drop", 9, Unanswered},
+		{"open port", a, "output", "accept", 80, probe.Answered},
+		{"closed port", a, "output", "accept", 9, probe.Answered},
+		{"dropped on output", a, "output", "drop", 9, probe.NotSent},
+		{"reset on output", a, "output", "tcp dport 9 reject with tcp reset", 9, probe.NotSent},
+		{"dropped on input", a, "input", "drop", 9, probe.ReplyDropped},
+		{"dropped by the peer", b, "input", "drop", 9, probe.Unanswered},
 	} {
 		c.in.filter(c.hook, c.rule)
 		limit := 10 * time.Second
-		if c.want != Answered {
+		if c.want != probe.Answered {
 			limit = time.Second
 		}
 
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		var got Outcome
+		var got probe.Outcome
 		var err error
 		h.in(func() {
 			got, err = h.h.ProbeOutbound(ctx, a.path(), "a", netip.AddrPortFrom(netip.MustParseAddr("10.32.0.2"), c.port))
@@ -90,14 +92,14 @@ func TestProbeInbound(t *testing.T) {
 		if err != nil {
 			t.Errorf("ProbeInbound: %v", err)
 		}
-		if actual := got[at(80)]; actual != Answered {
-			t.Errorf("port 80 = %v, want %v", actual, Answered)
+		if actual := got[at(80)]; actual != probe.Answered {
+			t.Errorf("port 80 = %v, want %v", actual, probe.Answered)
 		}
-		if actual := got[at(81)]; actual != Unanswered {
-			t.Errorf("port 81 = %v, want %v", actual, Unanswered)
+		if actual := got[at(81)]; actual != probe.Unanswered {
+			t.Errorf("port 81 = %v, want %v", actual, probe.Unanswered)
 		}
-		if actual := got[at(82)]; actual != Refused {
-			t.Errorf("port 82 = %v, want %v", actual, Refused)
+		if actual := got[at(82)]; actual != probe.Refused {
+			t.Errorf("port 82 = %v, want %v", actual, probe.Refused)
 		}
 	})
 

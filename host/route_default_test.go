@@ -3,6 +3,8 @@ package host
 import (
 	"net/netip"
 	"testing"
+
+	"weft/host/underlay"
 )
 
 func TestViaDefaultRoute(t *testing.T) {
@@ -10,7 +12,7 @@ func TestViaDefaultRoute(t *testing.T) {
 	check := func(addr string, want bool) {
 		t.Helper()
 		h.in(func() {
-			if got := ViaDefaultRoute(netip.MustParseAddr(addr)); got != want {
+			if got := underlay.ViaDefaultRoute(netip.MustParseAddr(addr)); got != want {
 				t.Errorf("ViaDefaultRoute(%s) = %v, want %v", addr, got, want)
 			}
 		})

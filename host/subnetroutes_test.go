@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/underlay"
 )
 
 // The packets of routes are tested with real tunnels in package integration.
@@ -193,8 +194,8 @@ func TestNetworks(t *testing.T) {
 		ip route add 192.168.0.0/16 via 192.168.48.1; ip route add default via 192.168.48.1`)
 
 	h.in(func() {
-		all, err := h.h.Networks()
-		all = slices.DeleteFunc(all, func(n Network) bool { return n.Dev == "lo" || n.Prefix.IsSingleIP() })
+		all, err := underlay.Networks()
+		all = slices.DeleteFunc(all, func(n underlay.Network) bool { return n.Dev == "lo" || n.Prefix.IsSingleIP() })
 		const want = "[{172.17.0.0/16 docker0 false true} {192.168.0.0/16 eth1 true false} {192.168.48.0/24 eth1 false false}]"
 		if got := fmt.Sprint(all); got != want || err != nil {
 			t.Errorf("Networks() = %s, %v; want %s", got, err, want)

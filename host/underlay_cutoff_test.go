@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"testing"
+
+	"weft/host/underlay"
 )
 
 var (
@@ -36,10 +38,15 @@ func TestCaptures(t *testing.T) {
 
 			var captures, reaches bool
 			var before, after string
-			h.in(func() { captures, before = MeshWouldShadow(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
+			h.in(func() {
+				captures = underlay.MeshWouldShadow(cutOffServer)
+				before = underlay.BypassCommand(cutOffServer, cutOffRange)
+			})
 			h.tunnel()
 			h.set()
-			h.in(func() { reaches, after = h.h.Reaches(cutOffServer), BypassCommand(cutOffServer, cutOffRange) })
+			h.in(func() {
+				reaches, after = underlay.Reaches(cutOffServer), underlay.BypassCommand(cutOffServer, cutOffRange)
+			})
 			if want := c.bypass != ""; captures != want || reaches == want {
 				t.Fatalf("MeshWouldShadow = %t, then Reaches = %t; want it captured: %t", captures, reaches, want)
 			}
@@ -53,9 +60,9 @@ func TestCaptures(t *testing.T) {
 			h.sh(after)
 			h.set()
 			h.in(func() {
-				all, err := Bypasses()
-				if !h.h.Reaches(cutOffServer) || fmt.Sprint(all, err) != "[10.40.0.53] <nil>" {
-					t.Errorf("after the command, Reaches = %t and Bypasses = %v, %v", h.h.Reaches(cutOffServer), all, err)
+				all, err := underlay.Bypasses()
+				if !underlay.Reaches(cutOffServer) || fmt.Sprint(all, err) != "[10.40.0.53] <nil>" {
+					t.Errorf("after the command, Reaches = %t and Bypasses = %v, %v", underlay.Reaches(cutOffServer), all, err)
 				}
 			})
 		})
@@ -69,7 +76,7 @@ func TestRouteToNeighbourIsNoBypass(t *testing.T) {
 	h.sh(`ip link add eth0 up type bridge; ip addr add 10.40.0.2/32 dev eth0; ip route add 10.40.0.1 dev eth0
 		ip route add default via 10.40.0.1; ip link add cali1 up type bridge; ip route add 10.40.0.7 dev cali1`)
 	h.in(func() {
-		if all, err := Bypasses(); len(all) > 0 || err != nil {
+		if all, err := underlay.Bypasses(); len(all) > 0 || err != nil {
 			t.Errorf("got %v, %v; want none", all, err)
 		}
 	})
@@ -117,7 +124,7 @@ func TestTCPPeers(t *testing.T) {
 
 	h.in(func() {
 		const want = "[10.40.0.1 10.40.0.2 10.40.0.3 10.40.0.4 10.40.0.5 10.60.0.1] [10.40.0.1 10.40.0.2 10.40.0.5] <nil>"
-		if got := fmt.Sprint(TCPPeers(cutOffRange)); got != want {
+		if got := fmt.Sprint(underlay.TCPPeers(cutOffRange)); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	})

@@ -3,6 +3,8 @@ package host
 import (
 	"fmt"
 	"testing"
+
+	"weft/host/underlay"
 )
 
 func TestGateway(t *testing.T) {
@@ -11,7 +13,7 @@ func TestGateway(t *testing.T) {
 		t.Helper()
 		h.sh(change)
 		h.in(func() {
-			own, gateway := h.h.DefaultGateway()
+			own, gateway := underlay.DefaultGateway()
 			if got := fmt.Sprint(own, " ", gateway); got != want {
 				t.Errorf("after %q: %s, want %s", change, got, want)
 			}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"weft/host/underlay"
 )
 
 func TestLocalNetworksFollowLinkChanges(t *testing.T) {
@@ -47,7 +49,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 
 			var ps []netip.Prefix
 			var err error
-			h.in(func() { ps, err = h.h.HostLocalNetworks() })
+			h.in(func() { ps, err = underlay.HostLocalNetworks() })
 			if err != nil {
 				t.Fatal(err)
 			}

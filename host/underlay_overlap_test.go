@@ -7,6 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"weft/host/underlay"
 )
 
 // overlaps formats the overlaps of a prefix as one line.
@@ -14,7 +16,7 @@ func (h *testHost) overlaps(p string) string {
 	h.t.Helper()
 	var out []string
 	h.in(func() {
-		os, err := h.h.Overlaps(netip.MustParsePrefix(p))
+		os, err := underlay.Overlaps(netip.MustParsePrefix(p))
 		if err != nil {
 			h.t.Fatal(err)
 		}

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+
+	"weft/host/underlay"
 )
 
 func TestEndpointsAndMTU(t *testing.T) {
@@ -16,7 +18,7 @@ func TestEndpointsAndMTU(t *testing.T) {
 			addrs = append(addrs, netip.MustParseAddr(a))
 		}
 		h.in(func() {
-			got, err := h.h.Endpoints()
+			got, err := underlay.Endpoints()
 			if err != nil || fmt.Sprint(got) != want {
 				t.Errorf("Endpoints: %v, %v; want %s", got, err, want)
 			}
@@ -67,7 +69,7 @@ bridge lxdbr0 192.0.6.1; cable lxdbr0 vethaa guest0
 bridge cni0 192.0.7.1; bridge mynet 192.0.8.1; bridge br-0123456789ab 192.0.9.1
 bridge docker0 192.0.10.1; cable docker0 vethbb guest1`)
 	h.in(func() {
-		got, err := h.h.Endpoints()
+		got, err := underlay.Endpoints()
 		slices.SortFunc(got, netip.Addr.Compare)
 		if want := "[192.0.2.1 192.0.3.1 192.0.4.1]"; err != nil || fmt.Sprint(got) != want {
 			t.Errorf("Endpoints: %v, %v; want %s", got, err, want)

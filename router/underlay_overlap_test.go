@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/host"
+	"weft/host/underlay"
 )
 
 func TestEffectOfAnOverlap(t *testing.T) {
@@ -29,8 +29,9 @@ func TestEffectOfAnOverlap(t *testing.T) {
 		{"a blackhole", "10.40.0.0/16", "", 0, "10.40.0.5", false, bySubnet},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			o := host.Overlap{Route: netip.MustParsePrefix(tt.route), Dev: tt.dev, Table: tt.table}
-			if got := divertedBy([]host.Overlap{o}, DefaultRange, netip.MustParseAddr(tt.address)); got != tt.diverted {
+			o := underlay.Overlap{Route: netip.MustParsePrefix(tt.route), Dev: tt.dev, Table: tt.table}
+			got := divertedBy([]underlay.Overlap{o}, DefaultRange, netip.MustParseAddr(tt.address))
+			if got != tt.diverted {
 				t.Errorf("divertedBy(%s) = %t, want %t", tt.address, got, tt.diverted)
 			}
 			if got := overlapText(DefaultRange, o); !strings.Contains(got, tt.notice) {

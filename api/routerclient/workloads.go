@@ -11,6 +11,7 @@ import (
 	"weft/api"
 	"weft/api/workload"
 	"weft/host"
+	"weft/host/netns"
 )
 
 const (
@@ -32,7 +33,7 @@ func (c Client) LoadNetworkPolicy(ctx context.Context) error {
 
 // Attach creates the interface of a workload. It sets req.NSID.
 func (c Workloads) Attach(ctx context.Context, key string, req workload.Request) (a workload.Attachment, err error) {
-	if req.NSID, err = host.NetNSID(req.NetNS); err != nil || !host.IsNetNS(req.NetNS) {
+	if req.NSID, err = netns.ID(req.NetNS); err != nil || !netns.Is(req.NetNS) {
 		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, HTTPStatus: workload.StatusNamespace}
 	}
 	err = c.callWithTimeout(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
@@ -41,7 +42,7 @@ func (c Workloads) Attach(ctx context.Context, key string, req workload.Request)
 
 // Check returns a workload's attachment, or an error if its interface differs from that.
 func (c Workloads) Check(ctx context.Context, key, netNS string) (a workload.Attachment, err error) {
-	id, err := host.NetNSID(netNS)
+	id, err := netns.ID(netNS)
 	if err != nil {
 		return a, &api.Error{Err: err, HTTPStatus: workload.StatusNamespace}
 	}

@@ -8,7 +8,7 @@ import (
 	"os"
 	"slices"
 
-	"weft/host"
+	"weft/host/netns"
 	"weft/internal/procnet"
 )
 
@@ -20,7 +20,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 
 // TCP returns the listening TCP sockets of a network namespace, sorted by port. It omits Docker's DNS server.
 func TCP(netNS string) (all []netip.AddrPort, err error) {
-	err = host.RunInside(netNS, func() error {
+	err = netns.RunInside(netNS, func() error {
 		for _, table := range []string{"tcp", "tcp6"} {
 			// Only this thread is in the namespace, so /proc/self would show the host's sockets.
 			f, err := os.Open("/proc/thread-self/net/" + table)

@@ -20,12 +20,18 @@ import (
 // Outcome is the result of a TCP probe.
 type Outcome int
 
-// The outcomes, which package host exports and documents under the same names.
 const (
+	// Answered means that the handshake was answered: for Outbound by a SYN-ACK or a reset,
+	// for Inbound by a SYN-ACK.
 	Answered Outcome = iota
+	// Unanswered means that the SYN crossed the container's interface, and no reply did.
 	Unanswered
+	// Refused means that the container answered an inbound SYN with a reset.
 	Refused
+	// NotSent means that an outbound SYN never left the container.
 	NotSent
+	// ReplyDropped means that the reply to an outbound SYN entered the container, but never reached
+	// the socket.
 	ReplyDropped
 )
 

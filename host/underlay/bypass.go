@@ -16,10 +16,11 @@ import (
 // weft's route to the mesh is in the main table, and is more specific than a default route. It therefore captures the
 // host's traffic to each address of the range, unless a bypass keeps that address outside: a route to it alone.
 
-// Captures reports whether the host reaches an IPv4 address through a default route that the mesh's would override.
-func Captures(a netip.Addr) bool { return captures(netip.Addr{}, a) }
+// MeshWouldShadow reports whether the host reaches an IPv4 address through a default route that the mesh's
+// would override.
+func MeshWouldShadow(a netip.Addr) bool { return captures(netip.Addr{}, a) }
 
-// captures is [Captures] for packets from one address, which may be invalid.
+// captures is [MeshWouldShadow] for packets from one address, which may be invalid.
 func captures(from, to netip.Addr) bool {
 	r, found := fibRoute(from, to)
 	return found && yieldsToMesh(r)

@@ -8,18 +8,18 @@ import (
 )
 
 // FreeRange returns a private range that overlaps none of the host's networks and nothing in avoid, with the given
-// prefix length if possible.
-func FreeRange(bits int, avoid ...netip.Prefix) (free netip.Prefix, found bool, err error) {
+// prefix length if possible. It is invalid if there is none.
+func FreeRange(bits int, avoid []netip.Prefix) (netip.Prefix, error) {
 	n, err := Read()
 	if err != nil {
-		return netip.Prefix{}, false, err
+		return netip.Prefix{}, err
 	}
 	taken := slices.Concat(n.otherTableDsts, n.ruleDsts, avoid)
 	for _, o := range n.mainRoutes {
 		taken = append(taken, o.Route)
 	}
-	free, found = freeRange(taken, bits)
-	return free, found, nil
+	free, _ := freeRange(taken, bits)
+	return free, nil
 }
 
 // freeSpaces are the candidates for FreeRange. Even a smaller range from the first row is preferred to the second

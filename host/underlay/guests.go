@@ -13,9 +13,9 @@ import (
 	"weft/internal/prefixes"
 )
 
-// Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
-// host's own addresses. Any other source is external.
-func Guests() ([]netip.Prefix, error) {
+// HostLocalNetworks returns the host-local networks: those of bridges without an uplink, such as Docker's, and
+// each of the host's own addresses. Any other source is external.
+func HostLocalNetworks() ([]netip.Prefix, error) {
 	links, uplinks, err := Interfaces()
 	if err != nil {
 		return nil, err

@@ -12,9 +12,9 @@ import (
 	"weft/host/internal/rtnl"
 )
 
-// Gateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if there is
-// no gateway.
-func Gateway() (own, gateway netip.Addr) {
+// DefaultGateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if
+// there is no gateway.
+func DefaultGateway() (own, gateway netip.Addr) {
 	routes, err := defaultRoutes(netlink.FAMILY_V4)
 	if err != nil {
 		return netip.Addr{}, netip.Addr{}

@@ -8,7 +8,7 @@ import (
 
 	"weft/api/workload"
 	"weft/docker"
-	"weft/host"
+	"weft/host/netns"
 )
 
 func TestAllowChangesOnlyTheRules(t *testing.T) {
@@ -39,7 +39,7 @@ func TestRulesByAnyName(t *testing.T) {
 	id := strings.Repeat("0123456789abcdef", 4)
 	pid := h.process()
 	pod := "cni:" + id + ":eth0"
-	nsid, err := host.NetNSID(pidNetNS(pid))
+	nsid, err := netns.ID(pidNetNS(pid))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"weft/dns"
 	"weft/docker"
 	"weft/host"
+	"weft/host/netns"
 	"weft/internal/prefixes"
 )
 
@@ -105,7 +106,7 @@ func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Co
 
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	conf, err := host.ReadContainerFile(ctx, pid, "/etc/resolv.conf", maxResolvConf)
+	conf, err := netns.ReadFile(ctx, pid, "/etc/resolv.conf", maxResolvConf)
 	// Without the file, C libraries query localhost.
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -167,7 +168,7 @@ func (r stubResolver) query(ctx context.Context, server netip.AddrPort, fqdn str
 	defer cancel()
 
 	var conn net.Conn
-	err := host.RunInside(r.netNS, func() (err error) {
+	err := netns.RunInside(r.netNS, func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, "udp", server.String())
 		return err
 	})

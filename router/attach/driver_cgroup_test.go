@@ -6,11 +6,11 @@ import (
 	"strings"
 	"testing"
 
-	"weft/host"
+	"weft/host/netns"
 )
 
 func TestProcessesIn(t *testing.T) {
-	own, err := host.NetNSID(pidNetNS(os.Getpid()))
+	own, err := netns.ID(pidNetNS(os.Getpid()))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 
 	"weft/dev/testenv"
 	"weft/docker/plugin"
-	"weft/host"
+	"weft/host/netns"
 	"weft/router/attach/endpoints"
 )
 
@@ -60,7 +60,7 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	h := joined(t)
 	n := h.DockerDriver()
-	nsid, err := host.NetNSID(ownNetNS)
+	nsid, err := netns.ID(ownNetNS)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"weft/host"
+	"weft/host/netns"
 )
 
 // Docker does not notify the driver of `docker network disconnect` for a stopped container.
@@ -57,14 +57,14 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 		},
 	})
 	h.Restore()
-	netns := pidNetNS(h.process())
-	nsid, err := host.NetNSID(netns)
+	netNS := pidNetNS(h.process())
+	nsid, err := netns.ID(netNS)
 	if err != nil {
 		t.Fatal(err)
 	}
 	join := func(e endpoint) {
 		t.Helper()
-		a, err := h.DockerDriver().takeAddress(c, e, netns, nsid, Access{})
+		a, err := h.DockerDriver().takeAddress(c, e, netNS, nsid, Access{})
 		if err == nil {
 			err = h.wireAndStore(a)
 		}
@@ -114,7 +114,7 @@ func TestContainerStartFails(t *testing.T) {
 	starts := func(id string) (end func()) {
 		t.Helper()
 		pid := h.process()
-		nsid, err := host.NetNSID(pidNetNS(pid))
+		nsid, err := netns.ID(pidNetNS(pid))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"weft/docker/plugin"
-	"weft/host"
+	"weft/host/netns"
 )
 
 // onNetworks returns a stopped container with addresses by network.
@@ -23,7 +23,7 @@ func TestLeftoversAreReleased(t *testing.T) {
 	h := newRealHost(t)
 	starting := onNetworks("c4", map[string]string{"job": "10.32.7.4/24"})
 	starting.NetNS = pidNetNS(h.process())
-	starting.NSID, _ = host.NetNSID(starting.NetNS)
+	starting.NSID, _ = netns.ID(starting.NetNS)
 	h.stored(
 		onNetworks("c1", map[string]string{"job": "10.32.7.1/24"}),
 		onNetworks("c2", map[string]string{"job": "10.32.7.2/24", "shop": "10.32.8.2/24"}),

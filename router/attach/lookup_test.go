@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/host"
+	"weft/host/netns"
 )
 
 // The cases are those in the comment of findAttached. The fake Docker calls a container by the first two characters of
@@ -14,7 +14,7 @@ import (
 func TestFindAttachedCases(t *testing.T) {
 	h := newRealHost(t)
 	pid := h.process()
-	nsid, err := host.NetNSID(pidNetNS(pid))
+	nsid, err := netns.ID(pidNetNS(pid))
 	if err != nil {
 		t.Fatal(err)
 	}

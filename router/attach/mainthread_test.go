@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/dev/testenv"
-	"weft/host"
+	"weft/host/netns"
 )
 
 const mainThreadEnds = "WEFT_TEST_MAIN_THREAD_ENDS"
@@ -50,7 +50,7 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 
 	a := &attachment{NetNS: pidNetNS(cmd.Process.Pid)}
 	until(t, "the main thread has ended", func() bool {
-		_, err := host.NetNSID(a.NetNS)
+		_, err := netns.ID(a.NetNS)
 		return errors.Is(err, fs.ErrNotExist)
 	})
 	threads, err := filepath.Glob(filepath.Dir(filepath.Dir(a.NetNS)) + "/task/*/ns/net")
@@ -58,7 +58,7 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range threads {
-		if a.NSID, err = host.NetNSID(path); err == nil {
+		if a.NSID, err = netns.ID(path); err == nil {
 			break
 		}
 	}
@@ -67,7 +67,7 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 	}
 
 	other := *a
-	if other.NSID, err = host.NetNSID("/proc/self/ns/net"); err != nil || isNamespaceAlive(&other) {
+	if other.NSID, err = netns.ID("/proc/self/ns/net"); err != nil || isNamespaceAlive(&other) {
 		t.Errorf("a different namespace was accepted as the same (%v)", err)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"weft/host"
+	"weft/host/netns"
 )
 
 // An interface gets its MTU from the latest reconciliation, not from the previous one.
@@ -87,7 +88,7 @@ func TestRemoveExitRoutes(t *testing.T) {
 			a, addr := tc.a, pfx("10.32.0.9/12")
 			a.NetNS, a.Addrs = pidNetNS(h.process()), []netip.Prefix{addr}
 			var err error
-			if a.NSID, err = host.NetNSID(a.NetNS); err != nil {
+			if a.NSID, err = netns.ID(a.NetNS); err != nil {
 				t.Fatal(err)
 			}
 			h.stored(&a)

@@ -9,6 +9,7 @@ import (
 
 	"weft/api/routerclient"
 	"weft/host"
+	"weft/host/underlay"
 	"weft/internal/prefixes"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -47,7 +48,7 @@ func TestExitNeedsItsOwnConsent(t *testing.T) {
 func TestExitLeadsOnlyToPublicAddresses(t *testing.T) {
 	in := inputs(gateway(1, "0.0.0.0/0 shop"), gateway(2, "198.51.100.0/25 weft"))
 	in.AcceptExit, in.Accept = []string{"shop"}, []netip.Prefix{host.Internet}
-	in.Own = append(in.Own, host.Network{Prefix: prefix("192.0.2.0/24"), Dev: "eth0"})
+	in.Own = append(in.Own, underlay.Network{Prefix: prefix("192.0.2.0/24"), Dev: "eth0"})
 	in.Claimed = []netip.Prefix{prefix("203.0.113.9/32")}
 
 	plan := MakePlan(in)

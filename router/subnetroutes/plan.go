@@ -10,6 +10,7 @@ import (
 	"weft/api/report"
 	"weft/dns/directory"
 	"weft/host"
+	"weft/host/underlay"
 	"weft/internal/bools"
 	"weft/internal/prefixes"
 	"weft/peer"
@@ -38,9 +39,9 @@ type Gateway struct {
 // Inputs is everything that the routes depend on.
 type Inputs struct {
 	Self     peer.ID
-	Gateways []Gateway      // sorted by ID
-	Accept   []netip.Prefix // this host accepts prefixes within these
-	Own      []host.Network // this host's other networks
+	Gateways []Gateway          // sorted by ID
+	Accept   []netip.Prefix     // this host accepts prefixes within these
+	Own      []underlay.Network // this host's other networks
 	// Current has the prefixes that this host accepts now, with the gateway in use or the zero ID.
 	Current map[netip.Prefix]peer.ID
 

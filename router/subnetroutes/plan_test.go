@@ -11,6 +11,7 @@ import (
 
 	"weft/dns/directory"
 	"weft/host"
+	"weft/host/underlay"
 	"weft/internal/bools"
 	"weft/internal/prefixes"
 	"weft/peer"
@@ -54,7 +55,7 @@ func inputs(gateways ...Gateway) Inputs {
 			InUse:  []netip.Prefix{unnamed, prefix("10.200.0.0/24")},
 		},
 		Local: []netip.Prefix{meshRange},
-		Own:   []host.Network{{Prefix: prefix("172.17.0.0/16"), Dev: "docker0", Docker: true}},
+		Own:   []underlay.Network{{Prefix: prefix("172.17.0.0/16"), Dev: "docker0", Docker: true}},
 		MTUs:  map[peer.ID]int{},
 	}
 	for _, g := range gateways {
@@ -140,24 +141,24 @@ func TestReportShowsInheritedNetworks(t *testing.T) {
 }
 
 func TestOwnNetworksAndListedPrefixes(t *testing.T) {
-	wide := host.Network{Prefix: prefix("192.168.0.0/16"), Dev: "eth0", NextHop: true}
-	onLink := host.Network{Prefix: wide.Prefix, Dev: "eth0"}
-	bridge := host.Network{Prefix: prefix("192.168.0.0/20"), Dev: "br-0123456789ab", Docker: true}
+	wide := underlay.Network{Prefix: prefix("192.168.0.0/16"), Dev: "eth0", NextHop: true}
+	onLink := underlay.Network{Prefix: wide.Prefix, Dev: "eth0"}
+	bridge := underlay.Network{Prefix: prefix("192.168.0.0/20"), Dev: "br-0123456789ab", Docker: true}
 	exact := []netip.Prefix{lan}
 
 	for _, tt := range []struct {
 		name         string
 		accept       []netip.Prefix
-		own          []host.Network
+		own          []underlay.Network
 		hint, notice string // no hint: accepted
 	}{
-		{"listed, in a wider route", exact, []host.Network{wide}, "", ""},
-		{"not listed", privateRanges[2:], []host.Network{wide}, "weft set --accept-routes=192.168.0.0/16,192.168.1.0/24", ""},
-		{"in a wider link", exact, []host.Network{onLink}, "default route", ""},
-		{"a link inside both", exact, []host.Network{wide, {Prefix: prefix("192.168.1.0/25")}}, "default route", ""},
-		{"an equal route", exact, []host.Network{{Prefix: lan, NextHop: true}}, "default route", ""},
-		{"taken by Docker", exact, []host.Network{wide, bridge}, "docker network rm 0123456789ab", "192.168.0.0/20"},
-		{"unwanted, and in Docker's", privateRanges[:1], []host.Network{bridge}, "weft set", ""},
+		{"listed, in a wider route", exact, []underlay.Network{wide}, "", ""},
+		{"not listed", privateRanges[2:], []underlay.Network{wide}, "weft set --accept-routes=192.168.0.0/16,192.168.1.0/24", ""},
+		{"in a wider link", exact, []underlay.Network{onLink}, "default route", ""},
+		{"a link inside both", exact, []underlay.Network{wide, {Prefix: prefix("192.168.1.0/25")}}, "default route", ""},
+		{"an equal route", exact, []underlay.Network{{Prefix: lan, NextHop: true}}, "default route", ""},
+		{"taken by Docker", exact, []underlay.Network{wide, bridge}, "docker network rm 0123456789ab", "192.168.0.0/20"},
+		{"unwanted, and in Docker's", privateRanges[:1], []underlay.Network{bridge}, "weft set", ""},
 	} {
 		in := inputs(gateway(1, "192.168.1.0/24 weft"))
 		in.Accept, in.Own = tt.accept, tt.own

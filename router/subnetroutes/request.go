@@ -177,8 +177,8 @@ func (f *Feature) advertise(
 		return nil, err
 	}
 
-	// HostLocalNetworks returns the host's own addresses, and the networks of its local bridges.
-	local, err := f.opts.Kernel.HostLocalNetworks()
+	// HostLocal returns the host's own addresses, and the networks of its local bridges.
+	local, err := f.opts.HostLocal()
 	if err != nil {
 		return nil, err
 	}

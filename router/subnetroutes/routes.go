@@ -39,6 +39,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/host/underlay"
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/peer"
@@ -58,8 +59,6 @@ type storedRoute struct {
 
 // Kernel is the part of host.Host that a Feature reads.
 type Kernel interface {
-	Networks() ([]host.Network, error)
-	HostLocalNetworks() ([]netip.Prefix, error)
 	CanExport(netip.Prefix) bool
 	CanExportBy(dev string) bool
 }
@@ -83,6 +82,9 @@ type Options struct {
 	Kernel  Kernel
 	Tunnels Tunnels
 
+	HostNetworks func() ([]underlay.Network, error) // as [underlay.Networks]
+	HostLocal    func() ([]netip.Prefix, error)     // as [underlay.HostLocalNetworks]
+
 	State            func() *mesh.State
 	Subnets          func() networks.Snapshot
 	RequestReconcile func()                         // requests a reconciliation
@@ -101,10 +103,10 @@ type Feature struct {
 	mu        sync.Mutex // serializes writes to ownRoutes and to the state file
 	ownRoutes atomic.Pointer[map[netip.Prefix]storedRoute]
 
-	firewallBlocks atomic.Bool                    // see SetBlocked
-	hostNetworks   atomic.Pointer[[]host.Network] // of the last refreshHostNetworks
-	lastInputs     atomic.Pointer[Inputs]         // of the last Observe
-	plan           atomic.Pointer[Plan]           // nil before the first Adopt
+	firewallBlocks atomic.Bool                        // see SetBlocked
+	hostNetworks   atomic.Pointer[[]underlay.Network] // of the last refreshHostNetworks
+	lastInputs     atomic.Pointer[Inputs]             // of the last Observe
+	plan           atomic.Pointer[Plan]               // nil before the first Adopt
 }
 
 var kind = replicated.Kind[payload.Route]{
@@ -145,7 +147,7 @@ func New(o Options) (*Feature, error) {
 
 	f := &Feature{opts: o, startedAt: time.Now()}
 	f.ownRoutes.Store(&own)
-	f.hostNetworks.Store(new([]host.Network))
+	f.hostNetworks.Store(new([]underlay.Network))
 
 	without := func(omit func(payload.Route) bool) func() []payload.Route {
 		return func() []payload.Route { return slices.DeleteFunc(f.entriesToAnnounce(), omit) }
@@ -225,8 +227,8 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 func (f *Feature) acceptsRoutes() bool { return len(f.opts.Accept)+len(f.opts.AcceptExit) > 0 }
 
 // refreshHostNetworks returns the host's networks, or the previous ones if they cannot be read.
-func (f *Feature) refreshHostNetworks() []host.Network {
-	if all, err := f.opts.Kernel.Networks(); err == nil {
+func (f *Feature) refreshHostNetworks() []underlay.Network {
+	if all, err := f.opts.HostNetworks(); err == nil {
 		f.hostNetworks.Store(&all)
 	} else {
 		f.opts.Log.Warn("cannot check the routes against this host's networks", "err", err)

@@ -13,6 +13,7 @@ import (
 	"weft/api"
 	"weft/api/routerclient"
 	"weft/host"
+	"weft/host/underlay"
 	"weft/mesh"
 	"weft/peer"
 	"weft/peer/wireguard"
@@ -25,7 +26,7 @@ type machine struct {
 	values   map[string][]byte // the bucket that release 0.12.0 reads too
 	exit     map[string][]byte
 	full     bool
-	networks []host.Network
+	networks []underlay.Network
 }
 
 func (m *machine) Load(name string) (map[string][]byte, error) {
@@ -44,8 +45,8 @@ func (m *machine) Apply(name string, put map[string][]byte, del []string) error 
 	return nil
 }
 
-func (m *machine) Networks() ([]host.Network, error) { return m.networks, nil }
-func (*machine) CanExport(p netip.Prefix) bool       { return p != prefix("10.9.0.0/16") }
+func (m *machine) Networks() ([]underlay.Network, error) { return m.networks, nil }
+func (*machine) CanExport(p netip.Prefix) bool           { return p != prefix("10.9.0.0/16") }
 
 func (*machine) CanExportBy(dev string) bool { return dev == "eth1" }
 
@@ -58,6 +59,8 @@ func (m *machine) start(t *testing.T) *Feature {
 	f, err := New(Options{
 		File:             m,
 		Kernel:           m,
+		HostNetworks:     m.Networks,
+		HostLocal:        m.HostLocalNetworks,
 		Log:              slog.New(slog.DiscardHandler),
 		RequestReconcile: func() {},
 		Refusal:          func() host.Refusal { return host.Refusal{} },
@@ -192,18 +195,18 @@ func TestTooManyPrefixesAreRefusedFirst(t *testing.T) {
 func TestStandby(t *testing.T) {
 	for _, c := range []struct {
 		name             string
-		network          host.Network
+		network          underlay.Network
 		blocked, standby bool
 	}{
-		{"on the LAN", host.Network{Prefix: lan, Dev: "eth1"}, false, false},
-		{"a wider route", host.Network{Prefix: privateRanges[2], Dev: "eth1", NextHop: true}, false, false},
-		{"a firewall", host.Network{Prefix: lan, Dev: "eth1"}, true, true},
-		{"no carrier", host.Network{Prefix: lan, Dev: "eth2"}, false, true},
-		{"only an address", host.Network{Prefix: prefix("192.168.1.1/32"), Dev: "eth1"}, false, true},
-		{"only the default route", host.Network{Prefix: privateRanges[1], Dev: "eth1"}, false, true},
+		{"on the LAN", underlay.Network{Prefix: lan, Dev: "eth1"}, false, false},
+		{"a wider route", underlay.Network{Prefix: privateRanges[2], Dev: "eth1", NextHop: true}, false, false},
+		{"a firewall", underlay.Network{Prefix: lan, Dev: "eth1"}, true, true},
+		{"no carrier", underlay.Network{Prefix: lan, Dev: "eth2"}, false, true},
+		{"only an address", underlay.Network{Prefix: prefix("192.168.1.1/32"), Dev: "eth1"}, false, true},
+		{"only the default route", underlay.Network{Prefix: privateRanges[1], Dev: "eth1"}, false, true},
 	} {
 		m := &machine{values: map[string][]byte{lan.String(): []byte(`{"Networks":["weft"]}`)}}
-		m.networks = []host.Network{c.network}
+		m.networks = []underlay.Network{c.network}
 		f := m.start(t)
 		f.SetBlocked(c.blocked)
 		if got := f.announcedStandby(); (len(got) == 1) != c.standby {

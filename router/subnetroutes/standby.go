@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"weft/host"
+	"weft/host/underlay"
 	"weft/mesh/oplog"
 	"weft/router/payload"
 	"weft/router/replicated"
@@ -46,7 +47,7 @@ func (f *Feature) standbyReasons() map[netip.Prefix]string {
 	for prefix := range *f.ownRoutes.Load() {
 		// A network leads to the prefix if they overlap. One of the host's own addresses does not lead to a wider
 		// prefix.
-		leadsThere := func(n host.Network) bool {
+		leadsThere := func(n underlay.Network) bool {
 			isAddress := n.Prefix.IsSingleIP() && !prefix.IsSingleIP()
 			return n.Prefix.Overlaps(prefix) && !isAddress && f.opts.Kernel.CanExportBy(n.Dev)
 		}

@@ -15,7 +15,7 @@ import (
 	"weft/api/workload"
 	"weft/dev/bench/harness"
 	"weft/docker/plugin"
-	"weft/host"
+	"weft/host/netns"
 )
 
 const dockerSocket = "/run/docker.sock"
@@ -108,7 +108,7 @@ func (n *node) start(ctx context.Context, name, network string, subnet netip.Pre
 			err = unix.Mount("/proc/thread-self/ns/net", c.netNS(), "", unix.MS_BIND, "")
 		}
 		if err == nil {
-			request.NSID, err = host.NetNSID(c.netNS())
+			request.NSID, err = netns.ID(c.netNS())
 		}
 		return err
 	})

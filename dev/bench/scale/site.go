@@ -15,6 +15,7 @@ import (
 	"weft/dev/bench/measure"
 	"weft/dev/bench/scale/stubs"
 	"weft/host"
+	"weft/host/netns"
 	"weft/internal/netlab"
 )
 
@@ -113,7 +114,7 @@ func (s *site) startContainer(ctx context.Context, name string) (time.Duration, 
 	}
 
 	request := workload.Request{Network: "weft", NetNS: w.NetNSPath(), Name: name, Aliases: []string{"local"}}
-	err = s.host.Do(func() (err error) { request.NSID, err = host.NetNSID(request.NetNS); return err })
+	err = s.host.Do(func() (err error) { request.NSID, err = netns.ID(request.NetNS); return err })
 	if err != nil {
 		return 0, err
 	}

@@ -13,6 +13,7 @@ import (
 	"weft/api/doctor"
 	"weft/api/workload"
 	"weft/host"
+	"weft/host/netns"
 	"weft/mesh"
 	"weft/router/access"
 	"weft/router/accessrule"
@@ -23,7 +24,7 @@ const serviceTimeout = QueryTimeout - time.Second
 
 // sourceAddr returns the address from which a network namespace would connect to a target. It sends no packet.
 func sourceAddr(netNS string, to netip.Addr) (from netip.Addr, err error) {
-	err = host.RunInside(netNS, func() error {
+	err = netns.RunInside(netNS, func() error {
 		c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9)))
 		if err != nil {
 			return err

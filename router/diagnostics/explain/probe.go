@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"weft/host"
+	"weft/host/netns"
 	"weft/router/access"
 )
 
@@ -48,7 +49,7 @@ func sendProbe(ctx context.Context, p probe) error {
 		err = p.sendFrom(ctx, nil)
 	} else {
 		// The probe binds the address, because rules may deny the source's other addresses.
-		_ = host.RunInside(p.source.NetNS, func() error { // if it fails, the source is untested
+		_ = netns.RunInside(p.source.NetNS, func() error { // if it fails, the source is untested
 			err = p.sendFrom(ctx, p.from.AsSlice())
 			return nil
 		})
