@@ -3,6 +3,9 @@ package api
 import (
 	"fmt"
 	"net/http"
+	"strings"
+
+	"weft/internal/hint"
 )
 
 // Error is an error with an HTTP status and a hint. Handlers may return it, or any other error with the methods
@@ -42,4 +45,16 @@ func (e *Error) Status() int {
 		return http.StatusInternalServerError
 	}
 	return e.HTTPStatus
+}
+
+// Describe formats an error and its hints as one line. It returns "" for nil.
+func Describe(err error) string {
+	if err == nil {
+		return ""
+	}
+	text := strings.ReplaceAll(err.Error(), "\n", "; ")
+	if hints := hint.All(err); len(hints) > 0 {
+		text += "; try: " + strings.Join(hints, "; ")
+	}
+	return text
 }

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"weft/internal/hint"
 )
 
 // writeTimeout is how long a caller may take to read a response.
@@ -113,12 +115,6 @@ type statusError interface {
 	Status() int
 }
 
-// hintError is an error with advice on resolving it.
-type hintError interface {
-	error
-	Hint() string
-}
-
 // encodeResult converts a handler's result or error into a response, by the rules of [Handler].
 func encodeResult(result any, err error) (code int, contentType string, body []byte) {
 	// Either the client or the router's shutdown has canceled the request. A client that has done so reads no response,
@@ -154,10 +150,7 @@ func encodeResult(result any, err error) (code int, contentType string, body []b
 		code = http.StatusInternalServerError
 	}
 
-	resp := errorBody{Error: err.Error(), Code: CodeOf(err)}
-	if h, ok := errors.AsType[hintError](err); ok {
-		resp.Hint = h.Hint()
-	}
+	resp := errorBody{Error: err.Error(), Code: CodeOf(err), Hint: hint.First(err)}
 	body, _ = json.Marshal(resp) // only strings: cannot fail
 	return code, "application/json", append(body, '\n')
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"weft/internal/hint"
 )
 
 // firewalldZone is how firewalld forwards if weft's interfaces are in a zone other than trusted.
@@ -27,7 +29,7 @@ func TestFirewalldZoneClosesExit(t *testing.T) {
 	l.set()
 
 	l.sh("nft '" + firewalldZone + "'")
-	blocked, ok := errors.AsType[*hintError](l.trySet())
+	blocked, ok := errors.AsType[hint.Error](l.trySet())
 	if !ok || !strings.Contains(blocked.Hint(), "the exit node needs a policy") {
 		t.Fatalf("got %v, want the advice to add a policy", blocked)
 	}

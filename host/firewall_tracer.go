@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"weft/host/internal/foreign"
+	"weft/internal/hint"
 	"weft/internal/wait"
 )
 
@@ -114,7 +115,7 @@ func blockedError(found []foreign.Obstacle) error {
 	for _, o := range found {
 		what = append(what, o.What)
 	}
-	return &hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(found...)}
+	return hint.Wrap(fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(found...))
 }
 
 // meshTraffic describes what other firewalls must admit.

@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"strings"
+
+	"weft/internal/hint"
 )
 
 // sysctls caches open directories under /proc/sys/net of one network namespace, by path. Opening one is slow when
@@ -62,5 +64,5 @@ func setSysctl(dir *os.Root, name, value string) error {
 }
 
 // errNoIPv6 means that the kernel lacks IPv6, which control addresses require.
-var errNoIPv6 = &hintError{errors.New("enable IPv6 on " + Tunnel + ": the kernel was booted without IPv6"),
-	"remove ipv6.disable=1 from the kernel's command line and restart the machine"}
+var errNoIPv6 = hint.Wrap(errors.New("enable IPv6 on "+Tunnel+": the kernel was booted without IPv6"),
+	"remove ipv6.disable=1 from the kernel's command line and restart the machine")

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/internal/hint"
 )
 
 // nodeLab is two nodes, and a machine outside the mesh that only the first one is connected to.
@@ -378,7 +379,7 @@ func TestNodeReportsOtherFirewalls(t *testing.T) {
 			t.Parallel()
 			l := newNodeLab(t)
 			l.one.sh(setup)
-			blocked, ok := errors.AsType[*hintError](l.one.trySet())
+			blocked, ok := errors.AsType[hint.Error](l.one.trySet())
 			if !ok || !strings.Contains(blocked.Error(), name) {
 				t.Fatalf("Apply = %v, want an error that names %s", blocked, name)
 			}

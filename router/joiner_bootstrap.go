@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"weft/internal/hint"
 	"weft/internal/prefixes"
 	"weft/mesh"
 	"weft/router/membership"
@@ -34,7 +35,7 @@ func (j *joiner) chooseFounding() (mesh.Genesis, error) {
 
 // withHint appends an error's hint to its text, for places that show only the text.
 func withHint(err error) error {
-	if h, ok := err.(interface{ Hint() string }); ok && h.Hint() != "" {
+	if h, ok := err.(hint.Error); ok && h.Hint() != "" {
 		return fmt.Errorf("%w; %s", err, h.Hint())
 	}
 	return err

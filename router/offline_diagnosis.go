@@ -17,6 +17,7 @@ import (
 	"weft/dns"
 	"weft/host"
 	"weft/internal/advice"
+	"weft/internal/hint"
 	"weft/router/diagnostics"
 	"weft/router/membership"
 )
@@ -50,7 +51,7 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 	// Try what a start would need: the kernel's features, the device and the ports.
 	h := host.New(opts.Log)
 	if err := h.CheckKernel(); errors.Is(err, errors.ErrUnsupported) {
-		diagnosis.Kernel, diagnosis.KernelHint = err.Error(), strings.Join(api.Hints(err), "; ")
+		diagnosis.Kernel, diagnosis.KernelHint = err.Error(), strings.Join(hint.All(err), "; ")
 	} else if err != nil {
 		diagnosis.KernelUnchecked = err.Error()
 	}

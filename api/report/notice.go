@@ -3,7 +3,7 @@ package report
 import (
 	"strings"
 
-	"weft/api"
+	"weft/internal/hint"
 )
 
 // Notice is a condition that needs an operator's attention. Programs decide by its code; the message
@@ -92,7 +92,7 @@ func (n Notice) Compare(o Notice) int { return strings.Compare(n.String(), o.Str
 
 // ErrorNotice turns an error and its hints into a notice whose message starts with prefix.
 func ErrorNotice(code NoticeCode, prefix string, err error) Notice {
-	return Notice{code, prefix + strings.ReplaceAll(err.Error(), "\n", "; "), strings.Join(api.Hints(err), "; ")}
+	return Notice{code, prefix + strings.ReplaceAll(err.Error(), "\n", "; "), strings.Join(hint.All(err), "; ")}
 }
 
 // NewNotices returns a notice with the same code and hint for each message.

@@ -9,8 +9,8 @@ import (
 	"os"
 	"strings"
 
-	"weft/api"
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/hint"
 )
 
 // A launch hands its configuration to the router's process over a socket, whether it has started that process itself
@@ -60,7 +60,7 @@ func handOverConfig(
 		// The connection has broken, so the router has exited without reporting why.
 		return nil, fail("`weft logs` shows why", "%w", errRouterExited)
 	}
-	return nil, &failure{err: errors.New(result.Error), hints: result.Hints}
+	return nil, hint.Wrap(errors.New(result.Error), result.Hints...)
 }
 
 // serveLaunch is the router's side of the handshake. It reads the configuration from conn, runs the router, and reports
@@ -107,7 +107,7 @@ func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error
 
 	if err != nil && !reportedReady {
 		// The launch prints this error. If it has exited, the caller still writes the error to the log.
-		_ = json.NewEncoder(conn).Encode(launchResult{Error: err.Error(), Hints: api.Hints(err)})
+		_ = json.NewEncoder(conn).Encode(launchResult{Error: err.Error(), Hints: hint.All(err)})
 	}
 	return err
 }

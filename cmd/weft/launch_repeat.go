@@ -14,6 +14,7 @@ import (
 	"weft/api"
 	"weft/api/report"
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/hint"
 	"weft/internal/shell"
 	"weft/mesh/secret"
 	"weft/router"
@@ -21,7 +22,7 @@ import (
 
 // alreadyRunningError returns the error for a second launch if a router is running, and nil if there is none. err
 // reports that it could not find out.
-func (a *app) alreadyRunningError(ctx context.Context) (running *failure, err error) {
+func (a *app) alreadyRunningError(ctx context.Context) (running, err error) {
 	process, err := a.client().Process(ctx)
 	if err == nil {
 		// A router that was just signaled gets a second to exit, as in `kill PID; weft launch`.
@@ -42,17 +43,15 @@ func (a *app) alreadyRunningError(ctx context.Context) (running *failure, err er
 	}
 	defer process.Close()
 
-	return &failure{
-		err:   fmt.Errorf("a router is already running here (pid %d)", process.PID),
-		hints: []string{"`weft stop` stops it"},
-	}, nil
+	return hint.Wrap(fmt.Errorf("a router is already running here (pid %d)", process.PID), "`weft stop` stops it"), nil
 }
 
 // repeatLaunch handles a launch that finds a router running. It changes nothing, and succeeds only if that router is
-// what the launch asks for. running is the error from alreadyRunningError.
-func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running *failure) error {
+// what the launch asks for. running is the error from alreadyRunningError. Errors with advice of their own quote it
+// without wrapping it, in order to drop its hint.
+func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running error) error {
 	if a.routerHangs(ctx) {
-		return fail("`weft doctor` shows what to do", "%w, but it is not responding", running.err)
+		return fail("`weft doctor` shows what to do", "%v, but it is not responding", running)
 	}
 
 	var status report.Report
@@ -65,22 +64,21 @@ func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running 
 	}
 
 	// Collect all differences, so that one error lists them with the commands that resolve them.
-	conflict := new(failure)
-	var problems []string
+	var problems, hints []string
 	addConflict := func(problem, hint string) {
 		if !slices.Contains(problems, problem) {
 			problems = append(problems, problem)
 		}
-		if !slices.Contains(conflict.hints, hint) {
-			conflict.hints = append(conflict.hints, hint)
+		if !slices.Contains(hints, hint) {
+			hints = append(hints, hint)
 		}
 	}
 
 	if !sameDir(config.Options.StateDir, current.StateDir) {
-		addConflict("its state directory is "+current.StateDir, running.Hint())
+		addConflict("its state directory is "+current.StateDir, hint.First(running))
 	}
 	warn := func(problem, hint string) {
-		fmt.Fprintf(a.stderr, "weft: warning: %v, and %s\nweft: hint: %s\n", running.err, problem, hint)
+		fmt.Fprintf(a.stderr, "weft: warning: %v, and %s\nweft: hint: %s\n", running, problem, hint)
 	}
 
 	// A router inherits the address range from its mesh, so having one means that it has joined.
@@ -88,8 +86,7 @@ func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running 
 	compareMembership(config.Options, status.Router, joined, addConflict, warn)
 	compareSettings(config.Settings, current, addConflict)
 	if len(problems) > 0 {
-		conflict.err = fmt.Errorf("%w, and %s", running.err, strings.Join(problems, "; "))
-		return conflict
+		return hint.Wrap(fmt.Errorf("%v, and %s", running, strings.Join(problems, "; ")), hints...)
 	}
 
 	// The running router may have a flag that was never saved, as after `weft launch --resume FLAG`. A real launch
@@ -177,7 +174,7 @@ func compareSettings(given settings.Values, current settingsReport, addConflict 
 		case isGiven && setting.FixedByMesh():
 			err := settings.FixedByMeshError(name)
 			value := cmp.Or(applied[name].Value, "a value that this host learns when it joins")
-			addConflict(fmt.Sprintf("%v at %s", err, value), api.Hints(err)[0])
+			addConflict(fmt.Sprintf("%v at %s", err, value), hint.All(err)[0])
 			continue
 		case isGiven && setting.Source != settings.SourceFile:
 			toSet = append(toSet, setting)

@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/hint"
 )
 
 // The router's process changes its own settings, so that weft set works alike under every supervisor. POST /settings
@@ -279,7 +280,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 func badChange(err error) error {
 	return &api.Error{
 		Err:        errors.New(err.Error()),
-		HintText:   strings.Join(api.Hints(err), "\n"),
+		HintText:   strings.Join(hint.All(err), "\n"),
 		HTTPStatus: http.StatusBadRequest,
 	}
 }
@@ -314,7 +315,7 @@ func (r *reconfigurer) confirmStart() error {
 func (r *reconfigurer) revertTrial(cause error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.trial, r.lastChange.Error, r.lastChange.Hints = nil, cause.Error(), api.Hints(cause)
+	r.trial, r.lastChange.Error, r.lastChange.Hints = nil, cause.Error(), hint.All(cause)
 }
 
 // resumeFromState makes the next router take its targets from the state, where `weft connect` may have changed them.

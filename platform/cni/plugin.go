@@ -24,6 +24,7 @@ import (
 	"weft/api/routerclient"
 	"weft/api/workload"
 	"weft/host"
+	"weft/internal/hint"
 	"weft/internal/terminal"
 )
 
@@ -91,7 +92,7 @@ func withCode(err error) error {
 	if !ok {
 		code = types.ErrInternal
 	}
-	return types.NewError(code, err.Error(), strings.Join(api.Hints(err), "; "))
+	return types.NewError(code, err.Error(), strings.Join(hint.All(err), "; "))
 }
 
 func workloadKey(args *skel.CmdArgs) string {

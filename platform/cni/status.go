@@ -16,6 +16,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/hint"
 )
 
 // The error codes of STATUS.
@@ -62,7 +63,7 @@ func cmdStatus(ctx context.Context, args *skel.CmdArgs) error {
 			code = errLimitedConnectivity
 		}
 	}
-	return types.NewError(code, err.Error(), strings.Join(api.Hints(err), "; "))
+	return types.NewError(code, err.Error(), strings.Join(hint.All(err), "; "))
 }
 
 // outageAge returns the age of the marker, which it creates if necessary. If that fails, there is no grace period.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/api"
+	"weft/internal/hint"
 )
 
 func TestRequest(t *testing.T) {
@@ -131,7 +131,7 @@ func TestConnectedKubePodKeepsRules(t *testing.T) {
 	delete(specs, "db-server")
 	_, _, err := plugin.buildRequest(t.Context(), e, "")
 	for _, cost := range []string{"deletes its files", "opens all its containers"} {
-		if hints := fmt.Sprint(api.Hints(err)); !strings.Contains(hints, cost) {
+		if hints := fmt.Sprint(hint.All(err)); !strings.Contains(hints, cost) {
 			t.Errorf("without its container, the hints are %s, want %q", hints, cost)
 		}
 	}
@@ -156,7 +156,7 @@ func TestDescribeFailureNamesCause(t *testing.T) {
 	for problem, want := range map[string]string{secret: "as the file /run/secrets/NAME", "no such container": "--root"} {
 		p := Plugin{Describe: func(context.Context, string, string) (*Container, error) { return nil, errors.New(problem) }}
 		_, _, err := p.buildRequest(t.Context(), endpoint{}, "")
-		if hints := api.Hints(err); len(hints) != 1 || !strings.Contains(hints[0], want) {
+		if hints := hint.All(err); len(hints) != 1 || !strings.Contains(hints[0], want) {
 			t.Errorf("%s: the hints are %q, want %q", problem, hints, want)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"weft/api"
 	"weft/api/workload"
+	"weft/internal/hint"
 	"weft/router/attach/endpoints"
 )
 
@@ -296,7 +296,7 @@ func TestCorruptKeptRulesAreAnError(t *testing.T) {
 	}
 
 	// A restored file would readmit the sources that were removed after the backup.
-	hint := strings.Join(api.Hints(err), "; ")
+	hint := strings.Join(hint.All(err), "; ")
 	if !strings.HasPrefix(hint, "delete") || !strings.Contains(hint, "sources that you have since removed") {
 		t.Errorf("the hint is %q, want it to advise deletion first, and to warn of a restore", hint)
 	}

@@ -10,11 +10,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"weft/api"
 	"weft/api/doctor"
 	"weft/dns"
 	"weft/docker"
 	"weft/host"
+	"weft/internal/hint"
 	"weft/internal/multierr"
 )
 
@@ -67,7 +67,7 @@ func (s *Service) gatherFacts(ctx context.Context) doctor.Facts {
 // findingsOf splits a reconciliation error, and assigns each part to a check.
 func findingsOf(joined error) (out []doctor.Result) {
 	for _, err := range multierr.Split(joined) {
-		res := doctor.Result{Check: "network", Text: err.Error(), Try: strings.Join(api.Hints(err), "; ")}
+		res := doctor.Result{Check: "network", Text: err.Error(), Try: strings.Join(hint.All(err), "; ")}
 		if errors.Is(err, host.ErrBlocked) || errors.Is(err, host.ErrRefused) {
 			res.Check = "firewall"
 		}

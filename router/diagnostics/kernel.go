@@ -4,9 +4,9 @@ import (
 	"errors"
 	"strings"
 
-	"weft/api"
 	"weft/api/doctor"
 	"weft/host"
+	"weft/internal/hint"
 )
 
 // kernelFindings runs the kernel check. One that cannot run is only a warning.
@@ -16,7 +16,7 @@ func kernelFindings(h *host.Host) []doctor.Result {
 	case err == nil:
 		return nil
 	case errors.Is(err, errors.ErrUnsupported):
-		return []doctor.Result{{Check: "kernel", Text: err.Error(), Try: strings.Join(api.Hints(err), "; ")}}
+		return []doctor.Result{{Check: "kernel", Text: err.Error(), Try: strings.Join(hint.All(err), "; ")}}
 	}
 	return []doctor.Result{{Check: "kernel", OK: true, Text: "warning: " + err.Error()}}
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/api"
+	"weft/internal/hint"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -24,11 +24,11 @@ func TestExplainNamesBridges(t *testing.T) {
 	w.opts.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
 		return other.HandleQuery(ctx, here, body)
 	}
-	const hint = "convert shop_back"
+	const remedy = "convert shop_back"
 	for _, each := range []*world{w, other} {
 		each.reconcile()
 		each.opts.BridgeHint = func(_ context.Context, container string) string {
-			return map[string]string{"app": hint, "unattached": hint}[container]
+			return map[string]string{"app": remedy, "unattached": remedy}[container]
 		}
 	}
 
@@ -46,11 +46,11 @@ func TestExplainNamesBridges(t *testing.T) {
 	} {
 		source, target, _ := strings.Cut(question, " ")
 		results, err := w.explain(t.Context(), source, target)
-		hints := api.Hints(err)
+		hints := hint.All(err)
 		for _, r := range results {
 			hints = append(hints, r.Try)
 		}
-		if got := strings.Contains(strings.Join(hints, "\n"), hint); got != want {
+		if got := strings.Contains(strings.Join(hints, "\n"), remedy); got != want {
 			t.Errorf("%s: got the hints %q, want the one about bridges: %v", question, hints, want)
 		}
 	}

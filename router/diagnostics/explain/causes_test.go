@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"testing"
 
-	"weft/api"
 	"weft/api/report"
 	"weft/dns"
 	"weft/docker"
+	"weft/internal/hint"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -38,7 +38,7 @@ func (w *probeWorld) shows(t *testing.T, args string) (lines []string) {
 	source, target, _ := strings.Cut(args, " ")
 	results, err := w.explain(t.Context(), source, target)
 	if err != nil {
-		return []string{fmt.Sprintf("error: %v | %s", err, strings.Join(api.Hints(err), "; "))}
+		return []string{fmt.Sprintf("error: %v | %s", err, strings.Join(hint.All(err), "; "))}
 	}
 
 	for _, r := range results {
