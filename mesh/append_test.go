@@ -32,7 +32,8 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 
 	store.fail = nil
 	for _, ds := range [][]oplog.Draft{
-		{{Kind: oplog.KindHost, Payload: nil}}, {{Kind: oplog.KindEpochHeader, Payload: nil}}, {{Kind: 0, Payload: nil}},
+		{{Kind: oplog.KindHost, Payload: nil}}, {{Kind: oplog.KindEpochHeader, Payload: nil}},
+		{{Kind: 0, Payload: nil}},
 		{{Kind: oplog.KindName, Payload: []byte("fits")}, {Kind: oplog.KindName, Payload: make([]byte, maxPayload+1)}},
 	} {
 		if _, err := m.Append(ds...); err == nil {
@@ -43,7 +44,8 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 		t.Error("a failed append has changed the log")
 	}
 
-	es, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("three")}, oplog.Draft{Kind: oplog.KindName, Payload: []byte("four")})
+	es, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("three")},
+		oplog.Draft{Kind: oplog.KindName, Payload: []byte("four")})
 	if err != nil || len(es) != 2 || es[0].Seq != 4 {
 		t.Errorf("Append = %v, %v; want two entries from sequence number 4", es, err)
 	}
@@ -145,12 +147,14 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			ds = append(ds, d)
 		}
-		if (kind == oplog.KindName && len(ds) != maxLiveEntries-reserved) || (kind == oplog.KindIPAM && len(ds) != maxLiveEntries) {
+		if (kind == oplog.KindName && len(ds) != maxLiveEntries-reserved) ||
+			(kind == oplog.KindIPAM && len(ds) != maxLiveEntries) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 
 		if kind == oplog.KindName {
-			if _, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant still fits")}); err != nil {
+			if _, err := m.Append(oplog.Draft{Kind: oplog.KindIPAM,
+				Payload: []byte("a grant still fits")}); err != nil {
 				t.Error(err)
 			}
 			// The router learns of more containers in the meantime.

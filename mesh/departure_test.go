@@ -149,7 +149,8 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, other) })
 		s := newLogAuthor(t, w.secret)
 		id := s.id.ID()
-		before := s.write(t, 10, 2, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a")}, oplog.Draft{Kind: oplog.KindDepart})
+		before := s.write(t, 10, 2, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a")},
+			oplog.Draft{Kind: oplog.KindDepart})
 		later := s.past(t, 20, []string{"a"}, []string{"b"})
 		deals := func(ps []oplog.Entry) {
 			t.Helper()

@@ -74,7 +74,8 @@ func TestFullLogIsCompacted(t *testing.T) {
 	}
 	votes := func(round int) (ds []oplog.Draft) {
 		for i := range 3 {
-			ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
+			ds = append(ds,
+				oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "vote %d of round %d", i, round)})
 		}
 		return ds
 	}
@@ -109,7 +110,9 @@ func TestFullLogIsCompacted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e oplog.Entry) bool { return e.Kind == oplog.KindCompacted }) {
+	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e oplog.Entry) bool {
+		return e.Kind == oplog.KindCompacted
+	}) {
 		t.Fatal("the oplog lists no compacted epoch")
 	}
 

@@ -97,7 +97,8 @@ func (o *outbox) takeBatch(now time.Time) (own, relay []oplog.Entry, wait time.D
 // worthRepeating returns the batch if it should be retransmitted, or else nil. In a large mesh, that needs a name
 // among the entries: other kinds come in bursts while hosts join, and can wait for a sync if they are lost.
 func (o *outbox) worthRepeating(entries []oplog.Entry) []oplog.Entry {
-	if !o.largeMesh.Load() || slices.ContainsFunc(entries, func(e oplog.Entry) bool { return e.Kind == oplog.KindName }) {
+	isName := func(e oplog.Entry) bool { return e.Kind == oplog.KindName }
+	if !o.largeMesh.Load() || slices.ContainsFunc(entries, isName) {
 		return entries
 	}
 	return nil

@@ -356,7 +356,9 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		b.crash()
 		b.host.Up()
 		b.disk = newDisk()
-		b.fullState = func() []oplog.Draft { return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("a new name")}} }
+		b.fullState = func() []oplog.Draft {
+			return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("a new name")}}
+		}
 		b.join(a)
 		w.within(10*time.Second, "two hosts again", func() bool { return oneMesh(a, b) })
 		w.within(5*time.Second, "recovery", func() bool {
@@ -364,7 +366,8 @@ func TestRecoversHigherEpoch(t *testing.T) {
 			for _, e := range a.mesh.State().Logs[b.id.ID()] {
 				kinds = append(kinds, e.Kind)
 			}
-			return slices.Equal(kinds, []oplog.Kind{oplog.KindEpochHeader, oplog.KindHost, oplog.KindIPAM, oplog.Kind(77), oplog.KindName}) &&
+			return slices.Equal(kinds,
+				[]oplog.Kind{oplog.KindEpochHeader, oplog.KindHost, oplog.KindIPAM, oplog.Kind(77), oplog.KindName}) &&
 				slices.Equal(a.names(b), []string{"a new name"}) && oneMesh(a, b)
 		})
 		if h, _ := a.mesh.State().Host(b.id.ID()); h.Record.Epoch != b.mesh.logs.own.Epoch() {
@@ -400,7 +403,9 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.join(a)
 		w.heal([]*box{a}, []*box{b})
 		had := func(x *box) bool {
-			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool { return e.Kind == oplog.KindIPAM })
+			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e oplog.Entry) bool {
+				return e.Kind == oplog.KindIPAM
+			})
 		}
 		w.within(15*time.Second, "recovery", func() bool { return had(a) && had(b) && oneMesh(a, b) })
 		if n := append(a.names(b), b.names(b)...); len(n) > 0 {

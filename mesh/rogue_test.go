@@ -162,7 +162,8 @@ func TestRogueMember(t *testing.T) {
 		forged := []oplog.Entry{
 			r.forge(a, oplog.Entry{Epoch: epoch, Seq: next, Kind: oplog.KindName, Payload: []byte("evil")}),
 			r.forge(a, oplog.Entry{Epoch: epoch, Seq: next, Kind: oplog.KindDepart}),
-			r.forge(a, oplog.Entry{Epoch: epoch + 1<<32, Seq: 1, Kind: oplog.KindEpochHeader, Payload: logOf(b)[0].Payload}),
+			r.forge(a,
+				oplog.Entry{Epoch: epoch + 1<<32, Seq: 1, Kind: oplog.KindEpochHeader, Payload: logOf(b)[0].Payload}),
 		}
 		r.say(b, datagramOf(forged...))
 		unharmed("forging")

@@ -149,7 +149,8 @@ func TestWarningsOfAnAttach(t *testing.T) {
 		{name: "fewer rules", req: Request{Allow: new("api")}, want: "has dropped these: web"},
 		{name: "inherited rules", detachFirst: true, want: "keeps its earlier access rules"},
 		{name: "no rules", req: Request{RemoveAllow: true}, want: "now has no access rules"},
-		{name: "invalid label", req: Request{Labels: map[string]string{workload.LabelBalance: "true"}}, want: "invalid name"},
+		{name: "invalid label", req: Request{Labels: map[string]string{workload.LabelBalance: "true"}},
+			want: "invalid name"},
 	} {
 		if tc.detachFirst {
 			if err := h.store.drop(key); err != nil {

@@ -115,7 +115,8 @@ func TestServiceRecordsAreStored(t *testing.T) {
 // A container that exposes every port leaves room for the names of the host's other containers. The records
 // from its labels are kept.
 func TestServiceRecordsAreLimited(t *testing.T) {
-	c := docker.Container{Labels: map[string]string{workload.LabelService: "rtp/udp=20000", workload.LabelText + ".owner": "ops"}}
+	c := docker.Container{Labels: map[string]string{workload.LabelService: "rtp/udp=20000",
+		workload.LabelText + ".owner": "ops"}}
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
 	}

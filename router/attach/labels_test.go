@@ -123,7 +123,8 @@ func TestAuditOpensNothing(t *testing.T) {
 
 func TestMalformedSwitchIsReported(t *testing.T) {
 	for value, want := range map[string]int{"true": 0, "false": 0, "maybe": 2} {
-		l := readLabels(Spec{Labels: map[string]string{workload.LabelWithoutDNS: value, "weft.audit": value}}, nil, "weft.local")
+		l := readLabels(Spec{Labels: map[string]string{workload.LabelWithoutDNS: value, "weft.audit": value}}, nil,
+			"weft.local")
 		if len(l.Warnings) != want {
 			t.Errorf("label value %s: warnings = %q, want %d", value, l.Warnings, want)
 		}

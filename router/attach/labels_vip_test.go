@@ -49,8 +49,10 @@ func TestAffinityLabel(t *testing.T) {
 		{map[string]string{workload.LabelBalance: "ftp"}, false, ""},
 		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: "client"}, true, ""},
 		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: ` "Client" `}, true, ""},
-		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: ""}, false, "weft.balance.affinity=client"},
-		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: "ip\x1b"}, false, `invalid value "ip\x1b"`},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: ""}, false,
+			"weft.balance.affinity=client"},
+		{map[string]string{workload.LabelBalance: "ftp", workload.LabelAffinity: "ip\x1b"}, false,
+			`invalid value "ip\x1b"`},
 		{map[string]string{workload.LabelAffinity: "client"}, false, "without weft.balance=NAME"},
 	} {
 		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
