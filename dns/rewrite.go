@@ -55,7 +55,7 @@ func (s *Server) rewrittenReply(req *miekg.Msg, addrs []netip.Addr) *miekg.Msg {
 }
 
 // LookupReachable returns the IPv4 addresses that a client in these subnets gets for a single-label name, in answer
-// order. Unlike [Table.LookupFrom], it never returns a container of another network. Nil subnets mean any.
+// order. Unlike [Table.Lookup], it never returns a container of another network. Nil subnets mean any.
 func (t *Table) LookupReachable(subnets []netip.Prefix, name string) (addrs []netip.Addr) {
 	// The table answers an actual query, so that the result cannot differ from what the client would resolve itself.
 	q := query{subnets: subnets, confined: len(subnets) > 0}

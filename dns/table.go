@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	miekg "github.com/miekg/dns"
-
-	"weft/internal/prefixes"
 )
 
 // Table holds the authoritative data: one domain and the reverse zones of some address ranges. It is
@@ -180,13 +178,10 @@ func (n *node) entriesOf(rtype uint16) []entry {
 
 // Lookup returns the addresses of a name in answer order, or nil if it is unknown. The name is a single label
 // or fully qualified; case and a trailing dot are ignored. CNAMEs are followed within the table.
-func (t *Table) Lookup(name string) (addrs []netip.Addr) {
-	return prefixes.Addrs(t.LookupFrom(nil, name))
-}
-
-// LookupFrom is [Table.Lookup] for a client in the given mesh subnets; nil means any. Container addresses
-// carry the prefix length of their subnet, and others are host prefixes.
-func (t *Table) LookupFrom(subnets []netip.Prefix, name string) []netip.Prefix {
+//
+// The client is in the given mesh subnets; nil means any. Container addresses carry
+// the prefix length of their subnet, and others are host prefixes.
+func (t *Table) Lookup(subnets []netip.Prefix, name string) []netip.Prefix {
 	wire := make([]byte, maxName+2)
 	n, err := miekg.PackDomainName(miekg.CanonicalName(name), wire, 0, nil, false)
 	if name == "" || err != nil {

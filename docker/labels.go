@@ -7,14 +7,8 @@ import (
 	"github.com/moby/moby/client"
 )
 
-// Labels returns the labels of a container, given its full ID. Unlike Inspect, it does not block while the container
-// starts. Errors: ErrNotFound, ErrUnavailable.
-func (c *Client) Labels(ctx context.Context, id string) (map[string]string, error) {
-	_, labels, err := c.NameAndLabels(ctx, id)
-	return labels, err
-}
-
-// NameAndLabels is Labels, and also returns the container's name.
+// NameAndLabels returns the name and labels of a container, given its full ID. Unlike Inspect, it does not block while
+// the container starts. Errors: ErrNotFound, ErrUnavailable.
 func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, labels map[string]string, err error) {
 	var listed client.ContainerListResult
 	err = c.callAPI(ctx, func(api *engine) (err error) {

@@ -98,7 +98,7 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 			}
 			facts = append(append(facts, Fact{By: by, Kind: FactVote, Vote: v}), splitIntoChunks(by, d, wire)...)
 		}
-		if l := NewLedger(host(3), host(1), w.whole, facts); l.Base() != nil || show(l.Ring()) != ring {
+		if l := newLedger(host(3), host(1), w.whole, facts); l.Base() != nil || show(l.Ring()) != ring {
 			t.Errorf("%s: the ring is\n%s", name, show(l.Ring()))
 		}
 	}
@@ -188,7 +188,7 @@ func FuzzBase(f *testing.F) {
 func (w *cluster) compactedBy(hosts ...HostID) {
 	full := slices.Clone(w.facts)
 	for _, h := range hosts {
-		l := NewLedger(h, host(1), w.whole, full)
+		l := newLedger(h, host(1), w.whole, full)
 		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.By == h && l.Obsolete(f) && !l.MustRetain(f) })
 	}
 }

@@ -77,7 +77,7 @@ func TestProbationIsSkippedOnlyAtTheSameQuorum(t *testing.T) {
 // A new host confirms a takeover without looking for the dead host, unless it has met that host.
 func TestNewHostConfirmsAtOnce(t *testing.T) {
 	facts, _ := wornFacts(1)
-	l := NewLedger(host(3), host(1), pfx("10.0.0.0/24"), facts)
+	l := newLedger(host(3), host(1), pfx("10.0.0.0/24"), facts)
 	for _, unmet := range []bool{false, true} {
 		e := Inputs{Dead: nobody, NeverReached: func(HostID) bool { return unmet }}
 		if confirms := len(l.dueConfirmations(e)) > 0; confirms != unmet {

@@ -34,12 +34,12 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 		w.want(tc.name+", the forcer", w.usable(host(4)), "D[] ")
 
 		if tc.accepts {
-			a := NewLedger(host(1), host(1), w.whole, before)
+			a := newLedger(host(1), host(1), w.whole, before)
 			if len(a.UnacceptedGrants()) != 1 {
 				t.Fatal("A does not have exactly one unaccepted grant")
 			}
 			acc := Fact{By: host(1), Kind: FactAccept, Grant: g}
-			t.Log(tc.name, "A uses", NewLedger(host(1), host(1), w.whole, append(before, acc)).Usable(), "D uses", w.usable(host(4)))
+			t.Log(tc.name, "A uses", newLedger(host(1), host(1), w.whole, append(before, acc)).Usable(), "D uses", w.usable(host(4)))
 			w.facts = append(w.facts, acc)
 		}
 
@@ -87,7 +87,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 		for _, h := range []HostID{host(1), host(2), host(5)} {
 			l := w.ledger(h)
 			if h == host(5) {
-				l = NewLedger(h, host(1), w.whole, without())
+				l = newLedger(h, host(1), w.whole, without())
 			}
 			w.facts = append(w.facts, l.Next(w.env(h))...)
 		}
@@ -100,9 +100,9 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 			known = append(known, f)
 		}
 	}
-	e := NewLedger(host(5), host(1), w.whole, known)
+	e := newLedger(host(5), host(1), w.whole, known)
 	if len(e.UnacceptedGrants()) == 1 {
-		e = NewLedger(host(5), host(1), w.whole, append(known, Fact{By: host(5), Kind: FactAccept, Grant: g}))
+		e = newLedger(host(5), host(1), w.whole, append(known, Fact{By: host(5), Kind: FactAccept, Grant: g}))
 	}
 	a := w.ledger(host(1))
 	t.Log("A", a.Takeovers(), a.Usable(), a.voters, "E waits", e.UnacceptedGrants(), e.Takeovers(), e.Usable(), "unheard", a.MissingConfirmations(a.takeovers.all[len(a.takeovers.all)-1], w.env(host(1))), show(a.Ring()))

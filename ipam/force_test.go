@@ -232,7 +232,7 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 	full := append(slices.Clone(w.facts), said...)
 	w.facts = append(w.compactedFacts(), said...)
 	for _, h := range w.hosts {
-		w.want("the ring", show(w.ledger(h).Ring()), show(NewLedger(h, host(1), w.whole, full).Ring()))
+		w.want("the ring", show(w.ledger(h).Ring()), show(newLedger(h, host(1), w.whole, full).Ring()))
 	}
 
 	w.dead[host(4)] = false

@@ -80,7 +80,7 @@ func TestThousandWorkersVanish(t *testing.T) {
 			all = append(all, Fact{By: first, Kind: FactGrant, Grant: g})
 		}
 		for range 10 {
-			l := NewLedger(first, first, f.whole, all)
+			l := newLedger(first, first, f.whole, all)
 			next := l.Next(env)
 			if len(next) == 0 {
 				return l

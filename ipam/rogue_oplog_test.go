@@ -135,15 +135,15 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 		return slices.DeleteFunc(slices.Clone(fs), func(f Fact) bool { return f.By == host(5) })
 	}
 	env := func(h HostID, start bool) Inputs { e := w.env(h); e.Start = start; return e }
-	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a, false))
-	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
+	va := newLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a, false))
+	la := newLedger(a, a, w.whole, slices.Concat(base, log, va))
 
 	// A is unreachable, also for R. B starts a ballot for another value, and R promises as if it had accepted nothing.
 	e := env(b, true)
 	e.Alive = func(o HostID) bool { return o != a }
 	var vb []Fact
 	say := func() {
-		vb = append(vb, NewLedger(b, a, w.whole, unheard(slices.Concat(base, log, vb))).Next(e)...)
+		vb = append(vb, newLedger(b, a, w.whole, unheard(slices.Concat(base, log, vb))).Next(e)...)
 		e.Start = false
 	}
 	say()
@@ -156,7 +156,7 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 	}
 
 	log = append(log, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2, Accepted: b2, Value: y}})
-	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
+	lb := newLedger(b, a, w.whole, slices.Concat(base, log, vb))
 	if y := lb.instances[at].value; y.Op != 0 && !y.equal(la.instances[at].value) {
 		t.Errorf("A decided %v, but B decided %v in the same instance", la.instances[at].value, y)
 	}
@@ -184,11 +184,11 @@ func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	base := slices.Clone(w.facts)
 	env := func(h HostID) Inputs { e := w.env(h); e.Start = false; return e }
 	log := []Fact{vote(ba, x)}
-	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a))
+	va := newLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a))
 	log = append(log, vote(Ballot{2, rogue}, y))
-	vb := NewLedger(b, a, w.whole, slices.Concat(base, log)).Next(env(b))
-	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
-	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
+	vb := newLedger(b, a, w.whole, slices.Concat(base, log)).Next(env(b))
+	la := newLedger(a, a, w.whole, slices.Concat(base, log, va))
+	lb := newLedger(b, a, w.whole, slices.Concat(base, log, vb))
 	if la.instances[at].value.Op != 0 && lb.instances[at].value.Op != 0 && !la.instances[at].value.equal(lb.instances[at].value) {
 		t.Errorf("two decisions of one instance")
 	}

@@ -34,7 +34,7 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 		for i, h := range w.hosts[:3] {
 			l := w.ledger(h)
 			if i+1 == knows {
-				l = NewLedger(h, host(1), w.whole, append(slices.Clone(w.facts), heard...))
+				l = newLedger(h, host(1), w.whole, append(slices.Clone(w.facts), heard...))
 			}
 			w.facts = append(w.facts, l.Next(w.env(h))...)
 		}
@@ -189,7 +189,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 
 	// Host 1 takes its part without knowing of the grant. Host 2, which knows, must not have taken it before.
 	second := func() *Ledger {
-		return NewLedger(host(2), host(1), w.whole, append(slices.Clone(w.facts), late...))
+		return newLedger(host(2), host(1), w.whole, append(slices.Clone(w.facts), late...))
 	}
 	for range 60 {
 		n := len(w.facts)

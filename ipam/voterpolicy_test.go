@@ -9,7 +9,7 @@ import (
 func TestVotersRejectUnknownHosts(t *testing.T) {
 	a, b, c, d := host(1), host(2), host(3), host(4)
 	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactCandidacy, Serial: 1}}
-	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
+	l := newLedger(a, a, pfx("10.0.0.0/24"), facts)
 	env := Inputs{Hosts: []HostID{a, b, c}, Alive: func(HostID) bool { return true }, WasReset: func(o HostID) bool { return o == c }, Dead: func(o HostID) bool { return o == c }}
 
 	if !l.agreesWith(env, a, Proposal{Op: OpAdd, Hosts: []HostID{b}}) {
@@ -26,7 +26,7 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 		}
 	}
 
-	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
+	begun := newLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
 	env.WasReset = func(HostID) bool { return false }
 	if !begun.agreesWith(env, b, Proposal{Op: OpTake, Hosts: []HostID{c, b}}) {
 		t.Error("it does not agree to a takeover from a dead host")
@@ -46,12 +46,12 @@ func TestGrantVersionsAreBounded(t *testing.T) {
 	}{{2, true}, {takeoverStep + 1, true}, {6*takeoverStep - 1, true}, {6*takeoverStep + 1, false}, {1<<32 - 1, false}} {
 		g := Grant{Prefix: half, From: a, To: b, Version: tc.version}
 		facts := []Fact{seed, {By: a, Kind: FactGrant, Grant: g}}
-		l := NewLedger(b, a, pfx("10.0.0.0/24"), facts)
+		l := newLedger(b, a, pfx("10.0.0.0/24"), facts)
 		if got := l.MayAccept(g) && len(l.UnacceptedGrants()) == 1; got != tc.counts {
 			t.Errorf("version %d may be accepted: %v", tc.version, got)
 		}
 
-		l = NewLedger(b, a, pfx("10.0.0.0/24"), append(facts, Fact{By: b, Kind: FactAccept, Grant: g}))
+		l = newLedger(b, a, pfx("10.0.0.0/24"), append(facts, Fact{By: b, Kind: FactAccept, Grant: g}))
 		if got := l.Ring().Owner(half.Addr()) == b; got != tc.counts {
 			t.Errorf("version %d is in the ring: %v", tc.version, got)
 		}
@@ -68,7 +68,7 @@ func TestVoterRelaunchedAsObserver(t *testing.T) {
 	a, b := host(1), host(2)
 	whole := pfx("10.0.0.0/24")
 	g := Grant{Prefix: pfx("10.0.0.128/25"), From: a, To: b, Version: 2}
-	l := NewLedger(b, a, whole, []Fact{{By: a, Kind: FactGrant, Grant: Seed(whole, a)}, {By: a, Kind: FactGrant, Grant: g}, {By: b, Kind: FactAccept, Grant: g}, {By: b, Kind: FactCandidacy, Serial: 1}})
+	l := newLedger(b, a, whole, []Fact{{By: a, Kind: FactGrant, Grant: Seed(whole, a)}, {By: a, Kind: FactGrant, Grant: g}, {By: b, Kind: FactAccept, Grant: g}, {By: b, Kind: FactCandidacy, Serial: 1}})
 	e := Inputs{Hosts: []HostID{a, b}, Alive: func(HostID) bool { return true }, Dead: nobody, WasReset: nobody, Observer: true}
 	if fs := l.Next(e); !slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactCandidacy && f.Serial == 2 }) {
 		t.Errorf("it is still a candidate for voter: %v", fs)

@@ -36,7 +36,7 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 		}
 		use := func(b *box, i secret.Token, refusal string) {
 			t.Helper()
-			text, err := Redeem(t.Context(), b.host, b.id, i)
+			text, err := Redeem(t.Context(), b.host, b.id, i, RedeemTimeout)
 			if refusal != "" {
 				if err == nil || !strings.Contains(err.Error(), refusal) {
 					t.Errorf("%s: %v, want %q", b.name, err, refusal)
@@ -138,7 +138,7 @@ func TestInvitationsAndKeyring(t *testing.T) {
 		a.replace(bs[2])
 		use := func(i secret.Token, b *box) error {
 			i.Endpoints = []string{a.target()}
-			_, err := Redeem(t.Context(), b.host, b.id, i)
+			_, err := Redeem(t.Context(), b.host, b.id, i, RedeemTimeout)
 			return err
 		}
 
@@ -176,7 +176,7 @@ func TestInvitationEndsWithItsMesh(t *testing.T) {
 		a.found(withToken)
 		advance(time.Second)
 
-		_, err = Redeem(t.Context(), guest.host, guest.id, invitation)
+		_, err = Redeem(t.Context(), guest.host, guest.id, invitation, RedeemTimeout)
 		if err == nil || !strings.Contains(err.Error(), "does not know the invitation") {
 			t.Errorf("redeeming the old mesh's invitation returned %v, want it unknown", err)
 		}
@@ -235,7 +235,7 @@ func TestInvitationTriesEveryAddressOfName(t *testing.T) {
 
 		invitation.Endpoints = []string{"hub.example"}
 		network := fixedAnswer{b.host, []netip.Addr{silent.addr, a.addr}}
-		if _, err := Redeem(t.Context(), network, b.id, invitation); err != nil {
+		if _, err := Redeem(t.Context(), network, b.id, invitation, RedeemTimeout); err != nil {
 			t.Errorf("the first address drops packets, and the second is not used: %v", err)
 		}
 	})

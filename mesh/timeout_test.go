@@ -228,7 +228,7 @@ func TestInvitationOnASlowLink(t *testing.T) {
 			t.Fatal(err)
 		}
 		invitation.Endpoints = []string{a.target()}
-		if token, err := RedeemWithin(t.Context(), b.host, b.id, invitation, 4*time.Second); token != "token" {
+		if token, err := Redeem(t.Context(), b.host, b.id, invitation, 4*time.Second); token != "token" {
 			t.Errorf("the invitation yields %q, %v", token, err)
 		}
 	})

@@ -193,7 +193,7 @@ func TestAgreesWithDNS(t *testing.T) {
 		for _, n := range networks.All() {
 			for _, name := range names {
 				var want, got []netip.Addr
-				for _, p := range d.Table.LookupFrom([]netip.Prefix{n.Subnet}, name) {
+				for _, p := range d.Table.Lookup([]netip.Prefix{n.Subnet}, name) {
 					if p.Masked() == n.Subnet {
 						want = append(want, p.Addr())
 					}

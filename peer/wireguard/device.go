@@ -124,13 +124,9 @@ func (d *Device) Status() ([]PeerStatus, error) {
 	return out, nil
 }
 
-// Renew removes a peer and adds it again with the same configuration. This ends its session and clears its latest
-// handshake timestamp, which blocks all later handshakes if the peer's clock was ahead (WireGuard paper, section
-// 5.1).
-func (d *Device) Renew(pub peer.Key) error { return d.ResetSession(pub, netip.AddrPort{}) }
-
-// ResetSession is like Renew, but gives the peer another endpoint unless at is zero. No packet of the old session can make
-// the device roam back.
+// ResetSession removes a peer and adds it again with the same configuration, but with the endpoint at unless that is
+// zero. This ends its session, so that no packet of it can make the device roam back. It also clears the latest
+// handshake timestamp, which blocks all later handshakes if the peer's clock was ahead (WireGuard paper, section 5.1).
 func (d *Device) ResetSession(pub peer.Key, at netip.AddrPort) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

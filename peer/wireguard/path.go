@@ -175,7 +175,7 @@ func (p Path) SessionAge(now time.Time) time.Duration { return now.Sub(p.handsha
 func (p Path) LastHandshake(now time.Time) time.Time { return walltime.Rebase(p.handshakeAt, now) }
 
 // RekeyFailed reports whether a session has expired although the peer was still using it. WireGuard rejects the
-// handshakes of a peer whose clock was set back: see [Device.Renew].
+// handshakes of a peer whose clock was set back: see [Device.ResetSession].
 func (p Path) RekeyFailed(now time.Time) bool {
 	// The expiry prompts one more handshake, which gets a second.
 	expired := !p.handshakeAt.IsZero() && p.SessionAge(now) >= sessionLifetime+time.Second

@@ -113,12 +113,12 @@ func TestTunnel(t *testing.T) {
 	}
 
 	old := handshake(t, a, da, status.PublicKey)
-	a.must("renew", func() error { return da.Renew(status.PublicKey) })
-	eventually(t, "a new handshake after Renew", func() bool { return handshake(t, a, da, status.PublicKey).After(old) })
+	a.must("renew", func() error { return da.ResetSession(status.PublicKey, netip.AddrPort{}) })
+	eventually(t, "a new handshake after ResetSession", func() bool { return handshake(t, a, da, status.PublicKey).After(old) })
 	noLoss(t, load(t, a, b))
 
 	t.Run("renewing an unknown peer", func(t *testing.T) {
-		if err := a.do(func() error { return da.Renew(peer.Key{9}) }); err == nil {
+		if err := a.do(func() error { return da.ResetSession(peer.Key{9}, netip.AddrPort{}) }); err == nil {
 			t.Error("an unknown peer was renewed")
 		}
 	})
@@ -295,7 +295,7 @@ func TestKernel(t *testing.T) {
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, b.id.WireGuardPublic()))
 
-	a.must("renew", func() error { return da.Renew(b.id.WireGuardPublic()) })
+	a.must("renew", func() error { return da.ResetSession(b.id.WireGuardPublic(), netip.AddrPort{}) })
 	noLoss(t, load(t, a, b))
 
 	a.kind = Userspace

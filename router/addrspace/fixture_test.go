@@ -303,7 +303,7 @@ func (sp *testSpace) setView(hosts []mesh.Host, founder ipam.HostID, whole netip
 	st := sp.mesh.State()
 	st.Self, st.Hosts = sp.opts.ID, hosts
 	b := &ringView{State: st, Folded: payload.Folded{Gone: map[peer.ID]bool{}, Facts: facts}}
-	b.Ledger = ipam.NewLedger(ipam.HostID(sp.opts.ID), founder, whole, facts)
+	b.Ledger = newLedger(ipam.HostID(sp.opts.ID), founder, whole, facts)
 	b.removed = b.Ledger.Removed()
 	sp.cachedRing.Store(b)
 	return b
@@ -346,4 +346,14 @@ func call(f func() error) (done func() (bool, error)) {
 			return false, nil
 		}
 	}
+}
+
+// newLedger computes a ledger in a mesh without checkpoints.
+func newLedger(self, founder ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
+	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Founder: founder, Range: whole}, facts)
+}
+
+// newLastingLedger computes a ledger in a mesh that may use checkpoints.
+func newLastingLedger(self, founder ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
+	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Founder: founder, Range: whole, AllowCheckpoints: true}, facts)
 }

@@ -23,7 +23,7 @@ func TestOlderHostsLimitForgetting(t *testing.T) {
 			{ID: reset, WasReset: true},
 			{ID: tombstone, WasReset: true},
 		}},
-		Ledger:  ipam.NewLedger(ipam.HostID{9}, ipam.HostID{9}, wholeRange, nil),
+		Ledger:  newLedger(ipam.HostID{9}, ipam.HostID{9}, wholeRange, nil),
 		Folded:  payload.Folded{Gone: map[peer.ID]bool{reset: true}},
 		removed: map[ipam.HostID]bool{ipam.HostID(removed): true, ipam.HostID(evicted): true},
 	}

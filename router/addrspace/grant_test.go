@@ -292,7 +292,7 @@ func TestDonorsAfterBeingTakenOver(t *testing.T) {
 		Vote: ipam.Vote{Instance: 1, Value: ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{self, {1}}}},
 	})
 	void := *b
-	void.Ledger = ipam.NewLedger(self, self, wholeRange, facts)
+	void.Ledger = newLedger(self, self, wholeRange, facts)
 	sp.cachedRing.Store(&void)
 	if len(void.Ledger.Usable()) > 0 || len(void.Ledger.Ring().Owned(self)) == 0 {
 		t.Fatalf("it may use %v and owns %v", void.Ledger.Usable(), void.Ledger.Ring().Owned(self))

@@ -18,7 +18,7 @@ import (
 // viewOf returns a host's view of the ring in a state.
 func viewOf(st *mesh.State, s secret.Secret) *ringView {
 	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), meshID: s.MeshID()}
-	b.Ledger = ipam.NewLedger(ipam.HostID(st.Self), ipam.HostID(st.Genesis.Founder), st.Genesis.Range, b.Folded.Facts)
+	b.Ledger = newLedger(ipam.HostID(st.Self), ipam.HostID(st.Genesis.Founder), st.Genesis.Range, b.Folded.Facts)
 	return b
 }
 

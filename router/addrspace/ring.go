@@ -72,12 +72,12 @@ func (sp *Manager) computeRing(state *mesh.State) *ringView {
 
 	// A mesh that release 0.11.0 or later has created may use checkpoints, snapshots that discard old history.
 	allowsCheckpoints := state.Genesis.AllowsCheckpoints()
-	newLedger := ipam.NewLedger
-	if allowsCheckpoints {
-		newLedger = ipam.NewLastingLedger
-	}
-	self, founder := ipam.HostID(sp.opts.ID), ipam.HostID(state.Genesis.Founder)
-	ring.Ledger = newLedger(self, founder, state.Genesis.Range, ring.Folded.Facts)
+	ring.Ledger = ipam.NewLedger(ipam.LedgerConfig{
+		Self:             ipam.HostID(sp.opts.ID),
+		Founder:          ipam.HostID(state.Genesis.Founder),
+		Range:            state.Genesis.Range,
+		AllowCheckpoints: allowsCheckpoints,
+	}, ring.Folded.Facts)
 	ring.removed = ring.Ledger.Removed()
 	ring.longestLog = ring.longestMemberLog()
 

@@ -80,7 +80,7 @@ func TestPendingTakeoverExplanation(t *testing.T) {
 		"an earlier one whose taker is out of reach": {all, func(b *ringView) { b.State.Hosts[1].Liveness = mesh.Failed }, 1,
 			[]string{"(host2) must first take over", "(host2) is itself unreachable", "if it is dead too: weft rmpeer host2"}},
 		"not an earlier one by force": {all, func(b *ringView) {
-			b.Ledger = ipam.NewLedger(ipam.HostID{1}, ipam.HostID{1}, pfx("10.0.0.0/24"), append(b.Folded.Facts, forced))
+			b.Ledger = newLedger(ipam.HostID{1}, ipam.HostID{1}, pfx("10.0.0.0/24"), append(b.Folded.Facts, forced))
 		}, 2, []string{"first", "(host5): the new owner has not accepted"}},
 		"a taker that is out of reach": {all, func(b *ringView) { b.State.Hosts[1].Liveness = mesh.Failed }, 0,
 			[]string{"(host2) is itself unreachable", "weft rmpeer host2"}},
@@ -115,7 +115,7 @@ func TestPendingTakeoverBlocksReset(t *testing.T) {
 
 	self := *ring
 	self.State = &mesh.State{Self: peer.ID{2}, Hosts: ring.State.Hosts}
-	self.Ledger = ipam.NewLedger(ipam.HostID{2}, ipam.HostID{1}, pfx("10.0.0.0/24"), ring.Folded.Facts)
+	self.Ledger = newLedger(ipam.HostID{2}, ipam.HostID{1}, pfx("10.0.0.0/24"), ring.Folded.Facts)
 	sp.cachedRing.Store(&self)
 	if err := sp.checkTakeoversLocked(); err == nil || !strings.Contains(err.Error(), "(host5) yet") {
 		t.Errorf("the new owner may be reset: %v", err)
@@ -129,7 +129,7 @@ func TestPendingTakeoverBlocksReset(t *testing.T) {
 
 	(&Reset{sp.Manager}).Cancel()
 	took := append(slices.Clone(ring.Folded.Facts), ipam.Fact{By: ipam.HostID{2}, Kind: ipam.FactTakeoverCompleted, Serial: ring.Ledger.Takeovers()[0].ID})
-	self.Ledger = ipam.NewLedger(ipam.HostID{2}, ipam.HostID{1}, pfx("10.0.0.0/24"), took)
+	self.Ledger = newLedger(ipam.HostID{2}, ipam.HostID{1}, pfx("10.0.0.0/24"), took)
 	if err := sp.checkTakeoversLocked(); err != nil {
 		t.Errorf("after the takeover has completed: %v", err)
 	}
@@ -203,7 +203,7 @@ func TestSecondTakeoverExplanation(t *testing.T) {
 		ipam.Fact{By: o(2), Kind: ipam.FactTakeoverCompleted, Serial: 3}, ipam.Fact{By: o(3), Kind: ipam.FactTakeoverCompleted, Serial: 5},
 	)...)
 	facts := append(b.Folded.Facts, ipam.Fact{By: o(1), Kind: ipam.FactVote, Vote: ipam.Vote{Instance: 3, Promised: ballot, Intent: v, Accepted: ballot, Value: v}})
-	b.Ledger = ipam.NewLedger(o(1), o(1), pfx("10.0.0.0/24"), facts)
+	b.Ledger = newLedger(o(1), o(1), pfx("10.0.0.0/24"), facts)
 	b.Folded.Gone[peer.ID{2}] = true
 	sp.cachedRing.Store(b)
 	h, _ := b.State.Host(peer.ID{5})
@@ -255,7 +255,7 @@ func TestOrphanedRanges(t *testing.T) {
 	facts = append(facts, ipam.Fact{By: o(1), Kind: ipam.FactGrant, Grant: part}, ipam.Fact{By: o(5), Kind: ipam.FactAccept, Grant: part}, ipam.Fact{By: o(5), Kind: ipam.FactGrant, Grant: gift})
 	fold := func() {
 		ring.Folded.Facts = facts
-		ring.Ledger = ipam.NewLedger(o(1), o(1), whole, facts)
+		ring.Ledger = newLedger(o(1), o(1), whole, facts)
 		sp.cachedRing.Store(ring)
 	}
 

@@ -50,7 +50,7 @@ func runners(t *testing.T, h *cluster, hosts, networks int, timeout time.Duratio
 	written := map[*node][]ipam.Fact{}
 	for instance, decided := first.view().Ledger.Instance(), false; !decided; {
 		for _, b := range voters {
-			l := ipam.NewLedger(b.owner(), first.owner(), wholeRange, facts)
+			l := newLedger(b.owner(), first.owner(), wholeRange, facts)
 			if decided = l.Instance() > instance; decided {
 				break
 			}

@@ -125,7 +125,7 @@ func TestTakeoversAreProposedRoundRobin(t *testing.T) {
 	self := peer.ID{1}
 	c := proposer{queued: map[peer.ID]proposal{{2}: {requestedAt: now}, {3}: {requestedAt: now.Add(time.Second)}, {4}: {newOwner: peer.ID{7}, requestedAt: now}}}
 	o := ipam.HostID(self)
-	l := ipam.NewLedger(o, o, wholeRange, []ipam.Fact{{By: o, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, o)}})
+	l := newLedger(o, o, wholeRange, []ipam.Fact{{By: o, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, o)}})
 	isSelf := func(x ipam.HostID) bool { return x == o }
 	e := ipam.Inputs{Hosts: []ipam.HostID{o}, Alive: isSelf, Dead: func(x ipam.HostID) bool { return !isSelf(x) }, WasReset: func(ipam.HostID) bool { return false }}
 

@@ -45,7 +45,7 @@ func viewOfBase(parts, removals uint32) *ringView {
 	return &ringView{
 		State:  &mesh.State{},
 		Folded: payload.Folded{Facts: facts},
-		Ledger: ipam.NewLastingLedger(self, self, netip.MustParsePrefix("10.32.0.0/12"), facts),
+		Ledger: newLastingLedger(self, self, netip.MustParsePrefix("10.32.0.0/12"), facts),
 	}
 }
 
@@ -171,7 +171,7 @@ func TestForceCanWearMesh(t *testing.T) {
 		}
 	}
 	view := func() *ringView {
-		l := ipam.NewLastingLedger(stale, first, wholeRange, facts)
+		l := newLastingLedger(stale, first, wholeRange, facts)
 		return &ringView{State: &mesh.State{}, Folded: payload.Folded{Facts: facts}, Ledger: l}
 	}
 	if view().isWorn(firstCheckpointAt) {

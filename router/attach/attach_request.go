@@ -23,7 +23,7 @@ type attachRequest struct {
 	routerclient.AttachRequest
 
 	spec  *Spec        // the namespace to attach, instead of Container; may be nil
-	check func() error // see [RouterNamespaces.AttachIf]; may be nil
+	check func() error // see [RouterNamespaces.Attach]; may be nil
 }
 
 // resolveSpec returns the Spec of the container or namespace to attach.

@@ -52,7 +52,7 @@ func UseInvitation(ctx context.Context, opts Options) (string, error) {
 	if err != nil {
 		return opts.Token, err
 	}
-	if opts.Token, err = mesh.Redeem(ctx, nil, id, token); err != nil {
+	if opts.Token, err = mesh.Redeem(ctx, nil, id, token, mesh.RedeemTimeout); err != nil {
 		return opts.Token, &api.Error{Err: err, HintText: invitationTip(token.Endpoints, err), HTTPStatus: http.StatusConflict}
 	}
 	return opts.Token, nil
@@ -101,7 +101,7 @@ func refreshToken(ctx context.Context, opts Options, token secret.Token) (string
 	if err != nil {
 		return opts.Token, err
 	}
-	if opts.Token, err = mesh.RedeemWithin(ctx, nil, id, token, refreshTimeout); err != nil {
+	if opts.Token, err = mesh.Redeem(ctx, nil, id, token, refreshTimeout); err != nil {
 		cmp.Or(opts.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}

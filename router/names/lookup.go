@@ -31,13 +31,7 @@ func (nk *Names) Listening() []netip.AddrPort {
 
 // Lookup returns the addresses of a name in this host's table. Unlike the DNS server, it returns a service's replicas
 // instead of its virtual IP, and follows no CNAME record out of the mesh.
-func (nk *Names) Lookup(name string) (addrs []netip.Addr, err error) {
-	found, err := nk.LookupFrom(nil, name)
-	return prefixes.Addrs(found), err
-}
-
-// LookupFrom resolves a name for a client in the given subnets. See [dns.Table.LookupFrom].
-func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix, error) {
+func (nk *Names) Lookup(name string) ([]netip.Addr, error) {
 	if nk.dns == nil {
 		return nil, &api.Error{
 			Msg:        "this router was launched without DNS",
@@ -48,10 +42,10 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
 	table := nk.dns.Table()
-	addrs := table.LookupFrom(subnets, fqdn)
+	addrs := table.Lookup(nil, fqdn)
 	// A name with dots, such as api.dev, may also be given without the domain.
 	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.opts.Domain+".") {
-		addrs = table.LookupFrom(subnets, fqdn+nk.opts.Domain+".")
+		addrs = table.Lookup(nil, fqdn+nk.opts.Domain+".")
 	}
 
 	if len(addrs) == 0 {
@@ -75,7 +69,7 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 			HTTPStatus: http.StatusNotFound,
 		}
 	}
-	return addrs, nil
+	return prefixes.Addrs(addrs), nil
 }
 
 // nameEvent is one line of /names/watch: first a snapshot in Added, then changes. A change of health appears

@@ -119,7 +119,8 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	// The second round reads from the cache.
 	for range 2 {
 		f := Fold(st, meshSecret.MeshID(), cache)
-		l := ipam.NewLedger(ipam.HostID(liar.ID.ID()), ipam.HostID(founder.ID.ID()), whole, f.Facts)
+		cfg := ipam.LedgerConfig{Self: ipam.HostID(liar.ID.ID()), Founder: ipam.HostID(founder.ID.ID()), Range: whole}
+		l := ipam.NewLedger(cfg, f.Facts)
 		if got := l.Ring().Owned(ipam.HostID(founder.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
 			t.Errorf("the founder owns %v, conflicts %v", got, l.Conflicts())
 		}

@@ -20,7 +20,7 @@ import (
 
 // Namespaces is the part of attach.RouterNamespaces that a Dialer uses.
 type Namespaces interface {
-	Attach(ctx context.Context, key, name, netns string, addrs []string) error
+	Attach(ctx context.Context, key, name, netns string, addrs []string, check func() error) error
 	Reattach(ctx context.Context, key, netns string) (had bool, err error)
 	Detach(ctx context.Context, key string, addrs []string) ([]netip.Addr, error)
 	Addrs(key string) []netip.Prefix
@@ -149,7 +149,7 @@ func (d *Dialer) updateAddrs(ctx context.Context) error {
 
 	var attachErr, detachErr error
 	if len(add) > 0 {
-		attachErr = d.opts.Namespaces.Attach(ctx, key, "", d.ns.Path(), add)
+		attachErr = d.opts.Namespaces.Attach(ctx, key, "", d.ns.Path(), add, nil)
 	}
 	if len(remove) > 0 {
 		_, detachErr = d.opts.Namespaces.Detach(ctx, key, remove)

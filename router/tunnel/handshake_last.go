@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"net/netip"
 	"time"
 
 	"weft/internal/walltime"
@@ -47,7 +48,7 @@ func (t *Manager) renewRejected(now time.Time) {
 	for _, k := range rejected {
 		t.opts.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer",
 			"key", k)
-		if err := t.dev.Renew(k); err != nil {
+		if err := t.dev.ResetSession(k, netip.AddrPort{}); err != nil {
 			t.opts.Log.Warn("cannot reset a peer; retrying", "key", k, "err", err)
 		}
 	}
