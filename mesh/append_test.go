@@ -111,13 +111,13 @@ func TestLogIsBounded(t *testing.T) {
 		t.Error(err)
 	}
 
-	m.SetFullState(func() []oplog.Draft {
+	m.opts.FullState = func() []oplog.Draft {
 		var ds []oplog.Draft
 		for i := range oplog.MaxSnapshot {
 			ds = append(ds, oplog.Draft{Kind: oplog.KindIPAM, Payload: fmt.Appendf(nil, "grant %d", i)})
 		}
 		return ds
-	})
+	}
 	if err := m.writer.openEpoch(); !errors.Is(err, oplog.ErrLogFull) || len(m.State().Logs[m.id]) != 5 {
 		t.Errorf("a snapshot that others would refuse: %v", err)
 	}
@@ -133,7 +133,7 @@ func TestRestartWithFullLog(t *testing.T) {
 	for _, kind := range []oplog.Kind{oplog.KindName, oplog.KindIPAM} {
 		m := quietMesh(t, secret.New())
 		var ds []oplog.Draft
-		m.SetFullState(func() []oplog.Draft { return ds })
+		m.opts.FullState = func() []oplog.Draft { return ds }
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
@@ -170,7 +170,6 @@ func TestRestartWithFullLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again.SetFullState(func() []oplog.Draft { return ds })
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatalf("full of kind %d: %v", kind, err)
 		}

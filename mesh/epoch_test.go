@@ -25,7 +25,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		m.SetFullState(func() []oplog.Draft {
+		m.opts.FullState = func() []oplog.Draft {
 			for _, what := range []string{"in the open epoch", "in another"} {
 				if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte(what)}, oplog.Draft{Kind: oplog.KindClaim, Payload: []byte(what)}); err != nil {
 					t.Error(err)
@@ -34,7 +34,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 				injectNextEntry(t, m)
 			}
 			return []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("kept")}}
-		})
+		}
 
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
@@ -60,7 +60,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []oplog.Draft { return nil })
+	m.opts.FullState = func() []oplog.Draft { return nil }
 	m.opts.Obsolete = func() func([]byte) bool {
 		return func(p []byte) bool { return strings.HasPrefix(string(p), "old") }
 	}

@@ -242,15 +242,6 @@ func (m *Mesh) State() *State {
 	return s
 }
 
-// SetFullState sets the function that returns this host's full state, for the snapshot that opens an epoch. f
-// omits host records, and facts are kept even if f omits them. Run may call f at any time, with no lock
-// held; entries appended during the call are not lost. Call SetFullState before Run.
-func (m *Mesh) SetFullState(f func() []oplog.Draft) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.writer.fullState = f
-}
-
 // ClearMembership removes the Genesis, the secret and the invitations from a store, for a host that is not a member of that
 // mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
 func ClearMembership(s Store) error {

@@ -109,6 +109,11 @@ type Options struct {
 	// with only writer.writeMu held, and may call State. If it is nil or returns nil, no fact is obsolete.
 	Obsolete func() func(payload []byte) bool
 
+	// FullState, if not nil, returns this host's full state, for the snapshot that opens an epoch. It omits host
+	// records, and facts are kept even if it omits them. Only Run calls it, at any time and with no lock held; entries
+	// appended during the call are not lost.
+	FullState func() []oplog.Draft
+
 	// OnChange, if not nil, is called after State changes, with no lock held. It must not block.
 	OnChange func()
 	// OnEvict, if not nil, is called as soon as State shows another host as Evicted, even while this host is

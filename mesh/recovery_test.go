@@ -339,7 +339,7 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 // Recovered entries are merged only once, so names that were withdrawn since then do not reappear.
 func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []oplog.Draft { return nil })
+	m.opts.FullState = func() []oplog.Draft { return nil }
 	s := logAuthor{m.opts.Identity, m.opts.Secret}
 	told(t, m, peer.ID{1}, s.write(t, 5, 2, oplog.Draft{Kind: oplog.KindName, Payload: []byte("a name")}, oplog.Draft{Kind: oplog.KindIPAM, Payload: []byte("a grant")}))
 	if err := m.writer.openEpoch(); err != nil {

@@ -213,6 +213,7 @@ func (b *box) launch(edit ...func(*Options)) {
 			watch(b)
 		}
 	}
+	opts.FullState = b.fullState
 	for _, f := range edit {
 		f(&opts)
 	}
@@ -221,7 +222,6 @@ func (b *box) launch(edit ...func(*Options)) {
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
-	m.SetFullState(b.fullState)
 	b.w.mu.Lock()
 	b.device = true
 	b.w.mu.Unlock()

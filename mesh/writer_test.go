@@ -17,9 +17,14 @@ import (
 // as Stopped anyway.
 func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
-		bs := w.meet(3)
-		a, b, c := bs[0], bs[1], bs[2]
-		b.mesh.SetFullState(func() []oplog.Draft { return nil })
+		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
+		bs := []*box{a, b, c}
+		b.fullState = func() []oplog.Draft { return nil }
+		a.found()
+		b.join(a)
+		c.join(a)
+		w.within(30*time.Second, "one mesh", func() bool { return oneMesh(bs...) })
+
 		length := func() (n, snapshot int) {
 			b.mesh.mu.Lock()
 			defer b.mesh.mu.Unlock()
@@ -181,7 +186,7 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 func TestWithdrawFromAFullLog(t *testing.T) {
 	testenv.Slow(t)
 	m := quietMesh(t, secret.New())
-	m.SetFullState(func() []oplog.Draft { return nil })
+	m.opts.FullState = func() []oplog.Draft { return nil }
 	var names, back []oplog.Draft
 	for i := range maxLiveEntries - reserved {
 		names = append(names, oplog.Draft{Kind: oplog.KindName, Payload: fmt.Appendf(nil, "+name%d", i)})

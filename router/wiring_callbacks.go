@@ -4,12 +4,14 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"time"
 
 	"weft/dns"
 	"weft/internal/relisten"
 	"weft/mesh"
+	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/tunnel/relay"
 )
@@ -42,4 +44,10 @@ func (w *wiring) serveRelayStream(id peer.ID, d *mesh.Datagrams) { w.tunnels.Rel
 
 func (w *wiring) listenOnHost(ctx context.Context, open relisten.Open) (net.Listener, error) {
 	return w.listeners.Listen(ctx, "host", net.JoinHostPort(w.opts.Host, strconv.Itoa(w.opts.Port)), open)
+}
+
+// fullState returns this host's entries for a snapshot. One that is too large loses its last entries, so the names come
+// last: traffic depends on the networks and routes.
+func (w *wiring) fullState() []oplog.Draft {
+	return slices.Concat(w.space.FullState(), w.entryKinds.FullState(), w.names.FullState())
 }

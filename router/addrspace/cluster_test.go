@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -61,6 +62,8 @@ type node struct {
 	lastGrant ipam.Grant         // see Options
 
 	store func(mesh.Store) mesh.Store // if set, it wraps the state file for the mesh
+
+	liveNames atomic.Pointer[[]oplog.Draft] // added to the full state, until the next start
 }
 
 var lifeNetwork = pfx("10.40.0.0/22")
@@ -156,6 +159,13 @@ func (h *cluster) start(b *node, fresh bool) {
 		IsRequired: sp.IsRequired,
 		Features:   sp.Features() | mesh.FeatureQuickCalls | mesh.FeatureNameCheck,
 	}
+	opts.FullState = func() []oplog.Draft {
+		if names := b.liveNames.Load(); names != nil {
+			return slices.Concat(sp.FullState(), *names)
+		}
+		return sp.FullState()
+	}
+	b.liveNames.Store(nil)
 	if b.network != nil {
 		opts.Network = b.network
 	}
@@ -190,7 +200,6 @@ func (h *cluster) start(b *node, fresh bool) {
 	sp.Start(m)
 	file.Adopt()
 	sp.Restore(nil)
-	m.SetFullState(sp.FullState)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup

@@ -150,6 +150,7 @@ func (f *testHost) start() *testSpace {
 		Endpoints: func() []netip.AddrPort { return nil },
 		OnChange:  poke,
 		Obsolete:  sp.Obsolete,
+		FullState: sp.FullState,
 		Handle:    handle,
 		Log:       log,
 		Ephemeral: f.ephemeral,
@@ -190,7 +191,6 @@ func (f *testHost) startOn(net *simnet.Net, addr netip.Addr) *testSpace {
 	f.t.Helper()
 	f.network = net.Host(addr.String(), addr, f.controlAddr())
 	sp := f.start()
-	sp.mesh.SetFullState(sp.FullState)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error)

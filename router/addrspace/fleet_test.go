@@ -74,7 +74,6 @@ func (f *fleet) run(h *testHost) *member {
 		}
 	}
 	m.testSpace = h.start()
-	m.mesh.SetFullState(m.FullState)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup

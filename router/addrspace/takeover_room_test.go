@@ -2,7 +2,6 @@ package addrspace
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -70,7 +69,7 @@ func crowded(t *testing.T) (h *cluster, b, dead *node, withdraw func()) {
 	h.vanish(dead)
 	b.crowd(t, maxBatch)
 	time.Sleep(deadAfter + 15*time.Second)
-	return h, b, dead, func() { b.mesh.SetFullState(b.FullState) }
+	return h, b, dead, func() { b.liveNames.Store(nil) }
 }
 
 // crowd publishes names until the host's oplog only has room to take over so many blocks.
@@ -80,7 +79,7 @@ func (b *node) crowd(t *testing.T, room int) {
 		names = append(names, oplog.Draft{Kind: oplog.KindName, Payload: fmt.Append(nil, i)})
 	}
 	// The base comes first, because the append may open a new epoch.
-	b.mesh.SetFullState(func() []oplog.Draft { return slices.Concat(b.FullState(), names) })
+	b.liveNames.Store(&names)
 	if _, err := b.mesh.Append(names...); err != nil {
 		t.Fatal(err)
 	}

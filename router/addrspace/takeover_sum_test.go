@@ -308,7 +308,7 @@ func TestAutomaticRemovalMakesRoom(t *testing.T) {
 		server.crowd(t, maxBatch)
 		time.Sleep(5 * time.Second)
 
-		server.mesh.SetFullState(server.FullState)
+		server.liveNames.Store(nil)
 		if server.view().ownBudget().fitsTakeover(runner.owner()) {
 			t.Fatal("the takeover fits without a new epoch")
 		}
