@@ -40,7 +40,7 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 		if by := al.entries[index].Container; by != container {
 			return &InUseError{addr.Addr(), by}
 		}
-		if al.isStray(al.entries[index]) {
+		if al.isLost(al.entries[index]) {
 			return &NotOwnedError{addr.Addr(), al.ring.Owner(addr.Addr())}
 		}
 		// The container already has the address.

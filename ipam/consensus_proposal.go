@@ -62,7 +62,7 @@ func (l *Ledger) wantedValues(env Inputs) (all []Proposal) {
 	}
 
 	// The bootstrap host proposes the seed hosts that it has named, once it knows them all.
-	if !l.pastSeeding() && l.seedsNamed && l.self == l.founder && len(env.Seeds) == l.seedCount {
+	if !l.pastSeeding() && l.seedsNamed && l.self == l.creator && len(env.Seeds) == l.seedCount {
 		return append(all, Proposal{Op: OpSeed, Hosts: env.Seeds})
 	}
 	if l.isLeader(env) {

@@ -5,22 +5,22 @@ import (
 	"errors"
 )
 
-// upgradedFounding replaces the version of the stored Genesis once the mesh needs FeatureCheckpoint. Every release
+// upgradedGenesis replaces the version of the stored Genesis once the mesh needs FeatureCheckpoint. Every release
 // without that feature then refuses the state file, which has state format 5. The Genesis on the wire does not change.
-const upgradedFounding = 2
+const upgradedGenesis = 2
 
 // RequireCheckpoints permanently shuts out the releases without FeatureCheckpoint, which would compute another ring
 // from the same oplogs. Their hosts are treated like evicted ones until they are upgraded, and this host cannot be
 // rolled back. Unless it returns an error, that is on disk.
 func (m *Mesh) RequireCheckpoints() error {
 	m.mu.Lock()
-	founding, err := m.members.founding.MarshalBinary()
-	if err != nil || len(founding) == 0 {
+	genesis, err := m.members.genesis.MarshalBinary()
+	if err != nil || len(genesis) == 0 {
 		m.mu.Unlock()
 		return cmp.Or(err, errors.New("this host has not joined a mesh"))
 	}
-	founding[0] = upgradedFounding
-	m.disk.put(bucketMesh, keyFounding, founding, true)
+	genesis[0] = upgradedGenesis
+	m.disk.put(bucketMesh, keyGenesis, genesis, true)
 	m.members.needsCheckpoints = true
 	m.mu.Unlock()
 

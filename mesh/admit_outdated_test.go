@@ -67,8 +67,8 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 		t.Error("a host without a mesh requires checkpoints")
 	}
 
-	founding := Genesis{Founder: m.id, Nonce: CheckpointNonce(1)}
-	if err := m.bootstrapper.setFounding(founding); err != nil {
+	genesis := Genesis{Creator: m.id, Nonce: CheckpointNonce(1)}
+	if err := m.bootstrapper.setGenesis(genesis); err != nil {
 		t.Fatal(err)
 	}
 	d := m.opts.Store.(*disk)
@@ -81,7 +81,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	if err := m.RequireCheckpoints(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ParseGenesis(d.buckets[bucketMesh][keyFounding]); err == nil {
+	if _, err := ParseGenesis(d.buckets[bucketMesh][keyGenesis]); err == nil {
 		t.Error("an earlier release can open the state")
 	}
 
@@ -89,7 +89,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := again.State().Genesis; got != founding {
-		t.Errorf("after a restart, the mesh is %v, want %v", got, founding)
+	if got := again.State().Genesis; got != genesis {
+		t.Errorf("after a restart, the mesh is %v, want %v", got, genesis)
 	}
 }

@@ -26,7 +26,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if _, err := m.Append(oplog.Draft{Kind: oplog.KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("append to a full disk: %v", err)
 	}
-	if err := m.bootstrapper.setFounding(Genesis{Founder: m.id, Nonce: 1}); err == nil || !m.State().Genesis.IsZero() {
+	if err := m.bootstrapper.setGenesis(Genesis{Creator: m.id, Nonce: 1}); err == nil || !m.State().Genesis.IsZero() {
 		t.Errorf("bootstrap on a full disk: %v", err)
 	}
 

@@ -14,7 +14,7 @@ import (
 // that they name exactly this group and are in no mesh. A host is in one group only, and names no host
 // outside it, so no other host can get its agreement under either rule.
 
-// groupVoteRequest is the body of a callFounder request for a groupVote.
+// groupVoteRequest is the body of a callCreator request for a groupVote.
 var groupVoteRequest = []byte{1}
 
 // groupVote is a host's statement about its group, which consists of itself and the hosts that it names.
@@ -44,7 +44,7 @@ func (bs *bootstrapper) checkCanFound() {
 // has not answered, since that may be in a mesh, and if this host is its own first.
 func (bs *bootstrapper) groupIDsLocked() []peer.ID {
 	named := bs.namedHostsLocked()
-	if len(named) == 0 || named[0].id == bs.id || !bs.members.founding.IsZero() || bs.leaving {
+	if len(named) == 0 || named[0].id == bs.id || !bs.members.genesis.IsZero() || bs.leaving {
 		return nil
 	}
 	for _, t := range bs.dialler.targets {
@@ -91,7 +91,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	fetchVote := func(i int) {
 		if ids[i] == bs.id {
 			votes[i] = ownVote
-		} else if b, err := bs.queryFounder(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
+		} else if b, err := bs.queryCreator(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
 			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}

@@ -45,7 +45,7 @@ func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 					w.heal(bs[:side], bs[side:])
 				}
 				w.within(backoffMax+30*time.Second, "one mesh", func() bool {
-					_, same := founding(bs...)
+					_, same := genesis(bs...)
 					return same && oneMesh(bs...)
 				})
 			})
@@ -98,8 +98,8 @@ func TestBootstrapSkipsObservers(t *testing.T) {
 		bs[2].kill()
 		bs[2].named(bs[:2])
 		w.within(time.Minute, "one mesh", func() bool {
-			f, same := founding(bs...)
-			return same && f.Founder == bs[2].id.ID()
+			f, same := genesis(bs...)
+			return same && f.Creator == bs[2].id.ID()
 		})
 	})
 }

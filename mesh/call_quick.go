@@ -25,7 +25,7 @@ const seqLen = 8
 // tryQuickCall makes a call inside the session handshake. It returns session.ErrDeclined if the call needs an ordinary
 // session, in which case the handler has not run.
 func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
-	rec, founding, ok := c.lookUpMember(to)
+	rec, genesis, ok := c.lookUpMember(to)
 	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
 		return nil, session.ErrDeclined
 	}
@@ -44,7 +44,7 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 
 	// The handshake succeeds only if the server has the same boot nonces and Genesis. The sequence number lets it
 	// refuse a replay.
-	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, founding)}
+	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, genesis)}
 	request := append(binary.BigEndian.AppendUint64(nil, c.lastSeq.Add(1)), call...)
 	sentAt := time.Now()
 	s, err := c.sessions.handshakeDialer(rtt).Request(ctx, conn, server, request)
@@ -59,22 +59,22 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 
 // lookUpMember returns the record of a host and the encoded Genesis. ok is false unless the host belongs to the mesh,
 // and this host knows which mesh that is.
-func (c *calls) lookUpMember(id peer.ID) (rec Record, founding []byte, ok bool) {
+func (c *calls) lookUpMember(id peer.ID) (rec Record, genesis []byte, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h := c.members.hosts[id]
-	if h == nil || !c.members.isMemberLocked(h.rec) || c.members.founding.IsZero() {
+	if h == nil || !c.members.isMemberLocked(h.rec) || c.members.genesis.IsZero() {
 		return Record{}, nil, false
 	}
-	founding, err := c.members.founding.MarshalBinary()
-	return h.rec, founding, err == nil
+	genesis, err := c.members.genesis.MarshalBinary()
+	return h.rec, genesis, err == nil
 }
 
 // quickContext is the client's boot nonce 8 | the server's 8 | Genesis.
-func quickContext(client, server uint64, founding []byte) []byte {
+func quickContext(client, server uint64, genesis []byte) []byte {
 	b := binary.BigEndian.AppendUint64(nil, client)
 	b = binary.BigEndian.AppendUint64(b, server)
-	return append(b, founding...)
+	return append(b, genesis...)
 }
 
 // quickCall is the server's state of a connection that may bring a quick call.
@@ -95,11 +95,11 @@ func (q *quickCall) knownCaller() (session.Known, bool) {
 		return session.Known{}, false
 	}
 
-	rec, founding, ok := q.calls.lookUpMember(id)
+	rec, genesis, ok := q.calls.lookUpMember(id)
 	q.callerRecord = rec
 	return session.Known{
 		Key:     rec.Join,
-		Context: quickContext(rec.BootNonce, q.calls.bootNonce, founding),
+		Context: quickContext(rec.BootNonce, q.calls.bootNonce, genesis),
 		Admit:   func(request []byte) bool { return q.admit(request) && !q.isAbandoned() },
 	}, ok
 }

@@ -58,8 +58,8 @@ func TestQuickCallLeavesAdmissionToASession(t *testing.T) {
 		change func(server *Mesh, caller *host)
 		want   RefusalCode
 	}{
-		"no founding yet": {func(m *Mesh, _ *host) { m.members.founding = Genesis{} }, Accepted},
-		"another mesh":    {func(m *Mesh, _ *host) { m.members.founding.Nonce++ }, RefusedFounding},
+		"no founding yet": {func(m *Mesh, _ *host) { m.members.genesis = Genesis{} }, Accepted},
+		"another mesh":    {func(m *Mesh, _ *host) { m.members.genesis.Nonce++ }, RefusedGenesis},
 		"another start":   {func(_ *Mesh, h *host) { h.rec.BootNonce++ }, Accepted},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -292,7 +292,7 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 	d.log.Debug("redial", "peer", id, "err", err)
 
 	r, refused := errors.AsType[*Refusal](err)
-	if refused && (r.Code == RefusedClone || r.Code == RefusedFounding || r.Code == RefusedEvicted) {
+	if refused && (r.Code == RefusedClone || r.Code == RefusedGenesis || r.Code == RefusedEvicted) {
 		d.mu.Lock()
 		name := d.members.displayNameLocked(id)
 		d.mu.Unlock()

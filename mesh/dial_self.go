@@ -11,7 +11,7 @@ import (
 // the hello of a client says which address it has dialled. A target that does not answer, and at whose address a
 // member has reached this host, is presumed to be this host.
 //
-// Such an address may lead to other hosts too, as that of a load balancer does. electFounder allows for that.
+// Such an address may lead to other hosts too, as that of a load balancer does. electCreator allows for that.
 
 // maxDialled is how many dialled addresses are kept. A host has few.
 const maxDialled = 16

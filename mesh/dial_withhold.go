@@ -11,7 +11,7 @@ import (
 // Some providers lock a server that keeps sending to private addresses through its uplink. So the private addresses
 // of a host that is down are withheld if they take the default route and the host was last heard at a public address:
 // they are dialled rarely, and its tunnel does not try them at all. Its public addresses are dialled as often as
-// ever, which a reinstalled host relies on: see soloFounderWait.
+// ever, which a reinstalled host relies on: see soloCreatorWait.
 
 const (
 	// withholdAfter leaves the last dial and the last handshake time to end within 30 s.

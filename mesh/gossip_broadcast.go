@@ -216,7 +216,7 @@ func (m *Mesh) handleDatagram(msg datagram) {
 	switch msg.kind {
 	case gossipRoot:
 		m.dialler.recordRootSender(msg.from)
-		m.exchanges.handlePeerRoot(msg.from, [32]byte(msg.body))
+		m.syncer.handlePeerRoot(msg.from, [32]byte(msg.body))
 		return
 	case gossipEcho:
 		m.gossip.answerEcho(msg.from, msg.body)

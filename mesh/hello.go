@@ -37,7 +37,7 @@ type hello struct {
 	ProbeNonce uint64         // purposeProbe: the boot nonce to look for
 	Observed   netip.AddrPort // the receiver's address as the sender sees it; zero: not known
 	Record     []byte         // the sender's host record, signed; not verified by parseHello
-	Founding   []byte         // Genesis.MarshalBinary; empty: not known
+	Genesis    []byte         // Genesis.MarshalBinary; empty: not known
 	Ext        []wire.TLV
 }
 
@@ -53,7 +53,7 @@ func (h hello) encode() ([]byte, error) {
 	buf := []byte{helloVersion, h.Proto, uint8(h.Purpose)}
 	buf = binary.BigEndian.AppendUint64(buf, h.ProbeNonce)
 	buf = wire.AppendAddrPort(buf, h.Observed)
-	for _, f := range [][]byte{h.Record, h.Founding} {
+	for _, f := range [][]byte{h.Record, h.Genesis} {
 		if len(f) > maxRecord {
 			return nil, fmt.Errorf("encode hello: field of %d bytes, more than %d", len(f), maxRecord)
 		}
@@ -87,9 +87,9 @@ func parseHello(b []byte) (hello, error) {
 	// The reader's errors are sticky, so all fields are read before End checks for one.
 	h := hello{Proto: r.U8(), Purpose: purpose(r.U8()), ProbeNonce: r.U64(), Observed: r.AddrPort()}
 	h.Record = append([]byte{}, r.Take(int(r.U16()))...)
-	h.Founding = append([]byte{}, r.Take(int(r.U16()))...)
-	if len(h.Record) > maxRecord || len(h.Founding) > maxRecord {
-		r.Fail("record of %d bytes or founding of %d, more than %d", len(h.Record), len(h.Founding), maxRecord)
+	h.Genesis = append([]byte{}, r.Take(int(r.U16()))...)
+	if len(h.Record) > maxRecord || len(h.Genesis) > maxRecord {
+		r.Fail("record of %d bytes or founding of %d, more than %d", len(h.Record), len(h.Genesis), maxRecord)
 	}
 	h.Ext = r.TLVs(len(r.Rest))
 	if err := r.End(); err != nil {
@@ -103,17 +103,17 @@ type RefusalCode uint16
 
 // Refusal codes. Unknown codes are preserved and reported by their text.
 const (
-	Accepted        RefusalCode = 0  // not a refusal
-	RefusedClone    RefusalCode = 1  // the same identity runs elsewhere
-	RefusedFounding RefusalCode = 2  // the hosts belong to separate meshes
-	RefusedRange    RefusalCode = 3  // the joining host requires a different address range
-	RefusedSelf     RefusalCode = 4  // the caller is the host itself
-	RefusedRecord   RefusalCode = 5  // the host record is invalid or does not match the session key
-	RefusedPurpose  RefusalCode = 6  // unknown purpose, or not served on this address
-	RefusedNonce    RefusalCode = 7  // probe: this is a different instance of the host
-	RefusedBusy     RefusalCode = 8  // a limit was reached: retry later
-	RefusedEvicted  RefusalCode = 9  // the identity was evicted, or its secret is not current
-	RefusedFull     RefusalCode = 10 // the host has reached its limit of hosts
+	Accepted       RefusalCode = 0  // not a refusal
+	RefusedClone   RefusalCode = 1  // the same identity runs elsewhere
+	RefusedGenesis RefusalCode = 2  // the hosts belong to separate meshes
+	RefusedRange   RefusalCode = 3  // the joining host requires a different address range
+	RefusedSelf    RefusalCode = 4  // the caller is the host itself
+	RefusedRecord  RefusalCode = 5  // the host record is invalid or does not match the session key
+	RefusedPurpose RefusalCode = 6  // unknown purpose, or not served on this address
+	RefusedNonce   RefusalCode = 7  // probe: this is a different instance of the host
+	RefusedBusy    RefusalCode = 8  // a limit was reached: retry later
+	RefusedEvicted RefusalCode = 9  // the identity was evicted, or its secret is not current
+	RefusedFull    RefusalCode = 10 // the host has reached its limit of hosts
 )
 
 // Refusal is the verdict that each side sends after the hellos; the server sends first. Unless the

@@ -13,7 +13,7 @@ import (
 )
 
 func wireHello(t testing.TB) hello {
-	f, err := wireFounding().MarshalBinary()
+	f, err := wireGenesis().MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,7 +23,7 @@ func wireHello(t testing.TB) hello {
 		ProbeNonce: 0x1122334455667788,
 		Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
 		Record:     wireSigned(t, newIdentity(t), wireRecord()),
-		Founding:   f,
+		Genesis:    f,
 		Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
 	}
 }
@@ -32,7 +32,7 @@ func TestHelloRoundTrip(t *testing.T) {
 	full := wireHello(t)
 	v6 := full
 	v6.Observed = netip.MustParseAddrPort("[2001:db8::7]:40000")
-	for _, h := range []hello{full, v6, {Proto: 1, Record: []byte{}, Founding: []byte{}}, {Purpose: 99, Record: []byte{1}, Founding: []byte{}}} {
+	for _, h := range []hello{full, v6, {Proto: 1, Record: []byte{}, Genesis: []byte{}}, {Purpose: 99, Record: []byte{1}, Genesis: []byte{}}} {
 		b, err := h.encode()
 		if err != nil {
 			t.Fatal(err)

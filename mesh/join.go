@@ -15,11 +15,11 @@ const joinTimeout = 20 * time.Second
 // joins establishes peers: it syncs oplogs, creates the tunnel and joins gossip through it.
 type joins struct {
 	*shared
-	members   *members
-	sessions  *sessions
-	exchanges *exchanges
-	gossip    *gossip
-	outbox    *outbox
+	members  *members
+	sessions *sessions
+	syncer   *syncer
+	gossip   *gossip
+	outbox   *outbox
 }
 
 // join connects to the host at one of the addresses, syncs oplogs, creates the tunnel and joins gossip through it. want
@@ -58,7 +58,7 @@ func (j *joins) join(
 	// runClientSync calls connect only after the server has added this host to its WireGuard device. The server
 	// therefore does not drop the first handshake, which this side initiates.
 	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), true) }
-	newEntries, err := j.exchanges.runClientSync(ctx, l, joinTimeout, connect)
+	newEntries, err := j.syncer.runClientSync(ctx, l, joinTimeout, connect)
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
@@ -78,8 +78,8 @@ func (j *joins) join(
 
 // serve is the server's part of join.
 func (j *joins) serve(ctx context.Context, l *link) error {
-	syncTurn := j.exchanges.schedule.newTurn(l, false)
-	newEntries, err := j.exchanges.syncLogs(ctx, l, syncTurn)
+	syncTurn := j.syncer.schedule.newTurn(l, false)
+	newEntries, err := j.syncer.syncLogs(ctx, l, syncTurn)
 	// The rest of the join needs no bandwidth.
 	syncTurn.end()
 	if err != nil {

@@ -28,7 +28,7 @@ func TestThreeHostsJoin(t *testing.T) {
 		c.join(b)
 		took := w.within(4*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		t.Logf("third host everywhere after %v", took)
-		if f := c.mesh.State().Genesis; f.Founder != a.id.ID() {
+		if f := c.mesh.State().Genesis; f.Creator != a.id.ID() {
 			t.Errorf("host3 learnt founding %v", f)
 		}
 		targets := c.mesh.Targets()
@@ -88,7 +88,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 		t.Logf("after %v", took)
 		w.within(time.Second, "the founding known", func() bool {
 			for _, x := range w.boxes {
-				if x.mesh.State().Genesis.Founder != a.id.ID() || len(x.mesh.State().Waiting) != 0 {
+				if x.mesh.State().Genesis.Creator != a.id.ID() || len(x.mesh.State().Waiting) != 0 {
 					return false
 				}
 			}
@@ -342,7 +342,7 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		served := func() uint64 { return b.mesh.Counters()["joins_served"] }
 		w.within(10*time.Second, "a join without a tunnel", func() bool { return served() > 0 })
 		advance(time.Second)
-		if now, waiting := a.mesh.exchanges.schedule.countTurns(); now+waiting > 0 {
+		if now, waiting := a.mesh.syncer.schedule.countTurns(); now+waiting > 0 {
 			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
 
@@ -497,7 +497,7 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					b.kill()
 					b.join(a)
 					w.within(5*time.Second, "a sync", func() bool {
-						return b.mesh.exchanges.schedule.isSyncing(a.id.ID()) && a.mesh.exchanges.schedule.isSyncing(b.id.ID())
+						return b.mesh.syncer.schedule.isSyncing(a.id.ID()) && a.mesh.syncer.schedule.isSyncing(b.id.ID())
 					})
 
 					mover := a

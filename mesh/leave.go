@@ -43,7 +43,7 @@ func (m *Mesh) AnnounceStop(ctx context.Context) error {
 	var wg sync.WaitGroup
 	errs := make([]error, len(ids))
 	for i, id := range ids {
-		wg.Go(func() { errs[i] = m.exchanges.syncWith(ctx, id) })
+		wg.Go(func() { errs[i] = m.syncer.syncWith(ctx, id) })
 	}
 	wg.Go(func() {
 		// memberlist panics if it leaves after its shutdown, so check under the lock that it still runs.

@@ -27,7 +27,7 @@ type Mesh struct {
 	gossip       *gossip
 	liveness     *livenessWatch
 	sessions     *sessions
-	exchanges    *exchanges
+	syncer       *syncer
 	joins        *joins
 	dialler      *dialler
 	calls        *calls
@@ -82,14 +82,14 @@ func (m *Mesh) assembleState() {
 	s := m.shared
 	m.disk = &diskQueue{shared: s, wake: newSignal(), dirty: make(map[diskKey]dirtyValue)}
 	m.members = &members{
-		shared:          s,
-		disk:            m.disk,
-		founding:        s.opts.Genesis,
-		foundingLearned: newSignal(),
-		checkLiveness:   newSignal(),
-		newSecret:       newSignal(),
-		hosts:           make(map[peer.ID]*host),
-		gossipNodes:     make(map[string]node),
+		shared:         s,
+		disk:           m.disk,
+		genesis:        s.opts.Genesis,
+		genesisLearned: newSignal(),
+		checkLiveness:  newSignal(),
+		newSecret:      newSignal(),
+		hosts:          make(map[peer.ID]*host),
+		gossipNodes:    make(map[string]node),
 	}
 
 	replica := oplog.New(s.id)
@@ -164,7 +164,7 @@ func (m *Mesh) assembleSessions() {
 		conns:          newConnTracker(),
 		cloneCheckRate: newRateLimit(cloneCheckBurst, cloneChecksPerSecond),
 	}
-	m.exchanges = &exchanges{
+	m.syncer = &syncer{
 		shared:       s,
 		members:      m.members,
 		logs:         m.logs,
@@ -177,18 +177,18 @@ func (m *Mesh) assembleSessions() {
 	}
 
 	m.joins = &joins{
-		shared:    s,
-		members:   m.members,
-		sessions:  m.sessions,
-		exchanges: m.exchanges,
-		gossip:    m.gossip,
-		outbox:    m.outbox,
+		shared:   s,
+		members:  m.members,
+		sessions: m.sessions,
+		syncer:   m.syncer,
+		gossip:   m.gossip,
+		outbox:   m.outbox,
 	}
 	m.dialler = &dialler{
 		shared:   s,
 		members:  m.members,
 		logs:     m.logs,
-		schedule: m.exchanges.schedule,
+		schedule: m.syncer.schedule,
 		joins:    m.joins,
 		gossip:   m.gossip,
 		// The failure detector wakes the dialler when it loses a host.
@@ -209,14 +209,14 @@ func (m *Mesh) assembleSessions() {
 		members:        m.members,
 		disk:           m.disk,
 		sessions:       m.sessions,
-		exchanges:      m.exchanges,
+		syncer:         m.syncer,
 		calls:          m.calls,
 		recordRequests: m.writer.recordRequests,
 	}
 
 	// The mesh answers these RPCs itself, and passes all others to Options.Handle.
 	m.calls.builtins = map[string]func(*link, []byte) ([]byte, error){
-		callFounder: m.bootstrapper.serveFounderCall,
+		callCreator: m.bootstrapper.serveCreatorCall,
 		callKeyring: m.keyrings.serveKeyringCall,
 	}
 
@@ -246,7 +246,7 @@ func (m *Mesh) State() *State {
 // mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
 func ClearMembership(s Store) error {
 	meta, err := s.Load(bucketMesh)
-	keys := []string{keyFounding, keyKeyring}
+	keys := []string{keyGenesis, keyKeyring}
 	for key := range meta {
 		if strings.HasPrefix(key, keyInvitation) {
 			keys = append(keys, key)
@@ -308,7 +308,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 
 	for _, task := range []func(context.Context){
 		m.gossip.readInbox, m.gossip.sendLoop, m.liveness.run, m.dialler.run,
-		m.exchanges.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,
+		m.syncer.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,
 		func(ctx context.Context) {
 			m.writer.run(ctx, m.sessions.conns.closeFromLostAddrs, m.gossip.advertiseRecord)
 		},

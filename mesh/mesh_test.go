@@ -186,14 +186,14 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 	}
 }
 
-func TestSetFounding(t *testing.T) {
+func TestSetGenesis(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	f := Genesis{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
-	if err := errors.Join(m.bootstrapper.setFounding(f), m.bootstrapper.setFounding(f)); err != nil || m.State().Genesis != f {
+	f := Genesis{Creator: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
+	if err := errors.Join(m.bootstrapper.setGenesis(f), m.bootstrapper.setGenesis(f)); err != nil || m.State().Genesis != f {
 		t.Errorf("setting the same founding twice returned %v, want it stored", err)
 	}
 	f.Nonce = 2
-	if err := m.bootstrapper.setFounding(f); err == nil {
+	if err := m.bootstrapper.setGenesis(f); err == nil {
 		t.Error("a host can be in two meshes")
 	}
 }

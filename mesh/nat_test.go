@@ -145,7 +145,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 
 		w.net.Heal(a.host, b.host)
 		c.listing(c.reaching(a, b), list...)
-		w.within(30*time.Second, "one mesh", func() bool { _, same := founding(a, b, c); return same && oneMesh(a, b, c) })
+		w.within(30*time.Second, "one mesh", func() bool { _, same := genesis(a, b, c); return same && oneMesh(a, b, c) })
 
 		// The entry stays the host's own through several further attempts.
 		for range 70 {
@@ -184,9 +184,9 @@ func TestBootstrapWithTwoHostsBehindOneNAT(t *testing.T) {
 			x.listing(n, list...)
 		}
 
-		w.within(time.Minute, "one mesh", func() bool { _, same := founding(a, b, c, d); return same })
-		if f, _ := founding(a); f.Founder != a.id.ID() {
-			t.Errorf("the mesh was created by %v, want the first host", f.Founder)
+		w.within(time.Minute, "one mesh", func() bool { _, same := genesis(a, b, c, d); return same })
+		if f, _ := genesis(a); f.Creator != a.id.ID() {
+			t.Errorf("the mesh was created by %v, want the first host", f.Creator)
 		}
 		for x, own := range map[*box]netip.AddrPort{a: a.public(), b: second} {
 			for _, target := range x.mesh.Targets() {
@@ -389,6 +389,6 @@ func TestReinstalledHostBehindNATFindsItsMesh(t *testing.T) {
 		fresh.addr = old.addr
 		fresh.host.AddAddr(old.addr)
 		fresh.named([]*box{fresh})
-		w.within(soloFounderWait, "the old mesh", func() bool { _, same := founding(b, fresh); return same })
+		w.within(soloCreatorWait, "the old mesh", func() bool { _, same := genesis(b, fresh); return same })
 	})
 }

@@ -82,7 +82,7 @@ func TestUrgentAntiEntropyIgnoresOverload(t *testing.T) {
 	overloadtest.Saturate(t)
 	for _, urgent := range []bool{false, true} {
 		s := &shared{opts: Options{Urgent: func() bool { return urgent }}}
-		x := exchanges{shared: s, members: &members{shared: s, hosts: map[peer.ID]*host{{1}: nil}}}
+		x := syncer{shared: s, members: &members{shared: s, hosts: map[peer.ID]*host{{1}: nil}}}
 		if d := x.overloadDelay(overload.AntiEntropy); (d == 0) != urgent {
 			t.Errorf("urgent %v: the delay is %v", urgent, d)
 		}

@@ -235,7 +235,7 @@ func TestLargestRecordFits(t *testing.T) {
 	} else if parsed.features() != math.MaxUint64 || len(parsed.Endpoints) != maxEndpoints {
 		t.Errorf("a full record has the features %#x and the endpoints %v, want all", parsed.features(), parsed.Endpoints)
 	}
-	if _, err := (hello{Record: b, Founding: make([]byte, maxRecord), Observed: rec.Endpoints[0]}).encode(); err != nil {
+	if _, err := (hello{Record: b, Genesis: make([]byte, maxRecord), Observed: rec.Endpoints[0]}).encode(); err != nil {
 		t.Error(err)
 	}
 	if maxRecord > maxPayload {

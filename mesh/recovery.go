@@ -35,10 +35,10 @@ func (l *logs) recheckOwnLog() {
 	l.unlockAndNotify(true)
 }
 
-// endExchange is called at the end of each exchange, also after an error.
-func (l *logs) endExchange(req *oplog.Request) {
+// finishRequest is called at the end of each exchange, also after an error.
+func (l *logs) finishRequest(req *oplog.Request) {
 	l.mu.Lock()
-	deliveredOwn := l.own.EndExchange(req)
+	deliveredOwn := l.own.EndSync(req)
 	l.mu.Unlock()
 	if deliveredOwn {
 		l.recheckOwnLog()
@@ -73,7 +73,7 @@ func (m *Mesh) ReconfirmOwnLog() {
 
 // Sync exchanges oplogs with a host through the tunnel. On success, this host has received everything that the other
 // held. State.OwnLogConfirmed is false until any recovered entries of its own are in its oplog.
-func (m *Mesh) Sync(ctx context.Context, id peer.ID) error { return m.exchanges.syncWith(ctx, id) }
+func (m *Mesh) Sync(ctx context.Context, id peer.ID) error { return m.syncer.syncWith(ctx, id) }
 
 // noticeDepartureLocked raises a notice if this host was reset but runs with older state,
 // in which case peers ignore its entries.

@@ -30,7 +30,7 @@ func told(t *testing.T, m *Mesh, from peer.ID, es []oplog.Entry) {
 	if _, err := m.logs.merge(es, from, in); err != nil {
 		t.Fatal(err)
 	}
-	m.logs.endExchange(in)
+	m.logs.finishRequest(in)
 }
 
 // markOf returns the digest of a peer that holds these entries of the host's oplog.
@@ -254,9 +254,9 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 	}
 
 	m.logs.confirmOwnLog(from, nil)
-	exchange := oplog.NewRequest(nil, nil)
+	syncReq := oplog.NewRequest(nil, nil)
 	for _, p := range s.past(t, 5, nil, []string{"a", "b"}) {
-		if _, err := m.logs.merge([]oplog.Entry{p}, from, exchange); err != nil {
+		if _, err := m.logs.merge([]oplog.Entry{p}, from, syncReq); err != nil {
 			t.Fatal(err)
 		}
 		if asksFor() || m.State().OwnLogConfirmed {
@@ -264,7 +264,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 		}
 	}
 
-	m.logs.endExchange(exchange)
+	m.logs.finishRequest(syncReq)
 	if !asksFor() {
 		t.Error("no new epoch is requested")
 	}

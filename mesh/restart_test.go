@@ -130,7 +130,7 @@ func TestAllHostsRestartSimultaneously(t *testing.T) {
 		}
 		took := w.within(5*time.Second, "three hosts again", func() bool { return oneMesh(a, b, c) })
 		t.Logf("after %v", took)
-		if a.mesh.State().Genesis.Founder != a.id.ID() || c.mesh.State().Genesis.Founder != a.id.ID() {
+		if a.mesh.State().Genesis.Creator != a.id.ID() || c.mesh.State().Genesis.Creator != a.id.ID() {
 			t.Error("the founding is forgotten")
 		}
 	})

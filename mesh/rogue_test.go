@@ -176,7 +176,7 @@ func TestRogueMember(t *testing.T) {
 		unharmed("replaying")
 
 		// Forged entries are also rejected in a sync, where the host requests what it lacks.
-		if err := r.exchange(b, nil, forged); err == nil {
+		if err := r.runSync(b, nil, forged); err == nil {
 			t.Error("a sync of forged entries succeeded")
 		}
 		unharmed("forging in a sync")
@@ -318,7 +318,7 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 }
 
 // exchange opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
-func (r *rogue) exchange(to *box, digest []oplog.Head, es []oplog.Entry) error {
+func (r *rogue) runSync(to *box, digest []oplog.Head, es []oplog.Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()
 	l, err := r.mesh.sessions.openLink(ctx, purposeSync, to.id.ID(), netip.AddrPortFrom(to.control(), DefaultPort))
@@ -398,7 +398,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 			lie[i].Sum[0] ^= 1
 		}
 		for range 150 {
-			_ = r.exchange(b, lie, nil)
+			_ = r.runSync(b, lie, nil)
 		}
 		mine := a.mesh.State().Logs[a.id.ID()]
 		// Replay the entries that host a has signed.
@@ -419,7 +419,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 		for len(old) < 3*maxUnwanted {
 			old = append(old, mine...)
 		}
-		if err := r.exchange(b, nil, old); err == nil {
+		if err := r.runSync(b, nil, old); err == nil {
 			t.Error("an endless sync was not aborted")
 		}
 		if b.rejected(r)[reasonFlood] == 0 {

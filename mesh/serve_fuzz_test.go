@@ -23,21 +23,21 @@ import (
 // hostile is a member that sends a host whatever the fuzzer generates. It holds everything that its own identity
 // and a third host's have ever signed.
 type hostile struct {
-	secret   secret.Secret
-	host     *peer.Identity // the host under test
-	id       *peer.Identity
-	raw      []byte // its record
-	founding Genesis
-	third    logAuthor
-	signed   map[string]bool // entries by their bytes
-	own      []oplog.Entry   // its oplog
-	log      []oplog.Entry   // the third host's oplog
-	longLog  []oplog.Entry   // another epoch of that oplog, 60 KiB
-	others   []oplog.Entry   // from another mesh
+	secret  secret.Secret
+	host    *peer.Identity // the host under test
+	id      *peer.Identity
+	raw     []byte // its record
+	genesis Genesis
+	third   logAuthor
+	signed  map[string]bool // entries by their bytes
+	own     []oplog.Entry   // its oplog
+	log     []oplog.Entry   // the third host's oplog
+	longLog []oplog.Entry   // another epoch of that oplog, 60 KiB
+	others  []oplog.Entry   // from another mesh
 }
 
 func newHostile(f *testing.F) *hostile {
-	member := &hostile{secret: secret.New(), host: newIdentity(f), id: newIdentity(f), founding: wireFounding(), signed: make(map[string]bool)}
+	member := &hostile{secret: secret.New(), host: newIdentity(f), id: newIdentity(f), genesis: wireGenesis(), signed: make(map[string]bool)}
 	var err error
 	if member.raw, err = SignRecord(member.id, member.secret, Record{BootNonce: 1, Epoch: 1, ProtoMin: 1, ProtoMax: 1}); err != nil {
 		f.Fatal(err)
@@ -70,7 +70,7 @@ func newHostile(f *testing.F) *hostile {
 func (h *hostile) target(t testing.TB) *Mesh {
 	t.Helper()
 	m := unopened(t, h.secret, h.host, "")
-	m.members.founding = h.founding
+	m.members.genesis = h.genesis
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -86,8 +86,8 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.members.founding != h.founding {
-		t.Errorf("the founding is %v now", m.members.founding)
+	if m.members.genesis != h.genesis {
+		t.Errorf("the founding is %v now", m.members.genesis)
 	}
 	if len(m.logs.replica.Log(m.id)) != 2 || m.logs.own.Bytes() > 0 {
 		t.Errorf("its own oplog has %d entries, and %d bytes are held for recovery", len(m.logs.replica.Log(m.id)), m.logs.own.Bytes())
@@ -193,11 +193,11 @@ func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 // hello returns a valid hello from the member.
 func (h *hostile) hello(t testing.TB, p purpose) []byte {
 	t.Helper()
-	f, err := h.founding.MarshalBinary()
+	f, err := h.genesis.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := hello{Proto: 1, Purpose: p, Record: h.raw, Founding: f}.encode()
+	b, err := hello{Proto: 1, Purpose: p, Record: h.raw, Genesis: f}.encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,13 +207,13 @@ func (h *hostile) hello(t testing.TB, p purpose) []byte {
 // helloSeeds returns sessions that start at the first message, with various hellos and verdicts.
 func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 	good := h.hello(f, p)
-	apart := h.founding
+	apart := h.genesis
 	apart.Nonce++
 	b, err := apart.MarshalBinary()
 	if err != nil {
 		f.Fatal(err)
 	}
-	other, err := hello{Proto: 1, Purpose: p, Record: h.raw, Founding: b, Ext: []wire.TLV{{Type: extFounder, Value: []byte("a\x1b[0m")}}}.encode()
+	other, err := hello{Proto: 1, Purpose: p, Record: h.raw, Genesis: b, Ext: []wire.TLV{{Type: extCreator, Value: []byte("a\x1b[0m")}}}.encode()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -365,7 +365,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 			return fmt.Errorf("a join with %v, which has no gossip: %w", id, err)
 		}
 	case purposeSync:
-		if err := m.exchanges.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && verdictError(b[1:]) == nil }) {
+		if err := m.syncer.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && verdictError(b[1:]) == nil }) {
 			return errors.New("the sync succeeded without the peer's confirmation")
 		}
 	case purposeCall:

@@ -57,8 +57,8 @@ const (
 	handshakeTimeout = 5 * time.Second
 )
 
-// extFounder is an extension of the hello: the founder's nickname, for the text of a refusal.
-const extFounder uint8 = 1
+// extCreator is an extension of the hello: the founder's nickname, for the text of a refusal.
+const extCreator uint8 = 1
 
 func (l *link) rateLimitKey() netip.Addr {
 	return rateLimitKey(l.sess.RemoteAddr().Addr(), l.viaTunnel)
@@ -307,7 +307,7 @@ func reasonOf(err error) DialFailure {
 			if o := (*localRefusal)(nil); !errors.As(err, &o) {
 				return Clone
 			}
-		case RefusedFounding:
+		case RefusedGenesis:
 			return OtherMesh
 		case RefusedEvicted:
 			// The code also covers a host whose secret is out of date.

@@ -35,7 +35,7 @@ func (s *sim) lie() {
 	}
 
 	if attacker.up && s.rng.IntN(2) == 0 {
-		err := (&rogue{box: attacker.box, t: s.t}).exchange(at.box, nil, es)
+		err := (&rogue{box: attacker.box, t: s.t}).runSync(at.box, nil, es)
 		s.tell("%s syncs with %s: %v", attacker.name, at.name, err)
 		return
 	}

@@ -30,7 +30,7 @@ func (m *Mesh) Stats() Stats {
 		UnderlaySessions: m.server.underlayConns.Open(),
 		TunnelSessions:   m.server.tunnelConns.Open(),
 	}
-	stats.ActiveSyncs, stats.QueuedSyncs = m.exchanges.schedule.countTurns()
+	stats.ActiveSyncs, stats.QueuedSyncs = m.syncer.schedule.countTurns()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -121,8 +121,8 @@ func (s *story) show(boxes ...*box) {
 	for _, b := range boxes {
 		st := b.mesh.State()
 		mesh := "in no mesh"
-		if founder, ok := st.Host(st.Genesis.Founder); ok {
-			mesh = "in the mesh of " + founder.Record.Nickname
+		if creator, ok := st.Host(st.Genesis.Creator); ok {
+			mesh = "in the mesh of " + creator.Record.Nickname
 		}
 
 		var others []string

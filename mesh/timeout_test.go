@@ -211,7 +211,7 @@ func TestBootstrapOnASlowLink(t *testing.T) {
 			b.named(line)
 		}
 		w.within(2*time.Minute, "one mesh", func() bool {
-			_, same := founding(line...)
+			_, same := genesis(line...)
 			return same && oneMesh(line...)
 		})
 	})

@@ -74,7 +74,7 @@ func updateWire(t *testing.T) {
 
 	fixtures := map[string][]byte{
 		"token":    []byte(secret.Token{Secret: meshSecret, Endpoints: []string{"192.0.2.1:6783", "host2"}}.Encode()),
-		"founding": h.Founding,
+		"founding": h.Genesis,
 		"record":   h.Record,
 		"hello":    hello,
 		"refusal":  Refusal{RefusedClone, "the same identity runs elsewhere"}.encode(),
@@ -193,7 +193,7 @@ func TestWireV1(t *testing.T) {
 		if err != nil {
 			t.Fatalf("ParseGenesis: %v", err)
 		}
-		if want := wireFounding(); got != want {
+		if want := wireGenesis(); got != want {
 			t.Errorf("founding = %v, want %v", got, want)
 		}
 	})
@@ -230,7 +230,7 @@ func TestWireV1(t *testing.T) {
 			ProbeNonce: 0x1122334455667788,
 			Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
 			Record:     fixtures["record"],
-			Founding:   fixtures["founding"],
+			Genesis:    fixtures["founding"],
 			Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
 		}
 		if !reflect.DeepEqual(h, wantHello) {

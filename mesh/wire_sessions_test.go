@@ -119,7 +119,7 @@ var wireScenes = []wireScene{
 }
 
 func wireSync(m *Mesh, server peer.ID) error {
-	return m.exchanges.syncWith(context.Background(), server)
+	return m.syncer.syncWith(context.Background(), server)
 }
 
 // Addresses of the two hosts on the underlay.
@@ -192,7 +192,7 @@ func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who str
 	}
 	h.bootNonce, h.writer.rec, h.writer.rawRecord = rec.BootNonce, rec, fixtures["record-"+who]
 	if who == "server" || scene.founded {
-		if h.members.founding, err = ParseGenesis(fixtures["founding"]); err != nil {
+		if h.members.genesis, err = ParseGenesis(fixtures["founding"]); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -249,8 +249,8 @@ func TestWireV1Sessions(t *testing.T) {
 			if h.logs.replica.Root() != replicaOf(t, wireSecret(t), all...).Root() {
 				t.Errorf("the host does not end up with all entries: %+v", h.logs.replica.Digest())
 			}
-			if f, err := ParseGenesis(fixtures["founding"]); err != nil || h.members.founding != f {
-				t.Errorf("the host is in mesh %v, %v", h.members.founding, err)
+			if f, err := ParseGenesis(fixtures["founding"]); err != nil || h.members.genesis != f {
+				t.Errorf("the host is in mesh %v, %v", h.members.genesis, err)
 			}
 		}
 
@@ -385,8 +385,8 @@ func updateSessions(t *testing.T) {
 		}
 	}
 
-	f := wireFounding()
-	f.Founder = ids["server"].ID()
+	f := wireGenesis()
+	f.Creator = ids["server"].ID()
 	var err error
 	if fixtures["founding"], err = f.MarshalBinary(); err != nil {
 		t.Fatal(err)
@@ -455,10 +455,10 @@ func TestWireV1Numbers(t *testing.T) {
 		{"datagrams: magic direct relay root", []int{int(gossipMagic), int(gossipDirect), int(gossipRelay), int(gossipRoot)}},
 		{"datagrams: echo echo-reply", []int{int(gossipEcho), int(gossipEchoReply)}},
 		{"entries: begin host grant name claim depart taken", []int{int(oplog.KindEpochHeader), int(oplog.KindHost), int(oplog.KindIPAM), int(oplog.KindName), int(oplog.KindClaim), int(oplog.KindDepart), int(oplog.KindCompacted)}},
-		{"verdicts: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedFounding), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
+		{"verdicts: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedGenesis), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
 		{"extensions of a record: left join-port device", []int{int(extLeft), int(extJoinPort), int(extDevice)}},
-		{"extensions of a hello: founder", []int{int(extFounder)}},
-		{"formats: founding record entry hello", []int{foundingVersion, recordVersion, int(wireEntry(t, newIdentity(t), oplog.Entry{Epoch: 1, Seq: 2, Kind: oplog.KindName}).Raw()[0]), helloVersion}},
+		{"extensions of a hello: founder", []int{int(extCreator)}},
+		{"formats: founding record entry hello", []int{genesisVersion, recordVersion, int(wireEntry(t, newIdentity(t), oplog.Entry{Epoch: 1, Seq: 2, Kind: oplog.KindName}).Raw()[0]), helloVersion}},
 		{"ports: join gossip", []int{DefaultPort, DefaultGossipPort}},
 	} {
 		fmt.Fprintln(&got, n.what, n.is)

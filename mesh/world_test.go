@@ -168,7 +168,7 @@ func (b *box) found(edit ...func(*Options)) {
 	b.w.t.Helper()
 	b.launch(append(edit, func(o *Options) {
 		o.Genesis = Genesis{
-			Founder: b.id.ID(),
+			Creator: b.id.ID(),
 			Nonce:   7,
 			Range:   netip.MustParsePrefix("10.32.0.0/12"),
 			Subnet:  netip.MustParsePrefix("10.32.0.0/12"),

@@ -11,26 +11,26 @@ import (
 	"weft/router/membership"
 )
 
-// chooseFounding returns the parameters, such as the address range, with which this host creates the mesh. Package mesh
+// chooseGenesis returns the parameters, such as the address range, with which this host creates the mesh. Package mesh
 // calls it if this host is elected to do so, usually as the first in the peer list that all hosts were launched with.
-func (j *joiner) chooseFounding() (mesh.Genesis, error) {
+func (j *joiner) chooseGenesis() (mesh.Genesis, error) {
 	if j.space.IsObserver() {
 		return mesh.Genesis{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
 
-	founding, err := membership.NewFounding(j.opts.membershipOptions())
+	genesis, err := membership.NewGenesis(j.opts.membershipOptions())
 	if err != nil {
-		return founding, withHint(err)
+		return genesis, withHint(err)
 	}
 
 	// A running router cannot change its range, so the operator must stop it before following the hint.
-	if err := j.underlay.checkFounding(founding); err != nil {
-		return founding, fmt.Errorf("%w; first run `weft stop`, and launch with the same flags, peers and secret",
+	if err := j.underlay.checkGenesis(genesis); err != nil {
+		return genesis, fmt.Errorf("%w; first run `weft stop`, and launch with the same flags, peers and secret",
 			withHint(err))
 	}
-	return founding, nil
+	return genesis, nil
 }
 
 // withHint appends an error's hint to its text, for places that show only the text.
@@ -48,7 +48,7 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	if j.member.Lost || (j.member.LostToken && j.opts.Token != "") {
 		return false
 	}
-	justFounded := j.member.Founding.IsZero() && !st.Genesis.IsZero() && st.Genesis.Founder == st.Self
+	justFounded := j.member.Genesis.IsZero() && !st.Genesis.IsZero() && st.Genesis.Creator == st.Self
 	return j.member.Founded || justFounded
 }
 

@@ -13,7 +13,7 @@ import (
 // The first host recovers its lost state or token from a peer, and must not claim to have created a mesh.
 func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	self := peer.ID{1}
-	st := &mesh.State{Self: self, Genesis: mesh.Genesis{Founder: self, Nonce: 1}}
+	st := &mesh.State{Self: self, Genesis: mesh.Genesis{Creator: self, Nonce: 1}}
 	for _, c := range []struct {
 		member  membership.Membership
 		token   string
@@ -45,7 +45,7 @@ func TestWaitsForPrivate(t *testing.T) {
 		"private":                       {targets: []mesh.Target{private}, want: true},
 		"one is public":                 {targets: []mesh.Target{private, public}},
 		"one does not resolve":          {targets: []mesh.Target{private, {Reason: mesh.Unreachable}}},
-		"joined":                        {targets: []mesh.Target{private}, st: mesh.State{Genesis: mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}},
+		"joined":                        {targets: []mesh.Target{private}, st: mesh.State{Genesis: mesh.Genesis{Creator: peer.ID{1}, Nonce: 1, Range: DefaultRange}}},
 		"weft is not running there":     {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.Unreachable, Refused: true}}},
 		"wrong secret":                  {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.WrongSecret}}},
 		"the same address in both VPCs": {targets: []mesh.Target{self}, want: true},

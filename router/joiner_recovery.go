@@ -18,8 +18,8 @@ func (j *joiner) maintainRecoveryFile(ctx context.Context) error {
 	failing := false
 	// While the state may be stale, the file may know more than the state does, and must not be overwritten.
 	stateIsCurrent := func() bool {
-		doubt, _ := j.db.Doubt()
-		return doubt == "" && !j.view.Load().State.Genesis.IsZero()
+		staleness, _ := j.db.Staleness()
+		return staleness == "" && !j.view.Load().State.Genesis.IsZero()
 	}
 
 	for j.reconciled.Until(ctx, stateIsCurrent) == nil {

@@ -33,7 +33,7 @@ func TestMemberEndpoints(t *testing.T) {
 
 func TestReachesNoTarget(t *testing.T) {
 	silent := mesh.Target{Reason: mesh.Unreachable}
-	joined := mesh.State{Genesis: mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}
+	joined := mesh.State{Genesis: mesh.Genesis{Creator: peer.ID{1}, Nonce: 1, Range: DefaultRange}}
 	for name, tt := range map[string]struct {
 		targets []mesh.Target
 		st      mesh.State

@@ -17,13 +17,13 @@ func (r *reconciler) yieldSubnets() error {
 
 // withMisplaced returns stray plus the misplaced addresses: those that would reach another network or a reserved range.
 // Like stray addresses, which other hosts have taken over, they stay disconnected and unnamed until they are replaced.
-func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
+func (r *reconciler) withMisplaced(lostAllocs []ipam.Allocation) []ipam.Allocation {
 	for _, m := range r.networks.Misplaced() {
-		if !slices.Contains(stray, m.Allocation) {
-			stray = append(stray, m.Allocation)
+		if !slices.Contains(lostAllocs, m.Allocation) {
+			lostAllocs = append(lostAllocs, m.Allocation)
 		}
 	}
-	return append(stray, attach.Unusable(r.containers)...)
+	return append(lostAllocs, attach.Unusable(r.containers)...)
 }
 
 // foreignAddrs returns the addresses that this host must not announce now.

@@ -44,7 +44,7 @@ func TestClaimsOfFormerMembers(t *testing.T) {
 	self, other := peer.ID{2}, peer.ID{1}
 	seed := ipam.Fact{By: ipam.HostID(self), Kind: ipam.FactGrant, Grant: ipam.Seed(pfx("10.32.0.0/12"), ipam.HostID(self))}
 	ledger := func(facts ...ipam.Fact) *ipam.Ledger {
-		return ipam.NewLedger(ipam.LedgerConfig{Self: seed.By, Founder: seed.By, Range: seed.Grant.Prefix}, facts)
+		return ipam.NewLedger(ipam.LedgerConfig{Self: seed.By, Creator: seed.By, Range: seed.Grant.Prefix}, facts)
 	}
 	removal := ledger(seed).Force(ipam.HostID(other))
 

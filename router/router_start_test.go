@@ -82,8 +82,8 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 
 	// This launch creates another mesh.
 	r = begin(Options{})
-	if r.identity.ID() != left || !r.member.Founded || r.mesh.State().Genesis != r.member.Founding {
-		t.Errorf("%v has founded %v, its log says %v", r.identity, r.member.Founding, r.mesh.State().Genesis)
+	if r.identity.ID() != left || !r.member.Founded || r.mesh.State().Genesis != r.member.Genesis {
+		t.Errorf("%v has founded %v, its log says %v", r.identity, r.member.Genesis, r.mesh.State().Genesis)
 	}
 	if err := r.member.Commit(r.opts.StateDir, r.db); err != nil {
 		t.Fatal(err)

@@ -16,13 +16,13 @@ import (
 
 // view is an immutable snapshot of the state and plan of one reconciliation.
 type view struct {
-	State  *mesh.State
-	Folded payload.Folded
-	Ring   *ipam.Ring
-	Ledger *ipam.Ledger      // nil while the range is not known
-	Stray  []ipam.Allocation // local addresses that other hosts now own, and misplaced ones
-	Plan   plan.Plan
-	MTU    int
+	State      *mesh.State
+	Folded     payload.Folded
+	Ring       *ipam.Ring
+	Ledger     *ipam.Ledger      // nil while the range is not known
+	LostAllocs []ipam.Allocation // local addresses that other hosts now own, and misplaced ones
+	Plan       plan.Plan
+	MTU        int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
 	// Directory has the networks and members. reconciler.currentDirectory adds the current names.

@@ -21,8 +21,8 @@ var checkpointGroups = []group{
 	}},
 	{"outdated", "mesh", []row{
 		{"refused", "isMemberLocked", "m.isOutdatedLocked(rec)", "false", "TestOutdatedHostStaysOut"},
-		{"after-restart", "loadFounding", "m.members.needsCheckpoints = true", skip, "TestOutdatedHostStaysOut"},
-		{"state-format", "RequireCheckpoints", "founding[0] = upgradedFounding", skip, "TestRequireCheckpointsIsDurable"},
+		{"after-restart", "loadGenesis", "m.members.needsCheckpoints = true", skip, "TestOutdatedHostStaysOut"},
+		{"state-format", "RequireCheckpoints", "genesis[0] = upgradedGenesis", skip, "TestRequireCheckpointsIsDurable"},
 		{"on-disk", "RequireCheckpoints", "m.disk.flush()", "true", "TestRequireCheckpointsIsDurable"},
 	}},
 }

@@ -17,14 +17,14 @@ var invariantGroups = []group{
 		{"takeover-majority", "quorum", "len(e.voters)/2 + 1", "1", "TestTakeoverNeedsAMajority"},
 		{"takeover-confirmed", "Next", "l.allConfirmed(i, env)", "true", "TestStories"},
 		{"takeover-in-order", "Next", "l.predecessorsComplete(i)", "true", "TestStories"},
-		{"owner-prevails", "isStray", "!al.owns(e.Addr.Addr())", "false", "TestStray"},
+		{"owner-prevails", "isLost", "!al.owns(e.Addr.Addr())", "false", "TestLostAllocations"},
 	}},
 	{"grants", "router/payload", []row{
 		{"signature-of-copy", "parseCopy", "entry.Verify(key, id)", "nil", "TestGrantsRequireTheDonorsSignature"},
 	}},
 	{"space", "router/addrspace", []row{
-		{"stale-grant", "checkMayGrantLocked", `doubt != ""`, "false", "TestSuspendMakesStateStale"},
-		{"stale-vote", "AppendPendingFacts", `sp.refreshDoubtLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
+		{"stale-grant", "checkMayGrantLocked", `staleness != ""`, "false", "TestSuspendMakesStateStale"},
+		{"stale-vote", "AppendPendingFacts", `sp.refreshStalenessLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
 		{"tunnel-answers", "isUp", "h.RouterDown", "false", "TestHostWhoseTunnelAnswersIsNotDead"},
 		{"stale-takeover", "RemovePeer", "sp.MayBeStale()", "false", "TestRebootedHostOnlyAllocates"},
 	}},
@@ -50,7 +50,7 @@ var invariantGroups = []group{
 	{"attach", "router/attach", []row{
 		{"on-disk", "commit", "if err := tx.file.Apply(…", skip, "TestReservationWriteFailureChangesNothing"},
 		{"named-workload", "Addresses", "a.Workload.Named", "false", "TestNamedWorkloadAddressKeepsItsNetwork"},
-		{"stray-address", "Workloads", "s.Container == a.Key", "false", "TestStrayAddressIsLeftOut"},
+		{"stray-address", "Workloads", "s.Container == a.Key", "false", "TestLostAddressIsLeftOut"},
 		{"moved-network", "checkNewAddress", "record.hasGivenUp(addr)", "false", "TestNewEndpointIsChecked"},
 		{"other-network", "checkNewAddress", "n.cs.opts.CheckNetwork(…", "nil", "TestNewEndpointIsChecked"},
 	}},

@@ -28,7 +28,7 @@ func newMergePool(f *testing.F) *mergePool {
 		first  = 1 << 32
 		second = 2 << 32
 
-		exchanges = 3 // no number of passes is enough, but hosts that sync still converge
+		syncRounds = 3 // no number of passes is enough, but hosts that sync still converge
 	)
 	add := func(passes int, write func(s logAuthor) [][]VerifiedEntry) {
 		s := newLogAuthor(f, pool.secret)
@@ -90,7 +90,7 @@ func newMergePool(f *testing.F) *mergePool {
 		return [][]VerifiedEntry{s.write(f, first, 2, names(3)...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}, s.write(f, second, 2, names(2)...)}
 	})
 	// This author signs two grants with the same sequence number, and continues with one of them.
-	add(exchanges, func(s logAuthor) [][]VerifiedEntry {
+	add(syncRounds, func(s logAuthor) [][]VerifiedEntry {
 		return [][]VerifiedEntry{s.write(f, first, 2, append(names(1), grant("g1"))...), {s.entry(f, first, 3, grant("g2"))}, s.write(f, second, 3, append(names(1), grant("g1"))...)}
 	})
 

@@ -103,7 +103,7 @@ func TestRecoveryStates(t *testing.T) {
 		own.Receive(p, from, in)
 		is(Receiving, "during the sync")
 	}
-	own.EndExchange(in)
+	own.EndSync(in)
 	is(MergePending, "at its end")
 
 	n := own.PrepareEpoch(0)

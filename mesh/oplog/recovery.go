@@ -138,7 +138,7 @@ func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (is
 		return false
 	}
 
-	// Count the sync once for each epoch. State waits for it until EndExchange.
+	// Count the sync once for each epoch. State waits for it until EndSync.
 	if req != nil && !req.recoveredEpochs[proven.Epoch] {
 		req.recoveredEpochs[proven.Epoch] = true
 		r.deliveringSyncs[proven.Epoch]++
@@ -146,9 +146,9 @@ func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (is
 	return true
 }
 
-// EndExchange must be called after every sync, even a failed one. It reports whether the sync delivered
+// EndSync must be called after every sync, even a failed one. It reports whether the sync delivered
 // entries of this host's oplog.
-func (r *Recovery) EndExchange(req *Request) (delivered bool) {
+func (r *Recovery) EndSync(req *Request) (delivered bool) {
 	delivered = len(req.recoveredEpochs) > 0
 	for n := range req.recoveredEpochs {
 		r.deliveringSyncs[n]--

@@ -167,7 +167,7 @@ func (sp *Manager) Prime(ctx context.Context) error {
 		sp.mu.Lock()
 		err = sp.checkMayGrantLocked()
 		// A host whose state is unconfirmed may still be allowed to allocate from its own space.
-		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshDoubtLocked()) {
+		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshStalenessLocked()) {
 			err = nil
 		}
 		sp.mu.Unlock()

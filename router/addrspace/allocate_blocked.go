@@ -101,7 +101,7 @@ func (sp *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr er
 	}
 
 	sp.mu.Lock()
-	stale := sp.freshness.allocationBlockage(sp.refreshDoubtLocked())
+	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
 	adoptionErr := sp.adoptionErr
 	sp.mu.Unlock()
 

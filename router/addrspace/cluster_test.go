@@ -173,7 +173,7 @@ func (h *cluster) start(b *node, fresh bool) {
 		opts.Store = b.store(file)
 	}
 	if h.born == 1 && fresh {
-		opts.Genesis = mesh.Genesis{Founder: b.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
+		opts.Genesis = mesh.Genesis{Creator: b.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
 		if h.lasting {
 			opts.Genesis.Nonce = mesh.CheckpointNonce(7)
 		}

@@ -103,7 +103,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 		hosts[x.ID.ID()] = mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}, Liveness: mesh.Alive}
 	}
 	ringOf := func(x peer.ID, logs map[peer.ID][]oplog.Entry) *ringView {
-		st := &mesh.State{Self: x, Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Logs: logs}
+		st := &mesh.State{Self: x, Genesis: mesh.Genesis{Creator: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Logs: logs}
 		for _, id := range slices.SortedFunc(maps.Keys(hosts), peer.ID.Compare) {
 			st.Hosts = append(st.Hosts, hosts[id])
 		}

@@ -48,7 +48,7 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 
 	// A waiting peer repeats its request every requestInterval, so an older request no longer counts.
 	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
-	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Founder == ring.State.Self {
+	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
 		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
 	}
 

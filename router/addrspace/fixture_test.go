@@ -39,7 +39,7 @@ type testHost struct {
 	stateDir, runDir string
 	id               *peer.Identity
 	secret           secret.Secret
-	founding         mesh.Genesis // zero: it has not joined its mesh yet
+	genesis          mesh.Genesis // zero: it has not joined its mesh yet
 	fresh            bool         // see Options
 	targets          []string
 	lastGrant        ipam.Grant                  // see Options
@@ -65,7 +65,7 @@ func newHost(t testing.TB, s secret.Secret) *testHost {
 func newBootstrapHost(t testing.TB) *testHost {
 	t.Helper()
 	f := newHost(t, secret.New())
-	f.founding = mesh.Genesis{Founder: f.id.ID(), Nonce: mesh.CheckpointNonce(7), Range: wholeRange, Subnet: wholeRange}
+	f.genesis = mesh.Genesis{Creator: f.id.ID(), Nonce: mesh.CheckpointNonce(7), Range: wholeRange, Subnet: wholeRange}
 	return f
 }
 
@@ -143,7 +143,7 @@ func (f *testHost) start() *testSpace {
 		Identity:  f.id,
 		Secret:    f.secret,
 		Nickname:  "host",
-		Genesis:   f.founding,
+		Genesis:   f.genesis,
 		Store:     store,
 		Tunnel:    noTunnel{},
 		Network:   f.network,
@@ -217,9 +217,9 @@ func (sp *testSpace) look() {
 // sleep simulates a suspend of the host. A negative duration sets its clock back.
 func (sp *testSpace) sleep(d time.Duration) { sp.slept.Add(int64(d)) }
 
-// doubt returns why the state may be stale, without checking the clock.
-func (sp *testSpace) doubt() statefile.Doubt {
-	d, _ := sp.file.Doubt()
+// staleness returns why the state may be stale, without checking the clock.
+func (sp *testSpace) staleness() statefile.Staleness {
+	d, _ := sp.file.Staleness()
 	return d
 }
 
@@ -269,7 +269,7 @@ func newJoiningHost(t *testing.T) *testSpace {
 // replaces the mesh. Any calls in progress must be blocked.
 func (sp *testSpace) join(t *testing.T) {
 	t.Helper()
-	sp.meshOptions.Genesis = mesh.Genesis{Founder: peer.ID{9}, Nonce: 1, Range: wholeRange, Subnet: wholeRange}
+	sp.meshOptions.Genesis = mesh.Genesis{Creator: peer.ID{9}, Nonce: 1, Range: wholeRange, Subnet: wholeRange}
 	m, err := mesh.New(sp.meshOptions)
 	if err != nil {
 		t.Fatal(err)
@@ -299,11 +299,11 @@ func joined(t *testing.T) *testSpace {
 }
 
 // setView sets the members and the ring of a host whose mesh is not running.
-func (sp *testSpace) setView(hosts []mesh.Host, founder ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ringView {
+func (sp *testSpace) setView(hosts []mesh.Host, creator ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ringView {
 	st := sp.mesh.State()
 	st.Self, st.Hosts = sp.opts.ID, hosts
 	b := &ringView{State: st, Folded: payload.Folded{Gone: map[peer.ID]bool{}, Facts: facts}}
-	b.Ledger = newLedger(ipam.HostID(sp.opts.ID), founder, whole, facts)
+	b.Ledger = newLedger(ipam.HostID(sp.opts.ID), creator, whole, facts)
 	b.removed = b.Ledger.Removed()
 	sp.cachedRing.Store(b)
 	return b
@@ -349,11 +349,11 @@ func call(f func() error) (done func() (bool, error)) {
 }
 
 // newLedger computes a ledger in a mesh without checkpoints.
-func newLedger(self, founder ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
-	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Founder: founder, Range: whole}, facts)
+func newLedger(self, creator ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
+	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Creator: creator, Range: whole}, facts)
 }
 
 // newLastingLedger computes a ledger in a mesh that may use checkpoints.
-func newLastingLedger(self, founder ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
-	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Founder: founder, Range: whole, AllowCheckpoints: true}, facts)
+func newLastingLedger(self, creator ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
+	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Creator: creator, Range: whole, AllowCheckpoints: true}, facts)
 }

@@ -30,7 +30,7 @@ var errUnconfirmed = &api.Error{
 	HTTPStatus: http.StatusServiceUnavailable,
 }
 
-// freshness tracks whether this host's state may be stale; see statefile.Doubt. Manager.mu serializes suspend
+// freshness tracks whether this host's state may be stale; see statefile.Staleness. Manager.mu serializes suspend
 // detection and confirmation.
 type freshness struct {
 	opts        *Options
@@ -44,7 +44,7 @@ type freshness struct {
 
 // start determines whether this host may allocate addresses immediately.
 func (f *freshness) start() {
-	d, _ := f.opts.File.Doubt()
+	d, _ := f.opts.File.Staleness()
 	// If this host is the sole member, no peer has newer state.
 	nothingElse := (d == statefile.New || d == statefile.Away) && f.isSoleMember()
 	if d == "" || f.opts.Fresh || (nothingElse && !f.lacksLastGrant()) {
@@ -56,7 +56,7 @@ func (f *freshness) start() {
 }
 
 // warnStale logs that the state may be stale, and schedules a reconciliation for when peerWait expires.
-func (f *freshness) warnStale(d statefile.Doubt) {
+func (f *freshness) warnStale(d statefile.Staleness) {
 	f.reconcileAfterPeerWait(time.Now())
 	f.opts.Log.Warn("this host's state may be stale; waiting for a peer to confirm it", "why", string(d))
 }
@@ -80,14 +80,14 @@ func (f *freshness) corruptionMessage() string {
 	return f.opts.File.Damaged
 }
 
-// refreshDoubt returns why this host's state may be stale, or "" if it is up to date.
+// refreshStaleness returns why this host's state may be stale, or "" if it is up to date.
 //
 // It also detects a suspend, during which peers may have declared this host dead. A process is not notified that it was
-// stopped, so all code that allocates addresses or relies on a peer's reply calls refreshDoubt first.
-func (f *freshness) refreshDoubt() statefile.Doubt {
+// stopped, so all code that allocates addresses or relies on a peer's reply calls refreshStaleness first.
+func (f *freshness) refreshStaleness() statefile.Staleness {
 	if f.opts.File.Slept() {
 		// Without peers, no host can have taken over meanwhile.
-		if d, _ := f.opts.File.Doubt(); d == statefile.Asleep && f.isSoleMember() {
+		if d, _ := f.opts.File.Staleness(); d == statefile.Asleep && f.isSoleMember() {
 			f.opts.File.Confirm()
 		} else {
 			f.mesh.ReconfirmOwnLog()
@@ -95,19 +95,19 @@ func (f *freshness) refreshDoubt() statefile.Doubt {
 		}
 	}
 
-	d, _ := f.opts.File.Doubt()
+	d, _ := f.opts.File.Staleness()
 	return d
 }
 
 // confirmIfProven marks the state as up to date once a peer has confirmed this host's oplog, or if there are no peers.
 // In both cases, the state must not lack the last grant.
-func (f *freshness) confirmIfProven(doubt statefile.Doubt) {
-	_, since := f.opts.File.Doubt()
+func (f *freshness) confirmIfProven(staleness statefile.Staleness) {
+	_, since := f.opts.File.Staleness()
 	waited := min(time.Since(f.startedAt), time.Since(since))
-	uncontradicted := doubt == statefile.New || isAbsence(doubt)
+	uncontradicted := staleness == statefile.New || isAbsence(staleness)
 	switch {
 	// There is nothing to confirm, or it is too early to.
-	case doubt == "", f.lacksLastGrant():
+	case staleness == "", f.lacksLastGrant():
 	case f.mesh.State().OwnLogConfirmed:
 		f.confirm("confirmed by a peer")
 	case uncontradicted && waited >= f.mesh.InboundTimeout(inboundWait) && f.isSoleMember():
@@ -115,9 +115,9 @@ func (f *freshness) confirmIfProven(doubt statefile.Doubt) {
 	}
 }
 
-// refreshDoubtLocked returns why the state may be stale, and suspends the allocator if that blocks it. mu is held.
-func (sp *Manager) refreshDoubtLocked() statefile.Doubt {
-	d := sp.freshness.refreshDoubt()
+// refreshStalenessLocked returns why the state may be stale, and suspends the allocator if that blocks it. mu is held.
+func (sp *Manager) refreshStalenessLocked() statefile.Staleness {
+	d := sp.freshness.refreshStaleness()
 	if sp.alloc != nil {
 		sp.alloc.Suspend(sp.freshness.blocksAllocation(d))
 	}
@@ -128,7 +128,7 @@ func (sp *Manager) refreshDoubtLocked() statefile.Doubt {
 func (sp *Manager) MayBeStale() bool {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	return sp.refreshDoubtLocked() != ""
+	return sp.refreshStalenessLocked() != ""
 }
 
 // CheckConfirmed returns an error while local containers' addresses may have been reassigned and a peer may still
@@ -143,17 +143,17 @@ func (sp *Manager) CheckConfirmed() error {
 }
 
 func (sp *Manager) withholdsLocked() bool {
-	if sp.refreshDoubtLocked() == "" {
+	if sp.refreshStalenessLocked() == "" {
 		return false
 	}
-	// This is read after refreshDoubtLocked, because a suspend restarts the period.
-	_, since := sp.opts.File.Doubt()
+	// This is read after refreshStalenessLocked, because a suspend restarts the period.
+	_, since := sp.opts.File.Staleness()
 	return time.Since(since) < meshTimeout(sp.mesh, peerWait)
 }
 
 // confirm marks the state as up to date. how is logged.
 func (f *freshness) confirm(how string) {
-	if d, _ := f.opts.File.Doubt(); d == "" {
+	if d, _ := f.opts.File.Staleness(); d == "" {
 		return
 	}
 	f.settleLastGrant()
@@ -173,7 +173,7 @@ func (sp *Manager) awaitConfirmation(ctx context.Context) {
 		nextPass := sp.opts.Reconciled.Next()
 
 		sp.mu.Lock()
-		sp.freshness.confirmIfProven(sp.refreshDoubtLocked())
+		sp.freshness.confirmIfProven(sp.refreshStalenessLocked())
 		// Once the wait for a peer is over, a restarted router need not repeat it.
 		if !sp.withholdsLocked() {
 			sp.opts.File.RecordWait()
@@ -201,6 +201,6 @@ func (sp *Manager) ConfirmAlone() {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	// A suspend is detected now, so that it does not undo the confirmation.
-	sp.refreshDoubtLocked()
+	sp.refreshStalenessLocked()
 	sp.freshness.confirm("confirmed by the operator")
 }

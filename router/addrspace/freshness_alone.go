@@ -22,19 +22,19 @@ const (
 )
 
 // isAbsence reports whether the only reason for a doubt is that this host was not running.
-func isAbsence(d statefile.Doubt) bool {
+func isAbsence(d statefile.Staleness) bool {
 	return d == statefile.Rebooted || d == statefile.Away || d == statefile.Asleep
 }
 
 // blocksAllocation reports whether a doubt stops allocations from this host's own space.
-func (f *freshness) blocksAllocation(d statefile.Doubt) bool {
+func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
 // allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed,
 // which they normally do if this host was merely not running, and no peer has appeared within peerWait.
-func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
-	if doubt == "" {
+func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
+	if staleness == "" {
 		return blockage{}
 	}
 
@@ -53,8 +53,8 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 			"it lacks the last grant, to " + hostLabel(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
 		}
-	case !isAbsence(doubt):
-		return blockage{string(doubt), reachPeerHint}
+	case !isAbsence(staleness):
+		return blockage{string(staleness), reachPeerHint}
 	case st.OwnLogIncomplete:
 		return blockage{"it has recovered only part of its oplog from its peers", reachPeerHint}
 	}
@@ -67,7 +67,7 @@ func (f *freshness) allocationBlockage(doubt statefile.Doubt) blockage {
 		}
 	}
 
-	_, since := f.opts.File.Doubt()
+	_, since := f.opts.File.Staleness()
 	// No peer seems to be up. A sole member keeps waiting even after peerWait, until confirmIfProven confirms its
 	// state.
 	sole := f.isSoleMember()
@@ -107,7 +107,7 @@ func (f *freshness) isSoleMember() bool {
 
 	// A bootstrap host that was given no host to join is alone. The ring is not consulted, because it may not be seeded
 	// yet: that needs a confirmed state.
-	if ring.State.Genesis.Founder == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
+	if ring.State.Genesis.Creator == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
 		return true
 	}
 

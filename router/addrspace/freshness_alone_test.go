@@ -60,7 +60,7 @@ func TestRebootedHostOnlyAllocates(t *testing.T) {
 			t.Errorf("a claim of the absent host's address: %s", text)
 		}
 
-		_, removal := sp.RemovePeer(t.Context(), host.founding.Founder.String(), true)
+		_, removal := sp.RemovePeer(t.Context(), host.genesis.Creator.String(), true)
 		for what, err := range map[string]error{"grant": grantRefusal(sp), "take": sp.checkMayAccept(), "rmpeer": removal} {
 			if !errors.Is(err, ipam.ErrMayBeStale) {
 				t.Errorf("%s returned %v, want ErrMayBeStale", what, err)
@@ -164,7 +164,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 		},
 		"a lost state file": {
 			before: func(h *testHost) error {
-				h.founding = mesh.Genesis{}
+				h.genesis = mesh.Genesis{}
 				return os.Remove(path(h))
 			},
 			cause:   "lost its state file",
@@ -235,7 +235,7 @@ func TestUnsyncedHostIsNotSoleMember(t *testing.T) {
 				f := newBootstrapHost(t)
 				f.targets = []string{"host2"}
 				if who == "joiner" {
-					f.founding.Founder = peer.ID{9}
+					f.genesis.Creator = peer.ID{9}
 				}
 				sp := f.restart(f.start(), func() {})
 				defer sp.awaitsConfirmation()()

@@ -87,7 +87,7 @@ func (v *ringView) hasOwnGrant(g ipam.Grant) bool {
 // never used that space.
 func (sp *Manager) syncWithRecipient(ctx context.Context) {
 	sp.mu.Lock()
-	needsSync := sp.refreshDoubtLocked() != "" && sp.freshness.lacksLastGrant()
+	needsSync := sp.refreshStalenessLocked() != "" && sp.freshness.lacksLastGrant()
 	to := peer.ID(sp.freshness.lastGrant.To)
 	sp.mu.Unlock()
 	if h, known := sp.mesh.State().Host(to); !needsSync || !known || h.Liveness != mesh.Alive {

@@ -45,27 +45,27 @@ func (f *testHost) reboot() {
 func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	if d := sp.doubt(); d != "" {
+	if d := sp.staleness(); d != "" {
 		t.Errorf("the bootstrap host starts with a possibly stale state: %s", d)
 	}
 
 	restore := host.copyState()
 	sp = host.restart(sp, func() {})
-	if sp.doubt() != "" {
-		t.Errorf("the state is in doubt after a restart: %s", sp.doubt())
+	if sp.staleness() != "" {
+		t.Errorf("the state is in doubt after a restart: %s", sp.staleness())
 	}
 
 	sp.sleep(-2 * statefile.MaxPause)
 	// This makes the marker date from that time.
 	sp.file.Confirm()
 	sp = host.restart(sp, func() {})
-	if sp.doubt() != "" {
-		t.Errorf("the state is in doubt after a long pause: %s", sp.doubt())
+	if sp.staleness() != "" {
+		t.Errorf("the state is in doubt after a long pause: %s", sp.staleness())
 	}
 
 	sp = host.restart(sp, host.reboot)
-	if sp.doubt() != statefile.Rebooted {
-		t.Errorf("after a reboot, which may have restored an old state: %q", sp.doubt())
+	if sp.staleness() != statefile.Rebooted {
+		t.Errorf("after a reboot, which may have restored an old state: %q", sp.staleness())
 	}
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrMayBeStale) {
 		t.Errorf("allocation with a possibly stale state: %v", err)
@@ -73,7 +73,7 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 
 	sp.ConfirmAlone()
 	sp = host.restart(sp, restore)
-	if sp.doubt() == "" {
+	if sp.staleness() == "" {
 		t.Error("a state from before the others joined counts as current")
 	}
 }
@@ -117,8 +117,8 @@ func TestRestoredStateStaysStale(t *testing.T) {
 		before func()
 	}{{"an older copy", restore}, {"the next start", func() {}}, {"the same copy", restore}, {"after a reboot", host.reboot}} {
 		sp = host.restart(sp, start.before)
-		if !strings.Contains(string(sp.doubt()), "older copy") {
-			t.Errorf("%s: the state is possibly stale because %q", start.what, sp.doubt())
+		if !strings.Contains(string(sp.staleness()), "older copy") {
+			t.Errorf("%s: the state is possibly stale because %q", start.what, sp.staleness())
 		}
 		sp.sleep(2 * statefile.MaxPause)
 		if !sp.MayBeStale() {
@@ -128,8 +128,8 @@ func TestRestoredStateStaysStale(t *testing.T) {
 
 	sp.ConfirmAlone()
 	sp = host.restart(sp, func() {})
-	if sp.doubt() != "" {
-		t.Errorf("after the operator's confirmation: %q", sp.doubt())
+	if sp.staleness() != "" {
+		t.Errorf("after the operator's confirmation: %q", sp.staleness())
 	}
 }
 
@@ -158,8 +158,8 @@ func TestSuspendMakesStateStale(t *testing.T) {
 	sp.file.Touch()
 	sp.sleep(statefile.MaxPause + time.Second)
 	sp = host.restart(sp, func() {})
-	if sp.doubt() != statefile.Away {
-		t.Errorf("a start after a sleep: %q", sp.doubt())
+	if sp.staleness() != statefile.Away {
+		t.Errorf("a start after a sleep: %q", sp.staleness())
 	}
 	if err := sp.file.Close(); err != nil {
 		t.Fatal(err)
@@ -175,7 +175,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 			ended := make(chan error)
 			go func() { ended <- sp.Prime(ctx) }()
 			for range 1000 {
-				if sp.doubt() != "" {
+				if sp.staleness() != "" {
 					break
 				}
 				time.Sleep(10 * time.Millisecond)
@@ -200,8 +200,8 @@ func TestSuspendMakesStateStale(t *testing.T) {
 		if err := try(sp); !errors.Is(err, ipam.ErrMayBeStale) {
 			t.Errorf("%s after a suspend returned %v, want ErrMayBeStale", what, err)
 		}
-		if sp.doubt() != statefile.Asleep {
-			t.Errorf("%s: the state is possibly stale because %q", what, sp.doubt())
+		if sp.staleness() != statefile.Asleep {
+			t.Errorf("%s: the state is possibly stale because %q", what, sp.staleness())
 		}
 		sp.file.Touch()
 		if _, err := os.Stat(filepath.Join(host.runDir, statefile.MarkName)); err == nil {
@@ -259,7 +259,7 @@ func grantRefusal(sp *testSpace) error {
 
 // unproven returns an error if the state is possibly stale.
 func unproven(sp *testSpace) error {
-	if sp.doubt() != "" {
+	if sp.staleness() != "" {
 		return ipam.ErrMayBeStale
 	}
 	return nil
@@ -335,19 +335,19 @@ func TestSoleHostWaitsAfterReboot(t *testing.T) {
 		sp := f.restart(f.start(), f.reboot)
 		end := sp.awaitsConfirmation()
 		time.Sleep(inboundWait - time.Second)
-		if sp.doubt() == "" {
+		if sp.staleness() == "" {
 			t.Error("it does not wait")
 		}
 
 		// No peer can have connected during a suspend.
 		sp.sleep(statefile.MaxPause + time.Second)
 		time.Sleep(inboundWait)
-		if sp.doubt() == "" {
+		if sp.staleness() == "" {
 			t.Error("it does not wait again after a sleep")
 		}
 
 		time.Sleep(pollInterval + time.Second)
-		if sp.doubt() != "" {
+		if sp.staleness() != "" {
 			t.Error("it waits forever")
 		}
 		end()
@@ -375,7 +375,7 @@ func TestSoleHostWaitsForADistantPeer(t *testing.T) {
 			if !sp.freshness.isSoleMember() {
 				return
 			}
-			if sp.doubt() == "" {
+			if sp.staleness() == "" {
 				t.Fatal("it trusts its state while a peer is connecting")
 			}
 			time.Sleep(time.Second)
@@ -399,10 +399,10 @@ func (sp *testSpace) awaitsConfirmation() (end func()) {
 func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := simnet.New(1)
-		founder := newBootstrapHost(t)
-		first := founder.startOn(net, netip.MustParseAddr("192.168.1.1"))
-		sp := newHost(t, founder.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
-		if sp.doubt() == "" {
+		creator := newBootstrapHost(t)
+		first := creator.startOn(net, netip.MustParseAddr("192.168.1.1"))
+		sp := newHost(t, creator.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
+		if sp.staleness() == "" {
 			t.Fatal("it needs no confirmation")
 		}
 
@@ -422,12 +422,12 @@ func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 		sp.sleep(statefile.MaxPause + time.Second)
 		end := sp.awaitsConfirmation()
 		synctest.Wait()
-		if sp.doubt() != statefile.New || sp.mesh.State().OwnLogConfirmed {
-			t.Errorf("a confirmation from before the sleep counts; the reason for staleness is %q", sp.doubt())
+		if sp.staleness() != statefile.New || sp.mesh.State().OwnLogConfirmed {
+			t.Errorf("a confirmation from before the sleep counts; the reason for staleness is %q", sp.staleness())
 		}
 
 		time.Sleep(time.Minute)
-		if sp.doubt() != "" {
+		if sp.staleness() != "" {
 			t.Error("its state is never confirmed")
 		}
 		end()
@@ -446,7 +446,7 @@ func TestConfirmAloneAfterASleep(t *testing.T) {
 		sp.sleep(2 * statefile.MaxPause)
 		sp.ConfirmAlone()
 		if sp.MayBeStale() {
-			t.Errorf("the operator's confirmation is ignored: the state is possibly stale because %q", sp.doubt())
+			t.Errorf("the operator's confirmation is ignored: the state is possibly stale because %q", sp.staleness())
 		}
 		sp.sleep(2 * statefile.MaxPause)
 	}

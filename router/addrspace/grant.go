@@ -288,7 +288,7 @@ func (sp *Manager) checkMayAccept() error {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	switch {
-	case sp.refreshDoubtLocked() != "":
+	case sp.refreshStalenessLocked() != "":
 		return ipam.ErrMayBeStale
 	case sp.resetting: // the space would be lost with this host
 		return errResetting
@@ -321,7 +321,7 @@ func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) e
 // checkMayGrantLocked returns an error if this host cannot grant addresses now. Unless the error is ipam.ErrMayBeStale,
 // it cannot allocate them either. mu is held.
 func (sp *Manager) checkMayGrantLocked() error {
-	doubt := sp.refreshDoubtLocked()
+	staleness := sp.refreshStalenessLocked()
 	switch {
 	case sp.resetting:
 		return errResetting
@@ -329,7 +329,7 @@ func (sp *Manager) checkMayGrantLocked() error {
 		return ipam.ErrNotReady
 	case sp.adoptionErr != nil:
 		return sp.adoptionErr
-	case doubt != "":
+	case staleness != "":
 		return ipam.ErrMayBeStale
 	}
 	return nil

@@ -125,7 +125,7 @@ func TestGrantArrivesBeforeReply(t *testing.T) {
 		// Every request is granted, so one is enough.
 		for i := range 8 {
 			before := second.owns(t)
-			got, err := second.requestOrdinary(t.Context(), second.mesh.State().Genesis.Founder, spaceRequest{subnet: pfx("10.33.0.0/16")})
+			got, err := second.requestOrdinary(t.Context(), second.mesh.State().Genesis.Creator, spaceRequest{subnet: pfx("10.33.0.0/16")})
 			if err != nil || got == slices.Equal(second.owns(t), before) {
 				t.Errorf("%d: got %v (%v), and has %v", i, got, err, second.owns(t))
 			}

@@ -126,7 +126,7 @@ func (in Init) mismatchNotice(l *ipam.Ledger) string {
 func (sp *Manager) FullState() (drafts []oplog.Draft) {
 	st := sp.mesh.State()
 	// Only the bootstrap host initializes the ring, and only if its oplog has no such entry yet.
-	initDone := st.Genesis.Founder != st.Self
+	initDone := st.Genesis.Creator != st.Self
 	for _, e := range st.Logs[st.Self] {
 		if e.Kind == oplog.KindIPAM {
 			drafts = append(drafts, oplog.Draft{Kind: e.Kind, Payload: e.Payload})

@@ -66,7 +66,7 @@ func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 
 	// Refuse if the space may no longer be this host's, or if more space is on its way here.
 	if !force {
-		if sp.refreshDoubtLocked() != "" {
+		if sp.refreshStalenessLocked() != "" {
 			return nil, &api.Error{
 				Msg: "this host's state may be stale and no other host has confirmed it: " +
 					"the address space that it would hand over may belong to another host",

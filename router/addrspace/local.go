@@ -14,15 +14,15 @@ import (
 // Restore creates the allocator with the addresses of local containers. It does nothing while the mesh's range is
 // unknown.
 func (sp *Manager) Restore(current []ipam.Allocation) {
-	founding := sp.mesh.State().Genesis
-	if !founding.Range.IsValid() {
+	genesis := sp.mesh.State().Genesis
+	if !genesis.Range.IsValid() {
 		return
 	}
 
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
-	alloc := ipam.NewAllocator(ipam.HostID(sp.opts.ID), founding.Range, sp.DefaultSubnet())
+	alloc := ipam.NewAllocator(ipam.HostID(sp.opts.ID), genesis.Range, sp.DefaultSubnet())
 	for _, err := range alloc.Restore(current) {
 		sp.opts.Log.Error("cannot restore an address", "err", err)
 	}
@@ -33,7 +33,7 @@ func (sp *Manager) Restore(current []ipam.Allocation) {
 	}
 	sp.alloc = alloc
 	// The new allocator must be suspended if the state is in doubt.
-	sp.refreshDoubtLocked()
+	sp.refreshStalenessLocked()
 }
 
 // Block stops allocations and grants with the error why, for use while the addresses of local containers are
@@ -51,7 +51,7 @@ func (sp *Manager) CheckAllocated(key string, obtained []ipam.Allocation, had []
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
-	blocked := sp.freshness.blocksAllocation(sp.refreshDoubtLocked())
+	blocked := sp.freshness.blocksAllocation(sp.refreshStalenessLocked())
 	if sp.resetting || sp.alloc == nil {
 		return errResetting
 	}
@@ -140,7 +140,7 @@ func (sp *Manager) UnusableAddrs() (f ipam.UnusableAddrs) {
 
 // Refresh passes the newest ring to the allocator and returns it, or nil while the range is unknown. stray lists
 // local containers' addresses that other hosts now own, and released those that were freed recently.
-func (sp *Manager) Refresh() (ring *ringView, stray []ipam.Allocation, released []netip.Addr) {
+func (sp *Manager) Refresh() (ring *ringView, lostAllocs []ipam.Allocation, released []netip.Addr) {
 	// The expensive work is done before mu is locked.
 	_, _ = sp.currentRing()
 

@@ -18,7 +18,7 @@ import (
 // viewOf returns a host's view of the ring in a state.
 func viewOf(st *mesh.State, s secret.Secret) *ringView {
 	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), meshID: s.MeshID()}
-	b.Ledger = newLedger(ipam.HostID(st.Self), ipam.HostID(st.Genesis.Founder), st.Genesis.Range, b.Folded.Facts)
+	b.Ledger = newLedger(ipam.HostID(st.Self), ipam.HostID(st.Genesis.Creator), st.Genesis.Range, b.Folded.Facts)
 	return b
 }
 
@@ -34,7 +34,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	a, b, c, d := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := pfx("10.32.0.0/12")
 	half, quarter := pfx("10.40.0.0/13"), pfx("10.44.0.0/14")
-	founding := mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
+	genesis := mesh.Genesis{Creator: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
 	logs := map[peer.ID][]oplog.Entry{}
 	var hosts []mesh.Host
 	for _, x := range []*oplogtest.Signer{a, b, c, d} {
@@ -42,7 +42,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: founding, Hosts: hosts, Logs: logs}, meshSecret)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: genesis, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	give := func(from, to *oplogtest.Signer, p netip.Prefix, version uint32) payload.Gift {
 		t.Helper()
@@ -137,7 +137,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 	sortHosts(hosts)
 	ringOf := func(x *oplogtest.Signer) *ringView {
-		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: mesh.Genesis{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
+		return viewOf(&mesh.State{Self: x.ID.ID(), Genesis: mesh.Genesis{Creator: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, meshSecret)
 	}
 	write := func(x *oplogtest.Signer, kind oplog.Kind, body []byte) {
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, kind, body))

@@ -38,7 +38,7 @@ func (sp *Manager) AppendPendingFacts() []error {
 	// A host with possibly stale state could contradict votes that it has forgotten. During a reset, nothing is written
 	// until the host withdraws as a voter.
 	onlyResetting := sp.resetting && !sp.leaving
-	if sp.refreshDoubtLocked() != "" || onlyResetting {
+	if sp.refreshStalenessLocked() != "" || onlyResetting {
 		sp.mu.Unlock()
 		return nil
 	}

@@ -26,7 +26,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 	// Copy all that mu guards in one step, so that the values are consistent.
 	sp.mu.Lock()
 	waiting, priming := sp.demand.allocCalls > 0, sp.demand.primeCalls > 0
-	stale := sp.freshness.allocationBlockage(sp.refreshDoubtLocked())
+	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
 	adoptionErr := sp.adoptionErr
 	rep.RangesToHandOver = sp.blocksToHandOver
 	awaitedSubnets := slices.Clone(sp.demand.subnets)
@@ -142,8 +142,8 @@ func (in statusInputs) ipamState(ring *ringView, init Init, reachable map[ipam.H
 		state.Code, state.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
 		// Only the bootstrap host knows the names, so only it can say which are missing.
 		switch _, missing := init.resolveSeeds(st); {
-		case st.Genesis.Founder != st.Self:
-			state.Message += " named by " + hostLabel(st, ipam.HostID(st.Genesis.Founder))
+		case st.Genesis.Creator != st.Self:
+			state.Message += " named by " + hostLabel(st, ipam.HostID(st.Genesis.Creator))
 		case init.seedNames == nil: // its state was lost
 			state.Hint = "name them: weft set --ipalloc-init seed=HOST,…"
 		case len(missing) > 0:
@@ -200,7 +200,7 @@ func prefixList(ps []netip.Prefix) string {
 }
 
 // unusualTakeovers describes forced and overruled takeovers. They stay in the oplog permanently, so they are not
-// notices; addresses that local containers have lost are (see strayText).
+// notices; addresses that local containers have lost are (see lostAddrText).
 func (v *ringView) unusualTakeovers() (out []string) {
 	st := v.State
 	for _, t := range v.Ledger.Overruled() {

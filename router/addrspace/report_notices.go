@@ -29,7 +29,7 @@ func (sp *Manager) Notices(shown func(container string) string) []report.Notice 
 	return slices.Concat(
 		sp.setupNotices(ring),
 		blocked,
-		sp.strayNotices(ring, shown),
+		sp.lostAddrNotices(ring, shown),
 		ring.orphanNotices(env),
 		ring.pendingNotices(env),
 		sp.riskNotices(ring, env),
@@ -43,7 +43,7 @@ func (sp *Manager) setupNotices(ring *ringView) (out []report.Notice) {
 	}
 
 	st := ring.State
-	if s := sp.opts.Init.mismatchNotice(ring.Ledger); s != "" && st.Genesis.Founder != st.Self {
+	if s := sp.opts.Init.mismatchNotice(ring.Ledger); s != "" && st.Genesis.Creator != st.Self {
 		add(report.NoticeIPAMInitIgnored, s, "")
 	}
 	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
@@ -80,27 +80,27 @@ func (sp *Manager) blockageNoticesLocked() (out []report.Notice) {
 	}
 
 	// A doubt need not stop allocations, but it always stops grants and votes.
-	doubt := sp.refreshDoubtLocked()
-	if stale := sp.freshness.allocationBlockage(doubt); stale != (blockage{}) {
+	staleness := sp.refreshStalenessLocked()
+	if stale := sp.freshness.allocationBlockage(staleness); stale != (blockage{}) {
 		add(report.NoticeStateStale,
 			"this host's state may be stale, so it allocates no addresses: "+stale.reason, stale.hint)
-	} else if doubt != "" {
+	} else if staleness != "" {
 		add(report.NoticeStateStale,
-			"this host's state may be stale ("+string(doubt)+"): it allocates addresses from its own space, "+
+			"this host's state may be stale ("+string(staleness)+"): it allocates addresses from its own space, "+
 				"but cannot remove hosts or leave the mesh until it has heard from another host",
 			"make another host reachable; only if all are gone for good: `weft prime --alone`")
 	}
 	return out
 }
 
-// strayNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
+// lostAddrNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
 // display name.
-func (sp *Manager) strayNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
-	for _, stray := range sp.UnusableAddrs().Lost {
+func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
+	for _, lostAllocs := range sp.UnusableAddrs().Lost {
 		// The remedy depends on the kind of workload, and some need none.
 		hint := "detach and attach it again"
 		if sp.opts.Recovery != nil {
-			hint = sp.opts.Recovery(stray)
+			hint = sp.opts.Recovery(lostAllocs)
 		}
 		if hint == "" {
 			continue
@@ -108,14 +108,14 @@ func (sp *Manager) strayNotices(ring *ringView, shown func(container string) str
 
 		// A takeover from an evicted host returns the address, so the workload need not be renumbered. The command may
 		// need --force, which could fork the ring during a partition.
-		owner := ring.Ledger.Ring().Owner(stray.Addr.Addr())
+		owner := ring.Ledger.Ring().Owner(lostAllocs.Addr.Addr())
 		if h, _ := ring.State.Host(peer.ID(owner)); h.Liveness == mesh.Evicted {
 			hint = "that host is evicted, so take the address back on this host, " +
 				"but only once all remaining hosts are reachable: " + ring.removeNamed(owner)
 		}
 		out = append(out, report.Notice{
 			Code:    report.NoticeAddressLost,
-			Message: ring.strayText(shown(stray.Container), stray.Addr.Addr()),
+			Message: ring.lostAddrText(shown(lostAllocs.Container), lostAllocs.Addr.Addr()),
 			Hint:    hint,
 		})
 	}
@@ -149,10 +149,10 @@ func (v *ringView) orphanNotices(env ipam.Inputs) (out []report.Notice) {
 	return out
 }
 
-// strayText describes a container address that this host no longer owns. Either this host was taken over, or it
+// lostAddrText describes a container address that this host no longer owns. Either this host was taken over, or it
 // received the address from a host whose successor did not know of the grant, or through a takeover that was
 // reverted.
-func (v *ringView) strayText(name string, a netip.Addr) string {
+func (v *ringView) lostAddrText(name string, a netip.Addr) string {
 	whose := "no host"
 	if o := v.Ledger.Ring().Owner(a); !o.IsZero() {
 		whose = hostLabel(v.State, o)

@@ -74,7 +74,7 @@ func (sp *Manager) computeRing(state *mesh.State) *ringView {
 	allowsCheckpoints := state.Genesis.AllowsCheckpoints()
 	ring.Ledger = ipam.NewLedger(ipam.LedgerConfig{
 		Self:             ipam.HostID(sp.opts.ID),
-		Founder:          ipam.HostID(state.Genesis.Founder),
+		Creator:          ipam.HostID(state.Genesis.Creator),
 		Range:            state.Genesis.Range,
 		AllowCheckpoints: allowsCheckpoints,
 	}, ring.Folded.Facts)

@@ -38,7 +38,7 @@ func (sp *testSpace) startWorkload(key string, arg ipam.AddrArg) (ipam.Allocatio
 func (f *fleet) powerOff(m *member) {
 	f.t.Helper()
 	m.kill()
-	m.host.fresh, m.host.founding = false, m.mesh.State().Genesis
+	m.host.fresh, m.host.genesis = false, m.mesh.State().Genesis
 	m.host.lastGrant = m.LastGrant()
 	f.must(m.file.Close())
 	f.must(os.RemoveAll(filepath.Join(m.host.runDir, statefile.MarkName)))

@@ -89,8 +89,8 @@ func TestVisitorGivesHomeNoQuorum(t *testing.T) {
 		time.Sleep(2 * deadAfter)
 		h.net.SetGate(nil)
 		time.Sleep(40 * time.Second)
-		if stray := w.UnusableAddrs().Lost; len(stray) > 0 {
-			t.Errorf("the worker has lost %d addresses", len(stray))
+		if lostAllocs := w.UnusableAddrs().Lost; len(lostAllocs) > 0 {
+			t.Errorf("the worker has lost %d addresses", len(lostAllocs))
 		}
 		h.check()
 	})

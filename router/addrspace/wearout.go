@@ -54,7 +54,7 @@ func (v *ringView) meshLimits() []report.Limit {
 	base := v.Ledger.Base().Entries()
 	proof := 0
 	// The first host's vote alone proves a base. If it votes too late, the proof is long only until the next base.
-	if !slices.Contains(v.reachableVoters(), ipam.HostID(v.State.Genesis.Founder)) {
+	if !slices.Contains(v.reachableVoters(), ipam.HostID(v.State.Genesis.Creator)) {
 		proof = v.proofEntries()
 	}
 

@@ -139,8 +139,8 @@ func (h *cluster) keepsWorking() {
 		b.mu.Lock()
 		held := len(b.alloc.All())
 		b.mu.Unlock()
-		if stray := b.UnusableAddrs().Lost; len(stray) > 0 || held < 3 {
-			h.t.Errorf("%s holds %d addresses, and has lost %v", b.name, held, stray)
+		if lostAllocs := b.UnusableAddrs().Lost; len(lostAllocs) > 0 || held < 3 {
+			h.t.Errorf("%s holds %d addresses, and has lost %v", b.name, held, lostAllocs)
 		}
 
 		ctx, cancel := context.WithTimeout(h.t.Context(), time.Minute)

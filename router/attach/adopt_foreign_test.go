@@ -12,13 +12,13 @@ import (
 // the next router neither adopts them nor takes them away from their owners.
 func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	for _, foreign := range []string{"8.8.8.8/32", "169.254.7.7/16", "169.1.2.3/8", "10.32.0.9/12", "10.32.0.10/12"} {
-		for _, doubt := range []bool{false, true} {
+		for _, stale := range []bool{false, true} {
 			// weft may have allocated a valid address and lost the record.
-			if doubt && CheckAddress(pfx(foreign)) == nil {
+			if stale && CheckAddress(pfx(foreign)) == nil {
 				continue
 			}
 
-			t.Run(fmt.Sprintf("%s/%v", strings.ReplaceAll(foreign, "/", "_"), doubt), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s/%v", strings.ReplaceAll(foreign, "/", "_"), stale), func(t *testing.T) {
 				h := newRealHost(t)
 				c1, c2 := dockerID("c1"), dockerID("c2")
 				pid := h.process()
@@ -30,7 +30,7 @@ func TestForeignAddressesAreNotAdopted(t *testing.T) {
 				h.within(pid, "ip", "addr", "add", foreign, "dev", "ethwe")
 
 				h.restart(func() {
-					if doubt {
+					if stale {
 						h.loseMark()
 					}
 				})

@@ -72,9 +72,9 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 func TestNoReattachWhileStateMayBeStale(t *testing.T) {
 	// The peer may have declared this host dead.
 	h := joined(t, "host2")
-	doubt := h.space.CheckConfirmed()
-	if err := h.wireAndStore(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
-		t.Errorf("with possibly stale state (%v), the container was connected: %v", doubt, err)
+	stale := h.space.CheckConfirmed()
+	if err := h.wireAndStore(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); stale == nil || !errors.Is(err, stale) {
+		t.Errorf("with possibly stale state (%v), the container was connected: %v", stale, err)
 	}
 }
 

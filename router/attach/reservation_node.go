@@ -11,10 +11,10 @@ import (
 // ReserveNode gives the host an address of its own in the default subnet, unless it has a usable one. It replaces
 // an address that is among stray, is not in the default subnet, or lies in a more specific subnet that has come
 // into use. Like any allocation, it blocks until the mesh has space for this host.
-func (cs *Manager) ReserveNode(ctx context.Context, stray []ipam.Allocation) error {
+func (cs *Manager) ReserveNode(ctx context.Context, lostAllocs []ipam.Allocation) error {
 	if a := cs.store.get(NodeKey); a != nil {
 		p, subnet := a.Addrs[0], cs.opts.Space.DefaultSubnet()
-		lost := slices.ContainsFunc(stray, func(s ipam.Allocation) bool { return s.Addr == p })
+		lost := slices.ContainsFunc(lostAllocs, func(s ipam.Allocation) bool { return s.Addr == p })
 		moved := subnet.IsValid() && p.Masked() != subnet
 		if !lost && !moved && overlapWarning(nodeID, p, cs.opts.Subnets.InUse()) == "" {
 			return nil

@@ -6,28 +6,28 @@
 //
 // # Terms
 //
-//   - The Founding holds the parameters of a mesh; see mesh.Genesis. A host that has it has created or joined one.
+//   - The Genesis holds the parameters of a mesh; see mesh.Genesis. A host that has it has created or joined one.
 //   - A target is an address to dial. It comes from the arguments, a token or `weft connect`.
 //   - The named hosts are the targets in the arguments. If none of them is in a mesh, package mesh elects one to create
 //     it. Resolve itself creates a mesh only if there is no target at all.
 //
 // # What is on disk
 //
-// The bucket "router" of the state file has the Founding and the targets. Three files are outside the state file, and
+// The bucket "router" of the state file has the Genesis and the targets. Three files are outside the state file, and
 // so survive its loss: [TokenFile] has the original secret, [KeyringFile] the rotations and evictions, and
 // [RecoveryFile] the addresses of some peers. A corrupt state file is set aside by package statefile, and then counts
 // as lost too. situation.go tells from these what a host is:
 //
-//	           Commit, with targets            SaveFounding           the state file is lost
+//	           Commit, with targets            SaveGenesis           the state file is lost
 //	newcomer ───────────────────────► joining ─────────────► member ────────────────────────► lost
 //	no token                          token,                 token, ◄──────────────────────── token,
-//	   │                              targets                Founding      SaveFounding       recovery file
+//	   │                              targets                Genesis      SaveGenesis       recovery file
 //	   │         Commit, without targets                       ▲
 //	   └───────────────────────────────────────────────────────┘
 //
 // # A host loses its state file
 //
-//  1. The router starts, with --resume or without arguments. [Resolve] finds a token but no Founding, and
+//  1. The router starts, with --resume or without arguments. [Resolve] finds a token but no Genesis, and
 //     192.0.2.1:6783 in the recovery file. It sets Membership.Lost, and borrows that address as a target. If it knew no
 //     host at all, the launch would fail, and ask for `weft launch --resume HOST`.
 //  2. The host joins as any host does. Its peers return its own oplog, and with that its address space. Package addrspace
@@ -55,6 +55,6 @@
 // # What the caller must do
 //
 // Call UseInvitation and then Resolve. If the host is a newcomer, call mesh.ClearMembership. Call Commit once the host has
-// passed its checks, and before any peer can learn of it. Call [SaveFounding] when it has joined, and keep the recovery
+// passed its checks, and before any peer can learn of it. Call [SaveGenesis] when it has joined, and keep the recovery
 // file current with [WriteRecovery], except while the state may be stale.
 package membership

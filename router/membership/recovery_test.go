@@ -134,7 +134,7 @@ func TestLostTokenCreatesNoMesh(t *testing.T) {
 		t.Errorf("launch after a failed join: %v, want %v", err, errLostToken)
 	}
 	whole := pfx("10.32.0.0/12")
-	if err := SaveFounding(db, mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}); err != nil {
+	if err := SaveGenesis(db, mesh.Genesis{Creator: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := launch(t, dir, db, false, Options{}); err != nil || !m.Founded {

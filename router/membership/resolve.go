@@ -48,7 +48,7 @@ type Options struct {
 type Membership struct {
 	Secret   secret.Secret  // the secret with which the mesh was created
 	Keyring  secret.Keyring // the newest secret, as the token has it; the mesh may know a newer one
-	Founding mesh.Genesis   // zero until the host has joined
+	Genesis  mesh.Genesis   // zero until the host has joined
 	Founded  bool           // this launch created the mesh
 	Newcomer bool           // there was no token file, so any mesh state is from a failed launch
 	Lost     bool           // the host is a member, but its state file is gone
@@ -100,7 +100,7 @@ func Resolve(opts Options, db Store, crashed bool) (Membership, error) {
 
 	status := stored.classify()
 	m := Membership{
-		Founding:    stored.founding,
+		Genesis:     stored.genesis,
 		Newcomer:    status == newcomer,
 		Named:       bootstrapPeers(opts, stored),
 		Init:        cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
@@ -190,10 +190,10 @@ func (m *Membership) resume(opts Options, stored, given secret.Secret) error {
 	}
 
 	m.Secret = stored
-	if opts.RangeSet && opts.Range.IsValid() && opts.Range != m.Founding.Range {
+	if opts.RangeSet && opts.Range.IsValid() && opts.Range != m.Genesis.Range {
 		return &api.Error{
 			Msg: fmt.Sprintf("--ipalloc-range %v differs from the range of this mesh, %v",
-				opts.Range, m.Founding.Range),
+				opts.Range, m.Genesis.Range),
 			HintText:   "launch without --ipalloc-range; a mesh keeps the range that it was created with",
 			HTTPStatus: http.StatusConflict,
 		}
@@ -225,7 +225,7 @@ func (m *Membership) create(opts Options, given secret.Secret) (err error) {
 	if m.Secret.IsZero() {
 		m.Secret = secret.New()
 	}
-	m.Founding, err = NewFounding(opts)
+	m.Genesis, err = NewGenesis(opts)
 	return err
 }
 
@@ -246,14 +246,14 @@ func lostStateError(stateDir string, id secret.MeshID, cause error) error {
 	}
 }
 
-// NewFounding returns the parameters of a new mesh, except for Founder.
-func NewFounding(opts Options) (founding mesh.Genesis, err error) {
+// NewGenesis returns the parameters of a new mesh, except for Creator.
+func NewGenesis(opts Options) (genesis mesh.Genesis, err error) {
 	var nonce [4]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
-		return founding, fmt.Errorf("generate the mesh nonce: %w", err)
+		return genesis, fmt.Errorf("generate the mesh nonce: %w", err)
 	}
 
-	founding = mesh.Genesis{
+	genesis = mesh.Genesis{
 		Nonce:  mesh.CheckpointNonce(binary.BigEndian.Uint32(nonce[:])),
 		Range:  opts.Range,
 		Subnet: opts.DefaultSubnet,
@@ -261,16 +261,16 @@ func NewFounding(opts Options) (founding mesh.Genesis, err error) {
 
 	// Without --ipalloc-range, the mesh gets the default range, which the other flags have not been checked against
 	// yet.
-	if !founding.Range.IsValid() {
-		founding.Range = opts.DefaultRange
-		if err := opts.CheckRange(founding.Range); err != nil {
-			return founding, &api.Error{Err: err, HintText: "weft help launch", HTTPStatus: http.StatusBadRequest}
+	if !genesis.Range.IsValid() {
+		genesis.Range = opts.DefaultRange
+		if err := opts.CheckRange(genesis.Range); err != nil {
+			return genesis, &api.Error{Err: err, HintText: "weft help launch", HTTPStatus: http.StatusBadRequest}
 		}
 	}
-	if !founding.Subnet.IsValid() {
-		founding.Subnet = founding.Range
+	if !genesis.Subnet.IsValid() {
+		genesis.Subnet = genesis.Range
 	}
-	return founding, nil
+	return genesis, nil
 }
 
 // givenToken returns the token from the command line. A password yields one that has only the secret, and without

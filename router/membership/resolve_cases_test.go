@@ -17,14 +17,14 @@ import (
 func hostIn(t *testing.T, s situation) (dir string, db memory, meshSecret secret.Secret) {
 	t.Helper()
 	whole := pfx("10.32.0.0/12")
-	founding, err := mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
+	genesis, err := mesh.Genesis{Creator: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
 	stored := []byte(`["stored"]`)
 	values := map[situation]map[string][]byte{
-		member:        {keyFounding: founding, keyTargets: stored, keyNamed: stored},
-		corruptMember: {keyFounding: founding, keyNamed: stored},
+		member:        {keyGenesis: genesis, keyTargets: stored, keyNamed: stored},
+		corruptMember: {keyGenesis: genesis, keyNamed: stored},
 		joining:       {keyTargets: stored, keyNamed: stored},
 		joiningNoHost: {keyTargets: []byte("null")},
 	}[s]
@@ -115,7 +115,7 @@ func actionOf(m Membership, stored secret.Secret) string {
 		return "recovers"
 	case !m.Secret.Equal(stored):
 		return "joins another mesh"
-	case m.Founding.IsZero():
+	case m.Genesis.IsZero():
 		return "joins"
 	}
 	return "resumes"

@@ -45,7 +45,7 @@ func launch(t *testing.T, dir string, db Store, crashed bool, o Options) (Member
 		return m, err
 	}
 	if m.Founded {
-		m.Founding.Founder = peer.ID{1}
+		m.Genesis.Creator = peer.ID{1}
 	}
 	return m, m.Commit(dir, db)
 }
@@ -62,11 +62,11 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 		if !first.Founded {
 			t.Error("Founded = false, want true")
 		}
-		if want := (peer.ID{1}); first.Founding.Founder != want {
-			t.Errorf("Founder = %v, want %v", first.Founding.Founder, want)
+		if want := (peer.ID{1}); first.Genesis.Creator != want {
+			t.Errorf("Founder = %v, want %v", first.Genesis.Creator, want)
 		}
-		if want := pfx("10.96.0.0/16"); first.Founding.Range != want {
-			t.Errorf("Range = %v, want %v", first.Founding.Range, want)
+		if want := pfx("10.96.0.0/16"); first.Genesis.Range != want {
+			t.Errorf("Range = %v, want %v", first.Genesis.Range, want)
 		}
 	})
 
@@ -78,8 +78,8 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 		if again.Founded {
 			t.Error("Founded = true, want false")
 		}
-		if !again.Founding.Equal(first.Founding) {
-			t.Errorf("Founding = %+v, want %+v", again.Founding, first.Founding)
+		if !again.Genesis.Equal(first.Genesis) {
+			t.Errorf("Founding = %+v, want %+v", again.Genesis, first.Genesis)
 		}
 		if !again.Secret.Equal(first.Secret) {
 			t.Error("the secret has changed")
@@ -187,8 +187,8 @@ func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 			if got.Founded {
 				t.Error("Founded = true, want false")
 			}
-			if !got.Founding.IsZero() {
-				t.Errorf("Founding = %+v, want zero", got.Founding)
+			if !got.Genesis.IsZero() {
+				t.Errorf("Founding = %+v, want zero", got.Genesis)
 			}
 			if !got.Secret.Equal(step.wantSecret) {
 				t.Errorf("got the secret of mesh %v, want %v", got.Secret.MeshID(), step.wantSecret.MeshID())
@@ -264,8 +264,8 @@ func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 		if again.Founded {
 			t.Error("Founded = true with the peers again, want false")
 		}
-		if again.Founding != first.Founding {
-			t.Errorf("Founding = %v, want %v", again.Founding, first.Founding)
+		if again.Genesis != first.Genesis {
+			t.Errorf("Founding = %v, want %v", again.Genesis, first.Genesis)
 		}
 	})
 }

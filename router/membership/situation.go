@@ -32,7 +32,7 @@ const (
 // savedState is what earlier launches have left in the state directory.
 type savedState struct {
 	secret        secret.Secret // zero: there is no token file
-	founding      mesh.Genesis  // zero unless the host is a member
+	genesis       mesh.Genesis  // zero unless the host is a member
 	targets       []string
 	namedHosts    []string          // see Membership.Named
 	chosenTargets []string          // see keyChosen
@@ -48,8 +48,8 @@ func loadSavedState(dir string, db Store) (stored savedState, err error) {
 	if stored.bucketValues, err = db.Load(bucket); err != nil {
 		return stored, err
 	}
-	if b := stored.bucketValues[keyFounding]; len(b) > 0 {
-		if stored.founding, err = mesh.ParseGenesis(b); err != nil {
+	if b := stored.bucketValues[keyGenesis]; len(b) > 0 {
+		if stored.genesis, err = mesh.ParseGenesis(b); err != nil {
 			return stored, fmt.Errorf("read the mesh parameters from the state file: %w", err)
 		}
 	}
@@ -71,10 +71,10 @@ func loadSavedState(dir string, db Store) (stored savedState, err error) {
 	// has met other members. A secret without them means that the host is still joining, or has lost its state file.
 	if stored.secret.IsZero() {
 		_, err := os.Stat(filepath.Join(dir, RecoveryFile))
-		wasMember := err == nil && !stored.founding.IsZero()
+		wasMember := err == nil && !stored.genesis.IsZero()
 		stored.lostToken = wasMember || stored.bucketValues[keyRejoin] != nil
-		stored.founding = mesh.Genesis{}
-	} else if stored.founding.IsZero() {
+		stored.genesis = mesh.Genesis{}
+	} else if stored.genesis.IsZero() {
 		stored.recovery, stored.recoveryErr = readRecovery(dir, stored.secret.MeshID())
 	}
 	return stored, nil
@@ -85,9 +85,9 @@ func (s savedState) classify() situation {
 	switch {
 	case s.secret.IsZero():
 		return newcomer
-	case !s.founding.IsZero() && hasTargetList:
+	case !s.genesis.IsZero() && hasTargetList:
 		return member
-	case !s.founding.IsZero():
+	case !s.genesis.IsZero():
 		return corruptMember
 	case len(s.recovery.Peers) > 0: // the first attempt to recover has stored targets, so those prove nothing
 		return lostWithPeers

@@ -13,23 +13,23 @@ import (
 // The stored files decide whether a launch may create a mesh, and whether it reports a lost state.
 func TestResolveInEachSituation(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
-	founding, err := mesh.Genesis{Founder: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
+	genesis, err := mesh.Genesis{Creator: peer.ID{1}, Nonce: 1, Range: whole, Subnet: whole}.MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
 	some, none := []byte(`["host1"]`), []byte("null")
 
 	for name, tt := range map[string]struct {
-		founding, targets []byte
-		token, recovery   bool
+		genesis, targets []byte
+		token, recovery  bool
 
 		lost, mayBootstrap bool   // in a launch with a peer list
 		plain              string // the result of a launch without flags
 	}{
 		"newcomer":               {mayBootstrap: true, plain: "creates"},
-		"after a failed launch":  {founding: founding, targets: some, mayBootstrap: true, plain: "creates"},
-		"member":                 {founding: founding, targets: none, token: true, recovery: true, mayBootstrap: true, plain: "starts"},
-		"member without targets": {founding: founding, token: true, plain: "starts"},
+		"after a failed launch":  {genesis: genesis, targets: some, mayBootstrap: true, plain: "creates"},
+		"member":                 {genesis: genesis, targets: none, token: true, recovery: true, mayBootstrap: true, plain: "starts"},
+		"member without targets": {genesis: genesis, token: true, plain: "starts"},
 		"joining":                {targets: some, token: true, mayBootstrap: true, plain: "starts"},
 		"joining no host":        {targets: none, token: true, mayBootstrap: true, plain: "fails"},
 		"lost":                   {token: true, recovery: true, lost: true, plain: "starts"},
@@ -46,7 +46,7 @@ func TestResolveInEachSituation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			db := memory{bucket: {keyFounding: tt.founding, keyTargets: tt.targets}}
+			db := memory{bucket: {keyGenesis: tt.genesis, keyTargets: tt.targets}}
 			o := Options{StateDir: dir, Range: whole}
 
 			m, err := Resolve(o, db, false)

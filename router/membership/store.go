@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	keyFounding = "founding"
-	keyTargets  = "targets"
-	keyNamed    = "named"
-	keyChosen   = "chosen" // the targets that the operator has named, at any launch or with `weft connect`
-	keyInit     = "init"
-	keyRejoin   = "rejoin" // the host has lost its token file, and has not joined a mesh since
+	keyGenesis = "founding"
+	keyTargets = "targets"
+	keyNamed   = "named"
+	keyChosen  = "chosen" // the targets that the operator has named, at any launch or with `weft connect`
+	keyInit    = "init"
+	keyRejoin  = "rejoin" // the host has lost its token file, and has not joined a mesh since
 
 	bucket = "router"
 )
@@ -38,12 +38,12 @@ func loadList(kept map[string][]byte, key string) (hosts []string, err error) {
 // secret without them would make the bootstrap host try to join its own mesh.
 func (m Membership) Commit(dir string, db Store) error {
 	put := map[string][]byte{}
-	if !m.Founding.IsZero() {
-		b, err := m.Founding.MarshalBinary()
+	if !m.Genesis.IsZero() {
+		b, err := m.Genesis.MarshalBinary()
 		if err != nil {
 			return err
 		}
-		put[keyFounding] = b
+		put[keyGenesis] = b
 	}
 
 	// The list of targets is written even if it is empty, because its absence shows a lost or corrupt state file.
@@ -68,8 +68,8 @@ func (m Membership) Commit(dir string, db Store) error {
 
 	// A host that has not joined yet must not keep the parameters that a failed launch has left.
 	var del []string
-	if m.Founding.IsZero() {
-		del = []string{keyFounding}
+	if m.Genesis.IsZero() {
+		del = []string{keyGenesis}
 	}
 	if err := db.Apply(bucket, put, del); err != nil {
 		return err
@@ -93,13 +93,13 @@ func SaveTargets(db Store, targets []string) error {
 	return db.Apply(bucket, map[string][]byte{keyTargets: b}, nil)
 }
 
-// SaveFounding stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
-func SaveFounding(db Store, f mesh.Genesis) error {
+// SaveGenesis stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
+func SaveGenesis(db Store, f mesh.Genesis) error {
 	b, err := f.MarshalBinary()
 	if err != nil {
 		return err
 	}
-	return db.Apply(bucket, map[string][]byte{keyFounding: b}, []string{keyRejoin})
+	return db.Apply(bucket, map[string][]byte{keyGenesis: b}, []string{keyRejoin})
 }
 
 // Abandon removes the parameters of the mesh and keeps its secret. The next launch may create a mesh together with the
@@ -109,12 +109,12 @@ func Abandon(db Store, named []string) error {
 	if err != nil {
 		return err
 	}
-	return db.Apply(bucket, map[string][]byte{keyNamed: b}, []string{keyFounding})
+	return db.Apply(bucket, map[string][]byte{keyNamed: b}, []string{keyGenesis})
 }
 
 // Forget removes what Commit has written.
 func Forget(dir string, db Store) error {
-	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyChosen, keyFounding, keyInit}); err != nil {
+	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyChosen, keyGenesis, keyInit}); err != nil {
 		return err
 	}
 	return RemoveToken(dir)

@@ -83,7 +83,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 
 				g := source.Fact.Grant
 				// A grant of version 1 is a seed. Only the bootstrap host's, of the whole range, is valid.
-				if g.Version == 1 && (g.To != ipam.HostID(st.Genesis.Founder) || g.Prefix != st.Genesis.Range) {
+				if g.Version == 1 && (g.To != ipam.HostID(st.Genesis.Creator) || g.Prefix != st.Genesis.Range) {
 					folded.Bad++
 					continue
 				}

@@ -104,13 +104,13 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 // Only the bootstrap host's seed counts. A member that seeds the ring for itself owns nothing.
 func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	meshSecret := secret.New()
-	founder, liar := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
+	creator, liar := oplogtest.New(t, meshSecret), oplogtest.New(t, meshSecret)
 	whole := netip.MustParsePrefix("10.32.0.0/12")
 	st := &mesh.State{
-		Self:    founder.ID.ID(),
-		Genesis: mesh.Genesis{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
+		Self:    creator.ID.ID(),
+		Genesis: mesh.Genesis{Creator: creator.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
 		Logs: map[peer.ID][]oplog.Entry{
-			founder.ID.ID(): {founder.Grant(t, ipam.Seed(whole, ipam.HostID(founder.ID.ID())))},
+			creator.ID.ID(): {creator.Grant(t, ipam.Seed(whole, ipam.HostID(creator.ID.ID())))},
 			liar.ID.ID():    {liar.Grant(t, ipam.Seed(whole, ipam.HostID(liar.ID.ID())))},
 		},
 	}
@@ -119,9 +119,9 @@ func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	// The second round reads from the cache.
 	for range 2 {
 		f := Fold(st, meshSecret.MeshID(), cache)
-		cfg := ipam.LedgerConfig{Self: ipam.HostID(liar.ID.ID()), Founder: ipam.HostID(founder.ID.ID()), Range: whole}
+		cfg := ipam.LedgerConfig{Self: ipam.HostID(liar.ID.ID()), Creator: ipam.HostID(creator.ID.ID()), Range: whole}
 		l := ipam.NewLedger(cfg, f.Facts)
-		if got := l.Ring().Owned(ipam.HostID(founder.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
+		if got := l.Ring().Owned(ipam.HostID(creator.ID.ID())); len(got) != 1 || got[0] != whole || len(l.Conflicts()) > 0 {
 			t.Errorf("the founder owns %v, conflicts %v", got, l.Conflicts())
 		}
 		if f.Bad != 1 {

@@ -16,24 +16,24 @@ import (
 	"weft/router/statefile/statedb"
 )
 
-// A Doubt is the reason why the state may be stale, or "" if it is up to date. A host with stale state may have
+// A Staleness is the reason why the state may be stale, or "" if it is up to date. A host with stale state may have
 // forgotten addresses that it allocated or granted, or its peers may have declared it dead.
-type Doubt string
+type Staleness string
 
 // With these reasons, the state is probably up to date. Any other reason is a contradiction: evidence that the
 // state is stale. A contradiction is stored in the state file until both Confirm and Adopt have been called.
 const (
-	New      Doubt = "the state file is new"
-	Rebooted Doubt = "the host was rebooted since"
-	Away     Doubt = "the router was not running for a while"
-	Asleep   Doubt = "the router did not run for a while, as when a host is suspended"
+	New      Staleness = "the state file is new"
+	Rebooted Staleness = "the host was rebooted since"
+	Away     Staleness = "the router was not running for a while"
+	Asleep   Staleness = "the router did not run for a while, as when a host is suspended"
 )
 
-// MayLack is the Doubt for a state file with a corrupt page.
-const MayLack Doubt = "a page of the state file was damaged, and its last change may be missing"
+// MayLack is the Staleness for a state file with a corrupt page.
+const MayLack Staleness = "a page of the state file was damaged, and its last change may be missing"
 
 // isContradiction reports whether d is evidence that the state is stale.
-func (d Doubt) isContradiction() bool {
+func (d Staleness) isContradiction() bool {
 	return d != "" && d != New && d != Rebooted && d != Away && d != Asleep
 }
 
@@ -49,9 +49,9 @@ const (
 	// time after which peers may declare the host dead.
 	MaxPause = 30 * time.Second
 
-	bucket   = "router"
-	keyName  = "name"  // the state file's random name
-	keyDoubt = "doubt" // a contradiction, until the state is confirmed
+	bucket       = "router"
+	keyName      = "name"  // the state file's random name
+	keyStaleness = "doubt" // a contradiction, until the state is confirmed
 )
 
 // File is the open state file. Every write also updates the mark.
@@ -62,16 +62,16 @@ type File struct {
 
 	markPath, randomName, bootID string
 
-	mu           sync.Mutex // guards the fields below
-	doubt        Doubt
-	doubtSince   time.Time     // when doubt began
-	doubtStored  bool          // the state file has keyDoubt
-	adopted      bool          // see Adopt
-	awakeAt      time.Duration // what Clock was when this host was last known to be awake
-	markFile     *os.File      // the mark
-	deferredErr  error         // the last failure to update the mark, the wait or keyDoubt; Close returns it
-	waitRecorded bool          // see RecordWait
-	stopped      bool          // see ForgetWait
+	mu              sync.Mutex // guards the fields below
+	staleness       Staleness
+	staleSince      time.Time     // when doubt began
+	stalenessStored bool          // the state file has keyStaleness
+	adopted         bool          // see Adopt
+	awakeAt         time.Duration // what Clock was when this host was last known to be awake
+	markFile        *os.File      // the mark
+	deferredErr     error         // the last failure to update the mark, the wait or keyStaleness; Close returns it
+	waitRecorded    bool          // see RecordWait
+	stopped         bool          // see ForgetWait
 }
 
 // Open opens the state file and compares it with the mark. A contradiction is stored in the file for the next
@@ -89,17 +89,17 @@ func Open(stateDir, runDir string) (*File, error) {
 		markPath:   filepath.Join(runDir, MarkName),
 		bootID:     bootID(),
 		awakeAt:    sinceBoot(),
-		doubtSince: time.Now(),
+		staleSince: time.Now(),
 	}
-	if err := f.determineDoubt(); err != nil {
+	if err := f.determineStaleness(); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return f, nil
 }
 
-// determineDoubt decides at startup whether the state may be stale, by comparing the state file with the mark that the
+// determineStaleness decides at startup whether the state may be stale, by comparing the state file with the mark that the
 // last router left in the run directory.
-func (f *File) determineDoubt() error {
+func (f *File) determineStaleness() error {
 	stored, err := f.Load(bucket)
 	if err != nil {
 		return err
@@ -112,36 +112,36 @@ func (f *File) determineDoubt() error {
 	}
 
 	// A contradiction that an earlier start has found remains until it is resolved.
-	f.doubt = Doubt(stored[keyDoubt])
-	if f.doubt != "" {
-		f.doubtStored = true
+	f.staleness = Staleness(stored[keyStaleness])
+	if f.staleness != "" {
+		f.stalenessStored = true
 		return nil
 	}
 
 	// A new state file gets a random name, by which a mark identifies it.
 	if f.randomName == "" {
-		f.doubt, f.randomName = New, rand.Text()[:16]
+		f.staleness, f.randomName = New, rand.Text()[:16]
 		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.randomName)}, nil); err != nil {
 			return Unwritten(err)
 		}
 	} else {
-		f.doubt = f.doubtFromMark(f.markPath)
+		f.staleness = f.stalenessFromMark(f.markPath)
 		if f.MayLack() {
-			f.doubt = MayLack
+			f.staleness = MayLack
 		}
 	}
 
 	// Store evidence of a stale state, because a reboot would remove the mark that revealed it.
-	if f.doubt.isContradiction() {
-		f.doubtStored = true
-		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyDoubt: []byte(f.doubt)}, nil))
+	if f.staleness.isContradiction() {
+		f.stalenessStored = true
+		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyStaleness: []byte(f.staleness)}, nil))
 	}
 
 	// A mark from this boot is written only after Adopt, so the state has the addresses of the running containers.
-	f.adopted = f.doubt == "" || f.doubt == Away
+	f.adopted = f.staleness == "" || f.staleness == Away
 	// The last router has already waited for a peer, so this one need not.
-	if waited && f.doubt == Rebooted {
-		f.doubtSince = time.Time{}
+	if waited && f.staleness == Rebooted {
+		f.staleSince = time.Time{}
 	}
 
 	// The state may change before a new mark is written: the old one must not count then.
@@ -151,14 +151,14 @@ func (f *File) determineDoubt() error {
 	return nil
 }
 
-// doubtFromMark returns the doubt that follows from a file in the format of the mark.
-func (f *File) doubtFromMark(path string) Doubt {
+// stalenessFromMark returns the doubt that follows from a file in the format of the mark.
+func (f *File) stalenessFromMark(path string) Staleness {
 	b, err := os.ReadFile(path)
 	switch {
 	case os.IsNotExist(err):
 		return Rebooted
 	case err != nil:
-		return Doubt(err.Error())
+		return Staleness(err.Error())
 	}
 
 	// The fields are the state file's name, its sequence number, the seconds since boot, and the boot ID.
@@ -213,16 +213,16 @@ func (f *File) Apply(bucket string, put map[string][]byte, del []string) error {
 	return nil
 }
 
-// Doubt returns why the state may be stale, and since when. That time is zero if an earlier router has waited for a
+// Staleness returns why the state may be stale, and since when. That time is zero if an earlier router has waited for a
 // peer already: see RecordWait.
-func (f *File) Doubt() (Doubt, time.Time) {
+func (f *File) Staleness() (Staleness, time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.doubt, f.doubtSince
+	return f.staleness, f.staleSince
 }
 
 // Confirm marks the state as up to date, as of the last clock check. Slept still reports a later suspend.
-func (f *File) Confirm() { f.updateAndSettle(func() { f.doubt = "" }) }
+func (f *File) Confirm() { f.updateAndSettle(func() { f.staleness = "" }) }
 
 // Adopt records that the state includes the addresses of all running containers. No mark is written before then,
 // because the next start would trust the state and remove the missing addresses from their containers.
@@ -239,12 +239,12 @@ func (f *File) IsAdopted() bool {
 func (f *File) updateAndSettle(change func()) {
 	f.mu.Lock()
 	change()
-	if f.doubtStored && f.doubt == "" && f.adopted {
-		if err := f.DB.Apply(bucket, nil, []string{keyDoubt}); err != nil {
+	if f.stalenessStored && f.staleness == "" && f.adopted {
+		if err := f.DB.Apply(bucket, nil, []string{keyStaleness}); err != nil {
 			// The flag persists until the next start.
 			f.deferredErr = fmt.Errorf("clear the stale-state flag: %w", err)
 		} else {
-			f.doubtStored = false
+			f.stalenessStored = false
 		}
 	}
 	f.mu.Unlock()
@@ -270,7 +270,7 @@ func (f *File) Touch() {
 	f.touchWaitLocked()
 	// The mark vouches for the state, so it is written only if there is no reason to think that stale, and it includes
 	// the addresses of all running containers.
-	if f.doubt != "" || !f.adopted {
+	if f.staleness != "" || !f.adopted {
 		return
 	}
 
@@ -313,11 +313,11 @@ func (f *File) Slept() bool {
 	}
 
 	// The wait for a peer starts again.
-	f.awakeAt, f.doubtSince = f.Clock(), time.Now()
+	f.awakeAt, f.staleSince = f.Clock(), time.Now()
 	f.dropWaitLocked()
-	ownsMark := f.doubt == "" && f.adopted
-	if f.doubt == "" {
-		f.doubt = Asleep
+	ownsMark := f.staleness == "" && f.adopted
+	if f.staleness == "" {
+		f.staleness = Asleep
 	}
 	// Unless the state was confirmed and adopted, the mark is not this router's. It may be the evidence against an old
 	// copy of the state file, so it stays.

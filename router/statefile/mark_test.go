@@ -52,10 +52,10 @@ func change(t *testing.T, f *File, v string) {
 	}
 }
 
-// wantDoubt checks the reason why the state is possibly stale. An empty reason means that it is current.
-func wantDoubt(t *testing.T, what string, f *File, want string) {
+// wantStaleness checks the reason why the state is possibly stale. An empty reason means that it is current.
+func wantStaleness(t *testing.T, what string, f *File, want string) {
 	t.Helper()
-	if d, _ := f.Doubt(); (want == "" && d != "") || !strings.Contains(string(d), want) {
+	if d, _ := f.Staleness(); (want == "" && d != "") || !strings.Contains(string(d), want) {
 		t.Errorf("%s: in doubt by %q, want %q", what, d, want)
 	}
 }
@@ -65,17 +65,17 @@ func TestMark(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
 	f := d.open()
-	wantDoubt(t, "a new state", f, "new")
+	wantStaleness(t, "a new state", f, "new")
 	change(t, f, "1")
 	f.Close()
 
 	f = d.open()
-	wantDoubt(t, "nobody has confirmed it", f, "rebooted")
+	wantStaleness(t, "nobody has confirmed it", f, "rebooted")
 	f.Confirm()
 	f.Close()
 
 	f = d.open()
-	wantDoubt(t, "it may not say what containers have", f, "rebooted")
+	wantStaleness(t, "it may not say what containers have", f, "rebooted")
 	f.Confirm()
 	f.Adopt()
 	change(t, f, "2")
@@ -83,7 +83,7 @@ func TestMark(t *testing.T) {
 	f.Close()
 
 	f = d.open()
-	wantDoubt(t, "the state of a moment ago", f, "")
+	wantStaleness(t, "the state of a moment ago", f, "")
 	if _, err := os.Stat(d.mark()); err == nil {
 		t.Error("the mark of the last start proves on")
 	}
@@ -92,7 +92,7 @@ func TestMark(t *testing.T) {
 
 	d.write(path, old)
 	f = d.open()
-	wantDoubt(t, "an older copy", f, "older copy")
+	wantStaleness(t, "an older copy", f, "older copy")
 	f.Confirm()
 	f.Adopt()
 	f.Close()
@@ -107,7 +107,7 @@ func TestMark(t *testing.T) {
 	} {
 		d.write(d.mark(), []byte(c.mark))
 		f = d.open()
-		wantDoubt(t, c.what, f, c.want)
+		wantStaleness(t, c.what, f, c.want)
 		f.Confirm()
 		f.Close()
 	}
@@ -128,7 +128,7 @@ func TestCorruptFirstPage(t *testing.T) {
 
 	for range 2 {
 		f = d.open()
-		wantDoubt(t, "a damaged first page", f, string(MayLack))
+		wantStaleness(t, "a damaged first page", f, string(MayLack))
 		f.Close()
 	}
 }
@@ -147,7 +147,7 @@ func TestCorruptFileIsSetAside(t *testing.T) {
 	if !strings.Contains(f.Damaged, "was damaged") {
 		t.Errorf("it is said that %q", f.Damaged)
 	}
-	wantDoubt(t, "instead of a damaged file", f, "new")
+	wantStaleness(t, "instead of a damaged file", f, "new")
 	if aside, _ := filepath.Glob(path + ".damaged-*"); len(aside) != 1 {
 		t.Errorf("set aside: %v", aside)
 	}
@@ -167,7 +167,7 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 	if f.Slept() {
 		t.Error("awake and in doubt, it has slept")
 	}
-	wantDoubt(t, "awake", f, string(New))
+	wantStaleness(t, "awake", f, string(New))
 
 	clock += 2 * MaxPause
 	// This confirms only what was received before the sleep.
@@ -175,10 +175,10 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 	if !f.Slept() || f.Slept() {
 		t.Error("the sleep is not noticed, or twice")
 	}
-	wantDoubt(t, "after the sleep", f, string(Asleep))
+	wantStaleness(t, "after the sleep", f, string(Asleep))
 
 	f.Confirm()
-	wantDoubt(t, "confirmed after the sleep", f, "")
+	wantStaleness(t, "confirmed after the sleep", f, "")
 	if f.Slept() {
 		t.Error("the sleep is noticed once more")
 	}
@@ -198,7 +198,7 @@ func TestContradictionOutlastsASleep(t *testing.T) {
 
 	d.write(path, old)
 	f = d.open()
-	wantDoubt(t, "an older copy", f, "older copy")
+	wantStaleness(t, "an older copy", f, "older copy")
 
 	f.Confirm()
 	clock := f.Clock
@@ -209,7 +209,7 @@ func TestContradictionOutlastsASleep(t *testing.T) {
 	f.Close()
 
 	d.write(path, old)
-	wantDoubt(t, "the same copy", d.open(), "older copy")
+	wantStaleness(t, "the same copy", d.open(), "older copy")
 }
 
 // A full run directory must not cost the mark for the rest of the router's life.
@@ -232,5 +232,5 @@ func TestMarkReturnsAfterFailedWrite(t *testing.T) {
 	if err := f.Close(); err == nil {
 		t.Error("Close does not report the failed write")
 	}
-	wantDoubt(t, "after a later write", d.open(), "")
+	wantStaleness(t, "after a later write", d.open(), "")
 }

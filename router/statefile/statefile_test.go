@@ -94,7 +94,7 @@ func TestRestore(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if why, _ := f.Doubt(); (why == MayLack) == c.whole {
+			if why, _ := f.Staleness(); (why == MayLack) == c.whole {
 				t.Errorf("in doubt by %q", why)
 			}
 			if err := f.Close(); err != nil {

@@ -11,12 +11,12 @@ import (
 const waitedSuffix = ".waited"
 
 // RecordWait records that this host has waited long enough for a peer to confirm its state. After a restart, the state
-// is still possibly stale, but Doubt reports that it has been so for long. RecordWait does nothing if the state is up
+// is still possibly stale, but Staleness reports that it has been so for long. RecordWait does nothing if the state is up
 // to date, new or contradicted.
 func (f *File) RecordWait() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	merelyAbsent := f.doubt != "" && f.doubt != New && !f.doubtStored
+	merelyAbsent := f.staleness != "" && f.staleness != New && !f.stalenessStored
 	if merelyAbsent && !f.waitRecorded && !f.stopped {
 		f.waitRecorded = true
 		f.touchWaitLocked()
@@ -34,7 +34,7 @@ func (f *File) ForgetWait() {
 
 // takeWait reports whether the last router has recorded a wait that still counts, and removes the record.
 func (f *File) takeWait() (waited bool, err error) {
-	waited = f.doubtFromMark(f.markPath+waitedSuffix) == ""
+	waited = f.stalenessFromMark(f.markPath+waitedSuffix) == ""
 	return waited, f.removeWait()
 }
 
@@ -43,7 +43,7 @@ func (f *File) touchWaitLocked() {
 	if !f.waitRecorded {
 		return
 	}
-	if f.doubt == "" {
+	if f.staleness == "" {
 		f.dropWaitLocked()
 		return
 	}

@@ -57,9 +57,9 @@ func TestRecordedWait(t *testing.T) {
 
 		c.meanwhile(d, f, backup)
 		f.Close()
-		doubt, since := d.open().Doubt()
-		if doubt != Rebooted || since.IsZero() != c.counts {
-			t.Errorf("after %s, the doubt is %q since %v", name, doubt, since)
+		staleness, since := d.open().Staleness()
+		if staleness != Rebooted || since.IsZero() != c.counts {
+			t.Errorf("after %s, the doubt is %q since %v", name, staleness, since)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func TestWaitCountsOnlyAfterAnAbsence(t *testing.T) {
 		f.Close()
 		f = d.open()
 		defer f.Close()
-		if _, since := f.Doubt(); since.IsZero() {
+		if _, since := f.Staleness(); since.IsZero() {
 			t.Errorf("%s: the next router does not wait", what)
 		}
 	}

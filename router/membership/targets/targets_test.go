@@ -12,13 +12,13 @@ import (
 )
 
 type fakeMesh struct {
-	targets  []mesh.Target
-	hosts    []mesh.Host
-	founding mesh.Genesis
+	targets []mesh.Target
+	hosts   []mesh.Host
+	genesis mesh.Genesis
 }
 
 func (m *fakeMesh) Targets() []mesh.Target { return slices.Clone(m.targets) }
-func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts, Genesis: m.founding} }
+func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts, Genesis: m.genesis} }
 
 type fakeStore map[string][]byte
 
@@ -132,7 +132,7 @@ func TestStaleTargets(t *testing.T) {
 	b.tokenEndpoints = []string{inToken}
 	check(b, "before the join")
 
-	m.founding = mesh.Genesis{Founder: peer.ID{9}, Nonce: 1}
+	m.genesis = mesh.Genesis{Creator: peer.ID{9}, Nonce: 1}
 	check(b, "while the worker is known", inToken)
 
 	m.hosts = nil

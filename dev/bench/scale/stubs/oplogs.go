@@ -89,7 +89,7 @@ func newOplogs(fleet *Fleet, containers int) (*oplogs, error) {
 // open writes what a host has in its oplog before its first container starts.
 func (l *oplogs) open(i int) error {
 	m := l.f.members[i]
-	whole := l.f.founding.Range
+	whole := l.f.genesis.Range
 	header, err1 := oplog.NewEpochHeader(m.identity, l.f.secret, 0, m.record.BootNonce, 2).MarshalBinary()
 	network, err2 := payload.EncodeNetwork(payload.Set, payload.Network{Name: "weft", Subnet: whole})
 	inUse, err3 := payload.EncodeName(payload.Set, payload.InUse(whole))
@@ -114,7 +114,7 @@ func (l *oplogs) open(i int) error {
 // two keep reserves, and the others have a first grant.
 func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 	id := l.f.members[i].identity.ID()
-	whole := l.f.founding.Range
+	whole := l.f.genesis.Range
 	if i == 0 {
 		l.grants = []ipam.Grant{{Prefix: whole, To: ipam.HostID(id), Version: 1}}
 		l.authors[i].last = whole.Addr()
@@ -153,7 +153,7 @@ func (l *oplogs) give(to peer.ID, subnet netip.Prefix) (payload.Gift, error) {
 
 // donationLocked returns what the first member grants to a host. It keeps the first /24 for its own containers.
 func (l *oplogs) donationLocked(to peer.ID, subnet netip.Prefix) []ipam.Grant {
-	whole := l.f.founding.Range
+	whole := l.f.genesis.Range
 	ring, _ := ipam.NewRing(whole, l.grants)
 	return ipam.Donate(ring, l.grants[0].To, ipam.HostID(to), netip.PrefixFrom(whole.Addr(), 24).Overlaps, subnet)
 }

@@ -34,15 +34,15 @@ const newsSpread = 2 * time.Second
 
 // Fleet is the simulated part of a mesh. Its methods are safe for concurrent use.
 type Fleet struct {
-	secret   secret.Secret
-	founding mesh.Genesis
-	members  []*member // the first has created the mesh
-	byAddr   map[netip.Addr]*member
-	byName   map[string]*member // by memberlist node name
-	logs     *oplogs
-	link     *link
-	gossip   *gossip
-	log      *slog.Logger
+	secret  secret.Secret
+	genesis mesh.Genesis
+	members []*member // the first has created the mesh
+	byAddr  map[netip.Addr]*member
+	byName  map[string]*member // by memberlist node name
+	logs    *oplogs
+	link    *link
+	gossip  *gossip
+	log     *slog.Logger
 
 	meet sync.Once
 	host atomic.Pointer[mesh.Record] // the real host; nil until it has joined
@@ -79,7 +79,7 @@ func Start(n, containers int, log *slog.Logger) (*Fleet, error) {
 	}
 
 	whole := netip.MustParsePrefix("10.32.0.0/12")
-	f.founding = mesh.Genesis{Founder: f.members[0].identity.ID(), Nonce: rand.Uint64(), Range: whole, Subnet: whole}
+	f.genesis = mesh.Genesis{Creator: f.members[0].identity.ID(), Nonce: rand.Uint64(), Range: whole, Subnet: whole}
 
 	var err error
 	if f.logs, err = newOplogs(f, containers); err != nil {

@@ -19,8 +19,8 @@ const (
 	// After staleAfter and two round trips without progress, the other side may have ended an exchange unnoticed.
 	staleAfter = time.Second
 	syncWait   = 2 * time.Second // replaces turnWait for a plain sync, whose client can try another host
-	// exchangeTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
-	exchangeTrips = 3
+	// syncRoundTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
+	syncRoundTrips = 3
 )
 
 // schedule decides which exchanges of logs may run.
@@ -104,7 +104,7 @@ func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 
 	// The sync that holds the slot takes longer on a slow path.
 	if maxWait > 0 {
-		maxWait += exchangeTrips * min(t.link.rtt, maxRTT)
+		maxWait += syncRoundTrips * min(t.link.rtt, maxRTT)
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()

@@ -14,7 +14,7 @@ import (
 
 // A host granted space to this one and was then taken over by force, by a host that missed the grant. Status names the
 // containers that lost their addresses.
-func TestStrayWithoutBeingTakenOver(t *testing.T) {
+func TestAddressLostWithoutTakeover(t *testing.T) {
 	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
@@ -47,8 +47,8 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, oplog.KindIPAM, body)), nil)
-	ring, stray, _ := sp.Refresh()
-	if len(stray) != 1 {
+	ring, lostAllocs, _ := sp.Refresh()
+	if len(lostAllocs) != 1 {
 		t.Fatal("want exactly one stray address")
 	}
 	notices := sp.noticeTexts(func(container string) string { return "web-" + container })
@@ -58,7 +58,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 }
 
 // An address that an evicted host owns can be taken back, so its workload need not be renumbered.
-func TestStrayOfEvictedOwner(t *testing.T) {
+func TestLostAddressOfEvictedOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		if _, _, err := first.tryClaim("db", pfx("10.44.0.9/12")); err != nil {

@@ -8,18 +8,18 @@ import (
 	"weft/peer"
 )
 
-func wireFounding() Genesis {
+func wireGenesis() Genesis {
 	return Genesis{
-		Founder: peer.ID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10},
+		Creator: peer.ID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10},
 		Nonce:   0x0123456789abcdef,
 		Range:   netip.MustParsePrefix("10.32.0.0/12"),
 		Subnet:  netip.MustParsePrefix("10.32.4.0/24"),
 	}
 }
 
-func TestFoundingRoundTrip(t *testing.T) {
-	f := wireFounding()
-	if got, want := f.String(), f.Founder.String()+"/0123456789abcdef"; got != want {
+func TestGenesisRoundTrip(t *testing.T) {
+	f := wireGenesis()
+	if got, want := f.String(), f.Creator.String()+"/0123456789abcdef"; got != want {
 		t.Errorf("String is %q, want %q", got, want)
 	}
 
@@ -52,16 +52,16 @@ func TestFoundingRoundTrip(t *testing.T) {
 	}
 }
 
-func TestInvalidFoundingIsRejected(t *testing.T) {
+func TestInvalidGenesisIsRejected(t *testing.T) {
 	for want, change := range map[string]func(*Genesis){
-		"no founder":                         func(f *Genesis) { f.Founder = peer.ID{} },
+		"no founder":                         func(f *Genesis) { f.Creator = peer.ID{} },
 		"range 10.32.0.1/12 is not":          func(f *Genesis) { f.Range = netip.MustParsePrefix("10.32.0.1/12") },
 		"range ::ffff:10.32.0.0/108 is":      func(f *Genesis) { f.Range = netip.MustParsePrefix("::ffff:10.32.0.0/108") },
 		"subnet 10.32.4.1/24 is not":         func(f *Genesis) { f.Subnet = netip.MustParsePrefix("10.32.4.1/24") },
 		"does not overlap the range":         func(f *Genesis) { f.Subnet = netip.MustParsePrefix("10.0.0.0/16") },
 		"does not overlap the range invalid": func(f *Genesis) { f.Range = netip.Prefix{} },
 	} {
-		f := wireFounding()
+		f := wireGenesis()
 		change(&f)
 		if b, err := f.MarshalBinary(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v encoded to %x, %v, want %q", f, b, err, want)
@@ -69,8 +69,8 @@ func TestInvalidFoundingIsRejected(t *testing.T) {
 	}
 }
 
-func FuzzParseFounding(f *testing.F) {
-	b, _ := wireFounding().MarshalBinary()
+func FuzzParseGenesis(f *testing.F) {
+	b, _ := wireGenesis().MarshalBinary()
 	f.Add(b)
 	f.Add(b[:19])
 	f.Fuzz(func(t *testing.T, in []byte) {

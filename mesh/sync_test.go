@@ -77,7 +77,7 @@ func TestRogueReplaysOldEpochs(t *testing.T) {
 			return es
 		}
 
-		if err := r.exchange(b, nil, told(1)); err != nil {
+		if err := r.runSync(b, nil, told(1)); err != nil {
 			t.Fatal(err)
 		}
 		if s := b.mesh.Stats(); s.LogBytes != before.LogBytes || s.Entries != before.Entries || s.DiskQueue != 0 {
@@ -88,7 +88,7 @@ func TestRogueReplaysOldEpochs(t *testing.T) {
 			t.Errorf("a single replay was rejected: %v", got)
 		}
 
-		if err := r.exchange(b, nil, told(maxUnwanted/2000+1)); err == nil || b.rejected(r)[reasonFlood] == 0 {
+		if err := r.runSync(b, nil, told(maxUnwanted/2000+1)); err == nil || b.rejected(r)[reasonFlood] == 0 {
 			t.Errorf("repeated replays are not stopped: %v, rejected %v", err, b.rejected(r))
 		}
 	})

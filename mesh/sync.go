@@ -47,9 +47,9 @@ const (
 	maxSyncs = 2
 )
 
-// exchanges runs anti-entropy syncs: it compares oplogs with a peer and transfers the missing
+// syncer runs anti-entropy syncs: it compares oplogs with a peer and transfers the missing
 // entries. A root is a hash over a host's copy of all oplogs, and a digest says how much it has of each.
-type exchanges struct {
+type syncer struct {
 	*shared
 	members    *members
 	logs       *logs
@@ -69,7 +69,7 @@ type exchanges struct {
 //
 // syncTurn is this sync's claim to one of a limited number of slots. The client already holds its slot; the server
 // takes one only if the roots differ.
-func (x *exchanges) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntries []oplog.Entry, err error) {
+func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntries []oplog.Entry, err error) {
 	ours, same, err := x.exchangeRoots(ctx, l, syncTurn)
 	if err != nil {
 		return nil, fmt.Errorf("exchange roots: %w", err)
@@ -123,7 +123,7 @@ func (x *exchanges) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newE
 //
 // A host runs only a few syncs at a time, and syncTurn is this one's place among them. The client already has its
 // place. The server waits for one only if the roots differ, and refuses the client as busy if it gets none.
-func (x *exchanges) exchangeRoots(
+func (x *syncer) exchangeRoots(
 	ctx context.Context,
 	l *link,
 	syncTurn *turn,
@@ -152,7 +152,7 @@ func (x *exchanges) exchangeRoots(
 }
 
 // digestAndRoot returns both summaries of this host's oplogs, taken at the same moment.
-func (x *exchanges) digestAndRoot() ([]oplog.Head, [32]byte) {
+func (x *syncer) digestAndRoot() ([]oplog.Head, [32]byte) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.logs.replica.Digest(), x.logs.replica.Root()
@@ -177,7 +177,7 @@ func readRoot(l *link) (root [32]byte, err error) {
 var errBusy = errors.New("other oplog syncs are in progress")
 
 // refuseBusy tells the client to retry later.
-func (x *exchanges) refuseBusy(l *link) error {
+func (x *syncer) refuseBusy(l *link) error {
 	x.counters.add(l.purpose.String() + "_refused_busy")
 	v := &Refusal{RefusedBusy, "busy with other oplog syncs"}
 	return errors.Join(v, l.write(msgReady, v.encode()))
@@ -195,7 +195,7 @@ func inOrder(aFirst bool, a, b func() error) error {
 }
 
 // sendMissing sends the entries that a peer with the digest theirs lacks, in batches, and then msgDone.
-func (x *exchanges) sendMissing(l *link, theirs []oplog.Head) error {
+func (x *syncer) sendMissing(l *link, theirs []oplog.Head) error {
 	x.mu.Lock()
 	logs := x.logs.replica.EntriesToSend(theirs, l.id)
 	x.mu.Unlock()
@@ -224,9 +224,9 @@ func (x *exchanges) sendMissing(l *link, theirs []oplog.Head) error {
 
 // readEntries merges the entries that the peer sends, until msgDone. It returns the new ones for forwarding, or nil if
 // there are more than fit into one batch of gossip.
-func (x *exchanges) readEntries(l *link, req *oplog.Request) (newEntries []oplog.Entry, err error) {
+func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.Entry, err error) {
 	var departures []oplog.Entry
-	defer x.logs.endExchange(req)
+	defer x.logs.finishRequest(req)
 
 	for {
 		t, b, err := l.read(1+maxChunk, msgEntries, msgDone)
@@ -274,7 +274,7 @@ func (x *exchanges) readEntries(l *link, req *oplog.Request) (newEntries []oplog
 	}
 }
 
-func (x *exchanges) trySync(ctx context.Context, id peer.ID) {
+func (x *syncer) trySync(ctx context.Context, id peer.ID) {
 	if err := x.syncWith(ctx, id); err != nil && ctx.Err() == nil {
 		x.counters.add("sync_failed")
 		x.log.Debug("oplog sync failed", "peer", id, "err", err)
@@ -282,7 +282,7 @@ func (x *exchanges) trySync(ctx context.Context, id peer.ID) {
 }
 
 // syncWith syncs oplogs with a host through the tunnel. On success, the peer has everything this host had.
-func (x *exchanges) syncWith(ctx context.Context, id peer.ID) (err error) {
+func (x *syncer) syncWith(ctx context.Context, id peer.ID) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("sync with %v: %w", id, err)
@@ -309,7 +309,7 @@ func (x *exchanges) syncWith(ctx context.Context, id peer.ID) (err error) {
 // runClientSync runs the client side of a sync, and returns the new entries that are worth forwarding. The server
 // confirms within confirmTimeout; for a join, after creating its side of the tunnel. runClientSync then calls finish,
 // while it still holds its slot.
-func (x *exchanges) runClientSync(
+func (x *syncer) runClientSync(
 	ctx context.Context,
 	l *link,
 	confirmTimeout time.Duration,

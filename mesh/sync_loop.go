@@ -12,8 +12,8 @@ import (
 	"weft/peer"
 )
 
-// foundingFanout is the number of live hosts that are notified immediately of a newly learned Genesis.
-const foundingFanout = 8
+// genesisFanout is the number of live hosts that are notified immediately of a newly learned Genesis.
+const genesisFanout = 8
 
 // rootMismatch is a peer's root hash that differed from this host's on arrival.
 type rootMismatch struct {
@@ -22,7 +22,7 @@ type rootMismatch struct {
 }
 
 // handlePeerRoot has syncLoop schedule a sync if another host's root differs from this host's.
-func (x *exchanges) handlePeerRoot(from peer.ID, root [32]byte) {
+func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
 	if root == x.logs.rootHash() {
 		x.logs.confirmOwnLog(from, nil)
 		return
@@ -35,11 +35,11 @@ func (x *exchanges) handlePeerRoot(from peer.ID, root [32]byte) {
 
 // syncLoop sends the root hash to a random live host every second, and syncs with hosts whose root differs.
 // When this host learns its Genesis, it starts several syncs concurrently.
-func (x *exchanges) syncLoop(ctx context.Context) {
+func (x *syncer) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
-	var foundingSoughtAt time.Time // when an exchange was last started to learn which mesh this is
+	var genesisSoughtAt time.Time // when an exchange was last started to learn which mesh this is
 	var lastRoot [32]byte
 	var rootChangedAt time.Time
 	tick := time.NewTimer(rootInterval)
@@ -49,9 +49,9 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-x.members.foundingLearned:
+		case <-x.members.genesisLearned:
 			// Hosts that were waiting for a mesh together with this one learn the Genesis from the hello of a sync.
-			ids := x.members.randomLiveHosts(foundingFanout)
+			ids := x.members.randomLiveHosts(genesisFanout)
 			wg.Go(func() {
 				for _, id := range ids {
 					x.trySync(ctx, id)
@@ -73,8 +73,8 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 			}
 
 			// The Genesis travels only in sessions, and equal roots trigger none.
-			if time.Since(foundingSoughtAt) >= redialInterval && !x.members.isFounded() {
-				foundingSoughtAt = time.Now()
+			if time.Since(genesisSoughtAt) >= redialInterval && !x.members.isFounded() {
+				genesisSoughtAt = time.Now()
 				for _, id := range x.members.randomLiveHosts(1) {
 					x.scheduleRepair(ctx, &wg, rootMismatch{peer: id})
 				}
@@ -85,7 +85,7 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 
 // overloadDelay returns the time by which an overloaded host postpones anti-entropy. It is zero while Options.Urgent
 // needs other hosts' entries promptly.
-func (x *exchanges) overloadDelay(d overload.Delay) time.Duration {
+func (x *syncer) overloadDelay(d overload.Delay) time.Duration {
 	if x.opts.Urgent() {
 		return 0
 	}
@@ -93,7 +93,7 @@ func (x *exchanges) overloadDelay(d overload.Delay) time.Duration {
 }
 
 // scheduleRepair schedules a sync with a host, unless the roots have converged or too many syncs are running.
-func (x *exchanges) scheduleRepair(ctx context.Context, wg *sync.WaitGroup, mismatch rootMismatch) {
+func (x *syncer) scheduleRepair(ctx context.Context, wg *sync.WaitGroup, mismatch rootMismatch) {
 	now := time.Now()
 	x.mu.Lock()
 	defer x.mu.Unlock()

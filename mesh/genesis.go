@@ -16,13 +16,13 @@ import (
 // hosts refuse one that is longer or has another version, which is why AllowsCheckpoints hides in the Nonce. Use a bit of
 // [Features], and a record extension or an oplog entry: see "Add a setting that all hosts share" in ARCHITECTURE.md.
 type Genesis struct {
-	Founder peer.ID
+	Creator peer.ID
 	Nonce   uint64       // random, since one host may create several meshes; see CheckpointNonce
 	Range   netip.Prefix // zero: the mesh assigns no addresses
 	Subnet  netip.Prefix // the default subnet, which lies within Range or contains it
 }
 
-const foundingVersion = 1
+const genesisVersion = 1
 
 // lastingMark is the high half of the Nonce of a lasting mesh. It is in the Nonce because every release stores and
 // forwards that unchanged. Releases up to 0.10.0 choose all 64 bits at random.
@@ -45,7 +45,7 @@ func (f Genesis) String() string {
 	if f.IsZero() {
 		return "unknown"
 	}
-	return fmt.Sprintf("%v/%016x", f.Founder, f.Nonce)
+	return fmt.Sprintf("%v/%016x", f.Creator, f.Nonce)
 }
 
 // MarshalBinary encodes f as version u8 = 1 | founder 10 | nonce 8 | range | subnet. A prefix is family u8 (4
@@ -58,7 +58,7 @@ func (f Genesis) MarshalBinary() ([]byte, error) {
 		return nil, fmt.Errorf("encode founding: %w", err)
 	}
 
-	b := append([]byte{foundingVersion}, f.Founder[:]...)
+	b := append([]byte{genesisVersion}, f.Creator[:]...)
 	b = binary.BigEndian.AppendUint64(b, f.Nonce)
 	return wire.AppendPrefix(wire.AppendPrefix(b, f.Range), f.Subnet), nil
 }
@@ -71,11 +71,11 @@ func ParseGenesis(b []byte) (Genesis, error) {
 	}
 
 	r := wire.Reader{Rest: b}
-	if v := r.U8(); v != foundingVersion {
+	if v := r.U8(); v != genesisVersion {
 		return Genesis{}, fmt.Errorf("parse founding: unsupported format version %d", v)
 	}
 
-	f := Genesis{Founder: peer.ID(r.Take(len(peer.ID{}))), Nonce: r.U64(), Range: r.Prefix(), Subnet: r.Prefix()}
+	f := Genesis{Creator: peer.ID(r.Take(len(peer.ID{}))), Nonce: r.U64(), Range: r.Prefix(), Subnet: r.Prefix()}
 	err := r.End()
 	if err == nil {
 		err = f.check()
@@ -88,7 +88,7 @@ func ParseGenesis(b []byte) (Genesis, error) {
 
 func (f Genesis) check() error {
 	switch {
-	case f.Founder.IsZero():
+	case f.Creator.IsZero():
 		return fmt.Errorf("no founder")
 	case f.Range.IsValid() && f.Range != canonical(f.Range):
 		return fmt.Errorf("range %v is not an aligned prefix", f.Range)

@@ -8,7 +8,7 @@ import (
 
 // A container whose address now belongs to another host gets a new one, and cannot claim the old one.
 // The subtests are steps, each of which starts from the state that the earlier ones left.
-func TestStray(t *testing.T) {
+func TestLostAllocations(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	ring, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))
 	al := NewAllocator(host(1), whole, netip.Prefix{})
@@ -29,12 +29,12 @@ func TestStray(t *testing.T) {
 
 	al.SetSpace(ring, ring.Owned(host(1)))
 	t.Run("address in another host's space", func(t *testing.T) {
-		stray := al.LostAllocations()
-		if len(stray) != 1 {
-			t.Fatalf("LostAllocations = %+v, want one", stray)
+		lostAllocs := al.LostAllocations()
+		if len(lostAllocs) != 1 {
+			t.Fatalf("LostAllocations = %+v, want one", lostAllocs)
 		}
-		if stray[0].Container != "c" {
-			t.Errorf("Container = %q, want \"c\"", stray[0].Container)
+		if lostAllocs[0].Container != "c" {
+			t.Errorf("Container = %q, want \"c\"", lostAllocs[0].Container)
 		}
 	})
 
