@@ -197,7 +197,7 @@ func (l *Ledger) orphanGrants(env Inputs) []Grant {
 
 // OrphanedRanges returns the orphaned ranges and the host that must reclaim them. They remain orphaned while that host
 // is absent.
-func (l *Ledger) OrphanedRanges() (ps []netip.Prefix, taker HostID) {
+func (l *Ledger) OrphanedRanges() (ps []netip.Prefix, newOwner HostID) {
 	t := l.lastCompleted()
 	if len(l.orphaned) == 0 || t == (Takeover{}) {
 		return nil, HostID{}

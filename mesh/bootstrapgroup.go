@@ -117,7 +117,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	// The founder is the lowest ID that can create the mesh, or else the lowest of all.
+	// The creator is the lowest ID that can create the mesh, or else the lowest of all.
 	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canFound }))]
 	// This host's own vote may have changed during the poll, for example because it has joined a mesh.
 	return elected == bs.id && bs.groupVoteLocked() == ownVote

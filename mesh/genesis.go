@@ -40,7 +40,7 @@ func (f Genesis) IsZero() bool { return f == Genesis{} }
 // Equal reports whether f and o identify the same mesh.
 func (f Genesis) Equal(o Genesis) bool { return f == o }
 
-// String returns "founder/nonce", 16 characters each, or "unknown".
+// String returns "creator/nonce", 16 characters each, or "unknown".
 func (f Genesis) String() string {
 	if f.IsZero() {
 		return "unknown"
@@ -48,7 +48,7 @@ func (f Genesis) String() string {
 	return fmt.Sprintf("%v/%016x", f.Creator, f.Nonce)
 }
 
-// MarshalBinary encodes f as version u8 = 1 | founder 10 | nonce 8 | range | subnet. A prefix is family u8 (4
+// MarshalBinary encodes f as version u8 = 1 | creator 10 | nonce 8 | range | subnet. A prefix is family u8 (4
 // or 6, or 0 with nothing following) | address | length u8. The zero value encodes as no bytes.
 func (f Genesis) MarshalBinary() ([]byte, error) {
 	if f.IsZero() {

@@ -120,7 +120,7 @@ func (o *outbox) queueLens() (own, relay int) {
 	return len(o.own), len(o.relay)
 }
 
-// broadcast sends this host's own new entries to all live hosts. Some may get lost; exchanges
+// broadcast sends this host's own new entries to all live hosts. Some may get lost; syncs
 // repair that.
 func (o *outbox) broadcast(entries []oplog.Entry) {
 	o.counters.addN("gossip_left_to_digests", o.enqueue(&o.own, entries))

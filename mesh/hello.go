@@ -15,7 +15,7 @@ type purpose uint8
 
 const (
 	purposeJoin  purpose = 1 // become or refresh a peer: swap records, sync oplogs, create the tunnel
-	purposeSync  purpose = 2 // exchange of log entries, through the tunnel
+	purposeSync  purpose = 2 // sync of oplogs, through the tunnel
 	purposeCall  purpose = 3 // a request to the router, through the tunnel
 	purposeProbe purpose = 4 // checks whether the instance with this boot nonce is still running
 
@@ -47,7 +47,7 @@ const (
 )
 
 // encode is version u8 = 1 | proto u8 | purpose u8 | probe nonce 8 | observed {family u8 (0: none),
-// address, port 2} | length u16, record | length u16, founding | extensions {type u8, length u8,
+// address, port 2} | length u16, record | length u16, genesis | extensions {type u8, length u8,
 // value}… to the end.
 func (h hello) encode() ([]byte, error) {
 	buf := []byte{helloVersion, h.Proto, uint8(h.Purpose)}
@@ -71,7 +71,7 @@ func (h hello) encode() ([]byte, error) {
 	return buf, nil
 }
 
-// parseHello decodes the output of encode. It copies record and founding, and does not parse them.
+// parseHello decodes the output of encode. It copies record and genesis, and does not parse them.
 // An unknown purpose is not an error here, so that admit can send a refusal that names it.
 func parseHello(b []byte) (hello, error) {
 	if len(b) > maxHello {

@@ -126,14 +126,14 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		if n := meshes(a, b); n != 0 {
 			t.Fatalf("with one of the two others: %d meshes, want the first host to wait\n%s", n, w.dump())
 		}
-		prospect := a.mesh.State().Bootstrap
-		if !prospect.Self {
+		progress := a.mesh.State().Bootstrap
+		if !progress.Self {
 			t.Fatalf("with one of the two others: Self = false, want true\n%s", w.dump())
 		}
-		if !prospect.Forwarded {
+		if !progress.Forwarded {
 			t.Fatalf("with one of the two others: Forwarded = false, want true\n%s", w.dump())
 		}
-		if prospect.Soon() {
+		if progress.Soon() {
 			t.Fatalf("with one of the two others: Soon() = true, want false\n%s", w.dump())
 		}
 

@@ -35,7 +35,7 @@ func (l *logs) recheckOwnLog() {
 	l.unlockAndNotify(true)
 }
 
-// finishRequest is called at the end of each exchange, also after an error.
+// finishRequest is called at the end of each sync, also after an error.
 func (l *logs) finishRequest(req *oplog.Request) {
 	l.mu.Lock()
 	deliveredOwn := l.own.EndSync(req)

@@ -317,7 +317,7 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 	})
 }
 
-// exchange opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
+// runSync opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
 func (r *rogue) runSync(to *box, digest []oplog.Head, es []oplog.Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()

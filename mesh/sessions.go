@@ -57,7 +57,7 @@ const (
 	handshakeTimeout = 5 * time.Second
 )
 
-// extCreator is an extension of the hello: the founder's nickname, for the text of a refusal.
+// extCreator is an extension of the hello: the creator's nickname, for the text of a refusal.
 const extCreator uint8 = 1
 
 func (l *link) rateLimitKey() netip.Addr {
@@ -102,7 +102,7 @@ func (l *link) idleTime() time.Duration {
 	return time.Since(*cmp.Or(l.lastProgress.Load(), &time.Time{}))
 }
 
-// isStalled reports whether the other side may have abandoned an exchange.
+// isStalled reports whether the other side may have abandoned a sync.
 func (l *link) isStalled() bool { return l.idleTime() >= staleAfter+2*min(l.rtt, maxRTT) }
 
 // extendDeadline sets the deadline to d from now, and later if the link is slow or much was sent.

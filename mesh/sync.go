@@ -19,7 +19,7 @@ const (
 	msgDigest  msgType = 2 // marks
 	msgEntries msgType = 3 // AppendEntries
 	msgDone    msgType = 4 // no more entries; no body
-	msgReady   msgType = 5 // a Refusal: the result of the exchange, or "busy" instead of a root
+	msgReady   msgType = 5 // a Refusal: the result of the sync, or "busy" instead of a root
 	msgCall    msgType = 6 // length u8, method | body
 	msgReply   msgType = 7 // u8 0, body | u8 1, error text
 
@@ -31,7 +31,7 @@ const (
 	// interrupted, so small chunks make progress even on a slow link.
 	chunkBytes  = 16 << 10
 	maxChunk    = 256<<10 + 2 + oplog.MaxEntry // the most entry bytes accepted per message
-	syncTimeout = 2 * time.Minute              // of a whole exchange
+	syncTimeout = 2 * time.Minute              // of a whole sync
 
 	// rootInterval is how often a host sends its root to a random live host.
 	rootInterval = time.Second

@@ -39,7 +39,7 @@ func (x *syncer) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
-	var genesisSoughtAt time.Time // when an exchange was last started to learn which mesh this is
+	var genesisSoughtAt time.Time // when a sync was last started to learn which mesh this is
 	var lastRoot [32]byte
 	var rootChangedAt time.Time
 	tick := time.NewTimer(rootInterval)

@@ -14,16 +14,16 @@ import (
 // refused as busy and retries later.
 const (
 	maxJoins  = 32 // concurrent outbound joins that are syncing oplogs or creating a tunnel
-	maxServed = 8  // exchanges served through the tunnel, and as many on the underlay
+	maxServed = 8  // syncs served through the tunnel, and as many on the underlay
 	turnWait  = linkTimeout / 2
-	// After staleAfter and two round trips without progress, the other side may have ended an exchange unnoticed.
+	// After staleAfter and two round trips without progress, the other side may have ended a sync unnoticed.
 	staleAfter = time.Second
 	syncWait   = 2 * time.Second // replaces turnWait for a plain sync, whose client can try another host
-	// syncRoundTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
+	// syncRoundTrips is how many round trips a sync takes. A wait for another one to end grows by as many.
 	syncRoundTrips = 3
 )
 
-// schedule decides which exchanges of logs may run.
+// schedule decides which syncs may run.
 type schedule struct {
 	self peer.ID
 
@@ -39,7 +39,7 @@ type schedule struct {
 // slotPool limits the number of concurrent syncs of one kind.
 type slotPool struct{ max, inUse int }
 
-// turn is the claim of one exchange to a slot in the schedule. It is running from begin to end.
+// turn is the claim of one sync to a slot in the schedule. It is running from begin to end.
 type turn struct {
 	schedule      *schedule
 	link          *link
@@ -62,7 +62,7 @@ func newSchedule(self peer.ID) *schedule {
 	}
 }
 
-// newTurn returns the turn for an exchange over l, which has not begun. isClient means that this host started it.
+// newTurn returns the turn for a sync over l, which has not begun. isClient means that this host started it.
 func (s *schedule) newTurn(l *link, isClient bool) *turn {
 	t := &turn{schedule: s, link: l, isClient: isClient, pool: &s.underlaySlots, runningByPeer: s.startedByPeer}
 	switch {
@@ -76,14 +76,14 @@ func (s *schedule) newTurn(l *link, isClient bool) *turn {
 	return t
 }
 
-// isSyncing reports whether an exchange with a host is running.
+// isSyncing reports whether a sync with a host is running.
 func (s *schedule) isSyncing(id peer.ID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.startedHere[id] != nil || s.startedByPeer[id] != nil
 }
 
-// countTurns is how many exchanges run, and how many wait.
+// countTurns is how many syncs run, and how many wait.
 func (s *schedule) countTurns() (now, waiting int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

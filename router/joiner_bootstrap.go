@@ -53,52 +53,52 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 }
 
 // describeBootstrapWait returns the status lines for a host that was launched with a peer list, while no mesh exists:
-// which host will create it, what that host is waiting for, and what to do if that never happens. prospect is the
+// which host will create it, what that host is waiting for, and what to do if that never happens. progress is the
 // progress of that bootstrap, and is zero if no peers are listed or the mesh is known. hasPassword is true if the
 // secret is derived from a password.
-func describeBootstrapWait(prospect mesh.BootstrapProgress, hasPassword bool) []string {
-	if prospect.Hosts == 0 {
+func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []string {
+	if progress.Hosts == 0 {
 		return nil
 	}
 
-	creator := prospect.First
-	if prospect.Self {
+	creator := progress.First
+	if progress.Self {
 		creator = "this host"
 	}
 	text := creator + ", the first host listed, creates the mesh if none exists"
 
 	// The first host creates the mesh once it reaches a majority of the listed hosts, and none of them has another
 	// list. The cases name the first obstacle. Without one, no advice is needed.
-	majority := fmt.Sprintf("%d of the %d listed hosts", prospect.Majority(), prospect.Hosts)
+	majority := fmt.Sprintf("%d of the %d listed hosts", progress.Majority(), progress.Hosts)
 	switch {
 	// The first host has not responded to this one.
-	case !prospect.FirstResponded:
+	case !progress.FirstResponded:
 		text += ", but has not been reached yet"
 	// Forwarded means that this host is the first, but is listed under an address that is not its own, such as a NAT
 	// gateway's. Other hosts behind that address may take themselves for the first too.
-	case prospect.Forwarded && prospect.Hosts == 1:
+	case progress.Forwarded && progress.Hosts == 1:
 		text += ", but its address may lead to other hosts too, so list at least one more"
-	// Astray lists the hosts that are reachable, but do not wait for the first one.
-	case len(prospect.WithOtherList) > 0:
+	// WithOtherList has the hosts that are reachable, but do not wait for the first one.
+	case len(progress.WithOtherList) > 0:
 		text += fmt.Sprintf(" once %s wait for it, but these do not: %s (launch all hosts with the same peers in the "+
 			"same order, and the same release)",
-			majority, strings.Join(prospect.WithOtherList, ", "))
+			majority, strings.Join(progress.WithOtherList, ", "))
 	// There counts the listed hosts that are reachable, including this one.
-	case prospect.Reachable < prospect.Majority():
+	case progress.Reachable < progress.Majority():
 		text += " once " + majority + " accept its connections; some accept none from here, because they are not " +
 			"running or are behind a firewall or NAT (see `weft status connections`)"
-	case !prospect.Self: // this host cannot tell whether the first one can dial it
+	case !progress.Self: // this host cannot tell whether the first one can dial it
 		return []string{text + " in a moment, provided that " + majority + " accept its connections"}
 	default:
 		return []string{text + " in a moment"}
 	}
 
-	if prospect.Forwarded && prospect.Hosts > 1 {
+	if progress.Forwarded && progress.Hosts > 1 {
 		text += "; its address is forwarded and may lead to other hosts too, so it needs more than half of the others"
 	}
 
 	// Others means that this host is missing from its own peer list.
-	if prospect.Others {
+	if progress.Others {
 		text += "; if instead each host lists all the others, one of them creates it once all are running"
 	}
 

@@ -37,7 +37,7 @@ var errCongested = errors.New("the path is congested")
 // requires root.
 //
 // It pings the host's control address with one such packet, followed by small ones. A full queue that is limited in
-// bytes also drops the large packet and admits the small ones. So if a small one is answered first, Carries repeats the
+// bytes also drops the large packet and admits the small ones. So if a small one is answered first, ProbePacketSize repeats the
 // large one, followed by fillers that together have as many bytes. False means that all fillers were answered and
 // neither large packet was, which random loss can also cause.
 func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
@@ -48,7 +48,7 @@ func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, 
 	return yes, nil
 }
 
-// pingWithSize implements [Carries]: it reports whether an echo request of size bytes gets an unfragmented reply. Small
+// pingWithSize implements [ProbePacketSize]: it reports whether an echo request of size bytes gets an unfragmented reply. Small
 // pings follow the large one, to tell a path that drops large packets from one that is down or congested.
 func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	// A connected raw socket receives packets only from that address.

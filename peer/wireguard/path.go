@@ -36,13 +36,13 @@ const (
 	sessionLifetime = 180 * time.Second
 	// rekeyOverdue is the age by which a session in use is replaced: REKEY_AFTER_TIME, plus one keepalive interval.
 	rekeyOverdue = 150 * time.Second
-	// handshakeSlack is how much older than the previous call of See a new handshake may appear without a step of the
+	// handshakeSlack is how much older than the previous call of Observe a new handshake may appear without a step of the
 	// clock.
 	handshakeSlack = 2 * time.Second
 )
 
 // Path tracks the health of the path to one peer, from the device's counters. It reads no clock and does no I/O.
-// Call See with each Status, about once a second, and then act on Step. The zero Path is a peer that is not on the
+// Call Observe with each PeerStatus, about once a second, and then act on Step. The zero Path is a peer that is not on the
 // device yet.
 type Path struct {
 	endpoint         netip.AddrPort // as the device has it
@@ -57,7 +57,7 @@ type Path struct {
 	rxBytes, txBytes int64
 	wallHandshake    time.Time // the last handshake, in the wall-clock time that the device reports
 	handshakeAt      time.Time // the same moment on the monotonic clock; zero: no handshake
-	lastSample       time.Time // the last call of See
+	lastSample       time.Time // the last call of Observe
 }
 
 // Step decides whether to keep, probe or change the peer's endpoint.

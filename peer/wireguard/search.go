@@ -25,7 +25,7 @@ const (
 )
 
 // PathSearch looks for a direct path to a peer that is relayed or unreachable (NAT traversal). It reads no clock and
-// does no I/O. The zero Search starts with the first call to Due.
+// does no I/O. The zero PathSearch starts with the first call to Due.
 type PathSearch struct {
 	fastSince, lastProbe time.Time
 	lastCandidates       []netip.AddrPort // as passed to the last call of Due

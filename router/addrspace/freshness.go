@@ -39,7 +39,7 @@ type freshness struct {
 	currentRing func() (*ringView, error)
 
 	lastGrant       ipam.Grant // see freshness_lastgrant.go
-	recipientSynced bool       // its recipient has synced with this host while the state was in doubt
+	recipientSynced bool       // its recipient has synced with this host while the state was possibly stale
 }
 
 // start determines whether this host may allocate addresses immediately.

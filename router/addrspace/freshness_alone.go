@@ -21,24 +21,24 @@ const (
 	refusedHint    = "the mesh no longer accepts this host; `weft doctor` shows why, and how to rejoin"
 )
 
-// isAbsence reports whether the only reason for a doubt is that this host was not running.
+// isAbsence reports whether the only reason for the staleness is that this host was not running.
 func isAbsence(d statefile.Staleness) bool {
 	return d == statefile.Rebooted || d == statefile.Away || d == statefile.Asleep
 }
 
-// blocksAllocation reports whether a doubt stops allocations from this host's own space.
+// blocksAllocation reports whether the staleness stops allocations from this host's own space.
 func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage explains why a doubt stops allocations from this host's own space. It is zero if they may proceed,
+// allocationBlockage explains why the staleness stops allocations from this host's own space. It is zero if they may proceed,
 // which they normally do if this host was merely not running, and no peer has appeared within peerWait.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}
 	}
 
-	// In these cases, more is in doubt than what happened while this host was away, so it must not allocate alone.
+	// In these cases, more may be missing than what happened while this host was away, so it must not allocate alone.
 	st := f.mesh.State()
 	switch {
 	case st.CloneWarning != "" || slices.ContainsFunc(st.Notices, isRefusal):

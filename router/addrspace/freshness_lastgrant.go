@@ -46,8 +46,8 @@ func (f *freshness) lacksLastGrant() bool {
 	h, _ := ring.State.Host(to)
 	// A recipient that was reset no longer uses the space. Of a forgotten host, only the tombstone is left, which sets
 	// Departed.
-	departed := h.WasReset || ring.wasReset(to)
-	removed := departed || ring.removed[g.To] || slices.Contains(f.mesh.Keyring().Evicted, to)
+	wasReset := h.WasReset || ring.wasReset(to)
+	removed := wasReset || ring.removed[g.To] || slices.Contains(f.mesh.Keyring().Evicted, to)
 	return !removed && !ring.hasOwnGrant(g)
 }
 

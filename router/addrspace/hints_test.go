@@ -119,7 +119,7 @@ func (f *fleet) reclaimed(m *member) {
 	})
 }
 
-// voters returns n voters, including the first host, once later hosts no longer count as founding members.
+// voters returns n voters, including the first host, once later hosts no longer count as original members.
 func (f *fleet) voters(n int) []*member {
 	all := []*member{f.first}
 	for len(all) < n {

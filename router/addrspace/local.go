@@ -32,7 +32,7 @@ func (sp *Manager) Restore(current []ipam.Allocation) {
 		alloc.KeepHolds(sp.alloc)
 	}
 	sp.alloc = alloc
-	// The new allocator must be suspended if the state is in doubt.
+	// The new allocator must be suspended if the state may be stale.
 	sp.refreshStalenessLocked()
 }
 
@@ -138,7 +138,7 @@ func (sp *Manager) UnusableAddrs() (f ipam.UnusableAddrs) {
 	return f
 }
 
-// Refresh passes the newest ring to the allocator and returns it, or nil while the range is unknown. stray lists
+// Refresh passes the newest ring to the allocator and returns it, or nil while the range is unknown. lostAllocs lists
 // local containers' addresses that other hosts now own, and released those that were freed recently.
 func (sp *Manager) Refresh() (ring *ringView, lostAllocs []ipam.Allocation, released []netip.Addr) {
 	// The expensive work is done before mu is locked.

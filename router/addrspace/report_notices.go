@@ -79,7 +79,7 @@ func (sp *Manager) blockageNoticesLocked() (out []report.Notice) {
 			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
 	}
 
-	// A doubt need not stop allocations, but it always stops grants and votes.
+	// Staleness need not stop allocations, but it always stops grants and votes.
 	staleness := sp.refreshStalenessLocked()
 	if stale := sp.freshness.allocationBlockage(staleness); stale != (blockage{}) {
 		add(report.NoticeStateStale,

@@ -9,7 +9,7 @@ import (
 )
 
 // ReserveNode gives the host an address of its own in the default subnet, unless it has a usable one. It replaces
-// an address that is among stray, is not in the default subnet, or lies in a more specific subnet that has come
+// an address that is among lostAllocs, is not in the default subnet, or lies in a more specific subnet that has come
 // into use. Like any allocation, it blocks until the mesh has space for this host.
 func (cs *Manager) ReserveNode(ctx context.Context, lostAllocs []ipam.Allocation) error {
 	if a := cs.store.get(NodeKey); a != nil {

@@ -64,7 +64,7 @@ type File struct {
 
 	mu              sync.Mutex // guards the fields below
 	staleness       Staleness
-	staleSince      time.Time     // when doubt began
+	staleSince      time.Time     // when the staleness began
 	stalenessStored bool          // the state file has keyStaleness
 	adopted         bool          // see Adopt
 	awakeAt         time.Duration // what Clock was when this host was last known to be awake
@@ -151,7 +151,7 @@ func (f *File) determineStaleness() error {
 	return nil
 }
 
-// stalenessFromMark returns the doubt that follows from a file in the format of the mark.
+// stalenessFromMark returns the staleness that follows from a file in the format of the mark.
 func (f *File) stalenessFromMark(path string) Staleness {
 	b, err := os.ReadFile(path)
 	switch {

@@ -15,7 +15,7 @@ import (
 )
 
 // The mesh's own datagrams, and the values that decide how many of them a host gets; see mesh/gossip_broadcast.go and
-// mesh/exchange.go.
+// mesh/sync.go.
 const (
 	magic      = 0x77
 	kindDirect = 1
