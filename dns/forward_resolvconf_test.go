@@ -150,7 +150,8 @@ func TestUpstreamChangeStartsAtFirstServer(t *testing.T) {
 		defer s.resolver.close()
 		s.upstream.recheckInterval = 0
 
-		// Each server answers with its own address. The first of the old network is down, and that of the new one is distant.
+		// Each server answers with its own address. The first of the old network is down, and that of the new one is
+		// distant.
 		forwarder := s.resolver.forwarders[0]
 		forwarder.dial = func(context.Context, string, netip.AddrPort) (net.Conn, error) { return nil, net.ErrClosed }
 		forwarder.exchange = func(ctx context.Context, server netip.AddrPort, q *miekg.Msg) (*miekg.Msg, error) {

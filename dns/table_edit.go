@@ -60,7 +60,8 @@ func (e *Edit) Add(rec Record) error {
 		e.addEntry(key, byID)
 	}
 	if rev, ok := e.reverseName(rec); ok {
-		e.addEntry(rev, entry{data: name, owner: rec.ContainerID, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
+		e.addEntry(rev,
+			entry{data: name, owner: rec.ContainerID, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
 	}
 	return nil
 }

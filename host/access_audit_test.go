@@ -96,7 +96,8 @@ func TestAuditRecordsClients(t *testing.T) {
 	newSpace(t).load(h.run("nft", "list", "ruleset"))
 }
 
-// An audit passes nothing that access rules, the isolation of subnets or another firewall drops, and does not record it.
+// An audit passes nothing that access rules, the isolation of subnets or another firewall drops, and does not record
+// it.
 func TestAuditOpensNothing(t *testing.T) {
 	withAndWithoutBridgeNetfilter(t, func(t *testing.T, h *testHost) {
 		guarded, open := h.container("guarded", guardedAddr+"/16"), h.container("open", auditedAddr+"/16")

@@ -81,8 +81,8 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 			return true, false
 		}
 
-		// Apply adds and deletes a host route for each container. Such an event is no change if it agrees with the cached
-		// Config. isRelevantNetworkEvent has checked the message's length.
+		// Apply adds and deletes a host route for each container. Such an event is no change if it agrees with the
+		// cached Config. isRelevantNetworkEvent has checked the message's length.
 		msg := nl.DeserializeRtMsg(m.Data)
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
 		ipv4, _ := h.cache.config.IPv6.IPv4(dst)

@@ -44,7 +44,9 @@ func (h *Host) containersToAdopt(c Config) (containers []Container) {
 		addrsWithout(c.Access.Audited, before.Audited))
 	if h.enforcedConfig != nil {
 		// An address that was not local before is only just being attached, so it has no connections.
-		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool { return !hasLocal(h.enforcedConfig.Containers, a) })
+		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool {
+			return !hasLocal(h.enforcedConfig.Containers, a)
+		})
 	}
 
 	for _, l := range c.Containers {

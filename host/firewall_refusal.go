@@ -31,8 +31,8 @@ type Refusal struct {
 	FailedClosed bool
 	// Routes are the prefixes of the routes that are left out.
 	Routes []netip.Prefix
-	// Admitted is Config.Containers without the containers and addresses that the rules do not cover. It is valid only if
-	// Cause is set.
+	// Admitted is Config.Containers without the containers and addresses that the rules do not cover. It is valid only
+	// if Cause is set.
 	Admitted []Container
 
 	invalidConfig bool     // the Config has failed validation
@@ -175,8 +175,8 @@ func (h *Host) applyRefusal(c Config, refusal Refusal) error {
 	case refusal.FailedClosed:
 		errs = append(errs, h.lowerLocked())
 	case refusal.Stale:
-		// Apply stops early with stale rules, but the neighbour entries of departed containers must go. The bridge would
-		// flood the packets for such a container to all others.
+		// Apply stops early with stale rules, but the neighbour entries of departed containers must go. The bridge
+		// would flood the packets for such a container to all others.
 		c.Containers = refusal.Admitted
 		errs = append(errs, setNeighbours(c))
 	}

@@ -45,8 +45,8 @@ func (t *Tracer) setTraffic(traffic foreign.Mesh) {
 	t.requestTrace()
 }
 
-// retraceIfBlocked requests a trace if the host is blocked. Apply ignores the rules of most tables, but the operator who
-// has just opened a chain expects the report to end.
+// retraceIfBlocked requests a trace if the host is blocked. Apply ignores the rules of most tables, but the operator
+// who has just opened a chain expects the report to end.
 func (t *Tracer) retraceIfBlocked() {
 	if t.Blocked() != nil {
 		t.requestTrace()
@@ -55,8 +55,8 @@ func (t *Tracer) retraceIfBlocked() {
 
 func (t *Tracer) requestTrace() { wait.Signal(t.wake) }
 
-// Run traces after each Apply that has read the kernel, as one does after a change of a firewall and after InvalidateCache. It
-// calls changed when the host becomes blocked or unblocked, and returns nil when ctx is done.
+// Run traces after each Apply that has read the kernel, as one does after a change of a firewall and after
+// InvalidateCache. It calls changed when the host becomes blocked or unblocked, and returns nil when ctx is done.
 func (t *Tracer) Run(ctx context.Context, changed func(blocked bool)) error {
 	var wasBlocked bool
 	var lastLogged string

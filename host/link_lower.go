@@ -10,9 +10,9 @@ import (
 	"weft/host/internal/rtnl"
 )
 
-// FailClosed makes a host without a firewall carry no mesh traffic. It sets the bridge and the tunnel interface down, and
-// disables forwarding on them and on the interfaces where Apply has enabled it for exported routes. Containers keep their
-// interfaces and addresses, and the next Apply whose rules the kernel accepts undoes all of it.
+// FailClosed makes a host without a firewall carry no mesh traffic. It sets the bridge and the tunnel interface down,
+// and disables forwarding on them and on the interfaces where Apply has enabled it for exported routes. Containers keep
+// their interfaces and addresses, and the next Apply whose rules the kernel accepts undoes all of it.
 //
 // FailClosed does not use nftables, needs no earlier Apply, and is idempotent.
 func (h *Host) FailClosed() error {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// sink is a TCP server that checks that it receives what sendBytes sends. At the end of each connection, it replies with the
-// number of bytes received.
+// sink is a TCP server that checks that it receives what sendBytes sends. At the end of each connection, it replies
+// with the number of bytes received.
 func (s *space) sink(port int) {
 	s.t.Helper()
 	var listener net.Listener

@@ -93,7 +93,9 @@ func (l *Ledger) resignationProposals(env Inputs) []Proposal {
 // isLeader reports whether this host is the first of a reachable quorum. Only that voter proposes mesh-wide changes, so
 // that proposers do not preempt each other.
 func (l *Ledger) isLeader(env Inputs) bool {
-	reachable := slices.DeleteFunc(slices.Clone(l.voters), func(h HostID) bool { return !env.Alive(h) || env.WasReset(h) })
+	reachable := slices.DeleteFunc(slices.Clone(l.voters), func(h HostID) bool {
+		return !env.Alive(h) || env.WasReset(h)
+	})
 	return len(reachable) >= l.openElection.quorum() && reachable[0] == l.self
 }
 

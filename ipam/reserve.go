@@ -62,8 +62,8 @@ type Preallocation struct {
 	Purpose Purpose
 }
 
-// Preallocations returns the supplies that this host maintains, reserves first. networks are the subnets of its networks,
-// whether or not they have containers here; for a network with a [Pool], its range.
+// Preallocations returns the supplies that this host maintains, reserves first. networks are the subnets of its
+// networks, whether or not they have containers here; for a network with a [Pool], its range.
 func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out []Preallocation) {
 	add := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {

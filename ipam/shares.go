@@ -37,8 +37,8 @@ func (r *Ring) Donors(self HostID, subnet netip.Prefix) []HostID {
 	return out
 }
 
-// ShuffledDonors returns the donors in random order, weighted by their share, so that concurrent requesters spread their
-// load. draw must return uniform numbers in [0, 1). See Efraimidis and Spirakis, "Weighted random sampling with a
+// ShuffledDonors returns the donors in random order, weighted by their share, so that concurrent requesters spread
+// their load. draw must return uniform numbers in [0, 1). See Efraimidis and Spirakis, "Weighted random sampling with a
 // reservoir", 2006.
 func (r *Ring) ShuffledDonors(self HostID, subnet netip.Prefix, draw func() float64) []HostID {
 	sums := r.addrsByOwner(subnet)
@@ -52,9 +52,9 @@ func (r *Ring) ShuffledDonors(self HostID, subnet netip.Prefix, draw func() floa
 	return out
 }
 
-// DonorsWithSurplus returns the owners that have more than twice as much of a subnet as self. Speculative requests go only to
-// them. Their grants even out the shares, so such requests terminate; hosts with equal shares would exchange free
-// space indefinitely.
+// DonorsWithSurplus returns the owners that have more than twice as much of a subnet as self. Speculative requests go
+// only to them. Their grants even out the shares, so such requests terminate; hosts with equal shares would exchange
+// free space indefinitely.
 func (r *Ring) DonorsWithSurplus(owners []HostID, self HostID, subnet netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
 	return slices.DeleteFunc(slices.Clone(owners), func(o HostID) bool { return sums[o] <= 2*sums[self] })

@@ -66,8 +66,8 @@ func TestJoinsAndDeparturesAreLoggedOnce(t *testing.T) {
 					settle("the restart", first, off, late)
 				}
 
-				// A new host logs nothing about the past. The host that was off keeps the departed one's oplog for a day,
-				// and would be the only source of that news, so it is stopped again.
+				// A new host logs nothing about the past. The host that was off keeps the departed one's oplog for a
+				// day, and would be the only source of that news, so it is stopped again.
 				off.stop()
 				last.join(first)
 				settle("the last join", first, late, last)

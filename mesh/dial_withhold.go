@@ -35,8 +35,8 @@ func (m *members) releaseAddressesLocked(h *host) {
 	h.withheld.nextCheck = time.Now().Add(withholdAfter)
 }
 
-// AddressesChanged signals that this host's own addresses have changed. Its peers' private addresses may be reachable from its new
-// network, so all of them are dialled again.
+// AddressesChanged signals that this host's own addresses have changed. Its peers' private addresses may be reachable
+// from its new network, so all of them are dialled again.
 func (m *Mesh) AddressesChanged() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

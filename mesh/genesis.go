@@ -13,8 +13,8 @@ import (
 // but different Genesis values refuse each other. The zero value means not yet known, as on a joining host.
 //
 // Do not add a field, even for a setting that all hosts must share. Every hello carries the Genesis, and released
-// hosts refuse one that is longer or has another version, which is why AllowsCheckpoints hides in the Nonce. Use a bit of
-// [Features], and a record extension or an oplog entry: see "Add a setting that all hosts share" in ARCHITECTURE.md.
+// hosts refuse one that is longer or has another version, which is why AllowsCheckpoints hides in the Nonce. Use a bit
+// of [Features], and a record extension or an oplog entry: see "Add a setting that all hosts share" in ARCHITECTURE.md.
 type Genesis struct {
 	Creator peer.ID
 	Nonce   uint64       // random, since one host may create several meshes; see CheckpointNonce

@@ -242,8 +242,8 @@ func (m *Mesh) State() *State {
 	return s
 }
 
-// ClearMembership removes the Genesis, the secret and the invitations from a store, for a host that is not a member of that
-// mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
+// ClearMembership removes the Genesis, the secret and the invitations from a store, for a host that is not a member of
+// that mesh. An invitation that remained would be redeemed for a token of the host's next mesh.
 func ClearMembership(s Store) error {
 	meta, err := s.Load(bucketMesh)
 	keys := []string{keyGenesis, keyKeyring}

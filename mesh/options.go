@@ -44,8 +44,8 @@ type Options struct {
 	// new epoch, after Refresh and after a failed dial of a target. No lock is held, and calls may be concurrent.
 	Endpoints func() []netip.AddrPort
 
-	// ObservedAddrs returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it, and
-	// dials it after the host's endpoints. It is called once a second, with no lock held, and may be nil.
+	// ObservedAddrs returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it,
+	// and dials it after the host's endpoints. It is called once a second, with no lock held, and may be nil.
 	ObservedAddrs func() map[peer.ID]netip.Addr
 	// ViaDefaultRoute reports whether packets to an address take the default route: see Host.Withheld. It is called
 	// with no lock held. If it is nil, no address is withheld.

@@ -78,7 +78,8 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 		{10, 0.20, 10 * time.Minute, 0},
 		{10, 0.40, 10 * time.Minute, 5 * time.Second},
 		{50, 0.20, 4 * time.Minute, 0}, // many probes, which expose rare failures
-		// Most of these runs have a false failure. It usually ends within 5 s, but the packets that end it are lost too.
+		// Most of these runs have a false failure. It usually ends within 5 s, but the packets that end it are lost
+		// too.
 		{50, 0.40, 2 * time.Minute, 30 * time.Second},
 	} {
 		if testing.Short() && tc.hosts > 10 {

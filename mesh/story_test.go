@@ -34,7 +34,8 @@ func TestStoryOfAJoin(t *testing.T) {
 
 		// B dials A's join port. The hellos carry the records and A's Genesis, and a sync carries the oplogs. So
 		// each host knows all about the other before there is a tunnel. The server creates its side first, or it would
-		// drop the client's WireGuard handshake. A host counts as alive only once gossip has seen it through the tunnel.
+		// drop the client's WireGuard handshake. A host counts as alive only once gossip has seen it through the
+		// tunnel.
 		if err := b.mesh.AddTargets([]string{a.target()}, false); err != nil {
 			t.Fatal(err)
 		}

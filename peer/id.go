@@ -33,7 +33,8 @@ func ParseID(s string) (ID, error) {
 	}
 	b, err := idEncoding.DecodeString(strings.ToLower(s))
 	if err != nil || len(b) != len(ID{}) {
-		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed", abridge.Text(s))
+		return ID{}, fmt.Errorf("parse peer ID %q: only the letters a-z and the digits 2-7 are allowed",
+			abridge.Text(s))
 	}
 	return ID(b), nil
 }

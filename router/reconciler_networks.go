@@ -15,8 +15,9 @@ func (r *reconciler) yieldSubnets() error {
 	}))
 }
 
-// withMisplaced returns lostAllocs plus the misplaced addresses: those that would reach another network or a reserved range.
-// Like lost addresses, which other hosts have taken over, they stay disconnected and unnamed until they are replaced.
+// withMisplaced returns lostAllocs plus the misplaced addresses: those that would reach another network or a reserved
+// range. Like lost addresses, which other hosts have taken over, they stay disconnected and unnamed until they are
+// replaced.
 func (r *reconciler) withMisplaced(lostAllocs []ipam.Allocation) []ipam.Allocation {
 	for _, m := range r.networks.Misplaced() {
 		if !slices.Contains(lostAllocs, m.Allocation) {

@@ -98,7 +98,8 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 
 			// A WireGuard session outlives its peer for a while, so the host must also be alive and answer probes.
 			session := r.tunnels.HasSession(p.ID)
-			member.Established = session && h.Liveness == mesh.Alive && tunnelErr == "" && !r.tunnels.IsUnresponsive(p.ID)
+			member.Established = session && h.Liveness == mesh.Alive && tunnelErr == "" &&
+				!r.tunnels.IsUnresponsive(p.ID)
 		}
 	}
 	return member

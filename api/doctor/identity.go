@@ -25,7 +25,8 @@ func checkOldIdentities(f Facts) (out []Result) {
 			Check: "identity",
 			OK:    true,
 			Text: fmt.Sprintf("%s is absent, and a live member has its name: if that host was reinstalled, this is "+
-				"its old identity, which keeps its address space and any vote", report.FormatHost(old.ID, old.Nickname)),
+				"its old identity, which keeps its address space and any vote",
+				report.FormatHost(old.ID, old.Nickname)),
 			Try: "if it is not a second machine of that name, take over its addresses: " + remove + old.ID,
 		})
 	}

@@ -34,7 +34,11 @@ func (c Client) LoadNetworkPolicy(ctx context.Context) error {
 // Attach creates the interface of a workload. It sets req.NSID.
 func (c Workloads) Attach(ctx context.Context, key string, req workload.Request) (a workload.Attachment, err error) {
 	if req.NSID, err = netns.ID(req.NetNS); err != nil || !netns.Is(req.NetNS) {
-		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, HTTPStatus: workload.StatusNamespace}
+		return a, &api.Error{
+			Msg:        req.NetNS + " is not a network namespace",
+			Err:        err,
+			HTTPStatus: workload.StatusNamespace,
+		}
 	}
 	err = c.callWithTimeout(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
 	return a, err

@@ -117,7 +117,8 @@ func newMachine(t *testing.T, s scenario, set, stop func(request) error) *machin
 	return m
 }
 
-// forcedRoutes returns the commands that route packets by their TOS field. The firewall must hold whatever the routes are.
+// forcedRoutes returns the commands that route packets by their TOS field. The firewall must hold whatever the routes
+// are.
 func forcedRoutes() (batch string) {
 	for i, link := range exits[1:] {
 		kind := "unicast"

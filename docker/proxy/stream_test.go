@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// echoUppercase is a fake Docker daemon that hijacks the connection, and echoes the body and then the input in upper case.
+// echoUppercase is a fake Docker daemon that hijacks the connection, and echoes the body and then the input in upper
+// case.
 func echoUppercase(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.URL.Path, "gone") {
 		http.Error(w, "no such container", http.StatusNotFound)

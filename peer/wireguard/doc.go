@@ -1,7 +1,8 @@
 // Package wireguard manages a host's WireGuard device.
 //
 // It owns the device "weftwg" with its peers and allowed IPs. It also provides endpoint failover ([Path]), NAT
-// traversal ([PathSearch]) and path MTU discovery ([PathMTU]). Only it and package userspace use wgctrl or wireguard-go.
+// traversal ([PathSearch]) and path MTU discovery ([PathMTU]). Only it and package userspace use wgctrl or
+// wireguard-go.
 //
 // Keys belong to package peer; interfaces, addresses, routes and MTU changes to package host; the choice of allowed
 // IPs to package router; and membership to package mesh.

@@ -20,8 +20,8 @@ const (
 )
 
 // SearchMTU finds the path MTU, up to largest, starting from guess, the MTU in use. probe sends one probe, like
-// [ProbePacketSize]. Neither occasional packet loss nor congestion lowers the result below a correct guess. If probe keeps
-// failing, SearchMTU returns its error.
+// [ProbePacketSize]. Neither occasional packet loss nor congestion lowers the result below a correct guess. If probe
+// keeps failing, SearchMTU returns its error.
 func SearchMTU(guess, largest int, probe func(size int) (bool, error)) (int, error) {
 	// This is a binary search over multiples of mtuStep. The path MTU lies between low and high. Only the first size,
 	// the guess, gets the full number of tries.

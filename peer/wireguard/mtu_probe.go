@@ -33,13 +33,13 @@ const (
 // errCongested means that a large probe may have been dropped by a full queue.
 var errCongested = errors.New("the path is congested")
 
-// ProbePacketSize probes once whether the tunnel to a host carries packets of size bytes. On error the result is unknown. It
-// requires root.
+// ProbePacketSize probes once whether the tunnel to a host carries packets of size bytes. On error the result is
+// unknown. It requires root.
 //
 // It pings the host's control address with one such packet, followed by small ones. A full queue that is limited in
-// bytes also drops the large packet and admits the small ones. So if a small one is answered first, ProbePacketSize repeats the
-// large one, followed by fillers that together have as many bytes. False means that all fillers were answered and
-// neither large packet was, which random loss can also cause.
+// bytes also drops the large packet and admits the small ones. So if a small one is answered first, ProbePacketSize
+// repeats the large one, followed by fillers that together have as many bytes. False means that all fillers were
+// answered and neither large packet was, which random loss can also cause.
 func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	yes, err := pingWithSize(ctx, from, to, max(size, smallPingSize))
 	if err != nil {
@@ -48,8 +48,8 @@ func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, 
 	return yes, nil
 }
 
-// pingWithSize implements [ProbePacketSize]: it reports whether an echo request of size bytes gets an unfragmented reply. Small
-// pings follow the large one, to tell a path that drops large packets from one that is down or congested.
+// pingWithSize implements [ProbePacketSize]: it reports whether an echo request of size bytes gets an unfragmented
+// reply. Small pings follow the large one, to tell a path that drops large packets from one that is down or congested.
 func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	// A connected raw socket receives packets only from that address.
 	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})

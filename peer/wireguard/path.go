@@ -36,14 +36,14 @@ const (
 	sessionLifetime = 180 * time.Second
 	// rekeyOverdue is the age by which a session in use is replaced: REKEY_AFTER_TIME, plus one keepalive interval.
 	rekeyOverdue = 150 * time.Second
-	// handshakeSlack is how much older than the previous call of Observe a new handshake may appear without a step of the
-	// clock.
+	// handshakeSlack is how much older than the previous call of Observe a new handshake may appear without a step of
+	// the clock.
 	handshakeSlack = 2 * time.Second
 )
 
 // Path tracks the health of the path to one peer, from the device's counters. It reads no clock and does no I/O.
-// Call Observe with each PeerStatus, about once a second, and then act on Step. The zero Path is a peer that is not on the
-// device yet.
+// Call Observe with each PeerStatus, about once a second, and then act on Step. The zero Path is a peer that is not on
+// the device yet.
 type Path struct {
 	endpoint         netip.AddrPort // as the device has it
 	lastGood         netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate

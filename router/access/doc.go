@@ -2,15 +2,15 @@
 // kernel matches addresses, which change whenever a container starts on any host. So the package turns the rules of the
 // local containers into the firewall's sets, and keeps those in step with the names of all hosts.
 //
-// It sends no packet and answers no peer: package accessrule parses rules, package host writes the sets, package denylog
-// lists what they have denied, and package explain serves `weft doctor`.
+// It sends no packet and answers no peer: package accessrule parses rules, package host writes the sets, package
+// denylog lists what they have denied, and package explain serves `weft doctor`.
 //
 // # Terms
 //
 //   - A target is one local address. It is guarded if its container has rules, and then accepts only what is granted.
 //     It is closed if those rules cannot be applied.
-//   - A grant is one element of the firewall's sets: a target, a range of sources and a range of ports ([host.AllowRule]).
-//     It has nothing to do with a grant of address space.
+//   - A grant is one element of the firewall's sets: a target, a range of sources and a range of ports
+//     ([host.AllowRule]). It has nothing to do with a grant of address space.
 //   - A role is what a host announces about one of its addresses: that it is guarded, or that the host's published
 //     ports connect from it.
 //

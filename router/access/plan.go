@@ -263,7 +263,9 @@ type lookupKey struct{ name, subnets, host string }
 //
 // While the plan is being made, the resolver caches each name and records it in consultedNames. Doctor later calls it
 // concurrently, which is safe only because all names of the rules are cached by then.
-func (p *plan) newResolver(cache map[lookupKey][]netip.Addr, container attach.Workload, host string) accessrule.Resolver {
+func (p *plan) newResolver(
+	cache map[lookupKey][]netip.Addr, container attach.Workload, host string,
+) accessrule.Resolver {
 	return func(name string) []netip.Addr {
 		key := lookupKey{name: name, host: host}
 		// A name without a trailing dot may be NAME.NETWORK, whose meaning depends on the container's subnets.

@@ -104,7 +104,11 @@ func (sp *Manager) tryAllocate(key string, subnet netip.Prefix) (ipam.Allocation
 
 	al, isNew, err := alloc.Allocate(key, subnet)
 	if err != nil && !ipam.IsRetryable(err) {
-		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest, HintText: "`weft status ipam` shows the range"}
+		return al, false, &api.Error{
+			Err:        err,
+			HTTPStatus: http.StatusBadRequest,
+			HintText:   "`weft status ipam` shows the range",
+		}
 	}
 	return al, isNew, err
 }

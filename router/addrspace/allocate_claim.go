@@ -17,7 +17,9 @@ import (
 
 // Allocate claims or allocates one address for a container. isNew reports whether the container did not have it
 // before. Allocate blocks while ownership of the range is unknown or no host has a free address, until ctx is done.
-func (sp *Manager) Allocate(ctx context.Context, key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
+func (sp *Manager) Allocate(
+	ctx context.Context, key string, arg ipam.AddrArg,
+) (al ipam.Allocation, isNew bool, err error) {
 	if arg.Kind == ipam.ArgIP {
 		return sp.claimStaticIP(ctx, key, arg.Prefix)
 	}

@@ -54,7 +54,8 @@ func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) er
 	case all.Held.IsValid():
 		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
 		return &api.Error{
-			Msg:        fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
+			Msg: fmt.Sprintf("%v is full, and the released address %v is held for another %v",
+				subnet, all.Held, left),
 			HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
 			HTTPStatus: http.StatusServiceUnavailable,
 		}

@@ -10,9 +10,9 @@ import (
 	"weft/peer"
 )
 
-// A lasting mesh (see mesh.Genesis.AllowsCheckpoints) makes its first checkpoint once replacing hosts has worn it, or it has
-// removed a few dozen voters, and all members support that. The checkpoint shuts out releases up to 0.10.0 for good.
-// These thresholds are part of the protocol, so changing one needs a feature bit.
+// A lasting mesh (see mesh.Genesis.AllowsCheckpoints) makes its first checkpoint once replacing hosts has worn it, or
+// it has removed a few dozen voters, and all members support that. The checkpoint shuts out releases up to 0.10.0 for
+// good. These thresholds are part of the protocol, so changing one needs a feature bit.
 const (
 	// firstCheckpointAt is the percentage of a limit at which the first checkpoint is due. Status warns at 50.
 	firstCheckpointAt = 25

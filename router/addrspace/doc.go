@@ -1,5 +1,5 @@
-// Package addrspace runs IP address management (IPAM) on one host. It allocates addresses to containers, requests address
-// space from peers and grants it to them, and votes on taking over the space of dead hosts.
+// Package addrspace runs IP address management (IPAM) on one host. It allocates addresses to containers, requests
+// address space from peers and grants it to them, and votes on taking over the space of dead hosts.
 //
 // Package ipam makes the decisions, and defines the terms. This package supplies what they depend on: facts, time and
 // liveness. A request for space is a plain RPC (request.go, grant.go), but votes have no messages, and no function runs
@@ -34,9 +34,9 @@
 //   - Expired means ephemeral, and down for longer than its timeout. A voter takes it over without being asked, as it
 //     does an evicted host that has been granted space since its takeover.
 //   - Awaited means removed, but still dialled in case it returns.
-//   - This host's state may be stale if its state file may lack its latest facts, as after a reboot, a restore, or a pause of
-//     more than 30 s. That ends when a peer confirms its oplog, or by `weft prime --alone`. A sole member needs
-//     neither, unless there is evidence that its state is stale.
+//   - This host's state may be stale if its state file may lack its latest facts, as after a reboot, a restore, or a
+//     pause of more than 30 s. That ends when a peer confirms its oplog, or by `weft prime --alone`. A sole member
+//     needs neither, unless there is evidence that its state is stale.
 //
 // # Lasting meshes, and forgetting
 //
@@ -60,10 +60,10 @@
 //
 // C owns 10.47.253.0/24, and has been down for a minute. ipam/testdata/stories/1-takeover.txt shows the facts.
 //
-//  1. [Manager.RemovePeer] checks that C is dead, queues the takeover, requests a reconciliation, and waits. If A is not
-//     a voter, it asks one to queue it.
-//  2. [Manager.AppendPendingFacts] finds the takeover in the Inputs, and appends a vote. The other voters reply in their own
-//     reconciliations, but only if they too consider C dead. A majority decides it.
+//  1. [Manager.RemovePeer] checks that C is dead, queues the takeover, requests a reconciliation, and waits. If A is
+//     not a voter, it asks one to queue it.
+//  2. [Manager.AppendPendingFacts] finds the takeover in the Inputs, and appends a vote. The other voters reply in
+//     their own reconciliations, but only if they too consider C dead. A majority decides it.
 //  3. Every other member confirms the decision, once it considers C dead too.
 //  4. With all confirmations, A knows which of C's grants were accepted. It accepts the rest, here the whole /24, and
 //     RemovePeer returns.
@@ -72,19 +72,20 @@
 //
 //  1. A grant is in the donor's oplog, and gone from its allocator, before the donor replies or allocates again
 //     (Manager.writeGrantsLocked, under Manager.mu).
-//  2. A host whose state may be stale neither grants, accepts nor votes, because it could contradict a fact that it has forgotten
-//     (Manager.checkMayGrantLocked, Manager.checkMayAccept, Manager.AppendPendingFacts). If it was merely not running, and no peer
-//     appears within 10 s, it normally allocates from its own space (freshness.allocationBlockage). It does not if it
-//     is ephemeral, and so may have been removed. Nor does it while a peer's tunnel sends packets, because a peer whose
-//     router is down still applies its rules for an address's former holder.
-//  3. A host that was removed stops allocating its former addresses before it confirms that (Manager.appendNext). No host
-//     accepts a grant while it writes a confirmation (Manager.appendMu).
+//  2. A host whose state may be stale neither grants, accepts nor votes, because it could contradict a fact that it has
+//     forgotten (Manager.checkMayGrantLocked, Manager.checkMayAccept, Manager.AppendPendingFacts). If it was merely not
+//     running, and no peer appears within 10 s, it normally allocates from its own space
+//     (freshness.allocationBlockage). It does not if it is ephemeral, and so may have been removed. Nor does it while a
+//     peer's tunnel sends packets, because a peer whose router is down still applies its rules for an address's former
+//     holder.
+//  3. A host that was removed stops allocating its former addresses before it confirms that (Manager.appendNext). No
+//     host accepts a grant while it writes a confirmation (Manager.appendMu).
 //  4. A takeover is refused beforehand if its facts would not fit into the new owner's oplog, because it would stay
 //     pending and block every base (takeover_room.go).
 //  5. A host drops obsolete facts only once its own oplog holds the base and its proof ([Manager.Obsolete]).
 //  6. Before it votes for a checkpoint or drops facts for one, a host shuts out the releases that cannot read one
-//     (Manager.prepareVotes, Manager.adoptCheckpoint). That is on disk first, and also rules out a rollback to them; see
-//     package mesh.
+//     (Manager.prepareVotes, Manager.adoptCheckpoint). That is on disk first, and also rules out a rollback to them;
+//     see package mesh.
 //
 // # Crashes, partitions and mixed releases
 //
@@ -95,9 +96,9 @@
 // member that owns less.
 //
 // After a restore, the first peer to answer may itself have missed this host's last grant. So the router records that
-// grant outside the state file, and a host that lacks it keeps treating its state as stale, and allocates nothing. That ends when the
-// grant is back in its oplog, or the recipient has synced with it, or was removed, reset or evicted. A rollback of the
-// whole disk defeats this; freshness_lastgrant.go lists the remaining risks.
+// grant outside the state file, and a host that lacks it keeps treating its state as stale, and allocates nothing. That
+// ends when the grant is back in its oplog, or the recipient has synced with it, or was removed, reset or evicted. A
+// rollback of the whole disk defeats this; freshness_lastgrant.go lists the remaining risks.
 //
 // In a partition, a host allocates what it owns and what reachable hosts grant. After that, its containers wait. A
 // decided takeover waits for the members on the other side, and so does the next base.
@@ -123,6 +124,7 @@
 //     [Manager.IsRemoved].
 //  3. In each reconciliation, call [Manager.AppendPendingFacts] and [Manager.Refresh], and then signal
 //     Options.Reconciled.
-//  4. Store what [Manager.Allocate] returns before a container uses it. Announce no address that is [Manager.UnusableAddrs].
+//  4. Store what [Manager.Allocate] returns before a container uses it. Announce no address that is
+//     [Manager.UnusableAddrs].
 //  5. Record [Manager.LastGrant] outside the state file, for the next router; see freshness_lastgrant.go.
 package addrspace

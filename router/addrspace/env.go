@@ -15,7 +15,11 @@ import (
 func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
 	alive, probation := map[ipam.HostID]bool{}, map[ipam.HostID]bool{}
-	env := ipam.Inputs{Observer: sp.abstainsLocked(ring.Ledger), Leaving: sp.leaving, Recipient: ipam.HostID(sp.recipient)}
+	env := ipam.Inputs{
+		Observer:  sp.abstainsLocked(ring.Ledger),
+		Leaving:   sp.leaving,
+		Recipient: ipam.HostID(sp.recipient),
+	}
 
 	// Leave out the hosts that vanished while joining, or every takeover would wait for them. They may not be forgotten
 	// yet, because they keep trying to join.
@@ -87,8 +91,8 @@ func (sp *Manager) deadSetLocked(ring *ringView, now time.Time) map[ipam.HostID]
 	return dead
 }
 
-// unmetLocked returns ipam.Inputs.NeverReached, which is nil unless this host has just joined. A host that has restarted waits as
-// usual, because takeovers did wait for it. mu is held.
+// unmetLocked returns ipam.Inputs.NeverReached, which is nil unless this host has just joined. A host that has
+// restarted waits as usual, because takeovers did wait for it. mu is held.
 func (sp *Manager) unmetLocked(ring *ringView) func(ipam.HostID) bool {
 	// By then, the hosts that it learned of on joining count as dead.
 	if !sp.opts.Fresh || time.Since(sp.presence.startedAt) >= 2*deadAfter {

@@ -48,8 +48,8 @@ func (sp *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
 	return expired
 }
 
-// autoRemovalsLocked returns the expired hosts whose takeovers fit into this host's oplog, for ipam.Inputs.Expired. mu is
-// held.
+// autoRemovalsLocked returns the expired hosts whose takeovers fit into this host's oplog, for ipam.Inputs.Expired. mu
+// is held.
 func (sp *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
 	// The second half of the oplog is left to the operator, who may have to resolve what blocks the takeovers.
 	if ring.removalsThatFit(maxLogToAccept) == 0 {

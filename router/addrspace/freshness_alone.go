@@ -31,8 +31,8 @@ func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage explains why the staleness stops allocations from this host's own space. It is zero if they may proceed,
-// which they normally do if this host was merely not running, and no peer has appeared within peerWait.
+// allocationBlockage explains why the staleness stops allocations from this host's own space. It is zero if they may
+// proceed, which they normally do if this host was merely not running, and no peer has appeared within peerWait.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}

@@ -62,7 +62,12 @@ func (in Init) initFact(self peer.ID) *ipam.Fact {
 	if in.seedCount < 2 && in.seedNames == nil {
 		return nil
 	}
-	return &ipam.Fact{By: ipam.HostID(self), Kind: ipam.FactInit, First: uint8(in.seedCount), Named: in.seedNames != nil}
+	return &ipam.Fact{
+		By:    ipam.HostID(self),
+		Kind:  ipam.FactInit,
+		First: uint8(in.seedCount),
+		Named: in.seedNames != nil,
+	}
 }
 
 // resolveSeeds resolves the seed hosts to members, and describes the names that it cannot resolve.

@@ -114,7 +114,8 @@ func (sp *Manager) checkTakeoversLocked() error {
 	}
 
 	// Only the last new owner may reclaim orphaned ranges, so they would be stranded if it were reset.
-	if orphaned, newOwner := ring.Ledger.OrphanedRanges(); len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
+	orphaned, newOwner := ring.Ledger.OrphanedRanges()
+	if len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
 		env := sp.envLocked(ring)
 		absent := slices.DeleteFunc(env.Hosts, func(o ipam.HostID) bool { return env.Alive(o) || ring.removed[o] })
 		return &api.Error{

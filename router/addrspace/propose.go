@@ -12,8 +12,8 @@ import (
 	"weft/router/payload"
 )
 
-// AppendPendingFacts appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets the
-// hosts on which nothing depends any more.
+// AppendPendingFacts appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets
+// the hosts on which nothing depends any more.
 func (sp *Manager) AppendPendingFacts() []error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()

@@ -34,7 +34,8 @@ func (h *cluster) reclaims() {
 	}
 }
 
-// A voter is off for minutes, while a worker that it knows is reset and a base is decided. It must not wait for that worker.
+// A voter is off for minutes, while a worker that it knows is reset and a base is decided. It must not wait for that
+// worker.
 //
 //weft:stage long-simulations
 func TestVoterMissesReset(t *testing.T) {

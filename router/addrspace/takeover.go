@@ -171,7 +171,8 @@ func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclie
 		r.mu.Unlock()
 		reason, tip := explainPending(ring, env, t)
 		return r.result, &api.Error{
-			Msg:        fmt.Sprintf("%s cannot take over from %s yet: %s", hostLabel(ring.State, t.To), r.label, reason),
+			Msg: fmt.Sprintf("%s cannot take over from %s yet: %s",
+				hostLabel(ring.State, t.To), r.label, reason),
 			HintText:   tip,
 			HTTPStatus: http.StatusConflict,
 		}
@@ -208,7 +209,8 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 					return r.reportDecided(ctx, ring)
 				}
 				return r.result, &api.Error{
-					Msg:        fmt.Sprintf("%s took over from %s at the same time", hostLabel(ring.State, t.To), r.label),
+					Msg: fmt.Sprintf("%s took over from %s at the same time",
+						hostLabel(ring.State, t.To), r.label),
 					HintText:   "nothing is left to do: `weft status ipam`",
 					HTTPStatus: http.StatusConflict,
 				}

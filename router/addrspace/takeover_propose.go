@@ -88,8 +88,8 @@ func notProposedError(argument, label string, refusals []string) error {
 	e := &api.Error{
 		Msg:        fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", label),
 		HTTPStatus: http.StatusConflict,
-		HintText: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the addresses " +
-			"of a host that still runs are allocated twice: weft rmpeer --force " + argument,
+		HintText: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the " +
+			"addresses of a host that still runs are allocated twice: weft rmpeer --force " + argument,
 	}
 	if len(refusals) > 0 {
 		e.Msg = fmt.Sprintf("cannot propose the removal of %s: %s", label, strings.Join(refusals, "; "))

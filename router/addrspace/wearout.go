@@ -29,7 +29,11 @@ func (v *ringView) checkInstancesLeft() error {
 	if v.Ledger.Instance() <= ipam.MaxInstance {
 		return nil
 	}
-	return &api.Error{Msg: "the voters have reached their limit of decisions", HintText: newMesh, HTTPStatus: http.StatusConflict}
+	return &api.Error{
+		Msg:        "the voters have reached their limit of decisions",
+		HintText:   newMesh,
+		HTTPStatus: http.StatusConflict,
+	}
 }
 
 // proofEntries returns the number of votes that prove the base. Every host that compacts its oplog keeps them all.

@@ -7,7 +7,8 @@ import (
 )
 
 // While the kernel refuses a filter table, package host leaves new interfaces unplugged: see host.Refusal. A caller
-// that can take an error gets one. Any other container stays attached but disconnected, and ApplyInterfaces connects it later.
+// that can take an error gets one. Any other container stays attached but disconnected, and ApplyInterfaces connects it
+// later.
 
 // applyAttached completes an attach by running a reconciliation, which writes the container's firewall rules and
 // routes. If the kernel refuses the rules, it returns an error, and undoes an attach that has connected new addresses.

@@ -156,7 +156,8 @@ func (h Handler) parseNames(req routerclient.NameRequest) (ips []netip.Addr, fqd
 			return nil, "", &api.Error{
 				Err:        err,
 				HTTPStatus: http.StatusBadRequest,
-				HintText:   "names consist of letters, digits and hyphens, within " + h.Domain + "; *.NAME is a wildcard",
+				HintText: "names consist of letters, digits and hyphens, within " + h.Domain +
+					"; *.NAME is a wildcard",
 			}
 		}
 	}

@@ -133,7 +133,11 @@ func (r *resolver) checkUsable(ctx context.Context) error {
 }
 
 func cannotResolve(reason, tip string) error {
-	return &api.Error{Msg: "this host cannot resolve mesh names: " + reason, HintText: tip, HTTPStatus: http.StatusConflict}
+	return &api.Error{
+		Msg:        "this host cannot resolve mesh names: " + reason,
+		HintText:   tip,
+		HTTPStatus: http.StatusConflict,
+	}
 }
 
 // isServer reports whether a word has the form ADDRESS[:PORT][%INTERFACE][#NAME].

@@ -30,8 +30,8 @@
 //  1. The router starts, with --resume or without arguments. [Resolve] finds a token but no Genesis, and
 //     192.0.2.1:6783 in the recovery file. It sets Membership.Lost, and borrows that address as a target. If it knew no
 //     host at all, the launch would fail, and ask for `weft launch --resume HOST`.
-//  2. The host joins as any host does. Its peers return its own oplog, and with that its address space. Package addrspace
-//     uses [Membership.LastGrant] to tell whether that copy is recent enough.
+//  2. The host joins as any host does. Its peers return its own oplog, and with that its address space. Package
+//     addrspace uses [Membership.LastGrant] to tell whether that copy is recent enough.
 //  3. Package attach adopts the addresses of running containers, and reads the Docker networks and access rules from
 //     their own files.
 //  4. The router drops the borrowed target. Until it restarts, status lists what peers cannot restore: see
@@ -54,7 +54,7 @@
 //
 // # What the caller must do
 //
-// Call UseInvitation and then Resolve. If the host is a newcomer, call mesh.ClearMembership. Call Commit once the host has
-// passed its checks, and before any peer can learn of it. Call [SaveGenesis] when it has joined, and keep the recovery
-// file current with [WriteRecovery], except while the state may be stale.
+// Call UseInvitation and then Resolve. If the host is a newcomer, call mesh.ClearMembership. Call Commit once the host
+// has passed its checks, and before any peer can learn of it. Call [SaveGenesis] when it has joined, and keep the
+// recovery file current with [WriteRecovery], except while the state may be stale.
 package membership

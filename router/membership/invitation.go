@@ -53,7 +53,11 @@ func UseInvitation(ctx context.Context, opts Options) (string, error) {
 		return opts.Token, err
 	}
 	if opts.Token, err = mesh.Redeem(ctx, nil, id, token, mesh.RedeemTimeout); err != nil {
-		return opts.Token, &api.Error{Err: err, HintText: invitationTip(token.Endpoints, err), HTTPStatus: http.StatusConflict}
+		return opts.Token, &api.Error{
+			Err:        err,
+			HintText:   invitationTip(token.Endpoints, err),
+			HTTPStatus: http.StatusConflict,
+		}
 	}
 	return opts.Token, nil
 }

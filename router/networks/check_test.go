@@ -330,7 +330,8 @@ func TestCheckReturning(t *testing.T) {
 	}
 }
 
-// An idle network, as during the restart of its only container, yields unless it exists on another host too, and has no conflict.
+// An idle network, as during the restart of its only container, yields unless it exists on another host too, and has no
+// conflict.
 func TestSideOfSplitNetworkStays(t *testing.T) {
 	m := newTestMesh(t, whole)
 	m.join().up("blog")

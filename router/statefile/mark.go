@@ -97,8 +97,8 @@ func Open(stateDir, runDir string) (*File, error) {
 	return f, nil
 }
 
-// determineStaleness decides at startup whether the state may be stale, by comparing the state file with the mark that the
-// last router left in the run directory.
+// determineStaleness decides at startup whether the state may be stale, by comparing the state file with the mark that
+// the last router left in the run directory.
 func (f *File) determineStaleness() error {
 	stored, err := f.Load(bucket)
 	if err != nil {

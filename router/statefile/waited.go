@@ -11,8 +11,8 @@ import (
 const waitedSuffix = ".waited"
 
 // RecordWait records that this host has waited long enough for a peer to confirm its state. After a restart, the state
-// is still possibly stale, but Staleness reports that it has been so for long. RecordWait does nothing if the state is up
-// to date, new or contradicted.
+// is still possibly stale, but Staleness reports that it has been so for long. RecordWait does nothing if the state is
+// up to date, new or contradicted.
 func (f *File) RecordWait() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -22,8 +22,8 @@ const (
 	recentJoinAge = 90 * time.Second
 )
 
-// UDPBlockedHosts returns, for each live host without a tunnel, a message naming the UDP ports to open. Joins use TCP and
-// gossip travels via other hosts, so a firewall that blocks UDP would otherwise go unnoticed.
+// UDPBlockedHosts returns, for each live host without a tunnel, a message naming the UDP ports to open. Joins use TCP
+// and gossip travels via other hosts, so a firewall that blocks UDP would otherwise go unnoticed.
 func (t *Manager) UDPBlockedHosts(st *mesh.State) map[peer.ID]string {
 	out := map[peer.ID]string{}
 	now := time.Now()

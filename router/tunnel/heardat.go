@@ -6,7 +6,8 @@ import (
 	"weft/peer"
 )
 
-// HeardAt returns the IP address at which each host with a direct tunnel was last heard. See mesh.Options.ObservedAddrs.
+// HeardAt returns the IP address at which each host with a direct tunnel was last heard. See
+// mesh.Options.ObservedAddrs.
 func (t *Manager) HeardAt() map[peer.ID]netip.Addr {
 	t.mu.Lock()
 	defer t.mu.Unlock()

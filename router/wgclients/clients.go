@@ -104,9 +104,10 @@ type Registry struct {
 func New(opts Options) (*Registry, error) {
 	all, err := statedb.LoadJSON[Client](opts.File, bucket, func(name string, err error) error {
 		return &api.Error{
-			Msg:      fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
-			Err:      err,
-			HintText: "restore STATE-DIR from a backup, or remove this host with `weft reset --force` and launch it again",
+			Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
+			Err: err,
+			HintText: "restore STATE-DIR from a backup, or remove this host with " +
+				"`weft reset --force` and launch it again",
 		}
 	})
 	if err != nil {

@@ -143,7 +143,8 @@ func (g Gateway) parseName(text string) (string, error) {
 
 	if g.Names[name] {
 		return "", &api.Error{
-			Msg:        fmt.Sprintf("the name %s is in use, and the client would share its traffic and its access", name),
+			Msg: fmt.Sprintf("the name %s is in use, and the client would share its traffic and its access",
+				name),
 			HintText:   "choose another name; `weft status dns` lists those in use, except those of stopped containers",
 			HTTPStatus: http.StatusConflict,
 		}

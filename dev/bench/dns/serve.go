@@ -54,7 +54,8 @@ func serve(kind, hosts string) error {
 	for sc := bufio.NewScanner(f); sc.Scan(); {
 		addr, name, _ := strings.Cut(sc.Text(), " ")
 		if err := edit.Add(
-			dns.Record{Name: name, Addr: netip.MustParseAddr(addr), ContainerID: "0123456789ab", Host: "k3v7q2m5x4n6p8r9"},
+			dns.Record{Name: name, Addr: netip.MustParseAddr(addr), ContainerID: "0123456789ab",
+				Host: "k3v7q2m5x4n6p8r9"},
 		); err != nil {
 			return err
 		}

@@ -1,5 +1,5 @@
-// Package kubepolicy loads the Kubernetes NetworkPolicy that weft-kube has compiled for this node, and adds it to the plan.
-// platform/kube/netpol compiles it, and package host enforces it. The package starts no goroutine.
+// Package kubepolicy loads the Kubernetes NetworkPolicy that weft-kube has compiled for this node, and adds it to the
+// plan. platform/kube/netpol compiles it, and package host enforces it. The package starts no goroutine.
 package kubepolicy
 
 import (

@@ -369,8 +369,8 @@ func (m *model) check() {
 	}
 }
 
-// In any order of calls, no call fails unless a restart of the router has interrupted an operation, addresses are unique,
-// a named container gets its addresses back, and nothing remains once the containers are removed.
+// In any order of calls, no call fails unless a restart of the router has interrupted an operation, addresses are
+// unique, a named container gets its addresses back, and nothing remains once the containers are removed.
 func TestCallOrders(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &model{t: t, driver: newDriver(), named: rapid.Bool().Draw(t, "named")}

@@ -193,7 +193,12 @@ func (ex *Explainer) sourceEnds(ctx context.Context, p access.Plan, st *mesh.Sta
 		v, err := ex.verdictOf(ctx, p, h, query{})
 		if err != nil {
 			tip := "weft doctor " + shell.Quote(name)
-			return nil, &api.Error{Msg: "cannot query " + name, Err: err, HintText: tip, HTTPStatus: http.StatusServiceUnavailable}
+			return nil, &api.Error{
+				Msg:        "cannot query " + name,
+				Err:        err,
+				HintText:   tip,
+				HTTPStatus: http.StatusServiceUnavailable,
+			}
 		}
 
 		var own []end

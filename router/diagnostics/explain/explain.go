@@ -254,7 +254,9 @@ func (o origin) noAnswerResult(st *mesh.State) doctor.Result {
 // explainAt returns doctor's results for the connections to one target on the mesh. It asks the hosts of both ends for
 // their verdicts, which say how each treats the connection, and combines those. It probes the target if the rules allow
 // that.
-func (ex *Explainer) explainAt(ctx context.Context, p access.Plan, st *mesh.State, c connection, t end) []doctor.Result {
+func (ex *Explainer) explainAt(
+	ctx context.Context, p access.Plan, st *mesh.State, c connection, t end,
+) []doctor.Result {
 	owner, known := ex.hostOf(p, st, t.addr)
 	// No host owns the address, so this host's verdict will say that no container has it.
 	if !known {

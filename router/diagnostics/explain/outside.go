@@ -58,7 +58,8 @@ func (ex *Explainer) judgeExits(ctx context.Context, p access.Plan, cfg host.Con
 	// already, and is not translated again.
 	hostNets, err := ex.opts.HostLocal()
 	localIndex := slices.IndexFunc(hostNets, func(l netip.Prefix) bool { return l.Contains(q.Target) })
-	isNodeAddr := q.Target == host.BridgeAddr || slices.Contains(hostNets, netip.PrefixFrom(q.Target, q.Target.BitLen()))
+	isNodeAddr := q.Target == host.BridgeAddr ||
+		slices.Contains(hostNets, netip.PrefixFrom(q.Target, q.Target.BitLen()))
 	if err == nil && !q.Backend {
 		ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
 		defer cancel()

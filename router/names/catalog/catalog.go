@@ -171,8 +171,8 @@ func listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {
 		return nil, &api.Error{
 			Msg: "cannot serve the catalog",
 			Err: err,
-			HintText: fmt.Sprintf("find the other program with `ss -ltnp sport = %d` and bind it to a specific address, "+
-				"or launch without --catalog", addr.Port()),
+			HintText: fmt.Sprintf("find the other program with `ss -ltnp sport = %d` and bind it to a "+
+				"specific address, or launch without --catalog", addr.Port()),
 			HTTPStatus: http.StatusConflict,
 		}
 	}

@@ -71,7 +71,11 @@ func storeLeases(file statedb.Store, p plan) error {
 	}
 
 	if err := file.Apply(bucket, put, stringers.Strings(p.del)); err != nil {
-		return &api.Error{Msg: "cannot store its address", Err: err, HintText: "check the disk of weft's state directory"}
+		return &api.Error{
+			Msg:      "cannot store its address",
+			Err:      err,
+			HintText: "check the disk of weft's state directory",
+		}
 	}
 	return nil
 }

@@ -127,7 +127,8 @@ func (l *oplogs) obtainSpace(i int) (drafts []oplog.Draft, err error) {
 		at := whole.Addr().As4()
 		at[1] += byte(11 + i) // a sixteenth each, in the top quarter
 		reserve := netip.PrefixFrom(netip.AddrFrom4(at), whole.Bits()+4)
-		gift, err = l.grantLocked([]ipam.Grant{{Prefix: reserve, From: l.grants[0].To, To: ipam.HostID(id), Version: 2}})
+		gift, err = l.grantLocked([]ipam.Grant{{Prefix: reserve, From: l.grants[0].To, To: ipam.HostID(id),
+			Version: 2}})
 	} else {
 		gift, err = l.grantLocked(l.donationLocked(id, whole))
 	}
