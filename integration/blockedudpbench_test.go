@@ -19,7 +19,6 @@ func TestBlockedUDPBench(t *testing.T) {
 	rounds := testenv.Size(t, 7)
 	netlab.Require(t, "root", "nft", "ping", "git", "go")
 	lab := newLab(t)
-	latest := releases[len(releases)-1]
 
 	pairs := []struct {
 		name, path, binary string
@@ -28,7 +27,7 @@ func TestBlockedUDPBench(t *testing.T) {
 	}{
 		{name: "direct", path: "direct"},
 		{name: "UDP blocked", path: "tcp"},
-		{name: "UDP blocked, " + latest, path: "tcp", binary: released(t, latest)},
+		{name: "UDP blocked, " + latestRelease, path: "tcp", binary: released(t, latestRelease)},
 	}
 	for i := range pairs {
 		p := &pairs[i]
@@ -56,7 +55,7 @@ func TestBlockedUDPBench(t *testing.T) {
 	direct, previous := pairs[0], pairs[2]
 	for _, p := range pairs {
 		fmt.Printf("%-20s %s Mbit/s, %.2f of direct, %.2f of %s; ping %s ms\n", p.name, measure.SpreadOf(p.mbits).Format(0),
-			middleRatio(p.mbits, direct.mbits), middleRatio(p.mbits, previous.mbits), latest,
+			middleRatio(p.mbits, direct.mbits), middleRatio(p.mbits, previous.mbits), latestRelease,
 			measure.SpreadOf(p.pingMillis).Format(2))
 	}
 }

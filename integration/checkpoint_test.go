@@ -133,7 +133,7 @@ func TestFirstCheckpoint(t *testing.T) {
 	}
 }
 
-// TestNoCheckpointInEarlierMesh gives a mesh of release 0.10.0 the same history. It can still be rolled back.
+// TestNoCheckpointInEarlierMesh gives a mesh of release 0.10.0 the same history. It makes no checkpoint.
 //
 //weft:stage checkpoints
 func TestNoCheckpointInEarlierMesh(t *testing.T) {
@@ -143,7 +143,7 @@ func TestNoCheckpointInEarlierMesh(t *testing.T) {
 	old := released(t, release0100)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	first := hs[0]
-	install(t, old, hs...)
+	install(t, old, first)
 	do(t, first, "launch")
 	a := attachWorkload(t, first, "a")
 	writeHistory(t, first, func(w *history.Writer) {
@@ -159,24 +159,14 @@ func TestNoCheckpointInEarlierMesh(t *testing.T) {
 	says(t, first, time.Minute, listNotices, wearWarning, "new mesh")
 
 	join(t, hs[1], do(t, first, "token"))
-	install(t, old, first)
-	killRouter(t, first)
-	do(t, first, "launch")
 	oneMesh(t, a, attachWorkload(t, hs[1], "b"))
+	hasNoCheckpoint(t, hs...)
 }
 
 var (
 	listNotices    = []string{"report", "-f", "{{.Router.Notices}}"}
 	showCheckpoint = []string{"report", "-f", "{{.IPAM.Checkpoint}}"}
 )
-
-// uninstallRelease undoes install on a host whose router is not running.
-func uninstallRelease(t *testing.T, h *netlab.Host) {
-	t.Helper()
-	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil {
-		t.Fatalf("%s: %v\n%s", h.Name(), err, stderr)
-	}
-}
 
 func hasNoCheckpoint(t *testing.T, hs ...*netlab.Host) {
 	t.Helper()

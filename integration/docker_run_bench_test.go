@@ -81,7 +81,6 @@ func TestReleaseRunBench(t *testing.T) {
 	rounds := testenv.Size(t, 24)
 	netlab.Require(t, "root", "docker", "git", "go")
 	const services = 10
-	latest := releases[len(releases)-1]
 	lab := newLab(t)
 
 	var runs, ups, downs []*trial
@@ -89,7 +88,7 @@ func TestReleaseRunBench(t *testing.T) {
 		h := newHosts(t, lab, netlab.HostOptions{Docker: true}, name+"1")[0]
 		peer := newHosts(t, lab, netlab.HostOptions{}, name+"2")[0]
 		if name == "old" {
-			install(t, released(t, latest), h, peer)
+			install(t, released(t, latestRelease), h, peer)
 		}
 		withNetwork(t, []*netlab.Host{h})
 		join(t, peer, do(t, h, "token"))
@@ -110,7 +109,7 @@ func TestReleaseRunBench(t *testing.T) {
 		ratio := float64(trials[1].median()) / float64(trials[0].median())
 		fmt.Printf(row, what, trials[0], trials[1], fmt.Sprintf("%.2f", ratio))
 	}
-	fmt.Printf(row, "median (range) in ms", latest, "this build", "ratio")
+	fmt.Printf(row, "median (range) in ms", latestRelease, "this build", "ratio")
 	compare("run --rm", runs)
 	compare(fmt.Sprintf("compose up, %d services", services), ups)
 	compare(fmt.Sprintf("compose down, %d services", services), downs)

@@ -11,14 +11,14 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestFirewallReload takes access rules through an upgrade, flushes of the ruleset, a crash, a downgrade and a reset.
+// TestFirewallReload takes access rules through an upgrade from 0.3.0, flushes of the ruleset, a crash, a rollback to
+// the latest release, and a reset.
 //
 //weft:stage kernel-access
 func TestFirewallReload(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "nft")
-	old := released(t, release030)
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
-	install(t, old, h)
+	install(t, released(t, release030), h)
 	launchMesh(t, []*netlab.Host{h})
 	db, api, other := attachWorkload(t, h, "db"), attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
 	db.servesPorts(t, 5432)
@@ -61,13 +61,11 @@ func TestFirewallReload(t *testing.T) {
 	}
 	stop()
 
-	killRouter(t, h)
-	install(t, old, h)
-	do(t, h, "launch", "--resume")
+	rollBack(t, h)
 	do(t, h, "attach", "--allow", "other:5000-6000", db.container)
 	holds(t, "downgraded", denied(api, db.addr+":5432"), allowed(other, db.addr+":5432"))
 	if log := sh(t, h, "cat /run/weft/router.log"); strings.Contains(log, "write table") {
-		t.Errorf("release 0.3.0 cannot write to the tables:\n%s", log)
+		t.Errorf("the latest release cannot write to the tables:\n%s", log)
 	}
 
 	upgrade(t, h)

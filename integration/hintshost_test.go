@@ -185,7 +185,7 @@ func TestHintsInVM(t *testing.T) {
 			"/bin/sh":                          "/bin/dash",
 			"/lib/systemd":                     "/lib/systemd",
 			"/usr/bin/weft":                    weft,
-			"/hints/weft.old":                  released(t, release030),
+			"/hints/weft.old":                  released(t, latestRelease),
 			"/etc/systemd/system/weft.service": "../packaging/weft.service",
 			"/hints":                           "testdata/hints",
 		},

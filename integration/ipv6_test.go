@@ -92,7 +92,7 @@ func (c inspected) startedDualStack(t *testing.T, prefix netip.Prefix) {
 	}
 }
 
-// Dual-stack networks work between the current Docker release and an old one, in a mesh with a host that has no IPv6.
+// Dual-stack networks work between the current Docker release and an old one.
 //
 //weft:stage kernel-features
 func TestIPv6(t *testing.T) {
@@ -102,7 +102,6 @@ func TestIPv6(t *testing.T) {
 		netlab.Require(t, "old-docker")
 	}
 
-	oldWeft := released(t, release030)
 	lab := newLab(t)
 	newHost := func(name, addr string, o netlab.HostOptions) *netlab.Host {
 		o.Addr6 = netip.MustParsePrefix(addr)
@@ -112,22 +111,18 @@ func TestIPv6(t *testing.T) {
 		newHost("host1", "2001:db8:48::1/64", netlab.HostOptions{Docker: true}),
 		newHost("host2", "2001:db8:48::2/64", netlab.HostOptions{Docker: true, OldDocker: oldDocker}),
 	}
-	old := newHost("old", "2001:db8:48::3/64", netlab.HostOptions{})
+	outside := newHost("outside", "2001:db8:48::3/64", netlab.HostOptions{})
 
 	allowIPv6Forwarding(t, hs...)
 	withNetwork(t, hs)
 	customize(t, hs[0])
-	if err := old.WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	sh(t, old, oldWeft+" launch --no-port-mapping --token-file /run/token")
-	waitPeers(t, hs[0], hs[1], old)
+	waitPeers(t, hs...)
 
 	t.Run("compose", func(t *testing.T) { testIPv6Compose(t, lab, hs) })
-	t.Run("launch", func(t *testing.T) { testIPv6Launch(t, hs, old, oldWeft) })
+	t.Run("launch", func(t *testing.T) { testIPv6Launch(t, hs) })
 	t.Run("refusals", func(t *testing.T) { testIPv6Refusals(t, hs[0]) })
 	t.Run("foreign source", func(t *testing.T) { testForeignSource(t, hs[0]) })
-	t.Run("egress", func(t *testing.T) { testIPv6Egress(t, hs[0], old) })
+	t.Run("egress", func(t *testing.T) { testIPv6Egress(t, hs[0], outside) })
 }
 
 // testIPv6Compose runs a dual-stack project and an IPv4-only one, with the same names, on hosts without --ipv6.
@@ -203,7 +198,7 @@ func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
 }
 
 // testIPv6Launch enables and disables --ipv6 while containers run.
-func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft string) {
+func testIPv6Launch(t *testing.T, hs []*netlab.Host) {
 	run := func(h *netlab.Host, name string) inspected {
 		docker(t, h, "run", "-d", "--name", name, "--network", "weft", "busybox", "sh", "-c", ipv6Server)
 		t.Cleanup(func() { docker(t, h, "rm", "-f", name) })
@@ -255,15 +250,6 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	if out := do(t, hs[0], "ps"); strings.Contains(out, "::") {
 		t.Errorf("weft ps has more than Weave Net's fields:\n%s", out)
 	}
-
-	legacy, err := old.Workload("legacy")
-	if err != nil {
-		t.Fatal(err)
-	}
-	sh(t, old, fmt.Sprintf("%s attach netns:%s; %[1]s dns-add netns:%[2]s -h legacy.weft.local", oldWeft, legacy.NetNSPath()))
-	answers(t, client, " 0% packet loss", "ping", "-c", "1", "-W", "2", "legacy.weft.local")
-	client.resolvesTo(t, "legacy AAAA")
-	answers(t, legacy, "^"+server.addr+"$", "dig", "+short", "@169.254.53.1", "nginx.weft.local", "A", "nginx.weft.local", "AAAA")
 
 	relaunch(hs[0], "--ipv6=false")
 	client.resolvesTo(t, "nginx AAAA")

@@ -98,29 +98,27 @@ func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 }
 
 // TestMulticast checks that multicast and broadcast reach the subscribers in the sender's subnet on other hosts. They
-// must not reach other subnets, hosts without group members, or hosts of an earlier release.
+// must not reach other subnets, or hosts without group members.
 //
 //weft:stage kernel-features
 func TestMulticast(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "tcpdump", systemdResolved+"/lib/systemd/systemd-resolved")
 	lab := newLab(t)
-	hs := newHosts(t, lab, netlab.HostOptions{}, "ada", "bob", "eve", "old")
-	ada, bob, eve, old := hs[0], hs[1], hs[2], hs[3]
-	install(t, released(t, release010), old)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "ada", "bob", "eve")
+	ada, bob, eve := hs[0], hs[1], hs[2]
 	launchMesh(t, hs)
-	a, b, e, o := attachWorkload(t, ada, "a"), attachWorkload(t, bob, "b"), attachWorkload(t, eve, "e"), attachWorkload(t, old, "o")
+	a, b, e := attachWorkload(t, ada, "a"), attachWorkload(t, bob, "b"), attachWorkload(t, eve, "e")
 	apart := attachWorkload(t, bob, "apart")
 	do(t, bob, "detach", apart.container)
 	do(t, bob, "attach", "net:10.41.9.0/24", apart.container)
 	waitPeers(t, hs...)
 
 	toEve := overheard(t, eve, "weftwg", "udp port 6799 or ip6[6] = 44") // 44 is an IPv6 fragment
-	toOld := overheard(t, old, "weftwg", "udp port 6799")
 	atE := overheard(t, e, "ethwe", "arp or ip")
 
 	const group = "239.1.2.3:7000"
 	near, far := a.listens(t, "239.1.2.3", 7000), b.listens(t, "239.1.2.3", 7000)
-	other, old7 := apart.listens(t, "239.1.2.3", 7000), o.listens(t, "239.1.2.3", 7000)
+	other := apart.listens(t, "239.1.2.3", 7000)
 	a.tells(t, group, "first", far)
 	for _, size := range []int{1392, 1400, 8000} { // a full packet, and fragments
 		a.tells(t, group, strings.Repeat("x", size), far)
@@ -184,12 +182,6 @@ func TestMulticast(t *testing.T) {
 	}
 	if other.hears("first", 50*time.Millisecond) || otherAll.hears("to the subnet", 50*time.Millisecond) {
 		t.Error("another subnet receives the datagrams")
-	}
-	if out := toOld.Log(); old7.hears("first", 50*time.Millisecond) || strings.Contains(out, ".6799") {
-		t.Errorf("a host without multicast support receives it:\n%s", out)
-	}
-	if log, err := old.ReadFile("/run/weft/router.log"); err != nil || strings.Contains(string(log), "msg=rejected") {
-		t.Errorf("the old host rejects something: %v\n%s", err, log)
 	}
 
 	t.Run("mDNS", func(t *testing.T) {

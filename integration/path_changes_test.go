@@ -20,16 +20,12 @@ import (
 var lanAddrs = [2]string{"10.97.0.1", "10.97.0.2"}
 
 // twoLinks returns two hosts that are connected by eth0, which is slow and has the given MTU, and by a fast interface
-// named lan. Their default routes use lan if lanFirst is true, so that they advertise it first. The second host runs
-// an earlier release unless release is empty.
-func twoLinks(t *testing.T, mtu int, lanFirst bool, release string) []*netlab.Host {
+// named lan. Their default routes use lan if lanFirst is true, so that they advertise it first.
+func twoLinks(t *testing.T, mtu int, lanFirst bool) []*netlab.Host {
 	t.Helper()
 	netlab.Require(t, "root", "busybox", "dig", "nft")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "ada", "bob")
-	if release != "" {
-		install(t, released(t, release), hs[1])
-	}
 
 	// The PID of this process names the namespace.
 	inside, err := hs[1].Start("netns", "sleep", "3600")
@@ -194,15 +190,14 @@ func (w *workload) hasLink(t *testing.T, mtu, ipv6 int) {
 func TestNarrowPathIsLeft(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
-		name, release string
-		stillDropped  string // after the repair
+		name         string
+		stillDropped string // after the repair
 	}{
-		{"bulk traffic", "", noPacket},
-		{"earlier release", release060, noPacket},
-		{"no TCP", "", "meta l4proto tcp"}, // as between two NATs
+		{"bulk traffic", noPacket},
+		{"no TCP", "meta l4proto tcp"}, // as between two NATs
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			hs := twoLinks(t, 1280, true, tc.release)
+			hs := twoLinks(t, 1280, true)
 			allowIPv6Forwarding(t, hs...)
 			do(t, hs[0], "launch", "--ipv6", "--no-port-mapping")
 			join(t, hs[1], do(t, hs[0], "token"), "--ipv6", "--no-port-mapping", lanAddrs[0])
@@ -254,22 +249,22 @@ func TestWithdrawnAddressIsLeft(t *testing.T) {
 	t.Parallel()
 	set := func(t *testing.T, hs []*netlab.Host, i int) { do(t, hs[i], "set", "--advertise-address", lanAddrs[i]) }
 	for _, tc := range []struct {
-		name, release string
-		mtu           int
-		withdraw      func(*testing.T, []*netlab.Host)
+		name     string
+		mtu      int
+		withdraw func(*testing.T, []*netlab.Host)
 	}{
-		{"on both hosts", "", 1500, func(t *testing.T, hs []*netlab.Host) {
+		{"on both hosts", 1500, func(t *testing.T, hs []*netlab.Host) {
 			set(t, hs, 0)
 			set(t, hs, 1)
 		}},
-		{"on an earlier release", release060, 1500, func(t *testing.T, hs []*netlab.Host) { set(t, hs, 1) }},
-		{"as doctor advises", "", 1280, func(t *testing.T, hs []*netlab.Host) {
+		{"on one host", 1500, func(t *testing.T, hs []*netlab.Host) { set(t, hs, 1) }},
+		{"as doctor advises", 1280, func(t *testing.T, hs []*netlab.Host) {
 			command := hintFor(t, hs[0], weft+" doctor", "through the interface eth0", "weft set")
 			runHint(t, hs[1], strings.Replace(command, "ADDRESS,…", lanAddrs[1], 1))
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			hs := twoLinks(t, tc.mtu, false, tc.release)
+			hs := twoLinks(t, tc.mtu, false)
 			// The hosts join over both links, so the tunnel could otherwise begin on either.
 			dropOnLAN(t, hs, "")
 			launchMesh(t, hs, "--no-port-mapping")

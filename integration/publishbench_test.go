@@ -101,8 +101,7 @@ func newPublishLab(t *testing.T) *publishLab {
 	l := &publishLab{client: newHosts(t, lab, netlab.HostOptions{}, "client")[0]}
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, "plain", "current", "restricted", "released")
 	plain, current, restricted, old := hs[0], hs[1], hs[2], hs[3]
-	latest := releases[len(releases)-1]
-	install(t, released(t, latest), old)
+	install(t, released(t, latestRelease), old)
 
 	publishWithWeft := func(name string, h *netlab.Host, flags ...string) publisher {
 		withNetwork(t, []*netlab.Host{h})
@@ -120,11 +119,11 @@ func newPublishLab(t *testing.T) *publishLab {
 	}
 	l.weft = publishWithWeft("weft", current)
 	l.restricted = publishWithWeft("weft, access rules", restricted, "--label", "weft.allow=published:80")
-	l.lastRelease = publishWithWeft("weft "+latest, old)
+	l.lastRelease = publishWithWeft("weft "+latestRelease, old)
 
 	// A second host of the same release joins each mesh, and has the backend of a second port.
 	homes := newHosts(t, lab, netlab.HostOptions{}, "home", "released-home")
-	install(t, released(t, latest), homes[1])
+	install(t, released(t, latestRelease), homes[1])
 	publishRemote := func(p publisher, front, home *netlab.Host) publisher {
 		join(t, home, do(t, front, "token"), front.Addr().String())
 		backend := attachWorkload(t, home, "far")

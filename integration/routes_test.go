@@ -114,12 +114,12 @@ func openEcho(t *testing.T, lan *netlab.Host, from doer) (echo func(limit time.D
 	}
 }
 
-// routeLab has a LAN behind office1 and office2, a host that accepts routes, and one of release 0.3.0.
+// routeLab has a LAN behind office1 and office2, a host that accepts routes, and one that does not.
 type routeLab struct {
 	*netlab.Lab
-	cloud, office1, office2, old, lan *netlab.Host
-	app, apart, local                 *workload // local is on office1
-	laptop                            *device   // a client of cloud
+	cloud, office1, office2, other, lan *netlab.Host
+	app, apart, local                   *workload // local is on office1
+	laptop                              *device   // a client of cloud
 }
 
 // TestRoutes reaches a LAN behind two gateways. It needs no Docker, so that it also runs on kernel WireGuard.
@@ -127,10 +127,9 @@ type routeLab struct {
 //weft:stage kernel-features
 func TestRoutes(t *testing.T) {
 	netlab.Require(t, "root", "bash", "busybox", "dig", "mount", "nft", "ping", "wg", "wg-quick")
-	old := released(t, "0.3.0")
 	lab := newLab(t)
-	hs := newHosts(t, lab, netlab.HostOptions{}, "cloud", "office1", "office2", "old")
-	l := &routeLab{Lab: lab, cloud: hs[0], office1: hs[1], office2: hs[2], old: hs[3]}
+	hs := newHosts(t, lab, netlab.HostOptions{}, "cloud", "office1", "office2", "other")
+	l := &routeLab{Lab: lab, cloud: hs[0], office1: hs[1], office2: hs[2], other: hs[3]}
 	l.lan = newLAN(t, lab, l.office1, l.office2)
 	for _, h := range hs {
 		sh(t, h, "sysctl -qw net.ipv4.ip_forward=0")
@@ -140,7 +139,7 @@ func TestRoutes(t *testing.T) {
 	launchMesh(t, hs[:3], "--accept-routes", "--dns-forward", "office.lan="+lanMachine)
 	customize(t, l.cloud, l.office1)
 	serveLANNames(t, l.lan)
-	sh(t, l.old, fmt.Sprintf("%s launch --no-port-mapping --token %s %v", old, do(t, l.cloud, "token"), l.cloud.Addr()))
+	join(t, l.other, do(t, l.cloud, "token"), "--no-port-mapping", l.cloud.Addr().String())
 	waitPeers(t, hs...)
 
 	// An exposure diverts the host's own routes to the mesh.
@@ -196,13 +195,9 @@ func (l *routeLab) reaches(t *testing.T) {
 		t.Errorf("weft doctor:\n%s", out)
 	}
 
-	w, err := l.old.Workload("legacy")
-	if err != nil {
-		t.Fatal(err)
-	}
-	legacy := sh(t, l.old, released(t, "0.3.0")+" attach netns:"+w.NetNSPath())
-	l.app.eventuallyPings(t, lastLine(legacy), 1)
-	cannotConnect(t, w, "a container of release 0.3.0", lanMachine)
+	w := attachWorkload(t, l.other, "elsewhere")
+	l.app.eventuallyPings(t, w.addr, 1)
+	cannotConnect(t, w, "a container on a host that accepts no routes", lanMachine)
 }
 
 // confines plays a container with NET_ADMIN, and then a host that ignores the rules.
@@ -243,17 +238,17 @@ func (l *routeLab) confines(t *testing.T) {
 func (l *routeLab) keepsLANOut(t *testing.T) {
 	const spoofed = "10.32.9.9"
 	sh(t, l.lan, "ip route add 10.32.0.0/12 via 192.168.1.1; ip addr add "+spoofed+"/32 dev lo; "+
-		fmt.Sprintf("ip route add %v via 192.168.1.1", l.old.Addr()))
+		fmt.Sprintf("ip route add %v via 192.168.1.1", l.other.Addr()))
 	sinks := []func(){
-		udpSink(t, l.app, "app", 5000), udpSink(t, l.local, "local", 5000), udpSink(t, l.old, "another network", 5000),
+		udpSink(t, l.app, "app", 5000), udpSink(t, l.local, "local", 5000), udpSink(t, l.other, "another network", 5000),
 	}
 
 	for _, from := range []string{lanMachine, spoofed} {
-		for _, to := range []string{l.app.addr, l.local.addr, l.old.Addr().String()} {
+		for _, to := range []string{l.app.addr, l.local.addr, l.other.Addr().String()} {
 			sendDatagram(t, l.lan, from, to+":5000")
 		}
 	}
-	sh(t, l.lan, fmt.Sprintf("ip route del 10.32.0.0/12; ip route del %v; ip addr del %s/32 dev lo", l.old.Addr(), spoofed))
+	sh(t, l.lan, fmt.Sprintf("ip route del 10.32.0.0/12; ip route del %v; ip addr del %s/32 dev lo", l.other.Addr(), spoofed))
 	seenAs(t, l.app, lanMachine, "192.168.1.1")
 	for _, silent := range sinks {
 		silent()
@@ -289,7 +284,7 @@ func (l *routeLab) survivesRestarts(t *testing.T) {
 		killRouter(t, h)
 		seenAs(t, l.app, lanMachine, "192.168.1.1")
 		do(t, h, "launch", "--resume")
-		waitPeers(t, l.cloud, l.office1, l.office2, l.old)
+		waitPeers(t, l.cloud, l.office1, l.office2, l.other)
 		if err := echo(time.Minute); err != nil {
 			t.Fatalf("after a restart of %s: %v", h.Name(), err)
 		}

@@ -125,13 +125,13 @@ func (l *routeLab) besideVPN(t *testing.T) {
 	do(t, client, "launch", "--resume")
 	bothWork()
 	vpn(server, "down")
-	waitPeers(t, l.cloud, l.office1, l.office2, l.old)
+	waitPeers(t, l.cloud, l.office1, l.office2, l.other)
 	do(t, l.office2, "expose", "--route", lanPrefix)
 }
 
 // avoidsStandby begins and ends with office2 in use.
 func (l *routeLab) avoidsStandby(t *testing.T) {
-	sh(t, l.office2, fmt.Sprintf("ip route add default via %v; ip addr flush dev eth1", l.old.Addr()))
+	sh(t, l.office2, fmt.Sprintf("ip route add default via %v; ip addr flush dev eth1", l.other.Addr()))
 	seenAs(t, l.app, lanMachine, "192.168.1.1")
 	showsRoute(t, l.office2, "only this host's default route leads to it")
 	sh(t, l.office2, "ip addr add 192.168.1.2/24 dev eth1; ip route del default")

@@ -130,12 +130,8 @@ func TestFailoverAfterUpgrade(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.33.0.0/22")
 	reservesAddresses(t, hs[0], subnet, 10)
 
-	upgrade(t, hs[1])
-	// A donor of the old release grants only the minimums.
-	awaitSpace(t, 1<<15+networkReserve/2, hs[1])
-	upgrade(t, hs[0])
-	upgrade(t, hs[2])
-	awaitSpace(t, keeperShare+networkReserve, hs[2])
+	upgradeTogether(t, hs...)
+	awaitSpace(t, keeperShare+networkReserve, hs[1:]...)
 	waitPeers(t, hs...)
 
 	for _, h := range hs[1:] {

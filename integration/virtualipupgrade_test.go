@@ -13,14 +13,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// Release 0.13.0 keeps the backends of virtual IPs in another map. Neither the upgrade nor a rollback may break an open
-// connection or refuse a new one.
+// Neither an upgrade nor a rollback may break an open connection to a virtual IP, or refuse a new one.
 func TestVirtualIPSurvivesUpgrade(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "nft")
-	old := released(t, release0130)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")
 	h := hs[0]
-	install(t, old, h)
+	install(t, released(t, latestRelease), h)
 	launchMesh(t, hs)
 
 	client := attachWorkload(t, h, "client")
@@ -29,9 +27,9 @@ func TestVirtualIPSurvivesUpgrade(t *testing.T) {
 		serveEcho(t, replica)
 		do(t, h, "attach", "--label", "weft.balance=api", replica.container)
 	}
-	const listOldMap = "nft list map inet weft-services backends"
-	answers(t, h, `250\.`, "sh", "-c", listOldMap)
-	service := regexp.MustCompile(`250\.[0-9.]+`).FindString(sh(t, h, listOldMap)) + ":7"
+	const listBackends = "nft list map inet weft-services indexed-backends"
+	answers(t, h, `250\.`, "sh", "-c", listBackends)
+	service := regexp.MustCompile(`250\.[0-9.]+`).FindString(sh(t, h, listBackends)) + ":7"
 
 	var open net.Conn
 	eventually(t, 20*time.Second, "the client connects", func() error {
@@ -48,11 +46,7 @@ func TestVirtualIPSurvivesUpgrade(t *testing.T) {
 	go func() { failed <- client.Do(func() error { return keepConnecting(ctx, service, open) }) }()
 
 	upgrade(t, h)
-	answers(t, h, `250\.`, "sh", "-c", "nft list map inet weft-services indexed-backends")
-	killRouter(t, h)
-	install(t, old, h)
-	do(t, h, "launch", "--resume")
-	answers(t, h, `250\.`, "sh", "-c", listOldMap)
+	rollBack(t, h)
 
 	stop()
 	if err := <-failed; err != nil {

@@ -26,8 +26,8 @@ replace $(says "Tunnel: $old" weft status | sed 's/.*: //')
 confined
 not says Tunnel: weft status
 
-# The unit of 0.15.0 lets the router neither signal that process nor confine a new one. sed keeps this true of the unit
-# of a later release.
+# A user's own unit may lack these capabilities, so that the router can neither signal that process nor confine a new
+# one.
 sed -E 's/ CAP_(SETUID|SETGID|KILL)//g' previous.service >/etc/systemd/system/weft.service
 reload
 confined
