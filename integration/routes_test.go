@@ -248,7 +248,8 @@ func (l *routeLab) keepsLANOut(t *testing.T) {
 			sendDatagram(t, l.lan, from, to+":5000")
 		}
 	}
-	sh(t, l.lan, fmt.Sprintf("ip route del 10.32.0.0/12; ip route del %v; ip addr del %s/32 dev lo", l.other.Addr(), spoofed))
+	sh(t, l.lan, fmt.Sprintf("ip route del 10.32.0.0/12; ip route del %v; ip addr del %s/32 dev lo",
+		l.other.Addr(), spoofed))
 	seenAs(t, l.app, lanMachine, "192.168.1.1")
 	for _, silent := range sinks {
 		silent()
