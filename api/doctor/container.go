@@ -28,8 +28,8 @@ type Container struct {
 	Addresses   []string // the mesh addresses assigned to it
 	Missing     []string // those that its interface lacks
 	Down        bool     // its interface is down
-	// Astray is a mesh address that is routed through another interface, By; empty: none.
-	Astray, By string
+	// Misrouted is a mesh address that is routed through another interface, MisroutedVia. It is empty if there is none.
+	Misrouted, MisroutedVia string
 
 	Routed []RoutedNetwork
 
@@ -127,11 +127,10 @@ func (c Container) checkInterface() Result {
 			reattach)
 	case c.Down:
 		return bad("interface", fmt.Sprintf("its interface %s is down", c.Interface), reattach)
-	// Astray is a mesh address whose route leaves by the interface By.
-	case c.Astray != "":
+	case c.Misrouted != "":
 		return bad("interface",
 			fmt.Sprintf("its packets to %s are routed through %s: another network or a VPN overlaps the mesh",
-				c.Astray, c.By),
+				c.Misrouted, c.MisroutedVia),
 			"exclude the mesh from the VPN, or give that network other addresses: docker network inspect NETWORK")
 	}
 	return good("interface", c.Interface+" is up and routes to the mesh")

@@ -51,7 +51,7 @@ func TestContainers(t *testing.T) {
 		{func(c *Container) { c.NoInterface, c.Owner = true, "vpn" }, "interface", "no mesh interface", "weft attach vpn"},
 		{func(c *Container) { c.Missing = c.Addresses }, "interface", "mesh0 lacks 10.32.0.1", "weft attach web"},
 		{func(c *Container) { c.Down = true }, "interface", "is down", "weft attach web"},
-		{func(c *Container) { c.Astray, c.By = "10.40.0.1", "eth1" }, "interface", "routed through eth1", "docker network inspect"},
+		{func(c *Container) { c.Misrouted, c.MisroutedVia = "10.40.0.1", "eth1" }, "interface", "routed through eth1", "docker network inspect"},
 		{func(c *Container) { c.Lookup = "9.9.9.9 does not know it" }, "names", "9.9.9.9", "$(weft dns-args)"},
 		{func(c *Container) { c.Lookup, c.Rewritten = "no", true }, "names", "cannot resolve", "/etc/resolv.conf"},
 		{func(c *Container) { c.Stalls = "192.0.2.53" }, "names", "waits for 192.0.2.53", "list 127.0.0.11 first"},
