@@ -38,7 +38,7 @@ func (p InterfaceConfig) discoveryRoutes(ns *netns.Sandbox) (routes []route, err
 
 // lanInterface returns the interface of a container's default route if that is macvlan or ipvlan, or else "".
 func lanInterface(ns *netns.Sandbox) (string, error) {
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V4) })
+	routes, err := rtnl.ListRoutes(ns.NL, netlink.FAMILY_V4)
 	if err != nil {
 		return "", fmt.Errorf("list routes: %w", err)
 	}

@@ -53,7 +53,7 @@ func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, er
 	}
 
 	// Docker refuses to configure an address that overlaps one of the container's routes, other than a default route.
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V4) })
+	routes, err := rtnl.ListRoutes(ns.NL, netlink.FAMILY_V4)
 	if err != nil {
 		return "", fmt.Errorf("list routes in %s: %w", p.NetNS, err)
 	}

@@ -81,7 +81,7 @@ func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
 	}
 	defer ns.Close()
 
-	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(nil, netlink.FAMILY_V4) })
+	all, err := rtnl.ListAddrs(ns.NL, nil, netlink.FAMILY_V4)
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses in %s: %w", netNS, err)
 	}

@@ -24,7 +24,7 @@ const maxRemoved = 8
 // recordRemovedAddrsLocked logs and records, for [Host.RemovedAddrs], the addresses that configureContainer is about to
 // remove and that weft did not add. weft's own have the noprefixroute flag.
 func (h *Host) recordRemovedAddrsLocked(ns *netns.Sandbox, outer, inner netlink.Link, p InterfaceConfig) {
-	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return ns.NL.AddrList(inner, netlink.FAMILY_V4) })
+	have, err := rtnl.ListAddrs(ns.NL, inner, netlink.FAMILY_V4)
 	if err != nil {
 		return // configureContainer reports it
 	}

@@ -31,7 +31,7 @@ func HasIPv6DefaultRoute(netNS string) (bool, error) {
 	}
 	defer ns.Close()
 
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return ns.NL.RouteList(nil, netlink.FAMILY_V6) })
+	routes, err := rtnl.ListRoutes(ns.NL, netlink.FAMILY_V6)
 	if err != nil {
 		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netNS, err)
 	}

@@ -28,7 +28,7 @@ func Endpoints() ([]netip.Addr, error) {
 		if attrs.Flags&net.FlagUp == 0 || attrs.Flags&net.FlagLoopback != 0 || hostLocal[attrs.Index] {
 			continue
 		}
-		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
+		addrs, err := rtnl.ListAddrs(rtnl.Host, l, netlink.FAMILY_ALL)
 		if err != nil {
 			return nil, fmt.Errorf("list addresses of %s: %w", attrs.Name, err)
 		}

@@ -20,7 +20,7 @@ func HostLocalNetworks() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, err
 	}
-	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := rtnl.ListAddrs(rtnl.Host, nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}

@@ -78,6 +78,16 @@ func SetMTU(nl *netlink.Handle, l netlink.Link, mtu int) error {
 	return nil
 }
 
+// ListAddrs reads the addresses of a link, or of all links if it is nil.
+func ListAddrs(nl *netlink.Handle, l netlink.Link, family int) ([]netlink.Addr, error) {
+	return Dump(func() ([]netlink.Addr, error) { return nl.AddrList(l, family) })
+}
+
+// ListRoutes reads the routes of the main table.
+func ListRoutes(nl *netlink.Handle, family int) ([]netlink.Route, error) {
+	return Dump(func() ([]netlink.Route, error) { return nl.RouteList(nil, family) })
+}
+
 // ListRules reads the policy routing rules of these families. It returns no rules and no error if the kernel lacks
 // policy routing for one of them.
 func ListRules(families ...int) ([]netlink.Rule, error) {
