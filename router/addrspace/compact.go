@@ -106,7 +106,7 @@ func (v *ringView) missingBaseProofs() (drafts []oplog.Draft, complete bool) {
 	// Copy the rest. A copy includes the signer's key, so that it can be verified after that host is gone.
 	for _, source := range sources {
 		if key, known := v.signerKey(source); known && missing[voteOf(source)] {
-			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: payload.EncodeKept(key, source.Entry)})
+			drafts = append(drafts, ipamDraft(payload.EncodeKept(key, source.Entry)))
 			delete(missing, voteOf(source))
 		}
 	}
@@ -119,7 +119,7 @@ func (v *ringView) missingBaseChunks() (drafts []oplog.Draft) {
 	have := v.payloadsIn(v.State.Self)
 	for _, f := range v.Ledger.BaseChunks() {
 		if p, err := payload.EncodeFact(f); err == nil && !have[string(p)] {
-			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
+			drafts = append(drafts, ipamDraft(p))
 		}
 	}
 	return drafts

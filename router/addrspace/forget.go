@@ -72,7 +72,7 @@ func (v *ringView) awaitedHosts() map[peer.ID]bool {
 
 // forgettableHosts returns the removed and departed hosts whose oplogs add nothing to the base. The result must not
 // depend on the time or on which hosts are reachable, because hosts that disagree keep syncing.
-func (v *ringView) forgettableHosts() (ids []peer.ID) {
+func (v *ringView) forgettableHosts() []peer.ID {
 	stored := func(yield func(ipam.HostID, ipam.Fact) bool) {
 		for _, s := range v.Folded.Source {
 			if !yield(ipam.HostID(s.StoredBy()), s.Fact) {
@@ -81,10 +81,7 @@ func (v *ringView) forgettableHosts() (ids []peer.ID) {
 		}
 	}
 
-	for _, o := range v.Ledger.Forgettable(v.formerHosts(), stored) {
-		ids = append(ids, peer.ID(o))
-	}
-	return ids
+	return peerIDs(v.Ledger.Forgettable(v.formerHosts(), stored))
 }
 
 // formerHosts returns the removed and departed hosts that only the ledger may still need.

@@ -106,7 +106,7 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 		if err != nil {
 			return nil, err
 		}
-		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
+		drafts = append(drafts, ipamDraft(body))
 	}
 
 	entries, err := sp.mesh.Append(drafts...)
@@ -168,12 +168,8 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 		return nil, err
 	}
 
-	var ids []peer.ID
 	if !ring.Ledger.Ring().Seeded() {
-		for _, o := range ring.Ledger.Voters() {
-			ids = append(ids, peer.ID(o))
-		}
-		return ids, nil
+		return peerIDs(ring.Ledger.Voters()), nil
 	}
 
 	ownership := ring.Ledger.Ring()
@@ -195,10 +191,7 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 		donors = ownership.DonorsWithSurplus(donors, self, req.subnet)
 	}
 
-	for _, o := range donors {
-		ids = append(ids, peer.ID(o))
-	}
-	return ids, nil
+	return peerIDs(donors), nil
 }
 
 // mayRequestFrom reports whether a host is reachable. The error explains why this host cannot accept its space now.

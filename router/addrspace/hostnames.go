@@ -158,3 +158,11 @@ func hostLabels(st *mesh.State, hosts []ipam.HostID) string {
 	}
 	return abridge.List(names, maxHostsShown, ", and ")
 }
+
+// peerIDs converts the ledger's host IDs to the mesh's.
+func peerIDs(hosts []ipam.HostID) (ids []peer.ID) {
+	for _, h := range hosts {
+		ids = append(ids, peer.ID(h))
+	}
+	return ids
+}

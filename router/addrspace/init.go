@@ -158,7 +158,7 @@ func (sp *Manager) FullState() (drafts []oplog.Draft) {
 		sp.opts.Log.Error("cannot encode the initial IPAM entry", "err", err)
 		return drafts
 	}
-	return append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
+	return append(drafts, ipamDraft(body))
 }
 
 // initializesRing reports whether an entry of the bootstrap host's oplog initializes the ring.

@@ -270,7 +270,7 @@ func (r *Reset) grantBatch(to peer.ID) (batch, error) {
 		if err != nil {
 			return batch{}, err
 		}
-		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
+		drafts = append(drafts, ipamDraft(p))
 	}
 
 	// This host is the leaver, so the proofs also include its own votes and takeovers.

@@ -99,7 +99,7 @@ func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver 
 	for _, p := range append(acceptances, proofs...) {
 		if !have[string(p)] {
 			have[string(p)] = true
-			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
+			drafts = append(drafts, ipamDraft(p))
 		}
 	}
 
@@ -218,7 +218,7 @@ func (v *ringView) departedFactCopies(env ipam.Inputs) []oplog.Draft {
 		}
 		if p := payload.EncodeKept(key, source.Entry); !have[string(p)] {
 			have[string(p)] = true
-			drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: p})
+			drafts = append(drafts, ipamDraft(p))
 		}
 	}
 

@@ -127,7 +127,7 @@ func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 				continue
 			}
 		}
-		drafts = append(drafts, oplog.Draft{Kind: oplog.KindIPAM, Payload: body})
+		drafts = append(drafts, ipamDraft(body))
 	}
 
 	if err := sp.appendEntries(drafts); err != nil {
@@ -159,4 +159,9 @@ func (sp *Manager) appendEntries(drafts []oplog.Draft) error {
 	// The next reconciliation acts on the new facts.
 	sp.opts.RequestReconcile()
 	return nil
+}
+
+// ipamDraft returns the draft of an oplog entry with an encoded fact.
+func ipamDraft(body []byte) oplog.Draft {
+	return oplog.Draft{Kind: oplog.KindIPAM, Payload: body}
 }

@@ -12,7 +12,6 @@ import (
 	"weft/api/routerclient"
 	"weft/ipam"
 	"weft/mesh"
-	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -328,7 +327,7 @@ func (r *removal) forceTakeover() error {
 	}
 
 	r.opts.Log.Warn("taking over a host by force", "peer", r.deadHost.ID.String())
-	if _, err := r.mesh.Append(oplog.Draft{Kind: oplog.KindIPAM, Payload: fact}); err != nil {
+	if _, err := r.mesh.Append(ipamDraft(fact)); err != nil {
 		return err
 	}
 	r.opts.RequestReconcile()

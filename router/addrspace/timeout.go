@@ -5,7 +5,6 @@ import (
 
 	"weft/ipam"
 	"weft/mesh"
-	"weft/peer"
 )
 
 // meshTimeout returns the timeout of a wait that may depend on any host. least is the timeout on a LAN.
@@ -15,9 +14,5 @@ func meshTimeout(m *mesh.Mesh, least time.Duration) time.Duration {
 
 // votersRTT returns the RTT to the slowest voter.
 func (sp *Manager) votersRTT(l *ipam.Ledger) time.Duration {
-	var ids []peer.ID
-	for _, o := range l.Voters() {
-		ids = append(ids, peer.ID(o))
-	}
-	return sp.mesh.RTT(ids...)
+	return sp.mesh.RTT(peerIDs(l.Voters())...)
 }
