@@ -2,6 +2,7 @@ package dns
 
 import (
 	"bytes"
+	"cmp"
 	"io"
 	"log/slog"
 	"net/netip"
@@ -38,12 +39,9 @@ type upstreamList struct {
 }
 
 func newUpstreamList(fixed []netip.AddrPort, conf string, own func() []netip.AddrPort, log *slog.Logger) *upstreamList {
-	if conf == "" {
-		conf = defaultResolvConf
-	}
 	return &upstreamList{
 		fixed:           fixed,
-		confPath:        conf,
+		confPath:        cmp.Or(conf, defaultResolvConf),
 		systemdPath:     systemdConf,
 		recheckInterval: recheckInterval,
 		ownAddrs:        own,

@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -117,14 +118,10 @@ func hostPaths(r Report) []Host {
 }
 
 // sortedMembers returns the result of membersByID, sorted by nickname.
-func sortedMembers(r Report) (members []Peer) {
-	for _, p := range membersByID(r) {
-		members = append(members, p)
-	}
-	slices.SortFunc(members, func(a, b Peer) int {
+func sortedMembers(r Report) []Peer {
+	return slices.SortedFunc(maps.Values(membersByID(r)), func(a, b Peer) int {
 		return cmp.Or(cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.ID, b.ID))
 	})
-	return members
 }
 
 // RenderHosts formats the table that `weft hosts` prints.

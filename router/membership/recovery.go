@@ -77,9 +77,7 @@ func removeRecovery(dir string) error {
 
 // recoverFrom completes the membership of a host that has lost its state file.
 func (m *Membership) recoverFrom(rec recoveryData, opts Options) {
-	if m.Init == "" {
-		m.Init = rec.Init
-	}
+	m.Init = cmp.Or(m.Init, rec.Init)
 
 	// If the operator has chosen the peers, the recovery file adds none.
 	if len(m.Targets) > 0 && !opts.Resume {

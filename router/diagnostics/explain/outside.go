@@ -14,6 +14,7 @@ import (
 	"weft/api/workload"
 	"weft/host"
 	"weft/host/netns"
+	"weft/internal/prefixes"
 	"weft/mesh"
 	"weft/router/access"
 	"weft/router/accessrule"
@@ -59,7 +60,7 @@ func (ex *Explainer) judgeExits(ctx context.Context, p access.Plan, cfg host.Con
 	hostNets, err := ex.opts.HostLocal()
 	localIndex := slices.IndexFunc(hostNets, func(l netip.Prefix) bool { return l.Contains(q.Target) })
 	isNodeAddr := q.Target == host.BridgeAddr ||
-		slices.Contains(hostNets, netip.PrefixFrom(q.Target, q.Target.BitLen()))
+		slices.Contains(hostNets, prefixes.Host(q.Target))
 	if err == nil && !q.Backend {
 		ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
 		defer cancel()
