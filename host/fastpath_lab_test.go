@@ -17,6 +17,7 @@ import (
 	"weft/host/internal/nft"
 	"weft/host/probe"
 	"weft/internal/bools"
+	"weft/internal/checksum"
 )
 
 // flowLab is a host whose containers and tunnel send crafted packets, and report exactly what they receive.
@@ -168,7 +169,7 @@ func (p craftedPacket) ip() (b []byte, headers int) {
 	binary.BigEndian.PutUint16(b[6:], dontFragment^p.fragment)
 	copy(b[nft.Saddr:], p.from.Addr().AsSlice())
 	copy(b[nft.Daddr:], p.to.Addr().AsSlice())
-	binary.BigEndian.PutUint16(b[10:], probe.Checksum(b[:header], uint32(bools.Int(p.torn))))
+	binary.BigEndian.PutUint16(b[10:], ^checksum.Sum(b[:header], []byte{0, byte(bools.Int(p.torn))}))
 
 	binary.BigEndian.PutUint16(b[header:], p.from.Port())
 	binary.BigEndian.PutUint16(b[header+2:], p.to.Port())

@@ -13,6 +13,7 @@ import (
 
 	"weft/host/internal/nft"
 	"weft/host/probe"
+	"weft/internal/checksum"
 )
 
 func expectReset(t *testing.T, what string, c net.Conn) {
@@ -103,7 +104,8 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 	tcp := p[probe.HeaderSize:]
 	binary.BigEndian.PutUint32(tcp[8:], seq+1)
 	binary.BigEndian.PutUint16(tcp[16:], 0)
-	binary.BigEndian.PutUint16(tcp[16:], probe.Checksum(p[nft.Saddr:], unix.IPPROTO_TCP+uint32(len(tcp))))
+	pseudo := binary.BigEndian.AppendUint16([]byte{0, unix.IPPROTO_TCP}, uint16(len(tcp)))
+	binary.BigEndian.PutUint16(tcp[16:], ^checksum.Sum(pseudo, p[nft.Saddr:]))
 	if _, err := raw.WriteTo(tcp, &net.IPAddr{IP: to.Addr().AsSlice()}); err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
+	"weft/internal/checksum"
 	"weft/internal/sockfd"
 )
 
@@ -143,24 +144,14 @@ func (s Segment) Packet(seq uint32) []byte {
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(p)), 64, unix.IPPROTO_TCP
 	copy(ip[nft.Saddr:], s.From.Addr().AsSlice())
 	copy(ip[nft.Daddr:], s.To.Addr().AsSlice())
-	binary.BigEndian.PutUint16(ip[10:], Checksum(ip, 0))
+	binary.BigEndian.PutUint16(ip[10:], ^checksum.Sum(ip))
 
 	binary.BigEndian.PutUint16(tcp, s.From.Port())
 	binary.BigEndian.PutUint16(tcp[2:], s.To.Port())
 	binary.BigEndian.PutUint32(tcp[4:], seq)
 	tcp[12], tcp[13], tcp[14] = HeaderSize/4<<4, s.Flags, 0xff // data offset, flags, window
 	// The pseudo-header consists of both addresses, the protocol and the length.
-	binary.BigEndian.PutUint16(tcp[16:], Checksum(p[nft.Saddr:], unix.IPPROTO_TCP+HeaderSize))
+	pseudo := []byte{0, unix.IPPROTO_TCP, 0, HeaderSize}
+	binary.BigEndian.PutUint16(tcp[16:], ^checksum.Sum(pseudo, p[nft.Saddr:]))
 	return p
-}
-
-// Checksum implements RFC 1071 for an even number of bytes.
-func Checksum(b []byte, sum uint32) uint16 {
-	for ; len(b) > 0; b = b[2:] {
-		sum += uint32(binary.BigEndian.Uint16(b))
-	}
-	for sum > 0xffff {
-		sum = sum>>16 + sum&0xffff
-	}
-	return ^uint16(sum)
 }

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host"
+	"weft/internal/checksum"
 )
 
 // IGMP message types, and the record types of an IGMPv3 report (RFC 3376, section 4).
@@ -47,7 +48,7 @@ func parseIGMP(msg []byte) (reports []groupReport) {
 	}
 
 	// The sum over an intact message, including its checksum, is all ones.
-	if len(msg) < 8 || checksum(msg) != 0xffff {
+	if len(msg) < 8 || checksum.Sum(msg) != 0xffff {
 		return nil
 	}
 	switch msg[0] {
@@ -104,7 +105,7 @@ func generalQuery(within time.Duration) []byte {
 	// Fill in both addresses, and then the checksums of the IP header and of the query.
 	copy(packet[ipSourceAt:], host.BridgeAddr.AsSlice())
 	copy(packet[ipDestinationAt:], allSystems.AsSlice())
-	binary.BigEndian.PutUint16(packet[ipChecksumAt:], ^checksum(packet[:24]))
-	binary.BigEndian.PutUint16(packet[26:], ^checksum(packet[24:]))
+	binary.BigEndian.PutUint16(packet[ipChecksumAt:], ^checksum.Sum(packet[:24]))
+	binary.BigEndian.PutUint16(packet[26:], ^checksum.Sum(packet[24:]))
 	return packet
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/checksum"
 )
 
 // packet is an IPv4 packet between containers.
@@ -90,7 +92,7 @@ func (p packet) fragments(mtu int) iter.Seq[[]byte] {
 			binary.BigEndian.PutUint16(fragment[ipIDAt:], id)
 			binary.BigEndian.PutUint16(fragment[ipFragmentAt:], flags|offset)
 			binary.BigEndian.PutUint16(fragment[ipChecksumAt:], 0)
-			binary.BigEndian.PutUint16(fragment[ipChecksumAt:], ^checksum(fragment[:len(header)]))
+			binary.BigEndian.PutUint16(fragment[ipChecksumAt:], ^checksum.Sum(fragment[:len(header)]))
 
 			if !yield(fragment) {
 				return
@@ -110,28 +112,10 @@ func (p packet) fillChecksum() {
 
 	binary.BigEndian.PutUint16(p.body[checksumAt:], 0)
 	pseudo := binary.BigEndian.AppendUint16([]byte{0, p.protocol}, uint16(len(p.body)))
-	sum := ^checksum(p.raw[ipSourceAt:minIPv4Header], pseudo, p.body)
+	sum := ^checksum.Sum(p.raw[ipSourceAt:minIPv4Header], pseudo, p.body)
 	// In UDP, zero means that there is no checksum.
 	if sum == 0 {
 		sum = 0xffff
 	}
 	binary.BigEndian.PutUint16(p.body[checksumAt:], sum)
-}
-
-// checksum is the sum of RFC 1071, not inverted. All parts but the last have even lengths.
-func checksum(parts ...[]byte) uint16 {
-	var sum uint64
-	for _, b := range parts {
-		for ; len(b) >= 2; b = b[2:] {
-			sum += uint64(binary.BigEndian.Uint16(b))
-		}
-		if len(b) == 1 {
-			sum += uint64(b[0]) << 8
-		}
-	}
-
-	for sum > 0xffff {
-		sum = sum>>16 + sum&0xffff
-	}
-	return uint16(sum)
 }

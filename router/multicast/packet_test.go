@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/net/bpf"
 
+	"weft/internal/checksum"
 	"weft/router/payload"
 )
 
@@ -25,7 +26,7 @@ func raw(t testing.TB, s string) []byte {
 // summed fills in the checksum of an IGMP message.
 func summed(b []byte) []byte {
 	b = slices.Clone(b)
-	sum := ^checksum(b)
+	sum := ^checksum.Sum(b)
 	b[2], b[3] = byte(sum>>8), byte(sum)
 	return b
 }
@@ -75,10 +76,10 @@ func TestQuery(t *testing.T) {
 	if !ok {
 		t.Fatal("the query does not parse")
 	}
-	if got := checksum(p.raw[:24]); got != 0xffff {
+	if got := checksum.Sum(p.raw[:24]); got != 0xffff {
 		t.Errorf("the sum of the IP header = %v, want 0xffff", got)
 	}
-	if got := checksum(p.body); got != 0xffff {
+	if got := checksum.Sum(p.body); got != 0xffff {
 		t.Errorf("the sum of the IGMP message = %v, want 0xffff", got)
 	}
 	if p.dst != allSystems {
@@ -114,7 +115,7 @@ func TestFillChecksum(t *testing.T) {
 		if same := bytes.Equal(b, raw(t, tc.packet)); same != tc.same {
 			t.Errorf("%s: unchanged = %v, want %v", tc.what, same, tc.same)
 		}
-		if !tc.same && checksum(b[12:20], []byte{0, 17, 0, 11}, p.body) != 0xffff {
+		if !tc.same && checksum.Sum(b[12:20], []byte{0, 17, 0, 11}, p.body) != 0xffff {
 			t.Errorf("%s: fillChecksum wrote an invalid UDP checksum", tc.what)
 		}
 	}
@@ -133,7 +134,7 @@ func TestFragments(t *testing.T) {
 			if len(f) > mtu {
 				t.Fatalf("fragment %d: %d bytes, want at most %d", pieces, len(f), mtu)
 			}
-			if pieces > 0 && checksum(f[:20]) != 0xffff {
+			if pieces > 0 && checksum.Sum(f[:20]) != 0xffff {
 				t.Fatalf("fragment %d: the header %x has a wrong checksum", pieces, f[:20])
 			}
 			if q.dst != p.dst {
