@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/router/statefile/statedb"
 )
@@ -24,7 +25,7 @@ type keyringStore struct {
 
 // OpenKeyring returns the store. A host without a token file starts afresh, but keeps the evictions
 // that it knows unless it creates a new mesh: a failed launch also removes the token file.
-func (m Membership) OpenKeyring(dir string) (Store, error) {
+func (m Membership) OpenKeyring(dir string) (mesh.Store, error) {
 	f := keyringStore{dir, m.Secret.MeshID()}
 	saved, err := f.Load("")
 	if err != nil || !m.Newcomer || saved == nil {

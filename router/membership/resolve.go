@@ -92,7 +92,7 @@ var errLostToken = &api.Error{
 //	has lost its token file, and knows members     errLostToken
 //	is launched with --resume                      ErrNothingToResume
 //	otherwise                                      it creates a mesh
-func Resolve(opts Options, db Store, crashed bool) (Membership, error) {
+func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	stored, err := loadSavedState(opts.StateDir, db)
 	if err != nil {
 		return Membership{}, err

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"weft/dev/testenv"
+	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -36,7 +37,7 @@ func (m memory) Apply(bucket string, put map[string][]byte, del []string) error 
 const testPassword = "four random words together"
 
 // launch resolves and commits a membership in dir.
-func launch(t *testing.T, dir string, db Store, crashed bool, o Options) (Membership, error) {
+func launch(t *testing.T, dir string, db mesh.Store, crashed bool, o Options) (Membership, error) {
 	t.Helper()
 	o.StateDir, o.RunDir = dir, dir
 	o.DefaultRange, o.CheckRange = pfx("10.32.0.0/12"), func(netip.Prefix) error { return nil }

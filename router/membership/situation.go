@@ -44,7 +44,7 @@ type savedState struct {
 }
 
 // loadSavedState reads the state file's bucket, the token file and, if it is needed, the recovery file.
-func loadSavedState(dir string, db Store) (stored savedState, err error) {
+func loadSavedState(dir string, db mesh.Store) (stored savedState, err error) {
 	if stored.bucketValues, err = db.Load(bucket); err != nil {
 		return stored, err
 	}

@@ -18,12 +18,6 @@ const (
 	bucket = "router"
 )
 
-// Store is the part of the state file that membership needs.
-type Store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
-}
-
 // loadList decodes a stored list of hosts.
 func loadList(kept map[string][]byte, key string) (hosts []string, err error) {
 	if b := kept[key]; len(b) > 0 {
@@ -36,7 +30,7 @@ func loadList(kept map[string][]byte, key string) (hosts []string, err error) {
 
 // Commit persists a membership. The mesh parameters are written first: without a secret they are ignored, whereas a
 // secret without them would make the bootstrap host try to join its own mesh.
-func (m Membership) Commit(dir string, db Store) error {
+func (m Membership) Commit(dir string, db mesh.Store) error {
 	put := map[string][]byte{}
 	if !m.Genesis.IsZero() {
 		b, err := m.Genesis.MarshalBinary()
@@ -85,7 +79,7 @@ func (m Membership) Commit(dir string, db Store) error {
 }
 
 // SaveTargets stores the targets for a restart after a crash, or with Options.Resume.
-func SaveTargets(db Store, targets []string) error {
+func SaveTargets(db mesh.Store, targets []string) error {
 	b, err := json.Marshal(targets)
 	if err != nil {
 		return err
@@ -94,7 +88,7 @@ func SaveTargets(db Store, targets []string) error {
 }
 
 // SaveGenesis stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
-func SaveGenesis(db Store, f mesh.Genesis) error {
+func SaveGenesis(db mesh.Store, f mesh.Genesis) error {
 	b, err := f.MarshalBinary()
 	if err != nil {
 		return err
@@ -104,7 +98,7 @@ func SaveGenesis(db Store, f mesh.Genesis) error {
 
 // Abandon removes the parameters of the mesh and keeps its secret. The next launch may create a mesh together with the
 // named hosts.
-func Abandon(db Store, named []string) error {
+func Abandon(db mesh.Store, named []string) error {
 	b, err := json.Marshal(named)
 	if err != nil {
 		return err
@@ -113,7 +107,7 @@ func Abandon(db Store, named []string) error {
 }
 
 // Forget removes what Commit has written.
-func Forget(dir string, db Store) error {
+func Forget(dir string, db mesh.Store) error {
 	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyChosen, keyGenesis, keyInit}); err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func (m *Membership) dropTargets(limit int, keep func(target string) bool) (drop
 }
 
 // SaveChosen records that the operator has named some targets, so that they outlast those of tokens.
-func SaveChosen(db Store, targets []string) error {
+func SaveChosen(db mesh.Store, targets []string) error {
 	values, err := db.Load(bucket)
 	if err != nil {
 		return err

@@ -18,12 +18,6 @@ import (
 	"weft/peer"
 )
 
-// Store is the part of the state file that a [Book] needs.
-type Store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
-}
-
 // Mesh is the part of [mesh.Mesh] that a [Book] reads.
 type Mesh interface {
 	Targets() []mesh.Target
@@ -39,13 +33,13 @@ const bucket = "targethosts"
 type Book struct {
 	mesh           Mesh
 	tokenEndpoints []string // the endpoints in the join token of this launch
-	file           Store
+	file           mesh.Store
 	log            *slog.Logger
 	savedHosts     atomic.Pointer[map[string]peer.ID] // as on disk
 }
 
 // New loads a Book. token has the endpoints of the join token with which the router was launched, if any.
-func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
+func New(m Mesh, token []string, file mesh.Store, log *slog.Logger) (*Book, error) {
 	stored, err := file.Load(bucket)
 	if err != nil {
 		return nil, fmt.Errorf("load the hosts of the targets: %w", err)

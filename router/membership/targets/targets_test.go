@@ -45,7 +45,7 @@ func failing(addr, resolved string, why mesh.DialFailure) mesh.Target {
 	return mesh.Target{Addr: addr, State: "retrying", Resolved: at, Reason: why}
 }
 
-func open(t *testing.T, m Mesh, s Store) *Book {
+func open(t *testing.T, m Mesh, s mesh.Store) *Book {
 	t.Helper()
 	b, err := New(m, nil, s, slog.New(slog.DiscardHandler))
 	if err != nil {
