@@ -19,7 +19,7 @@ func setRing(al *Allocator, r *Ring) { al.SetSpace(r, r.Owned(al.self)) }
 func newAllocator(t testing.TB, ring string) *Allocator {
 	t.Helper()
 	gs := grants(t, ring)
-	r, _ := NewRing(gs[0].Prefix, gs)
+	r, _ := NewRing(gs[0].Prefix, nil, gs)
 	al := NewAllocator(host(1), gs[0].Prefix, netip.Prefix{})
 	setRing(al, r)
 	return al
@@ -340,7 +340,7 @@ func TestHold(t *testing.T) {
 	t.Run("held address was granted away", func(t *testing.T) {
 		c := mustAllocate(t, al, "g", "")
 		al.Free(start, "g", c.Addr())
-		r, _ := NewRing(pfx("10.0.0.0/29"), grants(t, "10.0.0.0/29 v1 - B"))
+		r, _ := NewRing(pfx("10.0.0.0/29"), nil, grants(t, "10.0.0.0/29 v1 - B"))
 		setRing(al, r)
 		if _, _, err := al.Allocate("g", netip.Prefix{}); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("Allocate = %v, want ErrNoSpace", err)
@@ -426,7 +426,7 @@ func TestUsed(t *testing.T) {
 func TestRangeInsideDefaultSubnet(t *testing.T) {
 	whole := pfx("10.1.0.0/30")
 	al := NewAllocator(host(1), whole, pfx("10.1.0.0/16"))
-	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
+	r, _ := NewRing(whole, nil, []Grant{Seed(whole, host(1))})
 	setRing(al, r)
 
 	got := ""

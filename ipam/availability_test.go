@@ -227,7 +227,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 }
 
 func TestKeepers(t *testing.T) {
-	ring, _ := NewRing(pfx("10.32.0.0/12"), grants(t, `
+	ring, _ := NewRing(pfx("10.32.0.0/12"), nil, grants(t, `
 		10.32.0.0/12 v1 - C
 		10.46.0.0/16 v2 C E
 		10.47.255.0/24 v2 C D
@@ -256,7 +256,7 @@ func TestKeepers(t *testing.T) {
 // Containers of the default subnet stay out of a keeper's reserve, and of what it has left in a removed network.
 func TestMinorOwnerFillsItsHighestBlockFirst(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
-	ring, _ := NewRing(whole, grants(t, `
+	ring, _ := NewRing(whole, nil, grants(t, `
 		10.32.0.0/12 v1 - A
 		10.32.5.224/27 v2 A B
 		10.46.0.0/16 v2 A B
@@ -277,7 +277,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 		10.32.0.0/12 v1 - A
 		10.33.1.0/25 v2 A B
 		10.33.2.0/25 v2 A C`)
-	ring, _ := NewRing(whole, all)
+	ring, _ := NewRing(whole, nil, all)
 
 	for n := MaxKeepers + 1; n <= 100; n++ {
 		al := NewAllocator(host(n), whole, netip.Prefix{})
@@ -287,7 +287,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 			t.Fatalf("host %d gets no first grant", n)
 		}
 		all = append(all, Donate(ring, suppliers[0], host(n), none, subnet)...)
-		ring, _ = NewRing(whole, all)
+		ring, _ = NewRing(whole, nil, all)
 	}
 
 	for n := 1; n <= MaxKeepers; n++ {

@@ -41,7 +41,7 @@ func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
 
 	// Apply the accepted grants to the previous base. A grant that is not accepted yet may still become void, so its
 	// addresses stay with the donor.
-	ring, _ := newRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
+	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
 	base.Blocks = ring.parts
 	// A part that is older than its owner's takeover still waits for its new owner, and so does the base.
 	if slices.ContainsFunc(base.Blocks, func(p Block) bool { return p.Version < lastVersion[p.Owner] }) {

@@ -45,7 +45,7 @@ func TestDonate(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			gs := grants(t, tc.ring)
-			r, _ := NewRing(gs[0].Prefix, gs)
+			r, _ := NewRing(gs[0].Prefix, nil, gs)
 			var subnet netip.Prefix
 			if tc.subnet != "" {
 				subnet = pfx(tc.subnet)
@@ -77,7 +77,7 @@ func normalizePrefixes(s string) string {
 }
 
 func TestDonateToOneself(t *testing.T) {
-	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, "10.32.0.0/12 v1 - A"))
+	r, _ := NewRing(pfx("10.32.0.0/12"), nil, grants(t, "10.32.0.0/12 v1 - A"))
 	for _, gs := range [][]Grant{
 		Donate(r, host(1), host(1), none, netip.Prefix{}), Donate(r, host(1), HostID{}, none, netip.Prefix{}),
 		Donate(r, HostID{}, host(2), none, netip.Prefix{}), HandOver(r, host(1), host(1)), HandOver(r, host(1), HostID{}), HandOver(r, host(2), host(1)),
@@ -90,8 +90,8 @@ func TestDonateToOneself(t *testing.T) {
 
 func TestHandOver(t *testing.T) {
 	gs := grants(t, "10.32.0.0/12 v1 - A\n10.40.0.0/13 v2 A B\n10.40.0.0/14 v3 B A")
-	r, _ := NewRing(gs[0].Prefix, gs)
-	r, conflicts := NewRing(gs[0].Prefix, append(gs, HandOver(r, host(1), host(2))...))
+	r, _ := NewRing(gs[0].Prefix, nil, gs)
+	r, conflicts := NewRing(gs[0].Prefix, nil, append(gs, HandOver(r, host(1), host(2))...))
 	if want := "10.32.0.0/13 B v2\n10.40.0.0/14 B v4\n10.44.0.0/14 B v2"; len(conflicts) > 0 || lines(show(r)) != want {
 		t.Errorf("after the hand-over:\n%s", show(r))
 	}
@@ -103,7 +103,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		whole := rapid.SampledFrom([]netip.Prefix{pfx("10.0.0.0/27"), pfx("fd00::/123")}).Draw(t, "whole")
 		gs := []Grant{Seed(whole, host(1))}
-		ring, _ := NewRing(whole, gs)
+		ring, _ := NewRing(whole, nil, gs)
 		for range rapid.IntRange(0, 6).Draw(t, "gifts") {
 			g := drawGrant(t, whole)
 			for _, p := range ring.Blocks() {
@@ -111,7 +111,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 					gs = append(gs, Grant{Prefix: q, From: p.Owner, To: g.To, Version: p.Version + 1})
 				}
 			}
-			ring, _ = NewRing(whole, gs)
+			ring, _ = NewRing(whole, nil, gs)
 		}
 
 		taken := map[netip.Addr]bool{}
@@ -147,7 +147,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 			t.Fatalf("granted %d of %d addresses in %d blocks", given, owned, len(gift))
 		}
 
-		after, conflicts := NewRing(whole, append(gs, gift...))
+		after, conflicts := NewRing(whole, nil, append(gs, gift...))
 		if len(conflicts) > 0 {
 			t.Fatalf("the grants conflict: %v", conflicts)
 		}
@@ -164,7 +164,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 // Among blocks of equal size, the one that merges with a block of the requester is granted.
 func TestDonateMerges(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
-	r, _ := NewRing(whole, []Grant{Seed(whole, host(1)), {Prefix: pfx("10.0.0.64/30"), From: host(1), To: host(2), Version: 2}})
+	r, _ := NewRing(whole, nil, []Grant{Seed(whole, host(1)), {Prefix: pfx("10.0.0.64/30"), From: host(1), To: host(2), Version: 2}})
 	used := usedIn("10.0.0.200")
 	for who, want := range map[HostID]string{host(2): "10.0.0.68/30", host(3): "10.0.0.236/30"} {
 		gs := Donate(r, host(1), who, used, whole)
@@ -177,7 +177,7 @@ func TestDonateMerges(t *testing.T) {
 // A request for a wider subnet gets no space from a subnet in use, and that subnet does not fragment the rest.
 func TestDonateAvoidsSubnetsInUse(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
-	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
+	r, _ := NewRing(whole, nil, []Grant{Seed(whole, host(1))})
 	none := func(netip.Prefix) bool { return false }
 	for _, tc := range []struct {
 		subnet, inUse, want string

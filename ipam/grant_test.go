@@ -109,7 +109,7 @@ func FuzzParseGrant(f *testing.F) {
 			t.Fatalf("%x parsed as %v, which encodes as %x, %v", b, g, back, err)
 		}
 
-		r, _ := NewRing(g.Prefix, []Grant{g})
+		r, _ := NewRing(g.Prefix, nil, []Grant{g})
 		if owner := r.Owner(prefixes.Last(g.Prefix)); g.From.IsZero() && owner != g.To {
 			t.Fatalf("%v gave the last address to %v", g, owner)
 		}

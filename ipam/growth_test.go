@@ -27,7 +27,7 @@ func newFleet(t *testing.T) *fleet {
 
 func (f *fleet) add(gs ...Grant) {
 	f.grants = append(f.grants, gs...)
-	f.ring, _ = NewRing(f.whole, f.grants)
+	f.ring, _ = NewRing(f.whole, nil, f.grants)
 }
 
 func (f *fleet) allocator(o HostID) *Allocator {
@@ -149,7 +149,7 @@ func TestGrantsGrowAheadOfUse(t *testing.T) {
 }
 
 func TestAmpleDonorsComeFirst(t *testing.T) {
-	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, "10.32.0.0/12 v1 - A\n10.47.255.0/24 v2 A B"))
+	r, _ := NewRing(pfx("10.32.0.0/12"), nil, grants(t, "10.32.0.0/12 v1 - A\n10.47.255.0/24 v2 A B"))
 	if got := r.AmpleFirst([]HostID{host(2), host(1)}, host(3), r.Whole()); !slices.Equal(got, []HostID{host(1), host(2)}) {
 		t.Errorf("AmpleFirst = %v, want A before B", got)
 	}

@@ -10,7 +10,7 @@ import (
 // The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestLostAllocations(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
-	ring, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))
+	ring, _ := NewRing(whole, nil, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))
 	al := NewAllocator(host(1), whole, netip.Prefix{})
 	stored := []Allocation{
 		{Container: "c", Addr: pfx("10.0.0.5/24")},
@@ -73,7 +73,7 @@ func TestLostAllocations(t *testing.T) {
 // Containers keep their addresses while allocation is suspended.
 func TestSuspend(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
-	r, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A"))
+	r, _ := NewRing(whole, nil, grants(t, "10.0.0.0/24 v1 - A"))
 	al := NewAllocator(host(1), whole, netip.Prefix{})
 	setRing(al, r)
 	if _, _, err := al.Allocate("c", netip.Prefix{}); err != nil {

@@ -47,7 +47,7 @@ func TestRingIsOrderIndependent(t *testing.T) {
 		gs := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) Grant { return drawGrant(t, whole) }), 0, 24).Draw(t, "grants")
 		valid := slices.DeleteFunc(slices.Clone(gs), func(g Grant) bool { return g.check() != nil })
 
-		r, conflicts := NewRing(whole, gs)
+		r, conflicts := NewRing(whole, nil, gs)
 		for _, a := range addrs(whole) {
 			owner, _ := chain(a, valid)
 			if got := r.Owner(a); got != owner {
@@ -58,7 +58,7 @@ func TestRingIsOrderIndependent(t *testing.T) {
 		checkConflicts(t, whole, valid, conflicts)
 
 		again := rapid.Permutation(append(slices.Clone(gs), gs...)).Draw(t, "permutation")
-		r2, conflicts2 := NewRing(whole, again)
+		r2, conflicts2 := NewRing(whole, nil, again)
 		if !slices.Equal(r.Blocks(), r2.Blocks()) || !slices.Equal(conflicts, conflicts2) {
 			t.Fatalf("another order folds to\n%s%v\ninstead of\n%s%v", show(r2), conflicts2, show(r), conflicts)
 		}

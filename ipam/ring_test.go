@@ -131,7 +131,7 @@ func TestRing(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			gs := grants(t, tc.grants)
 			for range 10 {
-				r, conflicts := NewRing(pfx(tc.whole), gs)
+				r, conflicts := NewRing(pfx(tc.whole), nil, gs)
 				if diff := cmp.Diff(lines(tc.want), lines(show(r))); diff != "" {
 					t.Errorf("ring (-want +got):\n%s", diff)
 				}
@@ -152,7 +152,7 @@ func TestRing(t *testing.T) {
 }
 
 func TestRingOwnerAndOwned(t *testing.T) {
-	ring, _ := NewRing(pfx("10.32.0.0/12"), grants(t, `
+	ring, _ := NewRing(pfx("10.32.0.0/12"), nil, grants(t, `
 		10.32.0.0/12 v1 - A
 		10.40.0.0/13 v2 A B
 		10.40.0.0/14 v3 B A`))
@@ -234,13 +234,13 @@ func TestNoRing(t *testing.T) {
 	if Donate(r, host(1), host(2), none, netip.Prefix{}) != nil || HandOver(r, host(1), host(2)) != nil || r.Donors(host(1), pfx("10.0.0.0/8")) != nil {
 		t.Error("a nil ring grants space")
 	}
-	if r, _ := NewRing(netip.Prefix{}, grants(t, "10.32.0.0/12 v1 - A")); r.Seeded() || r.Shares() != nil {
+	if r, _ := NewRing(netip.Prefix{}, nil, grants(t, "10.32.0.0/12 v1 - A")); r.Seeded() || r.Shares() != nil {
 		t.Error("a ring without a range is seeded")
 	}
 }
 
 func TestSharesOfIPv6(t *testing.T) {
-	r, _ := NewRing(pfx("fd00::/48"), grants(t, "fd00::/48 v1 - A\nfd00:0:0:8000::/49 v2 A B"))
+	r, _ := NewRing(pfx("fd00::/48"), nil, grants(t, "fd00::/48 v1 - A\nfd00:0:0:8000::/49 v2 A B"))
 	for _, s := range r.Shares() {
 		if s.Addresses != 1<<64-1 || s.Fraction != 0.5 {
 			t.Errorf("share = %+v, want half of the range, with a saturated count", s)
@@ -295,13 +295,13 @@ func pingPong(n int) (netip.Prefix, []Grant) {
 
 func TestManyGrants(t *testing.T) {
 	whole, gs := pingPong(40000)
-	r, conflicts := NewRing(whole, gs)
+	r, conflicts := NewRing(whole, nil, gs)
 	if len(conflicts) > 0 || len(r.Owned(host(3))) != 20000 {
 		t.Errorf("got %d conflicts and %d blocks, want 0 and 20000", len(conflicts), len(r.Owned(host(3))))
 	}
 
 	whole, gs = manyGrants(40000)
-	r, conflicts = NewRing(whole, gs)
+	r, conflicts = NewRing(whole, nil, gs)
 	var sum float64
 	for _, s := range r.Shares() {
 		sum += s.Fraction
@@ -318,7 +318,7 @@ func BenchmarkNewRing(b *testing.B) {
 				whole, gs := make(n)
 				b.ReportAllocs()
 				for b.Loop() {
-					NewRing(whole, gs)
+					NewRing(whole, nil, gs)
 				}
 			})
 		}
@@ -326,7 +326,8 @@ func BenchmarkNewRing(b *testing.B) {
 }
 
 func BenchmarkOwner(b *testing.B) {
-	r, _ := NewRing(manyGrants(40000))
+	whole, many := manyGrants(40000)
+	r, _ := NewRing(whole, nil, many)
 	a := netip.MustParseAddr("10.77.1.2")
 	for b.Loop() {
 		r.Owner(a)
@@ -338,7 +339,7 @@ func BenchmarkOwner(b *testing.B) {
 func TestNoConflictWithoutAddresses(t *testing.T) {
 	a, b, c := host(1), host(2), host(3)
 	whole := pfx("10.0.0.0/28")
-	_, conflicts := NewRing(whole, []Grant{
+	_, conflicts := NewRing(whole, nil, []Grant{
 		{Prefix: pfx("10.0.0.0/29"), To: a, Version: 1},
 		{Prefix: pfx("10.0.0.8/29"), To: a, Version: 1},
 		{Prefix: whole, To: b, Version: 1},
@@ -351,7 +352,7 @@ func TestNoConflictWithoutAddresses(t *testing.T) {
 }
 
 func TestSpares(t *testing.T) {
-	r, _ := NewRing(pfx("10.0.0.0/24"), grants(t, "10.0.0.0/24 v1 - A\n10.0.0.128/25 v2 A B\n10.0.0.64/27 v2 A C\n10.0.0.96/28 v2 A D"))
+	r, _ := NewRing(pfx("10.0.0.0/24"), nil, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.128/25 v2 A B\n10.0.0.64/27 v2 A C\n10.0.0.96/28 v2 A D"))
 	// A has 80 addresses, B 128, C 32 and D 16.
 	all := []HostID{host(1), host(2), host(3), host(4)}
 	for self, want := range map[HostID][]HostID{host(1): nil, host(2): nil, host(3): {host(1), host(2)}, host(4): {host(1), host(2)}, host(5): all} {

@@ -69,7 +69,7 @@ func (l *Ledger) mayStillAccept(g Grant) bool {
 // is true had never been made. Accepted grants always count.
 func (l *Ledger) partsHeldBy(match func(h HostID, version uint32) bool, isVoid func(Grant) bool) []Block {
 	skip := func(g Grant) bool { return isVoid(g) && !l.hasAcceptFact[g] }
-	r, _ := newRing(l.wholeRange, l.base.Blocks, slices.DeleteFunc(slices.Concat(l.validGrants, l.voidGrants), skip))
+	r, _ := NewRing(l.wholeRange, l.base.Blocks, slices.DeleteFunc(slices.Concat(l.validGrants, l.voidGrants), skip))
 	return slices.DeleteFunc(r.parts, func(p Block) bool { return !match(p.Owner, p.Version) })
 }
 

@@ -124,7 +124,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			case "10.32.0.13":
 				return false, errRingLogFull
 			}
-			ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.HostID{9}),
+			ring, _ := ipam.NewRing(wholeRange, nil, []ipam.Grant{ipam.Seed(wholeRange, ipam.HostID{9}),
 				{Prefix: subnet, From: ipam.HostID{9}, To: ipam.HostID(sp.opts.ID), Version: 2}})
 			sp.mu.Lock()
 			sp.alloc.SetSpace(ring, ring.Owned(ipam.HostID(sp.opts.ID)))

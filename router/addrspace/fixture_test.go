@@ -283,7 +283,7 @@ func (sp *testSpace) join(t *testing.T) {
 // share gives the allocator a ring in which one host owns the whole range.
 func (sp *testSpace) share(to peer.ID) {
 	sp.mu.Lock()
-	ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.HostID(to))})
+	ring, _ := ipam.NewRing(wholeRange, nil, []ipam.Grant{ipam.Seed(wholeRange, ipam.HostID(to))})
 	sp.alloc.SetSpace(ring, ring.Owned(ipam.HostID(sp.opts.ID)))
 	sp.mu.Unlock()
 	sp.passes.Wake()

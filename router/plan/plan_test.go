@@ -31,7 +31,7 @@ func planOf(n int, change func(*Inputs)) Plan {
 	if n > 1 {
 		grants = append(grants, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.HostID(ids[1]), To: ipam.HostID(ids[2]), Version: 2})
 	}
-	ring, _ := ipam.NewRing(whole, grants)
+	ring, _ := ipam.NewRing(whole, nil, grants)
 
 	in := Inputs{
 		Self:    ids[1],

@@ -64,7 +64,7 @@ func (w *world) grant(block string, from, to int, version uint32) {
 		To:      ipam.HostID(ids[to]),
 		Version: version,
 	})
-	w.in.Ring, _ = ipam.NewRing(netip.MustParsePrefix("10.32.0.0/16"), w.grants)
+	w.in.Ring, _ = ipam.NewRing(netip.MustParsePrefix("10.32.0.0/16"), nil, w.grants)
 }
 
 func (w *world) write(author int, op payload.Op, h payload.Holder) {

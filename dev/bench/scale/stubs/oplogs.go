@@ -155,7 +155,7 @@ func (l *oplogs) give(to peer.ID, subnet netip.Prefix) (payload.Gift, error) {
 // donationLocked returns what the first member grants to a host. It keeps the first /24 for its own containers.
 func (l *oplogs) donationLocked(to peer.ID, subnet netip.Prefix) []ipam.Grant {
 	whole := l.f.genesis.Range
-	ring, _ := ipam.NewRing(whole, l.grants)
+	ring, _ := ipam.NewRing(whole, nil, l.grants)
 	return ipam.Donate(ring, l.grants[0].To, ipam.HostID(to), netip.PrefixFrom(whole.Addr(), 24).Overlaps, subnet)
 }
 
