@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"weft/api/report"
+	"weft/internal/nicknames"
 )
 
 // checkOldIdentities names the absent members whose nickname a live member has, as after a reinstallation. The results
@@ -26,7 +27,7 @@ func checkOldIdentities(f Facts) (out []Result) {
 			OK:    true,
 			Text: fmt.Sprintf("%s is absent, and a live member has its name: if that host was reinstalled, this is "+
 				"its old identity, which keeps its address space and any vote",
-				report.FormatHost(old.ID, old.Nickname)),
+				nicknames.Label(old.ID, old.Nickname)),
 			Try: "if it is not a second machine of that name, take over its addresses: " + remove + old.ID,
 		})
 	}

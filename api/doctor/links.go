@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api/report"
+	"weft/internal/nicknames"
 	"weft/internal/shell"
 )
 
@@ -84,7 +85,7 @@ func abridgedList(names []string) string {
 // displayName is the name by which an operator knows the other host, as in `weft hosts`.
 func (f Facts) displayName(c report.Connection) string {
 	if f.peerByID(c.Peer).Ambiguous {
-		return report.FormatHost(c.Peer, c.Nickname)
+		return nicknames.Label(c.Peer, c.Nickname)
 	}
 	return cmp.Or(c.Nickname, c.Peer, c.Endpoint)
 }

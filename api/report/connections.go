@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"weft/internal/nicknames"
 )
 
 // RenderTargets formats the targets, one address per line.
@@ -45,7 +47,7 @@ func connectionInfo(conn Connection) string {
 	var info string
 	switch {
 	case conn.State == StateEstablished:
-		info = fmt.Sprintf("%-11s %-6s %s", "encrypted", conn.Path, FormatHost(conn.Peer, conn.Nickname))
+		info = fmt.Sprintf("%-11s %-6s %s", "encrypted", conn.Path, nicknames.Label(conn.Peer, conn.Nickname))
 		if conn.MTU > 0 {
 			info += fmt.Sprintf(" mtu=%d", conn.MTU)
 		}
@@ -57,11 +59,11 @@ func connectionInfo(conn Connection) string {
 		}
 		return info
 	case conn.Error != "" && conn.Peer != "":
-		info = conn.Error + " - " + FormatHost(conn.Peer, conn.Nickname)
+		info = conn.Error + " - " + nicknames.Label(conn.Peer, conn.Nickname)
 	case conn.Error != "":
 		info = conn.Error
 	case conn.Peer != "":
-		info = FormatHost(conn.Peer, conn.Nickname)
+		info = nicknames.Label(conn.Peer, conn.Nickname)
 	}
 
 	if !conn.Retry.IsZero() {
@@ -79,10 +81,10 @@ func RenderPeers(r Report) string {
 	var b strings.Builder
 	conns := r.Router.Connections
 	endpointWidth := maxWidth(21, conns, func(c Connection) string { return c.Endpoint })
-	labelWidth := maxWidth(24, conns, func(c Connection) string { return FormatHost(c.Peer, c.Nickname) })
+	labelWidth := maxWidth(24, conns, func(c Connection) string { return nicknames.Label(c.Peer, c.Nickname) })
 
 	for _, peer := range r.Router.Peers {
-		line := FormatHost(peer.ID, peer.Nickname)
+		line := nicknames.Label(peer.ID, peer.Nickname)
 		if !peer.Self && peer.State != PeerAlive {
 			line += " - " + peer.State
 		}
@@ -99,7 +101,7 @@ func RenderPeers(r Report) string {
 			for _, c := range conns {
 				b.WriteString(OneLine(fmt.Sprintf("   %s %s %s %s",
 					directionArrow(c.Outbound), padRight(c.Endpoint, endpointWidth),
-					padRight(FormatHost(c.Peer, c.Nickname), labelWidth), c.State)) + "\n")
+					padRight(nicknames.Label(c.Peer, c.Nickname), labelWidth), c.State)) + "\n")
 			}
 			continue
 		}

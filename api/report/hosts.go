@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"weft/internal/nicknames"
 )
 
 // Host is a row of `weft hosts`: a member of the mesh, as this host sees it.
@@ -53,7 +55,7 @@ func (r Router) Members() []Peer {
 // displayName names the host in a table.
 func (p Peer) displayName() string {
 	if p.Ambiguous {
-		return FormatHost(p.ID, p.Nickname)
+		return nicknames.Label(p.ID, p.Nickname)
 	}
 	return p.Argument()
 }

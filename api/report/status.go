@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"weft/internal/advice"
+	"weft/internal/nicknames"
 )
 
 var connectionStates = []string{StateEstablished, StateConnecting, StateRetrying, StateFailed}
@@ -16,7 +17,7 @@ func RenderStatus(r Report) string {
 	var f form
 	f.writeLine("Version", "%s", r.Version)
 	f.writeLine("Service", "router")
-	f.writeLine("Name", "%s", FormatHost(r.Router.ID, r.Router.Nickname))
+	f.writeLine("Name", "%s", nicknames.Label(r.Router.ID, r.Router.Nickname))
 	f.writeLine("Encryption", "%s", describeEncryption(r.Router.Datapath))
 	if p := r.Router.TunnelProcess; p.Message != "" {
 		f.writeLine("Tunnel", "%s; try: %s", p.Message, p.Hint)

@@ -3,6 +3,8 @@ package report
 import (
 	"fmt"
 	"strings"
+
+	"weft/internal/nicknames"
 )
 
 // staticOwner fills the container column for a record that belongs to no container.
@@ -24,10 +26,10 @@ func RenderIPAM(r Report) string {
 		owners = nil
 	}
 
-	width := maxWidth(36, owners, func(o Owner) string { return FormatHost(o.ID, o.Nickname) })
+	width := maxWidth(36, owners, func(o Owner) string { return nicknames.Label(o.ID, o.Nickname) })
 	for _, o := range owners {
 		fmt.Fprintf(&b, "%s %8d IPs (%04.1f%% of total)",
-			padRight(OneLine(FormatHost(o.ID, o.Nickname)), width), o.IPs, o.Percent)
+			padRight(OneLine(nicknames.Label(o.ID, o.Nickname)), width), o.IPs, o.Percent)
 		// The number of active addresses is known only for this host.
 		if o.Active >= 0 {
 			fmt.Fprintf(&b, " (%d active)", o.Active)

@@ -95,11 +95,3 @@ func countByState[T any](rows []T, state func(T) string, order []string) string 
 	}
 	return fmt.Sprintf("%d (%s)", len(rows), strings.Join(parts, ", "))
 }
-
-// FormatHost formats a host's peer ID and nickname, as in "k3v7q2m5x4n6p8r9(host1)".
-func FormatHost(id, nickname string) string {
-	if nickname == "" {
-		return id
-	}
-	return id + "(" + nickname + ")"
-}

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
-	"weft/api/report"
 	"weft/api/routerclient"
+	"weft/internal/nicknames"
 )
 
 func newEvictCmd(a *app) *cobra.Command {
@@ -119,7 +119,7 @@ func (a *app) printRecentJoins(joins []routerclient.Join) {
 		if !j.At.IsZero() {
 			when = j.At.Format(time.RFC3339)
 		}
-		fmt.Fprintf(a.stdout, "  %-20s  %s\n", when, report.FormatHost(j.Peer, j.Nickname))
+		fmt.Fprintf(a.stdout, "  %-20s  %s\n", when, nicknames.Label(j.Peer, j.Nickname))
 	}
 	if more := len(joins) - maxJoinsShown; more > 0 {
 		fmt.Fprintf(a.stdout, "  and %d more: repeat the command with --json to list all\n", more)

@@ -12,6 +12,7 @@ import (
 
 	"weft/api/report"
 	"weft/api/routerclient"
+	"weft/internal/nicknames"
 )
 
 // pingSummary holds the final statistics. Times are in milliseconds.
@@ -104,7 +105,7 @@ func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) er
 	switch {
 	case result.Container != "":
 		text = fmt.Sprintf("%s runs on %s\n",
-			result.Container, report.OneLine(report.FormatHost(result.Peer, result.Nickname)))
+			result.Container, report.OneLine(nicknames.Label(result.Peer, result.Nickname)))
 	case result.Seq == 0:
 		return nil
 	case result.Path == "direct" && p.lastPath != "" && p.lastPath != "direct":

@@ -7,6 +7,7 @@ import (
 
 	"weft/api/report"
 	"weft/api/routerclient"
+	"weft/internal/nicknames"
 	"weft/router/addrspace"
 )
 
@@ -34,7 +35,7 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 	if !a.asJSON {
 		for _, d := range dead {
 			fmt.Fprintf(a.stdout, "%s has been failed for %v\n",
-				report.OneLine(report.FormatHost(d.Peer, d.Nickname)), time.Duration(d.Seconds)*time.Second)
+				report.OneLine(nicknames.Label(d.Peer, d.Nickname)), time.Duration(d.Seconds)*time.Second)
 		}
 	}
 	if force {

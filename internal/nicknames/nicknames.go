@@ -16,3 +16,11 @@ func Shorten(name string) string {
 	}
 	return name
 }
+
+// Label formats a host's peer ID and nickname, as in "k3v7q2m5x4n6p8r9(host1)".
+func Label(id, nickname string) string {
+	if nickname == "" {
+		return id
+	}
+	return id + "(" + nickname + ")"
+}

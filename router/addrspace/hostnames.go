@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"weft/api"
-	"weft/api/report"
 	"weft/internal/abridge"
 	"weft/internal/nicknames"
 	"weft/ipam"
@@ -144,7 +143,7 @@ func (v *ringView) nicknameRanking() func(mesh.Host) int {
 // hostLabel returns a host's display name.
 func hostLabel(st *mesh.State, o ipam.HostID) string {
 	h, _ := st.Host(peer.ID(o))
-	return report.FormatHost(peer.ID(o).String(), h.Record.Nickname)
+	return nicknames.Label(peer.ID(o).String(), h.Record.Nickname)
 }
 
 // maxHostsShown is how many hosts one message names.

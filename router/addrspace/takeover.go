@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/api/report"
 	"weft/api/routerclient"
 	"weft/ipam"
 	"weft/mesh"
@@ -46,7 +45,7 @@ func (sp *Manager) newRemoval(ring *ringView, dead mesh.Host, force bool) *remov
 	return &removal{
 		Manager:        sp,
 		deadHost:       dead,
-		label:          report.FormatHost(dead.ID.String(), dead.Record.Nickname),
+		label:          dead.Label(),
 		priorTakeovers: ring.takeoversOf(dead.ID),
 		result:         routerclient.RemovedPeer{Peer: dead.ID.String(), Nickname: dead.Record.Nickname, Forced: force},
 	}

@@ -11,6 +11,7 @@ import (
 
 	"weft/api/doctor"
 	"weft/api/report"
+	"weft/internal/nicknames"
 	"weft/peer"
 )
 
@@ -55,7 +56,7 @@ func (s *Service) queryPeer(
 ) (doctor.Other, []doctor.Result) {
 	// The results of a peer with the same nickname must not appear under this host.
 	if nickname == s.opts.Nickname {
-		nickname = report.FormatHost(id, nickname)
+		nickname = nicknames.Label(id, nickname)
 	}
 	other := doctor.Other{Host: nickname}
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/api/report"
+	"weft/internal/nicknames"
 	"weft/mesh"
 	"weft/peer"
 )
@@ -58,7 +59,7 @@ func (t *Manager) ClosedNotices(st *mesh.State) []report.Notice {
 	var messages []string
 	for id, reason := range reasons {
 		h, _ := st.Host(id)
-		messages = append(messages, report.FormatHost(id.String(), h.Record.Nickname)+": "+reason)
+		messages = append(messages, nicknames.Label(id.String(), h.Record.Nickname)+": "+reason)
 	}
 	slices.Sort(messages)
 	return report.NewNotices(report.NoticeUDPBlocked, "", messages...)

@@ -75,7 +75,7 @@ func MakePlan(in Inputs) Plan {
 		})
 		switch {
 		case owner >= 0:
-			suspend("its key is that of the host " + hostLabel(plan.Hosts[owner]))
+			suspend("its key is that of the host " + plan.Hosts[owner].Label())
 		case len(e.addrs) == 0:
 			suspend("this host no longer owns its address, or that is now in another network")
 		default:
@@ -106,7 +106,7 @@ func (p *Plan) refuseClaimants(client Client, all []mesh.Host) {
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
-			hostLabel(p.Hosts[i]), client.Name),
+			p.Hosts[i].Label(), client.Name),
 		Hint: fmt.Sprintf("if that host is compromised: weft evict %s, or if the key is that host's: weft client rm %s",
 			claimant, client.Name),
 	})
@@ -128,8 +128,6 @@ func (p *Plan) admitClient(e plannedClient) {
 	p.Peers = append(p.Peers, c)
 	p.Host.Addrs = append(p.Host.Addrs, e.addrs...)
 }
-
-func hostLabel(h mesh.Host) string { return report.FormatHost(h.ID.String(), h.Record.Nickname) }
 
 // dnsAddress returns the address at which clients query the DNS server. It is invalid if none is reserved.
 func dnsAddress(reserved map[string][]netip.Prefix) netip.Addr {

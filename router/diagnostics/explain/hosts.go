@@ -1,7 +1,7 @@
 package explain
 
 import (
-	"weft/api/report"
+	"weft/internal/nicknames"
 	"weft/mesh"
 	"weft/peer"
 )
@@ -12,7 +12,7 @@ func hostName(st *mesh.State, id peer.ID) string {
 		return name
 	}
 	h, _ := st.Host(id)
-	return report.FormatHost(id.String(), h.Record.Nickname)
+	return nicknames.Label(id.String(), h.Record.Nickname)
 }
 
 // hostArgument names a host in a field of a result, from which scripts pass it to a command.

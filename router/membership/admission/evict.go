@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/api/report"
 	"weft/api/routerclient"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -129,7 +128,7 @@ func (s Service) labelsWithoutRouter(ctx context.Context) (out []string) {
 	answer := s.Diagnostics.RoundTrips(ctx, diagnostics.MetricPings, ids...)
 	for _, h := range members {
 		if answer[h.ID].Answered > 0 {
-			out = append(out, report.FormatHost(h.ID.String(), h.Record.Nickname))
+			out = append(out, h.Label())
 		}
 	}
 	return out
@@ -147,7 +146,7 @@ func (s Service) replaceSecret(ctx context.Context, evict ...peer.ID) error {
 	var outdated []string
 	for _, h := range st.Hosts {
 		if h.Liveness == mesh.Alive && !h.Self && !h.Record.Has(mesh.FeatureAccess) && !slices.Contains(evict, h.ID) {
-			outdated = append(outdated, report.FormatHost(h.ID.String(), h.Record.Nickname))
+			outdated = append(outdated, h.Label())
 		}
 	}
 	if len(outdated) > 0 {
@@ -174,7 +173,7 @@ func (s Service) replaceSecret(ctx context.Context, evict ...peer.ID) error {
 // labelsWithOldSecret returns the display names of the members that do not have the newest secret.
 func (s Service) labelsWithOldSecret() (labels []string) {
 	for _, h := range s.WithOldSecret() {
-		labels = append(labels, report.FormatHost(h.ID.String(), h.Record.Nickname))
+		labels = append(labels, h.Label())
 	}
 	return labels
 }
