@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/rtnl"
+	"weft/internal/ipnet"
 	"weft/internal/prefixes"
 )
 
@@ -108,7 +109,7 @@ func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 		}
 	}
 	for _, a := range replySources {
-		toLocalTable.Src = rtnl.IPNet(netip.PrefixFrom(a, 32))
+		toLocalTable.Src = ipnet.From(netip.PrefixFrom(a, 32))
 		rules = append(rules, toLocalTable)
 	}
 	return rules

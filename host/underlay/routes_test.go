@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/dev/testenv"
-	"weft/host/internal/rtnl"
+	"weft/internal/ipnet"
 )
 
 func liveHeap() int64 {
@@ -31,7 +31,7 @@ func TestUnwantedRoutesAreNotHeld(t *testing.T) {
 	addr := netip.MustParseAddr("198.18.0.0")
 	for range count {
 		addr = addr.Next()
-		blackhole := netlink.Route{Dst: rtnl.IPNet(netip.PrefixFrom(addr, 32)), Type: unix.RTN_BLACKHOLE}
+		blackhole := netlink.Route{Dst: ipnet.From(netip.PrefixFrom(addr, 32)), Type: unix.RTN_BLACKHOLE}
 		if err := netlink.RouteAdd(&blackhole); err != nil {
 			t.Fatal(err)
 		}

@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"weft/internal/ipnet"
 )
 
 // ErrGone indicates that the device process has died or the interface was deleted. Call [Open] to create a new
@@ -174,7 +176,7 @@ func (c *deviceControl) setPeer(p wgtypes.PeerConfig) error {
 func toIPNets(ps []netip.Prefix) []net.IPNet {
 	out := make([]net.IPNet, 0, len(ps))
 	for _, p := range ps {
-		out = append(out, net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())})
+		out = append(out, *ipnet.From(p))
 	}
 	return out
 }

@@ -25,6 +25,7 @@ import (
 	"weft/api/workload"
 	"weft/host"
 	"weft/internal/hint"
+	"weft/internal/ipnet"
 	"weft/internal/terminal"
 )
 
@@ -173,7 +174,7 @@ func addFamily(result *types100.Result, addrs []netip.Prefix, via, unspecified n
 	var routes []netip.Prefix
 	for _, p := range addrs {
 		result.IPs = append(result.IPs,
-			&types100.IPConfig{Interface: &interfaceIndex, Address: ipNet(p), Gateway: gateway})
+			&types100.IPConfig{Interface: &interfaceIndex, Address: *ipnet.From(p), Gateway: gateway})
 		// Each distinct subnet gets one route through the gateway.
 		if !p.IsSingleIP() && !slices.Contains(routes, p.Masked()) {
 			routes = append(routes, p.Masked())
@@ -184,12 +185,8 @@ func addFamily(result *types100.Result, addrs []netip.Prefix, via, unspecified n
 		routes = append(routes, netip.PrefixFrom(unspecified, 0))
 	}
 	for _, p := range routes {
-		result.Routes = append(result.Routes, &types.Route{Dst: ipNet(p), GW: gateway})
+		result.Routes = append(result.Routes, &types.Route{Dst: *ipnet.From(p), GW: gateway})
 	}
-}
-
-func ipNet(p netip.Prefix) net.IPNet {
-	return net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
 // cmdDel implements DEL. It does not validate the configuration: see minimalDelConfig.

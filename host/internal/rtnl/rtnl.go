@@ -105,12 +105,7 @@ func ListRules(families ...int) ([]netlink.Rule, error) {
 	return all, nil
 }
 
-// IPNet converts a prefix for package netlink.
-func IPNet(p netip.Prefix) *net.IPNet {
-	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
-}
-
-// PrefixOf is the inverse of IPNet. It returns the zero prefix for nil.
+// PrefixOf converts a network of package netlink. It returns the zero prefix for nil.
 func PrefixOf(n *net.IPNet) netip.Prefix {
 	if n == nil {
 		return netip.Prefix{}
