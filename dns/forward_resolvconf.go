@@ -169,7 +169,7 @@ func parseResolvConf(raw []byte) []netip.Addr {
 		if addr.IsUnspecified() {
 			addr = netip.IPv6Loopback()
 			if !strings.Contains(fields[1], ":") {
-				addr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+				addr = localhost
 			}
 		}
 		servers = append(servers, addr.Unmap())

@@ -57,7 +57,7 @@ func perAddressSockets(sockets []procnet.Socket, port uint16) (loopback, others 
 	for _, s := range sockets {
 		switch addr := s.Local.Addr(); {
 		case s.Local.Port() != port, addr.IsUnspecified():
-		case addr == netip.AddrFrom4([4]byte{127, 0, 0, 1}):
+		case addr == localhost:
 			loopback = append(loopback, s.Inode)
 		case !addr.IsLoopback():
 			others = append(others, s.Inode)

@@ -9,6 +9,8 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
+var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
 // maxClientServers is MAXNS of glibc and musl.
 const maxClientServers = 3
 
@@ -17,7 +19,7 @@ const maxClientServers = 3
 func ClientServers(resolvConf []byte) []netip.Addr {
 	servers := parseResolvConf(resolvConf)
 	if len(servers) == 0 {
-		return []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})}
+		return []netip.Addr{localhost}
 	}
 	return servers[:min(len(servers), maxClientServers)]
 }

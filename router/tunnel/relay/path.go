@@ -12,6 +12,8 @@ import (
 	"weft/peer/wireguard"
 )
 
+var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
 const (
 	// minRelayTimeout is how long the relay in use may be silent before it is given up, unless its RTT calls for
 	// longer. Probes are sent every second, so one may be lost.
@@ -107,7 +109,7 @@ func newRelayPath(id peer.ID, now time.Time) (*relayPath, error) {
 }
 
 func (p *relayPath) endpoint() netip.AddrPort {
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), p.loopback.Port())
+	return netip.AddrPortFrom(localhost, p.loopback.Port())
 }
 
 // planProbes returns the relays to ping now, and marks the path as down if its relay has stopped answering or is no

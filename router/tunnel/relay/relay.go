@@ -450,7 +450,7 @@ func (r *Relay) writeToDevice(path *relayPath, batch []byte, size int) {
 	if path.isDraining(time.Now()) {
 		return
 	}
-	device := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(r.opts.Device))
+	device := netip.AddrPortFrom(localhost, uint16(r.opts.Device))
 	if err := path.loopback.Write(batch, size, device); err != nil {
 		r.opts.Log.Debug("cannot deliver datagrams to the WireGuard device", "err", err)
 	}
