@@ -247,8 +247,13 @@ func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 		}
 	}
 
+	return c.patchConfigMap(ctx, map[string]any{"data": data})
+}
+
+// patchConfigMap applies a merge patch to the ConfigMap that holds the roster.
+func (c *cluster) patchConfigMap(ctx context.Context, patch any) error {
 	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return callAPI(ctx, "update the ConfigMap", req, map[string]any{"data": data}, nil)
+	return callAPI(ctx, "update the ConfigMap", req, patch, nil)
 }
 
 // policyAnnotation marks the roster of an installation that enforces network policies by default.
@@ -265,8 +270,7 @@ func (c *cluster) EnforcesPolicy(ctx context.Context) (bool, error) {
 
 func (c *cluster) SetEnforcesPolicy(ctx context.Context) error {
 	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{policyAnnotation: "enforce"}}}
-	req := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
-	return callAPI(ctx, "update the ConfigMap", req, patch, nil)
+	return c.patchConfigMap(ctx, patch)
 }
 
 func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {

@@ -36,18 +36,22 @@ func (sp *Manager) Notices(shown func(container string) string) []report.Notice 
 	)
 }
 
-// setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
-func (sp *Manager) setupNotices(ring *ringView) (out []report.Notice) {
-	add := func(code report.NoticeCode, message, hint string) {
-		out = append(out, report.Notice{Code: code, Message: message, Hint: hint})
-	}
+// noticeList collects notices.
+type noticeList []report.Notice
 
+func (l *noticeList) add(code report.NoticeCode, message, hint string) {
+	*l = append(*l, report.Notice{Code: code, Message: message, Hint: hint})
+}
+
+// setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
+func (sp *Manager) setupNotices(ring *ringView) []report.Notice {
+	var out noticeList
 	st := ring.State
 	if s := sp.opts.Init.mismatchNotice(ring.Ledger); s != "" && st.Genesis.Creator != st.Self {
-		add(report.NoticeIPAMInitIgnored, s, "")
+		out.add(report.NoticeIPAMInitIgnored, s, "")
 	}
 	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
-		add(report.NoticeDefaultSubnet,
+		out.add(report.NoticeDefaultSubnet,
 			fmt.Sprintf("this host's default subnet %v differs from the mesh's, %v, "+
 				"so its workloads there may not reach those of other hosts", own, st.Genesis.Subnet),
 			"remove the setting from /etc/default/weft or the router's environment, if it is there, and run "+
@@ -63,17 +67,14 @@ func (sp *Manager) setupNotices(ring *ringView) (out []report.Notice) {
 			// The hint relaunches the router even if nothing is readable.
 			hint = "weft stop && " + restore + "; weft start"
 		}
-		add(report.NoticeStateCorrupt, message, hint)
+		out.add(report.NoticeStateCorrupt, message, hint)
 	}
 	return out
 }
 
 // blockageNoticesLocked reports why this host allocates nothing, or cannot change the ring. mu is held.
-func (sp *Manager) blockageNoticesLocked() (out []report.Notice) {
-	add := func(code report.NoticeCode, message, hint string) {
-		out = append(out, report.Notice{Code: code, Message: message, Hint: hint})
-	}
-
+func (sp *Manager) blockageNoticesLocked() []report.Notice {
+	var out noticeList
 	if sp.adoptionErr != nil {
 		out = append(out,
 			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
@@ -82,10 +83,10 @@ func (sp *Manager) blockageNoticesLocked() (out []report.Notice) {
 	// Staleness need not stop allocations, but it always stops grants and votes.
 	staleness := sp.refreshStalenessLocked()
 	if stale := sp.freshness.allocationBlockage(staleness); stale != (blockage{}) {
-		add(report.NoticeStateStale,
+		out.add(report.NoticeStateStale,
 			"this host's state may be stale, so it allocates no addresses: "+stale.reason, stale.hint)
 	} else if staleness != "" {
-		add(report.NoticeStateStale,
+		out.add(report.NoticeStateStale,
 			"this host's state may be stale ("+string(staleness)+"): it allocates addresses from its own space, "+
 				"but cannot remove hosts or leave the mesh until it has heard from another host",
 			"make another host reachable; only if all are gone for good: `weft prime --alone`")
@@ -123,27 +124,26 @@ func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) 
 }
 
 // orphanNotices reports the ranges that no host can use until the operator removes a host.
-func (v *ringView) orphanNotices(env ipam.Inputs) (out []report.Notice) {
-	add := func(message, hint string) {
-		out = append(out, report.Notice{Code: report.NoticeOrphanedRange, Message: message, Hint: hint})
-	}
-
+func (v *ringView) orphanNotices(env ipam.Inputs) []report.Notice {
+	var out noticeList
 	// A host that was reset without a handover still owns its ranges.
 	for _, h := range v.State.Hosts {
 		if !v.wasReset(h.ID) {
 			continue
 		}
 		if ps := v.Ledger.Ring().Owned(ipam.HostID(h.ID)); len(ps) > 0 {
-			add(fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
-				hostLabel(v.State, ipam.HostID(h.ID)), prefixList(ps)),
+			out.add(report.NoticeOrphanedRange,
+				fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
+					hostLabel(v.State, ipam.HostID(h.ID)), prefixList(ps)),
 				v.removeNamed(ipam.HostID(h.ID)))
 		}
 	}
 
 	// Only the last new owner may reclaim the ranges that takeovers have missed.
 	if ps, newOwner := v.Ledger.OrphanedRanges(); len(ps) > 0 && !env.Alive(newOwner) {
-		add(fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
-			hostLabel(v.State, newOwner), prefixList(ps)),
+		out.add(report.NoticeOrphanedRange,
+			fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
+				hostLabel(v.State, newOwner), prefixList(ps)),
 			"if it does not come back: "+v.removeNamed(newOwner))
 	}
 	return out
