@@ -54,11 +54,11 @@ func (ls labels) asTags() (tags []string) {
 	return tags
 }
 
-// objectsOf returns the objects of one kind that the labels define, sorted by name.
-func (ls labels) objectsOf(proto, kind string) []object {
+// routersOf returns the routers of one protocol that the labels define, sorted by name.
+func (ls labels) routersOf(proto string) []object {
 	found := map[object]bool{}
 	for _, l := range ls {
-		if l.proto == proto && l.kind == kind {
+		if l.proto == proto && l.kind == "routers" {
 			found[l.object] = true
 		}
 	}
@@ -87,7 +87,7 @@ func (ls labels) dockerNetwork() string {
 // routerNames returns the names of all routers.
 func (ls labels) routerNames() (names []string) {
 	for _, proto := range protocols {
-		for _, r := range ls.objectsOf(proto, "routers") {
+		for _, r := range ls.routersOf(proto) {
 			names = append(names, r.name)
 		}
 	}
@@ -101,7 +101,7 @@ func (ls labels) usesDefaultService(proto string) bool {
 
 // routersWithoutRule returns the HTTP routers that have no rule.
 func (ls labels) routersWithoutRule() []object {
-	return slices.DeleteFunc(ls.objectsOf("http", "routers"), func(r object) bool { return ls.indexOf(r, "rule") >= 0 })
+	return slices.DeleteFunc(ls.routersOf("http"), func(r object) bool { return ls.indexOf(r, "rule") >= 0 })
 }
 
 // usesDefaultRule reports whether Traefik derives a rule from the container's name. It adds an HTTP router to every

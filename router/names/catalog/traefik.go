@@ -221,7 +221,7 @@ func (c *routedContainer) withOwnService(implicit string, keepImplicit bool, por
 			define(implicit)
 		}
 
-		for _, router := range c.labels.objectsOf(proto, "routers") {
+		for _, router := range c.labels.routersOf(proto) {
 			if ls.indexOf(router, "service") < 0 {
 				ls = append(ls, newLabel(router, "service", c.defaultService))
 			}

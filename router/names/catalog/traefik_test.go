@@ -196,7 +196,7 @@ func TestNoRouterLosesItsMiddlewares(t *testing.T) {
 		for name, instances := range newView(stateOf(all...), []netip.Prefix{shop}).instancesByName {
 			for _, i := range instances {
 				ls := parseLabels(i.tags)
-				protected := slices.DeleteFunc(ls.objectsOf("http", "routers"), func(r object) bool {
+				protected := slices.DeleteFunc(ls.routersOf("http"), func(r object) bool {
 					return ls.indexOf(r, "middlewares") < 0
 				})
 				if !slices.Contains(i.tags, tagDisabled) && len(protected) != 2 {
