@@ -98,7 +98,8 @@ func TestHintsForVerbsOfOtherTools(t *testing.T) {
 	)
 
 	followHints(t, hs[1],
-		verb("join", "weft launch TOKEN", "weft hosts | grep 'saved-name *up'", "TOKEN", do(t, hs[0], "token")),
+		verb("join", "weft launch --token-file -", "weft hosts | grep 'saved-name *up'",
+			"weft launch", "echo "+do(t, hs[0], "token")+" | weft launch"),
 		verb("leave", "weft reset", "! ip link show weft"),
 	)
 }

@@ -233,9 +233,8 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 			name:    "no secret",
 			check:   "weft launch " + addr,
 			problem: "requires its secret",
-			start:   "TOKEN",
-			end:     " to this launch",
-			fill:    []string{"TOKEN", "weft launch " + addr + " " + token},
+			start:   "--token-file -",
+			fill:    []string{"--", "weft launch " + addr + " </run/token --"},
 			fixed:   joined,
 		},
 		hintCase{

@@ -27,7 +27,7 @@ func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	if err != nil || out != "" {
 		t.Fatalf("weft launch: %v, stdout %q; want success and no output\n%s", err, out, stderr)
 	}
-	for _, want := range []string{"created mesh", "10.32.0.0/12", "weft token", "weft launch TOKEN"} {
+	for _, want := range []string{"created mesh", "10.32.0.0/12", "weft token", "weft launch --token-file -"} {
 		if !strings.Contains(stderr, want) {
 			t.Errorf("the first launch does not print %q:\n%s", want, stderr)
 		}

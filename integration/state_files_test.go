@@ -99,7 +99,7 @@ func TestStateFiles(t *testing.T) {
 			t.Fatalf("a launch with another secret: %v\n%s", err, out)
 		}
 		rejoin := hintFor(t, h, "weft launch", tokenIsGone, "weft launch")
-		runHint(t, h, strings.Replace(rejoin, "TOKEN", do(t, hs[0], "token"), 1)+" && weft prime")
+		runHint(t, h, "echo "+do(t, hs[0], "token")+" | "+rejoin+" && weft prime")
 		waitPeers(t, hs...)
 		if after := do(t, h, "ps"); after != before {
 			t.Errorf("its containers had\n%s\nand have\n%s", before, after)

@@ -201,7 +201,7 @@ func TestStopped(t *testing.T) {
 		text, says string
 	}{
 		{Stopped{}, "router", "has not been launched", "weft launch"},
-		{Stopped{KnowsMembers: true}, "router", "its token file is gone", "weft launch --resume TOKEN"},
+		{Stopped{KnowsMembers: true}, "router", "its token file is gone", "weft launch --resume --token-file -"},
 		{Stopped{Launched: true, KnowsMembers: true}, "router", "was stopped", "weft start"},
 		{Stopped{Launched: true, Unit: true}, "router", "was stopped", "systemctl start weft"},
 		{Stopped{Launched: true, Crashed: true}, "router", "was killed", "weft start"},

@@ -100,8 +100,8 @@ func (s Stopped) explainRouter() Result {
 		return bad("router", "the router was stopped", launch)
 	case s.KnowsMembers:
 		return bad("router", "this host belongs to a mesh with other hosts, but its token file is gone",
-			"rejoin with the `weft token` of another host: weft launch --resume TOKEN")
+			"rejoin with the `weft token` of another host: weft launch --resume --token-file -")
 	}
 	return bad("router", "weft has not been launched on this host",
-		"weft launch, or to join a mesh: weft launch TOKEN (run `weft token` on a member to get one)")
+		"weft launch, or to join a mesh: weft launch --token-file - (with the `weft token` of a member)")
 }

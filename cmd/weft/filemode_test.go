@@ -50,3 +50,13 @@ func TestClientFileIsOnlyForItsOwner(t *testing.T) {
 	(&app{rawStdout: out}).restrictStdout()
 	wantPrivate(t, out)
 }
+
+func TestTokenFileIsOnlyForItsOwner(t *testing.T) {
+	for _, asJSON := range []bool{false, true} {
+		out := readableFile(t, filepath.Join(t.TempDir(), "token"))
+		if err := (&app{stdout: out, rawStdout: out, asJSON: asJSON}).printToken("token", "response"); err != nil {
+			t.Fatal(err)
+		}
+		wantPrivate(t, out)
+	}
+}

@@ -98,7 +98,7 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		text := source.value
 		if source.value == "-" {
 			var err error
-			if text, err = a.promptPassword(ctx, len(peers.Targets) == 0); err != nil {
+			if text, err = a.promptSecret(ctx, "Mesh password: ", len(peers.Targets) == 0); err != nil {
 				return err
 			}
 		}
@@ -116,6 +116,15 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 	case "token":
 		return a.useToken(source.value, peers, opts)
 	case "token-file":
+		// On a terminal, reading to the end of the input would echo the token, and wait silently for Ctrl-D.
+		if source.value == "-" && term.IsTerminal(int(a.stdin.Fd())) {
+			text, err := a.promptSecret(ctx, "Join token: ", false)
+			if err != nil {
+				return err
+			}
+			return a.useToken(text, peers, opts)
+		}
+
 		content, err := a.readSecretFile(source)
 		if err != nil {
 			return err
@@ -132,7 +141,7 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		return fail("put the password at the start of the file, without quotes", "the password is empty")
 	}
 	if _, err := secret.ParseToken(opts.Password); err == nil {
-		return fail("pass the token with `--token-file FILE` instead, or as a peer",
+		return fail("pass the token with `--token-file FILE` instead",
 			"a join token was given as the password")
 	}
 
@@ -204,7 +213,7 @@ var anyCaseTokenPrefix = regexp.MustCompile("(?i)" + tokenPrefix)
 func (a *app) useToken(text string, peers *peerArgs, opts *router.Options) error {
 	text = textinput.Variable(text, settings.EnvName("token"))
 	if text == "" {
-		return fail("run `sudo weft token` on a mesh member, and repeat this launch with its output as the token",
+		return fail("run `sudo weft token` on a mesh member, and repeat this launch with its output in `--token-file -`",
 			"the join token is empty")
 	}
 
@@ -245,7 +254,7 @@ func (a *app) readSecretFile(source secretSource) (string, error) {
 
 // unreadableSecretError returns the error for a secret file that cannot be read, with a hint on how to create it.
 func unreadableSecretError(source secretSource, err error) error {
-	hint := "save the output of weft token on a mesh member to the file, or pass the token itself as a peer"
+	hint := "save the output of weft token on a mesh member to the file, or pipe it into --token-file -"
 	if source.flag == "password-file" {
 		hint = "the file must contain only the password; to be prompted instead, use --password -"
 	}
@@ -261,9 +270,9 @@ func unreadableSecretError(source secretSource, err error) error {
 	return fail(hint, "read --%s: %w", source.flag, err)
 }
 
-// promptPassword reads the password without echo. The caller sets twice if this host may create the mesh, because a
-// typo would otherwise go unnoticed until the second host joins.
-func (a *app) promptPassword(ctx context.Context, twice bool) (string, error) {
+// promptSecret reads a password or token without echo. The caller sets twice if this host may create the mesh with a
+// password, because a typo would otherwise go unnoticed until the second host joins.
+func (a *app) promptSecret(ctx context.Context, prompt string, twice bool) (string, error) {
 	fd := int(a.stdin.Fd())
 	terminalState, err := term.GetState(fd)
 	if err != nil {
@@ -297,7 +306,7 @@ func (a *app) promptPassword(ctx context.Context, twice bool) (string, error) {
 		}
 	}
 
-	first, err := ask("Mesh password: ")
+	first, err := ask(prompt)
 	if err != nil || !twice {
 		return first, err
 	}

@@ -126,9 +126,9 @@ func newConnectCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "connect [--replace] peer…",
 		Short: "Connect to additional peers",
-		Long: `Adds targets: peers that this host connects and reconnects to. A peer is host[:port]
-or a join token of this mesh. The command waits up to 10 seconds for each peer, and
-reports why any of them did not respond.
+		Long: `Adds targets: peers that this host connects and reconnects to. A peer is host[:port].
+The command waits up to 10 seconds for each peer, and reports why any of them did
+not respond.
 
 If this host was launched alone and has not allocated any address, it abandons its
 own mesh and joins that of a peer with the same password.`,
@@ -198,7 +198,7 @@ func (a *app) checkSameMesh(ctx context.Context, peers peerArgs) error {
 		return err
 	}
 	if r.Router.Mesh != peers.Mesh.String() {
-		return fail("to move this host to the other mesh: weft reset, then weft launch with that token",
+		return fail("to move this host to the other mesh: weft reset, then weft launch --token-file - with that token",
 			"the join token is for mesh %v, but this host is in mesh %s", peers.Mesh, r.Router.Mesh)
 	}
 	return nil

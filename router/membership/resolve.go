@@ -68,14 +68,14 @@ type Membership struct {
 var ErrNothingToResume error = &api.Error{
 	Msg:        "there is no mesh to resume: this host has not created or joined one",
 	HTTPStatus: http.StatusConflict,
-	HintText:   "launch once without --resume: `weft launch` creates a mesh, `weft launch TOKEN` joins one",
+	HintText:   "launch once without --resume: `weft launch` creates a mesh, `weft launch --token-file -` joins one",
 }
 
 // errLostToken refuses a launch that would create a second mesh, and allocate the addresses of the first again.
 var errLostToken = &api.Error{
 	Msg:        "this host belongs to a mesh with other hosts, but its token file is gone",
 	HTTPStatus: http.StatusConflict,
-	HintText: "rejoin with the `weft token` of another host: weft launch --resume TOKEN; " +
+	HintText: "rejoin with the `weft token` of another host: weft launch --resume --token-file -; " +
 		"if no other host remains, start afresh: weft reset",
 }
 
@@ -212,7 +212,7 @@ func (m *Membership) join(stored, given secret.Secret) error {
 		return &api.Error{
 			Msg:        "joining a mesh requires its secret",
 			HTTPStatus: http.StatusBadRequest,
-			HintText: "run `weft token` on a host of the mesh, and add that TOKEN to this launch; " +
+			HintText: "add `--token-file -` to this launch, and give it the `weft token` of a member; " +
 				"or add the --password that the mesh was created with",
 		}
 	}
