@@ -55,6 +55,7 @@ var tunnelGroups = []group{
 		{"allowed-ips", "admitClient", "netip.PrefixFrom(a.Addr(), 32)", "a.Masked()", "TestMakePlan"},
 		{"key-of-a-host", "MakePlan", "owner >= 0", "false", "TestMakePlan"},
 		{"host-names-key", "MakePlan", "plan.refuseClaimants(client, in.Hosts)", skip, "TestMakePlan"},
+		{"restore", "dropRevoked", "delete(all, name)", skip, "TestRestoreKeepsClientRemoved"},
 		{"expiry", "hasExpired", "!now.Before(c.Expires)", "false", "TestExpiry"},
 	}},
 	{"relay", "router/tunnel/relay", []row{

@@ -12,7 +12,8 @@
 //
 // Each client is stored as JSON under its name in the bucket "clients". Its addresses are reservations in the
 // attachment store. They are made before the client is stored and released after it is deleted, and [Registry.Run]
-// releases those that a crash has left behind.
+// releases those that a crash has left behind. A removed client leaves a file, so that no restore brings it back: see
+// [RevokedPrefix].
 package wgclients
 
 import (
@@ -73,6 +74,7 @@ type Addresses interface {
 // Options are the dependencies of a Registry.
 type Options struct {
 	File            statedb.Store
+	StateDir        string
 	Addresses       Addresses
 	Reserved        func() map[string][]netip.Prefix // as Inputs.Reserved
 	Log             *slog.Logger
@@ -121,6 +123,9 @@ func New(opts Options) (*Registry, error) {
 	}
 
 	r := &Registry{opts: opts, startedAt: time.Now()}
+	if err := r.dropRevoked(all); err != nil {
+		return nil, err
+	}
 	r.clients.Store(&all)
 	return r, nil
 }
@@ -142,7 +147,8 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 	}
 	defer unlock()
 
-	if _, ok := (*r.clients.Load())[name]; !ok {
+	client, ok := (*r.clients.Load())[name]
+	if !ok {
 		return nil, &api.Error{
 			Msg:        fmt.Sprintf("this host has no client named %q", name),
 			HintText:   "`weft client ls` lists them; run both commands on the host that added the client",
@@ -150,7 +156,13 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 		}
 	}
 
+	// The client loses its access now even if the mark cannot be written.
+	markErr := statedb.WriteFile(r.revocationPath(client), nil)
 	warnings, err = r.removeLocked(context.WithoutCancel(ctx), name)
+	if markErr != nil {
+		warnings = append(warnings, "restoring an earlier backup would bring it back: "+api.Describe(markErr))
+	}
+
 	// The peer is gone from the device, but the kernel has refused the new firewall rules.
 	if refusal := r.opts.Refusal(); err == nil && refusal.Stale {
 		return nil, refusal.Unenforced("client " + name + " can no longer connect; its removal from the firewall")

@@ -57,6 +57,7 @@ func testGateway() Gateway {
 
 // model is a state file and an allocator in memory.
 type model struct {
+	stateDir string
 	stored   map[string][]byte
 	reserved map[string][]netip.Prefix
 	next     int
@@ -72,7 +73,7 @@ type model struct {
 
 func newModel(t *testing.T) *model {
 	m := &model{stored: map[string][]byte{}, reserved: map[string][]netip.Prefix{}, endpoints: testGateway().Endpoints}
-	m.networks = testGateway().Networks
+	m.networks, m.stateDir = testGateway().Networks, t.TempDir()
 	m.restart(t)
 	return m
 }
@@ -82,6 +83,7 @@ func (m *model) restart(t *testing.T) {
 	var err error
 	m.Registry, err = New(Options{
 		File:       m,
+		StateDir:   m.stateDir,
 		Addresses:  m,
 		Reserved:   func() map[string][]netip.Prefix { return maps.Clone(m.reserved) },
 		Log:        slog.New(slog.DiscardHandler),
