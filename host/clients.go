@@ -1,9 +1,12 @@
 package host
 
 import (
+	"encoding/binary"
 	"net/netip"
 	"slices"
+	"time"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -20,6 +23,8 @@ type Clients struct {
 	// DNS is the mesh address at which clients query the DNS server, because not every platform routes the link-local
 	// BridgeAddr through a tunnel. If it is invalid, they cannot query it.
 	DNS netip.Addr
+	// Expires holds the time from which the kernel drops all packets from and to an address, if there is one.
+	Expires map[netip.Addr]time.Time
 }
 
 const (
@@ -28,7 +33,11 @@ const (
 	dnsPort       = 53
 )
 
-const outsideNetworks = "client outside its networks"
+// Reasons for dropping a packet.
+const (
+	outsideNetworks = "client outside its networks"
+	clientExpired   = "client expired"
+)
 
 // withClients returns table, which is weft's inet table, with the sets and rules for the WireGuard clients added. A
 // client may exchange packets with the containers and clients in its subnets, and query the DNS server. The DNS traffic
@@ -80,7 +89,47 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 			nft.NewRule(outsideNetworks, nft.Drop),
 		},
 	})
+	table.Chains = append(table.Chains, c.Clients.expiryChains()...)
 	return table
+}
+
+// expiryChains returns the chains that cut off expired clients, even while no router runs to remove them. They see
+// a client's packets before any other chain of weft, and those to a client after any NAT has restored its address.
+func (cs Clients) expiryChains() []nft.Chain {
+	var drops []nft.Rule
+	for _, a := range prefixes.Addrs(cs.Addrs) {
+		if expires, ok := cs.Expires[a]; ok {
+			drops = append(drops,
+				nft.NewRule(clientExpired, nft.AddrIs(nft.Saddr, a), notBefore(expires), nft.Drop),
+				nft.NewRule(clientExpired, nft.AddrIs(nft.Daddr, a), notBefore(expires), nft.Drop))
+		}
+	}
+	if len(drops) == 0 {
+		return nil
+	}
+
+	// Only the packets of clients pay for the list.
+	const list = "client-expiry"
+	from := nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.Iif(Tunnel), nft.GoTo(list))
+	to := nft.NewRule("", nft.AddrIn(nft.Daddr, setClients), nft.Oif(Tunnel), nft.GoTo(list))
+	beforeRaw := *nftables.ChainPriorityRaw - 1
+	return []nft.Chain{
+		{Name: "expiry-in", Hook: nftables.ChainHookPrerouting, Priority: beforeRaw, Rules: []nft.Rule{from}},
+		{Name: "expiry-out", Hook: nftables.ChainHookPostrouting, Priority: beforeFilter, Rules: []nft.Rule{to}},
+		{Name: list, Rules: drops},
+	}
+}
+
+// notBefore matches from the second of t on, by the wall clock. Unlike the timeout of a set element, that also counts
+// the time for which the host is suspended.
+func notBefore(t time.Time) nft.Match {
+	const metaTime = 30 // NFT_META_TIME_NS, since Linux 5.4
+	return nft.Match{Exprs: []expr.Any{
+		nft.Meta(metaTime, nft.Reg1),
+		// The kernel compares bytes, so the most significant one must come first.
+		&expr.Byteorder{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, Op: expr.ByteorderHton, Len: 8, Size: 8},
+		compareReg1(expr.CmpOpGte, binary.BigEndian.AppendUint64(nil, uint64(t.Unix())*uint64(time.Second))),
+	}}
 }
 
 func pairNotIn(first, second uint32, set string) nft.Match {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -56,6 +57,7 @@ func TestDropReasonsAreDocumented(t *testing.T) {
 	c := planConfig()
 	c.CatalogPort = 8500
 	c.Clients = Clients{Addrs: parsePrefixes("10.32.0.9/12"), DNS: netip.MustParseAddr("10.32.0.10")}
+	c.Clients.Expires = map[netip.Addr]time.Time{netip.MustParseAddr("10.32.0.9"): time.Now()}
 	route := []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: parsePrefixes("10.32.0.0/12")}}
 	c.Routes, c.exits = Routes{Accepted: route, Exported: route}, exits{names: []string{"lan"}, opened: []string{"lan"}}
 

@@ -193,6 +193,7 @@ func TestWireGuardClient(t *testing.T) {
 		{"is removed", l.isRemoved},
 		{"with its own key in other networks", l.otherNetworks},
 		{"expires", l.expires},
+		{"expires while the router is down", l.expiresWithoutRouter},
 		{"is reported when the gateway loses its address", l.losesEndpoint},
 	} {
 		if !t.Run(step.name, step.run) {
@@ -483,5 +484,32 @@ func (l *clientLab) expires(t *testing.T) {
 		}
 		return nil
 	})
+	pingsSoon(t, l.laptop, "far.weft.internal")
+}
+
+// The kernel alone must end a flow that is already running, and that the fast path may have cached.
+func (l *clientLab) expiresWithoutRouter(t *testing.T) {
+	l.laptop.wgQuick(t, "down", "both")
+	l.laptop.up(t, "visitor", do(t, l.gateway, "client", "add", "visitor", "--expires", "10s"))
+	pingsSoon(t, l.laptop, l.near.addr)
+	if err := syscall.Kill(routerPID(t, l.gateway), syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+
+	// A ping with a deadline ends successfully once it has had its count of replies.
+	eventually(t, 30*time.Second, "the visitor is cut off", func() error {
+		if _, _, err := l.laptop.Run("ping", "-n", "-i", "0.02", "-c", "20", "-w", "2", l.near.addr); err == nil {
+			return errors.New("its pings are answered")
+		}
+		return nil
+	})
+	if _, _, err := l.laptop.Run("ping", "-c", "1", "-W", "1", l.far.addr); exitCode(err) != 1 {
+		t.Errorf("ping a container on another host: %v, want no reply", err)
+	}
+	pingsSoon(t, l.near, l.far.addr)
+
+	do(t, l.gateway, append([]string{"launch"}, l.flags...)...)
+	l.laptop.wgQuick(t, "down", "visitor")
+	l.laptop.wgQuick(t, "up", "both")
 	pingsSoon(t, l.laptop, "far.weft.internal")
 }

@@ -468,3 +468,19 @@ func TestHintForASuspendedClient(t *testing.T) {
 		t.Errorf("notices: %v", got)
 	}
 }
+
+func TestPlanGivesExpiryToTheFirewall(t *testing.T) {
+	expires := time.Now().Add(time.Hour)
+	plan := MakePlan(Inputs{
+		Clients: []Client{{Name: "guest", Expires: expires}, {Name: "laptop"}},
+		Reserved: map[string][]netip.Prefix{
+			"guest":  {prefix("10.32.0.1/12"), prefix("10.33.4.1/22")},
+			"laptop": {prefix("10.32.0.2/12")},
+		},
+	})
+
+	want := map[netip.Addr]time.Time{netip.MustParseAddr("10.32.0.1"): expires, netip.MustParseAddr("10.33.4.1"): expires}
+	if !maps.Equal(plan.Host.Expires, want) {
+		t.Errorf("the addresses expire at %v, want %v", plan.Host.Expires, want)
+	}
+}

@@ -57,6 +57,7 @@ func MakePlan(in Inputs) Plan {
 	}
 
 	plan.Hosts, plan.suspendedByNotice = slices.Clone(in.Hosts), map[int]plannedClient{}
+	plan.Host.Expires = map[netip.Addr]time.Time{}
 	for _, client := range in.Clients {
 		e := plannedClient{client, in.Reserved[client.Name]}
 		// A suspended client gets no peer and no addresses, only a notice.
@@ -123,6 +124,9 @@ func (p *Plan) admitClient(e plannedClient) {
 	}
 	for _, a := range e.addrs {
 		c.AllowedIPs = append(c.AllowedIPs, netip.PrefixFrom(a.Addr(), 32))
+		if !e.Expires.IsZero() {
+			p.Host.Expires[a.Addr()] = e.Expires
+		}
 	}
 
 	p.Peers = append(p.Peers, c)
