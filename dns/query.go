@@ -25,8 +25,8 @@ type query struct {
 	project      string         // its Compose project, if any
 	orderedAddrs []netip.Prefix // its addresses on Docker networks of the mesh, in Docker's order
 	bestSubnets  []netip.Prefix // set by selectBestSubnets
-	// confined is the result of Options.Confined for the client.
-	confined bool
+	// confined and isolated are as in Options. An isolated client is also confined.
+	confined, isolated bool
 	// networks are the client's Docker networks, if it is intercepted. hasLinks is set if any of them has links.
 	networks    []clientNetwork
 	hasLinks    bool

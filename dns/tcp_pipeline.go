@@ -137,7 +137,7 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 	}
 
 	q.maxReplySize, q.subnets = miekg.MaxMsgSize, s.subnetsOf(src)
-	q.confined = s.isConfined(src)
+	s.setConfinement(q, src)
 	return s.answerFromTable(b, q)
 }
 

@@ -446,11 +446,24 @@ func (l *clientLab) otherNetworks(t *testing.T) {
 		return netip.MustParsePrefix(configValue(t, config, "Address")).Addr().String()
 	}
 
+	do(t, l.other, "dns-add", l.farApart.addr, l.farApart.container, "-h", "far-apart.weft.local")
 	address := connect("apart", "--network", apartSubnet)
 	pingsSoon(t, l.laptop, l.nearApart.addr)
 	pingsSoon(t, l.laptop, l.farApart.addr)
 	// The DNS address is outside the client's network.
 	pingsSoon(t, l.laptop, "apart.weft.internal")
+
+	// It learns the names and addresses of its own network only.
+	pingsSoon(t, l.laptop, "far-apart.weft.internal")
+	for query, want := range map[string]string{
+		"far-apart.weft.internal": "NOERROR", "-x " + l.farApart.addr: "NOERROR",
+		"far.weft.internal": "NXDOMAIN", "-x " + l.far.addr: "NXDOMAIN",
+	} {
+		out, _, err := l.laptop.Run(append([]string{"dig"}, strings.Fields(query)...)...)
+		if !strings.Contains(out, "status: "+want) {
+			t.Errorf("dig %s: %v, want %s in:\n%s", query, err, want, out)
+		}
+	}
 
 	// The default subnet contains the client's address, but the client is not in it.
 	sh(t, l.laptop.Host, "wg set apart peer "+configValue(t, l.config, "PublicKey")+" allowed-ips 10.32.0.0/12;"+
