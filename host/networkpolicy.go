@@ -45,6 +45,10 @@ type PolicyRule struct {
 	FirstPort uint16 `json:"FirstPort,omitempty"`
 	LastPort  uint16 `json:"LastPort,omitempty"`
 
+	// Within names a second group that the peer must also be in, or is empty. Its ranges limit the pods of Peers to an
+	// ipBlock, and so to that block's address family.
+	Within string `json:"Within,omitempty"`
+
 	By string `json:"By,omitempty"` // the NetworkPolicy that it comes from, for diagnostics
 }
 
@@ -77,10 +81,12 @@ func (p *Policy) Validate() error {
 		}
 	}
 
+	isUnknown := func(group string) bool {
+		_, known := p.Groups[group]
+		return !known && group != ""
+	}
 	isMalformed := func(r PolicyRule) bool {
-		_, known := p.Groups[r.Peers]
-		unknownPeers := !known && r.Peers != ""
-		return unknownPeers || r.FirstPort > r.LastPort
+		return isUnknown(r.Peers) || isUnknown(r.Within) || r.FirstPort > r.LastPort
 	}
 	for name, f := range p.Filters {
 		ruleCount += len(f.Rules)
@@ -169,10 +175,11 @@ func (p *Policy) Decide(
 		}
 
 		f := p.Filters[filter]
+		hasPeer := func(group string) bool { return group == "" || p.Groups[group].contains(peer, ipv6) }
 		for _, r := range f.Rules {
 			inRange := r.Proto == proto && r.FirstPort <= port && port <= r.LastPort
 			matchesPort := r.Proto == 0 || inRange
-			if matchesPort && (r.Peers == "" || p.Groups[r.Peers].contains(peer, ipv6)) {
+			if matchesPort && hasPeer(r.Peers) && hasPeer(r.Within) {
 				return PolicyDecision{Filter: f, By: r.By}
 			}
 		}

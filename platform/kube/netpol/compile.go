@@ -308,42 +308,46 @@ func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 	return numbers
 }
 
-// compileNamedEgress compiles an egress rule whose port is a name, such as "http". Each destination pod may give that
-// name another number, so it returns one rule for each number. For an ipBlock, the destinations are the pods whose
-// addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
+// compileNamedEgress compiles an egress rule whose port is a name, such as "http". For an ipBlock, the destinations are
+// the pods that have an address in it, and the rule allows the port only at that address.
 func (c *compiler) compileNamedEgress(selected *selection, proto uint8, name string) (out []host.PolicyRule) {
-	byNumber := map[uint16][]endpoint{}
-	add := func(e endpoint) {
-		for _, number := range e.portsNamed(proto, name) {
-			byNumber[number] = append(byNumber[number], e)
-		}
-	}
-
-	// These are the pods that the rule's pod and namespace selectors have matched.
-	for _, e := range selected.pods {
-		add(e)
-	}
-
-	// A selection without a name comes from a rule without peers, which selects all pods. The ranges come from
-	// ipBlocks, which select the pods whose address they contain.
-	if selected.name == "" || len(selected.ranges) > 0 {
-		for _, all := range c.endpointsByNamespace {
-			for _, e := range all {
-				containsPod := func(r span) bool { return !e.addr.Less(r[spanFirst]) && !r[spanLast].Less(e.addr) }
-				if selected.name == "" || slices.ContainsFunc(selected.ranges, containsPod) {
-					add(e)
-				}
+	// Each destination pod may give the name another number, which is allowed only to the pods that do.
+	allow := func(pods []endpoint, within string) {
+		byNumber := map[uint16][]endpoint{}
+		for _, e := range pods {
+			for _, number := range e.portsNamed(proto, name) {
+				byNumber[number] = append(byNumber[number], e)
 			}
 		}
+		for number, pods := range byNumber {
+			group := hashName(selected.name, within, proto, name, number)
+			c.out.Groups[group] = groupOf(pods)
+			out = append(out,
+				host.PolicyRule{Peers: group, Within: within, Proto: proto, FirstPort: number, LastPort: number})
+		}
 	}
 
-	// Each number is allowed only to the pods that give it this name.
-	for number, pods := range byNumber {
-		group := hashName(selected.name, proto, name, number)
-		c.out.Groups[group] = groupOf(pods)
-		out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: number, LastPort: number})
+	// A selection without a name comes from a rule without peers, which selects all pods.
+	if selected.name == "" {
+		allow(c.allEndpoints(), "")
+	}
+	allow(selected.pods, "")
+
+	// The pods' IPv6 addresses are not known here, so any pod may be in an IPv6 range. The firewall decides.
+	if len(selected.ranges) > 0 {
+		candidates := slices.DeleteFunc(c.allEndpoints(), func(e endpoint) bool {
+			return !slices.ContainsFunc(selected.ranges, func(r span) bool {
+				return r[spanFirst].Is6() || (!e.addr.Less(r[spanFirst]) && !r[spanLast].Less(e.addr))
+			})
+		})
+		allow(candidates, c.addRanges(selected.ranges))
 	}
 	return out
+}
+
+// allEndpoints returns a new list of the endpoints in all namespaces.
+func (c *compiler) allEndpoints() []endpoint {
+	return slices.Concat(slices.Collect(maps.Values(c.endpointsByNamespace))...)
 }
 
 // evaluatePeers returns the pods and address ranges that the peers of a rule select. Without peers, the selection has
@@ -406,8 +410,7 @@ func (c *compiler) selectPods(ownNamespace string, peer Peer) (pods []endpoint) 
 	return pods
 }
 
-// addGroups adds the groups of a selection to the result, and returns their names. Ranges are named after their content
-// and so never edited, because the kernel is slow to delete intervals.
+// addGroups adds the groups of a selection to the result, and returns their names.
 func (c *compiler) addGroups(selected *selection) (names []string) {
 	if selected.name == "" {
 		// The empty group name stands for all addresses.
@@ -421,11 +424,17 @@ func (c *compiler) addGroups(selected *selection) (names []string) {
 		names = append(names, selected.name)
 	}
 	if len(selected.ranges) > 0 {
-		name := hashName(selected.ranges)
-		c.out.Groups[name] = host.PolicyGroup{Ranges: selected.ranges}
-		names = append(names, name)
+		names = append(names, c.addRanges(selected.ranges))
 	}
 	return names
+}
+
+// addRanges adds a group of ranges to the result, and returns its name. It is named after its content and so never
+// edited, because the kernel is slow to delete intervals.
+func (c *compiler) addRanges(ranges []span) string {
+	name := hashName(ranges)
+	c.out.Groups[name] = host.PolicyGroup{Ranges: ranges}
+	return name
 }
 
 // groupOf returns the group of the endpoints' addresses, and of their pods' UIDs, which the router resolves itself.

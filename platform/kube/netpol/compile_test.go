@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"weft/internal/dualstack"
 )
 
 // The reference evaluator follows Kubernetes' documentation literally, for one connection at a time.
@@ -390,6 +392,37 @@ func TestEqualPoliciesKeepNamespacesApart(t *testing.T) {
 					t.Errorf("%s: from %s to %s: denied is %t", name, from.Key(), to.Key(), denied)
 				}
 			}
+		}
+	}
+}
+
+func TestNamedPortKeepsTheFamilyOfItsBlock(t *testing.T) {
+	ipv6 := dualstack.RangeOf(netip.MustParseAddr("fd00::"))
+	client, server := netip.MustParseAddr("10.32.0.1"), netip.MustParseAddr("10.32.0.2")
+	for _, tc := range []struct {
+		peers              string
+		overIPv4, overIPv6 bool
+	}{
+		{`{"ipBlock":{"cidr":"0.0.0.0/0"}}`, true, false},
+		{`{"ipBlock":{"cidr":"::/0"}}`, false, true},
+		{`{"ipBlock":{"cidr":"0.0.0.0/0"}},{"ipBlock":{"cidr":"::/0"}}`, true, true},
+		{`{"ipBlock":{"cidr":"192.0.2.0/24"}},{"ipBlock":{"cidr":"2001:db8::/32"}}`, false, false},
+		{`{"ipBlock":{"cidr":"0.0.0.0/0"}},{"podSelector":{}}`, true, true},
+	} {
+		out, _ := Compile(Input{
+			Node: "n1",
+			Pods: decode[Pod](t, `{"metadata":{"namespace":"x","name":"client"},"spec":{"nodeName":"n1"}}`,
+				`{"metadata":{"namespace":"x","name":"server"},"status":{"podIPs":[{"ip":"10.32.0.2"}]},
+				"spec":{"nodeName":"n2","containers":[{"ports":[{"name":"web","containerPort":80}]}]}}`),
+			Policies: decode[Policy](t, `{"metadata":{"namespace":"x","name":"p"},"spec":{"policyTypes":["Egress"],
+				"egress":[{"to":[`+tc.peers+`],"ports":[{"port":"web"}]}]}}`),
+			Local: map[string][]netip.Addr{"x/client": {client}},
+		})
+
+		overIPv4, _ := out.Decide(client, server, ipv6, 6, 80)
+		overIPv6, _ := out.Decide(ipv6.Addr(client), ipv6.Addr(server), ipv6, 6, 80)
+		if overIPv4.Denied == tc.overIPv4 || overIPv6.Denied == tc.overIPv6 {
+			t.Errorf("%s: denied over IPv4: %t, over IPv6: %t", tc.peers, overIPv4.Denied, overIPv6.Denied)
 		}
 	}
 }
