@@ -17,6 +17,8 @@ import (
 const (
 	// PolicyFile holds a host.Policy as JSON. The router reads it when it starts, and at POST /network-policy.
 	PolicyFile = "network-policy.json"
+	// PodsFile maps the keys of attachments to those of their pods, NAMESPACE/POD, as JSON. Only weft-kube uses it.
+	PodsFile = "pods.json"
 	// KubeSocket serves POST /admit, whose body is a [Pod], and GET /doctor. weft-kube creates it before it launches
 	// the router.
 	KubeSocket = "kube.sock"

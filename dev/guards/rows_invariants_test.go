@@ -29,6 +29,7 @@ var invariantGroups = []group{
 		{"stale-takeover", "RemovePeer", "sp.MayBeStale()", "false", "TestRebootedHostOnlyAllocates"},
 	}},
 	{"kubernetes", "platform/kube", []row{
+		{"deleted-pod", "podAddrs", "recorded[a.Container]", `""`, "TestAdoptedPodStaysIsolated"},
 		{"adopted-pod", "podKey", "newest = pod", skip, "TestAdoptedPodStaysIsolated"},
 	}},
 	{"peer-config", "peer/wireguard", []row{

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -284,7 +285,7 @@ func (e *Enforcer) compileAndApply(ctx context.Context) (malformed []string, err
 	if err != nil {
 		return nil, fmt.Errorf("list the router's containers: %w", err)
 	}
-	in.Local = podAddrs(attached, in.Pods, e.opts.Node)
+	in.Local = e.podAddrs(attached, in.Pods)
 
 	compiled, malformed := netpol.Compile(in)
 	if err := compiled.Validate(); err != nil {
@@ -313,14 +314,35 @@ func (e *Enforcer) compileAndApply(ctx context.Context) (malformed []string, err
 	return malformed, err
 }
 
-// podAddrs returns the addresses of a node's pods by key.
-func podAddrs(attached []report.Attachment, pods []*netpol.Pod, node string) map[string][]netip.Addr {
-	addrs := map[string][]netip.Addr{}
+// podAddrs returns the addresses of this node's pods by key. It records each attachment's key in a file, because
+// neither a router that has lost its state file nor the API server can identify a pod that was deleted by force.
+func (e *Enforcer) podAddrs(attached []report.Attachment, pods []*netpol.Pod) map[string][]netip.Addr {
+	// A file that is missing or corrupt identifies no pod.
+	path := filepath.Join(e.opts.RunDir, workload.PodsFile)
+	content, _ := os.ReadFile(path)
+	var recorded map[string]string
+	_ = json.Unmarshal(content, &recorded)
+
+	addrs, keys := map[string][]netip.Addr{}, map[string]string{}
 	for _, a := range attached {
-		if key := podKey(a, pods, node); key != "" {
-			for _, p := range a.Addresses {
-				addrs[key] = append(addrs[key], p.Addr())
-			}
+		key := recorded[a.Container]
+		if key == "" || a.Name != "" {
+			key = podKey(a, pods, e.opts.Node)
+		}
+		if key == "" {
+			continue
+		}
+
+		keys[a.Container] = key
+		for _, p := range a.Addresses {
+			addrs[key] = append(addrs[key], p.Addr())
+		}
+	}
+
+	if !maps.Equal(keys, recorded) {
+		content, _ = json.Marshal(keys) // strings always encode
+		if err := atomicfile.Write(path, ".tmp", content); err != nil {
+			e.opts.Log.Warn("cannot record the names of this node's pods", "err", err)
 		}
 	}
 	return addrs
@@ -336,8 +358,8 @@ func podKey(a report.Attachment, pods []*netpol.Pod, node string) string {
 		return netpol.Meta{Namespace: a.Name[dot+1:], Name: a.Name[:dot]}.Key()
 	}
 
-	// A router that has lost its state file recovers the addresses of running pods, but not their names. Such a pod is
-	// found by its address.
+	// A router that has lost its state file recovers the addresses of running pods, but not their names. Unless
+	// its key was recorded, such a pod is found by its address.
 	var newest *netpol.Pod
 	for _, pod := range pods {
 		isPodAddr := func(p netip.Prefix) bool { return p.Addr() == pod.Addr }
