@@ -240,15 +240,16 @@ func TestDependenciesAreConfined(t *testing.T) {
 var httpUsers = []string{
 	"api",
 	"cmd/weft",
-	"cmd/weft/internal/demo",   // has a tiny responder
-	"cmd/weft-kube",            // serves a readiness probe
-	"docker",                   // has a client
-	"docker/plugin",            // serves Docker
-	"docker/proxy",             // serves Docker's clients
-	"platform/cni",             // queries containerd for its directories
-	"router/tunnel/portmap",    // queries NAT gateways
-	"router/names/healthcheck", // probes servers
-	"router/names/catalog",     // speaks Consul's API
+	"cmd/weft/internal/demo",    // has a tiny responder
+	"cmd/weft-kube",             // serves a readiness probe
+	"docker",                    // has a client
+	"docker/internal/httpserve", // runs the two servers below
+	"docker/plugin",             // serves Docker
+	"docker/proxy",              // serves Docker's clients
+	"platform/cni",              // queries containerd for its directories
+	"router/tunnel/portmap",     // queries NAT gateways
+	"router/names/healthcheck",  // probes servers
+	"router/names/catalog",      // speaks Consul's API
 }
 
 // Other packages take only the names of statuses from net/http.

@@ -1,4 +1,4 @@
-// Package checksum computes the Internet checksum.
+// Package checksum computes the Internet checksum, for the IP packets that weft builds itself.
 package checksum
 
 import "encoding/binary"
