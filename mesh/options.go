@@ -127,6 +127,8 @@ type Options struct {
 	ConnLimit int
 	Network   SocketFactory // nil: this host's sockets
 	Log       *slog.Logger  // nil: slog.Default()
+
+	nameDigest []byte // of a Nickname that was cut; see extNameDigest
 }
 
 // Defaults of Options.
@@ -255,6 +257,9 @@ func (o *Options) check() error {
 		o.Urgent = func() bool { return false }
 	}
 
+	if len(o.Nickname) > maxNickname {
+		o.nameDigest = nameDigest(o.Nickname)
+	}
 	o.Nickname = cleanNickname(o.Nickname)
 	return errors.Join(errs...)
 }

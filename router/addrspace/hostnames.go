@@ -25,7 +25,7 @@ func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 		if h.ID.String() == name {
 			return h, nil
 		}
-		if h.Record.Nickname == short && name != "" {
+		if h.Record.HasName(name) && name != "" {
 			found = append(found, h)
 		}
 	}
