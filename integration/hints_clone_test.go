@@ -46,3 +46,33 @@ func TestHintsOnClone(t *testing.T) {
 		healthy(t, original)
 	}
 }
+
+// While the original is off, only the machine's IDs show that a host is a copy.
+func TestResetOfCopy(t *testing.T) {
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "original", "clone")
+	member, original, clone := hs[0], hs[1], hs[2]
+	launchMesh(t, hs[:2], "--no-port-mapping")
+	waitPeers(t, member, original)
+	copyDisk := func() {
+		t.Helper()
+		do(t, original, "stop")
+		disk := sh(t, original, "tar -cC /var/lib weft | base64")
+		if err := clone.WriteFile("/run/disk", []byte(disk), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		sh(t, clone, "base64 -d /run/disk | tar -xC /var/lib")
+	}
+	const problem = "comes from another machine"
+
+	copyDisk()
+	runHint(t, clone, hintFor(t, clone, "weft reset", problem, "weft stop"))
+	do(t, original, "start")
+	waitPeers(t, member, original)
+	healthy(t, original)
+
+	// This time, the copy replaces the original.
+	copyDisk()
+	do(t, clone, "start")
+	refused(t, clone, []string{"reset", "--force"}, problem)
+	runHint(t, clone, hintFor(t, clone, "weft reset", problem, "rm /"))
+}

@@ -16,7 +16,7 @@ func TestRemoveFiles(t *testing.T) {
 	opts := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
 	for dir, names := range map[string][]string{
 		opts.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1",
-			"state.db.replaced-1", "state.db.new", "state.db.copy"},
+			"state.db.replaced-1", "state.db.new", "state.db.copy", machineFile},
 		opts.RunDir: {"weft.lock", "mark", "mark.waited", "held-0123456789abcdef", "held-0123456789abcdef.new",
 			"router.log", "router.log.old", "device.log.old", "device.pid.tmp", "portmap.json.new", "network-policy.json.tmp"},
 	} {
