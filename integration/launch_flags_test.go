@@ -150,6 +150,7 @@ func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 	}
 
 	do(t, hs[1], "stop")
+	do(t, hs[1], "set", "--reset", "advertise-address")
 	do(t, hs[1], "launch")
 	if out := targets(); out != "" {
 		t.Errorf("targets of a fresh launch: %q", out)

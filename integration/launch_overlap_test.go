@@ -112,7 +112,7 @@ func TestOverlap(t *testing.T) {
 	}
 
 	// An existing member starts despite the overlap, even without the flag.
-	do(t, overlapping, "launch")
+	do(t, overlapping, "launch", "--allow-overlap=false")
 	says(t, overlapping, 5*time.Second, []string{"status"}, "10.40.0.0/20 on eth0")
 	crosses(t, a, b, 20*time.Second)
 }

@@ -87,7 +87,7 @@ func TestNodeMode(t *testing.T) {
 
 	carriesData := openConnection(t, node, near, near.addr)
 	killRouter(t, node)
-	do(t, node, "launch")
+	do(t, node, "launch", "--node=false")
 	eventually(t, 30*time.Second, "nothing remains of node mode", func() error {
 		left := sh(t, node, "ip -4 -o addr; nft list table inet weft; "+weft+" report")
 		for _, trace := range []string{"inet " + own + "/", "node-", "weft-node", `"Node"`} {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"slices"
 
@@ -16,6 +17,7 @@ type Layers struct {
 	FromEnv   map[string]bool // flags whose value came from the environment
 	FromFile  map[string]bool // flags whose value came from the settings file
 	FromSaved map[string]bool // flags whose value came from the saved flags
+	Kept      []Setting       // see KeepSaved
 }
 
 // ApplyEnv sets the flags that are still unset from the environment.
@@ -83,7 +85,28 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	if err != nil {
 		return err
 	}
+	return l.apply(saved, flags, stateDir)
+}
 
+// KeepSaved is ApplySaved for a launch without --resume, and lists the restored flags in Kept. It ignores a corrupt
+// file, which such a launch replaces.
+func (l *Layers) KeepSaved(flags *pflag.FlagSet, stateDir string) {
+	resumed, err := ResumedValues(stateDir, l.File)
+	if err != nil {
+		return
+	}
+
+	// ResumedValues has read and applied the same file, so neither step fails.
+	saved, _ := ReadSaved(stateDir)
+	// The router inherits these from its mesh or its state. As flags, they could contradict a mesh that it joins.
+	maps.DeleteFunc(saved, func(name string, _ []string) bool {
+		return name == "ipalloc-init" || resumed[name].FixedByMesh()
+	})
+	_ = l.apply(saved, flags, stateDir)
+	l.Kept = resumed.List(slices.Sorted(maps.Keys(l.FromSaved)))
+}
+
+func (l *Layers) apply(saved Saved, flags *pflag.FlagSet, stateDir string) (err error) {
 	l.FromSaved = map[string]bool{}
 	for name, values := range saved {
 		flag := flags.Lookup(name)
@@ -110,11 +133,13 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	return nil
 }
 
-// Save replaces the saved flags with those from the command line and the environment.
+// Save replaces the saved flags with those from the command line and the environment, and those that were kept.
 func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
 	saved := Saved{}
-	flags.Visit(func(f *pflag.Flag) {
-		if settingFlags()[f.Name] != nil && !l.FromFile[f.Name] {
+	// Visit would skip a list that was restored.
+	flags.VisitAll(func(f *pflag.Flag) {
+		isGiven := f.Changed && IsSetting(f.Name) && !l.FromFile[f.Name]
+		if isGiven || l.FromSaved[f.Name] {
 			saved.putFlag(f, l.File)
 		}
 	})

@@ -16,8 +16,8 @@ import (
 	"weft/router"
 )
 
-// Saved is the content of STATE-DIR/launch.json: the values of each flag, by name. A launch without --resume
-// replaces the file, weft set edits it, and a launch with --resume, as at boot, reuses it.
+// Saved is the content of STATE-DIR/launch.json: the values of each flag, by name. A launch without --resume adds
+// its flags, or with --foreground replaces the file. weft set edits it, and a launch with --resume only reuses it.
 type Saved map[string][]string
 
 // overridesKey lists in launch.json, as FLAG=VALUE, the entries of the settings file that saved flags
