@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -11,7 +10,7 @@ import (
 
 // Other websites must not embed a response, and names in the web UI must not load or run anything.
 func TestBrowserProtections(t *testing.T) {
-	_, reads := newHandlers(routes(), newMetrics(nil), slog.New(slog.DiscardHandler))
+	_, reads := openHandlers(routes())
 
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/both", nil))
@@ -32,7 +31,7 @@ func TestBrowserProtections(t *testing.T) {
 func TestOnlyGETIsReadOnly(t *testing.T) {
 	change := func(context.Context, *Request) (any, error) { return nil, nil }
 	marked := []Route{{Method: "POST", Path: "/change", ReadOnly: true, Handle: change}}
-	_, reads := newHandlers(marked, newMetrics(nil), slog.New(slog.DiscardHandler))
+	_, reads := openHandlers(marked)
 
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "http://localhost/change", nil))

@@ -10,9 +10,9 @@
 // also an [ErrorCode]. Fields and routes may be added but are never renamed. A request with an unknown field is
 // rejected.
 //
-// There is no authentication: access to the UNIX socket grants full control. Any local user can read from the
-// loopback address, so it serves no secrets, and it validates the Host header to prevent DNS rebinding. A content
-// security policy restricts the web UI to its own scripts.
+// Access to the UNIX socket grants full control. The loopback address answers root and Docker's users, or optionally
+// any local user, so it serves no secrets. It validates the Host header to prevent DNS rebinding. A content security
+// policy restricts the web UI to its own scripts.
 //
 // [Server.Run] waits for all of its goroutines before it returns. Handlers run concurrently, and their context
 // is canceled when the client disconnects.

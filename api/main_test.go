@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"path/filepath"
 	"testing"
 	"time"
@@ -52,4 +53,9 @@ func await[T any](t *testing.T, c <-chan T) (v T) {
 		t.Fatal("nothing came in 30 s")
 	}
 	return v
+}
+
+// openHandlers returns handlers that admit any caller, and so also requests without a connection.
+func openHandlers(routes []Route) (socketHandler, readOnlyHandler http.Handler) {
+	return newHandlers(Options{Routes: routes, AllUsers: true, Log: slog.New(slog.DiscardHandler)}, newMetrics(nil))
 }

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -17,7 +16,7 @@ func TestChangesAreNotRedirected(t *testing.T) {
 		{Method: "DELETE", Path: "/peer/{id}", Handle: none},
 		{Method: "GET", Path: "/status", ReadOnly: true, Handle: none},
 	}
-	all, _ := newHandlers(routes, newMetrics(nil), slog.New(slog.DiscardHandler))
+	all, _ := openHandlers(routes)
 
 	for request, want := range map[string]int{
 		"DELETE /peer/.":       http.StatusNotFound,

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -34,11 +33,11 @@ func FuzzRequest(f *testing.F) {
 		}
 		return r.Query("fqdn"), nil
 	}
-	all, reads := newHandlers([]Route{
+	all, reads := openHandlers([]Route{
 		{"POST", "/connect", false, op},
 		{"PUT", "/name/{container}/{ip}", false, read},
 		{"GET", "/name/{container}/{ip}", true, read},
-	}, newMetrics(nil), slog.New(slog.DiscardHandler))
+	})
 
 	f.Fuzz(func(t *testing.T, method, url string, body []byte, accept string) {
 		req, err := http.NewRequest(method, url, strings.NewReader(string(body)))

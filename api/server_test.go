@@ -300,7 +300,7 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := exchange(t, "tcp", addr, "GET /metrics HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
+	got := exchange(t, "tcp", addr, "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
 	for _, want := range []string{
 		`weft_peers{state="alive"} 3`, `weft_peers{state="failed"} 1`, "# TYPE weft_sent_bytes_total counter",
 		`weft_api_requests_total{code="200",operation="GET /empty"} 1`, "go_goroutines",
@@ -310,7 +310,11 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 
-	if got := exchange(t, "tcp", addr, "GET /both HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404") {
+	const rebound = "GET /metrics HTTP/1.1\r\nHost: rebound.example\r\nConnection: close\r\n\r\n"
+	if got := exchange(t, "tcp", addr, rebound); !strings.HasPrefix(got, "HTTP/1.1 403") {
+		t.Errorf("a web page can read the metrics: %.40q", got)
+	}
+	if got := exchange(t, "tcp", addr, "GET /both HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404") {
 		t.Errorf("metrics address serves more than metrics: %.40q", got)
 	}
 }
@@ -375,7 +379,7 @@ func TestProfilesRequireTheSocket(t *testing.T) {
 		t.Errorf("goroutine profile over the socket = %.80q, %v; want a profile", text, err)
 	}
 
-	_, reads := newHandlers(nil, newMetrics(nil), nil)
+	_, reads := openHandlers(nil)
 	w := httptest.NewRecorder()
 	reads.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/debug/pprof/goroutine?debug=1", nil))
 	if w.Code != http.StatusNotFound {

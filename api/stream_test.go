@@ -16,7 +16,7 @@ func TestStreamAsLinesAndEvents(t *testing.T) {
 		}
 		return write(2)
 	}
-	_, reads := newHandlers([]Route{{"GET", "/two", true, func(context.Context, *Request) (any, error) { return Stream(two), nil }}}, newMetrics(nil), nil)
+	_, reads := openHandlers([]Route{{"GET", "/two", true, func(context.Context, *Request) (any, error) { return Stream(two), nil }}})
 	server := httptest.NewServer(reads)
 	defer server.Close()
 

@@ -32,7 +32,7 @@ func (w *workload) countsProbes(t *testing.T) func() (pings, syns int) {
 func TestDoctorProbes(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "setpriv")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
-	launchMesh(t, hs, "--no-port-mapping")
+	launchMesh(t, hs, "--no-port-mapping", "--http-all-users")
 	h, other := hs[0], hs[1]
 
 	// The source has rules too, which the replies must pass.

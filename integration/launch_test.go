@@ -414,6 +414,12 @@ func TestNotRoot(t *testing.T) {
 	for _, verb := range []string{"connect", "forget"} {
 		refusedCommand(t, h, nobody(verb, do(t, h, "token")), "sudo would log the token", h.Addr().String())
 	}
+
+	// Only Docker's users may read, until a setting admits all.
+	const inGroup = "setpriv --reuid=65534 --regid=65534 --groups=4711 "
+	sh(t, h, "install -m 660 -g 4711 /dev/null /var/run/docker.sock && "+inGroup+public+" hosts")
+	sh(t, h, "rm /var/run/docker.sock")
+	runHint(t, h, hintFor(t, h, strings.Join(nobody("hosts"), " "), "permission denied", "weft set"))
 	for verb, want := range map[string]string{
 		"status":     "(host1)",
 		"hosts":      "host1",

@@ -75,7 +75,7 @@ func (c Client) ListJSON(ctx context.Context, l Listing) (raw json.RawMessage, e
 	return raw, err
 }
 
-// ReportForDisplay is [Client.Report] for any local user.
+// ReportForDisplay is [Client.Report] for users who may not open the socket.
 func (c Client) ReportForDisplay(ctx context.Context) (r report.Report, err error) {
 	err = c.api.Read(ctx, FullReport.path, &r)
 	return r, err

@@ -69,7 +69,7 @@ func withoutNulls(raw []byte) []byte {
 	})
 }
 
-// printListing writes a listing, as text or JSON. It works without root.
+// printListing writes a listing, as text or JSON. Docker's users need no root for it.
 func (a *app) printListing(ctx context.Context, listing routerclient.Listing) error {
 	if a.asJSON {
 		raw, err := a.client().ListJSON(ctx, listing)

@@ -34,6 +34,23 @@ func Listening(table io.Reader) (sockets []Socket) {
 	return sockets
 }
 
+// Owner returns the user and the inode of the socket that is connected from local to remote, or empty strings. It skips
+// a socket that its process has closed, which the kernel lists as root's.
+func Owner(table io.Reader, local, remote netip.AddrPort) (uid, inode string) {
+	// A dual-stack socket has IPv4-mapped addresses.
+	matches := func(field string, want netip.AddrPort) bool {
+		got := parseAddress(field)
+		return got.Addr().Unmap() == want.Addr() && got.Port() == want.Port()
+	}
+	for lines := bufio.NewScanner(table); lines.Scan(); {
+		fields := strings.Fields(lines.Text())
+		if len(fields) >= 10 && fields[9] != "0" && matches(fields[1], local) && matches(fields[2], remote) {
+			return fields[7], fields[9]
+		}
+	}
+	return "", ""
+}
+
 // parseAddress parses an address such as 0100007F:0035, which has 32-bit words in host byte order, and then the port.
 // The result is invalid if the text is malformed.
 func parseAddress(text string) netip.AddrPort {

@@ -2,6 +2,7 @@ package procnet
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 )
@@ -22,6 +23,24 @@ func TestListening(t *testing.T) {
 	const want = "[{127.0.0.1:80 1} {10.32.0.1:8080 2} {[::1]:22 4} {[::ffff:10.32.0.1]:23 5}]"
 	if got := fmt.Sprint(Listening(strings.NewReader(table))); got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestOwner(t *testing.T) {
+	const connections = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
+   0: 0100007F:0050 0100007F:0001 01 0:0 0:0 0     0 0 10 1
+   1: 0100007F:0001 0100007F:0051 01 0:0 0:0 0     0 0 11 1
+   2: 0100007F:0001 0100007F:0050 01 0:0 0:0 0  1000 0 12 1
+   3: 0100007F:0002 0100007F:0050 05 0:0 0:0 0     0 0 0 1
+   4: 0000000000000000FFFF00000100007F:0003 0000000000000000FFFF00000100007F:0050 01 0:0 0:0 0 1001 0 13 1
+`
+	loopback := netip.MustParseAddr("127.0.0.1")
+	// The socket with port 2 has been closed, and none has port 4.
+	for port, want := range map[uint16]string{1: "1000/12", 2: "/", 3: "1001/13", 4: "/"} {
+		client, server := netip.AddrPortFrom(loopback, port), netip.AddrPortFrom(loopback, 80)
+		if uid, inode := Owner(strings.NewReader(connections), client, server); uid+"/"+inode != want {
+			t.Errorf("port %d: got %s/%s, want %s", port, uid, inode, want)
+		}
 	}
 }
 
