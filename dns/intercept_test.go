@@ -181,6 +181,17 @@ func TestIntercept(t *testing.T) {
 }
 
 // If several containers share a name, a client gets those that it can reach, whichever listener it queries.
+func TestDockerCannotResolveWithheldContainer(t *testing.T) {
+	withheld := func(a netip.Addr) bool { return a == netip.MustParseAddr("172.20.0.3") }
+	c, _ := intercept(t, newServer(t, Options{TTL: 1, Withheld: withheld}), engine(t))
+	for name, want := range map[string]int{"hello.": miekg.RcodeNameError, "example.com.": miekg.RcodeSuccess} {
+		reply, err := miekg.Exchange(new(miekg.Msg).SetQuestion(name, miekg.TypeA), c.addr("udp"))
+		if err != nil || reply.Rcode != want {
+			t.Errorf("%s: got %v, %v, want the code %d", name, reply, err, want)
+		}
+	}
+}
+
 func TestAnswersPreferReachableSubnets(t *testing.T) {
 	var subnets atomic.Pointer[[]netip.Prefix] // of the client that queries the server directly
 	s, server := start(t, Options{TTL: 1, Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})

@@ -70,9 +70,9 @@ func moveService(t *testing.T, options netlab.HostOptions, compose string) {
 	runsServices(t, old, "app")
 	runsServices(t, hs[1], "db")
 
-	// Without the override file, the old copy returns, as the guide warns.
-	on(t, old, compose+" -f compose.yaml run --rm -T app true")
-	answers(t, old, "^12$", "sh", "-c", compose+" exec"+query)
+	// Without the override file, depends_on would start the old copy.
+	refusesCopy(t, old, compose+" -f compose.yaml run --rm -T app true", "host2")
+	answers(t, old, "^11$", "sh", "-c", compose+" exec"+query)
 	on(t, old, compose+" up -d")
 	runsServices(t, old, "app")
 
@@ -92,8 +92,9 @@ func runsServices(t *testing.T, h guideHost, want ...string) {
 const splitProject = `services:
   db:
     image: busybox
-    command: sh -c 'echo 12 apples >/tmp/index.html && exec httpd -f -h /tmp'
+    command: sh -c 'echo 12 apples >/data/index.html && exec httpd -f -h /data'
     stop_signal: KILL
+    volumes: [/data]
   web:
     image: busybox
     command: sleep 1d

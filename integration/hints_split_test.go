@@ -45,10 +45,13 @@ volumes: {data: {}}
 	hintFor(t, second.Host, explain, "shop_default", "driver: weft")
 	on(t, second, "docker compose down")
 
-	t.Log("depends_on starts a second database")
+	t.Log("both hosts claim to have the primary database")
 	second.save(t, "compose.yaml", converted)
-	on(t, second, "docker compose up -d web")
-	const twice = "shop-db-1 keeps /data in a volume on this host, but its service db also runs on "
+	for _, h := range hs {
+		h.save(t, "compose.override.yaml", "services: {db: {labels: {weft.copy: primary}}}")
+		on(t, h, "docker compose up -d web")
+	}
+	const twice = "the service shop/db has a copy here and on "
 	namesCause(t, first.Host, "--strict", true, twice+"host2")
 	namesCause(t, second.Host, "--strict", true, twice+"host1")
 	namesCause(t, second.Host, "web db:80", true, "the replicas are on several hosts (host1, host2)")

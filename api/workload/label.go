@@ -18,6 +18,9 @@ const (
 	// LabelAffinity, with the value "client", keeps each client of those names on one replica.
 	LabelAffinity = "weft.balance.affinity"
 
+	// LabelCopy allows a Compose service with state on several hosts. Package copies gives it its meaning.
+	LabelCopy = "weft.copy"
+
 	// LabelService declares a container's services: SERVICE[/PROTO][=PORT],…, where SERVICE is an RFC 6335 name.
 	LabelService = "weft.service"
 	// LabelPort is the default PORT of those services. Without it, they have the lowest exposed port.
@@ -33,6 +36,20 @@ const (
 	LabelHostname = "weft.hostname"
 )
 
+// The values of LabelCopy.
+const (
+	CopyPrimary = "primary"
+	CopyReplica = "replica"
+)
+
+// CopyRole returns the value of LabelCopy, or "" if that is missing or invalid.
+func CopyRole(labels map[string]string) string {
+	if role := labels[LabelCopy]; role == CopyPrimary || role == CopyReplica {
+		return role
+	}
+	return ""
+}
+
 type label struct {
 	name         string
 	undocumented bool // weft sets it itself, so messages do not list it
@@ -44,6 +61,7 @@ var labels = []label{
 	{name: LabelAudit},
 	{name: LabelBalance},
 	{name: LabelAffinity},
+	{name: LabelCopy},
 	{name: LabelService},
 	{name: LabelPort},
 	{name: LabelText},

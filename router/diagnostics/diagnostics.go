@@ -48,6 +48,8 @@ type Options struct {
 	Exposure func() host.Exposure
 	// Access returns the findings about access rules.
 	Access func(context.Context) []doctor.Result
+	// Copies returns the findings about Compose services with state on several hosts.
+	Copies func() []doctor.Result
 	// Traffic probes the paths from this host to some replicas of the given services.
 	Traffic func(context.Context, []report.Service) []doctor.Result
 	// Published explains the published ports of the Docker container with this name.

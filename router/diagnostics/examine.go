@@ -64,7 +64,7 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 
 	if q.Query("name") == "" {
 		out = append(out, doctor.At(s.opts.Nickname, s.unconvertedBridges(ctx, facts.Report))...)
-		out = append(out, doctor.At(s.opts.Nickname, s.splitVolumes(ctx, facts.Report))...)
+		out = append(out, doctor.At(s.opts.Nickname, s.opts.Copies())...)
 	}
 
 	// If the name means a container, here or on another host, warn about what may mislead the user.

@@ -58,6 +58,39 @@ func TestRefusedSubnetsHaveNoNames(t *testing.T) {
 	check(2, 2)
 }
 
+func TestSupersededContainersHaveNoNames(t *testing.T) {
+	db := payload.NameKey{Name: "db.weft.local.", Container: "c1", Addr: netip.MustParseAddr("10.32.4.1")}
+	web := payload.NameKey{Name: "web.weft.local.", Container: "c2", Addr: netip.MustParseAddr("10.32.4.2")}
+	st := stateWith(t, db, web)
+	z := newZone("weft.local.", gateway, true)
+	superseded := []string{"c1"}
+	z.superseded = func(peer.ID) []string { return superseded }
+	check := func(when string, want int) {
+		t.Helper()
+		table := z.table.Load()
+		if len(table.VisibleRecords(db.Name)) != want || len(table.VisibleRecords(web.Name)) != 1 {
+			t.Errorf("%s, the records are %v, want %d of db", when, table.Records(), want)
+		}
+	}
+
+	z.sync(stateIs(st), shown)
+	check("at first", 0)
+
+	id := st.Hosts[0].ID
+	z.sync(stateIs(&mesh.State{Hosts: st.Hosts, Logs: map[peer.ID][]oplog.Entry{id: st.Logs[id][1:]}}), shown)
+	z.sync(stateIs(st), shown)
+	check("after the oplog was replaced", 0)
+
+	z.setOverrides(id, nil, []payload.NameKey{db})
+	check("while the record is staged", 0)
+	z.setOverrides(id, nil, nil)
+	check("after it was staged", 0)
+
+	superseded = nil
+	z.refreshHosts(stateIs(st), shown)
+	check("without a primary", 1)
+}
+
 func TestRemovedHostRetainsSubnetsUnlessItCannotReturnUnchecked(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.32.4.0/22")
 	st := stateWith(t, payload.InUse(subnet))

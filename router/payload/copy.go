@@ -1,0 +1,32 @@
+package payload
+
+import (
+	"cmp"
+	"encoding/json"
+)
+
+// Copy states that a host has a running or stopped container of a Compose service with state. Entries of kind
+// oplog.KindCopy hold the version, the Op, and the Copy as JSON.
+type Copy struct {
+	Service   string `json:"Service"`        // PROJECT/SERVICE
+	Container string `json:"Container"`      // the short ID
+	Role      string `json:"Role,omitempty"` // "primary" or "replica", from the label weft.copy
+}
+
+// Compare orders copies by container.
+func (c Copy) Compare(o Copy) int { return cmp.Compare(c.Container, o.Container) }
+
+// EncodeCopy returns the payload that sets or deletes a copy.
+func EncodeCopy(op Op, c Copy) ([]byte, error) {
+	b, err := json.Marshal(c)
+	return append([]byte{version, byte(op)}, b...), err
+}
+
+// ParseCopy parses the payload of a copy.
+func ParseCopy(b []byte) (op Op, c Copy, err error) {
+	op, b, err = cutOp(b)
+	if err == nil && (json.Unmarshal(b, &c) != nil || c.Service == "" || c.Container == "") {
+		err = ErrMalformed
+	}
+	return op, c, err
+}

@@ -1,0 +1,29 @@
+package router
+
+import (
+	"net/netip"
+	"slices"
+
+	"weft/docker"
+	"weft/internal/dualstack"
+	"weft/router/copies"
+)
+
+func (w *wiring) newCopies() (*copies.Tracker, error) {
+	return copies.New(&w.entryKinds, copies.Options{
+		Docker: w.docker,
+		File:   w.db,
+		OnMesh: func(e docker.Endpoint) bool { return w.containers.OnMesh(e) },
+		Poke:   w.reconciler.trigger,
+	})
+}
+
+// isSuperseded implements dns.Options.Withheld.
+func (w *wiring) isSuperseded(addr netip.Addr) bool {
+	superseded := w.copies.Superseded(w.identity.ID())
+	if len(superseded) == 0 {
+		return false
+	}
+	addr, _ = dualstack.ForMesh(w.member.Secret.MeshID().Control()).IPv4(addr)
+	return slices.Contains(superseded, w.containers.ShortIDAt(addr))
+}
