@@ -63,6 +63,41 @@ func TestHidePortsOnNetworks(t *testing.T) {
 	}
 }
 
+func TestRepeatedImportOffersNoUnrequestedPort(t *testing.T) {
+	before := expose(t, Request{Import: []string{"db:5432", "db:6379", "other:80"}})
+	for args, refusal := range map[string]string{
+		"db:22":                           "",
+		"db:5432:192.0.2.1:5432":          "",
+		"db:5432 net:prod":                "",
+		"db:22 net:default net:prod":      "",
+		"db:22 net:default 10.34.0.9/24":  "",
+		"db:5432 db:6379 net:staging":     "",
+		"db:22 net:prod":                  "db:22 would also be offered on weft,",
+		"db:5432/udp net:default":         "db:5432/udp would also be offered on prod,",
+		"db:5432:192.0.2.1:5432 net:prod": "db:5432 would also be offered on weft,",
+		"db:5432 net:staging":             "db:6379 would also be offered on staging,",
+		"db:5432 ip:10.33.0.9/24":         "db:6379 would also be offered on staging,",
+	} {
+		var req Request
+		for arg := range strings.FieldsSeq(args) {
+			if strings.HasPrefix(arg, "db:") {
+				req.Import = append(req.Import, arg)
+			} else {
+				req.Addrs = append(req.Addrs, arg)
+			}
+		}
+		e := newPortTest(t, usual, prod)
+		e.sees(meshWith())
+		addrs, err := e.requestedAddrs(t.Context(), before, []string{"import:db"}, req)
+		if err == nil {
+			err = e.checkImportNetworks(before, req, addrs)
+		}
+		if (err != nil) != (refusal != "") || !strings.Contains(fmt.Sprint(err), refusal) {
+			t.Errorf("%s: got %v, want %q", args, err, refusal)
+		}
+	}
+}
+
 type withoutDockerNetworks struct{ joinedContainers }
 
 func (withoutDockerNetworks) NetworkSubnet(context.Context, string) (netip.Prefix, error) {
