@@ -68,6 +68,8 @@ type Forward struct {
 	Network string `json:"Network,omitempty"`
 	// NoBackend says why a published port has nothing to forward to at present.
 	NoBackend string `json:"NoBackend,omitempty"`
+	// LoopbackSource is set if an import's server sees containers as localhost, provided that it is on loopback.
+	LoopbackSource bool `json:"LoopbackSource,omitempty"`
 }
 
 // Router describes this host and its peers.

@@ -131,7 +131,11 @@ func (f *form) writeExposed(exposed *Exposed) {
 		f.writeIfSet("NoBackend", p.NoBackend)
 	}
 	for _, i := range exposed.Imported {
-		f.writeLine("Imported", "%s -> %s%s", i.At, i.To, onNetwork(i.Network))
+		details := onNetwork(i.Network)
+		if i.LoopbackSource {
+			details += " (--loopback-source)"
+		}
+		f.writeLine("Imported", "%s -> %s%s", i.At, i.To, details)
 	}
 	for _, r := range exposed.Retired {
 		f.writeLine("Retired", "forwarder of version %s (pid %d), open connections: %d",

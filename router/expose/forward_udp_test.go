@@ -278,3 +278,7 @@ func TestBroadcastIsRecognized(t *testing.T) {
 		}
 	}
 }
+
+func dialUDP(to netip.AddrPort) (*net.UDPConn, error) {
+	return net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(to))
+}

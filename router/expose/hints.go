@@ -1,7 +1,6 @@
 package expose
 
 import (
-	"net"
 	"slices"
 
 	"weft/api/routerclient"
@@ -18,10 +17,6 @@ func Hints(r routerclient.ExposeRequest) (hints []string) {
 		hints = append(hints, "the backend sees every client as one private address, so it must not trust its "+
 			"network: see docs/expose.md#what-servers-see")
 	}
-	if slices.ContainsFunc(r.Import, dialsLoopback) {
-		hints = append(hints, "the server sees every container as localhost, so it must not trust localhost: "+
-			"see docs/expose.md#what-servers-see")
-	}
 	return hints
 }
 
@@ -33,15 +28,4 @@ func admitsOtherMachines(text string) bool {
 	}
 	addr, _ := splitListen(p.Listen)
 	return !addr.IsLoopback()
-}
-
-// dialsLoopback reports whether an argument of --import reaches its server over loopback.
-func dialsLoopback(text string) bool {
-	i, err := parseImported(text)
-	if err != nil {
-		return false
-	}
-	server, _, _ := net.SplitHostPort(i.To)
-	// Without the host's addresses, only loopback counts as local.
-	return len(portGraph{}.localAddrs(server)) > 0
 }

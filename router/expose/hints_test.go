@@ -16,20 +16,12 @@ func TestHintsSayWhatServersSee(t *testing.T) {
 			publish("[::]:53:dns:53/udp"),
 			publish("127.0.0.1:80:web:80", "192.0.2.1:80:web:80"),
 		},
-		"as localhost": {
-			imports("db:5432"),
-			imports("log.shop:514/udp"),
-			imports("db:5432:LOCALHOST:5433"),
-			imports("db:5432:0.0.0.0:5433"),
-			imports("db:5432:[0:0:0:0:0:0:0:1]:5433"),
-			imports("printer:631:192.0.2.1:631", "db:5432:127.0.1.1:5432"),
-		},
 		"fails at boot": {{DNS: true}},
 		"": {
 			{},
 			{Publish: []string{"80:web:80"}, ProxyProtocol: "v2"},
 			publish("127.0.0.2:80:web:80", "[::1]:80:web:80", "::1:81:web:80", "[::ffff:127.0.0.1]:82:web:80"),
-			imports("db:5432:192.0.2.1:5432", "web:80:127.example.test:80"),
+			imports("db:5432", "db:5432:192.0.2.1:5432", "web:80:127.example.test:80"),
 		},
 	} {
 		for _, r := range requests {
