@@ -102,10 +102,11 @@ func TestGuideMail(t *testing.T) {
 	send("carol@example.org")
 	arrives("carol@example.org")
 
-	// The page's warning holds: without the PROXY protocol, the same server relays for a stranger.
+	// Without the PROXY protocol, a stranger still does not pass for a private address.
 	on(t, rented, "weft expose --publish 2525:smtp.mail:2525")
-	if err := submitMail(l.internet, strangerAddr, rentedPublicAddr+":2525", "bob@example.org"); err != nil {
-		t.Errorf("relaying without the PROXY protocol: %v", err)
+	err := submitMail(l.internet, strangerAddr, rentedPublicAddr+":2525", "bob@example.org")
+	if err == nil || !strings.Contains(err.Error(), "Relay access denied") {
+		t.Errorf("relaying without the PROXY protocol: %v, want a refusal", err)
 	}
 
 	// While the rented server is off, mail neither bounces nor leaves from home.

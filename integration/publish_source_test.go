@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -40,6 +41,59 @@ func TestImportSource(t *testing.T) {
 
 	do(t, h, append(imports, "--loopback-source=false")...)
 	sees("169.254.0.0/16", "fd00::/8")
+}
+
+// Only private clients of a published port look private, to a backend on either host, even with access rules.
+//
+//weft:stage kernel-features
+func TestPublishSource(t *testing.T) {
+	netlab.Require(t, "root", "dig")
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
+	launchMesh(t, hs)
+	gateway, client := hs[0], hs[1]
+	sh(t, gateway, "ip address add 203.0.113.1/24 dev eth0")
+	sh(t, client, "ip address add 203.0.113.2/24 dev eth0")
+	public, private := "203.0.113.1", gateway.Addr().String()
+	const translated, mesh = "250.32.0.0/12", "10.32.0.0/12"
+
+	near, far := attachWorkload(t, gateway, "near"), attachWorkload(t, client, "far")
+	tellSource(t, near, "0.0.0.0:80")
+	tellSource(t, far, "0.0.0.0:80")
+	do(t, gateway, "expose", "--publish", "81:near:80,81:near:80/udp,82:far:80,82:far:80/udp")
+	do(t, gateway, "expose", "--publish", "83:far:80,83:far:80/udp", "--private-source")
+	eventually(t, 30*time.Second, "host2 knows of the published ports", func() error {
+		_, _, err := client.Run("nft", "list", "chain", "inet", "weft-services", "public-source")
+		return err
+	})
+
+	check := func() {
+		t.Helper()
+		for _, port := range []string{":81", ":82"} {
+			isSeenFrom(t, client, public+port, translated)
+			isSeenFrom(t, client, private+port, mesh)
+		}
+		isSeenFrom(t, client, public+":83", mesh)
+	}
+	check()
+
+	// With bridge netfilter, which Docker may enable, a translated reply to the same host is bridged instead of routed.
+	sh(t, gateway, "sysctl -eqw net.bridge.bridge-nf-call-iptables=1")
+	check()
+
+	serveUDPName(t, far, "0.0.0.0:53", "far")
+	do(t, gateway, "expose", "--publish", "84:far:53/udp")
+	udpAnswers(t, udpClient(t, client, public+":84"), "far", strings.Repeat("fragmented", 800))
+
+	do(t, gateway, "attach", "--allow", "published:80,published:80/udp", near.container)
+	do(t, client, "attach", "--allow", "published:80,published:80/udp", far.container)
+	restartRouters(t, syscall.SIGKILL, 0, hs...)
+	check()
+
+	if status := do(t, gateway, "status"); strings.Contains(status, "look private") ||
+		!strings.Contains(status, "83 -> far:80 (--private-source)") {
+		t.Errorf("weft status should show the flag of port 83, and name no backend:\n%s", status)
+	}
 }
 
 // tellSource answers each TCP connection and each datagram with the address from which it has come.

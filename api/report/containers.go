@@ -64,9 +64,9 @@ func auditedNames(attachments []Attachment) (names []string) {
 	return names
 }
 
-// isInfrastructure reports whether a key holds addresses without being a workload: it belongs to a namespace of the
+// IsInfrastructure reports whether a key holds addresses without being a workload: it belongs to a namespace of the
 // router, such as that of published ports, or to a reservation or a WireGuard client.
-func isInfrastructure(key string) bool {
+func IsInfrastructure(key string) bool {
 	return strings.HasPrefix(key, "weft:") || strings.HasPrefix(key, "held:") || strings.HasPrefix(key, ClientPrefix)
 }
 
@@ -99,7 +99,7 @@ func Workloads(r Report) []Workload {
 	all := []Workload{}
 	for _, container := range Containers(r) {
 		host, isMember := members[container.Host]
-		if !isMember || isInfrastructure(container.Container) {
+		if !isMember || IsInfrastructure(container.Container) {
 			continue
 		}
 

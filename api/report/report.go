@@ -68,6 +68,10 @@ type Forward struct {
 	Network string `json:"Network,omitempty"`
 	// NoBackend says why a published port has nothing to forward to at present.
 	NoBackend string `json:"NoBackend,omitempty"`
+	// PrivateSource is set if a published port has --private-source. Otherwise PrivateBackends lists the backends that
+	// see its public clients as a private address anyway.
+	PrivateSource   bool     `json:"PrivateSource,omitempty"`
+	PrivateBackends []string `json:"PrivateBackends,omitempty"`
 	// LoopbackSource is set if an import's server sees containers as localhost, provided that it is on loopback.
 	LoopbackSource bool `json:"LoopbackSource,omitempty"`
 }

@@ -127,8 +127,14 @@ func (f *form) writeExposed(exposed *Exposed) {
 		if p.ProxyProtocol != "" {
 			p.To += " (PROXY protocol " + p.ProxyProtocol + ")"
 		}
+		if p.PrivateSource {
+			p.To += " (--private-source)"
+		}
 		f.writeLine("Published", "%s -> %s%s", p.At, p.To, onNetwork(p.Network))
 		f.writeIfSet("NoBackend", p.NoBackend)
+		if len(p.PrivateBackends) > 0 {
+			f.writeLine("Caution", "public clients may look private to %s", strings.Join(p.PrivateBackends, ", "))
+		}
 	}
 	for _, i := range exposed.Imported {
 		details := onNetwork(i.Network)

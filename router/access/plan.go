@@ -49,6 +49,17 @@ type Plan struct{ plan *plan }
 // Host returns the restrictions for the firewall.
 func (p Plan) Host() host.Access { return p.plan.access }
 
+// PublisherAddrs returns the sorted IPv4 addresses from which the published ports of all hosts connect.
+func (p Plan) PublisherAddrs() (addrs []netip.Addr) {
+	for _, w := range p.plan.withRole(payload.RolePublisher) {
+		if w.Addr.Is4() {
+			addrs = append(addrs, w.Addr)
+		}
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return addrs
+}
+
 // MakePlan resolves and compiles the rules of the local containers. It is a pure function.
 func MakePlan(in Inputs) Plan {
 	d := sourceResolver{

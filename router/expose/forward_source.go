@@ -9,6 +9,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// sharedAddressSpace is that of carrier-grade NAT and of VPNs such as Tailscale (RFC 6598).
+var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+// needsPublicSource reports whether a client of a published port must not look private to the backend.
+func (p *forwardedPort) needsPublicSource(client netip.Addr) bool {
+	a := client.Unmap()
+	private := a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() || sharedAddressSpace.Contains(a)
+	return !private && p.sent.Load().MarkPublic
+}
+
 // importDialer returns the dialer for the server of an import.
 func (p *forwardedPort) importDialer() *net.Dialer {
 	return &net.Dialer{Timeout: dialTimeout, Control: p.sent.Load().avoidLoopbackSource}

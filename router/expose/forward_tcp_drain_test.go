@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"testing"
 	"time"
@@ -26,7 +27,7 @@ func TestDrain(t *testing.T) {
 	}
 	server := localListener(t)
 	fwd := &tcpForward{listener: listener, portLimit: limit.NewConns(10, 10), sharedLimit: limit.NewConns(10, 10), log: slog.Default()}
-	fwd.dial = func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
+	fwd.dial = func(context.Context, netip.Addr) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
 	fwd.start()
 	defer fwd.close()
 

@@ -34,7 +34,7 @@ type udpForward struct {
 	// cacheTTL is set if resolve may block. Its result is then reused for that long, and also while it fails. If
 	// cacheTTL is zero, resolve is called for each flow.
 	cacheTTL    time.Duration
-	dial        func(netip.AddrPort) (*net.UDPConn, error)
+	dial        func(ctx context.Context, client netip.Addr, to netip.AddrPort) (net.Conn, error)
 	flows       *flowTable
 	log         *slog.Logger
 	destination string // the destination, for log messages
@@ -170,8 +170,9 @@ func (f *udpForward) openFlow(ctx context.Context, key flowKey) (*flow, error) {
 	fl := &flow{flowKey: key}
 	backends, err := f.candidateBackends(ctx)
 	for _, backend := range backends {
-		if fl.conn, err = f.dial(backend); err == nil {
-			fl.backend = backend
+		var conn net.Conn
+		if conn, err = f.dial(ctx, key.client.Addr(), backend); err == nil {
+			fl.conn, fl.backend = conn.(*net.UDPConn), backend
 			break
 		}
 	}

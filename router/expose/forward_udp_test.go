@@ -60,7 +60,7 @@ func newUDPPort(t *testing.T, network, at string, cacheFor time.Duration, backen
 		conn:     conn.(*net.UDPConn),
 		resolve:  p.lookup,
 		cacheTTL: cacheFor,
-		dial:     dialUDP,
+		dial:     func(_ context.Context, _ netip.Addr, to netip.AddrPort) (net.Conn, error) { return dialUDP(to) },
 		flows:    newFlowTable(10, 10, limit.NewConns(10, 10)),
 		log:      slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}

@@ -184,6 +184,7 @@ func Make(in Inputs, meshPlan Mesh) Plan {
 		Others:   meshPlan.allowedIPs,
 	})
 	plan.Host.Clients, plan.Host.Access = plan.Clients.Host, plan.Access.Host()
+	plan.Host.Publishers = plan.Access.PublisherAddrs()
 	// Dual-stack peers also get the IPv6 counterparts of their allowed IPs.
 	plan.Host.IPv6, plan.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(plan.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
 
