@@ -81,7 +81,7 @@ func TestBridgeOptionsAndGatewayOverlap(t *testing.T) {
 	customize(t, h)
 	// This option needs no action from the user.
 	createNetwork(t, h, "-o", "com.docker.network.bridge.name=br-mail", "mail")
-	createNetwork(t, h, "-o", "com.docker.network.bridge.gateway_mode_ipv4=routed", "shop")
+	createNetwork(t, h, "-o", "com.docker.network.bridge.gateway_mode_ipv6=routed", "shop")
 	serveOn(t, h, "shop", "web")
 	statusWarns(t, h, "published ports are open")
 	healthy(t, h)
