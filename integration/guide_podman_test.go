@@ -43,16 +43,13 @@ func TestGuidePodmanCompose(t *testing.T) {
 		unlabeled := strings.Replace(example, `, labels: {weft.named: "true"}`, "", 1)
 		override := "services: {web: {environment: [PLACE=web]}, db: {environment: [PLACE=" + project.name + "]}}"
 		project.save(t, podman, unlabeled, override)
-		project.run(t, podman, "up -d")
-		// Doctor passes despite the warning.
-		for _, command := range []string{"weft status", "weft doctor"} {
-			if out := on(t, podman, command); !strings.Contains(out, project.name+"_default is in the default subnet") {
-				t.Errorf("%s does not warn of a network without the label:\n%s", command, out)
-			}
+		// The exit status of podman-compose depends on its version.
+		out := on(t, podman, "cd "+project.name+"; "+project.program+" up -d 2>&1 || true")
+		if networks := on(t, podman, "podman network ls"); strings.Contains(networks, project.name+"_default") {
+			t.Fatalf("%s has created a network without the label:\n%s", project.program, out)
 		}
 
 		project.save(t, podman, example, override)
-		project.run(t, podman, "down")
 		project.run(t, podman, "up -d")
 		answers(t, podman, "^web$", httpGet(podman.Addr().String()+":"+project.port)...)
 	}
@@ -60,9 +57,6 @@ func TestGuidePodmanCompose(t *testing.T) {
 	for _, project := range projects {
 		project.reachesOnly(t, podman, project.name)
 		timesOut(t, podman, "podman run --rm --network "+project.name+"_default docker.io/example/web", "db:5432")
-	}
-	if out := on(t, podman, "weft status"); strings.Contains(out, "Podman network") {
-		t.Errorf("weft status still warns:\n%s", out)
 	}
 
 	// The databases move to the Docker host.

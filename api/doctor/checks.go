@@ -30,7 +30,7 @@ var ignoredNotices = []report.NoticeCode{
 
 // earlyWarnings are mentioned, but are no problem, because nothing has stopped yet.
 var earlyWarnings = []report.NoticeCode{
-	report.NoticeLimitNear, report.NoticeRingNearlyFull, report.NoticePodmanNetwork, report.NoticeExitWithoutDNS,
+	report.NoticeLimitNear, report.NoticeRingNearlyFull, report.NoticeExitWithoutDNS,
 	// Clients still get the public answers, and the target's host may be off on purpose.
 	report.NoticeRewriteUnused,
 	// All hosts may have the same setting, or use no default network.

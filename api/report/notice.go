@@ -55,7 +55,6 @@ const (
 	NoticeOrphanedRange      NoticeCode = "orphaned-range"
 	NoticeOverloaded         NoticeCode = "overloaded"
 	NoticePodmanDNS          NoticeCode = "podman-dns"
-	NoticePodmanNetwork      NoticeCode = "podman-network"
 	NoticePortAmbiguous      NoticeCode = "port-ambiguous"
 	NoticeQuorumAtRisk       NoticeCode = "quorum-at-risk"
 	NoticeReconcileFailed    NoticeCode = "reconcile-failed"
