@@ -86,3 +86,26 @@ func TestConfinedClientGetsOnlyReachableSRVTargets(t *testing.T) {
 		})
 	}
 }
+
+func TestConfinedClientGetsNoAmbiguousName(t *testing.T) {
+	s, addr := start(t, Options{
+		Subnets:  func(netip.Addr) []netip.Prefix { return []netip.Prefix{front.Addr, back.Addr, other.Addr} },
+		Confined: func(netip.Addr) bool { return true },
+	})
+	s.SetTable(projects())
+
+	for name, want := range map[string]int{
+		"db.weft.internal.":   miekg.RcodeServerFailure,
+		"db.":                 miekg.RcodeServerFailure,
+		"web.weft.local.":     miekg.RcodeSuccess, // one container on two networks
+		"shop-db.weft.local.": miekg.RcodeSuccess,
+		"printer.weft.local.": miekg.RcodeSuccess,
+	} {
+		for _, network := range []string{"udp", "tcp"} {
+			reply := ask(t, network, addr, question(name, miekg.TypeA))
+			if reply.Rcode != want || (len(reply.Answer) > 0) != (want == miekg.RcodeSuccess) {
+				t.Errorf("%s over %s: got %s, want %s", name, network, tell(reply), miekg.RcodeToString[want])
+			}
+		}
+	}
+}
