@@ -34,7 +34,7 @@ var composeSetups = []composeSetup{
 			"db":    `networks: [back]`,
 		},
 		second: []string{"proxy", "db"},
-		names: []string{"auth.api", "www", "app", "web.shop_front", "web.shop_back", "db.shop_back", "app.shop_front",
+		names: []string{"node1", "node1.example.test", "auth.api", "www", "app", "web.shop_front", "web.shop_back", "db.shop_back", "app.shop_front",
 			"auth.api.shop_front", "outside.example"},
 	},
 	{

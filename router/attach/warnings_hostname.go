@@ -13,8 +13,8 @@ import (
 	"weft/internal/advice"
 )
 
-// Unlike a Docker bridge, weft also registers the first label of a hostname with dots. So a proxy with the hostname
-// wiki.example.com becomes a replica of its backend wiki. Users rely on the short name, so weft only reports that.
+// Releases up to 0.16.0 also registered the first label of a hostname with dots, so a proxy with the hostname
+// wiki.example.com became a replica of its backend wiki. Their containers keep the short name until they are recreated.
 
 // HostnameNotices reports the running containers whose hostname, by its first label, gives them the name of another
 // workload on the same network.
@@ -35,9 +35,7 @@ func (cs *Manager) HostnameNotices(names directory.Directory) (out []report.Noti
 			Message: fmt.Sprintf("container %s has the hostname %s, which also gives it the DNS name %s, "+
 				"so it shares the traffic and access of the %[3]s at %v",
 				a.displayName(), a.Docker.Hostname, label, other),
-			Hint: "unless it is meant to be a replica, which needs the network alias " + label +
-				", recreate it with the network alias " + a.Docker.Hostname + " in place of that hostname" +
-				advice.ContainerLoss,
+			Hint: "recreate it, with the network alias " + label + " if it is a replica" + advice.ContainerLoss,
 		})
 	}
 
