@@ -76,6 +76,9 @@ const maxKeyLength = 80
 // because ignoring such a label would leave the workload open.
 func IsAllowLabel(key string) bool { return strings.EqualFold(strings.TrimSpace(key), LabelAllow) }
 
+// MeansAllow reports whether a label is LabelAllow, or a misspelling of it.
+func MeansAllow(key string) bool { return similarLabel(key) == LabelAllow }
+
 func isOwnLabel(key string) bool {
 	return slices.ContainsFunc(labels, func(l label) bool { return l.name == key }) ||
 		IsAllowLabel(key) || strings.HasPrefix(key, LabelText+".")

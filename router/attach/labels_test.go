@@ -130,3 +130,24 @@ func TestMalformedSwitchIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestMisspelledLabelCloses(t *testing.T) {
+	open, onlyAPI := Access{From: AccessOpen}, Access{From: AccessLabel, Rules: "api:80"}
+	for _, tt := range []struct {
+		labels       map[string]string
+		before, want Access
+	}{
+		{map[string]string{"weft.alow": "api:80"}, Access{}, onlyAPI},
+		{map[string]string{"weft-allow": "api:80"}, Access{From: AccessUnread}, onlyAPI},
+		{map[string]string{"weft.allow:api:80": ""}, Access{}, Access{From: AccessLabel}},
+		{map[string]string{"weft.allow": "api:80", "weft.allowed": "*"}, Access{}, onlyAPI},
+		{map[string]string{"web.allow": "api:80", "weft.audt": "true"}, Access{}, open},
+		{map[string]string{"weft.alow": "api:80"}, open, open}, // from release 0.16.0
+	} {
+		// A later inspection must come to the same result.
+		got := tt.before.withLabels(dockerID("c1"), tt.labels)
+		if again := got.withLabels(dockerID("c1"), tt.labels); got != tt.want || again != tt.want {
+			t.Errorf("%v after %+v: got %+v and then %+v, want %+v", tt.labels, tt.before, got, again, tt.want)
+		}
+	}
+}
