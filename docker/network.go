@@ -102,6 +102,7 @@ type NetworkConfig struct {
 	IPv6     bool              // created with --ipv6
 	Range    netip.Prefix      // IPv4, from --ip-range; invalid for the whole subnet
 	Project  string            // the Compose project that created it; may be empty
+	Labels   map[string]string
 	Created  time.Time
 }
 
@@ -130,6 +131,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 				Options:       n.Options,
 				IPv6:          n.EnableIPv6,
 				Project:       n.Labels[projectLabel],
+				Labels:        n.Labels,
 				Created:       n.Created,
 			}
 
