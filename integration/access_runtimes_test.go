@@ -81,7 +81,11 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 	api, other := attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
 	docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "side", "--network", "container:open",
 		"--label", "weft.allow=api", "busybox", "sleep", "1000")
-	statusWarns(t, h, "side: its label weft.allow has no effect, because it shares the network of open")
+	holds(t, "a sidecar's label", allowed(api, open.addr+":80"), denied(other, open.addr+":80"))
+	do(t, h, "attach", "--allow", "*", "open")
+	statusWarns(t, h, "side: its access rules are overridden, because it shares the network of open")
+	do(t, h, "attach", "--remove-allow", "open")
+	docker(t, h, "rm", "-f", "side")
 
 	do(t, h, "attach", "--allow", "api:80", "db")
 	docker(t, h, "network", "disconnect", "weft", "db")
