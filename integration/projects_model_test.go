@@ -25,6 +25,7 @@ type replica struct {
 	netns, netnsID   string
 	project, service string // empty if Compose has not started it
 	oneOff           bool
+	slot             string                // what it shares with its successor; starts with its host's name
 	allow            string                // the source in its label weft.allow
 	addrs, ipv6      map[string]netip.Addr // by network
 	aliases          map[string][]string   // by network; Compose gives the service's name and the container's first one
@@ -53,7 +54,7 @@ func (r *replica) hasName(name, network string) bool {
 // world is the state between two operations.
 type world struct {
 	replicas []*replica
-	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by container ID
+	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by replica.slot
 	away     *netlab.Host      // dead or partitioned; nil if there is none
 }
 
@@ -132,7 +133,7 @@ func (w world) fit(from *replica, name, network string) int {
 
 // rule returns the source that a container admits, as NAME.NETWORK, or "" if it admits all.
 func (w world) rule(r *replica) string {
-	if source, ok := w.allow[r.id]; ok {
+	if source, ok := w.allow[r.slot]; ok {
 		return source
 	}
 	return r.allow

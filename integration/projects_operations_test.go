@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 
 	"weft/internal/netlab"
@@ -207,13 +208,13 @@ func (l *projectLab) requireServices(of world) {
 // replaceRules makes a database admit its peers instead of web, or removes that rule again.
 func (l *projectLab) replaceRules() {
 	r := l.pickReplica("db")
-	if _, replaced := l.allow[r.id]; !replaced {
+	if _, replaced := l.allow[r.slot]; !replaced {
 		l.allowPeers(r)
 		return
 	}
 	l.step(fmt.Sprintf("remove the rules of %v", r), func() {
 		do(l.t, r.host, "attach", "--remove-allow", r.name)
-		delete(l.allow, r.id)
+		delete(l.allow, r.slot)
 	})
 }
 
@@ -221,7 +222,7 @@ func (l *projectLab) allowPeers(r *replica) {
 	source := "db." + networkOf(r.project)
 	l.step(fmt.Sprintf("allow only %s at %v", source, r), func() {
 		do(l.t, r.host, "attach", "--allow", source+":80", r.name)
-		l.allow[r.id] = source
+		l.allow[r.slot] = source
 	})
 }
 
@@ -235,9 +236,13 @@ func (l *projectLab) resetHost() {
 	l.keepingServices("reset "+db.host.Name(), func() {
 		out, stderr, err := db.host.Run(weft, "reset")
 		l.must(errors.Join(err, hasParts(out+stderr, db.name)))
-		for id := range l.allow {
-			if closed := l.byID(id); closed != nil && closed.host == db.host {
-				l.allow[id] = "nothing"
+		for slot := range l.allow {
+			switch {
+			case !strings.HasPrefix(slot, db.host.Name()+"/"):
+			case slices.ContainsFunc(l.replicas, func(r *replica) bool { return r.slot == slot }):
+				l.allow[slot] = "nothing"
+			default:
+				delete(l.allow, slot)
 			}
 		}
 		l.must(db.host.WriteFile("/run/token", []byte(do(l.t, l.gateway, "token")), 0o600))
@@ -245,7 +250,7 @@ func (l *projectLab) resetHost() {
 	})
 
 	for _, closed := range l.replicas {
-		if l.allow[closed.id] == "nothing" {
+		if l.allow[closed.slot] == "nothing" {
 			l.allowPeers(closed)
 		}
 	}

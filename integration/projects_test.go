@@ -223,6 +223,10 @@ func (l *projectLab) readDocker() {
 				ipv6:    map[string]netip.Addr{},
 				aliases: map[string][]string{},
 			}
+			r.slot = h.Name() + "/" + r.id
+			if number := info.Config.Labels["com.docker.compose.container-number"]; number != "" && !r.oneOff {
+				r.slot = strings.Join([]string{h.Name(), r.project, r.service, number}, "/")
+			}
 			// The ID is empty if the container has just exited, and Do then fails.
 			r.netnsID, _ = os.Readlink(r.netns)
 			for network, n := range info.NetworkSettings.Networks {

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"weft/api/workload"
-	"weft/docker"
 	"weft/host/netns"
 )
 
@@ -162,34 +161,6 @@ func TestWarningsOfAnAttach(t *testing.T) {
 		out, err := h.Attach(t.Context(), tc.req)
 		if err != nil || len(out.Warnings) != min(1, len(tc.want)) || !strings.Contains(fmt.Sprint(out.Warnings), tc.want) {
 			t.Errorf("%s: Attach = %+v, %v; want the warning %q", tc.name, out, err, tc.want)
-		}
-	}
-}
-
-// Rules reach a container both with a new address and without one, by different code.
-func TestAllowWarnsOfComposeRecreation(t *testing.T) {
-	address := []string{"10.32.9.9/24"}
-	for _, project := range []string{"shop", ""} {
-		h := newRealHost(t)
-		h.engine.labels = map[string]string{labelComposeProject: project}
-		h.engine.set("", dockerID("c1"), h.process())
-
-		for _, req := range []Request{
-			{Addrs: address, Allow: new("api")},
-			{Allow: new("api,web")},
-			{Addrs: address},
-			{RemoveAllow: true},
-		} {
-			req.Container = "c1"
-			out, err := h.Attach(t.Context(), req)
-			warns := strings.Contains(fmt.Sprint(out.Warnings), "these rules end when Compose recreates c1")
-			if want := project != "" && req.Allow != nil; err != nil || warns != want {
-				t.Errorf("project %q: Attach(%+v) = %+v, %v; want a warning: %t", project, req, out, err, want)
-			}
-
-			// The watcher would do this.
-			inspected := docker.Container{ID: dockerID("c1"), Name: "c1", Running: true, Labels: h.engine.labels}
-			h.store.with(func(tx *storeTx) { tx.recordInspection(inspected) })
 		}
 	}
 }

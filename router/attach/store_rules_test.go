@@ -301,3 +301,68 @@ func TestCorruptKeptRulesAreAnError(t *testing.T) {
 		t.Errorf("the hint is %q, want it to advise deletion first, and to warn of a restore", hint)
 	}
 }
+
+func TestSuccessorInheritsRules(t *testing.T) {
+	byLabels := func(labels ...string) Access {
+		all := map[string]string{
+			labelComposeProject:                   "shop",
+			labelComposeService:                   "db",
+			"com.docker.compose.container-number": "1",
+		}
+		for _, label := range labels {
+			key, value, _ := strings.Cut(label, "=")
+			all[key] = value
+		}
+		return Access{}.withLabels("c", all)
+	}
+
+	for name, tt := range map[string]struct {
+		before, after []string
+		inherits      bool
+	}{
+		"no label":        {inherits: true},
+		"the same label":  {[]string{"weft.allow=*"}, []string{"weft.allow=*"}, true},
+		"a changed label": {[]string{"weft.allow=*"}, []string{"weft.allow=web"}, false},
+		"an empty label":  {after: []string{"weft.allow="}},
+		"a removed label": {before: []string{"weft.allow=*"}},
+		"another project": {after: []string{labelComposeProject + "=blog"}},
+		"a one-off":       {after: []string{labelComposeOneOff + "=True"}},
+	} {
+		h := newRealHost(t)
+		h.stored(withAddr(1, attachment{Key: "old", Access: byLabels(tt.before...)}))
+		h.setsRules("old", onlyAPI)
+		if err := h.handleRemoval("old"); err != nil {
+			t.Fatal(err)
+		}
+		h.reload(h.loseState)
+
+		// Docker provides the labels late, as at boot.
+		h.stored(withAddr(2, attachment{Key: "new", Access: Access{From: AccessUnread}}))
+		want := byLabels(tt.after...)
+		h.stored(withAddr(2, attachment{Key: "new", Access: want}))
+		if tt.inherits {
+			want.From, want.Rules = AccessFlag, onlyAPI.Rules
+		}
+		h.wantRules(name, map[string]Access{"new": want})
+	}
+
+	// Compose 1 removes a container only after its successor has started.
+	h := newRealHost(t)
+	h.stored(withAddr(1, attachment{Key: "first", Access: byLabels()}))
+	h.setsRules("first", onlyAPI)
+	h.stored(withAddr(2, attachment{Key: "second", Access: byLabels()}))
+	h.wantRules("beside its predecessor", map[string]Access{"second": h.store.get("first").Access})
+	h.stored(withAddr(2, attachment{Key: "second", Access: byLabels()}))
+	if err := h.handleRemoval("first"); err != nil {
+		t.Fatal(err)
+	}
+	h.stored(withAddr(3, attachment{Key: "third", Access: byLabels()}))
+	h.wantRules("after --remove-allow", map[string]Access{"third": byLabels()})
+
+	h.setsRules("third", onlyAPI)
+	h.store.discardRules(h.store.all())
+	h.stored(withAddr(4, attachment{Key: "fourth", Access: byLabels()}))
+	if got := h.store.get("fourth").Access; got.From != AccessReset {
+		t.Errorf("after a reset, the successor has %+v, want it closed", got)
+	}
+}
