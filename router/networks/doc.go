@@ -9,8 +9,8 @@
 // # Terms
 //
 //   - A subnet is explicit if the user chose it with --subnet, and assigned if weft did. Networks with the same
-//     explicit subnet are one network. Two networks conflict if they have one subnet and different names, and weft
-//     assigned either.
+//     explicit subnet are one network, but see [Tracker.CheckProjectNetwork]. Two networks conflict if they have one
+//     subnet and different names, and weft assigned either.
 //   - A host announces its networks in its oplog. That includes a removed one in which it still has an address, such as
 //     a WireGuard client's, until another network has that name or subnet.
 //   - A host selects one network for each subnet. Its verdict (verdict.go) holds these selections, and the network that

@@ -40,6 +40,9 @@ type Options struct {
 	InUseOn func(peer.ID) []netip.Prefix
 	// Local returns this host's Docker networks whose name and subnet are known.
 	Local func() []payload.Network
+	// LocalOfProjects returns those that Compose has created with an explicit subnet, and that have a running or
+	// stopped container.
+	LocalOfProjects func() []payload.Network
 	// LocalSubnets returns where all its Docker networks allocate, and the names of those that have no subnet yet.
 	LocalSubnets func() (subnets []netip.Prefix, unassigned []string)
 	// LocalPools returns the pools of its Docker networks, including removed ones whose subnet stays in use.
@@ -71,6 +74,7 @@ type Tracker struct {
 	pools      atomic.Pointer[[]payload.Pool]
 
 	useSet      *replicated.Set[payload.Network]
+	projectSet  *replicated.Set[payload.Network]
 	occupiedSet *replicated.Set[payload.Pool]
 
 	pending pendingSubnets // its lock is taken after mu
@@ -142,6 +146,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
 	t.networkSet = replicated.Register(entries, Kind, t.updateNetworks)
 	t.useSet = replicated.Register(entries, useKind, func() []payload.Network { return t.current.Load().announcedUses })
+	t.projectSet = replicated.Register(entries, projectKind, o.LocalOfProjects)
 	t.occupiedSet = replicated.Register(entries, occupiedKind, t.updateOccupied)
 	return t, nil
 }

@@ -44,6 +44,7 @@ type testHost struct {
 	removed    bool
 	entries    *replicated.Registry
 	docker     []payload.Network
+	ofProjects []payload.Network
 	unassigned []string
 	ownPools   []payload.Pool
 	holders    map[netip.Prefix][]string
@@ -104,22 +105,23 @@ func (h *testHost) restart() {
 	h.entries, h.started = new(replicated.Registry), false
 	var err error
 	h.Tracker, err = NewTracker(h.entries, Options{
-		Self:         h.id,
-		LocalPools:   func() []payload.Pool { return h.ownPools },
-		File:         h,
-		Log:          slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
-		State:        h.State,
-		Members:      h.members,
-		Local:        func() []payload.Network { return slices.Clone(h.docker) },
-		Addresses:    h.allAddresses,
-		Checks:       func(o mesh.Host) bool { return !h.m.hosts[o.ID[0]-1].old },
-		Stale:        func() bool { return h.stale },
-		Retained:     h.m.retained,
-		Space:        h.m.space,
-		InUse:        h.knownInUse,
-		InUseOn:      func(id peer.ID) []netip.Prefix { return h.m.hosts[id[0]-1].inUse() },
-		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
-		Owned:        func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
+		Self:            h.id,
+		LocalPools:      func() []payload.Pool { return h.ownPools },
+		File:            h,
+		Log:             slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
+		State:           h.State,
+		Members:         h.members,
+		Local:           func() []payload.Network { return slices.Clone(h.docker) },
+		LocalOfProjects: func() []payload.Network { return slices.Clone(h.ofProjects) },
+		Addresses:       h.allAddresses,
+		Checks:          func(o mesh.Host) bool { return !h.m.hosts[o.ID[0]-1].old },
+		Stale:           func() bool { return h.stale },
+		Retained:        h.m.retained,
+		Space:           h.m.space,
+		InUse:           h.knownInUse,
+		InUseOn:         func(id peer.ID) []netip.Prefix { return h.m.hosts[id[0]-1].inUse() },
+		LocalSubnets:    func() ([]netip.Prefix, []string) { return nil, h.unassigned },
+		Owned:           func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
 		Call: func(_ time.Duration, to peer.ID, _ string, body []byte) ([]byte, error) {
 			return h.m.hosts[to[0]-1].HandleChoose(context.Background(), h.id, body)
 		},
