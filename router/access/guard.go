@@ -34,6 +34,8 @@ type Options struct {
 
 	Containers Containers
 	Publisher  func() []netip.Prefix // the source addresses of this host's published ports
+	// ProjectNames returns the names that this host's containers have in their Compose projects.
+	ProjectNames func() []payload.NameKey
 	// Names returns the records of all hosts, and a channel that is closed when they change.
 	Names            func() (*dns.Table, <-chan struct{})
 	Enforced         func() (host.Access, error) // reads the firewall
@@ -56,6 +58,9 @@ type Guard struct {
 	roles *replicated.Set[payload.Role]
 	plan  atomic.Pointer[plan]
 
+	projectNames *replicated.Set[payload.NameKey]
+	removedAt    map[payload.NameKey]time.Time // zero while a container has the name; only localProjectNames uses it
+
 	// Only Observe uses these fields.
 	hasObserved     bool
 	inheritedGrants map[netip.Addr]inheritedAccess // nil once this router has synced with another host
@@ -63,7 +68,7 @@ type Guard struct {
 
 // New returns a Guard, and registers its oplog entries. It starts no goroutines.
 func New(o Options) *Guard {
-	g := &Guard{opts: o}
+	g := &Guard{opts: o, removedAt: map[payload.NameKey]time.Time{}}
 	g.plan.Store(new(plan))
 	g.roles = replicated.Register(o.Entries, replicated.Kind[payload.Role]{
 		ID:      oplog.KindRole,
@@ -72,6 +77,7 @@ func New(o Options) *Guard {
 		Parse:   payload.ParseRole,
 		Compare: payload.Role.Compare,
 	}, g.localRoles)
+	g.projectNames = replicated.Register(o.Entries, projectNameKind, g.localProjectNames)
 	return g
 }
 
@@ -103,6 +109,7 @@ func (g *Guard) Observe(st *mesh.State, local []attach.Workload, networks direct
 	o := Observed{Self: g.opts.Self, Domain: g.opts.Domain, Roles: g.roles.All(st), inheritedGrants: g.inheritedGrants}
 	o.lastCompiled, o.Names.Networks = g.plan.Load().compiled, networks
 	o.Names.Table, _ = g.opts.Names()
+	o.projectNames = g.projectNames.All(st)
 	return o
 }
 

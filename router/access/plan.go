@@ -27,6 +27,7 @@ type Observed struct {
 	Names  directory.Directory
 	Roles  map[peer.ID][]payload.Role
 
+	projectNames    map[peer.ID][]payload.NameKey
 	inheritedGrants map[netip.Addr]inheritedAccess
 	lastCompiled    map[netip.Addr]*compiledRules // by the last plan, to reuse if unchanged
 }
@@ -63,14 +64,22 @@ func (p Plan) PublisherAddrs() (addrs []netip.Addr) {
 // MakePlan resolves and compiles the rules of the local containers. It is a pure function.
 func MakePlan(in Inputs) Plan {
 	d := sourceResolver{
-		names:       in.Names,
-		self:        in.Self.String(),
-		ownAddrs:    in.Own,
-		addrsByHost: in.Others,
-		roles:       map[string][]payload.Role{},
+		names:        in.Names,
+		self:         in.Self.String(),
+		ownAddrs:     in.Own,
+		addrsByHost:  in.Others,
+		roles:        map[string][]payload.Role{},
+		projectNames: map[payload.NameKey]bool{},
 	}
 	for id, roles := range in.Roles {
 		d.roles[id.String()] = roles
+	}
+	for id, names := range in.projectNames {
+		if _, member := d.addressesOf(id.String()); member {
+			for _, name := range names {
+				d.projectNames[name] = true
+			}
+		}
 	}
 
 	p := makePlan(in.Observed, d, in.Local)
@@ -267,7 +276,7 @@ func (p *plan) collectGrants(grants map[netip.Addr][]host.AllowRule) {
 }
 
 // lookupKey is a name in a rule, with everything else that its addresses depend on.
-type lookupKey struct{ name, subnets, host string }
+type lookupKey struct{ name, subnets, host, project string }
 
 // newResolver returns the resolver for the names in a container's rules. Unless host is empty, it finds only the
 // workloads on that host.
@@ -278,7 +287,7 @@ func (p *plan) newResolver(
 	cache map[lookupKey][]netip.Addr, container attach.Workload, host string,
 ) accessrule.Resolver {
 	return func(name string) []netip.Addr {
-		key := lookupKey{name: name, host: host}
+		key := lookupKey{name: name, host: host, project: container.Access.Compose.Project}
 		// A name without a trailing dot may be NAME.NETWORK, whose meaning depends on the container's subnets.
 		if !strings.HasSuffix(name, ".") {
 			key.subnets = fmt.Sprint(subnetsOf(container), container.Access.Literal)
@@ -308,7 +317,7 @@ func (p *plan) matchFor(l attach.Workload, name string) directory.Match {
 	if l.Access.Literal && name != accessrule.Published && !strings.HasSuffix(name, ".") {
 		name += "." + p.names.Table.Domain()
 	}
-	return p.matchSource(name, subnetsOf(l))
+	return p.withoutOtherProjects(p.matchSource(name, subnetsOf(l)), l.Access.Compose.Project)
 }
 
 func subnetsOf(l attach.Workload) (subnets []netip.Prefix) {

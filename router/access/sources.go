@@ -12,11 +12,12 @@ import (
 // sourceResolver resolves the names in rules. It includes workloads that are unhealthy or on unreachable hosts, because
 // neither is a reason to interrupt their connections.
 type sourceResolver struct {
-	names       directory.Directory
-	self        string                    // this host's ID
-	ownAddrs    []netip.Prefix            // see Inputs
-	addrsByHost map[string][]netip.Prefix // likewise
-	roles       map[string][]payload.Role // by host ID
+	names        directory.Directory
+	self         string                    // this host's ID
+	ownAddrs     []netip.Prefix            // see Inputs
+	addrsByHost  map[string][]netip.Prefix // likewise
+	roles        map[string][]payload.Role // by host ID
+	projectNames map[payload.NameKey]bool  // of all members: see projectNameKind
 }
 
 // matchSource returns what a name in a rule means for a container in some subnets.

@@ -25,6 +25,7 @@ const (
 type audit struct {
 	name         string
 	subnets      []netip.Prefix
+	project      string    // the container's Compose project
 	since, until time.Time // when it first and last had a container
 	running      bool      // it had one at the last collection
 	shared       bool      // it has had several at once
@@ -83,6 +84,7 @@ func (r *Recorder) updateAuditsLocked(
 		}
 		a.shared = a.shared || a.running
 		a.running, a.until = true, now
+		a.project = plan.Target(addrs[0]).Compose.Project
 		a.incomplete = a.incomplete || full
 		for _, addr := range addrs {
 			byAddr[addr] = a
@@ -118,7 +120,7 @@ func (r *Recorder) addClientsLocked(audits map[netip.Addr]*audit, flows []report
 		}
 
 		name := cmp.Or(oneOffs[addr], flow.Source.Name)
-		source := r.sourceLocked(name, addr, a.subnets)
+		source := r.sourceLocked(name, addr, a.subnets, a.project)
 		c, isNew := a.add(source, addr, flow)
 		if isNew {
 			r.opts.Log.Info("audited container has a new client",
@@ -180,7 +182,7 @@ func (a *audit) add(source string, addr netip.Addr, flow report.Denial) (c *clie
 
 // sourceLocked returns the source of a rule that admits a named address to a container in some subnets, or "" if there
 // is none. It is never an address, which may pass to another container.
-func (r *Recorder) sourceLocked(name string, addr netip.Addr, subnets []netip.Prefix) string {
+func (r *Recorder) sourceLocked(name string, addr netip.Addr, subnets []netip.Prefix, project string) string {
 	hasAddr := func(w directory.Workload) bool { return w.Addr == addr }
 	if slices.ContainsFunc(r.opts.Plan().Publishers().Workloads(), hasAddr) {
 		return accessrule.Published
@@ -194,9 +196,14 @@ func (r *Recorder) sourceLocked(name string, addr netip.Addr, subnets []netip.Pr
 		return ""
 	}
 
-	// A container on several networks must not admit the client's namesake on another one.
+	// A container on several networks must not admit the client's namesake on another one. A client from another
+	// Compose project needs the network's name too, because the container's project may have the short one.
 	match = match.On(subnets)
-	if len(match.Ambiguous()) > 0 {
+	isForeign := func(w directory.Workload) bool {
+		other := r.table.ProjectOf(w.Host, w.ID)
+		return hasAddr(w) && project != "" && other != "" && other != project
+	}
+	if len(match.Ambiguous()) > 0 || slices.ContainsFunc(match.Workloads(), isForeign) {
 		for _, service := range match.Services {
 			if service.Subnet.Contains(addr) && service.Network != "" {
 				name = strings.ToLower(service.String())

@@ -488,3 +488,29 @@ func TestTooManyClients(t *testing.T) {
 		}
 	})
 }
+
+func TestClientOfAnotherProjectIsQualified(t *testing.T) {
+	for project, want := range map[string]string{"own": "weft.allow=api:80", "other": "weft.allow=api.shop:80"} {
+		inWorld(t, func(w *world) {
+			w.startLocal("db", attach.Access{Audit: true, Compose: attach.ComposeReplica{Project: "own"}}, "10.32.1.1")
+			const id = "111111111111"
+			w.editNames(func(e *dns.Edit) {
+				for _, r := range []dns.Record{
+					{Name: "api.weft.local.", Addr: addr("10.32.1.130"), PrefixLen: 24},
+					{Name: dns.ProjectName(id) + ".weft.local.", Text: dns.ProjectMark + project},
+				} {
+					r.ContainerID, r.Host = id, there.String()
+					if err := e.Add(r); err != nil {
+						w.t.Fatal(err)
+					}
+				}
+			})
+			w.connect("10.32.1.130", "10.32.1.1", 80)
+			w.wait(time.Minute)
+
+			if got := report.RenderDenied(w.denied(), time.Now()); !strings.Contains(got, want) {
+				w.t.Errorf("a client of the project %s: got\n%s\nwant %s", project, got, want)
+			}
+		})
+	}
+}
