@@ -71,10 +71,10 @@ type Docker interface {
 
 // Options are the dependencies of a Tracker.
 type Options struct {
-	Docker Docker
-	File   mesh.Store
-	OnMesh func(docker.Endpoint) bool // reports whether an endpoint is on a weft network
-	Poke   func()                     // requests a reconciliation
+	Docker           Docker
+	File             mesh.Store
+	OnMesh           func(docker.Endpoint) bool // reports whether an endpoint is on a weft network
+	RequestReconcile func()                     // requests a reconciliation
 }
 
 // record describes a local container of a Compose service. Those without state are recorded too, because the service
@@ -175,7 +175,7 @@ func (t *Tracker) Refresh(ctx context.Context) error {
 
 	if !maps.Equal(current, t.records) {
 		t.records = current
-		t.opts.Poke()
+		t.opts.RequestReconcile()
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func (t *Tracker) Update(st *mesh.State, members []mesh.Host) error {
 
 	// What this host announces depends on the primaries.
 	if !maps.Equal(hasPrimary, t.hasPrimary) {
-		t.opts.Poke()
+		t.opts.RequestReconcile()
 	}
 	t.remote, t.hasPrimary = remote, hasPrimary
 

@@ -63,7 +63,7 @@ func (h *testHost) restartRouter() {
 	h.registry = new(replicated.Registry)
 	onMesh := func(e docker.Endpoint) bool { return e.Network == "weft" }
 	var err error
-	h.Tracker, err = New(h.registry, Options{Docker: h, File: h.file, OnMesh: onMesh, Poke: func() {}})
+	h.Tracker, err = New(h.registry, Options{Docker: h, File: h.file, OnMesh: onMesh, RequestReconcile: func() {}})
 	if err != nil {
 		h.t.Fatal(err)
 	}
