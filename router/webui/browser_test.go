@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -27,6 +28,7 @@ type router struct {
 	addr   string
 	report atomic.Pointer[report.Report]
 	stop   func()
+	frozen sync.Mutex // while it is held, the router sends nothing, and keeps its connections open
 }
 
 func newRouter(t *testing.T, r report.Report) *router {
@@ -39,6 +41,12 @@ func newRouter(t *testing.T, r report.Report) *router {
 	x := &router{addr: l.Addr().String()}
 	x.report.Store(&r)
 	return x
+}
+
+func (r *router) currentReport() report.Report {
+	r.frozen.Lock()
+	defer r.frozen.Unlock()
+	return *r.report.Load()
 }
 
 // links returns the connections of a host that reaches all others, the first one via a relay.
@@ -58,7 +66,7 @@ func (r *router) run(t *testing.T) {
 	s, err := api.New(api.Options{
 		Socket:   filepath.Join(t.TempDir(), "weft.sock"),
 		HTTPAddr: r.addr,
-		Routes:   Routes(func() report.Report { return *r.report.Load() }, r.links),
+		Routes:   Routes(r.currentReport, r.links),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -81,6 +89,44 @@ func (r *router) run(t *testing.T) {
 	}
 }
 
+// atEachWidth runs a test in the window of a desktop, and in that of a phone, on the page of a router with a report.
+func atEachWidth(t *testing.T, rep report.Report, test func(t *testing.T, ctx context.Context, r *router)) {
+	t.Helper()
+	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
+	for _, width := range []int64{1280, 390} {
+		t.Run(fmt.Sprint(width), func(t *testing.T) {
+			r := newRouter(t, rep)
+			r.run(t)
+			defer func() { r.stop() }()
+
+			browser.Do(t, ctx, chromedp.EmulateViewport(width, 800), chromedp.Navigate("http://"+r.addr))
+			browser.Await(t, ctx, isLive)
+			test(t, ctx, r)
+		})
+	}
+}
+
+// JavaScript expressions for the page's status and banner.
+const (
+	isLive = `document.querySelector("#live").innerText === "live"`
+	banner = `document.querySelector("#notices").textContent`
+)
+
+// run runs JavaScript statements in the page.
+func run(t *testing.T, ctx context.Context, statements string) {
+	t.Helper()
+	if _, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("{"+statements+"}; true")); err != nil {
+		t.Fatalf("%s: %v", statements, err)
+	}
+}
+
+// search replaces the text in the search field.
+func search(t *testing.T, ctx context.Context, text string) {
+	t.Helper()
+	run(t, ctx, `document.querySelector("#find").focus(); document.querySelector("#find").select()`)
+	browser.Do(t, ctx, chromedp.KeyEvent(kb.Backspace+text))
+}
+
 // row returns a JavaScript expression for the text of the table row that contains the given text.
 func row(table, text string) string {
 	return `[...document.querySelectorAll("#` + table + ` tbody tr")].map((row) => row.innerText).find((row) => row.includes("` + text + `"))`
@@ -94,7 +140,7 @@ func TestPage(t *testing.T) {
 	r.run(t)
 
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
-	browser.Await(t, ctx, `document.querySelector("#live").innerText === "live"`)
+	browser.Await(t, ctx, `document.querySelector("#live").innerText === "the router is starting"`)
 
 	begun := generated(12, 60, 0)
 	r.report.Store(&begun)

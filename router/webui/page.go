@@ -22,8 +22,8 @@ import (
 //go:embed files
 var files embed.FS
 
-// Updates are sent once a second. If building one is slow, as in a large mesh, the router pauses pauseFactor times
-// as long as it took, up to maxInterval.
+// Events are sent once a second. If building an update is slow, as in a large mesh, the router sends only heartbeats
+// for pauseFactor times as long as it took, up to maxInterval.
 const (
 	minInterval = time.Second
 	pauseFactor = 20
@@ -83,8 +83,8 @@ func staticFile(name string) (any, error) {
 	return api.File{Type: contentTypes[path.Ext(name)], Body: b}, nil
 }
 
-// watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. An empty patch serves as a
-// heartbeat.
+// watchViewModel sends a full snapshot, and then a JSON Merge Patch (RFC 7396) every second. While updates
+// pause, it sends null as a heartbeat, because the page warns after a few seconds of silence.
 func watchViewModel(currentReport func() report.Report) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
@@ -96,8 +96,16 @@ func watchViewModel(currentReport func() report.Report) api.Stream {
 				return err
 			}
 
-			if wait.Sleep(ctx, min(max(minInterval, pauseFactor*took), maxInterval)) != nil {
-				return nil
+			for pause := min(pauseFactor*took, maxInterval); ; pause -= minInterval {
+				if wait.Sleep(ctx, minInterval) != nil {
+					return nil
+				}
+				if pause <= minInterval {
+					break
+				}
+				if err := write(nil); err != nil {
+					return err
+				}
 			}
 
 			began = time.Now()

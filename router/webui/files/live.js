@@ -1,16 +1,20 @@
 // Live updates from the router: a full snapshot, then a patch every second.
 
-// follow calls changed(picture) after each event, and lost() when the router stops responding. It disconnects while
-// the tab is hidden, so that the router does no work. It returns a function that unsubscribes.
-export function follow(url, changed, lost) {
+// The router sends an event every second, so a longer silence means that the data is old.
+const staleAfter = 4000;
+const reconnectAfter = 30000; // leaves time for a large snapshot on a slow link
+
+// follow calls changed(picture) after each update, and stale() when updates cease. It disconnects while the tab is
+// hidden, so that the router does no work. It returns a function that unsubscribes.
+export function follow(url, changed, stale) {
   const end = new AbortController();
   let source;
   let picture;
-  let silence; // closes a connection that has gone silent
+  let timers = [];
 
   function heard() {
-    clearTimeout(silence);
-    silence = setTimeout(() => source?.onerror(), 30000);
+    timers.forEach(clearTimeout);
+    timers = [setTimeout(stale, staleAfter), setTimeout(failed, reconnectAfter)];
   }
 
   function open() {
@@ -20,24 +24,28 @@ export function follow(url, changed, lost) {
     heard();
     source.onmessage = (event) => {
       heard();
-      picture = merge(picture, JSON.parse(event.data));
+      const patch = JSON.parse(event.data);
+      if (!patch) return; // a heartbeat
+      picture = merge(picture, patch);
       changed(picture);
     };
-    source.onerror = () => {
-      close();
-      lost();
-      setTimeout(() => { if (!source && !document.hidden && !end.signal.aborted) open(); }, 2000);
-    };
+    source.onerror = failed;
+  }
+
+  function failed() {
+    close();
+    stale();
+    setTimeout(() => { if (!source && !document.hidden && !end.signal.aborted) open(); }, 2000);
   }
 
   function close() {
-    clearTimeout(silence);
+    timers.forEach(clearTimeout);
     source?.close();
     source = undefined;
   }
 
   end.signal.onabort = close;
-  document.addEventListener("visibilitychange", () => (document.hidden ? close() : open()), { signal: end.signal });
+  document.addEventListener("visibilitychange", () => (document.hidden ? failed() : open()), { signal: end.signal });
   if (!document.hidden) open();
   return () => end.abort();
 }

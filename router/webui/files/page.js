@@ -101,6 +101,7 @@ const drawing = new Picture(at("picture"));
 const traffic = new Traffic();
 
 let picture; // the latest snapshot
+let received; // when it arrived
 let all; // the same as lists
 let list = "hosts"; // the selected table
 let way = ""; // the path filter; "": all hosts
@@ -110,12 +111,17 @@ let shownNotices = "";
 
 follow("page/watch", (now) => {
   if (picture && picture.Version !== now.Version) location.reload(); // the router was upgraded
-  live(true);
-  if (!now.Hosts[now.Self]) return; // the router is still starting
+  if (!now.Hosts[now.Self]) {
+    stale("the router is starting");
+    return;
+  }
+  received = new Date();
+  document.body.className = "live";
+  text(at("live"), "live");
   picture = now;
   all = lists(picture, traffic, performance.now());
   render();
-}, () => live(false));
+}, () => stale("no response from the router"));
 
 // ask subscribes to the links of the selected host, or of all hosts in a small mesh. The resulting views and errors
 // are kept in asked, by peer ID.
@@ -138,11 +144,11 @@ function ask(chosen) {
   }, () => {});
 }
 
-function live(is) {
-  const was = document.body.className;
-  document.body.className = is ? "live" : "lost";
-  if (document.body.className === was) return;
-  text(at("live"), is ? "live" : "no response from the router since " + new Date().toLocaleTimeString());
+// stale warns that the page is not up to date.
+function stale(why) {
+  document.body.className = "lost";
+  const time = received?.toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
+  text(at("live"), time ? `${why}; last data from ${time}` : why);
 }
 
 function render() {
