@@ -7,7 +7,6 @@ import (
 
 	"weft/api"
 	"weft/api/report"
-	"weft/internal/wait"
 )
 
 // Link is a tunnel as seen from one end. It is also a wire format: fields may be added, but never renamed.
@@ -43,12 +42,8 @@ func LinksOf(r report.Report) []Link {
 	return links
 }
 
-const (
-	// linksInterval is how often other hosts are polled. More frequent calls would show up as traffic.
-	linksInterval = 5 * time.Second
-	// maxQueriedHosts limits how many hosts are queried concurrently.
-	maxQueriedHosts = 16
-)
+// maxQueriedHosts limits how many hosts are queried concurrently.
+const maxQueriedHosts = 16
 
 // linksReply is one host's reply.
 type linksReply struct {
@@ -56,40 +51,27 @@ type linksReply struct {
 	Error string `json:"Error"` // why the request failed
 }
 
-// watchLinks returns a stream that sends the links of the given hosts every linksInterval, keyed by peer ID. Each round
-// calls fetch once for each host, concurrently.
-func watchLinks(fetch func(context.Context, string) ([]Link, error), ids []string) (api.Stream, error) {
+// collectLinks calls fetch concurrently for the given hosts, and returns their replies by peer ID.
+func collectLinks(
+	ctx context.Context, fetch func(context.Context, string) ([]Link, error), ids []string,
+) (map[string]*linksReply, error) {
 	if len(ids) > maxQueriedHosts {
 		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueriedHosts)
 	}
 
-	return func(ctx context.Context, write func(any) error) error {
-		for {
-			replies := make([]linksReply, len(ids))
-			var fetching sync.WaitGroup
-			for i, id := range ids {
-				fetching.Go(func() {
-					links, err := fetch(ctx, id)
-					replies[i].Links = links
-					if err != nil {
-						replies[i].Error = err.Error()
-					}
-				})
+	replies := map[string]*linksReply{}
+	var fetching sync.WaitGroup
+	for _, id := range ids {
+		reply := new(linksReply)
+		replies[id] = reply
+		fetching.Go(func() {
+			// A host that fails is reported in its reply, and does not fail the request.
+			var err error
+			if reply.Links, err = fetch(ctx, id); err != nil {
+				reply.Error = err.Error()
 			}
-			fetching.Wait()
-
-			// A host that fails is reported in the event, and does not end the stream.
-			event := map[string]linksReply{}
-			for i, id := range ids {
-				event[id] = replies[i]
-			}
-			if err := write(event); err != nil {
-				return err
-			}
-
-			if wait.Sleep(ctx, linksInterval) != nil {
-				return nil
-			}
-		}
-	}, nil
+		})
+	}
+	fetching.Wait()
+	return replies, nil
 }

@@ -1,5 +1,5 @@
-// Package webui serves the web UI: the static files in files/, which need no build step, and the event streams that
-// they subscribe to.
+// Package webui serves the web UI: the static files in files/, which need no build step, and the data that they
+// request.
 //
 // The data comes from the router's report, and is computed only while a client is connected. The UI consists of
 // read-only API routes, so package api controls access to it.
@@ -52,15 +52,14 @@ func Routes(
 		}
 	}
 
-	// The two event streams each have a limit of their own.
-	watchers, linkWatchers := make(streamSlots, maxStreams), make(streamSlots, maxStreams)
+	watchers := make(streamSlots, maxStreams)
 	return []api.Route{
 		read("/{$}", func(context.Context, *api.Request) (any, error) { return staticFile("index.html") }),
 		read("/page/watch", func(context.Context, *api.Request) (any, error) {
-			return watchers.admitStream(watchViewModel(currentReport), nil)
+			return watchers.admitStream(watchViewModel(currentReport))
 		}),
-		read("/page/links", func(_ context.Context, q *api.Request) (any, error) {
-			return linkWatchers.admitStream(watchLinks(fetchLinks, q.QueryAll("peer")))
+		read("/page/links", func(ctx context.Context, q *api.Request) (any, error) {
+			return collectLinks(ctx, fetchLinks, q.QueryAll("peer"))
 		}),
 		read("/page/{file}", func(_ context.Context, q *api.Request) (any, error) {
 			return staticFile(q.Path("file"))

@@ -8,20 +8,15 @@ import (
 	"weft/api"
 )
 
-// maxStreams is how many streams of each kind can be open. A visible browser tab has one of each, and each
-// costs a report a second, or calls to other hosts.
+// maxStreams is how many streams can be open. A visible browser tab has one, which costs a report a second.
 const maxStreams = 32
 
 // streamSlots is a semaphore with an element for each open stream.
 type streamSlots chan struct{}
 
-// admitStream takes a handler's result, and refuses the stream if too many are open. The stream that it returns
-// must be run: it holds its place until it ends.
-func (open streamSlots) admitStream(stream api.Stream, err error) (any, error) {
-	if err != nil {
-		return nil, err
-	}
-
+// admitStream refuses a stream if too many are open. The stream that it returns must be run: it holds its place until
+// it ends.
+func (open streamSlots) admitStream(stream api.Stream) (any, error) {
 	select {
 	case open <- struct{}{}:
 	default:

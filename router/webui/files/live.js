@@ -5,9 +5,8 @@ const staleAfter = 4000;
 const reconnectAfter = 30000; // leaves time for a large snapshot on a slow link
 
 // follow calls changed(picture) after each update, and stale() when updates cease. It disconnects while the tab is
-// hidden, so that the router does no work. It returns a function that unsubscribes.
+// hidden, so that the router does no work.
 export function follow(url, changed, stale) {
-  const end = new AbortController();
   let source;
   let picture;
   let timers = [];
@@ -35,7 +34,7 @@ export function follow(url, changed, stale) {
   function failed() {
     close();
     stale();
-    setTimeout(() => { if (!source && !document.hidden && !end.signal.aborted) open(); }, 2000);
+    setTimeout(() => { if (!source && !document.hidden) open(); }, 2000);
   }
 
   function close() {
@@ -44,10 +43,19 @@ export function follow(url, changed, stale) {
     source = undefined;
   }
 
-  end.signal.onabort = close;
-  document.addEventListener("visibilitychange", () => (document.hidden ? failed() : open()), { signal: end.signal });
+  document.addEventListener("visibilitychange", () => (document.hidden ? failed() : open()));
   if (!document.hidden) open();
-  return () => end.abort();
+}
+
+// get returns the JSON at a URL, or undefined if the request fails or is aborted.
+export async function get(url, abort) {
+  const signal = AbortSignal.any([abort, AbortSignal.timeout(reconnectAfter)]);
+  try {
+    const response = await fetch(url, { signal, cache: "no-store" });
+    return response.ok ? await response.json() : undefined;
+  } catch {
+    return undefined;
+  }
 }
 
 // merge applies a JSON Merge Patch (RFC 7396).

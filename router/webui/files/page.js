@@ -1,6 +1,6 @@
 // The UI's state and rendering. The selected host is in the URL fragment, so that Back returns to the list.
 
-import { follow } from "./live.js";
+import { follow, get } from "./live.js";
 import { between, bytes, found, lists, ms, percent, rate, seenFrom, Traffic, ways } from "./model.js";
 import { Picture } from "./picture.js";
 import { make, Table } from "./table.js";
@@ -123,25 +123,30 @@ follow("page/watch", (now) => {
   render();
 }, () => stale("no response from the router"));
 
-// ask subscribes to the links of the selected host, or of all hosts in a small mesh. The resulting views and errors
-// are kept in asked, by peer ID.
-function ask(chosen) {
+// ask polls the links of the selected host, or of all hosts in a small mesh. The resulting views and errors are kept
+// in asked, by peer ID. It uses no stream, because all windows of a browser share six connections to the router.
+async function ask(chosen) {
   const others = all.hosts.length <= 16 ? all.hosts.filter((h) => !h.here && h.rtt) : [];
-  const ids = chosen ? [chosen].filter((h) => !h.here) : others;
-  const query = new URLSearchParams(ids.map((h) => ["peer", h.host])).toString();
-  if (asked.query === query) return;
-  asked.end?.();
-  const now = asked = { query, views: new Map(), errors: new Map() };
-  if (!query) return;
-  const traffic = new Map(ids.map((h) => [h.host, new Traffic()]));
-  now.end = follow("page/links?" + query, (event) => {
-    for (const [id, { Links: links, Error: error }] of Object.entries(event)) {
-      now.errors.set(id, error);
-      if (!links) now.views.delete(id);
-      else now.views.set(id, seenFrom(id, all.hosts, links, traffic.get(id), performance.now()));
-    }
-    render();
-  }, () => {});
+  const ids = (chosen ? [chosen].filter((h) => !h.here) : others).map((h) => h.host);
+  const query = new URLSearchParams(ids.map((id) => ["peer", id])).toString();
+  if (asked.query !== query) {
+    asked.end?.abort();
+    const traffic = new Map(ids.map((id) => [id, new Traffic()]));
+    asked = { query, traffic, end: new AbortController(), due: 0, views: new Map(), errors: new Map() };
+  }
+  const round = asked;
+  if (!query || performance.now() < round.due) return;
+
+  round.due = Infinity;
+  const replies = await get("page/links?" + query, round.end.signal);
+  round.due = performance.now() + 5000; // more frequent calls would show up as traffic
+  for (const id of ids) {
+    const { Links: links, Error: error } = replies?.[id] ?? { Error: "the request failed" };
+    round.errors.set(id, error);
+    if (!links) round.views.delete(id);
+    else round.views.set(id, seenFrom(id, all.hosts, links, round.traffic.get(id), performance.now()));
+  }
+  render();
 }
 
 // stale warns that the page is not up to date.
