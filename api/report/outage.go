@@ -70,4 +70,39 @@ func Outage(r Report, lost []string) string {
 	return strings.Join(clauses, "; ")
 }
 
+// DescribeUnhealthy names the services that run, but have no healthy replica, as in "web has no healthy replica". A
+// name that still works on another network is given as NAME.NETWORK.
+func DescribeUnhealthy(services []Service) string {
+	servesSomewhere := map[string]bool{}
+	var failing []Service
+	for _, s := range services {
+		if s.hasReplica(ReplicaHealthy) || s.hasReplica(ReplicaUnknown) {
+			servesSomewhere[s.Name] = true
+		} else if s.hasReplica(ReplicaUnhealthy) {
+			failing = append(failing, s)
+		}
+	}
+
+	var names []string
+	for _, s := range failing {
+		if servesSomewhere[s.Name] && s.Subnet.IsValid() {
+			s.Name += "." + cmp.Or(s.Network, s.Subnet.String())
+		}
+		names = append(names, s.Name)
+	}
+
+	names = slices.Compact(names)
+	switch len(names) {
+	case 0:
+		return ""
+	case 1:
+		return names[0] + " has no healthy replica"
+	}
+	return abridgedList(names) + " have no healthy replica"
+}
+
+func (s Service) hasReplica(state string) bool {
+	return slices.ContainsFunc(s.Replicas, func(r Replica) bool { return r.State == state })
+}
+
 func abridgedList(names []string) string { return abridge.List(names, 8, " and ") }

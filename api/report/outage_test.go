@@ -1,6 +1,7 @@
 package report
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -47,5 +48,33 @@ func TestOutage(t *testing.T) {
 
 	if got := RenderStatus(twoProjects()); !strings.Contains(got, "(stopped)\n      NoReplica: db.blog_default\n") {
 		t.Errorf("the status does not name the lost service after the hosts:\n%s", got)
+	}
+}
+
+func TestDescribeUnhealthy(t *testing.T) {
+	service := func(name, network string, states ...string) Service {
+		s := Service{Name: name, Network: network, Subnet: netip.MustParsePrefix("10.32.0.0/12")}
+		for _, state := range states {
+			s.Replicas = append(s.Replicas, Replica{State: state})
+		}
+		return s
+	}
+	failing := service("web", "shop", ReplicaUnhealthy, ReplicaUnhealthy)
+
+	for _, tt := range []struct {
+		services []Service
+		want     string
+	}{
+		{[]Service{failing}, "web has no healthy replica"},
+		{[]Service{failing, service("web", "blog", ReplicaUnhealthy)}, "web has no healthy replica"},
+		{[]Service{failing, service("web", "blog", ReplicaHealthy)}, "web.shop has no healthy replica"},
+		{[]Service{service("db", "", ReplicaStopped, ReplicaUnhealthy), failing}, "db, web have no healthy replica"},
+		{[]Service{service("web", "", ReplicaUnhealthy, ReplicaHealthy)}, ""},
+		{[]Service{service("web", "", ReplicaUnhealthy, ReplicaUnknown)}, ""},
+		{[]Service{service("web", "", ReplicaStopped, ReplicaUnreachable), service("idle", "")}, ""},
+	} {
+		if got := DescribeUnhealthy(tt.services); got != tt.want {
+			t.Errorf("DescribeUnhealthy(%v) = %q, want %q", tt.services, got, tt.want)
+		}
 	}
 }

@@ -21,6 +21,7 @@ type viewModel struct {
 	FastPath   string // of this host
 	Outage     string // see report.Outage
 	Stopped    string // see report.DescribeStopped
+	Unhealthy  string // see report.DescribeUnhealthy
 	Waiting    []string
 	Notices    []string
 	Targets    []report.Connection            // configured targets at which no member has been reached
@@ -150,6 +151,7 @@ func viewModelOf(rep report.Report) viewModel {
 	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
 	model.Outage = report.Outage(rep, report.LostServices(rep))
 	model.Stopped = report.DescribeStopped(services)
+	model.Unhealthy = report.DescribeUnhealthy(services)
 	for _, s := range services {
 		model.Services[s.Name] = append(model.Services[s.Name], s)
 	}

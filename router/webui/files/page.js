@@ -207,6 +207,7 @@ function header() {
   text(at("summary"), `${count(all.hosts.length, "host")}, ${count(all.hosts.reduce((n, h) => n + h.containers, 0), "container")}, ${sum("in")} in, ${sum("out")} out`);
   const targets = (picture.Targets ?? []).map((t) => `${t.Endpoint}: ${t.Error || t.State}`);
   const notices = [...(picture.Waiting ?? []).map((w) => "Waiting " + w), ...targets, ...(picture.Notices ?? [])];
+  if (picture.Unhealthy) notices.unshift(picture.Unhealthy);
   at("notices").classList.toggle("calm", notices.length === 0); // a host may be off on purpose
   if (picture.Stopped) notices.unshift(picture.Stopped);
   if (picture.Outage) notices.unshift(picture.Outage);
