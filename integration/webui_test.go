@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -60,6 +61,27 @@ func TestWebUI(t *testing.T) {
 	}
 	// The card shows the links as host2 reports them.
 	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`)
+
+	// While this host's router restarts, the page is not live. At no time does it report an outage of the other host.
+	const record = `window.shown = "";
+		new MutationObserver(() => { shown += document.body.innerText; })
+			.observe(document.body, { subtree: true, childList: true })`
+	if _, err := chromedp.Run(ctx, chromedp.Evaluate[bool](record+"; true")); err != nil {
+		t.Fatal(err)
+	}
+	for _, stop := range []func(){
+		func() { endRouter(t, hs[0], syscall.SIGTERM) }, // as `systemctl restart` does
+		func() { do(t, hs[0], "stop") },
+	} {
+		stop()
+		browser.Await(t, ctx, `document.querySelector("#live").innerText.includes("last data from")`)
+		do(t, hs[0], "start")
+		browser.Await(t, ctx, `document.querySelector(".live #facts")?.innerText.includes("direct")`)
+	}
+	shown, err := chromedp.Run(ctx, chromedp.Evaluate[string]("shown"))
+	if err != nil || strings.Contains(shown, "is unreachable") || strings.Contains(shown, "no replica") {
+		t.Errorf("the page has reported an outage (error %v):\n%s", err, shown)
+	}
 
 	do(t, hs[1], "stop")
 	browser.Await(t, ctx, `document.querySelector("#facts").innerText.includes("stopped")`)

@@ -107,6 +107,9 @@ type Router struct {
 	Waiting     []string     `json:"Waiting"` // descriptions of what the router is waiting for
 	Notices     []string     `json:"Notices"` // NoticeDetails as text
 
+	// JustStarted means that the router has not yet had the time to reach all hosts. It is only for the web UI.
+	JustStarted bool `json:"-"`
+
 	// WaitsForPrivate means that the host has not joined, and that all addresses that it waits for are private.
 	WaitsForPrivate bool `json:"WaitsForPrivate,omitempty"`
 

@@ -33,7 +33,8 @@ func LinksOf(r report.Report) []Link {
 		if c.Peer == "" {
 			continue
 		}
-		l := Link{Peer: c.Peer, Way: pathKind(peers[c.Peer], &c), RTT: c.RTT, RxBytes: c.RxBytes, TxBytes: c.TxBytes}
+		way := pathKind(r.Router, peers[c.Peer], &c)
+		l := Link{Peer: c.Peer, Way: way, RTT: c.RTT, RxBytes: c.RxBytes, TxBytes: c.TxBytes}
 		if l.Way == "relay" {
 			l.Endpoint, l.Via = c.Endpoint, c.Via
 		}

@@ -101,7 +101,7 @@ func TestPathKind(t *testing.T) {
 		{report.Peer{State: "left"}, &report.Connection{State: "failed", Path: "direct"}, "stopped"},
 		{report.Peer{State: "evicted"}, nil, "evicted"},
 	} {
-		if got := pathKind(tt.peer, tt.link); got != tt.want {
+		if got := pathKind(report.Router{}, tt.peer, tt.link); got != tt.want {
 			t.Errorf("%+v, %+v: %s, want %s", tt.peer, tt.link, got, tt.want)
 		}
 	}

@@ -51,7 +51,7 @@ func (m *viewModel) addDenied(d report.Denied) {
 // host collects what the report contains about one host.
 type host struct {
 	Way     string     // see pathKind
-	State   string     // as in `weft hosts`, or "evicted"
+	State   string     // as in `weft hosts`, or "connecting" or "evicted"
 	Address netip.Addr // as in `weft hosts`
 	Peer    report.Peer
 	Link    *report.Connection `json:",omitempty"` // the tunnel from here
@@ -124,15 +124,21 @@ func viewModelOf(rep report.Report) viewModel {
 		}
 		// The networks are in viewModel.Networks instead.
 		member.Networks, member.DualStack = nil, nil
-		model.Hosts[member.ID] = host{
-			Way:     pathKind(member, links[member.ID]),
+		h := host{
+			Way:     pathKind(rep.Router, member, links[member.ID]),
 			State:   cmp.Or(rows[member.ID].State, member.State),
 			Address: rows[member.ID].Address,
 			Peer:    member,
 			Link:    links[member.ID],
 			Share:   shares[member.ID],
 		}
+		if h.Way == connecting {
+			h.State = connecting
+		}
+		model.Hosts[member.ID] = h
 	}
+
+	rep = withAwaitedUnknown(rep)
 
 	// The remaining tables become maps, because a merge patch replaces a list as a whole, but a map key by key.
 	for _, c := range rep.Clients {
@@ -149,7 +155,12 @@ func viewModelOf(rep report.Report) viewModel {
 	}
 
 	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
-	model.Outage = report.Outage(rep, report.LostServices(rep))
+	// A host that is still connecting is no part of an outage.
+	settled := rep
+	settled.Router.Peers = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool {
+		return model.Hosts[p.ID].State == connecting
+	})
+	model.Outage = report.Outage(settled, report.LostServices(rep))
 	model.Stopped = report.DescribeStopped(services)
 	model.Unhealthy = report.DescribeUnhealthy(services)
 	for _, s := range services {
@@ -166,9 +177,9 @@ func viewModelOf(rep report.Report) viewModel {
 	return model
 }
 
-// pathKind returns how this host reaches another: "direct", "relay", "tcp" or "none". It returns "self" for this
-// host, "stopped" for one that announced its stop, and "evicted" for a former member.
-func pathKind(p report.Peer, link *report.Connection) string {
+// pathKind returns how this host reaches another: "direct", "relay", "tcp", "connecting" or "none". It returns "self"
+// for this host, "stopped" for one that announced its stop, and "evicted" for a former member.
+func pathKind(router report.Router, p report.Peer, link *report.Connection) string {
 	switch {
 	case p.Self:
 		return "self"
@@ -178,6 +189,8 @@ func pathKind(p report.Peer, link *report.Connection) string {
 		return "evicted"
 	case link != nil && link.State == report.StateEstablished:
 		return link.Path
+	case isAwaited(router, p):
+		return connecting
 	}
 	return "none"
 }

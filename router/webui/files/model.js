@@ -4,10 +4,13 @@ export const ways = {
   direct: "direct",
   relay: "relayed",
   tcp: "over TCP",
+  connecting: "connecting",
   none: "unreachable",
   stopped: "stopped",
   evicted: "evicted",
 };
+
+const hasTunnel = (way) => !["connecting", "none", "stopped", "evicted"].includes(way);
 
 const byName = new Intl.Collator("en", { numeric: true });
 
@@ -202,8 +205,7 @@ function replicas(service) {
 
 // reached describes the path to a host and the traffic on it.
 function reached(way, link, why, flow) {
-  const works = !["none", "stopped", "evicted"].includes(way);
-  const rtt = works ? (link?.RTT ?? 0) / 1e6 : 0;
+  const rtt = hasTunnel(way) ? (link?.RTT ?? 0) / 1e6 : 0;
   const figures = why || [ms(rtt), rate(flow.in + flow.out)].filter(Boolean).join(" · ");
   return { way, via: way === "relay" ? link.Via : "", why, rtt, in: flow.in, out: flow.out, figures };
 }
@@ -224,7 +226,7 @@ export function between(views) {
   for (const [id, hosts] of views) {
     const from = hosts.find((h) => h.host === id);
     for (const to of hosts) {
-      if (to.here || to.host === id || ["none", "stopped", "evicted"].includes(to.way)) continue;
+      if (to.here || to.host === id || !hasTunnel(to.way)) continue;
       const key = [id, to.host].sort().join(" ");
       const bits = Math.max(to.in + to.out, links.get(key)?.bits ?? 0);
       links.set(key, { key, from: id, to: to.host, way: to.way, bits, title: `${from.hostName} to ${to.hostName}: ${ways[to.way] ?? to.way} · ${to.figures}` });

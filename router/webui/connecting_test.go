@@ -1,0 +1,51 @@
+package webui
+
+import (
+	"context"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"weft/api/report"
+	"weft/dev/browser"
+)
+
+// justStarted returns the report of a router that has just started, and has no tunnel to its peer in the given state.
+func justStarted(state string) report.Report {
+	r := generated(2, 2, 0)
+	r.Router.Notices, r.Router.JustStarted = nil, true
+	r.Router.Peers[1].State = state
+	r.Router.Connections[0].State, r.Router.Connections[0].Error = report.StateConnecting, "no handshake yet"
+	for i, e := range r.DNS.Entries {
+		r.DNS.Entries[i].Hidden = e.Peer != r.Router.ID
+	}
+	return r
+}
+
+func TestOnlyAwaitedHostsAreSpared(t *testing.T) {
+	for state, want := range map[string]string{
+		report.PeerUnseen: "",
+		report.PeerAlive:  "",
+		report.PeerFailed: "fra-01 is unreachable; search has no replica",
+		report.PeerLeft:   "fra-01 is stopped; search has no replica",
+	} {
+		if got := viewModelOf(justStarted(state)).Outage; got != want {
+			t.Errorf("with a host that is %s, the outage is %q, want %q", state, got, want)
+		}
+	}
+}
+
+// A host that has not been seen yet is not unreachable, until the router has had the time to reach it.
+func TestUnseenHostIsConnecting(t *testing.T) {
+	atEachWidth(t, justStarted(report.PeerUnseen), func(t *testing.T, ctx context.Context, r *router) {
+		const noOutage = ` && !/unreachable|no replica/.test(document.body.innerText)`
+		browser.Await(t, ctx, row("hosts", "fra-01")+`.includes("connecting")`+noOutage)
+		browser.Do(t, ctx, chromedp.Click("#tabs .containers"))
+		browser.Await(t, ctx, row("containers", "fra-01")+`?.includes("unknown")`+noOutage)
+
+		later := justStarted(report.PeerUnseen)
+		later.Router.JustStarted = false
+		r.report.Store(&later)
+		browser.Await(t, ctx, banner+` === "fra-01 is unreachable; search has no replica"`)
+	})
+}
