@@ -1,11 +1,13 @@
 package webui
 
 import (
+	"context"
 	"fmt"
 	"testing"
 
 	"github.com/chromedp/chromedp"
 
+	"weft/api/report"
 	"weft/dev/browser"
 )
 
@@ -41,4 +43,36 @@ func TestDiagramNamesEveryHost(t *testing.T) {
 			}
 		}
 	}
+}
+
+// With three hosts, this one lies between the other two. A line between those must not seem to lead through it.
+func TestRelayAvoidsOtherHosts(t *testing.T) {
+	relayed := generated(3, 3, 0)
+	relayed.Router.Connections[0].Path, relayed.Router.Connections[0].Via = "relay", "par-01"
+	atEachWidth(t, relayed, func(t *testing.T, ctx context.Context, _ *router) {
+		browser.Await(t, ctx, `(() => {
+			const line = document.querySelector("#picture path.relay[data-host]");
+			const points = Array.from({ length: line.getTotalLength() }, (_, i) => line.getPointAtLength(i));
+			const touches = (dot) => points.some((p) => Math.hypot(p.x - dot.cx.baseVal.value, p.y - dot.cy.baseVal.value) < 20);
+			const touched = [...document.querySelectorAll("#picture circle")].filter(touches);
+			return touched.length === 2 && !touched.some((dot) => dot.matches(".self"));
+		})()`)
+	})
+}
+
+// The diagram omits stopped containers, and a host's card does not take a container's SRV record for a static one.
+func TestHostShowsWhatItHas(t *testing.T) {
+	rep := generated(2, 2, 0)
+	self := rep.Router.ID
+	rep.Attachments = append(rep.Attachments, report.Attachment{Container: "c9", Name: "old"})
+	rep.DNS.Entries = append(rep.DNS.Entries,
+		report.DNSEntry{Name: "web", Type: "SRV", Data: "80 web", Container: rep.Attachments[0].Container, Peer: self},
+		report.DNSEntry{Name: "printer", Type: "CNAME", Data: "example.com.", Peer: self})
+
+	atEachWidth(t, rep, func(t *testing.T, ctx context.Context, _ *router) {
+		browser.Await(t, ctx, `document.querySelector("#picture text.self").lastChild.textContent === "web"`)
+		browser.Do(t, ctx, chromedp.Click("#hosts tr.self a"))
+		browser.Await(t, ctx, row("card-containers", "old")+`?.includes("stopped")`)
+		browser.Await(t, ctx, row("card-names", "printer")+` && !`+row("card-names", "SRV"))
+	})
 }

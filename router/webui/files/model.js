@@ -65,7 +65,7 @@ export function lists(picture, traffic, now) {
     hostName: nameOf(e.Peer),
     name: name.replace(/\.$/, ""),
     says: e.Data ? e.Type + " " + e.Data : e.Address,
-    ofContainer: Boolean(e.Container && e.Address),
+    ofContainer: Boolean(e.Container),
     container: e.Container ?? "",
     state: e.Hidden ? "hidden" : e.Unhealthy ? "unhealthy" : "",
   })));
@@ -90,7 +90,7 @@ export function lists(picture, traffic, now) {
   const text = (fields) => fields.join(" ").toLowerCase();
   for (const c of containers) c.text = text([c.id, c.name, c.names, c.networks, c.addresses, c.hostName]);
   for (const n of names) n.text = text([n.name, n.says, n.container, n.hostName]);
-  const services = Map.groupBy(containers, (c) => c.host);
+  const services = Map.groupBy(containers.filter((c) => c.state !== "stopped"), (c) => c.host);
   for (const h of hosts) h.services = (services.get(h.host) ?? []).map((c) => c.name).join(", ");
   for (const h of hosts) h.text = text([h.host, h.hostName, h.address, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));

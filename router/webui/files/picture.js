@@ -3,6 +3,7 @@
 
 const svgNS = "http://www.w3.org/2000/svg";
 const lineHeight = 15;
+const clearance = 36; // between the middle and a line that passes it
 const letterWidth = 6.6; // about
 
 export class Picture {
@@ -36,7 +37,7 @@ export class Picture {
       const at = places.get(h.host);
       const classes = [h.way, isFound(h) ? "" : "faded", h.host === selected ? "selected" : "", h.host === pointed ? "pointed" : ""].join(" ");
       const relay = h.way === "relay" && places.get(byName.get(h.via));
-      set(parts.line, { d: path(relay || from, at), class: classes, "stroke-width": width(h.in + h.out, crowd) });
+      set(parts.line, { d: path(relay || from, at, places.middle), class: classes, "stroke-width": width(h.in + h.out, crowd) });
       set(parts.dot, { cx: at.x, cy: at.y, r: h.here ? 9 : h.way === "self" || !crowd ? 6 : 3.5, class: classes });
       const layer = h.way === "direct" ? this.dots : this.marks;
       if (parts.dot.parentNode !== layer) layer.append(parts.dot);
@@ -71,7 +72,7 @@ export class Picture {
         add(chord, "title");
         this.chords.set(link.key, chord);
       }
-      set(chord, { d: arc(places.get(link.from), places.get(link.to), places.middle), class: link.way, "stroke-width": width(link.bits, false) });
+      set(chord, { d: path(places.get(link.from), places.get(link.to), places.middle), class: link.way, "stroke-width": width(link.bits, false) });
       chord.firstChild.textContent = link.title;
     }
   }
@@ -148,14 +149,21 @@ function placed(hosts, { width, height }, roomy) {
 }
 
 const point = (p) => p.x.toFixed(1) + " " + p.y.toFixed(1);
-const path = (from, to) => `M${point(from)} L${point(to)}`;
 
-// arc is a path that keeps away from the middle.
-function arc(from, to, middle) {
+// path returns a line between two hosts. It bends around the middle, so that it does not seem to lead through this
+// host. It bends no more than necessary, because a straight line misses the other hosts on the ellipse.
+function path(from, to, middle) {
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  if (from === middle || to === middle || length === 0) return `M${point(from)} L${point(to)}`;
+
   const half = { x: (from.x + to.x) / 2, y: (from.y + to.y) / 2 };
-  const bend = { x: (from.y - to.y) / 6, y: (to.x - from.x) / 6 };
-  const sign = bend.x * (half.x - middle.x) + bend.y * (half.y - middle.y) < 0 ? -1 : 1;
-  return `M${point(from)} Q${point({ x: half.x + sign * bend.x, y: half.y + sign * bend.y })} ${point(to)}`;
+  const normal = { x: (from.y - to.y) / length, y: (to.x - from.x) / length };
+  const distance = normal.x * (half.x - middle.x) + normal.y * (half.y - middle.y);
+  // A line through the middle bends upwards, away from this host's label.
+  const isAway = Math.abs(distance) < 1 ? normal.y < 0 : distance > 0;
+  // A quadratic curve goes half of the way to its control point.
+  const bend = (isAway ? 2 : -2) * Math.max(0, clearance - Math.abs(distance));
+  return `M${point(from)} Q${point({ x: half.x + bend * normal.x, y: half.y + bend * normal.y })} ${point(to)}`;
 }
 
 function width(bits, crowd) {
