@@ -12,48 +12,48 @@ const host = { title: "Host", text: (x) => x.hostName, link: (x) => "#" + x.host
 const state = { title: "State", text: (x) => x.state, class: "state" };
 const ofContainer = [
   { title: "Name", text: (c) => c.name },
-  { title: "Networks", text: (c) => c.networks, class: "minor" },
+  { title: "Networks", text: (c) => c.networks },
   { title: "Addresses", text: (c) => c.addresses },
   { title: "Health", text: (c) => c.state, class: "state" },
-  { title: "Access", text: (c) => c.access, class: "minor" },
+  { title: "Access", text: (c) => c.access },
 ];
 const ofNetwork = [
   { title: "Network", text: (n) => n.name },
   { title: "Subnet", text: (n) => n.subnet },
-  { title: "IPv6", text: (n) => n.ipv6, class: "minor" },
+  { title: "IPv6", text: (n) => n.ipv6 },
   { title: "In use", text: (n) => (n.size ? `${n.inUse} of ${n.size.toLocaleString("en")}` : ""), value: (n) => n.inUse, class: "figure" },
   { title: "Hosts", text: (n) => n.hosts.slice(0, 6).join(", ") + (n.hosts.length > 6 ? `, +${n.hosts.length - 6}` : "") },
 ];
 const ofName = [
   { title: "Name", text: (n) => n.name },
   { title: "Value", text: (n) => n.says },
-  { title: "Container", text: (n) => n.container, class: "id minor" },
+  { title: "Container", text: (n) => n.container, class: "id" },
   state,
 ];
 const ofReplica = [
   { title: "Service", text: (r) => r.name },
-  { title: "Network", text: (r) => r.network, class: "minor" },
+  { title: "Network", text: (r) => r.network },
   { title: "Healthy", text: (r) => r.healthy },
-  { title: "Virtual IP", text: (r) => r.virtualIP, class: "minor" },
-  { title: "Replica", text: (r) => r.address, class: "minor" },
-  { title: "Ports", text: (r) => r.ports, class: "minor" },
+  { title: "Virtual IP", text: (r) => r.virtualIP },
+  { title: "Replica", text: (r) => r.address },
+  { title: "Ports", text: (r) => r.ports },
   state,
 ];
 const ofClient = [
   { title: "Client", text: (c) => c.name },
   { title: "Addresses", text: (c) => c.addresses },
   state,
-  { title: "Handshake", text: (c) => c.handshake, value: (c) => c.handshakeAt, class: "minor" },
-  { title: "In", text: (c) => bytes(c.received), value: (c) => c.received, class: "figure minor" },
-  { title: "Out", text: (c) => bytes(c.sent), value: (c) => c.sent, class: "figure minor" },
-  { title: "Expires", text: (c) => c.expires, value: (c) => c.expiresAt, class: "minor" },
+  { title: "Handshake", text: (c) => c.handshake, value: (c) => c.handshakeAt },
+  { title: "In", text: (c) => bytes(c.received), value: (c) => c.received, class: "figure" },
+  { title: "Out", text: (c) => bytes(c.sent), value: (c) => c.sent, class: "figure" },
+  { title: "Expires", text: (c) => c.expires, value: (c) => c.expiresAt },
 ];
 const ofRoute = [
   { title: "Prefix", text: (r) => r.key },
   state,
   { title: "Via", text: (r) => r.via },
-  { title: "Gateways", text: (r) => r.gateways, class: "minor" },
-  { title: "Networks", text: (r) => r.networks, class: "minor" },
+  { title: "Gateways", text: (r) => r.gateways },
+  { title: "Networks", text: (r) => r.networks },
   { title: "Reason", text: (r) => r.reason },
 ];
 const ofDenial = [
@@ -61,28 +61,25 @@ const ofDenial = [
   { title: "Target", text: (d) => d.target },
   { title: "Port", text: (d) => d.port },
   { title: "Packets", text: (d) => d.packets.toLocaleString("en"), value: (d) => d.packets, class: "figure" },
-  { title: "Last", text: (d) => new Date(d.last).toLocaleTimeString(), value: (d) => d.last, class: "figure minor" },
-  { title: "Denied by", text: (d) => d.by, class: "minor" },
+  { title: "Last", text: (d) => new Date(d.last).toLocaleTimeString(), value: (d) => d.last, class: "figure" },
+  { title: "Denied by", text: (d) => d.by },
 ];
 const ofPath = [
   { title: "Path", text: wayText, class: "way" },
   { title: "RTT", text: (h) => ms(h.rtt), value: (h) => h.rtt, class: "figure" },
+  { title: "In", text: (h) => rate(h.in), value: (h) => h.in, class: "figure" },
+  { title: "Out", text: (h) => rate(h.out), value: (h) => h.out, class: "figure" },
 ];
-const ofTraffic = (kind) => [
-  { title: "In", text: (h) => rate(h.in), value: (h) => h.in, class: kind },
-  { title: "Out", text: (h) => rate(h.out), value: (h) => h.out, class: kind },
-];
-const ofLink = [host, ...ofPath, ...ofTraffic("figure")];
+const ofLink = [host, ...ofPath];
 const tables = {
   hosts: new Table(at("hosts"), [
     host,
     state,
-    { title: "Address", text: (h) => h.address, class: "address minor" },
+    { title: "Address", text: (h) => h.address, class: "address" },
     ...ofPath,
-    ...ofTraffic("figure extra"),
-    { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure extra" },
-    { title: "Version", text: (h) => h.release, class: "version extra" },
-    { title: "Last contact", text: (h) => h.lastContact, value: (h) => h.lastContactAt, class: "contact minor" },
+    { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure" },
+    { title: "Version", text: (h) => h.release, class: "version" },
+    { title: "Last contact", text: (h) => h.lastContact, value: (h) => h.lastContactAt, class: "contact" },
   ], render),
   networks: new Table(at("networks"), ofNetwork, render),
   containers: new Table(at("containers"), [...ofContainer, host], render),
@@ -243,12 +240,13 @@ function shares(chosen) {
   text(at("range"), picture.Range ? `Owners of the address range ${picture.Range}` + (picture.Addresses ? `, ${picture.Addresses}` : "") : "");
   const owners = all.hosts.filter((h) => h.percent > 0);
   const bar = at("bar");
+  const width = bar.clientWidth;
   while (bar.children.length > owners.length) bar.lastChild.remove();
   owners.forEach((h, i) => {
     const part = bar.children[i] ?? bar.appendChild(make("a"));
     part.dataset.host = h.host;
     part.style.width = h.percent + "%";
-    text(part, h.percent > h.hostName.length * 1.6 ? h.hostName : "");
+    text(part, (width * h.percent) / 100 > h.hostName.length * 8 ? h.hostName : "");
     part.title = `${h.hostName} owns ${percent(h.percent)} of the range`;
     part.className = h.host === chosen || h.host === pointed ? "selected" : "";
   });

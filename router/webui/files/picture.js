@@ -122,7 +122,8 @@ function labelAt(at, texts, size) {
   const x = at.x + { middle: 0, start: 11, end: -11 }[anchor];
   const room = { middle: 180, start: size.width - x, end: x }[anchor];
   const most = Math.min(30, Math.floor((room - 4) / letterWidth));
-  const lines = texts.map((text) => (text.length > most ? text.slice(0, most - 1) + "…" : text));
+  const mostOfName = Math.floor(most * 0.9); // its font is larger
+  const lines = texts.map((text, i) => (i === 0 ? shorten(text, mostOfName, Math.floor(mostOfName / 2)) : shorten(text, most, 0)));
 
   const wide = 4 + letterWidth * Math.max(...lines.map((line) => line.length));
   const tall = lines.length * lineHeight;
@@ -130,6 +131,11 @@ function labelAt(at, texts, size) {
   const gap = anchor === "middle" ? 10 : -lineHeight / 2; // between the dot's centre and the nearest line
   const top = at.up ? at.y - gap - tall : at.y + gap;
   return { lines, anchor, x, left, right: left + wide, top, bottom: top + tall };
+}
+
+// shorten limits a text to most characters, and keeps its last tail ones. Host names often differ only at their end.
+function shorten(text, most, tail) {
+  return text.length > most ? text.slice(0, most - tail - 1) + "…" + text.slice(text.length - tail) : text;
 }
 
 // placed positions the hosts: this one in the centre, the others in order on an ellipse.

@@ -74,6 +74,7 @@ export class Table {
       const cells = this.columns.map((column) => {
         const cell = make("td");
         cell.className = column.class ?? "";
+        cell.dataset.title = column.title; // its label in a narrow window
         return cell;
       });
       row = { element: make("tr", ...cells), texts: [] };
@@ -84,7 +85,6 @@ export class Table {
       const text = column.text(item);
       if (row.texts[i] === text) return;
       row.texts[i] = text;
-      if (column.class === "host") row.element.children[i].title = text;
       const cell = row.element.children[i];
       if (column.link && text) {
         const link = make("a", text);
