@@ -47,15 +47,18 @@ export function lists(picture, traffic, now) {
     return ambiguous ? `${id}(${nickname})` : nickname || id;
   };
 
+  // The snapshot omits the mesh domain from the names in it.
+  const qualified = (name) => (name.endsWith(".") ? name : `${name}.${picture.Domain}`);
+
   const containers = Object.entries(picture.Containers).flatMap(([host, all]) => all.map((c) => ({
     key: host + " " + c.ID,
     host,
     hostName: nameOf(host),
     id: c.ID,
     name: c.Name,
-    names: (c.Names ?? []).join(", "),
+    names: (c.Names ?? []).map(qualified).join(" "),
     networks: (c.Networks ?? []).join(", "),
-    addresses: (c.Addresses ?? []).join(", "),
+    addresses: [...(c.Addresses ?? []), ...(c.IPv6Addresses ?? [])].join(", "),
     state: c.Health,
     access: (c.Allows ?? []).join(", "),
   })));
@@ -64,7 +67,8 @@ export function lists(picture, traffic, now) {
     host: e.Peer,
     hostName: nameOf(e.Peer),
     name: name.replace(/\.$/, ""),
-    says: e.Data ? e.Type + " " + e.Data : e.Address,
+    says: e.Data ? e.Type + " " + e.Data : [e.Address, e.IPv6Address].filter(Boolean).join(", "),
+    fqdn: qualified(name),
     ofContainer: Boolean(e.Container),
     container: e.Container ?? "",
     state: e.Hidden ? "hidden" : e.Unhealthy ? "unhealthy" : "",
@@ -89,16 +93,19 @@ export function lists(picture, traffic, now) {
   });
   const text = (fields) => fields.join(" ").toLowerCase();
   for (const c of containers) c.text = text([c.id, c.name, c.names, c.networks, c.addresses, c.hostName]);
-  for (const n of names) n.text = text([n.name, n.says, n.container, n.hostName]);
-  const services = Map.groupBy(containers.filter((c) => c.state !== "stopped"), (c) => c.host);
-  for (const h of hosts) h.services = (services.get(h.host) ?? []).map((c) => c.name).join(", ");
+  for (const n of names) n.text = text([n.fqdn, n.says, n.container, n.hostName]);
+  const running = Map.groupBy(containers.filter((c) => c.state !== "stopped"), (c) => c.host);
+  for (const h of hosts) h.services = (running.get(h.host) ?? []).map((c) => c.name).join(", ");
   for (const h of hosts) h.text = text([h.host, h.hostName, h.address, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
-  const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self));
+  const byAddress = new Map(containers.flatMap((c) => c.addresses.split(", ").map((address) => [address, c])));
+  const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self, byAddress));
+  const byKey = new Map(containers.map((c) => [c.key, c]));
+  const services = Object.values(picture.Services).flat().flatMap((s) => replicas(s, qualified, byKey));
   const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
   const networks = Object.entries(picture.Networks).map(([key, n]) => network(key, n, picture.Self));
-  return { hosts, networks, containers, names, clients, routes, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+  return { hosts, networks, containers, names, clients, routes, denied, services };
 }
 
 // contact returns when a host was last heard from, as text and for sorting.
@@ -140,8 +147,8 @@ function route(r, host) {
   return row;
 }
 
-// denial returns the row of a connection that this host has denied.
-function denial(key, d, host) {
+// denial returns the row of a connection that this host has denied. containers is keyed by address.
+function denial(key, d, host, containers) {
   const end = (e) => (e.Name ? `${e.Name} (${e.Address})` : e.Address + (e.Host ? " on " + e.Host : ""));
   const row = {
     key,
@@ -153,7 +160,8 @@ function denial(key, d, host) {
     last: Date.parse(d.Last),
     by: d.DeniedBy,
   };
-  row.text = [row.source, row.target, row.port, row.by].join(" ").toLowerCase();
+  const ends = [d.Source, d.Target].map((e) => containers.get(e.Address)?.text);
+  row.text = [row.source, row.target, row.port, row.by, ...ends].join(" ").toLowerCase();
   return row;
 }
 
@@ -177,13 +185,16 @@ function client(c, host) {
   return row;
 }
 
-// replicas returns a row for each replica of a service, or one row if only its virtual IP remains.
-function replicas(service) {
+// replicas returns a row for each replica of a service, or one row if only its virtual IP remains. containers
+// is keyed by host and ID.
+function replicas(service, qualified, containers) {
   const healthy = service.Replicas.filter((r) => r.State === "healthy").length;
   const port = (p) => (p.Name ? `${p.Name}${p.Proto === "tcp" ? "" : "/" + p.Proto}=${p.Number}` : p.Number);
   const id = [service.Name, service.Subnet].join(" ");
   const listed = service.Replicas.length > 0 ? service.Replicas : [{ Host: "", Address: "", State: "" }];
+  const fqdns = [service.Name, `${service.Name}.${service.Network ?? ""}`].map(qualified);
   return listed.map((r) => {
+    const container = containers.get(r.Host + " " + r.Container);
     const row = {
       key: [id, r.Host, r.Container, r.Address].join(" "),
       service: id,
@@ -197,7 +208,7 @@ function replicas(service) {
       ports: (r.Ports ?? []).map(port).join(", "),
       state: r.State,
     };
-    row.text = [row.name, row.network, row.virtualIP, row.address, row.ports, r.Container, row.hostName]
+    row.text = [...fqdns, row.network, row.virtualIP, row.address, row.ports, r.Container, row.hostName, container?.text]
       .join(" ").toLowerCase();
     return row;
   });
@@ -235,9 +246,9 @@ export function between(views) {
   return [...links.values()];
 }
 
-// found returns the items that contain every word.
+// found returns the items that contain every word. A state must begin with it, so that "healthy" misses "unhealthy".
 export function found(items, words) {
-  return words.length === 0 ? items : items.filter((item) => words.every((word) => item.text.includes(word)));
+  return items.filter((item) => words.every((word) => item.text.includes(word) || item.state?.startsWith(word)));
 }
 
 export function ms(value) {
