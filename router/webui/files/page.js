@@ -1,4 +1,5 @@
-// The UI's state and rendering. The selected host is in the URL fragment, so that Back returns to the list.
+// The UI's state and rendering. The selected host is in the URL fragment, so that Back returns to the list. The tab
+// and the search are in the query, so that they survive a reload.
 
 import { follow, get } from "./live.js";
 import { between, bytes, found, lists, ms, percent, rate, seenFrom, Traffic, ways } from "./model.js";
@@ -100,11 +101,15 @@ const traffic = new Traffic();
 let picture; // the latest snapshot
 let received; // when it arrived
 let all; // the same as lists
-let list = "hosts"; // the selected table
+const opened = new URLSearchParams(location.search);
+let isPicked = Object.hasOwn(tables, opened.get("tab")); // the user wants this table, even if it has no match
+let list = isPicked ? opened.get("tab") : "hosts"; // the selected table
+let opener; // the link in a list that has opened the card
 let way = ""; // the path filter; "": all hosts
 let pointed = ""; // the host under the mouse
 let asked = {}; // see ask
 let shownNotices = "";
+at("find").value = opened.get("q") ?? "";
 
 follow("page/watch", (now) => {
   if (picture && picture.Version !== now.Version) location.reload(); // the router was upgraded
@@ -173,7 +178,7 @@ function render() {
   header();
   text(at("view"), "Paths from " + seen.find((h) => h.way === "self").hostName);
   buttons("ways", Object.entries(ways).map(([key, title]) => [key, title, seen.filter((h) => h.way === key).length])
-    .filter(([key, , n]) => n > 0 || key === way), way, (key) => { way = key === way ? "" : key; });
+    .filter(([key, , n]) => n > 0 || key === way), way, (key) => { way = key === way ? "" : key; isPicked = false; });
   drawing.show(seen, chosen ? [] : between(asked.views), (h) => hosts.has(h.host), chosen?.host, pointed);
   shares(chosen?.host);
 
@@ -183,12 +188,23 @@ function render() {
     card(chosen);
     return;
   }
-  const shown = hit[list].length > 0 ? list : Object.keys(hit).find((name) => hit[name].length > 0) ?? list;
-  buttons("tabs", Object.keys(hit).map((name) => [name, name[0].toUpperCase() + name.slice(1), size(name, hit[name])]), shown, (name) => { list = name; });
+  const shown = isPicked || hit[list].length > 0 ? list : Object.keys(hit).find((name) => hit[name].length > 0) ?? list;
+  buttons("tabs", Object.keys(hit).map((name) => [name, name[0].toUpperCase() + name.slice(1), size(name, hit[name])]), shown, (name) => { list = name; isPicked = true; });
+  remember(shown);
   for (const [name, table] of Object.entries(tables)) {
     at(name).hidden = name !== shown;
     if (name === shown) table.show(hit[name]);
   }
+}
+
+// remember keeps the tab and the search in the URL.
+function remember(tab) {
+  const url = new URL(location);
+  for (const [name, value] of [["tab", isPicked || tab !== "hosts" ? tab : ""], ["q", at("find").value]]) {
+    if (value) url.searchParams.set(name, value);
+    else url.searchParams.delete(name);
+  }
+  if (url.href !== location.href) history.replaceState(null, "", url);
 }
 
 // size returns the number on a list's tab. A service counts once, although each of its replicas has a row.
@@ -302,17 +318,22 @@ function text(element, value) {
 
 at("find").oninput = () => {
   if (chosenHost()) location.hash = ""; // search results are in the lists
+  isPicked = false;
   render();
 };
+at("lists").addEventListener("click", (event) => { opener = event.target.closest("a"); });
 addEventListener("hashchange", (event) => {
   render();
-  const wide = innerWidth > 900; // both columns are visible
   if (chosenHost()) {
-    at("card").focus({ preventScroll: wide });
-  } else if (document.activeElement !== at("find")) { // return the focus to the selected row
-    const { hash } = new URL(event.oldURL);
-    [...document.querySelectorAll("#lists table:not([hidden]) a")].find((link) => link.hash === hash)?.focus({ preventScroll: wide });
+    at("card").focus({ preventScroll: innerWidth > 900 }); // in a wide window, both columns are visible
+    return;
   }
+
+  // Return the focus to where the card was opened, or else to the row of its host.
+  const { hash } = new URL(event.oldURL);
+  const link = opener ?? [...at("hosts").querySelectorAll("a")].find((a) => a.hash === hash);
+  opener = undefined;
+  if (document.activeElement !== at("find")) link?.focus();
 });
 addEventListener("resize", render);
 addEventListener("keydown", (event) => {
