@@ -270,7 +270,7 @@ func TestNamesAreEscaped(t *testing.T) {
 
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
 	for _, list := range []string{"hosts", "networks", "containers", "services", "names"} {
-		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 5`)
+		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 6`)
 		browser.Do(t, ctx, chromedp.Click(`#tabs .`+list))
 		browser.Await(t, ctx, row(list, `<img src=x onerror=`))
 		browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`) // even on a phone

@@ -1,6 +1,7 @@
 package webui
 
 import (
+	"context"
 	"net/netip"
 	"testing"
 	"time"
@@ -37,5 +38,13 @@ func TestDeniedTab(t *testing.T) {
 	browser.Await(t, ctx, `document.querySelector("#notices").textContent.includes("denied connections is incomplete")`)
 
 	r.report.Store(&without)
-	browser.Await(t, ctx, `!document.querySelector("#tabs .denied") && !document.querySelector("#hosts").hidden`)
+	browser.Await(t, ctx, `document.querySelector("#tabs .denied b").innerText === "0"`)
+}
+
+// A host without denials does not suggest that the mesh has none.
+func TestDeniedTabNamesItsScope(t *testing.T) {
+	atEachWidth(t, generated(3, 3, 0), func(t *testing.T, ctx context.Context, _ *router) {
+		browser.Do(t, ctx, chromedp.Click("#tabs .denied"))
+		browser.Await(t, ctx, `/Only the denials of ber-01.*target's host/.test(document.body.innerText)`)
+	})
 }

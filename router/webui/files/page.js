@@ -162,7 +162,7 @@ function render() {
   if (!all) return;
   const words = at("find").value.toLowerCase().split(/\s+/).filter(Boolean);
   const hit = Object.fromEntries(Object.keys(tables).map((name) => [name, found(all[name], words)]));
-  for (const name of ["clients", "routes", "denied"]) { // most hosts have none
+  for (const name of ["clients", "routes"]) { // most hosts have none
     if (all[name].length > 0) continue;
     delete hit[name];
     if (list === name) list = "hosts";
@@ -191,6 +191,7 @@ function render() {
   const shown = isPicked || hit[list].length > 0 ? list : Object.keys(hit).find((name) => hit[name].length > 0) ?? list;
   buttons("tabs", Object.keys(hit).map((name) => [name, name[0].toUpperCase() + name.slice(1), size(name, hit[name])]), shown, (name) => { list = name; isPicked = true; });
   remember(shown);
+  text(at("note"), note(shown));
   for (const [name, table] of Object.entries(tables)) {
     at(name).hidden = name !== shown;
     if (name === shown) table.show(hit[name]);
@@ -205,6 +206,13 @@ function remember(tab) {
     else url.searchParams.delete(name);
   }
   if (url.href !== location.href) history.replaceState(null, "", url);
+}
+
+// note says what a list leaves out.
+function note(name) {
+  if (name !== "denied") return "";
+  const self = all.hosts.find((h) => h.here).hostName;
+  return `Only the denials of ${self} are listed. Access rules deny a connection on the target's host, so look at that host's page.`;
 }
 
 // size returns the number on a list's tab. A service counts once, although each of its replicas has a row.
