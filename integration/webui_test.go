@@ -62,6 +62,14 @@ func TestWebUI(t *testing.T) {
 	// The card shows the links as host2 reports them.
 	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`)
 
+	// A container without a name is counted on other hosts.
+	const counted = "listed only on their own host: 1 on host2."
+	do(t, hs[1], "dns-remove", web.container)
+	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+counted+`")`)
+	says(t, hs[0], 10*time.Second, []string{"containers"}, counted)
+	do(t, hs[1], "dns-add", web.addr, web.container, "-h", "web.weft.local")
+	browser.Await(t, ctx, `document.querySelector("#card-note").textContent === ""`)
+
 	// While this host's router restarts, the page is not live. At no time does it report an outage of the other host.
 	const record = `window.shown = "";
 		new MutationObserver(() => { shown += document.body.innerText; })

@@ -28,11 +28,12 @@ func (h *handlers) getNetworks(_ context.Context, q *api.Request) (any, error) {
 }
 
 func (h *handlers) getContainers(_ context.Context, q *api.Request) (any, error) {
-	workloads := report.Workloads(h.reporter.Report())
+	rep := h.reporter.Report()
+	workloads := report.Workloads(rep)
 	if q.WantsJSON() {
 		return workloads, nil
 	}
-	return report.RenderWorkloads(workloads) + h.withoutDNSNote(), nil
+	return report.RenderWorkloads(workloads) + report.DescribeUnlisted(rep) + h.withoutDNSNote(), nil
 }
 
 func (h *handlers) withoutDNSNote() string {

@@ -2,6 +2,7 @@ package report
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -141,6 +142,24 @@ func Workloads(r Report) []Workload {
 
 	slices.SortStableFunc(all, func(a, b Workload) int { return cmp.Compare(a.Name, b.Name) })
 	return all
+}
+
+// DescribeUnlisted returns a line that counts the running containers which [Workloads] lacks, or "" if there are none.
+func DescribeUnlisted(r Report) string {
+	if r.DNS == nil {
+		return ""
+	}
+
+	var counts []string
+	for _, host := range sortedMembers(r) {
+		if n := r.DNS.Unnamed[host.ID]; n > 0 {
+			counts = append(counts, fmt.Sprintf("%d on %s", n, host.displayName()))
+		}
+	}
+	if len(counts) == 0 {
+		return ""
+	}
+	return OneLine("Containers without a DNS name are listed only on their own host: "+abridgedList(counts)) + ".\n"
 }
 
 // healthOf returns Workload.Health. While a host's router is down, nothing updates the state of its containers.

@@ -277,6 +277,8 @@ type DNS struct {
 	Entries   []DNSEntry `json:"Entries"`
 	// Stopped is not encoded, because a script may take any name in the output for that of a running container.
 	Stopped []StoppedName `json:"-"`
+	// Unnamed counts the running containers without a DNS name on each other host, by peer ID. They are in no listing.
+	Unnamed map[string]int `json:"Unnamed,omitempty"`
 	// LeavesPort53 says why the router leaves port 53 to other DNS servers. It is empty if the router does not.
 	LeavesPort53 string `json:"LeavesPort53,omitempty"`
 }

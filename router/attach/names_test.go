@@ -81,3 +81,24 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 		}
 	}
 }
+
+func TestUnnamedContainersAreCounted(t *testing.T) {
+	h := joined(t)
+	addr := pfx("10.32.0.1/12")
+	for _, a := range []*attachment{
+		{Key: "quiet", running: true},
+		{Key: "netns:/a", running: true},
+		{Key: "named", running: true, Names: []attachedName{{FQDN: "web.weft.local.", Addr: addr.Addr()}}},
+		{Key: "stopped"},
+		{Key: "starting", running: true, transient: transient{starting: true}},
+		{Key: ownPrefix + "publish", running: true},
+		{Key: reservationPrefix + "x", running: true},
+	} {
+		a.Addrs = []netip.Prefix{addr}
+		h.store.txData.attached[a.Key] = a
+	}
+
+	if names, _, _ := h.RecordsToPublish(wholeRange, wholeRange, ipam.UnusableAddrs{}, true); !names[payload.Unnamed(2)] {
+		t.Errorf("two unnamed containers are not announced: %v", names)
+	}
+}

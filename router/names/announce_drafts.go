@@ -63,8 +63,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
 		}
 	}
 
-	stopped, announced := partition(announced, payload.NameKey.IsStopped)
-	unstopped, withdrawn := partition(withdrawn, payload.NameKey.IsStopped)
+	stopped, announced := partition(announced, payload.NameKey.IsForDisplay)
+	unstopped, withdrawn := partition(withdrawn, payload.NameKey.IsForDisplay)
 	metadata, names := partition(announced, isMetadata)
 	oldMetadata, withdrawn := partition(withdrawn, isMetadata)
 	// A withdrawal waits if a new record replaces it, unless another container takes over its address, or the new

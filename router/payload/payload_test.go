@@ -23,6 +23,7 @@ func TestNameRoundTrip(t *testing.T) {
 		{Name: "web.weft.local.", Container: "eebd81120ee4", Type: TypeTXT, Data: "version=1"},
 		{Name: "www.weft.local.", Type: TypeCNAME, Data: "web.weft.local."},
 		{Container: "eebd81120ee4", Type: TypeUnhealthy},
+		Unnamed(2),
 		Subnet("eebd81120ee4", netip.MustParsePrefix("10.32.8.1/24")),
 		{Name: strings.Repeat("a", 255), Container: strings.Repeat("c", 255), Type: TypeTXT, Data: strings.Repeat("d", 255)},
 		{Name: strings.Repeat("a", 255), Addr: netip.MustParseAddr("10.0.0.0"), Container: strings.Repeat("c", 255)},

@@ -3,6 +3,7 @@ package webui
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -32,6 +33,7 @@ type viewModel struct {
 	Networks   map[string]report.NetworkUsage // by name and subnet
 	Names      map[string][]report.DNSEntry   // by name
 	Services   map[string][]report.Service    // by name
+	Unnamed    map[string]int                 // see report.DNS
 	Denied     map[string]report.Denial       // by source, target, port and filter
 }
 
@@ -79,6 +81,7 @@ func viewModelOf(rep report.Report) viewModel {
 		Networks:   map[string]report.NetworkUsage{},
 		Names:      map[string][]report.DNSEntry{},
 		Services:   map[string][]report.Service{},
+		Unnamed:    map[string]int{},
 		Denied:     map[string]report.Denial{},
 	}
 	if rep.Denied != nil {
@@ -169,6 +172,7 @@ func viewModelOf(rep report.Report) viewModel {
 
 	if rep.DNS != nil {
 		model.Domain = rep.DNS.Domain
+		maps.Copy(model.Unnamed, rep.DNS.Unnamed)
 		for _, e := range rep.DNS.Entries {
 			e.Container = report.ShortContainer(e.Container)
 			model.Names[e.Name] = append(model.Names[e.Name], e)

@@ -75,6 +75,7 @@ export function lists(picture, traffic, now) {
   })));
   const hosts = Object.entries(picture.Hosts).map(([id, h]) => {
     const why = h.Way === "none" ? h.Peer.Error || h.Link?.Error || "" : "";
+    const unnamed = picture.Unnamed[id] ?? 0;
     return {
       key: id,
       host: id,
@@ -83,7 +84,8 @@ export function lists(picture, traffic, now) {
       state: h.State,
       address: h.Address,
       ...reached(h.Way, h.Link, why, traffic.of(id, h.Link, now)),
-      containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length,
+      containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length + unnamed,
+      unnamed,
       version: h.Peer.Version ?? "",
       release: (h.Peer.Version ?? "").split("+")[0], // without the commit
       ...contact(h),

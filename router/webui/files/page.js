@@ -210,9 +210,19 @@ function remember(tab) {
 
 // note says what a list leaves out.
 function note(name) {
+  if (name === "containers") return unlisted(all.hosts);
   if (name !== "denied") return "";
   const self = all.hosts.find((h) => h.here).hostName;
   return `Only the denials of ${self} are listed. Access rules deny a connection on the target's host, so look at that host's page.`;
+}
+
+// unlisted counts the running containers of some hosts that have no row.
+function unlisted(hosts) {
+  if (!picture.Domain && hosts.some((h) => !h.here)) return "The containers of other hosts are omitted, because this router runs with --no-dns.";
+  const counts = hosts.filter((h) => h.unnamed).map((h) => `${h.unnamed} on ${h.hostName}`);
+  if (counts.length === 0) return "";
+  const more = counts.length > 8 ? ` and ${counts.length - 8} more` : "";
+  return `Containers without a DNS name are listed only on their own host: ${counts.slice(0, 8).join(", ")}${more}.`;
 }
 
 // size returns the number on a list's tab. A service counts once, although each of its replicas has a row.
@@ -301,6 +311,7 @@ function card(h) {
   while (list.children.length > 2 * known.length) list.lastChild.remove();
   while (list.children.length < 2 * known.length) list.append(make("dt"), make("dd"));
   known.flat().forEach((value, i) => text(list.children[i], value));
+  text(at("card-note"), unlisted([h]));
   onCard.containers.show(all.containers.filter((c) => c.host === h.host));
   const others = all.names.filter((n) => n.host === h.host && !n.ofContainer);
   onCard.names.show(others);
