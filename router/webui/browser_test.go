@@ -57,7 +57,7 @@ func (r *router) links(_ context.Context, id string) ([]Link, error) {
 			links = append(links, Link{Peer: p.ID, Way: "direct", RTT: 7 * time.Millisecond})
 		}
 	}
-	links[0].Way, links[0].Endpoint = "relay", "via par-01"
+	links[0].Way, links[0].Via = "relay", "par-01"
 	return links, nil
 }
 
@@ -203,7 +203,7 @@ func TestPage(t *testing.T) {
 
 	// Traffic and paths update automatically.
 	later := generated(12, 60, 100)
-	later.Router.Connections[0].Path, later.Router.Connections[0].Endpoint = "relay", "via ber-02"
+	later.Router.Connections[0].Path, later.Router.Connections[0].Via = "relay", "ber-02"
 	r.report.Store(&later)
 	browser.Await(t, ctx, row("hosts", "fra-01")+`?.includes("relayed via ber-02")`)
 	browser.Await(t, ctx, row("hosts", "par-03")+`?.includes("Mbit/s")`)

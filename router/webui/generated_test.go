@@ -40,7 +40,7 @@ func generated(hosts, containers, seconds int) report.Report {
 		case i%50 == 11:
 			member.State, conn.State, conn.Error = "failed", "failed", "no sign of life"
 		case i%20 == 18:
-			conn.Path, conn.Endpoint = "relay", "via "+name(2)
+			conn.Path, conn.Via = "relay", name(2)
 		}
 		if conn.State == "established" {
 			speed := 200 // bytes per second of control traffic

@@ -220,7 +220,7 @@ function replicas(service, qualified, containers) {
 function reached(way, link, why, flow) {
   const rtt = hasTunnel(way) ? (link?.RTT ?? 0) / 1e6 : 0;
   const figures = why || [ms(rtt), rate(flow.in + flow.out)].filter(Boolean).join(" · ");
-  return { way, via: way === "relay" ? link.Via : "", why, rtt, in: flow.in, out: flow.out, figures };
+  return { way, via: way === "relay" ? link.Via ?? "" : "", why, rtt, in: flow.in, out: flow.out, figures };
 }
 
 // seenFrom returns the hosts as seen from another host, given that host's links.
