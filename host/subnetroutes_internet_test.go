@@ -74,12 +74,12 @@ func (h *testHost) containerWithExit(key, addr string) *space {
 	return s
 }
 
-func (h *testHost) must(f func() error) {
-	h.t.Helper()
+func (s *space) must(f func() error) {
+	s.t.Helper()
 	var err error
-	h.in(func() { err = f() })
+	s.in(func() { err = f() })
 	if err != nil {
-		h.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 }
 

@@ -104,6 +104,8 @@ const examples = `
 	root      host          remote        error 0      weftwg
 	root      host          remote        error 0      wefthost
 	root      host          remote        expired 0    wefthost
+	root      host          overlap       error 0      eth0
+	root      host          a             expired 0    eth0
 	root      vip           a             tcp   -80    weft
 	root      control       peer          udp   -6796  weftwg
 	user      control       peer          tcp   80     weftwg
