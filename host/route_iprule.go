@@ -212,8 +212,8 @@ func (h *Host) supportedRoutes(routes []route) []route {
 }
 
 // withdrawMainRoutes removes weft's IPv4 routes to the mesh from the main table, and keeps them in the containers'
-// tables. The routes to local containers stay.
-func (h *Host) withdrawMainRoutes() error {
+// tables. The routes to local containers stay, and with keepUnreachable the unreachable routes too.
+func (h *Host) withdrawMainRoutes(keepUnreachable bool) error {
 	have, err := listRoutes(rtnl.Host)
 	if err != nil || len(have) == 0 {
 		return err
@@ -221,7 +221,7 @@ func (h *Host) withdrawMainRoutes() error {
 
 	var want []route
 	for _, r := range have {
-		if r.table != 0 || r.dev == Bridge || r.dst.Addr().Is6() {
+		if r.table != 0 || r.dev == Bridge || r.dst.Addr().Is6() || (keepUnreachable && r.blocksHost()) {
 			want = append(want, r)
 		}
 
@@ -231,4 +231,16 @@ func (h *Host) withdrawMainRoutes() error {
 		}
 	}
 	return h.setHostRoutes(want, nil, allRoutes)
+}
+
+// blocksHost reports whether r makes an IPv4 prefix unreachable for the host's own programs.
+func (r route) blocksHost() bool {
+	return r.table == 0 && r.metric == unreachableMetric && r.dst.Addr().Is4()
+}
+
+// HasUnreachableRoutes reports whether weft's routes keep the host's own programs from routing the mesh's range
+// elsewhere. It returns false if it cannot read the routes.
+func HasUnreachableRoutes() bool {
+	routes, _ := listRoutes(rtnl.Host)
+	return slices.ContainsFunc(routes, route.blocksHost)
 }

@@ -96,3 +96,46 @@ func TestKernelWithoutPolicyRouting(t *testing.T) {
 	})
 	h.lacksRoute("10.32.0.0/12")
 }
+
+func TestStopKeepsMeshUnreachable(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		enable func(*testHost)
+		kept   bool
+	}{
+		"ordinary": {func(*testHost) {}, false},
+		"exposed":  {func(h *testHost) { h.expose(false, "10.32.0.30/12") }, true},
+		"node":     {func(h *testHost) { h.c.Node.Enabled = true }, true},
+		"hidden again": {func(h *testHost) {
+			h.expose(false, "10.32.0.30/12")
+			h.must(h.h.Hide)
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := newTestHost(t)
+			h.lan()
+			h.tunnel()
+			h.set()
+			c.enable(h)
+			h.set()
+
+			check := func(when string, want bool) {
+				t.Helper()
+				var reported bool
+				h.in(func() { reported = HasUnreachableRoutes() })
+				if route, err := h.try("ip", "route", "get", "10.40.0.1"); (err != nil) != want || reported != want {
+					t.Errorf("%s: the route is %q and HasUnreachableRoutes = %v, want %v", when, route, reported, want)
+				}
+			}
+			// Each stop runs in a new process, as it does without a router.
+			for _, when := range []string{"after a stop", "after a second stop"} {
+				h.restart()
+				h.must(h.h.Stop)
+				check(when, c.kept)
+			}
+			h.mustRemove()
+			check("after a reset", false)
+		})
+	}
+}

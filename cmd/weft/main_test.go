@@ -30,6 +30,7 @@ func TestMain(m *testing.M) {
 			a.newDaemon = newFake
 			a.checkDatapath = fakeCheckDatapath
 			a.stopOffline = fakeStopOffline
+			a.rangeIsBlocked = func() bool { return false }
 			a.resetOffline = fakeResetOffline
 			a.inspectStopped = fakeStopped
 			os.Exit(a.run(untilSignal(), os.Args[1:]))

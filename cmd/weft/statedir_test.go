@@ -46,12 +46,13 @@ func TestWrongRunDirLeavesTheRouterAlone(t *testing.T) {
 			run := func() (status int, output string) {
 				var stderr strings.Builder
 				a := &app{
-					stdout:        io.Discard,
-					stderr:        &stderr,
-					euid:          func() int { return 0 },
-					stopOffline:   func(router.Options) error { return nil },
-					resetOffline:  func(router.Options, bool) error { return nil },
-					findInterface: fakeInterface,
+					stdout:         io.Discard,
+					stderr:         &stderr,
+					euid:           func() int { return 0 },
+					stopOffline:    func(router.Options) error { return nil },
+					resetOffline:   func(router.Options, bool) error { return nil },
+					findInterface:  fakeInterface,
+					rangeIsBlocked: func() bool { return false },
 				}
 				synctest.Test(t, func(t *testing.T) { status = a.run(t.Context(), args) })
 				return status, stderr.String()

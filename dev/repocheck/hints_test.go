@@ -24,7 +24,7 @@ var remedy = regexp.MustCompile(`\b(` +
 	`systemctl (daemon-reload|disable|enable|mask|reload|restart|start|stop)|` +
 	`restart (Docker|kube-proxy|systemd-\w+|the router)|` +
 	`kubectl (annotate|apply|delete|label|patch)|set env|rollout restart|nomad alloc|` +
-	`ip (addr|link|route|rule) (add|del|delete|replace|set)|` +
+	`ip (addr|link|route|rule) (add|del|delete|flush|replace|set)|` +
 	`firewall-cmd|ip6?tables -[ADIt]|nft (-f|add|delete|flush|insert)|insert rule|ufw (allow|route)|` +
 	`chmod|chown|curl -X|fuser -k|kill|modprobe|sudo|sysctl -w|timedatectl)\b`)
 

@@ -77,8 +77,10 @@ printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
 says 'not stopped: policy-rc.d forbids' without_systemd /var/lib/dpkg/info/weft.prerm remove
 rm /usr/sbin/policy-rc.d
 says keeper weft status
+weft expose
 without_systemd dpkg --remove weft
 not ip link show weftwg
+[ -z "$(ip route show proto 87 type unreachable)" ]
 [ ! -e /run/weft/weft.lock ]
 
 # Otherwise a purge deletes the keys, but not the user's settings.
