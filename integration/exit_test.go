@@ -66,6 +66,15 @@ func TestExitNode(t *testing.T) {
 	sh(t, home, "docker rm -f smtp; "+run+"-d --name smtp --dns "+exitTarget+" busybox sleep 3600")
 	stopsReporting(t, home, "weft status", "container smtp has")
 
+	// A network that is not internal is refused, whether it exists before or after the consent.
+	hintFor(t, home, "weft set --accept-exit=mail,weft", "network weft is not internal", "--internal")
+	do(t, home, "set", "--accept-exit=mail,late")
+	sh(t, home, "docker network create -d weft --ipam-driver weft late")
+	hintFor(t, home, "docker run --rm --network late busybox true", "network late is not internal", "--internal")
+	do(t, home, "set", "--accept-exit=late,mail", "--log-level=info")
+	sh(t, home, "docker network rm late")
+	do(t, home, "set", "--accept-exit=mail")
+
 	do(t, rented, "hide", "--route", "0.0.0.0/0")
 	eventually(t, 30*time.Second, "the container has no route", func() error {
 		if out := sh(t, home, "docker exec smtp ip route"); strings.Contains(out, "default") {

@@ -181,6 +181,26 @@ func (f *Feature) checkExit(networks []string) error {
 	return nil
 }
 
+// CheckBypass returns an error if a Docker network that is not internal is among those listed in --accept-exit. Docker
+// gives its containers a default route through this host, which would take their traffic past the exit. On an exit
+// node, that route leads to the same uplink.
+func (f *Feature) CheckBypass(listed []string, n payload.Network) error {
+	_, isExitNode := (*f.ownRoutes.Load())[host.Internet]
+	if isExitNode || len(listed) == 0 {
+		return nil
+	}
+
+	byName := f.opts.Subnets().ByName
+	if !slices.ContainsFunc(listed, func(network string) bool {
+		return strings.EqualFold(network, n.Name) || slices.Contains(subnetsOf(byName, network), n.Subnet)
+	}) {
+		return nil
+	}
+	return api.BadRequest("use a network that was created with --internal, on which Docker ignores -p, "+
+		"or leave this one out of --accept-exit: see docs/exit-node.md",
+		"the network %s is not internal, so its containers would bypass the exit node", n.Name)
+}
+
 // exitRefusal is refusalFor for host.Internet.
 func (pl *planner) exitRefusal(own bool) refusal {
 	switch {

@@ -14,6 +14,7 @@ import (
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/peer"
+	"weft/router/payload"
 	"weft/router/tunnel"
 )
 
@@ -207,5 +208,31 @@ func TestExitBehindNATWarns(t *testing.T) {
 		if strings.Contains(warnings, "behind a NAT") != want {
 			t.Errorf("with the address %s, the warnings are %q", own, warnings)
 		}
+	}
+}
+
+func TestCheckBypass(t *testing.T) {
+	f := (&machine{exit: map[string][]byte{}}).start(t)
+	shop := inputs().Subnets.ByName.Subnets("shop")[0]
+	for _, tt := range []struct {
+		listed  string
+		network payload.Network
+		refused bool
+	}{
+		{"", payload.Network{Name: "shop", Subnet: shop}, false},
+		{"weft", payload.Network{Name: "shop", Subnet: shop}, false},
+		{"weft Mail", payload.Network{Name: "mail"}, true},
+		{shop.String(), payload.Network{Name: "shop", Subnet: shop}, true},
+		{"shop", payload.Network{Name: "other-name", Subnet: shop}, true},
+		{"shop", payload.Network{Name: "no-subnet-yet"}, false},
+	} {
+		if err := f.CheckBypass(strings.Fields(tt.listed), tt.network); (err != nil) != tt.refused {
+			t.Errorf("CheckBypass(%q, %v) = %v, want refused = %v", tt.listed, tt.network, err, tt.refused)
+		}
+	}
+
+	exitNode := (&machine{exit: map[string][]byte{"0.0.0.0/0": []byte(`{"Networks":["shop"]}`)}}).start(t)
+	if err := exitNode.CheckBypass([]string{"shop"}, payload.Network{Name: "shop", Subnet: shop}); err != nil {
+		t.Errorf("on an exit node: %v", err)
 	}
 }

@@ -223,6 +223,9 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 	return in
 }
 
+// AcceptedExits returns Options.AcceptExit.
+func (f *Feature) AcceptedExits() []string { return f.opts.AcceptExit }
+
 // acceptsRoutes reports whether this host may use another host's route or exit.
 func (f *Feature) acceptsRoutes() bool { return len(f.opts.Accept)+len(f.opts.AcceptExit) > 0 }
 
