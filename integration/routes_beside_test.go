@@ -44,7 +44,7 @@ func (l *routeLab) resolves(t *testing.T) {
 func (l *routeLab) reportsUnreachableDNSServer(t *testing.T) {
 	const notice = "cannot query the routed servers of --dns-forward"
 	do(t, l.office2, "hide", "--route", lanPrefix)
-	defer do(t, l.office2, "expose", "--route", lanPrefix)
+	defer do(t, l.office2, "expose", "--route", lanPrefix, "--same-lan")
 	do(t, l.office1, "expose", "--route", lanPrefix, "--network", "10.41.9.0/31")
 	showsRoute(t, l.cloud, notice)
 	if out, err := outputOf(l.cloud, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), notice) {
@@ -60,7 +60,7 @@ func (l *routeLab) reportsUnreachableDNSServer(t *testing.T) {
 func (l *routeLab) acceptsListedPrefix(t *testing.T) {
 	// After a refusal, the router could choose either gateway, so only one remains.
 	do(t, l.office2, "hide", "--route", lanPrefix)
-	defer do(t, l.office2, "expose", "--route", lanPrefix)
+	defer do(t, l.office2, "expose", "--route", lanPrefix, "--same-lan")
 	wide := fmt.Sprint("192.168.0.0/16 via ", l.lan.Addr())
 	sh(t, l.cloud, "ip route add "+wide)
 	followHint(t, l.cloud, "weft doctor app "+lanMachine+":80", "does not list it exactly", "weft set")
@@ -126,7 +126,7 @@ func (l *routeLab) besideVPN(t *testing.T) {
 	bothWork()
 	vpn(server, "down")
 	waitPeers(t, l.cloud, l.office1, l.office2, l.other)
-	do(t, l.office2, "expose", "--route", lanPrefix)
+	do(t, l.office2, "expose", "--route", lanPrefix, "--same-lan")
 }
 
 // avoidsStandby begins and ends with office2 in use.

@@ -180,7 +180,10 @@ func (l *routeLab) reaches(t *testing.T) {
 		t.Errorf("weft expose prints %q", out)
 	}
 	showsRoute(t, l.cloud, lanPrefix+" accepted via office1 (network weft)")
-	do(t, l.office2, "expose", "--route", lanPrefix)
+	// The gateways' tunnel does not run through the LAN, so nothing shows that they share it.
+	showsRoute(t, l.office2, lanPrefix+" refused")
+	confirm := hintFor(t, l.office2, "weft expose --route "+lanPrefix, "office1 already advertises", "--same-lan")
+	do(t, l.office2, "expose", "--route", lanPrefix, confirm)
 	l.laptop.up(t, "laptop", do(t, l.cloud, "client", "add", "laptop", "--network", "weft,"+apartSubnet))
 	for _, from := range []doer{l.app, l.local, l.laptop} {
 		seenAs(t, from, lanMachine, "192.168.1.1")

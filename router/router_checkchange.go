@@ -7,8 +7,9 @@ import (
 )
 
 // CheckChange returns an error if the settings of next would misroute traffic that the present ones do not. It is for a
-// change that the operator has just typed: a launch must succeed with whatever has been saved. Call it after Ready.
-func (r *Router) CheckChange(next Options) error {
+// change that the operator has just typed: a launch must succeed with whatever has been saved. With sameLAN, the
+// operator vouches for accepted routes that overlap this host's LAN. Call it after Ready.
+func (r *Router) CheckChange(next Options, sameLAN bool) error {
 	exits, err := subnetroutes.ParseAcceptExit(next.AcceptExit)
 	if err != nil {
 		return err
@@ -19,5 +20,10 @@ func (r *Router) CheckChange(next Options) error {
 			return err
 		}
 	}
-	return nil
+
+	accept, err := subnetroutes.ParseAccept(next.AcceptRoutes)
+	if err != nil || sameLAN {
+		return err
+	}
+	return r.routes.CheckAccept(accept)
 }

@@ -43,6 +43,8 @@ type RoutesRequest struct {
 	// Networks are names or subnets. They replace those of the prefixes; without any, a new prefix gets the default
 	// network.
 	Networks []string `json:"networks,omitempty"`
+	// SameLAN confirms that other gateways of the prefixes lead to the same LAN.
+	SameLAN bool `json:"sameLAN,omitempty"`
 }
 
 // Routes is the response to a [RoutesRequest].

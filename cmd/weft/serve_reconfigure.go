@@ -218,7 +218,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 	if err = cmp.Or(err, r.server.startedBy.checkChange(change)); err != nil {
 		return changeResult{}, badChange(err)
 	}
-	if err := run.CheckChange(nextConfig.Options); err != nil {
+	if err := run.CheckChange(nextConfig.Options, change.SameLAN); err != nil {
 		return changeResult{}, err
 	}
 	// A change that cannot be saved must not cause a restart.

@@ -40,7 +40,7 @@ func (f *Feature) listRoutes(_ context.Context, q *api.Request) (any, error) {
 
 // edit applies a request to a copy of this host's routes.
 type edit func(
-	own map[netip.Prefix]storedRoute, prefixes []netip.Prefix, networks []string,
+	own map[netip.Prefix]storedRoute, prefixes []netip.Prefix, req routerclient.RoutesRequest,
 ) (warnings []string, err error)
 
 // editHandler returns the API handler that stores an edit, reconciles, and reports whether the firewall enforces it.
@@ -123,7 +123,7 @@ func (f *Feature) applyEdit(req routerclient.RoutesRequest, change edit) (out ro
 
 	// The edit works on a copy, which replaces the current routes only after it is stored.
 	own := maps.Clone(*f.ownRoutes.Load())
-	if out.Warnings, err = change(own, out.Routes, req.Networks); err != nil {
+	if out.Warnings, err = change(own, out.Routes, req); err != nil {
 		return out, err
 	}
 
@@ -147,7 +147,7 @@ func (f *Feature) applyEdit(req routerclient.RoutesRequest, change edit) (out ro
 
 // advertise is the edit that adds routes, or replaces the networks of existing ones.
 func (f *Feature) advertise(
-	own map[netip.Prefix]storedRoute, routes []netip.Prefix, names []string,
+	own map[netip.Prefix]storedRoute, routes []netip.Prefix, req routerclient.RoutesRequest,
 ) (warnings []string, err error) {
 	total := len(own)
 	for _, prefix := range routes {
@@ -172,7 +172,10 @@ func (f *Feature) advertise(
 			HTTPStatus: http.StatusConflict,
 		}
 	}
-	networks, warnings, err := parseNetworks(names, snapshot.ByName, meshRange)
+	networks, warnings, err := parseNetworks(req.Networks, snapshot.ByName, meshRange)
+	if err == nil && !req.SameLAN {
+		err = f.checkAdvertise(routes)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -239,9 +242,9 @@ func droppedNetworksWarning(prefix netip.Prefix, before, after []string) []strin
 
 // withdraw is the edit that removes routes.
 func (f *Feature) withdraw(
-	own map[netip.Prefix]storedRoute, prefixes []netip.Prefix, names []string,
+	own map[netip.Prefix]storedRoute, prefixes []netip.Prefix, req routerclient.RoutesRequest,
 ) ([]string, error) {
-	if len(names) > 0 {
+	if len(req.Networks) > 0 {
 		return nil, api.BadRequest("advertise it again with the networks to keep", "a withdrawal takes no networks")
 	}
 
