@@ -213,7 +213,8 @@ var anyCaseTokenPrefix = regexp.MustCompile("(?i)" + tokenPrefix)
 func (a *app) useToken(text string, peers *peerArgs, opts *router.Options) error {
 	text = textinput.Variable(text, settings.EnvName("token"))
 	if text == "" {
-		return fail("run `sudo weft token` on a mesh member, and repeat this launch with its output in `--token-file -`",
+		return fail(
+			"run `sudo weft token` on a mesh member, and repeat this launch with its output in `--token-file -`",
 			"the join token is empty")
 	}
 
