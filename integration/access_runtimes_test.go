@@ -117,3 +117,18 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 		t.Errorf("weft reset without rules: %v\n%s", err, stderr)
 	}
 }
+
+// Docker before 28 starts a container before weft can connect it, so the refusal must come from an earlier call.
+//
+//weft:stage core any-docker
+func TestRulesOnANetworkFailTheStart(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
+	docker(t, h, "network", "create", "--driver", "weft", "--ipam-driver", "weft", "--label", "weft.allow=api:80", "back")
+	docker(t, h, "run", "--rm", "--network", "back", "--label", "weft.allow=api:80", "busybox", "true")
+
+	_, stderr, err := h.Run("docker", "run", "--rm", "--network", "back", "busybox", "true")
+	if err == nil || !strings.Contains(stderr, "would leave this container open") {
+		t.Errorf("a container without rules: %v, want a refusal:\n%s", err, stderr)
+	}
+}
