@@ -164,3 +164,27 @@ func TestWarningsOfAnAttach(t *testing.T) {
 		}
 	}
 }
+
+// Rules reach a container both with a new address and without one, by different code.
+func TestAllowWarnsOfFurtherReplicas(t *testing.T) {
+	address := []string{"10.32.9.9/24"}
+	for _, number := range []string{"1", ""} {
+		h := newRealHost(t)
+		h.engine.labels = map[string]string{labelComposeProject: "shop", "com.docker.compose.container-number": number}
+		h.engine.set("", dockerID("c1"), h.process())
+
+		for _, req := range []Request{
+			{Addrs: address, Allow: new("api")},
+			{Allow: new("api,web")},
+			{Addrs: address},
+			{RemoveAllow: true},
+		} {
+			req.Container = "c1"
+			out, err := h.Attach(t.Context(), req)
+			warns := strings.Contains(fmt.Sprint(out.Warnings), "replicas that Compose adds")
+			if want := number != "" && req.Allow != nil; err != nil || warns != want {
+				t.Errorf("replica %q: Attach(%+v) = %+v, %v; want a warning: %t", number, req, out, err, want)
+			}
+		}
+	}
+}
