@@ -158,8 +158,7 @@ func (t *Tracker) Refresh(ctx context.Context) error {
 		// One that has never run may have been refused. A successor counts at once, so that an update leaves no gap in
 		// which another host could start a copy, or a superseded one could get its name back.
 		isAdmitted := !c.New || hasService(t.records, described.Service)
-		hasJoined := isAdmitted && slices.ContainsFunc(c.Endpoints, t.opts.OnMesh)
-		if known || hasJoined {
+		if known || (isAdmitted && slices.ContainsFunc(c.Endpoints, t.opts.OnMesh)) {
 			r.Copy, r.HasState = described, r.HasState || c.HasState
 			current[r.Container] = r
 		}
