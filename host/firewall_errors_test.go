@@ -18,6 +18,8 @@ type errorLab struct {
 
 const overlappedRemote, overlappedLocal, overlappedGateway = "10.32.6.1", "10.32.0.2", "10.32.5.2"
 
+const behindGateway = "198.51.100.1"
+
 func newErrorLab(t *testing.T, enable func(*testHost)) errorLab {
 	h := newTestHost(t)
 	l := errorLab{testHost: h, lan: h.lan(), remote: h.behindTunnel()}
@@ -26,6 +28,7 @@ func newErrorLab(t *testing.T, enable func(*testHost)) errorLab {
 		sysctl -qw net.ipv4.icmp_ratemask=0 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.lan0.send_redirects=0`)
 	l.lan.sh("ip addr add " + overlappedGateway + "/24 dev eth0")
 	l.remote.sh("ip addr add " + overlappedRemote + "/32 dev lo; ip addr add 10.32.0.50/32 dev lo")
+	l.remote.sh("ip addr add " + behindGateway + "/32 dev lo")
 
 	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/22")
 	h.set()
@@ -65,6 +68,10 @@ func TestErrorsStayInMesh(t *testing.T) {
 	gateway := func(h *testHost) {
 		h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Sources: h.c.MeshPrefixes}}
 	}
+	accepting := func(h *testHost) {
+		h.c.Routes.Accepted = []Route{{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Sources: h.c.MeshPrefixes}}
+	}
+	unprivileged := func(h *testHost) { node(h); h.c.NoRewrites = true }
 
 	// A node tracks all connections, so that each of its cases depends on one rule.
 	for name, c := range map[string]struct {
@@ -81,6 +88,8 @@ func TestErrorsStayInMesh(t *testing.T) {
 		"to-node":        {node, overlappedRemote, "10.32.0.9", 64},
 		"to-exposure":    {exposed, overlappedRemote, "10.32.0.30", 64},
 		"to-route":       {gateway, overlappedRemote, "192.0.2.2", 1},
+		"from-route":     {accepting, behindGateway, overlappedLocal, 1},
+		"no-rewrites":    {unprivileged, overlappedRemote, overlappedLocal, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
