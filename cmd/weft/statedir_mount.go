@@ -6,15 +6,29 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 )
+
+// mountTimeout limits the wait for an automount. That waits 90 s for a missing disk, and at boot Docker waits for weft.
+const mountTimeout = 5 * time.Second
 
 // checkStateMounted fails if the state directory has no identity, and lies on a file system that is configured but not
 // mounted. A router would otherwise start as a new host, without its access rules. systemd retries the failed start.
 // etc is the directory /etc.
 func checkStateMounted(stateDir, etc string) error {
 	// This also triggers an automount. If that fails, the error is another one, which the router reports.
-	if _, err := os.Lstat(filepath.Join(stateDir, "identity")); !errors.Is(err, fs.ErrNotExist) {
-		return nil
+	found := make(chan error, 1)
+	go func() {
+		_, err := os.Lstat(filepath.Join(stateDir, "identity"))
+		found <- err
+	}()
+	select {
+	case err := <-found:
+		if !errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+	case <-time.After(mountTimeout):
+		return fail("check its disk", "%s does not respond", stateDir)
 	}
 
 	configured, mounted := mountPoints(etc+"/fstab"), mountPoints("/proc/self/mounts")
