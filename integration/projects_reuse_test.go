@@ -246,6 +246,8 @@ func (l *projectLab) restoreAfterReuse() {
 		heir := l.reuse(observer, old.subnet)
 		stopRouter()
 		l.must(observer.WriteFile(stateFile, backup, 0o600))
+		// As after the loss of the whole directory, nothing records the client's removal.
+		sh(l.t, observer, "rm /var/lib/weft/revoked-client-*")
 		do(l.t, observer, "launch", "--resume")
 		const client = "client:phone is disconnected"
 		says(l.t, observer, 30*time.Second, []string{"status"}, client, "weft:expose is disconnected")
