@@ -269,6 +269,8 @@ func TestNodeWithoutTunnel(t *testing.T) {
 			t.Error(err)
 		}
 	})
+	// The firewall must hold even after the command that `weft stop` prints.
+	l.one.sh("ip route flush proto 87 type unreachable")
 	checkNodePaths(t,
 		nodePath{"probe", l.one.space, "10.32.1.2:80", "169.254.53.1"},
 		nodePath{"egress", l.a, "192.0.2.9:80", "192.0.2.1"},
