@@ -107,7 +107,7 @@ func TestExitNodeOpensAllNextHops(t *testing.T) {
 	}
 }
 
-// docs/reference/exit-node.md states both limits.
+// docs/exit-node.md states both limits.
 func TestExitIgnoresPolicyRouting(t *testing.T) {
 	t.Parallel()
 	withSecondUplink := func(t *testing.T, selection string) (l *exitLab, behindSecond socket) {

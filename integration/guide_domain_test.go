@@ -8,7 +8,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestGuideOwnDomain follows both ways in docs/clients.md and its reference to reach a proxy under a public name. The
+// TestGuideOwnDomain follows both ways in docs/clients.md to reach a proxy under a public name. The
 // phone has a full tunnel through the proxy's host, and verifies nginx's certificate.
 //
 //weft:stage quick-start any-docker
@@ -71,7 +71,7 @@ func TestGuideOwnDomain(t *testing.T) {
 	})
 
 	t.Run("public record", func(t *testing.T) {
-		recording := section(t, "docs/reference/clients.md", "Use a public DNS record instead")
+		recording := section(t, "docs/clients.md", "Use a public DNS record instead")
 		upstream := l.serveDomain(t, "5300", quoted(t, recording, `\*\.home\.example\.com\. +A +(.*)`))
 		on(t, gateway, "docker rm -f proxy; weft set --dns-rewrite= --dns-upstream "+upstream)
 		follow(t, hs, transcript(recording))

@@ -72,7 +72,7 @@ func TestManualDoctor(t *testing.T) {
 	replay(t, hs, access, "Add a client without a restart")
 	on(t, hs[0], "docker rm -f reports")
 
-	const page, reference = "docs/troubleshooting.md", "docs/reference/troubleshooting.md"
+	const page = "docs/troubleshooting.md"
 	on(t, hs[0], `docker run -d --network weft --name web my-api
 		nft add table inet filter
 		nft add chain inet filter forward '{ type filter hook forward priority 0; policy drop; }'`)
@@ -83,10 +83,10 @@ func TestManualDoctor(t *testing.T) {
 	on(t, hs[0], "nft delete table inet filter")
 
 	on(t, hs[1], "docker run -d --network weft --name deaf --sysctl net.ipv4.icmp_echo_ignore_all=1 my-api")
-	replay(t, hs, reference, "Probes are not answered")
+	replay(t, hs, page, "Probes are not answered")
 	on(t, hs[1], "docker rm -f deaf")
 	replay(t, hs, page, "A container cannot reach the internet")
-	replay(t, hs, reference, "Floating addresses")
+	replay(t, hs, page, "Floating addresses")
 	on(t, hs[0], "weft client add laptop")
 	replay(t, hs, page, "A WireGuard client does not connect")
 	t.Run("recipes", func(t *testing.T) { testTrafficRecipes(t, hs) })
@@ -99,7 +99,7 @@ func testTrafficRecipes(t *testing.T, hs []guideHost) {
 	on(t, hs[0], "docker run -d --network weft --name worker busybox sh -c 'while sleep 0.1; do wget -qO- http://files; done'")
 	worker := inspect(t, hs[0].Host, "worker").ipv4
 
-	recipes := section(t, "docs/reference/troubleshooting.md", "Find and capture a container's traffic")
+	recipes := section(t, "docs/troubleshooting.md", "Find and capture a container's traffic")
 	steps := transcript(recipes)
 	wanted := []string{worker, "worker", "Welcome to nginx", "Welcome to nginx"}
 	if len(steps) != len(wanted) {

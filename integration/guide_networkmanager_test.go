@@ -14,7 +14,7 @@ import (
 //weft:stage quick-start
 func TestGuideNetworkingOff(t *testing.T) {
 	testenv.Long(t)
-	advice := section(t, "docs/reference/troubleshooting.md", "No internet access after `nmcli networking off`")
+	advice := section(t, "docs/troubleshooting.md", "No internet access after `nmcli networking off`")
 	hs := debianHosts(t, debianlab.Debian13Full, 2)
 	host1, host2 := hs[0], hs[1]
 	on(t, host2, enableNetworkManager)

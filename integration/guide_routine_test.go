@@ -67,7 +67,7 @@ func TestGuideRoutineJobs(t *testing.T) {
 	})
 
 	t.Run("change the range", func(t *testing.T) {
-		up := quoted(t, section(t, "docs/reference/addresses.md", "Change the range"), "`(docker compose up .*?)`")
+		up := quoted(t, section(t, "docs/addresses.md", "Change the range"), "`(docker compose up .*?)`")
 		on(t, host1, "docker compose -p prod stop; docker compose -p staging down")
 		for _, h := range slices.Backward(hs) {
 			on(t, h, "docker network ls -q --filter driver=weft | xargs -r docker network rm; weft reset")

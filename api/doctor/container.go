@@ -244,6 +244,6 @@ func (c Container) listenAdvice() string {
 	}
 
 	return fmt.Sprintf("select the interface %s or the mesh address %s in the program's settings, or 0.0.0.0 if "+
-		"it is set to one address: see docs/containers.md#the-second-interface",
+		"it is set to one address: see docs/reference/docker.md#the-second-interface",
 		c.Interface, strings.Join(c.Addresses, " or "))
 }

@@ -26,6 +26,6 @@ func unpublishedPorts(c docker.Container, client *dns.Client) []doctor.Result {
 			", because all of the container's networks are internal",
 		Try: "add a network that is not internal, which also gives it internet access from this host. If it must " +
 			"stay internal, as for an exit node, publish the port on a proxy instead: " +
-			"see docs/routes.md#published-ports-and-the-exit",
+			"see docs/exit-node.md#published-ports-and-the-exit",
 	}}
 }

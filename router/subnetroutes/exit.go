@@ -52,7 +52,7 @@ func withExit(h mesh.Host, exit, routes []payload.Route) []payload.Route {
 	return append(slices.DeleteFunc(slices.Clone(exit), isNotExit), routes...)
 }
 
-const seeExit = ": see docs/routes.md#exit-node"
+const seeExit = ": see docs/exit-node.md"
 
 const fullTunnelWarning = "the client sends all of its traffic to the exit node. It then has no IPv6, and cannot " +
 	"reach that host's own public address through the tunnel" + seeExit

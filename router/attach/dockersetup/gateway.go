@@ -170,7 +170,8 @@ func (g *gateway) updateNotices(ctx context.Context) (settled bool) {
 		notices = []report.Notice{{
 			Code:    report.NoticeBridgeDefaults,
 			Message: fmt.Sprintf("ports published on weft networks may ignore Docker's default-network-opts: %v", err),
-			Hint:    "allow weft to create and remove Docker networks: see docs/containers.md#docker-daemon-settings",
+			Hint: "allow weft to create and remove Docker networks: " +
+				"see docs/reference/docker.md#docker-daemon-settings",
 		}}
 	}
 	g.notices.Store(&notices)
