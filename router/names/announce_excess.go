@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// headroom is how many entries a cut leaves free. The mesh compacts an oplog after 512 appended entries, so
-	// ordinary changes never find it full.
+	// headroom is how many entries a cut leaves free. New workloads and networks then fit without another cut,
+	// which would change the records of the others.
 	headroom = 600
 	// minQuota is how many records each workload may keep, however full the oplog is.
 	minQuota = 32

@@ -9,7 +9,8 @@
 // built from [Cursor] and [Kind.Drafts].
 //
 // A new kind needs a number in package oplog, which must also list it as optional: otherwise snapshots
-// keep its deleted values. Older hosts store and forward kinds that they do not know.
+// keep its deleted values. Its payloads begin with a version and the [payload.Op], by which package oplog recognizes a
+// deletion. Older hosts store and forward kinds that they do not know.
 package replicated
 
 import (
