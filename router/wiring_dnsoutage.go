@@ -5,10 +5,11 @@ import (
 	"weft/host"
 )
 
-// isRestarting reports whether the router is exiting without `weft stop`, so that another may follow.
+// isRestarting reports whether the router is exiting without `weft stop`, so that another may follow. Before its
+// components run, it ends an interception only because its start has failed.
 func (e *exitState) isRestarting() bool {
 	run := e.runCtx.Load()
-	return run != nil && (*run).Err() != nil && !e.stopBegun.Load()
+	return (run == nil || (*run).Err() != nil) && !e.stopBegun.Load()
 }
 
 // interception holds a container's DNS queries across a restart of the router. Otherwise Docker's

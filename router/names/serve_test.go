@@ -138,7 +138,8 @@ func TestServe(t *testing.T) {
 		t.Error("who had the lost one has ended the new one")
 	}
 
-	nk.interceptions.stopAll()
+	// A router whose start has failed never calls Run.
+	nk.CloseListeners()
 	if held.Load() {
 		t.Error("still held after the end")
 	}
