@@ -62,3 +62,18 @@ func TestUnitWaitsForTheStateDisk(t *testing.T) {
 		}
 	}
 }
+
+// A crashed router must be back before musl repeats its query after 2.5 s. One that cannot start must neither spin nor
+// be given up.
+func TestUnitRetries(t *testing.T) {
+	unit, err := os.ReadFile("../../packaging/weft.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, want := range []string{"Restart=on-failure", "RestartSec=1", "StartLimitIntervalSec=0"} {
+		if !slices.Contains(strings.Split(string(unit), "\n"), want) {
+			t.Errorf("the unit lacks the line %s", want)
+		}
+	}
+}
