@@ -5,8 +5,6 @@ import (
 	"errors"
 	"net/url"
 	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -27,30 +25,6 @@ func TestAlerts(t *testing.T) {
 		if out, err := command("../examples/monitoring", promtool, strings.Fields(args)...); err != nil {
 			t.Errorf("promtool %s: %v\n%s", args, err, out)
 		}
-	}
-}
-
-func TestDocumentedAlerts(t *testing.T) {
-	netlab.Require(t, promtool)
-	t.Parallel()
-	text := section(t, deployPage, "Be alerted")
-	var rules []byte
-	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(text, -1) {
-		rules = append(rules, block[1]...)
-	}
-	tests, err := os.ReadFile("testdata/service_alerts_test.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	for name, content := range map[string][]byte{"rules.yml": rules, "tests.yml": tests} {
-		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	if out, err := command(dir, promtool, "test", "rules", "tests.yml"); err != nil {
-		t.Errorf("promtool: %v\n%s", err, out)
 	}
 }
 

@@ -140,3 +140,35 @@ tests:
       - eval_time: 15m
         expr: count by (alertname, service, network) (ALERTS{alertstate="firing"})
         exp_samples: [{ labels: '{alertname="WeftServiceDown", service="db", network="weft"}', value: 1 }]
+
+  - name: db restarts
+    interval: 15s
+    input_series:
+      - series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}'
+        values: "1x19 stale _ 1x30"
+    promql_expr_test:
+      - { eval_time: 6m, expr: 'ALERTS{alertstate="firing"}' }
+      - { eval_time: 8m, expr: 'ALERTS{alertstate="firing"}' }
+      - { eval_time: 9m, expr: 'ALERTS{alertstate="firing"}' }
+
+  - name: db is in a crash loop
+    interval: 15s
+    input_series:
+      - series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}'
+        values: "1x19 stale _ 1 stale _ 1 stale _ 1 stale _ 1 stale _ 1 stale _ 1 stale _ 1 stale _ 1"
+    promql_expr_test:
+      - eval_time: 8m
+        expr: count by (alertname, service, network) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="WeftServiceDown", service="db", network="weft"}', value: 1 }]
+      - eval_time: 10m
+        expr: count by (alertname, service, network) (ALERTS{alertstate="firing"})
+        exp_samples: [{ labels: '{alertname="WeftServiceDown", service="db", network="weft"}', value: 1 }]
+
+  - name: db loses one of two replicas
+    interval: 15s
+    input_series:
+      - series: 'weft_service_healthy_replicas{instance="host1", service="db", network="weft"}'
+        values: "1x19 stale"
+      - { series: 'weft_service_healthy_replicas{instance="host2", service="db", network="weft"}', values: "1x40" }
+    promql_expr_test:
+      - { eval_time: 9m, expr: ALERTS }
