@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -172,6 +173,19 @@ func TestTCPIsRateLimited(t *testing.T) {
 	r.Serve(peer.ID{1}, &finite{left: 10})
 	if _, dropped := r.Counts(); dropped != 7 {
 		t.Errorf("%d of 10 datagrams were dropped, want 7", dropped)
+	}
+}
+
+// A peer is also dialed after its tunnel process was replaced, although UDP works.
+func TestTCPLogDoesNotBlameUDP(t *testing.T) {
+	var log strings.Builder
+	r := New(Options{
+		Member: func(peer.ID) bool { return true }, Works: func() {}, Log: slog.New(slog.NewTextHandler(&log, nil)),
+	})
+	defer r.closePaths()
+	r.Serve(peer.ID{1}, &finite{})
+	if got := log.String(); !strings.Contains(got, "TCP fallback") || strings.Contains(got, "UDP") {
+		t.Errorf("the log has %q, want the connection without a claim about UDP", got)
 	}
 }
 

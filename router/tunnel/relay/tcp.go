@@ -55,7 +55,8 @@ func (r *Relay) serveTCP(path *relayPath, tcp Stream, dialedByLowerID bool) {
 		redundant.Close()
 	}
 
-	r.opts.Log.Info("connected to a peer over TCP, which is slow: UDP does not get through", "peer", path.id.String())
+	// Any silence of the tunnel leads here, even one that has ended, so only a notice may blame a firewall.
+	r.opts.Log.Info("opened a TCP fallback connection to a peer", "peer", path.id.String())
 	r.opts.Works()
 	done := make(chan struct{})
 	var keepalives sync.WaitGroup
