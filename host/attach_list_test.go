@@ -90,6 +90,19 @@ func TestAttachedWhileNamespaceIsDestroyed(t *testing.T) {
 	})
 }
 
+// In a 32-bit program, a namespace that is being destroyed has the same ID as the host's own.
+func TestInnerAddrsAreNeverThoseOfTheHost(t *testing.T) {
+	h := newTestHost(t)
+	h.sh("ip link add lan0 index 77 type bridge; ip addr add 192.168.1.5/24 dev lan0")
+
+	h.in(func() {
+		dying := &netlink.LinkAttrs{Name: VethName("a"), Index: 78, ParentIndex: 77, NetNsID: -1}
+		if addrs, err := innerAddrs(dying); addrs != nil || err != nil {
+			t.Errorf("a dying container has %v, %v; want no address and no error", addrs, err)
+		}
+	})
+}
+
 // Docker may take an interface back, or weft delete it, between the listing and the query.
 func TestInnerAddrsOfDepartedInterface(t *testing.T) {
 	h := newTestHost(t)
