@@ -60,7 +60,14 @@ func TestPick(t *testing.T) {
 		})
 		unless(func(e entry) bool { return e.down })
 
+		const last = 99
 		rank := map[string]int{} // of all eligible entries
+		for _, e := range es {
+			isClient := func(p netip.Prefix) bool { return string(p.Addr().AsSlice()) == e.data }
+			if !table.hosts.list[e.host].Hidden && slices.ContainsFunc(client, isClient) {
+				rank[e.data] = last
+			}
+		}
 		for _, e := range shown {
 			h := table.hosts.list[e.host]
 			if was, is := rank[e.data]; !is || int(h.Rank) < was {
@@ -225,6 +232,32 @@ func BenchmarkService(b *testing.B) {
 					}
 				}
 			})
+		}
+	}
+}
+
+func TestStartingReplicaFindsItself(t *testing.T) {
+	rs := records("h1", "db.weft.local.", "10.32.0.1", "db.weft.local.", "10.32.0.2", "db.weft.local.", "10.32.0.3")
+	rs[0].Down, rs[2].Down = true, true
+	table := NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}, rs)
+
+	for client, want := range map[string][]string{
+		"10.32.0.1/12": {"10.32.0.2", "10.32.0.1"},
+		"10.32.0.2/12": {"10.32.0.2"},
+		"10.32.0.9/12": {"10.32.0.2"},
+	} {
+		subnets := []netip.Prefix{netip.MustParsePrefix(client)}
+		s, addr := start(t, Options{Subnets: func(netip.Addr) []netip.Prefix { return subnets }})
+		s.SetTable(table)
+
+		for _, network := range []string{"udp", "tcp"} {
+			var got []string
+			for _, rr := range ask(t, network, addr, question("db.weft.local.", miekg.TypeA)).Answer {
+				got = append(got, rr.(*miekg.A).A.String())
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s gets %v over %s, want %v", client, got, network, want)
+			}
 		}
 	}
 }

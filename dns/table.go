@@ -22,6 +22,7 @@ type Table struct {
 	names             *trie        // every name that exists
 	wildcardCount     int          // names that begin with "*", counted once for each host
 	nonDefaultEntries int          // the number of entries outside the default subnet
+	downEntries       int          // the number of entries of unhealthy containers
 	defaultSubnet     netip.Prefix // the default subnet
 	hosts             *hostList
 	virtualIPs        VirtualIPs

@@ -138,12 +138,12 @@ func (e *Edit) addEntry(name string, added entry) {
 		firstOfHost = !hasEntryOfHost(n.entries, added.host)
 		i, has := slices.BinarySearchFunc(n.entries, added, entry.compare)
 		if has {
-			e.table.countNonDefault(n.entries[i], -1)
+			e.table.countEntry(n.entries[i], -1)
 			n.entries[i] = added
 		} else {
 			n.entries = slices.Insert(n.entries, i, added)
 		}
-		e.table.countNonDefault(added, 1)
+		e.table.countEntry(added, 1)
 	})
 
 	if firstOfHost {
@@ -161,7 +161,7 @@ func (e *Edit) removeEntry(name string, removed entry) {
 	e.updateNode(name, func(n *node) {
 		i, has := slices.BinarySearchFunc(n.entries, removed, entry.compare)
 		if has {
-			e.table.countNonDefault(n.entries[i], -1)
+			e.table.countEntry(n.entries[i], -1)
 			n.entries = slices.Delete(n.entries, i, i+1)
 			lastOfHost = !hasEntryOfHost(n.entries, removed.host)
 		}
@@ -172,7 +172,11 @@ func (e *Edit) removeEntry(name string, removed entry) {
 	}
 }
 
-func (t *Table) countNonDefault(e entry, delta int) {
+// countEntry updates the counts of the entries for which it matters who the client is.
+func (t *Table) countEntry(e entry, delta int) {
+	if e.down {
+		t.downEntries += delta
+	}
 	if e.prefixLen > 0 {
 		t.nonDefaultEntries += delta
 	}
