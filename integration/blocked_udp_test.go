@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -91,6 +93,48 @@ func TestHintForRulesByUser(t *testing.T) {
 	restartRouters(t, syscall.SIGTERM, 0, hs[0])
 	isReached(t, hs[0], hs[1].Name(), "direct")
 	crosses(t, a, b, time.Minute)
+}
+
+// The tunnel over TCP ends with the router, which must close the connections of its ports before that.
+func TestShutdownEndsBackendOverTCP(t *testing.T) {
+	netlab.Require(t, "root", "nft")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	front := hs[0]
+	blockUDP(t, front)
+	blockUDP(t, hs[1])
+
+	// The router takes itself for a service of a systemd that is shutting the host down.
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/systemctl", []byte("#!/bin/sh\necho stopping; exit 1\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	notify, err := net.ListenPacket("unixgram", dir+"/notify")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer notify.Close()
+	_, err = front.Start("router", "env", "NOTIFY_SOCKET="+dir+"/notify", "PATH="+dir+":"+os.Getenv("PATH"),
+		weft, "launch", "--foreground")
+	if err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, 30*time.Second, "the router runs", func() error { _, _, err := front.Run(weft, "token"); return err })
+
+	join(t, hs[1], do(t, front, "token"), front.Addr().String())
+	db := attachWorkload(t, hs[1], "db")
+	echoesAt(t, db, "0.0.0.0:80")
+	do(t, front, "expose", "--publish", "8080:db:80")
+	client := awaitEcho(t, front, "127.0.0.1:8080")
+	isReached(t, front, hs[1].Name(), "tcp")
+
+	endRouter(t, front, syscall.SIGTERM)
+	isCut(t, client)
+	eventually(t, 10*time.Second, "the backend has no connection", func() error {
+		if out, _, err := db.Run("ss", "-Htn", "state", "established"); err != nil || out != "" {
+			return fmt.Errorf("%v: %s", err, out)
+		}
+		return nil
+	})
 }
 
 // blockUDP makes a host drop the tunnel packets that arrive over UDP.
