@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"strings"
@@ -24,6 +25,21 @@ func BadRequest(tip, format string, args ...any) *Error {
 	return &Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusBadRequest}
 }
 
+// NotFound returns an [Error] with status 404.
+func NotFound(tip, format string, args ...any) *Error {
+	return &Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusNotFound}
+}
+
+// Conflict returns an [Error] with status 409.
+func Conflict(tip, format string, args ...any) *Error {
+	return &Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusConflict}
+}
+
+// Unavailable returns an [Error] with status 503, for a request that may succeed later.
+func Unavailable(tip, format string, args ...any) *Error {
+	return &Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusServiceUnavailable}
+}
+
 func (e *Error) Error() string {
 	switch {
 	case e.Err == nil:
@@ -41,10 +57,7 @@ func (e *Error) Hint() string { return e.HintText }
 
 // Status returns the error's HTTP status code.
 func (e *Error) Status() int {
-	if e.HTTPStatus == 0 {
-		return http.StatusInternalServerError
-	}
-	return e.HTTPStatus
+	return cmp.Or(e.HTTPStatus, http.StatusInternalServerError)
 }
 
 // Describe formats an error and its hints as one line. It returns "" for nil.

@@ -195,12 +195,7 @@ func checkEngine(f Facts) []Result {
 // checkFirewall reports the rules that are known to block the mesh. Chains that merely may close weft's port are
 // reported only if UDP to some host is blocked.
 func checkFirewall(f Facts) []Result {
-	var out []Result
-	for _, e := range f.Errors {
-		if e.Check == "firewall" {
-			out = append(out, e)
-		}
-	}
+	out := f.errorsOf("firewall")
 
 	if !f.Report.Router.Refused() && slices.ContainsFunc(f.Report.Router.Connections, udpBlocked(f)) {
 		out = append(out, f.Closing...)
@@ -259,12 +254,7 @@ func checkAddresses(f Facts) []Result {
 
 // checkNames checks that this host's DNS server is listening.
 func checkNames(f Facts) []Result {
-	var out []Result
-	for _, e := range f.Errors {
-		if e.Check == "names" {
-			out = append(out, e)
-		}
-	}
+	out := f.errorsOf("names")
 
 	dns := f.Report.DNS
 	switch {

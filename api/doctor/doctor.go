@@ -144,3 +144,13 @@ func Problems(rs []Result) (n int) {
 	}
 	return n
 }
+
+// errorsOf returns those of f.Errors that belong to a check.
+func (f Facts) errorsOf(check string) (out []Result) {
+	for _, e := range f.Errors {
+		if e.Check == check {
+			out = append(out, e)
+		}
+	}
+	return out
+}

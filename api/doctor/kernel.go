@@ -1,12 +1,8 @@
 package doctor
 
 // checkKernel reports what the kernel lacks, and a conntrack table that is nearly full. It is silent otherwise.
-func checkKernel(f Facts) (out []Result) {
-	for _, e := range f.Errors {
-		if e.Check == "kernel" {
-			out = append(out, e)
-		}
-	}
+func checkKernel(f Facts) []Result {
+	out := f.errorsOf("kernel")
 
 	// On a node, the conntrack table is part of the check "node".
 	if f.Report.Node == nil {

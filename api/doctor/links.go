@@ -195,9 +195,11 @@ const maxClockSkew = time.Minute
 func checkClock(f Facts) []Result {
 	// Each host's Ahead is relative to this one, which therefore takes part with 0.
 	all := []Other{{Host: f.hostName()}}
+	var others []string
 	for _, o := range f.Others {
 		if o.Error == "" {
 			all = append(all, o)
+			others = append(others, o.Host)
 		}
 	}
 	if len(all) == 1 {
@@ -237,12 +239,6 @@ func checkClock(f Facts) []Result {
 		return out
 	}
 
-	var others []string
-	for _, o := range f.Others {
-		if o.Error == "" {
-			others = append(others, o.Host)
-		}
-	}
 	slices.Sort(others)
 	return []Result{good("clock", "agrees with "+abridgedList(others))}
 }

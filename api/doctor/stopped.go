@@ -39,10 +39,7 @@ func ExamineStopped(s Stopped) []Result {
 	out := []Result{s.explainRouter()}
 	// Taken lists the ports that the router needs, but that another program uses.
 	for _, t := range s.Taken {
-		holder := t.Holder
-		if holder == "" {
-			holder = "another program"
-		}
+		holder := cmp.Or(t.Holder, "another program")
 
 		// A member keeps its settings, so it changes the port with `weft set`.
 		try := "stop that program, or launch with a different --" + t.Flag

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"strings"
 	"time"
+
+	"weft/internal/stringers"
 )
 
 // NoticeClientSuspended reports a WireGuard client that has lost its address or its key.
@@ -55,10 +57,7 @@ func RenderClients(clients []Client, now time.Time) string {
 		{"NAME", "STATE", "ADDRESSES", "ENDPOINT", "HANDSHAKE", "RECEIVED", "SENT", "EXPIRES", "NETWORKS"},
 	}
 	for _, client := range clients {
-		var addrs []string
-		for _, a := range client.Addresses {
-			addrs = append(addrs, a.String())
-		}
+		addrs := stringers.Strings(client.Addresses)
 
 		handshake, expires := "never", "never"
 		if !client.LastHandshake.IsZero() {

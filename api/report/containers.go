@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/internal/stringers"
 )
 
 // Workload is a row of `weft containers`: a container, pod or network namespace. Those on other hosts are known only
@@ -193,10 +195,7 @@ func RenderWorkloads(workloads []Workload) string {
 func workloadRows(workloads []Workload, formatList func([]string) string) [][]string {
 	rows := [][]string{{"NAME", "HOST", "NETWORKS", "ADDRESSES", "HEALTH"}}
 	for _, w := range workloads {
-		var addrs []string
-		for _, a := range w.Addresses {
-			addrs = append(addrs, a.String())
-		}
+		addrs := stringers.Strings(w.Addresses)
 		rows = append(rows, []string{w.Name, w.Host, formatList(w.Networks), formatList(addrs), w.Health})
 	}
 	return rows

@@ -65,12 +65,8 @@ func (e DenialEnd) String() string {
 func (r Report) NameDenials(denials []Denial) {
 	ends := r.endsByAddress()
 	describe := func(denied netip.Addr) DenialEnd {
-		addr := denied
-		// A workload is indexed by its IPv4 address, which forms the last four bytes of its IPv6 address.
-		if r.Router.IPv6Range.Contains(addr) {
-			b := addr.As16()
-			addr = netip.AddrFrom4([4]byte(b[12:]))
-		}
+		// A workload is indexed by its IPv4 address.
+		addr, _ := r.Router.ipv6Mapping().IPv4(denied)
 
 		// An address without a container or name may still belong to a host. That result is cached, because hostOf
 		// searches all allowed IPs.

@@ -1,8 +1,6 @@
 package report
 
-import (
-	"weft/api"
-)
+import "weft/api"
 
 // sampleSet collects Prometheus samples.
 type sampleSet struct {
@@ -92,9 +90,8 @@ func (set *sampleSet) addHostMetrics(r Router) {
 	for _, conn := range r.Connections {
 		states[conn.State]++
 	}
-	for s, n := range states {
-		set.addGauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
-	}
+	set.addGauges("weft_connections", "Connections, by state.",
+		"state", states)
 
 	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
 	for _, peer := range r.Peers {
@@ -122,10 +119,8 @@ func (set *sampleSet) addHostMetrics(r Router) {
 		}
 	}
 
-	for s, n := range states {
-		set.addGauge("weft_peers", "Members of the mesh, this host included, by state.",
-			float64(n), map[string]string{"state": s})
-	}
+	set.addGauges("weft_peers", "Members of the mesh, this host included, by state.",
+		"state", states)
 
 	for _, conn := range r.Connections {
 		// A connection without a peer is a target that has no tunnel.
@@ -176,21 +171,22 @@ func (set *sampleSet) addMeshMetrics(r Router) {
 	set.addGauge("weft_mesh_past_bytes", "Bytes of this host's earlier oplogs that other hosts have sent back.",
 		float64(oplog.PastBytes), nil)
 
-	for queue, n := range map[string]int{
-		"disk":   oplog.DiskQueue,
-		"inbox":  oplog.Inbox,
-		"outbox": oplog.Outbox,
-		"relay":  oplog.Relay,
-	} {
-		set.addGauge("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
-			float64(n), map[string]string{"queue": queue})
-	}
-	for side, n := range map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals} {
-		set.addGauge("weft_mesh_sessions", "Open inbound sessions, by origin.",
-			float64(n), map[string]string{"side": side})
-	}
-	for state, n := range map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns} {
-		set.addGauge("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
-			float64(n), map[string]string{"state": state})
+	set.addGauges("weft_mesh_queue_depth", "Queued entries, values or datagrams, by queue. All queues are bounded.",
+		"queue", map[string]int{
+			"disk":   oplog.DiskQueue,
+			"inbox":  oplog.Inbox,
+			"outbox": oplog.Outbox,
+			"relay":  oplog.Relay,
+		})
+	set.addGauges("weft_mesh_sessions", "Open inbound sessions, by origin.",
+		"side", map[string]int{"underlay": oplog.Guests, "tunnel": oplog.Locals})
+	set.addGauges("weft_mesh_exchanges", "Oplog syncs that are in progress or queued.",
+		"state", map[string]int{"under way": oplog.Exchanges, "waiting": oplog.Turns})
+}
+
+// addGauges adds a gauge for each value of one label.
+func (set *sampleSet) addGauges(name, help, label string, counts map[string]int) {
+	for value, n := range counts {
+		set.addGauge(name, help, float64(n), map[string]string{label: value})
 	}
 }

@@ -55,11 +55,8 @@ func (set *sampleSet) addServiceMetrics(r Report) {
 		}
 	}
 
-	for state, n := range states {
-		set.addGauge("weft_services",
-			"Services in the mesh, by whether all, some or none of their replicas are healthy.",
-			float64(n), map[string]string{"state": state})
-	}
+	set.addGauges("weft_services", "Services in the mesh, by whether all, some or none of their replicas are healthy.",
+		"state", states)
 	for k, ids := range localReplicas {
 		set.addGauge("weft_service_replicas", "Replicas on this host, by service and health.",
 			float64(len(ids)), map[string]string{"service": k.service, "state": k.state})

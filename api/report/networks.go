@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"weft/dns/directory"
+	"weft/internal/dualstack"
 )
 
 // Network is a named subnet on any host. The default subnet is named "weft".
@@ -33,3 +34,6 @@ func (r Report) networkIndex() directory.Networks {
 	}
 	return directory.NewNetworks(defaultSubnet, all)
 }
+
+// ipv6Mapping maps between the IPv4 and IPv6 addresses of workloads. It is zero if no host has a dual-stack network.
+func (r Router) ipv6Mapping() dualstack.Range { return dualstack.RangeOf(r.IPv6Range.Addr()) }

@@ -134,7 +134,7 @@ func Networks(r Report) []NetworkUsage {
 		if network.Subnet.Addr().Is4() {
 			usage.Size = max(assignable(network.Subnet), usage.InUse)
 			if dualStack[network.Subnet] {
-				usage.IPv6Subnet = ipv6Subnet(r.Router.IPv6Range, network.Subnet)
+				usage.IPv6Subnet = r.Router.ipv6Mapping().Subnet(network.Subnet)
 			}
 		}
 		for _, member := range members {
@@ -165,13 +165,6 @@ func Networks(r Report) []NetworkUsage {
 
 // assignable returns the number of addresses in an IPv4 subnet, without its network and broadcast addresses.
 func assignable(subnet netip.Prefix) int { return max(1<<(32-subnet.Bits())-2, 0) }
-
-// ipv6Subnet returns the counterpart of an IPv4 subnet in the mesh's /96.
-func ipv6Subnet(meshRange, subnet netip.Prefix) netip.Prefix {
-	b := meshRange.Addr().As16()
-	copy(b[12:], subnet.Addr().AsSlice())
-	return netip.PrefixFrom(netip.AddrFrom16(b), 96+subnet.Bits())
-}
 
 // RenderNetworks formats the table that `weft networks` prints.
 func RenderNetworks(networks []NetworkUsage) string {

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"weft/dns/directory"
+	"weft/internal/prefixes"
+	"weft/internal/stringers"
 )
 
 // Container is a row of `weft ps --all`. Containers on other hosts are known only from their DNS records.
@@ -75,9 +77,7 @@ func Containers(r Report) []Container {
 				container.addNetwork(networks, p)
 			}
 		}
-		for _, p := range attachment.IPv6Addresses {
-			container.IPv6Addresses = append(container.IPv6Addresses, p.Addr())
-		}
+		container.IPv6Addresses = prefixes.Addrs(attachment.IPv6Addresses)
 		out = append(out, container)
 	}
 
@@ -159,11 +159,7 @@ func qualifyName(name, domain string) string {
 func RenderContainers(all []Container) string {
 	var b strings.Builder
 	addresses := func(c Container) string {
-		var addrs []string
-		for _, a := range c.Addresses {
-			addrs = append(addrs, a.String())
-		}
-		return strings.Join(addrs, ",")
+		return strings.Join(stringers.Strings(c.Addresses), ",")
 	}
 
 	hostWidth := maxWidth(8, all, func(c Container) string { return cmp.Or(c.Nickname, c.Host) })
@@ -195,17 +191,13 @@ func RenderPS(r Report) string {
 func RenderAttachments(attachments []Attachment) string {
 	var b strings.Builder
 	for _, a := range attachments {
-		mac := a.MAC
-		if mac == "" {
-			mac = "-"
-		}
 
 		line := ShortContainer(a.Container)
 		// kubectl does not show the ID of a pod's sandbox.
 		if isPluginKey(a.Container) && a.Name != "" {
 			line = a.Name
 		}
-		line += " " + mac
+		line += " " + cmp.Or(a.MAC, "-")
 		for _, p := range a.Addresses {
 			line += " " + p.String()
 		}

@@ -11,6 +11,7 @@ import (
 
 	"weft/dns"
 	"weft/dns/directory"
+	"weft/internal/stringers"
 )
 
 // Service is a DNS name in one network, with the replicas that it resolves to.
@@ -393,9 +394,5 @@ func stringIfValid[T interface {
 }
 
 func portList(ports []Port) string {
-	var words []string
-	for _, p := range ports {
-		words = append(words, p.String())
-	}
-	return shortList(words)
+	return shortList(stringers.Strings(ports))
 }

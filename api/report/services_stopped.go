@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"weft/dns/directory"
+	"weft/internal/bools"
 )
 
 // addStoppedEntries appends the replicas whose containers exist, but do not run, to the entries of the running ones.
@@ -121,11 +122,6 @@ func DescribeStopped(services []Service) string {
 
 // numberedLast orders the names without digits before those with digits.
 func numberedLast(a, b Service) int {
-	rank := func(s Service) int {
-		if strings.ContainsAny(s.Name, "0123456789") {
-			return 1
-		}
-		return 0
-	}
+	rank := func(s Service) int { return bools.Int(strings.ContainsAny(s.Name, "0123456789")) }
 	return cmp.Compare(rank(a), rank(b))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net/http"
 	"net/url"
 	"time"
 
@@ -83,21 +82,18 @@ func (c Workloads) callWithTimeout(ctx context.Context, timeout time.Duration, m
 	defer cancel()
 	err := c.api.Do(ctx, method, path, in, out)
 
-	retryLater := func(msg, tip string) error {
-		return &api.Error{Msg: msg, HintText: tip, HTTPStatus: http.StatusServiceUnavailable}
-	}
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, api.ErrNotRunning):
-		return retryLater("the weft router is not running", "weft start; on a new host, use weft launch")
+		return api.Unavailable("weft start; on a new host, use weft launch", "the weft router is not running")
 	case errors.Is(err, api.ErrHungUp):
-		return retryLater("the weft router exited during the request", "weft logs")
+		return api.Unavailable("weft logs", "the weft router exited during the request")
 	case errors.Is(err, context.DeadlineExceeded):
-		return retryLater("the weft router did not respond within "+timeout.String()+", or has no free address",
-			"weft doctor")
+		return api.Unavailable("weft doctor",
+			"the weft router did not respond within %v, or has no free address", timeout)
 	case api.CodeOf(err) == api.CodeUnknownOperation:
-		return retryLater("the running weft router is older than this plugin", "restart the router")
+		return api.Unavailable("restart the router", "the running weft router is older than this plugin")
 	}
 	return err
 }

@@ -54,11 +54,7 @@ func Admit(ctx context.Context, runDir string, pod Pod) error {
 		return nil
 	case errors.Is(err, api.ErrNotRunning), errors.Is(err, api.ErrHungUp):
 		tip := "wait for weft's pod to start; if you have removed the DaemonSet, delete " + socket
-		return &api.Error{
-			Msg:        problem + ": weft-kube is not running",
-			HintText:   tip,
-			HTTPStatus: http.StatusServiceUnavailable,
-		}
+		return api.Unavailable(tip, problem+": weft-kube is not running")
 	}
 	return &api.Error{
 		Msg:        problem,
