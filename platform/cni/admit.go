@@ -3,7 +3,6 @@ package cni
 import (
 	"context"
 	"errors"
-	"strings"
 
 	"github.com/containernetworking/cni/pkg/skel"
 
@@ -12,17 +11,15 @@ import (
 
 // admitPod waits until the network policies of an attached pod are applied. If that fails, it detaches the pod.
 func (c *config) admitPod(ctx context.Context, args *skel.CmdArgs) error {
-	// The kubelet's runtime identifies the pod in CNI_ARGS, which has the form KEY=VALUE;KEY=VALUE.
-	var pod workload.Pod
-	fields := map[string]*string{
-		"K8S_POD_NAMESPACE": &pod.Namespace,
-		"K8S_POD_NAME":      &pod.Name,
-		"K8S_POD_UID":       &pod.UID,
+	// The kubelet's runtime identifies the pod in CNI_ARGS.
+	values, err := parseArgs(args.Args)
+	if err != nil {
+		return err
 	}
-	for pair := range strings.SplitSeq(args.Args, ";") {
-		if key, value, _ := strings.Cut(pair, "="); fields[key] != nil {
-			*fields[key] = value
-		}
+	pod := workload.Pod{
+		Namespace: values["K8S_POD_NAMESPACE"],
+		Name:      values["K8S_POD_NAME"],
+		UID:       values["K8S_POD_UID"],
 	}
 	if pod.Namespace == "" || pod.Name == "" {
 		// This is not a Kubernetes pod, so it has no policies.

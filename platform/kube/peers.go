@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"weft/api/report"
+	"weft/internal/bools"
 )
 
 // maxTargetNodes is how many nodes a router is pointed at. It learns of the others through the mesh.
@@ -21,13 +22,8 @@ func chooseTargets(self string, port uint16, roster Roster, nodes []Node) []stri
 		return n.Name == self || len(roster[n.Name]) == 0 || len(n.Addrs) == 0
 	})
 	slices.SortFunc(members, func(x, y Node) int {
-		switch {
-		case x.Active == y.Active:
-			return cmp.Or(x.Created.Compare(y.Created), cmp.Compare(x.Name, y.Name))
-		case x.Active:
-			return -1
-		}
-		return 1
+		activeFirst := cmp.Compare(bools.Int(y.Active), bools.Int(x.Active))
+		return cmp.Or(activeFirst, x.Created.Compare(y.Created), cmp.Compare(x.Name, y.Name))
 	})
 
 	// Each chosen node contributes its internal and its external address.

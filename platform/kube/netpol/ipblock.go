@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // span is the first and the last address of a range. Both are of one family, and IPv4 sorts before IPv6.
@@ -19,13 +21,7 @@ func parseSpan(cidr string) (span, error) {
 		return span{}, fmt.Errorf("%q is not a prefix such as 192.0.2.0/24", cidr)
 	}
 
-	// The last address has all host bits set.
-	b := p.Addr().AsSlice()
-	for bit := p.Bits(); bit < 8*len(b); bit++ {
-		b[bit/8] |= 0x80 >> (bit % 8)
-	}
-	last, _ := netip.AddrFromSlice(b)
-	return span{p.Masked().Addr(), last}, nil
+	return span{p.Masked().Addr(), prefixes.Last(p)}, nil
 }
 
 func byStart(a, b span) int { return a[spanFirst].Compare(b[spanFirst]) }
