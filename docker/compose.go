@@ -81,14 +81,11 @@ func (c *Client) declaresVolume(ctx context.Context, api *engine, image, destina
 // EndpointOwner returns the name of the container for which Docker has created an endpoint, or "" if Docker does not
 // tell. Unlike Inspect, it does not block while that container starts.
 func (c *Client) EndpointOwner(ctx context.Context, networkID, endpointID string) (name string) {
-	_ = c.callAPI(ctx, func(api *engine) error {
-		r, err := api.NetworkInspect(ctx, networkID, client.NetworkInspectOptions{})
-		for _, e := range r.Network.Containers {
-			if e.EndpointID == endpointID {
-				name = e.Name
-			}
+	n, _ := c.inspectNetwork(ctx, networkID)
+	for _, e := range n.Containers {
+		if e.EndpointID == endpointID {
+			name = e.Name
 		}
-		return err
-	})
+	}
 	return name
 }

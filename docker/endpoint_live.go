@@ -2,7 +2,6 @@ package docker
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 
 	"github.com/moby/moby/client"
@@ -23,16 +22,12 @@ type LiveEndpoint struct {
 
 // LiveEndpoints lists the IPv4 endpoints of all running containers. Errors: ErrUnavailable.
 func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err error) {
-	var list client.ContainerListResult
-	err = c.callAPI(ctx, func(api *engine) (err error) {
-		list, err = api.ContainerList(ctx, client.ContainerListOptions{})
-		return err
-	})
+	list, err := c.listContainers(ctx, client.ContainerListOptions{})
 	if err != nil {
-		return nil, fmt.Errorf("list containers: %w", err)
+		return nil, err
 	}
 
-	for _, s := range list.Items {
+	for _, s := range list {
 		listed := listedContainer(s)
 		for _, e := range listed.Endpoints {
 			if listed.Running && e.Addr.IsValid() {

@@ -77,13 +77,9 @@ type GatewayBridge struct {
 }
 
 // GatewayBridge inspects docker_gwbridge. Errors: ErrUnavailable.
-func (c *Client) GatewayBridge(ctx context.Context) (b GatewayBridge, err error) {
-	err = c.callAPI(ctx, func(api *engine) error {
-		r, err := api.NetworkInspect(ctx, gatewayBridge, client.NetworkInspectOptions{})
-		n := r.Network
-		b = GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network, n.Containers}
-		return err
-	})
+func (c *Client) GatewayBridge(ctx context.Context) (GatewayBridge, error) {
+	n, err := c.inspectNetwork(ctx, gatewayBridge)
+	b := GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network, n.Containers}
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return b, fmt.Errorf("inspect network %s: %w", gatewayBridge, err)
 	}
@@ -140,13 +136,13 @@ type GatewayUser struct {
 func (c *Client) GatewayUsers(
 	ctx context.Context, bridge GatewayBridge, driver string,
 ) (users []GatewayUser, err error) {
-	networks, err := c.Networks(ctx, driver)
+	networks, err := c.NetworkConfigs(ctx, driver)
 	if err != nil {
 		return nil, err
 	}
 
 	usesDriver := func(e Endpoint) bool {
-		return slices.ContainsFunc(networks, func(n DriverNetwork) bool { return n.ID == e.NetworkID })
+		return slices.ContainsFunc(networks, func(n NetworkConfig) bool { return n.ID == e.NetworkID })
 	}
 
 	err = c.callAPI(ctx, func(api *engine) error {

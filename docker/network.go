@@ -18,14 +18,21 @@ import (
 	"github.com/moby/moby/client/pkg/versions"
 )
 
+// inspectNetwork inspects a network by its name or ID. Errors: ErrNotFound, ErrUnavailable.
+func (c *Client) inspectNetwork(ctx context.Context, nameOrID string) (network.Inspect, error) {
+	var inspected client.NetworkInspectResult
+	err := c.callAPI(ctx, func(api *engine) (err error) {
+		inspected, err = api.NetworkInspect(ctx, nameOrID, client.NetworkInspectOptions{})
+		return err
+	})
+	return inspected.Network, err
+}
+
 // MakeNetwork creates a network with driver as its network and IPAM driver, unless any network has that name.
 // It reports whether it created one. Errors: ErrUnavailable.
 func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet netip.Prefix) (made bool, err error) {
 	// Look the name up first, because older Docker releases accept a second network with the same name.
-	err = c.callAPI(ctx, func(api *engine) error {
-		_, err := api.NetworkInspect(ctx, name, client.NetworkInspectOptions{})
-		return err
-	})
+	_, err = c.inspectNetwork(ctx, name)
 	if err == nil {
 		return false, nil
 	}
@@ -85,16 +92,11 @@ func usesNetwork(s container.Summary, networkID string) bool {
 	return slices.ContainsFunc(listedContainer(s).Endpoints, func(e Endpoint) bool { return e.NetworkID == networkID })
 }
 
-// DriverNetwork describes a network of a particular driver.
-type DriverNetwork struct {
+// NetworkConfig is a network with the settings that it was created with.
+type NetworkConfig struct {
 	ID, Name string
 	Subnet   netip.Prefix // IPv4; invalid if it has none
 	Internal bool         // created with --internal
-}
-
-// NetworkConfig is a network with the settings that it was created with.
-type NetworkConfig struct {
-	DriverNetwork
 	Driver   string
 	Gateway  netip.Addr        // IPv4; invalid if it has none
 	Reserved []netip.Addr      // from --aux-address, sorted
@@ -106,16 +108,7 @@ type NetworkConfig struct {
 	Created  time.Time
 }
 
-// Networks returns all networks with that driver. Errors: ErrUnavailable.
-func (c *Client) Networks(ctx context.Context, driver string) (found []DriverNetwork, err error) {
-	all, err := c.NetworkConfigs(ctx, driver)
-	for _, n := range all {
-		found = append(found, n.DriverNetwork)
-	}
-	return found, err
-}
-
-// NetworkConfigs is Networks with each network's settings. An empty driver selects all networks.
+// NetworkConfigs returns the networks with that driver, or all networks if it is empty. Errors: ErrUnavailable.
 func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []NetworkConfig, err error) {
 	err = c.callAPI(ctx, func(api *engine) error {
 		filters := make(client.Filters)
@@ -126,13 +119,15 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 
 		for _, n := range all.Items {
 			config := NetworkConfig{
-				DriverNetwork: DriverNetwork{ID: n.ID, Name: n.Name, Internal: n.Internal},
-				Driver:        n.Driver,
-				Options:       n.Options,
-				IPv6:          n.EnableIPv6,
-				Project:       n.Labels[projectLabel],
-				Labels:        n.Labels,
-				Created:       n.Created,
+				ID:       n.ID,
+				Name:     n.Name,
+				Internal: n.Internal,
+				Driver:   n.Driver,
+				Options:  n.Options,
+				IPv6:     n.EnableIPv6,
+				Project:  n.Labels[projectLabel],
+				Labels:   n.Labels,
+				Created:  n.Created,
 			}
 
 			// A dual-stack network has one IPAM entry for each address family.
@@ -155,13 +150,10 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 // EndpointSubnet returns the IPv4 subnet that the containers on a network have their addresses in. It
 // is invalid if the network has no container or no longer exists. Errors: ErrUnavailable.
 func (c *Client) EndpointSubnet(ctx context.Context, id string) (subnet netip.Prefix, err error) {
-	err = c.callAPI(ctx, func(api *engine) error {
-		n, err := api.NetworkInspect(ctx, id, client.NetworkInspectOptions{})
-		for _, e := range n.Network.Containers {
-			subnet = cmp.Or(subnet, e.IPv4Address.Masked())
-		}
-		return err
-	})
+	n, err := c.inspectNetwork(ctx, id)
+	for _, e := range n.Containers {
+		subnet = cmp.Or(subnet, e.IPv4Address.Masked())
+	}
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return subnet, fmt.Errorf("inspect the network %s: %w", id, err)
 	}

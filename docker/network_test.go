@@ -23,8 +23,17 @@ func TestNetworks(t *testing.T) {
 		}
 	})
 
-	got, err := c.Networks(t.Context(), "weft")
-	want := []DriverNetwork{{"n1", "shop", netip.MustParsePrefix("10.32.8.0/24"), true}, {ID: "n2", Name: "none"}}
+	configs, err := c.NetworkConfigs(t.Context(), "weft")
+	type summary struct {
+		ID, Name string
+		Subnet   netip.Prefix
+		Internal bool
+	}
+	var got []summary
+	for _, n := range configs {
+		got = append(got, summary{n.ID, n.Name, n.Subnet, n.Internal})
+	}
+	want := []summary{{"n1", "shop", netip.MustParsePrefix("10.32.8.0/24"), true}, {ID: "n2", Name: "none"}}
 	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{})); err != nil || diff != "" {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"weft/internal/prefixes"
 )
 
 // Pool is the set of addresses from which a network's containers are allocated.
@@ -49,7 +51,7 @@ func newPool(subnet, ipRange string) (pool Pool, err error) {
 	if pool.Range, err = parseSubnet(ipRange); err != nil {
 		return Pool{}, fmt.Errorf("--ip-range: %w", err)
 	}
-	if pool.Range.Bits() < pool.Subnet.Bits() || !pool.Subnet.Contains(pool.Range.Addr()) {
+	if !prefixes.Contains(pool.Subnet, pool.Range) {
 		return Pool{}, fmt.Errorf("--ip-range %v is not in --subnet %v", pool.Range, pool.Subnet)
 	}
 	return pool, nil

@@ -56,6 +56,6 @@ func (n *DockerDriver) adoptEndpoints(ctr docker.Container) error {
 	if err := n.store.putCopy(updated); err != nil {
 		return err
 	}
-	n.cs.opts.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
+	n.opts.Log.Info("recovered a container's networks from Docker", "container", shortKey(ctr.ID), "name", ctr.Name)
 	return nil
 }

@@ -208,8 +208,8 @@ func TestRulesOnANetworkRefuseAnOpenContainer(t *testing.T) {
 		h := joined(t)
 		n := h.DockerDriver()
 		err := n.applyNetworkList([]docker.NetworkConfig{{
-			DriverNetwork: docker.DriverNetwork{ID: "n", Name: "back", Subnet: wholeRange},
-			Labels:        map[string]string{"weft.allow": "api:80"},
+			ID: "n", Name: "back", Subnet: wholeRange,
+			Labels: map[string]string{"weft.allow": "api:80"},
 		}})
 		if err != nil {
 			t.Fatal(err)

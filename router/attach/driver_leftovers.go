@@ -21,7 +21,7 @@ func (n *DockerDriver) watchLeftovers(ctx context.Context) error {
 		}
 
 		if err := n.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
-			n.cs.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
+			n.opts.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
 		}
 	}
 }
@@ -38,7 +38,7 @@ func (n *DockerDriver) releaseLeftovers(ctx context.Context) error {
 	// A missing record proves nothing, because the state file may have been lost.
 	listCtx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	listed, err := n.cs.opts.Docker.NetworkConfigs(listCtx, "")
+	listed, err := n.opts.Docker.NetworkConfigs(listCtx, "")
 	// A working Docker lists at least its predefined networks.
 	if len(listed) == 0 {
 		return err
@@ -63,7 +63,7 @@ type leftover struct{ containerID, networkID string }
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
 // in use. A prune of the network "weft" therefore frees no static IP.
 func (n *DockerDriver) findLeftovers() (found []leftover) {
-	defaultSubnet := n.cs.opts.Space.DefaultSubnet()
+	defaultSubnet := n.opts.Space.DefaultSubnet()
 	if !defaultSubnet.IsValid() || !n.DockerIsUp() {
 		return nil
 	}

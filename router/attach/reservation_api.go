@@ -32,7 +32,7 @@ func (cs *Manager) AllocateIP(ctx context.Context, q *api.Request) (any, error) 
 		}
 		arg = ipam.AddrArg{Kind: ipam.ArgNet, Prefix: p.Masked()}
 	}
-	return prefixLine(cs.reservations.reserve(ctx, q.Path("id"), arg))
+	return prefixLine(cs.reserve(ctx, q.Path("id"), arg))
 }
 
 // ClaimIP reserves a specific address for an ID: PUT /ip/{id}/{ip}/{plen}.
@@ -41,7 +41,7 @@ func (cs *Manager) ClaimIP(ctx context.Context, q *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return prefixLine(cs.reservations.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
+	return prefixLine(cs.reserve(ctx, q.Path("id"), ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p}))
 }
 
 func prefixLine(p netip.Prefix, err error) (any, error) {
@@ -101,7 +101,7 @@ func (cs *Manager) FreeIP(ctx context.Context, q *api.Request) (any, error) {
 		}
 	}
 
-	n, err := cs.reservations.free(ctx, q.Path("id"), ip)
+	n, err := cs.unreserve(ctx, q.Path("id"), ip)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ func (cs *Manager) ReserveNode(ctx context.Context, lostAllocs []ipam.Allocation
 		}
 	}
 
-	p, err := cs.reservations.reserve(ctx, nodeID, ipam.AddrArg{Kind: ipam.ArgDefault})
+	p, err := cs.reserve(ctx, nodeID, ipam.AddrArg{Kind: ipam.ArgDefault})
 	if err == nil {
 		cs.opts.Log.Info("allocated the node address", "address", p)
 	}
@@ -37,7 +37,7 @@ func (cs *Manager) ReleaseNode(ctx context.Context) error {
 	if a == nil {
 		return nil
 	}
-	_, err := cs.reservations.free(ctx, nodeID, netip.Addr{})
+	_, err := cs.unreserve(ctx, nodeID, netip.Addr{})
 	if err == nil {
 		cs.opts.Log.Info("released the node address", "address", a.Addrs[0])
 	}

@@ -15,7 +15,7 @@ type ClientAddrs struct{ Containers *Manager }
 
 // Reserve returns a client's address in a subnet, and allocates one if necessary.
 func (r ClientAddrs) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
-	return r.Containers.reservations.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
+	return r.Containers.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
 }
 
 // Release frees all addresses of a client, if it has any.
@@ -23,7 +23,7 @@ func (r ClientAddrs) Release(ctx context.Context, name string) error {
 	if r.Containers.store.get(reservationPrefix+wgClientPrefix+name) == nil {
 		return nil
 	}
-	_, err := r.Containers.reservations.free(ctx, wgClientPrefix+name, netip.Addr{})
+	_, err := r.Containers.unreserve(ctx, wgClientPrefix+name, netip.Addr{})
 	return err
 }
 

@@ -34,7 +34,7 @@ func (h *testHost) filesAgree() {
 func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h := newRealHost(t)
 	addr := func(s string) ipam.AddrArg { return ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(s)} }
-	hold := func(id, a string) error { _, err := h.reservations.reserve(t.Context(), id, addr(a)); return err }
+	hold := func(id, a string) error { _, err := h.reserve(t.Context(), id, addr(a)); return err }
 	for _, a := range []string{"10.32.0.1/12", "10.32.0.2/12"} {
 		if err := hold("x", a); err != nil {
 			t.Fatal(err)
@@ -47,7 +47,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 		t.Error("a reservation succeeded although it could not be written")
 	}
 	for _, ip := range []netip.Addr{pfx("10.32.0.2/12").Addr(), {}} {
-		if got, err := h.reservations.free(t.Context(), "x", ip); err == nil {
+		if got, err := h.unreserve(t.Context(), "x", ip); err == nil {
 			t.Errorf("free = %s although it could not be written, want an error", got)
 		}
 	}
@@ -79,13 +79,13 @@ func TestConcurrentReservations(t *testing.T) {
 			for range 60 {
 				switch id := fmt.Sprint("id", rand.IntN(3)); rand.IntN(4) {
 				case 0:
-					_, _ = h.reservations.reserve(t.Context(), id, ipam.AddrArg{Kind: ipam.ArgDefault})
+					_, _ = h.reserve(t.Context(), id, ipam.AddrArg{Kind: ipam.ArgDefault})
 				case 1:
-					_, _ = h.reservations.reserve(t.Context(), id, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: one()})
+					_, _ = h.reserve(t.Context(), id, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: one()})
 				case 2:
-					_, _ = h.reservations.free(t.Context(), id, netip.Addr{})
+					_, _ = h.unreserve(t.Context(), id, netip.Addr{})
 				case 3:
-					_, _ = h.reservations.free(t.Context(), id, one().Addr())
+					_, _ = h.unreserve(t.Context(), id, one().Addr())
 				}
 			}
 		})

@@ -51,12 +51,12 @@ func (tx *storeTx) recordInspection(c docker.Container) {
 // isHeritable reports whether one of a container's addresses goes to its successor. A static one does not, because the
 // user may be moving it to another container.
 func isHeritable(a *attachment, addr netip.Addr) bool {
-	i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Addr == addr })
+	e, onNetwork := a.endpointAt(addr)
 	switch {
-	case i < 0 || a.ranAs.name == "":
+	case !onNetwork || a.ranAs.name == "":
 		return false
 	case a.inspected: // weft also claims dynamic addresses, such as those of an --ip-range
-		return !slices.Contains(a.staticOn, a.Networks[i].Network)
+		return !slices.Contains(a.staticOn, e.Network)
 	}
 	return !slices.Contains(a.Claimed, addr)
 }

@@ -69,12 +69,13 @@ func isUnusable(p netip.Prefix) bool { return host.CheckRoute(p.Masked()) != nil
 func Unusable(cs *Manager) (all []ipam.Allocation) {
 	cs.store.with(func(tx *storeTx) {
 		for _, a := range tx.attached {
-			if slices.ContainsFunc(a.Addrs, isUnusable) {
-				all = append(all, a.allocations()...)
+			for _, p := range a.Addrs {
+				if isUnusable(p) {
+					all = append(all, a.allocation(p))
+				}
 			}
 		}
 	})
-	all = slices.DeleteFunc(all, func(al ipam.Allocation) bool { return !isUnusable(al.Addr) })
 	slices.SortFunc(all, func(a, b ipam.Allocation) int { return a.Addr.Compare(b.Addr) })
 	return all
 }
@@ -102,7 +103,7 @@ func unusableHint(o *Options, a *attachment, p netip.Prefix) string {
 	case a.isOwn():
 		return fmt.Sprintf("remove the setting that requested it, as in: weft hide ip:%v", p)
 	case a.isReservation():
-		alloc := ipam.Allocation{Container: a.Key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())}
+		alloc := a.allocation(p)
 		return a.relocationHint(networks.Misplaced{Address: networks.Address{Allocation: alloc}}, o.Domain, o.RunDir)
 	}
 	return fmt.Sprintf("weft detach ip:%v %s", p, a.commandArg())

@@ -21,7 +21,7 @@ func TestOversizedSubnets(t *testing.T) {
 	} {
 		p := pfx(addr)
 		_, pool := h.DockerDriver().Pool(t.Context(), p.Masked())
-		_, claim := h.reservations.reserve(t.Context(), "new", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p})
+		_, claim := h.reserve(t.Context(), "new", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: p})
 		if (pool == nil) != accepted || (claim == nil) != accepted {
 			t.Errorf("%v: a network gets %v, and a reservation %v; want accepted: %t", p, pool, claim, accepted)
 		}

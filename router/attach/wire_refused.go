@@ -22,7 +22,7 @@ func (cs *Manager) applyAttached(
 	// A CNI or Podman runtime is waiting, so skip the work that only other hosts see. The exception is a network whose
 	// subnet weft assigns by name, because only a full reconciliation announces it.
 	if a != nil && a.isWorkload() && !a.Workload.Named {
-		reconcile = cs.reconcileLocal
+		reconcile = cs.opts.ReconcileLocal
 	}
 
 	// A refusal describes the rules that the kernel has rejected. It holds a container if that must stay disconnected

@@ -59,23 +59,25 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 	// Traffic is probed only on a healthy host, because a lost probe may be the symptom of any problem.
 	if q.Query("name") == "" && doctor.Problems(out) == 0 {
 		services := report.Services(facts.Report, report.ServiceFilter{})
-		out = append(out, doctor.At(s.opts.Nickname, s.opts.Traffic(ctx, services))...)
+		out = append(out, s.opts.Traffic(ctx, services)...)
 	}
 
 	if q.Query("name") == "" {
-		out = append(out, doctor.At(s.opts.Nickname, s.unconvertedBridges(ctx, facts.Report))...)
-		out = append(out, doctor.At(s.opts.Nickname, s.opts.Copies())...)
+		out = append(out, s.unconvertedBridges(ctx, facts.Report)...)
+		out = append(out, s.opts.Copies()...)
 	}
 
 	// If the name means a container, here or on another host, warn about what may mislead the user.
 	if container != nil || remote.Container != "" {
 		name := q.Query("name")
-		out = append(out, doctor.At(s.opts.Nickname, ambiguityFindings(name, s.opts.Directory().Find(name)))...)
-		out = append(out, doctor.At(s.opts.Nickname, s.namesakeBridges(ctx, name, container))...)
+		out = append(out, ambiguityFindings(name, s.opts.Directory().Find(name))...)
+		out = append(out, s.namesakeBridges(ctx, name, container)...)
 	}
 	if container != nil {
-		out = append(out, doctor.At(s.opts.Nickname, s.examineContainer(ctx, *container, out))...)
+		out = append(out, s.examineContainer(ctx, *container, out)...)
 	}
+	out = doctor.At(s.opts.Nickname, out)
+
 	if remote.Peer != "" {
 		out = append(out, s.examineBothEnds(ctx, remote)...)
 	}

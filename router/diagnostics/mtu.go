@@ -29,7 +29,7 @@ func (s *Service) probeMTUs(ctx context.Context, rep report.Report) []doctor.Res
 		wg.Go(func() { probes[i] = s.probeMTU(ctx, c) })
 	}
 	wg.Wait()
-	return doctor.At(s.opts.Nickname, doctor.ExamineMTUs(probes))
+	return doctor.ExamineMTUs(probes)
 }
 
 // probeMTU probes the path MTU of one tunnel, and applies the result.

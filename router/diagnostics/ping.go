@@ -2,8 +2,6 @@ package diagnostics
 
 import (
 	"context"
-	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -140,11 +138,8 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 		found = members
 	}
 	if len(found) > 1 {
-		return target, &api.Error{
-			Msg:        fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
-			HintText:   "use its peer ID, which `weft hosts` shows",
-			HTTPStatus: http.StatusConflict,
-		}
+		return target, api.Conflict("use its peer ID, which `weft hosts` shows",
+			"%d hosts have the nickname %q", len(found), name)
 	}
 
 	// No host has that name, so find the host of a container: by its ID or address, or else by its DNS name.
@@ -158,18 +153,12 @@ func resolvePingTarget(rep report.Report, names directory.Directory, name string
 	}
 
 	if len(found) == 0 {
-		return target, &api.Error{
-			Msg:        fmt.Sprintf("no host or container is named %q", name),
-			HintText:   "`weft hosts` and `weft containers` list them",
-			HTTPStatus: http.StatusNotFound,
-		}
+		return target, api.NotFound("`weft hosts` and `weft containers` list them",
+			"no host or container is named %q", name)
 	}
 	if found[0].Self {
-		return target, &api.Error{
-			Msg:        name + " is on this host: there is no path to measure",
-			HintText:   "`weft hosts` lists the paths to others",
-			HTTPStatus: http.StatusConflict,
-		}
+		return target, api.Conflict("`weft hosts` lists the paths to others",
+			"%s is on this host: there is no path to measure", name)
 	}
 
 	target.Peer, target.Nickname = found[0].ID, found[0].Nickname

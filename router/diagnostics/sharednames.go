@@ -119,11 +119,8 @@ func meshNames(t *dns.Table, subnet netip.Prefix) map[string][]string {
 func dockerNames(all []docker.Container, networkID string) map[string][]string {
 	names := map[string][]string{}
 	for _, c := range all {
-		i := slices.IndexFunc(c.Networks, func(n docker.Network) bool { return n.ID == networkID })
-		if i < 0 {
-			continue
-		}
-		for _, name := range c.Networks[i].Names {
+		network, _ := c.Network(networkID) // without names if the container is not on it
+		for _, name := range network.Names {
 			name = strings.ToLower(name)
 			names[name] = append(names[name], shortID(c))
 		}

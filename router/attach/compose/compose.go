@@ -56,7 +56,7 @@ func bridgeHint(c docker.Container, bridges []docker.NetworkConfig) string {
 	project := c.Labels[labelProject]
 	var steps, ownNetworks []string
 	for _, n := range bridges {
-		_, connected := endpointOn(c, n)
+		_, connected := c.Network(n.ID)
 		// Docker's default bridge cannot be replaced.
 		if !connected || n.Name == "bridge" {
 			continue
@@ -117,7 +117,7 @@ func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Resu
 	service := c.Labels[labelService]
 	var lost []string
 	for _, n := range networks {
-		e, connected := endpointOn(c, n)
+		e, connected := c.Network(n.ID)
 		replaced := n.Project == c.Labels[labelProject] && n.Created.After(c.Created)
 		// A manual connection has no alias either, but `docker network connect` sends options, even if they are empty.
 		byCompose := connected && e.Options == nil
@@ -141,12 +141,4 @@ func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Resu
 // IsReplica reports whether `docker compose up` has created a container for a service.
 func IsReplica(c docker.Container) bool {
 	return strings.EqualFold(c.Labels[labelOneOff], "false") && c.Labels[labelHook] == ""
-}
-
-func endpointOn(c docker.Container, n docker.NetworkConfig) (docker.Network, bool) {
-	i := slices.IndexFunc(c.Networks, func(e docker.Network) bool { return e.ID == n.ID })
-	if i < 0 {
-		return docker.Network{}, false
-	}
-	return c.Networks[i], true
 }

@@ -13,9 +13,9 @@ var created = time.Date(2026, 5, 1, 0, 0, 0, 0, time.UTC)
 // network returns a network that a project has created, some seconds after the container.
 func network(name, project string, seconds int) docker.NetworkConfig {
 	return docker.NetworkConfig{
-		DriverNetwork: docker.DriverNetwork{ID: name, Name: name},
-		Project:       project,
-		Created:       created.Add(time.Duration(seconds) * time.Second),
+		ID: name, Name: name,
+		Project: project,
+		Created: created.Add(time.Duration(seconds) * time.Second),
 	}
 }
 

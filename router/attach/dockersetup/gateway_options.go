@@ -2,7 +2,6 @@ package dockersetup
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -10,6 +9,7 @@ import (
 
 	"weft/api/report"
 	"weft/docker"
+	"weft/internal/abridge"
 	"weft/internal/advice"
 )
 
@@ -100,12 +100,9 @@ func gatewayNotices(
 		Hint: restartMembersHint,
 	}
 
-	if len(ports) > maxPorts {
-		ports = append(ports[:maxPorts], fmt.Sprintf("and %d more", len(ports)-maxPorts))
-	}
 	exposes := slices.Contains(outdated, optionBinding) || slices.Contains(outdated, optionGatewayMode)
 	if exposes && len(ports) > 0 {
-		n.Message += ", so these published ports are open: " + strings.Join(ports, ", ")
+		n.Message += ", so these published ports are open: " + abridge.List(ports, maxPorts, ", and ")
 	}
 
 	// Swarm's own sandbox stays on the bridge even when all containers have stopped.

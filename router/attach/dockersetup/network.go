@@ -194,7 +194,7 @@ func (nw *Network) ensureNetwork(ctx context.Context, name string, subnet netip.
 	}
 
 	// A network of that name exists. It will do only if it is the one that would have been created.
-	all, err := nw.opts.Docker.Networks(ctx, driverName)
+	all, err := nw.opts.Docker.NetworkConfigs(ctx, driverName)
 	if err == nil && !hasNetwork(all, name, subnet) {
 		err = &otherNetworkError{name, subnet}
 	}
@@ -202,8 +202,8 @@ func (nw *Network) ensureNetwork(ctx context.Context, name string, subnet netip.
 }
 
 // hasNetwork reports whether there is a non-internal network with that name and subnet.
-func hasNetwork(all []docker.DriverNetwork, name string, subnet netip.Prefix) bool {
-	return slices.ContainsFunc(all, func(n docker.DriverNetwork) bool {
+func hasNetwork(all []docker.NetworkConfig, name string, subnet netip.Prefix) bool {
+	return slices.ContainsFunc(all, func(n docker.NetworkConfig) bool {
 		return n.Name == name && n.Subnet == subnet && !n.Internal
 	})
 }
@@ -252,7 +252,7 @@ func (nw *Network) Remove(ctx context.Context) {
 
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	all, err := nw.opts.Docker.Networks(ctx, driverName)
+	all, err := nw.opts.Docker.NetworkConfigs(ctx, driverName)
 	for _, n := range all {
 		if !IsOwnNetwork(n.Name, n.Subnet) {
 			continue

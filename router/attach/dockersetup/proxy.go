@@ -84,11 +84,7 @@ func (p *Proxy) Listen(ctx context.Context) (listeners []net.Listener, err error
 // listenOn opens the listener for one -H, which is tcp://ADDRESS:PORT, served with TLS, or unix:///PATH.
 func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error) {
 	failed := func(reason string) error {
-		return &api.Error{
-			Msg:        "cannot serve the Docker API at " + host + ": " + reason,
-			HintText:   "give another address with -H",
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("give another address with -H", "cannot serve the Docker API at %s: %s", host, reason)
 	}
 
 	path, isSocket := strings.CutPrefix(host, "unix://")
@@ -244,7 +240,7 @@ func (p *Proxy) ensureSubnetNetwork(ctx context.Context, subnet netip.Prefix) (s
 		name = NetworkName(subnet)
 	}
 
-	all, err := p.docker.Networks(ctx, driverName)
+	all, err := p.docker.NetworkConfigs(ctx, driverName)
 	if err != nil || hasNetwork(all, name, subnet) {
 		return name, err
 	}

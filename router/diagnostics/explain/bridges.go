@@ -19,7 +19,7 @@ const bridgesTimeout = 2 * time.Second
 // for a query that is marked as Outside.
 func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v *verdict) {
 	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
-	if ex.opts.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
+	if q.Outside || slices.ContainsFunc(v.Sources, reaches) {
 		return
 	}
 
@@ -36,7 +36,7 @@ func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v
 // unchanged.
 func (ex *Explainer) withBridgeHint(ctx context.Context, p access.Plan, c connection, err error) error {
 	e, ok := errors.AsType[*api.Error](err)
-	if !ok || e.HTTPStatus != http.StatusNotFound || ex.opts.BridgeHint == nil {
+	if !ok || e.HTTPStatus != http.StatusNotFound {
 		return err
 	}
 

@@ -2,7 +2,6 @@ package explain
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"weft/internal/prefixes"
 	"weft/internal/shell"
 	"weft/mesh"
-	"weft/peer"
 	"weft/router/access"
 	"weft/router/accessrule"
 )
@@ -47,7 +45,7 @@ func (e end) isOnSubnetOf(a netip.Addr) bool {
 // answer is known for every source. It queries the DNS server, so that the rules for Compose projects and bridges exist
 // only there.
 func (ex *Explainer) answersFor(ctx context.Context, c connection) (answers []netip.Addr) {
-	if ex.opts.Resolve == nil || strings.ContainsAny(c.targetArg, ".:") || len(c.sources) > maxExplained {
+	if strings.ContainsAny(c.targetArg, ".:") || len(c.sources) > maxExplained {
 		return nil
 	}
 
@@ -70,9 +68,14 @@ func parseAddr(text string) netip.Addr {
 // hostOf returns the host that owns an address.
 func (ex *Explainer) hostOf(p access.Plan, st *mesh.State, a netip.Addr) (mesh.Host, bool) {
 	// The plan omits the addresses that this host refuses, so their owners are looked up separately.
-	if owner, refused := ex.refusesAddr(a); refused {
+	if owner, refused := ex.opts.Refused(a); refused {
 		return st.Host(owner)
 	}
+	return ownerOf(p, st, a)
+}
+
+// ownerOf returns the host to which the plan routes an address.
+func ownerOf(p access.Plan, st *mesh.State, a netip.Addr) (mesh.Host, bool) {
 	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.HostOwns(h.ID.String(), a) })
 	if i < 0 {
 		return mesh.Host{}, false
@@ -80,20 +83,12 @@ func (ex *Explainer) hostOf(p access.Plan, st *mesh.State, a netip.Addr) (mesh.H
 	return st.Hosts[i], true
 }
 
-// refusesAddr calls Options.Refused, unless that is nil.
-func (ex *Explainer) refusesAddr(a netip.Addr) (owner peer.ID, refused bool) {
-	if ex.opts.Refused == nil {
-		return owner, false
-	}
-	return ex.opts.Refused(a)
-}
-
 // endAt returns the end that has an address. The IPv6 address of a workload stands for its IPv4 address.
 func (ex *Explainer) endAt(p access.Plan, st *mesh.State, a netip.Addr) end {
 	a, _ = ex.opts.IPv6.IPv4(a)
 	// An address is on the mesh if a host owns it, or if it lies in a range that this host routes to the mesh.
 	_, inside := ex.hostOf(p, st, a)
-	covered := ex.opts.Host != nil && prefixes.AnyContains(ex.opts.Host().MeshPrefixes, a)
+	covered := prefixes.AnyContains(ex.opts.Host().MeshPrefixes, a)
 	inside = inside || covered
 	e := end{addr: a, outsideMesh: !inside}
 	if t := p.Target(a); t != nil {
@@ -153,14 +148,11 @@ func (ex *Explainer) resolveEnds(p access.Plan, st *mesh.State, name string, fin
 // notFoundError returns the error for a name without addresses.
 func (ex *Explainer) notFoundError(name string) error {
 	if text := ex.describeStopped(name, nil); text != "" {
-		return &api.Error{Msg: text, HintText: startHint(name), HTTPStatus: http.StatusNotFound}
+		return api.NotFound(startHint(name), "%s", text)
 	}
 
-	err := &api.Error{
-		Msg:        fmt.Sprintf("nothing on the mesh is named %q", name),
-		HintText:   "`weft status dns` lists the names; an address works too",
-		HTTPStatus: http.StatusNotFound,
-	}
+	err := api.NotFound("`weft status dns` lists the names; an address works too",
+		"nothing on the mesh is named %q", name)
 
 	// Users often give a host's name where a workload's is needed.
 	isHost := func(h mesh.Host) bool { return h.Record.Nickname == nicknames.Shorten(name) && name != "" }
@@ -257,7 +249,7 @@ func (ex *Explainer) replicaEnds(plan access.Plan, sources []end, vip netip.Addr
 // the source's host knows those routes, so the result is false for a source on another host.
 func (ex *Explainer) leavesMesh(p access.Plan, c connection, target end) bool {
 	// An IPv6 target is represented by its IPv4 twin, whose routes do not apply to it.
-	if ex.opts.Diverts == nil || c.families[0] == ipv6 {
+	if c.families[0] == ipv6 {
 		return false
 	}
 

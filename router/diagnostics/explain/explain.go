@@ -371,7 +371,7 @@ func ambiguityNote(name string, ends []end) []doctor.Result {
 		return nil
 	}
 	text := fmt.Sprintf("%s is ambiguous, so each of these is checked: %s", name, listFirstFew(services))
-	return []doctor.Result{{Check: "access", OK: true, Text: text}}
+	return []doctor.Result{accessRemark(text)}
 }
 
 // unconnectedNote names those services of an ambiguous source that share no network with any target. They get no
@@ -389,7 +389,7 @@ func unconnectedNote(sources, targets []end) []doctor.Result {
 		return nil
 	}
 	text := "of these, the following share no network with the target, and cannot connect: " + listFirstFew(unconnected)
-	return []doctor.Result{{Check: "access", OK: true, Text: text}}
+	return []doctor.Result{accessRemark(text)}
 }
 
 // withAddrs returns a name followed by its addresses in parentheses, unless the name is that address.

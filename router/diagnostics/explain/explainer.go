@@ -41,20 +41,20 @@ type Options struct {
 	Publisher  func() []netip.Prefix // the source addresses of this host's published ports
 	// Names returns the records of all hosts, and a channel that is closed when they change.
 	Names func() (*dns.Table, <-chan struct{})
-	Host  func() host.Config // as last planned, for its network policies; may be nil
+	Host  func() host.Config // as last planned, for its network policies
 	State func() *mesh.State
 	// Refused reports whether this host exchanges no packets with an address, because it does not agree with the
-	// address's owner on the network there. It may be nil.
+	// address's owner on the network there.
 	Refused func(netip.Addr) (owner peer.ID, refused bool)
 	// Call is mesh.Mesh.Call, limited to QueryTimeout plus some round trips.
 	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 
 	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. via is the other
-	// host that would forward it, if any. Route may be nil.
+	// host that would forward it, if any.
 	Route func(source, target netip.Addr) (result doctor.Result, via peer.ID, found bool)
-	// HostLocal returns this host's addresses and the networks of its local bridges. Route requires it.
+	// HostLocal returns this host's addresses and the networks of its local bridges.
 	HostLocal func() ([]netip.Prefix, error)
-	// Diverts reports whether this host routes an address of the mesh's range to another network. It may be nil.
+	// Diverts reports whether this host routes an address of the mesh's range to another network.
 	Diverts func(netip.Addr) bool
 
 	IPv6       dualstack.Range           // the mesh's
@@ -62,15 +62,14 @@ type Options struct {
 	// Service returns the Kubernetes Service to which this node translates a destination, if any.
 	Service func(context.Context, workload.ServiceQuery) (workload.Service, error)
 
-	// Resolve returns what DNS answers for a short name in a local container, or nothing if that is unknown. It may be
-	// nil.
+	// Resolve returns what DNS answers for a short name in a local container, or nothing if that is unknown.
 	Resolve func(ctx context.Context, client netip.Addr, name string) []netip.Addr
 	// BridgeHint says how to convert the Compose bridges of a local container, given by name or key, or returns "" if
-	// it has none. It may be nil.
+	// it has none.
 	BridgeHint func(ctx context.Context, container string) string
-	// Listed returns the services that have a name, including their stopped replicas. It may be nil.
+	// Listed returns the services that have a name, including their stopped replicas.
 	Listed func(name string) []report.Service
-	// ListDocker returns this host's running Docker containers, and ReadHosts the /etc/hosts of one. Both may be nil.
+	// ListDocker returns this host's running Docker containers, and ReadHosts the /etc/hosts of one.
 	ListDocker func(context.Context) ([]docker.Container, error)
 	ReadHosts  func(ctx context.Context, container string) ([]byte, error)
 }
@@ -98,3 +97,8 @@ func New(o Options) *Explainer {
 
 // listFirstFew joins the first items of a list, and counts the rest.
 func listFirstFew(items []string) string { return abridge.List(items, 5, " and ") }
+
+// accessRemark returns a result of the check "access" that is no problem.
+func accessRemark(text string) doctor.Result {
+	return doctor.Result{Check: "access", OK: true, Text: text}
+}

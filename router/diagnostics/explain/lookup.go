@@ -22,7 +22,7 @@ import (
 func (ex *Explainer) namesOutsideMesh(ctx context.Context, c connection) (out []doctor.Result) {
 	isAddr := func(name string) bool { return parseAddr(name).IsValid() }
 	names := slices.DeleteFunc([]string{c.sourceArg, c.targetArg}, isAddr)
-	if ex.opts.ListDocker == nil || len(names) == 0 {
+	if len(names) == 0 {
 		return nil
 	}
 
@@ -124,7 +124,7 @@ func (ex *Explainer) judgeLookups(ctx context.Context, p access.Plan, q query) (
 // checkHostsFile returns a note if the /etc/hosts of a Docker container has an entry for a name, unless that is simply
 // the address of the only target.
 func (ex *Explainer) checkHostsFile(ctx context.Context, container, name string, targets []end) []doctor.Result {
-	if container == "" || ex.opts.ReadHosts == nil {
+	if container == "" {
 		return nil
 	}
 

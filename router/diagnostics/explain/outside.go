@@ -127,9 +127,6 @@ func (ex *Explainer) exitOf(p access.Plan, cfg host.Config, q query, source neti
 
 // byExitNode returns the result for a connection that an exit node would serve, and otherwise the given result.
 func (ex *Explainer) byExitNode(source netip.Addr, q query, otherwise doctor.Result) doctor.Result {
-	if ex.opts.Route == nil {
-		return otherwise
-	}
 	r, _, found := ex.opts.Route(source, q.Target)
 	if !found {
 		return otherwise

@@ -10,7 +10,6 @@ import (
 
 	"weft/api/doctor"
 	"weft/api/workload"
-	"weft/mesh"
 	"weft/router/accessrule"
 )
 
@@ -25,7 +24,7 @@ type PublishedPort struct {
 // remarks about local rules. Those are not problems, because a rule's source may simply be stopped.
 func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []doctor.Result) {
 	for _, n := range ex.opts.Guard.Remarks() {
-		out = append(out, doctor.Result{Check: "access", OK: true, Text: n.Message + "; " + n.Hint})
+		out = append(out, accessRemark(n.Message+"; "+n.Hint))
 	}
 
 	// An audit lasts for days, and nothing is down meanwhile. So it is not a note, which would fail `doctor --strict`.
@@ -38,7 +37,7 @@ func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []
 	if len(audited) > 0 {
 		text := "open to their networks, and only audited: " + listFirstFew(slices.Compact(audited)) +
 			"; `weft denied` suggests rules"
-		out = append(out, doctor.Result{Check: "access", OK: true, Text: text})
+		out = append(out, accessRemark(text))
 	}
 
 	// Collect the distinct backends that have access rules, up to a limit. Each gets a slot for its reason, so that the
@@ -68,12 +67,9 @@ func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []
 		out = append(out, port.describeDenials(reasons)...)
 	}
 	if skipped > 0 {
-		out = append(out, doctor.Result{
-			Check: "access",
-			OK:    true,
-			Text: fmt.Sprintf(
-				"the rules of %d more backends were not checked: use `weft doctor published NAME:PORT`", skipped),
-		})
+		text := fmt.Sprintf("the rules of %d more backends were not checked: use `weft doctor published NAME:PORT`",
+			skipped)
+		out = append(out, accessRemark(text))
 	}
 	return out
 }
@@ -130,15 +126,15 @@ func (ex *Explainer) publisherDenialReason(ctx context.Context, b backend) strin
 
 	// Only the backend's host knows its rules.
 	plan := ex.opts.Guard.Plan()
-	hosts := ex.opts.State().Hosts
-	i := slices.IndexFunc(hosts, func(h mesh.Host) bool { return plan.HostOwns(h.ID.String(), conn.Target) })
-	if i < 0 || len(conn.Sources) == 0 {
+
+	owner, known := ownerOf(plan, ex.opts.State(), conn.Target)
+	if !known || len(conn.Sources) == 0 {
 		return ""
 	}
-	if hosts[i].Self {
+	if owner.Self {
 		return judgeRules(plan, conn).denialReason()
 	}
-	reply, err := ex.requestVerdict(ctx, hosts[i].ID, conn)
+	reply, err := ex.requestVerdict(ctx, owner.ID, conn)
 	if err != nil {
 		return ""
 	}

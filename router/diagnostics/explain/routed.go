@@ -15,9 +15,6 @@ import (
 
 // isRouted reports whether a host advertises a route to a target outside the mesh.
 func (ex *Explainer) isRouted(target netip.Addr) bool {
-	if ex.opts.Route == nil {
-		return false
-	}
 	_, _, found := ex.opts.Route(netip.Addr{}, target)
 	return found
 }
@@ -87,8 +84,8 @@ func (ex *Explainer) explainRouted(ctx context.Context, p access.Plan, st *mesh.
 
 // routeOf returns the result for a query with one source, as that source's host sees it.
 func (ex *Explainer) routeOf(ctx context.Context, p access.Plan, st *mesh.State, q query) (result doctor.Result) {
-	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.HostOwns(h.ID.String(), q.Sources[0]) })
-	if i < 0 {
+	owner, known := ownerOf(p, st, q.Sources[0])
+	if !known {
 		return doctor.Result{
 			Host:  hostArgument(st, ex.opts.Self),
 			Check: "route",
@@ -98,14 +95,7 @@ func (ex *Explainer) routeOf(ctx context.Context, p access.Plan, st *mesh.State,
 	}
 
 	// The source's host decides about the route, so its verdict is needed.
-	var v verdict
-	var err error
-	owner := st.Hosts[i]
-	if owner.Self {
-		v = ex.judgeQuery(ctx, p, q)
-	} else {
-		v, err = ex.requestVerdict(ctx, owner.ID, q)
-	}
+	v, err := ex.verdictOf(ctx, p, owner, q)
 
 	result.Check = "route"
 	source := v.sourceAt(0)

@@ -58,10 +58,6 @@ func (e end) networkName() string {
 // describeStopped says where a name has stopped replicas, or returns "" if it has none. With sources, it considers only
 // their networks. Completed replicas count, because a server may exit with status 0.
 func (ex *Explainer) describeStopped(name string, sources []end) string {
-	if ex.opts.Listed == nil {
-		return ""
-	}
-
 	st := ex.opts.State()
 	var clauses, absences []string
 	for _, service := range ex.opts.Listed(name) {

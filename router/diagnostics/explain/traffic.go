@@ -133,7 +133,7 @@ func (ex *Explainer) pingIfOpen(ctx context.Context, p probe) error {
 func (ex *Explainer) isOpen(ctx context.Context, p probe) bool {
 	current := ex.opts.Guard.Plan()
 	owner, known := ex.hostOf(current, ex.opts.State(), p.to)
-	_, refused := ex.refusesAddr(p.to)
+	_, refused := ex.opts.Refused(p.to)
 	if current.Target(p.from) == nil || !known || refused {
 		return false
 	}

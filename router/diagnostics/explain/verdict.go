@@ -151,19 +151,15 @@ func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) ver
 	}
 
 	v.NoListener = ex.missingListener(p, q)
-	_, refusesTarget := ex.refusesAddr(q.Target)
+	_, refusesTarget := ex.opts.Refused(q.Target)
 	for i, source := range q.Sources {
-		_, refusesSource := ex.refusesAddr(source)
+		_, refusesSource := ex.opts.Refused(source)
 		v.Sources[i].Refused = refusesSource || refusesTarget
 		v.Sources[i].Docker = ex.dockerName(p, source)
 	}
 
 	ex.judgeRoutes(q, &v)
 	ex.judgeBridges(ctx, p, q, &v)
-	if ex.opts.Host == nil {
-		return v
-	}
-
 	cfg := ex.opts.Host()
 	node := cfg.Node.Addr
 	v.Node, v.Own = cfg.Node.Enabled, cfg.Exposure.Addrs

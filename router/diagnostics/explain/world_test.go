@@ -7,9 +7,13 @@ import (
 	"net/netip"
 	"testing"
 
+	"weft/api/doctor"
 	"weft/api/report"
+	"weft/api/workload"
 	"weft/dns"
 	"weft/dns/directory"
+	"weft/docker"
+	"weft/host"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/access"
@@ -74,6 +78,19 @@ func newWorld(t *testing.T) *world {
 		State:      func() *mesh.State { return st },
 		VirtualIPs: func() []report.VirtualIP { return nil },
 		Call:       answerWithoutRules,
+		Host:       func() host.Config { return host.Config{} },
+		Refused:    func(netip.Addr) (peer.ID, bool) { return peer.ID{}, false },
+		Route:      func(_, _ netip.Addr) (doctor.Result, peer.ID, bool) { return doctor.Result{}, peer.ID{}, false },
+		HostLocal:  func() ([]netip.Prefix, error) { return nil, nil },
+		Diverts:    func(netip.Addr) bool { return false },
+		Service: func(context.Context, workload.ServiceQuery) (workload.Service, error) {
+			return workload.Service{}, nil
+		},
+		Resolve:    func(context.Context, netip.Addr, string) []netip.Addr { return nil },
+		BridgeHint: func(context.Context, string) string { return "" },
+		Listed:     func(string) []report.Service { return nil },
+		ListDocker: func(context.Context) ([]docker.Container, error) { return nil, nil },
+		ReadHosts:  func(context.Context, string) ([]byte, error) { return nil, nil },
 	})
 	return w
 }
