@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+
+	"weft/dns/directory"
 )
 
 // NetworkUsage is a row of `weft networks`. A network has several rows while its hosts disagree about its subnet.
@@ -84,8 +86,8 @@ func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
 	return uses
 }
 
-// Networks returns the networks of all members and those that removed hosts retain, sorted by name and subnet. Unnamed
-// subnets come last.
+// Networks returns the rows of `weft networks`: the networks of all members and those that removed hosts retain, sorted
+// by name and subnet. Unnamed subnets come last.
 func Networks(r Report) []NetworkUsage {
 	index := r.networkIndex()
 	members := sortedMembers(r)
@@ -123,10 +125,8 @@ func Networks(r Report) []NetworkUsage {
 
 	out := []NetworkUsage{}
 	for network := range listed {
-		// If two networks dispute a subnet, its addresses count only for the one that this host has selected.
 		var use subnetUse
-		overruled := index.Name(network.Subnet) != "" && !slices.Contains(index.Subnets(network.Name), network.Subnet)
-		if !overruled {
+		if !isSubnetOfOther(index, network) {
 			use = uses[network.Subnet]
 		}
 
@@ -161,6 +161,13 @@ func Networks(r Report) []NetworkUsage {
 		return cmp.Or(byName, a.Subnet.Compare(b.Subnet))
 	})
 	return out
+}
+
+// isSubnetOfOther reports whether this host's index has a network's subnet only under other names. That happens if a
+// member announces "shop" with a subnet that this host knows as "blog". The addresses there then count only for "blog".
+func isSubnetOfOther(index directory.Networks, n Network) bool {
+	isNamed := index.Name(n.Subnet) != ""
+	return isNamed && !slices.Contains(index.Subnets(n.Name), n.Subnet)
 }
 
 // assignable returns the number of addresses in an IPv4 subnet, without its network and broadcast addresses.
