@@ -18,7 +18,8 @@ type Dependencies struct {
 	relevantAddrs map[netip.Addr]bool
 }
 
-// NewDependencies determines which pods matter to out, which is the result of compiling in.
+// NewDependencies determines which remote pods matter to out, which is the result of compiling in. The caller can then
+// skip the compilation when any other pod changes.
 func NewDependencies(in Input, out *host.Policy) *Dependencies {
 	deps := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, relevantAddrs: map[netip.Addr]bool{}}
 	applied := map[string]bool{}
@@ -58,20 +59,28 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 		}
 	}
 
-	// Pods also compete for UIDs and for addresses, and a change of the loser or the winner can reverse the outcome.
-	mirrored := map[string]bool{} // UIDs that another pod may take from a selected mirror, or give up
-	seen := make(map[netip.Addr]bool, len(in.Pods))
-	for _, p := range in.Pods {
-		if p.Mirror && deps.dependsOn(p) {
-			mirrored[p.UID] = true
-		}
-		if seen[p.Addr] {
-			deps.relevantAddrs[p.Addr] = true
-		}
-		seen[p.Addr] = p.Addr.IsValid()
-	}
-	deps.podFilters = append(deps.podFilters, func(p *Pod) bool { return mirrored[p.UID] })
+	deps.addRivals(in.Pods)
 	return deps
+}
+
+// addRivals adds the pods that no rule needs to select, but whose creation or deletion can change what a selected pod
+// has. It must be called last, because it asks which pods matter so far. There are two kinds:
+//
+//   - If several pods have the same address in their status, only one gets it: see indexEndpoints.
+//   - A mirror pod loses its UID if an ordinary pod or an older mirror has the same: see withoutBorrowedUIDs.
+func (d *Dependencies) addRivals(pods []*Pod) {
+	mirrorUIDs := map[string]bool{} // of the mirror pods that matter
+	addrTaken := make(map[netip.Addr]bool, len(pods))
+	for _, p := range pods {
+		if p.Mirror && d.dependsOn(p) {
+			mirrorUIDs[p.UID] = true
+		}
+		if addrTaken[p.Addr] {
+			d.relevantAddrs[p.Addr] = true
+		}
+		addrTaken[p.Addr] = p.Addr.IsValid()
+	}
+	d.podFilters = append(d.podFilters, func(p *Pod) bool { return mirrorUIDs[p.UID] })
 }
 
 // addPeer adds the pods that a peer of a policy in ownNamespace selects.
