@@ -103,8 +103,10 @@ func (r *Recorder) followNamesLocked(now time.Time) <-chan struct{} {
 	return changed
 }
 
-// collectLocked names the packets that the kernel has recorded since the last call. full is as for [host.Host.Denied].
-// Building a report is expensive, so it calls names only if there is something to name.
+// collectLocked reads the flows that the kernel has recorded, and notes which containers had their addresses at that
+// time, because an address may soon belong to another. A flow was either denied, or delivered to an audited container.
+// full is as for [host.Host.Denied]. Building a report is expensive, so names is called only if there is something to
+// name.
 func (r *Recorder) collectLocked(names func() report.Report, now time.Time) (full bool, err error) {
 	recorded, full, err := r.opts.Read()
 	if err != nil {
@@ -115,23 +117,18 @@ func (r *Recorder) collectLocked(names func() report.Report, now time.Time) (ful
 
 	// Find the flows that need names. Those that the kernel has forgotten are dropped.
 	flows := map[host.Denial]namedFlow{}
-	var recent []host.Denial
+	var toName []host.Denial
 	plan := r.opts.Plan()
 	addrs := slices.Clone(plan.Audited())
 	auditedFlows := 0
 	for _, flow := range recorded {
-		named := r.flows[keyOf(flow)]
-		if flow.Packets < named.packets { // the kernel has reset its counter
-			named = namedFlow{}
-		}
-		// Only a flow's latest row expires with it.
-		if len(named.rows) > 1 && now.Sub(named.rows[0].Last) > retention {
-			named.rows = named.rows[1:]
-		}
+		named := r.flows[keyOf(flow)].withoutObsolete(flow, now)
 		flows[keyOf(flow)] = named
 
-		if flow.Packets > named.packets || flow.Age < renameWindow {
-			recent = append(recent, flow)
+		hasNewPackets := flow.Packets > named.packets
+		mayGetName := flow.Age < renameWindow // a container may send before its name arrives
+		if hasNewPackets || mayGetName {
+			toName = append(toName, flow)
 			addrs = append(addrs, flow.Source, flow.Target)
 		}
 		if flow.Audited {
@@ -140,22 +137,38 @@ func (r *Recorder) collectLocked(names func() report.Report, now time.Time) (ful
 	}
 	r.flows = flows
 
+	// Give their new packets the names that both ends had at that time.
 	ends := describeAddrs(addrs, names)
-	var delivered []report.Denial
-	for _, flow := range recent {
+	var auditedRows []report.Denial
+	for _, flow := range toName {
 		last := now.Add(-flow.Age)
 		row := rowOf(flow, r.endAtLocked(ends[flow.Source], last), r.endAtLocked(ends[flow.Target], last), last)
 		flows[keyOf(flow)] = flows[keyOf(flow)].with(row, flow.Packets)
 
-		// What the previous router has left in the kernel may have come from an earlier user of the address.
-		if flow.Audited && r.startedAt.Sub(last) < collectInterval {
-			delivered = append(delivered, row)
+		// What the previous router has left in the kernel may have come from an earlier user of the address, so an
+		// audit takes only the packets from shortly before this router's start onwards.
+		if flow.Audited && last.After(r.startedAt.Add(-collectInterval)) {
+			auditedRows = append(auditedRows, row)
 		}
 	}
 
 	audits := r.updateAuditsLocked(plan, ends, auditedFlows >= host.MaxDenials, now)
-	r.addClientsLocked(audits, delivered)
+	r.addClientsLocked(audits, auditedRows)
 	return full, nil
+}
+
+// withoutObsolete returns what remains of the earlier collections, given the kernel's current record of the flow.
+func (f namedFlow) withoutObsolete(current host.Denial, now time.Time) namedFlow {
+	if current.Packets < f.packets { // the kernel has reset its counter
+		return namedFlow{}
+	}
+
+	// The last row goes when the kernel forgets the flow. The rows for earlier names would stay for as long as the flow
+	// has packets, so each collection expires the oldest of them.
+	if len(f.rows) > 1 && now.Sub(f.rows[0].Last) > retention {
+		f.rows = f.rows[1:]
+	}
+	return f
 }
 
 func keyOf(flow host.Denial) host.Denial {

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	firstRandomPort = 32768 // the start of Linux's default range of ephemeral ports
-	firstRangePort  = 10000 // where the ranges of RTP and passive FTP usually start
+	firstEphemeralPort = 32768 // the start of Linux's default range of ephemeral ports
+	firstRangePort     = 10000 // where the ranges of RTP and passive FTP usually start
 )
 
 // ruleSuffixes has the protocols that a rule can name.
@@ -74,36 +74,46 @@ func (c *client) rules(key clientKey) (rules []string) {
 	return rules
 }
 
-// caveats describes where the suggested label admits more or less than what the audit has seen.
+// caveats returns the lines that `weft denied` prints beside the label weft.allow that it suggests for an audited
+// container. They tell where that label admits more or less than the audit has seen. self is this host's ID.
 func (a *audit) caveats(names directory.Directory, self string) (out []string) {
-	var leftOut, allPorts, random, absent, published, unseen, seenInstead, seen []string
+	var (
+		withoutRule    []string // clients for which the label has no rule
+		onAllPorts     []string // clients whose rule has all ports
+		onRandomPorts  []string // clients whose ports may differ next time
+		notRunning     []string // clients whose name no container has now
+		publishedRules []string // the rules for the source "published"
+		allConnections []string // those of the clients that have a rule
+		namesakes      []string // containers that have a client's name, but have not connected
+		seenOfSameName []string // the connections that were made under those names
+	)
 	for key, c := range a.clients {
 		switch {
 		case len(c.rules(key)) == 0:
-			leftOut = append(leftOut, key.source+" ("+key.protocol+")")
+			withoutRule = append(withoutRule, key.source+" ("+key.protocol+")")
 			continue
 		case len(c.ports) > maxClientPorts:
-			allPorts = append(allPorts, key.source)
-		// A single port below the ephemeral ones is usually fixed, as MongoDB's 27017 is.
-		case slices.Max(c.ports) >= firstRandomPort, slices.Max(c.ports) >= firstRangePort && len(c.ports) > 1:
-			random = append(random, key.source)
+			onAllPorts = append(onAllPorts, key.source)
+		case c.mayUseRandomPorts():
+			onRandomPorts = append(onRandomPorts, key.source)
 		}
 
 		connections := slices.Collect(maps.Values(c.connections))
-		seen = append(seen, connections...)
+		allConnections = append(allConnections, connections...)
 		if key.source == accessrule.Published {
-			published = append(published, c.rules(key)...)
+			publishedRules = append(publishedRules, c.rules(key)...)
 			continue
 		}
 
+		// A rule admits every container that has the name now.
 		admitted := names.Sources(key.source, a.subnets...).On(a.subnets).Workloads()
 		if len(admitted) == 0 {
-			absent = append(absent, key.source)
+			notRunning = append(notRunning, key.source)
 		}
 		for _, w := range admitted {
 			if !a.connected[w.Addr] {
-				unseen = append(unseen, fmt.Sprintf("%s (%v)", key.source, w.Addr))
-				seenInstead = append(seenInstead, connections...)
+				namesakes = append(namesakes, fmt.Sprintf("%s (%v)", key.source, w.Addr))
+				seenOfSameName = append(seenOfSameName, connections...)
 			}
 		}
 	}
@@ -121,19 +131,27 @@ func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 		}
 	}
 	if a.shared {
-		add("several containers have had this name, so split the label unless they are replicas", seen)
+		add("several containers have had this name, so split the label unless they are replicas", allConnections)
 	}
-	add("left out of the label, for lack of a name or a port", leftOut)
+	add("left out of the label, for lack of a name or a port", withoutRule)
 	add("replicas on other hosts have their own clients, so add the rules suggested there", elsewhere)
-	add("not running, and admitted again only under the same name", absent)
-	add("admitted through any port that any host publishes, now or later", published)
-	add("also admitted, although they have not connected", unseen)
-	if len(unseen) > 0 {
-		out[len(out)-1] += "; the audit saw only " + listFirstFew(seenInstead)
+	add("not running, and admitted again only under the same name", notRunning)
+	add("admitted through any port that any host publishes, now or later", publishedRules)
+	add("also admitted, although they have not connected", namesakes)
+	if len(namesakes) > 0 {
+		out[len(out)-1] += "; the audit saw only " + listFirstFew(seenOfSameName)
 	}
-	add("admitted to all ports, because they use many", allPorts)
-	add("admitted to high ports, which may be random, so allow the server's whole range if it has one", random)
+	add("admitted to all ports, because they use many", onAllPorts)
+	add("admitted to high ports, which may be random, so allow the server's whole range if it has one",
+		onRandomPorts)
 	return out
+}
+
+// mayUseRandomPorts reports whether the server may have chosen the ports that a client has connected to at random. A
+// single port below the ephemeral ones is usually fixed, as MongoDB's 27017 is.
+func (c *client) mayUseRandomPorts() bool {
+	highest := slices.Max(c.ports)
+	return highest >= firstEphemeralPort || (highest >= firstRangePort && len(c.ports) > 1)
 }
 
 // listFirstFew sorts items in place, and lists the first of the distinct ones.
