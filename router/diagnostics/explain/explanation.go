@@ -68,57 +68,87 @@ func (x *explanation) results() (out []doctor.Result) {
 	return out
 }
 
-// outcomeOf returns what becomes of the connection from the source with index i. It is zero for an address that the
-// source does not use for this target.
+// outcomeOf answers `weft doctor SOURCE TARGET:PORT` for the source with index i, in one address family. The result is
+// zero for an address that the source does not use for this target.
 func (x explanation) outcomeOf(i, family int) doctor.Result {
-	verdict := x.targetVerdict
-	origin := x.origins[i]
-	source := x.sources[i]
-	details := origin.verdict.sourceAt(i)
-	target := end{addr: x.Target, subnet: verdict.Subnet}
+	if failure, found := x.checkEnds(i, family); found {
+		return failure
+	}
 
-	// The cases first rule out missing information, then handle ends that are not ordinary workloads, and last apply
-	// the rules to ends that share a subnet.
-	switch {
-	case !verdict.Subnet.IsValid():
-		return fails("fails: no running container has that address", "weft containers")
-	case origin.err != nil && (family == ipv6 || origin.host.Record.Has(mesh.FeaturePolicy)):
-		// The source's host is needed only for IPv6, and if it may have network policies.
-		return origin.noAnswerResult(x.state)
-	case family == ipv6 && origin.verdict.lacksDetails && !source.outsideMesh:
-		return uncheckable("the source's host is down")
-	case family == ipv6 && !verdict.IPv6:
-		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md")
-	case family == ipv6 && !details.IPv6 && !source.outsideMesh:
-		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md")
-	case source.outsideMesh && (!verdict.Node || verdict.isNode(x.Target)):
-		return fails("is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
-			"see docs/expose.md")
-	case source.outsideMesh:
+	// Each end's host has reported how it treats the connection.
+	atTarget := x.targetVerdict
+	sourceHost := x.origins[i].host
+	atSource := x.origins[i].verdict.sourceAt(i)
+	source := x.sources[i]
+	target := end{addr: x.Target, subnet: atTarget.Subnet}
+
+	// Only a Kubernetes node forwards connections from outside the mesh to its pods.
+	if source.outsideMesh {
+		if !atTarget.Node || atTarget.isNode(x.Target) {
+			return fails(
+				"is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
+				"see docs/expose.md")
+		}
 		r := x.byRules(i, family)
 		r.Text += " (through a NodePort, load balancer or hostPort of this node; through another node, " +
 			"the source is that node)"
 		return r
-	case verdict.isNode(source.addr), verdict.isNode(x.Target) && origin.host.ID == x.targetHost.ID && !details.Client:
+	}
+
+	// A node and its workloads reach each other in any subnet. A WireGuard client of the node is no such workload.
+	fromOwnNode := atTarget.isNode(source.addr)
+	toOwnNode := atTarget.isNode(x.Target) && sourceHost.ID == x.targetHost.ID && !atSource.Client
+	if fromOwnNode || toOwnNode {
 		return ownNode
-	case target.sharesSubnetWith(source) && verdict.sourceAt(i).Refused:
+	}
+
+	switch {
+	case !target.sharesSubnetWith(source):
+		return x.acrossSubnets(i, target)
+	case atTarget.sourceAt(i).Refused:
 		return x.refusedBy(x.targetHost)
-	case target.sharesSubnetWith(source) && details.Refused:
-		return x.refusedBy(origin.host)
-	case target.sharesSubnetWith(source):
-		return x.byRules(i, family)
-	// the source uses its address on the target's network instead
-	case slices.ContainsFunc(x.sources, target.sharesSubnetWith):
+	case atSource.Refused:
+		return x.refusedBy(sourceHost)
+	}
+	return x.byRules(i, family)
+}
+
+// checkEnds returns the outcome if one end has no address in the family, or too little is known about the source.
+func (x explanation) checkEnds(i, family int) (failure doctor.Result, found bool) {
+	origin := x.origins[i]
+	isOnMesh := !x.sources[i].outsideMesh
+	needsSourceHost := family == ipv6 || origin.host.Record.Has(mesh.FeaturePolicy) // for its network policies
+
+	switch {
+	case !x.targetVerdict.Subnet.IsValid():
+		return fails("fails: no running container has that address", "weft containers"), true
+	case origin.err != nil && needsSourceHost:
+		return origin.noAnswerResult(x.state), true
+	case family != ipv6:
+	case isOnMesh && origin.verdict.lacksDetails:
+		return uncheckable("the source's host is down"), true
+	case !x.targetVerdict.IPv6:
+		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md"), true
+	case isOnMesh && !origin.verdict.sourceAt(i).IPv6:
+		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md"), true
+	}
+	return failure, false
+}
+
+// acrossSubnets returns the outcome for a source address that shares no subnet with the target.
+func (x explanation) acrossSubnets(i int, target end) doctor.Result {
+	// The source uses its address on the target's network instead, if it has one.
+	if slices.ContainsFunc(x.sources, target.sharesSubnetWith) {
 		return doctor.Result{}
 	}
 
-	// The ends share no subnet, so the result lists the networks of both. The target's name may also mean containers of
-	// other projects, which get their own results.
+	// List the networks of both ends. The target's name may also mean containers of other projects, which get their own
+	// results.
 	isOtherWorkload := func(t end) bool { return t.workloadID != x.targetID }
 	targets := append(slices.DeleteFunc(slices.Clone(x.targets), isOtherWorkload), target)
 	text := fmt.Sprintf("is denied: they are in different subnets: %s is on %s, and %s is on %s",
 		x.sourceArg, x.networksOf(x.sources), x.targetArg, x.networksOf(targets))
-	return fails(text, appendBridgeHint(x.joinHint(i), details.BridgeHint))
+	return fails(text, appendBridgeHint(x.joinHint(i), x.origins[i].verdict.sourceAt(i).BridgeHint))
 }
 
 // networksOf lists the networks of some ends.

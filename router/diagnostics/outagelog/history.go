@@ -21,7 +21,6 @@ import (
 
 	"weft/dns"
 	"weft/dns/directory"
-	"weft/internal/abridge"
 	"weft/internal/wait"
 	"weft/mesh"
 	"weft/peer"
@@ -45,13 +44,14 @@ type Logger struct {
 	outages      map[subject]*outage
 	budgets      [len(messages)]budget // by kind
 	fullReviewAt time.Time
-	// awaited has the replicas of hidden hosts, each with the time that it gets to start after its host's return.
-	awaited map[subject]time.Duration
+	// onHiddenHosts has the replicas that cannot be judged until their hosts return, each with the time that it then
+	// gets to start.
+	onHiddenHosts map[subject]time.Duration
 }
 
 // New returns a Logger. It starts no goroutines.
 func New(o Options) *Logger {
-	return &Logger{opts: o, outages: map[subject]*outage{}, awaited: map[subject]time.Duration{}}
+	return &Logger{opts: o, outages: map[subject]*outage{}, onHiddenHosts: map[subject]time.Duration{}}
 }
 
 // Run logs until ctx is canceled. What is already down when it starts is not logged.
@@ -81,47 +81,32 @@ func (l *Logger) Run(ctx context.Context) error {
 	return nil
 }
 
-// update begins the outages that a new table shows, and reviews those that may have changed.
+// update compares the mesh's name table with the last one. It begins an outage for whatever has vanished, and then
+// reviews the outages that may have changed, which decides whether they are logged.
 func (l *Logger) update(table *dns.Table, now time.Time) {
 	previous := cmp.Or(l.names.Table, table)
 	l.names = directory.Directory{Table: table, Networks: l.opts.Networks()}
 	state := l.opts.State()
 
-	// A replica that leaves DNS, for whatever reason, loses its healthy records.
 	added, removed := table.Diff(previous)
-	removed = slices.DeleteFunc(removed, func(r dns.Record) bool { return r.Down || r.ContainerID == "" })
-	lostByHost := map[string][]string{}
-	for w, name := range l.names.MainNames(removed) {
-		if dns.IsOneOffName(name) {
-			continue
-		}
-		replica := subject{kind: kindReplica, host: w.Host, container: w.ID, name: name, subnet: w.Subnet}
-		// This host cannot tell how the replicas of an absent host are doing: its own uplink may have failed.
-		if table.Host(w.Host).Hidden {
-			if !slices.ContainsFunc(l.replicasOf(name, w.Subnet), isServing) {
-				lostByHost[w.Host] = append(lostByHost[w.Host], l.serviceOf(replica))
-			}
-			l.awaited[replica] = 0
-			continue
-		}
-		l.beginForReplica(replica, now)
-	}
+	lostByHost := l.beginForRemoved(removed, now)
 
+	// A host is hidden, with all of its records, while it is absent.
 	hostsChanged := !table.SameHosts(previous)
 	if hostsChanged {
 		for _, h := range state.Hosts {
-			host := subject{kind: kindHost, host: h.ID.String()}
-			if h.Liveness == mesh.Failed && table.Host(host.host).Hidden && !previous.Host(host.host).Hidden {
-				services := slices.Compact(slices.Sorted(slices.Values(lostByHost[host.host])))
-				l.begin(host, host, now).services = abridge.List(services, 10, " and ")
+			id := h.ID.String()
+			if h.Liveness == mesh.Failed && table.Host(id).Hidden && !previous.Host(id).Hidden {
+				l.beginForHost(id, lostByHost[id], now)
 			}
 		}
 
-		// A replica may have failed while its host was hidden. If it has not, the review below ends its outage.
-		for replica, grace := range l.awaited {
+		// A replica may have failed while its host was hidden. Its outage counts from when it should be running again.
+		// If it is, the review ends the outage without a log line.
+		for replica, timeToStart := range l.onHiddenHosts {
 			if !table.Host(replica.host).Hidden {
-				l.beginForReplica(replica, now.Add(grace))
-				delete(l.awaited, replica)
+				l.beginForReplica(replica, now.Add(timeToStart))
+				delete(l.onHiddenHosts, replica)
 			}
 		}
 	}
@@ -132,6 +117,30 @@ func (l *Logger) update(table *dns.Table, now time.Time) {
 	for _, s := range l.dueSubjects(added, hostsChanged, now) {
 		l.review(s, state, now)
 	}
+}
+
+// beginForRemoved begins an outage for each replica whose healthy records have left the table, for whatever reason. It
+// postpones that for the replicas of a hidden host, and returns by host which services have no other replica.
+func (l *Logger) beginForRemoved(removed []dns.Record, now time.Time) map[string][]string {
+	removed = slices.DeleteFunc(removed, func(r dns.Record) bool { return r.Down || r.ContainerID == "" })
+	lostByHost := map[string][]string{}
+	for w, name := range l.names.MainNames(removed) {
+		if dns.IsOneOffName(name) {
+			continue
+		}
+		replica := subject{kind: kindReplica, host: w.Host, container: w.ID, name: name, subnet: w.Subnet}
+		if !l.names.Table.Host(w.Host).Hidden {
+			l.beginForReplica(replica, now)
+			continue
+		}
+
+		// This host cannot tell how the replicas of an absent host are doing: its own uplink may have failed.
+		if !slices.ContainsFunc(l.replicasOf(name, w.Subnet), isServing) {
+			lostByHost[w.Host] = append(lostByHost[w.Host], l.serviceOf(replica))
+		}
+		l.onHiddenHosts[replica] = 0 // it was healthy until then, so it needs no time to start
+	}
+	return lostByHost
 }
 
 // dueSubjects returns the subjects to review, with hosts first, because they are the cause of what follows. There may

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"weft/dns/directory"
+	"weft/internal/abridge"
 	"weft/mesh"
 	"weft/peer"
 )
@@ -44,6 +45,15 @@ var messages = [...]struct {
 	kindService: {slog.LevelWarn, "services", "service has no healthy replica", "service has a healthy replica again"},
 }
 
+// condition is how a subject is doing.
+type condition int
+
+const (
+	up condition = iota
+	down
+	gone // it has been removed, or its host was stopped or cannot be reached
+)
+
 // subject is a host, a replica or a service. A host has no name and subnet, and a service no host and container.
 type subject struct {
 	kind            int
@@ -58,15 +68,16 @@ type outage struct {
 	since    time.Time     // zero once it has ended
 	delay    time.Duration // how long it must last to count
 	services string        // those that have lost their last reachable replica with a host
-	due      bool          // it deserves a warning, which the limiter may refuse
-	warned   bool
+	counts   bool          // it deserves a warning, which the limiter may refuse
+	warned   bool          // its beginning has been logged
 	warnings *rate.Limiter
 	unlogged int // the outages since the last warning that the limiter has refused
 }
 
 func (o *outage) isUndecided() bool { return !o.warned && !o.since.IsZero() }
 
-// begin notes that a subject may be down. review decides whether it is.
+// begin notes that a subject may be down because of cause, which may be the subject itself.
+// review decides whether it is.
 func (l *Logger) begin(s, cause subject, now time.Time) *outage {
 	o := l.outages[s]
 	if o == nil {
@@ -79,16 +90,26 @@ func (l *Logger) begin(s, cause subject, now time.Time) *outage {
 	return o
 }
 
+// beginForHost notes that a host may be down, and which services have lost their last replica with it.
+func (l *Logger) beginForHost(id string, lostServices []string, now time.Time) {
+	host := subject{kind: kindHost, host: id}
+	slices.Sort(lostServices)
+	l.begin(host, host, now).services = abridge.List(slices.Compact(lostServices), 10, " and ")
+}
+
 // beginForReplica notes that a replica may be down, and its service with it.
 func (l *Logger) beginForReplica(replica subject, since time.Time) {
 	l.begin(replica, replica, since)
 	l.begin(subject{kind: kindService, name: replica.name, subnet: replica.subnet}, replica, since)
 }
 
-// review logs the beginning or the end of an outage when that is due, and forgets an old one.
+// review advances the outage of a subject. An outage is a suspicion until it counts, because a planned stop begins in
+// the same way. Its beginning is then logged, unless the subject flaps too often. It ends when the subject is up, which
+// is logged if the beginning was, or silently when the subject is gone for good.
 func (l *Logger) review(s subject, state *mesh.State, now time.Time) {
 	o := l.outages[s]
 	if o.since.IsZero() {
+		// The outage has ended, and is kept only until its limiter has recovered.
 		if o.warnings.TokensAt(now) >= flapBurst {
 			delete(l.outages, s)
 		}
@@ -98,44 +119,62 @@ func (l *Logger) review(s subject, state *mesh.State, now time.Time) {
 	id, _ := peer.ParseID(o.cause.host) // the table has only valid IDs
 	host, _ := state.Host(id)
 	replicas := l.replicasOf(s.name, s.subnet)
-	up, down := l.judge(s, o.cause, host, replicas)
+	current := l.judge(s, o.cause, host, replicas)
 	lasted := now.Sub(o.since)
+	l.allowForStart(s, o, host, replicas)
 
-	// If the cause has been removed, the service waits for the first health check of its successor, which may
-	// crash too.
-	_, causeIsDown := l.judge(o.cause, o.cause, host, replicas)
-	if i := slices.IndexFunc(replicas, isUnhealthy); i >= 0 && s.kind == kindService && !causeIsDown {
-		o.cause.host, o.cause.container, o.delay = replicas[i].Host, replicas[i].ID, startDelay
+	if o.countsNow(s, current, lasted) {
+		o.counts = true
+		if !o.warned && o.warnings.AllowN(now, 1) {
+			l.logBeginning(s, o, state, host, replicas)
+			o.warned, o.unlogged = true, 0
+		}
 	}
 
-	// The replica has stopped just before its host, as at a shutdown. After a boot, it needs time to start.
-	if s.kind == kindReplica && !o.warned && l.names.Table.Host(s.host).Hidden {
-		l.awaited[s] = startDelay
-	}
-
-	// A replica that returns was not being removed, so even its short outages are logged. A service also has those when
-	// its only replica is replaced.
-	isLong := s.kind == kindHost || lasted >= o.delay
-	flapped := up && s.kind == kindReplica && lasted > 0
-	isDue := flapped || (down && isLong)
-	o.due = o.due || isDue
-	if isDue && !o.warned && o.warnings.AllowN(now, 1) {
-		l.logBeginning(s, o, state, host, replicas)
-		o.warned, o.unlogged = true, 0
-	}
-
-	// A container may be restarting or be replaced, and a host or service may return after its removal for a repair.
-	mayReturn := lasted < stopDelay || (s.kind != kindReplica && o.warned && lasted < maxOutage)
 	switch {
-	case up && o.warned:
+	case current == down, current == gone && o.mayReturn(s, lasted):
+		return
+	case current == up && o.warned:
 		attrs := append(l.describe(s, host, replicas), "dur", lasted.Round(time.Second))
 		l.budgets[s.kind].log(l.opts.Log, slog.LevelInfo, messages[s.kind].up, attrs)
-	case up && o.due:
+	case current == up && o.counts:
 		o.unlogged++
-	case down, !up && mayReturn:
-		return
 	}
-	o.since, o.due, o.warned = time.Time{}, false, false
+	o.since, o.counts, o.warned = time.Time{}, false, false
+}
+
+// allowForStart gives a subject more time if it waits for a container to start. host is that of the outage's cause.
+func (l *Logger) allowForStart(s subject, o *outage, host mesh.Host, replicas []directory.Workload) {
+	switch s.kind {
+	case kindService:
+		// If the cause has been removed, the service waits for the first health check of its successor, which may
+		// crash too.
+		i := slices.IndexFunc(replicas, isUnhealthy)
+		if i >= 0 && l.judge(o.cause, o.cause, host, replicas) != down {
+			o.cause.host, o.cause.container, o.delay = replicas[i].Host, replicas[i].ID, startDelay
+		}
+	case kindReplica:
+		// The replica has stopped just before its host, as at a shutdown. After a boot, it needs time to start.
+		if !o.warned && l.names.Table.Host(s.host).Hidden {
+			l.onHiddenHosts[s] = startDelay
+		}
+	}
+}
+
+// countsNow reports whether the subject's current condition shows that the outage is no planned stop.
+func (o *outage) countsNow(s subject, current condition, lasted time.Duration) bool {
+	if current == down {
+		return s.kind == kindHost || lasted >= o.delay
+	}
+	// A replica that returns was not being removed, so even a short outage counts. That does not hold for a service,
+	// which also returns when its only replica is replaced.
+	return current == up && s.kind == kindReplica && lasted > 0
+}
+
+// mayReturn reports whether to keep waiting for a subject that is gone. A container may be restarting or be replaced,
+// and a host or service may return after its removal for a repair.
+func (o *outage) mayReturn(s subject, lasted time.Duration) bool {
+	return lasted < stopDelay || (s.kind != kindReplica && o.warned && lasted < maxOutage)
 }
 
 // logBeginning logs that a subject is down. host is that of the outage's cause.
@@ -159,11 +198,11 @@ func (l *Logger) logBeginning(s subject, o *outage, state *mesh.State, host mesh
 	l.budgets[s.kind].log(l.opts.Log, messages[s.kind].level, message, attrs)
 }
 
-// judge reports whether a subject is up or down. It is neither if it has been removed, or its host was stopped.
-func (l *Logger) judge(s, cause subject, host mesh.Host, replicas []directory.Workload) (up, down bool) {
+// judge returns the condition of a subject. host is that of cause, and replicas are those of the subject's service.
+func (l *Logger) judge(s, cause subject, host mesh.Host, replicas []directory.Workload) condition {
 	hostRuns := (host.Self || host.Liveness == mesh.Alive) && !l.names.Table.Host(cause.host).Hidden
 	if s.kind == kindHost {
-		return hostRuns, host.Liveness == mesh.Failed
+		return conditionOf(hostRuns, host.Liveness == mesh.Failed)
 	}
 
 	var replica directory.Workload
@@ -176,14 +215,22 @@ func (l *Logger) judge(s, cause subject, host mesh.Host, replicas []directory.Wo
 	// The line about a failed host covers its replicas.
 	causeIsDown := isUnhealthy(replica) || (hostRuns && l.opts.Stopped(host.ID, cause.container))
 	if s.kind == kindReplica {
-		return isServing(replica), causeIsDown && !isServing(replica)
+		return conditionOf(isServing(replica), causeIsDown)
 	}
 
-	if slices.ContainsFunc(replicas, isServing) {
-		return true, false
-	}
 	// The last healthy replica may be gone, and its successor never become healthy.
-	return false, causeIsDown || slices.ContainsFunc(replicas, isUnhealthy)
+	hasFailed := causeIsDown || slices.ContainsFunc(replicas, isUnhealthy)
+	return conditionOf(slices.ContainsFunc(replicas, isServing), hasFailed)
+}
+
+func conditionOf(works, hasFailed bool) condition {
+	switch {
+	case works:
+		return up
+	case hasFailed:
+		return down
+	}
+	return gone
 }
 
 func isServing(w directory.Workload) bool {
