@@ -82,7 +82,7 @@ func (ex *Explainer) explain(ctx context.Context, source, target string) ([]doct
 
 	p := ex.opts.Guard.Plan()
 	st := ex.opts.State()
-	notes := doctor.At(hostArgument(st, ex.opts.Self), ex.namesOutsideMesh(ctx, c))
+	notes := ex.namesOutsideMesh(ctx, c)
 	if c.sources, err = ex.sourceEnds(ctx, p, st, c.sourceArg); err != nil {
 		return nil, ex.withBridgeHint(ctx, p, c, withNotes(err, notes))
 	}
@@ -93,7 +93,8 @@ func (ex *Explainer) explain(ctx context.Context, source, target string) ([]doct
 		return nil, ex.withBridgeHint(ctx, p, c, withNotes(err, notes))
 	}
 	// The notes come last, because scripts take the first result for the verdict.
-	return append(out, notes...), nil
+	// The results that name no other host are about this one.
+	return doctor.At(hostArgument(st, ex.opts.Self), append(out, notes...)), nil
 }
 
 // withNotes adds what else is known about the names to the error that one of them is not on the mesh.
@@ -115,7 +116,7 @@ func (ex *Explainer) explainTargets(
 	// A stopped service has no addresses, or only a namesake's. Saying that it is stopped is more useful than the
 	// error.
 	if stopped := ex.explainStopped(p, c, targets); stopped != nil {
-		return doctor.At(hostArgument(st, ex.opts.Self), stopped), nil
+		return stopped, nil
 	}
 	if err != nil {
 		return nil, err
@@ -128,7 +129,7 @@ func (ex *Explainer) explainTargets(
 			text := fmt.Sprintf("%s resolves %s to %v, which is none of the mesh's addresses of that name, so nothing "+
 				"is checked; to check one of those, give NAME.NETWORK or the address",
 				c.sourceArg, c.targetArg, answers[0])
-			return []doctor.Result{{Host: hostArgument(st, ex.opts.Self), Check: "access", OK: true, Text: text}}, nil
+			return []doctor.Result{accessRemark(text)}, nil
 		}
 	}
 
@@ -140,11 +141,11 @@ func (ex *Explainer) explainTargets(
 		targets = shared
 	}
 
-	out := doctor.At(hostArgument(st, ex.opts.Self), slices.Concat(
+	out := slices.Concat(
 		ambiguityNote(c.sourceArg, c.sources),
 		unconnectedNote(c.sources, targets),
 		ambiguityNote(c.targetArg, targets),
-	))
+	)
 	return append(out, ex.explainEach(ctx, p, st, c, targets, func(*connection, int) {})...), nil
 }
 
@@ -156,7 +157,7 @@ func (ex *Explainer) explainEach(
 	if n := max(len(c.sources), len(targets)); n > maxExplained {
 		text := fmt.Sprintf("only the first %d of %d addresses are checked; give an address to check another",
 			maxExplained, n)
-		out = append(out, doctor.Result{Host: hostArgument(st, ex.opts.Self), Check: "access", OK: true, Text: text})
+		out = append(out, accessRemark(text))
 		c.sources, targets = c.sources[:min(len(c.sources), maxExplained)], targets[:min(len(targets), maxExplained)]
 	}
 
