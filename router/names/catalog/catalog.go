@@ -14,7 +14,8 @@
 //
 // Responses are a pure function of a [State] and the DNS records. [Catalog.Invalidate] marks both as stale, and the
 // next request reads them again, so a catalog without clients costs nothing. One counter, which starts at the clock and
-// advances when either differs, is the index of all blocking queries.
+// advances when either differs, is the index of all blocking queries. One for a single service goes on waiting while
+// its response stays the same.
 package catalog
 
 import (
@@ -25,6 +26,7 @@ import (
 	"net/http"
 	"net/netip"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -93,11 +95,11 @@ type Catalog struct {
 	blockedQueries    atomic.Int64
 	requests, refused atomic.Uint64
 
-	mu       sync.Mutex // guards the fields below
-	index    uint64
-	state    State
-	dnsTable *dns.Table       // as of state
-	views    map[string]*view // of state, by the client's subnets
+	mu        sync.Mutex // guards the fields below
+	index     uint64
+	state     State
+	directory directory.Directory // as of state
+	views     map[string]*view    // of state, by the client's subnets
 }
 
 // New returns a catalog. It starts nothing.
@@ -135,19 +137,22 @@ func (c *Catalog) currentView(subnets []netip.Prefix) (uint64, *view) {
 	defer c.mu.Unlock()
 
 	if c.stale.Swap(false) {
-		state, names := c.opts.State(), c.opts.Directory().Table
+		state, names := c.opts.State(), c.opts.Directory()
 		// Most invalidations change nothing. The index must then stay, or every blocking query would return.
-		if !reflect.DeepEqual(state, c.state) || !sameRecords(c.dnsTable, names) {
+		sameNames := sameRecords(c.directory.Table, names.Table) &&
+			slices.Equal(c.directory.Networks.All(), names.Networks.All())
+		if !sameNames || !reflect.DeepEqual(state, c.state) {
 			c.state, c.index = state, c.index+1
 			clear(c.views)
 		}
-		c.dnsTable = names
+		c.directory = names
 	}
 
 	// Clients in the same subnets share a view.
 	key := fmt.Sprint(subnets)
 	if c.views[key] == nil {
 		c.views[key] = newView(c.state, subnets)
+		c.views[key].directory = c.directory
 	}
 	return c.index, c.views[key]
 }

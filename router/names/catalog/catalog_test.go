@@ -236,6 +236,24 @@ func TestBlockingQueries(t *testing.T) {
 	})
 }
 
+func TestUnrelatedChangeEndsNoServiceQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		list := f.watch(t, inShop, "catalog/services?")
+		health, entries := f.watch(t, inShop, "health/service/other?"), f.watch(t, inShop, "catalog/service/other?")
+		f.change(func() { f.apiState = report.ReplicaUnhealthy })
+		if len(health)+len(entries) > 0 || len(list) == 0 {
+			t.Fatalf("%d queries for another service and %d for the list have ended, want 0 and 1",
+				len(health)+len(entries), len(list))
+		}
+
+		// With an older index, the client's next query would not block.
+		if got, want := (<-health).Header().Get("X-Consul-Index"), (<-list).Header().Get("X-Consul-Index"); got != want {
+			t.Errorf("the index after the wait time is %s, want %s", got, want)
+		}
+	})
+}
+
 func TestWatcherLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"reflect"
 	"slices"
 	"strconv"
 	"time"
@@ -87,10 +88,10 @@ func (c *Catalog) newRoutes() *http.ServeMux {
 
 	route("catalog/services", func(v *view, _ string, _ query) any { return v.listedTags })
 	route("catalog/service/{name}", func(v *view, name string, q query) any {
-		return catalogEntries(v.findInstances(c.opts.Directory(), name, q))
+		return catalogEntries(v.findInstances(name, q))
 	})
 	route("health/service/{name}", func(v *view, name string, q query) any {
-		return healthEntries(v.findInstances(c.opts.Directory(), name, q))
+		return healthEntries(v.findInstances(name, q))
 	})
 
 	// The load balancer Fabio always watches its keys, and would log an error every second, so it is told that there
@@ -140,7 +141,13 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, compute bodyFu
 	client, _ := netip.ParseAddrPort(r.RemoteAddr)
 	// The server's write timeout would end a blocking query, so extend it for the wait and restart it afterwards.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(q.waitTime + writeTimeout))
-	index, v, err := c.awaitView(r.Context(), client, q)
+	name := r.PathValue("name")
+	// The index covers the whole catalog, so most changes do not concern a query for one service. Other queries end at
+	// every change, because clients watch the lists to learn when to read the services again.
+	concernsQuery := func(before, after *view) bool {
+		return name == "" || !reflect.DeepEqual(compute(before, name, q), compute(after, name, q))
+	}
+	index, v, err := c.awaitView(r.Context(), client, q, concernsQuery)
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err != nil {
 		c.writeError(w, err)
@@ -154,7 +161,7 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, compute bodyFu
 	h.Set("X-Consul-KnownLeader", "true")
 	h.Set("X-Consul-LastContact", "0")
 
-	body := compute(v, r.PathValue("name"), q)
+	body := compute(v, name, q)
 	if body == nil {
 		w.WriteHeader(http.StatusNotFound)
 		return
@@ -163,9 +170,11 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, compute bodyFu
 }
 
 // awaitView returns the catalog's index and the client's view. If the client already knows that index, it first blocks
-// until the index changes or the wait time ends, as Consul's blocking queries do. Waiting for a greater index would
-// leave a client stale if the index goes back, as it may when the router restarts.
-func (c *Catalog) awaitView(ctx context.Context, client netip.AddrPort, q query) (uint64, *view, error) {
+// until a change concerns the query or the wait time ends, as Consul's blocking queries do. Waiting for a greater index
+// would leave a client stale if the index goes back, as it may when the router restarts.
+func (c *Catalog) awaitView(
+	ctx context.Context, client netip.AddrPort, q query, concernsQuery func(before, after *view) bool,
+) (uint64, *view, error) {
 	// The client's subnets decide what it may see, and only local containers have any.
 	subnets := c.opts.Subnets(client.Addr())
 	if len(subnets) == 0 {
@@ -198,18 +207,23 @@ func (c *Catalog) awaitView(ctx context.Context, client netip.AddrPort, q query)
 
 	ctx, cancel := context.WithTimeout(ctx, q.waitTime)
 	defer cancel()
-	for index == q.knownIndex && ctx.Err() == nil {
+	// The client may join or leave a network while it waits.
+	hasMoved := func() bool { return !slices.Equal(subnets, c.opts.Subnets(client.Addr())) }
+	for ctx.Err() == nil && !hasMoved() {
 		select {
 		case <-changed:
 			changed = c.changed.Next()
-			index, v = c.currentView(subnets)
+			before := v
+			if index, v = c.currentView(subnets); v != before && concernsQuery(before, v) {
+				cancel()
+			}
 		case <-ctx.Done():
 		}
 	}
 
-	// The client may have joined or left a network while it waited. Start over, without blocking.
-	if !slices.Equal(subnets, c.opts.Subnets(client.Addr())) {
-		return c.awaitView(ctx, client, query{})
+	if hasMoved() {
+		// Start over, without blocking.
+		return c.awaitView(ctx, client, query{}, nil)
 	}
 	return index, v, nil
 }

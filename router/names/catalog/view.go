@@ -21,7 +21,8 @@ const (
 
 // view is the catalog for clients in one set of subnets. It is immutable.
 type view struct {
-	subnets []netip.Prefix
+	subnets   []netip.Prefix
+	directory directory.Directory // as of the same index
 	// instancesByName has an element for each network of a replica, by every name. The preferred network comes first.
 	instancesByName map[string][]instance
 	listedTags      map[string][]string // the tags of the main services, and of those with Traefik labels
@@ -227,13 +228,13 @@ func firstPerReplica(instances []instance) (out []instance) {
 
 // instancesNamed returns the instances of a catalog entry, or of what the directory takes the name for: NAME.NETWORK,
 // the target of a CNAME record, a wildcard or tasks.NAME.
-func (v *view) instancesNamed(d directory.Directory, name string) []instance {
+func (v *view) instancesNamed(name string) []instance {
 	instances := v.instancesByName[strings.ToLower(name)]
 	if len(instances) > 0 {
 		return firstPerReplica(instances)
 	}
 
-	for _, s := range d.Find(name, v.subnets...).Services {
+	for _, s := range v.directory.Find(name, v.subnets...).Services {
 		for _, i := range v.instancesByName[serviceName(s.Canonical)] {
 			if i.subnet == s.Subnet {
 				i.serviceName = s.Name
@@ -245,8 +246,8 @@ func (v *view) instancesNamed(d directory.Directory, name string) []instance {
 }
 
 // findInstances returns the instances of a service that have all tags of a query, and are passing if it demands that.
-func (v *view) findInstances(d directory.Directory, name string, q query) []instance {
-	found := slices.DeleteFunc(v.instancesNamed(d, name), func(i instance) bool {
+func (v *view) findInstances(name string, q query) []instance {
+	found := slices.DeleteFunc(v.instancesNamed(name), func(i instance) bool {
 		return slices.ContainsFunc(q.tags, func(tag string) bool {
 			return !slices.ContainsFunc(i.tags, func(has string) bool { return strings.EqualFold(has, tag) })
 		})
@@ -254,7 +255,7 @@ func (v *view) findInstances(d directory.Directory, name string, q query) []inst
 
 	// consul-template reads web.shop as the service shop with the tag web.
 	if len(found) == 0 && len(q.tags) == 1 {
-		found = v.instancesNamed(d, q.tags[0]+"."+name)
+		found = v.instancesNamed(q.tags[0] + "." + name)
 	}
 	return slices.DeleteFunc(found, func(i instance) bool { return q.onlyPassing && i.status != passing })
 }
