@@ -258,6 +258,13 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 	// The closure closes the current file, which changes when the log is rotated.
 	defer func() { file.Close() }()
 
+	// With --since, a line without a timestamp depends on the earlier ones, so all are read.
+	if flags.tail >= 0 && flags.since.IsZero() {
+		if err := seekBeforeTail(file, flags.tail); err != nil {
+			return err
+		}
+	}
+
 	out := bufio.NewWriter(to)
 	var tailLines []string // buffer for --tail
 	sinceReached := flags.since.IsZero()
@@ -305,6 +312,23 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 		}
 		file = reopenIfRotated(file, path)
 	}
+}
+
+// seekBeforeTail moves to an offset shortly before the last lines of a file.
+func seekBeforeTail(file *os.File, lines int) error {
+	offset, err := file.Seek(0, io.SeekEnd)
+	block := make([]byte, 32<<10)
+	// One more line is counted than is wanted, because the first may be incomplete.
+	for err == nil && offset > 0 && lines >= 0 {
+		block = block[:min(offset, int64(len(block)))]
+		offset -= int64(len(block))
+		_, err = file.ReadAt(block, offset)
+		lines -= bytes.Count(block, []byte("\n"))
+	}
+	if err == nil {
+		_, err = file.Seek(offset, io.SeekStart)
+	}
+	return err
 }
 
 // reopenIfRotated returns the new file at path if the log has been rotated, and file otherwise.
