@@ -15,8 +15,9 @@ type ExposeRequest struct {
 	Import     []string `json:"import,omitempty"`     // to hide: NAME or NAME:PORT[/udp] is enough
 	// ProxyProtocol is the PROXY protocol header that the ports in Publish send: "v1", "v2" or "" for none.
 	ProxyProtocol string `json:"proxy_protocol,omitempty"`
-	// PrivateSource makes the backends of the ports in Publish see even public clients as a private address.
-	PrivateSource bool `json:"private_source,omitempty"`
+	// PrivateSource makes the backends of the ports in Publish see even public clients as a private address. Nil
+	// means false, except that a stored port with the same backend keeps its setting.
+	PrivateSource *bool `json:"private_source,omitempty"`
 	// LoopbackSource makes the ports in Import reach a server on loopback from there, so that it sees localhost. Nil
 	// means false, except that a stored import keeps its setting.
 	LoopbackSource *bool `json:"loopback_source,omitempty"`
