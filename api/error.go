@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 
+	"weft/internal/abridge"
 	"weft/internal/hint"
 )
 
@@ -60,7 +61,7 @@ func (e *Error) Status() int {
 	return cmp.Or(e.HTTPStatus, http.StatusInternalServerError)
 }
 
-// Describe formats an error and its hints as one line. It returns "" for nil.
+// Describe formats an error and its hints as one line of bounded length. It returns "" for nil.
 func Describe(err error) string {
 	if err == nil {
 		return ""
@@ -69,5 +70,5 @@ func Describe(err error) string {
 	if hints := hint.All(err); len(hints) > 0 {
 		text += "; try: " + strings.Join(hints, "; ")
 	}
-	return text
+	return abridge.Message(text)
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"weft/internal/abridge"
 	"weft/internal/hint"
 )
 
@@ -37,7 +38,7 @@ func serveHandler(h Handler, w http.ResponseWriter, r *http.Request, log *slog.L
 	w.Header().Set("Content-Security-Policy", contentPolicy)
 	w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
 
-	body, err := readBody(w, r)
+	body, err := readBody(r)
 	var result any
 	if err == nil {
 		result, err = callHandler(h, &Request{httpRequest: r, body: body}, log)
@@ -150,7 +151,7 @@ func encodeResult(result any, err error) (code int, contentType string, body []b
 		code = http.StatusInternalServerError
 	}
 
-	resp := errorBody{Error: err.Error(), Code: CodeOf(err), Hint: hint.First(err)}
+	resp := errorBody{Error: abridge.Message(err.Error()), Code: CodeOf(err), Hint: abridge.Message(hint.First(err))}
 	body, _ = json.Marshal(resp) // only strings: cannot fail
 	return code, "application/json", append(body, '\n')
 }

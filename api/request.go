@@ -7,11 +7,18 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 )
 
-// MaxBody is the maximum size of a request body, in bytes.
-const MaxBody = 1 << 20
+const (
+	// MaxBody is the maximum size of a request body, in bytes.
+	MaxBody = 1 << 20
+	// maxDiscarded is how much of a larger body is read, so that its sender gets to see the refusal.
+	maxDiscarded = 256 << 20
+	// maxListLen is the maximum length of a list or map in a request, unless its field has the tag `list:"long"`.
+	maxListLen = 1024
+)
 
 // Request is an HTTP request as passed to a [Handler].
 type Request struct {
@@ -29,7 +36,7 @@ func (r *Request) Query(name string) string { return r.httpRequest.URL.Query().G
 func (r *Request) QueryAll(name string) []string { return r.httpRequest.URL.Query()[name] }
 
 // DecodeJSON decodes the request body into into. It rejects an empty body, trailing data and unknown fields, so that a
-// misspelled option is not silently ignored. Its errors have status 400.
+// misspelled option is not silently ignored, and lists that are too long. Its errors have status 400.
 func (r *Request) DecodeJSON(into any) error {
 	if len(bytes.TrimSpace(r.body)) == 0 {
 		return BadRequest("", "request body is empty; expected a JSON object")
@@ -46,6 +53,22 @@ func (r *Request) DecodeJSON(into any) error {
 	if err != nil {
 		return &Error{HTTPStatus: http.StatusBadRequest, Err: fmt.Errorf("parse request body: %w", err)}
 	}
+	return checkListLengths(reflect.ValueOf(into).Elem())
+}
+
+// checkListLengths refuses a request with an overlong list, because handlers do work for each item or pair of items.
+func checkListLengths(request reflect.Value) error {
+	if request.Kind() != reflect.Struct {
+		return nil
+	}
+
+	for field, value := range request.Fields() {
+		isList := value.Kind() == reflect.Slice || value.Kind() == reflect.Map
+		if isList && value.Len() > maxListLen && field.Tag.Get("list") != "long" {
+			return BadRequest("pass fewer at a time", "the list %q has %d items, but the limit is %d",
+				strings.ToLower(field.Name), value.Len(), maxListLen)
+		}
+	}
 	return nil
 }
 
@@ -56,13 +79,15 @@ func (r *Request) WantsJSON() bool {
 
 // readBody reads the entire body before the handler runs. net/http detects a disconnect only after the body has
 // been read, so a handler that ignored it would never be canceled.
-func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
+func readBody(r *http.Request) ([]byte, error) {
 	if r.Body == nil || r.ContentLength == 0 {
 		return nil, nil
 	}
 
-	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxBody))
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+	b, err := io.ReadAll(io.LimitReader(r.Body, MaxBody+1))
+	if len(b) > MaxBody {
+		// Most clients read no response until they have sent the whole request.
+		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
 		return nil, &Error{
 			HTTPStatus: http.StatusRequestEntityTooLarge,
 			Msg:        fmt.Sprintf("request body is larger than %d bytes", MaxBody),

@@ -165,6 +165,30 @@ func TestErrors(t *testing.T) {
 	}
 }
 
+func TestOversizedInputIsRefused(t *testing.T) {
+	_, socket := start(t, Options{Routes: routes()})
+	post := func(in any) error { return NewClient(socket).Do(t.Context(), "POST", "/connect", in, nil) }
+
+	if err := post(body{Targets: make([]string, maxListLen)}); err != nil {
+		t.Errorf("a list at the limit: %v", err)
+	}
+	if err := post(body{Targets: make([]string, maxListLen+1)}); !strings.Contains(Describe(err), "limit is 1024") {
+		t.Errorf("a list over the limit: %v", err)
+	}
+
+	err := post(map[string]int{strings.Repeat("é", 450_000) + "END": 1})
+	if text := fmt.Sprint(err); len(text) > 1000 || !strings.HasPrefix(text, "parse request") ||
+		!strings.HasSuffix(text, `END"`) || strings.ContainsRune(text, '\uFFFD') {
+		t.Errorf("an error that quotes 900 kB has %d bytes: %.2000s", len(text), text)
+	}
+
+	// This client reads only after it has sent everything, and fails if it cannot.
+	header := fmt.Sprintf("POST /connect HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n", 8*MaxBody)
+	if got := exchange(t, "unix", socket, header+strings.Repeat(" ", 8*MaxBody)); !strings.HasPrefix(got, "HTTP/1.1 413 ") {
+		t.Errorf("a body of 8 MiB: want status 413, got %q", got)
+	}
+}
+
 func TestTrailingBodyIsRefused(t *testing.T) {
 	_, socket := start(t, Options{Routes: routes()})
 	got := exchange(t, "unix", socket, "POST /connect HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 4\r\n\r\n{}{}")

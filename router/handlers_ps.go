@@ -19,10 +19,10 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 		return report.RenderContainers(all), nil
 	}
 
-	named := q.QueryAll("container")
+	named, strict := q.QueryAll("container"), q.Query("strict") == "true"
 	rows := h.containers.Report(named)
 	for _, name := range named {
-		if q.Query("strict") == "true" && len(h.containers.Report([]string{name})) == 0 {
+		if strict && len(h.containers.Report([]string{name})) == 0 {
 			return nil, &api.Error{
 				Msg:        name + " is not attached here",
 				HintText:   "`weft containers` lists the containers of all hosts",

@@ -8,11 +8,11 @@ import (
 // ExposeRequest is the body of POST /expose and POST /hide. If Publish and Import are empty, it applies to the host
 // itself.
 type ExposeRequest struct {
-	Addrs      []string `json:"addrs"`                // in the syntax of weft attach, or net:NETWORK
-	Name       string   `json:"name,omitempty"`       // empty: unchanged
-	Masquerade *bool    `json:"masquerade,omitempty"` // nil: unchanged
-	Publish    []string `json:"publish,omitempty"`    // to hide: [ADDRESS:]PORT[/udp] is enough
-	Import     []string `json:"import,omitempty"`     // to hide: NAME or NAME:PORT[/udp] is enough
+	Addrs      []string `json:"addrs"`                         // in the syntax of weft attach, or net:NETWORK
+	Name       string   `json:"name,omitempty"`                // empty: unchanged
+	Masquerade *bool    `json:"masquerade,omitempty"`          // nil: unchanged
+	Publish    []string `json:"publish,omitempty" list:"long"` // to hide: [ADDRESS:]PORT[/udp] is enough
+	Import     []string `json:"import,omitempty"`              // to hide: NAME or NAME:PORT[/udp] is enough
 	// ProxyProtocol is the PROXY protocol header that the ports in Publish send: "v1", "v2" or "" for none.
 	ProxyProtocol string `json:"proxy_protocol,omitempty"`
 	// PrivateSource makes the backends of the ports in Publish see even public clients as a private address. Nil

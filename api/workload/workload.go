@@ -55,8 +55,8 @@ type Request struct {
 	MAC      string   `json:"mac,omitempty"`
 	Internal bool     `json:"internal,omitempty"` // no default route, even in node mode
 	// Labels mean what they mean on a Docker container. See [Request.AddLabels].
-	Labels map[string]string `json:"labels,omitempty"`
-	Ports  []Port            `json:"ports,omitempty"` // exposed ports, in ascending order
+	Labels map[string]string `json:"labels,omitempty" list:"long"`
+	Ports  []Port            `json:"ports,omitempty" list:"long"` // exposed ports, in ascending order
 	// UID identifies a workload that outlives its container ID, as a pod outlives its sandbox.
 	UID string `json:"uid,omitempty"`
 	// NoPod is set if Name only looks like the POD.NAMESPACE of a Kubernetes pod.

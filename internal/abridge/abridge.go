@@ -22,3 +22,16 @@ func Text(s string) string {
 	}
 	return s
 }
+
+// maxMessage is several times the length of weft's longest message, in bytes.
+const maxMessage = 4000
+
+// Message bounds a message that may quote any amount of input. It cuts the middle, because the reason and the advice
+// follow the quotation.
+func Message(s string) string {
+	if len(s) <= maxMessage {
+		return s
+	}
+	const kept = 400 // at each end
+	return strings.ToValidUTF8(fmt.Sprintf("%s[… %d bytes …]%s", s[:kept], len(s)-2*kept, s[len(s)-kept:]), "")
+}
