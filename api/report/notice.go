@@ -3,6 +3,7 @@ package report
 import (
 	"strings"
 
+	"weft/internal/abridge"
 	"weft/internal/hint"
 )
 
@@ -102,9 +103,23 @@ func NewNotices(code NoticeCode, hint string, messages ...string) (out []Notice)
 	return out
 }
 
-// AddNotices adds notices to NoticeDetails, and their text to Notices.
+// maxNoticesPerCode keeps a mistake that thousands of labels or ports share from burying the other notices.
+const maxNoticesPerCode = 50
+
+// AddNotices adds notices to NoticeDetails, and their text to Notices. It bounds their length, and their number for
+// each code.
 func (r *Router) AddNotices(notices ...Notice) {
+	count := map[NoticeCode]int{}
 	for _, n := range notices {
+		count[n.Code]++
+		if count[n.Code] > maxNoticesPerCode {
+			continue
+		}
+		if count[n.Code] == maxNoticesPerCode {
+			n.Message += " (any further notices of this kind are omitted)"
+		}
+
+		n.Message, n.Hint = abridge.Message(n.Message), abridge.Message(n.Hint)
 		r.NoticeDetails, r.Notices = append(r.NoticeDetails, n), append(r.Notices, n.String())
 	}
 }

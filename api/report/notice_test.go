@@ -2,6 +2,7 @@ package report
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"weft/api"
@@ -35,5 +36,22 @@ func TestRouterDownMetric(t *testing.T) {
 	down := slices.DeleteFunc(Metrics(r), func(s api.Sample) bool { return s.Name != "weft_peer_router_down" })
 	if len(down) != 1 || down[0].Labels["peer"] != "b" || down[0].Value != 1 {
 		t.Errorf("weft_peer_router_down = %+v, want one sample of 1, for b", down)
+	}
+}
+
+func TestStatusIsBounded(t *testing.T) {
+	long := strings.Repeat("x", 900_000)
+	r := Report{Exposed: &Exposed{Published: make([]Forward, 5120), Domains: []string{long}}}
+	notices := NewNotices(NoticeLabelInvalid, long, slices.Repeat([]string{long}, 5000)...)
+	r.Router.AddNotices(append(notices, Notice{Code: NoticeAccessClosed, Message: "the last notice"})...)
+
+	status := RenderStatus(r)
+	if len(status) > 150_000 || len(r.Router.NoticeDetails) != maxNoticesPerCode+1 {
+		t.Errorf("the status has %d bytes and %d notices", len(status), len(r.Router.NoticeDetails))
+	}
+	for _, want := range []string{"the last notice", "further notices", "4608 of 5120 published ports"} {
+		if !strings.Contains(status, want) {
+			t.Errorf("the status lacks %q", want)
+		}
 	}
 }

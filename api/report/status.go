@@ -43,7 +43,7 @@ func RenderStatus(r Report) string {
 		f.writeLine("Clients", "%s", CountClients(r.Clients))
 	}
 
-	for _, w := range r.Router.Waiting {
+	for _, w := range firstItems(&f, "waiting operations", r.Router.Waiting) {
 		f.writeLine("Waiting", "%s", w)
 	}
 	for _, n := range r.Router.Notices {
@@ -58,10 +58,10 @@ func RenderStatus(r Report) string {
 		f.writeIfSet("Range", ipam.Range)
 		f.writeIfSet("DefaultSubnet", ipam.DefaultSubnet)
 		f.writeIfSet("IPv6Range", stringIfValid(r.Router.IPv6Range))
-		for _, c := range ipam.Conflicts {
+		for _, c := range firstItems(&f, "conflicts", ipam.Conflicts) {
 			f.writeLine("Conflict", "%s", c)
 		}
-		for _, t := range ipam.Takeovers {
+		for _, t := range firstItems(&f, "takeovers", ipam.Takeovers) {
 			f.writeLine("Takeover", "%s", t)
 		}
 	}
@@ -123,7 +123,7 @@ func (f *form) writeExposed(exposed *Exposed) {
 	}
 	f.writeIfSet("Resolves", strings.Join(exposed.Domains, ", "))
 
-	for _, p := range exposed.Published {
+	for _, p := range firstItems(f, "published ports", exposed.Published) {
 		if p.ProxyProtocol != "" {
 			p.To += " (PROXY protocol " + p.ProxyProtocol + ")"
 		}
@@ -139,7 +139,7 @@ func (f *form) writeExposed(exposed *Exposed) {
 				strings.Join(p.PrivateBackends, ", "))
 		}
 	}
-	for _, i := range exposed.Imported {
+	for _, i := range firstItems(f, "imports", exposed.Imported) {
 		details := onNetwork(i.Network)
 		if i.LoopbackSource {
 			details += " (--loopback-source)"

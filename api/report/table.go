@@ -6,6 +6,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"weft/internal/abridge"
 )
 
 // Helpers for the text tables of `weft status` and `weft ps`. Scripts written for Weave Net parse them by column,
@@ -63,7 +65,20 @@ func OneLine(s string) string {
 type form struct{ strings.Builder }
 
 func (f *form) writeLine(key, format string, args ...any) {
-	fmt.Fprintf(f, "%15s: %s\n", key, OneLine(fmt.Sprintf(format, args...)))
+	fmt.Fprintf(f, "%15s: %s\n", key, OneLine(abridge.Message(fmt.Sprintf(format, args...))))
+}
+
+// maxListed is how many items of a list get their own lines. It is enough for a range of TCP ports and one of UDP
+// ports.
+const maxListed = 512
+
+// firstItems returns the items that a form lists. If it omits any, it writes a line that says so.
+func firstItems[T any](f *form, what string, items []T) []T {
+	if len(items) <= maxListed {
+		return items
+	}
+	f.writeLine("Omitted", "%d of %d %s, which `weft report` lists", len(items)-maxListed, len(items), what)
+	return items[:maxListed]
 }
 
 func (f *form) writeIfSet(key, value string) {

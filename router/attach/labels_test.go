@@ -151,3 +151,30 @@ func TestMisspelledLabelCloses(t *testing.T) {
 		}
 	}
 }
+
+// A container cannot be refused for its labels, so too many cause warnings. They never displace its access rules.
+func TestThousandsOfLabels(t *testing.T) {
+	for _, tt := range []struct {
+		prefix, lastWarning string
+		records, warnings   int
+	}{
+		{"weft.txt.k", "more than 256 services and TXT records", maxAdvertisements, 1},
+		{"weft.a", "4990 more mistakes", 0, maxLabelWarnings + 1},
+	} {
+		spec := Spec{Labels: map[string]string{workload.LabelAllow: "api:80"}}
+		for i := range 5000 {
+			spec.Labels[fmt.Sprint(tt.prefix, i)] = "v"
+		}
+
+		warnings := labelWarnings(spec, "weft.local")
+		if len(warnings) != tt.warnings || !strings.Contains(warnings[len(warnings)-1], tt.lastWarning) {
+			t.Errorf("%s: %d warnings, want %d that end with %q", tt.prefix, len(warnings), tt.warnings, tt.lastWarning)
+		}
+		if got := len(advertisements(spec, "weft.local")); got != tt.records {
+			t.Errorf("%s: %d records, want %d", tt.prefix, got, tt.records)
+		}
+		if got := (Access{}).withLabels(dockerID("c1"), spec.Labels); got != (Access{From: AccessLabel, Rules: "api:80"}) {
+			t.Errorf("%s: the rules are %+v", tt.prefix, got)
+		}
+	}
+}
