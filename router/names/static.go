@@ -69,7 +69,12 @@ func (nk *Names) changeLocked(
 ) error {
 	put := map[string][]byte{}
 	var del []string
+	newRecords := map[payload.NameKey]bool{}
 	for _, k := range add {
+		if !nk.staticRecords[k] {
+			newRecords[k] = true
+		}
+
 		// Refuse a record that could not be published in the oplog.
 		if _, err := payload.EncodeName(payload.Set, k); err != nil {
 			return err
@@ -86,6 +91,15 @@ func (nk *Names) changeLocked(
 			return err
 		}
 		put[staticKey(k)] = b
+	}
+
+	// Static records are never cut, so too many would keep all others out of the oplog.
+	if free := max(0, nk.wanted.Load().staticRoom-len(nk.staticRecords)); len(newRecords) > free {
+		return &api.Error{
+			Msg:        fmt.Sprintf("this host's oplog has room for %d more records, not %d", free, len(newRecords)),
+			HintText:   "add them on another host, or remove some that `weft status dns` lists",
+			HTTPStatus: http.StatusConflict,
+		}
 	}
 
 	for k := range nk.staticRecords {
