@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"weft/internal/bools"
 	"weft/peer"
 )
 
@@ -24,12 +25,7 @@ type groupVote struct {
 }
 
 // encode is group 32 | able u8.
-func (s groupVote) encode() []byte {
-	if s.canFound {
-		return append(s.groupHash[:], 1)
-	}
-	return append(s.groupHash[:], 0)
-}
+func (s groupVote) encode() []byte { return append(s.groupHash[:], byte(bools.Int(s.canFound))) }
 
 // checkCanFound decides once per start whether this host could create the mesh, so that all hosts of a group get the
 // same answer.

@@ -265,19 +265,12 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 
 // recordCloneRefusal remembers that this host was refused as a clone, until a join succeeds in either direction.
 func (d *dialler) recordCloneRefusal(err error) {
-	text := ""
 	switch {
 	case err == nil:
+		d.members.setCloneNotice("")
 	case reasonOf(err) == Clone:
-		text = err.Error()
-	default:
-		return
+		d.members.setCloneNotice(err.Error())
 	}
-
-	d.mu.Lock()
-	changed := d.members.cloneNotice != text
-	d.members.cloneNotice = text
-	d.unlockAndNotify(changed)
 }
 
 // rejoin reconnects to a known host. Failures are routine, so only refusals that need an operator raise a notice.

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/internal/bools"
 )
 
 // A host behind 1:1 NAT often cannot dial its own public address, so it would never find itself in a peer list. But
@@ -47,11 +49,7 @@ func (m *members) recordDialledAddr(l *link, at netip.AddrPort) {
 	}
 
 	m.dialledAddrs = append(m.dialledAddrs, addr)
-	value := []byte{0}
-	if addr.forwarded {
-		value = forwardedValue
-	}
-	m.disk.put(bucketMesh, dialledKey(at), value, true)
+	m.disk.put(bucketMesh, dialledKey(at), []byte{byte(bools.Int(addr.forwarded))}, true)
 }
 
 // loadDialledLocked decodes the output of recordDialledAddr.

@@ -74,15 +74,8 @@ func (h hello) encode() ([]byte, error) {
 // parseHello decodes the output of encode. It copies record and genesis, and does not parse them.
 // An unknown purpose is not an error here, so that admit can send a refusal that names it.
 func parseHello(b []byte) (hello, error) {
-	if len(b) > maxHello {
-		return hello{}, fmt.Errorf("parse hello: %d bytes, more than %d", len(b), maxHello)
-	}
-
-	r := wire.Reader{Rest: b}
-	// After a short read, v is zero, and End reports the truncation instead.
-	if v := r.U8(); r.Err == nil && v != helloVersion {
-		return hello{}, fmt.Errorf("parse hello: unsupported format version %d", v)
-	}
+	r := wire.NewReader(b, maxHello)
+	r.Version(helloVersion)
 
 	// The reader's errors are sticky, so all fields are read before End checks for one.
 	h := hello{Proto: r.U8(), Purpose: purpose(r.U8()), ProbeNonce: r.U64(), Observed: r.AddrPort()}
@@ -143,14 +136,8 @@ func (e Refusal) encode() []byte {
 
 // parseRefusal decodes the output of encode. It replaces characters that a terminal cannot show.
 func parseRefusal(b []byte) (Refusal, error) {
-	if len(b) > maxRefusal {
-		return Refusal{}, fmt.Errorf("parse verdict: %d bytes, more than %d", len(b), maxRefusal)
-	}
-
-	r := wire.Reader{Rest: b}
-	if v := r.U8(); r.Err == nil && v != helloVersion {
-		return Refusal{}, fmt.Errorf("parse verdict: unsupported format version %d", v)
-	}
+	r := wire.NewReader(b, maxRefusal)
+	r.Version(helloVersion)
 	e := Refusal{Code: RefusalCode(r.U16())}
 	if r.Err != nil {
 		return Refusal{}, fmt.Errorf("parse verdict: %w", r.Err)

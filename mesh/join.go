@@ -101,10 +101,7 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	j.setNotice("in "+l.sess.RemoteAddr().Addr().String(), "")
 
 	// The client has accepted this instance, so it does not take it for a clone. This host may never dial again.
-	j.mu.Lock()
-	wasRefused := j.members.cloneNotice != ""
-	j.members.cloneNotice = ""
-	j.unlockAndNotify(wasRefused)
+	j.members.setCloneNotice("")
 	return l.write(msgReady, Refusal{}.encode())
 }
 

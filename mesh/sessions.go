@@ -116,14 +116,10 @@ func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, e
 		return 0, nil, err
 	}
 
-	if len(b) > 0 {
-		for _, t := range want {
-			if msgType(b[0]) == t {
-				return t, b[1:], nil
-			}
-		}
+	if len(b) == 0 || !slices.Contains(want, msgType(b[0])) {
+		return 0, nil, fmt.Errorf("read message: unexpected type in %d bytes", len(b))
 	}
-	return 0, nil, fmt.Errorf("read message: unexpected type in %d bytes", len(b))
+	return msgType(b[0]), b[1:], nil
 }
 
 // openLink dials the addresses, authenticates, and exchanges hellos and verdicts. It starts the next attempt when

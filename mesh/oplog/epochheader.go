@@ -55,12 +55,8 @@ func (h EpochHeader) MarshalBinary() ([]byte, error) {
 
 // ParseEpochHeader decodes the output of MarshalBinary.
 func ParseEpochHeader(b []byte) (EpochHeader, error) {
-	if len(b) > maxPayload {
-		return EpochHeader{}, fmt.Errorf("parse epoch header: %d bytes, more than %d", len(b), maxPayload)
-	}
-
 	// The reader's errors are sticky, so all fields are read before End checks for one.
-	r := wire.Reader{Rest: b}
+	r := wire.NewReader(b, maxPayload)
 	header := EpochHeader{
 		Identity:  append(ed25519.PublicKey{}, r.Take(ed25519.PublicKeySize)...),
 		Admission: [16]byte(r.Take(16)),
@@ -69,7 +65,7 @@ func ParseEpochHeader(b []byte) (EpochHeader, error) {
 	}
 	header.Ext = r.TLVs(len(r.Rest))
 	// The header counts as an entry of its snapshot, so the length is at least 1.
-	if r.Err == nil && header.Snapshot == 0 {
+	if header.Snapshot == 0 {
 		r.Fail("empty snapshot")
 	}
 	if err := r.End(); err != nil {

@@ -11,15 +11,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 
 	"golang.org/x/crypto/argon2"
 
 	"weft/peer"
 )
-
-// hidden is all that a Secret or a Token prints.
-const hidden = "(secret)"
 
 // Secret is the 256-bit key that admits a host to a mesh and from which all other keys derive. The zero value
 // is no secret.
@@ -28,6 +24,7 @@ const hidden = "(secret)"
 // on unexported struct fields and follows pointers there, but prints only the address of a func. Compare with
 // Equal; == does not compile.
 type Secret struct {
+	redacted
 	key func() *[32]byte // nil: no secret
 }
 
@@ -88,24 +85,6 @@ func (s Secret) Equal(o Secret) bool {
 	}
 	return subtle.ConstantTimeCompare(s.key()[:], o.key()[:]) == 1
 }
-
-// String hides the secret, as all the methods below do.
-func (Secret) String() string { return hidden }
-
-// GoString hides the secret from %#v.
-func (Secret) GoString() string { return hidden }
-
-// Format hides the secret from every verb of fmt.
-func (Secret) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte(hidden)) }
-
-// LogValue hides the secret from slog.
-func (Secret) LogValue() slog.Value { return slog.StringValue(hidden) }
-
-// MarshalText hides the secret from text encoders.
-func (Secret) MarshalText() ([]byte, error) { return []byte(hidden), nil }
-
-// MarshalJSON hides the secret from encoding/json.
-func (Secret) MarshalJSON() ([]byte, error) { return []byte(`"` + hidden + `"`), nil }
 
 // derive is HKDF-SHA256 (RFC 5869, no salt) with info = label | epoch as 4 bytes, big endian | context. No label is a
 // prefix of another, so distinct inputs always give a distinct info.

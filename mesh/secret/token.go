@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 
 	"weft/mesh/wire"
@@ -17,6 +16,8 @@ import (
 //
 // An invitation is a token without the secret, which the issuing host exchanges for a full token.
 type Token struct {
+	redacted
+
 	Mesh       MeshID // set by ParseToken; Encode reads it only for an invitation
 	Secret     Secret // the mesh's original secret; zero for an invitation
 	Number     uint32 // number of rotations
@@ -164,31 +165,6 @@ func isNewerToken(text string) bool {
 
 // validTarget reports whether e can be host[:port]: printable ASCII without spaces.
 func validTarget(e string) bool {
-	if e == "" || len(e) > 255 {
-		return false
-	}
-	for _, c := range []byte(e) {
-		if c <= ' ' || c > '~' {
-			return false
-		}
-	}
-	return true
+	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
+	return e != "" && len(e) <= 255 && !strings.ContainsFunc(e, isInvalid)
 }
-
-// String hides the token, as all the methods below do.
-func (Token) String() string { return hidden }
-
-// GoString hides the token from %#v.
-func (Token) GoString() string { return hidden }
-
-// Format hides the token from every verb of fmt.
-func (Token) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte(hidden)) }
-
-// LogValue hides the token from slog.
-func (Token) LogValue() slog.Value { return slog.StringValue(hidden) }
-
-// MarshalText hides the token from text encoders.
-func (Token) MarshalText() ([]byte, error) { return []byte(hidden), nil }
-
-// MarshalJSON hides the token from encoding/json.
-func (Token) MarshalJSON() ([]byte, error) { return []byte(`"` + hidden + `"`), nil }

@@ -19,6 +19,22 @@ type Reader struct {
 	Err  error
 }
 
+// NewReader returns a Reader for a message, which has failed already if the message is longer than limit.
+func NewReader(message []byte, limit int) Reader {
+	r := Reader{Rest: message}
+	if len(message) > limit {
+		r.Fail("%d bytes, more than %d", len(message), limit)
+	}
+	return r
+}
+
+// Version reads the byte that gives a format's version, and fails unless that is want.
+func (r *Reader) Version(want uint8) {
+	if v := r.U8(); v != want {
+		r.Fail("unsupported format version %d", v)
+	}
+}
+
 // Take returns the next n bytes. They are part of the input, so a caller that keeps them must copy.
 func (r *Reader) Take(n int) []byte {
 	if r.Err == nil && n > len(r.Rest) {
@@ -55,7 +71,7 @@ func (r *Reader) Fail(format string, args ...any) {
 
 // End returns the first error. Bytes that are left over are an error, too.
 func (r *Reader) End() error {
-	if r.Err == nil && len(r.Rest) > 0 {
+	if len(r.Rest) > 0 {
 		r.Fail("%d trailing bytes", len(r.Rest))
 	}
 	return r.Err
@@ -98,7 +114,7 @@ func (r *Reader) Prefix() netip.Prefix {
 		return netip.Prefix{}
 	}
 	p := netip.PrefixFrom(a, int(r.U8()))
-	if r.Err == nil && (!p.IsValid() || p != p.Masked()) {
+	if !p.IsValid() || p != p.Masked() {
 		r.Fail("prefix %v/%d is not an aligned prefix", a, p.Bits())
 	}
 	return p
