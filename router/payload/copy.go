@@ -23,10 +23,9 @@ func EncodeCopy(op Op, c Copy) ([]byte, error) {
 }
 
 // ParseCopy parses the payload of a copy.
-func ParseCopy(b []byte) (op Op, c Copy, err error) {
-	op, b, err = cutOp(b)
-	if err == nil && (json.Unmarshal(b, &c) != nil || c.Service == "" || c.Container == "") {
-		err = ErrMalformed
-	}
-	return op, c, err
+func ParseCopy(b []byte) (Op, Copy, error) {
+	in := readHeader(b, version)
+	var c Copy
+	err := json.Unmarshal(in.Take(len(in.Rest)), &c)
+	return finish(&in, c, err == nil && c.Service != "" && c.Container != "")
 }

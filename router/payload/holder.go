@@ -42,24 +42,12 @@ func EncodeHolder(op Op, h Holder) ([]byte, error) {
 		return nil, fmt.Errorf("encode the holder of %v: %w", h.Addr, ErrMalformed)
 	}
 	b := append(appendAddr([]byte{version, byte(op)}, h.Addr), h.ID[:]...)
-	return append(append(b, byte(len(h.Pod))), h.Pod...), nil
+	return appendString(b, h.Pod), nil
 }
 
 // ParseHolder parses the payload of a holder.
 func ParseHolder(b []byte) (Op, Holder, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, Holder{}, err
-	}
-
-	var h Holder
-	if h.Addr, b, err = cutAddr(b); err != nil || len(b) < len(h.ID) {
-		return 0, Holder{}, ErrMalformed
-	}
-
-	// copy fills the ID, and its result skips those bytes.
-	if h.Pod, b, err = cutString(b[copy(h.ID[:], b):]); err != nil || len(b) > 0 || !h.isValid() {
-		return 0, Holder{}, ErrMalformed
-	}
-	return op, h, nil
+	in := readHeader(b, version)
+	h := Holder{Addr: in.readAddr(), ID: [8]byte(in.Take(8)), Pod: in.readString()}
+	return finish(&in, h, h.isValid())
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+
+	"weft/internal/bools"
 )
 
 // DualStack states which of a host's IPv4 addresses have an IPv6 counterpart: all that it has in a subnet, apart from
@@ -16,14 +18,7 @@ type DualStack struct {
 
 // Compare orders values by prefix.
 func (d DualStack) Compare(o DualStack) int {
-	return cmp.Or(d.Prefix.Compare(o.Prefix), cmp.Compare(d.flagsByte(), o.flagsByte()))
-}
-
-func (d DualStack) flagsByte() byte {
-	if d.Except {
-		return 1
-	}
-	return 0
+	return cmp.Or(d.Prefix.Compare(o.Prefix), cmp.Compare(bools.Int(d.Except), bools.Int(o.Except)))
 }
 
 func (d DualStack) isValid() bool {
@@ -35,30 +30,12 @@ func EncodeDualStack(op Op, d DualStack) ([]byte, error) {
 	if !d.isValid() {
 		return nil, fmt.Errorf("encode the dual-stack subnet %v: %w", d.Prefix, ErrMalformed)
 	}
-	return append([]byte{version, byte(op), d.flagsByte()}, EncodePrefix(d.Prefix)...), nil
+	return appendPrefix([]byte{version, byte(op), byte(bools.Int(d.Except))}, d.Prefix), nil
 }
 
 // ParseDualStack parses the payload of a value.
 func ParseDualStack(b []byte) (Op, DualStack, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, DualStack{}, err
-	}
-
-	// The flags byte comes first, and only its bit 0 is defined.
-	if len(b) == 0 || b[0] > 1 {
-		return 0, DualStack{}, ErrMalformed
-	}
-
-	// The address is followed by the prefix length, and nothing else.
-	addr, rest, err := cutAddr(b[1:])
-	if err != nil || len(rest) != 1 {
-		return 0, DualStack{}, ErrMalformed
-	}
-
-	d := DualStack{netip.PrefixFrom(addr, int(rest[0])), b[0] == 1}
-	if !d.isValid() {
-		return 0, DualStack{}, ErrMalformed
-	}
-	return op, d, nil
+	in := readHeader(b, version)
+	d := DualStack{Except: in.readFlag(), Prefix: in.readPrefix()}
+	return finish(&in, d, d.isValid())
 }

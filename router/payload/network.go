@@ -6,6 +6,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"weft/internal/bools"
 )
 
 // MaxNetworkName is the length limit of Network.Name, in bytes.
@@ -33,37 +35,13 @@ func EncodeNetwork(op Op, n Network) ([]byte, error) {
 		return nil, fmt.Errorf("encode network %.64q with subnet %v: %w", n.Name, n.Subnet, ErrMalformed)
 	}
 
-	// The third byte holds the flags.
-	b := []byte{version, byte(op), 0}
-	if n.Assigned {
-		b[2] = 1
-	}
-	b = append(appendAddr(b, n.Subnet.Addr()), byte(n.Subnet.Bits()), byte(len(n.Name)))
-	return append(b, n.Name...), nil
+	b := appendPrefix([]byte{version, byte(op), byte(bools.Int(n.Assigned))}, n.Subnet)
+	return appendString(b, n.Name), nil
 }
 
 // ParseNetwork parses the payload of a network.
 func ParseNetwork(b []byte) (Op, Network, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, Network{}, err
-	}
-
-	// The flags byte comes first, and only its bit 0 is defined.
-	if len(b) == 0 || b[0] > 1 {
-		return 0, Network{}, ErrMalformed
-	}
-	n := Network{Assigned: b[0] == 1}
-
-	// The subnet's address and prefix length follow, and then the name.
-	addr, b, err := cutAddr(b[1:])
-	if err != nil || len(b) == 0 {
-		return 0, Network{}, ErrMalformed
-	}
-	n.Subnet = netip.PrefixFrom(addr, int(b[0]))
-
-	if n.Name, b, err = cutString(b[1:]); err != nil || len(b) > 0 || !n.Valid() {
-		return 0, Network{}, ErrMalformed
-	}
-	return op, n, nil
+	in := readHeader(b, version)
+	n := Network{Assigned: in.readFlag(), Subnet: in.readPrefix(), Name: in.readString()}
+	return finish(&in, n, n.Valid())
 }

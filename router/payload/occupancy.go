@@ -25,18 +25,18 @@ func (o Occupancy) Encode() []byte {
 
 // ParseOccupancy is the inverse of [Occupancy.Encode].
 func ParseOccupancy(b []byte) (Occupancy, error) {
-	// The version and Owned take five bytes, after which the reply ends unless an address is on hold.
-	if len(b) < 5 || b[0] != version {
-		return Occupancy{}, ErrMalformed
-	}
-	owned := binary.BigEndian.Uint32(b[1:])
-	if len(b) == 5 {
-		return Occupancy{Owned: owned}, nil
+	in := newReader(b)
+	in.Version(version)
+	o := Occupancy{Owned: in.U32()}
+
+	// The reply ends here, unless an address is on hold.
+	if len(in.Rest) > 0 {
+		o.Held = in.readAddr()
+		o.For = time.Duration(in.U32()) * time.Millisecond
 	}
 
-	held, b, err := cutAddr(b[5:])
-	if err != nil || !held.Is4() || len(b) != 4 {
+	if in.End() != nil || o.Held.Is6() {
 		return Occupancy{}, ErrMalformed
 	}
-	return Occupancy{owned, held, time.Duration(binary.BigEndian.Uint32(b)) * time.Millisecond}, nil
+	return o, nil
 }

@@ -17,28 +17,17 @@ func EncodePool(op Op, p Pool) ([]byte, error) {
 	if !validPool(p) {
 		return nil, fmt.Errorf("encode the range %v of the subnet %v: %w", p.Range, p.Subnet, ErrMalformed)
 	}
-	b := appendAddr([]byte{version, byte(op)}, p.Range.Addr())
-	return append(b, byte(p.Range.Bits()), byte(p.Subnet.Bits())), nil
+	b := appendPrefix([]byte{version, byte(op)}, p.Range)
+	return append(b, byte(p.Subnet.Bits())), nil
 }
 
 // ParsePool parses the payload of a pool.
 func ParsePool(b []byte) (Op, Pool, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, Pool{}, err
-	}
-
-	addr, b, err := cutAddr(b)
-	if err != nil || len(b) != 2 {
-		return 0, Pool{}, ErrMalformed
-	}
-
-	// The range's prefix length comes first, and then that of the subnet, which shares its address.
-	p := Pool{Subnet: netip.PrefixFrom(addr, int(b[1])).Masked(), Range: netip.PrefixFrom(addr, int(b[0]))}
-	if !validPool(p) {
-		return 0, Pool{}, ErrMalformed
-	}
-	return op, p, nil
+	in := readHeader(b, version)
+	p := Pool{Range: in.readPrefix()}
+	// The subnet contains the range, so its length alone determines it.
+	p.Subnet = netip.PrefixFrom(p.Range.Addr(), int(in.U8())).Masked()
+	return finish(&in, p, validPool(p))
 }
 
 func validPool(p Pool) bool {

@@ -35,17 +35,7 @@ func EncodeRole(op Op, r Role) ([]byte, error) {
 
 // ParseRole parses the payload of a role.
 func ParseRole(b []byte) (Op, Role, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, Role{}, err
-	}
-
-	if len(b) == 0 {
-		return 0, Role{}, ErrMalformed
-	}
-	addr, rest, err := cutAddr(b[1:])
-	if err != nil || len(rest) > 0 {
-		return 0, Role{}, ErrMalformed
-	}
-	return op, Role{RoleKind(b[0]), addr}, nil
+	in := readHeader(b, version)
+	r := Role{Kind: RoleKind(in.U8()), Addr: in.readAddr()}
+	return finish(&in, r, r.Addr.IsValid())
 }

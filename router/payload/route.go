@@ -35,24 +35,13 @@ func EncodeRoute(op Op, r Route) ([]byte, error) {
 	if !r.Valid() {
 		return nil, fmt.Errorf("encode route %v for network %.64q: %w", r.Prefix, r.Network, ErrMalformed)
 	}
-	b := appendAddr([]byte{version, byte(op)}, r.Prefix.Addr())
-	return append(append(b, byte(r.Prefix.Bits()), byte(len(r.Network))), r.Network...), nil
+	b := appendPrefix([]byte{version, byte(op)}, r.Prefix)
+	return appendString(b, r.Network), nil
 }
 
 // ParseRoute parses the payload of a route.
 func ParseRoute(b []byte) (Op, Route, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, Route{}, err
-	}
-
-	addr, b, err := cutAddr(b)
-	if err != nil || len(b) == 0 {
-		return 0, Route{}, ErrMalformed
-	}
-	r := Route{Prefix: netip.PrefixFrom(addr, int(b[0]))}
-	if r.Network, b, err = cutString(b[1:]); err != nil || len(b) > 0 || !r.Valid() {
-		return 0, Route{}, ErrMalformed
-	}
-	return op, r, nil
+	in := readHeader(b, version)
+	r := Route{Prefix: in.readPrefix(), Network: in.readString()}
+	return finish(&in, r, r.Valid())
 }

@@ -1,6 +1,8 @@
 package payload
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -64,18 +66,18 @@ func (p TagPart) isValid() bool {
 
 // Compare orders the parts of one container and digest consecutively, by index.
 func (p TagPart) Compare(o TagPart) int {
-	if c := strings.Compare(p.Container, o.Container); c != 0 {
-		return c
-	}
-	if c := slices.Compare(append(p.Digest[:], p.Count, p.Index), append(o.Digest[:], o.Count, o.Index)); c != 0 {
-		return c
-	}
-	return strings.Compare(p.Data, o.Data)
+	return cmp.Or(
+		strings.Compare(p.Container, o.Container),
+		bytes.Compare(p.Digest[:], o.Digest[:]),
+		cmp.Compare(p.Count, o.Count),
+		cmp.Compare(p.Index, o.Index),
+		strings.Compare(p.Data, o.Data),
+	)
 }
 
 // Split returns the parts that carry the tags.
 func (t Tags) Split() ([]TagPart, error) {
-	data := append([]byte{byte(len(t.Service))}, t.Service...)
+	data := appendString(nil, t.Service)
 	for _, tag := range t.List {
 		data = append(binary.BigEndian.AppendUint16(data, uint16(len(tag))), tag...)
 	}
@@ -128,18 +130,15 @@ func JoinTags(parts []TagPart) (out []Tags) {
 }
 
 // parseTags parses the joined data of a container's parts; see TagPart.
-func parseTags(b []byte) (t Tags, ok bool) {
-	var err error
-	if t.Service, b, err = cutString(b); err != nil {
-		return Tags{}, false
+func parseTags(b []byte) (Tags, bool) {
+	in := newReader(b)
+	t := Tags{Service: in.readString()}
+	for in.Err == nil && len(in.Rest) > 0 {
+		t.List = append(t.List, string(in.readItem()))
 	}
 
-	for len(b) > 0 {
-		if len(b) < 2 || len(b) < 2+int(binary.BigEndian.Uint16(b)) {
-			return Tags{}, false
-		}
-		end := 2 + int(binary.BigEndian.Uint16(b))
-		t.List, b = append(t.List, string(b[2:end])), b[end:]
+	if in.Err != nil {
+		return Tags{}, false
 	}
 	return t, true
 }
@@ -149,26 +148,15 @@ func EncodeTagPart(op Op, p TagPart) ([]byte, error) {
 	if !p.isValid() {
 		return nil, fmt.Errorf("encode %v: %w", p, ErrMalformed)
 	}
-	b := append([]byte{version, byte(op), byte(len(p.Container))}, p.Container...)
+	b := appendString([]byte{version, byte(op)}, p.Container)
 	b = append(append(b, p.Digest[:]...), p.Index, p.Count)
 	return append(b, p.Data...), nil
 }
 
 // ParseTagPart parses the payload of a part.
 func ParseTagPart(b []byte) (Op, TagPart, error) {
-	op, b, err := cutOp(b)
-	if err != nil {
-		return 0, TagPart{}, err
-	}
-
-	// The digest (8 bytes), the index and the count follow the container, and the data takes the rest.
-	container, b, err := cutString(b)
-	if err != nil || len(b) < 10 {
-		return 0, TagPart{}, ErrMalformed
-	}
-	p := TagPart{container, [8]byte(b), b[8], b[9], string(b[10:])}
-	if !p.isValid() {
-		return 0, TagPart{}, ErrMalformed
-	}
-	return op, p, nil
+	in := readHeader(b, version)
+	p := TagPart{Container: in.readString(), Digest: [8]byte(in.Take(8)), Index: in.U8(), Count: in.U8()}
+	p.Data = string(in.Take(len(in.Rest)))
+	return finish(&in, p, p.isValid())
 }
