@@ -48,7 +48,7 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 	}
 
 	// No host owns an address outside the range, so the ring has no say.
-	if !al.wholeRange.IsValid() || !al.wholeRange.Contains(addr.Addr()) {
+	if !al.wholeRange.Contains(addr.Addr()) {
 		return nil
 	}
 	if al.suspended {

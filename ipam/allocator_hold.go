@@ -22,7 +22,7 @@ func (al *Allocator) Free(now time.Time, container string, addr netip.Addr) (All
 	}
 
 	a := al.entries[i].Allocation
-	if al.wholeRange.IsValid() && al.wholeRange.Contains(addr) {
+	if al.wholeRange.Contains(addr) {
 		al.entries[i].heldUntil = now.Add(Hold)
 	} else {
 		// An address outside the range is never allocated dynamically, so it needs no hold.
@@ -36,7 +36,7 @@ func (al *Allocator) Free(now time.Time, container string, addr netip.Addr) (All
 func (al *Allocator) HoldFor(now time.Time, container string, addr netip.Addr, subnet netip.Prefix) bool {
 	i, taken := al.findEntry(addr)
 	inUse := taken && al.entries[i].heldUntil.IsZero()
-	blocks := slices.Collect(availableBlocks(al.usableBlocks, subnet, al.InUse()))
+	blocks := availableBlocks(al.usableBlocks, subnet, al.InUse())
 	if inUse || isReservedAddr(addr, subnet) || !prefixes.AnyContains(blocks, addr) {
 		return false
 	}
@@ -89,7 +89,7 @@ func (al *Allocator) HasFree(subnet netip.Prefix) bool {
 
 // NextRelease returns the held address that first becomes available in a subnet, and when.
 func (al *Allocator) NextRelease(subnet netip.Prefix) (addr netip.Addr, at time.Time, ok bool) {
-	blocks := slices.Collect(availableBlocks(al.usableBlocks, subnet, al.InUse()))
+	blocks := availableBlocks(al.usableBlocks, subnet, al.InUse())
 	for _, e := range al.entries {
 		a := e.Addr.Addr()
 		if e.heldUntil.IsZero() || isReservedAddr(a, subnet) || !prefixes.AnyContains(blocks, a) {

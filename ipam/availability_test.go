@@ -134,7 +134,7 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 				s := rapid.SampledFrom(subnets).Draw(t, "subnet")
 				m.networks, w.networks = append(m.networks, s), append(w.networks, w.subnetOf(s))
 				for range rapid.SampledFrom([]int{0, 1, 20, 300}).Draw(t, "containers") {
-					if w.occupied(s) >= Size(s)*3/4 || !w.startContainer(m, s) {
+					if w.occupied(s) >= prefixes.Size(s)*3/4 || !w.startContainer(m, s) {
 						break
 					}
 				}
@@ -207,7 +207,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 		all = append(all, m.networks...)
 	}
 	for _, s := range prefixes.Sorted(all) {
-		for i := range int(min(50*Size(s)/1024, 50)) {
+		for i := range int(min(50*prefixes.Size(s)/1024, 50)) {
 			m := survivors[i%len(survivors)]
 			if busy != lost && i%4 > 0 {
 				m = busy
@@ -220,7 +220,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 
 	for _, s := range prefixes.Sorted(append(slices.Clone(lost.networks), w.whole)) {
 		// A host that uses most of a subnet can have filled its part, if no other has space to spare.
-		if w.occupied(s) < Size(s)/2 && !w.startContainer(lost, s) {
+		if w.occupied(s) < prefixes.Size(s)/2 && !w.startContainer(lost, s) {
 			w.failed("%s is cut off, and has no address in %v:\n%s", letter(lost.id), s, show(lost.led.Ring()))
 		}
 	}

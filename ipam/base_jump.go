@@ -65,7 +65,7 @@ func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 
 // acceptedByMajority reports whether a majority of a voter set has accepted the base.
 func (j baseJump) acceptedByMajority(voters []HostID) bool {
-	return majorityOf(voters, func(h HostID) bool { return slices.Contains(j.acceptors, h) })
+	return MajorityOf(voters, func(h HostID) bool { return slices.Contains(j.acceptors, h) })
 }
 
 // markEndorsed marks the bases that a majority of voters has accepted. The voters that such a base lists are then
@@ -105,8 +105,8 @@ func (c *consensus) jumpFrom(from, limit uint32, jumps []baseJump) (*baseJump, *
 	return &jumps[0], nil
 }
 
-// majorityOf reports whether more than half of hosts satisfy the predicate.
-func majorityOf(hosts []HostID, is func(HostID) bool) bool {
+// MajorityOf reports whether more than half of hosts satisfy the predicate.
+func MajorityOf(hosts []HostID, is func(HostID) bool) bool {
 	n := 0
 	for _, h := range hosts {
 		if is(h) {

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+
+	"weft/internal/bools"
+	"weft/internal/prefixes"
 )
 
 // maxDonation limits the blocks of one donation. Each block is an oplog entry and an allowed IP, and
@@ -42,15 +45,8 @@ func Donate(
 	}
 	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
 
-	var owned, available float64
-	for _, p := range ring.Owned(from) {
-		if q, ok := intersect(p, subnet); ok {
-			owned += addrCount(q)
-		}
-	}
-	for q := range availableBlocks(ring.Owned(from), subnet, inUse) {
-		available += addrCount(q)
-	}
+	owned := totalAddrs(availableBlocks(ring.Owned(from), subnet, nil))
+	available := totalAddrs(availableBlocks(ring.Owned(from), subnet, inUse))
 
 	if subnet.IsSingleIP() {
 		return d.takeGrants(ring, from, to, available)
@@ -75,7 +71,7 @@ func (d *donation) takeGrants(ring *Ring, from, to HostID, left float64) (out []
 
 		// The block is larger than what is left, so it has at least two addresses. Its halves compete with the other
 		// blocks.
-		low, high := halves(b)
+		low, high := prefixes.Halves(b)
 		d.addFreeBlock(low)
 		d.addFreeBlock(high)
 	}
@@ -86,13 +82,11 @@ func (d *donation) takeGrants(ring *Ring, from, to HostID, left float64) (out []
 // container may have it. A donor grants at most half of its space, so a host that needs this address must request
 // it explicitly.
 func (r *Ring) Single(o HostID, subnet netip.Prefix, inUse ...netip.Prefix) (one netip.Prefix, ok bool) {
-	for q := range availableBlocks(r.Owned(o), subnet.Masked(), inUse) {
-		if ok || !q.IsSingleIP() {
-			return netip.Prefix{}, false
-		}
-		one, ok = q, true
+	blocks := availableBlocks(r.Owned(o), subnet.Masked(), inUse)
+	if len(blocks) != 1 || !blocks[0].IsSingleIP() {
+		return netip.Prefix{}, false
 	}
-	return one, ok && !isReservedAddr(one.Addr(), subnet)
+	return blocks[0], !isReservedAddr(blocks[0].Addr(), subnet)
 }
 
 // HandOver grants everything that from owns to one host, for a reset. No address may still be in use. Adjacent
@@ -121,11 +115,10 @@ type donation struct {
 // subnets in use. It resorts to the ends of the subnet only if there are no others.
 func (d *donation) collectFreeBlocks(owned, inUse []netip.Prefix, smallest float64) {
 	for _, avoided := range [][]netip.Prefix{subnetEnds(d.subnet, inUse), nil} {
-		for q := range availableBlocks(owned, d.subnet, inUse) {
-			eachWithout(q, avoided, func(p netip.Prefix) bool {
+		for _, q := range availableBlocks(owned, d.subnet, inUse) {
+			for _, p := range prefixes.Subtract(q, avoided) {
 				d.addUnusedParts(p)
-				return true
-			})
+			}
 		}
 
 		d.freeBlocks = slices.DeleteFunc(d.freeBlocks, func(b freeBlock) bool { return addrCount(b.prefix) < smallest })
@@ -142,7 +135,7 @@ func (d *donation) addUnusedParts(p netip.Prefix) {
 	case !d.isUsed(p):
 		d.addFreeBlock(p)
 	case !p.IsSingleIP():
-		low, high := halves(p)
+		low, high := prefixes.Halves(p)
 		d.addUnusedParts(low)
 		d.addUnusedParts(high)
 	}
@@ -170,11 +163,9 @@ type freeBlock struct {
 
 // compare orders blocks: highest yield first, then those that merge, then highest.
 func (b freeBlock) compare(o freeBlock) int {
-	if b.yield == o.yield && b.adjoinsRequester != o.adjoinsRequester {
-		if b.adjoinsRequester {
-			return -1
-		}
-		return 1
-	}
-	return cmp.Or(cmp.Compare(o.yield, b.yield), o.prefix.Addr().Compare(b.prefix.Addr()))
+	return cmp.Or(
+		cmp.Compare(o.yield, b.yield),
+		cmp.Compare(bools.Int(o.adjoinsRequester), bools.Int(b.adjoinsRequester)),
+		o.prefix.Addr().Compare(b.prefix.Addr()),
+	)
 }

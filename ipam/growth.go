@@ -19,10 +19,7 @@ const (
 func (r *Ring) grantLimit(to HostID, subnet netip.Prefix, inUse []netip.Prefix) float64 {
 	inRange, _ := intersect(subnet, r.Whole())
 	first := min(max(addrCount(inRange)/firstGrantShare, minFirstGrant), maxFirstGrant)
-	var has float64
-	for q := range availableBlocks(r.Owned(to), subnet, inUse) {
-		has += addrCount(q)
-	}
+	has := totalAddrs(availableBlocks(r.Owned(to), subnet, inUse))
 	return floorPowerOfTwo(max(first, has))
 }
 
@@ -81,7 +78,7 @@ func (al *Allocator) activeSubnets() []netip.Prefix {
 func (al *Allocator) usageIn(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 	u := Usage{Subnet: subnet}
 	var owned float64
-	for q := range availableBlocks(al.usableBlocks, subnet, inUse) {
+	for _, q := range availableBlocks(al.usableBlocks, subnet, inUse) {
 		owned += addrCount(q)
 		// The entries are sorted, so those of a block lie between the indexes of its first and last address.
 		first, _ := al.findEntry(q.Addr())

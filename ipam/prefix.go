@@ -7,13 +7,6 @@ import (
 	"weft/internal/prefixes"
 )
 
-// halves splits p, which must have more than one address.
-func halves(p netip.Prefix) (low, high netip.Prefix) {
-	low = netip.PrefixFrom(p.Addr(), p.Bits()+1)
-	high = netip.PrefixFrom(prefixes.Last(low).Next(), p.Bits()+1)
-	return low, high
-}
-
 // intersect returns the smaller of two prefixes that overlap. Prefixes overlap only by one
 // containing the other.
 func intersect(p, q netip.Prefix) (netip.Prefix, bool) {
@@ -40,6 +33,14 @@ func isReservedAddr(a netip.Addr, subnet netip.Prefix) bool {
 // addrCount is how many addresses a prefix has. The numbers of large IPv6 ranges are rounded.
 func addrCount(p netip.Prefix) float64 { return math.Ldexp(1, p.Addr().BitLen()-p.Bits()) }
 
+// totalAddrs is how many addresses some disjoint prefixes have.
+func totalAddrs(ps []netip.Prefix) (n float64) {
+	for _, p := range ps {
+		n += addrCount(p)
+	}
+	return n
+}
+
 // saturatingUint64 converts a count to an integer, saturating at math.MaxUint64.
 func saturatingUint64(count float64) uint64 {
 	if count >= 1<<64 {
@@ -61,6 +62,3 @@ func mergeAdjacent(ps []netip.Prefix) []netip.Prefix {
 	}
 	return out
 }
-
-// Size returns the number of addresses in p, saturating at math.MaxUint64.
-func Size(p netip.Prefix) uint64 { return prefixes.Size(p) }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"weft/internal/prefixes"
 )
 
 func TestRing(t *testing.T) {
@@ -264,7 +266,7 @@ func manyGrants(n int) (netip.Prefix, []Grant) {
 			continue
 		}
 		if b.Prefix.Bits() < 30 && rng.IntN(4) > 0 {
-			low, high := halves(b.Prefix)
+			low, high := prefixes.Halves(b.Prefix)
 			g.Prefix, b.Prefix = high, low
 			blocks = append(blocks, Block{high, g.To, g.Version})
 		} else {

@@ -54,7 +54,7 @@ func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner HostID, advance
 		t.halves = &[2]chainTrie{{chainHead: t.chainHead}, {chainHead: t.chainHead}}
 	}
 
-	low, high := halves(at)
+	low, high := prefixes.Halves(at)
 	winner, advanced = t.halves[0].applyGrant(g, low)
 	highWinner, advancedHigh := t.halves[1].applyGrant(g, high)
 	if !highWinner.IsZero() {
@@ -76,7 +76,7 @@ func (t *chainTrie) appendParts(out []Block, at netip.Prefix) []Block {
 		return out
 	}
 
-	low, high := halves(at)
+	low, high := prefixes.Halves(at)
 	n := len(out)
 	out = t.halves[1].appendParts(t.halves[0].appendParts(out, low), high)
 	// Halves that differ only in their donor are separate in the trie, but form one part.

@@ -1,16 +1,15 @@
 package ipam
 
 import (
-	"iter"
 	"net/netip"
 	"slices"
 
 	"weft/internal/prefixes"
 )
 
-// availableBlocks yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside
+// availableBlocks returns, in order, the owned blocks available to containers of a subnet: those inside it, but outside
 // any more specific subnet in use. A container with such an address could reach both subnets.
-func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.Seq[netip.Prefix] {
+func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) (blocks []netip.Prefix) {
 	var narrower []netip.Prefix
 	for _, p := range inUse {
 		if isNarrower(p, subnet) && (len(narrower) == 0 || narrower[len(narrower)-1] != p) {
@@ -18,39 +17,16 @@ func availableBlocks(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Pr
 		}
 	}
 
-	return func(yield func(netip.Prefix) bool) {
-		for _, p := range owned {
-			if q, ok := intersect(p, subnet); ok && !eachWithout(q, narrower, yield) {
-				return
-			}
+	for _, p := range owned {
+		if q, ok := intersect(p, subnet); ok {
+			blocks = append(blocks, prefixes.Subtract(q, narrower)...)
 		}
 	}
+	return blocks
 }
 
 // isNarrower reports whether p is a part of subnet, and not all of it.
 func isNarrower(p, subnet netip.Prefix) bool { return p != subnet && prefixes.Contains(subnet, p) }
-
-// eachWithout yields the fewest aligned blocks that make up p without the prefixes in taken. It returns false as soon
-// as yield does.
-func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) bool) bool {
-	var inside []netip.Prefix
-	for _, t := range taken {
-		if prefixes.Contains(t, p) {
-			return true
-		}
-		if prefixes.Contains(p, t) {
-			inside = append(inside, t)
-		}
-	}
-
-	if len(inside) == 0 {
-		return yield(p)
-	}
-
-	// Halve the block until each piece is either wholly taken or wholly free.
-	low, high := halves(p)
-	return eachWithout(low, inside, yield) && eachWithout(high, inside, yield)
-}
 
 // SetInUse sets the subnets in use in the mesh. Those of local containers may be omitted.
 func (al *Allocator) SetInUse(subnets []netip.Prefix) { al.subnetsInUse = subnets }
@@ -68,10 +44,7 @@ func (al *Allocator) InUse() []netip.Prefix {
 }
 
 // IsFull reports whether this host has no free address in its default subnet.
-func (al *Allocator) IsFull() bool {
-	_, ok := al.lowestFree(al.defaultSubnet)
-	return !ok
-}
+func (al *Allocator) IsFull() bool { return !al.HasFree(al.defaultSubnet) }
 
 // SubnetsWithLastFree returns the subnets in use that contain this host's only free addresses in its default subnet.
 // Containers that specify no subnet cannot get those addresses.
@@ -81,10 +54,8 @@ func (al *Allocator) SubnetsWithLastFree() (subnets []netip.Prefix) {
 	}
 
 	for _, p := range al.InUse() {
-		if isNarrower(p, al.defaultSubnet) && !slices.Contains(subnets, p) {
-			if _, ok := al.lowestFree(p); ok {
-				subnets = append(subnets, p)
-			}
+		if isNarrower(p, al.defaultSubnet) && !slices.Contains(subnets, p) && al.HasFree(p) {
+			subnets = append(subnets, p)
 		}
 	}
 	return subnets

@@ -120,7 +120,7 @@ func CountIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint64) {
 	return n
 }
 
-// Subtract returns the fewest prefixes that cover the addresses of the IPv4 prefix p outside holes, in order.
+// Subtract returns the fewest prefixes that cover the addresses of p outside holes, in order.
 func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 	// Only the holes that lie inside p matter below.
 	var inside []netip.Prefix
@@ -136,9 +136,13 @@ func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 		return []netip.Prefix{p}
 	}
 
-	// Split p into halves, and subtract from each. The upper half has the first host bit set.
-	upper := p.Addr().As4()
-	upper[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
-	return append(Subtract(netip.PrefixFrom(p.Addr(), p.Bits()+1), inside),
-		Subtract(netip.PrefixFrom(netip.AddrFrom4(upper), p.Bits()+1), inside)...)
+	low, high := Halves(p)
+	return append(Subtract(low, inside), Subtract(high, inside)...)
+}
+
+// Halves splits p, which must have more than one address.
+func Halves(p netip.Prefix) (low, high netip.Prefix) {
+	low = netip.PrefixFrom(p.Addr(), p.Bits()+1)
+	high = netip.PrefixFrom(Last(low).Next(), p.Bits()+1)
+	return low, high
 }

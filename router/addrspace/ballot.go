@@ -56,10 +56,13 @@ func (p *proposer) startBallotIfDue(
 	// backoff.
 	if n := ledger.PeerVoteCount(); n != p.votesHeard || ledger.HasNewProposal(env) {
 		p.votesHeard, p.failedBallots = n, min(p.failedBallots, maxAnsweredDoublings)
-		p.nextBallotAt = minTime(p.nextBallotAt, now.Add(ballotBackoff(maxAnsweredDoublings)))
+		if latest := now.Add(ballotBackoff(maxAnsweredDoublings)); latest.Before(p.nextBallotAt) {
+			p.nextBallotAt = latest
+		}
 	}
 
-	if now.Before(p.nextBallotAt) || !hasQuorum(ledger.Voters(), env.Alive) {
+	// Without a reachable quorum, a ballot would only fill the oplog.
+	if now.Before(p.nextBallotAt) || !ipam.MajorityOf(ledger.Voters(), env.Alive) {
 		return 0, false
 	}
 
@@ -79,21 +82,3 @@ func (p *proposer) startBallotIfDue(
 
 // resetBackoff lets the next ballot start immediately.
 func (p *proposer) resetBackoff() { p.failedBallots, p.nextBallotAt = 0, time.Time{} }
-
-func minTime(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
-}
-
-// hasQuorum reports whether a quorum of voters is reachable. Without one, a ballot would only fill the oplog.
-func hasQuorum(voters []ipam.HostID, alive func(ipam.HostID) bool) bool {
-	n := 0
-	for _, o := range voters {
-		if alive(o) {
-			n++
-		}
-	}
-	return n > len(voters)/2
-}

@@ -72,8 +72,8 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 	if old := v.membersWithout(mesh.FeatureCheckpoint); len(old) > 0 {
 		return fmt.Sprintf("upgrade weft on these hosts, or remove them, %s: %s", purpose, hostLabels(v.State, old))
 	}
-	if voters := v.Ledger.Voters(); !hasQuorum(voters, v.reachable) {
-		absent := slices.DeleteFunc(voters, v.reachable)
+	if !v.hasQuorum() {
+		absent := slices.DeleteFunc(v.Ledger.Voters(), v.reachable)
 		return fmt.Sprintf("restart these voters, %s: %s", purpose, hostLabels(v.State, absent))
 	}
 

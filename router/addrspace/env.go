@@ -14,7 +14,7 @@ import (
 // The result is a snapshot, and may be used after mu is released. mu is held.
 func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
-	alive, probation := map[ipam.HostID]bool{}, map[ipam.HostID]bool{}
+	probation := map[ipam.HostID]bool{}
 	env := ipam.Inputs{
 		Observer:  sp.abstainsLocked(ring.Ledger),
 		Leaving:   sp.leaving,
@@ -26,13 +26,12 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	halfJoined := sp.presence.halfJoinedHosts(ring)
 	for _, h := range ring.State.Hosts {
 		id := ipam.HostID(h.ID)
-		alive[id] = h.Self || h.Liveness == mesh.Alive
 		probation[id] = sp.onProbationLocked(h.ID)
 		if !ring.wasReset(h.ID) && !slices.Contains(halfJoined, h.ID) {
 			env.Hosts = append(env.Hosts, id)
 		}
 	}
-	env.Alive = func(o ipam.HostID) bool { return alive[o] }
+	env.Alive = ring.reachable
 	env.OnProbation = func(o ipam.HostID) bool { return probation[o] }
 	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
 	dead := sp.deadSetLocked(ring, now)

@@ -226,7 +226,7 @@ func TestStaleHostDoesNotVote(t *testing.T) {
 		sp.grants(t, dead, "10.34.0.0/16")
 		sp.AppendPendingFacts()
 		time.Sleep(deadAfter)
-		sp.proposer.queueTakeover(dead, proposal{requestedAt: time.Now()})
+		sp.proposer.queued[dead] = proposal{requestedAt: time.Now()}
 		votes := func() bool {
 			errs := sp.AppendPendingFacts()
 			b, err := sp.currentRing()

@@ -95,7 +95,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 	}
 	st := *b.State
 	st.Self = peer.ID{1}
-	if s := (statusInputs{}).ipamState(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}, nil); s.String() != await+" named by "+hostLabel(&st, ipam.HostID(host.id.ID())) {
+	if s := (statusInputs{}).ipamState(&ringView{State: &st, Folded: b.Folded, Ledger: b.Ledger}, Init{}); s.String() != await+" named by "+hostLabel(&st, ipam.HostID(host.id.ID())) {
 		t.Errorf("another host's status: %q", s)
 	}
 }

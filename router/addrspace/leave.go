@@ -101,8 +101,8 @@ func (sp *Manager) checkTakeoversLocked() error {
 		return nil
 	}
 
-	for _, t := range ring.Ledger.Takeovers() {
-		if t.To == ipam.HostID(ring.State.Self) && ring.Ledger.Pending(t) {
+	for _, t := range ring.pendingTakeovers() {
+		if t.To == ipam.HostID(ring.State.Self) {
 			reason, tip := explainPending(ring, sp.envLocked(ring), t)
 			return &api.Error{
 				Msg: fmt.Sprintf("this host cannot take over from %s yet: %s", hostLabel(ring.State, t.From), reason),
@@ -156,14 +156,10 @@ func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
 	}
 
 	// Just after a launch, no peer may be reachable yet.
-	wait, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, recipientTimeout))
-	_ = r.opts.Reconciled.Until(wait, func() bool {
-		if ring, err := r.currentRing(); err == nil {
-			others = ring.otherMembers()
-		}
+	_, _ = r.awaitRing(ctx, meshTimeout(r.mesh, recipientTimeout), ring, func(latest *ringView) bool {
+		others = latest.otherMembers()
 		return slices.ContainsFunc(others, func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
 	})
-	cancel()
 
 	// A host that answers methodReady promises not to be reset until the handover has had time to arrive.
 	var refusals []string
@@ -342,46 +338,29 @@ func (r *Reset) AbsentVoters() []peer.ID {
 	connected := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
 	stays := func(o ipam.HostID) bool { return peer.ID(o) != r.opts.ID && ring.reachable(o) }
 	voters := ring.Ledger.Voters()
-	if !connected || hasQuorum(voters, stays) {
+	if !connected || ipam.MajorityOf(voters, stays) {
 		return nil
 	}
 
-	var absent []peer.ID
-	for _, o := range voters {
-		if !stays(o) {
-			absent = append(absent, peer.ID(o))
-		}
-	}
-	return absent
+	return peerIDs(slices.DeleteFunc(voters, stays))
 }
 
 // otherHosts returns the other hosts, the one with most address space first, and ephemeral ones last.
 func (v *ringView) otherHosts() []mesh.Host {
-	unlisted := map[peer.ID]mesh.Host{}
-	var out []mesh.Host
-	for _, h := range v.State.Hosts {
-		if !h.Self && !v.wasReset(h.ID) {
-			unlisted[h.ID] = h
-		}
+	others := slices.DeleteFunc(slices.Clone(v.State.Hosts), func(h mesh.Host) bool {
+		return h.Self || v.wasReset(h.ID)
+	})
+
+	share := map[peer.ID]float64{}
+	for _, s := range v.Ledger.Ring().Shares() {
+		share[peer.ID(s.Owner)] = s.Fraction
 	}
 
-	ring := v.Ledger.Ring()
-	for _, o := range ring.Donors(ipam.HostID(v.State.Self), ring.Whole()) {
-		if h, ok := unlisted[peer.ID(o)]; ok {
-			out = append(out, h)
-			delete(unlisted, h.ID)
-		}
-	}
-	for _, h := range v.State.Hosts {
-		if _, isUnlisted := unlisted[h.ID]; isUnlisted {
-			out = append(out, h)
-		}
-	}
-
-	// Ephemeral is zero for a permanent host, and the stable sort keeps the order among those.
-	slices.SortStableFunc(out,
-		func(x, y mesh.Host) int { return cmp.Compare(x.Record.Ephemeral(), y.Record.Ephemeral()) })
-	return out
+	// Ephemeral is zero for a permanent host. Equal hosts stay in the order of their IDs.
+	slices.SortStableFunc(others, func(x, y mesh.Host) int {
+		return cmp.Or(cmp.Compare(x.Record.Ephemeral(), y.Record.Ephemeral()), cmp.Compare(share[y.ID], share[x.ID]))
+	})
+	return others
 }
 
 // acceptHandover accepts one batch of grants from a host that is being reset.

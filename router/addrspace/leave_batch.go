@@ -83,7 +83,7 @@ func (v *ringView) mayStartHandover(to peer.ID, blocks int) bool {
 	case blocks > maxBatch:
 		// It takes several batches, with compactions in between that write to other hosts' oplogs too.
 		return v.hasRoomForBatch()
-	case hasQuorum(v.Ledger.Voters(), v.reachable):
+	case v.hasQuorum():
 		// If the one batch does not fit now, the recipient accepts it after the next compaction. Waiting for that here
 		// would keep hosts from leaving a mesh whose history is too long to compact.
 		return true

@@ -38,9 +38,6 @@ func (sp *Manager) promiseToAccept(to peer.ID) error {
 		return errResetting
 	}
 
-	if sp.handoverPromises == nil {
-		sp.handoverPromises = promises{}
-	}
 	// This host may have to succeed the peer as the sole voter.
 	sp.opts.RequestReconcile()
 	return sp.handoverPromises.makeOrRenew(to, time.Now(), lasts)

@@ -60,10 +60,6 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 	st, ownership := ring.State, ring.Ledger.Ring()
 	rep.Range = ownership.Whole().String()
 	rep.Checkpoint = sp.checkpointInstance.Load()
-	reachable := map[ipam.HostID]bool{}
-	for _, h := range st.Hosts {
-		reachable[ipam.HostID(h.ID)] = h.Self || h.Liveness == mesh.Alive
-	}
 	for _, o := range ring.Ledger.Voters() {
 		rep.Electors = append(rep.Electors, hostLabel(st, o))
 	}
@@ -83,7 +79,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 			IPs:       share.Addresses,
 			Percent:   100 * share.Fraction,
 			Active:    -1,
-			Reachable: reachable[share.Owner],
+			Reachable: ring.reachable(share.Owner),
 		}
 		if peer.ID(share.Owner) == sp.opts.ID {
 			owner.Active, hasSpace = active, len(ring.Ledger.Usable()) > 0
@@ -105,7 +101,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 			keptFor:        keptFor,
 			ownersBlockage: sp.ownersBlockage(ring, awaitedSubnets),
 		}
-		rep.SetState(inputs.ipamState(ring, sp.opts.Init, reachable))
+		rep.SetState(inputs.ipamState(ring, sp.opts.Init))
 	}
 
 	for _, c := range ring.Ledger.Conflicts() {
@@ -125,7 +121,7 @@ var awaitingBootstrap = report.IPAMState{Code: report.IPAMAwaitingBootstrap, Mes
 
 // ipamState reports whether this host can allocate addresses, or what it is waiting for. Scripts match the first words
 // of these messages.
-func (in statusInputs) ipamState(ring *ringView, init Init, reachable map[ipam.HostID]bool) (state report.IPAMState) {
+func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMState) {
 	st := ring.State
 	first, named := ring.Ledger.SeedConfig()
 	// The first case that applies is the most basic obstacle: local ones, then an unseeded ring, then a lack of space.
@@ -151,16 +147,16 @@ func (in statusInputs) ipamState(ring *ringView, init Init, reachable map[ipam.H
 		}
 	case !ring.Ledger.Ring().Seeded() && first > 0:
 		known := 0
-		for o, isReachable := range reachable {
-			if isReachable && ring.Ledger.IsCandidate(o) {
+		for _, h := range st.Hosts {
+			if o := ipam.HostID(h.ID); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
 				known++
 			}
 		}
 
 		state.Code = report.IPAMAwaitingConsensus
 		state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", first/2+1, known)
-		if voters := ring.Ledger.Voters(); !hasQuorum(voters, func(o ipam.HostID) bool { return reachable[o] }) {
-			away := slices.DeleteFunc(voters, func(o ipam.HostID) bool { return reachable[o] })
+		if !ring.hasQuorum() {
+			away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable)
 			state.Message += fmt.Sprintf(" - %s started it and is unreachable", hostLabels(st, away))
 			state.Hint = "'rmpeer --force' if it is dead"
 		} else if known > first/2 && known < first && !in.waiting && !in.priming {

@@ -28,6 +28,9 @@ func (v *ringView) reachable(o ipam.HostID) bool {
 	return h.Self || h.Liveness == mesh.Alive
 }
 
+// hasQuorum reports whether a majority of the voters is reachable.
+func (v *ringView) hasQuorum() bool { return ipam.MajorityOf(v.Ledger.Voters(), v.reachable) }
+
 // reachableVoters returns the voters that are reachable, sorted.
 func (v *ringView) reachableVoters() []ipam.HostID {
 	return slices.DeleteFunc(v.Ledger.Voters(), func(o ipam.HostID) bool { return !v.reachable(o) })
@@ -40,7 +43,7 @@ func (v *ringView) removeCommand(absent []ipam.HostID) string {
 		h, _ := v.State.Host(peer.ID(o))
 		return !v.hasFailed(h)
 	})
-	if len(absent) <= maxHostsShown || skipped || !hasQuorum(v.Ledger.Voters(), v.reachable) {
+	if len(absent) <= maxHostsShown || skipped || !v.hasQuorum() {
 		return v.removeNamed(absent...)
 	}
 	return "weft rmpeer --dead --older-than 1m; that also removes any other host that is down for a minute by then"
@@ -49,7 +52,7 @@ func (v *ringView) removeCommand(absent []ipam.HostID) string {
 // removeNamed returns the command that removes the given hosts, by force if there is no quorum.
 func (v *ringView) removeNamed(absent ...ipam.HostID) string {
 	command := "weft rmpeer"
-	if !hasQuorum(v.Ledger.Voters(), v.reachable) {
+	if !v.hasQuorum() {
 		command += " --force"
 	}
 	for _, o := range absent[:min(len(absent), maxHostsShown)] {

@@ -103,15 +103,13 @@ func (r *requester) runRound(ctx context.Context, req spaceRequest, grantsBefore
 	if err != nil {
 		return false, err
 	}
-	return r.tryEach(ctx, ids, func() bool { return r.grantCount.Load() == grantsBefore }, r.callFor(req))
+	stillWanted := func() bool { return r.grantCount.Load() == grantsBefore }
+	call := func(ctx context.Context, id peer.ID) (bool, error) { return r.requestFrom(ctx, id, req) }
+	return r.tryEach(ctx, ids, stillWanted, call)
 }
 
 // rpc requests space from one host, and reports whether it has granted any.
 type rpc func(ctx context.Context, id peer.ID) (got bool, err error)
-
-func (r *requester) callFor(req spaceRequest) rpc {
-	return func(ctx context.Context, id peer.ID) (bool, error) { return r.requestFrom(ctx, id, req) }
-}
 
 // tryEach tries hosts in order until one grants space or it is no longer wanted, for at most roundTimeout.
 func (r *requester) tryEach(ctx context.Context, ids []peer.ID, stillWanted func() bool, call rpc) (bool, error) {

@@ -74,12 +74,13 @@ func (sp *Manager) requestFromSuppliers(ctx context.Context, stock ipam.Prealloc
 		}
 	}
 
+	method := methodAsk
+	if stock.Purpose == ipam.ForReserve {
+		method = methodReserve
+	}
 	got, err = sp.requests.tryEach(ctx, ids, func() bool { return sp.isStockLow(stock) },
 		func(ctx context.Context, id peer.ID) (bool, error) {
-			if stock.Purpose == ipam.ForReserve {
-				return sp.requestSpace(ctx, id, methodReserve, stock.Subnet)
-			}
-			return sp.requestSpace(ctx, id, methodAsk, stock.Subnet)
+			return sp.requestSpace(ctx, id, method, stock.Subnet)
 		})
 	return got, len(ids) > 0, err
 }

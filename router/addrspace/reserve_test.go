@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/api/report"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 )
@@ -92,7 +93,7 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 		for i, want := range [][]uint64{1: {256}, 2: {128, 256, 65536}, 3: {128, 256, 65536}, 4: {256}, 5: {16, 256}} {
 			var sizes []uint64
 			for _, p := range hosts[i].owned() {
-				sizes = append(sizes, ipam.Size(p))
+				sizes = append(sizes, prefixes.Size(p))
 				if i > 0 && !shop.Overlaps(p) && !pfx("10.44.0.0/14").Overlaps(p) {
 					t.Errorf("host %d owns %v, where users choose their subnets", i, p)
 				}

@@ -1,6 +1,7 @@
 package addrspace
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -64,6 +65,23 @@ func (sp *Manager) currentRing() (*ringView, error) {
 	ring.awaited = ring.awaitedHosts()
 	sp.cachedRing.Store(ring)
 	return ring, nil
+}
+
+// awaitRing calls done with the newest ring after each reconciliation, until it returns true, ctx ends or the timeout
+// has passed. It returns the last ring that it has seen, or else the given one.
+func (sp *Manager) awaitRing(
+	ctx context.Context, timeout time.Duration, ring *ringView, done func(*ringView) bool,
+) (*ringView, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	err := sp.opts.Reconciled.Until(ctx, func() bool {
+		if latest, err := sp.currentRing(); err == nil {
+			ring = latest
+		}
+		return done(ring)
+	})
+	return ring, err
 }
 
 // computeRing parses the oplogs of all hosts in state, and derives all of a ringView from them except awaited.

@@ -104,6 +104,8 @@ func New(o Options) *Manager {
 		presence:         presence{startedAt: time.Now()},
 		memberSince:      time.Now(),
 		removedContactAt: map[peer.ID]time.Time{},
+		handoverPromises: promises{},
+		proposer:         proposer{queued: map[peer.ID]proposal{}},
 	}
 	sp.freshness = freshness{opts: &sp.opts, startedAt: time.Now(), currentRing: sp.currentRing, lastGrant: o.LastGrant}
 	sp.requests.orderDonors = sp.orderDonors

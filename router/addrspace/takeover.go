@@ -9,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/api/routerclient"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -304,7 +305,7 @@ func addressesTaken(ring *ringView, t ipam.Takeover) (n uint64) {
 	for _, f := range ring.Folded.Facts {
 		if f.Kind == ipam.FactAccept && t.CompletedBy(f.Grant) && !seen[f.Grant] {
 			seen[f.Grant] = true
-			n += ipam.Size(f.Grant.Prefix)
+			n += prefixes.Size(f.Grant.Prefix)
 		}
 	}
 	return n
@@ -351,12 +352,7 @@ func (r *removal) explainFailure(ring *ringView) error {
 
 	// It is undecided: either too few voters are reachable, or too few of them consider the host dead.
 	voters := ring.Ledger.Voters()
-	var missing []ipam.HostID
-	for _, voter := range voters {
-		if !env.Alive(voter) {
-			missing = append(missing, voter)
-		}
-	}
+	missing := slices.DeleteFunc(slices.Clone(voters), env.Alive)
 
 	quorum := len(voters)/2 + 1
 	if len(voters)-len(missing) >= quorum {

@@ -228,12 +228,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	defer r.withdrawProposal()
 
 	// Wait for the decision. A forced takeover waits for no other host, so also wait until it is complete.
-	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
-	defer cancel()
-	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
-		if latest, err := sp.currentRing(); err == nil {
-			ring = latest
-		}
+	ring, waitErr := sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(ring *ringView) bool {
 		t, _ := ring.Ledger.LastTakeover(ipam.HostID(id))
 		return ring.removed[ipam.HostID(id)] && !(force && ring.Ledger.Pending(t))
 	})
@@ -249,14 +244,10 @@ func (sp *Manager) awaitTakeovers(ctx context.Context) *ringView {
 	ring := sp.cachedRing.Load()
 	// Each completed takeover restarts the timeout.
 	for left := len(ring.pendingTakeovers()); left > 0; left = len(ring.pendingTakeovers()) {
-		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
-		stalled := sp.opts.Reconciled.Until(wait, func() bool {
-			if latest, err := sp.currentRing(); err == nil {
-				ring = latest
-			}
+		var stalled error
+		ring, stalled = sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(ring *ringView) bool {
 			return len(ring.pendingTakeovers()) < left
 		})
-		cancel()
 		if stalled != nil {
 			break
 		}

@@ -70,7 +70,7 @@ func (r *removal) queueProposal() error {
 		return err
 	}
 
-	r.proposer.queueTakeover(r.deadHost.ID, proposal{requestedAt: time.Now()})
+	r.proposer.queued[r.deadHost.ID] = proposal{requestedAt: time.Now()}
 	return nil
 }
 
@@ -153,7 +153,7 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	}
 
 	// A repeated request extends the deadline. The timer drops the request, unless it was renewed meanwhile.
-	sp.proposer.queueTakeover(dead, proposal{newOwner: from, requestedAt: time.Now(), ballotCount: old.ballotCount})
+	sp.proposer.queued[dead] = proposal{newOwner: from, requestedAt: time.Now(), ballotCount: old.ballotCount}
 	time.AfterFunc(takeoverTimeout, func() {
 		sp.mu.Lock()
 		defer sp.mu.Unlock()
@@ -199,14 +199,6 @@ func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.HostID) bool
 	}
 	to := cmp.Or(chosen.newOwner, self)
 	return ipam.Proposal{Op: ipam.OpTake, Hosts: []ipam.HostID{ipam.HostID(dead), ipam.HostID(to)}}
-}
-
-// queueTakeover adds a takeover to propose.
-func (p *proposer) queueTakeover(dead peer.ID, w proposal) {
-	if p.queued == nil {
-		p.queued = map[peer.ID]proposal{}
-	}
-	p.queued[dead] = w
 }
 
 // precedes reports whether p is proposed before other: the operator's first, then by fewest ballots, then by age.

@@ -39,14 +39,7 @@ func (sp *Manager) ensureCapacity(ctx context.Context, ring *ringView, dead ipam
 
 	before := ring.ownEpoch()
 	sp.mesh.Compact()
-	ctx, cancel := context.WithTimeout(ctx, reopenTimeout)
-	defer cancel()
-	_ = sp.opts.Reconciled.Until(ctx, func() bool {
-		if latest, err := sp.currentRing(); err == nil {
-			ring = latest
-		}
-		return ring.ownEpoch() != before
-	})
+	ring, _ = sp.awaitRing(ctx, reopenTimeout, ring, func(ring *ringView) bool { return ring.ownEpoch() != before })
 
 	return ring.ownBudget().checkTakeover(dead)
 }

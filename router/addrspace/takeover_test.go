@@ -257,7 +257,7 @@ func TestRepeatedRequestStarvesNoOther(t *testing.T) {
 func TestMajority(t *testing.T) {
 	es := []ipam.HostID{{1}, {2}, {3}, {4}}
 	for n, want := range map[int]bool{0: false, 2: false, 3: true, 4: true} {
-		if got := hasQuorum(es, func(o ipam.HostID) bool { return int(o[0]) <= n }); got != want {
+		if got := ipam.MajorityOf(es, func(o ipam.HostID) bool { return int(o[0]) <= n }); got != want {
 			t.Errorf("majority of %d of 4 = %v, want %v", n, got, want)
 		}
 	}
