@@ -249,9 +249,8 @@ func lostStateError(stateDir string, id secret.MeshID, cause error) error {
 // NewGenesis returns the parameters of a new mesh, except for Creator.
 func NewGenesis(opts Options) (genesis mesh.Genesis, err error) {
 	var nonce [4]byte
-	if _, err := rand.Read(nonce[:]); err != nil {
-		return genesis, fmt.Errorf("generate the mesh nonce: %w", err)
-	}
+	// Read never fails: crypto/rand terminates the program instead.
+	rand.Read(nonce[:])
 
 	genesis = mesh.Genesis{
 		Nonce:  mesh.CheckpointNonce(binary.BigEndian.Uint32(nonce[:])),

@@ -28,6 +28,12 @@ func loadList(kept map[string][]byte, key string) (hosts []string, err error) {
 	return hosts, nil
 }
 
+// encodeList is the inverse of loadList.
+func encodeList(hosts []string) []byte {
+	b, _ := json.Marshal(hosts) // strings always encode
+	return b
+}
+
 // Commit persists a membership. The mesh parameters are written first: without a secret they are ignored, whereas a
 // secret without them would make the bootstrap host try to join its own mesh.
 func (m Membership) Commit(dir string, db mesh.Store) error {
@@ -41,19 +47,10 @@ func (m Membership) Commit(dir string, db mesh.Store) error {
 	}
 
 	// The list of targets is written even if it is empty, because its absence shows a lost or corrupt state file.
-	targets, err := json.Marshal(m.Targets)
-	if err != nil {
-		return err
-	}
-	named, err := json.Marshal(m.Named)
-	if err != nil {
-		return err
-	}
-	chosen, err := json.Marshal(m.chosenTargets)
-	if err != nil {
-		return err
-	}
-	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = targets, named, chosen, []byte(m.Init)
+	put[keyTargets] = encodeList(m.Targets)
+	put[keyNamed] = encodeList(m.Named)
+	put[keyChosen] = encodeList(m.chosenTargets)
+	put[keyInit] = []byte(m.Init)
 
 	// The parameters and the recovery file are deleted below, but a failed join must not make the host a newcomer.
 	if m.LostToken {
@@ -80,11 +77,7 @@ func (m Membership) Commit(dir string, db mesh.Store) error {
 
 // SaveTargets stores the targets for a restart after a crash, or with Options.Resume.
 func SaveTargets(db mesh.Store, targets []string) error {
-	b, err := json.Marshal(targets)
-	if err != nil {
-		return err
-	}
-	return db.Apply(bucket, map[string][]byte{keyTargets: b}, nil)
+	return db.Apply(bucket, map[string][]byte{keyTargets: encodeList(targets)}, nil)
 }
 
 // SaveGenesis stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
@@ -99,11 +92,7 @@ func SaveGenesis(db mesh.Store, f mesh.Genesis) error {
 // Abandon removes the parameters of the mesh and keeps its secret. The next launch may create a mesh together with the
 // named hosts.
 func Abandon(db mesh.Store, named []string) error {
-	b, err := json.Marshal(named)
-	if err != nil {
-		return err
-	}
-	return db.Apply(bucket, map[string][]byte{keyNamed: b}, []string{keyGenesis})
+	return db.Apply(bucket, map[string][]byte{keyNamed: encodeList(named)}, []string{keyGenesis})
 }
 
 // Forget removes what Commit has written.

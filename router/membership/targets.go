@@ -2,7 +2,6 @@ package membership
 
 import (
 	"cmp"
-	"encoding/json"
 	"log/slog"
 	"net"
 	"slices"
@@ -68,9 +67,6 @@ func SaveChosen(db mesh.Store, targets []string) error {
 		return err
 	}
 
-	b, err := json.Marshal(uniqueTargets(append(chosen, targets...)))
-	if err != nil {
-		return err
-	}
-	return db.Apply(bucket, map[string][]byte{keyChosen: b}, nil)
+	chosen = uniqueTargets(append(chosen, targets...))
+	return db.Apply(bucket, map[string][]byte{keyChosen: encodeList(chosen)}, nil)
 }

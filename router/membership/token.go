@@ -53,7 +53,7 @@ func readToken(dir string) (secret.Secret, error) {
 
 func writeToken(dir string, s secret.Secret) error {
 	old, err := readToken(dir)
-	if err == nil && !old.IsZero() && string(old.Bytes()) == string(s.Bytes()) {
+	if err == nil && !old.IsZero() && old.Equal(s) {
 		return nil
 	}
 	text := secret.Token{Secret: s}.Encode() + "\n"
