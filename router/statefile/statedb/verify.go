@@ -136,21 +136,7 @@ func viewReadOnly(path string, loadFreelist bool, view func(f *os.File, size int
 		}
 	}()
 
-	// bbolt does not expose its file, so the OpenFile hook captures it.
-	var file *os.File
-	db, err := bbolt.Open(
-		path,
-		0o600,
-		&bbolt.Options{
-			Timeout:         time.Second,
-			ReadOnly:        true,
-			PreLoadFreelist: loadFreelist,
-			OpenFile: func(name string, flag int, mode os.FileMode) (_ *os.File, err error) {
-				file, err = os.OpenFile(name, flag, mode)
-				return file, err
-			},
-		},
-	)
+	db, file, err := openBolt(path, bbolt.Options{ReadOnly: true, PreLoadFreelist: loadFreelist})
 	isIOError := func(err error) bool { _, ok := errors.AsType[*os.PathError](err); return ok }
 	switch {
 	case errors.Is(err, berrors.ErrTimeout), isIOError(err):
@@ -221,21 +207,22 @@ func openWritable(path string) (d *DB, err error) {
 		}
 	}()
 
-	// bbolt does not expose its file, which rewriteMeta needs, so the OpenFile hook captures it.
 	d = &DB{failedCh: make(chan struct{})}
-	d.bolt, err = bbolt.Open(
-		path,
-		0o600,
-		&bbolt.Options{
-			Timeout: time.Second,
-			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
-				d.file, err = os.OpenFile(name, flag, mode)
-				return d.file, err
-			},
-		},
-	)
-	if err != nil {
+	if d.bolt, d.file, err = openBolt(path, bbolt.Options{}); err != nil {
 		return nil, wrapOpenError(path, err)
 	}
 	return d, nil
+}
+
+// openBolt opens a database, waiting up to a second for its lock. It also returns the file, which bbolt does not
+// expose.
+func openBolt(path string, opts bbolt.Options) (db *bbolt.DB, file *os.File, err error) {
+	opts.Timeout = time.Second
+	opts.OpenFile = func(name string, flag int, mode os.FileMode) (_ *os.File, err error) {
+		file, err = os.OpenFile(name, flag, mode)
+		return file, err
+	}
+
+	db, err = bbolt.Open(path, 0o600, &opts)
+	return db, file, err
 }
