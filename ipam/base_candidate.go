@@ -17,40 +17,52 @@ type candidateBase struct {
 	newlyCovered int // how many facts it would cover that no base does
 }
 
-// computeCandidateBase returns the base that this host would propose: a snapshot of the current ownership, which
-// replaces the facts behind it once the voters have decided on its digest. Hosts with the same state compute the same
-// one. The result is zero while no snapshot can be taken.
-func (l *Ledger) computeCandidateBase() (candidate candidateBase) {
-	// The range must have been divided between its first owners. The snapshot must also wait until all decided
-	// takeovers of dead hosts are complete, and the space that they missed (l.orphaned) is reclaimed: both need the old
-	// facts.
-	if !l.pastSeeding() || !l.ring.Seeded() || len(l.orphaned) > 0 || !l.predecessorsComplete(len(l.takeovers.all)) {
-		return candidate
+// computeCandidateBase returns the [Base] that this host would propose: a snapshot of who owns what, which replaces the
+// facts behind it once the voters have decided on its digest. Hosts with the same facts compute the same one.
+//
+// The result is zero while a dead host's addresses are on their way to a new owner, because finding them takes the
+// facts that a base would replace.
+func (l *Ledger) computeCandidateBase() candidateBase {
+	rangeIsDivided := l.pastSeeding() && l.ring.Seeded()
+	// This covers the takeovers that the voters have decided. One that an operator has forced may still be pending.
+	decidedAreComplete := l.predecessorsComplete(len(l.takeovers.all))
+	if !rangeIsDivided || !decidedAreComplete || len(l.orphaned) > 0 {
+		return candidateBase{}
 	}
 
-	base := &Base{Instance: l.openElection.instance, Voters: slices.Clone(l.voters)}
-	// For each dead host, keep only the last takeover that is not pending. Every block of addresses has a version that
-	// rises with each transfer, and a takeover claims those of the dead host's blocks that are below its own version.
-	lastVersion := map[HostID]uint32{}
+	// A grant that is not accepted yet may still become void, so its addresses stay with the donor.
+	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
+
+	// The base must not list a host as taken over, and also as the owner of a block that it had before that.
+	finished, lostBelow := l.lastFinishedTakeovers()
+	awaitsNewOwner := func(b Block) bool { return b.Version < lostBelow[b.Owner] }
+	if slices.ContainsFunc(ring.parts, awaitsNewOwner) {
+		return candidateBase{}
+	}
+
+	base := &Base{
+		Instance:  l.openElection.instance,
+		Voters:    slices.Clone(l.voters),
+		Takeovers: finished,
+		Blocks:    ring.parts,
+	}
+	wire := base.encode(addrFamily(l.wholeRange.Addr()))
+	return candidateBase{base: base, wire: wire, digest: digestOf(wire), newlyCovered: l.countNewlyCovered(base)}
+}
+
+// lastFinishedTakeovers returns, for each dead host, its last takeover that is no longer pending. The version of a
+// block rises with each transfer, and the host has lost the blocks that it had below lostBelow[host].
+func (l *Ledger) lastFinishedTakeovers() (sorted []Takeover, lostBelow map[HostID]uint32) {
+	lostBelow = map[HostID]uint32{}
 	for _, t := range slices.Backward(l.takeovers.all) {
-		if lastVersion[t.From] == 0 && !l.Pending(t) {
-			lastVersion[t.From], base.Takeovers = t.version(), append(base.Takeovers, t)
+		if lostBelow[t.From] == 0 && !l.Pending(t) {
+			lostBelow[t.From] = t.version()
+			sorted = append(sorted, t)
 		}
 	}
-	slices.Reverse(base.Takeovers)
 
-	// Apply the accepted grants to the previous base. A grant that is not accepted yet may still become void, so its
-	// addresses stay with the donor.
-	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
-	base.Blocks = ring.parts
-	// A part that is older than its owner's takeover still waits for its new owner, and so does the base.
-	if slices.ContainsFunc(base.Blocks, func(p Block) bool { return p.Version < lastVersion[p.Owner] }) {
-		return candidate
-	}
-
-	candidate.base, candidate.wire = base, base.encode(addrFamily(l.wholeRange.Addr()))
-	candidate.digest, candidate.newlyCovered = digestOf(candidate.wire), l.countNewlyCovered(base)
-	return candidate
+	slices.Reverse(sorted)
+	return sorted, lostBelow
 }
 
 // dueCandidate returns the candidate base in the form that is due. Only a checkpoint may follow a checkpoint, even an

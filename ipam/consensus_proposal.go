@@ -154,36 +154,38 @@ func (l *Ledger) nextEnlargement(env Inputs, reachable []HostID) Proposal {
 	return Proposal{Op: OpSeed, Hosts: reachable}
 }
 
-// newVoters returns the hosts that should become voters now, sorted.
+// newVoters returns the hosts that should become voters now, sorted. A voter that vanishes counts against the quorum.
+// So once the range has been divided, a host must own a part of it, and must normally have passed its probation: it has
+// been reachable for long enough to be likely to stay.
 func (l *Ledger) newVoters(env Inputs) []HostID {
-	// Before the seeding, the voters are the future seed hosts, so their configured number is the limit.
-	limit := MaxVoters
-	if !l.pastSeeding() {
-		limit = l.seedCount
+	// Until then, the voters are the hosts that will share the range, so their configured number is the limit.
+	isDivided := l.pastSeeding()
+	seats := MaxVoters
+	if !isDivided {
+		seats = l.seedCount
 	}
 
 	var add, onProbation []HostID
 	for _, h := range env.Hosts {
+		hasFreeSeat := len(l.voters)+len(add) < seats
+		applies := l.IsCandidate(h) && !l.isVoter(h) && env.Alive(h)
 		switch {
-		// A candidate offers to vote and is reachable, and a seat must be free.
-		case !l.IsCandidate(h) || l.isVoter(h) || !env.Alive(h) || len(l.voters)+len(add) >= limit:
-		case !l.pastSeeding():
-			add = append(add, h)
-		// After the seeding, it must also own space and have passed its probation.
-		case !l.Owns(h):
-		case env.OnProbation != nil && env.OnProbation(h):
+		case !hasFreeSeat, !applies, isDivided && !l.Owns(h):
+		case isDivided && env.OnProbation != nil && env.OnProbation(h):
 			onProbation = append(onProbation, h)
 		default:
 			add = append(add, h)
 		}
 	}
 
-	// Going from an even number of voters to an odd one does not raise the quorum, so one candidate may skip its
-	// probation. Otherwise a quick replacement of all hosts would end with two voters, one of them dead.
+	// Going from an even number of voters to an odd one does not raise the quorum, so one host may skip its probation.
+	// Otherwise, if hosts are replaced faster than probation lasts, the voters would dwindle to two, and the next
+	// failure would cost the quorum.
 	//
-	// A mesh of two hosts has no seat to refill. There, a visitor's vote would let either host outvote the other, and
-	// neither could leave while the visitor is away.
-	if len(add) == 0 && len(onProbation) > 0 && len(l.voters)%2 == 0 && !env.Pair {
+	// A mesh of two permanent hosts (env.Pair) is exempt. If a laptop that joins it briefly got the third vote, it
+	// could outvote one host together with the other, and neither host could leave while the laptop is away.
+	maySkipProbation := len(l.voters)%2 == 0 && !env.Pair
+	if len(add) == 0 && len(onProbation) > 0 && maySkipProbation {
 		return onProbation[:1]
 	}
 

@@ -123,10 +123,12 @@ func (e *election) outcome() (decided Proposal, winningBallot Ballot, ok bool) {
 // hold too few votes to reach that round in jumps of this size.
 const maxJump = 1 << 12
 
-// newElection indexes the votes of an instance. A vote that is more than maxJump rounds ahead is treated as if it had
-// not arrived yet. There are two exceptions. This host's own votes always count, because it saw the votes that preceded
-// them. And a value that a majority has accepted counts in any round, because the preceding votes may have been dropped
-// from truncated oplogs.
+// newElection indexes the votes of one instance of Paxos, as the host self sees them. votes has each host's in the
+// order of its oplog.
+//
+// A malicious voter could promise the highest possible round, after which no proposer could outbid it. So a vote that
+// is implausibly far ahead is set aside in farAhead, where it affects no ballot. election.outcome still counts it,
+// because the votes that led up to a decision may have been dropped from the oplogs.
 func newElection(instance uint32, voters []HostID, votes map[HostID][]Vote, self HostID) election {
 	e := election{
 		instance:   instance,
@@ -136,24 +138,7 @@ func newElection(instance uint32, voters []HostID, votes map[HostID][]Vote, self
 		farAhead:   map[HostID][]Vote{},
 	}
 
-	// Find the highest round that can be reached from this host's own, in steps of at most maxJump.
-	highestRound := uint32(0)
-	var rounds []uint32
-	for _, by := range voters {
-		for _, v := range votes[by] {
-			rounds = append(rounds, v.Promised.Round)
-			if by == self {
-				highestRound = max(highestRound, v.Promised.Round)
-			}
-		}
-	}
-	slices.Sort(rounds)
-	for _, r := range rounds {
-		if uint64(r) <= uint64(highestRound)+maxJump {
-			highestRound = max(highestRound, r)
-		}
-	}
-
+	highestRound := highestCredibleRound(voters, votes, self)
 	for _, by := range voters {
 		firstValue := map[Ballot]Proposal{} // the voter's first accepted value at each ballot, in oplog order
 		for _, v := range votes[by] {
@@ -174,6 +159,28 @@ func newElection(instance uint32, voters []HostID, votes map[HostID][]Vote, self
 		}
 	}
 	return e
+}
+
+// highestCredibleRound returns the highest round that the votes reach in steps of at most maxJump. The steps start at
+// the highest round of self, which has seen the votes that preceded its own.
+func highestCredibleRound(voters []HostID, votes map[HostID][]Vote, self HostID) (highest uint32) {
+	var rounds []uint32
+	for _, by := range voters {
+		for _, v := range votes[by] {
+			rounds = append(rounds, v.Promised.Round)
+			if by == self {
+				highest = max(highest, v.Promised.Round)
+			}
+		}
+	}
+
+	slices.Sort(rounds)
+	for _, r := range rounds {
+		if uint64(r) <= uint64(highest)+maxJump {
+			highest = max(highest, r)
+		}
+	}
+	return highest
 }
 
 // votePolicy is this host's local policy on values, beyond the Paxos rules.
@@ -300,16 +307,43 @@ func (e *election) mayComplete(self HostID, ballot Ballot, v Proposal, policy vo
 	return !e.awaitsPromises(self, ballot, policy) && policy.isPlausible(v)
 }
 
-// evaluatePromises examines the promises for the ballot of self, whose own vote is mine. canChoose reports whether self
-// may propose any value. highestValue is the value that was accepted at the highest ballot, if any. Without a quorum of
-// promises, self may propose nothing.
+// evaluatePromises tells the proposer self, whose own vote is mine, what it may propose at its ballot. Without a quorum
+// of promises, that is nothing. Otherwise it may always propose highestValue, which is what the promising voters have
+// accepted at the highest ballot, if anything. canChoose reports whether it may propose any other value too.
 //
-// highestValue may be ignored if it cannot have been decided, even if all voters that have not promised have accepted
-// it. Once a value is decided, all higher ballots are for that value, and its acceptors accept no other value. Nor can
-// a different value have been decided at a lower ballot, or highestValue would not have been proposed.
+// Plain Paxos requires highestValue if there is one, in case it was decided. Here a voter may refuse a value, such as
+// the takeover of a host that has returned, so self is also free once the promises show that nothing was decided:
+//
+//   - After a decision, all higher ballots are for the decided value. So that could only be highestValue.
+//   - A majority would then have accepted highestValue, and no other value since. Each of those voters either reports
+//     it in its promise, or has not promised. If fewer than a majority do one or the other, there was no decision.
 func (e *election) evaluatePromises(self HostID, mine Vote) (canChoose bool, highestValue Proposal) {
-	var promises []Vote
+	promises := e.promisesFor(self, mine)
+	if len(promises) < e.quorum() {
+		return false, Proposal{}
+	}
+
 	var highest Ballot
+	for _, promise := range promises {
+		if highest.less(promise.Accepted) {
+			highest, highestValue = promise.Accepted, promise.Value
+		}
+	}
+	if highestValue.Op == 0 {
+		return true, highestValue // none of them has accepted anything
+	}
+
+	possibleAcceptors := len(e.voters) - len(promises)
+	for _, promise := range promises {
+		if promise.Value.equal(highestValue) {
+			possibleAcceptors++
+		}
+	}
+	return possibleAcceptors < e.quorum(), highestValue
+}
+
+// promisesFor returns the latest votes of the voters that have promised the ballot of self, whose own vote is mine.
+func (e *election) promisesFor(self HostID, mine Vote) (promises []Vote) {
 	for _, by := range e.voters {
 		vote := e.latestVote[by]
 		if by == self {
@@ -327,25 +361,9 @@ func (e *election) evaluatePromises(self HostID, mine Vote) (canChoose bool, hig
 				}
 			}
 		}
-
 		promises = append(promises, vote)
-		if highest.less(vote.Accepted) {
-			highest, highestValue = vote.Accepted, vote.Value
-		}
 	}
-
-	if len(promises) < e.quorum() {
-		return false, Proposal{}
-	}
-
-	// Count the voters that may have accepted highestValue: those that report it, and all that have not promised.
-	possibleAcceptors := len(e.voters) - len(promises)
-	for _, v := range promises {
-		if highestValue.Op != 0 && v.Value.equal(highestValue) {
-			possibleAcceptors++
-		}
-	}
-	return highestValue.Op == 0 || possibleAcceptors < e.quorum(), highestValue
+	return promises
 }
 
 // awaitsPromises reports whether to wait for more promises from reachable hosts, which may show that a value was not

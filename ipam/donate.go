@@ -43,8 +43,10 @@ func Donate(
 		requesterBlocks: ring.Owned(to),
 		maxAddrs:        ring.grantLimit(to, subnet, inUse),
 	}
-	d.collectFreeBlocks(ring.Owned(from), inUse, 1)
+	const smallestBlock = 1 // even a single free address is worth granting
+	d.collectFreeBlocks(ring.Owned(from), inUse, smallestBlock)
 
+	// Of what the donor owns in the subnet, the more specific subnets in use are not available.
 	owned := totalAddrs(availableBlocks(ring.Owned(from), subnet, nil))
 	available := totalAddrs(availableBlocks(ring.Owned(from), subnet, inUse))
 
@@ -52,8 +54,9 @@ func Donate(
 		return d.takeGrants(ring, from, to, available)
 	}
 
-	// Grant at most half of what the donor owns. Of what is available, the bound is three quarters, because half of
-	// it would mostly be many small blocks.
+	// The donor keeps at least half of what it owns, and a quarter of what is available. Keeping half of that too would
+	// fragment the grant: half of a /16 less one small subnet is just short of a /17, and would be a /18, a /19, a /20
+	// and so on.
 	return d.takeGrants(ring, from, to, min(d.maxAddrs, owned/2, available*3/4))
 }
 

@@ -62,33 +62,31 @@ type Preallocation struct {
 	Purpose Purpose
 }
 
-// Preallocations returns the supplies that this host maintains, reserves first. networks are the subnets of its
-// networks, whether or not they have containers here; for a network with a [Pool], its range.
+// Preallocations returns the subnets in which this host obtains free addresses before a container needs them, so that
+// it can allocate while other hosts are unreachable. Each has a [Purpose], and they come in this order:
+//
+//	ForReserve   if keeper is set: this host is one of the few that hold spare addresses for all the others
+//	ForGrowth    the subnets in which this host allocates
+//	ForNetwork   its other networks
+//
+// networks are the subnets of this host's networks, even those without containers. For a network with a [Pool], which
+// is Docker's --ip-range, it is that range.
 func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out []Preallocation) {
 	add := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {
-			// An auxiliary address is in use as a subnet of its own, in which nothing is allocated.
+			// The size rules out Docker's --aux-address, which is announced as a subnet of one address.
 			if prefixes.Contains(al.wholeRange, p) && addrCount(p) >= minFirstGrant {
 				out = append(out, Preallocation{p, purpose})
 			}
 		}
 	}
 
-	// A keeper holds a reserve in the range and in each subnet in use. Where a subnet has pools, it holds one in each
-	// pool, and none in the subnet itself if its grants are confined to them.
 	if keeper {
-		var reserves []netip.Prefix
-		for _, p := range prefixes.Sorted(append(al.reserveExclusions(), al.wholeRange)) {
-			reserves = append(reserves, al.poolRanges(p)...)
-			if al.confinedTo(p) == nil {
-				reserves = append(reserves, p)
-			}
-		}
-		add(ForReserve, reserves)
+		add(ForReserve, al.reserveSubnets())
 	}
 
+	// Addresses from a pool are recorded as static IPs of the subnet around it, so activeSubnets misses the pools.
 	active := al.activeSubnets()
-	// An address from a pool is claimed, to give it the length of its subnet, so activeSubnets omits the pool.
 	for _, p := range networks {
 		if al.isPoolRange(p) && al.Used(p) && !slices.Contains(active, p) {
 			active = append(active, p)
@@ -98,20 +96,31 @@ func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out [
 		out = append(out, Preallocation{p, ForGrowth})
 	}
 
-	// In its other networks, it only needs a first grant.
 	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
 	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
 	return out
 }
 
-// reserveExclusions returns the subnets that do not count towards the reserve of a wider one. The default subnet is
-// among them even without containers, because no network is assigned a subnet inside it.
-func (al *Allocator) reserveExclusions() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
+// reserveSubnets returns where a keeper holds reserves: in the whole range, in each subnet in use, and in their pools.
+// A subnet whose grants come only from its pools needs no reserve of its own.
+func (al *Allocator) reserveSubnets() (subnets []netip.Prefix) {
+	for _, p := range prefixes.Sorted(append(al.separateSubnets(), al.wholeRange)) {
+		subnets = append(subnets, al.poolRanges(p)...)
+		if al.confinedTo(p) == nil {
+			subnets = append(subnets, p)
+		}
+	}
+	return subnets
+}
+
+// separateSubnets returns the subnets that have their own reserves, and do not count towards that of a wider one. The
+// default subnet is among them even without containers, because no network is assigned a subnet inside it.
+func (al *Allocator) separateSubnets() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
 
 // NeedsRefill reports whether this host should request space for a stock.
 func (al *Allocator) NeedsRefill(s Preallocation) bool {
 	if s.Purpose == ForReserve {
-		return al.usageIn(s.Subnet, al.reserveExclusions()).freeCount() < al.ring.lowWater(s.Subnet)
+		return al.usageIn(s.Subnet, al.separateSubnets()).freeCount() < al.ring.lowWater(s.Subnet)
 	}
 	u := al.usageIn(s.Subnet, al.InUse())
 	if s.Purpose == ForNetwork {
@@ -177,7 +186,7 @@ func (l *Ledger) DonateReserve(to HostID, al *Allocator, subnet netip.Prefix) []
 
 // reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
 func (l *Ledger) reserveIn(to HostID, al *Allocator, subnet netip.Prefix) []Grant {
-	ring, excluded := l.usableRing, al.reserveExclusions()
+	ring, excluded := l.usableRing, al.separateSubnets()
 	smallest := ring.smallestReserveBlock(subnet)
 	surplus := min(al.usageIn(subnet, excluded).freeCount()-ring.lowWater(subnet), ring.reserveSize(subnet))
 	if surplus < smallest {

@@ -35,36 +35,40 @@ func (s chainHead) afterGrant(g Grant) (next chainHead, winner HostID) {
 	return s, winner
 }
 
-// applyGrant applies g to the block at the prefix at. Grants must be ordered by version and then by recipient, so that
-// all hosts agree on the first one that continues a chain. It returns the competing recipient that won over g's, if
-// any, and whether g advanced any address.
-func (t *chainTrie) applyGrant(g Grant, at netip.Prefix) (winner HostID, advanced bool) {
-	if !at.Overlaps(g.Prefix) {
-		return winner, false
+// applyGrant replays the grant g on this node of the trie, which stands for the addresses of block. For each address,
+// the trie holds its chainHead: the last grant that has taken effect there, and so its owner. Grants must come ordered
+// by version and then by recipient, so that all hosts agree which of two competing ones is first.
+//
+// tookEffect reports whether g has moved any address. rival is the host to which the donor has already given some of
+// them at the same version, if it has.
+func (t *chainTrie) applyGrant(g Grant, block netip.Prefix) (rival HostID, tookEffect bool) {
+	if !block.Overlaps(g.Prefix) {
+		return HostID{}, false
 	}
 
-	// A uniform block is split only if the grant changes a part of it, but not all.
+	// All addresses of a leaf share one head. It is split only if the grant moves some of them, but not all.
 	if t.halves == nil {
-		next, winner := t.afterGrant(g)
-		if next == t.chainHead || prefixes.Contains(g.Prefix, at) {
-			advanced = next != t.chainHead
+		var next chainHead
+		next, rival = t.afterGrant(g)
+		switch {
+		case next == t.chainHead:
+			return rival, false
+		case prefixes.Contains(g.Prefix, block):
 			t.chainHead = next
-			return winner, advanced
+			return rival, true
 		}
 		t.halves = &[2]chainTrie{{chainHead: t.chainHead}, {chainHead: t.chainHead}}
 	}
 
-	low, high := prefixes.Halves(at)
-	winner, advanced = t.halves[0].applyGrant(g, low)
-	highWinner, advancedHigh := t.halves[1].applyGrant(g, high)
-	if !highWinner.IsZero() {
-		winner = highWinner
-	}
+	low, high := prefixes.Halves(block)
+	lowRival, movedLow := t.halves[0].applyGrant(g, low)
+	highRival, movedHigh := t.halves[1].applyGrant(g, high)
 
+	// Two leaves that now have the same head become one again, which keeps the trie small.
 	if h := t.halves; h[0].halves == nil && h[0] == h[1] {
 		*t = h[0]
 	}
-	return winner, advanced || advancedHigh
+	return cmp.Or(highRival, lowRival), movedLow || movedHigh
 }
 
 // appendParts appends the owned parts of the block at the prefix at, in order.
