@@ -215,7 +215,7 @@ func (d *dialler) recordRootSender(id peer.ID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil && !h.inGossip && !h.stopped {
-		h.knowsUs = true
+		h.gossipsToUs = true
 		wait.Signal(d.wake)
 	}
 }
@@ -224,43 +224,52 @@ func (d *dialler) recordRootSender(id peer.ID) {
 // announces a new host only a few times and periodic push/pull is disabled, so a host that misses the announcement
 // would otherwise know it only by its oplog.
 func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
+	source, due := d.takeListFetch(now)
+	if !due || !source.IsZero() {
+		return source, due
+	}
+
+	if ids := d.members.randomLiveHosts(1); len(ids) > 0 {
+		return ids[0], true
+	}
+	return peer.ID{}, false
+}
+
+// takeListFetch reports whether a member list is due to be fetched, because a host is missing from gossip here. If so,
+// it counts the fetch as made, and clears the reasons for it. source is the host to ask, or zero if any will do.
+func (d *dialler) takeListFetch(now time.Time) (source peer.ID, due bool) {
 	d.mu.Lock()
-	needsList := false
+	defer d.mu.Unlock()
+	// An overloaded host waits longer.
 	backoff := d.members.overloadDelayLocked(overload.Seek)
+	sinceLastFetch := now.Sub(d.listFetchedAt)
+
 	for id, h := range d.members.hosts {
-		switch {
-		case h.inGossip || h.stopped:
+		if h.inGossip || h.stopped {
 			continue
-		case h.knowsUs && now.Sub(d.listFetchedAt) >= redialTick+backoff && !d.leaving:
-			// The host is missing from gossip here, but has sent a datagram, so it is up and the best source.
-			h.knowsUs, d.listFetchedAt = false, now
-			d.mu.Unlock()
+		}
+
+		// A missing host that sends gossip to this one is up, and is the best source.
+		if h.gossipsToUs && sinceLastFetch >= redialTick+backoff && !d.leaving {
+			h.gossipsToUs, d.listFetchedAt = false, now
 			return id, true
 		}
 
-		// Otherwise any live host will do. Without Discovery, missing hosts are not dialled, so the list is also
-		// fetched periodically.
+		// A host should appear in gossip soon after its new record has arrived. Without Discovery, missing hosts are
+		// not dialled, so the list is also fetched periodically.
 		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+backoff
-		periodic := !d.opts.Discovery && now.Sub(d.listFetchedAt) >= listFetchInterval
-		needsList = needsList || overdue || periodic
+		periodic := !d.opts.Discovery && sinceLastFetch >= listFetchInterval
+		due = due || overdue || periodic
 	}
 
 	// One list covers all missing hosts.
-	if needsList {
+	if due {
 		d.listFetchedAt = now
 		for _, h := range d.members.hosts {
 			h.newRecordAt = time.Time{}
 		}
 	}
-	d.mu.Unlock()
-
-	if !needsList {
-		return peer.ID{}, false
-	}
-	if ids := d.members.randomLiveHosts(1); len(ids) > 0 {
-		return ids[0], true
-	}
-	return peer.ID{}, false
+	return peer.ID{}, due
 }
 
 // recordCloneRefusal remembers that this host was refused as a clone, until a join succeeds in either direction.

@@ -168,23 +168,16 @@ func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
 	return append(logs, deferred...)
 }
 
-// missingEntries returns the entries of one oplog that a peer lacks. mark describes the peer's copy, inDigest means
-// that its digest had one, and isAuthor that the peer wrote the oplog. last has what the peer can merge only after
-// first, which has the effective epoch.
+// missingEntries returns what a peer lacks of one host's oplog, for a sync. mark says where the peer's copy ends, and
+// inDigest whether it has listed one at all. isAuthor means that it is the peer's own oplog.
+//
+// The oplog's effective epoch, the edition that applies, is in first. The peer needs that before it can merge last.
 func (f *feed) missingEntries(mark Head, inDigest, isAuthor bool) (first, last [][]Entry) {
-	// A blocked epoch is complete, but not in effect because it lacks facts of a lower one. A peer whose mark does not
-	// name it gets all of it, and a peer that has it pending gets the rest.
-	for _, ep := range f.blockedEpochs() {
-		switch {
-		case mark.Pending != ep.number && mark.Epoch != ep.number:
-			last = append(last, ep.sharedEntries())
-		case mark.Pending == ep.number && mark.PendingCount < uint64(len(ep.entries)):
-			last = append(last, ep.sharedEntries()[mark.PendingCount:])
-		}
-	}
+	last = f.missingBlockedEntries(mark)
 
-	// The author has departed, and its effective epoch was deleted here. A peer that lists the oplog gets the departure
-	// if its copy ends earlier, or if it is the author.
+	// The author has left the mesh, and of its effective epoch, only the entry that says so is kept here. A peer needs
+	// that if its copy ends earlier. The author always gets it: if it runs, it may have been restored from a backup,
+	// and not know that it has left.
 	if tomb := f.tombstone; tomb != nil {
 		behind := mark.Epoch < tomb.Epoch || (mark.Epoch == tomb.Epoch && mark.Seq < tomb.Seq)
 		if inDigest && (isAuthor || behind) {
@@ -193,15 +186,31 @@ func (f *feed) missingEntries(mark Head, inDigest, isAuthor bool) (first, last [
 		return first, last
 	}
 
-	// The author has departed, but the effective epoch lacks that entry, so it is sent separately.
-	if d := f.detachedTombstone; inDigest && d != nil {
-		// The peer already knows of the departure.
-		if mark.Epoch == d.Epoch && mark.Seq >= d.Seq {
+	// The author has left, but the effective epoch lacks that entry, so it is sent separately.
+	if departure := f.detachedTombstone; inDigest && departure != nil {
+		peerHasIt := mark.Epoch == departure.Epoch && mark.Seq >= departure.Seq
+		if peerHasIt {
 			return nil, last
 		}
-		last = append(last, []Entry{*d})
+		last = append(last, []Entry{*departure})
 	}
+
 	return f.missingEffectiveEntries(mark, isAuthor), last
+}
+
+// missingBlockedEntries returns what a peer lacks of the blocked epochs, which are complete, but not in effect because
+// they lack facts of a lower one. A peer whose mark does not name such an epoch gets all of it, and a peer that is
+// still receiving it gets the rest.
+func (f *feed) missingBlockedEntries(mark Head) (batches [][]Entry) {
+	for _, ep := range f.blockedEpochs() {
+		switch {
+		case mark.Pending != ep.number && mark.Epoch != ep.number:
+			batches = append(batches, ep.sharedEntries())
+		case mark.Pending == ep.number && mark.PendingCount < uint64(len(ep.entries)):
+			batches = append(batches, ep.sharedEntries()[mark.PendingCount:])
+		}
+	}
+	return batches
 }
 
 // missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, including the proof of a fork: the

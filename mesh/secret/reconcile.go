@@ -44,21 +44,15 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 	return false
 }
 
-// Reconcile returns the keyring of host self after another member has shown its keyring theirs. The two may have
+// Reconcile returns the keyring of host self after another member has shown its keyring, theirs. The two may have
 // diverged, as when both sides of a partition rotate the secret or evict a host. passive means that no other host
 // will resolve concurrent secrets from its side, as when theirs is a stored copy.
 //
-// It first merges the evictions. rejected are those of theirs whose authors are not trusted here. While there are any,
-// their secrets and members are not taken, because this host would share them with hosts that they have evicted. The
-// first case that applies decides:
-//
-//	their keyring                                          result
-//	was never rotated, is implausible or evicts this host  it is ignored
-//	is behind this host's token, or conflicts with it      the token's secret stays provisional
-//	has no rejected eviction                               see chooseSecret
-//	has rejected evictions, and a new one that counts      a new secret, because the evicted host may know this one
-//	has rejected evictions                                 this secret stays
+// The evictions are merged first, and then the secrets and members. rejected are the evictions in theirs whose authors
+// are not trusted here. While there are any, their secret and members are not taken, because this host would share
+// them with hosts that they have evicted.
 func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyring, rejected []Eviction) {
+	// Ignore a keyring that was never rotated, would use up the numbers of secrets, or has evicted this host.
 	tooFarAhead := theirs.Number > k.Number && theirs.Number-k.Number > maxNumberJump
 	if theirs.Number == 0 || tooFarAhead || theirs.upholdsEviction(self) {
 		return k, nil
@@ -69,13 +63,16 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	accepted, rejected := k.judgeEvictions(theirs)
 	merged, hasNewEviction := k.mergeEvictions(theirs, accepted)
 
+	// This host's secret is provisional if it has that only from a join token, and does not know the members yet.
 	provisional := k.IsProvisional(self)
 	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
 	switch {
 	case provisional && (theirsIsBehind || len(rejected) > 0):
+		// Their keyring cannot say who the members are now, so the secret stays provisional.
 	case len(rejected) == 0:
 		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
 	case hasNewEviction:
+		// Their secret cannot be taken, but the host that is newly evicted may know this one.
 		merged = merged.Replace(append(merged.Members, self), nil)
 	}
 
@@ -134,46 +131,47 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 	}
 }
 
-// chooseSecret chooses the secret and the members after k has taken all evictions of theirs. hasNewEviction means that
-// one of those was new, so that an evicted host may know k's secret. provisional means that k's secret comes from a
-// token, and passive that no other host will resolve concurrent secrets from its side.
+// chooseSecret decides which secret the mesh continues with, k's, theirs or a new one, and who its members are. k has
+// taken all evictions of theirs already. The result must be a secret that no evicted host knows.
 //
-// Their keyring is safe if it has all evictions of k, because then no evicted host knows its secret or has chosen its
-// members. k's secret is obsolete if an evicted host may know it, if it is provisional, or if theirs is its successor.
-// The first case that applies decides:
-//
-//	their secret        k's secret  result
-//	safe, and the same              it stays
-//	safe, and higher    obsolete    theirs is taken
-//	any                 obsolete    a new secret replaces both
-//	higher, passive                 a new secret replaces both
-//	lower                           k's stays, and lists theirs as a former one, which makes it their successor
-//	higher                          k's stays, until the other host has done the same from its side
+// hasNewEviction means that one of those evictions was new to k. provisional means that k has its secret only from a
+// join token. passive means that the other side will not merge k in turn.
 func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passive bool) Keyring {
-	safe := theirs.accountsForAll(k)
-	same := k.Current.Equal(theirs.Current)
-	higher := theirs.outranks(k)
-	obsolete := hasNewEviction || provisional || theirs.succeeds(k)
+	// If their keyring has all evictions of k, no evicted host knows its secret, or has chosen its members.
+	theirsIsSafe := theirs.accountsForAll(k)
+	// All hosts rank two secrets alike.
+	same, theirsIsHigher := k.Current.Equal(theirs.Current), theirs.outranks(k)
+	// k's secret must go if a newly evicted host may know it, if no member has confirmed it, or if it was replaced.
+	oursIsObsolete := hasNewEviction || provisional || theirs.succeeds(k)
 
-	if safe {
+	if theirsIsSafe {
 		k = k.mergeMembers(theirs, provisional)
 	}
-
 	// The mesh has moved on without the token's secret, which must not be shared among the former ones.
 	if provisional && !theirs.Includes(k) {
 		k.Current = Secret{}
 	}
 
 	switch {
-	case safe && (same || (higher && obsolete)):
-		k.Former = appendFormer(theirs.Former, theirs.Current, append(slices.Clone(k.Former), k.Current)...)
+	case theirsIsSafe && same, theirsIsSafe && theirsIsHigher && oursIsObsolete:
+		// Take theirs.
+		k.Former = theirs.formerAfterReplacing(k)
 		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
-	case obsolete || (higher && passive):
+	case oursIsObsolete, theirsIsHigher && passive:
+		// Neither secret will do, so a new one replaces both.
 		k = k.Replace(k.Members, nil, theirs)
-	case !higher:
-		k.Former = appendFormer(k.Former, k.Current, append(slices.Clone(theirs.Former), theirs.Current)...)
+	case !theirsIsHigher:
+		// Keep ours, and list theirs as replaced, so that the other host takes ours when it merges.
+		k.Former = k.formerAfterReplacing(theirs)
+	default:
+		// Theirs is higher. Keep ours until the other host has listed it as replaced, as in the case above.
 	}
 	return k
+}
+
+// formerAfterReplacing returns k's former secrets, followed by all secrets of a keyring that k replaces.
+func (k Keyring) formerAfterReplacing(old Keyring) []Secret {
+	return appendFormer(k.Former, k.Current, append(slices.Clone(old.Former), old.Current)...)
 }
 
 // mergeMembers takes the members of a keyring that has all evictions of k. A host that was admitted with a replaced
