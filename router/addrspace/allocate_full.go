@@ -36,34 +36,41 @@ func (e fullError) Error() string {
 
 func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 
-// explainExhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted
-// space. It ends the wait if no address can become available before the caller gives up. Container runtimes give up
-// within less than a hold, so they cannot get an address that is released while they wait.
+// explainExhausted decides whether an allocation keeps waiting, after no reachable host has granted space in a subnet.
+// It returns a fullError if so, which the caller retries. Any other error ends the wait, because no address can become
+// available before ctx ends.
+//
+// A released address is on hold for ipam.Hold before it is allocated again. Container runtimes give up sooner than
+// that, so they cannot get an address that is released while they wait.
 func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
+	keepWaiting := fullError{subnet}
 	deadline, hasDeadline := ctx.Deadline()
 	canWaitFor := func(wait time.Duration) bool { return !hasDeadline || wait+retryAllowance < time.Until(deadline) }
-	// Any hold ends in time for this caller, so it keeps waiting.
 	if canWaitFor(ipam.Hold) {
-		return fullError{subnet}
+		return keepWaiting
 	}
 
-	// The caller also keeps waiting if the owners' answers are incomplete, or if a current hold ends in time.
-	switch all, known := sp.meshOccupancy(ctx, subnet); {
-	case !known, all.Held.IsValid() && canWaitFor(all.For):
-		return fullError{subnet}
-	case all.Held.IsValid():
-		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
+	// Ask the subnet's owners whether it really is full, and which hold ends first.
+	occupancy, isFull := sp.meshOccupancy(ctx, subnet)
+	heldAddr, heldFor := occupancy.Held, occupancy.For
+	switch {
+	case !isFull:
+		return keepWaiting
+	case !heldAddr.IsValid():
 		return &api.Error{
-			Msg: fmt.Sprintf("%v is full, and the released address %v is held for another %v",
-				subnet, all.Held, left),
-			HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+			Msg:        fmt.Sprintf("%v is full: every address is in use", subnet),
+			HintText:   fullHint,
 			HTTPStatus: http.StatusServiceUnavailable,
 		}
+	case canWaitFor(heldFor):
+		return keepWaiting
 	}
 
+	left := max(heldFor+time.Second-1, time.Second).Truncate(time.Second) // rounded up
 	return &api.Error{
-		Msg:        fmt.Sprintf("%v is full: every address is in use", subnet),
-		HintText:   fullHint,
+		Msg: fmt.Sprintf("%v is full, and the released address %v is held for another %v",
+			subnet, heldAddr, left),
+		HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
 		HTTPStatus: http.StatusServiceUnavailable,
 	}
 }

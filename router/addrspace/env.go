@@ -10,20 +10,54 @@ import (
 	"weft/peer"
 )
 
-// envLocked returns the inputs to the ledger other than facts: membership, liveness, and what this host wants decided.
-// The result is a snapshot, and may be used after mu is released. mu is held.
+// envLocked returns what the ledger needs to know besides the oplogs in order to choose this host's next votes: which
+// hosts are present, and what this host wants decided. [ipam.Inputs] describes each field. The result is a snapshot,
+// and may be used after mu is released. mu is held.
 func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
-	probation := map[ipam.HostID]bool{}
-	env := ipam.Inputs{
-		Observer:  sp.abstainsLocked(ring.Ledger),
-		Leaving:   sp.leaving,
-		Recipient: ipam.HostID(sp.recipient),
+	env := sp.describeHostsLocked(ring, now)
+
+	// This is this host's own part in voting.
+	env.Observer = sp.abstainsLocked(ring.Ledger)
+	env.Leaving, env.Recipient = sp.leaving, ipam.HostID(sp.recipient)
+
+	// Two voters that have lately lost a third need a replacement quickly. Otherwise this is a mesh of two hosts, in
+	// which a third host must first show that it stays.
+	env.Pair = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+
+	// The range is first divided between fewer hosts than configured if a caller is waiting for an address, here or on
+	// a peer. A waiting peer repeats its request every requestInterval, so an older request no longer counts.
+	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
+		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
 	}
 
+	// A base is a snapshot that lets the oplogs drop their history. A checkpoint is a base that also drops old
+	// takeovers, except those of env.Hosts. All voters must compute the same one, so hosts that perhaps only this voter
+	// has heard of are left out.
+	if ring.usesCheckpoints() {
+		env.TakeoversToKeep = sp.checkpointPolicy.remember
+		env.Hosts = ring.withoutBareRecords(env)
+	}
+	// A base is proposed only once an oplog is long, or former hosts have left so much history (ring.worn) that a
+	// checkpoint is due.
+	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
+		env.BaseAt = ring.factsForNextBase()
+	}
+
+	// These are the dead hosts to take over: for `weft rmpeer`, and automatically.
+	isRemovable := func(o ipam.HostID) bool { return env.Dead(o) && ring.Ledger.CanTakeOver(o) }
+	env.RequestedTakeover = sp.proposer.nextTakeover(ring.State.Self, isRemovable)
+	env.Expired = sp.autoRemovalsLocked(ring)
+	return env
+}
+
+// describeHostsLocked returns the inputs that say who the members are, and how present each is. mu is held.
+func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.Inputs) {
 	// Leave out the hosts that vanished while joining, or every takeover would wait for them. They may not be forgotten
 	// yet, because they keep trying to join.
 	halfJoined := sp.presence.halfJoinedHosts(ring)
+	probation := map[ipam.HostID]bool{}
 	for _, h := range ring.State.Hosts {
 		id := ipam.HostID(h.ID)
 		probation[id] = sp.onProbationLocked(h.ID)
@@ -31,43 +65,23 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 			env.Hosts = append(env.Hosts, id)
 		}
 	}
-	env.Alive = ring.reachable
-	env.OnProbation = func(o ipam.HostID) bool { return probation[o] }
-	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
-	dead := sp.deadSetLocked(ring, now)
-	env.Dead = func(o ipam.HostID) bool { return dead[o] }
-
 	// The host that has been reachable longest is the first candidate for a voter's seat.
 	slices.SortStableFunc(env.Hosts, sp.presence.compareSeniority)
-	env.NeverReached = sp.unmetLocked(ring)
-	env.Pair = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+
+	dead := sp.deadSetLocked(ring, now)
+	env.Alive = ring.reachable
+	env.Dead = func(o ipam.HostID) bool { return dead[o] }
+	env.OnProbation = func(o ipam.HostID) bool { return probation[o] }
+	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
+	env.NeverReached = sp.neverReachedLocked(ring)
+
+	// An evicted host that has received space again is taken over automatically. The delay gives the operator time to
+	// act first.
 	for _, id := range sp.mesh.Keyring().Evicted {
-		// An evicted host that has received space again is taken over automatically. The delay gives the operator time
-		// to act first.
 		if now.Sub(sp.presence.lastSeen(id)) >= takeoverTimeout {
 			env.Evicted = append(env.Evicted, ipam.HostID(id))
 		}
 	}
-
-	// A waiting peer repeats its request every requestInterval, so an older request no longer counts.
-	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
-	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
-		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
-	}
-
-	if ring.usesCheckpoints() {
-		env.TakeoversToKeep = sp.checkpointPolicy.remember
-		env.Hosts = ring.withoutBareRecords(env)
-	}
-
-	// A base is proposed only once an oplog is long or a checkpoint is due.
-	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
-		env.BaseAt = ring.factsForNextBase()
-	}
-
-	env.RequestedTakeover = sp.proposer.nextTakeover(ring.State.Self,
-		func(o ipam.HostID) bool { return env.Dead(o) && ring.Ledger.CanTakeOver(o) })
-	env.Expired = sp.autoRemovalsLocked(ring)
 	return env
 }
 
@@ -90,9 +104,9 @@ func (sp *Manager) deadSetLocked(ring *ringView, now time.Time) map[ipam.HostID]
 	return dead
 }
 
-// unmetLocked returns ipam.Inputs.NeverReached, which is nil unless this host has just joined. A host that has
+// neverReachedLocked returns ipam.Inputs.NeverReached, which is nil unless this host has just joined. A host that has
 // restarted waits as usual, because takeovers did wait for it. mu is held.
-func (sp *Manager) unmetLocked(ring *ringView) func(ipam.HostID) bool {
+func (sp *Manager) neverReachedLocked(ring *ringView) func(ipam.HostID) bool {
 	// By then, the hosts that it learned of on joining count as dead.
 	if !sp.opts.Fresh || time.Since(sp.presence.startedAt) >= 2*deadAfter {
 		return nil

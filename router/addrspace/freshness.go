@@ -136,13 +136,14 @@ func (sp *Manager) MayBeStale() bool {
 func (sp *Manager) CheckConfirmed() error {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	if sp.withholdsLocked() {
+	if sp.awaitsPeerLocked() {
 		return errUnconfirmed
 	}
 	return nil
 }
 
-func (sp *Manager) withholdsLocked() bool {
+// awaitsPeerLocked reports whether the state may be stale, and has been so for less than peerWait. mu is held.
+func (sp *Manager) awaitsPeerLocked() bool {
 	if sp.refreshStalenessLocked() == "" {
 		return false
 	}
@@ -162,9 +163,10 @@ func (f *freshness) confirm(how string) {
 	f.opts.RequestReconcile()
 }
 
-// awaitConfirmation runs until ctx is done. It checks for confirmation after every reconciliation, and keeps the state
-// file's mark fresh. It also requests a reconciliation when a deadline has passed.
-func (sp *Manager) awaitConfirmation(ctx context.Context) {
+// watchFreshness is the Manager's background loop, and runs until ctx is done. After a reboot, a restore or a suspend,
+// this host's state may be stale: it may lack grants that the host has made. The loop notices when a peer has shown
+// that it lacks none. It also does the work that is due at certain times.
+func (sp *Manager) watchFreshness(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 
@@ -174,8 +176,8 @@ func (sp *Manager) awaitConfirmation(ctx context.Context) {
 
 		sp.mu.Lock()
 		sp.freshness.confirmIfProven(sp.refreshStalenessLocked())
-		// Once the wait for a peer is over, a restarted router need not repeat it.
-		if !sp.withholdsLocked() {
+		// A stale host first waits a few seconds for a peer. Once that is over, a restarted router need not repeat it.
+		if !sp.awaitsPeerLocked() {
 			sp.opts.File.RecordWait()
 		}
 		sp.mu.Unlock()
@@ -185,8 +187,12 @@ func (sp *Manager) awaitConfirmation(ctx context.Context) {
 			return
 		case <-nextPass:
 		case <-tick.C:
+			// Record that the router is running, so that a long gap reveals a suspend or a stop.
 			sp.opts.File.Touch()
+
+			// If the state lacks this host's last grant, only its recipient can tell whether that was used.
 			sp.syncWithRecipient(ctx)
+
 			// No event announces the end of a probation or of a timeout, so poll for them.
 			if n := sp.countPassedDeadlines(); n != lastCount {
 				lastCount = n

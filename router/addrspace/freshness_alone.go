@@ -31,8 +31,9 @@ func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage explains why the staleness stops allocations from this host's own space. It is zero if they may
-// proceed, which they normally do if this host was merely not running, and no peer has appeared within peerWait.
+// allocationBlockage explains why a host whose state may be stale must not allocate even from its own space. It is zero
+// if the host may. That is normally so if it was merely not running, as after a reboot, and no peer has appeared within
+// peerWait: it then acts as in a partition, so that its containers start while the other hosts are off.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}
@@ -59,7 +60,8 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 		return blockage{"it has recovered only part of its oplog from its peers", reachPeerHint}
 	}
 
-	// A peer whose router is down still accepts packets, under its rules for an address's former holder.
+	// A peer may be up without its router. Its firewall would then not learn that an address has changed hands, and
+	// would give the new container the access rights of the old one.
 	if i := slices.IndexFunc(st.Hosts, f.seemsUp); i >= 0 {
 		return blockage{
 			hostLabel(st, ipam.HostID(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
@@ -68,8 +70,8 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	}
 
 	_, since := f.opts.File.Staleness()
-	// No peer seems to be up. A sole member keeps waiting even after peerWait, until confirmIfProven confirms its
-	// state.
+	// No peer seems to be up. A host that knows no other member never has to allocate with an unconfirmed state:
+	// confirmIfProven confirms it after a similar wait, unless a member connects that the state is too old to list.
 	sole := f.isSoleMember()
 	switch {
 	case f.opts.Ephemeral && !sole:

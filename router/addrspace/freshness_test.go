@@ -388,7 +388,7 @@ func TestSoleHostWaitsForADistantPeer(t *testing.T) {
 func (sp *testSpace) awaitsConfirmation() (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	go func() { sp.awaitConfirmation(ctx); close(ended) }()
+	go func() { sp.watchFreshness(ctx); close(ended) }()
 	return func() {
 		cancel()
 		<-ended

@@ -171,33 +171,43 @@ func (sp *Manager) updateLowStocks(state *refillState) {
 	}
 }
 
-// refillStock requests space until a stock is no longer low, for at most maxGrantAttempts grants. It reports whether an
-// attempt has brought nothing, in which case the caller backs off. Finding no reachable supplier does not count.
-func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (refused bool) {
+// refillStock requests space until a stock of free addresses is no longer low, for at most maxGrantAttempts grants. It
+// reports whether the caller should back off, because an attempt has brought nothing.
+func (sp *Manager) refillStock(ctx context.Context, stock ipam.Preallocation) (backOff bool) {
 	for range maxGrantAttempts {
-		var granted bool
-		var err error
-		grantsBefore := sp.requests.grantCount.Load()
-		asked := true
-
-		switch {
-		case stock.Purpose != ipam.ForGrowth:
-			granted, asked, err = sp.requestFromSuppliers(ctx, stock)
-		case sp.isStockLow(stock): // a reserve may have supplied it meanwhile
-			granted, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
-		}
+		granted, hasSupplier, err := sp.requestForStock(ctx, stock)
 		if err != nil && ctx.Err() == nil {
 			sp.opts.Log.Debug("cannot obtain more address space", "subnet", stock.Subnet, "err", err)
 		}
 
+		// Without a reachable supplier, there is no backoff, so that the stock is filled as soon as one returns.
 		if !granted {
-			return asked
+			return hasSupplier
 		}
 		if !sp.isStockLow(stock) {
 			break
 		}
 	}
 	return false
+}
+
+// requestForStock makes one attempt to obtain space for a stock. Growth in a subnet in which this host allocates is an
+// ordinary request, and the other stocks have their own suppliers.
+func (sp *Manager) requestForStock(
+	ctx context.Context, stock ipam.Preallocation,
+) (granted, hasSupplier bool, err error) {
+	if stock.Purpose != ipam.ForGrowth {
+		return sp.requestFromSuppliers(ctx, stock)
+	}
+
+	// A reserve may have supplied it meanwhile. The caller then backs off, which is harmless: refillStocks drops the
+	// backoff of a stock that is no longer low.
+	grantsBefore := sp.requests.grantCount.Load()
+	if !sp.isStockLow(stock) {
+		return false, true, nil
+	}
+	granted, err = sp.requests.obtainSpace(ctx, spaceRequest{subnet: stock.Subnet}, grantsBefore)
+	return granted, true, err
 }
 
 // isStockLow reports whether a stock lacks addresses now. The allocator must exist.

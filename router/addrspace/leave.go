@@ -202,8 +202,11 @@ func (r *Reset) Finish(ctx context.Context, to peer.ID) error {
 	return r.handOverBatches(ctx, to)
 }
 
-// handOverBatches grants and sends one batch after another. Once a batch is in this host's oplog, it cannot be taken
-// back, and the recipient finds it there even if the call fails.
+// handOverBatches gives all of this host's address blocks to the host to, for `weft reset`. It grants and sends one
+// batch after another, until grantBatch finds nothing left or the recipient has confirmed the last one.
+//
+// Once a batch is in this host's oplog, it cannot be taken back, and the recipient finds it there even if the call
+// fails. Its acceptance then shows up in the recipient's oplog, which is what awaitBatch waits for.
 func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
 	for first := true; ; first = false {
 		current, err := r.grantBatch(to)
@@ -218,7 +221,7 @@ func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
 		switch {
 		case current.blocksLeft > 0:
 			// The next batch needs the acceptance of this one, whatever the reply was.
-			if r.awaitBatch(ctx, current.grants, true) != nil {
+			if r.awaitBatch(ctx, current) != nil {
 				return r.recordStall(current.blocksLeft)
 			}
 		case callErr == nil:
@@ -227,8 +230,9 @@ func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
 			// A sole batch gets no second chance, so that an ordinary reset does not wait for a failed recipient.
 			return callErr
 		default:
-			// All space is granted, and the recipient's oplog may still show that it has accepted the last batch.
-			if r.awaitBatch(ctx, current.grants, false) != nil {
+			// The call for the last of several batches has failed, but the recipient may still accept it. If it does,
+			// the next turn finds nothing left to grant.
+			if r.awaitBatch(ctx, current) != nil {
 				return callErr
 			}
 		}

@@ -103,16 +103,16 @@ func (r *Reset) recordStall(left int) error {
 // awaitBatch waits until a batch is accepted and, if more is to come, until this host may grant it and all reachable
 // hosts have room for it. A recipient is thus never sent more than it can accept, which releases up to 0.9.0 do not
 // survive.
-func (r *Reset) awaitBatch(ctx context.Context, batch []ipam.Grant, more bool) error {
+func (r *Reset) awaitBatch(ctx context.Context, sent batch) error {
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, batchTimeout))
 	defer cancel()
 
 	return r.opts.Reconciled.Until(ctx, func() bool {
 		ring, err := r.currentRing()
-		if err != nil || !ring.allAccepted(batch) {
+		if err != nil || !ring.allAccepted(sent.grants) {
 			return false
 		}
-		return !more || (ring.hasRoomForBatch() && !r.MayBeStale())
+		return sent.blocksLeft == 0 || (ring.hasRoomForBatch() && !r.MayBeStale())
 	})
 }
 

@@ -129,7 +129,7 @@ func (sp *Manager) Free(key string, addrs ...netip.Addr) {
 func (sp *Manager) UnusableAddrs() (f ipam.UnusableAddrs) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	if sp.withholdsLocked() {
+	if sp.awaitsPeerLocked() {
 		f.Unconfirmed = sp.Range()
 	}
 	if sp.alloc != nil {

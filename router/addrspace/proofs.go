@@ -14,33 +14,24 @@ import (
 	"weft/router/payload"
 )
 
-// ownershipProofs returns copies of the oplog entries that prove ownership of blocks, for the host to, except those
-// already in its oplog. leaver is a departing host, or zero. Its oplog will be deleted but earlier decisions depend on
-// its votes, so its facts are included, as are the copies that hosts keep of each other's.
-func (v *ringView) ownershipProofs(blocks []netip.Prefix, to, leaver peer.ID) [][]byte {
-	var out [][]byte
+// ownershipProofs returns the signed oplog entries that the host to must store when it is granted blocks, and does not
+// have yet. They are the earlier grants of those blocks, and keep proving its ownership after the former owners'
+// oplogs have been deleted.
+//
+// leaver is a host that is leaving the mesh, or zero. Its oplog will be deleted although decisions depend on its votes,
+// so its other facts are included too. So are all copies that any host keeps of another's facts, whose originals may
+// be gone already.
+func (v *ringView) ownershipProofs(blocks []netip.Prefix, to, leaver peer.ID) (proofs [][]byte) {
 	have := v.payloadsIn(to)
 
+	// Folded.Source has each IPAM fact of all oplogs, with the signed entry that states it.
 	for _, source := range v.Folded.Source {
-		unusedVote := source.Fact.Kind == ipam.FactVote && !v.Ledger.DependsOn(source.Fact)
-		if unusedVote || v.Ledger.Obsolete(source.Fact) {
-			continue
-		}
-
-		// The chain of grants proves who owns the blocks. A source with a Key is itself a copy.
-		inChain := (source.Fact.Kind == ipam.FactGrant || source.Fact.Kind == ipam.FactAccept) &&
-			slices.ContainsFunc(blocks, source.Fact.Grant.Prefix.Overlaps)
-		lostWithLeaver := !leaver.IsZero() && (source.Entry.Author == leaver || source.Key != nil)
-		relevant := inChain || lostWithLeaver
-		if source.Entry.Author == to || !relevant {
-			continue
-		}
-		switch source.Fact.Kind {
-		case ipam.FactTakeoverConfirmed, ipam.FactCandidacy:
-			// These facts mean nothing once their author was reset.
-			continue
-		case ipam.FactBase:
-			// The voters keep the base.
+		fact, author, isCopy := source.Fact, source.Entry.Author, source.Key != nil
+		isTransfer := fact.Kind == ipam.FactGrant || fact.Kind == ipam.FactAccept
+		provesBlocks := isTransfer && slices.ContainsFunc(blocks, fact.Grant.Prefix.Overlaps)
+		mustOutliveLeaver := !leaver.IsZero() && (author == leaver || isCopy)
+		isRelevant := provesBlocks || mustOutliveLeaver
+		if !isRelevant || author == to || !v.isWorthCopying(fact) {
 			continue
 		}
 
@@ -50,10 +41,23 @@ func (v *ringView) ownershipProofs(blocks []netip.Prefix, to, leaver peer.ID) []
 		}
 		if p := payload.EncodeKept(key, source.Entry); !have[string(p)] {
 			have[string(p)] = true
-			out = append(out, p)
+			proofs = append(proofs, p)
 		}
 	}
-	return out
+	return proofs
+}
+
+// isWorthCopying reports whether a fact is of use in another host's oplog, once its author's is gone.
+func (v *ringView) isWorthCopying(fact ipam.Fact) bool {
+	switch fact.Kind {
+	case ipam.FactTakeoverConfirmed, ipam.FactCandidacy: // these mean nothing once their author was reset
+		return false
+	case ipam.FactBase: // the voters keep the base
+		return false
+	case ipam.FactVote:
+		return v.Ledger.DependsOn(fact)
+	}
+	return !v.Ledger.Obsolete(fact)
 }
 
 // signerKey returns the identity key of the host that signed a fact, and whether it is known. A copy of the fact

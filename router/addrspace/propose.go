@@ -12,8 +12,10 @@ import (
 	"weft/router/payload"
 )
 
-// AppendPendingFacts appends this host's pending facts to its oplog: acceptances of grants, and votes. It also forgets
-// the hosts on which nothing depends any more.
+// AppendPendingFacts takes this host's next step in the mesh's agreement on who owns which addresses. Each
+// reconciliation calls it. It catches up with what the oplogs and the hosts' liveness show, starts a ballot if one is
+// due, and appends the resulting facts, such as votes and acceptances of grants, to this host's oplog. Finally, it
+// forgets the former hosts on which nothing depends any more.
 func (sp *Manager) AppendPendingFacts() []error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
@@ -23,20 +25,21 @@ func (sp *Manager) AppendPendingFacts() []error {
 		return nil
 	}
 	sp.recordVoterLoss(ring)
+	// A checkpoint is a snapshot of the ring that old releases cannot read, so they are shut out before it is used.
 	if err := sp.adoptCheckpoint(ring); err != nil {
 		return []error{err}
 	}
 
 	sp.mu.Lock()
 	sp.presence.recordLiveness(ring.State)
-	// A checkpoint drops old takeovers. If the record of such a forgotten host comes back without an oplog, it must
-	// count as half-joined, so this router must not remember having met it.
+	// A checkpoint no longer lists the hosts that were removed long ago. If the record of one comes back, it must count
+	// as a stranger that never finished joining, or takeovers would wait for it. So forget having met it.
 	if ring.Ledger.HasCheckpoint() {
 		sp.presence.dropForgotten(ring.State)
 	}
 
-	// A host with possibly stale state could contradict votes that it has forgotten. During a reset, nothing is written
-	// until the host withdraws as a voter.
+	// A host with possibly stale state could contradict votes that it has forgotten. `weft reset` first stops these
+	// writes (resetting), and resumes them when the host withdraws as a voter (leaving), which takes votes.
 	onlyResetting := sp.resetting && !sp.leaving
 	if sp.refreshStalenessLocked() != "" || onlyResetting {
 		sp.mu.Unlock()

@@ -130,7 +130,7 @@ func (sp *Manager) Run(ctx context.Context) error {
 	if !sp.opts.Off && !sp.opts.Init.Observer {
 		wg.Go(func() { sp.gatherSpace(ctx) })
 	}
-	sp.awaitConfirmation(ctx)
+	sp.watchFreshness(ctx)
 	return nil
 }
 

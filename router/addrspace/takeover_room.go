@@ -79,7 +79,9 @@ type takeoverBudget struct {
 	absentHosts     int                  // the hosts that must return or be removed before a takeover completes
 }
 
-// budgetOf returns the budget of a new owner, with its pending takeovers.
+// budgetOf works out how much room a host's oplog has for taking over dead hosts. The new owner writes one entry for
+// each address block of a dead host, all at once, so a takeover that does not fit could never complete. The budget
+// already counts the takeovers that owner has yet to complete.
 func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 	budget := &takeoverBudget{
 		view:            v,
@@ -88,7 +90,8 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 		freeEntries:     maxLogToRemove - len(v.State.Logs[peer.ID(owner)]),
 	}
 
-	// Whoever takes over from a host also gets what that host had yet to take over.
+	// Whoever takes over from a host also gets what that host had yet to take over, so blocksOf adds inheritedBlocks to
+	// a host's own. The takeovers come oldest first, which carries the blocks along a chain: from A to B, then to C.
 	for _, t := range v.Ledger.Takeovers() {
 		// A takeover whose new owner was removed is no longer pending, but passes to that host's successor.
 		passedOn := v.removed[t.From] && v.removed[t.To]

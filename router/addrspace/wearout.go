@@ -75,55 +75,63 @@ func (v *ringView) meshLimits() []report.Limit {
 	}
 }
 
-// limitNotices names the limits that are at least half used. The backlog is the only one that shrinks again.
+// limitNotices warns of the limits that a mesh approaches as its hosts are replaced, once they are half used.
 func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
-	const noRemovals = "automatic removal stops, and hosts accept no more address space"
 	limits := v.meshLimits()
-	// The first limit is the backlog, which is handled below.
-	for _, limit := range limits[1:] {
+	backlog, lasting := limits[0], limits[1:]
+
+	for _, limit := range lasting {
 		if 2*limit.Used < limit.Max {
 			continue
 		}
 
-		var use, effect, advice string
-		switch percent := min(100*limit.Used/limit.Max, 100); limit.Name {
-		case report.LimitRemovals:
-			use, effect = fmt.Sprintf("the list of removed hosts takes %d%% of its room", percent), noRemovals
-			advice = "run `weft reset` on hosts before discarding them"
-		case report.LimitVoterChanges:
-			use, effect = fmt.Sprintf("the history of voters takes %d%% of its room", percent), noRemovals
-			advice = "keep the mesh's first host running, or stop replacing voters"
-		case report.LimitHosts:
-			use = fmt.Sprintf("the mesh counts %d of at most %d hosts, including former voters", limit.Used, limit.Max)
-			effect, advice = "no host can join", "launch hosts that do not last with --ephemeral, and remove dead ones"
-		case report.LimitDecisions:
-			use = fmt.Sprintf("the voters have made %d of at most %d decisions", limit.Used, limit.Max)
-			effect, advice = "no host can be removed", "run `weft reset` on hosts before discarding them"
-		}
-
-		notice := report.Notice{
-			Code:    report.NoticeLimitNear,
-			Message: use + "; at this limit, " + effect,
-			Hint:    advice + "; before the limit is reached, " + newMesh,
-		}
-		if limit.Used >= limit.Max {
-			notice.Code, notice.Hint = report.NoticeLimitReached, newMesh
-		}
-
-		// A checkpoint relieves every limit but that of the decisions, so say what it is waiting for.
+		// A worn mesh is due for its first checkpoint, which drops the history of former hosts. That relieves every
+		// limit but the number of decisions, so the hint says what it is waiting for.
+		notice := limitNotice(limit)
 		if v.worn && !v.Ledger.HasCheckpoint() && limit.Name != report.LimitDecisions {
 			notice.Hint = v.checkpointHint(env)
 		}
 		out = append(out, notice)
 	}
 
-	// If the base and its proof take nearly all the room, a compaction would not help, and the notices above apply.
-	backlog := limits[0]
-	mayShrink := backlog.Max > maxLogToAccept-baseRoom
-	if mayShrink && 2*backlog.Used >= backlog.Max {
+	// The backlog is the history that the next compaction drops. It has the room in an oplog that the base, the
+	// snapshot which a compaction keeps, leaves free. If the base and its proof have used up their own share, baseRoom,
+	// a compaction would not help, and the notices above apply.
+	takenByBase := maxLogToAccept - backlog.Max
+	if takenByBase < baseRoom && 2*backlog.Used >= backlog.Max {
 		out = append(out, v.backlogNotice(backlog, env))
 	}
 	return out
+}
+
+// limitNotice describes a limit other than the backlog that is near or reached.
+func limitNotice(limit report.Limit) report.Notice {
+	const noRemovals = "automatic removal stops, and hosts accept no more address space"
+	var use, effect, advice string
+	switch percent := min(100*limit.Used/limit.Max, 100); limit.Name {
+	case report.LimitRemovals:
+		use, effect = fmt.Sprintf("the list of removed hosts takes %d%% of its room", percent), noRemovals
+		advice = "run `weft reset` on hosts before discarding them"
+	case report.LimitVoterChanges:
+		use, effect = fmt.Sprintf("the history of voters takes %d%% of its room", percent), noRemovals
+		advice = "keep the mesh's first host running, or stop replacing voters"
+	case report.LimitHosts:
+		use = fmt.Sprintf("the mesh counts %d of at most %d hosts, including former voters", limit.Used, limit.Max)
+		effect, advice = "no host can join", "launch hosts that do not last with --ephemeral, and remove dead ones"
+	case report.LimitDecisions:
+		use = fmt.Sprintf("the voters have made %d of at most %d decisions", limit.Used, limit.Max)
+		effect, advice = "no host can be removed", "run `weft reset` on hosts before discarding them"
+	}
+
+	notice := report.Notice{
+		Code:    report.NoticeLimitNear,
+		Message: use + "; at this limit, " + effect,
+		Hint:    advice + "; before the limit is reached, " + newMesh,
+	}
+	if limit.Used >= limit.Max {
+		notice.Code, notice.Hint = report.NoticeLimitReached, newMesh
+	}
+	return notice
 }
 
 // backlogNotice describes a history that waits for its compaction, which absent hosts hold up.

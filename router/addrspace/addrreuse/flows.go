@@ -142,7 +142,9 @@ func (r *Registry) Run(ctx context.Context) error {
 	}
 }
 
-// endFlows ends the flows that are due. It does not retry, because by then they may be those of the next holder.
+// endFlows deletes the conntrack entries of the queued addresses, so that their next holders inherit no connection. The
+// queue has the addresses that workloads have released, and the blocks that this host has gained from other hosts, in
+// which any address may have had a holder. It does not retry, because by then the flows may be the next holder's.
 func (r *Registry) endFlows() {
 	queue := &r.flows
 	queue.endingMu.Lock()
@@ -152,30 +154,23 @@ func (r *Registry) endFlows() {
 	queue.mu.Lock()
 	due := queue.due
 	queue.due, queue.inProgress = addrBatch{}, due
-	inUse := r.localHolders
+	inUse := r.localHolders // Update replaces this map and never modifies it later, so it is safe without the lock
 	queue.mu.Unlock()
-
 	if due.isEmpty() {
 		return
 	}
 
+	// In a gained block, the addresses that local workloads use keep their flows.
+	isDue := func(a netip.Addr) bool {
+		_, used := inUse[a]
+		gainedFree := !used && prefixes.AnyContains(due.gained, a)
+		return due.local[a] || due.remote[a] || gainedFree
+	}
 	err := r.opts.Kernel.EndReleasedFlows(host.Released{
-		Has: func(a netip.Addr) bool {
-			// In a gained block, the addresses of local workloads keep their flows.
-			_, used := inUse[a]
-			gainedFree := !used && prefixes.AnyContains(due.gained, a)
-			return due.local[a] || due.remote[a] || gainedFree
-		},
-		Only: due.soleAddr(),
-		Reused: func(a netip.Addr) bool {
-			queue.mu.Lock()
-			defer queue.mu.Unlock()
-			holder, held := r.holderOf[a]
-			// Only a new holder on another host can have flows already. A local one is admitted only after the old
-			// flows have ended.
-			return held && holder.host != r.opts.Self
-		},
-		IPv6: r.opts.IPv6,
+		Has:    isDue,
+		Only:   due.soleAddr(), // lets the kernel skip all other entries
+		Reused: r.hasRemoteHolder,
+		IPv6:   r.opts.IPv6,
 	})
 
 	queue.mu.Lock()
@@ -187,4 +182,13 @@ func (r *Registry) endFlows() {
 		queue.lastErr = err.Error()
 		r.opts.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)
 	}
+}
+
+// hasRemoteHolder reports whether a workload on another host has an address now. Only such a new holder can have flows
+// already. A local one is admitted only after the old flows have ended.
+func (r *Registry) hasRemoteHolder(a netip.Addr) bool {
+	r.flows.mu.Lock()
+	defer r.flows.mu.Unlock()
+	holder, held := r.holderOf[a]
+	return held && holder.host != r.opts.Self
 }
