@@ -79,50 +79,50 @@ var errLostToken = &api.Error{
 		"if no other host remains, start afresh: weft reset",
 }
 
-// Resolve decides whether a launch creates a mesh, joins one, or resumes as a member. crashed is true if the last
-// router since boot did not exit cleanly. It writes nothing. Even after an error, Newcomer is valid.
+// Resolve decides what `weft launch` does, from its flags and from what earlier launches have stored: a member resumes,
+// a host that has addresses to dial joins their mesh, and any other creates one. It refuses a launch that would
+// silently replace this host's mesh; chooseAction lists all cases.
 //
-// The first case that applies decides:
-//
-//	the host                                       action
-//	is a member                                    it resumes, unless the launch names another mesh or range
-//	has targets: see launchTargets, recoverFrom    it joins, which needs a given or a stored secret
-//	is given a token without hosts                 an error
-//	has lost its state file, or waits for no host  an error, because a new mesh would silently replace its own
-//	has lost its token file, and knows members     errLostToken
-//	is launched with --resume                      ErrNothingToResume
-//	otherwise                                      it creates a mesh
+// crashed is true if the last router since boot did not exit cleanly. Resolve writes nothing. Even after an error,
+// Newcomer is valid.
 func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
+	// Start with what the stored files say about this host.
 	stored, err := loadSavedState(opts.StateDir, db)
 	if err != nil {
 		return Membership{}, err
 	}
-
 	status := stored.classify()
 	m := Membership{
 		Genesis:     stored.genesis,
 		Newcomer:    status == newcomer,
-		Named:       bootstrapPeers(opts, stored),
+		Named:       bootstrapPeers(opts, stored), // the hosts with which it may elect one to create a mesh
 		Init:        cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
 		RecoveryErr: stored.recoveryErr,
-		LostToken:   stored.lostToken,
+		LostToken:   stored.lostToken, // it was a member, but the file with the secret is gone
 	}
 
+	// A join token brings the secret, and the addresses of some members.
 	given, err := givenToken(opts, stored.secret)
 	if err != nil {
 		return m, err
 	}
 	m.InToken = given.Endpoints
 	m.Keyring = secret.Keyring{Number: given.Number, Current: given.Current}
+
+	// The targets are all addresses to dial: from the arguments, the token and earlier launches.
 	m.Targets = launchTargets(opts, stored, given, crashed)
 
-	// A host that is given the secret of another mesh has nothing to recover.
+	// A member whose state file is gone also dials the peers in its recovery file, to get its state back. If it is
+	// given the secret of another mesh, it has nothing to recover.
 	sameMesh := given.Secret.IsZero() || given.Secret.MeshID() == stored.secret.MeshID()
 	m.Lost = status.isLost() && sameMesh
 	if m.Lost && status == lostWithPeers {
 		m.recoverFrom(stored.recovery, opts)
 	}
-	m.limitTargets(opts, slices.Concat(stored.chosenTargets, stored.namedHosts))
+
+	// If there are too many targets, those that the operator has typed at some time are the last to go.
+	typedEarlier := slices.Concat(stored.chosenTargets, stored.namedHosts)
+	m.limitTargets(opts, typedEarlier)
 
 	err = m.chooseAction(opts, stored, given.Secret)
 	return m, err
@@ -161,7 +161,18 @@ func bootstrapPeers(opts Options, stored savedState) []string {
 	return opts.Named
 }
 
-// chooseAction has the cases of Resolve. given is the secret from the command line.
+// chooseAction completes m for the action that the launch takes. given is the secret from the command line.
+//
+// The first case that applies decides:
+//
+//	the host                                       action
+//	is a member                                    it resumes, unless the launch names another mesh or range
+//	has targets: see launchTargets, recoverFrom    it joins, which needs a given or a stored secret
+//	is given a token without hosts                 an error
+//	has lost its state file, or waits for no host  an error, because a new mesh would silently replace its own
+//	has lost its token file, and knows members     errLostToken
+//	is launched with --resume                      ErrNothingToResume
+//	otherwise                                      it creates a mesh
 func (m *Membership) chooseAction(opts Options, stored savedState, given secret.Secret) error {
 	switch status := stored.classify(); {
 	case status.isMember():

@@ -17,38 +17,42 @@ const (
 	maxWithOldTokens = 240
 )
 
-// limitTargets drops targets that have accumulated, because each launch with Options.Resume may bring a new token.
-// Those of earlier tokens go first, and those that the operator has named go last. Options.Named always stay.
-func (m *Membership) limitTargets(opts Options, chosen []string) {
+// limitTargets keeps the list of targets, the addresses to dial, within what package mesh accepts. They accumulate,
+// because each launch with --resume may bring a token with further addresses. Those that the operator has typed are
+// worth more, so it also records which they are, for later launches. typedEarlier is that record from earlier ones.
+func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
 	// Targets are compared with their ports, because the same host may be written with or without one.
 	port := cmp.Or(opts.Port, mesh.DefaultPort)
-	chosen = withPort(slices.Concat(chosen, opts.Named), port)
+	typed := withPort(slices.Concat(typedEarlier, opts.Named), port)
 	for _, t := range m.Targets {
 		// A token's endpoints have a port, so a target without one came from the operator. Releases up to 0.9.0
 		// recorded no other sign of a target's origin.
 		if _, _, err := net.SplitHostPort(t); err != nil {
-			chosen = append(chosen, withPort([]string{t}, port)...)
+			typed = append(typed, withPort([]string{t}, port)...)
 		}
 	}
-	isChosen := func(t string) bool { return slices.Contains(chosen, withPort([]string{t}, port)[0]) }
+	notTyped := func(t string) bool { return !slices.Contains(typed, withPort([]string{t}, port)[0]) }
 
-	// Drop the targets of earlier tokens first, then the others that the operator has not named, and last the named
-	// ones of earlier launches.
-	current := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
-	m.dropTargets(maxWithOldTokens, func(t string) bool { return isChosen(t) || slices.Contains(current, t) })
-	m.dropTargets(maxTargets, isChosen)
-	if lost := m.dropTargets(maxTargets, func(t string) bool { return slices.Contains(opts.Named, t) }); len(lost) > 0 {
+	// First go the addresses from earlier tokens: those that neither the arguments, the token nor the recovery file of
+	// this launch have brought.
+	ofThisLaunch := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
+	m.dropTargets(maxWithOldTokens, func(t string) bool { return notTyped(t) && !slices.Contains(ofThisLaunch, t) })
+
+	// Then go all others that were not typed, and last those that were, except on this command line.
+	m.dropTargets(maxTargets, notTyped)
+	lost := m.dropTargets(maxTargets, func(t string) bool { return !slices.Contains(opts.Named, t) })
+	if len(lost) > 0 {
 		cmp.Or(opts.Log, slog.Default()).Warn("forgetting stored targets, because there are too many",
 			"targets", lost, "limit", maxTargets)
 	}
 
-	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), func(t string) bool { return !isChosen(t) })
+	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), notTyped)
 }
 
-// dropTargets removes targets from the end, where the oldest are, until only limit remain or all are to be kept.
-func (m *Membership) dropTargets(limit int, keep func(target string) bool) (dropped []string) {
+// dropTargets removes targets from the end, where the oldest are, until only limit remain or no more may be dropped.
+func (m *Membership) dropTargets(limit int, mayDrop func(target string) bool) (dropped []string) {
 	for i := len(m.Targets) - 1; i >= 0 && len(m.Targets) > limit; i-- {
-		if !keep(m.Targets[i]) {
+		if mayDrop(m.Targets[i]) {
 			dropped = append(dropped, m.Targets[i])
 			m.Targets = slices.Delete(m.Targets, i, i+1)
 		}

@@ -31,7 +31,8 @@ func (s Service) postRotate(ctx context.Context, _ *api.Request) (any, error) {
 	return routerclient.Rotation{Token: s.Token(), Number: s.Mesh.Keyring().Number, Away: s.labelsWithOldSecret()}, nil
 }
 
-// postEvict evicts a host from the mesh. It keeps its address ranges until Space.RemovePeer takes them over.
+// postEvict serves `weft evict`, which shuts a host out for good, as after a theft. It replaces the mesh's secret, and
+// reports what the operator must still check. The host keeps its address ranges until it is removed.
 func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 	host, err := s.findListed(q.Path("id"))
 	if e, ok := errors.AsType[*api.Error](err); ok && e.HTTPStatus == http.StatusNotFound {
@@ -48,16 +49,17 @@ func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 		}
 	}
 
-	// The eviction replaces the secret, unless it is final already. Open lists the members that are up but have not
-	// followed, and so may still admit the evicted host.
+	// If a host that is still trusted has evicted it already, the eviction is final, and needs no further secret.
 	out := routerclient.Eviction{Peer: host.ID.String(), Nickname: host.Record.Nickname}
 	if !s.Mesh.Keyring().IsFinal(host.ID) {
 		if err := s.replaceSecret(ctx, host.ID); err != nil {
 			return nil, err
 		}
-		out.Open = s.labelsWithoutRouter(ctx)
+		// These members lack the new secret although their tunnels are up, so the evicted host may still reach them.
+		out.Open = s.labelsWithOpenTunnel(ctx)
 	}
-	// A repeated eviction lists them too, because the first one may have failed before it reached them.
+	// These are all members that lack the new secret, up or not. A repeated command lists them too, because the first
+	// one may have failed before it reached them.
 	out.Away = s.labelsWithOldSecret()
 
 	// Whoever had the evicted host may have added others, so list the recent joins for the operator to check.
@@ -116,9 +118,9 @@ func (s Service) findListed(name string) (mesh.Host, error) {
 	return host, err
 }
 
-// labelsWithoutRouter returns the members that answer pings through their tunnels and did not take the newest
+// labelsWithOpenTunnel returns the members that answer pings through their tunnels and did not take the newest
 // secret: no router runs there, or it disputes an eviction.
-func (s Service) labelsWithoutRouter(ctx context.Context) (out []string) {
+func (s Service) labelsWithOpenTunnel(ctx context.Context) (out []string) {
 	members := s.WithOldSecret()
 	var ids []peer.ID
 	for _, h := range members {
