@@ -97,8 +97,13 @@ func Open(stateDir, runDir string) (*File, error) {
 	return f, nil
 }
 
-// determineStaleness decides at startup whether the state may be stale, by comparing the state file with the mark that
-// the last router left in the run directory.
+// determineStaleness decides at startup whether the state file may lack changes that this host has made. It compares
+// the file with the mark, a note of its last change that a running router keeps in the run directory. There are three
+// outcomes:
+//
+//	no staleness          the mark is recent, and matches the file
+//	New, Rebooted, Away   there is no recent mark, but the file is probably up to date
+//	a contradiction       there is evidence against the file, such as a mark that is ahead of it
 func (f *File) determineStaleness() error {
 	stored, err := f.Load(bucket)
 	if err != nil {
@@ -106,12 +111,13 @@ func (f *File) determineStaleness() error {
 	}
 	f.randomName = string(stored[keyName])
 
+	// A host whose state may be stale waits a few seconds for a peer. The last router may have done that already.
 	waited, err := f.takeWait()
 	if err != nil {
 		return err
 	}
 
-	// A contradiction that an earlier start has found remains until it is resolved.
+	// A contradiction that an earlier start has found remains until the state is confirmed.
 	f.staleness = Staleness(stored[keyStaleness])
 	if f.staleness != "" {
 		f.stalenessStored = true
@@ -126,20 +132,22 @@ func (f *File) determineStaleness() error {
 		}
 	} else {
 		f.staleness = f.stalenessFromMark(f.markPath)
+		// A corrupt page in the file is a contradiction, whatever the mark says.
 		if f.MayLack() {
 			f.staleness = MayLack
 		}
 	}
 
-	// Store evidence of a stale state, because a reboot would remove the mark that revealed it.
+	// Store a contradiction, because a reboot would remove the mark that revealed it.
 	if f.staleness.isContradiction() {
 		f.stalenessStored = true
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyStaleness: []byte(f.staleness)}, nil))
 	}
 
-	// A mark from this boot is written only after Adopt, so the state has the addresses of the running containers.
+	// In these two cases, there is a mark from this boot. A router writes one only after it has recorded the addresses
+	// of all running containers (see Adopt), so the state has them.
 	f.adopted = f.staleness == "" || f.staleness == Away
-	// The last router has already waited for a peer, so this one need not.
+	// Callers measure the wait for a peer from staleSince, so with the zero time, it is long over.
 	if waited && f.staleness == Rebooted {
 		f.staleSince = time.Time{}
 	}
