@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"weft/peer"
@@ -79,7 +80,7 @@ func (ss *sessions) findPreviousInstance(
 	defer cancel()
 
 	// The TCP port has the same number as the WireGuard port.
-	addrs := append([]netip.AddrPort(nil), old.Endpoints...)
+	addrs := slices.Clone(old.Endpoints)
 	if alive {
 		addrs = append(addrs, netip.AddrPortFrom(ss.controlAddr(old.ID()), old.joinPort(ss.opts.Port)))
 	}

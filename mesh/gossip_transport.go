@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bytes"
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
@@ -156,7 +157,7 @@ func (t *transport) readPackets() {
 		}
 
 		// memberlist keeps the buffer.
-		p := &memberlist.Packet{Buf: append([]byte(nil), buf[:n]...), From: from, Timestamp: time.Now()}
+		p := &memberlist.Packet{Buf: bytes.Clone(buf[:n]), From: from, Timestamp: time.Now()}
 		select {
 		case t.packets <- p:
 		case <-t.ctx.Done():

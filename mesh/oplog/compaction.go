@@ -90,12 +90,7 @@ func (ep *epoch) compactedEpochs() (listed []compactedEpoch) {
 
 // isBlocked reports whether the given epoch is pending because it lacks facts of a lower one.
 func (f *feed) isBlocked(number uint64) bool {
-	for _, ep := range f.pending {
-		if ep.number == number {
-			return ep.blocked
-		}
-	}
-	return false
+	return slices.ContainsFunc(f.pending, func(ep *epoch) bool { return ep.number == number && ep.blocked })
 }
 
 // blockedEpochs are the pending epochs that lack facts of a lower one.

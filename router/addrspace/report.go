@@ -68,10 +68,6 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 	// List the owners. Only this host's number of active addresses is known, and -1 stands for the others'.
 	hasSpace, otherReachable := false, false
 	for _, share := range ownership.Shares() {
-		if share.Owner == (ipam.HostID{}) {
-			continue
-		}
-
 		host, _ := st.Host(peer.ID(share.Owner))
 		owner := report.Owner{
 			ID:        peer.ID(share.Owner).String(),
