@@ -56,6 +56,7 @@ func TestIPAMStatus(t *testing.T) {
 		}
 		st := *sp.mesh.State()
 		st.Hosts = append(slices.Clone(st.Hosts), mesh.Host{ID: peer.ID{9}, Liveness: mesh.Failed}, mesh.Host{ID: peer.ID{8}, Liveness: mesh.Failed})
+		sortHosts(st.Hosts)
 		for i := range st.Hosts {
 			if id := st.Hosts[i].ID; (id == (peer.ID{9}) && tc.near) || (id == (peer.ID{8}) && tc.third) {
 				st.Hosts[i].Liveness = mesh.Alive
