@@ -158,7 +158,7 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, BridgeAddr))
 		if untracked {
 			add("prerouting", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.NoTrack)
-			add("answers", reply, nft.NoTrack)
+			add(chainRawOutput, reply, nft.NoTrack)
 		}
 		add("tunnel-to-host", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.Accept)
 		add("output", reply, nft.Accept)

@@ -98,8 +98,8 @@ func (h *Host) ipRules(servers []netip.AddrPort) []netlink.Rule {
 	toMeshTable.Priority, toMeshTable.Table, toMeshTable.IifName = rulePriority+1, meshTable, Bridge
 	rules := []netlink.Rule{ipv6, fromBridge, fromTunnel, toMeshTable}
 	// Two kinds of packet need a rule whatever their interface: the resets for a virtual IP without backends, and
-	// those that the firewall of a gateway or an exposed host has marked.
-	rules = slices.Concat(rules, h.ipRulesForResets(toLocalTable), h.ipRulesForMark(toLocalTable))
+	// those that the firewall has marked.
+	rules = slices.Concat(rules, h.ipRulesForResets(toLocalTable), ipRulesForMark(toLocalTable))
 
 	// The host's own replies to containers need the table too, and are recognized by their source address.
 	replySources := []netip.Addr{BridgeAddr}

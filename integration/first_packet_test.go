@@ -39,7 +39,7 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 	}
 
 	// When an address is reused, clients of the previous container reach the new one immediately. Connecting to an
-	// unallocated address fails with "No route to host".
+	// unallocated address fails with "Connection refused".
 	next := attachWorkload(t, hs[1], "next")
 	old := workloads[1]
 	free := netip.MustParseAddr(next.addr).As4()
@@ -49,7 +49,7 @@ func TestFirstPacketIsDelivered(t *testing.T) {
 	for _, from := range []*workload{workloads[0], attachWorkload(t, hs[1], "beside")} {
 		from.eventuallyPings(t, old.addr, 1)
 		do(t, hs[1], "detach", old.container)
-		if _, stderr, err := from.Run("busybox", "nc", "-w", stretchedSeconds(5), nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
+		if _, stderr, err := from.Run("busybox", "nc", "-w", stretchedSeconds(5), nobody, "80"); err == nil || !strings.Contains(stderr, "Connection refused") {
 			t.Errorf("%s connects to an unallocated address: %v\n%s", from.Name(), err, stderr)
 		}
 

@@ -1,0 +1,31 @@
+package host
+
+import "weft/host/internal/nft"
+
+// chainUnused gets the forwarded packets for an address in setPart that no container has.
+const chainUnused = "unused"
+
+// noContainer is the reason under which Dropped counts those packets.
+const noContainer = "no container has it"
+
+// unusedChain returns the chain that rejects packets for an unused address. TCP gets a reset, because the kernel sends
+// each client only one ICMP error a second.
+func unusedChain() nft.Chain {
+	return nft.Chain{
+		Name: chainUnused,
+		Rules: []nft.Rule{
+			// A reset comes from the packet's destination. In a network that overlaps the mesh, it could not be told
+			// from one of the host's own, and for a source outside the mesh, it would leave unencrypted.
+			nft.NewRule(noContainer, nft.L4Proto("tcp"), nft.AddrIn(nft.Saddr, setMesh),
+				nft.AddrNotIn(nft.Saddr, setOwn), nft.AddrNotIn(nft.Daddr, setOwn), nft.Reset),
+			nft.NewRule(noContainer, nft.Refuse),
+		},
+	}
+}
+
+// onReset returns the rule that applies an action to the resets of unusedChain. Its lookup in setMesh also makes
+// openToHost remove it.
+func onReset(action nft.Match) nft.Rule {
+	return nft.NewRule("", nft.TCPFlags(nft.FlagRST, nft.FlagRST), nft.AddrIn(nft.Saddr, setPart),
+		nft.AddrNotIn(nft.Saddr, setOwn), nft.AddrIn(nft.Daddr, setMesh), action)
+}

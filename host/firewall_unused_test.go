@@ -1,0 +1,52 @@
+package host
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+)
+
+// A VPN whose table has a default route captures what the host sends, but not the resets for its containers.
+func TestResetsAvoidVPN(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.lan()
+	h.tunnel()
+	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24")
+	h.set()
+	client := h.container("client", "10.32.0.1/12")
+	h.sh("ip route add default via 192.0.2.2 table 52; ip rule add pref 5270 lookup 52")
+
+	if _, err := client.dial("tcp", "10.32.0.77:80", patience); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("dial an unused address: %v, want a reset", err)
+	}
+}
+
+// A stopped host may use the range for another network, which its sets do not know.
+func TestStoppedHostSendsItsOwnResets(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	lan := h.lan()
+	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/16")
+	h.set()
+	h.must(h.h.Stop)
+	h.sh("ip addr add 10.32.5.1/24 dev lan0")
+	lan.sh("ip addr add 10.32.5.2/24 dev eth0")
+
+	if _, err := lan.dial("tcp", "10.32.5.1:9", patience); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("dial a closed port of the host: %v, want a reset", err)
+	}
+}
+
+// A LAN inside this host's part of the range still gets the host's own resets.
+func TestOverlappingLANGetsItsOwnResets(t *testing.T) {
+	t.Parallel()
+	l := newErrorLab(t, func(h *testHost) { h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/16") })
+
+	if _, err := l.lan.dial("tcp", "10.32.5.1:9", patience); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("dial a closed port of the host: %v, want a reset", err)
+	}
+	if _, err := l.local.dial("tcp", "10.32.1.77:80", patience); !errors.Is(err, syscall.EHOSTUNREACH) {
+		t.Errorf("dial an unused address from an overlapped one: %v, want an ICMP error", err)
+	}
+}
