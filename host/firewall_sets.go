@@ -16,10 +16,27 @@ import (
 func (c *Config) localSet() nft.Set {
 	s := nft.NewSet(setLocal, true, nftables.TypeIPAddr, nftables.TypeIPAddr)
 	for a, p := range c.localSubnets() {
-		first, last := bounds(p)
-		s.Put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), first), KeyEnd: slices.Concat(a.AsSlice(), last)})
+		s.Put(pairElement(a, p))
 	}
 	return s
+}
+
+// stoppedSet holds (address, source) for Config.Stopped. Each address is also paired with itself, which shows that it
+// is stopped.
+func (c *Config) stoppedSet() nft.Set {
+	s := nft.NewSet(setStopped, true, nftables.TypeIPAddr, nftables.TypeIPAddr)
+	for a, sources := range c.Stopped {
+		for _, p := range prefixes.Outermost(append([]netip.Prefix{prefixes.Host(a)}, sources...)) {
+			s.Put(pairElement(a, p))
+		}
+	}
+	return s
+}
+
+// pairElement returns the set element that pairs an address with all addresses of a prefix.
+func pairElement(a netip.Addr, p netip.Prefix) nftables.SetElement {
+	first, last := bounds(p)
+	return nftables.SetElement{Key: slices.Concat(a.AsSlice(), first), KeyEnd: slices.Concat(a.AsSlice(), last)}
 }
 
 // localSubnets returns the subnet of each local container's address. If an address occurs twice, the wider subnet

@@ -14,6 +14,9 @@ func unusedChain() nft.Chain {
 	return nft.Chain{
 		Name: chainUnused,
 		Rules: []nft.Rule{
+			// Other networks, and senders that the access rules deny, must not learn that a container has stopped.
+			nft.NewRule(noContainer,
+				nft.PairIn(nft.Daddr, nft.Daddr, setStopped), pairNotIn(nft.Daddr, nft.Saddr, setStopped), nft.Drop),
 			// A reset comes from the packet's destination. In a network that overlaps the mesh, it could not be told
 			// from one of the host's own, and for a source outside the mesh, it would leave unencrypted.
 			nft.NewRule(noContainer, nft.L4Proto("tcp"), nft.AddrIn(nft.Saddr, setMesh),

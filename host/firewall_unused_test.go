@@ -2,6 +2,8 @@ package host
 
 import (
 	"errors"
+	"net/netip"
+	"os"
 	"syscall"
 	"testing"
 )
@@ -46,7 +48,35 @@ func TestOverlappingLANGetsItsOwnResets(t *testing.T) {
 	if _, err := l.lan.dial("tcp", "10.32.5.1:9", patience); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("dial a closed port of the host: %v, want a reset", err)
 	}
-	if _, err := l.local.dial("tcp", "10.32.1.77:80", patience); !errors.Is(err, syscall.EHOSTUNREACH) {
-		t.Errorf("dial an unused address from an overlapped one: %v, want an ICMP error", err)
+}
+
+func TestStoppedContainerAnswersOnlyItsSenders(t *testing.T) {
+	t.Parallel()
+	h1, h2 := newTestHost(t), newTestHost(t)
+	h1.c.OwnedPrefixes, h2.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24"), parsePrefixes("10.32.1.0/24")
+	h2.c.Control = testControl.Next()
+	join(t, h1.tunnel(), h2.tunnel())
+	h1.set()
+	h2.set()
+	clients := map[string]*space{
+		"10.32.0.1/32": h1.container("local", "10.32.0.1/12"),
+		"10.32.1.1/32": h2.container("remote", "10.32.1.1/12"),
+	}
+
+	const stopped = "10.32.0.9:80"
+	for admitted := range clients {
+		h1.c.Stopped = map[netip.Addr][]netip.Prefix{netip.MustParseAddr("10.32.0.9"): parsePrefixes(admitted)}
+		h1.set()
+		for addr, client := range clients {
+			if addr == admitted {
+				client.wantHostUnreachable(stopped)
+				continue
+			}
+
+			_, err := client.dial("tcp", stopped, moment)
+			if udpErr := client.errorForDatagram(stopped, moment); !os.IsTimeout(err) || !os.IsTimeout(udpErr) {
+				t.Errorf("%s gets %v for TCP and %v for UDP, want silence", addr, err, udpErr)
+			}
+		}
 	}
 }

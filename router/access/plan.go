@@ -11,6 +11,7 @@ import (
 	"weft/dns/directory"
 	"weft/host"
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/accessrule"
 	"weft/router/attach"
@@ -59,6 +60,35 @@ func (p Plan) PublisherAddrs() (addrs []netip.Addr) {
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return addrs
+}
+
+// maxSenderGrants limits Senders, because the kernel is slow to update a large set of ranges.
+const maxSenderGrants = 100
+
+// Senders returns the sources that could reach some port at the address a of a stopped container if it ran. It returns
+// none if the container's rules are malformed or admit too many. It must be called before the plan is adopted.
+func (p Plan) Senders(stopped attach.Workload, a netip.Prefix) (senders []netip.Prefix) {
+	subnet := a.Masked()
+	if !stopped.Access.Restricted() {
+		return []netip.Prefix{subnet}
+	}
+	rules, err := accessrule.Parse(stopped.Access.Rules, p.plan.remarks.domain)
+	if err != nil {
+		return nil
+	}
+
+	grants, _ := rules.Compile(p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, ""), a.Addr(), maxSenderGrants)
+	for _, g := range grants {
+		// Each grant is for one prefix, which may exceed the subnet.
+		source := prefixes.Between(g.FirstSource, g.LastSource)[0]
+		if prefixes.Contains(source, subnet) {
+			return []netip.Prefix{subnet}
+		}
+		if subnet.Overlaps(source) {
+			senders = append(senders, source)
+		}
+	}
+	return senders
 }
 
 // MakePlan resolves and compiles the rules of the local containers. It is a pure function.

@@ -60,15 +60,14 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 			continue
 		}
 
-		// Packets to the addresses in Kept are dropped rather than rejected, so that a client retries until the
-		// container, or its successor, runs.
+		// Packets to these addresses are dropped at first, and rejected later: see Grace.
 		for _, addr := range local.Addrs {
 			config.InactiveAddrs = append(config.InactiveAddrs, addr.Addr())
 		}
 	}
 
 	for _, addr := range in.Held {
-		// Recently released addresses are kept too, unless their range was taken over.
+		// So are those to recently released addresses, unless their range was taken over.
 		if prefixes.AnyContains(config.OwnedPrefixes, addr) {
 			config.InactiveAddrs = append(config.InactiveAddrs, addr)
 		}

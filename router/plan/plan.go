@@ -55,6 +55,8 @@ type Inputs struct {
 	Policy  *host.Policy          // nil: none
 	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
 
+	GraceOver map[netip.Addr]bool // the addresses of Local and Held that are rejected: see Grace
+
 	NoRewrites    bool   // see host.Config.NoRewrites
 	DNSSocketPort uint16 // see host.Config.DNSSocketPort
 
@@ -185,6 +187,7 @@ func Make(in Inputs, meshPlan Mesh) Plan {
 	})
 	plan.Host.Clients, plan.Host.Access = plan.Clients.Host, plan.Access.Host()
 	plan.Host.Publishers = plan.Access.PublisherAddrs()
+	plan.rejectAfterGrace(in)
 	// Dual-stack peers also get the IPv6 counterparts of their allowed IPs.
 	plan.Host.IPv6, plan.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(plan.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
 
