@@ -23,7 +23,7 @@ import (
 //
 // A change to the order or form of rules must pass against it. To change a verdict on purpose, commit that change
 // alone, check that the reported differences are the intended ones, and name that commit here in the next one.
-const reference = "6817405f44e43f344c75e79d9cde965c3222190b"
+const reference = "0c4ae1d6c5d6e8f7b10d2e737471958e174052a6"
 
 // TestSameVerdicts sends the same random packets through the reference's rules and today's, in the real kernel. It
 // compares how far each gets, its conntrack state, mark and headers along the way, and the reason for a drop.
