@@ -36,12 +36,13 @@ says 'Tunnel: process [0-9]+ runs as root' weft status
 says 'needs CAP_SETUID' cat /run/weft/device.log
 rm /etc/systemd/system/weft.service
 
-# The drop-in of SECURITY.md keeps the process root.
+# The drop-in of SECURITY.md keeps the process root, and in the group of the router.
 mkdir -p /etc/systemd/system/weft.service.d
-printf '[Service]\nCapabilityBoundingSet=~CAP_SETUID\n' >/etc/systemd/system/weft.service.d/root.conf
+printf '[Service]\nCapabilityBoundingSet=~CAP_SETUID CAP_SETGID\n' >/etc/systemd/system/weft.service.d/root.conf
 reload
 replace ip link delete weftwg
 says 'runs as root' weft status
+says '^Gid:\s+0\s' cat "/proc/$(tunnel)/status"
 rm /etc/systemd/system/weft.service.d/root.conf
 reload
 replace stop_and_start
