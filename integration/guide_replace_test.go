@@ -107,7 +107,7 @@ func TestGuideReplaceMesh(t *testing.T) {
 	}
 }
 
-// replaceMesh runs steps 1 to 5 of the guide, in which the first host creates the new mesh.
+// replaceMesh runs the steps of the guide, in which the first host creates the new mesh.
 func replaceMesh[H namedRunner](t *testing.T, hs []H) {
 	t.Helper()
 	run := func(heading string, hs []H) {
@@ -121,8 +121,7 @@ func replaceMesh[H namedRunner](t *testing.T, hs []H) {
 	oldMesh := on(t, hs[0], meshID)
 
 	run("1. Prepare", hs[:1])
-	setting := quoted(t, section(t, replaceMeshGuide, "2. Leave the old mesh"), "`(WEFT_PASSWORD_FILE=.*?)`")
-	_, file, _ := strings.Cut(setting, "=")
+	file := quoted(t, section(t, replaceMeshGuide, "1. Prepare"), `>(/\S+)\)`)
 	password := on(t, hs[0], "cat "+file)
 	for _, h := range hs[1:] {
 		on(t, h, "umask 077; echo "+password+" >"+file)
@@ -130,7 +129,7 @@ func replaceMesh[H namedRunner](t *testing.T, hs []H) {
 
 	run("2. Leave the old mesh", hs)
 	for _, h := range hs {
-		on(t, h, "[ ! -e /etc/default/weft ] || sed -i 's|^WEFT_PASSWORD_FILE=.*|"+setting+"|' /etc/default/weft")
+		on(t, h, "[ ! -e /etc/default/weft ] || sed -i /^WEFT_PASSWORD_FILE=/d /etc/default/weft")
 	}
 	run("3. Create the new mesh", hs[:1])
 	run("4. Join, and claim the addresses", hs[1:])
@@ -139,8 +138,10 @@ func replaceMesh[H namedRunner](t *testing.T, hs []H) {
 		passes(t, h, "weft status | grep 'Status: off'")
 	}
 	run("5. Allocate again", hs[1:])
+	run("6. Check", hs)
 
 	for _, h := range hs {
+		on(t, h, "[ ! -e "+file+" ]")
 		if on(t, h, meshID) == oldMesh {
 			t.Fatalf("%s is still in the mesh %s", h.Name(), oldMesh)
 		}

@@ -18,22 +18,30 @@ const (
 	maxProbation = 24 * time.Hour
 )
 
-// The state file has two times, as RFC 3339 text.
+// The state file has two times, as RFC 3339 text, and the ID of the mesh that the first belongs to.
 const (
 	bucket       = "space"
 	keyFirstSeen = "member-since" // when this host first ran in its mesh
 	keyThirdLost = "third-lost"   // when it last saw the voters drop below three; may be absent
+	keyMesh      = "mesh"         // absent from the state of 0.16.0
 )
 
 // loadMemberSince reads when this host first ran in its mesh, and stores the time of this start if it
 // has not before. It also reads when a third voter was lost.
 func (sp *Manager) loadMemberSince() {
 	stored, err := sp.opts.File.Load(bucket)
+	meshID := sp.opts.MeshID.String()
+	storedID, hasID := stored[keyMesh]
+
+	// A missing or unreadable time means that this is the first start. So does the time of a mesh that was replaced.
 	var since time.Time
-	// A missing or unreadable time means that this is the first start.
-	if err == nil && since.UnmarshalText(stored[keyFirstSeen]) != nil {
+	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || (hasID && string(storedID) != meshID)
+	if isFirst {
 		since = time.Now()
-		err = sp.opts.File.Apply(bucket, map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano))}, nil)
+	}
+	if err == nil && (isFirst || !hasID) {
+		put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
+		err = sp.opts.File.Apply(bucket, put, nil)
 	}
 	if err != nil {
 		sp.opts.Log.Warn("cannot keep this host's time of joining; new hosts may become voters early", "err", err)
