@@ -25,6 +25,9 @@ import (
 // maxSecretFileSize is the maximum size of a password or token file, in bytes.
 const maxSecretFileSize = 64 << 10
 
+// secretFlagNames are the flags that supply the secret.
+var secretFlagNames = []string{"password", "password-file", "token", "token-file"}
+
 // secretSource is the flag that was chosen to supply the secret.
 type secretSource struct {
 	flag  string // "password", "password-file", "token", "token-file"; "": none of the flags

@@ -226,8 +226,14 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, err
 	}
 
+	save := func() error {
+		if err := change.Save(nextSettings, file, opts.StateDir); err != nil {
+			return err
+		}
+		return nextSettings.SaveAsLastGood(opts.StateDir)
+	}
+
 	// Compare the effective settings, which include the values that the router inherits from its mesh and state.
-	save := func() error { return change.Save(nextSettings, file, opts.StateDir) }
 	before, after := given.Over(settings.Inherited(inherited)), nextSettings.Over(settings.Inherited(inherited))
 	result := changeResult{Settings: after.List(change.Names())}
 	result.Changed = !slices.Equal(result.Settings, before.List(change.Names()))

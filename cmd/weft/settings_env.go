@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -30,7 +29,8 @@ func (a *app) applyEnvAndFile(cmd *cobra.Command) error {
 }
 
 // applySettingsFile reads the settings file, and sets the unset flags from it: all flags of launch, and only the
-// directories of other commands. An unreadable file is an error only for launch.
+// directories of other commands. An unreadable file is an error only for launch. An unattended launch also takes only
+// the directories here, and the rest in applyFileWithFallback.
 func (a *app) applySettingsFile(cmd *cobra.Command) (err error) {
 	// A command without --run-dir, such as version, takes nothing from the file.
 	if cmd.Flags().Lookup("run-dir") == nil {
@@ -38,10 +38,16 @@ func (a *app) applySettingsFile(cmd *cobra.Command) (err error) {
 	}
 
 	isLaunch := cmd.Name() == "launch"
+	// A command without these flags gets false.
+	resume, _ := cmd.Flags().GetBool("resume")
+	foreground, _ := cmd.Flags().GetBool("foreground")
+	a.unattended = resume && foreground
+
 	a.layers.File, err = settings.ReadFile()
 	switch {
 	// the file may hold a secret, so only root need be able to read it
 	case errors.Is(err, fs.ErrPermission) && a.euid() != 0:
+	case a.unattended:
 	case err != nil && isLaunch:
 		return usageHint(cmd, "correct the file: each line is NAME=VALUE or a # comment", "%w", err)
 	case err != nil:
@@ -50,24 +56,12 @@ func (a *app) applySettingsFile(cmd *cobra.Command) (err error) {
 
 	if isLaunch {
 		// This precedes validation, because a comment often makes its value invalid.
-		a.warnAboutComments()
+		a.printWarnings(a.layers.File.Warnings(knownVariables(cmd.Root())))
 	}
-	if err := a.layers.ApplyFile(cmd.Flags(), isLaunch); err != nil {
+	if err := a.layers.ApplyFile(cmd.Flags(), isLaunch && !a.unattended); err != nil {
 		return usage(cmd, "%w", err)
 	}
 	return nil
-}
-
-// warnAboutComments explains that "#" after a value starts no comment, as in systemd's environment files. It quotes no
-// values, which may be secrets.
-func (a *app) warnAboutComments() {
-	for _, name := range slices.Sorted(maps.Keys(a.layers.File.Vars)) {
-		if v := a.layers.File.Vars[name]; v.LooksCommented {
-			fmt.Fprintf(a.stderr, "weft: warning: %s: line %d: the # and the text after it are part of the value "+
-				"of %s: move a comment to a line of its own, or quote the value if the # belongs to it\n",
-				settings.FilePath, v.Line, name)
-		}
-	}
 }
 
 // peersVariable holds the default peers of a launch, separated by spaces or commas.

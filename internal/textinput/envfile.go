@@ -2,6 +2,7 @@ package textinput
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -22,11 +23,20 @@ type Assignment struct {
 
 var assignmentStart = regexp.MustCompile(`^(?:export[\s\pZ]+)?([A-Za-z_][A-Za-z0-9_]*)[\t \pZ]*=`)
 
+// weftAssignment finds a variable that a missing quote or line break has made part of another's value. That variable
+// would have no effect, and might be a secret.
+var weftAssignment = regexp.MustCompile(`WEFT_[A-Z0-9_]+=`)
+
+// intendedName finds the variable that a line which is no assignment was meant to set, as in "WEFT_MTU: 1300".
+var intendedName = regexp.MustCompile(`(?i)WEFT[\w-]+`)
+
 // EnvFile parses an environment file with the quoting rules of EnvironmentFile= in systemd.exec(5).
 // It also accepts every encoding that Decode does, "export" before a name, and a comment after a
 // closing quote. Nothing is expanded, and "#" within a value is literal. ignored lists the lines that
-// are neither assignments nor comments.
-func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
+// are neither assignments nor comments, each with the name of weft's variable in it, if any.
+//
+// Each malformed assignment adds an error that names its variable, and the other lines are still returned.
+func EnvFile(b []byte) (all, ignored []Assignment, err error) {
 	if len(b) > MaxEnvFile {
 		return nil, nil, fmt.Errorf("it is larger than %d bytes", MaxEnvFile)
 	}
@@ -41,29 +51,37 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(b), "\uFEFF"))
 	}
 
+	var errs []error
 	for line := 1; text != ""; {
 		// Each round consumes one line, or one assignment, whose quoted value may span several.
 		start := strings.TrimLeftFunc(text, isBlank)
 		firstLine, rest, _ := strings.Cut(start, "\n")
 		if m := assignmentStart.FindStringSubmatch(firstLine); m != nil {
 			a := Assignment{Name: m[1], Line: line}
-			var closed bool
-			rest, closed = a.readValue(start[len(m[0]):])
-			if !closed {
-				return nil, nil, fmt.Errorf("line %d: the value of %s has no closing quote", line, a.Name)
+			afterValue, closed := a.readValue(start[len(m[0]):])
+			problem := ""
+			switch other := weftAssignment.FindString(a.Value); {
+			case !closed, other != "" && strings.Contains(a.Value, "\n"):
+				problem = "has no closing quote"
+			case other != "":
+				problem = "contains " + other + ", which needs a line of its own"
+			case !utf8.ValidString(a.Value):
+				problem = "is not text in UTF-8: save the file again as UTF-8"
 			}
-			if !utf8.ValidString(a.Value) {
-				return nil, nil, fmt.Errorf("line %d: %w", line, ErrNotText)
+
+			if problem == "" {
+				all, rest = append(all, a), afterValue
+			} else {
+				errs = append(errs, fmt.Errorf("line %d: the value of %s %s", line, a.Name, problem))
 			}
-			all = append(all, a)
 		} else if trimInvisible(firstLine) != "" && firstLine[0] != '#' && firstLine[0] != ';' {
-			ignored = append(ignored, line)
+			ignored = append(ignored, Assignment{Name: intendedName.FindString(firstLine), Line: line})
 		}
 
 		line += strings.Count(text[:len(text)-len(rest)], "\n")
 		text = rest
 	}
-	return all, ignored, nil
+	return all, ignored, errors.Join(errs...)
 }
 
 // isBlank reports whether r is a space or invisible, other than a newline.

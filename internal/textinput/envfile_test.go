@@ -22,9 +22,12 @@ var envFiles = map[string]string{
 	"A=a \\\nb\nB=\"c\nd\"\nC=e":               "[{A a b 1} {B c\nd 3} {C e 5}] []",
 	"[Service]\nA=1\nB: 2":                     "[{A 1 2}] [1 3]",
 	"# caf\xe9\r\nA=1\r\n":                     "[{A 1 2}] []",
-	"A=caf\xe9":                                "line 1: " + ErrNotText.Error(),
-	"\x7fELF\x00\x00":                          ErrNotText.Error(),
-	"A=1\nB=\"secret\nC=2":                     "line 2: the value of B has no closing quote",
+	"A=caf\xe9":                                "[] [] line 1: the value of A is not text in UTF-8: save the file again as UTF-8",
+	"\x7fELF\x00\x00":                          "[] [] " + ErrNotText.Error(),
+	"A=1\nB=\"secret\nC=2":                     "[{A 1 1} {C 2 3}] [] line 2: the value of B has no closing quote",
+	"export WEFT_MTU: 1300":                    "[] [1WEFT_MTU]",
+	"A=\"a\nWEFT_B=\"secret\"":                 "[{WEFT_B secret 2}] [] line 1: the value of A has no closing quote",
+	"A=a WEFT_B=secret":                        "[] [] line 1: the value of A contains WEFT_B=, which needs a line of its own",
 }
 
 func TestEnvFile(t *testing.T) {
@@ -34,9 +37,13 @@ func TestEnvFile(t *testing.T) {
 		for _, a := range assignments {
 			all = append(all, fmt.Sprintf("{%s %s %d}", a.Name, a.Value, a.Line))
 		}
-		got := fmt.Sprint(all, ignored)
+		var ignoredLines []string
+		for _, a := range ignored {
+			ignoredLines = append(ignoredLines, fmt.Sprint(a.Line)+a.Name)
+		}
+		got := fmt.Sprint(all, ignoredLines)
 		if err != nil {
-			got = err.Error()
+			got += " " + err.Error()
 		}
 		if got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)

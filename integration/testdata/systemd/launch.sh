@@ -64,7 +64,11 @@ old=$(cat /run/weft/weft.lock)
 systemctl unmask weft
 systemctl enable weft
 
-# An upgrade does not restart the router if policy forbids it, or if the unit runs another binary.
+# An upgrade does not restart the router if its settings file is bad, if policy forbids it, or if the unit runs another
+# binary.
+echo WEFT_MTU=abc >>/etc/default/weft
+says '/etc/default/weft: line 3' dpkg --install weft.deb
+sed -i /WEFT_MTU/d /etc/default/weft
 printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
 says 'policy-rc.d forbids' dpkg --install weft.deb
 rm /usr/sbin/policy-rc.d
@@ -92,3 +96,7 @@ for _ in 1 2 3 4 5 6; do not systemctl start weft; done
 systemctl stop occupier
 soon says running state
 docker run -d --name web --restart always --network weft nginx
+
+# One edit closes the metrics port, and has a typo. Doctor names its line, and the host then reboots.
+printf 'WEFT_METRICS_ADDR=\nWEFT_DNS_DOMAIN=trial..local\n' >>/etc/default/weft
+says '/etc/default/weft: line 4' not weft doctor

@@ -1,12 +1,14 @@
 # After launch.sh and a reboot: what the packages do when they are removed from a member.
 . ./checks.sh
 
-# The router has the flags of the manual launch.
+# The router has the flags of the manual launch, the valid line of the edit, and the last good domain.
+not says :6782 ss -ltn
 says keeper weft status
 says trial.local weft status
 says :7783 ss -ltn
 docker exec web true
 docker rm -f web
+sed -i '3,$d' /etc/default/weft
 identity=$(sha256sum /var/lib/weft/identity)
 
 # needrestart, whose configuration is Perl, skips this unit and no other.

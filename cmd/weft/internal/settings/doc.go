@@ -4,7 +4,8 @@
 //
 //   - [File] is /etc/default/weft, which the administrator writes.
 //   - [Saved] is STATE-DIR/launch.json, which weft launch replaces and weft set edits.
-//   - [Values] is the result: each setting's value and source. It is never stored.
+//   - [Values] is the result: each setting's value and source. Those of the last router are stored as the last
+//     good values, to which [File.FallBack] returns.
 //
 // [Layers] combines the command line, the environment, the file and the saved flags, and [Flags.Config] validates the
 // result. A [Change] is a request of weft set. The package starts no router, prints nothing and has no goroutines.

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"weft/cmd/weft/internal/typo"
+	"weft/internal/multierr"
 	"weft/internal/textinput"
 )
 
@@ -28,36 +29,46 @@ var PathFlags = append([]string{"password-file", "token-file", "tlscacert", "tls
 // File is the content of the settings file.
 type File struct {
 	Vars         map[string]textinput.Assignment // the last assignment of each name
-	ignoredLines []int                           // lines that are not assignments
+	ignoredLines []textinput.Assignment          // lines that are not assignments
+	readErr      error                           // what ReadFile has returned
+	turnedOff    map[string]string               // the offValues that FallBack has applied
 }
 
-// ReadFile reads the settings file, which is optional.
+// ReadFile reads the settings file, which is optional. Even with an error, the result holds the well-formed lines.
 func ReadFile() (File, error) {
+	file := File{Vars: map[string]textinput.Assignment{}, turnedOff: map[string]string{}}
+	file.readErr = file.read()
+	return file, file.readErr
+}
+
+func (s *File) read() error {
 	f, err := os.Open(FilePath)
 	if errors.Is(err, fs.ErrNotExist) {
-		return File{}, nil
+		return nil
 	}
 	if err != nil {
-		return File{}, err
+		return err
 	}
 	defer f.Close()
 
 	// Read one byte more than the limit, so that EnvFile can reject a file that is too large.
 	b, err := io.ReadAll(io.LimitReader(f, textinput.MaxEnvFile+1))
 	if err != nil {
-		return File{}, err
-	}
-	assignments, ignored, err := textinput.EnvFile(b)
-	if err != nil {
-		return File{}, fmt.Errorf("%s: %w", FilePath, err)
+		return err
 	}
 
-	file := File{map[string]textinput.Assignment{}, ignored}
+	assignments, ignored, err := textinput.EnvFile(b)
+	s.ignoredLines = ignored
 	// As in a shell, the last assignment of a name wins.
 	for _, a := range assignments {
-		file.Vars[a.Name] = a
+		s.Vars[a.Name] = a
 	}
-	return file, nil
+
+	errs := multierr.Split(err)
+	for i, e := range errs {
+		errs[i] = fmt.Errorf("%s: %w", FilePath, e)
+	}
+	return errors.Join(errs...)
 }
 
 // Value returns the file's value for a flag.
@@ -82,14 +93,29 @@ func (s File) Export() error {
 	return nil
 }
 
-// Warnings lists the lines that have no effect. It quotes no values, which may be secrets. known lists the
-// variables that some command reads.
+// Warnings lists the lines that have no effect, or probably not the intended one. It quotes no values, which may be
+// secrets. known lists the variables that some command reads.
 func (s File) Warnings(known []string) (warnings []string) {
-	for _, line := range s.ignoredLines {
-		warnings = append(warnings, fmt.Sprintf("%s: line %d is ignored: it is not NAME=VALUE", FilePath, line))
+	warn := func(line int, reason, meant string) {
+		text := fmt.Sprintf("%s: line %d is ignored: %s", FilePath, line, reason)
+		if hint := typo.Hint(meant, known); hint != "" {
+			text += ": " + hint
+		}
+		warnings = append(warnings, text)
+	}
+
+	for _, a := range s.ignoredLines {
+		warn(a.Line, "it is not NAME=VALUE", strings.ToUpper(a.Name))
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(s.Vars)) {
+		// As in systemd's environment files, "#" after a value starts no comment.
+		if v := s.Vars[name]; v.LooksCommented {
+			warnings = append(warnings, fmt.Sprintf("%s: line %d: the # and the text after it are part of the value "+
+				"of %s: move a comment to a line of its own, or quote the value if the # belongs to it",
+				FilePath, v.Line, name))
+		}
+
 		// Guess which variable was meant, in case the name is in lower case or has Weave Net's prefix.
 		meant := strings.Replace(strings.ToUpper(name), "WEAVE_", "WEFT_", 1)
 		// The name may lack the prefix, as PEERS from Weave Net's unit does.
@@ -101,12 +127,7 @@ func (s File) Warnings(known []string) (warnings []string) {
 		if !strings.HasPrefix(meant, "WEFT_") || slices.Contains(known, name) {
 			continue
 		}
-
-		text := fmt.Sprintf("%s: line %d is ignored: %s is not a setting", FilePath, s.Vars[name].Line, name)
-		if hint := typo.Hint(meant, known); hint != "" {
-			text += ": " + hint
-		}
-		warnings = append(warnings, text)
+		warn(s.Vars[name].Line, name+" is not a setting", meant)
 	}
 	return warnings
 }

@@ -65,6 +65,8 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 		}
 
 		if err := setFlag(flags, f.Name, value); err != nil {
+			// A failed Set leaves zero, which would cause further errors. The default is always valid.
+			_ = f.Value.Set(f.DefValue)
 			v := l.File.Vars[EnvName(f.Name)]
 			errs = append(errs, fmt.Errorf("%s: line %d: %s: %w", FilePath, v.Line, v.Name, err))
 			return
@@ -114,7 +116,7 @@ func (l *Layers) apply(saved Saved, flags *pflag.FlagSet, stateDir string) (err 
 		if settingFlags()[name] == nil {
 			continue // saved by another release, or not a flag at all
 		}
-		if flag.Changed && !overridesFile {
+		if _, off := l.File.turnedOff[name]; off || (flag.Changed && !overridesFile) {
 			continue // set for this launch
 		}
 

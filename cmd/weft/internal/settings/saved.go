@@ -102,8 +102,9 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
+		_, off := file.turnedOff[name]
 		// Nothing has changed for a flag that still overrides the entry that it was saved against.
-		if !isSaved || saved.overridesFile(name, file) {
+		if !isSaved || off || saved.overridesFile(name, file) {
 			continue
 		}
 		if inFile {
