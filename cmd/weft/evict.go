@@ -71,8 +71,8 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 		// Some members have not received the new secret. Those in Open also still have a tunnel to the evicted host.
 		a.printOfflineHosts(eviction.Away)
 		for _, member := range eviction.Open {
-			fmt.Fprintf(a.stderr, "weft: warning: the router of %s is down or rejects the new secret: "+
-				"that host may keep exchanging packets with %s; run `weft doctor` there\n", member, name)
+			a.warnf("the router of %s is down or rejects the new secret: "+
+				"that host may keep exchanging packets with %s; run `weft doctor` there", member, name)
 		}
 	}
 

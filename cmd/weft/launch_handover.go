@@ -39,7 +39,7 @@ func (a *app) startRouter(ctx context.Context, config settings.Config) (greeting
 	if unsupervisedReason == "" {
 		greeting, err = a.startInUnit(ctx, config)
 		if err == nil && service.disabled {
-			fmt.Fprintln(a.stderr, "weft: warning: the router will not start at boot, because its unit is disabled; "+
+			a.warnf("the router will not start at boot, because its unit is disabled; " +
 				"run: systemctl enable weft")
 		}
 
@@ -52,7 +52,7 @@ func (a *app) startRouter(ctx context.Context, config settings.Config) (greeting
 
 	// The unit cannot run this router, so start it without supervision, and say why.
 	if greeting, err = a.startInBackground(ctx, config); err == nil {
-		fmt.Fprintln(a.stderr, "weft: warning: systemd will not restart this router after a crash: "+unsupervisedReason)
+		a.warnf("systemd will not restart this router after a crash: %s", unsupervisedReason)
 	}
 	return greeting, err
 }

@@ -185,8 +185,8 @@ func (a *app) usePassword(text, literal string, opts *router.Options) error {
 		opts.LiteralPassword = literal
 	}
 	if isText && strings.Contains(password, "\n") {
-		fmt.Fprintf(a.stderr, "weft: warning: the password has several lines: "+
-			"using the entire text, because no line starts with %s=\n", settings.EnvName("password"))
+		a.warnf("the password has several lines: "+
+			"using the entire text, because no line starts with %s=", settings.EnvName("password"))
 	}
 	return nil
 }

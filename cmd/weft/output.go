@@ -43,7 +43,12 @@ func (a *app) printJSON(v any) error {
 	return err
 }
 
-// printWarnings prints the warnings in an API response.
+// warnf prints a warning, with the prefix on each of its lines.
+func (a *app) warnf(format string, args ...any) {
+	a.printWarnings([]string{fmt.Sprintf(format, args...)})
+}
+
+// printWarnings prints warnings, such as those in an API response.
 func (a *app) printWarnings(warnings []string) {
 	for _, w := range warnings {
 		for _, l := range textinput.Lines(w) {

@@ -16,8 +16,8 @@ import (
 func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, force bool) error {
 	if olderThan < addrspace.MinAbsence {
 		olderThan = addrspace.MinAbsence
-		fmt.Fprintf(a.stderr, "weft: warning: using --older-than %v, "+
-			"the shortest absence after which a host can be removed\n", olderThan)
+		a.warnf("using --older-than %v, "+
+			"the shortest absence after which a host can be removed", olderThan)
 	}
 
 	dead, err := a.client().DeadPeers(ctx, olderThan)
@@ -39,7 +39,7 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 		}
 	}
 	if force {
-		fmt.Fprintln(a.stderr, "weft: warning: --force asks no other host: "+
+		a.warnf("--force asks no other host: " +
 			"if one of these is running or returns, its addresses are allocated twice")
 	}
 

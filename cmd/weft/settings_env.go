@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"slices"
@@ -51,7 +50,7 @@ func (a *app) applySettingsFile(cmd *cobra.Command) (err error) {
 	case err != nil && isLaunch:
 		return usageHint(cmd, "correct the file: each line is NAME=VALUE or a # comment", "%w", err)
 	case err != nil:
-		fmt.Fprintln(a.stderr, "weft: warning:", err)
+		a.warnf("%v", err)
 	}
 
 	if isLaunch {

@@ -31,7 +31,7 @@ func (a *app) applyFileWithFallback(cmd *cobra.Command, fixed settings.Values, s
 	switch err := errors.Join(faults...); {
 	case err == nil:
 	case fellBack:
-		a.printWarnings([]string{err.Error(), "those settings keep their last good values, or their feature is off"})
+		a.warnf("%v\nthose settings keep their last good values, or their feature is off", err)
 	default:
 		return usage(cmd, "%w", err)
 	}
