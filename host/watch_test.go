@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -142,6 +143,53 @@ func TestWatchHealsDrift(t *testing.T) {
 	cancel()
 	if err := <-ended; err != nil {
 		t.Errorf("Watch returned %v after cancellation, want nil", err)
+	}
+}
+
+// Docker adds and deletes such rules for each container with a published port.
+func TestRulesOfDockersChainKeepTheCache(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.sh("iptables -N DOCKER; iptables -N DOCKER-USER; iptables -A FORWARD -j DOCKER")
+	h.set()
+
+	for _, c := range []struct {
+		command string
+		want    bool
+	}{
+		{"iptables -I DOCKER -d 172.17.0.2 -o docker0 -p tcp --dport 80 -j ACCEPT", false},
+		{"iptables -D DOCKER 1", false},
+		{"iptables -A DOCKER-USER -j RETURN", true},
+		{"iptables -D FORWARD -j DOCKER", true},
+		{"iptables -X DOCKER", true},
+	} {
+		var events *nl.NetlinkSocket
+		h.in(func() { events = must(nl.Subscribe(unix.NETLINK_NETFILTER, unix.NFNLGRP_NFTABLES)) })
+		h.sh(c.command)
+		batch, _, err := events.Receive()
+		events.Close()
+		if err != nil {
+			t.Fatalf("%s: %v", c.command, err)
+		}
+		if got := slices.ContainsFunc(batch, isRelevantFirewallEvent); got != c.want {
+			t.Errorf("%s: relevant = %t, want %t", c.command, got, c.want)
+		}
+	}
+}
+
+// Watch does not report this rule, so doctor's trace must read it without an Apply.
+func TestTraceFindsADropInDockersChain(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.sh("iptables -N DOCKER")
+	h.set()
+	h.sh("iptables -I FORWARD -j DOCKER; iptables -A DOCKER -j DROP")
+
+	var err error
+	h.in(func() { err = h.h.Tracer().Trace() })
+	if !errors.Is(err, ErrBlocked) {
+		t.Errorf("the trace returned %v, want ErrBlocked", err)
 	}
 }
 
