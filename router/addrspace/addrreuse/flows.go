@@ -108,8 +108,8 @@ func (r *Registry) AfterFirewall() {
 	defer queue.mu.Unlock()
 
 	// Addresses of other hosts matter only if this host's conntrack may have flows for them.
-	if len(queue.remoteReleased) > 0 && r.opts.Kernel.TracksOtherHosts() {
-		for _, a := range queue.remoteReleased {
+	for _, a := range queue.remoteReleased {
+		if r.opts.Kernel.TracksRemote(a) {
 			addToSet(&queue.due.remote, a)
 		}
 	}

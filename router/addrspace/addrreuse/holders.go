@@ -40,7 +40,7 @@ var kind = replicated.Kind[payload.Holder]{
 // Kernel is the part of [host.Host] that ends flows.
 type Kernel interface {
 	EndReleasedFlows(host.Released) error
-	TracksOtherHosts() bool
+	TracksRemote(netip.Addr) bool
 }
 
 // Options are the dependencies of a Registry.

@@ -81,7 +81,7 @@ func (w *world) newEpoch(author int) {
 	w.in.State.Logs[ids[author]] = []oplog.Entry{{Epoch: w.epoch, Seq: 1}}
 }
 
-func (w *world) TracksOtherHosts() bool { return true }
+func (w *world) TracksRemote(netip.Addr) bool { return true }
 
 // EndReleasedFlows notes the addresses, with a star if their next holder may have connections.
 func (w *world) EndReleasedFlows(r host.Released) error {
