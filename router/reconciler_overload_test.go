@@ -9,6 +9,7 @@ import (
 	"weft/dev/overloadtest"
 	"weft/dns"
 	"weft/dns/directory"
+	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/access"
@@ -64,6 +65,31 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOnlyALongSeriesOfGrantsIsPaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const took = 10 * time.Millisecond
+		pacer := newGrantPacer()
+		check := func(what string, v *view, want time.Duration) {
+			t.Helper()
+			if got := pacer.pauseAfter(v, took); got != want {
+				t.Errorf("%s: paused for %v, want %v", what, got, want)
+			}
+		}
+		granted := func() *view { return &view{Ledger: new(ipam.Ledger)} }
+
+		check("before the first view", nil, 0)
+		for range unpacedGrants {
+			check("the first grants", granted(), 0)
+		}
+		last := granted()
+		check("a further grant", last, pauseFactor*took)
+		check("another change", last, 0)
+
+		time.Sleep(maxPause)
+		check("a grant after the series", granted(), 0)
+	})
 }
 
 func TestNewlyEvicted(t *testing.T) {

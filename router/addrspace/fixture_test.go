@@ -79,7 +79,8 @@ type testSpace struct {
 	networks atomic.Pointer[[]netip.Prefix]
 	pools    atomic.Pointer[[]ipam.Pool]
 
-	meshOptions mesh.Options
+	awaitedPasses atomic.Int64 // calls of Options.Reconcile
+	meshOptions   mesh.Options
 }
 
 func loader[T any](p *atomic.Pointer[[]T]) func() []T {
@@ -120,7 +121,7 @@ func (f *testHost) start() *testSpace {
 		LastGrant:        f.lastGrant,
 		Reconciled:       sp.passes,
 		RequestReconcile: poke,
-		Reconcile:        func(context.Context) error { sp.look(); return nil },
+		Reconcile:        func(context.Context) error { sp.awaitedPasses.Add(1); sp.look(); return nil },
 		Check:            func(netip.Prefix) error { return nil },
 		Overlaps:         func(netip.Prefix) error { return nil },
 		InUse:            loader(&sp.inUse),

@@ -246,7 +246,14 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 
 	// Grants outside the requested subnet are refused.
 	reply.In = subnet
-	if err := sp.acceptAndReconcile(ctx, id, reply, peer.ID{}); err != nil {
+	if method == methodReserve {
+		// Nothing waits for a reserve, so those of many networks can share a reconciliation.
+		err = sp.acceptGrants(id, reply, peer.ID{})
+		sp.opts.RequestReconcile()
+	} else {
+		err = sp.acceptAndReconcile(ctx, id, reply, peer.ID{})
+	}
+	if err != nil {
 		return false, err
 	}
 
@@ -260,15 +267,7 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 // acceptAndReconcile copies grants received from another host into this host's oplog, with the entries that prove them
 // once the donor was reset. This host may then use the space. For leaver, see acceptanceDrafts.
 func (sp *Manager) acceptAndReconcile(ctx context.Context, from peer.ID, gift payload.Gift, leaver peer.ID) error {
-	donor, _ := sp.mesh.State().Host(from)
-	key := donor.Record.Identity
-	for _, e := range gift.Grants {
-		if e.Author != from {
-			return fmt.Errorf("grant was signed by another host, %v", e.Author)
-		}
-	}
-
-	if err := sp.acceptGrants(key, gift, leaver); err != nil {
+	if err := sp.acceptGrants(from, gift, leaver); err != nil {
 		return err
 	}
 	// The grants are durable even if the reconciliation fails.
@@ -289,9 +288,16 @@ func (sp *Manager) checkMayAccept() error {
 	return nil
 }
 
-// acceptGrants writes the entries for acceptAndReconcile. key is the donor's identity key. Holding appendMu keeps
-// AppendPendingFacts from concurrently confirming a takeover of the donor.
-func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) error {
+// acceptGrants is acceptAndReconcile without the reconciliation. Holding appendMu keeps AppendPendingFacts from
+// concurrently confirming a takeover of the donor.
+func (sp *Manager) acceptGrants(from peer.ID, gift payload.Gift, leaver peer.ID) error {
+	donor, _ := sp.mesh.State().Host(from)
+	for _, e := range gift.Grants {
+		if e.Author != from {
+			return fmt.Errorf("grant was signed by another host, %v", e.Author)
+		}
+	}
+
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
 
@@ -303,7 +309,7 @@ func (sp *Manager) acceptGrants(key []byte, gift payload.Gift, leaver peer.ID) e
 		return err
 	}
 
-	drafts, err := ring.acceptanceDrafts(key, gift, leaver)
+	drafts, err := ring.acceptanceDrafts(donor.Record.Identity, gift, leaver)
 	if err != nil || len(drafts) == 0 {
 		return err
 	}

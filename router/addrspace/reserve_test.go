@@ -219,3 +219,29 @@ func TestTimeoutAlwaysHasAReason(t *testing.T) {
 		}
 	})
 }
+
+// A keeper that joins gets a reserve in each network, and must not wait for a reconciliation after each.
+func TestReservesDoNotReconcileOneByOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		keeper := f.join(0)
+		time.Sleep(10 * time.Second)
+
+		var subnets []netip.Prefix
+		for i := range byte(20) {
+			subnets = append(subnets, netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 40, 4 * i, 0}), 22))
+		}
+		before := keeper.awaitedPasses.Load()
+		announce([]*member{f.first, keeper}, subnets...)
+		time.Sleep(10 * time.Second)
+
+		for _, subnet := range subnets {
+			if !slices.ContainsFunc(keeper.owned(), subnet.Overlaps) {
+				t.Errorf("the keeper has no reserve in %v", subnet)
+			}
+		}
+		if n := keeper.awaitedPasses.Load() - before; n > 0 {
+			t.Errorf("the keeper has waited for %d reconciliations, want none", n)
+		}
+	})
+}
