@@ -201,10 +201,10 @@ func (h history) newestFirst(a, b networkKey) int {
 
 // spareSubnets returns the spare subnets, the longest unused first.
 func (h history) spareSubnets() (out []netip.Prefix) {
-	for _, k := range slices.Backward(slices.SortedFunc(maps.Keys(h), h.newestFirst)) {
-		if h[k].Spare {
-			out = append(out, k.Subnet)
-		}
+	spare := slices.DeleteFunc(slices.Collect(maps.Keys(h)), func(k networkKey) bool { return !h[k].Spare })
+	slices.SortFunc(spare, h.newestFirst)
+	for _, k := range slices.Backward(spare) {
+		out = append(out, k.Subnet)
 	}
 	return out
 }

@@ -44,11 +44,15 @@ func isNested(subnet, outer netip.Prefix) bool {
 	return subnet != outer && !subnet.IsSingleIP() && prefixes.Contains(outer, subnet)
 }
 
-// hasNested reports whether any of some subnets is nested in one that this host uses.
+// hasNested reports whether any of some sorted subnets is nested in one that this host uses.
 func (v verdict) hasNested(subnets []netip.Prefix) bool {
 	for outer := range v.usedNetworks {
-		if slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return isNested(p, outer) }) {
-			return true
+		// The subnets inside outer directly follow it in this order.
+		i, _ := slices.BinarySearchFunc(subnets, outer, netip.Prefix.Compare)
+		for ; i < len(subnets) && outer.Contains(subnets[i].Addr()); i++ {
+			if isNested(subnets[i], outer) {
+				return true
+			}
 		}
 	}
 	return false

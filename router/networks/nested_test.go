@@ -63,3 +63,27 @@ func TestNestedSubnet(t *testing.T) {
 		}
 	}
 }
+
+func TestHasNested(t *testing.T) {
+	v := verdict{usedNetworks: bySubnet{}}
+	for _, outer := range []string{"10.33.0.0/22", "10.34.0.0/22"} {
+		v.usedNetworks.add(payload.Network{Name: outer, Subnet: netip.MustParsePrefix(outer)})
+	}
+
+	for subnets, want := range map[string]bool{
+		"": false,
+		"10.32.0.0/12 10.33.0.0/16 10.33.0.0/22 10.33.4.0/24": false,
+		"10.33.0.0/22 10.33.0.1/32":                           false,
+		"10.33.0.0/16 10.33.0.0/24":                           true,
+		"10.33.0.0/22 10.33.0.1/32 10.33.3.0/24":              true,
+		"10.33.0.0/22 10.34.0.0/22 10.34.3.252/30":            true,
+	} {
+		var sorted []netip.Prefix
+		for _, p := range strings.Fields(subnets) {
+			sorted = append(sorted, netip.MustParsePrefix(p))
+		}
+		if got := v.hasNested(sorted); got != want {
+			t.Errorf("hasNested(%s) = %t, want %t", subnets, got, want)
+		}
+	}
+}

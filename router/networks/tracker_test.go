@@ -98,7 +98,7 @@ func (h *testHost) knownInUse() []netip.Prefix {
 	if h.m.partitioned {
 		return h.inUse()
 	}
-	return h.m.space().InUse
+	return prefixes.Sorted(h.m.space().InUse)
 }
 
 func (h *testHost) restart() {

@@ -44,10 +44,9 @@ func (k Kind[T]) Drafts(published, desired map[T]bool) ([]oplog.Draft, error) {
 	var errs []error
 	// appendMissing adds an entry for each value of from that is not in except.
 	appendMissing := func(op payload.Op, from, except map[T]bool) {
-		for _, v := range slices.SortedFunc(maps.Keys(from), k.Compare) {
-			if except[v] {
-				continue
-			}
+		missing := slices.DeleteFunc(slices.Collect(maps.Keys(from)), func(v T) bool { return except[v] })
+		slices.SortFunc(missing, k.Compare)
+		for _, v := range missing {
 			b, err := k.Encode(op, v)
 			if err != nil {
 				errs = append(errs, err)
