@@ -21,11 +21,17 @@ type ServiceContainer struct {
 	HasState bool
 }
 
-// ServiceContainers lists the containers of Compose services, without one-off containers and hooks. With onlyNew, it
-// lists those that have never run. It does not block while a container starts. Errors: ErrUnavailable.
-func (c *Client) ServiceContainers(ctx context.Context, onlyNew bool) (found []ServiceContainer, err error) {
+// ServiceContainers lists the containers of Compose services, without one-off containers and hooks. project selects
+// one project unless it is "". With onlyNew, it lists those that have never run. It does not block while a container
+// starts. Errors: ErrUnavailable.
+func (c *Client) ServiceContainers(
+	ctx context.Context, project string, onlyNew bool,
+) (found []ServiceContainer, err error) {
 	// Unlike the project and the service, this label is not on the images that Compose builds.
 	filters := make(client.Filters).Add("label", "com.docker.compose.oneoff=False")
+	if project != "" {
+		filters.Add("label", projectLabel+"="+project)
+	}
 	if onlyNew {
 		filters.Add("status", "created")
 	}

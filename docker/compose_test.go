@@ -6,6 +6,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/moby/moby/api/types/events"
 )
 
 func TestServiceContainersHaveState(t *testing.T) {
@@ -34,9 +36,17 @@ func TestServiceContainersHaveState(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		got, err := c.ServiceContainers(t.Context(), false)
+		got, err := c.ServiceContainers(t.Context(), "", false)
 		if err != nil || len(got) != 1 || got[0].HasState != want || !got[0].New {
 			t.Errorf("with %s: got %+v, %v, want one new container with HasState = %v", mount, got, err, want)
 		}
+	}
+}
+
+func TestEventNamesItsProject(t *testing.T) {
+	actor := events.Actor{ID: "db", Attributes: map[string]string{projectLabel: "shop"}}
+	got, _ := toEvent(events.Message{Type: events.ContainerEventType, Action: "destroy", Actor: actor})
+	if want := (Event{Removed, "db", "shop"}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

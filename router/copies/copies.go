@@ -35,6 +35,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -66,7 +67,7 @@ var kind = replicated.Kind[payload.Copy]{
 
 // Docker is the part of [docker.Client] that a Tracker needs.
 type Docker interface {
-	ServiceContainers(ctx context.Context, onlyNew bool) ([]docker.ServiceContainer, error)
+	ServiceContainers(ctx context.Context, project string, onlyNew bool) ([]docker.ServiceContainer, error)
 }
 
 // Options are the dependencies of a Tracker.
@@ -100,6 +101,8 @@ type Tracker struct {
 	entries *replicated.Set[payload.Copy]
 	// superseded is read by DNS, which must not wait for mu: that is held while the state file is written.
 	superseded atomic.Pointer[map[peer.ID][]string]
+
+	refreshMu sync.Mutex // one Refresh at a time, so that no list is applied after a newer one; taken before mu
 
 	mu      sync.Mutex        // guards the fields below
 	records map[string]record // by short container ID
@@ -140,9 +143,11 @@ func hasService(records map[string]record, service string) bool {
 	return false
 }
 
-// Refresh updates this host's records from Docker's list of containers. Calls must not overlap.
-func (t *Tracker) Refresh(ctx context.Context) error {
-	listed, err := t.opts.Docker.ServiceContainers(ctx, false)
+// Refresh updates this host's records of a project, or with "" of all projects, from Docker's list of containers.
+func (t *Tracker) Refresh(ctx context.Context, project string) error {
+	t.refreshMu.Lock()
+	defer t.refreshMu.Unlock()
+	listed, err := t.opts.Docker.ServiceContainers(ctx, project, false)
 	if err != nil {
 		return err
 	}
@@ -164,9 +169,13 @@ func (t *Tracker) Refresh(ctx context.Context) error {
 		}
 	}
 
-	// Update decides how long the record of a service's last container stays.
+	prefix := fmt.Sprintf("%.*s", maxServiceLen, project+"/")
 	for id, r := range t.records {
-		if !hasService(current, r.Service) {
+		switch {
+		case project != "" && !strings.HasPrefix(r.Service, prefix):
+			current[id] = r
+		// Update decides how long the record of a service's last container stays.
+		case !hasService(current, r.Service):
 			r.Removed = true
 			current[id] = r
 		}

@@ -69,8 +69,12 @@ func (h *testHost) restartRouter() {
 	}
 }
 
-func (h *testHost) ServiceContainers(_ context.Context, onlyNew bool) ([]docker.ServiceContainer, error) {
-	omitted := func(c docker.ServiceContainer) bool { return h.dockerErr != nil || (onlyNew && !c.New) }
+func (h *testHost) ServiceContainers(
+	_ context.Context, project string, onlyNew bool,
+) ([]docker.ServiceContainer, error) {
+	omitted := func(c docker.ServiceContainer) bool {
+		return h.dockerErr != nil || (onlyNew && !c.New) || (project != "" && c.Project != project)
+	}
 	return slices.DeleteFunc(slices.Clone(h.containers), omitted), h.dockerErr
 }
 
@@ -95,7 +99,7 @@ func (h *testHost) settle() {
 		if !each.other.hasLeft {
 			members = append(members, each.other.self)
 		}
-		if err := each.Refresh(h.t.Context()); !errors.Is(err, each.dockerErr) {
+		if err := each.Refresh(h.t.Context(), "shop"); !errors.Is(err, each.dockerErr) {
 			h.t.Fatal(err)
 		}
 		if err := errors.Join(each.registry.Publish(each), each.Update(each.State(), members)); err != nil {
@@ -306,4 +310,34 @@ func TestUpdateOfPrimaryLeavesNoGap(t *testing.T) {
 	if got := host1.Superseded(host1.self.ID); len(got) != 1 {
 		t.Errorf("before the primary's successor has started, %v are superseded, want the outdated copy", got)
 	}
+}
+
+func TestRefreshOfOneProjectLeavesTheOthers(t *testing.T) {
+	h, _ := newHosts(t)
+	shop, shop2 := db("one", ""), db("two", "")
+	shop.New, shop2.New, shop2.Project = false, false, "shop2"
+	check := func(project, want string) {
+		t.Helper()
+		if err := h.Refresh(t.Context(), project); err != nil {
+			t.Fatal(err)
+		}
+		var services []string
+		for _, c := range h.announced() {
+			services = append(services, c.Service)
+		}
+		slices.Sort(services)
+		if got := strings.Join(services, " "); got != want {
+			t.Errorf("after a refresh of %q: announced %q, want %q", project, got, want)
+		}
+	}
+
+	h.containers = []docker.ServiceContainer{shop, shop2}
+	check("shop", "shop/db")
+	// A refresh of all projects makes up for a missed event.
+	check("", "shop/db shop2/db")
+	check("shop", "shop/db shop2/db")
+
+	h.containers = nil
+	check("shop", "shop2/db")
+	check("", "")
 }
