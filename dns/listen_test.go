@@ -205,7 +205,7 @@ func TestFailedSocketIsRebound(t *testing.T) {
 	run(t, s)
 	first := netip.MustParseAddrPort(listen(t, s))
 
-	for _, lose := range []func(*socketGroup){func(b *socketGroup) { closeAll(b.udp) }, func(b *socketGroup) { b.tcp.Close() }} {
+	for _, lose := range []func(*socketGroup){func(b *socketGroup) { closeAll(b.UDP) }, func(b *socketGroup) { b.TCP.Close() }} {
 		if err := s.SetListen([]netip.AddrPort{first}); err != nil {
 			t.Fatal(err)
 		}

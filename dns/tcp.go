@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"syscall"
 	"time"
@@ -79,12 +80,12 @@ func (c *tcpClients) removeConn(src netip.Addr) {
 	}
 }
 
-// acceptWithRetry returns the next connection. It fails only if the listener is unusable.
+// acceptWithRetry returns the next connection. It fails only if the listener is unusable, or past its deadline.
 func acceptWithRetry(l net.Listener) (net.Conn, error) {
 	for {
 		c, err := l.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.EBADF) ||
-			errors.Is(err, syscall.EINVAL) {
+			errors.Is(err, syscall.EINVAL) || errors.Is(err, os.ErrDeadlineExceeded) {
 			return c, err
 		}
 		// Out of file descriptors, or an error of a single connection (accept(2)): retry.

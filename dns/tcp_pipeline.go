@@ -24,8 +24,9 @@ const maxPipelined = 100
 const turnWriteTimeout = 10 * time.Millisecond
 
 // serveListener serves a TCP listener until it is closed or ctx is cancelled. Connections that are not allowed or
-// exceed the limits are closed immediately.
-func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, handler answerer) error {
+// exceed the limits are closed, the latter once awaitRoom returns false. At the listener's deadline, it waits for the
+// clients to close their connections.
+func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, handler answerer, awaitRoom func() bool) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -33,6 +34,9 @@ func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, handler a
 
 	for {
 		conn, err := acceptWithRetry(l)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			conns.Wait()
+		}
 		if err != nil {
 			return err
 		}
@@ -44,6 +48,9 @@ func (s *tcpServer) serveListener(ctx context.Context, l net.Listener, handler a
 			continue
 		}
 		client := s.clients.addConn(src, s.limits)
+		for client == nil && awaitRoom() {
+			client = s.clients.addConn(src, s.limits)
+		}
 		if client == nil {
 			conn.Close()
 			continue

@@ -34,9 +34,11 @@ func newUDPSlowPath(s *Server, conn *net.UDPConn) *udpSlowPath {
 // this client.
 func (p *udpSlowPath) dispatch(ctx context.Context, packet []byte, src netip.AddrPort) {
 	from := src.Addr().Unmap()
-	if !p.pending.Acquire(from) {
-		p.server.shed.Add(1)
-		return
+	for !p.pending.Acquire(from) {
+		if !p.server.awaitRoom() {
+			p.server.shed.Add(1)
+			return
+		}
 	}
 
 	later, reply := p.answerer.handlePacket(packet, from, true)

@@ -8,15 +8,6 @@ import (
 	"weft/internal/sockfd"
 )
 
-// growBuffers enlarges the socket buffers, beyond the system limit if the process is privileged.
-func growBuffers(conn *net.UDPConn) {
-	// This fails only if the socket is closed.
-	_ = sockfd.Do(conn, func(fd int) error {
-		sockfd.GrowBuffers(fd, socketBufferSize)
-		return nil
-	})
-}
-
 // steerBySource makes the kernel choose among the sockets of an address by the packet's source address alone: its last
 // 32 bits modulo socketsPerAddress. See SO_ATTACH_REUSEPORT_CBPF in socket(7).
 func steerBySource(conn *net.UDPConn, ipv6 bool) {

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/hold"
+	"weft/internal/socketstore"
 )
 
 // serveWord answers each packet and each connection with a word, until its sockets are closed.
@@ -111,7 +112,7 @@ func heard(c net.Conn, err error) string {
 // intercept starts an interception that answers with a word.
 func (s *space) intercept(word string, timeout time.Duration) *Interception {
 	s.t.Helper()
-	i, err := interceptDNS(slog.New(slog.DiscardHandler), s.path(), timeout)
+	i, err := interceptDNS(slog.New(slog.DiscardHandler), s.path(), socketstore.New(nil), timeout)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -297,7 +298,7 @@ func TestInterceptWithoutZones(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	redirect := hold.Redirect{Log: slog.New(slog.DiscardHandler), UDP: i.udp, TCP: i.tcp, Timeout: hold.Timeout, NoZones: true}
+	redirect := hold.Redirect{Log: slog.New(slog.DiscardHandler), UDP: i.sockets.UDP[0], TCP: i.sockets.TCP, Timeout: hold.Timeout, NoZones: true}
 	i.lease, err = redirect.Start(i.sandbox)
 	if rules := c.run("nft", "list", "ruleset"); err != nil || strings.Contains(rules, "zone") {
 		t.Fatalf("Start = %v, want nil and no zone in the rules:\n%s", err, rules)
@@ -347,7 +348,7 @@ func TestInterceptNetworks(t *testing.T) {
 	var i *Interception
 	h.in(func() {
 		var err error
-		if i, err = h.h.InterceptDNS(c.path()); err != nil {
+		if i, err = h.h.InterceptDNS(c.path(), socketstore.New(nil)); err != nil {
 			t.Error(err)
 		}
 	})
@@ -379,7 +380,7 @@ func TestInterceptNetworks(t *testing.T) {
 // Queries in flight outlive Close. They must not use the closed descriptors, nor see the host's interfaces.
 func TestInterceptCloseDuringQueries(t *testing.T) {
 	c := newSpace(t)
-	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path())
+	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path(), socketstore.New(nil))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -428,7 +429,7 @@ func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 		}
 	})
 
-	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path())
+	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path(), socketstore.New(nil))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,8 @@ package host
 import (
 	"net/netip"
 	"testing"
+
+	"weft/internal/socketstore"
 )
 
 func TestDialThroughExit(t *testing.T) {
@@ -15,7 +17,7 @@ func TestDialThroughExit(t *testing.T) {
 
 	intercept := func(s *space) (i *Interception) {
 		l.home.must(func() (err error) {
-			i, err = l.home.h.InterceptDNS(s.path())
+			i, err = l.home.h.InterceptDNS(s.path(), socketstore.New(nil))
 			return err
 		})
 		t.Cleanup(func() { i.Close() })

@@ -138,10 +138,12 @@ func TestEndedSettingsLeaveNothing(t *testing.T) {
 	do(t, h, "launch", "--no-port-mapping", "--fast-path=false")
 	attachWorkload(t, h, "a")
 
-	// Ephemeral ports, such as that of the DNS hold's lease, differ between routers.
-	const snapshot = `ss -Hlntu | awk '$5 !~ /:[3-6][0-9][0-9][0-9][0-9]$/ {print $1, $5}' | sort -u; find /run -type s | sort
+	// Ephemeral ports, such as that of the DNS hold's lease, differ between routers, and so does the forwarder's PID.
+	const snapshot = `ss -Hlntu | awk '$5 !~ /:[3-6][0-9][0-9][0-9][0-9]$/ {print $1, $5}' | sort -u
+find /run -type s | sed 's/port-[0-9]*/port-PID/' | sort
 nft -s list ruleset 2>/dev/null | grep -v lease | sed 's/ expires [0-9a-z]*//; s/ # progname .*//' | sort
 ip -br address; ip rule; ip route show table all`
+	forwarderPID(t, h, "")
 	before := sh(t, h, "{ "+snapshot+"; } | tee /run/before")
 
 	do(t, h, "set", "--catalog", "--node", "--port", "7783", "--dns-listen-address", h.Addr().String()+":5353",

@@ -39,7 +39,13 @@ func TestPackageUpgrade(t *testing.T) {
 
 		for _, h := range hs {
 			on(t, h, beforeUpgrade)
-			on(t, h, quoted(t, section(t, "docs/upgrading.md", "Upgrade"), `(?m)^(apt install .*)`))
+			install := quoted(t, section(t, "docs/upgrading.md", "Upgrade"), `(?m)^(apt install .*)`)
+			if previous == latestRelease {
+				// That release keeps no sockets, so a lookup may need one retry.
+				copyTo(t, h, "testdata/systemd/lookups.sh", "lookups.sh")
+				install = ". ./lookups.sh; upgrade() {\n" + install + "\n}; with_lookups 2 upgrade"
+			}
+			on(t, h, install)
 			report := on(t, h, "systemctl is-active weft; weft report")
 			if version := quoted(t, report, `(?m)^  "Version": "(.*)"`); !strings.HasPrefix(version, thisRelease(t)) {
 				t.Errorf("%s still runs the previous release:\n%s", h.Name(), report)

@@ -112,10 +112,15 @@ func newDNSClient(t *testing.T, c, remote *container) *dnsClient {
 }
 
 // keep opens a UDP socket that stays open until the test ends, like the resolver socket of nginx.
-func (c *dnsClient) keep(t *testing.T, server string) (conn net.Conn) {
+func (c *dnsClient) keep(t *testing.T, server string) net.Conn {
+	t.Helper()
+	return c.dial(t, "udp", server)
+}
+
+func (c *dnsClient) dial(t *testing.T, network, server string) (conn net.Conn) {
 	t.Helper()
 	err := c.host.InNetNS("/proc/"+c.pid+"/ns/net", func() (err error) {
-		conn, err = net.Dial("udp", server)
+		conn, err = net.DialTimeout(network, server, 30*time.Second)
 		return err
 	})
 	if err != nil {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	miekg "github.com/miekg/dns"
+
 	"weft/internal/netlab"
 )
 
@@ -287,7 +289,13 @@ func (l *routeLab) survivesRestarts(t *testing.T) {
 	for _, h := range []*netlab.Host{l.office1, l.cloud} {
 		killRouter(t, h)
 		seenAs(t, l.app, lanMachine, "192.168.1.1")
+		var resolver net.Conn
+		if err := l.app.Do(func() (err error) { resolver, err = net.Dial("udp", nameServer); return err }); err != nil {
+			t.Fatal(err)
+		}
+		checkAnswer := sendOnce(t, resolver, "during-"+h.Name()+".office.lan.", miekg.TypeA, upstreamAnswer)
 		do(t, h, "launch", "--resume")
+		checkAnswer("a restart of " + h.Name())
 		waitPeers(t, l.cloud, l.office1, l.office2, l.other)
 		if err := echo(time.Minute); err != nil {
 			t.Fatalf("after a restart of %s: %v", h.Name(), err)

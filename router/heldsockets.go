@@ -5,15 +5,17 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"weft/router/expose"
 )
 
-// dropHeldSockets frees the DNS port after an upgrade from release 0.1.0, whose device process outlives the router
-// and holds named duplicates of the DNS sockets. That process answers "L" with "." and one name per line, and
-// closes a socket on "D" NAME. Each request uses its own SOCK_SEQPACKET connection.
+// dropHeldSockets makes the process that has kept the last router's DNS sockets close them. A forwarder does so at the
+// first request. The device process of release 0.1.0 answers "L" with "." and one name per line, and closes a socket on
+// "D" NAME. Each request uses its own SOCK_SEQPACKET connection.
 func dropHeldSockets(runDir string) {
 	// request returns the reply, or "" after any failure.
 	request := func(text string) string {
-		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, "sockets.sock"), time.Second)
+		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, expose.KeeperSocket), time.Second)
 		if err != nil {
 			return "" // no such process
 		}

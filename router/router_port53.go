@@ -11,15 +11,14 @@ import (
 
 // decidePort53 decides, for the life of this router, whether its DNS server binds port 53.
 func (r *Router) decidePort53() {
-	// The sockets that release 0.1.0 holds would count as a conflict.
-	dropHeldSockets(r.opts.RunDir)
-
 	r.port53 = port53.Decide(port53.Options{
 		Mode:     r.opts.Port53,
 		StateDir: r.opts.StateDir,
 		Node:     r.opts.Node,
 		NoDNS:    r.opts.NoDNS,
 		Explicit: len(r.opts.DNSListen) > 0,
+
+		Inherited: r.dnsSockets.Inherited(),
 	})
 
 	if r.port53.Reason != "" {

@@ -20,7 +20,7 @@ type interception struct {
 }
 
 func (w *wiring) interceptDNS(netns string) (dns.Interception, error) {
-	i, err := w.host.InterceptDNS(netns)
+	i, err := w.host.InterceptDNS(netns, w.dnsSockets)
 	if err != nil {
 		return nil, err
 	}

@@ -49,3 +49,9 @@ func (l *inspector) takeRepeat(key string) bool {
 	delete(l.repeatDue, key)
 	return false
 }
+
+func (l *inspector) isIdle() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.repeatDue) == 0
+}

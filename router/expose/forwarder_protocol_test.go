@@ -22,6 +22,7 @@ var frozenMessages = map[string]message{
 	`{"Op":"drop",` + frozenPort + `}`: {Op: opDrop, Port: frozenID},
 	`{"Op":"drop"}`:                    {Op: opDrop},
 	`{"Op":"ping"}`:                    {Op: opPing},
+	`{"Op":"dns","Key":"netns 4:7"}`:   {Op: opDNS, Key: "netns 4:7"},
 	`{"Op":"done"}`:                    {Op: opDone},
 	`{"Op":"done","Error":"why"}`:      {Op: opDone, Error: "why"},
 	`{"Op":"done","Version":"0.15.0","Connections":2,"Warnings":[["text","key","value"]]}`: {

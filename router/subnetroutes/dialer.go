@@ -42,6 +42,7 @@ type DialerOptions struct {
 type Dialer struct {
 	opts    DialerOptions
 	problem atomic.Pointer[report.Notice] // of the last update; nil: none
+	updated atomic.Bool                   // the first update has ended
 
 	mu sync.RWMutex    // keeps ns open during a dial
 	ns *host.Namespace // nil until it is needed; only Run changes it
@@ -72,6 +73,9 @@ func (d *Dialer) Dial(ctx context.Context, network string, server netip.AddrPort
 	return c, nil
 }
 
+// IsRestored reports whether Run has tried to attach the namespace, if that is needed.
+func (d *Dialer) IsRestored() bool { return d.updated.Load() }
+
 // Notices reports why routed servers cannot be queried.
 func (d *Dialer) Notices() []report.Notice {
 	if n := d.problem.Load(); n != nil {
@@ -91,6 +95,7 @@ func (d *Dialer) Run(ctx context.Context) error {
 	// The function runs after each reconciliation, until it returns true.
 	_ = d.opts.Reconciled.Until(ctx, func() bool { // fails only when ctx is done
 		err := d.updateAddrs(ctx)
+		d.updated.Store(true)
 		if err == nil || ctx.Err() != nil {
 			d.problem.Store(nil)
 			return len(d.opts.Servers) == 0

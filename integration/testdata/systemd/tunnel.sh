@@ -1,6 +1,7 @@
 # Follows the tunnel process of a host that has just been upgraded from previous.deb, whose unit is previous.service.
 # The container web runs on another host. The test defines the function confined.
 . ./checks.sh
+. ./lookups.sh
 tunnel() { cut -d' ' -f1 /run/weft/device.pid; }
 reaches_web() { soon docker exec client ping -c 1 -W 1 web; }
 reload() { systemctl daemon-reload && systemctl restart weft; }
@@ -26,6 +27,10 @@ replace $(says "Tunnel: $old" weft status | sed 's/.*: //')
 confined
 not says Tunnel: weft status
 
+# No query is lost across a restart.
+with_lookups 1 systemctl restart weft
+with_lookups 1 weft set --dns-ttl 2
+
 # A user's own unit may lack these capabilities, so that the router can neither signal that process nor confine a new
 # one.
 sed -E 's/ CAP_(SETUID|SETGID|KILL)//g' previous.service >/etc/systemd/system/weft.service
@@ -50,7 +55,8 @@ confined
 
 # A rollback keeps the confined process, and the earlier router can end it.
 kept=$(tunnel)
-apt install --yes --allow-downgrades ./previous.deb
+with_lookups 2 apt install --yes --allow-downgrades ./previous.deb
+not says Port53: weft status
 [ "$(tunnel)" = "$kept" ]
 reaches_web
 replace stop_and_start

@@ -1,7 +1,6 @@
 package port53
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -17,17 +16,17 @@ import (
 
 // otherHolder names another program whose socket keeps the DNS server from binding a port of 169.254.53.1, or
 // returns "".
-func otherHolder(port uint16) string {
+func (o Options) otherHolder(port uint16) string {
 	at := netip.AddrPortFrom(host.BridgeAddr, port)
-	if !inUse(unix.SOCK_DGRAM, at) && !inUse(unix.SOCK_STREAM, at) {
+	if o.Inherited[at.String()] != nil || (!inUse(unix.SOCK_DGRAM, at) && !inUse(unix.SOCK_STREAM, at)) {
 		return ""
 	}
 
 	holders := dns.PortOwners(at)
-	if len(holders) == 1 && isSelf(holders[0]) {
-		return ""
+	if len(holders) == 0 {
+		return "another program"
 	}
-	return cmp.Or(strings.Join(holders, " and "), "another program")
+	return strings.Join(slices.DeleteFunc(holders, isSelf), " and ")
 }
 
 // perAddressHolder names another program that will probably want port 53 of 169.254.53.1 when it restarts, or returns
@@ -57,8 +56,9 @@ func inUse(socketType int, at netip.AddrPort) bool {
 	return errors.Is(err, unix.EADDRINUSE)
 }
 
+// isSelf reports whether a holder is this process, or a forwarder, which has copies of its sockets.
 func isSelf(holder string) bool {
-	return strings.HasSuffix(holder, fmt.Sprintf("(pid %d)", os.Getpid()))
+	return strings.HasPrefix(holder, "weft (pid ") || strings.HasSuffix(holder, fmt.Sprintf("(pid %d)", os.Getpid()))
 }
 
 // LeaveCommand makes weft release port 53.

@@ -20,6 +20,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/socketstore"
 	"weft/router/statefile/statedb"
 )
 
@@ -47,6 +48,8 @@ type Options struct {
 	Node     bool
 	NoDNS    bool
 	Explicit bool // --dns-listen-address is set
+	// Inherited has the sockets that the last router has left, by address.
+	Inherited map[string]*socketstore.Group
 }
 
 // Decision is how one router treats port 53. The zero value binds it.
@@ -72,7 +75,7 @@ type system struct {
 
 // Decide examines the host, and updates [File]. It takes 2 s if it finds a new conflict.
 func Decide(opts Options) Decision {
-	return system{otherHolder, perAddressHolder, time.Sleep, host.CheckDNSRewriting}.decide(opts)
+	return system{opts.otherHolder, perAddressHolder, time.Sleep, host.CheckDNSRewriting}.decide(opts)
 }
 
 // decide determines whether the DNS server leaves port 53 to another server and, if so, whether it can still get its
