@@ -161,14 +161,15 @@ func TestBaseInChunks(t *testing.T) {
 }
 
 func FuzzBase(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	b := &Base{Instance: 3, Voters: []HostID{host(1), host(2)}, Takeovers: []Takeover{{From: host(3), To: host(1), ID: 5}}, Blocks: []Block{{Prefix: pfx("10.0.0.0/24"), Owner: host(1), Version: 7}}}
-	f.Add(b.encode(4))
+	fuzzer.Add(b.encode(4))
 	b.Blocks[0].Prefix = pfx("fd00::/64")
-	f.Add(b.encode(6))
+	fuzzer.Add(b.encode(6))
 	b.isCheckpoint = true
-	f.Add(b.encode(6))
+	fuzzer.Add(b.encode(6))
 
-	f.Fuzz(func(t *testing.T, in []byte) {
+	fuzzer.Fuzz(func(t *testing.T, in []byte) {
 		b, err := parseBase(in)
 		if err != nil {
 			return

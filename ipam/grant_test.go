@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/dev/testenv"
 	"weft/internal/prefixes"
 )
 
@@ -94,12 +95,13 @@ func TestOwnerText(t *testing.T) {
 }
 
 func FuzzParseGrant(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	for _, s := range []string{"10.32.0.0/12 v1 - A", "10.40.0.0/13 v2 A B", "fd00:1::/64 v65536 B C", "0.0.0.0/0 v1 - A"} {
 		b, _ := grant(f, s).AppendBinary(nil)
-		f.Add(b)
+		fuzzer.Add(b)
 	}
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		g, err := ParseGrant(b)
 		if err != nil {
 			return

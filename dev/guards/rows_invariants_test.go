@@ -14,6 +14,7 @@ var invariantGroups = []group{
 		{"donor-is-owner", "afterGrant", "s.owner == g.From", "true", "TestRing"},
 		{"donor-is-author", "check", "f.By != cmp.Or(f.Grant.From, f.Grant.To)", "false", "TestGrantAuthorship"},
 		{"takeover-version", "check", "f.Grant.Takeover()", "false", "TestFactWireFormat"},
+		{"takeover-has-two-hosts", "check", "v.Op == OpTake && n != 2", "false", "TestMalformedFactsAreRefused"},
 		{"takeover-majority", "quorum", "len(e.voters)/2 + 1", "1", "TestTakeoverNeedsAMajority"},
 		{"takeover-confirmed", "Next", "l.allConfirmed(i, env)", "true", "TestStories"},
 		{"takeover-in-order", "Next", "l.predecessorsComplete(i)", "true", "TestStories"},
