@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/dev/testenv"
 )
 
 func TestNetworkFormat(t *testing.T) {
@@ -24,9 +26,10 @@ func TestNetworkFormat(t *testing.T) {
 }
 
 func FuzzParseNetwork(f *testing.F) {
-	f.Add([]byte("\x01\x01\x01\x04\x0a\x20\x04\x00\x16\x04shop"))
-	f.Add([]byte("\x01\x02\x00\x04\x0a\x20\x00\x00\x0c\x04weft"))
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add([]byte("\x01\x01\x01\x04\x0a\x20\x04\x00\x16\x04shop"))
+	fuzzer.Add([]byte("\x01\x02\x00\x04\x0a\x20\x00\x00\x0c\x04weft"))
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		o, n, err := ParseNetwork(b)
 		if err != nil {
 			return

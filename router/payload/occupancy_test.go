@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"testing"
 	"time"
+
+	"weft/dev/testenv"
 )
 
 var occupancies = map[string]Occupancy{
@@ -29,10 +31,11 @@ func TestOccupancyFormat(t *testing.T) {
 }
 
 func FuzzParseOccupancy(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	for text := range occupancies {
-		f.Add([]byte(text))
+		fuzzer.Add([]byte(text))
 	}
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		if o, err := ParseOccupancy(b); err == nil && !bytes.Equal(o.Encode(), b) {
 			t.Errorf("%q is encoded again as %q", b, o.Encode())
 		}

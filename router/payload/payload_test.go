@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"weft/dev/oplogtest"
+	"weft/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -218,12 +219,13 @@ func TestFactEncodings(t *testing.T) {
 }
 
 func FuzzParseName(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	b, _ := EncodeName(Set, NameKey{Name: "web.weft.local.", Type: TypeSRV, Port: 80, Data: "a.", Container: "c"})
-	f.Add(b)
+	fuzzer.Add(b)
 	b, _ = EncodeName(Set, NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1"), Container: "c"})
-	f.Add(b)
+	fuzzer.Add(b)
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		o, k, err := ParseName(b)
 		if err != nil {
 			return
@@ -236,8 +238,9 @@ func FuzzParseName(f *testing.F) {
 }
 
 func FuzzParseClaim(f *testing.F) {
-	f.Add(EncodeClaim(Delete, netip.MustParsePrefix("172.30.5.1/24")))
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add(EncodeClaim(Delete, netip.MustParsePrefix("172.30.5.1/24")))
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		if o, p, err := ParseClaim(b); err == nil && !bytes.Equal(EncodeClaim(o, p), b) {
 			t.Errorf("%x parsed and encoded is %x", b, EncodeClaim(o, p))
 		}
@@ -260,8 +263,9 @@ func FuzzParseGrant(f *testing.F) {
 }
 
 func FuzzParsePrefix(f *testing.F) {
-	f.Add(EncodePrefix(netip.MustParsePrefix("10.32.0.0/12")))
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add(EncodePrefix(netip.MustParsePrefix("10.32.0.0/12")))
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		if p, err := ParsePrefix(b); err == nil && !bytes.Equal(EncodePrefix(p), b) {
 			t.Errorf("%x came back different", b)
 		}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"net/netip"
 	"testing"
+
+	"weft/dev/testenv"
 )
 
 const storedPool = "\x01\x01\x04\x0a\x28\x01\x80\x19\x18"
@@ -30,8 +32,9 @@ func TestPoolFormat(t *testing.T) {
 }
 
 func FuzzParsePool(f *testing.F) {
-	f.Add([]byte(storedPool))
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add([]byte(storedPool))
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		o, p, err := ParsePool(b)
 		if err != nil {
 			return

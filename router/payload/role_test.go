@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"net/netip"
 	"testing"
+
+	"weft/dev/testenv"
 )
 
 func TestRoleEncoding(t *testing.T) {
@@ -18,10 +20,11 @@ func TestRoleEncoding(t *testing.T) {
 }
 
 func FuzzRole(f *testing.F) {
-	f.Add([]byte{1, 1, 1, 4, 10, 32, 0, 9})
-	f.Add([]byte{1, 1, 1, 4, 10, 32, 0, 9, 0})
-	f.Add([]byte{1, 1})
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add([]byte{1, 1, 1, 4, 10, 32, 0, 9})
+	fuzzer.Add([]byte{1, 1, 1, 4, 10, 32, 0, 9, 0})
+	fuzzer.Add([]byte{1, 1})
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		o, role, err := ParseRole(b)
 		if err != nil {
 			return

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"weft/dev/testenv"
 )
 
 func splitTags(t testing.TB, tags Tags) []TagPart {
@@ -59,13 +61,14 @@ func TestTagsDoNotPrint(t *testing.T) {
 }
 
 func FuzzTagPart(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	for _, p := range splitTags(f, Tags{"c1", "api", []string{"traefik.enable=true", ""}}) {
 		b, _ := EncodeTagPart(Set, p)
-		f.Add(b)
+		fuzzer.Add(b)
 	}
-	f.Add([]byte("\x03api\x00\x05a"))
+	fuzzer.Add([]byte("\x03api\x00\x05a"))
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		tags, _ := parseTags(b)
 		CutOrigin(tags.List)
 		o, p, err := ParseTagPart(b)
