@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -52,5 +53,62 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 	m.mu.Lock()
 	if slices.Contains(picked, ids["stopped"]) || !slices.Contains(picked, ids["lost"]) || !slices.Contains(picked, ids["stopped before the start"]) {
 		t.Errorf("picked %v of %v, want all but the host that is known to be stopped", picked, ids)
+	}
+}
+
+// A host that is slow to answer takes one of the slots for dials, however long it takes.
+func TestDialsToOneHostDoNotOverlap(t *testing.T) {
+	m := quietMesh(t, secret.New())
+	m.opts.Discovery = true
+	h := &host{rec: Record{Endpoints: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783")}}}
+	m.members.hosts[newIdentity(t).ID()] = h
+
+	started := 0
+	tick := func(hasSlot bool) {
+		h.nextDial = time.Time{} // the interval has passed
+		m.sessions.dialWindow.startInterval()
+		m.dialler.dialHosts(t.Context(), func(func()) bool {
+			if hasSlot {
+				started++
+			}
+			return hasSlot
+		})
+	}
+
+	tick(false) // a dial that finds no slot must not block the next
+	for range 3 {
+		tick(true)
+	}
+	if started != 1 {
+		t.Errorf("%d dials are under way, want 1", started)
+	}
+}
+
+// All hosts of a large mesh see a host drop out at about the same time, and must not dial it at once.
+func TestDialAfterDropOutIsSpread(t *testing.T) {
+	m := quietMesh(t, secret.New())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	delay := func(otherInstances int) time.Duration {
+		h := &host{inGossip: true, nextDial: now.Add(-time.Hour)}
+		h.evidence.liveInstances = otherInstances
+		if !m.liveness.trackGossipLocked(h, now) {
+			t.Fatal("the host has not dropped out")
+		}
+		return h.nextDial.Sub(now)
+	}
+
+	if got := delay(0); got != 0 {
+		t.Errorf("a small mesh dials after %v, want at once", got)
+	}
+	if got := delay(1); got < time.Second {
+		t.Errorf("a host that has restarted is dialled after %v, want time for it to rejoin", got)
+	}
+	for i := range 10 * smallMesh {
+		m.members.gossipNodes[fmt.Sprint(i)] = node{}
+	}
+	if got := delay(0); got <= 0 || got > maxSpread {
+		t.Errorf("a large mesh dials after %v, want a delay of at most %v", got, maxSpread)
 	}
 }

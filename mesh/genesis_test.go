@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/dev/testenv"
 	"weft/peer"
 )
 
@@ -70,10 +71,11 @@ func TestInvalidGenesisIsRejected(t *testing.T) {
 }
 
 func FuzzParseGenesis(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	b, _ := wireGenesis().MarshalBinary()
-	f.Add(b)
-	f.Add(b[:19])
-	f.Fuzz(func(t *testing.T, in []byte) {
+	fuzzer.Add(b)
+	fuzzer.Add(b[:19])
+	fuzzer.Fuzz(func(t *testing.T, in []byte) {
 		g, err := ParseGenesis(in)
 		if err != nil {
 			return

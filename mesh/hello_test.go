@@ -9,6 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"weft/dev/testenv"
 	"weft/mesh/wire"
 )
 
@@ -91,9 +92,10 @@ func TestRefusalRoundTrip(t *testing.T) {
 }
 
 func FuzzParseHello(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	b, _ := wireHello(f).encode()
-	f.Add(b)
-	f.Fuzz(func(t *testing.T, in []byte) {
+	fuzzer.Add(b)
+	fuzzer.Fuzz(func(t *testing.T, in []byte) {
 		h, err := parseHello(in)
 		if err != nil {
 			return
@@ -105,9 +107,10 @@ func FuzzParseHello(f *testing.F) {
 }
 
 func FuzzParseRefusal(f *testing.F) {
-	f.Add(Refusal{RefusedClone, "a clone"}.encode())
-	f.Add([]byte("\x01\x00\x01\xff\xfe\x1b[0m"))
-	f.Fuzz(func(t *testing.T, in []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add(Refusal{RefusedClone, "a clone"}.encode())
+	fuzzer.Add([]byte("\x01\x00\x01\xff\xfe\x1b[0m"))
+	fuzzer.Fuzz(func(t *testing.T, in []byte) {
 		e, err := parseRefusal(in)
 		if err != nil {
 			return

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"testing"
 
+	"weft/dev/testenv"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -69,9 +70,10 @@ func TestMissingEffectiveEntries(t *testing.T) {
 }
 
 func FuzzParseDigest(f *testing.F) {
-	f.Add([]byte{})
-	f.Add(AppendDigest(nil, []Head{{Author: peer.ID{1}, Epoch: 2, Seq: 3, Sum: [8]byte{4}, Pending: 5, PendingCount: 6}, {Author: peer.ID{2}}}))
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add([]byte{})
+	fuzzer.Add(AppendDigest(nil, []Head{{Author: peer.ID{1}, Epoch: 2, Seq: 3, Sum: [8]byte{4}, Pending: 5, PendingCount: 6}, {Author: peer.ID{2}}}))
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		ms, err := ParseDigest(b)
 		if err != nil {
 			return

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/dev/testenv"
 	"weft/mesh/secret"
 	"weft/mesh/session"
 	"weft/mesh/wire"
@@ -260,12 +261,13 @@ func FuzzSplitEntries(f *testing.F) {
 }
 
 func FuzzParseEpochHeader(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	g := NewEpochHeader(newIdentity(f), wireSecret(f), 0, 1, 2)
 	g.Ext = []wire.TLV{{Type: 9, Value: []byte("later")}}
 	b, _ := g.MarshalBinary()
-	f.Add(b)
+	fuzzer.Add(b)
 
-	f.Fuzz(func(t *testing.T, in []byte) {
+	fuzzer.Fuzz(func(t *testing.T, in []byte) {
 		g, err := ParseEpochHeader(in)
 		if err != nil {
 			return

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"weft/dev/testenv"
 )
 
 func TestTokenRoundTrip(t *testing.T) {
@@ -140,15 +142,16 @@ func FuzzParseToken(f *testing.F) {
 
 // FuzzTokenBody adds a valid checksum, so that it reaches the code that random input cannot.
 func FuzzTokenBody(f *testing.F) {
+	fuzzer := testenv.FuzzWire(f)
 	s := wireSecret(f)
 	eps := []string{"192.0.2.1:6783", "host"}
 	for _, t := range []Token{{Secret: s, Endpoints: eps}, {Secret: s, Number: 1, Current: s}, {Mesh: s.MeshID(), Invitation: s, Endpoints: eps}} {
 		text, _ := strings.CutPrefix(t.Encode(), tokenPrefix)
 		b, _ := idEncoding.DecodeString(text)
-		f.Add(b[:len(b)-tokenChecksumLen])
+		fuzzer.Add(b[:len(b)-tokenChecksumLen])
 	}
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		sum := sha256.Sum256(b)
 		text := tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenChecksumLen]...))
 		if tok, err := ParseToken(text); err == nil && tok.Encode() != text {
