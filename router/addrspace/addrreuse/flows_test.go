@@ -1,0 +1,54 @@
+package addrreuse
+
+import (
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"weft/host"
+	"weft/router/payload"
+)
+
+// brokenKernel fails to end flows, and reports each attempt.
+type brokenKernel struct{ attempts chan host.Released }
+
+func (brokenKernel) TracksOtherHosts() bool { return true }
+
+func (k brokenKernel) EndReleasedFlows(r host.Released) error {
+	k.attempts <- r
+	return errors.New("no conntrack")
+}
+
+// The flows of a released address end in the background, without waiting for its reuse. A failure is logged once.
+func TestRunEndsReleasedFlows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, kernel := newWorld(t), brokenKernel{make(chan host.Released, 8)}
+		var log strings.Builder
+		w.r.opts.Kernel, w.r.opts.Log = kernel, slog.New(slog.NewTextHandler(&log, nil))
+		go func() { _ = w.r.Run(t.Context()) }()
+		pass := func(local ...payload.Holder) host.Released {
+			t.Helper()
+			w.local = local
+			w.r.Update(w.in)
+			w.r.BeforeFirewall()
+			w.r.AfterFirewall()
+			synctest.Wait()
+			if len(kernel.attempts) != 1 {
+				t.Fatalf("%d attempts to end flows, want 1", len(kernel.attempts))
+			}
+			return <-kernel.attempts
+		}
+
+		if got := pass(holder("0.5", "web", "")); got.Has(addr("0.5")) || !got.Has(addr("0.6")) || got.Only.IsValid() {
+			t.Error("at the start, the flows of all unused addresses must end, and no others")
+		}
+		if got := pass(); got.Only != addr("0.5") || !got.Has(got.Only) || got.Reused(got.Only) {
+			t.Errorf("after a release, the flows of %v end, want those of the released address", got.Only)
+		}
+		if n := strings.Count(log.String(), "no conntrack"); n != 1 {
+			t.Errorf("the failure is logged %d times, want once", n)
+		}
+	})
+}
