@@ -19,6 +19,7 @@ import (
 // The subtests are steps, each of which starts from the state that the earlier ones left.
 func TestSetListenReplacesListeners(t *testing.T) {
 	s := newServer(t, Options{})
+	s.limits.firstQueryTimeout = time.Hour // the connection below is idle for a while
 	run(t, s)
 
 	one, two := netip.MustParseAddrPort("127.0.53.1:0"), netip.MustParseAddrPort("127.0.53.2:0")
@@ -37,7 +38,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	}
 
 	// An open connection stays open, because listeners that are already bound are left alone.
-	conn, err := miekg.DialTimeout("tcp", both[0].String(), time.Second)
+	conn, err := miekg.DialTimeout("tcp", both[0].String(), 30*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,7 +173,7 @@ func TestPortInUseIsReported(t *testing.T) {
 func TestListenBeforeRunAndAfter(t *testing.T) {
 	s := newServer(t, Options{})
 	addr := listen(t, s)
-	c, err := miekg.DialTimeout("udp", addr, time.Second)
+	c, err := miekg.DialTimeout("udp", addr, 30*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}

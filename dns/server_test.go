@@ -382,6 +382,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	friend := netip.MustParseAddr("127.0.0.2")
 	s := newServer(t, Options{Allow: func(src netip.Addr) bool { return src == friend }})
 	s.limits.maxConns = 1
+	s.limits.firstQueryTimeout = time.Hour // so that only the refusal closes a connection
 	addr := listen(t, s)
 	run(t, s)
 
@@ -396,8 +397,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		// This deadline is shorter than the timeout for the first query.
-		c.SetDeadline(time.Now().Add(time.Second))
+		c.SetDeadline(time.Now().Add(30 * time.Second))
 		if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("the connection of an unauthorized client was not closed: %v", err)
 		}

@@ -53,6 +53,11 @@ func TestLogs(t *testing.T) {
 	if err := router.Start(); err != nil {
 		t.Fatal(err)
 	}
+	// Until the router answers, `weft logs` looks for the log of one that has stopped.
+	eventually(t, 30*time.Second, "the router answers", func() error {
+		_, _, err := h.Run(weft, "status")
+		return err
+	})
 	says("unit")
 
 	if err := router.Process.Kill(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -125,12 +126,20 @@ func openConnection(t *testing.T, from, to doer, addr string) (carriesData func(
 	}
 	t.Cleanup(func() { client.Close(); server.Close() })
 
-	return func() bool {
-		client.Write([]byte{1})
-		server.SetReadDeadline(time.Now().Add(time.Second))
-		_, err := server.Read(make([]byte, 1))
-		return err == nil
+	send := func(wait time.Duration) error {
+		if _, err := client.Write([]byte{1}); err != nil {
+			return err
+		}
+		return testenv.ReadWithin(server, wait)
 	}
+	began := time.Now()
+	if err := send(30 * time.Second); err != nil {
+		t.Fatalf("a new connection carries no data: %v", err)
+	}
+
+	// Silence means little unless it lasts much longer than delivery takes on this machine.
+	wait := time.Second + 10*time.Since(began)
+	return func() bool { return send(wait) == nil }
 }
 
 // A node forwards to its own uplink. When a host gives up its exit node and becomes a node in one step, no packet that
