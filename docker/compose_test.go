@@ -50,3 +50,49 @@ func TestEventNamesItsProject(t *testing.T) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
+
+// clientOf returns a client of a Docker daemon that answers with handle.
+func clientOf(t *testing.T, handle http.HandlerFunc) *Client {
+	t.Helper()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Api-Version", "1.44")
+		w.Header().Set("Content-Type", "application/json")
+		if !strings.HasSuffix(r.URL.Path, "/_ping") {
+			handle(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	c, err := New(Options{Host: "tcp://" + server.Listener.Addr().String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// An image that was removed does not fail the list, but a failed list must not pass for an empty one.
+func TestServiceContainersWhenDockerFails(t *testing.T) {
+	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		if !strings.Contains(r.URL.Query().Get("filters"), "created") {
+			http.Error(w, `{"message": "broken"}`, http.StatusInternalServerError)
+			return
+		}
+		fmt.Fprint(w, `[{"Id": "db", "ImageID": "gone", "Mounts": [{"Type": "bind", "RW": true, "Destination": "/d"}]}]`)
+	})
+	if got, err := c.ServiceContainers(t.Context(), "", true); err != nil || len(got) != 1 || got[0].HasState {
+		t.Errorf("new containers: %+v, %v; want one without state", got, err)
+	}
+	if got, err := c.ServiceContainers(t.Context(), "", false); err == nil {
+		t.Errorf("a failed list returns %+v, and no error", got)
+	}
+}
+
+func TestEndpointOwner(t *testing.T) {
+	c := clientOf(t, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"Containers": {"1": {"Name": "web", "EndpointID": "a"}, "2": {"Name": "db", "EndpointID": "b"}}}`)
+	})
+	for endpoint, want := range map[string]string{"a": "web", "b": "db", "c": ""} {
+		if got := c.EndpointOwner(t.Context(), "net", endpoint); got != want {
+			t.Errorf("endpoint %s belongs to %q, want %q", endpoint, got, want)
+		}
+	}
+}

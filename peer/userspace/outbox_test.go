@@ -1,7 +1,11 @@
 package userspace
 
 import (
+	"net"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"weft/peer/internal/udpmsg"
 )
@@ -57,5 +61,43 @@ func TestOutboxIsCompleteWithAFullMessage(t *testing.T) {
 	}
 	if !out.lastGroupFull() || len(out.groups) != 1 {
 		t.Errorf("not complete with %v", out.groups)
+	}
+}
+
+// If the kernel refuses a message in the middle of a batch, its datagrams are sent singly, and no other is sent twice.
+func TestRefusedMessageIsSentSingly(t *testing.T) {
+	t.Parallel()
+	receiver, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer receiver.Close()
+	sock, err := openSocket(false, 0, 0, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(sock.fd)
+	// Without checksums, the kernel refuses to segment a message.
+	if err := sock.setOption(unix.SOL_SOCKET, unix.SO_NO_CHECK, 1); err != nil {
+		t.Fatal(err)
+	}
+
+	to := newEndpoint(originOf(receiver.LocalAddr().(*net.UDPAddr).AddrPort()))
+	out := newOutbox()
+	datagrams := []string{"a", "bb", "cc", "ddd"} // the two of equal size form a group
+	for _, d := range datagrams {
+		copy(out.nextBuffer(len(d)), d)
+		out.commitDatagram(len(d), to, true)
+	}
+	if err := out.sendOn(sock); err != nil {
+		t.Fatal(err)
+	}
+
+	_ = receiver.SetReadDeadline(time.Now().Add(time.Minute))
+	buf := make([]byte, 16)
+	for _, want := range datagrams {
+		if n, err := receiver.Read(buf); err != nil || string(buf[:n]) != want {
+			t.Fatalf("received %q, %v; want %q", buf[:n], err, want)
+		}
 	}
 }

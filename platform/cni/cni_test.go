@@ -7,11 +7,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 
 	"github.com/containernetworking/cni/pkg/skel"
 	"github.com/containernetworking/cni/pkg/types"
+	types100 "github.com/containernetworking/cni/pkg/types/100"
 
 	"weft/api/workload"
 )
@@ -146,6 +148,27 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 	const wantRoutes = `[{"dst":"10.32.0.0/12","gw":"169.254.53.1"},{"dst":"0.0.0.0/0","gw":"169.254.53.1"}]`
 	if string(routes) != wantRoutes {
 		t.Errorf("routes = %s, want %s", routes, wantRoutes)
+	}
+}
+
+// The mesh's DNS server is reported only if there is one, and if no earlier plugin has named its own.
+func TestResultKeepsEarlierDNS(t *testing.T) {
+	server := netip.MustParseAddr("169.254.53.1")
+	earlier := types.DNS{Nameservers: []string{"192.0.2.53"}}
+	for _, c := range []struct {
+		before types.DNS
+		server netip.Addr
+		want   types.DNS
+	}{
+		{types.DNS{}, server, types.DNS{Nameservers: []string{"169.254.53.1"}, Search: []string{"weft.local"}}},
+		{types.DNS{}, netip.Addr{}, types.DNS{}},
+		{earlier, server, earlier},
+	} {
+		result := &types100.Result{DNS: c.before}
+		addAttachment(result, &skel.CmdArgs{}, workload.Attachment{DNS: c.server, Domain: "weft.local"})
+		if !reflect.DeepEqual(result.DNS, c.want) {
+			t.Errorf("after %+v, with the server %v: DNS is %+v, want %+v", c.before, c.server, result.DNS, c.want)
+		}
 	}
 }
 

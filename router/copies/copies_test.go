@@ -341,3 +341,13 @@ func TestRefreshOfOneProjectLeavesTheOthers(t *testing.T) {
 	check("shop", "shop2/db")
 	check("", "")
 }
+
+// Every reconciliation updates the records, so it must not write to the disk unless they have changed.
+func TestUnchangedRecordsAreNotWrittenAgain(t *testing.T) {
+	host1, _ := newHosts(t)
+	host1.has(db("one", ""))
+	if err := host1.file.Close(); err != nil {
+		t.Fatal(err)
+	}
+	host1.settle() // fails at a write
+}

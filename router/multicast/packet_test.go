@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/net/bpf"
 
+	"weft/dev/testenv"
 	"weft/internal/checksum"
 	"weft/router/payload"
 )
@@ -256,11 +257,12 @@ func TestFilter(t *testing.T) {
 
 // Arbitrary packets from containers and other hosts are parsed safely.
 func FuzzPacket(f *testing.F) {
-	f.Add(generalQuery(maxResponseTime))
-	f.Add(append(raw(f, "4600002800000000010200000a200001e000001694040000"), summed(raw(f, "220000000000000104000000ef010203"))...))
-	f.Add(raw(f, "4500001f000040000111aaaa0a200001ef0102031b581b58000b1234616263"))
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add(generalQuery(maxResponseTime))
+	fuzzer.Add(append(raw(f, "4600002800000000010200000a200001e000001694040000"), summed(raw(f, "220000000000000104000000ef010203"))...))
+	fuzzer.Add(raw(f, "4500001f000040000111aaaa0a200001ef0102031b581b58000b1234616263"))
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		p, ok := parsePacket(b)
 		if !ok {
 			return

@@ -3,6 +3,7 @@ package addrreuse
 import (
 	"errors"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,7 +15,7 @@ import (
 // brokenKernel fails to end flows, and reports each attempt.
 type brokenKernel struct{ attempts chan host.Released }
 
-func (brokenKernel) TracksOtherHosts() bool { return true }
+func (brokenKernel) TracksRemote(netip.Addr) bool { return true }
 
 func (k brokenKernel) EndReleasedFlows(r host.Released) error {
 	k.attempts <- r

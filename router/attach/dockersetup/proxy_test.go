@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -122,5 +123,29 @@ func TestNetworkOfProxy(t *testing.T) {
 			t.Errorf("%s: made %q, want %q", tt.what, made, tt.made)
 		}
 		server.Close()
+	}
+}
+
+// While Docker is down, its socket is free. The proxy must not take it, even by a path like /var/run, which is a link.
+func TestProxyRefusesDockersSocket(t *testing.T) {
+	dir := t.TempDir()
+	run, link := filepath.Join(dir, "run"), filepath.Join(dir, "link")
+	if err := errors.Join(os.Mkdir(run, 0o755), os.Symlink(run, link)); err != nil {
+		t.Fatal(err)
+	}
+	client, err := docker.New(docker.Options{Host: "unix://" + run + "/d.sock"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &Proxy{docker: client, log: slog.New(slog.DiscardHandler)}
+
+	for path, refused := range map[string]bool{run + "/d.sock": true, link + "/d.sock": true, link + "/w.sock": false} {
+		l, err := p.listenOn(t.Context(), "unix://"+path)
+		if err == nil {
+			_ = l.Close()
+		}
+		if (err != nil) != refused || (refused && !strings.Contains(err.Error(), "Docker's own socket")) {
+			t.Errorf("listen on %s: %v; want it refused: %t", path, err, refused)
+		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"weft/dev/testenv"
 	"weft/peer"
 )
 
@@ -25,11 +26,12 @@ func TestObservedEndpointEncoding(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add(message{kind: kindData, onward: true, id: peer.ID{1}, body: []byte("text")}.append(nil))
-	f.Add(message{kind: kindEndpoint, id: peer.ID{1}, body: encodeEndpoint(netip.MustParseAddrPort("203.0.113.9:4"))}.append(nil))
-	f.Add([]byte{1})
+	fuzzer := testenv.FuzzWire(f)
+	fuzzer.Add(message{kind: kindData, onward: true, id: peer.ID{1}, body: []byte("text")}.append(nil))
+	fuzzer.Add(message{kind: kindEndpoint, id: peer.ID{1}, body: encodeEndpoint(netip.MustParseAddrPort("203.0.113.9:4"))}.append(nil))
+	fuzzer.Add([]byte{1})
 
-	f.Fuzz(func(t *testing.T, b []byte) {
+	fuzzer.Fuzz(func(t *testing.T, b []byte) {
 		m, err := parseMessage(b)
 		if err != nil {
 			return

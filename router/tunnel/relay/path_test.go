@@ -1,6 +1,8 @@
 package relay
 
 import (
+	"log/slog"
+	"net"
 	"net/netip"
 	"slices"
 	"testing"
@@ -305,5 +307,45 @@ func TestTimeoutsGrowWithRTT(t *testing.T) {
 	path.startDraining(now)
 	if !path.isDraining(now.Add(leg)) {
 		t.Error("accepted a relayed packet that was in flight during the switch to a direct path")
+	}
+}
+
+// One end is enough to bring up a relayed connection: its data or ping opens a path at the other. Replies open none.
+func TestIncomingTrafficOpensAPath(t *testing.T) {
+	device, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer device.Close()
+	r := New(Options{
+		Device: device.LocalAddr().(*net.UDPAddr).Port,
+		Direct: func() []Host { return nil },
+		Member: func(peer.ID) bool { return true },
+		Works:  func() {},
+		Log:    slog.New(slog.DiscardHandler),
+	})
+	defer r.closePaths()
+
+	for _, c := range []struct {
+		msg   message
+		opens bool
+	}{
+		{message{kind: kindData, id: peer.ID{1}, body: []byte("payload")}, true},
+		{message{kind: kindPing, id: peer.ID{2}}, true},
+		{message{kind: kindPong, id: peer.ID{3}}, false},
+		{message{kind: kindRefuse, id: peer.ID{4}}, false},
+		{message{kind: kindEndpoint, id: peer.ID{5}}, false},
+	} {
+		b := c.msg.append(nil)
+		r.deliver(time.Now(), peer.ID{9}, c.msg, b, len(b))
+		if path, _ := r.pathTo(time.Now(), c.msg.id, false); (path != nil) != c.opens {
+			t.Fatalf("a message of kind %v opens a path: %t, want %t", c.msg.kind, path != nil, c.opens)
+		}
+	}
+
+	_ = device.SetReadDeadline(time.Now().Add(time.Minute))
+	buf := make([]byte, 64)
+	if n, err := device.Read(buf); err != nil || string(buf[:n]) != "payload" {
+		t.Errorf("the device received %q, %v; want the payload", buf[:n], err)
 	}
 }
