@@ -31,6 +31,7 @@ type Memory string
 // The kinds of memory use.
 const (
 	Resident  Memory = "VmRSS"   // includes the pages of the executable, which processes share
+	Peak      Memory = "VmHWM"   // the most that was resident
 	Anonymous Memory = "RssAnon" // the resident heap and stacks
 )
 
