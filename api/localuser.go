@@ -39,7 +39,7 @@ func (o Options) admitsCaller(r *http.Request) bool {
 	case uid == strconv.Itoa(int(docker.Uid)), docker.Mode&syscall.S_IWOTH != 0:
 		return true
 	case docker.Mode&syscall.S_IWGRP != 0:
-		return groupHasSocket(strconv.Itoa(int(docker.Gid)), inode)
+		return groupHasSocket(strconv.Itoa(int(docker.Gid)), uid, inode)
 	}
 	return false
 }
@@ -63,14 +63,29 @@ func findCaller(r *http.Request) (uid, inode string) {
 }
 
 // groupLines matches the lines of /proc/PID/status that list the process's groups.
-var groupLines = regexp.MustCompile(`(?m)^(Gid|Groups):.*`)
+var groupLines = regexp.MustCompile(`\n(Gid|Groups):.*`)
 
-// groupHasSocket reports whether a process in a group has a socket open. Unlike /etc/group, the process also shows
-// groups from LDAP, and is visible to a router in a container.
-func groupHasSocket(gid, inode string) bool {
+// groupHasSocket reports whether a user's process in a group has a socket open. Unlike /etc/group, the process also
+// shows groups from LDAP, and is visible to a router in a container.
+func groupHasSocket(gid, uid, inode string) bool {
+	proc, err := os.Open("/proc")
+	if err != nil {
+		return false
+	}
+	defer proc.Close()
+
 	// A process may exit at any time, which is no match, so all errors are ignored.
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, process := range processes {
+	names, _ := proc.Readdirnames(0)
+	// The kernel lists processes by ID, so a caller that has just started is usually near the end.
+	for _, name := range slices.Backward(names) {
+		// The directory's owner is much cheaper to read than the status. Unlike the files in it, the directory belongs
+		// to the user even if the process has dropped root's privileges, as sshd does.
+		process := "/proc/" + name
+		var dir syscall.Stat_t
+		if syscall.Stat(process, &dir) != nil || strconv.Itoa(int(dir.Uid)) != uid {
+			continue
+		}
+
 		status, _ := os.ReadFile(process + "/status")
 		groups := strings.Join(groupLines.FindAllString(string(status), -1), " ")
 		if !slices.Contains(strings.Fields(groups), gid) {

@@ -1,10 +1,12 @@
 package api
 
 import (
+	"errors"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -61,5 +63,52 @@ func TestLocalUsers(t *testing.T) {
 				t.Errorf("the response is %.200q (%v), want the status %s", out, err, test.want)
 			}
 		})
+	}
+}
+
+// Only the processes of the socket's user are examined, including one whose files in /proc belong to root.
+func TestGroupHasSocket(t *testing.T) {
+	testenv.NeedRoot(t)
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket := os.NewFile(uintptr(fd), "socket")
+	defer socket.Close()
+	var stat syscall.Stat_t
+	if err := syscall.Fstat(fd, &stat); err != nil {
+		t.Fatal(err)
+	}
+
+	// If its real and effective users differ, a process is not dumpable, like sshd after a login. cat shows by its echo
+	// that setpriv has executed it.
+	holder := exec.CommandContext(t.Context(), "setpriv", "--ruid=65001", "--euid=65002", "--groups=65003", "cat")
+	holder.ExtraFiles = []*os.File{socket}
+	stdin, inErr := holder.StdinPipe()
+	stdout, outErr := holder.StdoutPipe()
+	if err := errors.Join(inErr, outErr, holder.Start()); err != nil {
+		t.Fatal(err)
+	}
+	// Wait reports only that the process was killed.
+	t.Cleanup(func() { _ = holder.Wait() })
+	_, inErr = stdin.Write([]byte{0})
+	_, outErr = stdout.Read([]byte{0})
+	if err := errors.Join(inErr, outErr); err != nil {
+		t.Fatal(err)
+	}
+
+	inode := strconv.FormatUint(stat.Ino, 10)
+	for _, test := range []struct {
+		name, gid, uid, inode string
+		want                  bool
+	}{
+		{"the holder", "65003", "65002", inode, true},
+		{"another group", "65004", "65002", inode, false},
+		{"another user", "65003", "65005", inode, false},
+		{"another socket", "65003", "65002", "0", false},
+	} {
+		if got := groupHasSocket(test.gid, test.uid, test.inode); got != test.want {
+			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
+		}
 	}
 }
