@@ -124,13 +124,7 @@ func (r rangeSet) matchFlow() nft.Match {
 	// For ranges of "meta l4proto", nft 1.0.6 loads a conversion that recent kernels refuse.
 	m.Exprs[2] = nft.Network(nft.Protocol, 1, unix.NFT_REG32_02)
 	if r.packed && r.prefixLen < 32 {
-		m.Exprs = slices.Insert(m.Exprs, 1, expr.Any(&expr.Bitwise{
-			SourceRegister: nft.Reg1,
-			DestRegister:   nft.Reg1,
-			Len:            4,
-			Mask:           net.CIDRMask(r.prefixLen, 32),
-			Xor:            make([]byte, 4),
-		}))
+		m.Exprs = slices.Insert(m.Exprs, 1, nft.Mask(net.CIDRMask(r.prefixLen, 32)...))
 	}
 	return m
 }
@@ -298,8 +292,7 @@ func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 		g := AllowRule{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
 		// A packed key has only the first address of its source prefix.
 		if packed {
-			_, last := bounds(netip.PrefixFrom(g.FirstSource, prefixLen))
-			g.LastSource = addrOf(last)
+			g.LastSource = prefixes.Last(netip.PrefixFrom(g.FirstSource, prefixLen))
 		}
 		if len(low) > 8 && low[8] != 0 {
 			g.Proto = low[8]

@@ -9,7 +9,6 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 	"weft/internal/prefixes"
@@ -124,17 +123,17 @@ func (cs Clients) expiryChains() []nft.Chain {
 // the time for which the host is suspended.
 func notBefore(t time.Time) nft.Match {
 	const metaTime = 30 // NFT_META_TIME_NS, since Linux 5.4
-	return nft.Match{Exprs: []expr.Any{
+	return nft.MatchOf(
 		nft.Meta(metaTime, nft.Reg1),
 		// The kernel compares bytes, so the most significant one must come first.
 		&expr.Byteorder{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, Op: expr.ByteorderHton, Len: 8, Size: 8},
-		compareReg1(expr.CmpOpGte, binary.BigEndian.AppendUint64(nil, uint64(t.Unix())*uint64(time.Second))),
-	}}
+		compareReg1(expr.CmpOpGte, binary.BigEndian.AppendUint64(nil, uint64(t.Unix())*uint64(time.Second))))
 }
 
+// pairNotIn is the opposite of nft.PairIn.
 func pairNotIn(first, second uint32, set string) nft.Match {
 	m := nft.PairIn(first, second, set)
-	m.Exprs[len(m.Exprs)-1] = &expr.Lookup{SourceRegister: nft.Reg1, SetName: set, Invert: true}
+	m.Exprs[len(m.Exprs)-1] = nft.NotInSet(set)
 	return m
 }
 
@@ -169,22 +168,7 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 
 // rewriteAddr replaces an IPv4 address of a packet without NAT, and updates the checksums.
 func rewriteAddr(offset uint32, a netip.Addr) nft.Match {
-	return nft.Match{
-		Needs: []string{"ip"},
-		Exprs: []expr.Any{
-			&expr.Immediate{Register: nft.Reg1, Data: a.AsSlice()},
-			&expr.Payload{
-				OperationType:  expr.PayloadWrite,
-				SourceRegister: nft.Reg1,
-				Base:           expr.PayloadBaseNetworkHeader,
-				Offset:         offset,
-				Len:            4,
-				CsumType:       expr.CsumTypeInet,
-				CsumOffset:     10,
-				CsumFlags:      unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR,
-			},
-		},
-	}
+	return nft.MatchFor("ip", nft.Constant(a.AsSlice()), nft.SetAddr(offset))
 }
 
 // withClientRoutes routes the clients' addresses to the tunnel, in place of their blackhole routes. The route is in

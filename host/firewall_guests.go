@@ -69,10 +69,8 @@ func (c *Config) acceptBridgedGuests() []nft.Rule {
 		return nil
 	}
 
-	sameBridge := nft.Match{Exprs: []expr.Any{
-		nft.Meta(expr.MetaKeyIIFNAME, nft.Reg1), nft.Meta(expr.MetaKeyOIFNAME, nft.Reg2), nft.Lookup(setBridges),
-	}}
-	notLocal := nft.PairIn(nft.Daddr, nft.Daddr, setLocal)
-	notLocal.Exprs[len(notLocal.Exprs)-1] = &expr.Lookup{SourceRegister: nft.Reg1, SetName: setLocal, Invert: true}
+	sameBridge := nft.MatchOf(
+		nft.Meta(expr.MetaKeyIIFNAME, nft.Reg1), nft.Meta(expr.MetaKeyOIFNAME, nft.Reg2), nft.Lookup(setBridges))
+	notLocal := pairNotIn(nft.Daddr, nft.Daddr, setLocal)
 	return []nft.Rule{nft.NewRule("guests of another bridge", sameBridge, notLocal, nft.Accept)}
 }

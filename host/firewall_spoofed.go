@@ -39,11 +39,10 @@ func spoofedSet() nft.Set {
 // drop is a separate rule, because the kernel abandons a rule whose set is full.
 func dropSpoofed() []nft.Rule {
 	ipv4 := nft.Match{Needs: []string{"frame ip"}}
-	record := nft.Match{Exprs: []expr.Any{
+	record := nft.MatchOf(
 		nft.Meta(expr.MetaKeyIIFNAME, nft.Reg1),
 		nft.Network(nft.Saddr, 4, nft.Reg2),
-		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: setSpoofed, Operation: unix.NFT_DYNSET_OP_UPDATE},
-	}}
+		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: setSpoofed, Operation: unix.NFT_DYNSET_OP_UPDATE})
 	return []nft.Rule{
 		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.UnicastFrame(), ipv4, record),
 		nft.NewRule(spoofedSource, nft.IifPrefix(vethPrefix), nft.UnicastFrame(), ipv4, nft.Drop),

@@ -50,12 +50,10 @@ func setNeighbours(c Config) error {
 
 	permanent := map[netip.Addr]string{}
 	for _, n := range have {
-		a, _ := netip.AddrFromSlice(n.IP)
-		a = a.Unmap()
 		if n.State&netlink.NUD_PERMANENT == 0 {
 			continue // a learned entry is overwritten if its address is wanted, and otherwise expires
 		}
-		permanent[a] = n.HardwareAddr.String()
+		permanent[addrOf(n.IP).Unmap()] = n.HardwareAddr.String()
 	}
 	return changeNeighbours(bridge, permanent, want)
 }

@@ -49,11 +49,10 @@ func (n *Namespace) DialFor(
 
 // fromPublicPort matches the packets of public clients. It also matches the ICMP errors of a publisher, whose type is
 // where the port would be, and which need the same translation.
-var fromPublicPort = nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
+var fromPublicPort = nft.MatchFor("ip",
 	nft.Payload(expr.PayloadBaseTransportHeader, 0, 2, nft.Reg1),
-	&expr.Cmp{Op: expr.CmpOpLt, Register: nft.Reg1, Data: nft.PortBytes(endPublicPorts)},
-	nft.Network(nft.Saddr, 4, nft.Reg1), nft.Lookup(setPublishers),
-}}
+	compareReg1(expr.CmpOpLt, nft.PortBytes(endPublicPorts)),
+	nft.Network(nft.Saddr, 4, nft.Reg1), nft.Lookup(setPublishers))
 
 // withPublicTracking keeps the connections of public clients to local containers from bypassing conntrack. Their
 // replies never do, because those go to an address outside the mesh.
@@ -76,17 +75,10 @@ func (c *Config) withPublicSource(services nft.Table) nft.Table {
 		return services
 	}
 
-	toVirtualRange := nft.Match{Exprs: []expr.Any{
+	toVirtualRange := nft.MatchOf(
 		nft.Network(nft.Saddr, 4, nft.Reg1),
-		&expr.Bitwise{
-			SourceRegister: nft.Reg1,
-			DestRegister:   nft.Reg1,
-			Len:            4,
-			Mask:           []byte{0, 0xff, 0xff, 0xff},
-			Xor:            VirtualRange.Addr().AsSlice(),
-		},
-		&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1},
-	}}
+		nft.MaskAndXor([]byte{0, 0xff, 0xff, 0xff}, VirtualRange.Addr().AsSlice()),
+		&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1})
 	services.Sets = append(services.Sets, nft.AddrSet(setPublishers, c.Publishers))
 	services.Chains = append(services.Chains, nft.Chain{
 		Name:     "public-source",

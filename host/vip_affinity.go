@@ -48,14 +48,10 @@ func pinMap() nft.Set {
 // a new client to a random one. The chain returns if there is no backend, or no room for the pin.
 func pinChain() nft.Chain {
 	// mapPins maps a client and a virtual IP to a backend.
-	toPinned := nft.NewRule("", nft.Match{
-		Needs: []string{"ip"},
-		Exprs: []expr.Any{
-			nft.Network(nft.Saddr, 4, nft.Reg1),
-			nft.Network(nft.Daddr, 4, nft.AfterWord),
-			&expr.Lookup{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, IsDestRegSet: true, SetName: mapPins},
-		},
-	}, toBackend)
+	toPinned := nft.NewRule("", nft.MatchFor("ip",
+		nft.Network(nft.Saddr, 4, nft.Reg1),
+		nft.Network(nft.Daddr, 4, nft.AfterWord),
+		nft.LookupValue(mapPins)), toBackend)
 	rules := []nft.Rule{toPinned}
 
 	// nft 1.0.6 crashes when it lists a rule that stores the result of a lookup directly. So the chosen backend is
@@ -65,7 +61,7 @@ func pinChain() nft.Chain {
 	// Without a pin, pick a backend as the chain pick does, and store it. Only the first addition has an effect, so
 	// concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {
-		rules = append(rules, nft.NewRule("", randomBackend(n), nft.Match{Exprs: []expr.Any{
+		rules = append(rules, nft.NewRule("", randomBackend(n), nft.MatchOf(
 			setPriority,
 			nft.Network(nft.Saddr, 4, nft.Reg1),
 			nft.Network(nft.Daddr, 4, nft.AfterWord),
@@ -75,13 +71,11 @@ func pinChain() nft.Chain {
 				SrcRegData: nft.Reg2,
 				SetName:    mapPins,
 				Operation:  unix.NFT_DYNSET_OP_ADD,
-			},
-		}}))
+			})))
 	}
 
 	// Clear the priority, and look up the pin again, now that it exists.
-	resetPriority := nft.Match{Exprs: []expr.Any{&expr.Immediate{Register: nft.Reg1, Data: make([]byte, 4)},
-		setPriority}}
+	resetPriority := nft.MatchOf(nft.Constant(make([]byte, 4)), setPriority)
 	return nft.Chain{Name: "pin", Rules: append(rules, nft.NewRule("", resetPriority), toPinned)}
 }
 

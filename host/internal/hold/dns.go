@@ -64,8 +64,7 @@ func silenceRules(server netip.Addr, udpPort, tcpPort int) []nft.Rule {
 // leasedAddr matches a server's address while the lease lasts. It omits the check for IPv4, which nft(8)
 // cannot list in an IPv4 table.
 func leasedAddr(offset uint32, server netip.Addr) nft.Match {
-	return nft.Match{Exprs: []expr.Any{
+	return nft.MatchOf(
 		nft.Network(offset, 4, nft.Reg1), nft.Equal(server.AsSlice()...),
-		nft.Meta(expr.MetaKeyPROTOCOL, nft.Reg1), nft.Lookup(leaseSet),
-	}}
+		nft.Meta(expr.MetaKeyPROTOCOL, nft.Reg1), nft.Lookup(leaseSet))
 }

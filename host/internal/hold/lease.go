@@ -106,8 +106,9 @@ func (l *Lease) installLocked() error {
 // renewalRule returns the rule that consumes a renewal datagram: it restarts the timeout of the lease's element, and
 // drops the datagram.
 func (l *Lease) renewalRule() nft.Rule {
-	update := nft.Match{Exprs: []expr.Any{nft.Meta(l.key, nft.Reg1),
-		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
+	update := nft.MatchOf(
+		nft.Meta(l.key, nft.Reg1),
+		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout})
 	return nft.NewRule("renew the lease", fromRouter, nft.Dport("udp", l.renewalAddr().Port), update, discard)
 }
 
@@ -192,5 +193,5 @@ func (s leaseScope) deleteTable(conn *nftables.Conn) error {
 var (
 	fromRouter = nft.MetaIs(expr.MetaKeyMARK, binary.NativeEndian.AppendUint32(nil, Mark)...)
 	// discard drops a packet without counting it.
-	discard = nft.Match{Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}}
+	discard = nft.MatchOf(&expr.Verdict{Kind: expr.VerdictDrop})
 )

@@ -9,7 +9,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 	"weft/host/netns"
@@ -81,7 +80,7 @@ func (r *interceptRules) queueRules(conn *nftables.Conn, renewal nft.Rule) {
 	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-dns"}))
 
 	server, port := DockerResolver.Addr(), int(DockerResolver.Port())
-	toServer := nft.Match{Exprs: []expr.Any{nft.Network(nft.Daddr, 4, nft.Reg1), nft.Equal(server.AsSlice()...)}}
+	toServer := nft.MatchOf(nft.Network(nft.Daddr, 4, nft.Reg1), nft.Equal(server.AsSlice()...))
 	// The router's own queries must reach Docker's resolver.
 	skipRouter := nft.NewRule("", fromRouter, nft.Accept)
 	zoneRules, natRules := []nft.Rule{skipRouter}, []nft.Rule{skipRouter}
@@ -97,7 +96,8 @@ func (r *interceptRules) queueRules(conn *nftables.Conn, renewal nft.Rule) {
 			// NAT matches the zone rather than the lease, which may have changed since the zone was set.
 			isRedirected = inZone(to.port)
 		}
-		natRules = append(natRules, nft.NewRule("", toServer, isRedirected, nft.Dport(to.proto, port), toPort(to.port)))
+		natRules = append(natRules,
+			nft.NewRule("", toServer, isRedirected, nft.Dport(to.proto, port), nft.DNATToPort(server, to.port)))
 	}
 
 	queueRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udpPort, r.tcpPort), zoneRules)
@@ -114,20 +114,11 @@ func (r *interceptRules) queueRules(conn *nftables.Conn, renewal nft.Rule) {
 func zoneBytes(zone int) []byte { return binary.NativeEndian.AppendUint16(nil, uint16(zone)) }
 
 func setZone(zone int) nft.Match {
-	return nft.Match{Exprs: []expr.Any{
-		&expr.Immediate{Register: nft.Reg1, Data: zoneBytes(zone)},
-		&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1, SourceRegister: true}}}
+	return nft.MatchOf(
+		nft.Constant(zoneBytes(zone)),
+		&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1, SourceRegister: true})
 }
 
 func inZone(zone int) nft.Match {
-	return nft.Match{Exprs: []expr.Any{&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1},
-		nft.Equal(zoneBytes(zone)...)}}
-}
-
-// toPort redirects a flow to another port at the address of Docker's resolver.
-func toPort(port int) nft.Match {
-	return nft.Match{Exprs: []expr.Any{
-		&expr.Immediate{Register: nft.Reg1, Data: DockerResolver.Addr().AsSlice()},
-		&expr.Immediate{Register: nft.Reg2, Data: nft.PortBytes(port)},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1, RegProtoMin: nft.Reg2}}}
+	return nft.MatchOf(&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1}, nft.Equal(zoneBytes(zone)...))
 }
