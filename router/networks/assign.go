@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"iter"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 
@@ -186,12 +185,9 @@ func (r Registry) Assign(name string, space Space) (netip.Prefix, error) {
 		return subnet, nil
 	}
 
-	return netip.Prefix{}, &api.Error{
-		Msg: fmt.Sprintf("the mesh's range %v has no free /%d subnet for the network %s%s",
-			space.Range, subnetBits(space.Range), name, space.describeRetained()),
-		HintText:   "remove unused networks, or " + explicit,
-		HTTPStatus: http.StatusConflict,
-	}
+	return netip.Prefix{}, api.Conflict("remove unused networks, or "+explicit,
+		"the mesh's range %v has no free /%d subnet for the network %s%s",
+		space.Range, subnetBits(space.Range), name, space.describeRetained())
 }
 
 // subnetSearch is the search for the subnet of a new network.

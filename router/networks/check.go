@@ -1,7 +1,6 @@
 package networks
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -22,13 +21,7 @@ import (
 const addrBucket = "addressnetworks"
 
 // useKind announces what a host uses a subnet for. For that subnet, it overrides the host's entries of Kind.
-var useKind = replicated.Kind[payload.Network]{
-	ID:      oplog.KindSubnetUse,
-	Name:    "uses of subnets",
-	Encode:  payload.EncodeNetwork,
-	Parse:   payload.ParseNetwork,
-	Compare: compareNetworks,
-}
+var useKind = networkKind(oplog.KindSubnetUse, "uses of subnets")
 
 // occupiedKind announces the assignable subnets (Range) in which a host has addresses of a wider one (Subnet). DNS
 // records do not show them all: stopped containers and exposed hosts have none.
@@ -124,32 +117,6 @@ func loadVerdict(file statedb.Store, past history, corrupt func(string, error) e
 	return v, nil
 }
 
-// storeByAddrLocked writes the changes of verdict.networkByAddr to the state file.
-func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) error {
-	if maps.Equal(byAddr, t.storedByAddr) {
-		return nil
-	}
-
-	put := map[string][]byte{}
-	del := []string(nil)
-	for addr, n := range byAddr {
-		if t.storedByAddr[addr] != n {
-			put[addr.String()], _ = json.Marshal(n) // it has only types that cannot fail
-		}
-	}
-	for addr := range t.storedByAddr {
-		if _, ok := byAddr[addr]; !ok {
-			del = append(del, addr.String())
-		}
-	}
-
-	if err := t.opts.File.Apply(addrBucket, put, del); err != nil {
-		return err
-	}
-	t.storedByAddr = byAddr
-	return nil
-}
-
 // refusals holds the subnets in which this host accepts no address of a peer.
 type refusals struct {
 	byHost         map[peer.ID][]netip.Prefix
@@ -163,8 +130,7 @@ type refusals struct {
 // network this host uses each subnet for.
 func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	// A host about which nothing is known is refused in every subnet that weft has assigned and this host uses.
-	noNetworks := func(netip.Prefix) []payload.Network { return nil }
-	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(noNetworks, true)}
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nil, true)}
 	if len(v.usedNetworks) == 0 {
 		return result
 	}
@@ -189,8 +155,7 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
 				checkingPeers = append(checkingPeers, h.ID)
 			}
-			networksIn := func(p netip.Prefix) []payload.Network { return peerNetworks[p] }
-			result.byHost[h.ID] = v.refusedSubnets(networksIn, checksNames)
+			result.byHost[h.ID] = v.refusedSubnets(peerNetworks, checksNames)
 		}
 	}
 

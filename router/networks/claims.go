@@ -3,7 +3,6 @@ package networks
 import (
 	"fmt"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 
@@ -131,12 +130,9 @@ func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
 		return nil
 	}
 
-	return &api.Error{
-		Msg: fmt.Sprintf("the network %s has the subnet %v on other hosts, but this host uses that for %s",
-			name, subnet, other.Name),
-		HintText:   removeOneTip,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict(removeOneTip,
+		"the network %s has the subnet %v on other hosts, but this host uses that for %s",
+		name, subnet, other.Name)
 }
 
 // CheckNetwork returns an error if this host has selected another of its Docker networks for the subnet of n.
@@ -155,12 +151,9 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 		return nil
 	}
 
-	return &api.Error{
-		Msg: fmt.Sprintf("the network %s has the subnet %v, but this host uses that for %s",
-			n.Name, n.Subnet, current.Name),
-		HintText:   removeOneTip,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict(removeOneTip,
+		"the network %s has the subnet %v, but this host uses that for %s",
+		n.Name, n.Subnet, current.Name)
 }
 
 const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet" +

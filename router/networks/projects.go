@@ -4,17 +4,10 @@ import (
 	"weft/api"
 	"weft/mesh/oplog"
 	"weft/router/payload"
-	"weft/router/replicated"
 )
 
 // projectKind announces Options.LocalOfProjects.
-var projectKind = replicated.Kind[payload.Network]{
-	ID:      oplog.KindProjectNetwork,
-	Name:    "Compose networks",
-	Encode:  payload.EncodeNetwork,
-	Parse:   payload.ParseNetwork,
-	Compare: compareNetworks,
-}
+var projectKind = networkKind(oplog.KindProjectNetwork, "Compose networks")
 
 // CheckProjectNetwork returns an error if a container on a network that Compose has created would merge it with another
 // such network, because both have the same explicit subnet. A name that already has containers on any member passes, so

@@ -16,12 +16,17 @@ import (
 type Registry map[peer.ID][]payload.Network
 
 // Kind describes the oplog entries that announce networks.
-var Kind = replicated.Kind[payload.Network]{
-	ID:      oplog.KindNetwork,
-	Name:    "Docker networks",
-	Encode:  payload.EncodeNetwork,
-	Parse:   payload.ParseNetwork,
-	Compare: compareNetworks,
+var Kind = networkKind(oplog.KindNetwork, "Docker networks")
+
+// networkKind returns the description of a kind of oplog entry whose values are networks.
+func networkKind(id oplog.Kind, name string) replicated.Kind[payload.Network] {
+	return replicated.Kind[payload.Network]{
+		ID:      id,
+		Name:    name,
+		Encode:  payload.EncodeNetwork,
+		Parse:   payload.ParseNetwork,
+		Compare: compareNetworks,
+	}
 }
 
 func compareNetworks(a, b payload.Network) int {

@@ -195,7 +195,9 @@ func (t *Tracker) updateNetworks() []payload.Network {
 			holdersBySubnet: held,
 			now:             time.Now().UTC().Round(0),
 		})
-		t.logStoreErrorLocked(errors.Join(t.storeHistoryLocked(past), t.storeByAddrLocked(v.networkByAddr)))
+		t.logStoreErrorLocked(errors.Join(
+			storeChanges(t.opts.File, historyBucket, &t.storedHistory, past, networkKey.bucketKey),
+			storeChanges(t.opts.File, addrBucket, &t.storedByAddr, v.networkByAddr, netip.Prefix.String)))
 	}
 
 	// This host also announces the networks in which it has only addresses, such as a WireGuard client's.
@@ -254,32 +256,37 @@ func (t *Tracker) logStoreErrorLocked(err error) {
 	}
 }
 
-// storeHistoryLocked writes the changes of the history to the state file.
-func (t *Tracker) storeHistoryLocked(past history) error {
-	if maps.Equal(past, t.storedHistory) {
+// storeChanges updates a bucket of the state file from the records in stored to those in next, and then sets stored to
+// next. keyText returns a record's key in the bucket.
+func storeChanges[M ~map[K]V, K, V comparable](
+	file statedb.Store, bucket string, stored *M, next M, keyText func(K) string,
+) error {
+	if maps.Equal(next, *stored) {
 		return nil
 	}
 
-	text := func(k networkKey) string { return k.Subnet.String() + " " + k.Name }
 	put := map[string][]byte{}
-	del := []string(nil)
-	for k, r := range past {
-		if was, ok := t.storedHistory[k]; !ok || was != r {
-			put[text(k)], _ = json.Marshal(r) // it has only types that cannot fail
+	var del []string
+	for k, record := range next {
+		if was, ok := (*stored)[k]; !ok || was != record {
+			put[keyText(k)], _ = json.Marshal(record) // it has only types that cannot fail
 		}
 	}
-	for k := range t.storedHistory {
-		if _, ok := past[k]; !ok {
-			del = append(del, text(k))
+	for k := range *stored {
+		if _, ok := next[k]; !ok {
+			del = append(del, keyText(k))
 		}
 	}
 
-	if err := t.opts.File.Apply(historyBucket, put, del); err != nil {
+	if err := file.Apply(bucket, put, del); err != nil {
 		return err
 	}
-	t.storedHistory = past
+	*stored = next
 	return nil
 }
+
+// bucketKey returns the network's key in historyBucket.
+func (k networkKey) bucketKey() string { return k.Subnet.String() + " " + k.Name }
 
 // liveRegistry returns this host's Docker networks, and those that the other members announce. known is as in
 // Options.Members.

@@ -288,16 +288,16 @@ func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
 	return slices.DeleteFunc(out, func(n payload.Network) bool { return !n.Valid() })
 }
 
-// refusedSubnets returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the
+// refusedSubnets returns the sorted subnets in which this host accepts no address of a peer. peerNetworks has the
 // networks that the peer uses a subnet for.
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
 // until the peer has announced the same name, and not only once it has announced a different name.
-func (v verdict) refusedSubnets(peerNetworks func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
+func (v verdict) refusedSubnets(peerNetworks bySubnet, strict bool) (out []netip.Prefix) {
 	for _, subnet := range slices.SortedFunc(maps.Keys(v.usedNetworks), netip.Prefix.Compare) {
 		// One name in common is enough, because networks that share an explicit subnet are one network.
 		agrees, disagrees, assigned := false, false, false
-		theirs := peerNetworks(subnet)
+		theirs := peerNetworks[subnet]
 		for _, n := range v.usedNetworks[subnet] {
 			_, hasConflict := firstConflict(theirs, n)
 			agrees = agrees || hasName(theirs, n.Name)
