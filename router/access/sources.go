@@ -2,9 +2,9 @@ package access
 
 import (
 	"net/netip"
-	"slices"
 
 	"weft/dns/directory"
+	"weft/internal/prefixes"
 	"weft/router/accessrule"
 	"weft/router/payload"
 )
@@ -55,7 +55,7 @@ func (s sourceResolver) withRole(kind payload.RoleKind) (found []directory.Workl
 // hostOwns reports whether a host may send from an address.
 func (s sourceResolver) hostOwns(host string, a netip.Addr) bool {
 	owned, _ := s.addressesOf(host)
-	return slices.ContainsFunc(owned, func(p netip.Prefix) bool { return p.Contains(a) })
+	return prefixes.AnyContains(owned, a)
 }
 
 // addressesOf returns the addresses from which a host may send.

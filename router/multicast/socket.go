@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host"
+	"weft/host/probe"
 	"weft/internal/sockfd"
 	"weft/router/payload"
 )
@@ -58,11 +59,9 @@ func openBridgeSocket() (*bridgeSocket, error) {
 // runs after the kernel's IPv4 stack, which would cost a header copy for every packet on the bridge, or 10% of
 // its throughput.
 var (
-	allProtocols = networkOrder(unix.ETH_P_ALL)
-	ipv4Protocol = networkOrder(unix.ETH_P_IP)
+	allProtocols = probe.EtherType(unix.ETH_P_ALL)
+	ipv4Protocol = probe.EtherType(unix.ETH_P_IP)
 )
-
-func networkOrder(n uint16) uint16 { return binary.NativeEndian.Uint16([]byte{byte(n >> 8), byte(n)}) }
 
 // linkIndex returns an interface's index.
 func (s *bridgeSocket) linkIndex(link string) (index int, ok bool) {

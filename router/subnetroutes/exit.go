@@ -14,7 +14,6 @@ import (
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/router/payload"
-	"weft/router/replicated"
 )
 
 // An exit node is the gateway of host.Internet. Containers get that route as their last default route, so it applies to
@@ -24,13 +23,7 @@ import (
 // gateway's other routes, and open those to its networks.
 const exitBucket = "exit"
 
-var exitKind = replicated.Kind[payload.Route]{
-	ID:      oplog.KindExit,
-	Name:    "exit routes",
-	Encode:  payload.EncodeRoute,
-	Parse:   payload.ParseRoute,
-	Compare: payload.Route.Compare,
-}
+var exitKind = routeKind(oplog.KindExit, "exit routes")
 
 func isExit(r payload.Route) bool    { return r.Prefix == host.Internet }
 func isNotExit(r payload.Route) bool { return !isExit(r) }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -157,20 +156,14 @@ func (f *Feature) advertise(
 	}
 	// The limit is checked first, because each prefix costs kernel queries.
 	if total > maxAdvertised {
-		return nil, &api.Error{
-			Msg:        fmt.Sprintf("a host can advertise at most %d routes", maxAdvertised),
-			HintText:   "combine adjacent prefixes, or advertise some on another host",
-			HTTPStatus: http.StatusConflict,
-		}
+		return nil, api.Conflict("combine adjacent prefixes, or advertise some on another host",
+			"a host can advertise at most %d routes", maxAdvertised)
 	}
 
 	meshRange, snapshot := f.opts.State().Genesis.Range, f.opts.Subnets()
 	if !meshRange.IsValid() {
-		return nil, &api.Error{
-			Msg:        "routes need the mesh's address range, and this host has none",
-			HintText:   "`weft status` shows whether it has joined a mesh",
-			HTTPStatus: http.StatusConflict,
-		}
+		return nil, api.Conflict("`weft status` shows whether it has joined a mesh",
+			"routes need the mesh's address range, and this host has none")
 	}
 	networks, warnings, err := parseNetworks(req.Networks, snapshot.ByName, meshRange)
 	if err == nil && !req.SameLAN {
@@ -250,11 +243,8 @@ func (f *Feature) withdraw(
 
 	for _, prefix := range prefixes {
 		if _, ok := own[prefix]; !ok {
-			return nil, &api.Error{
-				Msg:        fmt.Sprintf("this host does not advertise the route %v", prefix),
-				HintText:   "`weft status routes` lists the gateways of each route",
-				HTTPStatus: http.StatusNotFound,
-			}
+			return nil, api.NotFound("`weft status routes` lists the gateways of each route",
+				"this host does not advertise the route %v", prefix)
 		}
 		delete(own, prefix)
 	}

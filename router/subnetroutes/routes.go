@@ -40,6 +40,7 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/host/underlay"
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/peer"
@@ -109,12 +110,17 @@ type Feature struct {
 	plan           atomic.Pointer[Plan]               // nil before the first Adopt
 }
 
-var kind = replicated.Kind[payload.Route]{
-	ID:      oplog.KindRoute,
-	Name:    "routes",
-	Encode:  payload.EncodeRoute,
-	Parse:   payload.ParseRoute,
-	Compare: payload.Route.Compare,
+var kind = routeKind(oplog.KindRoute, "routes")
+
+// routeKind returns the description of a kind of oplog entry whose values are routes.
+func routeKind(id oplog.Kind, name string) replicated.Kind[payload.Route] {
+	return replicated.Kind[payload.Route]{
+		ID:      id,
+		Name:    name,
+		Encode:  payload.EncodeRoute,
+		Parse:   payload.ParseRoute,
+		Compare: payload.Route.Compare,
+	}
 }
 
 // New loads the stored routes and registers their oplog entries.
@@ -326,19 +332,12 @@ func (f *Feature) Plan() Plan {
 
 // Run requests a reconciliation when an input changes that causes none itself, until ctx is canceled.
 func (f *Feature) Run(ctx context.Context) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			if f.inputsChanged() {
-				f.opts.RequestReconcile()
-			}
+	for range wait.Ticks(ctx, time.Second) {
+		if f.inputsChanged() {
+			f.opts.RequestReconcile()
 		}
 	}
+	return nil
 }
 
 // inputsChanged reports whether a gateway's state or the subnets in use differ from the last inputs.

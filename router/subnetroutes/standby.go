@@ -8,19 +8,12 @@ import (
 	"weft/host/underlay"
 	"weft/mesh/oplog"
 	"weft/router/payload"
-	"weft/router/replicated"
 )
 
 // A gateway is a standby for a prefix if it probably cannot deliver the traffic, but may: one that has lost its LAN
 // address looks just like one that reaches a VPC by its default route. The entries have a kind of their own, because
 // release 0.4.0 would take any further route entry for a network or an outage.
-var standbyKind = replicated.Kind[payload.Route]{
-	ID:      oplog.KindStandby,
-	Name:    "standby routes",
-	Encode:  payload.EncodeRoute,
-	Parse:   payload.ParseRoute,
-	Compare: payload.Route.Compare,
-}
+var standbyKind = routeKind(oplog.KindStandby, "standby routes")
 
 // SetBlocked records whether another firewall drops this host's mesh traffic: see host.ErrBlocked. It requests a
 // reconciliation, which announces the change.

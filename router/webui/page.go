@@ -8,8 +8,6 @@ package webui
 import (
 	"context"
 	"embed"
-	"fmt"
-	"net/http"
 	"path"
 	"reflect"
 	"time"
@@ -77,7 +75,7 @@ var contentTypes = map[string]string{
 func staticFile(name string) (any, error) {
 	b, err := files.ReadFile(path.Join("files", path.Base(name)))
 	if err != nil {
-		return nil, &api.Error{HTTPStatus: http.StatusNotFound, Msg: fmt.Sprintf("the web UI has no file %q", name)}
+		return nil, api.NotFound("", "the web UI has no file %q", name)
 	}
 	return api.File{Type: contentTypes[path.Ext(name)], Body: b}, nil
 }

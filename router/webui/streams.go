@@ -2,8 +2,6 @@ package webui
 
 import (
 	"context"
-	"fmt"
-	"net/http"
 
 	"weft/api"
 )
@@ -20,11 +18,7 @@ func (open streamSlots) admitStream(stream api.Stream) (any, error) {
 	select {
 	case open <- struct{}{}:
 	default:
-		return nil, &api.Error{
-			HTTPStatus: http.StatusServiceUnavailable,
-			Msg:        fmt.Sprintf("the web UI already has %d clients", cap(open)),
-			HintText:   "close some browser tabs",
-		}
+		return nil, api.Unavailable("close some browser tabs", "the web UI already has %d clients", cap(open))
 	}
 
 	return api.Stream(func(ctx context.Context, write func(any) error) error {

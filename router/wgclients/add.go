@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -147,12 +146,9 @@ func (r *Registry) checkNetworks(ctx context.Context, gateway Gateway, want clie
 	now := r.opts.Subnets().ByName
 	for _, subnet := range want.subnets {
 		if now.HasLost(gateway.Networks, subnet) {
-			return &api.Error{
-				Msg: fmt.Sprintf("the network %s gave up %v while the client was being added",
-					gateway.Networks.Name(subnet), subnet),
-				HintText:   "add the client again",
-				HTTPStatus: http.StatusConflict,
-			}
+			return api.Conflict("add the client again",
+				"the network %s gave up %v while the client was being added",
+				gateway.Networks.Name(subnet), subnet)
 		}
 	}
 	return nil
@@ -184,21 +180,17 @@ func (r *Registry) storeClient(client Client) error {
 
 // checkConflict returns an error if c cannot be added to all.
 func checkConflict(all map[string]Client, c Client) error {
-	refuse := func(tip, format string, args ...any) error {
-		return &api.Error{Msg: fmt.Sprintf(format, args...), HintText: tip, HTTPStatus: http.StatusConflict}
-	}
-
 	if _, exists := all[c.Name]; exists {
-		return refuse("choose another name, or replace it after `weft client rm "+c.Name+"`",
+		return api.Conflict("choose another name, or replace it after `weft client rm "+c.Name+"`",
 			"this host already has a client named %s", c.Name)
 	}
 	for _, other := range all {
 		if other.PublicKey == c.PublicKey {
-			return refuse(newKeyTip, "client %s already has this public key", other.Name)
+			return api.Conflict(newKeyTip, "client %s already has this public key", other.Name)
 		}
 	}
 	if len(all) >= maxClients {
-		return refuse("add it on another host, or remove one with `weft client rm`",
+		return api.Conflict("add it on another host, or remove one with `weft client rm`",
 			"this host has %d clients, which is the limit", maxClients)
 	}
 	return nil

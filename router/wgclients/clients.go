@@ -22,7 +22,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -149,11 +148,8 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 
 	client, ok := (*r.clients.Load())[name]
 	if !ok {
-		return nil, &api.Error{
-			Msg:        fmt.Sprintf("this host has no client named %q", name),
-			HintText:   "`weft client ls` lists them; run both commands on the host that added the client",
-			HTTPStatus: http.StatusNotFound,
-		}
+		return nil, api.NotFound("`weft client ls` lists them; run both commands on the host that added the client",
+			"this host has no client named %q", name)
 	}
 
 	// The client loses its access now even if the mark cannot be written.

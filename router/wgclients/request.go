@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -142,12 +141,10 @@ func (g Gateway) parseName(text string) (string, error) {
 	}
 
 	if g.Names[name] {
-		return "", &api.Error{
-			Msg: fmt.Sprintf("the name %s is in use, and the client would share its traffic and its access",
-				name),
-			HintText:   "choose another name; `weft status dns` lists those in use, except those of stopped containers",
-			HTTPStatus: http.StatusConflict,
-		}
+		return "", api.Conflict(
+			"choose another name; `weft status dns` lists those in use, except those of stopped containers",
+			"the name %s is in use, and the client would share its traffic and its access",
+			name)
 	}
 	return name, nil
 }
@@ -159,11 +156,7 @@ func (g Gateway) parseKey(text string) (k peer.Key, err error) {
 		return k, api.BadRequest(newKeyTip, "the public key is not a WireGuard public key: 44 characters of base64")
 	}
 	if name, taken := g.HostKeys[peer.Key(b)]; taken {
-		return k, &api.Error{
-			Msg:        "this public key belongs to the host " + name,
-			HintText:   newKeyTip,
-			HTTPStatus: http.StatusConflict,
-		}
+		return k, api.Conflict(newKeyTip, "this public key belongs to the host %s", name)
 	}
 	return peer.Key(b), nil
 }
@@ -186,11 +179,8 @@ func isPublicKey(k peer.Key) bool {
 // parseNetworks returns the subnets of the networks, in the given order.
 func (g Gateway) parseNetworks(networks []string) (subnets []netip.Prefix, err error) {
 	if !g.Range.IsValid() || !g.DefaultSubnet.IsValid() {
-		return nil, &api.Error{
-			Msg:        "this host has no address range to allocate from",
-			HintText:   "`weft status` shows whether it has joined a mesh",
-			HTTPStatus: http.StatusConflict,
-		}
+		return nil, api.Conflict("`weft status` shows whether it has joined a mesh",
+			"this host has no address range to allocate from")
 	}
 	if len(networks) == 0 {
 		return []netip.Prefix{g.DefaultSubnet}, nil
@@ -247,11 +237,8 @@ func (g Gateway) parseNetwork(text string) (netip.Prefix, error) {
 		known = append(known, n.Name)
 	}
 	slices.Sort(known)
-	return netip.Prefix{}, &api.Error{
-		Msg:        fmt.Sprintf("the mesh has no network named %q", text),
-		HintText:   "pass a subnet, or one of: " + strings.Join(slices.Compact(known), ", "),
-		HTTPStatus: http.StatusNotFound,
-	}
+	return netip.Prefix{}, api.NotFound("pass a subnet, or one of: "+strings.Join(slices.Compact(known), ", "),
+		"the mesh has no network named %q", text)
 }
 
 // parseEndpoint returns HOST[:PORT] as the value of an Endpoint line.
@@ -284,9 +271,6 @@ func (g Gateway) parseEndpoint(text string) (string, error) {
 	return fmt.Sprintf("%s:%d", strings.TrimSuffix(fqdn, "."), port), nil
 }
 
-// sharedSpace is the address space of carrier-grade NAT (RFC 6598).
-var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
-
 // defaultEndpoint chooses among the advertised endpoints: a public one if possible, and IPv4, which every network
 // that a laptop visits has.
 func (g Gateway) defaultEndpoint() (endpoint string, warnings []string, err error) {
@@ -302,7 +286,7 @@ func (g Gateway) defaultEndpoint() (endpoint string, warnings []string, err erro
 		if a.Is6() {
 			n += ipv6
 		}
-		if !a.IsGlobalUnicast() || a.IsPrivate() || sharedSpace.Contains(a) {
+		if !a.IsGlobalUnicast() || prefixes.IsPrivate(a) {
 			n += private
 		}
 		return n
