@@ -11,7 +11,8 @@ import (
 const (
 	entryAddrs   = 0  // 8 bytes: source and destination address
 	entryPorts   = 8  // 8 bytes: both ports, the protocol, the DSCP, and whether it is UDP with GSO
-	entryOrigin  = 16 // 16 bytes: the MAC addresses on arrival, and the interface
+	entryOrigin  = 16 // 12 bytes: the MAC addresses on arrival
+	entryArrival = 28 // 4 bytes: the interface on arrival
 	entryExpires = 32 // 8 bytes: monotonic time in nanoseconds
 	entryMACs    = 40 // 12 bytes: the MAC addresses on departure; zero for the tunnel
 	entryLink    = 52 // 4 bytes: the interface on departure
@@ -20,7 +21,8 @@ const (
 	entryLargest = 62 // 2 bytes: the largest segment to redirect; zero until the entry is complete
 	entrySize    = 64
 
-	stackKey   = -entryExpires
+	keySize    = entryExpires
+	stackKey   = -keySize
 	stackIndex = stackKey - 4
 	stackSYN   = stackIndex - 4 // 4 bytes: nonzero if the packet is TCP with the SYN flag
 )
@@ -73,6 +75,10 @@ type code = asm.Instructions
 // large. Any other packet takes the normal path. If its flow has or can claim the entry, it carries the entry's ticket,
 // a random number by which the egress program recognizes it and completes the entry.
 func (c *Cache) ingressProgram(from Link) code {
+	// These registers are set after the last call of a kernel helper. compareKey leaves them alone, as it uses only R1
+	// and R2, and claimEntry reads the first two.
+	const now, epoch, largest = asm.R0, asm.R3, asm.R4
+
 	return slices.Concat(
 		code{
 			asm.Mov.Reg(skb, asm.R1),
@@ -89,25 +95,24 @@ func (c *Cache) ingressProgram(from Link) code {
 		onlyUnicast(from),
 		// The key also holds where the packet has come from, so that another container cannot use the entry.
 		storeMACs(from, asm.RFP, stackKey+entryOrigin),
-		copyValue(asm.RFP, stackKey+entryOrigin+12, skb, skbIfindex, asm.Word),
+		copyValue(asm.RFP, stackKey+entryArrival, skb, skbIfindex, asm.Word),
 		c.findEntry(),
 		code{
-			// An entry that has expired, or is from before a flush, is free. R0 and R3 keep the time and the epoch for
-			// "claim".
-			asm.FnKtimeGetCoarseNs.Call(),
-			asm.LoadMapValue(asm.R3, c.epochMap.FD(), 0),
-			asm.LoadMem(asm.R3, asm.R3, 0, asm.Word),
+			// An entry that has expired, or is from before a flush, which starts a new epoch, is free.
+			asm.FnKtimeGetCoarseNs.Call(), // sets now
+			asm.LoadMapValue(epoch, c.epochMap.FD(), 0),
+			asm.LoadMem(epoch, epoch, 0, asm.Word),
 			asm.LoadMem(asm.R1, entry, entryExpires, asm.DWord),
-			asm.JGE.Reg(asm.R0, asm.R1, "claim"),
+			asm.JGE.Reg(now, asm.R1, "claim"),
 			asm.LoadMem(asm.R1, entry, entryEpoch, asm.Word),
-			asm.JNE.Reg(asm.R3, asm.R1, "claim"),
-			// R4 is zero while the entry is incomplete.
-			asm.LoadMem(asm.R4, entry, entryLargest, asm.Half),
+			asm.JNE.Reg(epoch, asm.R1, "claim"),
+			// This is zero while the entry is incomplete, so that no packet fits.
+			asm.LoadMem(largest, entry, entryLargest, asm.Half),
 		},
-		compareKey(entryExpires, "other flow"),
+		compareKey(keySize, "other flow"),
 		code{
 			// The kernel must check a larger packet against the MTU.
-			asm.JGT.Reg(segment, asm.R4, "ticket"),
+			asm.JGT.Reg(segment, largest, "ticket"),
 			// All firewalls must see every SYN.
 			asm.LoadMem(asm.R1, asm.RFP, stackSYN, asm.Word),
 			asm.JNE.Imm(asm.R1, 0, "ticket"),
@@ -116,7 +121,7 @@ func (c *Cache) ingressProgram(from Link) code {
 		redirect(from),
 
 		// Another flow keeps a complete entry, but loses an incomplete one.
-		withLabel("other flow", code{asm.JNE.Imm(asm.R4, 0, "pass")}),
+		withLabel("other flow", code{asm.JNE.Imm(largest, 0, "pass")}),
 		withLabel("claim", c.claimEntry()),
 		withLabel("ticket", code{
 			asm.LoadMem(asm.R0, entry, entryTicket, asm.Half),
@@ -163,9 +168,14 @@ func (c *Cache) egressProgram(to Link) code {
 // parsePacket returns code that sets frame, segment, stackSYN and the key's addresses and ports. It jumps to "pass" for
 // a packet that neither uses nor starts an entry: anything but unfragmented TCP or UDP over IPv4 without options, and a
 // FIN or RST.
+//
+// The key's word at entryPorts has, from its high end: the UDP GSO flag (bit 48), the protocol (8 bits), the DSCP
+// (8 bits) and both ports (32 bits).
 func parsePacket(link Link) code {
 	const plainIPv4, fragmentBits, dscpBits = 0x45, 0x3fff, 0xfc
 	const fin, syn, rst = 0x01, 0x02, 0x04
+	const udpGSOFlag = 1 << 8 // just above the protocol
+	const keyWord, headerLen, gsoSize = asm.R3, asm.R4, asm.R5
 
 	ip := int16(link)
 	return slices.Concat(
@@ -182,16 +192,17 @@ func parsePacket(link Link) code {
 			asm.Sub.Imm(asm.R0, int32(ip)),
 			asm.JNE.Reg(asm.R0, segment, "pass"), // truncated or padded
 
-			// R3 collects the second word of the key, R4 is the length of the headers, and R5 the GSO size.
-			asm.LoadMem(asm.R3, frame, ip+ipProtocol, asm.Byte),
-			asm.LoadMem(asm.R5, skb, skbGSOSize, asm.Word),
-			asm.JEq.Imm(asm.R3, unix.IPPROTO_TCP, "tcp"),
-			asm.JNE.Imm(asm.R3, unix.IPPROTO_UDP, "pass"),
+			// Start the word with the protocol. gsoSize is zero unless the kernel will split the packet into segments.
+			asm.LoadMem(keyWord, frame, ip+ipProtocol, asm.Byte),
+			asm.LoadMem(gsoSize, skb, skbGSOSize, asm.Word),
+			asm.JEq.Imm(keyWord, unix.IPPROTO_TCP, "tcp"),
+			asm.JNE.Imm(keyWord, unix.IPPROTO_UDP, "pass"),
 			asm.StoreImm(asm.RFP, stackSYN, 0, asm.Word),
-			asm.JEq.Imm(asm.R5, 0, "key"),
-			// The segments of a UDP tunnel have further headers, so their size is comparable only to each other's.
-			asm.Or.Imm(asm.R3, 1<<8),
-			asm.Mov.Imm(asm.R4, udpEnd),
+			asm.JEq.Imm(gsoSize, 0, "key"),
+			// If this UDP carries a tunnel, its segments have inner headers that are not counted below. The flag gives
+			// such packets their own entry, so that their size is never compared with that of an ordinary packet.
+			asm.Or.Imm(keyWord, udpGSOFlag),
+			asm.Mov.Imm(headerLen, udpEnd),
 			asm.Ja.Label("gso"),
 		},
 		withLabel("tcp", loadFrame(ip+tcpEnd, "pass")),
@@ -200,28 +211,28 @@ func parsePacket(link Link) code {
 			asm.JSet.Imm(asm.R0, fin|rst, "pass"),
 			asm.And.Imm(asm.R0, syn),
 			asm.StoreMem(asm.RFP, stackSYN, asm.R0, asm.Word),
-			asm.JEq.Imm(asm.R5, 0, "key"),
+			asm.JEq.Imm(gsoSize, 0, "key"),
 			// The TCP data offset, in the upper four bits, counts 32-bit words.
-			asm.LoadMem(asm.R4, frame, ip+tcpOffset, asm.Byte),
-			asm.RSh.Imm(asm.R4, 4),
-			asm.LSh.Imm(asm.R4, 2),
-			asm.Add.Imm(asm.R4, ipEnd),
+			asm.LoadMem(headerLen, frame, ip+tcpOffset, asm.Byte),
+			asm.RSh.Imm(headerLen, 4),
+			asm.LSh.Imm(headerLen, 2),
+			asm.Add.Imm(headerLen, ipEnd),
 		},
 		withLabel("gso", code{
 			// With GSO, each segment has the headers and up to the GSO size of payload.
-			asm.Mov.Reg(segment, asm.R4),
-			asm.Add.Reg(segment, asm.R5),
+			asm.Mov.Reg(segment, headerLen),
+			asm.Add.Reg(segment, gsoSize),
 		}),
 		withLabel("key", code{
-			// Add the DSCP and both ports to the protocol and the UDP GSO flag in R3.
+			// Shift the DSCP and then both ports into the word.
 			asm.LoadMem(asm.R0, frame, ip+ipTOS, asm.Byte),
 			asm.And.Imm(asm.R0, dscpBits),
-			asm.LSh.Imm(asm.R3, 8),
-			asm.Or.Reg(asm.R3, asm.R0),
+			asm.LSh.Imm(keyWord, 8),
+			asm.Or.Reg(keyWord, asm.R0),
 			asm.LoadMem(asm.R0, frame, ip+ipEnd, asm.Word),
-			asm.LSh.Imm(asm.R3, 32),
-			asm.Or.Reg(asm.R3, asm.R0),
-			asm.StoreMem(asm.RFP, stackKey+entryPorts, asm.R3, asm.DWord),
+			asm.LSh.Imm(keyWord, 32),
+			asm.Or.Reg(keyWord, asm.R0),
+			asm.StoreMem(asm.RFP, stackKey+entryPorts, keyWord, asm.DWord),
 		}),
 		copyValue(asm.RFP, stackKey+entryAddrs, frame, ip+ipAddrs, asm.DWord),
 	)
@@ -286,7 +297,7 @@ func (c *Cache) claimEntry() code {
 		asm.StoreMem(entry, entryTicket, asm.R0, asm.Half),
 	}
 
-	for i := int16(0); i < entryExpires; i += 8 {
+	for i := int16(0); i < keySize; i += 8 {
 		out = append(out, copyValue(entry, i, asm.RFP, stackKey+i, asm.DWord)...)
 	}
 	return out
