@@ -72,16 +72,16 @@ func (t *legacyTable) policyDrops(hook int) bool {
 	})
 }
 
-// splitChains splits the table into its chains, by name. INPUT and FORWARD are returned without their policies.
+// splitChains splits the table, which the kernel stores as one list of entries, into its chains, by name. The last
+// entry of a built-in chain is its policy. That is left out of INPUT and FORWARD, the two chains that are traced.
 func (t *legacyTable) splitChains() map[string][]legacyRule {
 	// First find the offset at which each chain starts. The built-in ones start at their hooks. A user's chain follows
 	// an entry whose target is called ERROR, and which holds its name.
-	chainAt := map[uint32]string{}
-	for hook, name := range map[int]string{hookInput: "INPUT", hookOutput: "OUTPUT"} {
-		if t.firstRuleAt[hook] != t.firstRuleAt[hookForward] {
-			chainAt[t.firstRuleAt[hook]] = name
-		}
+	chainAt := map[uint32]string{
+		t.firstRuleAt[hookInput]:  "INPUT",
+		t.firstRuleAt[hookOutput]: "OUTPUT",
 	}
+	// The offsets of a chain that the table lacks may point anywhere, so FORWARD overrides the other two.
 	chainAt[t.firstRuleAt[hookForward]] = "FORWARD"
 	entries := t.parseEntries()
 	for _, e := range entries {
@@ -99,11 +99,12 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			current = name
 		}
 
+		// For the same reason, the offset of INPUT's policy counts only inside that chain.
+		isPolicy := entry.offset == t.policyAt[hookForward] ||
+			(current == "INPUT" && entry.offset == t.policyAt[hookInput])
 		rule := legacyRule{head: entry.head, matches: entry.matches}
 		switch verdict, name := parseTarget(entry.target); {
-		case name == "ERROR", entry.offset == t.policyAt[hookInput] && current == "INPUT",
-			entry.offset == t.policyAt[hookForward]:
-			// This entry only names a chain, or is a policy.
+		case name == "ERROR", isPolicy:
 			continue
 		case name != "":
 			rule.effect = targetEffect(name)
@@ -156,7 +157,7 @@ func (t *legacyTable) isGoto(head []byte) bool {
 	if t.ipv6 {
 		return head[entryInverse6-1]&0x04 != 0 // IP6T_F_GOTO
 	}
-	return head[entryInverse-1]&0x02 != 0 // IPT_F_GOTO
+	return head[entryFlags]&0x02 != 0 // IPT_F_GOTO
 }
 
 // namesWeft reports whether a rule requires one of weft's interfaces as the incoming one.
@@ -180,7 +181,8 @@ func isEmptyOrComment(matches []byte) bool {
 	return name == "comment" && int(binary.NativeEndian.Uint16(matches)) == len(matches)
 }
 
-// evaluateConditions reports how certain the packet is to meet all conditions of a rule.
+// evaluateConditions reports how certain the packet is to meet all conditions of a rule of iptables-legacy: never,
+// maybe or always. The packet is a sample, so some of its bits may be unknown. The least certain condition decides.
 func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
 	addrLen, invertFlags, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
@@ -188,36 +190,44 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 		addrLen, invertFlags, family = 16, rule.head[entryInverse6], unix.NFPROTO_IPV6
 	}
 
-	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
-	addrs, links := rule.head[:4*addrLen], rule.head[4*addrLen:]
-	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Forgetting the
-	// packet's protocol and port makes it a possible match for such a rule, so that a later drop is not certain.
+	// Read the fields of the rule's fixed part, a struct ipt_ip or ip6t_ip6, in their order.
+	rest := rule.head
+	next := func(n int) (field []byte) {
+		field, rest = rest[:n], rest[n:]
+		return field
+	}
+	const nameLen = unix.IFNAMSIZ
+	source, dest, sourceMask, destMask := next(addrLen), next(addrLen), next(addrLen), next(addrLen)
+	in, out, inMask, outMask := next(nameLen), next(nameLen), next(nameLen), next(nameLen)
+	proto := binary.NativeEndian.Uint16(next(2))
+
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Such a rule must
+	// count as one that may apply, so that a later drop is not reported. So treat the protocol and port as unknown.
 	if t.namesWeft(rule) {
 		p.proto = 0
 	}
 
-	// compare evaluates the first or second (i) of two conditions. fields has their two values and then their two
-	// masks, of n bytes each.
-	compare := func(f partialValue, fields []byte, i, n int, invert byte) certainty {
-		value, mask := fields[i*n:][:n], fields[(i+2)*n:][:n]
-		return f.masked(mask).startsWith(knownBytes(value...).masked(mask).value).invertedIf(invertFlags&invert != 0)
+	// equals evaluates the condition that a field of the packet has a value, in the bits of mask.
+	equals := func(field partialValue, value, mask []byte, invertFlag byte) certainty {
+		wanted := knownBytes(value...).masked(mask).value
+		return field.masked(mask).startsWith(wanted).invertedIf(invertFlags&invertFlag != 0)
 	}
 	result := min(
-		compare(addressIn(p.source), addrs, 0, addrLen, invertSource),
-		compare(addressIn(p.dest), addrs, 1, addrLen, invertDest),
-		compare(knownBytes(nft.IfName(p.inName)...), links, 0, unix.IFNAMSIZ, invertIn),
-		compare(knownBytes(nft.IfName(p.outName)...), links, 1, unix.IFNAMSIZ, invertOut),
+		equals(addressIn(p.source), source, sourceMask, invertSource),
+		equals(addressIn(p.dest), dest, destMask, invertDest),
+		equals(knownBytes(nft.IfName(p.inName)...), in, inMask, invertIn),
+		equals(knownBytes(nft.IfName(p.outName)...), out, outMask, invertOut),
 	)
 
 	// The protocol 0 stands for any in a rule, and for an unknown one in the packet.
-	switch proto := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:]); {
+	switch {
 	case proto == 0:
 	case p.proto == 0:
 		result = min(result, maybe)
 	default:
 		result = min(result, certaintyOf(proto == uint16(p.proto)).invertedIf(invertFlags&invertProto != 0))
 	}
-	if !t.ipv6 && rule.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
+	if !t.ipv6 && rule.head[entryFlags]&0x01 != 0 { // IPT_F_FRAG: the rule tests for fragments
 		result = min(result, maybe)
 	}
 

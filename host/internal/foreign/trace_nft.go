@@ -1,6 +1,7 @@
 package foreign
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -184,7 +185,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 		case *expr.Bitwise:
 			loaded = loaded.masked(x.Mask)
 			// Only a plain mask is understood. After an XOR, the value counts as unknown.
-			if knownBytes(x.Xor...).startsWith(make([]byte, len(x.Xor))) != always {
+			if !bytes.Equal(x.Xor, make([]byte, len(x.Xor))) {
 				loaded = partialValue{}
 			}
 		case *expr.Cmp:
@@ -195,19 +196,19 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
 			loaded = partialValue{}
 		case *expr.Lookup:
-			// A named set of addresses may be huge, so it is never read. Any other set is read if that can decide the
-			// rule.
-			found := maybe
 			var element nftables.SetElement
-			if isNamedAddressSet(x, rule.Exprs[:i]) {
+			switch {
+			case isNamedAddressSet(x, rule.Exprs[:i]):
+				// Such a set may be huge, so it is never read. This condition is accounted for after all others.
 				usesUnreadSet = true
-				// Let the condition hold for now: this inversion cancels out the one below. The end of the function
-				// accounts for the doubt.
-				found = always.invertedIf(x.Invert)
-			} else if result.applies != never && loaded.value != nil {
+			case result.applies == never || loaded.value == nil:
+				// Reading the set could not decide the rule.
+				result.applies = min(result.applies, maybe)
+			default:
+				var found certainty
 				found, element = loaded.lookUp(t.elementsOf(x.SetName))
+				result.applies = min(result.applies, found.invertedIf(x.Invert))
 			}
-			result.applies = min(result.applies, found.invertedIf(x.Invert))
 			if isVerdictMap(x) {
 				result.effect, result.targetChain = mappedEffect(element.Val)
 			}
