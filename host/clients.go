@@ -51,22 +51,25 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	clientSubnets.Name = setClientNets
 	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), clientSubnets)
 
+	// An endpoint may send to, and receive from, the addresses in its subnet. Each rule checks that for those of the
+	// packet's two ends that this host serves. The host of a remote end checks it there.
+	clientMaySend := nft.PairIn(nft.Saddr, nft.Daddr, setClientNets)
+	clientMayReceive := nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)
+
 	// prepend has the rules to insert at the start of existing chains, which would otherwise reject a client's address
 	// because no container has it. Clients and other hosts both arrive through the tunnel.
-	toClient := []nft.Match{nft.Oif(Tunnel), nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)}
 	server := dnsListener{Bridge, netip.AddrPortFrom(BridgeAddr, dnsPort)}
 	prepend := c.Clients.dnsRules(slices.Contains(untracked, server))
 	prepend["from-container"] = []nft.Rule{
-		nft.NewRule("to a client",
-			append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setLocal), nft.Accept)...),
+		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, localMaySend, nft.Accept),
 	}
 	prepend["from-tunnel"] = []nft.Rule{
 		nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.GoTo("from-client")),
-		nft.NewRule("to a client", append(slices.Clip(toClient), nft.Accept)...),
+		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, nft.Accept),
 	}
 
-	// A node admits its whole subnet to its own address, and that subnet contains the other subnets. Other hosts keep
-	// their containers within their subnets, but nothing filters a client before this host does.
+	// In node mode, the host accepts packets for its own mesh address from anywhere in its subnet, which may contain
+	// narrower ones. Other hosts keep their containers within those, but only this host can do that for its clients.
 	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients),
@@ -75,16 +78,13 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 
 	prependRules(table.Chains, prepend)
 
-	// A client's packet may go to a local container, another client or another host, if the destination is in one of
-	// the client's subnets. A local receiver must also have the client in its own subnet.
+	// A client's packet may go to a local container, another client or another host, in the order of these rules.
 	table.Chains = append(table.Chains, nft.Chain{
 		Name: "from-client",
 		Rules: []nft.Rule{
-			nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets),
-				nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
-			nft.NewRule("to a client",
-				append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.Accept)...),
-			nft.NewRule("", nft.Oif(Tunnel), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.GoTo("to-tunnel")),
+			nft.NewRule("", nft.Oif(Bridge), clientMaySend, localMayReceive, nft.Accept),
+			nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, clientMaySend, nft.Accept),
+			nft.NewRule("", nft.Oif(Tunnel), clientMaySend, nft.GoTo("to-tunnel")),
 			nft.NewRule(outsideNetworks, nft.Drop),
 		},
 	})

@@ -43,7 +43,7 @@ func dropError(parts ...nft.Match) nft.Rule { return nft.NewRule(toMesh, append(
 
 // dropToWorkloads returns the rules that drop a packet for one of this host's containers or WireGuard clients.
 func (c *Config) dropToWorkloads() []nft.Rule {
-	rules := []nft.Rule{dropError(nft.PairIn(nft.Daddr, nft.Daddr, setLocal))}
+	rules := []nft.Rule{dropError(toLocalContainer)}
 	if len(c.Clients.Addrs) > 0 {
 		rules = append(rules, dropError(nft.AddrIn(nft.Daddr, setClients)))
 	}

@@ -62,8 +62,7 @@ func (c *Config) withPublicTracking(inet nft.Table) nft.Table {
 	}
 	inet.Sets = append(inet.Sets, nft.AddrSet(setPublishers, c.Publishers))
 	prependRules(inet.Chains, map[string][]nft.Rule{
-		"within-mesh": {nft.NewRule("public client", fromPublicPort, nft.PairIn(nft.Daddr, nft.Saddr, setLocal),
-			nft.Accept)},
+		"within-mesh": {nft.NewRule("public client", fromPublicPort, localMayReceive, nft.Accept)},
 	})
 	return inet
 }
