@@ -49,7 +49,16 @@ func ProbePacketSize(ctx context.Context, from, to netip.Addr, size int) (bool, 
 }
 
 // pingWithSize implements [ProbePacketSize]: it reports whether an echo request of size bytes gets an unfragmented
-// reply. Small pings follow the large one, to tell a path that drops large packets from one that is down or congested.
+// reply. Silence alone would not tell a path that drops large packets from one that is down or congested, so there are
+// up to two rounds:
+//
+//  1. It sends the large ping and small ones. If a small one is answered first, the path works, but a full queue may
+//     have dropped the large one.
+//  2. It repeats the large ping, followed by fillers: medium pings that together need as much room in a queue. If all
+//     of those are answered and the large one is not, its size is to blame.
+//
+// A reply's length tells which kind of ping it answers. If size equals that of another kind, a reply to either counts
+// as the large one's, which proves the same.
 func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	// A connected raw socket receives packets only from that address.
 	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
@@ -71,16 +80,16 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	nonce := request[icmp6Header:][:nonceLen]
 	rand.Read(nonce)
 
-	// sendRound sends the large ping, one small ping, and then the given followers.
-	sendRound := func(followers, followerSize int) error {
+	// sendRound sends the large ping, one small ping, and then a number of further pings of another size.
+	sendRound := func(count, furtherSize int) error {
 		// The error is ignored, because a packet that this host's own device rejects is not answered either.
 		_, _ = conn.Write(request[:size-ip6Header])
 
 		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
-		// with its first shorter packet, so the followers always travel apart.
+		// with its first shorter packet, so the further pings always travel apart.
 		_, err := conn.Write(request[:smallPingSize-ip6Header])
-		for i := 0; i < followers && err == nil; i++ {
-			_, err = conn.Write(request[:followerSize-ip6Header])
+		for i := 0; i < count && err == nil; i++ {
+			_, err = conn.Write(request[:furtherSize-ip6Header])
 		}
 		return err
 	}
@@ -89,7 +98,7 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	}
 
 	fillersNeeded := fillersFor(size)
-	repeated := false
+	inSecondRound := false
 	fillerReplies := 0
 	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
 	for {
@@ -117,9 +126,9 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 			if fillerReplies <= fillersNeeded {
 				_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
 			}
-		case !repeated:
-			// A small ping was answered first. A full queue may have dropped the large one, so repeat it with fillers.
-			repeated = true
+		case !inSecondRound:
+			// A small ping was answered first.
+			inSecondRound = true
 			if err := sendRound(fillersNeeded, fillerPingSize); err != nil {
 				return false, err
 			}
