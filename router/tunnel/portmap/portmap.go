@@ -189,17 +189,17 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	// The file may record a lease from before a restart or a change of address. Release it if it no longer fits.
 	// Otherwise ask for the same external port, which other hosts know already.
 	place := m.opts.Place()
-	var granted lease
 	externalPort := uint16(m.opts.Port)
 	earlier, found := m.findEarlierLease(place)
-	outdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.At != place)
-	if outdated {
+	earlierIsOutdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.Place != place)
+	if earlierIsOutdated {
 		m.releaseEarlier(earlier, place)
 	} else if found {
-		externalPort = earlier.Outside.Port()
+		externalPort = earlier.External.Port()
 	}
 
-	// A host with a public address needs no mapping.
+	// A host with a public address needs no mapping. granted stays zero then, and if the gateway refuses.
+	var granted lease
 	if !m.opts.Disabled && place.Host.IsPrivate() && place.Gateway.IsValid() {
 		// A renewal asks for the external port of the held lease.
 		if m.heldLease.place == place {
@@ -224,9 +224,9 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	}
 
 	m.heldLease = granted
-	// A lease that could not be renewed stays on record, because it still has to be released. That includes the time
-	// between two addresses, when the host has no gateway.
-	if isGranted || outdated {
+	// The file records a new lease, and is removed if it has only an outdated one. Otherwise it stays, because a lease
+	// that could not be renewed, as while the host has no gateway, still has to be released.
+	if isGranted || earlierIsOutdated {
 		m.saveRecord()
 	}
 

@@ -15,11 +15,11 @@ import (
 
 // record is the content of Options.File: a lease, described so that a later process can renew or release it.
 type record struct {
-	At      Place          `json:"At"`
-	Port    int            `json:"Port"` // of this host
-	Outside netip.AddrPort `json:"Outside"`
-	Speaker int            `json:"Speaker"` // index into Mapper.protocols
-	Until   time.Time      `json:"Until"`
+	Place    Place          `json:"At"`
+	Port     int            `json:"Port"` // of this host
+	External netip.AddrPort `json:"Outside"`
+	Speaker  int            `json:"Speaker"` // index into Mapper.protocols
+	Until    time.Time      `json:"Until"`
 }
 
 // saveRecord records the held lease, or removes the file if there is none. m.requestMu must be held.
@@ -52,7 +52,7 @@ func (m *Mapper) loadRecord() (r record) {
 	}
 
 	knownProtocol := r.Speaker >= 0 && r.Speaker < len(m.protocols)
-	if err == nil && knownProtocol && r.Outside.IsValid() {
+	if err == nil && knownProtocol && r.External.IsValid() {
 		return r
 	}
 
@@ -71,7 +71,7 @@ func (m *Mapper) findEarlierLease(at Place) (r record, ok bool) {
 		return record{}, false
 	}
 	r = m.loadRecord()
-	return r, r.Outside.IsValid() && r.At.Gateway == at.Gateway
+	return r, r.External.IsValid() && r.Place.Gateway == at.Gateway
 }
 
 // releaseEarlier closes the ports of an earlier lease, unless they may be another host's by now.
@@ -83,27 +83,27 @@ func (m *Mapper) releaseEarlier(r record, at Place) {
 	gateway, _, err := m.protocols[r.Speaker](ctx, at, r.Port)
 	if err != nil {
 		m.opts.Log.Warn("cannot release the earlier port mapping, which will run out unless it is permanent",
-			"endpoint", r.Outside, "until", r.Until, "err", err)
+			"endpoint", r.External, "until", r.Until, "err", err)
 		return
 	}
 
 	// A gateway at the same private address may be another network's, but then its public address differs.
-	if !gateway.mappingIntact(ctx, r.Outside) {
+	if !gateway.mappingIntact(ctx, r.External) {
 		return
 	}
 
 	// After the lease has expired, the gateway may have given the port to another host, whose mapping must stay.
-	host, permanent := gateway.mappingTarget(ctx, r.Outside.Port())
-	reassigned := host.IsValid() && host != r.At.Host
+	host, permanent := gateway.mappingTarget(ctx, r.External.Port())
+	reassigned := host.IsValid() && host != r.Place.Host
 	expired := !permanent && !time.Now().Before(r.Until)
 	if reassigned || expired {
 		return
 	}
 
-	if m.closePort(gateway, r.Outside.Port(), transports...) {
-		m.opts.Log.Info("released the earlier port mapping", "endpoint", r.Outside)
+	if m.closePort(gateway, r.External.Port(), transports...) {
+		m.opts.Log.Info("released the earlier port mapping", "endpoint", r.External)
 	} else {
 		m.opts.Log.Warn("the gateway keeps the earlier port mapping; if it is permanent, delete it on the gateway",
-			"endpoint", r.Outside, "target", r.At.Host)
+			"endpoint", r.External, "target", r.Place.Host)
 	}
 }
