@@ -52,9 +52,10 @@ func (j *joiner) bootstrappedHere(st *mesh.State) bool {
 	return j.member.Founded || justFounded
 }
 
-// describeBootstrapWait returns the status lines for a host that was launched with a peer list, while no mesh exists:
-// which host will create it, what that host is waiting for, and what to do if that never happens. progress is the
-// progress of that bootstrap, and is zero if no peers are listed or the mesh is known. hasPassword is true if the
+// describeBootstrapWait returns the status lines for a host that was launched with a peer list, while no mesh exists.
+// The first line says which host will create it, and what that host is waiting for, as in "host1:6783, the first host
+// listed, creates the mesh if none exists, but has not been reached yet". If there is such an obstacle, a second line
+// says what to do if it stays. progress is zero if no peers are listed or the mesh is known. hasPassword is true if the
 // secret is derived from a password.
 func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []string {
 	if progress.Hosts == 0 {
@@ -83,7 +84,7 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 		text += fmt.Sprintf(" once %s wait for it, but these do not: %s (launch all hosts with the same peers in the "+
 			"same order, and the same release)",
 			majority, strings.Join(progress.WithOtherList, ", "))
-	// There counts the listed hosts that are reachable, including this one.
+	// Too few of the listed hosts are reachable. This host counts as one of them.
 	case progress.Reachable < progress.Majority():
 		text += " once " + majority + " accept its connections; some accept none from here, because they are not " +
 			"running or are behind a firewall or NAT (see `weft status connections`)"
@@ -93,11 +94,12 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 		return []string{text + " in a moment"}
 	}
 
+	// Two remarks can follow any obstacle. The first explains why the majority may be larger than expected.
 	if progress.Forwarded && progress.Hosts > 1 {
 		text += "; its address is forwarded and may lead to other hosts too, so it needs more than half of the others"
 	}
 
-	// Others means that this host is missing from its own peer list.
+	// This host is missing from its own peer list, so each host may have been given a list of the others.
 	if progress.Others {
 		text += "; if instead each host lists all the others, one of them creates it once all are running"
 	}

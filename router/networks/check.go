@@ -125,9 +125,10 @@ type refusals struct {
 	blocked map[blockedSubnet][]peer.ID
 }
 
-// computeRefusals returns, for every other host, the subnets in which this host refuses its packets and names, because
-// that host may use them for another network. That includes former members, which may keep a tunnel. v says which
-// network this host uses each subnet for.
+// computeRefusals keeps two networks apart that have the same subnet on different hosts, as after a partition. It
+// returns, for every other host, the subnets in which this host refuses its packets and names, because that host may
+// use them for another network. That includes former members, which may keep a tunnel. v.usedNetworks says which
+// network this host uses each subnet for. A subnet is "assigned" if weft, and not the user, has chosen it.
 func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	// A host about which nothing is known is refused in every subnet that weft has assigned and this host uses.
 	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nil, true)}
@@ -137,7 +138,10 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 
 	st := t.opts.State()
 	stateIsStale := t.opts.Stale()
-	networks, uses := t.networkSet.All(st), t.useSet.All(st)
+
+	// A peer announces its Docker networks. If it uses a subnet for another network than those suggest, it also
+	// announces an override for that subnet.
+	dockerNetworks, overrides := t.networkSet.All(st), t.useSet.All(st)
 	var checkingPeers []peer.ID
 	for _, h := range st.Hosts {
 		switch {
@@ -146,13 +150,12 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		// This host's state may be as old as a backup, so the other hosts get no entry, and count as unknown.
 		case stateIsStale:
 		default:
-			// A peer announces its Docker networks, and where those would mislead, the networks that it really uses a
-			// subnet for. Only releases that check network names announce such uses. Those peers must confirm this
-			// host's name for an assigned subnet, while older ones are refused only if they contradict it.
+			// A release that checks network names must confirm this host's name for an assigned subnet. An older one
+			// has no overrides, and is refused only if it contradicts that name.
 			checksNames := t.opts.Checks(h)
-			peerNetworks := in.indexBySubnet(networks[h.ID])
+			peerNetworks := in.indexBySubnet(dockerNetworks[h.ID])
 			if checksNames {
-				maps.Copy(peerNetworks, in.indexBySubnet(uses[h.ID]))
+				maps.Copy(peerNetworks, in.indexBySubnet(overrides[h.ID]))
 				checkingPeers = append(checkingPeers, h.ID)
 			}
 			result.byHost[h.ID] = v.refusedSubnets(peerNetworks, checksNames)
@@ -171,6 +174,7 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		addresses: in.addresses,
 		inUse:     t.opts.InUseOn(t.opts.Self),
 	}
+	// These are the blocks in which each peer has addresses of a wider subnet, such as the default one.
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checkingPeers {

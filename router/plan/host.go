@@ -33,7 +33,8 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		Exposure:             in.Exposed,
 	}
 
-	// Covered is what gets a route into the mesh, and Part is this host's share of it.
+	// MeshPrefixes get a route into the mesh: the mesh's range, and below, any subnets outside it. OwnedPrefixes are
+	// this host's share of the range.
 	if in.Range.IsValid() {
 		config.MeshPrefixes = append(config.MeshPrefixes, in.Range)
 		config.OwnedPrefixes = in.Ring.Owned(ipam.HostID(in.Self))
