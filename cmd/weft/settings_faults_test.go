@@ -85,6 +85,9 @@ var bootCases = map[string]bootCase{
 	"a misspelled name beside the right one": {after: "WEFT_RELAI=off | WEFT_RELAY=off", want: "--relay=off", problem: "line 1"},
 	"misspelled metrics":                     {after: "WEFT_METRICS_ADR=", want: "--metrics-addr=", problem: "line 1 is ignored"},
 	"a name that resembles none":             {after: "WEFT_SOMETHING=1 | WEFT_RELAY=off", want: "--relay=off", problem: "line 1"},
+	"a misspelled prefix":                    {after: "WFET_METRICS_ADDR=", want: "--metrics-addr=", problem: "line 1 is ignored"},
+	"a prefix without its underscore":        {after: "WEFTHTTP_ADDR=", want: "--http-addr=", problem: "line 1 is ignored"},
+	"other programs' variables":              {after: "NO_PROXY=a | SSL_CERT_FILE=/a | TZ=UTC"},
 	"no equals sign": {
 		before: "WEFT_HOST=192.0.2.1", after: "WEFT_HOST 192.0.2.1", want: "--host=192.0.2.1", problem: "line 1 is ignored",
 	},
@@ -112,7 +115,11 @@ var bootCases = map[string]bootCase{
 	"an unclosed quote in the peers": {after: `WEFT_PEERS="host1 host2`, problem: "line 1"},
 	"a file that is not text": {
 		before: "WEFT_RELAY=off | WEFT_METRICS_ADDR=:6782", after: "W\x00E\x00",
-		want: "--http-addr= --metrics-addr= --proxy=false --relay=off", problem: "not text",
+		want: "--metrics-addr=:6782 --relay=off", problem: "not text",
+	},
+	"a file that is not text, and had closed the listeners": {
+		before: "WEFT_HTTP_ADDR= | WEFT_METRICS_ADDR= | WEFT_PROXY=false", after: "W\x00E\x00",
+		want: "--http-addr= --metrics-addr= --proxy=false", problem: "not text",
 	},
 
 	"no last good values":                   {lastGood: "lost", after: "WEFT_HOST=192.0.2.2.", want: "refused", problem: "line 1"},

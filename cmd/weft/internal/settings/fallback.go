@@ -67,18 +67,19 @@ var offValues = []map[string]string{
 
 // FallBack replaces the entries that faults concern, and leaves all others. A feature of offValues is turned off, and
 // any other setting keeps its last good value. So does a setting that is missing because of one of the ignored lines,
-// which [File.Warnings] lists.
+// which [File.Warnings] lists. If the whole file is unreadable, all settings keep their last good values.
 //
 // It reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable, or the
 // last good values are unknown. A default is no fallback, because it may expose more than either value.
 func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 	var bad []string
+	isUnreadable := false
 	for _, fault := range faults {
 		names := flagsNamedIn(fault.Error())
 		switch {
 		case len(names) > 0:
-		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "): // the whole file is unreadable
-			names = Names()
+		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
+			names, isUnreadable = Names(), true
 		default:
 			return false
 		}
@@ -98,7 +99,7 @@ func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 		})
 
 		switch {
-		case feature >= 0:
+		case feature >= 0 && !isUnreadable:
 			maps.Copy(s.turnedOff, offValues[feature])
 		case name == "peers": // the state has those of the last launch
 			if isBad {
@@ -107,6 +108,7 @@ func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 		case isBad && (!IsSetting(name) || lastGood == nil):
 			return false
 		case isBad || !hasLine:
+			s.replaced[name] = true
 			delete(s.Vars, variable)
 			// A saved flag applies anyway, and is the newer value if `weft set` has changed it without a router.
 			if last, ok := lastGood[name]; ok && saved[name] == nil {
@@ -116,6 +118,7 @@ func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 	}
 
 	for name, value := range s.turnedOff {
+		s.replaced[name] = true
 		s.Vars[EnvName(name)] = textinput.Assignment{Value: value}
 	}
 	return true

@@ -32,11 +32,12 @@ type File struct {
 	ignoredLines []textinput.Assignment          // lines that are not assignments
 	readErr      error                           // what ReadFile has returned
 	turnedOff    map[string]string               // the offValues that FallBack has applied
+	replaced     map[string]bool                 // the settings whose entries FallBack has changed
 }
 
 // ReadFile reads the settings file, which is optional. Even with an error, the result holds the well-formed lines.
 func ReadFile() (File, error) {
-	file := File{Vars: map[string]textinput.Assignment{}, turnedOff: map[string]string{}}
+	file := File{Vars: map[string]textinput.Assignment{}, turnedOff: map[string]string{}, replaced: map[string]bool{}}
 	file.readErr = file.read()
 	return file, file.readErr
 }
@@ -124,10 +125,10 @@ func (s File) Warnings(known []string) (warnings []string) {
 		}
 
 		// Other variables, such as DOCKER_HOST, are exported to the router, so they do have an effect.
-		if !strings.HasPrefix(meant, "WEFT_") || slices.Contains(known, name) {
-			continue
+		isMeantForWeft := strings.HasPrefix(meant, "WEFT_") || typo.Hint(meant, known) != ""
+		if isMeantForWeft && !slices.Contains(known, name) {
+			warn(s.Vars[name].Line, name+" is not a setting", meant)
 		}
-		warn(s.Vars[name].Line, name+" is not a setting", meant)
 	}
 	return warnings
 }

@@ -102,9 +102,9 @@ func EndOverrides(stateDir string, file File) (replaced, kept []string, err erro
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
-		_, off := file.turnedOff[name]
-		// Nothing has changed for a flag that still overrides the entry that it was saved against.
-		if !isSaved || off || saved.overridesFile(name, file) {
+		// Nothing has changed for a flag that still overrides the entry that it was saved against. Nor is a bad line
+		// an edit: after its repair, the entry may be the same as before.
+		if !isSaved || file.replaced[name] || saved.overridesFile(name, file) {
 			continue
 		}
 		if inFile {
