@@ -142,8 +142,9 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 	// The source is the first field of each key. Widen its range to all IPv6 addresses.
 	twin := s.sets[i].Twin(r)
 	derived := twin.Elements
-	twin.Elements = make(map[string]nft.Element, len(derived))
-	for _, e := range derived {
+	twin.Elements = make(map[string]bool, len(derived))
+	for key := range derived {
+		e := nft.PartsOf(key)
 		copy(e[0].Key, net.IPv6zero)
 		copy(e[0].KeyEnd, net.CIDRMask(128, 128))
 		twin.Put(e...)
@@ -279,7 +280,10 @@ func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 		return nil
 	}
 
-	for _, e := range have.Elements {
+	grants = slices.Grow(grants, len(have.Elements))
+	for key := range have.Elements {
+		e := nft.PartsOf(key)
+
 		// A range is either two parts, for its start and its end, or one part with a KeyEnd. A single key is its own
 		// end.
 		low, high := e[0].Key, e[len(e)-1].Key

@@ -30,8 +30,8 @@ func (h *Host) keepLocalReplicas() error {
 
 	// Find the local replicas. Each key of setSelf is the IPv4 address of one, repeated as source and destination.
 	isLocal := map[netip.Addr]bool{}
-	for _, element := range have.Sets[setSelf].Elements {
-		isLocal[addrOf(element[0].Key[:4])] = true
+	for key := range have.Sets[setSelf].Elements {
+		isLocal[addrOf(nft.PartsOf(key)[0].Key[:4])] = true
 	}
 
 	// New connections get only local backends. A client that affinity has pinned to a remote one loses its pin.
@@ -50,7 +50,8 @@ func (h *Host) keepLocalReplicas() error {
 // servicesOf is the inverse of backendMap, whose keys have an index in 4 bytes and then the virtual IP.
 func servicesOf(backends nft.KernelSet) (out []Service) {
 	backendsOf := map[netip.Addr][]netip.Addr{}
-	for _, e := range backends.Elements {
+	for key := range backends.Elements {
+		e := nft.PartsOf(key)
 		virtual := addrOf(e[0].Key[4:])
 		backendsOf[virtual] = append(backendsOf[virtual], addrOf(e[0].Val))
 	}
