@@ -54,7 +54,7 @@ func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Head) {
 	alreadyNeeded := l.own.NeedsEpoch(now)
 	if l.own.Confirm(from, theirs, now) {
 		// The wait for partial epochs starts now, and nothing else would notice its end.
-		time.AfterFunc(oplog.PartialPatience, l.recheckOwnLog)
+		wait.Remind(oplog.PartialPatience, l, (*logs).recheckOwnLog)
 	}
 	if !alreadyNeeded {
 		l.requestEpochIfNeededLocked()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"time"
+	"weak"
 )
 
 // Sleep waits for d. If ctx is done first, it returns ctx.Err().
@@ -14,6 +15,17 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	case <-time.After(d):
 		return nil
 	}
+}
+
+// Remind calls do with target after d, like [time.AfterFunc], unless target has been garbage collected by then. An
+// ordinary timer would keep target in memory with all that it refers to, such as a whole router that has exited.
+func Remind[T any](d time.Duration, target *T, do func(*T)) {
+	pointer := weak.Make(target)
+	time.AfterFunc(d, func() {
+		if alive := pointer.Value(); alive != nil {
+			do(alive)
+		}
+	})
 }
 
 // Poll yields the time immediately, even if ctx is already done, and then once per interval until ctx is done. Like

@@ -4,11 +4,32 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"runtime"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 )
+
+// A reminder reaches a target that is still in use, and does not keep any other in memory.
+func TestRemind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		type target struct{ name string }
+		reminded := make(chan string, 2)
+		record := func(to *target) { reminded <- to.name }
+
+		used := &target{"used"}
+		Remind(time.Minute, used, record)
+		Remind(time.Second, &target{"abandoned"}, record)
+		runtime.GC()
+
+		start := time.Now()
+		if name := <-reminded; name != "used" || time.Since(start) != time.Minute {
+			t.Errorf("the %s target was reminded after %v; want the used one after a minute", name, time.Since(start))
+		}
+		runtime.KeepAlive(used)
+	})
+}
 
 func TestSleep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
