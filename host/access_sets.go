@@ -55,6 +55,11 @@ func flowIn(set string) nft.Match {
 	return nft.Match{Needs: []string{"ip"}, Exprs: append(loadFlow(), nft.Lookup(set))}
 }
 
+// Sources returns the fewest prefixes that cover the rule's sources.
+func (g AllowRule) Sources() []netip.Prefix {
+	return prefixes.Between(g.FirstSource.Addr(), g.LastSource.Addr())
+}
+
 // isExact reports whether a grant fits a hash set.
 func (g AllowRule) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
@@ -72,7 +77,7 @@ func (a Access) rangeSets() (out []rangeSet) {
 	var sizes [33]int
 	for _, g := range a.Rules {
 		if !g.isExact() {
-			for _, p := range prefixes.Between(g.FirstSource, g.LastSource) {
+			for _, p := range g.Sources() {
 				sizes[p.Bits()]++
 			}
 		}
@@ -208,7 +213,7 @@ func (s *grantSets) eachElement(grants []AllowRule, do func(in nft.Set, e nft.El
 		// A grant with a range of sources or ports needs an element for each prefix of its sources, in the interval set
 		// for that prefix length.
 		if !g.isExact() {
-			for _, p := range prefixes.Between(g.FirstSource, g.LastSource) {
+			for _, p := range g.Sources() {
 				i := slices.IndexFunc(s.rangeSets, func(r rangeSet) bool { return r.prefixLen == p.Bits() })
 				do(ranges[i], s.rangeSets[i].elementFor(g, p))
 			}
@@ -216,7 +221,7 @@ func (s *grantSets) eachElement(grants []AllowRule, do func(in nft.Set, e nft.El
 		}
 
 		// Any other grant is one element of a hash set. If it allows all protocols, its key has only the two addresses.
-		key, _ := g.keyRange(g.FirstSource.AsSlice(), nil)
+		key, _ := g.keyRange(g.FirstSource[:], nil)
 		if g.Proto == 0 {
 			do(hosts, nft.Element{{Key: key[:8]}})
 		} else {
@@ -251,7 +256,7 @@ func (a Access) allowGranted() []nft.Rule {
 // keyRange returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
 func (g AllowRule) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	key := func(source []byte, proto uint8, port uint16) []byte {
-		return slices.Concat(source, g.To.AsSlice(), []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
+		return slices.Concat(source, g.To[:], []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
 	}
 	if g.Proto == 0 {
 		return key(firstSource, 0, 0), key(lastSource, math.MaxUint8, math.MaxUint16)
@@ -280,7 +285,6 @@ func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 		return nil
 	}
 
-	grants = slices.Grow(grants, len(have.Elements))
 	for key := range have.Elements {
 		e := nft.PartsOf(key)
 
@@ -293,10 +297,10 @@ func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 
 		// A key has the source, the destination, the protocol and the port, in 4 bytes each. The keys of
 		// setAllowedHosts end after the destination.
-		g := AllowRule{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
+		g := AllowRule{To: IPv4(low[4:8]), FirstSource: IPv4(low[:4]), LastSource: IPv4(high[:4])}
 		// A packed key has only the first address of its source prefix.
 		if packed {
-			g.LastSource = prefixes.Last(netip.PrefixFrom(g.FirstSource, prefixLen))
+			g.LastSource = prefixes.Last(netip.PrefixFrom(g.FirstSource.Addr(), prefixLen)).As4()
 		}
 		if len(low) > 8 && low[8] != 0 {
 			g.Proto = low[8]

@@ -77,7 +77,8 @@ var countedItems = []countedItem{
 		for _, to := range h.c.Access.Guarded {
 			for _, from := range addresses(costClient, costRemote) {
 				for port := range uint16(32) {
-					h.c.Access.Rules = append(h.c.Access.Rules, AllowRule{to, from, from, unix.IPPROTO_UDP, 1 + port, 1 + port})
+					rule := AllowRule{to.As4(), from.As4(), from.As4(), unix.IPPROTO_UDP, 1 + port, 1 + port}
+					h.c.Access.Rules = append(h.c.Access.Rules, rule)
 				}
 			}
 		}

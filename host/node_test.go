@@ -200,7 +200,7 @@ func TestNodeAdmitsAnySource(t *testing.T) {
 		l.one.c.Access = Access{Guarded: []netip.Addr{pod}}
 		for i := range uint16(ports) {
 			g := grant(source, unix.IPPROTO_TCP, firstPort+2*i, firstPort+2*i)
-			g.To = pod
+			g.To = pod.As4()
 			l.one.c.Access.Rules = append(l.one.c.Access.Rules, g)
 		}
 		l.one.set()

@@ -156,9 +156,9 @@ func access(r *request) {
 	r.Config.Access = host.Access{
 		Guarded: []netip.Addr{addrs["b"]},
 		Rules: []host.AllowRule{{
-			To:          addrs["b"],
-			FirstSource: addrs["a"],
-			LastSource:  addrs["a"],
+			To:          addrs["b"].As4(),
+			FirstSource: addrs["a"].As4(),
+			LastSource:  addrs["a"].As4(),
 			Proto:       unix.IPPROTO_TCP,
 			FirstPort:   80,
 			LastPort:    80,

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"testing"
@@ -118,11 +119,19 @@ func buildReference(t *testing.T) func(request) error {
 	check(t, os.WriteFile(dir+"/main.go", source, 0o600))
 	sh(t, "cd '"+dir+"'; tar -xf source.tar; CGO_ENABLED=0 GOWORK=off go build -trimpath -ldflags '-s -w' -o setfirewall .")
 
+	// A reference that predates host.IPv4 expects the addresses of access rules as text.
+	predatesIPv4 := exec.Command("grep", "-rq", "^type IPv4 ", dir+"/host").Run() != nil
+	ruleAddr := regexp.MustCompile(`("(?:To|FirstSource|LastSource)"):\[(\d+),(\d+),(\d+),(\d+)\]`)
+
 	return func(r request) error {
 		text, err := json.Marshal(r)
 		if err != nil {
 			return err
 		}
+		if predatesIPv4 {
+			text = ruleAddr.ReplaceAll(text, []byte(`$1:"$2.$3.$4.$5"`))
+		}
+
 		cmd := exec.Command(dir + "/setfirewall")
 		cmd.Stdin = bytes.NewReader(text)
 		if out, err := cmd.CombinedOutput(); err != nil {

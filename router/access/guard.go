@@ -142,7 +142,7 @@ func (g *Guard) readInheritedGrants(local []attach.Workload) map[netip.Addr]inhe
 		g.opts.Log.Warn("rebuilding the access rules from the stored names", "err", err)
 		return nil
 	}
-	grants := map[netip.Addr][]host.AllowRule{}
+	grants := map[host.IPv4][]host.AllowRule{}
 	for _, grant := range enforced.Rules {
 		grants[grant.To] = append(grants[grant.To], grant)
 	}
@@ -151,7 +151,7 @@ func (g *Guard) readInheritedGrants(local []attach.Workload) map[netip.Addr]inhe
 	for _, l := range local {
 		for _, p := range l.Addrs {
 			if slices.Contains(enforced.Guarded, p.Addr()) {
-				inherited[p.Addr()] = inheritedAccess{l.Key, l.Access, grants[p.Addr()]}
+				inherited[p.Addr()] = inheritedAccess{l.Key, l.Access, grants[p.Addr().As4()]}
 			}
 		}
 	}

@@ -119,8 +119,8 @@ func (w *world) allows(t *testing.T, to string, want ...string) {
 	w.firewall = w.reconcile()
 	var got []string
 	for _, g := range w.firewall.Rules {
-		if g.To == addr(to) && g.FirstSource != g.To {
-			got = append(got, g.FirstSource.String())
+		if g.To.Addr() == addr(to) && g.FirstSource != g.To {
+			got = append(got, g.FirstSource.Addr().String())
 		}
 	}
 	if !slices.Contains(w.firewall.Guarded, addr(to)) || !slices.Equal(got, want) {
@@ -234,7 +234,7 @@ func TestClosedContainersAreReported(t *testing.T) {
 
 	got := w.reconcile()
 	if len(got.Guarded) != 6 || slices.ContainsFunc(got.Rules, func(g host.AllowRule) bool {
-		return g.To != addr("10.32.0.6") && g.FirstSource != g.To
+		return g.To.Addr() != addr("10.32.0.6") && g.FirstSource != g.To
 	}) || len(got.Rules) < 256 {
 		t.Errorf("guarded: %v, with %d grants", got.Guarded, len(got.Rules))
 	}

@@ -80,7 +80,7 @@ func (p Plan) Senders(stopped attach.Workload, a netip.Prefix) (senders []netip.
 	grants, _ := rules.Compile(p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, ""), a.Addr(), maxSenderGrants)
 	for _, g := range grants {
 		// Each grant is for one prefix, which may exceed the subnet.
-		source := prefixes.Between(g.FirstSource, g.LastSource)[0]
+		source := g.Sources()[0]
 		if prefixes.Contains(source, subnet) {
 			return []netip.Prefix{subnet}
 		}
@@ -361,10 +361,10 @@ func subnetsOf(l attach.Workload) (subnets []netip.Prefix) {
 // conversion, because they follow from the container's own rules.
 func (p *plan) remoteRules(self string, grants []host.AllowRule) (rules accessrule.Rules) {
 	for _, g := range grants {
-		if g.FirstSource == g.LastSource && !p.hostOwns(self, g.FirstSource) {
+		if g.FirstSource == g.LastSource && !p.hostOwns(self, g.FirstSource.Addr()) {
 			rules = append(rules, accessrule.Rule{
 				Text:  ruleKept,
-				Net:   netip.PrefixFrom(g.FirstSource, 32),
+				Net:   netip.PrefixFrom(g.FirstSource.Addr(), 32),
 				Ports: accessrule.Ports{Proto: g.Proto, First: g.FirstPort, Last: g.LastPort},
 			})
 		}

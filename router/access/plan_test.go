@@ -14,7 +14,8 @@ import (
 func TestPlanCases(t *testing.T) {
 	to := addr("10.32.0.1")
 	onlyAPI := attach.Access{From: attach.AccessLabel, Rules: "api"}
-	before := []host.AllowRule{{To: to, FirstSource: addr("10.33.0.9"), LastSource: addr("10.33.0.9")}}
+	remote := addr("10.33.0.9").As4()
+	before := []host.AllowRule{{To: to.As4(), FirstSource: remote, LastSource: remote}}
 	for _, tc := range []struct {
 		name      string
 		stopped   bool
@@ -59,7 +60,7 @@ func outcomeFor(p Plan, to netip.Addr) string {
 
 	var sources []netip.Addr
 	for _, g := range p.Host().Rules {
-		sources = append(sources, g.FirstSource)
+		sources = append(sources, g.FirstSource.Addr())
 	}
 	return fmt.Sprint("admits ", sources)
 }

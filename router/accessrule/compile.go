@@ -10,17 +10,22 @@ import (
 	"weft/internal/prefixes"
 )
 
-// Compile returns the firewall's grants for the address to, sorted by source. Each address or network gets at most one
-// grant per rule that names it, whatever other networks contain it, and the grants of one source do not overlap. ok is
-// false, and there are no grants, if more than limit would be needed.
+// Compile returns the firewall's grants for the IPv4 address to, sorted by source. Each address or network gets at most
+// one grant per rule that names it, whatever other networks contain it, and the grants of one source do not overlap. ok
+// is false, and there are no grants, if more than limit would be needed.
 func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []host.AllowRule, ok bool) {
+	// Only a damaged state file can have another kind of address, which the firewall then refuses.
+	if !to.Is4() {
+		return nil, true
+	}
+
 	sources := rs.bySource(resolve)
 	for _, source := range slices.SortedFunc(maps.Keys(sources), netip.Prefix.Compare) {
 		for _, p := range union(slices.Concat(sources[source]...)) {
 			grants = append(grants, host.AllowRule{
-				To:          to,
-				FirstSource: source.Addr(),
-				LastSource:  prefixes.Last(source),
+				To:          to.As4(),
+				FirstSource: source.Addr().As4(),
+				LastSource:  prefixes.Last(source).As4(),
 				Proto:       p.Proto,
 				FirstPort:   p.First,
 				LastPort:    p.Last,

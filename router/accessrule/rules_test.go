@@ -111,7 +111,7 @@ func FuzzParse(f *testing.F) {
 var target = netip.MustParseAddr("10.32.9.9")
 
 func covers(g host.AllowRule, source netip.Addr, proto uint8, port uint16) bool {
-	return g.FirstSource.Compare(source) <= 0 && source.Compare(g.LastSource) <= 0 &&
+	return g.FirstSource.Addr().Compare(source) <= 0 && source.Compare(g.LastSource.Addr()) <= 0 &&
 		Ports{g.Proto, g.FirstPort, g.LastPort}.Contains(proto, port)
 }
 
@@ -146,11 +146,11 @@ func TestCompileAgreesWithMatch(t *testing.T) {
 			for _, proto := range []uint8{1, TCP, UDP} {
 				for _, port := range ports {
 					n := 0
-					sources := map[[2]netip.Addr]bool{}
+					sources := map[[2]host.IPv4]bool{}
 					for _, g := range grants {
 						if covers(g, source, proto, port) {
 							n++
-							sources[[2]netip.Addr{g.FirstSource, g.LastSource}] = true
+							sources[[2]host.IPv4{g.FirstSource, g.LastSource}] = true
 						}
 					}
 					if _, allowed := rules.Match(resolve, source, proto, port); n > len(sources) || allowed != (n > 0) {
@@ -177,6 +177,15 @@ func TestCompileCountsNetworksOnce(t *testing.T) {
 
 	if grants, _ := rules.Compile(func(string) []netip.Addr { return api }, target, 1<<30); len(grants) != 3*170 {
 		t.Errorf("%d grants, want %d", len(grants), 3*170)
+	}
+}
+
+func TestCompileGrantsNothingToOtherAddresses(t *testing.T) {
+	rules, _ := Parse("*", domain)
+	for _, to := range []netip.Addr{{}, netip.IPv6Loopback()} {
+		if grants, _ := rules.Compile(nil, to, 1); grants != nil {
+			t.Errorf("%v gets %v", to, grants)
+		}
 	}
 }
 

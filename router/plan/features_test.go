@@ -65,7 +65,7 @@ func TestPlanClientsAndAccess(t *testing.T) {
 
 			var sources []netip.Addr
 			for _, g := range plan.Host.Access.Rules {
-				for a := g.FirstSource; a.Compare(g.LastSource) <= 0; a = a.Next() {
+				for a := g.FirstSource.Addr(); a.Compare(g.LastSource.Addr()) <= 0; a = a.Next() {
 					sources = append(sources, a)
 				}
 			}
