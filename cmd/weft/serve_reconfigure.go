@@ -182,9 +182,9 @@ func (r *reconfigurer) reportSettings(run routerRun) settingsReport {
 	}
 }
 
-// requestChange validates a change of settings. If the router needs no restart for it, it saves and applies the change.
-// Otherwise it records a trial, and makes the router exit, so that serveAcrossRestarts starts the next one with the new
-// settings.
+// requestChange serves `weft set`. It validates the change, and saves and applies it at once if that needs no restart.
+// Otherwise it begins a trial: this router exits, and serveAcrossRestarts starts the next one with the new settings,
+// which are saved only if it starts.
 func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (changeResult, error) {
 	inherited := run.Inherited()
 	runningDatapath := run.Measured().Router.Datapath
@@ -233,7 +233,8 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return nextSettings.SaveAsLastGood(opts.StateDir)
 	}
 
-	// Compare the effective settings, which include the values that the router inherits from its mesh and state.
+	// given and nextSettings hold only what a user has set. Compare the effective settings instead, which include the
+	// values that the router inherits from its mesh and state.
 	before, after := given.Over(settings.Inherited(inherited)), nextSettings.Over(settings.Inherited(inherited))
 	result := changeResult{Settings: after.List(change.Names())}
 	result.Changed = !slices.Equal(result.Settings, before.List(change.Names()))
@@ -249,40 +250,50 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return result, nil
 	}
 
-	// Prepare the configuration to return to if the trial fails. That router resumes too, and must undo an IPAM mode
-	// that the trial has stored.
-	fallback, err := given.ResumeConfig(opts.StateDir, opts.RunDir)
-	if err != nil {
-		return changeResult{}, err
-	}
-	fallback.Options.Init = before.Get("ipalloc-init").Effect()
-
 	// Only a switch between kernel and userspace WireGuard needs a new device, and auto accepts either.
 	wantedDatapath := nextConfig.Options.Datapath
 	newTunnel := wantedDatapath != "auto" && (wantedDatapath == "kernel") != (runningDatapath == "kernel")
+	if err := r.beginTrialLocked(&settingsTrial{nextConfig, newTunnel, save}, given, before, after); err != nil {
+		return changeResult{}, err
+	}
+
+	// The caller polls GET /settings for the outcome under this ID.
+	result.Restart = r.lastChange.ID
+	result.Warnings = append(settings.ReplacedLists(before, after), settings.Interruptions(before, after, newTunnel)...)
+	run.requestExit()
+	return result, nil
+}
+
+// beginTrialLocked records the trial for the next router, and a fallback for the one that follows if it fails. The
+// fallback has the settings that were given so far. before and after are the effective settings around the change.
+func (r *reconfigurer) beginTrialLocked(trial *settingsTrial, given, before, after settings.Values) error {
+	// The fallback resumes too, and must undo an IPAM mode that the trial has stored.
+	fallback, err := given.ResumeConfig(r.config.Options.StateDir, r.config.Options.RunDir)
+	if err != nil {
+		return err
+	}
+	fallback.Options.Init = before.Get("ipalloc-init").Effect()
+
 	// The new datapath is checked before the working device is removed.
-	if newTunnel {
-		if err := r.server.checkDatapath(nextConfig.Options); err != nil {
-			return changeResult{}, badChange(err)
+	if trial.newTunnel {
+		if err := r.server.checkDatapath(trial.config.Options); err != nil {
+			return badChange(err)
 		}
 	}
 
 	// Only the changed settings must work for the trial to pass. The fallback starts even if a listener is unavailable.
 	fallback.Options.Tolerate = settings.Names()
-	nextConfig.Options.Tolerate = settings.Unchanged(before, after)
+	trial.config.Options.Tolerate = settings.Unchanged(before, after)
 
-	// These settings remove the fast path. The next router, with the new or the old settings, would take that for an
-	// upgrade and wait for a reboot. Both changes warn that they interrupt traffic.
+	// These two settings remove the fast path, and by default no router attaches it where that would cost running
+	// containers a few packets. Here that is acceptable, because both changes warn that they interrupt traffic.
+	differing := before.Differences(after)
 	startFastPath := slices.Contains(differing, "fast-path") || slices.Contains(differing, "node")
-	fallback.Options.StartFastPath, nextConfig.Options.StartFastPath = startFastPath, startFastPath
+	fallback.Options.StartFastPath, trial.config.Options.StartFastPath = startFastPath, startFastPath
 
-	// The caller polls GET /settings for the outcome under this ID.
-	r.config, r.trial = fallback, &settingsTrial{nextConfig, newTunnel, save}
+	r.config, r.trial = fallback, trial
 	r.lastChange = changeStatus{ID: rand.Text(), Pending: true}
-	result.Restart = r.lastChange.ID
-	result.Warnings = append(settings.ReplacedLists(before, after), settings.Interruptions(before, after, newTunnel)...)
-	run.requestExit()
-	return result, nil
+	return nil
 }
 
 // badChange reports err, with its hints, as an invalid request.
@@ -302,6 +313,12 @@ func (r *reconfigurer) nextConfig() (settings.Config, *settingsTrial) {
 		return r.trial.config, r.trial
 	}
 	return r.config, nil
+}
+
+// pendingTrial returns the trial that has been neither confirmed nor reverted, if there is one.
+func (r *reconfigurer) pendingTrial() *settingsTrial {
+	_, trial := r.nextConfig()
+	return trial
 }
 
 // confirmStart records that a router has started. If it is that of a trial, the new settings are saved and stay
