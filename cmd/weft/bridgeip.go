@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -20,7 +19,7 @@ func newDockerBridgeIPCmd(a *app) *cobra.Command {
 weft's DNS server answers there too. New scripts should use weft dns-args, whose
 address is the same on every host. This command needs Docker, but no router.`,
 		Example: "  docker run --dns $(weft docker-bridge-ip) -d --name web nginx",
-		Args:    argCount(0, 0, "no arguments"),
+		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := settings.CheckDockerAPI(dockerAPI); err != nil {
 				return err
@@ -43,14 +42,11 @@ address is the same on every host. This command needs Docker, but no router.`,
 				return fail("check that Docker runs and that you may use its socket, or set --docker-api", "%v", err)
 			case !addr.IsValid():
 				return fail("weft dns-args prints a DNS server that needs no bridge", "Docker has no default bridge")
-			case a.asJSON:
-				return a.printJSON(map[string]string{"address": addr.String()})
 			}
-			_, err = fmt.Fprintln(a.stdout, addr)
-			return err
+			return a.printResult(map[string]string{"address": addr.String()}, addr.String())
 		},
 	}
 
 	cmd.Flags().StringVar(&dockerAPI, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }

@@ -42,7 +42,7 @@ func addCompletionCmd(root *cobra.Command) {
 		shellCmd.Short = "Print the completion script for " + shellCmd.Name()
 		shellCmd.Long = fmt.Sprintf("Prints the completion script for %s.\n\n%s",
 			shellCmd.Name(), completionSetup[shellCmd.Name()])
-		shellCmd.Args = argCount(0, 0, "no arguments")
+		shellCmd.Args = noArgs
 		shellCmd.DisableFlagsInUseLine = true
 		if f := shellCmd.Flag("no-descriptions"); f != nil {
 			f.Usage = "omit the descriptions of commands and flags"

@@ -46,7 +46,7 @@ weft status prints the command when it is needed.`,
 
 	cmd.Flags().BoolVar(&force, "force", false, "take over their addresses without a majority")
 	cmd.Flags().BoolVar(&undo, "undo", false, "readmit hosts whose eviction was issued by an evicted host")
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }
 
 // evictHosts revokes the membership of the named hosts, and then takes over their addresses. It evicts all hosts before
@@ -86,12 +86,7 @@ func (a *app) evictHosts(ctx context.Context, names []string, force bool) error 
 		evicted[i].IPs = takeover.IPs
 		switch {
 		case takeover.err != nil:
-			fmt.Fprintf(
-				a.stderr,
-				"weft: warning: %s keeps its addresses for now: %s\n",
-				ids[i],
-				api.Describe(takeover.err),
-			)
+			a.warnf("%s keeps its addresses for now: %s", ids[i], api.Describe(takeover.err))
 		case !a.asJSON:
 			fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", takeover.IPs, ids[i])
 		}

@@ -117,9 +117,7 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 		return nil, err
 	}
 
-	// The previous holder may have removed the file after we opened it, and a lock on a removed file excludes nothing.
-	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil ||
-		!sameFile(path, fmt.Sprintf("/proc/self/fd/%d", f.Fd())) {
+	if !tryLock(f, unix.LOCK_EX) {
 		f.Close()
 		return nil, fail("wait for it; `weft status` then shows the router", "another weft launch is in progress")
 	}

@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"net/http"
 
 	"weft/api"
 )
@@ -32,11 +30,7 @@ func logLevelRoutes(level *slog.LevelVar) []api.Route {
 				}
 
 				if err := level.UnmarshalText([]byte(in.Level)); err != nil {
-					return nil, &api.Error{
-						HTTPStatus: http.StatusBadRequest,
-						HintText:   "debug, info, warn or error",
-						Err:        fmt.Errorf("%q is not a log level", in.Level),
-					}
+					return nil, api.BadRequest("debug, info, warn or error", "%q is not a log level", in.Level)
 				}
 				return nil, nil
 			},

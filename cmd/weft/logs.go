@@ -20,7 +20,10 @@ import (
 	"weft/api"
 	"weft/api/report"
 	"weft/internal/shell"
+	"weft/internal/wait"
 )
+
+var errLogNeedsRoot = fail("sudo weft logs", "only root can read the router's log")
 
 // logFlags select the part of the log to print.
 type logFlags struct {
@@ -40,7 +43,7 @@ container. If no router is running, it prints the log of the last one.`,
 		Example: `  weft logs --tail 50
   weft logs --since 10m --follow
   weft logs --since "2026-12-24 08:00"`,
-		Args: argCount(0, 0, "no arguments"),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if flags.since, err = parseSince(since, time.Now()); err != nil {
 				return usageHint(cmd, "for example --since 10m, or --since \"2026-12-24 08:00\"", "--since: %w", err)
@@ -109,7 +112,7 @@ func (a *app) findLog(ctx context.Context) (logSource, error) {
 	stderrLink := fmt.Sprintf("/proc/%d/fd/2", process.PID)
 	stderrTarget, err := os.Readlink(stderrLink)
 	if errors.Is(err, os.ErrPermission) {
-		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
+		return logSource{}, errLogNeedsRoot
 	}
 
 	// PID 0 means that the router is not visible from here, which the switch below handles.
@@ -142,7 +145,7 @@ func (a *app) findLog(ctx context.Context) (logSource, error) {
 func findLastLog(ctx context.Context, file string) (logSource, error) {
 	info, err := os.Stat(file)
 	if errors.Is(err, os.ErrPermission) {
-		return logSource{}, fail("sudo weft logs", "only root can read the router's log")
+		return logSource{}, errLogNeedsRoot
 	}
 
 	// Read the time of the unit's last journal entry. Without journalctl or an entry, parsing it fails.
@@ -249,7 +252,7 @@ const followInterval = 200 * time.Millisecond
 func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrPermission) {
-		return fail("sudo weft logs", "only root can read the router's log")
+		return errLogNeedsRoot
 	}
 	if err != nil {
 		return err
@@ -290,8 +293,6 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 		return nil
 	}}
 
-	tick := time.NewTicker(followInterval)
-	defer tick.Stop()
 	for {
 		// Each pass reads up to the present end of the file. After the first, new lines are printed as they come.
 		if _, err := io.Copy(w, file); err != nil {
@@ -305,10 +306,8 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 			return err
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, followInterval) != nil {
 			return nil
-		case <-tick.C:
 		}
 		file = reopenIfRotated(file, path)
 	}

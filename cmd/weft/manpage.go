@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -77,10 +78,7 @@ func manPage(root *cobra.Command) string {
 
 // manCommand renders one command: its synopsis, description, flags and examples.
 func manCommand(cmd *cobra.Command) string {
-	text := cmd.Long
-	if text == "" {
-		text = cmd.Short + "."
-	}
+	text := cmp.Or(cmd.Long, cmd.Short+".")
 
 	var flags strings.Builder
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {

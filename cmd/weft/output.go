@@ -39,8 +39,7 @@ func (a *app) printJSON(v any) error {
 	if err := json.Indent(&out, withoutNulls(raw), "", "  "); err != nil {
 		return fmt.Errorf("encode output: %w", err)
 	}
-	_, err := fmt.Fprintln(a.stdout, strings.TrimRight(out.String(), "\n"))
-	return err
+	return a.println(strings.TrimRight(out.String(), "\n"))
 }
 
 // warnf prints a warning, with the prefix on each of its lines.
@@ -95,11 +94,24 @@ func (a *app) printListing(ctx context.Context, listing routerclient.Listing) er
 	return err
 }
 
-// printWords writes words on one line, and nothing at all when there are none.
-func (a *app) printWords(words []string) error {
-	if len(words) == 0 {
+// println writes one line to stdout.
+func (a *app) println(text string) error {
+	_, err := fmt.Fprintln(a.stdout, text)
+	return err
+}
+
+// printResult writes a command's result: value with --json, and otherwise text, as one line.
+func (a *app) printResult(value any, text string) error {
+	if a.asJSON {
+		return a.printJSON(value)
+	}
+	return a.println(text)
+}
+
+// printWords is printResult for words on one line. Without --json, it writes nothing at all when there are none.
+func (a *app) printWords(value any, words []string) error {
+	if len(words) == 0 && !a.asJSON {
 		return nil
 	}
-	_, err := fmt.Fprintln(a.stdout, strings.Join(words, " "))
-	return err
+	return a.printResult(value, strings.Join(words, " "))
 }

@@ -73,7 +73,7 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 	}
 
 	cmd.Flags().Uint32VarP(&count, "count", "c", 0, "stop after this many pings (default unlimited)")
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }
 
 // pinger prints probe results as they arrive.
@@ -96,8 +96,7 @@ func (p *pinger) printLine(line routerclient.Response[routerclient.PingLine]) er
 	}
 
 	if p.asJSON {
-		_, err := fmt.Fprintf(p.stdout, "%s\n", bytes.TrimSpace(line.Raw))
-		return err
+		return p.println(string(bytes.TrimSpace(line.Raw)))
 	}
 
 	// Announce the host of a container, and a change from an indirect path to a direct one.
@@ -166,6 +165,5 @@ func (p *pinger) printSummary() error {
 	if len(p.rtts) > 0 {
 		text += fmt.Sprintf(", min/median/max %.1f/%.1f/%.1fms", summary.Min, summary.Median, summary.Max)
 	}
-	_, err := fmt.Fprintln(p.stdout, text)
-	return err
+	return p.println(text)
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-
 	"github.com/spf13/cobra"
 )
 
@@ -20,11 +18,10 @@ cases, such as after its state file was restored from a backup. If no host is
 reachable and you are certain that the local state is current, --alone confirms
 it. If the state is stale, addresses may be allocated twice.`,
 		Example: "  weft launch host1 && weft prime && weft attach web",
-		Args:    argCount(0, 0, "no arguments"),
+		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.callWithProgress(cmd.Context(), func(ctx context.Context) error {
-				return a.client().Prime(ctx, alone)
-			})
+			defer a.showProgress(cmd.Context())()
+			return a.client().Prime(cmd.Context(), alone)
 		},
 	}
 	cmd.Flags().BoolVar(&alone, "alone", false, "trust the local state without synchronizing with another host")

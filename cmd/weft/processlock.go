@@ -31,8 +31,7 @@ var errRunDirLocked = errors.New("another weft process is using the run director
 // lockProcess takes the process lock without waiting, and returns errRunDirLocked if another process is in the way. how
 // is unix.LOCK_SH for a router, or unix.LOCK_EX for a command that works while there is none.
 func lockProcess(runDir string, how int) (unlock func(), err error) {
-	_, err = os.Stat(runDir)
-	createdDir := err != nil
+	createdDir := !fileExists(runDir)
 	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
@@ -43,11 +42,6 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 		return nil, fmt.Errorf("lock the run directory: %w", err)
 	}
 
-	// The path is checked too, because a lock on a removed file excludes nothing.
-	tryLock := func(how int) bool {
-		return unix.Flock(int(file.Fd()), how|unix.LOCK_NB) == nil &&
-			sameFile(path, fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
-	}
 	if how == unix.LOCK_SH {
 		// A router also takes a POSIX lock, through which findLockingRouter learns its PID.
 		if err := unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); err != nil {
@@ -55,14 +49,14 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 			return nil, fmt.Errorf("lock the run directory: %w", err)
 		}
 	}
-	if !tryLock(how) {
+	if !tryLock(file, how) {
 		file.Close()
 		return nil, errRunDirLocked
 	}
 
 	return func() {
 		// The last holder removes the file. Only the last holder can get the lock exclusively.
-		if tryLock(unix.LOCK_EX) {
+		if tryLock(file, unix.LOCK_EX) {
 			os.Remove(path)
 			if createdDir && how == unix.LOCK_EX {
 				// A command that has created the run directory only for this lock removes it again. That fails unless
@@ -72,6 +66,13 @@ func lockProcess(runDir string, how int) (unlock func(), err error) {
 		}
 		file.Close()
 	}, nil
+}
+
+// tryLock takes a lock on a file without waiting. It also fails if the previous holder has removed the file since it
+// was opened, because a lock on a removed file excludes nothing.
+func tryLock(file *os.File, how int) bool {
+	return unix.Flock(int(file.Fd()), how|unix.LOCK_NB) == nil &&
+		sameFile(file.Name(), fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
 }
 
 // lockAsRouter takes the process lock for a router. It waits for a stop or reset that is in progress.

@@ -3,7 +3,10 @@ package main
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -11,35 +14,30 @@ const (
 	progressInterval = 5 * time.Second // interval between checks for a new reason
 )
 
-// callWithProgress runs a request that may have to wait, as for address space. If it is slow, the reason is printed on
-// stderr, and again whenever it changes. Nothing is printed after callWithProgress has returned.
-func (a *app) callWithProgress(ctx context.Context, call func(context.Context) error) error {
-	done := make(chan error, 1)
-	// This goroutine returns when ctx is canceled.
-	go func() { done <- call(ctx) }()
+// goUntilStopped runs f in a goroutine. stop cancels its context, and waits for it to return.
+func goUntilStopped(ctx context.Context, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { f(ctx) })
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
 
-	poll := time.NewTimer(progressDelay)
-	defer poll.Stop()
-	printed := ""
-	for {
-		select {
-		case err := <-done:
-			return err
-		case <-poll.C:
-			reason := a.describeWait(ctx)
-			select {
-			case err := <-done: // it finished while the reason was being fetched
-				return err
-			default:
-			}
-
-			if reason != printed {
+// showProgress accompanies a request that may have to wait, as for address space. If it is slow, the reason is printed
+// on stderr, and again whenever it changes. Nothing is printed once stop has returned.
+func (a *app) showProgress(ctx context.Context) (stop func()) {
+	return goUntilStopped(ctx, func(running context.Context) {
+		printed := ""
+		for delay := progressDelay; wait.Sleep(running, delay) == nil; delay = progressInterval {
+			// The request may finish while the reason is being fetched.
+			if reason := a.describeWait(ctx); reason != printed && running.Err() == nil {
 				fmt.Fprint(a.stderr, reason)
 				printed = reason
 			}
-			poll.Reset(progressInterval)
 		}
-	}
+	})
 }
 
 // describeWait asks the router what it is waiting for, and returns that with one item per line.

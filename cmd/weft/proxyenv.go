@@ -34,7 +34,7 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 		Example: `  eval $(weft env)
   docker run -d --name web nginx
   eval $(weft env --restore)`,
-		Args: argCount(0, 0, "no arguments"),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			host, err := a.proxyHost()
 			if err != nil {
@@ -64,7 +64,7 @@ With --restore, the commands restore the previous DOCKER_HOST.`,
 	}
 
 	cmd.Flags().BoolVar(&restore, "restore", false, "print commands that restore the previous DOCKER_HOST")
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }
 
 func newConfigCmd(a *app) *cobra.Command {
@@ -72,7 +72,7 @@ func newConfigCmd(a *app) *cobra.Command {
 		Use:     "config [--json]",
 		Short:   "Print the docker flag that selects weft's Docker API proxy",
 		Example: "  docker $(weft config) run -d --name web nginx",
-		Args:    argCount(0, 0, "no arguments"),
+		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			host, err := a.proxyHost()
 			if err == nil {
@@ -82,13 +82,11 @@ func newConfigCmd(a *app) *cobra.Command {
 				return err
 			}
 
-			if a.asJSON {
-				return a.printJSON(map[string][]string{"args": {"-H=" + host}})
-			}
-			return a.printWords([]string{"-H=" + host})
+			args := []string{"-H=" + host}
+			return a.printWords(map[string][]string{"args": args}, args)
 		},
 	}
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }
 
 // proxyHost returns the address of the Docker API proxy, in the format of DOCKER_HOST.
@@ -137,6 +135,5 @@ func (a *app) printDockerEnv(host, original string) error {
 	if len(unset) > 0 {
 		commands = append(commands, "unset "+strings.Join(unset, " "))
 	}
-	_, err := fmt.Fprintln(a.stdout, strings.Join(commands, "; "))
-	return err
+	return a.println(strings.Join(commands, "; "))
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"weft/api/routerclient"
 	"weft/internal/wait"
@@ -13,13 +12,9 @@ import (
 // and calls progressed, whenever that number changes. It does neither after it has returned.
 func (a *app) requestReset(ctx context.Context, force bool, progressed func()) (routerclient.Shutdown, error) {
 	client := a.client()
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 
 	// The reset is a single request, so its progress is polled from the router's report.
-	wg.Go(func() {
+	stopPolling := goUntilStopped(ctx, func(ctx context.Context) {
 		lastCount := 0
 		for range wait.Ticks(ctx, progressDelay) {
 			// The error is ignored, because the reset request itself reports a router that fails.
@@ -33,6 +28,7 @@ func (a *app) requestReset(ctx context.Context, force bool, progressed func()) (
 			progressed()
 		}
 	})
+	defer stopPolling()
 
 	return client.Reset(ctx, routerclient.ResetRequest{Force: force})
 }

@@ -45,7 +45,7 @@ func (a *app) removeDeadPeers(ctx context.Context, olderThan time.Duration, forc
 
 	// The router selects the hosts again, and removes all of them in one request.
 	const note = "weft: waiting for the takeovers, which are decided one at a time\n"
-	stopWatching := watchTakeovers(ctx, a.client(), a.stderr, note)
+	stopWatching := a.watchTakeovers(ctx, note)
 	result, err := a.client().RemoveDeadPeers(ctx, olderThan, force)
 	stopWatching()
 

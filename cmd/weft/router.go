@@ -13,7 +13,7 @@ func newRouterCmd(a *app) *cobra.Command {
 		Use:    "router",
 		Short:  "Run a router in the background (started by weft launch)",
 		Hidden: true,
-		Args:   argCount(0, 0, "no arguments"),
+		Args:   noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			signal.Ignore(syscall.SIGHUP)
 			return a.serveBackgroundLaunch(cmd.Context())

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -298,11 +297,7 @@ func (r *reconfigurer) beginTrialLocked(trial *settingsTrial, given, before, aft
 
 // badChange reports err, with its hints, as an invalid request.
 func badChange(err error) error {
-	return &api.Error{
-		Err:        errors.New(err.Error()),
-		HintText:   strings.Join(hint.All(err), "\n"),
-		HTTPStatus: http.StatusBadRequest,
-	}
+	return api.BadRequest(strings.Join(hint.All(err), "\n"), "%v", err)
 }
 
 // nextConfig returns the configuration of the next router, and the trial that it belongs to, if any.

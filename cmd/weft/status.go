@@ -67,7 +67,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
 	settings.YieldVariable(cmd.Flag("web"), settings.Arguments)
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }
 
 // printWebURL prints the URL of the web UI.
@@ -81,10 +81,7 @@ func (a *app) printWebURL(ctx context.Context) error {
 			"the web UI is disabled, because the router was launched with an empty --http-addr")
 	}
 
-	if a.asJSON {
-		return a.printJSON(map[string]string{"page": r.Router.Page})
-	}
-	return a.printWords([]string{r.Router.Page})
+	return a.printResult(map[string]string{"page": r.Router.Page}, r.Router.Page)
 }
 
 func newReportCmd(a *app) *cobra.Command {
@@ -98,10 +95,10 @@ func newReportCmd(a *app) *cobra.Command {
   weft report -f '{{.Router.ID}}'
   weft report -f '{{range .Router.Peers}}{{.Nickname}} {{.State}}{{"\n"}}{{end}}'
   weft report -f '{{json .DNS.Entries}}'`,
-		Args: argCount(0, 0, "no arguments"),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if format != "" && a.asJSON {
-				a.printWarnings([]string{"--format has no effect with --json"})
+				a.warnf("--format has no effect with --json")
 			}
 
 			// Without a template, the report is always JSON.
@@ -124,7 +121,7 @@ func newReportCmd(a *app) *cobra.Command {
 			if err := t.Execute(&out, r); err != nil {
 				return execTemplateError(cmd, err)
 			}
-			return a.printWords([]string{strings.TrimSuffix(out.String(), "\n")})
+			return a.println(strings.TrimSuffix(out.String(), "\n"))
 		},
 	}
 
@@ -165,5 +162,5 @@ are listed only if they have a DNS name.`,
 
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "list the containers of all hosts")
 	settings.YieldVariable(cmd.Flag("all"), settings.Arguments)
-	return a.addRunDirFlag(a.addJSONFlag(cmd))
+	return a.addCommonFlags(cmd)
 }

@@ -84,15 +84,15 @@ func fieldsOf(t reflect.Type, name string) []string {
 	}
 
 	var names []string
-	for i := range t.NumField() {
-		names = append(names, t.Field(i).Name)
+	for field := range t.Fields() {
+		names = append(names, field.Name)
 	}
 	if t.String() == name {
 		return names
 	}
 
-	for i := range t.NumField() {
-		if found := fieldsOf(t.Field(i).Type, name); found != nil {
+	for field := range t.Fields() {
+		if found := fieldsOf(field.Type, name); found != nil {
 			return found
 		}
 	}

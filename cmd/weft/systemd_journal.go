@@ -81,11 +81,11 @@ func priorityOf(line string) journal.Priority {
 }
 
 // journalHead matches what `journalctl --output short-unix` puts before a message: time, host and program.
-var journalHead = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^(\d{1,12})\.(\d{6}) \S+ \S+: `) })
+var journalHead = regexp.MustCompile(`^(\d{1,12})\.(\d{6}) \S+ \S+: `)
 
 // fromJournal converts a line of that output to the line that a log file would have.
 func fromJournal(line string) string {
-	m := journalHead().FindStringSubmatch(line)
+	m := journalHead.FindStringSubmatch(line)
 	if m == nil {
 		return line
 	}

@@ -33,8 +33,7 @@ func systemctl(ctx context.Context, args ...string) (string, error) {
 // underSystemd reports whether systemd is running and shares this process's network namespace. If it
 // does not, its unit is another host's as far as weft is concerned.
 func underSystemd() bool {
-	_, err := os.Stat("/run/systemd/system")
-	return err == nil && sameFile("/proc/self/ns/net", "/proc/1/ns/net")
+	return fileExists("/run/systemd/system") && sameFile("/proc/self/ns/net", "/proc/1/ns/net")
 }
 
 func sameFile(a, b string) bool {

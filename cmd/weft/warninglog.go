@@ -2,15 +2,11 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"log/slog"
-
-	"weft/internal/textinput"
 )
 
 // warningLog prints a library's warnings as the CLI's own, for commands that do a router's work themselves.
-type warningLog struct{ w io.Writer }
+type warningLog struct{ app *app }
 
 func (warningLog) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
 func (l warningLog) WithAttrs([]slog.Attr) slog.Handler             { return l }
@@ -21,8 +17,6 @@ func (l warningLog) Handle(_ context.Context, r slog.Record) error {
 	for attr := range r.Attrs {
 		text += ": " + attr.Value.String()
 	}
-	for _, line := range textinput.Lines(text) {
-		fmt.Fprintln(l.w, "weft: warning:", line)
-	}
+	l.app.warnf("%s", text)
 	return nil
 }

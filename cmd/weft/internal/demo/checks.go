@@ -61,12 +61,12 @@ func (d *demo) awaitNames(ctx context.Context) error {
 func (d *demo) awaitTunnels(ctx context.Context) error {
 	return d.awaitConvergence(ctx, func(ctx context.Context) string {
 		for _, host := range d.hosts {
-			out, _, err := host.RunContext(ctx, d.executable, "report")
-			if err != nil {
-				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
-			}
 			var r report.Report
-			if err := json.Unmarshal([]byte(out), &r); err != nil {
+			out, _, err := host.RunContext(ctx, d.executable, "report")
+			if err == nil {
+				err = json.Unmarshal([]byte(out), &r)
+			}
+			if err != nil {
 				return fmt.Sprintf("weft report failed on %s: %v", host.Name(), err)
 			}
 
