@@ -173,8 +173,7 @@ func (c *cache) clear() {
 // cacheTTL returns how many seconds a reply may be cached: its lowest TTL and, if it is negative, at most the negative
 // TTL of its SOA record (RFC 2308, 5). ok is false if it is not cacheable.
 func cacheTTL(reply *miekg.Msg) (seconds uint32, ok bool) {
-	failed := reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError
-	if reply.Truncated || failed {
+	if reply.Truncated || isErrorReply(reply) {
 		return 0, false
 	}
 

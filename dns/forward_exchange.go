@@ -150,7 +150,7 @@ func parseReplyTo(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
 			return nil, errors.New("reply to another question")
 		}
 	// Some servers report an error with only a header, which is accepted.
-	case len(reply.Question) == 0 && reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError:
+	case len(reply.Question) == 0 && isErrorReply(reply):
 	default:
 		return nil, errors.New("reply without the question")
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	miekg "github.com/miekg/dns"
+
+	"weft/internal/prefixes"
 )
 
 const (
@@ -152,7 +154,7 @@ func (l *loopDetector) runProbe(ctx context.Context, dial dialer, target probeTa
 
 // couldLoopBack reports whether a server at this address could reach this one, which listens on private addresses.
 func couldLoopBack(a netip.Addr) bool {
-	return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() || sharedSpace.Contains(a) || isLocal(a)
+	return prefixes.IsPrivate(a) || a.IsLoopback() || a.IsLinkLocalUnicast() || isLocal(a)
 }
 
 // isLocal reports whether an address is one of this host's.
@@ -166,9 +168,6 @@ func isLocal(a netip.Addr) bool {
 		return err == nil && p.Addr().Unmap() == a.WithZone("")
 	})
 }
-
-// sharedSpace is the carrier-grade NAT range (RFC 6598), which overlay networks also use.
-var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 // catchProbe reports whether q is one of the probes, and if so marks its server as looping.
 func (l *loopDetector) catchProbe(q miekg.Question) bool {

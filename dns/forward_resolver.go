@@ -242,10 +242,7 @@ func (f *flight) isFinished() bool {
 
 // hasFailed reports whether a finished flight has no reply or an error reply.
 func (f *flight) hasFailed() bool {
-	if f.err != nil {
-		return true
-	}
-	return f.reply.Rcode != miekg.RcodeSuccess && f.reply.Rcode != miekg.RcodeNameError
+	return f.err != nil || isErrorReply(f.reply)
 }
 
 // wasAnswered reports whether an upstream server answered a finished flight, even if the answer was rejected.

@@ -9,8 +9,8 @@ import (
 
 // setConfinement records in q how much of the table its client may see.
 func (s *Server) setConfinement(q *query, src netip.Addr) {
-	q.isolated = s.isIsolated != nil && s.isIsolated(src)
-	q.confined = q.isolated || s.isConfined(src)
+	q.isolated = s.opts.Isolated != nil && s.opts.Isolated(src)
+	q.confined = q.isolated || s.opts.Confined(src)
 }
 
 // isolatedPart returns a copy of a node with only the records that an isolated client in these subnets may learn, or

@@ -19,8 +19,7 @@ type ListenError struct {
 func newListenError(a netip.AddrPort, network string, err error) *ListenError {
 	e := &ListenError{Addr: a, Network: network, Err: err}
 	// Unwrap the net package's error, which repeats the address.
-	var sys *os.SyscallError
-	if errors.As(err, &sys) {
+	if sys, ok := errors.AsType[*os.SyscallError](err); ok {
 		e.Err = sys.Err
 	}
 	if errors.Is(err, syscall.EADDRINUSE) {

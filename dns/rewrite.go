@@ -17,14 +17,14 @@ var addressTypes = []uint16{miekg.TypeA, miekg.TypeAAAA, miekg.TypeHTTPS, miekg.
 func (s *Server) rewriteOrForward(ctx context.Context, req *miekg.Msg, src querySource) *miekg.Msg {
 	question := req.Question[0]
 	target := ""
-	if s.rewriteTarget != nil && slices.Contains(addressTypes, question.Qtype) {
-		target = s.rewriteTarget(src.addr, question.Name)
+	if s.opts.Rewrite != nil && slices.Contains(addressTypes, question.Qtype) {
+		target = s.opts.Rewrite(src.addr, question.Name)
 	}
 	if target == "" {
 		return s.forward(ctx, req, src)
 	}
 
-	if addrs := s.table.Load().LookupReachable(s.subnetsOf(src.addr), target); len(addrs) > 0 {
+	if addrs := s.table.Load().LookupReachable(s.opts.Subnets(src.addr), target); len(addrs) > 0 {
 		return s.rewrittenReply(req, addrs)
 	}
 

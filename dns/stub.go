@@ -33,7 +33,7 @@ func QueryAddrs(ctx context.Context, conn net.Conn, fqdn string) ([]netip.Addr, 
 	if err != nil {
 		return nil, err
 	}
-	if reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError {
+	if isErrorReply(reply) {
 		return nil, fmt.Errorf("response code %s", miekg.RcodeToString[reply.Rcode])
 	}
 

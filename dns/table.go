@@ -14,10 +14,10 @@ import (
 // immutable and safe for concurrent use. [Table.Edit] derives a modified table at a cost independent of its
 // size.
 type Table struct {
-	domain            string              // in text
-	apex              string              // in wire form
-	secondApex        string              // the apex of SecondDomain
-	zones             map[string]struct{} // apexes
+	domain            string          // in text
+	apex              string          // in wire form
+	secondApex        string          // the apex of SecondDomain
+	zones             map[string]bool // apexes
 	ranges            []netip.Prefix
 	names             *trie        // every name that exists
 	wildcardCount     int          // names that begin with "*", counted once for each host
@@ -62,7 +62,7 @@ type hostDescendants struct {
 func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 	t := &Table{
 		domain: miekg.CanonicalName(domain),
-		zones:  make(map[string]struct{}),
+		zones:  make(map[string]bool),
 		names:  newTrie(),
 		hosts:  &hostList{index: map[string]uint16{}},
 	}
@@ -71,16 +71,16 @@ func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 	t.soaData = string(soaData(t.nsData, t.apex))
 
 	// The table is authoritative for the domain, its mirror, and the reverse zones of the ranges.
-	t.zones[t.apex] = struct{}{}
+	t.zones[t.apex] = true
 	if d := SecondDomain(domain); d != "" {
 		t.secondApex = toWire(d)
-		t.zones[t.secondApex] = struct{}{}
+		t.zones[t.secondApex] = true
 	}
 	for _, p := range ranges {
 		if p.IsValid() {
 			t.ranges = append(t.ranges, p)
 			for _, z := range reverseZones(p) {
-				t.zones[toWire(z)] = struct{}{}
+				t.zones[toWire(z)] = true
 			}
 		}
 	}
@@ -127,10 +127,8 @@ func (t *Table) zoneOf(name []byte) int {
 		if string(rest) == t.apex || string(rest) == t.secondApex {
 			return off
 		}
-		if mayBeReverse {
-			if _, ok := t.zones[string(rest)]; ok {
-				return off
-			}
+		if mayBeReverse && t.zones[string(rest)] {
+			return off
 		}
 	}
 	return -1
@@ -289,12 +287,12 @@ func (t *Table) Diff(old *Table) (added, removed []Record) {
 
 // appendDifference appends the records of some that are not in others. Both may hold thousands.
 func appendDifference(records, some, others []Record) []Record {
-	set := make(map[Record]struct{}, len(others))
+	set := make(map[Record]bool, len(others))
 	for _, r := range others {
-		set[r] = struct{}{}
+		set[r] = true
 	}
 	for _, r := range some {
-		if _, ok := set[r]; !ok {
+		if !set[r] {
 			records = append(records, r)
 		}
 	}

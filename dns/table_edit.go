@@ -194,7 +194,7 @@ func (e *Edit) countInAncestors(name string, host uint16, delta int) {
 	}
 
 	for {
-		if _, apex := e.table.zones[name]; apex {
+		if isApex := e.table.zones[name]; isApex {
 			return
 		}
 		name = name[1+name[0]:]

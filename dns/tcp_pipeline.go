@@ -139,11 +139,11 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 	if !q.parse(packet) {
 		return b, false
 	}
-	if s.allow != nil && !s.allow(src) {
+	if s.opts.Allow != nil && !s.opts.Allow(src) {
 		return b, false
 	}
 
-	q.maxReplySize, q.subnets = miekg.MaxMsgSize, s.subnetsOf(src)
+	q.maxReplySize, q.subnets = miekg.MaxMsgSize, s.opts.Subnets(src)
 	s.setConfinement(q, src)
 	return s.answerFromTable(b, q)
 }
