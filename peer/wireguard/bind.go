@@ -20,8 +20,6 @@ type bind struct {
 	v4, v6 *udpSocket // nil: closed, or the kernel lacks the address family
 }
 
-var _ conn.Bind = (*bind)(nil)
-
 func (b *bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -128,8 +126,6 @@ type udpEndpoint struct {
 	src            netip.Addr   // invalid: the kernel chooses
 	noSrc          atomic.Bool  // set by ClearSrc: ignore src, and let the kernel choose
 }
-
-var _ conn.Endpoint = (*udpEndpoint)(nil)
 
 func newEndpoint(to netip.AddrPort, src netip.Addr) *udpEndpoint {
 	return &udpEndpoint{AddrPort: to, udpAddr: net.UDPAddrFromAddrPort(to), src: src}

@@ -116,7 +116,7 @@ func (c *deviceControl) callWithTimeout(f func() error) error {
 		}
 	}
 
-	if err != nil && isGone(err) {
+	if isGone(err) {
 		return ErrGone
 	}
 	return err

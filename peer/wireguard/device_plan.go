@@ -2,13 +2,13 @@ package wireguard
 
 import (
 	"bytes"
-	"fmt"
 	"net/netip"
 	"slices"
 	"sort"
 	"strings"
 	"time"
 
+	"weft/internal/stringers"
 	"weft/peer"
 )
 
@@ -34,31 +34,27 @@ const (
 
 // String describes the step in one line, for logs and errors. It does not show preshared keys.
 func (s deviceStep) String() string {
-	var text strings.Builder
-	text.WriteString(string(s.verb))
+	text := string(s.verb)
 	if !s.key.IsZero() {
-		text.WriteString(" " + s.key.String())
+		text += " " + s.key.String()
 	}
 
 	if s.psk != nil {
-		text.WriteString(" psk")
+		text += " psk"
 		if s.psk.IsZero() {
-			text.WriteString(" off")
+			text += " off"
 		}
 	}
 	if s.endpoint.IsValid() {
-		text.WriteString(" endpoint " + s.endpoint.String())
+		text += " endpoint " + s.endpoint.String()
 	}
 	if s.keepalive != nil {
-		text.WriteString(" keepalive " + s.keepalive.String())
+		text += " keepalive " + s.keepalive.String()
 	}
 	if len(s.allowedIPs) > 0 {
-		text.WriteString(" allowed")
-		for _, p := range s.allowedIPs {
-			text.WriteString(" " + p.String())
-		}
+		text += " allowed " + strings.Join(stringers.Strings(s.allowedIPs), " ")
 	}
-	return text.String()
+	return text
 }
 
 // planSteps returns the steps from the device's state to the desired one. Each list must be sorted by key, and must not
@@ -152,5 +148,3 @@ func addAgainStep(current peerState) deviceStep {
 	s, _ := diffPeer(peerState{}, false, current)
 	return s
 }
-
-var _ fmt.Stringer = deviceStep{}

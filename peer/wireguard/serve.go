@@ -57,7 +57,7 @@ func Serve(ctx context.Context, opts ServeOptions) (err error) {
 	// The pid file identifies the interface's owner for as long as the interface exists.
 	removePIDFile, err := createPIDFile(opts.RunDir, opts.Version)
 	if err != nil {
-		return errors.Join(err, dev.Close())
+		return errors.Join(fmt.Errorf("write pid file: %w", err), dev.Close())
 	}
 	defer removePIDFile()
 
@@ -167,17 +167,17 @@ func newServedDevice(ctx context.Context, opts ServeOptions) (servedDevice, erro
 // createPIDFile writes this process's pid file. remove deletes it, unless another process has replaced it meanwhile.
 func createPIDFile(runDir, version string) (remove func(), err error) {
 	if err := os.MkdirAll(runDir, 0o755); err != nil {
-		return nil, fmt.Errorf("write pid file: %w", err)
+		return nil, err
 	}
 
 	// The file also holds the start time, so that a reused pid is not taken for this process.
 	st, err := readProcStat(os.Getpid())
 	if err != nil {
-		return nil, fmt.Errorf("write pid file: %w", err)
+		return nil, err
 	}
 	self := process{os.Getpid(), st.Starttime, version}
 	if err := self.writePIDFile(runDir); err != nil {
-		return nil, fmt.Errorf("write pid file: %w", err)
+		return nil, err
 	}
 
 	return func() {
@@ -207,8 +207,8 @@ func newReadyReporter() func(error) {
 			if err != nil {
 				answer = err.Error()
 				// The parent splits the answer at the NUL byte: see startProcess.
-				if h, ok := errors.AsType[hint.Error](err); ok {
-					answer += "\x00" + h.Hint()
+				if remedy := hint.First(err); remedy != "" {
+					answer += "\x00" + remedy
 				}
 			}
 			_, _ = io.WriteString(pipe, answer)

@@ -50,7 +50,7 @@ func checkResponsive(name string) error {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return unresponsiveError(name)
-	case err != nil && isGone(err):
+	case isGone(err):
 		return ErrGone
 	case err != nil:
 		return fmt.Errorf("query WireGuard device %s: %w", name, err)
