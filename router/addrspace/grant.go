@@ -158,26 +158,28 @@ func (sp *Manager) currentOwnership() (*ipam.Ring, error) {
 	return ring.Ledger.Ring(), nil
 }
 
-// orderDonors returns the hosts to request space from, in random order weighted by how much of the subnet they own. A
-// host that owns most of it comes first, so that the keepers' reserves stay whole. If no container is waiting, it
-// returns only hosts with much more space than this one. Before the ring is seeded it returns the voters, which
-// decide when to seed it.
+// orderDonors returns the hosts that this one should ask, in turn, for more addresses in a subnet. Such a donor is any
+// other host that owns some there. Before the ring is seeded, no host does, so it returns the voters, which decide when
+// to seed it.
 func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 	ring, err := sp.currentRing()
 	if err != nil {
 		return nil, err
 	}
 
-	if !ring.Ledger.Ring().Seeded() {
+	ownership := ring.Ledger.Ring()
+	if !ownership.Seeded() {
 		return peerIDs(ring.Ledger.Voters()), nil
 	}
 
-	ownership := ring.Ledger.Ring()
+	// A random order, weighted by each donor's share, spreads the requests of many hosts. Donors that can easily spare
+	// a full grant move to the front.
 	self := ipam.HostID(sp.opts.ID)
-	// Shuffle the owners, and prefer those that can easily spare a full grant.
 	shuffled := ownership.ShuffledDonors(self, req.subnet, rand.Float64)
 	donors := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
 
+	// A host that owns more than half of the subnet comes before all others. What those own may be a reserve, which a
+	// few hosts hold so that addresses remain available while the largest owner is down.
 	if bySize := ownership.Donors(self, req.subnet); len(bySize) > 1 {
 		isLargest := func(o ipam.HostID) bool { return o == bySize[0] }
 		if ownership.Fraction(req.subnet, isLargest) > 0.5 {
@@ -185,9 +187,11 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 		}
 	}
 
-	// A request ahead of need goes only to much larger owners. That does not apply to a host without usable space, to
-	// which the ring may still assign what it has lost by a takeover.
-	if !req.urgent && len(ring.Ledger.Usable()) > 0 {
+	// Unless a container is waiting, only hosts with over twice this one's share are asked, or hosts would pass space
+	// back and forth. But if this host has no usable space, its share in the ring proves nothing: the ring may still
+	// list ranges that were taken over while it was away.
+	hasUsableSpace := len(ring.Ledger.Usable()) > 0
+	if !req.urgent && hasUsableSpace {
 		donors = ownership.DonorsWithSurplus(donors, self, req.subnet)
 	}
 
