@@ -15,8 +15,8 @@ import (
 //
 // A name whose value changes is announced before it is withdrawn, so that it always resolves. Other
 // withdrawals come first, in particular an address that now belongs to another container. A container's
-// metadata, such as its health, precedes its records and is withdrawn after them. The records of stopped
-// containers come last, so that they delay no name.
+// metadata, such as its health, precedes its records and is withdrawn after them. The records that only feed
+// listings, such as those of stopped containers, come last, so that they delay no name.
 //
 // A record that cannot be encoded is skipped and reported.
 func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
@@ -34,6 +34,26 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
 		}
 	}
 
+	mustWait := newReplacementTest(announced)
+	newListings, announced := partition(announced, payload.NameKey.IsForDisplay)
+	oldListings, withdrawn := partition(withdrawn, payload.NameKey.IsForDisplay)
+	newMetadata, newNames := partition(announced, isMetadata)
+	oldMetadata, oldNames := partition(withdrawn, isMetadata)
+	deleteLate, deleteEarly := partition(oldNames, mustWait)
+
+	add(payload.Set, newMetadata)
+	add(payload.Delete, deleteEarly)
+	add(payload.Set, newNames)
+	add(payload.Delete, deleteLate)
+	add(payload.Delete, oldMetadata)
+	add(payload.Set, newListings)
+	add(payload.Delete, oldListings)
+	return drafts, errors.Join(errs...)
+}
+
+// newReplacementTest returns a test for the withdrawn records that must stay until the announced ones are served,
+// because their name would not resolve in between.
+func newReplacementTest(announced []payload.NameKey) func(withdrawn payload.NameKey) bool {
 	// A new record replaces an old one if both have the same name and type.
 	type place struct {
 		name string
@@ -47,11 +67,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
 		return place{k.Name, k.Type}
 	}
 
-	// Index the announced records, to decide below which withdrawals must wait for them.
 	replaced := map[place]bool{}
-	newOwner := map[netip.Addr]string{}
-	// A static record that gains or loses a health check is one entry of the DNS table under two keys, so
-	// withdrawing the old key last would remove it.
+	newHolder := map[netip.Addr]string{}
 	announcedStatic := map[payload.NameKey]bool{}
 	for _, k := range announced {
 		replaced[placeOf(k)] = true
@@ -59,41 +76,25 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]oplog.Draft, error) {
 			announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr}] = true
 		}
 		if k.Addr.IsValid() {
-			newOwner[k.Addr] = k.Container
+			newHolder[k.Addr] = k.Container
 		}
 	}
 
-	stopped, announced := partition(announced, payload.NameKey.IsForDisplay)
-	unstopped, withdrawn := partition(withdrawn, payload.NameKey.IsForDisplay)
-	metadata, names := partition(announced, isMetadata)
-	oldMetadata, withdrawn := partition(withdrawn, isMetadata)
-	// A withdrawal waits if a new record replaces it, unless another container takes over its address, or the new
-	// record is the same static one.
-	var deleteEarly, deleteLate []payload.NameKey
-	for _, k := range withdrawn {
-		rekeyed := announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr, Container: k.Owner()}]
-		owner, addrAnnounced := newOwner[k.Addr]
-		takenOver := addrAnnounced && owner != k.Container
-		if replaced[placeOf(k)] && !takenOver && !rekeyed {
-			deleteLate = append(deleteLate, k)
-		} else {
-			deleteEarly = append(deleteEarly, k)
-		}
-	}
+	return func(k payload.NameKey) bool {
+		// The old name must not resolve to an address that another container has now.
+		holder, addrAnnounced := newHolder[k.Addr]
+		takenOver := addrAnnounced && holder != k.Container
 
-	add(payload.Set, metadata)
-	add(payload.Delete, deleteEarly)
-	add(payload.Set, names)
-	add(payload.Delete, deleteLate)
-	add(payload.Delete, oldMetadata)
-	add(payload.Set, stopped)
-	add(payload.Delete, unstopped)
-	return drafts, errors.Join(errs...)
+		// A static record, which has no owner, gets another key when it gains or loses a health check. Both keys are
+		// one entry of the DNS table, so withdrawing the old one last would remove it.
+		rekeyed := k.Owner() == "" && announcedStatic[payload.NameKey{Name: k.Name, Addr: k.Addr}]
+		return replaced[placeOf(k)] && !takenOver && !rekeyed
+	}
 }
 
 func isMetadata(k payload.NameKey) bool { return k.IsMark() || isProjectRecord(k) }
 
-// partition splits ks into the keys that satisfy which and the rest.
+// partition splits ks into the keys that match and the rest.
 func partition(ks []payload.NameKey, matches func(payload.NameKey) bool) (yes, no []payload.NameKey) {
 	for _, k := range ks {
 		if matches(k) {

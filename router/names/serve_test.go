@@ -50,12 +50,12 @@ func TestServe(t *testing.T) {
 	}
 	defer db.Close()
 	nk, err := New(Options{
-		Log:     slog.New(slog.NewTextHandler(t.Output(), nil)),
-		File:    db,
-		Domain:  "weft.local",
-		Gateway: gateway,
-		DNS:     &dns.Options{Upstream: []netip.AddrPort{}},
-		Guests:  func() ([]netip.Prefix, error) { return nil, nil },
+		Log:           slog.New(slog.NewTextHandler(t.Output(), nil)),
+		File:          db,
+		Domain:        "weft.local",
+		Gateway:       gateway,
+		DNS:           &dns.Options{Upstream: []netip.AddrPort{}},
+		LocalNetworks: func() ([]netip.Prefix, error) { return nil, nil },
 		NetNSID: func(path string) (string, error) {
 			if path == "gone" {
 				return "", errors.New("no such namespace")
