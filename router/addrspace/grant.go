@@ -98,22 +98,10 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 		return nil, errRingLogFull
 	}
 
-	// The reply includes the entries that prove how this host got the space, for when its oplog is gone.
-	proofs := ring.ownershipProofs(prefixesOf(grants), to, peer.ID{})
-	var drafts []oplog.Draft
-	for _, g := range grants {
-		body, err := payload.EncodeGrant(g)
-		if err != nil {
-			return nil, err
-		}
-		drafts = append(drafts, ipamDraft(body))
-	}
-
-	entries, err := sp.mesh.Append(drafts...)
+	gift, err := sp.appendGrantsLocked(ring, grants, to, peer.ID{})
 	if err != nil {
 		return nil, err
 	}
-	sp.freshness.lastGrant = grants[len(grants)-1]
 	// The allocator must lose the space before mu is released.
 	if _, err := sp.syncAllocatorLocked(); err != nil {
 		return nil, err
@@ -123,7 +111,29 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 		sp.opts.Log.Info("granted address space", "prefix", g.Prefix.String(), "peer", to.String())
 	}
 	sp.opts.RequestReconcile()
-	return payload.Gift{Grants: entries, Proofs: proofs}.Encode(), nil
+	return gift.Encode(), nil
+}
+
+// appendGrantsLocked appends at least one grant to the oplog. The gift has those entries, and the ones that prove how
+// this host got the space, for when its oplog is gone. For leaver, see ownershipProofs. mu is held.
+func (sp *Manager) appendGrantsLocked(ring *ringView, grants []ipam.Grant, to, leaver peer.ID) (payload.Gift, error) {
+	var drafts []oplog.Draft
+	for _, g := range grants {
+		body, err := payload.EncodeGrant(g)
+		if err != nil {
+			return payload.Gift{}, err
+		}
+		drafts = append(drafts, ipamDraft(body))
+	}
+
+	proofs := ring.ownershipProofs(prefixesOf(grants), to, leaver)
+	entries, err := sp.mesh.Append(drafts...)
+	if err != nil {
+		return payload.Gift{}, err
+	}
+	// Even a leaver records its last grant, because it lives on if it crashes before its last batch.
+	sp.freshness.lastGrant = grants[len(grants)-1]
+	return payload.Gift{Grants: entries, Proofs: proofs}, nil
 }
 
 func prefixesOf(grants []ipam.Grant) []netip.Prefix {

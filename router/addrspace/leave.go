@@ -13,7 +13,6 @@ import (
 	"weft/api"
 	"weft/ipam"
 	"weft/mesh"
-	"weft/mesh/oplog"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -264,28 +263,16 @@ func (r *Reset) grantBatch(to peer.ID) (batch, error) {
 		return batch{}, nil
 	}
 
-	var drafts []oplog.Draft
-	for _, g := range grants {
-		p, err := payload.EncodeGrant(g)
-		if err != nil {
-			return batch{}, err
-		}
-		drafts = append(drafts, ipamDraft(p))
-	}
-
 	// This host is the leaver, so the proofs also include its own votes and takeovers.
-	proofs := ring.ownershipProofs(prefixesOf(grants), to, ring.State.Self)
-	entries, err := r.mesh.Append(drafts...)
+	gift, err := r.appendGrantsLocked(ring, grants, to, ring.State.Self)
 	if err != nil {
 		return batch{}, err
 	}
 
-	// The grant is recorded, because this host lives on if it crashes before the last batch.
-	r.freshness.lastGrant = grants[len(grants)-1]
 	r.blocksToHandOver = len(remaining) - len(grants)
 	return batch{
 		grants:       grants,
-		signedGrants: payload.Gift{Grants: entries, Proofs: proofs},
+		signedGrants: gift,
 		blocksLeft:   r.blocksToHandOver,
 	}, nil
 }
