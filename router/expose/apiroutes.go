@@ -2,7 +2,6 @@ package expose
 
 import (
 	"context"
-	"net/http"
 
 	"weft/api"
 	"weft/api/routerclient"
@@ -38,11 +37,8 @@ func (e *Exposer) exposeUnlessNode(
 		return routerclient.Addresses{}, cannotResolve("--dns does not work in node mode", publishInstead)
 	}
 	if e.opts.Node && req.IsAboutHost() {
-		return routerclient.Addresses{}, &api.Error{
-			Msg:        "this host runs in node mode, so it is on the mesh already",
-			HintText:   "`weft status` shows its address",
-			HTTPStatus: http.StatusConflict,
-		}
+		return routerclient.Addresses{}, api.Conflict("`weft status` shows its address",
+			"this host runs in node mode, so it is on the mesh already")
 	}
 	return e.Expose(ctx, req)
 }

@@ -7,15 +7,15 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
-)
 
-// sharedAddressSpace is that of carrier-grade NAT and of VPNs such as Tailscale (RFC 6598).
-var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
+	"weft/internal/prefixes"
+	"weft/internal/sockfd"
+)
 
 // needsPublicSource reports whether a client of a published port must not look private to the backend.
 func (p *forwardedPort) needsPublicSource(client netip.Addr) bool {
 	a := client.Unmap()
-	private := a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() || sharedAddressSpace.Contains(a)
+	private := prefixes.IsPrivate(a) || a.IsLoopback() || a.IsLinkLocalUnicast()
 	return !private && p.sent.Load().MarkPublic
 }
 
@@ -26,7 +26,7 @@ func (p *forwardedPort) importDialer() *net.Dialer {
 
 // avoidLoopbackSource binds a socket to one of b.Sources if it is about to connect to loopback, because many servers
 // trust localhost. It judges the resolved address: a host's own name, for example, often means 127.0.1.1.
-func (b backendList) avoidLoopbackSource(_, address string, conn syscall.RawConn) error {
+func (b backendList) avoidLoopbackSource(network, address string, conn syscall.RawConn) error {
 	to, err := netip.ParseAddrPort(address)
 	server := to.Addr()
 	viaLoopback := server.IsLoopback() || server.IsUnspecified()
@@ -44,10 +44,10 @@ func (b backendList) avoidLoopbackSource(_, address string, conn syscall.RawConn
 		return errors.New("this host has no control address yet")
 	}
 
-	controlErr := conn.Control(func(fd uintptr) {
+	bind := sockfd.Control(func(fd int) error {
 		// Otherwise bind would choose the port, and could reuse none that is in TIME_WAIT.
-		_ = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1)
-		err = unix.Bind(int(fd), source)
+		_ = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1)
+		return unix.Bind(fd, source)
 	})
-	return errors.Join(controlErr, err)
+	return bind(network, address, conn)
 }

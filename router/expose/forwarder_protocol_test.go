@@ -13,7 +13,7 @@ import (
 
 const frozenPort = `"Port":{"Namespace":"publish","Listen":":8080","TargetName":"web","TargetPort":80,"UDP":false,"ProxyVersion":1}`
 
-var frozenID = forwardSpec{namespace: keyPublish, listen: ":8080", targetName: "web", targetPort: 80, proxyVersion: 1}.id()
+var frozenID = forwardSpec{Namespace: keyPublish, Listen: ":8080", TargetName: "web", TargetPort: 80, ProxyVersion: 1}
 
 // frozenMessages pass between releases, as docs/wire.md promises. Add further ones, and change none.
 var frozenMessages = map[string]message{
@@ -30,7 +30,7 @@ var frozenMessages = map[string]message{
 	},
 	`{"Op":"port","Port":{"Namespace":"import:db","Listen":"53","TargetName":"localhost:54","TargetPort":0,"UDP":true,"ProxyVersion":0}}`: {
 		Op:   opPort,
-		Port: settings{Imported: []imported{{Name: "db", Port: 53, To: "localhost:54", UDP: true}}}.forwardSpecs()[0].id(),
+		Port: settings{Imported: []imported{{Name: "db", Port: 53, To: "localhost:54", UDP: true}}}.forwardSpecs()[0],
 	},
 }
 
@@ -60,7 +60,7 @@ func TestLargestMessagesFit(t *testing.T) {
 
 	for _, m := range []message{
 		{Op: opDone, Warnings: queue.take()},
-		{Op: opPort, Port: portID{Namespace: keyPublish, TargetName: name}, Backends: backends},
+		{Op: opPort, Port: forwardSpec{Namespace: keyPublish, TargetName: name}, Backends: backends},
 	} {
 		if packet, err := json.Marshal(m); err != nil || len(packet) > maxMessage {
 			t.Errorf("a message %q has %d bytes: %v", m.Op, len(packet), err)
@@ -91,7 +91,7 @@ func FuzzParseMessage(f *testing.F) {
 			t.Fatal(err)
 		}
 		again, err := parseMessage(encoded)
-		if err != nil || again.Op != m.Op || again.Port.spec().id() != m.Port || again.Connections != m.Connections {
+		if err != nil || again.Op != m.Op || again.Port != m.Port || again.Connections != m.Connections {
 			t.Errorf("%+v has become %+v: %v", m, again, err)
 		}
 	})

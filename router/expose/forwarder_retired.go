@@ -53,7 +53,7 @@ func (c *forwarderClient) adoptPortLocked(listed listedPort, keep func(forwardSp
 	if len(listed.fds) == 0 {
 		return false
 	}
-	spec := listed.id.spec()
+	spec := listed.id
 	ns := keep(spec, listed.fds[0])
 	if ns == nil {
 		return false

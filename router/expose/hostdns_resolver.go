@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"net/netip"
 	"os/exec"
 	"slices"
@@ -133,11 +132,7 @@ func (r *resolver) checkUsable(ctx context.Context) error {
 }
 
 func cannotResolve(reason, tip string) error {
-	return &api.Error{
-		Msg:        "this host cannot resolve mesh names: " + reason,
-		HintText:   tip,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict(tip, "this host cannot resolve mesh names: %s", reason)
 }
 
 // isServer reports whether a word has the form ADDRESS[:PORT][%INTERFACE][#NAME].

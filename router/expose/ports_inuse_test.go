@@ -10,7 +10,7 @@ import (
 
 func TestBusyDNSPortMentionsResolved(t *testing.T) {
 	for listen, want := range map[string]bool{":53": true, ":5353": false} {
-		text := api.Describe(explainListen(forwardSpec{listen: listen, udp: true}, syscall.EADDRINUSE))
+		text := api.Describe(explainListen(forwardSpec{Listen: listen, UDP: true}, syscall.EADDRINUSE))
 		if strings.Contains(text, "systemd-resolved") != want {
 			t.Errorf("%s: the error is %q", listen, text)
 		}
