@@ -2,7 +2,6 @@ package dnsapi
 
 import (
 	"context"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -61,7 +60,7 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	}
 	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
 	if len(found) == 0 {
-		return nil, &api.Error{Msg: "no such name", HTTPStatus: http.StatusNotFound}
+		return nil, api.NotFound("", "no such name")
 	}
 	return strings.Join(found, "\n") + "\n", nil
 }
@@ -69,21 +68,13 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 // nameOp adds or removes names. fromBody and fromPath adapt it to the two styles of routes.
 type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
 
-func (do nameOp) call(ctx context.Context, req routerclient.NameRequest) (any, error) {
-	out, err := do(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func fromBody(do nameOp) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
 		var req routerclient.NameRequest
 		if err := q.DecodeJSON(&req); err != nil {
 			return nil, err
 		}
-		return do.call(ctx, req)
+		return do(ctx, req)
 	}
 }
 
@@ -97,6 +88,6 @@ func fromPath(do nameOp) api.Handler {
 		if req.Container == noContainer {
 			req.Container = ""
 		}
-		return do.call(ctx, req)
+		return do(ctx, req)
 	}
 }

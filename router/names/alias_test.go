@@ -9,7 +9,7 @@ import (
 )
 
 func TestAliasWarnings(t *testing.T) {
-	n := &Names{zone: newZone("weft.local.", gateway, true)}
+	n := &Names{zone: newTestZone("weft.local.", gateway, true)}
 	alias := func(from, to string) dns.Record {
 		return dns.Record{Name: from + ".weft.local.", Target: to + ".weft.local."}
 	}

@@ -27,14 +27,14 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 		t.Error("a lookup has listed the containers, which can block")
 		return nil
 	}
-	nk, err := New(Options{
+	nk, err := New(withIdleHooks(Options{
 		Log:     slog.New(slog.DiscardHandler),
 		File:    db,
 		Domain:  "weft.local",
 		Gateway: gateway,
 		DNS:     dnsOpts,
 		Clients: list,
-	})
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}

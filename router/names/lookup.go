@@ -2,8 +2,6 @@ package names
 
 import (
 	"context"
-	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -33,11 +31,8 @@ func (nk *Names) Listening() []netip.AddrPort {
 // instead of its virtual IP, and follows no CNAME record out of the mesh.
 func (nk *Names) Lookup(name string) ([]netip.Addr, error) {
 	if nk.dns == nil {
-		return nil, &api.Error{
-			Msg:        "this router was launched without DNS",
-			HTTPStatus: http.StatusConflict,
-			HintText:   "run `weft status dns` on another host, or `weft set --no-dns=false` here",
-		}
+		return nil, api.Conflict("run `weft status dns` on another host, or `weft set --no-dns=false` here",
+			"this router was launched without DNS")
 	}
 
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
@@ -56,18 +51,11 @@ func (nk *Names) Lookup(name string) ([]netip.Addr, error) {
 		}
 		for _, e := range nk.Report().Entries {
 			if e.Hidden && (e.Name == short || e.Name+"." == fqdn) {
-				return nil, &api.Error{
-					Msg:        fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
-					HintText:   "`weft hosts`",
-					HTTPStatus: http.StatusNotFound,
-				}
+				return nil, api.NotFound("`weft hosts`",
+					"%s is on host %s, which has stopped or is unreachable", name, e.Peer)
 			}
 		}
-		return nil, &api.Error{
-			Msg:        fmt.Sprintf("no container is named %s", name),
-			HintText:   "`weft status dns` lists the names",
-			HTTPStatus: http.StatusNotFound,
-		}
+		return nil, api.NotFound("`weft status dns` lists the names", "no container is named %s", name)
 	}
 	return prefixes.Addrs(addrs), nil
 }

@@ -49,12 +49,12 @@ func TestServe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	nk, err := New(Options{
+	nk, err := New(withIdleHooks(Options{
 		Log:           slog.New(slog.NewTextHandler(t.Output(), nil)),
 		File:          db,
 		Domain:        "weft.local",
 		Gateway:       gateway,
-		DNS:           &dns.Options{Upstream: []netip.AddrPort{}},
+		DNS:           &dns.Options{Upstream: []netip.AddrPort{}, ClientAt: func(netip.Addr) *dns.Client { return nil }},
 		LocalNetworks: func() ([]netip.Prefix, error) { return nil, nil },
 		NetNSID: func(path string) (string, error) {
 			if path == "gone" {
@@ -74,7 +74,7 @@ func TestServe(t *testing.T) {
 			last <- s
 			return s, errors.Join(errs[:]...)
 		},
-	})
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,6 @@ package names
 import (
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 
@@ -15,11 +14,7 @@ import (
 )
 
 // ErrNoSuchName is returned when a removal matches no record.
-var ErrNoSuchName = &api.Error{
-	Msg:        "there is no such name to remove",
-	HintText:   "`weft status dns` lists the names",
-	HTTPStatus: http.StatusNotFound,
-}
+var ErrNoSuchName = api.NotFound("`weft status dns` lists the names", "there is no such name to remove")
 
 // AliasWarnings returns the reasons why a CNAME record would not be served.
 func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
@@ -95,11 +90,8 @@ func (nk *Names) changeLocked(
 
 	// Static records are never cut, so too many would keep all others out of the oplog.
 	if free := max(0, nk.wanted.Load().staticRoom-len(nk.staticRecords)); len(newRecords) > free {
-		return &api.Error{
-			Msg:        fmt.Sprintf("this host's oplog has room for %d more records, not %d", free, len(newRecords)),
-			HintText:   "add them on another host, or remove some that `weft status dns` lists",
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("add them on another host, or remove some that `weft status dns` lists",
+			"this host's oplog has room for %d more records, not %d", free, len(newRecords))
 	}
 
 	for k := range nk.staticRecords {

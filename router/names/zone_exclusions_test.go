@@ -38,7 +38,7 @@ func TestRefusedSubnetsHaveNoNames(t *testing.T) {
 		record("both", "c2", "10.32.4.2"),
 		record("both", "c2", "10.32.8.2"),
 		record("static", "", "10.32.4.3"))
-	z := newZone("weft.local.", gateway, true)
+	z := newTestZone("weft.local.", gateway, true)
 	refused := []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")}
 	z.refusedSubnets = func(peer.ID) []netip.Prefix { return refused }
 	check := func(db, both int) {
@@ -62,7 +62,7 @@ func TestSupersededContainersHaveNoNames(t *testing.T) {
 	db := payload.NameKey{Name: "db.weft.local.", Container: "c1", Addr: netip.MustParseAddr("10.32.4.1")}
 	web := payload.NameKey{Name: "web.weft.local.", Container: "c2", Addr: netip.MustParseAddr("10.32.4.2")}
 	st := stateWith(t, db, web)
-	z := newZone("weft.local.", gateway, true)
+	z := newTestZone("weft.local.", gateway, true)
 	superseded := []string{"c1"}
 	z.superseded = func(peer.ID) []string { return superseded }
 	check := func(when string, want int) {
@@ -94,12 +94,12 @@ func TestSupersededContainersHaveNoNames(t *testing.T) {
 func TestRemovedHostRetainsSubnetsUnlessItCannotReturnUnchecked(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.32.4.0/22")
 	st := stateWith(t, payload.InUse(subnet))
-	z := newZone("weft.local.", gateway, true)
+	z := newTestZone("weft.local.", gateway, true)
 	z.isRemoved = func(mesh.Host) bool { return true }
 	for _, liveness := range []mesh.Liveness{mesh.Failed, mesh.Evicted} {
 		st = &mesh.State{Hosts: []mesh.Host{{ID: st.Hosts[0].ID, Liveness: liveness}}, Logs: st.Logs}
 		z.sync(stateIs(st), shown)
-		inUse, retained := *z.inUse.Load(), z.retainedSubnets()[st.Hosts[0].ID]
+		inUse, retained := *z.inUse.Load(), (&Names{zone: z}).Retained()[st.Hosts[0].ID]
 		if slices.Contains(inUse, subnet) != (liveness == mesh.Failed) || !slices.Equal(inUse, retained) {
 			t.Errorf("%v: %v are in use, and %v retained", liveness, inUse, retained)
 		}
@@ -110,7 +110,7 @@ func TestSubnetInsideRefusedOneTriggersReconciliation(t *testing.T) {
 	for subnet, want := range map[string]bool{"10.32.5.0/24": true, "10.32.0.0/16": true, "10.32.8.0/24": false} {
 		after := stateWith(t, payload.InUse(netip.MustParsePrefix("10.32.0.0/12")), payload.InUse(netip.MustParsePrefix(subnet)))
 		id := after.Hosts[0].ID
-		z := newZone("weft.local.", gateway, true)
+		z := newTestZone("weft.local.", gateway, true)
 		z.refusedSubnets = func(peer.ID) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")} }
 		z.sync(stateIs(&mesh.State{Hosts: after.Hosts, Logs: map[peer.ID][]oplog.Entry{id: after.Logs[id][:1]}}), shown)
 		if got := z.sync(stateIs(after), shown); got != want {

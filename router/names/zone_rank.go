@@ -45,7 +45,7 @@ func (z *zone) rankLocked(edit *dns.Edit, id peer.ID, member *mesh.Host, hidden 
 	}
 	next.state.Rank = next.byRTT
 	// A host that is reachable only from others comes last. Its rank by RTT is kept for when that ends.
-	if !member.Self && z.isSilent != nil && z.isSilent(id) {
+	if !member.Self && z.isSilent(id) {
 		next.state.Rank = silentRank
 	}
 

@@ -84,7 +84,7 @@ type anySet interface {
 // Register adds a kind. desired returns the values that this host should publish. Call Register before
 // any method of r.
 func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[T] {
-	s := &Set[T]{kind: kind, desiredValues: desired}
+	s := &Set[T]{kind: kind, desiredValues: desired, byHost: map[peer.ID]*hostValues[T]{}}
 	r.sets = append(r.sets, s)
 	return s
 }
@@ -179,9 +179,6 @@ func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 
 // readLocked applies the new entries of a host's oplog and returns its values.
 func (s *Set[T]) readLocked(id peer.ID, log []oplog.Entry) *hostValues[T] {
-	if s.byHost == nil {
-		s.byHost = map[peer.ID]*hostValues[T]{}
-	}
 	host := s.byHost[id]
 	if host == nil {
 		host = new(hostValues[T])
