@@ -2,7 +2,6 @@ package router
 
 import (
 	"context"
-	"net/http"
 
 	"weft/api"
 	"weft/api/report"
@@ -23,11 +22,8 @@ func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 	rows := h.containers.Report(named)
 	for _, name := range named {
 		if strict && len(h.containers.Report([]string{name})) == 0 {
-			return nil, &api.Error{
-				Msg:        name + " is not attached here",
-				HintText:   "`weft containers` lists the containers of all hosts",
-				HTTPStatus: http.StatusNotFound,
-			}
+			return nil, api.NotFound("`weft containers` lists the containers of all hosts",
+				"%s is not attached here", name)
 		}
 	}
 

@@ -114,10 +114,10 @@ func findPortHolder(flag, network, addr string) []doctor.Taken {
 	}
 
 	// Listen has accepted the syntax of addr. A host name leaves the address invalid.
-	_, number, _ := net.SplitHostPort(addr)
+	host, number, _ := net.SplitHostPort(addr)
 	port, _ := strconv.ParseUint(number, 10, 16)
 	ip := netip.IPv4Unspecified()
-	if host, _, _ := net.SplitHostPort(addr); host != "" {
+	if host != "" {
 		ip, _ = netip.ParseAddr(host)
 	}
 	return []doctor.Taken{{

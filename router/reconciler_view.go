@@ -30,8 +30,7 @@ func (r *reconciler) nicknameOf(id peer.ID) string {
 	if v == nil {
 		return ""
 	}
-	h, _ := v.State.Host(id)
-	return h.Record.Nickname
+	return nicknameIn(v.State, id)
 }
 
 // currentDirectory returns the current names, with the networks and members of the last reconciliation. Names change in

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/api/report"
+	"weft/internal/stringers"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/addrspace"
@@ -13,7 +14,7 @@ import (
 
 // addPeers adds three lists to a report: the targets, which are the addresses that this host was told to dial; the
 // connections, which are tunnels and unanswered targets; and the members.
-func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
+func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State) {
 	udpBlocked := r.tunnels.UDPBlockedHosts(st)
 	isTarget := map[peer.ID]bool{}
 	for _, t := range r.targets.List() {
@@ -37,7 +38,7 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 			out.Connections = append(out.Connections, report.Connection{
 				Outbound: true,
 				Endpoint: t.Addr,
-				State:    targetState(t),
+				State:    cmp.Or(t.State, mesh.TargetConnecting),
 				Error:    t.Err,
 				Retry:    t.NextTry,
 			})
@@ -50,7 +51,7 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State, names m
 			continue
 		}
 		c := r.tunnels.Connection(p, st, udpBlocked[p.ID])
-		c.Outbound, c.Nickname = isTarget[p.ID], names[p.ID]
+		c.Outbound, c.Nickname = isTarget[p.ID], nicknameIn(st, p.ID)
 		out.Connections = append(out.Connections, c)
 	}
 	slices.SortFunc(out.Connections, func(a, b report.Connection) int {
@@ -86,15 +87,11 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 	if !h.Self && h.Liveness != mesh.Alive {
 		member.TakenBy = addrspace.TakenBy(v.State, v.Ledger, h.ID)
 	}
-	for _, e := range h.Record.Endpoints {
-		member.Endpoints = append(member.Endpoints, e.String())
-	}
+	member.Endpoints = stringers.Strings(h.Record.Endpoints)
 
 	for _, p := range v.Plan.Peers {
 		if p.ID == h.ID {
-			for _, a := range p.Config.AllowedIPs {
-				member.AllowedIPs = append(member.AllowedIPs, a.String())
-			}
+			member.AllowedIPs = stringers.Strings(p.Config.AllowedIPs)
 
 			// A WireGuard session outlives its peer for a while, so the host must also be alive and answer probes.
 			session := r.tunnels.HasSession(p.ID)
@@ -103,13 +100,6 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 		}
 	}
 	return member
-}
-
-func targetState(t mesh.Target) string {
-	if t.State == "" {
-		return mesh.TargetConnecting
-	}
-	return t.State
 }
 
 func peerState(h mesh.Host) string {

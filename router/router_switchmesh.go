@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 	"errors"
-	"net/http"
 	"slices"
 
 	"weft/api"
@@ -15,11 +14,7 @@ import (
 // with the same secret. The caller should run a new router with Options.Resume set.
 var ErrRestart = errors.New("the router restarts to join another mesh")
 
-var errSwitching = &api.Error{
-	Msg:        "this host is switching to another mesh",
-	HintText:   "try again in a moment",
-	HTTPStatus: http.StatusServiceUnavailable,
-}
+var errSwitching = api.Unavailable("try again in a moment", "this host is switching to another mesh")
 
 // maySwitch reports whether a target is in another mesh with the same secret, and this host loses nothing by joining
 // that: it knows no other host, and uses no address of either range. That happens when hosts are each launched alone

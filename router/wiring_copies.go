@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"weft/docker"
-	"weft/internal/dualstack"
 	"weft/router/copies"
 )
 
@@ -24,6 +23,6 @@ func (w *wiring) isSuperseded(addr netip.Addr) bool {
 	if len(superseded) == 0 {
 		return false
 	}
-	addr, _ = dualstack.ForMesh(w.member.Secret.MeshID().Control()).IPv4(addr)
+	addr, _ = w.ipv6Range().IPv4(addr)
 	return slices.Contains(superseded, w.containers.ShortIDAt(addr))
 }
