@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -54,6 +55,17 @@ func (r *Request) DecodeJSON(into any) error {
 		return &Error{HTTPStatus: http.StatusBadRequest, Err: fmt.Errorf("parse request body: %w", err)}
 	}
 	return checkListLengths(reflect.ValueOf(into).Elem())
+}
+
+// WithBody returns a handler that decodes the request's body with [Request.DecodeJSON], and passes it to do.
+func WithBody[In, Out any](do func(context.Context, In) (Out, error)) Handler {
+	return func(ctx context.Context, r *Request) (any, error) {
+		var in In
+		if err := r.DecodeJSON(&in); err != nil {
+			return nil, err
+		}
+		return do(ctx, in)
+	}
 }
 
 // checkListLengths refuses a request with an overlong list, because handlers do work for each item or pair of items.

@@ -2,7 +2,6 @@ package router
 
 import (
 	"encoding/json"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -55,13 +54,10 @@ func checkSameMachine(stateDir string) error {
 
 	for _, file := range machineIDFiles {
 		if was, is := recorded[file], readMachineID(file); was != "" && is != "" && was != is {
-			return &api.Error{
-				Msg: "this host's identity comes from another machine (" + file + " differs), " +
-					"which a reset would remove from the mesh",
-				HintText: "to reset only this copy: " + mesh.ResetCopy + "\n" +
-					"if this machine has replaced the original: rm " + shell.Quote(path) + " && weft reset",
-				HTTPStatus: http.StatusConflict,
-			}
+			return api.Conflict("to reset only this copy: "+mesh.ResetCopy+"\n"+
+				"if this machine has replaced the original: rm "+shell.Quote(path)+" && weft reset",
+				"this host's identity comes from another machine (%s differs), which a reset would remove from the mesh",
+				file)
 		}
 	}
 	return nil

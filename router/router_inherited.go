@@ -11,7 +11,7 @@ type Inherited struct {
 
 // Inherited returns the router's inherited settings. Call it after Ready.
 func (r *Router) Inherited() Inherited {
-	f, ipam := r.mesh.State().Genesis, r.Report().IPAM
+	f, ipam := r.mesh.State().Genesis, r.space.Report()
 	return Inherited{
 		Range:         f.Range,
 		DefaultSubnet: f.Subnet,

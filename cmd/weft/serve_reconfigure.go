@@ -117,13 +117,9 @@ func (r *reconfigurer) apiRoutes(run routerRun) []api.Route {
 	post := api.Route{
 		Method: "POST",
 		Path:   "/settings",
-		Handle: func(_ context.Context, req *api.Request) (any, error) {
-			var change settings.Change
-			if err := req.DecodeJSON(&change); err != nil {
-				return nil, err
-			}
+		Handle: api.WithBody(func(_ context.Context, change settings.Change) (changeResult, error) {
 			return r.requestChange(run, change)
-		},
+		}),
 	}
 
 	// A change waits until the start has succeeded, which is later than readiness, because it would otherwise abort the

@@ -21,11 +21,8 @@ const maxGrantAttempts = 8
 // has none left, it requests space from peers and waits until ctx is done, or until waiting is known to be futile.
 func (sp *Manager) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
 	if sp.opts.Off {
-		return ipam.Allocation{}, false, &api.Error{
-			Msg:        "this router was launched without an address range and allocates nothing",
-			HintText:   "specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
-			HTTPStatus: http.StatusConflict,
-		}
+		return ipam.Allocation{}, false, api.Conflict("specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
+			"this router was launched without an address range and allocates nothing")
 	}
 	if err := sp.opts.Check(subnet); err != nil && subnet.IsValid() {
 		return ipam.Allocation{}, false, err
@@ -155,11 +152,8 @@ func hasSpace(ring *ringView, err error) bool {
 // Prime waits until addresses can be allocated.
 func (sp *Manager) Prime(ctx context.Context) error {
 	if sp.opts.Off {
-		return &api.Error{
-			Msg:        "this router was launched without an address range and allocates nothing",
-			HintText:   "specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
+			"this router was launched without an address range and allocates nothing")
 	}
 
 	sp.adjustWaiters(0, 1)

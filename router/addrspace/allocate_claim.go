@@ -125,31 +125,22 @@ func (sp *Manager) explainNotGranted(
 	case requestErr != nil && mayWait:
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case requestErr != nil && reachable:
-		return &api.Error{
-			Msg:        msg + ", and the request for it failed: " + api.Describe(requestErr),
-			HintText:   "try again, or " + tip,
-			HTTPStatus: http.StatusServiceUnavailable,
-		}
+		return api.Unavailable("try again, or "+tip,
+			"%s, and the request for it failed: %s", msg, api.Describe(requestErr))
 	case !reachable && owner.Liveness == mesh.Alive:
-		return &api.Error{
-			Msg:        msg + ", which other hosts can reach but this host cannot",
-			HintText:   "`weft status connections` shows the endpoints that were tried; or " + tip,
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("`weft status connections` shows the endpoints that were tried; or "+tip,
+			"%s, which other hosts can reach but this host cannot", msg)
 	case !reachable:
 		if ring, err := sp.currentRing(); err == nil {
 			tip += "; or " + ring.reclaimHint([]ipam.HostID{notOwned.Owner}, sp.MayBeStale())
 		}
-		return &api.Error{Msg: msg + ", which is unreachable", HintText: tip, HTTPStatus: http.StatusConflict}
+		return api.Conflict(tip, "%s, which is unreachable", msg)
 	}
 
 	// The owner has answered, but with no grant.
-	return &api.Error{
-		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
-			"or the host has just started", msg, ipam.Hold),
-		HintText:   "`weft containers` shows which container uses it; or " + tip,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict("`weft containers` shows which container uses it; or "+tip,
+		"%s, which did not release it: a container there uses it or used it within the last %v, "+
+			"or the host has just started", msg, ipam.Hold)
 }
 
 // tryClaim claims an address if this host may use it now, without waiting. It gives permanent errors an HTTP status and
@@ -188,13 +179,11 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 		}
 	case errors.As(err, &notOwned) && notOwned.Owner == ipam.HostID(sp.opts.ID):
 		// The ring assigns the address to this host, but the ledger does not let it use the address.
-		return al, false, &api.Error{
-			Msg: fmt.Sprintf("address %v belongs to this host but is not usable yet: "+
-				"its previous owner may not know of the takeover", notOwned.Addr),
-			HintText: "`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:" +
+		return al, false, api.Conflict(
+			"`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:"+
 				addr.Masked().String(),
-			HTTPStatus: http.StatusConflict,
-		}
+			"address %v belongs to this host but is not usable yet: "+
+				"its previous owner may not know of the takeover", notOwned.Addr)
 	case errors.As(err, &notOwned) && !notOwned.Owner.IsZero():
 		// The caller requests the address from its owner.
 		return al, false, err

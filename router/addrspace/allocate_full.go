@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"time"
 
@@ -57,22 +56,15 @@ func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) er
 	case !isFull:
 		return keepWaiting
 	case !heldAddr.IsValid():
-		return &api.Error{
-			Msg:        fmt.Sprintf("%v is full: every address is in use", subnet),
-			HintText:   fullHint,
-			HTTPStatus: http.StatusServiceUnavailable,
-		}
+		return api.Unavailable(fullHint, "%v is full: every address is in use", subnet)
 	case canWaitFor(heldFor):
 		return keepWaiting
 	}
 
 	left := max(heldFor+time.Second-1, time.Second).Truncate(time.Second) // rounded up
-	return &api.Error{
-		Msg: fmt.Sprintf("%v is full, and the released address %v is held for another %v",
-			subnet, heldAddr, left),
-		HintText:   fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
-		HTTPStatus: http.StatusServiceUnavailable,
-	}
+	return api.Unavailable(fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+		"%v is full, and the released address %v is held for another %v",
+		subnet, heldAddr, left)
 }
 
 // meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its

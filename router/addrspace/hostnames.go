@@ -40,22 +40,15 @@ func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return mesh.Host{}, &api.Error{
-			Msg:        fmt.Sprintf("no host %q is known", name),
-			HintText:   "`weft hosts` lists them",
-			HTTPStatus: http.StatusNotFound,
-		}
+		return mesh.Host{}, api.NotFound("`weft hosts` lists them", "no host %q is known", name)
 	}
 
 	var ids []string
 	for _, h := range found[:min(len(found), maxHostsShown)] {
 		ids = append(ids, fmt.Sprintf("%v (%v)", h.ID, h.Liveness))
 	}
-	return mesh.Host{}, &api.Error{
-		Msg:        fmt.Sprintf("%d hosts have the nickname %q", len(found), short),
-		HintText:   "specify the peer ID instead: " + strings.Join(ids, ", "),
-		HTTPStatus: http.StatusConflict,
-	}
+	return mesh.Host{}, api.Conflict("specify the peer ID instead: "+strings.Join(ids, ", "),
+		"%d hosts have the nickname %q", len(found), short)
 }
 
 // withDeadNamesake adds the whole command to the error about a shared nickname, if exactly one of its hosts

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -22,11 +21,7 @@ const (
 	methodReady = "space.ready" // checks that the host can accept a handover
 )
 
-var errResetting = &api.Error{
-	Msg:        "this host is being reset",
-	HintText:   "launch it again afterwards",
-	HTTPStatus: http.StatusConflict,
-}
+var errResetting = api.Conflict("launch it again afterwards", "this host is being reset")
 
 // confirmTimeout is how long a reset waits for this host's state to be confirmed. That takes a second if a peer is
 // reachable, and inboundWait plus pollInterval if there are no peers.
@@ -66,12 +61,10 @@ func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 	// Refuse if the space may no longer be this host's, or if more space is on its way here.
 	if !force {
 		if sp.refreshStalenessLocked() != "" {
-			return nil, &api.Error{
-				Msg: "this host's state may be stale and no other host has confirmed it: " +
-					"the address space that it would hand over may belong to another host",
-				HintText:   "make another host of the mesh reachable; or abandon the address space: weft reset --force",
-				HTTPStatus: http.StatusServiceUnavailable,
-			}
+			return nil, api.Unavailable(
+				"make another host of the mesh reachable; or abandon the address space: weft reset --force",
+				"this host's state may be stale and no other host has confirmed it: "+
+					"the address space that it would hand over may belong to another host")
 		}
 		if err := sp.handoverPromises.checkNonePending(time.Now()); err != nil {
 			return nil, err
@@ -103,12 +96,9 @@ func (sp *Manager) checkTakeoversLocked() error {
 	for _, t := range ring.pendingTakeovers() {
 		if t.To == ipam.HostID(ring.State.Self) {
 			reason, tip := explainPending(ring, sp.envLocked(ring), t)
-			return &api.Error{
-				Msg: fmt.Sprintf("this host cannot take over from %s yet: %s", hostLabel(ring.State, t.From), reason),
-				HintText: fmt.Sprintf("%s; or reset anyway, and then run `weft rmpeer %v` on another "+
-					"host: weft reset --force", tip, ring.hostArgument(ring.State.Self)),
-				HTTPStatus: http.StatusConflict,
-			}
+			return api.Conflict(fmt.Sprintf("%s; or reset anyway, and then run `weft rmpeer %v` on another "+
+				"host: weft reset --force", tip, ring.hostArgument(ring.State.Self)),
+				"this host cannot take over from %s yet: %s", hostLabel(ring.State, t.From), reason)
 		}
 	}
 
@@ -117,14 +107,11 @@ func (sp *Manager) checkTakeoversLocked() error {
 	if len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
 		env := sp.envLocked(ring)
 		absent := slices.DeleteFunc(env.Hosts, func(o ipam.HostID) bool { return env.Alive(o) || ring.removed[o] })
-		return &api.Error{
-			Msg: fmt.Sprintf("this host cannot reclaim the ranges orphaned by takeovers (%s) until all hosts "+
-				"have confirmed those takeovers", prefixList(orphaned)),
-			HintText: fmt.Sprintf("make %s reachable, or remove them (weft rmpeer) if they are dead; "+
-				"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force",
-				cmp.Or(hostLabels(ring.State, absent), "those hosts"), ring.hostArgument(ring.State.Self)),
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict(fmt.Sprintf("make %s reachable, or remove them (weft rmpeer) if they are dead; "+
+			"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force",
+			cmp.Or(hostLabels(ring.State, absent), "those hosts"), ring.hostArgument(ring.State.Self)),
+			"this host cannot reclaim the ranges orphaned by takeovers (%s) until all hosts "+
+				"have confirmed those takeovers", prefixList(orphaned))
 	}
 	return nil
 }

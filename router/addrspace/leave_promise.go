@@ -3,7 +3,6 @@ package addrspace
 import (
 	"fmt"
 	"maps"
-	"net/http"
 	"time"
 
 	"weft/api"
@@ -83,12 +82,9 @@ func (ps promises) checkNonePending(now time.Time) error {
 		return nil
 	}
 
-	return &api.Error{
-		Msg: fmt.Sprintf("host %v is being reset and is handing its address space over to this host", last),
-		HintText: fmt.Sprintf(
-			"run the same command again in %v",
-			max(ps[last].expiresAt.Sub(now), time.Second).Round(time.Second),
-		),
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict(fmt.Sprintf(
+		"run the same command again in %v",
+		max(ps[last].expiresAt.Sub(now), time.Second).Round(time.Second),
+	),
+		"host %v is being reset and is handing its address space over to this host", last)
 }

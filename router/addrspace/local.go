@@ -1,8 +1,6 @@
 package addrspace
 
 import (
-	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -63,11 +61,8 @@ func (sp *Manager) CheckAllocated(key string, obtained []ipam.Allocation, had []
 			return errUnconfirmed
 		}
 		if !slices.ContainsFunc(current, func(h ipam.Allocation) bool { return h.Addr.Addr() == g.Addr.Addr() }) {
-			return &api.Error{
-				Msg:        fmt.Sprintf("%v was detached while it was being attached", g.Addr.Addr()),
-				HintText:   "run the same command again",
-				HTTPStatus: http.StatusConflict,
-			}
+			return api.Conflict("run the same command again",
+				"%v was detached while it was being attached", g.Addr.Addr())
 		}
 	}
 	return nil

@@ -3,7 +3,6 @@ package addrspace
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -27,11 +26,8 @@ const completionTimeout = 5 * time.Second
 // dead host for deadAfter, even if it has only just restarted.
 const confirmationDelay = deadAfter + pollInterval
 
-var errNotJoined = &api.Error{
-	Msg:        "this host has not joined its mesh yet, so address ownership is unknown",
-	HintText:   "`weft prime` waits until it has; `weft status` shows what is missing",
-	HTTPStatus: http.StatusServiceUnavailable,
-}
+var errNotJoined = api.Unavailable("`weft prime` waits until it has; `weft status` shows what is missing",
+	"this host has not joined its mesh yet, so address ownership is unknown")
 
 // removal is one `weft rmpeer`.
 type removal struct {
@@ -111,17 +107,12 @@ func (sp *Manager) removeHost(
 
 	switch {
 	case host.Self:
-		return r.result, &api.Error{
-			Msg:        "a host cannot remove itself",
-			HintText:   "`weft reset` hands its address space to another host and leaves the mesh",
-			HTTPStatus: http.StatusConflict,
-		}
+		return r.result, api.Conflict("`weft reset` hands its address space to another host and leaves the mesh",
+			"a host cannot remove itself")
 	case isMember && isUp(host):
-		return r.result, &api.Error{
-			Msg:        fmt.Sprintf("%s is alive", r.label),
-			HintText:   "only if it is to leave the mesh, run `weft reset` on it: it hands its address space over",
-			HTTPStatus: http.StatusConflict,
-		}
+		return r.result, api.Conflict(
+			"only if it is to leave the mesh, run `weft reset` on it: it hands its address space over",
+			"%s is alive", r.label)
 	case alreadyTakenOver:
 		return r.reportDecided(ctx, ring)
 	case isMember && !force && downFor < deadAfter:
@@ -169,20 +160,14 @@ func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclie
 		env := r.envLocked(ring)
 		r.mu.Unlock()
 		reason, tip := explainPending(ring, env, t)
-		return r.result, &api.Error{
-			Msg: fmt.Sprintf("%s cannot take over from %s yet: %s",
-				hostLabel(ring.State, t.To), r.label, reason),
-			HintText:   tip,
-			HTTPStatus: http.StatusConflict,
-		}
+		return r.result, api.Conflict(tip,
+			"%s cannot take over from %s yet: %s",
+			hostLabel(ring.State, t.To), r.label, reason)
 	}
 
 	// Another host has completed the takeover, so this host did not get the space.
-	return r.result, &api.Error{
-		Msg:        fmt.Sprintf("%s took over from %s already", hostLabel(ring.State, t.To), r.label),
-		HintText:   "`weft status ipam` shows who owns what",
-		HTTPStatus: http.StatusConflict,
-	}
+	return r.result, api.Conflict("`weft status ipam` shows who owns what",
+		"%s took over from %s already", hostLabel(ring.State, t.To), r.label)
 }
 
 // awaitTakeover waits until this host has completed the takeover. It fails on a timeout, or if another host becomes the
@@ -207,12 +192,9 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 				if r.deadHost.Liveness == mesh.Evicted {
 					return r.reportDecided(ctx, ring)
 				}
-				return r.result, &api.Error{
-					Msg: fmt.Sprintf("%s took over from %s at the same time",
-						hostLabel(ring.State, t.To), r.label),
-					HintText:   "nothing is left to do: `weft status ipam`",
-					HTTPStatus: http.StatusConflict,
-				}
+				return r.result, api.Conflict("nothing is left to do: `weft status ipam`",
+					"%s took over from %s at the same time",
+					hostLabel(ring.State, t.To), r.label)
 			}
 			if !ring.Ledger.Pending(t) {
 				r.result.IPs = addressesTaken(ring, t)
@@ -286,12 +268,9 @@ func (r *removal) awaitCompletion(
 // absence, or this router's uptime if it has never seen the host.
 func tooSoonError(label, argument string, downFor time.Duration, wasSeen bool) error {
 	remaining := max(deadAfter-downFor, time.Second).Round(time.Second)
-	e := &api.Error{
-		Msg: fmt.Sprintf("%s was seen %v ago, and is considered dead only after %v",
-			label, downFor.Round(time.Second), deadAfter),
-		HintText:   fmt.Sprintf("try again in %v: weft rmpeer %s", remaining, argument),
-		HTTPStatus: http.StatusConflict,
-	}
+	e := api.Conflict(fmt.Sprintf("try again in %v: weft rmpeer %s", remaining, argument),
+		"%s was seen %v ago, and is considered dead only after %v",
+		label, downFor.Round(time.Second), deadAfter)
 	if !wasSeen {
 		e.Msg = fmt.Sprintf("%s is not known to have been unreachable for %v: this router has only run for %v",
 			label, deadAfter, downFor.Round(time.Second))
@@ -343,11 +322,7 @@ func (r *removal) explainFailure(ring *ringView) error {
 	// The takeover is decided, so it is waiting for its completion.
 	if t, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !slices.Contains(r.priorTakeovers, t) {
 		reason, tip := explainPending(ring, env, t)
-		return &api.Error{
-			Msg:        fmt.Sprintf("the takeover from %s is decided but not complete yet: %s", r.label, reason),
-			HintText:   tip,
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict(tip, "the takeover from %s is decided but not complete yet: %s", r.label, reason)
 	}
 
 	// It is undecided: either too few voters are reachable, or too few of them consider the host dead.
@@ -356,24 +331,18 @@ func (r *removal) explainFailure(ring *ringView) error {
 
 	quorum := len(voters)/2 + 1
 	if len(voters)-len(missing) >= quorum {
-		return &api.Error{
-			Msg: fmt.Sprintf("%d of the %d voters must consider %s dead; enough are reachable, "+
+		return api.Conflict("try again in a minute: weft rmpeer "+ring.hostArgument(r.deadHost.ID),
+			"%d of the %d voters must consider %s dead; enough are reachable, "+
 				"but not all of them have missed it for %v yet: their routers may have restarted recently",
-				quorum, len(voters), r.label, deadAfter),
-			HintText:   "try again in a minute: weft rmpeer " + ring.hostArgument(r.deadHost.ID),
-			HTTPStatus: http.StatusConflict,
-		}
+			quorum, len(voters), r.label, deadAfter)
 	}
 
-	return &api.Error{
-		Msg: fmt.Sprintf("no majority of the voters has confirmed that %s is dead: %d of %d are needed, "+
+	return api.Conflict(fmt.Sprintf("bring more of them back; or, if you are certain that %s will never return "+
+		"(if it still runs, its addresses are allocated twice): weft rmpeer --force %s",
+		r.label, ring.hostArgument(r.deadHost.ID)),
+		"no majority of the voters has confirmed that %s is dead: %d of %d are needed, "+
 			"and %d are reachable (unreachable: %s)",
-			r.label, quorum, len(voters), len(voters)-len(missing), hostLabels(ring.State, missing)),
-		HintText: fmt.Sprintf("bring more of them back; or, if you are certain that %s will never return "+
-			"(if it still runs, its addresses are allocated twice): weft rmpeer --force %s",
-			r.label, ring.hostArgument(r.deadHost.ID)),
-		HTTPStatus: http.StatusConflict,
-	}
+		r.label, quorum, len(voters), len(voters)-len(missing), hostLabels(ring.State, missing))
 }
 
 // explainPending returns what a decided but incomplete takeover is waiting for, and a hint.

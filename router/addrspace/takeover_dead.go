@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -121,12 +120,10 @@ func (sp *Manager) RemoveDead(
 		// The votes take room in the oplog of every voter.
 		ring := sp.cachedRing.Load()
 		if fit := ring.removalsThatFit(maxLogToRemove); len(dead) > fit {
-			return result, &api.Error{
-				Msg: fmt.Sprintf("%d hosts are dead, but the oplog only has room to remove %d by majority",
-					len(dead), fit),
-				HintText:   "if none of them still runs: weft rmpeer --dead --force --older-than " + olderThan.String(),
-				HTTPStatus: http.StatusConflict,
-			}
+			return result, api.Conflict(
+				"if none of them still runs: weft rmpeer --dead --force --older-than "+olderThan.String(),
+				"%d hosts are dead, but the oplog only has room to remove %d by majority",
+				len(dead), fit)
 		}
 		// The dead hosts' address blocks take room in this host's oplog.
 		if err := sp.ensureCapacityForDead(ctx, ring); err != nil {
@@ -214,11 +211,8 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 
 	// A forced takeover needs no votes, but still takes room in the oplog.
 	if force && ring.removalsThatFit(maxLogToRemove) == 0 {
-		return nil, &api.Error{
-			Msg:        "the oplog has no room for further removals until it is compacted",
-			HintText:   fmt.Sprintf("run the same command again in %v", compactInterval),
-			HTTPStatus: http.StatusConflict,
-		}
+		return nil, api.Conflict(fmt.Sprintf("run the same command again in %v", compactInterval),
+			"the oplog has no room for further removals until it is compacted")
 	}
 
 	r := sp.newRemoval(ring, h, force)

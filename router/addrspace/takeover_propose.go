@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -85,12 +84,9 @@ func (r *removal) withdrawProposal() {
 
 // notProposedError returns the error for a takeover that no voter proposed. refusals holds their replies.
 func notProposedError(argument, label string, refusals []string) error {
-	e := &api.Error{
-		Msg:        fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", label),
-		HTTPStatus: http.StatusConflict,
-		HintText: "make a voter reachable; only if all are gone for good, decide alone, at the risk that the " +
-			"addresses of a host that still runs are allocated twice: weft rmpeer --force " + argument,
-	}
+	e := api.Conflict("make a voter reachable; only if all are gone for good, decide alone, at the risk that the "+
+		"addresses of a host that still runs are allocated twice: weft rmpeer --force "+argument,
+		"cannot propose the removal of %s: no voter is reachable", label)
 	if len(refusals) > 0 {
 		e.Msg = fmt.Sprintf("cannot propose the removal of %s: %s", label, strings.Join(refusals, "; "))
 		e.HintText = "try again in a minute: weft rmpeer " + argument

@@ -3,7 +3,6 @@ package addrspace
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -174,19 +173,13 @@ func (b *takeoverBudget) checkTakeover(dead ipam.HostID) error {
 
 	owns := fmt.Sprintf("%s owns %d separate ranges", hostLabel(b.view.State, dead), b.blocksOf(dead))
 	if b.owedBlocks > 0 {
-		return &api.Error{
-			Msg: fmt.Sprintf("%s, but this host's oplog has no room beside the %d of its other takeovers",
-				owns, b.owedBlocks),
-			HintText:   "remove the remaining hosts from " + hostWithRoom + "; all takeovers then complete",
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("remove the remaining hosts from "+hostWithRoom+"; all takeovers then complete",
+			"%s, but this host's oplog has no room beside the %d of its other takeovers",
+			owns, b.owedBlocks)
 	}
-	return &api.Error{
-		Msg: fmt.Sprintf("%s, but this host's oplog only has room for %d", owns, max(b.freeEntries, 0)),
-		HintText: "remove it from a host with fewer workloads, or start it and run `weft reset` there; " +
-			"until then, removing another host needs --force: " + seeBlockLimit,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict("remove it from a host with fewer workloads, or start it and run `weft reset` there; "+
+		"until then, removing another host needs --force: "+seeBlockLimit,
+		"%s, but this host's oplog only has room for %d", owns, max(b.freeEntries, 0))
 }
 
 // roomNotice names the dead hosts that no reachable voter has room to take over, if they are ephemeral or

@@ -2,7 +2,6 @@ package addrspace
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 
 	"weft/api"
@@ -29,11 +28,7 @@ func (v *ringView) checkInstancesLeft() error {
 	if v.Ledger.Instance() <= ipam.MaxInstance {
 		return nil
 	}
-	return &api.Error{
-		Msg:        "the voters have reached their limit of decisions",
-		HintText:   newMesh,
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict(newMesh, "the voters have reached their limit of decisions")
 }
 
 // proofEntries returns the number of votes that prove the base. Every host that compacts its oplog keeps them all.

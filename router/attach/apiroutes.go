@@ -10,8 +10,8 @@ import (
 // Routes returns the API routes that attach and detach containers, and reserve addresses.
 func (cs *Manager) Routes() []api.Route {
 	return []api.Route{
-		{Method: "POST", Path: "/attach", Handle: cs.postAttach},
-		{Method: "POST", Path: "/detach", Handle: cs.postDetach},
+		{Method: "POST", Path: "/attach", Handle: api.WithBody(cs.Attach)},
+		{Method: "POST", Path: "/detach", Handle: api.WithBody(cs.postDetach)},
 		{Method: "GET", Path: "/ip/{id}", ReadOnly: true, Handle: cs.GetIP},
 		{Method: "GET", Path: "/ip/{id}/{ip}/{plen}", ReadOnly: true, Handle: cs.GetIP},
 		{Method: "POST", Path: "/ip/{id}", Handle: cs.AllocateIP},
@@ -23,20 +23,7 @@ func (cs *Manager) Routes() []api.Route {
 	}
 }
 
-func (cs *Manager) postAttach(ctx context.Context, q *api.Request) (any, error) {
-	var req routerclient.AttachRequest
-	if err := q.DecodeJSON(&req); err != nil {
-		return nil, err
-	}
-	return cs.Attach(ctx, req)
-}
-
-func (cs *Manager) postDetach(ctx context.Context, q *api.Request) (any, error) {
-	var req routerclient.DetachRequest
-	if err := q.DecodeJSON(&req); err != nil {
-		return nil, err
-	}
-
+func (cs *Manager) postDetach(ctx context.Context, req routerclient.DetachRequest) (any, error) {
 	out, err := cs.Detach(ctx, req.Container, req.Addrs)
 	if err != nil {
 		return nil, err

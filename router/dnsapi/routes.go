@@ -30,8 +30,8 @@ func (h Handler) Routes() []api.Route {
 		{Method: "GET", Path: path, ReadOnly: true, Handle: h.getName},
 		{Method: "PUT", Path: path, Handle: fromPath(h.addName)},
 		{Method: "DELETE", Path: path, Handle: fromPath(h.removeName)},
-		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.addName)},
-		{Method: "POST", Path: "/dns/remove", Handle: fromBody(h.removeName)},
+		{Method: "POST", Path: "/dns/add", Handle: api.WithBody(h.addName)},
+		{Method: "POST", Path: "/dns/remove", Handle: api.WithBody(h.removeName)},
 	}
 }
 
@@ -65,18 +65,8 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	return strings.Join(found, "\n") + "\n", nil
 }
 
-// nameOp adds or removes names. fromBody and fromPath adapt it to the two styles of routes.
+// nameOp adds or removes names. fromPath adapts it to Weave Net's style of routes.
 type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
-
-func fromBody(do nameOp) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req routerclient.NameRequest
-		if err := q.DecodeJSON(&req); err != nil {
-			return nil, err
-		}
-		return do(ctx, req)
-	}
-}
 
 func fromPath(do nameOp) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {

@@ -10,21 +10,8 @@ import (
 // Routes returns the API routes of `weft expose` and `weft hide`.
 func (e *Exposer) Routes() []api.Route {
 	return []api.Route{
-		{Method: "POST", Path: "/expose", Handle: changeHandler(e.exposeUnlessNode)},
-		{Method: "POST", Path: "/hide", Handle: changeHandler(e.Hide)},
-	}
-}
-
-// changeHandler returns the API handler that decodes a request and passes it to change.
-func changeHandler(
-	change func(context.Context, routerclient.ExposeRequest) (routerclient.Addresses, error),
-) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req routerclient.ExposeRequest
-		if err := q.DecodeJSON(&req); err != nil {
-			return nil, err
-		}
-		return change(ctx, req)
+		{Method: "POST", Path: "/expose", Handle: api.WithBody(e.exposeUnlessNode)},
+		{Method: "POST", Path: "/hide", Handle: api.WithBody(e.Hide)},
 	}
 }
 

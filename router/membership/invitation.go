@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -113,10 +112,7 @@ func refreshToken(ctx context.Context, opts Options, token secret.Token) (string
 }
 
 func otherMeshError(here, given secret.MeshID) error {
-	return &api.Error{
-		Msg: fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
-		HintText: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +
-			"on a copy of another host's disk, run `weft reset --force --no-start` instead",
-		HTTPStatus: http.StatusConflict,
-	}
+	return api.Conflict("launch without the secret to stay, or `weft reset` first to move to the other mesh; "+
+		"on a copy of another host's disk, run `weft reset --force --no-start` instead",
+		"this host belongs to mesh %v, but the given secret is for mesh %v", here, given)
 }

@@ -65,19 +65,14 @@ type Membership struct {
 }
 
 // ErrNothingToResume is returned by Resolve for Options.Resume on a host that has neither a mesh nor peers to join.
-var ErrNothingToResume error = &api.Error{
-	Msg:        "there is no mesh to resume: this host has not created or joined one",
-	HTTPStatus: http.StatusConflict,
-	HintText:   "launch once without --resume: `weft launch` creates a mesh, `weft launch --token-file -` joins one",
-}
+var ErrNothingToResume error = api.Conflict(
+	"launch once without --resume: `weft launch` creates a mesh, `weft launch --token-file -` joins one",
+	"there is no mesh to resume: this host has not created or joined one")
 
 // errLostToken refuses a launch that would create a second mesh, and allocate the addresses of the first again.
-var errLostToken = &api.Error{
-	Msg:        "this host belongs to a mesh with other hosts, but its token file is gone",
-	HTTPStatus: http.StatusConflict,
-	HintText: "rejoin with the `weft token` of another host: weft launch --resume --token-file -; " +
-		"if no other host remains, start afresh: weft reset",
-}
+var errLostToken = api.Conflict("rejoin with the `weft token` of another host: weft launch --resume --token-file -; "+
+	"if no other host remains, start afresh: weft reset",
+	"this host belongs to a mesh with other hosts, but its token file is gone")
 
 // Resolve decides what `weft launch` does, from its flags and from what earlier launches have stored: a member resumes,
 // a host that has addresses to dial joins their mesh, and any other creates one. It refuses a launch that would
@@ -180,11 +175,8 @@ func (m *Membership) chooseAction(opts Options, stored savedState, given secret.
 	case len(m.Targets) > 0:
 		return m.join(stored.secret, given)
 	case opts.Token != "":
-		return &api.Error{
-			Msg:        "the token contains no host to join",
-			HintText:   "repeat this launch with a member's address as a further argument",
-			HTTPStatus: http.StatusBadRequest,
-		}
+		return api.BadRequest("repeat this launch with a member's address as a further argument",
+			"the token contains no host to join")
 	case status.isLost(), status == joiningNoHost:
 		return lostStateError(opts.StateDir, stored.secret.MeshID(), m.RecoveryErr)
 	case stored.lostToken:
@@ -202,12 +194,9 @@ func (m *Membership) resume(opts Options, stored, given secret.Secret) error {
 
 	m.Secret = stored
 	if opts.RangeSet && opts.Range.IsValid() && opts.Range != m.Genesis.Range {
-		return &api.Error{
-			Msg: fmt.Sprintf("--ipalloc-range %v differs from the range of this mesh, %v",
-				opts.Range, m.Genesis.Range),
-			HintText:   "launch without --ipalloc-range; a mesh keeps the range that it was created with",
-			HTTPStatus: http.StatusConflict,
-		}
+		return api.Conflict("launch without --ipalloc-range; a mesh keeps the range that it was created with",
+			"--ipalloc-range %v differs from the range of this mesh, %v",
+			opts.Range, m.Genesis.Range)
 	}
 	return nil
 }
@@ -220,12 +209,9 @@ func (m *Membership) join(stored, given secret.Secret) error {
 	case !stored.IsZero():
 		m.Secret = stored
 	default:
-		return &api.Error{
-			Msg:        "joining a mesh requires its secret",
-			HTTPStatus: http.StatusBadRequest,
-			HintText: "add `--token-file -` to this launch, and give it the `weft token` of a member; " +
-				"or add the --password that the mesh was created with",
-		}
+		return api.BadRequest("add `--token-file -` to this launch, and give it the `weft token` of a member; "+
+			"or add the --password that the mesh was created with",
+			"joining a mesh requires its secret")
 	}
 	return nil
 }

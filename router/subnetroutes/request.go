@@ -44,12 +44,7 @@ type edit func(
 
 // editHandler returns the API handler that stores an edit, reconciles, and reports whether the firewall enforces it.
 func (f *Feature) editHandler(change edit) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req routerclient.RoutesRequest
-		if err := q.DecodeJSON(&req); err != nil {
-			return nil, err
-		}
-
+	return api.WithBody(func(ctx context.Context, req routerclient.RoutesRequest) (any, error) {
 		before := *f.ownRoutes.Load()
 		out, err := f.applyEdit(req, change)
 		if err != nil {
@@ -63,7 +58,7 @@ func (f *Feature) editHandler(change edit) api.Handler {
 			return nil, err
 		}
 		return out, nil
-	}
+	})
 }
 
 // checkEnforced returns an error if the kernel has refused the rules for a change of some routes. It then withdraws

@@ -13,7 +13,7 @@ import (
 func (r *Registry) Routes() []api.Route {
 	return []api.Route{
 		{Method: "GET", Path: "/clients", ReadOnly: true, Handle: r.getClients},
-		{Method: "POST", Path: "/clients", Handle: r.postClient},
+		{Method: "POST", Path: "/clients", Handle: api.WithBody(r.postClient)},
 		{Method: "DELETE", Path: "/clients/{name}", Handle: r.deleteClient},
 	}
 }
@@ -26,11 +26,7 @@ func (r *Registry) getClients(_ context.Context, q *api.Request) (any, error) {
 	return report.RenderClients(all, time.Now()), nil
 }
 
-func (r *Registry) postClient(ctx context.Context, q *api.Request) (any, error) {
-	var req routerclient.ClientRequest
-	if err := q.DecodeJSON(&req); err != nil {
-		return nil, err
-	}
+func (r *Registry) postClient(ctx context.Context, req routerclient.ClientRequest) (any, error) {
 	added, err := r.Add(ctx, req)
 	if err != nil {
 		return nil, err

@@ -31,7 +31,7 @@ type Service struct {
 func (s Service) Routes() []api.Route {
 	return []api.Route{
 		{Method: "GET", Path: "/token", Handle: s.getToken},
-		{Method: "POST", Path: "/token", Handle: s.postToken},
+		{Method: "POST", Path: "/token", Handle: api.WithBody(s.postToken)},
 		{Method: "POST", Path: "/token/rotate", Handle: s.postRotate},
 		{Method: "POST", Path: "/peer/{id}/evict", Handle: s.postEvict},
 		{Method: "DELETE", Path: "/peer/{id}/evict", Handle: s.deleteEvict},
@@ -45,12 +45,7 @@ func (s Service) getToken(context.Context, *api.Request) (any, error) {
 const maxInvitation = 366 * 24 * time.Hour
 
 // postToken creates an invitation: a token that expires, and admits a limited number of hosts.
-func (s Service) postToken(_ context.Context, q *api.Request) (any, error) {
-	var in routerclient.Invitation
-	if err := q.DecodeJSON(&in); err != nil {
-		return nil, err
-	}
-
+func (s Service) postToken(_ context.Context, in routerclient.Invitation) (any, error) {
 	lifetime, err := time.ParseDuration(in.Expires)
 	switch {
 	case err != nil || lifetime <= 0 || lifetime > maxInvitation:
@@ -75,8 +70,4 @@ func (s Service) postToken(_ context.Context, q *api.Request) (any, error) {
 	return routerclient.Invitation{Token: token.Encode(), Expires: expires, Uses: in.Uses}, nil
 }
 
-var errNoMesh = &api.Error{
-	Msg:        "this host has not joined its mesh yet",
-	HTTPStatus: http.StatusServiceUnavailable,
-	HintText:   "`weft status` shows what it is waiting for",
-}
+var errNoMesh = api.Unavailable("`weft status` shows what it is waiting for", "this host has not joined its mesh yet")

@@ -42,11 +42,8 @@ func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 	if host.Self {
-		return nil, &api.Error{
-			Msg:        "a host cannot evict itself",
-			HTTPStatus: http.StatusConflict,
-			HintText:   "run `weft reset` to leave the mesh, or evict this host from another one",
-		}
+		return nil, api.Conflict("run `weft reset` to leave the mesh, or evict this host from another one",
+			"a host cannot evict itself")
 	}
 
 	// If a host that is still trusted has evicted it already, the eviction is final, and needs no further secret.
@@ -152,11 +149,8 @@ func (s Service) replaceSecret(ctx context.Context, evict ...peer.ID) error {
 		}
 	}
 	if len(outdated) > 0 {
-		return &api.Error{
-			Msg:        "rotating the secret requires this release of weft on all running hosts",
-			HTTPStatus: http.StatusConflict,
-			HintText:   "upgrade first: " + strings.Join(outdated, ", "),
-		}
+		return api.Conflict("upgrade first: "+strings.Join(outdated, ", "),
+			"rotating the secret requires this release of weft on all running hosts")
 	}
 
 	if err := s.Mesh.ReplaceSecret(ctx, evict...); err != nil {
