@@ -29,13 +29,13 @@ func (r *reconciler) pauseAfter(ctx context.Context, took time.Duration) {
 		return
 	}
 	_ = wait.Sleep(ctx, min(pauseFactor*took, maxPause))
-	r.pauseUnlessUrgent(ctx, overload.Reconcile.For(len(v.Plan.Peers)))
+	r.pauseUnless(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.mayRemoveAccess)
 }
 
-// pauseUnlessUrgent waits for d, or until a change may remove access.
-func (r *reconciler) pauseUnlessUrgent(ctx context.Context, d time.Duration) {
+// pauseUnless waits for d, or until a trigger arrives and isUrgent reports true.
+func (r *reconciler) pauseUnless(ctx context.Context, d time.Duration, isUrgent func() bool) {
 	// Pause consumes the triggers that arrive while it waits, so one is put back.
-	if overload.Pause(ctx, d, r.triggered, r.mayRemoveAccess) {
+	if overload.Pause(ctx, d, r.triggered, isUrgent) {
 		r.trigger()
 	}
 }

@@ -84,7 +84,15 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 		return nil, errRingLogFull
 	}
 
+	sp.askedAt.Store(new(time.Now()))
 	return sp.writeGrantsLocked(ring, to, ring.Ledger.Supply(ipam.HostID(to), sp.alloc, subnet))
+}
+
+// WasJustAsked reports whether another host has asked for space within the last second, other than for a reserve. A
+// container is then about to use that space, and this host rejects its traffic until a reconciliation.
+func (sp *Manager) WasJustAsked() bool {
+	asked := sp.askedAt.Load()
+	return asked != nil && time.Since(*asked) < time.Second
 }
 
 // writeGrantsLocked writes grants to the oplog, and returns the reply that carries them. mu is held.
