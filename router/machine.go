@@ -56,8 +56,8 @@ func checkSameMachine(stateDir string) error {
 		if was, is := recorded[file], readMachineID(file); was != "" && is != "" && was != is {
 			return api.Conflict("to reset only this copy: "+mesh.ResetCopy+"\n"+
 				"if this machine has replaced the original: rm "+shell.Quote(path)+" && weft reset",
-				"this host's identity comes from another machine (%s differs), which a reset would remove from the mesh",
-				file)
+				"this host's identity comes from another machine (%s differs), "+
+					"which a reset would remove from the mesh", file)
 		}
 	}
 	return nil

@@ -187,10 +187,11 @@ func TestRecoveryKeepsBothSidesOfAFork(t *testing.T) {
 func TestRepeatedRecoveryPausesForLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own, s := opened(t)
-		for i, pauses := range []time.Duration{0, 0, 0, 1, 2, 4, 8, 16, 32, 32} {
+		for i, pauses := range []int{0, 0, 0, 1, 2, 4, 8, 16, 32, 32} {
 			own.Receive(s.entry(t, own.Epoch(), 100, Draft{KindIPAM, []byte("clone")}), peer.ID{1}, nil)
-			if wait, again := own.Pause(time.Now()); wait != pauses*RecoveryPause || again != (pauses > 0) {
-				t.Fatalf("recovery %d waits %v, %t; want %v", i+1, wait, again, pauses*RecoveryPause)
+			want := time.Duration(pauses) * RecoveryPause
+			if wait, again := own.Pause(time.Now()); wait != want || again != (pauses > 0) {
+				t.Fatalf("recovery %d waits %v, %t; want %v", i+1, wait, again, want)
 			}
 			clear(own.recovered[own.Epoch()].afterGap) // as if the gap had been filled
 			reopen(t, own, s, nil)

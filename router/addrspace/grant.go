@@ -89,7 +89,7 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 }
 
 // WasJustAsked reports whether another host has asked for space within the last second, other than for a reserve. A
-// container is then about to use that space, and this host rejects its traffic until a reconciliation.
+// container may be about to use that space, and this host rejects its traffic until a reconciliation.
 func (sp *Manager) WasJustAsked() bool {
 	asked := sp.askedAt.Load()
 	return asked != nil && time.Since(*asked) < time.Second

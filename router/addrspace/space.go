@@ -61,7 +61,7 @@ type Manager struct {
 	cachedRing       atomic.Pointer[ringView]
 	checkpointPolicy checkpointPolicy
 
-	checkpointInstance atomic.Uint32             // the instance of the last checkpoint that adoptCheckpoint has seen, or 0
+	checkpointInstance atomic.Uint32             // of the last checkpoint that adoptCheckpoint has seen, or 0
 	askedAt            atomic.Pointer[time.Time] // see WasJustAsked
 
 	// appendMu serializes writing IPAM facts, because each depends on the previous ones. It is locked before mu,

@@ -75,8 +75,10 @@ func TestForwarderKeepsDNSSockets(t *testing.T) {
 			failing := h.startRouter()
 			failing.keepOnly(nil)
 			failing.leave()
-			if !h.inherits() || !h.inherits() || h.isPort53Free() {
-				t.Fatal("the forwarder has not kept the sockets")
+			for router := range 2 {
+				if !h.inherits() || h.isPort53Free() {
+					t.Fatalf("the forwarder has not kept the sockets for router %d", router+1)
+				}
 			}
 
 			release(h)
