@@ -103,15 +103,18 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		case slices.ContainsFunc(dead, func(d routerclient.DeadPeer) bool { return d.Peer == node.id }):
 			a.takeOver(ctx, status, node)
 		case hasLeft(status, node.id):
-			if _, ok := patch[node.name]; !ok {
-				patch[node.name] = roster[node.name]
+			// A node may lose several identities in one round.
+			ids, isPatched := patch[node.name]
+			if !isPatched {
+				ids = roster[node.name]
 			}
-			patch[node.name] = without(patch[node.name], []string{node.id})
-			if len(patch[node.name]) == 0 {
+			ids = without(ids, []string{node.id})
+			if len(ids) == 0 {
 				// A nil entry deletes the node from the roster, whereas an empty one would mean that it waits for a
 				// mesh.
-				patch[node.name] = nil
+				ids = nil
 			}
+			patch[node.name] = ids
 		}
 	}
 
