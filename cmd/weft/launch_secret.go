@@ -99,9 +99,11 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 	switch source.flag {
 	case "password":
 		text := source.value
-		if source.value == "-" {
+		if text == "-" {
+			// Without peers, this host may create the mesh, so no other host would reject a typo.
+			askTwice := len(peers.Targets) == 0
 			var err error
-			if text, err = a.promptSecret(ctx, "Mesh password: ", len(peers.Targets) == 0); err != nil {
+			if text, err = a.promptSecret(ctx, "Mesh password: ", askTwice); err != nil {
 				return err
 			}
 		}
