@@ -112,8 +112,9 @@ func (s *tcpServer) serveConn(ctx context.Context, handler answerer, conn net.Co
 		}
 
 		// The result is an error reply, a function that computes the reply, or neither. A nil reply only ends the turn.
-		computeReply, reply := handler.handlePacket(packet, src, false)
-		w.writeAndEndTurn(reply)
+		const overUDP = false
+		computeReply, errorReply := handler.handlePacket(packet, src, overUDP)
+		w.writeAndEndTurn(errorReply)
 		if computeReply == nil {
 			continue
 		}
