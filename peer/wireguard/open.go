@@ -151,20 +151,18 @@ func findExisting(ctx context.Context, opts Options) (Datapath, error) {
 
 		// The state is still inconsistent. After the timeout, report which half of the device is missing.
 		if err := sleepBetweenPolls(ctx); err != nil {
-			switch {
-			case kind != "":
+			if kind != "" {
 				return "", hint.Wrap(
 					fmt.Errorf("%s answers, but its interface is not in this network namespace",
 						socketPath(opts.Interface)),
 					"give each router its own network namespace and /run, or stop that device's process",
 				)
-			default:
-				return "", hint.Wrap(
-					fmt.Errorf("device process %d is running but does not respond on %s",
-						proc.pid, socketPath(opts.Interface)),
-					"stop it and launch again: kill -9 "+strconv.Itoa(proc.pid),
-				)
 			}
+			return "", hint.Wrap(
+				fmt.Errorf("device process %d is running but does not respond on %s",
+					proc.pid, socketPath(opts.Interface)),
+				"stop it and launch again: kill -9 "+strconv.Itoa(proc.pid),
+			)
 		}
 	}
 }
