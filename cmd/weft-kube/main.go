@@ -96,8 +96,8 @@ func run(ctx context.Context) error {
 	opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
 	opts.Reporter = kube.NewReporter(opts.Node, opts.Cluster, opts.Log)
 
-	// The socket must exist before the router does. Without it, the CNI plugin would start pods without waiting for
-	// their network policies.
+	// The CNI plugin asks the enforcer to admit each pod, over a Unix socket. That must exist before the router does,
+	// or the plugin would start pods without waiting for their network policies.
 	enforcer := kube.NewEnforcer(opts)
 	if err := serveSocket(ctx, opts, enforcer); err != nil {
 		return err

@@ -22,7 +22,8 @@ const launchFD = 3
 // abortTimeout is how long a router may take to exit after its launch was interrupted.
 const abortTimeout = 15 * time.Second
 
-// startInBackground starts the router in a new process and session, and returns its launch message once it is ready.
+// startInBackground starts the router in a new process and session. Once the router is ready, it returns the greeting:
+// the lines that the launch prints.
 func (a *app) startInBackground(ctx context.Context, config settings.Config) (greeting []string, err error) {
 	log, err := openLog(config.Options.RunDir)
 	if err != nil {
@@ -74,7 +75,7 @@ func (a *app) startInBackground(ctx context.Context, config settings.Config) (gr
 
 	// The router has failed. Wait for it, so that it has cleaned up when this command returns.
 	exitErr := child.Wait()
-	// Any other error is the router's own report of why it failed.
+	// errRouterExited means that it has exited without a report. Any other error is its own report of why it failed.
 	if !errors.Is(err, errRouterExited) {
 		return nil, err
 	}

@@ -94,7 +94,8 @@ func (a *app) chooseSecret(f settings.SecretFlags, tokenPeer bool) (secretSource
 	return secretSource{}, fmt.Errorf("%s were both given, but a mesh has one secret", strings.Join(names, " and "))
 }
 
-// readSecret reads the secret from the chosen source and stores it in opts. It adds a token's endpoints to peers.
+// readSecret reads the mesh secret, which is a password or a join token, from the source that chooseSecret has
+// selected, and stores it in opts. It adds a token's endpoints to peers. The source is empty if no flag gives a secret.
 func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerArgs, opts *router.Options) error {
 	switch source.flag {
 	case "password":
@@ -107,6 +108,8 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 				return err
 			}
 		}
+		// usePassword takes the text to normalize, and the password as release 0.1.0 read it, which the router tries if
+		// the mesh rejects the normalized one.
 		if err := a.usePassword(text, text, opts); err != nil {
 			return err
 		}
@@ -141,7 +144,7 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		return a.useToken(text, peers, opts)
 	}
 
-	// A flag that supplies a token has returned above, so a source here is a password.
+	// Both token flags have returned above. What remains is a password, which is checked here, or no source.
 	if source.flag != "" && opts.Password == "" {
 		return fail("put the password at the start of the file, without quotes", "the password is empty")
 	}

@@ -59,6 +59,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 			// There is at most one argument. Without one, the empty name selects the overview.
 			err := a.printListing(cmd.Context(), routerclient.Status(strings.Join(args, "")))
 			if errors.Is(err, api.ErrNotRunning) {
+				// The connections of published and imported ports can outlive the router.
 				a.warnOfForwarders()
 			}
 			return err
@@ -66,6 +67,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 	}
 
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
+	// WEFT_WEB is ignored if the command line names a table.
 	settings.YieldVariable(cmd.Flag("web"), settings.Arguments)
 	return a.addCommonFlags(cmd)
 }

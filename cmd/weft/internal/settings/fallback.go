@@ -65,49 +65,58 @@ var offValues = []map[string]string{
 	{"proxy-listen": "", "tlscacert": "", "tlscert": "", "tlskey": "", "proxy": "false"},
 }
 
-// FallBack replaces the entries that faults concern, and leaves all others. A feature of offValues is turned off, and
-// any other setting keeps its last good value. So does a setting that is missing because of one of the ignored lines,
-// which [File.Warnings] lists. If the whole file is unreadable, all settings keep their last good values.
+// FallBack repairs the file's entries in memory, so that an unattended launch can start after a bad edit. faults are
+// the errors in the file, and ignored is the result of [File.Warnings]. Each setting that one of them names is
+// replaced:
+//   - If it belongs to a feature in offValues, that feature is turned off.
+//   - Otherwise it gets its last good value, with which a router has last started. After a mere warning, that happens
+//     only if the file has no entry for the setting, as when its line is misspelled.
 //
-// It reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable, or the
-// last good values are unknown. A default is no fallback, because it may expose more than either value.
+// If the whole file is unreadable, all settings get their last good values.
+//
+// FallBack reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable,
+// or the last good values are unknown. A default is no fallback, because it may expose more than either value.
 func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
-	var bad []string
+	// Find the faulty flags. The message of a fault names the flags that it concerns.
+	var faulty []string
 	isUnreadable := false
 	for _, fault := range faults {
 		names := flagsNamedIn(fault.Error())
 		switch {
 		case len(names) > 0:
 		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
+			// The fault is in no particular line, and nothing was read, so it concerns every setting.
 			names, isUnreadable = Names(), true
 		default:
 			return false
 		}
-		bad = append(bad, names...)
+		faulty = append(faulty, names...)
 	}
 
 	// The launch reports corrupt saved flags itself.
 	saved, _ := ReadSaved(stateDir)
 	lastGood := readLastGood(stateDir)
-	for _, name := range slices.Concat(bad, flagsNamedIn(strings.Join(ignored, "\n"))) {
+	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(ignored, "\n"))) {
 		variable := EnvName(name)
-		_, hasLine := s.Vars[variable]
-		isBad := slices.Contains(bad, name)
-		feature := slices.IndexFunc(offValues, func(off map[string]string) bool {
+		_, hasEntry := s.Vars[variable]
+		isFaulty := slices.Contains(faulty, name)
+		// This is -1 for a setting that belongs to no such feature.
+		featureIndex := slices.IndexFunc(offValues, func(off map[string]string) bool {
 			_, has := off[name]
 			return has
 		})
 
 		switch {
-		case feature >= 0 && !isUnreadable:
-			maps.Copy(s.turnedOff, offValues[feature])
-		case name == "peers": // the state has those of the last launch
-			if isBad {
+		case featureIndex >= 0 && !isUnreadable:
+			maps.Copy(s.turnedOff, offValues[featureIndex])
+		case name == "peers":
+			// The peers need no replacement, because the state has those of the last launch.
+			if isFaulty {
 				delete(s.Vars, variable)
 			}
-		case isBad && (!IsSetting(name) || lastGood == nil):
+		case isFaulty && (!IsSetting(name) || lastGood == nil):
 			return false
-		case isBad || !hasLine:
+		case isFaulty || !hasEntry:
 			s.replaced[name] = true
 			delete(s.Vars, variable)
 			// A saved flag applies anyway, and is the newer value if `weft set` has changed it without a router.
