@@ -163,13 +163,15 @@ func (r *resolver) resolve(ctx context.Context, req *miekg.Msg, src querySource)
 	cachedReply, fresh, prefetch := r.cache.get(key, time.Now())
 	if fresh {
 		if prefetch {
-			// If the prefetch fails, the next hit retries it.
+			// The entry is refreshed before it expires, at no cost to the client's limit of queries. If that fails, the
+			// next hit retries it.
 			_, _ = r.startFlight(key, req, querySource{})
 		}
 		return cachedReply, nil
 	}
 
-	// From here on, cachedReply is either expired or nil.
+	// From here on, cachedReply is either expired or nil. A flight is the upstream query, which all clients with the
+	// same question share.
 	f, err := r.startFlight(key, req, src)
 	if err != nil {
 		if cachedReply != nil {
