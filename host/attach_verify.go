@@ -72,8 +72,8 @@ func (h *Host) Verify(p InterfaceConfig) error {
 		return err
 	}
 	for _, r := range p.routes(innerAttrs.Name, nil) {
-		// The on-link route to the subnet carries no traffic. It is optional, because releases before 0.9.0 did not add
-		// it.
+		// The route with this metric is the on-link route to the subnet, which only VPN kill switches look at. It is
+		// optional, because releases before 0.9.0 did not add it.
 		carriesTraffic := r.metric != unreachableMetric
 		if carriesTraffic && !slices.Contains(routes, r) {
 			return fmt.Errorf("interface %s lacks the route to %v", innerAttrs.Name, r.dst)

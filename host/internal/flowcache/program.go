@@ -177,6 +177,7 @@ func parsePacket(link Link) code {
 	const udpGSOFlag = 1 << 8 // just above the protocol
 	const keyWord, headerLen, gsoSize = asm.R3, asm.R4, asm.R5
 
+	// A Link's value is the length of its link-layer header, and so the offset of the IP header.
 	ip := int16(link)
 	return slices.Concat(
 		loadFrame(ip+udpEnd, "pass"),

@@ -99,7 +99,8 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			current = name
 		}
 
-		// For the same reason, the offset of INPUT's policy counts only inside that chain.
+		// If the table lacks INPUT, the offset of its policy may point anywhere too, so it counts only inside that
+		// chain.
 		isPolicy := entry.offset == t.policyAt[hookForward] ||
 			(current == "INPUT" && entry.offset == t.policyAt[hookInput])
 		rule := legacyRule{head: entry.head, matches: entry.matches}

@@ -265,7 +265,8 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			return knownBytes(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
-		// Of the status, only the DNAT bit can be known to be clear.
+		// Of the status, only the DNAT bit can be known to be clear. A partialValue has the value, and then the mask of
+		// its known bits.
 		if x.Key == expr.CtKeySTATUS && p.keepsDest {
 			const statusDNAT = 1 << 5 // linux/netfilter/nf_conntrack_common.h
 			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
