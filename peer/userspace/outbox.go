@@ -75,8 +75,8 @@ func (o *outbox) lastGroupFull() bool {
 	return len(o.groups) > 0 && o.groups[len(o.groups)-1].count == udpmsg.MaxSegments
 }
 
-// sendOn sends the groups whose endpoints have the socket's address family, each as one message. It continues after a
-// refused message, and returns the last error.
+// sendOn sends the groups whose endpoints have the socket's address family. A group is a run of datagrams to one
+// endpoint, and is sent as one message. sendOn continues after a refused message, and returns the last error.
 func (o *outbox) sendOn(sock *socket) (lastErr error) {
 	// Build the messages in the outbox's own arrays, so that sending allocates nothing.
 	count := 0

@@ -85,8 +85,8 @@ func startProcess(ctx context.Context, opts Options) (pid int, err error) {
 		return pid, cmd.Process.Release()
 	}
 
-	// The startup has failed or timed out. A process that is left running would keep the interface's name.
-	// Without CAP_KILL, one that is already confined cannot be killed. The next Open adopts it.
+	// The startup has failed or timed out. A process that is left running would keep the interface's name. Without
+	// CAP_KILL, one that has already changed to its unprivileged user cannot be killed. The next Open adopts it.
 	if !errors.Is(cmd.Process.Kill(), os.ErrPermission) {
 		_ = cmd.Wait()
 	}

@@ -30,9 +30,9 @@ type PingResult struct {
 	Answered int
 }
 
-// Ping measures the RTT through the tunnel by sending the given number of pings to each control address. It
-// waits for all replies, or until ctx is done. Once every host has replied, the remaining replies are awaited for twice
-// the longest RTT, or at least 1.2 s. It requires root.
+// Ping measures the RTT through the tunnel by sending the given number of pings to each control address. It waits for
+// all replies, or until ctx is done. Once every host has replied, it gives up twice the longest RTT after the last
+// round, but no earlier than 1.2 s after the first. It requires root.
 func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (map[netip.Addr]PingResult, error) {
 	conn, err := net.ListenIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()})
 	if err != nil {
@@ -53,7 +53,7 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 	// The kernel fills in the checksum.
 	request := make([]byte, smallPingSize-ip6Header)
 	request[0] = icmp6Request
-	nonce := request[icmp6Header:][:nonceLen-8]
+	nonce := request[icmp6Header:][:nonceLen-8] // the send time takes the last 8 bytes
 	rand.Read(nonce)
 	pingAll := func() (sent int) {
 		for _, a := range to {

@@ -73,7 +73,8 @@ func Serve(ctx context.Context, opts ServeOptions) (err error) {
 		return errors.Join(fmt.Errorf("listen on control socket %s: %w", socketPath(opts.Interface), err), dev.Close())
 	}
 
-	// The device has no key yet. A confined process cannot remove its files when it exits: see removeStaleFiles.
+	// Give up root's privileges now, before the device gets its key and handles packets. The process then cannot remove
+	// its files when it exits: see removeStaleFiles.
 	if opts.Confine {
 		if err := confine(); err != nil {
 			opts.Log.Warn("cannot give up root's privileges", "err", err)
