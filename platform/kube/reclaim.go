@@ -65,9 +65,12 @@ func nodesAhead(self string, roster Roster, alive map[string]bool) (names []stri
 	return names
 }
 
-// reclaimFormerNodes takes over the addresses of deleted or reinstalled nodes that have been unreachable for long
-// enough, and drops former members from the roster. The running Node with the lowest peer ID does that.
-// If two believe that they have it, the voters still decide on one takeover.
+// reclaimFormerNodes frees the pod addresses of nodes that were deleted or reinstalled. The roster lists each node's
+// identities, which are its peer IDs: a reinstallation adds one. The addresses of a former identity are taken over once
+// it has been unreachable for long enough. In a later round, when it owns none, it is dropped from the roster.
+//
+// Every agent calls this, but only that of the running Node with the lowest peer ID acts. If two believe that theirs is
+// the lowest, the voters still decide on only one takeover.
 func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
 	if !anyMissing(roster, alive) {
@@ -75,9 +78,9 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return nil
 	}
 
-	// Normally a node with a lower ID does the work. But a host can stay in the mesh after its Node was deleted, and
-	// then runs no agent. Listing Nodes is expensive, so an agent checks for that less often the more nodes are ahead
-	// of it.
+	// Normally a node that is ahead, by having a lower ID, does the work. But a host can stay in the mesh after its
+	// Node was deleted, and then runs no agent. Listing Nodes is expensive, so an agent checks for that less often the
+	// more nodes are ahead of it. deferredAt is when it last had no reason to act.
 	ahead := nodesAhead(status.Router.ID, roster, alive)
 	if time.Since(a.deferredAt) < time.Duration(len(ahead))*deferPerNode {
 		return nil
@@ -96,7 +99,6 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
 
-	// An identity is first taken over, and leaves the roster in a later round, once it owns no addresses.
 	patch := Roster{}
 	for _, node := range formerNodes(roster, nodes, alive) {
 		switch {
