@@ -103,29 +103,30 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compactFacts removes obsolete facts from a snapshot. If it removes any, or an earlier epoch did, it appends
-// KindCompacted entries that list the replaced epochs.
-func compactFacts(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
-	compacted := false
+// compactFacts removes the obsolete facts from the snapshot of a new epoch. A fact is an entry on which other hosts
+// rely, such as a grant of addresses, so peers do not apply an epoch that has lost one. To show that the omission is
+// deliberate, the snapshot lists the earlier epochs, listed, in KindCompacted entries. obsolete may be nil.
+func compactFacts(all []Draft, listed []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
+	needsList := false
 	for _, d := range all {
 		switch {
-		// The old list is dropped, because replaced takes its place.
+		// An earlier epoch has dropped facts, which a peer may still hold. Its list gives way to the new one.
 		case d.Kind == KindCompacted:
-			compacted = true
+			needsList = true
 		case d.Kind == KindIPAM && obsolete != nil && obsolete(d.Payload):
-			compacted = true
+			needsList = true
 		default:
 			out = append(out, d)
 		}
 	}
 
-	// Peers would block an epoch that lacks facts, unless it lists the epochs that had them.
-	if compacted {
-		for part := range slices.Chunk(replaced, maxPayload/compactedLen) {
+	// A long list takes several entries. Each item is number u64 | count u64 | sum 8.
+	if needsList {
+		for part := range slices.Chunk(listed, maxPayload/compactedLen) {
 			var payload []byte
-			for _, m := range part {
-				payload = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(payload, m.number), m.count)
-				payload = append(payload, m.sum[:]...)
+			for _, item := range part {
+				payload = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(payload, item.number), item.count)
+				payload = append(payload, item.sum[:]...)
 			}
 			out = append(out, Draft{KindCompacted, payload})
 		}

@@ -29,32 +29,34 @@ const (
 	MaxDigest = MaxAuthors * markLen
 )
 
-// Digest returns a mark for each known oplog, sorted by author.
+// Digest tells the other side of a sync how much this host has, so that it can send the rest. It has one Head for each
+// oplog, sorted by author. A Head says where this host's copy ends: in the effective epoch, which is the edition of the
+// oplog that applies, and in the highest pending one, which is yet to replace it.
 func (r *Replica) Digest() []Head {
-	var marks []Head
+	var heads []Head
 	for _, id := range r.IDs() {
 		f := r.feeds[id]
-		m := Head{Author: id}
+		head := Head{Author: id}
 		switch {
 		case f.effective != nil && f.effective.forkProof != nil:
-			m.Epoch, m.Seq, m.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
+			head.Epoch, head.Seq, head.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
 		case f.effective != nil:
-			m.Epoch, m.Seq = f.effective.number, uint64(len(f.effective.entries))
-			m.Sum = [8]byte(f.effective.chainSum[:8])
+			head.Epoch, head.Seq = f.effective.number, uint64(len(f.effective.entries))
+			head.Sum = [8]byte(f.effective.chainSum[:8])
 		case f.tombstone != nil:
 			// The oplog was deleted. The position of its departure tells peers not to send it again.
-			m.Epoch, m.Seq = f.tombstone.Epoch, f.tombstone.Seq
+			head.Epoch, head.Seq = f.tombstone.Epoch, f.tombstone.Seq
 		}
 		if n := len(f.pending); n > 0 {
-			m.Pending, m.PendingCount = f.pending[n-1].number, uint64(len(f.pending[n-1].entries))
+			head.Pending, head.PendingCount = f.pending[n-1].number, uint64(len(f.pending[n-1].entries))
 		}
 
 		// A host that is known only by its record has no entries to report.
-		if m.Epoch != 0 || m.Pending != 0 {
-			marks = append(marks, m)
+		if head.Epoch != 0 || head.Pending != 0 {
+			heads = append(heads, head)
 		}
 	}
-	return marks
+	return heads
 }
 
 // forkedSum is the sum of a forked log, whose author has signed two entries with the same number.
@@ -75,18 +77,18 @@ func (r *Replica) Root() [32]byte {
 
 	hash := sha256.New()
 	var buf []byte
-	for _, m := range r.Digest() {
-		if f := r.feeds[m.Author]; !f.countsInRoot() {
+	for _, head := range r.Digest() {
+		if f := r.feeds[head.Author]; !f.countsInRoot() {
 			continue
 		}
 
-		buf = append(buf[:0], m.Author[:]...)
-		buf = binary.BigEndian.AppendUint64(buf, m.Epoch)
-		buf = binary.BigEndian.AppendUint64(buf, m.Seq)
-		buf = append(buf, m.Sum[:]...)
+		buf = append(buf[:0], head.Author[:]...)
+		buf = binary.BigEndian.AppendUint64(buf, head.Epoch)
+		buf = binary.BigEndian.AppendUint64(buf, head.Seq)
+		buf = append(buf, head.Sum[:]...)
 		// A blocked epoch counts, too: it may have facts that the effective one lacks, and its
 		// author must learn that it is blocked.
-		for _, ep := range r.feeds[m.Author].blockedEpochs() {
+		for _, ep := range r.feeds[head.Author].blockedEpochs() {
 			buf = binary.BigEndian.AppendUint64(buf, ep.number)
 			buf = append(buf, ep.chainSum[:8]...)
 		}
@@ -98,29 +100,29 @@ func (r *Replica) Root() [32]byte {
 	return sum
 }
 
-// AppendDigest appends the marks to b.
-func AppendDigest(b []byte, marks []Head) []byte {
-	for _, m := range marks {
-		b = append(b, m.Author[:]...)
-		b = binary.BigEndian.AppendUint64(b, m.Epoch)
-		b = binary.BigEndian.AppendUint64(b, m.Seq)
-		b = append(b, m.Sum[:]...)
-		b = binary.BigEndian.AppendUint64(b, m.Pending)
-		b = binary.BigEndian.AppendUint64(b, m.PendingCount)
+// AppendDigest appends the encoding of heads to b.
+func AppendDigest(b []byte, heads []Head) []byte {
+	for _, head := range heads {
+		b = append(b, head.Author[:]...)
+		b = binary.BigEndian.AppendUint64(b, head.Epoch)
+		b = binary.BigEndian.AppendUint64(b, head.Seq)
+		b = append(b, head.Sum[:]...)
+		b = binary.BigEndian.AppendUint64(b, head.Pending)
+		b = binary.BigEndian.AppendUint64(b, head.PendingCount)
 	}
 	return b
 }
 
-// ParseDigest decodes the output of AppendDigest. Marks must be sorted, with one per author.
+// ParseDigest decodes the output of AppendDigest. Heads must be sorted, with one per author.
 func ParseDigest(b []byte) ([]Head, error) {
 	if len(b)%markLen != 0 || len(b)/markLen > MaxAuthors {
 		return nil, fmt.Errorf("parse digest: %d bytes are not at most %d marks of %d", len(b), MaxAuthors, markLen)
 	}
 
-	marks := make([]Head, 0, len(b)/markLen)
+	heads := make([]Head, 0, len(b)/markLen)
 	in := wire.Reader{Rest: b}
 	for len(in.Rest) > 0 {
-		m := Head{
+		head := Head{
 			Author:       peer.ID(in.Take(10)),
 			Epoch:        in.U64(),
 			Seq:          in.U64(),
@@ -130,12 +132,12 @@ func ParseDigest(b []byte) ([]Head, error) {
 		}
 
 		// isArriving finds an author by binary search.
-		if n := len(marks); n > 0 && marks[n-1].Author.Compare(m.Author) >= 0 {
-			return nil, fmt.Errorf("parse digest: %v is out of order", m.Author)
+		if n := len(heads); n > 0 && heads[n-1].Author.Compare(head.Author) >= 0 {
+			return nil, fmt.Errorf("parse digest: %v is out of order", head.Author)
 		}
-		marks = append(marks, m)
+		heads = append(heads, head)
 	}
-	return marks, in.End()
+	return heads, in.End()
 }
 
 // EntriesToSend returns the entries that a peer with digest theirs lacks, in an order in which it can merge them.
@@ -149,8 +151,8 @@ func ParseDigest(b []byte) ([]Head, error) {
 // it may be unaware of its departure.
 func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
 	have := make(map[peer.ID]Head, len(theirs))
-	for _, m := range theirs {
-		have[m.Author] = m
+	for _, head := range theirs {
+		have[head.Author] = head
 	}
 
 	ids := r.IDs()
@@ -161,60 +163,62 @@ func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
 	// deferred has the entries that the peer can merge only after the effective epochs.
 	var deferred [][]Entry
 	for _, id := range ids {
-		m, inDigest := have[id]
-		first, last := r.feeds[id].missingEntries(m, inDigest, id == to)
-		logs, deferred = append(logs, first...), append(deferred, last...)
+		head, inDigest := have[id]
+		effective, later := r.feeds[id].missingEntries(head, inDigest, id == to)
+		logs, deferred = append(logs, effective...), append(deferred, later...)
 	}
 	return append(logs, deferred...)
 }
 
-// missingEntries returns what a peer lacks of one host's oplog, for a sync. mark says where the peer's copy ends, and
+// missingEntries returns what a peer lacks of one host's oplog, for a sync. head says where the peer's copy ends, and
 // inDigest whether it has listed one at all. isAuthor means that it is the peer's own oplog.
 //
-// The oplog's effective epoch, the edition that applies, is in first. The peer needs that before it can merge last.
-func (f *feed) missingEntries(mark Head, inDigest, isAuthor bool) (first, last [][]Entry) {
-	last = f.missingBlockedEntries(mark)
+// effective is what it lacks of the epoch that applies here. deferred is what it can merge only after that: the blocked
+// epochs, which are newer but lack facts, and a departure that the effective epoch does not contain. A departure is the
+// entry with which the author has left the mesh.
+func (f *feed) missingEntries(head Head, inDigest, isAuthor bool) (effective, deferred [][]Entry) {
+	deferred = f.missingBlockedEntries(head)
 
-	// The author has left the mesh, and of its effective epoch, only the entry that says so is kept here. A peer needs
-	// that if its copy ends earlier. The author always gets it: if it runs, it may have been restored from a backup,
-	// and not know that it has left.
+	// The oplog was deleted, and only the departure is left. A peer needs that if its copy ends earlier. The author
+	// always gets it: if it runs, it may have been restored from a backup, and not know that it has left.
 	if tomb := f.tombstone; tomb != nil {
-		behind := mark.Epoch < tomb.Epoch || (mark.Epoch == tomb.Epoch && mark.Seq < tomb.Seq)
+		behind := head.Epoch < tomb.Epoch || (head.Epoch == tomb.Epoch && head.Seq < tomb.Seq)
 		if inDigest && (isAuthor || behind) {
-			first = append(first, []Entry{*tomb})
+			effective = append(effective, []Entry{*tomb})
 		}
-		return first, last
+		return effective, deferred
 	}
 
-	// The author has left, but the effective epoch lacks that entry, so it is sent separately.
+	// The oplog is still here, but the departure is kept apart from it. A peer whose copy reaches the departure is sent
+	// nothing of the effective epoch, since the copies of a departed host's oplog need not agree.
 	if departure := f.detachedTombstone; inDigest && departure != nil {
-		peerHasIt := mark.Epoch == departure.Epoch && mark.Seq >= departure.Seq
+		peerHasIt := head.Epoch == departure.Epoch && head.Seq >= departure.Seq
 		if peerHasIt {
-			return nil, last
+			return nil, deferred
 		}
-		last = append(last, []Entry{*departure})
+		deferred = append(deferred, []Entry{*departure})
 	}
 
-	return f.missingEffectiveEntries(mark, isAuthor), last
+	return f.missingEffectiveEntries(head, isAuthor), deferred
 }
 
 // missingBlockedEntries returns what a peer lacks of the blocked epochs, which are complete, but not in effect because
-// they lack facts of a lower one. A peer whose mark does not name such an epoch gets all of it, and a peer that is
+// they lack facts of a lower one. A peer whose head does not name such an epoch gets all of it, and a peer that is
 // still receiving it gets the rest.
-func (f *feed) missingBlockedEntries(mark Head) (batches [][]Entry) {
+func (f *feed) missingBlockedEntries(head Head) (batches [][]Entry) {
 	for _, ep := range f.blockedEpochs() {
 		switch {
-		case mark.Pending != ep.number && mark.Epoch != ep.number:
+		case head.Pending != ep.number && head.Epoch != ep.number:
 			batches = append(batches, ep.sharedEntries())
-		case mark.Pending == ep.number && mark.PendingCount < uint64(len(ep.entries)):
-			batches = append(batches, ep.sharedEntries()[mark.PendingCount:])
+		case head.Pending == ep.number && head.PendingCount < uint64(len(ep.entries)):
+			batches = append(batches, ep.sharedEntries()[head.PendingCount:])
 		}
 	}
 	return batches
 }
 
 // missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, including the proof of a fork: the
-// author has signed two entries with one sequence number. mark describes the peer's copy, and isAuthor means that the
+// author has signed two entries with one sequence number. head describes the peer's copy, and isAuthor means that the
 // peer wrote the oplog. The first case that applies decides:
 //
 //	the peer's copy                                      it is sent
@@ -226,31 +230,31 @@ func (f *feed) missingBlockedEntries(mark Head) (batches [][]Entry) {
 //	has a later epoch                                    nothing
 //	has begun to receive this epoch                      the rest
 //	has an earlier epoch, or none                        all entries
-func (f *feed) missingEffectiveEntries(mark Head, isAuthor bool) [][]Entry {
+func (f *feed) missingEffectiveEntries(head Head, isAuthor bool) [][]Entry {
 	effective := f.effective
 	if effective == nil {
 		return nil
 	}
 
-	sameEpoch, laterEpoch := mark.Epoch == effective.number, mark.Epoch > effective.number
-	knowsDeparture := effective.departure != nil && mark.Seq >= effective.departure.Seq
-	mayBeForked := mark.Seq == uint64(len(effective.entries)) && mark.Sum != [8]byte(effective.chainSum[:8])
+	sameEpoch, laterEpoch := head.Epoch == effective.number, head.Epoch > effective.number
+	knowsDeparture := effective.departure != nil && head.Seq >= effective.departure.Seq
+	mayBeForked := head.Seq == uint64(len(effective.entries)) && head.Sum != [8]byte(effective.chainSum[:8])
 
 	switch {
-	case sameEpoch && (mark.Sum == forkedSum || knowsDeparture):
+	case sameEpoch && (head.Sum == forkedSum || knowsDeparture):
 		return nil
 	case sameEpoch && effective.forkProof != nil:
 		return [][]Entry{{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}}
 	case sameEpoch && mayBeForked:
 		return effective.entriesAfter(0)
 	case sameEpoch:
-		return effective.entriesAfter(mark.Seq)
-	case laterEpoch && (isAuthor || f.isBlocked(mark.Epoch)):
+		return effective.entriesAfter(head.Seq)
+	case laterEpoch && (isAuthor || f.isBlocked(head.Epoch)):
 		return effective.entriesAfter(0)
 	case laterEpoch:
 		return nil
-	case mark.Pending == effective.number:
-		return effective.entriesAfter(mark.PendingCount)
+	case head.Pending == effective.number:
+		return effective.entriesAfter(head.PendingCount)
 	}
 	return effective.entriesAfter(0)
 }

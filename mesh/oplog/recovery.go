@@ -111,11 +111,12 @@ func (r *Recovery) effectiveEpoch() *epoch {
 	return nil
 }
 
-// Receive stores an entry of this host's own oplog that a peer has sent, and reports whether it is new. req is
-// the sync that delivered it, or nil for gossip.
+// Receive takes an entry that this host wrote but no longer has, as after a restore from a backup, and that a peer has
+// sent back. It keeps the entry for the next epoch of this host's oplog, and reports whether it is new. req is the sync
+// that delivered it, or nil for gossip.
 //
-// The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
-// restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
+// The entry may even belong to the open epoch, because weft does not restart when a virtual machine is restored with
+// its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
 func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (isNew bool) {
 	// Gossip repeats entries of earlier epochs, which is no sign of a loss. Peers would refuse an oversized snapshot.
 	oldGossip := proven.Epoch < r.openNumber && req == nil
@@ -128,17 +129,19 @@ func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (is
 	if e == nil {
 		e = r.trackEpoch(proven.Epoch)
 		if e == nil {
-			return false
+			return false // all maxRecovered places hold epochs that are still needed
 		}
 	}
 
+	// Mark the epoch as recently used, for trackEpoch's choice of which one to drop.
 	r.tick++
 	e.lastTick = r.tick
 	if !e.receive(proven, from) {
 		return false
 	}
 
-	// Count the sync once for each epoch. State waits for it until EndSync.
+	// The sync may bring more entries, so the next epoch should wait for it. It is counted once per epoch, until
+	// EndSync.
 	if req != nil && !req.recoveredEpochs[proven.Epoch] {
 		req.recoveredEpochs[proven.Epoch] = true
 		r.deliveringSyncs[proven.Epoch]++
