@@ -45,14 +45,22 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 }
 
 // Reconcile returns the keyring of host self after another member has shown its keyring, theirs. The two may have
-// diverged, as when both sides of a partition rotate the secret or evict a host. passive means that no other host
-// will resolve concurrent secrets from its side, as when theirs is a stored copy.
+// diverged, as when both sides of a partition rotate the secret or evict a host.
 //
-// The evictions are merged first, and then the secrets and members. rejected are the evictions in theirs whose authors
-// are not trusted here. While there are any, their secret and members are not taken, because this host would share
-// them with hosts that they have evicted.
+// The evictions are merged first. rejected are those in theirs whose authors are not trusted here. While there are any,
+// their secret and members are not taken, because this host would share them with hosts that they have evicted. For the
+// secret, the first case that applies decides:
+//
+//	k is provisional, and theirs is behind or has rejected evictions   k's stays, and is still provisional
+//	no eviction is rejected                                            chooseSecret decides
+//	some are rejected, but another is accepted and new to k            a new random secret
+//	some are rejected, and none is new                                 k's stays
+//
+// Normally the other member merges k in turn, so this host can leave the next step to it. passive means that nobody
+// will, as when theirs is a stored copy.
 func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyring, rejected []Eviction) {
-	// Ignore a keyring that was never rotated, would use up the numbers of secrets, or has evicted this host.
+	// Ignore a keyring that was never rotated, or has evicted this host. Ignore a huge jump in Number too, with which a
+	// malicious member could make it overflow.
 	tooFarAhead := theirs.Number > k.Number && theirs.Number-k.Number > maxNumberJump
 	if theirs.Number == 0 || tooFarAhead || theirs.upholdsEviction(self) {
 		return k, nil
@@ -63,7 +71,8 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	accepted, rejected := k.judgeEvictions(theirs)
 	merged, hasNewEviction := k.mergeEvictions(theirs, accepted)
 
-	// This host's secret is provisional if it has that only from a join token, and does not know the members yet.
+	// k is provisional if this host has the secret only from a join token, and so does not know the members yet. That
+	// ends when With(self) lists this host as a member.
 	provisional := k.IsProvisional(self)
 	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
 	switch {
@@ -72,7 +81,7 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	case len(rejected) == 0:
 		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
 	case hasNewEviction:
-		// Their secret cannot be taken, but the host that is newly evicted may know this one.
+		// Their secret cannot be taken, but the newly evicted host may know k's. Replace generates another.
 		merged = merged.Replace(append(merged.Members, self), nil)
 	}
 
@@ -131,17 +140,21 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 	}
 }
 
-// chooseSecret decides which secret the mesh continues with, k's, theirs or a new one, and who its members are. k has
+// chooseSecret decides which secret this host continues with, k's, theirs or a new one, and who the members are. k has
 // taken all evictions of theirs already. The result must be a secret that no evicted host knows.
 //
-// hasNewEviction means that one of those evictions was new to k. provisional means that k has its secret only from a
+// If two hosts have rotated concurrently, the higher secret wins in two steps. Its holder first lists the lower one as
+// a former secret. The other host then sees that its own was replaced, and takes the higher one.
+//
+// hasNewEviction means that one of their evictions was new to k. provisional means that k has its secret only from a
 // join token. passive means that the other side will not merge k in turn.
 func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passive bool) Keyring {
 	// If their keyring has all evictions of k, no evicted host knows its secret, or has chosen its members.
 	theirsIsSafe := theirs.accountsForAll(k)
-	// All hosts rank two secrets alike.
+	// All hosts rank two secrets alike: by number, and then by their bytes.
 	same, theirsIsHigher := k.Current.Equal(theirs.Current), theirs.outranks(k)
-	// k's secret must go if a newly evicted host may know it, if no member has confirmed it, or if it was replaced.
+	// k's secret must go if a newly evicted host may know it, if no member has confirmed it, or if theirs is higher and
+	// lists it as a former one.
 	oursIsObsolete := hasNewEviction || provisional || theirs.succeeds(k)
 
 	if theirsIsSafe {
@@ -158,13 +171,14 @@ func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passi
 		k.Former = theirs.formerAfterReplacing(k)
 		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
 	case oursIsObsolete, theirsIsHigher && passive:
-		// Neither secret will do, so a new one replaces both.
+		// Ours must go and theirs is unsafe or lower, or the other side will never take the first step. A new random
+		// secret replaces both.
 		k = k.Replace(k.Members, nil, theirs)
 	case !theirsIsHigher:
-		// Keep ours, and list theirs as replaced, so that the other host takes ours when it merges.
+		// Ours wins. Take the first step, and list theirs as a former secret.
 		k.Former = k.formerAfterReplacing(theirs)
 	default:
-		// Theirs is higher. Keep ours until the other host has listed it as replaced, as in the case above.
+		// Theirs is higher, but does not list ours yet. Keep ours until the other host has merged k.
 	}
 	return k
 }
