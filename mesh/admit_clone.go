@@ -27,6 +27,7 @@ func (ss *sessions) checkClone(ctx context.Context, rec Record, from netip.Addr)
 	}
 	old := h.rec
 	alive := h.liveness == Alive
+	// This is the result of an earlier probe, which stands only if the rate limit forbids a new one.
 	cloneAt := h.cloneAt
 	isClone := h.cloneNonce == rec.BootNonce
 	ss.mu.Unlock()
@@ -110,8 +111,8 @@ func (ss *sessions) findPreviousInstance(
 			cancel()
 		case r.nonce == newNonce && !newAnswered:
 			newAnswered = true
-			// The new instance holds an old address, so the previous one, if alive, responds promptly at
-			// another. A probe takes four round trips.
+			// The new instance holds an old address, so the previous one, if alive, responds promptly at another. Cut
+			// the wait short, but allow five round trips since the start, because a probe takes four.
 			time.AfterFunc(max(probeTimeout/5, 5*rtt-time.Since(startedAt)), cancel)
 		}
 	}

@@ -28,7 +28,7 @@ const FullHint = "on a member, remove dead hosts with `weft rmpeer --dead`; if t
 
 // noticeFullLocked reports whether the notice is new.
 func (ss *sessions) noticeFullLocked() bool {
-	return ss.notices.put("crowded", Notice{
+	return ss.notices.put("mesh-full", Notice{
 		Message: fmt.Sprintf("cannot add another host: this host has reached its limit of %d peers",
 			oplog.MaxAuthors-1),
 		Hint: FullHint,

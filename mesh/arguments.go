@@ -7,8 +7,9 @@ import (
 	"weft/peer"
 )
 
-// CLINamer returns a function that names a host in the command of a hint. That is its nickname if commands resolve
-// it to this host, and else its peer ID. An evicted host yields its nickname to a member.
+// CLINamer returns a function that names a host in a suggested command, such as `weft evict NAME`. The name is the
+// host's nickname if the command would resolve that to this host, and otherwise its peer ID. If a member and an evicted
+// host share a nickname, it means the member.
 func (s *State) CLINamer() func(peer.ID) string {
 	// Nicknames need not be unique, so count the hosts that have each one.
 	isID := make(map[string]bool, len(s.Hosts))

@@ -88,6 +88,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 		if ids[i] == bs.id {
 			votes[i] = ownVote
 		} else if b, err := bs.queryCreator(ctx, ids[i], groupVoteRequest); err == nil && len(b) == sha256.Size+1 {
+			// This reverses groupVote.encode.
 			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}

@@ -35,9 +35,9 @@ type calls struct {
 	lastSeq  atomic.Uint64                                  // the sequence number of the last quick call
 }
 
-// Call invokes another host's Handler through the tunnel and returns the reply. Handler errors are returned
-// as *CallError. A call to the local host goes directly to its own Handler. If ctx has no deadline, Call
-// times out after Timeout(30 s). Use WithTimeout for a shorter limit.
+// Call invokes another host's Handler through the tunnel and returns the reply. Handler errors are returned as
+// *CallError. A call to the local host goes directly to its own Handler. If ctx has no deadline, Call times out after
+// 30 s, or later if the host is distant. Use WithTimeout for a shorter limit.
 func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
 	if len(method) == 0 || len(method) > maxMethod || len(body) > maxBody {
 		return nil, fmt.Errorf("call %v: method of %d bytes with a body of %d: %w",

@@ -45,8 +45,9 @@ type dialler struct {
 	listFetchedAt time.Time // when pickListSource last decided to fetch a peer's member list
 }
 
-// run dials targets, and known hosts missing from gossip, until ctx is cancelled. This heals partitions:
-// memberlist does not redial hosts that it has lost.
+// run keeps this host connected until ctx is cancelled. It dials the targets, which are the addresses that the operator
+// or a token has given, and the known hosts that are missing from gossip. The latter heals partitions: memberlist does
+// not redial hosts that it has lost.
 func (d *dialler) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -96,10 +97,15 @@ func (d *dialler) run(ctx context.Context) {
 		case <-tick.C:
 		}
 
-		// The rest runs only on the tick, however often the loop is woken.
+		// The rest runs only on the tick, however often the loop is woken. dialHosts gets a new allowance of dials.
 		d.joins.sessions.dialWindow.startInterval()
+
+		// Update where hosts are dialled: add the addresses at which their tunnels were last heard, and withhold the
+		// private addresses of hosts that are down.
 		d.members.recordHeardAddrs(time.Now())
 		d.members.updateWithheld(time.Now())
+
+		// A host that gossip has lost may still have a working tunnel.
 		if id, ok := d.pickLostHost(); ok {
 			startViaTunnel(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
 		}
@@ -120,6 +126,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 		}
 
 		h := d.members.hosts[id]
+		// Private addresses of a host that is down may be withheld, which means that most dials skip them.
 		addrs := h.withheld.takeDialable(d.members.dialAddrsLocked(h), now)
 		dial := func() {
 			d.rejoin(ctx, id, addrs...)
@@ -137,10 +144,10 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 		// The delay grows with the mesh and with this host's load, so that the hosts do not all dial at once.
 		delay := dialDelay(len(d.members.gossipNodes)) + d.members.overloadDelayLocked(overload.Redial)
 		h.nextDial = now.Add(redialInterval + delay)
+		// A host that has announced its stop dials its peers when it restarts, so it is dialled rarely: only in case it
+		// cannot find this host then. An announcement that was loaded from disk may be long out of date, so it does not
+		// count.
 		if h.stopped && !h.fromDisk {
-			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
-			// needed because it cannot find hosts that have moved, or that were down when it started. If this
-			// host was down itself, the stop may be long over, and the usual interval applies.
 			h.nextDial = now.Add(backoffMax)
 		}
 	}

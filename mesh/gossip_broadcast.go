@@ -57,7 +57,7 @@ func (g *gossip) sendLoop(ctx context.Context) {
 		g.sendEntries(own, relay)
 
 		wake := g.outbox.wake
-		// New entries must not cut short the pause between two flushes.
+		// takeBatch asks for flushPause if it has left entries behind. New entries must not cut that pause short.
 		if wait == flushPause {
 			wake = nil
 		}

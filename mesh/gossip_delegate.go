@@ -92,6 +92,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		switch {
 		case h.stopped:
 			return fmt.Errorf("host %v has left", id)
+		// restartNonce identifies an instance that checkClone has accepted as a restart, so it is not a previous one.
 		case h.rec.BootNonce != rec.BootNonce && h.restartNonce != rec.BootNonce:
 			return fmt.Errorf("node %s is a previous instance of its host", n.Name)
 		}

@@ -146,6 +146,7 @@ func (t *transport) readPackets() {
 			continue
 		}
 		sender := udpAddr.AddrPort().Addr().Unmap()
+		// dispatch returns false if it has handled or dropped the datagram.
 		if !t.dispatch(sender, buf[:n]) {
 			continue
 		}

@@ -76,9 +76,12 @@ func (j *joins) join(
 	return l.id, nil
 }
 
-// serve is the server's part of join.
+// serve is the server's part of a join, after the hellos. It syncs the oplogs, creates its side of the tunnel, and
+// sends msgReady, on which the client creates the other side. The body of msgReady is a Refusal, which is zero for
+// success.
 func (j *joins) serve(ctx context.Context, l *link) error {
-	syncTurn := j.syncer.schedule.newTurn(l, false)
+	const isClient = false
+	syncTurn := j.syncer.schedule.newTurn(l, isClient)
 	newEntries, err := j.syncer.syncLogs(ctx, l, syncTurn)
 	// The rest of the join needs no bandwidth.
 	syncTurn.end()
@@ -87,7 +90,7 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	}
 
 	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
-	// a NAT translates it.
+	// a NAT translates it. The client initiates the WireGuard handshake, hence the false.
 	observed := netip.AddrPortFrom(l.sess.RemoteAddr().Addr(), l.rec.joinPort(j.opts.Port))
 	if err := j.connectTunnel(ctx, l, observed, false); err != nil {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
@@ -98,9 +101,10 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	j.outbox.forward(newEntries)
 	// An earlier attempt from this address may have been refused, and that notice is now obsolete.
-	j.setNotice("in "+l.sess.RemoteAddr().Addr().String(), "")
+	j.setNotice("refused-host "+l.sess.RemoteAddr().Addr().String(), "")
 
-	// The client has accepted this instance, so it does not take it for a clone. This host may never dial again.
+	// If this host was once refused as a clone, that is over too, since the client has accepted it. A successful dial
+	// would also clear the warning, but this host may have no reason to dial again.
 	j.members.setCloneNotice("")
 	return l.write(msgReady, Refusal{}.encode())
 }

@@ -14,8 +14,8 @@ const (
 )
 
 // AnnounceStop announces that this host is stopping, so that peers mark it Stopped immediately instead of Failed a few
-// seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is
-// cancelled, or after the nearest one's Timeout(3 s), and immediately if there is no live peer.
+// seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is cancelled, or
+// after 3 s plus some round trips to the nearest of them, and immediately if there is no live peer.
 func (m *Mesh) AnnounceStop(ctx context.Context) error {
 	m.mu.Lock()
 	m.leaving = true

@@ -74,7 +74,8 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 	v.massFailure.running = false
 }
 
-// silentNodes pings the nodes in gossip whose tunnels are idle, and returns those that do not answer.
+// silentNodes checks up to maxRollCall of the nodes in gossip, and returns the names of those that neither have sent a
+// packet through their tunnel lately nor answer a ping.
 func (v *livenessWatch) silentNodes() map[string]bool {
 	v.mu.Lock()
 	all := make([]suspect, 0, len(v.members.gossipNodes))

@@ -257,6 +257,7 @@ func (o *Options) check() error {
 		o.Urgent = func() bool { return false }
 	}
 
+	// A long nickname is cut, so a digest of the whole name tells hosts apart that differ only at its end.
 	if len(o.Nickname) > maxNickname {
 		o.nameDigest = nameDigest(o.Nickname)
 	}

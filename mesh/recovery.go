@@ -15,7 +15,7 @@ func (l *logs) recoverOwnEntryLocked(p oplog.VerifiedEntry, from peer.ID, req *o
 	wasOvertaken := l.own.PeersAreAhead()
 	isNew = l.own.Receive(p, from, req)
 	if !wasOvertaken && l.own.PeersAreAhead() {
-		l.notices.set("back", "peers hold oplog entries that this host wrote but no longer has: "+
+		l.notices.set("rolled-back", "peers hold oplog entries that this host wrote but no longer has: "+
 			"was the machine restored from a backup or snapshot? "+
 			"The entries are recovered automatically", time.Now())
 	}

@@ -299,7 +299,8 @@ func reasonOf(err error) DialFailure {
 	if r := (*Refusal)(nil); errors.As(err, &r) {
 		switch r.Code {
 		case RefusedClone:
-			// This host is the clone only if the peer refused it. A local refusal means that the peer is the clone.
+			// This host is the clone only if the peer refused it. A local refusal means that the peer is the clone, and
+			// counts as OtherReason.
 			if o := (*localRefusal)(nil); !errors.As(err, &o) {
 				return Clone
 			}

@@ -85,6 +85,7 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 
 	x.counters.add("repairs")
 	var theirs []oplog.Head
+	// The client writes first and then reads, and the server does the reverse.
 	err = inOrder(syncTurn.isClient,
 		func() error { return l.write(msgDigest, oplog.AppendDigest(nil, ours)) },
 		func() error {
@@ -103,6 +104,7 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 	req := oplog.NewRequest(ours, theirs)
 	x.logs.beginSync(req, theirs)
 	defer x.logs.endSync(req)
+	// Now the server writes first.
 	err = inOrder(!syncTurn.isClient,
 		func() error { return x.sendMissing(l, theirs) },
 		func() (err error) { newEntries, err = x.readEntries(l, req); return err })
@@ -315,7 +317,7 @@ func (x *syncer) runClientSync(
 	confirmTimeout time.Duration,
 	finish func() error,
 ) ([]oplog.Entry, error) {
-	// Each pair of hosts runs one sync at a time, so wait for a slot.
+	// A host runs only a few syncs at a time, and only one with each peer, so wait for a slot.
 	syncTurn := x.schedule.newTurn(l, true)
 	if !syncTurn.begin(ctx, turnWait) {
 		return nil, errBusy

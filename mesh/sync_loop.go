@@ -33,8 +33,9 @@ func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
 	}
 }
 
-// syncLoop sends the root hash to a random live host every second, and syncs with hosts whose root differs.
-// When this host learns its Genesis, it starts several syncs concurrently.
+// syncLoop repairs what gossip has lost. About once a second, it sends the root, a hash over all oplogs, to a random
+// live host, and it syncs with the hosts whose root differs. When this host learns its Genesis, it passes that on by
+// syncing with several hosts in turn.
 func (x *syncer) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -68,6 +69,7 @@ func (x *syncer) syncLoop(ctx context.Context) {
 				lastRoot, rootChangedAt = root, time.Now()
 			}
 
+			// A root that has not changed for a while is sent less often.
 			if time.Since(rootChangedAt) < rootIdleAfter || rand.N(idleRootTicks) == 0 {
 				x.gossip.sendTo(x.members.randomLiveHosts(1), rootDatagram(root))
 			}

@@ -97,6 +97,7 @@ func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 	sched.mu.Lock()
 	defer sched.mu.Unlock()
 
+	// A peer that starts a sync has abandoned its earlier ones, which may still hold a slot.
 	if t.abortStaleLocked() {
 		// Leave the aborted syncs time to end.
 		maxWait = max(maxWait, staleAfter)

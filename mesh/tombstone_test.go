@@ -126,7 +126,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	}
 
 	m.mu.Lock()
-	m.notices.clear("crowded")
+	m.notices.clear("mesh-full")
 	hold(t, m.logs.replica, m.opts.Secret, left.write(t, 1, 1, oplog.Draft{Kind: oplog.KindDepart}))
 	m.logs.expireDepartedLocked(time.Now())
 	m.logs.expireDepartedLocked(time.Now().Add(departKeep))
