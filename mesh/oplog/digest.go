@@ -38,11 +38,13 @@ func (r *Replica) Digest() []Head {
 		f := r.feeds[id]
 		head := Head{Author: id}
 		switch {
-		case f.effective != nil && f.effective.forkProof != nil:
-			head.Epoch, head.Seq, head.Sum = f.effective.number, uint64(len(f.effective.entries)), forkedSum
 		case f.effective != nil:
 			head.Epoch, head.Seq = f.effective.number, uint64(len(f.effective.entries))
 			head.Sum = [8]byte(f.effective.chainSum[:8])
+			// The author has signed two entries with one number. This sum tells peers that the proof is known here.
+			if f.effective.forkProof != nil {
+				head.Sum = forkedSum
+			}
 		case f.tombstone != nil:
 			// The oplog was deleted. The position of its departure tells peers not to send it again.
 			head.Epoch, head.Seq = f.tombstone.Epoch, f.tombstone.Seq
