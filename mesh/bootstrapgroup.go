@@ -21,18 +21,18 @@ var groupVoteRequest = []byte{1}
 // groupVote is a host's statement about its group, which consists of itself and the hosts that it names.
 type groupVote struct {
 	groupHash [sha256.Size]byte // over the sorted IDs; zero if groupIDsLocked returns nil
-	canFound  bool              // it could create the mesh: it is no observer, and the range suits it
+	canCreate bool              // it could create the mesh: it is no observer, and the range suits it
 }
 
 // encode is group 32 | able u8.
-func (s groupVote) encode() []byte { return append(s.groupHash[:], byte(bools.Int(s.canFound))) }
+func (s groupVote) encode() []byte { return append(s.groupHash[:], byte(bools.Int(s.canCreate))) }
 
-// checkCanFound decides once per start whether this host could create the mesh, so that all hosts of a group get the
+// checkCanCreate decides once per start whether this host could create the mesh, so that all hosts of a group get the
 // same answer.
-func (bs *bootstrapper) checkCanFound() {
+func (bs *bootstrapper) checkCanCreate() {
 	if len(bs.opts.BootstrapPeers) > 0 && bs.opts.NewGenesis != nil && !bs.members.isFounded() {
 		_, err := bs.opts.NewGenesis()
-		bs.canFound = err == nil
+		bs.canCreate = err == nil
 	}
 }
 
@@ -58,7 +58,7 @@ func (bs *bootstrapper) groupIDsLocked() []peer.ID {
 }
 
 func (bs *bootstrapper) groupVoteLocked() groupVote {
-	s := groupVote{canFound: bs.canFound}
+	s := groupVote{canCreate: bs.canCreate}
 	if ids := bs.groupIDsLocked(); ids != nil {
 		h := sha256.New()
 		for _, id := range ids {
@@ -97,7 +97,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
 	for ; ids[selfIndex] != bs.id; selfIndex++ {
 		fetchVote(selfIndex)
-		if votes[selfIndex].canFound || votes[selfIndex].groupHash != ownVote.groupHash {
+		if votes[selfIndex].canCreate || votes[selfIndex].groupHash != ownVote.groupHash {
 			return false
 		}
 	}
@@ -115,7 +115,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
 	// The creator is the lowest ID that can create the mesh, or else the lowest of all.
-	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canFound }))]
+	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canCreate }))]
 	// This host's own vote may have changed during the poll, for example because it has joined a mesh.
 	return elected == bs.id && bs.groupVoteLocked() == ownVote
 }

@@ -28,9 +28,9 @@ type withholding struct {
 	nextDial  map[netip.AddrPort]time.Time // of addrs
 }
 
-// releaseAddressesLocked ends the withholding of a host's addresses, and postpones the next. It is called on any
+// stopWithholdingLocked ends the withholding of a host's addresses, and postpones the next. It is called on any
 // news of the host: a record, a session, or a change of its liveness.
-func (m *members) releaseAddressesLocked(h *host) {
+func (m *members) stopWithholdingLocked(h *host) {
 	m.setWithheldLocked(h, nil, time.Time{})
 	h.withheld.nextCheck = time.Now().Add(withholdAfter)
 }
@@ -41,7 +41,7 @@ func (m *Mesh) AddressesChanged() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, h := range m.members.hosts {
-		m.members.releaseAddressesLocked(h)
+		m.members.stopWithholdingLocked(h)
 	}
 }
 

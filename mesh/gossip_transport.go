@@ -134,7 +134,7 @@ func (t *transport) readPackets() {
 	for {
 		n, from, err := t.pc.ReadFrom(buf)
 		if err != nil {
-			if t.pauseAfterError() {
+			if t.pauseAndCheckShutdown() {
 				return
 			}
 			continue
@@ -180,7 +180,7 @@ func (t *transport) acceptStreams() {
 		accepted, err := t.ln.Accept()
 		if err != nil {
 			<-t.streamSlots
-			if t.pauseAfterError() {
+			if t.pauseAndCheckShutdown() {
 				return
 			}
 			continue
@@ -210,9 +210,11 @@ func (t *transport) newStream(c net.Conn, remote netip.Addr, release func()) *st
 	return &stream{Conn: c, key: t.key, blame: func(err error) { t.blame(remote, err) }, release: release}
 }
 
-// pauseAfterError waits a moment, so that a broken socket does not use up a core. It reports whether the
+// pauseAndCheckShutdown waits a moment, so that a broken socket does not use up a core. It reports whether the
 // transport has ended.
-func (t *transport) pauseAfterError() bool { return wait.Sleep(t.ctx, 100*time.Millisecond) != nil }
+func (t *transport) pauseAndCheckShutdown() bool {
+	return wait.Sleep(t.ctx, 100*time.Millisecond) != nil
+}
 
 func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.advertisedAddr.Addr().AsSlice(), int(t.advertisedAddr.Port()), nil

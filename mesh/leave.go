@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	leavePush    = 8 // the most live hosts that AnnounceStop syncs with, in addition to its broadcast
+	maxStopSyncs = 8 // the most live hosts that AnnounceStop syncs with, in addition to its broadcast
 	leaveTimeout = 3 * time.Second
 )
 
@@ -32,7 +32,7 @@ func (m *Mesh) AnnounceStop(ctx context.Context) error {
 
 	// Gossip may lose the record, so also deliver it in syncs. One confirmation counts as success, so the nearest host
 	// sets the timeout.
-	ids := m.members.randomLiveHosts(leavePush)
+	ids := m.members.randomLiveHosts(maxStopSyncs)
 	nearest := maxRTT
 	for _, id := range ids {
 		nearest = min(nearest, m.RTT(id))

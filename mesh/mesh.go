@@ -291,7 +291,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer cancel()
 
 	// This precedes the listeners, because it writes without the lock what calls will read.
-	m.bootstrapper.checkCanFound()
+	m.bootstrapper.checkCanCreate()
 	listeners, err := m.server.listen(ctx)
 	if err != nil {
 		return fmt.Errorf("run mesh: %w", err)

@@ -127,7 +127,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 			t.Fatalf("with one of the two others: %d meshes, want the first host to wait\n%s", n, w.dump())
 		}
 		progress := a.mesh.State().Bootstrap
-		if !progress.Self {
+		if !progress.SelfIsFirst {
 			t.Fatalf("with one of the two others: Self = false, want true\n%s", w.dump())
 		}
 		if !progress.Forwarded {
@@ -141,7 +141,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		w.net.CutOneWay(b.host, a.host)
 		a.kill()
 		a.listing(a.reaching(b, c), list...)
-		w.within(10*time.Second, "the restarted host knows its entry", func() bool { return a.mesh.State().Bootstrap.Self })
+		w.within(10*time.Second, "the restarted host knows its entry", func() bool { return a.mesh.State().Bootstrap.SelfIsFirst })
 
 		w.net.Heal(a.host, b.host)
 		c.listing(c.reaching(a, b), list...)
@@ -164,7 +164,7 @@ func TestBootstrapBehindNATNeedsAnotherEntry(t *testing.T) {
 		a.listing(a.reaching(), a.public())
 		b.listing(b.reaching(a), a.public())
 		advance(time.Minute)
-		if !a.mesh.State().Bootstrap.Self || meshes(a, b) != 0 {
+		if !a.mesh.State().Bootstrap.SelfIsFirst || meshes(a, b) != 0 {
 			t.Errorf("want the first host to know its entry, and to wait\n%s", w.dump())
 		}
 	})
@@ -242,7 +242,7 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 				if n := meshes(a, b, c, d); n != tc.meshes {
 					t.Errorf("%d meshes, want %d\n%s", n, tc.meshes, w.dump())
 				}
-				if tc.split && !(a.mesh.State().Bootstrap.Self && b.mesh.State().Bootstrap.Self) {
+				if tc.split && !(a.mesh.State().Bootstrap.SelfIsFirst && b.mesh.State().Bootstrap.SelfIsFirst) {
 					t.Errorf("want both backends to take the first entry for their own\n%s", w.dump())
 				}
 			})

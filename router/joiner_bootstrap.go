@@ -63,7 +63,7 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 	}
 
 	creator := progress.First
-	if progress.Self {
+	if progress.SelfIsFirst {
 		creator = "this host"
 	}
 	text := creator + ", the first host listed, creates the mesh if none exists"
@@ -88,7 +88,7 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 	case progress.Reachable < progress.Majority():
 		text += " once " + majority + " accept its connections; some accept none from here, because they are not " +
 			"running or are behind a firewall or NAT (see `weft status connections`)"
-	case !progress.Self: // this host cannot tell whether the first one can dial it
+	case !progress.SelfIsFirst: // this host cannot tell whether the first one can dial it
 		return []string{text + " in a moment, provided that " + majority + " accept its connections"}
 	default:
 		return []string{text + " in a moment"}

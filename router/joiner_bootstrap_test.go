@@ -68,8 +68,8 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 		{mesh.BootstrapProgress{}, true, nil},
 		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and flags but no peers"}},
 		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
-		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 1, Self: true, FirstResponded: true}, true, []string{"this host", "once 2 of the 3 listed hosts accept its connections", "firewall or NAT", "weft stop"}},
-		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 2, Reachable: 2, Self: true, FirstResponded: true, WithOtherList: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 1, SelfIsFirst: true, FirstResponded: true}, true, []string{"this host", "once 2 of the 3 listed hosts accept its connections", "firewall or NAT", "weft stop"}},
+		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 2, Reachable: 2, SelfIsFirst: true, FirstResponded: true, WithOtherList: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
 		{mesh.BootstrapProgress{First: "host1:6783", Hosts: 3, Reachable: 2, FirstResponded: true}, true, []string{"in a moment, provided that 2 of the 3"}},
 	} {
 		got := strings.Join(describeBootstrapWait(tc.p, tc.password), "\n")

@@ -22,11 +22,11 @@ type Head struct {
 }
 
 const (
-	// markLen: author 10 | epoch 8 | seq 8 | sum 8 | pending epoch 8 | its entries 8.
-	markLen = 10 + 8 + 8 + 8 + 8 + 8
+	// headLen: author 10 | epoch 8 | seq 8 | sum 8 | pending epoch 8 | its entries 8.
+	headLen = 10 + 8 + 8 + 8 + 8 + 8
 
 	// MaxDigest is the maximum size of an encoded digest, in bytes.
-	MaxDigest = MaxAuthors * markLen
+	MaxDigest = MaxAuthors * headLen
 )
 
 // Digest tells the other side of a sync how much this host has, so that it can send the rest. It has one Head for each
@@ -117,11 +117,11 @@ func AppendDigest(b []byte, heads []Head) []byte {
 
 // ParseDigest decodes the output of AppendDigest. Heads must be sorted, with one per author.
 func ParseDigest(b []byte) ([]Head, error) {
-	if len(b)%markLen != 0 || len(b)/markLen > MaxAuthors {
-		return nil, fmt.Errorf("parse digest: %d bytes are not at most %d marks of %d", len(b), MaxAuthors, markLen)
+	if len(b)%headLen != 0 || len(b)/headLen > MaxAuthors {
+		return nil, fmt.Errorf("parse digest: %d bytes are not at most %d marks of %d", len(b), MaxAuthors, headLen)
 	}
 
-	heads := make([]Head, 0, len(b)/markLen)
+	heads := make([]Head, 0, len(b)/headLen)
 	in := wire.Reader{Rest: b}
 	for len(in.Rest) > 0 {
 		head := Head{

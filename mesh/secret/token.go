@@ -28,8 +28,8 @@ type Token struct {
 
 // Versions of the format. Each begins with a secret and the mesh's ID.
 const (
-	tokenFirst      = 1
-	tokenReplaced   = 2
+	tokenUnrotated  = 1
+	tokenRotated    = 2
 	tokenInvitation = 3
 )
 
@@ -52,14 +52,14 @@ var (
 // omitted. Without a secret, it returns "".
 func (t Token) Encode() string {
 	// An invitation has its own key in place of the secret, so the mesh ID cannot be derived from it.
-	version, key, id := tokenFirst, t.Secret, t.Secret.MeshID()
+	version, key, id := tokenUnrotated, t.Secret, t.Secret.MeshID()
 	switch {
 	case t.Secret.IsZero() && t.Invitation.IsZero():
 		return ""
 	case t.Secret.IsZero():
 		version, key, id = tokenInvitation, t.Invitation, t.Mesh
 	case t.Number > 0:
-		version = tokenReplaced
+		version = tokenRotated
 	}
 
 	var endpoints []string
@@ -71,7 +71,7 @@ func (t Token) Encode() string {
 
 	b := append([]byte{uint8(version)}, key.Bytes()...)
 	b = append(b, id[:]...)
-	if version == tokenReplaced {
+	if version == tokenRotated {
 		b = append(binary.BigEndian.AppendUint32(b, t.Number), t.Current.Bytes()...)
 	}
 	b = append(b, uint8(len(endpoints)))
@@ -124,7 +124,7 @@ func ParseToken(text string) (Token, error) {
 	switch version {
 	case tokenInvitation:
 		token.Secret, token.Invitation = Secret{}, key
-	case tokenReplaced:
+	case tokenRotated:
 		var currentErr error
 		token.Number = in.U32()
 		token.Current, currentErr = readSecret(&in)
@@ -137,7 +137,7 @@ func ParseToken(text string) (Token, error) {
 
 	// The mesh ID derives from the secret, so the two must agree. An invitation has no secret to check it with.
 	wrongMesh := version != tokenInvitation && token.Mesh != key.MeshID()
-	unnumbered := version == tokenReplaced && token.Number == 0
+	unnumbered := version == tokenRotated && token.Number == 0
 	if wrongMesh || unnumbered {
 		return Token{}, errCorruptToken
 	}
