@@ -14,23 +14,32 @@ import (
 // ServiceContainer is a container that `docker compose up` has created for a service.
 type ServiceContainer struct {
 	ListedContainer
-	Project, Service string
-	Labels           map[string]string
-	New              bool // it has never run
+	Service Service
+	Labels  map[string]string
+	New     bool // it has never run
 	// HasState is set if it has a writable volume, or a writable bind mount where its image declares a volume.
 	HasState bool
 }
 
-// ServiceContainers lists the containers of Compose services, without one-off containers and hooks. project selects
-// one project unless it is "". With onlyNew, it lists those that have never run. It does not block while a container
-// starts. Errors: ErrUnavailable.
+const serviceLabel = "com.docker.compose.service"
+
+// Service identifies a service of a Compose project.
+type Service struct{ Project, Name string }
+
+func serviceOf(labels map[string]string) Service {
+	return Service{labels[projectLabel], labels[serviceLabel]}
+}
+
+// ServiceContainers lists the containers of Compose services, without one-off containers and hooks. only selects one
+// service if it has a project. With onlyNew, it lists those that have never run. Each listed container costs Docker
+// a few milliseconds. It does not block while a container starts. Errors: ErrUnavailable.
 func (c *Client) ServiceContainers(
-	ctx context.Context, project string, onlyNew bool,
+	ctx context.Context, only Service, onlyNew bool,
 ) (found []ServiceContainer, err error) {
 	// Unlike the project and the service, this label is not on the images that Compose builds.
 	filters := make(client.Filters).Add("label", "com.docker.compose.oneoff=False")
-	if project != "" {
-		filters.Add("label", projectLabel+"="+project)
+	if only.Project != "" {
+		filters.Add("label", projectLabel+"="+only.Project, serviceLabel+"="+only.Name)
 	}
 	if onlyNew {
 		filters.Add("status", "created")
@@ -51,8 +60,7 @@ func (c *Client) ServiceContainers(
 			}
 			found = append(found, ServiceContainer{
 				ListedContainer: listedContainer(s),
-				Project:         s.Labels[projectLabel],
-				Service:         s.Labels["com.docker.compose.service"],
+				Service:         serviceOf(s.Labels),
 				Labels:          s.Labels,
 				New:             s.State == container.StateCreated,
 				HasState:        slices.ContainsFunc(s.Mounts, holdsState),

@@ -36,17 +36,17 @@ func TestServiceContainersHaveState(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		got, err := c.ServiceContainers(t.Context(), "", false)
+		got, err := c.ServiceContainers(t.Context(), Service{}, false)
 		if err != nil || len(got) != 1 || got[0].HasState != want || !got[0].New {
 			t.Errorf("with %s: got %+v, %v, want one new container with HasState = %v", mount, got, err, want)
 		}
 	}
 }
 
-func TestEventNamesItsProject(t *testing.T) {
-	actor := events.Actor{ID: "db", Attributes: map[string]string{projectLabel: "shop"}}
+func TestEventNamesItsService(t *testing.T) {
+	actor := events.Actor{ID: "db", Attributes: map[string]string{projectLabel: "shop", serviceLabel: "db"}}
 	got, _ := toEvent(events.Message{Type: events.ContainerEventType, Action: "destroy", Actor: actor})
-	if want := (Event{Removed, "db", "shop"}); got != want {
+	if want := (Event{Removed, "db", Service{"shop", "db"}}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
@@ -78,10 +78,10 @@ func TestServiceContainersWhenDockerFails(t *testing.T) {
 		}
 		fmt.Fprint(w, `[{"Id": "db", "ImageID": "gone", "Mounts": [{"Type": "bind", "RW": true, "Destination": "/d"}]}]`)
 	})
-	if got, err := c.ServiceContainers(t.Context(), "", true); err != nil || len(got) != 1 || got[0].HasState {
+	if got, err := c.ServiceContainers(t.Context(), Service{}, true); err != nil || len(got) != 1 || got[0].HasState {
 		t.Errorf("new containers: %+v, %v; want one without state", got, err)
 	}
-	if got, err := c.ServiceContainers(t.Context(), "", false); err == nil {
+	if got, err := c.ServiceContainers(t.Context(), Service{}, false); err == nil {
 		t.Errorf("a failed list returns %+v, and no error", got)
 	}
 }

@@ -72,12 +72,12 @@ func TestRealDocker(t *testing.T) {
 		return e.docker(append([]string{"run", "-d", "--stop-timeout", "1"}, append(args, "busybox", "/bin/sleep", "1000")...)...)
 	}
 	web := run("--name", "web", "-h", "a.weft.local", "--label", "role=web")
-	w.next(Event{Started, web, ""})
+	w.next(Event{Started, web, Service{}})
 	t.Run("inspect", func(t *testing.T) { realInspect(t, c, web) })
 
 	for _, args := range [][]string{{"shared", "--net", "container:web"}, {"chain", "--net", "container:shared"}, {"none", "--net", "none"}, {"onhost", "--net", "host"}} {
 		id := run(append([]string{"--name"}, args...)...)
-		w.next(Event{Started, id, ""})
+		w.next(Event{Started, id, Service{}})
 	}
 	t.Run("target", func(t *testing.T) { realTarget(t, c) })
 	t.Run("list", func(t *testing.T) {
@@ -89,9 +89,9 @@ func TestRealDocker(t *testing.T) {
 	t.Run("ambiguous", func(t *testing.T) { realAmbiguous(t, e, c) })
 
 	e.docker("rename", "web", "www")
-	w.next(Event{Renamed, web, ""})
+	w.next(Event{Renamed, web, Service{}})
 	e.docker("rm", "-f", "www")
-	w.next(Event{Died, web, ""}, Event{Removed, web, ""})
+	w.next(Event{Died, web, Service{}}, Event{Removed, web, Service{}})
 	e.docker("rm", "-f", "shared")
 	for range 2 {
 		<-w.events

@@ -61,8 +61,8 @@ func TestWatch(t *testing.T) {
 	e.run(*web)
 	e.die(web)
 	e.remove(web)
-	w.next(Event{Started, web.ID, ""}, Event{Kind: NetworksChanged})
-	w.next(Event{Renamed, web.ID, ""}, Event{Health, web.ID, ""}, Event{Died, web.ID, ""}, Event{Started, web.ID, ""}, Event{Died, web.ID, ""}, Event{Removed, web.ID, ""})
+	w.next(Event{Started, web.ID, Service{}}, Event{Kind: NetworksChanged})
+	w.next(Event{Renamed, web.ID, Service{}}, Event{Health, web.ID, Service{}}, Event{Died, web.ID, Service{}}, Event{Started, web.ID, Service{}}, Event{Died, web.ID, Service{}}, Event{Removed, web.ID, Service{}})
 }
 
 // A broken stream, a crashed daemon and a daemon that is down at first each produce one Lost and then Connected.
@@ -78,7 +78,7 @@ func TestWatchReconnects(t *testing.T) {
 	w.next(Event{Kind: Connected})
 
 	web := e.run(fakeContainer{Name: "web"})
-	w.next(Event{Started, web.ID, ""})
+	w.next(Event{Started, web.ID, Service{}})
 	// Without this, a quick reconnection may replay the start event.
 	e.set(func() { e.memory = nil })
 	e.cut()
@@ -95,7 +95,7 @@ func TestWatchReconnects(t *testing.T) {
 		t.Errorf("List after reconnecting = %+v, %v; want only db", got, err)
 	}
 	e.remove(web)
-	w.next(Event{Removed, web.ID, ""})
+	w.next(Event{Removed, web.ID, Service{}})
 }
 
 // Docker responds to a subscription before it takes effect. Events in between must not be missed.
@@ -116,7 +116,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	// The container starts after the listing, and before the subscription takes effect.
 	web := e.run(fakeContainer{Name: "web"})
 	close(goOn)
-	w.next(Event{Started, web.ID, ""})
+	w.next(Event{Started, web.ID, Service{}})
 }
 
 // A daemon that the library cannot talk to is not reported as Connected, and Watch does not retry in a tight loop.

@@ -27,7 +27,7 @@ func (t *Tracker) CheckStart(ctx context.Context, name func(context.Context) str
 		return nil
 	}
 
-	unstarted, _ := t.opts.Docker.ServiceContainers(ctx, "", true)
+	unstarted, _ := t.opts.Docker.ServiceContainers(ctx, docker.Service{}, true)
 	for _, c := range unstarted {
 		if err := t.checkFirst(c); err != nil && name(ctx) == c.Name {
 			return err

@@ -35,7 +35,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -67,7 +66,7 @@ var kind = replicated.Kind[payload.Copy]{
 
 // Docker is the part of [docker.Client] that a Tracker needs.
 type Docker interface {
-	ServiceContainers(ctx context.Context, project string, onlyNew bool) ([]docker.ServiceContainer, error)
+	ServiceContainers(ctx context.Context, only docker.Service, onlyNew bool) ([]docker.ServiceContainer, error)
 }
 
 // Options are the dependencies of a Tracker.
@@ -126,9 +125,12 @@ func New(entries *replicated.Registry, opts Options) (*Tracker, error) {
 	return t, err
 }
 
+// nameOf returns the PROJECT/SERVICE under which a service is stored and announced.
+func nameOf(s docker.Service) string { return fmt.Sprintf("%.*s", maxServiceLen, s.Project+"/"+s.Name) }
+
 func copyOf(c docker.ServiceContainer) payload.Copy {
 	return payload.Copy{
-		Service:   fmt.Sprintf("%.*s", maxServiceLen, c.Project+"/"+c.Service),
+		Service:   nameOf(c.Service),
 		Container: fmt.Sprintf("%.12s", c.ID),
 		Role:      workload.CopyRole(c.Labels),
 	}
@@ -143,11 +145,11 @@ func hasService(records map[string]record, service string) bool {
 	return false
 }
 
-// Refresh updates this host's records of a project, or with "" of all projects, from Docker's list of containers.
-func (t *Tracker) Refresh(ctx context.Context, project string) error {
+// Refresh updates this host's records of one service from Docker's list, or of all if only has no project.
+func (t *Tracker) Refresh(ctx context.Context, only docker.Service) error {
 	t.refreshMu.Lock()
 	defer t.refreshMu.Unlock()
-	listed, err := t.opts.Docker.ServiceContainers(ctx, project, false)
+	listed, err := t.opts.Docker.ServiceContainers(ctx, only, false)
 	if err != nil {
 		return err
 	}
@@ -169,10 +171,10 @@ func (t *Tracker) Refresh(ctx context.Context, project string) error {
 		}
 	}
 
-	prefix := fmt.Sprintf("%.*s", maxServiceLen, project+"/")
+	listedService := nameOf(only)
 	for id, r := range t.records {
 		switch {
-		case project != "" && !strings.HasPrefix(r.Service, prefix):
+		case only.Project != "" && r.Service != listedService:
 			current[id] = r
 		// Update decides how long the record of a service's last container stays.
 		case !hasService(current, r.Service):

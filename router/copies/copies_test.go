@@ -69,11 +69,13 @@ func (h *testHost) restartRouter() {
 	}
 }
 
+var shopDB = docker.Service{Project: "shop", Name: "db"}
+
 func (h *testHost) ServiceContainers(
-	_ context.Context, project string, onlyNew bool,
+	_ context.Context, only docker.Service, onlyNew bool,
 ) ([]docker.ServiceContainer, error) {
 	omitted := func(c docker.ServiceContainer) bool {
-		return h.dockerErr != nil || (onlyNew && !c.New) || (project != "" && c.Project != project)
+		return h.dockerErr != nil || (onlyNew && !c.New) || (only.Project != "" && c.Service != only)
 	}
 	return slices.DeleteFunc(slices.Clone(h.containers), omitted), h.dockerErr
 }
@@ -99,7 +101,7 @@ func (h *testHost) settle() {
 		if !each.other.hasLeft {
 			members = append(members, each.other.self)
 		}
-		if err := each.Refresh(h.t.Context(), "shop"); !errors.Is(err, each.dockerErr) {
+		if err := each.Refresh(h.t.Context(), shopDB); !errors.Is(err, each.dockerErr) {
 			h.t.Fatal(err)
 		}
 		if err := errors.Join(each.registry.Publish(each), each.Update(each.State(), members)); err != nil {
@@ -112,8 +114,7 @@ func (h *testHost) settle() {
 func db(name, role string) docker.ServiceContainer {
 	return docker.ServiceContainer{
 		ListedContainer: docker.ListedContainer{ID: name, Name: name, Endpoints: []docker.Endpoint{{Network: "weft"}}},
-		Project:         "shop",
-		Service:         "db",
+		Service:         shopDB,
 		Labels:          map[string]string{"weft.copy": role},
 		New:             true,
 		HasState:        true,
@@ -144,7 +145,7 @@ func (h *testHost) up(c docker.ServiceContainer) error {
 
 func TestCases(t *testing.T) {
 	stateless, otherProject, onBridge, existing := db("new", ""), db("new", ""), db("one", ""), db("new", "")
-	stateless.HasState, otherProject.Project, onBridge.Endpoints, existing.New = false, "blog", nil, false
+	stateless.HasState, otherProject.Service.Project, onBridge.Endpoints, existing.New = false, "blog", nil, false
 	duplicate := func(host1, host2 *testHost) {
 		host1.has(db("one", ""))
 		host2.has(db("two", ""))
@@ -312,13 +313,13 @@ func TestUpdateOfPrimaryLeavesNoGap(t *testing.T) {
 	}
 }
 
-func TestRefreshOfOneProjectLeavesTheOthers(t *testing.T) {
+func TestRefreshOfOneServiceLeavesTheOthers(t *testing.T) {
 	h, _ := newHosts(t)
 	shop, shop2 := db("one", ""), db("two", "")
-	shop.New, shop2.New, shop2.Project = false, false, "shop2"
+	shop.New, shop2.New, shop2.Service.Project = false, false, "shop2"
 	check := func(project, want string) {
 		t.Helper()
-		if err := h.Refresh(t.Context(), project); err != nil {
+		if err := h.Refresh(t.Context(), docker.Service{Project: project, Name: "db"}); err != nil {
 			t.Fatal(err)
 		}
 		var services []string
@@ -340,6 +341,15 @@ func TestRefreshOfOneProjectLeavesTheOthers(t *testing.T) {
 	h.containers = nil
 	check("shop", "shop2/db")
 	check("", "")
+
+	// Another service of the same project is neither listed nor dropped.
+	shop, cache := db("three", ""), db("four", "")
+	shop.New = false
+	cache.New, cache.Service.Name = false, "cache"
+	h.containers = []docker.ServiceContainer{shop, cache}
+	check("shop", "shop/db")
+	check("", "shop/cache shop/db")
+	check("shop", "shop/cache shop/db")
 }
 
 // Every reconciliation updates the records, so it must not write to the disk unless they have changed.
