@@ -12,7 +12,6 @@ import (
 
 	"github.com/flynn/noise"
 
-	"weft/internal/x25519"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -181,16 +180,11 @@ func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
 }
 
 func (h *handshaker) newRequestNoiseState(initiator bool, other Known) (*noise.HandshakeState, error) {
-	psk := h.secret.JoinKey(0)
-	return noise.NewHandshakeState(noise.Config{
-		CipherSuite:           noise.NewCipherSuite(x25519.New(nil), noise.CipherChaChaPoly, noise.HashBLAKE2s),
-		Random:                h.rand,
+	return h.withKeys(noise.Config{
 		Pattern:               noise.HandshakeKK,
 		Initiator:             initiator,
 		Prologue:              append([]byte(requestPrologue), other.Context...),
-		PresharedKey:          psk[:],
 		PresharedKeyPlacement: 0,
-		StaticKeypair:         h.staticKey,
 		PeerStatic:            other.Key[:],
 	})
 }
