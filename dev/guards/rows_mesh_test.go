@@ -17,8 +17,8 @@ var meshGroups = []group{
 		{"number-overflow", "Reconcile", "theirs.Number-k.Number > maxNumberJump", "false", "TestReconcileIgnoresHugeNumbers"},
 	}},
 	{"session", "mesh/session", []row{
-		{"secret", "newNoiseState", "h.secret.JoinKey(0)", "[32]byte{1}", "TestWrongSecret"},
-		{"request-secret", "newRequestNoiseState", "h.secret.JoinKey(0)", "[32]byte{1}", "TestRequestIsDeclined"},
+		{"secret", "withKeys", "h.secret.JoinKey(0)", "[32]byte{1}", "TestWrongSecret"},
+		{"request-secret", "withKeys", "h.secret.JoinKey(0)", "[32]byte{1}", "TestRequestIsDeclined"},
 		{"request-context", "newRequestNoiseState", "other.Context", "nil", "TestRequestIsDeclined"},
 		{"request-size", "receiveRequest", "n > message1Len+MaxRequest", "false", "TestOversizedRequestIsNotRead"},
 		{"downgrade", "runClient", "string(proof) != string(theirs)", "false", "TestDowngradeIsDetected"},
