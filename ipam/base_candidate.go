@@ -111,13 +111,17 @@ func (l *Ledger) isPlausibleBase(v Proposal) bool {
 	}
 
 	// Collect what each host has held at each version, by an accepted grant or in the current base.
-	heldAt := map[Block][]netip.Prefix{} // keyed by owner and version, without a prefix
+	type tenure struct {
+		owner   HostID
+		version uint32
+	}
+	heldAt := map[tenure][]netip.Prefix{}
 	for _, g := range l.acceptedGrants() {
-		key := Block{Owner: g.To, Version: g.Version}
+		key := tenure{g.To, g.Version}
 		heldAt[key] = append(heldAt[key], g.Prefix)
 	}
 	for _, p := range l.base.Blocks {
-		key := Block{Owner: p.Owner, Version: p.Version}
+		key := tenure{p.Owner, p.Version}
 		heldAt[key] = append(heldAt[key], p.Prefix)
 	}
 	for k, ps := range heldAt {
@@ -128,14 +132,15 @@ func (l *Ledger) isPlausibleBase(v Proposal) bool {
 	for _, part := range base.Blocks {
 		// Reject ownership that the current base has superseded, even though the intervening facts are gone, and
 		// ownership that lost a conflict in it.
-		if slices.ContainsFunc(partsOverlapping(l.base.Blocks, part.Prefix), func(o Block) bool {
-			lostConflict := part.Version == o.Version && part.Owner != o.Owner
-			return part.Version < o.Version || lostConflict
-		}) {
+		overrules := func(settled Block) bool {
+			lostConflict := part.Version == settled.Version && part.Owner != settled.Owner
+			return part.Version < settled.Version || lostConflict
+		}
+		if slices.ContainsFunc(partsOverlapping(l.base.Blocks, part.Prefix), overrules) {
 			return false
 		}
 
-		granted := heldAt[Block{Owner: part.Owner, Version: part.Version}]
+		granted := heldAt[tenure{part.Owner, part.Version}]
 		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return prefixes.Contains(o, part.Prefix) }) {
 			return false
 		}

@@ -42,7 +42,7 @@ func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 				}
 
 				// A voter repeats its acceptance in later votes, and must count only once.
-				if n := len(jump.acceptors); n == 0 || jump.acceptors[n-1] != voter {
+				if !slices.Contains(jump.acceptors, voter) {
 					jump.acceptors = append(jump.acceptors, voter)
 				}
 			}
@@ -57,8 +57,7 @@ func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 
 	// Maps have no order, but all hosts must choose the same jump.
 	slices.SortFunc(all, func(a, b baseJump) int {
-		return cmp.Or(cmp.Compare(a.instance, b.instance),
-			cmp.Compare(a.ballot.Round, b.ballot.Round), a.ballot.By.Compare(b.ballot.By), a.value.compare(b.value))
+		return cmp.Or(cmp.Compare(a.instance, b.instance), a.ballot.compare(b.ballot), a.value.compare(b.value))
 	})
 	return all
 }
