@@ -60,14 +60,15 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 
 	// Before the seeding, the request would hurry the voters, so it is sent only once a caller has waited for
 	// seedDelay.
-	tooEarly := !ring.Ledger.Ring().Seeded() && !demand.isOverdue(time.Now())
+	seeded := ring.Ledger.Ring().Seeded()
+	tooEarly := !seeded && !demand.isOverdue(time.Now())
 	if tooEarly || sp.checkMayAccept() != nil {
 		return
 	}
 
 	// The request is urgent only if a call of Prime is waiting. Allocations make their own requests.
 	req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: demand.primeCalls > 0}
-	if !ring.Ledger.Ring().Seeded() {
+	if !seeded {
 		req.subnet = noSpace
 	}
 	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {

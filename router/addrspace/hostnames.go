@@ -31,8 +31,9 @@ func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 	}
 
 	// Evicted hosts yield their nickname, unless the name was shortened and may therefore mean another hostname.
+	isLongName := short != name
 	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
-	if notEvicted := slices.DeleteFunc(slices.Clone(found), evicted); len(notEvicted) > 0 && short == name {
+	if notEvicted := slices.DeleteFunc(slices.Clone(found), evicted); len(notEvicted) > 0 && !isLongName {
 		found = notEvicted
 	}
 

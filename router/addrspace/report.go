@@ -119,6 +119,7 @@ var awaitingBootstrap = report.IPAMState{Code: report.IPAMAwaitingBootstrap, Mes
 // of these messages.
 func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMState) {
 	st := ring.State
+	seeded := ring.Ledger.Ring().Seeded()
 	first, named := ring.Ledger.SeedConfig()
 	// The first case that applies is the most basic obstacle: local ones, then an unseeded ring, then a lack of space.
 	switch {
@@ -130,7 +131,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		state.Message = "waiting to hear from another host, because this host's state may be stale - " +
 			in.staleBlockage.reason
 		state.Hint = in.staleBlockage.hint
-	case !ring.Ledger.Ring().Seeded() && named:
+	case !seeded && named:
 		state.Code, state.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
 		// Only the bootstrap host knows the names, so only it can say which are missing.
 		switch _, missing := init.resolveSeeds(st); {
@@ -141,7 +142,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		case len(missing) > 0:
 			state.Message += ": " + strings.Join(missing, ", ")
 		}
-	case !ring.Ledger.Ring().Seeded() && first > 0:
+	case !seeded && first > 0:
 		known := 0
 		for _, h := range st.Hosts {
 			if o := ipam.HostID(h.ID); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
@@ -158,7 +159,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		} else if known > first/2 && known < first && !in.waiting && !in.priming {
 			state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", first)
 		}
-	case !ring.Ledger.Ring().Seeded():
+	case !seeded:
 		state = awaitingBootstrap
 	case in.waiting && !in.hasSpace && !in.otherReachable:
 		state.Code, state.Message = report.IPAMOwnersUnreachable, "all IP ranges owned by unreachable peers"

@@ -122,8 +122,9 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	env := sp.envLocked(ring)
 	// Drop the peers' requests that are complete or impossible, so that they do not count against the limit.
 	for id, request := range sp.proposer.queued {
-		removable := env.Dead(ipam.HostID(id)) && ring.Ledger.CanTakeOver(ipam.HostID(id))
-		if !request.newOwner.IsZero() && !removable {
+		isFromPeer := !request.newOwner.IsZero()
+		stillPossible := env.Dead(ipam.HostID(id)) && ring.Ledger.CanTakeOver(ipam.HostID(id))
+		if isFromPeer && !stillPossible {
 			delete(sp.proposer.queued, id)
 		}
 	}

@@ -35,7 +35,8 @@ func (sp *Manager) loadMemberSince() {
 
 	// A missing or unreadable time means that this is the first start. So does the time of a mesh that was replaced.
 	var since time.Time
-	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || (hasID && string(storedID) != meshID)
+	ofOtherMesh := hasID && string(storedID) != meshID
+	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || ofOtherMesh
 	if isFirst {
 		since = time.Now()
 	}

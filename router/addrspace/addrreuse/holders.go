@@ -242,7 +242,8 @@ func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 		switch op, h, err := kind.Parse(e.Payload); {
 		case err != nil: // a newer version, or malformed and already reported
 		case op == payload.Set:
-			known.holders[h.Addr], r.unownedRecords[recordKey{id, h.Addr}] = h, true
+			known.holders[h.Addr] = h
+			r.unownedRecords[recordKey{id, h.Addr}] = true
 			r.version++
 		// This is a deletion, which counts only for the address's current record.
 		case known.holders[h.Addr] == h:

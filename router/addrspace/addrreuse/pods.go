@@ -44,7 +44,7 @@ func (r *Registry) Resolve(policy *host.Policy) *host.Policy {
 	}
 
 	// If no address has changed, keep the earlier pointer, by which the caller can tell that.
-	r.lastResolution = (resolution{policy, &out, r.version})
+	r.lastResolution = resolution{policy, &out, r.version}
 	if unchanged {
 		r.lastResolution.output = last.output
 	}
