@@ -23,19 +23,23 @@ type candidateBase struct {
 // The result is zero while a dead host's addresses are on their way to a new owner, because finding them takes the
 // facts that a base would replace.
 func (l *Ledger) computeCandidateBase() candidateBase {
+	// The range has its first owners once any vote on them is over, and their grants are known.
 	rangeIsDivided := l.pastSeeding() && l.ring.Seeded()
-	// This covers the takeovers that the voters have decided. One that an operator has forced may still be pending.
+	// All takeovers precede this index. predecessorsComplete skips those that an operator has forced without a vote.
 	decidedAreComplete := l.predecessorsComplete(len(l.takeovers.all))
+	// Orphaned addresses are those of dead hosts that their takeovers have missed, and that are yet to be reclaimed.
 	if !rangeIsDivided || !decidedAreComplete || len(l.orphaned) > 0 {
 		return candidateBase{}
 	}
 
-	// A grant that is not accepted yet may still become void, so its addresses stay with the donor.
+	// A grant that is not accepted yet may still become void, so its addresses stay with the donor. The second result
+	// lists conflicting grants. The ring has resolved those, and a base stores only the winners.
 	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
 
-	// The base must not list a host as taken over, and also as the owner of a block that it had before that.
-	finished, lostBelow := l.lastFinishedTakeovers()
-	awaitsNewOwner := func(b Block) bool { return b.Version < lostBelow[b.Owner] }
+	// A block's version rises with each transfer, so one below that of its owner's takeover dates from before it. The
+	// base must not list a host as taken over, and also as the owner of such a block.
+	finished, takeoverVersion := l.lastFinishedTakeovers()
+	awaitsNewOwner := func(b Block) bool { return b.Version < takeoverVersion[b.Owner] }
 	if slices.ContainsFunc(ring.parts, awaitsNewOwner) {
 		return candidateBase{}
 	}
@@ -98,19 +102,21 @@ func (l *Ledger) acceptedGrants() (out []Grant) {
 	return out
 }
 
-// isPlausibleBase reports whether the base that v proposes was accurate at some time, even if it differs from this
-// host's state. A voter checks this before it accepts a base that it would not have proposed itself, so that a
-// malicious proposer cannot invent ownership.
+// isPlausibleBase reports whether the [Base] that v proposes, a snapshot of who owns what, was accurate at some time.
+// Paxos can oblige a voter to accept an earlier proposal, although grants have been made since and it would now compute
+// another base. It makes this check first, so that a malicious proposer cannot invent ownership.
+//
+// Each block must be backed by an accepted grant or by l.base, the last decided base, and must not be older than that.
 func (l *Ledger) isPlausibleBase(v Proposal) bool {
 	// The base must be readable, name the current voters, and neither omit nor invent a takeover.
-	base := l.findBase(l.openElection.instance, v)
+	proposed := l.findBase(l.openElection.instance, v)
 	unknown := func(t Takeover) bool { return !l.isValidTakeover(t) }
-	if base == nil || !slices.Equal(v.Hosts, l.voters) || !base.includesTakeovers(l.takeovers.all) ||
-		slices.ContainsFunc(base.Takeovers, unknown) {
+	if proposed == nil || !slices.Equal(v.Hosts, l.voters) || !proposed.includesTakeovers(l.takeovers.all) ||
+		slices.ContainsFunc(proposed.Takeovers, unknown) {
 		return false
 	}
 
-	// Collect what each host has held at each version, by an accepted grant or in the current base.
+	// Collect what each host has held at each version. An address's version rises each time it changes hands.
 	type tenure struct {
 		owner   HostID
 		version uint32
@@ -129,25 +135,25 @@ func (l *Ledger) isPlausibleBase(v Proposal) bool {
 	}
 
 	var covered []netip.Prefix
-	for _, part := range base.Blocks {
-		// Reject ownership that the current base has superseded, even though the intervening facts are gone, and
-		// ownership that lost a conflict in it.
+	for _, block := range proposed.Blocks {
+		// Reject a block if l.base has a later owner for any of it, or has settled a conflict against it.
 		overrules := func(settled Block) bool {
-			lostConflict := part.Version == settled.Version && part.Owner != settled.Owner
-			return part.Version < settled.Version || lostConflict
+			lostConflict := block.Version == settled.Version && block.Owner != settled.Owner
+			return block.Version < settled.Version || lostConflict
 		}
-		if slices.ContainsFunc(partsOverlapping(l.base.Blocks, part.Prefix), overrules) {
+		if slices.ContainsFunc(partsOverlapping(l.base.Blocks, block.Prefix), overrules) {
 			return false
 		}
 
-		granted := heldAt[tenure{part.Owner, part.Version}]
-		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return prefixes.Contains(o, part.Prefix) }) {
+		// Its owner must have held all of it at that version.
+		held := heldAt[tenure{block.Owner, block.Version}]
+		if !slices.ContainsFunc(held, func(o netip.Prefix) bool { return prefixes.Contains(o, block.Prefix) }) {
 			return false
 		}
-		covered = append(covered, part.Prefix)
+		covered = append(covered, block.Prefix)
 	}
 
-	// The parts must cover the whole range.
+	// The blocks must cover the whole range.
 	return slices.Equal(mergeAdjacent(prefixes.Outermost(covered)), []netip.Prefix{l.wholeRange})
 }
 

@@ -15,10 +15,14 @@ type baseJump struct {
 	endorsed  bool
 }
 
-// findBaseJumps returns the bases that a majority of their own voters has accepted, sorted by instance. votes holds all
-// votes, by instance and voter.
+// findBaseJumps finds the points at which a replay of the voters' decisions can resume when earlier votes have been
+// dropped from the oplogs. Such a jump is a [Base], a snapshot of who owns what, that a majority has accepted at one
+// ballot. votes holds all known votes, by instance of Paxos and voter. The result is sorted by instance.
+//
+// The majority is of the voters that the proposal itself lists. Whether those are genuine is left to markEndorsed.
 func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 	for instance, byVoter := range votes {
+		// Group this instance's votes for bases by ballot and value.
 		jumps := map[acceptance]*baseJump{}
 		for voter, cast := range byVoter {
 			for _, v := range cast {

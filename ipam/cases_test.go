@@ -65,7 +65,7 @@ func TestNextVote(t *testing.T) {
 func TestVoterChanges(t *testing.T) {
 	a, b, c := host(1), host(2), host(3)
 	seeded := Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}
-	ofThree, namedThree := Fact{Kind: FactInit, First: 3}, Fact{Kind: FactInit, First: 3, Named: true}
+	ofThree, namedThree := Fact{Kind: FactInit, SeedCount: 3}, Fact{Kind: FactInit, SeedCount: 3, Named: true}
 
 	for name, tc := range map[string]struct {
 		first      Fact

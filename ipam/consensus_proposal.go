@@ -139,7 +139,7 @@ func (l *Ledger) nextEnlargement(env Inputs, reachable []HostID) Proposal {
 	}
 
 	needed := l.seedCount
-	if env.Wanted {
+	if env.AddressWanted {
 		needed = l.seedCount/2 + 1
 	}
 
@@ -154,11 +154,12 @@ func (l *Ledger) nextEnlargement(env Inputs, reachable []HostID) Proposal {
 	return Proposal{Op: OpSeed, Hosts: reachable}
 }
 
-// newVoters returns the hosts that should become voters now, sorted. A voter that vanishes counts against the quorum.
-// So once the range has been divided, a host must own a part of it, and must normally have passed its probation: it has
-// been reachable for long enough to be likely to stay.
+// newVoters returns the hosts that should become voters now, sorted. A voter that vanishes counts against the quorum,
+// so an offer to vote is not enough. Once the range has been divided between its first owners, a host must own a part
+// of it, and must normally have passed its probation: it has been reachable for long enough to be likely to stay.
 func (l *Ledger) newVoters(env Inputs) []HostID {
-	// Until then, the voters are the hosts that will share the range, so their configured number is the limit.
+	// Before the range is divided, the voters are the hosts that will share it, so their configured number is the
+	// limit.
 	isDivided := l.pastSeeding()
 	seats := MaxVoters
 	if !isDivided {
@@ -168,9 +169,10 @@ func (l *Ledger) newVoters(env Inputs) []HostID {
 	var add, onProbation []HostID
 	for _, h := range env.Hosts {
 		hasFreeSeat := len(l.voters)+len(add) < seats
-		applies := l.IsCandidate(h) && !l.isVoter(h) && env.Alive(h)
+		offersToVote := l.IsCandidate(h) && !l.isVoter(h) && env.Alive(h)
 		switch {
-		case !hasFreeSeat, !applies, isDivided && !l.Owns(h):
+		case !hasFreeSeat, !offersToVote, isDivided && !l.Owns(h):
+			// The host is not eligible.
 		case isDivided && env.OnProbation != nil && env.OnProbation(h):
 			onProbation = append(onProbation, h)
 		default:
@@ -178,13 +180,13 @@ func (l *Ledger) newVoters(env Inputs) []HostID {
 		}
 	}
 
-	// Going from an even number of voters to an odd one does not raise the quorum, so one host may skip its probation.
-	// Otherwise, if hosts are replaced faster than probation lasts, the voters would dwindle to two, and the next
+	// An even number of voters can gain one without raising the quorum, so one host may then skip its probation.
+	// Otherwise, if hosts were replaced faster than probation lasts, the voters would dwindle to two, and the next
 	// failure would cost the quorum.
 	//
-	// A mesh of two permanent hosts (env.Pair) is exempt. If a laptop that joins it briefly got the third vote, it
-	// could outvote one host together with the other, and neither host could leave while the laptop is away.
-	maySkipProbation := len(l.voters)%2 == 0 && !env.Pair
+	// That does not apply to a mesh of two permanent hosts. A visiting laptop would get the third vote there, and
+	// neither host could leave while the laptop is away.
+	maySkipProbation := len(l.voters)%2 == 0 && !env.TwoHostMesh
 	if len(add) == 0 && len(onProbation) > 0 && maySkipProbation {
 		return onProbation[:1]
 	}

@@ -64,7 +64,7 @@ func TestProbationIsSkippedOnlyAtTheSameQuorum(t *testing.T) {
 			for _, h := range w.hosts {
 				e := w.env(h)
 				e.OnProbation = func(HostID) bool { return true }
-				e.Pair = tc.pair
+				e.TwoHostMesh = tc.pair
 				w.facts = append(w.facts, w.ledger(h).Next(e)...)
 			}
 		}

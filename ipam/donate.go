@@ -13,19 +13,15 @@ import (
 // the small ones at the end of a long list are hardly worth it.
 const maxDonation = 8
 
-// Donate returns what `from` grants to `to`, which requests space in subnet (the zero Prefix: anywhere
-// in the range). A first grant is small, a later one doubles what `to` has there, and none exceeds half
-// of what `from` owns there. A request for a single address gets that address.
+// Donate chooses the addresses that the host `from` grants to the host `to`, which has requested more in subnet (the
+// zero Prefix: anywhere in the range). The result is nil if there is nothing to grant.
 //
-// Free blocks that hold the whole grant are preferred, then larger ones. Among equals, those that merge
-// with a block of `to` come first, and then the highest: allocation fills space from below, so grants are
-// packed near the top and the middle stays free for subnets. The first and last 16 addresses of a subnet of
-// 256 or more are granted only if `from` has no others. Blocks for which used reports an allocated
-// address are not granted, nor is space in a more specific subnet that is in use. The result is nil if
-// there is nothing to grant.
+// A first grant is small, a later one doubles what `to` has in the subnet, and none exceeds half of what `from` owns
+// there. A request for a single address gets that address. Never granted are the blocks in which used reports an
+// allocated address, and the more specific subnets among inUse, whose space is kept for their own containers.
+// collectFreeBlocks and freeBlock.compare choose among the rest.
 //
-// The caller writes the grants to its oplog, and sets the ring that contains them, before it
-// allocates again.
+// The caller writes the grants to its oplog, and sets the ring that contains them, before it allocates again.
 func Donate(
 	ring *Ring, from, to HostID, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
 ) []Grant {
@@ -46,7 +42,7 @@ func Donate(
 	const smallestBlock = 1 // even a single free address is worth granting
 	d.collectFreeBlocks(ring.Owned(from), inUse, smallestBlock)
 
-	// Of what the donor owns in the subnet, the more specific subnets in use are not available.
+	// owned counts all of the donor's addresses in the subnet, and available those outside the more specific subnets.
 	owned := totalAddrs(availableBlocks(ring.Owned(from), subnet, nil))
 	available := totalAddrs(availableBlocks(ring.Owned(from), subnet, inUse))
 
@@ -54,9 +50,8 @@ func Donate(
 		return d.takeGrants(ring, from, to, available)
 	}
 
-	// The donor keeps at least half of what it owns, and a quarter of what is available. Keeping half of that too would
-	// fragment the grant: half of a /16 less one small subnet is just short of a /17, and would be a /18, a /19, a /20
-	// and so on.
+	// The donor keeps half of owned, but only a quarter of available. A limit of available/2 would fragment the grant:
+	// in a /16 with one small subnet in use, it is just short of a /17, and so takes a /18, a /19, a /20 and so on.
 	return d.takeGrants(ring, from, to, min(d.maxAddrs, owned/2, available*3/4))
 }
 
@@ -115,7 +110,8 @@ type donation struct {
 }
 
 // collectFreeBlocks finds the unused parts of owned that have at least smallest addresses, outside more specific
-// subnets in use. It resorts to the ends of the subnet only if there are no others.
+// subnets in use. It resorts to the ends of the subnet, which are the first and last 16 addresses of 256 or more, only
+// if there are no others.
 func (d *donation) collectFreeBlocks(owned, inUse []netip.Prefix, smallest float64) {
 	for _, avoided := range [][]netip.Prefix{subnetEnds(d.subnet, inUse), nil} {
 		for _, q := range availableBlocks(owned, d.subnet, inUse) {
@@ -164,7 +160,9 @@ type freeBlock struct {
 	adjoinsRequester bool    // it is adjacent to one of the requester's blocks
 }
 
-// compare orders blocks: highest yield first, then those that merge, then highest.
+// compare orders blocks, best first: those that supply the most of the grant, then those that merge with a block of the
+// requester, then the highest. Allocation fills space from below, so grants are packed near the top, and the middle
+// stays free for subnets.
 func (b freeBlock) compare(o freeBlock) int {
 	return cmp.Or(
 		cmp.Compare(o.yield, b.yield),

@@ -17,7 +17,7 @@ func wellFormedFacts() []Fact {
 	facts := []Fact{
 		{Kind: FactGrant, Grant: Grant{Prefix: pfx("10.0.0.0/25"), From: one, To: two, Version: 2}},
 		{Kind: FactAccept, Grant: Grant{Prefix: pfx("10.0.0.0/25"), From: two, To: one, Version: 2}},
-		{Kind: FactInit, First: MaxVoters, Named: true},
+		{Kind: FactInit, SeedCount: MaxVoters, Named: true},
 		{Kind: FactCandidacy, Serial: 1},
 		{Kind: FactTakeoverConfirmed, Serial: firstID(false)},
 		{Kind: FactTakeoverConfirmed, Serial: firstID(true), Host: two},

@@ -122,8 +122,8 @@ func TestLedgerNeedsOnlyWhatItDependsOn(t *testing.T) {
 	}
 
 	for f, want := range map[*Fact]bool{
-		{By: host(1), Kind: FactInit, First: 3}:                true,
-		{By: host(2), Kind: FactInit, First: 3}:                false,
+		{By: host(1), Kind: FactInit, SeedCount: 3}:            true,
+		{By: host(2), Kind: FactInit, SeedCount: 3}:            false,
 		{By: host(2), Kind: FactTakeoverCompleted, Serial: 1}:  false,
 		{By: host(2), Kind: FactBase}:                          false,
 		{By: host(9), Kind: FactVote, Vote: Vote{Instance: 1}}: false,

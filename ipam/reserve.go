@@ -65,27 +65,29 @@ type Preallocation struct {
 // Preallocations returns the subnets in which this host obtains free addresses before a container needs them, so that
 // it can allocate while other hosts are unreachable. Each has a [Purpose], and they come in this order:
 //
-//	ForReserve   if keeper is set: this host is one of the few that hold spare addresses for all the others
+//	ForReserve   if isKeeper is set: this host is one of the few that hold spare addresses for all the others
 //	ForGrowth    the subnets in which this host allocates
 //	ForNetwork   its other networks
 //
-// networks are the subnets of this host's networks, even those without containers. For a network with a [Pool], which
-// is Docker's --ip-range, it is that range.
-func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out []Preallocation) {
-	add := func(purpose Purpose, subnets []netip.Prefix) {
+// networks has a prefix for each of this host's networks, even one without containers. It is the network's subnet, or
+// the part of it to which Docker's --ip-range confines allocation, which is called a [Pool].
+func (al *Allocator) Preallocations(isKeeper bool, networks []netip.Prefix) (out []Preallocation) {
+	addEligible := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {
-			// The size rules out Docker's --aux-address, which is announced as a subnet of one address.
+			// Other hosts can supply only what is in the mesh's range. The size rules out Docker's --aux-address, which
+			// is announced as a subnet of one address.
 			if prefixes.Contains(al.wholeRange, p) && addrCount(p) >= minFirstGrant {
 				out = append(out, Preallocation{p, purpose})
 			}
 		}
 	}
 
-	if keeper {
-		add(ForReserve, al.reserveSubnets())
+	if isKeeper {
+		addEligible(ForReserve, al.reserveSubnets())
 	}
 
-	// Addresses from a pool are recorded as static IPs of the subnet around it, so activeSubnets misses the pools.
+	// activeSubnets leaves out static IPs, and an address from a pool is recorded as one. So add the pools in which
+	// this host has an address. All of these get more space whatever their size.
 	active := al.activeSubnets()
 	for _, p := range networks {
 		if al.isPoolRange(p) && al.Used(p) && !slices.Contains(active, p) {
@@ -97,7 +99,7 @@ func (al *Allocator) Preallocations(keeper bool, networks []netip.Prefix) (out [
 	}
 
 	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
-	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
+	addEligible(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
 	return out
 }
 

@@ -8,7 +8,7 @@ import (
 // A voter rejects proposals that would hand the mesh to unknown hosts.
 func TestVotersRejectUnknownHosts(t *testing.T) {
 	a, b, c, d := host(1), host(2), host(3), host(4)
-	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactCandidacy, Serial: 1}}
+	facts := []Fact{{By: a, Kind: FactInit, SeedCount: 3}, {By: b, Kind: FactCandidacy, Serial: 1}}
 	l := newLedger(a, a, pfx("10.0.0.0/24"), facts)
 	env := Inputs{Hosts: []HostID{a, b, c}, Alive: func(HostID) bool { return true }, WasReset: func(o HostID) bool { return o == c }, Dead: func(o HostID) bool { return o == c }}
 
