@@ -149,31 +149,36 @@ func hasSpace(ring *ringView, err error) bool {
 	return err == nil && len(ring.Ledger.Usable()) > 0
 }
 
-// Prime waits until addresses can be allocated.
+// Prime implements `weft prime`: it waits until this host owns part of the address range, and may allocate from it.
 func (sp *Manager) Prime(ctx context.Context) error {
 	if sp.opts.Off {
 		return api.Conflict("specify static IPs: weft attach ip:192.0.2.1/24 CONTAINER",
 			"this router was launched without an address range and allocates nothing")
 	}
 
+	// Count this call as waiting. That shows in the status, and hastens the first division of the range.
 	sp.adjustWaiters(0, 1)
 	defer sp.adjustWaiters(0, -1)
 
 	var err error
 	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
+		// The count is read first, so that obtainSpace notices a grant that arrives from here on.
 		grantsBefore := sp.requests.grantCount.Load()
+
+		// What keeps a host from granting addresses also keeps it from allocating them, with one exception: while its
+		// state may be stale, it can still be allowed to allocate from its own space.
 		sp.mu.Lock()
 		err = sp.checkMayGrantLocked()
-		// A host whose state is unconfirmed may still be allowed to allocate from its own space.
 		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshStalenessLocked()) {
 			err = nil
 		}
 		sp.mu.Unlock()
 		if err != nil {
-			return !ipam.IsRetryable(err)
+			return !ipam.IsRetryable(err) // only a permanent error ends the wait
 		}
 
-		// An observer requests space only on demand. For any other host, gatherSpace obtains the first grant.
+		// Most hosts obtain their first addresses in the background, in gatherSpace. An observer (--ipalloc-init
+		// observer) does not run that loop, so it asks here.
 		if sp.opts.Init.Observer && !hasSpace(sp.currentRing()) {
 			req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: true}
 			if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {

@@ -67,9 +67,12 @@ func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) er
 		subnet, heldAddr, left)
 }
 
-// meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
-// addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
-func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, known bool) {
+// meshOccupancy asks the owners of a subnet whether it is full. Each that has no free address there reports how many it
+// owns, and which of its released addresses comes off hold first. total has the sum, and the earliest of those.
+//
+// isFull is true only if the replies account for the whole subnet. They do not while space is moving between hosts, or
+// an owner is unreachable or runs an earlier release.
+func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, isFull bool) {
 	ring, err := sp.currentOwnership()
 	if err != nil {
 		return total, false

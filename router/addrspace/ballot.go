@@ -27,18 +27,19 @@ func ballotRTTAllowance(rtt time.Duration) time.Duration { return 3*rtt + rand.N
 
 // proposer holds the takeovers that this host proposes, and paces their ballots. Manager.mu guards it.
 type proposer struct {
-	queued        map[peer.ID]proposal // dead hosts whose space is to be taken over
-	lastSubject   peer.ID              // the subject of the last ballot
-	instance      uint32               // the Paxos instance of the ballots
-	failedBallots int                  // number of failed ballots; see ballotBackoff
-	votesHeard    int                  // number of votes by other hosts at the last check
-	rtt           time.Duration        // to the slowest voter
-	nextBallotAt  time.Time            // when the next ballot may begin
-	hurriedAt     time.Time            // when another host's request last reset the backoff
+	queued           map[peer.ID]proposal // dead hosts whose space is to be taken over
+	lastDeadHost     peer.ID              // of the last ballot for a takeover
+	instance         uint32               // the Paxos instance of the ballots
+	failedBallots    int                  // number of failed ballots; see ballotBackoff
+	votesHeard       int                  // number of votes by other hosts at the last check
+	rtt              time.Duration        // to the slowest voter
+	nextBallotAt     time.Time            // when the next ballot may begin
+	backoffSkippedAt time.Time            // when another host's request last reset the backoff
 }
 
-// startBallotIfDue reports whether this host starts a ballot now. If so, it counts the ballot as failed in advance, and
-// returns the delay before the next one.
+// startBallotIfDue reports whether this host may now start a ballot, an attempt to get its proposal decided by the
+// voters. Each ballot takes room in the oplog, so the pause between them doubles until there is a decision. A ballot
+// that starts is counted as failed in advance, and wait is the pause before the next one.
 func (p *proposer) startBallotIfDue(
 	ledger *ipam.Ledger, env ipam.Inputs, now time.Time,
 ) (wait time.Duration, started bool) {
@@ -46,18 +47,19 @@ func (p *proposer) startBallotIfDue(
 		return 0, false
 	}
 
-	// The last instance has been decided, so its failures no longer count.
-	if i := ledger.Instance(); i != p.instance {
-		p.instance = i
+	// A new instance of Paxos means that the voters have made a decision, so the earlier failures no longer count.
+	if instance := ledger.Instance(); instance != p.instance {
+		p.instance = instance
 		p.resetBackoff()
 	}
 
-	// If other voters answer, or the subject is new, a ballot has a chance, so the shorter limit applies to the
-	// backoff.
-	if n := ledger.PeerVoteCount(); n != p.votesHeard || ledger.HasNewProposal(env) {
-		p.votesHeard, p.failedBallots = n, min(p.failedBallots, maxAnsweredDoublings)
-		if latest := now.Add(ballotBackoff(maxAnsweredDoublings)); latest.Before(p.nextBallotAt) {
-			p.nextBallotAt = latest
+	// The pause grows to about an hour while nothing happens. But a ballot has a chance if another voter has voted
+	// since the last call, or the proposal has not been tried yet. Then cut the pause back to about two minutes at
+	// most.
+	if peerVotes := ledger.PeerVoteCount(); peerVotes != p.votesHeard || ledger.HasNewProposal(env) {
+		p.votesHeard, p.failedBallots = peerVotes, min(p.failedBallots, maxAnsweredDoublings)
+		if limit := now.Add(ballotBackoff(maxAnsweredDoublings)); limit.Before(p.nextBallotAt) {
+			p.nextBallotAt = limit
 		}
 	}
 
@@ -68,12 +70,13 @@ func (p *proposer) startBallotIfDue(
 
 	wait = ballotBackoff(p.failedBallots) + ballotRTTAllowance(p.rtt)
 	p.failedBallots++
-	// Count the ballots of each takeover, so that nextTakeover can take turns between them.
+
+	// Note which dead host the ballot is about, so that nextTakeover can take turns between several.
 	if env.RequestedTakeover.Op == ipam.OpTake {
-		p.lastSubject = peer.ID(env.RequestedTakeover.Hosts[0])
-		if takeover, ok := p.queued[p.lastSubject]; ok {
+		p.lastDeadHost = peer.ID(env.RequestedTakeover.Hosts[0])
+		if takeover, ok := p.queued[p.lastDeadHost]; ok {
 			takeover.ballotCount++
-			p.queued[p.lastSubject] = takeover
+			p.queued[p.lastDeadHost] = takeover
 		}
 	}
 	p.nextBallotAt = now.Add(wait)

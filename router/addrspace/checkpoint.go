@@ -65,7 +65,9 @@ func (v *ringView) usesCheckpoints() bool {
 	return v.formerVoters > maxFormerVoters && len(v.membersWithout(mesh.FeatureEarlyCheckpoint)) == 0
 }
 
-// checkpointHint says what the first checkpoint of a worn mesh waits for.
+// checkpointHint returns the hint for a mesh that is nearing a limit because it has replaced many hosts. The cure is
+// its first checkpoint: a snapshot, decided by the voters, that lets the mesh drop the history of former hosts. The
+// hint names the first thing that holds it up.
 func (v *ringView) checkpointHint(env ipam.Inputs) string {
 	const purpose = "so that the mesh can drop its history"
 	// A checkpoint needs the support of all members, a quorum, and a ring without unfinished takeovers.
@@ -78,7 +80,7 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 	}
 
 	for _, t := range v.pendingTakeovers() {
-		// A base does not wait for a forced takeover.
+		// A snapshot waits only for the takeovers that the voters have decided.
 		if t.Forced {
 			continue
 		}
@@ -87,6 +89,7 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 			hostLabel(v.State, t.To), hostLabel(v.State, t.From), reason, tip)
 	}
 
+	// It also waits for the addresses of dead hosts that their takeovers have missed.
 	if orphaned, newOwner := v.Ledger.OrphanedRanges(); len(orphaned) > 0 {
 		return fmt.Sprintf("the mesh drops its history once %s has reclaimed the ranges orphaned by takeovers",
 			hostLabel(v.State, newOwner))

@@ -20,31 +20,29 @@ const (
 	urgentLog = maxLogToAccept / 2
 )
 
-// compactOplog takes the next step towards compacting this host's oplog. A new epoch omits the entries that the base
-// covers, so the oplog must first hold the base and its proof. The first row that applies decides:
+// compactOplog takes the next step towards shortening this host's oplog. Compacting rewrites the oplog without the
+// entries that are obsolete through the [ipam.Base], the agreed snapshot of who owns what. Before that, the oplog must
+// hold copies of the base and of the votes that prove it, so that a new host can still learn the owners from it.
 //
-//	there is no base, or the oplog is short    do nothing
-//	few entries are obsolete                   do nothing: a new epoch is sent to every host
-//	the missing copies would fill the oplog    do nothing: the proof stays in the oplogs that have it
-//	copies are missing                         return those that can be made, for the caller to append
-//	a compaction is due                        open a new epoch
-//
-// appendMu is held.
+// The result is the copies that the caller must append. Once none is missing, a later call compacts. appendMu is held.
 func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
 	entries := countRingEntries(ring.State)
 	if ring.Ledger.Base() == nil || entries <= longLog {
 		return nil
 	}
 
+	// The rewritten oplog is sent to every host, which is not worthwhile for a few entries.
 	obsolete := ring.countOwnObsolete()
 	if obsolete < minObsolete {
 		return nil
 	}
 
 	copies, canCopyAll := ring.missingBaseProofs()
+	// If the copies would leave even the compacted oplog too long, the proof stays in the oplogs that have it.
 	if len(copies) > 0 && entries-obsolete+len(copies) > baseRoom {
 		return nil
 	}
+	// Compaction also waits while a vote cannot be copied, even if there is nothing to append.
 	if len(copies) > 0 || !canCopyAll {
 		return copies
 	}

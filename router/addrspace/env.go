@@ -17,30 +17,33 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
 	env := sp.describeHostsLocked(ring, now)
 
-	// This is this host's own part in voting.
+	// Say whether this host offers to vote and, during `weft reset`, which host succeeds it.
 	env.Observer = sp.abstainsLocked(ring.Ledger)
 	env.Leaving, env.Recipient = sp.leaving, ipam.HostID(sp.recipient)
 
-	// Two voters that have lately lost a third need a replacement quickly. Otherwise this is a mesh of two hosts, in
-	// which a third host must first show that it stays.
-	env.Pair = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+	// Two voters are either a mesh of two hosts, or what is left of three. Only in the second case may a new host vote
+	// without first showing that it stays, so a recent loss of the third voter tells the two apart.
+	env.TwoHostMesh = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
 
-	// The range is first divided between fewer hosts than configured if a caller is waiting for an address, here or on
-	// a peer. A waiting peer repeats its request every requestInterval, so an older request no longer counts.
-	env.Wanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	// A new mesh may be configured to divide its range between several hosts. It settles for fewer if a caller is
+	// waiting for an address, here or on a peer. Such a peer asks every requestInterval, so an older request has
+	// lapsed.
+	env.AddressWanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	// If those hosts were given by name, only the bootstrap host knows the names. Those that have not joined are
+	// omitted.
 	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
 		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
 	}
 
-	// A base is a snapshot that lets the oplogs drop their history. A checkpoint is a base that also drops old
-	// takeovers, except those of env.Hosts. All voters must compute the same one, so hosts that perhaps only this voter
-	// has heard of are left out.
+	// A base is a snapshot that lets the oplogs drop their history, and a checkpoint is a base that also drops old
+	// takeovers. It keeps those of env.Hosts, and all voters must compute the same one. So leave out the removed hosts
+	// of which this voter has a record but no oplog: the other voters may never have heard of them.
 	if ring.usesCheckpoints() {
 		env.TakeoversToKeep = sp.checkpointPolicy.remember
 		env.Hosts = ring.withoutBareRecords(env)
 	}
-	// A base is proposed only once an oplog is long, or former hosts have left so much history (ring.worn) that a
-	// checkpoint is due.
+	// BaseAt is how many new facts justify another base. It stays zero, which means never, until an oplog is long, or a
+	// checkpoint is possible and former hosts have left enough history to make it due (ring.worn).
 	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
 		env.BaseAt = ring.factsForNextBase()
 	}
@@ -52,10 +55,12 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	return env
 }
 
-// describeHostsLocked returns the inputs that say who the members are, and how present each is. mu is held.
+// describeHostsLocked fills in the part of [ipam.Inputs] that says who the members are, and which of them are
+// reachable, dead, or too new to vote. Its functions read only snapshots, so they may be called after mu is released.
+// mu is held.
 func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.Inputs) {
-	// Leave out the hosts that vanished while joining, or every takeover would wait for them. They may not be forgotten
-	// yet, because they keep trying to join.
+	// A takeover waits for every host in env.Hosts. So leave out those that have left the mesh, and those that never
+	// finished joining, whose records remain for as long as they keep trying.
 	halfJoined := sp.presence.halfJoinedHosts(ring)
 	probation := map[ipam.HostID]bool{}
 	for _, h := range ring.State.Hosts {
@@ -75,8 +80,8 @@ func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.
 	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
 	env.NeverReached = sp.neverReachedLocked(ring)
 
-	// An evicted host that has received space again is taken over automatically. The delay gives the operator time to
-	// act first.
+	// A member that has not heard of an eviction may grant addresses to the evicted host after its takeover. The voters
+	// then repeat the takeover, for the hosts in env.Evicted. The delay gives the operator time to act first.
 	for _, id := range sp.mesh.Keyring().Evicted {
 		if now.Sub(sp.presence.lastSeen(id)) >= takeoverTimeout {
 			env.Evicted = append(env.Evicted, ipam.HostID(id))

@@ -31,15 +31,17 @@ func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage explains why a host whose state may be stale must not allocate even from its own space. It is zero
-// if the host may. That is normally so if it was merely not running, as after a reboot, and no peer has appeared within
-// peerWait: it then acts as in a partition, so that its containers start while the other hosts are off.
+// allocationBlockage decides whether this host may allocate from its own addresses although its state may be stale, for
+// the reason given in staleness, and no peer has confirmed it yet. It returns why not, or the zero value if it may.
+//
+// The aim is that containers start after a reboot while the other hosts are off. So a host may allocate if it was
+// merely not running, and no peer has shown any sign of life within peerWait.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}
 	}
 
-	// In these cases, more may be missing than what happened while this host was away, so it must not allocate alone.
+	// First come the signs that more is wrong than an absence.
 	st := f.mesh.State()
 	switch {
 	case st.CloneWarning != "" || slices.ContainsFunc(st.Notices, isRefusal):
@@ -54,7 +56,7 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 			"it lacks the last grant, to " + hostLabel(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
 		}
-	case !isAbsence(staleness):
+	case !isAbsence(staleness): // the state file is new, or there is evidence against it
 		return blockage{string(staleness), reachPeerHint}
 	case st.OwnLogIncomplete:
 		return blockage{"it has recovered only part of its oplog from its peers", reachPeerHint}
@@ -69,14 +71,15 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 		}
 	}
 
-	_, since := f.opts.File.Staleness()
-	// No peer seems to be up. A host that knows no other member never has to allocate with an unconfirmed state:
-	// confirmIfProven confirms it after a similar wait, unless a member connects that the state is too old to list.
-	sole := f.isSoleMember()
+	// No peer seems to be up, so allocation starts after peerWait, with two exceptions. The peers of an ephemeral host
+	// take its addresses when it is away. And the only member of a mesh need not allocate unconfirmed: it waits here
+	// until confirmIfProven confirms its state, which takes about as long.
+	_, staleSince := f.opts.File.Staleness()
+	isSoleMember := f.isSoleMember()
 	switch {
-	case f.opts.Ephemeral && !sole:
+	case f.opts.Ephemeral && !isSoleMember:
 		return blockage{"it is ephemeral, so its peers may have removed it", reachPeerHint}
-	case sole || time.Since(since) < meshTimeout(f.mesh, peerWait):
+	case isSoleMember || time.Since(staleSince) < meshTimeout(f.mesh, peerWait):
 		return blockage{reason: fmt.Sprintf("it waits about %v, in case a peer with newer state connects", peerWait)}
 	}
 	return blockage{}
@@ -96,8 +99,9 @@ func (f *freshness) seemsUp(h mesh.Host) bool {
 	return received && age < peerWait
 }
 
-// isSoleMember reports whether this host is the only current member of the mesh, according to its own state. A state
-// that replaces a corrupt file proves nothing.
+// isSoleMember reports whether this host is the only current member of its mesh. If so, no peer can have newer state,
+// and it may confirm its own. The answer comes from that same state, so it is false if the state may be incomplete, as
+// when it replaces a corrupt file.
 func (f *freshness) isSoleMember() bool {
 	ring, err := f.currentRing()
 	if err != nil || f.corruptionMessage() != "" {
@@ -107,14 +111,15 @@ func (f *freshness) isSoleMember() bool {
 		return false
 	}
 
-	// A bootstrap host that was given no host to join is alone. The ring is not consulted, because it may not be seeded
-	// yet: that needs a confirmed state.
+	// The state lists no other member. That is credible if this host created the mesh, and was launched with no address
+	// to dial but its own. Such a host may own nothing yet, because it takes the range only once its state is
+	// confirmed.
 	if ring.State.Genesis.Creator == f.opts.ID && onlySelf(f.opts.Targets, f.mesh.Targets()) {
 		return true
 	}
 
-	// An incomplete state may list no members either. So every other owner in the ring must be a known host, and this
-	// host must have space.
+	// Any other host may simply not have received the members' records. So require two signs of a complete state: each
+	// other owner of addresses has a record, which is then a former member's, and this host has addresses of its own.
 	ownership := ring.Ledger.Ring()
 	for _, owner := range ownership.Donors(ipam.HostID(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {

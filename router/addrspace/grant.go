@@ -84,6 +84,7 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 		return nil, errRingLogFull
 	}
 
+	// The requester is about to use the space; see WasJustAsked.
 	sp.askedAt.Store(new(time.Now()))
 	return sp.writeGrantsLocked(ring, to, ring.Ledger.Supply(ipam.HostID(to), sp.alloc, subnet))
 }
@@ -106,7 +107,7 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 		return nil, errRingLogFull
 	}
 
-	gift, err := sp.appendGrantsLocked(ring, grants, to, peer.ID{})
+	gift, err := sp.appendGrantsLocked(ring, grants, to, peer.ID{}) // no host is leaving the mesh
 	if err != nil {
 		return nil, err
 	}
@@ -268,6 +269,8 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 
 	// Grants outside the requested subnet are refused.
 	reply.In = subnet
+
+	// The zero ID says that the donor is not leaving the mesh.
 	if method == methodReserve {
 		// Nothing waits for a reserve, so those of many networks can share a reconciliation.
 		err = sp.acceptGrants(id, reply, peer.ID{})
@@ -310,8 +313,9 @@ func (sp *Manager) checkMayAccept() error {
 	return nil
 }
 
-// acceptGrants is acceptAndReconcile without the reconciliation. Holding appendMu keeps AppendPendingFacts from
-// concurrently confirming a takeover of the donor.
+// acceptGrants verifies the grants of addresses that the host from has sent, and appends this host's acceptances to its
+// oplog. The addresses become usable at the next reconciliation. leaver is from if that host is handing over its space
+// for `weft reset`, and otherwise zero.
 func (sp *Manager) acceptGrants(from peer.ID, gift payload.Gift, leaver peer.ID) error {
 	donor, _ := sp.mesh.State().Host(from)
 	for _, e := range gift.Grants {
@@ -320,6 +324,8 @@ func (sp *Manager) acceptGrants(from peer.ID, gift payload.Gift, leaver peer.ID)
 		}
 	}
 
+	// By confirming a takeover of the donor, this host promises to accept no more of its grants. The lock keeps
+	// AppendPendingFacts from writing that promise between the check of the grants and their acceptance.
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
 

@@ -44,10 +44,12 @@ func growInterval(hosts int) time.Duration { return requestInterval + overload.G
 // noSpace is a subnet outside any usable range, so a request for it is granted nothing.
 var noSpace = netip.MustParsePrefix("255.255.255.254/31")
 
-// requestFirstGrant requests a first grant in the default subnet. Before the ring is seeded, the request only tells the
-// voters that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would
-// grant half of its share.
+// requestFirstGrant makes one attempt to obtain addresses in the default subnet, for a host that owns none.
+//
+// A new mesh may still be waiting for all its configured hosts before it seeds the ring, that is, divides the range
+// between them. A request then gains no addresses, but tells the voters to go ahead with the hosts that they have.
 func (sp *Manager) requestFirstGrant(ctx context.Context) {
+	// The count is read first, so that obtainSpace notices a grant that arrives from here on.
 	grantsBefore := sp.requests.grantCount.Load()
 	sp.mu.Lock()
 	demand := sp.demand
@@ -58,8 +60,7 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 		return
 	}
 
-	// Before the seeding, the request would hurry the voters, so it is sent only once a caller has waited for
-	// seedDelay.
+	// The voters should give up on the missing hosts only once a caller here has waited for seedDelay.
 	seeded := ring.Ledger.Ring().Seeded()
 	tooEarly := !seeded && !demand.isOverdue(time.Now())
 	if tooEarly || sp.checkMayAccept() != nil {
@@ -69,6 +70,8 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 	// The request is urgent only if a call of Prime is waiting. Allocations make their own requests.
 	req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: demand.primeCalls > 0}
 	if !seeded {
+		// The request is only a signal, so it names a subnet in which no host owns anything. A voter that has seeded
+		// the ring meanwhile would otherwise grant part of its share.
 		req.subnet = noSpace
 	}
 	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
@@ -110,8 +113,11 @@ type refillBackoff struct {
 	delay     time.Duration
 }
 
-// refillStocks requests space for each stock that lacks addresses; see ipam.Allocator.Preallocations.
+// refillStocks requests addresses before containers need them. A stock is the supply of free addresses that this host
+// maintains in one subnet, for one purpose; see ipam.Allocator.Preallocations. Each stock that is low is refilled,
+// unless its last attempt brought nothing and it is still backing off. state carries that from call to call.
 func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
+	// A keeper is one of the few hosts that also stock a reserve for the others. That changes only with the ring.
 	if state.view != ring {
 		state.view, state.isKeeper = ring, ring.isKeeper(sp.opts.ID)
 	}
@@ -123,7 +129,8 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 	for _, stock := range state.lowStocks {
 		backoff := state.backoffs[stock.Preallocation]
 
-		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
+		// Only hosts that own enough can supply a stock, except one for growth, which is requested from any owner.
+		// While none is reachable, the stock is skipped without a backoff, so that it is filled as soon as one returns.
 		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
 		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
 		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
@@ -137,7 +144,8 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 	state.backoffs = backoffs
 }
 
-// updateLowStocks lists the stocks that lack addresses in state.lowStocks.
+// updateLowStocks lists in state.lowStocks the stocks that need a refill. A stock is the supply of free addresses that
+// this host maintains in one subnet. The list stays as it is while there is no allocator.
 func (sp *Manager) updateLowStocks(state *refillState) {
 	var networks []netip.Prefix
 	if sp.opts.Networks != nil {

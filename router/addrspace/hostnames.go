@@ -16,8 +16,8 @@ import (
 	"weft/peer"
 )
 
-// FindPeer finds a host by ID or nickname. An evicted host matches a nickname only if no other host does.
-// A long hostname must match exactly one host of any state, because different hostnames can begin alike.
+// FindPeer returns the host that an operator means by name: a peer ID, a nickname, or a hostname that is too long for a
+// nickname and was cut to make one. It fails if no host matches, or if several do.
 func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 	short := nicknames.Shorten(name)
 	var found []mesh.Host
@@ -30,7 +30,8 @@ func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 		}
 	}
 
-	// Evicted hosts yield their nickname, unless the name was shortened and may therefore mean another hostname.
+	// An evicted host gives way to another with its nickname, such as its replacement. But a long name may match a host
+	// whose name only begins alike, and preferring that one could select the wrong machine.
 	isLongName := short != name
 	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
 	if notEvicted := slices.DeleteFunc(slices.Clone(found), evicted); len(notEvicted) > 0 && !isLongName {

@@ -63,10 +63,10 @@ func (in Init) initFact(self peer.ID) *ipam.Fact {
 		return nil
 	}
 	return &ipam.Fact{
-		By:    ipam.HostID(self),
-		Kind:  ipam.FactInit,
-		First: uint8(in.seedCount),
-		Named: in.seedNames != nil,
+		By:        ipam.HostID(self),
+		Kind:      ipam.FactInit,
+		SeedCount: uint8(in.seedCount),
+		Named:     in.seedNames != nil,
 	}
 }
 
@@ -142,9 +142,9 @@ func (sp *Manager) FullState() (drafts []oplog.Draft) {
 		return drafts
 	}
 
-	// This host may have lost its oplog, and must not seed the ring twice.
+	// This host may have lost its oplog. If the others' show that it has initialized the ring, it must not do so again.
 	if ring, err := sp.currentRing(); err == nil {
-		if first, _ := ring.Ledger.SeedConfig(); ring.Ledger.Ring().Seeded() || first > 0 {
+		if seedCount, _ := ring.Ledger.SeedConfig(); ring.Ledger.Ring().Seeded() || seedCount > 0 {
 			return drafts
 		}
 	}

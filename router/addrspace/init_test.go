@@ -75,7 +75,7 @@ func TestSeedHosts(t *testing.T) {
 func TestStatusWithoutSeedList(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, SeedCount: 2, Named: true})
 	sp.appendFact(t, p, err)
 	const await = "awaiting the seed hosts"
 	status := func(want string) {
@@ -118,14 +118,14 @@ func TestUnansweredBallotsBackOff(t *testing.T) {
 func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 3})
+	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, SeedCount: 3})
 	sp.appendFact(t, p, err)
 	wanted := func() bool {
 		b, err := sp.currentRing()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return sp.env(b).Wanted
+		return sp.env(b).AddressWanted
 	}
 
 	if wanted() {
@@ -151,7 +151,7 @@ func TestLateRequestKeepsSharesEqual(t *testing.T) {
 		host := newBootstrapHost(t)
 		first := host.startOn(net, netip.MustParseAddr("192.168.1.1"))
 		second := newHost(t, host.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
-		p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, First: 2})
+		p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, SeedCount: 2})
 		first.appendFact(t, p, err)
 		if err := second.mesh.AddTargets([]string{"192.168.1.1:6783"}, false); err != nil {
 			t.Fatal(err)

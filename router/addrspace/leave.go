@@ -44,7 +44,8 @@ func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 		cancel()
 	}
 
-	// A grant in flight must arrive first. After resume, checkMayAccept rejects further requests.
+	// Pause this host's requests for space, and wait for any in flight, so that no grant arrives after the handover.
+	// Once sp.resetting is set below, checkMayAccept refuses further requests, so the pause can end.
 	resume, err := sp.requests.pause(ctx)
 	if err != nil {
 		return nil, err

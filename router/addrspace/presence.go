@@ -49,24 +49,27 @@ func (p *presence) compareSeniority(x, y ipam.HostID) int {
 	return p.reachableSince[peer.ID(x)].Compare(p.reachableSince[peer.ID(y)])
 }
 
-// recordLiveness records which hosts are up now, and which of them are reachable.
+// recordLiveness updates, at each reconciliation, the times from which two waits are measured. A host is up if its
+// router or at least its tunnel answers, and counts as dead some time after it was last up. It is reachable only if the
+// mesh considers it alive, and may become a voter some time after it became so.
 func (p *presence) recordLiveness(st *mesh.State) {
 	now := time.Now()
-	learned := now
+	learnedAt := now
 	if p.learnedAt == nil {
 		p.learnedAt = map[peer.ID]time.Time{}
 		p.lastUpAt = map[peer.ID]time.Time{}
 		p.reachableSince = map[peer.ID]time.Time{}
 		p.wasUp = map[peer.ID]bool{}
-		learned = time.Time{} // known from the start
+		learnedAt = time.Time{} // the hosts of the first call were known when this router started
 	}
 
 	for _, h := range st.Hosts {
 		if _, known := p.learnedAt[h.ID]; !known {
-			p.learnedAt[h.ID] = learned
+			p.learnedAt[h.ID] = learnedAt
 		}
 
-		// An absence begins when it is first noted, because the previous call may have been long ago.
+		// A host that has gone down since the previous call counts as up until now. That call may have been long ago,
+		// and dating the absence from then could declare the host dead too early.
 		if isUp(h) || p.wasUp[h.ID] {
 			p.lastUpAt[h.ID] = now
 		}

@@ -13,42 +13,46 @@ import (
 )
 
 // AppendPendingFacts takes this host's next step in the mesh's agreement on who owns which addresses. Each
-// reconciliation calls it. It catches up with what the oplogs and the hosts' liveness show, starts a ballot if one is
-// due, and appends the resulting facts, such as votes and acceptances of grants, to this host's oplog. Finally, it
-// forgets the former hosts on which nothing depends any more.
+// reconciliation calls it. It notes which hosts are present, starts a ballot if one is due, and appends the resulting
+// facts, such as votes and acceptances of grants, to this host's oplog. Finally, it forgets the former hosts on which
+// nothing depends any more.
 func (sp *Manager) AppendPendingFacts() []error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
 
 	ring, err := sp.currentRing()
 	if err != nil {
-		return nil
+		return nil // this host has not joined its mesh yet
 	}
 	sp.recordVoterLoss(ring)
-	// A checkpoint is a snapshot of the ring that old releases cannot read, so they are shut out before it is used.
+
+	// The voters may have decided on a checkpoint, a snapshot of the ring that drops the history of former hosts. Old
+	// releases cannot read one, so they must be shut out before this host acts on it.
 	if err := sp.adoptCheckpoint(ring); err != nil {
 		return []error{err}
 	}
 
 	sp.mu.Lock()
 	sp.presence.recordLiveness(ring.State)
-	// A checkpoint no longer lists the hosts that were removed long ago. If the record of one comes back, it must count
-	// as a stranger that never finished joining, or takeovers would wait for it. So forget having met it.
+	// Forget having met the hosts whose records are gone, since a checkpoint may not show that they were removed. If
+	// such a record comes back, its host then counts as half-joined, and no takeover waits for it.
 	if ring.Ledger.HasCheckpoint() {
 		sp.presence.dropForgotten(ring.State)
 	}
 
-	// A host with possibly stale state could contradict votes that it has forgotten. `weft reset` first stops these
-	// writes (resetting), and resumes them when the host withdraws as a voter (leaving), which takes votes.
-	onlyResetting := sp.resetting && !sp.leaving
-	if sp.refreshStalenessLocked() != "" || onlyResetting {
+	// Write nothing while the state may be stale, because this host could contradict votes that it has forgotten. Write
+	// nothing during `weft reset` either, until the step in which this host resigns as a voter, which takes its vote.
+	pausedForReset := sp.resetting && !sp.leaving
+	if sp.refreshStalenessLocked() != "" || pausedForReset {
 		sp.mu.Unlock()
 		return nil
 	}
 
 	env := sp.envLocked(ring)
 	sp.proposer.rtt = sp.votersRTT(ring.Ledger)
-	// If a ballot starts now, reconcile again when the next one is due, in case this one fails.
+
+	// Start a ballot if one is due, unless the mesh has used up its limited number of decisions. In case it fails,
+	// reconcile again just after the next one is due.
 	var retryAfter time.Duration
 	if ring.checkInstancesLeft() == nil {
 		retryAfter, env.Start = sp.proposer.startBallotIfDue(ring.Ledger, env, time.Now())
@@ -77,7 +81,8 @@ func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
 	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
-// acceptWaiting accepts the grants that this host has found in their donors' oplogs.
+// acceptWaiting accepts the grants that this host has found in their donors' oplogs, as when a donor's reply was lost.
+// errs may contain nils, which the caller drops.
 func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 	var drafts []oplog.Draft
 	for _, g := range ring.dueGrants() {

@@ -115,15 +115,18 @@ func compareOwners(a, b report.Owner) int {
 
 var awaitingBootstrap = report.IPAMState{Code: report.IPAMAwaitingBootstrap, Message: "awaiting the bootstrap host"}
 
-// ipamState reports whether this host can allocate addresses, or what it is waiting for. Scripts match the first words
-// of these messages.
+// ipamState returns the IPAM line of `weft status`: whether this host can allocate addresses, or what it is waiting
+// for. Scripts match the first words of these messages.
 func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMState) {
 	st := ring.State
+	// The ring is seeded once the range has its first owners. With --ipalloc-init, those are seedCount hosts, which the
+	// bootstrap host has either named, or left to the voters.
 	seeded := ring.Ledger.Ring().Seeded()
-	first, named := ring.Ledger.SeedConfig()
+	seedCount, seedsNamed := ring.Ledger.SeedConfig()
+
 	// The first case that applies is the most basic obstacle: local ones, then an unseeded ring, then a lack of space.
 	switch {
-	case in.adoptionErr != nil: // `prime --alone` does not resolve this
+	case in.adoptionErr != nil: // the addresses of running containers are unknown
 		why := report.ErrorNotice(report.NoticeIPAMBlocked, "waiting: ", in.adoptionErr)
 		state.Code, state.Message, state.Hint = report.IPAMUnknownContainers, why.Message, why.Hint
 	case in.staleBlockage != blockage{}:
@@ -131,7 +134,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		state.Message = "waiting to hear from another host, because this host's state may be stale - " +
 			in.staleBlockage.reason
 		state.Hint = in.staleBlockage.hint
-	case !seeded && named:
+	case !seeded && seedsNamed:
 		state.Code, state.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
 		// Only the bootstrap host knows the names, so only it can say which are missing.
 		switch _, missing := init.resolveSeeds(st); {
@@ -142,22 +145,24 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		case len(missing) > 0:
 			state.Message += ": " + strings.Join(missing, ", ")
 		}
-	case !seeded && first > 0:
-		known := 0
+	case !seeded && seedCount > 0:
+		// A majority of seedCount must be reachable and offer to vote.
+		candidates := 0
 		for _, h := range st.Hosts {
 			if o := ipam.HostID(h.ID); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
-				known++
+				candidates++
 			}
 		}
 
 		state.Code = report.IPAMAwaitingConsensus
-		state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", first/2+1, known)
+		state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", seedCount/2+1, candidates)
 		if !ring.hasQuorum() {
+			// The hosts that vote already, at first only the bootstrap host, must admit the others.
 			away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable)
 			state.Message += fmt.Sprintf(" - %s started it and is unreachable", hostLabels(st, away))
 			state.Hint = "'rmpeer --force' if it is dead"
-		} else if known > first/2 && known < first && !in.waiting && !in.priming {
-			state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", first)
+		} else if candidates > seedCount/2 && candidates < seedCount && !in.waiting && !in.priming {
+			state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", seedCount)
 		}
 	case !seeded:
 		state = awaitingBootstrap
@@ -171,9 +176,9 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 			state.Message += " - this host's remaining addresses are reserved for the subnets " + prefixList(in.keptFor)
 		}
 		in.ownersBlockage.addTo(&state)
-	case !in.hasSpace && init.Observer && !in.priming:
+	case !in.hasSpace && init.Observer && !in.priming: // an observer requests addresses only on demand
 		state.Code, state.Message = report.IPAMIdle, "idle"
-	case !in.hasSpace:
+	case !in.hasSpace: // it is requesting its first addresses
 		state.Code, state.Message = report.IPAMPriming, "priming"
 	default:
 		state.Code, state.Message = report.IPAMReady, "ready"

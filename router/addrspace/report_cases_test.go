@@ -65,7 +65,7 @@ func TestStatusWhileHostsGather(t *testing.T) {
 	sp := newBootstrapHost(t).start()
 	sp.opts.ID = peer.ID{1}
 	consensus := func(creator byte, candidates int) []ipam.Fact {
-		facts := []ipam.Fact{{By: ipam.HostID{creator}, Kind: ipam.FactInit, First: 3}}
+		facts := []ipam.Fact{{By: ipam.HostID{creator}, Kind: ipam.FactInit, SeedCount: 3}}
 		for i := range candidates {
 			facts = append(facts, ipam.Fact{By: ipam.HostID{byte(i + 1)}, Kind: ipam.FactCandidacy, Serial: 1})
 		}

@@ -47,8 +47,8 @@ func (l *noticeList) add(code report.NoticeCode, message, hint string) {
 func (sp *Manager) setupNotices(ring *ringView) []report.Notice {
 	var out noticeList
 	st := ring.State
-	if s := sp.opts.Init.mismatchNotice(ring.Ledger); s != "" && st.Genesis.Creator != st.Self {
-		out.add(report.NoticeIPAMInitIgnored, s, "")
+	if mismatch := sp.opts.Init.mismatchNotice(ring.Ledger); mismatch != "" && st.Genesis.Creator != st.Self {
+		out.add(report.NoticeIPAMInitIgnored, mismatch, "")
 	}
 	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
 		out.add(report.NoticeDefaultSubnet,
@@ -57,8 +57,9 @@ func (sp *Manager) setupNotices(ring *ringView) []report.Notice {
 			"remove the setting from /etc/default/weft or the router's environment, if it is there, and run "+
 				"`weft set --reset ipalloc-default-subnet`; workloads keep their subnet until you reconnect them")
 	}
-	if d := sp.freshness.corruptionMessage(); d != "" {
-		message := d + ": this host recovers its ranges from its peers, and its containers keep their addresses; " +
+	if corruption := sp.freshness.corruptionMessage(); corruption != "" {
+		message := corruption +
+			": this host recovers its ranges from its peers, and its containers keep their addresses; " +
 			advice.StateLoss
 		hint := ""
 		// There is nothing to restore once the operator has deleted the file that was set aside.
@@ -97,11 +98,11 @@ func (sp *Manager) blockageNoticesLocked() []report.Notice {
 // lostAddrNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
 // display name.
 func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
-	for _, lostAllocs := range sp.UnusableAddrs().Lost {
+	for _, lost := range sp.UnusableAddrs().Lost {
 		// The remedy depends on the kind of workload, and some need none.
 		hint := "detach and attach it again"
 		if sp.opts.Recovery != nil {
-			hint = sp.opts.Recovery(lostAllocs)
+			hint = sp.opts.Recovery(lost)
 		}
 		if hint == "" {
 			continue
@@ -109,14 +110,14 @@ func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) 
 
 		// A takeover from an evicted host returns the address, so the workload need not be renumbered. The command may
 		// need --force, which could fork the ring during a partition.
-		owner := ring.Ledger.Ring().Owner(lostAllocs.Addr.Addr())
+		owner := ring.Ledger.Ring().Owner(lost.Addr.Addr())
 		if h, _ := ring.State.Host(peer.ID(owner)); h.Liveness == mesh.Evicted {
 			hint = "that host is evicted, so take the address back on this host, " +
 				"but only once all remaining hosts are reachable: " + ring.removeNamed(owner)
 		}
 		out = append(out, report.Notice{
 			Code:    report.NoticeAddressLost,
-			Message: ring.lostAddrText(shown(lostAllocs.Container), lostAllocs.Addr.Addr()),
+			Message: ring.lostAddrText(shown(lost.Container), lost.Addr.Addr()),
 			Hint:    hint,
 		})
 	}

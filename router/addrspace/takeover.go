@@ -142,20 +142,24 @@ func (sp *Manager) removeHost(
 	return r.awaitTakeover(ctx)
 }
 
-// reportDecided returns the result for a host whose takeover is already decided, after waiting for its completion.
+// reportDecided returns the outcome of `weft rmpeer` for a host whose takeover has been decided or forced, by this
+// command, an earlier one, or another host. It first waits a while for the new owner to complete the takeover, by
+// accepting the addresses.
 func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
 	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
 	ring = r.awaitCompletion(ctx, ring, t, r.currentRing)
 
-	switch pending, mine := ring.Ledger.Pending(t), t.To == ipam.HostID(ring.State.Self); {
-	case mine && pending:
-		// explainFailure describes only a takeover that it considers new.
+	switch pending, isNewOwner := ring.Ledger.Pending(t), t.To == ipam.HostID(ring.State.Self); {
+	case isNewOwner && pending:
+		// explainFailure says what a takeover waits for only if it is not among those from before this command. This
+		// one may be, so clear that list.
 		r.priorTakeovers = nil
 		return r.result, r.explainFailure(ring)
-	case mine, !pending && r.deadHost.Liveness == mesh.Evicted: // a repeated command, or an automatic takeover
+	case isNewOwner, !pending && r.deadHost.Liveness == mesh.Evicted:
+		// It is complete. For an evicted host, which may be taken over automatically, any new owner is a success.
 		r.result.IPs, r.result.Forced = addressesTaken(ring, t), t.Forced
 		return r.result, nil
-	case pending:
+	case pending: // another host has yet to complete it
 		r.mu.Lock()
 		env := r.envLocked(ring)
 		r.mu.Unlock()

@@ -35,7 +35,8 @@ func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
 		return nil
 	}
 
-	// One voter that agrees to propose it is enough. This host remains the new owner.
+	// One voter that agrees to propose it is enough. This host remains the new owner, and its own queued proposal only
+	// reserves room in its oplog.
 	var refusals []string
 	for _, voter := range voters {
 		if h, ok := ring.State.Host(peer.ID(voter)); !ok || h.Liveness != mesh.Alive {
@@ -97,8 +98,10 @@ func notProposedError(argument, label string, refusals []string) error {
 // maxQueuedTakeovers is the number of queued takeovers at which this host rejects further requests from peers.
 const maxQueuedTakeovers = 8
 
-// proposeFor proposes a takeover on behalf of a peer, for up to takeoverTimeout. Decisions are permanent, so it
-// refuses if the dead host is unknown, was already taken over, or was reachable recently.
+// proposeFor serves a peer that runs `weft rmpeer` but is no voter, and so cannot propose the takeover itself. body is
+// the dead host's ID. This host queues the proposal for up to takeoverTimeout, with the peer as the new owner.
+// Decisions are permanent, so it refuses if the dead host is unknown, was already taken over, or was reachable
+// recently.
 func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	if len(body) != len(peer.ID{}) {
 		return payload.ErrMalformed
@@ -120,7 +123,8 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	defer sp.mu.Unlock()
 
 	env := sp.envLocked(ring)
-	// Drop the peers' requests that are complete or impossible, so that they do not count against the limit.
+	// Drop the peers' requests whose host has come back or was taken over, so that they do not count against the limit.
+	// A request without a new owner is from this host's own operator, whose command withdraws it.
 	for id, request := range sp.proposer.queued {
 		isFromPeer := !request.newOwner.IsZero()
 		stillPossible := env.Dead(ipam.HostID(id)) && ring.Ledger.CanTakeOver(ipam.HostID(id))
@@ -129,7 +133,7 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 		}
 	}
 
-	old, queued := sp.proposer.queued[dead]
+	earlier, isQueued := sp.proposer.queued[dead]
 	switch {
 	case !known || host.Self:
 		return fmt.Errorf("no other host %s is known here", label)
@@ -137,20 +141,21 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 		return fmt.Errorf("%s was seen here %v ago", label, time.Since(sp.presence.lastSeen(dead)).Round(time.Second))
 	case !ring.Ledger.CanTakeOver(ipam.HostID(dead)):
 		return fmt.Errorf("%s was taken over already", label)
-	case queued && old.newOwner != from:
+	case isQueued && earlier.newOwner != from:
 		return fmt.Errorf("another host is taking over from %s", label)
-	case !queued && len(sp.proposer.queued) >= maxQueuedTakeovers:
+	case !isQueued && len(sp.proposer.queued) >= maxQueuedTakeovers:
 		return fmt.Errorf("%d takeovers are already queued", len(sp.proposer.queued))
 	}
 
-	// The peer waits only for seconds, so skip the backoff, but rarely enough that it cannot fill the oplog.
-	if !queued && time.Since(sp.proposer.hurriedAt) >= time.Minute {
-		sp.proposer.hurriedAt = time.Now()
+	// The peer waits only for seconds, so let the next ballot start now. Each ballot adds entries to this host's oplog,
+	// so peers may skip the backoff only once a minute.
+	if !isQueued && time.Since(sp.proposer.backoffSkippedAt) >= time.Minute {
+		sp.proposer.backoffSkippedAt = time.Now()
 		sp.proposer.resetBackoff()
 	}
 
 	// A repeated request extends the deadline. The timer drops the request, unless it was renewed meanwhile.
-	sp.proposer.queued[dead] = proposal{newOwner: from, requestedAt: time.Now(), ballotCount: old.ballotCount}
+	sp.proposer.queued[dead] = proposal{newOwner: from, requestedAt: time.Now(), ballotCount: earlier.ballotCount}
 	time.AfterFunc(takeoverTimeout, func() {
 		sp.mu.Lock()
 		defer sp.mu.Unlock()
@@ -182,7 +187,7 @@ func (p *proposer) nextTakeover(self peer.ID, isRemovable func(ipam.HostID) bool
 		}
 
 		// Do not change the subject while its ballot may still succeed.
-		if id == p.lastSubject && time.Now().Before(p.nextBallotAt) {
+		if id == p.lastDeadHost && time.Now().Before(p.nextBallotAt) {
 			dead, chosen = id, candidate
 			break
 		}

@@ -78,9 +78,9 @@ type takeoverBudget struct {
 	absentHosts     int                  // the hosts that must return or be removed before a takeover completes
 }
 
-// budgetOf works out how much room a host's oplog has for taking over dead hosts. The new owner writes one entry for
-// each address block of a dead host, all at once, so a takeover that does not fit could never complete. The budget
-// already counts the takeovers that owner has yet to complete.
+// budgetOf works out how much room the oplog of owner has for taking over dead hosts. A new owner writes one entry for
+// each address block of the dead host, all at once, so a takeover that does not fit could never complete. Takeovers may
+// fill an oplog up to maxLogToRemove entries. The budget includes those that owner has yet to complete.
 func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 	budget := &takeoverBudget{
 		view:            v,
@@ -89,22 +89,27 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 		freeEntries:     maxLogToRemove - len(v.State.Logs[peer.ID(owner)]),
 	}
 
-	// Whoever takes over from a host also gets what that host had yet to take over, so blocksOf adds inheritedBlocks to
-	// a host's own. The takeovers come oldest first, which carries the blocks along a chain: from A to B, then to C.
+	// Suppose that B is to take over from A, and dies before it has. Whoever takes over from B then gets A's blocks
+	// too. So record for each host the blocks that are due to it, which blocksOf adds to those that it owns. The
+	// takeovers come oldest first, so this also follows longer chains.
 	for _, t := range v.Ledger.Takeovers() {
-		// A takeover whose new owner was removed is no longer pending, but passes to that host's successor.
-		passedOn := v.removed[t.From] && v.removed[t.To]
-		if passedOn || v.Ledger.Pending(t) {
+		// A host is removed if it was taken over and has not come back. Once B is, its takeover of A no longer counts
+		// as pending, although A may still own the blocks. Those that B did take are its own, and count only as such.
+		bothRemoved := v.removed[t.From] && v.removed[t.To]
+		if bothRemoved || v.Ledger.Pending(t) {
 			budget.inheritedBlocks[t.To] += budget.blocksOf(t.From)
 		}
 	}
+
+	// Charge owner for its own pending takeovers, with all that is due to their dead hosts.
 	for _, t := range v.pendingTakeovers() {
 		if t.To == owner {
 			budget.addTakeover(t.From)
 		}
 	}
 
-	// Each absent host may have to be removed too, which costs votes.
+	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too, whose votes take
+	// room.
 	for _, h := range v.State.Hosts {
 		if o := ipam.HostID(h.ID); !v.reachable(o) && !v.removed[o] && !v.wasReset(h.ID) {
 			budget.absentHosts++
@@ -193,6 +198,7 @@ func (v *ringView) roomNotice(env ipam.Inputs) []report.Notice {
 		return !needsRemoval || !env.Dead(o) || v.removed[o]
 	})
 
+	// Strike out the hosts for which some voter has room. A budget is computed only while any are left.
 	for _, voter := range voters {
 		if len(stuck) > 0 {
 			stuck = slices.DeleteFunc(stuck, v.budgetOf(voter).fitsTakeover)

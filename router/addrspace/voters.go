@@ -26,20 +26,24 @@ const (
 	keyMesh      = "mesh"         // absent from the state of 0.16.0
 )
 
-// loadMemberSince reads when this host first ran in its mesh, and stores the time of this start if it
-// has not before. It also reads when a third voter was lost.
+// loadMemberSince restores, at startup, the two times that decide how long a new host must be reachable before it may
+// vote. memberSince is when this host first ran in its mesh: the older the mesh, the longer that probation. It is
+// stored here at the first start. thirdVoterLostAt is when the voters last dropped below three, after which a
+// replacement may skip the probation.
 func (sp *Manager) loadMemberSince() {
-	stored, err := sp.opts.File.Load(bucket)
+	stored, err := sp.opts.File.Load(bucket) // an error is logged below, like that of the write
 	meshID := sp.opts.MeshID.String()
 	storedID, hasID := stored[keyMesh]
 
-	// A missing or unreadable time means that this is the first start. So does the time of a mesh that was replaced.
+	// This is the first start if the stored time is missing or unreadable, or dates from a mesh that was replaced.
 	var since time.Time
 	ofOtherMesh := hasID && string(storedID) != meshID
 	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || ofOtherMesh
 	if isFirst {
 		since = time.Now()
 	}
+
+	// Release 0.16.0 stored the time without the mesh's ID, which is added now.
 	if err == nil && (isFirst || !hasID) {
 		put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
 		err = sp.opts.File.Apply(bucket, put, nil)

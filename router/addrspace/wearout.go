@@ -70,18 +70,20 @@ func (v *ringView) meshLimits() []report.Limit {
 	}
 }
 
-// limitNotices warns of the limits that a mesh approaches as its hosts are replaced, once they are half used.
+// limitNotices warns of each limit that is at least half used, of those that a mesh approaches as its hosts are
+// replaced. One of them is the backlog, the history in the oplogs that the next compaction drops. The others measure
+// what a compaction keeps.
 func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 	limits := v.meshLimits()
-	backlog, lasting := limits[0], limits[1:]
+	backlog, others := limits[0], limits[1:] // meshLimits puts the backlog first
 
-	for _, limit := range lasting {
+	for _, limit := range others {
 		if 2*limit.Used < limit.Max {
 			continue
 		}
 
-		// A worn mesh is due for its first checkpoint, which drops the history of former hosts. That relieves every
-		// limit but the number of decisions, so the hint says what it is waiting for.
+		// A mesh with much history of former hosts (v.worn) is due for its first checkpoint, a snapshot that drops it.
+		// That relieves every limit but the number of decisions, so the hint says what the checkpoint is waiting for.
 		notice := limitNotice(limit)
 		if v.worn && !v.Ledger.HasCheckpoint() && limit.Name != report.LimitDecisions {
 			notice.Hint = v.checkpointHint(env)
@@ -89,11 +91,10 @@ func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 		out = append(out, notice)
 	}
 
-	// The backlog is the history that the next compaction drops. It has the room in an oplog that the base, the
-	// snapshot which a compaction keeps, leaves free. If the base and its proof have used up their own share, baseRoom,
-	// a compaction would not help, and the notices above apply.
-	takenByBase := maxLogToAccept - backlog.Max
-	if takenByBase < baseRoom && 2*backlog.Used >= backlog.Max {
+	// The backlog's limit is what is left of maxLogToAccept entries beside those that a compaction keeps. If those have
+	// reached their own limit, baseRoom, a compaction would not help, and the notices above say what does.
+	keptEntries := maxLogToAccept - backlog.Max
+	if keptEntries < baseRoom && 2*backlog.Used >= backlog.Max {
 		out = append(out, v.backlogNotice(backlog, env))
 	}
 	return out

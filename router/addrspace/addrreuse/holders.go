@@ -74,9 +74,9 @@ type Registry struct {
 	hostLogs     map[peer.ID]*hostLog
 	localHolders map[netip.Addr]payload.Holder
 	holderOf     map[netip.Addr]record // the last holder that counted, on any host
-	// unownedRecords are other hosts' records that have not taken effect yet. Each waits until its author is known to
+	// queuedRecords are other hosts' records that have not taken effect yet. Each waits until its author is known to
 	// own the address, because the grant may arrive later, and until no local workload has that address.
-	unownedRecords map[recordKey]bool
+	queuedRecords map[recordKey]bool
 
 	version        int // increases when anything changes that Resolve depends on
 	lastResolution resolution
@@ -105,16 +105,17 @@ type recordKey struct {
 func New(entries *replicated.Registry, o Options) *Registry {
 	replicated.Register(entries, kind, o.Local)
 	return &Registry{
-		opts:           o,
-		hostLogs:       map[peer.ID]*hostLog{},
-		holderOf:       map[netip.Addr]record{},
-		unownedRecords: map[recordKey]bool{},
-		flows:          flowQueue{wake: make(chan struct{}, 1)},
+		opts:          o,
+		hostLogs:      map[peer.ID]*hostLog{},
+		holderOf:      map[netip.Addr]record{},
+		queuedRecords: map[recordKey]bool{},
+		flows:         flowQueue{wake: make(chan struct{}, 1)},
 	}
 }
 
-// Update follows the changes since the last call. Its cost does not grow with the workloads of other hosts, unless
-// the ring has changed.
+// Update works out which workload, its holder, has each mesh address now, and queues the end of the flows of every
+// address that has lost its holder. Each reconciliation calls it. Other hosts announce their holders by records in
+// their oplogs. Its cost does not grow with the number of those, unless the ring of address owners has changed.
 func (r *Registry) Update(in Inputs) {
 	r.flows.mu.Lock()
 	defer r.flows.mu.Unlock()
@@ -129,19 +130,19 @@ func (r *Registry) Update(in Inputs) {
 		r.readLogsLocked()
 	}
 
-	// Another host's record takes effect once that host owns the address, and no local workload has it. A record that
-	// has left the oplog is dropped.
-	for k := range r.unownedRecords {
-		h, listed := r.hostLogs[k.host].lookUpHolder(k.addr)
+	// The steps above only queue other hosts' records. One takes effect once its author owns the address, and no local
+	// workload has it. One that has left its author's oplog meanwhile is dropped.
+	for k := range r.queuedRecords {
+		holder, stillInLog := r.hostLogs[k.host].lookUpHolder(k.addr)
 		_, heldHere := r.localHolders[k.addr]
 		mustWait := heldHere || in.ownerOf(k.addr) != k.host
-		if listed && mustWait {
+		if stillInLog && mustWait {
 			continue
 		}
 
-		delete(r.unownedRecords, k)
-		if listed {
-			r.setHolderLocked(record{k.host, h})
+		delete(r.queuedRecords, k)
+		if stillInLog {
+			r.setHolderLocked(record{k.host, holder})
 		}
 	}
 }
@@ -161,7 +162,7 @@ func (r *Registry) applyRingChangeLocked(old *ipam.Ring) {
 		if was.host != r.opts.Self && r.ownedByAnother(a, was.host) {
 			r.releaseLocked(a)
 			// The record counts again if its author regains the address.
-			r.unownedRecords[recordKey{was.host, a}] = true
+			r.queuedRecords[recordKey{was.host, a}] = true
 		}
 	}
 
@@ -174,7 +175,8 @@ func (r *Registry) ownedByAnother(a netip.Addr, than peer.ID) bool {
 	return owner != peer.ID{} && owner != than
 }
 
-// readLocalLocked reads this host's holders from their source, because its oplog may lag.
+// readLocalLocked brings localHolders, the workloads of this host by address, up to date, and releases the addresses
+// that they have given up. It asks Options.Local, because the records in this host's own oplog may lag.
 func (r *Registry) readLocalLocked() {
 	previous := r.localHolders
 	r.localHolders = make(map[netip.Addr]payload.Holder, len(previous))
@@ -187,7 +189,9 @@ func (r *Registry) readLocalLocked() {
 		r.localHolders[h.Addr] = h
 		old, had := previous[h.Addr]
 		r.setHolderLocked(record{r.opts.Self, h})
-		// At the first call, the workloads are not new: they have run while the router was down.
+		// A new workload must not inherit the flows of the address's last holder, so those cannot wait for the
+		// background loop. previous is nil at the first call, whose workloads are not new: they ran before the router
+		// started.
 		if previous != nil && (!had || old.ID != h.ID) {
 			r.flows.markReusedLocked(h.Addr)
 		}
@@ -218,8 +222,9 @@ func (r *Registry) readLogsLocked() {
 	}
 }
 
-// readLogLocked applies the new entries of another host's oplog. New records are only queued, for Update to check that
-// their author owns the address.
+// readLogLocked reads the entries that the host id has added to its oplog since the last call. Each sets or deletes a
+// record, which says that a workload there holds an address. A deletion releases the address, which ends its flows. A
+// new record is only queued, for Update to check that its author owns the address.
 func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 	known := r.hostLogs[id]
 	if known == nil {
@@ -227,7 +232,8 @@ func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 		r.hostLogs[id] = known
 	}
 
-	// A new epoch replaces the oplog. That releases nothing, because a record that is merely missing is no evidence.
+	// The cursor restarts at the first call, and when the host has rewritten its oplog. A record that is missing from
+	// the new one releases nothing, because its workload may still run.
 	entries, restarted := known.cursor.Advance(log)
 	if restarted {
 		known.holders = map[netip.Addr]payload.Holder{}
@@ -236,14 +242,14 @@ func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 
 	var deleted []payload.Holder
 	for _, e := range entries {
-		if e.Kind != kind.ID {
+		if e.Kind != kind.ID { // not a record of a holder
 			continue
 		}
 		switch op, h, err := kind.Parse(e.Payload); {
-		case err != nil: // a newer version, or malformed and already reported
+		case err != nil: // skipped: it is in a newer format, or malformed and reported elsewhere
 		case op == payload.Set:
 			known.holders[h.Addr] = h
-			r.unownedRecords[recordKey{id, h.Addr}] = true
+			r.queuedRecords[recordKey{id, h.Addr}] = true
 			r.version++
 		// This is a deletion, which counts only for the address's current record.
 		case known.holders[h.Addr] == h:
@@ -253,7 +259,8 @@ func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 		}
 	}
 
-	// Only the final result counts, because an oplog may be read again from its start.
+	// Release an address only now, and only if no later entry has set it again. After a restart of the cursor, an old
+	// deletion would otherwise end the flows of a workload that still has the address.
 	for _, h := range deleted {
 		if _, setAgain := known.holders[h.Addr]; !setAgain && r.holderOf[h.Addr] == (record{id, h}) {
 			r.releaseLocked(h.Addr)
