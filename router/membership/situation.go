@@ -43,7 +43,9 @@ type savedState struct {
 	recoveryErr error
 }
 
-// loadSavedState reads the state file's bucket, the token file and, if it is needed, the recovery file.
+// loadSavedState reads what earlier launches have left in dir and db. A member has two things: the mesh's secret, in
+// the token file, and its genesis, the parameters with which it was created, in the state file. If one is missing, the
+// recovery file, which lists members that this host has met, helps to tell a loss from an unfinished launch.
 func loadSavedState(dir string, db mesh.Store) (stored savedState, err error) {
 	if stored.bucketValues, err = db.Load(bucket); err != nil {
 		return stored, err
@@ -67,14 +69,17 @@ func loadSavedState(dir string, db mesh.Store) (stored savedState, err error) {
 		return stored, err
 	}
 
-	// Mesh parameters without a secret are left over from a failed launch, unless the recovery file shows that the host
-	// has met other members. A secret without them means that the host is still joining, or has lost its state file.
 	if stored.secret.IsZero() {
+		// A launch stores the genesis before the secret, so a genesis alone may be left from a failed one. The token
+		// was lost only if there is a recovery file too, or an earlier launch has noted the loss under keyRejoin.
 		_, err := os.Stat(filepath.Join(dir, RecoveryFile))
 		wasMember := err == nil && !stored.genesis.IsZero()
 		stored.lostToken = wasMember || stored.bucketValues[keyRejoin] != nil
+
+		// In either case, the host starts as a newcomer: the secret that it is given may be for another mesh.
 		stored.genesis = mesh.Genesis{}
 	} else if stored.genesis.IsZero() {
+		// The host is still joining, or has lost its state file. classify tells which.
 		stored.recovery, stored.recoveryErr = readRecovery(dir, stored.secret.MeshID())
 	}
 	return stored, nil

@@ -52,7 +52,8 @@ func (m Membership) Commit(dir string, db mesh.Store) error {
 	put[keyChosen] = encodeList(m.chosenTargets)
 	put[keyInit] = []byte(m.Init)
 
-	// The parameters and the recovery file are deleted below, but a failed join must not make the host a newcomer.
+	// A lost token file was recognized by the parameters and the recovery file, which may be deleted below. So note the
+	// loss, or after a failed join the next launch would take this host for a new one.
 	if m.LostToken {
 		put[keyRejoin] = []byte{1}
 	}

@@ -17,11 +17,18 @@ const (
 	maxWithOldTokens = 240
 )
 
-// limitTargets keeps the list of targets, the addresses to dial, within what package mesh accepts. They accumulate,
-// because each launch with --resume may bring a token with further addresses. Those that the operator has typed are
-// worth more, so it also records which they are, for later launches. typedEarlier is that record from earlier ones.
+// limitTargets keeps m.Targets, the addresses to dial, within what package mesh accepts. They accumulate, because each
+// launch with --resume may bring a token with further addresses. While there are too many, they are dropped in this
+// order:
+//
+//  1. those that only the tokens of earlier launches have brought
+//  2. the others that the operator has never typed
+//  3. those that the operator has typed, except on this command line (opts.Named)
+//
+// typedEarlier are the targets that the operator has typed before this launch. limitTargets sets m.chosenTargets to the
+// typed targets that remain, which Commit stores for the next launch.
 func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
-	// Targets are compared with their ports, because the same host may be written with or without one.
+	// Collect the typed targets. They are compared with a port, because the same one may be written with or without it.
 	port := cmp.Or(opts.Port, mesh.DefaultPort)
 	typed := withPort(slices.Concat(typedEarlier, opts.Named), port)
 	for _, t := range m.Targets {
@@ -33,12 +40,12 @@ func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
 	}
 	notTyped := func(t string) bool { return !slices.Contains(typed, withPort([]string{t}, port)[0]) }
 
-	// First go the addresses from earlier tokens: those that neither the arguments, the token nor the recovery file of
-	// this launch have brought.
+	// Step 1 spares what this launch has brought: by its arguments, its token, or the recovery file (m.Borrowed). It
+	// has a lower limit, which leaves room for `weft connect`.
 	ofThisLaunch := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
 	m.dropTargets(maxWithOldTokens, func(t string) bool { return notTyped(t) && !slices.Contains(ofThisLaunch, t) })
 
-	// Then go all others that were not typed, and last those that were, except on this command line.
+	// Steps 2 and 3. Only the loss of a typed target is worth a warning.
 	m.dropTargets(maxTargets, notTyped)
 	lost := m.dropTargets(maxTargets, func(t string) bool { return !slices.Contains(opts.Named, t) })
 	if len(lost) > 0 {

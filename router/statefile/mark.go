@@ -97,13 +97,15 @@ func Open(stateDir, runDir string) (*File, error) {
 	return f, nil
 }
 
-// determineStaleness decides at startup whether the state file may lack changes that this host has made. It compares
-// the file with the mark, a note of its last change that a running router keeps in the run directory. There are three
-// outcomes:
+// determineStaleness sets f.staleness at startup: whether the state file may lack changes that this host has made, as
+// after a restore from a backup. It compares the file with the mark, a note of the last change that a running router
+// keeps in the run directory, which a reboot empties. There are three outcomes:
 //
-//	no staleness          the mark is recent, and matches the file
+//	""                    the mark is recent, and matches the file
 //	New, Rebooted, Away   there is no recent mark, but the file is probably up to date
 //	a contradiction       there is evidence against the file, such as a mark that is ahead of it
+//
+// Except after a contradiction, it also inherits what the last router had established, and removes its mark.
 func (f *File) determineStaleness() error {
 	stored, err := f.Load(bucket)
 	if err != nil {
@@ -111,8 +113,9 @@ func (f *File) determineStaleness() error {
 	}
 	f.randomName = string(stored[keyName])
 
-	// A host whose state may be stale waits a few seconds for a peer. The last router may have done that already.
-	waited, err := f.takeWait()
+	// A host whose state may be stale waits a few seconds for a peer. If the last router has done that, it has left a
+	// note. The note is removed now, whatever the outcome, and used at the end.
+	alreadyWaited, err := f.takeWait()
 	if err != nil {
 		return err
 	}
@@ -144,11 +147,12 @@ func (f *File) determineStaleness() error {
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyStaleness: []byte(f.staleness)}, nil))
 	}
 
-	// In these two cases, there is a mark from this boot. A router writes one only after it has recorded the addresses
-	// of all running containers (see Adopt), so the state has them.
+	// adopted means that the state has the addresses of all running containers. A router writes a mark only once it
+	// does, and these two outcomes mean that there is a mark from this boot.
 	f.adopted = f.staleness == "" || f.staleness == Away
-	// Callers measure the wait for a peer from staleSince, so with the zero time, it is long over.
-	if waited && f.staleness == Rebooted {
+
+	// Do not wait for a peer twice after one reboot. Callers measure the wait from staleSince, so it is now long over.
+	if alreadyWaited && f.staleness == Rebooted {
 		f.staleSince = time.Time{}
 	}
 
@@ -159,7 +163,8 @@ func (f *File) determineStaleness() error {
 	return nil
 }
 
-// stalenessFromMark returns the staleness that follows from a file in the format of the mark.
+// stalenessFromMark compares the state file with the mark at path, in which a router of this boot has noted its last
+// change. It returns "" if the state file has that change and the mark is recent, and otherwise why it may be stale.
 func (f *File) stalenessFromMark(path string) Staleness {
 	b, err := os.ReadFile(path)
 	switch {
@@ -179,11 +184,11 @@ func (f *File) stalenessFromMark(path string) Staleness {
 		return "the mark in the run directory belongs to another state file"
 	}
 
-	markedSeq, err1 := strconv.ParseUint(fields[1], 10, 64)
-	markedAt, err2 := strconv.ParseInt(fields[2], 10, 64)
-	fileSeq, err3 := f.Sequence()
+	markedSeq, seqErr := strconv.ParseUint(fields[1], 10, 64)
+	markedAt, timeErr := strconv.ParseInt(fields[2], 10, 64)
+	fileSeq, fileErr := f.Sequence()
 	switch age := f.Clock() - time.Duration(markedAt)*time.Second; {
-	case err1 != nil || err2 != nil || err3 != nil:
+	case seqErr != nil || timeErr != nil || fileErr != nil:
 		return "the mark in the run directory cannot be read"
 	case fileSeq < markedSeq:
 		return "the state file is an older copy: it lacks changes that were made to it"

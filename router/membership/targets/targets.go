@@ -133,20 +133,23 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 	}
 }
 
-// saveHosts stores which member each current target belongs to, and deletes the targets that have been removed.
+// saveHosts stores, for each target (an address that this host dials), the member to which it leads or last led.
+// IsStale needs that to recognize the address of a member that is gone. Entries for addresses that are no longer
+// targets are deleted, and nothing is written if nothing has changed.
 func (b *Book) saveHosts() error {
 	previous := *b.savedHosts.Load()
 	current := map[string]peer.ID{}
 	put := map[string][]byte{}
 	st := b.mesh.State()
 	for _, t := range b.List() {
-		// A target keeps its stored host after the mesh has forgotten that host, which is how IsStale recognizes it.
+		// The stored member stays, even after the mesh has forgotten it, until the target leads to a known one.
 		id, belonged := previous[t.Addr]
 		if _, member := st.Host(t.Peer); member {
 			id, belonged = t.Peer, true
 		}
 
-		// An endpoint in the join token has belonged to some member, even if this host never learns which.
+		// An endpoint in the join token has belonged to some member. If this host has never learned which, id is zero.
+		// The token's endpoints are compared with the target as it was given, before a port was added.
 		if belonged || slices.Contains(b.tokenEndpoints, t.Given) {
 			current[t.Addr], put[t.Addr] = id, []byte(id.String())
 		}
@@ -155,6 +158,7 @@ func (b *Book) saveHosts() error {
 		return nil
 	}
 
+	// Delete the stored addresses that are not written again.
 	del := slices.DeleteFunc(slices.Collect(maps.Keys(previous)), func(addr string) bool { return put[addr] != nil })
 	if err := b.file.Apply(bucket, put, del); err != nil {
 		return err

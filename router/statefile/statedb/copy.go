@@ -15,13 +15,13 @@ func Copy(from, to string) (whole bool, err error) {
 	// copied, because Apply computes new ones.
 	buckets := map[string]map[string][]byte{}
 	whole = verify(from) == nil
-	err = viewReadOnly(from, false, func(f *os.File, size int64, tx *bbolt.Tx) error {
-		tree, err := newPageChecker(f, size, tx)
+	err = viewReadOnly(from, false /* loadFreelist */, func(f *os.File, pageSize int64, tx *bbolt.Tx) error {
+		checker, err := newPageChecker(f, pageSize, tx)
 		if err != nil {
 			return err
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-			if tree.checkBucket(b) == nil && string(name) != sumBucket {
+			if checker.checkBucket(b) == nil && string(name) != sumBucket {
 				buckets[string(name)] = readableEntries(b)
 			}
 			return nil

@@ -73,6 +73,8 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 		return 0, 0, fmt.Errorf("page %d is past the end of the file", id)
 	}
 
+	// The header has the page's ID (8 bytes), its flags (2), and the numbers of its elements (2) and overflow pages
+	// (4).
 	head := make([]byte, pageHeaderSize)
 	if _, err := p.file.ReadAt(head, int64(id)*p.pageSize); err != nil {
 		return 0, 0, err
@@ -100,13 +102,14 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 // checkFreeList validates the free pages and the pages that list them. Call it after checkBucket for all buckets. The
 // latest meta page points to that list; see verifyMetaPages for its layout.
 func (p *pageChecker) checkFreeList() error {
-	// Transactions alternate between the two meta pages, so the transaction ID selects the latest one.
+	// Transactions alternate between the two meta pages, so the transaction ID selects the latest one. Read from it the
+	// ID of the page that lists the free ones.
 	const freelistOffset = pageHeaderSize + 32
-	listPage := make([]byte, 8)
-	if _, err := p.file.ReadAt(listPage, int64(p.tx.ID()%2)*p.pageSize+freelistOffset); err != nil {
+	listPageID := make([]byte, 8)
+	if _, err := p.file.ReadAt(listPageID, int64(p.tx.ID()%2)*p.pageSize+freelistOffset); err != nil {
 		return err
 	}
-	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(listPage)); err != nil {
+	if _, _, err := p.claimPage(binary.NativeEndian.Uint64(listPageID)); err != nil {
 		return err
 	}
 

@@ -54,7 +54,7 @@ func Open(path string) (*DB, error) {
 		return nil, err
 	}
 	d.mayLack = verifyErr != nil
-	// The previous process may have exited after a failed sync.
+	// The previous process may have exited after a failed sync, so make sure that its last transaction is on disk.
 	if err := d.rewriteMeta(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}

@@ -146,7 +146,8 @@ func viewReadOnly(path string, loadFreelist bool, view func(f *os.File, size int
 	}
 
 	err = db.View(func(tx *bbolt.Tx) error { return view(file, int64(db.Info().PageSize), tx) })
-	// After a panic the file stays open and mapped, but it is then moved aside.
+	// A panic in view skips this, and leaves the file open and mapped. The file counts as corrupt then, and is moved
+	// aside.
 	if cerr := db.Close(); cerr != nil && err == nil {
 		return fmt.Errorf("close state file: %w", cerr)
 	}
