@@ -75,7 +75,8 @@ func TestSeedHosts(t *testing.T) {
 func TestStatusWithoutSeedList(t *testing.T) {
 	host := newBootstrapHost(t)
 	sp := host.start()
-	p, err := payload.EncodeFact(ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, SeedCount: 2, Named: true})
+	p, err := payload.EncodeFact(
+		ipam.Fact{By: ipam.HostID(host.id.ID()), Kind: ipam.FactInit, SeedCount: 2, Named: true})
 	sp.appendFact(t, p, err)
 	const await = "awaiting the seed hosts"
 	status := func(want string) {
