@@ -97,12 +97,16 @@ func Containers(r Report) []Container {
 
 // namedContainers groups the DNS records of all hosts by container.
 func namedContainers(r Report, networks directory.Networks) map[containerKey]*Container {
+	all := map[containerKey]*Container{}
+	if r.DNS == nil {
+		return all
+	}
+
 	nicknames := map[string]string{}
 	for _, p := range r.Router.Peers {
 		nicknames[p.ID] = p.Nickname
 	}
 
-	all := map[containerKey]*Container{}
 	for _, entry := range addressEntries(r) {
 		// A static record belongs to no container.
 		if entry.ID == "" {
@@ -135,9 +139,6 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 	}
 
 	// The entries above lack the IPv6 addresses, so those come from the records themselves.
-	if r.DNS == nil {
-		return all
-	}
 	for _, e := range r.DNS.Entries {
 		c := all[containerKey{e.Peer, ShortContainer(e.Container)}]
 		if c != nil && e.IPv6Address.IsValid() && !slices.Contains(c.IPv6Addresses, e.IPv6Address) {

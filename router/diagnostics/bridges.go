@@ -46,14 +46,18 @@ func (s *Service) namesakeBridges(ctx context.Context, name string, examined *do
 			return strings.HasPrefix(c.ID, name)
 		})
 	}
+	if index < 0 {
+		return nil
+	}
+	container := inventory.Containers[index]
 
 	for _, n := range bridges {
-		if index < 0 || !isOn(inventory.Containers[index], n.Name) {
+		if !isOn(container, n.Name) {
 			continue
 		}
 
 		bridge := doctor.NamesakeBridge{
-			Container: inventory.Containers[index].Name,
+			Container: container.Name,
 			OnMesh:    examined != nil && examined.Problem == "",
 			Network:   n.Name,
 			Internal:  n.Internal,

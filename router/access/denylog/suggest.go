@@ -137,9 +137,9 @@ func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 	add("replicas on other hosts have their own clients, so add the rules suggested there", elsewhere)
 	add("not running, and admitted again only under the same name", notRunning)
 	add("admitted through any port that any host publishes, now or later", publishedRules)
-	add("also admitted, although they have not connected", namesakes)
 	if len(namesakes) > 0 {
-		out[len(out)-1] += "; the audit saw only " + listFirstFew(seenOfSameName)
+		out = append(out, "also admitted, although they have not connected: "+listFirstFew(namesakes)+
+			"; the audit saw only "+listFirstFew(seenOfSameName))
 	}
 	add("admitted to all ports, because they use many", onAllPorts)
 	add("admitted to high ports, which may be random, so allow the server's whole range if it has one",

@@ -108,21 +108,24 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 		}
 
 		outdated := outdatedOptions(bridge.Options, defaults)
-		switch untilConnected := connectDelay - time.Since(g.lastAdmitted); {
-		// The bridge is missing.
-		case bridge.ID == "":
-		case len(outdated) == 0:
-			return nil
-		case len(bridge.Members) > 0:
-			// A bridge in use cannot be replaced, so this container joins it as it is.
-			g.lastAdmitted = time.Now()
-			return nil
-		case untilConnected > 0:
-			// Removing the bridge now could fail the start of the container that was last admitted.
-			if err := wait.Sleep(ctx, untilConnected); err != nil {
-				return err
+		// A missing bridge is simply created. An existing one is replaced only if it is outdated and unused.
+		if bridge.ID != "" {
+			if len(outdated) == 0 {
+				return nil
 			}
-			continue
+			// A bridge in use cannot be removed, so this container joins it as it is.
+			if len(bridge.Members) > 0 {
+				g.lastAdmitted = time.Now()
+				return nil
+			}
+			// The last container that was left to join it may not be a member yet, and removing the bridge would fail
+			// its start. Give Docker the time to connect it, and look again.
+			if untilConnected := connectDelay - time.Since(g.lastAdmitted); untilConnected > 0 {
+				if err := wait.Sleep(ctx, untilConnected); err != nil {
+					return err
+				}
+				continue
+			}
 		}
 
 		// Docker fills in its defaults for the options that are left out.
