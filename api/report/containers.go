@@ -142,6 +142,7 @@ func Workloads(r Report) []Workload {
 		all = append(all, workload)
 	}
 
+	// Containers is sorted by host, and the stable sort keeps that order within a name.
 	slices.SortStableFunc(all, func(a, b Workload) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }

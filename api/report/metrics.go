@@ -56,6 +56,7 @@ func Metrics(r Report) []api.Sample {
 			set.addGauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
 				float64(ipam.ReachableElectors), nil)
 		}
+		// As its hosts are replaced, a mesh uses up some finite resources, such as room in the oplogs.
 		for _, l := range ipam.Limits {
 			set.addGauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
 				float64(l.Used)/float64(l.Max), map[string]string{"limit": l.Name})
@@ -95,7 +96,8 @@ func (set *sampleSet) addHostMetrics(r Router) {
 
 	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
 	for _, peer := range r.Peers {
-		// A host that was taken over is no longer a member. An evicted one is still counted as such.
+		// A host whose address ranges another host has taken over is no longer a member. It is counted only if it was
+		// evicted.
 		if peer.TakenBy != "" && peer.State != PeerEvicted {
 			continue
 		}

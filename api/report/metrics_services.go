@@ -22,7 +22,8 @@ func (set *sampleSet) addServiceMetrics(r Report) {
 		return
 	}
 
-	// Count the services by health, and collect the IDs of this host's replicas by service and state.
+	// Count the services by health, and collect the IDs of this host's replicas by service and state. MainServices
+	// omits the names that only repeat a container, such as shop-api-1 next to api.
 	type key struct{ service, state string }
 	states := map[string]int{"healthy": 0, "degraded": 0, "down": 0}
 	localReplicas := map[key]map[string]bool{}

@@ -86,20 +86,21 @@ func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
 	return uses
 }
 
-// Networks returns the rows of `weft networks`: the networks of all members and those that removed hosts retain, sorted
-// by name and subnet. Unnamed subnets come last.
+// Networks returns the rows of `weft networks`, sorted by name and subnet, with unnamed subnets last. A row is a pair
+// of a name and a subnet, so hosts that disagree about either yield several rows. The subnets that removed hosts keep
+// in use have rows too.
 func Networks(r Report) []NetworkUsage {
-	index := r.networkIndex()
+	knownHere := r.networkIndex()
 	members := sortedMembers(r)
-	uses := usesBySubnet(r)
+	useBySubnet := usesBySubnet(r)
 
 	// There is a row for each network that this host knows, and for each subnet in which addresses are in use.
-	listed := map[Network]bool{}
-	for _, n := range index.All() {
-		listed[Network(n)] = true
+	rows := map[Network]bool{}
+	for _, n := range knownHere.All() {
+		rows[Network(n)] = true
 	}
-	for subnet := range uses {
-		listed[Network{index.Name(subnet), subnet}] = true
+	for subnet := range useBySubnet {
+		rows[Network{knownHere.Name(subnet), subnet}] = true
 	}
 
 	// There is also one for each network that a member announces, which may disagree with this host's.
@@ -112,10 +113,10 @@ func Networks(r Report) []NetworkUsage {
 	for _, member := range members {
 		for _, n := range member.Networks {
 			// A network without a subnet will get the one that its name has, when its first container starts.
-			if known := index.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
+			if known := knownHere.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
 				n.Subnet = known[0]
 			}
-			listed[n] = true
+			rows[n] = true
 			announced[announcement{n, member.ID}] = true
 		}
 		for _, subnet := range member.DualStack {
@@ -124,14 +125,17 @@ func Networks(r Report) []NetworkUsage {
 	}
 
 	out := []NetworkUsage{}
-	for network := range listed {
+	for network := range rows {
+		// If a member announces "shop" with a subnet that this host knows as "blog", the addresses in it count only for
+		// "blog".
 		var use subnetUse
-		if !isSubnetOfOther(index, network) {
-			use = uses[network.Subnet]
+		if !isSubnetOfOther(knownHere, network) {
+			use = useBySubnet[network.Subnet]
 		}
 
 		usage := NetworkUsage{Name: network.Name, Subnet: network.Subnet, InUse: len(use.addrs), Hosts: []string{}}
 		if network.Subnet.Addr().Is4() {
+			// The size omits the network and broadcast addresses, but is never shown as less than what is in use.
 			usage.Size = max(assignable(network.Subnet), usage.InUse)
 			if dualStack[network.Subnet] {
 				usage.IPv6Subnet = r.Router.ipv6Mapping().Subnet(network.Subnet)

@@ -112,8 +112,8 @@ func Services(r Report, filter ServiceFilter) []Service {
 	return MainServices(all)
 }
 
-// servicesOf groups address records into services, one for each name and subnet, and adds the ports, texts and virtual
-// IPs from the report. It modifies entries.
+// servicesOf groups address records into services, one for each name and subnet, and adds the ports (SRV), texts (TXT)
+// and virtual IPs from the report. It modifies entries.
 func servicesOf(r Report, entries []directory.Entry) []Service {
 	type key struct {
 		name   string
@@ -143,6 +143,7 @@ func servicesOf(r Report, entries []directory.Entry) []Service {
 	for _, found := range networks.Services(entries) {
 		s := service(key{found.Name, found.Subnet})
 		for _, w := range found.Workloads {
+			// details has only the ports and texts of a replica.
 			replica := details[containerKey{w.Host, w.ID}]
 			replica.Host, replica.Nickname, replica.Container = w.Host, members[w.Host].Nickname, w.ID
 			replica.Address, replica.State = w.Addr, string(w.State)
