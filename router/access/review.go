@@ -28,8 +28,9 @@ type lazyRemarks struct {
 	all    []remark
 }
 
-// reviewRules returns the remarks about the rules of the running containers. It sorts each name that admits nothing, or
-// more than one service, by its probable cause, and makes one remark of each cause.
+// reviewRules warns of access rules that probably do not do what the user meant. A rule admits its sources by name, and
+// that name should match exactly one service on the container's own networks. For each running container, the names
+// that do not are grouped by their probable cause, and each cause becomes a remark.
 func (p *plan) reviewRules(local []attach.Workload, domain string) (out []remark) {
 	for _, container := range local {
 		rules, err := accessrule.Parse(container.Access.Rules, domain)
@@ -37,48 +38,52 @@ func (p *plan) reviewRules(local []attach.Workload, domain string) (out []remark
 			continue
 		}
 
-		var unmatched, elsewhere, literal, ambiguous []string
+		var unmatched, onOtherNetworks, readLiterally, ambiguous []string
 		// The source "published" is never reported, because a port may be published at any time.
 		seen := map[string]bool{accessrule.Published: true}
-		for _, r := range rules {
-			if r.Name == "" || seen[r.Name] {
+		for _, rule := range rules {
+			if rule.Name == "" || seen[rule.Name] {
 				continue
 			}
-			seen[r.Name] = true
+			seen[rule.Name] = true
 
-			name := strings.TrimSuffix(r.Name, "."+domain+".")
-			anywhere := p.matchFor(container, r.Name)
+			name := strings.TrimSuffix(rule.Name, "."+domain+".")
+			anywhere := p.matchFor(container, rule.Name)
 			switch reachable := anywhere.On(subnetsOf(container)); {
+			// The name matches several unrelated services.
 			case len(reachable.Ambiguous()) > 0:
 				ambiguous = append(ambiguous, name+" ("+listFirstFew(reachable.Ambiguous())+")")
-			case len(reachable.Services) > 0:
-			// The name is an old CNAME record, which rules do not follow.
+			case len(reachable.Services) > 0: // the rule works
+
+			// From here on, the name admits nothing. It may be an old CNAME record, which rules do not follow.
 			case anywhere.Unfollowed.Target != "":
 				out = append(out, unfollowedRemark(container.Key, name, anywhere.Unfollowed, domain))
-			case container.Access.Literal && p.matchesAsQualified(container, r.Name):
-				literal = append(literal, name)
+			// It would match as NAME.NETWORK, but the rules were stored before that form existed.
+			case container.Access.Literal && p.matchesAsQualified(container, rule.Name):
+				readLiterally = append(readLiterally, name)
 			case len(anywhere.Services) > 0:
-				elsewhere = append(elsewhere, anywhere.Services[0].String())
-			// The name is right, and belongs to a job.
-			case p.matched[r.Name].isEndedJob():
+				onOtherNetworks = append(onOtherNetworks, anywhere.Services[0].String())
+			// It has matched a short-lived container that has exited, such as a cron job, so it needs no remark.
+			case p.matched[rule.Name].isEndedJob():
 			default:
 				unmatched = append(unmatched, name)
 			}
 		}
 
-		add := func(names []string, text, hint string) {
+		addRemark := func(names []string, text, hint string) {
 			if len(names) > 0 {
 				out = append(out, remark{container.Key, text + ": " + listFirstFew(names), hint})
 			}
 		}
-		add(unmatched, "have names that match nothing on the mesh",
+		addRemark(unmatched, "have names that match nothing on the mesh",
 			"start those workloads, or correct the names, which `weft status dns` lists")
-		add(elsewhere, "have names that match nothing on its networks, and rules do not connect networks",
+		addRemark(onOtherNetworks, "have names that match nothing on its networks, and rules do not connect networks",
 			"connect those workloads and CONTAINER to the same network")
-		add(literal, "were stored by release 0.3.0, so these names are not read as NAME.NETWORK and match nothing",
+		addRemark(readLiterally,
+			"were stored by release 0.3.0, so these names are not read as NAME.NETWORK and match nothing",
 			"recreate the container, or replace all of its rules: weft attach --allow RULES CONTAINER"+
 				advice.ContainerLoss)
-		add(ambiguous, "admit unrelated services that share a name", "write NAME.NETWORK to admit only one")
+		addRemark(ambiguous, "admit unrelated services that share a name", "write NAME.NETWORK to admit only one")
 	}
 	return out
 }

@@ -23,15 +23,15 @@ const (
 
 // audit knows its clients by name, so it outlasts their addresses and its own containers.
 type audit struct {
-	name         string
-	subnets      []netip.Prefix
-	project      string    // the container's Compose project
-	since, until time.Time // when it first and last had a container
-	running      bool      // it had one at the last collection
-	shared       bool      // it has had several at once
-	clients      map[clientKey]*client
-	connected    map[netip.Addr]bool // the addresses from which named clients have connected
-	incomplete   bool
+	name                 string
+	subnets              []netip.Prefix
+	project              string    // the container's Compose project
+	since, until         time.Time // when it first and last had a container
+	running              bool      // it had one at the last collection
+	hadSeveralContainers bool      // it has had several at once
+	clients              map[clientKey]*client
+	connected            map[netip.Addr]bool // the addresses from which named clients have connected
+	incomplete           bool
 }
 
 // clientKey identifies a client of an audit.
@@ -82,7 +82,7 @@ func (r *Recorder) updateAuditsLocked(
 			a.clients, a.connected = map[clientKey]*client{}, map[netip.Addr]bool{}
 			r.audits[key] = a
 		}
-		a.shared = a.shared || a.running
+		a.hadSeveralContainers = a.hadSeveralContainers || a.running
 		a.running, a.until = true, now
 		a.project = plan.Target(addrs[0]).Compose.Project
 		a.incomplete = a.incomplete || full

@@ -74,34 +74,36 @@ func (c *client) rules(key clientKey) (rules []string) {
 	return rules
 }
 
-// caveats returns the lines that `weft denied` prints beside the label weft.allow that it suggests for an audited
-// container. They tell where that label admits more or less than the audit has seen. self is this host's ID.
+// caveats returns the warnings that `weft denied` prints beside a suggested weft.allow label. An audit records which
+// clients connect to a container, and the label has a rule for each client's name and ports. A rule is not an exact
+// copy of what was seen, so each caveat names one way in which the label admits more or less. self is this host's ID.
 func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 	var (
 		withoutRule    []string // clients for which the label has no rule
 		onAllPorts     []string // clients whose rule has all ports
 		onRandomPorts  []string // clients whose ports may differ next time
 		notRunning     []string // clients whose name no container has now
-		publishedRules []string // the rules for the source "published"
-		allConnections []string // those of the clients that have a rule
+		publishedRules []string // the rules for connections that come through published ports
+		allConnections []string // the connections of all clients that have a rule, as in "shop-web-1 to shop-db"
 		namesakes      []string // containers that have a client's name, but have not connected
-		seenOfSameName []string // the connections that were made under those names
+		seenUnderName  []string // the connections that were made under those names
 	)
-	for key, c := range a.clients {
+	// Sort the clients into those lists. A client can be in several.
+	for key, client := range a.clients {
 		switch {
-		case len(c.rules(key)) == 0:
+		case len(client.rules(key)) == 0:
 			withoutRule = append(withoutRule, key.source+" ("+key.protocol+")")
 			continue
-		case len(c.ports) > maxClientPorts:
+		case len(client.ports) > maxClientPorts:
 			onAllPorts = append(onAllPorts, key.source)
-		case c.mayUseRandomPorts():
+		case client.mayUseRandomPorts():
 			onRandomPorts = append(onRandomPorts, key.source)
 		}
 
-		connections := slices.Collect(maps.Values(c.connections))
+		connections := slices.Collect(maps.Values(client.connections))
 		allConnections = append(allConnections, connections...)
 		if key.source == accessrule.Published {
-			publishedRules = append(publishedRules, c.rules(key)...)
+			publishedRules = append(publishedRules, client.rules(key)...)
 			continue
 		}
 
@@ -113,36 +115,38 @@ func (a *audit) caveats(names directory.Directory, self string) (out []string) {
 		for _, w := range admitted {
 			if !a.connected[w.Addr] {
 				namesakes = append(namesakes, fmt.Sprintf("%s (%v)", key.source, w.Addr))
-				seenOfSameName = append(seenOfSameName, connections...)
+				seenUnderName = append(seenUnderName, connections...)
 			}
 		}
 	}
 
-	var elsewhere []string
+	// The audit sees only this host, but the audited name may have replicas on others.
+	var remoteReplicas []string
 	for _, w := range names.Find(a.name, a.subnets...).On(a.subnets).Workloads() {
 		if w.Host != self {
-			elsewhere = append(elsewhere, w.Addr.String())
+			remoteReplicas = append(remoteReplicas, w.Addr.String())
 		}
 	}
 
-	add := func(text string, items []string) {
+	// Each list that is not empty becomes one line.
+	addCaveat := func(text string, items []string) {
 		if len(items) > 0 {
 			out = append(out, text+": "+listFirstFew(items))
 		}
 	}
-	if a.shared {
-		add("several containers have had this name, so split the label unless they are replicas", allConnections)
+	if a.hadSeveralContainers {
+		addCaveat("several containers have had this name, so split the label unless they are replicas", allConnections)
 	}
-	add("left out of the label, for lack of a name or a port", withoutRule)
-	add("replicas on other hosts have their own clients, so add the rules suggested there", elsewhere)
-	add("not running, and admitted again only under the same name", notRunning)
-	add("admitted through any port that any host publishes, now or later", publishedRules)
+	addCaveat("left out of the label, for lack of a name or a port", withoutRule)
+	addCaveat("replicas on other hosts have their own clients, so add the rules suggested there", remoteReplicas)
+	addCaveat("not running, and admitted again only under the same name", notRunning)
+	addCaveat("admitted through any port that any host publishes, now or later", publishedRules)
 	if len(namesakes) > 0 {
 		out = append(out, "also admitted, although they have not connected: "+listFirstFew(namesakes)+
-			"; the audit saw only "+listFirstFew(seenOfSameName))
+			"; the audit saw only "+listFirstFew(seenUnderName))
 	}
-	add("admitted to all ports, because they use many", onAllPorts)
-	add("admitted to high ports, which may be random, so allow the server's whole range if it has one",
+	addCaveat("admitted to all ports, because they use many", onAllPorts)
+	addCaveat("admitted to high ports, which may be random, so allow the server's whole range if it has one",
 		onRandomPorts)
 	return out
 }
