@@ -56,7 +56,7 @@ type gateway struct {
 	lock               wait.Keyed // guards the fields below; unlike a mutex, it lets a driver call time out
 	defaults           map[string]string
 	defaultsConnection uint64    // the docker.Client.Connection that defaults were read in; 0: unknown
-	lastAdmitted       time.Time // when a container was last left to join an outdated bridge
+	lastLeftToJoin     time.Time // when a container was last left to join an outdated bridge
 }
 
 // defaultsLocked returns Docker's defaults, which change only when it restarts.
@@ -74,11 +74,13 @@ func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error)
 	return defaults, nil
 }
 
-// prepareBridge creates docker_gwbridge if it is missing, and replaces it if it lacks Docker's default options for
-// bridges and is unused. Docker is about to connect a container to it. Doing this only then leaves users free to
-// recreate the bridge themselves.
+// prepareBridge runs just before Docker connects a container to docker_gwbridge, the bridge through which containers
+// reach the outside. When Docker creates that bridge itself, it ignores the daemon's default options for bridges. So
+// prepareBridge creates it first, or replaces an unused one that is outdated, which means that it violates those
+// defaults. Doing this no earlier leaves users free to recreate the bridge themselves.
 func (g *gateway) prepareBridge(ctx context.Context) error {
-	// While Docker starts, it runs containers before it serves its API. Their start must not wait for that.
+	// Connection is 0 while the router is not connected to Docker's events. Docker may then be starting, and it runs
+	// containers before it serves its API. Their start must not wait for that, so a failed ping skips the work.
 	if g.docker.Connection() == 0 {
 		pingCtx, cancel := context.WithTimeout(ctx, startingTimeout)
 		defer cancel()
@@ -95,7 +97,8 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 	}
 	defer unlock()
 
-	// Without defaults, Docker's own bridge is fine.
+	// Without defaults, Docker's own bridge is fine. They are also empty if they could not be read, and err is then
+	// set.
 	defaults, err := g.defaultsLocked(ctx)
 	if len(defaults) == 0 {
 		return err
@@ -115,12 +118,12 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 			}
 			// A bridge in use cannot be removed, so this container joins it as it is.
 			if len(bridge.Members) > 0 {
-				g.lastAdmitted = time.Now()
+				g.lastLeftToJoin = time.Now()
 				return nil
 			}
 			// The last container that was left to join it may not be a member yet, and removing the bridge would fail
 			// its start. Give Docker the time to connect it, and look again.
-			if untilConnected := connectDelay - time.Since(g.lastAdmitted); untilConnected > 0 {
+			if untilConnected := connectDelay - time.Since(g.lastLeftToJoin); untilConnected > 0 {
 				if err := wait.Sleep(ctx, untilConnected); err != nil {
 					return err
 				}
@@ -128,7 +131,8 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 			}
 		}
 
-		// Docker fills in its defaults for the options that are left out.
+		// CreateGatewayBridge removes the old bridge, if any, and keeps its options. Docker fills in its defaults for
+		// those that are deleted here.
 		bridge.Options = maps.Clone(bridge.Options)
 		for _, name := range outdated {
 			delete(bridge.Options, name)
