@@ -161,7 +161,7 @@ func (s *Service) examineBothEnds(ctx context.Context, to pingTarget) []doctor.R
 	if to.addr.IsValid() {
 		to.Container = to.addr.String()
 	}
-	other, results := s.queryPeer(ctx, to.Peer, to.Nickname, examineRequest{Whole: true, Container: to.Container})
+	other, results := s.queryPeer(ctx, to.Peer, to.Nickname, examineRequest{AllChecks: true, Container: to.Container})
 	// Without results, say why.
 	if other.Error != "" {
 		results = []doctor.Result{{

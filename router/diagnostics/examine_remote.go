@@ -20,8 +20,8 @@ import (
 const MethodExamine = "doctor.examine"
 
 type examineRequest struct {
-	// Whole requests all checks; otherwise only the version and clock are returned.
-	Whole     bool   `json:"Whole"`
+	// AllChecks requests all checks; otherwise only the version and clock are returned.
+	AllChecks bool   `json:"Whole"`
 	Container string `json:"Container,omitempty"` // a container on that host to examine as well
 }
 
@@ -68,7 +68,7 @@ func (s *Service) queryPeer(
 	}
 
 	timeout := s.peerTimeout(to)
-	if req.Whole {
+	if req.AllChecks {
 		timeout += examineTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -123,7 +123,7 @@ func (s *Service) HandleExamine(ctx context.Context, from peer.ID, body []byte) 
 	}
 
 	reply := examineReply{Version: s.opts.Version, Now: time.Now()}
-	if req.Whole {
+	if req.AllChecks {
 		// Full examinations are expensive, so they run one at a time.
 		s.examineMu.Lock()
 		defer s.examineMu.Unlock()

@@ -20,18 +20,20 @@ type PublishedPort struct {
 	Backends []netip.AddrPort
 }
 
-// Examine returns doctor's findings about access rules: this host's published ports that their backends deny, and the
-// remarks about local rules. Those are not problems, because a rule's source may simply be stopped.
+// Examine returns the findings of `weft doctor` about access rules. It reports each of this host's published ports
+// whose connections a backend, the container behind the port, would deny. The other findings are remarks, which are
+// shown but pass: a rule that matches nothing, for example, may only name a stopped container.
 func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []doctor.Result) {
 	for _, n := range ex.opts.Guard.Remarks() {
 		out = append(out, accessRemark(n.Message+"; "+n.Hint))
 	}
 
-	// An audit lasts for days, and nothing is down meanwhile. So it is not a note, which would fail `doctor --strict`.
-	p := ex.opts.Guard.Plan()
+	// An audited container admits its whole network and only records its clients. That is meant to last for days, so it
+	// is a plain remark. Setting Result.Note would fail `doctor --strict`.
+	plan := ex.opts.Guard.Plan()
 	var audited []string
-	for _, a := range p.Audited() {
-		audited = append(audited, ex.opts.Containers.NameOf(p.Target(a).Key))
+	for _, a := range plan.Audited() {
+		audited = append(audited, ex.opts.Containers.NameOf(plan.Target(a).Key))
 	}
 	slices.Sort(audited)
 	if len(audited) > 0 {
@@ -40,31 +42,31 @@ func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []
 		out = append(out, accessRemark(text))
 	}
 
-	// Collect the distinct backends that have access rules, up to a limit. Each gets a slot for its reason, so that the
-	// concurrent queries do not write to the map.
+	// Only a backend's own host knows its rules, so each check may be a remote call. Collect the distinct backends that
+	// have rules, up to a limit. Each gets a slot for its answer, so that the concurrent calls do not write to the map.
 	guarded := ex.opts.Guard.Guarded()
-	reasons := map[backend]*string{}
+	denialReasons := map[backend]*string{}
 	skipped := 0
 	for _, port := range ports {
 		for _, to := range port.Backends {
-			switch q := (backend{to, port.UDP}); {
-			case !guarded[to.Addr()] || reasons[q] != nil:
-			case len(reasons) == maxExplained:
+			switch target := (backend{to, port.UDP}); {
+			case !guarded[to.Addr()] || denialReasons[target] != nil: // it has no rules, or is collected already
+			case len(denialReasons) == maxExplained:
 				skipped++
 			default:
-				reasons[q] = new(string)
+				denialReasons[target] = new(string)
 			}
 		}
 	}
 
 	var wg sync.WaitGroup
-	for q, reason := range reasons {
-		wg.Go(func() { *reason = ex.publisherDenialReason(ctx, q) })
+	for target, slot := range denialReasons {
+		wg.Go(func() { *slot = ex.publisherDenialReason(ctx, target) })
 	}
 	wg.Wait()
 
 	for _, port := range ports {
-		out = append(out, port.describeDenials(reasons)...)
+		out = append(out, port.describeDenials(denialReasons)...)
 	}
 	if skipped > 0 {
 		text := fmt.Sprintf("the rules of %d more backends were not checked: use `weft doctor published NAME:PORT`",
