@@ -55,13 +55,15 @@ func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool
 	return nk.changeLocked(add, nil, remove)
 }
 
-// changeLocked adds static records and deletes those that match remove, which may be nil. checks has the health checks
-// of the added records. The state file is written first, so an error changes nothing.
+// changeLocked adds and removes static records: those that `weft dns-add` has created without a container. checks has
+// the health checks of the added records. remove selects the records to delete, and may be nil; it is called twice for
+// each. The state file is written before the memory changes, so an error changes nothing.
 func (nk *Names) changeLocked(
 	add []payload.NameKey,
 	checks map[healthcheck.Target]healthcheck.Status,
 	remove func(payload.NameKey) bool,
 ) error {
+	// Collect the changes to the state file.
 	put := map[string][]byte{}
 	var del []string
 	newRecords := map[payload.NameKey]bool{}
@@ -88,7 +90,8 @@ func (nk *Names) changeLocked(
 		put[staticKey(k)] = b
 	}
 
-	// Static records are never cut, so too many would keep all others out of the oplog.
+	// When this host's oplog is full, the records of containers are left out, but static ones never are. Too many of
+	// them would thus leave containers without names.
 	if free := max(0, nk.wanted.Load().staticRoom-len(nk.staticRecords)); len(newRecords) > free {
 		return api.Conflict("add them on another host, or remove some that `weft status dns` lists",
 			"this host's oplog has room for %d more records, not %d", free, len(newRecords))
@@ -107,9 +110,10 @@ func (nk *Names) changeLocked(
 		return err
 	}
 
+	// The change is on disk, so repeat it in memory.
 	nk.staticChanges++
 	for _, k := range add {
-		k.Container = ""
+		k.Container = "" // as in the state file, which does not store it
 		nk.staticRecords[k] = true
 		// For a record without a check, the status is zero, which removes an earlier check.
 		nk.checks.Set(checkTarget(k), checks[checkTarget(k)])

@@ -169,9 +169,10 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, compute bodyFu
 	_ = json.NewEncoder(w).Encode(body) // the client may have disconnected
 }
 
-// awaitView returns the catalog's index and the client's view. If the client already knows that index, it first blocks
-// until a change concerns the query or the wait time ends, as Consul's blocking queries do. Waiting for a greater index
-// would leave a client stale if the index goes back, as it may when the router restarts.
+// awaitView returns the catalog's index, which identifies its version, and the client's view of it. If the client
+// already knows that index, awaitView first blocks until a change concerns the query or the wait time ends, as Consul's
+// blocking queries do. Any other index returns immediately, even a higher one, because the index may go back when the
+// router restarts.
 func (c *Catalog) awaitView(
 	ctx context.Context, client netip.AddrPort, q query, concernsQuery func(before, after *view) bool,
 ) (uint64, *view, error) {
@@ -215,7 +216,7 @@ func (c *Catalog) awaitView(
 			changed = c.changed.Next()
 			before := v
 			if index, v = c.currentView(subnets); v != before && concernsQuery(before, v) {
-				cancel()
+				cancel() // ends the loop
 			}
 		case <-ctx.Done():
 		}
