@@ -173,32 +173,34 @@ func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient
 	}
 }
 
-// renewLease obtains or extends the lease, records it, and reports a new public endpoint through Options.Changed. It
-// returns the current lease, and whether it was just granted. Without a lease, the result has only its place.
+// renewLease asks the NAT gateway to forward a public port to this host, or to keep doing so. Such a mapping is a
+// lease, and belongs to a place: this host's private address and its gateway. The lease is recorded in a file, so that
+// it can be reused or released after a restart. A new public endpoint is reported through Options.Changed.
 //
-// It deals with up to three leases: an earlier one that only the file records, the one that this Mapper holds, and the
-// one that the gateway grants now. Each belongs to a place, which is this host's private address and its gateway.
+// It returns the current lease, and whether it was just granted. Without a lease, the result has only its place.
 func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
 
+	// Remove has given the mapping up for good.
 	if m.removed.Err() != nil {
 		return lease{}, false
 	}
 
-	// The file may record a lease from before a restart or a change of address. Release it if it no longer fits.
-	// Otherwise ask for the same external port, which other hosts know already.
+	// First deal with a lease that only the file knows, from before a restart or a change of address. Release it if it
+	// no longer fits. Otherwise ask for the same external port, which other hosts know already.
 	place := m.opts.Place()
 	externalPort := uint16(m.opts.Port)
-	earlier, found := m.findEarlierLease(place)
-	earlierIsOutdated := found && (m.opts.Disabled || earlier.Port != m.opts.Port || earlier.Place != place)
-	if earlierIsOutdated {
-		m.releaseEarlier(earlier, place)
-	} else if found {
-		externalPort = earlier.External.Port()
+	recorded, hasRecord := m.findEarlierLease(place)
+	recordIsOutdated := hasRecord && (m.opts.Disabled || recorded.Port != m.opts.Port || recorded.Place != place)
+	if recordIsOutdated {
+		m.releaseEarlier(recorded, place)
+	} else if hasRecord {
+		externalPort = recorded.External.Port()
 	}
 
-	// A host with a public address needs no mapping. granted stays zero then, and if the gateway refuses.
+	// Request the lease. granted stays zero if the gateway refuses, or if there is no need to ask, as with a public
+	// address.
 	var granted lease
 	if !m.opts.Disabled && place.Host.IsPrivate() && place.Gateway.IsValid() {
 		// A renewal asks for the external port of the held lease.
@@ -223,10 +225,11 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		return m.heldLease, false
 	}
 
+	// Otherwise, the outcome replaces the held lease. saveRecord writes a granted lease to the file, and without one
+	// deletes the file. That is right only for an outdated record: a lease that merely could not be renewed, as while
+	// the host has no gateway, must still be released later.
 	m.heldLease = granted
-	// The file records a new lease, and is removed if it has only an outdated one. Otherwise it stays, because a lease
-	// that could not be renewed, as while the host has no gateway, still has to be released.
-	if isGranted || earlierIsOutdated {
+	if isGranted || recordIsOutdated {
 		m.saveRecord()
 	}
 
