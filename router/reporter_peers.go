@@ -15,7 +15,7 @@ import (
 // addPeers adds three lists to a report: the targets, which are the addresses that this host was told to dial; the
 // connections, which are tunnels and unanswered targets; and the members.
 func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State) {
-	udpBlocked := r.tunnels.UDPBlockedHosts(st)
+	udpBlocked := r.tunnels.UDPBlockedHosts(st) // an error text for each such host
 	isTarget := map[peer.ID]bool{}
 	for _, t := range r.targets.List() {
 		// A former member is still dialed, so that it can return, but is not expected to answer.
@@ -47,6 +47,7 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State) {
 
 	// Each planned tunnel is a connection. It counts as outbound if a target leads to that host.
 	for _, p := range v.Plan.Peers {
+		// A former member may keep a tunnel, which is listed only while that host is alive.
 		if v.isAbsentFormer(st, p.ID) {
 			continue
 		}

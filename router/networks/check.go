@@ -67,7 +67,7 @@ func ofCheckingMembers[T comparable](t *Tracker, set *replicated.Set[T]) map[pee
 	all := map[peer.ID][]T{}
 	members, _ := t.opts.Members()
 	for _, h := range members {
-		if len(announced[h.ID]) > 0 && t.opts.Checks(h) {
+		if len(announced[h.ID]) > 0 && t.opts.ChecksNames(h) {
 			all[h.ID] = announced[h.ID]
 		}
 	}
@@ -125,12 +125,16 @@ type refusals struct {
 	blocked map[blockedSubnet][]peer.ID
 }
 
-// computeRefusals keeps two networks apart that have the same subnet on different hosts, as after a partition. It
-// returns, for every other host, the subnets in which this host refuses its packets and names, because that host may
-// use them for another network. That includes former members, which may keep a tunnel. v.usedNetworks says which
-// network this host uses each subnet for. A subnet is "assigned" if weft, and not the user, has chosen it.
+// computeRefusals keeps two networks apart that have the same subnet on different hosts, as after a partition. If this
+// host uses a subnet for "shop" and a peer may use it for "blog", the peer is "refused" there: this host accepts
+// neither its packets nor its names in that subnet. The result has those subnets for every other host, including former
+// members, which may keep a tunnel.
+//
+// v.usedNetworks says which network this host uses each subnet for. A subnet is "assigned" if weft, and not the user,
+// has chosen it.
 func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
-	// A host about which nothing is known is refused in every subnet that weft has assigned and this host uses.
+	// refusedSubnets takes the networks of a peer, and whether that peer must confirm the name of each assigned subnet.
+	// An unknown host has confirmed none, so it is refused in all of those.
 	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nil, true)}
 	if len(v.usedNetworks) == 0 {
 		return result
@@ -139,12 +143,13 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 	st := t.opts.State()
 	stateIsStale := t.opts.Stale()
 
-	// A peer announces its Docker networks. If it uses a subnet for another network than those suggest, it also
-	// announces an override for that subnet.
+	// To learn what a peer uses a subnet for, start from the Docker networks that it announces. It announces an
+	// override where they would mislead.
 	dockerNetworks, overrides := t.networkSet.All(st), t.useSet.All(st)
 	var checkingPeers []peer.ID
 	for _, h := range st.Hosts {
 		switch {
+		// This host is refused nowhere. Without an entry, it would count as unknown.
 		case h.Self:
 			result.byHost[h.ID] = nil
 		// This host's state may be as old as a backup, so the other hosts get no entry, and count as unknown.
@@ -152,7 +157,7 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		default:
 			// A release that checks network names must confirm this host's name for an assigned subnet. An older one
 			// has no overrides, and is refused only if it contradicts that name.
-			checksNames := t.opts.Checks(h)
+			checksNames := t.opts.ChecksNames(h)
 			peerNetworks := in.indexBySubnet(dockerNetworks[h.ID])
 			if checksNames {
 				maps.Copy(peerNetworks, in.indexBySubnet(overrides[h.ID]))
@@ -162,8 +167,9 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		}
 	}
 
-	// A user may have created a network inside an assigned subnet, and refusing the outer one would cut it off too. So
-	// such nested subnets are exempted where that is safe, and the others are recorded as blocked: see nested.go.
+	// A user may have created a network with --subnet inside an assigned subnet, and refusing the outer one would cut
+	// off this nested one too. If there are any, exempt them where that is safe: see nested.go. result.blocked lists
+	// the peers for which it is not.
 	if !v.hasNested(t.opts.InUse()) {
 		return result
 	}
@@ -174,15 +180,16 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		addresses: in.addresses,
 		inUse:     t.opts.InUseOn(t.opts.Self),
 	}
-	// These are the blocks in which each peer has addresses of a wider subnet, such as the default one.
+	// An exemption is unsafe if the peer also has addresses of a wider subnet, such as the default one, inside the
+	// nested one. occupied tells where it has.
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checkingPeers {
 		var blocked []blockedSubnet
 		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
 		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)
-		for _, c := range blocked {
-			result.blocked[c] = append(result.blocked[c], id)
+		for _, subnet := range blocked {
+			result.blocked[subnet] = append(result.blocked[subnet], id)
 		}
 	}
 	return result

@@ -49,8 +49,8 @@ type Options struct {
 	LocalPools func() []payload.Pool
 	// Addresses returns this host's addresses.
 	Addresses func() []Address
-	// Checks reports whether a host advertises mesh.FeatureNameCheck.
-	Checks func(mesh.Host) bool
+	// ChecksNames reports whether a host advertises mesh.FeatureNameCheck.
+	ChecksNames func(mesh.Host) bool
 	// Stale reports whether this host's state may have been restored from the past, and no peer has updated it yet.
 	Stale func() bool
 	// Retained returns the subnets of InUse that only removed hosts announce, by host.

@@ -114,7 +114,7 @@ func (h *testHost) restart() {
 		Local:           func() []payload.Network { return slices.Clone(h.docker) },
 		LocalOfProjects: func() []payload.Network { return slices.Clone(h.ofProjects) },
 		Addresses:       h.allAddresses,
-		Checks:          func(o mesh.Host) bool { return !h.m.hosts[o.ID[0]-1].old },
+		ChecksNames:     func(o mesh.Host) bool { return !h.m.hosts[o.ID[0]-1].old },
 		Stale:           func() bool { return h.stale },
 		Retained:        h.m.retained,
 		Space:           h.m.space,

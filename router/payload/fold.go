@@ -52,14 +52,16 @@ func (c *Cache) replace(used map[string]Source) {
 	c.byEntry = used
 }
 
-// Fold reads the effective entries of every oplog. The result depends only on st; cache only saves time.
-// Entries of newer versions are skipped, and invalid ones are counted in Bad.
-func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
+// Fold replays the oplogs of all hosts into the state that they describe, apart from DNS: the IPAM facts, which say who
+// owns each range; the addresses that hosts claim; and the hosts that have left. The result depends only on st; cache
+// only saves time. Entries of newer releases are skipped, and invalid ones are counted in Bad.
+func Fold(st *mesh.State, meshID secret.MeshID, cache *Cache) Folded {
 	folded := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
-	// Only the facts that this call uses stay in the cache, so it does not grow with compacted entries.
-	known := cache.snapshot()
-	used := make(map[string]Source, len(known))
-	folded.Facts, folded.Source = slices.Grow(folded.Facts, len(known)), slices.Grow(folded.Source, len(known))
+	// The cache maps raw entries to parsed ones. It is rebuilt from those that this call sees, so it forgets the
+	// entries that a compaction has removed.
+	cached := cache.snapshot()
+	nextCache := make(map[string]Source, len(cached))
+	folded.Facts, folded.Source = slices.Grow(folded.Facts, len(cached)), slices.Grow(folded.Source, len(cached))
 
 	// The order of the oplogs is fixed, so that equal states yield equal results.
 	for _, author := range slices.SortedFunc(maps.Keys(st.Logs), peer.ID.Compare) {
@@ -67,22 +69,24 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 		for _, entry := range st.Logs[author] {
 			switch entry.Kind {
 			case oplog.KindIPAM:
-				// Parsing a copy verifies a signature, which is too slow to repeat at every change.
+				// A Source is a fact with the entry that states it. Parsing one may verify a signature, which is too
+				// slow to repeat at every change.
 				raw := string(entry.Raw())
-				source, ok := known[raw]
+				source, ok := cached[raw]
 				if !ok {
 					var err error
-					if source, err = ParseFact(author, entry, id); err != nil {
+					if source, err = ParseFact(author, entry, meshID); err != nil {
 						if !errors.Is(err, ErrNewer) {
 							folded.Bad++
 						}
 						continue
 					}
 				}
-				used[raw] = source
+				nextCache[raw] = source
 
 				g := source.Fact.Grant
-				// A grant of version 1 is a seed. Only the bootstrap host's, of the whole range, is valid.
+				// A grant gives a range to a host. Version 1 has no previous owner, so it is valid only if it gives the
+				// mesh's whole range to the host that has created the mesh.
 				if g.Version == 1 && (g.To != ipam.HostID(st.Genesis.Creator) || g.Prefix != st.Genesis.Range) {
 					folded.Bad++
 					continue
@@ -92,7 +96,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 				// Claims are set and deleted, so the last entry for an address decides.
 				op, p, err := ParseClaim(entry.Payload)
 				switch {
-				case err == ErrNewer:
+				case err == ErrNewer: // skipped
 				case err != nil:
 					folded.Bad++
 				case op == Set:
@@ -117,7 +121,7 @@ func Fold(st *mesh.State, id secret.MeshID, cache *Cache) Folded {
 		}
 	}
 
-	cache.replace(used)
+	cache.replace(nextCache)
 	return folded
 }
 

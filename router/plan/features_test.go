@@ -17,7 +17,7 @@ func TestPlanClientsAndAccess(t *testing.T) {
 	laptop := func(key peer.Key, addrs ...netip.Prefix) func(*Inputs) {
 		return func(in *Inputs) {
 			in.Clients = []wgclients.Client{{Name: "laptop", PublicKey: key}}
-			in.Reserved = map[string][]netip.Prefix{"laptop": addrs}
+			in.ClientAddrs = map[string][]netip.Prefix{"laptop": addrs}
 		}
 	}
 

@@ -74,7 +74,7 @@ func TestPlanRejectsAfterGrace(t *testing.T) {
 			if rules != "" {
 				in.Local[0].Access = attach.Access{From: attach.AccessLabel, Rules: rules}
 			}
-			in.Held = []netip.Addr{held}
+			in.RecentlyReleased = []netip.Addr{held}
 			in.GraceOver = map[netip.Addr]bool{outside.Addr(): true, held: true}
 		})
 

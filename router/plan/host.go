@@ -20,7 +20,7 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		Control:              peer.ControlAddr(in.MeshID.Control(), in.Self),
 		ControlPrefix:        controlPrefix,
 		GossipPort:           in.Ports.Gossip,
-		AdvertisedGossipPort: in.Ports.GossipAs,
+		AdvertisedGossipPort: in.Ports.AdvertisedGossip,
 		NoRewrites:           in.NoRewrites,
 		JoinPort:             in.Ports.Underlay,
 		RelayPort:            in.Ports.Relay,
@@ -61,14 +61,14 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 			continue
 		}
 
-		// Packets to these addresses are dropped at first, and rejected later: see Grace.
+		// The container is stopped. Packets to inactive addresses are dropped at first, and rejected later: see Grace.
 		for _, addr := range local.Addrs {
 			config.InactiveAddrs = append(config.InactiveAddrs, addr.Addr())
 		}
 	}
 
-	for _, addr := range in.Held {
-		// So are those to recently released addresses, unless their range was taken over.
+	for _, addr := range in.RecentlyReleased {
+		// A recently released address is inactive too, unless another host has taken over its range.
 		if prefixes.AnyContains(config.OwnedPrefixes, addr) {
 			config.InactiveAddrs = append(config.InactiveAddrs, addr)
 		}

@@ -44,7 +44,7 @@ func TestPlanHasEachKeyOnce(t *testing.T) {
 			rng.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
 			return planOf(1, func(in *Inputs) {
 				in.Hosts = append(in.Hosts, hosts...)
-				in.Holds = tunnels.HasKey
+				in.HasKey = tunnels.HasKey
 			})
 		}
 
@@ -80,7 +80,7 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	owner := func(tunnels *tunnel.Manager, hosts ...mesh.Host) peer.ID {
 		p := planOf(1, func(in *Inputs) {
 			in.Hosts = append(in.Hosts, hosts...)
-			in.Holds = tunnels.HasKey
+			in.HasKey = tunnels.HasKey
 		})
 		tunnels.Plan(p.Peers, nil)
 		return p.Peers[0].ID

@@ -31,7 +31,7 @@ func planPeers(
 		return h.Self || in.Gone[h.ID] || staysRemoved || h.Liveness == mesh.Evicted ||
 			h.Record.WireGuard.IsZero()
 	})
-	keyOwner, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
+	keyOwner, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.HasKey)
 
 	claimed := map[peer.ID][]netip.Prefix{}
 	for addr, id := range claimOwners {
@@ -70,7 +70,8 @@ func planPeers(
 				AllowedIPs:   slices.Compact(allowed),
 				Keepalive:    keepalive,
 			},
-			Candidates: inOwnFamilies(usableEndpoints(endpoints, controlPrefix, in.Range, in.Reaches), in.Own),
+			Candidates: inOwnFamilies(
+				usableEndpoints(endpoints, controlPrefix, in.Range, in.ReachesOutsideMesh), in.OwnEndpoints),
 		})
 	}
 

@@ -29,51 +29,51 @@ import (
 
 // Inputs is everything that the host's desired state depends on. ForMesh and Make are pure functions of it.
 type Inputs struct {
-	Self    peer.ID
-	Key     peer.Key // of this host's own device
-	MeshID  secret.MeshID
-	Hosts   []mesh.Host
-	Gone    map[peer.ID]bool                  // of Hosts: reset, no tunnel is kept for them
-	Removed map[peer.ID]addrspace.RemovedHost // ephemeral hosts whose former addresses are refused
-	Refused func(peer.ID) []netip.Prefix      // the subnets in which a host's addresses are refused; nil: none
-	Ring    *ipam.Ring                        // nil without IPAM or before the ring is known
-	Range   netip.Prefix
-	Ports   Ports
-	MTUs    MTUs
-	PathMTU func(k peer.Key, largest int) int // the path MTU to a host, at most largest
-	PSK     func(peer.Key) peer.Key
-	Claims  []payload.Claim
-	Local   []attach.Workload
-	Held    []netip.Addr // released, but not yet reusable
-	DNS     []netip.AddrPort
-	Own     []netip.AddrPort               // this host's own addresses; none: not known
-	Observe func(peer.ID) []netip.AddrPort // endpoints learnt here, tried after the announced ones
-	Holds   func(peer.Key, peer.ID) bool   // the host already holds the key
-	Exposed host.Exposure
-	Catalog int // the catalog's port; 0: disabled
-	Node    bool
-	Policy  *host.Policy          // nil: none
-	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
+	Self               peer.ID
+	Key                peer.Key // of this host's own device
+	MeshID             secret.MeshID
+	Hosts              []mesh.Host
+	Gone               map[peer.ID]bool                  // of Hosts: reset, no tunnel is kept for them
+	Removed            map[peer.ID]addrspace.RemovedHost // ephemeral hosts whose former addresses are refused
+	Refused            func(peer.ID) []netip.Prefix      // the subnets in which a host is refused; nil: none
+	Ring               *ipam.Ring                        // nil without IPAM or before the ring is known
+	Range              netip.Prefix
+	Ports              Ports
+	MTUs               MTUs
+	PathMTU            func(k peer.Key, largest int) int // the path MTU to a host, at most largest
+	PSK                func(peer.Key) peer.Key
+	Claims             []payload.Claim
+	Local              []attach.Workload
+	RecentlyReleased   []netip.Addr // not yet reusable
+	DNS                []netip.AddrPort
+	OwnEndpoints       []netip.AddrPort               // this host's own addresses; none: not known
+	Observe            func(peer.ID) []netip.AddrPort // endpoints learnt here, tried after the announced ones
+	HasKey             func(peer.Key, peer.ID) bool   // the host already holds the key
+	Exposed            host.Exposure
+	Catalog            int // the catalog's port; 0: disabled
+	Node               bool
+	Policy             *host.Policy          // nil: none
+	ReachesOutsideMesh func(netip.Addr) bool // an address in the range has a route outside the mesh
 
-	GraceOver map[netip.Addr]bool // the addresses of Local and Held that are rejected: see Grace
+	GraceOver map[netip.Addr]bool // the addresses of Local and RecentlyReleased that are rejected: see Grace
 
 	NoRewrites    bool   // see host.Config.NoRewrites
 	DNSSocketPort uint16 // see host.Config.DNSSocketPort
 
-	Clients  []wgclients.Client        // those that have not expired
-	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
-	Access   access.Observed
-	Routes   subnetroutes.Inputs
-	IPv6     ipv6.Inputs
+	Clients     []wgclients.Client        // those that have not expired
+	ClientAddrs map[string][]netip.Prefix // their addresses by name, without those that other hosts own
+	Access      access.Observed
+	Routes      subnetroutes.Inputs
+	IPv6        ipv6.Inputs
 }
 
 // Ports are the router's own port numbers.
 type Ports struct {
-	Underlay  int // for joins and tunnels
-	Gossip    int // where gossip listens
-	GossipAs  int // where other hosts send gossip
-	Relay     int
-	Multicast int
+	Underlay         int // for joins and tunnels
+	Gossip           int // where gossip listens
+	AdvertisedGossip int // where other hosts send gossip
+	Relay            int
+	Multicast        int
 }
 
 // MTUs are the tunnel MTUs that the underlay allows, in bytes.
@@ -124,7 +124,7 @@ func ForMesh(in Inputs) Mesh {
 	// WireGuard clients come first, because a host that claims a client's key without proof gets no tunnel.
 	part.clients = wgclients.MakePlan(wgclients.Inputs{
 		Clients:   in.Clients,
-		Reserved:  in.Reserved,
+		Reserved:  in.ClientAddrs,
 		Hosts:     in.Hosts,
 		ServesDNS: wgclients.ServesDNS(in.DNS) && !in.NoRewrites,
 	})

@@ -34,18 +34,18 @@ func planOf(n int, change func(*Inputs)) Plan {
 	ring, _ := ipam.NewRing(whole, nil, grants)
 
 	in := Inputs{
-		Self:    ids[1],
-		Key:     peer.Key{1},
-		MeshID:  secret.MeshID{9},
-		Ring:    ring,
-		Range:   whole,
-		Ports:   Ports{Underlay: 6783},
-		MTUs:    MTUs{Device: 1420},
-		PSK:     func(k peer.Key) peer.Key { return peer.Key{k[0], 77} },
-		PathMTU: func(_ peer.Key, largest int) int { return largest },
-		Observe: func(peer.ID) []netip.AddrPort { return nil },
-		Holds:   func(peer.Key, peer.ID) bool { return false },
-		Reaches: func(a netip.Addr) bool { return pfx("10.40.0.0/24").Contains(a) }, // a network of the host
+		Self:               ids[1],
+		Key:                peer.Key{1},
+		MeshID:             secret.MeshID{9},
+		Ring:               ring,
+		Range:              whole,
+		Ports:              Ports{Underlay: 6783},
+		MTUs:               MTUs{Device: 1420},
+		PSK:                func(k peer.Key) peer.Key { return peer.Key{k[0], 77} },
+		PathMTU:            func(_ peer.Key, largest int) int { return largest },
+		Observe:            func(peer.ID) []netip.AddrPort { return nil },
+		HasKey:             func(peer.Key, peer.ID) bool { return false },
+		ReachesOutsideMesh: func(a netip.Addr) bool { return pfx("10.40.0.0/24").Contains(a) }, // a network of the host
 	}
 	for i := 1; i <= n; i++ {
 		in.Hosts = append(in.Hosts, mesh.Host{
@@ -137,7 +137,7 @@ func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 
 func TestPlanLocal(t *testing.T) {
 	plan := planOf(2, func(in *Inputs) {
-		in.Held = []netip.Addr{pfx("10.32.0.9/32").Addr(), pfx("10.40.0.9/32").Addr()}
+		in.RecentlyReleased = []netip.Addr{pfx("10.32.0.9/32").Addr(), pfx("10.40.0.9/32").Addr()}
 		in.Local = []attach.Workload{
 			{Key: "b", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}},
 			{Key: "a", Running: false, Addrs: []netip.Prefix{pfx("172.31.0.1/24"), pfx("10.32.0.1/12")}},
@@ -233,7 +233,7 @@ func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 		{at(six), at(four), at(four)},
 		{nil, at(four, six), at(four, six)},
 	} {
-		p := planOf(2, func(in *Inputs) { in.Own, in.Hosts[1].Record.Endpoints = c.own, c.there })
+		p := planOf(2, func(in *Inputs) { in.OwnEndpoints, in.Hosts[1].Record.Endpoints = c.own, c.there })
 		if got := p.Peers[0].Candidates; !slices.Equal(got, c.want) {
 			t.Errorf("from %v to %v: %v, want %v", c.own, c.there, got, c.want)
 		}

@@ -108,7 +108,9 @@ type planner struct {
 	exit            exitConsent
 }
 
-// MakePlan decides which prefixes this host accepts, and through which gateway.
+// MakePlan decides about the routes to networks outside the mesh, such as a LAN. A host that advertises such a prefix
+// is a gateway for it. This host exports the prefixes that it advertises itself, and accepts or refuses each of the
+// others, choosing one gateway. The route to host.Internet is called the exit.
 func MakePlan(in Inputs) Plan {
 	if len(in.Gateways) == 0 {
 		return Plan{exit: exitConsent{listed: in.AcceptExit}}
@@ -122,18 +124,19 @@ func MakePlan(in Inputs) Plan {
 		exit:         pl.exit,
 	}
 
-	// The prefixes that are accepted already come first, so that a new prefix displaces none at the limit.
-	var kept, added []netip.Prefix
+	// The number of accepted prefixes is limited. Those that are accepted already come first, so that a new one
+	// displaces none.
+	var alreadyAccepted, others []netip.Prefix
 	for _, prefix := range slices.SortedFunc(maps.Keys(pl.offers), netip.Prefix.Compare) {
 		if _, ok := in.Current[prefix]; ok {
-			kept = append(kept, prefix)
+			alreadyAccepted = append(alreadyAccepted, prefix)
 		} else {
-			added = append(added, prefix)
+			others = append(others, prefix)
 		}
 	}
 
 	// Decide about each prefix. Own routes are exported, and those of other hosts get a gateway.
-	for _, prefix := range append(kept, added...) {
+	for _, prefix := range append(alreadyAccepted, others...) {
 		r := pl.newRoute(prefix)
 		r.refusal = pl.refusalFor(prefix, r.isOwn, len(plan.Via))
 		switch {
@@ -144,14 +147,16 @@ func MakePlan(in Inputs) Plan {
 		default:
 			plan.Via[prefix] = pl.chooseGateway(&r)
 		}
+		// LeftOut has the prefixes whose firewall rules the kernel has rejected. They are shown as down, but stay in
+		// the plan to be retried.
 		if r.State != report.RouteRefused && slices.Contains(in.LeftOut, prefix) {
 			r.State, r.Reason = report.RouteDown, "this host could not apply its firewall rules"
 		}
 		plan.routes = append(plan.routes, r)
 	}
 
-	// Convert the decisions to the host's configuration. This needs a second loop, because the exit omits all other
-	// routes.
+	// Convert the decisions to the host's configuration. This needs a second loop, because the exit covers every
+	// destination except the mesh and the other routes, which must all be decided first.
 	slices.SortFunc(plan.routes, func(a, b route) int { return a.Prefix.Compare(b.Prefix) })
 	for i, r := range plan.routes {
 		hostRoute := host.Route{Prefix: r.Prefix, Sources: r.sources}

@@ -139,7 +139,9 @@ func (f *Feature) applyEdit(req routerclient.RoutesRequest, change edit) (out ro
 	return out, nil
 }
 
-// advertise is the edit that adds routes, or replaces the networks of existing ones.
+// advertise serves `weft expose --route`, which makes this host a gateway from some mesh networks to outside prefixes.
+// It adds routes to own, or replaces the networks of those that exist. own is a copy of this host's routes, which the
+// caller stores on success and discards on an error.
 func (f *Feature) advertise(
 	own map[netip.Prefix]storedRoute, routes []netip.Prefix, req routerclient.RoutesRequest,
 ) (warnings []string, err error) {
@@ -161,6 +163,8 @@ func (f *Feature) advertise(
 			"routes need the mesh's address range, and this host has none")
 	}
 	networks, warnings, err := parseNetworks(req.Networks, snapshot.ByName, meshRange)
+	// Another gateway may use the same prefix for a different LAN. A new route is then refused, unless --same-lan
+	// confirms that it is the same one.
 	if err == nil && !req.SameLAN {
 		err = f.checkAdvertise(routes)
 	}
@@ -185,7 +189,8 @@ func (f *Feature) advertise(
 			warnings = append(warnings, droppedNetworksWarning(prefix, old.Networks, networks)...)
 		}
 
-		// An exit omits the mesh and the host's own addresses, so it cannot conflict with them.
+		// The route to the whole Internet, called an exit, omits the mesh and the host's own addresses. So it needs
+		// none of the checks for conflicts below.
 		if prefix == host.Internet {
 			if err := f.checkExit(networks); err != nil {
 				return nil, err

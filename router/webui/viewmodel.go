@@ -66,7 +66,8 @@ type container struct {
 	Allows []string // the column ACCESS
 }
 
-// viewModelOf arranges a report for the web UI.
+// viewModelOf arranges a status report as the tables of the web UI. The browser receives each change as a JSON merge
+// patch, which replaces a list as a whole, but a map key by key. So the large tables are maps.
 func viewModelOf(rep report.Report) viewModel {
 	model := viewModel{
 		Version:    rep.Version,
@@ -102,6 +103,7 @@ func viewModelOf(rep report.Report) viewModel {
 	shares := map[string]*report.Owner{}
 	if rep.IPAM != nil {
 		model.Range = rep.IPAM.Range
+		// Addresses tells why no addresses can be allocated, and is empty if they can.
 		if rep.IPAM.StatusDetail.Code != report.IPAMReady {
 			model.Addresses = rep.IPAM.Status
 		}
@@ -115,10 +117,11 @@ func viewModelOf(rep report.Report) viewModel {
 	messages := slices.Concat(model.Waiting, model.Notices, []string{model.Addresses})
 	model.Notices = slices.Concat(model.Notices, advice.ResetNotes(messages...))
 
-	rows := map[string]report.Host{}
-	// The partial report saves counting the containers.
+	// Take the state and address of each host from the rows of `weft hosts`. Passing only the router's section saves
+	// counting the containers.
+	hostRows := map[string]report.Host{}
 	for _, h := range report.Hosts(report.Report{Router: rep.Router}) {
-		rows[h.ID] = h
+		hostRows[h.ID] = h
 	}
 	for _, member := range rep.Router.Peers {
 		// Like `weft hosts`, omit the hosts that were taken over.
@@ -128,9 +131,9 @@ func viewModelOf(rep report.Report) viewModel {
 		// The networks are in viewModel.Networks instead.
 		member.Networks, member.DualStack = nil, nil
 		h := host{
-			Way:     pathKind(rep.Router, member, links[member.ID]),
-			State:   cmp.Or(rows[member.ID].State, member.State),
-			Address: rows[member.ID].Address,
+			Way:     pathKind(rep.Router, member, links[member.ID]), // such as direct or relay
+			State:   cmp.Or(hostRows[member.ID].State, member.State),
+			Address: hostRows[member.ID].Address,
 			Peer:    member,
 			Link:    links[member.ID],
 			Share:   shares[member.ID],
@@ -141,9 +144,10 @@ func viewModelOf(rep report.Report) viewModel {
 		model.Hosts[member.ID] = h
 	}
 
+	// Just after a start, other hosts are still connecting. Show the health of their containers as unknown, rather than
+	// as unreachable.
 	rep = withAwaitedUnknown(rep)
 
-	// The remaining tables become maps, because a merge patch replaces a list as a whole, but a map key by key.
 	for _, c := range rep.Clients {
 		model.Clients[c.Name] = c
 	}
@@ -159,11 +163,11 @@ func viewModelOf(rep report.Report) viewModel {
 
 	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
 	// A host that is still connecting is no part of an outage.
-	settled := rep
-	settled.Router.Peers = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool {
+	withoutConnecting := rep
+	withoutConnecting.Router.Peers = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool {
 		return model.Hosts[p.ID].State == connecting
 	})
-	model.Outage = report.Outage(settled, report.LostServices(rep))
+	model.Outage = report.Outage(withoutConnecting, report.LostServices(rep))
 	model.Stopped = report.DescribeStopped(services)
 	model.Unhealthy = report.DescribeUnhealthy(services)
 	for _, s := range services {

@@ -54,7 +54,8 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 		return routerclient.ClientConfig{}, err
 	}
 
-	// While an addition is counted, the removal of the last other client does not release the shared DNS address.
+	// All clients share one DNS address, which is released with the last of them. Counting this addition as pending
+	// keeps a concurrent removal from doing that.
 	r.countAddition(1)
 	out, err := r.reserveAddresses(ctx, gateway, want)
 	if err == nil {
