@@ -59,7 +59,7 @@ func TestExposureEnds(t *testing.T) {
 			"break_router; says 'still open; .weft stop. closes it' not weft hide; reaches $a; weft stop; weft hide 2>&1 | not grep 'still open'",
 			"weft hide; fake_resolvectl '[ $1 != domain ] || exit'; not weft expose --dns; real_resolvectl",
 			"break_router; cp unexposed.db /var/lib/weft/state.db; repair_router; soon running",
-			"break_router; rm /var/lib/weft/state.db; repair_router; soon running; weft launch --resume host1",
+			"break_router; rm /var/lib/weft/state.db; repair_router; soon running; weft connect host1",
 			"crash; weft reset --force --no-start",
 		} {
 			runSteps(t, h, local+adopted, local+end+"\nsoon closed $a; names_are_gone")
