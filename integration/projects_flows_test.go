@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -13,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/netlab"
 )
 
 // This file keeps flows open in TestProjects while the containers at their ends are replaced.
@@ -312,6 +315,17 @@ func (f *openFlows) keepAlive(flow *openFlow, c *net.TCPConn, other *flowEnd) er
 	return errors.Join(
 		c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second}),
 		setTCPOption(c, unix.TCP_USER_TIMEOUT, int(time.Hour.Milliseconds())))
+}
+
+// forgetResetsFrom is for a host that has lost its state. Its addresses are unused until its containers start, so its
+// firewall resets their old connections, which shows nothing about the next holders.
+func (f *openFlows) forgetResetsFrom(h *netlab.Host) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	maps.DeleteFunc(f.arrivals, func(a flowArrival, _ bool) bool {
+		former := f.now[a.at.addr]
+		return a.protocol == "TCP" && former != nil && former.host == h
+	})
 }
 
 // checkFlows fails the test if a container with rules has received a packet in a flow of other containers.

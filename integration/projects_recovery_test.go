@@ -67,6 +67,7 @@ func (l *projectLab) damageAndReboot() {
 		do(l.t, h, "launch", "--resume")
 		l.must(h.StartDocker())
 		l.awaitEndOfFlowsTo(h)
+		l.flows.forgetResetsFrom(h)
 	})
 	if stop() {
 		l.t.Fatalf("during the recovery, %v reached %v", web, db)
