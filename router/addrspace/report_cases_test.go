@@ -18,8 +18,8 @@ import (
 	"weft/router/payload"
 )
 
-// numberedView returns what host 1 sees of a mesh of host1, host2 and so on, which creator has created. The other hosts have
-// the given liveness.
+// numberedView returns what host 1 sees of a mesh of host1, host2 and so on, which creator has created. The other hosts
+// have the given liveness.
 func numberedView(creator byte, facts []ipam.Fact, others ...mesh.Liveness) *ringView {
 	st := &mesh.State{Self: peer.ID{1}, Genesis: mesh.Genesis{Creator: peer.ID{creator}, Range: wholeRange}}
 	for i, liveness := range append([]mesh.Liveness{mesh.Alive}, others...) {

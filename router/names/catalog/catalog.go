@@ -14,8 +14,8 @@
 //
 // Responses are a pure function of a [State] and the DNS records. [Catalog.Invalidate] marks both as stale, and the
 // next request reads them again, so a catalog without clients costs nothing. One counter, which starts at the clock and
-// advances when either differs, is the index of all blocking queries. One for a single service goes on waiting while
-// its response stays the same.
+// is incremented when either changes, is the index of all blocking queries. A query for a single service keeps
+// blocking until its own response changes.
 package catalog
 
 import (
