@@ -4,8 +4,11 @@ import (
 	"context"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
@@ -35,7 +38,8 @@ func TestMain(m *testing.M) {
 			a.inspectStopped = fakeStopped
 			os.Exit(a.run(untilSignal(), os.Args[1:]))
 		},
-		"weft-dying": endOnceAsked,
+		"weft-dying":       endOnceAsked,
+		"weft-interrupted": interruptUntilKilled,
 		"weft-nobody": func() {
 			a := newApp()
 			a.euid = func() int { return 65534 }
@@ -69,4 +73,29 @@ func endOnceAsked() {
 		panic(err)
 	}
 	l.Close()
+}
+
+// interruptUntilKilled behaves like a command that hangs in its shutdown while it receives one SIGINT after another.
+func interruptUntilKilled() {
+	untilSignal()
+	for range 6000 {
+		_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// A signal that is repeated at once, as by `timeout`, leaves time for a graceful shutdown. A later one kills.
+func TestRepeatedSignal(t *testing.T) {
+	// Go would restore an inherited "ignore", which a background job has, instead of the default action.
+	cmd := exec.Command("env", "--default-signal=INT", "weft-interrupted")
+	began := time.Now()
+	err := cmd.Run()
+	lived := time.Since(began)
+
+	if err == nil || cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGINT {
+		t.Fatalf("the command ended with %v, want it killed by SIGINT", err)
+	}
+	if lived < repeatedSignalWindow {
+		t.Errorf("the command was killed after %v, by a signal that should have counted as the first", lived)
+	}
 }
