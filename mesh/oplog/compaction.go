@@ -103,14 +103,15 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compactFacts removes the obsolete facts from the snapshot of a new epoch. A fact is an entry on which other hosts
-// rely, such as a grant of addresses, so peers do not apply an epoch that has lost one. To show that the omission is
-// deliberate, the snapshot lists the earlier epochs, listed, in KindCompacted entries. obsolete may be nil.
-func compactFacts(all []Draft, listed []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
+// compactFacts removes the obsolete facts from all, the snapshot of a new epoch. A fact is an entry of KindIPAM, such
+// as a grant of addresses. Other hosts rely on facts, so they do not apply an epoch that has lost one. To show that the
+// omission is deliberate, compactFacts appends KindCompacted entries that name earlierEpochs. obsolete may be nil.
+func compactFacts(all []Draft, earlierEpochs []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
 	needsList := false
 	for _, d := range all {
 		switch {
-		// An earlier epoch has dropped facts, which a peer may still hold. Its list gives way to the new one.
+		// This is the list of an earlier epoch that dropped facts. A peer may still hold those, so the list is needed
+		// again. It is replaced by the new one, which carries it over.
 		case d.Kind == KindCompacted:
 			needsList = true
 		case d.Kind == KindIPAM && obsolete != nil && obsolete(d.Payload):
@@ -122,7 +123,7 @@ func compactFacts(all []Draft, listed []compactedEpoch, obsolete func([]byte) bo
 
 	// A long list takes several entries. Each item is number u64 | count u64 | sum 8.
 	if needsList {
-		for part := range slices.Chunk(listed, maxPayload/compactedLen) {
+		for part := range slices.Chunk(earlierEpochs, maxPayload/compactedLen) {
 			var payload []byte
 			for _, item := range part {
 				payload = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(payload, item.number), item.count)

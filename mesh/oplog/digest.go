@@ -70,8 +70,11 @@ func (f *feed) countsInRoot() bool {
 		f.effective.forkProof == nil
 }
 
-// Root returns the SHA-256 of the digest, excluding departed hosts and forked oplogs. Hosts with equal roots
-// have the same effective oplogs.
+// Root returns a hash of this host's copies of all oplogs. Two hosts with equal roots have nothing to sync.
+//
+// For each oplog, it covers the epoch that applies: its number, its length and the hash of its entries. It omits the
+// oplogs of hosts that have left, and those whose author has signed two entries with one number. Copies of those may
+// differ for good, so they would cause syncs without end.
 func (r *Replica) Root() [32]byte {
 	if r.cachedRoot != nil {
 		return *r.cachedRoot
@@ -88,8 +91,8 @@ func (r *Replica) Root() [32]byte {
 		buf = binary.BigEndian.AppendUint64(buf, head.Epoch)
 		buf = binary.BigEndian.AppendUint64(buf, head.Seq)
 		buf = append(buf, head.Sum[:]...)
-		// A blocked epoch counts, too: it may have facts that the effective one lacks, and its
-		// author must learn that it is blocked.
+		// A blocked epoch is a newer one that cannot apply, because it has lost entries on which other hosts rely. It
+		// counts too, so that it spreads, and its author learns of the loss.
 		for _, ep := range r.feeds[head.Author].blockedEpochs() {
 			buf = binary.BigEndian.AppendUint64(buf, ep.number)
 			buf = append(buf, ep.chainSum[:8]...)
@@ -172,17 +175,19 @@ func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
 	return append(logs, deferred...)
 }
 
-// missingEntries returns what a peer lacks of one host's oplog, for a sync. head says where the peer's copy ends, and
-// inDigest whether it has listed one at all. isAuthor means that it is the peer's own oplog.
+// missingEntries returns what a sync must send to a peer of one host's oplog, as batches of entries. head says where
+// the peer's copy ends, and inDigest whether the peer has a copy at all. isAuthor means that the peer wrote the oplog.
 //
-// effective is what it lacks of the epoch that applies here. deferred is what it can merge only after that: the blocked
-// epochs, which are newer but lack facts, and a departure that the effective epoch does not contain. A departure is the
-// entry with which the author has left the mesh.
+// The result has two parts, because the peer must merge them in order. effective is for the epoch, or edition of the
+// oplog, that applies here. deferred has newer epochs that cannot apply yet.
+//
+// If the author has left the mesh, the entry that says so, its departure, may be stored apart from the oplog. It is
+// then sent only to a peer that has a copy, since any other peer has nothing to end.
 func (f *feed) missingEntries(head Head, inDigest, isAuthor bool) (effective, deferred [][]Entry) {
 	deferred = f.missingBlockedEntries(head)
 
-	// The oplog was deleted, and only the departure is left. A peer needs that if its copy ends earlier. The author
-	// always gets it: if it runs, it may have been restored from a backup, and not know that it has left.
+	// The oplog was deleted here, and only the departure is left. A peer needs that if its copy ends earlier. The
+	// author always gets it: if it runs, it may have been restored from a backup, and not know that it has left.
 	if tomb := f.tombstone; tomb != nil {
 		behind := head.Epoch < tomb.Epoch || (head.Epoch == tomb.Epoch && head.Seq < tomb.Seq)
 		if inDigest && (isAuthor || behind) {
@@ -191,8 +196,8 @@ func (f *feed) missingEntries(head Head, inDigest, isAuthor bool) (effective, de
 		return effective, deferred
 	}
 
-	// The oplog is still here, but the departure is kept apart from it. A peer whose copy reaches the departure is sent
-	// nothing of the effective epoch, since the copies of a departed host's oplog need not agree.
+	// The oplog is still here, but lacks the departure, so that is sent last. If the peer already has it, the effective
+	// epoch is not sent either: Root ignores the oplog of a host that has left, so its copies may differ.
 	if departure := f.detachedTombstone; inDigest && departure != nil {
 		peerHasIt := head.Epoch == departure.Epoch && head.Seq >= departure.Seq
 		if peerHasIt {
@@ -219,19 +224,11 @@ func (f *feed) missingBlockedEntries(head Head) (batches [][]Entry) {
 	return batches
 }
 
-// missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, including the proof of a fork: the
-// author has signed two entries with one sequence number. head describes the peer's copy, and isAuthor means that the
-// peer wrote the oplog. The first case that applies decides:
+// missingEffectiveEntries returns what a peer lacks of an oplog's effective epoch, the edition that applies here. head
+// says where the peer's copy ends, and isAuthor means that the peer wrote the oplog.
 //
-//	the peer's copy                                      it is sent
-//	has this epoch, and knows of its fork or departure   nothing
-//	has this epoch, which is forked here                 the two conflicting entries
-//	has as many entries of it, but another sum           all entries, with which it can verify a fork
-//	has this epoch                                       the entries after its last one
-//	has a later epoch, which is its own or blocked here  all entries, since that epoch may lack their facts
-//	has a later epoch                                    nothing
-//	has begun to receive this epoch                      the rest
-//	has an earlier epoch, or none                        all entries
+// An epoch is forked if its author has signed two entries with one sequence number. A peer believes that only when it
+// holds both.
 func (f *feed) missingEffectiveEntries(head Head, isAuthor bool) [][]Entry {
 	effective := f.effective
 	if effective == nil {
@@ -243,21 +240,28 @@ func (f *feed) missingEffectiveEntries(head Head, isAuthor bool) [][]Entry {
 	mayBeForked := head.Seq == uint64(len(effective.entries)) && head.Sum != [8]byte(effective.chainSum[:8])
 
 	switch {
+	// The peer already knows that the epoch is forked, or that its author has left the mesh.
 	case sameEpoch && (head.Sum == forkedSum || knowsDeparture):
 		return nil
+	// The fork is known only here, so send the two conflicting entries.
 	case sameEpoch && effective.forkProof != nil:
 		return [][]Entry{{effective.entries[effective.forkProof.Seq-1], *effective.forkProof}}
+	// The copies are equally long, but their hashes differ. With all entries, the peer finds the conflict.
 	case sameEpoch && mayBeForked:
 		return effective.entriesAfter(0)
 	case sameEpoch:
 		return effective.entriesAfter(head.Seq)
+	// The peer's later epoch may have lost entries that this one has, as after a restore from a backup. Its author must
+	// get them back. So must any peer, if that epoch is known here to lack some.
 	case laterEpoch && (isAuthor || f.isBlocked(head.Epoch)):
 		return effective.entriesAfter(0)
 	case laterEpoch:
 		return nil
+	// The peer has begun to receive this epoch.
 	case head.Pending == effective.number:
 		return effective.entriesAfter(head.PendingCount)
 	}
+	// The peer has an earlier epoch, or none.
 	return effective.entriesAfter(0)
 }
 

@@ -62,12 +62,14 @@ func (r *Replica) storedValue(key string) []byte {
 	return nil
 }
 
-// Restore loads the data produced by Writes into an empty Replica. It returns the entries in order, for Merge, and an
-// error for each corrupt one.
+// Restore reads what Writes has stored, at the start of the router. It returns the entries in order, for the caller to
+// verify and Merge, and an error for each corrupt one. The Replica must be empty.
 //
-// A tombstone is the departure entry of a host that was reset, stored without the rest of its epoch. Either the
-// oplog was deleted, or the tombstone is detached: kept under its own key, beside an oplog that lacks it. Restore adds
-// both kinds directly, as they were verified before being written.
+// A host that leaves for good writes a last entry, its departure. Two kinds of departure are stored without the entries
+// before them, so Merge could not place them. Restore adds those itself, as they were verified before being written:
+//
+//   - A tombstone is all that is left of a deleted oplog. It has an ordinary key, but its epoch has no header.
+//   - A detached tombstone is kept beside an oplog that lacks the departure. It has a key of its own.
 func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []error) {
 	var detached []Entry
 	type epoch struct {
@@ -92,7 +94,7 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 		}
 	}
 
-	// Merge cannot place a departure whose epoch has no header, and may lack the author's key to verify it.
+	// Add the tombstones. They stay in entries too, from which the caller learns which hosts have left.
 	for _, e := range entries {
 		if e.Kind == KindDepart && !hasHeader[epoch{e.Author, e.Epoch}] {
 			r.restoreTombstone(e, &feed{tombstone: &e})

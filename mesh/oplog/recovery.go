@@ -112,31 +112,32 @@ func (r *Recovery) effectiveEpoch() *epoch {
 }
 
 // Receive takes an entry that this host wrote but no longer has, as after a restore from a backup, and that a peer has
-// sent back. It keeps the entry for the next epoch of this host's oplog, and reports whether it is new. req is the sync
-// that delivered it, or nil for gossip.
+// sent back. It keeps the entry for the next epoch, or edition, of this host's oplog, and reports whether it is new.
+// req is the sync that delivered it, or nil for gossip.
 //
-// The entry may even belong to the open epoch, because weft does not restart when a virtual machine is restored with
-// its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
+// The entry may even belong to the epoch that this host is writing, if a virtual machine was restored with its memory.
+// PeersAreAhead then tells the caller to stop writing to that epoch.
 func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (isNew bool) {
-	// Gossip repeats entries of earlier epochs, which is no sign of a loss. Peers would refuse an oversized snapshot.
+	// Gossip repeats entries of earlier epochs, which is no sign of a loss.
 	oldGossip := proven.Epoch < r.openNumber && req == nil
+	// Peers refuse an epoch with such a snapshot, so none relies on it.
 	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
 	if oldGossip || oversized {
 		return false
 	}
 
-	e := r.recovered[proven.Epoch]
-	if e == nil {
-		e = r.trackEpoch(proven.Epoch)
-		if e == nil {
+	recovered := r.recovered[proven.Epoch]
+	if recovered == nil {
+		recovered = r.trackEpoch(proven.Epoch)
+		if recovered == nil {
 			return false // all maxRecovered places hold epochs that are still needed
 		}
 	}
 
 	// Mark the epoch as recently used, for trackEpoch's choice of which one to drop.
 	r.tick++
-	e.lastTick = r.tick
-	if !e.receive(proven, from) {
+	recovered.lastTick = r.tick
+	if !recovered.receive(proven, from) {
 		return false
 	}
 
