@@ -47,14 +47,9 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 // Reconcile returns the keyring of host self after another member has shown its keyring, theirs. The two may have
 // diverged, as when both sides of a partition rotate the secret or evict a host.
 //
-// The evictions are merged first. rejected are those in theirs whose authors are not trusted here. While there are any,
-// their secret and members are not taken, because this host would share them with hosts that they have evicted. For the
-// secret, the first case that applies decides:
-//
-//	k is provisional, and theirs is behind or has rejected evictions   k's stays, and is still provisional
-//	no eviction is rejected                                            chooseSecret decides
-//	some are rejected, but another is accepted and new to k            a new random secret
-//	some are rejected, and none is new                                 k's stays
+// The evictions are merged first. rejected are the evictions in theirs whose authors are not trusted here. While there
+// are any, this host takes neither the secret nor the members of theirs. Otherwise it would pass that secret on to
+// hosts that the other member has evicted.
 //
 // Normally the other member merges k in turn, so this host can leave the next step to it. passive means that nobody
 // will, as when theirs is a stored copy.
@@ -74,6 +69,7 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	// k is provisional if this host has the secret only from a join token, and so does not know the members yet. That
 	// ends when With(self) lists this host as a member.
 	provisional := k.IsProvisional(self)
+	// Theirs is behind if it has never had k's secret, and has been rotated no more often.
 	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
 	switch {
 	case provisional && (theirsIsBehind || len(rejected) > 0):
@@ -81,7 +77,8 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	case len(rejected) == 0:
 		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
 	case hasNewEviction:
-		// Their secret cannot be taken, but the newly evicted host may know k's. Replace generates another.
+		// The secret of theirs cannot be taken, but the newly evicted host may know k's. So generate a new one for the
+		// members, with no further evictions.
 		merged = merged.Replace(append(merged.Members, self), nil)
 	}
 

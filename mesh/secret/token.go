@@ -115,6 +115,7 @@ func ParseToken(text string) (Token, error) {
 	// Token.Encode describes the layout. Every version starts with a key, which is the secret or the invitation.
 	in := wire.Reader{Rest: b}
 	version := in.U8()
+	// tokenInvitation is the highest version that this release knows.
 	if version > tokenInvitation {
 		return Token{}, fmt.Errorf("join token is from a newer weft (format %d): upgrade this host", version)
 	}
