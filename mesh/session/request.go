@@ -77,7 +77,8 @@ func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) 
 	return handshake(ctx, conn, h, (*handshaker).runServer)
 }
 
-// sendRequest is the client side of the two-message handshake that carries a request.
+// sendRequest is the client side of the short handshake, whose first message carries a request. It returns ErrDeclined
+// if the server does not admit the request.
 func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*Session, error) {
 	if len(request) > MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", len(request), ErrTooBig)
@@ -87,8 +88,10 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 		return nil, err
 	}
 
-	// Message 1 has the encrypted request, so its length precedes it.
+	// A reserved version number announces this kind of handshake. From here on, preamble sends it, and readPreamble
+	// accepts no other.
 	h.minProto, h.maxProto = protoRequest, protoRequest
+	// Message 1 has the encrypted request, so its length precedes it.
 	head := binary.BigEndian.AppendUint16(h.preamble(), uint16(message1Len+len(request)))
 	msg, _, _, err := hs.WriteMessage(head, request)
 	if err != nil {
@@ -116,10 +119,13 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 	if err != nil {
 		return nil, fmt.Errorf("%w: its answer does not decrypt", ErrNotWeft)
 	}
+	// This handshake negotiates no version, so both sides use the lowest.
 	return &Session{conn: conn, remoteKey: server.Key, proto: ProtoMin, recvCipher: in, sendCipher: out}, nil
 }
 
-// receiveRequest is the server side, after the client's preamble.
+// receiveRequest is the server side of the short handshake, whose first message carries a request. The caller has read
+// the client's preamble, which announces that. The decrypted request goes to Known.Admit. If that refuses it, or it is
+// not authentic, the result is ErrDeclined.
 func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	// Message 1 contains the request, so its length precedes it. The sender is not authenticated yet, hence the limit.
 	var length [2]byte
@@ -143,7 +149,8 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 		return nil, ErrDeclined
 	}
 
-	// Message 2 completes the handshake, and tells the client that the request was admitted.
+	// Message 2 completes the handshake. Its preamble repeats the reserved version number, which tells the client that
+	// the request was admitted. preamble takes the number from these two fields.
 	h.minProto, h.maxProto = protoRequest, protoRequest
 	msg, in, out, err := hs.WriteMessage(h.preamble(), nil)
 	if err != nil {
@@ -152,6 +159,8 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	if _, err := conn.Write(msg); err != nil {
 		return nil, err
 	}
+
+	// This handshake negotiates no version, so both sides use the lowest.
 	return &Session{
 		conn:       conn,
 		remoteKey:  peer.Key(hs.PeerStatic()),
