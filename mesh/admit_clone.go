@@ -13,21 +13,22 @@ import (
 // probeTimeout is how long a host's previous instance has to respond.
 const probeTimeout = 1500 * time.Millisecond
 
-// checkClone handles a host with a new boot nonce. The host has restarted, unless its previous instance still
-// responds, in which case the machine was cloned. from is the session's source address.
+// checkClone refuses a host that runs on two machines, as after its disk was copied. Each start of a router, called an
+// instance, picks a random boot nonce. So a record with a new nonce means a restart or a clone. It is a clone if the
+// previous instance still answers a probe. from is the session's source address.
 func (ss *sessions) checkClone(ctx context.Context, rec Record, from netip.Addr) *Refusal {
 	id := rec.ID()
 	ss.mu.Lock()
 	h := ss.members.hosts[id]
-	// There is nothing to check if the host is unknown or has announced its stop, or if this boot nonce is on record or
-	// has passed the check before.
+	// There is no previous instance to look for if the host is unknown or has announced its stop. Nor is there one if
+	// this nonce is the one on record, or has already proved to be a restart.
 	if h == nil || h.rec.BootNonce == rec.BootNonce || h.restartNonce == rec.BootNonce || h.stopped {
 		ss.mu.Unlock()
 		return nil
 	}
 	old := h.rec
 	alive := h.liveness == Alive
-	// This is the result of an earlier probe, which stands only if the rate limit forbids a new one.
+	// Start from the result of the last probe. A new probe replaces it below, if the rate limit allows one.
 	cloneAt := h.cloneAt
 	isClone := h.cloneNonce == rec.BootNonce
 	ss.mu.Unlock()
@@ -66,9 +67,12 @@ func (ss *sessions) cloneRefusal(id peer.ID, nickname, at string) *Refusal {
 		displayName(id, nickname), at)}
 }
 
-// findPreviousInstance probes the join ports in a host's old record, and returns the address at which the instance that
-// signed it still runs. It returns as soon as that instance responds, or shortly after the instance with newNonce has
-// responded at one of the old addresses. alive means that the tunnel is worth probing too.
+// findPreviousInstance tells a clone from a restart. A host has turned up with newNonce, the random number that
+// identifies one start of its router. If the router that signed the old record still runs too, the host was cloned, and
+// the result is the address at which that router has answered.
+//
+// All addresses in the old record are probed concurrently. If the host counts as alive, so is its address in the
+// tunnel.
 func (ss *sessions) findPreviousInstance(
 	ctx context.Context,
 	old Record,
@@ -111,8 +115,9 @@ func (ss *sessions) findPreviousInstance(
 			cancel()
 		case r.nonce == newNonce && !newAnswered:
 			newAnswered = true
-			// The new instance holds an old address, so the previous one, if alive, responds promptly at another. Cut
-			// the wait short, but allow five round trips since the start, because a probe takes four.
+			// The new instance answers at an old address, so this is probably a restart. Do not wait out the timeout
+			// for the other addresses, but give them a fifth of it. On a slow path, wait until five round trips after
+			// the start, because a probe takes four.
 			time.AfterFunc(max(probeTimeout/5, 5*rtt-time.Since(startedAt)), cancel)
 		}
 	}

@@ -69,15 +69,19 @@ func (bs *bootstrapper) groupVoteLocked() groupVote {
 	return s
 }
 
-// pollGroup reports whether this host is to create the mesh for its group: hosts that were each launched with all the
-// others as peers. Each host's vote has a hash of the group as it sees it, and says whether it could create the mesh.
-// If all hashes agree, the lowest ID that is able to is elected. If no host is able to, the lowest tries anyway, which
-// reports why it cannot.
+// pollGroup reports whether this host is to create the mesh for its group. A group is a set of hosts that were each
+// launched with all the others as peers.
+//
+// Each host's vote has a hash of the group as it sees it, and says whether the host could create the mesh. If all
+// hashes agree, the lowest ID that could is elected. If none could, the lowest tries anyway, so that it reports why it
+// cannot.
 func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 	bs.mu.Lock()
 	ids := bs.groupIDsLocked()
 	ownVote := bs.groupVoteLocked()
 	bs.mu.Unlock()
+	// There is no group while a listed host has not answered, for example. Otherwise ids is sorted, and includes this
+	// host.
 	if ids == nil {
 		return false
 	}
@@ -114,7 +118,7 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	// The creator is the lowest ID that can create the mesh, or else the lowest of all.
+	// The creator is the first host that can create the mesh. If there is none, max turns the -1 into the first of all.
 	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.canCreate }))]
 	// This host's own vote may have changed during the poll, for example because it has joined a mesh.
 	return elected == bs.id && bs.groupVoteLocked() == ownVote

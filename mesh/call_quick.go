@@ -22,8 +22,8 @@ import (
 // seqLen is the size of a quick call's sequence number.
 const seqLen = 8
 
-// tryQuickCall makes a call inside the session handshake. It returns session.ErrDeclined if the call needs an ordinary
-// session, in which case the handler has not run.
+// tryQuickCall sends an RPC inside the first message of the session handshake, which saves round trips. It returns
+// session.ErrDeclined if the call needs an ordinary session, in which case the handler has not run.
 func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
 	rec, genesis, ok := c.lookUpMember(to)
 	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
@@ -36,14 +36,16 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 	}
 	defer conn.Close()
 
-	// From here on, an eviction closes the connection.
+	// From here on, an eviction closes the connection. One that came during the dial is caught by the check, which
+	// reads only the link's record. The ordinary session then reports the refusal.
 	conn.setPeer(to)
 	if c.sessions.checkMembership(&link{rec: rec}) != nil {
 		return nil, session.ErrDeclined
 	}
 
-	// The handshake succeeds only if the server has the same boot nonces and Genesis. The sequence number lets it
-	// refuse a replay.
+	// The handshake succeeds only if both hosts agree on the mesh and on each other's boot nonces, which change
+	// whenever a router restarts. So a request cannot be replayed after a restart. Until then, the server recognizes a
+	// replay by its sequence number.
 	server := session.Known{Key: rec.Join, Context: quickContext(c.bootNonce, rec.BootNonce, genesis)}
 	request := append(binary.BigEndian.AppendUint64(nil, c.lastSeq.Add(1)), call...)
 	sentAt := time.Now()
@@ -51,6 +53,7 @@ func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]by
 	if err != nil {
 		return nil, err
 	}
+	// The dial and the handshake each took one round trip, perhaps with a delay, so the shorter is the better measure.
 	c.members.recordRTT(to, min(rtt, time.Since(sentAt)))
 
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()

@@ -71,7 +71,8 @@ func (d *dialler) run(ctx context.Context) {
 			return true
 		}
 	}
-	// The extra slots are for fetching member lists, about one a second, each lasting up to tunnelTryTimeout.
+	// Fetches of member lists share the targets' starter, and get 8 extra slots. There is about one a second, and each
+	// lasts up to tunnelTryTimeout.
 	startTarget := newStarter(maxTargets + 8)
 	// pickLostHost finds one host per second.
 	startViaTunnel := newStarter(maxJoins)
@@ -100,8 +101,8 @@ func (d *dialler) run(ctx context.Context) {
 		// The rest runs only on the tick, however often the loop is woken. dialHosts gets a new allowance of dials.
 		d.joins.sessions.dialWindow.startInterval()
 
-		// Update where hosts are dialled: add the addresses at which their tunnels were last heard, and withhold the
-		// private addresses of hosts that are down.
+		// Update where hosts are dialled. Add the addresses at which their tunnels were last heard. Mostly skip the
+		// private addresses of hosts that are down, because some providers lock a server that keeps sending to those.
 		d.members.recordHeardAddrs(time.Now())
 		d.members.updateWithheld(time.Now())
 
@@ -242,13 +243,19 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 	return peer.ID{}, false
 }
 
-// takeListFetch reports whether a member list is due to be fetched, because a host is missing from gossip here. If so,
-// it counts the fetch as made, and clears the reasons for it. source is the host to ask, or zero if any will do.
+// takeListFetch decides whether to fetch a peer's list of gossip members now. That helps if a known host is missing
+// from gossip here, because its announcement may have been lost. A missing host causes a fetch in three cases:
+//
+//   - It sends gossip to this host, so it is up. It is then returned as the source to ask.
+//   - Its new record arrived a while ago, so it should have appeared by now. Any source will do.
+//   - Discovery is off, so it may never be dialled. The list is then fetched periodically, from any source.
+//
+// If a fetch is due, it is counted as made.
 func (d *dialler) takeListFetch(now time.Time) (source peer.ID, due bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	// An overloaded host waits longer.
-	backoff := d.members.overloadDelayLocked(overload.Seek)
+	// This is added to the waits while this host is overloaded.
+	overloadDelay := d.members.overloadDelayLocked(overload.Seek)
 	sinceLastFetch := now.Sub(d.listFetchedAt)
 
 	for id, h := range d.members.hosts {
@@ -256,20 +263,18 @@ func (d *dialler) takeListFetch(now time.Time) (source peer.ID, due bool) {
 			continue
 		}
 
-		// A missing host that sends gossip to this one is up, and is the best source.
-		if h.gossipsToUs && sinceLastFetch >= redialTick+backoff && !d.leaving {
+		// Such a host is asked at most once per tick, and not while this host is stopping.
+		if h.gossipsToUs && sinceLastFetch >= redialTick+overloadDelay && !d.leaving {
 			h.gossipsToUs, d.listFetchedAt = false, now
 			return id, true
 		}
 
-		// A host should appear in gossip soon after its new record has arrived. Without Discovery, missing hosts are
-		// not dialled, so the list is also fetched periodically.
-		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+backoff
+		overdue := !h.newRecordAt.IsZero() && now.Sub(h.newRecordAt) >= listFetchAfter+overloadDelay
 		periodic := !d.opts.Discovery && sinceLastFetch >= listFetchInterval
 		due = due || overdue || periodic
 	}
 
-	// One list covers all missing hosts.
+	// One list covers all missing hosts, so none of them is overdue any more.
 	if due {
 		d.listFetchedAt = now
 		for _, h := range d.members.hosts {

@@ -49,8 +49,11 @@ func (d *delegate) LocalState(bool) []byte { return nil }
 // MergeRemoteState ignores others' state.
 func (d *delegate) MergeRemoteState([]byte, bool) {}
 
-// NotifyAlive accepts a node whose record is valid and matches its name and control address. Peers therefore
-// know a new host's keys before they probe it.
+// NotifyAlive is called by memberlist when it hears that a node is alive, and an error makes it ignore that news. A
+// node is one run of a host's router, and its metadata is the host's signed record.
+//
+// The node is accepted if the record is valid and describes this node, its host is a member, the news is not outdated,
+// and there is room. The record is then stored, so that a new host's keys are known before it is probed.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	rec, err := d.members.verifyRecord(n.Meta)
 	if err != nil {
@@ -92,12 +95,14 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		switch {
 		case h.stopped:
 			return fmt.Errorf("host %v has left", id)
-		// restartNonce identifies an instance that checkClone has accepted as a restart, so it is not a previous one.
+		// Another boot nonce means another run of the router, normally an earlier one. The exception is a run that
+		// checkClone has accepted as a restart: its record can rank lower, as after a restore from a backup.
 		case h.rec.BootNonce != rec.BootNonce && h.restartNonce != rec.BootNonce:
 			return fmt.Errorf("node %s is a previous instance of its host", n.Name)
 		}
 	}
-	// memberlist would store each excess node until a probe of it fails.
+	// This limit is on nodes, of which one host can announce many. memberlist would store each until a probe of it
+	// fails.
 	if _, known := d.members.gossipNodes[n.Name]; !known && len(d.members.gossipNodes) >= oplog.MaxAuthors {
 		d.counters.add("node_rejected_crowd")
 		return fmt.Errorf("host %v exceeds the gossip member limit", id)

@@ -127,8 +127,8 @@ func newGossipCipher(key []byte) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-// readPackets reads datagrams until Shutdown. It dispatches this package's own, and passes memberlist's on once they
-// have been checked.
+// readPackets reads the gossip port until Shutdown. Two protocols share it: this package's own datagrams go to
+// dispatch, and memberlist's are checked and then passed on to memberlist.
 func (t *transport) readPackets() {
 	buf := make([]byte, maxPacket)
 	for {

@@ -31,6 +31,7 @@ func (j *joins) join(
 	onAnswer func(peer.ID),
 	addrs ...netip.AddrPort,
 ) (peer.ID, error) {
+	// syncTimeout limits the whole join. Within it, opening the session and joining gossip have limits of their own.
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 
@@ -55,14 +56,15 @@ func (j *joins) join(
 		onAnswer(l.id)
 	}
 
-	// runClientSync calls connect only after the server has added this host to its WireGuard device. The server
-	// therefore does not drop the first handshake, which this side initiates.
+	// The true makes this side initiate the WireGuard handshake. runClientSync calls connect only after the server has
+	// added this host to its device, so the first packet is not dropped. It waits up to joinTimeout for that.
 	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), true) }
 	newEntries, err := j.syncer.runClientSync(ctx, l, joinTimeout, connect)
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
 
+	// The tunnel now exists, so gossip can run through it.
 	ctx, cancel = j.members.withTimeout(ctx, gossipTimeout, l.id)
 	defer cancel()
 	if err := j.gossip.join(ctx, l.id); err != nil {

@@ -14,8 +14,10 @@ const (
 )
 
 // AnnounceStop announces that this host is stopping, so that peers mark it Stopped immediately instead of Failed a few
-// seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is cancelled, or
-// after 3 s plus some round trips to the nearest of them, and immediately if there is no live peer.
+// seconds later. Call it while Run is active.
+//
+// It syncs with a few live peers, and waits until all those syncs have ended. They are aborted when ctx is cancelled,
+// or after 3 s plus some round trips. It succeeds if at least one peer has confirmed, or if there is no live peer.
 func (m *Mesh) AnnounceStop(ctx context.Context) error {
 	m.mu.Lock()
 	m.leaving = true
@@ -50,6 +52,7 @@ func (m *Mesh) AnnounceStop(ctx context.Context) error {
 		m.gossip.stopMu.Lock()
 		defer m.gossip.stopMu.Unlock()
 		if len(ids) > 0 && m.gossip.list.Load() != nil {
+			// Leave cannot be cancelled, so its own timeout is well below that of the syncs.
 			_ = ml.Leave(leaveTimeout / 3)
 		}
 	})

@@ -63,22 +63,25 @@ type syncer struct {
 	nextRepairAt  map[peer.ID]time.Time // the earliest time for the next such sync with each host
 }
 
-// syncLogs synchronizes the oplogs of both sides. If the root hashes differ, they swap digests, and then the
-// server and the client in turn send what the other lacks. It returns the new entries if they are few enough
-// to be worth forwarding.
+// syncLogs brings both sides' copies of all oplogs up to date, in three steps:
 //
-// syncTurn is this sync's claim to one of a limited number of slots. The client already holds its slot; the server
-// takes one only if the roots differ.
+//   - The hosts swap roots, which are hashes of all that they have. If those are equal, the sync is over.
+//   - They swap digests, which say how much they have of each oplog.
+//   - Each sends the entries that the other lacks.
+//
+// It returns the new entries if they are few enough to be worth forwarding. syncTurn is this sync's claim to one of a
+// limited number of slots. The client already holds its slot; the server takes one only if the roots differ.
 func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntries []oplog.Entry, err error) {
 	ours, same, err := x.exchangeRoots(ctx, l, syncTurn)
 	if err != nil {
 		return nil, fmt.Errorf("exchange roots: %w", err)
 	}
-	// From here on, this sync does not yield to one that the peer has started at the same time.
+	// If both hosts start a sync at the same time, one of them yields. This one is now too far along for that.
 	syncTurn.markAnswered()
 	if same {
 		// Both sides have the same effective oplogs, so this counts as a finished sync.
 		x.members.markListComplete()
+		// With equal roots, the peer has no entry that this host has lost of its own oplog. No digest is needed.
 		x.logs.confirmOwnLog(l.id, nil)
 		return nil, nil
 	}
@@ -99,12 +102,12 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 		return nil, fmt.Errorf("exchange digests: %w", err)
 	}
 
-	// req tracks what this host lacks, which limits what else the peer may send. Until endSync, no oplog is forgotten
-	// of which the peer has more.
+	// req tracks what this host lacks, which limits what else the peer may send. beginSync keeps this host from
+	// deleting an oplog while the peer is about to send more of it.
 	req := oplog.NewRequest(ours, theirs)
 	x.logs.beginSync(req, theirs)
 	defer x.logs.endSync(req)
-	// Now the server writes first.
+	// For the entries, the order is reversed: the server sends first, and then receives.
 	err = inOrder(!syncTurn.isClient,
 		func() error { return x.sendMissing(l, theirs) },
 		func() (err error) { newEntries, err = x.readEntries(l, req); return err })
@@ -224,8 +227,9 @@ func (x *syncer) sendMissing(l *link, theirs []oplog.Head) error {
 	return l.write(msgDone, nil)
 }
 
-// readEntries merges the entries that the peer sends, until msgDone. It returns the new ones for forwarding, or nil if
-// there are more than fit into one batch of gossip.
+// readEntries is the receiving half of a sync. It merges the oplog entries that the peer sends, until msgDone. req says
+// which ones this host lacks. It returns the new entries for forwarding, or nil if there are more than flushMax, the
+// size of one batch of gossip.
 func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.Entry, err error) {
 	var departures []oplog.Entry
 	defer x.logs.finishRequest(req)
@@ -249,10 +253,10 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 			return nil, err
 		}
 
-		// unwanted is an error once the peer has sent too much that this host did not request. The batch is merged
-		// before that error ends the sync.
-		unwanted := req.Receive(entries)
-		// The entries before a departure may never come, so settleSync decides about departures at the end.
+		// A peer that sends too much that was not requested ends the sync, but only after this batch has been merged.
+		floodErr := req.Receive(entries)
+		// A departure is the entry with which a host leaves for good. It counts even if the entries before it never
+		// come, which is known only at the end. So collect departures for settleSync.
 		for _, e := range entries {
 			if e.Kind == oplog.KindDepart && len(departures) < oplog.MaxAuthors {
 				departures = append(departures, e)
@@ -263,13 +267,14 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 		if invalid != nil {
 			return nil, fmt.Errorf("merge entries: %w", invalid)
 		}
-		if unwanted != nil {
-			x.rejectAndPenalize(l.id, reasonFlood, unwanted)
-			return nil, unwanted
+		if floodErr != nil {
+			x.rejectAndPenalize(l.id, reasonFlood, floodErr)
+			return nil, floodErr
 		}
 
 		// Apply backpressure, so that entries cannot pile up in memory faster than the disk takes them.
 		x.disk.flushIfLong()
+		// Stop collecting once there are too many to forward.
 		if len(newEntries) <= flushMax {
 			newEntries = append(newEntries, fresh...)
 		}

@@ -34,8 +34,10 @@ func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
 }
 
 // syncLoop repairs what gossip has lost. About once a second, it sends the root, a hash over all oplogs, to a random
-// live host, and it syncs with the hosts whose root differs. When this host learns its Genesis, it passes that on by
-// syncing with several hosts in turn.
+// live host. It syncs with the hosts whose root differs.
+//
+// It also spreads the Genesis, the identity of the mesh, among hosts that were launched before the mesh existed. A host
+// learns it from the hello of any sync.
 func (x *syncer) syncLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -51,7 +53,7 @@ func (x *syncer) syncLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-x.members.genesisLearned:
-			// Hosts that were waiting for a mesh together with this one learn the Genesis from the hello of a sync.
+			// This host has just learned the Genesis, so pass it on to others that may be waiting for it.
 			ids := x.members.randomLiveHosts(genesisFanout)
 			wg.Go(func() {
 				for _, id := range ids {
@@ -74,7 +76,8 @@ func (x *syncer) syncLoop(ctx context.Context) {
 				x.gossip.sendTo(x.members.randomLiveHosts(1), rootDatagram(root))
 			}
 
-			// The Genesis travels only in sessions, and equal roots trigger none.
+			// A host without a Genesis needs a sync even if all roots are equal. The mismatch below forces one, because
+			// its zero root equals no real one.
 			if time.Since(genesisSoughtAt) >= redialInterval && !x.members.isFounded() {
 				genesisSoughtAt = time.Now()
 				for _, id := range x.members.randomLiveHosts(1) {
@@ -94,19 +97,22 @@ func (x *syncer) overloadDelay(d overload.Delay) time.Duration {
 	return x.members.overloadDelay(d)
 }
 
-// scheduleRepair schedules a sync with a host, unless the roots have converged or too many syncs are running.
+// scheduleRepair starts a sync in the background with a peer whose root, the hash of all its oplogs, differs from this
+// host's. It does nothing if too many repairs are running, or if this peer is in a sync or has just had a repair. The
+// peer's next root then brings another chance.
 func (x *syncer) scheduleRepair(ctx context.Context, wg *sync.WaitGroup, mismatch rootMismatch) {
 	now := time.Now()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 
+	// Once the expired times are gone, a peer is in nextRepairAt only during its repair and for syncGap afterwards.
 	maps.DeleteFunc(x.nextRepairAt, func(_ peer.ID, t time.Time) bool { return t.Before(now) })
 	if x.activeRepairs >= maxSyncs || !x.nextRepairAt[mismatch.peer].IsZero() || x.schedule.isSyncing(mismatch.peer) {
 		return
 	}
 
 	x.activeRepairs++
-	// Block further syncs with this peer until this one ends.
+	// This time only has to outlast the sync. The goroutine replaces it when it ends.
 	x.nextRepairAt[mismatch.peer] = now.Add(2 * syncTimeout)
 	wg.Go(func() {
 		// Entries may still be in flight, so wait a moment, and sync only if the roots still differ.

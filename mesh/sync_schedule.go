@@ -90,8 +90,10 @@ func (s *schedule) countTurns() (now, waiting int) {
 	return len(s.startedHere) + len(s.startedByPeer), s.waiting
 }
 
-// begin waits for a slot and reports whether it got one. If so, the caller must call end. maxWait is the limit on a
-// LAN, and zero means not to wait.
+// begin waits until this sync may run, and reports whether it may. If so, the caller must call end. Syncs compete for
+// bandwidth, so each needs a slot in the pool for its kind, and two hosts normally run only one at a time.
+//
+// maxWait is the longest wait on a LAN. Zero means not to wait, except for syncs that begin itself has aborted.
 func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 	sched := t.schedule
 	sched.mu.Lock()
@@ -126,9 +128,10 @@ func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 		}
 	}
 
+	// The pool and the map belong to the schedule, whose lock is held.
 	t.pool.inUse++
 	t.runningByPeer[t.link.id] = t
-	// The wait must not count as a stall of the link.
+	// Restart the link's idle timer, so that the wait does not count as a stall. nil means that there was no error.
 	t.link.recordProgress(nil)
 	return true
 }
