@@ -83,14 +83,16 @@ func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []
 		switch {
 		case err != nil:
 			corrupt = append(corrupt, err)
-		case k != detachedKey(e.Author):
+		case k == detachedKey(e.Author):
+			// This host's own departure counts only as part of its oplog, where OwnLog looks for it.
+			if e.Author != r.self {
+				detached = append(detached, e)
+			}
+		default:
 			entries = append(entries, e)
 			if e.Kind == KindEpochHeader {
 				hasHeader[epoch{e.Author, e.Epoch}] = true
 			}
-		// This host's own departure counts only as part of its oplog, never as a detached tombstone.
-		case e.Author != r.self:
-			detached = append(detached, e)
 		}
 	}
 
