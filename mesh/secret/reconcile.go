@@ -80,6 +80,8 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 		// The secret of theirs cannot be taken, but the newly evicted host may know k's. So generate a new one for the
 		// members, with no further evictions.
 		merged = merged.Replace(append(merged.Members, self), nil)
+	default:
+		// Some evictions are rejected, and none is new, so k's secret stays.
 	}
 
 	// An oversized keyring could not be loaded again, so k stays, and the evictions of further hosts count as rejected.
@@ -137,22 +139,28 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 	}
 }
 
-// chooseSecret decides which secret this host continues with, k's, theirs or a new one, and who the members are. k has
-// taken all evictions of theirs already. The result must be a secret that no evicted host knows.
+// chooseSecret decides which secret this host continues with after it has seen another member's keyring: its own,
+// theirs, or a new one. No evicted host may know the result. k has taken all evictions of theirs already.
 //
-// If two hosts have rotated concurrently, the higher secret wins in two steps. Its holder first lists the lower one as
-// a former secret. The other host then sees that its own was replaced, and takes the higher one.
+// Two hosts may have rotated the secret concurrently. All hosts rank such secrets alike, and the higher one wins in two
+// steps. For example, A has the higher secret, and B the lower:
 //
-// hasNewEviction means that one of their evictions was new to k. provisional means that k has its secret only from a
-// join token. passive means that the other side will not merge k in turn.
+//   - A sees B's keyring. It keeps its secret, and lists B's among its former ones.
+//   - B sees A's keyring, finds its own secret listed as replaced, and takes A's.
+//
+// hasNewEviction means that theirs has brought an eviction that k lacked. provisional means that k has its secret only
+// from a join token. passive means that the other side will not merge k in turn.
 func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passive bool) Keyring {
 	// If their keyring has all evictions of k, no evicted host knows its secret, or has chosen its members.
 	theirsIsSafe := theirs.accountsForAll(k)
-	// All hosts rank two secrets alike: by number, and then by their bytes.
 	same, theirsIsHigher := k.Current.Equal(theirs.Current), theirs.outranks(k)
 	// k's secret must go if a newly evicted host may know it, if no member has confirmed it, or if theirs is higher and
 	// lists it as a former one.
 	oursIsObsolete := hasNewEviction || provisional || theirs.succeeds(k)
+
+	takeTheirs := theirsIsSafe && (same || (theirsIsHigher && oursIsObsolete))
+	// Ours would have to wait for a first step that the other side never takes.
+	wouldWaitForever := theirsIsHigher && passive
 
 	if theirsIsSafe {
 		k = k.mergeMembers(theirs, provisional)
@@ -163,13 +171,11 @@ func (k Keyring) chooseSecret(theirs Keyring, hasNewEviction, provisional, passi
 	}
 
 	switch {
-	case theirsIsSafe && same, theirsIsSafe && theirsIsHigher && oursIsObsolete:
-		// Take theirs.
+	case takeTheirs:
 		k.Former = theirs.formerAfterReplacing(k)
 		k.Number, k.Current = max(k.Number, theirs.Number), theirs.Current
-	case oursIsObsolete, theirsIsHigher && passive:
-		// Ours must go and theirs is unsafe or lower, or the other side will never take the first step. A new random
-		// secret replaces both.
+	case oursIsObsolete || wouldWaitForever:
+		// Neither secret will do. Generate a new one for the same members, which lists both as former ones.
 		k = k.Replace(k.Members, nil, theirs)
 	case !theirsIsHigher:
 		// Ours wins. Take the first step, and list theirs as a former secret.
