@@ -35,16 +35,16 @@ func (ss *sessions) checkClone(ctx context.Context, rec Record, from netip.Addr)
 
 	// The addresses come from the host's record. Without a rate limit, any holder of the secret could make
 	// this host dial third parties once per session.
-	if !ss.cloneCheckRate.allow(from, time.Now()) {
+	if ss.cloneCheckRate.allow(from, time.Now()) {
+		cloneAt, isClone = ss.findPreviousInstance(ctx, old, rec.BootNonce, alive)
+		if isClone {
+			ss.counters.add("clone_refused")
+		}
+	} else {
 		ss.counters.add("clone_check_held_back")
 		// Without a probe, an instance that has already proved to be a clone is refused as before.
 		if !isClone {
 			return &Refusal{RefusedBusy, "too many duplicate identity checks for this host: retry shortly"}
-		}
-	} else {
-		cloneAt, isClone = ss.findPreviousInstance(ctx, old, rec.BootNonce, alive)
-		if isClone {
-			ss.counters.add("clone_refused")
 		}
 	}
 

@@ -97,11 +97,11 @@ func (bs *bootstrapper) pollGroup(ctx context.Context) bool {
 		}
 	}
 
-	selfIndex := 0
+	selfIndex := slices.Index(ids, bs.id)
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
-	for ; ids[selfIndex] != bs.id; selfIndex++ {
-		fetchVote(selfIndex)
-		if votes[selfIndex].canCreate || votes[selfIndex].groupHash != ownVote.groupHash {
+	for i := range selfIndex {
+		fetchVote(i)
+		if votes[i].canCreate || votes[i].groupHash != ownVote.groupHash {
 			return false
 		}
 	}
