@@ -17,13 +17,17 @@ import (
 // cannot keep this one busy.
 const maxGrantAttempts = 8
 
-// allocate assigns a container an address in subnet, or in the default subnet if subnet is invalid. If this host
-// has none left, it requests space from peers and waits until ctx is done, or until waiting is known to be futile.
+// allocate assigns an address in subnet to the container that key identifies. The zero subnet stands for the default
+// one. The bool is false if the container had the address already.
+//
+// If this host has no free address, it requests a grant of more from its peers. If none comes, awaitAddress repeats the
+// whole attempt after each reconciliation, until ctx is done or waiting is known to be futile.
 func (sp *Manager) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
 	if sp.opts.Off {
 		return ipam.Allocation{}, false, api.Conflict("specify a static IP: weft attach 10.32.1.1/24 CONTAINER",
 			"this router was launched without an address range and allocates nothing")
 	}
+	// Only a subnet that the caller has named can be refused.
 	if err := sp.opts.Check(subnet); err != nil && subnet.IsValid() {
 		return ipam.Allocation{}, false, err
 	}
@@ -49,7 +53,8 @@ func (sp *Manager) allocate(ctx context.Context, key string, subnet netip.Prefix
 				// This still wraps ipam.ErrNoSpace, so the call keeps waiting.
 				return al, isNew, fmt.Errorf("%w: %s", err, api.Describe(requestErr))
 			}
-			return al, isNew, sp.explainExhausted(ctx, effectiveSubnet())
+			// No peer had an address to spare. The kind of this error decides whether the call keeps waiting.
+			return al, isNew, sp.retryOrGiveUp(ctx, effectiveSubnet())
 		}
 		return al, isNew, err
 	})
@@ -157,7 +162,7 @@ func (sp *Manager) Prime(ctx context.Context) error {
 	}
 
 	// Count this call as waiting. That shows in the status, and hastens the first division of the range.
-	sp.adjustWaiters(0, 1)
+	sp.adjustWaiters(0, 1) // no allocation, one call of Prime
 	defer sp.adjustWaiters(0, -1)
 
 	var err error
@@ -165,8 +170,8 @@ func (sp *Manager) Prime(ctx context.Context) error {
 		// The count is read first, so that obtainSpace notices a grant that arrives from here on.
 		grantsBefore := sp.requests.grantCount.Load()
 
-		// What keeps a host from granting addresses also keeps it from allocating them, with one exception: while its
-		// state may be stale, it can still be allowed to allocate from its own space.
+		// Check that this host may allocate. The conditions are those for granting addresses to a peer, with one
+		// exception: possibly stale state always forbids grants, but does not always block allocation.
 		sp.mu.Lock()
 		err = sp.checkMayGrantLocked()
 		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshStalenessLocked()) {
@@ -181,8 +186,9 @@ func (sp *Manager) Prime(ctx context.Context) error {
 		// observer) does not run that loop, so it asks here.
 		if sp.opts.Init.Observer && !hasSpace(sp.currentRing()) {
 			req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: true}
-			if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
-				sp.opts.Log.Debug("cannot obtain address space", "err", err)
+			_, requestErr := sp.requests.obtainSpace(ctx, req, grantsBefore)
+			if requestErr != nil && ctx.Err() == nil {
+				sp.opts.Log.Debug("cannot obtain address space", "err", requestErr)
 			}
 		}
 		return hasSpace(sp.currentRing())

@@ -100,19 +100,21 @@ func (sp *Manager) explainTimeout(waitErr error, subnet netip.Prefix, lastErr er
 		tip = fullHint
 	}
 
+	// Look for what blocks all allocation here. The staleness is refreshed first, because the host may have been
+	// suspended during the wait.
 	sp.mu.Lock()
 	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
 	adoptionErr := sp.adoptionErr
 	sp.mu.Unlock()
 
 	// A cause that blocks every attempt says more than the last attempt's error.
-	switch blocked := sp.ownersBlockageIn(subnet); {
-	case adoptionErr != nil:
+	switch unreachableOwners := sp.ownersBlockageIn(subnet); {
+	case adoptionErr != nil: // the addresses of running containers are unknown, so none is safe to allocate
 		reason = adoptionErr.Error()
 	case stale != blockage{}:
 		reason, tip = "this host's state may be stale: "+stale.reason, cmp.Or(stale.hint, "try again")
-	case blocked != blockage{}:
-		reason, tip = blocked.reason, blocked.hint
+	case unreachableOwners != blockage{}:
+		reason, tip = unreachableOwners.reason, unreachableOwners.hint
 	}
 
 	return &api.Error{

@@ -26,9 +26,11 @@ func (sp *Manager) Allocate(
 	return sp.allocate(ctx, key, arg.Prefix)
 }
 
-// claimStaticIP assigns a static IP to a container. It waits until the range is known and, for an address in the range,
-// until the ring is seeded and this host may allocate. If another host owns the address, it requests the
-// address from that host.
+// claimStaticIP assigns a static IP to the container that key identifies. The bool is false if the container had it
+// already. If another host owns the address, claimStaticIP requests it from that host.
+//
+// It waits until the mesh's range is known. For an address in that range, it also waits until the range has its first
+// owners and this host may allocate.
 func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	if err := sp.opts.Check(addr); err != nil {
 		return ipam.Allocation{}, false, err
@@ -37,16 +39,19 @@ func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Pre
 	var firstAskedAt time.Time // when the owner was first asked
 	addrOnly := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
 	return sp.awaitAddress(ctx, addrOnly, func() (ipam.Allocation, bool, error) {
-		// Try locally first. Only an address that another host owns needs a request.
+		// Try locally first. Only an address that another host owns needs a request. A zero Owner means that no host
+		// owns it, so there is none to ask.
 		al, isNew, err := sp.tryClaim(key, addr)
 		var notOwned *ipam.NotOwnedError
 		if !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
 			return al, isNew, err
 		}
 
-		owner := notOwned.Owner
-		requestErr := sp.requestFromOwner(ctx, peer.ID(owner), addr.Addr())
-		// The grant may have arrived through the owner's oplog before the reply.
+		askedOwner := notOwned.Owner
+		requestErr := sp.requestFromOwner(ctx, peer.ID(askedOwner), addr.Addr())
+
+		// Try again even if the request has failed, because the grant may have arrived through the owner's oplog. This
+		// also updates notOwned to the current owner.
 		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
 			return al, isNew, err
 		}
@@ -56,7 +61,7 @@ func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Pre
 		case ctx.Err() != nil:
 			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), notOwned.Owner), addr.Addr())
 			err = sp.explainTimeout(context.Cause(ctx), addrOnly(), pending)
-		case notOwned.Owner != owner: // the owner has changed
+		case notOwned.Owner != askedOwner: // the address has moved, so ask its new owner
 			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
 		default:
 			if firstAskedAt.IsZero() {
@@ -107,12 +112,13 @@ var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it",
 // host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
-// explainNotGranted explains why another host's address cannot be claimed. requestErr is the result of the request. If
-// that has failed and mayWait is set, the error makes the claim keep waiting.
+// explainNotGranted returns the error for a static IP that another host still owns after this host has requested it.
+// requestErr is nil if the owner has answered. After a failed request, mayWait selects an error that makes the claim
+// try again.
 func (sp *Manager) explainNotGranted(
 	notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool,
 ) error {
-	// This host could not accept space, so the owner is not at fault.
+	// These errors come from this host's own checks, as when its state may be stale. The owner is not at fault.
 	if requestErr != nil && (ipam.IsRetryable(requestErr) || errors.Is(requestErr, errResetting)) {
 		return requestErr
 	}
@@ -122,6 +128,7 @@ func (sp *Manager) explainNotGranted(
 	msg := fmt.Sprintf("address %v belongs to %s", notOwned.Addr, hostLabel(sp.mesh.State(), notOwned.Owner))
 	tip := "let weft choose: net:" + addr.Masked().String()
 	switch {
+	// Each case is a failed request. While there is time, the reason does not matter.
 	case requestErr != nil && mayWait:
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case requestErr != nil && reachable:
@@ -143,18 +150,20 @@ func (sp *Manager) explainNotGranted(
 			"or the host has just started", msg, ipam.Hold)
 }
 
-// tryClaim claims an address if this host may use it now, without waiting. It gives permanent errors an HTTP status and
-// a hint, and returns the others as they are.
+// tryClaim makes one attempt to give a static IP to the container that key identifies. The bool is false if the
+// container had it already. Permanent errors get an HTTP status, and a hint if there is one. Errors that the caller can
+// overcome, by waiting or by asking the address's owner, are returned as they are.
 func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
 	sp.mu.Lock()
 	_, err := sp.allocatorLocked()
 	sp.mu.Unlock()
-	// Report first that there is no allocator, as while the range is unknown. mu is released for the check of the
-	// host's own networks, so the allocator is fetched again afterwards.
+	// Without an allocator, as while the mesh's range is unknown, the caller must wait. Report that first.
 	if err != nil {
 		return ipam.Allocation{}, false, err
 	}
 
+	// Refuse an address in one of the host's own networks, such as its LAN. This queries the kernel, so mu is not held,
+	// and the allocator must be fetched again afterwards.
 	if err := sp.opts.Overlaps(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
@@ -178,7 +187,7 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 			HintText:   "`weft containers` shows which container uses each address",
 		}
 	case errors.As(err, &notOwned) && notOwned.Owner == ipam.HostID(sp.opts.ID):
-		// The ring assigns the address to this host, but the ledger does not let it use the address.
+		// This host has taken the address over from a dead host, but may not use it yet.
 		return al, false, api.Conflict(
 			"`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:"+
 				addr.Masked().String(),
@@ -187,7 +196,7 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 	case errors.As(err, &notOwned) && !notOwned.Owner.IsZero():
 		// The caller requests the address from its owner.
 		return al, false, err
-	case err != nil && !ipam.IsRetryable(err):
+	case err != nil && !ipam.IsRetryable(err): // any other permanent error
 		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest}
 	}
 	return al, isNew, err

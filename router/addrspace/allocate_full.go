@@ -35,16 +35,19 @@ func (e fullError) Error() string {
 
 func (fullError) Unwrap() error { return ipam.ErrNoSpace }
 
-// explainExhausted decides whether an allocation keeps waiting, after no reachable host has granted space in a subnet.
-// It returns a fullError if so, which the caller retries. Any other error ends the wait, because no address can become
-// available before ctx ends.
+// retryOrGiveUp decides whether an allocation keeps waiting, after no reachable host has granted space in a subnet.
+// It always returns an error. A fullError means that the subnet only seems full, and the caller retries. Any other
+// error ends the wait, because no address can become available before ctx ends.
 //
-// A released address is on hold for ipam.Hold before it is allocated again. Container runtimes give up sooner than
-// that, so they cannot get an address that is released while they wait.
-func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) error {
+// A released address is on hold for ipam.Hold before it can be allocated again.
+func (sp *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error {
 	keepWaiting := fullError{subnet}
 	deadline, hasDeadline := ctx.Deadline()
+	// After the wait, the allocation needs retryAllowance to notice the free address and store it.
 	canWaitFor := func(wait time.Duration) bool { return !hasDeadline || wait+retryAllowance < time.Until(deadline) }
+
+	// A caller that can outlast a whole hold may get any address that is released from now on. Container runtimes give
+	// up sooner, so their only chance is an address whose hold has begun already.
 	if canWaitFor(ipam.Hold) {
 		return keepWaiting
 	}
@@ -67,8 +70,11 @@ func (sp *Manager) explainExhausted(ctx context.Context, subnet netip.Prefix) er
 		subnet, heldAddr, left)
 }
 
-// meshOccupancy asks the owners of a subnet whether it is full. Each that has no free address there reports how many it
-// owns, and which of its released addresses comes off hold first. total has the sum, and the earliest of those.
+// meshOccupancy asks the owners of a subnet whether it is full. An owner that has a free address there answers with an
+// error. Any other reports how many addresses it owns, and total.Owned is their sum.
+//
+// A released address is on hold for a while before it is free. total.Held is the address whose hold ends first, if any,
+// and total.For is the time until then.
 //
 // isFull is true only if the replies account for the whole subnet. They do not while space is moving between hosts, or
 // an owner is unreachable or runs an earlier release.
@@ -83,6 +89,7 @@ func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (tota
 
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
+	// The donors are the subnet's other owners.
 	for _, owner := range ring.Donors(ipam.HostID(sp.opts.ID), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
 			return total, false

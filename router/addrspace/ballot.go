@@ -37,9 +37,12 @@ type proposer struct {
 	backoffSkippedAt time.Time            // when another host's request last reset the backoff
 }
 
-// startBallotIfDue reports whether this host may now start a ballot, an attempt to get its proposal decided by the
-// voters. Each ballot takes room in the oplog, so the pause between them doubles until there is a decision. A ballot
-// that starts is counted as failed in advance, and wait is the pause before the next one.
+// startBallotIfDue starts a ballot if this host has something to propose and its pause is over. A ballot is one attempt
+// to get a proposal decided by the voters. Only the bookkeeping happens here: if started is true, the caller writes the
+// vote.
+//
+// Each ballot takes room in the oplog, so the pause doubles until there is a decision. A ballot is counted as failed in
+// advance, and wait is the pause before the next one.
 func (p *proposer) startBallotIfDue(
 	ledger *ipam.Ledger, env ipam.Inputs, now time.Time,
 ) (wait time.Duration, started bool) {
@@ -53,9 +56,8 @@ func (p *proposer) startBallotIfDue(
 		p.resetBackoff()
 	}
 
-	// The pause grows to about an hour while nothing happens. But a ballot has a chance if another voter has voted
-	// since the last call, or the proposal has not been tried yet. Then cut the pause back to about two minutes at
-	// most.
+	// A ballot has a fresh chance if another voter has voted since the last call, or the proposal has not been tried
+	// yet. Then cut the pause back, to one that has doubled at most maxAnsweredDoublings times.
 	if peerVotes := ledger.PeerVoteCount(); peerVotes != p.votesHeard || ledger.HasNewProposal(env) {
 		p.votesHeard, p.failedBallots = peerVotes, min(p.failedBallots, maxAnsweredDoublings)
 		if limit := now.Add(ballotBackoff(maxAnsweredDoublings)); limit.Before(p.nextBallotAt) {
@@ -71,7 +73,8 @@ func (p *proposer) startBallotIfDue(
 	wait = ballotBackoff(p.failedBallots) + ballotRTTAllowance(p.rtt)
 	p.failedBallots++
 
-	// Note which dead host the ballot is about, so that nextTakeover can take turns between several.
+	// Note which dead host the ballot is about, so that nextTakeover can take turns between several. The Hosts of a
+	// takeover are the dead host and the new owner.
 	if env.RequestedTakeover.Op == ipam.OpTake {
 		p.lastDeadHost = peer.ID(env.RequestedTakeover.Hosts[0])
 		if takeover, ok := p.queued[p.lastDeadHost]; ok {

@@ -20,11 +20,13 @@ const (
 	urgentLog = maxLogToAccept / 2
 )
 
-// compactOplog takes the next step towards shortening this host's oplog. Compacting rewrites the oplog without the
-// entries that are obsolete through the [ipam.Base], the agreed snapshot of who owns what. Before that, the oplog must
-// hold copies of the base and of the votes that prove it, so that a new host can still learn the owners from it.
+// compactOplog takes the next step towards shortening this host's oplog. The voters agree from time to time on a base,
+// a snapshot of who owns what, which makes the entries before it obsolete. Dropping those takes two steps:
 //
-// The result is the copies that the caller must append. Once none is missing, a later call compacts. appendMu is held.
+//	copy      the caller appends the returned copies of the base and of the votes that prove it
+//	compact   once no copy is missing, a later call rewrites the oplog without the obsolete entries
+//
+// The copies let a new host learn the owners from this oplog alone. appendMu is held.
 func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
 	entries := countRingEntries(ring.State)
 	if ring.Ledger.Base() == nil || entries <= longLog {
@@ -38,11 +40,11 @@ func (sp *Manager) compactOplog(ring *ringView) []oplog.Draft {
 	}
 
 	copies, canCopyAll := ring.missingBaseProofs()
-	// If the copies would leave even the compacted oplog too long, the proof stays in the oplogs that have it.
+	// Give up if the oplog would exceed baseRoom entries even after the compaction. Other oplogs still have the proof.
 	if len(copies) > 0 && entries-obsolete+len(copies) > baseRoom {
 		return nil
 	}
-	// Compaction also waits while a vote cannot be copied, even if there is nothing to append.
+	// The first step is not complete. If the only missing votes cannot be copied yet, copies is empty and this waits.
 	if len(copies) > 0 || !canCopyAll {
 		return copies
 	}
@@ -76,7 +78,8 @@ func (sp *Manager) isCompactionDue(base uint32, entries, obsolete int) bool {
 // [ipam.Base], the agreed snapshot of who owns what. They are copies of the signed votes that led to the snapshot, and
 // the chunks of the snapshot itself. complete is false if a vote is left out because its signer's key is unknown.
 func (v *ringView) missingBaseProofs() (drafts []oplog.Draft, complete bool) {
-	// Several oplogs may hold the same vote, and one copy is enough.
+	// Several oplogs may hold the same vote, and one copy is enough. So identify a vote by its author and its instance,
+	// the number of the decision that it belongs to. A forced takeover stands in for the votes of its instance.
 	type vote struct {
 		by       ipam.HostID
 		kind     ipam.FactKind // a vote, or a takeover by force
@@ -84,7 +87,7 @@ func (v *ringView) missingBaseProofs() (drafts []oplog.Draft, complete bool) {
 	}
 	voteOf := func(s payload.Source) vote { return vote{s.Fact.By, s.Fact.Kind, s.Fact.Vote.Instance} }
 
-	// Find the needed votes in all oplogs.
+	// Find the needed votes. Folded.Source has each IPAM fact of all oplogs, with the signed entry that states it.
 	var sources []payload.Source
 	missing := map[vote]bool{}
 	for _, source := range v.Folded.Source {

@@ -10,9 +10,9 @@ import (
 	"weft/peer"
 )
 
-// envLocked returns what the ledger needs to know besides the oplogs in order to choose this host's next votes: which
-// hosts are present, and what this host wants decided. [ipam.Inputs] describes each field. The result is a snapshot,
-// and may be used after mu is released. mu is held.
+// envLocked returns what the ledger needs to know, besides the oplogs, to choose this host's next votes: which hosts
+// are present, and what this host wants decided. Each paragraph below fills in independent fields of [ipam.Inputs]. The
+// result is a snapshot, and may be used after mu is released. mu is held.
 func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
 	env := sp.describeHostsLocked(ring, now)
@@ -21,29 +21,31 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	env.Observer = sp.abstainsLocked(ring.Ledger)
 	env.Leaving, env.Recipient = sp.leaving, ipam.HostID(sp.recipient)
 
-	// Two voters are either a mesh of two hosts, or what is left of three. Only in the second case may a new host vote
-	// without first showing that it stays, so a recent loss of the third voter tells the two apart.
+	// A mesh that has just lost one of three voters needs a replacement quickly, so a new host may vote without first
+	// showing that it stays. TwoHostMesh rules that shortcut out: there are two voters, and no third was lost lately.
 	env.TwoHostMesh = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
 
-	// A new mesh may be configured to divide its range between several hosts. It settles for fewer if a caller is
-	// waiting for an address, here or on a peer. Such a peer asks every requestInterval, so an older request has
-	// lapsed.
+	// A new mesh may be waiting for several hosts before it divides its range between them. AddressWanted makes it go
+	// ahead with fewer, because a container is waiting here or on a peer. Such a peer asks every requestInterval, so an
+	// older request has lapsed.
 	env.AddressWanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
-	// If those hosts were given by name, only the bootstrap host knows the names. Those that have not joined are
-	// omitted.
+	// If --ipalloc-init names those hosts, only the bootstrap host knows the names. It lists the ones that have joined.
 	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
 		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
 	}
 
-	// A base is a snapshot that lets the oplogs drop their history, and a checkpoint is a base that also drops old
-	// takeovers. It keeps those of env.Hosts, and all voters must compute the same one. So leave out the removed hosts
-	// of which this voter has a record but no oplog: the other voters may never have heard of them.
+	// The voters can agree on a snapshot of who owns what, called a base, so that the oplogs can drop their history. A
+	// positive TakeoversToKeep makes the next base a checkpoint, which also drops old takeovers.
+	//
+	// All voters must compute the same checkpoint, and it depends on env.Hosts. So leave out the removed hosts of which
+	// this voter has a record but no oplog: the other voters may never have heard of them.
 	if ring.usesCheckpoints() {
 		env.TakeoversToKeep = sp.checkpointPolicy.remember
 		env.Hosts = ring.withoutBareRecords(env)
 	}
-	// BaseAt is how many new facts justify another base. It stays zero, which means never, until an oplog is long, or a
-	// checkpoint is possible and former hosts have left enough history to make it due (ring.worn).
+
+	// BaseAt is how many new facts justify another base, and zero means that none is wanted. One is wanted if an oplog
+	// is long, or if former hosts have left much history (ring.worn) that a checkpoint can drop.
 	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
 		env.BaseAt = ring.factsForNextBase()
 	}
@@ -56,8 +58,8 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 }
 
 // describeHostsLocked fills in the part of [ipam.Inputs] that says who the members are, and which of them are
-// reachable, dead, or too new to vote. Its functions read only snapshots, so they may be called after mu is released.
-// mu is held.
+// reachable, dead, or too new to vote. The callbacks in the result read only snapshots, so they may be called after mu
+// is released. mu is held.
 func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.Inputs) {
 	// A takeover waits for every host in env.Hosts. So leave out those that have left the mesh, and those that never
 	// finished joining, whose records remain for as long as they keep trying.
@@ -78,10 +80,12 @@ func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.
 	env.Dead = func(o ipam.HostID) bool { return dead[o] }
 	env.OnProbation = func(o ipam.HostID) bool { return probation[o] }
 	env.WasReset = func(o ipam.HostID) bool { return ring.wasReset(peer.ID(o)) }
+	// A host that has just joined need not wait before it confirms the takeover of a host that it has never reached.
 	env.NeverReached = sp.neverReachedLocked(ring)
 
 	// A member that has not heard of an eviction may grant addresses to the evicted host after its takeover. The voters
-	// then repeat the takeover, for the hosts in env.Evicted. The delay gives the operator time to act first.
+	// then repeat the takeover automatically, for the hosts in env.Evicted. A host is listed only after it has been
+	// gone for takeoverTimeout, which gives the operator's own `weft rmpeer` time to finish first.
 	for _, id := range sp.mesh.Keyring().Evicted {
 		if now.Sub(sp.presence.lastSeen(id)) >= takeoverTimeout {
 			env.Evicted = append(env.Evicted, ipam.HostID(id))

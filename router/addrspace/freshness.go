@@ -176,7 +176,8 @@ func (sp *Manager) watchFreshness(ctx context.Context) {
 
 		sp.mu.Lock()
 		sp.freshness.confirmIfProven(sp.refreshStalenessLocked())
-		// A stale host first waits a few seconds for a peer. Once that is over, a restarted router need not repeat it.
+		// A host whose state may be stale first waits a few seconds for a peer. Record when that wait is over, so that
+		// a restarted router does not repeat it.
 		if !sp.awaitsPeerLocked() {
 			sp.opts.File.RecordWait()
 		}
@@ -190,10 +191,11 @@ func (sp *Manager) watchFreshness(ctx context.Context) {
 			// Record that the router is running, so that a long gap reveals a suspend or a stop.
 			sp.opts.File.Touch()
 
-			// If the state lacks this host's last grant, only its recipient can tell whether that was used.
+			// A restored state may lack the last addresses that this host gave away. Ask the host that received them.
 			sp.syncWithRecipient(ctx)
 
-			// No event announces the end of a probation or of a timeout, so poll for them.
+			// No event announces that a timeout has passed, such as a new host's wait to become a voter. So count those
+			// that have. Any change is a reason to reconcile, which finds out what is due.
 			if n := sp.countPassedDeadlines(); n != lastCount {
 				lastCount = n
 				sp.opts.RequestReconcile()

@@ -31,11 +31,11 @@ func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 	return f.allocationBlockage(d) != blockage{}
 }
 
-// allocationBlockage decides whether this host may allocate from its own addresses although its state may be stale, for
-// the reason given in staleness, and no peer has confirmed it yet. It returns why not, or the zero value if it may.
+// allocationBlockage returns why this host must not allocate from its own addresses, or the zero value if it may.
+// staleness says why its state may be out of date, and is empty once a peer has confirmed the state.
 //
-// The aim is that containers start after a reboot while the other hosts are off. So a host may allocate if it was
-// merely not running, and no peer has shown any sign of life within peerWait.
+// The aim is that containers start after a reboot while the other hosts are off. So an unconfirmed host may allocate if
+// it was merely not running, and no peer has shown any sign of life within peerWait.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}
@@ -51,7 +51,7 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 			"this host has lost its state file, or has not joined its mesh yet",
 			"make another host of the mesh reachable; if all are gone for good, start over: weft reset --force",
 		}
-	case f.lacksLastGrant():
+	case f.lacksLastGrant(): // the state still lists addresses that this host has given away
 		return blockage{
 			"it lacks the last grant, to " + hostLabel(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
@@ -71,9 +71,12 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 		}
 	}
 
-	// No peer seems to be up, so allocation starts after peerWait, with two exceptions. The peers of an ephemeral host
-	// take its addresses when it is away. And the only member of a mesh need not allocate unconfirmed: it waits here
-	// until confirmIfProven confirms its state, which takes about as long.
+	// No peer seems to be up, so allocation starts after peerWait. There are two exceptions:
+	//
+	// An ephemeral host stays blocked, because its peers take its addresses while it is away.
+	//
+	// The only member of a mesh stays blocked until it has confirmed its own state, in confirmIfProven. That takes
+	// about as long as peerWait.
 	_, staleSince := f.opts.File.Staleness()
 	isSoleMember := f.isSoleMember()
 	switch {
@@ -100,8 +103,8 @@ func (f *freshness) seemsUp(h mesh.Host) bool {
 }
 
 // isSoleMember reports whether this host is the only current member of its mesh. If so, no peer can have newer state,
-// and it may confirm its own. The answer comes from that same state, so it is false if the state may be incomplete, as
-// when it replaces a corrupt file.
+// and the host may declare its own up to date. The answer comes from that same state, so it is false if the state may
+// be incomplete, as when it replaces a corrupt file.
 func (f *freshness) isSoleMember() bool {
 	ring, err := f.currentRing()
 	if err != nil || f.corruptionMessage() != "" {
@@ -118,8 +121,9 @@ func (f *freshness) isSoleMember() bool {
 		return true
 	}
 
-	// Any other host may simply not have received the members' records. So require two signs of a complete state: each
-	// other owner of addresses has a record, which is then a former member's, and this host has addresses of its own.
+	// Any other host may simply not have received the members' records yet. So require two signs that it has. First, it
+	// has a record of each other owner of addresses (Donors), which is then a former member. Second, it has addresses
+	// of its own, which a host that is still joining has not.
 	ownership := ring.Ledger.Ring()
 	for _, owner := range ownership.Donors(ipam.HostID(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {

@@ -51,8 +51,9 @@ func (sp *Manager) Handle(ctx context.Context, from peer.ID, method string, body
 	return nil, fmt.Errorf("unknown call %q", method)
 }
 
-// grantSpace grants part of this host's space in a subnet to another host; see ipam.Donate. The grants are durable
-// before the reply is sent, and mu prevents local allocation from them meanwhile.
+// grantSpace serves a peer that has requested addresses in a subnet, and gives it part of this host's free space there.
+// A subnet of one address requests exactly that address, as for a static IP. The grants are durable before the reply is
+// sent, and mu prevents local allocation from them meanwhile.
 func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -70,11 +71,13 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The requester takes this host for the owner, so one of the two has yet to learn of a grant. It will ask again.
 	if subnet.IsSingleIP() && ring.Ledger.Ring().Owner(subnet.Addr()) != ipam.HostID(sp.opts.ID) {
 		return nil, errMoving
 	}
 
-	// Before the seeding, a request shows that a peer is waiting, so the voters may seed the ring with fewer hosts.
+	// A new mesh may still be waiting for hosts before it divides (seeds) its range. The request shows that a peer
+	// needs addresses, so the voters may go ahead with fewer hosts.
 	if !ring.Ledger.Ring().Seeded() {
 		sp.demand.peerAskedAt = time.Now()
 		sp.opts.RequestReconcile()
@@ -84,7 +87,8 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 		return nil, errRingLogFull
 	}
 
-	// The requester is about to use the space; see WasJustAsked.
+	// A container there may be about to use the space, and this host rejects its traffic until the next reconciliation.
+	// WasJustAsked reports that from askedAt.
 	sp.askedAt.Store(new(time.Now()))
 	return sp.writeGrantsLocked(ring, to, ring.Ledger.Supply(ipam.HostID(to), sp.alloc, subnet))
 }
@@ -192,13 +196,14 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 	}
 
 	// A random order, weighted by each donor's share, spreads the requests of many hosts. Donors that can easily spare
-	// a full grant move to the front.
+	// a full grant move to the front. The size of that grant depends on this host's share, not counting the smaller
+	// subnets that are in use.
 	self := ipam.HostID(sp.opts.ID)
 	shuffled := ownership.ShuffledDonors(self, req.subnet, rand.Float64)
 	donors := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
 
-	// A host that owns more than half of the subnet comes before all others. What those own may be a reserve, which a
-	// few hosts hold so that addresses remain available while the largest owner is down.
+	// A host that owns more than half of the subnet comes first. The smaller owners' space may be a reserve, which must
+	// last for the times when that host is down. Donors sorts the largest owner first.
 	if bySize := ownership.Donors(self, req.subnet); len(bySize) > 1 {
 		isLargest := func(o ipam.HostID) bool { return o == bySize[0] }
 		if ownership.Fraction(req.subnet, isLargest) > 0.5 {
@@ -252,6 +257,9 @@ func (sp *Manager) requestOrdinary(ctx context.Context, id peer.ID, req spaceReq
 
 // requestSpace requests space in a subnet from a host, and accepts the grants in the reply. It reports whether this
 // host's ranges have changed.
+//
+// method is methodAsk for addresses that this host will use. It is methodReserve for a reserve: spare addresses that
+// this host keeps for the others, in case the subnet's main owner fails.
 func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, subnet netip.Prefix) (bool, error) {
 	before, err := sp.currentOwnership()
 	if err != nil {
@@ -267,12 +275,11 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 		return false, err
 	}
 
-	// Grants outside the requested subnet are refused.
+	// In is not part of the reply on the wire. Setting it makes checkGrants refuse a grant outside the subnet.
 	reply.In = subnet
 
-	// The zero ID says that the donor is not leaving the mesh.
 	if method == methodReserve {
-		// Nothing waits for a reserve, so those of many networks can share a reconciliation.
+		// No container waits for a reserve, so do not wait for the reconciliation. One can then serve many requests.
 		err = sp.acceptGrants(id, reply, peer.ID{})
 		sp.opts.RequestReconcile()
 	} else {

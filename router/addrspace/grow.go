@@ -113,9 +113,14 @@ type refillBackoff struct {
 	delay     time.Duration
 }
 
-// refillStocks requests addresses before containers need them. A stock is the supply of free addresses that this host
-// maintains in one subnet, for one purpose; see ipam.Allocator.Preallocations. Each stock that is low is refilled,
-// unless its last attempt brought nothing and it is still backing off. state carries that from call to call.
+// refillStocks requests addresses before containers need them. A stock (ipam.Preallocation) is the supply of free
+// addresses that this host maintains in one subnet, for one of these purposes:
+//
+//	ForGrowth    the host allocates in the subnet
+//	ForNetwork   the host has a network there, but no container in it yet
+//	ForReserve   the host keeps spare addresses for the other hosts
+//
+// Each low stock is refilled, unless it is backing off after a refusal. state carries the backoffs from call to call.
 func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refillState) {
 	// A keeper is one of the few hosts that also stock a reserve for the others. That changes only with the ring.
 	if state.view != ring {
@@ -129,8 +134,9 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 	for _, stock := range state.lowStocks {
 		backoff := state.backoffs[stock.Preallocation]
 
-		// Only hosts that own enough can supply a stock, except one for growth, which is requested from any owner.
-		// While none is reachable, the stock is skipped without a backoff, so that it is filled as soon as one returns.
+		// A stock for growth can come from any owner. The other kinds need a supplier, a host that owns enough of the
+		// subnet. While none is reachable, skip the stock without a backoff, so that it is filled as soon as one
+		// returns.
 		hasSupplier := stock.Purpose == ipam.ForGrowth || slices.ContainsFunc(stock.suppliers, reachable)
 		isDue := hasSupplier && !time.Now().Before(backoff.notBefore)
 		if isDue && sp.checkMayAccept() == nil && ctx.Err() == nil {
@@ -144,8 +150,9 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 	state.backoffs = backoffs
 }
 
-// updateLowStocks lists in state.lowStocks the stocks that need a refill. A stock is the supply of free addresses that
-// this host maintains in one subnet. The list stays as it is while there is no allocator.
+// updateLowStocks lists in state.lowStocks the stocks that need a refill. A stock (ipam.Preallocation) is the supply of
+// free addresses that this host maintains in one subnet. Which stocks it has depends on its Docker networks, and on
+// whether it keeps reserves for other hosts (state.isKeeper). The list stays as it is while there is no allocator.
 func (sp *Manager) updateLowStocks(state *refillState) {
 	var networks []netip.Prefix
 	if sp.opts.Networks != nil {
@@ -166,7 +173,7 @@ func (sp *Manager) updateLowStocks(state *refillState) {
 		ledger:    ring.Ledger,
 		stocks:    sp.alloc.Preallocations(state.isKeeper, networks),
 		inUse:     sp.alloc.InUse(),
-		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()),
+		addrCount: len(sp.alloc.All()) + len(sp.alloc.Held()), // allocated, or released but not free yet
 	}
 	if inputs.equal(state.lastInputs) {
 		return

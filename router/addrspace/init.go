@@ -126,19 +126,22 @@ func (in Init) mismatchNotice(l *ipam.Ledger) string {
 		applied + " (`weft set --ipalloc-init consensus` silences this notice)"
 }
 
-// FullState returns the IPAM entries for a new epoch of this host's oplog: all existing ones and, on the bootstrap
-// host, the entry that initializes the ring. It takes no lock, because the mesh may hold its own.
+// FullState returns the IPAM entries with which the mesh starts this host's oplog, or rewrites it. Those are all that
+// the oplog has now. On the host that has created the mesh, FullState adds the entry that initializes the ring of
+// address owners, if there is none yet.
+//
+// It must not lock mu or appendMu, because the mesh may call it with its own lock held.
 func (sp *Manager) FullState() (drafts []oplog.Draft) {
 	st := sp.mesh.State()
 	// Only the bootstrap host initializes the ring, and only if its oplog has no such entry yet.
-	initDone := st.Genesis.Creator != st.Self
+	skipInit := st.Genesis.Creator != st.Self
 	for _, e := range st.Logs[st.Self] {
 		if e.Kind == oplog.KindIPAM {
 			drafts = append(drafts, oplog.Draft{Kind: e.Kind, Payload: e.Payload})
-			initDone = initDone || initializesRing(e, sp.opts.MeshID)
+			skipInit = skipInit || initializesRing(e, sp.opts.MeshID)
 		}
 	}
-	if initDone {
+	if skipInit {
 		return drafts
 	}
 

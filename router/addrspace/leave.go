@@ -86,8 +86,8 @@ func (r *Reset) Cancel() {
 	r.resetting = false
 }
 
-// checkTakeoversLocked returns an error while this host has a takeover to complete, because a reset would orphan
-// that space. mu is held.
+// checkTakeoversLocked refuses `weft reset` while addresses of dead hosts are still due to come to this host, because
+// they would be stranded. That is so if it has yet to complete a takeover, or to reclaim orphaned ranges. mu is held.
 func (sp *Manager) checkTakeoversLocked() error {
 	ring := sp.cachedRing.Load()
 	if ring == nil {
@@ -103,7 +103,8 @@ func (sp *Manager) checkTakeoversLocked() error {
 		}
 	}
 
-	// Only the last new owner may reclaim orphaned ranges, so they would be stranded if it were reset.
+	// A range is orphaned if all takeovers have missed it, as when one dead host had granted it to another. Only the
+	// host that has completed the last takeover may reclaim it.
 	orphaned, newOwner := ring.Ledger.OrphanedRanges()
 	if len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
 		env := sp.envLocked(ring)
@@ -195,7 +196,7 @@ func (r *Reset) Finish(ctx context.Context, to peer.ID) error {
 // Once a batch is in this host's oplog, it cannot be taken back, and the recipient finds it there even if the call
 // fails. Its acceptance then shows up in the recipient's oplog, which is what awaitBatch waits for.
 func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
-	for first := true; ; first = false {
+	for isFirstBatch := true; ; isFirstBatch = false {
 		current, err := r.grantBatch(to)
 		if err != nil || len(current.grants) == 0 {
 			return err
@@ -207,14 +208,16 @@ func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
 
 		switch {
 		case current.blocksLeft > 0:
-			// The next batch needs the acceptance of this one, whatever the reply was.
+			// More batches follow. The next needs the acceptance of this one, whatever the reply was. awaitBatch fails
+			// only when time is up, and the error then tells the operator how to reclaim the rest.
 			if r.awaitBatch(ctx, current) != nil {
 				return r.recordStall(current.blocksLeft)
 			}
-		case callErr == nil:
+		case callErr == nil: // the recipient has stored the last batch
 			return nil
-		case first:
-			// A sole batch gets no second chance, so that an ordinary reset does not wait for a failed recipient.
+		case isFirstBatch:
+			// The call for the only batch has failed. Give up, so that an ordinary reset does not wait for a failed
+			// recipient.
 			return callErr
 		default:
 			// The call for the last of several batches has failed, but the recipient may still accept it. If it does,
@@ -233,8 +236,11 @@ type batch struct {
 	blocksLeft   int          // the blocks that remain for later batches
 }
 
-// grantBatch grants up to maxBatch usable blocks to another host. This host's oplog will be deleted, so the gift
-// includes copies of its facts and of the proofs for the grants.
+// grantBatch writes the next grants of `weft reset` to this host's oplog: up to maxBatch address blocks, for the host
+// to. The batch is empty if none is left.
+//
+// This host's oplog is about to be deleted. So the message for the recipient (a gift) has, besides the grants, copies
+// of the entries that show how this host got the blocks.
 func (r *Reset) grantBatch(to peer.ID) (batch, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -245,13 +251,14 @@ func (r *Reset) grantBatch(to peer.ID) (batch, error) {
 		return batch{}, err
 	}
 
+	// HandOver only plans the grants, one for each block that this host still has.
 	remaining := ring.Ledger.HandOver(ipam.HostID(to))
 	grants := nextBatch(remaining)
 	if len(grants) == 0 {
 		return batch{}, nil
 	}
 
-	// This host is the leaver, so the proofs also include its own votes and takeovers.
+	// The last argument names this host as leaving, so that its votes and takeovers are copied too.
 	gift, err := r.appendGrantsLocked(ring, grants, to, ring.State.Self)
 	if err != nil {
 		return batch{}, err
@@ -342,33 +349,36 @@ func (v *ringView) otherHosts() []mesh.Host {
 	return others
 }
 
-// acceptHandover accepts one batch of grants from a host that is being reset.
-func (sp *Manager) acceptHandover(ctx context.Context, from peer.ID, body []byte) error {
+// acceptHandover accepts one batch of address blocks from a peer that runs `weft reset`. This host has promised that
+// peer not to be reset itself while the handover lasts (handoverPromises), and keeps the promise up to date here.
+func (sp *Manager) acceptHandover(ctx context.Context, leaver peer.ID, body []byte) error {
 	received, err := payload.ParseGift(body)
 	if err != nil {
 		return err
 	}
 
-	// Only the last batch is smaller than maxBatch. While more may follow, this host must not be reset itself.
-	more := len(received.Grants) == maxBatch
-	if more {
+	// A full batch may be followed by another, so extend the promise. If it was the last after all, the promise
+	// expires.
+	mayContinue := len(received.Grants) == maxBatch
+	if mayContinue {
 		sp.mu.Lock()
-		sp.handoverPromises.prolong(from, time.Now())
+		sp.handoverPromises.prolong(leaver, time.Now())
 		sp.mu.Unlock()
 	}
 
 	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
-		err = sp.acceptAndReconcile(ctx, from, received, from)
-		// Missing entries are in flight, so that error is retried.
+		// The peer is both the donor and the host that leaves. If it quotes oplog entries that have not arrived here
+		// yet, try again after the next reconciliation.
+		err = sp.acceptAndReconcile(ctx, leaver, received, leaver)
 		return !errors.Is(err, errMissingEntry)
 	})
-	if err = cmp.Or(err, waitErr); err != nil || more {
+	if err = cmp.Or(err, waitErr); err != nil || mayContinue {
 		return err
 	}
 
 	// The handover is complete, so it no longer blocks a reset of this host.
 	sp.mu.Lock()
-	delete(sp.handoverPromises, from)
+	delete(sp.handoverPromises, leaver)
 	sp.mu.Unlock()
 	return nil
 }

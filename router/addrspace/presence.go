@@ -49,23 +49,26 @@ func (p *presence) compareSeniority(x, y ipam.HostID) int {
 	return p.reachableSince[peer.ID(x)].Compare(p.reachableSince[peer.ID(y)])
 }
 
-// recordLiveness updates, at each reconciliation, the times from which two waits are measured. A host is up if its
-// router or at least its tunnel answers, and counts as dead some time after it was last up. It is reachable only if the
-// mesh considers it alive, and may become a voter some time after it became so.
+// recordLiveness notes, at each reconciliation, the times from which this host measures the absence or presence of the
+// others:
+//
+//	lastUpAt         its router or at least its tunnel answered; it counts as dead some time after that
+//	learnedAt        this router first heard of it; this replaces lastUpAt if it was never up
+//	reachableSince   the mesh has considered it alive since then; it may become a voter some time later
 func (p *presence) recordLiveness(st *mesh.State) {
 	now := time.Now()
-	learnedAt := now
-	if p.learnedAt == nil {
+	firstHeard := now
+	if p.learnedAt == nil { // the first call
 		p.learnedAt = map[peer.ID]time.Time{}
 		p.lastUpAt = map[peer.ID]time.Time{}
 		p.reachableSince = map[peer.ID]time.Time{}
 		p.wasUp = map[peer.ID]bool{}
-		learnedAt = time.Time{} // the hosts of the first call were known when this router started
+		firstHeard = time.Time{} // zero stands for the start of this router, which knew these hosts already
 	}
 
 	for _, h := range st.Hosts {
 		if _, known := p.learnedAt[h.ID]; !known {
-			p.learnedAt[h.ID] = learnedAt
+			p.learnedAt[h.ID] = firstHeard
 		}
 
 		// A host that has gone down since the previous call counts as up until now. That call may have been long ago,

@@ -14,27 +14,29 @@ import (
 	"weft/router/payload"
 )
 
-// ownershipProofs returns the signed oplog entries that the host to must store when it is granted blocks, and does not
-// have yet. They are the earlier grants of those blocks, and keep proving its ownership after the former owners'
-// oplogs have been deleted.
+// ownershipProofs returns the proofs that a recipient of address blocks must store and does not have yet. A proof is a
+// copy of another host's signed oplog entry, here an earlier grant or acceptance of those blocks. It shows how the
+// recipient came to own them, even after the former owners' oplogs have been deleted.
 //
-// leaver is a host that is leaving the mesh, or zero. Its oplog will be deleted although decisions depend on its votes,
-// so its other facts are included too. So are all copies that any host keeps of another's facts, whose originals may
-// be gone already.
-func (v *ringView) ownershipProofs(blocks []netip.Prefix, to, leaver peer.ID) (proofs [][]byte) {
-	have := v.payloadsIn(to)
+// leaver is the donor if that is leaving the mesh, and otherwise zero. Its oplog will be deleted, so the result then
+// also has its other facts that still matter, such as votes. It also has the facts that any host keeps as copies,
+// because their originals may be gone already.
+func (v *ringView) ownershipProofs(blocks []netip.Prefix, recipient, leaver peer.ID) (proofs [][]byte) {
+	have := v.payloadsIn(recipient)
 
-	// Folded.Source has each IPAM fact of all oplogs, with the signed entry that states it.
+	// Folded.Source has each IPAM fact of all oplogs, with the signed entry that states it. Only a copy carries its
+	// signer's key.
 	for _, source := range v.Folded.Source {
 		fact, author, isCopy := source.Fact, source.Entry.Author, source.Key != nil
 		isTransfer := fact.Kind == ipam.FactGrant || fact.Kind == ipam.FactAccept
 		provesBlocks := isTransfer && slices.ContainsFunc(blocks, fact.Grant.Prefix.Overlaps)
 		mustOutliveLeaver := !leaver.IsZero() && (author == leaver || isCopy)
 		isRelevant := provesBlocks || mustOutliveLeaver
-		if !isRelevant || author == to || !v.isWorthCopying(fact) {
+		if !isRelevant || author == recipient || !v.isWorthCopying(fact) {
 			continue
 		}
 
+		// Without the signer's key, no host could verify the copy.
 		key, known := v.signerKey(source)
 		if !known {
 			continue
@@ -115,7 +117,9 @@ func (v *ringView) acceptanceDrafts(donorKey []byte, offer payload.Gift, leaver 
 	return drafts, nil
 }
 
-// checkGrants verifies each grant of an offer, and returns the payloads that accept them and the prefixes they give.
+// checkGrants verifies each grant of addresses that a donor offers to this host. It returns the oplog payloads that
+// accept them, and the prefixes that they give. offer.In does not come from the donor: it is the subnet that this host
+// has requested, if any.
 func (v *ringView) checkGrants(
 	donorKey []byte,
 	offer payload.Gift,
@@ -125,7 +129,8 @@ func (v *ringView) checkGrants(
 	}
 
 	for _, entry := range offer.Grants {
-		// An acceptance quotes the donor's entry. Parsing verifies the signature, and that the grant is to this host.
+		// Build the acceptance, which quotes the donor's entry and key, and parse it as every other host will. That
+		// verifies the signature, and that the grant is to this host.
 		acceptance := payload.EncodeCarried(donorKey, entry)
 		grant, err := payload.ParseGrant(v.State.Self, acceptance, v.meshID)
 		switch requested := offer.In; {
@@ -143,21 +148,27 @@ func (v *ringView) checkGrants(
 	return acceptances, granted, nil
 }
 
-// selectProofs returns those of the offered proofs that this host would itself have chosen for the granted prefixes. It
-// drops the others, because stored entries cannot be withdrawn. A proof that copies an entry that is unknown here is
-// an error: this host is behind, and cannot judge the offer yet. For leaver, see ownershipProofs.
+// selectProofs chooses which of a donor's proofs this host stores along with the granted prefixes. A proof is a copy of
+// a signed oplog entry, such as the earlier grant by which the donor got the addresses. leaver is the donor if that is
+// leaving the mesh, which takes more proofs, and otherwise zero.
+//
+// A stored entry cannot be withdrawn, and the donor is not trusted. So this host works out from its own view of the
+// oplogs which proofs it needs, and keeps only those.
 func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver peer.ID) (selected [][]byte, _ error) {
 	needed := map[string]bool{}
 	for _, proof := range v.ownershipProofs(granted, v.State.Self, leaver) {
 		needed[string(proof)] = true
 	}
+
+	// Index the signed IPAM entries of all oplogs that this host has.
 	knownEntries := map[string]bool{}
 	for _, source := range v.Folded.Source {
 		knownEntries[string(source.Entry.Raw())] = true
 	}
 
 	for _, proof := range offered {
-		// The first byte must mark it as a copy. Any other payload would be parsed as a statement by this host.
+		// Unwrap the proof by parsing it as it would stand in this host's oplog, which yields the entry that it copies.
+		// GrantKept marks a copy. Any other payload would count as a statement by this host itself.
 		if len(proof) < 1 || proof[0] != payload.GrantKept {
 			return nil, payload.ErrMalformed
 		}
@@ -168,8 +179,10 @@ func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver
 		case needed[string(proof)]:
 			selected = append(selected, proof)
 		case !knownEntries[string(original.Entry.Raw())]:
+			// The original has not arrived here yet, so this host cannot tell whether it needs the proof.
 			return nil, errMissingEntry
 		}
+		// Any other proof is known but not needed, and is dropped.
 	}
 	return selected, nil
 }
@@ -181,9 +194,9 @@ const (
 	maxCopies    = 64
 )
 
-// departedFactCopies returns copies of the entries in departed hosts' oplogs that decisions depend on, because those
-// oplogs will be deleted. Only the first reachable voters keep such copies. Proofs of ownership are kept by the
-// owners.
+// departedFactCopies preserves what the voters' decisions depend on, such as votes, from the oplogs of hosts that have
+// left with `weft reset`. Those oplogs will be deleted, so it returns copies for this host to append to its own. Only
+// the first maxArchivers reachable voters do that. The entries that prove ownership are kept by the owners.
 func (v *ringView) departedFactCopies(env ipam.Inputs) []oplog.Draft {
 	var archivers []ipam.HostID
 	for _, o := range v.Ledger.Voters() {
@@ -200,17 +213,19 @@ func (v *ringView) departedFactCopies(env ipam.Inputs) []oplog.Draft {
 	var drafts []oplog.Draft
 	var have map[string]bool
 	hasBaseChunks := false
-	for _, source := range v.Folded.Source {
+	for _, source := range v.Folded.Source { // each IPAM fact of all oplogs
 		if !v.wasReset(source.StoredBy()) || !v.Ledger.DependsOn(source.Fact) {
 			continue
 		}
 
-		// Chunks need no signature, so this host writes its own below.
+		// This is a chunk of the base, the agreed snapshot of who owns what. It needs no signature, so this host writes
+		// the chunks itself below.
 		if source.Fact.Kind == ipam.FactBase {
 			hasBaseChunks = true
 			continue
 		}
 
+		// No host could verify a copy without the signer's key. Each reconciliation tries again.
 		key, known := v.signerKey(source)
 		if !known {
 			continue

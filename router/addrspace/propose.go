@@ -13,9 +13,8 @@ import (
 )
 
 // AppendPendingFacts takes this host's next step in the mesh's agreement on who owns which addresses. Each
-// reconciliation calls it. It notes which hosts are present, starts a ballot if one is due, and appends the resulting
-// facts, such as votes and acceptances of grants, to this host's oplog. Finally, it forgets the former hosts on which
-// nothing depends any more.
+// reconciliation calls it. It appends the facts that are due, such as votes and acceptances of grants, to this host's
+// oplog. Afterwards, it forgets the former hosts on which nothing depends any more.
 func (sp *Manager) AppendPendingFacts() []error {
 	sp.appendMu.Lock()
 	defer sp.appendMu.Unlock()
@@ -27,21 +26,24 @@ func (sp *Manager) AppendPendingFacts() []error {
 	sp.recordVoterLoss(ring)
 
 	// The voters may have decided on a checkpoint, a snapshot of the ring that drops the history of former hosts. Old
-	// releases cannot read one, so they must be shut out before this host acts on it.
+	// releases cannot read one. So adopting it shuts them out of the mesh, and must precede all that builds on it.
 	if err := sp.adoptCheckpoint(ring); err != nil {
 		return []error{err}
 	}
 
 	sp.mu.Lock()
 	sp.presence.recordLiveness(ring.State)
-	// Forget having met the hosts whose records are gone, since a checkpoint may not show that they were removed. If
-	// such a record comes back, its host then counts as half-joined, and no takeover waits for it.
+
+	// A checkpoint may no longer show that a forgotten host was removed. If a peer brought its record back, takeovers
+	// would wait for that host again. So forget having met it: it then counts as a host that never finished joining,
+	// for which nothing waits.
 	if ring.Ledger.HasCheckpoint() {
 		sp.presence.dropForgotten(ring.State)
 	}
 
-	// Write nothing while the state may be stale, because this host could contradict votes that it has forgotten. Write
-	// nothing during `weft reset` either, until the step in which this host resigns as a voter, which takes its vote.
+	// Write nothing while the state may be stale, because this host could contradict votes that it has forgotten.
+	// `weft reset` pauses writing too (resetting), until its last phase (leaving), in which this host must vote on its
+	// own resignation.
 	pausedForReset := sp.resetting && !sp.leaving
 	if sp.refreshStalenessLocked() != "" || pausedForReset {
 		sp.mu.Unlock()
@@ -81,19 +83,21 @@ func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
 	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
-// acceptWaiting accepts the grants that this host has found in their donors' oplogs, as when a donor's reply was lost.
-// errs may contain nils, which the caller drops.
+// acceptWaiting accepts the grants of addresses that this host has found in their donors' oplogs, as when a donor's
+// reply was lost. It takes as many as there is room for now. errs may contain nils, which the caller drops.
 func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 	var drafts []oplog.Draft
 	for _, g := range ring.dueGrants() {
-		// Find the donor's signed entry, which the acceptance quotes.
+		// The acceptance must quote the donor's signed entry, so find that among the facts of all oplogs. Without it,
+		// the grant stays waiting.
 		i := slices.IndexFunc(ring.Folded.Source,
 			func(s payload.Source) bool { return s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g })
 		if i < 0 {
 			continue
 		}
 
-		// Treat the grant as if it had come in a reply, with the proofs that the donor would have sent.
+		// Treat the grant as if it had come in a reply. That would include proofs: copies of the entries by which the
+		// donor got the addresses.
 		source := ring.Folded.Source[i]
 		received := payload.Gift{
 			Grants: []oplog.Entry{source.Entry},
@@ -114,6 +118,8 @@ func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 	var drafts []oplog.Draft
 	facts := ring.Ledger.Next(env)
+
+	// A vote for a checkpoint must not be written before the releases that cannot read one are shut out.
 	if err := sp.prepareVotes(ring, facts); err != nil {
 		return []error{err}
 	}
@@ -124,8 +130,8 @@ func (sp *Manager) appendNext(ring *ringView, env ipam.Inputs) (errs []error) {
 			errs = append(errs, err)
 			continue
 		}
-		// Once a confirmation is written, other hosts may use what was taken over from this host. So the allocator must
-		// lose that space first.
+		// A host that returns after it was removed confirms its own takeover, and other hosts may then use its former
+		// addresses. So before any confirmation, bring the allocator up to date.
 		if f.Kind == ipam.FactTakeoverConfirmed {
 			sp.mu.Lock()
 			_, err := sp.syncAllocatorLocked()

@@ -16,8 +16,9 @@ import (
 // Report returns the data for `weft status ipam`.
 func (sp *Manager) Report() *report.IPAM { return sp.buildReport(sp.currentRing()) }
 
-// buildReport returns the IPAM status for the results of currentRing.
-func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
+// buildReport returns the data for `weft status ipam`. It takes both results of currentRing, because there is a status
+// even if that has failed: ringErr means that this host does not know the mesh's range yet.
+func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
 	rep := &report.IPAM{DefaultSubnet: sp.DefaultSubnet().String()}
 	if !sp.DefaultSubnet().IsValid() {
 		rep.DefaultSubnet = ""
@@ -25,18 +26,18 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 
 	// Copy all that mu guards in one step, so that the values are consistent.
 	sp.mu.Lock()
-	waiting, priming := sp.demand.allocCalls > 0, sp.demand.primeCalls > 0
+	waiting, priming := sp.demand.allocCalls > 0, sp.demand.primeCalls > 0 // for an address; in `weft prime`
 	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
-	adoptionErr := sp.adoptionErr
+	adoptionErr := sp.adoptionErr // why the addresses of running containers are unknown
 	rep.RangesToHandOver = sp.blocksToHandOver
 	awaitedSubnets := slices.Clone(sp.demand.subnets)
-	active := 0
-	var keptFor []netip.Prefix
+	activeAddrs := 0
+	var lastFreeIn []netip.Prefix // the smaller subnets for which this host's only free addresses are kept
 	if sp.alloc != nil {
 		if waiting {
-			keptFor = sp.alloc.SubnetsWithLastFree()
+			lastFreeIn = sp.alloc.SubnetsWithLastFree()
 		}
-		active = len(sp.alloc.All())
+		activeAddrs = len(sp.alloc.All())
 	}
 	sp.mu.Unlock()
 
@@ -45,8 +46,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 	if off {
 		rep.SetState(report.IPAMState{Code: report.IPAMOff, Message: "off (launched with an empty --ipalloc-range)"})
 	}
-	// An error means that the range is not known yet.
-	if err != nil {
+	if ringErr != nil {
 		if !off {
 			state := awaitingBootstrap
 			if stale != (blockage{}) {
@@ -60,7 +60,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 	st, ownership := ring.State, ring.Ledger.Ring()
 	rep.Range = ownership.Whole().String()
 	rep.Checkpoint = sp.checkpointInstance.Load()
-	for _, o := range ring.Ledger.Voters() {
+	for _, o := range ring.Ledger.Voters() { // the API calls them electors
 		rep.Electors = append(rep.Electors, hostLabel(st, o))
 	}
 	rep.ReachableElectors = len(ring.reachableVoters())
@@ -78,7 +78,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 			Reachable: ring.reachable(share.Owner),
 		}
 		if peer.ID(share.Owner) == sp.opts.ID {
-			owner.Active, hasSpace = active, len(ring.Ledger.Usable()) > 0
+			owner.Active, hasSpace = activeAddrs, len(ring.Ledger.Usable()) > 0
 		} else {
 			otherReachable = otherReachable || owner.Reachable
 		}
@@ -94,7 +94,7 @@ func (sp *Manager) buildReport(ring *ringView, err error) *report.IPAM {
 			adoptionErr:    adoptionErr,
 			hasSpace:       hasSpace,
 			otherReachable: otherReachable,
-			keptFor:        keptFor,
+			keptFor:        lastFreeIn,
 			ownersBlockage: sp.ownersBlockage(ring, awaitedSubnets),
 		}
 		rep.SetState(inputs.ipamState(ring, sp.opts.Init))
@@ -125,6 +125,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 	seedCount, seedsNamed := ring.Ledger.SeedConfig()
 
 	// The first case that applies is the most basic obstacle: local ones, then an unseeded ring, then a lack of space.
+	// in.waiting means that a container waits for an address, and in.priming that `weft prime` is waiting.
 	switch {
 	case in.adoptionErr != nil: // the addresses of running containers are unknown
 		why := report.ErrorNotice(report.NoticeIPAMBlocked, "waiting: ", in.adoptionErr)
@@ -146,7 +147,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 			state.Message += ": " + strings.Join(missing, ", ")
 		}
 	case !seeded && seedCount > 0:
-		// A majority of seedCount must be reachable and offer to vote.
+		// Seeding needs a majority of seedCount as candidates: hosts that are reachable and offer to vote.
 		candidates := 0
 		for _, h := range st.Hosts {
 			if o := ipam.HostID(h.ID); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
@@ -157,11 +158,13 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		state.Code = report.IPAMAwaitingConsensus
 		state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", seedCount/2+1, candidates)
 		if !ring.hasQuorum() {
-			// The hosts that vote already, at first only the bootstrap host, must admit the others.
+			// Candidates become voters only by a decision of the present voters, at first just the bootstrap host. Too
+			// few of those are reachable.
 			away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable)
 			state.Message += fmt.Sprintf(" - %s started it and is unreachable", hostLabels(st, away))
 			state.Hint = "'rmpeer --force' if it is dead"
 		} else if candidates > seedCount/2 && candidates < seedCount && !in.waiting && !in.priming {
+			// There are enough candidates, but the mesh waits for the rest as long as no address is needed.
 			state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", seedCount)
 		}
 	case !seeded:
@@ -172,7 +175,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		in.ownersBlockage.addTo(&state)
 	case in.waiting:
 		state.Code, state.Message = report.IPAMExhausted, "waiting for IP(s) to become available"
-		if len(in.keptFor) > 0 {
+		if len(in.keptFor) > 0 { // there are free addresses, but only for containers in these subnets
 			state.Message += " - this host's remaining addresses are reserved for the subnets " + prefixList(in.keptFor)
 		}
 		in.ownersBlockage.addTo(&state)

@@ -99,7 +99,8 @@ func (sp *Manager) blockageNoticesLocked() []report.Notice {
 // display name.
 func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
 	for _, lost := range sp.UnusableAddrs().Lost {
-		// The remedy depends on the kind of workload, and some need none.
+		// The remedy depends on the kind of workload, so Options.Recovery words the hint. It is empty if none is
+		// needed.
 		hint := "detach and attach it again"
 		if sp.opts.Recovery != nil {
 			hint = sp.opts.Recovery(lost)
@@ -108,8 +109,9 @@ func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) 
 			continue
 		}
 
-		// A takeover from an evicted host returns the address, so the workload need not be renumbered. The command may
-		// need --force, which could fork the ring during a partition.
+		// If the new owner is evicted, `weft rmpeer` gets the address back, and the workload can keep it. Without a
+		// quorum, removeNamed suggests that command with --force. In a partition, both sides could then take the same
+		// addresses, which is why the hint requires all hosts to be reachable.
 		owner := ring.Ledger.Ring().Owner(lost.Addr.Addr())
 		if h, _ := ring.State.Host(peer.ID(owner)); h.Liveness == mesh.Evicted {
 			hint = "that host is evicted, so take the address back on this host, " +

@@ -111,9 +111,10 @@ func (v *ringView) quorumNotice(env ipam.Inputs) []report.Notice {
 	}}
 }
 
-// spaceNotice warns about the first subnet in which this host may soon be unable to allocate.
-func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, off bool) []report.Notice {
-	if off {
+// spaceNotice warns, for `weft status`, about the first subnet in which this host may soon be unable to allocate. usage
+// has this host's counts for each subnet. allocationOff means that the router allocates no addresses at all.
+func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, allocationOff bool) []report.Notice {
+	if allocationOff {
 		return nil
 	}
 
@@ -125,7 +126,7 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, off bool) []
 		switch deadFraction := ring.Fraction(use.Subnet, env.Dead); {
 		// Dead hosts own nearly all of the subnet, so little can be requested.
 		case deadFraction > riskyShare:
-			// Doctor matches this text to tell whether the host can still allocate.
+			// `weft doctor` matches this text to tell whether the host can still allocate.
 			notice.Message = fmt.Sprintf("unreachable hosts own %d%% of %v; this host has %d free addresses there",
 				int(100*deadFraction), use.Subnet, use.Owned-use.Used)
 			notice.Hint = "restart those hosts; if they are gone for good: " + v.removeCommand(deadOwners)
@@ -148,12 +149,15 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, off bool) []
 	return nil
 }
 
-// pendingNotices describes the first takeovers that cannot be completed yet. It leaves out those that
-// only wait for ephemeral hosts, as long as these are removed automatically.
+// pendingNotices tells the operator about takeovers of dead hosts that are decided, but cannot be completed yet. It
+// looks only at the first maxPendingNotices, because most takeovers wait for the same hosts. Of those, it leaves out
+// the ones that will complete without the operator.
 func (v *ringView) pendingNotices(env ipam.Inputs) (out []report.Notice) {
 	pending := v.pendingTakeovers()
+
+	// Dead ephemeral hosts are removed automatically, but that pauses when an oplog nears maxLogToAccept entries.
 	autoRemovalWorks := v.removalsThatFit(maxLogToAccept) > 0
-	permanent := func(o ipam.HostID) bool {
+	isPermanent := func(o ipam.HostID) bool {
 		h, _ := v.State.Host(peer.ID(o))
 		return h.Record.Ephemeral() == 0
 	}
@@ -161,8 +165,8 @@ func (v *ringView) pendingNotices(env ipam.Inputs) (out []report.Notice) {
 	for _, t := range pending[:min(len(pending), maxPendingNotices)] {
 		// An ephemeral host's takeover needs no operator if its new owner is reachable, and it waits for no permanent
 		// host.
-		if autoRemovalWorks && !permanent(t.From) && env.Alive(t.To) &&
-			!slices.ContainsFunc(v.Ledger.MissingConfirmations(t, env), permanent) {
+		if autoRemovalWorks && !isPermanent(t.From) && env.Alive(t.To) &&
+			!slices.ContainsFunc(v.Ledger.MissingConfirmations(t, env), isPermanent) {
 			continue
 		}
 

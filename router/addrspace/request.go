@@ -54,14 +54,18 @@ type round struct {
 	canceled bool // the caller that started the round was canceled
 }
 
-// obtainSpace requests space from one donor after another. It reports whether a host has granted any, in this round or
-// since the caller last looked for a free address. grantsBefore is the value of grantCount at that time.
+// obtainSpace requests addresses from one peer after another, until one grants some. Such a pass over the peers is a
+// round. Concurrent callers with the same request share one round, so that the host does not get more than it needs.
+//
+// It reports whether any space has arrived since the caller last looked for a free address, even through another
+// request. grantsBefore is the value of grantCount at that time.
 func (r *requester) obtainSpace(ctx context.Context, req spaceRequest, grantsBefore uint64) (bool, error) {
 	for {
 		if r.grantCount.Load() != grantsBefore {
 			return true, nil
 		}
 
+		// If another caller is running a round for this request, wait for its result.
 		r.mu.Lock()
 		if running := r.rounds[req]; running != nil {
 			r.mu.Unlock()
@@ -71,14 +75,14 @@ func (r *requester) obtainSpace(ctx context.Context, req spaceRequest, grantsBef
 				return false, ctx.Err()
 			}
 
-			// Its failure says nothing if its own caller has merely given up, so start another.
+			// A round whose caller has given up may not have asked all peers, so start over.
 			if running.canceled {
 				continue
 			}
 			return running.granted, running.err
 		}
 
-		// Otherwise run a round, and share its result with the callers that arrive meanwhile.
+		// No round is running, so run one. Callers that arrive meanwhile find it in r.rounds.
 		own := &round{done: make(chan struct{})}
 		if r.rounds == nil {
 			r.rounds = map[spaceRequest]*round{}
@@ -130,8 +134,12 @@ func (r *requester) tryEach(ctx context.Context, ids []peer.ID, stillWanted func
 	return false, errors.Join(errs...)
 }
 
-// sendInTurn sends a request to one host, if it is still wanted when its turn comes. got reports that the host has
-// granted space, or that none is wanted any more. endRound reports that no further host should be tried.
+// sendInTurn asks one host for addresses, by means of call. This host sends one request at a time, so it first waits
+// for its turn. The results tell a caller that is trying several hosts how to continue:
+//
+//	got        the need is met, by this request or by an earlier one
+//	endRound   do not try another host
+//	neither    try the next host; err is set if the request has failed
 func (r *requester) sendInTurn(
 	ctx context.Context, id peer.ID, stillWanted func() bool, call rpc,
 ) (got, endRound bool, err error) {
@@ -141,6 +149,7 @@ func (r *requester) sendInTurn(
 	}
 	defer unlock()
 
+	// `weft reset` pauses all requests, so that no grant arrives after it has handed over this host's addresses.
 	r.mu.Lock()
 	paused := r.pauseCount > 0
 	r.mu.Unlock()
@@ -164,7 +173,7 @@ func (r *requester) sendInTurn(
 		return false, false, fmt.Errorf("request address space from %v: %w", id, err)
 	}
 	if got {
-		r.grantCount.Add(1)
+		r.grantCount.Add(1) // tells the queued requests that space has arrived
 	}
 	return got, false, nil
 }

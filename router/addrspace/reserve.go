@@ -55,10 +55,16 @@ func (sp *Manager) grantReserve(to peer.ID, subnet netip.Prefix) ([]byte, error)
 	return sp.writeGrantsLocked(ring, to, ring.Ledger.DonateReserve(ipam.HostID(to), sp.alloc, subnet))
 }
 
-// requestFromSuppliers requests space for a reserve or an unused network from the largest reachable owners. asked is
-// false if there are none.
-func (sp *Manager) requestFromSuppliers(ctx context.Context, stock ipam.Preallocation) (got, asked bool, err error) {
-	// A full oplog counts as a refusal, so that the caller backs off.
+// requestFromSuppliers requests addresses that no container needs yet, from the largest reachable owners of the stock's
+// subnet. The stock is either a reserve, which this host keeps for the others, or a first supply for one of its
+// networks that has no container yet.
+//
+// If it gets none, mayBackOff says whether the caller should pause before the next attempt. It is false if there was no
+// host to ask, so that the stock is filled as soon as one returns.
+func (sp *Manager) requestFromSuppliers(
+	ctx context.Context, stock ipam.Preallocation,
+) (got, mayBackOff bool, err error) {
+	// Each grant takes room in the oplog. Leave the last of that room to containers that are waiting.
 	if countRingEntries(sp.mesh.State()) > maxLogToSpread {
 		return false, true, errRingLogFull
 	}

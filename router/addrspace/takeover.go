@@ -73,19 +73,21 @@ func (sp *Manager) RemovePeer(ctx context.Context, name string, force bool) (rou
 		return sp.removeHost(ctx, ring, host, force)
 	}
 
-	// The record of a former host may have been deleted. Such a host can still be named by its ID.
+	// The mesh may have forgotten the host, that is, deleted its record. It can then still be named by its ID. The
+	// stand-in for the record is always valid, and inLedger says whether the host owns addresses or was taken over.
 	if id, err := peer.ParseID(name); err == nil {
-		forgotten, inLedger := sp.forgottenStandIn(ring, id)
+		standIn, inLedger := sp.forgottenStandIn(ring, id)
 		if inLedger {
-			return sp.removeHost(ctx, ring, forgotten, force)
+			return sp.removeHost(ctx, ring, standIn, force)
 		}
-		if forgotten.Liveness == mesh.Evicted {
+		if standIn.Liveness == mesh.Evicted {
 			// It has left nothing to take over.
 			return routerclient.RemovedPeer{Peer: id.String()}, nil
 		}
 	}
 
-	// If several hosts have that nickname and only one is down, the hint gives the command for that one.
+	// If several hosts have that nickname and only one is down, the hint gives the command for that one. Former members
+	// whose nickname has passed to another host do not count.
 	return routerclient.RemovedPeer{}, withDeadNamesake(findErr, ring.withoutReplaced(ring.State), name)
 }
 
@@ -114,7 +116,7 @@ func (sp *Manager) removeHost(
 			"only if it is to leave the mesh, run `weft reset` on it: it hands its address space over",
 			"%s is alive", r.label)
 	case alreadyTakenOver:
-		return r.reportDecided(ctx, ring)
+		return r.awaitOutcome(ctx, ring)
 	case isMember && !force && downFor < deadAfter:
 		return r.result, tooSoonError(r.label, ring.hostArgument(host.ID), downFor, wasSeen)
 	}
@@ -142,21 +144,22 @@ func (sp *Manager) removeHost(
 	return r.awaitTakeover(ctx)
 }
 
-// reportDecided returns the outcome of `weft rmpeer` for a host whose takeover has been decided or forced, by this
+// awaitOutcome returns the outcome of `weft rmpeer` for a host whose takeover has been decided or forced, by this
 // command, an earlier one, or another host. It first waits a while for the new owner to complete the takeover, by
 // accepting the addresses.
-func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
+func (r *removal) awaitOutcome(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
 	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
 	ring = r.awaitCompletion(ctx, ring, t, r.currentRing)
 
 	switch pending, isNewOwner := ring.Ledger.Pending(t), t.To == ipam.HostID(ring.State.Self); {
 	case isNewOwner && pending:
-		// explainFailure says what a takeover waits for only if it is not among those from before this command. This
-		// one may be, so clear that list.
+		// This host has yet to complete it. explainFailure ignores the takeovers from before this command, and t may be
+		// one of them, so clear that list.
 		r.priorTakeovers = nil
 		return r.result, r.explainFailure(ring)
 	case isNewOwner, !pending && r.deadHost.Liveness == mesh.Evicted:
-		// It is complete. For an evicted host, which may be taken over automatically, any new owner is a success.
+		// This host has completed it. Or another has, and the dead host was evicted: those may be taken over
+		// automatically, so any new owner is a success.
 		r.result.IPs, r.result.Forced = addressesTaken(ring, t), t.Forced
 		return r.result, nil
 	case pending: // another host has yet to complete it
@@ -174,8 +177,10 @@ func (r *removal) reportDecided(ctx context.Context, ring *ringView) (routerclie
 		"%s took over from %s already", hostLabel(ring.State, t.To), r.label)
 }
 
-// awaitTakeover waits until this host has completed the takeover. It fails on a timeout, or if another host becomes the
-// new owner and the dead one was not evicted.
+// awaitTakeover waits, for `weft rmpeer`, until this host has completed the takeover that the command has started. It
+// fails on a timeout, or if another host becomes the new owner and the dead one was not evicted.
+//
+// A host can be removed, return and be removed again. So its takeovers from before this command are ignored.
 func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, error) {
 	waitCtx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, takeoverTimeout))
 	defer cancel()
@@ -194,7 +199,7 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 			if t.To != ipam.HostID(ring.State.Self) {
 				// An evicted host may be taken over automatically, which serves the operator just as well.
 				if r.deadHost.Liveness == mesh.Evicted {
-					return r.reportDecided(ctx, ring)
+					return r.awaitOutcome(ctx, ring)
 				}
 				return r.result, api.Conflict("nothing is left to do: `weft status ipam`",
 					"%s took over from %s at the same time",
@@ -211,10 +216,11 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 		select {
 		case <-nextPass:
 		case <-waitCtx.Done():
-			// If the takeover is decided and only lacks confirmations that are bound to come, wait for those too.
+			// Time is up. But if the takeover is decided, and only waits for reachable members to confirm it, wait
+			// longer: each of them does so once it has itself missed the dead host for deadAfter.
 			t, decided := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
 			if decided && !slices.Contains(r.priorTakeovers, t) && r.expectsConfirmation(ring, t) {
-				return r.reportDecided(ctx, ring)
+				return r.awaitOutcome(ctx, ring)
 			}
 			return r.result, r.explainFailure(ring)
 		}

@@ -71,7 +71,9 @@ func (v *ringView) hasFailed(h mesh.Host) bool {
 	return missing && !isUp(h) && !v.wasReset(h.ID)
 }
 
-// deadHostsLocked implements DeadHosts. The hosts that do not vote are sorted, longest absent first. mu is held.
+// deadHostsLocked returns the hosts that have been down for olderThan, and at least for deadAfter. It leaves out those
+// that were stopped, reset, evicted or already removed. Voters come first, because removing them protects the quorum.
+// The others follow, the longest absent first. mu is held.
 func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []DeadHost {
 	// The lists are not nil, so that an empty result is [] in JSON.
 	voters, others := []DeadHost{}, []DeadHost{}
@@ -145,8 +147,9 @@ func (sp *Manager) RemoveDead(
 	return result, nil
 }
 
-// removeAll takes over from the dead hosts, and returns the removals that are complete. It stops waiting at the first
-// failure, and returns that too.
+// removeAll takes over from the dead hosts, for `weft rmpeer --dead`. A takeover is first decided by the voters, and
+// complete once this host has accepted the addresses. removeAll returns the complete ones. It stops waiting at the
+// first failure, and returns that too.
 func (sp *Manager) removeAll(
 	ctx context.Context, dead []DeadHost, force bool,
 ) (done []routerclient.RemovedPeer, _ error) {
@@ -162,14 +165,15 @@ func (sp *Manager) removeAll(
 		}
 	}
 
-	// Wait for all together while they make progress. One that is left then gets its own wait, which is longer if it
-	// only lacks confirmations that are bound to come.
+	// Wait for all together, as long as they make progress.
 	ring := sp.awaitTakeovers(ctx)
 	for i, r := range decided {
 		takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+		// A straggler gets its own wait, which allows for members that have yet to notice that the host is dead.
 		if ok && ring.Ledger.Pending(takeover) {
 			ring = r.awaitCompletion(ctx, ring, takeover, sp.currentRing)
 		}
+		// If it is still not complete, give up, but also report the later ones that are.
 		if !ok || ring.Ledger.Pending(takeover) {
 			return append(done, completedRemovals(ring, decided[i+1:])...), r.explainFailure(ring)
 		}
@@ -190,8 +194,9 @@ func completedRemovals(ring *ringView, removals []*removal) (done []routerclient
 	return done
 }
 
-// decideRemoval has the takeover of one dead host decided, without waiting until it is completed. The
-// result is nil if the host has come back, or was removed or forgotten meanwhile.
+// decideRemoval starts the takeover of one dead host, and waits until the voters have decided on it. It does not wait
+// for the addresses to be accepted, except with force, which needs no other host. The result is nil if the host has
+// come back, or was removed or forgotten meanwhile.
 func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*removal, error) {
 	ring, err := sp.currentRing()
 	if err != nil {
@@ -202,6 +207,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 		return nil, nil
 	}
 
+	// The voters can make only so many decisions in the life of a mesh, and the host's blocks must fit into this oplog.
 	if err := ring.checkInstancesLeft(); err != nil {
 		return nil, err
 	}

@@ -112,7 +112,8 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 		return err
 	}
 
-	// A forgotten host can still own space.
+	// A host whose record the mesh has deleted can still own space, if a grant to it arrived late. It then counts as
+	// known.
 	host, known := ring.State.Host(dead)
 	if !known {
 		host, known = sp.forgottenStandIn(ring, dead)

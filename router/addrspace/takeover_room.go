@@ -79,8 +79,9 @@ type takeoverBudget struct {
 }
 
 // budgetOf works out how much room the oplog of owner has for taking over dead hosts. A new owner writes one entry for
-// each address block of the dead host, all at once, so a takeover that does not fit could never complete. Takeovers may
-// fill an oplog up to maxLogToRemove entries. The budget includes those that owner has yet to complete.
+// each address block of the dead host, all at once, so a takeover that does not fit could never complete.
+//
+// The budget has the free entries, up to maxLogToRemove, and what is already spoken for. fitsTakeover compares them.
 func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 	budget := &takeoverBudget{
 		view:            v,
@@ -89,14 +90,16 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 		freeEntries:     maxLogToRemove - len(v.State.Logs[peer.ID(owner)]),
 	}
 
-	// Suppose that B is to take over from A, and dies before it has. Whoever takes over from B then gets A's blocks
-	// too. So record for each host the blocks that are due to it, which blocksOf adds to those that it owns. The
-	// takeovers come oldest first, so this also follows longer chains.
+	// A host may be due blocks that it does not own yet. Suppose that A owns 5 blocks and B owns 3, and B dies before
+	// it has completed its takeover of A. Taking over B then costs 8 entries: its own 3, and 5 that it inherits.
+	//
+	// blocksOf returns that sum, from what this loop has recorded so far. The takeovers come oldest first, so A's own
+	// inheritance is known by the time that it passes to B.
 	for _, t := range v.Ledger.Takeovers() {
-		// A host is removed if it was taken over and has not come back. Once B is, its takeover of A no longer counts
-		// as pending, although A may still own the blocks. Those that B did take are its own, and count only as such.
-		bothRemoved := v.removed[t.From] && v.removed[t.To]
-		if bothRemoved || v.Ledger.Pending(t) {
+		// Pending turns false once B is taken over itself, even if A still owns the blocks, so include that case. If B
+		// did accept them, A no longer owns them, and they are not counted twice.
+		mayBeAbandoned := v.removed[t.From] && v.removed[t.To]
+		if mayBeAbandoned || v.Ledger.Pending(t) {
 			budget.inheritedBlocks[t.To] += budget.blocksOf(t.From)
 		}
 	}
@@ -108,8 +111,8 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 		}
 	}
 
-	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too, whose votes take
-	// room.
+	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too. overheadEntries
+	// sets room aside for the votes on those.
 	for _, h := range v.State.Hosts {
 		if o := ipam.HostID(h.ID); !v.reachable(o) && !v.removed[o] && !v.wasReset(h.ID) {
 			budget.absentHosts++
@@ -187,14 +190,17 @@ func (b *takeoverBudget) checkTakeover(dead ipam.HostID) error {
 		"%s, but this host's oplog only has room for %d", owns, max(b.freeEntries, 0))
 }
 
-// roomNotice names the dead hosts that no reachable voter has room to take over, if they are ephemeral or
-// hold up other takeovers.
+// roomNotice warns about dead hosts that need to be removed, but cannot be. A takeover needs one entry in the new
+// owner's oplog for each address block, and no reachable voter may have that much room.
 func (v *ringView) roomNotice(env ipam.Inputs) []report.Notice {
 	voters := v.reachableVoters()
-	waiting := len(v.pendingTakeovers()) > 0
+
+	// Start with the dead members whose removal is due. An ephemeral one is to be removed automatically. While any
+	// takeover is pending, all are due, because it waits for them.
+	anyPending := len(v.pendingTakeovers()) > 0
 	stuck := slices.DeleteFunc(slices.Clone(env.Hosts), func(o ipam.HostID) bool {
 		h, _ := v.State.Host(peer.ID(o))
-		needsRemoval := waiting || h.Record.Ephemeral() > 0
+		needsRemoval := anyPending || h.Record.Ephemeral() > 0
 		return !needsRemoval || !env.Dead(o) || v.removed[o]
 	})
 

@@ -31,11 +31,11 @@ const (
 // stored here at the first start. thirdVoterLostAt is when the voters last dropped below three, after which a
 // replacement may skip the probation.
 func (sp *Manager) loadMemberSince() {
-	stored, err := sp.opts.File.Load(bucket) // an error is logged below, like that of the write
+	stored, err := sp.opts.File.Load(bucket) // after an error, nothing is written or restored; it is logged below
 	meshID := sp.opts.MeshID.String()
 	storedID, hasID := stored[keyMesh]
 
-	// This is the first start if the stored time is missing or unreadable, or dates from a mesh that was replaced.
+	// This is the first start if the stored time cannot be parsed into since, or dates from a mesh that was replaced.
 	var since time.Time
 	ofOtherMesh := hasID && string(storedID) != meshID
 	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || ofOtherMesh
@@ -43,7 +43,7 @@ func (sp *Manager) loadMemberSince() {
 		since = time.Now()
 	}
 
-	// Release 0.16.0 stored the time without the mesh's ID, which is added now.
+	// Store the time at the first start. Also store it if it comes from release 0.16.0, which left out the mesh's ID.
 	if err == nil && (isFirst || !hasID) {
 		put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
 		err = sp.opts.File.Apply(bucket, put, nil)
@@ -56,7 +56,7 @@ func (sp *Manager) loadMemberSince() {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	sp.memberSince = since
-	// Without a stored time, the usual probation applies.
+	// If no voter was ever lost, the key is absent and parsing fails. The time then stays zero.
 	_ = sp.thirdVoterLostAt.UnmarshalText(stored[keyThirdLost])
 }
 
@@ -102,9 +102,9 @@ func (sp *Manager) onProbationLocked(id peer.ID) bool {
 	return !alive || time.Since(since) < min(time.Since(sp.memberSince)/2, maxProbation)
 }
 
-// countPassedDeadlines counts the deadlines that have passed and that no event announces: this host's candidacyDelay,
-// probations, and the absences of hosts that are ephemeral or being taken over. Only a change of the count matters: a
-// reconciliation is then due.
+// countPassedDeadlines counts the timeouts that have passed and that no event announces. The caller polls it, and
+// reconciles when the count changes. The number itself means nothing. If one term rises while another falls between two
+// polls, the timeout takes effect only at the next reconciliation that has another cause.
 func (sp *Manager) countPassedDeadlines() (n int) {
 	ring := sp.cachedRing.Load()
 	if ring == nil {
@@ -114,9 +114,12 @@ func (sp *Manager) countPassedDeadlines() (n int) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
+	// This host offers to vote once it has run for candidacyDelay.
 	if !sp.abstainsLocked(ring.Ledger) {
 		n++
 	}
+
+	// A host may become a voter after its probation, the time for which it must have been reachable.
 	for _, h := range ring.State.Hosts {
 		if h.Liveness == mesh.Alive && !sp.onProbationLocked(h.ID) {
 			n++
@@ -129,5 +132,7 @@ func (sp *Manager) countPassedDeadlines() (n int) {
 			n++
 		}
 	}
+
+	// An ephemeral host expires when it has been down for its timeout.
 	return n + len(sp.expiredHostsLocked(ring))
 }

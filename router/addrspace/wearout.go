@@ -14,7 +14,7 @@ import (
 // full, which is where its host stops accepting address space and automatic removal pauses.
 const baseRoom = maxLogToAccept - longLog
 
-const newMesh = "move the hosts to a new mesh: see docs/limits.md#how-long-a-mesh-lasts"
+const newMeshHint = "move the hosts to a new mesh: see docs/limits.md#how-long-a-mesh-lasts"
 
 // factsForNextBase returns how many new facts justify the next base. Every voter writes the whole base, so a large one
 // has to gain more. It must also be due before automatic removal pauses, because no more facts may come then.
@@ -28,7 +28,7 @@ func (v *ringView) checkInstancesLeft() error {
 	if v.Ledger.Instance() <= ipam.MaxInstance {
 		return nil
 	}
-	return api.Conflict(newMesh, "the voters have reached their limit of decisions")
+	return api.Conflict(newMeshHint, "the voters have reached their limit of decisions")
 }
 
 // proofEntries returns the number of votes that prove the base. Every host that compacts its oplog keeps them all.
@@ -70,20 +70,21 @@ func (v *ringView) meshLimits() []report.Limit {
 	}
 }
 
-// limitNotices warns of each limit that is at least half used, of those that a mesh approaches as its hosts are
-// replaced. One of them is the backlog, the history in the oplogs that the next compaction drops. The others measure
-// what a compaction keeps.
+// limitNotices warns when a mesh has used half of something that runs out as its hosts are replaced; see meshLimits.
+//
+// One limit is temporary: the backlog, which is the history in the oplogs that the next compaction drops. The others
+// measure what a compaction keeps, such as the list of removed hosts.
 func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 	limits := v.meshLimits()
-	backlog, others := limits[0], limits[1:] // meshLimits puts the backlog first
+	backlog, lasting := limits[0], limits[1:] // meshLimits puts the backlog first
 
-	for _, limit := range others {
+	for _, limit := range lasting {
 		if 2*limit.Used < limit.Max {
 			continue
 		}
 
-		// A mesh with much history of former hosts (v.worn) is due for its first checkpoint, a snapshot that drops it.
-		// That relieves every limit but the number of decisions, so the hint says what the checkpoint is waiting for.
+		// A checkpoint is a snapshot that drops the history of former hosts. It relieves all of these limits but the
+		// number of decisions. So if the first one is due (v.worn), the hint says what it is waiting for.
 		notice := limitNotice(limit)
 		if v.worn && !v.Ledger.HasCheckpoint() && limit.Name != report.LimitDecisions {
 			notice.Hint = v.checkpointHint(env)
@@ -91,8 +92,8 @@ func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 		out = append(out, notice)
 	}
 
-	// The backlog's limit is what is left of maxLogToAccept entries beside those that a compaction keeps. If those have
-	// reached their own limit, baseRoom, a compaction would not help, and the notices above say what does.
+	// The backlog shares the maxLogToAccept entries of an oplog with those that a compaction keeps, so its limit shows
+	// how many are kept. From baseRoom on, they are the real problem, which the notices above report.
 	keptEntries := maxLogToAccept - backlog.Max
 	if keptEntries < baseRoom && 2*backlog.Used >= backlog.Max {
 		out = append(out, v.backlogNotice(backlog, env))
@@ -100,7 +101,8 @@ func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 	return out
 }
 
-// limitNotice describes a limit other than the backlog that is near or reached.
+// limitNotice words the warning for one of the four lasting limits of meshLimits, which is near or reached. The fifth,
+// the history that the next compaction drops, has backlogNotice.
 func limitNotice(limit report.Limit) report.Notice {
 	const noRemovals = "automatic removal stops, and hosts accept no more address space"
 	var use, effect, advice string
@@ -122,10 +124,10 @@ func limitNotice(limit report.Limit) report.Notice {
 	notice := report.Notice{
 		Code:    report.NoticeLimitNear,
 		Message: use + "; at this limit, " + effect,
-		Hint:    advice + "; before the limit is reached, " + newMesh,
+		Hint:    advice + "; before the limit is reached, " + newMeshHint,
 	}
 	if limit.Used >= limit.Max {
-		notice.Code, notice.Hint = report.NoticeLimitReached, newMesh
+		notice.Code, notice.Hint = report.NoticeLimitReached, newMeshHint
 	}
 	return notice
 }

@@ -142,11 +142,14 @@ func (r *Registry) Run(ctx context.Context) error {
 	}
 }
 
-// endFlows deletes the conntrack entries of the queued addresses, so that their next holders inherit no connection. The
-// queue has the addresses that workloads have released, and the blocks that this host has gained from other hosts, in
-// which any address may have had a holder. It does not retry, because by then the flows may be the next holder's.
+// endFlows deletes the conntrack entries (flows) of the queued addresses, so that the next workload to get one of them
+// inherits no connection. It does not retry after an error, because by then the flows may be that workload's.
+//
+// The queue has the addresses that were released on this host (local) or on another (remote). It also has the blocks
+// that this host has gained, in which any address may have been in use before.
 func (r *Registry) endFlows() {
 	queue := &r.flows
+	// Run and BeforeFirewall both call this. endingMu makes one wait for the other, while mu only guards the data.
 	queue.endingMu.Lock()
 	defer queue.endingMu.Unlock()
 
@@ -168,8 +171,8 @@ func (r *Registry) endFlows() {
 	}
 	err := r.opts.Kernel.EndReleasedFlows(host.Released{
 		Has:    isDue,
-		Only:   due.soleAddr(), // lets the kernel skip all other entries
-		Reused: r.hasRemoteHolder,
+		Only:   due.soleAddr(),    // lets the kernel skip all other entries
+		Reused: r.hasRemoteHolder, // a new holder on another host may have connections already
 		IPv6:   r.opts.IPv6,
 	})
 

@@ -113,10 +113,13 @@ func New(entries *replicated.Registry, o Options) *Registry {
 	}
 }
 
-// Update works out which workload, its holder, has each mesh address now, and queues the end of the flows of every
-// address that has lost its holder. Each reconciliation calls it. Other hosts announce their holders by records in
-// their oplogs. Its cost does not grow with the number of those, unless the ring of address owners has changed.
+// Update works out which workload holds each mesh address now. If an address has lost its holder, Update queues its
+// connections (flows) for deletion. Each reconciliation calls it.
+//
+// Other hosts announce their holders by records in their oplogs. Update reads only the new records, and revisits the
+// old ones only if the ring of address owners has changed.
 func (r *Registry) Update(in Inputs) {
+	// The queue's lock also covers the holders, because Run reads them while it ends flows.
 	r.flows.mu.Lock()
 	defer r.flows.mu.Unlock()
 
@@ -189,9 +192,9 @@ func (r *Registry) readLocalLocked() {
 		r.localHolders[h.Addr] = h
 		old, had := previous[h.Addr]
 		r.setHolderLocked(record{r.opts.Self, h})
-		// A new workload must not inherit the flows of the address's last holder, so those cannot wait for the
-		// background loop. previous is nil at the first call, whose workloads are not new: they ran before the router
-		// started.
+		// A new workload must not inherit the connections of the address's last holder. If those are still queued for
+		// deletion, markReusedLocked has them deleted before the firewall admits the workload. At the first call,
+		// previous is nil and no workload is new: they all ran before the router started.
 		if previous != nil && (!had || old.ID != h.ID) {
 			r.flows.markReusedLocked(h.Addr)
 		}
@@ -223,8 +226,11 @@ func (r *Registry) readLogsLocked() {
 }
 
 // readLogLocked reads the entries that the host id has added to its oplog since the last call. Each sets or deletes a
-// record, which says that a workload there holds an address. A deletion releases the address, which ends its flows. A
-// new record is only queued, for Update to check that its author owns the address.
+// record, which says that a workload there holds an address.
+//
+// known.holders mirrors what that host claims, and r.holderOf has the claims that this host has accepted. So a new
+// record is only queued, for Update to check that its author owns the address. A deletion releases the address, which
+// ends its connections. Each change increments r.version, which invalidates the cache of Resolve.
 func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 	known := r.hostLogs[id]
 	if known == nil {
@@ -251,7 +257,7 @@ func (r *Registry) readLogLocked(id peer.ID, log []oplog.Entry) {
 			known.holders[h.Addr] = h
 			r.queuedRecords[recordKey{id, h.Addr}] = true
 			r.version++
-		// This is a deletion, which counts only for the address's current record.
+		// Any other op is a deletion. It counts only if it names the address's current record.
 		case known.holders[h.Addr] == h:
 			delete(known.holders, h.Addr)
 			deleted = append(deleted, h)

@@ -16,35 +16,39 @@ type resolution struct {
 	version       int
 }
 
-// Resolve returns policy with the addresses that its groups' pods have now. policy may be nil. The result is the same
-// pointer for as long as policy is, and none of those addresses changes.
+// Resolve corrects the pod addresses in a Kubernetes network policy, which may be nil. A group in it lists the pods
+// that a rule selects, with the addresses from their status in the API server. That status is late for a new pod, and
+// stale while the API server is unreachable. So the mesh's own records of who holds an address take precedence; see
+// groupAddrs.
 //
-// weft-kube compiles the addresses in the Pods' status, which is late for a new pod, and stale while the API server is
-// unreachable. One of those remains only where the mesh does not know better.
+// Resolve does not modify policy. If it gets the same pointer as last time and no address has changed, it also returns
+// the same pointer. It takes no lock, because it never runs concurrently with Update.
 func (r *Registry) Resolve(policy *host.Policy) *host.Policy {
 	last := r.lastResolution
 	if policy == nil || len(policy.Groups) == 0 {
 		return policy
 	}
+	// The version increases whenever a holder or an owner of addresses changes.
 	if last.input == policy && last.version == r.version {
 		return last.output
 	}
 
 	// Replace the addresses of each group that lists pods, in a copy of the policy.
 	pods := r.recordsByPod()
-	out := *policy
-	out.Groups = maps.Clone(policy.Groups)
+	resolved := *policy
+	resolved.Groups = maps.Clone(policy.Groups)
 	unchanged := last.input == policy
-	for name, g := range policy.Groups {
-		if len(g.Pods) > 0 {
-			g.Addrs = r.groupAddrs(g, pods)
-			out.Groups[name] = g
-			unchanged = unchanged && slices.Equal(g.Addrs, last.output.Groups[name].Addrs)
+	for name, group := range policy.Groups {
+		if len(group.Pods) > 0 {
+			group.Addrs = r.groupAddrs(group, pods)
+			resolved.Groups[name] = group
+			unchanged = unchanged && slices.Equal(group.Addrs, last.output.Groups[name].Addrs)
 		}
 	}
 
-	// If no address has changed, keep the earlier pointer, by which the caller can tell that.
-	r.lastResolution = resolution{policy, &out, r.version}
+	// The version also increases for addresses outside the policy. Keep the earlier pointer then, so that the caller
+	// sees no change.
+	r.lastResolution = resolution{policy, &resolved, r.version}
 	if unchanged {
 		r.lastResolution.output = last.output
 	}
