@@ -22,10 +22,12 @@ func recordGrant(g ipam.Grant) recordedGrant {
 	return recordedGrant{Prefix: g.Prefix, Version: g.Version, To: g.To.String()}
 }
 
-// LastGrant returns the grant that the recovery file records, or the zero value. Every start needs it, because the
-// state file may be an old copy, or the result of an unfinished recovery.
+// LastGrant returns the last addresses that this host has given to a peer, according to the recovery file, or the zero
+// value. That file is separate from the state file, which may be an old copy that still lists those addresses as this
+// host's. So the router does not trust a possibly stale state that lacks this grant, even if a peer confirms it.
 func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.Grant {
-	// The recovery file may belong to an earlier mesh that had the same password.
+	// A host that is joining, or has just created its mesh, has granted nothing. Its recovery file may belong to an
+	// earlier mesh that had the same password.
 	if m.Newcomer || m.Founded {
 		return ipam.Grant{}
 	}

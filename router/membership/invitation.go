@@ -21,40 +21,40 @@ import (
 	"weft/peer"
 )
 
-// UseInvitation exchanges an invitation in Options.Token for the mesh's token, by calling the inviting host, and
-// returns the token to launch with. It tries the hosts that the operator has named as well as the invitation's own
-// addresses. Any other token is returned as it is.
+// UseInvitation serves a launch whose Options.Token is an invitation, which does not contain the mesh's secret. It
+// redeems the invitation at the inviting host, and returns the mesh's token to launch with. It tries the hosts that the
+// operator has named as well as the invitation's own addresses. Any other token is returned as it is.
 func UseInvitation(ctx context.Context, opts Options) (string, error) {
-	token, err := secret.ParseToken(strings.TrimSpace(opts.Token))
-	if err != nil || token.Invitation.IsZero() {
+	invitation, err := secret.ParseToken(strings.TrimSpace(opts.Token))
+	if err != nil || invitation.Invitation.IsZero() {
 		return opts.Token, nil // Resolve reports a token that cannot be parsed
 	}
-	token.Endpoints = uniqueTargets(append(withPort(opts.Named, opts.Port), token.Endpoints...))
+	invitation.Endpoints = uniqueTargets(append(withPort(opts.Named, opts.Port), invitation.Endpoints...))
 
-	// A host that already has a secret may only refresh it, and never changes meshes by an invitation. Its launch
-	// command may still contain an expired invitation, so after a refusal, refreshToken lets it start with the stored
-	// secret.
-	stored, err := readToken(opts.StateDir)
+	// A host that already has a secret never changes meshes by an invitation. It may only fetch the newest secret of
+	// its own mesh, in case that was replaced. If the invitation is refused, as when an expired one is still in the
+	// launch command, the host starts with the stored secret.
+	storedSecret, err := readToken(opts.StateDir)
 	if err != nil {
 		return opts.Token, err
 	}
-	if !stored.IsZero() {
-		if stored.MeshID() != token.Mesh {
-			return opts.Token, otherMeshError(stored.MeshID(), token.Mesh)
+	if !storedSecret.IsZero() {
+		if storedSecret.MeshID() != invitation.Mesh {
+			return opts.Token, otherMeshError(storedSecret.MeshID(), invitation.Mesh)
 		}
-		return refreshToken(ctx, opts, token)
+		return refreshToken(ctx, opts, invitation)
 	}
 
-	// The host's permanent identity is created when it joins. This temporary one is in the run directory and so lasts
-	// until the next boot, so that retrying a failed launch counts as a single use of the invitation.
+	// Redeeming needs an identity, but the host's permanent one is created only when it joins. So create a temporary
+	// one in the run directory. It lasts until the next boot, so retries of a failed launch count as a single use.
 	id, _, err := peer.LoadIdentity(opts.RunDir)
 	if err != nil {
 		return opts.Token, err
 	}
-	if opts.Token, err = mesh.Redeem(ctx, nil, id, token, mesh.RedeemTimeout); err != nil {
+	if opts.Token, err = mesh.Redeem(ctx, nil, id, invitation, mesh.RedeemTimeout); err != nil {
 		return opts.Token, &api.Error{
 			Err:        err,
-			HintText:   invitationTip(token.Endpoints, err),
+			HintText:   invitationTip(invitation.Endpoints, err),
 			HTTPStatus: http.StatusConflict,
 		}
 	}

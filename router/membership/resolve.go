@@ -90,10 +90,10 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	m := Membership{
 		Genesis:     stored.genesis,
 		Newcomer:    status == newcomer,
-		Named:       bootstrapPeers(opts, stored), // the hosts with which it may elect one to create a mesh
+		Named:       bootstrapPeers(opts, stored), // if none of these has a mesh, they and this host create one
 		Init:        cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
 		RecoveryErr: stored.recoveryErr,
-		LostToken:   stored.lostToken, // it was a member, but the file with the secret is gone
+		LostToken:   stored.lostToken, // it was a member, but its token file, which has the secret, is gone
 	}
 
 	// A join token brings the secret, and the addresses of some members.
@@ -104,11 +104,13 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	m.InToken = given.Endpoints
 	m.Keyring = secret.Keyring{Number: given.Number, Current: given.Current}
 
-	// The targets are all addresses to dial: from the arguments, the token and earlier launches.
+	// The targets are all addresses to dial: from the arguments, the token and, when the router resumes, from earlier
+	// launches. A start after a crash counts as resuming.
 	m.Targets = launchTargets(opts, stored, given, crashed)
 
-	// A member whose state file is gone also dials the peers in its recovery file, to get its state back. If it is
-	// given the secret of another mesh, it has nothing to recover.
+	// Lost means that the token file remains, but the state file is gone. Such a member also dials the peers in its
+	// recovery file, if that lists any, to get its state back. If it is given the secret of another mesh, it has
+	// nothing to recover.
 	sameMesh := given.Secret.IsZero() || given.Secret.MeshID() == stored.secret.MeshID()
 	m.Lost = status.isLost() && sameMesh
 	if m.Lost && status == lostWithPeers {

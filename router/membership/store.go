@@ -34,8 +34,9 @@ func encodeList(hosts []string) []byte {
 	return b
 }
 
-// Commit persists a membership. The mesh parameters are written first: without a secret they are ignored, whereas a
-// secret without them would make the bootstrap host try to join its own mesh.
+// Commit stores the outcome of a launch: the mesh's parameters (Genesis) and the addresses to dial in the state file,
+// and then the secret in the token file. That order is safe in a crash. Parameters without a secret are ignored,
+// whereas a secret without them would make the host that created the mesh try to join it.
 func (m Membership) Commit(dir string, db mesh.Store) error {
 	put := map[string][]byte{}
 	if !m.Genesis.IsZero() {
@@ -48,12 +49,12 @@ func (m Membership) Commit(dir string, db mesh.Store) error {
 
 	// The list of targets is written even if it is empty, because its absence shows a lost or corrupt state file.
 	put[keyTargets] = encodeList(m.Targets)
-	put[keyNamed] = encodeList(m.Named)
-	put[keyChosen] = encodeList(m.chosenTargets)
+	put[keyNamed] = encodeList(m.Named)          // the hosts with which this one may create a mesh
+	put[keyChosen] = encodeList(m.chosenTargets) // the targets that the operator has typed
 	put[keyInit] = []byte(m.Init)
 
-	// A lost token file was recognized by the parameters and the recovery file, which may be deleted below. So note the
-	// loss, or after a failed join the next launch would take this host for a new one.
+	// A member that has lost its token file is recognized by its stored parameters and its recovery file. Both may be
+	// deleted below. If the join then failed, the next launch would take this host for a new one, so store a flag.
 	if m.LostToken {
 		put[keyRejoin] = []byte{1}
 	}

@@ -28,32 +28,33 @@ const (
 // typedEarlier are the targets that the operator has typed before this launch. limitTargets sets m.chosenTargets to the
 // typed targets that remain, which Commit stores for the next launch.
 func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
-	// Collect the typed targets. They are compared with a port, because the same one may be written with or without it.
+	// Collect the targets that came from the operator. Add the port before comparing, because one launch may have
+	// written it and another not. All other targets were added automatically.
 	port := cmp.Or(opts.Port, mesh.DefaultPort)
-	typed := withPort(slices.Concat(typedEarlier, opts.Named), port)
+	fromOperator := withPort(slices.Concat(typedEarlier, opts.Named), port)
 	for _, t := range m.Targets {
 		// A token's endpoints have a port, so a target without one came from the operator. Releases up to 0.9.0
 		// recorded no other sign of a target's origin.
 		if _, _, err := net.SplitHostPort(t); err != nil {
-			typed = append(typed, withPort([]string{t}, port)...)
+			fromOperator = append(fromOperator, withPort([]string{t}, port)...)
 		}
 	}
-	notTyped := func(t string) bool { return !slices.Contains(typed, withPort([]string{t}, port)[0]) }
+	isAutomatic := func(t string) bool { return !slices.Contains(fromOperator, withPort([]string{t}, port)[0]) }
 
-	// Step 1 spares what this launch has brought: by its arguments, its token, or the recovery file (m.Borrowed). It
-	// has a lower limit, which leaves room for `weft connect`.
+	// Step 1 spares what this launch has brought: by its arguments, its token, or the recovery file (m.Borrowed).
+	// m.Targets has those in the same spelling. The limit is lower here, which leaves room for `weft connect`.
 	ofThisLaunch := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
-	m.dropTargets(maxWithOldTokens, func(t string) bool { return notTyped(t) && !slices.Contains(ofThisLaunch, t) })
+	m.dropTargets(maxWithOldTokens, func(t string) bool { return isAutomatic(t) && !slices.Contains(ofThisLaunch, t) })
 
 	// Steps 2 and 3. Only the loss of a typed target is worth a warning.
-	m.dropTargets(maxTargets, notTyped)
+	m.dropTargets(maxTargets, isAutomatic)
 	lost := m.dropTargets(maxTargets, func(t string) bool { return !slices.Contains(opts.Named, t) })
 	if len(lost) > 0 {
 		cmp.Or(opts.Log, slog.Default()).Warn("forgetting stored targets, because there are too many",
 			"targets", lost, "limit", maxTargets)
 	}
 
-	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), notTyped)
+	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), isAutomatic)
 }
 
 // dropTargets removes targets from the end, where the oldest are, until only limit remain or no more may be dropped.

@@ -142,15 +142,16 @@ func (b *Book) saveHosts() error {
 	put := map[string][]byte{}
 	st := b.mesh.State()
 	for _, t := range b.List() {
-		// The stored member stays, even after the mesh has forgotten it, until the target leads to a known one.
-		id, belonged := previous[t.Addr]
+		// t.Peer is the host that the target leads to now, if any. The stored member stays, even after the mesh has
+		// forgotten it, until that is a known one.
+		id, hasMember := previous[t.Addr]
 		if _, member := st.Host(t.Peer); member {
-			id, belonged = t.Peer, true
+			id, hasMember = t.Peer, true
 		}
 
-		// An endpoint in the join token has belonged to some member. If this host has never learned which, id is zero.
-		// The token's endpoints are compared with the target as it was given, before a port was added.
-		if belonged || slices.Contains(b.tokenEndpoints, t.Given) {
+		// An endpoint in the join token has belonged to some member, even if this host has never learned which. Store
+		// the zero ID then, so that IsStale still recognizes it. The token has it as t.Given, before a port was added.
+		if hasMember || slices.Contains(b.tokenEndpoints, t.Given) {
 			current[t.Addr], put[t.Addr] = id, []byte(id.String())
 		}
 	}
