@@ -131,7 +131,7 @@ func (f *File) determineStaleness() error {
 	if f.randomName == "" {
 		f.staleness, f.randomName = New, rand.Text()[:16]
 		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.randomName)}, nil); err != nil {
-			return Unwritten(err)
+			return Unwritten(err) // adds a hint if the disk is full or failing
 		}
 	} else {
 		f.staleness = f.stalenessFromMark(f.markPath)
@@ -147,11 +147,12 @@ func (f *File) determineStaleness() error {
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyStaleness: []byte(f.staleness)}, nil))
 	}
 
-	// adopted means that the state has the addresses of all running containers. A router writes a mark only once it
-	// does, and these two outcomes mean that there is a mark from this boot.
+	// adopted means that the state has the addresses of all running containers. Only a router whose state is adopted
+	// writes a mark, and these two outcomes mean that there is a mark from this boot.
 	f.adopted = f.staleness == "" || f.staleness == Away
 
-	// Do not wait for a peer twice after one reboot. Callers measure the wait from staleSince, so it is now long over.
+	// Do not wait for a peer twice after one reboot. Callers measure the wait from staleSince, so the zero time makes
+	// it look long over.
 	if alreadyWaited && f.staleness == Rebooted {
 		f.staleSince = time.Time{}
 	}
@@ -279,10 +280,12 @@ func (f *File) Touch() {
 		return
 	}
 	f.awakeAt = f.Clock()
-	// If this router has already waited for a peer to confirm its state, keep the record of that wait current too.
+	// After a reboot, a router waits a few seconds for a peer, and then leaves a note so that the next router need not.
+	// Keep that note current.
 	f.touchWaitLocked()
-	// The mark vouches for the state, so it is written only if there is no reason to think that stale, and it includes
-	// the addresses of all running containers.
+
+	// The mark tells the next router to trust the state. So write none while the state may be stale, or before it has
+	// the addresses of all running containers (adopted).
 	if f.staleness != "" || !f.adopted {
 		return
 	}
@@ -315,8 +318,9 @@ func (f *File) formatMarkLocked(seq uint64) []byte {
 	return fmt.Appendf(nil, "%s %020d %020d %s\n", f.randomName, seq, int64(f.awakeAt/time.Second), f.bootID)
 }
 
-// Slept reports whether this host has been paused for longer than MaxPause since it was last known to be awake.
-// Peers may have taken over its addresses, so Slept flags the state as possibly stale and removes the mark.
+// Slept detects that this host was paused for longer than MaxPause, as by a suspend. Peers may have taken over its
+// addresses meanwhile. So Slept flags the state as possibly stale, and removes the mark, the file that would tell the
+// next router to trust the state. It returns true only once for each pause.
 func (f *File) Slept() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -325,15 +329,17 @@ func (f *File) Slept() bool {
 		return false
 	}
 
-	// The wait for a peer starts again.
+	// A host whose state may be stale waits a few seconds for a peer to confirm it. That wait starts again.
 	f.awakeAt, f.staleSince = f.Clock(), time.Now()
 	f.dropWaitLocked()
+
+	// This router has been writing the mark only under these conditions; see Touch. Test them before they change.
 	ownsMark := f.staleness == "" && f.adopted
 	if f.staleness == "" {
 		f.staleness = Asleep
 	}
-	// Unless the state was confirmed and adopted, the mark is not this router's. It may be the evidence against an old
-	// copy of the state file, so it stays.
+
+	// An earlier router's mark stays. It may be ahead of the state file, and so reveal that the file is an old copy.
 	if !ownsMark {
 		return true
 	}

@@ -103,7 +103,7 @@ func (p *pageChecker) claimPage(id uint64) (flags, elements uint16, err error) {
 // latest meta page points to that list; see verifyMetaPages for its layout.
 func (p *pageChecker) checkFreeList() error {
 	// Transactions alternate between the two meta pages, so the transaction ID selects the latest one. Read from it the
-	// ID of the page that lists the free ones.
+	// ID of the page that lists the free ones. It follows four fields of 4 bytes and the 16 of the root bucket.
 	const freelistOffset = pageHeaderSize + 32
 	listPageID := make([]byte, 8)
 	if _, err := p.file.ReadAt(listPageID, int64(p.tx.ID()%2)*p.pageSize+freelistOffset); err != nil {
@@ -113,7 +113,7 @@ func (p *pageChecker) checkFreeList() error {
 		return err
 	}
 
-	// No free page may be in use, and the list must have no entries beyond the pages of the file.
+	// No free page may be in use.
 	free := 0
 	for i, used := range p.used {
 		page, err := p.tx.Page(i)
@@ -127,6 +127,8 @@ func (p *pageChecker) checkFreeList() error {
 			}
 		}
 	}
+
+	// The list is longer than this count if it names a page twice, or one beyond the end of the file.
 	if free != p.tx.DB().Stats().FreePageN {
 		return errors.New("the freelist is inconsistent")
 	}

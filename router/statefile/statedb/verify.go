@@ -64,8 +64,8 @@ func verifyMetaPages(f io.ReaderAt, pageSize int64) error {
 	return nil
 }
 
-// verify checks the whole file at path, if it exists, without changing it. The file is still usable after
-// errOneMeta.
+// verify checks the whole file at path, if it exists, without changing it. It returns errOneMeta if only one of bbolt's
+// two meta pages is corrupt. The file is still usable then, but may lack its last transaction.
 func verify(path string) error {
 	fi, err := os.Stat(path)
 	empty := err == nil && fi.Size() == 0
@@ -73,6 +73,7 @@ func verify(path string) error {
 		return nil
 	}
 
+	// true loads the list of free pages, for checkFreeList.
 	return viewReadOnly(path, true, func(file *os.File, pageSize int64, tx *bbolt.Tx) error {
 		// Detect I/O errors now: through the memory map they would be faults, which look like corruption.
 		if _, err := io.Copy(io.Discard, file); err != nil {
@@ -84,6 +85,7 @@ func verify(path string) error {
 		if err != nil {
 			return err
 		}
+		// checker.used has an element for each page that the file really has.
 		if fileSize := int64(len(checker.used)) * pageSize; fileSize < tx.Size() {
 			return fmt.Errorf("the file is truncated to %d of %d bytes", fileSize, tx.Size())
 		}
@@ -99,6 +101,7 @@ func verify(path string) error {
 			}
 
 			buckets++
+			// If the bucket of checksums is missing, this panics, which viewReadOnly reports as corruption.
 			want := tx.Bucket([]byte(sumBucket)).Get(name)
 			have, err := sumOf(b)
 			if err == nil && (len(want) != 8 || binary.BigEndian.Uint64(want) != have) {
@@ -125,10 +128,14 @@ func verify(path string) error {
 	})
 }
 
-// viewReadOnly opens the file at path read-only, and calls view in a transaction, with the page size. Panics and errors
-// count as corruption, except errOneMeta, a lock that another process holds, and I/O errors.
-func viewReadOnly(path string, loadFreelist bool, view func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
-	// Reading the memory map of a truncated file faults, and corrupt data can make bbolt panic.
+// viewReadOnly opens the bbolt file at path read-only, and calls view in a transaction. It reports panics and errors as
+// corruption, with three exceptions: an I/O error, a lock that another process holds, and errOneMeta, with which view
+// says that the file is damaged but usable.
+func viewReadOnly(
+	path string, loadFreelist bool, view func(f *os.File, pageSize int64, tx *bbolt.Tx) error,
+) (err error) {
+	// Corrupt data can make bbolt panic, and reading the memory map of a truncated file faults. The inner call turns
+	// such faults into panics now, and the deferred one restores the previous setting.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
