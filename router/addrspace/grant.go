@@ -111,7 +111,7 @@ func (sp *Manager) writeGrantsLocked(ring *ringView, to peer.ID, grants []ipam.G
 		return nil, errRingLogFull
 	}
 
-	gift, err := sp.appendGrantsLocked(ring, grants, to, peer.ID{}) // no host is leaving the mesh
+	gift, err := sp.appendGrantsLocked(ring, grants, to, noLeaver)
 	if err != nil {
 		return nil, err
 	}
@@ -280,10 +280,10 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 
 	if method == methodReserve {
 		// No container waits for a reserve, so do not wait for the reconciliation. One can then serve many requests.
-		err = sp.acceptGrants(id, reply, peer.ID{})
+		err = sp.acceptGrants(id, reply, noLeaver)
 		sp.opts.RequestReconcile()
 	} else {
-		err = sp.acceptAndReconcile(ctx, id, reply, peer.ID{})
+		err = sp.acceptAndReconcile(ctx, id, reply, noLeaver)
 	}
 	if err != nil {
 		return false, err

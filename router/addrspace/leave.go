@@ -138,20 +138,19 @@ func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
 		return peer.ID{}, err
 	}
 
-	others := ring.otherMembers()
-	if len(others) == 0 || len(ring.Ledger.Usable())+len(ring.Ledger.UnacceptedGrants()) == 0 {
+	if len(ring.otherMembers()) == 0 || len(ring.Ledger.Usable())+len(ring.Ledger.UnacceptedGrants()) == 0 {
 		return peer.ID{}, nil
 	}
 
-	// Just after a launch, no peer may be reachable yet.
-	_, _ = r.awaitRing(ctx, meshTimeout(r.mesh, recipientTimeout), ring, func(latest *ringView) bool {
-		others = latest.otherMembers()
-		return slices.ContainsFunc(others, func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+	// Just after a launch, no peer may be reachable yet, so wait a moment for one. A timeout is reported at the end.
+	latest, _ := r.awaitRing(ctx, meshTimeout(r.mesh, recipientTimeout), ring, func(v *ringView) bool {
+		return slices.ContainsFunc(v.otherMembers(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
 	})
 
-	// A host that answers methodReady promises not to be reset until the handover has had time to arrive.
+	// otherMembers lists the hosts with the most space first, and ephemeral ones last. A host that answers methodReady
+	// promises not to be reset until the handover has had time to arrive.
 	var refusals []string
-	for _, h := range others {
+	for _, h := range latest.otherMembers() {
 		if h.Liveness != mesh.Alive {
 			continue
 		}

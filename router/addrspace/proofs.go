@@ -14,6 +14,9 @@ import (
 	"weft/router/payload"
 )
 
+// noLeaver is the leaver argument for an ordinary grant, whose donor stays in the mesh.
+var noLeaver peer.ID
+
 // ownershipProofs returns the proofs that a recipient of address blocks must store and does not have yet. A proof is a
 // copy of another host's signed oplog entry, here an earlier grant or acceptance of those blocks. It shows how the
 // recipient came to own them, even after the former owners' oplogs have been deleted.

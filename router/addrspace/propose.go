@@ -31,7 +31,23 @@ func (sp *Manager) AppendPendingFacts() []error {
 		return []error{err}
 	}
 
+	env, halfJoined, mayWrite := sp.prepareStep(ring)
+	if !mayWrite {
+		return nil
+	}
+
+	errs := sp.appendFacts(ring, env)
+	sp.mesh.ForgetHosts(ring.State, append(ring.forgettableHosts(), halfJoined...))
+	return errs
+}
+
+// prepareStep notes which hosts are present, and starts a ballot if one is due. It returns the inputs from which the
+// ledger chooses this host's next facts, and the hosts that vanished before they had finished joining. mayWrite is
+// false if this host must append nothing now. appendMu is held.
+func (sp *Manager) prepareStep(ring *ringView) (env ipam.Inputs, halfJoined []peer.ID, mayWrite bool) {
 	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
 	sp.presence.recordLiveness(ring.State)
 
 	// A checkpoint may no longer show that a forgotten host was removed. If a peer brought its record back, takeovers
@@ -46,11 +62,10 @@ func (sp *Manager) AppendPendingFacts() []error {
 	// own resignation.
 	pausedForReset := sp.resetting && !sp.leaving
 	if sp.refreshStalenessLocked() != "" || pausedForReset {
-		sp.mu.Unlock()
-		return nil
+		return env, nil, false
 	}
 
-	env := sp.envLocked(ring)
+	env = sp.envLocked(ring)
 	sp.proposer.rtt = sp.votersRTT(ring.Ledger)
 
 	// Start a ballot if one is due, unless the mesh has used up its limited number of decisions. In case it fails,
@@ -62,12 +77,7 @@ func (sp *Manager) AppendPendingFacts() []error {
 	if env.Start {
 		time.AfterFunc(retryAfter+10*time.Millisecond, sp.opts.RequestReconcile)
 	}
-	halfJoined := sp.presence.halfJoinedHosts(ring)
-	sp.mu.Unlock()
-
-	errs := sp.appendFacts(ring, env)
-	sp.mesh.ForgetHosts(ring.State, append(ring.forgettableHosts(), halfJoined...))
-	return errs
+	return env, sp.presence.halfJoinedHosts(ring), true
 }
 
 // appendFacts writes the facts that follow from ring and env. mu is not held, so grants may be made concurrently.
@@ -101,10 +111,10 @@ func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 		source := ring.Folded.Source[i]
 		received := payload.Gift{
 			Grants: []oplog.Entry{source.Entry},
-			Proofs: ring.ownershipProofs([]netip.Prefix{g.Prefix}, ring.State.Self, peer.ID{}),
+			Proofs: ring.ownershipProofs([]netip.Prefix{g.Prefix}, ring.State.Self, noLeaver),
 		}
 		key, _ := ring.signerKey(source) // acceptanceDrafts reports an unknown key
-		more, err := ring.acceptanceDrafts(key, received, peer.ID{})
+		more, err := ring.acceptanceDrafts(key, received, noLeaver)
 		drafts, errs = append(drafts, more...), append(errs, err)
 	}
 

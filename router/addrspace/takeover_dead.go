@@ -202,8 +202,9 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	if err != nil {
 		return nil, err
 	}
+	dead := ipam.HostID(id)
 	h, known := ring.State.Host(id)
-	if !known || isUp(h) || ring.removed[ipam.HostID(id)] {
+	if !known || isUp(h) || ring.removed[dead] {
 		return nil, nil
 	}
 
@@ -211,7 +212,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	if err := ring.checkInstancesLeft(); err != nil {
 		return nil, err
 	}
-	if err := sp.ensureCapacity(ctx, ring, ipam.HostID(id)); err != nil {
+	if err := sp.ensureCapacity(ctx, ring, dead); err != nil {
 		return nil, err
 	}
 
@@ -228,9 +229,10 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	defer r.withdrawProposal()
 
 	// Wait for the decision. A forced takeover waits for no other host, so also wait until it is complete.
-	ring, waitErr := sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(ring *ringView) bool {
-		t, _ := ring.Ledger.LastTakeover(ipam.HostID(id))
-		return ring.removed[ipam.HostID(id)] && !(force && ring.Ledger.Pending(t))
+	ring, waitErr := sp.awaitRing(ctx, meshTimeout(sp.mesh, takeoverTimeout), ring, func(latest *ringView) bool {
+		t, _ := latest.Ledger.LastTakeover(dead)
+		awaitsCompletion := force && latest.Ledger.Pending(t)
+		return latest.removed[dead] && !awaitsCompletion
 	})
 	if waitErr != nil {
 		return nil, r.explainFailure(ring)

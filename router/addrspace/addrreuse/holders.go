@@ -133,18 +133,17 @@ func (r *Registry) Update(in Inputs) {
 		r.readLogsLocked()
 	}
 
-	// The steps above only queue other hosts' records. One takes effect once its author owns the address, and no local
-	// workload has it. One that has left its author's oplog meanwhile is dropped.
+	// The steps above only queue other hosts' records. Decide now what becomes of each.
 	for k := range r.queuedRecords {
 		holder, stillInLog := r.hostLogs[k.host].lookUpHolder(k.addr)
 		_, heldHere := r.localHolders[k.addr]
-		mustWait := heldHere || in.ownerOf(k.addr) != k.host
-		if stillInLog && mustWait {
-			continue
-		}
-
-		delete(r.queuedRecords, k)
-		if stillInLog {
+		switch {
+		case !stillInLog: // its author has withdrawn it
+			delete(r.queuedRecords, k)
+		case heldHere || in.ownerOf(k.addr) != k.host:
+			// It stays queued until its author owns the address, and no local workload has that.
+		default:
+			delete(r.queuedRecords, k)
 			r.setHolderLocked(record{k.host, holder})
 		}
 	}
