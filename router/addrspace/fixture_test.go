@@ -81,6 +81,8 @@ type testSpace struct {
 
 	awaitedPasses atomic.Int64 // calls of Options.Reconcile
 	meshOptions   mesh.Options
+
+	fakeReply atomic.Pointer[func(method string) ([]byte, error)] // if set, it answers all RPCs
 }
 
 func loader[T any](p *atomic.Pointer[[]T]) func() []T {
@@ -137,6 +139,9 @@ func (f *testHost) start() *testSpace {
 	handle := func(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 		if f.calls != nil {
 			f.calls.Add(1)
+		}
+		if reply := sp.fakeReply.Load(); reply != nil {
+			return (*reply)(method)
 		}
 		return sp.Handle(ctx, from, method, body)
 	}
