@@ -25,8 +25,12 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 	return alloc, true, nil
 }
 
-// checkClaimable returns why a container cannot claim addr, or nil. index and taken are the results of findEntry.
-func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index int, taken bool) error {
+// checkClaimable returns why a container cannot have addr as its static IP, or nil. If hasEntry is set,
+// al.entries[index] is the allocator's record of that address.
+//
+// A released address is on hold for its last container for a while. A hold does not stop a claim, even by another
+// container.
+func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index int, hasEntry bool) error {
 	if container == "" {
 		return errNoContainer
 	}
@@ -34,9 +38,8 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 		return err
 	}
 
-	// An address in use, as opposed to one on hold after its release, can be claimed again only by its own container,
-	// and not if this host has since lost that part of the range.
-	if taken && al.entries[index].heldUntil.IsZero() {
+	// An address in use can be claimed again only by its own container, and only while this host still owns it.
+	if hasEntry && al.entries[index].heldUntil.IsZero() {
 		if by := al.entries[index].Container; by != container {
 			return &InUseError{addr.Addr(), by}
 		}
@@ -47,10 +50,13 @@ func (al *Allocator) checkClaimable(container string, addr netip.Prefix, index i
 		return nil
 	}
 
-	// No host owns an address outside the range, so the ring has no say.
+	// No host owns an address outside the range, so any host may claim it.
 	if !al.wholeRange.Contains(addr.Addr()) {
 		return nil
 	}
+
+	// This host must own the address. It cannot tell while its state may be outdated, or before the range has its first
+	// owners.
 	if al.suspended {
 		return ErrMayBeStale
 	}

@@ -25,7 +25,8 @@ type candidateBase struct {
 func (l *Ledger) computeCandidateBase() candidateBase {
 	// The range has its first owners once any vote on them is over, and their grants are known.
 	rangeIsDivided := l.pastSeeding() && l.ring.Seeded()
-	// All takeovers precede this index. predecessorsComplete skips those that an operator has forced without a vote.
+	// Ask about the position after the last takeover, to learn whether all are complete. Those that an operator has
+	// forced without a vote do not count here.
 	decidedAreComplete := l.predecessorsComplete(len(l.takeovers.all))
 	// Orphaned addresses are those of dead hosts that their takeovers have missed, and that are yet to be reclaimed.
 	if !rangeIsDivided || !decidedAreComplete || len(l.orphaned) > 0 {
@@ -36,8 +37,8 @@ func (l *Ledger) computeCandidateBase() candidateBase {
 	// lists conflicting grants. The ring has resolved those, and a base stores only the winners.
 	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
 
-	// A block's version rises with each transfer, so one below that of its owner's takeover dates from before it. The
-	// base must not list a host as taken over, and also as the owner of such a block.
+	// A block's version rises with each transfer. If a host was taken over at version 40960 and still has a block of
+	// version 3, the takeover has missed that block, which must first get a new owner.
 	finished, takeoverVersion := l.lastFinishedTakeovers()
 	awaitsNewOwner := func(b Block) bool { return b.Version < takeoverVersion[b.Owner] }
 	if slices.ContainsFunc(ring.parts, awaitsNewOwner) {
@@ -50,6 +51,7 @@ func (l *Ledger) computeCandidateBase() candidateBase {
 		Takeovers: finished,
 		Blocks:    ring.parts,
 	}
+	// newlyCovered, the number of facts that this base would replace, tells the caller whether it is worth a vote.
 	wire := base.encode(addrFamily(l.wholeRange.Addr()))
 	return candidateBase{base: base, wire: wire, digest: digestOf(wire), newlyCovered: l.countNewlyCovered(base)}
 }

@@ -47,7 +47,8 @@ func (l *Ledger) nextProposal(env Inputs) (next Proposal, round uint32) {
 	return next, round
 }
 
-// wantedValues returns the values that this host wants decided, most urgent first. Only voters propose.
+// wantedValues returns the changes that this host would put to the vote, most urgent first. Only voters propose, and
+// one that is leaving proposes only what it needs to resign.
 func (l *Ledger) wantedValues(env Inputs) (all []Proposal) {
 	if !l.isVoter(l.self) {
 		return nil
@@ -61,10 +62,12 @@ func (l *Ledger) wantedValues(env Inputs) (all []Proposal) {
 		all = append(all, env.RequestedTakeover)
 	}
 
-	// The bootstrap host proposes the seed hosts that it has named, once it knows them all.
+	// The seed hosts are the first owners of the range. If the bootstrap host names them, it proposes them as soon as
+	// it knows them all. The rest can wait: without owners, there is nothing to take over or to compact.
 	if !l.pastSeeding() && l.seedsNamed && l.self == l.creator && len(env.Seeds) == l.seedCount {
 		return append(all, Proposal{Op: OpSeed, Hosts: env.Seeds})
 	}
+	// Routine work is left to one voter: adding and dropping voters, taking over evicted hosts again, and compaction.
 	if l.isLeader(env) {
 		all = slices.Concat(all, l.voterChanges(env), l.upkeepProposals(env))
 	}

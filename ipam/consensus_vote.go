@@ -84,26 +84,31 @@ func (v Vote) acceptance() acceptance {
 	return acceptance{v.Accepted, string(appendValue(nil, v.Value))}
 }
 
-// outcome returns the value that a majority has accepted at one ballot, and that ballot. A malicious voter's
-// acceptance of a different value at the same ballot does not count towards it. If such a voter proposes several
-// values at its own ballot and each gets a majority, all hosts choose the same one.
+// outcome returns what this instance of Paxos has decided: the value that a majority of the voters has accepted at one
+// ballot, and that ballot. ok is false while there is none.
+//
+// Acceptances are counted for each pair of ballot and value, because a malicious voter may claim a different value for
+// the same ballot.
 func (e *election) outcome() (decided Proposal, winningBallot Ballot, ok bool) {
-	acceptors := map[acceptance]int{}
+	voterCount := map[acceptance]int{}
 	lastCounted := map[acceptance]HostID{} // the last voter that was counted for it
-	for _, by := range e.voters {
-		for _, vote := range slices.Concat(e.votesBy[by], e.farAhead[by]) {
+	for _, voter := range e.voters {
+		// farAhead has the votes whose round is implausibly high. They count here, because the votes that led up to
+		// them may merely have been dropped from the oplogs.
+		for _, vote := range slices.Concat(e.votesBy[voter], e.farAhead[voter]) {
 			if vote.Accepted == (Ballot{}) {
 				continue
 			}
 
 			key := vote.acceptance()
-			// A voter repeats its acceptance in later votes, and must count only once.
-			if acceptors[key] > 0 && lastCounted[key] == by {
+			// A voter repeats its acceptance in later votes, and must count only once. All its votes are visited in a
+			// row, so it is enough to remember the last voter.
+			if voterCount[key] > 0 && lastCounted[key] == voter {
 				continue
 			}
-			lastCounted[key] = by
-			acceptors[key]++
-			if acceptors[key] < e.quorum() {
+			lastCounted[key] = voter
+			voterCount[key]++
+			if voterCount[key] < e.quorum() {
 				continue
 			}
 
@@ -201,8 +206,11 @@ type votePolicy struct {
 const maxUnanswered = 8
 
 // nextVote performs the Paxos steps that the known votes allow, as acceptor and as proposer. It returns the resulting
-// vote of self, and whether that is new. desired is the value that self wants decided, if any. If start is set, it may
-// open a ballot for that value, higher than all ballots in progress.
+// vote of self, and whether that is new.
+//
+// desired is the value that self wants decided, or zero. If start is set, self may open a ballot for it, higher than
+// all ballots in progress. policy lets self decline a value that Paxos would allow, such as the takeover of a host that
+// it can still reach.
 func (e *election) nextVote(self HostID, desired Proposal, start bool, policy votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
@@ -215,7 +223,8 @@ func (e *election) nextVote(self HostID, desired Proposal, start bool, policy vo
 	mine := last
 	mine.Instance = e.instance
 
-	// Each step builds on the vote that the one before it returns.
+	// Each step builds on the vote that the one before it returns. Accepting comes first, because a promise to a higher
+	// ballot would forbid accepting a proposal that is already there.
 	mine = e.acceptProposals(self, mine, policy)
 	mine = e.promiseBallots(self, mine, policy)
 	mine = e.propose(self, mine, desired, policy)

@@ -17,13 +17,15 @@ const maxDonation = 8
 // zero Prefix: anywhere in the range). The result is nil if there is nothing to grant.
 //
 // A first grant is small, a later one doubles what `to` has in the subnet, and none exceeds half of what `from` owns
-// there. A request for a single address gets that address. Never granted are the blocks in which used reports an
-// allocated address, and the more specific subnets among inUse, whose space is kept for their own containers.
-// collectFreeBlocks and freeBlock.compare choose among the rest.
+// there. A request for a single address gets that address.
+//
+// Two kinds of space are never granted: a block for which hasAllocation is true, and a more specific subnet among
+// activeSubnets. For example, a request in a /16 leaves a /24 within it to the containers of that /24.
 //
 // The caller writes the grants to its oplog, and sets the ring that contains them, before it allocates again.
 func Donate(
-	ring *Ring, from, to HostID, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
+	ring *Ring, from, to HostID, hasAllocation func(netip.Prefix) bool,
+	subnet netip.Prefix, activeSubnets ...netip.Prefix,
 ) []Grant {
 	if to.IsZero() || from == to {
 		return nil
@@ -35,23 +37,24 @@ func Donate(
 
 	d := donation{
 		subnet:          subnet,
-		isUsed:          used,
+		isUsed:          hasAllocation,
 		requesterBlocks: ring.Owned(to),
-		maxAddrs:        ring.grantLimit(to, subnet, inUse),
+		maxAddrs:        ring.grantLimit(to, subnet, activeSubnets),
 	}
 	const smallestBlock = 1 // even a single free address is worth granting
-	d.collectFreeBlocks(ring.Owned(from), inUse, smallestBlock)
+	d.collectFreeBlocks(ring.Owned(from), activeSubnets, smallestBlock)
 
 	// owned counts all of the donor's addresses in the subnet, and available those outside the more specific subnets.
 	owned := totalAddrs(availableBlocks(ring.Owned(from), subnet, nil))
-	available := totalAddrs(availableBlocks(ring.Owned(from), subnet, inUse))
+	available := totalAddrs(availableBlocks(ring.Owned(from), subnet, activeSubnets))
 
+	// The limits below would round a single address down to nothing.
 	if subnet.IsSingleIP() {
 		return d.takeGrants(ring, from, to, available)
 	}
 
-	// The donor keeps half of owned, but only a quarter of available. A limit of available/2 would fragment the grant:
-	// in a /16 with one small subnet in use, it is just short of a /17, and so takes a /18, a /19, a /20 and so on.
+	// Give at most half of owned, and three quarters of available. Half of available would fragment the grant: in a /16
+	// with one small subnet in use, that is just short of a /17, and so takes a /18, a /19, a /20 and so on.
 	return d.takeGrants(ring, from, to, min(d.maxAddrs, owned/2, available*3/4))
 }
 

@@ -117,7 +117,8 @@ func ParseGrant(wire []byte) (Grant, error) {
 	return grant, nil
 }
 
-// seedGrants divides whole between hosts in 16 blocks, or more if needed. The first hosts get any remainder.
+// seedGrants gives the range whole its first owners. It splits it into 16 equal blocks, or more for many hosts, and
+// divides those evenly. The first hosts get any remainder: three hosts get 6, 5 and 5.
 func seedGrants(whole netip.Prefix, hosts []HostID) []Grant {
 	// Choose a power of two that gives each host at least two blocks, as far as the range has that many addresses.
 	extraBits, blocks := 4, 16

@@ -86,14 +86,15 @@ func (al *Allocator) Preallocations(isKeeper bool, networks []netip.Prefix) (out
 		addEligible(ForReserve, al.reserveSubnets())
 	}
 
-	// activeSubnets leaves out static IPs, and an address from a pool is recorded as one. So add the pools in which
-	// this host has an address. All of these get more space whatever their size.
+	// activeSubnets misses the pools, because it leaves out static IPs, and an address from a pool is recorded as a
+	// static IP. So add each pool in which this host has an address.
 	active := al.activeSubnets()
 	for _, p := range networks {
 		if al.isPoolRange(p) && al.Used(p) && !slices.Contains(active, p) {
 			active = append(active, p)
 		}
 	}
+	// This host already allocates in these, so they skip the checks of addEligible.
 	for _, p := range active {
 		out = append(out, Preallocation{p, ForGrowth})
 	}
