@@ -45,6 +45,8 @@ func (q *query) parse(packet []byte) bool {
 	if len(packet) < minLen {
 		return false
 	}
+	// Bytes 2 and 3 have the flags, the opcode and the RCODE. Only RD, AD and CD may be set, which also rules out
+	// responses, and any opcode but QUERY.
 	if packet[2]&^flagRecursionDesired != 0 || packet[3]&^(flagAuthenticData|flagCheckingDisabled) != 0 {
 		return false
 	}
@@ -56,8 +58,9 @@ func (q *query) parse(packet []byte) bool {
 		return false
 	}
 
-	// Skip the labels of the name. The length check also rejects compression pointers, and the final zero, the type and
-	// the class must still fit in the packet.
+	// Skip the labels of the name, each a length byte and that many characters. A compression pointer looks like a
+	// label that is too long. Without its final zero, a name has at most maxName+1 bytes. That zero, the type and the
+	// class take 5 more, which must be in the packet.
 	off := headerLen
 	for {
 		labelLen := int(packet[off])
@@ -77,6 +80,7 @@ func (q *query) parse(packet []byte) bool {
 	q.name = packet[headerLen:off]
 	q.lowerName = appendLower(q.nameBuf[:0], q.name)
 	q.qtype = binary.BigEndian.Uint16(packet[off:])
+	// Meta types, such as AXFR and TSIG, are not ordinary. ANY is.
 	if binary.BigEndian.Uint16(packet[off+2:]) != miekg.ClassINET || !isOrdinaryType(q.qtype) {
 		return false
 	}
