@@ -72,8 +72,10 @@ func (t *legacyTable) policyDrops(hook int) bool {
 	})
 }
 
-// splitChains splits the table, which the kernel stores as one list of entries, into its chains, by name. The last
-// entry of a built-in chain is its policy. That is left out of INPUT and FORWARD, the two chains that are traced.
+// splitChains splits the table, which the kernel stores as one list of entries, into its chains, by name.
+//
+// Mesh traffic is traced through INPUT and FORWARD. The last entry of each is its policy. That is left out, because the
+// caller looks at it separately. OUTPUT is listed only to mark where the chain before it ends.
 func (t *legacyTable) splitChains() map[string][]legacyRule {
 	// First find the offset at which each chain starts. The built-in ones start at their hooks. A user's chain follows
 	// an entry whose target is called ERROR, and which holds its name.
@@ -81,7 +83,8 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 		t.firstRuleAt[hookInput]:  "INPUT",
 		t.firstRuleAt[hookOutput]: "OUTPUT",
 	}
-	// The offsets of a chain that the table lacks may point anywhere, so FORWARD overrides the other two.
+	// A table need not have all built-in chains, and the offsets of a missing one are meaningless. FORWARD is set last,
+	// so that it wins if such an offset happens to equal its own.
 	chainAt[t.firstRuleAt[hookForward]] = "FORWARD"
 	entries := t.parseEntries()
 	for _, e := range entries {
@@ -99,8 +102,7 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			current = name
 		}
 
-		// If the table lacks INPUT, the offset of its policy may point anywhere too, so it counts only inside that
-		// chain.
+		// INPUT may be missing, so the offset of its policy counts only inside that chain.
 		isPolicy := entry.offset == t.policyAt[hookForward] ||
 			(current == "INPUT" && entry.offset == t.policyAt[hookInput])
 		rule := legacyRule{head: entry.head, matches: entry.matches}
@@ -161,8 +163,8 @@ func (t *legacyTable) isGoto(head []byte) bool {
 	return head[entryFlags]&0x02 != 0 // IPT_F_GOTO
 }
 
-// namesWeft reports whether a rule requires one of weft's interfaces as the incoming one.
-func (t *legacyTable) namesWeft(r legacyRule) bool {
+// requiresWeftInterface reports whether a rule requires one of weft's interfaces as the incoming one.
+func (t *legacyTable) requiresWeftInterface(r legacyRule) bool {
 	const invertIn = 0x01
 	c := t.ipv4Head(r.head)
 	return strings.HasPrefix(string(c[entryIn:]), linkname.Prefix) && c[entryInverse]&invertIn == 0
@@ -182,8 +184,9 @@ func isEmptyOrComment(matches []byte) bool {
 	return name == "comment" && int(binary.NativeEndian.Uint16(matches)) == len(matches)
 }
 
-// evaluateConditions reports how certain the packet is to meet all conditions of a rule of iptables-legacy: never,
-// maybe or always. The packet is a sample, so some of its bits may be unknown. The least certain condition decides.
+// evaluateConditions is a step in finding out whether iptables-legacy is certain to drop mesh traffic, which weft then
+// reports. It returns whether p meets all conditions of a rule: never, maybe or always. p is a sample, so some of its
+// bits may be unknown. The least certain condition decides.
 func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
 	addrLen, invertFlags, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
@@ -202,9 +205,10 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	in, out, inMask, outMask := next(nameLen), next(nameLen), next(nameLen), next(nameLen)
 	proto := binary.NativeEndian.Uint16(next(2))
 
-	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Such a rule must
-	// count as one that may apply, so that a later drop is not reported. So treat the protocol and port as unknown.
-	if t.namesWeft(rule) {
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose, which needs no
+	// report. Setting proto to 0 makes the protocol and the port unknown. The rule then may apply, so a later drop is
+	// not certain.
+	if t.requiresWeftInterface(rule) {
 		p.proto = 0
 	}
 
@@ -232,7 +236,8 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 		result = min(result, maybe)
 	}
 
-	// Each match extension has the same header as a target: its length, its name, and in the last byte its revision.
+	// The match extensions, such as "-m tcp", follow one another. Each has the same header as a target, so parseTarget
+	// can read it: its length, its name, and in the last byte its revision.
 	for m := rule.matches; len(m) >= targetSize; {
 		length := int(binary.NativeEndian.Uint16(m))
 		if length < targetSize || length > len(m) {

@@ -163,12 +163,14 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	return obstacleOf(&c, node)
 }
 
-// evaluateRule works out how certain a rule of table t is to apply to the packet (never, maybe or always), and what it
-// then does.
+// evaluateRule is a step in finding out whether another program's firewall is certain to drop mesh traffic, which weft
+// then reports. It works out whether a rule of table t applies to the sample packet p (never, maybe or always), and
+// what it then does. The effect passes means that the packet is accepted, or that weft cannot follow it.
 func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
-	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose. Forgetting the
-	// packet's protocol and port makes it a possible match for such a rule, so that a later drop is not certain.
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose, which needs no
+	// report. Setting proto to 0 makes the protocol and the port unknown. The rule then may apply, so a later drop is
+	// not certain.
 	if strings.HasPrefix(decodeRule(rule).inName, linkname.Prefix) {
 		p.proto = 0
 	}
@@ -196,7 +198,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
 			loaded = partialValue{}
 		case *expr.Lookup:
-			var element nftables.SetElement
+			var element nftables.SetElement // stays zero unless it is found; mappedEffect then returns passes
 			switch {
 			case isNamedAddressSet(x, rule.Exprs[:i]):
 				// Such a set may be huge, so it is never read. This condition is accounted for after all others.
@@ -235,16 +237,16 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 		}
 	}
 
-	// If only the unread set can keep the rule from applying, it is not certain to apply. It is marked as presumed, so
-	// that an allow list still counts as admitting the mesh.
+	// If only the unread set can keep the rule from applying, it is not certain to apply. presumed tells usualEffect to
+	// assume that the set contains the packet if the rule accepts, as in an allow list, but not if it drops.
 	if usesUnreadSet && result.applies == always {
 		result.applies, result.presumed = maybe, true
 	}
 	return result
 }
 
-// loadField returns what an expression loads from the packet, as far as that is known. t provides the indexes of
-// interfaces.
+// loadField returns what an nftables expression would load from p. p is a sample that stands for the first packet of a
+// kind of mesh traffic, so some bits of the result, or all, may be unknown. t provides the indexes of interfaces.
 func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 	switch x := e.(type) {
 	case *expr.Meta:
@@ -265,19 +267,19 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			return knownBytes(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
-		// Of the status, only the DNAT bit can be known to be clear. A partialValue has the value, and then the mask of
-		// its known bits.
+		// keepsDest means that no DNAT applies to p. That bit of the status is then known to be clear, and the others
+		// stay unknown.
 		if x.Key == expr.CtKeySTATUS && p.keepsDest {
 			const statusDNAT = 1 << 5 // linux/netfilter/nf_conntrack_common.h
-			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
+			return partialValue{value: make([]byte, 4), knownBits: binary.NativeEndian.AppendUint32(nil, statusDNAT)}
 		}
 		if x.Key == expr.CtKeySTATE && p.untracked {
 			return knownBytes(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
 		}
 		if x.Key == expr.CtKeySTATE {
-			// The packet is either new or untracked, so all other bits of the state are clear.
+			// A first packet either opens a connection or bypasses conntrack, so all other bits of the state are clear.
 			known := ^(expr.CtStateBitNEW | expr.CtStateBitUNTRACKED)
-			return partialValue{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, known)}
+			return partialValue{value: make([]byte, 4), knownBits: binary.NativeEndian.AppendUint32(nil, known)}
 		}
 	case *expr.Payload:
 		source, dest := uint32(nft.Saddr), uint32(nft.Daddr)
@@ -285,7 +287,8 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			source, dest = nft.Saddr6, nft.Daddr6
 		}
 
-		// The port is known only if the protocol is. The IPv6 header may name an extension header instead of that.
+		// A zero p.proto means that both the protocol and the port are unknown. The "next header" field of IPv6 is
+		// always unknown, because it may name an extension header instead of the protocol.
 		switch network := x.Base == expr.PayloadBaseNetworkHeader; {
 		case network && x.Offset == source:
 			return addressIn(p.source)
