@@ -28,8 +28,9 @@ func offeredName() string {
 // that Docker is to move into the container and configure with addr. Docker counts traffic only on
 // interfaces that it has moved itself. Attach connects the pair afterwards.
 //
-// CreateVeth returns "" if the container has its interface already, or has a route that would make Docker
-// reject addr, or if [Refusal.Blocks] is true for it. Attach then does all the work.
+// CreateVeth returns "" if the container has its interface already, if it has a route that would make Docker reject
+// addr, or if the kernel has refused its firewall rules, so that it must stay disconnected. Attach then does all the
+// work.
 func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -64,8 +65,8 @@ func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, er
 		return "", nil
 	}
 
-	// Create the pair with both ends on the host. A half-prepared one is deleted again, because Docker never learns of
-	// it.
+	// The new pair replaces any earlier one, so forget that. The end that is offered to Docker gets a random name, and
+	// with no namespace (nil), it stays on the host.
 	veth := VethName(p.Key)
 	delete(h.cache.ports, veth)
 	name = offeredName()
@@ -73,6 +74,8 @@ func (h *Host) CreateVeth(p InterfaceConfig, addr netip.Prefix) (name string, er
 		return "", err
 	}
 
+	// Add the host's end to the bridge, and bring it up. If that fails, delete the pair, because Docker never learns of
+	// it.
 	outer, err := netlink.LinkByName(veth)
 	if err == nil {
 		err = h.prepareOffered(outer, p)

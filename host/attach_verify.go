@@ -20,7 +20,8 @@ func VethGone(key string) bool {
 	return l == nil && err == nil
 }
 
-// Verify returns an error if a container's interface, addresses or routes differ from p. It changes nothing.
+// Verify returns an error if a container's interface, addresses or routes differ from p. It changes nothing. inner is
+// the container's end of the veth pair, and outer the host's.
 func (h *Host) Verify(p InterfaceConfig) error {
 	ns, err := netns.Open(p.NetNS)
 	if err != nil {
@@ -54,7 +55,7 @@ func (h *Host) Verify(p InterfaceConfig) error {
 	}
 
 	// Additional addresses and routes are no error: only missing ones are.
-	addrs, err := innerAddrs(outerAttrs)
+	addrs, err := innerAddrs(outerAttrs) // finds the container's end through the host's
 	if err != nil {
 		return err
 	}
@@ -71,9 +72,10 @@ func (h *Host) Verify(p InterfaceConfig) error {
 	if err != nil {
 		return err
 	}
+	// The nil leaves out the routes to DNS servers, which are not checked.
 	for _, r := range p.routes(innerAttrs.Name, nil) {
-		// The route with this metric is the on-link route to the subnet, which only VPN kill switches look at. It is
-		// optional, because releases before 0.9.0 did not add it.
+		// Each subnet also has an on-link route, whose metric is so high that no packet takes it. Only VPN kill
+		// switches look at it. It is optional, because releases before 0.9.0 did not add it.
 		carriesTraffic := r.metric != unreachableMetric
 		if carriesTraffic && !slices.Contains(routes, r) {
 			return fmt.Errorf("interface %s lacks the route to %v", innerAttrs.Name, r.dst)

@@ -46,13 +46,14 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 		return table
 	}
 
-	// This set has the same form as that of the local containers: pairs of an address and its subnet.
+	// The set pairs each client's address with its subnet. localSet builds such a set for containers, so the clients
+	// pose as one.
 	clientSubnets := (&Config{Containers: []Container{{Addrs: c.Clients.Addrs}}}).localSet()
 	clientSubnets.Name = setClientNets
 	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), clientSubnets)
 
-	// An endpoint may send to, and receive from, the addresses in its subnet. Each rule checks that for those of the
-	// packet's two ends that this host serves. The host of a remote end checks it there.
+	// A container or client may exchange packets only with the addresses in its subnet. The rules check the sender if
+	// it is attached to this host, and likewise the receiver. If one is remote, its own host checks it.
 	clientMaySend := nft.PairIn(nft.Saddr, nft.Daddr, setClientNets)
 	clientMayReceive := nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)
 
@@ -68,8 +69,9 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, nft.Accept),
 	}
 
-	// In node mode, the host accepts packets for its own mesh address from anywhere in its subnet, which may contain
-	// narrower ones. Other hosts keep their containers within those, but only this host can do that for its clients.
+	// In node mode, the host accepts packets for its own mesh address from its whole subnet, say a /12. A client that
+	// is confined to a /24 within that must still not reach it. A container's host would drop such a packet, and for a
+	// client, that falls to this host.
 	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients),

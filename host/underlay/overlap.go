@@ -95,8 +95,8 @@ type Snapshot struct {
 	nextHop        map[Overlap]bool       // for each network, whether all of its routes lead through a router
 }
 
-// Read reads the host's IPv4 routes and policy rules, without weft's own routes, into a Snapshot that tells which of
-// the host's networks overlap a range.
+// Read takes a Snapshot of the host's IPv4 routes and policy rules, without weft's own routes. The Snapshot later tells
+// whether an address range would collide with a network of the host, such as its LAN or a VPN.
 func Read() (*Snapshot, error) {
 	snapshot := &Snapshot{linkName: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
 	type route struct {
@@ -110,8 +110,8 @@ func Read() (*Snapshot, error) {
 			return route{}, false // broadcast addresses, and throw routes, which return to the rules
 		}
 
-		// An Overlap is just the route's destination, interface and table. Table 0 stands for the main and the local
-		// one.
+		// Any network may turn out to overlap, so each is stored as an Overlap: the route's destination, interface and
+		// table. Table 0 stands for the main and the local one.
 		network := snapshot.toOverlap(r)
 		// weft's own routes, and those on its interfaces, are left out.
 		return route{network, hasNextHop(r)}, r.Protocol != rtnl.Protocol && !linkname.IsOwn(network.Dev)
@@ -122,8 +122,8 @@ func Read() (*Snapshot, error) {
 
 	for _, r := range routes {
 		network := r.network
-		// nextHop records whether a network is reached only through routers. One directly connected route puts the host
-		// into the network, whatever other routes lead there.
+		// nextHop is true for a network if all routes to it have a next hop. One directly connected route makes it
+		// false for good, because the host is then in that network.
 		allHaveNextHop, seen := snapshot.nextHop[network]
 		snapshot.nextHop[network] = (allHaveNextHop || !seen) && r.hasNextHop
 		// A route in another table applies only if a policy rule leads there, which Overlaps asks the kernel later. So
@@ -140,8 +140,8 @@ func Read() (*Snapshot, error) {
 		return nil, err
 	}
 	for _, r := range rules {
-		// Keep the destinations that rules send elsewhere. A rule that looks up the main table exempts its subnet from
-		// a VPN, and does not make it the VPN's, even if the VPN's rule comes first.
+		// Keep the destinations that rules send to other tables. A rule such as "to 10.32.0.0/12 lookup main" does the
+		// opposite: it exempts that subnet from a VPN. With "not" (Invert), it is no such exemption.
 		exempts := r.Table == unix.RT_TABLE_MAIN && !r.Invert
 		if r.Dst != nil && !exempts {
 			snapshot.ruleDsts = append(snapshot.ruleDsts, rtnl.PrefixOf(r.Dst))

@@ -71,9 +71,24 @@ const (
 
 type code = asm.Instructions
 
-// ingressProgram returns the program that redirects a packet whose flow has a complete entry, unless it is a SYN or too
-// large. Any other packet takes the normal path. If its flow has or can claim the entry, it carries the entry's ticket,
-// a random number by which the egress program recognizes it and completes the entry.
+// ingressProgram returns the eBPF program that lets the packets of a known flow skip the kernel's routing and
+// firewalls.
+//
+// A flow hashes to one entry of the cache. Its first packet claims that entry, by writing the flow's key and a random
+// number, the ticket. The packet takes the normal path, with the ticket in its tc_index field. If it gets through, the
+// egress program sees the ticket and completes the entry, by recording where the packet went. So the cases are:
+//
+//	the entry is free, or another flow's and incomplete   claim it, set the ticket, pass
+//	it is another flow's and complete                     pass
+//	it is incomplete, or the packet is a SYN or too big   set the ticket, pass
+//	otherwise                                             redirect to the recorded interface
+//
+// To pass is to leave the packet to the kernel. Four registers carry values between the fragments of code:
+//
+//	skb       the packet's context
+//	frame     the packet's first byte, from parsePacket
+//	segment   the packet's length or, with GSO, that of each segment, from parsePacket
+//	entry     the flow's entry, from findEntry
 func (c *Cache) ingressProgram(from Link) code {
 	// These registers are set after the last call of a kernel helper. compareKey leaves them alone, as it uses only R1
 	// and R2, and claimEntry reads the first two.
@@ -120,7 +135,8 @@ func (c *Cache) ingressProgram(from Link) code {
 		verifyChecksum(from),
 		redirect(from),
 
-		// Another flow keeps a complete entry, but loses an incomplete one.
+		// redirect has exited, so only jumps lead here. Each of these labels falls through to the next. Another flow
+		// keeps a complete entry, but loses an incomplete one.
 		withLabel("other flow", code{asm.JNE.Imm(largest, 0, "pass")}),
 		withLabel("claim", c.claimEntry()),
 		withLabel("ticket", code{
@@ -165,12 +181,18 @@ func (c *Cache) egressProgram(to Link) code {
 	)
 }
 
-// parsePacket returns code that sets frame, segment, stackSYN and the key's addresses and ports. It jumps to "pass" for
-// a packet that neither uses nor starts an entry: anything but unfragmented TCP or UDP over IPv4 without options, and a
-// FIN or RST.
+// parsePacket returns code that reads a packet's headers. It overwrites R0, R1 and R3 to R5, and sets:
 //
-// The key's word at entryPorts has, from its high end: the UDP GSO flag (bit 48), the protocol (8 bits), the DSCP
-// (8 bits) and both ports (32 bits).
+//	frame      register: a pointer to the packet's first byte
+//	segment    register: the length of the IP packet or, with GSO, of each of its segments
+//	stackSYN   on the stack: nonzero for a TCP SYN
+//	stackKey   on the stack: the addresses and ports in the flow's cache key
+//
+// Only unfragmented TCP and UDP over IPv4 without options is cached. For any other packet, and for a TCP FIN or RST,
+// the code jumps to "pass", which leaves the packet to the kernel.
+//
+// The key's word at entryPorts has, from its high end: the UDP GSO flag (bit 48), the protocol (8 bits), the DSCP (8
+// bits) and both ports (32 bits).
 func parsePacket(link Link) code {
 	const plainIPv4, fragmentBits, dscpBits = 0x45, 0x3fff, 0xfc
 	const fin, syn, rst = 0x01, 0x02, 0x04
