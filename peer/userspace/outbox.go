@@ -95,10 +95,12 @@ func (o *outbox) sendOn(sock *socket) (lastErr error) {
 		msg.Name, msg.Namelen, msg.Iov = &grp.to.sockaddr[0], sockaddrSize, iov
 		msg.SetIovlen(1)
 
-		// The control messages set the source address, and make the kernel split the group into its datagrams.
+		// One control message sets the source address. It is left out once a send from that address has failed or the
+		// peer has gone silent, so that the kernel chooses again.
 		if !grp.to.ignoreSource.Load() {
 			control = append(control, grp.to.sourceControl...)
 		}
+		// Another makes the kernel split the group into its datagrams. Its data is their size, in 2 bytes.
 		if grp.count > 1 {
 			at := len(control)
 			control = control[:at+unix.CmsgSpace(2)]
@@ -116,7 +118,8 @@ func (o *outbox) sendOn(sock *socket) (lastErr error) {
 		count++
 	}
 
-	// sendmmsg may send only some of the messages. It returns an error only if the first one fails.
+	// sendmmsg may send only some of the messages. It returns an error only if the first one fails. The socket is
+	// non-blocking, so a raw system call, which bypasses the Go scheduler, is safe.
 	for sent, waitedForRoom := 0, false; sent < count; {
 		n, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG,
 			uintptr(sock.fd), uintptr(unsafe.Pointer(&o.messages[sent])), uintptr(count-sent), 0, 0, 0)

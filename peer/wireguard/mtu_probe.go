@@ -85,8 +85,9 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 		// The error is ignored, because a packet that this host's own device rejects is not answered either.
 		_, _ = conn.Write(request[:size-ip6Header])
 
-		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
-		// with its first shorter packet, so the further pings always travel apart.
+		// The tunnel may send the large ping and the next packet as one batch (UDP segmentation offload), and a hop may
+		// drop that as a whole. A batch ends with its first shorter packet. So this small ping ends it, and the further
+		// pings travel separately.
 		_, err := conn.Write(request[:smallPingSize-ip6Header])
 		for i := 0; i < count && err == nil; i++ {
 			_, err = conn.Write(request[:furtherSize-ip6Header])
@@ -102,6 +103,8 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	fillerReplies := 0
 	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
 	for {
+		// The read times out when ctx is done, or shortly after the last filler reply. The first three cases give the
+		// verdict for that, and the last four sort a reply by its nonce and length.
 		n, controlLen, _, _, err := conn.ReadMsgIP(reply, control)
 		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 		switch {
@@ -117,8 +120,8 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 		case n < smallPingSize-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
 			// The packet answers another ping.
 		case n == size-ip6Header:
-			// The kernel attaches a control message only to a reply that it has reassembled. A fragmented reply means
-			// that this size exceeds the MTU of the other host's tunnel.
+			// With IPV6_RECVFRAGSIZE, the kernel attaches a control message to a reply that it has reassembled. A
+			// fragmented reply means that this size exceeds the MTU of the other host's tunnel.
 			return controlLen == 0, nil
 		case n == fillerPingSize-ip6Header:
 			fillerReplies++

@@ -30,9 +30,12 @@ type PingResult struct {
 	Answered int
 }
 
-// Ping measures the RTT through the tunnel by sending the given number of pings to each control address. It waits for
-// all replies, or until ctx is done. Once every host has replied, it gives up twice the longest RTT after the last
-// round, but no earlier than 1.2 s after the first. It requires root.
+// Ping measures the RTT through the tunnel by sending the given number of pings to each control address, in rounds. It
+// requires root.
+//
+// It returns when all replies have arrived, or ctx is done. Once every host has replied at least once, it also stops
+// waiting for lost replies. That happens twice the longest RTT after the last round, but at least 1.2 s after the
+// start.
 func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (map[netip.Addr]PingResult, error) {
 	conn, err := net.ListenIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()})
 	if err != nil {
@@ -43,6 +46,7 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 		return nil, fmt.Errorf("ping other hosts: %w", err)
 	}
 
+	// Canceling ctx stops the sender. It also ends the loop that reads the replies, by setting a deadline in the past.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
@@ -67,12 +71,11 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 	}
 
 	// The first round shows how many hosts can be pinged at all. The other rounds are sent while the replies are read.
-	// On return, the sender is canceled before it is awaited.
 	pingedHosts := pingAll()
 	missingReplies := pingedHosts * pings
 	var sender sync.WaitGroup
 	defer sender.Wait()
-	defer cancel()
+	defer cancel() // deferred again, so that it runs before the wait
 	sender.Go(func() {
 		tick := time.NewTicker(pingGap)
 		defer tick.Stop()
@@ -88,7 +91,7 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 
 	out := map[netip.Addr]PingResult{}
 	var slowest time.Duration
-	// The timer stays far in the future until every host has replied once.
+	// This timer gives up on lost replies. It stays far in the future until every host has replied once.
 	stragglerTimer := time.AfterFunc(math.MaxInt64, cancel)
 	defer stragglerTimer.Stop()
 	for reply := make([]byte, len(request)); missingReplies > 0; {
