@@ -65,12 +65,12 @@ func nodesAhead(self string, roster Roster, alive map[string]bool) (names []stri
 	return names
 }
 
-// reclaimFormerNodes frees the pod addresses of nodes that were deleted or reinstalled. The roster lists each node's
-// identities, which are its peer IDs: a reinstallation adds one. The addresses of a former identity are taken over once
-// it has been unreachable for long enough. In a later round, when it owns none, it is dropped from the roster.
+// reclaimFormerNodes frees the pod addresses of nodes that were deleted or reinstalled. The roster lists the peer IDs
+// that each node has had: a reinstallation adds one. The addresses of a former ID are taken over once it has been
+// unreachable for long enough. A later call, when it owns none, drops it from the roster.
 //
-// Every agent calls this, but only that of the running Node with the lowest peer ID acts. If two believe that theirs is
-// the lowest, the voters still decide on only one takeover.
+// The agents of all nodes call this, but only the one with the lowest peer ID acts. If two believe that theirs is the
+// lowest, the voters still decide on only one takeover.
 func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, roster Roster) error {
 	alive := alivePeers(status)
 	if !anyMissing(roster, alive) {
@@ -78,9 +78,11 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return nil
 	}
 
-	// Normally a node that is ahead, by having a lower ID, does the work. But a host can stay in the mesh after its
-	// Node was deleted, and then runs no agent. Listing Nodes is expensive, so an agent checks for that less often the
-	// more nodes are ahead of it. deferredAt is when it last had no reason to act.
+	// Leave the work to the nodes that are ahead: alive, and with a lower ID. But such a node runs no agent if it was
+	// deleted from Kubernetes, so check that one of them still exists there.
+	//
+	// Listing the nodes is expensive. So first wait deferPerNode for each node ahead, counted from deferredAt, when
+	// this agent last found that it need not act.
 	ahead := nodesAhead(status.Router.ID, roster, alive)
 	if time.Since(a.deferredAt) < time.Duration(len(ahead))*deferPerNode {
 		return nil
@@ -94,7 +96,7 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 		return nil
 	}
 
-	dead, err := a.opts.Router.DeadPeers(ctx, reclaimAfter)
+	deadPeers, err := a.opts.Router.DeadPeers(ctx, reclaimAfter)
 	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
@@ -102,7 +104,7 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 	patch := Roster{}
 	for _, node := range formerNodes(roster, nodes, alive) {
 		switch {
-		case slices.ContainsFunc(dead, func(d routerclient.DeadPeer) bool { return d.Peer == node.id }):
+		case slices.ContainsFunc(deadPeers, func(d routerclient.DeadPeer) bool { return d.Peer == node.id }):
 			a.takeOver(ctx, status, node)
 		case hasLeft(status, node.id):
 			// A node may lose several identities in one round.
@@ -112,8 +114,8 @@ func (a *Agent) reclaimFormerNodes(ctx context.Context, status report.Report, ro
 			}
 			ids = without(ids, []string{node.id})
 			if len(ids) == 0 {
-				// A nil entry deletes the node from the roster, whereas an empty one would mean that it waits for a
-				// mesh.
+				// A nil entry deletes the node from the roster. An empty one would stand for a new node that has yet to
+				// join the mesh.
 				ids = nil
 			}
 			patch[node.name] = ids

@@ -49,8 +49,8 @@ type NamedPort struct {
 	ContainerPort uint16 `json:"ContainerPort"`
 }
 
-// UnmarshalJSON decodes a Pod as the API server sends it. The mirror of a static pod gets the UID that the kubelet
-// gives to CNI plugins.
+// UnmarshalJSON decodes a Pod as the API server sends it. A static pod, which the kubelet runs from a file, appears
+// there as a mirror with another UID. The Pod gets the original UID, because the kubelet gives that to CNI plugins.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	type container struct {
 		RestartPolicy string      `json:"RestartPolicy"`
