@@ -146,12 +146,12 @@ func TestOnlyProofOfAFullSubnetEndsTheWait(t *testing.T) {
 		} {
 			first.replies(c.reply, c.err)
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-			wantParts(t, name, plain(second.explainExhausted(ctx, subnet)), c.want...)
+			wantParts(t, name, plain(second.retryOrGiveUp(ctx, subnet)), c.want...)
 			cancel()
 		}
 
 		calls := first.replies(payload.Occupancy{Owned: 8}.Encode(), nil)
-		wantEqual[error](t, "without a deadline", second.explainExhausted(t.Context(), subnet), fullError{subnet})
+		wantEqual[error](t, "without a deadline", second.retryOrGiveUp(t.Context(), subnet), fullError{subnet})
 		second.Block(errors.New("no Docker"))
 		_, full := second.meshOccupancy(t.Context(), subnet)
 		wantEqual(t, "full, although this host's part is unknown", full, false)

@@ -120,7 +120,7 @@ func TestEachLimitHasItsRemedy(t *testing.T) {
 		near, reached := limitNotice(report.Limit{Name: name, Used: 30, Max: 40}), limitNotice(report.Limit{Name: name, Used: 40, Max: 40})
 		wantParts(t, name, near, parts...)
 		wantEqual(t, name, near.Code, report.NoticeLimitNear)
-		wantEqual(t, name, reached, report.Notice{Code: report.NoticeLimitReached, Message: reached.Message, Hint: newMesh})
+		wantEqual(t, name, reached, report.Notice{Code: report.NoticeLimitReached, Message: reached.Message, Hint: newMeshHint})
 	}
 }
 
