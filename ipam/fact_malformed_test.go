@@ -185,3 +185,28 @@ func TestMalformedBasesAreRefused(t *testing.T) {
 		}
 	}
 }
+
+// A fact that no host could parse is never written, and has no effect if it reaches a ledger all the same.
+func TestMalformedFactsAreNeitherWrittenNorCounted(t *testing.T) {
+	valid := scriptedFacts(t, dividedRange)
+	want := show(newLedger(host(1), host(1), pfx("10.0.0.0/24"), valid).Ring())
+	withDigest := Proposal{Op: OpAdd, Hosts: hostsOf("B"), Digest: Digest{1}}
+	for name, fact := range map[string]Fact{
+		"unknown kind":              {By: host(1), Kind: FactBase + 1},
+		"another host's grant":      {By: host(4), Kind: FactGrant, Grant: grant(t, "10.0.0.0/28 v2 A D")},
+		"another host's acceptance": {By: host(1), Kind: FactAccept, Grant: grant(t, "10.0.0.0/28 v2 A D")},
+		"grant of version zero":     {By: host(1), Kind: FactGrant, Grant: grant(t, "10.0.0.0/28 v0 A D")},
+		"acceptance with host bits": {By: host(4), Kind: FactAccept, Grant: grant(t, "10.0.0.1/28 v2 A D")},
+		"grant as a takeover":       {By: host(4), Kind: FactGrant, Grant: grant(t, "10.0.0.0/28 v8192 D B")},
+		"force without hosts":       {By: host(1), Kind: FactForce, Vote: Vote{Instance: 1, Value: proposalOf("take")}},
+		"digest without a base":     acceptances("A", 1, withDigest)[0],
+	} {
+		if wire, err := fact.AppendBinary(nil); err == nil {
+			t.Errorf("%s is encoded as %x", name, wire)
+		}
+		l := newLedger(host(1), host(1), pfx("10.0.0.0/24"), append(slices.Clone(valid), fact))
+		if got := show(l.Ring()); got != want || l.Instance() != 1 || len(l.Overruled()) > 0 {
+			t.Errorf("%s leads to instance %d, and the ring\n%s", name, l.Instance(), got)
+		}
+	}
+}
