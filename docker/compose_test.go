@@ -1,10 +1,14 @@
 package docker
 
 import (
+	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/moby/moby/api/types/events"
@@ -94,5 +98,38 @@ func TestEndpointOwner(t *testing.T) {
 		if got := c.EndpointOwner(t.Context(), "net", endpoint); got != want {
 			t.Errorf("endpoint %s belongs to %q, want %q", endpoint, got, want)
 		}
+	}
+}
+
+// Each listed container costs Docker time, so Docker must do the filtering, and inspect each image only once.
+func TestServiceContainersAskForLittle(t *testing.T) {
+	var query atomic.Value
+	var inspections atomic.Int32
+	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/images/") {
+			inspections.Add(1)
+			fmt.Fprint(w, `{"Config": {"Volumes": {"/d": {}}}}`)
+			return
+		}
+		query.Store(r.URL.Query().Get("filters"))
+		fmt.Fprint(w, `[{"Id": "db", "ImageID": "store", "Mounts": [{"Type": "bind", "RW": true, "Destination": "/d"}]}]`)
+	})
+
+	const noOneOffs = "com.docker.compose.oneoff=False"
+	for only, want := range map[Service][]string{
+		{}:             {noOneOffs},
+		{"shop", "db"}: {noOneOffs, projectLabel + "=shop", serviceLabel + "=db"},
+	} {
+		if got, err := c.ServiceContainers(t.Context(), only, false); err != nil || len(got) != 1 || !got[0].HasState {
+			t.Fatalf("%v: got %+v, %v; want one container with state", only, got, err)
+		}
+		var filters map[string]map[string]bool
+		err := json.Unmarshal([]byte(query.Load().(string)), &filters)
+		if got := slices.Sorted(maps.Keys(filters["label"])); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%v: the labels are %v (%v), want %v", only, got, err, want)
+		}
+	}
+	if n := inspections.Load(); n != 1 {
+		t.Errorf("the image was inspected %d times, want once", n)
 	}
 }

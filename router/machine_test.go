@@ -46,3 +46,16 @@ func TestCheckSameMachine(t *testing.T) {
 		})
 	}
 }
+
+// A stale or missing record would let a copy reset the original, or keep the original from resetting itself.
+func TestFailureToRecordTheMachineIsReported(t *testing.T) {
+	notADir := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(notADir, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, ephemeral := range []bool{false, true} {
+		if err := recordMachine(Options{StateDir: notADir, Ephemeral: ephemeral}, true); err == nil {
+			t.Errorf("ephemeral: %t: no error", ephemeral)
+		}
+	}
+}

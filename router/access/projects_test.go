@@ -2,11 +2,13 @@ package access
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"weft/dns"
+	"weft/dns/directory"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/payload"
@@ -68,4 +70,16 @@ func TestProjectKeepsItsNameDuringAnUpdate(t *testing.T) {
 			time.Sleep(projectNameLinger * 2 / 3)
 		}
 	})
+}
+
+// A rule is planned again when a record that it has consulted changes, and a container's project may arrive late.
+func TestRuleDependsOnTheProjectsOfItsContainers(t *testing.T) {
+	resolver := sourceResolver{names: directory.Directory{Table: newWorld(t).table}}
+	container, static := directory.Workload{ID: "111111111111"}, directory.Workload{Addr: addr("192.0.2.1")}
+	match := directory.Match{Services: []directory.Service{{Workloads: []directory.Workload{container, static}}}}
+
+	got := resolver.withoutOtherProjects(match, "shop").Consulted
+	if want := []string{dns.ProjectName(container.ID) + ".weft.local."}; !slices.Equal(got, want) {
+		t.Errorf("consulted %v, want %v", got, want)
+	}
 }

@@ -31,3 +31,13 @@ func TestProjectsDoNotShareASubnet(t *testing.T) {
 		}
 	}
 }
+
+// Networks in the default subnet are meant to be one, whatever their names.
+func TestProjectsShareTheDefaultSubnet(t *testing.T) {
+	m := newTestMesh(t, whole)
+	here, subnet := m.join(), m.space().Default
+	here.ofProjects = []payload.Network{{Name: "prod_default", Subnet: subnet}}
+	if err := here.CheckProjectNetwork(payload.Network{Name: "staging_default", Subnet: subnet}); err != nil {
+		t.Error(err)
+	}
+}

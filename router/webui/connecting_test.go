@@ -2,6 +2,7 @@ package webui
 
 import (
 	"context"
+	"reflect"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -48,4 +49,38 @@ func TestUnseenHostIsConnecting(t *testing.T) {
 		r.report.Store(&later)
 		browser.Await(t, ctx, banner+` === "fra-01 is unreachable; search has no replica"`)
 	})
+}
+
+// Only the containers of a host that may yet connect are spared, and the report itself stays as it is for other readers.
+func TestAwaitedHostsContainersAreUnknown(t *testing.T) {
+	for name, tt := range map[string]struct {
+		edit                  func(*report.Report)
+		hidden, healthUnknown bool
+	}{
+		"without a tunnel": {edit: func(*report.Report) {}, healthUnknown: true},
+		"with a tunnel":    {edit: func(r *report.Report) { r.Router.Peers[0].Established = true }},
+		"after an error":   {edit: func(r *report.Report) { r.Router.Peers[0].Error = "refused" }, hidden: true},
+		"this host":        {edit: func(r *report.Report) { r.Router.Peers[0].Self = true }, hidden: true},
+		"long after start": {edit: func(r *report.Report) { r.Router.JustStarted = false }, hidden: true},
+	} {
+		build := func() report.Report {
+			r := justStarted(report.PeerAlive)
+			r.Router.Peers = []report.Peer{{ID: "peer", State: report.PeerAlive}}
+			r.DNS.Entries[0].Peer, r.DNS.Entries[0].Hidden = "peer", true
+			tt.edit(&r)
+			return r
+		}
+		original, want := build(), build()
+		got := withAwaitedUnknown(original)
+		if hidden, unknown := got.DNS.Entries[0].Hidden, got.Router.Peers[0].RouterDown; hidden != tt.hidden || unknown != tt.healthUnknown {
+			t.Errorf("%s: hidden: %t, of unknown health: %t; want %t and %t", name, hidden, unknown, tt.hidden, tt.healthUnknown)
+		}
+		if original.Router.Peers[0].RouterDown || !reflect.DeepEqual(original.DNS.Entries, want.DNS.Entries) {
+			t.Errorf("%s: the original report has changed", name)
+		}
+	}
+
+	if got := withAwaitedUnknown(report.Report{Router: report.Router{JustStarted: true}}); got.DNS != nil {
+		t.Errorf("a report without DNS has got %+v", got.DNS)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -45,4 +46,18 @@ func TestClientIsRemovedEvenWithoutItsMark(t *testing.T) {
 		t.Errorf("Remove = %q, %v; want one warning", warnings, err)
 	}
 	m.holds(t, "", "")
+}
+
+// If the marks cannot be read, a removed client might get its access back.
+func TestUnreadableMarksAreAnError(t *testing.T) {
+	m := newModel(t)
+	m.add(t, "laptop")
+	opts := m.opts
+	opts.StateDir = filepath.Join(m.stateDir, "file")
+	if err := os.WriteFile(opts.StateDir, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := New(opts); err == nil {
+		t.Error("the clients were loaded without their marks")
+	}
 }
