@@ -52,9 +52,14 @@ func (c *Cache) replace(used map[string]Source) {
 	c.byEntry = used
 }
 
-// Fold replays the oplogs of all hosts into the state that they describe, apart from DNS: the IPAM facts, which say who
-// owns each range; the addresses that hosts claim; and the hosts that have left. The result depends only on st; cache
-// only saves time. Entries of newer releases are skipped, and invalid ones are counted in Bad.
+// Fold computes the shared state of the mesh, apart from DNS, by replaying the oplog of each host. It reads three kinds
+// of entry:
+//   - IPAM facts, such as a grant, which gives a range of addresses to a host.
+//   - Claims, with which a host sets or deletes an address of its own.
+//   - Departures, with which a host leaves the mesh.
+//
+// The result depends only on st; cache only saves time. Entries of newer releases are skipped, and invalid ones are
+// counted in Bad.
 func Fold(st *mesh.State, meshID secret.MeshID, cache *Cache) Folded {
 	folded := Folded{OwnIPs: map[netip.Prefix]bool{}, Gone: map[peer.ID]bool{}}
 	// The cache maps raw entries to parsed ones. It is rebuilt from those that this call sees, so it forgets the
@@ -84,13 +89,15 @@ func Fold(st *mesh.State, meshID secret.MeshID, cache *Cache) Folded {
 				}
 				nextCache[raw] = source
 
-				g := source.Fact.Grant
-				// A grant gives a range to a host. Version 1 has no previous owner, so it is valid only if it gives the
-				// mesh's whole range to the host that has created the mesh.
-				if g.Version == 1 && (g.To != ipam.HostID(st.Genesis.Creator) || g.Prefix != st.Genesis.Range) {
+				grant := source.Fact.Grant
+				// A grant's version grows each time that the range changes hands. Version 1 has no previous owner, so
+				// it is valid only if it gives the mesh's whole range to the host that has created the mesh.
+				seedsMesh := grant.To == ipam.HostID(st.Genesis.Creator) && grant.Prefix == st.Genesis.Range
+				if grant.Version == 1 && !seedsMesh {
 					folded.Bad++
 					continue
 				}
+				// The two slices are parallel: Source[i] states Facts[i].
 				folded.Facts, folded.Source = append(folded.Facts, source.Fact), append(folded.Source, source)
 			case oplog.KindClaim:
 				// Claims are set and deleted, so the last entry for an address decides.
