@@ -79,8 +79,8 @@ func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error)
 // prepareBridge creates it first, or replaces an unused one that is outdated, which means that it violates those
 // defaults. Doing this no earlier leaves users free to recreate the bridge themselves.
 func (g *gateway) prepareBridge(ctx context.Context) error {
-	// Connection is 0 while the router is not connected to Docker's events. Docker may then be starting, and it runs
-	// containers before it serves its API. Their start must not wait for that, so a failed ping skips the work.
+	// Docker may be starting, and it runs containers before it serves its API. Their start must not wait for that API.
+	// So unless the router is connected to Docker's events (Connection is not 0), ping first, and give up quickly.
 	if g.docker.Connection() == 0 {
 		pingCtx, cancel := context.WithTimeout(ctx, startingTimeout)
 		defer cancel()
@@ -97,13 +97,13 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 	}
 	defer unlock()
 
-	// Without defaults, Docker's own bridge is fine. They are also empty if they could not be read, and err is then
-	// set.
+	// There is nothing to do if the daemon has no default options (err is nil), or if they cannot be read.
 	defaults, err := g.defaultsLocked(ctx)
 	if len(defaults) == 0 {
 		return err
 	}
 
+	// The loop repeats only after the wait below.
 	for {
 		bridge, err := g.docker.GatewayBridge(ctx)
 		if err != nil {
@@ -116,13 +116,13 @@ func (g *gateway) prepareBridge(ctx context.Context) error {
 			if len(outdated) == 0 {
 				return nil
 			}
-			// A bridge in use cannot be removed, so this container joins it as it is.
+			// A bridge in use cannot be removed, so this container joins it as it is. Note when that was decided.
 			if len(bridge.Members) > 0 {
 				g.lastLeftToJoin = time.Now()
 				return nil
 			}
-			// The last container that was left to join it may not be a member yet, and removing the bridge would fail
-			// its start. Give Docker the time to connect it, and look again.
+			// The bridge looks unused, but Docker may still be connecting the container noted above. Removing the
+			// bridge would fail its start, so give Docker the time, and look again.
 			if untilConnected := connectDelay - time.Since(g.lastLeftToJoin); untilConnected > 0 {
 				if err := wait.Sleep(ctx, untilConnected); err != nil {
 					return err
