@@ -173,30 +173,35 @@ func (m *Mapper) forwardAnnouncements(ctx context.Context, gateway gatewayClient
 	}
 }
 
-// renewLease asks the NAT gateway to forward a public port to this host, or to keep doing so. Such a mapping is a
-// lease, and belongs to a place: this host's private address and its gateway. The lease is recorded in a file, so that
-// it can be reused or released after a restart. A new public endpoint is reported through Options.Changed.
+// renewLease asks the NAT gateway to forward a public port to this host, or to keep doing so. The gateway grants that
+// for a limited time, as a lease. A lease is valid for one place: this host's private address and its gateway.
 //
-// It returns the current lease, and whether it was just granted. Without a lease, the result has only its place.
+// Up to three leases are involved:
+//   - m.heldLease is the one in use, from an earlier call.
+//   - recorded is one that only the file remembers, as after a restart.
+//   - granted is the gateway's answer to this call.
+//
+// renewLease returns the lease that is now in use, and whether it was just granted. Without a lease, the result has
+// only its place.
 func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	m.requestMu.Lock()
 	defer m.requestMu.Unlock()
 
-	// Remove has given the mapping up for good.
+	// Remove cancels this context when it gives the mapping up for good.
 	if m.removed.Err() != nil {
 		return lease{}, false
 	}
 
-	// First deal with a lease that only the file knows, from before a restart or a change of address. Release it if it
-	// no longer fits. Otherwise ask for the same external port, which other hosts know already.
+	// Release a recorded lease that no longer fits the settings or the place. If it still fits, ask for its external
+	// port again, which other hosts know already. Without any lease, ask for the same port as on this host.
 	place := m.opts.Place()
-	externalPort := uint16(m.opts.Port)
+	wantedPort := uint16(m.opts.Port)
 	recorded, hasRecord := m.findEarlierLease(place)
 	recordIsOutdated := hasRecord && (m.opts.Disabled || recorded.Port != m.opts.Port || recorded.Place != place)
 	if recordIsOutdated {
 		m.releaseEarlier(recorded, place)
 	} else if hasRecord {
-		externalPort = recorded.External.Port()
+		wantedPort = recorded.External.Port()
 	}
 
 	// Request the lease. granted stays zero if the gateway refuses, or if there is no need to ask, as with a public
@@ -205,10 +210,10 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 	if !m.opts.Disabled && place.Host.IsPrivate() && place.Gateway.IsValid() {
 		// A renewal asks for the external port of the held lease.
 		if m.heldLease.place == place {
-			externalPort = cmp.Or(m.heldLease.external.Port(), externalPort)
+			wantedPort = cmp.Or(m.heldLease.external.Port(), wantedPort)
 		}
 		var err error
-		if granted, err = m.requestLease(ctx, place, externalPort); err == nil {
+		if granted, err = m.requestLease(ctx, place, wantedPort); err == nil {
 			m.refusedAt = Place{}
 		} else if m.refusedAt != place && ctx.Err() == nil {
 			// Most gateways never grant a mapping, so the refusal is logged once for each network.
@@ -225,14 +230,15 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		return m.heldLease, false
 	}
 
-	// Otherwise, the outcome replaces the held lease. saveRecord writes a granted lease to the file, and without one
-	// deletes the file. That is right only for an outdated record: a lease that merely could not be renewed, as while
-	// the host has no gateway, must still be released later.
+	// Otherwise the answer, even if it is no lease, replaces the held lease.
 	m.heldLease = granted
+	// saveRecord writes the held lease to the file, or deletes the file if there is none. So it is skipped after a mere
+	// failure to renew: the gateway may still have the mapping, and the file is needed to release it later.
 	if isGranted || recordIsOutdated {
 		m.saveRecord()
 	}
 
+	// Publish the endpoint. It has a lock of its own, because requestMu is held while waiting for the gateway.
 	m.mu.Lock()
 	changed := m.publicEndpoint != granted.external
 	m.publicEndpoint = granted.external
