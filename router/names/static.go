@@ -55,9 +55,11 @@ func (nk *Names) Change(add []payload.NameKey, remove func(payload.NameKey) bool
 	return nk.changeLocked(add, nil, remove)
 }
 
-// changeLocked adds and removes static records: those that `weft dns-add` has created without a container. checks has
-// the health checks of the added records. remove selects the records to delete, and may be nil; it is called twice for
-// each. The state file is written before the memory changes, so an error changes nothing.
+// changeLocked adds or removes static records: those that `weft dns-add` has created without a container. checks has
+// the health checks of the added records. remove selects the records to delete, and is nil if there are none. It is
+// called twice for each record: for the state file, and for the memory.
+//
+// The state file is written first, so an error changes nothing. nk.mu must be held.
 func (nk *Names) changeLocked(
 	add []payload.NameKey,
 	checks map[healthcheck.Target]healthcheck.Status,
@@ -72,7 +74,8 @@ func (nk *Names) changeLocked(
 			newRecords[k] = true
 		}
 
-		// Refuse a record that could not be published in the oplog.
+		// Other hosts learn of a record from this host's oplog, its replicated log. Refuse one that cannot be encoded
+		// for it.
 		if _, err := payload.EncodeName(payload.Set, k); err != nil {
 			return err
 		}
@@ -90,8 +93,8 @@ func (nk *Names) changeLocked(
 		put[staticKey(k)] = b
 	}
 
-	// When this host's oplog is full, the records of containers are left out, but static ones never are. Too many of
-	// them would thus leave containers without names.
+	// The oplog has a limited size. When it is full, the records of containers are left out, but static ones never are.
+	// So static records are limited to staticRoom, or they would leave containers without names.
 	if free := max(0, nk.wanted.Load().staticRoom-len(nk.staticRecords)); len(newRecords) > free {
 		return api.Conflict("add them on another host, or remove some that `weft status dns` lists",
 			"this host's oplog has room for %d more records, not %d", free, len(newRecords))

@@ -208,7 +208,7 @@ func (c *Catalog) awaitView(
 
 	ctx, cancel := context.WithTimeout(ctx, q.waitTime)
 	defer cancel()
-	// The client may join or leave a network while it waits.
+	// The client may join or leave a network while it waits. That is checked whenever the loop wakes up.
 	hasMoved := func() bool { return !slices.Equal(subnets, c.opts.Subnets(client.Addr())) }
 	for ctx.Err() == nil && !hasMoved() {
 		select {
@@ -223,7 +223,8 @@ func (c *Catalog) awaitView(
 	}
 
 	if hasMoved() {
-		// Start over, without blocking.
+		// The view is for the old subnets, so start over. The empty query knows the index 0, which the catalog never
+		// has. So that call returns immediately, and needs no callback.
 		return c.awaitView(ctx, client, query{}, nil)
 	}
 	return index, v, nil
