@@ -113,21 +113,22 @@ type planner struct {
 // others, choosing one gateway. The route to host.Internet is called the exit.
 func MakePlan(in Inputs) Plan {
 	if len(in.Gateways) == 0 {
+		// There are no routes. The plan only notes the networks that --accept-exit lists.
 		return Plan{exit: exitConsent{listed: in.AcceptExit}}
 	}
 
-	pl := newPlanner(in)
+	routePlanner := newPlanner(in)
 	plan := Plan{
 		Via:          map[netip.Prefix]peer.ID{},
 		networks:     in.Subnets.ByName,
-		knownSubnets: pl.knownSubnets,
-		exit:         pl.exit,
+		knownSubnets: routePlanner.knownSubnets,
+		exit:         routePlanner.exit,
 	}
 
 	// The number of accepted prefixes is limited. Those that are accepted already come first, so that a new one
 	// displaces none.
 	var alreadyAccepted, others []netip.Prefix
-	for _, prefix := range slices.SortedFunc(maps.Keys(pl.offers), netip.Prefix.Compare) {
+	for _, prefix := range slices.SortedFunc(maps.Keys(routePlanner.offers), netip.Prefix.Compare) {
 		if _, ok := in.Current[prefix]; ok {
 			alreadyAccepted = append(alreadyAccepted, prefix)
 		} else {
@@ -135,17 +136,18 @@ func MakePlan(in Inputs) Plan {
 		}
 	}
 
-	// Decide about each prefix. Own routes are exported, and those of other hosts get a gateway.
+	// Decide about each prefix: it is refused, exported as this host's own, or accepted. plan.Via has the gateway of
+	// each accepted prefix, so its length is the count for the limit.
 	for _, prefix := range append(alreadyAccepted, others...) {
-		r := pl.newRoute(prefix)
-		r.refusal = pl.refusalFor(prefix, r.isOwn, len(plan.Via))
+		r := routePlanner.newRoute(prefix)
+		r.refusal = routePlanner.refusalFor(prefix, r.isOwn, len(plan.Via))
 		switch {
 		case r.refusal.reason != "":
 			r.State, r.Reason = report.RouteRefused, r.refusal.reason
 		case r.isOwn:
-			pl.completeOwnRoute(&r)
+			routePlanner.completeOwnRoute(&r)
 		default:
-			plan.Via[prefix] = pl.chooseGateway(&r)
+			plan.Via[prefix] = routePlanner.chooseGateway(&r)
 		}
 		// LeftOut has the prefixes whose firewall rules the kernel has rejected. They are shown as down, but stay in
 		// the plan to be retried.
@@ -159,11 +161,13 @@ func MakePlan(in Inputs) Plan {
 	// destination except the mesh and the other routes, which must all be decided first.
 	slices.SortFunc(plan.routes, func(a, b route) int { return a.Prefix.Compare(b.Prefix) })
 	for i, r := range plan.routes {
+		// sources are the mesh addresses that may use the route.
 		hostRoute := host.Route{Prefix: r.Prefix, Sources: r.sources}
 		if r.Prefix == host.Internet {
-			hostRoute.Except = pl.exitExceptions(r, plan.routes)
+			hostRoute.Except = routePlanner.exitExceptions(r, plan.routes)
 		}
 		plan.routes[i].destinations = hostRoute.Destinations()
+		// A route that is neither accepted nor refused is this host's own.
 		if id, accepted := plan.Via[r.Prefix]; accepted {
 			hostRoute.MTU, hostRoute.Aliases = in.MTUs[id], r.aliases
 			plan.Host.Accepted = append(plan.Host.Accepted, hostRoute)

@@ -157,14 +157,14 @@ func (f *Feature) advertise(
 			"a host can advertise at most %d routes", maxAdvertised)
 	}
 
-	meshRange, snapshot := f.opts.State().Genesis.Range, f.opts.Subnets()
+	meshRange, meshSubnets := f.opts.State().Genesis.Range, f.opts.Subnets()
 	if !meshRange.IsValid() {
 		return nil, api.Conflict("`weft status` shows whether it has joined a mesh",
 			"routes need the mesh's address range, and this host has none")
 	}
-	networks, warnings, err := parseNetworks(req.Networks, snapshot.ByName, meshRange)
-	// Another gateway may use the same prefix for a different LAN. A new route is then refused, unless --same-lan
-	// confirms that it is the same one.
+	networks, warnings, err := parseNetworks(req.Networks, meshSubnets.ByName, meshRange)
+	// Another gateway may use the same prefix for a different LAN. checkAdvertise then refuses a new route, unless
+	// --same-lan confirms that it is the same LAN.
 	if err == nil && !req.SameLAN {
 		err = f.checkAdvertise(routes)
 	}
@@ -173,12 +173,12 @@ func (f *Feature) advertise(
 	}
 
 	// HostLocal returns the host's own addresses, and the networks of its local bridges.
-	local, err := f.opts.HostLocal()
+	hostLocal, err := f.opts.HostLocal()
 	if err != nil {
 		return nil, err
 	}
 
-	subnets := snapshot.All()
+	subnets := meshSubnets.All()
 	for _, prefix := range routes {
 		if !f.opts.Kernel.CanExport(prefix) {
 			warnings = append(warnings, fmt.Sprintf("this host cannot reach %v, so the route is down for now", prefix))
@@ -190,20 +190,20 @@ func (f *Feature) advertise(
 		}
 
 		// The route to the whole Internet, called an exit, omits the mesh and the host's own addresses. So it needs
-		// none of the checks for conflicts below.
+		// none of the checks for conflicts below. It has no default network either: checkExit requires --network.
 		if prefix == host.Internet {
 			if err := f.checkExit(networks); err != nil {
 				return nil, err
 			}
 			own[prefix] = storedRoute{networks}
-			warnings = append(warnings, exitWarnings(networks, local)...)
+			warnings = append(warnings, exitWarnings(networks, hostLocal)...)
 			continue
 		}
 
 		if why := meshConflict(prefix, meshRange, subnets); why != "" {
 			return nil, api.BadRequest("advertise a narrower prefix", "the route %v %s", prefix, why)
 		}
-		if len(prefixes.Subtract(prefix, local)) == 0 {
+		if len(prefixes.Subtract(prefix, hostLocal)) == 0 {
 			return nil, api.BadRequest("use --import for a service of this host, or attach the containers to the mesh",
 				"%v is an address of this host or on one of its local bridges, to which routes never lead", prefix)
 		}
