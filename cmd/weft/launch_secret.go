@@ -108,8 +108,6 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 				return err
 			}
 		}
-		// usePassword takes the text to normalize, and the password as release 0.1.0 read it, which the router tries if
-		// the mesh rejects the normalized one.
 		if err := a.usePassword(text, text, opts); err != nil {
 			return err
 		}
@@ -118,6 +116,8 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		if err != nil {
 			return err
 		}
+		// usePassword normalizes its first argument. The second is the password as release 0.1.0 read it, for a mesh
+		// which that release has created.
 		if err := a.usePassword(content, strings.TrimRight(content, "\r\n"), opts); err != nil {
 			return err
 		}

@@ -247,8 +247,11 @@ var logTime = regexp.MustCompile(`^(?:time=|\{"time":")([^" ]+)`)
 // followInterval is the polling interval of --follow.
 const followInterval = 200 * time.Millisecond
 
-// printLogFile prints the part of a log file that flags select. With --since, that is everything from the first line
-// whose timestamp is recent enough, including later lines without one, such as a fatal error.
+// printLogFile prints the part of a log file that flags select:
+//   - --since selects everything from the first line whose timestamp is recent enough. That includes later lines
+//     without a timestamp, such as a fatal error.
+//   - --tail keeps only the last lines of those. A negative value keeps all.
+//   - --follow then prints new lines as they are written.
 func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrPermission) {
@@ -261,15 +264,17 @@ func printLogFile(ctx context.Context, path string, flags logFlags, to io.Writer
 	// The closure closes the current file, which changes when the log is rotated.
 	defer func() { file.Close() }()
 
-	// With --since, a line without a timestamp depends on the earlier ones, so all are read.
+	// Skip most of a long file for --tail. The seek is only approximate, so tailLines below does the exact count. With
+	// --since, whether a line is selected depends on the earlier ones, so all are read.
 	if flags.tail >= 0 && flags.since.IsZero() {
 		if err := seekBeforeTail(file, flags.tail); err != nil {
 			return err
 		}
 	}
 
+	// w receives the file's content, and prints, buffers or drops each line.
 	out := bufio.NewWriter(to)
-	var tailLines []string // buffer for --tail
+	var tailLines []string // the last lines so far, while printNow is false
 	sinceReached := flags.since.IsZero()
 	printNow := flags.tail < 0
 	w := &lineWriter{onLine: func(line string) error {

@@ -181,6 +181,7 @@ func (r *reconfigurer) reportSettings(run routerRun) settingsReport {
 // Otherwise it begins a trial: this router exits, and serveAcrossRestarts starts the next one with the new settings,
 // which are saved only if it starts.
 func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (changeResult, error) {
+	// Ask the running router for the values that it takes from its mesh and state, and for its kind of WireGuard.
 	inherited := run.Inherited()
 	runningDatapath := run.Measured().Router.Datapath
 
@@ -199,9 +200,10 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		}
 	}
 
+	// Compute the settings after the change. given has those that the user has set so far, and nextSettings the same
+	// with the change applied. nextConfig is what a router would be started with under nextSettings.
 	opts, given := r.config.Options, r.givenSettingsLocked()
-	// The file may have been edited since the launch.
-	file, err := settings.ReadFile()
+	file, err := settings.ReadFile() // it may have been edited since the launch
 	if err != nil {
 		return changeResult{}, err
 	}
@@ -210,6 +212,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, badChange(err)
 	}
 	nextConfig, err := nextSettings.ResumeConfig(opts.StateDir, opts.RunDir)
+	// checkChange refuses a setting that is fixed by the command which a supervisor repeats: a restart would undo it.
 	if err = cmp.Or(err, r.server.startedBy.checkChange(change)); err != nil {
 		return changeResult{}, badChange(err)
 	}
@@ -221,6 +224,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, err
 	}
 
+	// The change is valid. It is saved below if it needs no restart, and otherwise once the trial has succeeded.
 	save := func() error {
 		if err := change.Save(nextSettings, file, opts.StateDir); err != nil {
 			return err
@@ -245,16 +249,17 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return result, nil
 	}
 
-	// Only a switch between kernel and userspace WireGuard needs a new device, and auto accepts either.
+	// The WireGuard device survives a restart, unless it must switch between kernel and userspace. auto accepts either.
 	wantedDatapath := nextConfig.Options.Datapath
-	newTunnel := wantedDatapath != "auto" && (wantedDatapath == "kernel") != (runningDatapath == "kernel")
-	if err := r.beginTrialLocked(&settingsTrial{nextConfig, newTunnel, save}, given, before, after); err != nil {
+	needsNewDevice := wantedDatapath != "auto" && (wantedDatapath == "kernel") != (runningDatapath == "kernel")
+	if err := r.beginTrialLocked(&settingsTrial{nextConfig, needsNewDevice, save}, given, before, after); err != nil {
 		return changeResult{}, err
 	}
 
 	// The caller polls GET /settings for the outcome under this ID.
 	result.Restart = r.lastChange.ID
-	result.Warnings = append(settings.ReplacedLists(before, after), settings.Interruptions(before, after, newTunnel)...)
+	result.Warnings = append(settings.ReplacedLists(before, after),
+		settings.Interruptions(before, after, needsNewDevice)...)
 	run.requestExit()
 	return result, nil
 }

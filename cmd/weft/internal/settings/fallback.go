@@ -65,27 +65,26 @@ var offValues = []map[string]string{
 	{"proxy-listen": "", "tlscacert": "", "tlscert": "", "tlskey": "", "proxy": "false"},
 }
 
-// FallBack repairs the file's entries in memory, so that an unattended launch can start after a bad edit. faults are
-// the errors in the file, and ignored is the result of [File.Warnings]. Each setting that one of them names is
-// replaced:
-//   - If it belongs to a feature in offValues, that feature is turned off.
-//   - Otherwise it gets its last good value, with which a router has last started. After a mere warning, that happens
-//     only if the file has no entry for the setting, as when its line is misspelled.
+// FallBack lets an unattended launch, as at boot, start although somebody has made a mistake in the settings file. It
+// repairs the entries in memory, in the maps of s, and leaves the file alone. faults are the errors in the file, and
+// warnings is the result of [File.Warnings].
 //
-// If the whole file is unreadable, all settings get their last good values.
+// A faulty setting returns to its last good value, which is the one with which a router has last started. But a feature
+// in offValues, such as --metrics-addr, is turned off instead, because the edit may have been meant to close it.
 //
 // FallBack reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable,
 // or the last good values are unknown. A default is no fallback, because it may expose more than either value.
-func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
-	// Find the faulty flags. The message of a fault names the flags that it concerns.
+func (s File) FallBack(faults []error, warnings []string, stateDir string) bool {
+	// Find the faulty flags. Every error about a setting names its flag or variable, so the message tells which.
 	var faulty []string
 	isUnreadable := false
 	for _, fault := range faults {
 		names := flagsNamedIn(fault.Error())
 		switch {
-		case len(names) > 0:
+		case len(names) > 0: // the usual case
 		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
-			// The fault is in no particular line, and nothing was read, so it concerns every setting.
+			// An error in one line has the form "FILE: line 3: …". This one has not, and nothing was read, so the whole
+			// file is unreadable. All settings then get their last good values.
 			names, isUnreadable = Names(), true
 		default:
 			return false
@@ -93,20 +92,23 @@ func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 		faulty = append(faulty, names...)
 	}
 
-	// The launch reports corrupt saved flags itself.
+	// Saved flags are those that a launch or `weft set` has stored in the state. If they are corrupt, the launch
+	// reports that itself.
 	saved, _ := ReadSaved(stateDir)
 	lastGood := readLastGood(stateDir)
-	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(ignored, "\n"))) {
+
+	// Repair each flag that a fault or a warning names. The first case that fits applies.
+	for _, name := range slices.Concat(faulty, flagsNamedIn(strings.Join(warnings, "\n"))) {
 		variable := EnvName(name)
 		_, hasEntry := s.Vars[variable]
 		isFaulty := slices.Contains(faulty, name)
-		// This is -1 for a setting that belongs to no such feature.
 		featureIndex := slices.IndexFunc(offValues, func(off map[string]string) bool {
 			_, has := off[name]
 			return has
 		})
 
 		switch {
+		// The setting belongs to a feature in offValues. All settings of that feature are turned off, after this loop.
 		case featureIndex >= 0 && !isUnreadable:
 			maps.Copy(s.turnedOff, offValues[featureIndex])
 		case name == "peers":
@@ -114,8 +116,11 @@ func (s File) FallBack(faults []error, ignored []string, stateDir string) bool {
 			if isFaulty {
 				delete(s.Vars, variable)
 			}
+		// There is no last good value to return to.
 		case isFaulty && (!IsSetting(name) || lastGood == nil):
 			return false
+		// Return to the last good value. After a mere warning, that is needed only if the file has lost its entry for
+		// the setting, as when the line is misspelled.
 		case isFaulty || !hasEntry:
 			s.replaced[name] = true
 			delete(s.Vars, variable)
