@@ -73,12 +73,15 @@ func IsInfrastructure(key string) bool {
 	return strings.HasPrefix(key, "weft:") || strings.HasPrefix(key, "held:") || strings.HasPrefix(key, ClientPrefix)
 }
 
-// Workloads returns the workloads of all members, sorted by name and host.
+// Workloads returns the rows of `weft containers`, sorted by name and host. A workload is a user's container, pod or
+// network namespace on any member. [Containers] lists more: also the hosts that have left, and infrastructure, such as
+// WireGuard clients and the router's own namespaces.
 func Workloads(r Report) []Workload {
 	members := membersByID(r)
 	networks := r.networkIndex()
 
-	// Index what Containers lacks: the attachments of this host, the subnet of each address, and the canonical names.
+	// Index what Containers lacks: the attachments of this host, the subnet of each address, and the canonical name of
+	// each container, which is the main one among its DNS names.
 	attachments := map[containerKey]Attachment{}
 	canonicalNames := map[containerKey]string{}
 	subnets := map[hostAddr]netip.Prefix{}
@@ -138,6 +141,7 @@ func Workloads(r Report) []Workload {
 			}
 		}
 
+		// The name in the attachment is the best, but only this host's containers have one. DNS names come next.
 		workload.Name = cmp.Or(attachments[key].Name, canonicalNames[key], firstName, workload.ID)
 		all = append(all, workload)
 	}

@@ -87,8 +87,7 @@ func usesBySubnet(r Report) map[netip.Prefix]subnetUse {
 }
 
 // Networks returns the rows of `weft networks`, sorted by name and subnet, with unnamed subnets last. A row is a pair
-// of a name and a subnet, so hosts that disagree about either yield several rows. The subnets that removed hosts keep
-// in use have rows too.
+// of a name and a subnet, so hosts that disagree about either yield several rows.
 func Networks(r Report) []NetworkUsage {
 	knownHere := r.networkIndex()
 	members := sortedMembers(r)
@@ -112,7 +111,8 @@ func Networks(r Report) []NetworkUsage {
 	dualStack := map[netip.Prefix]bool{}
 	for _, member := range members {
 		for _, n := range member.Networks {
-			// A network without a subnet will get the one that its name has, when its first container starts.
+			// A member may have created "shop" without having started a container on it. It then announces no subnet,
+			// but will get the one that "shop" has elsewhere, so it belongs in that row.
 			if known := knownHere.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
 				n.Subnet = known[0]
 			}
@@ -124,6 +124,7 @@ func Networks(r Report) []NetworkUsage {
 		}
 	}
 
+	// Fill in each row with its usage and its hosts.
 	out := []NetworkUsage{}
 	for network := range rows {
 		// If a member announces "shop" with a subnet that this host knows as "blog", the addresses in it count only for
@@ -134,6 +135,7 @@ func Networks(r Report) []NetworkUsage {
 		}
 
 		usage := NetworkUsage{Name: network.Name, Subnet: network.Subnet, InUse: len(use.addrs), Hosts: []string{}}
+		// This is false for a network that has no subnet yet.
 		if network.Subnet.Addr().Is4() {
 			// The size omits the network and broadcast addresses, but is never shown as less than what is in use.
 			usage.Size = max(assignable(network.Subnet), usage.InUse)
@@ -149,6 +151,7 @@ func Networks(r Report) []NetworkUsage {
 		out = append(out, usage)
 	}
 
+	// A subnet that only a removed host keeps in use gets a row of its own.
 	for _, n := range r.RetainedNetworks {
 		out = append(out, NetworkUsage{
 			Name:         n.Name,
