@@ -69,7 +69,8 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 	text := creator + ", the first host listed, creates the mesh if none exists"
 
 	// The first host creates the mesh once it reaches a majority of the listed hosts, and none of them has another
-	// list. The cases name the first obstacle. Without one, no advice is needed.
+	// list. Each case completes the sentence. The first four name an obstacle, and get advice below. The last two have
+	// none, and return.
 	majority := fmt.Sprintf("%d of the %d listed hosts", progress.Majority(), progress.Hosts)
 	switch {
 	// The first host has not responded to this one.
@@ -99,11 +100,13 @@ func describeBootstrapWait(progress mesh.BootstrapProgress, hasPassword bool) []
 		text += "; its address is forwarded and may lead to other hosts too, so it needs more than half of the others"
 	}
 
-	// This host is missing from its own peer list, so each host may have been given a list of the others.
+	// Others means that this host is missing from its own peer list. Each host may have been given only the others.
 	if progress.Others {
 		text += "; if instead each host lists all the others, one of them creates it once all are running"
 	}
 
+	// The way out is to create a mesh here. With a password, the other hosts can still join it, because they derive the
+	// same secret. Otherwise, the new mesh has a secret of its own.
 	fallback := "`weft reset`, then `weft launch`, creates a separate mesh here, with its own token"
 	if hasPassword {
 		fallback = "`weft stop`, then `weft launch` with the same password and flags but no peers, creates it here"

@@ -28,9 +28,11 @@ type lazyRemarks struct {
 	all    []remark
 }
 
-// reviewRules warns of access rules that probably do not do what the user meant. A rule admits its sources by name, and
-// that name should match exactly one service on the container's own networks. For each running container, the names
-// that do not are grouped by their probable cause, and each cause becomes a remark.
+// reviewRules warns of access rules that probably do not do what the user meant. A rule such as "api:5432" admits
+// clients by name, and that name should match exactly one service on the container's own networks.
+//
+// For each running container, the other names are grouped by their probable cause, and each cause becomes a remark.
+// Guard.Remarks adds the subject, as in "the access rules of db have names that match nothing on the mesh: api".
 func (p *plan) reviewRules(local []attach.Workload, domain string) (out []remark) {
 	for _, container := range local {
 		rules, err := accessrule.Parse(container.Access.Rules, domain)
@@ -48,6 +50,8 @@ func (p *plan) reviewRules(local []attach.Workload, domain string) (out []remark
 			seen[rule.Name] = true
 
 			name := strings.TrimSuffix(rule.Name, "."+domain+".")
+			// anywhere is what the name matches in the whole mesh, and reachable the part on the container's networks.
+			// The first case that fits names the cause.
 			anywhere := p.matchFor(container, rule.Name)
 			switch reachable := anywhere.On(subnetsOf(container)); {
 			// The name matches several unrelated services.
@@ -58,12 +62,14 @@ func (p *plan) reviewRules(local []attach.Workload, domain string) (out []remark
 			// From here on, the name admits nothing. It may be an old CNAME record, which rules do not follow.
 			case anywhere.Unfollowed.Target != "":
 				out = append(out, unfollowedRemark(container.Key, name, anywhere.Unfollowed, domain))
-			// It would match as NAME.NETWORK, but the rules were stored before that form existed.
+			// It would match as NAME.NETWORK, but Literal rules were stored before that form existed.
 			case container.Access.Literal && p.matchesAsQualified(container, rule.Name):
 				readLiterally = append(readLiterally, name)
+			// It matches only on networks that the container is not on.
 			case len(anywhere.Services) > 0:
 				onOtherNetworks = append(onOtherNetworks, anywhere.Services[0].String())
-			// It has matched a short-lived container that has exited, such as a cron job, so it needs no remark.
+			// p.matched remembers earlier matches. A short-lived container that has exited, such as a cron job, needs
+			// no remark.
 			case p.matched[rule.Name].isEndedJob():
 			default:
 				unmatched = append(unmatched, name)

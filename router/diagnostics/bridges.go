@@ -22,11 +22,14 @@ const maxReconnected = 8
 // namesakeBridges reports the Docker bridge networks of a container that have the same name as a weft network on
 // another host. The user probably believes that they are one network. If Docker does not answer, the result is empty.
 //
-// name is as the user typed it, and examined is the local container that it has resolved to, if any. A local container
-// of that name is checked even if the name resolves to another host's.
-func (s *Service) namesakeBridges(ctx context.Context, name string, examined *doctor.Container) (out []doctor.Result) {
+// nameOrID is as the user typed it, and examined is the local container that it has resolved to, if any. A local
+// container of that name is checked even if the name resolves to another host's.
+func (s *Service) namesakeBridges(
+	ctx context.Context, nameOrID string, examined *doctor.Container,
+) (out []doctor.Result) {
 	if examined != nil {
-		name = cmp.Or(examined.Owner, examined.Name)
+		// A sidecar has the networks of its Owner, the container whose network namespace it shares.
+		nameOrID = cmp.Or(examined.Owner, examined.Name)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
@@ -40,10 +43,10 @@ func (s *Service) namesakeBridges(ctx context.Context, name string, examined *do
 
 	// Find the container by its name, or by its ID if it is known to be a local one.
 	inventory, _ := s.opts.Docker.Inventory(ctx)
-	index := slices.IndexFunc(inventory.Containers, func(c docker.ListedContainer) bool { return c.Name == name })
+	index := slices.IndexFunc(inventory.Containers, func(c docker.ListedContainer) bool { return c.Name == nameOrID })
 	if index < 0 && examined != nil {
 		index = slices.IndexFunc(inventory.Containers, func(c docker.ListedContainer) bool {
-			return strings.HasPrefix(c.ID, name)
+			return strings.HasPrefix(c.ID, nameOrID)
 		})
 	}
 	if index < 0 {
@@ -66,13 +69,14 @@ func (s *Service) namesakeBridges(ctx context.Context, name string, examined *do
 		}
 
 		result := bridge.Result()
-		// A host that has asked for this result would truncate a longer command, so describe the steps instead.
+		// result.Try is one command that moves all Members to a new network. Another host that has asked for this
+		// result would cut it off at maxTextBytes. Without Members, Result describes the steps instead.
 		if len(result.Try) > maxTextBytes {
 			bridge.Members = nil
 			result = bridge.Result()
 		}
-		// A bridge of a Compose project must be replaced through Compose, because Compose 2 refuses a network that
-		// lacks its labels.
+		// A Compose project needs different advice altogether, because Compose 2 refuses a network that was created
+		// manually, without its labels.
 		if n.Project != "" {
 			result.Try = cmp.Or(compose.BridgeHint(ctx, s.opts.Docker, bridge.Container), compose.NetworkHint(n))
 		}

@@ -128,25 +128,27 @@ type refusals struct {
 // computeRefusals keeps two networks apart that have the same subnet on different hosts, as after a partition. If this
 // host uses a subnet for "shop" and a peer may use it for "blog", the peer is "refused" there: this host accepts
 // neither its packets nor its names in that subnet. The result has those subnets for every other host, including former
-// members, which may keep a tunnel.
+// members, which may keep a tunnel. A host without an entry in result.byHost gets result.forUnknownHost.
 //
-// v.usedNetworks says which network this host uses each subnet for. A subnet is "assigned" if weft, and not the user,
-// has chosen it.
-func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
-	// refusedSubnets takes the networks of a peer, and whether that peer must confirm the name of each assigned subnet.
-	// An unknown host has confirmed none, so it is refused in all of those.
-	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: v.refusedSubnets(nil, true)}
-	if len(v.usedNetworks) == 0 {
+// In a subnet that the user has chosen, a peer is refused only if it announces another network there. In a subnet that
+// weft has assigned, silence is not enough: the peer is refused until it announces "shop" too.
+//
+// own.usedNetworks says which network this host uses each subnet for.
+func (t *Tracker) computeRefusals(own verdict, in verdictInput) refusals {
+	// refusedSubnets takes the networks that a peer announces, and whether to refuse a silent peer in assigned subnets.
+	// An unknown host has announced nothing, so it is refused in all of those.
+	result := refusals{byHost: map[peer.ID][]netip.Prefix{}, forUnknownHost: own.refusedSubnets(nil, true)}
+	if len(own.usedNetworks) == 0 {
 		return result
 	}
 
 	st := t.opts.State()
 	stateIsStale := t.opts.Stale()
 
-	// To learn what a peer uses a subnet for, start from the Docker networks that it announces. It announces an
-	// override where they would mislead.
+	// Each peer announces its Docker networks with their subnets. It may also announce what it really uses a subnet
+	// for, which overrides its Docker networks in that subnet.
 	dockerNetworks, overrides := t.networkSet.All(st), t.useSet.All(st)
-	var checkingPeers []peer.ID
+	var peersThatCheckNames []peer.ID
 	for _, h := range st.Hosts {
 		switch {
 		// This host is refused nowhere. Without an entry, it would count as unknown.
@@ -155,36 +157,35 @@ func (t *Tracker) computeRefusals(v verdict, in verdictInput) refusals {
 		// This host's state may be as old as a backup, so the other hosts get no entry, and count as unknown.
 		case stateIsStale:
 		default:
-			// A release that checks network names must confirm this host's name for an assigned subnet. An older one
-			// has no overrides, and is refused only if it contradicts that name.
+			// A peer whose release does not check network names announces no overrides, and its silence is accepted. It
+			// is refused only where it announces another network.
 			checksNames := t.opts.ChecksNames(h)
 			peerNetworks := in.indexBySubnet(dockerNetworks[h.ID])
 			if checksNames {
 				maps.Copy(peerNetworks, in.indexBySubnet(overrides[h.ID]))
-				checkingPeers = append(checkingPeers, h.ID)
+				peersThatCheckNames = append(peersThatCheckNames, h.ID)
 			}
-			result.byHost[h.ID] = v.refusedSubnets(peerNetworks, checksNames)
+			result.byHost[h.ID] = own.refusedSubnets(peerNetworks, checksNames)
 		}
 	}
 
-	// A user may have created a network with --subnet inside an assigned subnet, and refusing the outer one would cut
-	// off this nested one too. If there are any, exempt them where that is safe: see nested.go. result.blocked lists
-	// the peers for which it is not.
-	if !v.hasNested(t.opts.InUse()) {
+	// The rest handles a special case. A user may have created a network with --subnet 10.32.5.0/28 inside the assigned
+	// 10.32.5.0/24. Refusing a peer in the /24 would cut off this nested network too, so it is exempted.
+	if !own.hasNested(t.opts.InUse()) {
 		return result
 	}
 
 	local := localSubnets{
 		meshRange: in.meshRange,
-		used:      v.usedNetworks,
+		used:      own.usedNetworks,
 		addresses: in.addresses,
 		inUse:     t.opts.InUseOn(t.opts.Self),
 	}
-	// An exemption is unsafe if the peer also has addresses of a wider subnet, such as the default one, inside the
-	// nested one. occupied tells where it has.
+	// An exemption is unsafe if the peer also has addresses of a wider subnet inside the nested one, which it announces
+	// in occupiedSet. The peer then stays refused there, and result.blocked records that.
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
-	for _, id := range checkingPeers {
+	for _, id := range peersThatCheckNames {
 		var blocked []blockedSubnet
 		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
 		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)

@@ -13,8 +13,8 @@ import (
 	"weft/router/tunnel"
 )
 
-// planHost returns the configuration of the host's routes, firewall and bridge. controlPrefix has the control addresses
-// of all hosts.
+// planHost returns the configuration of the host's routes, firewall and bridge. A control address is the address inside
+// the tunnels at which a router talks to the others, and controlPrefix contains those of all hosts.
 func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.Config {
 	config := host.Config{
 		Control:              peer.ControlAddr(in.MeshID.Control(), in.Self),
@@ -40,8 +40,8 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		config.OwnedPrefixes = in.Ring.Owned(ipam.HostID(in.Self))
 	}
 
-	// Only subnets that local containers use get a route, so that another host cannot divert this host's traffic by
-	// announcing a subnet.
+	// Add the local containers. A subnet outside the mesh's range gets a route only if one of them uses it. Otherwise,
+	// another host could divert this host's traffic by announcing a subnet.
 	for _, local := range in.Local {
 		for _, addr := range local.Addrs {
 			if !prefixes.Contains(in.Range, addr) {
@@ -50,6 +50,7 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 		}
 
 		if local.Running {
+			// Multicast bypasses the firewall, so a container with access rules gets only unicast.
 			config.Containers = append(config.Containers, host.Container{
 				Veth:        host.VethName(local.Key),
 				Addrs:       local.Addrs,
@@ -61,7 +62,8 @@ func planHost(in Inputs, peers []tunnel.Peer, controlPrefix netip.Prefix) host.C
 			continue
 		}
 
-		// The container is stopped. Packets to inactive addresses are dropped at first, and rejected later: see Grace.
+		// The container is stopped. Packets to its addresses are dropped at first, so that a client's retry reaches it
+		// after a restart. rejectAfterGrace has them rejected later.
 		for _, addr := range local.Addrs {
 			config.InactiveAddrs = append(config.InactiveAddrs, addr.Addr())
 		}

@@ -18,13 +18,17 @@ import (
 // them after 30 s.
 const keepalive = 25 * time.Second
 
-// planPeers returns the WireGuard peers, and the hosts that get none because another host has their key. A peer's
-// allowed IPs are its control address, the addresses outside the mesh's range that claimOwners assigns to it, and its
-// ranges in the ring. Those ranges omit the subnets that it may use for another network.
+// planPeers returns a WireGuard peer for each other host, and the hosts that get none because another host has their
+// key. A peer's allowed IPs are the addresses that its tunnel carries:
+//   - Its control address, at which the routers talk to each other.
+//   - Its share of the mesh's range, according to in.Ring. That omits the subnets in in.Refused, which it may use for a
+//     different network than this host does.
+//   - The addresses outside that range which claimOwners assigns to it.
 func planPeers(
 	in Inputs, claimOwners map[netip.Addr]peer.ID, controlPrefix netip.Prefix,
 ) (peers []tunnel.Peer, disputes []tunnel.KeyConflict) {
-	// Former members get no tunnel, except that a removed host which has returned needs one to learn of its removal.
+	// Former members get no tunnel: those that were reset (Gone), evicted, or removed as absent ephemeral hosts. But a
+	// removed host that has returned needs one, to learn of its removal.
 	hosts := slices.DeleteFunc(slices.Clone(in.Hosts), func(h mesh.Host) bool {
 		removal, removed := in.Removed[h.ID]
 		staysRemoved := removed && !removal.Rejoining
@@ -58,6 +62,8 @@ func planPeers(
 		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 
+		// The tunnel tries the endpoints that the host announces, and then those at which this host has seen it. It
+		// skips unusable ones, and those of an IP version that this host lacks, unless there are no others.
 		endpoints := candidateEndpoints(h, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
 			ID:     h.ID,

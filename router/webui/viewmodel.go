@@ -103,7 +103,7 @@ func viewModelOf(rep report.Report) viewModel {
 	shares := map[string]*report.Owner{}
 	if rep.IPAM != nil {
 		model.Range = rep.IPAM.Range
-		// Addresses tells why no addresses can be allocated, and is empty if they can.
+		// Despite its name, Addresses is a message. It tells why no addresses can be allocated, and is empty otherwise.
 		if rep.IPAM.StatusDetail.Code != report.IPAMReady {
 			model.Addresses = rep.IPAM.Status
 		}
@@ -144,8 +144,8 @@ func viewModelOf(rep report.Report) viewModel {
 		model.Hosts[member.ID] = h
 	}
 
-	// Just after a start, other hosts are still connecting. Show the health of their containers as unknown, rather than
-	// as unreachable.
+	// Just after a start, other hosts are still connecting. The tables from here on show the health of their containers
+	// as unknown, rather than as unreachable.
 	rep = withAwaitedUnknown(rep)
 
 	for _, c := range rep.Clients {
@@ -158,6 +158,7 @@ func viewModelOf(rep report.Report) viewModel {
 		model.Containers[w.HostID] = append(model.Containers[w.HostID], container{w, w.Access.Words()})
 	}
 	for _, n := range report.Networks(rep) {
+		// A name can have several subnets if hosts disagree, so the key has both.
 		model.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
 	}
 
@@ -176,6 +177,7 @@ func viewModelOf(rep report.Report) viewModel {
 
 	if rep.DNS != nil {
 		model.Domain = rep.DNS.Domain
+		// Containers without a DNS name on other hosts are in no table, and are only counted by host.
 		maps.Copy(model.Unnamed, rep.DNS.Unnamed)
 		for _, e := range rep.DNS.Entries {
 			e.Container = report.ShortContainer(e.Container)

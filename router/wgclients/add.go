@@ -26,7 +26,8 @@ const mtu = 1280
 // keepaliveSeconds keeps the mapping of a client's NAT open, so that containers can reach the client.
 const keepaliveSeconds = 25
 
-// Add creates a client, and returns once it can connect. A failed call leaves nothing behind.
+// Add creates a WireGuard client, such as a laptop that reaches the mesh through this host. It returns the client's
+// configuration once the client can connect. A failed call leaves nothing behind.
 func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (routerclient.ClientConfig, error) {
 	gateway := r.opts.Gateway()
 	want, err := gateway.parseRequest(req)
@@ -54,11 +55,13 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 		return routerclient.ClientConfig{}, err
 	}
 
-	// All clients share one DNS address, which is released with the last of them. Counting this addition as pending
-	// keeps a concurrent removal from doing that.
+	// All clients share one DNS address, which is released with the last of them. Until this client is stored, it is
+	// counted as pending, so that a concurrent removal does not release that address. Nothing may return between the
+	// two calls of countAddition.
 	r.countAddition(1)
 	out, err := r.reserveAddresses(ctx, gateway, want)
 	if err == nil {
+		// Reserving may have taken long enough for a network to move to another subnet.
 		err = r.checkNetworks(ctx, gateway, want)
 	}
 	if err == nil {
@@ -70,7 +73,7 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 		err = r.storeClient(client)
 	}
 	r.countAddition(-1)
-	// Release the addresses even if the caller has given up.
+	// Release the client's addresses, and the DNS address if no other client needs it, even if the caller has given up.
 	if err != nil {
 		releaseErr := r.releaseAddresses(context.WithoutCancel(ctx), client.Name)
 		return routerclient.ClientConfig{}, errors.Join(err, releaseErr)
@@ -78,10 +81,12 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 
 	r.opts.Log.Info("client added", "name", client.Name, "addrs", out.Addresses, "key", client.PublicKey.String())
 	out.PresharedKey, out.Expires = client.PresharedKey.String(), client.Expires
+	// A client that routes ::/0 into the tunnel needs some IPv6 address, or NetworkManager ignores that route.
 	out.PlaceholderIPv6 = out.DerivePlaceholder()
 	out.Warnings = append(want.warnings, r.opts.ReconcileOrWarn(ctx)...)
 
-	// The reconciliation could not update the firewall, so the client would be connected without its restrictions.
+	// If the reconciliation could not update the firewall, nothing would restrict the client. It is stored by now, so
+	// undoing the call takes a full removal.
 	if refusal := r.opts.Refusal(); refusal.Stale {
 		_, err := r.removeLocked(context.WithoutCancel(ctx), client.Name)
 		return routerclient.ClientConfig{}, errors.Join(refusal.Undone("client "+client.Name+" was not added"), err)

@@ -20,16 +20,19 @@ type PublishedPort struct {
 	Backends []netip.AddrPort
 }
 
-// Examine returns the findings of `weft doctor` about access rules. It reports each of this host's published ports
-// whose connections a backend, the container behind the port, would deny. The other findings are remarks, which are
-// shown but pass: a rule that matches nothing, for example, may only name a stopped container.
+// Examine returns the findings of `weft doctor` about access rules. There are three kinds, in this order:
+//   - Rules that look mistaken, such as a name that matches nothing.
+//   - Containers that are only audited.
+//   - Published ports of this host whose connections a backend, the container behind the port, would deny.
+//
+// The first two are remarks, which are shown but pass. A name may match nothing only because its container is stopped.
 func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []doctor.Result) {
 	for _, n := range ex.opts.Guard.Remarks() {
 		out = append(out, accessRemark(n.Message+"; "+n.Hint))
 	}
 
-	// An audited container admits its whole network and only records its clients. That is meant to last for days, so it
-	// is a plain remark. Setting Result.Note would fail `doctor --strict`.
+	// An audited container admits its whole network and only records its clients. That is meant to last for days, so
+	// the remark does not set Result.Note, which would fail `doctor --strict`.
 	plan := ex.opts.Guard.Plan()
 	var audited []string
 	for _, a := range plan.Audited() {
@@ -44,13 +47,13 @@ func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []
 
 	// Only a backend's own host knows its rules, so each check may be a remote call. Collect the distinct backends that
 	// have rules, up to a limit. Each gets a slot for its answer, so that the concurrent calls do not write to the map.
-	guarded := ex.opts.Guard.Guarded()
+	hasRules := ex.opts.Guard.Guarded()
 	denialReasons := map[backend]*string{}
 	skipped := 0
 	for _, port := range ports {
 		for _, to := range port.Backends {
 			switch target := (backend{to, port.UDP}); {
-			case !guarded[to.Addr()] || denialReasons[target] != nil: // it has no rules, or is collected already
+			case !hasRules[to.Addr()] || denialReasons[target] != nil: // nothing to ask, or collected already
 			case len(denialReasons) == maxExplained:
 				skipped++
 			default:
@@ -59,6 +62,7 @@ func (ex *Explainer) Examine(ctx context.Context, ports []PublishedPort) (out []
 		}
 	}
 
+	// Ask about all backends at once. A slot stays empty unless there is a denial to report.
 	var wg sync.WaitGroup
 	for target, slot := range denialReasons {
 		wg.Go(func() { *slot = ex.publisherDenialReason(ctx, target) })
