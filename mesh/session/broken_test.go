@@ -4,9 +4,15 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/flynn/noise"
+
+	"weft/mesh/secret"
 )
 
 var errBroken = &net.OpError{Op: "io", Err: syscall.EHOSTUNREACH}
@@ -92,5 +98,65 @@ func TestIncompleteMessagesAreRefused(t *testing.T) {
 		if err == nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) != c.truncated {
 			t.Errorf("%s: %q, %v", name, msg, err)
 		}
+	}
+}
+
+// A failed write of any frame of a long message is reported, and so is every later write.
+func TestWriteErrorsAreSticky(t *testing.T) {
+	for writes := range 3 {
+		s, conn := scripted(nil)
+		broken := &breaking{conn, writes}
+		s.conn = broken
+		err := s.WriteMsg(make([]byte, 2*maxFramePlain))
+		if later := s.WriteMsg(nil); !errors.Is(err, errBroken) || !errors.Is(later, errBroken) || broken.left != -1 {
+			t.Errorf("after %d writes: %v, and then %v, with %d further writes", writes, err, later, -1-broken.left)
+		}
+	}
+}
+
+// A nonce must not be used twice, even if they run out within a message.
+func TestNoncesRunOutWithinAMessage(t *testing.T) {
+	s, _ := scripted(nil)
+	s.sendCipher.SetNonce(noise.MaxNonce)
+	for _, err := range []error{s.WriteMsg(make([]byte, maxFramePlain)), s.writeFrameLocked([]byte{1})} {
+		if !errors.Is(err, noise.ErrMaxNonce) {
+			t.Errorf("got %v, want ErrMaxNonce", err)
+		}
+	}
+}
+
+// A handshake that cannot begin, or whose invitation is cut short, says why and closes the connection.
+func TestHandshakeFailsEarly(t *testing.T) {
+	x := newRequestScene(t)
+	x.responder.Invited = func(Invitation) secret.Secret { return secret.Secret{} }
+	conn := newWireScript([]byte("weft\xff\xffcut"))
+	if _, err := x.responder.Accept(t.Context(), conn); err == nil || !strings.Contains(err.Error(), "read invitation") || !conn.closed {
+		t.Errorf("half an invitation: %v, closed %t", err, conn.closed)
+	}
+
+	conn = newWireScript(nil)
+	if _, err := x.dialer.Client(t.Context(), withoutDeadlines{conn}); !errors.Is(err, errBroken) || !conn.closed {
+		t.Errorf("without a deadline: %v, closed %t", err, conn.closed)
+	}
+
+	conn = newWireScript(nil)
+	if _, err := x.dialer.Request(t.Context(), conn, Known{}, nil); err == nil || conn.out.Len() > 0 {
+		t.Errorf("a request for a key of low order: %v after %d bytes", err, conn.out.Len())
+	}
+}
+
+type withoutDeadlines struct{ net.Conn }
+
+func (withoutDeadlines) SetDeadline(time.Time) error { return errBroken }
+
+// Each direction has a deadline of its own, and reports a connection that cannot take it.
+func TestDeadlinesReportAClosedConnection(t *testing.T) {
+	s, _ := scripted(nil)
+	s.conn, _ = net.Pipe()
+	if _, invited := s.Invitation(); invited || s.Pending() || s.Close() != nil {
+		t.Error("a new session has an invitation or a message")
+	}
+	if s.SetDeadline(time.Time{}) == nil || s.SetReadDeadline(time.Time{}) == nil || s.SetWriteDeadline(time.Time{}) == nil {
+		t.Error("a deadline was set on a closed connection")
 	}
 }
