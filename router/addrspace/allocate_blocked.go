@@ -33,7 +33,7 @@ func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blocka
 	var absent, silent []ipam.HostID
 	var affected []netip.Prefix
 	for _, subnet := range prefixes.Sorted(subnets) {
-		owners := slices.DeleteFunc(ring.Ledger.Ring().Donors(ipam.HostID(sp.opts.ID), subnet),
+		owners := slices.DeleteFunc(ring.ownership().Donors(sp.self(), subnet),
 			func(o ipam.HostID) bool { return ring.reachable(o) && !sp.opts.Silent(peer.ID(o)) })
 		if len(owners) > 0 && len(affected) < maxHostsShown {
 			affected = append(affected, subnet)
@@ -54,7 +54,7 @@ func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blocka
 	}
 
 	why := fmt.Sprintf("the remaining addresses in %s belong to %s, which this host cannot reach",
-		prefixList(affected), hostLabels(ring.State, slices.Concat(absent, silent)))
+		prefixList(affected), ring.labels(slices.Concat(absent, silent)))
 	// A host that others can reach cannot be removed, so the remedy is to repair the connection.
 	if len(absent) == 0 {
 		return blockage{why, "`weft status connections` shows the endpoints that were tried"}

@@ -186,7 +186,7 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 			HTTPStatus: http.StatusConflict,
 			HintText:   "`weft containers` shows which container uses each address",
 		}
-	case errors.As(err, &notOwned) && notOwned.Owner == ipam.HostID(sp.opts.ID):
+	case errors.As(err, &notOwned) && notOwned.Owner == sp.self():
 		// This host has taken the address over from a dead host, but may not use it yet.
 		return al, false, api.Conflict(
 			"`weft status ipam` shows what the takeover is waiting for; or let weft choose: net:"+

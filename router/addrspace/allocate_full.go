@@ -90,7 +90,7 @@ func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (tota
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
 	// The donors are the subnet's other owners.
-	for _, owner := range ring.Donors(ipam.HostID(sp.opts.ID), subnet) {
+	for _, owner := range ring.Donors(sp.self(), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
 			return total, false
 		}

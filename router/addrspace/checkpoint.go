@@ -72,11 +72,11 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 	const purpose = "so that the mesh can drop its history"
 	// A checkpoint needs the support of all members, a quorum, and a ring without unfinished takeovers.
 	if old := v.membersWithout(mesh.FeatureCheckpoint); len(old) > 0 {
-		return fmt.Sprintf("upgrade weft on these hosts, or remove them, %s: %s", purpose, hostLabels(v.State, old))
+		return fmt.Sprintf("upgrade weft on these hosts, or remove them, %s: %s", purpose, v.labels(old))
 	}
 	if !v.hasQuorum() {
 		absent := slices.DeleteFunc(v.Ledger.Voters(), v.reachable)
-		return fmt.Sprintf("restart these voters, %s: %s", purpose, hostLabels(v.State, absent))
+		return fmt.Sprintf("restart these voters, %s: %s", purpose, v.labels(absent))
 	}
 
 	for _, t := range v.pendingTakeovers() {
@@ -86,13 +86,13 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 		}
 		reason, tip := explainPending(v, env, t)
 		return fmt.Sprintf("the mesh drops its history once %s has taken over from %s: %s; %s",
-			hostLabel(v.State, t.To), hostLabel(v.State, t.From), reason, tip)
+			v.label(t.To), v.label(t.From), reason, tip)
 	}
 
 	// It also waits for the addresses of dead hosts that their takeovers have missed.
 	if orphaned, newOwner := v.Ledger.OrphanedRanges(); len(orphaned) > 0 {
 		return fmt.Sprintf("the mesh drops its history once %s has reclaimed the ranges orphaned by takeovers",
-			hostLabel(v.State, newOwner))
+			v.label(newOwner))
 	}
 
 	return "wait for the voters to drop the mesh's history; if they do not, check `weft status` on each of them"
@@ -102,7 +102,7 @@ func (v *ringView) checkpointHint(env ipam.Inputs) string {
 // voters know it.
 func (v *ringView) membersWithout(f mesh.Features) (old []ipam.HostID) {
 	for _, h := range v.State.Hosts {
-		o := ipam.HostID(h.ID)
+		o := ledgerID(h)
 		joined := h.Liveness == mesh.Alive || len(v.State.Logs[h.ID]) > 0
 		if joined && !v.removed[o] && !h.WasReset && !v.loggedRecord(h).Has(f) {
 			old = append(old, o)
@@ -146,7 +146,7 @@ func (sp *Manager) adoptCheckpoint(ring *ringView) error {
 	}
 	sp.checkpointInstance.Store(base.Instance)
 	sp.opts.Log.Info("following a checkpoint, which weft 0.10.0 and earlier cannot read",
-		"instance", base.Instance, "voters", hostLabels(ring.State, base.Voters))
+		"instance", base.Instance, "voters", ring.labels(base.Voters))
 	return nil
 }
 

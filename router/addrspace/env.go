@@ -66,7 +66,7 @@ func (sp *Manager) describeHostsLocked(ring *ringView, now time.Time) (env ipam.
 	halfJoined := sp.presence.halfJoinedHosts(ring)
 	probation := map[ipam.HostID]bool{}
 	for _, h := range ring.State.Hosts {
-		id := ipam.HostID(h.ID)
+		id := ledgerID(h)
 		probation[id] = sp.onProbationLocked(h.ID)
 		if !ring.wasReset(h.ID) && !slices.Contains(halfJoined, h.ID) {
 			env.Hosts = append(env.Hosts, id)
@@ -108,7 +108,7 @@ func (sp *Manager) deadSetLocked(ring *ringView, now time.Time) map[ipam.HostID]
 	// For a host with a record, its liveness counts too.
 	for _, h := range ring.State.Hosts {
 		longDown := !h.Self && !isUp(h) && longUnseen(h.ID)
-		dead[ipam.HostID(h.ID)] = ring.wasReset(h.ID) || h.Liveness == mesh.Evicted || longDown
+		dead[ledgerID(h)] = ring.wasReset(h.ID) || h.Liveness == mesh.Evicted || longDown
 	}
 	return dead
 }

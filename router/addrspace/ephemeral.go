@@ -26,19 +26,19 @@ const (
 func (sp *Manager) expiredHostsLocked(ring *ringView) (expired []mesh.Host) {
 	// Only voters that are not ephemeral do this. Each reachable one waits longer than the one before it; see
 	// expiryStagger.
-	rank := slices.Index(ring.reachableVoters(), ipam.HostID(sp.opts.ID))
+	rank := slices.Index(ring.reachableVoters(), sp.self())
 	if rank < 0 || sp.opts.Ephemeral {
 		return nil
 	}
 
 	for _, h := range ring.State.Hosts {
 		timeout := h.Record.Ephemeral()
-		if timeout == 0 || ring.removed[ipam.HostID(h.ID)] ||
+		if timeout == 0 || ring.removed[ledgerID(h)] ||
 			sp.presence.downFor(h) < max(timeout, deadAfter)+time.Duration(rank)*expiryStagger {
 			continue
 		}
 		// A host that was reset usually leaves nothing to take over.
-		if !ring.wasReset(h.ID) || ring.Ledger.Owns(ipam.HostID(h.ID)) {
+		if !ring.wasReset(h.ID) || ring.Ledger.Owns(ledgerID(h)) {
 			expired = append(expired, h)
 		}
 	}
@@ -57,7 +57,7 @@ func (sp *Manager) autoRemovalsLocked(ring *ringView) (expired []ipam.HostID) {
 	}
 
 	for _, h := range sp.expiredHostsLocked(ring) {
-		expired = append(expired, ipam.HostID(h.ID))
+		expired = append(expired, ledgerID(h))
 	}
 	if len(expired) == 0 {
 		return nil
@@ -79,7 +79,7 @@ func (sp *Manager) makeRoomForExpired(ring *ringView) {
 	}
 
 	budget := ring.ownBudget()
-	if slices.ContainsFunc(expired, func(h mesh.Host) bool { return !budget.fitsTakeover(ipam.HostID(h.ID)) }) {
+	if slices.ContainsFunc(expired, func(h mesh.Host) bool { return !budget.fitsTakeover(ledgerID(h)) }) {
 		sp.madeRoomAt = time.Now()
 		sp.mesh.Compact()
 	}
@@ -120,7 +120,7 @@ func (sp *Manager) Removed(hosts []mesh.Host) map[peer.ID]RemovedHost {
 		switch {
 		case h.Self || !sp.IsRemoved(h.ID):
 		case h.Liveness == mesh.Alive || time.Since(sp.removedContactAt[h.ID]) < rejoinWindow:
-			out[h.ID] = RemovedHost{true, sp.cachedRing.Load().Ledger.Regranted(ipam.HostID(h.ID))}
+			out[h.ID] = RemovedHost{true, sp.cachedRing.Load().Ledger.Regranted(ledgerID(h))}
 		default:
 			out[h.ID] = RemovedHost{}
 		}

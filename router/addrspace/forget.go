@@ -55,7 +55,7 @@ func (v *ringView) awaitedHosts() map[peer.ID]bool {
 		if usesCheckpoints && len(v.State.Logs[h.ID]) == 0 {
 			continue
 		}
-		if o := ipam.HostID(h.ID); v.removed[o] && h.Record.Ephemeral() == 0 && !h.WasReset {
+		if o := ledgerID(h); v.removed[o] && h.Record.Ephemeral() == 0 && !h.WasReset {
 			t, _ := v.Ledger.LastTakeover(o)
 			takeovers = append(takeovers, t)
 		}
@@ -89,7 +89,7 @@ func (v *ringView) formerHosts() (former []ipam.HostID) {
 	// A member of an older release would send the deleted oplogs back forever, or wait for a host whose departure it
 	// has missed.
 	hasOldMember := !v.Ledger.HasCheckpoint() && slices.ContainsFunc(v.State.Hosts, func(h mesh.Host) bool {
-		return !v.removed[ipam.HostID(h.ID)] && !h.WasReset && !h.Record.Has(mesh.FeatureForget)
+		return !v.removed[ledgerID(h)] && !h.WasReset && !h.Record.Has(mesh.FeatureForget)
 	})
 
 	lapsed := v.lapsedHosts()
@@ -100,9 +100,9 @@ func (v *ringView) formerHosts() (former []ipam.HostID) {
 		// A host of an older release must be kept unless it is evicted. On its return, it would connect containers to
 		// whichever networks have reused its subnets.
 		holdsSubnets := !h.Record.Has(mesh.FeatureNameCheck) && h.Liveness != mesh.Evicted
-		writtenOff := (v.removed[ipam.HostID(h.ID)] || lapsed[h.ID]) && !v.awaited[h.ID] && !h.Self && !holdsSubnets
+		writtenOff := (v.removed[ledgerID(h)] || lapsed[h.ID]) && !v.awaited[h.ID] && !h.Self && !holdsSubnets
 		if onlyTombstone || (!hasOldMember && (h.WasReset || writtenOff)) {
-			former = append(former, ipam.HostID(h.ID))
+			former = append(former, ledgerID(h))
 		}
 	}
 	return former

@@ -124,7 +124,7 @@ func (f *freshness) isSoleMember() bool {
 	// Any other host may simply not have received the members' records yet. So require two signs that it has. First, it
 	// has a record of each other owner of addresses (Donors), which is then a former member. Second, it has addresses
 	// of its own, which a host that is still joining has not.
-	ownership := ring.Ledger.Ring()
+	ownership := ring.ownership()
 	for _, owner := range ownership.Donors(ipam.HostID(f.opts.ID), ownership.Whole()) {
 		if _, known := ring.State.Host(peer.ID(owner)); !known {
 			return false

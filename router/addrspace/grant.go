@@ -72,13 +72,13 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 		return nil, err
 	}
 	// The requester takes this host for the owner, so one of the two has yet to learn of a grant. It will ask again.
-	if subnet.IsSingleIP() && ring.Ledger.Ring().Owner(subnet.Addr()) != ipam.HostID(sp.opts.ID) {
+	if subnet.IsSingleIP() && ring.ownership().Owner(subnet.Addr()) != sp.self() {
 		return nil, errMoving
 	}
 
 	// A new mesh may still be waiting for hosts before it divides (seeds) its range. The request shows that a peer
 	// needs addresses, so the voters may go ahead with fewer hosts.
-	if !ring.Ledger.Ring().Seeded() {
+	if !ring.ownership().Seeded() {
 		sp.demand.peerAskedAt = time.Now()
 		sp.opts.RequestReconcile()
 		return nil, nil
@@ -163,7 +163,7 @@ func (sp *Manager) syncAllocatorLocked() (*ringView, error) {
 	ring, err := sp.currentRing()
 	if err == nil && sp.alloc != nil {
 		sp.alloc.Expire(time.Now())
-		sp.alloc.SetSpace(ring.Ledger.Ring(), ring.Ledger.Usable())
+		sp.alloc.SetSpace(ring.ownership(), ring.Ledger.Usable())
 		sp.alloc.SetInUse(sp.opts.InUse())
 		if sp.opts.Pools != nil {
 			sp.alloc.SetPools(sp.opts.Pools())
@@ -178,7 +178,7 @@ func (sp *Manager) currentOwnership() (*ipam.Ring, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ring.Ledger.Ring(), nil
+	return ring.ownership(), nil
 }
 
 // orderDonors returns the hosts that this one should ask, in turn, for more addresses in a subnet. Such a donor is any
@@ -190,7 +190,7 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 		return nil, err
 	}
 
-	ownership := ring.Ledger.Ring()
+	ownership := ring.ownership()
 	if !ownership.Seeded() {
 		return peerIDs(ring.Ledger.Voters()), nil
 	}
@@ -198,7 +198,7 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 	// A random order, weighted by each donor's share, spreads the requests of many hosts. Donors that can easily spare
 	// a full grant move to the front. The size of that grant depends on this host's share, not counting the smaller
 	// subnets that are in use.
-	self := ipam.HostID(sp.opts.ID)
+	self := sp.self()
 	shuffled := ownership.ShuffledDonors(self, req.subnet, rand.Float64)
 	donors := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
 
@@ -292,7 +292,7 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 	// Compare the ranges, because a reply alone proves no gain: its grants may have arrived through the donor's oplog
 	// before it, or long ago.
 	after, err := sp.currentOwnership()
-	self := ipam.HostID(sp.opts.ID)
+	self := sp.self()
 	return err == nil && !slices.Equal(before.Owned(self), after.Owned(self)), err
 }
 

@@ -61,7 +61,7 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 	}
 
 	// The voters should give up on the missing hosts only once a caller here has waited for seedDelay.
-	seeded := ring.Ledger.Ring().Seeded()
+	seeded := ring.ownership().Seeded()
 	tooEarly := !seeded && !demand.isOverdue(time.Now())
 	if tooEarly || sp.checkMayAccept() != nil {
 		return

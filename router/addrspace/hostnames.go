@@ -107,7 +107,7 @@ func (v *ringView) withoutReplaced(st *mesh.State) *mesh.State {
 	}
 
 	isReplaced := func(h mesh.Host) bool {
-		return rank(h) < best[h.Record.Nickname] && !v.Ledger.Owns(ipam.HostID(h.ID))
+		return rank(h) < best[h.Record.Nickname] && !v.Ledger.Owns(ledgerID(h))
 	}
 	return &mesh.State{Hosts: slices.DeleteFunc(slices.Clone(st.Hosts), isReplaced)}
 }
@@ -123,7 +123,7 @@ func (v *ringView) nicknameRanking() func(mesh.Host) int {
 	}
 
 	return func(h mesh.Host) int {
-		o := ipam.HostID(h.ID)
+		o := ledgerID(h)
 		takenOver := h.Liveness != mesh.Alive && !v.Ledger.CanTakeOver(o)
 		switch {
 		case !v.wasReset(h.ID) && !takenOver:
@@ -144,14 +144,17 @@ func hostLabel(st *mesh.State, o ipam.HostID) string {
 // maxHostsShown is how many hosts one message names.
 const maxHostsShown = 8
 
-// hostLabels is hostLabel for several hosts.
-func hostLabels(st *mesh.State, hosts []ipam.HostID) string {
+// labels is label for several hosts.
+func (v *ringView) labels(hosts []ipam.HostID) string {
 	var names []string
 	for _, host := range hosts {
-		names = append(names, hostLabel(st, host))
+		names = append(names, v.label(host))
 	}
 	return abridge.List(names, maxHostsShown, ", and ")
 }
+
+// ledgerID returns the ID by which the ledger knows a host.
+func ledgerID(h mesh.Host) ipam.HostID { return ipam.HostID(h.ID) }
 
 // peerIDs converts the ledger's host IDs to the mesh's.
 func peerIDs(hosts []ipam.HostID) (ids []peer.ID) {

@@ -78,11 +78,11 @@ func (in Init) resolveSeeds(st *mesh.State) (known []ipam.HostID, missing []stri
 		var found []ipam.HostID
 		for _, h := range st.Hosts {
 			if h.ID.String() == name {
-				found = []ipam.HostID{ipam.HostID(h.ID)}
+				found = []ipam.HostID{ledgerID(h)}
 				break
 			}
 			if h.Record.Nickname == nicknames.Shorten(name) {
-				found = append(found, ipam.HostID(h.ID))
+				found = append(found, ledgerID(h))
 			}
 		}
 
@@ -147,7 +147,7 @@ func (sp *Manager) FullState() (drafts []oplog.Draft) {
 
 	// This host may have lost its oplog. If the others' show that it has initialized the ring, it must not do so again.
 	if ring, err := sp.currentRing(); err == nil {
-		if seedCount, _ := ring.Ledger.SeedConfig(); ring.Ledger.Ring().Seeded() || seedCount > 0 {
+		if seedCount, _ := ring.Ledger.SeedConfig(); ring.ownership().Seeded() || seedCount > 0 {
 			return drafts
 		}
 	}

@@ -39,9 +39,7 @@ func (sp *Manager) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 	// A router that was just started gets time to have its state confirmed. The check below reports a failure.
 	if !force {
 		limit := max(meshTimeout(sp.mesh, confirmTimeout), sp.mesh.InboundTimeout(confirmTimeout))
-		wait, cancel := context.WithTimeout(ctx, limit)
-		_ = sp.opts.Reconciled.Until(wait, func() bool { return !sp.MayBeStale() })
-		cancel()
+		_ = sp.awaitCondition(ctx, limit, func() bool { return !sp.MayBeStale() })
 	}
 
 	// Pause this host's requests for space, and wait for any in flight, so that no grant arrives after the handover.
@@ -95,23 +93,23 @@ func (sp *Manager) checkTakeoversLocked() error {
 	}
 
 	for _, t := range ring.pendingTakeovers() {
-		if t.To == ipam.HostID(ring.State.Self) {
+		if t.To == ring.self() {
 			reason, tip := explainPending(ring, sp.envLocked(ring), t)
 			return api.Conflict(fmt.Sprintf("%s; or reset anyway, and then run `weft rmpeer %v` on another "+
 				"host: weft reset --force", tip, ring.hostArgument(ring.State.Self)),
-				"this host cannot take over from %s yet: %s", hostLabel(ring.State, t.From), reason)
+				"this host cannot take over from %s yet: %s", ring.label(t.From), reason)
 		}
 	}
 
 	// A range is orphaned if all takeovers have missed it, as when one dead host had granted it to another. Only the
 	// host that has completed the last takeover may reclaim it.
 	orphaned, newOwner := ring.Ledger.OrphanedRanges()
-	if len(orphaned) > 0 && newOwner == ipam.HostID(ring.State.Self) {
+	if len(orphaned) > 0 && newOwner == ring.self() {
 		env := sp.envLocked(ring)
 		absent := slices.DeleteFunc(env.Hosts, func(o ipam.HostID) bool { return env.Alive(o) || ring.removed[o] })
 		return api.Conflict(fmt.Sprintf("make %s reachable, or remove them (weft rmpeer) if they are dead; "+
 			"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force",
-			cmp.Or(hostLabels(ring.State, absent), "those hosts"), ring.hostArgument(ring.State.Self)),
+			cmp.Or(ring.labels(absent), "those hosts"), ring.hostArgument(ring.State.Self)),
 			"this host cannot reclaim the ranges orphaned by takeovers (%s) until all hosts "+
 				"have confirmed those takeovers", prefixList(orphaned))
 	}
@@ -122,7 +120,7 @@ func (sp *Manager) checkTakeoversLocked() error {
 // them.
 func (v *ringView) otherMembers() []mesh.Host {
 	return slices.DeleteFunc(v.otherHosts(), func(h mesh.Host) bool {
-		return h.Liveness != mesh.Alive && v.removed[ipam.HostID(h.ID)]
+		return h.Liveness != mesh.Alive && v.removed[ledgerID(h)]
 	})
 }
 
@@ -155,13 +153,11 @@ func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
 			continue
 		}
 
-		callCtx, cancel := r.mesh.WithTimeout(ctx, 3*time.Second, h.ID)
-		_, err := r.mesh.Call(callCtx, h.ID, methodReady, nil)
-		cancel()
+		err := r.callPeer(ctx, 3*time.Second, h.ID, methodReady, nil)
 		if err == nil {
 			return h.ID, nil
 		}
-		refusals = append(refusals, fmt.Sprintf("%s: %v", hostLabel(ring.State, ipam.HostID(h.ID)), err))
+		refusals = append(refusals, fmt.Sprintf("%s: %v", ring.label(ledgerID(h)), err))
 	}
 
 	if len(refusals) == 0 {
@@ -201,10 +197,7 @@ func (r *Reset) handOverBatches(ctx context.Context, to peer.ID) error {
 			return err
 		}
 
-		callCtx, cancel := r.mesh.WithTimeout(ctx, 5*time.Second, to)
-		_, callErr := r.mesh.Call(callCtx, to, methodHand, current.signedGrants.Encode())
-		cancel()
-
+		callErr := r.callPeer(ctx, 5*time.Second, to, methodHand, current.signedGrants.Encode())
 		switch {
 		case current.blocksLeft > 0:
 			// More batches follow. The next needs the acceptance of this one, whatever the reply was. awaitBatch fails
@@ -278,11 +271,9 @@ func (r *Reset) stopVoting(ctx context.Context, to peer.ID) {
 	r.leaving, r.recipient = true, to
 	r.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, 3*time.Second))
-	defer cancel()
-	_ = r.opts.Reconciled.Until(ctx, func() bool {
+	_ = r.awaitCondition(ctx, meshTimeout(r.mesh, 3*time.Second), func() bool {
 		ring, err := r.currentRing()
-		if err != nil || r.MayBeStale() || !slices.Contains(ring.Ledger.Voters(), ipam.HostID(r.opts.ID)) {
+		if err != nil || r.MayBeStale() || !slices.Contains(ring.Ledger.Voters(), r.self()) {
 			return true
 		}
 
@@ -309,7 +300,7 @@ func (r *Reset) BreaksQuorum() bool {
 	hasMembers := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted })
 	// With one or two voters, every majority includes this host.
 	voters := ring.Ledger.Voters()
-	return hasMembers && len(voters) <= 2 && slices.Contains(voters, ipam.HostID(r.opts.ID))
+	return hasMembers && len(voters) <= 2 && slices.Contains(voters, r.self())
 }
 
 // AbsentVoters returns, after Finish, the voters that are unreachable or leaving, if the other voters have no quorum.
@@ -337,7 +328,7 @@ func (v *ringView) otherHosts() []mesh.Host {
 	})
 
 	share := map[peer.ID]float64{}
-	for _, s := range v.Ledger.Ring().Shares() {
+	for _, s := range v.ownership().Shares() {
 		share[peer.ID(s.Owner)] = s.Fraction
 	}
 

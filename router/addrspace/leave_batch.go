@@ -56,11 +56,8 @@ func (v *ringView) dueGrants() []ipam.Grant {
 // to. Each block takes room in the oplogs, which an earlier reset may have filled, and which only a compaction frees.
 // If there is no room within batchTimeout, the error tells the operator how to reclaim the blocks.
 func (r *Reset) awaitFirstBatch(ctx context.Context, to peer.ID) error {
-	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, batchTimeout))
-	defer cancel()
-
 	blocksLeft := 0
-	err := r.opts.Reconciled.Until(ctx, func() bool {
+	err := r.awaitCondition(ctx, meshTimeout(r.mesh, batchTimeout), func() bool {
 		ring, err := r.currentRing()
 		if err != nil {
 			return true // stop waiting; grantBatch comes next, and reports this error
@@ -104,10 +101,7 @@ func (r *Reset) recordStall(left int) error {
 // hosts have room for it. A recipient is thus never sent more than it can accept, which releases up to 0.9.0 do not
 // survive.
 func (r *Reset) awaitBatch(ctx context.Context, sent batch) error {
-	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, batchTimeout))
-	defer cancel()
-
-	return r.opts.Reconciled.Until(ctx, func() bool {
+	return r.awaitCondition(ctx, meshTimeout(r.mesh, batchTimeout), func() bool {
 		ring, err := r.currentRing()
 		if err != nil || !ring.allAccepted(sent.grants) {
 			return false
@@ -134,6 +128,6 @@ func (v *ringView) allAccepted(grants []ipam.Grant) bool {
 // recipient, that concerns the voters, which write each base. The oplog of an absent host cannot shrink.
 func (v *ringView) hasRoomForBatch() bool {
 	return !slices.ContainsFunc(v.State.Hosts, func(h mesh.Host) bool {
-		return v.reachable(ipam.HostID(h.ID)) && ringEntriesIn(v.State.Logs[h.ID]) > maxLogForBatch
+		return v.reachable(ledgerID(h)) && ringEntriesIn(v.State.Logs[h.ID]) > maxLogForBatch
 	})
 }

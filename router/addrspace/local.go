@@ -20,7 +20,7 @@ func (sp *Manager) Restore(current []ipam.Allocation) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
-	alloc := ipam.NewAllocator(ipam.HostID(sp.opts.ID), genesis.Range, sp.DefaultSubnet())
+	alloc := ipam.NewAllocator(sp.self(), genesis.Range, sp.DefaultSubnet())
 	for _, err := range alloc.Restore(current) {
 		sp.opts.Log.Error("cannot restore an address", "err", err)
 	}

@@ -209,7 +209,7 @@ func (v *ringView) departedFactCopies(env ipam.Inputs) []oplog.Draft {
 	}
 
 	// If no voter is reachable, every host keeps copies.
-	if len(archivers) > 0 && !slices.Contains(archivers, ipam.HostID(v.State.Self)) {
+	if len(archivers) > 0 && !slices.Contains(archivers, v.self()) {
 		return nil
 	}
 

@@ -57,7 +57,7 @@ func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
 		return rep
 	}
 
-	st, ownership := ring.State, ring.Ledger.Ring()
+	st, ownership := ring.State, ring.ownership()
 	rep.Range = ownership.Whole().String()
 	rep.Checkpoint = sp.checkpointInstance.Load()
 	for _, o := range ring.Ledger.Voters() { // the API calls them electors
@@ -101,7 +101,7 @@ func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
 	}
 
 	for _, c := range ring.Ledger.Conflicts() {
-		rep.Conflicts = append(rep.Conflicts, conflictText(c, func(o ipam.HostID) string { return hostLabel(st, o) }))
+		rep.Conflicts = append(rep.Conflicts, conflictText(c, ring.label))
 	}
 	rep.Takeovers = ring.unusualTakeovers()
 	rep.Limits = ring.meshLimits()
@@ -121,7 +121,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 	st := ring.State
 	// The ring is seeded once the range has its first owners. With --ipalloc-init, those are seedCount hosts, which the
 	// bootstrap host has either named, or left to the voters.
-	seeded := ring.Ledger.Ring().Seeded()
+	seeded := ring.ownership().Seeded()
 	seedCount, seedsNamed := ring.Ledger.SeedConfig()
 
 	// The first case that applies is the most basic obstacle: local ones, then an unseeded ring, then a lack of space.
@@ -150,7 +150,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		// Seeding needs a majority of seedCount as candidates: hosts that are reachable and offer to vote.
 		candidates := 0
 		for _, h := range st.Hosts {
-			if o := ipam.HostID(h.ID); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
+			if o := ledgerID(h); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
 				candidates++
 			}
 		}
@@ -161,7 +161,7 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 			// Candidates become voters only by a decision of the present voters, at first just the bootstrap host. Too
 			// few of those are reachable.
 			away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable)
-			state.Message += fmt.Sprintf(" - %s started it and is unreachable", hostLabels(st, away))
+			state.Message += fmt.Sprintf(" - %s started it and is unreachable", ring.labels(away))
 			state.Hint = "'rmpeer --force' if it is dead"
 		} else if candidates > seedCount/2 && candidates < seedCount && !in.waiting && !in.priming {
 			// There are enough candidates, but the mesh waits for the rest as long as no address is needed.

@@ -9,7 +9,6 @@ import (
 	"weft/internal/advice"
 	"weft/ipam"
 	"weft/mesh"
-	"weft/peer"
 	"weft/router/statefile"
 )
 
@@ -44,8 +43,7 @@ func (l *noticeList) add(code report.NoticeCode, message, hint string) {
 }
 
 // setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
-func (sp *Manager) setupNotices(ring *ringView) []report.Notice {
-	var out noticeList
+func (sp *Manager) setupNotices(ring *ringView) (out noticeList) {
 	st := ring.State
 	if mismatch := sp.opts.Init.mismatchNotice(ring.Ledger); mismatch != "" && st.Genesis.Creator != st.Self {
 		out.add(report.NoticeIPAMInitIgnored, mismatch, "")
@@ -74,8 +72,7 @@ func (sp *Manager) setupNotices(ring *ringView) []report.Notice {
 }
 
 // blockageNoticesLocked reports why this host allocates nothing, or cannot change the ring. mu is held.
-func (sp *Manager) blockageNoticesLocked() []report.Notice {
-	var out noticeList
+func (sp *Manager) blockageNoticesLocked() (out noticeList) {
 	if sp.adoptionErr != nil {
 		out = append(out,
 			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
@@ -97,7 +94,7 @@ func (sp *Manager) blockageNoticesLocked() []report.Notice {
 
 // lostAddrNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
 // display name.
-func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out []report.Notice) {
+func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out noticeList) {
 	for _, lost := range sp.UnusableAddrs().Lost {
 		// The remedy depends on the kind of workload, so Options.Recovery words the hint. It is empty if none is
 		// needed.
@@ -112,33 +109,28 @@ func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) 
 		// If the new owner is evicted, `weft rmpeer` gets the address back, and the workload can keep it. Without a
 		// quorum, removeNamed suggests that command with --force. In a partition, both sides could then take the same
 		// addresses, which is why the hint requires all hosts to be reachable.
-		owner := ring.Ledger.Ring().Owner(lost.Addr.Addr())
-		if h, _ := ring.State.Host(peer.ID(owner)); h.Liveness == mesh.Evicted {
+		owner := ring.ownership().Owner(lost.Addr.Addr())
+		if ring.hostByID(owner).Liveness == mesh.Evicted {
 			hint = "that host is evicted, so take the address back on this host, " +
 				"but only once all remaining hosts are reachable: " + ring.removeNamed(owner)
 		}
-		out = append(out, report.Notice{
-			Code:    report.NoticeAddressLost,
-			Message: ring.lostAddrText(shown(lost.Container), lost.Addr.Addr()),
-			Hint:    hint,
-		})
+		out.add(report.NoticeAddressLost, ring.lostAddrText(shown(lost.Container), lost.Addr.Addr()), hint)
 	}
 	return out
 }
 
 // orphanNotices reports the ranges that no host can use until the operator removes a host.
-func (v *ringView) orphanNotices(env ipam.Inputs) []report.Notice {
-	var out noticeList
+func (v *ringView) orphanNotices(env ipam.Inputs) (out noticeList) {
 	// A host that was reset without a handover still owns its ranges.
 	for _, h := range v.State.Hosts {
 		if !v.wasReset(h.ID) {
 			continue
 		}
-		if ps := v.Ledger.Ring().Owned(ipam.HostID(h.ID)); len(ps) > 0 {
+		if ps := v.ownership().Owned(ledgerID(h)); len(ps) > 0 {
 			out.add(report.NoticeOrphanedRange,
 				fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
-					hostLabel(v.State, ipam.HostID(h.ID)), prefixList(ps)),
-				v.removeNamed(ipam.HostID(h.ID)))
+					v.label(ledgerID(h)), prefixList(ps)),
+				v.removeNamed(ledgerID(h)))
 		}
 	}
 
@@ -146,7 +138,7 @@ func (v *ringView) orphanNotices(env ipam.Inputs) []report.Notice {
 	if ps, newOwner := v.Ledger.OrphanedRanges(); len(ps) > 0 && !env.Alive(newOwner) {
 		out.add(report.NoticeOrphanedRange,
 			fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
-				hostLabel(v.State, newOwner), prefixList(ps)),
+				v.label(newOwner), prefixList(ps)),
 			"if it does not come back: "+v.removeNamed(newOwner))
 	}
 	return out
@@ -157,8 +149,8 @@ func (v *ringView) orphanNotices(env ipam.Inputs) []report.Notice {
 // reverted.
 func (v *ringView) lostAddrText(name string, a netip.Addr) string {
 	whose := "no host"
-	if o := v.Ledger.Ring().Owner(a); !o.IsZero() {
-		whose = hostLabel(v.State, o)
+	if o := v.ownership().Owner(a); !o.IsZero() {
+		whose = v.label(o)
 		if t, ok := v.Ledger.Lost(); ok && o == t.To {
 			whose += ", which took over while this host was away"
 		}

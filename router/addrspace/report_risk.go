@@ -24,7 +24,7 @@ const (
 
 // reachable reports whether a host is this one or is alive.
 func (v *ringView) reachable(o ipam.HostID) bool {
-	h, _ := v.State.Host(peer.ID(o))
+	h := v.hostByID(o)
 	return h.Self || h.Liveness == mesh.Alive
 }
 
@@ -39,10 +39,7 @@ func (v *ringView) reachableVoters() []ipam.HostID {
 // removeCommand returns the command that removes absent hosts. It names them, because --dead also takes a host that
 // fails before the user runs it. It uses --dead only for many hosts, if that skips none and needs no force.
 func (v *ringView) removeCommand(absent []ipam.HostID) string {
-	skipped := slices.ContainsFunc(absent, func(o ipam.HostID) bool {
-		h, _ := v.State.Host(peer.ID(o))
-		return !v.hasFailed(h)
-	})
+	skipped := slices.ContainsFunc(absent, func(o ipam.HostID) bool { return !v.hasFailed(v.hostByID(o)) })
 	if len(absent) <= maxHostsShown || skipped || !v.hasQuorum() {
 		return v.removeNamed(absent...)
 	}
@@ -63,7 +60,7 @@ func (v *ringView) removeNamed(absent ...ipam.HostID) string {
 
 // riskNotices warns when absent hosts endanger the quorum or the supply of addresses.
 func (sp *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice {
-	if !ring.Ledger.Ring().Seeded() {
+	if !ring.ownership().Seeded() {
 		return nil
 	}
 
@@ -80,11 +77,9 @@ func (sp *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice 
 	sp.mu.Unlock()
 
 	if dead >= manyDead {
-		out = append(out, report.Notice{
-			Code:    report.NoticeDeadHosts,
-			Message: fmt.Sprintf("%d hosts have been failed for over an hour, and every takeover waits for them", dead),
-			Hint:    "if all of them are gone for good: weft rmpeer --dead; launch disposable hosts with --ephemeral",
-		})
+		out.add(report.NoticeDeadHosts,
+			fmt.Sprintf("%d hosts have been failed for over an hour, and every takeover waits for them", dead),
+			"if all of them are gone for good: weft rmpeer --dead; launch disposable hosts with --ephemeral")
 	}
 	return out
 }
@@ -103,12 +98,10 @@ func (v *ringView) quorumNotice(env ipam.Inputs) []report.Notice {
 	if remaining < quorum {
 		state = "is lost, so dead hosts cannot be removed"
 	}
-	return []report.Notice{{
-		Code: report.NoticeQuorumAtRisk,
-		Message: fmt.Sprintf("the IPAM quorum %s: it needs %d of %d voters and has %d (unreachable: %s)",
-			state, quorum, len(voters), remaining, hostLabels(v.State, absent)),
-		Hint: "restart those hosts; if they are gone for good: " + v.removeNamed(absent...),
-	}}
+	message := fmt.Sprintf("the IPAM quorum %s: it needs %d of %d voters and has %d (unreachable: %s)",
+		state, quorum, len(voters), remaining, v.labels(absent))
+	hint := "restart those hosts; if they are gone for good: " + v.removeNamed(absent...)
+	return report.NewNotices(report.NoticeQuorumAtRisk, hint, message)
 }
 
 // spaceNotice warns, for `weft status`, about the first subnet in which this host may soon be unable to allocate. usage
@@ -118,8 +111,8 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, allocationOf
 		return nil
 	}
 
-	ring := v.Ledger.Ring()
-	self := ipam.HostID(v.State.Self)
+	ring := v.ownership()
+	self := v.self()
 	for _, use := range usage {
 		notice := report.Notice{Code: report.NoticeSpaceAtRisk}
 		deadOwners := slices.DeleteFunc(ring.Donors(self, use.Subnet), func(o ipam.HostID) bool { return !env.Dead(o) })
@@ -152,15 +145,12 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, allocationOf
 // pendingNotices tells the operator about takeovers of dead hosts that are decided, but cannot be completed yet. It
 // looks only at the first maxPendingNotices, because most takeovers wait for the same hosts. Of those, it leaves out
 // the ones that will complete without the operator.
-func (v *ringView) pendingNotices(env ipam.Inputs) (out []report.Notice) {
+func (v *ringView) pendingNotices(env ipam.Inputs) (out noticeList) {
 	pending := v.pendingTakeovers()
 
 	// Dead ephemeral hosts are removed automatically, but that pauses when an oplog nears maxLogToAccept entries.
 	autoRemovalWorks := v.removalsThatFit(maxLogToAccept) > 0
-	isPermanent := func(o ipam.HostID) bool {
-		h, _ := v.State.Host(peer.ID(o))
-		return h.Record.Ephemeral() == 0
-	}
+	isPermanent := func(o ipam.HostID) bool { return v.hostByID(o).Record.Ephemeral() == 0 }
 
 	for _, t := range pending[:min(len(pending), maxPendingNotices)] {
 		// An ephemeral host's takeover needs no operator if its new owner is reachable, and it waits for no permanent
@@ -171,16 +161,8 @@ func (v *ringView) pendingNotices(env ipam.Inputs) (out []report.Notice) {
 		}
 
 		reason, tip := explainPending(v, env, t)
-		out = append(out, report.Notice{
-			Code: report.NoticeTakeoverPending,
-			Message: fmt.Sprintf(
-				"%s cannot take over from %s yet: %s",
-				hostLabel(v.State, t.To),
-				hostLabel(v.State, t.From),
-				reason,
-			),
-			Hint: tip,
-		})
+		out.add(report.NoticeTakeoverPending,
+			fmt.Sprintf("%s cannot take over from %s yet: %s", v.label(t.To), v.label(t.From), reason), tip)
 	}
 	return out
 }

@@ -27,10 +27,10 @@ var errNotKeeper = errors.New("the caller is not one of the hosts that keep rese
 // isKeeper reports whether a host keeps reserves; see ipam.Ring.Keepers.
 func (v *ringView) isKeeper(id peer.ID) bool {
 	willing := func(o ipam.HostID) bool {
-		h, _ := v.State.Host(peer.ID(o))
+		h := v.hostByID(o)
 		return h.Record.Has(mesh.FeatureReserves) && h.Liveness != mesh.Evicted && !v.wasReset(h.ID) && !v.removed[o]
 	}
-	return willing(ipam.HostID(id)) && slices.Contains(v.Ledger.Ring().Keepers(willing, v.reachable), ipam.HostID(id))
+	return willing(ipam.HostID(id)) && slices.Contains(v.ownership().Keepers(willing, v.reachable), ipam.HostID(id))
 }
 
 // grantReserve grants a keeper a reserve in a subnet. Hosts that join together may all consider themselves keepers at
@@ -98,9 +98,7 @@ func (sp *Manager) Responds(id peer.ID) bool {
 		return false
 	}
 
-	ctx, cancel := sp.mesh.WithTimeout(context.Background(), requestTimeout, id)
-	defer cancel()
-	_, err := sp.mesh.Call(ctx, id, methodPing, nil)
+	err := sp.callPeer(context.Background(), requestTimeout, id, methodPing, nil)
 	// An older release refuses the call, which is an answer too.
 	_, refused := errors.AsType[*mesh.CallError](err)
 	return err == nil || refused

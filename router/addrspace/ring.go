@@ -36,6 +36,21 @@ type ringView struct {
 	formerVoters int // see countFormerVoters; 0 unless the mesh is lasting
 }
 
+// ownership returns who owns which part of the range.
+func (v *ringView) ownership() *ipam.Ring { return v.Ledger.Ring() }
+
+// self returns the ID of this host.
+func (v *ringView) self() ipam.HostID { return ipam.HostID(v.State.Self) }
+
+// hostByID returns what the mesh knows of a host, or the zero value if it has no record of it.
+func (v *ringView) hostByID(o ipam.HostID) mesh.Host {
+	h, _ := v.State.Host(peer.ID(o))
+	return h
+}
+
+// label returns a host's display name.
+func (v *ringView) label(o ipam.HostID) string { return hostLabel(v.State, o) }
+
 // wasReset reports whether a host's oplog here has its departure, so that all its facts are known too. In contrast,
 // mesh.Host.WasReset is also true if only the tombstone has arrived, without the oplog.
 func (v *ringView) wasReset(id peer.ID) bool { return v.Folded.Gone[id] }
@@ -72,10 +87,7 @@ func (sp *Manager) currentRing() (*ringView, error) {
 func (sp *Manager) awaitRing(
 	ctx context.Context, timeout time.Duration, ring *ringView, done func(*ringView) bool,
 ) (*ringView, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	err := sp.opts.Reconciled.Until(ctx, func() bool {
+	err := sp.awaitCondition(ctx, timeout, func() bool {
 		if latest, err := sp.currentRing(); err == nil {
 			ring = latest
 		}
@@ -91,7 +103,7 @@ func (sp *Manager) computeRing(state *mesh.State) *ringView {
 	// A mesh that release 0.11.0 or later has created may use checkpoints, snapshots that discard old history.
 	allowsCheckpoints := state.Genesis.AllowsCheckpoints()
 	ring.Ledger = ipam.NewLedger(ipam.LedgerConfig{
-		Self:             ipam.HostID(sp.opts.ID),
+		Self:             sp.self(),
 		Creator:          ipam.HostID(state.Genesis.Creator),
 		Range:            state.Genesis.Range,
 		AllowCheckpoints: allowsCheckpoints,

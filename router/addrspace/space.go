@@ -135,6 +135,9 @@ func (sp *Manager) Run(ctx context.Context) error {
 	return nil
 }
 
+// self returns the ID of this host.
+func (sp *Manager) self() ipam.HostID { return ipam.HostID(sp.opts.ID) }
+
 // Features returns what this host advertises about IPAM.
 func (sp *Manager) Features() mesh.Features {
 	if sp.opts.Off || sp.opts.Init.Observer || sp.opts.Ephemeral {

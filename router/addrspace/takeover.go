@@ -149,9 +149,9 @@ func (sp *Manager) removeHost(
 // accepting the addresses.
 func (r *removal) awaitOutcome(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
 	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
-	ring = r.awaitCompletion(ctx, ring, t, r.currentRing)
+	ring = r.awaitCompletion(ctx, ring, t)
 
-	switch pending, isNewOwner := ring.Ledger.Pending(t), t.To == ipam.HostID(ring.State.Self); {
+	switch pending, isNewOwner := ring.Ledger.Pending(t), t.To == ring.self(); {
 	case isNewOwner && pending:
 		// This host has yet to complete it. explainFailure ignores the takeovers from before this command, and t may be
 		// one of them, so clear that list.
@@ -169,12 +169,12 @@ func (r *removal) awaitOutcome(ctx context.Context, ring *ringView) (routerclien
 		reason, tip := explainPending(ring, env, t)
 		return r.result, api.Conflict(tip,
 			"%s cannot take over from %s yet: %s",
-			hostLabel(ring.State, t.To), r.label, reason)
+			ring.label(t.To), r.label, reason)
 	}
 
 	// Another host has completed the takeover, so this host did not get the space.
 	return r.result, api.Conflict("`weft status ipam` shows who owns what",
-		"%s took over from %s already", hostLabel(ring.State, t.To), r.label)
+		"%s took over from %s already", ring.label(t.To), r.label)
 }
 
 // awaitTakeover waits, for `weft rmpeer`, until this host has completed the takeover that the command has started. It
@@ -196,14 +196,14 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 			if slices.Contains(r.priorTakeovers, t) {
 				continue
 			}
-			if t.To != ipam.HostID(ring.State.Self) {
+			if t.To != ring.self() {
 				// An evicted host may be taken over automatically, which serves the operator just as well.
 				if r.deadHost.Liveness == mesh.Evicted {
 					return r.awaitOutcome(ctx, ring)
 				}
 				return r.result, api.Conflict("nothing is left to do: `weft status ipam`",
 					"%s took over from %s at the same time",
-					hostLabel(ring.State, t.To), r.label)
+					ring.label(t.To), r.label)
 			}
 			if !ring.Ledger.Pending(t) {
 				r.result.IPs = addressesTaken(ring, t)
@@ -251,26 +251,14 @@ func unconfirmedHosts(ring *ringView, env ipam.Inputs, t ipam.Takeover) (due, ab
 }
 
 // awaitCompletion waits up to completionTimeout for a takeover to complete, or longer if confirmations are due. It
-// returns the newest result of currentRing.
-func (r *removal) awaitCompletion(
-	ctx context.Context,
-	ring *ringView,
-	t ipam.Takeover,
-	currentRing func() (*ringView, error),
-) *ringView {
+// returns the newest ring.
+func (r *removal) awaitCompletion(ctx context.Context, ring *ringView, t ipam.Takeover) *ringView {
 	timeout := meshTimeout(r.mesh, completionTimeout)
 	if r.expectsConfirmation(ring, t) {
 		timeout += confirmationDelay
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
 
-	_ = r.opts.Reconciled.Until(ctx, func() bool {
-		if latest, err := currentRing(); err == nil {
-			ring = latest
-		}
-		return !ring.Ledger.Pending(t)
-	})
+	ring, _ = r.awaitRing(ctx, timeout, ring, func(latest *ringView) bool { return !latest.Ledger.Pending(t) })
 	return ring
 }
 
@@ -352,18 +340,18 @@ func (r *removal) explainFailure(ring *ringView) error {
 		r.label, ring.hostArgument(r.deadHost.ID)),
 		"no majority of the voters has confirmed that %s is dead: %d of %d are needed, "+
 			"and %d are reachable (unreachable: %s)",
-		r.label, quorum, len(voters), len(voters)-len(missing), hostLabels(ring.State, missing))
+		r.label, quorum, len(voters), len(voters)-len(missing), ring.labels(missing))
 }
 
 // explainPending returns what a decided but incomplete takeover is waiting for, and a hint.
 func explainPending(ring *ringView, env ipam.Inputs, t ipam.Takeover) (reason, tip string) {
 	// Only the new owner can complete a takeover.
 	if env.WasReset(t.To) {
-		return hostLabel(ring.State, t.To) + " has left the mesh",
+		return ring.label(t.To) + " has left the mesh",
 			"reclaim the space that it was due to receive: " + ring.removeNamed(t.To)
 	}
 	if !env.Alive(t.To) {
-		return hostLabel(ring.State, t.To) + " is itself unreachable",
+		return ring.label(t.To) + " is itself unreachable",
 			"the takeover completes when that host is reachable again; if it is dead too: " + ring.removeNamed(t.To)
 	}
 
@@ -375,11 +363,11 @@ func explainPending(ring *ringView, env ipam.Inputs, t ipam.Takeover) (reason, t
 	// The other members must confirm a decided one, because they may have accepted a grant from the dead host.
 	due, absent := unconfirmedHosts(ring, env, t)
 	if len(absent) > 0 {
-		return hostLabels(ring.State, absent) + " may have received grants from it that no other host knows of",
+		return ring.labels(absent) + " may have received grants from it that no other host knows of",
 			"the takeover completes when they are reachable again; if they are dead too: " + ring.removeCommand(absent)
 	}
 	if len(due) > 0 {
-		return "waiting for confirmation from " + hostLabels(ring.State, due) +
+		return "waiting for confirmation from " + ring.labels(due) +
 				", which takes about a minute after a host has restarted",
 			"wait for the takeover to complete; if it does not, check `weft status` on those hosts"
 	}
@@ -389,7 +377,7 @@ func explainPending(ring *ringView, env ipam.Inputs, t ipam.Takeover) (reason, t
 		if earlier.ID < t.ID && !earlier.Forced {
 			reason, tip = explainPending(ring, env, earlier)
 			return fmt.Sprintf("%s must first take over from %s: %s",
-				hostLabel(ring.State, earlier.To), hostLabel(ring.State, earlier.From), reason), tip
+				ring.label(earlier.To), ring.label(earlier.From), reason), tip
 		}
 	}
 

@@ -79,7 +79,7 @@ func (sp *Manager) deadHostsLocked(ring *ringView, olderThan time.Duration) []De
 	voters, others := []DeadHost{}, []DeadHost{}
 	voterSet := ring.Ledger.Voters()
 	for _, h := range ring.State.Hosts {
-		o, absence := ipam.HostID(h.ID), sp.presence.downFor(h)
+		o, absence := ledgerID(h), sp.presence.downFor(h)
 		if !ring.hasFailed(h) || absence < max(olderThan, deadAfter) || ring.removed[o] {
 			continue
 		}
@@ -171,7 +171,7 @@ func (sp *Manager) removeAll(
 		takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
 		// A straggler gets its own wait, which allows for members that have yet to notice that the host is dead.
 		if ok && ring.Ledger.Pending(takeover) {
-			ring = r.awaitCompletion(ctx, ring, takeover, sp.currentRing)
+			ring = r.awaitCompletion(ctx, ring, takeover)
 		}
 		// If it is still not complete, give up, but also report the later ones that are.
 		if !ok || ring.Ledger.Pending(takeover) {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -166,28 +165,29 @@ func TestWaitForDecidedTakeover(t *testing.T) {
 		if !pending.Ledger.Pending(first) || done.Ledger.Pending(first) {
 			t.Fatal("the first takeover must be pending in the first view only")
 		}
-		var now atomic.Pointer[ringView]
-		now.Store(pending)
-		wait := func() (*ringView, time.Duration) {
+		// currentRing returns the cached view for as long as the mesh's state stays the same.
+		show := func(v *ringView) { sp.cachedRing.Store(&ringView{State: sp.mesh.State(), Ledger: v.Ledger}) }
+		show(pending)
+		wait := func() (*ipam.Ledger, time.Duration) {
 			start := time.Now()
-			b := (&removal{Manager: sp.Manager}).awaitCompletion(t.Context(), pending, first, func() (*ringView, error) { return now.Load(), nil })
-			return b, time.Since(start)
+			b := (&removal{Manager: sp.Manager}).awaitCompletion(t.Context(), pending, first)
+			return b.Ledger, time.Since(start)
 		}
 
-		if b, took := wait(); b != pending || took != completionTimeout+confirmationDelay {
+		if b, took := wait(); b != pending.Ledger || took != completionTimeout+confirmationDelay {
 			t.Errorf("gave up on reachable hosts after %v", took)
 		}
 
 		pending.State.Hosts[2].Liveness = mesh.Failed
-		if b, took := wait(); b != pending || took != completionTimeout {
+		if b, took := wait(); b != pending.Ledger || took != completionTimeout {
 			t.Errorf("gave up on an unreachable host after %v", took)
 		}
 
 		time.AfterFunc(time.Second, func() {
-			now.Store(done)
+			show(done)
 			sp.passes.Wake()
 		})
-		if b, took := wait(); b != done || took != time.Second {
+		if b, took := wait(); b != done.Ledger || took != time.Second {
 			t.Errorf("continued after %v, want 1s and the new view", took)
 		}
 	})

@@ -27,7 +27,7 @@ func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
 
 	// On a voter, the next reconciliation starts the ballot.
 	voters := ring.Ledger.Voters()
-	if slices.Contains(voters, ipam.HostID(ring.State.Self)) {
+	if slices.Contains(voters, ring.self()) {
 		r.mu.Lock()
 		r.proposer.resetBackoff()
 		r.mu.Unlock()
@@ -39,17 +39,15 @@ func (r *removal) proposeTakeover(ctx context.Context, ring *ringView) error {
 	// reserves room in its oplog.
 	var refusals []string
 	for _, voter := range voters {
-		if h, ok := ring.State.Host(peer.ID(voter)); !ok || h.Liveness != mesh.Alive {
+		if ring.hostByID(voter).Liveness != mesh.Alive {
 			continue
 		}
 
-		callCtx, cancel := r.mesh.WithTimeout(ctx, 5*time.Second, peer.ID(voter))
-		_, err := r.mesh.Call(callCtx, peer.ID(voter), methodTake, dead[:])
-		cancel()
+		err := r.callPeer(ctx, 5*time.Second, peer.ID(voter), methodTake, dead[:])
 		if err == nil {
 			return nil
 		}
-		refusals = append(refusals, fmt.Sprintf("%s: %v", hostLabel(ring.State, voter), err))
+		refusals = append(refusals, fmt.Sprintf("%s: %v", ring.label(voter), err))
 	}
 
 	r.withdrawProposal()
@@ -118,7 +116,7 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	if !known {
 		host, known = sp.forgottenStandIn(ring, dead)
 	}
-	label := hostLabel(ring.State, ipam.HostID(dead))
+	label := ring.label(ipam.HostID(dead))
 
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

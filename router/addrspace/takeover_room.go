@@ -114,14 +114,14 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too. overheadEntries
 	// sets room aside for the votes on those.
 	for _, h := range v.State.Hosts {
-		if o := ipam.HostID(h.ID); !v.reachable(o) && !v.removed[o] && !v.wasReset(h.ID) {
+		if o := ledgerID(h); !v.reachable(o) && !v.removed[o] && !v.wasReset(h.ID) {
 			budget.absentHosts++
 		}
 	}
 	return budget
 }
 
-func (v *ringView) ownBudget() *takeoverBudget { return v.budgetOf(ipam.HostID(v.State.Self)) }
+func (v *ringView) ownBudget() *takeoverBudget { return v.budgetOf(v.self()) }
 
 // budgetLocked is ownBudget, with the takeovers that this host's operator waits for. mu is held.
 func (sp *Manager) budgetLocked(ring *ringView) *takeoverBudget {
@@ -145,7 +145,7 @@ func (b *takeoverBudget) blocksOf(dead ipam.HostID) int {
 	if b.deadHosts[dead] {
 		return 0
 	}
-	return len(b.view.Ledger.Ring().Owned(dead)) + b.inheritedBlocks[dead]
+	return len(b.view.ownership().Owned(dead)) + b.inheritedBlocks[dead]
 }
 
 // overheadEntries returns the other entries that precede the next compaction: votes, completions and a base.
@@ -179,7 +179,7 @@ func (b *takeoverBudget) checkTakeover(dead ipam.HostID) error {
 		return nil
 	}
 
-	owns := fmt.Sprintf("%s owns %d separate ranges", hostLabel(b.view.State, dead), b.blocksOf(dead))
+	owns := fmt.Sprintf("%s owns %d separate ranges", b.view.label(dead), b.blocksOf(dead))
 	if b.owedBlocks > 0 {
 		return api.Conflict("remove the remaining hosts from "+hostWithRoom+"; all takeovers then complete",
 			"%s, but this host's oplog has no room beside the %d of its other takeovers",
@@ -199,7 +199,7 @@ func (v *ringView) roomNotice(env ipam.Inputs) []report.Notice {
 	// takeover is pending, all are due, because it waits for them.
 	anyPending := len(v.pendingTakeovers()) > 0
 	stuck := slices.DeleteFunc(slices.Clone(env.Hosts), func(o ipam.HostID) bool {
-		h, _ := v.State.Host(peer.ID(o))
+		h := v.hostByID(o)
 		needsRemoval := anyPending || h.Record.Ephemeral() > 0
 		return !needsRemoval || !env.Dead(o) || v.removed[o]
 	})
@@ -214,25 +214,20 @@ func (v *ringView) roomNotice(env ipam.Inputs) []report.Notice {
 		return nil
 	}
 
-	return []report.Notice{{
-		Code: report.NoticeRemovalPaused,
-		Message: "removals are paused, because no reachable voter's oplog has room for the ranges of " +
-			hostLabels(v.State, stuck),
-		Hint: "if those hosts are gone for good, run this on " + hostWithRoom +
-			", once it has run for a minute: " + v.removeCommand(stuck),
-	}}
+	message := "removals are paused, because no reachable voter's oplog has room for the ranges of " + v.labels(stuck)
+	hint := "if those hosts are gone for good, run this on " + hostWithRoom +
+		", once it has run for a minute: " + v.removeCommand(stuck)
+	return report.NewNotices(report.NoticeRemovalPaused, hint, message)
 }
 
 // blockNotices names the members that may own too many blocks to be removed.
-func (v *ringView) blockNotices(env ipam.Inputs) (out []report.Notice) {
+func (v *ringView) blockNotices(env ipam.Inputs) (out noticeList) {
 	for _, o := range env.Hosts {
-		if n := len(v.Ledger.Ring().Owned(o)); n > manyBlocks {
-			out = append(out, report.Notice{
-				Code: report.NoticeLimitNear,
-				Message: fmt.Sprintf("%s owns %d separate ranges; from about 3,600, it cannot be removed if it fails",
-					hostLabel(v.State, o), n),
-				Hint: "keep a backup of that host's state, and use fewer subnets: " + seeBlockLimit,
-			})
+		if n := len(v.ownership().Owned(o)); n > manyBlocks {
+			out.add(report.NoticeLimitNear,
+				fmt.Sprintf("%s owns %d separate ranges; from about 3,600, it cannot be removed if it fails",
+					v.label(o), n),
+				"keep a backup of that host's state, and use fewer subnets: "+seeBlockLimit)
 		}
 	}
 	return out

@@ -92,7 +92,7 @@ func (sp *Manager) abstainsLocked(l *ipam.Ledger) bool {
 	voters := l.Voters()
 	// This host succeeds a sole voter that is being reset.
 	succeeds := len(voters) == 1 && time.Now().Before(sp.handoverPromises[peer.ID(voters[0])].expiresAt)
-	tooNew := !l.IsCandidate(ipam.HostID(sp.opts.ID)) && time.Since(sp.presence.startedAt) < candidacyDelay
+	tooNew := !l.IsCandidate(sp.self()) && time.Since(sp.presence.startedAt) < candidacyDelay
 	return sp.opts.Init.Observer || sp.opts.Ephemeral || (tooNew && !bootstraps && !succeeds)
 }
 

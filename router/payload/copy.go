@@ -19,7 +19,7 @@ func (c Copy) Compare(o Copy) int { return cmp.Compare(c.Container, o.Container)
 // EncodeCopy returns the payload that sets or deletes a copy.
 func EncodeCopy(op Op, c Copy) ([]byte, error) {
 	b, err := json.Marshal(c)
-	return append([]byte{version, byte(op)}, b...), err
+	return append(newHeader(op), b...), err
 }
 
 // ParseCopy parses the payload of a copy.

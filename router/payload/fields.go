@@ -6,6 +6,9 @@ import (
 	"weft/mesh/wire"
 )
 
+// newHeader returns the version and the Op with which the payload of a value begins.
+func newHeader(op Op) []byte { return []byte{version, byte(op)} }
+
 // appendAddr appends an address after its family, 4 or 6.
 func appendAddr(b []byte, a netip.Addr) []byte {
 	if a.Is4() {

@@ -41,7 +41,7 @@ func EncodeHolder(op Op, h Holder) ([]byte, error) {
 	if !h.isValid() {
 		return nil, fmt.Errorf("encode the holder of %v: %w", h.Addr, ErrMalformed)
 	}
-	b := append(appendAddr([]byte{version, byte(op)}, h.Addr), h.ID[:]...)
+	b := append(appendAddr(newHeader(op), h.Addr), h.ID[:]...)
 	return appendString(b, h.Pod), nil
 }
 

@@ -17,7 +17,7 @@ func EncodePool(op Op, p Pool) ([]byte, error) {
 	if !validPool(p) {
 		return nil, fmt.Errorf("encode the range %v of the subnet %v: %w", p.Range, p.Subnet, ErrMalformed)
 	}
-	b := appendPrefix([]byte{version, byte(op)}, p.Range)
+	b := appendPrefix(newHeader(op), p.Range)
 	return append(b, byte(p.Subnet.Bits())), nil
 }
 

@@ -35,7 +35,7 @@ func EncodeRoute(op Op, r Route) ([]byte, error) {
 	if !r.Valid() {
 		return nil, fmt.Errorf("encode route %v for network %.64q: %w", r.Prefix, r.Network, ErrMalformed)
 	}
-	b := appendPrefix([]byte{version, byte(op)}, r.Prefix)
+	b := appendPrefix(newHeader(op), r.Prefix)
 	return appendString(b, r.Network), nil
 }
 

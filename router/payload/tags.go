@@ -148,7 +148,7 @@ func EncodeTagPart(op Op, p TagPart) ([]byte, error) {
 	if !p.isValid() {
 		return nil, fmt.Errorf("encode %v: %w", p, ErrMalformed)
 	}
-	b := appendString([]byte{version, byte(op)}, p.Container)
+	b := appendString(newHeader(op), p.Container)
 	b = append(append(b, p.Digest[:]...), p.Index, p.Count)
 	return append(b, p.Data...), nil
 }
