@@ -25,7 +25,7 @@ var invariantGroups = []group{
 	}},
 	{"space", "router/addrspace", []row{
 		{"stale-grant", "checkMayGrantLocked", `staleness != ""`, "false", "TestSuspendMakesStateStale"},
-		{"stale-vote", "prepareStep", `sp.refreshStalenessLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
+		{"stale-vote", "prepareToAppend", `sp.refreshStalenessLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
 		{"tunnel-answers", "isUp", "h.RouterDown", "false", "TestHostWhoseTunnelAnswersIsNotDead"},
 		{"stale-takeover", "RemovePeer", "sp.MayBeStale()", "false", "TestRebootedHostOnlyAllocates"},
 	}},

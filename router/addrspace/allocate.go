@@ -151,7 +151,7 @@ func (d demand) isOverdue(now time.Time) bool {
 
 // hasSpace reports whether this host may use any part of the range.
 func hasSpace(ring *ringView, err error) bool {
-	return err == nil && len(ring.Ledger.Usable()) > 0
+	return err == nil && ring.hasUsableSpace()
 }
 
 // Prime implements `weft prime`: it waits until this host owns part of the address range, and may allocate from it.
@@ -165,33 +165,41 @@ func (sp *Manager) Prime(ctx context.Context) error {
 	sp.adjustWaiters(0, 1) // no allocation, one call of Prime
 	defer sp.adjustWaiters(0, -1)
 
+	var primed bool
 	var err error
 	waitErr := sp.opts.Reconciled.Until(ctx, func() bool {
-		// The count is read first, so that obtainSpace notices a grant that arrives from here on.
-		grantsBefore := sp.requests.grantCount.Load()
-
-		// Check that this host may allocate. The conditions are those for granting addresses to a peer, with one
-		// exception: possibly stale state always forbids grants, but does not always block allocation.
-		sp.mu.Lock()
-		err = sp.checkMayGrantLocked()
-		if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshStalenessLocked()) {
-			err = nil
-		}
-		sp.mu.Unlock()
-		if err != nil {
-			return !ipam.IsRetryable(err) // only a permanent error ends the wait
-		}
-
-		// Most hosts obtain their first addresses in the background, in gatherSpace. An observer (--ipalloc-init
-		// observer) does not run that loop, so it asks here.
-		if sp.opts.Init.Observer && !hasSpace(sp.currentRing()) {
-			req := spaceRequest{subnet: sp.DefaultSubnet(), urgent: true}
-			_, requestErr := sp.requests.obtainSpace(ctx, req, grantsBefore)
-			if requestErr != nil && ctx.Err() == nil {
-				sp.opts.Log.Debug("cannot obtain address space", "err", requestErr)
-			}
-		}
-		return hasSpace(sp.currentRing())
+		primed, err = sp.tryPrime(ctx)
+		failedForGood := err != nil && !ipam.IsRetryable(err)
+		return primed || failedForGood
 	})
 	return cmp.Or(waitErr, err)
+}
+
+// tryPrime reports whether this host has addresses to allocate from. The error says why it may not allocate now.
+func (sp *Manager) tryPrime(ctx context.Context) (bool, error) {
+	// The count is read first, so that obtainSpace notices a grant that arrives from here on.
+	grantsBefore := sp.requests.grantCount.Load()
+	if err := sp.checkMayAllocate(); err != nil {
+		return false, err
+	}
+
+	// Most hosts obtain their first addresses in the background, in gatherSpace. An observer (--ipalloc-init observer)
+	// does not run that loop, so it asks here.
+	if sp.opts.Init.Observer && !hasSpace(sp.currentRing()) {
+		sp.tryObtainSpace(ctx, spaceRequest{subnet: sp.DefaultSubnet(), urgent: true}, grantsBefore)
+	}
+	return hasSpace(sp.currentRing()), nil
+}
+
+// checkMayAllocate returns an error if this host cannot allocate addresses now. The conditions are those for granting
+// them to a peer, except that possibly stale state does not always block allocation.
+func (sp *Manager) checkMayAllocate() error {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	err := sp.checkMayGrantLocked()
+	if errors.Is(err, ipam.ErrMayBeStale) && !sp.freshness.blocksAllocation(sp.refreshStalenessLocked()) {
+		return nil
+	}
+	return err
 }

@@ -36,42 +36,55 @@ func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Pre
 		return ipam.Allocation{}, false, err
 	}
 
-	var firstAskedAt time.Time // when the owner was first asked
-	addrOnly := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
-	return sp.awaitAddress(ctx, addrOnly, func() (ipam.Allocation, bool, error) {
-		// Try locally first. Only an address that another host owns needs a request. A zero Owner means that no host
-		// owns it, so there is none to ask.
-		al, isNew, err := sp.tryClaim(key, addr)
-		var notOwned *ipam.NotOwnedError
-		if !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
-			return al, isNew, err
-		}
-
-		askedOwner := notOwned.Owner
-		requestErr := sp.requestFromOwner(ctx, peer.ID(askedOwner), addr.Addr())
-
-		// Try again even if the request has failed, because the grant may have arrived through the owner's oplog. This
-		// also updates notOwned to the current owner.
-		if al, isNew, err = sp.tryClaim(key, addr); !errors.As(err, &notOwned) || notOwned.Owner.IsZero() {
-			return al, isNew, err
-		}
-
-		// The address still belongs to another host. An error that wraps ipam.ErrNotReady makes awaitAddress try again.
-		switch {
-		case ctx.Err() != nil:
-			pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), notOwned.Owner), addr.Addr())
-			err = sp.explainTimeout(context.Cause(ctx), addrOnly(), pending)
-		case notOwned.Owner != askedOwner: // the address has moved, so ask its new owner
-			err = fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
-		default:
-			if firstAskedAt.IsZero() {
-				firstAskedAt = time.Now()
-			}
-			mayWait := time.Since(firstAskedAt) < meshTimeout(sp.mesh, ownerTimeout)
-			err = sp.explainNotGranted(notOwned, addr, requestErr, mayWait)
-		}
-		return ipam.Allocation{}, false, err
+	// Unlike an allocation's default subnet, the prefix that a claim waits for never changes.
+	awaited := func() netip.Prefix { return prefixes.Host(addr.Addr()) }
+	var firstDeniedAt time.Time
+	return sp.awaitAddress(ctx, awaited, func() (ipam.Allocation, bool, error) {
+		return sp.claimOrRequest(ctx, key, addr, &firstDeniedAt)
 	})
+}
+
+// claimOrRequest is one attempt of claimStaticIP, which makes another if ipam.IsRetryable accepts the error. The
+// attempts share firstDeniedAt, the time at which a request first left the address with its owner.
+func (sp *Manager) claimOrRequest(
+	ctx context.Context, key string, addr netip.Prefix, firstDeniedAt *time.Time,
+) (ipam.Allocation, bool, error) {
+	al, isNew, err := sp.tryClaim(key, addr)
+	askedOwner := otherOwner(err)
+	if askedOwner.IsZero() {
+		return al, isNew, err
+	}
+
+	// Claim it again even if the request fails, because the grant may arrive through the owner's oplog.
+	requestErr := sp.requestFromOwner(ctx, peer.ID(askedOwner), addr.Addr())
+	al, isNew, err = sp.tryClaim(key, addr)
+	owner := otherOwner(err)
+
+	switch {
+	case owner.IsZero():
+		return al, isNew, err
+	case ctx.Err() != nil:
+		pending := fmt.Errorf("%s has not granted %v", hostLabel(sp.mesh.State(), owner), addr.Addr())
+		return al, false, sp.explainTimeout(context.Cause(ctx), prefixes.Host(addr.Addr()), pending)
+	case owner != askedOwner: // the address has moved, so the next attempt asks its new owner
+		return al, false, fmt.Errorf("request %v: %w", addr.Addr(), ipam.ErrNotReady)
+	}
+
+	// The owner still has it. A failed request is repeated for up to ownerTimeout.
+	if firstDeniedAt.IsZero() {
+		*firstDeniedAt = time.Now()
+	}
+	mayWait := time.Since(*firstDeniedAt) < meshTimeout(sp.mesh, ownerTimeout)
+	return al, false, sp.notGrantedError(owner, addr, requestErr, mayWait)
+}
+
+// otherOwner returns the host whose ownership of an address has made tryClaim fail. It returns zero after a success,
+// after any other failure, and if no host owns the address.
+func otherOwner(claimErr error) (owner ipam.HostID) {
+	if notOwned, ok := errors.AsType[*ipam.NotOwnedError](claimErr); ok {
+		return notOwned.Owner
+	}
+	return owner
 }
 
 // requestFromOwner requests a single address from its owner. A nil error does not mean that it was granted.
@@ -112,42 +125,37 @@ var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it",
 // host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
-// explainNotGranted returns the error for a static IP that another host still owns after this host has requested it.
-// requestErr is nil if the owner has answered. After a failed request, mayWait selects an error that makes the claim
-// try again.
-func (sp *Manager) explainNotGranted(
-	notOwned *ipam.NotOwnedError, addr netip.Prefix, requestErr error, mayWait bool,
-) error {
-	// These errors come from this host's own checks, as when its state may be stale. The owner is not at fault.
-	if requestErr != nil && (ipam.IsRetryable(requestErr) || errors.Is(requestErr, errResetting)) {
-		return requestErr
-	}
-
-	owner, _ := sp.mesh.State().Host(peer.ID(notOwned.Owner))
-	reachable := !errors.Is(requestErr, errOwnerUnreachable)
-	msg := fmt.Sprintf("address %v belongs to %s", notOwned.Addr, hostLabel(sp.mesh.State(), notOwned.Owner))
+// notGrantedError returns the error for a static IP that owner still has after this host has requested it. requestErr
+// is the result of requestFromOwner. If the request has failed and mayWait is set, the error is a retryable one.
+func (sp *Manager) notGrantedError(owner ipam.HostID, addr netip.Prefix, requestErr error, mayWait bool) error {
+	st := sp.mesh.State()
+	host, _ := st.Host(peer.ID(owner))
+	msg := fmt.Sprintf("address %v belongs to %s", addr.Addr(), hostLabel(st, owner))
 	tip := "let weft choose: net:" + addr.Masked().String()
+
 	switch {
-	// Each case is a failed request. While there is time, the reason does not matter.
-	case requestErr != nil && mayWait:
+	case requestErr == nil: // the owner has answered, with no grant
+		return api.Conflict("`weft containers` shows which container uses it; or "+tip,
+			"%s, which did not release it: a container there uses it or used it within the last %v, "+
+				"or the host has just started", msg, ipam.Hold)
+	case ipam.IsRetryable(requestErr), errors.Is(requestErr, errResetting):
+		// This host's own checks have failed, as when its state may be stale. The owner is not at fault.
+		return requestErr
+	case mayWait: // while there is time, the reason for the failure does not matter
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
-	case requestErr != nil && reachable:
+	case !errors.Is(requestErr, errOwnerUnreachable):
 		return api.Unavailable("try again, or "+tip,
 			"%s, and the request for it failed: %s", msg, api.Describe(requestErr))
-	case !reachable && owner.Liveness == mesh.Alive:
+	case host.Liveness == mesh.Alive:
 		return api.Conflict("`weft status connections` shows the endpoints that were tried; or "+tip,
 			"%s, which other hosts can reach but this host cannot", msg)
-	case !reachable:
-		if ring, err := sp.currentRing(); err == nil {
-			tip += "; or " + ring.reclaimHint([]ipam.HostID{notOwned.Owner}, sp.MayBeStale())
-		}
-		return api.Conflict(tip, "%s, which is unreachable", msg)
 	}
 
-	// The owner has answered, but with no grant.
-	return api.Conflict("`weft containers` shows which container uses it; or "+tip,
-		"%s, which did not release it: a container there uses it or used it within the last %v, "+
-			"or the host has just started", msg, ipam.Hold)
+	// The owner is down, so the operator may want to remove it.
+	if ring, err := sp.currentRing(); err == nil {
+		tip += "; or " + ring.reclaimHint([]ipam.HostID{owner}, sp.MayBeStale())
+	}
+	return api.Conflict(tip, "%s, which is unreachable", msg)
 }
 
 // tryClaim makes one attempt to give a static IP to the container that key identifies. The bool is false if the

@@ -79,7 +79,7 @@ func (sp *Manager) retryOrGiveUp(ctx context.Context, subnet netip.Prefix) error
 // isFull is true only if the replies account for the whole subnet. They do not while space is moving between hosts, or
 // an owner is unreachable or runs an earlier release.
 func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (total payload.Occupancy, isFull bool) {
-	ring, err := sp.currentOwnership()
+	ring, err := sp.currentRing()
 	if err != nil {
 		return total, false
 	}
@@ -90,7 +90,7 @@ func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (tota
 	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
 	// The donors are the subnet's other owners.
-	for _, owner := range ring.Donors(sp.self(), subnet) {
+	for _, owner := range ring.ownership().Donors(sp.self(), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {
 			return total, false
 		}
@@ -109,7 +109,7 @@ func (sp *Manager) meshOccupancy(ctx context.Context, subnet netip.Prefix) (tota
 		}
 	}
 
-	return total, uint64(total.Owned) == prefixes.CountIn(subnet, ring.Whole())
+	return total, uint64(total.Owned) == prefixes.CountIn(subnet, ring.ownership().Whole())
 }
 
 var errNotFull = errors.New("this host has a free address in the subnet")

@@ -144,8 +144,7 @@ func (sp *Manager) Obsolete() func(body []byte) bool {
 	}
 
 	return func(body []byte) bool {
-		s, err := payload.ParseFact(ring.State.Self, oplog.Entry{Author: ring.State.Self, Payload: body},
-			sp.opts.MeshID)
+		s, err := ring.parseAsOwnEntry(body)
 		return err == nil && ring.Ledger.Obsolete(s.Fact)
 	}
 }

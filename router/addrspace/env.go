@@ -10,9 +10,16 @@ import (
 	"weft/peer"
 )
 
+// currentEnv is envLocked for callers that do not hold mu.
+func (sp *Manager) currentEnv(ring *ringView) ipam.Inputs {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.envLocked(ring)
+}
+
 // envLocked returns what the ledger needs to know, besides the oplogs, to choose this host's next votes: which hosts
-// are present, and what this host wants decided. Each paragraph below fills in independent fields of [ipam.Inputs]. The
-// result is a snapshot, and may be used after mu is released. mu is held.
+// are present, and what this host wants decided. The result is a snapshot, and may be used after mu is
+// released. mu is held.
 func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	now := time.Now()
 	env := sp.describeHostsLocked(ring, now)
@@ -21,40 +28,45 @@ func (sp *Manager) envLocked(ring *ringView) ipam.Inputs {
 	env.Observer = sp.abstainsLocked(ring.Ledger)
 	env.Leaving, env.Recipient = sp.leaving, ipam.HostID(sp.recipient)
 
-	// A mesh that has just lost one of three voters needs a replacement quickly, so a new host may vote without first
-	// showing that it stays. TwoHostMesh rules that shortcut out: there are two voters, and no third was lost lately.
-	env.TwoHostMesh = len(ring.Ledger.Voters()) == 2 && now.Sub(sp.thirdVoterLostAt) > maxProbation
+	// Two voters that have lately lost a third need a replacement quickly, so a new host may skip its probation. In a
+	// TwoHostMesh, which has always had two or has settled at that, it may not.
+	lostThirdLately := now.Sub(sp.thirdVoterLostAt) <= maxProbation
+	env.TwoHostMesh = len(ring.Ledger.Voters()) == 2 && !lostThirdLately
 
-	// A new mesh may be waiting for several hosts before it divides its range between them. AddressWanted makes it go
-	// ahead with fewer, because a container is waiting here or on a peer. Such a peer asks every requestInterval, so an
-	// older request has lapsed.
-	env.AddressWanted = sp.demand.isOverdue(now) || now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	// A new mesh may wait for several hosts before it divides its range, but goes ahead with fewer once an address is
+	// wanted here or on a peer. Such a peer asks every requestInterval, so an older request has lapsed.
+	peerIsWaiting := now.Sub(sp.demand.peerAskedAt) < 3*requestInterval
+	env.AddressWanted = sp.demand.isOverdue(now) || peerIsWaiting
 	// If --ipalloc-init names those hosts, only the bootstrap host knows the names. It lists the ones that have joined.
 	if sp.opts.Init.seedNames != nil && ring.State.Genesis.Creator == ring.State.Self {
 		env.Seeds, _ = sp.opts.Init.resolveSeeds(ring.State)
 	}
 
-	// The voters can agree on a snapshot of who owns what, called a base, so that the oplogs can drop their history. A
-	// positive TakeoversToKeep makes the next base a checkpoint, which also drops old takeovers.
-	//
-	// All voters must compute the same checkpoint, and it depends on env.Hosts. So leave out the removed hosts of which
-	// this voter has a record but no oplog: the other voters may never have heard of them.
-	if ring.usesCheckpoints() {
-		env.TakeoversToKeep = sp.checkpointPolicy.remember
-		env.Hosts = ring.withoutBareRecords(env)
-	}
-
-	// BaseAt is how many new facts justify another base, and zero means that none is wanted. One is wanted if an oplog
-	// is long, or if former hosts have left much history (ring.worn) that a checkpoint can drop.
-	if ring.longestLog > longLog || (ring.worn && env.TakeoversToKeep > 0) {
-		env.BaseAt = ring.factsForNextBase()
-	}
+	sp.planNextBase(ring, &env)
 
 	// These are the dead hosts to take over: for `weft rmpeer`, and automatically.
 	isRemovable := func(o ipam.HostID) bool { return env.Dead(o) && ring.Ledger.CanTakeOver(o) }
 	env.RequestedTakeover = sp.proposer.nextTakeover(ring.State.Self, isRemovable)
 	env.Expired = sp.autoRemovalsLocked(ring)
 	return env
+}
+
+// planNextBase sets in env the form of the next base, and when it is due. A base is a snapshot of who owns what, on
+// which the voters agree so that the oplogs can drop their history. A checkpoint is a base that also drops old
+// takeovers. env must describe the hosts already.
+func (sp *Manager) planNextBase(ring *ringView, env *ipam.Inputs) {
+	// All voters must compute the same checkpoint, so leave out the hosts that only this one may have heard of.
+	if ring.usesCheckpoints() {
+		env.TakeoversToKeep = sp.checkpointPolicy.remember
+		env.Hosts = ring.withoutBareRecords(*env)
+	}
+
+	// Any base shortens a long oplog, but only a checkpoint drops the history of former hosts (ring.worn). Without
+	// either reason, BaseAt stays zero, and no base is proposed.
+	isCheckpoint := env.TakeoversToKeep > 0
+	if ring.longestLog > longLog || (ring.worn && isCheckpoint) {
+		env.BaseAt = ring.factsForNextBase()
+	}
 }
 
 // describeHostsLocked fills in the part of [ipam.Inputs] that says who the members are, and which of them are

@@ -101,14 +101,14 @@ func TestLossOfTheThirdVoterIsStored(t *testing.T) {
 		sp.recordVoterLoss(two)
 		wantEqual(t, "a day after the loss", sp.env(two).TwoHostMesh, false)
 		sp.thirdVoterLostAt = time.Time{}
-		sp.loadMemberSince()
+		sp.loadProbationTimes()
 		wantEqual(t, "after a restart", sp.env(two).TwoHostMesh, false)
 		time.Sleep(time.Second)
 		wantEqual(t, "later", sp.env(two).TwoHostMesh, true)
 
 		wantEqual(t, "the log", sp.log.String(), "")
 		sp.file.Close()
-		sp.loadMemberSince()
+		sp.loadProbationTimes()
 		sp.recordVoterLoss(three)
 		sp.recordVoterLoss(two)
 		wantParts(t, "without a state file", sp.log.String(), "cannot keep this host's time of joining", "cannot store the loss of a voter")

@@ -363,3 +363,12 @@ func newLedger(self, creator ipam.HostID, whole netip.Prefix, facts []ipam.Fact)
 func newLastingLedger(self, creator ipam.HostID, whole netip.Prefix, facts []ipam.Fact) *ipam.Ledger {
 	return ipam.NewLedger(ipam.LedgerConfig{Self: self, Creator: creator, Range: whole, AllowCheckpoints: true}, facts)
 }
+
+// currentOwnership is currentRing for tests that only need to know who owns what.
+func (sp *Manager) currentOwnership() (*ipam.Ring, error) {
+	ring, err := sp.currentRing()
+	if err != nil {
+		return nil, err
+	}
+	return ring.ownership(), nil
+}

@@ -35,14 +35,45 @@ func (f *freshness) blocksAllocation(d statefile.Staleness) bool {
 // staleness says why its state may be out of date, and is empty once a peer has confirmed the state.
 //
 // The aim is that containers start after a reboot while the other hosts are off. So an unconfirmed host may allocate if
-// it was merely not running, and no peer has shown any sign of life within peerWait.
+// it was merely not running, and no peer has shown any sign of life within peerWait. Manager.mu is held.
 func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 	if staleness == "" {
 		return blockage{}
 	}
 
-	// First come the signs that more is wrong than an absence.
 	st := f.mesh.State()
+	if damage := f.damageBlockage(st, staleness); damage != (blockage{}) {
+		return damage
+	}
+
+	// A peer may be up without its router. Its firewall would then not learn that an address has changed hands, and
+	// would give the new container the access rights of the old one.
+	if i := slices.IndexFunc(st.Hosts, f.seemsUp); i >= 0 {
+		return blockage{
+			hostLabel(st, ledgerID(st.Hosts[i])) + " seems to be up, but its router has not confirmed the state",
+			"check that weft is running on that host; or, " + primeAloneHint,
+		}
+	}
+
+	_, staleSince := f.opts.File.Staleness()
+	switch {
+	case f.isSoleMember(): // it confirms its own state, in confirmIfProven, which takes about as long as peerWait
+		return awaitingPeer
+	case f.opts.Ephemeral:
+		return blockage{"it is ephemeral, so its peers may have removed it", reachPeerHint}
+	case time.Since(staleSince) < meshTimeout(f.mesh, peerWait):
+		return awaitingPeer
+	}
+	return blockage{}
+}
+
+var awaitingPeer = blockage{
+	reason: fmt.Sprintf("it waits about %v, in case a peer with newer state connects", peerWait),
+}
+
+// damageBlockage returns the first sign that more is wrong with this host's state than that the host was not running,
+// or the zero value if there is none.
+func (f *freshness) damageBlockage(st *mesh.State, staleness statefile.Staleness) blockage {
 	switch {
 	case st.CloneWarning != "" || slices.ContainsFunc(st.Notices, isRefusal):
 		return blockage{"it was evicted, reset or cloned", refusedHint}
@@ -56,34 +87,10 @@ func (f *freshness) allocationBlockage(staleness statefile.Staleness) blockage {
 			"it lacks the last grant, to " + hostLabel(st, f.lastGrant.To),
 			"start that host; only if it is gone for good, since its addresses may be reused: weft prime --alone",
 		}
-	case !isAbsence(staleness): // the state file is new, or there is evidence against it
+	case !isAbsence(staleness): // the staleness itself names another cause
 		return blockage{string(staleness), reachPeerHint}
 	case st.OwnLogIncomplete:
 		return blockage{"it has recovered only part of its oplog from its peers", reachPeerHint}
-	}
-
-	// A peer may be up without its router. Its firewall would then not learn that an address has changed hands, and
-	// would give the new container the access rights of the old one.
-	if i := slices.IndexFunc(st.Hosts, f.seemsUp); i >= 0 {
-		return blockage{
-			hostLabel(st, ipam.HostID(st.Hosts[i].ID)) + " seems to be up, but its router has not confirmed the state",
-			"check that weft is running on that host; or, " + primeAloneHint,
-		}
-	}
-
-	// No peer seems to be up, so allocation starts after peerWait. There are two exceptions:
-	//
-	// An ephemeral host stays blocked, because its peers take its addresses while it is away.
-	//
-	// The only member of a mesh stays blocked until it has confirmed its own state, in confirmIfProven. That takes
-	// about as long as peerWait.
-	_, staleSince := f.opts.File.Staleness()
-	isSoleMember := f.isSoleMember()
-	switch {
-	case f.opts.Ephemeral && !isSoleMember:
-		return blockage{"it is ephemeral, so its peers may have removed it", reachPeerHint}
-	case isSoleMember || time.Since(staleSince) < meshTimeout(f.mesh, peerWait):
-		return blockage{reason: fmt.Sprintf("it waits about %v, in case a peer with newer state connects", peerWait)}
 	}
 	return blockage{}
 }
@@ -110,7 +117,7 @@ func (f *freshness) isSoleMember() bool {
 	if err != nil || f.corruptionMessage() != "" {
 		return false
 	}
-	if slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted }) {
+	if slices.ContainsFunc(ring.otherMembers(), isNotEvicted) {
 		return false
 	}
 
@@ -130,7 +137,7 @@ func (f *freshness) isSoleMember() bool {
 			return false
 		}
 	}
-	return len(ring.Ledger.Usable()) > 0
+	return ring.hasUsableSpace()
 }
 
 // onlySelf reports whether this host was launched without another host to join. given are the launch arguments,

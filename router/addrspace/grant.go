@@ -52,16 +52,19 @@ func (sp *Manager) Handle(ctx context.Context, from peer.ID, method string, body
 }
 
 // grantSpace serves a peer that has requested addresses in a subnet, and gives it part of this host's free space there.
-// A subnet of one address requests exactly that address, as for a static IP. The grants are durable before the reply is
-// sent, and mu prevents local allocation from them meanwhile.
+// A subnet of one address requests exactly that address, as for a static IP. The replies are:
+//
+//	an encoded payload.Gift   the grants, which are durable; mu has prevented local allocation from them meanwhile
+//	empty                     nothing is granted: the requester tries the next donor, or reports its static IP as in use
+//	an error                  the request has failed; the requester of a static IP repeats it for a while
 func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
-	// An empty reply sends the requester on to the next donor. For a single address, it would mean that the address is
-	// in use, so the requester gets an error that it retries.
+	// An empty reply would end the claim of a static IP, so a temporary obstacle must be reported as an error.
+	isStaticIP := subnet.IsSingleIP()
 	if err := sp.checkMayGrantLocked(); err != nil {
-		if subnet.IsSingleIP() && ipam.IsRetryable(err) {
+		if isStaticIP && ipam.IsRetryable(err) {
 			return nil, errOwnerNotReady
 		}
 		return nil, nil
@@ -71,24 +74,23 @@ func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The requester takes this host for the owner, so one of the two has yet to learn of a grant. It will ask again.
-	if subnet.IsSingleIP() && ring.ownership().Owner(subnet.Addr()) != sp.self() {
-		return nil, errMoving
-	}
 
-	// A new mesh may still be waiting for hosts before it divides (seeds) its range. The request shows that a peer
-	// needs addresses, so the voters may go ahead with fewer hosts.
-	if !ring.ownership().Seeded() {
+	switch {
+	case isStaticIP && ring.ownership().Owner(subnet.Addr()) != sp.self():
+		// The requester takes this host for the owner, so one of the two has yet to learn of a grant.
+		return nil, errMoving
+	case !ring.ownership().Seeded():
+		// This new mesh is still waiting for hosts before it divides its range. The request shows that a peer needs
+		// addresses, so the voters may go ahead with fewer hosts.
 		sp.demand.peerAskedAt = time.Now()
 		sp.opts.RequestReconcile()
 		return nil, nil
-	}
-	if countRingEntries(ring.State) > maxLogToGrant {
+	case countRingEntries(ring.State) > maxLogToGrant:
 		return nil, errRingLogFull
 	}
 
-	// A container there may be about to use the space, and this host rejects its traffic until the next reconciliation.
-	// WasJustAsked reports that from askedAt.
+	// This host rejects traffic from the granted addresses until it has reconciled. The reconciler cuts its pause
+	// short while WasJustAsked, so that a container on the requester can use them at once.
 	sp.askedAt.Store(new(time.Now()))
 	return sp.writeGrantsLocked(ring, to, ring.Ledger.Supply(ipam.HostID(to), sp.alloc, subnet))
 }
@@ -172,18 +174,16 @@ func (sp *Manager) syncAllocatorLocked() (*ringView, error) {
 	return ring, err
 }
 
-// currentOwnership is currentRing for callers that only need to know who owns what.
-func (sp *Manager) currentOwnership() (*ipam.Ring, error) {
-	ring, err := sp.currentRing()
-	if err != nil {
-		return nil, err
-	}
-	return ring.ownership(), nil
-}
-
 // orderDonors returns the hosts that this one should ask, in turn, for more addresses in a subnet. Such a donor is any
-// other host that owns some there. Before the ring is seeded, no host does, so it returns the voters, which decide when
-// to seed it.
+// other host that owns some there. The order is:
+//
+//  1. The owner of more than half of the subnet, if there is one.
+//  2. The donors that have several times as much as they would grant.
+//  3. The other donors.
+//
+// Each group is shuffled, weighted by share, to spread the requests of many hosts. A request that is not urgent skips
+// the poorer donors. Before the ring is seeded, there are no donors, so it returns the voters, which decide when to
+// seed it.
 func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 	ring, err := sp.currentRing()
 	if err != nil {
@@ -195,31 +195,30 @@ func (sp *Manager) orderDonors(req spaceRequest) ([]peer.ID, error) {
 		return peerIDs(ring.Ledger.Voters()), nil
 	}
 
-	// A random order, weighted by each donor's share, spreads the requests of many hosts. Donors that can easily spare
-	// a full grant move to the front. The size of that grant depends on this host's share, not counting the smaller
-	// subnets that are in use.
 	self := sp.self()
 	shuffled := ownership.ShuffledDonors(self, req.subnet, rand.Float64)
-	donors := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
-
-	// A host that owns more than half of the subnet comes first. The smaller owners' space may be a reserve, which must
-	// last for the times when that host is down. Donors sorts the largest owner first.
-	if bySize := ownership.Donors(self, req.subnet); len(bySize) > 1 {
-		isLargest := func(o ipam.HostID) bool { return o == bySize[0] }
-		if ownership.Fraction(req.subnet, isLargest) > 0.5 {
-			donors = slices.Insert(slices.DeleteFunc(donors, isLargest), 0, bySize[0])
-		}
-	}
+	ampleFirst := ownership.AmpleFirst(shuffled, self, req.subnet, sp.opts.InUse()...)
+	donors := majorityOwnerFirst(ownership, ampleFirst, self, req.subnet)
 
 	// Unless a container is waiting, only hosts with over twice this one's share are asked, or hosts would pass space
 	// back and forth. But if this host has no usable space, its share in the ring proves nothing: the ring may still
 	// list ranges that were taken over while it was away.
-	hasUsableSpace := len(ring.Ledger.Usable()) > 0
-	if !req.urgent && hasUsableSpace {
+	if !req.urgent && ring.hasUsableSpace() {
 		donors = ownership.DonorsWithSurplus(donors, self, req.subnet)
 	}
 
 	return peerIDs(donors), nil
+}
+
+// majorityOwnerFirst moves the donor that owns more than half of a subnet, if any, to the front. The smaller owners'
+// space may be a reserve, which must last for the times when that host is down. It modifies donors.
+func majorityOwnerFirst(ring *ipam.Ring, donors []ipam.HostID, self ipam.HostID, subnet netip.Prefix) []ipam.HostID {
+	bySize := ring.Donors(self, subnet)
+	isLargest := func(o ipam.HostID) bool { return o == bySize[0] }
+	if len(bySize) < 2 || ring.Fraction(subnet, isLargest) <= 0.5 {
+		return donors
+	}
+	return slices.Insert(slices.DeleteFunc(donors, isLargest), 0, bySize[0])
 }
 
 // mayRequestFrom reports whether a host is reachable. The error explains why this host cannot accept its space now.
@@ -248,11 +247,11 @@ func (req spaceRequest) prefixFor(id peer.ID, ring *ipam.Ring, inUse []netip.Pre
 
 // requestOrdinary requests space that this host is to allocate from, as opposed to a keeper's reserve or a static IP.
 func (sp *Manager) requestOrdinary(ctx context.Context, id peer.ID, req spaceRequest) (bool, error) {
-	ring, err := sp.currentOwnership()
+	ring, err := sp.currentRing()
 	if err != nil {
 		return false, err
 	}
-	return sp.requestSpace(ctx, id, methodAsk, req.prefixFor(id, ring, sp.opts.InUse()))
+	return sp.requestSpace(ctx, id, methodAsk, req.prefixFor(id, ring.ownership(), sp.opts.InUse()))
 }
 
 // requestSpace requests space in a subnet from a host, and accepts the grants in the reply. It reports whether this
@@ -261,7 +260,7 @@ func (sp *Manager) requestOrdinary(ctx context.Context, id peer.ID, req spaceReq
 // method is methodAsk for addresses that this host will use. It is methodReserve for a reserve: spare addresses that
 // this host keeps for the others, in case the subnet's main owner fails.
 func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, subnet netip.Prefix) (bool, error) {
-	before, err := sp.currentOwnership()
+	before, err := sp.currentRing()
 	if err != nil {
 		return false, err
 	}
@@ -291,9 +290,9 @@ func (sp *Manager) requestSpace(ctx context.Context, id peer.ID, method string, 
 
 	// Compare the ranges, because a reply alone proves no gain: its grants may have arrived through the donor's oplog
 	// before it, or long ago.
-	after, err := sp.currentOwnership()
+	after, err := sp.currentRing()
 	self := sp.self()
-	return err == nil && !slices.Equal(before.Owned(self), after.Owned(self)), err
+	return err == nil && !slices.Equal(before.ownership().Owned(self), after.ownership().Owned(self)), err
 }
 
 // acceptAndReconcile copies grants received from another host into this host's oplog, with the entries that prove them

@@ -56,7 +56,7 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 	sp.mu.Unlock()
 
 	ring, err := sp.currentRing()
-	if err != nil || hasSpace(ring, nil) {
+	if err != nil || ring.hasUsableSpace() {
 		return
 	}
 
@@ -74,6 +74,11 @@ func (sp *Manager) requestFirstGrant(ctx context.Context) {
 		// the ring meanwhile would otherwise grant part of its share.
 		req.subnet = noSpace
 	}
+	sp.tryObtainSpace(ctx, req, grantsBefore)
+}
+
+// tryObtainSpace is requester.obtainSpace for callers that try again anyway, so a failure is only logged.
+func (sp *Manager) tryObtainSpace(ctx context.Context, req spaceRequest, grantsBefore uint64) {
 	if _, err := sp.requests.obtainSpace(ctx, req, grantsBefore); err != nil && ctx.Err() == nil {
 		sp.opts.Log.Debug("cannot obtain address space", "err", err)
 	}

@@ -19,23 +19,21 @@ import (
 // FindPeer returns the host that an operator means by name: a peer ID, a nickname, or a hostname that is too long for a
 // nickname and was cut to make one. It fails if no host matches, or if several do.
 func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
-	short := nicknames.Shorten(name)
 	var found []mesh.Host
 	for _, h := range st.Hosts {
 		if h.ID.String() == name {
 			return h, nil
 		}
-		if h.Record.HasName(name) && name != "" {
+		if name != "" && h.Record.HasName(name) { // the nickname, or the long name from which it was cut
 			found = append(found, h)
 		}
 	}
 
-	// An evicted host gives way to another with its nickname, such as its replacement. But a long name may match a host
-	// whose name only begins alike, and preferring that one could select the wrong machine.
-	isLongName := short != name
-	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
-	if notEvicted := slices.DeleteFunc(slices.Clone(found), evicted); len(notEvicted) > 0 && !isLongName {
-		found = notEvicted
+	// An evicted host gives way to its replacement of the same nickname. That is unsafe for a name that had to be cut:
+	// "…-db-1" may also match a host of an old release that is called "…-db-2", which would then be selected.
+	nickname := nicknames.Shorten(name)
+	if name == nickname && slices.ContainsFunc(found, isNotEvicted) {
+		found = slices.DeleteFunc(found, func(h mesh.Host) bool { return h.Liveness == mesh.Evicted })
 	}
 
 	switch len(found) {
@@ -50,7 +48,7 @@ func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
 		ids = append(ids, fmt.Sprintf("%v (%v)", h.ID, h.Liveness))
 	}
 	return mesh.Host{}, api.Conflict("specify the peer ID instead: "+strings.Join(ids, ", "),
-		"%d hosts have the nickname %q", len(found), short)
+		"%d hosts have the nickname %q", len(found), nickname)
 }
 
 // withDeadNamesake adds the whole command to the error about a shared nickname, if exactly one of its hosts

@@ -142,7 +142,7 @@ func (r *Reset) FindRecipient(ctx context.Context) (peer.ID, error) {
 
 	// Just after a launch, no peer may be reachable yet, so wait a moment for one. A timeout is reported at the end.
 	latest, _ := r.awaitRing(ctx, meshTimeout(r.mesh, recipientTimeout), ring, func(v *ringView) bool {
-		return slices.ContainsFunc(v.otherMembers(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+		return slices.ContainsFunc(v.otherMembers(), isAlive)
 	})
 
 	// otherMembers lists the hosts with the most space first, and ephemeral ones last. A host that answers methodReady
@@ -297,7 +297,7 @@ func (r *Reset) BreaksQuorum() bool {
 		return false
 	}
 
-	hasMembers := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness != mesh.Evicted })
+	hasMembers := slices.ContainsFunc(ring.otherMembers(), isNotEvicted)
 	// With one or two voters, every majority includes this host.
 	voters := ring.Ledger.Voters()
 	return hasMembers && len(voters) <= 2 && slices.Contains(voters, r.self())
@@ -311,7 +311,7 @@ func (r *Reset) AbsentVoters() []peer.ID {
 		return nil
 	}
 
-	connected := slices.ContainsFunc(ring.otherMembers(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+	connected := slices.ContainsFunc(ring.otherMembers(), isAlive)
 	stays := func(o ipam.HostID) bool { return peer.ID(o) != r.opts.ID && ring.reachable(o) }
 	voters := ring.Ledger.Voters()
 	if !connected || ipam.MajorityOf(voters, stays) {

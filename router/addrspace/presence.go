@@ -24,6 +24,10 @@ func isUp(h mesh.Host) bool {
 	return h.Liveness == mesh.Alive || h.RouterDown
 }
 
+func isAlive(h mesh.Host) bool { return h.Liveness == mesh.Alive }
+
+func isNotEvicted(h mesh.Host) bool { return h.Liveness != mesh.Evicted }
+
 // lastSeen returns when a host was last up. If it never was, that is when this router first heard of
 // it: a host that has only just joined has not been absent for long.
 func (p *presence) lastSeen(id peer.ID) time.Time {

@@ -152,11 +152,12 @@ func (v *ringView) checkGrants(
 }
 
 // selectProofs chooses which of a donor's proofs this host stores along with the granted prefixes. A proof is a copy of
-// a signed oplog entry, such as the earlier grant by which the donor got the addresses. leaver is the donor if that is
-// leaving the mesh, which takes more proofs, and otherwise zero.
+// a signed oplog entry, such as the earlier grant by which the donor got the addresses. For leaver, see
+// ownershipProofs.
 //
 // A stored entry cannot be withdrawn, and the donor is not trusted. So this host works out from its own view of the
-// oplogs which proofs it needs, and keeps only those.
+// oplogs which proofs it needs, and keeps only those. The offer shows whether that view is complete: if it copies an
+// entry that has not arrived here, the error is errMissingEntry, and the grants can be accepted only after a sync.
 func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver peer.ID) (selected [][]byte, _ error) {
 	needed := map[string]bool{}
 	for _, proof := range v.ownershipProofs(granted, v.State.Self, leaver) {
@@ -170,24 +171,29 @@ func (v *ringView) selectProofs(offered [][]byte, granted []netip.Prefix, leaver
 	}
 
 	for _, proof := range offered {
-		// Unwrap the proof by parsing it as it would stand in this host's oplog, which yields the entry that it copies.
-		// GrantKept marks a copy. Any other payload would count as a statement by this host itself.
+		// The first byte must mark it as a copy. Any other payload would count as a statement by this host itself.
 		if len(proof) < 1 || proof[0] != payload.GrantKept {
 			return nil, payload.ErrMalformed
 		}
-		original, err := payload.ParseFact(v.State.Self, oplog.Entry{Author: v.State.Self, Payload: proof}, v.meshID)
+
+		original, err := v.parseAsOwnEntry(proof)
 		switch {
 		case err != nil:
 			return nil, err
 		case needed[string(proof)]:
 			selected = append(selected, proof)
 		case !knownEntries[string(original.Entry.Raw())]:
-			// The original has not arrived here yet, so this host cannot tell whether it needs the proof.
 			return nil, errMissingEntry
 		}
 		// Any other proof is known but not needed, and is dropped.
 	}
 	return selected, nil
+}
+
+// parseAsOwnEntry verifies and parses an IPAM payload as every host does once it is in this host's oplog. For a copy,
+// the result is the original: the other host's signed entry, and the fact that it states.
+func (v *ringView) parseAsOwnEntry(body []byte) (payload.Source, error) {
+	return payload.ParseFact(v.State.Self, oplog.Entry{Author: v.State.Self, Payload: body}, v.meshID)
 }
 
 // maxArchivers is how many voters keep copies of a departed host's facts. maxCopies limits the copies written per

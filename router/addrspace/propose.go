@@ -21,9 +21,9 @@ func (sp *Manager) AppendPendingFacts() []error {
 
 	ring, err := sp.currentRing()
 	if err != nil {
-		return nil // this host has not joined its mesh yet
+		return nil // the only error is that this host has not joined its mesh yet
 	}
-	sp.recordVoterLoss(ring)
+	sp.recordVoterLoss(ring) // a lost voter's replacement may skip its probation
 
 	// The voters may have decided on a checkpoint, a snapshot of the ring that drops the history of former hosts. Old
 	// releases cannot read one. So adopting it shuts them out of the mesh, and must precede all that builds on it.
@@ -31,53 +31,64 @@ func (sp *Manager) AppendPendingFacts() []error {
 		return []error{err}
 	}
 
-	env, halfJoined, mayWrite := sp.prepareStep(ring)
+	env, halfJoined, mayWrite := sp.prepareToAppend(ring)
 	if !mayWrite {
 		return nil
 	}
 
 	errs := sp.appendFacts(ring, env)
+
+	// Which hosts may be forgotten was judged from ring, without the new facts, so a failed append does not matter.
 	sp.mesh.ForgetHosts(ring.State, append(ring.forgettableHosts(), halfJoined...))
 	return errs
 }
 
-// prepareStep notes which hosts are present, and starts a ballot if one is due. It returns the inputs from which the
-// ledger chooses this host's next facts, and the hosts that vanished before they had finished joining. mayWrite is
-// false if this host must append nothing now. appendMu is held.
-func (sp *Manager) prepareStep(ring *ringView) (env ipam.Inputs, halfJoined []peer.ID, mayWrite bool) {
+// prepareToAppend is the part of AppendPendingFacts that needs mu. It notes which hosts are present, and returns:
+//
+//	env          the inputs from which the ledger chooses this host's next facts, such as whether to start a ballot
+//	halfJoined   the hosts that vanished before they had finished joining, and are to be forgotten
+//	mayWrite     false while this host's state may be stale or it is being reset; the other results are then empty
+//
+// appendMu is held.
+func (sp *Manager) prepareToAppend(ring *ringView) (env ipam.Inputs, halfJoined []peer.ID, mayWrite bool) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 
 	sp.presence.recordLiveness(ring.State)
 
-	// A checkpoint may no longer show that a forgotten host was removed. If a peer brought its record back, takeovers
-	// would wait for that host again. So forget having met it: it then counts as a host that never finished joining,
-	// for which nothing waits.
+	// Suppose that C was removed and forgotten, a checkpoint has dropped its takeover, and a peer brings C's record
+	// back. C would look like a member, for which every takeover waits. If this host does not remember having met C,
+	// then C counts as half-joined instead, and nothing waits for it.
 	if ring.Ledger.HasCheckpoint() {
 		sp.presence.dropForgotten(ring.State)
 	}
 
-	// Write nothing while the state may be stale, because this host could contradict votes that it has forgotten.
-	// `weft reset` pauses writing too (resetting), until its last phase (leaving), in which this host must vote on its
-	// own resignation.
+	// A host with stale state could contradict votes that it has forgotten. `weft reset` pauses writing too, until its
+	// last phase (leaving), in which this host must vote on its own resignation.
+	mayBeStale := sp.refreshStalenessLocked() != ""
 	pausedForReset := sp.resetting && !sp.leaving
-	if sp.refreshStalenessLocked() != "" || pausedForReset {
+	if mayBeStale || pausedForReset {
 		return env, nil, false
 	}
 
 	env = sp.envLocked(ring)
-	sp.proposer.rtt = sp.votersRTT(ring.Ledger)
+	env.Start = sp.startBallotLocked(ring, env)
+	return env, sp.presence.halfJoinedHosts(ring), true
+}
 
-	// Start a ballot if one is due, unless the mesh has used up its limited number of decisions. In case it fails,
-	// reconcile again just after the next one is due.
-	var retryAfter time.Duration
-	if ring.checkInstancesLeft() == nil {
-		retryAfter, env.Start = sp.proposer.startBallotIfDue(ring.Ledger, env, time.Now())
+// startBallotLocked starts a ballot if one is due, and reports whether it has. mu is held.
+func (sp *Manager) startBallotLocked(ring *ringView, env ipam.Inputs) bool {
+	sp.proposer.rtt = sp.votersRTT(ring.Ledger)
+	if ring.checkDecisionsLeft() != nil {
+		return false
 	}
-	if env.Start {
+
+	retryAfter, started := sp.proposer.startBallotIfDue(ring.Ledger, env, time.Now())
+	if started {
+		// In case the ballot fails, reconcile just after the next one is due.
 		time.AfterFunc(retryAfter+10*time.Millisecond, sp.opts.RequestReconcile)
 	}
-	return env, sp.presence.halfJoinedHosts(ring), true
+	return started
 }
 
 // appendFacts writes the facts that follow from ring and env. mu is not held, so grants may be made concurrently.
@@ -89,39 +100,45 @@ func (sp *Manager) appendFacts(ring *ringView, env ipam.Inputs) []error {
 	if err := sp.appendEntries(copies[:min(len(copies), maxCopies)]); err != nil {
 		errs = append(errs, fmt.Errorf("store copies of IPAM proofs: %w", err))
 	}
-	errs = append(errs, sp.appendNext(ring, env)...)
-	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	return append(errs, sp.appendNext(ring, env)...)
 }
 
 // acceptWaiting accepts the grants of addresses that this host has found in their donors' oplogs, as when a donor's
-// reply was lost. It takes as many as there is room for now. errs may contain nils, which the caller drops.
+// reply was lost. dueGrants limits them to what there is room for. A grant that is refused does not stop the others.
 func (sp *Manager) acceptWaiting(ring *ringView) (errs []error) {
 	var drafts []oplog.Draft
 	for _, g := range ring.dueGrants() {
-		// The acceptance must quote the donor's signed entry, so find that among the facts of all oplogs. Without it,
-		// the grant stays waiting.
-		i := slices.IndexFunc(ring.Folded.Source,
-			func(s payload.Source) bool { return s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g })
-		if i < 0 {
+		acceptance, err := ring.draftsToAccept(g)
+		if err != nil {
+			errs = append(errs, err)
 			continue
 		}
-
-		// Treat the grant as if it had come in a reply. That would include proofs: copies of the entries by which the
-		// donor got the addresses.
-		source := ring.Folded.Source[i]
-		received := payload.Gift{
-			Grants: []oplog.Entry{source.Entry},
-			Proofs: ring.ownershipProofs([]netip.Prefix{g.Prefix}, ring.State.Self, noLeaver),
-		}
-		key, _ := ring.signerKey(source) // acceptanceDrafts reports an unknown key
-		more, err := ring.acceptanceDrafts(key, received, noLeaver)
-		drafts, errs = append(drafts, more...), append(errs, err)
+		drafts = append(drafts, acceptance...)
 	}
 
 	if err := sp.appendEntries(drafts); err != nil {
 		errs = append(errs, fmt.Errorf("accept granted address space: %w", err))
 	}
 	return errs
+}
+
+// draftsToAccept returns the entries that accept a grant to this host, as if it had come in the donor's reply. They
+// must quote the donor's signed entry, so there are none while no oplog here has that.
+func (v *ringView) draftsToAccept(g ipam.Grant) ([]oplog.Draft, error) {
+	statesGrant := func(s payload.Source) bool { return s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g }
+	i := slices.IndexFunc(v.Folded.Source, statesGrant)
+	if i < 0 {
+		return nil, nil
+	}
+
+	// The reply would include the proofs that its recipient, this host, lacks of how the donor got the addresses.
+	source := v.Folded.Source[i]
+	reply := payload.Gift{
+		Grants: []oplog.Entry{source.Entry},
+		Proofs: v.ownershipProofs([]netip.Prefix{g.Prefix}, v.State.Self, noLeaver),
+	}
+	donorKey, _ := v.signerKey(source) // acceptanceDrafts reports an unknown key
+	return v.acceptanceDrafts(donorKey, reply, noLeaver)
 }
 
 // appendNext writes the facts that the ledger asks for, such as votes and the completion of takeovers.

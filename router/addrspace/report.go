@@ -19,93 +19,86 @@ func (sp *Manager) Report() *report.IPAM { return sp.buildReport(sp.currentRing(
 // buildReport returns the data for `weft status ipam`. It takes both results of currentRing, because there is a status
 // even if that has failed: ringErr means that this host does not know the mesh's range yet.
 func (sp *Manager) buildReport(ring *ringView, ringErr error) *report.IPAM {
-	rep := &report.IPAM{DefaultSubnet: sp.DefaultSubnet().String()}
-	if !sp.DefaultSubnet().IsValid() {
-		rep.DefaultSubnet = ""
+	rep := &report.IPAM{}
+	if subnet := sp.DefaultSubnet(); subnet.IsValid() {
+		rep.DefaultSubnet = subnet.String()
 	}
 
-	// Copy all that mu guards in one step, so that the values are consistent.
-	sp.mu.Lock()
-	waiting, priming := sp.demand.allocCalls > 0, sp.demand.primeCalls > 0 // for an address; in `weft prime`
-	stale := sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
-	adoptionErr := sp.adoptionErr // why the addresses of running containers are unknown
-	rep.RangesToHandOver = sp.blocksToHandOver
-	awaitedSubnets := slices.Clone(sp.demand.subnets)
-	activeAddrs := 0
-	var lastFreeIn []netip.Prefix // the smaller subnets for which this host's only free addresses are kept
-	if sp.alloc != nil {
-		if waiting {
-			lastFreeIn = sp.alloc.SubnetsWithLastFree()
-		}
-		activeAddrs = len(sp.alloc.All())
+	in := sp.localStatus()
+	rep.RangesToHandOver = in.blocksToHandOver
+	if ringErr == nil {
+		sp.describeRing(rep, ring, in.activeAddrs)
 	}
-	sp.mu.Unlock()
 
-	// A host without a range still claims static IPs, and shows the usual status while such a claim waits.
-	off := sp.opts.Off && !waiting
-	if off {
+	switch {
+	case sp.opts.Off && !in.waiting: // such a host still claims static IPs, and has the usual states meanwhile
 		rep.SetState(report.IPAMState{Code: report.IPAMOff, Message: "off (launched with an empty --ipalloc-range)"})
-	}
-	if ringErr != nil {
-		if !off {
-			state := awaitingBootstrap
-			if stale != (blockage{}) {
-				state.Message, state.Hint = state.Message+" - "+stale.reason, stale.hint
-			}
-			rep.SetState(state)
+	case ringErr != nil:
+		state := awaitingBootstrap
+		if stale := in.staleBlockage; stale != (blockage{}) {
+			state.Message, state.Hint = state.Message+" - "+stale.reason, stale.hint
 		}
-		return rep
+		rep.SetState(state)
+	default:
+		ownership := ring.ownership()
+		in.hasSpace = len(ownership.Owned(sp.self())) > 0 && ring.hasUsableSpace()
+		in.otherReachable = slices.ContainsFunc(ownership.Donors(sp.self(), ownership.Whole()), ring.reachable)
+		in.ownersBlockage = sp.ownersBlockage(ring, in.awaitedSubnets)
+		rep.SetState(in.ipamState(ring, sp.opts.Init))
 	}
+	return rep
+}
 
-	st, ownership := ring.State, ring.ownership()
-	rep.Range = ownership.Whole().String()
+// localStatus returns the inputs to the status that mu guards. They are copied in one step, to be consistent.
+func (sp *Manager) localStatus() (in statusInputs) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+
+	in.waiting, in.priming = sp.demand.allocCalls > 0, sp.demand.primeCalls > 0
+	in.staleBlockage = sp.freshness.allocationBlockage(sp.refreshStalenessLocked())
+	in.adoptionErr = sp.adoptionErr
+	in.blocksToHandOver = sp.blocksToHandOver
+	in.awaitedSubnets = slices.Clone(sp.demand.subnets)
+	if sp.alloc != nil {
+		if in.waiting {
+			in.keptFor = sp.alloc.SubnetsWithLastFree()
+		}
+		in.activeAddrs = len(sp.alloc.All())
+	}
+	return in
+}
+
+// describeRing fills in the parts of rep that describe the whole mesh. activeAddrs is the number of addresses that this
+// host has allocated.
+func (sp *Manager) describeRing(rep *report.IPAM, ring *ringView, activeAddrs int) {
+	rep.Range = ring.ownership().Whole().String()
 	rep.Checkpoint = sp.checkpointInstance.Load()
 	for _, o := range ring.Ledger.Voters() { // the API calls them electors
-		rep.Electors = append(rep.Electors, hostLabel(st, o))
+		rep.Electors = append(rep.Electors, ring.label(o))
 	}
 	rep.ReachableElectors = len(ring.reachableVoters())
 
-	// List the owners. Only this host's number of active addresses is known, and -1 stands for the others'.
-	hasSpace, otherReachable := false, false
-	for _, share := range ownership.Shares() {
-		host, _ := st.Host(peer.ID(share.Owner))
+	for _, share := range ring.ownership().Shares() {
 		owner := report.Owner{
 			ID:        peer.ID(share.Owner).String(),
-			Nickname:  host.Record.Nickname,
+			Nickname:  ring.hostByID(share.Owner).Record.Nickname,
 			IPs:       share.Addresses,
 			Percent:   100 * share.Fraction,
-			Active:    -1,
+			Active:    -1, // unknown for other hosts
 			Reachable: ring.reachable(share.Owner),
 		}
-		if peer.ID(share.Owner) == sp.opts.ID {
-			owner.Active, hasSpace = activeAddrs, len(ring.Ledger.Usable()) > 0
-		} else {
-			otherReachable = otherReachable || owner.Reachable
+		if share.Owner == sp.self() {
+			owner.Active = activeAddrs
 		}
 		rep.Owners = append(rep.Owners, owner)
 	}
 	slices.SortFunc(rep.Owners, compareOwners)
-
-	if !off {
-		inputs := statusInputs{
-			waiting:        waiting,
-			priming:        priming,
-			staleBlockage:  stale,
-			adoptionErr:    adoptionErr,
-			hasSpace:       hasSpace,
-			otherReachable: otherReachable,
-			keptFor:        lastFreeIn,
-			ownersBlockage: sp.ownersBlockage(ring, awaitedSubnets),
-		}
-		rep.SetState(inputs.ipamState(ring, sp.opts.Init))
-	}
 
 	for _, c := range ring.Ledger.Conflicts() {
 		rep.Conflicts = append(rep.Conflicts, conflictText(c, ring.label))
 	}
 	rep.Takeovers = ring.unusualTakeovers()
 	rep.Limits = ring.meshLimits()
-	return rep
 }
 
 // compareOwners puts this host first, because only its active addresses are known, and the others by name.
@@ -118,7 +111,6 @@ var awaitingBootstrap = report.IPAMState{Code: report.IPAMAwaitingBootstrap, Mes
 // ipamState returns the IPAM line of `weft status`: whether this host can allocate addresses, or what it is waiting
 // for. Scripts match the first words of these messages.
 func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMState) {
-	st := ring.State
 	// The ring is seeded once the range has its first owners. With --ipalloc-init, those are seedCount hosts, which the
 	// bootstrap host has either named, or left to the voters.
 	seeded := ring.ownership().Seeded()
@@ -136,39 +128,11 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 			in.staleBlockage.reason
 		state.Hint = in.staleBlockage.hint
 	case !seeded && seedsNamed:
-		state.Code, state.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
-		// Only the bootstrap host knows the names, so only it can say which are missing.
-		switch _, missing := init.resolveSeeds(st); {
-		case st.Genesis.Creator != st.Self:
-			state.Message += " named by " + hostLabel(st, ipam.HostID(st.Genesis.Creator))
-		case init.seedNames == nil: // its state was lost
-			state.Hint = "name them: weft set --ipalloc-init seed=HOST,…"
-		case len(missing) > 0:
-			state.Message += ": " + strings.Join(missing, ", ")
-		}
+		return awaitingSeeds(ring.State, init)
 	case !seeded && seedCount > 0:
-		// Seeding needs a majority of seedCount as candidates: hosts that are reachable and offer to vote.
-		candidates := 0
-		for _, h := range st.Hosts {
-			if o := ledgerID(h); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
-				candidates++
-			}
-		}
-
-		state.Code = report.IPAMAwaitingConsensus
-		state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", seedCount/2+1, candidates)
-		if !ring.hasQuorum() {
-			// Candidates become voters only by a decision of the present voters, at first just the bootstrap host. Too
-			// few of those are reachable.
-			away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable)
-			state.Message += fmt.Sprintf(" - %s started it and is unreachable", ring.labels(away))
-			state.Hint = "'rmpeer --force' if it is dead"
-		} else if candidates > seedCount/2 && candidates < seedCount && !in.waiting && !in.priming {
-			// There are enough candidates, but the mesh waits for the rest as long as no address is needed.
-			state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", seedCount)
-		}
+		return in.awaitingConsensus(ring, seedCount)
 	case !seeded:
-		state = awaitingBootstrap
+		return awaitingBootstrap
 	case in.waiting && !in.hasSpace && !in.otherReachable:
 		state.Code, state.Message = report.IPAMOwnersUnreachable, "all IP ranges owned by unreachable peers"
 		state.Hint = "use 'rmpeer' if they are dead"
@@ -185,6 +149,47 @@ func (in statusInputs) ipamState(ring *ringView, init Init) (state report.IPAMSt
 		state.Code, state.Message = report.IPAMPriming, "priming"
 	default:
 		state.Code, state.Message = report.IPAMReady, "ready"
+	}
+	return state
+}
+
+// awaitingSeeds returns the state of a new mesh that waits for the hosts that --ipalloc-init seed=… has named. Only the
+// bootstrap host knows the names, so only it can say which are missing.
+func awaitingSeeds(st *mesh.State, init Init) (state report.IPAMState) {
+	state.Code, state.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
+	_, missing := init.resolveSeeds(st)
+	switch {
+	case st.Genesis.Creator != st.Self:
+		state.Message += " named by " + hostLabel(st, ipam.HostID(st.Genesis.Creator))
+	case init.seedNames == nil: // its state was lost
+		state.Hint = "name them: weft set --ipalloc-init seed=HOST,…"
+	case len(missing) > 0:
+		state.Message += ": " + strings.Join(missing, ", ")
+	}
+	return state
+}
+
+// awaitingConsensus returns the state of a new mesh with --ipalloc-init consensus=seedCount. Dividing its range takes
+// two majorities: one of seedCount must be candidates, which are reachable hosts that offer to vote, and one of the
+// present voters must admit them. At first, the only voter is the bootstrap host, which started the mesh.
+func (in statusInputs) awaitingConsensus(ring *ringView, seedCount int) (state report.IPAMState) {
+	candidates, needed := 0, seedCount/2+1
+	for _, h := range ring.State.Hosts {
+		if o := ledgerID(h); ring.reachable(o) && ring.Ledger.IsCandidate(o) {
+			candidates++
+		}
+	}
+
+	state.Code = report.IPAMAwaitingConsensus
+	state.Message = fmt.Sprintf("awaiting consensus (quorum: %d, known: %d)", needed, candidates)
+	switch {
+	case !ring.hasQuorum(): // of the present voters
+		away := slices.DeleteFunc(ring.Ledger.Voters(), ring.reachable) // Voters returns a copy
+		state.Message += fmt.Sprintf(" - %s started it and is unreachable", ring.labels(away))
+		state.Hint = "'rmpeer --force' if it is dead"
+	case candidates >= needed && candidates < seedCount && !in.waiting && !in.priming:
+		// There are enough candidates, but the mesh waits for the rest as long as no address is needed.
+		state.Message += fmt.Sprintf(" - starts with %d hosts, or as soon as an address is requested", seedCount)
 	}
 	return state
 }
@@ -242,6 +247,9 @@ type statusInputs struct {
 	hasSpace, otherReachable bool           // this host has usable space; a reachable peer has space
 	keptFor                  []netip.Prefix // the subnets in use that have its only free addresses
 	ownersBlockage           blockage       // the unreachable owners that the calls wait for
+	awaitedSubnets           []netip.Prefix // where the calls wait
+	activeAddrs              int            // the addresses that this host has allocated
+	blocksToHandOver         int            // see Manager
 }
 
 // conflictText describes a range that two hosts both claim, and how to resolve it.

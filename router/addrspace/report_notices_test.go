@@ -218,7 +218,7 @@ func TestFailedClaimNamesTheFault(t *testing.T) {
 		sp.sees(threeOwners(), mesh.Alive, mesh.Failed)
 		addr := pfx("10.33.0.9/12")
 		explain := func(owner byte, requestErr error, mayWait bool) error {
-			return sp.explainNotGranted(&ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.HostID{owner}}, addr, requestErr, mayWait)
+			return sp.notGrantedError(ipam.HostID{owner}, addr, requestErr, mayWait)
 		}
 		wantEqual[error](t, "a reset", explain(2, errResetting, true), errResetting)
 		wantEqual(t, "stale", explain(2, ipam.ErrMayBeStale, false), ipam.ErrMayBeStale)

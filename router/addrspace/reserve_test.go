@@ -183,8 +183,7 @@ func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 		m := f.join(0)
 		addr := pfx("10.47.254.9/32")
 		_, asked := m.requestOrdinary(t.Context(), f.first.opts.ID, spaceRequest{addr, true})
-		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.HostID(f.first.opts.ID)}
-		if err := m.explainNotGranted(foreign, addr, asked, true); !ipam.IsRetryable(err) {
+		if err := m.notGrantedError(f.first.self(), addr, asked, true); !ipam.IsRetryable(err) {
 			t.Errorf("the claim fails instead of waiting for the new owner: %v", err)
 		}
 	})

@@ -39,6 +39,9 @@ type ringView struct {
 // ownership returns who owns which part of the range.
 func (v *ringView) ownership() *ipam.Ring { return v.Ledger.Ring() }
 
+// hasUsableSpace reports whether this host may allocate from any part of the range.
+func (v *ringView) hasUsableSpace() bool { return len(v.Ledger.Usable()) > 0 }
+
 // self returns the ID of this host.
 func (v *ringView) self() ipam.HostID { return ipam.HostID(v.State.Self) }
 

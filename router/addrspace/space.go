@@ -125,7 +125,7 @@ func (sp *Manager) Start(m *mesh.Mesh) {
 // Run requests address space from peers as needed and tracks whether this host's state is up to date, until ctx is
 // done.
 func (sp *Manager) Run(ctx context.Context) error {
-	sp.loadMemberSince()
+	sp.loadProbationTimes()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	if !sp.opts.Off && !sp.opts.Init.Observer {

@@ -98,7 +98,7 @@ func (sp *Manager) removeHost(
 	ctx context.Context, ring *ringView, host mesh.Host, force bool,
 ) (routerclient.RemovedPeer, error) {
 	r := sp.newRemoval(ring, host, force)
-	dead := ipam.HostID(host.ID)
+	dead := ledgerID(host)
 	isMember := !ring.wasReset(host.ID) && host.Liveness != mesh.Evicted
 	alreadyTakenOver := !ring.Ledger.CanTakeOver(dead)
 
@@ -122,7 +122,7 @@ func (sp *Manager) removeHost(
 	}
 
 	// The voters can make only so many decisions in the life of a mesh.
-	if err := ring.checkInstancesLeft(); err != nil {
+	if err := ring.checkDecisionsLeft(); err != nil {
 		return r.result, err
 	}
 
@@ -148,33 +148,34 @@ func (sp *Manager) removeHost(
 // command, an earlier one, or another host. It first waits a while for the new owner to complete the takeover, by
 // accepting the addresses.
 func (r *removal) awaitOutcome(ctx context.Context, ring *ringView) (routerclient.RemovedPeer, error) {
-	t, _ := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+	t, _ := ring.Ledger.LastTakeover(ledgerID(r.deadHost))
 	ring = r.awaitCompletion(ctx, ring, t)
 
-	switch pending, isNewOwner := ring.Ledger.Pending(t), t.To == ring.self(); {
-	case isNewOwner && pending:
-		// This host has yet to complete it. explainFailure ignores the takeovers from before this command, and t may be
-		// one of them, so clear that list.
-		r.priorTakeovers = nil
-		return r.result, r.explainFailure(ring)
-	case isNewOwner, !pending && r.deadHost.Liveness == mesh.Evicted:
-		// This host has completed it. Or another has, and the dead host was evicted: those may be taken over
-		// automatically, so any new owner is a success.
-		r.result.IPs, r.result.Forced = addressesTaken(ring, t), t.Forced
-		return r.result, nil
-	case pending: // another host has yet to complete it
-		r.mu.Lock()
-		env := r.envLocked(ring)
-		r.mu.Unlock()
-		reason, tip := explainPending(ring, env, t)
-		return r.result, api.Conflict(tip,
-			"%s cannot take over from %s yet: %s",
-			ring.label(t.To), r.label, reason)
+	if ring.Ledger.Pending(t) {
+		return r.result, r.explainIncomplete(ring, t)
 	}
 
-	// Another host has completed the takeover, so this host did not get the space.
-	return r.result, api.Conflict("`weft status ipam` shows who owns what",
-		"%s took over from %s already", ring.label(t.To), r.label)
+	// The command is meant to bring the addresses to this host, so another new owner is a conflict. But the voters
+	// may take over an evicted host automatically, and there any new owner will do.
+	if t.To != ring.self() && r.deadHost.Liveness != mesh.Evicted {
+		return r.result, api.Conflict("`weft status ipam` shows who owns what",
+			"%s took over from %s already", ring.label(t.To), r.label)
+	}
+
+	r.result.IPs, r.result.Forced = addressesTaken(ring, t), t.Forced
+	return r.result, nil
+}
+
+// explainIncomplete returns the error for a takeover that its new owner has not completed in time.
+func (r *removal) explainIncomplete(ring *ringView, t ipam.Takeover) error {
+	if t.To == ring.self() {
+		// explainFailure ignores the takeovers from before this command, and t may be one of them.
+		r.priorTakeovers = nil
+		return r.explainFailure(ring)
+	}
+
+	reason, tip := explainPending(ring, r.currentEnv(ring), t)
+	return api.Conflict(tip, "%s cannot take over from %s yet: %s", ring.label(t.To), r.label, reason)
 }
 
 // awaitTakeover waits, for `weft rmpeer`, until this host has completed the takeover that the command has started. It
@@ -218,7 +219,7 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 		case <-waitCtx.Done():
 			// Time is up. But if the takeover is decided, and only waits for reachable members to confirm it, wait
 			// longer: each of them does so once it has itself missed the dead host for deadAfter.
-			t, decided := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+			t, decided := ring.Ledger.LastTakeover(ledgerID(r.deadHost))
 			if decided && !slices.Contains(r.priorTakeovers, t) && r.expectsConfirmation(ring, t) {
 				return r.awaitOutcome(ctx, ring)
 			}
@@ -229,10 +230,7 @@ func (r *removal) awaitTakeover(ctx context.Context) (routerclient.RemovedPeer, 
 
 // expectsConfirmation reports whether a takeover lacks confirmations, all of which are due within confirmationDelay.
 func (r *removal) expectsConfirmation(ring *ringView, t ipam.Takeover) bool {
-	r.mu.Lock()
-	env := r.envLocked(ring)
-	r.mu.Unlock()
-
+	env := r.currentEnv(ring)
 	due, absent := unconfirmedHosts(ring, env, t)
 	return !t.Forced && env.Alive(t.To) && len(due) > 0 && len(absent) == 0
 }
@@ -298,7 +296,7 @@ func (r *removal) forceTakeover() error {
 	if err != nil {
 		return err
 	}
-	fact, err := payload.EncodeFact(ring.Ledger.Force(ipam.HostID(r.deadHost.ID)))
+	fact, err := payload.EncodeFact(ring.Ledger.Force(ledgerID(r.deadHost)))
 	if err != nil {
 		return err
 	}
@@ -313,12 +311,10 @@ func (r *removal) forceTakeover() error {
 
 // explainFailure explains why the takeover did not complete in time.
 func (r *removal) explainFailure(ring *ringView) error {
-	r.mu.Lock()
-	env := r.envLocked(ring)
-	r.mu.Unlock()
+	env := r.currentEnv(ring)
 
 	// The takeover is decided, so it is waiting for its completion.
-	if t, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !slices.Contains(r.priorTakeovers, t) {
+	if t, ok := ring.Ledger.LastTakeover(ledgerID(r.deadHost)); ok && !slices.Contains(r.priorTakeovers, t) {
 		reason, tip := explainPending(ring, env, t)
 		return api.Conflict(tip, "the takeover from %s is decided but not complete yet: %s", r.label, reason)
 	}

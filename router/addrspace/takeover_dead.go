@@ -168,7 +168,7 @@ func (sp *Manager) removeAll(
 	// Wait for all together, as long as they make progress.
 	ring := sp.awaitTakeovers(ctx)
 	for i, r := range decided {
-		takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID))
+		takeover, ok := ring.Ledger.LastTakeover(ledgerID(r.deadHost))
 		// A straggler gets its own wait, which allows for members that have yet to notice that the host is dead.
 		if ok && ring.Ledger.Pending(takeover) {
 			ring = r.awaitCompletion(ctx, ring, takeover)
@@ -186,7 +186,7 @@ func (sp *Manager) removeAll(
 // completedRemovals returns the results of those removals whose takeovers are complete, without waiting for the others.
 func completedRemovals(ring *ringView, removals []*removal) (done []routerclient.RemovedPeer) {
 	for _, r := range removals {
-		if takeover, ok := ring.Ledger.LastTakeover(ipam.HostID(r.deadHost.ID)); ok && !ring.Ledger.Pending(takeover) {
+		if takeover, ok := ring.Ledger.LastTakeover(ledgerID(r.deadHost)); ok && !ring.Ledger.Pending(takeover) {
 			r.result.IPs = addressesTaken(ring, takeover)
 			done = append(done, r.result)
 		}
@@ -209,7 +209,7 @@ func (sp *Manager) decideRemoval(ctx context.Context, id peer.ID, force bool) (*
 	}
 
 	// The voters can make only so many decisions in the life of a mesh, and the host's blocks must fit into this oplog.
-	if err := ring.checkInstancesLeft(); err != nil {
+	if err := ring.checkDecisionsLeft(); err != nil {
 		return nil, err
 	}
 	if err := sp.ensureCapacity(ctx, ring, dead); err != nil {

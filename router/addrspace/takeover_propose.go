@@ -64,7 +64,7 @@ func (r *removal) queueProposal() error {
 	if err != nil {
 		return err
 	}
-	if err := r.budgetLocked(ring).checkTakeover(ipam.HostID(r.deadHost.ID)); err != nil {
+	if err := r.budgetLocked(ring).checkTakeover(ledgerID(r.deadHost)); err != nil {
 		return err
 	}
 
@@ -116,7 +116,8 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	if !known {
 		host, known = sp.forgottenStandIn(ring, dead)
 	}
-	label := ring.label(ipam.HostID(dead))
+	deadID := ipam.HostID(dead)
+	label := ring.label(deadID)
 
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -136,9 +137,9 @@ func (sp *Manager) proposeFor(from peer.ID, body []byte) error {
 	switch {
 	case !known || host.Self:
 		return fmt.Errorf("no other host %s is known here", label)
-	case !env.Dead(ipam.HostID(dead)):
+	case !env.Dead(deadID):
 		return fmt.Errorf("%s was seen here %v ago", label, time.Since(sp.presence.lastSeen(dead)).Round(time.Second))
-	case !ring.Ledger.CanTakeOver(ipam.HostID(dead)):
+	case !ring.Ledger.CanTakeOver(deadID):
 		return fmt.Errorf("%s was taken over already", label)
 	case isQueued && earlier.newOwner != from:
 		return fmt.Errorf("another host is taking over from %s", label)

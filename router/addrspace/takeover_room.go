@@ -63,10 +63,7 @@ func (sp *Manager) ensureCapacityForDead(ctx context.Context, ring *ringView) er
 }
 
 // ownEpoch returns the current epoch of this host's oplog.
-func (v *ringView) ownEpoch() uint64 {
-	self, _ := v.State.Host(v.State.Self)
-	return self.Record.Epoch
-}
+func (v *ringView) ownEpoch() uint64 { return v.hostByID(v.self()).Record.Epoch }
 
 // takeoverBudget is the room for takeovers in one host's oplog. Each block that is taken over needs an entry.
 type takeoverBudget struct {
@@ -81,27 +78,14 @@ type takeoverBudget struct {
 // budgetOf works out how much room the oplog of owner has for taking over dead hosts. A new owner writes one entry for
 // each address block of the dead host, all at once, so a takeover that does not fit could never complete.
 //
-// The budget has the free entries, up to maxLogToRemove, and what is already spoken for. fitsTakeover compares them.
+// Takeovers may fill an oplog up to maxLogToRemove entries. The budget has the entries that are left of those, and what
+// is already spoken for. fitsTakeover compares them.
 func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 	budget := &takeoverBudget{
 		view:            v,
-		inheritedBlocks: map[ipam.HostID]int{},
+		inheritedBlocks: v.inheritedBlocks(),
 		deadHosts:       map[ipam.HostID]bool{},
 		freeEntries:     maxLogToRemove - len(v.State.Logs[peer.ID(owner)]),
-	}
-
-	// A host may be due blocks that it does not own yet. Suppose that A owns 5 blocks and B owns 3, and B dies before
-	// it has completed its takeover of A. Taking over B then costs 8 entries: its own 3, and 5 that it inherits.
-	//
-	// blocksOf returns that sum, from what this loop has recorded so far. The takeovers come oldest first, so A's own
-	// inheritance is known by the time that it passes to B.
-	for _, t := range v.Ledger.Takeovers() {
-		// Pending turns false once B is taken over itself, even if A still owns the blocks, so include that case. If B
-		// did accept them, A no longer owns them, and they are not counted twice.
-		mayBeAbandoned := v.removed[t.From] && v.removed[t.To]
-		if mayBeAbandoned || v.Ledger.Pending(t) {
-			budget.inheritedBlocks[t.To] += budget.blocksOf(t.From)
-		}
 	}
 
 	// Charge owner for its own pending takeovers, with all that is due to their dead hosts.
@@ -111,14 +95,31 @@ func (v *ringView) budgetOf(owner ipam.HostID) *takeoverBudget {
 		}
 	}
 
-	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too. overheadEntries
-	// sets room aside for the votes on those.
+	// Each unreachable host that has neither been removed nor left the mesh may need a takeover too, and the votes
+	// on that take room.
 	for _, h := range v.State.Hosts {
 		if o := ledgerID(h); !v.reachable(o) && !v.removed[o] && !v.wasReset(h.ID) {
 			budget.absentHosts++
 		}
 	}
 	return budget
+}
+
+// inheritedBlocks returns, for each host, the blocks that it is due from takeovers but does not own yet. Suppose that A
+// owns 5 blocks and B owns 3, and B dies before it has completed its takeover of A. Taking over B then costs 8 entries:
+// its own 3, and 5 that it inherits.
+func (v *ringView) inheritedBlocks() map[ipam.HostID]int {
+	inherited := map[ipam.HostID]int{}
+	// The takeovers come oldest first, so A's own inheritance is known by the time that it passes to B.
+	for _, t := range v.Ledger.Takeovers() {
+		// A's takeover stops being pending once B is removed too, whether or not B has completed it. If B has, A owns
+		// no blocks any more, so they are not counted twice.
+		mayBeAbandoned := v.removed[t.From] && v.removed[t.To]
+		if mayBeAbandoned || v.Ledger.Pending(t) {
+			inherited[t.To] += len(v.ownership().Owned(t.From)) + inherited[t.From]
+		}
+	}
+	return inherited
 }
 
 func (v *ringView) ownBudget() *takeoverBudget { return v.budgetOf(v.self()) }

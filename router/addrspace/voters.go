@@ -26,27 +26,14 @@ const (
 	keyMesh      = "mesh"         // absent from the state of 0.16.0
 )
 
-// loadMemberSince restores, at startup, the two times that decide how long a new host must be reachable before it may
-// vote. memberSince is when this host first ran in its mesh: the older the mesh, the longer that probation. It is
-// stored here at the first start. thirdVoterLostAt is when the voters last dropped below three, after which a
-// replacement may skip the probation.
-func (sp *Manager) loadMemberSince() {
-	stored, err := sp.opts.File.Load(bucket) // after an error, nothing is written or restored; it is logged below
-	meshID := sp.opts.MeshID.String()
-	storedID, hasID := stored[keyMesh]
-
-	// This is the first start if the stored time cannot be parsed into since, or dates from a mesh that was replaced.
+// loadProbationTimes restores, at startup, the two times that decide how long a new host must be reachable before it
+// may vote. memberSince is when this host first ran in its mesh: the older the mesh, the longer that probation.
+// thirdVoterLostAt is when the voters last dropped below three, after which a replacement may skip the probation.
+func (sp *Manager) loadProbationTimes() {
 	var since time.Time
-	ofOtherMesh := hasID && string(storedID) != meshID
-	isFirst := since.UnmarshalText(stored[keyFirstSeen]) != nil || ofOtherMesh
-	if isFirst {
-		since = time.Now()
-	}
-
-	// Store the time at the first start. Also store it if it comes from release 0.16.0, which left out the mesh's ID.
-	if err == nil && (isFirst || !hasID) {
-		put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
-		err = sp.opts.File.Apply(bucket, put, nil)
+	stored, err := sp.opts.File.Load(bucket)
+	if err == nil {
+		since, err = sp.ensureMemberSince(stored)
 	}
 	if err != nil {
 		sp.opts.Log.Warn("cannot keep this host's time of joining; new hosts may become voters early", "err", err)
@@ -56,8 +43,28 @@ func (sp *Manager) loadMemberSince() {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	sp.memberSince = since
-	// If no voter was ever lost, the key is absent and parsing fails. The time then stays zero.
+	// If no voter was ever lost, the key is absent and parsing fails. The time then stays zero. It is not tied
+	// to the mesh's ID, but has no effect after maxProbation.
 	_ = sp.thirdVoterLostAt.UnmarshalText(stored[keyThirdLost])
+}
+
+// ensureMemberSince returns when this host first ran in its mesh, according to the stored bucket. If that is now, it
+// stores the time.
+func (sp *Manager) ensureMemberSince(stored map[string][]byte) (since time.Time, _ error) {
+	meshID := sp.opts.MeshID.String()
+	storedID, hasID := stored[keyMesh]
+	parseErr := since.UnmarshalText(stored[keyFirstSeen])
+
+	switch {
+	case parseErr != nil, hasID && string(storedID) != meshID: // this is the first start, or the first in a new mesh
+		since = time.Now()
+	case hasID:
+		return since, nil
+	default: // release 0.16.0 stored the time without the mesh's ID, so store it again
+	}
+
+	put := map[string][]byte{keyFirstSeen: []byte(since.Format(time.RFC3339Nano)), keyMesh: []byte(meshID)}
+	return since, sp.opts.File.Apply(bucket, put, nil)
 }
 
 // recordVoterLoss records when the number of voters drops below three. The time is stored, because a reboot or an

@@ -18,7 +18,7 @@ func TestMeshAgeEndsWithItsMesh(t *testing.T) {
 	defer file.Close()
 	startIn := func(id secret.MeshID) time.Time {
 		sp := New(Options{MeshID: id, File: file, Log: slog.New(slog.DiscardHandler)})
-		sp.loadMemberSince()
+		sp.loadProbationTimes()
 		return sp.memberSince
 	}
 

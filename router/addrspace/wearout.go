@@ -23,8 +23,8 @@ func (v *ringView) factsForNextBase() int {
 	return max(factsPerBase, min(size, (maxLogToAccept-size)/2))
 }
 
-// checkInstancesLeft returns an error once the mesh has used its last Paxos instance.
-func (v *ringView) checkInstancesLeft() error {
+// checkDecisionsLeft returns an error once the mesh has used its last Paxos instance.
+func (v *ringView) checkDecisionsLeft() error {
 	if v.Ledger.Instance() <= ipam.MaxInstance {
 		return nil
 	}
@@ -78,28 +78,29 @@ func (v *ringView) limitNotices(env ipam.Inputs) (out []report.Notice) {
 	limits := v.meshLimits()
 	backlog, lasting := limits[0], limits[1:] // meshLimits puts the backlog first
 
+	// A checkpoint is a snapshot that drops the history of former hosts, and so relieves every lasting limit but the
+	// number of decisions. While the mesh's first checkpoint is due, the best hint is what holds it up.
+	awaitsFirstCheckpoint := v.worn && !v.Ledger.HasCheckpoint()
 	for _, limit := range lasting {
-		if 2*limit.Used < limit.Max {
+		if !isHalfUsed(limit) {
 			continue
 		}
-
-		// A checkpoint is a snapshot that drops the history of former hosts. It relieves all of these limits but the
-		// number of decisions. So if the first one is due (v.worn), the hint says what it is waiting for.
 		notice := limitNotice(limit)
-		if v.worn && !v.Ledger.HasCheckpoint() && limit.Name != report.LimitDecisions {
+		if awaitsFirstCheckpoint && limit.Name != report.LimitDecisions {
 			notice.Hint = v.checkpointHint(env)
 		}
 		out = append(out, notice)
 	}
 
-	// The backlog shares the maxLogToAccept entries of an oplog with those that a compaction keeps, so its limit shows
-	// how many are kept. From baseRoom on, they are the real problem, which the notices above report.
-	keptEntries := maxLogToAccept - backlog.Max
-	if keptEntries < baseRoom && 2*backlog.Used >= backlog.Max {
+	// The backlog gets the room that the lasting entries leave in an oplog. If that is longLog or less, the shortage is
+	// due to those entries, about which the loop has warned.
+	if backlog.Max > longLog && isHalfUsed(backlog) {
 		out = append(out, v.backlogNotice(backlog, env))
 	}
 	return out
 }
+
+func isHalfUsed(limit report.Limit) bool { return 2*limit.Used >= limit.Max }
 
 // limitNotice words the warning for one of the four lasting limits of meshLimits, which is near or reached. The fifth,
 // the history that the next compaction drops, has backlogNotice.
