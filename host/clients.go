@@ -32,6 +32,12 @@ const (
 	dnsPort       = 53
 )
 
+// These match packets by the address of a client of this host.
+var (
+	fromClient = nft.AddrIn(nft.Saddr, setClients)
+	toClient   = nft.AddrIn(nft.Daddr, setClients)
+)
+
 // Reasons for dropping a packet.
 const (
 	outsideNetworks = "client outside its networks"
@@ -65,7 +71,7 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, localMaySend, nft.Accept),
 	}
 	prepend["from-tunnel"] = []nft.Rule{
-		nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.GoTo("from-client")),
+		nft.NewRule("", fromClient, nft.GoTo("from-client")),
 		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, nft.Accept),
 	}
 
@@ -74,7 +80,7 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	// client, that falls to this host.
 	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
-			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients),
+			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), fromClient,
 			pairNotIn(nft.Saddr, nft.Daddr, setClientNets), nft.Drop)}
 	})
 
@@ -111,8 +117,8 @@ func (cs Clients) expiryChains() []nft.Chain {
 
 	// Only the packets of clients pay for the list.
 	const list = "client-expiry"
-	from := nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.Iif(Tunnel), nft.GoTo(list))
-	to := nft.NewRule("", nft.AddrIn(nft.Daddr, setClients), nft.Oif(Tunnel), nft.GoTo(list))
+	from := nft.NewRule("", fromClient, nft.Iif(Tunnel), nft.GoTo(list))
+	to := nft.NewRule("", toClient, nft.Oif(Tunnel), nft.GoTo(list))
 	beforeRaw := *nftables.ChainPriorityRaw - 1
 	return []nft.Chain{
 		{Name: "expiry-in", Hook: nftables.ChainHookPrerouting, Priority: beforeRaw, Rules: []nft.Rule{from}},
@@ -151,9 +157,9 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 		rules[chain] = append(rules[chain], nft.NewRule("DNS of clients", slices.Concat(packet, more)...))
 	}
 	for _, proto := range []string{"udp", "tcp"} {
-		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients)}
+		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), fromClient}
 		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, BridgeAddr), nft.Oif(Tunnel),
-			nft.AddrIn(nft.Daddr, setClients)}
+			toClient}
 
 		// The rules follow a query on its way in, and its reply on the way out, where the rewrite is undone last.
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, BridgeAddr))

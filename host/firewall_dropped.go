@@ -1,8 +1,6 @@
 package host
 
 import (
-	"fmt"
-
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
@@ -22,24 +20,15 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 	}
 	defer socket.Close()
 
-	conn := socket.Conn()
-	chains, err := conn.ListChains()
+	chains, err := nft.ReadChains(socket.Conn(), func(c *nftables.Chain) bool { return nft.IsOwnTable(c.Table) })
 	if err != nil {
-		return nil, fmt.Errorf("list chains: %w", err)
+		return nil, err
 	}
 
 	// Only gateways have the rule for notARouter, but every host exports its series.
 	dropped := map[string]uint64{notARouter: 0}
 	for _, c := range chains {
-		if !nft.IsOwnTable(c.Table) {
-			continue
-		}
-		rules, err := conn.GetRules(c.Table, c)
-		if err != nil {
-			return nil, fmt.Errorf("list rules of chain %s: %w", c.Name, err)
-		}
-
-		for _, r := range rules {
+		for _, r := range c.Rules {
 			// In weft's tables, a rule with a counter drops or rejects, and its comment gives the reason.
 			reason, _ := userdata.GetString(r.UserData, userdata.TypeComment)
 			if c.Table.Family != nftables.TableFamilyINet && reason != spoofedSource {

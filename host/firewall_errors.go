@@ -45,7 +45,7 @@ func dropError(parts ...nft.Match) nft.Rule { return nft.NewRule(toMesh, append(
 func (c *Config) dropToWorkloads() []nft.Rule {
 	rules := []nft.Rule{dropError(toLocalContainer)}
 	if len(c.Clients.Addrs) > 0 {
-		rules = append(rules, dropError(nft.AddrIn(nft.Daddr, setClients)))
+		rules = append(rules, dropError(toClient))
 	}
 	return rules
 }
@@ -68,7 +68,7 @@ func (c *Config) errorRules() []nft.Rule {
 
 	// Other hosts also send to unused addresses, to the exposure, to the node and to the exported routes.
 	fromPeer := []nft.Rule{
-		dropError(nft.AddrIn(nft.Daddr, setMesh), nft.AddrNotIn(nft.Daddr, setOwn)),
+		dropError(toMeshAddr, notToOwnNetwork),
 		dropError(nft.AddrIs(nft.Daddr, hostEnd.Addr())),
 	}
 	if c.Node.Addr.IsValid() {

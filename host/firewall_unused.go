@@ -19,8 +19,8 @@ func unusedChain() nft.Chain {
 				nft.PairIn(nft.Daddr, nft.Daddr, setStopped), pairNotIn(nft.Daddr, nft.Saddr, setStopped), nft.Drop),
 			// A reset comes from the packet's destination. In a network that overlaps the mesh, it could not be told
 			// from one of the host's own, and for a source outside the mesh, it would leave unencrypted.
-			nft.NewRule(noContainer, nft.L4Proto("tcp"), nft.AddrIn(nft.Saddr, setMesh),
-				nft.AddrNotIn(nft.Saddr, setOwn), nft.AddrNotIn(nft.Daddr, setOwn), nft.Reset),
+			nft.NewRule(noContainer, nft.L4Proto("tcp"), fromMeshAddr,
+				notFromOwnNetwork, notToOwnNetwork, nft.Reset),
 			nft.NewRule(noContainer, nft.Refuse),
 		},
 	}
@@ -30,5 +30,5 @@ func unusedChain() nft.Chain {
 // openToHost remove it.
 func onReset(action nft.Match) nft.Rule {
 	return nft.NewRule("", nft.TCPFlags(nft.FlagRST, nft.FlagRST), nft.AddrIn(nft.Saddr, setPart),
-		nft.AddrNotIn(nft.Saddr, setOwn), nft.AddrIn(nft.Daddr, setMesh), action)
+		notFromOwnNetwork, toMeshAddr, action)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -46,10 +47,8 @@ func (b *bind) openLocked(port uint16) (receivers []conn.ReceiveFunc, _ uint16, 
 		return nil, 0, errors.Join(err, b.closeLocked())
 	}
 
-	for _, s := range []*udpSocket{b.v4, b.v6} {
-		if s != nil {
-			receivers = append(receivers, s.receiveBatch)
-		}
+	for _, s := range b.socketsLocked() {
+		receivers = append(receivers, s.receiveBatch)
 	}
 
 	// The kernel has neither family, so err is still EAFNOSUPPORT.
@@ -57,6 +56,11 @@ func (b *bind) openLocked(port uint16) (receivers []conn.ReceiveFunc, _ uint16, 
 		return nil, 0, err
 	}
 	return receivers, port, nil
+}
+
+// socketsLocked returns the sockets that are open.
+func (b *bind) socketsLocked() []*udpSocket {
+	return slices.DeleteFunc([]*udpSocket{b.v4, b.v6}, func(s *udpSocket) bool { return s == nil })
 }
 
 func (b *bind) Close() error {
@@ -67,10 +71,8 @@ func (b *bind) Close() error {
 
 func (b *bind) closeLocked() error {
 	var errs []error
-	for _, s := range []*udpSocket{b.v4, b.v6} {
-		if s != nil {
-			errs = append(errs, s.Close())
-		}
+	for _, s := range b.socketsLocked() {
+		errs = append(errs, s.Close())
 	}
 	b.v4, b.v6 = nil, nil
 	return errors.Join(errs...)
@@ -81,10 +83,8 @@ func (b *bind) SetMark(mark uint32) error {
 	defer b.mu.Unlock()
 
 	var errs []error
-	for _, s := range []*udpSocket{b.v4, b.v6} {
-		if s != nil {
-			errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_MARK, int(mark)))
-		}
+	for _, s := range b.socketsLocked() {
+		errs = append(errs, s.setOption(unix.SOL_SOCKET, unix.SO_MARK, int(mark)))
 	}
 	return errors.Join(errs...)
 }

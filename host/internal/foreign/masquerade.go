@@ -45,7 +45,7 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 		return false, nil
 	}
 
-	t, readErr := readLegacy("nat")
+	t, readErr := readLegacyOf("nat", false)
 	if err := errors.Join(err, readErr); err != nil {
 		return false, fmt.Errorf("read table nat of iptables-legacy: %w", err)
 	}

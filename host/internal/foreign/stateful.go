@@ -34,7 +34,7 @@ func StatefulChain() (string, error) {
 	}
 
 	// The rules of iptables-legacy are not evaluated: any rule or drop policy counts.
-	legacy, err := legacyFilter()
+	legacy, err := legacyFilterOf(false)
 	if legacy != nil && !(legacy.acceptsEverything(hookInput) && legacy.acceptsEverything(hookOutput)) {
 		return "of iptables-legacy", err
 	}
