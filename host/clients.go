@@ -36,6 +36,9 @@ const (
 var (
 	fromClient = nft.AddrIn(nft.Saddr, setClients)
 	toClient   = nft.AddrIn(nft.Daddr, setClients)
+
+	clientMaySend    = nft.PairIn(nft.Saddr, nft.Daddr, setClientNets) // from one, to an address in its subnet
+	clientMayReceive = nft.PairIn(nft.Daddr, nft.Saddr, setClientNets) // to one, from an address in its subnet
 )
 
 // Reasons for dropping a packet.
@@ -52,41 +55,15 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 		return table
 	}
 
-	// The set pairs each client's address with its subnet. localSet builds such a set for containers, so the clients
-	// pose as one.
-	clientSubnets := (&Config{Containers: []Container{{Addrs: c.Clients.Addrs}}}).localSet()
-	clientSubnets.Name = setClientNets
-	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), clientSubnets)
+	table.Sets = append(table.Sets, nft.AddrSet(setClients, prefixes.Addrs(c.Clients.Addrs)), c.Clients.subnetSet())
 
-	// A container or client may exchange packets only with the addresses in its subnet. The rules check the sender if
-	// it is attached to this host, and likewise the receiver. If one is remote, its own host checks it.
-	clientMaySend := nft.PairIn(nft.Saddr, nft.Daddr, setClientNets)
-	clientMayReceive := nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)
-
-	// prepend has the rules to insert at the start of existing chains, which would otherwise reject a client's address
-	// because no container has it. Clients and other hosts both arrive through the tunnel.
+	// The existing chains would reject a client's address, because no container has it, so these rules come first.
 	server := dnsListener{Bridge, netip.AddrPortFrom(BridgeAddr, dnsPort)}
-	prepend := c.Clients.dnsRules(slices.Contains(untracked, server))
-	prepend["from-container"] = []nft.Rule{
-		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, localMaySend, nft.Accept),
-	}
-	prepend["from-tunnel"] = []nft.Rule{
-		nft.NewRule("", fromClient, nft.GoTo("from-client")),
-		nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, nft.Accept),
-	}
+	prependRules(table.Chains, c.Clients.dnsRules(slices.Contains(untracked, server)))
+	prependRules(table.Chains, c.clientEntryRules())
 
-	// In node mode, the host accepts packets for its own mesh address from its whole subnet, say a /12. A client that
-	// is confined to a /24 within that must still not reach it. A container's host would drop such a packet, and for a
-	// client, that falls to this host.
-	prepend["mesh-to-host"] = c.Node.ifAddrValid(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
-		return []nft.Rule{nft.NewRule(outsideNetworks,
-			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), fromClient,
-			pairNotIn(nft.Saddr, nft.Daddr, setClientNets), nft.Drop)}
-	})
-
-	prependRules(table.Chains, prepend)
-
-	// A client's packet may go to a local container, another client or another host, in the order of these rules.
+	// A client's packet may go to a local container, another client or another host, in the order of these rules. Each
+	// end that is attached to this host must have the other in its subnet. A remote end is checked by its own host.
 	table.Chains = append(table.Chains, nft.Chain{
 		Name: "from-client",
 		Rules: []nft.Rule{
@@ -98,6 +75,35 @@ func (c *Config) withClients(table nft.Table, untracked []dnsListener) nft.Table
 	})
 	table.Chains = append(table.Chains, c.Clients.expiryChains()...)
 	return table
+}
+
+// subnetSet pairs each client's address with its subnet. It is the set that a container with those addresses would get.
+func (cs Clients) subnetSet() nft.Set {
+	asContainer := Config{Containers: []Container{{Addrs: cs.Addrs}}}
+	set := asContainer.localSet()
+	set.Name = setClientNets
+	return set
+}
+
+// clientEntryRules returns, by chain, the rules that pick out the packets of clients. Those use the tunnel, like the
+// packets of other hosts.
+func (c *Config) clientEntryRules() map[string][]nft.Rule {
+	rules := map[string][]nft.Rule{
+		"from-container": {nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, localMaySend, nft.Accept)},
+		"from-tunnel": {
+			nft.NewRule("", fromClient, nft.GoTo("from-client")),
+			nft.NewRule("to a client", nft.Oif(Tunnel), clientMayReceive, nft.Accept),
+		},
+	}
+
+	// A node accepts packets for its own mesh address from its whole subnet, say a /12. A client in a /24 within that
+	// must not reach it, unless the /24 contains the node's address.
+	if c.Node.Addr.IsValid() {
+		rules["mesh-to-host"] = []nft.Rule{nft.NewRule(outsideNetworks,
+			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, c.Node.Addr.Addr()), fromClient,
+			pairNotIn(nft.Saddr, nft.Daddr, setClientNets), nft.Drop)}
+	}
+	return rules
 }
 
 // expiryChains returns the chains that cut off expired clients, even while no router runs to remove them. They see

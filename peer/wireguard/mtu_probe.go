@@ -69,32 +69,11 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	if err := configurePingSocket(conn); err != nil {
 		return false, err
 	}
+	defer interruptReads(ctx, conn)()
 
-	// A deadline in the past interrupts the read below.
-	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
-
-	// Pings of all sizes are prefixes of this request, whose nonce identifies their replies. The kernel fills in the
-	// checksum.
-	request := make([]byte, max(size, fillerPingSize)-ip6Header)
-	request[0] = icmp6Request
-	nonce := request[icmp6Header:][:nonceLen]
-	rand.Read(nonce)
-
-	// sendRound sends the large ping, one small ping, and then a number of further pings of another size.
-	sendRound := func(count, furtherSize int) error {
-		// The error is ignored, because a packet that this host's own device rejects is not answered either.
-		_, _ = conn.Write(request[:size-ip6Header])
-
-		// The tunnel may send the large ping and the next packet as one batch (UDP segmentation offload), and a hop may
-		// drop that as a whole. A batch ends with its first shorter packet. So this small ping ends it, and the further
-		// pings travel separately.
-		_, err := conn.Write(request[:smallPingSize-ip6Header])
-		for i := 0; i < count && err == nil; i++ {
-			_, err = conn.Write(request[:furtherSize-ip6Header])
-		}
-		return err
-	}
-	if err := sendRound(1, smallPingSize); err != nil {
+	// Pings of all sizes are prefixes of this request.
+	request, nonce := newEchoRequest(max(size, fillerPingSize), nonceLen)
+	if err := sendSizedPings(conn, request, size, smallPingSize, 1); err != nil {
 		return false, err
 	}
 
@@ -103,20 +82,16 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 	fillerReplies := 0
 	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
 	for {
-		// The read times out when ctx is done, or shortly after the last filler reply. The first three cases give the
-		// verdict for that, and the last four sort a reply by its nonce and length.
 		n, controlLen, _, _, err := conn.ReadMsgIP(reply, control)
-		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
-		switch {
-		// The path had room for as many bytes in small packets, so the large one was probably stopped by its size.
-		case timedOut && fillerReplies >= fillersNeeded:
-			return false, nil
-		case timedOut && fillerReplies > 0:
-			return false, errCongested
-		case timedOut:
-			return false, context.Cause(ctx)
-		case err != nil:
+		// The read times out when ctx is done, or shortly after the last filler reply.
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return false, explainSilence(ctx, fillerReplies, fillersNeeded)
+		}
+		if err != nil {
 			return false, err
+		}
+
+		switch {
 		case n < smallPingSize-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
 			// The packet answers another ping.
 		case n == size-ip6Header:
@@ -132,11 +107,54 @@ func pingWithSize(ctx context.Context, from, to netip.Addr, size int) (bool, err
 		case !inSecondRound:
 			// A small ping was answered first.
 			inSecondRound = true
-			if err := sendRound(fillersNeeded, fillerPingSize); err != nil {
+			if err := sendSizedPings(conn, request, size, fillerPingSize, fillersNeeded); err != nil {
 				return false, err
 			}
 		}
 	}
+}
+
+// sendSizedPings sends one round of pingWithSize: the large ping, a small one, and count further pings. Each is a
+// prefix of request, and the sizes include the IPv6 header.
+func sendSizedPings(conn *net.IPConn, request []byte, largeSize, furtherSize, count int) error {
+	// The error is ignored, because a packet that this host's own device rejects is not answered either.
+	_, _ = conn.Write(request[:largeSize-ip6Header])
+
+	// The tunnel may send the large ping and the next packet as one batch (UDP segmentation offload), and a hop may
+	// drop that as a whole. A batch ends with its first shorter packet. So this small ping ends it, and the further
+	// pings travel separately.
+	_, err := conn.Write(request[:smallPingSize-ip6Header])
+	for i := 0; i < count && err == nil; i++ {
+		_, err = conn.Write(request[:furtherSize-ip6Header])
+	}
+	return err
+}
+
+// explainSilence returns why an unanswered large ping proves nothing, or nil if its size is to blame. That is so if the
+// path had room for as many bytes in fillers.
+func explainSilence(ctx context.Context, fillerReplies, fillersNeeded int) error {
+	switch {
+	case fillerReplies >= fillersNeeded:
+		return nil
+	case fillerReplies > 0:
+		return errCongested
+	}
+	return context.Cause(ctx)
+}
+
+// newEchoRequest returns the ICMPv6 message of a ping of size bytes, and the part of it that is a random nonce, which
+// identifies the replies. The kernel fills in the checksum.
+func newEchoRequest(size, nonceSize int) (request, nonce []byte) {
+	request = make([]byte, size-ip6Header)
+	request[0] = icmp6Request
+	nonce = request[icmp6Header:][:nonceSize]
+	rand.Read(nonce)
+	return request, nonce
+}
+
+// interruptReads makes reads from conn time out when ctx is done, unless stop has been called.
+func interruptReads(ctx context.Context, conn *net.IPConn) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })
 }
 
 // fillersFor returns how many fillers take at least as much room in a queue as a packet of size bytes.

@@ -3,7 +3,6 @@ package wireguard
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,8 +12,6 @@ import (
 	"os"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -22,12 +19,23 @@ const (
 	pingGap = 10 * time.Millisecond
 	// minStragglerWait is the minimum time from the first ping until the remaining replies count as lost.
 	minStragglerWait = 1200 * time.Millisecond
+	// sendTimeAt is the offset in a ping of its send time, which takes the place of the last 8 bytes of the nonce.
+	sendTimeAt = icmp6Header + nonceLen - 8
 )
 
 // PingResult summarizes a host's replies to pings.
 type PingResult struct {
 	Fastest  time.Duration
 	Answered int
+}
+
+// withReply returns r with one more reply counted.
+func (r PingResult) withReply(rtt time.Duration) PingResult {
+	r.Answered++
+	if r.Answered == 1 || rtt < r.Fastest {
+		r.Fastest = rtt
+	}
+	return r
 }
 
 // Ping measures the RTT through the tunnel by sending the given number of pings to each control address, in rounds. It
@@ -46,22 +54,17 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 		return nil, fmt.Errorf("ping other hosts: %w", err)
 	}
 
-	// Canceling ctx stops the sender. It also ends the loop that reads the replies, by setting a deadline in the past.
+	// Canceling ctx stops the sender, and ends the loop that reads the replies.
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
+	defer interruptReads(ctx, conn)()
 
 	// Each request carries a nonce and its send time as an offset from start. The reply echoes both, so no state is
 	// kept for each ping.
 	start := time.Now()
-	// The kernel fills in the checksum.
-	request := make([]byte, smallPingSize-ip6Header)
-	request[0] = icmp6Request
-	nonce := request[icmp6Header:][:nonceLen-8] // the send time takes the last 8 bytes
-	rand.Read(nonce)
+	request, nonce := newEchoRequest(smallPingSize, sendTimeAt-icmp6Header)
 	pingAll := func() (sent int) {
 		for _, a := range to {
-			binary.BigEndian.PutUint64(request[icmp6Header+len(nonce):], uint64(time.Since(start)))
+			binary.BigEndian.PutUint64(request[sendTimeAt:], uint64(time.Since(start)))
 			// A failed write means that there is no tunnel to the host.
 			if _, err := conn.WriteToIP(request, &net.IPAddr{IP: a.AsSlice()}); err == nil {
 				sent++
@@ -75,19 +78,8 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 	missingReplies := pingedHosts * pings
 	var sender sync.WaitGroup
 	defer sender.Wait()
-	defer cancel() // deferred again, so that it runs before the wait
-	sender.Go(func() {
-		tick := time.NewTicker(pingGap)
-		defer tick.Stop()
-		for range pings - 1 {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-				pingAll()
-			}
-		}
-	})
+	defer cancel() // runs before the wait
+	sender.Go(func() { repeatRounds(ctx, pings-1, pingAll) })
 
 	out := map[netip.Addr]PingResult{}
 	var slowest time.Duration
@@ -95,7 +87,8 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 	stragglerTimer := time.AfterFunc(math.MaxInt64, cancel)
 	defer stragglerTimer.Stop()
 	for reply := make([]byte, len(request)); missingReplies > 0; {
-		n, _, _, source, err := conn.ReadMsgIP(reply, make([]byte, unix.CmsgSpace(4)))
+		// The socket admits only echo replies.
+		n, _, _, source, err := conn.ReadMsgIP(reply, nil)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
@@ -108,17 +101,13 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 
 		addr, _ := netip.AddrFromSlice(source.IP)
 		trips, elapsed := out[addr], time.Since(start)
-		rtt := elapsed - time.Duration(binary.BigEndian.Uint64(reply[icmp6Header+len(nonce):]))
+		rtt := elapsed - time.Duration(binary.BigEndian.Uint64(reply[sendTimeAt:]))
 		// A surplus reply, or one with an impossible send time, is forged.
 		if trips.Answered == pings || rtt <= 0 || rtt > elapsed {
 			continue
 		}
 
-		trips.Answered++
-		if trips.Answered == 1 || rtt < trips.Fastest {
-			trips.Fastest = rtt
-		}
-		out[addr] = trips
+		out[addr] = trips.withReply(rtt)
 		missingReplies--
 
 		slowest = max(slowest, rtt)
@@ -128,4 +117,18 @@ func Ping(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (ma
 		}
 	}
 	return out, nil
+}
+
+// repeatRounds calls sendRound after each pingGap, until it has done so the given number of times or ctx is done.
+func repeatRounds(ctx context.Context, rounds int, sendRound func() int) {
+	tick := time.NewTicker(pingGap)
+	defer tick.Stop()
+	for range rounds {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			sendRound()
+		}
+	}
 }

@@ -69,6 +69,9 @@ const (
 	frame   = asm.R9 // the packet's first byte
 )
 
+// Scratch registers that jumpIfFree sets for claimEntry. No kernel helper may be called between the two.
+const now, currentEpoch = asm.R0, asm.R3
+
 type code = asm.Instructions
 
 // ingressProgram returns the eBPF program that lets the packets of a known flow skip the kernel's routing and
@@ -83,16 +86,15 @@ type code = asm.Instructions
 //	it is incomplete, or the packet is a SYN or too big   set the ticket, pass
 //	otherwise                                             redirect to the recorded interface
 //
-// To pass is to leave the packet to the kernel. Four registers carry values between the fragments of code:
+// To pass is to leave the packet to the kernel. Any fragment may jump to "pass" for a packet that it cannot handle.
+// Besides stackKey and stackSYN, which parsePacket sets, four registers carry values:
 //
 //	skb       the packet's context
 //	frame     the packet's first byte, from parsePacket
 //	segment   the packet's length or, with GSO, that of each segment, from parsePacket
 //	entry     the flow's entry, from findEntry
 func (c *Cache) ingressProgram(from Link) code {
-	// These registers are set after the last call of a kernel helper. compareKey leaves them alone, as it uses only R1
-	// and R2, and claimEntry reads the first two.
-	const now, epoch, largest = asm.R0, asm.R3, asm.R4
+	const largest = asm.R4 // survives compareKey
 
 	return slices.Concat(
 		code{
@@ -102,28 +104,15 @@ func (c *Cache) ingressProgram(from Link) code {
 			asm.StoreMem(skb, skbTCIndex, asm.R0, asm.Word),
 		},
 		parsePacket(from),
-		code{
-			// The kernel must answer an expiring TTL with an ICMP error.
-			asm.LoadMem(asm.R0, frame, int16(from)+ipTTL, asm.Byte),
-			asm.JLE.Imm(asm.R0, 1, "pass"),
-		},
+		onlyLiveTTL(from),
 		onlyUnicast(from),
 		// The key also holds where the packet has come from, so that another container cannot use the entry.
 		storeMACs(from, asm.RFP, stackKey+entryOrigin),
 		copyValue(asm.RFP, stackKey+entryArrival, skb, skbIfindex, asm.Word),
 		c.findEntry(),
-		code{
-			// An entry that has expired, or is from before a flush, which starts a new epoch, is free.
-			asm.FnKtimeGetCoarseNs.Call(), // sets now
-			asm.LoadMapValue(epoch, c.epochMap.FD(), 0),
-			asm.LoadMem(epoch, epoch, 0, asm.Word),
-			asm.LoadMem(asm.R1, entry, entryExpires, asm.DWord),
-			asm.JGE.Reg(now, asm.R1, "claim"),
-			asm.LoadMem(asm.R1, entry, entryEpoch, asm.Word),
-			asm.JNE.Reg(epoch, asm.R1, "claim"),
-			// This is zero while the entry is incomplete, so that no packet fits.
-			asm.LoadMem(largest, entry, entryLargest, asm.Half),
-		},
+		c.jumpIfFree("claim"),
+		// This is zero while the entry is incomplete, so that no packet fits.
+		code{asm.LoadMem(largest, entry, entryLargest, asm.Half)},
 		compareKey(keySize, "other flow"),
 		code{
 			// The kernel must check a larger packet against the MTU.
@@ -261,6 +250,12 @@ func parsePacket(link Link) code {
 	)
 }
 
+// onlyLiveTTL jumps to "pass" if the TTL expires at this hop, which the kernel must answer with an ICMP error.
+func onlyLiveTTL(link Link) code {
+	ip := int16(link) // the length of the link-layer header
+	return code{asm.LoadMem(asm.R0, frame, ip+ipTTL, asm.Byte), asm.JLE.Imm(asm.R0, 1, "pass")}
+}
+
 // onlyUnicast jumps to "pass" for a multicast or broadcast frame. With br_netfilter those get the mark too, but they
 // have several receivers.
 func onlyUnicast(link Link) code {
@@ -295,6 +290,20 @@ func (c *Cache) findEntry() code {
 	}
 }
 
+// jumpIfFree jumps to free if the entry has expired, or is from before a flush, which starts a new epoch. It sets now
+// and currentEpoch, and overwrites the other scratch registers.
+func (c *Cache) jumpIfFree(free string) code {
+	return code{
+		asm.FnKtimeGetCoarseNs.Call(), // sets now
+		asm.LoadMapValue(currentEpoch, c.epochMap.FD(), 0),
+		asm.LoadMem(currentEpoch, currentEpoch, 0, asm.Word),
+		asm.LoadMem(asm.R1, entry, entryExpires, asm.DWord),
+		asm.JGE.Reg(now, asm.R1, free),
+		asm.LoadMem(asm.R1, entry, entryEpoch, asm.Word),
+		asm.JNE.Reg(currentEpoch, asm.R1, free),
+	}
+}
+
 // compareKey jumps to differs unless the entry starts with the first n bytes of the key. It uses R1 and R2.
 func compareKey(n int16, differs string) (out code) {
 	for i := int16(0); i < n; i += 8 {
@@ -306,14 +315,14 @@ func compareKey(n int16, differs string) (out code) {
 	return out
 }
 
-// claimEntry makes entry an incomplete one for the key, given the time in R0 and the epoch in R3. The new ticket keeps
+// claimEntry makes entry an incomplete one for the key, given now and currentEpoch. The new ticket keeps
 // packets that claimed it earlier from completing it.
 func (c *Cache) claimEntry() code {
 	out := code{
 		asm.LoadImm(asm.R1, int64(c.maxAge-clockLag), asm.DWord),
-		asm.Add.Reg(asm.R0, asm.R1),
-		asm.StoreMem(entry, entryExpires, asm.R0, asm.DWord),
-		asm.StoreMem(entry, entryEpoch, asm.R3, asm.Word),
+		asm.Add.Reg(now, asm.R1),
+		asm.StoreMem(entry, entryExpires, now, asm.DWord),
+		asm.StoreMem(entry, entryEpoch, currentEpoch, asm.Word),
 		asm.StoreImm(entry, entryLargest, 0, asm.Half),
 		asm.FnGetPrandomU32.Call(),
 		asm.Or.Imm(asm.R0, 1),

@@ -16,12 +16,16 @@ type packet struct {
 	// the interfaces; outName is empty for a packet to this host, and inName for one from it
 	inName, outName string
 	source, dest    netip.Prefix // the addresses can be any of these
-	proto           uint8        // 0: unknown, like the port
+	proto           uint8        // may be unknownProto
 	port            uint16       // destination port
 	untracked       bool         // it bypasses conntrack; otherwise it does that or opens a connection
 	isNew           bool         // it is certain to open a tracked connection
 	keepsDest       bool         // no DNAT applies to it
 }
+
+// unknownProto is the protocol of a packet whose protocol and port are both unknown, so that a condition on either may
+// or may not hold.
+const unknownProto = 0
 
 // anyService is the discard port, for which no firewall has a rule.
 const anyService = 9
@@ -173,7 +177,7 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 
 	// The packet's port is known only if its protocol is.
 	ranges := extensionPorts(name, info)
-	if p.proto != 0 && len(ranges) > 0 && !inRanges(ranges, p.port) {
+	if p.proto != unknownProto && len(ranges) > 0 && !inRanges(ranges, p.port) {
 		return never
 	}
 	return maybe
@@ -201,6 +205,9 @@ type step struct {
 	presumed      bool
 	unconditional bool // it applies to every packet
 }
+
+// require adds a condition to the rule. The least certain one decides whether it applies.
+func (s *step) require(condition certainty) { s.applies = min(s.applies, condition) }
 
 // Limits of one trace. It finds no drop beyond them.
 const (
@@ -260,7 +267,7 @@ func (t *tracer) usualEffect(chain string, depth int) effect {
 func acceptsAll(base string, packets []packet, tracerOf func(packet) *tracer) bool {
 	for _, p := range packets {
 		if p.isForwarded() {
-			p.proto = 0
+			p.proto = unknownProto
 		}
 		if tracerOf(p).usualEffect(base, 0) != passes {
 			return false

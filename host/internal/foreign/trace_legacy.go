@@ -74,27 +74,12 @@ func (t *legacyTable) policyDrops(hook int) bool {
 
 // splitChains splits the table, which the kernel stores as one list of entries, into its chains, by name.
 //
-// Mesh traffic is traced through INPUT and FORWARD. The last entry of each is its policy. That is left out, because the
-// caller looks at it separately. OUTPUT is listed only to mark where the chain before it ends.
+// The last entry of INPUT and of FORWARD is the chain's policy. It is left out, because policyDrops reports it.
 func (t *legacyTable) splitChains() map[string][]legacyRule {
-	// First find the offset at which each chain starts. The built-in ones start at their hooks. A user's chain follows
-	// an entry whose target is called ERROR, and which holds its name.
-	chainAt := map[uint32]string{
-		t.firstRuleAt[hookInput]:  "INPUT",
-		t.firstRuleAt[hookOutput]: "OUTPUT",
-	}
-	// A table need not have all built-in chains, and the offsets of a missing one are meaningless. FORWARD is set last,
-	// so that it wins if such an offset happens to equal its own.
-	chainAt[t.firstRuleAt[hookForward]] = "FORWARD"
 	entries := t.parseEntries()
-	for _, e := range entries {
-		if _, name := parseTarget(e.target); name == "ERROR" {
-			chainAt[e.nextOffset], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
-		}
-	}
+	chainAt := t.chainStarts(entries)
 
-	// Then assign each entry to the chain that has started last. A verdict that is not negative is the offset to jump
-	// to.
+	// Each entry belongs to the chain that has started last.
 	chains := map[string][]legacyRule{}
 	current := ""
 	for _, entry := range entries {
@@ -102,30 +87,59 @@ func (t *legacyTable) splitChains() map[string][]legacyRule {
 			current = name
 		}
 
-		// INPUT may be missing, so the offset of its policy counts only inside that chain.
+		_, target := parseTarget(entry.target)
 		isPolicy := entry.offset == t.policyAt[hookForward] ||
 			(current == "INPUT" && entry.offset == t.policyAt[hookInput])
-		rule := legacyRule{head: entry.head, matches: entry.matches}
-		switch verdict, name := parseTarget(entry.target); {
-		case name == "ERROR", isPolicy:
+		if target == chainHeading || isPolicy {
 			continue
-		case name != "":
-			rule.effect = targetEffect(name)
-		case verdict == verdictDrop:
-			rule.effect = refuses
-		case verdict == verdictReturn:
-			rule.effect = returns
-		case verdict < 0:
-			rule.effect = passes
-		case uint32(verdict) == entry.nextOffset: // a rule without a target continues with the next one
-		case t.isGoto(entry.head):
-			rule.effect, rule.targetChain = goesTo, chainAt[uint32(verdict)]
-		default:
-			rule.effect, rule.targetChain = jumps, chainAt[uint32(verdict)]
 		}
+
+		rule := legacyRule{head: entry.head, matches: entry.matches}
+		rule.effect, rule.targetChain = t.effectOf(entry, chainAt)
 		chains[current] = append(chains[current], rule)
 	}
 	return chains
+}
+
+// chainHeading is the target of an entry that is no rule, but holds the name of the user's chain that follows it.
+const chainHeading = "ERROR"
+
+// chainStarts returns the names of the chains by the offset of their first entry. t is a table filter, which in the
+// kernel has all three built-in chains. Should their offsets coincide nevertheless, FORWARD wins.
+func (t *legacyTable) chainStarts(entries []rawEntry) map[uint32]string {
+	chainAt := map[uint32]string{
+		t.firstRuleAt[hookInput]:  "INPUT",
+		t.firstRuleAt[hookOutput]: "OUTPUT", // only marks where the chain before it ends
+	}
+	chainAt[t.firstRuleAt[hookForward]] = "FORWARD"
+
+	for _, e := range entries {
+		if _, name := parseTarget(e.target); name == chainHeading {
+			chainAt[e.nextOffset], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
+		}
+	}
+	return chainAt
+}
+
+// effectOf returns what an entry does with a packet that it matches, and for a jump or goto the chain that it leads to.
+func (t *legacyTable) effectOf(entry rawEntry, chainAt map[uint32]string) (_ effect, targetChain string) {
+	// The target is either a named extension, or a verdict. One that is not negative is the offset to continue at.
+	verdict, extension := parseTarget(entry.target)
+	switch {
+	case extension != "":
+		return targetEffect(extension), ""
+	case verdict == verdictDrop:
+		return refuses, ""
+	case verdict == verdictReturn:
+		return returns, ""
+	case verdict < 0:
+		return passes, ""
+	case uint32(verdict) == entry.nextOffset:
+		return continues, ""
+	case t.isGoto(entry.head):
+		return goesTo, chainAt[uint32(verdict)]
+	}
+	return jumps, chainAt[uint32(verdict)]
 }
 
 // rawEntry is an entry with its offset, and that of the next one.
@@ -188,14 +202,29 @@ func isEmptyOrComment(matches []byte) bool {
 // reports. It returns whether p meets all conditions of a rule: never, maybe or always. p is a sample, so some of its
 // bits may be unknown. The least certain condition decides.
 func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
+	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose, which needs no
+	// report. With an unknown protocol and port, such a rule may apply, so a later drop is not certain.
+	if t.requiresWeftInterface(rule) {
+		p.proto = unknownProto
+	}
+
+	byExtensions, wellFormed := t.evaluateExtensions(rule.matches, p)
+	if !wellFormed {
+		return maybe
+	}
+	return min(t.evaluateHead(rule.head, p), byExtensions)
+}
+
+// evaluateHead returns whether p meets the conditions in a rule's fixed part: on addresses, interfaces and protocol.
+func (t *legacyTable) evaluateHead(head []byte, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
-	addrLen, invertFlags, family := 4, rule.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
+	addrLen, invertFlags := 4, head[entryInverse]
 	if t.ipv6 {
-		addrLen, invertFlags, family = 16, rule.head[entryInverse6], unix.NFPROTO_IPV6
+		addrLen, invertFlags = 16, head[entryInverse6]
 	}
 
 	// Read the fields of the rule's fixed part, a struct ipt_ip or ip6t_ip6, in their order.
-	rest := rule.head
+	rest := head
 	next := func(n int) (field []byte) {
 		field, rest = rest[:n], rest[n:]
 		return field
@@ -203,16 +232,10 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 	const nameLen = unix.IFNAMSIZ
 	source, dest, sourceMask, destMask := next(addrLen), next(addrLen), next(addrLen), next(addrLen)
 	in, out, inMask, outMask := next(nameLen), next(nameLen), next(nameLen), next(nameLen)
-	proto := binary.NativeEndian.Uint16(next(2))
+	ruleProto := binary.NativeEndian.Uint16(next(2))
 
-	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose, which needs no
-	// report. Setting proto to 0 makes the protocol and the port unknown. The rule then may apply, so a later drop is
-	// not certain.
-	if t.requiresWeftInterface(rule) {
-		p.proto = 0
-	}
-
-	// equals evaluates the condition that a field of the packet has a value, in the bits of mask.
+	// equals evaluates the condition that a field of the packet has a value, in the bits of mask. Both have the
+	// same length, so startsWith compares all of it.
 	equals := func(field partialValue, value, mask []byte, invertFlag byte) certainty {
 		wanted := knownBytes(value...).masked(mask).value
 		return field.masked(mask).startsWith(wanted).invertedIf(invertFlags&invertFlag != 0)
@@ -224,24 +247,33 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 		equals(knownBytes(nft.IfName(p.outName)...), out, outMask, invertOut),
 	)
 
-	// The protocol 0 stands for any in a rule, and for an unknown one in the packet.
 	switch {
-	case proto == 0:
-	case p.proto == 0:
+	case ruleProto == 0: // any protocol
+	case p.proto == unknownProto:
 		result = min(result, maybe)
 	default:
-		result = min(result, certaintyOf(proto == uint16(p.proto)).invertedIf(invertFlags&invertProto != 0))
+		result = min(result, certaintyOf(ruleProto == uint16(p.proto)).invertedIf(invertFlags&invertProto != 0))
 	}
-	if !t.ipv6 && rule.head[entryFlags]&0x01 != 0 { // IPT_F_FRAG: the rule tests for fragments
+	if !t.ipv6 && head[entryFlags]&0x01 != 0 { // IPT_F_FRAG: the rule tests for fragments
 		result = min(result, maybe)
 	}
+	return result
+}
 
-	// The match extensions, such as "-m tcp", follow one another. Each has the same header as a target, so parseTarget
-	// can read it: its length, its name, and in the last byte its revision.
-	for m := rule.matches; len(m) >= targetSize; {
+// evaluateExtensions returns whether p meets all match extensions of a rule, such as "-m tcp".
+func (t *legacyTable) evaluateExtensions(matches []byte, p packet) (result certainty, wellFormed bool) {
+	family := xt.TableFamily(unix.NFPROTO_IPV4)
+	if t.ipv6 {
+		family = unix.NFPROTO_IPV6
+	}
+
+	// Each has the same header as a target, so parseTarget can read it: its length, its name, and in the last byte its
+	// revision.
+	result = always
+	for m := matches; len(m) >= targetSize; {
 		length := int(binary.NativeEndian.Uint16(m))
 		if length < targetSize || length > len(m) {
-			return maybe
+			return maybe, false
 		}
 		_, name := parseTarget(m[:length])
 		revision := uint32(m[targetSize-1])
@@ -250,5 +282,5 @@ func (t *legacyTable) evaluateConditions(rule legacyRule, p packet) certainty {
 		result = min(result, p.meetsExtension(name, info))
 		m = m[length:]
 	}
-	return result
+	return result, true
 }

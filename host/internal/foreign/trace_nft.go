@@ -169,14 +169,13 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 	result := step{applies: always, unconditional: hasNoCondition(rule)}
 	// An administrator who admits only some ports from weft's interfaces filters the mesh on purpose, which needs no
-	// report. Setting proto to 0 makes the protocol and the port unknown. The rule then may apply, so a later drop is
-	// not certain.
+	// report. With an unknown protocol and port, such a rule may apply, so a later drop is not certain.
 	if strings.HasPrefix(decodeRule(rule).inName, linkname.Prefix) {
-		p.proto = 0
+		p.proto = unknownProto
 	}
 
-	// Interpret the expressions as the kernel would, but on a register whose bits may be unknown. Each condition can
-	// only lower the certainty.
+	// Interpret the expressions as the kernel would, but on a register whose bits may be unknown. After a condition,
+	// the register counts as unknown until the next load.
 	var loaded partialValue
 	usesUnreadSet := false
 	for i, e := range rule.Exprs {
@@ -191,32 +190,19 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 				loaded = partialValue{}
 			}
 		case *expr.Cmp:
-			result.applies = min(result.applies, loaded.compare(x.Op, x.Data))
+			result.require(loaded.compare(x.Op, x.Data))
 			loaded = partialValue{}
 		case *expr.Range:
 			within := min(loaded.atLeast(x.FromData), loaded.atMost(x.ToData))
-			result.applies = min(result.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
+			result.require(within.invertedIf(x.Op == expr.CmpOpNeq))
 			loaded = partialValue{}
 		case *expr.Lookup:
-			var element nftables.SetElement // stays zero unless it is found; mappedEffect then returns passes
-			switch {
-			case isNamedAddressSet(x, rule.Exprs[:i]):
-				// Such a set may be huge, so it is never read. This condition is accounted for after all others.
-				usesUnreadSet = true
-			case result.applies == never || loaded.value == nil:
-				// Reading the set could not decide the rule.
-				result.applies = min(result.applies, maybe)
-			default:
-				var found certainty
-				found, element = loaded.lookUp(t.elementsOf(x.SetName))
-				result.applies = min(result.applies, found.invertedIf(x.Invert))
-			}
-			if isVerdictMap(x) {
-				result.effect, result.targetChain = mappedEffect(element.Val)
-			}
+			isUnread := isNamedAddressSet(x, rule.Exprs[:i])
+			usesUnreadSet = usesUnreadSet || isUnread
+			result.applyLookup(x, loaded, isUnread, t)
 			loaded = partialValue{}
 		case *expr.Match:
-			result.applies = min(result.applies, p.meetsExtension(x.Name, x.Info))
+			result.require(p.meetsExtension(x.Name, x.Info))
 		case *expr.Verdict:
 			result.effect, result.targetChain = verdictEffect(x.Kind), x.Chain
 		case *expr.Target:
@@ -227,7 +213,7 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 			result.effect = passes
 		default:
 			// An unknown expression may be a condition.
-			result.applies = min(result.applies, maybe)
+			result.require(maybe)
 			loaded = partialValue{}
 			if o, ok := e.(*opaqueExpr); ok && o.undecoded {
 				// An expression that could not be decoded may have been a verdict that accepts. A later verdict
@@ -237,12 +223,32 @@ func (p packet) evaluateRule(rule *nftables.Rule, t *nftTable) step {
 		}
 	}
 
-	// If only the unread set can keep the rule from applying, it is not certain to apply. presumed tells usualEffect to
-	// assume that the set contains the packet if the rule accepts, as in an allow list, but not if it drops.
+	// If only an unread set can keep the rule from applying, it is presumed to apply, but not certain to.
 	if usesUnreadSet && result.applies == always {
 		result.applies, result.presumed = maybe, true
 	}
 	return result
+}
+
+// applyLookup adds to s the condition that key is in a set of table t. For a verdict map, it also takes the effect from
+// the key's element, or assumes that the packet passes if that is not known. isUnread marks a set of addresses, which
+// may be too large to read. Its condition is left to the caller.
+func (s *step) applyLookup(l *expr.Lookup, key partialValue, isUnread bool, t *nftTable) {
+	var element nftables.SetElement
+	switch {
+	case isUnread:
+	case s.applies == never || key.value == nil:
+		// Reading the set could not decide the rule.
+		s.require(maybe)
+	default:
+		var found certainty
+		found, element = key.lookUp(t.elementsOf(l.SetName))
+		s.require(found.invertedIf(l.Invert))
+	}
+
+	if isVerdictMap(l) {
+		s.effect, s.targetChain = mappedEffect(element.Val)
+	}
 }
 
 // loadField returns what an nftables expression would load from p. p is a sample that stands for the first packet of a
@@ -259,7 +265,7 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			return t.linkIndex(p.inName)
 		case x.Key == expr.MetaKeyOIF:
 			return t.linkIndex(p.outName)
-		case x.Key == expr.MetaKeyL4PROTO && p.proto != 0:
+		case x.Key == expr.MetaKeyL4PROTO && p.proto != unknownProto:
 			return knownBytes(p.proto)
 		case x.Key == expr.MetaKeyNFPROTO && p.isIPv6():
 			return knownBytes(unix.NFPROTO_IPV6)
@@ -287,16 +293,16 @@ func (p packet) loadField(e expr.Any, t *nftTable) partialValue {
 			source, dest = nft.Saddr6, nft.Daddr6
 		}
 
-		// A zero p.proto means that both the protocol and the port are unknown. The "next header" field of IPv6 is
-		// always unknown, because it may name an extension header instead of the protocol.
+		// The "next header" field of IPv6 is always unknown, because it may name an extension header instead of the
+		// protocol.
 		switch network := x.Base == expr.PayloadBaseNetworkHeader; {
 		case network && x.Offset == source:
 			return addressIn(p.source)
 		case network && x.Offset == dest:
 			return addressIn(p.dest)
-		case p.proto != 0 && isProtocol(x) && !p.isIPv6():
+		case p.proto != unknownProto && isProtocol(x) && !p.isIPv6():
 			return knownBytes(p.proto)
-		case p.proto != 0 && isDestPort(x):
+		case p.proto != unknownProto && isDestPort(x):
 			return knownBytes(binary.BigEndian.AppendUint16(nil, p.port)...)
 		}
 	}
