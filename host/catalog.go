@@ -14,7 +14,7 @@ func (c *Config) catalogInput() []nft.Rule {
 		return nil
 	}
 	return []nft.Rule{nft.NewRule("catalog",
-		nft.AddrIs(nft.Daddr, BridgeAddr), nft.Dport("tcp", c.CatalogPort), nft.Accept)}
+		toBridgeAddr, nft.Dport("tcp", c.CatalogPort), nft.Accept)}
 }
 
 // catalogOutput keeps other users from answering on the catalog's unprivileged port while the router is down.
@@ -23,7 +23,7 @@ func (c *Config) catalogOutput() []nft.Rule {
 		return nil
 	}
 	return []nft.Rule{nft.NewRule("only the router",
-		nft.AddrIs(nft.Saddr, BridgeAddr), nft.Sport("tcp", c.CatalogPort), nft.NotRoot(), notOif("lo"), nft.Drop)}
+		fromBridgeAddr, nft.Sport("tcp", c.CatalogPort), nft.NotRoot(), notOif("lo"), nft.Drop)}
 }
 
 // catalogAccepts returns the catalog's rules for the INPUT chain of iptables.
@@ -32,6 +32,6 @@ func (c *Config) catalogAccepts() [][]expr.Any {
 		return nil
 	}
 	port := uint16(c.CatalogPort)
-	return [][]expr.Any{xtAccept(nft.AddrIs(nft.Daddr, BridgeAddr), xtIn(Bridge),
+	return [][]expr.Any{xtAccept(toBridgeAddr, xtIn(Bridge),
 		xtPort(unix.IPPROTO_TCP, [2]uint16{0, 65535}, [2]uint16{port, port}))}
 }

@@ -164,16 +164,16 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 	}
 	for _, proto := range []string{"udp", "tcp"} {
 		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), fromClient}
-		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, BridgeAddr), nft.Oif(Tunnel),
+		reply := []nft.Match{nft.Sport(proto, dnsPort), fromBridgeAddr, nft.Oif(Tunnel),
 			toClient}
 
 		// The rules follow a query on its way in, and its reply on the way out, where the rewrite is undone last.
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, BridgeAddr))
 		if untracked {
-			add("prerouting", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.NoTrack)
+			add("prerouting", query, toBridgeAddr, nft.NoTrack)
 			add(chainRawOutput, reply, nft.NoTrack)
 		}
-		add("tunnel-to-host", query, nft.AddrIs(nft.Daddr, BridgeAddr), nft.Accept)
+		add("tunnel-to-host", query, toBridgeAddr, nft.Accept)
 		add("output", reply, nft.Accept)
 		add("rewrite", reply, rewriteAddr(nft.Saddr, cs.DNS))
 	}

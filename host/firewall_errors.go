@@ -75,7 +75,7 @@ func (c *Config) errorRules() []nft.Rule {
 		fromPeer = append(fromPeer, dropError(nft.AddrIs(nft.Daddr, c.Node.Addr.Addr())))
 	}
 	if len(c.Routes.Exported) > 0 {
-		fromPeer = append(fromPeer, dropError(nft.AddrIn(nft.Daddr, setExported)))
+		fromPeer = append(fromPeer, dropError(toExported))
 	}
 
 	// Most mesh traffic bypasses conntrack, which then knows no connection for the error.

@@ -6,7 +6,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
@@ -24,23 +23,14 @@ const setBridges = "bridges"
 // otherBridges returns the sorted names of the bridges that are neither weft's nor Docker's.
 func otherBridges() (names []string, err error) {
 	// The kernel selects the bridges, because listing every container's interface is slow.
-	messages, err := rtnl.Dump(func() ([][]byte, error) {
-		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
-		req.AddData(nl.NewIfInfomsg(unix.AF_UNSPEC))
-		info := nl.NewRtAttr(unix.IFLA_LINKINFO, nil)
-		info.AddRtAttr(nl.IFLA_INFO_KIND, nl.ZeroTerminated("bridge"))
-		req.AddData(info)
-		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
-	})
+	onlyBridges := nl.NewRtAttr(unix.IFLA_LINKINFO, nil)
+	onlyBridges.AddRtAttr(nl.IFLA_INFO_KIND, nl.ZeroTerminated("bridge"))
+	links, err := rtnl.DumpLinks(nl.NewIfInfomsg(unix.AF_UNSPEC), onlyBridges)
 	if err != nil {
 		return nil, fmt.Errorf("list bridges: %w", err)
 	}
 
-	for _, m := range messages {
-		l, err := netlink.LinkDeserialize(nil, m)
-		if err != nil {
-			return nil, fmt.Errorf("list bridges: %w", err)
-		}
+	for _, l := range links {
 		// Until the bridge module is loaded, the kernel ignores the filter.
 		if name := l.Attrs().Name; l.Type() == "bridge" && name != Bridge && !linkname.IsDockerBridge(name) {
 			names = append(names, name)

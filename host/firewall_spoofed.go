@@ -44,8 +44,8 @@ func dropSpoofed() []nft.Rule {
 		nft.Network(nft.Saddr, 4, nft.Reg2),
 		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: setSpoofed, Operation: unix.NFT_DYNSET_OP_UPDATE})
 	return []nft.Rule{
-		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.UnicastFrame(), ipv4, record),
-		nft.NewRule(spoofedSource, nft.IifPrefix(vethPrefix), nft.UnicastFrame(), ipv4, nft.Drop),
+		nft.NewRule("", fromContainerPort, nft.UnicastFrame(), ipv4, record),
+		nft.NewRule(spoofedSource, fromContainerPort, nft.UnicastFrame(), ipv4, nft.Drop),
 	}
 }
 

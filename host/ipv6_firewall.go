@@ -31,7 +31,7 @@ func (c *Config) ipv6Senders() []nft.Set {
 func (c *Config) acceptIPv6Senders() []nft.Rule {
 	// WithTwins returns the IPv4 rule first, which bridgeTable already has.
 	return nft.WithTwins(c.IPv6,
-		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.UnicastFrame(), nft.SenderIn("ip", setSenders), nft.Accept))[1:]
+		nft.NewRule("", fromContainerPort, nft.UnicastFrame(), nft.SenderIn("ip", setSenders), nft.Accept))[1:]
 }
 
 // withIPv6 returns table, which is weft's inet table, with the IPv6 twins of its rules and sets, and with the few rules

@@ -33,7 +33,7 @@ func (h *Host) restoreARP() {
 
 // dropOtherARP returns the rule that keeps the host from answering ARP for any address but those of the bridge.
 func (c *Config) dropOtherARP() nft.Rule {
-	matches := []nft.Match{nft.IifPrefix(vethPrefix), nft.ARPRequest(), nft.ARPTargetIsNot(BridgeAddr)}
+	matches := []nft.Match{fromContainerPort, nft.ARPRequest(), nft.ARPTargetIsNot(BridgeAddr)}
 	for _, a := range c.Node.addrs() {
 		matches = append(matches, nft.ARPTargetIsNot(a.prefix.Addr()))
 	}

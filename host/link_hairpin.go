@@ -43,21 +43,13 @@ func (p *hairpins) set(c Config) error {
 	}
 
 	// A dump of the family AF_BRIDGE lists all bridge ports with their settings, in one request.
-	messages, err := rtnl.Dump(func() ([][]byte, error) {
-		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
-		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))
-		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
-	})
+	ports, err := rtnl.DumpLinks(nl.NewIfInfomsg(unix.AF_BRIDGE))
 	if err != nil {
 		return fmt.Errorf("list bridge ports: %w", err)
 	}
 
 	have := map[string]bool{}
-	for _, m := range messages {
-		l, err := netlink.LinkDeserialize(&unix.NlMsghdr{Type: unix.RTM_NEWLINK}, m)
-		if err != nil {
-			return fmt.Errorf("list bridge ports: %w", err)
-		}
+	for _, l := range ports {
 		if a := l.Attrs(); isVethName(a.Name) && a.Protinfo != nil && a.Protinfo.Hairpin {
 			have[a.Name] = true
 		}

@@ -117,7 +117,7 @@ func invalidSegmentChains() []nft.Chain {
 				nft.NewRule(comment, nft.TCPFlags(nft.FlagRST|nft.FlagACK, nft.FlagRST), nft.Drop),
 				// The third drops the reply of a replica that has connected to itself. A node would answer it with a
 				// reset.
-				nft.NewRule(comment, nft.AddrIs(nft.Daddr, BridgeAddr), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
+				nft.NewRule(comment, toBridgeAddr, nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
 					nft.L4Proto("tcp"), nft.Drop),
 			},
 		},

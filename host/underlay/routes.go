@@ -53,12 +53,18 @@ func ViaDefaultRoute(a netip.Addr) bool {
 
 // Reaches reports whether the host has a route to a, other than weft's own.
 func Reaches(a netip.Addr) bool {
+	l := LinkTowards(a)
+	return l != nil && !linkname.IsOwn(l.Attrs().Name)
+}
+
+// LinkTowards returns the interface of the host's route to an address, or nil.
+func LinkTowards(a netip.Addr) netlink.Link {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
-		return false
+		return nil
 	}
-	l, err := netlink.LinkByIndex(routes[0].LinkIndex)
-	return err == nil && !linkname.IsOwn(l.Attrs().Name)
+	l, _ := netlink.LinkByIndex(routes[0].LinkIndex) // nil if it has just been deleted
+	return l
 }
 
 // isDefaultRoute reports whether p is a default route or part of one, such as a VPN's 0.0.0.0/1 and 128.0.0.0/1. No

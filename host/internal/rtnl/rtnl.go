@@ -9,6 +9,7 @@ import (
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -27,6 +28,28 @@ func Dump[T any](f func() ([]T, error)) ([]T, error) {
 		}
 	}
 	return f()
+}
+
+// DumpLinks lists the links that the kernel selects for a query, which is a header and any attributes to filter by.
+func DumpLinks(query ...nl.NetlinkRequestData) (links []netlink.Link, err error) {
+	messages, err := Dump(func() ([][]byte, error) {
+		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
+		req.Data = query
+		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	for _, m := range messages {
+		// Without the message's type, the library would skip the settings of a bridge port.
+		l, err := netlink.LinkDeserialize(&unix.NlMsghdr{Type: unix.RTM_NEWLINK}, m)
+		if err != nil {
+			return nil, err
+		}
+		links = append(links, l)
+	}
+	return links, nil
 }
 
 // FindLink returns nil without an error when there is no such link.
