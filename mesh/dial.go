@@ -54,29 +54,12 @@ func (d *dialler) run(ctx context.Context) {
 	tick := time.NewTicker(redialTick)
 	defer tick.Stop()
 
-	// A starter runs work in a goroutine, unless n of them are already running, and reports whether it did. Each kind
-	// of dial has its own, so that slow dials of one kind cannot hold up the others.
-	newStarter := func(n int) func(work func()) bool {
-		busy := make(chan struct{}, n)
-		return func(work func()) bool {
-			select {
-			case busy <- struct{}{}:
-			default:
-				return false
-			}
-			wg.Go(func() {
-				work()
-				<-busy
-			})
-			return true
-		}
-	}
 	// Fetches of member lists share the targets' starter, and get 8 extra slots. There is about one a second, and each
 	// lasts up to tunnelTryTimeout.
-	startTarget := newStarter(maxTargets + 8)
+	startTarget := newStarter(&wg, maxTargets+8)
 	// pickLostHost finds one host per second.
-	startViaTunnel := newStarter(maxJoins)
-	startHost := newStarter(maxHostDials)
+	startViaTunnel := newStarter(&wg, maxJoins)
+	startHost := newStarter(&wg, maxHostDials)
 
 	for {
 		d.dialTargets(ctx, startTarget)
@@ -115,7 +98,7 @@ func (d *dialler) run(ctx context.Context) {
 
 // dialHosts dials the join ports of hosts that are missing from gossip and due for a retry. Hosts that have announced
 // their shutdown come last.
-func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
+func (d *dialler) dialHosts(ctx context.Context, start starter) {
 	now := time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -305,8 +288,8 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 	d.counters.add("redial_failed")
 	d.log.Debug("redial", "peer", id, "err", err)
 
-	r, refused := errors.AsType[*Refusal](err)
-	if refused && (r.Code == RefusedClone || r.Code == RefusedGenesis || r.Code == RefusedEvicted) {
+	switch refusalCodeOf(err) {
+	case RefusedClone, RefusedGenesis, RefusedEvicted:
 		d.mu.Lock()
 		name := d.members.displayNameLocked(id)
 		d.mu.Unlock()
@@ -318,9 +301,9 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 // as evicted or cloned, the notice gets its own code, from which the router concludes that the other hosts are not at
 // fault.
 func (d *dialler) reportJoinFailure(cause, text string, err error) {
-	r, refused := errors.AsType[*Refusal](err)
+	code := refusalCodeOf(err)
 	_, isLocal := errors.AsType[*localRefusal](err)
-	excluded := refused && !isLocal && (r.Code == RefusedEvicted || r.Code == RefusedClone)
+	excluded := !isLocal && (code == RefusedEvicted || code == RefusedClone)
 
 	if text == "" || !excluded {
 		d.setNotice(cause, text)

@@ -71,10 +71,7 @@ func ParseGenesis(b []byte) (Genesis, error) {
 	}
 
 	r := wire.Reader{Rest: b}
-	if v := r.U8(); v != genesisVersion {
-		return Genesis{}, fmt.Errorf("parse founding: unsupported format version %d", v)
-	}
-
+	r.Version(genesisVersion)
 	f := Genesis{Creator: peer.ID(r.Take(len(peer.ID{}))), Nonce: r.U64(), Range: r.Prefix(), Subnet: r.Prefix()}
 	err := r.End()
 	if err == nil {

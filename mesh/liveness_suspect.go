@@ -31,32 +31,22 @@ type suspect struct {
 	name string // of its node in gossip
 }
 
-// pingSuspect starts to ping a host, unless maxSuspects are already being pinged. It does not wait.
+// pingSuspect sends a round of pings to a host, and then asks for the verdict. Each ping runs as part of pings.
 func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
-	select {
-	case v.suspectSlots <- struct{}{}:
-	default:
-		return
+	count, interval := suspectPings, suspectPingInterval
+	// On an overloaded host, replies are late rather than lost.
+	if v.members.overloadDelay(overload.Reply) > suspectTimeout {
+		count, interval = 2, v.members.overloadDelay(overload.SuspectPing)
 	}
 
-	pings.Go(func() {
-		defer func() { <-v.suspectSlots }()
-
-		count, interval := suspectPings, suspectPingInterval
-		// On an overloaded host, replies are late rather than lost.
-		if v.members.overloadDelay(overload.Reply) > suspectTimeout {
-			count, interval = 2, v.members.overloadDelay(overload.SuspectPing)
+	for range count {
+		// The result is ignored, because a reply shows up as activity of the tunnel, even if it is late.
+		pings.Go(func() { v.gossip.ping(suspected.id, suspected.name) })
+		if wait.Sleep(ctx, interval) != nil {
+			return
 		}
+	}
 
-		for range count {
-			// The result is ignored, because a reply shows up as activity of the tunnel, even if it is late.
-			pings.Go(func() { v.gossip.ping(suspected.id, suspected.name) })
-			if wait.Sleep(ctx, interval) != nil {
-				return
-			}
-		}
-
-		// The verdict is due now.
-		wait.Signal(v.members.checkLiveness)
-	})
+	// The verdict is due now.
+	wait.Signal(v.members.checkLiveness)
 }

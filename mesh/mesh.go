@@ -144,12 +144,11 @@ func (m *Mesh) assembleGossip() {
 	}
 
 	m.liveness = &livenessWatch{
-		shared:       s,
-		members:      m.members,
-		logs:         m.logs,
-		gossip:       m.gossip,
-		wakeDialler:  newSignal(),
-		suspectSlots: make(chan struct{}, maxSuspects),
+		shared:      s,
+		members:     m.members,
+		logs:        m.logs,
+		gossip:      m.gossip,
+		wakeDialler: newSignal(),
 	}
 }
 

@@ -270,13 +270,21 @@ func (e *otherHostError) Error() string { return fmt.Sprintf("found host %v at %
 // errorRank ranks errors, most useful first. The least useful is that an address is this host's own, which is
 // normal for a name that resolves to all hosts.
 func errorRank(err error) int {
-	switch r := (*Refusal)(nil); {
-	case errors.As(err, &r) && r.Code == RefusedSelf:
+	switch {
+	case refusalCodeOf(err) == RefusedSelf:
 		return 2
 	case reasonOf(err) == Unreachable:
 		return 1
 	}
 	return 0
+}
+
+// refusalCodeOf returns the code of the Refusal that err wraps, or Accepted if there is none.
+func refusalCodeOf(err error) RefusalCode {
+	if r, ok := errors.AsType[*Refusal](err); ok {
+		return r.Code
+	}
+	return Accepted
 }
 
 // dialError adds a readable explanation to a dial error.
@@ -296,12 +304,12 @@ func reasonOf(err error) DialFailure {
 		return NoReason
 	}
 
-	if r := (*Refusal)(nil); errors.As(err, &r) {
+	if r, ok := errors.AsType[*Refusal](err); ok {
 		switch r.Code {
 		case RefusedClone:
 			// This host is the clone only if the peer refused it. A local refusal means that the peer is the clone, and
 			// counts as OtherReason.
-			if o := (*localRefusal)(nil); !errors.As(err, &o) {
+			if _, isLocal := errors.AsType[*localRefusal](err); !isLocal {
 				return Clone
 			}
 		case RefusedGenesis:

@@ -83,17 +83,15 @@ func (r *Replica) Root() [32]byte {
 	hash := sha256.New()
 	var buf []byte
 	for _, head := range r.Digest() {
-		if f := r.feeds[head.Author]; !f.countsInRoot() {
+		f := r.feeds[head.Author]
+		if !f.countsInRoot() {
 			continue
 		}
 
-		buf = append(buf[:0], head.Author[:]...)
-		buf = binary.BigEndian.AppendUint64(buf, head.Epoch)
-		buf = binary.BigEndian.AppendUint64(buf, head.Seq)
-		buf = append(buf, head.Sum[:]...)
+		buf = head.appendEffective(buf[:0])
 		// A blocked epoch is a newer one that cannot apply, because it has lost entries on which other hosts rely. It
 		// counts too, so that it spreads, and its author learns of the loss.
-		for _, ep := range r.feeds[head.Author].blockedEpochs() {
+		for _, ep := range f.blockedEpochs() {
 			buf = binary.BigEndian.AppendUint64(buf, ep.number)
 			buf = append(buf, ep.chainSum[:8]...)
 		}
@@ -105,13 +103,18 @@ func (r *Replica) Root() [32]byte {
 	return sum
 }
 
+// appendEffective appends the first part of a head's encoding: the author, and where its effective epoch ends.
+func (head Head) appendEffective(b []byte) []byte {
+	b = append(b, head.Author[:]...)
+	b = binary.BigEndian.AppendUint64(b, head.Epoch)
+	b = binary.BigEndian.AppendUint64(b, head.Seq)
+	return append(b, head.Sum[:]...)
+}
+
 // AppendDigest appends the encoding of heads to b.
 func AppendDigest(b []byte, heads []Head) []byte {
 	for _, head := range heads {
-		b = append(b, head.Author[:]...)
-		b = binary.BigEndian.AppendUint64(b, head.Epoch)
-		b = binary.BigEndian.AppendUint64(b, head.Seq)
-		b = append(b, head.Sum[:]...)
+		b = head.appendEffective(b)
 		b = binary.BigEndian.AppendUint64(b, head.Pending)
 		b = binary.BigEndian.AppendUint64(b, head.PendingCount)
 	}

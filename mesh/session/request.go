@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"time"
 
@@ -111,9 +110,9 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 	}
 
 	// Message 2 is as long as a message 1 without a request.
-	msg = make([]byte, message1Len)
-	if _, err := io.ReadFull(conn, msg); err != nil {
-		return nil, fmt.Errorf("read answer: %w", explainClosed(err))
+	msg, err = readField(conn, message1Len, "answer")
+	if err != nil {
+		return nil, err
 	}
 	_, out, in, err := hs.ReadMessage(nil, msg)
 	if err != nil {
@@ -128,18 +127,18 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 // not authentic, the result is ErrDeclined.
 func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	// Message 1 contains the request, so its length precedes it. The sender is not authenticated yet, hence the limit.
-	var length [2]byte
-	if _, err := io.ReadFull(conn, length[:]); err != nil {
-		return nil, fmt.Errorf("read request: %w", explainClosed(err))
+	length, err := readField(conn, 2, "request")
+	if err != nil {
+		return nil, err
 	}
-	n := int(binary.BigEndian.Uint16(length[:]))
+	n := int(binary.BigEndian.Uint16(length))
 	if n > message1Len+MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", n, ErrTooBig)
 	}
 
-	msg := make([]byte, n)
-	if _, err := io.ReadFull(conn, msg); err != nil {
-		return nil, fmt.Errorf("read request: %w", explainClosed(err))
+	msg, err := readField(conn, n, "request")
+	if err != nil {
+		return nil, err
 	}
 
 	hs, ok := h.admitRequest(msg)
