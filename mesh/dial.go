@@ -29,6 +29,9 @@ const (
 	listFetchAfter = 3 * time.Second
 	// how often it fetches one if Discovery is off and a host is missing
 	listFetchInterval = 15 * time.Second
+	// listFetchSlots is the room for such fetches beside the dials of targets. There is about one a second, and each
+	// lasts up to tunnelTryTimeout.
+	listFetchSlots = 8
 )
 
 // dialler dials targets, and hosts that are not in gossip.
@@ -54,17 +57,16 @@ func (d *dialler) run(ctx context.Context) {
 	tick := time.NewTicker(redialTick)
 	defer tick.Stop()
 
-	// Fetches of member lists share the targets' starter, and get 8 extra slots. There is about one a second, and each
-	// lasts up to tunnelTryTimeout.
-	startTarget := newStarter(&wg, maxTargets+8)
-	// pickLostHost finds one host per second.
+	// Each kind of dial has its own limit, so that slow dials of one kind cannot hold up the others.
+	startTarget := newStarter(&wg, maxTargets+listFetchSlots)
 	startViaTunnel := newStarter(&wg, maxJoins)
 	startHost := newStarter(&wg, maxHostDials)
 
 	for {
 		d.dialTargets(ctx, startTarget)
 		d.dialHosts(ctx, startHost)
-		// Joining a peer's gossip fetches its member list.
+		// A host may be missing from gossip only because its announcement was lost. Joining a peer's gossip again
+		// fetches that peer's member list, which repairs this.
 		if id, ok := d.pickListSource(time.Now()); ok {
 			startTarget(func() {
 				ctx, cancel := d.members.withTimeout(ctx, tunnelTryTimeout, id)
@@ -77,22 +79,25 @@ func (d *dialler) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-d.wake:
-			continue
 		case <-tick.C:
+			d.onTick(ctx, startViaTunnel)
 		}
+	}
+}
 
-		// The rest runs only on the tick, however often the loop is woken. dialHosts gets a new allowance of dials.
-		d.joins.sessions.dialWindow.startInterval()
+// onTick does the work that is due once per redialTick, however often run is woken.
+func (d *dialler) onTick(ctx context.Context, start starter) {
+	// dialHosts gets a new allowance of dials.
+	d.joins.sessions.dialWindow.startInterval()
 
-		// Update where hosts are dialled. Add the addresses at which their tunnels were last heard. Mostly skip the
-		// private addresses of hosts that are down, because some providers lock a server that keeps sending to those.
-		d.members.recordHeardAddrs(time.Now())
-		d.members.updateWithheld(time.Now())
+	// Update where hosts are dialled. Add the addresses at which their tunnels were last heard. Mostly skip the
+	// private addresses of hosts that are down, because some providers lock a server that keeps sending to those.
+	d.members.recordHeardAddrs(time.Now())
+	d.members.updateWithheld(time.Now())
 
-		// A host that gossip has lost may still have a working tunnel.
-		if id, ok := d.pickLostHost(); ok {
-			startViaTunnel(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
-		}
+	// A host that gossip has lost may still have a working tunnel.
+	if id, ok := d.pickLostHost(); ok {
+		start(func() { d.rejoin(ctx, id, d.members.tunnelJoinAddr(id)) })
 	}
 }
 
@@ -237,7 +242,7 @@ func (d *dialler) pickListSource(now time.Time) (peer.ID, bool) {
 func (d *dialler) takeListFetch(now time.Time) (source peer.ID, due bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	// This is added to the waits while this host is overloaded.
+	// This is added to the waits of the first two cases while this host is overloaded.
 	overloadDelay := d.members.overloadDelayLocked(overload.Seek)
 	sinceLastFetch := now.Sub(d.listFetchedAt)
 
@@ -246,7 +251,8 @@ func (d *dialler) takeListFetch(now time.Time) (source peer.ID, due bool) {
 			continue
 		}
 
-		// Such a host is asked at most once per tick, and not while this host is stopping.
+		// The first case. It is about this one missing host, so newRecordAt of the others stays. It applies at most
+		// once per tick, and not while this host is stopping.
 		if h.gossipsToUs && sinceLastFetch >= redialTick+overloadDelay && !d.leaving {
 			h.gossipsToUs, d.listFetchedAt = false, now
 			return id, true

@@ -48,7 +48,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 		if !slices.Equal(said, []string{"kept", "in the open epoch", "in the open epoch", "in another", "in another"}) {
 			t.Errorf("after %d names, the oplog contains %q", names, said)
 		}
-		if m.writer.appendedSince != nil || m.writer.runningStateCalls != 0 {
+		if m.writer.appendedSince != nil || m.writer.snapshotsInProgress != 0 {
 			t.Error("appended entries are still being collected")
 		}
 	}

@@ -30,7 +30,8 @@ func factSum(e Entry) uint64 { return maphash.Bytes(factSeed, e.Payload) }
 var factSeed = maphash.MakeSeed()
 
 // compactedEpoch identifies the leading entries of an epoch that its author has compacted. It does not cover later
-// entries, which peers may have received from a clone of the author.
+// entries, which peers may have received from a clone of the author. Its fields, in this order and
+// big-endian, are an item of a KindCompacted entry.
 type compactedEpoch struct {
 	number uint64
 	count  uint64  // number of entries
@@ -104,33 +105,25 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 }
 
 // compactFacts removes the obsolete facts from all, the snapshot of a new epoch. A fact is an entry of KindIPAM, such
-// as a grant of addresses. Other hosts rely on facts, so they do not apply an epoch that has lost one. To show that the
-// omission is deliberate, compactFacts appends KindCompacted entries that name earlierEpochs. obsolete may be nil.
-func compactFacts(all []Draft, earlierEpochs []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
-	needsList := false
-	for _, d := range all {
-		switch {
-		// This is the list of an earlier epoch that dropped facts. A peer may still hold those, so the list is needed
-		// again. It is replaced by the new one, which carries it over.
-		case d.Kind == KindCompacted:
-			needsList = true
-		case d.Kind == KindIPAM && obsolete != nil && obsolete(d.Payload):
-			needsList = true
-		default:
-			out = append(out, d)
-		}
+// as a grant of addresses. obsolete may be nil.
+//
+// Other hosts rely on facts, so they block an epoch that lacks a fact of an earlier one, unless it lists that epoch as
+// compacted. If facts are dropped, the result therefore ends with KindCompacted entries that list earlierEpochs. That
+// must have every epoch from which all was built, and those that they list in turn; see OwnLog.compactableEpochs.
+func compactFacts(all []Draft, earlierEpochs []compactedEpoch, obsolete func([]byte) bool) []Draft {
+	// An old list goes too, and calls for a new one, since a peer may still hold the facts that were dropped then.
+	out := slices.DeleteFunc(slices.Clone(all), func(d Draft) bool {
+		isObsoleteFact := d.Kind == KindIPAM && obsolete != nil && obsolete(d.Payload)
+		return isObsoleteFact || d.Kind == KindCompacted
+	})
+	if len(out) == len(all) {
+		return out
 	}
 
-	// A long list takes several entries. Each item is number u64 | count u64 | sum 8.
-	if needsList {
-		for part := range slices.Chunk(earlierEpochs, maxPayload/compactedLen) {
-			var payload []byte
-			for _, item := range part {
-				payload = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(payload, item.number), item.count)
-				payload = append(payload, item.sum[:]...)
-			}
-			out = append(out, Draft{KindCompacted, payload})
-		}
+	// A long list takes several entries.
+	for part := range slices.Chunk(earlierEpochs, maxPayload/compactedLen) {
+		payload, _ := binary.Append(nil, binary.BigEndian, part) // fails only for a type without a fixed size
+		out = append(out, Draft{KindCompacted, payload})
 	}
 	return out
 }

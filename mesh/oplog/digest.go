@@ -181,36 +181,38 @@ func (r *Replica) EntriesToSend(theirs []Head, to peer.ID) (logs [][]Entry) {
 // missingEntries returns what a sync must send to a peer of one host's oplog, as batches of entries. head says where
 // the peer's copy ends, and inDigest whether the peer has a copy at all. isAuthor means that the peer wrote the oplog.
 //
-// The result has two parts, because the peer must merge them in order. effective is for the epoch, or edition of the
-// oplog, that applies here. deferred has newer epochs that cannot apply yet.
+// The sync sends the first result of every oplog before any deferred one. effective is for the epoch, or edition of the
+// oplog, that applies here. deferred has what the peer can merge only after that.
 //
-// If the author has left the mesh, the entry that says so, its departure, may be stored apart from the oplog. It is
-// then sent only to a peer that has a copy, since any other peer has nothing to end.
+// If the author has left the mesh, the entry that says so may be stored apart from the oplog, as a tombstone. That is
+// sent only to a peer that has a copy, since any other peer has nothing to end.
 func (f *feed) missingEntries(head Head, inDigest, isAuthor bool) (effective, deferred [][]Entry) {
 	deferred = f.missingBlockedEntries(head)
 
-	// The oplog was deleted here, and only the departure is left. A peer needs that if its copy ends earlier. The
+	// The oplog was deleted here, and only its tombstone is left. A peer needs that if its copy ends earlier. The
 	// author always gets it: if it runs, it may have been restored from a backup, and not know that it has left.
 	if tomb := f.tombstone; tomb != nil {
-		behind := head.Epoch < tomb.Epoch || (head.Epoch == tomb.Epoch && head.Seq < tomb.Seq)
-		if inDigest && (isAuthor || behind) {
-			effective = append(effective, []Entry{*tomb})
+		if inDigest && (isAuthor || !head.reaches(*tomb)) {
+			effective = [][]Entry{{*tomb}}
 		}
 		return effective, deferred
 	}
 
-	// The oplog is still here, but lacks the departure, so that is sent last. If the peer already has it, the effective
-	// epoch is not sent either: Root ignores the oplog of a host that has left, so its copies may differ.
-	if departure := f.detachedTombstone; inDigest && departure != nil {
-		peerHasIt := head.Epoch == departure.Epoch && head.Seq >= departure.Seq
-		if peerHasIt {
+	// The oplog is still here, and has a tombstone beside it. A later epoch does not show that the peer has that,
+	// because a restored author opens one without it. A peer that has it needs no more of the effective epoch: copies
+	// of a departed host's oplog need not agree.
+	if tomb := f.detachedTombstone; inDigest && tomb != nil {
+		if head.Epoch == tomb.Epoch && head.reaches(*tomb) {
 			return nil, deferred
 		}
-		deferred = append(deferred, []Entry{*departure})
+		deferred = append(deferred, []Entry{*tomb})
 	}
 
 	return f.missingEffectiveEntries(head, isAuthor), deferred
 }
+
+// reaches reports whether a copy that ends at head has come as far as e, or is in a later epoch.
+func (head Head) reaches(e Entry) bool { return position{head.Epoch, head.Seq}.reaches(e.Epoch, e.Seq) }
 
 // missingBlockedEntries returns what a peer lacks of the blocked epochs, which are complete, but not in effect because
 // they lack facts of a lower one. A peer whose head does not name such an epoch gets all of it, and a peer that is

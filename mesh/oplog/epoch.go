@@ -96,13 +96,6 @@ func (ep *epoch) hasEntry(e Entry) bool {
 	return ep != nil && e.Seq <= uint64(len(ep.entries)) && bytes.Equal(ep.entries[e.Seq-1].raw, e.raw)
 }
 
-func (ep *epoch) missedDeparture(departure *Entry) *Entry {
-	if ep.departure != nil {
-		return nil
-	}
-	return departure
-}
-
 // isComplete reports whether the whole snapshot has arrived.
 func (ep *epoch) isComplete() bool {
 	return ep.snapshotLen > 0 && uint32(len(ep.entries)) >= ep.snapshotLen

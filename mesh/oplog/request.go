@@ -68,13 +68,12 @@ func (req *Request) recordArrival(e Entry) bool {
 	req.lastReceived[e.Author] = position{e.Epoch, e.Seq}
 
 	mark, known := req.marks[e.Author]
-	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)
 	switch {
 	case seen && (e.Epoch != last.epoch || e.Seq <= last.seq):
 		// Entries must come in order. The first one of a further epoch counts as unwanted, but an author has only a few
 		// epochs.
 		return false
-	case known && upToMark:
+	case known && mark.reaches(e):
 		return false
 	}
 	return true

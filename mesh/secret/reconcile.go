@@ -69,19 +69,20 @@ func (k Keyring) Reconcile(self peer.ID, theirs Keyring, passive bool) (_ Keyrin
 	// k is provisional if this host has the secret only from a join token, and so does not know the members yet. That
 	// ends when With(self) lists this host as a member.
 	provisional := k.IsProvisional(self)
-	// Theirs is behind if it has never had k's secret, and has been rotated no more often.
+	// Theirs is behind if it has never had k's secret, and has been rotated no more often. It then cannot tell a
+	// provisional keyring who the members are now.
 	theirsIsBehind := !theirs.Includes(k) && theirs.Number <= k.Number
+	cannotNameMembers := provisional && theirsIsBehind
+	trustsTheirs := len(rejected) == 0
+
+	// Unless one of these cases applies, k's secret stays, and a provisional one stays provisional.
 	switch {
-	case provisional && (theirsIsBehind || len(rejected) > 0):
-		// Their keyring cannot say who the members are now, so the secret stays provisional.
-	case len(rejected) == 0:
+	case trustsTheirs && !cannotNameMembers:
 		merged = merged.chooseSecret(theirs, hasNewEviction, provisional, passive).With(self)
-	case hasNewEviction:
+	case !trustsTheirs && hasNewEviction && !provisional:
 		// The secret of theirs cannot be taken, but the newly evicted host may know k's. So generate a new one for the
 		// members, with no further evictions.
 		merged = merged.Replace(append(merged.Members, self), nil)
-	default:
-		// Some evictions are rejected, and none is new, so k's secret stays.
 	}
 
 	// An oversized keyring could not be loaded again, so k stays, and the evictions of further hosts count as rejected.
@@ -147,6 +148,15 @@ func (k *Keyring) markDisputed(before, theirs Keyring, hasNewEviction bool) {
 //
 //   - A sees B's keyring. It keeps its secret, and lists B's among its former ones.
 //   - B sees A's keyring, finds its own secret listed as replaced, and takes A's.
+//
+// Theirs is safe if it has all evictions of k. Ours is obsolete if theirs has brought a new eviction or has replaced
+// it, or if it is provisional. The first case that applies decides:
+//
+//	theirs is safe, and the same as ours            theirs
+//	theirs is safe and higher, ours is obsolete     theirs
+//	ours is obsolete                                a new secret
+//	theirs is higher, and passive                   a new secret
+//	otherwise                                       ours
 //
 // hasNewEviction means that theirs has brought an eviction that k lacked. provisional means that k has its secret only
 // from a join token. passive means that the other side will not merge k in turn.

@@ -88,73 +88,75 @@ func (t Token) Encode() string {
 // ParseToken decodes the output of Encode. It ignores case and line breaks added by a terminal or mail
 // client. Its errors never quote the text.
 func ParseToken(text string) (Token, error) {
+	b, err := decodeTokenText(text)
+	if err != nil {
+		return Token{}, err
+	}
+
+	// Every version starts with a key and the mesh's ID. The reader's errors are sticky, so End reports any of them.
+	in := wire.Reader{Rest: b}
+	version := in.U8()
+	key := readSecret(&in)
+	token := Token{Mesh: MeshID(in.Take(len(MeshID{})))}
+	switch version {
+	case 0:
+		return Token{}, errCorruptToken
+	case tokenUnrotated:
+		token.Secret = key
+	case tokenRotated:
+		token.Secret, token.Number, token.Current = key, in.U32(), readSecret(&in)
+	case tokenInvitation:
+		token.Invitation = key
+	default:
+		return Token{}, fmt.Errorf("join token is from a newer weft (format %d): upgrade this host", version)
+	}
+
+	for range in.U8() {
+		endpoint := string(in.Take(int(in.U8())))
+		if !validTarget(endpoint) {
+			return Token{}, errCorruptToken
+		}
+		token.Endpoints = append(token.Endpoints, endpoint)
+	}
+	if in.End() != nil || len(token.Endpoints) > maxTokenEndpoints {
+		return Token{}, errCorruptToken
+	}
+
+	// The mesh ID derives from the secret, so the two must agree. An invitation has no secret to check it with.
+	wrongMesh := version != tokenInvitation && token.Mesh != key.MeshID()
+	neverRotated := version == tokenRotated && token.Number == 0
+	if wrongMesh || neverRotated {
+		return Token{}, errCorruptToken
+	}
+	return token, nil
+}
+
+// decodeTokenText returns the bytes that the text of a token encodes, without the checksum, which it verifies.
+func decodeTokenText(text string) ([]byte, error) {
 	if len(text) > maxTokenText {
-		return Token{}, errNoToken
+		return nil, errNoToken
 	}
 
 	text = strings.ToLower(strings.Join(strings.Fields(text), ""))
 	body, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
 		if isNewerToken(text) {
-			return Token{}, errors.New("join token is from a newer weft: upgrade this host")
+			return nil, errors.New("join token is from a newer weft: upgrade this host")
 		}
-		return Token{}, errNoToken
+		return nil, errNoToken
 	}
 
 	// Encoding again catches a changed last character, whose unused bits the decoder ignores.
 	b, err := idEncoding.DecodeString(body)
 	if err != nil || len(b) < tokenChecksumLen || idEncoding.EncodeToString(b) != body {
-		return Token{}, errCorruptToken
+		return nil, errCorruptToken
 	}
 	b, sum := b[:len(b)-tokenChecksumLen], b[len(b)-tokenChecksumLen:]
 	// The checksum catches a token that was copied incompletely.
 	if want := sha256.Sum256(b); !bytes.Equal(sum, want[:tokenChecksumLen]) {
-		return Token{}, errCorruptToken
+		return nil, errCorruptToken
 	}
-
-	// Token.Encode describes the layout. Every version starts with a key, which is the secret or the invitation.
-	in := wire.Reader{Rest: b}
-	version := in.U8()
-	// tokenInvitation is the highest version that this release knows.
-	if version > tokenInvitation {
-		return Token{}, fmt.Errorf("join token is from a newer weft (format %d): upgrade this host", version)
-	}
-
-	key, err := readSecret(&in)
-	token := Token{Secret: key, Mesh: MeshID(in.Take(len(MeshID{})))}
-	switch version {
-	case tokenInvitation:
-		token.Secret, token.Invitation = Secret{}, key
-	case tokenRotated:
-		var currentErr error
-		token.Number = in.U32()
-		token.Current, currentErr = readSecret(&in)
-		err = errors.Join(err, currentErr)
-	}
-
-	if version == 0 || err != nil {
-		return Token{}, errCorruptToken
-	}
-
-	// The mesh ID derives from the secret, so the two must agree. An invitation has no secret to check it with.
-	wrongMesh := version != tokenInvitation && token.Mesh != key.MeshID()
-	unnumbered := version == tokenRotated && token.Number == 0
-	if wrongMesh || unnumbered {
-		return Token{}, errCorruptToken
-	}
-
-	count := int(in.U8())
-	for range count {
-		endpoint := string(in.Take(int(in.U8())))
-		if in.Err != nil || count > maxTokenEndpoints || !validTarget(endpoint) {
-			return Token{}, errCorruptToken
-		}
-		token.Endpoints = append(token.Endpoints, endpoint)
-	}
-	if in.End() != nil {
-		return Token{}, errCorruptToken
-	}
-	return token, nil
+	return b, nil
 }
 
 // isNewerToken reports whether text begins like the token of a later release, such as "weft2-".
