@@ -3,6 +3,7 @@ package mesh
 import (
 	"fmt"
 	"net/netip"
+	"strconv"
 	"strings"
 	"time"
 
@@ -120,14 +121,11 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	return nil
 }
 
-// NotifyJoin notes that a node is alive in gossip.
-func (d *delegate) NotifyJoin(n *memberlist.Node) { d.recordNode(n) }
-
 // NotifyUpdate notes a node's new meta, which NotifyAlive has checked.
-func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.recordNode(n) }
+func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.NotifyJoin(n) }
 
-// recordNode adds another host's node to those that are alive in gossip.
-func (d *delegate) recordNode(n *memberlist.Node) {
+// NotifyJoin adds another host's node to those that are alive in gossip.
+func (d *delegate) NotifyJoin(n *memberlist.Node) {
 	id, nonce, ok := parseName(n.Name)
 	if !ok || id == d.id {
 		return
@@ -192,17 +190,11 @@ func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
 	}
 }
 
-// parseName returns the host ID and boot nonce in the output of Record.Name.
-func parseName(name string) (peer.ID, uint64, bool) {
-	text, nonce, ok := strings.Cut(name, "/")
-	if !ok || len(nonce) != 16 {
-		return peer.ID{}, 0, false
-	}
-
-	id, err := peer.ParseID(text)
-	var n uint64
-	if _, e := fmt.Sscanf(nonce, "%016x", &n); err != nil || e != nil {
-		return peer.ID{}, 0, false
-	}
-	return id, n, name == nodeName(id, n)
+// parseName returns the host ID and boot nonce in the output of Record.Name. ok is false for any other text, including
+// another spelling of the same values.
+func parseName(name string) (id peer.ID, nonce uint64, ok bool) {
+	idText, nonceText, _ := strings.Cut(name, "/")
+	id, idErr := peer.ParseID(idText)
+	nonce, nonceErr := strconv.ParseUint(nonceText, 16, 64)
+	return id, nonce, idErr == nil && nonceErr == nil && name == nodeName(id, nonce)
 }
