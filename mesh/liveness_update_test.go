@@ -246,12 +246,19 @@ func TestSuspectsArePingedInLimitedNumbers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		m, start := newIdleMesh(t), time.Now()
 		var pings sync.WaitGroup
-		for range maxSuspects + 1 {
-			m.liveness.pingSuspect(t.Context(), &pings, suspect{})
+		startRound := newStarter(&pings, maxSuspects)
+		for i := range maxSuspects + 1 {
+			if started := startRound(func() { m.liveness.pingSuspect(t.Context(), &pings, suspect{}) }); started != (i < maxSuspects) {
+				t.Errorf("round %d: started is %t", i, started)
+			}
 		}
 		pings.Wait()
-		if time.Since(start) != suspectTimeout || len(m.liveness.suspectSlots) > 0 || !signalled(m.members.checkLiveness) {
-			t.Errorf("after %v, %d slots are in use", time.Since(start), len(m.liveness.suspectSlots))
+		if time.Since(start) != suspectTimeout || !signalled(m.members.checkLiveness) {
+			t.Errorf("the pings took %v, or no verdict is due", time.Since(start))
 		}
+		if !startRound(func() {}) {
+			t.Error("the slots are still in use")
+		}
+		pings.Wait()
 	})
 }
