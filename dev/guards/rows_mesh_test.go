@@ -56,7 +56,7 @@ var meshGroups = []group{
 
 		{"invitation-expiry", "isExpiredOrRevoked", "now.After(i.Expires)", "false", "TestInvitationUsageLimitAndExpiry"},
 		{"invitation-uses", "isUsedUp", "len(i.Guests) >= i.Uses", "false", "TestInvitationUsageLimitAndExpiry"},
-		{"invitation-rotation", "recordUse", "v.currentKeyring()", "secret.Keyring{}", "TestInvitationsAndKeyring"},
+		{"invitation-rotation", "recordUse", "v.members.currentKeyring()", "secret.Keyring{}", "TestInvitationsAndKeyring"},
 		{"invitation-mesh", "ClearMembership", "strings.HasPrefix(key, keyInvitation)", "false", "TestInvitationEndsWithItsMesh"},
 		{"invitation-evicted", "membershipStatus", "v.members.keyring.HasEvicted(id)", "false", "TestInvitationsAndKeyring"},
 
