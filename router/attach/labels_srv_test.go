@@ -96,7 +96,7 @@ func TestServiceRecordsAreStored(t *testing.T) {
 		if err := h.store.putIfChanged(a); err != nil {
 			t.Fatal(err)
 		}
-		stored, err := loadAttachments(h.file.Load)
+		stored, err := loadAttachments(h.file)
 		if err != nil {
 			t.Fatalf("ports %v: loadAttachments: %v", ports, err)
 		}

@@ -39,7 +39,7 @@ func TestStateOfAnOlderRelease(t *testing.T) {
 		t.Fatalf("the state file is reported as corrupt: %s", state.Damaged)
 	}
 
-	all, err := loadAttachments(state.Load)
+	all, err := loadAttachments(state)
 	if err != nil || len(all) != 1 {
 		t.Fatalf("loaded %d containers, %v; want 1", len(all), err)
 	}

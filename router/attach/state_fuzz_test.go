@@ -5,7 +5,16 @@ import (
 	"testing"
 
 	"weft/ipam"
+	"weft/router/statefile/statedb"
 )
+
+// fixedBuckets is a state file that can only be read.
+type fixedBuckets struct {
+	statedb.Store
+	buckets map[string]map[string][]byte
+}
+
+func (f fixedBuckets) Load(bucket string) (map[string][]byte, error) { return f.buckets[bucket], nil }
 
 // Reading any state file gives either an error or a usable state.
 func FuzzStateFile(f *testing.F) {
@@ -14,10 +23,9 @@ func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"Key":"c","Addrs":["","fe80::1%eth0/64"],"Names":[{}]}`))
 
 	f.Fuzz(func(t *testing.T, data []byte) {
-		load := func(bucket string) (map[string][]byte, error) {
-			return map[string]map[string][]byte{bucketAttach: {"c": data}, bucketRouter: {keyBridge: data}}[bucket], nil
-		}
-		if as, err := loadAttachments(load); err == nil {
+		buckets := map[string]map[string][]byte{bucketAttach: {"c": data}, bucketRouter: {keyBridge: data}}
+		db := fixedBuckets{buckets: buckets}
+		if as, err := loadAttachments(db); err == nil {
 			a := as["c"].clone()
 			a.renameDefault("new.weft.local.")
 			whole := netip.MustParsePrefix("10.32.0.0/12")
@@ -25,7 +33,7 @@ func FuzzStateFile(f *testing.F) {
 			a.running = true
 			a.emitNames("weft.local", func(attachedName) {})
 		}
-		if a, err := loadBridge(load); err == nil && !a.IsValid() && len(data) > 0 {
+		if a, err := loadBridge(db); err == nil && !a.IsValid() && len(data) > 0 {
 			t.Errorf("loadBridge accepted %q as the invalid address %v", data, a)
 		}
 	})

@@ -30,7 +30,7 @@ func (e *Exposer) restoreDNS(ctx context.Context, want settings) bool {
 func (e *Exposer) addDNS(ctx context.Context, s settings) error {
 	s.Host = new(*s.Host)
 	s.Host.DNS = true
-	if err := e.applySettings(ctx, s).errorFor(settings{Host: s.Host}); err != nil {
+	if err := e.applyForHost(ctx, s); err != nil {
 		return err
 	}
 	return e.resolver.applySettings(ctx)
@@ -50,5 +50,5 @@ func (e *Exposer) hideDNS(ctx context.Context, s settings, req routerclient.Expo
 	if err := e.storeSettings(s); err != nil {
 		return err
 	}
-	return e.applySettings(ctx, s).errorFor(settings{Host: s.Host})
+	return e.applyForHost(ctx, s)
 }

@@ -106,7 +106,7 @@ func (g portGraph) localAddrs(name string) []netip.Addr {
 	a, err := netip.ParseAddr(name)
 	switch {
 	case strings.EqualFold(name, "localhost") || a.IsUnspecified():
-		return []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}
+		return []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()}
 	case err == nil && (a.IsLoopback() || slices.Contains(g.hostAddrs, a)):
 		return []netip.Addr{a}
 	}

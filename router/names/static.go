@@ -11,6 +11,7 @@ import (
 	"weft/internal/shell"
 	"weft/router/names/healthcheck"
 	"weft/router/payload"
+	"weft/router/statefile/statedb"
 )
 
 // ErrNoSuchName is returned when a removal matches no record.
@@ -152,25 +153,19 @@ func staticKey(k payload.NameKey) string {
 }
 
 // loadStatic returns the static records, and gives their health checks to a monitor.
-func loadStatic(
-	load func(string) (map[string][]byte, error),
-	checks *healthcheck.Monitor,
-) (map[payload.NameKey]bool, error) {
-	stored, err := load(bucketStatic)
+func loadStatic(db statedb.Store, checks *healthcheck.Monitor) (map[payload.NameKey]bool, error) {
+	corrupt := func(key string, err error) error { return fmt.Errorf("read name %q from the state file: %w", key, err) }
+	stored, err := statedb.LoadJSON[storedName](db, bucketStatic, corrupt)
 	if err != nil {
 		return nil, err
 	}
 
 	all := map[payload.NameKey]bool{}
-	for k, b := range stored {
-		var n storedName
-		if err := json.Unmarshal(b, &n); err != nil {
-			return nil, fmt.Errorf("read name %q from the state file: %w", k, err)
-		}
+	for k, n := range stored {
 		if n.Check != "" {
 			c, err := healthcheck.Parse(n.Check)
 			if err != nil {
-				return nil, fmt.Errorf("read name %q from the state file: %w", k, err)
+				return nil, corrupt(k, err)
 			}
 
 			// The verdict is not stored here: resumeChecks takes it from the oplog.

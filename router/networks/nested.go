@@ -1,8 +1,8 @@
 package networks
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -107,8 +107,7 @@ func (n localSubnets) exemptionObstacle(subnet netip.Prefix, p peerSubnets) stri
 }
 
 // describeBlocked returns a Conflict for each blockedSubnet, which names the affected peers. They are sorted by text.
-func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
-	byText := map[string]Conflict{}
+func (s *state) describeBlocked(label func(peer.ID) string) (out []Conflict) {
 	for blocked, peers := range s.refusals.blocked {
 		var hosts []string
 		for _, id := range peers {
@@ -121,16 +120,13 @@ func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 
 		text := fmt.Sprintf("%s is cut off from %s: it lies inside %v, the subnet of the network %s, and %s",
 			what, listSorted(hosts), blocked.outer.Subnet, blocked.outer.Name, blocked.reason)
-		byText[text] = Conflict{
+		out = append(out, Conflict{
 			Text: text,
 			Hint: fmt.Sprintf("remove it from every host, and create it again without --subnet, or with one outside %v",
 				blocked.outer.Subnet) + advice.ReplaceNetwork,
-		}
+		})
 	}
 
-	var out []Conflict
-	for _, text := range slices.Sorted(maps.Keys(byText)) {
-		out = append(out, byText[text])
-	}
+	slices.SortFunc(out, func(a, b Conflict) int { return cmp.Compare(a.Text, b.Text) })
 	return out
 }

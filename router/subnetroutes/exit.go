@@ -57,8 +57,7 @@ func exitWarnings(networks []string, local []netip.Prefix) []string {
 
 	// A host without a public address is behind a NAT. weft cannot reliably learn the NAT's address, and so cannot
 	// exclude it from the exit.
-	public := host.Route{Prefix: host.Internet}.Destinations()
-	if !slices.ContainsFunc(local, func(p netip.Prefix) bool { return prefixes.AnyContains(public, p.Addr()) }) {
+	if !slices.ContainsFunc(local, isPublic) {
 		out = append(out, "this host is behind a NAT, whose public address the exit reaches from the inside. A home "+
 			"router may show its admin page there"+seeExit)
 	}

@@ -113,7 +113,6 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, via peer
 		}
 	}
 
-	containsSource := func(s netip.Prefix) bool { return s.Contains(source) }
 	result = doctor.Result{Check: "route"}
 	switch {
 	case !found && p.declinesExit(source, target):
@@ -128,7 +127,7 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, via peer
 		result.Try = r.refusal.hint
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
-	case slices.ContainsFunc(r.sources, containsSource):
+	case prefixes.AnyContains(r.sources, source):
 		result.OK = true
 		result.Text = fmt.Sprintf("uses the route %v via %s, which masquerades it", r.Prefix, r.Gateway)
 	default:

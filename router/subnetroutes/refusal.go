@@ -8,7 +8,6 @@ import (
 
 	"weft/host"
 	"weft/internal/advice"
-	"weft/internal/prefixes"
 )
 
 // refusal says why a host does not use a prefix. The zero value means that it does use it.
@@ -37,7 +36,7 @@ func (pl *planner) refusalFor(prefix netip.Prefix, own bool, accepted int) refus
 		return refusal{}
 	case len(pl.Accept) == 0:
 		return refusal{reason: "this host was launched without --accept-routes", hint: pl.acceptHint(prefix)}
-	case len(prefixes.Subtract(prefix, pl.Accept)) > 0:
+	case !includes(pl.Accept, prefix):
 		return refusal{
 			reason: "it is not within the prefixes of --accept-routes: " + joinPrefixes(pl.Accept),
 			hint:   pl.acceptHint(prefix),

@@ -122,7 +122,7 @@ func (f *Feature) applyEdit(req routerclient.RoutesRequest, change edit) (out ro
 	}
 
 	put := map[string][]byte{}
-	del := []string(nil)
+	var del []string
 	for _, prefix := range out.Routes {
 		if s, ok := own[prefix]; !ok {
 			del = append(del, prefix.String())
@@ -203,11 +203,11 @@ func (f *Feature) advertise(
 		if why := meshConflict(prefix, meshRange, subnets); why != "" {
 			return nil, api.BadRequest("advertise a narrower prefix", "the route %v %s", prefix, why)
 		}
-		if len(prefixes.Subtract(prefix, hostLocal)) == 0 {
+		if includes(hostLocal, prefix) {
 			return nil, api.BadRequest("use --import for a service of this host, or attach the containers to the mesh",
 				"%v is an address of this host or on one of its local bridges, to which routes never lead", prefix)
 		}
-		if len(prefixes.Subtract(prefix, privateRanges)) > 0 {
+		if !includes(privateRanges, prefix) {
 			warnings = append(warnings,
 				fmt.Sprintf("%v is not private (RFC 1918), so other hosts must list it in --accept-routes", prefix))
 		}

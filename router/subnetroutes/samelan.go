@@ -7,7 +7,6 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/host/underlay"
-	"weft/internal/prefixes"
 	"weft/router/payload"
 )
 
@@ -29,14 +28,13 @@ func (f *Feature) checkAdvertise(routes []netip.Prefix) error {
 
 // CheckAccept returns an error if accept adds a route whose prefix may stand for another LAN on this host.
 func (f *Feature) CheckAccept(accept []netip.Prefix) error {
-	covers := func(all []netip.Prefix, p netip.Prefix) bool { return len(prefixes.Subtract(p, all)) == 0 }
 	networks := f.refreshHostNetworks()
 	for _, route := range f.Plan().routes {
 		prefix := route.Prefix
 		isOwnLAN := func(n underlay.Network) bool {
 			return n.Prefix.Overlaps(prefix) && n.Dev != "" && !n.NextHop && !n.Docker
 		}
-		if !covers(accept, prefix) || covers(f.opts.Accept, prefix) || !slices.ContainsFunc(networks, isOwnLAN) {
+		if !includes(accept, prefix) || includes(f.opts.Accept, prefix) || !slices.ContainsFunc(networks, isOwnLAN) {
 			continue
 		}
 		if gateway := f.foreignGateway(prefix); gateway != "" {
@@ -53,8 +51,7 @@ func (f *Feature) CheckAccept(accept []netip.Prefix) error {
 func (f *Feature) foreignGateway(prefix netip.Prefix) (name string) {
 	in := f.lastInputs.Load()
 	_, isOwn := (*f.ownRoutes.Load())[prefix]
-	isPublic := prefixes.AnyContains(host.Route{Prefix: host.Internet}.Destinations(), prefix.Addr())
-	if in == nil || isOwn || isPublic || prefix == host.Internet {
+	if in == nil || isOwn || isPublic(prefix) || prefix == host.Internet {
 		return ""
 	}
 

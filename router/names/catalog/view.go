@@ -9,6 +9,7 @@ import (
 
 	"weft/api/report"
 	"weft/dns/directory"
+	"weft/internal/prefixes"
 )
 
 // Consul's health states.
@@ -182,8 +183,7 @@ func visibleServices(s State, subnets []netip.Prefix) (out []report.Service) {
 	for _, service := range s.Services {
 		if !service.Subnet.IsValid() {
 			service.Replicas = slices.DeleteFunc(slices.Clone(service.Replicas), func(r report.Replica) bool {
-				contains := func(p netip.Prefix) bool { return p.Contains(r.Address) }
-				return contains(s.Range) && !slices.ContainsFunc(subnets, contains)
+				return s.Range.Contains(r.Address) && !prefixes.AnyContains(subnets, r.Address)
 			})
 		} else if !slices.Contains(subnets, service.Subnet) {
 			continue

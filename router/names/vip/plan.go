@@ -38,7 +38,7 @@ type plan struct {
 // makePlan gives each service an address, and derives the kernel's services and the DNS answers. It is pure.
 func makePlan(in inputs) plan {
 	live := map[key]service{}
-	for services := range maps.Values(in.liveServices) {
+	for _, services := range in.liveServices {
 		for _, s := range services {
 			live[s.key] = s
 		}
