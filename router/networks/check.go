@@ -133,7 +133,8 @@ type refusals struct {
 // In a subnet that the user has chosen, a peer is refused only if it announces another network there. In a subnet that
 // weft has assigned, silence is not enough: the peer is refused until it announces "shop" too.
 //
-// own.usedNetworks says which network this host uses each subnet for.
+// own is this host's verdict, whose usedNetworks says which network it uses each subnet for. in is what that verdict
+// was computed from.
 func (t *Tracker) computeRefusals(own verdict, in verdictInput) refusals {
 	// refusedSubnets takes the networks that a peer announces, and whether to refuse a silent peer in assigned subnets.
 	// An unknown host has announced nothing, so it is refused in all of those.
@@ -148,7 +149,7 @@ func (t *Tracker) computeRefusals(own verdict, in verdictInput) refusals {
 	// Each peer announces its Docker networks with their subnets. It may also announce what it really uses a subnet
 	// for, which overrides its Docker networks in that subnet.
 	dockerNetworks, overrides := t.networkSet.All(st), t.useSet.All(st)
-	var peersThatCheckNames []peer.ID
+	var exemptablePeers []peer.ID // only those that check names can get the exemption below
 	for _, h := range st.Hosts {
 		switch {
 		// This host is refused nowhere. Without an entry, it would count as unknown.
@@ -163,7 +164,7 @@ func (t *Tracker) computeRefusals(own verdict, in verdictInput) refusals {
 			peerNetworks := in.indexBySubnet(dockerNetworks[h.ID])
 			if checksNames {
 				maps.Copy(peerNetworks, in.indexBySubnet(overrides[h.ID]))
-				peersThatCheckNames = append(peersThatCheckNames, h.ID)
+				exemptablePeers = append(exemptablePeers, h.ID)
 			}
 			result.byHost[h.ID] = own.refusedSubnets(peerNetworks, checksNames)
 		}
@@ -185,7 +186,7 @@ func (t *Tracker) computeRefusals(own verdict, in verdictInput) refusals {
 	// in occupiedSet. The peer then stays refused there, and result.blocked records that.
 	occupied := t.occupiedSet.All(st)
 	result.blocked = map[blockedSubnet][]peer.ID{}
-	for _, id := range peersThatCheckNames {
+	for _, id := range exemptablePeers {
 		var blocked []blockedSubnet
 		announced := peerSubnets{t.opts.InUseOn(id), occupied[id]}
 		result.byHost[id], blocked = local.exemptNested(result.byHost[id], announced)

@@ -125,57 +125,66 @@ func MakePlan(in Inputs) Plan {
 		exit:         routePlanner.exit,
 	}
 
-	// The number of accepted prefixes is limited. Those that are accepted already come first, so that a new one
-	// displaces none.
-	var alreadyAccepted, others []netip.Prefix
-	for _, prefix := range slices.SortedFunc(maps.Keys(routePlanner.offers), netip.Prefix.Compare) {
-		if _, ok := in.Current[prefix]; ok {
-			alreadyAccepted = append(alreadyAccepted, prefix)
-		} else {
-			others = append(others, prefix)
-		}
-	}
-
-	// Decide about each prefix: it is refused, exported as this host's own, or accepted. plan.Via has the gateway of
-	// each accepted prefix, so its length is the count for the limit.
-	for _, prefix := range append(alreadyAccepted, others...) {
-		r := routePlanner.newRoute(prefix)
-		r.refusal = routePlanner.refusalFor(prefix, r.isOwn, len(plan.Via))
-		switch {
-		case r.refusal.reason != "":
-			r.State, r.Reason = report.RouteRefused, r.refusal.reason
-		case r.isOwn:
-			routePlanner.completeOwnRoute(&r)
-		default:
-			plan.Via[prefix] = routePlanner.chooseGateway(&r)
-		}
-		// LeftOut has the prefixes whose firewall rules the kernel has rejected. They are shown as down, but stay in
-		// the plan to be retried.
-		if r.State != report.RouteRefused && slices.Contains(in.LeftOut, prefix) {
-			r.State, r.Reason = report.RouteDown, "this host could not apply its firewall rules"
-		}
-		plan.routes = append(plan.routes, r)
+	for _, prefix := range routePlanner.prefixesByPriority() {
+		plan.routes = append(plan.routes, routePlanner.decide(prefix, plan.Via))
 	}
 
 	// Convert the decisions to the host's configuration. This needs a second loop, because the exit covers every
 	// destination except the mesh and the other routes, which must all be decided first.
 	slices.SortFunc(plan.routes, func(a, b route) int { return a.Prefix.Compare(b.Prefix) })
 	for i, r := range plan.routes {
-		// sources are the mesh addresses that may use the route.
 		hostRoute := host.Route{Prefix: r.Prefix, Sources: r.sources}
 		if r.Prefix == host.Internet {
 			hostRoute.Except = routePlanner.exitExceptions(r, plan.routes)
 		}
 		plan.routes[i].destinations = hostRoute.Destinations()
-		// A route that is neither accepted nor refused is this host's own.
-		if id, accepted := plan.Via[r.Prefix]; accepted {
-			hostRoute.MTU, hostRoute.Aliases = in.MTUs[id], r.aliases
-			plan.Host.Accepted = append(plan.Host.Accepted, hostRoute)
-		} else if r.State != report.RouteRefused {
+
+		switch {
+		case r.State == report.RouteRefused: // it is only reported
+		case r.isOwn:
 			plan.Host.Exported = append(plan.Host.Exported, hostRoute)
+		default:
+			hostRoute.MTU, hostRoute.Aliases = in.MTUs[plan.Via[r.Prefix]], r.aliases
+			plan.Host.Accepted = append(plan.Host.Accepted, hostRoute)
 		}
 	}
 	return plan
+}
+
+// prefixesByPriority returns the prefixes that any gateway advertises. Only maxAccepted can be accepted, so those that
+// are accepted already come first, and a new one displaces none.
+func (pl *planner) prefixesByPriority() []netip.Prefix {
+	var alreadyAccepted, others []netip.Prefix
+	for _, prefix := range slices.SortedFunc(maps.Keys(pl.offers), netip.Prefix.Compare) {
+		if _, ok := pl.Current[prefix]; ok {
+			alreadyAccepted = append(alreadyAccepted, prefix)
+		} else {
+			others = append(others, prefix)
+		}
+	}
+	return append(alreadyAccepted, others...)
+}
+
+// decide returns the route for a prefix, which is refused, exported as this host's own, or accepted. via has the
+// gateways of the prefixes accepted so far, and gains an entry if this one is accepted.
+func (pl *planner) decide(prefix netip.Prefix, via map[netip.Prefix]peer.ID) route {
+	r := pl.newRoute(prefix)
+	r.refusal = pl.refusalFor(prefix, r.isOwn, len(via))
+	switch {
+	case r.refusal.reason != "":
+		r.State, r.Reason = report.RouteRefused, r.refusal.reason
+	case r.isOwn:
+		pl.completeOwnRoute(&r)
+	default:
+		via[prefix] = pl.chooseGateway(&r)
+	}
+
+	// LeftOut has the prefixes whose firewall rules the kernel has rejected. They are shown as down, but stay in
+	// the plan to be retried.
+	if r.State != report.RouteRefused && slices.Contains(pl.LeftOut, prefix) {
+		r.State, r.Reason = report.RouteDown, "this host could not apply its firewall rules"
+	}
+	return r
 }
 
 // newPlanner collects the offers of all gateways by prefix. An offer is one gateway's advertisement of a prefix, with

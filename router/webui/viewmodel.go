@@ -89,18 +89,6 @@ func viewModelOf(rep report.Report) viewModel {
 		model.addDenied(*rep.Denied)
 	}
 
-	// Index the tunnels and the shares of the address range by peer ID, for the hosts below. A connection without a
-	// peer is a target that has not been reached.
-	links := map[string]*report.Connection{}
-	for i, c := range rep.Router.Connections {
-		if c.Peer == "" {
-			model.Targets = append(model.Targets, c)
-		} else {
-			links[c.Peer] = &rep.Router.Connections[i]
-		}
-	}
-
-	shares := map[string]*report.Owner{}
 	if rep.IPAM != nil {
 		model.Range = rep.IPAM.Range
 		// Despite its name, Addresses is a message. It tells why no addresses can be allocated, and is empty otherwise.
@@ -108,14 +96,44 @@ func viewModelOf(rep report.Report) viewModel {
 			model.Addresses = rep.IPAM.Status
 		}
 		model.Notices = slices.Concat(model.Notices, rep.IPAM.Conflicts)
-		for i, o := range rep.IPAM.Owners {
-			shares[o.ID] = &rep.IPAM.Owners[i]
-		}
 	}
 
 	// If a message advises `weft reset`, say what that deletes.
 	messages := slices.Concat(model.Waiting, model.Notices, []string{model.Addresses})
 	model.Notices = slices.Concat(model.Notices, advice.ResetNotes(messages...))
+
+	for _, c := range rep.Clients {
+		model.Clients[c.Name] = c
+	}
+	for _, route := range rep.Routes {
+		model.Routes[route.Prefix.String()] = route
+	}
+
+	model.addHosts(rep)
+	// Just after a start, other hosts are still connecting. Their containers are shown with unknown health, rather than
+	// as unreachable.
+	model.addContainers(withAwaitedUnknown(rep))
+	return model
+}
+
+// addHosts adds the members of the mesh, each with its tunnel and its share of the address range, and the targets at
+// which no member has been reached.
+func (m *viewModel) addHosts(rep report.Report) {
+	links := map[string]*report.Connection{}
+	for i, c := range rep.Router.Connections {
+		if c.Peer == "" {
+			m.Targets = append(m.Targets, c)
+		} else {
+			links[c.Peer] = &rep.Router.Connections[i]
+		}
+	}
+
+	shares := map[string]*report.Owner{}
+	if rep.IPAM != nil {
+		for i, o := range rep.IPAM.Owners {
+			shares[o.ID] = &rep.IPAM.Owners[i]
+		}
+	}
 
 	// Take the state and address of each host from the rows of `weft hosts`. Passing only the router's section saves
 	// counting the containers.
@@ -141,50 +159,43 @@ func viewModelOf(rep report.Report) viewModel {
 		if h.Way == connecting {
 			h.State = connecting
 		}
-		model.Hosts[member.ID] = h
+		m.Hosts[member.ID] = h
 	}
+}
 
-	// Just after a start, other hosts are still connecting. The tables from here on show the health of their containers
-	// as unknown, rather than as unreachable.
-	rep = withAwaitedUnknown(rep)
-
-	for _, c := range rep.Clients {
-		model.Clients[c.Name] = c
-	}
-	for _, route := range rep.Routes {
-		model.Routes[route.Prefix.String()] = route
-	}
+// addContainers adds the containers, with their networks, services and DNS names. It must follow addHosts.
+func (m *viewModel) addContainers(rep report.Report) {
 	for _, w := range report.Workloads(rep) {
-		model.Containers[w.HostID] = append(model.Containers[w.HostID], container{w, w.Access.Words()})
+		m.Containers[w.HostID] = append(m.Containers[w.HostID], container{w, w.Access.Words()})
 	}
 	for _, n := range report.Networks(rep) {
 		// A name can have several subnets if hosts disagree, so the key has both.
-		model.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
+		m.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
 	}
 
 	services := report.Services(rep, report.ServiceFilter{MainOnly: true, WithStopped: true})
+	m.Stopped = report.DescribeStopped(services)
+	m.Unhealthy = report.DescribeUnhealthy(services)
+	for _, s := range services {
+		m.Services[s.Name] = append(m.Services[s.Name], s)
+	}
+
 	// A host that is still connecting is no part of an outage.
 	withoutConnecting := rep
 	withoutConnecting.Router.Peers = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool {
-		return model.Hosts[p.ID].State == connecting
+		return m.Hosts[p.ID].State == connecting
 	})
-	model.Outage = report.Outage(withoutConnecting, report.LostServices(rep))
-	model.Stopped = report.DescribeStopped(services)
-	model.Unhealthy = report.DescribeUnhealthy(services)
-	for _, s := range services {
-		model.Services[s.Name] = append(model.Services[s.Name], s)
-	}
+	m.Outage = report.Outage(withoutConnecting, report.LostServices(rep))
 
 	if rep.DNS != nil {
-		model.Domain = rep.DNS.Domain
+		m.Domain = rep.DNS.Domain
 		// Containers without a DNS name on other hosts are in no table, and are only counted by host.
-		maps.Copy(model.Unnamed, rep.DNS.Unnamed)
+		maps.Copy(m.Unnamed, rep.DNS.Unnamed)
 		for _, e := range rep.DNS.Entries {
 			e.Container = report.ShortContainer(e.Container)
-			model.Names[e.Name] = append(model.Names[e.Name], e)
+			m.Names[e.Name] = append(m.Names[e.Name], e)
 		}
 	}
-	return model
 }
 
 // pathKind returns how this host reaches another: "direct", "relay", "tcp", "connecting" or "none". It returns "self"

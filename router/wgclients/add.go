@@ -28,16 +28,16 @@ const keepaliveSeconds = 25
 
 // Add creates a WireGuard client, such as a laptop that reaches the mesh through this host. It returns the client's
 // configuration once the client can connect. A failed call leaves nothing behind.
-func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (routerclient.ClientConfig, error) {
+func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (none routerclient.ClientConfig, _ error) {
 	gateway := r.opts.Gateway()
 	want, err := gateway.parseRequest(req)
 	if err != nil {
-		return routerclient.ClientConfig{}, err
+		return none, err
 	}
 
 	unlock, err := r.nameLocks.Lock(ctx, want.name)
 	if err != nil {
-		return routerclient.ClientConfig{}, err
+		return none, err
 	}
 	defer unlock()
 
@@ -47,51 +47,61 @@ func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (rou
 		client.Dials = at
 	}
 	if err := checkConflict(*r.clients.Load(), client); err != nil {
-		return routerclient.ClientConfig{}, err
+		return none, err
 	}
 
 	// A crash may have left addresses of this name in other subnets.
 	if err := r.opts.Addresses.Release(ctx, client.Name); err != nil {
-		return routerclient.ClientConfig{}, err
+		return none, err
 	}
 
-	// All clients share one DNS address, which is released with the last of them. Until this client is stored, it is
-	// counted as pending, so that a concurrent removal does not release that address. Nothing may return between the
-	// two calls of countAddition.
-	r.countAddition(1)
-	out, err := r.reserveAddresses(ctx, gateway, want)
-	if err == nil {
-		// Reserving may have taken long enough for a network to move to another subnet.
-		err = r.checkNetworks(ctx, gateway, want)
-	}
-	if err == nil {
-		rand.Read(client.PresharedKey[:]) // never fails (crypto/rand, Go 1.24)
-		client.Created = time.Now().UTC()
-		if want.lifetime > 0 {
-			client.Expires = client.Created.Add(want.lifetime)
-		}
-		err = r.storeClient(client)
-	}
-	r.countAddition(-1)
-	// Release the client's addresses, and the DNS address if no other client needs it, even if the caller has given up.
+	out, err := r.reserveAndStore(ctx, gateway, want, client)
 	if err != nil {
+		// The client is not stored, so only its addresses must be released, even if the caller has given up.
 		releaseErr := r.releaseAddresses(context.WithoutCancel(ctx), client.Name)
-		return routerclient.ClientConfig{}, errors.Join(err, releaseErr)
+		return none, errors.Join(err, releaseErr)
 	}
 
 	r.opts.Log.Info("client added", "name", client.Name, "addrs", out.Addresses, "key", client.PublicKey.String())
-	out.PresharedKey, out.Expires = client.PresharedKey.String(), client.Expires
 	// A client that routes ::/0 into the tunnel needs some IPv6 address, or NetworkManager ignores that route.
 	out.PlaceholderIPv6 = out.DerivePlaceholder()
 	out.Warnings = append(want.warnings, r.opts.ReconcileOrWarn(ctx)...)
 
-	// If the reconciliation could not update the firewall, nothing would restrict the client. It is stored by now, so
-	// undoing the call takes a full removal.
+	// Stale means that the reconciliation could not update the firewall, so nothing would restrict the client. It is
+	// stored by now, so undoing the call takes a full removal.
 	if refusal := r.opts.Refusal(); refusal.Stale {
 		_, err := r.removeLocked(context.WithoutCancel(ctx), client.Name)
-		return routerclient.ClientConfig{}, errors.Join(refusal.Undone("client "+client.Name+" was not added"), err)
+		return none, errors.Join(refusal.Undone("client "+client.Name+" was not added"), err)
 	}
 	return out, nil
+}
+
+// reserveAndStore gives a new client its addresses, preshared key and lifetime, stores it, and returns its
+// configuration. After an error, the caller must release the addresses.
+func (r *Registry) reserveAndStore(
+	ctx context.Context, gateway Gateway, want clientSpec, client Client,
+) (routerclient.ClientConfig, error) {
+	// All clients share one DNS address, which is released with the last of them. Until this client is stored, it is
+	// counted as pending, so that a concurrent removal does not release that address.
+	r.countAddition(1)
+	defer r.countAddition(-1)
+
+	out, err := r.reserveAddresses(ctx, gateway, want)
+	if err != nil {
+		return out, err
+	}
+	// Reserving may have taken long enough for a network to move to another subnet.
+	if err := r.checkNetworks(ctx, gateway, want); err != nil {
+		return out, err
+	}
+
+	rand.Read(client.PresharedKey[:]) // never fails (crypto/rand, Go 1.24)
+	client.Created = time.Now().UTC()
+	if want.lifetime > 0 {
+		client.Expires = client.Created.Add(want.lifetime)
+	}
+	out.PresharedKey, out.Expires = client.PresharedKey.String(), client.Expires
+	return out, r.storeClient(client)
 }
 
 func (r *Registry) countAddition(n int) {
