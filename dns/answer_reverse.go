@@ -58,7 +58,7 @@ func (w *replyWriter) appendPTRs(t *Table, n *node, owner uint16) {
 	served := entryBuf[:0]
 	for rank := range 3 {
 		for i := range entries {
-			if e := &entries[i]; !t.hosts.list[e.host].Hidden && t.pointerRank(e) == rank {
+			if e := &entries[i]; !t.isHidden(e) && t.pointerRank(e) == rank {
 				served = append(served, e)
 			}
 		}
@@ -117,7 +117,7 @@ func (t *Table) findReplica(q *query) (lookupResult, bool) {
 	entries := q.scratchNode.entries[:0]
 	for _, e := range result.node.entries {
 		if (e.rtype == miekg.TypeA || e.rtype == miekg.TypeAAAA) && e.owner == string(q.lowerName[1:1+shortIDLen]) &&
-			!t.hosts.list[e.host].Hidden {
+			!t.isHidden(&e) {
 			entries = append(entries, e)
 		}
 	}

@@ -49,7 +49,7 @@ func (t *Table) resolvesOnlyTo(name, owner string) (found bool) {
 
 	for _, rtype := range [...]uint16{miekg.TypeA, miekg.TypeAAAA} {
 		for _, a := range n.entriesOf(rtype) {
-			if t.hosts.list[a.host].Hidden {
+			if t.isHidden(&a) {
 				continue
 			}
 			if a.owner != owner {

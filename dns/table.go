@@ -147,7 +147,7 @@ func (t *Table) servesDescendant(n *node) bool {
 
 func (t *Table) anyServed(es []entry) bool {
 	for i := range es {
-		if !t.hosts.list[es[i].host].Hidden {
+		if !t.isHidden(&es[i]) {
 			return true
 		}
 	}

@@ -31,6 +31,9 @@ type HostState struct {
 	RouterDown bool
 }
 
+// isHidden reports whether the host of an entry is hidden, so that the entry is not served.
+func (t *Table) isHidden(e *entry) bool { return t.hosts.list[e.host].Hidden }
+
 // SetHost sets a host's state, in time independent of its number of records. It does nothing if the host is
 // new and the table is at its host limit.
 func (e *Edit) SetHost(host string, s HostState) {

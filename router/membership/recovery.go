@@ -69,10 +69,7 @@ func readRecovery(dir string, id secret.MeshID) (recoveryData, error) {
 }
 
 func removeRecovery(dir string) error {
-	if err := os.Remove(filepath.Join(dir, RecoveryFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove the peers' addresses: %w", err)
-	}
-	return nil
+	return statedb.RemoveFile(filepath.Join(dir, RecoveryFile), "the peers' addresses")
 }
 
 // recoverFrom completes the membership of a host that has lost its state file.

@@ -58,8 +58,7 @@ type Membership struct {
 	Named    []string // Options.Named, or its stored value; nil: do not bootstrap with them
 	Init     string   // Options.Init, or its stored value
 
-	RecoveryErr error // why an existing recovery file is of no use
-	LostToken   bool  // the host is a Newcomer only because its token file is gone
+	LostToken bool // the host is a Newcomer only because its token file is gone
 
 	chosenTargets []string // the Targets that the operator has named
 }
@@ -88,12 +87,11 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	}
 	status := stored.classify()
 	m := Membership{
-		Genesis:     stored.genesis,
-		Newcomer:    status == newcomer,
-		Named:       bootstrapPeers(opts, stored), // if none of these has a mesh, they and this host create one
-		Init:        cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
-		RecoveryErr: stored.recoveryErr,
-		LostToken:   stored.lostToken, // it was a member, but its token file, which has the secret, is gone
+		Genesis:   stored.genesis,
+		Newcomer:  status == newcomer,
+		Named:     bootstrapPeers(opts, stored), // if none of these has a mesh, they and this host create one
+		Init:      cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
+		LostToken: stored.lostToken, // it was a member, but its token file, which has the secret, is gone
 	}
 
 	// A join token brings the secret, and the addresses of some members.
@@ -180,7 +178,7 @@ func (m *Membership) chooseAction(opts Options, stored savedState, given secret.
 		return api.BadRequest("repeat this launch with a member's address as a further argument",
 			"the token contains no host to join")
 	case status.isLost(), status == joiningNoHost:
-		return lostStateError(opts.StateDir, stored.secret.MeshID(), m.RecoveryErr)
+		return lostStateError(opts.StateDir, stored.secret.MeshID(), stored.recoveryErr)
 	case stored.lostToken:
 		return errLostToken
 	case opts.Resume:

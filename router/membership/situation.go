@@ -40,7 +40,7 @@ type savedState struct {
 	lostToken     bool              // the host has mesh parameters and knows other members, but has no token file
 
 	recovery    recoveryData // read only if there is a secret without mesh parameters
-	recoveryErr error
+	recoveryErr error        // why an existing recovery file is of no use
 }
 
 // loadSavedState reads what earlier launches have left in dir and db. A member has two things: the mesh's secret, in

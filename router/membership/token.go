@@ -18,10 +18,7 @@ const TokenFile = "token"
 
 // RemoveToken removes the token file if it exists, so that the next launch starts as a newcomer.
 func RemoveToken(dir string) error {
-	if err := os.Remove(filepath.Join(dir, TokenFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove token: %w", err)
-	}
-	return nil
+	return statedb.RemoveFile(filepath.Join(dir, TokenFile), "token")
 }
 
 // readToken returns the secret in the token file, or the zero value if there is no such file.

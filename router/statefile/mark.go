@@ -158,10 +158,7 @@ func (f *File) determineStaleness() error {
 	}
 
 	// The state may change before a new mark is written: the old one must not count then.
-	if err := os.Remove(f.markPath); err != nil && !os.IsNotExist(err) {
-		return fmt.Errorf("remove mark: %w", err)
-	}
-	return nil
+	return statedb.RemoveFile(f.markPath, "mark")
 }
 
 // stalenessFromMark compares the state file with the mark at path, in which a router of this boot has noted its last
@@ -345,8 +342,8 @@ func (f *File) Slept() bool {
 	}
 
 	f.closeMarkLocked()
-	if err := os.Remove(f.markPath); err != nil && !os.IsNotExist(err) {
-		f.deferredErr = fmt.Errorf("remove mark: %w", err)
+	if err := statedb.RemoveFile(f.markPath, "mark"); err != nil {
+		f.deferredErr = err
 	}
 	return true
 }

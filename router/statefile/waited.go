@@ -3,6 +3,8 @@ package statefile
 import (
 	"fmt"
 	"os"
+
+	"weft/router/statefile/statedb"
 )
 
 // waitedSuffix, after MarkName, names a second file in the format of the mark. It vouches for nothing: it only spares
@@ -66,8 +68,5 @@ func (f *File) dropWaitLocked() {
 }
 
 func (f *File) removeWait() error {
-	if err := os.Remove(f.markPath + waitedSuffix); err != nil && !os.IsNotExist(err) {
-		return fmt.Errorf("remove the record of the wait for a peer: %w", err)
-	}
-	return nil
+	return statedb.RemoveFile(f.markPath+waitedSuffix, "the record of the wait for a peer")
 }

@@ -21,5 +21,13 @@ func WriteFile(path string, b []byte) error {
 	return syncDir(filepath.Dir(path))
 }
 
+// RemoveFile removes a file, if it exists. what names the file in the error.
+func RemoveFile(path, what string) error {
+	if err := os.Remove(path); err != nil && !os.IsNotExist(err) {
+		return fmt.Errorf("remove %s: %w", what, err)
+	}
+	return nil
+}
+
 // Dir returns the directory of an open database.
 func (d *DB) Dir() string { return filepath.Dir(d.bolt.Path()) }
