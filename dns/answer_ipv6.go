@@ -38,12 +38,12 @@ func (t *Table) WithIPv6(prefix netip.Prefix, d DualStack) *Table {
 	return &with
 }
 
-// appendDerivedAAAA appends an AAAA record for each A record of n whose container the client can reach over IPv6, and
-// reports whether there are any. A container's IPv6 address is the mesh's /96 prefix followed by its IPv4 address.
-// owner is a compression pointer to the records' name.
-func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint16) (found bool) {
+// appendDerivedAAAA appends an AAAA record for each A record of n whose container the client can reach over IPv6. A
+// container's IPv6 address is the mesh's /96 prefix followed by its IPv4 address. owner is a compression pointer to the
+// records' name.
+func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint16) {
 	if t.ipv6 == nil {
-		return false
+		return
 	}
 
 	// Only the subnets count in which the client has IPv6 too, and in which the name has no virtual IP.
@@ -55,7 +55,7 @@ func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint1
 		}
 	}
 	if len(ipv6Subnets) == 0 {
-		return false
+		return
 	}
 
 	// Select as for an A query first, so that an unhealthy dual-stack replica does not replace a healthy one.
@@ -69,13 +69,11 @@ func (w *replyWriter) appendDerivedAAAA(t *Table, q *query, n *node, owner uint1
 			continue
 		}
 
-		found = true
 		copy(ipv6Addr[12:], e.data)
 		if !w.appendAAAA(owner, &ipv6Addr) {
 			break
 		}
 	}
-	return found
 }
 
 // derivesFor reports whether a node may have derived AAAA records in the subnet of one of the client's addresses.

@@ -20,28 +20,25 @@ type candidateBase struct {
 // computeCandidateBase returns the [Base] that this host would propose: a snapshot of who owns what, which replaces the
 // facts behind it once the voters have decided on its digest. Hosts with the same facts compute the same one.
 //
-// The result is zero while a dead host's addresses are on their way to a new owner, because finding them takes the
-// facts that a base would replace.
+// The result is zero until the range has its first owners. It is also zero while a dead host's addresses are on their
+// way to a new owner, because finding them takes the facts that a base would replace.
 func (l *Ledger) computeCandidateBase() candidateBase {
-	// The range has its first owners once any vote on them is over, and their grants are known.
-	rangeIsDivided := l.pastSeeding() && l.ring.Seeded()
-	// Ask about the position after the last takeover, to learn whether all are complete. Those that an operator has
-	// forced without a vote do not count here.
-	decidedAreComplete := l.predecessorsComplete(len(l.takeovers.all))
-	// Orphaned addresses are those of dead hosts that their takeovers have missed, and that are yet to be reclaimed.
-	if !rangeIsDivided || !decidedAreComplete || len(l.orphaned) > 0 {
+	hasFirstOwners := l.pastSeeding() && l.ring.Seeded()
+	// A new owner has yet to accept a dead host's addresses, or to reclaim the orphaned ones that all takeovers missed.
+	isReclaiming := !l.decidedAreComplete() || len(l.orphaned) > 0
+	if !hasFirstOwners || isReclaiming {
 		return candidateBase{}
 	}
 
-	// A grant that is not accepted yet may still become void, so its addresses stay with the donor. The second result
-	// lists conflicting grants. The ring has resolved those, and a base stores only the winners.
+	// A grant that is not accepted yet may still become void, so in a base, its addresses stay with the donor. Of
+	// conflicting grants, a base stores only the winners.
 	ring, _ := NewRing(l.wholeRange, l.base.Blocks, l.acceptedGrants())
 
-	// A block's version rises with each transfer. If a host was taken over at version 40960 and still has a block of
-	// version 3, the takeover has missed that block, which must first get a new owner.
-	finished, takeoverVersion := l.lastFinishedTakeovers()
-	awaitsNewOwner := func(b Block) bool { return b.Version < takeoverVersion[b.Owner] }
-	if slices.ContainsFunc(ring.parts, awaitsNewOwner) {
+	// That donor may be dead. For example, a forced takeover leaves a grant alone that its recipient may still accept.
+	// Such a block is not orphaned, but a base must not list it as the dead host's either.
+	finished, lostBelow := l.lastFinishedTakeovers()
+	ownerHasLost := func(b Block) bool { return b.Version < lostBelow[b.Owner] }
+	if slices.ContainsFunc(ring.parts, ownerHasLost) {
 		return candidateBase{}
 	}
 

@@ -177,7 +177,7 @@ func appendGrantedPieces(pieces []Block, p Block, grants []Grant) []Block {
 // all takeovers are complete and confirmed by all hosts, so there is only one such host. If another takeover is decided
 // meanwhile, its new owner waits for this host's confirmation, and by then knows what this host reclaimed.
 func (l *Ledger) orphanGrants(env Inputs) []Grant {
-	if len(l.orphaned) == 0 || !l.predecessorsComplete(len(l.takeovers.all)) {
+	if len(l.orphaned) == 0 || !l.decidedAreComplete() {
 		return nil
 	}
 

@@ -77,8 +77,8 @@ var errLostToken = api.Conflict("rejoin with the `weft token` of another host: w
 // a host that has addresses to dial joins their mesh, and any other creates one. It refuses a launch that would
 // silently replace this host's mesh; chooseAction lists all cases.
 //
-// crashed is true if the last router since boot did not exit cleanly. Resolve writes nothing. Even after an error,
-// Newcomer is valid.
+// crashed is true if the last router since boot did not exit cleanly. Resolve writes nothing. After an error, only
+// Newcomer may be used, and it is false if the stored files could not be read.
 func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	// Start with what the stored files say about this host.
 	stored, err := loadSavedState(opts.StateDir, db)
@@ -89,9 +89,9 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	m := Membership{
 		Genesis:   stored.genesis,
 		Newcomer:  status == newcomer,
-		Named:     bootstrapPeers(opts, stored), // if none of these has a mesh, they and this host create one
-		Init:      cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
-		LostToken: stored.lostToken, // it was a member, but its token file, which has the secret, is gone
+		LostToken: stored.lostToken,                                        // it was a member, but its token file, which has the secret, is gone
+		Named:     bootstrapPeers(opts, stored),                            // if none of these has a mesh, they and this host create one
+		Init:      cmp.Or(opts.Init, string(stored.bucketValues[keyInit])), // how that mesh divides its range
 	}
 
 	// A join token brings the secret, and the addresses of some members.
@@ -102,23 +102,19 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	m.InToken = given.Endpoints
 	m.Keyring = secret.Keyring{Number: given.Number, Current: given.Current}
 
-	// The targets are all addresses to dial: from the arguments, the token and, when the router resumes, from earlier
-	// launches. A start after a crash counts as resuming.
-	m.Targets = launchTargets(opts, stored, given, crashed)
-
-	// Lost means that the token file remains, but the state file is gone. Such a member also dials the peers in its
-	// recovery file, if that lists any, to get its state back. If it is given the secret of another mesh, it has
-	// nothing to recover.
+	// The opposite loss to LostToken: the token file remains, but the state file is gone. A host that is given the
+	// secret of another mesh has nothing to recover.
 	sameMesh := given.Secret.IsZero() || given.Secret.MeshID() == stored.secret.MeshID()
 	m.Lost = status.isLost() && sameMesh
+
+	// Collect the targets, the addresses to dial. A host that has lost its state adds the peers in its recovery file.
+	m.Targets = launchTargets(opts, stored, given, crashed)
 	if m.Lost && status == lostWithPeers {
 		m.recoverFrom(stored.recovery, opts)
 	}
+	m.limitTargets(opts, stored)
 
-	// If there are too many targets, those that the operator has typed at some time are the last to go.
-	typedEarlier := slices.Concat(stored.chosenTargets, stored.namedHosts)
-	m.limitTargets(opts, typedEarlier)
-
+	// Resume, join or create a mesh. This sets m.Secret.
 	err = m.chooseAction(opts, stored, given.Secret)
 	return m, err
 }

@@ -18,31 +18,20 @@ const (
 )
 
 // limitTargets keeps m.Targets, the addresses to dial, within what package mesh accepts. They accumulate, because each
-// launch with --resume may bring a token with further addresses. While there are too many, they are dropped in this
-// order:
+// launch with --resume may bring a token with further addresses. They are dropped in this order:
 //
-//  1. those that only the tokens of earlier launches have brought
-//  2. the others that the operator has never typed
-//  3. those that the operator has typed, except on this command line (opts.Named)
+//  1. above maxWithOldTokens, those that only the tokens of earlier launches have brought
+//  2. above maxTargets, the others that the operator has never typed
+//  3. above maxTargets, those that the operator has typed, except on this command line (opts.Named)
 //
-// typedEarlier are the targets that the operator has typed before this launch. limitTargets sets m.chosenTargets to the
-// typed targets that remain, which Commit stores for the next launch.
-func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
-	// Collect the targets that came from the operator. Add the port before comparing, because one launch may have
-	// written it and another not. All other targets were added automatically.
-	port := cmp.Or(opts.Port, mesh.DefaultPort)
-	fromOperator := withPort(slices.Concat(typedEarlier, opts.Named), port)
-	for _, t := range m.Targets {
-		// A token's endpoints have a port, so a target without one came from the operator. Releases up to 0.9.0
-		// recorded no other sign of a target's origin.
-		if _, _, err := net.SplitHostPort(t); err != nil {
-			fromOperator = append(fromOperator, withPort([]string{t}, port)...)
-		}
-	}
-	isAutomatic := func(t string) bool { return !slices.Contains(fromOperator, withPort([]string{t}, port)[0]) }
+// It sets m.chosenTargets to the typed targets that remain, which Commit stores for the next launch.
+func (m *Membership) limitTargets(opts Options, stored savedState) {
+	everTyped := slices.Concat(stored.chosenTargets, stored.namedHosts, opts.Named)
+	typed := typedAmong(m.Targets, everTyped, cmp.Or(opts.Port, mesh.DefaultPort))
+	isAutomatic := func(t string) bool { return !slices.Contains(typed, t) }
 
 	// Step 1 spares what this launch has brought: by its arguments, its token, or the recovery file (m.Borrowed).
-	// m.Targets has those in the same spelling. The limit is lower here, which leaves room for `weft connect`.
+	// m.Targets was built from these lists, so the spelling is the same, here and in step 3.
 	ofThisLaunch := slices.Concat(opts.Targets, m.InToken, m.Borrowed)
 	m.dropTargets(maxWithOldTokens, func(t string) bool { return isAutomatic(t) && !slices.Contains(ofThisLaunch, t) })
 
@@ -55,6 +44,26 @@ func (m *Membership) limitTargets(opts Options, typedEarlier []string) {
 	}
 
 	m.chosenTargets = slices.DeleteFunc(slices.Clone(m.Targets), isAutomatic)
+}
+
+// typedAmong returns the targets that came from the operator, who is known to have typed those in known. "host" and
+// "host:port" count as the same target, because one launch may have written the port and another not.
+func typedAmong(targets, known []string, port int) (typed []string) {
+	// A token's endpoints have a port, so a target without one came from the operator too. Releases up to 0.9.0
+	// recorded no other sign of a target's origin.
+	for _, t := range targets {
+		if _, _, err := net.SplitHostPort(t); err != nil {
+			known = append(known, t)
+		}
+	}
+
+	known = withPort(known, port)
+	for i, addr := range withPort(targets, port) {
+		if slices.Contains(known, addr) {
+			typed = append(typed, targets[i])
+		}
+	}
+	return typed
 }
 
 // dropTargets removes targets from the end, where the oldest are, until only limit remain or no more may be dropped.

@@ -1,6 +1,7 @@
 package statefile
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -20,6 +21,9 @@ import (
 // forgotten addresses that it allocated or granted, or its peers may have declared it dead.
 type Staleness string
 
+// upToDate is the Staleness of a state that is not in doubt.
+const upToDate Staleness = ""
+
 // With these reasons, the state is probably up to date. Any other reason is a contradiction: evidence that the
 // state is stale. A contradiction is stored in the state file until both Confirm and Adopt have been called.
 const (
@@ -34,7 +38,7 @@ const MayLack Staleness = "a page of the state file was damaged, and its last ch
 
 // isContradiction reports whether d is evidence that the state is stale.
 func (d Staleness) isContradiction() bool {
-	return d != "" && d != New && d != Rebooted && d != Away && d != Asleep
+	return d != upToDate && d != New && d != Rebooted && d != Away && d != Asleep
 }
 
 const (
@@ -101,7 +105,7 @@ func Open(stateDir, runDir string) (*File, error) {
 // after a restore from a backup. It compares the file with the mark, a note of the last change that a running router
 // keeps in the run directory, which a reboot empties. There are three outcomes:
 //
-//	""                    the mark is recent, and matches the file
+//	upToDate              the mark is recent, and matches the file
 //	New, Rebooted, Away   there is no recent mark, but the file is probably up to date
 //	a contradiction       there is evidence against the file, such as a mark that is ahead of it
 //
@@ -114,24 +118,23 @@ func (f *File) determineStaleness() error {
 	f.randomName = string(stored[keyName])
 
 	// A host whose state may be stale waits a few seconds for a peer. If the last router has done that, it has left a
-	// note. The note is removed now, whatever the outcome, and used at the end.
+	// record beside the mark. takeWait removes that now, whatever the outcome.
 	alreadyWaited, err := f.takeWait()
 	if err != nil {
 		return err
 	}
 
 	// A contradiction that an earlier start has found remains until the state is confirmed.
-	f.staleness = Staleness(stored[keyStaleness])
-	if f.staleness != "" {
-		f.stalenessStored = true
+	if earlier := stored[keyStaleness]; len(earlier) > 0 {
+		f.staleness, f.stalenessStored = Staleness(earlier), true
 		return nil
 	}
 
-	// A new state file gets a random name, by which a mark identifies it.
 	if f.randomName == "" {
+		// A new state file gets a random name, by which a mark identifies it.
 		f.staleness, f.randomName = New, rand.Text()[:16]
-		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.randomName)}, nil); err != nil {
-			return Unwritten(err) // adds a hint if the disk is full or failing
+		if err := f.store(keyName, f.randomName); err != nil {
+			return err
 		}
 	} else {
 		f.staleness = f.stalenessFromMark(f.markPath)
@@ -144,12 +147,22 @@ func (f *File) determineStaleness() error {
 	// Store a contradiction, because a reboot would remove the mark that revealed it.
 	if f.staleness.isContradiction() {
 		f.stalenessStored = true
-		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyStaleness: []byte(f.staleness)}, nil))
+		return f.store(keyStaleness, string(f.staleness))
 	}
+	return f.inheritFromLastRouter(alreadyWaited)
+}
 
-	// adopted means that the state has the addresses of all running containers. Only a router whose state is adopted
-	// writes a mark, and these two outcomes mean that there is a mark from this boot.
-	f.adopted = f.staleness == "" || f.staleness == Away
+// store writes one key of this package to the state file. Unlike Apply, it leaves the mark alone.
+func (f *File) store(key, value string) error {
+	return Unwritten(f.DB.Apply(bucket, map[string][]byte{key: []byte(value)}, nil))
+}
+
+// inheritFromLastRouter spares this router the steps that the last one has completed, and removes its mark. There must
+// be no contradiction. alreadyWaited says that the last router has finished its wait for a peer.
+func (f *File) inheritFromLastRouter(alreadyWaited bool) error {
+	// With these two outcomes, there is a mark from this boot. A router writes one only after Adopt, so the state has
+	// the addresses of all running containers.
+	f.adopted = f.staleness == upToDate || f.staleness == Away
 
 	// Do not wait for a peer twice after one reboot. Callers measure the wait from staleSince, so the zero time makes
 	// it look long over.
@@ -162,7 +175,7 @@ func (f *File) determineStaleness() error {
 }
 
 // stalenessFromMark compares the state file with the mark at path, in which a router of this boot has noted its last
-// change. It returns "" if the state file has that change and the mark is recent, and otherwise why it may be stale.
+// change. It returns upToDate if the state file has that change and the mark is recent, or else why it may be stale.
 func (f *File) stalenessFromMark(path string) Staleness {
 	b, err := os.ReadFile(path)
 	switch {
@@ -193,7 +206,7 @@ func (f *File) stalenessFromMark(path string) Staleness {
 	case age < 0 || age > MaxPause:
 		return Away
 	}
-	return ""
+	return upToDate
 }
 
 // sinceBoot returns the time since the boot, time in suspend included.
@@ -233,7 +246,7 @@ func (f *File) Staleness() (Staleness, time.Time) {
 }
 
 // Confirm marks the state as up to date, as of the last clock check. Slept still reports a later suspend.
-func (f *File) Confirm() { f.updateAndSettle(func() { f.staleness = "" }) }
+func (f *File) Confirm() { f.updateAndSettle(func() { f.staleness = upToDate }) }
 
 // Adopt records that the state includes the addresses of all running containers. No mark is written before then,
 // because the next start would trust the state and remove the missing addresses from their containers.
@@ -250,7 +263,7 @@ func (f *File) IsAdopted() bool {
 func (f *File) updateAndSettle(change func()) {
 	f.mu.Lock()
 	change()
-	if f.stalenessStored && f.staleness == "" && f.adopted {
+	if f.stalenessStored && f.staleness == upToDate && f.adopted {
 		if err := f.DB.Apply(bucket, nil, []string{keyStaleness}); err != nil {
 			// The flag persists until the next start.
 			f.deferredErr = fmt.Errorf("clear the stale-state flag: %w", err)
@@ -263,44 +276,52 @@ func (f *File) updateAndSettle(change func()) {
 	f.Touch()
 }
 
-// Touch records that this host is awake, and writes the mark if the state is up to date. The mark is a file in the run
-// directory, by which the next router can tell that the state file is current and the pause was short.
+// Touch is the router's heartbeat. It records that this host is awake in three places:
 //
-// If the write fails, Close returns the error. Unless a later write succeeds, the next start treats the state as
-// possibly stale, which is safe.
+//   - in memory, so that Slept can detect a pause
+//   - in the record of a completed wait for a peer, if RecordWait has made one
+//   - in the mark, by which the next router can tell that the state file is current and the pause was short
+//
+// After a pause, it does nothing until Slept has reported that. If a write fails, Close returns the error. Unless a
+// later write succeeds, the next start treats the state as possibly stale, which is safe.
 func (f *File) Touch() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	// After a suspend, leave awakeAt as it is, so that Slept still detects it.
 	if f.sleptLocked() {
 		return
 	}
 	f.awakeAt = f.Clock()
-	// After a reboot, a router waits a few seconds for a peer, and then leaves a note so that the next router need not.
-	// Keep that note current.
 	f.touchWaitLocked()
 
-	// The mark tells the next router to trust the state. So write none while the state may be stale, or before it has
-	// the addresses of all running containers (adopted).
-	if f.staleness != "" || !f.adopted {
+	if !f.keepsMarkLocked() {
 		return
 	}
-
-	// The file stays open. The mark has a fixed width, so each write replaces all of it.
-	seq, err := f.Sequence()
-	if err == nil && f.markFile == nil {
-		f.markFile, err = os.OpenFile(f.markPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	}
-	if err == nil {
-		_, err = f.markFile.WriteAt(f.formatMarkLocked(seq), 0)
-	}
-	if err != nil {
+	if err := f.writeMarkLocked(); err != nil {
 		f.deferredErr = fmt.Errorf("write mark: %w", err)
 		_ = os.Remove(f.markPath)
 		// The next Touch must create a new mark, rather than write to the removed file.
 		f.closeMarkLocked()
 	}
+}
+
+// keepsMarkLocked reports whether this router writes the mark. The mark tells the next router to trust the state, so
+// the state must be up to date, and have the addresses of all running containers.
+func (f *File) keepsMarkLocked() bool { return f.staleness == upToDate && f.adopted }
+
+// writeMarkLocked updates the mark, and leaves it open. It has a fixed width, so each write replaces all of it.
+func (f *File) writeMarkLocked() error {
+	seq, err := f.Sequence()
+	if err != nil {
+		return err
+	}
+	if f.markFile == nil {
+		if f.markFile, err = os.OpenFile(f.markPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600); err != nil {
+			return err
+		}
+	}
+	_, err = f.markFile.WriteAt(f.formatMarkLocked(seq), 0)
+	return err
 }
 
 func (f *File) closeMarkLocked() {
@@ -326,25 +347,23 @@ func (f *File) Slept() bool {
 		return false
 	}
 
-	// A host whose state may be stale waits a few seconds for a peer to confirm it. That wait starts again.
-	f.awakeAt, f.staleSince = f.Clock(), time.Now()
+	f.awakeAt = f.Clock() // the pause is now reported
+
+	// A host whose state may be stale waits a few seconds, from staleSince, for a peer to confirm it. It must wait
+	// anew, so the record of an earlier, completed wait is void.
+	f.staleSince = time.Now()
 	f.dropWaitLocked()
 
-	// This router has been writing the mark only under these conditions; see Touch. Test them before they change.
-	ownsMark := f.staleness == "" && f.adopted
-	if f.staleness == "" {
-		f.staleness = Asleep
+	// Remove only this router's own mark. An earlier router's may reveal that the state file is an old copy.
+	if f.keepsMarkLocked() {
+		f.closeMarkLocked()
+		if err := statedb.RemoveFile(f.markPath, "mark"); err != nil {
+			f.deferredErr = err
+		}
 	}
 
-	// An earlier router's mark stays. It may be ahead of the state file, and so reveal that the file is an old copy.
-	if !ownsMark {
-		return true
-	}
-
-	f.closeMarkLocked()
-	if err := statedb.RemoveFile(f.markPath, "mark"); err != nil {
-		f.deferredErr = err
-	}
+	// An earlier reason, which may be a contradiction, stays.
+	f.staleness = cmp.Or(f.staleness, Asleep)
 	return true
 }
 

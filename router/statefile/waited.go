@@ -18,7 +18,7 @@ const waitedSuffix = ".waited"
 func (f *File) RecordWait() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	merelyAbsent := f.staleness != "" && f.staleness != New && !f.stalenessStored
+	merelyAbsent := f.staleness != upToDate && f.staleness != New && !f.stalenessStored
 	if merelyAbsent && !f.waitRecorded && !f.stopped {
 		f.waitRecorded = true
 		f.touchWaitLocked()
@@ -36,7 +36,7 @@ func (f *File) ForgetWait() {
 
 // takeWait reports whether the last router has recorded a wait that still counts, and removes the record.
 func (f *File) takeWait() (waited bool, err error) {
-	waited = f.stalenessFromMark(f.markPath+waitedSuffix) == ""
+	waited = f.stalenessFromMark(f.markPath+waitedSuffix) == upToDate
 	return waited, f.removeWait()
 }
 
@@ -45,7 +45,7 @@ func (f *File) touchWaitLocked() {
 	if !f.waitRecorded {
 		return
 	}
-	if f.staleness == "" {
+	if f.staleness == upToDate {
 		f.dropWaitLocked()
 		return
 	}

@@ -138,32 +138,41 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 // targets are deleted, and nothing is written if nothing has changed.
 func (b *Book) saveHosts() error {
 	previous := *b.savedHosts.Load()
-	current := map[string]peer.ID{}
-	put := map[string][]byte{}
-	st := b.mesh.State()
-	for _, t := range b.List() {
-		// t.Peer is the host that the target leads to now, if any. The stored member stays, even after the mesh has
-		// forgotten it, until that is a known one.
-		id, hasMember := previous[t.Addr]
-		if _, member := st.Host(t.Peer); member {
-			id, hasMember = t.Peer, true
-		}
-
-		// An endpoint in the join token has belonged to some member, even if this host has never learned which. Store
-		// the zero ID then, so that IsStale still recognizes it. The token has it as t.Given, before a port was added.
-		if hasMember || slices.Contains(b.tokenEndpoints, t.Given) {
-			current[t.Addr], put[t.Addr] = id, []byte(id.String())
-		}
-	}
+	current := b.currentHosts(previous)
 	if maps.Equal(previous, current) {
 		return nil
 	}
 
-	// Delete the stored addresses that are not written again.
-	del := slices.DeleteFunc(slices.Collect(maps.Keys(previous)), func(addr string) bool { return put[addr] != nil })
-	if err := b.file.Apply(bucket, put, del); err != nil {
+	put := map[string][]byte{}
+	obsolete := maps.Clone(previous)
+	for addr, id := range current {
+		put[addr] = []byte(id.String())
+		delete(obsolete, addr)
+	}
+	if err := b.file.Apply(bucket, put, slices.Collect(maps.Keys(obsolete))); err != nil {
 		return err
 	}
 	b.savedHosts.Store(&current)
 	return nil
+}
+
+// currentHosts returns the entries that should be stored, by target address, given those that are.
+func (b *Book) currentHosts(stored map[string]peer.ID) map[string]peer.ID {
+	current := map[string]peer.ID{}
+	st := b.mesh.State()
+	for _, t := range b.List() {
+		_, leadsToMember := st.Host(t.Peer)
+		lastHost, hasEntry := stored[t.Addr]
+		switch {
+		case leadsToMember:
+			current[t.Addr] = t.Peer
+		case hasEntry:
+			// Keep the entry, even if the mesh has forgotten that host.
+			current[t.Addr] = lastHost
+		case slices.Contains(b.tokenEndpoints, t.Given): // t.Given is the address before a port was added
+			// An endpoint in the join token has belonged to some member, but this host has never learned which.
+			current[t.Addr] = peer.ID{}
+		}
+	}
+	return current
 }
