@@ -250,9 +250,9 @@ func (f *flight) hasFailed() bool {
 // wasAnswered reports whether an upstream server answered a finished flight, even if the answer was rejected.
 func (f *flight) wasAnswered() bool { return !f.hasFailed() || errors.Is(f.err, errRebind) }
 
-// wasNotSent reports whether a flight ended before any server was queried.
-func (f *flight) wasNotSent() bool {
-	return errors.Is(f.err, errBusy) || errors.Is(f.err, errNoUpstream)
+// wasNotSent reports whether a flight ended with err before any server was queried.
+func wasNotSent(err error) bool {
+	return errors.Is(err, errBusy) || errors.Is(err, errNoUpstream)
 }
 
 // startFlight returns the upstream query for a question: one in progress, one that has just failed, or a new one, which
@@ -332,7 +332,7 @@ func (r *resolver) queryUpstream(zone *zoneForwarder, req *miekg.Msg) (*miekg.Ms
 	}
 
 	// The failure may be due to a forwarding loop. Listing the servers starts the probes that are due.
-	if err != nil && r.flightCtx.Err() == nil && !errors.Is(err, errBusy) && !errors.Is(err, errNoUpstream) {
+	if err != nil && r.flightCtx.Err() == nil && !wasNotSent(err) {
 		r.loops.makeProbesDue()
 		zone.listServers()
 	}
@@ -346,13 +346,13 @@ func (r *resolver) recordOutcomeLocked(key cacheKey, f *flight) {
 	switch {
 	case f.wasAnswered():
 		zone.lastAnswered, zone.unresponsive = time.Now(), false
-	case f.err != nil && !f.wasNotSent() && zone.lastAnswered.Before(f.startedAt):
+	case f.err != nil && !wasNotSent(f.err) && zone.lastAnswered.Before(f.startedAt):
 		// No other query has been answered since this one began, so it is not just this name.
 		zone.unresponsive = true
 	}
 
 	// A failure is cached, unless no server was queried or the resolver is closing.
-	if !f.hasFailed() || r.closed || f.wasNotSent() {
+	if !f.hasFailed() || r.closed || wasNotSent(f.err) {
 		delete(r.failures, key)
 		return
 	}

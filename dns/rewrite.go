@@ -56,7 +56,7 @@ func (s *Server) rewrittenReply(req *miekg.Msg, addrs []netip.Addr) *miekg.Msg {
 
 // LookupReachable returns the IPv4 addresses that a client in these subnets gets for a single-label name, in answer
 // order. Unlike [Table.Lookup], it never returns a container of another network. Nil subnets mean any.
-func (t *Table) LookupReachable(subnets []netip.Prefix, name string) (addrs []netip.Addr) {
+func (t *Table) LookupReachable(subnets []netip.Prefix, name string) []netip.Addr {
 	// The table answers an actual query, so that the result cannot differ from what the client would resolve itself.
 	q := query{subnets: subnets, confined: len(subnets) > 0}
 	m := new(miekg.Msg).SetQuestion(miekg.Fqdn(name), miekg.TypeA)
@@ -68,10 +68,5 @@ func (t *Table) LookupReachable(subnets []netip.Prefix, name string) (addrs []ne
 		return nil
 	}
 
-	for _, rr := range m.Answer {
-		if a, ok := rr.(*miekg.A); ok {
-			addrs = append(addrs, netip.AddrFrom4([4]byte(a.A.To4())))
-		}
-	}
-	return addrs
+	return answerAddrs(m)
 }

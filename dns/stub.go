@@ -37,7 +37,11 @@ func QueryAddrs(ctx context.Context, conn net.Conn, fqdn string) ([]netip.Addr, 
 		return nil, fmt.Errorf("response code %s", miekg.RcodeToString[reply.Rcode])
 	}
 
-	var addrs []netip.Addr
+	return answerAddrs(reply), nil
+}
+
+// answerAddrs returns the addresses of the A records in a reply's answer section.
+func answerAddrs(reply *miekg.Msg) (addrs []netip.Addr) {
 	for _, rr := range reply.Answer {
 		if a, ok := rr.(*miekg.A); ok {
 			if addr, ok := netip.AddrFromSlice(a.A); ok {
@@ -45,5 +49,5 @@ func QueryAddrs(ctx context.Context, conn net.Conn, fqdn string) ([]netip.Addr, 
 			}
 		}
 	}
-	return addrs, nil
+	return addrs
 }

@@ -2,6 +2,7 @@ package ipam
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"net/netip"
 	"slices"
@@ -27,14 +28,9 @@ func (r *Ring) Shares() []Share {
 // Donors returns the hosts other than self that own space in subnet, largest share first, with ties ordered by ID.
 func (r *Ring) Donors(self HostID, subnet netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
-	var out []HostID
-	for o := range sums {
-		if o != self {
-			out = append(out, o)
-		}
-	}
-	slices.SortFunc(out, func(a, b HostID) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), a.Compare(b)) })
-	return out
+	delete(sums, self)
+	largestFirst := func(a, b HostID) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), a.Compare(b)) }
+	return slices.SortedFunc(maps.Keys(sums), largestFirst)
 }
 
 // ShuffledDonors returns the donors in random order, weighted by their share, so that concurrent requesters spread

@@ -67,8 +67,7 @@ func (m Match) Ready() (addrs []netip.Addr) {
 // Ambiguous returns the match's services as NAME.NETWORK if they are unrelated, and nil otherwise. Services are related
 // if one network has all of their containers, as when the same replicas are on several networks.
 func (m Match) Ambiguous() (services []string) {
-	type container struct{ host, id string }
-	all := map[container]bool{}
+	all := map[containerKey]bool{}
 	mostOnOneNetwork := 0
 	for _, s := range m.Services {
 		// Addresses that belong to no network, such as static records, cause no ambiguity.
@@ -76,9 +75,9 @@ func (m Match) Ambiguous() (services []string) {
 			continue
 		}
 
-		onThisNetwork := map[container]bool{}
+		onThisNetwork := map[containerKey]bool{}
 		for _, w := range s.Workloads {
-			onThisNetwork[container{w.Host, w.ID}], all[container{w.Host, w.ID}] = true, true
+			onThisNetwork[containerKey{w.Host, w.ID}], all[containerKey{w.Host, w.ID}] = true, true
 		}
 		services, mostOnOneNetwork = append(services, s.String()), max(mostOnOneNetwork, len(onThisNetwork))
 	}
@@ -322,11 +321,10 @@ func (d Directory) workloadOf(r dns.Record) Workload {
 // Balanced returns the services of a fully qualified name that ask for a virtual IP: those in which a workload has the
 // mark [dns.BalanceMark].
 func (d Directory) Balanced(fqdn string) []Service {
-	type owner struct{ host, id string }
-	marked := map[owner]bool{}
+	marked := map[containerKey]bool{}
 	for _, r := range d.Table.AllRecords(fqdn) {
 		if isBalanceMark(r) {
-			marked[owner{r.Host, r.ContainerID}] = true
+			marked[containerKey{r.Host, r.ContainerID}] = true
 		}
 	}
 	if len(marked) == 0 {
@@ -335,7 +333,7 @@ func (d Directory) Balanced(fqdn string) []Service {
 
 	// A virtual IP needs an IPv4 subnet with room for clients, in which at least one replica has the mark.
 	return slices.DeleteFunc((&search{Directory: d}).servicesOf(fqdn), func(s Service) bool {
-		asks := func(w Workload) bool { return marked[owner{w.Host, w.ID}] }
+		asks := func(w Workload) bool { return marked[containerKey{w.Host, w.ID}] }
 		return !s.Subnet.Addr().Is4() || s.Subnet.IsSingleIP() || !slices.ContainsFunc(s.Workloads, asks)
 	})
 }

@@ -83,17 +83,16 @@ type Entry struct {
 // Services groups entries into services, sorted by name and subnet. It omits the names that are no services: wildcards,
 // ID.NAME, and all names of one-off containers.
 func (n Networks) Services(entries []Entry) []Service {
-	type owner struct{ host, id string }
-	oneOff := map[owner]bool{}
+	oneOff := map[containerKey]bool{}
 	for _, e := range entries {
 		if e.ID != "" && dns.IsOneOffName(e.Name) {
-			oneOff[owner{e.Host, e.ID}] = true
+			oneOff[containerKey{e.Host, e.ID}] = true
 		}
 	}
 
 	return n.groupIntoServices(slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool {
 		byID := e.ID != "" && strings.HasPrefix(e.Name, e.ID+".")
-		return byID || oneOff[owner{e.Host, e.ID}] || strings.HasPrefix(e.Name, "*")
+		return byID || oneOff[containerKey{e.Host, e.ID}] || strings.HasPrefix(e.Name, "*")
 	}))
 }
 
@@ -113,3 +112,6 @@ func (n Networks) groupIntoServices(entries []Entry) (out []Service) {
 	}
 	return out
 }
+
+// containerKey identifies a container in the mesh.
+type containerKey struct{ host, id string }
