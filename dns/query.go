@@ -152,7 +152,7 @@ func (q *query) fromMsg(req *miekg.Msg, udp bool) bool {
 	}
 
 	q.id, q.recursionDesired, q.checkingDisabled = req.Id, req.RecursionDesired, req.CheckingDisabled
-	q.name = append([]byte(nil), q.nameBuf[:n]...)
+	q.name = bytes.Clone(q.nameBuf[:n])
 	q.lowerName = appendLower(q.nameBuf[:0], q.name)
 	q.qtype = req.Question[0].Qtype
 

@@ -11,7 +11,7 @@ import (
 type baseJump struct {
 	instanceResult
 	instance  uint32
-	acceptors []HostID // who has accepted it at that ballot; a voter that has repeated its vote is listed again
+	acceptors []HostID // who has accepted it at that ballot
 	endorsed  bool
 }
 
@@ -45,7 +45,10 @@ func findBaseJumps(votes map[uint32]map[HostID][]Vote) (all []baseJump) {
 					jumps[key] = jump
 				}
 
-				jump.acceptors = append(jump.acceptors, voter)
+				// A voter repeats its acceptance in later votes, and must count only once.
+				if !slices.Contains(jump.acceptors, voter) {
+					jump.acceptors = append(jump.acceptors, voter)
+				}
 			}
 		}
 

@@ -89,9 +89,11 @@ func Resolve(opts Options, db mesh.Store, crashed bool) (Membership, error) {
 	m := Membership{
 		Genesis:   stored.genesis,
 		Newcomer:  status == newcomer,
-		LostToken: stored.lostToken,                                        // it was a member, but its token file, which has the secret, is gone
-		Named:     bootstrapPeers(opts, stored),                            // if none of these has a mesh, they and this host create one
-		Init:      cmp.Or(opts.Init, string(stored.bucketValues[keyInit])), // how that mesh divides its range
+		LostToken: stored.lostToken, // it was a member, but its token file, which has the secret, is gone
+
+		// If none of the named hosts has a mesh, they and this host create one. Init says how it divides its range.
+		Named: bootstrapPeers(opts, stored),
+		Init:  cmp.Or(opts.Init, string(stored.bucketValues[keyInit])),
 	}
 
 	// A join token brings the secret, and the addresses of some members.

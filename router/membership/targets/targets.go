@@ -138,41 +138,32 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 // targets are deleted, and nothing is written if nothing has changed.
 func (b *Book) saveHosts() error {
 	previous := *b.savedHosts.Load()
-	current := b.currentHosts(previous)
+	current := map[string]peer.ID{}
+	put := map[string][]byte{} // current, encoded
+	st := b.mesh.State()
+	for _, t := range b.List() {
+		// Keep the stored ID, even of a host that the mesh has forgotten, unless the target now leads to a member.
+		id, hasEntry := previous[t.Addr]
+		_, leadsToMember := st.Host(t.Peer)
+		if leadsToMember {
+			id = t.Peer
+		}
+
+		// An endpoint in the join token has belonged to some member, even if this host has never learned which. Store
+		// the zero ID then, so that IsStale still recognizes it. The token has it as t.Given, before a port was added.
+		if leadsToMember || hasEntry || slices.Contains(b.tokenEndpoints, t.Given) {
+			current[t.Addr], put[t.Addr] = id, []byte(id.String())
+		}
+	}
 	if maps.Equal(previous, current) {
 		return nil
 	}
 
-	put := map[string][]byte{}
-	obsolete := maps.Clone(previous)
-	for addr, id := range current {
-		put[addr] = []byte(id.String())
-		delete(obsolete, addr)
-	}
-	if err := b.file.Apply(bucket, put, slices.Collect(maps.Keys(obsolete))); err != nil {
+	// Delete the stored addresses that are not written again.
+	del := slices.DeleteFunc(slices.Collect(maps.Keys(previous)), func(addr string) bool { return put[addr] != nil })
+	if err := b.file.Apply(bucket, put, del); err != nil {
 		return err
 	}
 	b.savedHosts.Store(&current)
 	return nil
-}
-
-// currentHosts returns the entries that should be stored, by target address, given those that are.
-func (b *Book) currentHosts(stored map[string]peer.ID) map[string]peer.ID {
-	current := map[string]peer.ID{}
-	st := b.mesh.State()
-	for _, t := range b.List() {
-		_, leadsToMember := st.Host(t.Peer)
-		lastHost, hasEntry := stored[t.Addr]
-		switch {
-		case leadsToMember:
-			current[t.Addr] = t.Peer
-		case hasEntry:
-			// Keep the entry, even if the mesh has forgotten that host.
-			current[t.Addr] = lastHost
-		case slices.Contains(b.tokenEndpoints, t.Given): // t.Given is the address before a port was added
-			// An endpoint in the join token has belonged to some member, but this host has never learned which.
-			current[t.Addr] = peer.ID{}
-		}
-	}
-	return current
 }
