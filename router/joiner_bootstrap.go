@@ -126,7 +126,7 @@ func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 		// This host's own entry in a peer list is not waited for. Without a peer list, a target leads to this host only
 		// because the token's issuer has the same private address, so it counts as silent.
 		ownEntry := t.State == mesh.TargetSelf && st.Bootstrap.Hosts > 0
-		answered := !t.Peer.IsZero() || t.Refused || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
+		answered := t.Refused || hasAnswered(t)
 		switch {
 		case ownEntry, answered:
 		case prefixes.IsPrivate(t.Resolved.Addr()):
@@ -140,8 +140,10 @@ func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 
 // reachesNoTarget reports whether this host has not joined, and has targets of which none has answered as a router.
 func reachesNoTarget(targets []mesh.Target, st *mesh.State) bool {
-	answered := func(t mesh.Target) bool {
-		return !t.Peer.IsZero() || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
-	}
-	return st.Genesis.IsZero() && len(targets) > 0 && !slices.ContainsFunc(targets, answered)
+	return st.Genesis.IsZero() && len(targets) > 0 && !slices.ContainsFunc(targets, hasAnswered)
+}
+
+// hasAnswered reports whether a target has identified itself, or has failed for another reason than being unreachable.
+func hasAnswered(t mesh.Target) bool {
+	return !t.Peer.IsZero() || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
 }

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -61,10 +62,10 @@ func Stopped(opts Options) (doctor.Stopped, error) {
 		diagnosis.Taken = findPortHolder("port", "udp", ":"+strconv.Itoa(opts.Port))
 		diagnosis.Device = deviceProblem(h)
 	}
-	diagnosis.Taken = append(diagnosis.Taken,
-		findPortHolder("port", "tcp", net.JoinHostPort(opts.Host, strconv.Itoa(opts.Port)))...)
-	diagnosis.Taken = append(diagnosis.Taken, findPortHolder("http-addr", "tcp", opts.HTTPAddr)...)
-	diagnosis.Taken = append(diagnosis.Taken, findPortHolder("metrics-addr", "tcp", opts.MetricsAddr)...)
+	diagnosis.Taken = slices.Concat(diagnosis.Taken,
+		findPortHolder("port", "tcp", net.JoinHostPort(opts.Host, strconv.Itoa(opts.Port))),
+		findPortHolder("http-addr", "tcp", opts.HTTPAddr),
+		findPortHolder("metrics-addr", "tcp", opts.MetricsAddr))
 	return diagnosis, nil
 }
 

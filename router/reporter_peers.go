@@ -60,12 +60,7 @@ func (r *reporter) addPeers(out *report.Router, v *view, st *mesh.State) {
 			cmp.Compare(a.Endpoint, b.Endpoint))
 	})
 
-	for _, h := range st.Hosts {
-		// Hosts that were reset are omitted, and so are removed ones that are not expected back.
-		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
-			out.Peers = append(out.Peers, r.peerReport(h, v, udpBlocked[h.ID]))
-		}
-	}
+	out.Peers = r.peerReports(v, st, udpBlocked)
 }
 
 // leadsToFormerMember reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten
@@ -82,13 +77,14 @@ func (r *reporter) peerReport(h mesh.Host, v *view, tunnelErr string) report.Pee
 		Self:     h.Self,
 		State:    peerState(h),
 		Error:    tunnelErr,
+
+		RouterDown: h.RouterDown,
+		Endpoints:  stringers.Strings(h.Record.Endpoints),
 	}
-	member.RouterDown = h.RouterDown
 	// Another host may have taken over the address space of an absent one.
 	if !h.Self && h.Liveness != mesh.Alive {
 		member.TakenBy = addrspace.TakenBy(v.State, v.Ledger, h.ID)
 	}
-	member.Endpoints = stringers.Strings(h.Record.Endpoints)
 
 	for _, p := range v.Plan.Peers {
 		if p.ID == h.ID {
@@ -150,4 +146,15 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 			member.LastContact = r.tunnels.LastContact(id).UTC().Truncate(time.Second)
 		}
 	}
+}
+
+// peerReports describes this host, and the others unless they were reset or count as removed. udpBlocked may be nil.
+func (r *reporter) peerReports(v *view, st *mesh.State, udpBlocked map[peer.ID]string) (peers []report.Peer) {
+	for _, h := range st.Hosts {
+		// Hosts that were reset are omitted, and so are removed ones that are not expected back.
+		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
+			peers = append(peers, r.peerReport(h, v, udpBlocked[h.ID]))
+		}
+	}
+	return peers
 }

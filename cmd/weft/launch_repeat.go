@@ -78,7 +78,7 @@ func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running 
 		addConflict("its state directory is "+current.StateDir, hint.First(running))
 	}
 	warn := func(problem, hint string) {
-		fmt.Fprintf(a.stderr, "weft: warning: %v, and %s\nweft: hint: %s\n", running, problem, hint)
+		a.notef("warning: %v, and %s\nweft: hint: %s", running, problem, hint)
 	}
 
 	// A router inherits the address range from its mesh, so having one means that it has joined.
@@ -93,7 +93,7 @@ func (a *app) repeatLaunch(ctx context.Context, config settings.Config, running 
 	// would have saved that flag, but this one does not.
 	for _, s := range current.Settings {
 		if s.Source == settings.SourceCommandLine && config.Settings[s.Name].Source == settings.SourceSaved {
-			fmt.Fprintf(a.stderr, "weft: warning: %s is in force, but not saved\n", s.Flag())
+			a.notef("warning: %s is in force, but not saved", s.Flag())
 		}
 	}
 	return a.printGreeting([]string{"weft is already running with these settings: nothing changed"}, false)

@@ -42,6 +42,11 @@ func (a *app) printJSON(v any) error {
 	return a.println(strings.TrimRight(out.String(), "\n"))
 }
 
+// notef prints a message for the user on stderr, after "weft: ".
+func (a *app) notef(format string, args ...any) {
+	fmt.Fprintf(a.stderr, "weft: "+format+"\n", args...)
+}
+
 // warnf prints a warning, with the prefix on each of its lines.
 func (a *app) warnf(format string, args ...any) {
 	a.printWarnings([]string{fmt.Sprintf(format, args...)})

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"weft/api/routerclient"
 	"weft/internal/wait"
@@ -24,7 +23,7 @@ func (a *app) requestReset(ctx context.Context, force bool, progressed func()) (
 			}
 
 			lastCount = status.IPAM.RangesToHandOver
-			fmt.Fprintf(a.stderr, "weft: handing over this host's address space: %d ranges left\n", lastCount)
+			a.notef("handing over this host's address space: %d ranges left", lastCount)
 			progressed()
 		}
 	})

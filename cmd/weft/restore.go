@@ -38,7 +38,7 @@ the previous state file, under another name. The router must be stopped.`,
 			}
 
 			if whole {
-				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft start")
+				a.notef("the state was fully restored; next, run: weft start")
 				return nil
 			}
 			fmt.Fprintln(a.stderr, `weft: the state was partially restored; next, run: weft start

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 
 	systemd "github.com/coreos/go-systemd/v22/daemon"
@@ -37,7 +36,7 @@ func (a *app) terminateManualRouter(ctx context.Context) error {
 	}
 	defer process.Close()
 
-	fmt.Fprintln(a.stderr, "weft: taking over from the manually launched router")
+	a.notef("taking over from the manually launched router")
 	// On SIGTERM, a router exits and leaves its tunnels up for the next one.
 	if err := process.Signal(unix.SIGTERM); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/wait"
 	"weft/peer"
 	"weft/peer/wireguard"
 )
@@ -58,14 +59,14 @@ func (r *Relay) serveTCP(path *relayPath, tcp Stream, dialedByLowerID bool) {
 	// Any silence of the tunnel leads here, even one that has ended, so only a notice may blame a firewall.
 	r.opts.Log.Info("opened a TCP fallback connection to a peer", "peer", path.id.String())
 	r.opts.Works()
-	done := make(chan struct{})
+	ctx, stopKeepalives := context.WithCancel(context.Background())
 	var keepalives sync.WaitGroup
-	keepalives.Go(func() { sendKeepalives(tcp, done) })
+	keepalives.Go(func() { sendKeepalives(ctx, tcp) })
 
 	r.receiveByTCP(path, tcp)
 
 	// Close the connection before waiting, because a keepalive may be blocked in Send.
-	close(done)
+	stopKeepalives()
 	tcp.Close()
 	keepalives.Wait()
 	path.clearTCP(time.Now(), tcp)
@@ -109,19 +110,12 @@ func (r *Relay) receiveByTCP(path *relayPath, tcp Stream) {
 	}
 }
 
-// sendKeepalives keeps the other host from timing out an idle connection, until done is closed.
-func sendKeepalives(tcp Stream, done <-chan struct{}) {
-	tick := time.NewTicker(5 * time.Second)
-	defer tick.Stop()
-	for {
-		select {
-		case <-done:
+// sendKeepalives keeps the other host from timing out an idle connection, until ctx is canceled.
+func sendKeepalives(ctx context.Context, tcp Stream) {
+	for range wait.Ticks(ctx, 5*time.Second) {
+		if tcp.Send(nil) != nil {
+			tcp.Close()
 			return
-		case <-tick.C:
-			if tcp.Send(nil) != nil {
-				tcp.Close()
-				return
-			}
 		}
 	}
 }
