@@ -95,7 +95,7 @@ func (a *app) chooseSecret(f settings.SecretFlags, tokenPeer bool) (secretSource
 }
 
 // readSecret reads the mesh secret, which is a password or a join token, from the source that chooseSecret has
-// selected, and stores it in opts. It adds a token's endpoints to peers. The source is empty if no flag gives a secret.
+// selected, and stores it in opts. It adds a token's endpoints to peers.
 func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerArgs, opts *router.Options) error {
 	switch source.flag {
 	case "password":
@@ -108,19 +108,14 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 				return err
 			}
 		}
-		if err := a.usePassword(text, text, opts); err != nil {
-			return err
-		}
+		return a.usePassword(text, text, opts)
 	case "password-file":
 		content, err := a.readSecretFile(source)
 		if err != nil {
 			return err
 		}
-		// usePassword normalizes its first argument. The second is the password as release 0.1.0 read it, for a mesh
-		// which that release has created.
-		if err := a.usePassword(content, strings.TrimRight(content, "\r\n"), opts); err != nil {
-			return err
-		}
+		literal := strings.TrimRight(content, "\r\n") // as release 0.1.0 read it, which may have created the mesh
+		return a.usePassword(content, literal, opts)
 	case "token":
 		return a.useToken(source.value, peers, opts)
 	case "token-file":
@@ -137,6 +132,7 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		if err != nil {
 			return err
 		}
+		// The file may be in UTF-16. usePassword does the same for a password.
 		text, err := textinput.Decode([]byte(content))
 		if err != nil {
 			return fail("save the output of weft token on a mesh member to the file", "read --token-file: %w", err)
@@ -144,16 +140,7 @@ func (a *app) readSecret(ctx context.Context, source secretSource, peers *peerAr
 		return a.useToken(text, peers, opts)
 	}
 
-	// Both token flags have returned above. What remains is a password, which is checked here, or no source.
-	if source.flag != "" && opts.Password == "" {
-		return fail("put the password at the start of the file, without quotes", "the password is empty")
-	}
-	if _, err := secret.ParseToken(opts.Password); err == nil {
-		return fail("pass the token with `--token-file FILE` instead",
-			"a join token was given as the password")
-	}
-
-	// Without a flag, the secret may be a token among the peers.
+	// No flag gives a secret, but there may be a token among the peers.
 	if len(peers.Tokens) > 0 {
 		opts.Token = peers.Tokens[0]
 	}
@@ -170,6 +157,7 @@ var errPasswordNotText = fail(
 //
 // A password that is not text is refused, because its bytes would yield another secret than the text that they may
 // encode. The exception is a password from which this host's stored secret was derived, such as a file of random bytes.
+// An empty password and a join token are refused too.
 func (a *app) usePassword(text, literal string, opts *router.Options) error {
 	clean, err := textinput.Decode([]byte(text))
 	if err != nil {
@@ -192,6 +180,14 @@ func (a *app) usePassword(text, literal string, opts *router.Options) error {
 	if isText && strings.Contains(password, "\n") {
 		a.warnf("the password has several lines: "+
 			"using the entire text, because no line starts with %s=", settings.EnvName("password"))
+	}
+
+	if password == "" {
+		return fail("put the password at the start of the file, without quotes", "the password is empty")
+	}
+	if _, err := secret.ParseToken(password); err == nil {
+		return fail("pass the token with `--token-file FILE` instead",
+			"a join token was given as the password")
 	}
 	return nil
 }

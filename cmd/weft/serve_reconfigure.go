@@ -212,14 +212,15 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, badChange(err)
 	}
 	nextConfig, err := nextSettings.ResumeConfig(opts.StateDir, opts.RunDir)
-	// checkChange refuses a setting that is fixed by the command which a supervisor repeats: a restart would undo it.
+	// Besides an invalid value, refuse a setting that the router's command line or environment fixes. A supervisor such
+	// as systemd repeats that command, so its next restart would undo the change.
 	if err = cmp.Or(err, r.server.startedBy.checkChange(change)); err != nil {
 		return changeResult{}, badChange(err)
 	}
 	if err := run.CheckChange(nextConfig.Options, change.SameLAN); err != nil {
 		return changeResult{}, err
 	}
-	// A change that cannot be saved must not cause a restart.
+	// Saving rewrites the saved flags. If they are unreadable, it would fail, and must not cause a restart first.
 	if _, err := settings.ReadSaved(opts.StateDir); err != nil {
 		return changeResult{}, err
 	}
@@ -256,7 +257,7 @@ func (r *reconfigurer) requestChange(run routerRun, change settings.Change) (cha
 		return changeResult{}, err
 	}
 
-	// The caller polls GET /settings for the outcome under this ID.
+	// The caller polls GET /settings for the outcome under the ID that beginTrialLocked has assigned.
 	result.Restart = r.lastChange.ID
 	result.Warnings = append(settings.ReplacedLists(before, after),
 		settings.Interruptions(before, after, needsNewDevice)...)

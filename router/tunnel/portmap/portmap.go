@@ -212,16 +212,7 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		if m.heldLease.place == place {
 			wantedPort = cmp.Or(m.heldLease.external.Port(), wantedPort)
 		}
-		var err error
-		if granted, err = m.requestLease(ctx, place, wantedPort); err == nil {
-			m.refusedAt = Place{}
-		} else if m.refusedAt != place && ctx.Err() == nil {
-			// Most gateways never grant a mapping, so the refusal is logged once for each network.
-			m.refusedAt = place
-			m.opts.Log.Info("the gateway grants no port mapping; if hosts outside this network must reach this one, "+
-				"forward the port manually",
-				"gateway", place.Gateway, "port", m.opts.Port, "err", err)
-		}
+		granted = m.requestOrLog(ctx, place, wantedPort)
 	}
 
 	isGranted := granted.external.IsValid()
@@ -248,8 +239,23 @@ func (m *Mapper) renewLease(ctx context.Context) (lease, bool) {
 		m.opts.Log.Info("the port mapping has changed", "gateway", place.Gateway, "endpoint", granted.external)
 		m.opts.Changed()
 	}
-	granted.place = place
+	granted.place = place // requestLease sets it only in a lease that was granted
 	return granted, isGranted
+}
+
+// requestOrLog returns the lease that the gateway grants, or the zero lease. Most gateways never grant one, so a
+// refusal is logged only once for each network. m.requestMu must be held.
+func (m *Mapper) requestOrLog(ctx context.Context, place Place, wantedPort uint16) lease {
+	granted, err := m.requestLease(ctx, place, wantedPort)
+	if err == nil {
+		m.refusedAt = Place{}
+	} else if m.refusedAt != place && ctx.Err() == nil {
+		m.refusedAt = place
+		m.opts.Log.Info("the gateway grants no port mapping; if hosts outside this network must reach this one, "+
+			"forward the port manually",
+			"gateway", place.Gateway, "port", m.opts.Port, "err", err)
+	}
+	return granted
 }
 
 // Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.

@@ -65,6 +65,16 @@ var offValues = []map[string]string{
 	{"proxy-listen": "", "tlscacert": "", "tlscert": "", "tlskey": "", "proxy": "false"},
 }
 
+// offValuesFor returns the values that turn off the feature to which a flag belongs, or nil if it belongs to none.
+func offValuesFor(name string) map[string]string {
+	for _, off := range offValues {
+		if _, has := off[name]; has {
+			return off
+		}
+	}
+	return nil
+}
+
 // FallBack lets an unattended launch, as at boot, start although somebody has made a mistake in the settings file. It
 // repairs the entries in memory, in the maps of s, and leaves the file alone. faults are the errors in the file, and
 // warnings is the result of [File.Warnings].
@@ -73,23 +83,12 @@ var offValues = []map[string]string{
 // in offValues, such as --metrics-addr, is turned off instead, because the edit may have been meant to close it.
 //
 // FallBack reports false if a fault has no fallback: it concerns a secret, a directory or another program's variable,
-// or the last good values are unknown. A default is no fallback, because it may expose more than either value.
+// or the last good values are unknown. A default is no fallback, because it may expose more than either value. s
+// may then be partly repaired, and must not be applied.
 func (s File) FallBack(faults []error, warnings []string, stateDir string) bool {
-	// Find the faulty flags. Every error about a setting names its flag or variable, so the message tells which.
-	var faulty []string
-	isUnreadable := false
-	for _, fault := range faults {
-		names := flagsNamedIn(fault.Error())
-		switch {
-		case len(names) > 0: // the usual case
-		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
-			// An error in one line has the form "FILE: line 3: …". This one has not, and nothing was read, so the whole
-			// file is unreadable. All settings then get their last good values.
-			names, isUnreadable = Names(), true
-		default:
-			return false
-		}
-		faulty = append(faulty, names...)
+	faulty, isUnreadable, ok := s.faultyFlags(faults)
+	if !ok {
+		return false
 	}
 
 	// Saved flags are those that a launch or `weft set` has stored in the state. If they are corrupt, the launch
@@ -102,15 +101,12 @@ func (s File) FallBack(faults []error, warnings []string, stateDir string) bool 
 		variable := EnvName(name)
 		_, hasEntry := s.Vars[variable]
 		isFaulty := slices.Contains(faulty, name)
-		featureIndex := slices.IndexFunc(offValues, func(off map[string]string) bool {
-			_, has := off[name]
-			return has
-		})
+		featureOff := offValuesFor(name)
 
 		switch {
 		// The setting belongs to a feature in offValues. All settings of that feature are turned off, after this loop.
-		case featureIndex >= 0 && !isUnreadable:
-			maps.Copy(s.turnedOff, offValues[featureIndex])
+		case featureOff != nil && !isUnreadable:
+			maps.Copy(s.turnedOff, featureOff)
 		case name == "peers":
 			// The peers need no replacement, because the state has those of the last launch.
 			if isFaulty {
@@ -136,6 +132,24 @@ func (s File) FallBack(faults []error, warnings []string, stateDir string) bool 
 		s.Vars[EnvName(name)] = textinput.Assignment{Value: value}
 	}
 	return true
+}
+
+// faultyFlags returns the flags that the faults concern, which their messages name. If the whole file is unreadable,
+// those are all settings. ok is false if any other fault names no flag.
+func (s File) faultyFlags(faults []error) (faulty []string, isUnreadable, ok bool) {
+	for _, fault := range faults {
+		names := flagsNamedIn(fault.Error())
+		switch {
+		case len(names) > 0: // the usual case
+		case len(s.Vars) == 0 && !strings.Contains(fault.Error(), ": line "):
+			// Nothing was read, and the error lacks the form "FILE: line 3: …", so it concerns the whole file.
+			names, isUnreadable = Names(), true
+		default:
+			return nil, false, false
+		}
+		faulty = append(faulty, names...)
+	}
+	return faulty, isUnreadable, true
 }
 
 // SaveAsLastGood stores the settings with which a router has started.
