@@ -90,7 +90,7 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 // An invitation expires by the wall clock, even if the machine was suspended in the meantime.
 func TestInvitationExpiresByWallClock(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	invites := invitations{shared: s, members: &members{}, byID: make(map[session.Invitation]*invitation)}
+	invites := invitations{shared: s, members: &members{shared: s}, byID: make(map[session.Invitation]*invitation)}
 	made, err := invites.create(time.Now(), time.Hour, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -104,7 +104,7 @@ func TestInvitationExpiresByWallClock(t *testing.T) {
 // retry.
 func TestUsedInvitationsDoNotCount(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	invites := invitations{shared: s, members: &members{}, byID: make(map[session.Invitation]*invitation)}
+	invites := invitations{shared: s, members: &members{shared: s}, byID: make(map[session.Invitation]*invitation)}
 	now := time.Now()
 	guest := newIdentity(t).JoinPublic()
 	var last session.Invitation

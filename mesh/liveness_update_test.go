@@ -59,7 +59,7 @@ func TestEffectsOfVerdicts(t *testing.T) {
 		expect("lost by gossip", Alive, "[dial ping]")
 		time.Sleep(suspectTimeout - 1)
 		expect("being pinged", Alive, "[]")
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		expect("silent", Failed, "[announced dial]")
 		if !m.liveness.massFailure.hostFailed || m.output.count("host is failed") != 1 {
 			t.Errorf("the failure is not noted:\n%s", &m.output)
@@ -73,7 +73,7 @@ func TestEffectsOfVerdicts(t *testing.T) {
 		m.setNotice("fork", "forked")
 		time.Sleep(noticeAge)
 		expect("a notice", Evicted, "[]")
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		expect("an expired notice", Evicted, "[announced]")
 	})
 }

@@ -55,7 +55,7 @@ func (sp *Manager) Handle(ctx context.Context, from peer.ID, method string, body
 // A subnet of one address requests exactly that address, as for a static IP. The replies are:
 //
 //	an encoded payload.Gift   the grants, which are durable; mu has prevented local allocation from them meanwhile
-//	empty                     nothing is granted: the requester tries the next donor, or reports its static IP as in use
+//	empty                     no grant: the requester tries the next donor, or reports its static IP as in use
 //	an error                  the request has failed; the requester of a static IP repeats it for a while
 func (sp *Manager) grantSpace(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	sp.mu.Lock()

@@ -19,7 +19,7 @@ func TestJudgePaths(t *testing.T) {
 		{ID: peer.ID{2}, Config: wireguard.PeerConfig{PublicKey: peer.Key{2}}, Candidates: at},
 		{ID: peer.ID{3}, Config: wireguard.PeerConfig{PublicKey: peer.Key{3}}, Candidates: at[:1]},
 	}
-	var tn Manager
+	tn := New(Options{})
 	for _, p := range planned {
 		if got := tn.nextEndpoint(time.Now(), p); got != at[0] {
 			t.Fatalf("a new peer is tried at %v", got)
