@@ -52,7 +52,7 @@ func TestOutcomeOfVotes(t *testing.T) {
 	}
 }
 
-// A voter's latest vote counts whatever its place in the oplog, unless its round is out of reach.
+// A voter's latest vote counts wherever it is in the oplog, unless its round is too far above the other voters'.
 func TestWhichVoteIsTheLatest(t *testing.T) {
 	for script, want := range map[string]string{
 		"B 2B; B 1C":          "2 ",

@@ -186,7 +186,7 @@ func TestMalformedBasesAreRefused(t *testing.T) {
 	}
 }
 
-// A fact that no host could parse is never written, and has no effect if it reaches a ledger all the same.
+// A fact that no host could parse is never written, and has no effect even if it reaches a ledger.
 func TestMalformedFactsAreNeitherWrittenNorCounted(t *testing.T) {
 	valid := scriptedFacts(t, dividedRange)
 	want := show(newLedger(host(1), host(1), pfx("10.0.0.0/24"), valid).Ring())

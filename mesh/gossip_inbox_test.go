@@ -15,7 +15,8 @@ import (
 	"weft/peer"
 )
 
-// A datagram reaches the inbox only with a known kind and a valid size. Only a malformed one is held against its sender.
+// A datagram reaches the inbox only with a known kind and a valid size. Only a malformed one counts against its
+// sender.
 func TestDatagramsAreScreened(t *testing.T) {
 	m := newIdleMesh(t)
 	sized := func(kind byte, body int) []byte { return append([]byte{gossipMagic, kind}, make([]byte, body)...) }
@@ -247,7 +248,7 @@ func TestEntriesAreSentToAllOrRelayed(t *testing.T) {
 	}
 }
 
-// The transport closes streams from outside the tunnels and beyond a member's share, and a closed stream frees its slot.
+// The transport closes streams from outside the tunnels and beyond a member's share. A closed stream frees its slot.
 func TestGossipStreamsAreLimited(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("a"), w.box("b")

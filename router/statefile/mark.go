@@ -350,7 +350,7 @@ func (f *File) Slept() bool {
 	f.awakeAt = f.Clock() // the pause is now reported
 
 	// A host whose state may be stale waits a few seconds, from staleSince, for a peer to confirm it. It must wait
-	// anew, so the record of an earlier, completed wait is void.
+	// again, so drop the record of an earlier, completed wait.
 	f.staleSince = time.Now()
 	f.dropWaitLocked()
 

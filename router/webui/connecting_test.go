@@ -51,7 +51,7 @@ func TestUnseenHostIsConnecting(t *testing.T) {
 	})
 }
 
-// Only the containers of a host that may yet connect are spared, and the report itself stays as it is for other readers.
+// Only the containers of a host that may yet connect are spared, and the report is unchanged for other readers.
 func TestAwaitedHostsContainersAreUnknown(t *testing.T) {
 	for name, tt := range map[string]struct {
 		edit                  func(*report.Report)
