@@ -32,7 +32,8 @@ unshare --mount mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io -
 	"deb $(mirror Debian) $suite-updates main" \
 	"deb $(mirror Debian-Security) $suite-security main"
 cp /etc/hosts "$root/etc/"
-git clone --quiet --no-hardlinks . "$root/root/weft"
+# A local clone would keep links to objects outside the root, such as those of `git clone --reference`.
+git clone --quiet --no-local . "$root/root/weft"
 # The root lacks this machine's certificates and proxy settings, so it cannot download modules itself.
 $go mod download
 
