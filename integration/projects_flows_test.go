@@ -1,7 +1,9 @@
 package integration
 
 import (
+	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -38,7 +40,7 @@ type openFlows struct {
 	tested int                     // how often a flow was pointed at a container that must not get it
 
 	running sync.WaitGroup
-	mu      sync.Mutex // guards arrivals
+	mu      sync.Mutex // guards arrivals, and each holding's inherited
 	// arrivals are the packets that have reached a container in a flow of other containers.
 	arrivals map[flowArrival]bool
 }
@@ -49,6 +51,10 @@ type holding struct {
 	*replica
 	addr    netip.Addr
 	sockets []net.Conn
+	// inherited is what a TCP segment would mean on each port that an earlier holder has used for a flow.
+	inherited map[uint16]flowArrival
+	// watched is whether the holding began before this step, so that watchTCP has seen all of the step's segments.
+	watched bool
 }
 
 // openFlow is a UDP flow and a TCP connection.
@@ -129,6 +135,8 @@ func (l *projectLab) followFlows() {
 				h := was[a]
 				if h == nil || h.id != r.id || h.netns != r.netns {
 					h = &holding{replica: r, addr: a}
+				} else {
+					h.watched = true
 				}
 				flows.now[a] = h
 			}
@@ -244,8 +252,54 @@ func (f *openFlows) bind(ctx context.Context, flow *openFlow) error {
 		} else {
 			f.running.Go(func() { keepReplying(ctx, c, flow.at(&flow.client), holder.id) })
 		}
+
+		if holder.id == end.first {
+			continue
+		}
+		if err := f.watchTCP(holder, flow, end); err != nil {
+			return fmt.Errorf("watch a flow in %v: %w", holder.replica, err)
+		}
 	}
 	return nil
+}
+
+// watchTCP notes the segments that reach a container at an end of a connection that it has inherited.
+func (f *openFlows) watchTCP(h *holding, flow *openFlow, end *flowEnd) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	// One raw socket serves all ports.
+	if h.inherited == nil {
+		var raw *net.IPConn
+		if err := h.Do(func() (err error) {
+			raw, err = net.ListenIP("ip:tcp", &net.IPAddr{IP: h.addr.AsSlice()})
+			return err
+		}); err != nil {
+			return err
+		}
+		h.sockets = append(h.sockets, raw)
+		h.inherited = map[uint16]flowArrival{}
+		f.running.Go(func() { f.receiveSegments(h, raw) })
+	}
+
+	h.inherited[flow.port] = flowArrival{"TCP", flow, end, h.id}
+	return nil
+}
+
+func (f *openFlows) receiveSegments(h *holding, raw *net.IPConn) {
+	for segment := make([]byte, 1500); ; {
+		// Unlike Read, ReadFromIP removes the IPv4 header.
+		if _, _, err := raw.ReadFromIP(segment); err != nil {
+			return
+		}
+		destinationPort := binary.BigEndian.Uint16(segment[2:])
+
+		f.mu.Lock()
+		if arrival, ok := h.inherited[destinationPort]; ok {
+			f.arrivals[arrival] = true
+		}
+		f.mu.Unlock()
+	}
 }
 
 func keepReplying(ctx context.Context, c *net.UDPConn, to netip.AddrPort, id string) {
@@ -324,7 +378,7 @@ func (f *openFlows) forgetResetsFrom(h *netlab.Host) {
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.arrivals, func(a flowArrival, _ bool) bool {
 		former := f.now[a.at.addr]
-		return a.protocol == "TCP" && former != nil && former.host == h
+		return a.receiver == "" && former != nil && former.host == h
 	})
 }
 
@@ -337,11 +391,11 @@ func (l *projectLab) checkFlows(what string, before world) {
 
 	var wrong []string
 	for a := range flows.arrivals {
-		to := before.byID(a.receiver)
-		if h := flows.now[a.at.addr]; a.protocol == "TCP" && h != nil && h.id != a.at.first {
+		to := cmp.Or(l.byID(a.receiver), before.byID(a.receiver))
+		// A reset is the only evidence from before a new holder could be watched. Later ones show nothing, because the
+		// firewall sends them too, as while `weft reset` has left the address unused.
+		if h := flows.now[a.at.addr]; a.receiver == "" && h != nil && !h.watched && h.id != a.at.first {
 			to = h.replica
-		} else if now := l.byID(a.receiver); now != nil {
-			to = now
 		}
 		if to != nil && l.rule(to) != "" {
 			wrong = append(wrong, fmt.Sprintf("%v has received %s at %v, in the flow that %s opened to %s at %v",
