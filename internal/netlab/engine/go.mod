@@ -2,7 +2,7 @@
 // that weft's does not depend on it.
 module weft/internal/netlab/engine
 
-go 1.26.3
+go 1.27.0
 
 tool (
 	github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2
