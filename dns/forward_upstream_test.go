@@ -189,9 +189,9 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 	case "fails":
 		answer(func(m *miekg.Msg) { m.Rcode, m.Answer = miekg.RcodeServerFailure, nil })
 	case "refuses-bare": // a header and no question
-		out = append(out, pack(&miekg.Msg{MsgHdr: miekg.MsgHdr{Id: q.Id, Response: true, Rcode: miekg.RcodeRefused}}))
+		out = append(out, pack(&miekg.Msg{Id: q.Id, Response: true, Rcode: miekg.RcodeRefused}))
 	case "bare":
-		out = append(out, pack(&miekg.Msg{MsgHdr: miekg.MsgHdr{Id: q.Id, Response: true}}))
+		out = append(out, pack(&miekg.Msg{Id: q.Id, Response: true}))
 	case "authentic":
 		answer(func(m *miekg.Msg) { m.AuthenticatedData = true })
 	default:

@@ -8,7 +8,7 @@ import (
 )
 
 func TestPickAvoidsHostsWithoutRouter(t *testing.T) {
-	table := &Table{hosts: &hostList{list: []hostState{{}, {HostState: HostState{RouterDown: true}}}}}
+	table := &Table{hosts: &hostList{list: []hostState{{}, {RouterDown: true}}}}
 	on := func(hosts ...uint16) (es []entry) {
 		for i, h := range hosts {
 			es = append(es, entry{data: fmt.Sprint("abc", i), rtype: miekg.TypeA, owner: "c", host: h})

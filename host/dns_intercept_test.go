@@ -422,7 +422,7 @@ func TestInterceptCloseDuringQueries(t *testing.T) {
 func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 	h, c := newSpace(t), newSpace(t)
 	stopEngine := c.fakeDockerResolver()
-	cable := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "cable"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(c.file.Fd())}
+	cable := &netlink.Veth{Name: "cable", PeerName: "eth0", PeerNamespace: netlink.NsFd(c.file.Fd())}
 	h.in(func() {
 		if err := netlink.LinkAdd(cable); err != nil {
 			t.Error(err)

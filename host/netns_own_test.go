@@ -30,7 +30,7 @@ func newOwnNamespace(t *testing.T) *Namespace {
 
 func enableLoopback(t *testing.T, n *Namespace) {
 	t.Helper()
-	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	lo := &netlink.Device{Index: 1}
 	if err := n.sandbox.NL.LinkSetUp(lo); err != nil {
 		t.Fatal(err)
 	}

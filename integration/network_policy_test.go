@@ -88,7 +88,7 @@ func (w *deployment) newPolicyLab(t *testing.T) *policyLab {
 		lab.ends[name] = &policyEnd{pod: w.podIn(t, name[:1], name[1:])}
 	}
 	pid := w.script(t, w.nodes[0], "docker inspect -f '{{.State.Pid}}' "+w.docker.name)
-	lab.ends["docker"] = &policyEnd{pod: pod{ip: w.docker.addr, pid: pid}}
+	lab.ends["docker"] = &policyEnd{ip: w.docker.addr, pid: pid}
 	for name, e := range lab.ends {
 		if err := inNetworkOf(e.pid, func() error { return lab.listen(t, name, e) }); err != nil {
 			t.Fatal(err)

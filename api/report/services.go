@@ -262,14 +262,12 @@ func addressEntries(r Report) (entries []directory.Entry) {
 			continue
 		}
 		entries = append(entries, directory.Entry{
-			Name: e.Name,
-			Workload: directory.Workload{
-				Host:   e.Peer,
-				ID:     e.Container,
-				Addr:   e.Address,
-				Subnet: e.Subnet,
-				State:  directory.StateOf(e.Unhealthy, dns.HostState{Hidden: e.Hidden, RouterDown: routerDown[e.Peer]}),
-			},
+			Name:   e.Name,
+			Host:   e.Peer,
+			ID:     e.Container,
+			Addr:   e.Address,
+			Subnet: e.Subnet,
+			State:  directory.StateOf(e.Unhealthy, dns.HostState{Hidden: e.Hidden, RouterDown: routerDown[e.Peer]}),
 		})
 	}
 	return entries

@@ -41,7 +41,7 @@ func (b *dualStackBackend) Release(_ context.Context, addr netip.Addr) error {
 }
 
 func dualStackServer(t *testing.T) (*dualStackBackend, func(call, body string) string) {
-	b := &dualStackBackend{fakeBackend: fakeBackend{t: t}}
+	b := &dualStackBackend{t: t}
 	h := (&Server{Driver: b, Log: slog.New(slog.DiscardHandler)}).Handler()
 	return b, func(call, body string) string {
 		w := httptest.NewRecorder()

@@ -8,7 +8,7 @@ import (
 
 // A bridge is host-local unless it is an uplink, or one of its ports may connect to another machine.
 func TestHostLocalBridges(t *testing.T) {
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Index: 2, Name: "br-lan"}}
+	bridge := &netlink.Bridge{Index: 2, Name: "br-lan"}
 	port := netlink.LinkAttrs{Index: 3, Name: "port", MasterIndex: 2}
 	for _, c := range []struct {
 		what    string

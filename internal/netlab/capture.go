@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 )
@@ -119,9 +120,7 @@ func (c *Capture) Summary() Summary {
 	s := c.sum
 	s.Lost = lost
 	s.Frames = make(map[Class]int)
-	for class, n := range c.sum.Frames {
-		s.Frames[class] = n
-	}
+	maps.Copy(s.Frames, c.sum.Frames)
 	s.Other = append([]string(nil), s.Other...)
 	return s
 }

@@ -45,7 +45,7 @@ func (o *kernelDevice) set(c wgtypes.Config) {
 }
 
 func (o *kernelDevice) open(private, peer, preshared Key, endpoint netip.AddrPort) int {
-	link := &netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: kernelLink}}
+	link := &netlink.Wireguard{Name: kernelLink}
 	o.must(netlink.LinkAdd(link))
 	o.t.Cleanup(func() { o.must(netlink.LinkDel(link)) })
 

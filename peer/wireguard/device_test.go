@@ -91,7 +91,7 @@ func TestRemoveOffline(t *testing.T) {
 	// This call removes the leftovers of the killed process.
 	remove()
 
-	h.must("bridge", func() error { return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "weftwg"}}) })
+	h.must("bridge", func() error { return netlink.LinkAdd(&netlink.Bridge{Name: "weftwg"}) })
 	h.must("remove", func() error { return Remove(t.Context(), h.options()) })
 	h.must("look", func() error { _, err := net.InterfaceByName("weftwg"); return err })
 }
@@ -141,7 +141,7 @@ func TestOpenErrors(t *testing.T) {
 	_, err = h.try(opts)
 	mustHint(t, err, "no permission", "")
 
-	foreign := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "weftwg"}}
+	foreign := &netlink.Bridge{Name: "weftwg"}
 	h.must("bridge", func() error { return netlink.LinkAdd(foreign) })
 	_, err = h.try(h.options())
 	mustHint(t, err, "interface weftwg exists and is not a WireGuard device", "ip link delete weftwg")

@@ -200,7 +200,7 @@ func (h *testHost) listen(a netip.AddrPort) *net.UDPConn {
 type links struct{}
 
 func (links) AddWireGuard(name string) error {
-	return netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: name}})
+	return netlink.LinkAdd(&netlink.Wireguard{Name: name})
 }
 
 func (links) DeleteLink(name string) error {
@@ -224,7 +224,7 @@ func newPair(t testing.TB) (a, b *testHost) {
 	}
 	defer ns.Close()
 	a.must("make the wire", func() error {
-		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(ns.Fd())})
+		return netlink.LinkAdd(&netlink.Veth{Name: "eth0", PeerName: "eth0", PeerNamespace: netlink.NsFd(ns.Fd())})
 	})
 
 	for _, h := range []*testHost{a, b} {

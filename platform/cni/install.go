@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/containernetworking/cni/pkg/invoke"
-	"github.com/containernetworking/cni/pkg/types"
 
 	"weft/api/workload"
 	"weft/internal/atomicfile"
@@ -134,7 +133,7 @@ func (in Installation) updateEntry(entry json.RawMessage) (json.RawMessage, erro
 
 	// fields keeps every setting of the entry. Decoding into old merges the entry's capabilities over the default ones.
 	var fields map[string]any
-	old := config{PluginConf: types.PluginConf{Capabilities: map[string]bool{"ips": true, "mac": true}}}
+	old := config{Capabilities: map[string]bool{"ips": true, "mac": true}}
 	for _, into := range []any{&fields, &old} {
 		if err := json.Unmarshal(entry, into); err != nil {
 			return nil, undecodableError(err)

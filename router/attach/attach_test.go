@@ -128,7 +128,7 @@ func TestDockerCallsDriverDuringAttach(t *testing.T) {
 
 	done := make(chan error, 1)
 	go func() {
-		req := attachRequest{AttachRequest: Request{Container: c1}}
+		req := attachRequest{Container: c1}
 		found, unlock, err := h.lockAndResolve(t.Context(), t.Context(), c1, req)
 		if err == nil && found.Key != c1 {
 			err = errors.New("found " + found.Key)

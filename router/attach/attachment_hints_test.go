@@ -46,7 +46,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			"weft detach ip:10.33.0.9/24 web && weft attach --without-dns ip:10.33.0.9/24 web" + anotherIPNote,
 		},
 		"attached with a name that is no hostname": {
-			attachment{Key: "c1", Name: "web-", pendingNames: pendingNames{AwaitsName: true}, running: true},
+			attachment{Key: "c1", Name: "web-", AwaitsName: true, running: true},
 			"weft attach net:10.33.0.0/24 web- && weft detach ip:10.33.0.9/24 web-",
 		},
 		"a namespace with an added name": {

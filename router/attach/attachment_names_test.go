@@ -53,7 +53,7 @@ func TestRenameToAndFromInvalidHostname(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			spec := dockerSpec(docker.Container{ID: dockerID("c1"), Name: tc.names[0]})
-			req := attachRequest{AttachRequest: Request{WithoutDNS: tc.withoutDNS}}
+			req := attachRequest{WithoutDNS: tc.withoutDNS}
 			a := buildAttachment(nil, spec, req, twoAllocations, spec.defaultName(domain), domain)
 
 			for _, name := range tc.names[1:] {

@@ -64,7 +64,7 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	to := dockerSpec(c)
 	got := []ipam.Allocation{{Container: c.ID, Addr: pfx("10.32.0.1/12")}}
 	named := buildAttachment(nil, to, attachRequest{}, got, "web.weft.local.", "weft.local")
-	req := attachRequest{AttachRequest: Request{WithoutDNS: true}}
+	req := attachRequest{WithoutDNS: true}
 	later := buildAttachment(nil, to, req, got, "web.weft.local.", "weft.local")
 	if got := foundAt(later); got != "" || later.Default != "" {
 		t.Errorf("a container without a name has the records %s, want none", got)

@@ -90,7 +90,7 @@ func TestUnnamedContainersAreCounted(t *testing.T) {
 		{Key: "netns:/a", running: true},
 		{Key: "named", running: true, Names: []attachedName{{FQDN: "web.weft.local.", Addr: addr.Addr()}}},
 		{Key: "stopped"},
-		{Key: "starting", running: true, transient: transient{starting: true}},
+		{Key: "starting", running: true, starting: true},
 		{Key: ownPrefix + "publish", running: true},
 		{Key: reservationPrefix + "x", running: true},
 	} {

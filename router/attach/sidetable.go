@@ -29,10 +29,10 @@ func (s *sideTable) load(file *statefile.File, bucket string) error {
 
 	s.file, s.bucket, s.byKey = file, bucket, map[string]*attachment{}
 	for key, b := range stored {
-		a := &attachment{transient: transient{storedJSON: b}}
+		a := &attachment{storedJSON: b}
 		// Keep the key of a corrupt entry, so that it can still be replaced or removed.
 		if json.Unmarshal(b, a) != nil || a.Key != key {
-			a = &attachment{Key: key, transient: transient{storedJSON: b}}
+			a = &attachment{Key: key, storedJSON: b}
 		}
 		s.byKey[key] = a
 	}

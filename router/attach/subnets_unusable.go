@@ -104,7 +104,7 @@ func unusableHint(o *Options, a *attachment, p netip.Prefix) string {
 		return fmt.Sprintf("remove the setting that requested it, as in: weft hide ip:%v", p)
 	case a.isReservation():
 		alloc := a.allocation(p)
-		return a.relocationHint(networks.Misplaced{Address: networks.Address{Allocation: alloc}}, o.Domain, o.RunDir)
+		return a.relocationHint(networks.Misplaced{Allocation: alloc}, o.Domain, o.RunDir)
 	}
 	return fmt.Sprintf("weft detach ip:%v %s", p, a.commandArg())
 }

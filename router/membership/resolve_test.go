@@ -3,6 +3,7 @@ package membership
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -25,9 +26,7 @@ func (m memory) Apply(bucket string, put map[string][]byte, del []string) error 
 	if m[bucket] == nil {
 		m[bucket] = map[string][]byte{}
 	}
-	for k, v := range put {
-		m[bucket][k] = v
-	}
+	maps.Copy(m[bucket], put)
 	for _, k := range del {
 		delete(m[bucket], k)
 	}

@@ -10,12 +10,12 @@ import (
 
 func TestMarkersAreNotListed(t *testing.T) {
 	listed := []announcedName{
-		{NameKey: payload.NameKey{Name: "web.weft.local.", Container: "c1"}},
-		{NameKey: payload.NameKey{Name: "db.weft.local.", Container: "c2"}},
-		{NameKey: payload.NameKey{Name: "c2.db.weft.local.", Container: "c2"}},
-		{NameKey: payload.NameKey{Name: "db.weft.local.", Container: "c2", Type: payload.TypeSRV, Data: "c2.db.weft.local."}},
+		{Name: "web.weft.local.", Container: "c1"},
+		{Name: "db.weft.local.", Container: "c2"},
+		{Name: "c2.db.weft.local.", Container: "c2"},
+		{Name: "db.weft.local.", Container: "c2", Type: payload.TypeSRV, Data: "c2.db.weft.local."},
 	}
-	marker := announcedName{NameKey: payload.NameKey{Name: "c1.web.weft.local.", Container: "c1"}}
+	marker := announcedName{Name: "c1.web.weft.local.", Container: "c1"}
 	if got := withoutMarkers(append(slices.Clone(listed), marker)); !slices.Equal(got, listed) {
 		t.Errorf("got %v, want %v", got, listed)
 	}
@@ -23,7 +23,7 @@ func TestMarkersAreNotListed(t *testing.T) {
 
 func TestCanonicalNames(t *testing.T) {
 	name := func(container, name string) announcedName {
-		return announcedName{NameKey: payload.NameKey{Name: name + ".weft.local.", Container: container, Addr: netip.IPv6Loopback()}}
+		return announcedName{Name: name + ".weft.local.", Container: container, Addr: netip.IPv6Loopback()}
 	}
 	all := []announcedName{name("c1", "shop-web-1"), name("c1", "web"), name("c1", "c1.shop-web-1"), name("c2", "shop-web-1")}
 	for i, n := range all {

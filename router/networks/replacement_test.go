@@ -4,7 +4,6 @@ import (
 	"net/netip"
 	"testing"
 
-	"weft/ipam"
 	"weft/router/payload"
 )
 
@@ -12,7 +11,7 @@ import (
 // replacement that it requests then arrives after that news.
 func TestReplacementKeepsItsNetwork(t *testing.T) {
 	held := func(holder, addr string) Address {
-		return Address{Allocation: ipam.Allocation{Container: holder, Addr: pfx(addr)}, Holder: holder}
+		return Address{Container: holder, Addr: pfx(addr), Holder: holder}
 	}
 	c := newSubnetOrigins(nil, Space{Range: whole, Default: whole})
 	next := func(last verdict, network string, addresses ...Address) verdict {

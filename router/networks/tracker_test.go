@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"weft/internal/prefixes"
-	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
 	"weft/peer"
@@ -181,7 +180,7 @@ func (h *testHost) allAddresses() []Address {
 }
 
 func address(holder string, addr netip.Prefix) Address {
-	return Address{Allocation: ipam.Allocation{Container: holder, Addr: addr}, Holder: holder}
+	return Address{Container: holder, Addr: addr, Holder: holder}
 }
 
 func (h *testHost) Append(drafts ...oplog.Draft) ([]oplog.Entry, error) {

@@ -33,7 +33,7 @@ type reader struct {
 	op Op // set by readHeader
 }
 
-func newReader(b []byte) reader { return reader{Reader: wire.Reader{Rest: b}} }
+func newReader(b []byte) reader { return reader{Rest: b} }
 
 // readHeader reads the version and the Op with which the payload of a value begins, and returns a reader for the rest.
 // The parser ends with finish.

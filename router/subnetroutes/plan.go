@@ -265,7 +265,7 @@ func subnetsOf(all directory.Networks, network string) []netip.Prefix {
 // newRoute returns a route with its gateways, and the networks that they advertise it for. For a route of this host,
 // only its own networks count.
 func (pl *planner) newRoute(prefix netip.Prefix) route {
-	r := route{Route: report.Route{Prefix: prefix}, isOwn: slices.Contains(pl.ownPrefixes, prefix)}
+	r := route{Prefix: prefix, isOwn: slices.Contains(pl.ownPrefixes, prefix)}
 	for _, o := range pl.offers[prefix] {
 		r.Gateways = append(r.Gateways, o.Name)
 		if !r.isOwn || o.ID == pl.Self {

@@ -3,6 +3,7 @@ package webui
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"reflect"
 	"testing"
 	"testing/synctest"
@@ -71,9 +72,7 @@ func merged(target, patch any) any {
 
 	t, _ := target.(map[string]any)
 	out := map[string]any{}
-	for k, v := range t {
-		out[k] = v
-	}
+	maps.Copy(out, t)
 	for k, v := range p {
 		if v == nil {
 			delete(out, k)

@@ -156,7 +156,7 @@ func (g generator) cluster() (in Input) {
 
 	for i := range 9 {
 		in.Pods = append(in.Pods, &Pod{
-			Meta: Meta{Namespace: pick(g, "x", "y", "z"), Name: fmt.Sprint("pod", i), Labels: g.labels()},
+			Namespace: pick(g, "x", "y", "z"), Name: fmt.Sprint("pod", i), Labels: g.labels(),
 			Node: pick(g, "n1", "n2"),
 			Addr: netip.AddrFrom4([4]byte{10, 32, 0, byte(i)}),
 			Ports: some(g, 3, func() NamedPort {
@@ -166,7 +166,7 @@ func (g generator) cluster() (in Input) {
 	}
 
 	for i := range g.IntN(7) {
-		p := &Policy{Meta: Meta{Namespace: pick(g, "x", "y"), Name: fmt.Sprint("policy", i)}}
+		p := &Policy{Namespace: pick(g, "x", "y"), Name: fmt.Sprint("policy", i)}
 		p.Spec.PodSelector = *g.selector()
 		p.Spec.PolicyTypes = pick(g, []string{"Ingress"}, []string{"Egress"}, []string{"Ingress", "Egress"})
 		p.Spec.Ingress = some(g, 2, func() Rule { return Rule{From: some(g, 3, g.peer), Ports: some(g, 2, g.port)} })
@@ -379,7 +379,7 @@ func TestEqualPoliciesKeepNamespacesApart(t *testing.T) {
 			in.Namespaces = append(in.Namespaces, &Namespace{Meta{Name: namespace}})
 			for _, pod := range []string{"web", "db"} {
 				addr := netip.AddrFrom4([4]byte{10, 32, 0, byte(len(in.Pods) + 1)})
-				in.Pods = append(in.Pods, &Pod{Meta: Meta{Namespace: namespace, Name: pod}, Node: "n1", Addr: addr})
+				in.Pods = append(in.Pods, &Pod{Namespace: namespace, Name: pod, Node: "n1", Addr: addr})
 			}
 			in.Policies = append(in.Policies, decode[Policy](t, fmt.Sprintf(`{"metadata":{"namespace":%q,"name":"p"},
 				"spec":{"policyTypes":["Ingress"],"ingress":[{"from":[%s]}]}}`, namespace, peers))...)

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -34,12 +35,7 @@ func (e *networkEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				return true
 			}
 		}
-		for _, n := range e.others {
-			if n == name {
-				return true
-			}
-		}
-		return false
+		return slices.Contains(e.others, name)
 	}
 
 	var answer any = map[string]string{}

@@ -75,7 +75,7 @@ func (l *Ledger) leaseOf(id string) *lease {
 }
 
 func (l *Ledger) addLease(addr netip.Addr, p phase, now time.Time) *lease {
-	s := &lease{Endpoint: Endpoint{Addr: addr}, phase: p, phaseStart: now}
+	s := &lease{Addr: addr, phase: p, phaseStart: now}
 	l.leases = append(l.leases, s)
 	return s
 }
@@ -245,7 +245,7 @@ func (l *Ledger) DockerLost() {
 	l.leases = slices.DeleteFunc(l.leases, func(s *lease) bool { return s.phase == joined })
 	for _, s := range l.leases {
 		if s.phase == granted || s.phase == deleted {
-			*s = lease{Endpoint: Endpoint{Addr: s.Addr}, phase: orphaned, phaseStart: s.phaseStart}
+			*s = lease{Addr: s.Addr, phase: orphaned, phaseStart: s.phaseStart}
 		}
 	}
 }

@@ -59,7 +59,7 @@ func TestJoinHintForAnotherHost(t *testing.T) {
 		"connect both to the same network":                                          {Own: own, Node: true},
 	} {
 		x := explanation{
-			connection:    connection{sources: []end{{addr: own[0].Addr()}}},
+			sources:       []end{{addr: own[0].Addr()}},
 			state:         new(mesh.State),
 			targetHost:    mesh.Host{ID: here},
 			targetVerdict: verdict{Subnet: prefix("10.32.1.0/24")},
