@@ -3,7 +3,6 @@ package httpserve
 
 import (
 	"context"
-	"errors"
 	"net"
 	"net/http"
 	"time"
@@ -12,12 +11,16 @@ import (
 // Run serves until ctx is canceled. It then gives requests in progress a second to respond, and closes their
 // connections. It returns an error only if serving has failed before that.
 func Run(ctx context.Context, srv *http.Server, listener net.Listener) error {
-	shutdownDone := make(chan error, 1)
+	shutdownDone := make(chan struct{})
 	go func() {
+		defer close(shutdownDone)
 		<-ctx.Done()
 		graceCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
-		shutdownDone <- errors.Join(srv.Shutdown(graceCtx), srv.Close())
+
+		// Connections that clients keep open are not an error.
+		_ = srv.Shutdown(graceCtx)
+		_ = srv.Close()
 	}()
 
 	err := srv.Serve(listener)
@@ -25,7 +28,6 @@ func Run(ctx context.Context, srv *http.Server, listener net.Listener) error {
 		return err
 	}
 
-	// Connections that clients keep open are not an error.
 	<-shutdownDone
 	return nil
 }
