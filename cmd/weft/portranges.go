@@ -11,7 +11,7 @@ import (
 const maxPortRange = 256
 
 // publishedPorts matches [ADDRESS:]PORTS[:NAME:PORTS][/PROTOCOL]. Its groups keep their separators.
-var publishedPorts = regexp.MustCompile(`^([0-9.]+:|\[.+\]:)?([0-9-]+)(?:(:[^:]+:)([0-9-]+))?(/.*)?$`)
+var publishedPorts = regexp.MustCompile(`^([0-9.]+:|\[.+\]:)?([0-9-]+)(?:(:[^:]+:)([0-9-]+))?(/[^:]*)?$`)
 
 // expandPortRanges replaces each value of --publish that has a port range with one value per port, which routers of all
 // releases accept. The other values are left for the router to validate.

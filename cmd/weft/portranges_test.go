@@ -16,6 +16,7 @@ func TestExpandPortRanges(t *testing.T) {
 		"[::1]:80-81":                       "[::1]:80 [::1]:81",
 		"8080:web-1:80":                     "8080:web-1:80",
 		"8080:1-3:80":                       "8080:1-3:80",
+		"1:-/:2":                            "1:-/:2",
 		"left-for-the-router-to-understand": "left-for-the-router-to-understand",
 	} {
 		t.Run(value, func(t *testing.T) {
@@ -50,7 +51,7 @@ func TestBadPortRanges(t *testing.T) {
 
 // An accepted value names at least one port, because a request without any applies to the whole host.
 func FuzzPortRanges(f *testing.F) {
-	for _, value := range []string{"1-256:a:2-257/udp", "[::1]:80-81", "-", "1:2-3", ""} {
+	for _, value := range []string{"1-256:a:2-257/udp", "1-2:-/:2-3", "[::1]:80-81", "-", "1:2-3", ""} {
 		f.Add(value)
 	}
 
