@@ -7,7 +7,7 @@ import (
 
 // A valid target can be dialled, and parses to itself.
 func FuzzParseTarget(f *testing.F) {
-	for _, s := range []string{"host1", "host1:7000", "192.0.2.1", "[2001:db8::1]:6783", "2001:db8::1", "[::1", "h:0", "a b:1", ""} {
+	for _, s := range []string{"host1", "host1:7000", "192.0.2.1", "[2001:db8::1]:6783", "2001:db8::1", "[::1", "::%]6", "fe80::1%eth0", "h:0", "a b:1", ""} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
