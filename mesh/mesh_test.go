@@ -51,6 +51,7 @@ func TestParseTarget(t *testing.T) {
 		"2001:db8::1":     "[2001:db8::1]:6783",
 		"[2001:db8::1]":   "[2001:db8::1]:6783",
 		"[2001:db8::1]:1": "[2001:db8::1]:1",
+		"fe80::1%eth0.5":  "[fe80::1%eth0.5]:6783",
 		"":                "",
 		"host1:":          "",
 		"host1:0":         "",
@@ -59,6 +60,7 @@ func TestParseTarget(t *testing.T) {
 		":6783":           "",
 		"[::1":            "",
 		"a/b":             "",
+		"::%]6":           "",
 	} {
 		got, err := parseTarget(in, DefaultPort)
 		if got != want || (err == nil) != (want != "") {
