@@ -52,6 +52,8 @@ func TestParseTarget(t *testing.T) {
 		"[2001:db8::1]":   "[2001:db8::1]:6783",
 		"[2001:db8::1]:1": "[2001:db8::1]:1",
 		"fe80::1%eth0.5":  "[fe80::1%eth0.5]:6783",
+		"fe80::1%br+lan":  "[fe80::1%br+lan]:6783",
+		"fe80::1%eth0]":   "[fe80::1%eth0]]:6783", // a stored typo must not stop the router
 		"":                "",
 		"host1:":          "",
 		"host1:0":         "",
@@ -60,7 +62,6 @@ func TestParseTarget(t *testing.T) {
 		":6783":           "",
 		"[::1":            "",
 		"a/b":             "",
-		"::%]6":           "",
 	} {
 		got, err := parseTarget(in, DefaultPort)
 		if got != want || (err == nil) != (want != "") {
