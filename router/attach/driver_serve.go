@@ -66,7 +66,8 @@ func (n *DockerDriver) updateDNSServing() {
 	}
 }
 
-// stopServing stops serving all containers when the router shuts down.
+// stopServing stops serving all containers when the router shuts down. Their entries stay, or a late reconciliation
+// would serve one again, and replace the sockets in which its queries wait for the next router.
 func (n *DockerDriver) stopServing() {
 	s := &n.cs.servedDNS
 	s.mu.Lock()
@@ -74,5 +75,4 @@ func (n *DockerDriver) stopServing() {
 	for _, at := range s.byKey {
 		at.stop()
 	}
-	clear(s.byKey)
 }

@@ -1,0 +1,37 @@
+package attach
+
+import (
+	"net/netip"
+	"testing"
+)
+
+// A reconciliation can end after the shutdown has begun. Serving its container again would replace the DNS sockets in
+// which queries wait for the next router.
+func TestLateReconciliationServesNoContainerAgain(t *testing.T) {
+	h := newRealHost(t)
+	key, addr := dockerID("c1"), pfx("10.32.7.1/24")
+	h.stored(&attachment{
+		Key:      key,
+		Name:     "c1",
+		Addrs:    []netip.Prefix{addr},
+		Networks: []endpoint{{Network: "shop", ID: "e1", Addr: addr.Addr()}},
+	})
+	h.engine.nets = map[string]string{key: "shop"}
+	h.engine.pids[key] = 0
+	h.Restore()
+
+	var starts, stops int
+	h.Manager.opts.Serve = func(_, _ string) (func(), error) {
+		starts++
+		return func() { stops++ }, nil
+	}
+	h.engine.pids[key] = h.process()
+	h.watcher.inspectNow(t.Context(), key)
+	h.networks.updateDNSServing()
+
+	h.networks.close()
+	h.networks.updateDNSServing()
+	if starts != 1 || stops != 1 {
+		t.Errorf("serving started %d times and stopped %d times; want once each", starts, stops)
+	}
+}
