@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A reconciliation can end after the shutdown has begun. Serving its container again would replace the DNS sockets in
+// A reconciliation can end after the shutdown has begun. Serving a container again would replace the DNS sockets in
 // which queries wait for the next router.
 func TestLateReconciliationServesNoContainerAgain(t *testing.T) {
 	h := newRealHost(t)
