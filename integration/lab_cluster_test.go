@@ -108,6 +108,10 @@ func (c *cluster) startProxy(t *testing.T, h *netlab.Host, cidr string, flags ..
 	// The size of the conntrack table is shared with the machine: 0 leaves it alone.
 	flags = append(flags, "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
 		"--cluster-cidr", c.withIPv6(cidr, "fd00::/8"), "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
+
+	// Without this flag, kube-proxy blocks in a select on two nil channels. The Go runtime holds no lock there, and
+	// crashes with "shrinkstack at bad time" if the garbage collector preempts the goroutine just as it parks.
+	flags = append(flags, "--bind-address-hard-fail")
 	c.start(t, h, "kube-proxy", flags...)
 }
 
@@ -122,6 +126,7 @@ mode: %s
 clusterCIDR: %s
 conntrack: {maxPerCore: 0}
 oomScoreAdj: 0
+bindAddressHardFail: true
 `, c.dir, c.proxyMode, c.withIPv6(cidr, "fd00::/8")))
 }
 
