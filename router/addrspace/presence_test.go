@@ -36,7 +36,7 @@ func (sp *testSpace) deadHosts(t *testing.T) int {
 	return len(dead)
 }
 
-// checkDead checks the verdicts by which a host is removed by the operator, by a vote, and automatically.
+// checkDead checks the conditions under which a host is removed by the operator, by a vote, and automatically.
 func (sp *testSpace) checkDead(t *testing.T, h *mesh.Host, want bool) {
 	t.Helper()
 	if got := sp.env(sp.cachedRing.Load()).Dead(ipam.HostID(h.ID)); got != want {

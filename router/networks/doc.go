@@ -13,8 +13,8 @@
 //     subnet and different names, and weft assigned either.
 //   - A host announces its networks in its oplog. That includes a removed one in which it still has an address, such as
 //     a WireGuard client's, until another network has that name or subnet.
-//   - A host selects one network for each subnet. Its verdict (verdict.go) holds these selections, and the network that
-//     each local address was allocated for. An address that was requested by CIDR joins the selected one.
+//   - A host selects one network for each subnet. Its selection (selection.go) holds these choices, and the network
+//     that each local address was allocated for. An address that was requested by CIDR joins the selected one.
 //   - The arbiter is the largest owner of the range that is alive. Each host determines it for itself.
 //   - A removed network's subnet is reserved for its name, so that `docker compose down` and `up` keep it. Later it is
 //     spare, and any network may get it. Each host keeps its own history of this (history.go).
@@ -66,13 +66,13 @@
 //
 //  1. A network that conflicts with the selected one has no subnet on this host, so no route, access rule or published
 //     port resolves to it (Tracker.publishState). This host's own Docker networks are selected first, so a peer's
-//     network never displaces them (verdictInput.selectNetworks). Among the networks of peers, the selected one stays,
-//     so hosts may select different ones.
+//     network never displaces them (selectionInput.selectNetworks). Among the networks of peers, the selected one
+//     stays, so hosts may select different ones.
 //  2. A local address is misplaced, and stays disconnected, if its network conflicts with the selected one, if its
 //     Docker network has given up the subnet, or if weft allocated it for a wider subnet and it lies in an assigned one
-//     (newVerdict).
+//     (newSelection).
 //  3. In an assigned subnet that it uses, a host accepts a peer's packets and names only while the peer announces the
-//     same name for it (verdict.refusedSubnets), but see "Unsupported hosts". While its own state may come from a
+//     same name for it (selection.refusedSubnets), but see "Unsupported hosts". While its own state may come from a
 //     backup, as after a reboot, it accepts no peer there. A mere pause of the router does not count (Options.Stale). A
 //     subnet that the peer uses inside the assigned one is exempt, unless wider addresses may lie in it (nested.go).
 //  4. A Docker network gives up its subnet only if weft assigned it, and it has no connected container
@@ -102,6 +102,6 @@
 //  1. Store the result of [Tracker.Assign] and reconcile, which announces the network and updates the Snapshot. Only
 //     then allocate the container's address.
 //  2. In each reconciliation, move the networks that are [Tracker.Yielding], and then publish the replicated.Registry,
-//     which computes the next verdict.
+//     which computes the next selection.
 //  3. Enforce [Tracker.Refused] and [Tracker.Misplaced], and serve [MethodChoose] with [Tracker.HandleChoose].
 package networks

@@ -81,7 +81,7 @@ type history map[networkKey]historyRecord
 type observation struct {
 	Space
 	live            []payload.Network         // of Docker on this host, and announced by other hosts
-	holdersBySubnet map[netip.Prefix][]string // see verdict.holdersBySubnet
+	holdersBySubnet map[netip.Prefix][]string // see selection.holdersBySubnet
 	now             time.Time
 }
 

@@ -45,7 +45,7 @@ func isNested(subnet, outer netip.Prefix) bool {
 }
 
 // hasNested reports whether any of some sorted subnets is nested in one that this host uses.
-func (v verdict) hasNested(subnets []netip.Prefix) bool {
+func (v selection) hasNested(subnets []netip.Prefix) bool {
 	for outer := range v.usedNetworks {
 		// The subnets inside outer directly follow it in this order.
 		i, _ := slices.BinarySearchFunc(subnets, outer, netip.Prefix.Compare)

@@ -65,7 +65,7 @@ func TestNestedSubnet(t *testing.T) {
 }
 
 func TestHasNested(t *testing.T) {
-	v := verdict{usedNetworks: bySubnet{}}
+	v := selection{usedNetworks: bySubnet{}}
 	for _, outer := range []string{"10.33.0.0/22", "10.34.0.0/22"} {
 		v.usedNetworks.add(payload.Network{Name: outer, Subnet: netip.MustParsePrefix(outer)})
 	}

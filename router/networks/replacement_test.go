@@ -14,15 +14,15 @@ func TestReplacementKeepsItsNetwork(t *testing.T) {
 		return Address{Container: holder, Addr: pfx(addr), Holder: holder}
 	}
 	c := newSubnetOrigins(nil, Space{Range: whole, Default: whole})
-	next := func(last verdict, network string, addresses ...Address) verdict {
+	next := func(last selection, network string, addresses ...Address) selection {
 		others := c.indexBySubnet([]payload.Network{{Name: network, Subnet: contested, Assigned: true}})
-		return newVerdict(verdictInput{subnetOrigins: c, others: others, addresses: addresses, lastVerdict: last})
+		return newSelection(selectionInput{subnetOrigins: c, others: others, addresses: addresses, lastSelection: last})
 	}
 	lost := held("weft:expose", "10.32.4.10/22")
 	replacement := held("weft:expose", "10.32.4.11/22")
 	newcomer := held("client:laptop", "10.32.4.12/22")
 
-	v := next(verdict{}, "blog", lost)
+	v := next(selection{}, "blog", lost)
 	v = next(v, "shop", lost)
 	v = next(v, "shop", replacement, lost, newcomer)
 	v = next(v, "shop", replacement, newcomer)

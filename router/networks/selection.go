@@ -102,18 +102,18 @@ func (o subnetOrigins) indexBySubnet(networks ...[]payload.Network) bySubnet {
 	return b
 }
 
-// verdictInput is the input of newVerdict. Its networks come from subnetOrigins.indexBySubnet.
-type verdictInput struct {
+// selectionInput is the input of newSelection. Its networks come from subnetOrigins.indexBySubnet.
+type selectionInput struct {
 	subnetOrigins
-	local       bySubnet // this host's Docker networks
-	others      bySubnet // the networks that the other members announce
-	addresses   []Address
-	lastVerdict verdict
+	local         bySubnet // this host's Docker networks
+	others        bySubnet // the networks that the other members announce
+	addresses     []Address
+	lastSelection selection
 }
 
-// verdict records which network each subnet belongs to on this host, and which local addresses must therefore stay
+// selection records which network each subnet belongs to on this host, and which local addresses must therefore stay
 // disconnected. It is immutable.
-type verdict struct {
+type selection struct {
 	// networkBySubnet holds the network that this host has selected for each subnet. It ignores all networks that
 	// conflict with the selected one.
 	networkBySubnet map[netip.Prefix]payload.Network
@@ -124,50 +124,51 @@ type verdict struct {
 	misplaced     []Misplaced
 }
 
-// newVerdict selects a network for each subnet, and then checks each local address. An address is misplaced, and so is
-// refused a connection, in three cases: its Docker network has given up the subnet, its network conflicts with the
+// newSelection selects a network for each subnet, and then checks each local address. An address is misplaced, and so
+// is refused a connection, in three cases: its Docker network has given up the subnet, its network conflicts with the
 // selected one, or it was allocated for a wider subnet and lies inside an assigned one.
-func newVerdict(in verdictInput) verdict {
-	v := verdict{networkByAddr: in.recordedNetworks(), usedNetworks: bySubnet{}}
-	v.networkBySubnet = in.selectNetworks(v.networkByAddr)
+func newSelection(in selectionInput) selection {
+	sel := selection{networkByAddr: in.recordedNetworks(), usedNetworks: bySubnet{}}
+	sel.networkBySubnet = in.selectNetworks(sel.networkByAddr)
 	// A Docker network counts as used even without containers, because one may start at any time.
 	for _, all := range in.local {
 		for _, n := range all {
-			if !v.excludes(n) {
-				v.usedNetworks.add(n)
+			if !sel.excludes(n) {
+				sel.usedNetworks.add(n)
 			}
 		}
 	}
 
 	var assigned []payload.Network
-	for _, n := range v.networkBySubnet {
+	for _, n := range sel.networkBySubnet {
 		if n.Assigned {
 			assigned = append(assigned, n)
 		}
 	}
 
 	for _, addr := range in.addresses {
-		selected, named := v.networkBySubnet[addr.Addr.Masked()]
-		network := in.networkOf(addr, v.networkByAddr)
+		selected, named := sel.networkBySubnet[addr.Addr.Masked()]
+		network := in.networkOf(addr, sel.networkByAddr)
 		enclosing := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(addr, n.Subnet) })
 		switch {
 		case addr.Moved:
-			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: addr.Network})
-		case v.excludes(network):
-			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: selected})
+			sel.misplaced = append(sel.misplaced, Misplaced{Address: addr, For: addr.Network})
+		case sel.excludes(network):
+			sel.misplaced = append(sel.misplaced, Misplaced{Address: addr, For: network.Name, Rival: selected})
 		case enclosing >= 0:
-			v.misplaced = append(v.misplaced, Misplaced{Address: addr, For: network.Name, Rival: assigned[enclosing]})
+			sel.misplaced = append(sel.misplaced,
+				Misplaced{Address: addr, For: network.Name, Rival: assigned[enclosing]})
 		case named && !addr.OnDocker:
 			// From now on, the address is tied to the selected network. Docker's addresses need no such record.
-			v.networkByAddr[addr.Addr] = selected
-			v.usedNetworks.add(selected)
+			sel.networkByAddr[addr.Addr] = selected
+			sel.usedNetworks.add(selected)
 		case named && addr.Active:
-			v.usedNetworks.add(selected)
+			sel.usedNetworks.add(selected)
 		}
 	}
 
-	slices.SortFunc(v.misplaced, func(a, b Misplaced) int { return a.Addr.Compare(b.Addr) })
-	return v
+	slices.SortFunc(sel.misplaced, func(a, b Misplaced) int { return a.Addr.Compare(b.Addr) })
+	return sel
 }
 
 // isInside reports whether an address lies in subnet, although weft allocated it for a wider one.
@@ -176,15 +177,15 @@ func isInside(a Address, subnet netip.Prefix) bool {
 }
 
 // excludes reports whether n conflicts with the network that this host has selected for its subnet.
-func (v verdict) excludes(n payload.Network) bool { return conflicts(n, v.networkBySubnet[n.Subnet]) }
+func (v selection) excludes(n payload.Network) bool { return conflicts(n, v.networkBySubnet[n.Subnet]) }
 
 // recordedNetworks returns the network that each local address was allocated for. Subnets are reused, so an address's
-// subnet alone does not tell. The source is the last verdict, which is the previous result of this computation.
+// subnet alone does not tell. The source is the last selection, which is the previous result of this computation.
 //
 // A known address keeps its network, and a new one belongs to the network that its subnet had then. The exception is a
 // new address whose holder, such as a container, already has one in the subnet. It replaces that address and inherits
 // its network, because another network may have taken the subnet while the request waited for address space.
-func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
+func (in selectionInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	type holderSubnet struct {
 		holder string
 		subnet netip.Prefix
@@ -192,7 +193,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 
 	byHolder := map[holderSubnet]payload.Network{}
 	for _, a := range in.addresses {
-		if n, known := in.lastVerdict.networkByAddr[a.Addr]; known {
+		if n, known := in.lastSelection.networkByAddr[a.Addr]; known {
 			byHolder[holderSubnet{a.Container, n.Subnet}] = n
 		}
 	}
@@ -201,7 +202,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 	for _, a := range in.addresses {
 		subnet := a.Addr.Masked()
 		ofReplacedAddr := byHolder[holderSubnet{a.Container, subnet}]
-		n := cmp.Or(in.lastVerdict.networkByAddr[a.Addr], ofReplacedAddr, in.lastVerdict.networkBySubnet[subnet])
+		n := cmp.Or(in.lastSelection.networkByAddr[a.Addr], ofReplacedAddr, in.lastSelection.networkBySubnet[subnet])
 		// Networks conflict only in subnets that weft could have assigned. An address that Docker has requested needs
 		// no record, because its endpoint names the network.
 		if in.isAssignable(n.Subnet) && !a.OnDocker {
@@ -212,7 +213,7 @@ func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
 }
 
 // networkOf returns the network that an address was allocated for, or zero if only its subnet is known.
-func (in verdictInput) networkOf(a Address, byAddr map[netip.Prefix]payload.Network) payload.Network {
+func (in selectionInput) networkOf(a Address, byAddr map[netip.Prefix]payload.Network) payload.Network {
 	for _, n := range in.local[a.Addr.Masked()] {
 		if n.Name == a.Network {
 			return n
@@ -224,7 +225,7 @@ func (in verdictInput) networkOf(a Address, byAddr map[netip.Prefix]payload.Netw
 // selectNetworks selects one network for each subnet. This host's Docker networks come first, so that no container is
 // disconnected when a partition heals. A network in which this host has only addresses keeps the subnet while another
 // member announces that network too, or while no network conflicts with it.
-func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) map[netip.Prefix]payload.Network {
+func (in selectionInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) map[netip.Prefix]payload.Network {
 	ofLocalAddrs := bySubnet{}
 	for _, n := range byAddr {
 		ofLocalAddrs.add(n)
@@ -233,7 +234,7 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 	// Ranks are compared element by element, and the higher one wins.
 	rank := func(n payload.Network) []int {
 		local := hasName(in.local[n.Subnet], n.Name)
-		unchanged := in.lastVerdict.networkBySubnet[n.Subnet].Name == n.Name
+		unchanged := in.lastSelection.networkBySubnet[n.Subnet].Name == n.Name
 		return []int{
 			bools.Int(local),
 			bools.Int(local && unchanged),
@@ -259,13 +260,13 @@ func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) m
 	return selected
 }
 
-// isMisplaced reports whether the verdict disconnects an address.
-func (v verdict) isMisplaced(addr netip.Prefix) bool {
+// isMisplaced reports whether the selection disconnects an address.
+func (v selection) isMisplaced(addr netip.Prefix) bool {
 	return slices.ContainsFunc(v.misplaced, func(m Misplaced) bool { return m.Addr == addr })
 }
 
 // holdersBySubnet returns, by subnet, the holders of the connected addresses that Docker has not requested.
-func (v verdict) holdersBySubnet(addresses []Address) map[netip.Prefix][]string {
+func (v selection) holdersBySubnet(addresses []Address) map[netip.Prefix][]string {
 	held := map[netip.Prefix][]string{}
 	for _, a := range addresses {
 		if !a.OnDocker && !v.isMisplaced(a.Addr) {
@@ -277,7 +278,7 @@ func (v verdict) holdersBySubnet(addresses []Address) map[netip.Prefix][]string 
 
 // useEntries returns the entries of useKind. They name the networks that this host uses a subnet for, where peers
 // cannot infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
-func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
+func (v selection) useEntries(local bySubnet) (out []payload.Network) {
 	for subnet, used := range v.usedNetworks {
 		overruled := slices.ContainsFunc(local[subnet], v.excludes)
 		withoutDocker := len(local[subnet]) == 0 && used[0].Assigned
@@ -293,7 +294,7 @@ func (v verdict) useEntries(local bySubnet) (out []payload.Network) {
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
 // until the peer has announced the same name, and not only once it has announced a different name.
-func (v verdict) refusedSubnets(peerNetworks bySubnet, strict bool) (out []netip.Prefix) {
+func (v selection) refusedSubnets(peerNetworks bySubnet, strict bool) (out []netip.Prefix) {
 	for _, subnet := range slices.SortedFunc(maps.Keys(v.usedNetworks), netip.Prefix.Compare) {
 		// One name in common is enough, because networks that share an explicit subnet are one network.
 		agrees, disagrees, assigned := false, false, false
