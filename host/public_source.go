@@ -17,7 +17,7 @@ import (
 // A published port connects to its backend from a mesh address, which servers trust because it is private. So for a
 // public client, it uses a source port below the ephemeral range, and the backend's host translates such a connection
 // to the same address within VirtualRange. Containers route that range to their host. The translation follows the
-// filters, so access rules see the mesh address, and a host of 0.16.0 forwards the connection unchanged.
+// filters, so access rules see the mesh address.
 //
 // The translation uses conntrack, which tells replies from connections to a virtual IP with the same address, and also
 // translates ICMP errors. Private clients have other ports, so they never inherit such an entry, nor pay for one.
@@ -67,8 +67,7 @@ func (c *Config) withPublicTracking(inet nft.Table) nft.Table {
 	return inet
 }
 
-// withPublicSource adds the translation to the service table. Unlike the main table, that may need NAT, and unlike a
-// new one, it is cleaned up by 0.16.0 after a rollback.
+// withPublicSource adds the translation to the service table. Unlike the main table, that may need NAT.
 func (c *Config) withPublicSource(services nft.Table) nft.Table {
 	if len(c.Publishers) == 0 {
 		return services

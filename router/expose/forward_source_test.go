@@ -29,14 +29,12 @@ func TestPublicClientsNeedPublicSource(t *testing.T) {
 
 func TestBackendsThatSeePrivateSource(t *testing.T) {
 	for name, tt := range map[string]struct {
-		port       publication
-		id         string
-		oldRelease bool
-		marks      bool
-		listed     bool
+		port   publication
+		id     string
+		marks  bool
+		listed bool
 	}{
 		"a container":      {id: "c1", marks: true},
-		"a host of 0.16.0": {id: "c1", oldRelease: true, marks: true, listed: true},
 		"a client":         {id: "client:laptop", marks: true, listed: true},
 		"a static record":  {id: "static", marks: true, listed: true},
 		"an exposed host":  {id: "weft:expose", listed: true},
@@ -47,12 +45,11 @@ func TestBackendsThatSeePrivateSource(t *testing.T) {
 		port := tt.port
 		port.Name, port.Pin = "web", pin{Subnet: usual}
 		e := newPortTest(t, usual)
-		e.opts.IsUpgraded = func(string) bool { return !tt.oldRelease }
 		e.sees(meshWith("web 10.32.0.1 " + tt.id))
 		e.closeUnwantedForwards(settings{Published: []publication{port}})
 
 		marks := e.currentBackends(port.forwardSpec()).MarkPublic
-		listed := slices.Contains(e.privateBackends(e.newFinder(), port), "10.32.0.1")
+		listed := slices.Contains(privateBackends(e.newFinder(), port), "10.32.0.1")
 		if marks != tt.marks || listed != tt.listed {
 			t.Errorf("%s: marked %v and listed %v, want %v and %v", name, marks, listed, tt.marks, tt.listed)
 		}

@@ -10,9 +10,7 @@ import (
 )
 
 // KeeperSocket is the file in the run directory at which the newest forwarder offers the DNS sockets that it keeps.
-//
-// Release 0.1.0 had a socket of this name, so every router up to 0.16.0 sends a request there before it checks who has
-// port 53. After a rollback, that request frees the port, which such a router would otherwise leave for good.
+// The tunnel process of release 0.1.0 has a socket of the same name, so one request frees port 53 from either.
 const KeeperSocket = "sockets.sock"
 
 // keeperTimeout limits the wait for each message at KeeperSocket.
