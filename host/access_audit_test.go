@@ -19,7 +19,7 @@ const auditedAddr = "10.32.0.2"
 func (h *testHost) audit(addrs ...string) {
 	h.t.Helper()
 	h.c.Access.Audited = addresses(addrs...)
-	h.set()
+	h.apply()
 }
 
 // wantAudited checks the recorded flows, each written as "udp from 10.32.0.1 to 10.32.0.2:9". In a dual-stack test,
@@ -53,8 +53,8 @@ func TestAuditRecordsClients(t *testing.T) {
 	t.Parallel()
 	h, far := newTestHost(t), newTestHost(t)
 	join(t, h.tunnel(), far.tunnel())
-	h.set()
-	far.set()
+	h.apply()
+	far.apply()
 	server := h.container("server", auditedAddr+"/12")
 	near, remote := h.container("near", "10.32.0.1/12"), far.container("remote", "10.40.0.1/12")
 	server.echo(9)
@@ -91,7 +91,7 @@ func TestAuditRecordsClients(t *testing.T) {
 
 	// The records outlast the router, and a saved ruleset that has them loads.
 	h.restart()
-	h.set()
+	h.apply()
 	h.wantAudited(clients...)
 	newSpace(t).load(h.run("nft", "list", "ruleset"))
 }
@@ -102,7 +102,7 @@ func TestAuditOpensNothing(t *testing.T) {
 	withAndWithoutBridgeNetfilter(t, func(t *testing.T, h *testHost) {
 		guarded, open := h.container("guarded", guardedAddr+"/16"), h.container("open", auditedAddr+"/16")
 		client, apart := h.container("client", "10.32.0.1/16"), h.container("apart", "10.33.0.1/12")
-		h.guard(grant("10.32.0.1/32", unix.IPPROTO_UDP, 9, 9))
+		h.guard(allow("10.32.0.1/32", unix.IPPROTO_UDP, 9, 9))
 		h.audit(auditedAddr, guardedAddr)
 		h.nft("table inet other { chain last { type filter hook forward priority security; udp dport 11 drop; }; }")
 
@@ -147,7 +147,7 @@ func TestAuditSeesThroughVirtualIP(t *testing.T) {
 func TestAuditComesAndGoes(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	client := h.container("client", "10.32.0.1/16")
 	h.container("a", auditedAddr+"/16").echo(9)
 	h.container("b", "10.32.0.3/16").echo(9)
@@ -167,7 +167,7 @@ func TestAuditComesAndGoes(t *testing.T) {
 		}
 		next := h.c
 		next.derived = h.h.cache.config.derived
-		done, err := h.h.setIncrementally(next)
+		done, err := h.h.applyIncrementally(next)
 		if !done {
 			t.Error("the change needs a full Apply")
 		}
@@ -216,7 +216,7 @@ func TestAuditKnowsClientsOfOpenConnections(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			audited, peer := h.container("audited", auditedAddr+"/16"), h.container("peer", "10.32.0.1/16")
 			h.c.Containers[0].NetNS = audited.path()
 			outgoing, atPeer := tcpPair(t, audited, peer, "10.32.0.1")
@@ -243,7 +243,7 @@ func TestAuditKnowsClientsOfOpenConnections(t *testing.T) {
 func TestFullAudit(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	client := h.container("client", "10.32.0.1/16")
 	h.container("guarded", guardedAddr+"/16")
 	h.container("audited", auditedAddr+"/16").echo(9)

@@ -60,7 +60,7 @@ func (g AllowRule) Sources() []netip.Prefix {
 	return prefixes.Between(g.FirstSource.Addr(), g.LastSource.Addr())
 }
 
-// isExact reports whether a grant fits a hash set.
+// isExact reports whether an allow rule fits a hash set.
 func (g AllowRule) isExact() bool {
 	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
 }
@@ -71,13 +71,13 @@ type rangeSet struct {
 	packed    bool
 }
 
-// rangeSets returns the interval sets that the grants need, longest prefix first. Each takes one firewall rule.
+// rangeSets returns the interval sets that the allow rules need, longest prefix first. Each takes one firewall rule.
 func (a Access) rangeSets() (out []rangeSet) {
 	// sizes counts the elements by the prefix length of their source.
 	var sizes [33]int
-	for _, g := range a.Rules {
-		if !g.isExact() {
-			for _, p := range g.Sources() {
+	for _, rule := range a.Rules {
+		if !rule.isExact() {
+			for _, p := range rule.Sources() {
 				sizes[p.Bits()]++
 			}
 		}
@@ -107,16 +107,16 @@ func (r rangeSet) emptySet() nft.Set {
 	return nft.NewSet(r.name(), true, flowKey...)
 }
 
-// elementFor returns the element that allows one source prefix to reach the grant's ports.
-func (r rangeSet) elementFor(g AllowRule, source netip.Prefix) nft.Element {
+// elementFor returns the element that allows one source prefix to reach the allow rule's ports.
+func (r rangeSet) elementFor(rule AllowRule, source netip.Prefix) nft.Element {
 	first, last := bounds(source)
 	if !r.packed {
-		low, high := g.keyRange(first, last)
+		low, high := rule.keyRange(first, last)
 		return nft.Element{{Key: low, KeyEnd: high}}
 	}
 
 	// The rule of a packed set masks the source, so the prefix's first address stands for all of them.
-	low, high := g.keyRange(first, first)
+	low, high := rule.keyRange(first, first)
 	// The end is exclusive, and the last byte is padding.
 	high[len(high)-1] = 1
 	return nft.Element{{Key: low}, {Key: high, IntervalEnd: true}}
@@ -137,7 +137,7 @@ func (r rangeSet) matchFlow() nft.Match {
 // anySourceTwin returns the IPv6 twin of the unpacked set for the sources 0.0.0.0/0, if there is one. It covers all
 // IPv6 sources, whereas a derived twin would cover only the mesh's. A packed set needs none: its rule masks the whole
 // source.
-func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
+func (s *allowSets) anySourceTwin(r dualstack.Range) []nft.Set {
 	name := rangeSet{}.name()
 	i := slices.IndexFunc(s.sets, func(set nft.Set) bool { return set.Name == name })
 	if i < 0 || !r.IsValid() {
@@ -157,35 +157,35 @@ func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
 	return []nft.Set{twin}
 }
 
-// grantSets holds the nftables sets of some grants. Building large ones is slow, so each grantSets is derived from its
-// predecessor. It is immutable.
+// allowSets holds the nftables sets of some allow rules. Building large ones is slow, so each allowSets is derived from
+// its predecessor. It is immutable.
 //
-// The source comes first in each key, because the kernel narrows an interval lookup field by field, and many grants
-// share a destination.
-type grantSets struct {
-	grants    []AllowRule
-	rangeSets []rangeSet
-	sets      []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of rangeSets
+// The source comes first in each key, because the kernel narrows an interval lookup field by field, and many allow
+// rules share a destination.
+type allowSets struct {
+	allowRules []AllowRule
+	rangeSets  []rangeSet
+	sets       []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of rangeSets
 }
 
-// updatedFor returns the sets of a's grants, and reuses as much of old as it can. old may be nil.
-func (old *grantSets) updatedFor(a Access) *grantSets {
-	if old != nil && slices.Equal(old.grants, a.Rules) {
+// updatedFor returns the sets of a's allow rules, and reuses as much of old as it can. old may be nil.
+func (old *allowSets) updatedFor(a Access) *allowSets {
+	if old != nil && slices.Equal(old.allowRules, a.Rules) {
 		return old
 	}
 
-	next := &grantSets{grants: slices.Clone(a.Rules), rangeSets: a.rangeSets()}
+	next := &allowSets{allowRules: slices.Clone(a.Rules), rangeSets: a.rangeSets()}
 	removed := []AllowRule(nil)
-	added := next.grants
+	added := next.allowRules
 	if old != nil && slices.Equal(old.rangeSets, next.rangeSets) {
-		// The same sets are needed as before, so copy them, and apply only the grants that differ.
-		removed, added = trimCommon(old.grants, next.grants)
+		// The same sets are needed as before, so copy them, and apply only the allow rules that differ.
+		removed, added = trimCommon(old.allowRules, next.allowRules)
 		for _, set := range old.sets {
 			set.Elements = maps.Clone(set.Elements)
 			next.sets = append(next.sets, set)
 		}
 	} else {
-		// Other sets are needed, so start with empty ones, and add every grant.
+		// Other sets are needed, so start with empty ones, and add every allow rule.
 		next.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
 			nft.NewSet(setAllowedPorts, false, flowKey...)}
 		for _, r := range next.rangeSets {
@@ -199,30 +199,31 @@ func (old *grantSets) updatedFor(a Access) *grantSets {
 }
 
 // sameRules reports whether two states differ only in set elements. Either may be nil.
-func (s *grantSets) sameRules(o *grantSets) bool {
+func (s *allowSets) sameRules(o *allowSets) bool {
 	if s == nil || o == nil {
 		return s == o
 	}
 	return slices.Equal(s.rangeSets, o.rangeSets)
 }
 
-// eachElement calls do with each element of some grants, and the set that it belongs in.
-func (s *grantSets) eachElement(grants []AllowRule, do func(in nft.Set, e nft.Element)) {
+// eachElement calls do with each element of some allow rules, and the set that it belongs in.
+func (s *allowSets) eachElement(rules []AllowRule, do func(in nft.Set, e nft.Element)) {
 	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
-	for _, g := range grants {
-		// A grant with a range of sources or ports needs an element for each prefix of its sources, in the interval set
-		// for that prefix length.
-		if !g.isExact() {
-			for _, p := range g.Sources() {
+	for _, rule := range rules {
+		// An allow rule with a range of sources or ports needs an element for each prefix of its sources, in the
+		// interval set for that prefix length.
+		if !rule.isExact() {
+			for _, p := range rule.Sources() {
 				i := slices.IndexFunc(s.rangeSets, func(r rangeSet) bool { return r.prefixLen == p.Bits() })
-				do(ranges[i], s.rangeSets[i].elementFor(g, p))
+				do(ranges[i], s.rangeSets[i].elementFor(rule, p))
 			}
 			continue
 		}
 
-		// Any other grant is one element of a hash set. If it allows all protocols, its key has only the two addresses.
-		key, _ := g.keyRange(g.FirstSource[:], nil)
-		if g.Proto == 0 {
+		// Any other allow rule is one element of a hash set. If it allows all protocols, its key has only the two
+		// addresses.
+		key, _ := rule.keyRange(rule.FirstSource[:], nil)
+		if rule.Proto == 0 {
 			do(hosts, nft.Element{{Key: key[:8]}})
 		} else {
 			do(ports, nft.Element{{Key: key}})
@@ -241,8 +242,8 @@ func trimCommon(a, b []AllowRule) (_, _ []AllowRule) {
 	return a, b
 }
 
-// allowGranted returns the rules that accept what the sets of grantSets allow.
-func (a Access) allowGranted() []nft.Rule {
+// acceptAllowed returns the rules that accept what the sets of allowSets allow.
+func (a Access) acceptAllowed() []nft.Rule {
 	rules := []nft.Rule{
 		nft.NewRule("", flowIn(setAllowedPorts), nft.Accept),
 		nft.NewRule("", nft.PairIn(nft.Saddr, nft.Daddr, setAllowedHosts), nft.Accept),
@@ -264,9 +265,9 @@ func (g AllowRule) keyRange(firstSource, lastSource []byte) (low, high []byte) {
 	return key(firstSource, g.Proto, g.FirstPort), key(lastSource, g.Proto, g.LastPort)
 }
 
-// grantsIn decodes the grants in one set that was read from the kernel, and so is the inverse of grantSets. It also
-// reads the single interval set of release 0.3.0, and returns nothing for a set of any other name or type.
-func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
+// allowRulesIn decodes the allow rules in one set that was read from the kernel, and so is the inverse of allowSets. It
+// also reads the single interval set of release 0.3.0, and returns nothing for a set of any other name or type.
+func allowRulesIn(name string, have nft.KernelSet) (rules []AllowRule) {
 	// The name says which key type the set must have. That of a packed set ends with the prefix length of its sources.
 	var expected nft.Set
 	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
@@ -297,16 +298,16 @@ func grantsIn(name string, have nft.KernelSet) (grants []AllowRule) {
 
 		// A key has the source, the destination, the protocol and the port, in 4 bytes each. The keys of
 		// setAllowedHosts end after the destination.
-		g := AllowRule{To: IPv4(low[4:8]), FirstSource: IPv4(low[:4]), LastSource: IPv4(high[:4])}
+		rule := AllowRule{To: IPv4(low[4:8]), FirstSource: IPv4(low[:4]), LastSource: IPv4(high[:4])}
 		// A packed key has only the first address of its source prefix.
 		if packed {
-			g.LastSource = prefixes.Last(netip.PrefixFrom(g.FirstSource.Addr(), prefixLen)).As4()
+			rule.LastSource = prefixes.Last(netip.PrefixFrom(rule.FirstSource.Addr(), prefixLen)).As4()
 		}
 		if len(low) > 8 && low[8] != 0 {
-			g.Proto = low[8]
-			g.FirstPort, g.LastPort = binary.BigEndian.Uint16(low[12:]), binary.BigEndian.Uint16(high[12:])
+			rule.Proto = low[8]
+			rule.FirstPort, rule.LastPort = binary.BigEndian.Uint16(low[12:]), binary.BigEndian.Uint16(high[12:])
 		}
-		grants = append(grants, g)
+		rules = append(rules, rule)
 	}
-	return grants
+	return rules
 }

@@ -9,7 +9,7 @@ import (
 // When the Linux bridge runs out of ports, Attach reports that and leaves nothing behind.
 func TestBridgeIsFull(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	for i := 0; i < 511; i += 73 { // a few at a time, for busy machines
 		h.sh(fmt.Sprintf(`for i in $(seq %d %d); do echo "link add p$i master weft type veth peer name q$i
 link set q$i master weft"; done | ip -batch -`, i+1, i+73))

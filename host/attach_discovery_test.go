@@ -9,7 +9,7 @@ func TestDiscoveryFollowsDefaultRouteOnLAN(t *testing.T) {
 	for _, kind := range []string{"macvlan", "ipvlan"} {
 		t.Run(kind, func(t *testing.T) {
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			a := h.container("a", "10.32.0.1/12")
 			a.sh("ip link add nic up type veth peer name other; ip link set other up")
 			if out, err := a.try("ip", "link", "add", "lan", "up", "link", "nic", "type", kind); err != nil {
@@ -50,7 +50,7 @@ func TestDiscoveryFollowsDefaultRouteOnLAN(t *testing.T) {
 
 func TestContainerRoutesMulticastItself(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("ip link add lan up type veth peer name other; ip link set other up")
 

@@ -139,10 +139,10 @@ func (h *Host) AttachDisconnected(p InterfaceConfig) error {
 		return err
 	}
 	defer ns.Close()
-	return h.parkLocked(ns, p)
+	return h.attachDisconnectedLocked(ns, p)
 }
 
-func (h *Host) parkLocked(ns *netns.Sandbox, p InterfaceConfig) error {
+func (h *Host) attachDisconnectedLocked(ns *netns.Sandbox, p InterfaceConfig) error {
 	_, inner, err := h.ensurePair(ns, p)
 	if err != nil {
 		return err

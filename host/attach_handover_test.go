@@ -22,11 +22,11 @@ func (h *testHost) offer(p InterfaceConfig) (name string) {
 }
 
 // Docker moves an offered interface, names it, and adds the address with a connected route.
-func TestOffer(t *testing.T) {
+func TestCreateVeth(t *testing.T) {
 	for _, given := range []string{"ethwe", "ethwe0"} {
 		t.Run(given, func(t *testing.T) {
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			h.container("b", "10.32.0.2/12").echo(9)
 			a := newSpace(t)
 			p := h.port(a, "a", "10.32.0.1/12")
@@ -53,7 +53,7 @@ func TestHandoverIsIncremental(t *testing.T) {
 	h := newWatchedHost(t)
 	h.in(func() { _ = h.h.OwnTables() }) // where the kernel can, as the router does
 	t.Cleanup(func() { _ = h.h.tables.Release() })
-	h.set()
+	h.apply()
 	h.container("first", "10.32.0.2/12") // creates what all containers share
 	h.settle()
 	after := func(step string) {
@@ -77,7 +77,7 @@ func TestHandoverIsIncremental(t *testing.T) {
 
 func TestNoOfferThatDockerWouldReject(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := newSpace(t)
 	a.sh("ip link set lo up; ip route add 10.40.0.0/24 dev lo")
 	if name := h.offer(h.port(a, "a", "10.32.0.1/12")); name != "" {
@@ -85,9 +85,9 @@ func TestNoOfferThatDockerWouldReject(t *testing.T) {
 	}
 }
 
-func TestPark(t *testing.T) {
+func TestAttachDisconnected(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.container("b", "10.32.0.2/12").echo(9)
 	a := newSpace(t)
 
@@ -113,7 +113,7 @@ func TestPark(t *testing.T) {
 
 func TestInterfaceOptions(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := newSpace(t)
 	p := h.port(a, "a", "10.32.0.1/12")
 	p.Name, p.MaxMTU, p.Sysctls = "mesh.0", 1300, []string{"net.ipv4.conf.IFNAME.arp_ignore=2", "net.ipv4.neigh.ifname.app_solicit=3"}
@@ -165,7 +165,7 @@ func TestFindNetNS(t *testing.T) {
 // Docker 28.0 to 29.6 panic if a sandbox is offered the name of an interface that they have failed to take back.
 func TestOfferedNamesAreNeverReused(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := newSpace(t)
 	p := h.port(a, "a", "10.32.0.1/12")
 

@@ -15,7 +15,7 @@ import (
 // file keeps the namespace alive.
 func TestAttached(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	want := func(what, want string) {
 		t.Helper()
 		h.in(func() {
@@ -61,7 +61,7 @@ func TestAttached(t *testing.T) {
 // are in that state when it restarts.
 func TestAttachedWhileNamespaceIsDestroyed(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 
 	h.in(func() {
@@ -106,7 +106,7 @@ func TestInnerAddrsAreNeverThoseOfTheHost(t *testing.T) {
 // Docker may take an interface back, or weft delete it, between the listing and the query.
 func TestInnerAddrsOfDepartedInterface(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 
 	for key, change := range map[string]string{"deleted": "del ethwe", "moved": "set ethwe netns " + h.path()} {
 		c := h.container(key, "10.32.0.1/12")

@@ -16,12 +16,12 @@ import (
 
 func TestAttachIsIdempotent(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12", "10.60.0.1/24")
 	h.c.MeshPrefixes = append(h.c.MeshPrefixes, netip.MustParsePrefix("10.60.0.0/24"))
 	h.run("iptables", "-P", "FORWARD", "DROP")
 	h.tunnel()
-	h.set()
+	h.apply()
 
 	changes := h.events()
 	inside := a.events()
@@ -39,7 +39,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	for _, host := range []*Host{h.h, again} {
 		h.h = host
 		h.attach(a, "a", "10.32.0.1/12", "10.60.0.1/24")
-		h.set()
+		h.apply()
 	}
 	if got := changes(); len(got) > 0 {
 		t.Errorf("the host changed: %v", got)
@@ -49,7 +49,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	}
 
 	h.c.Containers = nil
-	h.set()
+	h.apply()
 	if got := changes(); len(got) == 0 {
 		t.Error("a change was not seen: the test shows nothing")
 	}
@@ -57,7 +57,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 
 func TestSeveralAddresses(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.1.1/24")
 	b := h.container("b", "10.32.1.2/24", "10.32.2.2/24", "10.32.1.3/24")
 	a.echo(9)
@@ -106,12 +106,12 @@ func (h *testHost) detach(s *space, key string, addrs ...string) {
 		}
 	}
 	h.c.Containers = local
-	h.set()
+	h.apply()
 }
 
 func TestDetach(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 
 	for range 2 {
@@ -144,7 +144,7 @@ func TestDetach(t *testing.T) {
 
 func TestContainerRestarts(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	b := h.container("b", "10.32.0.2/12")
 	b.echo(9)
 
@@ -174,7 +174,7 @@ func TestContainerRestarts(t *testing.T) {
 // Users can choose a container's MAC address.
 func TestCustomMAC(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	client, server := h.container("client", "10.32.0.1/12"), newSpace(t)
 	server.echo(9)
 
@@ -187,7 +187,7 @@ func TestCustomMAC(t *testing.T) {
 	})
 
 	h.c.Containers = append(h.c.Containers, Container{Veth: VethName(p.Key), Addrs: p.Addrs, MAC: p.MAC})
-	h.set()
+	h.apply()
 	client.reaches("10.32.0.2:9")
 	if got := server.run("ip", "-o", "link", "show", "ethwe"); !strings.Contains(got, p.MAC) {
 		t.Errorf("ethwe = %s, want the MAC %s", got, p.MAC)
@@ -200,7 +200,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 	h := newTestHost(t)
 	h.c.OwnedPrefixes = h.c.MeshPrefixes
 	h.tunnel()
-	h.set()
+	h.apply()
 	client := h.container("client", "10.32.0.1/12")
 
 	for i := range 3 {
@@ -217,7 +217,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 		// A request during the swap reaches the new container.
 		if i == 2 {
 			h.c.InactiveAddrs = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
-			h.set()
+			h.apply()
 			asked := make(chan error)
 			go func() { asked <- client.sendBytes("10.32.0.2:80", 10) }()
 			for !strings.Contains(client.run("ss", "-tn", "state", "syn-sent"), "10.32.0.2:80") {
@@ -252,7 +252,7 @@ func TestAttachRejectsInvalidRequests(t *testing.T) {
 	}
 
 	refuse(p, "no such interface") // no bridge yet
-	h.set()
+	h.apply()
 	own := p
 	own.NetNS = h.path()
 	refuse(own, "the host's own")

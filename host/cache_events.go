@@ -87,7 +87,7 @@ func (h *Host) recordNetworkEvent(m syscall.NetlinkMessage) (changed, onlyPort b
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
 		ipv4, _ := h.cache.config.IPv6.IPv4(dst)
 		isContainerRoute := msg.Protocol == routeProtocol && int(msg.Dst_len) == dst.BitLen() && ipv4.Is4()
-		isWanted := hasLocal(h.cache.config.Containers, dst) || slices.Contains(h.cache.config.InactiveAddrs, ipv4)
+		isWanted := hasContainerAt(h.cache.config.Containers, dst) || slices.Contains(h.cache.config.InactiveAddrs, ipv4)
 		wasAdded := m.Header.Type == unix.RTM_NEWROUTE
 		return !isContainerRoute || isWanted != wasAdded, false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
@@ -133,9 +133,9 @@ func (h *Host) revalidatePort(name string, p InterfaceConfig) bool {
 	return false
 }
 
-func hasLocal(local []Container, a netip.Addr) bool {
+func hasContainerAt(containers []Container, a netip.Addr) bool {
 	is := func(p netip.Prefix) bool { return p.Addr() == a }
-	return slices.ContainsFunc(local, func(l Container) bool {
-		return slices.ContainsFunc(l.Addrs, is) || slices.ContainsFunc(l.IPv6, is)
+	return slices.ContainsFunc(containers, func(c Container) bool {
+		return slices.ContainsFunc(c.Addrs, is) || slices.ContainsFunc(c.IPv6, is)
 	})
 }

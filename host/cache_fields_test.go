@@ -38,7 +38,7 @@ func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, dif
 	}
 }
 
-func TestHasComparesEveryFieldOfPort(t *testing.T) {
+func TestIsUpToDateComparesEveryField(t *testing.T) {
 	base := InterfaceConfig{Key: "a", NetNS: "/run/netns/a", Addrs: parsePrefixes("10.32.0.1/12")}
 	h := New(nil)
 	h.cache.ports = map[string]InterfaceConfig{VethName(base.Key): base}
@@ -52,12 +52,12 @@ func TestHasComparesEveryFieldOfPort(t *testing.T) {
 	}, func(p InterfaceConfig) bool { return !h.IsUpToDate(p) })
 }
 
-func TestDifferComparesEveryFieldOfLocal(t *testing.T) {
+func TestDiffContainersComparesEveryField(t *testing.T) {
 	base := Container{Veth: VethName("a"), Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
 	eachFieldChanged(t, base, map[string]string{
 		"NetNS": "no set, route or neighbour entry depends on it",
 	}, func(l Container) bool {
-		before, after, _ := diffLocals([]Container{base}, []Container{l})
+		before, after, _ := diffContainers([]Container{base}, []Container{l})
 		return len(before.Containers)+len(after.Containers) > 0
 	})
 }

@@ -66,8 +66,8 @@ func (h *watchedHost) processEvents() (poked bool) {
 
 // settle applies the configuration until that causes no further poke.
 func (h *watchedHost) settle() {
-	for h.set(); h.processEvents(); {
-		h.set()
+	for h.apply(); h.processEvents(); {
+		h.apply()
 	}
 }
 
@@ -75,7 +75,7 @@ func (h *watchedHost) settle() {
 // in allocations, because reading an object from the kernel takes several.
 func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	h := newWatchedHost(t)
-	h.set()
+	h.apply()
 	h.container("first", "10.32.1.1/12") // creates what all containers share
 
 	n := 0

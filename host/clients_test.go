@@ -14,16 +14,16 @@ import (
 func TestClientsAreAddedAndRemoved(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/12")
 	h.c.InactiveAddrs = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
-	h.set()
+	h.apply()
 	state := func() string { return h.sh("nft -s list table inet weft; ip rule; ip -4 route show table all") }
 	before := state()
 
 	h.c.Clients = Clients{Addrs: parsePrefixes("10.32.0.2/12", "10.33.4.2/22"), DNS: netip.MustParseAddr("10.32.0.3")}
 	h.c.Clients.Expires = map[netip.Addr]time.Time{netip.MustParseAddr("10.32.0.2"): time.Now().Add(time.Hour)}
-	h.set()
+	h.apply()
 	with := state()
 	for _, want := range []string{"chain from-client", "iif weftwg lookup 88", "10.32.0.2 dev weftwg table 87 proto 87 scope link"} {
 		if !strings.Contains(with, want) {
@@ -39,13 +39,13 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 		return n
 	}
 	n := written()
-	h.set()
+	h.apply()
 	if written() != n {
 		t.Error("unchanged rules were written again")
 	}
 
 	h.c.Clients = Clients{}
-	h.set()
+	h.apply()
 	if state() != before {
 		t.Errorf("after the last client:\n%s\nwant:\n%s", state(), before)
 	}
@@ -58,7 +58,7 @@ func TestClientsReachNodeOnlyInItsSubnet(t *testing.T) {
 	join(t, h.tunnel(), device.tunnel())
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.c.OwnedPrefixes, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12", "10.33.4.2/22")
-	h.set()
+	h.apply()
 	device.sh(`ip addr add 10.32.1.7 dev weftwg; ip addr add 10.33.4.2 dev weftwg
 		ip link set weftwg up; ip route add default dev weftwg`)
 	h.tellsSource()
@@ -82,7 +82,7 @@ func TestKernelCutsOffExpiredClient(t *testing.T) {
 		netip.MustParseAddr("10.32.1.7"): time.Now(),
 		netip.MustParseAddr("10.32.1.8"): time.Now().Add(time.Hour),
 	}
-	h.set()
+	h.apply()
 	device.sh(`for n in 7 8 9; do ip addr add 10.32.1.$n dev weftwg; done
 		ip link set weftwg up; ip route add default dev weftwg`)
 	h.tellsSource()

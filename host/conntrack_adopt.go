@@ -45,7 +45,7 @@ func (h *Host) containersToAdopt(c Config) (containers []Container) {
 	if h.enforcedConfig != nil {
 		// An address that was not local before is only just being attached, so it has no connections.
 		newAddrs = slices.DeleteFunc(newAddrs, func(a netip.Addr) bool {
-			return !hasLocal(h.enforcedConfig.Containers, a)
+			return !hasContainerAt(h.enforcedConfig.Containers, a)
 		})
 	}
 

@@ -82,7 +82,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 	docker := netip.MustParseAddrPort("172.17.0.1:53")
 	h.sh("ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")
 	h.c.DNS = append(h.c.DNS, docker)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	b := newSpace(t) // only on Docker's network
 	h.sh("ip link add vethb type veth peer endb; ip link set vethb master docker0 up; ip link set endb netns " + b.path())
@@ -94,7 +94,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 	// Any local user can bind an unprivileged port, so such a port does not prove that a packet is a DNS query.
 	ports := h.c.DNS
 	h.c.DNS = []netip.AddrPort{netip.AddrPortFrom(BridgeAddr, 5353)}
-	h.set()
+	h.apply()
 	a.reaches("169.254.53.1:5353")
 	if h.tracked(5353) == 0 {
 		t.Error("a question to a port of any user was not tracked")
@@ -124,7 +124,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 		{"iptables-legacy without rules", "iptables-legacy -F; iptables-legacy -P OUTPUT ACCEPT", false},
 	} {
 		h.sh(c.do)
-		h.set()
+		h.apply()
 		h.tracked(53)
 		for range 3 {
 			for from, to := range map[*space]string{a: "169.254.53.1:53", b: docker.String()} {

@@ -79,7 +79,7 @@ func TestDeleteFlowsAtFindsEveryPosition(t *testing.T) {
 
 func TestReleaseOnBusyHost(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	released := netip.MustParseAddr("10.32.0.9")
 
 	unrelated := 0

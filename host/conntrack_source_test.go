@@ -34,8 +34,8 @@ func TestBroadMasqueradeSparesMesh(t *testing.T) {
 			withAndWithoutBridgeNetfilter(t, func(t *testing.T, h *testHost) {
 				far := newTestHost(t)
 				join(t, h.tunnel(), far.tunnel())
-				far.set()
-				h.set()
+				far.apply()
+				h.apply()
 				h.lan().tellsSource()
 				h.sh("ip addr add 10.200.0.1/32 dev lo; " + masquerade)
 
@@ -44,7 +44,7 @@ func TestBroadMasqueradeSparesMesh(t *testing.T) {
 				guarded.tellsSource()
 				near.tellsSource()
 				remote.tellsSource()
-				h.guard(grant("10.32.0.0/12", unix.IPPROTO_TCP, 80, 80))
+				h.guard(allow("10.32.0.0/12", unix.IPPROTO_TCP, 80, 80))
 				h.setChangesNoRule()
 
 				for _, c := range []struct {
@@ -71,7 +71,7 @@ func TestBroadMasqueradeSparesMesh(t *testing.T) {
 
 				// On a node, kube-proxy must be able to masquerade.
 				h.c.Node.Enabled = true
-				h.set()
+				h.apply()
 				if rules := h.run("nft", "list", "ruleset"); strings.Contains(rules, "same-source") {
 					t.Errorf("a node keeps other NAT rules off its traffic:\n%s", rules)
 				}
@@ -98,7 +98,7 @@ func TestSourceNATMovesInOrder(t *testing.T) {
 		Sources: h.c.MeshPrefixes,
 		Aliases: []SourceNAT{{netip.MustParseAddr(aliasFrom), netip.MustParseAddr(aliasTo)}},
 	}}
-	h.set()
+	h.apply()
 	replica := h.container("replica", replicaAddr+"/16")
 	replica.identify("replica")
 	h.serve(addresses(replicaAddr), nil)
@@ -224,12 +224,12 @@ func checkHostWithoutNAT(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	h.set()
+	h.apply()
 	guarded, peer := h.container("guarded", guardedAddr+"/16"), h.container("peer", auditedAddr+"/16")
 	guarded.echo(9)
 	guarded.echo(10)
 
-	h.guard(grant(auditedAddr+"/32", unix.IPPROTO_UDP, 9, 9))
+	h.guard(allow(auditedAddr+"/32", unix.IPPROTO_UDP, 9, 9))
 	h.audit(auditedAddr)
 	h.setChangesNoRule()
 	if n := strings.Count(log.String(), "cannot keep other programs' NAT rules off"); n != 1 {

@@ -69,13 +69,13 @@ func TestHalfClosedConnectionsDoNotExpire(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			client, server := h.container("client", "10.32.0.1/16"), h.container("server", "10.32.0.2/16")
 			if to == testVIP {
 				h.serve(addresses("10.32.0.2"), nil)
 			} else {
 				h.c.Access.Guarded = addresses("10.32.0.1")
-				h.set()
+				h.apply()
 			}
 
 			dialled, _ := tcpPair(t, client, server, to)
@@ -92,7 +92,7 @@ func TestHalfClosedConnectionsDoNotExpire(t *testing.T) {
 
 func TestHalfClosedConnectionsOfExposedHostDoNotExpire(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	server := h.container("server", "10.32.0.2/16")
 	file, err := os.Open(h.expose(false, "10.32.0.1/16").Path())
 	if err != nil {
@@ -113,7 +113,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			guarded, peer := h.container("guarded", "10.32.0.1/16"), h.container("peer", "10.32.0.2/16")
 			h.c.Containers[0].NetNS = guarded.path()
 
@@ -128,7 +128,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 
 			if trackedBefore {
 				h.c.Tracked = addresses("10.32.0.1")
-				h.set()
+				h.apply()
 				for _, err := range []error{deliver(ownPeer, own, patience), deliver(foreign, foreignPeer, patience)} {
 					if err != nil {
 						t.Fatal(err)
@@ -140,7 +140,7 @@ func TestFirstRulesKeepOwnConnections(t *testing.T) {
 			}
 
 			h.c.Access.Guarded = []netip.Addr{netip.MustParseAddr("10.32.0.1")}
-			h.set()
+			h.apply()
 
 			for kind, c := range map[string][2]net.Conn{
 				"idle":        {ownPeer, own},

@@ -25,7 +25,7 @@ func withAndWithoutBridgeNetfilter(t *testing.T, test func(t *testing.T, h *test
 		t.Run("bridge-nf-call-iptables="+value, func(t *testing.T) {
 			t.Parallel()
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			const path = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 			if _, err := h.try("sh", "-c", "echo "+value+" >"+path); err != nil && value == "1" {
 				withoutBridgeNetfilter(t, err)
@@ -58,7 +58,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 
 		for _, all := range []bool{false, true} {
 			h.c.Node.Enabled = all
-			h.set()
+			h.apply()
 			client.reaches("10.32.9.1:7")
 			server.reaches("10.32.9.1:7")
 			client.misses("10.32.9.2:7")
@@ -86,7 +86,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 		// A restarted router finds the ports in hairpin mode.
 		h.h = New(h.h.log)
 		h.c.Tracked, h.c.Node.Enabled = nil, false
-		h.set()
+		h.apply()
 		client.reaches("10.32.0.2:7")
 		if rules := h.run("nft", "list", "ruleset"); strings.Contains(rules, setTracked) || h.hairpin("server") {
 			t.Errorf("tracking has left traces; hairpin: %t\n%s", h.hairpin("server"), rules)
@@ -96,7 +96,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 
 func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.c.Tracked = addresses("10.32.0.9")
 	a := h.container("a", "10.32.0.1/16")
 	h.container("b", "10.32.0.2/16").echo(7)
@@ -113,8 +113,8 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	h.in(func() { h.h.cache.nftGeneration, _ = nft.Generation() })
 	h.c.Tracked = addresses("10.32.0.2")
 	h.in(func() {
-		if done, err := h.h.setIncrementally(h.c); !done || err != nil {
-			t.Errorf("setIncrementally = %t, %v; want an incremental update", done, err)
+		if done, err := h.h.applyIncrementally(h.c); !done || err != nil {
+			t.Errorf("applyIncrementally = %t, %v; want an incremental update", done, err)
 		}
 	})
 	a.reaches("10.32.0.2:7")
@@ -126,7 +126,7 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 // One prefix is matched by a mask, and several by a set.
 func TestMeshTrafficBypassesConntrack(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	h.container("b", "10.47.255.254/12").echo(7)
 	count := func() string { return strings.TrimSpace(h.run("cat", "/proc/sys/net/netfilter/nf_conntrack_count")) }
@@ -142,7 +142,7 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 	}
 
 	h.c.MeshPrefixes, h.c.Containers = h.c.MeshPrefixes[:1], h.c.Containers[:2]
-	h.set()
+	h.apply()
 	a.run("ping", "-c1", "-W10", BridgeAddr.String())
 	if n := count(); n != "1" {
 		t.Errorf("%s conntrack entries for a ping to the host", n)

@@ -315,7 +315,7 @@ func TestInterceptWithoutZones(t *testing.T) {
 //weft:stage other-nft
 func TestHoldDNS(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	c := h.container("client", "10.32.0.1/12")
 	server := h.c.DNS[0].String()
 	c.queriesGet(server, false)
@@ -325,7 +325,7 @@ func TestHoldDNS(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	h.set()
+	h.apply()
 	c.queriesGet(server, true)
 	h.queriesGet(netip.AddrPortFrom(BridgeAddr, 54).String(), false)
 

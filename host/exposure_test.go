@@ -35,7 +35,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 	}
 
 	h.c.Exposure = e
-	h.set()
+	h.apply()
 	return n
 }
 
@@ -45,7 +45,7 @@ func TestExposedHost(t *testing.T) {
 	h := newTestHost(t)
 	lan := h.lan()
 	h.tunnel()
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	apart := h.container("apart", "10.32.8.1/24")
 	for _, s := range []*space{a, apart, h.space, lan} {
@@ -78,9 +78,9 @@ func TestExposedHost(t *testing.T) {
 	}
 	// A reconciliation that began before Hide still has the exposure, and must not fail on its routes.
 	h.h.InvalidateCache()
-	h.set()
+	h.apply()
 	h.c.Exposure = Exposure{}
-	h.set()
+	h.apply()
 	h.misses("10.32.0.1:9")
 	a.misses("10.32.0.9:9")
 
@@ -89,7 +89,7 @@ func TestExposedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.c.Exposure = exposure
-	h.set()
+	h.apply()
 	h.reaches("10.32.0.1:9")
 }
 
@@ -97,7 +97,7 @@ func TestExposedHost(t *testing.T) {
 func TestExposedInTwoSubnets(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 	a, b := h.container("a", "10.32.0.1/12"), h.container("b", "10.32.8.1/24")
 	a.echo(9)
 	b.echo(9)
@@ -115,7 +115,7 @@ func TestExposedInTwoSubnets(t *testing.T) {
 func TestUDPSenderFollowsNewExposure(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 	h.container("wide", "10.32.8.2/12").echo(9)
 	h.container("narrow", "10.32.8.1/24").echo(9)
 	n := h.expose(false, "10.32.0.9/12")
@@ -152,7 +152,7 @@ func TestUDPSenderFollowsNewExposure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.set()
+	h.apply()
 
 	if err := ask(cutOff); err != nil {
 		t.Errorf("the socket from before the exposure is still cut off: %v", err)
@@ -174,7 +174,7 @@ func TestStopRemovesExposureLink(t *testing.T) {
 	for name, end := range map[string]func(*Host) error{"stop": (*Host).Stop, "reset": (*Host).Remove} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
-			h.set()
+			h.apply()
 			h.expose(false, "10.32.0.9/12")
 			h.run("ip", "link", "show", hostLink)
 			var err error
@@ -192,14 +192,14 @@ func TestExposedHostForwardsPorts(t *testing.T) {
 	lan := h.lan()
 	lan.echo(9)
 	h.tunnel()
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	h.expose(false, "10.32.0.9/12")
 	a.misses("10.32.0.9:90")
 
 	h.sh("iptables -P FORWARD DROP; iptables -A FORWARD -d 192.0.2.2 -p udp --dport 9 -j ACCEPT; iptables -A FORWARD -s 192.0.2.2 -j ACCEPT")
 	h.sh("iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -p udp --dport 90 -j DNAT --to 192.0.2.2:9")
-	h.set()
+	h.apply()
 	a.reaches("10.32.0.9:90")
 	lan.misses("10.32.0.1:9")
 }
@@ -212,14 +212,14 @@ func TestMasquerade(t *testing.T) {
 		h := newTestHost(t)
 		lan := h.lan()
 		h.tunnel()
-		h.set()
+		h.apply()
 		a := h.container("a", "10.32.0.1/12")
 		a.echo(9)
 		h.echo(9)
 		h.expose(masquerade, "10.32.0.9/12")
 		// This is Docker's policy for forwarded packets.
 		h.sh("iptables -P FORWARD DROP")
-		h.set()
+		h.apply()
 
 		if masquerade {
 			lan.reaches("10.32.0.1:9")
@@ -234,7 +234,7 @@ func TestMasquerade(t *testing.T) {
 // The process dials and accepts connections in its own namespace, which looks like a container to others.
 func TestNamespaceConnections(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sink(80)
 	n := h.expose(false, "10.32.0.9/12")
@@ -259,7 +259,7 @@ func TestNamespaceConnections(t *testing.T) {
 // process at 10,000 threads.
 func TestNamespaceDialsWithoutThreads(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("iptables -A INPUT -p tcp -j DROP")
 	n := h.expose(false, "10.32.0.9/12")
@@ -305,8 +305,8 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	h1.c.OwnedPrefixes, h2.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24", "10.32.8.0/25"), parsePrefixes("10.32.1.0/24")
 	h2.c.Control = testControl.Next()
 	join(t, h1.tunnel(), h2.tunnel())
-	h1.set()
-	h2.set()
+	h1.apply()
+	h2.apply()
 	local, nested := h1.container("a", "10.32.0.1/12"), h1.container("b", "10.32.8.1/24")
 	remote := h2.container("c", "10.32.1.1/12")
 	h1.expose(false, "10.32.0.9/12")
@@ -336,7 +336,7 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 func TestMasqueradingOnHardenedHost(t *testing.T) {
 	h := newTestHost(t)
 	lan := h.lan()
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/12").echo(9)
 	n := h.expose(true, "10.32.0.9/12")
 	err := n.sandbox.Run(func() error { return os.WriteFile("/proc/sys/net/ipv4/conf/all/arp_ignore", []byte("2"), 0) })

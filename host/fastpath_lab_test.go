@@ -93,7 +93,7 @@ func (l *flowLab) startRouter() {
 		l.h.fastPath.flows, l.h.fastPath.attachErrors = flows, map[string]error{}
 	}
 
-	l.set()
+	l.apply()
 	for i := range l.spaces {
 		l.plug(i)
 	}

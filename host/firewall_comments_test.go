@@ -21,7 +21,7 @@ func TestRulesWithComments(t *testing.T) {
 	t.Run("a node does not override a final drop", func(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables -A FORWARD -j DROP"+withComment)
-		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
+		if err := h.tryApply(); !errors.Is(err, ErrBlocked) {
 			t.Errorf("Apply = %v, want ErrBlocked", err)
 		}
 		if before, _, _ := strings.Cut(h.sh("iptables -S FORWARD"), "-j DROP"); strings.Contains(before, "weft") {
@@ -32,7 +32,7 @@ func TestRulesWithComments(t *testing.T) {
 	t.Run("accept rules of iptables-legacy open a node", func(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+withComment)
-		if err := h.trySet(); err != nil {
+		if err := h.tryApply(); err != nil {
 			t.Errorf("Apply = %v, want no obstacle", err)
 		}
 	})
@@ -41,7 +41,7 @@ func TestRulesWithComments(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, `iptables-legacy -N MESH; iptables-legacy -A MESH -i weft+ -j ACCEPT
 			iptables-legacy -A FORWARD -j MESH; iptables-legacy -A FORWARD -j DROP`+withComment)
-		if err := h.trySet(); err != nil {
+		if err := h.tryApply(); err != nil {
 			t.Errorf("Apply = %v, want no obstacle", err)
 		}
 	})
@@ -50,7 +50,7 @@ func TestRulesWithComments(t *testing.T) {
 		t.Parallel()
 		h := newNode(t, "iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i weft+ -j ACCEPT"+
 			withComment+" -m conntrack --ctstate ESTABLISHED")
-		if err := h.trySet(); !errors.Is(err, ErrBlocked) {
+		if err := h.tryApply(); !errors.Is(err, ErrBlocked) {
 			t.Errorf("Apply = %v, want ErrBlocked", err)
 		}
 	})

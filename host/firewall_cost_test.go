@@ -71,7 +71,7 @@ var countedItems = []countedItem{
 		}
 		h.must(func() error { return h.h.SetServices(services) })
 	}},
-	// With 64 grants each, they also come close to the limit of those.
+	// With 64 allow rules each, they also come close to the limit of those.
 	{name: "containers with access rules", limit: maxPorts - 1, add: func(h *testHost, n int) {
 		h.c.Access.Guarded = append(addresses(costServer), h.addIdle(n-1)...)
 		for _, to := range h.c.Access.Guarded {
@@ -120,7 +120,7 @@ func TestBaseChainsDoNotGrow(t *testing.T) {
 			countRules := func(n int) (rules int) {
 				h := newTestHost(t)
 				item.add(h, n)
-				h.set()
+				h.apply()
 				h.must(func() error {
 					chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool { return c.Hooknum != nil })
 					for _, c := range chains {
@@ -175,11 +175,11 @@ func newCostPaths(t *testing.T, item countedItem, n int) (paths [len(costPathNam
 		req.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 		must(0, unix.IoctlIfreq(tunnel, unix.TUNSETIFF, req))
 	})
-	h.set()
+	h.apply()
 	client, server := h.container("client", costClient+"/12"), h.container("server", costServer+"/12")
 	if n > 0 {
 		item.add(h, n)
-		h.set()
+		h.apply()
 	}
 	h.sh("cd /proc/sys/net; [ ! -d bridge ] || echo 0 | tee bridge/bridge-nf-call-*")
 

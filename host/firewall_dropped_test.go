@@ -16,7 +16,7 @@ import (
 func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	dropped := func() (n uint64) {
 		t.Helper()
@@ -41,7 +41,7 @@ func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 		_ = a.ask("", BridgeAddr.String()+":9", moment) // one datagram
 	}
 	h.h.InvalidateCache()
-	h.set()
+	h.apply()
 	if n := dropped(); n != 3 {
 		t.Errorf("of 3 packets to another service of the host %d were dropped", n)
 	}

@@ -82,7 +82,7 @@ func TestDropRules(t *testing.T) {
 	h.c.Routes.Accepted = []Route{{Prefix: netip.MustParsePrefix("198.18.0.0/24"), Sources: parsePrefixes("10.40.0.0/24")}}
 	h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Sources: parsePrefixes("10.42.0.0/24")}}
 	h.c.DNSSocketPort = 253
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("ip route add default via 169.254.53.1")
 	// The firewall must hold even if routes lead out of the mesh.
@@ -124,7 +124,7 @@ func TestDualStackNodeDropRules(t *testing.T) {
 	h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.c.OwnedPrefixes = parsePrefixes("10.32.1.0/24")
-	h.set()
+	h.apply()
 	a := h.pod("a", "10.32.1.2/12")
 
 	h.checkDrops([]dropCase{
@@ -139,7 +139,7 @@ func TestDualStackNodeDropRules(t *testing.T) {
 func TestSpoofedMulticastIsDropped(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	const group = "239.1.2.3:99"
 	heard := h.container("receiver", "10.32.1.1/24").listen(group)
 	h.container("neighbour", "10.32.1.2/24").sendToGroup(group)

@@ -31,11 +31,11 @@ func newErrorLab(t *testing.T, enable func(*testHost)) errorLab {
 	l.remote.sh("ip addr add " + behindGateway + "/32 dev lo")
 
 	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/22")
-	h.set()
+	h.apply()
 	l.local = h.container("a", overlappedLocal+"/12")
 	l.local.sh("ip route add default via 169.254.53.1")
 	enable(h)
-	h.set()
+	h.apply()
 	h.sh("sysctl -qw net.ipv4.conf.weftwg.rp_filter=0 net.ipv4.conf.weft.rp_filter=0")
 	return l
 }

@@ -26,15 +26,15 @@ func TestFirewalldZoneClosesExit(t *testing.T) {
 	l := newGatewayLab(t, false)
 	l.sh("ip route add default via 192.168.1.2")
 	l.c.Routes.Exported = exitFor("10.32.0.0/12")
-	l.set()
+	l.apply()
 
 	l.sh("nft '" + firewalldZone + "'")
-	blocked, ok := errors.AsType[hint.Error](l.trySet())
+	blocked, ok := errors.AsType[hint.Error](l.tryApply())
 	if !ok || !strings.Contains(blocked.Hint(), "the exit node needs a policy") {
 		t.Fatalf("got %v, want the advice to add a policy", blocked)
 	}
 
 	// A policy for one port is a deliberate filter.
 	l.sh("nft add rule inet firewalld policies oifname eth1 tcp dport 25 accept")
-	l.set()
+	l.apply()
 }

@@ -27,14 +27,14 @@ func TestGuestsOfAnotherBridge(t *testing.T) {
 	t.Run("keep their traffic", func(t *testing.T) {
 		h := newTestHost(t)
 		guests := h.guestsOn("vmbr1", "10.40.0.1/24", "10.40.0.2/24")
-		h.set()
+		h.apply()
 		guests[0].reaches("10.40.0.2:9")
 	})
 
 	t.Run("do not reach the address of a local container", func(t *testing.T) {
 		h := newTestHost(t)
 		guests := h.guestsOn("podman0", "10.40.0.1/24", "10.40.0.2/24")
-		h.set()
+		h.apply()
 		guests[0].reaches("10.40.0.2:9")
 		h.container("a", "10.40.0.2/12")
 		guests[0].misses("10.40.0.2:9")
@@ -44,7 +44,7 @@ func TestGuestsOfAnotherBridge(t *testing.T) {
 		h := newTestHost(t)
 		guests := h.guestsOn("docker_gwbridge", "10.40.0.1/24", "10.40.0.2/24")
 		guests[0].reaches("10.40.0.2:9")
-		h.set()
+		h.apply()
 		guests[0].misses("10.40.0.2:9")
 	})
 }

@@ -9,12 +9,12 @@ import (
 func TestInvalidConfigIsARefusal(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.container("old", "10.32.0.1/12")
 
 	valid := h.c.MeshPrefixes
 	h.c.MeshPrefixes = parsePrefixes("0.0.0.0/2")
-	if err := h.trySet(); !errors.Is(err, ErrRefused) || strings.Contains(err.Error(), "kernel") {
+	if err := h.tryApply(); !errors.Is(err, ErrRefused) || strings.Contains(err.Error(), "kernel") {
 		t.Fatalf("Apply: %v; want ErrRefused, without blaming the kernel", err)
 	}
 
@@ -41,7 +41,7 @@ func TestInvalidConfigIsARefusal(t *testing.T) {
 	}
 
 	h.c.MeshPrefixes = valid
-	h.set()
+	h.apply()
 	if cause := h.h.Refusal().Cause; cause != nil {
 		t.Errorf("the refusal outlasts a valid Config: %v", cause)
 	}

@@ -26,11 +26,11 @@ type firewallLab struct {
 func newFirewallLab(t *testing.T) *firewallLab {
 	l := &firewallLab{testHost: newTestHost(t)}
 	l.restart()
-	l.set()
+	l.apply()
 	l.server, l.client = l.container("server", guardedAddr+"/12"), l.container("client", "10.32.0.1/12")
 	l.client.run("ip", "route", "replace", testVIP, "via", BridgeAddr.String(), "dev", containerLink)
 	l.server.identify("server")
-	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 80))
+	l.guard(allow("10.32.0.0/24", unix.IPPROTO_TCP, 80, 80))
 	return l
 }
 
@@ -56,7 +56,7 @@ func (h *testHost) ownTables() {
 	} else if err != nil {
 		h.t.Fatal(err)
 	}
-	h.set()
+	h.apply()
 }
 
 // repairs returns how many repairs were logged since the last call.
@@ -123,10 +123,10 @@ func TestOwnedTablesSurviveFlush(t *testing.T) {
 	l.staysClosed(func() {
 		l.ownTables()
 		check("an upgrade from tables without an owner")
-		l.guard(grant("10.32.0.1/32", unix.IPPROTO_TCP, 80, 81))
+		l.guard(allow("10.32.0.1/32", unix.IPPROTO_TCP, 80, 81))
 		check("a change")
 		l.container("other", "10.32.0.2/12") // changes some sets, and leaves others unread
-		l.guard(grant("10.32.0.1/32", unix.IPPROTO_TCP, 80, 82))
+		l.guard(allow("10.32.0.1/32", unix.IPPROTO_TCP, 80, 82))
 		check("a container's start")
 		if got := l.run("nft", "list", "set", "inet", "weft", "allowed-ranges-32"); !strings.Contains(got, "80-82 }") ||
 			strings.Contains(got, "80-81") {
@@ -214,7 +214,7 @@ func TestRepairsAreLogged(t *testing.T) {
 		l.h.cache.config = &was
 		l.h.cache.nftGeneration, _ = nft.Generation()
 	})
-	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 81))
+	l.guard(allow("10.32.0.0/24", unix.IPPROTO_TCP, 80, 81))
 
 	for _, c := range []struct {
 		change string
@@ -227,7 +227,7 @@ func TestRepairsAreLogged(t *testing.T) {
 	} {
 		l.run("nft", c.change)
 		l.h.InvalidateCache()
-		l.set()
+		l.apply()
 		if l.repairs() != c.want {
 			t.Errorf("%s: want %d repairs", c.change, c.want)
 		}
@@ -235,7 +235,7 @@ func TestRepairsAreLogged(t *testing.T) {
 
 	l.restart()
 	l.run("nft", "flush ruleset")
-	l.set()
+	l.apply()
 	if l.repairs() == 0 {
 		t.Error("a flush while no router ran is not logged")
 	}

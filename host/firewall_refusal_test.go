@@ -16,7 +16,7 @@ import (
 func TestAnotherOwnerKeepsLinksUp(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.container("old", "10.32.0.1/12")
 
 	other := nft.NewWriter(slog.New(slog.DiscardHandler), func(nft.Table) bool { return false })
@@ -37,7 +37,7 @@ func TestAnotherOwnerKeepsLinksUp(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := h.trySet(); !errors.Is(err, ErrRefused) {
+	if err := h.tryApply(); !errors.Is(err, ErrRefused) {
 		t.Fatalf("Apply: %v; want ErrRefused", err)
 	}
 

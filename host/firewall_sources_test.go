@@ -150,7 +150,7 @@ func TestControlSourcesComeOnlyByTunnel(t *testing.T) {
 	h := newTestHost(t)
 	lan := h.openLAN()
 	h.tunnel()
-	h.set()
+	h.apply()
 
 	member := h.c.ControlPrefix.Addr().Next()
 	attempts := map[string]attempt{}
@@ -177,7 +177,7 @@ func TestDualStackNodeForwardsNoControlAddress(t *testing.T) {
 	lan := h.openLAN()
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.set()
+	h.apply()
 
 	router := h.bind(root, withPort(h.c.Control, h.c.RelayPort))
 	member := netip.AddrPortFrom(h.c.ControlPrefix.Addr().Next(), uint16(h.c.RelayPort))
@@ -220,7 +220,7 @@ func TestKnownFlowsAdmitNoMeshSourceFromOutside(t *testing.T) {
 		lan := h.openLAN()
 		h.sh("ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0")
 		h.c.DNS = append(h.c.DNS, netip.MustParseAddrPort("172.17.0.1:5353")) // queries to this port are tracked
-		h.set()
+		h.apply()
 		server := h.bind(root, "172.17.0.1:5353")
 		client := openFlow(t, h.container("a", "10.32.0.1/12").bind(root, "10.32.0.1:0"), server)
 
@@ -241,7 +241,7 @@ func TestKnownFlowsAdmitNoMeshSourceFromOutside(t *testing.T) {
 		h := newTestHost(t)
 		lan := h.openLAN()
 		h.tunnel()
-		h.set()
+		h.apply()
 		container := h.container("a", "10.32.0.1/12").bind(root, "10.32.0.1:99")
 		h.expose(true, "10.32.0.9/12")
 		service := h.bind(root, withPort(hostEnd.Addr(), 99))
@@ -264,7 +264,7 @@ func nodeFlowsAdmitNoMeshSource(t *testing.T) {
 	lan := h.openLAN()
 	h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.set()
+	h.apply()
 	pod := h.pod("a", "10.32.1.2/12")
 
 	attempts := map[string]attempt{}
@@ -286,7 +286,7 @@ func TestHostKeepsFlowsOverNewRoute(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	lan := h.lan()
-	h.set()
+	h.apply()
 	h.sh("ip route add 10.40.0.0/24 via 192.0.2.2")
 	openFlow(t, h.bind(nobody, "192.0.2.1:0"), lan.bind(root, "10.40.0.1:99"))
 }
@@ -297,7 +297,7 @@ func TestDualStackUsersCannotSendAsContainers(t *testing.T) {
 	h := newTestHost(t)
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.set()
+	h.apply()
 	pod := h.container("a", "10.32.1.2/12").bind(root, twinOf("10.32.1.2:99"))
 	service := h.bind(root, twinOf("10.32.1.1:99"))
 	for _, own := range []string{"10.32.1.1:0", "169.254.53.1:0"} {
@@ -319,7 +319,7 @@ func TestOnlyRootAnswersContainers(t *testing.T) {
 		h := newTestHost(t)
 		h.c.DNSSocketPort, h.c.CatalogPort = 253, 8500
 		h.sh("sysctl -qw net.ipv4.ip_unprivileged_port_start=80")
-		h.set()
+		h.apply()
 		a := h.container("a", "10.32.0.1/12")
 		wait := map[int]time.Duration{root: patience, nobody: moment}[uid]
 

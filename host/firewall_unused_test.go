@@ -15,7 +15,7 @@ func TestResetsAvoidVPN(t *testing.T) {
 	h.lan()
 	h.tunnel()
 	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24")
-	h.set()
+	h.apply()
 	client := h.container("client", "10.32.0.1/12")
 	h.sh("ip route add default via 192.0.2.2 table 52; ip rule add pref 5270 lookup 52")
 
@@ -30,7 +30,7 @@ func TestStoppedHostSendsItsOwnResets(t *testing.T) {
 	h := newTestHost(t)
 	lan := h.lan()
 	h.c.OwnedPrefixes = parsePrefixes("10.32.0.0/16")
-	h.set()
+	h.apply()
 	h.must(h.h.Stop)
 	h.sh("ip addr add 10.32.5.1/24 dev lan0")
 	lan.sh("ip addr add 10.32.5.2/24 dev eth0")
@@ -56,8 +56,8 @@ func TestStoppedContainerAnswersOnlyItsSenders(t *testing.T) {
 	h1.c.OwnedPrefixes, h2.c.OwnedPrefixes = parsePrefixes("10.32.0.0/24"), parsePrefixes("10.32.1.0/24")
 	h2.c.Control = testControl.Next()
 	join(t, h1.tunnel(), h2.tunnel())
-	h1.set()
-	h2.set()
+	h1.apply()
+	h2.apply()
 	clients := map[string]*space{
 		"10.32.0.1/32": h1.container("local", "10.32.0.1/12"),
 		"10.32.1.1/32": h2.container("remote", "10.32.1.1/12"),
@@ -66,7 +66,7 @@ func TestStoppedContainerAnswersOnlyItsSenders(t *testing.T) {
 	const stopped = "10.32.0.9:80"
 	for admitted := range clients {
 		h1.c.Stopped = map[netip.Addr][]netip.Prefix{netip.MustParseAddr("10.32.0.9"): parsePrefixes(admitted)}
-		h1.set()
+		h1.apply()
 		for addr, client := range clients {
 			if addr == admitted {
 				client.wantHostUnreachable(stopped)

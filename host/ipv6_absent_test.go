@@ -33,7 +33,7 @@ func TestKernelWithoutIPv6(t *testing.T) {
 	}
 	h.hasRoute("unreachable 10.32.0.0/12")
 
-	h.set()
+	h.apply()
 	if got := h.run("ip", "-6", "addr", "show", "weftwg"); !strings.Contains(got, testControl.String()) {
 		t.Errorf("no control address once IPv6 is there:\n%s", got)
 	}
@@ -44,10 +44,10 @@ func TestLoweredTunnelMTUIsRepaired(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 
 	h.sh("ip link set weftwg mtu 1200")
-	h.set()
+	h.apply()
 	if got := h.run("ip", "-6", "addr", "show", "weftwg"); !strings.Contains(got, testControl.String()) {
 		t.Errorf("the control address is not restored:\n%s", got)
 	}

@@ -13,7 +13,7 @@ import (
 func TestBridgeAnswersARPOnlyForItself(t *testing.T) {
 	h := newTestHost(t)
 	h.sh("ip addr add 192.0.2.1/32 dev lo")
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	h.container("b", "10.32.0.2/12").echo(9)
 	a.sh("ip route add 192.0.2.1 dev " + containerLink)
@@ -41,14 +41,14 @@ func TestNodeAnswersARPForItsAddress(t *testing.T) {
 func TestWatchRestoresARP(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	pokes := make(chan struct{}, 1)
 	ended := make(chan error, 1)
 	go h.in(func() { ended <- h.h.Watch(ctx, func() { wait.Signal(pokes) }) })
 	defer func() { cancel(); <-ended }()
 	<-pokes
-	h.set()
+	h.apply()
 
 	h.sh("sysctl -qw net.ipv4.conf.weft.arp_ignore=2")
 	for range wait.Poll(ctx, moment) {
@@ -72,7 +72,7 @@ func TestARPIsNotRestoredBeforeTheFirewall(t *testing.T) {
 func TestDroppedARPIsNotReported(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh(`for args in '-U 10.32.0.1' '-D 10.32.0.1' 10.32.0.2; do busybox arping -c 1 -w 1 -I ethwe $args & done; wait`)
 	if got := h.sh("nft list table bridge weft | grep 'ARP for another'"); !strings.Contains(got, "packets 3 ") {
@@ -96,7 +96,7 @@ func TestSavedARPRuleLoads(t *testing.T) {
 	for _, node := range []Node{{}, {Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}} {
 		h := newTestHost(t)
 		h.c.Node = node
-		h.set()
+		h.apply()
 		const list = "nft -s list chain bridge weft prerouting"
 		loaded := h.sh("nft list ruleset | unshare --net sh -ec 'nft -f -; " + list + "'")
 		if saved := h.sh(list); loaded != saved {

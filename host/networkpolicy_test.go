@@ -25,7 +25,7 @@ func (h *testHost) enforce(p *Policy) {
 		h.t.Fatal(err)
 	}
 	h.c.Policy = p
-	h.set()
+	h.apply()
 	if !h.h.Enforces(p) {
 		h.t.Fatal("Enforces is false after Apply")
 	}
@@ -83,7 +83,7 @@ func TestPolicyPaths(t *testing.T) {
 	}
 
 	l.one.c.Policy = nil
-	l.one.set()
+	l.one.apply()
 	if tables := l.one.run("nft", "list", "tables"); strings.Contains(tables, "weft-policy") {
 		t.Errorf("the table weft-policy remains without a policy: %s", tables)
 	}
@@ -159,7 +159,7 @@ func TestPolicyPackets(t *testing.T) {
 	t.Parallel()
 	h := newWatchedHost(t)
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.set()
+	h.apply()
 
 	protos := []uint8{unix.IPPROTO_TCP, unix.IPPROTO_UDP, unix.IPPROTO_SCTP}
 	var addrs []netip.Addr

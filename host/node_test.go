@@ -36,7 +36,7 @@ func newNodeLab(t *testing.T) *nodeLab {
 	for i, h := range []*testHost{l.one, l.two} {
 		h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix(fmt.Sprintf("10.32.%d.1/12", i+1))}
 		h.c.OwnedPrefixes = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
-		h.set()
+		h.apply()
 	}
 
 	l.a, l.b = l.one.pod("a", "10.32.1.2/12"), l.one.pod("b", "10.32.1.3/12")
@@ -148,7 +148,7 @@ func TestNodeTraffic(t *testing.T) {
 				withoutBridgeNetfilter(t, err)
 			}
 			host.shBoth(serviceProxy + "\niptables -P FORWARD DROP\nsysctl -e net.bridge.bridge-nf-call-iptables=" + bridged)
-			l.one.set()
+			l.one.apply()
 
 			checkNodePaths(t,
 				nodePath{"node to its pod", host, "10.32.1.2:80", "169.254.53.1"},
@@ -190,7 +190,7 @@ func TestNodeTraffic(t *testing.T) {
 	}
 }
 
-// A grant for every source admits a node's outside clients in both families, and a narrower one in neither.
+// An allow rule for every source admits a node's outside clients in both families, and a narrower one in neither.
 func TestNodeAdmitsAnySource(t *testing.T) {
 	t.Parallel()
 	l := newNodeLab(t)
@@ -199,11 +199,11 @@ func TestNodeAdmitsAnySource(t *testing.T) {
 	allow := func(source string, firstPort uint16, ports int) {
 		l.one.c.Access = Access{Guarded: []netip.Addr{pod}}
 		for i := range uint16(ports) {
-			g := grant(source, unix.IPPROTO_TCP, firstPort+2*i, firstPort+2*i)
+			g := allow(source, unix.IPPROTO_TCP, firstPort+2*i, firstPort+2*i)
 			g.To = pod.As4()
 			l.one.c.Access.Rules = append(l.one.c.Access.Rules, g)
 		}
-		l.one.set()
+		l.one.apply()
 	}
 
 	for _, ports := range []int{1, maxUnpacked + 1} {
@@ -243,7 +243,7 @@ func TestNodeReachesItsClients(t *testing.T) {
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
 	h.c.OwnedPrefixes, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12")
-	h.set()
+	h.apply()
 
 	h.misses("10.32.1.7:9") // nothing answers behind the tunnel
 	for limit := time.After(patience); ; {
@@ -297,7 +297,7 @@ func TestNodeAcceptsFollowPolicyChains(t *testing.T) {
 			l.one.sh(setup + `
 				iptables -P INPUT DROP; iptables -N POLICY
 				iptables -A POLICY -s 10.32.1.2 -j DROP`)
-			l.one.set()
+			l.one.apply()
 			check := func() {
 				t.Helper()
 				checkNodePaths(t,
@@ -314,12 +314,12 @@ func TestNodeAcceptsFollowPolicyChains(t *testing.T) {
 			// The controller adds its jumps behind weft's rules.
 			l.one.sh(`iptables -A INPUT -j POLICY
 				n=$(iptables -S FORWARD | grep -v -c REJECT); iptables -I FORWARD $n -j POLICY`)
-			l.one.set()
+			l.one.apply()
 			check()
 
 			// weft's rules are lost, and rewritten.
 			l.one.sh("iptables-save | grep -v weft | iptables-restore")
-			l.one.set()
+			l.one.apply()
 			check()
 
 			l.one.setChangesNoRule()
@@ -330,7 +330,7 @@ func TestNodeAcceptsFollowPolicyChains(t *testing.T) {
 func (h *testHost) setChangesNoRule() {
 	h.t.Helper()
 	before := h.run("nft", "-a", "-s", "list", "ruleset")
-	h.set()
+	h.apply()
 	for line := range strings.Lines(h.run("nft", "-a", "-s", "list", "ruleset")) {
 		if !strings.Contains(before, line) {
 			h.t.Errorf("Apply rewrote %s", line)
@@ -344,7 +344,7 @@ func TestNodeModeCanBeDisabled(t *testing.T) {
 	h.tunnel()
 	h.sh("iptables -P FORWARD DROP; iptables -A FORWARD -i eth9 -j DROP; iptables -A INPUT -i eth9 -j DROP; iptables -P INPUT DROP")
 	h.c.PathMTUs = []PathMTU{{netip.MustParsePrefix("10.33.0.0/16"), 1300}}
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.2/12")
 	state := func() string {
 		return h.sh(`nft -s list table inet weft; nft -s list table bridge weft; iptables -S
@@ -353,16 +353,16 @@ func TestNodeModeCanBeDisabled(t *testing.T) {
 	before := state()
 
 	h.c.Node.Enabled = true
-	h.set() // no address yet
+	h.apply() // no address yet
 	h.c.Node.Addr = netip.MustParsePrefix("10.32.0.1/12")
-	h.set()
+	h.apply()
 	if out := h.run("ip", "route", "get", "10.33.0.1"); !strings.Contains(out, "src 10.32.0.1") ||
 		!strings.Contains(out, "mtu 1300") {
 		t.Errorf("the node's route over a path with a lower MTU: %s", out)
 	}
 
 	h.c.Node = Node{}
-	h.set()
+	h.apply()
 	if after := state(); after != before {
 		t.Errorf("before node mode:\n%s\nafter it:\n%s", before, after)
 	}
@@ -381,13 +381,13 @@ func TestNodeReportsOtherFirewalls(t *testing.T) {
 			t.Parallel()
 			l := newNodeLab(t)
 			l.one.sh(setup)
-			blocked, ok := errors.AsType[hint.Error](l.one.trySet())
+			blocked, ok := errors.AsType[hint.Error](l.one.tryApply())
 			if !ok || !strings.Contains(blocked.Error(), name) {
 				t.Fatalf("Apply = %v, want an error that names %s", blocked, name)
 			}
 
 			l.one.sh(blocked.Hint())
-			l.one.set()
+			l.one.apply()
 			checkNodePaths(t, nodePath{"egress", l.b, "192.0.2.9:80", "192.0.2.1"})
 			if name == "iptables-legacy" { // where a controller would have its rules
 				checkNodePaths(t, nodePath{"denied earlier", l.a, "192.0.2.9:80", ""})

@@ -131,9 +131,9 @@ func TestAdministratorsRulesStay(t *testing.T) {
 	h.addCommented(administratorsRules)
 	want := h.commentedRules()
 
-	h.set()
+	h.apply()
 	h.sh("iptables-save | iptables-restore; ip6tables-save | ip6tables-restore")
-	h.set()
+	h.apply()
 	h.mustRemove()
 
 	if got := h.commentedRules(); !slices.Equal(got, want) {
@@ -185,9 +185,9 @@ func TestOnlyOwnTablesAreDeleted(t *testing.T) {
 		"ip weft-dns": false, "inet weft_nat": false,
 	}
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.sh("nft 'add table " + strings.Join(slices.Collect(maps.Keys(tables)), "; add table ") + "'")
-	h.set()
+	h.apply()
 	h.mustRemove()
 
 	left := h.run("nft", "list", "tables")
@@ -203,7 +203,7 @@ func TestOtherInterfaceNamedLikeTheBridgeStays(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
 			h.sh("ip link add weft up address 02:00:00:00:00:01 type " + kind + "; ip addr add 192.168.7.1/24 dev weft")
-			if err := h.trySet(); !errors.Is(err, errBridgeName) {
+			if err := h.tryApply(); !errors.Is(err, errBridgeName) {
 				t.Errorf("Apply returned %v, want %v", err, errBridgeName)
 			}
 			if tables := h.run("nft", "list", "tables"); tables != "" {

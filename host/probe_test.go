@@ -34,7 +34,7 @@ func (s *space) filter(hook, rule string) {
 func TestProbeOutbound(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a, b := h.container("a", "10.32.0.1/12"), h.container("b", "10.32.0.2/12")
 	b.listenTCP("tcp4", ":80")
 
@@ -75,7 +75,7 @@ func TestProbeOutbound(t *testing.T) {
 func TestProbeInbound(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	open := a.listenTCP("tcp4", ":80")
 	a.listenTCP("tcp4", ":81")
@@ -114,7 +114,7 @@ func TestProbeInbound(t *testing.T) {
 
 func TestRemovedAddrs(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12", "10.32.0.2/12")
 	expect := func(when string, want ...string) {
 		t.Helper()
@@ -137,7 +137,7 @@ func TestRemovedAddrs(t *testing.T) {
 func TestLostEventsKeepFindings(t *testing.T) {
 	h := newTestHost(t)
 	h.sh("ip link add lan up type veth peer name lan2; ip link set lan2 up; ip addr add 10.40.0.1/24 dev lan")
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("ip addr add 10.32.0.8/12 dev ethwe")
 	h.attach(a, "a", "10.32.0.1/12")
@@ -156,7 +156,7 @@ func TestLostEventsKeepFindings(t *testing.T) {
 // keepalived deletes its address when it sees that anybody else has, so assigning it must not remove it first.
 func TestAssignedAddressStaysInPlace(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("ip addr add 10.32.0.8/12 dev ethwe label ethwe:kept; ip addr add 10.32.0.9/32 dev ethwe label ethwe:host")
 	h.attach(a, "a", "10.32.0.1/12", "10.32.0.8/12", "10.32.0.9/12")
@@ -166,7 +166,7 @@ func TestAssignedAddressStaysInPlace(t *testing.T) {
 
 func TestDockerHasIPv6NAT(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	for _, step := range []struct {
 		command string
 		want    bool
@@ -189,7 +189,7 @@ func TestDockerHasIPv6NAT(t *testing.T) {
 
 func TestMayMasquerade(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	expect := func(want bool, rules string) {
 		t.Helper()
 		h.in(func() {

@@ -15,11 +15,11 @@ import (
 func TestPublicClientsHaveAPublicSource(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	server := h.container("server", "10.32.0.1/12")
 	publisher := h.expose(false, "10.32.0.9/12")
 	h.c.Publishers = addresses("10.32.0.9")
-	h.set()
+	h.apply()
 
 	var listener *net.TCPListener
 	var udp *net.UDPConn

@@ -15,7 +15,7 @@ import (
 func TestMulticastLeavesGatewayReachable(t *testing.T) {
 	h := newTestHost(t)
 	h.c.DNS = append(h.c.DNS, netip.AddrPortFrom(BridgeAddr, 53))
-	h.set()
+	h.apply()
 	h.sink(53)
 
 	h.container("a", "10.32.0.1/12").in(func() {
@@ -50,7 +50,7 @@ func TestMulticastLeavesGatewayReachable(t *testing.T) {
 // and of an upgrade, although the kernel takes a metric of 0 as a wildcard when it deletes.
 func TestGatewayRouteIsReplacedWithoutGap(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	current := containerRoutes(containerLink, parsePrefixes("10.32.0.1/12"), nil, true)
 	old := slices.Clone(current)
@@ -81,7 +81,7 @@ func TestGatewayRouteIsReplacedWithoutGap(t *testing.T) {
 func TestKillSwitchAdmitsTheSubnet(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	vpn, neighbour := h.container("vpn", "10.32.0.1/12"), h.container("neighbour", "10.32.0.2/12")
 	vpn.echo(9)
 	neighbour.echo(9)
@@ -97,7 +97,7 @@ func TestKillSwitchAdmitsTheSubnet(t *testing.T) {
 func TestOnLinkRouteCarriesNothing(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a, b := h.container("a", "10.32.0.1/12"), newSpace(t)
 	mac := h.attach(b, "b", "10.32.0.2/12")
 	b.echo(9)
@@ -113,7 +113,7 @@ func TestOnLinkRouteCarriesNothing(t *testing.T) {
 func TestVerifyAcceptsMissingOnLinkRoute(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	a.sh("ip route del 10.32.0.0/12 metric 4000000")
 	h.in(func() {

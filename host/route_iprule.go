@@ -52,18 +52,18 @@ func (r route) inOwnTable() route {
 	return r
 }
 
-// withNarrowRoutes adds the routes for paths with a lower MTU. They apply only to containers, because in the main table
-// they would override an overlapping network of the host. A node sends to other hosts itself, so it has them in the
-// main table too, unless it has such a network.
-func (c *Config) withNarrowRoutes(routes []route) []route {
+// withPathMTURoutes adds the routes for paths with a lower MTU. They apply only to containers, because in the main
+// table they would override an overlapping network of the host. A node sends to other hosts itself, so it has them in
+// the main table too, unless it has such a network.
+func (c *Config) withPathMTURoutes(routes []route) []route {
 	if c.Node.Enabled && len(c.ownNetworks) == 0 {
-		routes = c.withNarrowRoutesIn(0, routes)
+		routes = c.withPathMTURoutesIn(0, routes)
 	}
-	return c.withNarrowRoutesIn(meshTable, routes)
+	return c.withPathMTURoutesIn(meshTable, routes)
 }
 
-// withNarrowRoutesIn adds the routes of c.PathMTUs to one table, each in place of a tunnel route with the same prefix.
-func (c *Config) withNarrowRoutesIn(table int, routes []route) []route {
+// withPathMTURoutesIn adds the routes of c.PathMTUs to one table, each in place of a tunnel route with the same prefix.
+func (c *Config) withPathMTURoutesIn(table int, routes []route) []route {
 	tunnelRouteIndex := make(map[netip.Prefix]int, len(routes))
 	for i, r := range routes {
 		if r.table == table && r.dev == Tunnel && r.dst.Addr().Is4() {

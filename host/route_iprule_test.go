@@ -17,8 +17,8 @@ func TestForeignIPRulesDoNotBreakConnectivity(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
 	join(t, h.tunnel(), h2.tunnel())
-	h.set()
-	h2.set()
+	h.apply()
+	h2.apply()
 	a, b := h.container("a", "10.32.0.1/12"), h2.container("b", "10.44.0.9/12")
 	a.echo(9)
 	b.echo(9)
@@ -44,14 +44,14 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 
 	for _, ip := range []string{"ip -4", "ip -6"} {
 		before := h.sh(ip + " rule")
 		h.sh(ip + " rule add not fwmark 51820 table 51820")
-		h.set() // the router may react between the two
+		h.apply() // the router may react between the two
 		h.sh(ip + " rule add table main suppress_prefixlength 0")
-		h.set()
+		h.apply()
 		rules := h.sh(ip + " rule")
 		weft, suppress := strings.LastIndex(rules, "proto 87"), strings.Index(rules, "suppress")
 		if weft > suppress || suppress > strings.Index(rules, "51820") ||
@@ -60,7 +60,7 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 		}
 
 		h.sh(ip + " rule del table 51820; " + ip + " rule del table main suppress_prefixlength 0")
-		h.set()
+		h.apply()
 		if h.sh(ip+" rule") != before {
 			t.Errorf("%s rule after the VPN has stopped:\n%s\nwant:\n%s", ip, h.sh(ip+" rule"), before)
 		}
@@ -78,7 +78,7 @@ func TestKernelWithoutPolicyRouting(t *testing.T) {
 
 	h.sh("for v in -4 -6; do ip $v rule flush; ip $v rule del pref 0; done") // as if there were none
 	h.tunnel()
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/12")
 	h.hasRoute("10.32.0.0/12 dev weftwg")
 	h.hasRoute("10.32.0.1 dev weft")
@@ -116,9 +116,9 @@ func TestStopKeepsMeshUnreachable(t *testing.T) {
 			h := newTestHost(t)
 			h.lan()
 			h.tunnel()
-			h.set()
+			h.apply()
 			c.enable(h)
-			h.set()
+			h.apply()
 
 			check := func(when string, want bool) {
 				t.Helper()

@@ -54,8 +54,8 @@ func newExitLab(t *testing.T) *exitLab {
 	l.gateway.sh("ip addr add " + exitAddress + "/32 dev lan0")
 
 	l.home.c.Routes.Accepted, l.gateway.c.Routes.Exported = exitFor("10.32.8.0/24"), exitFor("10.32.8.0/24")
-	l.home.set()
-	l.gateway.set()
+	l.home.apply()
+	l.gateway.apply()
 	l.mail = l.home.containerWithExit("mail", "10.32.8.1/24")
 	return l
 }
@@ -89,8 +89,8 @@ func TestExitNeedsBothHosts(t *testing.T) {
 	db := l.home.containerWithExit("db", "10.32.9.1/24").bind(root, "10.32.9.1:0")
 	offer := func(accepted, exported []Route) {
 		l.home.c.Routes.Accepted, l.gateway.c.Routes.Exported = accepted, exported
-		l.home.set()
-		l.gateway.set()
+		l.home.apply()
+		l.gateway.apply()
 	}
 	without, with := exitFor("10.32.8.0/24"), exitFor("10.32.8.0/24", "10.32.9.0/24")
 	arrives := datagram(db, l.server.at, l.server)
@@ -132,8 +132,8 @@ func TestExitNeverUsesOwnUplink(t *testing.T) {
 		"no-tunnel":       func(h *testHost) { h.sh("ip link del weftwg") },
 		"no-policy-rules": func(h *testHost) { h.sh("while ip rule del iif weft; do :; done") },
 		"no-firewall":     func(h *testHost) { h.sh("ip link del weftwg; nft flush ruleset") },
-		"gateway-down":    func(h *testHost) { h.c.Routes.Accepted = exitFor(); h.set() },
-		"withdrawn":       func(h *testHost) { h.c.Routes = Routes{}; h.set() }, // or evicted, or rolled back
+		"gateway-down":    func(h *testHost) { h.c.Routes.Accepted = exitFor(); h.apply() },
+		"withdrawn":       func(h *testHost) { h.c.Routes = Routes{}; h.apply() }, // or evicted, or rolled back
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newExitLab(t)
@@ -166,10 +166,10 @@ func TestExitLeavesHostAlone(t *testing.T) {
 	never := newTestHost(t)
 	never.tunnel()
 	never.lan()
-	never.set()
+	never.apply()
 	never.container("mail", "10.32.8.1/24")
 	l.home.c.Routes = Routes{}
-	l.home.set()
+	l.home.apply()
 	const state = "(nft -s list table inet weft; ip rule; ip -4 route show table all proto 87) | sed 's/ linkdown//' | sort"
 	if got, want := l.home.sh(state), never.sh(state); got != want {
 		t.Errorf("after the exit:\n%s\nwant:\n%s", got, want)
@@ -184,7 +184,7 @@ func TestExitNodeOpensOnlyItsUplink(t *testing.T) {
 	h.sh(`sysctl -qw net.ipv4.ip_forward=0
 		ip link add eth1 up type veth peer name end; ip link set end up; ip addr add 192.168.1.1/24 dev eth1`)
 	h.c.Routes.Exported = exitFor("10.32.8.0/24")
-	h.set()
+	h.apply()
 	if got := h.sh("cd /proc/sys/net/ipv4/conf; cat lan0/forwarding eth1/forwarding"); got != openedByWeft+"\n0\n" {
 		t.Errorf("forwarding on the uplink and on the LAN is %q", got)
 	}
@@ -232,7 +232,7 @@ func TestExitAddsNothingToExposure(t *testing.T) {
 	withAndWithout := func(t *testing.T, l *exitLab, to string) {
 		for _, exit := range [][]Route{nil, l.gateway.c.Routes.Exported} {
 			l.gateway.c.Routes.Exported = exit
-			l.gateway.set()
+			l.gateway.apply()
 			if l.mail.ask("", to, moment) == nil {
 				t.Errorf("with the routes %v, %s is reachable", exit, to)
 			}
@@ -266,7 +266,7 @@ func TestExitAddsNothingToExposure(t *testing.T) {
 func TestHasOtherDefaultRoute(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	s := h.containerWithExit("mail", "10.32.8.1/24")
 	for _, step := range []struct {
 		script string

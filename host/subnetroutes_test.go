@@ -26,9 +26,9 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 		ip link add eth1 type veth peer name end; ip addr add 192.168.1.1/24 dev eth1
 		ip link add docker0 type bridge; ip addr add 192.168.9.1/24 dev docker0
 		for l in eth1 end docker0; do ip link set $l up; done`)
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/12")
-	h.set()
+	h.apply()
 	state := func() string {
 		return h.sh("nft -s list table inet weft; ip rule; ip -4 route show table 88; " +
 			"cd /proc/sys/net/ipv4/conf; grep . eth1/forwarding docker0/forwarding")
@@ -46,7 +46,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 		}},
 		Exported: []Route{{Prefix: wide, Sources: sources}},
 	}
-	h.set()
+	h.apply()
 	with := state()
 	for _, want := range []string{
 		"10.1.0.0/16 dev weftwg proto 87 scope link mtu 1300", "unreachable 10.1.0.0/16",
@@ -67,7 +67,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 		return n
 	}
 	n := written()
-	h.set()
+	h.apply()
 	if written() != n {
 		t.Error("unchanged rules were written again")
 	}
@@ -82,22 +82,22 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 
 	routes := h.c.Routes
 	h.c.Routes = Routes{}
-	h.set()
+	h.apply()
 	if state() != before {
 		t.Errorf("after the last route:\n%s\nwant:\n%s", state(), before)
 	}
 
 	// Once another program has enabled forwarding, weft neither restricts nor disables it.
 	h.c.Routes = routes
-	h.set()
+	h.apply()
 	h.sh("sysctl -qw net.ipv4.ip_forward=1")
-	h.set()
+	h.apply()
 	if strings.Contains(state(), "jump from-opened") {
 		t.Errorf("forwarding is still restricted:\n%s", state())
 	}
 
 	h.c.Routes = Routes{}
-	h.set()
+	h.apply()
 	if !strings.Contains(state(), "eth1/forwarding:1") {
 		t.Errorf("forwarding was disabled:\n%s", state())
 	}
@@ -132,7 +132,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			lan.sh("ip route add 192.168.2.0/24 via 192.168.1.1")
 
 			h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.MeshPrefixes}}
-			h.set()
+			h.apply()
 			lan.reaches("192.168.1.3:9")
 			lan.misses("192.168.2.3:9")
 			h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
@@ -140,7 +140,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			// An interface that cannot be closed stays confined after the last route is gone.
 			routes, restore := h.c.Routes, h.freezeSysctls("ipv4/conf")
 			h.c.Routes = Routes{}
-			if err := h.trySet(); !errors.Is(err, unix.EROFS) {
+			if err := h.tryApply(); !errors.Is(err, unix.EROFS) {
 				t.Fatalf("Apply returned %v, want the failure to disable forwarding", err)
 			}
 			lan.reaches("192.168.1.3:9")
@@ -149,7 +149,7 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			h.c.Routes = routes
 
 			h.sh("sysctl -qw net.ipv4.ip_forward=1") // the administrator's choice
-			h.set()
+			h.apply()
 			lan.reaches("192.168.2.3:9")
 		})
 	}
@@ -188,7 +188,7 @@ func TestNetworks(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	h.tunnel()
-	h.set()
+	h.apply()
 	h.sh(`ip link add eth1 up type veth peer name end; ip addr add 192.168.48.2/24 dev eth1
 		ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0
 		ip route add 192.168.0.0/16 via 192.168.48.1; ip route add default via 192.168.48.1`)

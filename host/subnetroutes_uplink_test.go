@@ -43,7 +43,7 @@ func TestExitObeysSNATRules(t *testing.T) {
 			exported := l.gateway.c.Routes.Exported
 			for _, routes := range [][]Route{nil, exported} {
 				l.gateway.c.Routes.Exported = routes
-				l.gateway.set()
+				l.gateway.apply()
 			}
 
 			if got := l.seenBy(t, l.server); got != c.want {
@@ -66,8 +66,8 @@ func TestLANRouteOfExitNodeIgnoresSNATRules(t *testing.T) {
 			routes[0].Except = parsePrefixes(subnet + ".0/24")
 			routes = append(routes, Route{Prefix: routes[0].Except[0], Sources: routes[0].Sources})
 			l.home.c.Routes.Accepted, l.gateway.c.Routes.Exported = routes, routes
-			l.home.set()
-			l.gateway.set()
+			l.home.apply()
+			l.gateway.apply()
 
 			if got, want := l.seenBy(t, printer), subnet+".1"; got != want {
 				t.Errorf("the LAN sees %s, want %s", got, want)
@@ -90,7 +90,7 @@ func TestExitNodeOpensAllNextHops(t *testing.T) {
 		ip route add default via 192.168.5.2 metric 500
 		ip route add default via 192.168.6.2 table 100; ip rule add from 192.168.6.1 lookup 100`)
 	h.c.Routes.Exported = exitFor("10.32.8.0/24")
-	h.set()
+	h.apply()
 
 	for _, c := range []struct{ name, links, want string }{
 		{"next hops", "eth1 eth2 eth3 eth4", openedByWeft},
@@ -115,7 +115,7 @@ func TestExitIgnoresPolicyRouting(t *testing.T) {
 		second := l.plug(t, "eth1", "192.168.1")
 		second.sh("ip addr add 198.51.100.10/32 dev lo")
 		l.gateway.sh("ip route add default via 192.168.1.2 table 100; " + selection)
-		l.gateway.set()
+		l.gateway.apply()
 		return l, second.bind(root, exitServer)
 	}
 
@@ -150,7 +150,7 @@ func TestWhichRulesFilterARoute(t *testing.T) {
 			t.Parallel()
 			l := newExitLab(t)
 			l.gateway.sh("iptables -t " + c.table + " -A FORWARD -d 198.51.100.10 -p udp --dport 9 -j DROP")
-			l.gateway.set()
+			l.gateway.apply()
 
 			if got := datagram(l.mail.bind(root, "10.32.8.1:0"), l.server.at, l.server)(c.wait); got != c.arrives {
 				t.Errorf("the packet arrives: %t, want %t", got, c.arrives)

@@ -43,7 +43,7 @@ func TestCaptures(t *testing.T) {
 				before = underlay.BypassCommand(cutOffServer, cutOffRange)
 			})
 			h.tunnel()
-			h.set()
+			h.apply()
 			h.in(func() {
 				reaches, after = underlay.Reaches(cutOffServer), underlay.BypassCommand(cutOffServer, cutOffRange)
 			})
@@ -58,7 +58,7 @@ func TestCaptures(t *testing.T) {
 			}
 
 			h.sh(after)
-			h.set()
+			h.apply()
 			h.in(func() {
 				all, err := underlay.Bypasses()
 				if !underlay.Reaches(cutOffServer) || fmt.Sprint(all, err) != "[10.40.0.53] <nil>" {

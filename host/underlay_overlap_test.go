@@ -33,7 +33,7 @@ func TestOverlaps(t *testing.T) {
 ip route add default via 10.40.1.2; ip route add 0.0.0.0/1 via 10.40.1.3; ip route add unreachable 10.80.0.0/16
 ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip route add 172.30.0.0/16 via 10.40.1.4`)
 	h.c.MeshPrefixes = parsePrefixes("10.32.0.0/16")
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/16")
 
 	for p, want := range map[string]string{
@@ -58,7 +58,7 @@ func TestOverlapsByRule(t *testing.T) {
 	h.sh(`ip link add tun7 type bridge; ip link set tun7 up; ip addr add 192.0.2.1/24 dev tun7
 ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 53`)
 	h.tunnel()
-	h.set()
+	h.apply()
 
 	for _, c := range []struct{ rule, want string }{
 		{"", ""}, // no rule refers to them
@@ -103,8 +103,8 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	lan := h.lan()
 	h.sh("ip addr add 10.44.0.1/24 dev lan0; sysctl -qw net.ipv4.conf.all.rp_filter=1")
 	lan.sh("ip addr add 10.44.0.2/24 dev eth0; ip addr add 10.45.0.2/32 dev lo")
-	h.set()
-	h2.set()
+	h.apply()
+	h2.apply()
 
 	a, b := h.container("a", "10.32.0.1/12"), h2.container("b", "10.44.0.9/12")
 	twin := h.container("twin", "10.44.0.2/12") // the same address as a neighbour of the host
@@ -154,14 +154,14 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	check("a narrower route", false, false, true)
 
 	h.sh("ip route add 10.0.0.0/8 via 10.44.0.2 table 52; ip rule add pref 5270 lookup 52")
-	h.set()
+	h.apply()
 	check("a policy rule", true, true, true)
 	if err := lan.ask("10.45.0.2", "10.44.0.1:99", patience); err != nil {
 		t.Errorf("a policy rule: who is at the mesh's addresses elsewhere does not reach the host: %v", err)
 	}
 
 	h.sh("ip rule del pref 5270")
-	h.set()
+	h.apply()
 	h.in(func() {
 		if err := h.h.Stop(); err != nil {
 			t.Error(err)
@@ -172,7 +172,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	}
 	check("stopped", true, false, false)
 
-	h.set()
+	h.apply()
 	if err := h.ask("", "10.45.0.2:9", moment); err == nil {
 		t.Error("Apply does not undo Stop")
 	}
@@ -187,7 +187,7 @@ func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
 		lan.echo(9)
 		h.sh("ip route del 192.0.2.0/24 dev lan0; ip route add 192.0.2.0/24 dev lan0 metric " + metric)
 		h.c.MeshPrefixes = parsePrefixes("192.0.2.0/24")
-		h.set()
+		h.apply()
 		h.reaches("192.0.2.2:9")
 	}
 }

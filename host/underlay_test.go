@@ -33,7 +33,7 @@ func TestEndpointsAndMTU(t *testing.T) {
 	for i, link := range []string{"eth0", "eth1", "docker0", "br-0123456789ab", "virbr0", "veth9"} {
 		h.sh(fmt.Sprintf("ip link add %s type bridge; ip link set %s mtu %d up; ip addr add 192.0.%d.1/24 dev %s; ip addr add fd0%d::1/64 nodad dev %s", link, link, 1400-i, i, link, i, link))
 	}
-	h.set()
+	h.apply()
 	h.container("a", "10.32.0.1/12")
 	check("[192.0.0.1 192.0.1.1 fd00::1 fd01::1]", 1500)
 

@@ -144,7 +144,7 @@ func TestOutOfWindowSegmentsEndNoConnection(t *testing.T) {
 
 func TestClientAffinity(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	replicas := map[string]netip.Addr{}
 	for name, addr := range map[string]string{"a": "10.32.1.1", "b": "10.32.1.2", "c": "10.32.1.3"} {
 		h.container(name, addr+"/16").identify(name)
@@ -217,9 +217,9 @@ func TestClientAffinity(t *testing.T) {
 	expect("when b is back", moved)
 
 	h.c.Containers = h.c.Containers[:len(replicas)]
-	h.set()
+	h.apply()
 	h.h.InvalidateCache()
-	h.set()
+	h.apply()
 	if listed := h.sh("nft list map inet weft-services pins"); strings.Contains(listed, testVIP) {
 		t.Errorf("departed clients are still pinned: %s", listed)
 	}
@@ -231,8 +231,8 @@ func TestStopKeepsOnlyLocalReplicas(t *testing.T) {
 			t.Parallel()
 			h, far := newTestHost(t), newTestHost(t)
 			join(t, h.tunnel(), far.tunnel())
-			h.set()
-			far.set()
+			h.apply()
+			far.apply()
 			client := h.container("client", "10.32.0.1/16")
 			a, b := h.container("a", "10.32.0.2/16"), far.container("b", "10.32.1.1/16")
 			a.identify("a")

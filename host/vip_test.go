@@ -124,7 +124,7 @@ func TestServices(t *testing.T) {
 	withAndWithoutBridgeNetfilter(t, func(t *testing.T, h *testHost) {
 		far := newTestHost(t)
 		join(t, h.tunnel(), far.tunnel())
-		far.set()
+		far.apply()
 		client, a := h.container("client", "10.40.0.1/24", "10.32.0.1/16"), h.container("a", "10.32.0.2/16")
 		a.identify("a")
 		far.container("b", "10.32.1.1/16").identify("b")
@@ -199,7 +199,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	tunnel := h.tunnel()
-	h.set()
+	h.apply()
 	client := h.container("client", "10.32.0.1/16")
 	h.container("a", "10.32.0.2/16").identify("a")
 	h.serve(addresses("10.32.1.1"), nil)
@@ -222,7 +222,7 @@ func TestForgetUnansweredConnections(t *testing.T) {
 // Apply after Stop would undo it.
 func TestServicesAfterStop(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	h.in(func() {
 		err := errors.Join(h.h.Stop(), h.h.SetServices([]Service{{Addr: netip.MustParseAddr(testVIP)}}))
 		if err != nil {
@@ -232,14 +232,14 @@ func TestServicesAfterStop(t *testing.T) {
 	h.lacksRoute("10.32.0.0/12")
 }
 
-func TestMirror(t *testing.T) {
+func TestVirtualSubnet(t *testing.T) {
 	for subnet, want := range map[string]string{
 		"10.33.1.7/24": "250.33.1.0/24",
 		"10.32.0.1/12": "250.32.0.0/12",
 		"8.1.0.1/7":    "250.0.0.0/8",
 	} {
 		if got := VirtualSubnet(netip.MustParsePrefix(subnet)).String(); got != want {
-			t.Errorf("the mirror of %s is %s, want %s", subnet, got, want)
+			t.Errorf("the virtual subnet of %s is %s, want %s", subnet, got, want)
 		}
 	}
 }

@@ -59,11 +59,11 @@ func TestWatchHealsDrift(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.run("iptables", "-P", "FORWARD", "DROP")
-	h.set()
+	h.apply()
 	a, b := newSpace(t), newSpace(t)
 	b.echo(9)
 	heal := func() { // as a router does
-		h.set()
+		h.apply()
 		if !h.h.IsUpToDate(h.port(a, "a", "10.32.0.1/12")) {
 			h.attach(a, "a", "10.32.0.1/12")
 		}
@@ -151,7 +151,7 @@ func TestRulesOfDockersChainKeepTheCache(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	h.sh("iptables -N DOCKER; iptables -N DOCKER-USER; iptables -A FORWARD -j DOCKER")
-	h.set()
+	h.apply()
 
 	for _, c := range []struct {
 		command string
@@ -183,7 +183,7 @@ func TestTraceFindsADropInDockersChain(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.sh("iptables -N DOCKER")
-	h.set()
+	h.apply()
 	h.sh("iptables -I FORWARD -j DOCKER; iptables -A DOCKER -j DROP")
 
 	var err error
@@ -195,7 +195,7 @@ func TestTraceFindsADropInDockersChain(t *testing.T) {
 
 func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 	h := newTestHost(t)
-	h.set()
+	h.apply()
 	a := h.container("a", "10.32.0.1/12")
 	b := h.container("b", "10.32.0.2/12")
 	b.echo(9)
@@ -204,7 +204,7 @@ func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 	mac := func() string { return h.sh("ip -o link show weft | sed 's/.*ether //;s/ .*//'") }
 	before := mac()
 	h.run("ip", "link", "del", "weft")
-	h.set()
+	h.apply()
 	h.attach(a, "a", "10.32.0.1/12")
 	h.attach(b, "b", "10.32.0.2/12")
 	a.reaches("10.32.0.2:9")
