@@ -26,7 +26,7 @@ const seqLen = 8
 // session.ErrDeclined if the call needs an ordinary session, in which case the handler has not run.
 func (c *calls) tryQuickCall(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
 	rec, genesis, ok := c.lookUpMember(to)
-	if !ok || seqLen+len(call) > session.MaxRequest {
+	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
 		return nil, session.ErrDeclined
 	}
 

@@ -17,20 +17,24 @@ import (
 	"weft/peer"
 )
 
+func withoutQuickCalls(o *Options) { o.Features = 0 }
+
 func TestRoundTripsOfACall(t *testing.T) {
 	const rtt = 100 * time.Millisecond
 	for name, tt := range map[string]struct {
-		body  int
-		trips time.Duration
+		server func(*Options)
+		body   int
+		trips  time.Duration
 	}{
-		"quick":         {10, 2},
-		"large request": {session.MaxRequest, 5},
+		"quick":           {func(*Options) {}, 10, 2},
+		"earlier release": {withoutQuickCalls, 10, 5},
+		"large request":   {func(*Options) {}, session.MaxRequest, 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				w.setRTT(rtt)
 				a, b := w.box("host1"), w.box("host2")
-				a.found()
+				a.found(tt.server)
 				b.join(a)
 				w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 

@@ -188,20 +188,19 @@ func TestHellosCarryTheGenesis(t *testing.T) {
 func TestClientReportsABrokenConnection(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		ctx := t.Context()
-		call := func(bodySize int) func(*hostPair) error {
-			return func(p *hostPair) error {
-				return failureOf(p.client.Call(ctx, p.server.id, "x", make([]byte, bodySize)))
-			}
-		}
+		call := func(p *hostPair) error { return failureOf(p.client.Call(ctx, p.server.id, "x", nil)) }
 		for about, c := range map[string]struct {
 			run   func(*hostPair) error
 			steps []string
 		}{
-			"a greeting":   {func(p *hostPair) error { return p.greet(purposeJoin) }, []string{"read hello", "read verdict"}},
-			"a sync":       {func(p *hostPair) error { return p.client.Sync(ctx, p.server.id) }, []string{"exchange roots", "exchange digests", "exchange entries"}},
-			"a call":       {call(session.MaxRequest), []string{"call x of"}},
-			"a quick call": {call(0), nil},
-			"a probe":      {func(p *hostPair) error { return p.client.VerifyEndpoint(ctx, p.server.id, publicAddr) }, nil},
+			"a greeting": {func(p *hostPair) error { return p.greet(purposeJoin) }, []string{"read hello", "read verdict"}},
+			"a sync":     {func(p *hostPair) error { return p.client.Sync(ctx, p.server.id) }, []string{"exchange roots", "exchange digests", "exchange entries"}},
+			"a call":     {call, []string{"call x of"}},
+			"a quick call": {func(p *hostPair) error {
+				p.client.members.hosts[p.server.id].rec.Ext = append(p.server.writer.rec.Ext, featuresExtension(FeatureQuickCalls))
+				return call(p)
+			}, nil},
+			"a probe": {func(p *hostPair) error { return p.client.VerifyEndpoint(ctx, p.server.id, publicAddr) }, nil},
 			"an invitation": {func(p *hostPair) error {
 				token, _ := p.server.Invite(time.Hour, 1)
 				token.Endpoints = []string{publicAddr.String()}

@@ -59,17 +59,17 @@ func TestSlowLink(t *testing.T) {
 
 // A queue that fills suddenly extends the timeout of the call that first meets it.
 func TestTimeoutGrowsDuringACall(t *testing.T) {
-	for name, body := range map[string][]byte{"quick": nil, "ordinary": make([]byte, session.MaxRequest)} {
+	for name, server := range map[string]func(*Options){"quick": func(*Options) {}, "ordinary": withoutQuickCalls} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				a, b := w.box("host1"), w.box("host2")
-				a.found()
+				a.found(server)
 				b.join(a)
 				w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 				call := func() error {
 					ctx, cancel := b.mesh.WithTimeout(t.Context(), 3*time.Second, a.id.ID())
 					defer cancel()
-					_, err := b.mesh.Call(ctx, a.id.ID(), "say", body)
+					_, err := b.mesh.Call(ctx, a.id.ID(), "say", nil)
 					return err
 				}
 
