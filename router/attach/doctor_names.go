@@ -35,7 +35,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 func (cs Examiner) testNames(
 	ctx context.Context, a *attachment, self docker.Container, peers []ProbeTarget, result *doctor.Container,
 ) {
-	result.NoNames = cs.opts.Server == nil
+	result.NoNames = !cs.opts.listensForDNS()
 	if result.NoNames {
 		return
 	}
@@ -89,7 +89,7 @@ func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) 
 // namespace has no such file, so weft's own server is tested.
 func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {
 	if !a.isDocker() {
-		weftServers := cs.opts.Server()
+		weftServers := cs.opts.DNS.Listening()
 		// Prefer the gateway address, unless the server listens only on specific other addresses.
 		gateway := netip.AddrPortFrom(host.BridgeAddr, 53)
 		if len(weftServers) == 0 || slices.Contains(weftServers, gateway) || weftServers[0].Addr().IsUnspecified() {

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// servedContainers are the containers for which Options.Serve was called.
+// servedContainers are the containers for which dnsServer.Serve was called.
 type servedContainers struct {
 	mu    sync.Mutex // guards byKey; held during the calls, so that there is one for a container
 	byKey map[string]servedNamespace
@@ -17,14 +17,10 @@ type servedNamespace struct {
 	stop func()
 }
 
-// updateDNSServing calls Options.Serve for the containers that run on weft's Docker networks, and stops serving those
+// updateDNSServing calls dnsServer.Serve for the containers that run on weft's Docker networks, and stops serving those
 // that no longer do.
 func (n *DockerDriver) updateDNSServing() {
 	cs := n.cs
-	if cs.opts.Serve == nil {
-		return
-	}
-
 	cs.servedDNS.mu.Lock()
 	defer cs.servedDNS.mu.Unlock()
 
@@ -49,7 +45,7 @@ func (n *DockerDriver) updateDNSServing() {
 			continue
 		}
 
-		stop, err := cs.opts.Serve(a.NetNS, key)
+		stop, err := cs.opts.DNS.Serve(a.NetNS, key)
 		// The router is stopping, and the next one serves the container.
 		if errors.Is(err, context.Canceled) {
 			continue

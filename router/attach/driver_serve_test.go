@@ -20,18 +20,13 @@ func TestLateReconciliationServesNoContainerAgain(t *testing.T) {
 	h.engine.pids[key] = 0
 	h.Restore()
 
-	var starts, stops int
-	h.Manager.opts.Serve = func(_, _ string) (func(), error) {
-		starts++
-		return func() { stops++ }, nil
-	}
 	h.engine.pids[key] = h.process()
 	h.watcher.inspectNow(t.Context(), key)
 	h.networks.updateDNSServing()
 
 	h.networks.close()
 	h.networks.updateDNSServing()
-	if starts != 1 || stops != 1 {
-		t.Errorf("serving started %d times and stopped %d times; want once each", starts, stops)
+	if h.dns.starts != 1 || h.dns.stops != 1 {
+		t.Errorf("serving started %d times and stopped %d times; want once each", h.dns.starts, h.dns.stops)
 	}
 }
