@@ -140,7 +140,7 @@ func (ss *sessions) probeInstance(ctx context.Context, at netip.AddrPort, old Re
 		return 0, fmt.Errorf("probe %v: the address now belongs to %v", at, l.id)
 	}
 
-	// Finish the exchange, so that the server does not count a failed session. The verdict adds nothing.
+	// Finish the exchange, so that the server does not count a failed session. The response adds nothing.
 	if err := ss.writeHello(l, hello{Purpose: purposeProbe, ProbeNonce: old.BootNonce}); err != nil {
 		return 0, err
 	}

@@ -80,7 +80,7 @@ func TestQuickCallLeavesAdmissionToASession(t *testing.T) {
 					t.Fatal(err)
 				}
 				if n := a.mesh.Counters()["quick_calls_declined"]; got != tt.want || n != 1 {
-					t.Errorf("the verdict is %d after %d declined calls, want %d after one", got, n, tt.want)
+					t.Errorf("the result is %d after %d declined calls, want %d after one", got, n, tt.want)
 				}
 			})
 		})

@@ -268,7 +268,7 @@ func TestWithholdingBeginsAndEnds(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		for about, end := range map[string]func(*idleMesh, acquaintance){
 			"this host moves":  func(m *idleMesh, _ acquaintance) { m.AddressesChanged() },
-			"a new verdict":    func(m *idleMesh, x acquaintance) { m.members.setLivenessLocked(x.id, x.host, Failed, time.Now()) },
+			"a new liveness":   func(m *idleMesh, x acquaintance) { m.members.setLivenessLocked(x.id, x.host, Failed, time.Now()) },
 			"heard in the LAN": func(m *idleMesh, x acquaintance) { x.heard.addr = privateAddr.Addr() },
 			"a route appears":  func(m *idleMesh, _ acquaintance) { m.opts.ViaDefaultRoute = func(netip.Addr) bool { return false } },
 		} {

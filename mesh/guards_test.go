@@ -30,7 +30,7 @@ func TestRogueCannotPresentAnotherRecord(t *testing.T) {
 		if err := victim.mesh.sessions.writeHello(l, hello{Purpose: purposeJoin}); err != nil {
 			t.Fatal(err)
 		}
-		if readVerdict(l) == nil {
+		if readResponse(l) == nil {
 			t.Error("a session with one host's key and another's record is accepted")
 		}
 	})

@@ -109,7 +109,7 @@ const (
 	RefusedFull    RefusalCode = 10 // the host has reached its limit of hosts
 )
 
-// Refusal is the verdict that each side sends after the hellos; the server sends first. Unless the
+// Refusal is the response that each side sends after the hellos; the server sends first. Unless the
 // code is Accepted, both sides report it as an error.
 type Refusal struct {
 	Code RefusalCode

@@ -86,7 +86,7 @@ func TestRefusalRoundTrip(t *testing.T) {
 
 	for _, b := range [][]byte{nil, {1}, {1, 0}, {2, 0, 0}, make([]byte, maxRefusal+1)} {
 		if _, err := parseRefusal(b); err == nil {
-			t.Errorf("%d bytes were accepted as a verdict", len(b))
+			t.Errorf("%d bytes were accepted as a response", len(b))
 		}
 	}
 }

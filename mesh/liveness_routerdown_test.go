@@ -26,7 +26,7 @@ func TestRouterDown(t *testing.T) {
 		for range 120 {
 			advance(time.Second)
 			if !down(a) || a.sees(b) != Alive {
-				t.Fatalf("the verdict does not last\n%s", w.dump())
+				t.Fatalf("the state does not last\n%s", w.dump())
 			}
 		}
 

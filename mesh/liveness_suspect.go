@@ -31,7 +31,7 @@ type suspect struct {
 	name string // of its node in gossip
 }
 
-// pingSuspect sends a round of pings to a host, and then asks for the verdict. Each ping runs as part of pings.
+// pingSuspect sends a round of pings to a host, and then has its liveness updated. Each ping runs as part of pings.
 func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
 	count, interval := suspectPings, suspectPingInterval
 	// On an overloaded host, replies are late rather than lost.
@@ -47,6 +47,6 @@ func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, 
 		}
 	}
 
-	// The verdict is due now.
+	// The update is due now.
 	wait.Signal(v.members.checkLiveness)
 }

@@ -18,8 +18,8 @@ type fixedTunnel struct{ silence time.Duration }
 func (fixedTunnel) Connect(context.Context, Record, netip.AddrPort, bool) error { return nil }
 func (f fixedTunnel) LastReceive(peer.ID) (time.Duration, bool)                 { return f.silence, f.silence > 0 }
 
-// The cases are those in the comment of updateVerdicts.
-func TestLivenessVerdicts(t *testing.T) {
+// The cases are those in the comment of judgeHosts.
+func TestLivenessOfHosts(t *testing.T) {
 	noRace(t)
 	const long = time.Hour
 	for _, tc := range []struct {
@@ -80,7 +80,7 @@ func TestLivenessVerdicts(t *testing.T) {
 					m.members.keyring = secret.Keyring{}.Replace([]peer.ID{m.id}, []peer.ID{rec.ID()})
 				}
 
-				suspects := m.liveness.updateVerdicts()
+				suspects := m.liveness.judgeHosts()
 				note(len(m.liveness.wakeDialler) > 0, "dial")
 				note(len(suspects) > 0, "ping")
 				note(len(m.liveness.absences) > 0, "absent")

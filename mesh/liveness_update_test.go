@@ -20,14 +20,14 @@ func (m *idleMesh) delegate() *delegate { return &delegate{m.shared, m.members, 
 func (m *idleMesh) update() string {
 	var suspects []suspect
 	evictions := m.evictions.Load()
-	effects := map[string]bool{"announced": m.announces(func() { suspects = m.liveness.updateVerdicts() })}
+	effects := map[string]bool{"announced": m.announces(func() { suspects = m.liveness.judgeHosts() })}
 	effects["dial"], effects["ping"], effects["evicted"] = signalled(m.dialler.wake), len(suspects) > 0, m.evictions.Load() > evictions
 	maps.DeleteFunc(effects, func(_ string, happened bool) bool { return !happened })
 	return fmt.Sprint(slices.Sorted(maps.Keys(effects)))
 }
 
 // A host appears, is lost, pinged and declared failed, and then evicted. Each step has its effects exactly once.
-func TestEffectsOfVerdicts(t *testing.T) {
+func TestEffectsOfLivenessChanges(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		m := newIdleMesh(t)
 		x := m.meet("x")
@@ -241,7 +241,7 @@ func TestRollCallNeedsSeveralSilentHosts(t *testing.T) {
 	})
 }
 
-// Only so many suspects are pinged at a time. When the pings end, a verdict is due and the slots are free.
+// Only so many suspects are pinged at a time. When the pings end, an update is due and the slots are free.
 func TestSuspectsArePingedInLimitedNumbers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		m, start := newIdleMesh(t), time.Now()
@@ -254,7 +254,7 @@ func TestSuspectsArePingedInLimitedNumbers(t *testing.T) {
 		}
 		pings.Wait()
 		if time.Since(start) != suspectTimeout || !signalled(m.members.checkLiveness) {
-			t.Errorf("the pings took %v, or no verdict is due", time.Since(start))
+			t.Errorf("the pings took %v, or no update is due", time.Since(start))
 		}
 		if !startRound(func() {}) {
 			t.Error("the slots are still in use")

@@ -62,7 +62,7 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 		all[1].launch(count)
 		w.within(time.Minute, "one mesh", func() bool { return oneMesh(all...) })
 		overloadtest.Saturate(t)
-		// Wait until every host pauses between its verdicts.
+		// Wait until every host pauses between its liveness updates.
 		advance(10 * time.Second)
 
 		members, stolen := all[:15], all[15:]

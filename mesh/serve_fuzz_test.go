@@ -143,7 +143,7 @@ func decodeFuzzMsgs(b []byte) (msgs [][]byte) {
 
 func typed(t msgType, body []byte) []byte { return append([]byte{byte(t)}, body...) }
 
-// sessionSeeds returns message sequences for either side that follow the hellos and the verdict, and that only
+// sessionSeeds returns message sequences for either side that follow the hellos and the response, and that only
 // partly obey the protocol.
 func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 	root, done := typed(msgRoot, make([]byte, 32)), typed(msgDone, nil)
@@ -204,7 +204,7 @@ func (h *hostile) hello(t testing.TB, p purpose) []byte {
 	return b
 }
 
-// helloSeeds returns sessions that start at the first message, with various hellos and verdicts.
+// helloSeeds returns sessions that start at the first message, with various hellos and responses.
 func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 	good := h.hello(f, p)
 	apart := h.genesis
@@ -218,13 +218,13 @@ func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 		f.Fatal(err)
 	}
 
-	verdict := encodeFuzzMsg(0, Refusal{}.encode())
+	response := encodeFuzzMsg(0, Refusal{}.encode())
 	return [][]byte{
-		slices.Concat(encodeFuzzMsg(0, good), verdict),
+		slices.Concat(encodeFuzzMsg(0, good), response),
 		slices.Concat(encodeFuzzMsg(0, good), encodeFuzzMsg(0, Refusal{RefusedClone, "a clone"}.encode())),
 		slices.Concat(encodeFuzzMsg(0, good), encodeFuzzMsg(255, Refusal{999, "endless "}.encode())),
-		slices.Concat(encodeFuzzMsg(0, other), verdict),
-		slices.Concat(encodeFuzzMsg(255, good), verdict),
+		slices.Concat(encodeFuzzMsg(0, other), response),
+		slices.Concat(encodeFuzzMsg(255, good), response),
 		encodeFuzzMsg(0, nil), // an empty message
 	}
 }
@@ -262,7 +262,7 @@ func ends(t *testing.T, done <-chan struct{}) {
 }
 
 // FuzzServe lets a hostile member open sessions. Each session must terminate, and the host must accept nothing
-// unsigned. If proper is set, the member's hello and verdict are valid.
+// unsigned. If proper is set, the member's hello and response are valid.
 func FuzzServe(f *testing.F) {
 	member := newHostile(f)
 	for _, p := range []purpose{purposeJoin, purposeSync, purposeCall, purposeProbe, 9} {
@@ -365,7 +365,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 			return fmt.Errorf("a join with %v, which has no gossip: %w", id, err)
 		}
 	case purposeSync:
-		if err := m.syncer.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && verdictError(b[1:]) == nil }) {
+		if err := m.syncer.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && responseError(b[1:]) == nil }) {
 			return errors.New("the sync succeeded without the peer's confirmation")
 		}
 	case purposeCall:

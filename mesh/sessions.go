@@ -30,8 +30,8 @@ type sessions struct {
 	dialWindow     dialWindow
 }
 
-// link is a session together with what its hellos say about the peer. Once the verdicts have been exchanged, both sides
-// are identified and have accepted each other.
+// link is a session together with what its hellos say about the peer. Once the responses have been exchanged, both
+// sides are identified and have accepted each other.
 type link struct {
 	sess          *session.Session
 	conn          *trackedConn // the connection that sess uses
@@ -122,7 +122,7 @@ func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, e
 	return msgType(b[0]), b[1:], nil
 }
 
-// openLink dials the addresses, authenticates, and exchanges hellos and verdicts. It starts the next attempt when
+// openLink dials the addresses, authenticates, and exchanges hellos and responses. It starts the next attempt when
 // one fails or after a short delay, and returns the first link that succeeds, or else the most useful error.
 // A different host may answer at an address, since sites can share private ranges. want is the expected host,
 // or zero for any host but this one.

@@ -48,7 +48,7 @@ func (p *hostPair) introduce() *hostPair {
 	return p
 }
 
-// greet exchanges hellos and verdicts on the underlay, and waits until the server has finished.
+// greet exchanges hellos and responses on the underlay, and waits until the server has finished.
 func (p *hostPair) greet(kind purpose) error {
 	l, err := p.client.sessions.openLink(p.client.t.Context(), kind, peer.ID{}, publicAddr)
 	synctest.Wait()

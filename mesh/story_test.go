@@ -49,7 +49,7 @@ func TestStoryOfAJoin(t *testing.T) {
 			A: in the mesh of A; B is alive, with the names [web]
 			B: in the mesh of A; A is alive, with the names [db]`)
 
-		// B loses power. A cannot tell that from a partition, so it only changes its verdict, and keeps B's oplog.
+		// B loses power. A cannot tell that from a partition, so it only changes B's liveness, and keeps B's oplog.
 		b.crash()
 		w.within(time.Minute, "failure detection", func() bool { return a.sees(b) != Alive })
 		a.append("cache")

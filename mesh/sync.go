@@ -11,7 +11,7 @@ import (
 	"weft/peer"
 )
 
-// msgType is the first byte of each message after the verdicts.
+// msgType is the first byte of each message after the responses.
 type msgType uint8
 
 const (
@@ -167,7 +167,7 @@ func (x *syncer) digestAndRoot() ([]oplog.Head, [32]byte) {
 func readRoot(l *link) (root [32]byte, err error) {
 	kind, body, err := l.read(1+maxRefusal, msgRoot, msgReady)
 	if err == nil && kind == msgReady {
-		err = verdictError(body)
+		err = responseError(body)
 	}
 	if err != nil {
 		return root, err
@@ -338,7 +338,7 @@ func (x *syncer) runClientSync(
 	l.extendDeadline(confirmTimeout)
 	_, b, err := readMsg(l.sess, 1+maxRefusal, msgReady)
 	if err == nil {
-		err = verdictError(b)
+		err = responseError(b)
 	}
 	if err != nil {
 		return nil, err
@@ -346,8 +346,8 @@ func (x *syncer) runClientSync(
 	return newEntries, finish()
 }
 
-// verdictError decodes a verdict, and returns it as an error if it is a refusal.
-func verdictError(b []byte) error {
+// responseError decodes a response, and returns it as an error if it is a refusal.
+func responseError(b []byte) error {
 	v, err := parseRefusal(b)
 	if err == nil && v.Code != Accepted {
 		return &v

@@ -324,14 +324,14 @@ func play(s *session.Session, words []wireMessage, by string) error {
 }
 
 // sameMessage reports whether a message is equivalent to the recorded one. A hello may end with new extensions, a
-// verdict may have a different text, and a message of entries may list the oplogs in a different order.
+// response may have a different text, and a message of entries may list the oplogs in a different order.
 func sameMessage(i int, got, want []byte) bool {
-	const verdict = 3 // bytes before its text
+	const response = 3 // bytes before its text
 	switch {
 	case i < 2:
 		return bytes.HasPrefix(got, want)
 	case i < 4:
-		return bytes.HasPrefix(got, want[:verdict])
+		return bytes.HasPrefix(got, want[:response])
 	case msgType(want[0]) == msgEntries && len(got) > 0:
 		return got[0] == want[0] && bytes.Equal(byAuthor(got[1:]), byAuthor(want[1:]))
 	}
@@ -455,7 +455,7 @@ func TestWireV1Numbers(t *testing.T) {
 		{"datagrams: magic direct relay root", []int{int(gossipMagic), int(gossipDirect), int(gossipRelay), int(gossipRoot)}},
 		{"datagrams: echo echo-reply", []int{int(gossipEcho), int(gossipEchoReply)}},
 		{"entries: begin host grant name claim depart taken", []int{int(oplog.KindEpochHeader), int(oplog.KindHost), int(oplog.KindIPAM), int(oplog.KindName), int(oplog.KindClaim), int(oplog.KindDepart), int(oplog.KindCompacted)}},
-		{"verdicts: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedGenesis), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
+		{"responses: accepted clone founding range self record purpose nonce busy evicted", []int{int(Accepted), int(RefusedClone), int(RefusedGenesis), int(RefusedRange), int(RefusedSelf), int(RefusedRecord), int(RefusedPurpose), int(RefusedNonce), int(RefusedBusy), int(RefusedEvicted)}},
 		{"extensions of a record: left join-port device", []int{int(extLeft), int(extJoinPort), int(extDevice)}},
 		{"extensions of a hello: founder", []int{int(extCreator)}},
 		{"formats: founding record entry hello", []int{genesisVersion, recordVersion, int(wireEntry(t, newIdentity(t), oplog.Entry{Epoch: 1, Seq: 2, Kind: oplog.KindName}).Raw()[0]), helloVersion}},
@@ -469,7 +469,7 @@ messages: root digest entries done ready call reply [1 2 3 4 5 6 7]
 datagrams: magic direct relay root [119 1 2 3]
 datagrams: echo echo-reply [4 5]
 entries: begin host grant name claim depart taken [1 2 3 4 5 6 7]
-verdicts: accepted clone founding range self record purpose nonce busy evicted [0 1 2 3 4 5 6 7 8 9]
+responses: accepted clone founding range self record purpose nonce busy evicted [0 1 2 3 4 5 6 7 8 9]
 extensions of a record: left join-port device [1 2 3]
 extensions of a hello: founder [1]
 formats: founding record entry hello [1 1 1 1]
