@@ -100,7 +100,7 @@ func TestProbeTargets(t *testing.T) {
 				{Name: "db", Type: "SRV", Data: "5432 db.weft.local.", Container: "db", Peer: "up"},
 			},
 		},
-	})
+	}, nil)
 
 	for _, tc := range []struct {
 		addrs []netip.Prefix
