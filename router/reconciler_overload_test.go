@@ -49,7 +49,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 				Access:  attach.Access{From: attach.AccessLabel, Rules: tt.rules},
 			}},
 		}))
-		if !r.wiring.enforcesRules() {
+		if !r.reconciler.EnforcesRules() {
 			t.Fatalf("%s: the names loop would back off", tt.name)
 		}
 

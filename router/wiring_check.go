@@ -6,7 +6,7 @@ import (
 	"weft/dns"
 	"weft/mesh/oplog"
 	"weft/peer"
-	"weft/router/attach"
+	"weft/router/addrspace"
 	"weft/router/payload"
 )
 
@@ -27,7 +27,7 @@ func (w *wiring) checkEntry(author peer.ID, kind oplog.Kind, body []byte) error 
 	case oplog.KindClaim:
 		_, claimed, parseErr := payload.ParseClaim(body)
 		if err = parseErr; err == nil {
-			err = attach.CheckAddress(claimed)
+			err = addrspace.CheckAddress(claimed)
 		}
 	default:
 		err = w.entryKinds.Check(kind, body)

@@ -65,8 +65,8 @@ var tunnelGroups = []group{
 		{"sender-is-stamped", "forward", "copy(b, header)", skip, "TestRelayNamesTheSender"},
 		{"rate", "forward", "r.forwardLimit.Allow(…", "true", "TestOneSenderCannotExhaustRelay"},
 		{"tcp-rate", "receiveByTCP", "r.tcpLimit.Allow(…", "true", "TestTCPIsRateLimited"},
-		{"only-members", "pathTo", "r.opts.Member(id)", "true", "TestOnlyMembersHavePaths"},
-		{"evicted-member", "maintainPaths", "r.opts.Member(path.id)", "true", "TestOnlyMembersHavePaths"},
+		{"only-members", "pathTo", "r.opts.Tunnels.Planned(id)", "true", "TestOnlyMembersHavePaths"},
+		{"evicted-member", "maintainPaths", "r.opts.Tunnels.Planned(path.id)", "true", "TestOnlyMembersHavePaths"},
 		{"local-sender", "sendFromDevice", "int(from.Port()) != r.opts.Device", "false", "TestOnlyTheDeviceUsesAPath"},
 	}},
 }

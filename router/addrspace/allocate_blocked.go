@@ -34,7 +34,7 @@ func (sp *Manager) ownersBlockage(ring *ringView, subnets []netip.Prefix) blocka
 	var affected []netip.Prefix
 	for _, subnet := range prefixes.Sorted(subnets) {
 		owners := slices.DeleteFunc(ring.ownership().Donors(sp.self(), subnet),
-			func(o ipam.HostID) bool { return ring.reachable(o) && !sp.opts.Silent(peer.ID(o)) })
+			func(o ipam.HostID) bool { return ring.reachable(o) && !sp.opts.Tunnels.IsUnresponsive(peer.ID(o)) })
 		if len(owners) > 0 && len(affected) < maxHostsShown {
 			affected = append(affected, subnet)
 		}

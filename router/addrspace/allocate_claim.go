@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/host"
 	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
@@ -32,7 +33,7 @@ func (sp *Manager) Allocate(
 // It waits until the mesh's range is known. For an address in that range, it also waits until the range has its first
 // owners and this host may allocate.
 func (sp *Manager) claimStaticIP(ctx context.Context, key string, addr netip.Prefix) (ipam.Allocation, bool, error) {
-	if err := sp.opts.Check(addr); err != nil {
+	if err := CheckAddress(addr); err != nil {
 		return ipam.Allocation{}, false, err
 	}
 
@@ -208,4 +209,17 @@ func (sp *Manager) tryClaim(key string, addr netip.Prefix) (ipam.Allocation, boo
 		return al, false, &api.Error{Err: err, HTTPStatus: http.StatusBadRequest}
 	}
 	return al, isNew, err
+}
+
+// CheckAddress returns an error unless p is an IPv4 unicast address that can be assigned to a container.
+func CheckAddress(p netip.Prefix) error {
+	if p.Addr().Is6() {
+		return api.BadRequest("give an IPv4 address: a dual-stack container's IPv6 address follows from it",
+			"%v cannot be assigned to a container: it must be an IPv4 unicast address with a prefix length", p)
+	}
+	if host.CheckAddr(p) != nil || p.Addr().As4()[0] == 0 {
+		return api.BadRequest("for example 10.32.0.9/12",
+			"%v cannot be assigned to a container: it must be an IPv4 unicast address with a prefix length", p)
+	}
+	return nil
 }

@@ -198,9 +198,8 @@ func TestAllocationSaysWhyItIsRefused(t *testing.T) {
 
 		sp.opts.Overlaps = func(netip.Prefix) error { return errors.New("on the LAN") }
 		wantError(t, "an address of the LAN", allocate("db", "ip:192.168.0.9/24"), "on the LAN")
-		sp.opts.Check = func(netip.Prefix) error { return errors.New("unusable") }
-		wantError(t, "an unusable address", allocate("db", "ip:10.32.0.10/12"), "unusable")
-		wantError(t, "an unusable subnet", allocate("db", "net:10.32.0.0/24"), "unusable")
+		wantError(t, "an unusable address", allocate("db", "ip:224.0.0.10/24"), "cannot be assigned")
+		wantError(t, "an unusable subnet", allocate("db", "net:224.0.0.0/24"), "cannot be assigned")
 
 		sp.opts.Off = true
 		wantError(t, "without a range", allocate("db", "net:10.32.0.0/24"), "allocates nothing")

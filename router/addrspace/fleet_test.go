@@ -115,7 +115,7 @@ func (f *fleet) until(what string, ok func() bool) {
 func (m *member) voters() int { return len(m.Report().Electors) }
 
 func (m *member) notice(code report.NoticeCode) string {
-	for _, n := range m.Notices(func(s string) string { return s }) {
+	for _, n := range m.Notices(func(s string) string { return s }, reattach) {
 		if n.Code == code {
 			return n.String()
 		}

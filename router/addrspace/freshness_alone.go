@@ -102,10 +102,8 @@ func (f *freshness) seemsUp(h mesh.Host) bool {
 		return false
 	case h.Liveness == mesh.Alive:
 		return true
-	case f.opts.LastReceive == nil:
-		return false
 	}
-	age, received := f.opts.LastReceive(h.ID)
+	age, received := f.opts.Tunnels.LastReceive(h.ID)
 	return received && age < peerWait
 }
 

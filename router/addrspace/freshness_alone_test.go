@@ -13,6 +13,7 @@ import (
 
 	"weft/api"
 	"weft/api/report"
+	"weft/dev/fakecore"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -129,7 +130,7 @@ func TestRebootedHostKeepsWaiting(t *testing.T) {
 		},
 		"a peer in the tunnel": {
 			after: func(sp *testSpace) {
-				sp.opts.LastReceive = func(peer.ID) (time.Duration, bool) { return time.Second, true }
+				sp.opts.Tunnels = fakecore.Tunnels{ReceivedAgo: time.Second}
 			},
 			cause:   "its router has not confirmed",
 			command: primeAlone,

@@ -159,10 +159,7 @@ func (sp *Manager) refillStocks(ctx context.Context, ring *ringView, state *refi
 // free addresses that this host maintains in one subnet. Which stocks it has depends on its Docker networks, and on
 // whether it keeps reserves for other hosts (state.isKeeper). The list stays as it is while there is no allocator.
 func (sp *Manager) updateLowStocks(state *refillState) {
-	var networks []netip.Prefix
-	if sp.opts.Networks != nil {
-		networks = sp.opts.Networks()
-	}
+	networks := sp.opts.State.Subnets().Local
 
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

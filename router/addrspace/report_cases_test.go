@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/api/report"
+	"weft/dev/fakecore"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -85,7 +86,7 @@ func TestStatusWhileHostsGather(t *testing.T) {
 	wantParts(t, "a container waits", status(two), "known: 2", "not starts with")
 	sp.Block(errors.New("no Docker"))
 	wantParts(t, "blocked", status(two), "waiting: no Docker")
-	wantParts(t, "blocked", sp.Notices(nil), "allocation is blocked: no Docker")
+	wantParts(t, "blocked", sp.Notices(nil, reattach), "allocation is blocked: no Docker")
 }
 
 func TestBootstrapHostWritesItsInit(t *testing.T) {
@@ -176,7 +177,7 @@ func TestNearlyFullSubnetIsAnnounced(t *testing.T) {
 
 func TestSilentOwnerIsNotToBeRemoved(t *testing.T) {
 	sp := newBootstrapHost(t).start()
-	sp.opts.ID, sp.opts.Silent = peer.ID{1}, func(peer.ID) bool { return true }
+	sp.opts.ID, sp.opts.Tunnels = peer.ID{1}, fakecore.Tunnels{Unresponsive: map[peer.ID]bool{{2}: true, {3}: true}}
 	blockage := func(owner mesh.Liveness) blockage {
 		return sp.ownersBlockage(numberedView(1, seededFacts(partOfIt), owner), []netip.Prefix{partOfIt})
 	}

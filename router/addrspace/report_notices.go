@@ -13,8 +13,9 @@ import (
 )
 
 // Notices returns what the operator should know about this host's part of the range. shown
-// returns a container's display name.
-func (sp *Manager) Notices(shown func(container string) string) []report.Notice {
+// returns a container's display name. recovery returns the hint for an address that a takeover has cost a local
+// workload, which depends on the kind of workload, or "" if the loss needs no notice.
+func (sp *Manager) Notices(shown func(container string) string, recovery func(ipam.Allocation) string) []report.Notice {
 	ring, err := sp.currentRing()
 	if err != nil {
 		return nil
@@ -28,7 +29,7 @@ func (sp *Manager) Notices(shown func(container string) string) []report.Notice 
 	return slices.Concat(
 		sp.setupNotices(ring),
 		blocked,
-		sp.lostAddrNotices(ring, shown),
+		sp.lostAddrNotices(ring, shown, recovery),
 		ring.orphanNotices(env),
 		ring.pendingNotices(env),
 		sp.riskNotices(ring, env),
@@ -92,16 +93,12 @@ func (sp *Manager) blockageNoticesLocked() (out noticeList) {
 	return out
 }
 
-// lostAddrNotices reports the local workloads whose addresses now belong to another host. shown returns a container's
-// display name.
-func (sp *Manager) lostAddrNotices(ring *ringView, shown func(container string) string) (out noticeList) {
+// lostAddrNotices reports the local workloads whose addresses now belong to another host.
+func (sp *Manager) lostAddrNotices(
+	ring *ringView, shown func(container string) string, recovery func(ipam.Allocation) string,
+) (out noticeList) {
 	for _, lost := range sp.UnusableAddrs().Lost {
-		// The remedy depends on the kind of workload, so Options.Recovery words the hint. It is empty if none is
-		// needed.
-		hint := "detach and attach it again"
-		if sp.opts.Recovery != nil {
-			hint = sp.opts.Recovery(lost)
-		}
+		hint := recovery(lost)
 		if hint == "" {
 			continue
 		}

@@ -166,17 +166,19 @@ func TestLostAddressNamesItsRemedy(t *testing.T) {
 	scripted(t, func(t *testing.T, sp *scriptedHost) {
 		sp.Restore([]ipam.Allocation{{Container: "web", Addr: pfx("10.32.0.9/12")}})
 		v := sp.sees(completedBy(2, threeOwners(takeoverVote(1, 1, 2))), mesh.Alive, mesh.Alive)
-		notices := func() []report.Notice { return sp.lostAddrNotices(v, func(s string) string { return "my-" + s }) }
+		notices := func(recovery func(ipam.Allocation) string) []report.Notice {
+			return sp.lostAddrNotices(v, func(s string) string { return "my-" + s }, recovery)
+		}
 		want := report.Notice{
 			Code:    report.NoticeAddressLost,
 			Message: "my-web is unreachable: its address 10.32.0.9 belongs to host2, which took over while this host was away",
 			Hint:    "detach and attach it again",
 		}
-		wantPlain(t, "by default", notices(), plain([]report.Notice{want}))
-		sp.opts.Recovery = func(al ipam.Allocation) string { return "restart " + al.Container }
-		wantParts(t, "with a remedy", notices(), "restart web", "not detach")
-		sp.opts.Recovery = func(ipam.Allocation) string { return "" }
-		wantEqual(t, "notices without one", len(notices()), 0)
+		wantPlain(t, "the notice", notices(reattach), plain([]report.Notice{want}))
+		restart := func(al ipam.Allocation) string { return "restart " + al.Container }
+		wantParts(t, "with a remedy", notices(restart), "restart web", "not detach")
+		none := func(ipam.Allocation) string { return "" }
+		wantEqual(t, "notices without one", len(notices(none)), 0)
 
 		_, lost, _ := sp.Refresh()
 		wantEqual(t, "lost addresses", len(lost), 1)
@@ -187,9 +189,9 @@ func TestLostAddressNamesItsRemedy(t *testing.T) {
 func TestIgnoredInitIsAnnounced(t *testing.T) {
 	scripted(t, func(t *testing.T, sp *scriptedHost) {
 		sp.opts.Init = must(ParseInit("consensus=3"))
-		wantEqual(t, "notices on the bootstrap host", len(sp.Notices(nil)), 0)
+		wantEqual(t, "notices on the bootstrap host", len(sp.Notices(nil, reattach)), 0)
 		sp.adopts(numberedView(2, nil, mesh.Alive))
-		wantParts(t, "on another host", sp.Notices(nil), "--ipalloc-init is ignored")
+		wantParts(t, "on another host", sp.Notices(nil, reattach), "--ipalloc-init is ignored")
 	})
 }
 

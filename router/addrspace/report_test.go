@@ -251,7 +251,7 @@ func TestDefaultSubnetNotice(t *testing.T) {
 			sp := joined(t)
 			sp.opts.DefaultSubnet = tc.option
 
-			notices := report.Router{NoticeDetails: sp.Notices(strings.Clone)}
+			notices := report.Router{NoticeDetails: sp.Notices(strings.Clone, reattach)}
 			if got := notices.HasNotice(report.NoticeDefaultSubnet); got != tc.want {
 				t.Errorf("the subnet is reported: %t, want %t; the notices are %v", got, tc.want, notices.NoticeDetails)
 			}
@@ -270,7 +270,7 @@ func TestCorruptStateHint(t *testing.T) {
 
 	hint := func(t *testing.T) string {
 		t.Helper()
-		for _, n := range sp.Notices(nil) {
+		for _, n := range sp.Notices(nil, reattach) {
 			if n.Code == report.NoticeStateCorrupt {
 				return n.Hint
 			}

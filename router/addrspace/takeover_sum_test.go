@@ -95,7 +95,7 @@ func removeAllDead(t *testing.T, b *node, _ []*node) error {
 
 // roomHint returns the hint of the notice that no voter has room, or "".
 func (b *node) roomHint() string {
-	for _, n := range b.Notices(nil) {
+	for _, n := range b.Notices(nil, reattach) {
 		if n.Code == report.NoticeRemovalPaused && strings.Contains(n.Message, "has room for the ranges") {
 			return n.Hint
 		}

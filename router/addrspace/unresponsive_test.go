@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 
 	"weft/api"
+	"weft/dev/fakecore"
 	"weft/peer"
 )
 
@@ -28,7 +29,7 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 			t.Errorf("a reachable host gets no request: %s", text)
 		}
 
-		second.opts.Silent = func(id peer.ID) bool { return id == first.opts.ID }
+		second.opts.Tunnels = fakecore.Tunnels{Unresponsive: map[peer.ID]bool{first.opts.ID: true}}
 		if asked, text := refusal("10.32.0.9/12"); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
 			t.Errorf("a silent host: asked %v, %s", asked, text)
 		}

@@ -94,7 +94,7 @@ func (h *cluster) limitNotice(b *node) (found report.Notice) {
 	codes := []report.NoticeCode{
 		report.NoticeLimitNear, report.NoticeLimitReached, report.NoticeRingNearlyFull, report.NoticeRemovalPaused,
 	}
-	for _, n := range b.Notices(func(s string) string { return s }) {
+	for _, n := range b.Notices(func(s string) string { return s }, reattach) {
 		if !slices.Contains(codes, n.Code) {
 			continue
 		}

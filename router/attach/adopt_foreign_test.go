@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"weft/router/addrspace"
 )
 
 // A container may add addresses to its own interface, such as link-local ones in 169.254/16. They are not weft's, so
@@ -14,7 +16,7 @@ func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	for _, foreign := range []string{"8.8.8.8/32", "169.254.7.7/16", "169.1.2.3/8", "10.32.0.9/12", "10.32.0.10/12"} {
 		for _, stale := range []bool{false, true} {
 			// weft may have allocated a valid address and lost the record.
-			if stale && CheckAddress(pfx(foreign)) == nil {
+			if stale && addrspace.CheckAddress(pfx(foreign)) == nil {
 				continue
 			}
 

@@ -32,6 +32,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/core"
 	"weft/router/payload"
 	"weft/router/replicated"
 )
@@ -43,9 +44,9 @@ type Options struct {
 	Always  bool            // the host uses IPv6 before it has a dual-stack workload
 	Entries *replicated.Registry
 
-	Local   func() []payload.DualStack // describes this host's workloads
-	Check   func(mtu int) error        // see host.CheckIPv6
-	Refresh func()                     // publishes the host's record again, after Features has changed
+	Local func() []payload.DualStack // describes this host's workloads
+	Check func(mtu int) error        // see host.CheckIPv6
+	Loops core.Loops
 }
 
 // Feature holds what this host knows about IPv6 in the mesh. It is safe for concurrent use.
@@ -82,7 +83,7 @@ func (f *Feature) Features() mesh.Features {
 func (f *Feature) Check(mtu int) error {
 	err := f.opts.Check(mtu)
 	if unable := err != nil; f.cannotCarry.Swap(unable) != unable {
-		f.opts.Refresh()
+		f.opts.Loops.Changed(core.HostRecord)
 	}
 	return err
 }

@@ -4,12 +4,13 @@ import (
 	"testing"
 	"time"
 
+	"weft/dev/fakecore"
 	"weft/dev/overloadtest"
 )
 
 func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {
-	urgent := false
-	nk := &Names{opts: Options{Urgent: func() bool { return urgent }}}
+	var state fakecore.State
+	nk := &Names{opts: Options{State: &state}}
 	check := func(when string, hosts int, want time.Duration) {
 		t.Helper()
 		if got := nk.overloadBackoff(hosts); got != want {
@@ -21,6 +22,6 @@ func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {
 	overloadtest.Saturate(t)
 	check("overloaded", 50, 7500*time.Millisecond)
 	check("overloaded in a small mesh", 2, 0)
-	urgent = true
+	state.Enforcing = true
 	check("overloaded with access rules", 50, 0)
 }

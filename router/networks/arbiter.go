@@ -47,7 +47,7 @@ func (ps *pendingSubnets) dropAnnounced(announced Registry) {
 
 // HandleChoose serves [MethodChoose]. Concurrent callers get the same subnet if and only if they give the same name.
 func (t *Tracker) HandleChoose(_ context.Context, _ peer.ID, body []byte) ([]byte, error) {
-	if _, known := t.opts.Members(); !known {
+	if _, known := t.opts.State.Members(); !known {
 		return nil, errors.New("the router is starting")
 	}
 

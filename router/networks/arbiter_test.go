@@ -106,7 +106,7 @@ func TestConcurrentChoices(t *testing.T) {
 
 func TestSpareSubnetIsNotReused(t *testing.T) {
 	for why, change := range map[string]func(caller *testHost, spare netip.Prefix){
-		"a host does not ask the arbiter": func(h *testHost, _ netip.Prefix) { h.m.mixed = true },
+		"a host does not ask the arbiter": func(h *testHost, _ netip.Prefix) { h.m.join().old = true },
 		"an owner is unreachable": func(h *testHost, p netip.Prefix) {
 			h.m.owned[one] = blocksWithout(small, netip.PrefixFrom(p.Addr(), 30))
 		},
@@ -117,7 +117,7 @@ func TestSpareSubnetIsNotReused(t *testing.T) {
 			}
 		},
 		"a container that only the caller knows is in it": func(h *testHost, p netip.Prefix) {
-			h.opts.Space = func() Space { s := h.m.space(); s.Occupied = p.Overlaps; return s }
+			h.occupied = p
 		},
 		"a client is in it": func(h *testHost, p netip.Prefix) { h.holders[p] = []string{"client:laptop"} },
 		"the arbiter fails": func(h *testHost, _ netip.Prefix) {

@@ -118,7 +118,7 @@ func (c *subnetChoice) probeMainOwner(subnet netip.Prefix) bool {
 	}
 
 	owner := mainOwner(c.owned, subnet)
-	if c.responded[owner] || c.opts.Responds == nil || c.opts.Responds(owner) {
+	if c.responded[owner] || c.addresses.Responds(owner) {
 		return true
 	}
 	c.ruleOut(owner)
@@ -135,11 +135,11 @@ const maxProbes = 3
 
 // reachableSpace returns the Space to assign from, and the parts of the range that this host and each live one own.
 func (t *Tracker) reachableSpace() (Space, map[peer.ID][]netip.Prefix) {
-	owned := map[peer.ID][]netip.Prefix{t.opts.Self: t.opts.Owned(t.opts.Self)}
-	members, _ := t.opts.Members()
+	owned := map[peer.ID][]netip.Prefix{t.opts.Self: t.opts.State.OwnedBy(t.opts.Self)}
+	members, _ := t.opts.State.Members()
 	for _, h := range members {
 		if h.Liveness == mesh.Alive {
-			owned[h.ID] = t.opts.Owned(h.ID)
+			owned[h.ID] = t.opts.State.OwnedBy(h.ID)
 		}
 	}
 

@@ -102,7 +102,7 @@ func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
 				t.Errorf("host %d: the conflict has no hint", h.id[0])
 			}
 
-			resolved := h.Snapshot().ByName.All()
+			resolved := h.Subnets().ByName.All()
 			if len(resolved) != 1 {
 				t.Fatalf("host %d: networks = %+v, want one", h.id[0], resolved)
 			}
@@ -358,7 +358,7 @@ func TestSideOfSplitNetworkStays(t *testing.T) {
 func TestDefaultNetworkAndSubnetsStayApart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		arbiter, other, spare := withSpare(t)
-		if got := other.Snapshot().WithReserved(); !slices.Contains(got, spare) {
+		if got := other.Subnets().WithReserved(); !slices.Contains(got, spare) {
 			t.Errorf("the allocator avoids %v, but not the spare subnet %v", got, spare)
 		}
 
@@ -412,7 +412,7 @@ func TestArbiterIsNotProbed(t *testing.T) {
 	arbiter, caller := m.join(), m.join()
 	reserve := pfx("10.46.0.0/16")
 	m.owned = map[peer.ID][]netip.Prefix{arbiter.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, caller.id: {reserve}}
-	caller.opts.Responds = func(peer.ID) bool {
+	caller.responds = func(peer.ID) bool {
 		t.Error("the arbiter is probed")
 		return true
 	}

@@ -182,7 +182,7 @@ func (f *Feature) CheckBypass(listed []string, n payload.Network) error {
 		return nil
 	}
 
-	byName := f.opts.Subnets().ByName
+	byName := f.opts.State.Subnets().ByName
 	if !slices.ContainsFunc(listed, func(network string) bool {
 		return strings.EqualFold(network, n.Name) || slices.Contains(subnetsOf(byName, network), n.Subnet)
 	}) {

@@ -14,7 +14,7 @@ import (
 	"weft/internal/bools"
 	"weft/internal/prefixes"
 	"weft/peer"
-	"weft/router/networks"
+	"weft/router/core"
 	"weft/router/payload"
 )
 
@@ -52,7 +52,7 @@ type Inputs struct {
 	LeftOut []netip.Prefix
 
 	Range   netip.Prefix // of the mesh
-	Subnets networks.Snapshot
+	Subnets core.Subnets
 
 	Local   []netip.Prefix   // subnets of this host's containers and clients
 	Clients [][]netip.Prefix // the addresses of each of its clients

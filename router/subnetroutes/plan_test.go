@@ -15,7 +15,7 @@ import (
 	"weft/internal/bools"
 	"weft/internal/prefixes"
 	"weft/peer"
-	"weft/router/networks"
+	"weft/router/core"
 	"weft/router/payload"
 )
 
@@ -50,7 +50,7 @@ func inputs(gateways ...Gateway) Inputs {
 		Gateways: gateways,
 		Accept:   privateRanges,
 		Range:    meshRange,
-		Subnets: networks.Snapshot{
+		Subnets: core.Subnets{
 			ByName: directory.NewNetworks(meshRange, []directory.Network{{Name: "shop", Subnet: shop}}),
 			InUse:  []netip.Prefix{unnamed, prefix("10.200.0.0/24")},
 		},

@@ -69,7 +69,7 @@ func (t *Manager) ClosedNotices(st *mesh.State) []report.Notice {
 // stays open for a while.
 func (t *Manager) usesTCPFallback(p Peer) bool {
 	// A relay path reports the host itself as its relay while it uses TCP.
-	if _, via, _ := t.opts.Relays.Way(p.ID); via != p.ID {
+	if _, via, _ := t.relays.Way(p.ID); via != p.ID {
 		return false
 	}
 	relayed, lost, _ := t.reachability(time.Now(), p.ID, p.Config.PublicKey)

@@ -94,7 +94,7 @@ func (t *Manager) reportNewDisputes(disputes []KeyConflict) {
 	for _, d := range disputes {
 		current[d] = true
 		if !t.disputes[d] {
-			t.opts.Reject(d.Host, d)
+			t.mesh.RejectKey(d.Host, d)
 		}
 	}
 	t.disputes = current

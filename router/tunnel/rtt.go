@@ -75,8 +75,8 @@ func (t *Manager) pingedRTT(id peer.ID) time.Duration {
 // expectedRTT returns the RTT to allow for, or zero if none is known. mu must not be held.
 func (t *Manager) expectedRTT(id peer.ID) time.Duration {
 	rtt := t.pingedRTT(id)
-	if t.opts.RTT != nil {
-		rtt = max(rtt, t.opts.RTT(id))
+	if t.mesh != nil {
+		rtt = max(rtt, t.mesh.RTT(id))
 	}
 	return min(rtt, maxRTT)
 }

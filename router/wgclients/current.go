@@ -28,7 +28,7 @@ func (r *Registry) Report() []report.Client {
 	}
 	all := p.Report(time.Now(), r.opts.PeerStatus)
 	for i, c := range all {
-		all[i].Networks = networkNames(r.opts.Subnets().ByName, c.Addresses)
+		all[i].Networks = networkNames(r.opts.State.Subnets().ByName, c.Addresses)
 	}
 	return all
 }

@@ -103,7 +103,7 @@ func (r *Registry) Notices() []report.Notice {
 // replaceHint returns the hint that gives a client a new configuration, with no more access than it had. The
 // networks of a client that has lost its addresses are unknown, so the operator must name them.
 func (r *Registry) replaceHint(e plannedClient) string {
-	networks := networkNames(r.opts.Subnets().ByName, e.addrs)
+	networks := networkNames(r.opts.State.Subnets().ByName, e.addrs)
 	for i, name := range networks {
 		// The value of --network is a list in CSV syntax.
 		if strings.ContainsAny(name, `,"`) {

@@ -13,9 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/dev/fakecore"
 	"weft/dns"
 	"weft/host"
-	"weft/router/networks"
 )
 
 // fixture is a balancer with a fake kernel and state file.
@@ -26,7 +26,7 @@ type fixture struct {
 	stored   map[string][]byte
 	diskErr  error
 	ping     func(context.Context, []string) map[string]time.Duration
-	inUse    []netip.Prefix
+	state    fakecore.State
 	services []host.Service
 	writes   int                                            // to the kernel
 	ended    chan [2]func(virtual, backend netip.Addr) bool // the arguments of EndFlows
@@ -69,13 +69,13 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) restart() {
 	var err error
 	f.Balancer, err = New(Options{
-		Kernel:  f,
-		File:    f,
-		Log:     slog.New(slog.DiscardHandler),
-		Domain:  "weft.local",
-		Self:    "h1",
-		Ping:    f.ping,
-		Subnets: func() networks.Snapshot { return networks.Snapshot{InUse: f.inUse} },
+		Kernel: f,
+		File:   f,
+		Log:    slog.New(slog.DiscardHandler),
+		Domain: "weft.local",
+		Self:   "h1",
+		Ping:   f.ping,
+		State:  &f.state,
 	})
 	if err != nil {
 		f.t.Fatal(err)
@@ -175,7 +175,7 @@ func TestAddressOutlivesReplicasAndRouter(t *testing.T) {
 
 func TestManyNamesKeepDistinctAddresses(t *testing.T) {
 	f := newFixture(t)
-	f.inUse = []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("10.32.1.0/24")}
+	f.state.Networks.InUse = []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("10.32.1.0/24")}
 	var names []string
 	for i := range 600 {
 		names = append(names, fmt.Sprint("s", i))
@@ -190,7 +190,7 @@ func TestManyNamesKeepDistinctAddresses(t *testing.T) {
 		t.Errorf("%d addresses for %d names, or a restart has changed them", len(f.services), len(names))
 	}
 	for _, s := range f.services {
-		if !host.VirtualSubnet(f.inUse[0]).Contains(s.Addr) || host.VirtualSubnet(f.inUse[1]).Contains(s.Addr) {
+		if !host.VirtualSubnet(f.state.Networks.InUse[0]).Contains(s.Addr) || host.VirtualSubnet(f.state.Networks.InUse[1]).Contains(s.Addr) {
 			t.Errorf("%v is routed from another subnet", s.Addr)
 		}
 	}

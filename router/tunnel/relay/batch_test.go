@@ -37,9 +37,9 @@ func TestBatchesFromTCPKeepTheirDatagrams(t *testing.T) {
 	}
 	defer device.Close()
 	r := New(Options{
-		Device: device.LocalAddr().(*net.UDPAddr).Port,
-		Member: func(peer.ID) bool { return true },
-		Log:    slog.New(slog.DiscardHandler),
+		Device:  device.LocalAddr().(*net.UDPAddr).Port,
+		Tunnels: fakeTunnels{},
+		Log:     slog.New(slog.DiscardHandler),
 	})
 	defer r.closePaths()
 	path, err := r.pathTo(time.Now(), peer.ID{1}, true)

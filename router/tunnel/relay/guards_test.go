@@ -27,7 +27,7 @@ func TestRelayNamesTheSender(t *testing.T) {
 func TestOnlyMembersHavePaths(t *testing.T) {
 	ada := peer.ID{1}
 	member := false
-	r := New(Options{Direct: func() []Host { return nil }, Member: func(peer.ID) bool { return member }})
+	r := New(Options{Tunnels: fakeTunnels{isMember: func(peer.ID) bool { return member }}})
 	defer r.closePaths()
 	now := time.Now()
 
@@ -75,9 +75,9 @@ func TestOnlyTheDeviceUsesAPath(t *testing.T) {
 	device, user := listen(), listen()
 
 	r := New(Options{
-		Device: device.LocalAddr().(*net.UDPAddr).Port,
-		Member: func(peer.ID) bool { return true },
-		Log:    slog.New(slog.DiscardHandler),
+		Device:  device.LocalAddr().(*net.UDPAddr).Port,
+		Tunnels: fakeTunnels{},
+		Log:     slog.New(slog.DiscardHandler),
 	})
 	defer r.closePaths()
 	path, err := r.pathTo(time.Now(), peer.ID{1}, true)

@@ -318,11 +318,9 @@ func TestIncomingTrafficOpensAPath(t *testing.T) {
 	}
 	defer device.Close()
 	r := New(Options{
-		Device: device.LocalAddr().(*net.UDPAddr).Port,
-		Direct: func() []Host { return nil },
-		Member: func(peer.ID) bool { return true },
-		Works:  func() {},
-		Log:    slog.New(slog.DiscardHandler),
+		Device:  device.LocalAddr().(*net.UDPAddr).Port,
+		Tunnels: fakeTunnels{},
+		Log:     slog.New(slog.DiscardHandler),
 	})
 	defer r.closePaths()
 

@@ -45,16 +45,20 @@ type Options struct {
 	Device  int     // UDP port of this host's WireGuard device
 	Forward bool    // forward traffic between other hosts
 
-	// Direct returns the hosts that this one reaches without a relay, lowest RTT first.
-	Direct func() []Host
-	// Member reports whether a host belongs to the mesh. Only members get a path.
-	Member func(peer.ID) bool
-	// Works is called when a path comes up or changes its relay, and when a relay reports a new endpoint.
-	Works func()
-	// Connect opens a TCP connection to a host that no relay reaches.
-	Connect func(context.Context, peer.ID) (Stream, error)
+	Tunnels Tunnels
+	Log     *slog.Logger
+}
 
-	Log *slog.Logger
+// Tunnels is the part of tunnel.Manager that its Relay calls.
+type Tunnels interface {
+	// Direct returns the hosts that this one reaches without a relay, lowest RTT first.
+	Direct() []Host
+	// Planned reports whether a host belongs to the mesh. Only members get a path.
+	Planned(peer.ID) bool
+	// NotifyNewPath is called when a path comes up or changes its relay, and when a relay reports a new endpoint.
+	NotifyNewPath()
+	// OpenStream opens a TCP connection to a host that no relay reaches.
+	OpenStream(context.Context, peer.ID) (Stream, error)
 }
 
 // Relay is both a client of other hosts' relays and a relay for them.
@@ -76,7 +80,7 @@ type Relay struct {
 	goroutines   sync.WaitGroup
 }
 
-// directHosts is a snapshot of Options.Direct. Each of these hosts is a candidate relay, but may refuse to forward.
+// directHosts is a snapshot of Tunnels.Direct. Each of these hosts is a candidate relay, but may refuse to forward.
 type directHosts struct {
 	candidates []peer.ID // in the order of probing: relays already in use first, then by RTT
 	byID       map[peer.ID]Host
@@ -180,7 +184,7 @@ func (r *Relay) cachedDirectHosts() *directHosts {
 // must not be held.
 func (r *Relay) refreshDirectHosts() *directHosts {
 	direct := &directHosts{byID: map[peer.ID]Host{}}
-	for _, h := range r.opts.Direct() {
+	for _, h := range r.opts.Tunnels.Direct() {
 		direct.candidates = append(direct.candidates, h.ID)
 		direct.byID[h.ID] = h
 		direct.slowestRTT = max(direct.slowestRTT, h.RTT)
@@ -232,7 +236,7 @@ func (r *Relay) maintainPaths(ctx context.Context, now time.Time) {
 
 	for _, path := range paths {
 		idle := r.probeRelays(now, path)
-		if idle || !r.opts.Member(path.id) {
+		if idle || !r.opts.Tunnels.Planned(path.id) {
 			r.mu.Lock()
 			delete(r.paths, path.id)
 			r.mu.Unlock()
@@ -413,7 +417,7 @@ func (r *Relay) deliver(now time.Time, via peer.ID, msg message, part []byte, si
 			return
 		}
 		if isNew := path.recordEndpoint(now, via, endpoint); isNew {
-			r.opts.Works()
+			r.opts.Tunnels.NotifyNewPath()
 		}
 	case kindRefuse:
 		nextRelays := path.recordRefusal(now, via)
@@ -423,7 +427,7 @@ func (r *Relay) deliver(now time.Time, via peer.ID, msg message, part []byte, si
 	case kindData, kindPong:
 		if changed := path.recordReceived(now, via, r.pongRTT(msg)); changed {
 			r.opts.Log.Info("connected to a peer via a relay", "peer", msg.id.String(), "relay", via.String())
-			r.opts.Works()
+			r.opts.Tunnels.NotifyNewPath()
 		}
 		if msg.kind == kindData {
 			// The device expects bare WireGuard datagrams, so strip the headers, reusing the buffer.
@@ -465,7 +469,7 @@ func (r *Relay) pathTo(now time.Time, id peer.ID, create bool) (*relayPath, erro
 	if r.closed {
 		return nil, nil
 	}
-	if path := r.paths[id]; path != nil || !create || !r.opts.Member(id) {
+	if path := r.paths[id]; path != nil || !create || !r.opts.Tunnels.Planned(id) {
 		return path, nil
 	}
 

@@ -36,10 +36,8 @@ func (q *quiet) Receive() ([]byte, error) {
 func TestShutdownClosesPathsAndConnections(t *testing.T) {
 	var evicted atomic.Bool
 	r := New(Options{
-		Direct: func() []Host { return nil },
-		Member: func(id peer.ID) bool { return id != peer.ID{3} || !evicted.Load() },
-		Works:  func() {},
-		Log:    slog.New(slog.DiscardHandler),
+		Tunnels: fakeTunnels{isMember: func(id peer.ID) bool { return id != peer.ID{3} || !evicted.Load() }},
+		Log:     slog.New(slog.DiscardHandler),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -110,7 +108,7 @@ func TestForward(t *testing.T) {
 // The directly reachable hosts are listed every second while they are in use, and otherwise only on demand.
 func TestDirectHostsAreListedOnlyWhileInUse(t *testing.T) {
 	lists := 0
-	r := New(Options{Direct: func() []Host { lists++; return []Host{{ID: peer.ID{1}}} }})
+	r := New(Options{Tunnels: fakeTunnels{direct: func() []Host { lists++; return []Host{{ID: peer.ID{1}}} }}})
 	look := func() { r.maintainPaths(t.Context(), time.Now()) }
 	use := func() {
 		if got := r.cachedDirectHosts().candidates; len(got) != 1 {
@@ -167,7 +165,7 @@ func (f *finite) Receive() ([]byte, error) {
 }
 
 func TestTCPIsRateLimited(t *testing.T) {
-	r := New(Options{Member: func(peer.ID) bool { return true }, Works: func() {}, Log: slog.New(slog.DiscardHandler)})
+	r := New(Options{Tunnels: fakeTunnels{}, Log: slog.New(slog.DiscardHandler)})
 	defer r.closePaths()
 	r.tcpLimit = limit.NewBandwidth[peer.ID](1, 3000)
 	r.Serve(peer.ID{1}, &finite{left: 10})
@@ -180,7 +178,7 @@ func TestTCPIsRateLimited(t *testing.T) {
 func TestTCPLogDoesNotBlameUDP(t *testing.T) {
 	var log strings.Builder
 	r := New(Options{
-		Member: func(peer.ID) bool { return true }, Works: func() {}, Log: slog.New(slog.NewTextHandler(&log, nil)),
+		Tunnels: fakeTunnels{}, Log: slog.New(slog.NewTextHandler(&log, nil)),
 	})
 	defer r.closePaths()
 	r.Serve(peer.ID{1}, &finite{})
@@ -214,15 +212,13 @@ func TestBusyRelayPort(t *testing.T) {
 
 	dialed, maintained := make(chan struct{}, 1), make(chan struct{}, 1)
 	r := New(Options{
-		Port:   port,
-		Direct: func() []Host { return nil },
-		Member: func(peer.ID) bool {
-			wait.Signal(maintained)
-			return true
-		},
-		Connect: func(context.Context, peer.ID) (Stream, error) {
-			wait.Signal(dialed)
-			return nil, io.EOF
+		Port: port,
+		Tunnels: fakeTunnels{
+			isMember: func(peer.ID) bool {
+				wait.Signal(maintained)
+				return true
+			},
+			onDial: func() { wait.Signal(dialed) },
 		},
 		Log: slog.New(slog.DiscardHandler),
 	})

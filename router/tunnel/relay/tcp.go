@@ -25,7 +25,7 @@ type Stream interface {
 func (r *Relay) dialTCP(ctx context.Context, path *relayPath) {
 	dialCtx, cancel := context.WithTimeout(ctx, tcpDialInterval)
 	defer cancel()
-	tcp, err := r.opts.Connect(dialCtx, path.id)
+	tcp, err := r.opts.Tunnels.OpenStream(dialCtx, path.id)
 	if err != nil {
 		r.opts.Log.Debug("cannot connect over TCP", "peer", path.id.String(), "err", err)
 		return
@@ -58,7 +58,7 @@ func (r *Relay) serveTCP(path *relayPath, tcp Stream, dialedByLowerID bool) {
 
 	// Any silence of the tunnel leads here, even one that has ended, so only a notice may blame a firewall.
 	r.opts.Log.Info("opened a TCP fallback connection to a peer", "peer", path.id.String())
-	r.opts.Works()
+	r.opts.Tunnels.NotifyNewPath()
 	ctx, stopKeepalives := context.WithCancel(context.Background())
 	var keepalives sync.WaitGroup
 	keepalives.Go(func() { sendKeepalives(ctx, tcp) })
