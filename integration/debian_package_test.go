@@ -41,9 +41,9 @@ func TestPackageUpgrade(t *testing.T) {
 			on(t, h, beforeUpgrade)
 			install := quoted(t, section(t, "docs/upgrading.md", "Upgrade"), `(?m)^(apt install .*)`)
 			if previous == latestRelease {
-				// That release keeps no sockets, so a lookup may need one retry.
+				// The forwarder of that release keeps the DNS sockets, so no query is lost.
 				copyTo(t, h, "testdata/systemd/lookups.sh", "lookups.sh")
-				install = ". ./lookups.sh; upgrade() {\n" + install + "\n}; with_lookups 2 upgrade"
+				install = ". ./lookups.sh; upgrade() {\n" + install + "\n}; with_lookups upgrade"
 			}
 			on(t, h, install)
 			report := on(t, h, "systemctl is-active weft; weft report")

@@ -107,13 +107,11 @@ func newPublishLab(t *testing.T) *publishLab {
 		withNetwork(t, []*netlab.Host{h})
 		startLoadServer(t, h, append(flags, "--network", "weft")...)
 		do(t, h, "expose", "--publish", "8080:server:80")
-		p := publisher{name: name, at: netip.AddrPortFrom(h.Addr(), 8080), pid: routerPID(t, h)}
-		// Each forwarder has a socket that is named after it. 0.14.0 has none.
-		if sockets := sh(t, h, "find /run/weft -name 'port-*.sock'"); sockets != "" {
-			p.router = p.pid
-			if _, err := fmt.Sscanf(sockets, "/run/weft/port-%d.sock", &p.pid); err != nil {
-				t.Fatal(err)
-			}
+		p := publisher{name: name, at: netip.AddrPortFrom(h.Addr(), 8080), router: routerPID(t, h)}
+		// Each forwarder has a socket that is named after it.
+		socket := sh(t, h, "find /run/weft -name 'port-*.sock'")
+		if _, err := fmt.Sscanf(socket, "/run/weft/port-%d.sock", &p.pid); err != nil {
+			t.Fatal(err)
 		}
 		return p
 	}

@@ -1,7 +1,7 @@
-# with_lookups ATTEMPTS COMMAND…: while the command runs, a container looks up web five times a second, each time from
-# a new socket. Each lookup must succeed, and sends its query at most ATTEMPTS times, 15 s apart.
+# with_lookups COMMAND…: while the command runs, a container looks up web five times a second, each time from a new
+# socket. Each lookup sends its query once, and must get the answer within 15 s.
 with_lookups() {
-	local lookup="nslookup -type=a -retry=$1 -timeout=$((15 * $1)) web.weft.local."
+	local lookup="nslookup -type=a -retry=1 -timeout=15 web.weft.local."
 	docker run -d --name lookups --network weft busybox sh -c "
 		until [ -e /tmp/stop ]; do
 			{ reply=\$($lookup 2>&1) && echo answered || echo failed: \$reply; } &
@@ -10,7 +10,7 @@ with_lookups() {
 		wait"
 	until docker logs lookups | grep -q .; do sleep 0.2; done
 
-	"${@:2}"
+	"$@"
 
 	docker exec lookups touch /tmp/stop
 	docker wait lookups

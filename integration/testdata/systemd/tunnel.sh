@@ -28,8 +28,8 @@ confined
 not says Tunnel: weft status
 
 # No query is lost across a restart.
-with_lookups 1 systemctl restart weft
-with_lookups 1 weft set --dns-ttl 2
+with_lookups systemctl restart weft
+with_lookups weft set --dns-ttl 2
 
 # A user's own unit may lack these capabilities, so that the router can neither signal that process nor confine a new
 # one.
@@ -55,7 +55,7 @@ confined
 
 # A rollback keeps the confined process, and the earlier router can end it.
 kept=$(tunnel)
-with_lookups 2 apt install --yes --allow-downgrades ./previous.deb
+with_lookups apt install --yes --allow-downgrades ./previous.deb
 not says Port53: weft status
 [ "$(tunnel)" = "$kept" ]
 reaches_web
