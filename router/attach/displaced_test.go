@@ -36,7 +36,7 @@ func (h *testHost) joins(key, network, ip string) {
 			h.t.Fatal(err)
 		}
 	}
-	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
+	if err := h.store.withErr(func(tx *storeTx) error { return tx.leases.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
 	if _, err := h.DockerDriver().takeAddress(key, e, "/gone", "gone", Access{}); err != nil {

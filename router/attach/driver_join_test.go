@@ -87,7 +87,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	if err := join("b", "10.32.2.0/24", 1350, "mesh0", arp); err != nil {
 		t.Fatal(err)
 	}
-	if p := h.desiredPort(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
+	if p := h.desiredInterface(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
 		t.Errorf("port = %+v, want the name mesh0, the MTU 1300 and the ARP sysctl", p)
 	}
 

@@ -86,7 +86,7 @@ func (n *DockerDriver) findLeftovers() (found []leftover) {
 
 // releaseLeftover takes a container off a removed network, unless it is busy or has started since it was found.
 func (n *DockerDriver) releaseLeftover(l leftover) error {
-	unlock, ok := n.cs.keyLocks.Try(l.containerID)
+	unlock, ok := n.manager.keyLocks.Try(l.containerID)
 	if !ok {
 		return nil
 	}

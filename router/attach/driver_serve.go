@@ -20,7 +20,7 @@ type servedNamespace struct {
 // updateDNSServing calls dnsServer.Serve for the containers that run on weft's Docker networks, and stops serving those
 // that no longer do.
 func (n *DockerDriver) updateDNSServing() {
-	cs := n.cs
+	cs := n.manager
 	cs.servedDNS.mu.Lock()
 	defer cs.servedDNS.mu.Unlock()
 
@@ -65,7 +65,7 @@ func (n *DockerDriver) updateDNSServing() {
 // stopServing stops serving all containers when the router shuts down. Their entries stay, or a late reconciliation
 // would serve one again, and replace the sockets in which its queries wait for the next router.
 func (n *DockerDriver) stopServing() {
-	s := &n.cs.servedDNS
+	s := &n.manager.servedDNS
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, at := range s.byKey {

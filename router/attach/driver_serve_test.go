@@ -22,10 +22,10 @@ func TestLateReconciliationServesNoContainerAgain(t *testing.T) {
 
 	h.engine.pids[key] = h.process()
 	h.watcher.inspectNow(t.Context(), key)
-	h.networks.updateDNSServing()
+	h.driver.updateDNSServing()
 
-	h.networks.close()
-	h.networks.updateDNSServing()
+	h.driver.close()
+	h.driver.updateDNSServing()
 	if h.dns.starts != 1 || h.dns.stops != 1 {
 		t.Errorf("serving started %d times and stopped %d times; want once each", h.dns.starts, h.dns.stops)
 	}

@@ -136,7 +136,7 @@ func (h *updatingHost) request(name string, static netip.Addr) netip.Addr {
 func (h *updatingHost) ran(c listedContainer, addr netip.Addr, static bool) {
 	h.t.Helper()
 	e := endpoint{Network: "weft", ID: "endpoint-" + c.id, Addr: addr}
-	if err := h.store.withErr(func(tx *storeTx) error { return tx.ledger.Create(e, time.Now()) }); err != nil {
+	if err := h.store.withErr(func(tx *storeTx) error { return tx.leases.Create(e, time.Now()) }); err != nil {
 		h.t.Fatal(err)
 	}
 	if _, err := h.DockerDriver().takeAddress(c.id, e, "/gone", "gone", Access{}); err != nil {
@@ -214,7 +214,7 @@ func TestSuccessor(t *testing.T) {
 			h.inherits(false, named, newApp, renamed)
 		},
 		"before Docker has released the address": func(h *updatingHost, named bool) {
-			h.store.with(func(tx *storeTx) { tx.ledger.Delete("late", h.old, time.Now()) })
+			h.store.with(func(tx *storeTx) { tx.leases.Delete("late", h.old, time.Now()) })
 			h.inherits(false, named, newApp)
 		},
 		"after a failed start": func(h *updatingHost, named bool) {

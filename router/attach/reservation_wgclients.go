@@ -11,26 +11,26 @@ import (
 
 // ClientAddrs reserves addresses for WireGuard clients, which have no interface on this host. It implements
 // wgclients.Addresses.
-type ClientAddrs struct{ Containers *Manager }
+type ClientAddrs struct{ Manager *Manager }
 
 // Reserve returns a client's address in a subnet, and allocates one if necessary.
 func (r ClientAddrs) Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
-	return r.Containers.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
+	return r.Manager.reserve(ctx, wgClientPrefix+name, ipam.AddrArg{Kind: ipam.ArgNet, Prefix: subnet})
 }
 
 // Release frees all addresses of a client, if it has any.
 func (r ClientAddrs) Release(ctx context.Context, name string) error {
-	if r.Containers.store.get(reservationPrefix+wgClientPrefix+name) == nil {
+	if r.Manager.store.get(reservationPrefix+wgClientPrefix+name) == nil {
 		return nil
 	}
-	_, err := r.Containers.unreserve(ctx, wgClientPrefix+name, netip.Addr{})
+	_, err := r.Manager.unreserve(ctx, wgClientPrefix+name, netip.Addr{})
 	return err
 }
 
 // Reserved returns the sorted addresses of each client, by name, without the foreign ones.
 func (r ClientAddrs) Reserved(foreign ipam.UnusableAddrs) map[string][]netip.Prefix {
 	all := map[string][]netip.Prefix{}
-	r.Containers.store.with(func(tx *storeTx) {
+	r.Manager.store.with(func(tx *storeTx) {
 		for key, a := range tx.attached {
 			if name, ok := strings.CutPrefix(key, reservationPrefix+wgClientPrefix); ok {
 				isForeign := func(p netip.Prefix) bool { return foreign.Contains(p.Addr()) }

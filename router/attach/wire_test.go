@@ -62,12 +62,12 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 	bridge := netip.MustParseAddr("172.17.0.1")
 	var cs Manager
-	cs.linkSettings.Store(&InterfaceSettings{Servers: []netip.Addr{host.BridgeAddr, bridge}})
+	cs.interfaceSettings.Store(&InterfaceSettings{Servers: []netip.Addr{host.BridgeAddr, bridge}})
 	for _, c := range []struct {
 		servers []netip.Addr
 		want    int
 	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.BridgeAddr}, 1}, {[]netip.Addr{}, 0}} {
-		if got := cs.desiredPort(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
+		if got := cs.desiredInterface(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
 			t.Errorf("with the DNS servers %v, the port has %v, want %d of them", c.servers, got, c.want)
 		}
 	}

@@ -7,7 +7,7 @@
 //
 // The first and the last call carry only an address, and addresses are reused: weft keeps the address of a stopped
 // container, and may hand it out again before Docker has released it. So an address never identifies an endpoint
-// here. A [Ledger] has one lease for each RequestAddress, and follows it through the other calls by the endpoint's
+// here. [Leases] has one lease for each RequestAddress, and follows it through the other calls by the endpoint's
 // ID. A release can end only a lease that has no endpoint.
 //
 // [Request.Match] decides which kept addresses a request may get. The functions on a list of [Endpoint] track the

@@ -15,9 +15,9 @@ const reserved = "reservation"
 // Dynamic addresses come from this range, and static ones from outside it.
 var dynamicRange = netip.MustParsePrefix("10.32.128.0/17")
 
-// driver is a model of what package attach does around a Ledger. Everything but the ledger survives a restart.
+// driver is a model of what package attach does around Leases. Everything but the leases survives a restart.
 type driver struct {
-	ledger Ledger
+	leases Leases
 	now    time.Time
 	last   netip.Addr            // the latest dynamic address; they are never reused
 	owners map[netip.Addr]string // a container, or reserved
@@ -56,7 +56,7 @@ func (d *driver) obtain(r Request, matched []Kept) (netip.Addr, error) {
 		// The container may have moved the address to another of its networks in the meantime.
 		return !slices.ContainsFunc(still, func(s Kept) bool { return s.Addr == k.Addr && s.Container == k.Container })
 	})
-	if addr, ok := d.ledger.Lend(r, matched, d.now); ok {
+	if addr, ok := d.leases.Lend(r, matched, d.now); ok {
 		return addr, nil
 	}
 
@@ -69,7 +69,7 @@ func (d *driver) obtain(r Request, matched []Kept) (netip.Addr, error) {
 		return addr, fmt.Errorf("%v is in use by %s", addr, owner)
 	}
 	d.owners[addr] = reserved
-	d.ledger.Grant(addr, d.now)
+	d.leases.Issue(addr, d.now)
 	return addr, nil
 }
 
@@ -77,11 +77,11 @@ func (d *driver) create(e Endpoint) error {
 	if d.owners[e.Addr] == "" {
 		return fmt.Errorf("%v is not allocated", e.Addr)
 	}
-	return d.ledger.Create(e, d.now)
+	return d.leases.Create(e, d.now)
 }
 
 func (d *driver) join(id string) error {
-	if _, known := d.ledger.Join(id); !known {
+	if _, known := d.leases.Join(id); !known {
 		return errors.New("unknown endpoint")
 	}
 	return nil
@@ -107,7 +107,7 @@ func (d *driver) take(container string, ep Endpoint) error {
 	list, unused := Enter(d.lists[container], ep)
 	d.lists[container] = list
 	d.owners[ep.Addr] = container
-	d.ledger.MarkJoined(ep.ID)
+	d.leases.MarkJoined(ep.ID)
 	if unused.IsValid() {
 		d.giveUp(unused)
 	}
@@ -117,7 +117,7 @@ func (d *driver) take(container string, ep Endpoint) error {
 // giveUp takes an address from its container.
 func (d *driver) giveUp(addr netip.Addr) {
 	delete(d.owners, addr)
-	if d.ledger.Pending(addr) {
+	if d.leases.Pending(addr) {
 		d.owners[addr] = reserved
 	}
 }
@@ -141,7 +141,7 @@ func (d *driver) delete(c, id string, starting bool) {
 	if i := slices.IndexFunc(d.lists[c], func(e Endpoint) bool { return e.ID == id }); i >= 0 {
 		stored = d.lists[c][i].Addr
 	}
-	d.ledger.Delete(id, stored, d.now)
+	d.leases.Delete(id, stored, d.now)
 	switch {
 	case !d.alive[c]:
 	case starting:
@@ -152,7 +152,7 @@ func (d *driver) delete(c, id string, starting bool) {
 }
 
 func (d *driver) release(addr netip.Addr) {
-	if d.ledger.Release(addr) {
+	if d.leases.Release(addr) {
 		d.unreserve(addr)
 	}
 }
@@ -166,22 +166,22 @@ func (d *driver) unreserve(addr netip.Addr) {
 // wait lets every overdue lease expire.
 func (d *driver) wait() {
 	d.now = d.now.Add(2 * CallTimeout)
-	for _, addr := range d.ledger.Expire(d.now) {
+	for _, addr := range d.leases.Expire(d.now) {
 		d.unreserve(addr)
 	}
 }
 
-// restart replaces the ledger. unfinished are the joins that were stored.
+// restart replaces the leases. unfinished are the joins that were stored.
 func (d *driver) restart(unfinished []Endpoint) {
-	d.ledger = Ledger{}
+	d.leases = Leases{}
 	for _, k := range d.kept() {
 		if k.Container == "" {
-			d.ledger.Recover(k.Addr, d.now)
+			d.leases.Recover(k.Addr, d.now)
 		}
 	}
 	for _, e := range unfinished {
 		// If the address is contended, take fails.
-		_ = d.ledger.Create(e, d.now)
-		d.ledger.Join(e.ID)
+		_ = d.leases.Create(e, d.now)
+		d.leases.Join(e.ID)
 	}
 }

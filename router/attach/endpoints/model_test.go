@@ -73,7 +73,7 @@ func (m *model) listed() map[string]Listed {
 // match is the first half of RequestAddress. Any container that Docker has locked appears to be starting, and others
 // may on a busy host.
 func (m *model) match(r Request) []Kept {
-	certain, ifStarting := r.Match(m.driver.ledger.Available(r, m.driver.kept()), m.listed())
+	certain, ifStarting := r.Match(m.driver.leases.Available(r, m.driver.kept()), m.listed())
 	if len(certain) > 0 {
 		return certain
 	}
@@ -323,7 +323,7 @@ func (m *model) restartRouter() {
 func (m *model) restartDocker() {
 	m.t.Log("Docker restarts")
 	m.restarted = true
-	m.driver.ledger.DockerLost()
+	m.driver.leases.DockerLost()
 	for _, c := range m.containers {
 		c.steps = nil
 		c.releasing = netip.Addr{}
@@ -404,8 +404,8 @@ func TestCallOrders(t *testing.T) {
 		if m.restarted {
 			m.driver.wait()
 		}
-		if len(m.driver.owners) > 0 || len(m.driver.ledger.leases) > 0 {
-			t.Fatalf("left over: the addresses %v, and %d leases", m.driver.owners, len(m.driver.ledger.leases))
+		if len(m.driver.owners) > 0 || len(m.driver.leases.all) > 0 {
+			t.Fatalf("left over: the addresses %v, and %d leases", m.driver.owners, len(m.driver.leases.all))
 		}
 	})
 }

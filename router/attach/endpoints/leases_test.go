@@ -7,7 +7,7 @@ import (
 )
 
 func TestJoinExpiresOnlyAfterFailure(t *testing.T) {
-	var l Ledger
+	var l Leases
 	now := time.Unix(0, 0)
 	e := Endpoint{ID: "e", Addr: statics[0]}
 	if err := l.Create(e, now); err != nil {
