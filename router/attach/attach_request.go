@@ -27,11 +27,11 @@ type attachRequest struct {
 }
 
 // resolveSpec returns the Spec of the container or namespace to attach.
-func (req attachRequest) resolveSpec(ctx context.Context, engine *docker.Client) (Spec, error) {
+func (req attachRequest) resolveSpec(ctx context.Context, client *docker.Client) (Spec, error) {
 	if req.spec != nil {
 		return *req.spec, nil
 	}
-	return lookUpSpec(ctx, engine, req.Container)
+	return lookUpSpec(ctx, client, req.Container)
 }
 
 // isAmendment reports whether the request, if its workload is attached, changes that attachment without adding an

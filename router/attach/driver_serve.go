@@ -20,9 +20,9 @@ type servedNamespace struct {
 // updateDNSServing calls dnsServer.Serve for the containers that run on weft's Docker networks, and stops serving those
 // that no longer do.
 func (n *DockerDriver) updateDNSServing() {
-	cs := n.manager
-	cs.servedDNS.mu.Lock()
-	defer cs.servedDNS.mu.Unlock()
+	m := n.manager
+	m.servedDNS.mu.Lock()
+	defer m.servedDNS.mu.Unlock()
 
 	all := n.store.all()
 	wanted := map[string]*attachment{}
@@ -33,32 +33,32 @@ func (n *DockerDriver) updateDNSServing() {
 	}
 
 	// Stop serving the containers that have left, and those that have restarted in a new namespace.
-	for key, s := range cs.servedDNS.byKey {
+	for key, s := range m.servedDNS.byKey {
 		if a := wanted[key]; a == nil || a.NSID != s.nsid {
 			s.stop()
-			delete(cs.servedDNS.byKey, key)
+			delete(m.servedDNS.byKey, key)
 		}
 	}
 
 	for key, a := range wanted {
-		if _, ok := cs.servedDNS.byKey[key]; ok || !isNamespaceAlive(a) {
+		if _, ok := m.servedDNS.byKey[key]; ok || !isNamespaceAlive(a) {
 			continue
 		}
 
-		stop, err := cs.opts.DNS.Serve(a.NetNS, key)
+		stop, err := m.opts.DNS.Serve(a.NetNS, key)
 		// The router is stopping, and the next one serves the container.
 		if errors.Is(err, context.Canceled) {
 			continue
 		}
 		// The next reconciliation retries.
 		if err != nil {
-			cs.opts.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
+			m.opts.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
 			continue
 		}
-		if cs.servedDNS.byKey == nil {
-			cs.servedDNS.byKey = map[string]servedNamespace{}
+		if m.servedDNS.byKey == nil {
+			m.servedDNS.byKey = map[string]servedNamespace{}
 		}
-		cs.servedDNS.byKey[key] = servedNamespace{a.NSID, stop}
+		m.servedDNS.byKey[key] = servedNamespace{a.NSID, stop}
 	}
 }
 

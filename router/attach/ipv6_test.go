@@ -60,7 +60,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		{true, "[fd00::a20:1/108 fd00::a28:101/120 fd00::a28:104/120 fd00::a28:901/120]",
 			"[{10.32.0.0/12 false} {10.32.0.2/12 true} {10.32.0.3/12 true} " + shop + " {10.40.9.0/24 false}]"},
 	} {
-		cs := &Manager{
+		m := &Manager{
 			store: s,
 			opts: Options{
 				Space: defaultSubnetOnly{},
@@ -73,7 +73,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		}
 
 		var addrs []netip.Prefix
-		for _, l := range cs.Workloads(nil) {
+		for _, l := range m.Workloads(nil) {
 			addrs = append(addrs, l.IPv6...)
 		}
 		slices.SortFunc(addrs, netip.Prefix.Compare)
@@ -81,7 +81,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 			t.Errorf("--ipv6=%t: the addresses are %v, want %s", test.flag, addrs, test.addrs)
 		}
 
-		announced := cs.DualStack()
+		announced := m.DualStack()
 		slices.SortFunc(announced, payload.DualStack.Compare)
 		if fmt.Sprint(announced) != test.announced {
 			t.Errorf("--ipv6=%t: announced %v, want %s", test.flag, announced, test.announced)

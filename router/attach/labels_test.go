@@ -64,12 +64,12 @@ func TestNameThatCarriesTags(t *testing.T) {
 }
 
 func TestHostTagLimit(t *testing.T) {
-	cs := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{}}}}
-	cs.opts.Domain = "d"
+	m := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{}}}}
+	m.opts.Domain = "d"
 	const fit = maxHostTagBytes / payload.MaxTagBytes
 	for i := range fit + 2 {
 		name := fmt.Sprint("c", i)
-		cs.store.txData.attached[name] = &attachment{
+		m.store.txData.attached[name] = &attachment{
 			Key:       name,
 			Name:      name,
 			Names:     []attachedName{{FQDN: name + ".d."}},
@@ -79,7 +79,7 @@ func TestHostTagLimit(t *testing.T) {
 		}
 	}
 
-	tags, notices := cs.Tags()
+	tags, notices := m.Tags()
 	if len(tags) != fit {
 		t.Errorf("tags = %+v, want %d", tags, fit)
 	} else if tags[0].Service != "c1" {
@@ -97,8 +97,8 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 	addr := netip.MustParsePrefix("10.32.0.1/12")
 	for key, want := range map[string]int{"abc": 1, netnsPrefix + "/x": 1, ownPrefix + "expose": 0, reservationPrefix + "x": 0} {
 		a := &attachment{Key: key, Addrs: []netip.Prefix{addr}}
-		cs := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{key: a}}}}
-		if got := cs.SubnetsOf(addr.Addr()); len(got) != want {
+		m := &Manager{store: &store{txData: storeTx{attached: map[string]*attachment{key: a}}}}
+		if got := m.SubnetsOf(addr.Addr()); len(got) != want {
 			t.Errorf("%s: SubnetsOf = %v, want %d subnets", key, got, want)
 		}
 	}

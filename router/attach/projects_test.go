@@ -86,8 +86,8 @@ func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
 			running:  name == "web",
 		}
 	}
-	cs := &Manager{store: &store{}}
-	cs.store.txData.attached = map[string]*attachment{
+	m := &Manager{store: &store{}}
+	m.store.txData.attached = map[string]*attachment{
 		"web":      container("web", "shop", "front"),
 		"db":       container("db", "shop", "front"),
 		"cache":    container("cache", "shop", "back"),
@@ -95,8 +95,8 @@ func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
 	}
 
 	for connected, want := range map[bool][]string{false: {"db", "db-1", "web", "web-1"}, true: nil} {
-		cs.store.txData.dockerUp = connected
-		got := slices.Sorted(slices.Values(cs.Clients()["web"].Networks[0].Siblings))
+		m.store.txData.dockerUp = connected
+		got := slices.Sorted(slices.Values(m.Clients()["web"].Networks[0].Siblings))
 		if !slices.Equal(got, want) {
 			t.Errorf("connected to Docker = %v: got %q, want %q", connected, got, want)
 		}

@@ -20,9 +20,9 @@ import (
 const minSubnetBits = 8
 
 // obtainChecked claims or allocates an address, unless its subnet fails checkSubnet.
-func obtainChecked(ctx context.Context, cs *Manager, key string, arg ipam.AddrArg) (ipam.Allocation, bool, error) {
-	space := cs.opts.Space
-	if err := cs.store.checkSubnet(cmp.Or(arg.Prefix, space.DefaultSubnet()), space.Range()); err != nil {
+func obtainChecked(ctx context.Context, m *Manager, key string, arg ipam.AddrArg) (ipam.Allocation, bool, error) {
+	space := m.opts.Space
+	if err := m.store.checkSubnet(cmp.Or(arg.Prefix, space.DefaultSubnet()), space.Range()); err != nil {
 		return ipam.Allocation{}, false, err
 	}
 	return space.Allocate(ctx, key, arg)
@@ -66,8 +66,8 @@ func isUnusable(p netip.Prefix) bool { return host.CheckRoute(p.Masked()) != nil
 
 // Unusable returns the stored addresses whose subnets overlap a reserved range, sorted. The caller must treat them as
 // [UnusableAddrs.Lost].
-func Unusable(cs *Manager) (all []ipam.Allocation) {
-	cs.store.with(func(tx *storeTx) {
+func Unusable(m *Manager) (all []ipam.Allocation) {
+	m.store.with(func(tx *storeTx) {
 		for _, a := range tx.attached {
 			for _, p := range a.Addrs {
 				if isUnusable(p) {
@@ -81,9 +81,9 @@ func Unusable(cs *Manager) (all []ipam.Allocation) {
 }
 
 // unusableNotices names the workloads that have the addresses of Unusable.
-func unusableNotices(cs *Manager) (out []report.Notice) {
-	for _, alloc := range Unusable(cs) {
-		a := cs.store.get(alloc.Container)
+func unusableNotices(m *Manager) (out []report.Notice) {
+	for _, alloc := range Unusable(m) {
+		a := m.store.get(alloc.Container)
 		if a == nil {
 			continue
 		}
@@ -91,7 +91,7 @@ func unusableNotices(cs *Manager) (out []report.Notice) {
 			Code: report.NoticeAddressLost,
 			Message: fmt.Sprintf("the address %v of %s is disconnected, because its subnet %v",
 				alloc.Addr, a.holderName(), host.CheckRoute(alloc.Addr.Masked())),
-			Hint: unusableHint(&cs.opts, a, alloc.Addr),
+			Hint: unusableHint(&m.opts, a, alloc.Addr),
 		})
 	}
 	return out
