@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"weft/router/expose"
+	"weft/router/expose/forwarder"
 )
 
 // dropHeldSockets makes the process that has kept the last router's DNS sockets close them. A forwarder does so at the
@@ -15,7 +15,7 @@ import (
 func dropHeldSockets(runDir string) {
 	// request returns the reply, or "" after any failure.
 	request := func(text string) string {
-		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, expose.KeeperSocket), time.Second)
+		conn, err := net.DialTimeout("unixpacket", filepath.Join(runDir, forwarder.KeeperSocket), time.Second)
 		if err != nil {
 			return "" // no such process
 		}

@@ -72,7 +72,7 @@ var importers = map[string][]string{
 	"github.com/huin/goupnp":              {"router/tunnel/portmap"},
 	"github.com/jackpal/go-nat-pmp":       {"router/tunnel/portmap"},
 	"github.com/containernetworking/cni":  {"platform/cni"},
-	"github.com/pires/go-proxyproto":      {"router/expose"},
+	"github.com/pires/go-proxyproto":      {"router/expose/forwarder"},
 	"github.com/miekg/dns":                {"dns", "dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
 	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/netns", "host/underlay", "internal/netlab"}, // tests do not build their hosts with the code under test
@@ -87,7 +87,7 @@ var importers = map[string][]string{
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"docker", "peer/wireguard", "router/expose", "cmd/weft", "platform/netavark", "cmd/weft-kube", "internal/netlab", "dev/kernellab", "dev/bench/dns", "dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
+	"os/exec":                             {"docker", "peer/wireguard", "router/expose", "router/expose/forwarder", "cmd/weft", "platform/netavark", "cmd/weft-kube", "internal/netlab", "dev/kernellab", "dev/bench/dns", "dev/verify"}, // systemctl, resolvectl, the device process, the background router, Podman, test hosts and machines, servers to compare with, test stages
 }
 
 type pkg struct {

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"cmp"
@@ -166,7 +166,7 @@ func (l *forwarderLink) dial() (err error) {
 
 // listedPort is a part of the reply to opList.
 type listedPort struct {
-	id  forwardSpec
+	id  Spec
 	fds []int // its namespace, and then any socket
 }
 
@@ -205,7 +205,7 @@ func (l *forwarderLink) call(request message, fds ...int) (reply message, listed
 }
 
 // drop closes a port and its connections, if necessary by killing the forwarder.
-func (l *forwarderLink) drop(id forwardSpec) {
+func (l *forwarderLink) drop(id Spec) {
 	if _, _, err := l.call(message{Op: opDrop, Port: id}); err != nil && l.conn != nil {
 		l.abandon(err)
 	}
@@ -213,7 +213,7 @@ func (l *forwarderLink) drop(id forwardSpec) {
 
 // terminate makes the forwarder close all ports and exit.
 func (l *forwarderLink) terminate() {
-	l.drop(forwardSpec{})
+	l.drop(Spec{})
 	l.disconnect()
 }
 

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"net"
@@ -94,7 +94,7 @@ func InheritDNSSockets(runDir string, store *socketstore.Store) {
 
 // sendDNSSocketsLocked makes the router's own forwarder keep exactly these groups. This request fails only if the
 // forwarder is lost, and its successor gets all groups.
-func (c *forwarderClient) sendDNSSocketsLocked(groups map[string]*socketstore.Group) (err error) {
+func (c *Client) sendDNSSocketsLocked(groups map[string]*socketstore.Group) (err error) {
 	send := func(key string, fds []int) {
 		_, _, err = c.own.call(message{Op: opDNS, Key: key}, fds...)
 		closeAll(fds)

@@ -1,17 +1,16 @@
-package expose
+package forwarder
 
 import (
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"syscall"
 	"testing"
 )
 
 func TestPublicClientsNeedPublicSource(t *testing.T) {
 	var port forwardedPort
-	port.sent.Store(&backendList{MarkPublic: true})
+	port.sent.Store(&BackendList{MarkPublic: true})
 	for want, clients := range map[bool][]string{
 		true: {"203.0.113.9", "::ffff:203.0.113.9", "2001:db8::1", "100.128.0.1", "172.32.0.1"},
 		false: {
@@ -23,35 +22,6 @@ func TestPublicClientsNeedPublicSource(t *testing.T) {
 			if got := port.needsPublicSource(netip.MustParseAddr(client)); got != want {
 				t.Errorf("%s counts as public: %v, want %v", client, got, want)
 			}
-		}
-	}
-}
-
-func TestBackendsThatSeePrivateSource(t *testing.T) {
-	for name, tt := range map[string]struct {
-		port   publication
-		id     string
-		marks  bool
-		listed bool
-	}{
-		"a container":      {id: "c1", marks: true},
-		"a client":         {id: "client:laptop", marks: true, listed: true},
-		"a static record":  {id: "static", marks: true, listed: true},
-		"an exposed host":  {id: "weft:expose", listed: true},
-		"a loopback port":  {port: publication{Listen: "127.0.0.1:80"}, id: "client:laptop", marks: true},
-		"--proxy-protocol": {port: publication{Proxy: 2}, id: "client:laptop"},
-		"--private-source": {port: publication{PrivateSource: true}, id: "client:laptop"},
-	} {
-		port := tt.port
-		port.Name, port.Pin = "web", pin{Subnet: usual}
-		e := newPortTest(t, usual)
-		e.sees(meshWith("web 10.32.0.1 " + tt.id))
-		e.closeUnwantedForwards(settings{Published: []publication{port}})
-
-		marks := e.currentBackends(port.forwardSpec()).MarkPublic
-		listed := slices.Contains(privateBackends(e.newFinder(), port), "10.32.0.1")
-		if marks != tt.marks || listed != tt.listed {
-			t.Errorf("%s: marked %v and listed %v, want %v and %v", name, marks, listed, tt.marks, tt.listed)
 		}
 	}
 }
@@ -83,7 +53,7 @@ func TestLoopbackSourceIsAvoided(t *testing.T) {
 		}
 
 		got := ""
-		if err = (backendList{Sources: tt.sources}).avoidLoopbackSource("tcp", tt.server, raw); err == nil {
+		if err = (BackendList{Sources: tt.sources}).avoidLoopbackSource("tcp", tt.server, raw); err == nil {
 			bound, _ := syscall.Getsockname(fd)
 			got = netip.AddrFrom4(bound.(*syscall.SockaddrInet4).Addr).String()
 		}
@@ -103,7 +73,7 @@ func TestImportDoesNotComeFromLocalhost(t *testing.T) {
 
 	var port forwardedPort
 	source := netip.MustParseAddr("127.0.0.9")
-	port.sent.Store(&backendList{Sources: []netip.Addr{source, {}}})
+	port.sent.Store(&BackendList{Sources: []netip.Addr{source, {}}})
 	conn, err := port.importDialer().DialContext(t.Context(), "tcp", server.Addr().String())
 	if err != nil {
 		t.Fatal(err)

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"log/slog"
@@ -13,7 +13,7 @@ import (
 )
 
 // startDNSRouter returns a router without ports, whose forwarder keeps a new group of sockets on loopback.
-func (h *portHost) startDNSRouter() (*forwarderClient, *socketstore.Group) {
+func (h *portHost) startDNSRouter() (*Client, *socketstore.Group) {
 	h.t.Helper()
 	router := h.newRouter("weft", "forwarder")
 	group, err := router.dnsSockets.Open("dns", func(g *socketstore.Group) error {
@@ -26,7 +26,7 @@ func (h *portHost) startDNSRouter() (*forwarderClient, *socketstore.Group) {
 	})
 	h.must(err)
 	h.t.Cleanup(func() { group.Close() })
-	h.must(router.update())
+	h.must(router.Update())
 	return router, group
 }
 
@@ -49,7 +49,7 @@ func (h *portHost) isPort53Free() bool {
 // The sockets outlive their router, and any number of routers that fail to start, until something releases them.
 func TestForwarderKeepsDNSSockets(t *testing.T) {
 	for name, release := range map[string]func(*portHost){
-		"weft stop": func(h *portHost) { h.must(StopForwarders(h.runDir, slog.New(slog.DiscardHandler))) },
+		"weft stop": func(h *portHost) { h.must(StopAll(h.runDir, slog.New(slog.DiscardHandler))) },
 		"timeout":   func(*portHost) {},
 		// Each release sends this request, and must not change: see docs/wire.md.
 		"next router": func(h *portHost) {
@@ -68,13 +68,13 @@ func TestForwarderKeepsDNSSockets(t *testing.T) {
 			h := newPortHost(t)
 			router, group := h.startDNSRouter()
 			pid := router.own.pid
-			router.leave()
+			router.Leave()
 			group.Close()
 
 			// A router without ports must not end the forwarder before its start has succeeded.
 			failing := h.startRouter()
-			failing.keepOnly(nil)
-			failing.leave()
+			failing.KeepOnly(nil)
+			failing.Leave()
 			for router := range 2 {
 				if !h.inherits() || h.isPort53Free() {
 					t.Fatalf("the forwarder has not kept the sockets for router %d", router+1)
@@ -104,7 +104,7 @@ func TestForwarderFollowsDNSSockets(t *testing.T) {
 		"its last port": func() {
 			h.open(router, webPort)
 			<-router.updateDue
-			router.keepOnly(nil)
+			router.KeepOnly(nil)
 		},
 	} {
 		end()
@@ -113,14 +113,14 @@ func TestForwarderFollowsDNSSockets(t *testing.T) {
 		case <-time.After(30 * time.Second):
 			t.Fatalf("after %s, the router does not notice that the forwarder has exited", how)
 		}
-		h.must(router.update())
+		h.must(router.Update())
 		if !h.inherits() {
 			t.Errorf("after %s, no forwarder has the sockets", how)
 		}
 	}
 
 	group.Close()
-	h.must(router.update())
+	h.must(router.Update())
 	if h.inherits() {
 		t.Error("the forwarder keeps sockets that the router has closed")
 	}
@@ -138,9 +138,9 @@ func TestForwarderIsRenewed(t *testing.T) {
 			return err
 		})
 		h.must(err)
-		h.must(router.update())
+		h.must(router.Update())
 		group.Close()
-		h.must(router.update())
+		h.must(router.Update())
 	}
 
 	h.awaitExit(first)

@@ -1,9 +1,11 @@
-package expose
+package forwarder
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"math"
@@ -12,8 +14,10 @@ import (
 	"reflect"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"weft/api/report"
 	"weft/host"
@@ -22,28 +26,41 @@ import (
 	"weft/router/core"
 )
 
-// forwarderClient is the router's side of the forwarders. It keeps a descriptor of each port's socket, so it can
+// Options are the settings and dependencies of a [Client].
+type Options struct {
+	Log   *slog.Logger
+	Loops core.Loops
+	// Command is the argv with which this executable calls [Serve]. The process gets RunDir as its last argument, and
+	// its control socket as descriptor 3. If either field is empty, the forwarder runs in this process, and connections
+	// end with the router.
+	Command []string
+	RunDir  string // holds the forwarders' sockets
+	// DNSSockets has the sockets that a forwarder's process keeps for the next router. It may be nil.
+	DNSSockets *socketstore.Store
+}
+
+// Client is the router's side of the forwarders. It keeps a descriptor of each port's socket, so it can
 // replace a forwarder that has died, and clients wait in the socket's queue meanwhile.
 //
 // Only the router's own forwarder accepts clients. The retired ones of earlier routers finish their TCP connections.
-type forwarderClient struct {
+type Client struct {
 	command    []string // empty: the forwarder runs in this process
 	runDir     string   // empty: there are no retired forwarders
 	log        *slog.Logger
-	backends   func(forwardSpec) backendList
+	backends   func(Spec) BackendList
 	loops      core.Loops
 	dnsSockets *socketstore.Store // empty without a command
 	updateDue  chan struct{}      // signaled by the first port, and by the exit of a forwarder's process
 
 	// retiredStatus is not under mu, so that a forwarder that hangs cannot block `weft status`.
 	retiredStatus atomic.Pointer[[]report.RetiredForwarder]
-	// refusing has, by forwardSpec, whether a port refuses connections. A reconciliation reads it, so it avoids mu too.
+	// refusing has, by Spec, whether a port refuses connections. A reconciliation reads it, so it avoids mu too.
 	refusing sync.Map
 
 	mu      sync.Mutex // guards the fields below
 	own     *forwarderLink
 	retired []*forwarderLink // the oldest first
-	ports   map[forwardSpec]*openPort
+	ports   map[Spec]*openPort
 	sentDNS map[string]*socketstore.Group // what the router's own forwarder keeps
 	stopped bool
 }
@@ -51,18 +68,20 @@ type forwarderClient struct {
 type openPort struct {
 	ns     *host.Namespace // stays open for as long as the port
 	socket heldSocket      // none: only the connections in retired forwarders remain
-	sent   *backendList    // nil: the router's own forwarder may lack the port
+	sent   *BackendList    // nil: the router's own forwarder may lack the port
 }
 
-func newForwarderClient(o Options, backends func(forwardSpec) backendList) *forwarderClient {
-	c := &forwarderClient{
+// NewClient starts no process yet. backends returns the current backends of a port, and may be called under the
+// client's lock.
+func NewClient(o Options, backends func(Spec) BackendList) *Client {
+	c := &Client{
 		log:        o.Log,
 		backends:   backends,
 		loops:      o.Loops,
 		dnsSockets: socketstore.New(nil),
 		updateDue:  make(chan struct{}, 1),
 		own:        &forwarderLink{},
-		ports:      map[forwardSpec]*openPort{},
+		ports:      map[Spec]*openPort{},
 	}
 	c.retiredStatus.Store(new([]report.RetiredForwarder))
 	if o.RunDir == "" {
@@ -76,15 +95,52 @@ func newForwarderClient(o Options, backends func(forwardSpec) backendList) *forw
 		c.log.Warn("connections of forwarded ports will end with the router, because --run-dir is too long")
 		return c
 	}
-	c.runDir, c.command = runDir, o.ForwarderCommand
+	c.runDir, c.command = runDir, o.Command
 	if len(c.command) > 0 {
 		c.dnsSockets = cmp.Or(o.DNSSockets, c.dnsSockets)
 	}
 	return c
 }
 
-// add has the forwarder serve a port's socket, which it takes over. After a failure, it closes only the socket.
-func (c *forwarderClient) add(spec forwardSpec, ns *host.Namespace, socket heldSocket) error {
+// pingInterval is how often the router checks its forwarders.
+const pingInterval = 2 * time.Second
+
+// Run keeps the forwarder's backends and DNS sockets current, and replaces it if it fails, until ctx is canceled. It
+// looks the backends up again whenever the names in state change.
+func (c *Client) Run(ctx context.Context, state core.State) {
+	failureLog := rate.Sometimes{Interval: time.Minute}
+	retiredCheck := rate.Sometimes{Interval: pingInterval / 2}
+
+	for ctx.Err() == nil {
+		_, namesChanged := state.Names()
+		socketsChanged := c.dnsSockets.Changed.Next()
+		if err := c.Update(); err != nil {
+			failureLog.Do(func() { c.log.Warn("cannot update the forwarded ports; retrying", "err", err) })
+		}
+		retiredCheck.Do(c.checkRetired)
+
+		var pingDue <-chan time.Time
+		if c.hasPorts() {
+			pingDue = time.After(pingInterval)
+		}
+		select {
+		case <-ctx.Done():
+		case <-namesChanged:
+		case <-pingDue:
+		case <-socketsChanged:
+		case <-c.updateDue:
+		}
+	}
+}
+
+// Add has the forwarder serve a port's socket, a listener or connection of package net, which it takes over. After a
+// failure, it closes only the socket.
+func (c *Client) Add(spec Spec, ns *host.Namespace, socket io.Closer) error {
+	held, err := detachSocket(socket)
+	if err != nil {
+		return err
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -93,9 +149,9 @@ func (c *forwarderClient) add(spec forwardSpec, ns *host.Namespace, socket heldS
 		defer wait.Signal(c.updateDue)
 	}
 
-	port := &openPort{ns: ns, socket: socket}
+	port := &openPort{ns: ns, socket: held}
 	c.ports[spec] = port
-	err := c.ensureForwarderLocked()
+	err = c.ensureForwarderLocked()
 	if err == nil {
 		err = c.sendPortLocked(spec, port)
 	}
@@ -106,21 +162,21 @@ func (c *forwarderClient) add(spec forwardSpec, ns *host.Namespace, socket heldS
 	return nil
 }
 
-func (c *forwarderClient) hasPorts() bool {
+func (c *Client) hasPorts() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.ports) > 0
 }
 
-// isOpen reports whether a port has its socket.
-func (c *forwarderClient) isOpen(spec forwardSpec) bool {
+// IsOpen reports whether a port has its socket.
+func (c *Client) IsOpen(spec Spec) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.ports[spec] != nil && c.ports[spec].socket != 0
 }
 
-// keepOnly returns once all other ports and their connections are closed, in all forwarders.
-func (c *forwarderClient) keepOnly(wanted map[forwardSpec]bool) {
+// KeepOnly returns once all other ports and their connections are closed, in all forwarders.
+func (c *Client) KeepOnly(wanted map[Spec]bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -143,12 +199,12 @@ func (c *forwarderClient) keepOnly(wanted map[forwardSpec]bool) {
 	}
 }
 
-func (c *forwarderClient) linksLocked() []*forwarderLink {
+func (c *Client) linksLocked() []*forwarderLink {
 	return append([]*forwarderLink{c.own}, c.retired...)
 }
 
-// update sends the backends and DNS sockets that have changed, and replaces a forwarder that has failed.
-func (c *forwarderClient) update() error {
+// Update sends the backends and DNS sockets that have changed, and replaces a forwarder that has failed.
+func (c *Client) Update() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -175,7 +231,7 @@ func (c *forwarderClient) update() error {
 }
 
 // ensureForwarderLocked pings the router's own forwarder, and starts one if none answers.
-func (c *forwarderClient) ensureForwarderLocked() error {
+func (c *Client) ensureForwarderLocked() error {
 	if c.stopped {
 		return errors.New("the router is stopping")
 	}
@@ -189,7 +245,7 @@ func (c *forwarderClient) ensureForwarderLocked() error {
 	}
 	if len(c.command) == 0 {
 		// Inside the router, the forwarder looks the backends up for each client.
-		lookUp := func(id forwardSpec, _ backendList) backendList { return c.backends(id) }
+		lookUp := func(id Spec, _ BackendList) BackendList { return c.backends(id) }
 		c.own = &forwarderLink{local: newForwarder(c.log, lookUp)}
 		return nil
 	}
@@ -202,7 +258,7 @@ func (c *forwarderClient) ensureForwarderLocked() error {
 	return nil
 }
 
-func (c *forwarderClient) sendPortLocked(spec forwardSpec, port *openPort) error {
+func (c *Client) sendPortLocked(spec Spec, port *openPort) error {
 	list := c.backends(spec)
 	if port.socket == 0 || reflect.DeepEqual(port.sent, &list) {
 		return nil
@@ -215,7 +271,7 @@ func (c *forwarderClient) sendPortLocked(spec forwardSpec, port *openPort) error
 	}
 	_, _, err := c.own.call(message{Op: opPort, Port: spec, Backends: list}, fds...)
 	// The port admits clients again only now that the forwarder knows where to send them.
-	if err == nil && spec.Namespace == keyPublish && !spec.UDP && canRebind() {
+	if err == nil && spec.Namespace == PublishNamespace && !spec.UDP && canRebind() {
 		err = c.setRefusing(spec, port.socket, len(list.ByRank) == 0 && !list.Pending)
 	}
 	if err == nil {
@@ -229,7 +285,7 @@ func (c *forwarderClient) sendPortLocked(spec forwardSpec, port *openPort) error
 //
 // The listener is bound to an interface that does not exist, so the kernel finds no socket for a SYN. Unlike closing
 // it, that keeps other programs from taking the port, and leaves its queue alone.
-func (c *forwarderClient) setRefusing(spec forwardSpec, socket heldSocket, refuse bool) error {
+func (c *Client) setRefusing(spec Spec, socket heldSocket, refuse bool) error {
 	ifindex := allInterfaces
 	if refuse {
 		ifindex = noInterface
@@ -238,8 +294,8 @@ func (c *forwarderClient) setRefusing(spec forwardSpec, socket heldSocket, refus
 		return err
 	}
 
-	// The firewall drops the refusals of the ports that Exposer.Ports returns.
-	if refuse != c.isRefusing(spec) {
+	// The firewall drops the refusals of the ports that expose.Exposer.Ports returns.
+	if refuse != c.IsRefusing(spec) {
 		c.refusing.Store(spec, refuse)
 		c.loops.Changed(core.Other)
 	}
@@ -263,13 +319,14 @@ func bindToInterface(fd, ifindex int) error {
 	return os.NewSyscallError("setsockopt", unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, ifindex))
 }
 
-func (c *forwarderClient) isRefusing(spec forwardSpec) bool {
+// IsRefusing reports whether a published TCP port refuses connections, because it has no backend. It never blocks.
+func (c *Client) IsRefusing(spec Spec) bool {
 	refusing, _ := c.refusing.Load(spec)
 	return refusing == true
 }
 
-// stop closes all ports and connections, and starts no other forwarder.
-func (c *forwarderClient) stop() {
+// Stop closes all ports and connections, and starts no other forwarder.
+func (c *Client) Stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -277,8 +334,8 @@ func (c *forwarderClient) stop() {
 	c.forgetPortsLocked()
 }
 
-// leave closes the router's descriptors, and leaves the TCP connections to the forwarders' processes.
-func (c *forwarderClient) leave() {
+// Leave closes the router's descriptors, and leaves the TCP connections to the forwarders' processes.
+func (c *Client) Leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -292,7 +349,7 @@ func (c *forwarderClient) leave() {
 	c.forgetPortsLocked()
 }
 
-func (c *forwarderClient) terminateLocked() {
+func (c *Client) terminateLocked() {
 	for _, link := range c.linksLocked() {
 		link.terminate()
 	}
@@ -300,7 +357,7 @@ func (c *forwarderClient) terminateLocked() {
 	c.retiredStatus.Store(new([]report.RetiredForwarder))
 }
 
-func (c *forwarderClient) forgetPortsLocked() {
+func (c *Client) forgetPortsLocked() {
 	for _, port := range c.ports {
 		port.socket.close()
 	}
@@ -308,7 +365,7 @@ func (c *forwarderClient) forgetPortsLocked() {
 }
 
 // localForwards returns the TCP ports that will end with this process.
-func (c *forwarderClient) localForwards() []*tcpForward {
+func (c *Client) localForwards() []*tcpForward {
 	// A forwarder's process that hangs would delay the router's exit through mu.
 	if len(c.command) > 0 {
 		return nil

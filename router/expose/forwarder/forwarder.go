@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -8,8 +8,11 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,35 +21,38 @@ import (
 	"weft/internal/wait"
 )
 
+// dialTimeout is the connection timeout for each address.
+const dialTimeout = 5 * time.Second
+
 // forwarder carries the traffic of published and imported ports, in a forwarderProcess or inside the router. It
 // decides nothing: the router opens the ports and the namespaces, and lists the backends.
 type forwarder struct {
 	log *slog.Logger
 	// backends returns a port's backends for a new client, given those that the router has last sent.
-	backends           func(id forwardSpec, sent backendList) backendList
+	backends           func(id Spec, sent BackendList) BackendList
 	tcpLimit, udpLimit *limit.Conns
 	changed            wait.Broadcast // woken after each request
 
 	mu         sync.Mutex // guards the fields below
-	ports      map[forwardSpec]*forwardedPort
+	ports      map[Spec]*forwardedPort
 	namespaces map[string]*host.Namespace // those that the ports use, by key
 	retired    bool
 }
 
 type forwardedPort struct {
-	sent atomic.Pointer[backendList]
+	sent atomic.Pointer[BackendList]
 	tcp  *tcpForward
 	udp  *udpForward
 	held heldSocket // only an import has one: see retire
 }
 
-func newForwarder(log *slog.Logger, backends func(forwardSpec, backendList) backendList) *forwarder {
+func newForwarder(log *slog.Logger, backends func(Spec, BackendList) BackendList) *forwarder {
 	return &forwarder{
 		log:        log,
 		backends:   backends,
 		tcpLimit:   sharedLimit(1 << 20),
 		udpLimit:   sharedLimit(maxFlowsInTotal),
-		ports:      map[forwardSpec]*forwardedPort{},
+		ports:      map[Spec]*forwardedPort{},
 		namespaces: map[string]*host.Namespace{},
 	}
 }
@@ -60,7 +66,7 @@ func (f *forwarder) handle(request message, fds []int) error {
 	case request.Op == opPing:
 	case request.Op == opPort && !f.retired:
 		return f.setPortLocked(request.Port, request.Backends, fds)
-	case request.Op == opDrop && request.Port == (forwardSpec{}):
+	case request.Op == opDrop && request.Port == (Spec{}):
 		for id := range f.ports {
 			f.dropPortLocked(id)
 		}
@@ -75,7 +81,7 @@ func (f *forwarder) handle(request message, fds []int) error {
 }
 
 // setPortLocked replaces a port's backends. For a new port, fds must have its namespace and its socket.
-func (f *forwarder) setPortLocked(id forwardSpec, backends backendList, fds []int) error {
+func (f *forwarder) setPortLocked(id Spec, backends BackendList, fds []int) error {
 	if port := f.ports[id]; port != nil {
 		port.sent.Store(&backends)
 		return nil
@@ -103,8 +109,8 @@ func (f *forwarder) setPortLocked(id forwardSpec, backends backendList, fds []in
 }
 
 // startLocked serves a port's socket.
-func (f *forwarder) startLocked(id forwardSpec, port *forwardedPort, fd int) (err error) {
-	if id.Namespace != keyPublish {
+func (f *forwarder) startLocked(id Spec, port *forwardedPort, fd int) (err error) {
+	if id.Namespace != PublishNamespace {
 		if port.held, err = holdSocket(fd); err != nil {
 			return err
 		}
@@ -127,7 +133,7 @@ func (f *forwarder) startLocked(id forwardSpec, port *forwardedPort, fd int) (er
 }
 
 // startTCPLocked serves a TCP port. A published port dials from its namespace, and an import from the host.
-func (f *forwarder) startTCPLocked(id forwardSpec, port *forwardedPort, socket *os.File) error {
+func (f *forwarder) startTCPLocked(id Spec, port *forwardedPort, socket *os.File) error {
 	listener, err := net.FileListener(socket)
 	if err != nil {
 		return err
@@ -141,8 +147,8 @@ func (f *forwarder) startTCPLocked(id forwardSpec, port *forwardedPort, socket *
 		log:          f.log,
 		destination:  id.TargetName,
 	}
-	if id.Namespace == keyPublish {
-		ns := f.namespaces[keyPublish]
+	if id.Namespace == PublishNamespace {
+		ns := f.namespaces[PublishNamespace]
 		port.tcp.dial = func(ctx context.Context, client netip.Addr) (net.Conn, error) {
 			return dialBackend(ctx, ns, port.needsPublicSource(client), f.awaitBackends(ctx, id, port))
 		}
@@ -156,7 +162,7 @@ func (f *forwarder) startTCPLocked(id forwardSpec, port *forwardedPort, socket *
 }
 
 // awaitBackends returns the backends of a published port. While they are pending, it waits up to dialTimeout.
-func (f *forwarder) awaitBackends(ctx context.Context, id forwardSpec, port *forwardedPort) backendList {
+func (f *forwarder) awaitBackends(ctx context.Context, id Spec, port *forwardedPort) BackendList {
 	list := f.backends(id, *port.sent.Load())
 	if !list.Pending {
 		return list
@@ -173,9 +179,9 @@ func (f *forwarder) awaitBackends(ctx context.Context, id forwardSpec, port *for
 }
 
 // dialBackend connects to the first backend that accepts.
-func dialBackend(ctx context.Context, ns *host.Namespace, public bool, list backendList) (net.Conn, error) {
+func dialBackend(ctx context.Context, ns *host.Namespace, public bool, list BackendList) (net.Conn, error) {
 	errs := []error{list.err()}
-	for _, to := range list.inOrder() {
+	for _, to := range list.InOrder() {
 		attemptCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 		conn, err := ns.DialFor(attemptCtx, unix.SOCK_STREAM, public, to)
 		cancel()
@@ -192,7 +198,7 @@ func dialBackend(ctx context.Context, ns *host.Namespace, public bool, list back
 }
 
 // startUDPLocked serves a UDP port. An import caches its server's address, because resolving that may block.
-func (f *forwarder) startUDPLocked(id forwardSpec, port *forwardedPort, socket *os.File) error {
+func (f *forwarder) startUDPLocked(id Spec, port *forwardedPort, socket *os.File) error {
 	conn, err := net.FilePacketConn(socket)
 	if err != nil {
 		return err
@@ -204,14 +210,14 @@ func (f *forwarder) startUDPLocked(id forwardSpec, port *forwardedPort, socket *
 		log:         f.log,
 		destination: id.TargetName,
 	}
-	if id.Namespace == keyPublish {
-		ns := f.namespaces[keyPublish]
+	if id.Namespace == PublishNamespace {
+		ns := f.namespaces[PublishNamespace]
 		port.udp.dial = func(ctx context.Context, client netip.Addr, to netip.AddrPort) (net.Conn, error) {
 			return ns.DialFor(ctx, unix.SOCK_DGRAM, port.needsPublicSource(client), to)
 		}
 		port.udp.resolve = func(context.Context) ([]netip.AddrPort, error) {
 			list := f.backends(id, *port.sent.Load())
-			return list.inOrder(), list.err()
+			return list.InOrder(), list.err()
 		}
 	} else {
 		port.udp.dial = func(ctx context.Context, _ netip.Addr, to netip.AddrPort) (net.Conn, error) {
@@ -226,8 +232,26 @@ func (f *forwarder) startUDPLocked(id forwardSpec, port *forwardedPort, socket *
 	return nil
 }
 
+// resolveInterval is how often the hostname of an imported UDP service is resolved.
+const resolveInterval = 30 * time.Second
+
+// resolveService resolves HOST:PORT on this host. IPv4 comes first: UDP has no handshake to try each address with,
+// and a service on "localhost" more often listens on 127.0.0.1 than on ::1.
+func resolveService(ctx context.Context, hostPort string) (found []netip.AddrPort, err error) {
+	name, portText, _ := net.SplitHostPort(hostPort) // the router has validated it
+	port, _ := strconv.ParseUint(portText, 10, 16)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+	for _, a := range addrs {
+		found = append(found, netip.AddrPortFrom(a.Unmap(), uint16(port)))
+	}
+	slices.SortStableFunc(found, func(a, b netip.AddrPort) int { return a.Addr().BitLen() - b.Addr().BitLen() })
+	return found, err
+}
+
 // dropPortLocked closes a port, its connections, and its namespace unless another port uses that.
-func (f *forwarder) dropPortLocked(id forwardSpec) {
+func (f *forwarder) dropPortLocked(id Spec) {
 	port := f.ports[id]
 	port.held.close()
 	if port.udp != nil {

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"errors"
@@ -26,7 +26,7 @@ func (p *forwardedPort) importDialer() *net.Dialer {
 
 // avoidLoopbackSource binds a socket to one of b.Sources if it is about to connect to loopback, because many servers
 // trust localhost. It judges the resolved address: a host's own name, for example, often means 127.0.1.1.
-func (b backendList) avoidLoopbackSource(network, address string, conn syscall.RawConn) error {
+func (b BackendList) avoidLoopbackSource(network, address string, conn syscall.RawConn) error {
 	to, err := netip.ParseAddrPort(address)
 	server := to.Addr()
 	viaLoopback := server.IsLoopback() || server.IsUnspecified()

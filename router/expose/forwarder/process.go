@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -47,10 +47,10 @@ func newForwarderProcess(version string) *forwarderProcess {
 	return p
 }
 
-// ServeForwarder is the main function of the process that [Options.ForwarderCommand] starts. control is its connection
-// to the router, and version is for `weft status`. It returns when that connection and the last TCP connection have
-// closed and it keeps no socket, or when ctx is canceled.
-func ServeForwarder(ctx context.Context, control *os.File, runDir, version string) error {
+// Serve is the main function of the process that [Options.Command] starts. control is its connection to the router, and
+// version is for `weft status`. It returns when that connection and the last TCP connection have closed and it keeps no
+// socket, or when ctx is canceled.
+func Serve(ctx context.Context, control *os.File, runDir, version string) error {
 	router, err := connOf(control)
 	if err != nil {
 		return err
@@ -144,7 +144,7 @@ func (p *forwarderProcess) serveRouter(ctx context.Context, conn *net.UnixConn) 
 			p.dns.keep(request.Key, fds)
 			fds = nil
 		case opDrop:
-			if request.Port == (forwardSpec{}) {
+			if request.Port == (Spec{}) {
 				p.dns.release()
 			}
 			err = p.handle(request, fds)
@@ -165,9 +165,9 @@ func (p *forwarderProcess) serveRouter(ctx context.Context, conn *net.UnixConn) 
 }
 
 // unlessStale returns the backends that the router has sent, or none if that router is frozen.
-func (p *forwarderProcess) unlessStale(_ forwardSpec, sent backendList) backendList {
+func (p *forwarderProcess) unlessStale(_ Spec, sent BackendList) BackendList {
 	if time.Since(*p.lastRequest.Load()) > backendsLifetime {
-		return backendList{Reason: "the router is not responding", Pending: true}
+		return BackendList{Reason: "the router is not responding", Pending: true}
 	}
 	return sent
 }

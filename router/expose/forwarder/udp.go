@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -29,7 +29,7 @@ const (
 //
 // One goroutine reads from clients, one expires flows, and each flow has one that reads its replies.
 type udpForward struct {
-	conn    *net.UDPConn                                    // opened with reportDestinations
+	conn    *net.UDPConn                                    // opened with ReportDestinations
 	resolve func(context.Context) ([]netip.AddrPort, error) // returns the backends, best first
 	// cacheTTL is set if resolve may block. Its result is then reused for that long, and also while it fails. If
 	// cacheTTL is zero, resolve is called for each flow.

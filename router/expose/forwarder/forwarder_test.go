@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	if err := ServeForwarder(ctx, os.NewFile(3, "control socket"), os.Args[2], "1.2.3"); err != nil {
+	if err := Serve(ctx, os.NewFile(3, "control socket"), os.Args[2], "1.2.3"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -68,7 +68,7 @@ func (l *sharedLog) String() string {
 	return string(l.text)
 }
 
-var webPort = forwardSpec{Namespace: keyPublish, Listen: "8080", TargetName: "web", TargetPort: 80}
+var webPort = Spec{Namespace: PublishNamespace, Listen: "8080", TargetName: "web", TargetPort: 80}
 
 func newPortHost(t *testing.T) *portHost {
 	testenv.NeedRoot(t)
@@ -80,7 +80,7 @@ func newPortHost(t *testing.T) *portHost {
 	h.ns, err = host.NewNamespace()
 	h.must(err)
 	t.Cleanup(func() {
-		if err := StopForwarders(runDir, slog.New(slog.DiscardHandler)); err != nil {
+		if err := StopAll(runDir, slog.New(slog.DiscardHandler)); err != nil {
 			t.Error(err)
 		}
 		h.ns.Close()
@@ -128,51 +128,49 @@ func (h *portHost) ip(commands ...string) {
 
 func (h *portHost) hasLogged(text string) bool { return strings.Contains(h.log.String(), text) }
 
-func (h *portHost) newRouter(command ...string) *forwarderClient {
-	opts := Options{ForwarderCommand: command, RunDir: h.runDir, Log: slog.New(slog.NewTextHandler(&h.log, nil))}
+func (h *portHost) newRouter(command ...string) *Client {
+	opts := Options{Command: command, RunDir: h.runDir, Log: slog.New(slog.NewTextHandler(&h.log, nil))}
 	opts.Loops = new(fakecore.Loops)
-	router := newForwarderClient(opts, func(forwardSpec) backendList {
-		return backendList{ByRank: [][]netip.AddrPort{{*h.backend.Load()}}}
+	router := NewClient(opts, func(Spec) BackendList {
+		return BackendList{ByRank: [][]netip.AddrPort{{*h.backend.Load()}}}
 	})
-	h.t.Cleanup(router.stop)
+	h.t.Cleanup(router.Stop)
 	return router
 }
 
 // startRouter resumes and opens these ports, with a forwarder in its own process.
-func (h *portHost) startRouter(wanted ...forwardSpec) *forwarderClient {
+func (h *portHost) startRouter(wanted ...Spec) *Client {
 	h.t.Helper()
 	router := h.newRouter("weft", "forwarder")
-	router.adopt(func(spec forwardSpec, _ int) *host.Namespace {
+	router.Adopt(func(spec Spec, _ int) *host.Namespace {
 		if slices.Contains(wanted, spec) {
 			return h.ns
 		}
 		return nil
 	})
 	for _, spec := range wanted {
-		if !router.isOpen(spec) {
+		if !router.IsOpen(spec) {
 			h.open(router, spec)
 		}
 	}
-	h.must(router.update())
+	h.must(router.Update())
 	return router
 }
 
-func (h *portHost) open(router *forwarderClient, spec forwardSpec) {
+func (h *portHost) open(router *Client, spec Spec) {
 	h.t.Helper()
 	var socket io.Closer
 	var err error
 	if spec.UDP {
-		socket, err = h.ns.ListenUDP(h.t.Context(), net.ListenConfig{Control: reportDestinations}, spec.Listen)
+		socket, err = h.ns.ListenUDP(h.t.Context(), net.ListenConfig{Control: ReportDestinations}, spec.Listen)
 	} else {
 		socket, err = h.ns.Listen(h.t.Context(), spec.Listen)
 	}
 	h.must(err)
-	held, err := detachSocket(socket)
-	h.must(err)
-	h.must(router.add(spec, h.ns, held))
+	h.must(router.Add(spec, h.ns, socket))
 }
 
-func (h *portHost) dial(ctx context.Context, spec forwardSpec) (net.Conn, error) {
+func (h *portHost) dial(ctx context.Context, spec Spec) (net.Conn, error) {
 	conn, err := h.ns.Dial(ctx, netip.MustParseAddrPort("127.0.0.1:"+spec.Listen))
 	if err == nil {
 		h.t.Cleanup(func() { conn.Close() })
@@ -181,7 +179,7 @@ func (h *portHost) dial(ctx context.Context, spec forwardSpec) (net.Conn, error)
 }
 
 // connect returns a connection that has reached the server.
-func (h *portHost) connect(spec forwardSpec) net.Conn {
+func (h *portHost) connect(spec Spec) net.Conn {
 	h.t.Helper()
 	conn, err := h.dial(h.t.Context(), spec)
 	h.must(err)
@@ -236,11 +234,11 @@ func TestRetiredForwarder(t *testing.T) {
 	}
 
 	// The next router can bind the ports, and closes the connections of those that it does not have.
-	first.leave()
+	first.Leave()
 	second := h.startRouter(webPort, hidden)
 	h.expectClosed(unwantedConn)
 	h.must(echo(hiddenConn))
-	second.keepOnly(map[forwardSpec]bool{webPort: true})
+	second.KeepOnly(map[Spec]bool{webPort: true})
 	h.expectClosed(hiddenConn)
 	h.must(echo(keptConn))
 
@@ -268,15 +266,15 @@ func TestStopEndsAllForwarders(t *testing.T) {
 			h := newPortHost(t)
 			first := h.startRouter(webPort)
 			older := h.connect(webPort)
-			first.leave()
+			first.Leave()
 			second := h.startRouter(webPort)
 			newer := h.connect(webPort)
 
 			if withRouter {
-				second.stop()
+				second.Stop()
 			} else {
-				second.leave()
-				h.must(StopForwarders(h.runDir, second.log))
+				second.Leave()
+				h.must(StopAll(h.runDir, second.log))
 			}
 			h.expectClosed(older)
 			h.expectClosed(newer)
@@ -312,7 +310,7 @@ func TestCountConnections(t *testing.T) {
 
 	first := h.startRouter(webPort)
 	conns := []net.Conn{h.connect(webPort), h.connect(webPort)}
-	first.leave()
+	first.Leave()
 	second := h.startRouter(webPort)
 	conns = append(conns, h.connect(webPort))
 
@@ -320,7 +318,7 @@ func TestCountConnections(t *testing.T) {
 	if _, err := count(); !os.IsTimeout(err) {
 		t.Errorf("beside a router, the count fails with %v, want a timeout", err)
 	}
-	second.leave()
+	second.Leave()
 	awaitCount(3)
 	for _, conn := range conns {
 		h.must(echo(conn))
@@ -335,15 +333,15 @@ func TestCountConnections(t *testing.T) {
 	}
 }
 
-// The test acts as followBackends would if it were quick enough to handle each signal.
+// The test acts as Client.Run would if it were quick enough to handle each signal.
 func TestOpeningPortsTakesLinearTime(t *testing.T) {
 	const ports = 50
 	h := newPortHost(t)
 	router := h.newRouter()
 	lookups := 0
-	router.backends = func(forwardSpec) backendList {
+	router.backends = func(Spec) BackendList {
 		lookups++
-		return backendList{}
+		return BackendList{}
 	}
 
 	updates := 0
@@ -354,7 +352,7 @@ func TestOpeningPortsTakesLinearTime(t *testing.T) {
 		select {
 		case <-router.updateDue:
 			updates++
-			h.must(router.update())
+			h.must(router.Update())
 		default:
 		}
 	}
@@ -369,7 +367,7 @@ func TestRetiredForwardersAreLimited(t *testing.T) {
 	for range maxRetired + 1 {
 		router := h.startRouter(webPort)
 		conns = append(conns, h.connect(webPort))
-		router.leave()
+		router.Leave()
 	}
 
 	router := h.startRouter(webPort)
@@ -387,7 +385,7 @@ func TestDisconnectedForwarderExits(t *testing.T) {
 	h := newPortHost(t)
 	router := h.startRouter(webPort)
 	conn := h.connect(webPort)
-	router.leave()
+	router.Leave()
 
 	h.ip("link del mesh")
 	h.expectClosed(conn)
@@ -402,10 +400,10 @@ func TestImportsWaitForNextRouter(t *testing.T) {
 	udpServer, err := net.ListenPacket("udp", "127.0.0.1:0")
 	h.must(err)
 	defer udpServer.Close()
-	tcp := forwardSpec{Namespace: keyImport + "db", Listen: "5432", TargetName: tcpServer.Addr().String()}
+	tcp := Spec{Namespace: "import:db", Listen: "5432", TargetName: tcpServer.Addr().String()}
 	udp := tcp
 	udp.TargetName, udp.UDP = udpServer.LocalAddr().String(), true
-	h.startRouter(tcp, udp).leave()
+	h.startRouter(tcp, udp).Leave()
 
 	// A forwarder answers only once it has retired.
 	links, err := dialRetired(h.runDir, slog.Default())
@@ -452,7 +450,7 @@ func TestFailedForwarderIsReplaced(t *testing.T) {
 
 			waiting, err := h.dial(t.Context(), webPort)
 			h.must(err)
-			h.must(router.update())
+			h.must(router.Update())
 			h.must(echo(waiting))
 			h.expectClosed(lost)
 			if _, err := os.Stat(failed.socket); err == nil || !h.hasLogged("lost a forwarder") {
@@ -472,7 +470,7 @@ func TestForwarderOutOfFiles(t *testing.T) {
 	waiting, err := h.dial(t.Context(), webPort)
 	h.must(err)
 	h.await("the router logs the warning", func() bool {
-		h.must(router.update())
+		h.must(router.Update())
 		return h.hasLogged("too many open files")
 	})
 	h.must(unix.Prlimit(router.own.pid, unix.RLIMIT_NOFILE, &files, nil))
@@ -484,8 +482,8 @@ func TestBackendsExpireWithoutRouter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newForwarderProcess("")
 		port := &forwardedPort{}
-		port.sent.Store(&backendList{ByRank: [][]netip.AddrPort{{netip.MustParseAddrPort("10.32.0.1:80")}}})
-		usable := func() int { return len(p.awaitBackends(t.Context(), webPort, port).inOrder()) }
+		port.sent.Store(&BackendList{ByRank: [][]netip.AddrPort{{netip.MustParseAddrPort("10.32.0.1:80")}}})
+		usable := func() int { return len(p.awaitBackends(t.Context(), webPort, port).InOrder()) }
 
 		p.lastRequest.Store(new(time.Now()))
 		time.Sleep(pingInterval + callTimeout)
@@ -516,6 +514,6 @@ func TestForwarderInsideRouter(t *testing.T) {
 	if len(router.localForwards()) != 1 {
 		t.Error("the port would not be drained")
 	}
-	router.leave()
+	router.Leave()
 	h.expectClosed(conn)
 }

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -50,7 +50,7 @@ type udpPort struct {
 
 func newUDPPort(t *testing.T, network, at string, cacheFor time.Duration, backends ...netip.AddrPort) *udpPort {
 	t.Helper()
-	conn, err := (&net.ListenConfig{Control: reportDestinations}).ListenPacket(t.Context(), network, at)
+	conn, err := (&net.ListenConfig{Control: ReportDestinations}).ListenPacket(t.Context(), network, at)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -259,7 +259,7 @@ func TestFlowLimits(t *testing.T) {
 
 // A broadcast has no address to reply from, and would reach every host that publishes the port.
 func TestBroadcastIsRecognized(t *testing.T) {
-	conn, err := (&net.ListenConfig{Control: reportDestinations}).ListenPacket(t.Context(), "udp", ":0")
+	conn, err := (&net.ListenConfig{Control: ReportDestinations}).ListenPacket(t.Context(), "udp", ":0")
 	if err != nil {
 		t.Fatal(err)
 	}

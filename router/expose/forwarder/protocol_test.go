@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"encoding/json"
@@ -13,7 +13,7 @@ import (
 
 const frozenPort = `"Port":{"Namespace":"publish","Listen":":8080","TargetName":"web","TargetPort":80,"UDP":false,"ProxyVersion":1}`
 
-var frozenID = forwardSpec{Namespace: keyPublish, Listen: ":8080", TargetName: "web", TargetPort: 80, ProxyVersion: 1}
+var frozenID = Spec{Namespace: PublishNamespace, Listen: ":8080", TargetName: "web", TargetPort: 80, ProxyVersion: 1}
 
 // frozenMessages pass between releases, as docs/wire.md promises. Add further ones, and change none.
 var frozenMessages = map[string]message{
@@ -30,7 +30,7 @@ var frozenMessages = map[string]message{
 	},
 	`{"Op":"port","Port":{"Namespace":"import:db","Listen":"53","TargetName":"localhost:54","TargetPort":0,"UDP":true,"ProxyVersion":0}}`: {
 		Op:   opPort,
-		Port: settings{Imported: []imported{{Name: "db", Port: 53, To: "localhost:54", UDP: true}}}.forwardSpecs()[0],
+		Port: Spec{Namespace: "import:db", Listen: "53", TargetName: "localhost:54", UDP: true},
 	},
 }
 
@@ -56,11 +56,11 @@ func TestLargestMessagesFit(t *testing.T) {
 		slog.New(&queue).Warn("refusing connections: see docs/limits.md", "for", name, "err", errors.New(strings.Repeat("\x00", 1e4)))
 	}
 	ownRank := []netip.AddrPort{netip.MustParseAddrPort("255.255.255.255:65535")}
-	backends := backendList{ByRank: slices.Repeat([][]netip.AddrPort{ownRank}, maxBackends)}
+	backends := BackendList{ByRank: slices.Repeat([][]netip.AddrPort{ownRank}, MaxBackends)}
 
 	for _, m := range []message{
 		{Op: opDone, Warnings: queue.take()},
-		{Op: opPort, Port: forwardSpec{Namespace: keyPublish, TargetName: name}, Backends: backends},
+		{Op: opPort, Port: Spec{Namespace: PublishNamespace, TargetName: name}, Backends: backends},
 	} {
 		if packet, err := json.Marshal(m); err != nil || len(packet) > maxMessage {
 			t.Errorf("a message %q has %d bytes: %v", m.Op, len(packet), err)
@@ -82,7 +82,7 @@ func FuzzParseMessage(f *testing.F) {
 			return
 		}
 		logWarnings(slog.New(slog.DiscardHandler), m.Warnings)
-		if got, want := len(m.Backends.inOrder()), len(slices.Concat(m.Backends.ByRank...)); got != want {
+		if got, want := len(m.Backends.InOrder()), len(slices.Concat(m.Backends.ByRank...)); got != want {
 			t.Errorf("%d of %d backends are tried", got, want)
 		}
 

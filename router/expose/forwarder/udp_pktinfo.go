@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"errors"
@@ -16,8 +16,8 @@ import (
 // pktinfoSize is the space for the control messages of a datagram. IPv4 on a dual-stack socket has both kinds.
 var pktinfoSize = unix.CmsgSpace(unix.SizeofInet4Pktinfo) + unix.CmsgSpace(unix.SizeofInet6Pktinfo)
 
-// reportDestinations is a net.ListenConfig.Control function that enables the messages that destinationOf reads.
-func reportDestinations(network, _ string, c syscall.RawConn) error {
+// ReportDestinations is a net.ListenConfig.Control function that enables the messages that destinationOf reads.
+func ReportDestinations(network, _ string, c syscall.RawConn) error {
 	var v4, v6 error
 	err := c.Control(func(fd uintptr) {
 		v4 = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)

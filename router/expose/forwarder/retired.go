@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"errors"
@@ -17,9 +17,9 @@ import (
 // maxRetired limits the retired forwarders, of which each restart of the router can leave one.
 const maxRetired = 8
 
-// adopt takes charge of the forwarders of earlier routers. keep gets each of their ports with the descriptor of its
+// Adopt takes charge of the forwarders of earlier routers. keep gets each of their ports with the descriptor of its
 // namespace. It returns that namespace, or nil if the port's connections must be closed.
-func (c *forwarderClient) adopt(keep func(forwardSpec, int) *host.Namespace) {
+func (c *Client) Adopt(keep func(Spec, int) *host.Namespace) {
 	if c.runDir == "" {
 		return
 	}
@@ -49,7 +49,7 @@ func (c *forwarderClient) adopt(keep func(forwardSpec, int) *host.Namespace) {
 	c.checkRetiredLocked()
 }
 
-func (c *forwarderClient) adoptPortLocked(listed listedPort, keep func(forwardSpec, int) *host.Namespace) (kept bool) {
+func (c *Client) adoptPortLocked(listed listedPort, keep func(Spec, int) *host.Namespace) (kept bool) {
 	if len(listed.fds) == 0 {
 		return false
 	}
@@ -71,13 +71,13 @@ func (c *forwarderClient) adoptPortLocked(listed listedPort, keep func(forwardSp
 
 // checkRetired counts the connections of the retired forwarders, forgets those that have exited, and ends the oldest
 // if there are too many.
-func (c *forwarderClient) checkRetired() {
+func (c *Client) checkRetired() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checkRetiredLocked()
 }
 
-func (c *forwarderClient) checkRetiredLocked() {
+func (c *Client) checkRetiredLocked() {
 	var status []report.RetiredForwarder
 	for _, link := range slices.Backward(c.retired) {
 		// A forwarder without connections is about to exit.
@@ -100,9 +100,12 @@ func (c *forwarderClient) checkRetiredLocked() {
 	c.retiredStatus.Store(&status)
 }
 
-// StopForwarders closes the connections of published and imported ports that earlier routers have left open. No
-// router may be running.
-func StopForwarders(runDir string, log *slog.Logger) error {
+// Retired describes the forwarders of earlier routers that still have connections. It never blocks.
+func (c *Client) Retired() []report.RetiredForwarder { return *c.retiredStatus.Load() }
+
+// StopAll closes the connections of published and imported ports that earlier routers have left open. No router may be
+// running.
+func StopAll(runDir string, log *slog.Logger) error {
 	links, err := dialRetired(runDir, log)
 	for _, link := range links {
 		link.terminate()

@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// DrainTime is how long [Exposer.Drain] waits for open connections.
+	// DrainTime is how long [Client.Drain] waits for open connections.
 	DrainTime = 5 * time.Second
 	// handshakeTime is how long it waits for connections that the kernel has begun to accept.
 	handshakeTime = 250 * time.Millisecond
@@ -23,16 +23,15 @@ const (
 )
 
 // Drain prepares the TCP ports for a restart of the router. They ignore new connections, which clients therefore retry,
-// and Drain waits up to DrainTime for the open ones to end. Call it before canceling the context of Run. It does
-// nothing if the forwarder has a process of its own.
-func (e *Exposer) Drain() {
+// and Drain waits up to DrainTime for the open ones to end. It does nothing if the forwarder has a process of its own.
+func (c *Client) Drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), DrainTime)
 	defer cancel()
 
-	if open, err := drain(ctx, e.forwarder.localForwards()); err != nil {
-		e.opts.Log.Warn("cannot delay new connections to forwarded ports", "err", err)
+	if open, err := drain(ctx, c.localForwards()); err != nil {
+		c.log.Warn("cannot delay new connections to forwarded ports", "err", err)
 	} else if open > 0 {
-		e.opts.Log.Info("closing the remaining connections of forwarded ports", "count", open)
+		c.log.Info("closing the remaining connections of forwarded ports", "count", open)
 	}
 }
 

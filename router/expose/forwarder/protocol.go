@@ -1,4 +1,4 @@
-package expose
+package forwarder
 
 import (
 	"cmp"
@@ -12,9 +12,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/sockfd"
 )
 
 // The router sends one request at a time, and the forwarder ends each reply with opDone. Each packet is one message.
@@ -31,8 +34,8 @@ const (
 const (
 	maxMessage     = 64 << 10
 	maxDescriptors = 16 // in one message
-	// maxBackends is how many of a port's nearest backends the forwarder learns. They must fit in a message.
-	maxBackends = 2048
+	// MaxBackends is how many of a port's nearest backends the forwarder learns. They must fit in a message.
+	MaxBackends = 2048
 	// callTimeout is how long a forwarder may take to answer.
 	callTimeout = 10 * time.Second
 )
@@ -46,8 +49,8 @@ func forwarderSocket(runDir string, pid int) string {
 
 type message struct {
 	Op       string      `json:"Op"`
-	Port     forwardSpec `json:"Port,omitzero"`
-	Backends backendList `json:"Backends,omitzero"`
+	Port     Spec        `json:"Port,omitzero"`
+	Backends BackendList `json:"Backends,omitzero"`
 	Key      string      `json:"Key,omitempty"` // of a socketstore.Group
 
 	Error       string     `json:"Error,omitempty"`
@@ -56,19 +59,34 @@ type message struct {
 	Warnings    [][]string `json:"Warnings,omitempty"` // each is a log message, followed by keys and values
 }
 
-// backendList tells the forwarder where the connections of a published port go, and how to open those of any port.
-// Unlike forwardSpec, it may change between releases, and while the port is open.
-type backendList struct {
+// PublishNamespace is the key of the namespace that all published ports share.
+const PublishNamespace = "publish"
+
+// Spec describes a port forward. It is comparable, so a changed setting is simply another forward.
+// It also identifies a port in the messages to forwarders of other releases, so its JSON form must not change.
+type Spec struct {
+	// Namespace is the key of the namespace in which it dials (PublishNamespace) or listens (an import).
+	Namespace    string `json:"Namespace"`
+	Listen       string `json:"Listen"`     // [ADDRESS]:PORT for a published port, and PORT for an import
+	TargetName   string `json:"TargetName"` // the backend's mesh name, or HOST:PORT for an import
+	TargetPort   uint16 `json:"TargetPort"` // 0 for an import
+	UDP          bool   `json:"UDP"`
+	ProxyVersion byte   `json:"ProxyVersion"` // of the PROXY protocol; 0: none
+}
+
+// BackendList tells the forwarder where the connections of a published port go, and how to open those of any port.
+// Unlike Spec, it may change between releases, and while the port is open.
+type BackendList struct {
 	ByRank     [][]netip.AddrPort `json:"ByRank,omitempty"`     // the nearest first
 	Reason     string             `json:"Reason,omitempty"`     // why there are none
 	Pending    bool               `json:"Pending,omitempty"`    // there may soon be some, so a TCP client waits
-	MarkPublic bool               `json:"MarkPublic,omitempty"` // see publication.marksPublic
+	MarkPublic bool               `json:"MarkPublic,omitempty"` // see host.Namespace.DialFor
 	// Sources are the IPv4 and IPv6 address from which an import connects to loopback. Nil leaves that to the kernel.
 	Sources []netip.Addr `json:"Sources,omitempty"`
 }
 
-// inOrder returns the addresses to try for a connection: nearest first, and otherwise at random.
-func (b backendList) inOrder() (all []netip.AddrPort) {
+// InOrder returns the addresses to try for a connection: nearest first, and otherwise at random.
+func (b BackendList) InOrder() (all []netip.AddrPort) {
 	for _, rank := range b.ByRank {
 		all = append(all, rank...)
 		added := all[len(all)-len(rank):]
@@ -77,7 +95,7 @@ func (b backendList) inOrder() (all []netip.AddrPort) {
 	return all
 }
 
-func (b backendList) err() error {
+func (b BackendList) err() error {
 	if b.Reason == "" {
 		return nil
 	}
@@ -160,6 +178,16 @@ func holdSocket(fd int) (heldSocket, error) {
 		return 0, os.NewSyscallError("dup", err)
 	}
 	return heldSocket(duplicate), nil
+}
+
+// detachSocket closes a socket of package net, and returns a descriptor that keeps it open.
+func detachSocket(socket io.Closer) (held heldSocket, err error) {
+	defer socket.Close()
+	err = sockfd.Do(socket.(syscall.Conn), func(fd int) (err error) {
+		held, err = holdSocket(fd)
+		return err
+	})
+	return held, err
 }
 
 // close is idempotent.
