@@ -37,7 +37,7 @@ func (g *Guard) localProjectNames() []payload.NameKey {
 		}
 	}
 
-	for _, name := range g.opts.ProjectNames() {
+	for _, name := range g.opts.Containers.ProjectNames() {
 		g.removedAt[name] = time.Time{}
 	}
 	return slices.Collect(maps.Keys(g.removedAt))

@@ -25,7 +25,7 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 	if !at.IsValid() {
 		return nil
 	}
-	problem, hint := s.opts.ExplainPort53(at)
+	problem, hint := s.opts.Port53.Explain(at)
 	if problem == "" {
 		return nil
 	}

@@ -14,7 +14,7 @@ import (
 // bridgesTimeout limits the requests to Docker for one verdict, so that they end within QueryTimeout.
 const bridgesTimeout = 2 * time.Second
 
-// judgeBridges adds Options.BridgeHint to the verdict of each local source, if none of those has the target in its
+// judgeBridges adds Docker.BridgeHint to the verdict of each local source, if none of those has the target in its
 // subnet. The two ends may then be meant to meet on a Compose network that is still a Docker bridge. It does nothing
 // for a query that is marked as Outside.
 func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v *verdict) {
@@ -27,12 +27,12 @@ func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v
 	defer cancel()
 	for i, source := range q.Sources {
 		if s := p.Target(source); s != nil {
-			v.Sources[i].BridgeHint = ex.opts.BridgeHint(ctx, s.Key)
+			v.Sources[i].BridgeHint = ex.opts.Docker.BridgeHint(ctx, s.Key)
 		}
 	}
 }
 
-// withBridgeHint adds Options.BridgeHint to the error that one of the ends is not on the mesh. It returns other errors
+// withBridgeHint adds Docker.BridgeHint to the error that one of the ends is not on the mesh. It returns other errors
 // unchanged.
 func (ex *Explainer) withBridgeHint(ctx context.Context, p access.Plan, c connection, err error) error {
 	e, ok := errors.AsType[*api.Error](err)
@@ -47,7 +47,7 @@ func (ex *Explainer) withBridgeHint(ctx context.Context, p access.Plan, c connec
 			container = s.Key
 		}
 	}
-	e.HintText = appendBridgeHint(e.HintText, ex.opts.BridgeHint(ctx, container))
+	e.HintText = appendBridgeHint(e.HintText, ex.opts.Docker.BridgeHint(ctx, container))
 	return err
 }
 
