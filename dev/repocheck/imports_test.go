@@ -9,17 +9,46 @@ import (
 	"go/token"
 	"go/types"
 	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// independent lists groups of packages that do not import each other. A name includes the packages below it.
-var independent = [][]string{
-	{"mesh", "ipam", "dns", "host", "peer", "docker"},
-	{"router/addrspace", "router/attach", "router/expose", "router/multicast", "router/names", "router/tunnel"},
+// subsystems lists the folders that do not import each other.
+var subsystems = []string{"mesh", "ipam", "dns", "host", "peer", "docker"}
+
+// features is the graph that ARCHITECTURE.md draws, from the top down. A feature imports only those on lower lines. A
+// name includes the packages below it, unless they have a line of their own.
+var features = [][]string{
+	{"membership", "plan"},
+	{"diagnostics", "dnsapi"},
+	{"access"},
+	{"expose"},
+	{"names"},
+	{"ipv6", "wgclients"},
+	{"attach"},
+	{"addrspace", "copies", "subnetroutes"},
+	{"networks"},
+	{"tunnel", "multicast"},
+	{"replicated"},
+	{"core", "payload", "statefile", "accessrule", "webui", "names/dnsrewrite"},
+}
+
+// featureOf returns the feature to which a package below router belongs, and its line. The name is empty for any other
+// package.
+func featureOf(name string) (feature string, line int) {
+	for i, onLine := range features {
+		for _, f := range onLine {
+			if within(name, "router/"+f) && len(f) > len(feature) {
+				feature, line = f, i
+			}
+		}
+	}
+	return feature, line
 }
 
 // pure lists the packages that only compute, and therefore import nothing in impure.
@@ -141,12 +170,14 @@ func brokenRule(importer, imported string) string {
 	if within(importer, "mesh") && imported == "peer" {
 		return ""
 	}
-	for _, group := range independent {
-		for _, member := range group {
-			if within(importer, member) && !within(imported, member) && within(imported, group...) {
-				return "the packages are independent"
-			}
-		}
+	if topFolder(importer) != topFolder(imported) && within(importer, subsystems...) && within(imported, subsystems...) {
+		return "the subsystems are independent"
+	}
+
+	from, fromLine := featureOf(importer)
+	to, toLine := featureOf(imported)
+	if from != "" && to != "" && from != to && toLine <= fromLine {
+		return "a feature imports only those on lower lines"
 	}
 
 	if topFolder(importer) != topFolder(imported) && layerOf(imported) >= layerOf(importer) {
@@ -169,7 +200,13 @@ func TestBrokenRule(t *testing.T) {
 		{"mesh", "peer/wireguard", true},
 		{"peer", "mesh", true},
 		{"docker/plugin", "router/attach", true},
-		{"router/attach", "router/addrspace", true},
+		{"router/attach", "router/addrspace", false},
+		{"router/addrspace", "router/attach", true},
+		{"router/copies", "router/addrspace", true},
+		{"router/core", "router/networks", true},
+		{"router/names/vip", "router/names", false},
+		{"router/wgclients", "router/names/dnsrewrite", false},
+		{"router/wgclients", "router/names/vip", true},
 		{"router/attach", "api/report", false},
 		{"router", "router/addrspace", false},
 		{"internal/wait", "api", true},
@@ -198,6 +235,9 @@ func TestImportRules(t *testing.T) {
 		if layerOf(name) < 0 {
 			t.Errorf("layers lacks the folder of %s", name)
 		}
+		if feature, _ := featureOf(name); feature == "" && strings.HasPrefix(name, "router/") {
+			t.Errorf("features lacks the folder of %s", name)
+		}
 		for _, i := range p.Imports {
 			if rule := brokenRule(name, strings.TrimPrefix(i, "weft/")); rule != "" {
 				t.Errorf("%s must not import %s: %s", name, i, rule)
@@ -205,10 +245,30 @@ func TestImportRules(t *testing.T) {
 		}
 	}
 
-	for _, name := range append(slices.Concat(independent...), pure...) {
+	named := slices.Concat(subsystems, pure)
+	for _, feature := range slices.Concat(features...) {
+		named = append(named, "router/"+feature)
+	}
+	for _, name := range named {
 		if !slices.Contains(names, name) {
 			t.Errorf("a rule names %s, which does not exist", name)
 		}
+	}
+}
+
+func TestArchitectureDrawsTheFeatures(t *testing.T) {
+	page, err := os.ReadFile("../../ARCHITECTURE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// Each line of the picture may end in a description.
+	var picture strings.Builder
+	for _, line := range features {
+		picture.WriteString(`\n` + strings.Join(line, "  ") + `(   .*)?`)
+	}
+	if !regexp.MustCompile(picture.String() + "\n```").Match(page) {
+		t.Errorf("ARCHITECTURE.md does not draw these lines: %v", features)
 	}
 }
 
