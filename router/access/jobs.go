@@ -42,7 +42,7 @@ func (p *plan) rememberMatches(previous *plan, now time.Time) {
 	}
 
 	// Continue or begin the periods of the names that have an address.
-	routerIsStarting := previous.matched == nil || previous.hasInheritedGrants
+	routerIsStarting := previous.matched == nil || previous.hasInheritedPermits
 	for _, c := range p.compiled {
 		for name, addrs := range c.addrsByName {
 			m, found := p.matched[name]

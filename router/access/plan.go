@@ -18,8 +18,8 @@ import (
 	"weft/router/payload"
 )
 
-// maxGrants limits the set elements of one host, which must fit into one nftables transaction.
-const maxGrants = 65536
+// maxPermits limits the set elements of one host, which must fit into one nftables transaction.
+const maxPermits = 65536
 
 // Observed is the part of the inputs that [Guard.Observe] collects.
 type Observed struct {
@@ -28,9 +28,9 @@ type Observed struct {
 	Names  directory.Directory
 	Roles  map[peer.ID][]payload.Role
 
-	projectNames    map[peer.ID][]payload.NameKey
-	inheritedGrants map[netip.Addr]inheritedAccess
-	lastCompiled    map[netip.Addr]*compiledRules // by the last plan, to reuse if unchanged
+	projectNames     map[peer.ID][]payload.NameKey
+	inheritedPermits map[netip.Addr]inheritedAccess
+	lastCompiled     map[netip.Addr]*compiledRules // by the last plan, to reuse if unchanged
 }
 
 // Inputs is everything that the access rules depend on.
@@ -62,8 +62,8 @@ func (p Plan) PublisherAddrs() (addrs []netip.Addr) {
 	return addrs
 }
 
-// maxSenderGrants limits Senders, because the kernel is slow to update a large set of ranges.
-const maxSenderGrants = 100
+// maxSenderPermits limits Senders, because the kernel is slow to update a large set of ranges.
+const maxSenderPermits = 100
 
 // Senders returns the sources that could reach some port at the address a of a stopped container if it ran. It returns
 // none if the container's rules are malformed or admit too many. It must be called before the plan is adopted.
@@ -77,9 +77,9 @@ func (p Plan) Senders(stopped attach.Workload, a netip.Prefix) (senders []netip.
 		return nil
 	}
 
-	grants, _ := rules.Compile(p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, ""), a.Addr(), maxSenderGrants)
-	for _, g := range grants {
-		// Each grant is for one prefix, which may exceed the subnet.
+	permits, _ := rules.Compile(p.plan.newResolver(map[lookupKey][]netip.Addr{}, stopped, ""), a.Addr(), maxSenderPermits)
+	for _, g := range permits {
+		// Each permit is for one prefix, which may exceed the subnet.
 		source := g.Sources()[0]
 		if prefixes.Contains(source, subnet) {
 			return []netip.Prefix{subnet}
@@ -125,14 +125,14 @@ func MakePlan(in Inputs) Plan {
 // plan is the immutable result of one reconciliation.
 type plan struct {
 	sourceResolver
-	targets            map[netip.Addr]*Target // the running local containers, and this host's WireGuard clients
-	access             host.Access
-	consultedNames     map[string]bool // the DNS names on which access depends
-	hasInheritedGrants bool            // some grants come from the previous router
-	remarks            *lazyRemarks
-	compiled           map[netip.Addr]*compiledRules // of the targets without inherited grants
-	matched            map[string]matchPeriod        // by the names in rules; set by Guard.Adopt
-	absent             map[string]bool               // the names in rules that have no address; likewise
+	targets             map[netip.Addr]*Target // the running local containers, and this host's WireGuard clients
+	access              host.Access
+	consultedNames      map[string]bool // the DNS names on which access depends
+	hasInheritedPermits bool            // some permits come from the previous router
+	remarks             *lazyRemarks
+	compiled            map[netip.Addr]*compiledRules // of the targets without inherited permits
+	matched             map[string]matchPeriod        // by the names in rules; set by Guard.Adopt
+	absent              map[string]bool               // the names in rules that have no address; likewise
 }
 
 // Target is one address of a running local container, or of one of this host's WireGuard clients. It belongs to a plan,
@@ -155,20 +155,20 @@ type Target struct {
 type inheritedAccess struct {
 	key string
 	attach.Access
-	grants []host.AllowRule
+	permits []host.AllowRule
 }
 
-// compiledRules holds the grants of one address, with the inputs that determine them.
+// compiledRules holds the permits of one address, with the inputs that determine them.
 type compiledRules struct {
 	rulesText   string
 	addrsByName map[string][]netip.Addr
-	grants      []host.AllowRule
+	permits     []host.AllowRule
 	withinLimit bool
 }
 
-// compileGrants compiles the target's rules for its address to. It returns last, which may be nil, if neither the rules
-// nor the addresses of their names have changed.
-func (t *Target) compileGrants(to netip.Addr, last *compiledRules) *compiledRules {
+// compilePermits compiles the target's rules for its address to. It returns last, which may be nil, if neither the
+// rules nor the addresses of their names have changed.
+func (t *Target) compilePermits(to netip.Addr, last *compiledRules) *compiledRules {
 	c := &compiledRules{rulesText: t.Rules, addrsByName: map[string][]netip.Addr{}}
 	for _, r := range t.rules {
 		if _, ok := c.addrsByName[r.Name]; !ok && r.Name != "" {
@@ -179,8 +179,8 @@ func (t *Target) compileGrants(to netip.Addr, last *compiledRules) *compiledRule
 		return last
 	}
 
-	// The limit allows for the grant of ruleSelf, which does not count.
-	c.grants, c.withinLimit = t.rules.Compile(t.resolveName, to, maxGrants+1)
+	// The limit allows for the permit of ruleSelf, which does not count.
+	c.permits, c.withinLimit = t.rules.Compile(t.resolveName, to, maxPermits+1)
 	return c
 }
 
@@ -189,11 +189,11 @@ func (t *Target) compileGrants(to netip.Addr, last *compiledRules) *compiledRule
 //	the container                             the address admits
 //	has no rules                              every source on its networks, even if it is audited
 //	has malformed rules                       no source
-//	has inherited grants, and the same rules  itself, its rules' networks, their names on this host, and the
+//	has inherited permits, and the same rules  itself, its rules' networks, their names on this host, and the
 //	                                          addresses on other hosts that the previous router admitted
 //	has rules, which are empty if unknown     itself, and its rules' networks and names
 //
-// An address that needs too many grants gets none: see collectGrants.
+// An address that needs too many permits gets none: see collectPermits.
 func makePlan(observed Observed, sources sourceResolver, local []attach.Workload) *plan {
 	p := &plan{
 		sourceResolver: sources,
@@ -204,7 +204,7 @@ func makePlan(observed Observed, sources sourceResolver, local []attach.Workload
 	}
 
 	cache := map[lookupKey][]netip.Addr{}
-	grants := map[netip.Addr][]host.AllowRule{}
+	permits := map[netip.Addr][]host.AllowRule{}
 	for _, container := range local {
 		if !container.Running {
 			continue
@@ -222,18 +222,18 @@ func makePlan(observed Observed, sources sourceResolver, local []attach.Workload
 			// A container may always connect to itself. That passes the firewall only through its own virtual IP, when
 			// the connection leaves the container and returns.
 			t.rules = append(slices.Clip(rules), accessrule.Rule{Text: ruleSelf, Net: netip.PrefixFrom(to, 32)})
-			grants[to] = p.compileTarget(to, observed, p.newResolver(cache, container, p.self))
+			permits[to] = p.compileTarget(to, observed, p.newResolver(cache, container, p.self))
 		}
 	}
 
 	slices.SortFunc(p.access.Guarded, netip.Addr.Compare)
 	p.access.Guarded = slices.Compact(p.access.Guarded)
 	slices.SortFunc(p.access.Audited, netip.Addr.Compare)
-	p.collectGrants(grants)
+	p.collectPermits(permits)
 	return p
 }
 
-// addTarget adds one address of a container to the plan. A guarded address is closed until it gets grants.
+// addTarget adds one address of a container to the plan. A guarded address is closed until it gets permits.
 func (p *plan) addTarget(container attach.Workload, a netip.Prefix) *Target {
 	to := a.Addr()
 	isTwin := func(twin netip.Prefix) bool { return dualstack.RangeOf(twin.Addr()).Addr(to) == twin.Addr() }
@@ -255,28 +255,28 @@ func (p *plan) addTarget(container attach.Workload, a netip.Prefix) *Target {
 	return t
 }
 
-// compileTarget returns the grants for the target at an address. onThisHost resolves names only to local workloads.
+// compileTarget returns the permits for the target at an address. onThisHost resolves names only to local workloads.
 func (p *plan) compileTarget(to netip.Addr, observed Observed, onThisHost accessrule.Resolver) []host.AllowRule {
 	t := p.targets[to]
-	inherited, found := observed.inheritedGrants[to]
+	inherited, found := observed.inheritedPermits[to]
 	unchanged := inherited.key == t.Key && inherited.Access == t.Access
 
 	var c *compiledRules
 	if found && unchanged {
-		// Only this host's names are certain to be current, so the inherited grants replace the others.
-		t.rules = append(t.rules, p.remoteRules(p.self, inherited.grants)...)
+		// Only this host's names are certain to be current, so the inherited permits replace the others.
+		t.rules = append(t.rules, p.remoteRules(p.self, inherited.permits)...)
 		t.resolveName = onThisHost
-		c = t.compileGrants(to, nil)
-		p.hasInheritedGrants = true
+		c = t.compilePermits(to, nil)
+		p.hasInheritedPermits = true
 	} else {
-		c = t.compileGrants(to, observed.lastCompiled[to])
+		c = t.compilePermits(to, observed.lastCompiled[to])
 		p.compiled[to] = c
 	}
 
 	if !c.withinLimit {
 		t.problem = errTooMany
 	}
-	return c.grants
+	return c.permits
 }
 
 // Texts of the rules that are not written by the user.
@@ -285,23 +285,23 @@ const (
 	ruleKept = "(kept from before the router's restart)"
 )
 
-var errTooMany = fmt.Errorf("the rules on this host allow more than %d combinations of source and port", maxGrants)
+var errTooMany = fmt.Errorf("the rules on this host allow more than %d combinations of source and port", maxPermits)
 
-// collectGrants adds each address's grants to the firewall's configuration. If there are too many, the addresses that
+// collectPermits adds each address's permits to the firewall's configuration. If there are too many, the addresses that
 // need the most get none, so that one container cannot close all others.
-func (p *plan) collectGrants(grants map[netip.Addr][]host.AllowRule) {
+func (p *plan) collectPermits(permits map[netip.Addr][]host.AllowRule) {
 	bySize := slices.Clone(p.access.Guarded)
-	slices.SortStableFunc(bySize, func(a, b netip.Addr) int { return cmp.Compare(len(grants[a]), len(grants[b])) })
+	slices.SortStableFunc(bySize, func(a, b netip.Addr) int { return cmp.Compare(len(permits[a]), len(permits[b])) })
 
 	used := 0
 	for _, to := range bySize {
-		needed := max(0, len(grants[to])-1) // ruleSelf does not count
-		if used+needed > maxGrants {
+		needed := max(0, len(permits[to])-1) // ruleSelf does not count
+		if used+needed > maxPermits {
 			p.targets[to].problem = errTooMany
 			continue
 		}
 		used += needed
-		p.access.Rules = append(p.access.Rules, grants[to]...)
+		p.access.Rules = append(p.access.Rules, permits[to]...)
 	}
 }
 
@@ -357,10 +357,10 @@ func subnetsOf(l attach.Workload) (subnets []netip.Prefix) {
 	return subnets
 }
 
-// remoteRules converts inherited grants for single addresses on other hosts to rules. Grants for whole networks need no
-// conversion, because they follow from the container's own rules.
-func (p *plan) remoteRules(self string, grants []host.AllowRule) (rules accessrule.Rules) {
-	for _, g := range grants {
+// remoteRules converts inherited permits for single addresses on other hosts to rules. Permits for whole networks need
+// no conversion, because they follow from the container's own rules.
+func (p *plan) remoteRules(self string, permits []host.AllowRule) (rules accessrule.Rules) {
+	for _, g := range permits {
 		if g.FirstSource == g.LastSource && !p.hostOwns(self, g.FirstSource.Addr()) {
 			rules = append(rules, accessrule.Rule{
 				Text:  ruleKept,

@@ -118,7 +118,7 @@ func unfollowedRemark(key, name string, alias dns.Record, domain string) remark 
 // outdated.
 func (g *Guard) Remarks() (out []report.Notice) {
 	p := g.plan.Load()
-	if p.remarks == nil || p.hasInheritedGrants {
+	if p.remarks == nil || p.hasInheritedPermits {
 		return nil
 	}
 

@@ -32,7 +32,7 @@ func (s sourceResolver) matchSource(name string, from []netip.Prefix) directory.
 }
 
 // acceptsRecord reports whether a name record may admit its address. A container's record counts only while its host
-// owns the address, so that a dead host's names grant nothing to the address's next owner. A member's static record,
+// owns the address, so that a dead host's names permit nothing to the address's next owner. A member's static record,
 // which has no ID, may name any IPv4 address.
 func (s sourceResolver) acceptsRecord(w directory.Workload) bool {
 	_, member := s.addressesOf(w.Host)

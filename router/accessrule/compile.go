@@ -10,10 +10,10 @@ import (
 	"weft/internal/prefixes"
 )
 
-// Compile returns the firewall's grants for the IPv4 address to, sorted by source. Each address or network gets at most
-// one grant per rule that names it, whatever other networks contain it, and the grants of one source do not overlap. ok
-// is false, and there are no grants, if more than limit would be needed.
-func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []host.AllowRule, ok bool) {
+// Compile returns the firewall's permits for the IPv4 address to, sorted by source. Each address or network gets at
+// most one permit per rule that names it, whatever other networks contain it, and the permits of one source do not
+// overlap. ok is false, and there are no permits, if more than limit would be needed.
+func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (permits []host.AllowRule, ok bool) {
 	// Only a damaged state file can have another kind of address, which the firewall then refuses.
 	if !to.Is4() {
 		return nil, true
@@ -22,7 +22,7 @@ func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []ho
 	sources := rs.bySource(resolve)
 	for _, source := range slices.SortedFunc(maps.Keys(sources), netip.Prefix.Compare) {
 		for _, p := range union(slices.Concat(sources[source]...)) {
-			grants = append(grants, host.AllowRule{
+			permits = append(permits, host.AllowRule{
 				To:          to.As4(),
 				FirstSource: source.Addr().As4(),
 				LastSource:  prefixes.Last(source).As4(),
@@ -31,11 +31,11 @@ func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []ho
 				LastPort:    p.Last,
 			})
 		}
-		if len(grants) > limit {
+		if len(permits) > limit {
 			return nil, false
 		}
 	}
-	return grants, true
+	return permits, true
 }
 
 // bySource returns the port lists of each IPv4 network and address. The addresses of a name share one list.

@@ -115,7 +115,7 @@ func covers(g host.AllowRule, source netip.Addr, proto uint8, port uint16) bool 
 		Ports{g.Proto, g.FirstPort, g.LastPort}.Contains(proto, port)
 }
 
-// The grants cover exactly the connections that a rule allows, and those of one source do not overlap.
+// The permits cover exactly the connections that a rule allows, and those of one source do not overlap.
 func TestCompileAgreesWithMatch(t *testing.T) {
 	addrs := []netip.Addr{netip.IPv4Unspecified(), netip.MustParseAddr("255.255.255.255")}
 	for i := range 17 {
@@ -141,20 +141,20 @@ func TestCompileAgreesWithMatch(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		grants, _ := rules.Compile(resolve, target, 1000)
+		permits, _ := rules.Compile(resolve, target, 1000)
 		for _, source := range addrs {
 			for _, proto := range []uint8{1, TCP, UDP} {
 				for _, port := range ports {
 					n := 0
 					sources := map[[2]host.IPv4]bool{}
-					for _, g := range grants {
+					for _, g := range permits {
 						if covers(g, source, proto, port) {
 							n++
 							sources[[2]host.IPv4{g.FirstSource, g.LastSource}] = true
 						}
 					}
 					if _, allowed := rules.Match(resolve, source, proto, port); n > len(sources) || allowed != (n > 0) {
-						t.Fatalf("seed %d, %q: %d grants cover %v to %d:%d, allowed: %t", seed, text, n, source, proto, port, allowed)
+						t.Fatalf("seed %d, %q: %d permits cover %v to %d:%d, allowed: %t", seed, text, n, source, proto, port, allowed)
 					}
 				}
 			}
@@ -175,26 +175,26 @@ func TestCompileCountsNetworksOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if grants, _ := rules.Compile(func(string) []netip.Addr { return api }, target, 1<<30); len(grants) != 3*170 {
-		t.Errorf("%d grants, want %d", len(grants), 3*170)
+	if permits, _ := rules.Compile(func(string) []netip.Addr { return api }, target, 1<<30); len(permits) != 3*170 {
+		t.Errorf("%d permits, want %d", len(permits), 3*170)
 	}
 }
 
-func TestCompileGrantsNothingToOtherAddresses(t *testing.T) {
+func TestCompilePermitsNothingToOtherAddresses(t *testing.T) {
 	rules, _ := Parse("*", domain)
 	for _, to := range []netip.Addr{{}, netip.IPv6Loopback()} {
-		if grants, _ := rules.Compile(nil, to, 1); grants != nil {
-			t.Errorf("%v gets %v", to, grants)
+		if permits, _ := rules.Compile(nil, to, 1); permits != nil {
+			t.Errorf("%v gets %v", to, permits)
 		}
 	}
 }
 
 func TestCompileLimit(t *testing.T) {
 	rules, _ := Parse("10.32.0.1:1,10.32.0.1:3,10.32.0.2", domain)
-	if grants, ok := rules.Compile(nil, target, 3); !ok || len(grants) != 3 {
-		t.Errorf("at the limit: %v, %t", grants, ok)
+	if permits, ok := rules.Compile(nil, target, 3); !ok || len(permits) != 3 {
+		t.Errorf("at the limit: %v, %t", permits, ok)
 	}
-	if grants, ok := rules.Compile(nil, target, 2); ok || grants != nil {
-		t.Errorf("over the limit: %v, %t", grants, ok)
+	if permits, ok := rules.Compile(nil, target, 2); ok || permits != nil {
+		t.Errorf("over the limit: %v, %t", permits, ok)
 	}
 }
