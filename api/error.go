@@ -67,8 +67,8 @@ func Describe(err error) string {
 		return ""
 	}
 	text := strings.ReplaceAll(err.Error(), "\n", "; ")
-	if hints := hint.All(err); len(hints) > 0 {
-		text += "; try: " + strings.Join(hints, "; ")
+	if hints := hint.Line(err); hints != "" {
+		text += "; try: " + hints
 	}
 	return abridge.Message(text)
 }

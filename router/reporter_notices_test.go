@@ -31,6 +31,20 @@ func TestOverloadNotices(t *testing.T) {
 	}
 }
 
+// Doctor reports a one-way path instead of the router that seems to be down, but only for the same host.
+func TestRouterDownFollowsFromOneWayPath(t *testing.T) {
+	silent, other := peer.ID{1}, peer.ID{2}
+	got := routerDownNotices(&mesh.State{Hosts: []mesh.Host{{ID: silent, RouterDown: true}, {ID: other}}})
+	if len(got) != 1 {
+		t.Fatalf("routerDownNotices = %+v, want one", got)
+	}
+	for id, want := range map[peer.ID]bool{silent: true, other: false} {
+		if report.IsSymptom(got[0], report.OneWayPath(id.String())) != want {
+			t.Errorf("a one-way path to %v explains the notice: %t, want %t", id, !want, want)
+		}
+	}
+}
+
 func TestOldReleaseNotices(t *testing.T) {
 	// The features that a release advertises whatever its settings are.
 	const (

@@ -25,17 +25,10 @@ func (f Facts) peersAreStopped() bool {
 
 // needsNoAction reports whether a notice only follows from working alone, and blocks no allocation.
 func (f Facts) needsNoAction(n report.Notice) bool {
-	switch n.Code {
-	case report.NoticeStateStale:
+	if n.Code == report.NoticeStateStale {
 		return f.allocatesUnconfirmed()
-	case report.NoticeQuorumAtRisk:
-		return f.peersAreStopped()
-	case report.NoticeSpaceAtRisk:
-		// Only the text of the notice tells whether this host has free addresses left: see package addrspace.
-		hasRoom := strings.HasPrefix(n.Message, "unreachable hosts own") && !strings.Contains(n.Message, " has 0 free")
-		return hasRoom && f.peersAreStopped()
 	}
-	return false
+	return report.IsSymptom(n, report.StoppedPeers) && f.peersAreStopped()
 }
 
 // withAbsentPeers returns the connections, and a failed one for each absent member that lacks one. A rebooted host has

@@ -32,7 +32,7 @@ func checkClients(f Facts) []Result {
 	if !anyConnected && len(f.Closing) > 0 {
 		var out []Result
 		for _, c := range f.Closing {
-			out = append(out, bad("clients", "no client has connected yet, and "+c.Text, c.Try))
+			out = append(out, Bad("clients", "no client has connected yet, and "+c.Text, c.Try))
 		}
 		return out
 	}
@@ -47,5 +47,5 @@ func checkClients(f Facts) []Result {
 		text += fmt.Sprintf("; if %s cannot reconnect after a clock was set back, correct the client's clock, "+
 			"or remove the client and add it again, which revokes its configuration file", abridgedList(disconnected))
 	}
-	return []Result{good("clients", text)}
+	return []Result{Good("clients", text)}
 }

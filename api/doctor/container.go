@@ -76,9 +76,9 @@ func ExamineContainer(c Container) []Result {
 	// A container with a Problem, such as a stopped one, could not be tested. An overlapping network may be why.
 	switch {
 	case c.Problem != "":
-		return append([]Result{bad("container", c.Name+" "+c.Problem, c.Try)}, c.checkRoutedNetworks()...)
+		return append([]Result{Bad("container", c.Name+" "+c.Problem, c.Try)}, c.checkRoutedNetworks()...)
 	case c.Starting:
-		return []Result{good("container", c.Name+" is starting, and was not tested")}
+		return []Result{Good("container", c.Name+" is starting, and was not tested")}
 	}
 
 	results := append([]Result{c.checkState(), c.checkInterface()}, c.checkRoutedNetworks()...)
@@ -91,7 +91,7 @@ func ExamineContainer(c Container) []Result {
 		results = append(results, c.checkNames())
 	}
 	if c.Untested != "" {
-		results = append(results, bad("connect", "cannot test connections: "+c.Untested,
+		results = append(results, Bad("connect", "cannot test connections: "+c.Untested,
 			"retry; a router that runs in a container needs the NET_RAW capability"))
 	}
 	return append(append(results, c.checkOutbound()...), c.checkListeners())
@@ -103,7 +103,7 @@ func (c Container) namespaceOwner() string { return cmp.Or(c.Owner, c.Name) }
 // checkState reports the container's health, and its addresses.
 func (c Container) checkState() Result {
 	if c.Unhealthy {
-		return bad("container",
+		return Bad("container",
 			"the health check of "+c.namespaceOwner()+
 				" fails, so shared names resolve to it only if no replica is healthy",
 			"docker inspect -f '{{json .State.Health}}' "+shell.Quote(c.namespaceOwner()))
@@ -113,7 +113,7 @@ func (c Container) checkState() Result {
 	if c.Owner != "" {
 		text += ", in the network namespace of " + c.Owner
 	}
-	return good("container", text)
+	return Good("container", text)
 }
 
 // checkInterface reports the first fault of the container's mesh interface, or of its routes.
@@ -121,19 +121,19 @@ func (c Container) checkInterface() Result {
 	reattach := cmp.Or(c.Reattach, "weft attach "+shell.Quote(c.namespaceOwner()))
 	switch {
 	case c.NoInterface:
-		return bad("interface", "it has no mesh interface", reattach)
+		return Bad("interface", "it has no mesh interface", reattach)
 	case len(c.Missing) > 0:
-		return bad("interface", fmt.Sprintf("its interface %s lacks %s", c.Interface, strings.Join(c.Missing, ", ")),
+		return Bad("interface", fmt.Sprintf("its interface %s lacks %s", c.Interface, strings.Join(c.Missing, ", ")),
 			reattach)
 	case c.Down:
-		return bad("interface", fmt.Sprintf("its interface %s is down", c.Interface), reattach)
+		return Bad("interface", fmt.Sprintf("its interface %s is down", c.Interface), reattach)
 	case c.Misrouted != "":
-		return bad("interface",
+		return Bad("interface",
 			fmt.Sprintf("its packets to %s are routed through %s: another network or a VPN overlaps the mesh",
 				c.Misrouted, c.MisroutedVia),
 			"exclude the mesh from the VPN, or give that network other addresses: docker network inspect NETWORK")
 	}
-	return good("interface", c.Interface+" is up and routes to the mesh")
+	return Good("interface", c.Interface+" is up and routes to the mesh")
 }
 
 // checkNames judges the lookup of the container's own mesh name from inside it.
@@ -143,19 +143,19 @@ func (c Container) checkNames() Result {
 
 	switch {
 	case c.FQDN == "":
-		return good("names", "it has no mesh name; `weft dns-add` gives it one")
+		return Good("names", "it has no mesh name; `weft dns-add` gives it one")
 	// Lookup is the error of the lookup.
 	case c.Lookup != "" && c.Rewritten:
-		return bad("names", "it cannot resolve mesh names: "+c.Lookup, keepServer)
+		return Bad("names", "it cannot resolve mesh names: "+c.Lookup, keepServer)
 	case c.Lookup != "":
-		return bad("names", "it cannot resolve mesh names: "+c.Lookup,
+		return Bad("names", "it cannot resolve mesh names: "+c.Lookup,
 			"recreate it, adding `$(weft dns-args)` or its weft network to its `docker run`"+advice.ContainerLoss+
 				"; if it has a firewall, allow DNS to that server")
 	case c.Stalls != "":
-		return bad("names", fmt.Sprintf("every lookup waits for %s to time out before %s answers", c.Stalls, c.Server),
+		return Bad("names", fmt.Sprintf("every lookup waits for %s to time out before %s answers", c.Stalls, c.Server),
 			fmt.Sprintf("list %s first in its /etc/resolv.conf, or in its --dns options", c.Server))
 	}
-	return good("names", fmt.Sprintf("it resolves %s through %s", strings.TrimSuffix(c.FQDN, "."), c.Server))
+	return Good("names", fmt.Sprintf("it resolves %s through %s", strings.TrimSuffix(c.FQDN, "."), c.Server))
 }
 
 // listRulesCommand is the command that shows the container's firewall.
@@ -184,18 +184,18 @@ func (c Container) checkOutbound() []Result {
 	var result Result
 	switch {
 	case best.Outcome == ProbeNotSent:
-		result = bad("connect", "a firewall or route in the container blocks its connections to "+best.Address, allow)
+		result = Bad("connect", "a firewall or route in the container blocks its connections to "+best.Address, allow)
 	case best.Outcome == ProbeReplyDropped:
-		result = bad("connect", "a firewall in the container drops the replies from "+best.Address, allow)
+		result = Bad("connect", "a firewall in the container drops the replies from "+best.Address, allow)
 	// Without a container to connect to, the probe went to an address from which no reply was expected.
 	case best.Name == "":
-		result = good("connect", "its packets enter the mesh; there is no other container in its subnet to connect to")
+		result = Good("connect", "its packets enter the mesh; there is no other container in its subnet to connect to")
 	case best.Outcome == ProbeUnanswered:
-		result = bad("connect",
+		result = Bad("connect",
 			fmt.Sprintf("its packets enter the mesh, but %s (%s) does not reply", best.Name, best.Address),
 			"weft doctor "+best.Address)
 	default:
-		result = good("connect", fmt.Sprintf("it reaches %s (%s)", best.Name, best.Address))
+		result = Good("connect", fmt.Sprintf("it reaches %s (%s)", best.Name, best.Address))
 	}
 	return []Result{result}
 }
@@ -214,22 +214,22 @@ func (c Container) checkListeners() Result {
 		if others := slices.Concat(closed, c.Elsewhere); len(others) > 0 {
 			text += "; not reachable from the mesh: " + abridgedList(others)
 		}
-		return good("ports", text)
+		return Good("ports", text)
 	case len(c.Filtered) > 0:
-		return bad("ports",
+		return Bad("ports",
 			fmt.Sprintf("a firewall in the container blocks connections from %s to TCP %s",
 				c.Source, abridgedList(closed)),
 			allow)
 	case len(c.Refused) > 0:
-		return bad("ports",
+		return Bad("ports",
 			fmt.Sprintf("it refuses connections to TCP %s: it listens on IPv6 only, or its firewall rejects them",
 				abridgedList(closed)),
 			"listen on 0.0.0.0, or "+allow)
 	case len(c.Elsewhere) > 0:
-		return bad("ports", "it accepts no connections from the mesh, and listens only on "+abridgedList(c.Elsewhere),
+		return Bad("ports", "it accepts no connections from the mesh, and listens only on "+abridgedList(c.Elsewhere),
 			c.listenAdvice())
 	}
-	return good("ports", "it listens on no TCP port")
+	return Good("ports", "it listens on no TCP port")
 }
 
 // listenAdvice is the hint for a container that listens only outside the mesh. A program that is bound to another

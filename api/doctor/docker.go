@@ -99,16 +99,16 @@ func limitFindings(rs []Result) []Result {
 	omitted := rs[maxListed:]
 	text := fmt.Sprintf("%d more findings like these are not shown", len(omitted))
 	if Problems(omitted) == 0 {
-		return append(rs[:maxListed], good(rs[0].Check, text))
+		return append(rs[:maxListed], Good(rs[0].Check, text))
 	}
-	return append(rs[:maxListed], bad(rs[0].Check, text, "repair these, then run `weft doctor` again"))
+	return append(rs[:maxListed], Bad(rs[0].Check, text, "repair these, then run `weft doctor` again"))
 }
 
 // checkNetworks reports a missing default network, and the endpoints on which Docker and weft disagree.
 func checkNetworks(f Facts) []Result {
 	nets := f.Networks
 	if nets.Error != "" {
-		return []Result{bad("networks", "cannot compare Docker's networks with weft's: "+nets.Error,
+		return []Result{Bad("networks", "cannot compare Docker's networks with weft's: "+nets.Error,
 			"retry when `docker ps` and `docker network ls` answer")}
 	}
 
@@ -116,12 +116,12 @@ func checkNetworks(f Facts) []Result {
 	// TakenBy is the driver of another network that has the default network's name.
 	switch {
 	case nets.TakenBy != "":
-		out = append(out, bad("networks",
+		out = append(out, Bad("networks",
 			fmt.Sprintf("Docker's network %s uses the %s driver, so its containers are not on the mesh",
 				nets.Missing, nets.TakenBy),
 			"docker network rm "+shell.Quote(nets.Missing)))
 	case nets.Missing != "":
-		out = append(out, bad("networks", "Docker has no network named "+nets.Missing+", and weft has not recreated it",
+		out = append(out, Bad("networks", "Docker has no network named "+nets.Missing+", and weft has not recreated it",
 			"`weft logs --tail 50` shows why; to retry: "+Restart))
 	}
 	for _, m := range nets.Mismatches {
@@ -129,12 +129,12 @@ func checkNetworks(f Facts) []Result {
 	}
 
 	if len(out) == 0 && nets.Compared {
-		out = append(out, good("networks", fmt.Sprintf("Docker and weft agree on all endpoints (%d)", nets.Endpoints)))
+		out = append(out, Good("networks", fmt.Sprintf("Docker and weft agree on all endpoints (%d)", nets.Endpoints)))
 	}
 
 	// Networks that share a subnet by the user's choice are mentioned, but pass.
 	for _, text := range nets.Shared {
-		out = append(out, good("networks", text))
+		out = append(out, Good("networks", text))
 	}
 	return limitFindings(out)
 }
@@ -166,7 +166,7 @@ func (m Mismatch) result() Result {
 		text = fmt.Sprintf("stopped container %s cannot start: its network %s was removed", m.Container, m.Network)
 		try = "create the network as you did before, then " + m.reconnectHint()
 	}
-	return bad("networks", text, try)
+	return Bad("networks", text, try)
 }
 
 // reconnectHint is the hint that moves a stopped container to the network that now has the name.
@@ -183,7 +183,7 @@ func (m Mismatch) reconnectHint() string {
 
 func checkRemovedAddresses(f Facts) (out []Result) {
 	for _, r := range f.Removed {
-		out = append(out, bad("interface",
+		out = append(out, Bad("interface",
 			fmt.Sprintf("weft removed %v from the mesh interface of %s, "+
 				"because the mesh routes only addresses that weft assigns, and they cannot float between containers",
 				r.Addr, r.Container),
@@ -207,14 +207,14 @@ func checkEgress(f Facts) (out []Result) {
 	}
 
 	if bridge.NoNAT {
-		out = append(out, bad("egress",
+		out = append(out, Bad("egress",
 			fmt.Sprintf("no NAT rule covers docker_gwbridge (%v), so containers on weft networks cannot reach "+
 				"other machines outside the mesh", bridge.Subnet),
 			fmt.Sprintf("if Docker's rules were flushed, "+advice.RestartDocker+"; otherwise add to your firewall: "+
 				"iptables -t nat -A POSTROUTING -s %v ! -o docker_gwbridge -j MASQUERADE", bridge.Subnet)))
 	}
 	if bridge.ConfiguredMTU > 0 && bridge.MTU > bridge.ConfiguredMTU {
-		out = append(out, bad("egress",
+		out = append(out, Bad("egress",
 			fmt.Sprintf("docker_gwbridge has MTU %d, but Docker is configured for %d: large transfers between "+
 				"containers on weft networks and the outside may hang", bridge.MTU, bridge.ConfiguredMTU),
 			bridge.recreateHint(bridge.IPv6, bridge.ConfiguredMTU)))
@@ -225,12 +225,12 @@ func checkEgress(f Facts) (out []Result) {
 	}
 	// Running without the userland proxy is no fault unless an application depends on it, which doctor cannot know.
 	if bridge.NoProxy {
-		r := good("egress", "containers on weft networks cannot reach each other's published ports, or their own, at "+
-			"this host's address: with userland-proxy=false that traffic stays on docker_gwbridge, where "+
-			"enable_icc=false drops it to keep networks apart")
-		r.Try = `if they need to, use the mesh name and the container's port, or set "userland-proxy": true in ` +
-			"/etc/docker/daemon.json and " + advice.RestartDocker
-		out = append(out, r)
+		out = append(out, Warning("egress",
+			"containers on weft networks cannot reach each other's published ports, or their own, at "+
+				"this host's address: with userland-proxy=false that traffic stays on docker_gwbridge, where "+
+				"enable_icc=false drops it to keep networks apart",
+			`if they need to, use the mesh name and the container's port, or set "userland-proxy": true in `+
+				"/etc/docker/daemon.json and "+advice.RestartDocker))
 	}
 	return out
 }
@@ -240,15 +240,15 @@ func (e Egress) overlapResult() Result {
 	text := fmt.Sprintf("docker_gwbridge (%v) overlaps the network %v on %s, so this host and its containers cannot "+
 		"reach all of that network", e.Subnet, e.Overlap, e.OverlapDev)
 	if !e.Free.IsValid() {
-		return bad("egress", text, "renumber that network, because no private subnet is free for the bridge")
+		return Bad("egress", text, "renumber that network, because no private subnet is free for the bridge")
 	}
 	e.Subnet = e.Free
-	return bad("egress", text, e.recreateHint(e.IPv6, cmp.Or(e.ConfiguredMTU, e.MTU)))
+	return Bad("egress", text, e.recreateHint(e.IPv6, cmp.Or(e.ConfiguredMTU, e.MTU)))
 }
 
 // summaryResult describes a bridge without faults, and whether it has IPv6.
 func (e Egress) summaryResult(f Facts) Result {
-	r := good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))
+	r := Good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))
 	switch {
 	case e.IPv6.IsValid():
 		r.Text += fmt.Sprintf(", with IPv6 (%v)", e.IPv6)

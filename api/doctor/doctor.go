@@ -4,7 +4,8 @@
 //
 // To add a check of the host, write a function from [Facts] to results, and list it in [Examine]. If it needs a new
 // fact, add a field to Facts, and set it in Service.gatherFacts in router/diagnostics/facts.go. A check of a
-// container belongs in [ExamineContainer].
+// container belongs in [ExamineContainer]. A notice needs no code here: its entry in api/report/problems.go says how
+// doctor treats it.
 package doctor
 
 import (
@@ -79,11 +80,21 @@ type Other struct {
 	Error   string        // why the request failed
 }
 
-// good returns the result of a check that passed.
-func good(check, text string) Result { return Result{Check: check, OK: true, Text: text} }
+// Good returns the result of a check that passed.
+func Good(check, text string) Result { return Result{Check: check, OK: true, Text: text} }
 
-// bad returns a problem and its suggested fix.
-func bad(check, text, try string) Result { return Result{Check: check, Text: text, Try: try} }
+// Warning returns a pass that has a suggestion.
+func Warning(check, text, try string) Result {
+	return Result{Check: check, OK: true, Text: text, Try: try}
+}
+
+// Note reports that something is down. It is not a problem, because that may be intended.
+func Note(check, text, try string) Result {
+	return Result{Check: check, OK: true, Note: true, Text: text, Try: try}
+}
+
+// Bad returns a problem and its suggested fix.
+func Bad(check, text, try string) Result { return Result{Check: check, Text: text, Try: try} }
 
 // Examine runs all checks for a host whose router is running. It reports a cause once, and omits its symptoms.
 func Examine(f Facts) []Result {

@@ -78,7 +78,9 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		"an old router": {func(f *Facts) { f.Program = "0.3.0" }, "", "version", "runs weft 0.2.0, but the installed binary is 0.3.0", "systemctl restart weft"},
 		"banned by a peer": {func(f *Facts) {
 			f.OneWay = []string{"b2"}
-			addNotices(&f.Report.Router, report.NoticeRouterDown, "", "the router on b2(host2) is not responding")
+			silent := report.Notice{Code: report.NoticeRouterDown, Message: "its router is not responding"}
+			silent.SetCause(report.OneWayPath("b2"))
+			f.Report.Router.AddNotices(silent)
 		}, "", "udp", "packets from host2 arrive", "firewall of host2"},
 		"gateway bridge on the Wi-Fi": {func(f *Facts) {
 			subnet := netip.MustParsePrefix("172.18.0.0/16")

@@ -22,14 +22,11 @@ func checkOldIdentities(f Facts) (out []Result) {
 		if f.lacksQuorum() {
 			remove += "--force "
 		}
-		out = append(out, Result{
-			Check: "identity",
-			OK:    true,
-			Text: fmt.Sprintf("%s is absent, and a live member has its name: if that host was reinstalled, this is "+
+		out = append(out, Warning("identity",
+			fmt.Sprintf("%s is absent, and a live member has its name: if that host was reinstalled, this is "+
 				"its old identity, which keeps its address space and any vote",
 				nicknames.Label(old.ID, old.Nickname)),
-			Try: "if it is not a second machine of that name, take over its addresses: " + remove + old.ID,
-		})
+			"if it is not a second machine of that name, take over its addresses: "+remove+old.ID))
 	}
 	return out
 }

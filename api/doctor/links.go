@@ -71,7 +71,7 @@ func checkLinks(f Facts) []Result {
 	if removed > 0 {
 		text += fmt.Sprintf(", %d dead and taken over", removed)
 	}
-	return []Result{good("links", text)}
+	return []Result{Good("links", text)}
 }
 
 // abridgedList joins the first five names, and elides the rest.
@@ -98,7 +98,7 @@ func (f Facts) checkLink(conn report.Connection) []Result {
 
 	switch {
 	case slices.Contains(f.OneWay, conn.Peer):
-		return []Result{bad("udp", "packets from "+host+" arrive, but those of this host get no answer",
+		return []Result{Bad("udp", "packets from "+host+" arrive, but those of this host get no answer",
 			"check whether the firewall of "+host+" has banned this host, as CrowdSec or fail2ban may; "+
 				f.openUDPHint(conn))}
 	case udpBlocked(f)(conn):
@@ -106,7 +106,7 @@ func (f Facts) checkLink(conn report.Connection) []Result {
 		if conn.Path == "tcp" {
 			effect = "traffic falls back to TCP, which is slow"
 		}
-		return []Result{bad("udp", fmt.Sprintf("UDP to %s is blocked: %s", host, effect), f.openUDPHint(conn))}
+		return []Result{Bad("udp", fmt.Sprintf("UDP to %s is blocked: %s", host, effect), f.openUDPHint(conn))}
 	// No host has answered at this target. That is not repeated if a notice has the same error.
 	case conn.Peer == "" && conn.Error != "":
 		if slices.ContainsFunc(f.Report.Router.NoticeDetails, func(n report.Notice) bool {
@@ -114,7 +114,7 @@ func (f Facts) checkLink(conn report.Connection) []Result {
 		}) {
 			return nil
 		}
-		return []Result{bad("links", fmt.Sprintf("%s: %s", conn.Endpoint, conn.Error),
+		return []Result{Bad("links", fmt.Sprintf("%s: %s", conn.Endpoint, conn.Error),
 			"run `weft doctor` on that host; if no host should be at that address: weft forget "+
 				shell.Quote(conn.Endpoint))}
 	// The host was stopped or removed on purpose, or the first attempt is still in progress.
@@ -128,7 +128,7 @@ func (f Facts) checkLink(conn report.Connection) []Result {
 		if f.lacksQuorum() {
 			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+argument
 		}
-		return []Result{bad("links", text, "start it and run `weft doctor` there; "+
+		return []Result{Bad("links", text, "start it and run `weft doctor` there; "+
 			"if it is running, check whether a firewall here has banned it; "+
 			"if it is running at another address: weft connect ADDRESS; if it is permanently gone: "+remove)}
 	// The host is not known to be down, but there is no tunnel to it.
@@ -137,7 +137,7 @@ func (f Facts) checkLink(conn report.Connection) []Result {
 		if len(conn.Tried) > 0 {
 			text += ", and no answer from " + abridgedList(conn.Tried)
 		}
-		return []Result{bad("links", text,
+		return []Result{Bad("links", text,
 			"open TCP and UDP port "+fmt.Sprint(f.Report.Router.Port)+
 				" on either host: see docs/paths.md#avoid-relays")}
 	case conn.MTU > 0 && conn.MTU < minIPv6MTU:
@@ -229,7 +229,7 @@ func checkClock(f Facts) []Result {
 			direction = "behind"
 		}
 
-		r := bad("clock", fmt.Sprintf("its clock is %v %s %s", skew.Abs().Round(time.Second), direction, reference),
+		r := Bad("clock", fmt.Sprintf("its clock is %v %s %s", skew.Abs().Round(time.Second), direction, reference),
 			"timedatectl set-ntp true, then check `timedatectl`")
 		// The finding is listed under the host whose clock must be corrected.
 		r.Host = other.Host
@@ -240,5 +240,5 @@ func checkClock(f Facts) []Result {
 	}
 
 	slices.Sort(others)
-	return []Result{good("clock", "agrees with "+abridgedList(others))}
+	return []Result{Good("clock", "agrees with "+abridgedList(others))}
 }

@@ -31,7 +31,7 @@ func ExamineMTUs(probes []MTUProbe) []Result {
 		return nil
 	}
 	slices.Sort(lower)
-	return []Result{good("mtu", "routes follow a lower path MTU to "+abridgedList(lower))}
+	return []Result{Good("mtu", "routes follow a lower path MTU to "+abridgedList(lower))}
 }
 
 // lowMTUResult reports a tunnel whose MTU is too low for IPv6, and names the local interface if that is the cause.
@@ -44,7 +44,7 @@ func (f Facts) lowMTUResult(c report.Connection) Result {
 
 	at, err := netip.ParseAddrPort(c.Endpoint)
 	if iface == "" || err != nil {
-		return bad("mtu", text+required, raise)
+		return Bad("mtu", text+required, raise)
 	}
 
 	cause := ": the tunnel runs through the interface " + iface
@@ -56,7 +56,7 @@ func (f Facts) lowMTUResult(c report.Connection) Result {
 	// fit a local interface, so only the containers' IPv6 suffers.
 	fitsVPN := c.MTU >= minIPv6MTU-wireGuardOverhead
 	if fitsVPN && !f.Report.Router.IPv6Range.IsValid() {
-		return note("mtu", text+", which is too low for IPv6 networks"+cause, move)
+		return Note("mtu", text+", which is too low for IPv6 networks"+cause, move)
 	}
-	return bad("mtu", text+required+cause, move)
+	return Bad("mtu", text+required+cause, move)
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 
-	"weft/api/report"
 	"weft/internal/advice"
 )
 
@@ -16,7 +15,7 @@ func (c Conntrack) checkUsage(check string) []Result {
 	if c.Max == 0 || c.Count < c.Max/10*9 {
 		return nil
 	}
-	return []Result{bad(check,
+	return []Result{Bad(check,
 		fmt.Sprintf("the conntrack table has %d of %d entries: new connections fail once it is full", c.Count, c.Max),
 		fmt.Sprintf("sysctl -w net.netfilter.nf_conntrack_max=%d", 2*c.Max))}
 }
@@ -27,18 +26,13 @@ func checkNode(f Facts) []Result {
 		return checkNodeModeOff(f)
 	}
 
-	var out []Result
-	for _, n := range f.Report.Router.NoticeDetails {
-		if n.Code == report.NoticeNodeAddress || n.Code == report.NoticeNodeExposed {
-			out = append(out, bad("node", n.Message, n.Hint))
-		}
-	}
+	out := f.noticeResults("node")
 	out = append(out, f.Conntrack.checkUsage("node")...)
 	if len(out) > 0 {
 		return out
 	}
 
-	return []Result{good("node", fmt.Sprintf("this host is %v on the mesh, and routes its workloads", f.Report.Node))}
+	return []Result{Good("node", fmt.Sprintf("this host is %v on the mesh, and routes its workloads", f.Report.Node))}
 }
 
 // checkNodeModeOff reports the CNI workloads whose primary interface, eth0, is on the mesh, because they need node
@@ -53,7 +47,7 @@ func checkNodeModeOff(f Facts) []Result {
 	if n == 0 {
 		return nil
 	}
-	return []Result{bad("node",
+	return []Result{Bad("node",
 		fmt.Sprintf("node mode is off, so health checks, services and egress fail for CNI workloads (%d here)", n),
 		advice.NodeMode)}
 }

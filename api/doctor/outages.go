@@ -10,11 +10,6 @@ import (
 // maxPortNotes keeps the notes, which come first, from displacing problems when a peer truncates the results.
 const maxPortNotes = 32
 
-// note reports that something is down. It is not a problem, because that may be intended.
-func note(check, text, try string) Result {
-	return Result{Check: check, OK: true, Note: true, Text: text, Try: try}
-}
-
 // noteLostServices notes the services whose replicas are all on unreachable or stopped hosts.
 func noteLostServices(f Facts) []Result {
 	lost := report.LostServices(f.Report)
@@ -22,7 +17,7 @@ func noteLostServices(f Facts) []Result {
 		return nil
 	}
 	const try = "to run a service on another host, see docs/failover.md"
-	return []Result{note("services", report.Outage(f.Report, lost), try)}
+	return []Result{Note("services", report.Outage(f.Report, lost), try)}
 }
 
 // noteCrashLoops notes the containers that Docker is restarting.
@@ -31,7 +26,7 @@ func noteCrashLoops(f Facts) []Result {
 	if len(names) == 0 {
 		return nil
 	}
-	return []Result{note("services", "Docker is restarting "+abridgedList(names)+" after an exit, as in a crash loop",
+	return []Result{Note("services", "Docker is restarting "+abridgedList(names)+" after an exit, as in a crash loop",
 		"docker logs --tail 50 "+shell.Quote(names[0]))}
 }
 
@@ -46,9 +41,9 @@ func noteDeadPorts(f Facts) (out []Result) {
 			continue
 		}
 		if len(out) == maxPortNotes {
-			return append(out, note("ports", "more ports have no backend", "`weft status` lists them all"))
+			return append(out, Note("ports", "more ports have no backend", "`weft status` lists them all"))
 		}
-		out = append(out, note("ports", fmt.Sprintf("port %s has no backend: %s", p.At, p.NoBackend),
+		out = append(out, Note("ports", fmt.Sprintf("port %s has no backend: %s", p.At, p.NoBackend),
 			"check `weft services`; if the port is no longer needed: weft hide --publish "+shell.Quote(p.At)))
 	}
 	return out

@@ -22,9 +22,9 @@ func ExaminePath(path Path) Result {
 	lost := path.Sent - path.Answered
 	switch {
 	case path.Answered == 0:
-		return bad("path", fmt.Sprintf("no ping replies from %s", path.Host), "weft status connections")
+		return Bad("path", fmt.Sprintf("no ping replies from %s", path.Host), "weft status connections")
 	case lost > path.Sent/20: // some networks lose a packet now and then
-		return bad("path", fmt.Sprintf("%d of %d pings to %s were lost", lost, path.Sent, path.Host),
+		return Bad("path", fmt.Sprintf("%d of %d pings to %s were lost", lost, path.Sent, path.Host),
 			"weft ping "+cmp.Or(path.Argument, path.Connection.Peer)+"; then check the network between the hosts")
 	}
 
@@ -34,6 +34,6 @@ func ExaminePath(path Path) Result {
 	if c.Path != "direct" {
 		route = c.Endpoint
 	}
-	return good("path",
+	return Good("path",
 		fmt.Sprintf("to %s: %s, %.1f ms, MTU %d", path.Host, route, float64(path.RTT)/float64(time.Millisecond), c.MTU))
 }

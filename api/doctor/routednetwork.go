@@ -23,9 +23,9 @@ func (c Container) checkRoutedNetworks() (out []Result) {
 		remedy := fmt.Sprintf("advertise narrower prefixes that leave out %v, or recreate %s with a subnet outside %v",
 			n.Subnet, n.Name, n.Route) + advice.KeepOptions + advice.ContainerLoss
 		if n.Joined {
-			out = append(out, bad("route", fmt.Sprintf("Docker may fail to start %s on %s", c.Name, cause), remedy))
+			out = append(out, Bad("route", fmt.Sprintf("Docker may fail to start %s on %s", c.Name, cause), remedy))
 		} else {
-			out = append(out, good("route", fmt.Sprintf("%s cannot join %s; if it must, %s", c.Name, cause, remedy)))
+			out = append(out, Good("route", fmt.Sprintf("%s cannot join %s; if it must, %s", c.Name, cause, remedy)))
 		}
 	}
 	return out

@@ -10,13 +10,8 @@ import (
 
 // checkServices reports malformed labels, failing checks of static records, and services without a healthy replica.
 // Only the hosts that run such a check or replica report it, because that is where to fix it.
-func checkServices(f Facts) (out []Result) {
-	for _, n := range f.Report.Router.NoticeDetails {
-		if n.Code == report.NoticeLabelInvalid {
-			out = append(out, bad("services", n.Message, n.Hint))
-		}
-	}
-	out = append(out, failingChecks(f.Report.DNS)...)
+func checkServices(f Facts) []Result {
+	out := append(f.noticeResults("services"), failingChecks(f.Report.DNS)...)
 
 	all := report.Services(f.Report, report.ServiceFilter{MainOnly: true})
 	for _, s := range all {
@@ -28,7 +23,7 @@ func checkServices(f Facts) (out []Result) {
 			continue
 		}
 
-		problem := bad("services",
+		problem := Bad("services",
 			fmt.Sprintf("%s has no healthy replica: %s is starting, stopping or failing its health check",
 				s.Name, s.Replicas[local].ID()),
 			"weft services "+shell.Quote(s.Name))
@@ -45,7 +40,7 @@ func checkServices(f Facts) (out []Result) {
 	if c := f.Report.Catalog; c != nil {
 		text += fmt.Sprintf("; catalog at %v", c.Address)
 	}
-	return []Result{good("services", text)}
+	return []Result{Good("services", text)}
 }
 
 // failingChecks reports the addresses that fail a check of this host's `weft dns-add --check`.
@@ -64,7 +59,7 @@ func failingChecks(dns *report.DNS) (out []Result) {
 		if e.CheckError != "" {
 			text += ": " + e.CheckError
 		}
-		out = append(out, bad("services", text,
+		out = append(out, Bad("services", text,
 			fmt.Sprintf("repair the server, or remove it: weft dns-remove %v -h '%s.%s'",
 				e.Address, e.Name, dns.Domain)))
 	}

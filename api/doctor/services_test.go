@@ -92,7 +92,7 @@ func TestPortNotesAreLimited(t *testing.T) {
 func TestCrashLoopIsOnlyANote(t *testing.T) {
 	f := healthy()
 	f.Networks.Restarting = []string{"shop-db-1", "worker"}
-	want := note("services", "Docker is restarting shop-db-1, worker after an exit, as in a crash loop", "docker logs --tail 50 shop-db-1")
+	want := Note("services", "Docker is restarting shop-db-1, worker after an exit, as in a crash loop", "docker logs --tail 50 shop-db-1")
 	want.Host = "host1"
 
 	results := Examine(f)

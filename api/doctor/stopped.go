@@ -46,20 +46,20 @@ func ExamineStopped(s Stopped) []Result {
 		if s.Launched {
 			try = "stop that program, or choose another: weft set --" + t.Flag + "=VALUE"
 		}
-		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
+		out = append(out, Bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
 
 	// Kernel and Device are empty unless they describe a problem.
 	if s.Kernel != "" {
 		try := cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")
-		out = append(out, bad("kernel", s.Kernel, try))
+		out = append(out, Bad("kernel", s.Kernel, try))
 	}
 	if s.KernelUnchecked != "" {
-		out = append(out, good("kernel", "warning: "+s.KernelUnchecked))
+		out = append(out, Good("kernel", "warning: "+s.KernelUnchecked))
 	}
 	if s.Device != "" {
 		out = append(out,
-			bad("tunnel", "cannot create a WireGuard device: "+s.Device,
+			Bad("tunnel", "cannot create a WireGuard device: "+s.Device,
 				"modprobe wireguard, or modprobe tun"+advice.TUNInContainer))
 	}
 
@@ -79,26 +79,26 @@ func (s Stopped) explainRouter() Result {
 
 	switch {
 	case s.Process > 0:
-		return bad("router",
+		return Bad("router",
 			fmt.Sprintf("the router (process %d) is running but not responding: it is still starting, or it is hung",
 				s.Process),
 			fmt.Sprintf("weft logs --tail 50; if it makes no progress: kill -9 %d && %s", s.Process, launch))
 	case !s.Launched && (s.Crashed || exitError != ""):
-		return bad("router", "the first launch on this host failed"+exitError,
+		return Bad("router", "the first launch on this host failed"+exitError,
 			"repeat the same weft launch command; the log: weft logs --tail 50")
 	// A router that was killed has had no chance to log an error.
 	case s.Crashed && exitError == "":
-		return bad("router", "the router was killed, or the host lost power", launch+"; the log: weft logs --tail 50")
+		return Bad("router", "the router was killed, or the host lost power", launch+"; the log: weft logs --tail 50")
 	case s.Crashed:
-		return bad("router", "the router crashed"+exitError, launch+"; the log: weft logs --tail 50")
+		return Bad("router", "the router crashed"+exitError, launch+"; the log: weft logs --tail 50")
 	case exitError != "":
-		return bad("router", "the router exited"+exitError, launch+"; the log: weft logs --tail 50")
+		return Bad("router", "the router exited"+exitError, launch+"; the log: weft logs --tail 50")
 	case s.Launched:
-		return bad("router", "the router was stopped", launch)
+		return Bad("router", "the router was stopped", launch)
 	case s.KnowsMembers:
-		return bad("router", "this host belongs to a mesh with other hosts, but its token file is gone",
+		return Bad("router", "this host belongs to a mesh with other hosts, but its token file is gone",
 			"rejoin with the `weft token` of another host: weft launch --resume --token-file -")
 	}
-	return bad("router", "weft has not been launched on this host",
+	return Bad("router", "weft has not been launched on this host",
 		"weft launch, or to join a mesh: weft launch --token-file - (with the `weft token` of a member)")
 }

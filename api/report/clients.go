@@ -9,12 +9,6 @@ import (
 	"weft/internal/stringers"
 )
 
-// NoticeClientSuspended reports a WireGuard client that has lost its address or its key.
-const NoticeClientSuspended NoticeCode = "client-suspended"
-
-// NoticeClientEndpointLost reports a WireGuard client whose configuration names a former address of its gateway.
-const NoticeClientEndpointLost NoticeCode = "client-endpoint-lost"
-
 // States of a Client.
 const (
 	ClientConnected = "connected" // it has completed a handshake in the last three minutes

@@ -6,15 +6,6 @@ import (
 	"strings"
 )
 
-// NoticeRouteDown reports a route that this host accepts or advertises, but that carries no traffic.
-const NoticeRouteDown NoticeCode = "route-down"
-
-// NoticeExitBypassed reports a container that does not use the exit node of its network.
-const NoticeExitBypassed NoticeCode = "exit-bypassed"
-
-// NoticeExitWithoutDNS reports a container that has an exit node, but no DNS server for internet names.
-const NoticeExitWithoutDNS NoticeCode = "exit-without-dns"
-
 // States of a Route.
 const (
 	RouteAdvertised = "advertised" // this host is a gateway

@@ -169,6 +169,6 @@ func TestHealthyReplicas(t *testing.T) {
 	}
 	exports("with an unhealthy namesake", map[string]float64{"db.blog": 2})
 
-	r.Router.AddNotices(Notice{NoticeRefusedByMember, "this host was evicted", ""})
+	r.Router.AddNotices(Notice{Code: NoticeRefusedByMember, Message: "this host was evicted"})
 	exports("after an eviction", map[string]float64{})
 }

@@ -9,6 +9,3 @@ type VirtualIP struct {
 	Address  netip.Addr   `json:"Address"`
 	Backends []netip.Addr `json:"Backends"` // the replicas that get new connections from this host
 }
-
-// NoticeNoVirtualIP means that a load-balanced name resolves to its replicas, because no address could be assigned.
-const NoticeNoVirtualIP NoticeCode = "no-virtual-ip"

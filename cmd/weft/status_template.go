@@ -85,7 +85,9 @@ func fieldsOf(t reflect.Type, name string) []string {
 
 	var names []string
 	for field := range t.Fields() {
-		names = append(names, field.Name)
+		if field.IsExported() {
+			names = append(names, field.Name)
+		}
 	}
 	if t.String() == name {
 		return names

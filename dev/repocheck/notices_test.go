@@ -8,7 +8,8 @@ import (
 
 var (
 	// codeConstant matches the declaration of a notice code or an allocator state, and captures its value.
-	codeConstant = regexp.MustCompile(`\w +(?:\w+\.)?(?:NoticeCode|IPAMCode) += "([^"]+)"`)
+	codeConstant = regexp.MustCompile(`(?:\w +(?:\w+\.)?(?:NoticeCode|IPAMCode) += ` +
+		`|Notice\w+ += declare(?:\(|In\("\w+", ))"([^"]+)"`)
 	// codeRow matches a table row that gives the meaning of a code, and captures the code.
 	codeRow = regexp.MustCompile("(?m)^\\| `([^`]+)` \\| \\S.* \\|$")
 )

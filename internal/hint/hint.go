@@ -32,6 +32,9 @@ func First(err error) string {
 	return ""
 }
 
+// Line returns [All] hints of err on one line.
+func Line(err error) string { return strings.Join(All(err), "; ") }
+
 // All returns the distinct hint lines of every [Error] in err's tree.
 func All(err error) []string {
 	var hints []string

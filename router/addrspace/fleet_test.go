@@ -151,8 +151,8 @@ func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 
 		f.first.kill()
 		f.until("status warns", func() bool {
-			const matchedByDoctor = "unreachable hosts own 99% of 10.32.0.0/12; this host has 384 free"
-			return strings.HasPrefix(m.notice(report.NoticeSpaceAtRisk), matchedByDoctor)
+			const want = "unreachable hosts own 99% of 10.32.0.0/12; this host has 384 free"
+			return strings.HasPrefix(m.notice(report.NoticeSpaceAtRisk), want)
 		})
 		m.allocates(t, wholeRange, 128, 500)
 		m.allocates(t, network, 8, 30)

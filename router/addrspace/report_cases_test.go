@@ -173,6 +173,14 @@ func TestNearlyFullSubnetIsAnnounced(t *testing.T) {
 	wantParts(t, "with a dead owner", notice(95, false, "10.32.0.0/26", mesh.Failed), "5 of its 100", "weft rmpeer")
 	wantParts(t, "room left", notice(90, false, "10.32.0.0/26", mesh.Alive), "not addresses")
 	wantParts(t, "without a range", notice(95, true, "10.32.0.0/26", mesh.Alive), "not addresses")
+
+	// Doctor passes while the peers are stopped, but only if this host can still allocate.
+	needsNoAction := func(used uint64, given string) bool {
+		return report.IsSymptom(notice(used, false, given, mesh.Failed)[0], report.StoppedPeers)
+	}
+	wantEqual(t, "others own the subnet", needsNoAction(50, "10.32.0.0/24"), true)
+	wantEqual(t, "and no address is free", needsNoAction(100, "10.32.0.0/24"), false)
+	wantEqual(t, "this host has used its share", needsNoAction(95, "10.32.0.0/26"), false)
 }
 
 func TestSilentOwnerIsNotToBeRemoved(t *testing.T) {

@@ -36,21 +36,14 @@ func (sp *Manager) Notices(shown func(container string) string, recovery func(ip
 	)
 }
 
-// noticeList collects notices.
-type noticeList []report.Notice
-
-func (l *noticeList) add(code report.NoticeCode, message, hint string) {
-	*l = append(*l, report.Notice{Code: code, Message: message, Hint: hint})
-}
-
 // setupNotices reports the settings of this host that differ from the mesh's, and a corrupt state file.
-func (sp *Manager) setupNotices(ring *ringView) (out noticeList) {
+func (sp *Manager) setupNotices(ring *ringView) (out report.NoticeList) {
 	st := ring.State
 	if mismatch := sp.opts.Init.mismatchNotice(ring.Ledger); mismatch != "" && st.Genesis.Creator != st.Self {
-		out.add(report.NoticeIPAMInitIgnored, mismatch, "")
+		out.Add(report.NoticeIPAMInitIgnored, mismatch, "")
 	}
 	if own := sp.DefaultSubnet(); own != st.Genesis.Subnet {
-		out.add(report.NoticeDefaultSubnet,
+		out.Add(report.NoticeDefaultSubnet,
 			fmt.Sprintf("this host's default subnet %v differs from the mesh's, %v, "+
 				"so its workloads there may not reach those of other hosts", own, st.Genesis.Subnet),
 			"remove the setting from /etc/default/weft or the router's environment, if it is there, and run "+
@@ -67,13 +60,13 @@ func (sp *Manager) setupNotices(ring *ringView) (out noticeList) {
 			// The hint relaunches the router even if nothing is readable.
 			hint = "weft stop && " + restore + "; weft start"
 		}
-		out.add(report.NoticeStateCorrupt, message, hint)
+		out.Add(report.NoticeStateCorrupt, message, hint)
 	}
 	return out
 }
 
 // blockageNoticesLocked reports why this host allocates nothing, or cannot change the ring. mu is held.
-func (sp *Manager) blockageNoticesLocked() (out noticeList) {
+func (sp *Manager) blockageNoticesLocked() (out report.NoticeList) {
 	if sp.adoptionErr != nil {
 		out = append(out,
 			report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.adoptionErr))
@@ -82,10 +75,10 @@ func (sp *Manager) blockageNoticesLocked() (out noticeList) {
 	// Staleness need not stop allocations, but it always stops grants and votes.
 	staleness := sp.refreshStalenessLocked()
 	if stale := sp.freshness.allocationBlockage(staleness); stale != (blockage{}) {
-		out.add(report.NoticeStateStale,
+		out.Add(report.NoticeStateStale,
 			"this host's state may be stale, so it allocates no addresses: "+stale.reason, stale.hint)
 	} else if staleness != "" {
-		out.add(report.NoticeStateStale,
+		out.Add(report.NoticeStateStale,
 			"this host's state may be stale ("+string(staleness)+"): it allocates addresses from its own space, "+
 				"but cannot remove hosts or leave the mesh until it has heard from another host",
 			"make another host reachable; only if all are gone for good: `weft prime --alone`")
@@ -96,7 +89,7 @@ func (sp *Manager) blockageNoticesLocked() (out noticeList) {
 // lostAddrNotices reports the local workloads whose addresses now belong to another host.
 func (sp *Manager) lostAddrNotices(
 	ring *ringView, shown func(container string) string, recovery func(ipam.Allocation) string,
-) (out noticeList) {
+) (out report.NoticeList) {
 	for _, lost := range sp.UnusableAddrs().Lost {
 		hint := recovery(lost)
 		if hint == "" {
@@ -111,20 +104,20 @@ func (sp *Manager) lostAddrNotices(
 			hint = "that host is evicted, so take the address back on this host, " +
 				"but only once all remaining hosts are reachable: " + ring.removeNamed(owner)
 		}
-		out.add(report.NoticeAddressLost, ring.lostAddrText(shown(lost.Container), lost.Addr.Addr()), hint)
+		out.Add(report.NoticeAddressLost, ring.lostAddrText(shown(lost.Container), lost.Addr.Addr()), hint)
 	}
 	return out
 }
 
 // orphanNotices reports the ranges that no host can use until the operator removes a host.
-func (v *ringView) orphanNotices(env ipam.Inputs) (out noticeList) {
+func (v *ringView) orphanNotices(env ipam.Inputs) (out report.NoticeList) {
 	// A host that was reset without a handover still owns its ranges.
 	for _, h := range v.State.Hosts {
 		if !v.wasReset(h.ID) {
 			continue
 		}
 		if ps := v.ownership().Owned(ledgerID(h)); len(ps) > 0 {
-			out.add(report.NoticeOrphanedRange,
+			out.Add(report.NoticeOrphanedRange,
 				fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
 					v.label(ledgerID(h)), prefixList(ps)),
 				v.removeNamed(ledgerID(h)))
@@ -133,7 +126,7 @@ func (v *ringView) orphanNotices(env ipam.Inputs) (out noticeList) {
 
 	// Only the last new owner may reclaim the ranges that takeovers have missed.
 	if ps, newOwner := v.Ledger.OrphanedRanges(); len(ps) > 0 && !env.Alive(newOwner) {
-		out.add(report.NoticeOrphanedRange,
+		out.Add(report.NoticeOrphanedRange,
 			fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
 				v.label(newOwner), prefixList(ps)),
 			"if it does not come back: "+v.removeNamed(newOwner))

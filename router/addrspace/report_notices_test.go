@@ -88,9 +88,9 @@ func TestQuorumNoticeFollowsTheMargin(t *testing.T) {
 		{[]mesh.Liveness{alive, failed, failed, failed}, "is lost, so dead hosts cannot be removed: it needs 3 of 5 voters and has 2 (unreachable: host3, host4, host5)", "--force host3 host4 host5"},
 	} {
 		v := editableView(threeOwners(addedVoters(2, 3, 4, 5)), c.others...)
-		var want noticeList
+		var want report.NoticeList
 		if c.message != "" {
-			want.add(report.NoticeQuorumAtRisk, "the IPAM quorum "+c.message, "restart those hosts; if they are gone for good: weft rmpeer "+c.hint)
+			want.Add(report.NoticeQuorumAtRisk, "the IPAM quorum "+c.message, "restart those hosts; if they are gone for good: weft rmpeer "+c.hint)
 		}
 		wantPlain(t, plain(c.others), v.quorumNotice(inputsOf(v)), plain(want))
 	}

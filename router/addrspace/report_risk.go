@@ -77,7 +77,7 @@ func (sp *Manager) riskNotices(ring *ringView, env ipam.Inputs) []report.Notice 
 	sp.mu.Unlock()
 
 	if dead >= manyDead {
-		out.add(report.NoticeDeadHosts,
+		out.Add(report.NoticeDeadHosts,
 			fmt.Sprintf("%d hosts have been failed for over an hour, and every takeover waits for them", dead),
 			"if all of them are gone for good: weft rmpeer --dead; launch disposable hosts with --ephemeral")
 	}
@@ -119,10 +119,13 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, allocationOf
 		switch deadFraction := ring.Fraction(use.Subnet, env.Dead); {
 		// Dead hosts own nearly all of the subnet, so little can be requested.
 		case deadFraction > riskyShare:
-			// `weft doctor` matches this text to tell whether the host can still allocate.
 			notice.Message = fmt.Sprintf("unreachable hosts own %d%% of %v; this host has %d free addresses there",
 				int(100*deadFraction), use.Subnet, use.Owned-use.Used)
 			notice.Hint = "restart those hosts; if they are gone for good: " + v.removeCommand(deadOwners)
+			// A host that can still allocate needs no action while its peers are off on purpose.
+			if use.Used != use.Owned {
+				notice.SetCause(report.StoppedPeers)
+			}
 		// This host has used nearly all of its share, and no reachable host can spare more.
 		case float64(use.Used) > riskyShare*float64(use.Owned) &&
 			!slices.ContainsFunc(ring.DonorsWithSurplus(ring.Donors(self, use.Subnet), self, use.Subnet), v.reachable):
@@ -145,7 +148,7 @@ func (v *ringView) spaceNotice(env ipam.Inputs, usage []ipam.Usage, allocationOf
 // pendingNotices tells the operator about takeovers of dead hosts that are decided, but cannot be completed yet. It
 // looks only at the first maxPendingNotices, because most takeovers wait for the same hosts. Of those, it leaves out
 // the ones that will complete without the operator.
-func (v *ringView) pendingNotices(env ipam.Inputs) (out noticeList) {
+func (v *ringView) pendingNotices(env ipam.Inputs) (out report.NoticeList) {
 	pending := v.pendingTakeovers()
 
 	// Dead ephemeral hosts are removed automatically, but that pauses when an oplog nears maxLogToAccept entries.
@@ -161,7 +164,7 @@ func (v *ringView) pendingNotices(env ipam.Inputs) (out noticeList) {
 		}
 
 		reason, tip := explainPending(v, env, t)
-		out.add(report.NoticeTakeoverPending,
+		out.Add(report.NoticeTakeoverPending,
 			fmt.Sprintf("%s cannot take over from %s yet: %s", v.label(t.To), v.label(t.From), reason), tip)
 	}
 	return out

@@ -222,10 +222,10 @@ func (v *ringView) roomNotice(env ipam.Inputs) []report.Notice {
 }
 
 // blockNotices names the members that may own too many blocks to be removed.
-func (v *ringView) blockNotices(env ipam.Inputs) (out noticeList) {
+func (v *ringView) blockNotices(env ipam.Inputs) (out report.NoticeList) {
 	for _, o := range env.Hosts {
 		if n := len(v.ownership().Owned(o)); n > manyBlocks {
-			out.add(report.NoticeLimitNear,
+			out.Add(report.NoticeLimitNear,
 				fmt.Sprintf("%s owns %d separate ranges; from about 3,600, it cannot be removed if it fails",
 					v.label(o), n),
 				"keep a backup of that host's state, and use fewer subnets: "+seeBlockLimit)

@@ -110,14 +110,11 @@ func bridgesNamedAs(hosts map[string][]string, inventory docker.Inventory) (out 
 			continue
 		}
 
-		out = append(out, doctor.Result{
-			Check: "bridges",
-			OK:    true,
-			Text: fmt.Sprintf("%s is a Docker bridge here, so it is not connected to the weft network of that name "+
+		out = append(out, doctor.Warning("bridges",
+			fmt.Sprintf("%s is a Docker bridge here, so it is not connected to the weft network of that name "+
 				"on %s", n.Name, abridge.List(hosts[n.Name], 5, " and ")),
-			Try: "if they should be one network, this shows how to convert it: weft doctor " +
-				shell.Quote(inventory.Containers[i].Name),
-		})
+			"if they should be one network, this shows how to convert it: weft doctor "+
+				shell.Quote(inventory.Containers[i].Name)))
 	}
 	return out
 }

@@ -20,12 +20,10 @@ func unpublishedPorts(c docker.Container, client *dns.Client) []doctor.Result {
 	for _, p := range c.Requested {
 		ports = append(ports, fmt.Sprintf("%d/%s", p.Number, p.Proto))
 	}
-	return []doctor.Result{{
-		Check: "published",
-		Text: "Docker does not publish " + abridge.List(ports, 5, " and ") +
+	return []doctor.Result{doctor.Bad("published",
+		"Docker does not publish "+abridge.List(ports, 5, " and ")+
 			", because all of the container's networks are internal",
-		Try: "add a network that is not internal, which also gives it internet access from this host. If it must " +
-			"stay internal, as for an exit node, publish the port on a proxy instead: " +
-			"see docs/exit-node.md#published-ports-and-the-exit",
-	}}
+		"add a network that is not internal, which also gives it internet access from this host. If it must "+
+			"stay internal, as for an exit node, publish the port on a proxy instead: "+
+			"see docs/exit-node.md#published-ports-and-the-exit")}
 }

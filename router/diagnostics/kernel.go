@@ -2,7 +2,6 @@ package diagnostics
 
 import (
 	"errors"
-	"strings"
 
 	"weft/api/doctor"
 	"weft/host"
@@ -16,7 +15,7 @@ func kernelFindings(h *host.Host) []doctor.Result {
 	case err == nil:
 		return nil
 	case errors.Is(err, errors.ErrUnsupported):
-		return []doctor.Result{{Check: "kernel", Text: err.Error(), Try: strings.Join(hint.All(err), "; ")}}
+		return []doctor.Result{doctor.Bad("kernel", err.Error(), hint.Line(err))}
 	}
-	return []doctor.Result{{Check: "kernel", OK: true, Text: "warning: " + err.Error()}}
+	return []doctor.Result{doctor.Good("kernel", "warning: "+err.Error())}
 }

@@ -19,5 +19,5 @@ func meshOnlyPorts(c doctor.Container, ports []string) []doctor.Result {
 	if c.Guarded {
 		try += "; note that listening on 0.0.0.0 exposes the port outside the container's access rules"
 	}
-	return []doctor.Result{{Check: "published", Text: text, Try: try}}
+	return []doctor.Result{doctor.Bad("published", text, try)}
 }

@@ -32,7 +32,7 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 
 	// After a failed start, Docker 29 starts the container without its networks.
 	hint += "; then recreate the container" + advice.ContainerLoss
-	return []doctor.Result{{Check: "ports", Text: name + " needs the host's DNS port, but " + problem, Try: hint}}
+	return []doctor.Result{doctor.Bad("ports", name+" needs the host's DNS port, but "+problem, hint)}
 }
 
 // deniedDNSAddr returns the host address on which a container has apparently failed to bind port 53, if any.

@@ -44,14 +44,10 @@ func savedRulesetFindings(path string) []doctor.Result {
 	if !unloadableTable.Match(readRuleset(path)) {
 		return nil
 	}
-	return []doctor.Result{{
-		Check: "firewall",
-		OK:    true,
-		Note:  true,
-		Text: savedRulesetFile + " contains rules of weft that nft may refuse, and the host then boots without its " +
+	return []doctor.Result{doctor.Note("firewall",
+		savedRulesetFile+" contains rules of weft that nft may refuse, and the host then boots without its "+
 			"firewall. weft needs no saved rules: the command deletes its tables from the file, and keeps a backup",
-		Try: "sed -E -i.bak --follow-symlinks '/" + savedTableStart + "/,/^}/d' " + savedRulesetFile,
-	}}
+		"sed -E -i.bak --follow-symlinks '/"+savedTableStart+"/,/^}/d' "+savedRulesetFile)}
 }
 
 // flushFindings mentions a saved ruleset that flushes all tables at each reload. Debian's default file does that, so it
@@ -62,12 +58,9 @@ func flushFindings(root string) []doctor.Result {
 	if len(links) == 0 || !flush.Match(readRuleset(root+savedRulesetFile)) {
 		return nil
 	}
-	return []doctor.Result{{
-		Check: "firewall",
-		OK:    true,
-		Text:  savedRulesetFile + " has `flush ruleset`, so reloading nftables.service can remove weft's tables",
-		Try:   "reset only your own tables there: see docs/firewall.md#reloading-and-saving-the-ruleset",
-	}}
+	return []doctor.Result{doctor.Warning("firewall",
+		savedRulesetFile+" has `flush ruleset`, so reloading nftables.service can remove weft's tables",
+		"reset only your own tables there: see docs/firewall.md#reloading-and-saving-the-ruleset")}
 }
 
 // readRuleset returns the start of a saved ruleset, or nothing if there is no such file, as on most hosts.

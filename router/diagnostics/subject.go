@@ -50,5 +50,5 @@ func ambiguityFindings(name string, m directory.Match) []doctor.Result {
 	}
 	text := fmt.Sprintf("%s is ambiguous, and only one container is examined; choose one of %s",
 		name, strings.Join(services, ", "))
-	return []doctor.Result{{Check: "names", OK: true, Text: text}}
+	return []doctor.Result{doctor.Good("names", text)}
 }
