@@ -231,7 +231,7 @@ func (m *Mesh) handleDatagram(msg datagram) {
 	if err != nil {
 		m.rejectAndPenalize(msg.from, reasonMalformed, err)
 	}
-	newEntries, _ := m.logs.merge(entries, msg.from, nil)
+	newEntries, _ := m.logs.merge(entries, oplog.Origin{Source: oplog.FromGossip, Peer: msg.from})
 	// Only entries that are new here are forwarded, which ends the flooding.
 	if msg.kind == gossipRelay {
 		m.outbox.forward(newEntries)

@@ -90,9 +90,9 @@ func replicaOf(t testing.TB, s secret.Secret, es ...oplog.Entry) *oplog.Replica 
 // hold merges entries into a Replica.
 func hold(t testing.TB, r *oplog.Replica, s secret.Secret, es []oplog.Entry) {
 	t.Helper()
-	unknown, keys := r.FilterNew(es, true)
+	unknown, keys := r.FilterNew(es, oplog.FromSync)
 	for _, p := range oplog.VerifyEntries(unknown, keys, s, func(_ oplog.Entry, err error) bool { t.Fatal(err); return false }) {
-		if err := r.Merge(p, true, &oplog.Change{}); err != nil && !errors.Is(err, oplog.ErrMissingFacts) {
+		if err := r.Merge(p, oplog.FromSync, &oplog.Change{}); err != nil && !errors.Is(err, oplog.ErrMissingFacts) {
 			t.Fatal(err)
 		}
 	}
@@ -102,4 +102,12 @@ func hold(t testing.TB, r *oplog.Replica, s secret.Secret, es []oplog.Entry) {
 func held(m *Mesh) int {
 	_, _, bytes := m.logs.replica.Size()
 	return bytes
+}
+
+func gossipFrom(sender peer.ID) oplog.Origin {
+	return oplog.Origin{Source: oplog.FromGossip, Peer: sender}
+}
+
+func inSyncWith(sender peer.ID, req *oplog.Request) oplog.Origin {
+	return oplog.Origin{Source: oplog.FromSync, Peer: sender, Request: req}
 }

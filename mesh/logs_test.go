@@ -16,7 +16,7 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	tell := func(ps []oplog.Entry) {
 		t.Helper()
 		for _, p := range ps {
-			if _, err := m.logs.merge([]oplog.Entry{p}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
+			if _, err := m.logs.merge([]oplog.Entry{p}, inSyncWith(newIdentity(t).ID(), oplog.NewRequest(nil, nil))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -55,7 +55,7 @@ func TestOlderEpochIsStored(t *testing.T) {
 	for _, ps := range [][]oplog.Entry{author.past(t, 20, []string{"a"}, nil), author.past(t, 10, []string{"a"}, []string{"b"})} {
 		var es []oplog.Entry
 		es = append(es, ps...)
-		if _, err := m.logs.merge(es, author.id.ID(), oplog.NewRequest(nil, nil)); err != nil {
+		if _, err := m.logs.merge(es, inSyncWith(author.id.ID(), oplog.NewRequest(nil, nil))); err != nil {
 			t.Fatal(err)
 		}
 		m.disk.flush()

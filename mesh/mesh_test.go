@@ -378,7 +378,7 @@ func TestHostNetwork(t *testing.T) {
 // injectTwinEpoch sends a host a higher epoch of its own oplog.
 func injectTwinEpoch(t *testing.T, m *Mesh) {
 	t.Helper()
-	if _, err := m.logs.merge(logAuthor{m.opts.Identity, m.opts.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), peer.ID{1}, nil); err != nil {
+	if _, err := m.logs.merge(logAuthor{m.opts.Identity, m.opts.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), gossipFrom(peer.ID{1})); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -438,18 +438,18 @@ func TestReconfirmOwnLog(t *testing.T) {
 			}
 		}
 
-		m.logs.confirmOwnLog(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, oplog.Holdings{SameRoot: true})
 		heard(true, "after a peer's sync")
 
 		m.ReconfirmOwnLog()
 		heard(false, "after ReconfirmOwnLog")
-		m.logs.confirmOwnLog(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, oplog.Holdings{SameRoot: true})
 		heard(false, "after a message that was in flight")
 
 		advance(oplog.ReconfirmDelay)
-		m.logs.confirmOwnLog(peer.ID{9}, []oplog.Head{{Author: peer.ID{9}}})
+		m.logs.confirmOwnLog(peer.ID{9}, oplog.Holdings{Digest: []oplog.Head{{Author: peer.ID{9}}}})
 		heard(false, "after a sync by a peer that does not know this host")
-		m.logs.confirmOwnLog(peer.ID{9}, nil)
+		m.logs.confirmOwnLog(peer.ID{9}, oplog.Holdings{SameRoot: true})
 		heard(true, "after another sync")
 	})
 }

@@ -26,7 +26,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 		}
 		var es []oplog.Entry
 		es = append(es, author.names(t, uint64(e+1)<<32, names, 0, func(i int) []byte { return fmt.Appendf(nil, "%d/%d", e, i) })...)
-		if _, err := m.logs.merge(es, author.id.ID(), nil); err != nil {
+		if _, err := m.logs.merge(es, gossipFrom(author.id.ID())); err != nil {
 			t.Fatal(err)
 		}
 		m.disk.flush()

@@ -11,9 +11,9 @@ import (
 
 // recoverOwnEntryLocked stores an entry of this host's own log that another host has sent, and reports
 // whether it is new.
-func (l *logs) recoverOwnEntryLocked(p oplog.VerifiedEntry, from peer.ID, req *oplog.Request) (isNew bool) {
+func (l *logs) recoverOwnEntryLocked(p oplog.VerifiedEntry, origin oplog.Origin) (isNew bool) {
 	wasOvertaken := l.own.PeersAreAhead()
-	isNew = l.own.Receive(p, from, req)
+	isNew = l.own.Receive(p, origin)
 	if !wasOvertaken && l.own.PeersAreAhead() {
 		l.notices.set("rolled-back", "peers hold oplog entries that this host wrote but no longer has: "+
 			"was the machine restored from a backup or snapshot? "+
@@ -45,9 +45,8 @@ func (l *logs) finishRequest(req *oplog.Request) {
 	}
 }
 
-// confirmOwnLog records that a peer has sent all that it has; see Recovery.Confirm. theirs is its digest, or nil if the
-// roots are equal.
-func (l *logs) confirmOwnLog(from peer.ID, theirs []oplog.Head) {
+// confirmOwnLog records that a peer has sent all that it has; see Recovery.Confirm.
+func (l *logs) confirmOwnLog(from peer.ID, theirs oplog.Holdings) {
 	now := time.Now()
 	l.mu.Lock()
 	before := l.own.State(now)

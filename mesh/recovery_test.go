@@ -27,7 +27,7 @@ func grantsIn(m *Mesh) (out []string) {
 func told(t *testing.T, m *Mesh, from peer.ID, es []oplog.Entry) {
 	t.Helper()
 	in := oplog.NewRequest(nil, nil)
-	if _, err := m.logs.merge(es, from, in); err != nil {
+	if _, err := m.logs.merge(es, inSyncWith(from, in)); err != nil {
 		t.Fatal(err)
 	}
 	m.logs.finishRequest(in)
@@ -64,7 +64,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			if err := m.writer.openEpoch(); err != nil {
 				t.Fatal(err)
 			}
-			m.logs.confirmOwnLog(from, markOf(t, m, old))
+			m.logs.confirmOwnLog(from, oplog.Holdings{Digest: markOf(t, m, old)})
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed by a peer that has sent only part of the oplog")
 			}
@@ -73,7 +73,7 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 				told(t, m, from, old[100:])
 			}
 			// The sync has finished.
-			m.logs.confirmOwnLog(from, markOf(t, m, old))
+			m.logs.confirmOwnLog(from, oplog.Holdings{Digest: markOf(t, m, old)})
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed before the recovered entries are in the oplog")
 			}
@@ -150,7 +150,7 @@ func TestAllFormerEpochsRecovered(t *testing.T) {
 	one, two := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
 
 	told(t, m, from, slices.Concat(one, two))
-	m.logs.confirmOwnLog(from, markOf(t, m, slices.Concat(one, two)))
+	m.logs.confirmOwnLog(from, oplog.Holdings{Digest: markOf(t, m, slices.Concat(one, two))})
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed before the recovered entries are in the oplog")
 	}
@@ -179,17 +179,17 @@ func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 	old := s.past(t, 5<<32, []string{"a", "b", "c"}, nil)
 	from := newIdentity(t).ID()
 
-	m.logs.confirmOwnLog(from, markOf(t, m, old[:2]))
+	m.logs.confirmOwnLog(from, oplog.Holdings{Digest: markOf(t, m, old[:2])})
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with a partial epoch")
 	}
-	m.logs.confirmOwnLog(from, nil)
+	m.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by that peer because the root hashes match")
 	}
 
 	told(t, m, newIdentity(t).ID(), old)
-	m.logs.confirmOwnLog(from, markOf(t, m, old[:2]))
+	m.logs.confirmOwnLog(from, oplog.Holdings{Digest: markOf(t, m, old[:2])})
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -211,16 +211,16 @@ func TestPartialEpochRecovered(t *testing.T) {
 		}
 	}
 
-	m.logs.confirmOwnLog(other, nil)
+	m.logs.confirmOwnLog(other, oplog.Holdings{SameRoot: true})
 	heard(true, "after a peer's sync")
 
 	old := s.past(t, 5, []string{"a", "b", "c"}, nil)
 	told(t, m, from, old[:2])
 	heard(false, "after a partial epoch")
-	m.logs.confirmOwnLog(other, nil)
+	m.logs.confirmOwnLog(other, oplog.Holdings{SameRoot: true})
 	heard(false, "after a sync by a peer without that epoch")
 
-	m.logs.confirmOwnLog(from, nil)
+	m.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 	select {
 	case <-m.logs.epochRequests:
 	default:
@@ -231,7 +231,7 @@ func TestPartialEpochRecovered(t *testing.T) {
 		t.Fatal(err)
 	}
 	heard(false, "the part is in the log")
-	m.logs.confirmOwnLog(from, nil)
+	m.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 	heard(true, "once the sender has the same oplog")
 	if gs := grantsIn(m); !slices.Equal(gs, []string{"a"}) {
 		t.Errorf("the log has the grants %q", gs)
@@ -253,10 +253,10 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 		}
 	}
 
-	m.logs.confirmOwnLog(from, nil)
+	m.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 	syncReq := oplog.NewRequest(nil, nil)
 	for _, p := range s.past(t, 5, nil, []string{"a", "b"}) {
-		if _, err := m.logs.merge([]oplog.Entry{p}, from, syncReq); err != nil {
+		if _, err := m.logs.merge([]oplog.Entry{p}, inSyncWith(from, syncReq)); err != nil {
 			t.Fatal(err)
 		}
 		if asksFor() || m.State().OwnLogConfirmed {
@@ -325,12 +325,12 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 
 	other := slices.Clone(before)
 	other[0].Sum[0]++
-	m.logs.confirmOwnLog(peer.ID{1}, other)
+	m.logs.confirmOwnLog(peer.ID{1}, oplog.Holdings{Digest: other})
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with different entries at the same sequence numbers")
 	}
 
-	m.logs.confirmOwnLog(peer.ID{1}, before)
+	m.logs.confirmOwnLog(peer.ID{1}, oplog.Holdings{Digest: before})
 	if !m.State().OwnLogConfirmed {
 		t.Error("not confirmed by a peer that has no further entries")
 	}

@@ -93,7 +93,7 @@ func TestInvalidEntriesAreBlamedOnTheirAuthor(t *testing.T) {
 		var log strings.Builder
 		opts.Store, opts.Log = newDisk(), slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		m, author := mustNew(t, opts), newLogAuthor(t, opts.Secret)
-		_, _ = m.logs.merge(author.write(t, 1, 2, c.draft), peer.ID{9}, nil)
+		_, _ = m.logs.merge(author.write(t, 1, 2, c.draft), gossipFrom(peer.ID{9}))
 
 		blamed := slices.ContainsFunc(strings.Split(log.String(), "\n"), func(line string) bool {
 			return strings.Contains(line, "err=") && strings.Contains(line, author.id.ID().String())

@@ -492,7 +492,7 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 
 	// The first of these entries arrives after a gap.
 	for _, e := range []oplog.Entry{lost[1], lost[0], lost[0]} {
-		if _, err := m.logs.merge([]oplog.Entry{e}, newIdentity(t).ID(), nil); err != nil {
+		if _, err := m.logs.merge([]oplog.Entry{e}, gossipFrom(newIdentity(t).ID())); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -74,7 +74,7 @@ func (h *hostile) target(t testing.TB) *Mesh {
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.logs.merge(h.own, peer.ID{}, nil); err != nil {
+	if _, err := m.logs.merge(h.own, oplog.Origin{Source: oplog.FromDisk}); err != nil {
 		t.Fatal(err)
 	}
 	return m

@@ -82,7 +82,7 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 		// Both sides have the same effective oplogs, so this counts as a finished sync.
 		x.members.markListComplete()
 		// With equal roots, the peer has no entry that this host has lost of its own oplog. No digest is needed.
-		x.logs.confirmOwnLog(l.id, nil)
+		x.logs.confirmOwnLog(l.id, oplog.Holdings{SameRoot: true})
 		return nil, nil
 	}
 
@@ -118,7 +118,7 @@ func (x *syncer) syncLogs(ctx context.Context, l *link, syncTurn *turn) (newEntr
 	// The peer has sent all that it has. This host therefore knows the members, and can tell from the peer's digest
 	// whether it has lost entries of its own oplog.
 	x.members.markListComplete()
-	x.logs.confirmOwnLog(l.id, theirs)
+	x.logs.confirmOwnLog(l.id, oplog.Holdings{Digest: theirs})
 	return newEntries, nil
 }
 
@@ -263,7 +263,7 @@ func (x *syncer) readEntries(l *link, req *oplog.Request) (newEntries []oplog.En
 			}
 		}
 
-		fresh, invalid := x.logs.merge(entries, l.id, req)
+		fresh, invalid := x.logs.merge(entries, oplog.Origin{Source: oplog.FromSync, Peer: l.id, Request: req})
 		if invalid != nil {
 			return nil, fmt.Errorf("merge entries: %w", invalid)
 		}

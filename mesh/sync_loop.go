@@ -9,6 +9,7 @@ import (
 
 	"weft/internal/overload"
 	"weft/internal/wait"
+	"weft/mesh/oplog"
 	"weft/peer"
 )
 
@@ -24,7 +25,7 @@ type rootMismatch struct {
 // handlePeerRoot has syncLoop schedule a sync if another host's root differs from this host's.
 func (x *syncer) handlePeerRoot(from peer.ID, root [32]byte) {
 	if root == x.logs.rootHash() {
-		x.logs.confirmOwnLog(from, nil)
+		x.logs.confirmOwnLog(from, oplog.Holdings{SameRoot: true})
 		return
 	}
 	select {

@@ -182,7 +182,7 @@ func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who str
 		}
 		es = append(es, all[:holds[i]]...)
 	}
-	if _, err := h.logs.merge(es, peer.ID{}, nil); err != nil {
+	if _, err := h.logs.merge(es, oplog.Origin{Source: oplog.FromDisk}); err != nil {
 		t.Fatal(err)
 	}
 

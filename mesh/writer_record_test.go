@@ -173,7 +173,7 @@ func TestDiskQueueWritesInTheBackground(t *testing.T) {
 func TestStartOnlyReads(t *testing.T) {
 	m := newIdleMesh(t, inMesh)
 	x := m.meet("x")
-	_, _ = m.logs.merge(logAuthor{x.identity, idleSecret}.epoch(t, 1, 1, 1), x.id, nil)
+	_, _ = m.logs.merge(logAuthor{x.identity, idleSecret}.epoch(t, 1, 1, 1), gossipFrom(x.id))
 	m.members.setKeyringLocked(m.Keyring().Replace(nil, nil).With(m.id, x.id))
 	if again := m.restarted(); again.disk.queueLen() != 0 || len(again.State().Logs[x.id]) != 2 || again.members.restoring {
 		t.Errorf("queued %v, oplogs %v", again.disk.dirty, again.State().Logs)

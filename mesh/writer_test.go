@@ -74,7 +74,7 @@ func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.logs.merge([]oplog.Entry{e}, newIdentity(t).ID(), oplog.NewRequest(nil, nil)); err != nil {
+	if _, err := m.logs.merge([]oplog.Entry{e}, inSyncWith(newIdentity(t).ID(), oplog.NewRequest(nil, nil))); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"testing"
+
+	"weft/peer"
 )
 
 // An epoch header brings its own key, so any member could otherwise begin an epoch in another host's name.
@@ -26,4 +28,18 @@ func TestEntryNeedsItsAuthorsKey(t *testing.T) {
 	if _, err := VerifyEpochHeader(forged, s); err == nil {
 		t.Error("accepted an epoch header that another host has signed")
 	}
+}
+
+func gossipFrom(sender peer.ID) Origin { return Origin{Source: FromGossip, Peer: sender} }
+
+func inSyncWith(sender peer.ID, req *Request) Origin {
+	return Origin{Source: FromSync, Peer: sender, Request: req}
+}
+
+// sourceOf returns the source of an entry that was or was not requested.
+func sourceOf(requested bool) Source {
+	if requested {
+		return FromSync
+	}
+	return FromGossip
 }

@@ -18,7 +18,7 @@ func TestMissingEffectiveEntries(t *testing.T) {
 	conflicting := author.epochOf(t, 5, 2, 2, func(int) []byte { return []byte("other") })[2]
 
 	fork := func(r *Replica, _ *feed) {
-		if err := r.Merge(conflicting, true, &Change{}); !errors.Is(err, ErrFork) {
+		if err := r.Merge(conflicting, FromSync, &Change{}); !errors.Is(err, ErrFork) {
 			t.Fatalf("Merge = %v, want a fork", err)
 		}
 	}

@@ -39,7 +39,7 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 		return r
 	}
 	wants := func(r *Replica, es []Entry) int {
-		unknown, _ := r.FilterNew(es, true)
+		unknown, _ := r.FilterNew(es, FromSync)
 		return len(unknown)
 	}
 

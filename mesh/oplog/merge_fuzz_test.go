@@ -132,7 +132,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 	before := removed()
 	for _, i := range steps {
 		if i >= 0 {
-			if err := harmless(r.Merge(p.all[i], true, &Change{})); err != nil {
+			if err := harmless(r.Merge(p.all[i], FromSync, &Change{})); err != nil {
 				t.Fatal(err)
 			}
 			continue
@@ -254,7 +254,7 @@ func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 	t.Helper()
 	es := slices.Concat(from.EntriesToSend(to.Digest(), peer.ID{})...)
 	for _, e := range es {
-		if e := to.Merge(provenEntry(t, s, e), true, &Change{}); e != nil && e != ErrMissingFacts {
+		if e := to.Merge(provenEntry(t, s, e), FromSync, &Change{}); e != nil && e != ErrMissingFacts {
 			err = errors.Join(err, e)
 		}
 	}

@@ -162,11 +162,11 @@ func TestRecoveryKeepsBothSidesOfAFork(t *testing.T) {
 	appendDrafts(t, own, s, Draft{KindIPAM, []byte("here")})
 	lost := s.entry(t, own.Epoch(), 2, Draft{KindIPAM, []byte("lost")})
 	late := s.entry(t, own.Epoch(), 4, Draft{KindIPAM, []byte("after a gap")})
-	if !own.Receive(lost, peer.ID{1}, nil) {
+	if !own.Receive(lost, gossipFrom(peer.ID{1})) {
 		t.Fatal("the other side of the fork is not new")
 	}
 	before := own.Bytes()
-	if own.Receive(lost, peer.ID{1}, nil) || !own.Receive(late, peer.ID{1}, nil) {
+	if own.Receive(lost, gossipFrom(peer.ID{1})) || !own.Receive(late, gossipFrom(peer.ID{1})) {
 		t.Error("Receive does not tell new entries from repeated ones")
 	}
 	if got := own.Bytes() - before; got != len(late.Raw()) || before < len(lost.Raw()) {
@@ -188,7 +188,7 @@ func TestRepeatedRecoveryPausesForLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own, s := opened(t)
 		for i, pauses := range []int{0, 0, 0, 1, 2, 4, 8, 16, 32, 32} {
-			own.Receive(s.entry(t, own.Epoch(), 100, Draft{KindIPAM, []byte("clone")}), peer.ID{1}, nil)
+			own.Receive(s.entry(t, own.Epoch(), 100, Draft{KindIPAM, []byte("clone")}), gossipFrom(peer.ID{1}))
 			want := time.Duration(pauses) * RecoveryPause
 			if wait, again := own.Pause(time.Now()); wait != want || again != (pauses > 0) {
 				t.Fatalf("recovery %d waits %v, %t; want %v", i+1, wait, again, want)
@@ -208,10 +208,10 @@ func TestPeerWithPartialEpochConfirmsNothing(t *testing.T) {
 	from, digest := peer.ID{1}, own.replica.Digest()
 	ahead := slices.Clone(digest)
 	ahead[0].Pending, ahead[0].PendingCount = own.Epoch()+1, 1
-	if own.Confirm(from, ahead, time.Now()) || own.Confirm(from, nil, time.Now()) {
+	if own.Confirm(from, Holdings{Digest: ahead}, time.Now()) || own.Confirm(from, Holdings{SameRoot: true}, time.Now()) {
 		t.Error("the oplog is confirmed")
 	}
-	if !own.Confirm(from, digest, time.Now()) {
+	if !own.Confirm(from, Holdings{Digest: digest}, time.Now()) {
 		t.Error("the oplog is not confirmed once the peer has dropped that epoch")
 	}
 }

@@ -66,10 +66,10 @@ func TestRecoveryIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	own.Receive(VerifiedEntry{Entry: e}, author.id.ID(), in)
+	own.Receive(VerifiedEntry{Entry: e}, inSyncWith(author.id.ID(), in))
 	for i := range uint64(3 * maxRecovered) {
 		for _, p := range author.past(t, 5+i, []string{string(rune('a' + i))}, nil) {
-			own.Receive(p, author.id.ID(), in)
+			own.Receive(p, inSyncWith(author.id.ID(), in))
 		}
 	}
 	if n := len(own.recovered); n != maxRecovered || !own.PeersAreAhead() {
@@ -100,7 +100,7 @@ func TestRecoveryStates(t *testing.T) {
 
 	lost := author.past(t, 50<<32, []string{"a"}, nil)
 	for _, p := range lost {
-		own.Receive(p, from, in)
+		own.Receive(p, inSyncWith(from, in))
 		is(Receiving, "during the sync")
 	}
 	own.EndSync(in)
@@ -116,14 +116,14 @@ func TestRecoveryStates(t *testing.T) {
 
 	theirs := newReplica()
 	mergeRequested(theirs, lost)
-	if !own.Confirm(from, theirs.Digest(), now) || n.Number <= lost[0].Epoch {
+	if !own.Confirm(from, Holdings{Digest: theirs.Digest()}, now) || n.Number <= lost[0].Epoch {
 		t.Error("a peer that has sent everything does not confirm the oplog")
 	}
 	is(Confirmed, "confirmed")
 
 	own.Reconfirm(now)
 	is(Unconfirmed, "after Reconfirm")
-	if own.Confirm(from, nil, now) {
+	if own.Confirm(from, Holdings{SameRoot: true}, now) {
 		t.Error("a message that was in flight confirms the oplog")
 	}
 }

@@ -57,7 +57,7 @@ func (s logAuthor) entry(t fataler, number uint64, seq int, d Draft) VerifiedEnt
 func mergeRequested(r *Replica, pss ...[]VerifiedEntry) (complaint error) {
 	for _, ps := range pss {
 		for _, p := range ps {
-			if err := r.Merge(p, true, &Change{}); err != nil {
+			if err := r.Merge(p, FromSync, &Change{}); err != nil {
 				complaint = err
 			}
 		}
@@ -100,7 +100,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	three := newReplica()
 	mergeRequested(three, forgot)
 	for _, p := range before {
-		if err := three.Merge(p, false, &Change{}); err != nil {
+		if err := three.Merge(p, FromGossip, &Change{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -184,7 +184,7 @@ func TestBlockedEpochsConverge(t *testing.T) {
 			for _, k := range rapid.SliceOfN(rapid.IntRange(0, len(epochs)-1), 0, 5).Draw(t, fmt.Sprint("heard by ", i)) {
 				asked := rapid.Bool().Draw(t, "asked")
 				for _, p := range epochs[k] {
-					_ = r.Merge(p, asked, &Change{})
+					_ = r.Merge(p, sourceOf(asked), &Change{})
 				}
 			}
 		}

@@ -25,7 +25,7 @@ func TestOutOfOrderEntriesAreLimited(t *testing.T) {
 	mergeAll(t, r, ps[:1])
 
 	for _, p := range ps[5:] {
-		_ = r.Merge(p, false, &Change{})
+		_ = r.Merge(p, FromGossip, &Change{})
 	}
 	f := r.feeds[s.id.ID()]
 	n := 0

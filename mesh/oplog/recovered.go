@@ -100,8 +100,7 @@ func (ep *epoch) clone() epoch {
 	return c
 }
 
-// holdsUpTo reports whether the epoch has the first seq entries. If sum is not nil, their hash chain must match it.
-func (ep *epoch) holdsUpTo(seq uint64, sum *[8]byte) bool {
-	return ep.isComplete() && ep.forkProof == nil && seq <= uint64(len(ep.entries)) &&
-		(sum == nil || hashChain(ep.entries[:seq]) == *sum)
+// holdsUpTo reports whether the epoch has the first seq entries; ep may be nil.
+func (ep *epoch) holdsUpTo(seq uint64) bool {
+	return ep != nil && ep.isComplete() && ep.forkProof == nil && seq <= uint64(len(ep.entries))
 }

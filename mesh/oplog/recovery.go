@@ -113,13 +113,12 @@ func (r *Recovery) effectiveEpoch() *epoch {
 
 // Receive takes an entry that this host wrote but no longer has, as after a restore from a backup, and that a peer has
 // sent back. It keeps the entry for the next epoch, or edition, of this host's oplog, and reports whether it is new.
-// req is the sync that delivered it, or nil for gossip.
 //
 // The entry may even belong to the epoch that this host is writing, if a virtual machine was restored with its memory.
 // PeersAreAhead then tells the caller to stop writing to that epoch.
-func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (isNew bool) {
+func (r *Recovery) Receive(proven VerifiedEntry, origin Origin) (isNew bool) {
 	// Gossip repeats entries of earlier epochs, which is no sign of a loss.
-	oldGossip := proven.Epoch < r.openNumber && req == nil
+	oldGossip := proven.Epoch < r.openNumber && origin.Source == FromGossip
 	// Peers refuse an epoch with such a snapshot, so none relies on it.
 	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
 	if oldGossip || oversized {
@@ -137,14 +136,14 @@ func (r *Recovery) Receive(proven VerifiedEntry, from peer.ID, req *Request) (is
 	// Mark the epoch as recently used, for trackEpoch's choice of which one to drop.
 	r.tick++
 	recovered.lastTick = r.tick
-	if !recovered.receive(proven, from) {
+	if !recovered.receive(proven, origin.Peer) {
 		return false
 	}
 
 	// The sync may bring more entries, so the next epoch should wait for it. It is counted once per epoch, until
 	// EndSync.
-	if req != nil && !req.recoveredEpochs[proven.Epoch] {
-		req.recoveredEpochs[proven.Epoch] = true
+	if origin.Source == FromSync && !origin.Request.recoveredEpochs[proven.Epoch] {
+		origin.Request.recoveredEpochs[proven.Epoch] = true
 		r.deliveringSyncs[proven.Epoch]++
 	}
 	return true
@@ -225,11 +224,16 @@ func (r *Recovery) Bytes() (n int) {
 	return n
 }
 
-// Confirm records that a peer has sent everything it holds. theirs is its digest, or nil if the roots are equal. The
-// local oplog is confirmed if it has everything the peer holds of it. A peer that does not know this host, or that has
-// part of an epoch missing here, confirms nothing. first reports whether this call has changed the oplog from
-// unconfirmed to confirmed.
-func (r *Recovery) Confirm(from peer.ID, theirs []Head, now time.Time) (first bool) {
+// Holdings is what a peer has shown of the oplogs that it holds.
+type Holdings struct {
+	SameRoot bool   // its root hash equals this host's
+	Digest   []Head // its digest, if the roots differ
+}
+
+// Confirm records that a peer has sent everything it holds. The local oplog is confirmed if it has everything the peer
+// holds of it. A peer that does not know this host, or that has part of an epoch missing here, confirms nothing. first
+// reports whether this call has changed the oplog from unconfirmed to confirmed.
+func (r *Recovery) Confirm(from peer.ID, theirs Holdings, now time.Time) (first bool) {
 	if !r.hasAllOf(from, theirs) {
 		return false
 	}
@@ -248,38 +252,42 @@ func (r *Recovery) Reconfirm(now time.Time) {
 
 // hasAllOf reports whether this host has everything that a peer's digest shows of this host's own oplog. It also
 // records whether that peer holds a pending epoch that this host lacks.
-func (r *Recovery) hasAllOf(from peer.ID, theirs []Head) bool {
+func (r *Recovery) hasAllOf(from peer.ID, theirs Holdings) bool {
 	// The root hashes were equal, but they omit partial epochs.
-	if theirs == nil {
+	if theirs.SameRoot {
 		return !r.partialPeers[from]
 	}
 
-	i := slices.IndexFunc(theirs, func(k Head) bool { return k.Author == r.replica.self })
+	i := slices.IndexFunc(theirs.Digest, func(k Head) bool { return k.Author == r.replica.self })
 	if i < 0 {
 		return false
 	}
 
-	mark := theirs[i]
-	if !r.holdsUpTo(mark.Pending, mark.PendingCount, nil) {
+	mark := theirs.Digest[i]
+	if mark.Pending != 0 && !r.findOwnEpoch(mark.Pending).holdsUpTo(mark.PendingCount) {
 		if len(r.partialPeers) < MaxAuthors {
 			r.partialPeers[from] = true
 		}
 		return false
 	}
 	delete(r.partialPeers, from)
-	return r.holdsUpTo(mark.Epoch, mark.Seq, &mark.Sum)
-}
 
-// holdsUpTo reports whether this host has the first seq entries of the given epoch of its own oplog.
-func (r *Recovery) holdsUpTo(number, seq uint64, sum *[8]byte) bool {
-	if number == 0 {
+	if mark.Epoch == 0 {
 		return true
 	}
-	if e := r.recovered[number]; e != nil {
-		return e.holdsUpTo(seq, sum)
+	ep := r.findOwnEpoch(mark.Epoch)
+	return ep.holdsUpTo(mark.Seq) && hashChain(ep.entries[:mark.Seq]) == mark.Sum
+}
+
+// findOwnEpoch returns an epoch of this host's own oplog, preferably as recovered from peers, or nil.
+func (r *Recovery) findOwnEpoch(number uint64) *epoch {
+	if recovered := r.recovered[number]; recovered != nil {
+		return &recovered.epoch
 	}
-	own := r.effectiveEpoch()
-	return own != nil && own.number == number && own.holdsUpTo(seq, sum)
+	if own := r.effectiveEpoch(); own != nil && own.number == number {
+		return own
+	}
+	return nil
 }
 
 // dropPartial is called when a peer has sent everything it holds. If it sent part of an epoch earlier, it has since

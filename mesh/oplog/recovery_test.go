@@ -37,7 +37,7 @@ func TestPartialEpochsAreAwaitedOrDropped(t *testing.T) {
 		entries := author.write(t, c.number, c.snapshot, Draft{KindIPAM, []byte("fact")}, Draft{Kind: KindName}, Draft{Kind: KindDepart})
 		req, size := NewRequest(nil, nil), 0
 		for n, i := range c.received {
-			if !own.Receive(entries[i], sender, req) || own.Receive(entries[i], sender, req) {
+			if !own.Receive(entries[i], inSyncWith(sender, req)) || own.Receive(entries[i], inSyncWith(sender, req)) {
 				t.Errorf("%s: entry %d is not new exactly once", about, i)
 			}
 			if n < c.kept {
@@ -48,7 +48,7 @@ func TestPartialEpochsAreAwaitedOrDropped(t *testing.T) {
 			t.Errorf("%s: the sync has not delivered exactly once", about)
 		}
 
-		own.Confirm(c.confirmedBy, nil, now)
+		own.Confirm(c.confirmedBy, Holdings{SameRoot: true}, now)
 		state, later := own.State(now.Add(PartialPatience-1)), own.State(now.Add(PartialPatience))
 		if state != c.state || later != c.later || own.NeedsEpoch(now) != c.needsEpoch || own.Bytes() != size {
 			t.Errorf("%s: state %d, later %d, needs an epoch: %t, %d bytes; want %+v", about, state, later, own.NeedsEpoch(now), own.Bytes(), c)
@@ -62,10 +62,10 @@ func TestPartialEpochsAreAwaitedOrDropped(t *testing.T) {
 // Gossip about an earlier epoch is no sign of a loss, and an oversized snapshot could never be merged.
 func TestRecoveryIgnoresUselessEntries(t *testing.T) {
 	own, author := opened(t)
-	if own.Receive(author.write(t, 5, 1)[0], peer.ID{1}, nil) || own.Receive(author.write(t, 50<<32, MaxSnapshot+1)[0], peer.ID{1}, nil) {
+	if own.Receive(author.write(t, 5, 1)[0], gossipFrom(peer.ID{1})) || own.Receive(author.write(t, 50<<32, MaxSnapshot+1)[0], gossipFrom(peer.ID{1})) {
 		t.Error("a useless entry was taken")
 	}
-	if !own.Receive(author.write(t, 50<<32, MaxSnapshot)[0], peer.ID{1}, nil) {
+	if !own.Receive(author.write(t, 50<<32, MaxSnapshot)[0], gossipFrom(peer.ID{1})) {
 		t.Error("the largest snapshot was refused")
 	}
 }
@@ -76,7 +76,7 @@ func TestWhichRecoveredEpochIsDropped(t *testing.T) {
 	own, author := opened(t)
 	receive := func(number uint64, facts []string, entries int) {
 		for _, p := range author.past(t, number, facts, nil)[:entries] {
-			own.Receive(p, peer.ID{1}, NewRequest(nil, nil))
+			own.Receive(p, inSyncWith(peer.ID{1}, NewRequest(nil, nil)))
 		}
 	}
 	fact := []string{"fact"}
@@ -130,7 +130,7 @@ func TestVerificationEndsOnRequest(t *testing.T) {
 
 	for about, bad := range map[string]Entry{"a foreign header": foreign[0].Entry, "an unknown author": foreign[1].Entry, "a wrong signature": forged} {
 		for proceed, want := range map[bool]int{true: 2, false: 1} {
-			entries, keys := newReplica().FilterNew([]Entry{good[0].Entry, bad, good[1].Entry}, true)
+			entries, keys := newReplica().FilterNew([]Entry{good[0].Entry, bad, good[1].Entry}, FromSync)
 			if got := VerifyEntries(entries, keys, author.secret, func(Entry, error) bool { return proceed }); len(got) != want {
 				t.Errorf("%s, proceeding %t: %d entries, want %d", about, proceed, len(got), want)
 			}
@@ -156,7 +156,7 @@ func TestBlockedEpochIsSentOnce(t *testing.T) {
 func TestOwnDepartedLogDoesNotExpire(t *testing.T) {
 	own, author := opened(t)
 	r, now := own.replica, time.Now()
-	if r.SettleDepartures([]Entry{author.entry(t, 5, 2, Draft{Kind: KindDepart}).Entry, departureOf(1)}, true, &Change{}) {
+	if r.SettleDepartures([]Entry{author.entry(t, 5, 2, Draft{Kind: KindDepart}).Entry, departureOf(1)}, FromDisk, &Change{}) {
 		t.Error("a departure of this host or of an unknown one was kept")
 	}
 

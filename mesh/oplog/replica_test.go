@@ -72,7 +72,7 @@ func mergeAll(t fataler, r *Replica, ps []VerifiedEntry) *Change {
 	t.Helper()
 	ch := &Change{}
 	for _, p := range ps {
-		if err := r.Merge(p, false, ch); err != nil {
+		if err := r.Merge(p, FromGossip, ch); err != nil {
 			t.Fatalf("merge %d/%d: %v", p.Epoch, p.Seq, err)
 		}
 	}
@@ -197,7 +197,7 @@ func TestMergeRejectsInvalidEntries(t *testing.T) {
 		{"a snapshot over the quota", big, ErrQuota},
 		{"a sequence over the quota", far, ErrQuota},
 	} {
-		if err := r.Merge(c.p, false, &Change{}); !errors.Is(err, c.want) {
+		if err := r.Merge(c.p, FromGossip, &Change{}); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
@@ -260,7 +260,7 @@ func TestMergeIsOrderIndependent(t *testing.T) {
 			store := disk{}
 			for _, p := range in {
 				*ch = Change{}
-				if err := r.Merge(p, false, ch); err != nil {
+				if err := r.Merge(p, FromGossip, ch); err != nil {
 					t.Fatal(err)
 				}
 				for _, w := range r.Writes(ch) {
@@ -308,7 +308,7 @@ func TestOneSyncConverges(t *testing.T) {
 			logs := from.EntriesToSend(digest, peer.ID{})
 			for _, es := range logs {
 				for _, e := range es {
-					if err := to.Merge(provenEntry(t, sharedSecret, e), true, &Change{}); err != nil {
+					if err := to.Merge(provenEntry(t, sharedSecret, e), FromSync, &Change{}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -393,7 +393,8 @@ func TestSnapshot(t *testing.T) {
 		{"an empty state keeps grants and unknown kinds", nil, true, []string{"3:g1", "99:x"}},
 		{"a full state", []Draft{draft(KindName, "+db"), draft(KindIPAM, "g1"), draft(KindIPAM, "g2"), draft(KindHost, "not mine")}, true, []string{"99:x", "4:+db", "3:g1", "3:g2"}},
 	} {
-		if got := show(makeSnapshot(c.state, c.isFull, old)); !slices.Equal(got, c.want) {
+		snapshot, _ := (&NextEpoch{Former: old}).Snapshot(c.state, c.isFull, nil)
+		if got := show(snapshot); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}

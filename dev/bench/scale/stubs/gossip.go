@@ -89,7 +89,7 @@ func (g *gossip) send(m *member, b []byte) {
 // handle takes one of the mesh's own datagrams.
 func (g *gossip) handle(m *member, kind byte, body []byte) error {
 	if kind != kindRoot {
-		news, err := g.f.logs.receive(body, false)
+		news, err := g.f.logs.receive(body, oplog.FromGossip)
 		if kind == kindRelay {
 			g.relay(news)
 		}

@@ -229,7 +229,7 @@ func (l *oplogs) appendLocked(i int, drafts ...oplog.Draft) (entries []oplog.Ent
 		}
 		proven = append(proven, l.prove([]oplog.Entry{e}, map[peer.ID]ed25519.PublicKey{})...)
 	}
-	_, err = l.mergeLocked(proven, true)
+	_, err = l.mergeLocked(proven, oplog.FromSync)
 	return entries, err
 }
 
@@ -240,10 +240,10 @@ func (l *oplogs) prove(entries []oplog.Entry, keys map[peer.ID]ed25519.PublicKey
 	})
 }
 
-func (l *oplogs) mergeLocked(ps []oplog.VerifiedEntry, asked bool) (news []oplog.Entry, err error) {
+func (l *oplogs) mergeLocked(ps []oplog.VerifiedEntry, source oplog.Source) (news []oplog.Entry, err error) {
 	var change oplog.Change
 	for _, p := range ps {
-		err = errors.Join(err, l.replica.Merge(p, asked, &change))
+		err = errors.Join(err, l.replica.Merge(p, source, &change))
 	}
 	if !change.Empty() {
 		l.changed = time.Now()
@@ -251,8 +251,8 @@ func (l *oplogs) mergeLocked(ps []oplog.VerifiedEntry, asked bool) (news []oplog
 	return change.Added, err
 }
 
-// receive merges encoded entries from the real host, and returns the new ones. asked is set in a sync.
-func (l *oplogs) receive(b []byte, asked bool) ([]oplog.Entry, error) {
+// receive merges encoded entries from the real host, and returns the new ones.
+func (l *oplogs) receive(b []byte, source oplog.Source) ([]oplog.Entry, error) {
 	entries, err := oplog.SplitEntries(b)
 	if err != nil {
 		return nil, err
@@ -260,7 +260,7 @@ func (l *oplogs) receive(b []byte, asked bool) ([]oplog.Entry, error) {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.mergeLocked(l.prove(l.replica.FilterNew(entries, asked)), asked)
+	return l.mergeLocked(l.prove(l.replica.FilterNew(entries, source)), source)
 }
 
 // root returns the root hash, and when it last changed.
