@@ -16,7 +16,7 @@ func (ss *sessions) checkRoom(l *link) *Refusal {
 		return nil
 	}
 	changed := ss.noticeFullLocked()
-	ss.unlockAndNotify(changed)
+	ss.unlockAndNotifyIf(changed)
 
 	text := fmt.Sprintf("the mesh is full: it counts %d hosts, including dead ones and former voters", oplog.MaxAuthors)
 	return &Refusal{RefusedFull, text}

@@ -20,7 +20,7 @@ func (m *Mesh) RequireCheckpoints() error {
 		return cmp.Or(err, errors.New("this host has not joined a mesh"))
 	}
 	genesis[0] = upgradedGenesis
-	m.disk.put(bucketMesh, keyGenesis, genesis, true)
+	m.disk.put(bucketMesh, keyGenesis, genesis, maybeOnDisk)
 	m.members.needsCheckpoints = true
 	m.mu.Unlock()
 

@@ -285,7 +285,7 @@ func (d *dialler) recordCloneRefusal(err error) {
 
 // rejoin reconnects to a known host. Failures are routine, so only refusals that need an operator raise a notice.
 func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPort) {
-	_, err := d.joins.join(ctx, id, nil, addrs...)
+	err := d.joins.joinKnown(ctx, id, addrs...)
 	d.recordCloneRefusal(err)
 	if err == nil || ctx.Err() != nil {
 		return
@@ -303,19 +303,18 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 	}
 }
 
-// reportJoinFailure sets the notice for a failed join, or clears it if text is empty. If a member has refused this host
-// as evicted or cloned, the notice gets its own code, from which the router concludes that the other hosts are not at
-// fault.
+// reportJoinFailure sets the notice for a failed join. If a member has refused this host as evicted or cloned, the
+// notice gets its own code, from which the router concludes that the other hosts are not at fault.
 func (d *dialler) reportJoinFailure(cause, text string, err error) {
 	code := refusalCodeOf(err)
 	_, isLocal := errors.AsType[*localRefusal](err)
 	excluded := !isLocal && (code == RefusedEvicted || code == RefusedClone)
 
-	if text == "" || !excluded {
+	if !excluded {
 		d.setNotice(cause, text)
 	} else {
 		d.mu.Lock()
-		d.unlockAndNotify(d.notices.put(cause, Notice{Code: NoticeRefusedByMember, Message: text}, time.Now()))
+		d.unlockAndNotifyIf(d.notices.put(cause, Notice{Code: NoticeRefusedByMember, Message: text}, time.Now()))
 	}
 	d.tieToEviction(cause, err)
 }

@@ -44,12 +44,12 @@ func (m *members) recordDialledAddr(l *link, at netip.AddrPort) {
 	// The address may be listed with the other flag. If the list is still full without it, the oldest address goes.
 	m.dialledAddrs = slices.DeleteFunc(m.dialledAddrs, func(a dialledAddr) bool { return a.at == at })
 	if len(m.dialledAddrs) >= maxDialled {
-		m.disk.put(bucketMesh, dialledKey(m.dialledAddrs[0].at), nil, true)
+		m.disk.remove(bucketMesh, dialledKey(m.dialledAddrs[0].at), maybeOnDisk)
 		m.dialledAddrs = m.dialledAddrs[1:]
 	}
 
 	m.dialledAddrs = append(m.dialledAddrs, addr)
-	m.disk.put(bucketMesh, dialledKey(at), []byte{byte(bools.Int(addr.forwarded))}, true)
+	m.disk.put(bucketMesh, dialledKey(at), []byte{byte(bools.Int(addr.forwarded))}, maybeOnDisk)
 }
 
 // loadDialledLocked decodes the output of recordDialledAddr.

@@ -110,7 +110,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	}
 
 	// This runs under memberlist's lock, so it leaves publishing the change to the next liveness update.
-	if d.members.storeRecordLocked(rec, n.Meta, false) {
+	if d.members.storeRecordLocked(rec, n.Meta, secondHand) {
 		d.members.stateChanged = true
 	}
 

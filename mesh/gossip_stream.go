@@ -64,7 +64,7 @@ func (c *stream) receiveMessage() error {
 	if _, err := io.CopyN(c.message, c.Conn, int64(size)); err != nil {
 		return err
 	}
-	if err := checkSealed(c.key, header, c.message.Bytes()[streamHeaderLen:]); err != nil {
+	if err := checkSealedStream(c.key, header, c.message.Bytes()[streamHeaderLen:]); err != nil {
 		return c.refuse(err)
 	}
 	return nil

@@ -152,7 +152,7 @@ func (t *transport) readPackets() {
 		}
 
 		// memberlist trusts whatever decrypts, and malformed content could crash it.
-		if err := checkSealed(t.key, nil, buf[:n]); err != nil {
+		if err := checkSealedDatagram(t.key, buf[:n]); err != nil {
 			t.blame(sender, err)
 			continue
 		}

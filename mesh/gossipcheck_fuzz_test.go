@@ -98,12 +98,12 @@ func withMemberlist(t *testing.T, feed func(*fedMemberlist)) {
 // offer delivers a plaintext as a datagram, as a request and as a reply, wherever the check accepts it.
 func (m *fedMemberlist) offer(plain []byte) {
 	datagram := m.key.Seal([]byte{unpadded}, nil, plain, nil)
-	if checkSealed(m.key, nil, datagram) == nil {
+	if checkSealedDatagram(m.key, datagram) == nil {
 		m.measure(plain, func() { m.packets <- &memberlist.Packet{Buf: datagram, From: &net.UDPAddr{}} })
 	}
 
 	framed := sealStream(m.key, plain)
-	if checkSealed(m.key, framed[:streamHeaderLen], framed[streamHeaderLen:]) == nil {
+	if checkSealedStream(m.key, framed[:streamHeaderLen], framed[streamHeaderLen:]) == nil {
 		m.measure(plain, func() {
 			m.streams <- script{in: bytes.NewReader(framed)}
 			m.replies <- script{in: bytes.NewReader(framed)}

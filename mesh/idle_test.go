@@ -107,7 +107,7 @@ func (m *idleMesh) learn(identity *peer.Identity, rec Record, edit ...func(*Reco
 	}
 	rec, _ = ParseRecord(raw)
 	m.invalidateStateLocked()
-	return m.members.storeRecordLocked(rec, raw, true)
+	return m.members.storeRecordLocked(rec, raw, firstHand)
 }
 
 func stopping(r *Record) { r.Ext = []wire.TLV{{Type: extLeft}} }

@@ -22,29 +22,42 @@ type joins struct {
 	outbox   *outbox
 }
 
-// join connects to the host at one of the addresses, syncs oplogs, creates the tunnel and joins gossip through it. want
-// is the expected host, or zero for any. onAnswer, if not nil, is called with the host's ID before the tunnel is
-// created, which can be slow. The ID is returned even on error, if known.
-func (j *joins) join(
-	ctx context.Context,
-	want peer.ID,
-	onAnswer func(peer.ID),
-	addrs ...netip.AddrPort,
-) (peer.ID, error) {
+// joinAttempt describes the client's part of one join.
+type joinAttempt struct {
+	addrs    []netip.AddrPort
+	want     peer.ID       // the expected host; zero: any
+	onAnswer func(peer.ID) // optional; see joinAny
+
 	// syncTimeout limits the whole join. Within it, opening the session and joining gossip have limits of their own.
+	openTimeout, gossipTimeout time.Duration
+}
+
+// joinKnown joins a known host at one of the addresses. Such a host is redialled soon, so the timeouts are short.
+func (j *joins) joinKnown(ctx context.Context, id peer.ID, addrs ...netip.AddrPort) error {
+	_, err := j.join(ctx, joinAttempt{addrs: addrs, want: id, openTimeout: dialTimeout, gossipTimeout: dialTimeout})
+	return err
+}
+
+// joinAny joins whichever host answers at one of the addresses. onAnswer is called with the host's ID before the tunnel
+// is created, which can be slow. The ID is returned even on error, if known.
+func (j *joins) joinAny(ctx context.Context, onAnswer func(peer.ID), addrs ...netip.AddrPort) (peer.ID, error) {
+	return j.join(ctx, joinAttempt{
+		addrs:         addrs,
+		onAnswer:      onAnswer,
+		openTimeout:   syncTimeout,
+		gossipTimeout: joinTimeout,
+	})
+}
+
+// join connects to a host, syncs oplogs, creates the tunnel and joins gossip through it. The host's ID is returned even
+// on error, if known.
+func (j *joins) join(ctx context.Context, attempt joinAttempt) (peer.ID, error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 
-	openTimeout := syncTimeout
-	gossipTimeout := joinTimeout
-	// A known host is redialled soon, so use short timeouts.
-	if !want.IsZero() {
-		openTimeout, gossipTimeout = dialTimeout, dialTimeout
-	}
-
-	dialCtx, cancelDial := j.members.withTimeout(ctx, openTimeout, want)
+	dialCtx, cancelDial := j.members.withTimeout(ctx, attempt.openTimeout, attempt.want)
 	defer cancelDial()
-	l, err := j.sessions.openLink(dialCtx, purposeJoin, want, addrs...)
+	l, err := j.sessions.openLink(dialCtx, purposeJoin, attempt.want, attempt.addrs...)
 	if err != nil {
 		return peer.ID{}, err
 	}
@@ -52,20 +65,20 @@ func (j *joins) join(
 	// The link must outlive dialCtx.
 	l.bindTo(ctx)
 	defer l.close()
-	if onAnswer != nil {
-		onAnswer(l.id)
+	if attempt.onAnswer != nil {
+		attempt.onAnswer(l.id)
 	}
 
-	// The true makes this side initiate the WireGuard handshake. runClientSync calls connect only after the server has
-	// added this host to its device, so the first packet is not dropped. It waits up to joinTimeout for that.
-	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), true) }
+	// The client initiates the WireGuard handshake. runClientSync calls connect only after the server has added this
+	// host to its device, so the first packet is not dropped. It waits up to joinTimeout for that.
+	connect := func() error { return j.connectTunnel(ctx, l, l.sess.RemoteAddr(), asClient) }
 	newEntries, err := j.syncer.runClientSync(ctx, l, joinTimeout, connect)
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
 
 	// The tunnel now exists, so gossip can run through it.
-	ctx, cancel = j.members.withTimeout(ctx, gossipTimeout, l.id)
+	ctx, cancel = j.members.withTimeout(ctx, attempt.gossipTimeout, l.id)
 	defer cancel()
 	if err := j.gossip.join(ctx, l.id); err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
@@ -82,8 +95,7 @@ func (j *joins) join(
 // sends msgReady, on which the client creates the other side. The body of msgReady is a Refusal, which is zero for
 // success.
 func (j *joins) serve(ctx context.Context, l *link) error {
-	const isClient = false
-	syncTurn := j.syncer.schedule.newTurn(l, isClient)
+	syncTurn := j.syncer.schedule.newTurn(l, asServer)
 	newEntries, err := j.syncer.syncLogs(ctx, l, syncTurn)
 	// The rest of the join needs no bandwidth.
 	syncTurn.end()
@@ -92,9 +104,9 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	}
 
 	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
-	// a NAT translates it. The client initiates the WireGuard handshake, hence the false.
+	// a NAT translates it.
 	observed := netip.AddrPortFrom(l.sess.RemoteAddr().Addr(), l.rec.joinPort(j.opts.Port))
-	if err := j.connectTunnel(ctx, l, observed, false); err != nil {
+	if err := j.connectTunnel(ctx, l, observed, asServer); err != nil {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
 		return err
 	}
@@ -103,7 +115,7 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.sess.RemoteAddr())
 	j.outbox.forward(newEntries)
 	// An earlier attempt from this address may have been refused, and that notice is now obsolete.
-	j.setNotice("refused-host "+l.sess.RemoteAddr().Addr().String(), "")
+	j.clearNotice("refused-host " + l.sess.RemoteAddr().Addr().String())
 
 	// If this host was once refused as a clone, that is over too, since the client has accepted it. A successful dial
 	// would also clear the warning, but this host may have no reason to dial again.
@@ -112,8 +124,8 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 }
 
 // connectTunnel has the router create the tunnel to the link's host. observed is that host's WireGuard endpoint as seen
-// from here, and initiate makes this side start the handshake.
-func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrPort, initiate bool) error {
+// from here. The client initiates the WireGuard handshake.
+func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrPort, isClient bool) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	// A session through the tunnel comes from a control address, which is no endpoint.
@@ -129,7 +141,7 @@ func (j *joins) connectTunnel(ctx context.Context, l *link, observed netip.AddrP
 	}
 	j.mu.Unlock()
 
-	if err := j.opts.Tunnel.Connect(ctx, rec, observed, initiate); err != nil {
+	if err := j.opts.Tunnel.Connect(ctx, rec, observed, isClient); err != nil {
 		return fmt.Errorf("create the tunnel: %w", err)
 	}
 	return nil

@@ -518,7 +518,7 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					mover.mesh.Refresh()
 
 					mover.append("moved")
-					if _, err := mover.mesh.writer.appendEntries([]oplog.Draft{{Kind: oplog.KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
+					if _, err := mover.mesh.writer.appendEntries(ownWrite{drafts: []oplog.Draft{{Kind: oplog.KindName, Payload: []byte("told to nobody")}}}); err != nil {
 						t.Fatal(err)
 					}
 					other := a

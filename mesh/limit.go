@@ -48,14 +48,22 @@ func newRateLimit(burst, rate float64) *rateLimit {
 	return &rateLimit{burst: burst, rate: rate, sources: make(map[netip.Addr]tokenBucket)}
 }
 
+// These are the values of the parameter mayOverdraw of spend.
+const (
+	withOverdraft = true
+	noOverdraft   = false
+)
+
 // allow takes one token, and reports whether there was one.
-func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 1, false, now) }
+func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 1, noOverdraft, now) }
 
 // hasCredit reports whether a source has not overdrawn its bucket. It takes no token.
-func (s *rateLimit) hasCredit(a netip.Addr, now time.Time) bool { return s.spend(a, 0, false, now) }
+func (s *rateLimit) hasCredit(a netip.Addr, now time.Time) bool {
+	return s.spend(a, 0, noOverdraft, now)
+}
 
 // charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
-func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, true, now) }
+func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, withOverdraft, now) }
 
 // spend reports whether a source has n tokens, and takes them if it does or if mayOverdraw is set.
 func (s *rateLimit) spend(source netip.Addr, n float64, mayOverdraw bool, now time.Time) bool {

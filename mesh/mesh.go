@@ -52,7 +52,8 @@ func New(opts Options) (*Mesh, error) {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 
-	if err := m.dialler.setTargets(opts.Targets, true); err != nil {
+	const replace = true
+	if err := m.dialler.setTargets(opts.Targets, replace); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 

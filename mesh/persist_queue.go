@@ -31,26 +31,42 @@ type diskQueue struct {
 type diskKey struct{ bucket, key string }
 
 type dirtyValue struct {
-	raw         []byte // nil: delete the key
-	maybeOnDisk bool   // the key may exist on disk
+	raw []byte // nil: delete the key
+	// mayExist means that the key may exist on disk. Otherwise a key that is added and deleted while the disk is
+	// failing leaves nothing to write.
+	mayExist bool
 }
 
-// put queues a write, or a deletion if value is nil. maybeOnDisk means that the key may exist on disk, so that a key
-// added and deleted while the disk is failing leaves nothing to write.
-func (q *diskQueue) put(bucket, key string, value []byte, maybeOnDisk bool) {
+// These are the values of dirtyValue.mayExist.
+const (
+	maybeOnDisk = true
+	notOnDisk   = false
+)
+
+// put queues a write.
+func (q *diskQueue) put(bucket, key string, value []byte, mayExist bool) {
+	q.enqueue(diskKey{bucket, key}, dirtyValue{value, mayExist})
+}
+
+// remove queues a deletion.
+func (q *diskQueue) remove(bucket, key string, mayExist bool) {
+	q.enqueue(diskKey{bucket, key}, dirtyValue{mayExist: mayExist})
+}
+
+// enqueue queues a change, in place of any earlier one of its key.
+func (q *diskQueue) enqueue(k diskKey, v dirtyValue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	k := diskKey{bucket, key}
 	// A queued change has not reached the disk, so what was known when it was queued still holds.
 	if old, ok := q.dirty[k]; ok {
-		maybeOnDisk = old.maybeOnDisk
+		v.mayExist = old.mayExist
 	}
-	if value == nil && !maybeOnDisk {
+	if v.raw == nil && !v.mayExist {
 		delete(q.dirty, k)
 		return
 	}
-	q.dirty[k] = dirtyValue{value, maybeOnDisk}
+	q.dirty[k] = v
 	wait.Signal(q.wake)
 }
 
@@ -151,7 +167,7 @@ func (q *diskQueue) requeue(bucket string, dirty map[diskKey]dirtyValue) {
 			continue
 		}
 		if newer, again := q.dirty[k]; again {
-			v = dirtyValue{newer.raw, newer.maybeOnDisk || v.maybeOnDisk}
+			v = dirtyValue{newer.raw, newer.mayExist || v.mayExist}
 		}
 		q.dirty[k] = v
 	}

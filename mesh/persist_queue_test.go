@@ -42,7 +42,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 			m.mu.Lock()
-			m.members.storeRecordLocked(rec, raw, false)
+			m.members.storeRecordLocked(rec, raw, secondHand)
 			m.members.forgetHostsLocked(rec.ID())
 			m.mu.Unlock()
 		}
@@ -93,7 +93,7 @@ func TestDeleteAfterFailedWrite(t *testing.T) {
 	author := newLogAuthor(t, m.opts.Secret)
 	entry := author.epoch(t, 10, 1, 0)[0]
 	wait := func(raw []byte, there bool) {
-		m.disk.put(bucketLog, entry.Key(), raw, there)
+		m.disk.enqueue(diskKey{bucketLog, entry.Key()}, dirtyValue{raw, there})
 	}
 
 	wait(entry.Raw(), false)

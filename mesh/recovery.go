@@ -32,7 +32,7 @@ func (l *logs) requestEpochIfNeededLocked() {
 func (l *logs) recheckOwnLog() {
 	l.mu.Lock()
 	l.requestEpochIfNeededLocked()
-	l.unlockAndNotify(true)
+	l.unlockAndNotify()
 }
 
 // finishRequest is called at the end of each sync, also after an error.
@@ -58,7 +58,7 @@ func (l *logs) confirmOwnLog(from peer.ID, theirs oplog.Holdings) {
 	if !alreadyNeeded {
 		l.requestEpochIfNeededLocked()
 	}
-	l.unlockAndNotify(l.own.State(now) != before)
+	l.unlockAndNotifyIf(l.own.State(now) != before)
 }
 
 // ReconfirmOwnLog clears State.OwnLogConfirmed until a peer has again sent everything it holds of this host's

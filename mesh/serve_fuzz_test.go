@@ -360,7 +360,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 
 	switch p {
 	case purposeJoin:
-		id, err := m.joins.join(t.Context(), peer.ID{}, nil, at)
+		id, err := m.joins.joinAny(t.Context(), nil, at)
 		if err == nil || (errors.Is(err, errNotRunning) && id != rec.ID()) {
 			return fmt.Errorf("a join with %v, which has no gossip: %w", id, err)
 		}

@@ -30,6 +30,12 @@ type sessions struct {
 	dialWindow     dialWindow
 }
 
+// These are the values of a parameter isClient. The client is the side that has dialled.
+const (
+	asClient = true
+	asServer = false
+)
+
 // link is a session together with what its hellos say about the peer. Once the responses have been exchanged, both
 // sides are identified and have accepted each other.
 type link struct {
@@ -79,7 +85,9 @@ func (l *link) write(t msgType, b []byte) error {
 	l.bytesInFlight += len(b)
 	l.extendDeadline(linkTimeout)
 	err := l.sess.WriteMsg(append([]byte{byte(t)}, b...))
-	l.recordProgress(err)
+	if err == nil {
+		l.recordProgress()
+	}
 	return err
 }
 
@@ -88,15 +96,13 @@ func (l *link) read(limit int, want ...msgType) (t msgType, b []byte, err error)
 	l.extendDeadline(linkTimeout)
 	t, b, err = readMsg(l.sess, limit, want...)
 	l.bytesInFlight = 0
-	l.recordProgress(err)
+	if err == nil {
+		l.recordProgress()
+	}
 	return t, b, err
 }
 
-func (l *link) recordProgress(err error) {
-	if err == nil {
-		l.lastProgress.Store(new(time.Now()))
-	}
-}
+func (l *link) recordProgress() { l.lastProgress.Store(new(time.Now())) }
 
 func (l *link) idleTime() time.Duration {
 	return time.Since(*cmp.Or(l.lastProgress.Load(), &time.Time{}))

@@ -43,8 +43,8 @@ func newHostPair(t *testing.T, edit ...func(*Options)) *hostPair {
 
 // introduce gives each host the other's record.
 func (p *hostPair) introduce() *hostPair {
-	p.client.members.storeRecordLocked(p.server.writer.rec, p.server.writer.rawRecord, true)
-	p.server.members.storeRecordLocked(p.client.writer.rec, p.client.writer.rawRecord, true)
+	p.client.members.storeRecordLocked(p.server.writer.rec, p.server.writer.rawRecord, firstHand)
+	p.server.members.storeRecordLocked(p.client.writer.rec, p.client.writer.rawRecord, firstHand)
 	return p
 }
 
@@ -311,7 +311,7 @@ func TestServedJoinEndsNotices(t *testing.T) {
 		}
 
 		var answered peer.ID
-		id, err := p.client.joins.join(t.Context(), peer.ID{}, func(id peer.ID) { answered = id }, publicAddr)
+		id, err := p.client.joins.joinAny(t.Context(), func(id peer.ID) { answered = id }, publicAddr)
 		synctest.Wait()
 		if !errors.Is(err, errNotRunning) || id != p.server.id || answered != id || !p.client.members.listComplete {
 			t.Errorf("joined %v, after an answer of %v: %v", id, answered, err)
@@ -321,10 +321,10 @@ func TestServedJoinEndsNotices(t *testing.T) {
 			t.Errorf("state %+v, stats %+v, counters %v", state, p.server.Stats(), p.server.Counters())
 		}
 
-		if _, err := p.client.joins.join(t.Context(), peer.ID{9}, nil, publicAddr); !errorHas(err, fmt.Sprintf("found host %v at %v", id, publicAddr)) {
+		if err := p.client.joins.joinKnown(t.Context(), peer.ID{9}, publicAddr); !errorHas(err, fmt.Sprintf("found host %v at %v", id, publicAddr)) {
 			t.Errorf("a join of another host: %v", err)
 		}
-		if _, err := p.client.joins.join(t.Context(), id, nil); !errorHas(err, "no known address") {
+		if err := p.client.joins.joinKnown(t.Context(), id); !errorHas(err, "no known address") {
 			t.Errorf("a join without an address: %v", err)
 		}
 	})

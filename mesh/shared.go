@@ -81,26 +81,30 @@ func (s *shared) isLeaving() bool {
 // without mu.
 func (s *shared) invalidateStateLocked() { s.cachedState.Store(nil) }
 
-// unlockAndNotify releases mu. If something has changed, the next call of State takes a new snapshot, and
-// OnChange is called.
-func (s *shared) unlockAndNotify(changed bool) {
-	if changed {
-		s.invalidateStateLocked()
-	}
+// unlockAndNotify releases mu after a change, and calls OnChange. The next call of State takes a new snapshot.
+func (s *shared) unlockAndNotify() {
+	s.invalidateStateLocked()
 	s.mu.Unlock()
+	s.opts.OnChange()
+}
+
+// unlockAndNotifyIf is unlockAndNotify if something has changed, and otherwise only releases mu.
+func (s *shared) unlockAndNotifyIf(changed bool) {
 	if changed {
-		s.opts.OnChange()
+		s.unlockAndNotify()
+	} else {
+		s.mu.Unlock()
 	}
 }
 
-// setNotice sets the operator's notice for a cause, or clears it if text is empty. It reports whether anything changed.
-func (s *shared) setNotice(cause, text string) (changed bool) {
+// setNotice sets the operator's notice for a cause.
+func (s *shared) setNotice(cause, text string) {
 	s.mu.Lock()
-	if text == "" {
-		changed = s.notices.clear(cause)
-	} else {
-		changed = s.notices.set(cause, text, time.Now())
-	}
-	s.unlockAndNotify(changed)
-	return changed
+	s.unlockAndNotifyIf(s.notices.set(cause, text, time.Now()))
+}
+
+// clearNotice removes the operator's notice for a cause.
+func (s *shared) clearNotice(cause string) {
+	s.mu.Lock()
+	s.unlockAndNotifyIf(s.notices.clear(cause))
 }

@@ -323,7 +323,7 @@ func (x *syncer) runClientSync(
 	finish func() error,
 ) ([]oplog.Entry, error) {
 	// A host runs only a few syncs at a time, and only one with each peer, so wait for a slot.
-	syncTurn := x.schedule.newTurn(l, true)
+	syncTurn := x.schedule.newTurn(l, asClient)
 	if !syncTurn.begin(ctx, turnWait) {
 		return nil, errBusy
 	}

@@ -131,8 +131,8 @@ func (t *turn) begin(ctx context.Context, maxWait time.Duration) bool {
 	// The pool and the map belong to the schedule, whose lock is held.
 	t.pool.inUse++
 	t.runningByPeer[t.link.id] = t
-	// Restart the link's idle timer, so that the wait does not count as a stall. nil means that there was no error.
-	t.link.recordProgress(nil)
+	// Restart the link's idle timer, so that the wait does not count as a stall.
+	t.link.recordProgress()
 	return true
 }
 

@@ -93,7 +93,7 @@ func TestSyncsWaitForASlot(t *testing.T) {
 		for want, l := range map[time.Duration]*link{
 			turnWait: {id: busy, purpose: purposeJoin}, 0: {id: busy, purpose: purposeSync}, syncWait: {id: idle, purpose: purposeSync},
 		} {
-			if got := s.newTurn(l, false).serverWait(); got != want {
+			if got := s.newTurn(l, asServer).serverWait(); got != want {
 				t.Errorf("a %v with %v waits %v, want %v", l.purpose, l.id, got, want)
 			}
 		}

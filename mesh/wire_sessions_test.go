@@ -51,7 +51,7 @@ var wireScenes = []wireScene{
 		client:  [3]int{0, 4, 0},
 		alike:   true,
 		begin: func(m *Mesh, server peer.ID) error {
-			_, err := m.joins.join(context.Background(), server, nil, wireServerAt)
+			err := m.joins.joinKnown(context.Background(), server, wireServerAt)
 			// The next step of a join is gossip, which is outside the session.
 			if errors.Is(err, errNotRunning) {
 				return nil

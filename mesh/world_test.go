@@ -279,7 +279,7 @@ func (b *box) addRecord(id *peer.Identity, epoch uint64, at ...netip.AddrPort) {
 
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
-	b.mesh.members.storeRecordLocked(rec, raw, false)
+	b.mesh.members.storeRecordLocked(rec, raw, secondHand)
 }
 
 // listen accepts connections to the join port of a host without a router.

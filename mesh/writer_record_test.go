@@ -147,23 +147,23 @@ func TestDiskQueueWritesInTheBackground(t *testing.T) {
 		}
 
 		m.store.refuse(errDisk)
-		m.disk.put(bucketMesh, "a", []byte{1}, false)
+		m.disk.put(bucketMesh, "a", []byte{1}, notOnDisk)
 		expect(flushDelay-1, 1, 0)
 		expect(1, 1, 1)
 		m.store.refuse(nil)
 		expect(diskPause-1, 1, 1)
 		expect(1, 0, 1)
 
-		m.disk.put(bucketMesh, "b", []byte{1}, false)
+		m.disk.put(bucketMesh, "b", []byte{1}, notOnDisk)
 		cancel()
 		expect(0, 0, 1)
 
 		for i := range dirtyMax {
-			m.disk.put(bucketLog, fmt.Sprint(i), []byte{1}, false)
+			m.disk.put(bucketLog, fmt.Sprint(i), []byte{1}, notOnDisk)
 		}
 		m.disk.flushIfLong()
 		expect(0, dirtyMax, 1)
-		m.disk.put(bucketLog, "more", []byte{1}, false)
+		m.disk.put(bucketLog, "more", []byte{1}, notOnDisk)
 		m.disk.flushIfLong()
 		expect(0, 0, 1)
 	})

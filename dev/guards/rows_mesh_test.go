@@ -34,8 +34,10 @@ var meshGroups = []group{
 		{"header-admission", "VerifyEpochHeader", "hmac.Equal(…", "true", "TestEpochHeader"},
 	}},
 	{"mesh", "mesh", []row{
-		{"gossip-is-flat", "checkSealed", "checkDatagram(plain)", "nil", "TestMalformedGossipIsCheap"},
-		{"gossip-stream", "checkSealed", "checkStream(plain)", "nil", "TestAcceptedGossipIsHarmless"},
+		{"gossip-is-flat", "checkSealedDatagram", "checkDatagram", "func([]byte) error { return nil }",
+			"TestMalformedGossipIsCheap"},
+		{"gossip-stream", "checkSealedStream", "checkStream", "func([]byte) error { return nil }",
+			"TestAcceptedGossipIsHarmless"},
 		{"gossip-stream-size", "receiveMessage", "size > maxStream", "false", "TestStreamIsChecked"},
 		{"record-signature", "VerifyRecord", "ed25519.Verify(…", "true", "TestForgedRecordIsRejected"},
 		{"record-admission", "VerifyRecord", "hmac.Equal(…", "true", "TestRecordRoundTrip"},

@@ -55,7 +55,7 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 			theirs, _, _ := fake.readPreamble(b)
 			buf := make([]byte, 200)
 			io.ReadFull(b, buf[:message1Len])
-			hs, _ := fake.newNoiseState(false, theirs)
+			hs, _ := fake.newNoiseState(asResponder, theirs)
 			hs.ReadMessage(nil, buf[:message1Len])
 			msg, _, _, _ := hs.WriteMessage(fake.preamble(), nil)
 			b.Write(msg)

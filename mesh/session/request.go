@@ -82,7 +82,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 	if len(request) > MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", len(request), ErrTooBig)
 	}
-	hs, err := h.newRequestNoiseState(true, server)
+	hs, err := h.newRequestNoiseState(asInitiator, server)
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +179,7 @@ func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
 		return nil, false
 	}
 
-	hs, err := h.newRequestNoiseState(false, client)
+	hs, err := h.newRequestNoiseState(asResponder, client)
 	if err != nil {
 		return nil, false
 	}
