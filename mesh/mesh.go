@@ -6,38 +6,19 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"time"
 
-	"weft/internal/limit"
 	"weft/internal/wait"
-	"weft/mesh/oplog"
-	"weft/mesh/session"
-	"weft/peer"
 )
 
 // Mesh manages this host's membership and its replica of every host's oplog. Its components are listed in
 // dependency order.
 type Mesh struct {
 	*shared
-	disk         *diskQueue
-	members      *members
-	logs         *logs
-	outbox       *outbox
-	writer       *writer
-	gossip       *gossip
-	liveness     *livenessWatch
-	sessions     *sessions
-	syncer       *syncer
-	joins        *joins
-	dialler      *dialler
-	calls        *calls
-	bootstrapper *bootstrapper
-	keyrings     *keyrings
+	stateParts
+	gossipParts
+	sessionParts
 
-	invitations *invitations
-
-	server *server
-	ready  chan struct{} // closed when Run serves
+	ready chan struct{} // closed when Run serves
 }
 
 // New validates the options and loads the stored state, including this host's previous oplog, which State
@@ -64,164 +45,6 @@ func New(opts Options) (*Mesh, error) {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 	return m, nil
-}
-
-// assemble creates the components of a Mesh and wires them together.
-func assemble(s *shared) *Mesh {
-	m := &Mesh{shared: s, ready: make(chan struct{})}
-	m.assembleState()
-	m.assembleGossip()
-	m.assembleSessions()
-	return m
-}
-
-// newSignal returns a channel for wait.Signal, which holds one pending wake-up.
-func newSignal() chan struct{} { return make(chan struct{}, 1) }
-
-// assembleState creates the components that hold membership and the oplogs.
-func (m *Mesh) assembleState() {
-	s := m.shared
-	m.disk = &diskQueue{shared: s, wake: newSignal(), dirty: make(map[diskKey]dirtyValue)}
-	m.members = &members{
-		shared:         s,
-		disk:           m.disk,
-		genesis:        s.opts.Genesis,
-		genesisLearned: newSignal(),
-		checkLiveness:  newSignal(),
-		newSecret:      newSignal(),
-		hosts:          make(map[peer.ID]*host),
-		gossipNodes:    make(map[string]node),
-	}
-
-	replica := oplog.New(s.id)
-	m.logs = &logs{
-		shared:        s,
-		members:       m.members,
-		disk:          m.disk,
-		replica:       replica,
-		own:           oplog.NewOwnLog(replica),
-		epochRequests: newSignal(),
-	}
-
-	// members cannot refer to logs, which depends on it, so it gets the functions that it needs.
-	m.members.addLog = m.logs.addHostLocked
-	m.members.hasRoom = m.logs.replica.HasRoom
-	m.members.hasDeparted = m.logs.replica.HasDeparted
-
-	m.outbox = &outbox{counters: &s.counters, wake: newSignal()}
-	// The writer adds the remaining fields when it opens an epoch.
-	initial := Record{
-		Identity:  s.opts.Identity.Public(),
-		WireGuard: s.opts.Identity.WireGuardPublic(),
-		Join:      s.opts.Identity.JoinPublic(),
-		BootNonce: s.bootNonce,
-		Nickname:  s.opts.Nickname,
-	}
-	m.writer = &writer{
-		shared:         s,
-		members:        m.members,
-		own:            m.logs.own,
-		outbox:         m.outbox,
-		epochRequests:  m.logs.epochRequests,
-		recordRequests: newSignal(),
-		rec:            initial, // State shows this unsigned record until the first epoch is opened
-	}
-}
-
-// assembleGossip creates the components for gossip and failure detection.
-func (m *Mesh) assembleGossip() {
-	s := m.shared
-	m.gossip = &gossip{
-		shared:     s,
-		members:    m.members,
-		writer:     m.writer,
-		outbox:     m.outbox,
-		onDatagram: m.handleDatagram,
-		startedAt:  time.Now(),
-		inbox:      make(chan datagram, inboxLen),
-		// One member may fill an eighth of the inbox.
-		inboxShare:     limit.NewConns(inboxLen, inboxLen/8),
-		memberlistRate: newRateLimit(datagramBurst, datagramsPerSecond),
-	}
-
-	m.liveness = &livenessWatch{
-		shared:      s,
-		members:     m.members,
-		logs:        m.logs,
-		gossip:      m.gossip,
-		wakeDialler: newSignal(),
-	}
-}
-
-// assembleSessions creates the components that open or serve sessions.
-func (m *Mesh) assembleSessions() {
-	s := m.shared
-	m.sessions = &sessions{
-		shared:         s,
-		members:        m.members,
-		writer:         m.writer,
-		disk:           m.disk,
-		conns:          newConnTracker(),
-		cloneCheckRate: newRateLimit(cloneCheckBurst, cloneChecksPerSecond),
-	}
-	m.syncer = &syncer{
-		shared:       s,
-		members:      m.members,
-		logs:         m.logs,
-		disk:         m.disk,
-		gossip:       m.gossip,
-		sessions:     m.sessions,
-		schedule:     newSchedule(s.id),
-		mismatches:   make(chan rootMismatch, 16),
-		nextRepairAt: make(map[peer.ID]time.Time),
-	}
-
-	m.joins = &joins{
-		shared:   s,
-		members:  m.members,
-		sessions: m.sessions,
-		syncer:   m.syncer,
-		gossip:   m.gossip,
-		outbox:   m.outbox,
-	}
-	m.dialler = &dialler{
-		shared:   s,
-		members:  m.members,
-		logs:     m.logs,
-		schedule: m.syncer.schedule,
-		joins:    m.joins,
-		gossip:   m.gossip,
-		// The failure detector wakes the dialler when it loses a host.
-		wake:    m.liveness.wakeDialler,
-		targets: make(map[string]*target),
-	}
-
-	m.calls = &calls{shared: s, members: m.members, sessions: m.sessions}
-	m.bootstrapper = &bootstrapper{
-		shared:        s,
-		members:       m.members,
-		dialler:       m.dialler,
-		calls:         m.calls,
-		epochRequests: m.logs.epochRequests,
-	}
-	m.keyrings = &keyrings{
-		shared:         s,
-		members:        m.members,
-		disk:           m.disk,
-		sessions:       m.sessions,
-		syncer:         m.syncer,
-		calls:          m.calls,
-		recordRequests: m.writer.recordRequests,
-	}
-
-	// The mesh answers these RPCs itself, and passes all others to Options.Handle.
-	m.calls.builtins = map[string]func(*link, []byte) ([]byte, error){
-		callCreator: m.bootstrapper.serveCreatorCall,
-		callKeyring: m.keyrings.serveKeyringCall,
-	}
-
-	m.invitations = &invitations{shared: s, members: m.members, byID: make(map[session.Invitation]*invitation)}
-	m.server = newServer(m)
 }
 
 // State returns the current snapshot, building it on demand.
