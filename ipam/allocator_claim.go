@@ -21,7 +21,7 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocatio
 	}
 
 	alloc = Allocation{Container: container, Addr: addr, Claimed: true}
-	al.putEntry(i, taken, alloc)
+	al.putEntry(entry{Allocation: alloc})
 	return alloc, true, nil
 }
 

@@ -41,8 +41,8 @@ func (al *Allocator) HoldFor(now time.Time, container string, addr netip.Addr, s
 		return false
 	}
 
-	al.putEntry(i, taken, Allocation{Container: container, Addr: netip.PrefixFrom(addr, subnet.Bits())})
-	al.entries[i].heldUntil = now.Add(Hold)
+	alloc := Allocation{Container: container, Addr: netip.PrefixFrom(addr, subnet.Bits())}
+	al.putEntry(entry{Allocation: alloc, heldUntil: now.Add(Hold)})
 	return true
 }
 

@@ -66,7 +66,7 @@ func TestRangeIsSeededOnce(t *testing.T) {
 		"init 2; decide A 1 seed BC; decide A 2 seed DE": "BC",
 		"init 2; decide A 1 seed BC; base A":             "BC",
 	} {
-		expect(t, script, lettersOf(scriptedLedger(t, "A", script).Ring().Donors(HostID{}, pfx("10.0.0.0/24"))), want)
+		expect(t, script, lettersOf(scriptedLedger(t, "A", script).Ring().ownersByShare(pfx("10.0.0.0/24"))), want)
 	}
 
 	for name, g := range map[string]string{"another host's": "10.0.0.0/24 v1 - B", "a partial": "10.0.0.0/25 v1 - A"} {

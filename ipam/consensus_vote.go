@@ -205,6 +205,12 @@ type votePolicy struct {
 // already be decided is accepted without waiting for its answer.
 const maxUnanswered = 8
 
+// These are the values of the parameter start of election.nextVote.
+const (
+	mayStart     = true
+	continueOnly = false
+)
+
 // nextVote performs the Paxos steps that the known votes allow, as acceptor and as proposer. It returns the resulting
 // vote of self, and whether that is new.
 //

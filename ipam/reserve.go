@@ -32,7 +32,7 @@ func (r *Ring) lowWater(subnet netip.Prefix) float64 { return r.reserveSize(subn
 func (r *Ring) Keepers(willing, reachable func(HostID) bool) (keepers []HostID) {
 	sums := r.addrsByOwner(r.Whole())
 	mark := r.lowWater(r.Whole())
-	for _, o := range r.Donors(HostID{}, r.Whole()) {
+	for _, o := range r.ownersByShare(r.Whole()) {
 		if willing(o) && (reachable(o) || sums[o] >= mark) {
 			keepers = append(keepers, o)
 			if len(keepers) == MaxKeepers {
@@ -143,7 +143,7 @@ func (al *Allocator) Suppliers(s Preallocation) []HostID {
 		minOwned = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
 	}
 
-	owners := al.ring.Donors(HostID{}, s.Subnet)
+	owners := al.ring.ownersByShare(s.Subnet)
 	var spared []HostID
 	// The largest owners supply a first grant only if they stay above a keeper's minimum afterwards.
 	if s.Purpose == ForNetwork {

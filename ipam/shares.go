@@ -27,8 +27,12 @@ func (r *Ring) Shares() []Share {
 
 // Donors returns the hosts other than self that own space in subnet, largest share first, with ties ordered by ID.
 func (r *Ring) Donors(self HostID, subnet netip.Prefix) []HostID {
+	return slices.DeleteFunc(r.ownersByShare(subnet), func(h HostID) bool { return h == self })
+}
+
+// ownersByShare returns the hosts that own space in subnet, in the order of Donors.
+func (r *Ring) ownersByShare(subnet netip.Prefix) []HostID {
 	sums := r.addrsByOwner(subnet)
-	delete(sums, self)
 	largestFirst := func(a, b HostID) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), a.Compare(b)) }
 	return slices.SortedFunc(maps.Keys(sums), largestFirst)
 }
