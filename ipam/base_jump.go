@@ -88,14 +88,14 @@ func markEndorsed(jumps []baseJump, voters []HostID) {
 // jumpFrom returns where to continue from the instance from, whose decision is unknown: the last endorsed base whose
 // chunks are all present. Votes of the intervening instances may be gone, but the base must include all known decided
 // takeovers. If there is no such base, jumpFrom returns the first endorsed one up to the instance limit, with nil
-// content. It records the instances that it jumps to or through in c.instances.
-func (c *consensus) jumpFrom(from, limit uint32, jumps []baseJump) (*baseJump, *Base) {
+// content. It records the instances that it jumps to or through in d.instances.
+func (d *decisions) jumpFrom(from, limit uint32, jumps []baseJump) (*baseJump, *Base) {
 	jumps = slices.DeleteFunc(slices.Clone(jumps), func(j baseJump) bool { return j.instance < from || !j.endorsed })
 	for n, to := range slices.Backward(jumps) {
-		if base := c.findBase(to.instance, to.value); base != nil && base.includesTakeovers(c.takeovers.all) {
+		if base := d.findBase(to.instance, to.value); base != nil && base.includesTakeovers(d.decidedTakeovers) {
 			// The bases on the way form the chain of endorsements, so their votes are part of the proof.
 			for _, j := range jumps[:n+1] {
-				c.instances[j.instance] = j.instanceResult
+				d.instances[j.instance] = j.instanceResult
 			}
 			return &to, base
 		}
@@ -104,7 +104,7 @@ func (c *consensus) jumpFrom(from, limit uint32, jumps []baseJump) (*baseJump, *
 	if len(jumps) == 0 || jumps[0].instance > limit {
 		return nil, nil
 	}
-	c.instances[jumps[0].instance] = jumps[0].instanceResult
+	d.instances[jumps[0].instance] = jumps[0].instanceResult
 	return &jumps[0], nil
 }
 
