@@ -176,7 +176,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	l.states[probeTarget{".", answers}].isLoop = true
 	l.runProbe(over, dialFromHost, probeTarget{".", answers})
 	if !isLoop() {
-		t.Error("a lost probe cleared the loop verdict")
+		t.Error("a lost probe cleared the loop finding")
 	}
 
 	fails := probeTarget{".", serving(t, func(q *miekg.Msg) *miekg.Msg {
@@ -185,7 +185,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	l.states[fails] = &probeState{isLoop: true}
 	l.runProbe(t.Context(), dialFromHost, fails)
 	if !l.states[fails].isLoop {
-		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
+		t.Error("SERVFAIL from a server that skips this one cleared the loop finding")
 	}
 
 	l.runProbe(t.Context(), dialFromHost, probeTarget{".", answers})

@@ -9,7 +9,7 @@ import (
 
 // The question and 30 addresses fill 512 bytes exactly, so an OPT record displaces the last address.
 func TestCachedNeighbourReplyUsesAllSpace(t *testing.T) {
-	cached := verdict{isNeighbour: true, addrs: slices.Repeat([]string{"\xac\x11\x00\x02"}, 30)}
+	cached := finding{isNeighbour: true, addrs: slices.Repeat([]string{"\xac\x11\x00\x02"}, 30)}
 
 	for edns, want := range map[bool]int{false: 30, true: 29} {
 		request := new(miekg.Msg).SetQuestion("fourteen-bytes.", miekg.TypeA)

@@ -350,30 +350,30 @@ func TestNeighboursAreCached(t *testing.T) {
 				t.Fatalf("%s while Docker answers %s: %s, want %s", c.name, c.docker, got, c.want)
 			}
 		}
-		if most := 1 + int64(time.Since(began)/(verdictTTL/2)); asked.Load() > most {
+		if most := 1 + int64(time.Since(began)/(findingTTL/2)); asked.Load() > most {
 			t.Errorf("%s: Docker was queried %d times, want at most %d", c.name, asked.Load(), most)
 		}
 	}
 }
 
-func TestVerdictsExpire(t *testing.T) {
-	var vs verdictCache
+func TestFindingsExpire(t *testing.T) {
+	var vs findingCache
 	name, began := []byte("db"), time.Now()
-	vs.put(name, miekg.TypeA, verdict{queried: queryStamp{at: began}})
+	vs.put(name, miekg.TypeA, finding{queried: queryStamp{at: began}})
 	for _, c := range []struct {
 		age  time.Duration
 		want bool
-	}{{0, true}, {verdictTTL / 2, false}, {verdictTTL / 2, true}, {verdictTTL, false}} { // one caller refreshes it
+	}{{0, true}, {findingTTL / 2, false}, {findingTTL / 2, true}, {findingTTL, false}} { // one caller refreshes it
 		if _, ok := vs.get(name, miekg.TypeA, queryStamp{at: began.Add(c.age)}); ok != c.want {
-			t.Errorf("verdict cached after %v = %v, want %v", c.age, ok, c.want)
+			t.Errorf("finding cached after %v = %v, want %v", c.age, ok, c.want)
 		}
 	}
 
-	for n := range 2 * maxVerdicts {
-		vs.put(fmt.Append(nil, n), miekg.TypeA, verdict{})
+	for n := range 2 * maxFindings {
+		vs.put(fmt.Append(nil, n), miekg.TypeA, finding{})
 	}
-	if len(vs.byKey) > maxVerdicts {
-		t.Errorf("%d verdicts are cached, want at most %d", len(vs.byKey), maxVerdicts)
+	if len(vs.byKey) > maxFindings {
+		t.Errorf("%d findings are cached, want at most %d", len(vs.byKey), maxFindings)
 	}
 }
 

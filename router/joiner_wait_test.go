@@ -49,7 +49,7 @@ func TestJudgeTargets(t *testing.T) {
 		targets []mesh.Target
 		state   mesh.State
 		waited  time.Duration
-		want    joinVerdict
+		want    joinOutcome
 	}{
 		"joined through one target":   {targets: []mesh.Target{established, untried}, state: member, want: stopWaiting},
 		"a member whose peer is off":  {targets: []mesh.Target{silent}, state: member, want: stopWaiting},

@@ -28,12 +28,12 @@ const (
 const (
 	// Reply is how late the reply to a single probe may be.
 	Reply Delay = 1
-	// Failure postpones the verdict that a host has failed: the ping, the reply and the reading of the tunnel's
+	// Failure postpones the conclusion that a host has failed: the ping, the reply and the reading of the tunnel's
 	// counters may each be late.
 	Failure Delay = 3
-	// RouterDown postpones the verdict that only a host's tunnel answers. It must exceed Failure.
+	// RouterDown postpones the conclusion that only a host's tunnel answers. It must exceed Failure.
 	RouterDown Delay = 4
-	// LivenessUpdate is the pause between two rounds of verdicts. Evictions do not wait for it.
+	// LivenessUpdate is the pause between two rounds of conclusions. Evictions do not wait for it.
 	LivenessUpdate Delay = 0.5
 	// SuspectPing spaces out the pings to a host that gossip has declared dead.
 	SuspectPing Delay = 0.5

@@ -168,7 +168,7 @@ func loadStatic(db statedb.Store, checks *healthcheck.Monitor) (map[payload.Name
 				return nil, corrupt(k, err)
 			}
 
-			// The verdict is not stored here: resumeChecks takes it from the oplog.
+			// The result is not stored here: resumeChecks takes it from the oplog.
 			checks.Set(healthcheck.Target{Name: n.FQDN, Addr: n.Addr}, healthcheck.Status{Check: c})
 		}
 		all[payload.NameKey{Name: n.FQDN, Addr: n.Addr, Type: n.Type, Port: n.Port, Data: n.Data}] = true

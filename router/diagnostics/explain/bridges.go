@@ -11,13 +11,13 @@ import (
 	"weft/router/access"
 )
 
-// bridgesTimeout limits the requests to Docker for one verdict, so that they end within QueryTimeout.
+// bridgesTimeout limits the requests to Docker for one assessment, so that they end within QueryTimeout.
 const bridgesTimeout = 2 * time.Second
 
-// judgeBridges adds Docker.BridgeHint to the verdict of each local source, if none of those has the target in its
+// judgeBridges adds Docker.BridgeHint to the assessment of each local source, if none of those has the target in its
 // subnet. The two ends may then be meant to meet on a Compose network that is still a Docker bridge. It does nothing
 // for a query that is marked as Outside.
-func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v *verdict) {
+func (ex *Explainer) judgeBridges(ctx context.Context, p access.Plan, q query, v *assessment) {
 	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
 	if q.Outside || slices.ContainsFunc(v.Sources, reaches) {
 		return

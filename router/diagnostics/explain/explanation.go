@@ -12,15 +12,15 @@ import (
 	"weft/mesh"
 )
 
-// explanation combines the verdicts of both ends about connections to one address on the mesh. It is pure. The texts of
-// its outcomes complete a sentence about the connection.
+// explanation combines the assessments of both ends about connections to one address on the mesh. It is pure. The texts
+// of its outcomes complete a sentence about the connection.
 type explanation struct {
 	connection
-	state         *mesh.State
-	targetHost    mesh.Host // of the target
-	targetVerdict verdict   // of that host
-	targetNetwork string    // empty if it has no name
-	origins       []origin  // by source
+	state            *mesh.State
+	targetHost       mesh.Host  // of the target
+	targetAssessment assessment // of that host
+	targetNetwork    string     // empty if it has no name
+	origins          []origin   // by source
 
 	networks directory.Networks
 	targetID string // see end.workloadID
@@ -41,13 +41,13 @@ var ownNode = allowed("is allowed: weft does not filter traffic between a worklo
 // outcome. It first completes x with what the sources' hosts know about their subnets.
 func (x *explanation) results() (out []doctor.Result) {
 	x.sources = slices.Clone(x.sources)
-	// x.origins has the host of each source, with that host's verdict: its account of how it treats the connection.
+	// x.origins has the host of each source, with that host's assessment: its account of how it treats the connection.
 	for i, o := range x.origins {
-		// queryOrigins skips the target's host, whose verdict also covers its own sources.
+		// queryOrigins skips the target's host, whose assessment also covers its own sources.
 		if o.host.ID == x.targetHost.ID {
-			x.origins[i].verdict = x.targetVerdict
+			x.origins[i].assessment = x.targetAssessment
 		}
-		x.sources[i].subnet = cmp.Or(x.origins[i].verdict.sourceAt(i).Subnet, x.sources[i].subnet)
+		x.sources[i].subnet = cmp.Or(x.origins[i].assessment.sourceAt(i).Subnet, x.sources[i].subnet)
 	}
 
 	// x.families has one address family, or IPv4 and then IPv6. The first is reported in full. The second is reported
@@ -58,7 +58,7 @@ func (x *explanation) results() (out []doctor.Result) {
 		results := make([]doctor.Result, len(x.sources))
 		for i, o := range x.origins {
 			outcome := x.outcomeOf(i, family)
-			dualStack := x.targetVerdict.IPv6 && o.verdict.sourceAt(i).IPv6
+			dualStack := x.targetAssessment.IPv6 && o.assessment.sourceAt(i).IPv6
 			if firstFamily == nil || (dualStack && outcome.OK != firstFamily[i].OK) {
 				results[i] = outcome
 			}
@@ -76,9 +76,9 @@ func (x explanation) outcomeOf(i, family int) doctor.Result {
 	}
 
 	// Each end's host has reported how it treats the connection.
-	atTarget := x.targetVerdict
+	atTarget := x.targetAssessment
 	sourceHost := x.origins[i].host
-	atSource := x.origins[i].verdict.sourceAt(i)
+	atSource := x.origins[i].assessment.sourceAt(i)
 	source := x.sources[i]
 	target := end{addr: x.Target, subnet: atTarget.Subnet}
 
@@ -120,16 +120,16 @@ func (x explanation) checkEnds(i, family int) (failure doctor.Result, found bool
 	needsSourceHost := family == ipv6 || origin.host.Record.Has(mesh.FeaturePolicy) // for its network policies
 
 	switch {
-	case !x.targetVerdict.Subnet.IsValid():
+	case !x.targetAssessment.Subnet.IsValid():
 		return fails("fails: no running container has that address", "weft containers"), true
 	case origin.err != nil && needsSourceHost:
 		return origin.noAnswerResult(x.state), true
 	case family != ipv6:
-	case isOnMesh && origin.verdict.lacksDetails:
+	case isOnMesh && origin.assessment.lacksDetails:
 		return uncheckable("the source's host is down"), true
-	case !x.targetVerdict.IPv6:
+	case !x.targetAssessment.IPv6:
 		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md"), true
-	case isOnMesh && !origin.verdict.sourceAt(i).IPv6:
+	case isOnMesh && !origin.assessment.sourceAt(i).IPv6:
 		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md"), true
 	}
 	return failure, false
@@ -148,7 +148,7 @@ func (x explanation) acrossSubnets(i int, target end) doctor.Result {
 	targets := append(slices.DeleteFunc(slices.Clone(x.targets), isOtherWorkload), target)
 	text := fmt.Sprintf("is denied: they are in different subnets: %s is on %s, and %s is on %s",
 		x.sourceArg, x.networksOf(x.sources), x.targetArg, x.networksOf(targets))
-	return fails(text, appendBridgeHint(x.joinHint(i), x.origins[i].verdict.sourceAt(i).BridgeHint))
+	return fails(text, appendBridgeHint(x.joinHint(i), x.origins[i].assessment.sourceAt(i).BridgeHint))
 }
 
 // networksOf lists the networks of some ends.
@@ -174,24 +174,24 @@ func (x explanation) refusedBy(h mesh.Host) doctor.Result {
 // byRules returns the outcome for ends that share a subnet. It applies the target's access rules, and then the network
 // policies of both ends.
 func (x explanation) byRules(i, family int) doctor.Result {
-	verdict := x.targetVerdict
+	assessment := x.targetAssessment
 	rule := ""
 	result := allowed("is allowed: " + x.targetArg + " has no access rules")
 	switch {
-	case !verdict.Guarded && verdict.Node:
+	case !assessment.Guarded && assessment.Node:
 		result.Text += ", and no NetworkPolicy restricts the connection"
-	case !verdict.Guarded:
-	case verdict.Closed != "":
-		return fails("is denied: "+shorten(verdict.Closed), "run `weft status` on this host")
-	case verdict.Allowed[i] == "":
-		text := fmt.Sprintf("is denied: no rule matches in %q", shorten(verdict.Rules))
+	case !assessment.Guarded:
+	case assessment.Closed != "":
+		return fails("is denied: "+shorten(assessment.Closed), "run `weft status` on this host")
+	case assessment.Allowed[i] == "":
+		text := fmt.Sprintf("is denied: no rule matches in %q", shorten(assessment.Rules))
 		return x.withMissingListener(fails(text, x.ruleHint(x.sources[i])))
 	default:
-		rule = "the rule " + shorten(verdict.Allowed[i])
+		rule = "the rule " + shorten(assessment.Allowed[i])
 	}
 
-	egress := x.origins[i].verdict.sourceAt(i).Egress[family]
-	ingress := verdict.sourceAt(i).Ingress[family]
+	egress := x.origins[i].assessment.sourceAt(i).Egress[family]
+	ingress := assessment.sourceAt(i).Ingress[family]
 	result = byPolicies(result, rule, egress, ingress)
 	if result.OK {
 		return result

@@ -27,9 +27,9 @@ func (ex *Explainer) dockerName(p access.Plan, a netip.Addr) string {
 func (x explanation) joinHint(i int) string {
 	const general = "connect both to the same network"
 	from := x.origins[i]
-	details := from.verdict.sourceAt(i)
+	details := from.assessment.sourceAt(i)
 	container := shell.Quote(shorten(details.Docker))
-	network := shell.Quote(cmp.Or(x.targetNetwork, x.targetVerdict.Subnet.String()))
+	network := shell.Quote(cmp.Or(x.targetNetwork, x.targetAssessment.Subnet.String()))
 	where := "the target is on the network " + network
 	isSource := func(own netip.Prefix) bool { return own.Addr() == x.sources[i].addr }
 
@@ -38,11 +38,11 @@ func (x explanation) joinHint(i int) string {
 	case details.Client:
 		// The value of --network is a list in CSV syntax.
 		if strings.ContainsAny(x.targetNetwork, `,"`) {
-			network = x.targetVerdict.Subnet.String()
+			network = x.targetAssessment.Subnet.String()
 		}
 		steps = "`weft client rm NAME && weft client add NAME --network " + network + "`, " +
 			"adding the client's present networks and other flags, and install the new configuration"
-	case !from.verdict.Node && slices.ContainsFunc(from.verdict.Own, isSource):
+	case !from.assessment.Node && slices.ContainsFunc(from.assessment.Own, isSource):
 		// The source is an exposed host.
 		steps = "`weft expose net:" + network + "`, which lets all users of that host reach the network, " +
 			"and opens the host to it"

@@ -36,10 +36,10 @@ func sourceAddr(netNS string, to netip.Addr) (from netip.Addr, err error) {
 	return from, err
 }
 
-// judgeExits completes this host's verdict on connections to a target outside the mesh, by setting each source's Exit:
-// the outcome that doctor reports for it. The Exit stays zero if a Kubernetes Service or the source's egress policies
-// decide the outcome. Both occur only on a node, which is a host in node mode.
-func (ex *Explainer) judgeExits(ctx context.Context, p access.Plan, cfg host.Config, q query, v *verdict) {
+// judgeExits completes this host's assessment on connections to a target outside the mesh, by setting each source's
+// Exit: the outcome that doctor reports for it. The Exit stays zero if a Kubernetes Service or the source's egress
+// policies decide the outcome. Both occur only on a node, which is a host in node mode.
+func (ex *Explainer) judgeExits(ctx context.Context, p access.Plan, cfg host.Config, q query, v *assessment) {
 	// atNode lists the indexes of the sources whose connections reach the node's own network stack: the node itself,
 	// and the workloads for which exitOf finds no earlier outcome.
 	var atNode []int
@@ -148,7 +148,7 @@ func (ex *Explainer) explainOutside(
 	var service workload.Service
 	var sourcesOfService []end
 	for i, o := range origins {
-		source := o.verdict.sourceAt(i)
+		source := o.assessment.sourceAt(i)
 		switch {
 		case o.host.ID.IsZero():
 			results[i] = fails("does not use the mesh: neither address is on it", "weft containers")
@@ -160,12 +160,12 @@ func (ex *Explainer) explainOutside(
 				Text: shorten(source.Exit.Text),
 				Try:  shorten(source.Exit.Try),
 			}
-		case o.verdict.Service.Name != "" && len(o.verdict.Service.Backends) == 0:
-			results[i] = fails("fails: the Service "+shorten(o.verdict.Service.Name)+
+		case o.assessment.Service.Name != "" && len(o.assessment.Service.Backends) == 0:
+			results[i] = fails("fails: the Service "+shorten(o.assessment.Service.Name)+
 				" has no ready endpoint for that port", "check the Service's ports and its pods")
-		case o.verdict.Service.Name != "" && !c.Backend:
+		case o.assessment.Service.Name != "" && !c.Backend:
 			// These sources get their results from the Service's endpoints below.
-			service, sourcesOfService = o.verdict.Service, append(sourcesOfService, c.sources[i])
+			service, sourcesOfService = o.assessment.Service, append(sourcesOfService, c.sources[i])
 			continue
 		default:
 			results[i] = byPolicies(allowed("is allowed to leave the node: no NetworkPolicy restricts it"), "",

@@ -14,7 +14,7 @@ import (
 )
 
 // addProbe sends a TCP probe to the target from the first local source that the rules allow, and appends the outcome to
-// that source's result. It adds no result and fails none, because scripts take the results for the verdict of the
+// that source's result. It adds no result and fails none, because scripts take the results for the assessment of the
 // rules.
 func (ex *Explainer) addProbe(
 	ctx context.Context, p access.Plan, x explanation, results []doctor.Result,
@@ -62,7 +62,7 @@ func (ex *Explainer) addProbe(
 // probe of a denied connection would appear in `weft denied`.
 func (x explanation) resultToProbe(i int, results []doctor.Result) *doctor.Result {
 	outcome := x.outcomeOf(i, ipv4)
-	if !outcome.OK || !x.origins[i].verdict.sourceAt(i).CanProbe || x.sources[i].addr == x.Target {
+	if !outcome.OK || !x.origins[i].assessment.sourceAt(i).CanProbe || x.sources[i].addr == x.Target {
 		return nil
 	}
 

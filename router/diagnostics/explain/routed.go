@@ -19,8 +19,8 @@ func (ex *Explainer) isRouted(target netip.Addr) bool {
 	return found
 }
 
-// judgeRoutes completes the verdict for a target to which a host advertises a route.
-func (ex *Explainer) judgeRoutes(q query, v *verdict) {
+// judgeRoutes completes the assessment for a target to which a host advertises a route.
+func (ex *Explainer) judgeRoutes(q query, v *assessment) {
 	if !ex.isRouted(q.Target) {
 		return
 	}
@@ -47,7 +47,7 @@ func (ex *Explainer) endsAtGateway(ctx context.Context, p access.Plan, gateway p
 	case ex.opts.Self:
 		return ex.judgeQuery(ctx, p, q).HostLocal
 	}
-	v, err := ex.requestVerdict(ctx, gateway, q)
+	v, err := ex.requestAssessment(ctx, gateway, q)
 	return err == nil && v.HostLocal
 }
 
@@ -94,8 +94,8 @@ func (ex *Explainer) routeOf(ctx context.Context, p access.Plan, st *mesh.State,
 		}
 	}
 
-	// The source's host decides about the route, so its verdict is needed.
-	v, err := ex.verdictOf(ctx, p, owner, q)
+	// The source's host decides about the route, so its assessment is needed.
+	v, err := ex.assessmentOf(ctx, p, owner, q)
 
 	result.Check = "route"
 	source := v.sourceAt(0)

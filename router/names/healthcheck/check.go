@@ -1,6 +1,6 @@
 // Package healthcheck runs TCP and HTTP health checks against addresses outside the mesh, from the host's own network
 // namespace. It knows nothing about DNS records or storage: a [Monitor] probes the targets that it is given, and
-// reports when a verdict changes.
+// reports when a result changes.
 package healthcheck
 
 import (

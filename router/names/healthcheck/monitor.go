@@ -18,7 +18,7 @@ const (
 	maxFailures   = 3 // consecutive failures that make a target unhealthy; one success makes it healthy
 )
 
-// Status is a target's check and its verdict.
+// Status is a target's check and its result.
 type Status struct {
 	Check               Check
 	Healthy             bool
@@ -47,7 +47,7 @@ type Monitor struct {
 }
 
 // NewMonitor returns a monitor without targets. It calls changed, without holding a lock and possibly concurrently,
-// when a probe changes a target's verdict.
+// when a probe changes a target's result.
 func NewMonitor(changed func(Target, Status)) *Monitor {
 	return &Monitor{
 		onChange:   changed,

@@ -20,7 +20,7 @@ import (
 )
 
 // MethodQuery is the RPC that asks a host how it treats a connection to or from one of its workloads. Its request
-// and reply are a query and a verdict, as JSON.
+// and reply are a query and an assessment, as JSON.
 const MethodQuery = "access.explain"
 
 // query describes connections. Addresses on the mesh are IPv4, and stand for their IPv6 twins too.
@@ -36,8 +36,8 @@ type query struct {
 	Name string `json:"Name,omitempty"`
 }
 
-// verdict is one host's reply to a query: how it treats the connections, as far as it has either end.
-type verdict struct {
+// assessment is one host's reply to a query: how it treats the connections, as far as it has either end.
+type assessment struct {
 	Subnet  netip.Prefix `json:"Subnet"`  // of the target; invalid if no running container has the address
 	Guarded bool         `json:"Guarded"` // the target has access rules
 	Rules   string       `json:"Rules"`   // as written, shortened
@@ -64,7 +64,7 @@ type verdict struct {
 // The address families, as indexes.
 const ipv4, ipv6 = 0, 1
 
-// sourceDetails is the part of a verdict about one source.
+// sourceDetails is the part of an assessment about one source.
 type sourceDetails struct {
 	Subnet netip.Prefix `json:"Subnet"`           // invalid unless the source runs on this host
 	IPv6   bool         `json:"IPv6,omitempty"`   // it is dual-stack
@@ -110,10 +110,10 @@ func (ex *Explainer) HandleQuery(ctx context.Context, _ peer.ID, body []byte) ([
 	return json.Marshal(ex.judgeQuery(ctx, ex.opts.Guard.Plan(), q))
 }
 
-// judgeRules returns the part of a verdict that the plan decides: what it knows about local sources, and for a local
-// target, which rule allows each source.
-func judgeRules(p access.Plan, q query) verdict {
-	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
+// judgeRules returns the part of an assessment that the plan decides: what it knows about local sources, and for a
+// local target, which rule allows each source.
+func judgeRules(p access.Plan, q query) assessment {
+	v := assessment{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
 		if s := p.Target(source); s != nil {
 			v.Sources[i] = sourceDetails{
@@ -141,8 +141,8 @@ func judgeRules(p access.Plan, q query) verdict {
 	return v
 }
 
-// judgeQuery returns this host's whole verdict: that of the access rules, the routes and the network policies.
-func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) verdict {
+// judgeQuery returns this host's whole assessment: that of the access rules, the routes and the network policies.
+func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) assessment {
 	v := judgeRules(p, q)
 	// A query with a name asks only how the sources resolve it.
 	if q.Name != "" {
@@ -187,7 +187,7 @@ func (ex *Explainer) judgeQuery(ctx context.Context, p access.Plan, q query) ver
 }
 
 // judgePolicies adds the effects of the network policies for one source.
-func (v *verdict) judgePolicies(cfg host.Config, q query, i int) {
+func (v *assessment) judgePolicies(cfg host.Config, q query, i int) {
 	twin := func(a netip.Addr) netip.Addr { return cmp.Or(cfg.IPv6.Addr(a), a) }
 	s, source := &v.Sources[i], q.Sources[i]
 	for family, ends := range [][2]netip.Addr{ipv4: {source, q.Target}, ipv6: {twin(source), twin(q.Target)}} {
@@ -200,16 +200,16 @@ func policyEffectOf(d host.PolicyDecision) policyEffect {
 	return policyEffect{d.Denied, shorten(cmp.Or(d.By, strings.Join(d.Filter.Policies, ", ")))}
 }
 
-// verdictOf returns the verdict of a host, which may be this one. Its Allowed and Sources are complete.
-func (ex *Explainer) verdictOf(ctx context.Context, p access.Plan, h mesh.Host, q query) (verdict, error) {
+// assessmentOf returns the assessment of a host, which may be this one. Its Allowed and Sources are complete.
+func (ex *Explainer) assessmentOf(ctx context.Context, p access.Plan, h mesh.Host, q query) (assessment, error) {
 	if h.Self {
 		return ex.judgeQuery(ctx, p, q), nil
 	}
-	return ex.requestVerdict(ctx, h.ID, q)
+	return ex.requestAssessment(ctx, h.ID, q)
 }
 
-// requestVerdict calls MethodQuery on another host.
-func (ex *Explainer) requestVerdict(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
+// requestAssessment calls MethodQuery on another host.
+func (ex *Explainer) requestAssessment(ctx context.Context, to peer.ID, q query) (v assessment, err error) {
 	body, err := json.Marshal(q)
 	if err == nil {
 		body, err = ex.opts.Call(ctx, to, MethodQuery, body)
@@ -228,8 +228,8 @@ func (ex *Explainer) requestVerdict(ctx context.Context, to peer.ID, q query) (v
 	return v, err
 }
 
-// isNode reports whether an address is that of the node that gave the verdict.
-func (v verdict) isNode(a netip.Addr) bool {
+// isNode reports whether an address is that of the node that gave the assessment.
+func (v assessment) isNode(a netip.Addr) bool {
 	return v.Node && slices.ContainsFunc(v.Own, func(own netip.Prefix) bool { return own.Addr() == a })
 }
 
